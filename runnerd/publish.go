@@ -192,7 +192,7 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 	case isPublished:
 		return "", nil
 	case s.verifier.pinned():
-		return "apply the workload with an operator's key", s.verifier.ledger.Permits(r.key, r.spec)
+		return "apply the workload with an operator's key", s.verifier.trustStore.Permits(r.key, r.spec)
 	}
 
 	// No signature is needed, so the port is allowed unless the trust policy cannot be read.

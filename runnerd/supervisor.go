@@ -191,7 +191,7 @@ func (s *Supervisor) end() {
 		i.stopTimers()
 	}
 
-	s.verifier.refresh() // saves the ledger
+	s.verifier.refresh() // saves the trust store
 	s.prefetch.Close()
 	if s.options.Network != nil {
 		s.options.Network.Close()

@@ -12,47 +12,47 @@ import (
 	"colloid.net/ipc/runnerpb"
 )
 
-// verifier checks operator signatures on a host that pins a root key. It keeps a ledger of its own, so that a
+// verifier checks operator signatures on a host that pins a root key. It keeps a trust store of its own, so that a
 // compromised meshd cannot start a revision that this host has seen retired.
 type verifier struct {
-	s      *Supervisor
-	files  *trustfile.Files
-	ledger *trust.Ledger
-	err    error // of the pin file
-	dirty  bool  // the ledger is not saved
-	retry  bool  // a revision was refused, and may be permitted by the next statement
+	s          *Supervisor
+	files      *trustfile.Files
+	trustStore *trust.Store
+	err        error // of the pin file
+	dirty      bool  // the trust store is not saved
+	retry      bool  // a revision was refused, and may be permitted by the next statement
 }
 
 func (v *verifier) open(s *Supervisor) {
 	options := s.options.Process.Policy
 	options.Path = s.options.TrustPolicy
 	v.s = s
-	v.files, v.ledger = trustfile.Open(options)
+	v.files, v.trustStore = trustfile.Open(options)
 	v.refresh()
 }
 
-func (v *verifier) pinned() bool { return !v.ledger.Pinned.IsZero() }
+func (v *verifier) pinned() bool { return !v.trustStore.Pinned.IsZero() }
 
-// refresh applies the pin and saves the ledger. If the disk is full, the ledger in memory still applies.
+// refresh applies the pin and saves the trust store. If the disk is full, the trust store in memory still applies.
 func (v *verifier) refresh() {
 	root, err := v.files.Pin()
-	if root != v.ledger.Pinned || (err == nil) != (v.err == nil) {
+	if root != v.trustStore.Pinned || (err == nil) != (v.err == nil) {
 		outcome := "root " + root.String()
 		if err != nil {
 			outcome = err.Error()
 		}
 
 		v.s.audit.Record(audit.Source{}, "policy "+v.s.options.TrustPolicy, outcome)
-		v.ledger.Pin(root)
+		v.trustStore.Pin(root)
 		v.err, v.dirty = err, true
 		v.s.forgetDenials()
 		v.s.relist() // meshd answers with all statements
 	}
 
-	v.dirty = v.dirty && v.files.Save(v.ledger) != nil
+	v.dirty = v.dirty && v.files.Save(v.trustStore) != nil
 }
 
-// add enters a signed statement from meshd in the ledger. It does nothing on a host without a usable pin.
+// add enters a signed statement from meshd in the trust store. It does nothing on a host without a usable pin.
 func (v *verifier) add(from *session, raw []byte) {
 	if !v.pinned() || v.err != nil {
 		return
@@ -64,10 +64,10 @@ func (v *verifier) add(from *session, raw []byte) {
 		return
 	}
 
-	changed, err := v.ledger.Add(s)
+	changed, err := v.trustStore.Add(s)
 	refused := err != nil && s.Subject != trust.SubjectRoot
 	if changed || refused {
-		operator, _ := v.ledger.Operator(s.Signer)
+		operator, _ := v.trustStore.Operator(s.Signer)
 		name := cmp.Or(operator.Name, "key")
 		from.Audit(fmt.Sprintf("statement %q revision %d by %s %.16s", s.Subject, s.Revision, name, s.Signer), err)
 	}
@@ -91,7 +91,7 @@ func (v *verifier) admit(i *instance, m *runnerpb.Start) error {
 		return nil
 	}
 
-	if err := v.ledger.Permits(m.Key, m.Spec); err != nil {
+	if err := v.trustStore.Permits(m.Key, m.Spec); err != nil {
 		v.retry = true
 		return err
 	}

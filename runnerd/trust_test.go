@@ -14,7 +14,7 @@ import (
 )
 
 func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
-	h, l := newHost(t), &trust.Ledger{Root: trusttest.Key("root")}
+	h, l := newHost(t), &trust.Store{Root: trusttest.Key("root")}
 	if err := os.WriteFile(h.policy+".trust", []byte("root "+l.Root.String()), 0o644); err != nil {
 		t.Fatal(err)
 	}

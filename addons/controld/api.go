@@ -100,7 +100,7 @@ func (m *Member) leaderRoute(mux *http.ServeMux, path string, handle func(n *nod
 
 // signingRoster returns the roster if it lets this member sign for a node. Signing the state of one control plane for
 // the epoch of another would roll hosts back.
-func (m *Member) signingRoster(n *node) (*trust.Ledger, error) {
+func (m *Member) signingRoster(n *node) (*trust.Store, error) {
 	roster := m.roster()
 	if roster.Control().Plane != n.plane || !isMember(roster, trust.PublicKey(m.key)) {
 		return nil, errNotMember
@@ -156,7 +156,7 @@ func (m *Member) status(*http.Request, []byte) (any, error) {
 
 // open verifies an operator's document. An unknown signer is not a final refusal, because the roster entry may be
 // on its way to this member.
-func open(roster *trust.Ledger, body []byte, kind string, document any) (*protocol.Signed, trust.Operator, error) {
+func open(roster *trust.Store, body []byte, kind string, document any) (*protocol.Signed, trust.Operator, error) {
 	signed := new(protocol.Signed)
 	if json.Unmarshal(body, signed) != nil || signed.Seal == nil {
 		return nil, trust.Operator{}, protocol.Refuse("the request is malformed or unsigned")
@@ -251,7 +251,7 @@ func (m *Member) commit(n *node, body []byte) (any, error) {
 	return update, m.sign(update.Statements)
 }
 
-func authorize(roster *trust.Ledger, operator trust.Operator, request *protocol.Request) error {
+func authorize(roster *trust.Store, operator trust.Operator, request *protocol.Request) error {
 	if request.Plane != roster.Control().Plane {
 		return protocol.Refuse("the control plane was restored after the request was signed")
 	}

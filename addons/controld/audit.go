@@ -67,7 +67,7 @@ func (m *Member) startMirror(ctx context.Context, url string) (stop func()) {
 }
 
 // readLedger first records the statements that have just arrived, so that an operator sees a freeze at once.
-func (m *Member) readLedger(n *node, f func(*fsm.State)) (*trust.Ledger, error) {
+func (m *Member) readLedger(n *node, f func(*fsm.State)) (*trust.Store, error) {
 	roster, err := m.signingRoster(n)
 	if err == nil {
 		err = recordStatements(n, roster)

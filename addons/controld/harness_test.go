@@ -38,7 +38,7 @@ type testPlane struct {
 	isolated  atomic.Value           // name of the member that reaches no other
 
 	mutex sync.Mutex
-	mesh  trust.Ledger
+	mesh  trust.Store
 }
 
 type testMember struct {
@@ -55,7 +55,7 @@ func (m *testMember) view(string) (*trust.View, error) {
 	if m.cellDown.Load() {
 		return nil, errors.New("meshd is down")
 	}
-	return &trust.View{Ledger: *m.plane.ledger()}, nil
+	return &trust.View{Store: *m.plane.ledger()}, nil
 }
 
 // TestMain keeps the Raft logs in memory if possible. While other packages are being linked, an fsync can take longer
@@ -105,7 +105,7 @@ func (p *testPlane) await(what string, done func() bool) {
 	}
 }
 
-func (p *testPlane) ledger() *trust.Ledger {
+func (p *testPlane) ledger() *trust.Store {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	return p.mesh.Clone()

@@ -79,7 +79,7 @@ func (m *Member) beginTerm(n *node) error {
 }
 
 // recordStatements commits the statements that the state lacks.
-func recordStatements(n *node, roster *trust.Ledger) (err error) {
+func recordStatements(n *node, roster *trust.Store) (err error) {
 	statements := roster.Statements()
 	n.read(func(s *fsm.State) { statements = slices.DeleteFunc(statements, s.Recorded) })
 	if len(statements) > 0 {
@@ -90,7 +90,7 @@ func recordStatements(n *node, roster *trust.Ledger) (err error) {
 
 // publish stores the committed state that the cell lacks. Every bundle's time has gone through the log, so a deposed
 // leader cannot issue a fresh one.
-func (m *Member) publish(n *node, roster *trust.Ledger, view *trust.View) error {
+func (m *Member) publish(n *node, roster *trust.Store, view *trust.View) error {
 	if time.Since(n.leading.renewed) > trust.BundleInterval-2*electionTimeout {
 		if _, err := n.propose(fsm.Command{}); err != nil {
 			return err
@@ -130,7 +130,7 @@ func (m *Member) sign(drafts []*trust.Statement) (err error) {
 }
 
 // adjustVoters moves the Raft configuration one step towards the roster.
-func (m *Member) adjustVoters(n *node, roster *trust.Ledger) error {
+func (m *Member) adjustVoters(n *node, roster *trust.Store) error {
 	members, voters := roster.Members(), n.voters()
 	if len(members) != roster.Control().Members {
 		return nil // the roster is still arriving

@@ -69,7 +69,7 @@ type Member struct {
 	updating sync.Mutex // serializes changes of verified, and guards files and unsaved
 	files    *trustfile.Files
 	unsaved  bool
-	verified atomic.Pointer[trust.Ledger]
+	verified atomic.Pointer[trust.Store]
 }
 
 func newMember(c config) (*Member, error) {
@@ -114,12 +114,12 @@ func (m *Member) loadKey() error {
 }
 
 // roster returns the verified statements other than workloads and bundles. The result is immutable.
-func (m *Member) roster() *trust.Ledger { return m.verified.Load() }
+func (m *Member) roster() *trust.Store { return m.verified.Load() }
 
 // node returns the running Raft node, or nil.
 func (m *Member) node() *node { return m.current.Load() }
 
-func isMember(roster *trust.Ledger, key trust.Key) bool {
+func isMember(roster *trust.Store, key trust.Key) bool {
 	o, _ := roster.Operator(key)
 	return o.Role == trust.RoleControl
 }
@@ -221,7 +221,7 @@ func (m *Member) refresh(prefix string) (*trust.View, error) {
 	pin, _ := m.files.Pin() // meshd reports an invalid file, and the last valid pin applies
 	roster.Pin(pin)
 	if roster.Root.IsZero() || pin.IsZero() && roster.Cluster != view.Cluster {
-		roster = &trust.Ledger{Root: view.Root} // without a pin, follow the cell
+		roster = &trust.Store{Root: view.Root} // without a pin, follow the cell
 	}
 
 	for _, s := range statements {

@@ -141,7 +141,7 @@ func errCompareAndSet(cause string) error {
 }
 
 func (t *transaction) commit() error {
-	request, err := protocol.Sign(t.Key, &t.Ledger, protocol.KindRequest,
+	request, err := protocol.Sign(t.Key, &t.View.Store, protocol.KindRequest,
 		protocol.Request{Plane: t.Control().Plane, Nonce: rand.Text(), Cell: t.Cell, Changes: t.changes})
 	var update protocol.Update
 	if err == nil {

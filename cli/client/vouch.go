@@ -64,7 +64,7 @@ func (g *Signer) vouchedHeads(key string) []*trust.Statement {
 		return s.NeedsRoot() && s.Signer != g.Root
 	}
 
-	genuine := g.Ledger.Clone()
+	genuine := g.View.Store.Clone()
 	for subject, heads := range genuine.Heads {
 		genuine.Heads[subject] = slices.DeleteFunc(slices.Clone(heads), func(s *trust.Statement) bool {
 			return isForged(s) || s.Subject != subject

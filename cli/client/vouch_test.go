@@ -14,7 +14,7 @@ func TestRemoteSessionRefusesToSignAPlantedSpec(t *testing.T) {
 	_, attacker, _ := ed25519.GenerateKey(nil)
 	planted := &trust.Statement{Subject: "spread.web", Value: []byte("planted"), Header: trust.Header{Cluster: 1, Epoch: 1}}
 	planted.Sign(attacker)
-	view := &trust.View{Ledger: trust.Ledger{Root: trust.Key(root), Cluster: 1, Epoch: 1,
+	view := &trust.View{Store: trust.Store{Root: trust.Key(root), Cluster: 1, Epoch: 1,
 		Heads: map[string][]*trust.Statement{"spread.web": {planted}}}}
 	g := &Signer{View: view, Session: &Session{Relay: new(relay.Client)}}
 	g.Session.EditedFrom("spread.web", planted.Value)

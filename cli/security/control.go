@@ -211,7 +211,7 @@ func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte
 		var state *fsm.State
 		err = protocol.ViaCell(s.Dialer, nil).Post(ctx, member, protocol.PathBackup, nil, &text)
 		if err == nil {
-			state, err = openBackup(text, &view.Ledger)
+			state, err = openBackup(text, &view.Store)
 		}
 		if err == nil && (newest == nil || state.Sequence > newest.Sequence) {
 			file, newest = text, state
@@ -222,7 +222,7 @@ func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte
 }
 
 // openBackup verifies a backup against the cluster's root key or one of its predecessors.
-func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, err error) {
+func openBackup(text []byte, cluster *trust.Store) (state *fsm.State, err error) {
 	var backup protocol.Backup
 	if err := json.Unmarshal(text, &backup); err != nil {
 		return nil, fmt.Errorf("not a complete control plane backup: %w", err)
@@ -234,7 +234,7 @@ func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, err error
 	}
 
 	for _, root := range roots {
-		then := &trust.Ledger{Root: root}
+		then := &trust.Store{Root: root}
 		if roster(backup.Roster).addTo(then) != nil || then.Cluster != cluster.Cluster || then.Epoch > cluster.Epoch {
 			continue
 		}

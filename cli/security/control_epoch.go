@@ -217,7 +217,7 @@ func (e *epochChange) restore(arguments []string) error {
 		return exit.Errorf(exit.Usage, "read the backup: %w", err)
 	}
 
-	backup, err := openBackup(text, &e.Ledger)
+	backup, err := openBackup(text, &e.View.Store)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %w", arguments[0], err)
 	}
@@ -257,7 +257,7 @@ func (e *epochChange) start(names []string, backup *fsm.State) error {
 		return err
 	}
 
-	genesis, err := fsm.NewGenesis(&e.Ledger, backup)
+	genesis, err := fsm.NewGenesis(&e.View.Store, backup)
 	if err != nil {
 		return exit.Errorf(exit.Conflict, "%w", err)
 	}
@@ -267,7 +267,7 @@ func (e *epochChange) start(names []string, backup *fsm.State) error {
 		genesis.Members = append(genesis.Members, member.Key)
 	}
 
-	signed, err := protocol.Sign(e.Key, &e.Ledger, protocol.KindGenesis, genesis)
+	signed, err := protocol.Sign(e.Key, &e.View.Store, protocol.KindGenesis, genesis)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "sign the initial state: %w", err)
 	}

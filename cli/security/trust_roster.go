@@ -21,12 +21,12 @@ const rootKeyDefault = "colloid-root.key"
 // roster is the document of "colloid trust export": the statements that root keys have signed.
 type roster []*trust.Statement
 
-func rosterOf(l *trust.Ledger) roster {
+func rosterOf(l *trust.Store) roster {
 	return slices.DeleteFunc(l.Statements(), func(s *trust.Statement) bool { return !s.NeedsRoot() })
 }
 
-// addTo verifies the roster and adds it to a ledger, which need not know the earlier root keys.
-func (r roster) addTo(l *trust.Ledger) error {
+// addTo verifies the roster and adds it to a trust store, which need not know the earlier root keys.
+func (r roster) addTo(l *trust.Store) error {
 	if len(r) == 0 || slices.Contains(r, nil) {
 		return exit.Errorf(exit.Failed, "the roster is empty: see `colloid trust show`")
 	}
@@ -77,11 +77,11 @@ func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operato
 // statement that puts everything into effect is stored last. An interruption therefore changes nothing.
 func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error {
 	before := g.Clone()
-	if err := r.addTo(&g.Ledger); err != nil {
+	if err := r.addTo(&g.View.Store); err != nil {
 		return err
 	}
 
-	all := slices.DeleteFunc(rosterOf(&g.Ledger), before.Obsolete)
+	all := slices.DeleteFunc(rosterOf(&g.View.Store), before.Obsolete)
 	slices.Reverse(all)
 	if g.Epoch == before.Epoch {
 		return g.Store(all...)
@@ -161,7 +161,7 @@ func errWrongRoot() error {
 }
 
 // editRoster applies a change to the roster in l and passes the signed result to save.
-func editRoster(a *client.App, l *trust.Ledger, root ed25519.PrivateKey, change func(*rosterEdit) error,
+func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change func(*rosterEdit) error,
 	save func(roster) error) (err error) {
 	if trust.PublicKey(root) != l.Root {
 		return errWrongRoot()
@@ -225,7 +225,7 @@ func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []
 				return err
 			}
 
-			l := &trust.Ledger{Root: trust.PublicKey(root)}
+			l := &trust.Store{Root: trust.PublicKey(root)}
 			if err := r.addTo(l); err != nil {
 				return err
 			}
@@ -239,7 +239,7 @@ func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []
 			if err != nil {
 				return err
 			}
-			return editRoster(a, &g.Ledger, root, change, func(r roster) error { return publishRoster(g, r, g.Statements()) })
+			return editRoster(a, &g.View.Store, root, change, func(r roster) error { return publishRoster(g, r, g.Statements()) })
 		})
 	}
 
@@ -328,7 +328,7 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 			} else if view.Root.IsZero() {
 				return exit.Errorf(exit.Failed, "%w", client.ErrNoTrust)
 			}
-			return writeDocument(arguments[0], rosterOf(&view.Ledger))
+			return writeDocument(arguments[0], rosterOf(&view.Store))
 		}),
 	}, {
 		Use: "import FILE", Short: "Publish a roster that was edited with --roster",

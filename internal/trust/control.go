@@ -30,7 +30,7 @@ func (o Operator) Cell() (id ID) {
 }
 
 // Control returns the control plane that the roster names, or zero.
-func (l *Ledger) Control() (c Control) {
+func (l *Store) Control() (c Control) {
 	if heads := l.Heads[SubjectRoster]; len(heads) > 0 && len(heads[0].Value) > 0 {
 		_ = json.Unmarshal(heads[0].Value, &c) // the root signed it
 	}
@@ -38,10 +38,10 @@ func (l *Ledger) Control() (c Control) {
 }
 
 // Controlled reports whether the control plane is enabled, so that only its members sign workloads.
-func (l *Ledger) Controlled() bool { return !l.Control().Plane.IsZero() }
+func (l *Store) Controlled() bool { return !l.Control().Plane.IsZero() }
 
 // Members returns the members of the control plane, sorted by name.
-func (l *Ledger) Members() []Operator {
+func (l *Store) Members() []Operator {
 	return slices.DeleteFunc(l.Operators(), func(o Operator) bool { return o.Role != RoleControl })
 }
 
@@ -65,7 +65,7 @@ func (s *Statement) bundle() (b Bundle) {
 }
 
 // Bundle returns the newest bundle and its epoch, or zeros.
-func (l *Ledger) Bundle() (Bundle, uint64) {
+func (l *Store) Bundle() (Bundle, uint64) {
 	if heads := l.Heads[SubjectBundle]; len(heads) > 0 {
 		return heads[0].bundle(), heads[0].Epoch
 	}
@@ -82,7 +82,7 @@ func DigestRevisions(revisions map[string]uint64) Digest {
 }
 
 // Revisions returns the revision of each workload that was signed in the current epoch, including deleted ones.
-func (l *Ledger) Revisions() map[string]uint64 {
+func (l *Store) Revisions() map[string]uint64 {
 	revisions := map[string]uint64{}
 	for key, heads := range l.Heads {
 		if heads[0].IsWorkload() && heads[0].Epoch == l.Epoch {
@@ -93,7 +93,7 @@ func (l *Ledger) Revisions() map[string]uint64 {
 }
 
 // Reached reports whether the subject of a control plane's statement is at or beyond its epoch and revision.
-func (l *Ledger) Reached(s *Statement) bool {
+func (l *Store) Reached(s *Statement) bool {
 	return slices.ContainsFunc(l.Heads[s.Subject], func(head *Statement) bool {
 		if head.Epoch != s.Epoch {
 			return head.Epoch > s.Epoch
@@ -103,7 +103,7 @@ func (l *Ledger) Reached(s *Statement) bool {
 }
 
 // AuthorizeChange returns the reason why an operator may not ask the control plane to change a workload, or nil.
-func (l *Ledger) AuthorizeChange(operator Key, key string, spec []byte) error {
+func (l *Store) AuthorizeChange(operator Key, key string, spec []byte) error {
 	s := &Statement{Header: Header{Cluster: l.Cluster, Epoch: l.Epoch, Signer: operator}, Subject: key, Value: spec}
 	if err := firstFailure(l.checks(s, false)); err != nil {
 		return err

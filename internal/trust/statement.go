@@ -1,4 +1,4 @@
-// Package trust defines the statements that operators sign and the ledger that decides which of them are in effect.
+// Package trust defines the statements that operators sign and the trust store that decides which of them are in effect.
 // The CLI, meshd and runnerd share it. docs/reference/signatures.md specifies the formats.
 package trust
 
@@ -128,7 +128,7 @@ func (s *Statement) Sign(key ed25519.PrivateKey) error {
 	return err
 }
 
-// Verify checks the signature. Whether the signer is authorized is for a Ledger to decide.
+// Verify checks the signature. Whether the signer is authorized is for a Store to decide.
 func (s *Statement) Verify() error {
 	message, err := s.Message()
 	if err == nil && !ed25519.Verify(s.Signer[:], message, s.Signature) {
@@ -253,7 +253,7 @@ func (s *Statement) NeedsRoot() bool { return s.level() <= levelOperator }
 // Governs reports whether s can change the validity of other statements.
 func (s *Statement) Governs() bool { return s.level() < levelOther }
 
-// Compare orders statements for Ledger.Add: each follows those that authorize it, and the newest epoch comes first.
+// Compare orders statements for Store.Add: each follows those that authorize it, and the newest epoch comes first.
 func Compare(a, b *Statement) int {
 	return cmp.Or(cmp.Compare(a.level(), b.level()), cmp.Compare(b.Epoch, a.Epoch), cmp.Compare(a.Revision, b.Revision),
 		bytes.Compare(a.Signature, b.Signature))

@@ -16,7 +16,7 @@ import (
 
 var sign = trusttest.Sign
 
-func add(t *testing.T, l *trust.Ledger, all ...*trust.Statement) *trust.Ledger {
+func add(t *testing.T, l *trust.Store, all ...*trust.Statement) *trust.Store {
 	t.Helper()
 	for _, s := range all {
 		if _, err := l.Add(s); err != nil {
@@ -26,8 +26,8 @@ func add(t *testing.T, l *trust.Ledger, all ...*trust.Statement) *trust.Ledger {
 	return l
 }
 
-func newLedger(t *testing.T) *trust.Ledger {
-	return add(t, &trust.Ledger{Root: trusttest.Key("root")}, trusttest.Roster("root", 7, 2, "shop")...)
+func newStore(t *testing.T) *trust.Store {
+	return add(t, &trust.Store{Root: trusttest.Key("root")}, trusttest.Roster("root", 7, 2, "shop")...)
 }
 
 func encode(t *testing.T, s workload.Spec) []byte {
@@ -70,8 +70,8 @@ func TestPublishedVectors(t *testing.T) {
 	}
 }
 
-func TestLedgerRefusesUnauthorizedStatements(t *testing.T) {
-	l, v := newLedger(t), []byte("x")
+func TestStoreRefusesUnauthorizedStatements(t *testing.T) {
+	l, v := newStore(t), []byte("x")
 	add(t, l, sign(l, "shop", "spread.shop-web", v))
 	next := trusttest.Key("evil")
 	theft := encode(t, workload.Spec{Stateful: true, Group: "db", Volumes: []workload.Volume{{Name: "d", MountPath: "/d"}}})
@@ -94,8 +94,8 @@ func TestLedgerRefusesUnauthorizedStatements(t *testing.T) {
 	}
 }
 
-func TestLedgersConvergeInAnyOrder(t *testing.T) {
-	random, base := rand.New(rand.NewPCG(1, 2)), newLedger(t)
+func TestStoresConvergeInAnyOrder(t *testing.T) {
+	random, base := rand.New(rand.NewPCG(1, 2)), newStore(t)
 	for range 8 {
 		var all []*trust.Statement
 		for range 20 { // each writer has seen some of the earlier writes
@@ -108,16 +108,16 @@ func TestLedgersConvergeInAnyOrder(t *testing.T) {
 			all = append(all, sign(l, "admin", "spread.web", nil, func(s *trust.Statement) { s.Cell = trust.ID(len(all)) }))
 		}
 
-		want := add(t, newLedger(t), all...).Heads
+		want := add(t, newStore(t), all...).Heads
 		random.Shuffle(len(all), reflect.Swapper(all))
-		if got := add(t, newLedger(t), all...).Heads; !reflect.DeepEqual(got, want) {
+		if got := add(t, newStore(t), all...).Heads; !reflect.DeepEqual(got, want) {
 			t.Fatal("the heads depend on the order")
 		}
 	}
 }
 
 func TestScheduledRunsNeedNoSignature(t *testing.T) {
-	l, job := newLedger(t), workload.Spec{Job: true, Restart: workload.RestartNever, Schedule: "@daily"}
+	l, job := newStore(t), workload.Spec{Job: true, Restart: workload.RestartNever, Schedule: "@daily"}
 	add(t, l, sign(l, "admin", "job.a", encode(t, job)))
 	job.Schedule, job.Run = "", 5
 	if err := l.Permits("job.a", encode(t, job)); err != nil {
@@ -139,7 +139,7 @@ func FuzzDecode(f *testing.F) {
 }
 
 func BenchmarkDecode(b *testing.B) {
-	raw := sign(new(trust.Ledger), "admin", "spread.web", make([]byte, 200)).Encode()
+	raw := sign(new(trust.Store), "admin", "spread.web", make([]byte, 200)).Encode()
 	for b.Loop() {
 		trust.Decode(raw)
 	}

@@ -19,7 +19,7 @@ import (
 func (d *Daemon) bindHelpers() {
 	d.bindVolumes()
 	d.bindBackups()
-	d.runner.Ledger, d.runner.DigestKey = d.cell.Authority().Ledger, func() []byte { return cell.DigestKey(d.cell) }
+	d.runner.TrustStore, d.runner.DigestKey = d.cell.Authority().TrustStore, func() []byte { return cell.DigestKey(d.cell) }
 	d.runner.MeshPort = d.reactor.LocalAddress().Port()
 	d.bpfd.Link, d.bpfd.Network = d.link("bpfd"), d.assembly.Network
 	helperlink.Bind(d.bpfd.Link, "the cluster network", &d.bpfd)

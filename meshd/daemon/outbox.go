@@ -48,7 +48,7 @@ func (o *outboxDriver) run(ctx context.Context) {
 		var outbox observer.Outbox
 		var members []trust.Operator
 		if !d.Inspect(func(c *cell.Cell) {
-			if roster, _ := c.Authority().Ledger(); d.assembly.Observer.Sample(roster) {
+			if roster, _ := c.Authority().TrustStore(); d.assembly.Observer.Sample(roster) {
 				outbox, members = d.assembly.Observer.Outbox.Clone(), roster.Members()
 			}
 		}) || len(members) == 0 {

@@ -15,36 +15,36 @@ import (
 	"colloid.net/meshd/cell/authority"
 )
 
-// trustFiles connects the authority to the host's pin and to the saved ledger.
+// trustFiles connects the authority to the host's pin and to the saved trust store.
 type trustFiles struct {
 	daemon *Daemon
 	files  *trustfile.Files
-	saved  uint64 // version of the ledger
+	saved  uint64 // version of the trust store
 }
 
 func (t *trustFiles) open(d *Daemon) authority.Config {
-	files, ledger := trustfile.Open(policyfile.Options{Path: d.options.TrustPolicy, Directory: d.options.Directory})
+	files, trustStore := trustfile.Open(policyfile.Options{Path: d.options.TrustPolicy, Directory: d.options.Directory})
 	t.daemon, t.files = d, files
 	root, _ := files.Pin() // watch reports the error
-	ledger.Pin(root)
-	return authority.Config{Ledger: ledger, Limits: files.Limits(),
+	trustStore.Pin(root)
+	return authority.Config{TrustStore: trustStore, Limits: files.Limits(),
 		Accepted: func(s *trust.Statement) { d.runner.SendStatement(s) }}
 }
 
-// watch applies changes of the pin and saves the ledger until the daemon stops. The store is durable first, so a
+// watch applies changes of the pin and saves the trust store until the daemon stops. The store is durable first, so a
 // crash loses nothing that cannot be verified again.
 func (t *trustFiles) watch() {
 	for d := t.daemon; ; time.Sleep(time.Second) {
 		root, err := t.files.Pin()
-		var changed *trust.Ledger
+		var changed *trust.Store
 		var version uint64
 		if !d.Inspect(func(c *cell.Cell) {
 			c.Do(d.reactor.Now(), func() {
 				c.Authority().SetPin(root, err)
 				c.Authority().SetLimits(t.files.Limits())
 			})
-			if ledger, v := c.Authority().Ledger(); v != t.saved {
-				changed, version = ledger.Clone(), v
+			if trustStore, v := c.Authority().TrustStore(); v != t.saved {
+				changed, version = trustStore.Clone(), v
 			}
 		}) {
 			return

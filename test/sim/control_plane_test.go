@@ -45,7 +45,7 @@ func (w *planeWorld) signed(c fsm.Command) []*trust.Statement {
 		w.t.Fatal(result.Err)
 	}
 
-	all := w.state.Drafts(ledgerOf(w.nodes[0]), 0)
+	all := w.state.Drafts(trustStoreOf(w.nodes[0]), 0)
 	for _, s := range all {
 		s.Sign(trusttest.Private(w.leader))
 	}
@@ -54,7 +54,7 @@ func (w *planeWorld) signed(c fsm.Command) []*trust.Statement {
 }
 
 func (w *planeWorld) change(spec []byte) fsm.Command {
-	request, _ := protocol.Sign(trusttest.Private("admin"), ledgerOf(w.nodes[0]), protocol.KindRequest, protocol.Request{
+	request, _ := protocol.Sign(trusttest.Private("admin"), trustStoreOf(w.nodes[0]), protocol.KindRequest, protocol.Request{
 		Cell: 1, Changes: []protocol.Change{{Key: "spread.web", Value: spec, Expect: w.state.Workloads["spread.web"].Stamp}},
 	})
 	return fsm.Command{Request: request}
@@ -106,15 +106,15 @@ func TestHostsRejectLowerIndexesOldEpochsAndDirectWrites(t *testing.T) {
 	w.put(w.hostile, deposed...)
 	w.judges(w.hostile, true, false, "")
 	w.declare("spread.web", Spec(4, "/bin/direct"))
-	w.put(w.hostile, trusttest.Sign(ledgerOf(w.hostile), "b", trust.SubjectFreeze, []byte("frozen")))
-	if w.runs(v2, w.nodes...); ledgerOf(w.hostile).Frozen() {
+	w.put(w.hostile, trusttest.Sign(trustStoreOf(w.hostile), "b", trust.SubjectFreeze, []byte("frozen")))
+	if w.runs(v2, w.nodes...); trustStoreOf(w.hostile).Frozen() {
 		t.Error("a member froze the cluster")
 	}
 
 	w.alarms("ignored a signed change")
 	w.pass(time.Hour) // the alarm expires
 
-	replaced := trusttest.Sign(ledgerOf(w.hostile), "b", "spread.web", Spec(4, "/bin/old-plane"),
+	replaced := trusttest.Sign(trustStoreOf(w.hostile), "b", "spread.web", Spec(4, "/bin/old-plane"),
 		func(s *trust.Statement) { s.Stamp = w.state.Workloads[s.Subject].Stamp + 1 })
 	w.leader = "c"
 	w.beginEpoch(3, "c")

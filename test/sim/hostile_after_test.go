@@ -313,7 +313,7 @@ func TestCellThatCannotVerifyARevocationIsSentNothing(t *testing.T) {
 	w := newTrustWorld(t)
 	revoker, apart := w.honest[0], w.honest[2]
 	revoke := func(n *Node, signer string) {
-		s := trusttest.Sign(ledgerOf(n), signer, trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
+		s := trusttest.Sign(trustStoreOf(n), signer, trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
 		payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
 		callJSON[api.RevokeReply](t, n, cell.Request{Code: api.CodeRevoke, Payload: payload})
 	}
@@ -322,7 +322,7 @@ func TestCellThatCannotVerifyARevocationIsSentNothing(t *testing.T) {
 	revoke(revoker, "admin")
 	w.put(apart, trusttest.Roster("root", trust.ID(w.cluster), 2, "web")...)
 	for _, n := range w.nodes {
-		w.put(apart, trusttest.Sign(ledgerOf(apart), "admin", trust.PrefixAdmit+n.ID().String(), []byte("admitted")))
+		w.put(apart, trusttest.Sign(trustStoreOf(apart), "admin", trust.PrefixAdmit+n.ID().String(), []byte("admitted")))
 	}
 
 	w.Unite()

@@ -396,7 +396,7 @@ func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
 		t.Fatal("the store is not full")
 	}
 
-	s := trusttest.Sign(ledgerOf(w.honest[0]), "admin", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
+	s := trusttest.Sign(trustStoreOf(w.honest[0]), "admin", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
 	payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
 	callJSON[api.RevokeReply](t, w.honest[0], cell.Request{Code: api.CodeRevoke, Payload: payload})
 	until(t, w.World, 3*time.Minute, "the junk to go", func() bool { return agree(w.honest...) && w.honest[0].cell.Store().Len() < 300 })
@@ -593,8 +593,8 @@ func TestOfflineCellLearnsTheRosterBeforeAnythingElse(t *testing.T) {
 
 	w.declare(trust.PrefixAdmit+fresh.ID().String(), []byte("admitted"))
 	operator, _ := json.Marshal(trust.Operator{Name: "anna", Key: trusttest.Key("anna"), Role: trust.RoleAdmin})
-	w.put(w.honest[0], trusttest.Sign(ledgerOf(w.honest[0]), "root", trust.PrefixOperator+"anna", operator))
-	s := trusttest.Sign(ledgerOf(w.honest[0]), "anna", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
+	w.put(w.honest[0], trusttest.Sign(trustStoreOf(w.honest[0]), "root", trust.PrefixOperator+"anna", operator))
+	s := trusttest.Sign(trustStoreOf(w.honest[0]), "anna", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
 	payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
 	callJSON[api.RevokeReply](t, w.honest[0], cell.Request{Code: api.CodeRevoke, Payload: payload})
 	w.pass(10 * time.Second)

@@ -23,7 +23,7 @@ import (
 )
 
 // trustWorld has four admitted cells that pin the root. Operators use the first, and the last is hostile. No cell
-// saves its ledger, so every boot verifies the store from scratch.
+// saves its trust store, so every boot verifies the store from scratch.
 type trustWorld struct {
 	*volumeWorld
 	honest  []*Node
@@ -34,7 +34,7 @@ func newTrustWorld(t *testing.T) *trustWorld {
 	w := &trustWorld{volumeWorld: newVolumeWorld(t, 1, 4, workload.FailoverDefault, 0)}
 	w.honest, w.hostile = w.nodes[:3], w.nodes[3]
 	root := trusttest.Key("root")
-	w.options.Configure = func(_ *Node, c *cell.Config) { c.Authority.Ledger = &trust.Ledger{Pinned: root, Root: root} }
+	w.options.Configure = func(_ *Node, c *cell.Config) { c.Authority.TrustStore = &trust.Store{Pinned: root, Root: root} }
 	w.put(w.nodes[0], trusttest.Roster("root", trust.ID(w.cluster), 1, "web")...)
 
 	for _, n := range w.nodes {
@@ -46,8 +46,8 @@ func newTrustWorld(t *testing.T) *trustWorld {
 	return w
 }
 
-func ledgerOf(n *Node) *trust.Ledger {
-	l, _ := n.cell.Authority().Ledger()
+func trustStoreOf(n *Node) *trust.Store {
+	l, _ := n.cell.Authority().TrustStore()
 	return l
 }
 
@@ -63,7 +63,7 @@ func (w *trustWorld) put(n *Node, all ...*trust.Statement) {
 }
 
 func (w *trustWorld) declare(subject string, value []byte, edits ...func(*trust.Statement)) *trust.Statement {
-	s := trusttest.Sign(ledgerOf(w.nodes[0]), "admin", subject, value, edits...)
+	s := trusttest.Sign(trustStoreOf(w.nodes[0]), "admin", subject, value, edits...)
 	w.put(w.nodes[0], s)
 	return s
 }
@@ -135,7 +135,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 	w.hostile.cell.Store().RaiseStable(w.future()) // spreads by anti-entropy
 	w.forge("spread.evil", evil)
 	w.forge("spread.web", nil)
-	for _, s := range ledgerOf(w.hostile).Statements() {
+	for _, s := range trustStoreOf(w.hostile).Statements() {
 		key := schema.PrefixTrust + s.Slot()
 		w.forge(key, nil)
 		w.send(wire.Record{Name: []byte(key), Context: w.future()})
@@ -144,7 +144,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 		w.forgeSigned(key, evil, altered.Encode()[:trust.ProofSize])
 	}
 
-	deletion := trusttest.Sign(ledgerOf(w.hostile), "evil", "spread.web", nil)
+	deletion := trusttest.Sign(trustStoreOf(w.hostile), "evil", "spread.web", nil)
 	w.forgeSigned(schema.PrefixTrust+current.Slot(), nil, deletion.Encode())
 	w.forgeSigned(schema.PrefixTrust+retired.Slot(), retired.Value, retired.Encode()[:trust.ProofSize])
 	w.pass(5 * time.Second)
@@ -201,7 +201,7 @@ func TestHostileMemberCannotDeleteAVolume(t *testing.T) {
 	var key string
 	w.hostile.Command(cell.Request{Code: api.CodeVolume, Payload: []byte(`{"name":"db-0","remove":true}`)},
 		func(r cell.Response) { key, _, _ = strings.Cut(r.Text, ":") })
-	w.put(w.hostile, trusttest.Sign(ledgerOf(w.hostile), "web", key, []byte("removed")))
+	w.put(w.hostile, trusttest.Sign(trustStoreOf(w.hostile), "web", key, []byte("removed")))
 	w.forge(key, []byte("removed"))
 	if w.pass(time.Minute); len(w.status().Volumes[0].Replicas) != 3 {
 		t.Fatalf("%+v", w.status().Volumes)
@@ -243,12 +243,12 @@ func TestOnlyAdmittedCellsGetWorkAndAFreezeStopsOnlyNewRevisions(t *testing.T) {
 	w := newTrustWorld(t)
 	v1 := w.declare("spread.web", Spec(5, "/bin/v1"), func(s *trust.Statement) { s.Freeze = 1 }).Value
 	w.declare(trust.SubjectFreeze, []byte("frozen"))
-	v2 := trusttest.Sign(ledgerOf(w.hostile), "web", "spread.web", Spec(5, "/bin/v2"))
+	v2 := trusttest.Sign(trustStoreOf(w.hostile), "web", "spread.web", Spec(5, "/bin/v2"))
 	joiner := w.AddNode()
 	joiner.Boot()
 	w.pass(5 * time.Second)
 	admission := trust.PrefixAdmit + joiner.ID().String()
-	w.put(w.hostile, v2, trusttest.Sign(ledgerOf(w.hostile), "evil", admission, []byte("admitted")))
+	w.put(w.hostile, v2, trusttest.Sign(trustStoreOf(w.hostile), "evil", admission, []byte("admitted")))
 	joiner.Connect(w.hostile)
 	w.runs(v1, w.honest...)
 	if m, known := w.nodes[0].cell.Host().Member(joiner.ID()); !known || m.InService || len(joiner.Running()) > 0 {
@@ -267,7 +267,7 @@ func TestConcurrentSignedEditsConflict(t *testing.T) {
 	w := newTrustWorld(t)
 	w.runs(w.declare("spread.web", Spec(4, "/bin/v1")).Value, w.nodes...)
 	w.Partition(func(i int) int { return i / 2 })
-	w.put(w.nodes[2], trusttest.Sign(ledgerOf(w.nodes[2]), "admin", "spread.web", Spec(4, "/bin/b"),
+	w.put(w.nodes[2], trusttest.Sign(trustStoreOf(w.nodes[2]), "admin", "spread.web", Spec(4, "/bin/b"),
 		func(s *trust.Statement) { s.Cell = 2 }))
 	w.declare("spread.web", Spec(4, "/bin/a1"))
 	w.declare("spread.web", Spec(4, "/bin/a2"))
@@ -284,7 +284,7 @@ func TestOnlyAnAdminRevokesACell(t *testing.T) {
 	w := newTrustWorld(t)
 	spec := w.declare("spread.web", Spec(3, "/bin/v1")).Value
 	revoke := func(from, target *Node, signer string) {
-		s := trusttest.Sign(ledgerOf(from), signer, trust.PrefixRevoke+target.ID().String(), []byte("revoked"))
+		s := trusttest.Sign(trustStoreOf(from), signer, trust.PrefixRevoke+target.ID().String(), []byte("revoked"))
 		if signer == "admin" {
 			payload, _ := json.Marshal(api.RevokeRequest{Cell: target.ID().String(), Authorization: s.Encode()})
 			callJSON[api.RevokeReply](t, from, cell.Request{Code: api.CodeRevoke, Payload: payload})

@@ -61,7 +61,7 @@ type Genesis struct {
 // NewGenesis returns the initial state of a control plane, with the workloads that a cell's ledger holds. A backup, which
 // may be nil, supplies the workloads of which the cell has an older revision or none. NewGenesis fails if the cell has
 // concurrent values for a workload.
-func NewGenesis(cell *trust.Ledger, backup *State) (*Genesis, error) {
+func NewGenesis(cell *trust.Store, backup *State) (*Genesis, error) {
 	bundle, _ := cell.Bundle() // has index 0 if there has been no control plane
 	g := &Genesis{Index: bundle.Index + 1, Workloads: map[string]Workload{}, Backup: backup}
 	for _, s := range cell.Statements() {
@@ -236,7 +236,7 @@ func (s *State) Bundle() trust.Bundle {
 
 // Drafts returns the state as unsigned statements for a roster: the bundle, and then the workloads that changed at or
 // after an index, in the order of their commits.
-func (s *State) Drafts(roster *trust.Ledger, from uint64) []*trust.Statement {
+func (s *State) Drafts(roster *trust.Store, from uint64) []*trust.Statement {
 	draft := func(subject string, w Workload) *trust.Statement {
 		return &trust.Statement{Subject: subject, Value: w.Value, Header: trust.Header{
 			Cluster: roster.Cluster, Epoch: roster.Epoch, Revision: w.Index, Floor: w.Index - 1,

@@ -38,7 +38,7 @@ func TestRestoreTakesTheHigherEpochAndIndex(t *testing.T) {
 		want         string
 	}{{5, 6, "cell"}, {6, 1, "cell"}, {5, 4, "backup"}, {4, 9, "backup"}} {
 		head := &trust.Statement{Subject: "spread.a", Value: []byte("cell"), Header: trust.Header{Epoch: c.epoch, Revision: c.index}}
-		g, err := NewGenesis(&trust.Ledger{Heads: map[string][]*trust.Statement{head.Subject: {head}}},
+		g, err := NewGenesis(&trust.Store{Heads: map[string][]*trust.Statement{head.Subject: {head}}},
 			&State{Epoch: 5, Index: 5, Workloads: map[string]Workload{head.Subject: {Index: 5, Value: []byte("backup")}}})
 		if err != nil || string(g.Workloads[head.Subject].Value) != c.want || g.Index <= 5 {
 			t.Errorf("%+v: %+v, %v", c, g, err)

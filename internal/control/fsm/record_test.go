@@ -14,7 +14,7 @@ import (
 
 func TestLedgerRecordsEachChangeOnceAcrossRestore(t *testing.T) {
 	statements := func(epoch uint64, deployers ...string) []*trust.Statement {
-		freeze := trusttest.Sign(&trust.Ledger{Epoch: epoch}, "admin", trust.SubjectFreeze, []byte("yes"))
+		freeze := trusttest.Sign(&trust.Store{Epoch: epoch}, "admin", trust.SubjectFreeze, []byte("yes"))
 		return append(trusttest.Roster("root", 0, epoch, deployers...), freeze)
 	}
 

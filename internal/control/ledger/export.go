@@ -31,7 +31,7 @@ type Checkpoint struct {
 }
 
 // Export returns JSON lines: a checkpoint signed with a member's key, the changes, and the observations.
-func (chains Chains) Export(key ed25519.PrivateKey, roster *trust.Ledger, time int64) ([]byte, error) {
+func (chains Chains) Export(key ed25519.PrivateKey, roster *trust.Store, time int64) ([]byte, error) {
 	member, _ := roster.Operator(trust.PublicKey(key))
 	c := Checkpoint{Time: time, Cluster: roster.Cluster, Epoch: roster.Epoch, Member: member.Name, Signer: trust.PublicKey(key),
 		Roster: slices.DeleteFunc(roster.Statements(), func(s *trust.Statement) bool { return !s.NeedsRoot() })}
@@ -65,7 +65,7 @@ func ParseCheckpoint(export []byte) (*Checkpoint, error) {
 }
 
 func (c Checkpoint) verify(root trust.Key) error {
-	roster := trust.Ledger{Root: root}
+	roster := trust.Store{Root: root}
 	for _, s := range c.Roster {
 		if s.Verify() == nil {
 			_, _ = roster.Add(s) // refuses the statements of earlier roots

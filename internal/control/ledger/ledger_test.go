@@ -16,8 +16,8 @@ import (
 var testKey = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 
 // rosterWith certifies testKey in a role. The root "old" has been replaced by "root".
-func rosterWith(role string, epoch uint64) *trust.Ledger {
-	l, next := &trust.Ledger{Root: trusttest.Key("old"), Cluster: 7}, trusttest.Key("root")
+func rosterWith(role string, epoch uint64) *trust.Store {
+	l, next := &trust.Store{Root: trusttest.Key("old"), Cluster: 7}, trusttest.Key("root")
 	l.Add(trusttest.Sign(l, "old", trust.SubjectRoot, next[:]))
 	for _, s := range trusttest.Roster("root", 7, epoch) {
 		l.Add(s)

@@ -46,7 +46,7 @@ func (r *Report) Sign(key ed25519.PrivateKey) {
 }
 
 // Verify checks that an admitted cell signed the report for the roster's control plane.
-func (r Report) Verify(roster *trust.Ledger) error {
+func (r Report) Verify(roster *trust.Store) error {
 	signature, cell := r.Signature, r.Cell().String()
 	r.Signature = nil
 	switch text, err := message("report", r); {

@@ -45,7 +45,7 @@ type Signed struct {
 }
 
 // Sign signs a document for a roster's cluster and epoch.
-func Sign(key ed25519.PrivateKey, roster *trust.Ledger, kind string, document any) (*Signed, error) {
+func Sign(key ed25519.PrivateKey, roster *trust.Store, kind string, document any) (*Signed, error) {
 	body, err := json.Marshal(document)
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func Sign(key ed25519.PrivateKey, roster *trust.Ledger, kind string, document an
 func (s *Signed) Digest() trust.Digest { return sha256.Sum256(s.Body) }
 
 // Open verifies that a key in the roster signed the document, and decodes it. The caller checks the signer's role.
-func (s *Signed) Open(roster *trust.Ledger, kind string, document any) (trust.Operator, error) {
+func (s *Signed) Open(roster *trust.Store, kind string, document any) (trust.Operator, error) {
 	if digest := s.Digest(); s.Seal == nil || s.Seal.Subject != kind || !bytes.Equal(s.Seal.Value, digest[:]) ||
 		s.Seal.Verify() != nil {
 		return trust.Operator{}, errors.New("the document was altered after it was signed")

@@ -1,4 +1,4 @@
-// Package trustfile reads the root key that a host pins, and stores a daemon's ledger of verified statements.
+// Package trustfile reads the root key that a host pins, and stores a daemon's trust store of verified statements.
 package trustfile
 
 import (
@@ -19,7 +19,7 @@ import (
 // PolicyName is the name of the policy file in the configuration directory.
 const PolicyName = "trust.policy"
 
-const ledgerName = "trust.ledger"
+const trustStoreName = "trust.ledger"
 
 // Policy is the content of the policy file.
 type Policy struct {
@@ -70,18 +70,18 @@ type Files struct {
 	policy  *policyfile.File[Policy] // nil on a host that never had the file
 }
 
-// Open returns the saved ledger, or an empty one. options locates the policy and the daemon's state directory.
-func Open(options policyfile.Options) (*Files, *trust.Ledger) {
+// Open returns the saved trust store, or an empty one. options locates the policy and the daemon's state directory.
+func Open(options policyfile.Options) (*Files, *trust.Store) {
 	options.SavedName, options.Audit = PolicyName+".last", nil
-	ledger := new(trust.Ledger)
-	if text, err := os.ReadFile(filepath.Join(options.Directory, ledgerName)); err == nil {
-		if err := json.Unmarshal(text, ledger); err != nil {
-			slog.Error("the trust ledger is corrupt; rebuilding it from the cluster", "error", err)
-			ledger = new(trust.Ledger)
+	trustStore := new(trust.Store)
+	if text, err := os.ReadFile(filepath.Join(options.Directory, trustStoreName)); err == nil {
+		if err := json.Unmarshal(text, trustStore); err != nil {
+			slog.Error("the trust store is corrupt; rebuilding it from the cluster", "error", err)
+			trustStore = new(trust.Store)
 		}
 	}
 
-	return &Files{options: options}, ledger
+	return &Files{options: options}, trustStore
 }
 
 // Pin reads the policy. While it is invalid or removed, Pin returns the last valid root and an error.
@@ -106,11 +106,11 @@ func (f *Files) Limits() trust.Limits {
 	return f.policy.Policy().Limits
 }
 
-// Save stores the ledger durably.
-func (f *Files) Save(ledger *trust.Ledger) error {
-	text, err := json.Marshal(ledger)
+// Save stores the trust store durably.
+func (f *Files) Save(trustStore *trust.Store) error {
+	text, err := json.Marshal(trustStore)
 	if err != nil {
 		return err
 	}
-	return safepath.WriteFile(filepath.Join(f.options.Directory, ledgerName), text, 0o600)
+	return safepath.WriteFile(filepath.Join(f.options.Directory, trustStoreName), text, 0o600)
 }

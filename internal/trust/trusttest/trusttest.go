@@ -19,7 +19,7 @@ func Private(name string) ed25519.PrivateKey {
 func Key(name string) trust.Key { return trust.PublicKey(Private(name)) }
 
 // Sign returns a statement that supersedes those in l. edits run before signing.
-func Sign(l *trust.Ledger, signer, subject string, value []byte, edits ...func(*trust.Statement)) *trust.Statement {
+func Sign(l *trust.Store, signer, subject string, value []byte, edits ...func(*trust.Statement)) *trust.Statement {
 	s := &trust.Statement{Subject: subject, Value: value,
 		Header: trust.Header{Cluster: l.Cluster, Epoch: l.Epoch, Cell: 1, Revision: 1}}
 	s.Supersede(l.Heads[subject])
@@ -38,7 +38,7 @@ func Sign(l *trust.Ledger, signer, subject string, value []byte, edits ...func(*
 
 // Roster returns a roster with the admin "admin". Each of the deployers may use its own name as a prefix.
 func Roster(root string, cluster trust.ID, epoch uint64, deployers ...string) []*trust.Statement {
-	l := &trust.Ledger{Cluster: cluster, Epoch: epoch}
+	l := &trust.Store{Cluster: cluster, Epoch: epoch}
 	operators := []trust.Operator{{Name: "admin", Role: trust.RoleAdmin}}
 	for _, name := range deployers {
 		operators = append(operators, trust.Operator{Name: name, Role: trust.RoleDeploy, Prefixes: []string{name}})
@@ -56,7 +56,7 @@ func Roster(root string, cluster trust.ID, epoch uint64, deployers ...string) []
 
 // ControlRoster is like Roster, with the root "root", the deployer "web" and a control plane of the named members.
 func ControlRoster(cluster trust.ID, epoch uint64, plane trust.Digest, members ...string) []*trust.Statement {
-	l, all := &trust.Ledger{Cluster: cluster, Epoch: epoch}, Roster("root", cluster, epoch, "web")
+	l, all := &trust.Store{Cluster: cluster, Epoch: epoch}, Roster("root", cluster, epoch, "web")
 	value, _ := canonjson.Marshal(trust.Control{Plane: plane, Members: len(members)})
 	all[0] = Sign(l, "root", trust.SubjectRoster, value)
 	for _, name := range members {

@@ -1,7 +1,7 @@
 // Package authority is the controller that enforces operator signatures after "colloid trust init".
 //
 // Statements replicate in keys of their own, where a merge checks only the signature. The controller feeds them to a
-// trust.Ledger and presents its heads to the rest of the cell in place of the registers of workloads and volume
+// trust.Store and presents its heads to the rest of the cell in place of the registers of workloads and volume
 // removals. Those registers are then never read, so forging their values, tombstones or contexts has no effect.
 package authority
 
@@ -43,12 +43,12 @@ type Host interface {
 
 // Config holds the controller's saved state and its observer. All fields are optional.
 type Config struct {
-	Ledger   *trust.Ledger // with the host's pin applied
-	Limits   trust.Limits
-	Accepted func(*trust.Statement)
+	TrustStore *trust.Store // with the host's pin applied
+	Limits     trust.Limits
+	Accepted   func(*trust.Statement)
 }
 
-// refusal is a stored statement that the ledger has not accepted.
+// refusal is a stored statement that the trust store has not accepted.
 type refusal struct {
 	*trust.Statement
 	reason error
@@ -61,11 +61,11 @@ type Controller struct {
 	host     Host
 	accepted func(*trust.Statement)
 
-	ledger        *trust.Ledger
+	trustStore    *trust.Store
 	pinError      error
 	version       uint64
 	active        bool // a root key is known, so operators sign
-	hasAdmissions bool // the ledger has at least one
+	hasAdmissions bool // the trust store has at least one
 	notifyDue     bool // Republish and MembershipChanged are due
 	deferred      bool // statements are waiting for the first sync to finish, or are being replayed after it
 	started       clock.Instant
@@ -89,10 +89,10 @@ type Controller struct {
 
 // New returns a controller. Register it before the controllers that read workloads.
 func New(host Host, config Config) *Controller {
-	c := &Controller{host: host, ledger: config.Ledger, accepted: config.Accepted, transitionEnds: clock.Never}
+	c := &Controller{host: host, trustStore: config.TrustStore, accepted: config.Accepted, transitionEnds: clock.Never}
 	c.bundles.limits, c.offerExpires = config.Limits, clock.Never
-	if c.ledger == nil {
-		c.ledger = new(trust.Ledger)
+	if c.trustStore == nil {
+		c.trustStore = new(trust.Store)
 	}
 	return c
 }
@@ -108,18 +108,20 @@ func (c *Controller) Registration() controller.Registration {
 	}
 }
 
-// Ledger returns the ledger, which the caller must not modify, and a number that changes with it.
-func (c *Controller) Ledger() (ledger *trust.Ledger, version uint64) { return c.ledger, c.version }
+// TrustStore returns the trust store, which the caller must not modify, and a number that changes with it.
+func (c *Controller) TrustStore() (trustStore *trust.Store, version uint64) {
+	return c.trustStore, c.version
+}
 
 // Reset implements controller.Controller.
 func (c *Controller) Reset() {
-	if cluster := trust.ID(c.host.Self().Cluster); c.ledger.Cluster != cluster {
-		c.ledger = &trust.Ledger{Pinned: c.ledger.Pinned, Root: c.ledger.Pinned, Cluster: cluster}
+	if cluster := trust.ID(c.host.Self().Cluster); c.trustStore.Cluster != cluster {
+		c.trustStore = &trust.Store{Pinned: c.trustStore.Pinned, Root: c.trustStore.Pinned, Cluster: cluster}
 	}
 
 	c.registers, c.refused, c.hasAdmissions = map[string]crdt.Register{}, map[string]refusal{}, false
-	c.active, c.started, c.transitionEnds, c.previous = !c.ledger.Root.IsZero(), c.host.Now(), clock.Never, nil
-	for _, subject := range slices.Sorted(maps.Keys(c.ledger.Heads)) {
+	c.active, c.started, c.transitionEnds, c.previous = !c.trustStore.Root.IsZero(), c.host.Now(), clock.Never, nil
+	for _, subject := range slices.Sorted(maps.Keys(c.trustStore.Heads)) {
 		c.project(subject)
 	}
 
@@ -129,17 +131,17 @@ func (c *Controller) Reset() {
 // SetPin applies host policy. While err is set, no new signed revision of a workload takes effect. err does not block
 // the unsigned revisions of a cell that knows no root key. Call it inside Cell.Do.
 func (c *Controller) SetPin(root trust.Key, err error) {
-	if root == c.ledger.Pinned && fmt.Sprint(err) == fmt.Sprint(c.pinError) {
+	if root == c.trustStore.Pinned && fmt.Sprint(err) == fmt.Sprint(c.pinError) {
 		return
 	}
 
-	c.ledger.Pin(root)
+	c.trustStore.Pin(root)
 	c.pinError = err
 	c.version++
 	c.activate()
 
 	// A pin was removed before any statement was accepted, so it was a mistake. The unsigned registers apply again.
-	if c.active && c.ledger.Root.IsZero() && len(c.ledger.Heads) == 0 {
+	if c.active && c.trustStore.Root.IsZero() && len(c.trustStore.Heads) == 0 {
 		c.active = false
 		clear(c.registers)
 		c.host.Store().Walk("", func(r crdt.Register) bool { c.host.Reread(string(r.Name())); return true })
@@ -150,7 +152,7 @@ func (c *Controller) SetPin(root trust.Key, err error) {
 
 func (c *Controller) decode(raw []byte) (*trust.Statement, error) {
 	s, err := trust.Decode(raw)
-	if err == nil && s.Cluster != c.ledger.Cluster {
+	if err == nil && s.Cluster != c.trustStore.Cluster {
 		return nil, errors.New("the statement belongs to another cluster")
 	}
 	return s, err
@@ -181,8 +183,8 @@ func (c *Controller) syncing() bool {
 
 // KeyChanged implements controller.Controller.
 func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
-	if c.ledger.Epoch == 0 && c.syncing() {
-		// The ledger has no roster yet, and the first to arrive may be an old one, which would admit the statements of
+	if c.trustStore.Epoch == 0 && c.syncing() {
+		// The trust store has no roster yet, and the first to arrive may be an old one, which would admit the statements of
 		// operators who have since been removed. Tick replays the statements after the sync.
 		c.deferred = true
 		return
@@ -212,7 +214,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 	}
 }
 
-// replay offers the ledger every stored statement.
+// replay offers the trust store every stored statement.
 func (c *Controller) replay() {
 	defer func() { c.deferred, c.notifyDue = false, true }()
 	c.host.Store().Walk(schema.PrefixTrust, func(r crdt.Register) bool {
@@ -224,25 +226,25 @@ func (c *Controller) replay() {
 	c.retry()
 }
 
-// retry offers the ledger the refused statements again.
+// retry offers the trust store the refused statements again.
 func (c *Controller) retry() {
 	order := func(a, b refusal) int { return trust.Compare(a.Statement, b.Statement) }
 
 	// A new root key or a newly verified bundle may admit statements that came earlier in the same pass.
 	for again := true; again; {
-		root, verified := c.ledger.Root, c.bundles.verified
+		root, verified := c.trustStore.Root, c.bundles.verified
 		for _, r := range slices.SortedFunc(maps.Values(c.refused), order) {
 			c.add(r.Statement, false)
 		}
-		again = root != c.ledger.Root || verified != c.bundles.verified
+		again = root != c.trustStore.Root || verified != c.bundles.verified
 	}
 }
 
-// add offers the ledger a statement, and reports whether the ledger changed. A refused statement is kept for retry.
+// add offers the trust store a statement, and reports whether the trust store changed. A refused statement is kept for retry.
 // fresh is set if the statement has just arrived, and not with a sync; only then is the time of a refusal recorded.
 func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
-	if s.Subject == trust.SubjectRoster && s.Epoch > 0 && c.ledger.Root.IsZero() {
-		c.ledger.Root = s.Signer // without a pin, trust on first use
+	if s.Subject == trust.SubjectRoster && s.Epoch > 0 && c.trustStore.Root.IsZero() {
+		c.trustStore.Root = s.Signer // without a pin, trust on first use
 		c.activate()
 	}
 
@@ -251,7 +253,7 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 		members = c.admittedMembers()
 	}
 
-	replaced := c.ledger.Heads[s.Subject]
+	replaced := c.trustStore.Heads[s.Subject]
 	changed, err := c.addUnlessBlocked(s)
 	if err != nil {
 		c.refuse(s, err, fresh)
@@ -301,22 +303,22 @@ func (c *Controller) admittedMembers() (ids []wire.CellID) {
 	return ids
 }
 
-// addUnlessBlocked adds s to the ledger, unless it is a workload that a faulty pin or a hold blocks.
+// addUnlessBlocked adds s to the trust store, unless it is a workload that a faulty pin or a hold blocks.
 func (c *Controller) addUnlessBlocked(s *trust.Statement) (changed bool, err error) {
 	if c.pinError != nil && s.IsWorkload() {
 		return false, c.pinError
 	}
-	if c.bundles.holds(s) && !c.ledger.Obsolete(s) {
+	if c.bundles.holds(s) && !c.trustStore.Obsolete(s) {
 		// A statement that is also unauthorized is refused for that reason.
-		return false, cmp.Or(c.ledger.Authorize(s), errHeld)
+		return false, cmp.Or(c.trustStore.Authorize(s), errHeld)
 	}
-	return c.ledger.Add(s)
+	return c.trustStore.Add(s)
 }
 
 // refuse keeps s for retry. It records the time only for a refusal that should raise an alarm; see add for fresh.
 func (c *Controller) refuse(s *trust.Statement, reason error, fresh bool) {
 	r := refusal{Statement: s, reason: reason, since: c.refused[s.Slot()].since}
-	pastEpoch := s.Epoch < c.ledger.Epoch
+	pastEpoch := s.Epoch < c.trustStore.Epoch
 	inTransition := c.transitionEnds != clock.Never
 	overtakenByRoster := pastEpoch && inTransition && !c.fromEarlierPlane(s)
 
@@ -333,7 +335,7 @@ func (c *Controller) refuse(s *trust.Statement, reason error, fresh bool) {
 
 // activate stops reading the unsigned registers. Their current values stay visible during the transition.
 func (c *Controller) activate() {
-	if c.active || c.ledger.Root.IsZero() {
+	if c.active || c.trustStore.Root.IsZero() {
 		return
 	}
 
@@ -347,7 +349,7 @@ func (c *Controller) activate() {
 	c.active, c.transitionEnds = true, c.host.Now().Add(transition)
 }
 
-// project makes the ledger's current statements about a subject visible to the cell. A workload or a volume removal
+// project makes the trust store's current statements about a subject visible to the cell. A workload or a volume removal
 // becomes a register with one entry for each distinct statement. Any other subject, such as an admission, has no
 // register and may change the membership instead.
 func (c *Controller) project(subject string) {
@@ -359,7 +361,7 @@ func (c *Controller) project(subject string) {
 	}
 
 	var entries []byte
-	heads := c.ledger.Heads[subject]
+	heads := c.trustStore.Heads[subject]
 	for i, s := range heads {
 		same := func(o *trust.Statement) bool {
 			return o.Cell == s.Cell && o.Stamp == s.Stamp && slices.Equal(o.Value, s.Value)
@@ -422,7 +424,7 @@ func (c *Controller) endTransition() {
 	c.transitionEnds, c.previous = clock.Never, nil
 	c.notifyDue = true
 	for _, key := range slices.Sorted(maps.Keys(c.registers)) {
-		if c.ledger.Heads[key] == nil && c.ledger.Epoch != 0 {
+		if c.trustStore.Heads[key] == nil && c.trustStore.Epoch != 0 {
 			delete(c.registers, key)
 			c.host.Reread(key)
 		}
@@ -437,7 +439,7 @@ func (c *Controller) Registers() map[string]crdt.Register { return c.registers }
 
 // Permits implements controller.Authority.
 func (c *Controller) Permits(key string, spec []byte) bool {
-	return !c.requiresSignatures() || c.ledger.Permits(key, spec) == nil
+	return !c.requiresSignatures() || c.trustStore.Permits(key, spec) == nil
 }
 
 // requiresSignatures reports whether the cluster has a root key, or may have one among the deferred statements.
@@ -448,26 +450,26 @@ func (c *Controller) Admitted(id wire.CellID) bool {
 	if !c.hasAdmissions || slices.Contains(c.previous, id) {
 		return true
 	}
-	heads := c.ledger.Heads[trust.PrefixAdmit+id.String()]
+	heads := c.trustStore.Heads[trust.PrefixAdmit+id.String()]
 	// Comparing with this cell's own admission, and not the roster, lets a cell finish an interrupted sync.
-	own := c.ledger.Heads[trust.PrefixAdmit+c.host.Self().ID.String()]
+	own := c.trustStore.Heads[trust.PrefixAdmit+c.host.Self().ID.String()]
 	return len(heads) > 0 && (len(own) == 0 || heads[0].Epoch >= own[0].Epoch)
 }
 
-// ProvesRevocation reports whether statement is an admin's revocation of a cell, and adds it to the ledger if so. A
+// ProvesRevocation reports whether statement is an admin's revocation of a cell, and adds it to the trust store if so. A
 // revocation carries its statement, because a cell that was offline receives it before it can sync.
 func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
 	s, err := c.decode(statement)
-	if err != nil || s.Subject != trust.PrefixRevoke+id.String() || c.ledger.Authorize(s) != nil {
+	if err != nil || s.Subject != trust.PrefixRevoke+id.String() || c.trustStore.Authorize(s) != nil {
 		return false
 	}
 	c.add(s, false)
 	return true
 }
 
-// MayRevoke reports whether the revocation of a cell is in the ledger, or needs no signature.
+// MayRevoke reports whether the revocation of a cell is in the trust store, or needs no signature.
 func (c *Controller) MayRevoke(id wire.CellID) bool {
-	return !c.requiresSignatures() || c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil
+	return !c.requiresSignatures() || c.trustStore.Heads[trust.PrefixRevoke+id.String()] != nil
 }
 
 // UnknownSigner reports whether a stored statement was refused, and neither the root nor an operator has signed it.
@@ -476,15 +478,15 @@ func (c *Controller) UnknownSigner(name []byte) bool {
 	if !refused {
 		return false
 	}
-	_, listed := c.ledger.Operator(r.Signer)
-	return !listed && r.Signer != c.ledger.Root
+	_, listed := c.trustStore.Operator(r.Signer)
+	return !listed && r.Signer != c.trustStore.Root
 }
 
 // Credentials returns the keys of the statements that a peer needs before it can judge statements about the given
 // subjects, followed by the keys of those statements.
 func (c *Controller) Credentials(subjects []string) (names []string) {
 	var statements []*trust.Statement
-	for subject, heads := range c.ledger.Heads {
+	for subject, heads := range c.trustStore.Heads {
 		signedByRoot := len(heads) > 0 && heads[0].NeedsRoot()
 		if signedByRoot || slices.Contains(subjects, subject) {
 			statements = append(statements, heads...)
@@ -505,7 +507,7 @@ func (c *Controller) Authorizes(e crdt.Entry) bool {
 	if err != nil || !c.active {
 		return false
 	}
-	return !s.IsWorkload() && c.ledger.Authorize(s) == nil
+	return !s.IsWorkload() && c.trustStore.Authorize(s) == nil
 }
 
 // Deferred reports whether stored statements are waiting for the first sync to finish.
@@ -513,7 +515,7 @@ func (c *Controller) Deferred() bool { return c.deferred }
 
 // MayRestore reports whether requests from a cell may overwrite or discard the data of volumes.
 func (c *Controller) MayRestore(id wire.CellID) bool {
-	return !c.active || slices.ContainsFunc(c.ledger.Heads[trust.PrefixRestore+id.String()], func(s *trust.Statement) bool {
+	return !c.active || slices.ContainsFunc(c.trustStore.Heads[trust.PrefixRestore+id.String()], func(s *trust.Statement) bool {
 		until, _ := strconv.ParseInt(string(s.Value), 10, 64)
 		return c.host.Wall().Unix() < until
 	})
@@ -525,13 +527,13 @@ func (c *Controller) Open(key string, statement []byte) (value []byte, write fun
 	switch {
 	case err != nil:
 		return nil, nil, err
-	case s.Subject != key || c.ledger.Obsolete(s):
+	case s.Subject != key || c.trustStore.Obsolete(s):
 		return nil, nil, errors.New("a newer signed revision has retired this one")
 	case c.pinError != nil:
 		return nil, nil, c.pinError
 	}
 
-	return s.Value, func(done func(error)) { c.store(s, done) }, c.ledger.Authorize(s)
+	return s.Value, func(done func(error)) { c.store(s, done) }, c.trustStore.Authorize(s)
 }
 
 func (c *Controller) store(s *trust.Statement, done func(error)) {
@@ -563,9 +565,9 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 	})
 }
 
-// viewCommand returns the ledger, reduced to the subjects with the given prefix and the statements that govern them.
+// viewCommand returns the trust store, reduced to the subjects with the given prefix and the statements that govern them.
 func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)) {
-	// Refuse only while the ledger may be incomplete, and not for as long as the cell is booting: a hostile member can
+	// Refuse only while the trust store may be incomplete, and not for as long as the cell is booting: a hostile member can
 	// keep a cell booting, and its revocation begins with this command.
 	if !c.host.HasState() || c.deferred {
 		reply(controller.Syncing())
@@ -573,7 +575,7 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 	}
 
 	self := c.host.Self()
-	view := trust.View{Ledger: *c.ledger.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked,
+	view := trust.View{Store: *c.trustStore.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked,
 		Skewed: c.bundles.enabled && c.mostCellsSkewed()}
 	for other, heads := range view.Heads {
 		if !strings.HasPrefix(other, string(subject)) && !heads[0].Governs() {

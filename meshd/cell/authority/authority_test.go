@@ -50,7 +50,7 @@ func roster(root string, epoch uint64, deployers ...string) []*trust.Statement {
 }
 
 func (c *testCell) sign(signer, subject, value string, edits ...func(*trust.Statement)) *trust.Statement {
-	return trusttest.Sign(c.authority.ledger, signer, subject, []byte(value), edits...)
+	return trusttest.Sign(c.authority.trustStore, signer, subject, []byte(value), edits...)
 }
 
 // receive delivers statements as a peer would.
@@ -142,7 +142,7 @@ func TestSyncingCellIgnoresStatementsOfAReplacedRoster(t *testing.T) {
 	c.receive(roster("root", 2)...)
 	c.Local.Booting, c.Local.Authoritative, c.Local.MayStart = false, true, true
 	c.Run(time.Second)
-	if epoch := c.authority.ledger.Epoch; epoch != 2 {
+	if epoch := c.authority.trustStore.Epoch; epoch != 2 {
 		t.Errorf("the epoch is %d, want 2", epoch)
 	}
 

@@ -105,12 +105,12 @@ func (c *Controller) Stopped() bool { return c.bundles.verdict.stop }
 // revisions that it covers from a hold, unless the clocks disagree and this cell is past its start.
 func (c *Controller) bundleChanged() {
 	j, now := &c.bundles, c.host.Now()
-	if enabled := c.ledger.Controlled(); enabled != j.enabled {
+	if enabled := c.trustStore.Controlled(); enabled != j.enabled {
 		// Start over, so that the first bundle has the whole maximum age to arrive.
 		*j = bundleJudge{limits: j.limits, verdict: j.verdict, enabled: enabled, last: sample{at: now}}
 	}
 
-	if bundle, epoch := c.ledger.Bundle(); j.enabled && epoch == c.ledger.Epoch {
+	if bundle, epoch := c.trustStore.Bundle(); j.enabled && epoch == c.trustStore.Epoch {
 		j.arrived(sample{now, c.host.Wall().Sub(time.UnixMilli(bundle.Time))})
 		// A stale bundle still proves that its revisions were committed. A host that was offline needs them for failover,
 		// as does a host that starts with a wrong clock.
@@ -129,7 +129,7 @@ func (c *Controller) judgeBundle() {
 	}
 }
 
-// releaseHeld offers the ledger the statements that a hold has refused.
+// releaseHeld offers the trust store the statements that a hold has refused.
 func (c *Controller) releaseHeld() {
 	for _, r := range c.refused {
 		if r.reason == errHeld && !c.bundles.holds(r.Statement) {
@@ -178,11 +178,11 @@ func (v verdict) holdReport() []byte {
 // cell that reports a hold.
 func (c *Controller) bundleStatus(alarm func(api.Alarm)) *api.BundleStatus {
 	j := &c.bundles
-	bundle, epoch := c.ledger.Bundle()
+	bundle, epoch := c.trustStore.Bundle()
 	status := &api.BundleStatus{
-		Epoch: epoch, Index: bundle.Index, Trusted: epoch == c.ledger.Epoch && c.pinError == nil,
-		Complete: bundle.Digest == trust.DigestRevisions(c.ledger.Revisions()),
-		Fresh:    epoch == c.ledger.Epoch && !j.verdict.stale, Skewed: j.verdict.skewed,
+		Epoch: epoch, Index: bundle.Index, Trusted: epoch == c.trustStore.Epoch && c.pinError == nil,
+		Complete: bundle.Digest == trust.DigestRevisions(c.trustStore.Revisions()),
+		Fresh:    epoch == c.trustStore.Epoch && !j.verdict.stale, Skewed: j.verdict.skewed,
 		AgeMilliseconds: c.host.Now().Sub(j.last.at).Milliseconds(), SkewMilliseconds: j.last.offset.Milliseconds(),
 	}
 	if j.verdict.stop {

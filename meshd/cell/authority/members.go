@@ -47,7 +47,7 @@ func (c *Controller) offerOf(id wire.CellID) (offer api.ControlOffer) {
 // ControlAddress returns the address of the controld with a key, or "" if none is known. The address that an admitted
 // cell offers is more recent than the one in the roster, so it comes first. The caller authenticates the key.
 func (c *Controller) ControlAddress(key trust.Key) (address string) {
-	member, listed := c.ledger.Operator(key)
+	member, listed := c.trustStore.Operator(key)
 	for m := range c.host.Members() {
 		offer := c.offerOf(m.ID)
 		if offer.Key != key.String() || m.State == schema.Gone {
@@ -76,17 +76,17 @@ func (c *Controller) publishCommand(payload []byte, reply func(controller.Respon
 	}
 
 	// Both the leader and the CLI publish each statement, so a repeat succeeds.
-	if c.ledger.Reached(s) {
+	if c.trustStore.Reached(s) {
 		reply(controller.Response{})
 		return
 	}
-	if signer, _ := c.ledger.Operator(s.Signer); signer.Role != trust.RoleControl || s.Epoch != c.ledger.Epoch {
+	if signer, _ := c.trustStore.Operator(s.Signer); signer.Role != trust.RoleControl || s.Epoch != c.trustStore.Epoch {
 		reply(controller.Failure(api.ErrorBusy, "the signer is not a control plane member in this cell's roster"))
 		return
 	}
 
 	inEffect := func() bool {
-		return slices.ContainsFunc(c.ledger.Heads[s.Subject], func(head *trust.Statement) bool { return head.Stamp == s.Stamp })
+		return slices.ContainsFunc(c.trustStore.Heads[s.Subject], func(head *trust.Statement) bool { return head.Stamp == s.Stamp })
 	}
 
 	// The previous spec enters the revision history only if this write puts the statement into effect, which a hold can
@@ -110,12 +110,12 @@ func (c *Controller) publishCommand(payload []byte, reply func(controller.Respon
 
 // memberAlarms raises at most one alarm for each member of the control plane.
 func (c *Controller) memberAlarms(alarm func(api.Alarm)) {
-	for _, member := range c.ledger.Members() {
+	for _, member := range c.trustStore.Members() {
 		id := wire.CellID(member.Cell())
 		cell, _ := c.host.Member(id)
 		name := fmt.Sprintf("the control plane member on cell %v", id)
 		switch offer := c.offerOf(id); {
-		case c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil:
+		case c.trustStore.Heads[trust.PrefixRevoke+id.String()] != nil:
 			alarm(api.AlarmControlMemberRevoked.Critical(name+" can still sign workloads, although its cell is revoked",
 				"run `colloid cluster control remove`, or `colloid cluster control restore` if the host was compromised").ForCell(id))
 		case offer.Key == "" || cell.State == schema.Dead || cell.State == schema.Gone:
@@ -137,8 +137,8 @@ func (c *Controller) memberAlarms(alarm func(api.Alarm)) {
 // fromEarlierPlane reports whether s is a workload of a past epoch in a cluster that has used a control plane. Replaced
 // members keep committing behind a partition, so such a change may have been acknowledged and never adopted.
 func (c *Controller) fromEarlierPlane(s *trust.Statement) bool {
-	if !s.IsWorkload() || s.Epoch >= c.ledger.Epoch {
+	if !s.IsWorkload() || s.Epoch >= c.trustStore.Epoch {
 		return false
 	}
-	return c.bundles.enabled || c.ledger.Heads[trust.SubjectBundle] != nil
+	return c.bundles.enabled || c.trustStore.Heads[trust.SubjectBundle] != nil
 }

@@ -16,7 +16,7 @@ func rootKey(id wire.CellID) string { return schema.PrefixHealth + id.String() +
 // Republish implements controller.Controller.
 func (c *Controller) Republish() {
 	if self := c.host.Self().ID; c.active {
-		c.host.Publish(rootKey(self), c.ledger.Root[:])
+		c.host.Publish(rootKey(self), c.trustStore.Root[:])
 		c.host.Publish(holdKey(self), c.bundles.verdict.holdReport())
 		c.host.Publish(api.ControlOfferKey(self.String()), c.offer)
 	}

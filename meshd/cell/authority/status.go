@@ -30,12 +30,12 @@ func (c *Controller) Unsigned(name []byte) {
 
 // Explain implements controller.Authority.
 func (c *Controller) Explain(key string) (checks []api.AdmissionCheck) {
-	heads := c.ledger.Heads[key]
+	heads := c.trustStore.Heads[key]
 	if len(heads) == 0 {
 		return []api.AdmissionCheck{{Name: "signature", Detail: "no operator has signed this workload"}}
 	}
 
-	for _, check := range c.ledger.Checks(heads[len(heads)-1]) {
+	for _, check := range c.trustStore.Checks(heads[len(heads)-1]) {
 		if !check.Passed {
 			check.Detail += "; the revision was verified earlier and keeps running"
 		}
@@ -56,7 +56,7 @@ func (c *Controller) Status(status *api.Status) {
 		return
 	}
 
-	switch l := c.ledger; {
+	switch l := c.trustStore; {
 	case c.pinError != nil:
 		alarm(api.AlarmPolicyInvalid.Critical(c.pinError.Error(),
 			"repair trust.policy; verified revisions keep running").ForItem("trust"))
@@ -85,9 +85,9 @@ func (c *Controller) Status(status *api.Status) {
 	c.refusalAlarm(alarm)
 
 	// After the transition, every workload should have been signed again for the current roster.
-	for _, s := range c.ledger.Statements() {
+	for _, s := range c.trustStore.Statements() {
 		isSpec := s.IsWorkload() && len(s.Value) > 0
-		if isSpec && s.Epoch < c.ledger.Epoch && c.transitionEnds == clock.Never {
+		if isSpec && s.Epoch < c.trustStore.Epoch && c.transitionEnds == clock.Never {
 			hint := "review it, then restart or delete it from this cell"
 			if status.Control != nil && !status.Control.Trusted {
 				hint = "the control plane signs it again once it has a quorum: see `colloid cluster control status`"
@@ -104,7 +104,7 @@ func (c *Controller) refusalAlarm(alarm func(api.Alarm)) {
 	now := c.host.Now()
 	for _, slot := range slices.Sorted(maps.Keys(c.refused)) {
 		r := c.refused[slot]
-		if !r.alarmDue(now) || c.ledger.Obsolete(r.Statement) {
+		if !r.alarmDue(now) || c.trustStore.Obsolete(r.Statement) {
 			continue
 		}
 		if !c.fromEarlierPlane(r.Statement) {
@@ -114,7 +114,7 @@ func (c *Controller) refusalAlarm(alarm func(api.Alarm)) {
 		}
 
 		// A change from an earlier epoch is lost only if no later revision has replaced it.
-		if heads := c.ledger.Heads[r.Subject]; len(heads) == 0 || heads[0].Stamp < r.Stamp {
+		if heads := c.trustStore.Heads[r.Subject]; len(heads) == 0 || heads[0].Stamp < r.Stamp {
 			alarm(api.AlarmTrustChangeIgnored.Critical(
 				"discarded a change of "+r.Subject+" from an earlier epoch of the control plane",
 				hintIgnored))
@@ -134,7 +134,7 @@ func (c *Controller) clusterAlarms(alarm func(api.Alarm)) {
 	if c.bundles.enabled {
 		c.memberAlarms(alarm)
 	}
-	if c.ledger.Frozen() {
+	if c.trustStore.Frozen() {
 		alarm(api.AlarmTrustFrozen.Warning("the cluster is frozen and admits no new revision",
 			"end the freeze with `colloid trust unfreeze`"))
 	}

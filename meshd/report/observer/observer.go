@@ -64,7 +64,7 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 
 // Sample adds the changes since the previous call to the outbox. It returns false, and does nothing, while the cell
 // is booting or the cluster has no control plane.
-func (c *Controller) Sample(roster *trust.Ledger) bool {
+func (c *Controller) Sample(roster *trust.Store) bool {
 	c.enabled = roster.Controlled() && !c.host.Self().Booting
 	if !c.enabled {
 		return false
@@ -93,7 +93,7 @@ func (c *Controller) Sample(roster *trust.Ledger) bool {
 
 // observe returns the present detail of each topic, by "KIND SUBJECT". The topics are the bundle that this host has
 // accepted, its instances and denials, and the cells that have failed.
-func (c *Controller) observe(roster *trust.Ledger) map[string]string {
+func (c *Controller) observe(roster *trust.Store) map[string]string {
 	// The accepted index advances only when this host has every revision of a bundle.
 	current := map[string]string{"state": c.Outbox.Known["state"]}
 	if bundle, epoch := roster.Bundle(); epoch == roster.Epoch && bundle.Digest == trust.DigestRevisions(roster.Revisions()) {

@@ -29,7 +29,7 @@ func (h *fakeHost) Members() iter.Seq[controller.Member] {
 }
 
 func TestOnlyChangesAreObserved(t *testing.T) {
-	host, roster := &fakeHost{peer: schema.Alive}, &trust.Ledger{Heads: map[string][]*trust.Statement{}}
+	host, roster := &fakeHost{peer: schema.Alive}, &trust.Store{Heads: map[string][]*trust.Statement{}}
 	declare := func(subject string, document any) {
 		value, _ := json.Marshal(document)
 		roster.Heads[subject] = []*trust.Statement{{Subject: subject, Value: value}}

@@ -40,9 +40,9 @@ type Observers struct {
 // Client is meshd's client of runnerd. Its methods must be called on the event loop.
 type Client struct {
 	MeshPort uint16 // meshd's UDP port
-	// Ledger returns the statements in effect, and DigestKey the key of environment digests. Both may be nil.
-	Ledger    func() (*trust.Ledger, uint64)
-	DigestKey func() []byte
+	// TrustStore returns the statements in effect, and DigestKey the key of environment digests. Both may be nil.
+	TrustStore func() (*trust.Store, uint64)
+	DigestKey  func() []byte
 
 	statements []*trust.Statement // not sent yet
 

@@ -7,10 +7,10 @@ import (
 	"colloid.net/ipc/runnerpb"
 )
 
-// statementsMax bounds the queue for an unresponsive runnerd. Beyond it, the whole ledger replaces the queue.
+// statementsMax bounds the queue for an unresponsive runnerd. Beyond it, the whole trust store replaces the queue.
 const statementsMax = 1 << 17
 
-// SendStatement queues a statement for runnerd's own ledger. No instance starts until the queue is empty.
+// SendStatement queues a statement for runnerd's own trust store. No instance starts until the queue is empty.
 func (c *Client) SendStatement(s *trust.Statement) {
 	if len(c.statements) >= statementsMax {
 		c.resendStatements()
@@ -21,9 +21,9 @@ func (c *Client) SendStatement(s *trust.Statement) {
 }
 
 func (c *Client) resendStatements() {
-	if c.Ledger != nil {
-		ledger, _ := c.Ledger()
-		c.statements = slices.DeleteFunc(ledger.Statements(), func(s *trust.Statement) bool {
+	if c.TrustStore != nil {
+		trustStore, _ := c.TrustStore()
+		c.statements = slices.DeleteFunc(trustStore.Statements(), func(s *trust.Statement) bool {
 			return !s.Governs() && !s.IsWorkload()
 		})
 		c.sendStatements()

@@ -157,14 +157,14 @@ func (o Operator) Grants() []string {
 	return grants
 }
 
-// historyMax bounds Ledger.History per workload. It exceeds the revisions that "colloid rollout undo" offers.
+// historyMax bounds Store.History per workload. It exceeds the revisions that "colloid rollout undo" offers.
 const historyMax = 32
 
-// Ledger holds the statements in effect on one host. A statement is authorized once, when it is added, and stays
+// Store holds the statements in effect on one host. A statement is authorized once, when it is added, and stays
 // until another supersedes it. A host that cannot authorize anything therefore keeps its verified revisions.
 //
-// The zero Ledger trusts nothing. Statements must not be modified once added.
-type Ledger struct {
+// The zero Store trusts nothing. Statements must not be modified once added.
+type Store struct {
 	Pinned  Key    `json:"pinned"` // by host policy, or zero
 	Root    Key    `json:"root"`   // the pinned key or its latest successor
 	Cluster ID     `json:"cluster"`
@@ -177,21 +177,21 @@ type Ledger struct {
 
 // View is meshd's answer to api.CodeTrust.
 type View struct {
-	Ledger
+	Store
 	Cell     ID   `json:"cell"`               // the local one
 	Isolated bool `json:"isolated,omitempty"` // it is revoked or cannot reach most cells
 	Skewed   bool `json:"skewed,omitempty"`   // most cells report clock skew against the control plane
 }
 
 // Clone returns a copy that later calls of Add do not affect.
-func (l *Ledger) Clone() *Ledger {
+func (l *Store) Clone() *Store {
 	c := *l
 	c.Heads, c.History = maps.Clone(l.Heads), maps.Clone(l.History)
 	return &c
 }
 
 // Pin applies the root in host policy.
-func (l *Ledger) Pin(root Key) {
+func (l *Store) Pin(root Key) {
 	isNew := root != l.Pinned && root != l.Root
 	// Removing the pin does not discard a roster that is in force.
 	unpinsRoster := root.IsZero() && l.Epoch != 0
@@ -202,7 +202,7 @@ func (l *Ledger) Pin(root Key) {
 	l.Pinned = root
 }
 
-func (l *Ledger) begin(root Key, epoch uint64) {
+func (l *Store) begin(root Key, epoch uint64) {
 	l.Root, l.Epoch = root, epoch
 	maps.DeleteFunc(l.Heads, func(subject string, _ []*Statement) bool {
 		return subject == SubjectRoster || strings.HasPrefix(subject, PrefixOperator)
@@ -210,14 +210,14 @@ func (l *Ledger) begin(root Key, epoch uint64) {
 }
 
 // Statements returns all heads in the order of Compare.
-func (l *Ledger) Statements() []*Statement {
+func (l *Store) Statements() []*Statement {
 	all := slices.Concat(slices.Collect(maps.Values(l.Heads))...)
 	slices.SortFunc(all, Compare)
 	return all
 }
 
 // Operators returns the roster, sorted by name.
-func (l *Ledger) Operators() (roster []Operator) {
+func (l *Store) Operators() (roster []Operator) {
 	for subject, heads := range l.Heads {
 		if !strings.HasPrefix(subject, PrefixOperator) {
 			continue
@@ -233,7 +233,7 @@ func (l *Ledger) Operators() (roster []Operator) {
 }
 
 // Operator looks a key up in the roster.
-func (l *Ledger) Operator(key Key) (Operator, bool) {
+func (l *Store) Operator(key Key) (Operator, bool) {
 	for _, o := range l.Operators() {
 		if o.Key == key {
 			return o, true
@@ -243,7 +243,7 @@ func (l *Ledger) Operator(key Key) (Operator, bool) {
 }
 
 // Frozen reports whether "colloid trust freeze" is in effect. It wins over a concurrent unfreeze.
-func (l *Ledger) Frozen() bool {
+func (l *Store) Frozen() bool {
 	return slices.ContainsFunc(l.Heads[SubjectFreeze], func(s *Statement) bool { return len(s.Value) > 0 })
 }
 
@@ -256,7 +256,7 @@ type Check struct {
 
 // Checks runs the admission checks on a statement whose signature is valid. Their order is fixed, and they end with
 // the first failure.
-func (l *Ledger) Checks(s *Statement) []Check {
+func (l *Store) Checks(s *Statement) []Check {
 	ordered := s.Subject == SubjectBundle || (s.IsWorkload() && l.Controlled())
 	return l.checks(s, ordered)
 }
@@ -268,7 +268,7 @@ func firstFailure(checks []Check) error {
 	return nil
 }
 
-func (l *Ledger) checks(s *Statement, ordered bool) (checks []Check) {
+func (l *Store) checks(s *Statement, ordered bool) (checks []Check) {
 	check := func(name string, passed bool, yes, no string) bool {
 		if !passed {
 			yes = no
@@ -311,7 +311,7 @@ func (l *Ledger) checks(s *Statement, ordered bool) (checks []Check) {
 }
 
 // Authorize returns the reason why Add would refuse s, or nil.
-func (l *Ledger) Authorize(s *Statement) error {
+func (l *Store) Authorize(s *Statement) error {
 	if s.Subject == SubjectBundle {
 		newest, epoch := l.Bundle()
 		regresses := s.Epoch == epoch && s.bundle().Index < newest.Index
@@ -343,7 +343,7 @@ func (l *Ledger) Authorize(s *Statement) error {
 }
 
 // Obsolete reports whether s or a successor has been added.
-func (l *Ledger) Obsolete(s *Statement) bool {
+func (l *Store) Obsolete(s *Statement) bool {
 	return slices.ContainsFunc(l.Heads[s.Subject], func(head *Statement) bool {
 		if bytes.Equal(head.Signature, s.Signature) {
 			return true
@@ -354,7 +354,7 @@ func (l *Ledger) Obsolete(s *Statement) bool {
 
 // Add puts a statement into effect, unless it is obsolete. The caller must have verified the signature. A refused
 // statement may become acceptable after one that Governs.
-func (l *Ledger) Add(s *Statement) (changed bool, err error) {
+func (l *Store) Add(s *Statement) (changed bool, err error) {
 	if l.Obsolete(s) {
 		return false, nil
 	}
@@ -383,7 +383,7 @@ func (l *Ledger) Add(s *Statement) (changed bool, err error) {
 	return true, nil
 }
 
-func (l *Ledger) remember(s *Statement) {
+func (l *Store) remember(s *Statement) {
 	if l.History == nil {
 		l.History = map[string][]Digest{}
 	}
@@ -402,7 +402,7 @@ func (l *Ledger) remember(s *Statement) {
 }
 
 // Permits returns nil if an encoded spec may start: it is a head, its rollback revision or a scheduled run of it.
-func (l *Ledger) Permits(key string, raw []byte) error {
+func (l *Store) Permits(key string, raw []byte) error {
 	heads, digest := l.Heads[key], Digest(sha256.Sum256(raw))
 	for _, head := range heads {
 		if bytes.Equal(head.Value, raw) || head.Rollback == digest {
