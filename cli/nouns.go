@@ -70,7 +70,7 @@ func networkCommand(a *client.App) *cobra.Command {
 	}
 
 	command.AddCommand(workloads.IngressCommand(a), noun(workloads.VipsCommand(a)), cluster.NetcheckCommand(a))
-	return command
+	return defaultTo("ingress", command)
 }
 
 func clusterCommand(a *client.App) *cobra.Command {

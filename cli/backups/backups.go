@@ -25,8 +25,10 @@ const (
 	documentMax = 512 << 20
 	// signatureTimeout is how long an operator's signature may take to reach the unit's cell.
 	signatureTimeout = 30 * time.Second
-	withdrawTimeout  = 10 * time.Second
-	pollInterval     = 200 * time.Millisecond
+	// startTimeout is how long a unit may take to start and report after its policy was written.
+	startTimeout    = 5 * time.Second
+	withdrawTimeout = 10 * time.Second
+	pollInterval    = 200 * time.Millisecond
 )
 
 // Command returns `colloid backup`.
@@ -59,7 +61,7 @@ func onUnit(a *client.App, command *cobra.Command, run func(u *unit, arguments [
 	command.RunE = func(command *cobra.Command, arguments []string) error {
 		return a.With(func(s *client.Session) (err error) {
 			u := &unit{ctx: command.Context(), session: s, isNamed: *cell != ""}
-			u.status, err = s.Status(false)
+			u.status, err = awaitUnits(u.ctx, s)
 			if err != nil {
 				return err
 			}
@@ -72,6 +74,22 @@ func onUnit(a *client.App, command *cobra.Command, run func(u *unit, arguments [
 	}
 
 	return command
+}
+
+// awaitUnits returns the status once it lists a backup unit, or after startTimeout. Setting a destination and making
+// the first backup are usually consecutive commands.
+func awaitUnits(ctx context.Context, s *client.Session) (*api.Status, error) {
+	deadline := time.Now().Add(startTimeout)
+	for ctx.Err() == nil {
+		status, err := s.Status(false)
+		if err != nil || len(status.Backups) > 0 || time.Now().After(deadline) {
+			return status, err
+		}
+
+		time.Sleep(pollInterval)
+	}
+
+	return nil, ctx.Err()
 }
 
 func chooseHost(status *api.Status, cell string) (api.BackupHost, error) {
