@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -174,7 +175,39 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 		check.Execute = s.newProbe(i, permit, check.Spec.Health.Command)
 	}
 
+	if len(i.spec.Volumes) > 0 {
+		i.considerVolume(&check, filepath.Join(s.options.Directory, "../mountd"))
+	}
+
 	go check.Run(ctx)
+}
+
+// readyFlushTimeout is how long the readiness of an instance waits for its volume.
+const readyFlushTimeout = 5 * time.Second
+
+// considerVolume adapts a health check to the instance's synchronous volume, if it has one.
+func (i *instance) considerVolume(check *health.Check, mountd string) {
+	group := i.spec.VolumeGroup(i.key, i.id.Slot)
+	check.Paused = func() bool { return backend.IsVolumePaused(mountd, group) }
+
+	// Entrypoints write configuration files without syncing them. Those must be replicated before clients arrive, or a
+	// failover would keep the clients' data and lose the files that are needed to reach it.
+	flushOnce := sync.OnceFunc(func() {
+		flushed := make(chan error, 1)
+		go func() { flushed <- backend.FlushVolume(mountd, group) }()
+		select {
+		case <-flushed: // the workload meets an error of its volume by itself
+		case <-time.After(readyFlushTimeout):
+		}
+	})
+
+	report := check.Changed
+	check.Changed = func(ready bool, reason string) {
+		if ready && !check.Ready {
+			flushOnce()
+		}
+		report(ready, reason)
+	}
 }
 
 // healthChanged records the result of the health check. Only a change of readiness restarts the liveness timer, so that

@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/security"
+	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
@@ -132,6 +133,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	}
 
 	a.Data("%s forgotten", cell.ID)
+	volumes.NoteDeparture(a, status, cell.ID)
 	return nil
 }
 

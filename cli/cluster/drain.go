@@ -33,7 +33,7 @@ is empty, even if the local daemon restarts. After --timeout it lists the remain
 status 1.
 
 Volumes move with their instances and lose no writes. The cell remains a replica of them unless another cell can
-take its place.`,
+take its place. The command also waits while a synchronous volume would lose its majority without the cell.`,
 		Example: "  colloid cells drain node2 --timeout 10m",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {

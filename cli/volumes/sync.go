@@ -109,6 +109,11 @@ func (c *volumeClient) scrubDevice() error {
 		case api.ScrubDamaged, api.ScrubRebuilt:
 			c.app.Data("%s: its replica differs from the majority, and is set aside; check that host's disk", name)
 			damaged = append(damaged, r.Cell)
+		case api.ScrubRepaired:
+			c.app.Data("%s: its replica had damaged sectors, which have been repaired; check that host's disk", name)
+		case api.ScrubCorrupt:
+			c.app.Data("%s: its replica has damaged sectors that no reachable replica can replace: see colloid volumes", name)
+			result = exit.Silent(exit.Failed)
 		case api.ScrubDiffers:
 			c.app.Data("%s: its replica differs from another, and no majority shows which is right: see colloid volumes", name)
 			result = exit.Silent(exit.Failed)
@@ -153,4 +158,39 @@ func syncRisk(v *api.VolumeStatus) string {
 	}
 
 	return "everything"
+}
+
+// spareVoters returns how many more voters a synchronous volume could lose besides a cell, and still accept writes. It is
+// negative if the majority depends on that cell. votes reports whether the cell is a voter at all.
+func spareVoters(v *api.VolumeStatus, cell string) (spare int, votes bool) {
+	var voters, others int
+	for _, r := range v.Replicas {
+		if !r.Voter {
+			continue
+		}
+
+		voters++
+		if r.Cell == cell {
+			votes = true
+		} else if r.Current {
+			others++
+		}
+	}
+
+	return others - (voters/2 + 1), votes
+}
+
+// NoteDeparture tells the operator how the permanent loss of a cell affects the synchronous volumes.
+func NoteDeparture(a *client.App, status *api.Status, cell string) {
+	for _, v := range status.Volumes {
+		switch spare, votes := spareVoters(&v, cell); {
+		case !votes:
+		case spare < 0:
+			a.Talk("warning: volume %s accepts no writes without a majority of its replicas: bring the others back, or "+
+				"accept a possible loss with `colloid volume promote %[1]s`", v.Name)
+		case spare == 0:
+			a.Talk("warning: until another cell has replaced this replica, volume %s stops if one more fails; without a "+
+				"spare cell, add one or lower replication_factor", v.Name)
+		}
+	}
 }

@@ -495,8 +495,8 @@ func volumeScrubCommand(a *client.App) *cobra.Command {
 		Long: `Reads every chunk on every reachable replica and replaces corrupt ones from another cell. Files that cannot be
 repaired are listed, and the exit status is 1. Each cell also scrubs once a week.
 
-For a synchronous volume it first compares the checksums of the replicas, while the workload keeps running. A replica
-that differs from the majority is set aside and rebuilt.`,
+For a synchronous volume it first verifies and compares the replicas, while the workload keeps running. Damaged sectors
+are repaired, and a replica that differs from the majority is set aside and rebuilt.`,
 		Example: "  colloid volume scrub db",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {

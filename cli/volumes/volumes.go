@@ -154,8 +154,14 @@ func VolumesOn(status *api.Status, id string) (left []string) {
 	for _, v := range status.Volumes {
 		holder := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == id && r.Member })
 		unsettled := v.State == "starting" || v.Committed.Epoch < v.Epoch
-		if v.Owner == id || (holder && unsettled) {
+		spare, votes := spareVoters(&v, id)
+
+		switch {
+		case v.Owner == id || (holder && unsettled):
 			left = append(left, fmt.Sprintf("volume %s (%s)", v.Name, v.State))
+		case votes && spare < 0:
+			left = append(left, fmt.Sprintf("volume %s (its writes need this cell until another replica has caught up; "+
+				"bring one back or add a cell)", v.Name))
 		}
 	}
 	return left

@@ -44,7 +44,7 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, "can run it"},
 		{"", func(s *api.Status) { delete(s.SyncNear, "c") }, "round trip"},
 		{"constraint hostname!=b", func(*api.Status) {}, "can run it"},
-		{"failover_after 10s", func(*api.Status) {}, "has failover_after"},
+		{"failover_after 10s", func(*api.Status) {}, isSync},
 		{"replication_factor 1", func(*api.Status) {}, "has replication_factor 1"},
 		{"volume logs /logs size=1gb", func(*api.Status) {}, "only some"},
 	} {
@@ -96,7 +96,7 @@ func TestAGroupHasOneKind(t *testing.T) {
 		t.Errorf("a member without the setting got %v, %v", all[1].spec.Replication, err)
 	}
 
-	for _, settings := range []string{"replication snapshot", "failover_after 10s"} {
+	for _, settings := range []string{"replication snapshot", "max_loss 1h"} {
 		all := desiredOf(t, first+"stateful backup { group db; volume data /data; "+settings+" }")
 		if chooseReplication(nil, &api.Status{}, nil, all) == nil {
 			t.Errorf("a member with %s was accepted", settings)

@@ -14,6 +14,10 @@ import (
 )
 
 func main() {
+	if len(os.Args) > 1 && os.Args[1] == "export" {
+		os.Exit(export(os.Args[2:]))
+	}
+
 	if err := becomeFlusher(); err != nil {
 		fmt.Fprintln(os.Stderr, "blockd:", err)
 		os.Exit(1)
@@ -29,6 +33,19 @@ func main() {
 		defer d.Close()
 		return helper.Serve(ctx, p, d)
 	})
+}
+
+// export runs "blockd export", and returns its exit status.
+func export(arguments []string) int {
+	if len(arguments) != 2 {
+		fmt.Fprintln(os.Stderr, "usage: blockd export /var/lib/colloid/blockd/groups/VOLUME FILE")
+		return 2
+	}
+	if err := blockd.Export(arguments[0], arguments[1]); err != nil {
+		fmt.Fprintln(os.Stderr, "blockd:", err)
+		return 1
+	}
+	return 0
 }
 
 // becomeFlusher tells the kernel that this process is part of the I/O path, so that reclaiming memory for it never

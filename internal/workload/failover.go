@@ -9,10 +9,12 @@ import (
 
 // Defaults and limits of failover_after and max_loss, in seconds.
 const (
-	FailoverAfterDefault = 120 // outlasts a reboot
-	FailoverAfterMin     = 5
-	FailoverAfterMax     = 12 * 3600
-	MaxLossMax           = 30 * 24 * 3600
+	FailoverAfterDefault     = 120 // outlasts a reboot
+	FailoverAfterMin         = 5
+	SyncFailoverAfterDefault = 10 // outlasts a hiccup of the network or the hypervisor
+	SyncFailoverAfterMin     = 2  // how long blockd takes to notice that the owner is silent
+	FailoverAfterMax         = 12 * 3600
+	MaxLossMax               = 30 * 24 * 3600
 )
 
 // LeaseFor returns how long the owner of a volume may write without hearing from its replicas, given the volume's
@@ -35,7 +37,7 @@ func MaxLossDefault(every, failoverAfter uint32) uint32 { return lossOf(3, every
 func MaxLossMin(every, failoverAfter uint32) uint32 { return lossOf(2, every, failoverAfter) }
 
 func readFailoverAfter(r *blockReader, s *syntax.Statement) {
-	r.spec.FailoverAfterSeconds = r.seconds(s.Arguments[0], FailoverAfterMin, FailoverAfterMax)
+	r.spec.FailoverAfterSeconds = r.seconds(s.Arguments[0], SyncFailoverAfterMin, FailoverAfterMax)
 }
 
 func readMaxLoss(r *blockReader, s *syntax.Statement) {
@@ -69,7 +71,10 @@ func (s *Spec) checkFailover(l *problems) {
 	}
 	if delay := s.FailoverAfterSeconds; delay != 0 {
 		l.need(why == "", "failover_after", "has no effect because %s, expected no such line", why)
-		l.need(delay >= FailoverAfterMin && delay <= FailoverAfterMax, "failover_after", "%d seconds, expected 5s to 12h", delay)
+
+		isLongEnough := delay >= FailoverAfterMin || (s.IsSync() && delay >= SyncFailoverAfterMin)
+		l.need(isLongEnough && delay <= FailoverAfterMax, "failover_after",
+			"%d seconds, expected from 5s to 12h, or from 2s with `replication sync`", delay)
 	}
 	if s.MaxLossSeconds == 0 {
 		return

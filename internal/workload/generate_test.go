@@ -18,7 +18,7 @@ func full() *Spec {
 		VIPs: []VIP{vip("10.0.0.100:80", 8080, VIPModeBoth, VIPPathDSR, TCP), vip("[fd00::1]:53", 0,
 			0, 0, UDP)},
 		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}}, Ingress: []Ingress{{"a", "/b", 80, TLSLocal, 5, []RouteRule{{"header.A", "b c"}}}},
-		Volumes:           []Volume{{Name: "data", MountPath: "/data", VolumeOptions: VolumeOptions{5, 2, 900, 64, 48}}},
+		Volumes:           []Volume{{Name: "data", MountPath: "/data", VolumeOptions: VolumeOptions{5, 2, 900, 64, 48, false}}},
 		Group:             "shop",
 		ReplicationFactor: 3, Command: []string{"redis-server"}, Arguments: []string{"--save", ""},
 		Environment: []string{"A=1", "B="}, EnvironmentDigest: [32]byte{3},
@@ -191,7 +191,7 @@ func drawWords(t *rapid.T, s *Spec) {
 		return Volume{anyName.Draw(t, "volume"), anyPath.Draw(t, "path"), VolumeOptions{
 			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
 			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
-			rapid.Uint16Range(0, VolumeHistoryMax).Draw(t, "history"),
+			rapid.Uint16Range(0, VolumeHistoryMax).Draw(t, "history"), false,
 		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, BackingUnset, 0, false}
 	}))
 	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {

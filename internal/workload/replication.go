@@ -67,7 +67,6 @@ func (s *Spec) checkReplication(l *problems) {
 	l.need(s.ReplicationFactor <= SyncReplicasMax, "replication_factor", "%d copies, expected 1 to %d with replication sync",
 		s.ReplicationFactor, SyncReplicasMax)
 	l.need(s.Failover != FailoverAP, "failover", "a synchronous volume never has two writers; remove failover ap")
-	l.need(s.FailoverAfterSeconds == 0, "failover_after", "a synchronous volume fails over at once; remove this setting")
 	l.need(s.MaxLossSeconds == 0, "max_loss", "a synchronous volume loses nothing; remove this setting")
 
 	for i, v := range s.Volumes {
@@ -88,8 +87,6 @@ func (s *Spec) SnapshotSetting() string {
 	switch {
 	case s.Failover == FailoverAP:
 		return "failover ap"
-	case s.FailoverAfterSeconds != 0:
-		return "failover_after"
 	case s.MaxLossSeconds != 0:
 		return "max_loss"
 	case s.ReplicationFactor != 0 && (s.ReplicationFactor < 3 || s.ReplicationFactor > SyncReplicasMax):
@@ -132,6 +129,7 @@ func (s *Spec) WithKind(isSync bool) *Spec {
 	for i := range changed.Volumes {
 		changed.Volumes[i].EverySeconds = 0
 		changed.Volumes[i].FreezeMilliseconds = 0
+		changed.Volumes[i].NoWriteBack = false
 	}
 
 	changed.FailoverAfterSeconds = 0

@@ -23,12 +23,29 @@ func TestSyncVolumesRefuseSettingsThatWouldBeIgnored(t *testing.T) {
 		"volume data /data host=true":             "host directory",
 		"volume data /data size=1mb":              "out of range",
 		"volume data /data; failover ap":          "two writers",
-		"volume data /data; failover_after 1m":    "fails over at once",
+		"volume data /data; failover_after 1s":    "from 2s",
 		"volume data /data; max_loss 1h":          "loses nothing",
 		"volume data /data; replication_factor 6": "expected 1 to 5",
 	} {
 		if _, err := parse(settings); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want an error with %q", settings, err, want)
+		}
+	}
+}
+
+func TestSettingsThatNeedASynchronousVolume(t *testing.T) {
+	for _, settings := range []string{"volume d /d write_back=false", "volume d /d; failover_after 2s"} {
+		text := "stateful db { image example.com/db:1; " + settings
+		if _, err := Parse("test", []byte(text+" }")); err == nil || !strings.Contains(err.Error(), "replication sync") {
+			t.Errorf("%q without a kind: got %v", settings, err)
+		}
+
+		blocks, err := Parse("test", []byte(text+"; replication sync }"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if decoded, err := Decode(mustEncode(t, blocks[0].Spec)); err != nil || decoded.Volumes[0] != blocks[0].Spec.Volumes[0] {
+			t.Errorf("%q: decoded %+v, %v", settings, decoded, err)
 		}
 	}
 }

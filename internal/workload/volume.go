@@ -54,13 +54,14 @@ func (s *Spec) HostDirectories() (names []string) {
 	return names
 }
 
-// VolumeOptions control the snapshots of a volume. Zero selects the default.
+// VolumeOptions control the snapshots and the replication of a volume. Zero selects the default.
 type VolumeOptions struct {
 	EverySeconds       uint16 // interval between snapshots
 	Keep               uint8  // newest snapshots retained
 	FreezeMilliseconds uint32 // longest pause of the workload for one snapshot
 	SizeMiB            uint32 // a quota if synchronous, otherwise the size above which an alarm is raised; 0 means none
 	HistoryHours       uint16 // how far back hourly and daily snapshots are retained
+	NoWriteBack        bool   // a synchronous volume leaves unsynced data to the kernel's own schedule
 }
 
 // Defaults and limits of volume options.
@@ -77,7 +78,7 @@ const (
 )
 
 const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] [host=true] " +
-	"[from=DIRECTORY] [await_data=REPLICAS|await_import=REPLICAS]"
+	"[write_back=false] [from=DIRECTORY] [await_data=REPLICAS|await_import=REPLICAS]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
 func (s *Spec) GroupName(key string) string {
@@ -137,6 +138,8 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 			v.HistoryHours = uint16(seconds / 3600)
 		case "freeze":
 			v.FreezeMilliseconds = r.milliseconds(value, 1, VolumeFreezeMax)
+		case "write_back":
+			v.NoWriteBack = !r.boolean(value)
 		case "read_only":
 			v.ReadOnly = r.boolean(value)
 		case "host":
@@ -188,6 +191,9 @@ func (v Volume) words() []string {
 	if v.FreezeMilliseconds != 0 {
 		words = append(words, "freeze="+formatUnits(v.FreezeMilliseconds, durationUnits))
 	}
+	if v.NoWriteBack {
+		words = append(words, "write_back=false")
+	}
 	if v.ReadOnly {
 		words = append(words, "read_only=true")
 	}
@@ -214,6 +220,9 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 	for i, v := range s.Volumes {
 		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "read_only applies only to containers; remove it or "+
 			"use image")
+		l.need(!v.NoWriteBack || s.IsSync(), "volume", "write_back applies only to synchronous volumes; remove it or "+
+			"add `replication sync`")
+
 		hostWithoutContainer := v.Backing == BackingHost && s.Runtime != RuntimeOCI
 		if v.Backing > BackingReplicated || hostWithoutContainer {
 			l.add("volume", i, "only a container can mount a host directory; remove host= from volume %s", v.Name)
@@ -252,18 +261,21 @@ func (s *Spec) clearReplication() {
 
 func encodeVolumeOptions(w *tlvWriter, kind byte, s *Spec) {
 	for i, v := range s.Volumes {
-		if v.VolumeOptions != (VolumeOptions{}) {
-			w.put(kind, numbers(uint32(i), uint32(v.EverySeconds), uint32(v.Keep), v.FreezeMilliseconds, v.SizeMiB,
-				uint32(v.HistoryHours)))
+		options := numbers(uint32(i), uint32(v.EverySeconds), uint32(v.Keep), v.FreezeMilliseconds, v.SizeMiB,
+			uint32(v.HistoryHours))
+		if v.NoWriteBack {
+			options = append(options, 1)
 		}
+		w.putIf(v.VolumeOptions != (VolumeOptions{}), kind, options...)
 	}
 }
 
 func decodeVolumeOptions(r *reader, s *Spec) {
 	if i := r.uvarint(); i < uint64(len(s.Volumes)) {
 		s.Volumes[i].VolumeOptions = VolumeOptions{
-			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()), uint16(r.uvarint()),
+			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()), uint16(r.uvarint()), false,
 		}
+		s.Volumes[i].NoWriteBack = len(r.rest) > 0 && r.byte() != 0
 	}
 }
 

@@ -10,6 +10,10 @@ var (
 		"A cell has a replica, but could not mount it.",
 		"Repair the host, or drain it.")
 
+	AlarmVolumeChecksumErrors = defineAlarm("volume-checksum-errors",
+		"A disk has returned wrong data. The replica repairs itself from the others.",
+		"Check or replace the disk. A `colloid volume scrub` that finds no more errors clears the alarm.")
+
 	AlarmVolumeConflict = defineAlarm("volume-conflict",
 		"A cell has writes that the volume's owner lacks.",
 		"Inspect them, and keep or discard them as the alarm's hint describes.")
@@ -41,6 +45,10 @@ var (
 	AlarmVolumeReplicasDiffer = defineAlarm("volume-replicas-differ",
 		"A scrub found replicas that differ, with no majority.",
 		"Check the disks and the application's data, and restore a snapshot if needed.")
+
+	AlarmVolumeSectorsLost = defineAlarm("volume-sectors-lost",
+		"No replica has an intact copy of some sectors, so reading them fails.",
+		"Replace the affected files, or restore a snapshot.")
 
 	AlarmVolumeSlowSnapshots = defineAlarm("volume-slow-snapshots",
 		"Snapshots pause the workload for more than half of the freeze limit.",

@@ -38,6 +38,8 @@ const (
 	ScrubDiffers  = "differs"  // the checksums differ, and none has a majority
 	ScrubDamaged  = "damaged"  // a majority has another checksum, so the replica is being rebuilt
 	ScrubRebuilt  = "rebuilt"
+	ScrubRepaired = "repaired" // sectors failed their checksums, and were replaced with another replica's
+	ScrubCorrupt  = "corrupt"  // sectors fail their checksums, and no reachable replica has them
 )
 
 // VolumeStatus describes the volumes of one replica of a workload, or of a group of workloads.
@@ -139,6 +141,7 @@ type VolumeReplica struct {
 	Offline   bool           `json:"offline,omitempty"` // its volumed is down, or has lost the data
 	Head      VolumeSnapshot `json:"head,omitzero"`
 	Voter     bool           `json:"voter,omitempty"`     // synchronous: counts towards the majority
+	Current   bool           `json:"current,omitempty"`   // synchronous: it is up, and keeps pace with the owner
 	LagBytes  uint64         `json:"lag_bytes,omitempty"` // synchronous: the writes that it lacks, up to 64 MiB
 	Scrub     string         `json:"scrub,omitempty"`     // synchronous: its result in the last scrub, if it took part
 	HasData   bool           `json:"has_data"`

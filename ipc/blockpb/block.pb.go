@@ -140,13 +140,15 @@ type Desired struct {
 	Cell          uint64                 `protobuf:"fixed64,4,opt,name=cell,proto3" json:"cell,omitempty"`            // this cell
 	Action        Action                 `protobuf:"varint,5,opt,name=action,proto3,enum=colloid.block.Action" json:"action,omitempty"`
 	Peers         []*Peer                `protobuf:"bytes,6,rep,name=peers,proto3" json:"peers,omitempty"`
-	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                              // the configuration to work towards while this replica leads
-	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                           // try to become the leader, unless one is heard
-	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                 // mount the volume once this replica leads; if unset, unmount it once it is unused
-	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                         // the replica that should lead after the unmount
-	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                // size of the device in bytes; 0 grows it as needed
-	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                // as the leader, begin a scrub unless one has begun at or after this log index
-	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"` // stop the replica as damaged, if its last scrub began at this log index
+	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                // the configuration to work towards while this replica leads
+	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                             // try to become the leader, unless one is heard
+	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                   // mount the volume once this replica leads; if unset, unmount it once it is unused
+	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                           // the replica that should lead after the unmount
+	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                  // size of the device in bytes; 0 grows it as needed
+	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                  // as the leader, begin a scrub unless one has begun at or after this log index
+	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`   // stop the replica as damaged, if its last scrub began at this log index
+	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                         // the replica that should lead if this host shuts down
+	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"` // leave unsynced data to the kernel's own schedule
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -270,6 +272,20 @@ func (x *Desired) GetFailedScrub() uint64 {
 		return x.FailedScrub
 	}
 	return 0
+}
+
+func (x *Desired) GetSuccessor() uint64 {
+	if x != nil {
+		return x.Successor
+	}
+	return 0
+}
+
+func (x *Desired) GetNoWriteBack() bool {
+	if x != nil {
+		return x.NoWriteBack
+	}
+	return false
 }
 
 // Peer is another cell's replica.
@@ -627,13 +643,16 @@ type Status struct {
 	Used              int64                  `protobuf:"varint,18,opt,name=used,proto3" json:"used,omitempty"`                                                    // bytes; known only while mounted
 	FlushMicroseconds int64                  `protobuf:"varint,19,opt,name=flush_microseconds,json=flushMicroseconds,proto3" json:"flush_microseconds,omitempty"` // moving average of the time that a flush takes
 	// The last entry of the log. It is set only without a leader, when an operator may have to choose a replica.
-	LastTerm      uint64 `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
-	LastIndex     uint64 `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	Committed     uint64 `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
-	Reserved      bool   `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
-	Scrub         *Scrub `protobuf:"bytes,40,opt,name=scrub,proto3" json:"scrub,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LastTerm       uint64 `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	LastIndex      uint64 `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	Committed      uint64 `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
+	Reserved       bool   `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
+	Scrub          *Scrub `protobuf:"bytes,40,opt,name=scrub,proto3" json:"scrub,omitempty"`
+	ChecksumErrors int64  `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"` // sectors that the disk has returned wrong since the last scrub that found none
+	Unrepaired     bool   `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                               // the replica has bad sectors
+	LostSectors    int64  `protobuf:"varint,52,opt,name=lost_sectors,json=lostSectors,proto3" json:"lost_sectors,omitempty"`          // those of them that no replica has intact
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
@@ -834,12 +853,34 @@ func (x *Status) GetScrub() *Scrub {
 	return nil
 }
 
+func (x *Status) GetChecksumErrors() int64 {
+	if x != nil {
+		return x.ChecksumErrors
+	}
+	return 0
+}
+
+func (x *Status) GetUnrepaired() bool {
+	if x != nil {
+		return x.Unrepaired
+	}
+	return false
+}
+
+func (x *Status) GetLostSectors() int64 {
+	if x != nil {
+		return x.LostSectors
+	}
+	return 0
+}
+
 // Scrub is a replica's part in the last comparison of all replicas' images.
 type Scrub struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`   // of the log entry that began it
-	Offset        int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // bytes of the image that have been read
-	Sum           uint64                 `protobuf:"fixed64,3,opt,name=sum,proto3" json:"sum,omitempty"`      // the checksum of the whole image, or 0 until it is complete
+	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`      // of the log entry that began it
+	Offset        int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`    // bytes of the image that have been read
+	Sum           uint64                 `protobuf:"fixed64,3,opt,name=sum,proto3" json:"sum,omitempty"`         // the checksum of the whole image, or 0 until it is complete
+	Damaged       bool                   `protobuf:"varint,50,opt,name=damaged,proto3" json:"damaged,omitempty"` // the replica had bad sectors, so its sum cannot be compared
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -893,6 +934,13 @@ func (x *Scrub) GetSum() uint64 {
 		return x.Sum
 	}
 	return 0
+}
+
+func (x *Scrub) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
 }
 
 // Report is the value of the key volume.<group>.sync.<cell>, in which a cell describes its replica to the cluster.
@@ -1072,7 +1120,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\x93\x03\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xd5\x03\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -1089,7 +1137,9 @@ const file_block_proto_rawDesc = "" +
 	" \x01(\x06R\btransfer\x12\x14\n" +
 	"\x05quota\x18\v \x01(\x03R\x05quota\x12\x14\n" +
 	"\x05scrub\x18( \x01(\x04R\x05scrub\x12!\n" +
-	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\"h\n" +
+	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x1c\n" +
+	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
+	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\"h\n" +
 	"\x04Peer\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x06R\areplica\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
@@ -1115,7 +1165,7 @@ const file_block_proto_rawDesc = "" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x18\n" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
 	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x12\n" +
-	"\x04near\x18( \x03(\x06R\x04near\"\xc8\x05\n" +
+	"\x04near\x18( \x03(\x06R\x04near\"\xb4\x06\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1145,11 +1195,17 @@ const file_block_proto_rawDesc = "" +
 	"last_index\x18\x15 \x01(\x04R\tlastIndex\x12\x1c\n" +
 	"\tcommitted\x18\x17 \x01(\x04R\tcommitted\x12\x1a\n" +
 	"\breserved\x18\x16 \x01(\bR\breserved\x12*\n" +
-	"\x05scrub\x18( \x01(\v2\x14.colloid.block.ScrubR\x05scrub\"G\n" +
+	"\x05scrub\x18( \x01(\v2\x14.colloid.block.ScrubR\x05scrub\x12'\n" +
+	"\x0fchecksum_errors\x182 \x01(\x03R\x0echecksumErrors\x12\x1e\n" +
+	"\n" +
+	"unrepaired\x183 \x01(\bR\n" +
+	"unrepaired\x12!\n" +
+	"\flost_sectors\x184 \x01(\x03R\vlostSectors\"a\n" +
 	"\x05Scrub\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
-	"\x03sum\x18\x03 \x01(\x06R\x03sum\"\xcd\x02\n" +
+	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\xcd\x02\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +

@@ -93,6 +93,19 @@ func FlushVolume(mountd, group string) error {
 // ErrAwaitsData means that an instance cannot start until one of its volumes is filled or imported.
 var ErrAwaitsData = errors.New("waiting for the data of volume")
 
+// IsVolumePaused reports whether the holder of a synchronous volume keeps its workloads from running.
+func IsVolumePaused(mountd, group string) bool {
+	conn, err := fence.Dial(fence.GroupDirectory(mountd, group), group, 0, 0)
+	if err != nil {
+		return false // it is a snapshot volume, or is not mounted
+	}
+	defer conn.Close()
+
+	// A holder refuses runnerd while it has no lease. One that does not answer renews none.
+	var order fence.Order
+	return conn.Receive(&order, time.Second) != nil || order.Kill || order.Freeze > fence.Now()
+}
+
 // checkAwaitedData returns an error while a volume that must not start empty is missing below root. volumed adds a
 // volume with one rename, so one that exists is complete.
 func (j *Job) checkAwaitedData(root string) error {

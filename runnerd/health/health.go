@@ -32,6 +32,8 @@ const (
 	ReportAgain    = 10 * time.Second
 	ReportAgainMax = 10 * time.Minute
 
+	pausedInterval = 500 * time.Millisecond
+
 	responseLineMax = 1024
 	pathMax         = 48 // bytes of a path or program in a reason
 	reasonMax       = 110
@@ -48,6 +50,8 @@ type Check struct {
 	// Loaded, if not nil, reports whether an instance without a probe can serve yet. It is polled every FirstInterval
 	// until it returns true.
 	Loaded func() bool
+	// Paused, if not nil, reports whether Colloid has suspended the instance. A probe that fails then does not count.
+	Paused func() bool
 	// Execute runs the program of an exec check and returns its exit code.
 	Execute func(timeout time.Duration) (int, error)
 	// Changed is called with the first result and with each change.
@@ -114,7 +118,7 @@ func (c *Check) Run(ctx context.Context) {
 	began := time.Now()
 	tell.begin(began.Add(duration(c.Spec.Health.StartPeriodMillisecond, 0)), "")
 	for {
-		err := probe(ctx, timeout)
+		err := c.probeUnpaused(ctx, probe, timeout)
 		if ctx.Err() != nil {
 			return
 		}
@@ -146,6 +150,24 @@ func (c *Check) Run(ctx context.Context) {
 		}
 		if !sleep(ctx, pause) {
 			return
+		}
+	}
+}
+
+// probeUnpaused returns the result of the first probe that does not fail because of a pause.
+func (c *Check) probeUnpaused(ctx context.Context, probe func(context.Context, time.Duration) error, timeout time.Duration) error {
+	if c.Paused == nil {
+		return probe(ctx, timeout)
+	}
+
+	for {
+		if !c.Paused() {
+			if err := probe(ctx, timeout); err == nil || !c.Paused() {
+				return err
+			}
+		}
+		if !sleep(ctx, pausedInterval) {
+			return ctx.Err()
 		}
 	}
 }

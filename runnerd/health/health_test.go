@@ -204,3 +204,34 @@ func TestProbesStayOnTheHost(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestAProbeThatFailsDuringAPauseDoesNotCount(t *testing.T) {
+	spec := &workload.Spec{}
+	spec.Health.Kind = workload.HealthExec
+	spec.Health.Command = []string{"check"}
+	spec.Health.FailuresMax = 1
+	spec.Health.IntervalMillisecond = 1
+
+	// The pause begins during the first probe, and ends once it has been noticed.
+	var paused atomic.Bool
+	probes := 0
+	resumed := make(chan struct{})
+	execute := func(time.Duration) (int, error) {
+		probes++
+		switch probes {
+		case 1:
+			paused.Store(true)
+			return 1, nil
+		case 2:
+			close(resumed)
+		}
+		return 0, nil
+	}
+
+	results := run(t, Check{Spec: spec, Ready: true, Execute: execute, Paused: func() bool { return paused.Swap(false) }})
+	next(t, results)
+	<-resumed
+	if len(results) > 0 {
+		t.Fatalf("the readiness has changed: %+v", <-results)
+	}
+}

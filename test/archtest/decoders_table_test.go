@@ -7,12 +7,10 @@ const delegatesTo = "delegates to "
 var unfuzzed = map[string]string{
 	"test/compat ReadJSON":                         "reads the repository's own fixtures",
 	"internal/helper checkFormat":                  "only compares the text with a constant",
+	"test/sim memoryFile.Read":                     "copies bytes unparsed",
 	"volumed/blockd file.Read":                     "copies bytes unparsed",
 	"volumed/blockd mount.Read":                    "copies bytes unparsed",
-	"volumed/blockd/store Store.ReadImage":         "copies bytes unparsed",
-	"volumed/blockd/replica Device.Read":           "reads only what its own replica has encoded",
 	"volumed/blockd viewMount.Read":                "copies bytes unparsed",
-	"volumed/blockd/store View.Read":               "copies bytes unparsed",
 	"volumed/blockd loadKey":                       "reads 32 bytes from its own file",
 	"volumed/blockd volume.open":                   "passes its own file to protobuf",
 	"volumed/blockd volume.receive":                delegatesTo + "readMessage",

@@ -305,7 +305,7 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 func TestAnotherHostTakesOverBackups(t *testing.T) {
 	testenv.Soak(t)
 	f := startBackups(t, 3)
-	f.deploy("volume data /data; failover_after 5s")
+	f.deploy("replication snapshot; volume data /data; failover_after 5s")
 	const every = 15 * time.Second
 	f.configure(f.destination, backupPassword, "every "+every.String())
 

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -70,8 +72,8 @@ func (f *syncCounter) expectMarker(want string) {
 	}
 }
 
-// rot changes a byte of some content in a cell's image, as a faulty disk would.
-func (f *syncCounter) rot(cell *cluster.Cell, content string) {
+// rot changes a byte of some content in a cell's image, as a faulty disk would. It returns the sector and its number.
+func (f *syncCounter) rot(cell *cluster.Cell, content string) (sector []byte, number int) {
 	f.t.Helper()
 	f.wait("the content in the image of "+cell.Name, func(context.Context) error {
 		path := replicaPath(cell, "db-0/image")
@@ -81,13 +83,30 @@ func (f *syncCounter) rot(cell *cluster.Cell, content string) {
 			return errors.Join(err, errors.New("it is missing"))
 		}
 
-		file, err := os.OpenFile(path, os.O_WRONLY, 0)
-		if err == nil {
-			_, err = file.WriteAt([]byte{'!'}, int64(offset))
-		}
-
-		return errors.Join(err, file.Close())
+		image[offset] = '!'
+		number = offset / 512
+		sector = image[number*512:][:512]
+		return overwriteAt(path, sector, number*512)
 	})
+
+	return sector, number
+}
+
+// diverge is like rot, but the sector still verifies, as when a disk has lost a write together with its checksum.
+func (f *syncCounter) diverge(cell *cluster.Cell, content string) {
+	f.t.Helper()
+	sector, number := f.rot(cell, content)
+	sum := crc32.Checksum(sector, crc32.MakeTable(crc32.Castagnoli))
+	f.must(overwriteAt(replicaPath(cell, "db-0/checksums"), binary.LittleEndian.AppendUint32(nil, sum), number*4))
+}
+
+func overwriteAt(path string, data []byte, offset int) error {
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = file.WriteAt(data, int64(offset))
+	return errors.Join(err, file.Close())
 }
 
 func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
@@ -156,7 +175,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	}
 
 	damaged := f.owner
-	f.rot(damaged, precious)
+	f.diverge(damaged, precious)
 	chunks, _ := filepath.Glob(filepath.Join(f.others()[0].Directory, "volumed/history/db-0.*/chunks/??/*"))
 	f.must(os.WriteFile(chunks[0], []byte("rotten"), 0o600))
 
@@ -196,7 +215,7 @@ func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 	f.writeMarker(precious)
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"))
 	f.volume(0, "scrub") // all replicas have applied the write
-	f.rot(f.owner, precious)
+	f.diverge(f.owner, precious)
 
 	rebuilt := f.others()[0]
 	f.must(rebuilt.Kill())

@@ -43,11 +43,12 @@ var syncFaults = []syncFault{
 	{"drain", 1, (*syncFixture).drainOwner},
 	{"replace-disk", 1, (*syncFixture).replaceDisk},
 	{"revert-disk", 1, (*syncFixture).revertDisk},
+	{"rot-disk", 3, (*syncFixture).rotDisk},
 	{"fill-disks", 1, (*syncFixture).fillDisks},
 	{"export-import", 1, (*syncFixture).exportAndImport},
 }
 
-const fullTierFaults = "cut-owner kill-blockd cut-all pause-owner one-way-owner cut-in-catch-up revert-disk drain"
+const fullTierFaults = "cut-owner kill-blockd cut-all pause-owner one-way-owner cut-in-catch-up revert-disk drain rot-disk"
 
 func (f *syncFixture) sleepUpTo(limit time.Duration) {
 	time.Sleep(time.Duration(f.random.Int64N(int64(limit))))
@@ -319,6 +320,21 @@ func (f *syncFixture) revertDisk() {
 	f.powerOn(owner)
 	f.served(f.Running(), "ok")
 	f.must(shellIn(reverted.Directory, "rm -r blockd/groups/db-0.retired-*"))
+}
+
+// rotDisk destroys a part of the image or the checksums of a running replica.
+func (f *syncFixture) rotDisk() {
+	f.served(f.Running(), "ok")
+	damages := []string{
+		"dd if=/dev/urandom of=image bs=4K count=300 conv=notrunc",
+		"dd if=/dev/urandom of=checksums bs=4K count=3 conv=notrunc",
+		"size=$(stat -c %s image); truncate -s 140M image; fallocate -l $size image",
+	}
+
+	victim := f.pick(f.Cells)
+	f.must(shellIn(replicaPath(victim, "db-0"), damages[f.random.IntN(len(damages))]))
+	f.volume(0, "scrub")
+	f.served(f.Running(), "ok")
 }
 
 // fillDisks checks that the volume keeps working, through a checkpoint, while no host has any space left.

@@ -67,7 +67,7 @@ func (f *syncCounter) expectRetired(cell *cluster.Cell) {
 	}
 }
 
-const syncSettings = "replication sync; volume data /data size=64mb"
+const syncSettings = "replication sync; failover_after 2s; volume data /data size=64mb"
 
 func TestSyncVolumeLifeCycle(t *testing.T) {
 	testenv.Full(t)
@@ -147,7 +147,8 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.expectCount(6)
 }
 
-// Each owner leaves in turn, so the volume moves to a spare cell, shrinks to one voter, and moves between two cells.
+// Each owner leaves in turn, so the volume moves to a spare cell, loses a replica, and moves between two cells once
+// the operator has accepted a single voter.
 func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 	testenv.Soak(t)
 	if !inPrivateMounts(t) {
@@ -159,14 +160,22 @@ func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
 	f.served(f.Running(), "ok")
 
-	for count := 1; count <= 3; count++ {
+	leave := func(count int) {
 		f.countTo(count)
 		old := f.owner
 		f.run(old, 0, "cells", "leave")
 		f.must(old.Kill())
-		f.served(f.Running(), "ok")
+		f.served(f.Running(), "ok", "degraded")
 		f.expectCount(count)
 	}
 
-	f.awaitOutput(f.owner, "acknowledged by one cell alone", "volumes")
+	leave(1)
+	f.served(f.Running(), "ok")
+	leave(2)
+	f.awaitOutput(f.owner, "no cell can replace", "volumes")
+	f.expectRefusal("would lose its majority", "cells", "leave")
+
+	f.run(f.owner, 0, "apply", "--yes", "-f", f.file("replication sync; replication_factor 2; volume data /data size=64mb"))
+	f.served(f.Running(), "ok")
+	leave(3)
 }

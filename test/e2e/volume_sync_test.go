@@ -125,7 +125,7 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 	f.must(cluster.WaitSyncCells(t.Context(), f.Cells))
 
 	// MariaDB first runs as in mariadb-install-db, because it cannot recover from a crash before its first checkpoint.
-	f.applyText(`stateful db { image %s; port 15432:5432 mode=host; replication sync; volume pg /var/lib/postgresql }
+	f.applyText(`stateful db { image %s; port 15432:5432 mode=host; replication sync; failover_after 2s; volume pg /var/lib/postgresql }
 		stateful redis { image %s; port 16379:6379 mode=host; replication sync; group db; volume redis /data
 			command redis-server --protected-mode no --appendonly yes --appendfsync always --enable-debug-command yes }
 		stateful sqlite { image %s; port 17000:7000 mode=host; replication sync; group db; volume sqlite /data }

@@ -114,7 +114,7 @@ func (b *blockd) desire(d *blockpb.Desired) bool {
 func (b *blockd) create(d *blockpb.Desired) *blockReplica {
 	w := b.node.world
 	r := &blockReplica{group: d.Group, want: d}
-	r.files = store.Files{Log: &memoryFile{}, Image: &memoryFile{}, Extents: &memoryFile{}, Checkpoint: &memoryFile{}}
+	r.files = store.Files{Log: &memoryFile{}, Image: &memoryFile{}, Checksums: &memoryFile{}, Extents: &memoryFile{}, Checkpoint: &memoryFile{}}
 	r.identity = store.Identity{Volume: d.Volume, Generation: d.Generation, Replica: w.random.Uint64()>>2 + 1,
 		LogSize: deviceLog, ExtentSize: deviceSize}
 	var state store.State
@@ -313,8 +313,9 @@ func (b *blockd) increment(r *blockReplica) {
 		m.written = 0
 	}
 
-	var sector [8]byte
-	if m.device.Read(sector[:], 0) != nil {
+	var sector [store.SectorSize]byte
+	reading, err := m.device.BeginRead(sector[:], 0)
+	if err != nil || m.device.FinishRead(reading) != nil {
 		return
 	}
 
@@ -323,7 +324,9 @@ func (b *blockd) increment(r *blockReplica) {
 	if counter < history.acknowledged {
 		w.fail("VOLUME", "n%d reads %d from %s, but %d was acknowledged", b.node.Index, counter, r.group, history.acknowledged)
 	}
-	if m.device.Write(binary.LittleEndian.AppendUint64(nil, counter+1), 0) != nil {
+
+	binary.LittleEndian.PutUint64(sector[:], counter+1)
+	if m.device.Write(sector[:], 0) != nil {
 		return
 	}
 	if ticket, err := m.device.Flush(); err == nil {

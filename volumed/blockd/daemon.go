@@ -98,6 +98,10 @@ func (d *Daemon) directoryOf(group string) string {
 }
 
 func (d *Daemon) load() (err error) {
+	if err := holder.PinMounts(); err != nil {
+		return err
+	}
+
 	d.key, err = loadKey(filepath.Join(d.process.Directory, "key"))
 	if err != nil {
 		return err
@@ -167,8 +171,24 @@ func accept(listener net.Listener, serve func(net.Conn)) {
 
 // Close stops replicating. Mounts wait for the next blockd.
 func (d *Daemon) Close() {
+	d.handOver()
 	d.cancel()
 	d.workers.Wait()
+}
+
+// handOverTimeout is how long an exit waits for the other replicas to take over.
+const handOverTimeout = 2 * time.Second
+
+// handOver passes on the volumes that mountd has unmounted because the host is shutting down. Their
+// workloads have exited, so waiting for failover_after would save nothing.
+func (d *Daemon) handOver() {
+	volumes := d.allVolumes()
+	for start := time.Now(); time.Since(start) < handOverTimeout; time.Sleep(20 * time.Millisecond) {
+		volumes = slices.DeleteFunc(volumes, (*volume).handOver)
+		if len(volumes) == 0 {
+			return
+		}
+	}
 }
 
 func (d *Daemon) add(group string) *volume {

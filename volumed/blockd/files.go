@@ -48,8 +48,18 @@ func (f file) Zero(offset, length int64) error {
 
 // Evict lets a scrub see the disk instead of the page cache.
 func (f file) Evict(offset, length int64) {
-	// After a failure, the read merely comes from the cache.
-	_ = f.control(func(fd int) error { return unix.Fadvise(fd, offset, length, unix.FADV_DONTNEED) })
+	// The kernel keeps pages that the range covers only in part.
+	mask := int64(os.Getpagesize() - 1)
+	start := offset &^ mask
+	end := (offset + length + mask) &^ mask
+	f.advise(start, end-start, unix.FADV_DONTNEED)
+}
+
+// Load starts to read a range into the page cache.
+func (f file) Load(offset, length int64) { f.advise(offset, length, unix.FADV_WILLNEED) }
+
+func (f file) advise(offset, length int64, advice int) {
+	_ = f.control(func(fd int) error { return unix.Fadvise(fd, offset, length, advice) }) // only a hint
 }
 
 func (f file) Sync() error { return f.control(unix.Fdatasync) }
@@ -94,14 +104,14 @@ func (f file) reserve(size int64) error {
 const hostReserve = 128 << 20
 
 // replicaFiles are the open files of a replica.
-type replicaFiles struct{ log, image, extents, checkpoint file }
+type replicaFiles struct{ log, image, checksums, extents, checkpoint file }
 
 func (f *replicaFiles) store() store.Files {
-	return store.Files{Log: f.log, Image: f.image, Extents: f.extents, Checkpoint: f.checkpoint}
+	return store.Files{Log: f.log, Image: f.image, Checksums: f.checksums, Extents: f.extents, Checkpoint: f.checkpoint}
 }
 
 func (f *replicaFiles) byName() map[string]*file {
-	return map[string]*file{"log": &f.log, "image": &f.image, "extents": &f.extents, "checkpoint": &f.checkpoint}
+	return map[string]*file{"log": &f.log, "image": &f.image, "checksums": &f.checksums, "extents": &f.extents, "checkpoint": &f.checkpoint}
 }
 
 // reserve allocates everything that a device of the given size needs, so that a full disk does not stop the replica.
@@ -110,7 +120,19 @@ func (f *replicaFiles) reserve(size int64) error {
 	if err := f.image.reserve(size); err != nil {
 		return err
 	}
+	if err := f.checksums.reserve(store.ChecksumBytes(size)); err != nil {
+		return err
+	}
 	return f.extents.reserve(size/extentSize*8 + tablePage)
+}
+
+// isShort reports whether the image or its checksums end before a device of the given size does.
+func (f *replicaFiles) isShort(size int64) bool {
+	isBelow := func(f file, length int64) bool {
+		info, err := f.Stat()
+		return err != nil || info.Size() < length
+	}
+	return isBelow(f.image, size) || isBelow(f.checksums, store.ChecksumBytes(size))
 }
 
 func (f *replicaFiles) close() {
@@ -123,7 +145,7 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 	f := &replicaFiles{}
 	for name, each := range f.byName() {
 		var err error
-		each.File, err = os.OpenFile(filepath.Join(directory, name), os.O_RDWR|flags, 0o600)
+		each.File, err = os.OpenFile(filepath.Join(directory, name), flags, 0o600)
 		if err != nil {
 			f.close()
 			if errors.Is(err, os.ErrNotExist) {
@@ -131,6 +153,11 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 			}
 			return nil, err
 		}
+	}
+
+	if err := f.lock(); err != nil {
+		f.close()
+		return nil, err
 	}
 
 	return f, nil
@@ -147,7 +174,7 @@ func createReplica(directory string, volume, generation, cell uint64, first bool
 	}
 	defer os.RemoveAll(draft)
 
-	files, err := openFiles(draft, os.O_CREATE)
+	files, err := openFiles(draft, os.O_RDWR|os.O_CREATE)
 	if err != nil {
 		return err
 	}

@@ -34,6 +34,7 @@ type mountHistory struct {
 	requested   time.Time // when mountd was last asked for a holder
 	transferred time.Time
 	problem     error
+	successor   uint64 // the replica that takes over when blockd exits; set if mountd has released the last mount
 }
 
 // mount serves the FUSE connection of one holder. It implements fuse.Device. The volume's mutex guards its fields.
@@ -147,6 +148,11 @@ func (m *mount) end() {
 
 func (m *mount) reported(report holder.Report) {
 	m.report = report
+	m.volume.mounts.successor = 0
+	if report.Released {
+		m.volume.mounts.successor = m.volume.want.Load().GetSuccessor()
+	}
+
 	if report.Problem != "" {
 		m.volume.mounts.problem = errors.New(report.Problem)
 	} else if report.Mounted {
@@ -195,7 +201,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	}
 
 	m.closing = want != nil && !want.Mount
-	order := holder.Order{Goal: holder.Wait, Size: status.State.Size}
+	order := holder.Order{Goal: holder.Wait, Size: status.State.Size, WriteBack: !want.GetNoWriteBack()}
 	if m.device.Ready() == nil {
 		order.Lease = int64(status.Lease)
 		order.Goal = v.goal(want, status)
@@ -302,12 +308,54 @@ func (m *mount) do(request func(*replica.Device) error) error {
 	return m.await(request)
 }
 
+// runUnlocked releases the mutex while it reads from the disk, so that other reads, commits and heartbeats continue.
+func (v *volume) runUnlocked(reading *store.Reading) {
+	v.mutex.Unlock()
+	defer v.mutex.Lock()
+	reading.Run()
+}
+
 func (m *mount) Read(p []byte, offset int64) error {
-	return m.do(func(d *replica.Device) error { return d.Read(p, offset) })
+	start := time.Now()
+	return m.do(func(d *replica.Device) error {
+		reading, err := d.BeginRead(p, offset)
+		if err != nil {
+			return err
+		}
+
+		m.volume.runUnlocked(reading)
+		if m.aborted {
+			return errAborted
+		}
+		if m.volume.replica == nil || m.device != d { // the replica was closed meanwhile
+			return replica.ErrWait
+		}
+
+		err = d.FinishRead(reading)
+		if err != replica.ErrRepairing {
+			return err
+		}
+		if time.Since(start) > replica.RepairWait { // a process that waits for this read cannot be killed
+			m.volume.mounts.problem = err
+			m.volume.abortMount()
+			return errAborted
+		}
+
+		return replica.ErrWait
+	})
 }
 
 func (m *mount) Write(p []byte, offset int64) error {
-	return m.do(func(d *replica.Device) error { return d.Write(p, offset) })
+	m.volume.mutex.Lock()
+	defer m.volume.mutex.Unlock()
+
+	if m.device != nil {
+		for _, reading := range m.device.Prefetch(offset, int64(len(p))) {
+			m.volume.runUnlocked(reading)
+		}
+	}
+
+	return m.await(func(d *replica.Device) error { return d.Write(p, offset) })
 }
 
 func (m *mount) Zero(offset, length int64) error {

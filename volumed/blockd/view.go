@@ -17,6 +17,12 @@ import (
 // viewLease is the lease of a view. It only tells the holder that blockd is still there.
 const viewLease = 5 * time.Second
 
+// A read of a damaged sector polls for its repair, and fails the view if that takes too long.
+const (
+	viewRepairInterval = 20 * time.Millisecond
+	viewRepairWait     = 30 * time.Second
+)
+
 // viewMount serves a copy of a volume as it was at one instant, for an export. It implements fuse.Device.
 type viewMount struct {
 	volume  *volume
@@ -102,7 +108,25 @@ func (m *viewMount) do(offset, length int64, request func() error) error {
 }
 
 func (m *viewMount) Read(p []byte, offset int64) error {
-	return m.do(offset, int64(len(p)), func() error { return m.view.Read(p, offset) })
+	for start := time.Now(); ; time.Sleep(viewRepairInterval) {
+		var reading *store.Reading
+		err := m.do(offset, int64(len(p)), func() error {
+			if time.Since(start) > viewRepairWait {
+				m.view.Fail(replica.ErrRepairing)
+			}
+			reading = m.view.BeginRead(p, offset)
+			return m.view.Err()
+		})
+		if err != nil {
+			return err
+		}
+
+		reading.Run()
+		err = m.do(0, 0, func() error { return m.replica.FinishViewRead(m.view, reading) })
+		if err != replica.ErrRepairing {
+			return err
+		}
+	}
 }
 
 func (m *viewMount) Write(p []byte, offset int64) error {

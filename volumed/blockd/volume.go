@@ -178,7 +178,7 @@ func (v *volume) open() error {
 		return nil
 	}
 
-	files, err := openFiles(v.directory, 0)
+	files, err := openFiles(v.directory, os.O_RDWR)
 	if err != nil {
 		return err
 	}
@@ -200,6 +200,10 @@ func (v *volume) open() error {
 		r, err = replica.Open(replica.Config{Files: files.store(), Now: now, Send: v.send, Background: v.inBackground})
 		if err != nil {
 			return
+		}
+
+		if files.isShort(r.Status().State.Size) {
+			r.Verify() // nothing else may read the missing part before it is needed
 		}
 
 		v.replica = r
@@ -301,7 +305,7 @@ func (v *volume) moveTo(path string) error {
 func (v *volume) recover(want *blockpb.Desired) error {
 	v.do(v.abortMount)
 	v.close()
-	files, err := openFiles(v.directory, 0)
+	files, err := openFiles(v.directory, os.O_RDWR)
 	if err != nil {
 		return err
 	}
@@ -342,6 +346,9 @@ func (v *volume) step(tick bool) {
 		if tick {
 			v.tick(want)
 		}
+		if want.GetCampaign() { // a new command does not wait for the next tick
+			r.Campaign()
+		}
 
 		v.driveScrub(want)
 		status = r.Status()
@@ -360,13 +367,25 @@ func (v *volume) tick(want *blockpb.Desired) {
 
 	v.replica.SetMembers(members)
 	v.replica.Tick()
-	if want.GetCampaign() {
-		v.replica.Campaign()
-	}
 	if to := want.GetTransfer(); to != 0 && v.mount == nil {
 		v.replica.Transfer(to)
 		v.mounts.transferred = time.Now()
 	}
+}
+
+// handOver asks the successor to lead if mountd has released the volume. It reports whether nothing is left to wait for.
+func (v *volume) handOver() (done bool) {
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	if v.replica == nil || v.mounts.successor == 0 {
+		return true
+	}
+
+	// The successor may need this replica's vote, so the handover ends only when that one leads.
+	status := v.replica.Status()
+	v.replica.Transfer(v.mounts.successor)
+	return status.HasLeader && !status.Leading
 }
 
 func (v *volume) publish(s *replica.Status) {
@@ -374,6 +393,7 @@ func (v *volume) publish(s *replica.Status) {
 		Group: v.group, Volume: v.identity.Volume, Generation: v.identity.Generation, Replica: v.identity.Replica,
 		Term: s.Term, Leading: s.Leading, HasLeader: s.HasLeader, MembersIndex: s.State.MembersIndex,
 		Formatted: s.State.Formatted, Complete: s.Complete, Size: s.State.Size, Damaged: v.damage != nil,
+		ChecksumErrors: s.ChecksumErrors, Unrepaired: s.Unrepaired, LostSectors: s.LostSectors,
 		Problem: describe(cmp.Or(v.damage, v.failure, v.mounts.problem, v.reservation.err)),
 	}
 	if v.replica == nil {
@@ -386,7 +406,7 @@ func (v *volume) publish(s *replica.Status) {
 	}
 	if scrub := s.Scrub; scrub.Index != 0 {
 		// Rounding keeps meshd from hearing of every range.
-		status.Scrub = &blockpb.Scrub{Index: scrub.Index, Offset: scrub.Offset &^ (64<<20 - 1), Sum: scrub.Sum}
+		status.Scrub = &blockpb.Scrub{Index: scrub.Index, Offset: scrub.Offset &^ (64<<20 - 1), Sum: scrub.Sum, Damaged: scrub.Damaged}
 	}
 	if s.Stalled && status.Problem == "" {
 		status.Problem = "its disk does not finish writing"

@@ -20,7 +20,7 @@ import (
 )
 
 // MemorySize is the size of the memory in which a holder keeps a mount's requests and its newest writes for blockd.
-const MemorySize = 3 << 20
+const MemorySize = 6 << 20
 
 const (
 	socketName     = "holder.sock"
@@ -41,6 +41,7 @@ type Report struct {
 	Formatted   bool   // this holder has created a file system and flushed it
 	Mounted     bool
 	Reserved    bool  // a Request needs the workloads to be stopped
+	Released    bool  // mountd is stopping, and has told the holder to unmount
 	Reconnected bool  // an earlier blockd has served this mount
 	Size        int64 // the size of device that the file system has been fitted to, in bytes
 	Used        int64
@@ -57,6 +58,8 @@ type Order struct {
 	// Growing is set while blockd can and will enlarge the device whenever its file system runs short of space. It is
 	// set in advance, so that the holder can pause a fast writer without waiting for blockd.
 	Growing bool
+	// WriteBack asks the holder to flush the file system every few seconds.
+	WriteBack bool
 }
 
 // Goal is the state that a holder should reach.

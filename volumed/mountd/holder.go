@@ -65,9 +65,10 @@ type keeper struct {
 	deadline time.Time // for closing; zero if there is none
 	grown    time.Time
 
-	trimmer trimmer
-	running string // the step in progress
-	results chan stepResult
+	trimmer   trimmer
+	writeBack writeBack
+	running   string // the step in progress
+	results   chan stepResult
 }
 
 type stepResult struct {
@@ -87,6 +88,9 @@ func hold(directory, blockd string) error {
 
 	if unix.FcntlFlock(lock.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}) != nil {
 		return nil // blockd asked twice
+	}
+	if err := holder.PinMounts(); err != nil {
+		return err
 	}
 
 	k := &keeper{directory: directory, lease: time.Now(), results: make(chan stepResult, 1)}
@@ -170,6 +174,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 			err = k.finishStep(result)
 		case <-terminate:
 			k.closing = true
+			k.report.Released = true
 			k.deadline = time.Now().Add(releaseTimeout)
 		case <-k.users.changed:
 		case <-ticks:
@@ -186,6 +191,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		k.report.Reserved = k.users.isReserved()
 		k.measure()
 		k.users.pause(k.isGrowing() && k.report.Available < burstReserve)
+		k.writeBack.set(k.directory, k.order.WriteBack && k.report.Mounted && !k.closing)
 		k.startStep()
 		if k.report != before {
 			k.send()

@@ -6,7 +6,7 @@
 //   - The daemon checks host policy, and starts a holder when blockd asks for one.
 //   - A holder owns one mount. It keeps the FUSE connection open while blockd restarts, passes blockd's lease on to the
 //     workloads' shims, and aborts a mount that has stalled. It outlives the daemon, so upgrades do not affect it.
-//   - A step is a short-lived child that does I/O on the volume. Such I/O can wait for as long as the FUSE connection is
+//   - A step is a child that does I/O on the volume. Such I/O can wait for as long as the FUSE connection is
 //     open, even in a process that was killed, so the process that keeps the connection open must never do any.
 package mountd
 
@@ -267,7 +267,7 @@ func RunChild(arguments []string) {
 
 	roles := map[string]func(directory, argument string) error{
 		"hold": hold, "format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
-		"sync": stepSync, "trim": stepTrim, "finish": stepFinish,
+		"sync": stepSync, "trim": stepTrim, "finish": stepFinish, "write-back": runWriteBack,
 	}
 
 	role := roles[arguments[0]]

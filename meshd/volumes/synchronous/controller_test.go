@@ -255,6 +255,7 @@ func TestTakeoverDelay(t *testing.T) {
 		"it announced a restart":   {func(c *cell) { c.members[2].Suspected, c.members[2].Restarting = true, true }, silenceMax},
 	} {
 		c := newCell(t, 3)
+		c.spec = specOf(t, "replication sync; failover_after 2s; volume data /data")
 		c.settle(2)
 		test.arrange(c)
 		c.c.HelperStatus(c.status(1, 0, 1, 2, 3))

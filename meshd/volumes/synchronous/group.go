@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/clock"
@@ -329,6 +330,7 @@ func (g *group) desired() *blockpb.Desired {
 		}
 		d.Mount = g.shouldMount()
 		d.Quota = g.quota()
+		d.NoWriteBack = g.demand != nil && !g.demand.writesBack
 	}
 
 	return d
@@ -495,15 +497,39 @@ func (g *group) shouldCampaign() bool {
 		return false
 	}
 
-	// The replicas take turns. An owner that seems to work, or has announced a restart, first gets time to lead again.
-	delay := time.Duration(g.rank(owner)) * stagger
-	m := g.member(owner)
-	hasFailed := !g.alive(owner) || m.Suspected || !works(g.reports[owner])
-	if !hasFailed || m.Restarting {
-		delay += silenceMax
+	// The replicas take turns.
+	return g.since(g.hadLeader) >= g.ownersGrace()+time.Duration(g.rank(owner))*stagger
+}
+
+// ownersGrace returns how long the owner may take to lead again, after the local replica has reported it as silent.
+func (g *group) ownersGrace() time.Duration {
+	owner, report := g.owner()
+	if g.departed(owner) || report.Status.Damaged {
+		return 0 // it will never lead again
+	}
+	if owner == g.self {
+		return silenceMax // its handover has failed, and the workload is already stopped
 	}
 
-	return g.since(g.hadLeader) >= delay
+	// failover_after counts from the owner's last message, and blockd has taken a part of it to notice the silence.
+	grace := time.Duration(g.failoverAfter()-workload.SyncFailoverAfterMin) * time.Second
+
+	// However short that is, an owner that seems to work, or has announced a restart, gets the time to start blockd.
+	m := g.member(owner)
+	hasFailed := !g.alive(owner) || m.Suspected || !works(report)
+	if !hasFailed || m.Restarting {
+		return max(grace, silenceMax)
+	}
+
+	return grace
+}
+
+// failoverAfter returns the setting in effect, in seconds.
+func (g *group) failoverAfter() uint32 {
+	if g.demand == nil || g.demand.failoverAfter == 0 {
+		return workload.SyncFailoverAfterDefault
+	}
+	return g.demand.failoverAfter
 }
 
 func (g *group) waitsForOwner() bool { return g.demand != nil && g.demand.noFailover }
@@ -658,6 +684,8 @@ func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report = proto.CloneOf(report)
 	report.Status.Used = 0
 	report.Status.Committed = 0
+	report.Status.ChecksumErrors = min(report.Status.ChecksumErrors, 1)
+	report.Status.LostSectors = min(report.Status.LostSectors, 1)
 	report.Status.FlushMicroseconds = 0
 	if scrub := report.Status.Scrub; scrub != nil {
 		scrub.Offset = 0

@@ -3,6 +3,7 @@ package synchronous
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -31,6 +32,7 @@ const (
 type leader struct {
 	*group
 	term     uint64
+	factor   int
 	invited  []wire.CellID                 // the cells that should have a replica
 	answers  map[wire.CellID]clock.Instant // when each cell last responded, or was first invited
 	mountsOK clock.Instant                 // when the volume was last mounted, or had no problem
@@ -76,6 +78,7 @@ func (g *group) updateLeader() {
 		l.mountsOK = now
 	}
 
+	l.updateFactor()
 	l.planMove()
 	l.chooseReplicas()
 	l.planScrub()
@@ -173,19 +176,15 @@ func (l *leader) ranked() (cells []wire.CellID) {
 	return cells
 }
 
-// factor returns the number of replicas that the volume should have. An unused volume keeps the number that it has.
-func (l *leader) factor() int {
-	if l.demand != nil {
-		return l.demand.factor
+// updateFactor sets the number of replicas that the volume should have. An unused volume keeps its number.
+func (l *leader) updateFactor() {
+	switch {
+	case l.demand != nil:
+		l.factor = l.demand.factor
+	case l.factor == 0:
+		// Learners may be replacements, and do not count, except the second of two replicas, which only follows.
+		l.factor = max(countVoters(l.local.Members), min(len(l.local.Members), 2))
 	}
-
-	// During a move, invited may include an extra replica.
-	if len(l.invited) > 0 && l.destination == 0 {
-		return len(l.invited)
-	}
-
-	// Learners may be replacements, and do not count, except the second of two replicas, which only follows.
-	return max(countVoters(l.local.Members), min(len(l.local.Members), 2))
 }
 
 // chooseReplicas keeps the replicas that work, adds spare cells, and fills up with replicas that are down or drained.
@@ -196,7 +195,7 @@ func (l *leader) chooseReplicas() {
 	spares := l.spares()
 
 	invited := []wire.CellID{l.self}
-	factor := l.factor()
+	factor := l.factor
 	if l.destination != 0 {
 		invited = append(invited, l.destination)
 		// A destination without a replica gets an extra place, so that the move displaces no replica. Once invited, it
@@ -284,7 +283,8 @@ func (l *leader) zone(cell wire.CellID) string {
 // command adds the leader's part to a command.
 func (l *leader) command(d *blockpb.Desired) {
 	// Two voters would stop when either fails, so a second replica only follows, except to take over.
-	allVote := len(l.invited) >= 3
+	seats := l.seats(l.local.Members)
+	allVote := len(l.invited) >= 3 || seats > 0
 	replicas := l.replicas()
 	isComplete := true
 	for _, cell := range l.invited {
@@ -303,15 +303,59 @@ func (l *leader) command(d *blockpb.Desired) {
 		for _, wanted := range d.Members {
 			wanted.Voter = l.memberOn(wire.CellID(wanted.Cell)).GetVoter()
 		}
-		for _, m := range l.local.Members {
-			if m.Voter && !slices.ContainsFunc(d.Members, func(wanted *blockpb.Member) bool { return wanted.Replica == m.Replica }) {
-				d.Members = append(d.Members, &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: true})
-			}
-		}
+		seats = math.MaxInt
 	}
 
+	d.Members = l.fillSeats(d.Members, seats)
+	d.Successor = l.successor()
 	d.Scrub = l.scrub
 	if l.handingOver {
 		d.Transfer = l.memberOn(l.destination).GetReplica()
 	}
+}
+
+// seats returns the number of voters that the volume keeps even if their cells have departed, so that a flush never needs
+// fewer copies unless an operator lowers the factor. It is 0 if the owner may acknowledge writes alone.
+func (g *group) seats(members []*blockpb.Member) int {
+	seats := countVoters(members)
+	if g.demand != nil {
+		seats = min(seats, g.demand.factor)
+	} else if g.lead != nil {
+		seats = min(seats, g.lead.factor)
+	}
+
+	if seats < 3 {
+		return 0
+	}
+	return seats
+}
+
+// fillSeats adds present voters to the wanted members until there are enough. It prefers those that still answer.
+func (l *leader) fillSeats(wanted []*blockpb.Member, seats int) []*blockpb.Member {
+	for _, responding := range []bool{true, false} {
+		for _, m := range l.local.Members {
+			isWanted := slices.ContainsFunc(wanted, func(other *blockpb.Member) bool { return other.Replica == m.Replica })
+			isNext := m.Voter && !isWanted && m.Responding == responding
+			if isNext && len(wanted) < seats {
+				wanted = append(wanted, &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: true})
+			}
+		}
+	}
+	return wanted
+}
+
+// successor returns the replica that should take over if this host shuts down, or 0.
+func (l *leader) successor() uint64 {
+	if l.waitsForOwner() || l.seats(l.local.Members) == 0 {
+		return 0
+	}
+
+	for _, cell := range l.candidates() {
+		m := l.memberOn(cell)
+		isReady := m.GetVoter() && m.Current
+		if cell != l.self && isReady && l.usable(cell) {
+			return m.Replica
+		}
+	}
+	return 0
 }

@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Command handles an api.CodeVolume request if it names a synchronous volume, and reports whether it did.
@@ -192,13 +194,18 @@ type evacuator struct {
 
 const abandonHint = ", or leave the data on this machine with `colloid cells leave --abandon-volumes`"
 
-// BeginLeave refuses if no other cell could take one of this cell's replicas, unless the operator abandons them.
+// BeginLeave refuses if no other cell could take one of this cell's replicas, or if a volume would lose its majority,
+// unless the operator abandons the volumes.
 func (e *evacuator) BeginLeave(limit time.Duration, force, abandon bool) error {
 	c := e.c
 	for _, g := range c.sortedGroups() {
 		hasSuccessor := slices.ContainsFunc(g.allCells(), func(id wire.CellID) bool { return id != c.self && c.usable(id) })
 		if !abandon && !hasSuccessor && hasCell(g.members(), c.self) {
 			return fmt.Errorf("no other cell can take volume %s: add one that allows synchronous volumes%s", g.name, abandonHint)
+		}
+		if !abandon && g.keepsOwnSeat() && !g.hasMajorityElsewhere() {
+			return fmt.Errorf("volume %s would lose its majority: wait until its other replicas are healthy, add a cell, "+
+				"lower its replication_factor%s", g.name, abandonHint)
 		}
 	}
 
@@ -214,11 +221,41 @@ func (c *Controller) allCells() (cells []wire.CellID) {
 	return cells
 }
 
-// ContinueLeave waits until this cell is a member of no volume, and fails if that takes longer than the limit.
+// keepsOwnSeat reports whether this cell would remain a voter after leaving, because no other can replace it.
+func (g *group) keepsOwnSeat() bool {
+	voters := slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool { return !m.Voter })
+	hasSpare := slices.ContainsFunc(g.allCells(), func(cell wire.CellID) bool { return g.usable(cell) && !hasCell(voters, cell) })
+	return hasCell(voters, g.self) && !hasSpare && g.seats(voters) == len(voters)
+}
+
+// hasMajorityElsewhere reports whether the volume would accept writes without this cell, and without any other that is
+// leaving.
+func (g *group) hasMajorityElsewhere() bool {
+	others := 0
+	for _, m := range g.members() {
+		cell := wire.CellID(m.Cell)
+		stays := cell != g.self && g.member(cell).State != schema.Leaving
+		if m.Voter && stays && g.isCurrent(m) {
+			others++
+		}
+	}
+	return others > countVoters(g.members())/2
+}
+
+// dependsOnSelf reports whether this cell must not leave yet.
+func (g *group) dependsOnSelf() bool {
+	if !g.keepsOwnSeat() {
+		return hasCell(g.members(), g.self)
+	}
+	owner, _ := g.owner()
+	return owner == g.self || !g.hasMajorityElsewhere()
+}
+
+// ContinueLeave waits until no volume depends on this cell, and fails if that takes longer than the limit.
 func (e *evacuator) ContinueLeave() (done bool, err error) {
 	for _, g := range e.c.sortedGroups() {
 		switch {
-		case e.abandon || !hasCell(g.members(), e.c.self):
+		case e.abandon || !g.dependsOnSelf():
 		case e.until.Reached(g.host.Now()):
 			return false, fmt.Errorf("volume %s still depends on this cell: run `colloid cells drain` first and check "+
 				"`colloid volumes`%s", g.name, abandonHint)

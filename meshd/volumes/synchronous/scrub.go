@@ -1,6 +1,7 @@
 package synchronous
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -33,7 +34,7 @@ func (l *leader) planScrub() {
 
 	// A scrub lasts until its result is in the report, which also resets the schedule.
 	isRunning := l.local.Scrub != nil && l.local.Scrub.Index != finishedScrub(l.reports[l.self])
-	isBehind := func(m *blockpb.Member) bool { return !m.Current }
+	isBehind := func(m *blockpb.Member) bool { return !m.Current && !l.isVacant(m) }
 	allTakePart := l.local.Formatted && !slices.ContainsFunc(l.local.Members, isBehind)
 	if isDue && !isRunning && allTakePart {
 		// blockd begins a scrub unless one has begun at or after this log index.
@@ -118,8 +119,14 @@ func (g *group) checkScrub() {
 // compareScrub returns the result of a cell that has finished a scrub. A different checksum counts against the cell
 // only if the replica with that checksum is not itself outvoted.
 func (g *group) compareScrub(cell wire.CellID, index uint64) string {
-	own := g.reports[cell].Status.Scrub.Sum
-	if g.isOutvoted(cell, index) {
+	status := g.reports[cell].Status
+	own := status.Scrub.Sum
+	switch {
+	case status.Scrub.Damaged && status.Unrepaired:
+		return api.ScrubCorrupt
+	case status.Scrub.Damaged:
+		return api.ScrubRepaired
+	case g.isOutvoted(cell, index):
 		return api.ScrubDamaged
 	}
 
@@ -138,10 +145,11 @@ func (g *group) compareScrub(cell wire.CellID, index uint64) string {
 	return result
 }
 
-// scrubbedMembers returns the members that are up and have finished a scrub.
+// scrubbedMembers returns the members that are up and have finished a scrub with a checksum that can be compared.
 func (g *group) scrubbedMembers(index uint64) []*blockpb.Member {
 	return slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool {
-		return !g.isUp(m) || finishedScrub(g.reports[wire.CellID(m.Cell)]) != index
+		report := g.reports[wire.CellID(m.Cell)]
+		return !g.isUp(m) || finishedScrub(report) != index || report.Status.Scrub.Damaged
 	})
 }
 
@@ -209,4 +217,29 @@ func (r reporter) describeScrubs(v *api.VolumeStatus) {
 		r.raise(api.AlarmVolumeReplicasDiffer.Critical("its replicas differ, and no majority shows which of them is right",
 			"check the hosts' disks, run the application's own checks, and restore a snapshot if they fail"))
 	}
+}
+
+// reportBadSectors adds the alarms about the sectors of a cell's replica that have failed their checksums.
+func (r reporter) reportBadSectors(cell wire.CellID) {
+	s := r.reports[cell].Status
+	if r.departed(cell) {
+		return
+	}
+
+	if s.LostSectors > 0 {
+		r.raise(api.AlarmVolumeSectorsLost.Critical(
+			fmt.Sprintf("cell %v has found no intact copy of %d sectors, so reading them fails", cell, s.LostSectors),
+			"replace the affected files, or restore a snapshot: see `colloid volume history "+r.name+"`").ForCell(cell))
+	}
+	if s.ChecksumErrors == 0 {
+		return
+	}
+
+	outcome := "which have been repaired"
+	if s.Unrepaired {
+		outcome = "some of which still need another replica's copy"
+	}
+	r.raise(api.AlarmVolumeChecksumErrors.Warning(
+		fmt.Sprintf("the disk of cell %v has returned wrong data in %d sectors, %s", cell, s.ChecksumErrors, outcome),
+		"check that disk; `colloid volume scrub "+r.name+"` clears this alarm if it finds no more errors").ForCell(cell))
 }

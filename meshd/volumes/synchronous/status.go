@@ -79,6 +79,14 @@ func (g *group) isUp(m *blockpb.Member) bool {
 	return g.available(cell) && g.reports[cell].Status.Replica == m.Replica
 }
 
+// isCurrent reports whether a member is up, and keeps pace with a working leader.
+func (g *group) isCurrent(m *blockpb.Member) bool {
+	return m.Current && g.isUp(m) && g.leaderReport() != nil
+}
+
+// isVacant reports whether a member only holds the seat of a cell that has departed.
+func (g *group) isVacant(m *blockpb.Member) bool { return g.departed(wire.CellID(m.Cell)) }
+
 func (g *group) countVotersUp() int {
 	return countVoters(slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool { return !g.isUp(m) }))
 }
@@ -110,6 +118,8 @@ func (r reporter) describe() api.VolumeStatus {
 
 	if r.waitsForOwner() || countVoters(r.members()) < 3 {
 		v.Failover = "none"
+	} else {
+		v.FailoverAfterSeconds = r.failoverAfter()
 	}
 	if owner != 0 {
 		v.Owner = owner.String()
@@ -121,6 +131,13 @@ func (r reporter) describe() api.VolumeStatus {
 	for _, cell := range r.holders() {
 		if !r.departed(cell) || hasCell(r.members(), cell) {
 			v.Replicas = append(v.Replicas, r.describeReplica(cell, owner))
+		}
+	}
+
+	// A voter counts towards the majority even if the records of its cell are gone.
+	for _, m := range r.members() {
+		if cell := wire.CellID(m.Cell); m.Voter && r.reports[cell] == nil {
+			v.Replicas = append(v.Replicas, api.VolumeReplica{Cell: cell.String(), Member: true, Voter: true, Offline: true})
 		}
 	}
 
@@ -149,6 +166,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	}
 
 	replica.Scrub = r.scrubResult(cell)
+	r.reportBadSectors(cell)
 	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
 		r.raise(api.AlarmVolumeHistoryGap.Warning(fmt.Sprintf("cell %v: %s", cell, problem),
 			"the volume itself is not affected, but `colloid volume history` has a gap").ForCell(cell))
@@ -163,6 +181,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 		if m.Replica == s.Replica {
 			replica.Member = true
 			replica.Voter = m.Voter
+			replica.Current = r.isCurrent(m)
 			replica.LagBytes = uint64(m.Lag)
 		}
 	}
@@ -195,7 +214,8 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	healthy := 0
 	for _, m := range members {
 		hasJoined := m.Voter || v.Factor < 3 // the second of two replicas only follows
-		if r.isUp(m) && m.Current && hasJoined {
+		isIntact := r.isUp(m) && !r.reports[wire.CellID(m.Cell)].Status.Unrepaired
+		if isIntact && m.Current && hasJoined {
 			healthy++
 		}
 	}
@@ -215,6 +235,11 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "moving"
 	case !v.Serving:
 		return "starting"
+	case slices.ContainsFunc(members, r.isVacant) && r.countAllowing() < voters:
+		r.raise(api.AlarmVolumeDegraded.Warning(
+			fmt.Sprintf("%d of %d replicas are healthy, and no cell can replace one that has departed", healthy, voters),
+			"add a cell that allows synchronous volumes, or lower replication_factor to accept fewer copies of each write"))
+		return api.VolumeDegraded
 	case healthy < max(v.Factor, voters):
 		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
 			healthy, max(v.Factor, voters)),

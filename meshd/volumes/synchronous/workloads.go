@@ -16,11 +16,13 @@ const allowHint = "write `sync_volumes true` to /etc/colloid/mountd.policy"
 // demand merges the settings of a group's workloads. Where they differ, the larger or safer one wins. A size
 // that any of them sets applies to all.
 type demand struct {
-	keys       []string
-	slot       uint16
-	factor     int
-	noFailover bool
-	sizes      map[string]int64 // bytes by volume name; 0 means no quota
+	keys          []string
+	slot          uint16
+	factor        int
+	noFailover    bool
+	failoverAfter uint32 // seconds; 0 selects the default
+	writesBack    bool
+	sizes         map[string]int64 // bytes by volume name; 0 means no quota
 
 	everySeconds, keep, historyHours uint32 // 0 selects the default
 	isConverting, isCopying          bool
@@ -34,7 +36,9 @@ func (d *demand) add(key string, spec *workload.Spec) {
 	d.isCopying = d.isCopying || spec.Conversion == workload.ConversionCopying
 
 	d.noFailover = d.noFailover || spec.NoFailover || spec.Failover == workload.FailoverNone
+	d.failoverAfter = max(d.failoverAfter, spec.FailoverAfterSeconds)
 	for _, v := range spec.Volumes {
+		d.writesBack = d.writesBack || !v.NoWriteBack
 		d.sizes[v.Name] = max(d.sizes[v.Name], int64(v.SizeMiB)<<20)
 		d.keep = max(d.keep, uint32(v.Keep))
 		d.historyHours = max(d.historyHours, uint32(v.HistoryHours))

@@ -57,7 +57,8 @@ const initDatabase = "initdb -U postgres -D data/pg && " +
 
 func (b *bench) startSyncPostgres(size string) {
 	check(cluster.WaitSyncCells(b.ctx, b.Cells))
-	b.apply("stateful db { %s; replication sync; volume data /data size=%s }", postgresProcess(5432, initDatabase, ""), size)
+	b.apply("stateful db { %s; replication sync; failover_after 2s; volume data /data size=%s }",
+		postgresProcess(5432, initDatabase, ""), size)
 	b.awaitPostgres(5432, "create table if not exists t (n int)")
 }
 

@@ -34,7 +34,7 @@ const MemorySize = slots * slotSize
 
 // A slot holds a flag, a request, and the reply to a read. The reply must leave the request's arguments intact.
 const (
-	slots         = 8
+	slots         = 20 // a commit must find a free one beside 16 readers
 	pageSize      = 4096
 	slotSize      = RequestMax + 2*pageSize
 	requestOffset = 64

@@ -3,6 +3,7 @@ package replica
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
@@ -115,10 +116,8 @@ func applyBatch(s *store.Store, e *pb.Entry) error {
 			return applyAcknowledgement(&s.State, o.data)
 		case o.kind == opScrub && o.within(s.State.Size):
 			// applyScrub reads the range.
-		case o.kind == opWrite && o.within(s.State.Size):
-			return s.WriteImage(o.data, o.offset, e.GetIndex())
-		case o.kind == opZero && o.within(s.State.Size):
-			return s.ZeroImage(o.offset, o.length, e.GetIndex())
+		case o.changesImage():
+			return o.applyTo(s, s.State.Size, e.GetIndex())
 		default:
 			return errMalformed
 		}
@@ -127,21 +126,68 @@ func applyBatch(s *store.Store, e *pb.Entry) error {
 	})
 }
 
-// overlay applies those parts of operations to p that fall within it. p holds the device's bytes at offset.
-func overlay(p []byte, offset int64, operations []byte) error {
-	return decodeOperations(operations, func(o operation) error {
-		start := max(offset, o.offset)
-		end := min(offset+int64(len(p)), o.offset+o.length)
-		switch {
-		case start >= end:
-		case o.kind == opWrite:
-			copy(p[start-offset:end-offset], o.data[start-o.offset:])
-		case o.kind == opZero:
-			clear(p[start-offset : end-offset])
-		}
+func (o operation) changesImage() bool { return o.kind == opWrite || o.kind == opZero }
 
+// fits reports whether the operation covers whole sectors of a device with the given size.
+func (o operation) fits(size int64) bool {
+	return o.within(size) && store.IsAligned(o.offset, o.length)
+}
+
+// overwrites reports whether the operation replaces the sector at an offset.
+func (o operation) overwrites(sector int64) bool {
+	return o.changesImage() && sector >= o.offset && sector < o.offset+o.length
+}
+
+// applyTo executes an operation that changes the image, for the entry with the given index.
+func (o operation) applyTo(s *store.Store, deviceSize int64, index uint64) error {
+	switch {
+	case !o.fits(deviceSize):
+		return errMalformed
+	case o.kind == opZero:
+		return s.ZeroImage(o.offset, o.length, index)
+	}
+	return s.WriteImage(o.data, o.offset, index)
+}
+
+// overlay applies the part of the operation that falls within a reading.
+func (o operation) overlay(reading *store.Reading) {
+	start := max(reading.Offset, o.offset)
+	end := min(reading.Offset+int64(len(reading.Data)), o.offset+o.length)
+	if start >= end || !o.changesImage() {
+		return
+	}
+
+	reading.Bad = slices.DeleteFunc(reading.Bad, o.overwrites)
+	part := reading.Data[start-reading.Offset : end-reading.Offset]
+	if o.kind == opZero {
+		clear(part)
+	} else {
+		copy(part, o.data[start-o.offset:])
+	}
+}
+
+// operationsOf returns the encoded operations of an entry of any type.
+func operationsOf(e *pb.Entry) []byte {
+	if !isBatch(e) {
 		return nil
-	})
+	}
+	return e.Data[batchHeaderSize:]
+}
+
+// visitUnapplied calls visit for each operation in the log after the applied index, and stops at the first error.
+func visitUnapplied(s *store.Store, visit func(operation) error) error {
+	_, last := s.Bounds()
+	for index := s.State.Index + 1; index <= last; index++ {
+		e, err := s.Entry(index)
+		if err != nil {
+			return err
+		}
+		if err := decodeOperations(operationsOf(e), visit); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 // hasRoom reports whether the leader may propose another entry.

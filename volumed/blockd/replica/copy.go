@@ -2,6 +2,7 @@ package replica
 
 import (
 	"encoding/json"
+	"iter"
 	"math"
 	"time"
 
@@ -11,31 +12,71 @@ import (
 )
 
 const (
+	// extentsPerReply sets the size of a reply. Log entries may take the place of all extents but one.
 	extentsPerReply = 4
 	copyRetry       = 2 * time.Second
+	// copyHold is how long after a request the leader still slows its writer for the sake of a copy.
+	copyHold = time.Second
 )
 
-// CopyRequest asks a leader for the next extents that have changed since a log index.
+// CopyRequest asks a leader for the entries after Index, and for some extents.
 type CopyRequest struct {
-	Term   uint64
+	Term  uint64
+	Began time.Duration // tells this copy from earlier ones
+	Index uint64
+
+	// Plan asks instead which extents have changed: since Index for those before Cursor, and since Since for the others.
+	Plan   bool
+	Cursor int64
 	Since  uint64
-	Cursor int64 // the first extent to consider
+
+	Wanted [extentsPerReply]int64 // numbers of extents; -1 fills the rest
 }
 
 // CopyReply answers a CopyRequest.
 type CopyReply struct {
 	CopyRequest
-	State      store.State // the leader's applied state when it read the extents
-	Newest     uint64      // no sector of the leader's image was newer than this index
-	FirstIndex uint64      // of the leader's log
-	Extents    []Extent    // in ascending order; none if the round is complete
+	State  store.State // the leader's applied state
+	Newest uint64      // no sector of the leader's image was newer than this index
+
+	// IsPlan is set if the request asked for a plan, or for entries that have left the log. Changed then stands in for all
+	// entries up to State.Index.
+	IsPlan  bool
+	Changed extentSet
+
+	Entries [][]byte // the operations of each entry, from the one after Index on
+	Extents []Extent // the first ones of Wanted
 }
 
 // Extent is a part of an image.
 type Extent struct {
 	Number  int64
-	Changed uint64 // the index of the last entry that changed it
-	Data    []byte // empty if it has only zeros, as after a trim
+	Changed uint64  // the index of the last entry that changed it
+	Data    []byte  // empty if it has only zeros, as after a trim
+	Bad     []int64 // the offsets in the device of the sectors that the sender does not have intact
+}
+
+// extentSet is a bitmap of extents. That of the largest device has 2 MiB.
+type extentSet []byte
+
+func (s *extentSet) add(extent int64) {
+	if missing := int(extent/8) + 1 - len(*s); missing > 0 {
+		*s = append(*s, make([]byte, missing)...)
+	}
+	(*s)[extent/8] |= 1 << (extent % 8)
+}
+
+func (s *extentSet) remove(extent int64) { (*s)[extent/8] &^= 1 << (extent % 8) }
+
+// from returns the extents at or after first, in ascending order.
+func (s *extentSet) from(first int64) iter.Seq[int64] {
+	return func(yield func(int64) bool) {
+		for extent := first; extent < int64(len(*s))*8; extent++ {
+			if (*s)[extent/8]&(1<<(extent%8)) != 0 && !yield(extent) {
+				return
+			}
+		}
+	}
 }
 
 // mixedUnknown is the store's MixedUntil during a copy, and after a restart has interrupted one. No applied index
@@ -45,44 +86,65 @@ const mixedUnknown = math.MaxUint64
 type copyPhase uint8
 
 const (
-	marking   copyPhase = iota // a checkpoint records that the image is about to be mixed
+	marking   copyPhase = iota // a checkpoint records that the image is about to be mixed, or lets the disk catch up
 	receiving                  // extents arrive
 	saving                     // a checkpoint makes them durable
 )
 
 // imageCopy is a follower's attempt to catch up with a leader whose log no longer reaches back far enough.
 //
-// The follower fetches the changed extents in rounds, while the leader keeps writing. After a round, every sector is at
-// least as new as the state at which the round began. If the leader still has the entries since then, that state is
-// given to Raft as a snapshot, and the log does the rest. Otherwise the next round fetches what has changed since.
+// The follower learns which extents have changed, and fetches each of them once, as DRBD's resynchronization does. Every
+// reply also brings the entries that the leader has applied meanwhile, so no sector outside the missing extents is older
+// than request.Index. All of this happens outside Raft: the follower keeps its vote and its old log until it has synced
+// the whole pass, and only then gives Raft a snapshot.
 type imageCopy struct {
 	leader  uint64
 	phase   copyPhase
 	request CopyRequest
 	sent    time.Duration
-	base    store.State // the state at which the round began
-	seen    uint64      // the leader's applied index in the last reply
-	newest  uint64      // no sector is newer than this index
+	missing extentSet
+	base    *store.State // the leader's state when the last extent arrived, or nil before that
+	newest  uint64       // no sector is newer than this index
+	unsaved int64        // bytes written since the last checkpoint began
 
 	oldMixedUntil uint64 // the store's MixedUntil before the copy
 }
 
 func (c *imageCopy) needsCheckpoint() bool { return c.phase != receiving }
 
-// beginCopy starts to copy the leader's image, unless a copy is already running in this term.
-func (r *Replica) beginCopy(leader, term uint64) {
+// beginCopy starts to copy the leader's image, unless a copy is already running in this term. The leader has applied
+// the log at least up to the given index.
+func (r *Replica) beginCopy(leader, term, applied uint64) error {
 	// The leader's heartbeats bring this replica into its term first.
 	if term != r.raft.BasicStatus().GetTerm() || (r.copy != nil && r.copy.request.Term == term) {
-		return
+		return nil
 	}
 
 	r.cancelCopy()
-	r.copy = &imageCopy{leader: leader, request: CopyRequest{Term: term, Since: r.store.State.Index},
-		oldMixedUntil: r.store.MixedUntil}
-	r.store.MixedUntil = mixedUnknown // the real bound is known only when the copy ends
+	r.repairs.suspend()
 	if !r.scrub.isFinished() {
 		r.scrub.Scrub = Scrub{} // the copy may skip all its remaining entries
 	}
+
+	// An interrupted copy continues. A new leader may have older data than the previous one had sent.
+	since := r.store.State.Index
+	progress := &r.store.Copied
+	progress.Index = max(since, min(progress.Index, applied))
+
+	r.copy = &imageCopy{leader: leader, oldMixedUntil: r.store.MixedUntil}
+	r.copy.request = CopyRequest{Term: term, Began: r.config.Now(), Plan: true, Index: progress.Index, Cursor: progress.Cursor, Since: since}
+	r.store.MixedUntil = mixedUnknown // the real bound is known only when the copy ends
+
+	// The previous process may have applied more of the log than it recorded, and so have put old data into extents that
+	// count as copied.
+	size := r.store.Identity().ExtentSize
+	return visitUnapplied(r.store, func(o operation) error {
+		end := min(o.offset+o.length, progress.Cursor*size)
+		for extent := o.offset / size; o.changesImage() && extent*size < end; extent++ {
+			r.copy.missing.add(extent)
+		}
+		return nil
+	})
 }
 
 // cancelCopy ends the copy, if there is one, and records up to which index the image now mixes old and new data. It
@@ -128,7 +190,7 @@ func (r *Replica) continueCopy() error {
 	}
 
 	r.cancelCopy() // also ends a finished copy, and sets the MixedUntil that the snapshot carries
-	data, err := json.Marshal(store.Snapshot{State: c.base, MixedUntil: r.store.MixedUntil})
+	data, err := json.Marshal(store.Snapshot{State: *c.base, MixedUntil: r.store.MixedUntil})
 	if err != nil {
 		return err
 	}
@@ -138,97 +200,127 @@ func (r *Replica) continueCopy() error {
 		Snapshot: &pb.Snapshot{Metadata: metadata, Data: data}})
 }
 
-// serveCopy answers a member's request for extents, if this replica leads in the request's term.
-func (r *Replica) serveCopy(to uint64, request *CopyRequest) error {
-	state := &r.store.State
-
-	// A new leader must answer too, because it may need this follower to commit its first entry.
-	isCurrent := r.isLeader() && request.Term == r.raft.BasicStatus().GetTerm()
-	if !isCurrent || request.Cursor < 0 || indexOf(state.Members, to) < 0 {
-		return nil
-	}
-
-	reply := &CopyReply{CopyRequest: *request, State: state.Clone()}
-
-	// Until a leader has applied an entry of its own term, its image may be ahead of its applied index, as after a
-	// restart. Only the end of its log is then a safe bound.
-	reply.FirstIndex, reply.Newest = r.store.Bounds()
-	if r.leading() {
-		reply.Newest = state.Index
-	}
-
-	size := r.store.Identity().ExtentSize
-	for cursor := request.Cursor; len(reply.Extents) < extentsPerReply; {
-		number, changed := r.store.NextChange(cursor, request.Since)
-		if changed == 0 || number*size >= state.Size {
-			break
-		}
-
-		extent := Extent{Number: number, Changed: changed, Data: make([]byte, min(size, state.Size-number*size))}
-		if err := r.store.ReadImage(extent.Data, number*size); err != nil {
-			return err
-		}
-		if store.IsZero(extent.Data) {
-			extent.Data = nil
-		}
-
-		reply.Extents = append(reply.Extents, extent)
-		cursor = number + 1
-	}
-
-	r.config.Send(&Message{From: r.id, To: to, Reply: reply})
-	return nil
-}
-
-// receiveCopy writes the extents of a reply to the image, and then asks for more or finishes the copy.
+// receiveCopy writes a reply to the image, and then asks for more or finishes the copy.
 func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 	c := r.copy
-	isWaiting := c != nil && c.phase == receiving
-	if !isWaiting || from != c.leader || reply.CopyRequest != c.request {
-		return nil
-	}
-
-	// A delayed reply to an earlier copy can match the request, but hold data from before this round.
-	if reply.State.Index < max(c.seen, c.request.Since) {
+	isWaiting := c != nil && c.phase == receiving && from == c.leader
+	if !isWaiting || reply.CopyRequest != c.request || reply.State.Index < c.request.Index {
 		return nil
 	}
 	if err := reply.State.Validate(); err != nil {
 		return err
 	}
-	if c.request.Cursor == 0 { // the first reply of a round
-		c.base = reply.State
+
+	c.newest = max(c.newest, reply.Newest)
+	if reply.IsPlan {
+		c.addPlan(reply)
+	} else if err := r.writeReply(reply); err != nil {
+		return err
 	}
 
-	c.seen = reply.State.Index
-	c.newest = max(c.newest, reply.Newest)
-	size := r.store.Identity().ExtentSize
-	for _, extent := range reply.Extents {
-		if extent.Number < c.request.Cursor || extent.Number >= store.SizeMax/size || int64(len(extent.Data)) > size {
-			return errMalformed
-		}
-		if len(extent.Data) == 0 {
-			extent.Data = make([]byte, max(0, min(size, reply.State.Size-extent.Number*size)))
-		}
-		if err := r.store.WriteImage(extent.Data, extent.Number*size, extent.Changed); err != nil {
-			return err
-		}
-
-		c.request.Cursor = extent.Number + 1
+	isFetched := c.chooseExtents()
+	r.store.Copied = store.CopyProgress{Cursor: c.request.Cursor, Index: c.request.Index}
+	if isFetched && c.base == nil {
+		c.base = &reply.State
 	}
 
 	switch {
-	case len(reply.Extents) > 0:
-		// The round continues.
-	case c.base.Index+1 >= reply.FirstIndex:
-		// The round is complete, and the leader's log has all entries since it began.
+	case isFetched && c.request.Index >= c.base.Index:
 		c.phase = saving
-		return nil
+	case c.unsaved >= r.store.Identity().LogSize/2:
+		// The last checkpoint must be short, or the leader's log would wrap during it.
+		c.phase = marking
 	default:
-		// The log has moved on too far, so another round fetches the changes since this one began.
-		c.request.Since = c.base.Index
-		c.request.Cursor = 0
+		r.requestExtents()
 	}
 
-	r.requestExtents()
 	return nil
+}
+
+// addPlan skips to the leader's state, at the price of fetching the extents that have changed until then.
+func (c *imageCopy) addPlan(reply *CopyReply) {
+	for extent := range reply.Changed.from(0) {
+		c.missing.add(extent)
+	}
+
+	c.base = nil
+	c.request.Plan = false
+	c.request.Cursor = 0
+	c.request.Index = reply.State.Index
+}
+
+// chooseExtents puts the first missing extents into the request. It reports whether none is left.
+func (c *imageCopy) chooseExtents() (done bool) {
+	request := &c.request
+	request.Since = request.Index // a further plan need not repeat the missing extents
+	for i := range request.Wanted {
+		request.Wanted[i] = -1
+	}
+
+	count := 0
+	for extent := range c.missing.from(request.Cursor) {
+		request.Wanted[count] = extent
+		count++
+		if count == extentsPerReply {
+			break
+		}
+	}
+
+	if count == 0 {
+		request.Cursor = int64(len(c.missing)) * 8
+		return true
+	}
+
+	request.Cursor = request.Wanted[0]
+	return false
+}
+
+// writeReply writes the entries and then the extents of a reply to the image.
+func (r *Replica) writeReply(reply *CopyReply) error {
+	c := r.copy
+	if c.request.Plan || len(reply.Extents) > extentsPerReply {
+		return errMalformed
+	}
+
+	for _, operations := range reply.Entries {
+		c.request.Index++
+		c.unsaved += int64(len(operations))
+		err := decodeOperations(operations, func(o operation) error {
+			if !o.changesImage() {
+				return nil // the snapshot brings the rest of the state
+			}
+			return o.applyTo(r.store, reply.State.Size, c.request.Index)
+		})
+		if err != nil {
+			return err
+		}
+	}
+
+	for i, extent := range reply.Extents {
+		if extent.Number < 0 || extent.Number != c.request.Wanted[i] {
+			return errMalformed
+		}
+		if err := r.writeExtent(extent, reply.State.Size); err != nil {
+			return err
+		}
+		c.missing.remove(extent.Number)
+	}
+
+	return nil
+}
+
+func (r *Replica) writeExtent(extent Extent, deviceSize int64) error {
+	size := r.store.Identity().ExtentSize
+	offset := extent.Number * size
+	length := max(0, min(size, deviceSize-offset))
+	if len(extent.Data) == 0 {
+		extent.Data = make([]byte, length)
+	}
+	if int64(len(extent.Data)) > length || int64(len(extent.Bad)) > size/store.SectorSize {
+		return errMalformed
+	}
+
+	r.noteBad(extent.Number, extent.Bad) // a third replica may have them
+	r.copy.unsaved += length
+	return r.store.WriteImage(extent.Data, offset, extent.Changed, extent.Bad...)
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"sync/atomic"
 	"unsafe"
+
+	"colloid.net/volumed/blockd/store"
 )
 
 // Errors of a Device.
@@ -12,8 +14,12 @@ var (
 	ErrWait = errors.New("the device is waiting for its replicas")
 	// ErrDeposed means that the device will never work again, because another replica may have changed the volume.
 	ErrDeposed = errors.New("another cell has taken over the volume")
-	// ErrRange means that a request is too large or lies outside the device.
+	// ErrRange means that a request is too large, lies outside the device, or does not consist of whole sectors.
 	ErrRange = errors.New("the request is out of range")
+	// ErrRepairing is like ErrWait, for a read that needs a sector from another replica.
+	ErrRepairing = errors.New("a damaged sector is waiting for another replica's copy")
+	// ErrLost means that a read needs a sector of which there is no intact copy.
+	ErrLost = errors.New("a sector is damaged, and no intact copy exists")
 )
 
 // StageSize returns the bytes of memory that Attach needs for a replica with the given size of log.
@@ -117,7 +123,7 @@ func (d *Device) Ready() error {
 // logBatch moves the staged operations to the log.
 func (d *Device) logBatch() error {
 	r := d.replica
-	if !r.hasRoom() {
+	if !r.hasRoom() || r.outrunsCopy() {
 		return ErrWait
 	}
 
@@ -142,7 +148,7 @@ func (d *Device) add(o operation) error {
 	}
 
 	r := d.replica
-	if !o.within(r.store.State.Size) || len(o.data) > r.limits.batch {
+	if !o.fits(r.store.State.Size) || len(o.data) > r.limits.batch {
 		return ErrRange
 	}
 
@@ -167,43 +173,59 @@ func (d *Device) Zero(offset, length int64) error {
 	return d.add(operation{kind: opZero, offset: offset, length: length})
 }
 
-// Read fills p with what was last written, whether it was flushed or not.
-func (d *Device) Read(p []byte, offset int64) error {
+// Prefetch returns reads that the caller should run before a write, so that applying the write does not wait for them.
+func (d *Device) Prefetch(offset, length int64) []*store.Reading {
+	s := d.replica.store
+	if !(operation{offset: offset, length: length}).fits(s.State.Size) {
+		return nil
+	}
+	return s.Prefetch(offset, length)
+}
+
+// BeginRead prepares to fill p with what was last written, whether it was flushed or not. The caller may run the result
+// concurrently with the replica, and then passes it to FinishRead.
+func (d *Device) BeginRead(p []byte, offset int64) (*store.Reading, error) {
+	if err := d.Ready(); err != nil {
+		return nil, err
+	}
+
+	s := d.replica.store
+	if !(operation{offset: offset, length: int64(len(p))}).fits(s.State.Size) {
+		return nil, ErrRange
+	}
+	return s.BeginRead(p, offset), nil
+}
+
+// FinishRead completes a read. After ErrWait or ErrRepairing, the caller begins it again.
+func (d *Device) FinishRead(reading *store.Reading) error {
 	if err := d.Ready(); err != nil {
 		return err
 	}
 
 	r := d.replica
-	if !(operation{offset: offset, length: int64(len(p))}).within(r.store.State.Size) {
-		return ErrRange
-	}
-	r.err = d.read(p, offset)
+	r.err = d.addLaterWrites(reading)
 	if r.err != nil { // a failed read stops the replica
 		return ErrWait
 	}
 
-	return nil
+	return r.awaitRepair(reading.Bad)
 }
 
-// read reads the image, and lays the later writes over it: first those in the log, then the staged ones.
-func (d *Device) read(p []byte, offset int64) error {
-	s := d.replica.store
-	if err := s.ReadImage(p, offset); err != nil {
+// addLaterWrites finishes a reading of the image, and lays the later writes over it: first those in the log, then the
+// staged ones.
+func (d *Device) addLaterWrites(reading *store.Reading) error {
+	if err := reading.Finish(); err != nil {
 		return err
 	}
 
-	_, last := s.Bounds()
-	for index := s.State.Index + 1; index <= last; index++ {
-		e, err := s.Entry(index)
-		if err == nil && isBatch(e) {
-			err = overlay(p, offset, e.Data[batchHeaderSize:])
-		}
-		if err != nil {
-			return err
-		}
+	overlay := func(o operation) error {
+		o.overlay(reading)
+		return nil
 	}
-
-	return overlay(p, offset, d.staged())
+	if err := visitUnapplied(d.replica.store, overlay); err != nil {
+		return err
+	}
+	return decodeOperations(d.staged(), overlay)
 }
 
 // Size returns the size of the device in bytes.

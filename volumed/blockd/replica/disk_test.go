@@ -24,12 +24,13 @@ type simFile struct {
 
 // simDisk holds the files of one replica.
 type simDisk struct {
-	files      [4]*simFile
+	files      [5]*simFile
 	ignoreSync bool
 	// fuse, if positive, is the number of operations after which all of them fail. Together with the crash or power cut
 	// that follows, it interrupts the replica between any two operations.
 	fuse  int
 	blown bool
+	full  bool // the next write blows the fuse
 }
 
 func newSimDisk(ignoreSync bool) *simDisk {
@@ -42,7 +43,7 @@ func newSimDisk(ignoreSync bool) *simDisk {
 }
 
 func (d *simDisk) Files() store.Files {
-	return store.Files{Log: d.files[0], Image: d.files[1], Extents: d.files[2], Checkpoint: d.files[3]}
+	return store.Files{Log: d.files[0], Image: d.files[1], Extents: d.files[2], Checkpoint: d.files[3], Checksums: d.files[4]}
 }
 
 func (d *simDisk) operate() error {
@@ -109,6 +110,7 @@ func (f *simFile) Read(p []byte, offset int64) error {
 }
 
 func (f *simFile) Write(p []byte, offset int64) error {
+	f.disk.blown = f.disk.blown || f.disk.full
 	if err := f.disk.operate(); err != nil {
 		return err
 	}

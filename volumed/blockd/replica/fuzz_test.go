@@ -39,6 +39,9 @@ func newFollowerDisk(t *testing.T) *simDisk {
 	return disk
 }
 
+// sectorOf returns a sector that starts with a text.
+func sectorOf(text string) []byte { return append([]byte(text), make([]byte, sectorSize-len(text))...) }
+
 func appendMessage(kind pb.EntryType, data []byte) *Message {
 	one, two := new(uint64(1)), new(uint64(2))
 	return &Message{From: 1, To: 2, Raft: &pb.Message{Type: pb.MsgApp.Enum(), From: one, To: two, Term: one, Index: one, LogTerm: one,
@@ -49,12 +52,14 @@ func appendMessage(kind pb.EntryType, data []byte) *Message {
 func FuzzMessage(f *testing.F) {
 	change, _ := proto.Marshal(&pb.ConfChange{NodeId: new(uint64(3)), Context: make([]byte, 8)})
 	for _, m := range []*Message{
-		appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, length: 2, data: []byte("hi")}.appendTo(nil))),
+		appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, length: sectorSize, data: sectorOf("hi")}.appendTo(nil))),
 		appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, offset: 1 << 40, length: 1, data: []byte("x")}.appendTo(nil))),
 		appendMessage(pb.EntryConfChange, change),
 		appendMessage(pb.EntryConfChangeV2, []byte("junk")),
 		appendMessage(pb.EntryNormal, newBatch(0, 0, operation{kind: opAcknowledge, length: 1, data: []byte{1}}.appendTo(nil))),
 		{Acknowledged: 9},
+		{RepairRequest: &RepairRequest{Extent: 1 << 20}},
+		{RepairReply: &RepairReply{Extent: Extent{Number: -1}}},
 		{Reminder: &Reminder{Index: 9, Term: 1, MembersIndex: 9}},
 		{Request: &CopyRequest{Term: 1, Cursor: -1}},
 		{Reply: &CopyReply{Extents: []Extent{{Number: -1}}}},
@@ -93,7 +98,7 @@ func FuzzDamagedLog(f *testing.F) {
 	f.Fuzz(func(t *testing.T, offset uint16, noise []byte) {
 		disk := newFollowerDisk(t)
 		r, settle := openFollower(t, disk)
-		batch := newBatch(1, 1, operation{kind: opWrite, length: 2, data: []byte("hi")}.appendTo(nil))
+		batch := newBatch(1, 1, operation{kind: opWrite, length: sectorSize, data: sectorOf("hi")}.appendTo(nil))
 		r.Receive(appendMessage(pb.EntryNormal, batch))
 		settle()
 		disk.files[0].Write(noise, int64(offset))

@@ -20,6 +20,9 @@ type Message struct {
 	Request  *CopyRequest
 	Reply    *CopyReply
 	Reminder *Reminder
+
+	RepairRequest *RepairRequest
+	RepairReply   *RepairReply
 }
 
 // Reminder tells a member how far a replica that has no leader has applied the log.
@@ -48,8 +51,10 @@ const (
 
 // copyMessage is the body of formatCopy.
 type copyMessage struct {
-	Request *CopyRequest
-	Reply   *CopyReply
+	Request       *CopyRequest
+	Reply         *CopyReply
+	RepairRequest *RepairRequest
+	RepairReply   *RepairReply
 }
 
 // Append appends the encoding of m to p.
@@ -61,12 +66,14 @@ func (m *Message) Append(p []byte) ([]byte, error) {
 	if m.Reminder != nil {
 		return binary.Append(header(formatReminder), binary.LittleEndian, m.Reminder)
 	}
-	if m.Request == nil && m.Reply == nil {
+
+	body := copyMessage{m.Request, m.Reply, m.RepairRequest, m.RepairReply}
+	if body == (copyMessage{}) {
 		return header(formatReminder), nil
 	}
 
 	buffer := bytes.NewBuffer(header(formatCopy))
-	err := gob.NewEncoder(buffer).Encode(copyMessage{m.Request, m.Reply})
+	err := gob.NewEncoder(buffer).Encode(body)
 	return buffer.Bytes(), err
 }
 
@@ -84,11 +91,13 @@ func DecodeMessage(p []byte) (*Message, error) {
 	case formatCopy:
 		var decoded copyMessage
 		err := gob.NewDecoder(bytes.NewReader(body)).Decode(&decoded)
-		if err != nil || (decoded.Request == nil) == (decoded.Reply == nil) {
+		if err != nil || decoded == (copyMessage{}) {
 			return nil, errors.New("malformed message: expected a request or a reply")
 		}
 		m.Request = decoded.Request
 		m.Reply = decoded.Reply
+		m.RepairRequest = decoded.RepairRequest
+		m.RepairReply = decoded.RepairReply
 		return m, nil
 	case formatReminder:
 		if len(body) == 0 {

@@ -62,6 +62,9 @@ type Replica struct {
 	firstTerm uint64 // the term when the replica was opened
 	// copiedUntil is the newest index of any sector that a copy has brought since the replica was opened.
 	copiedUntil uint64
+	// replayed is the last entry that is left of those that the replica had when it was opened. The image may already hold
+	// its writes, so it does not show the state at any earlier entry.
+	replayed uint64
 
 	syncing, checkpointing     bool
 	syncBegan, checkpointBegan time.Duration
@@ -74,10 +77,12 @@ type Replica struct {
 	campaigned time.Duration
 	lease      time.Duration
 
-	members membership
-	copy    *imageCopy
-	device  *Device
-	scrub   scrubber
+	members  membership
+	copy     *imageCopy
+	device   *Device
+	scrub    scrubber
+	repairs  repairer
+	verifier verifier
 }
 
 // limits bound the memory that a replica uses. They follow from the size of its log.
@@ -100,7 +105,15 @@ func Open(config Config) (r *Replica, err error) {
 
 	r = &Replica{config: config, store: s, id: s.Identity().Replica, limits: limitsFor(s.Identity().LogSize)}
 	r.members.heard = map[uint64]time.Duration{}
-	_, r.scrub.replayed = s.Bounds()
+	r.members.copiers = map[uint64]copier{}
+	r.repairs = repairer{Replica: r, damaged: map[int64]*damage{}}
+	_, r.replayed = s.Bounds()
+
+	// An interrupted copy may have brought bad sectors that no checkpoint has recorded.
+	if s.Health.Suspect || s.MixedUntil == mixedUnknown {
+		r.Verify()
+		r.repairs.resuming = true
+	}
 
 	r.run(func() error {
 		r.raft, err = raft.NewRawNode(&raft.Config{
@@ -187,11 +200,33 @@ func (r *Replica) process() error {
 	}
 
 	r.startSync()
+	if err := r.repairs.advance(); err != nil {
+		return err
+	}
+
+	r.advanceVerifier()
+	r.finishScrub()
 	r.startCheckpoint()
 	return nil
 }
 
 func (r *Replica) append(m *pb.Message) error {
+	// Entries that are replaced were never committed, so the image has none of their writes.
+	if index := m.GetSnapshot().GetMetadata().GetIndex(); index != 0 {
+		r.replayed = min(r.replayed, index)
+	}
+	if len(m.Entries) > 0 {
+		r.replayed = min(r.replayed, m.Entries[0].GetIndex()-1)
+	}
+
+	for _, e := range m.Entries {
+		// Applying a malformed entry reports the error.
+		_ = decodeOperations(operationsOf(e), func(o operation) error {
+			r.store.ExpectWrite(o.offset, int64(len(o.data)))
+			return nil
+		})
+	}
+
 	wrote, err := r.store.Append(m)
 	r.unsynced = r.unsynced || wrote
 	r.responses = append(r.responses, m.Responses...)
@@ -207,6 +242,7 @@ func (r *Replica) dispatch(m *pb.Message) error {
 		// It answers the heartbeat that learnMembers has made up.
 	case raft.LocalApplyThread:
 		r.cancelCopy() // the entries may put older data into extents that are already copied
+		r.store.Copied = store.CopyProgress{}
 		for _, e := range m.Entries {
 			if err := r.apply(e); err != nil {
 				return err
@@ -230,6 +266,9 @@ func (r *Replica) apply(e *pb.Entry) (err error) {
 
 	if err == nil {
 		err = r.applyScrub(e)
+	}
+	if err == nil {
+		err = r.repairs.noteWrites(operationsOf(e))
 	}
 	if err != nil {
 		return err
@@ -302,16 +341,28 @@ func (r *Replica) startSync() {
 	})
 }
 
-// startCheckpoint begins a checkpoint if a copy is waiting for one, or if it would free a quarter of the log.
+// isCheckpointDue reports whether a checkpoint would free a quarter of the log, save a good part of a copy, or record
+// that damage has appeared or is gone.
+func (r *Replica) isCheckpointDue() bool {
+	logSize := r.store.Identity().LogSize
+	if r.copy != nil && r.copy.unsaved >= logSize/8 {
+		return true
+	}
+	return r.store.Reclaimable() >= logSize/4 || r.store.Health != r.store.SavedHealth()
+}
+
+// startCheckpoint begins a checkpoint if one is due, or if a copy is waiting for one.
 func (r *Replica) startCheckpoint() {
 	waiting := r.copy
 	if waiting != nil && !waiting.needsCheckpoint() {
 		waiting = nil
 	}
 
-	due := r.store.Reclaimable() >= r.store.Identity().LogSize/4
-	if r.checkpointing || (waiting == nil && !due) {
+	if r.checkpointing || (waiting == nil && !r.isCheckpointDue()) {
 		return
+	}
+	if r.copy != nil {
+		r.copy.unsaved = 0
 	}
 
 	r.checkpointing = true
@@ -362,6 +413,10 @@ func (r *Replica) Receive(m *Message) {
 			return r.serveCopy(m.From, m.Request)
 		case m.Reply != nil:
 			return r.receiveCopy(m.From, m.Reply)
+		case m.RepairRequest != nil:
+			r.repairs.queueRequest(m)
+		case m.RepairReply != nil:
+			r.repairs.receive(m.From, m.RepairReply)
 		case m.Reminder != nil:
 			return r.learnMembers(m.Reminder)
 		case m.Raft != nil && m.Raft.GetFrom() == m.From:
@@ -415,8 +470,7 @@ func (r *Replica) follow(m *pb.Message) error {
 	switch {
 	case m.GetType() == pb.MsgSnap:
 		// The snapshot has no blocks. Raft gets one from continueCopy, once the image is copied.
-		r.beginCopy(m.GetFrom(), m.GetTerm())
-		return nil
+		return r.beginCopy(m.GetFrom(), m.GetTerm(), m.GetSnapshot().GetMetadata().GetIndex())
 	case m.GetType() == pb.MsgHeartbeat && m.GetCommit() > last:
 		return r.checkAcknowledged(m.GetCommit()) // a heartbeat commits only acknowledged entries
 	case r.contradictsImage(m):
@@ -461,6 +515,8 @@ func (r *Replica) Tick() {
 
 	r.run(func() error {
 		r.retryCopy()
+		r.repairs.retry()
+		r.verifier.budget = verifiedPerTick
 		if !r.isLeader() {
 			if !r.hearsLeader() {
 				r.remindMembers()
@@ -549,6 +605,23 @@ func (r *Replica) OpenView(scratch store.File) *store.View {
 	return r.store.OpenView(scratch)
 }
 
+// FinishViewRead completes a read from a view. After ErrRepairing, the caller begins it again. Any other error ends the
+// view.
+func (r *Replica) FinishViewRead(view *store.View, reading *store.Reading) error {
+	view.Fail(reading.Finish())
+	if view.Err() != nil || len(reading.Bad) == 0 {
+		return view.Err()
+	}
+
+	// Once the extent has changed, the other replicas no longer have the view's version of it.
+	if view.Shares(reading.Bad[0]) && r.awaitRepair(reading.Bad) == ErrRepairing {
+		return ErrRepairing
+	}
+
+	view.Fail(ErrLost)
+	return view.Err()
+}
+
 // Status describes a replica.
 type Status struct {
 	store.Identity
@@ -569,13 +642,21 @@ type Status struct {
 	// Progress describes the members, in the order of State.Members. Only a leader sets it.
 	Progress []Progress
 	Scrub    Scrub
+	// ChecksumErrors counts the sectors that the disk has returned wrong since the last scrub that found none.
+	ChecksumErrors int64
+	// Unrepaired is set while the image is known to have bad sectors. No member has an intact copy of LostSectors of them.
+	Unrepaired  bool
+	LostSectors int64
 }
 
 // Status returns the replica's status.
 func (r *Replica) Status() Status {
 	basic := r.raft.BasicStatus()
 	s := Status{Identity: r.store.Identity(), State: r.store.State.Clone(), Term: basic.GetTerm(), Lease: r.lease}
-	s.Scrub = r.scrub.Scrub
+	s.Scrub = r.scrubStatus()
+	s.ChecksumErrors = r.store.Health.Errors
+	s.Unrepaired = len(r.repairs.damaged) > 0
+	s.LostSectors = r.repairs.countLost()
 	_, s.LastIndex = r.store.Bounds()
 	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
 
@@ -594,7 +675,7 @@ func (r *Replica) Status() Status {
 	return s
 }
 
-// ErrIncomplete is returned by Recover for a replica that was in the middle of a copy.
+// ErrIncomplete is returned by Recover and Export for a replica that was in the middle of a copy.
 var ErrIncomplete = errors.New("this replica was still copying the volume, so its data is unusable")
 
 // Recover makes a closed replica the only member of a new generation of its volume. It keeps all the entries that the
@@ -605,12 +686,11 @@ func Recover(files store.Files, self store.Member, generation uint64) error {
 		return err
 	}
 
-	_, last := s.Bounds()
-	// An image that a copy has left mixed shows one instant again only once the entries up to MixedUntil are applied.
-	if s.State.Index == 0 || last < s.MixedUntil {
+	if !isRecoverable(s) {
 		return ErrIncomplete
 	}
 
+	_, last := s.Bounds()
 	for s.State.Index < last {
 		e, err := s.Entry(s.State.Index + 1)
 		// Changes of the members are skipped, because Fork replaces all members.

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"errors"
 	"math"
 	"testing"
@@ -77,13 +78,13 @@ func TestAHungDiskEndsTheLease(t *testing.T) {
 func TestACopyWithAnImpossibleSizeIsRefused(t *testing.T) {
 	disk := newFollowerDisk(t)
 	r, settle := openFollower(t, disk)
-	r.beginCopy(1, 1)
+	r.beginCopy(1, 1, 100)
 	r.Tick()
 	settle()
 	state := r.Status().State
 	state.Index = 100
 	state.Size = -1 << 40
-	r.Receive(&Message{From: 1, To: 2, Reply: &CopyReply{CopyRequest: r.copy.request, State: state}})
+	r.Receive(&Message{From: 1, To: 2, Reply: &CopyReply{CopyRequest: r.copy.request, State: state, IsPlan: true}})
 	settle()
 	if r, _ = openFollower(t, disk); r.Status().State.Index != 1 {
 		t.Fatalf("the replica has adopted %+v", r.Status().State)
@@ -109,7 +110,7 @@ func TestAFailedSyncIsNeverAcknowledged(t *testing.T) {
 func TestRecoverKeepsEntriesThatWereNotKnownToBeCommitted(t *testing.T) {
 	disk := newFollowerDisk(t)
 	r, settle := openFollower(t, disk)
-	m := appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, length: 2, data: []byte("hi")}.appendTo(nil)))
+	m := appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, length: sectorSize, data: sectorOf("hi")}.appendTo(nil)))
 	m.Raft.Commit = new(uint64(1))
 	r.Receive(m)
 	settle()
@@ -120,8 +121,8 @@ func TestRecoverKeepsEntriesThatWereNotKnownToBeCommitted(t *testing.T) {
 	r, settle = openFollower(t, disk)
 	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
 	settle()
-	found := make([]byte, 2)
-	if err := device.Read(found, 0); err != nil || string(found) != "hi" || r.Status().Generation != 1 {
+	found := make([]byte, sectorSize)
+	if err := readDevice(device, found, 0); err != nil || string(found[:2]) != "hi" || r.Status().Generation != 1 {
 		t.Fatalf("read %q, %v; status %+v", found, err, r.Status())
 	}
 }
@@ -134,11 +135,11 @@ func TestAViewKeepsItsInstant(t *testing.T) {
 
 	r, settle := openFollower(t, disk)
 	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
-	const offset = simExtentSize - 2 // the text spans two extents
+	const offset = simExtentSize - sectorSize // each write spans two extents
 
 	write := func(text string) {
 		settle()
-		err := device.Write([]byte(text), offset)
+		err := device.Write(bytes.Repeat(sectorOf(text), 2), offset)
 		if _, flushErr := device.Flush(); err != nil || flushErr != nil {
 			t.Fatal(err, flushErr)
 		}
@@ -147,12 +148,15 @@ func TestAViewKeepsItsInstant(t *testing.T) {
 
 	write("old")
 	view := r.OpenView(newSimDisk(false).files[0])
+	inView, inVolume := make([]byte, 2*sectorSize), make([]byte, 2*sectorSize)
+	reading := view.BeginRead(inView, offset)
 	write("newer")
-	view.Write([]byte("O"), offset)
-	inView, inVolume := make([]byte, 5), make([]byte, 5)
+	view.Write(sectorOf("own"), offset)
+	reading.Run()
 
-	err := errors.Join(view.Read(inView, offset), device.Read(inVolume, offset))
-	if err != nil || string(inView) != "Old\x00\x00" || string(inVolume) != "newer" {
+	err := errors.Join(r.FinishViewRead(view, reading), readDevice(device, inVolume, offset))
+	viewIsRight := bytes.Equal(inView, append(sectorOf("own"), sectorOf("old")...))
+	if err != nil || !viewIsRight || !bytes.Equal(inVolume, bytes.Repeat(sectorOf("newer"), 2)) {
 		t.Fatalf("the view has %q and the volume %q: %v", inView, inVolume, err)
 	}
 }
@@ -162,7 +166,7 @@ func TestACopyEndsAnUnfinishedScrub(t *testing.T) {
 	r.Receive(appendMessage(pb.EntryNormal, newBatch(0, 0, operation{kind: opScrub, length: simExtentSize}.appendTo(nil))))
 	settle()
 	before := r.Status().Scrub
-	r.beginCopy(1, 1)
+	r.beginCopy(1, 1, 100)
 	if after := r.Status().Scrub; before.Index == 0 || after.Index != 0 {
 		t.Fatalf("the scrub is %+v before the copy and %+v after it", before, after)
 	}
@@ -171,7 +175,7 @@ func TestACopyEndsAnUnfinishedScrub(t *testing.T) {
 func TestRecoverRefusesAPartialCopy(t *testing.T) {
 	disk := newFollowerDisk(t)
 	r, settle := openFollower(t, disk)
-	r.beginCopy(1, 1)
+	r.beginCopy(1, 1, 100)
 	r.Tick()
 	settle()
 	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != ErrIncomplete {
@@ -182,7 +186,7 @@ func TestRecoverRefusesAPartialCopy(t *testing.T) {
 func TestASecondInterruptedCopyKeepsTheImageIncomplete(t *testing.T) {
 	r, settle := openFollower(t, newFollowerDisk(t))
 	r.store.MixedUntil = math.MaxUint64 // a restart has interrupted the first copy
-	r.beginCopy(1, 1)
+	r.beginCopy(1, 1, 100)
 	r.copy.newest = 9
 	r.cancelCopy()
 

@@ -8,28 +8,28 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// extentsPerScrub is the number of written extents that one entry makes the replicas read. Writes wait meanwhile.
+// extentsPerScrub is the number of written extents whose checksums one entry makes the replicas read.
 const extentsPerScrub = 8
 
 // Scrub is a replica's part in a comparison of all replicas' images.
 //
-// The leader walks the device with entries that each name a range. Every replica adds the range to its checksum when it
-// applies the entry, so all of them read it at the same point in the log, and writes need not stop. Replicas that have
-// finished the same scrub must have the same Sum. A replica that misses an entry drops out.
+// The leader walks the device with entries that each name a range. Every replica hashes the range's stored checksums when
+// it applies the entry, so all of them do so at the same point in the log, and writes need not stop. Meanwhile each
+// verifies its image against those checksums. Replicas that have finished the same scrub and found no damage must have the
+// same Sum, unless a disk has lost a write together with its checksum. A replica that misses an entry drops out.
 type Scrub struct {
-	Index  uint64 // of the entry that began it, or 0 if this replica takes part in none
-	Offset int64  // the bytes of the device that have been read
-	Sum    uint64 // 0 until the whole device has been read
+	Index   uint64 // of the entry that began it, or 0 if this replica takes part in none
+	Offset  int64  // the bytes of the device that have been read
+	Sum     uint64 // 0 until the whole device has been read
+	Damaged bool   // the replica has had bad sectors, so its Sum cannot be compared
 }
 
 func (s Scrub) isFinished() bool { return s.Sum != 0 }
 
 type scrubber struct {
 	Scrub
-	hash hash.Hash
-	// replayed is the last entry that the replica had when it was opened. The image may already hold its writes, so it
-	// does not show the state at any earlier entry.
-	replayed uint64
+	hash   hash.Hash
+	hashed bool // the last range has been added
 	// The index and term of the last entry that this replica proposed.
 	proposed, proposedIn uint64
 }
@@ -44,7 +44,7 @@ func (r *Replica) Scrub(since uint64) (busy bool) {
 
 		// A new scrub gets the Index last+1. If that were still less than since, every call would begin it again.
 		begins := s.Index < since && since <= last+1
-		continues := s.Index != 0 && !s.isFinished()
+		continues := s.Index != 0 && !s.hashed
 		busy = r.leading() && (begins || continues)
 
 		// The next range starts where the last one ended, which is known only once its entry has been applied.
@@ -103,24 +103,58 @@ func (r *Replica) applyScrub(e *pb.Entry) error {
 			index = e.GetIndex()
 			s.Scrub = Scrub{Index: index}
 			s.hash = sha256.New()
+			s.hashed = false
 		}
 
 		// The replica drops out if its image may hold later writes, or if it has missed a range of this scrub.
-		showsOneInstant := e.GetIndex() > max(s.replayed, r.store.MixedUntil)
-		isNextRange := s.Scrub == Scrub{Index: index, Offset: o.offset}
+		showsOneInstant := e.GetIndex() > max(r.replayed, r.store.MixedUntil)
+		isNextRange := s.Index == index && s.Offset == o.offset
 		if !showsOneInstant || !isNextRange {
 			s.Scrub = Scrub{}
 			return nil
 		}
-		if err := r.store.HashImage(s.hash, o.offset, o.length); err != nil {
-			return err
+
+		if index == e.GetIndex() {
+			s.Damaged = len(r.repairs.damaged) > 0
+			r.verifier.restart()
+		}
+
+		complete, err := r.store.HashChecksums(s.hash, o.offset, o.length)
+		if !complete {
+			s.noteDamage()
 		}
 
 		s.Offset += o.length
-		if s.Offset >= r.store.State.Size {
-			s.Sum = binary.LittleEndian.Uint64(s.hash.Sum(nil)) | 1 // never 0, which means unfinished
-		}
-
-		return nil
+		s.hashed = s.Offset >= r.store.State.Size
+		return err
 	})
+}
+
+func (s *scrubber) noteDamage() {
+	if s.Index != 0 && !s.isFinished() {
+		s.Damaged = true
+	}
+}
+
+// finishScrub sets the result of a scrub once the image is verified, and each damaged extent has had a chance of repair.
+func (r *Replica) finishScrub() {
+	s := &r.scrub
+	isBusy := !s.hashed || r.verifier.active || !r.repairs.isIdle()
+	if s.Index == 0 || s.isFinished() || isBusy {
+		return
+	}
+
+	s.Sum = binary.LittleEndian.Uint64(s.hash.Sum(nil)) | 1 // never 0, which means unfinished
+	if !s.Damaged {
+		r.store.Health.Errors = 0
+	}
+}
+
+// scrubStatus returns the scrub, with the progress of the slower of its two parts.
+func (r *Replica) scrubStatus() Scrub {
+	s := r.scrub.Scrub
+	if !s.isFinished() && r.verifier.active {
+		s.Offset = min(s.Offset, r.verifier.cursor*r.store.Identity().ExtentSize)
+	}
+	return s
 }

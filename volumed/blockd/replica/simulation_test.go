@@ -58,14 +58,16 @@ func (q *eventQueue) Pop() any {
 // world is a cluster in virtual time. It checks one property: a new mount finds the contents that the previous mount
 // had produced after some prefix of its writes, and that prefix includes every acknowledged flush.
 type world struct {
-	random     *rand.Rand
-	now        time.Duration
-	queue      eventQueue
-	events     int
-	ignoreSync bool
-	calm       bool
-	failure    error
-	counts     map[string]int
+	random       *rand.Rand
+	now          time.Duration
+	queue        eventQueue
+	events       int
+	ignoreSync   bool
+	calm         bool
+	noScrubs     bool
+	fixedMembers bool
+	failure      error
+	counts       map[string]int
 
 	cells   []*cell
 	blocked [simCells][simCells]bool
@@ -87,6 +89,10 @@ type cell struct {
 	hungUntil   time.Duration // of the disk
 	offUntil    time.Duration
 	reverted    bool // the disk has gone back in time, so the replica may find itself damaged
+	rotten      bool // the disk has changed data
+
+	linkRate int           // bytes per second that the cell can receive, in order; 0 for no limit
+	linkFree time.Duration // when the link has delivered all that was sent
 }
 
 type contents [simSectors]uint64
@@ -231,7 +237,7 @@ func (c *cell) start() {
 	if m := c.mount; m != nil {
 		// The holder reconnects at some later time, possibly after the replica has followed another leader.
 		m.device = nil
-		c.later(c.latency()*50, func() { m.device = r.Attach(m.writer, m.stage) })
+		c.later(min(c.latency()*50, 30*time.Second), func() { m.device = r.Attach(m.writer, m.stage) })
 	}
 
 	c.later(c.upTo(TickInterval), c.tick)
@@ -268,9 +274,7 @@ func (c *cell) send(m *Message) bool {
 	if err != nil {
 		c.failf("encode: %v", err)
 	}
-	if m.Reply != nil && len(m.Reply.Extents) == 0 {
-		c.counts["copy rounds"]++
-	}
+	c.countCopy(m)
 	if m.Raft.GetType() == pb.MsgTimeoutNow {
 		c.counts["transfers"]++
 	}
@@ -282,7 +286,7 @@ func (c *cell) send(m *Message) bool {
 	}
 
 	to := c.cells[i]
-	to.later(c.latency(), func() {
+	to.later(to.deliveryTime(len(raw)), func() {
 		received, err := DecodeMessage(raw)
 		if err != nil {
 			c.failf("decode: %v", err)
@@ -294,6 +298,30 @@ func (c *cell) send(m *Message) bool {
 	})
 
 	return true
+}
+
+func (w *world) countCopy(m *Message) {
+	switch {
+	case m.RepairReply != nil:
+		w.counts["repair replies"]++
+	case m.Reply == nil:
+	case m.Reply.Plan && m.Reply.Cursor > 0:
+		w.counts["resumed copies"]++
+	case m.Reply.IsPlan:
+		w.counts["copy plans"]++
+	default:
+		w.counts["copied extents"] += len(m.Reply.Extents)
+		w.counts["copied entries"] += len(m.Reply.Entries)
+	}
+}
+
+// deliveryTime returns how long a message takes to reach the cell.
+func (c *cell) deliveryTime(bytes int) time.Duration {
+	if c.linkRate == 0 {
+		return c.latency()
+	}
+	c.linkFree = max(c.linkFree, c.now) + time.Duration(bytes)*time.Second/time.Duration(c.linkRate)
+	return c.linkFree - c.now
 }
 
 // tick also plays the part of meshd.
@@ -354,7 +382,7 @@ func (c *cell) work() {
 	if errors.Is(err, ErrDeposed) {
 		c.counts["deposed mounts"]++
 		c.unmount()
-	} else if err != nil && !errors.Is(err, ErrWait) {
+	} else if err != nil && !errors.Is(err, ErrWait) && !errors.Is(err, ErrRepairing) {
 		c.failf("cell %d: %v", c.number, err)
 	}
 }
@@ -377,11 +405,7 @@ func (c *cell) request(m *mount) (err error) {
 		}
 		return err
 	case choice < 4:
-		found, err := readSectors(m.device, w.first, w.count)
-		if want := m.current[w.first:][:w.count]; err == nil && !slices.Equal(found, want) {
-			c.failf("cell %d read %v, want %v", c.number, found, want)
-		}
-		return err
+		return c.read(m, w.first, w.count)
 	case choice < 5:
 		w.count = 1 + c.random.IntN(min(12, simSectors-w.first))
 		err = m.device.Zero(int64(w.first*sectorSize), int64(w.count*sectorSize))
@@ -400,12 +424,47 @@ func (c *cell) request(m *mount) (err error) {
 	return err
 }
 
-func readSectors(d *Device, first, count int) (stamps []uint64, err error) {
-	data := make([]byte, count*sectorSize)
-	if err := d.Read(data, int64(first*sectorSize)); err != nil {
-		return nil, err
+// read checks a read whose steps are interleaved with other requests and events.
+func (c *cell) read(m *mount, first, count int) error {
+	device := m.device
+	reading, err := device.BeginRead(make([]byte, count*sectorSize), int64(first*sectorSize))
+	if err != nil {
+		return err
 	}
 
+	delay := c.upTo(50 * time.Millisecond)
+	c.later(delay, reading.Run)
+	c.later(delay+c.upTo(50*time.Millisecond), func() {
+		if device.FinishRead(reading) != nil {
+			return
+		}
+
+		found, err := stampsOf(reading.Data)
+		if want := m.current[first:][:count]; !slices.Equal(found, want) {
+			c.failf("cell %d read %v, %v; want %v", c.number, found, err, want)
+		}
+	})
+
+	return nil
+}
+
+func readDevice(d *Device, p []byte, offset int64) error {
+	reading, err := d.BeginRead(p, offset)
+	if err != nil {
+		return err
+	}
+	return d.FinishRead(reading)
+}
+
+func readSectors(d *Device, first, count int) (stamps []uint64, err error) {
+	data := make([]byte, count*sectorSize)
+	if err := readDevice(d, data, int64(first*sectorSize)); err != nil {
+		return nil, err
+	}
+	return stampsOf(data)
+}
+
+func stampsOf(data []byte) (stamps []uint64, err error) {
 	for s := range slices.Chunk(data, sectorSize) {
 		if !slices.Equal(s[8:], s[:sectorSize-8]) {
 			return nil, errors.New("a sector holds data that nobody wrote")
@@ -501,7 +560,7 @@ func (w *world) injectFault() {
 		c = leader
 	}
 
-	switch choice := w.random.IntN(13); choice {
+	switch choice := w.random.IntN(15); choice {
 	case 0, 1:
 		c.stop(choice == 0)
 	case 2, 3:
@@ -522,6 +581,9 @@ func (w *world) injectFault() {
 	case 7:
 		w.loss = w.random.Float64() / 10
 	case 8:
+		if w.fixedMembers {
+			return
+		}
 		w.wanted = nil
 		for _, i := range w.random.Perm(simCells)[:[]int{1, 3, 3, 3, 4, 5}[w.random.IntN(6)]] {
 			w.wanted = append(w.wanted, w.cells[i])
@@ -530,15 +592,42 @@ func (w *world) injectFault() {
 		w.replaceDisk(c)
 	case 10:
 		c.hungUntil = w.now + w.upTo(2*syncTimeout)
+	case 11:
+		w.counts["full disks"]++
+		disk := c.disk
+		disk.full = true
+		w.after(w.upTo(10*time.Second), func() { disk.full = false })
+	case 12:
+		w.interruptCopy(w.now + 10*time.Second)
 	default:
 		w.heal()
 	}
 }
 
+// interruptCopy waits for a copy that is under way, and soon stops one of its two ends.
+func (w *world) interruptCopy(deadline time.Duration) {
+	if w.calm || w.now > deadline {
+		return
+	}
+
+	for _, c := range w.cells {
+		if c.replica == nil || c.replica.copy == nil || c.replica.store.Copied.Cursor == 0 {
+			continue
+		}
+		if leader := w.leader(); leader != nil && w.random.IntN(2) == 0 {
+			c = leader
+		}
+		w.after(w.upTo(200*time.Millisecond), func() { c.stop(w.random.IntN(2) == 0) })
+		return
+	}
+
+	w.after(50*time.Millisecond, func() { w.interruptCopy(deadline) })
+}
+
 // replaceDisk destroys a replica if the volume can afford it. Since a stale leader can make the volume look settled, it
 // also requires that no replica knows of another configuration.
 func (w *world) replaceDisk(c *cell) {
-	if len(w.wanted) < 3 || !w.settled() {
+	if w.fixedMembers || len(w.wanted) < 3 || !w.settled() {
 		return
 	}
 
@@ -611,6 +700,14 @@ func (w *world) awaitRecovery() {
 	}
 }
 
+func (w *world) endFaults() {
+	w.heal()
+	w.calm = true
+	for _, c := range w.cells {
+		c.disk.fuse = 0
+	}
+}
+
 func simulate(seed uint64, ignoreSync bool, counts map[string]int) error {
 	w := newWorld(seed, ignoreSync, counts)
 	for range 40 {
@@ -618,11 +715,7 @@ func simulate(seed uint64, ignoreSync bool, counts map[string]int) error {
 		w.injectFault()
 	}
 
-	w.heal()
-	w.calm = true
-	for _, c := range w.cells {
-		c.disk.fuse = 0
-	}
+	w.endFaults()
 
 	// The volume must recover by itself, and then survive a last power cut of all cells.
 	for range 2 {
@@ -638,7 +731,7 @@ func simulate(seed uint64, ignoreSync bool, counts map[string]int) error {
 func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	seeds := *seedCount
 	if seeds == 0 {
-		seeds = 25
+		seeds = uint64(testenv.Seeds(25))
 		if testenv.IsSoak() {
 			seeds = 2000
 		}
@@ -652,7 +745,11 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	}
 
 	t.Log(counts)
-	for _, name := range []string{"copy rounds", "deposed mounts", "transfers", "replaced disks", "power cuts",
+	if counts["repair replies"] > 0 {
+		t.Error("sound disks have needed repairs")
+	}
+	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks",
+		"deposed mounts", "transfers", "replaced disks", "power cuts",
 		"lost sectors", "partitions", "membership changes", "compared checksums"} {
 		if counts[name] == 0 && seeds >= 25 {
 			t.Errorf("the runs had no %s", name)
@@ -663,6 +760,7 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 // This control shows that the simulation can detect a loss. Only about one run in twelve gets that far, because most end
 // earlier with a replica that finds its log damaged.
 func TestFlushesAreLostWithoutSync(t *testing.T) {
+	testenv.Full(t)
 	for seed := range uint64(100) {
 		if errors.Is(simulate(seed, true, map[string]int{}), errLost) {
 			return
@@ -674,6 +772,7 @@ func TestFlushesAreLostWithoutSync(t *testing.T) {
 // One of the two replicas that have the last writes goes back to a backup, and the other one is slow to return. The
 // remaining majority must not carry on without those writes.
 func TestARevertedReplicaCannotHelpToLoseFlushes(t *testing.T) {
+	testenv.Full(t)
 	for seed := range uint64(12) {
 		w := newWorld(seed, false, map[string]int{})
 		w.calm = true

@@ -1,85 +1,131 @@
 package store
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
-	"maps"
+	"hash"
 	"slices"
 )
 
-const (
-	tablePageSize  = 4096
-	extentsPerPage = tablePageSize / 8
-)
+// Reading is a verified read from the image or from a view. Its slow part, Run, needs no lock.
+type Reading struct {
+	Data   []byte
+	Offset int64
+	// Bad holds the offsets of the sectors that have failed verification, in ascending order. Their data must not be used.
+	// A power cut also leaves such sectors, until the log has been replayed.
+	Bad []int64
+	// Corrupt counts the bad sectors that were intact when they were written to this disk.
+	Corrupt int64
 
-// extentTable holds, for each extent of the image, an index that is no lower than that of the last applied entry that
-// changed it. Zero means that no entry has. A torn write of the table is harmless, because replay marks the extents
-// again.
-type extentTable struct {
-	size    int64 // of an extent
-	changed []uint64
-	dirty   map[int64]bool // by page number
+	store    *Store
+	view     *View  // nil for a read from the image
+	applied  uint64 // the applied index when the parts were located
+	parts    []readingPart
+	verified bool // Run has read all parts and found no bad sector
 }
 
-type tablePage struct {
-	offset int64
-	data   []byte
+type readingPart struct {
+	span
+	extent int64
+	source *sectorFile // nil if the extent holds zeros
 }
 
-func (t *extentTable) load(file File, deviceSize int64) error {
-	raw := make([]byte, (deviceSize+t.size-1)/t.size*8)
-	if err := file.Read(raw, 0); err != nil {
-		return fmt.Errorf("read extent table: %w", err)
+// BeginRead prepares to fill p with whole sectors of the image. The caller may call Run, and must call Finish.
+func (s *Store) BeginRead(p []byte, offset int64) *Reading {
+	r := &Reading{Data: p, Offset: offset, store: s}
+	r.locate()
+	return r
+}
+
+// BeginReadExtent is like BeginRead for the part of an extent that lies within the device.
+func (s *Store) BeginReadExtent(extent int64) *Reading {
+	offset := extent * s.extents.size
+	length := max(0, min(s.extents.size, s.State.Size-offset))
+	return s.BeginRead(make([]byte, length), offset)
+}
+
+func (r *Reading) locate() {
+	r.applied = r.store.State.Index
+	r.parts = r.parts[:0]
+	for extent, part := range r.store.extents.split(r.Offset, int64(len(r.Data))) {
+		r.parts = append(r.parts, readingPart{part, extent, r.sourceOf(extent)})
 	}
-	for word := range slices.Chunk(raw, 8) {
-		t.changed = append(t.changed, binary.LittleEndian.Uint64(word))
-	}
-	return nil
 }
 
-func (t *extentTable) get(extent int64) uint64 {
-	if extent >= int64(len(t.changed)) {
-		return 0
+func (r *Reading) sourceOf(extent int64) *sectorFile {
+	switch {
+	case r.view != nil && r.view.saved[extent]:
+		return &r.view.file
+	case r.store.extents.get(extent) == 0:
+		return nil
 	}
-	return t.changed[extent]
+	return &r.store.image
 }
 
-func (t *extentTable) mark(extent int64, index uint64) {
-	if missing := extent + 1 - int64(len(t.changed)); missing > 0 {
-		t.changed = append(t.changed, make([]uint64, missing)...)
-	}
-	t.changed[extent] = max(t.changed[extent], index)
-	t.dirty[extent/extentsPerPage] = true
+// Evict makes Run read the disk instead of a cache. It may run concurrently with the store's methods.
+func (r *Reading) Evict() { r.store.image.evict(r.Offset, int64(len(r.Data))) }
+
+// Run reads from the disk. It may run concurrently with the store's methods.
+func (r *Reading) Run() {
+	err := r.fill()
+	r.verified = err == nil && len(r.Bad) == 0
 }
 
-func (t *extentTable) takeDirty() (pages []tablePage) {
-	for _, number := range slices.Sorted(maps.Keys(t.dirty)) {
-		page := tablePage{offset: number * tablePageSize}
-		for i := range int64(extentsPerPage) {
-			page.data = binary.LittleEndian.AppendUint64(page.data, t.get(number*extentsPerPage+i))
+func (r *Reading) fill() error {
+	if !IsAligned(r.Offset, int64(len(r.Data))) {
+		return errUnaligned
+	}
+
+	r.Bad = nil
+	r.Corrupt = 0
+	for _, part := range r.parts {
+		p := part.in(r.Data, r.Offset)
+		if part.source == nil {
+			clear(p)
+			continue
 		}
-		pages = append(pages, page)
+
+		bad, corrupt, err := part.source.read(p, part.offset)
+		if err != nil {
+			return fmt.Errorf("%w: read image: %w", ErrDamaged, err)
+		}
+		r.Bad = append(r.Bad, bad...)
+		r.Corrupt += corrupt
 	}
 
-	clear(t.dirty)
-	return pages
-}
-
-// ReadImage reads from the image.
-func (s *Store) ReadImage(p []byte, offset int64) error {
-	if err := s.files.Image.Read(p, offset); err != nil {
-		return fmt.Errorf("%w: read image: %w", ErrDamaged, err)
-	}
 	return nil
 }
 
-// WriteImage writes to the image on behalf of the committed entry with the given index.
-func (s *Store) WriteImage(p []byte, offset int64, index uint64) error {
-	for extent := range s.extentsOf(offset, int64(len(p))) {
+// Finish makes the fields describe the present contents. If a write may have overlapped Run, it reads again, which then
+// finds the data in the page cache.
+func (r *Reading) Finish() error {
+	if r.verified && !slices.ContainsFunc(r.parts, r.isOutdated) {
+		return nil
+	}
+
+	r.locate()
+	return r.fill()
+}
+
+func (r *Reading) isOutdated(part readingPart) bool {
+	return r.store.extents.get(part.extent) > r.applied || r.sourceOf(part.extent) != part.source
+}
+
+// WriteImage writes whole sectors to the image on behalf of the committed entry with the given index. The sectors at the
+// offsets in missing are stored as bad.
+func (s *Store) WriteImage(p []byte, offset int64, index uint64, missing ...int64) error {
+	for extent := range s.extents.split(offset, int64(len(p))) {
 		s.view.save(extent)
+		if s.extents.get(extent) == 0 { // its other sectors have no checksums yet
+			if err := s.image.expectZeros(extent*s.extents.size, s.extents.size); err != nil {
+				return fmt.Errorf("write checksums: %w", err)
+			}
+		}
 		s.extents.mark(extent, index)
 	}
-	if err := s.files.Image.Write(p, offset); err != nil {
+
+	if err := s.image.write(p, offset, missing); err != nil {
 		return fmt.Errorf("write image: %w", err)
 	}
 	return nil
@@ -88,17 +134,14 @@ func (s *Store) WriteImage(p []byte, offset int64, index uint64) error {
 // ZeroImage is like WriteImage with zeros. It skips extents that were never written, so that trimming a mostly empty
 // file system adds nothing to a later copy.
 func (s *Store) ZeroImage(offset, length int64, index uint64) error {
-	size := s.extents.size
-	for extent := range s.extentsOf(offset, length) {
+	for extent, part := range s.extents.split(offset, length) {
 		if s.extents.get(extent) == 0 {
 			continue
 		}
 
 		s.view.save(extent)
 		s.extents.mark(extent, index)
-		start := max(offset, extent*size)
-		end := min(offset+length, (extent+1)*size)
-		if err := s.files.Image.Zero(start, end-start); err != nil {
+		if err := s.image.zero(part.offset, part.length); err != nil {
 			return fmt.Errorf("write image: %w", err)
 		}
 	}
@@ -106,14 +149,38 @@ func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 	return nil
 }
 
-// NextChange returns the first extent at or after from that may have changed since an index, and the index of that
-// change. The index is 0 if there is no such extent.
-func (s *Store) NextChange(from int64, since uint64) (extent int64, index uint64) {
-	for extent = from; extent < int64(len(s.extents.changed)); extent++ {
-		index = s.extents.changed[extent]
-		if index > since {
-			return extent, index
+// RepairImage replaces bad sectors with the data that they should hold at the applied index. That is no change to the
+// device, so a view profits from it too.
+func (s *Store) RepairImage(p []byte, offset int64) error {
+	if err := s.image.write(p, offset, nil); err != nil {
+		return fmt.Errorf("repair image: %w", err)
+	}
+	return nil
+}
+
+// HashChecksums adds the stored checksums of a range to a hash. On an intact replica, the result depends only on the
+// bytes in the range. complete is false if a sector has no checksum.
+func (s *Store) HashChecksums(h hash.Hash, offset, length int64) (complete bool, err error) {
+	complete = true
+	for extent, part := range s.extents.split(offset, length) {
+		if s.extents.get(extent) == 0 {
+			continue
+		}
+
+		sums, err := s.image.readChecksums(part.offset, part.length)
+		if err != nil {
+			return false, fmt.Errorf("%w: read checksums: %w", ErrDamaged, err)
+		}
+		for sum := range slices.Chunk(sums, checksumSize) {
+			complete = complete && binary.LittleEndian.Uint32(sum) > checksumMissing
+		}
+
+		// Another replica may never have written an extent that was zeroed here.
+		if !bytes.Equal(sums, checksumsOfZeros(part.length)) {
+			h.Write(binary.LittleEndian.AppendUint64(nil, uint64(part.offset)))
+			h.Write(sums)
 		}
 	}
-	return 0, 0
+
+	return complete, nil
 }

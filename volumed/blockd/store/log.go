@@ -271,6 +271,7 @@ type Snapshot struct {
 func (s *Store) restore(snapshot Snapshot) {
 	s.State = snapshot.State
 	s.MixedUntil = snapshot.MixedUntil
+	s.Copied = CopyProgress{}
 	s.log.baseIndex = s.State.Index
 	s.log.baseTerm = s.State.Term
 	s.log.entries = nil

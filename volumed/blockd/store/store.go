@@ -5,6 +5,9 @@
 // at or after the applied one. Entries overwrite whole byte ranges, so replaying the log repairs an image that a power
 // cut or an interrupted copy has left as a mixture of several points in time.
 //
+// Each sector has a checksum, which is computed from the data that is written and never from the image. Every read
+// verifies it.
+//
 // The package reaches the disk only through [Files] and is not safe for concurrent use, except where noted.
 package store
 
@@ -42,8 +45,9 @@ type File interface {
 type Files struct {
 	Log        File // a ring of records
 	Image      File // the contents of the device
+	Checksums  File // for each sector of the image, a CRC-32C
 	Extents    File // for each extent of the image, the index of the last entry that changed it
-	Checkpoint File // two slots that are written in turn
+	Checkpoint File // two slots with the same content, which are written in turn
 }
 
 // Identity holds the properties of a replica that are chosen when it is created.
@@ -114,16 +118,35 @@ func (s *State) Clone() State {
 	return clone
 }
 
+// CopyProgress describes an unfinished copy from another replica: no sector of the extents before Cursor is older than
+// the log index Index.
+type CopyProgress struct {
+	Cursor int64
+	Index  uint64
+}
+
+// Health is what a replica remembers about wrong data on its disk.
+type Health struct {
+	// Errors counts the sectors and the words of the extent table that have failed verification.
+	Errors int64
+	// Suspect is set while the image may have bad sectors.
+	Suspect bool
+}
+
 // checkpoint is the content of one slot of Files.Checkpoint.
 type checkpoint struct {
 	Number uint64 // the slot with the higher number is the newer one
 	Identity
-	State      State
-	MixedUntil uint64
-	Term, Vote uint64
-	Position   int64  // the log position at which replay starts
-	Oldest     uint32 // the session that wrote the record at Position
-	Session    uint32 // counts the times that the store was opened
+	State        State
+	MixedUntil   uint64
+	Copied       CopyProgress
+	Health       Health
+	Extents      int64  // the number of words in the extent table
+	ExtentsTotal uint64 // the sum of their indexes
+	Term, Vote   uint64
+	Position     int64  // the log position at which replay starts
+	Oldest       uint32 // the session that wrote the record at Position
+	Session      uint32 // counts the times that the store was opened
 }
 
 const slotSize = 4096
@@ -137,8 +160,12 @@ type Store struct {
 	// MixedUntil is the index up to which the log must be applied before the image shows a single point in time. The
 	// caller raises it, and completes a checkpoint, before it copies extents from another replica.
 	MixedUntil uint64
+	// The caller maintains Copied and Health, and each checkpoint saves them.
+	Copied CopyProgress
+	Health Health
 
 	files   Files
+	image   sectorFile
 	durable checkpoint
 	log     ring
 	extents extentTable
@@ -148,18 +175,39 @@ type Store struct {
 // Create initializes empty files. The first replica of a volume passes a state with itself as the only member, at
 // index 1 and term 1. The others pass the zero state.
 func Create(files Files, identity Identity, state State) error {
-	first := checkpoint{Number: 1, Identity: identity, State: state, Term: state.Term}
+	first := checkpoint{Identity: identity, State: state, Term: state.Term}
 	return first.write(files.Checkpoint)
 }
 
 // Open reads the checkpoint and the log. The caller then applies the committed entries after State.Index.
 func Open(files Files) (*Store, error) {
+	s, err := Inspect(files)
+	if err != nil {
+		return nil, err
+	}
+
+	// The newest slot may be only in the page cache. It must reach the disk before the other slot is overwritten.
+	if err := syncFile(files.Checkpoint); err != nil {
+		return nil, err
+	}
+	if err := s.log.secure(); err != nil {
+		return nil, err
+	}
+
+	s.durable.Session++
+	s.log.session = s.durable.Session
+	return s, s.durable.write(files.Checkpoint)
+}
+
+// Inspect is like Open, but changes no file. The caller may only read from the result.
+func Inspect(files Files) (*Store, error) {
 	c, err := readCheckpoint(files.Checkpoint)
 	if err != nil {
 		return nil, err
 	}
 
-	s := &Store{State: c.State.Clone(), MixedUntil: c.MixedUntil, files: files}
+	s := &Store{State: c.State.Clone(), MixedUntil: c.MixedUntil, Copied: c.Copied, Health: c.Health, files: files, durable: c}
+	s.image = sectorFile{data: files.Image, checksums: files.Checksums}
 	s.log = newRing(files.Log, &c)
 	if err := s.log.replay(s.restore); err != nil {
 		return nil, err
@@ -171,20 +219,14 @@ func Open(files Files) (*Store, error) {
 		return nil, err
 	}
 
-	if err := s.log.secure(); err != nil {
-		return nil, err
-	}
-
-	c.Number++
-	c.Session++
-	if err := c.write(files.Checkpoint); err != nil {
-		return nil, err
-	}
-
-	s.durable = c
-	s.log.session = c.Session
 	s.extents = extentTable{size: c.ExtentSize, dirty: map[int64]bool{}}
-	return s, s.extents.load(files.Extents, s.State.Size)
+	damaged, err := s.extents.load(files.Extents, &c, max(s.State.Index, c.Copied.Index, 1))
+	if damaged > 0 {
+		s.Health.Errors += damaged
+		s.Health.Suspect = true
+	}
+
+	return s, err
 }
 
 // Identity returns the properties that the replica was created with.
@@ -207,7 +249,17 @@ func (s *Store) Head() int64 { return s.log.head }
 // Synced records that a SyncLog has succeeded which began when Head returned position.
 func (s *Store) Synced(position int64) { s.log.synced = position }
 
+// write fills both slots, the older one first. A power cut can then tear only one, and damage to one never brings back
+// a checkpoint whose part of the log has been reused.
 func (c *checkpoint) write(file File) error {
+	if err := c.writeNextSlot(file); err != nil {
+		return err
+	}
+	return c.writeNextSlot(file)
+}
+
+func (c *checkpoint) writeNextSlot(file File) error {
+	c.Number++
 	text, err := json.Marshal(c)
 	if err != nil {
 		return err
@@ -243,8 +295,7 @@ func readCheckpoint(file File) (newest checkpoint, err error) {
 		return newest, fmt.Errorf("%w: it has no valid checkpoint", ErrDamaged)
 	}
 
-	// The newest slot may be only in the page cache. It must reach the disk before the other slot is overwritten.
-	return newest, syncFile(file)
+	return newest, nil
 }
 
 func decodeCheckpoint(slot []byte) (c checkpoint, ok bool) {
@@ -268,7 +319,10 @@ type Checkpoint struct {
 // BeginCheckpoint captures the applied state. The caller runs the result and passes it to FinishCheckpoint.
 func (s *Store) BeginCheckpoint() *Checkpoint {
 	c := s.durable
-	c.Number++
+	c.Copied = s.Copied
+	c.Health = s.Health
+	c.Extents = int64(len(s.extents.changed))
+	c.ExtentsTotal = s.extents.total
 	c.State = s.State.Clone()
 	c.MixedUntil = s.MixedUntil
 	c.Term = s.log.term
@@ -280,13 +334,18 @@ func (s *Store) BeginCheckpoint() *Checkpoint {
 // Run syncs the image and then writes the checkpoint. It may run concurrently with the store's methods. After an
 // error the store must be opened again.
 func (c *Checkpoint) Run() error {
+	// The image comes first, because replay does not create the checksums of an extent that the table shows as written.
+	if err := errors.Join(syncFile(c.files.Image), syncFile(c.files.Checksums)); err != nil {
+		return err
+	}
+
 	for _, page := range c.pages {
 		if err := c.files.Extents.Write(page.data, page.offset); err != nil {
 			return fmt.Errorf("write extent table: %w", err)
 		}
 	}
 
-	if err := errors.Join(syncFile(c.files.Image), syncFile(c.files.Extents)); err != nil {
+	if err := syncFile(c.files.Extents); err != nil {
 		return err
 	}
 
@@ -299,6 +358,9 @@ func (s *Store) FinishCheckpoint(c *Checkpoint) {
 	s.log.tail = c.content.Position
 }
 
+// SavedHealth returns the Health in the last completed checkpoint.
+func (s *Store) SavedHealth() Health { return s.durable.Health }
+
 // Fork turns the replica into the only member of a new generation of its volume, with the applied state. The store
 // must not be used afterwards.
 func (s *Store) Fork(self Member, generation uint64) error {
@@ -308,6 +370,7 @@ func (s *Store) Fork(self Member, generation uint64) error {
 	content.Replica = self.Replica
 	content.Term++
 	content.Vote = 0
+	content.Copied = CopyProgress{}
 	content.Position = s.log.head
 	content.Oldest = s.log.session
 	content.State.Index++

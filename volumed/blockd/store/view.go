@@ -3,7 +3,6 @@ package store
 import (
 	"errors"
 	"fmt"
-	"iter"
 )
 
 // View is a private, writable copy of the image as it was at one log index. It costs nothing to open: an extent is copied
@@ -12,7 +11,7 @@ type View struct {
 	Size int64 // in bytes
 
 	store *Store
-	file  File
+	file  sectorFile
 	saved map[int64]bool // the extents that file holds
 	err   error
 }
@@ -23,95 +22,94 @@ func (s *Store) OpenView(file File) *View {
 	if s.view != nil {
 		s.view.Close()
 	}
-	s.view = &View{Size: s.State.Size, store: s, file: file, saved: map[int64]bool{}}
+
+	s.view = &View{Size: s.State.Size, store: s, saved: map[int64]bool{}}
+	s.view.file = sectorFile{data: file, checksums: file, base: s.State.Size + s.extents.size}
 	return s.view
 }
 
 // Close makes all later calls fail.
-func (v *View) Close() { v.fail(errors.New("the view is closed")) }
+func (v *View) Close() { v.Fail(errors.New("the view is closed")) }
 
 // Err returns the error that has ended the view, or nil.
 func (v *View) Err() error { return v.err }
 
-func (v *View) fail(err error) {
-	if v.err == nil {
+// Fail ends the view, unless it has already ended or err is nil.
+func (v *View) Fail(err error) {
+	if v.err == nil && err != nil {
 		v.err = err
 		v.store.view = nil
-	}
-}
-
-// extentsOf returns the numbers of the extents that a range of bytes touches.
-func (s *Store) extentsOf(offset, length int64) iter.Seq[int64] {
-	return func(yield func(int64) bool) {
-		for extent := offset / s.extents.size; extent*s.extents.size < offset+length && yield(extent); extent++ {
-		}
 	}
 }
 
 // save copies an extent that is about to change. A failure, such as a full disk, ends the view and nothing else. v may be
 // nil.
 func (v *View) save(extent int64) {
-	if v == nil || v.err != nil || v.saved[extent] {
+	if !v.shares(extent) {
 		return
 	}
 
 	v.saved[extent] = true
-	if v.store.extents.get(extent) == 0 {
-		return // both files have zeros
-	}
-
-	data := make([]byte, v.store.extents.size)
-	offset := extent * v.store.extents.size
-	err := v.store.files.Image.Read(data, offset)
-	if err == nil {
-		err = v.file.Write(data, offset)
-	}
-	if err != nil {
-		v.fail(fmt.Errorf("save a changed extent: %w", err))
+	if err := v.copyExtent(extent); err != nil {
+		v.Fail(fmt.Errorf("save a changed extent: %w", err))
 	}
 }
 
-// Read reads from the view.
-func (v *View) Read(p []byte, offset int64) error {
-	if v.err != nil {
-		return v.err
-	}
+// shares reports whether the view is open, and takes an extent from the image. v may be nil.
+func (v *View) shares(extent int64) bool {
+	isOpen := v != nil && v.err == nil
+	return isOpen && !v.saved[extent] && extent*v.store.extents.size < v.Size
+}
 
+// Shares reports whether the view takes the sector at an offset from the image, so that a repair of the image helps it.
+func (v *View) Shares(offset int64) bool { return v.shares(offset / v.store.extents.size) }
+
+func (v *View) copyExtent(extent int64) error {
 	size := v.store.extents.size
-	for extent := range v.store.extentsOf(offset, int64(len(p))) {
-		source := v.store.files.Image
-		if v.saved[extent] {
-			source = v.file
-		}
-
-		start := max(offset, extent*size)
-		end := min(offset+int64(len(p)), (extent+1)*size)
-		if err := source.Read(p[start-offset:end-offset], start); err != nil {
-			v.fail(err)
-		}
+	if v.store.extents.get(extent) == 0 {
+		return v.file.expectZeros(extent*size, size)
 	}
 
-	return v.err
+	reading := v.store.BeginReadExtent(extent)
+	if err := reading.Finish(); err != nil {
+		return err
+	}
+	return v.file.write(reading.Data, reading.Offset, reading.Bad)
 }
 
-// Write changes the view, and not the image.
+// Prefetch returns the reads that a write to a range will cause, because a view needs the old data. Running them first
+// keeps the write from waiting for the disk.
+func (s *Store) Prefetch(offset, length int64) (readings []*Reading) {
+	for extent := range s.extents.split(offset, length) {
+		if s.view.shares(extent) && s.extents.get(extent) != 0 {
+			readings = append(readings, s.BeginReadExtent(extent))
+		}
+	}
+	return readings
+}
+
+// BeginRead is like Store.BeginRead. The result is valid only if Err still returns nil after Finish.
+func (v *View) BeginRead(p []byte, offset int64) *Reading {
+	r := &Reading{Data: p, Offset: offset, store: v.store, view: v}
+	r.locate()
+	return r
+}
+
+// Write changes whole sectors of the view, and not the image.
 func (v *View) Write(p []byte, offset int64) error {
-	return v.change(offset, int64(len(p)), func() error { return v.file.Write(p, offset) })
+	return v.change(offset, int64(len(p)), func(part span) error { return v.file.write(part.in(p, offset), part.offset, nil) })
 }
 
 // Zero is like Write with zeros.
 func (v *View) Zero(offset, length int64) error {
-	return v.change(offset, length, func() error { return v.file.Zero(offset, length) })
+	return v.change(offset, length, func(part span) error { return v.file.zero(part.offset, part.length) })
 }
 
-func (v *View) change(offset, length int64, write func() error) error {
-	for extent := range v.store.extentsOf(offset, length) {
+func (v *View) change(offset, length int64, write func(span) error) error {
+	for extent, part := range v.store.extents.split(offset, length) {
 		v.save(extent)
-	}
-
-	if v.err == nil {
-		if err := write(); err != nil {
-			v.fail(err)
+		if v.err == nil {
+			v.Fail(write(part))
 		}
 	}
 

@@ -1,0 +1,128 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
+)
+
+func deploySyncCounter(t *testing.T, settings string) *syncCounter {
+	f := startSyncCounter(t, 3)
+	f.allow()
+	f.run(f.Cells[0], 0, "apply", "-f", f.file(settings))
+	f.served(f.Running(), "ok")
+	f.countTo(1)
+	return f
+}
+
+// failover_after is long, so that the result does not depend on the speed of the machine.
+func TestSyncVolumeSitsOutHiccupsButNotAShutdown(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, "replication sync; failover_after 10m; volume data /data size=64mb")
+	owner := f.owner
+	processes := fmt.Sprint(owner.Running("hello"))
+
+	f.must(owner.Cut())
+	time.Sleep(7 * time.Second)
+	f.must(owner.Heal())
+	f.served(f.Running(), "ok")
+	f.countTo(2)
+
+	owner.Pause()
+	time.Sleep(7 * time.Second)
+	owner.Resume()
+	f.served(f.Running(), "ok")
+	f.countTo(3)
+
+	time.Sleep(3 * time.Second) // a move would have begun by now
+	if now := fmt.Sprint(owner.Running("hello")); now != processes {
+		t.Fatalf("the workload was restarted: %v, then %v", processes, now)
+	}
+
+	const unsynced = "written just before the shutdown"
+	f.writeMarker(unsynced)
+	f.shutDown(owner)
+	f.served(f.Running(), "degraded")
+	f.expectCount(3)
+	f.expectMarker(unsynced)
+}
+
+// shutDown stops a cell's daemons in the order, and with the signals, that systemd uses.
+func (f *syncCounter) shutDown(cell *cluster.Cell) {
+	_, err := cell.SignalProgram("colloid", unix.SIGSTOP) // the launcher would start them again
+	f.must(err)
+
+	stop := func(name string, signal unix.Signal) {
+		_, err := cell.SignalProgram(name, signal)
+		f.must(err)
+		f.wait(name+" to exit", func(context.Context) error {
+			if left := cell.Running(name); len(left) > 0 {
+				return fmt.Errorf("running: %v", left)
+			}
+			return nil
+		})
+	}
+
+	stop("runnerd", unix.SIGUSR1)
+	stop("mountd", unix.SIGUSR1)
+	stop("blockd", unix.SIGTERM)
+	f.must(cell.PowerOff())
+}
+
+func TestSyncVolumeSurvivesBadBitsAndIsExportedOffline(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	// Nothing syncs the file. The kernel by itself would keep it for 30 s.
+	f := deploySyncCounter(t, syncSettings)
+	followers := f.others()
+	time.Sleep(time.Second) // past the flush that precedes readiness
+	content := "the first sector" + strings.Repeat(".", 1024) + "another sector"
+	f.writeMarker(content)
+	f.must(cluster.WaitFor(t.Context(), 20*time.Second, "the unsynced file on a follower", func(context.Context) error {
+		image, err := os.ReadFile(replicaPath(followers[0], "db-0/image"))
+		if !bytes.Contains(image, []byte(content)) {
+			return errors.Join(err, errors.New("it is missing"))
+		}
+		return nil
+	}))
+
+	// Whichever follower takes over has a bad sector.
+	f.countTo(2)
+	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"))
+	f.rot(followers[0], "the first sector")
+	f.rot(followers[1], "another sector")
+	f.must(f.owner.PowerOff())
+	f.served(f.Running(), "degraded")
+	f.expectMarker(content)
+	f.expectCount(2)
+	f.awaitOutput(f.owner, "has returned wrong data in 1 sectors, which have been repaired", "volumes")
+
+	// The follower stops before it hears that the last write is committed, so only its log has that.
+	last := f.others()[0]
+	export := f.Program("blockd") + " export blockd/groups/db-0 db.img"
+	if err := shellIn(last.Directory, export); err == nil || !strings.Contains(err.Error(), "another blockd") {
+		t.Fatalf("exporting a running replica: %v", err)
+	}
+
+	f.writeMarker("the last write")
+	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"), last.PowerOff(), f.owner.PowerOff())
+	f.must(shellIn(last.Directory, export+` && mkdir rescued && mount -o loop db.img rescued
+		trap 'umount rescued' EXIT; grep -q 'the last write' rescued/data/marker`))
+}
