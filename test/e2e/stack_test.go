@@ -193,7 +193,7 @@ func (s *stack) serve(images map[string]v1.Image) {
 }
 
 func (s *stack) withFile(command string, release int, more ...string) []string {
-	return append(strings.Fields(fmt.Sprintf("%s -f ../examples/stack/compose.yaml --set DB_PASSWORD=test --set REGISTRY=%s "+
+	return append(strings.Fields(fmt.Sprintf("%s -f ../../examples/stack/compose.yaml --set DB_PASSWORD=test --set REGISTRY=%s "+
 		"--set APP_IMAGE=%[2]s/app:%[3]d --set RELEASE=%[3]d", command, s.host, release)), more...)
 }
 
