@@ -46,6 +46,12 @@ demo: lab ## start three cells, kill one and watch the failover; KEEP=1 leaves t
 chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root; ARGS=host-crash selects one
 	@bin/colloid-lab chaos run --report bin/chaos-report.json $(ARGS)
 
+.PHONY: year
+year: lab ## live through releases and failures on three hosts with systemd; needs root; ARGS="--seed 7 --events 50"
+	@.ci/install .ci/packages .ci/packages-full
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./test/chaos/shop
+	@bin/colloid-lab year $(ARGS)
+
 # The end-to-end tests run last and alone, because the compiler and the simulator would starve their cells of CPU time.
 # The other packages run in reverse order, so that runnerd's tests, which mostly wait, overlap with compilation instead
 # of coming after it. The compiler is a tenth faster with fewer garbage collections; the tests keep the default.

@@ -41,7 +41,7 @@ func main() {
 	cobra.EnableCommandSorting = false
 	root.AddCommand(l.up(), down())
 	root.AddCommand(clusterCommands()...)
-	root.AddCommand(l.hosts(), l.demo(), l.chaos())
+	root.AddCommand(l.hosts(), l.demo(), l.chaos(), l.year())
 
 	err := root.ExecuteContext(ctx)
 	if errors.Is(err, errSkipped) && ctx.Err() == nil {

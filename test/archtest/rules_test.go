@@ -83,7 +83,7 @@ var layers = [][]string{
 	{"cli"},
 	{"cmd", "packaging", "systemd", "examples", "test/testreport", "test/invariants", "test/archtest"},
 	{"test/cluster"},
-	{"test/e2e/debimage", "test/demo"},
+	{"test/e2e/debimage", "test/demo", "test/chaos/judge"},
 	{"test/chaos"},
 	{"test/e2e", "test/bench", "test/vm"},
 	{"cmd/colloid-lab"},

@@ -197,7 +197,13 @@ func (r *run) stop() {
 		}
 	}
 
-	if err, left := r.Close(), cluster.Leftovers(r.Directory); err != nil || len(left) > 0 {
+	err := r.Close()
+	r.checkCleanup(r.Directory, err)
+}
+
+// checkCleanup fails the scenario if closing its cluster has returned an error or left something behind.
+func (r *run) checkCleanup(directory string, err error) {
+	if left := cluster.Leftovers(directory); err != nil || len(left) > 0 {
 		r.result.Verdict = Fail
 		r.result.Reason = strings.TrimSpace(fmt.Sprintf("%s\ncleanup left %v: %v", r.result.Reason, left, err))
 	}

@@ -1,0 +1,65 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/test/chaos"
+)
+
+func (l *lab) year() *cobra.Command {
+	command := &cobra.Command{
+		Use: "year [KIND...]", Short: "Live through a year's releases and failures on three hosts, judged by outside clients",
+		Long: "Draws events of all kinds, or of the named ones. Run it in the source tree. The kinds are:\n\n  " +
+			strings.Join(chaos.YearKinds(), "\n  "),
+		Example: "  colloid-lab year --seed 7 --events 10 release power-cut",
+	}
+
+	var verbose bool
+	var options chaos.Options
+	year := chaos.YearOptions{Output: os.Stdout}
+	flags := command.Flags()
+	flags.IntVar(&year.Events, "events", 0, "number of events (default: one of each kind)")
+	flags.Uint64Var(&options.Seed, "seed", 0, "seed that selects the events (default: from the clock)")
+	flags.StringVar(&year.Packages, "packages", "", `directory with the output of "make packages" (default: package the binaries)`)
+	flags.DurationVar(&options.Timeout, "timeout", 5*time.Minute, "longest wait for each recovery")
+	flags.BoolVarP(&verbose, "verbose", "v", false, "print the output of every command")
+
+	command.RunE = func(command *cobra.Command, kinds []string) error {
+		if year.Events < 0 || options.Timeout <= 0 {
+			return errors.New("--events and --timeout must be positive")
+		}
+
+		year.Kinds = kinds
+		scenario, err := chaos.Year(year)
+		if err != nil {
+			return err
+		}
+
+		options.Seed = cmp.Or(options.Seed, uint64(time.Now().Unix()))
+		options.Binaries = l.binaries
+		options.Log = func(format string, arguments ...any) {
+			if verbose {
+				fmt.Fprintf(os.Stderr, format+"\n", arguments...)
+			}
+		}
+
+		result := scenario.Run(command.Context(), options)
+		printResult(result)
+		switch result.Verdict {
+		case chaos.Fail:
+			return fmt.Errorf("the year failed; --seed %d draws the same events again", options.Seed)
+		case chaos.Skip:
+			return errSkipped
+		}
+
+		return nil
+	}
+	return command
+}

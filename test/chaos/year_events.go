@@ -1,0 +1,307 @@
+package chaos
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/test/chaos/judge"
+	"colloid.net/test/cluster"
+)
+
+// event is a kind of thing that happens to a cluster. play begins with a sound cluster, makes its choices with y.random,
+// and returns when every fault is repaired. The caller then checks the recovery and the data.
+type event struct {
+	name string
+	play func(y *year)
+}
+
+var yearEvents = []event{
+	{"release", (*year).goodRelease},
+	{"bad-release", (*year).badRelease},
+	{"rollback", (*year).rollback},
+	{"new-secret", (*year).rotateSecret},
+	{"hiccup", (*year).hiccup},
+	{"reboot", (*year).rebootHost},
+	{"power-cut", (*year).powerCut},
+	{"power-cut-in-release", (*year).powerCutInRelease},
+	{"blackout", (*year).blackout},
+	{"full-disk", (*year).fillHostDisk},
+	{"drain", (*year).drainHost},
+	{"upgrade", (*year).upgradeColloid},
+	{"replaced-host", (*year).replaceDeadHost},
+	{"revoked-host", (*year).replaceStolenHost},
+	{"lost-cluster", (*year).loseAllHosts},
+}
+
+// YearKinds returns the names of the kinds of event.
+func YearKinds() (names []string) {
+	for _, e := range yearEvents {
+		names = append(names, e.name)
+	}
+
+	return names
+}
+
+func selectEvents(names []string) (selected []event, err error) {
+	if len(names) == 0 {
+		return yearEvents, nil
+	}
+
+	for _, name := range names {
+		i := slices.Index(YearKinds(), name)
+		if i < 0 {
+			return nil, fmt.Errorf("unknown kind of event %q: choose from %s", name, strings.Join(YearKinds(), ", "))
+		}
+		selected = append(selected, yearEvents[i])
+	}
+
+	return selected, nil
+}
+
+// drawnEvent is an event with the seed of its own choices, so that these do not depend on what came before.
+type drawnEvent struct {
+	event
+	seed uint64
+}
+
+// drawEvents deals from one shuffled deck after another, so that even a short run meets many kinds.
+func drawEvents(seed uint64, kinds []event, count int) (drawn []drawnEvent) {
+	random := rand.New(rand.NewPCG(seed, 0))
+	count = cmp.Or(count, len(kinds))
+	for len(drawn) < count {
+		for _, i := range random.Perm(len(kinds)) {
+			drawn = append(drawn, drawnEvent{kinds[i], random.Uint64()})
+		}
+	}
+
+	return drawn[:count]
+}
+
+// seconds returns a random duration between two numbers of seconds.
+func (y *year) seconds(least, most int) time.Duration {
+	return time.Duration(least+y.random.IntN(most-least+1)) * time.Second
+}
+
+// victim picks a host, which half of the time is the database's, and returns it with the ID of its cell.
+func (y *year) victim() (*cluster.Host, string) {
+	status := y.currentStatus()
+	ids := map[string]string{}
+	for _, cell := range status.Cells {
+		if cell.State == "alive" {
+			ids[cell.Hostname] = cell.ID
+		}
+	}
+
+	i := slices.IndexFunc(y.hosts, func(h *cluster.Host) bool {
+		return slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool {
+			return v.Name == "shop-db-0" && v.Owner == ids[h.Name]
+		})
+	})
+	y.must(expect(i >= 0, "no host has the database: %+v", status.Volumes))
+
+	if y.random.IntN(2) == 0 {
+		y.label += ", database's host"
+		y.note("%s has the database", y.hosts[i].Name)
+	} else {
+		i = (i + 1 + y.random.IntN(len(y.hosts)-1)) % len(y.hosts)
+	}
+
+	return y.hosts[i], ids[y.hosts[i].Name]
+}
+
+func (y *year) goodRelease() { y.must(y.deployVersion(y.nextRelease(""))) }
+
+// badRelease deploys a release that does not work, and then reverts the change.
+func (y *year) badRelease() {
+	flaws := []string{"never-ready", "crashes", "crashes-later"}
+	flaw := flaws[y.random.IntN(len(flaws))]
+	y.label += ", " + flaw
+	y.note("the next release has the flaw %s", flaw)
+
+	good := y.deployed
+	_ = y.deployVersion(y.nextRelease(flaw), "--timeout 45s") // a success is a violation
+	y.sleep(y.seconds(0, 20))
+	y.must(y.deployVersion(good))
+}
+
+func (y *year) rollback() {
+	previous := y.deployed
+	y.goodRelease()
+	y.must(y.changeVersion(previous, "colloid rollout undo shop-web && colloid rollout status shop-web --wait"))
+}
+
+func (y *year) rotateSecret() {
+	y.must(y.deployVersion(shopVersion{release: y.deployed.release, secret: y.nextSerial()}))
+}
+
+func (y *year) hiccup() {
+	h, _ := y.victim()
+	length := y.seconds(1, 6)
+	if y.random.IntN(2) == 0 {
+		y.note("%s is suspended for %v", h.Name, length)
+		y.must(h.Pause())
+	} else {
+		y.note("%s loses its network for %v", h.Name, length)
+		y.must(h.Disconnect())
+	}
+
+	y.sleep(length)
+	y.must(h.Resume())
+}
+
+func (y *year) rebootHost() {
+	h, _ := y.victim()
+	y.note("%s reboots", h.Name)
+	y.must(h.Reboot(y.ctx))
+	y.note("%s is up", h.Name)
+}
+
+func (y *year) powerOff(h *cluster.Host) error {
+	y.note("%s loses power", h.Name)
+	return h.PowerOff()
+}
+
+func (y *year) powerOn(h *cluster.Host) {
+	y.note("%s has power again", h.Name)
+	y.must(h.PowerOn(y.ctx))
+}
+
+func (y *year) powerCut() {
+	h, _ := y.victim()
+	y.must(y.powerOff(h))
+	y.sleep(y.seconds(5, 60))
+	y.powerOn(h)
+}
+
+func (y *year) powerCutInRelease() {
+	h, _ := y.victim()
+	cut := make(chan error, 1)
+	timer := time.AfterFunc(y.seconds(1, 15), func() { cut <- y.powerOff(h) })
+	defer timer.Stop()
+
+	// The command may fail, as long as it says so. The operator then repeats it.
+	next := y.nextRelease("")
+	err := y.deployVersion(next, "--timeout 90s")
+	y.must(<-cut)
+	y.powerOn(h)
+	if err != nil {
+		y.await(func() error { return y.deployVersion(next) })
+	}
+}
+
+// blackout cuts the power of all hosts at once. They return one after another.
+func (y *year) blackout() {
+	y.powerOffAll()
+	for _, i := range y.random.Perm(len(y.hosts)) {
+		y.sleep(y.seconds(0, 5))
+		y.powerOn(y.hosts[i])
+	}
+}
+
+func (y *year) powerOffAll() {
+	y.must(y.machines.Each(func(h *cluster.Host) error {
+		if h == y.vault {
+			return nil
+		}
+		return y.powerOff(h)
+	}))
+}
+
+// fillHostDisk lets something other than Colloid take all free space for a while.
+func (y *year) fillHostDisk() {
+	h, _ := y.victim()
+
+	// fallocate keeps what it got before it failed. It writes nothing, so the disk's file does not grow.
+	y.operate("ssh root@" + h.Name + " '! fallocate --length 1T /var/ballast'")
+	y.sleep(y.seconds(20, 45))
+	y.operate("ssh root@" + h.Name + " rm /var/ballast")
+}
+
+func (y *year) drainHost() {
+	h, _ := y.victim()
+	y.operate("colloid cells drain " + h.Name)
+
+	left, err := h.Run(y.ctx, "pgrep -ax 'shop|postgres' || true")
+	y.must(err)
+	y.judge.Check(judge.Effective, expect(left == "", "%s was drained, but runs %s", h.Name, left))
+
+	y.operate("colloid cells uncordon " + h.Name)
+}
+
+// upgradeColloid builds the source tree under a new version, and installs that.
+func (y *year) upgradeColloid() {
+	version := fmt.Sprint("0.1.", y.nextSerial())
+	y.note("building Colloid %s", version)
+	dist := filepath.Join(y.machines.Home(), "dist")
+	y.must(os.RemoveAll(dist))
+	y.must(cluster.BuildRelease(y.ctx, dist, version, ""))
+
+	y.operate("colloid cells upgrade --packages dist")
+	for _, h := range y.hosts {
+		_, err := h.Run(y.ctx, "colloid version | grep -F 'meshd "+version+"'")
+		y.judge.Check(judge.Effective, err)
+	}
+}
+
+func (y *year) replaceDeadHost() {
+	h, id := y.victim()
+	y.must(y.powerOff(h))
+	y.sleep(y.seconds(20, 45))
+	y.operate("colloid cells forget " + id)
+
+	y.reinstall(h)
+	y.operate("colloid cells add root@" + h.Name)
+}
+
+func (y *year) replaceStolenHost() {
+	h, id := y.victim()
+	trusted := y.machines.Except(h)[0]
+	y.operate(fmt.Sprintf("colloid --ssh root@%s cells revoke %s --keep others", trusted.Name, id))
+
+	y.reinstall(h)
+	y.operate("colloid cells add root@" + h.Name)
+}
+
+func (y *year) reinstall(h *cluster.Host) {
+	y.note("a fresh machine takes the place of %s", h.Name)
+	y.must(h.Replace(y.ctx))
+	y.installBackupKey(h)
+}
+
+// loseAllHosts follows the guide to backups. Only the writes since the last backup began may be lost.
+func (y *year) loseAllHosts() {
+	// A backup has no images, so the laptop's must be those that serve. After a rollback, they are not.
+	y.must(y.deployVersion(y.deployed))
+
+	began := time.Now()
+	y.operate("colloid backup now")
+	y.powerOffAll()
+	for _, h := range y.hosts {
+		y.reinstall(h)
+	}
+	y.judge.Forgive(began)
+
+	// A new cluster cannot know that it should serve the shop.
+	y.clients.ignoreStatus.Store(true)
+	defer y.clients.ignoreStatus.Store(false)
+
+	y.operate("colloid context rm default")
+	y.createCluster()
+	for _, service := range []string{"web", "worker", "migrate"} {
+		y.operate("colloid image push localhost/shop-" + service)
+	}
+
+	y.operate("colloid backup restore --all")
+	y.trustCluster()
+	y.judge.Check(judge.Effective, y.poll(func() error {
+		failing := y.judge.Failing()
+		return expect(len(failing) == 0, "the backup was restored, but requests for %v fail", failing)
+	}))
+}
