@@ -275,7 +275,7 @@ func editAll(ctx context.Context, a *client.App, c consent, name string, edit fu
 	if len(changed) == 0 {
 		return !c.dryRun, missed(unreachable)
 	}
-	if proceed, err := c.ask(a); !proceed {
+	if proceed, err := c.askToWrite(a, changed); !proceed {
 		return false, err
 	}
 
