@@ -154,3 +154,47 @@ func TestTyposGetSuggestions(t *testing.T) {
 		}
 	}
 }
+
+func TestRenamedServiceDoesNotShareItsVolumeWithItself(t *testing.T) {
+	d := newFake(t)
+	file := filepath.Join(t.TempDir(), "compose.yaml")
+	name := func(service string) {
+		text := `{name: shop, volumes: {data: {}}, services: {` + service + `: {image: a, volumes: ["data:/data"]}}}`
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	name("redis")
+	d.run("", "apply", "-f", file)
+
+	name("cache")
+	if r := d.run("", "apply", "-f", file); r.exit == 0 || !strings.Contains(r.errors, "--remove-orphans") || d.writes != 1 {
+		t.Fatalf("%d writes, %+v", d.writes, r)
+	}
+
+	r := d.run("", "apply", "-f", file, "--remove-orphans")
+	_, afterwards, _ := strings.Cut(r.output, "shop-redis deleted")
+	if !strings.Contains(afterwards, "shop-cache created") {
+		t.Errorf("the old service is not deleted first: %+v", r)
+	}
+}
+
+func TestApplyTiesAWorkloadToTheDependencyThatChangesWithIt(t *testing.T) {
+	d := newFake(t)
+	apply := func(app, migration string) {
+		d.run("spread app { image "+app+"; depends_on migrate completed }\njob migrate { image "+migration+" }", "apply", "-f", "-")
+	}
+
+	apply("a", "a")
+	apply("b", "b")
+	if d.held("spread.app").DependsOn[0].Outdated == 0 {
+		t.Error("the application would accept the previous migration")
+	}
+
+	apply("b", "b")
+	apply("b", "c")
+	if d.writes != 5 {
+		t.Errorf("%d writes, want none for an unchanged application", d.writes)
+	}
+}

@@ -16,8 +16,9 @@ func (s *Supervisor) watchLiveness(i *instance) {
 		i.timer = nil
 	}
 
-	// With the restart policy never, a failing health check only takes the instance out of service.
-	if i.ready != readinessFailed || i.spec.Restart == workload.RestartNever {
+	// With the restart policy never, a failing health check only takes the instance out of service. A job serves
+	// nobody, and only its time limit stops it.
+	if i.ready != readinessFailed || i.spec.Job || i.spec.Restart == workload.RestartNever {
 		return
 	}
 

@@ -273,6 +273,10 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 		return
 	}
 
+	if isForced {
+		i.exitCode = shim.UnknownCode // it says nothing about the program, and must not fail an update
+	}
+
 	timing := &s.options.Timing
 	if ran >= timing.BackoffReset {
 		i.delay = 0 // it ran for long, so this is no crash loop and the backoff starts over

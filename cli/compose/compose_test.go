@@ -69,7 +69,7 @@ func TestKeysAreTranslated(t *testing.T) {
 		{`deploy: {replicas: 3, resources: {limits: {cpus: "0.3", memory: 1G}}}`, "replicas 3|oversubscribe true|cpu 300m|mem 1024mb"},
 		{`deploy: {placement: {max_replicas_per_node: 1, constraints: ["node.hostname != a"]}}`, "constraint hostname!=a"},
 		{`deploy: {mode: global, placement: {constraints: ["node.labels.zone == a"]}}`, "replicas all|constraint zone=a"},
-		{`deploy: {update_config: {failure_action: rollback, delay: 1500ms}}`, "update rollback=true min_ready=2s"},
+		{`deploy: {update_config: {failure_action: rollback, delay: 1500ms}}`, "update rollback=true min_ready=2s stop_first=true"},
 		{`ulimits: {nofile: 9, memlock: {soft: -1, hard: -1}}, shm_size: 1g`, "ulimit nofile 9:9|ulimit memlock -1:-1|shm_size 1024mb"},
 		{`healthcheck: {test: a}, x-colloid: {health: http 80 /, alias: [a, b]}`, "health http 80 /|alias web|alias b"},
 		{`init: true`, "restart on-failure"},
@@ -168,5 +168,23 @@ services:
 
 	if _, _, problems := convert(t, source, map[string]string{"shop-aa": "x", "shop-bb": "y"}); problems == "" {
 		t.Error("two groups with data were merged")
+	}
+}
+
+func TestUpdateOrder(t *testing.T) {
+	for keys, want := range map[string]bool{
+		`init: true`:                        true,
+		`scale: 2`:                          false,
+		`expose: [80]`:                      false,
+		`ports: ["80:80"]`:                  false,
+		`expose: [80], container_name: web`: true,
+		`init: true}, client: {image: a, scale: 2, depends_on: [web]`: false,
+		`deploy: {update_config: {order: start-first}}`:               false,
+		`expose: [80], deploy: {update_config: {order: stop-first}}`:  true,
+	} {
+		text, warnings, problems := convert(t, oneService(keys), nil)
+		if strings.Contains(text, "stop_first=true") != want || warnings+problems != "" {
+			t.Errorf("%s: want stop_first=%t, got\n%s%s%s", keys, want, text, warnings, problems)
+		}
 	}
 }

@@ -141,8 +141,8 @@ func (s *service) placement() {
 	s.putIf(!everywhere && s.GetScale() != 1, "deploy.replicas", "replicas", fmt.Sprint(s.GetScale()))
 
 	// Compose runs any number of replicas on one machine.
-	published := slices.ContainsFunc(s.Ports, func(p types.ServicePortConfig) bool { return p.Published != "" })
-	onePerCell := everywhere || published || len(s.volumes) > 0
+	holdsPort := slices.ContainsFunc(s.Ports, func(p types.ServicePortConfig) bool { return p.Published != "" && p.Mode == "host" })
+	onePerCell := everywhere || holdsPort || len(s.volumes) > 0
 	s.putIf(!onePerCell && s.Deploy.Placement.MaxReplicas == 0, "deploy.replicas", "oversubscribe", "true")
 	for _, constraint := range s.Deploy.Placement.Constraints {
 		const key = "deploy.placement.constraints"
@@ -211,7 +211,33 @@ func (s *service) update() {
 		words = append(words, "min_ready="+seconds(wait))
 	}
 
+	words = append(words, option("stop_first", s.stopsFirst(u.Order))...)
 	s.putIf(len(words) > 0, "deploy.update_config", "update", words...)
+}
+
+// stopsFirst reports whether the block must ask for the old container to exit before the new one starts. Docker Compose
+// always does that, and a lone worker may rely on it. A server would drop requests meanwhile.
+func (s *service) stopsFirst(order string) bool {
+	if s.job || s.has("volume") {
+		if order == "start-first" {
+			s.warn("deploy.update_config.order", "has no effect: a job or a service with a volume always stops first")
+		}
+		return false
+	}
+	if order != "" {
+		return order == "stop-first"
+	}
+
+	isServer := len(s.Ports)+len(s.Expose) > 0
+	for _, key := range []string{"ingress", "vip", "port"} {
+		isServer = isServer || s.native()[key] != nil
+	}
+	for _, other := range s.project.model.Services {
+		_, isDependant := other.DependsOn[s.Name]
+		isServer = isServer || isDependant
+	}
+
+	return s.ContainerName != "" || (!isServer && s.GetScale() == 1)
 }
 
 func (s *service) resources() {

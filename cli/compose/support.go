@@ -30,7 +30,7 @@ var serviceSupport = support{
 		volumes.bind volumes.tmpfs volumes.consistency deploy.mode deploy.replicas deploy.endpoint_mode=vip
 		deploy.restart_policy.condition deploy.placement.constraints deploy.placement.max_replicas_per_node=1
 		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
-		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor
+		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor deploy.update_config.order
 		deploy.update_config.failure_action=rollback deploy.update_config.failure_action=pause
 		depends_on.condition depends_on.required pull_policy=always pull_policy=missing pull_policy=if_not_present
 		network_mode=host network_mode=none dns dns_search extra_hosts ipc=private cgroup=private runtime=runc`,
@@ -48,7 +48,7 @@ var serviceSupport = support{
 		"mem_reservation cpu_shares deploy.resources.reservations.cpus deploy.resources.reservations.memory": "" +
 			"placement reserves the CPU and memory limits",
 		"deploy.restart_policy.delay deploy.restart_policy.max_attempts deploy.restart_policy.window": restartsBackOff,
-		"deploy.update_config.order deploy.rollback_config":                                           "Colloid chooses the order of updates and rollbacks",
+		"deploy.rollback_config": "a rollback follows the update_config of the revision that it restores",
 	},
 	remedies: map[string]string{
 		"privileged pid ipc uts userns_mode cgroup": "" +

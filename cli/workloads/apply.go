@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"colloid.net/cli/client"
@@ -132,11 +133,8 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		if err := filler.FillExisting(ctx, s); err != nil {
 			return err
 		}
-		if err := applySteps(a, s, steps, f.force); err != nil || len(orphans) == 0 {
-			return err
-		}
 
-		return deleteAll(a, s, orphans, false, f.force)
+		return f.writeAll(a, s, steps, orphans)
 	}
 	if f.dryRun {
 		return a.With(write)
@@ -151,6 +149,32 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		}
 		return f.wait.wait(ctx, a, s, keysOfSteps(steps))
 	})
+}
+
+// writeAll writes the steps and deletes the orphans. One that hands its volume on goes first, so that the cells know to
+// wait for its exit.
+func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orphans []string) error {
+	renamed, err := findRenamed(s, steps, orphans)
+	if err != nil {
+		return err
+	}
+
+	if len(renamed) > 0 {
+		if err := deleteAll(a, s, renamed, false, f.force); err != nil {
+			return err
+		}
+	}
+
+	if err := applySteps(a, s, steps, f.force); err != nil {
+		return err
+	}
+
+	others := slices.DeleteFunc(slices.Clone(orphans), func(key string) bool { return slices.Contains(renamed, key) })
+	if len(others) == 0 {
+		return nil
+	}
+
+	return deleteAll(a, s, others, false, f.force)
 }
 
 // checkPlan returns the reason why the steps must not be written, if there is one.
@@ -172,6 +196,8 @@ func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string)
 	var removed []string
 	if f.removeOrphans {
 		removed = orphans
+	} else if err := checkRenames(s, steps, orphans); err != nil {
+		return err
 	}
 
 	return checkPorts(s, steps, removed)

@@ -98,3 +98,50 @@ func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
 
 	return nil
 }
+
+// checkRenames refuses to start a new workload on a volume to which an orphan still writes.
+func checkRenames(s *client.Session, steps []step, orphans []string) error {
+	renamed, err := findRenamed(s, steps, orphans)
+	if err != nil || len(renamed) == 0 {
+		return err
+	}
+
+	return rejected(client.NameOf(renamed[0]) + " is no longer in the project, but writes to a volume that a new service mounts: " +
+		"use --remove-orphans to stop it first; nothing was written")
+}
+
+// findRenamed returns the orphans that write to the same volume as a new workload, as when a service has been renamed.
+func findRenamed(s *client.Session, steps []step, orphans []string) (renamed []string, err error) {
+	for _, key := range orphans {
+		held, err := s.Get(key)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, v := range client.LiveValues(held) {
+			old, err := workload.Decode(v.Value)
+			if err == nil && slices.ContainsFunc(steps, func(st step) bool { return st.inheritsVolume(key, old) }) {
+				renamed = append(renamed, key)
+				break
+			}
+		}
+	}
+
+	return renamed, nil
+}
+
+// inheritsVolume reports whether the step creates a workload that writes to a volume to which another one writes too.
+func (st step) inheritsVolume(key string, other *workload.Spec) bool {
+	if st.applyResult != created || other.Replicas == 0 || st.spec.GroupName(st.key) != other.GroupName(key) {
+		return false
+	}
+
+	for _, v := range st.spec.Volumes {
+		isWritten := func(o workload.Volume) bool { return o.Name == v.Name && !o.ReadOnly }
+		if !v.ReadOnly && slices.ContainsFunc(other.Volumes, isWritten) {
+			return true
+		}
+	}
+
+	return false
+}

@@ -59,8 +59,12 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 			return nil, rejected(client.NameOf(d.key) + ": " + err.Error())
 		}
 
+		d.keepOutdatedWrites(held)
 		steps = append(steps, compare(d, held))
 	}
+
+	steps = dependenciesFirst(steps)
+	awaitDependencies(steps)
 
 	return steps, nil
 }

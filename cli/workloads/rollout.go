@@ -39,7 +39,7 @@ func rolloutStatusCommand(a *client.App) *cobra.Command {
 		Short: "Show the progress of a rollout",
 		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version
 or have completed, 1 if the rollout is in progress, and 3 if it has failed or the key is in conflict. --wait waits until
-the rollout fails or all replicas have completed or been ready for ten seconds.`,
+the rollout fails or all replicas have completed or been ready for min_ready.`,
 		Example:           "  colloid rollout status web --wait --timeout 5m",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,

@@ -246,7 +246,7 @@ func rolloutUndoCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "undo NAME",
 		Short: "Roll a workload back to its last good version",
-		Long: `Applies the most recent previous version whose replicas were all ready for ten seconds. If there is none, nothing
+		Long: `Applies the most recent previous version whose replicas were all ready for min_ready. If there is none, nothing
 changes. --to selects any version in "colloid rollout history", including a failed one. The number of replicas stays
 as it is. A version that would unmount or move a volume needs --force.`,
 		Example:           "  colloid rollout undo web\n  colloid rollout undo web --to 3f9a",

@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,7 +20,7 @@ type waitFlags struct {
 	timeout time.Duration
 }
 
-const waitHelp = `--wait prints progress until all replicas have been ready for ten seconds and all jobs have completed. It exits
+const waitHelp = `--wait prints progress until all replicas have been ready for min_ready and all jobs have completed. It exits
 with status 3 if a workload fails, is rolled back or cannot be placed, and with status 1 at the timeout.`
 
 func (f *waitFlags) register(command *cobra.Command) {
@@ -59,6 +60,15 @@ func (p *progress) failed(w *api.WorkloadStatus) bool {
 	return bad && time.Since(p.since) >= limit
 }
 
+// runsDesired reports whether the desired revision has an instance that stays. One that has exited beside its predecessor
+// is about to be removed.
+func runsDesired(w *api.WorkloadStatus) bool {
+	return slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool {
+		hasExited := i.Restarts > 0 || i.ExitCode != nil
+		return i.Digest == w.Digest && (!hasExited || w.VolumeGroup != "")
+	})
+}
+
 func isComplete(w *api.WorkloadStatus) bool {
 	if w.State == "ended" || w.State == "scheduled" {
 		return true
@@ -91,7 +101,7 @@ func (f waitFlags) wait(ctx context.Context, a *client.App, s *client.Session, k
 			line += reason(client.WithHostNames(status, w.Reason))
 			if all[i].failed(w) {
 				logs := "colloid logs " + name
-				if w.State == "held" {
+				if w.State == "held" || (w.State == "stalled" && !runsDesired(w)) {
 					logs += " --previous"
 				}
 				return &exit.Error{Code: exit.NeedsOperator, Lines: []string{line, "see `colloid status " + name + "` and `" + logs + "`"}}

@@ -70,7 +70,9 @@ func (s *Spec) checkFailover(l *problems) {
 		l.need(s.Failover == FailoverDefault || s.Failover == FailoverNone, "failover", "has no effect because %s, expected no such line", why)
 	}
 	if delay := s.FailoverAfterSeconds; delay != 0 {
-		l.need(why == "", "failover_after", "has no effect because %s, expected no such line", why)
+		isTied := len(s.Volumes) > 0 || s.NoFailover || s.EveryCell
+		isRetried := s.Job && !isTied
+		l.need(why == "" || isRetried, "failover_after", "has no effect because %s, expected no such line", why)
 
 		isLongEnough := delay >= FailoverAfterMin || (s.IsSync() && delay >= SyncFailoverAfterMin)
 		l.need(isLongEnough && delay <= FailoverAfterMax, "failover_after",

@@ -215,6 +215,9 @@ func (u Update) words() []string {
 	if u.AutoRollback {
 		words = append(words, "rollback=true")
 	}
+	if u.StopFirst {
+		words = append(words, "stop_first=true")
+	}
 
 	if u.DeadlineSeconds != 0 {
 		words = append(words, "deadline="+strconv.Itoa(int(u.DeadlineSeconds))+"s")

@@ -24,7 +24,7 @@ func full() *Spec {
 		Environment: []string{"A=1", "B="}, EnvironmentDigest: [32]byte{3},
 		Health: Health{Kind: HealthExec, Command: []string{"redis-cli", "interval=1s"},
 			IntervalMillisecond: 5000, TimeoutMillisecond: 500, FailuresMax: 5},
-		Restart: RestartOnFailure, Update: Update{2, 10, true, 0}, Failover: FailoverQuorum,
+		Restart: RestartOnFailure, Update: Update{UnavailableMax: 2, MinReadySeconds: 10, AutoRollback: true}, Failover: FailoverQuorum,
 		FailoverAfterSeconds: 60, MaxLossSeconds: 90,
 		Architecture: "arm64", StopGraceSeconds: 30, User: "999:999", Priority: -5,
 		Constraints: []Constraint{{"zone", "a", false}, {"disk/kind", "hdd", true}},
@@ -221,6 +221,7 @@ func drawPolicies(t *rapid.T, s *Spec) {
 
 	s.Restart = RestartPolicy(rapid.Uint8Range(0, 2).Draw(t, "restart"))
 	s.Update.UnavailableMax = sometimes(t, "unavailable", rapid.Uint8())
+	s.Update.StopFirst = sometimes(t, "stop first", rapid.Bool())
 	s.Update.MinReadySeconds = sometimes(t, "ready", rapid.Uint16())
 	s.Update.AutoRollback = rapid.Bool().Draw(t, "rollback")
 	s.Update.DeadlineSeconds = sometimes(t, "deadline", rapid.Uint16())
@@ -236,7 +237,7 @@ func fullJob() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1, Project: "shop", Job: true, Restart: RestartNever, TimeZone: "Europe/Berlin", TimeoutSeconds: 3600,
 		Schedule:  "@daily",
-		EveryCell: true, DependsOn: []Dependency{{"db", ConditionHealthy}}, Avoid: []string{"db"}, StopSignal: 3,
+		EveryCell: true, DependsOn: []Dependency{{Name: "db", Condition: ConditionHealthy}}, Avoid: []string{"db"}, StopSignal: 3,
 		NetworkMode: NetworkHost, HostNetwork: "a",
 		Container: Container{
 			ShmMiB: 128, Tmpfs: []Tmpfs{{"/t", 1, 0o700}}, Ulimits: []Ulimit{{"core", 1, Unlimited}}, WorkDir: "/w",

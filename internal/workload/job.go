@@ -34,6 +34,22 @@ func (c Condition) String() string { return nameOf(int(c), conditionNames...) }
 type Dependency struct {
 	Name      string // without the kind
 	Condition Condition
+	// Outdated is set if one `colloid apply` has changed both workloads. It is the digest of the dots of the dependency's
+	// write that was replaced, which cannot meet the condition. It is not part of the configuration text.
+	Outdated uint64
+}
+
+// encodeOutdatedWrites writes a record with the index and the value of each Dependency.Outdated that is set.
+func encodeOutdatedWrites(w *tlvWriter, kind byte, s *Spec) {
+	for i, d := range s.DependsOn {
+		w.putIf(d.Outdated != 0, kind, numbers(uint64(i), d.Outdated)...)
+	}
+}
+
+func decodeOutdatedWrite(r *reader, s *Spec) {
+	if i := r.uvarint(); i < uint64(len(s.DependsOn)) {
+		s.DependsOn[i].Outdated = r.uvarint()
+	}
 }
 
 // DependenciesMax limits the depends_on lines of a workload.

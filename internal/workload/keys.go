@@ -62,7 +62,7 @@ func init() {
 		"max_loss":           {"5m", 1, 1, false, readMaxLoss},
 		"health":             {healthUsage, 1, many, false, readHealth},
 		"restart":            {"always|on-failure|never", 1, 1, false, readRestart},
-		"update":             {updateUsage, 1, 4, false, readUpdate},
+		"update":             {updateUsage, 1, 5, false, readUpdate},
 		"constraint":         {"LABEL=VALUE|LABEL!=VALUE", 1, 1, true, readConstraint},
 		"arch":               {"amd64|arm64", 1, 1, false, readArchitecture},
 		"stop_grace":         {"10s", 1, 1, false, readStopGrace},

@@ -136,7 +136,7 @@ func TestKeys(t *testing.T) {
 		{"image a; health default failures=1", func(s *Spec) { s.Health = Health{FailuresMax: 1} }},
 		{"image a; restart on-failure", func(s *Spec) { s.Restart = RestartOnFailure }},
 		{"image a; update rollback=true max_unavailable=2 min_ready=2m", func(s *Spec) {
-			s.Update = Update{2, 120, true, 0}
+			s.Update = Update{UnavailableMax: 2, MinReadySeconds: 120, AutoRollback: true}
 		}},
 		{"image a; update deadline=90s", func(s *Spec) {
 			s.Update = Update{DeadlineSeconds: 90}

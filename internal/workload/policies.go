@@ -20,7 +20,7 @@ func readRestart(r *blockReader, s *syntax.Statement) {
 	r.spec.Restart = RestartPolicy(r.choice(s.Arguments[0], "always", "on-failure", "never"))
 }
 
-const updateUsage = "[max_unavailable=NUMBER] [min_ready=10s] [rollback=true|false] [deadline=2m]"
+const updateUsage = "[max_unavailable=NUMBER] [min_ready=10s] [rollback=true|false] [deadline=2m] [stop_first=true|false]"
 
 func readUpdate(r *blockReader, s *syntax.Statement) {
 	update := &r.spec.Update
@@ -29,7 +29,9 @@ func readUpdate(r *blockReader, s *syntax.Statement) {
 		case "max_unavailable":
 			update.UnavailableMax = uint8(r.number(value, 1, math.MaxUint8, "a number from 1 to 255"))
 		case "min_ready":
-			update.MinReadySeconds = uint16(r.seconds(value, 0, math.MaxUint16))
+			update.MinReadySeconds = uint16(r.seconds(value, 1, math.MaxUint16))
+		case "stop_first":
+			update.StopFirst = r.boolean(value)
 		case "rollback":
 			update.AutoRollback = r.boolean(value)
 		case "deadline":

@@ -1,6 +1,10 @@
 package workload
 
-import "net/netip"
+import (
+	"cmp"
+	"net/netip"
+	"time"
+)
 
 // Runtime is the runtime class that executes a workload (EXEC-4).
 type Runtime uint8
@@ -123,10 +127,20 @@ const (
 // Update is the rolling update policy.
 type Update struct {
 	UnavailableMax  uint8  // 0 = default 1
-	MinReadySeconds uint16 // 0 = none
+	MinReadySeconds uint16 // see MinReady
 	AutoRollback    bool
+	// StopFirst makes an instance exit before its successor starts, even if both could run.
+	StopFirst bool
 	// DeadlineSeconds is how long a replica of a new specification may take to become ready; 0 = default 120.
 	DeadlineSeconds uint16
+}
+
+// MinReadyDefault is the default of min_ready, in seconds.
+const MinReadyDefault = 10
+
+// MinReady returns the length of the probation: how long a new revision must be ready in a replica to count as good.
+func (u Update) MinReady() time.Duration {
+	return time.Duration(cmp.Or(u.MinReadySeconds, MinReadyDefault)) * time.Second
 }
 
 // Constraint restricts the cells that may run the workload, for instance label "zone" = "a".

@@ -54,6 +54,11 @@ func (s *Spec) HostDirectories() (names []string) {
 	return names
 }
 
+// WritesData reports whether the workload has a volume or a host directory that is not read-only.
+func (s *Spec) WritesData() bool {
+	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return !v.ReadOnly })
+}
+
 // VolumeOptions control the snapshots and the replication of a volume. Zero selects the default.
 type VolumeOptions struct {
 	EverySeconds       uint16 // interval between snapshots

@@ -26,6 +26,10 @@ var (
 		"Two kinds of workload have the same name.",
 		"Delete one of them.")
 
+	AlarmWorkloadNoFailover = defineAlarm("workload-no-failover",
+		"A service runs on one cell, and no other cell could take it over.",
+		"Free memory, CPU or ports on another cell, add a cell, or set `no_failover true`.")
+
 	AlarmWorkloadUnavailable = defineAlarm("workload-unavailable",
 		"A workload has fewer serving replicas than it should, or an instance keeps crashing.",
 		"See the cause with `colloid explain`.")

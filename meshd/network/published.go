@@ -14,7 +14,7 @@ import (
 type Publication struct {
 	// HasNetwork is set if this cell has the cluster network. Otherwise every port behaves as with mode=host.
 	HasNetwork bool
-	Workloads  []Publisher // in name order
+	Workloads  []Publisher // in name order, followed by earlier revisions that still run
 }
 
 // Publisher is a workload with ports that every cell publishes.
@@ -28,7 +28,8 @@ type Publisher struct {
 type portClaims struct {
 	isStale bool
 	sent    *Publication
-	rivals  map[string]string // the winner by loser
+	rivals  map[string]string           // the winner by loser
+	kept    map[string][]*workload.Spec // by name: the earlier revisions whose ports are still published
 }
 
 // specChanged notes a change of a service, either version of which may be nil.
@@ -36,6 +37,59 @@ func (p *portClaims) specChanged(before, after *service) {
 	had, has := before.hasClusterPorts(), after.hasClusterPorts()
 	if had != has || (has && before.spec != after.spec) {
 		p.isStale = true
+	}
+	if !slices.Equal(before.earlierPublishers(), after.earlierPublishers()) {
+		p.isStale = true
+	}
+}
+
+// earlierPublishers returns the running revisions that publish a port which the desired one does not. s may be nil.
+func (s *service) earlierPublishers() (list []*workload.Spec) {
+	if s == nil || s.isDeleted || s.isForEdges() {
+		return nil
+	}
+
+	for _, i := range s.instances {
+		if i.spec == s.spec || i.rank == onDeadCell || slices.Contains(list, i.spec) {
+			continue
+		}
+		if len(portsBeyond(i.spec, s.spec.ClusterPorts())) > 0 {
+			list = append(list, i.spec)
+		}
+	}
+
+	return list
+}
+
+// portsBeyond returns the cluster ports of a spec that are not among the given ones, whatever their targets.
+func portsBeyond(spec *workload.Spec, ports []workload.Port) []workload.Port {
+	known := make(map[workload.Port]bool, len(ports))
+	for _, port := range ports {
+		port.Container = 0
+		known[port] = true
+	}
+
+	return slices.DeleteFunc(spec.ClusterPorts(), func(port workload.Port) bool {
+		port.Container = 0
+		return known[port]
+	})
+}
+
+// keepEarlier goes on publishing the ports of a service's earlier revisions, so that an update closes a port only once
+// it has succeeded. The desired revisions of all workloads have made their claims before.
+func (p *portClaims) keepEarlier(s *service, claimants map[uint16][]*service) {
+	for _, spec := range s.earlierPublishers() {
+		ports := portsBeyond(spec, s.spec.ClusterPorts())
+		if p.rivals[s.name] != "" || findRival(claimants, ports) != nil {
+			continue
+		}
+
+		for _, port := range ports {
+			claimants[port.Host] = append(claimants[port.Host], &service{name: s.name, spec: spec})
+		}
+
+		p.kept[s.name] = append(p.kept[s.name], spec)
+		p.sent.Workloads = append(p.sent.Workloads, Publisher{s.key, spec})
 	}
 }
 
@@ -73,6 +127,17 @@ func (c *Controller) publishPorts() {
 		s.sent = nil // its message for bpfd depends on whether it has won
 	}
 
+	keptBefore := p.kept
+	p.kept = map[string][]*workload.Spec{}
+	for _, s := range c.services {
+		if c.up() {
+			p.keepEarlier(s, claimants)
+		}
+		if !slices.Equal(p.kept[s.name], keptBefore[s.name]) {
+			s.sent = nil
+		}
+	}
+
 	if c.config.Publish != nil {
 		c.config.Publish(*p.sent)
 	}
@@ -93,16 +158,25 @@ func findRival(claimants map[uint16][]*service, ports []workload.Port) *service 
 // publishedPorts returns the ports of a service for bpfd, with the instances of other revisions that serve them on
 // another port or not at all. A service that lost its ports to a rival has none.
 func (c *Controller) publishedPorts(s *service) (list []*bpfpb.PublishedPort) {
-	if !s.hasClusterPorts() || c.ports.rivals[s.name] != "" {
-		return nil
+	if s.hasClusterPorts() && c.ports.rivals[s.name] == "" {
+		list = s.portMessages(s.spec, s.spec.ClusterPorts())
 	}
 
-	for _, port := range s.spec.ClusterPorts() {
+	for _, spec := range c.ports.kept[s.name] {
+		list = append(list, s.portMessages(spec, portsBeyond(spec, s.spec.ClusterPorts()))...)
+	}
+
+	return list
+}
+
+// portMessages describes some of the ports that one revision of the service publishes.
+func (s *service) portMessages(spec *workload.Spec, ports []workload.Port) (list []*bpfpb.PublishedPort) {
+	for _, port := range ports {
 		m := &bpfpb.PublishedPort{
 			Address: port.Address.AsSlice(), Port: uint32(port.Host), Udp: port.Protocol == workload.UDP, Target: uint32(port.Container),
 		}
 		for _, i := range s.instances {
-			if target := publishedTarget(i.spec, s.spec, port); target == 0 {
+			if target := publishedTarget(i.spec, spec, port); target == 0 {
 				m.Excluded = append(m.Excluded, i.address)
 			} else if target != port.Container {
 				m.OtherTargets = append(m.OtherTargets, &bpfpb.Target{Instance: i.address, Port: uint32(target)})

@@ -26,6 +26,7 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	}
 
 	volumeAlarms(w, add)
+	r.o.tenancy.failoverAlarm(view, add)
 
 	// A limit that it has hit is the only reason that a ready instance can have.
 	for _, instance := range w.Instances {

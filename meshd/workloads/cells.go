@@ -35,10 +35,29 @@ type cellView struct {
 	placement.Cell
 	workloads map[*workloadView]int // number of records
 	instances int
+	lastLive  clock.Instant // when it went down, or 0 if that was before meshd started
 }
 
 func (c *cellView) sortedWorkloads() []*workloadView {
 	return slices.SortedFunc(maps.Keys(c.workloads), compareKeys)
+}
+
+// runsOtherWorkloads reports whether the cell has an instance apart from those that run on every cell.
+func (c *cellView) runsOtherWorkloads() bool {
+	for view := range c.workloads {
+		if view.spec != nil && view.spec.EveryCell {
+			continue
+		}
+
+		for cell, instance := range view.instances() {
+			isOver := instance.State == schema.EndpointStopped || instance.Finished || instance.Lapsed
+			if cell == c.ID && !isOver {
+				return true
+			}
+		}
+	}
+
+	return false
 }
 
 // mode is the state of the local cell on which every decision depends.
@@ -168,11 +187,14 @@ func (cs *cells) updateMode() {
 func (cs *cells) updateOffers(self controller.Self) {
 	before := cs.cluster.Live
 	cs.cluster.Live = make([]*placement.Cell, 0, len(before))
+	cs.cluster.Absent = nil
 	for m := range cs.o.host.Members() {
 		cell := cs.o.cell(m.ID)
 		cs.updateCell(cell, cs.offerOf(m, self), m.Contact.Labels)
 		if cell.Live() {
 			cs.cluster.Live = append(cs.cluster.Live, &cell.Cell)
+		} else {
+			cs.cluster.Absent = append(cs.cluster.Absent, &cell.Cell)
 		}
 	}
 
@@ -192,6 +214,10 @@ func (cs *cells) updateCell(c *cellView, offer placement.Offer, labels [][2]stri
 	}
 	if offer.Presence == placement.Up && c.Presence == placement.Down {
 		cs.o.prefetches.retryFailed()
+	}
+
+	if c.Live() {
+		c.lastLive = cs.o.host.Now()
 	}
 
 	c.Offer, c.Labels = offer, slices.Clone(labels)

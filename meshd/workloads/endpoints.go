@@ -186,6 +186,22 @@ func (o *Orchestrator) isOusted(view *workloadView, on wire.CellID, instance *sc
 	return false
 }
 
+// standsBy reports whether an instance runs only in case its ready successor fails its probation. Clients then go to the
+// successor, so that it is tested with its full load and they do not alternate between two revisions.
+func (v *workloadView) standsBy(on wire.CellID, instance *schema.EndpointInstance) bool {
+	for cell, other := range v.instancesOf(instance.Slot) {
+		isSuccessor := other.Digest == v.digest && other.Digest != instance.Digest && other.Generation > instance.Generation
+		works := other.State == schema.EndpointReady && !other.Failed
+
+		// A successor on another cell could become unreachable while the instance is not.
+		if cell == on && isSuccessor && works {
+			return true
+		}
+	}
+
+	return false
+}
+
 // Endpoints returns the started instances of the workloads with a name, in a deterministic order. They include the
 // local ones that a booting cell has not published yet.
 func (o *Orchestrator) Endpoints(name string) (list []controller.Endpoint) {
@@ -208,6 +224,10 @@ func (o *Orchestrator) Endpoints(name string) (list []controller.Endpoint) {
 			isLeaving := e.State == schema.EndpointDraining || e.State == schema.EndpointStopping
 			if e.Ousted && (e.State == schema.EndpointReady || isLeaving) {
 				e.State = schema.EndpointUnready
+			}
+
+			if e.State == schema.EndpointReady && view.standsBy(cell, instance) {
+				e.State = schema.EndpointDraining
 			}
 
 			list = append(list, e)

@@ -20,6 +20,8 @@ const (
 	failDoublingsMax = 5
 	// unhealthyAfter is like failAfter, for an instance that runs but fails its health check.
 	unhealthyAfter = 2 * failAfter
+	// stableAfter is how long an instance that kept failing must be ready to count as recovered.
+	stableAfter = 10 * time.Second
 	// failureMemory is how long a workload must be healthy before placement stops avoiding the cells where it failed.
 	failureMemory = 10 * time.Minute
 	// outageAfter is how long a workload may stay below its desired count, without progress, before an alarm is raised.
@@ -69,13 +71,13 @@ func (fs *failures) watchFailures(view *workloadView) {
 // watchRecovery withdraws this cell's report once an instance is stable here, and all of its revision are ready.
 func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 	s := &l.streak
-	// A crashing process can be briefly ready, so one that has restarted recovers only after goodAfter.
+	// A crashing process can be briefly ready, so one that has restarted recovers only after stableAfter.
 	if l.actual.Restarts == 0 {
 		s.failing = 0
 	}
 
 	s.ready = cmp.Or(s.ready, fs.o.host.Now())
-	if !fs.o.elapsed(view, s.ready, goodAfter) {
+	if !fs.o.elapsed(view, s.ready, stableAfter) {
 		return
 	}
 
@@ -99,6 +101,14 @@ func (fs *failures) hasUnready(view *workloadView, digest uint64) bool {
 
 // watchFailure reports an instance that has not been ready for too long, so that placement tries another cell.
 func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
+	// Nobody knows how long a first start, a job or the recovery of a database takes, and a move would begin it again.
+	record := fs.o.ownInstance(view, l.slot, l.digest)
+	mayBeSlow := !record.Proven || l.spec.Job || len(l.spec.Volumes) > 0
+	isWorking := l.actual.State == reconcile.Starting || (l.spec.Job && l.actual.State == reconcile.Unready)
+	if mayBeSlow && isWorking {
+		return
+	}
+
 	// The reports about a revision are numbered across the cells.
 	lastReport := uint32(0)
 	for _, other := range fs.o.denials.failuresOf(view, l.digest) {
@@ -117,7 +127,7 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	}
 
 	// A new revision is judged as a rollout instead, and a refusal says more than a failure.
-	judged := l.digest == view.digest && fs.o.rollouts.onTrial(view)
+	judged := fs.o.rollouts.isUpdate(view, record)
 	if judged || fs.o.denials.hasRefused(view, fs.o.self, l.digest) {
 		return
 	}

@@ -25,10 +25,16 @@ func (o *Orchestrator) Idle() bool {
 }
 
 // PlanIsShared reports whether the plans are current and depend only on replicated state. The local exceptions are
-// isolation, flap damping, a full store, and a report of this cell's death that it has yet to refute.
+// isolation, flap damping, a full store, the wait for the cell of a job,
+// and a report of this cell's death that it has yet to refute.
 func (o *Orchestrator) PlanIsShared() bool {
 	self, m := o.host.Self(), o.member(o.self)
-	settling := func(key string) bool { return o.views.workloads[key].settling(o.host.Now()) }
+	settling := func(key string) bool {
+		view := o.views.workloads[key]
+		awaitsAttempt := view.isJob() && slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Waiting })
+		return awaitsAttempt || view.settling(o.host.Now())
+	}
+
 	upToDate := o.Idle() && o.cells.due == clock.Never
 	inService := m.State == schema.Alive && m.InService && !self.Leaving
 

@@ -6,10 +6,13 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // jobs handles schedules and dependencies.
@@ -31,7 +34,7 @@ func (j *jobs) blocker(view *workloadView) *workload.Dependency {
 	}
 
 	for i, d := range view.spec.DependsOn {
-		if other := j.o.views.named(d.Name); other == nil || !other.reached.has(d.Condition) {
+		if other := j.o.views.named(d.Name); other == nil || other.dots == d.Outdated || !other.reached.has(d.Condition) {
 			return &view.spec.DependsOn[i]
 		}
 	}
@@ -103,3 +106,46 @@ func (j *jobs) validateDependencies(key string, spec *workload.Spec) error {
 
 	return nil
 }
+
+// isAwaited reports whether an attempt of a job may still be running on a cell that has been unreachable for less than
+// failover_after.
+func (j *jobs) isAwaited(view *workloadView, on wire.CellID, record *schema.EndpointInstance) bool {
+	if !view.isJob() || record.Finished {
+		return false
+	}
+
+	cell := j.o.cell(on)
+	delay := time.Duration(cmp.Or(view.spec.FailoverAfterSeconds, workload.FailoverAfterDefault)) * time.Second
+	return !cell.Live() && !j.o.elapsed(view, cmp.Or(cell.lastLive, j.o.started), delay)
+}
+
+// hasEarlierRun reports whether a scheduled job has been edited while it runs. That run finishes first, unless the job
+// has been stopped.
+func (j *jobs) hasEarlierRun(view *workloadView) bool {
+	if view.spec == nil || view.spec.Schedule == "" || view.spec.Replicas == 0 {
+		return false
+	}
+
+	for cell, instance := range view.instances() {
+		if instance.IsRunning() && j.o.cell(cell).Live() {
+			return true
+		}
+	}
+
+	return false
+}
+
+// endLostRun is called with the record of an instance that the host no longer has. It fails a run with no_failover,
+// which must not start a second time.
+func (v *workloadView) endLostRun(record *schema.EndpointInstance) {
+	runsOnce := v.isJob() && v.spec.NoFailover && v.spec.Restart == workload.RestartNever
+	if !runsOnce || !record.IsRunning() {
+		return
+	}
+
+	record.Finished = true
+	record.Current = true
+	record.ExitCode = reconcile.ExitUnknown
+}
+
+func (v *workloadView) isJob() bool { return v.spec != nil && v.spec.Job }

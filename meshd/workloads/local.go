@@ -15,6 +15,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/probation"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -50,6 +51,9 @@ type localInstance struct {
 	unready clock.Instant        // since when it has not served, or 0
 	streak  streak
 	attempt attempt
+
+	probation  probation.Timer
+	justPassed bool // the rollout has yet to take note of it
 }
 
 // exists reports whether the host has the instance. A denial is only a report.
@@ -113,6 +117,13 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 	sv.noteExit(view, l, &actual)
 	l.setReport(actual)
 
+	// Another workload may be waiting for the volumes; see awaitsFormerUser.
+	if len(l.spec.Volumes) > 0 {
+		for _, other := range sv.o.views.groups[l.spec.GroupName(view.key)] {
+			sv.o.queue.enqueue(other)
+		}
+	}
+
 	// The host counts an exited instance until its removal is complete, and a start may be waiting for that; see
 	// makeRoom.
 	_, hadExited := sv.o.runner.exited[actual.ID]
@@ -150,6 +161,7 @@ func (l *localInstance) setReport(actual reconcile.Actual) {
 		l.evicted = false
 		l.streak = streak{}
 		l.attempt = attempt{}
+		l.probation = probation.Timer{}
 	}
 }
 
@@ -231,9 +243,13 @@ var publishedStates = map[reconcile.State]schema.EndpointState{
 func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
 	switch {
 	case l.exists():
+		restarts := record.Restarts
 		copyReport(record, l, sv.o.cell(sv.o.self).Flags)
+		sv.followProbation(view, record, l, record.Restarts > restarts)
+		noteCompletion(record, l)
 	case !l.starting && !l.stopping:
 		// The host has no such instance, and no outstanding command explains that.
+		view.endLostRun(record)
 		decide.Vanish(record)
 		record.Ports, record.Pod, record.Fetching, record.Restarts = nil, netip.Addr{}, false, 0
 		if !record.Finished {
@@ -242,11 +258,6 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 	}
 
 	if record.State != l.state {
-		// An instance that becomes ready begins its min_ready (Warming). One that meshd finds ready after its own
-		// restart, or that resumes from draining, has been ready before, and waits only if it was waiting then.
-		isFirstSight := l.state == 0
-		wasReadyBefore := isFirstSight || l.state == schema.EndpointDraining
-		record.Warming = record.State == schema.EndpointReady && (record.Warming || !wasReadyBefore)
 		l.state = record.State
 		l.since = sv.o.host.Now()
 	}
@@ -254,13 +265,45 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 	sv.runTimers(view, record, l)
 }
 
-// runTimers clears a record's Warming once min_ready has passed, and sets Overdue if the instance is still reserved or
-// starting at its deadline.
+// followProbation notes in its record that an instance has passed or failed its probation. A job has none.
+func (sv *supervisor) followProbation(view *workloadView, record *schema.EndpointInstance, l *localInstance, restarted bool) {
+	if record.Passed || l.spec.Job || record.State == schema.EndpointStopping {
+		return
+	}
+
+	// Routes and update settings can change without a new instance.
+	spec := l.spec
+	if view.spec != nil && l.digest == view.digest {
+		spec = view.spec
+	}
+
+	verdict, due := l.probation.Observe(sv.o.host.Now(), probation.TermsOf(spec, record.MustStay), &l.actual, restarted)
+	sv.o.wakeAt(view, due)
+
+	switch verdict {
+	case probation.Passed:
+		decide.Pass(record)
+		l.justPassed = true
+	case probation.Failed:
+		record.Failed = true
+	}
+}
+
+// noteCompletion marks the record of an instance that has run to its end. Its revision has then taken over the replica,
+// even if it was never ready.
+func noteCompletion(record *schema.EndpointInstance, l *localInstance) {
+	// An instance that should always run has failed rather than finished, and so has one that is still tentative.
+	mayFinish := l.spec.Restart != workload.RestartAlways && !record.Tentative
+	if l.actual.State == reconcile.Exited && mayFinish {
+		record.Finished = true
+		record.Current = true
+		record.ExitCode = l.actual.ExitCode
+	}
+}
+
+// runTimers sets a record's Overdue if the instance is still reserved or starting at its deadline.
 func (sv *supervisor) runTimers(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
 	policy := cmp.Or(view.spec, l.spec) // a deleted or unreadable workload has no spec in effect
-	if record.Warming {
-		record.Warming = !sv.o.elapsed(view, l.since, time.Duration(policy.Update.MinReadySeconds)*time.Second)
-	}
 
 	hasStarted := record.Exists() && record.State != schema.EndpointStarting
 	if record.State == schema.EndpointStopped || hasStarted || l.awaitsData() {
@@ -283,6 +326,10 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 	decide.Observe(record, state)
 	record.Holds = schema.ResourcesOf(l.spec).On(flags)
 	record.Restarts = uint16(min(actual.Restarts, math.MaxUint16))
+	if state != schema.EndpointStopping {
+		record.ExitCode = actual.ExitCode
+	}
+
 	record.Pod, record.Ports = actual.Address, actual.Ports
 	if len(actual.Ports) > 0 && slices.Max(actual.Ports) == 0 { // none is published
 		record.Ports = nil
@@ -298,11 +345,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 	case actual.State == reconcile.Backoff:
 		record.Reason = exitReason(actual)
 	case actual.State == reconcile.Exited:
-		record.Reason, record.ExitCode = actual.Reason, actual.ExitCode
-		// An instance that should always run has failed rather than finished, and keeps its resources.
-		record.Finished = l.spec.Restart != workload.RestartAlways
-		// A revision that has run to its end has taken over the replica, even if it was never ready.
-		record.Current = record.Current || record.Finished
+		record.Reason = actual.Reason
 	case actual.State == reconcile.Starting || actual.State == reconcile.Unready || actual.State == reconcile.Ready:
 		record.Reason = actual.Reason // for a ready instance, a limit that it has hit
 		record.Finished = false       // an instance that runs again is no longer finished

@@ -13,6 +13,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 const (
@@ -39,6 +40,8 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 		rc.recordLasting(view)
 	}
 
+	view.finishesRun = rc.o.jobs.hasEarlierRun(view)
+
 	// One step can allow the next, such as a start after a reservation, so the decision is repeated until none is left.
 	var input *decide.Workload
 	for round := 0; round < roundsMax && !stable; round++ {
@@ -51,7 +54,9 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 	if rc.o.cells.mode.acts {
 		rc.o.supervisor.command(view)
 		rc.o.prefetches.prefetch(view)
-		rc.o.rollouts.watchRollout(view)
+		if rc.o.rollouts.watchRollout(view) {
+			stable = false
+		}
 		rc.o.failures.watchFailures(view)
 	}
 
@@ -152,6 +157,7 @@ func (rc *reconciler) describe(view *workloadView) *decide.Workload {
 		// The spec in effect has a schedule only until its first run; see scheduledRun. Until then the job has no
 		// replicas. EveryCell would override that number.
 		w.Replicas = 0
+		w.Settling = w.Settling || view.finishesRun
 		w.Policy = new(*view.spec)
 		w.Policy.EveryCell = false
 	} else if w.Policy == nil {
@@ -244,6 +250,7 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 		}
 
 		x := decide.Instance{Cell: cell, MoveTo: rc.o.rebalancer.requestedMove(view, cell, record)}
+		x.Awaited = rc.o.jobs.isAwaited(view, cell, record)
 		x.Displaced = w.Rivals[cell] && rc.o.views.hasRival(view, cell, record)
 		if cell == rc.o.self && rc.o.cells.mode.acts {
 			rc.describeLocal(view, record, &x)
@@ -266,6 +273,10 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 	}
 	if record.State == schema.EndpointDraining {
 		x.Announced = rc.o.elapsed(view, l.since, linger)
+	}
+
+	if self := rc.o.cell(rc.o.self); view.spec != nil && view.spec.EveryCell && self.Emptying() {
+		x.Attends = self.runsOtherWorkloads()
 	}
 
 	// The volume controller stops an instance that must no longer use its volumes.
@@ -299,7 +310,7 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 	if len(spec.Volumes) > 0 {
 		start, _, _ := rc.o.ownership.gate(view, record.Slot)
 		_, leased = rc.o.ownership.managed(view, record.Slot)
-		x.Gated = x.Gated || !start
+		x.Gated = x.Gated || !start || rc.awaitsFormerUser(view, record.Slot)
 		if !x.Gated && view.settling(rc.o.host.Now()) {
 			// The record of an existing owner may arrive just after the spec.
 			x.Gated = rc.o.ownership.dataCell(view, record.Slot) == 0
@@ -325,6 +336,27 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 
 	// Prepared lets the predecessor stop, so nothing else may still hold up the start.
 	record.Prepared = fetched && !x.Gated
+}
+
+// awaitsFormerUser reports whether a deleted workload still runs on a replica's volumes, as after a rename. Just after
+// an edit every other user counts, because its deletion may be on the way.
+func (rc *reconciler) awaitsFormerUser(view *workloadView, slot uint16) bool {
+	for other := range rc.o.cell(rc.o.self).workloads {
+		isDeleted := rc.o.views.workloads[other.key] == nil
+		if other == view || (!isDeleted && !view.settling(rc.o.host.Now())) {
+			continue
+		}
+
+		for _, l := range other.local {
+			runs := l.exists() && l.actual.State != reconcile.Exited
+			shares := l.slot == slot && len(l.spec.Volumes) > 0 && l.spec.GroupName(other.key) == view.group
+			if runs && shares {
+				return true
+			}
+		}
+	}
+
+	return false
 }
 
 // takeSteps changes the local records as the plan says, and reports whether any changed.
@@ -355,7 +387,7 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			l.starting, l.raw, l.asked, l.unready = true, rc.rawOf(view, next.Digest), 0, 0
 			rc.o.supervisor.logInstance(controller.LevelInfo, "starting an instance", view, l, string(cmp.Or(l.reason, step.Reason)))
 			// A new revision is about to use the data of the old one.
-			if next.Replaces && len(rc.o.specOf(view, next.Digest).Volumes) > 0 {
+			if next.Replaces && !next.Tentative && len(rc.o.specOf(view, next.Digest).Volumes) > 0 {
 				rc.o.archive.writeAhead(view, &next, l)
 			}
 		case decide.Stop:

@@ -13,17 +13,16 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
 // Thresholds for rollout success and failure.
 const (
-	// goodAfter is how long all replicas must have been ready, on top of min_ready.
-	goodAfter = 10 * time.Second
 	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
 	deadlineDefault = 2 * time.Minute
-	// crashesMax is the restart limit for an instance of an unproven spec.
-	crashesMax = 3
+	// restartsMax is how often an instance on probation may fail to launch, or be stopped by Colloid or its host.
+	restartsMax = 3
 	// While a deadline runs, it is checked every checkInterval. A gap of more than suspendedAfter means that the cell did
 	// not run.
 	checkInterval  = time.Second
@@ -39,12 +38,10 @@ type attempt struct {
 
 // trial holds this cell's timers for the rollout of one write of a workload. Zero times are not running.
 type trial struct {
-	dots     uint64
-	blocked  clock.Instant // since when no cell could take the revision
-	ready    clock.Instant // since when all placed replicas have been ready
-	restarts int           // their restarts at that time
-	checked  clock.Instant // when a running deadline was last checked
-	resumed  clock.Instant // when the cell last came back from being suspended
+	dots    uint64
+	blocked clock.Instant // since when no cell could take the revision
+	checked clock.Instant // when a running deadline was last checked
+	resumed clock.Instant // when the cell last came back from being suspended
 }
 
 // workloadKinds lists the workload key prefixes.
@@ -123,35 +120,56 @@ func (rs *rollouts) onTrial(view *workloadView) bool {
 	return hasPredecessor && !view.held && workload.CheckKey(view.key, good.spec) == nil
 }
 
-// watchRollout publishes the failure or success of a workload's rollout.
-func (rs *rollouts) watchRollout(view *workloadView) {
+// watchRollout publishes the failure or success of a workload's rollout. It reports whether that has changed the input
+// of the decision.
+func (rs *rollouts) watchRollout(view *workloadView) (changed bool) {
 	// The dots identify the operator's write. Each write starts a new trial, even if it repeats a spec.
 	if view.trial.dots != view.dots {
 		view.trial = trial{dots: view.dots}
 	}
 	if self := rs.o.host.Self(); self.Booting || self.Leaving {
-		return
+		return false
 	}
 
 	// A job is judged by its exit code instead; see jobOutcome.
 	hasRollout := view.spec != nil && !view.spec.Job
 	if !hasRollout || view.frozen || view.held {
-		return
+		return false
 	}
 
 	view.trial.detectSuspension(rs.o.host.Now())
-	// A first revision is exempt, because there is nothing to roll back to.
-	if rs.onTrial(view) {
-		for _, l := range view.local {
-			if l.exists() && l.digest == view.digest && l.actual.State != reconcile.Stopping {
-				rs.judgeInstance(view, l)
-			}
+	for _, l := range view.local {
+		record := rs.o.ownInstance(view, l.slot, l.digest)
+		if l.exists() && l.digest == view.digest && record.State != schema.EndpointStopping {
+			hadFailed := record.Failed
+			rs.judgeInstance(view, record, l)
+			changed = changed || record.Failed != hadFailed
 		}
+	}
+
+	if rs.onTrial(view) {
 		rs.judgePreparation(view)
 	}
 
 	rs.judgePlacement(view)
 	rs.prove(view)
+	return changed
+}
+
+// isGood reports whether the revision in effect has passed its probation in every placed replica.
+func (rs *rollouts) isGood(view *workloadView) bool {
+	good, ok := rs.o.views.rollout(view).revisions[schema.RolloutGood]
+	return ok && good.digest == view.digest
+}
+
+// isUpdate reports whether an instance is on probation for an update, which fails with it. A first revision may crash
+// until what it needs is up, and there is nothing to return to.
+func (rs *rollouts) isUpdate(view *workloadView, record *schema.EndpointInstance) bool {
+	if record.Passed || record.Digest != view.digest || rs.isGood(view) {
+		return false
+	}
+
+	return rs.onTrial(view) || (record.Tentative && !view.held)
 }
 
 // detectSuspension notes that the cell was suspended if the periodic check of a running deadline is long overdue.
@@ -173,44 +191,74 @@ func (rs *rollouts) missesDeadline(view *workloadView, start clock.Instant, limi
 	return false
 }
 
-// judgeInstance fails the rollout if a local instance of the desired spec keeps restarting, exits with an error or
-// misses its deadline. It withdraws this cell's report of such a failure once the instance has stayed ready.
-func (rs *rollouts) judgeInstance(view *workloadView, l *localInstance) {
+// judgeInstance fails the rollout if a local instance of the desired spec has failed its probation or misses its
+// deadline. It withdraws this cell's report of such a failure if the instance passes after all.
+func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
 	actual, a := &l.actual, &l.attempt
+	if record.Passed {
+		f := view.rolloutFailure
+		failedHere := f != nil && f.Kind == schema.FailedToRun && f.Cell == rs.o.self
+		if failedHere && l.justPassed {
+			rs.clearFailure(view)
+		}
+
+		l.justPassed = false
+		return
+	}
+
 	// Each write of the workload is judged afresh, and the time spent waiting for data is not the revision's fault.
+	isRetried := a.dots != 0 && a.dots != view.dots
+	if isRetried && actual.State != reconcile.Exited {
+		record.Failed = false
+	}
 	if a.dots != view.dots || l.awaitsData() {
 		*a = attempt{dots: view.dots, restarts: actual.Restarts, since: rs.o.host.Now()}
 	}
 
-	stable := l.streak.ready != 0 && l.streak.restarts == actual.Restarts
-	if actual.State == reconcile.Ready && stable && rs.o.elapsed(view, l.streak.ready, goodAfter) {
-		a.restarts = actual.Restarts // earlier restarts no longer count
-		if f := view.rolloutFailure; f != nil && f.Kind == schema.FailedToRun && f.Cell == rs.o.self {
-			rs.clearFailure(view)
-		}
+	isFirstStart := actual.State == reconcile.Starting && actual.PID != 0 && actual.Restarts == 0
+	if !rs.isUpdate(view, record) && (!isFirstStart || rs.isGood(view)) {
 		return
 	}
 
-	limit := rolloutDeadline(view.spec) + startPeriod(view.spec)
-	var reason string
-	switch {
-	case actual.Restarts >= a.restarts+crashesMax:
-		reason = fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
-	case actual.State == reconcile.Exited && actual.ExitCode != 0:
-		reason = "ended"
-	case actual.State != reconcile.Ready && actual.State != reconcile.Exited && rs.missesDeadline(view, a.since, limit):
-		reason = fmt.Sprintf("not ready within %s of its start", limit)
-	default:
+	reason := rs.whyFailed(view, record, l)
+	if reason == "" {
 		return
 	}
 
 	if actual.Reason != "" {
 		reason += ": " + actual.Reason
-	} else if actual.ExitCode != 0 {
+	} else if actual.Restarts > 0 || actual.State == reconcile.Exited {
 		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
 	}
 
+	cannotLaunch := record.Tentative && !record.Proven && actual.ExitCode == reconcile.ExitUnknown
+	if cannotLaunch && rs.triesElsewhere(view, reason) {
+		return
+	}
+
+	// A slow instance may go on trying, unless it keeps its predecessor from serving.
+	if record.Tentative && record.Replaces {
+		record.Failed = true
+	}
+
 	rs.publishFailure(view, schema.FailedToRun, reason)
+}
+
+// whyFailed returns the way in which an instance has failed its probation, or "".
+func (rs *rollouts) whyFailed(view *workloadView, record *schema.EndpointInstance, l *localInstance) string {
+	actual, a := &l.actual, &l.attempt
+	limit := rolloutDeadline(view.spec) + startPeriod(view.spec)
+
+	switch {
+	case record.Failed:
+		return fmt.Sprintf("ended before it had been ready for %s", view.spec.Update.MinReady())
+	case actual.ExitCode == reconcile.ExitUnknown && actual.Restarts >= a.restarts+restartsMax:
+		return fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
+	case actual.State != reconcile.Ready && rs.missesDeadline(view, a.since, limit):
+		return fmt.Sprintf("not ready within %s of its start", limit)
+	}
+
+	return ""
 }
 
 // judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a
@@ -228,6 +276,31 @@ func (rs *rollouts) judgePreparation(view *workloadView) {
 			rs.publishFailure(view, schema.FailedToPrepare, fmt.Sprintf("could not be prepared for %s: %s", limit, p.failure))
 		}
 	}
+}
+
+// triesElsewhere refuses the desired revision on this cell, which cannot launch it, and reports whether it has.
+// The host may be at fault, for instance with a full disk. Until the revision has run somewhere only one more cell is
+// tried, so that a missing image does not send its replica round the cluster.
+func (rs *rollouts) triesElsewhere(view *workloadView, reason string) bool {
+	if view.spec.Stateful || isPinned(view.spec) || view.rolloutFailure != nil {
+		return false
+	}
+	if rs.o.denials.hasRefused(view, rs.o.self, view.digest) {
+		return true
+	}
+
+	hasRun := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Updated })
+	if !hasRun && len(rs.o.denials.refusals(view, view.digest)) > 0 {
+		return false
+	}
+
+	isFree := func(c decide.Ranked) bool { return !c.Placed && c.Blocker == placement.Nothing }
+	if !slices.ContainsFunc(rs.o.reporter.rank(view), isFree) {
+		return false
+	}
+
+	rs.o.denials.deny(view, view.digest, reason)
+	return true
 }
 
 // judgePlacement fails a rollout if a replica's successor has fitted nowhere for too long, and clears the failure once
@@ -291,45 +364,24 @@ func (rs *rollouts) clearFailure(view *workloadView) {
 	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutFailed), nil)
 }
 
-// prove records a spec as good once it has been ready on every placed replica for long enough. Replicas that have no
-// cell, or whose cell is down, drained or leaving, need not be ready. The cell of the first updated replica writes the
-// record.
+// prove records a spec as good once it has passed its probation in every placed replica. Replicas that have no cell, or
+// whose cell is down, drained or leaving, need not pass. The cell of the first updated replica writes the record.
 func (rs *rollouts) prove(view *workloadView) {
 	rollout := rs.o.views.rollout(view)
 	if bytes.Equal(rollout.good, view.raw) {
 		return
 	}
 
-	since := view.trial.ready
-	view.trial.ready = 0 // each early return below stops the timer
 	var writer wire.CellID
 	for _, replica := range view.plan.Replicas {
-		if !replica.Updated && !replica.Waiting && !rs.o.cell(replica.Cell).Emptying() {
+		if replica.Updated && replica.Passed {
+			writer = cmp.Or(writer, replica.Cell)
+		} else if !replica.Waiting && !rs.o.cell(replica.Cell).Emptying() {
 			return
 		}
-		if replica.Updated {
-			writer = cmp.Or(writer, replica.Cell)
-		}
 	}
 
-	if writer != rs.o.self {
-		return
-	}
-
-	// Any restart begins the wait anew, because an instance can crash and be ready again between two visits.
-	restarts := 0
-	for _, instance := range view.instances() {
-		if instance.Digest == view.digest {
-			restarts += int(instance.Restarts)
-		}
-	}
-
-	if since == 0 || restarts != view.trial.restarts {
-		since = rs.o.host.Now()
-	}
-
-	view.trial.ready, view.trial.restarts = since, restarts
-	if !rs.o.elapsed(view, since, goodAfter+time.Duration(view.spec.Update.MinReadySeconds)*time.Second) {
+	if writer != rs.o.self || view.settling(rs.o.host.Now()) {
 		return
 	}
 

@@ -127,23 +127,58 @@ func (j *jobs) triggerRun(view *workloadView) {
 		return // the schedule has no further run
 	}
 
+	if view.wanted.Replicas == 0 {
+		view.nextRun = upcoming
+		j.abandonRun(view, previous)
+		return
+	}
+
 	// Any cell may start the run. They try in the order of their IDs; see triggerStagger.
 	turn := slices.IndexFunc(j.o.cells.cluster.Live, func(c *placement.Cell) bool { return c.ID == j.o.self })
 	if wait := time.Unix(view.nextRun, 0).Sub(now) + time.Duration(max(turn, 0))*triggerStagger; wait > 0 {
 		j.o.wakeAt(view, j.o.host.Now().Add(min(wait, time.Minute))) // the time of day may be adjusted
 		return
 	}
-	if view.finished() < view.plan.Desired {
+	if view.finished() < view.plan.Desired || view.finishesRun {
 		return
 	}
 
 	next := runs{latest: uint32(now.Unix() / 60), digest: view.wantedDigest, dots: view.dots}
+	if view.wanted.NoFailover {
+		// A cell that is late must not make a second run of one that another cell has begun.
+		next.latest = uint32(lastDue(view.wanted, view.nextRun, now.Unix()) / 60)
+	}
 	if previous.latest != 0 {
 		next.past = append([]pastRun{{previous.latest, exitCodeOf(view, previous)}}, previous.past...)
 		next.past = next.past[:min(len(next.past), pastRunsMax)]
 	}
 
 	j.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutRun), next.encode())
+}
+
+// abandonRun ends the latest run of a stopped job if it has left no result, so that `colloid start` does not resume it.
+func (j *jobs) abandonRun(view *workloadView, latest runs) {
+	isReliable := j.o.cells.mode.authoritative && !view.settling(j.o.host.Now())
+	if isReliable && latest.digest == view.wantedDigest && !j.o.archive.names(view, view.digest) {
+		latest.digest = 0
+		j.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutRun), latest.encode())
+	}
+}
+
+// lastDue returns the last scheduled time from first up to now, or now itself if very many have passed. All are Unix seconds.
+func lastDue(spec *workload.Spec, first, now int64) int64 {
+	const stepsMax = 1000
+
+	due := first
+	for range stepsMax {
+		next := spec.NextRun(due)
+		if next == 0 || next > now {
+			return due
+		}
+		due = next
+	}
+
+	return now
 }
 
 // exitCodeOf returns the first exit code other than 0 among the replicas of the latest run, which must be over.

@@ -156,6 +156,8 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = "unsatisfied", r.o.shortfall(view)
 	case r.unmetAvoid(view) != "":
 		status.State, status.Reason = "unsatisfied", r.unmetAvoid(view)
+	case status.Ready >= status.Replicas && view.isTentative():
+		status.State, status.Reason = api.WorkloadUpdating, fmt.Sprintf("on probation until it has been ready for %s", view.spec.Update.MinReady())
 	case status.Ready >= status.Replicas:
 		status.State = "ok"
 	case hasEnded:
@@ -213,8 +215,12 @@ func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadVie
 	if view.held {
 		status.Desired = hex64(view.wantedDigest)
 	}
-	good, ok := r.o.views.rollout(view).revisions[schema.RolloutGood]
-	status.Good = ok && good.digest == view.digest
+	status.Good = r.o.rollouts.isGood(view)
+}
+
+// isTentative reports whether a replica may still return from the desired revision to the previous one.
+func (v *workloadView) isTentative() bool {
+	return slices.ContainsFunc(v.plan.Replicas, func(r decide.Replica) bool { return r.Updated && r.Digest != v.digest })
 }
 
 // endedReason explains why an instance exited, or names the cell to ask if the reason did not fit in its endpoint.
@@ -310,6 +316,8 @@ func (r *reporter) waitReason(view *workloadView) string {
 		case replica.Finished:
 		case replica.Waiting && view.hasVolumes():
 			return fmt.Sprintf("the data of replica %d is on cell %s, which is unavailable", replica.Slot, replica.Cell)
+		case replica.Waiting && view.isJob() && !view.spec.NoFailover:
+			return fmt.Sprintf("it may still run on cell %s, which is unavailable; another cell takes over after failover_after", replica.Cell)
 		case replica.Waiting:
 			return fmt.Sprintf("a replica is pinned to cell %s, which is unavailable", replica.Cell)
 		case replica.Cell == r.o.self:
@@ -361,7 +369,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 	for _, replica := range view.plan.Replicas {
 		if replica.Finished && !view.hasInstance(replica.Cell, replica.Slot, replica.Digest) {
 			infos = append(infos, r.instanceInfo(view, replica.Cell, &schema.EndpointInstance{
-				Slot: replica.Slot, Digest: replica.Digest, Finished: true, ExitCode: replica.ExitCode,
+				Slot: replica.Slot, Digest: replica.Digest, Finished: true, ExitCode: replica.ExitCode, Failed: replica.Failed,
 			}))
 		}
 	}
@@ -422,7 +430,7 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 		code := int(instance.ExitCode)
 		info.ExitCode = &code
 		info.State = api.InstanceEnded
-		if code != 0 {
+		if code != 0 || instance.Failed {
 			info.State = api.InstanceFailed
 		}
 	}

@@ -106,6 +106,8 @@ type workloadView struct {
 	trial   trial
 	retry   denialAge
 	nextRun int64 // next run of a scheduled job, in Unix seconds
+	// finishesRun is set while a run from before the latest edit of a scheduled job goes on.
+	finishesRun bool
 
 	place    place
 	due      clock.Instant // when the visit in progress wants the next one
@@ -150,6 +152,10 @@ func (o *Orchestrator) viewWorkload(key string) {
 	}
 	if exists != existed {
 		o.views.keys = nil // workloadKeys rebuilds the list
+	}
+
+	if dots != view.dots {
+		o.queue.enqueueAll(o.views.referrers[view.name]) // see workload.Dependency.Outdated
 	}
 
 	view.dots = dots
@@ -222,8 +228,13 @@ func (o *Orchestrator) setSpec(view *workloadView, r revision) {
 		o.queue.enqueueAll(o.views.referrers[view.name])
 	}
 
+	if o.cell(o.self).Emptying() {
+		o.cells.freed = true // see runsOtherWorkloads
+	}
+
 	o.views.keysNeeded.replace(view.spec, r.spec)
 	view.spec, view.raw, view.digest, view.demand = r.spec, r.raw, r.digest, nil
+	view.finishesRun = o.jobs.hasEarlierRun(view)
 	o.index(view, true)
 	o.queue.enqueueNeighbours(view)
 

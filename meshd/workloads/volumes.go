@@ -66,7 +66,7 @@ func (v *workloadView) replicasNeedingVolumes() int {
 	switch {
 	case v.frozen:
 		replicas = v.plan.Desired // a frozen workload keeps the replicas that it has
-	case v.spec.Schedule != "":
+	case v.spec.Schedule != "" && !v.finishesRun:
 		replicas = 0 // the spec has not run yet; that of a run has no schedule, see scheduledRun
 	}
 
@@ -123,7 +123,22 @@ func (o *Orchestrator) Candidates(key string, slot uint16) []wire.CellID {
 	}
 
 	// A current revision that fits nowhere counts as failing, so the replica would be updated.
-	return o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, true))
+	cells := o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, true))
+	owner := o.ownership.dataCell(view, slot)
+	if len(cells) > 0 || owner == 0 || o.cell(owner).Live() {
+		return cells
+	}
+
+	// A job that does not fit must not keep the services down.
+	if services := withoutJobs(o.tenancy.tenants(view, slot, false)); len(services) > 0 {
+		return o.tenancy.candidates(view, slot, services)
+	}
+
+	return nil
+}
+
+func withoutJobs(tenants []tenant) []tenant {
+	return slices.DeleteFunc(tenants, func(t tenant) bool { return t.spec.Job })
 }
 
 // tenant is a member of a group, with the revision that it would run.
@@ -132,6 +147,7 @@ type tenant struct {
 	digest uint64
 	spec   *workload.Spec
 	needs  schema.Resources
+	isIdle bool // needs a cell that suits it, but no room there
 }
 
 // tenancy works out which cells can host the workloads that share a replica's volumes.
@@ -158,6 +174,7 @@ func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list 
 		}
 
 		t.needs = schema.ResourcesOf(t.spec)
+		t.isIdle = slices.ContainsFunc(member.plan.Replicas, func(r decide.Replica) bool { return r.Slot == slot && r.Finished })
 		list = append(list, t)
 	}
 
@@ -170,6 +187,10 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 	for _, t := range tenants {
 		if placement.Refusal(c, t.spec) != placement.Nothing {
 			return false
+		}
+
+		if t.isIdle {
+			continue
 		}
 
 		// The ledger includes whatever the tenant holds here already, and a new instance would take its place.
@@ -301,6 +322,9 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 		if requested != 0 && slices.Contains(ty.o.Candidates(view.key, slot), requested) {
 			return requested
 		}
+		if ty.isDoubledUp(view, slot, owner) {
+			cells = slices.DeleteFunc(ty.candidates(view, slot, current), func(id wire.CellID) bool { return !ty.isVacant(view, id) })
+		}
 	}
 
 	if len(cells) == 0 {
@@ -308,6 +332,66 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 	}
 
 	return cells[0]
+}
+
+// isDoubledUp reports whether a drain or a failover has left a replica on the cell of a lower one, and it may move again.
+func (ty *tenancy) isDoubledUp(view *workloadView, slot uint16, owner wire.CellID) bool {
+	isSettled := !view.frozen && view.rolloutFailure == nil
+	if !isSettled || !view.isMovableService() || view.spec.Oversubscribe {
+		return false
+	}
+
+	return slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Slot < slot && r.Cell == owner })
+}
+
+// isVacant reports whether a cell is reliable, and has no replica of a workload.
+func (ty *tenancy) isVacant(view *workloadView, id wire.CellID) bool {
+	c := ty.o.cell(id)
+	return c.Trusted && !c.Damped && !slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Cell == id })
+}
+
+// isPinned reports whether the operator has tied a workload's replicas to their cells.
+func isPinned(spec *workload.Spec) bool {
+	hasOneCopy := len(spec.HostDirectories()) > 0 || spec.ReplicationFactor == 1
+	optsOut := spec.NoFailover || spec.Failover == workload.FailoverNone
+	return optsOut || spec.EveryCell || hasOneCopy
+}
+
+func (v *workloadView) isMovableService() bool {
+	return v.spec != nil && !v.spec.Job && !isPinned(v.spec)
+}
+
+// cannotFailOver returns the cell whose loss would leave a service with nowhere to go, or 0. It judges each service by
+// itself, although those of one cell would compete for the same room.
+func (ty *tenancy) cannotFailOver(view *workloadView) wire.CellID {
+	if !view.isMovableService() || len(view.plan.Replicas) == 0 {
+		return 0
+	}
+
+	first := view.plan.Replicas[0]
+	isSpread := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Cell != first.Cell })
+	if isSpread || !first.Updated {
+		return 0
+	}
+
+	tenants := []tenant{{view: view, digest: view.digest, spec: view.spec, needs: schema.ResourcesOf(view.spec)}}
+	if view.group != "" {
+		tenants = withoutJobs(ty.tenants(view, first.Slot, false))
+	}
+
+	// A service that suits no other cell is pinned by its constraints.
+	var atRisk wire.CellID
+	for _, c := range ty.o.cells.cluster.Live {
+		if c.ID == first.Cell || c.Closed || placement.Refusal(c, view.spec) != placement.Nothing {
+			continue
+		}
+		if ty.canHost(c, first.Slot, tenants) {
+			return 0
+		}
+		atRisk = first.Cell
+	}
+
+	return atRisk
 }
 
 // isBlocked reports whether it is a replica's turn to be updated, but the owner of its volumes cannot take the update.
@@ -388,5 +472,13 @@ func volumeAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 				"volumes are not replicated: bring that cell back or copy the data; the warning lasts as long as this instance").
 				ForWorkload(w.Key).ForItem(strconv.Itoa(int(instance.Slot))))
 		}
+	}
+}
+
+// failoverAlarm warns in advance if the loss of one cell would leave a service with nowhere to go.
+func (ty *tenancy) failoverAlarm(view *workloadView, add func(api.Alarm)) {
+	if cell := ty.cannotFailOver(view); cell != 0 {
+		text := fmt.Sprintf("%s: no other cell could take it over if cell %s were lost", view.name, cell)
+		add(api.AlarmWorkloadNoFailover.Warning(text, "colloid explain "+view.name).ForWorkload(view.key))
 	}
 }

@@ -56,7 +56,7 @@ func updateDuringPartition(r *run) {
 
 	stop := r.load(r.Cells...)
 	r.inject("isolate "+right.Name+" and update the majority", isolate)
-	r.apply(left, r.web(3, 2))
+	r.apply(left, r.web(3, 2, "update min_ready=1s"))
 	r.eventually("the update completes", r.serving(2, 2, r.Except(right)...), r.serving(1, 1, right))
 	r.elapsed("update")
 	r.inject("heal", r.Heal)

@@ -50,7 +50,8 @@ func startCloud(t *testing.T, cells int, programs map[string]string) cloud {
 // release deploys a version of a web server with two replicas, and waits for its rollout.
 func (c cloud) release(version int, lines string) {
 	c.t.Helper()
-	block := fmt.Sprintf("spread web { image %s; replicas 2; port 8080; env VERSION %d\n%s\n}", c.in("hello:1"), version, lines)
+	block := fmt.Sprintf("spread web { image %s; replicas 2; port 8080; update min_ready=2s; env VERSION %d\n%s\n}",
+		c.in("hello:1"), version, lines)
 	c.deploy(block)
 	c.run(c.Running()[0], 0, "apply", "--wait", "-f", c.file(block))
 	for _, cell := range c.Running() {

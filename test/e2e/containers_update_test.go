@@ -163,7 +163,7 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 	c.push("web:2", "two", nil)
 	c.push("web:3", "three", nil)
 	first := c.Cells[0]
-	update := "update rollback=true deadline=20s"
+	update := "update rollback=true deadline=20s min_ready=2s"
 	c.run(first, 0, "apply", "-f", c.webFile(c.in("web:1"), 3, update))
 	c.serve(3, "one")
 	load := c.startClient()

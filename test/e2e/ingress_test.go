@@ -169,7 +169,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 	apply := func(version int) {
 		file := t.TempDir() + "/compose.yaml"
 		n.check(os.WriteFile(file, fmt.Appendf(nil, `{name: shop, services: {web: {image: %q, environment: {V: "%d"},
-  deploy: {replicas: 3}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=1h,
+  deploy: {replicas: 3, update_config: {monitor: 2s}}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=1h,
   shop.test/impatient tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
 		n.run(edge, 0, "apply", "--wait", "-f", file)
 		n.shows(edge, "network ingress", "3 routing\n", 2)

@@ -106,12 +106,12 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
-	f.run(first, 0, "apply", "-f", f.config(3, ""))
+	f.run(first, 0, "apply", "-f", f.config(3, shortProbation))
 	before := f.answers(first, 3)
 	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
 	digest := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
-	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2"))
+	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2; "+shortProbation))
 	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 
@@ -146,7 +146,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	f.run(first, 0, "apply", "-f", f.config(3, ""))
 	f.answers(first, 3)
 	load := f.strictLoad(f.Cells[1])
-	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n}\n", f.Program("misbehave"), f.port)
+	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n %s\n}\n", f.Program("misbehave"), f.port, shortProbation)
 	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: a connection to the first port
 	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
@@ -179,7 +179,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
-	f.run(first, 0, "apply", "-f", f.config(3, "update rollback=true"))
+	f.run(first, 0, "apply", "-f", f.config(3, "update rollback=true min_ready=1s"))
 	f.answers(first, 3)
 	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
 	good := f.workload(first).Digest
@@ -299,7 +299,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	directory := t.TempDir()
 
 	secret := func(value, content string) string {
-		text := fmt.Sprintf("spread hello {\n process %s\n args secret\n replicas 3\n port %d\n secret PASSWORD from file %s\n"+
+		text := fmt.Sprintf("spread hello {\n process %s\n args secret\n replicas 3; update min_ready=1s\n port %d\n secret PASSWORD from file %s\n"+
 			" file /etc/key from file %s mode=0440\n}\n", f.Program("misbehave"), f.port, filepath.Join(directory, "password"),
 			filepath.Join(directory, "key"))
 		for name, content := range map[string]string{"password": value + "\n", "key": content} {
@@ -452,3 +452,6 @@ func (f *fixture) capture(cell *cluster.Cell, texts ...[]byte) func() string {
 		return r.seen
 	}
 }
+
+// shortProbation speeds up a test that updates a workload, but is not about its probation.
+const shortProbation = "update min_ready=1s"

@@ -139,7 +139,7 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 		t.Fatal(n, err)
 	}
 
-	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, "env GENERATION 2"))
+	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, "env GENERATION 2; "+shortProbation))
 	id := f.id(cell)
 	f.present(cell, "the alarm", 40*time.Second, func(s *api.Status) error {
 		if !s.NeedsHuman || s.Cell.Helpers[0].SilentSeconds < 15 || !slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool {

@@ -204,10 +204,10 @@ func TestUnusedImagesMakeRoomForReleases(t *testing.T) {
 
 	for version := range 6 {
 		n.pushRelease(version, 8<<20)
-		n.deploy(fmt.Sprintf("spread web { image %s }", n.in(fmt.Sprint("web:", version))))
+		n.deploy(fmt.Sprintf("spread web { image %s; update min_ready=1s }", n.in(fmt.Sprint("web:", version))))
 		n.await(n.Cells[0], fmt.Sprint("release ", version), func(s *api.Status) bool {
 			w, _ := workloadOf(s, "spread.web")
-			return w.Ready == 1 && (w.Good || version > 0)
+			return w.Ready == 1 && w.Good
 		})
 	}
 

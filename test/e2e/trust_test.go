@@ -69,7 +69,8 @@ func TestSignedOperation(t *testing.T) {
 
 	apply := func(secret string) {
 		f.must(os.WriteFile(f.path("secret"), []byte(secret), 0o600))
-		f.applyText("spread hello { process %s; port %d; replicas 2; secret A from file %s }", f.Program("hello"), f.port, f.path("secret"))
+		f.applyText("spread hello { process %s; port %d; replicas 2; secret A from file %s; update min_ready=1s }",
+			f.Program("hello"), f.port, f.path("secret"))
 		f.ok("rollout", "status", "hello", "--wait")
 	}
 

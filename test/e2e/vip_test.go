@@ -306,7 +306,7 @@ func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 		maps.Copy(old, cell.Running("hello"))
 	}
 
-	g.deploy(g.hello(line + "; env VERSION 2"))
+	g.deploy(g.hello(line + "; env VERSION 2; " + shortProbation))
 	for pid := range old {
 		g.await(g.Cells[0], "an old instance to exit", func(*api.Status) bool { return unix.Kill(pid, 0) != nil })
 	}
@@ -334,7 +334,7 @@ func TestVIPReachesEachRevisionOnItsOwnPort(t *testing.T) {
 	deploy("8090", "update min_ready=1h")
 	g.await(g.Cells[0], "one updated replica", func(s *api.Status) bool {
 		w := s.Workloads[0]
-		return w.Ready == 1 && w.Serving == 3 && len(w.Instances) == 3
+		return w.Ready == 1 && w.Serving == 4 && len(w.Instances) == 4 // its predecessor stands by
 	})
 
 	for _, port := range []string{":80", ":81"} {

@@ -125,7 +125,7 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 	file := func(script, deadline string) string {
 		return c.file(fmt.Sprintf(`spread slow { image %s; health exec false start_period=1h }
 			spread web { image %[1]s; secret WORD from literal sesame; command sh -c '%s'
-			stop_signal SIGUSR1; stop_grace 1h; update rollback=true deadline=%s }`, c.in("web:1"), script, deadline))
+			stop_signal SIGUSR1; stop_grace 1h; update rollback=true min_ready=3s deadline=%s }`, c.in("web:1"), script, deadline))
 	}
 
 	const serve = `trap "echo signalled; exit" USR1; while sleep 0.1; do :; done`

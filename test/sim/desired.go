@@ -171,8 +171,15 @@ func (a *wanted) readRollout(store *crdt.Store) {
 // placedKey checks one workload. Misplaced or outdated instances may remain only in place of missing replicas.
 func (w *World) placedKey(one *wanted) error {
 	spec := one.spec
+
+	// A program that works has no excuse for hanging, although that stalls its rollout.
+	isStarting := slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool {
+		return i.state == reconcile.Starting && i.id.Digest == spec.InstanceDigest()
+	})
+	isBad := !works(spec.Image) || (one.stalled && !isStarting)
+
 	switch {
-	case w.exempt(!works(spec.Image) || one.stalled, "EXEC-1, the update is bad (see PROGRESS)"):
+	case w.exempt(isBad, "EXEC-1, the update is bad (see PROGRESS)"):
 		return nil
 	case w.exempt(len(spec.DependsOn) > 0 && !one.held && !w.hasStarted(one), "EXEC-1, a dependency is unmet"):
 		return nil

@@ -33,6 +33,8 @@ type host struct {
 	Deny func(spec *workload.Spec) string
 	// Broken makes every program fail at startup on this host.
 	Broken bool
+	// CannotLaunch makes every start fail before there is a process, as on a host without room for the image.
+	CannotLaunch bool
 	preparing
 	published  clusternetwork.Publication
 	connection int // counts connections between meshd and runnerd
@@ -257,7 +259,7 @@ func (h *host) exit(pick int) {
 			return // until meshd resends the environment
 		}
 
-		if h.Broken {
+		if h.Broken || !works(i.runs.Image) {
 			i.state = reconcile.Starting
 			h.attempt(i, time.Second)
 			return

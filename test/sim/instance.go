@@ -2,7 +2,6 @@ package sim
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -124,42 +123,67 @@ func (h *host) later(i *instance, d time.Duration, state reconcile.State, do fun
 // backoffMax limits the restart backoff, which grows by a factor of 2.5.
 const backoffMax = 5 * time.Minute
 
-// attempt starts the process and retries a failure after a backoff.
+// attempt starts the process. pause is the backoff that follows its exit.
 func (h *host) attempt(i *instance, pause time.Duration) {
-	if strings.HasPrefix(bare(i.runs.Image), imageHangs) {
+	image := i.runs.Image
+	if isProgram(image, imageHangs) {
 		return
 	}
 
-	h.later(i, h.StartDelay+h.fetchTime(i.runs), reconcile.Starting, func() {
-		holder := h.portHolder(i)
-		if holder == nil && !h.Broken && works(i.runs.Image) {
-			i.state = reconcile.Ready
-			h.report(i)
+	delay := h.StartDelay + h.fetchTime(i.runs)
+	if isProgram(image, imageSlow) {
+		delay += slowStart
+	}
+
+	h.later(i, delay, reconcile.Starting, func() {
+		if h.CannotLaunch {
+			h.ended(i, reconcile.ExitUnknown, pause)
 			return
 		}
 
+		holder := h.portHolder(i)
 		if holder != nil {
 			h.node.world.Tracef("n%d: %s cannot open its port because %s is using it", h.node.Index, i.key, holder.key)
 		}
-
-		i.exitCode = 1
-		if i.runs.Restart == workload.RestartNever {
-			i.state = reconcile.Exited
-			h.report(i)
+		if holder != nil || h.Broken || isProgram(image, imageCrashes) {
+			h.ended(i, 1, pause)
 			return
 		}
 
-		i.state = reconcile.Backoff
+		i.state = reconcile.Ready
 		h.report(i)
-		h.later(i, pause, reconcile.Backoff, func() {
-			if i.lacksEnvironment() {
-				return
-			}
-			i.restarts++
-			i.state = reconcile.Starting
-			h.report(i)
-			h.attempt(i, min(pause*5/2, backoffMax))
-		})
+
+		switch {
+		case isProgram(image, imageFades):
+			h.later(i, fadesAfter, reconcile.Ready, func() { h.ended(i, 1, pause) })
+		case isProgram(image, imageQuits):
+			h.later(i, quitsAfter, reconcile.Ready, func() { h.ended(i, 0, pause) })
+		}
+	})
+}
+
+// ended applies the restart policy to a process that has exited. Like runnerd, it counts the restart before the backoff.
+func (h *host) ended(i *instance, code int32, pause time.Duration) {
+	i.exitCode = code
+	completed := code == 0 && i.runs.Restart == workload.RestartOnFailure
+	if completed || i.runs.Restart == workload.RestartNever {
+		i.state = reconcile.Exited
+		h.report(i)
+		return
+	}
+
+	i.state = reconcile.Backoff
+	i.restarts++
+	h.report(i)
+
+	h.later(i, pause, reconcile.Backoff, func() {
+		if i.lacksEnvironment() {
+			return
+		}
+
+		i.state = reconcile.Starting
+		h.report(i)
+		h.attempt(i, min(pause*5/2, backoffMax))
 	})
 }
 

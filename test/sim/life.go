@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,11 +23,25 @@ const (
 	imageCrashes = "/bin/crashes" // always exits immediately
 	imageHangs   = "/bin/hangs"   // runs and never becomes ready
 	imageLingers = "/bin/lingers" // works, but uses its whole stop grace period
+	imageFades   = "/bin/fades"   // becomes ready, and crashes after fadesAfter
+	imageQuits   = "/bin/quits"   // becomes ready, and exits with code 0 after quitsAfter
+	imageSlow    = "/bin/slow"    // works, but needs slowStart to become ready
+)
+
+const (
+	fadesAfter = 8 * time.Second
+	quitsAfter = 3 * time.Second
+	slowStart  = 170 * time.Second
 )
 
 // works reports whether a program becomes ready and stays so.
 func works(image string) bool {
-	return !strings.HasPrefix(bare(image), imageCrashes) && !strings.HasPrefix(bare(image), imageHangs)
+	return !isProgram(image, imageCrashes, imageHangs, imageFades, imageQuits)
+}
+
+// isProgram reports whether an image is one of the given misbehaving programs.
+func isProgram(image string, programs ...string) bool {
+	return slices.ContainsFunc(programs, func(program string) bool { return strings.HasPrefix(bare(image), program) })
 }
 
 // bare strips the module URL decoration added by Fault.spec.

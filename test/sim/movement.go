@@ -41,10 +41,11 @@ func checkMovement() *Checker {
 			}
 
 			delete(settled, i)
-			if n.runsRival(i.key, &workload.Spec{}) || slices.ContainsFunc(n.wanted(), func(one wanted) bool {
+			hasRival := n.runsRival(i.key, &workload.Spec{}) || slices.ContainsFunc(n.wanted(), func(one wanted) bool {
 				return one.key == i.key && !one.frozen && len(one.spec.Avoid) > 0
-			}) {
-				return nil // an edit of another workload can separate the two
+			})
+			if w.exempt(hasRival, "EXEC-3, an edit of another workload can separate the two") {
+				return nil
 			}
 
 			unchanged := slices.ContainsFunc(n.wanted(), func(one wanted) bool {
@@ -72,7 +73,7 @@ func (w *World) findSettled(settled map[*instance]settledInstance) {
 	list := w.nodes[0].wanted()
 	for _, one := range list {
 		all := w.instancesOf(one.hash)
-		if one.frozen || len(one.spec.Volumes) > 0 || one.spec.Schedule != "" {
+		if w.exempt(one.frozen || len(one.spec.Volumes) > 0 || one.spec.Schedule != "", "EXEC-3, frozen, scheduled or with volumes") {
 			continue
 		}
 		if len(all) != int(one.spec.Replicas) {

@@ -178,9 +178,11 @@ func (p *progress) write(_ *World, _ *Node, record *wire.Record) error {
 	return nil
 }
 
+const mayFinish = "PROGRESS, the workload may finish"
+
 func (p *progress) check(w *World) error {
 	for _, one := range w.firstUp().wanted() {
-		if one.frozen || one.spec.Restart != workload.RestartAlways {
+		if w.exempt(one.frozen, "PROGRESS, the workload is frozen") || w.exempt(one.spec.Restart != workload.RestartAlways, mayFinish) {
 			continue
 		}
 
@@ -204,15 +206,15 @@ func (p *progress) check(w *World) error {
 // checkReplica verifies that a replica which has served still does, if a machine could run its revision.
 func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	spec := p.served[slotName{one.key, slot}]
-	if spec == nil || spec.Restart != workload.RestartAlways {
+	if spec == nil || w.exempt(spec.Restart != workload.RestartAlways, mayFinish) {
 		return nil
 	}
 
 	hasVolumes := len(spec.Volumes) > 0
-	if hasVolumes && len(one.spec.Volumes) == 0 {
-		return nil // a revision is not restored with a volume that the update removes
+	if w.exempt(hasVolumes && len(one.spec.Volumes) == 0, "PROGRESS, the update removes the volume") {
+		return nil
 	}
-	if !hasVolumes && one.spec.NoFailover {
+	if w.exempt(!hasVolumes && one.spec.NoFailover, "PROGRESS, no_failover") {
 		return nil
 	}
 

@@ -217,9 +217,9 @@ func TestSafety_ConflictDoesNotCallOffARecordedTakeover(t *testing.T) {
 	}
 }
 
-// A bad update in place leaves its replica down and the others serving. That holds whenever the periodic check of
+// A bad update in place gives its replica back and leaves the others serving. That holds whenever the periodic check of
 // PROGRESS falls, also while the old instance drains.
-func TestSafety_BadUpdateInPlaceCostsOneReplica(t *testing.T) {
+func TestSafety_BadUpdateInPlaceCostsNoReplicaForGood(t *testing.T) {
 	t.Parallel()
 	const key = "spread.web"
 	for offset := range 5 {
@@ -230,7 +230,7 @@ func TestSafety_BadUpdateInPlaceCostsOneReplica(t *testing.T) {
 		s.pass(time.Minute + time.Duration(offset)*time.Second)
 		s.apply(key, func(w *workload.Spec) { w.Replicas, w.Image = 2, imageCrashes })
 		s.pass(time.Minute)
-		s.await(key, 1, 0)
+		s.await(key, 2, 0)
 		if err := progress.Unrepaired(s.World); err != nil {
 			t.Errorf("update after %d s: %v", offset, err)
 		}

@@ -125,7 +125,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	list := n.wanted()
 
 	at := slices.IndexFunc(list, func(x wanted) bool { return x.hash == i.id.KeyHash })
-	if at < 0 || list[at].frozen || excused(w, n, i, list[at].spec) {
+	if at < 0 || w.exempt(list[at].frozen, "SERVING, the workload is frozen (see SAFE-1)") || excused(w, n, i, list[at].spec) {
 		one.level = left
 		return nil
 	}

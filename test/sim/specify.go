@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -94,7 +95,7 @@ func (g *generator) specify(f *Fault) {
 	s := &f.Shape
 	switch g.random.IntN(12) {
 	case 0:
-		f.Image = imageCrashes
+		f.Image = cmp.Or(map[string]string{"/bin/a": imageFades, "/bin/b": imageQuits}[f.Image], imageCrashes)
 	case 1:
 		f.Image = imageHangs
 	case 2, 3:

@@ -52,17 +52,22 @@ type EndpointInstance struct {
 
 	Current  bool // its revision has taken over the replica
 	Proven   bool // its revision has been ready in the replica
-	Replaces bool // reserved, and cannot start until its predecessor has stopped
+	Replaces bool // reserved or tentative, and cannot run beside its predecessor
 	Prepared bool // reserved, and the host has admitted and fetched it
 	Overdue  bool // has missed the deadline for becoming ready
-	Warming  bool // ready, but not yet for min_ready
 	Finished bool // has run to completion
 	Fetching bool // starting, and its image or module is being fetched
 	Lapsed   bool // reserved, but holds nothing, because it has waited for its volumes beyond the deadline
 	Removed  bool // stands for no instance: scaling down has removed the replica, and lower generations are void
 
+	// The probation of its revision in the replica.
+	Passed    bool // is over, because an instance has been ready for min_ready
+	Tentative bool // until then, the predecessor's revision stays the current one
+	MustStay  bool // its predecessor served without exiting, so even an exit with code 0 is a failure
+	Failed    bool // has ended by itself, or has missed its deadline while its predecessor had to stay stopped
+
 	Restarts uint16
-	ExitCode int32 // of an instance that has exited for good; -1 = unknown
+	ExitCode int32 // of the last exit; -1 = unknown
 	// Reason optionally explains why the instance exited or is not ready. No decision reads it.
 	Reason string
 	Ports  []uint16 // ports published on the cell's address, in spec order
@@ -73,6 +78,16 @@ type EndpointInstance struct {
 // Exists reports whether the host has the instance.
 func (i *EndpointInstance) Exists() bool {
 	return i.State != EndpointReserved && i.State != EndpointRequested && i.State != EndpointStopped
+}
+
+// IsRunning reports whether the instance has a process that has not been told to stop, ready or not.
+func (i *EndpointInstance) IsRunning() bool {
+	switch i.State {
+	case EndpointReady, EndpointUnready, EndpointDraining:
+		return true
+	}
+
+	return i.State == EndpointStarting && !i.Fetching
 }
 
 // Limits of a CellEndpoint. Within them, everything but the reasons fits in one value.
@@ -102,9 +117,10 @@ const (
 	instanceHeadSize = 43
 )
 
-func (i *EndpointInstance) flags() [10]*bool {
+func (i *EndpointInstance) flags() [13]*bool {
 	return [...]*bool{
-		&i.Current, &i.Proven, &i.Replaces, &i.Prepared, &i.Overdue, &i.Warming, &i.Finished, &i.Fetching, &i.Lapsed, &i.Removed,
+		&i.Current, &i.Proven, &i.Replaces, &i.Prepared, &i.Overdue, &i.Passed, &i.Finished, &i.Fetching, &i.Lapsed, &i.Removed,
+		&i.Tentative, &i.MustStay, &i.Failed,
 	}
 }
 

@@ -23,7 +23,7 @@ func fullEndpoint() CellEndpoint {
 		e.Instances = append(e.Instances, EndpointInstance{
 			Digest: digest, State: EndpointExited, ExitCode: -1, Pod: netip.MustParseAddr("fd00::2"),
 			Ports: make([]uint16, EndpointPortsMax), Holds: Resources{Ports: make([]uint32, EndpointPortsMax)},
-			Replaces: true, Prepared: true, Overdue: true, Warming: true, Finished: true, Fetching: true,
+			Replaces: true, Prepared: true, Overdue: true, Passed: true, Finished: true, Fetching: true,
 			Reason: strings.Repeat("x", 2*EndpointReasonMax),
 		})
 	}

@@ -12,7 +12,7 @@ import (
 const (
 	// RolloutFailed holds the RolloutFailure of one write of the workload key.
 	RolloutFailed = "verdict"
-	// RolloutGood holds the last spec that was ready on every placed replica. The highest dot wins.
+	// RolloutGood holds the last spec that passed its probation in every placed replica. The highest dot wins.
 	RolloutGood = "good"
 	// RolloutRevisions holds the digests of previous revisions, newest first. Concurrent values are merged.
 	RolloutRevisions = "past"

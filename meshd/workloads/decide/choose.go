@@ -153,6 +153,8 @@ func (p *pass) choose(r *replica, revision *Revision, limit int) (chosen *choice
 	p.plan.Seeks = true
 	if pin := p.pin(r, revision); pin != 0 {
 		chosen = p.choosePinned(r, revision, p.Cell(pin))
+	} else if p.runsAtMostOnce(revision) {
+		chosen = p.chooseAmongAll(r, revision)
 	} else {
 		chosen = p.chooseOwn(r, revision, limit)
 		if chosen == nil {
@@ -161,6 +163,30 @@ func (p *pass) choose(r *replica, revision *Revision, limit int) (chosen *choice
 	}
 	p.spread.expect(r, chosen)
 	return chosen
+}
+
+// runsAtMostOnce reports whether a revision is a scheduled run with no_failover. Both sides of a partition begin such a run.
+func (p *pass) runsAtMostOnce(revision *Revision) bool { return p.pinned() && revision.Spec.Run != 0 }
+
+// chooseAmongAll returns the best cell for a run whether or not it can be reached, so that both sides of a partition
+// choose the same. If it cannot, the replica waits for it.
+func (p *pass) chooseAmongAll(r *replica, revision *Revision) *choice {
+	cells := slices.Concat(p.Live, p.Absent)
+	slices.SortFunc(cells, func(a, b *placement.Cell) int {
+		return cmp.Compare(p.ranking.Score(b.ID, r.slot), p.ranking.Score(a.ID, r.slot))
+	})
+	p.plan.Work += len(cells)
+
+	// Free room plays no part, because the two sides see it differently.
+	for _, c := range cells {
+		isOpen := !c.Emptying() && !slices.Contains(revision.Denied, c.ID)
+		isLargeEnough := placement.AmountOf(&revision.Needs).Exceeds(&c.Capacity, &revision.Needs) == placement.Nothing
+		if isOpen && isLargeEnough && placement.Refusal(c, revision.Spec) == placement.Nothing {
+			return p.choosePinned(r, revision, c)
+		}
+	}
+
+	return p.chooseAny(r, revision, mustLeave) // finds none either, and explains why
 }
 
 // choosePinned tries the only cell that a replica may use, and records why the replica must wait if that fails.
@@ -176,7 +202,7 @@ func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *
 	chosen, blocker := p.try(r, revision, c)
 	if chosen == nil && p.plan.Shortfall == "" {
 		p.plan.Shortfall = fmt.Sprintf("on cell %s: %s", c.ID, placement.Describe(blocker, c, revision.Spec))
-		if !p.Policy.EveryCell {
+		if r.owner == c.ID {
 			p.plan.Shortfall = "waiting for the owner of the volume, " + p.plan.Shortfall
 		}
 	}
@@ -285,7 +311,8 @@ func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, 
 	}
 
 	isSuccessor := r.current != nil && !r.isCurrent(revision.Digest)
-	replaces := isSuccessor && p.exclusive()
+	stopsFirst := p.exclusive() || p.Policy.Update.StopFirst || r.has((*member).standsIn)
+	replaces := isSuccessor && stopsFirst
 	adds, b := p.room(r, &revision.Needs, c, replaces, nil)
 
 	// A successor that does not fit beside its predecessor may fit in its place.

@@ -6,7 +6,7 @@
 //  1. Revision: a lost or moved replica is restored with its current revision (replica.go).
 //  2. Turn: only the first max_unavailable outdated replicas may get a successor (turn.go).
 //  3. Resources: an instance goes to the best cell with room, and only that cell reserves it (choose.go).
-//  4. Stopping: a serving instance stops for a better one that is ready, or within the budget (step.go).
+//  4. Stopping: a serving instance stops for a better one that has taken over, or within the budget (step.go).
 //  5. Announce, wait, decide again, before stopping a serving instance or starting an exclusive one (step.go).
 package decide
 
@@ -24,6 +24,8 @@ type Cluster struct {
 	Self   wire.CellID
 	K0, K1 uint64            // the key for rendezvous hashing
 	Live   []*placement.Cell // sorted by ID
+	// Absent lists the members that are not live.
+	Absent []*placement.Cell
 	// Cell returns any cell that a record names, never nil.
 	Cell func(wire.CellID) *placement.Cell
 	// Authoritative is set once the store is complete. Until then nothing is stopped or updated.
@@ -68,12 +70,15 @@ type Instance struct {
 	MoveTo wire.CellID
 	// Displaced is set if an older instance on the cell belongs to a workload that must not share a cell with it.
 	Displaced bool
+	// Awaited is set for an attempt of a job whose cell has been unreachable for less than failover_after.
+	Awaited bool
 
 	// The remaining fields are set only for instances of the deciding cell.
 	Announced bool // peers have had time to learn its state
 	Gated     bool // must not start yet, because its volumes or secrets are not available
 	Fenced    bool // must stop now
 	Protected bool // has data from before a join, so it is not a duplicate of another cell's instance
+	Attends   bool // runs on every cell, and other workloads have yet to leave this one
 }
 
 // Workload is the desired state and the records of one workload.
@@ -145,12 +150,13 @@ const (
 	CellLeaves  Reason = "the cell is leaving"
 	StillNeeded Reason = "the reason to stop it has gone"
 	Desired     Reason = "its revision is desired again"
+	Outlasts    Reason = "a later attempt has ended, but this one still runs"
 )
 
 // Reasons lists all reasons.
 var Reasons = []Reason{
 	NewReplica, Restore, Move, Update, Unblocked, Replaced, MakesWay, ScaledDown, Obsolete, Duplicate, Fenced, Unfit,
-	OverBudget, CellLeaves, StillNeeded, Desired,
+	OverBudget, CellLeaves, StillNeeded, Desired, Outlasts,
 }
 
 // Step is a change to one instance of the deciding cell.
@@ -171,6 +177,8 @@ type Replica struct {
 	Waiting  bool  // pinned to Cell, which is unavailable
 	Finished bool  // has run to completion on Cell, at the desired revision
 	Updated  bool  // ready at the desired revision
+	Passed   bool  // the desired revision has passed its probation
+	Failed   bool  // has finished, but failed its probation by that
 	Blocked  bool  // it is its turn, but no cell can take the desired revision
 	Stranded bool  // should leave Cell, but no other cell can take it
 	ExitCode int32 // if it has finished
@@ -256,6 +264,8 @@ func (p *pass) describe(r *replica) {
 		out.Digest = p.Desired.Digest
 	}
 
+	out.Passed = r.passed && p.isDesired(out.Digest)
+
 	at := slices.IndexFunc(r.live, func(x *member) bool { return p.isWanted(r, x) })
 	switch {
 	case r.successor != nil:
@@ -269,6 +279,7 @@ func (p *pass) describe(r *replica) {
 		// the desired one. An older result counts only for a frozen workload, which has no revision to run instead.
 		out.Cell, out.Finished = r.finished.Cell, p.isDesired(r.finished.Digest) || p.Frozen
 		out.ExitCode = r.finished.ExitCode
+		out.Failed = r.finished.Failed
 	case r.waitsFor != 0:
 		out.Cell, out.Waiting = r.waitsFor, true
 	default:
@@ -310,7 +321,7 @@ func (p *pass) movable() bool { return !p.pinned() && !p.Policy.Stateful }
 
 // eager reports whether a replica is replaced on mere suspicion. A wrong guess then costs only a spare instance.
 func (p *pass) eager() bool {
-	return p.movable() && !p.Policy.Job && p.Policy.Restart == workload.RestartAlways
+	return p.movable() && !p.Policy.Job && p.Policy.Restart != workload.RestartNever
 }
 
 // maxUnavailable returns the number of replicas that may be updated, or be down, at once.
@@ -324,18 +335,33 @@ func (p *pass) maxUnavailable() int {
 // Observe updates a record with the state that the host reports for its instance. A draining instance stays so while
 // it is ready.
 func Observe(record *schema.EndpointInstance, state schema.EndpointState) {
-	if record.Replaces {
-		// The predecessor had to stop, and this revision may have changed the replica's data.
-		record.Current = true
+	isReady := state == schema.EndpointReady
+
+	// Without a predecessor to return to, a revision takes over once it is ready or may have changed the replica's data.
+	if !record.Tentative {
+		record.Current = record.Current || record.Replaces || isReady
+		record.Replaces = false
 	}
 
-	record.Replaces, record.Prepared = false, false
-	if state == schema.EndpointReady {
-		record.Current, record.Proven, record.Overdue = true, true, false
+	record.Prepared = false
+	if isReady {
+		record.Proven = true
+		record.Overdue = false
 	}
-	if state != schema.EndpointReady || record.State != schema.EndpointDraining {
+	if !isReady || record.State != schema.EndpointDraining {
 		record.State = state
 	}
+}
+
+// Pass updates the record of an instance that has passed its probation. Its revision takes over the replica.
+func Pass(record *schema.EndpointInstance) {
+	record.Passed = true
+	record.Current = true
+
+	record.Tentative = false
+	record.Replaces = false
+	record.MustStay = false
+	record.Failed = false
 }
 
 // Vanish updates a record whose instance the host no longer has. The record keeps its place, until the next decision

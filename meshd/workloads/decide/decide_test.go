@@ -69,3 +69,27 @@ func TestFailingInstanceMovesOnlyToABetterCell(t *testing.T) {
 		}
 	}
 }
+
+// Cell 2 has restored revision 1 in a partition, and may be about to stop it and forget it in favour of cell 1.
+func TestPredecessorIsRememberedDuringAProbation(t *testing.T) {
+	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1}
+	offer := placement.Offer{Flags: schema.FlagProcess, Presence: placement.Up, Trusted: true}
+	live := []*placement.Cell{{ID: 1, Offer: offer}, {ID: 2, Offer: offer}}
+	cluster := &Cluster{
+		Self: 1, Live: live, Authoritative: true, MayStart: true,
+		Cell: func(id wire.CellID) *placement.Cell { return live[id-1] },
+	}
+
+	stopped := schema.EndpointInstance{Digest: 1, Generation: 1, State: schema.EndpointStopped, Current: true, Proven: true}
+	restored := stopped
+	restored.State = schema.EndpointRequested
+	successor := schema.EndpointInstance{Digest: 2, Generation: 2, State: schema.EndpointReady, Tentative: true, Replaces: true}
+
+	plan := Decide(cluster, &Workload{
+		Policy: spec, Replicas: 1, Desired: &Revision{Digest: 2, Spec: spec}, Revisions: []*Revision{{Digest: 1, Spec: spec}},
+		Instances: []Instance{{EndpointInstance: stopped, Cell: 1}, {EndpointInstance: successor, Cell: 1}, {EndpointInstance: restored, Cell: 2}},
+	})
+	if len(plan.Steps) > 0 {
+		t.Errorf("want no step, got %+v", plan.Steps)
+	}
+}

@@ -28,7 +28,8 @@ type setup struct {
 	policy   workload.Spec
 	replicas uint8
 	size     [revisions]uint32
-	broken   [revisions]bool // never becomes ready
+	broken   [revisions]bool // never passes its probation
+	crashes  bool            // a broken successor becomes ready and then exits, instead of hanging
 	port     bool
 	volumes  bool
 }
@@ -38,6 +39,7 @@ type entry struct {
 	state                                         schema.EndpointState
 	generation, since                             uint8
 	current, proven, replaces, prepared, finished bool
+	passed, tentative, failed                     bool
 }
 
 func (e entry) running() bool {
@@ -58,6 +60,7 @@ type published struct {
 type facts struct {
 	revision, replicas uint8
 	conflict, deleted  bool
+	stalled            bool        // the desired revision has failed its probation
 	forgotten          [cells]bool // dead, and its records are deleted
 	drained, dead      [cells]bool
 	isolated           uint8        // the cell, plus one, that a partition cuts off
@@ -97,7 +100,9 @@ type model struct {
 	reasons   map[Reason]int
 	// broadcast makes a cell's records reach both peers at the same time, which leaves far fewer states.
 	broadcast bool
-	tracing   bool // moves name their cell
+	// hasty ends a probation as soon as the instance is ready.
+	hasty   bool
+	tracing bool // moves name their cell
 }
 
 // question is everything on which a decision depends.
@@ -129,12 +134,16 @@ func (m *model) expand(e entry, slot, revision int) schema.EndpointInstance {
 	return schema.EndpointInstance{
 		Slot: uint16(slot), Digest: uint64(revision + 1), State: e.state, Generation: uint32(e.generation), Since: uint64(e.since),
 		Holds: m.revisions[revision].Needs, Current: e.current, Proven: e.proven, Replaces: e.replaces, Prepared: e.prepared,
+		Passed: e.passed, Tentative: e.tentative, Failed: e.failed,
 		Finished: e.finished, Overdue: m.broken[revision] && e.state == schema.EndpointStarting,
 	}
 }
 
 func compact(i *schema.EndpointInstance) entry {
-	return entry{i.State, uint8(i.Generation), uint8(i.Since), i.Current, i.Proven, i.Replaces, i.Prepared, i.Finished}
+	return entry{
+		i.State, uint8(i.Generation), uint8(i.Since), i.Current, i.Proven, i.Replaces, i.Prepared, i.Finished,
+		i.Passed, i.Tentative, i.Failed,
+	}
 }
 
 // change applies a function of the production code to an entry.
@@ -175,6 +184,7 @@ func (m *model) answer(q *question) []Step {
 	}
 
 	w := &Workload{Hash: 1, Policy: m.revisions[q.revision].Spec, Replicas: int(q.replicas), Revisions: m.revisions[:], Frozen: q.conflict}
+	w.Stalled = q.stalled
 	if q.deleted {
 		w.Policy, w.Revisions = new(workload.Spec), nil
 	} else if !q.conflict {
@@ -324,6 +334,7 @@ func (m *model) progress(s *state, visit visitor) {
 		m.deliveries(s, c, visit)
 		m.broadcasts(s, c, visit)
 		m.hostWork(s, c, visit)
+		m.probations(s, c, visit)
 	}
 
 	if s.truth.isolated != 0 {
@@ -383,7 +394,7 @@ func (m *model) hostWork(s *state, c int, visit visitor) {
 		for revision, e := range s.own(c).records[slot] {
 			observed, what := schema.EndpointState(0), "an instance stops"
 			switch {
-			case e.state == schema.EndpointRequested && m.broken[revision]:
+			case e.state == schema.EndpointRequested && m.broken[revision] && (!m.crashes || !e.tentative):
 				observed, what = schema.EndpointStarting, "an instance hangs"
 			case e.state == schema.EndpointRequested:
 				observed, what = schema.EndpointReady, "an instance becomes ready"
@@ -401,10 +412,56 @@ func (m *model) hostWork(s *state, c int, visit visitor) {
 				}
 				Observe(record, observed)
 				record.Finished = observed == schema.EndpointExited
+				if m.passesAtOnce(record, revision) {
+					Pass(record)
+				}
 			})
 
 			next.down[slot] = next.down[slot] && observed != schema.EndpointReady
 			visit(what, next, c)
+		}
+	}
+}
+
+// passesAtOnce reports whether a probation ends without a move of its own. That saves states where it would only delay the turn.
+func (m *model) passesAtOnce(record *schema.EndpointInstance, revision int) bool {
+	isFormality := !record.Tentative && !m.broken[revision]
+	return record.State == schema.EndpointReady && (isFormality || m.hasty)
+}
+
+// probations visits the ends of the probations on a cell. The cell reports a failure once it knows the shared state.
+func (m *model) probations(s *state, c int, visit visitor) {
+	for slot := range slots {
+		for revision, e := range s.own(c).records[slot] {
+			next := *s
+			changed := &next.own(c).records[slot][revision]
+			isJudged := s.views[c].facts == s.truth && revision == int(s.truth.revision) && !s.truth.conflict
+
+			switch {
+			case e.serving() && m.broken[revision]:
+				changed.state = schema.EndpointBackoff
+				changed.failed = !e.passed
+				if changed.failed && isJudged {
+					m.stall(&next, c)
+				}
+				visit("an instance crashes", next, c)
+			case e.serving() && !e.passed:
+				m.change(changed, Pass)
+				visit("an instance passes its probation", next, c)
+			case e.failed && isJudged && !s.truth.stalled:
+				m.stall(&next, c)
+				visit("the update stalls", next, c)
+			}
+		}
+	}
+}
+
+// stall lets a cell report the failure of the update. With broadcast, all cells that know of the update learn of it at once.
+func (m *model) stall(s *state, reporter int) {
+	s.truth.stalled = true
+	for c := range cells {
+		if c == reporter || m.broadcast && s.views[c].revision == s.truth.revision {
+			s.views[c].stalled = true
 		}
 	}
 }
@@ -459,6 +516,7 @@ func (m *model) disturbances(s *state, visit visitor) {
 	for revision := range uint8(revisions) { // applying an earlier revision is a rollback
 		event(fmt.Sprint("apply revision ", revision), revision != f.revision || f.conflict, func(n *state) {
 			n.truth.revision, n.truth.conflict = revision, false
+			n.truth.stalled = false
 		})
 	}
 

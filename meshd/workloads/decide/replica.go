@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
@@ -27,6 +28,8 @@ type member struct {
 	cell *placement.Cell
 	// penalty is 0 for an instance that is where it belongs. A cell with a lower penalty would be better.
 	penalty int
+	// tentative is set for a successor on probation. If it is also withdrawn, it gives way to the current revision.
+	tentative, withdrawn bool
 }
 
 func (x *member) reserved() bool { return x.State == schema.EndpointReserved }
@@ -61,11 +64,13 @@ type replica struct {
 	records []*member // including those of dead cells
 	live    []*member // the active instances on live cells, best first
 	// current is the record that names the revision with which the replica is restored, or nil for a new replica.
-	current  *member
-	proven   bool        // the current revision has been ready in this replica
-	finished *member     // the instance that completed the current revision, or nil
-	waitsFor wire.CellID // the unavailable cell to which the replica is pinned, or 0
-	owner    wire.CellID // the cell that has its volumes, or 0
+	current    *member
+	proven     bool        // the current revision has been ready in this replica
+	passed     bool        // the current revision has passed its probation in this replica
+	finished   *member     // the instance that completed the current revision, or nil
+	outlasting *member     // an attempt that still runs although a later one has finished, or nil
+	waitsFor   wire.CellID // the unavailable cell to which the replica is pinned, or 0
+	owner      wire.CellID // the cell that has its volumes, or 0
 	// firstGeneration is where the replica's history begins. It is above 0 if scaling down has removed the replica before.
 	firstGeneration uint32
 
@@ -110,8 +115,8 @@ func (r *replica) nextGeneration() uint32 {
 	return highest + min(1, math.MaxUint32-highest)
 }
 
-// better reports whether a should outlast b. The order depends on the desired revision in no way, so cells that
-// disagree about it never stop their instances for each other.
+// better reports whether a should outlast b. The desired revision affects only the rank of a tentative successor, which
+// relieves nobody. So cells that disagree about that revision never stop their instances for each other.
 func (r *replica) better(a, b *member) bool { return r.compare(a, b) < 0 }
 
 // compare orders instances, best first: by revision, then by how well they are placed, how far they have come, and age.
@@ -127,6 +132,7 @@ func (r *replica) compare(a, b *member) int {
 
 	return cmp.Or(
 		trueFirst(!a.stopping(), !b.stopping()),
+		trueFirst(!a.withdrawn, !b.withdrawn),
 		cmp.Compare(generation(b), generation(a)),
 		trueFirst(r.isCurrent(a.Digest), r.isCurrent(b.Digest)),
 		cmp.Compare(a.Digest, b.Digest),
@@ -262,6 +268,7 @@ func (p *pass) desireEveryCell() {
 func (p *pass) examine(r *replica) {
 	p.findLive(r)
 	r.findCurrent()
+	p.findTentative(r)
 	slices.SortFunc(r.live, r.compare) // the order depends on the current revision
 	if r.current == nil {
 		return
@@ -322,11 +329,30 @@ func (r *replica) findOutcome() {
 			continue
 		}
 		r.proven = r.proven || x.Proven
+		r.passed = r.passed || x.Passed
 		completesCurrent := x.Finished && x.Generation == r.current.Generation
-		if completesCurrent && (r.finished == nil || x.ExitCode == 0) { // a success outranks a failure
+		if !completesCurrent {
+			continue
+		}
+
+		// A result belongs to one attempt. A copy may have ended just because the original holds a lock.
+		if original := r.runningBefore(x); original != nil {
+			r.outlasting = original
+		} else if r.finished == nil || x.ExitCode == 0 { // a success outranks a failure
 			r.finished = x
 		}
 	}
+}
+
+// runningBefore returns an instance of x's revision that is older than x and whose process runs, or nil.
+func (r *replica) runningBefore(x *member) *member {
+	for _, y := range r.live {
+		if y.Digest == x.Digest && y.Since < x.Since && y.IsRunning() {
+			return y
+		}
+	}
+
+	return nil
 }
 
 // namesLaterRevision reports whether a has the better claim to name the current revision. Until some revision has
@@ -345,8 +371,9 @@ func (p *pass) awaitedCell(r *replica) wire.CellID {
 	}
 
 	// A booting cell does not know yet whether the instance still runs, and a guess could start a duplicate.
-	awaitsConfirmation := !p.eager() && last.cell.Presence == placement.Unconfirmed
-	if p.pinned() || awaitsConfirmation {
+	isRepeatable := p.eager() && p.Policy.Restart == workload.RestartAlways
+	awaitsConfirmation := !isRepeatable && last.cell.Presence == placement.Unconfirmed
+	if p.pinned() || awaitsConfirmation || last.Awaited {
 		return last.Cell
 	}
 
@@ -374,7 +401,7 @@ func (p *pass) penalty(r *replica, x *member) int {
 	}
 
 	// A move would run a job again from its start.
-	finishesHere := p.Policy.Job && x.serving()
+	finishesHere := p.Policy.Job && x.IsRunning()
 	unsuitable := revision != nil && placement.Refusal(x.cell, revision.Spec) != placement.Nothing
 	suspected := p.eager() && x.cell.Presence == placement.Suspect
 	evacuated := x.cell.Emptying() && !finishesHere
@@ -388,6 +415,9 @@ func (p *pass) penalty(r *replica, x *member) int {
 	// The remaining reasons concern only an instance that does not work, and that another cell could start.
 	if x.serving() || !p.movable() || revision == nil {
 		return 0
+	}
+	if x.Tentative && slices.Contains(revision.Denied, x.Cell) {
+		return mustLeave // its host cannot fetch or launch it
 	}
 	if x.cell.Unsupervised() {
 		return mustLeave // without runnerd, nothing restarts it there
@@ -473,6 +503,13 @@ func (p *pass) hasNothingToRestore(r *replica) bool {
 	if p.disabledByTest(ruleRevision) && len(r.live) == 0 {
 		return true
 	}
+
+	// The current revision has made way for one update, and need not return just to make way for the next.
+	isOvertaken := func(x *member) bool { return x.standsIn() && !p.isDesired(x.Digest) }
+	if r.has(isOvertaken) && r.best(r.current.Digest) == nil {
+		return true
+	}
+
 	// A revision whose spec is lost cannot be restored once its instance is gone.
 	return p.revision(r.current.Digest) == nil && r.best(r.current.Digest) == nil
 }
@@ -511,7 +548,7 @@ func (p *pass) place(r *replica) {
 
 		// No cell takes the desired revision. The replica keeps its current revision, and counts as blocked if it has
 		// both such a revision and an instance.
-		r.blocked = r.current != nil && len(r.live) > 0
+		r.blocked = r.current != nil && len(r.live) > 0 && !r.has((*member).stopping)
 		if r.blocked {
 			p.plan.Blocked++
 		}
@@ -540,7 +577,8 @@ func (p *pass) restore(r *replica) {
 
 	takesItsPlace := func(y *member) bool {
 		committed := y.Prepared || !y.reserved()
-		return y.Replaces && p.isDesired(y.Digest) && committed
+		goesOn := !y.withdrawn && (p.isDesired(y.Digest) || y.standsIn())
+		return y.Replaces && committed && goesOn
 	}
 	if r.has(takesItsPlace) {
 		return // the current revision is making way for its successor

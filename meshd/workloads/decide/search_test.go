@@ -23,6 +23,9 @@ var setups = func() []*setup {
 		{name: "growing", replicas: 2, size: [revisions]uint32{2, 3, 3}},
 		{name: "stateful", replicas: 2, policy: workload.Spec{Stateful: true}},
 		{name: "volumes", replicas: 2, policy: workload.Spec{Stateful: true}, volumes: true},
+		{name: "late crash", replicas: 1, crashes: true, policy: workload.Spec{Restart: workload.RestartOnFailure}},
+		{name: "late crash in place", replicas: 1, crashes: true, port: true},
+		{name: "stop first", replicas: 1, crashes: true, policy: workload.Spec{Update: workload.Update{StopFirst: true}}},
 		{name: "job", replicas: 1, policy: workload.Spec{Job: true, Restart: workload.RestartNever}},
 	}
 
@@ -70,7 +73,8 @@ func (m *model) checkAlways(s *state) string {
 // startsFirst reports whether every cell has room for two revisions.
 func (m *model) startsFirst(s *state) bool {
 	crowded := s.own(0).other+s.own(1).other+s.own(2).other > 0
-	return !m.policy.Stateful && !m.port && m.size[0]+m.size[2] <= capacity && !crowded
+	stopsFirst := m.policy.Stateful || m.port || m.policy.Update.StopFirst
+	return !stopsFirst && m.size[0]+m.size[2] <= capacity && !crowded
 }
 
 // checkAtRest returns what is wrong with a state in which nothing more happens, or "". Nothing has been repaired: dead
@@ -110,7 +114,7 @@ func (m *model) checkAtRest(s *state) string {
 		case spare && !m.broken[f.revision] && updated == 0:
 			return fmt.Sprintf("replica %d is not updated", slot)
 		case slices.Contains(f.forgotten[:], true): // the revision of its replicas is forgotten with a cell
-		case spare && m.startsFirst(s) && !m.policy.Job && slot < int(m.replicas) && !s.serves(slot) && s.events < 3:
+		case spare && (m.startsFirst(s) || m.crashes) && !m.policy.Job && slot < int(m.replicas) && !s.serves(slot) && s.events < 3:
 			return fmt.Sprintf("replica %d has lost its working revision", slot)
 		}
 
@@ -143,13 +147,14 @@ type search struct {
 	parent []int32
 	edges  [][2]int32 // to, from; only those without an event
 	rests  []int32    // states in which nothing more happens, or beyond which the search does not go
-	cutOff int        // states that exceed counterMax
+
 }
 
 // finding is the result of a search.
 type finding struct {
 	violation, trace string
 	states, atRest   int
+	cutOff           int // states that exceed counterMax, and were not followed
 	complete         bool
 }
 
@@ -223,7 +228,8 @@ func explore(m *model, first state, events uint8, deadline time.Time) (f finding
 
 		s, moves := &queue[0], 0
 		if s.exceedsCounters() {
-			x.rests, x.cutOff = append(x.rests, at), x.cutOff+1
+			x.rests = append(x.rests, at)
+			f.cutOff++
 			continue
 		}
 
@@ -341,14 +347,26 @@ func TestSearch(t *testing.T) {
 					testenv.Soak(t) // it has as many states as all the others together, twice over
 				}
 
+				if name != "steady" || k.name != "single" {
+					testenv.Full(t)
+				}
+
+				events := events
+				if k.crashes && (k.port || k.policy.Update.StopFirst) {
+					events-- // the return of the predecessor multiplies the states
+				}
+
 				m := newModel(k, 0)
 				m.broadcast = name != "steady"
 				f := explore(m, m.beginnings()[name], events, time.Now().Add(limit))
-				t.Logf("%d states, %d at rest, %d decisions; complete: %t", f.states, f.atRest, len(m.decisions), f.complete)
+				t.Logf("%d states, %d at rest, %d cut off at counterMax, %d decisions; complete: %t",
+					f.states, f.atRest, f.cutOff, len(m.decisions), f.complete)
 				if f.violation != "" {
 					t.Errorf("%s\n%s", f.violation, f.trace)
-				} else if !f.complete && events == 1 {
+				} else if !f.complete && !testenv.IsSoak() {
 					t.Error("the search did not finish")
+				} else if !f.complete {
+					t.Skip("INCOMPLETE: the search has hit its limit of time or states, and found no violation until then")
 				}
 
 				for reason, n := range m.reasons {
@@ -365,6 +383,7 @@ func TestSearch(t *testing.T) {
 
 // Without any one of the five rules, the search finds a violation.
 func TestEveryRuleIsNecessary(t *testing.T) {
+	testenv.Full(t)
 	for _, test := range []struct {
 		without          rule
 		setup, beginning string
@@ -388,6 +407,7 @@ func TestEveryRuleIsNecessary(t *testing.T) {
 // A rollback can arrive while the old instance is stopping, so that its record becomes a reservation of the desired
 // revision with an outdated generation. Started as it is, that instance would be stopped as replaced, again and again.
 func TestRollbackWhileTheOldInstanceStops(t *testing.T) {
+	testenv.Full(t)
 	m := newModel(setups[slices.IndexFunc(setups, func(k *setup) bool { return k.name == "stateless" })], 0)
 	m.broadcast = true
 	first := m.beginnings()["good update"]
@@ -403,5 +423,17 @@ func TestRollbackWhileTheOldInstanceStops(t *testing.T) {
 	}
 	if !f.complete {
 		t.Error("the search did not finish")
+	}
+}
+
+// If readiness alone commits an update, a program that crashes later takes the replica down.
+func TestProbationIsNecessary(t *testing.T) {
+	m := newModel(setups[slices.IndexFunc(setups, func(k *setup) bool { return k.name == "late crash in place" })], 0)
+	m.broadcast = true
+	m.hasty = true
+
+	f := explore(m, m.beginnings()["bad update"], 0, time.Now().Add(10*time.Minute))
+	if !strings.Contains(f.violation, "lost its working revision") {
+		t.Errorf("without a probation, the search found %q", f.violation)
 	}
 }

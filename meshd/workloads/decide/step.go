@@ -67,6 +67,10 @@ func stepOf(action Action, reason Reason, record schema.EndpointInstance) Step {
 	if action == Release && !record.Current {
 		action = Forget // there is nothing to remember
 	}
+	if action == Start {
+		record.Failed = false // a new process gets a new probation
+	}
+
 	record.State = stateAfter[action]
 	return Step{action, reason, record}
 }
@@ -91,10 +95,13 @@ func (p *pass) reserve(r *replica, c *choice) {
 	case r.isCurrent(record.Digest):
 		// It is not a successor, so it inherits the standing of the revision.
 		record.Generation, record.Current, record.Proven = r.current.Generation, r.current.Current, r.proven
+		record.Passed = r.passed
 		reason = Restore
 		if r.best(record.Digest) != nil {
 			reason = Move
 		}
+	default:
+		p.setTerms(r, c.revision, &record)
 	}
 
 	y := &member{Instance: &Instance{EndpointInstance: record, Cell: c.cell.ID}, cell: c.cell}
@@ -118,16 +125,23 @@ func (p *pass) renumbered(r *replica, x *member) (record schema.EndpointInstance
 
 	// An instance that has outlasted the removal of its replica is numbered into the new history.
 	generation := max(r.current.Generation, r.firstGeneration)
+	outlasts := x == r.outlasting && r.finished == nil
 	switch {
 	case r.isCurrent(x.Digest) && x.Generation < generation:
 		// The record that names the current revision may disappear before this one.
 		record.Generation, record.Current = generation, r.current.Current
 		return record, Restore, true
+	case outlasts && x.penalty == 0 && p.mayChange():
+		// A higher generation voids the other attempt's result for good, also in the archive. If x has to move, the
+		// result stays instead, and keeps the move from being tried on that cell again.
+		record.Generation = r.nextGeneration()
+		record.Current = true
+		return record, Outlasts, record.Generation != x.Generation
 	case p.mayChange() && p.takesBack(r, x):
 		// After a rollback, the old revision becomes the latest one. It takes over the replica now if x serves, and
 		// otherwise when Observe finds x ready. The generation stays the same only if nextGeneration has saturated.
 		record.Generation = r.nextGeneration()
-		record.Current = x.serving()
+		record.Current = x.serving() && !x.Tentative
 		return record, Desired, record.Generation != x.Generation
 	}
 
@@ -186,6 +200,8 @@ func (p *pass) isWanted(r *replica, x *member) bool {
 		return false
 	case r.current == nil:
 		return true // the replica is new, so x succeeds nothing and needs no turn
+	case x.standsIn():
+		return true // until its predecessor is back, or nothing would tell that the update has taken the replica down
 	}
 
 	// A successor loses its reservation with the replica's turn, but is not stopped for that once it has started.
@@ -193,13 +209,13 @@ func (p *pass) isWanted(r *replica, x *member) bool {
 	return x.penalty < mustLeave && mayProceed
 }
 
-// blocks reports whether x must be gone before y can start: always in an exclusive replica, and otherwise if one takes
-// the other's place on a cell.
+// blocks reports whether x must be gone before y can start: always in an exclusive replica, between revisions with
+// stop_first, and otherwise if one takes the other's place on a cell.
 func (p *pass) blocks(x, y *member) bool {
 	if x == y {
 		return false
 	}
-	if p.exclusive() {
+	if p.exclusive() || (p.Policy.Update.StopFirst && x.Digest != y.Digest) {
 		return true
 	}
 
@@ -227,12 +243,13 @@ func (p *pass) yields(r *replica, x *member) bool {
 		}
 
 		// The reservation would be stopped as replaced as soon as it started.
-		if y.Digest == x.Digest || y.ready() {
+		if y.Digest == x.Digest || y.relieves(x) {
 			return true
 		}
 
 		committed := !y.reserved() || y.Prepared
-		return p.blocks(x, y) && committed && p.isWanted(r, y)
+		goesOn := p.isWanted(r, y) || y.standsIn()
+		return p.blocks(x, y) && committed && goesOn
 	})
 }
 
@@ -322,7 +339,7 @@ func (p *pass) nextReserved(r *replica, x *member) (Action, Reason) {
 		return p.blocks(other, x) && !betterReservation
 	})
 
-	// A replacement is always prepared first, because its start makes its revision the current one; see Observe.
+	// A replacement is always prepared first, because its start may make its revision the current one; see Observe.
 	mustPrepare := x.Replaces && !x.Prepared
 	if waits || mustPrepare {
 		return Prepare, MakesWay
@@ -340,7 +357,7 @@ func (p *pass) nextReserved(r *replica, x *member) (Action, Reason) {
 func (p *pass) whyRelease(r *replica, x *member) Reason {
 	revision := p.revision(x.Digest)
 	switch {
-	case !p.isWanted(r, x) || !revision.startable():
+	case !p.isWanted(r, x) || x.withdrawn || !revision.startable():
 		return Obsolete
 	case x.penalty == mustLeave || slices.Contains(revision.Denied, x.Cell):
 		return Unfit
@@ -395,7 +412,7 @@ func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
 		return ScaledDown
 	case r.finished != nil && r.isCurrent(x.Digest):
 		return Duplicate // another instance has already run this revision to its end
-	case r.has(func(y *member) bool { return y.ready() && r.better(y, x) }):
+	case r.has(func(y *member) bool { return y.relieves(x) && r.better(y, x) }):
 		return Replaced
 	case p.isAwaited(r, x) && p.withinBudget(r, final):
 		return MakesWay
@@ -408,8 +425,11 @@ func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
 // instance is x. Scaling down must not stop the replicas that work and keep one that an update has broken. Replicas
 // with higher numbers stop first, so r cannot rely on them.
 func (p *pass) isDispensable(r *replica, x *member) bool {
-	if p.exclusive() || p.Policy.EveryCell {
+	if p.exclusive() {
 		return true // its replicas cannot stand in for each other
+	}
+	if p.Policy.EveryCell {
+		return !x.Attends && !slices.ContainsFunc(p.replicas, (*replica).isComingUp)
 	}
 
 	// A desired replica without a cell may be waiting for the cell that x occupies.
@@ -434,17 +454,27 @@ func (p *pass) isDispensable(r *replica, x *member) bool {
 	return missing <= 0
 }
 
+// isComingUp reports whether a desired replica does not serve yet, but can be expected to.
+func (r *replica) isComingUp() bool {
+	if !r.desired || r.has((*member).serving) {
+		return false
+	}
+
+	isStarting := func(x *member) bool { return !x.failing() && x.cell.Trusted }
+	return r.successor != nil || r.restore != nil || r.has(isStarting)
+}
+
 // whyStopUnready returns the reason to stop an instance that runs without serving, or "".
 func (p *pass) whyStopUnready(r *replica, x *member) Reason {
 	replaces := func(y *member) bool {
 		if !y.cell.Trusted || !r.better(y, x) {
 			return false
 		}
-		// A ready y always replaces x. One that is not ready does so if it has the same revision, because one attempt
+		// A y that cannot relieve x still replaces it if it has the same revision, because one attempt
 		// per revision is enough. In an exclusive replica, that second case is left to isDuplicate and isAwaited, which
 		// stop x only for an instance that runs or is ready to start.
 		sameRevision := y.Digest == x.Digest
-		return y.ready() || (sameRevision && !p.exclusive())
+		return y.relieves(x) || (sameRevision && !p.exclusive())
 	}
 
 	switch {
@@ -479,6 +509,11 @@ func (p *pass) nextFinished(r *replica, x *member) (Action, Reason) {
 func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
 	if !r.remembers(x) {
 		return Forget, ScaledDown // it is from before the removal of the replica
+	}
+
+	// Two cells could each leave it to the other to remember the revision to which a failed successor returns.
+	if r.isCurrent(x.Digest) && r.has(func(y *member) bool { return y.tentative }) {
+		return 0, ""
 	}
 
 	otherRevisionOnRecord := false

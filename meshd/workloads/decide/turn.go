@@ -65,17 +65,25 @@ func (p *pass) isUpdated(r *replica) bool {
 // isDone reports whether a replica has no more use for a turn.
 func (p *pass) isDone(r *replica) bool {
 	if r.finished != nil && p.isDesired(r.finished.Digest) {
-		return r.finished.ExitCode == 0 // a failure keeps its turn, so that the revision does not spread
+		return r.finished.ExitCode == 0 && !r.finished.Failed // a failure keeps its turn, so that the revision does not spread
 	}
-	// The turn passes on only after min_ready.
-	warming := func(x *member) bool { return p.isDesired(x.Digest) && x.Warming }
-	return r.isCurrent(p.Desired.Digest) && p.isUpdated(r) && !r.has(warming)
+
+	return r.isCurrent(p.Desired.Digest) && p.isUpdated(r) && r.passed
 }
 
-// brokenByUpdate reports whether a replica gave up a revision for the desired one, which has never been ready in it.
+// brokenByUpdate reports whether a replica gave up a revision for the desired one, which has not worked in it.
 func (p *pass) brokenByUpdate(r *replica) bool {
 	switched := r.current != nil && r.current.Current && p.isDesired(r.current.Digest)
-	return switched && !r.proven
+	if switched {
+		return !r.proven
+	}
+
+	// The record of a dead cell counts too.
+	return slices.ContainsFunc(r.records, func(x *member) bool {
+		tookItsPlace := x.Tentative && x.Replaces && x.Exists()
+		hasWorked := x.Proven && !x.Failed
+		return tookItsPlace && p.isDesired(x.Digest) && !hasWorked
+	})
 }
 
 // urgency returns a replica's place in the order of turns: begun, failing or working.
@@ -108,6 +116,11 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 		return true
 	}
 
+	// An earlier instance of the desired revision exits first. It may be stopping for a failure that is not known here yet.
+	if r.has(func(x *member) bool { return x.stopping() && p.isDesired(x.Digest) && x.cell.Trusted }) {
+		return true
+	}
+
 	x := r.best(r.current.Digest)
 	settled := x != nil && x.serving() && r.restore == nil
 	if !settled && p.urgency(r) != failing {
@@ -131,6 +144,9 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 	// There is no successor for now, so the restore stands.
 	p.spread.cancel(successor)
 	p.spread.expect(r, r.restore)
+	if r.has((*member).stopping) {
+		return true // that instance may be all that is in the way
+	}
 	if successor == nil && p.blamesRevision(r, x) {
 		r.blocked = true
 		p.plan.Blocked++

@@ -115,3 +115,7 @@ const (
 	// PreparesMax limits outstanding prefetch requests.
 	PreparesMax = 16
 )
+
+// ExitUnknown is the exit code of a run whose end says nothing about the program: it could not be launched, its end was
+// not observed, or Colloid or the host stopped it.
+const ExitUnknown = -1

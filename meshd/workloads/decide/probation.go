@@ -1,0 +1,43 @@
+package decide
+
+import "colloid.net/meshd/store/schema"
+
+// setTerms sets the terms of the probation in the record of a new successor (rule 1).
+func (p *pass) setTerms(r *replica, successor *Revision, record *schema.EndpointInstance) {
+	if p.Policy.Job || r.finished != nil {
+		return
+	}
+
+	// A program that keeps crashing is ready between two crashes, and that is not worth keeping.
+	predecessor := r.best(r.current.Digest)
+	isReady := predecessor != nil && predecessor.serving()
+	serves := isReady && (r.passed || predecessor.Restarts == 0)
+	exitsRoutinely := serves && predecessor.Restarts > 0 && predecessor.ExitCode == 0
+	record.MustStay = (serves && !exitsRoutinely) || r.has(func(x *member) bool { return x.MustStay })
+
+	// Old code must never meet data that new code has written.
+	canReturn := p.revision(r.current.Digest).startable() && !successor.Spec.WritesData()
+	hasWorked := r.passed || serves || r.has((*member).standsIn)
+	record.Tentative = canReturn && r.proven && hasWorked
+}
+
+// findTentative marks the successors that have yet to take over the replica, and those among them that never will.
+func (p *pass) findTentative(r *replica) {
+	for _, x := range r.live {
+		x.tentative = x.Tentative && r.current != nil && !r.isCurrent(x.Digest)
+		if !x.tentative || !p.isReliable() || !p.Desired.startable() {
+			continue
+		}
+
+		// Until the failure has stalled the update, a new successor would follow at once.
+		hasFailed := x.Failed && p.Stalled
+		x.withdrawn = hasFailed || !p.isDesired(x.Digest) || x.penalty == mustLeave
+	}
+}
+
+// standsIn reports whether the instance is on probation in the place of its predecessor, which had to stop.
+func (x *member) standsIn() bool { return x.tentative && x.Replaces && !x.reserved() }
+
+// relieves reports whether the instance lets a worse one of its replica go. A successor on probation cannot do that for
+// its predecessor.
+func (x *member) relieves(other *member) bool { return x.ready() && (!x.tentative || other.tentative) }
