@@ -54,7 +54,7 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 	for _, want := range []string{
 		"cell " + ownActor + "  active", "up 1h1m", "runnerd connected\n    note: no cgroups",
 		"CELLS  1 of 2 alive", "12.3s ago",
-		"spread.api  process  1/2    unsatisfied  one, two\n  1 cell is too few\n  api/1 on two (backoff, to be replaced or removed, 3 restarts)",
+		"\napi   process  1/2    unsatisfied  one, two\n  1 cell is too few\n  api/1 on two (backoff, to be replaced or removed, 3 restarts)",
 		"CONFLICT on spread.web: 2 values", "  1  replicas=2, image=example.org/web:1, sha256=1b0bb9e04a8c  by cell 00000000000000a1 at {00000000000000a1:1}",
 		"colloid resolve spread.web --seen " + d.status.Conflicts[0].Digest + " --take N",
 		"critical  disk is full?[1m [disk-full]\n          free some",
@@ -213,5 +213,17 @@ func TestStatusOfAWorkloadShowsTheAlarmsOfItsVolume(t *testing.T) {
 	}
 	if r := d.run("", "status", "web"); r.exit != 0 || strings.Contains(r.output, lost.Text) {
 		t.Errorf("web: exit %d:\n%s%s", r.exit, r.output, r.errors)
+	}
+}
+
+func TestStatusCallsAStoppedWorkloadStoppedAndByItsName(t *testing.T) {
+	d := newFake(t)
+	d.status = api.Status{Workloads: []api.WorkloadStatus{{Key: "stateful.db", State: api.WorkloadOK, Stopped: true}}}
+
+	for _, arguments := range [][]string{{"status"}, {"status", "db"}} {
+		r := d.run("", arguments...)
+		if r.exit != 0 || !strings.Contains(r.output, "stopped") || strings.Contains(r.output, "stateful.") {
+			t.Errorf("%v: exit %d:\n%s%s", arguments, r.exit, r.output, r.errors)
+		}
 	}
 }

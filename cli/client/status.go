@@ -20,6 +20,14 @@ func MemberStateOf(c *api.CellInfo) string {
 	return string(c.State)
 }
 
+// WorkloadStateOf returns the state to show for a workload. A stopped one lacks no replica, but is not called ok.
+func WorkloadStateOf(w *api.WorkloadStatus) string {
+	if w.Stopped && w.State == api.WorkloadOK {
+		return "stopped"
+	}
+	return string(w.State)
+}
+
 // Readiness formats the ready count. Ready instances of other versions, and those on a cell that they should leave,
 // count too, up to the desired number, and are noted separately.
 func Readiness(w *api.WorkloadStatus) string {

@@ -309,7 +309,7 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 		return nil
 	}
 
-	t := output.NewTable(w, "KEY", "RUNTIME", "READY", "STATE", "HOSTS").Optional("RUNTIME")
+	t := output.NewTable(w, "NAME", "RUNTIME", "READY", "STATE", "HOSTS").Optional("RUNTIME")
 	for _, l := range status.Workloads {
 		var hosts, unusual []string
 		for _, r := range workloads.InstanceRows(status, l) {
@@ -322,7 +322,8 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 		}
 
 		slices.Sort(hosts)
-		t.Row(l.Key, l.Runtime, client.Readiness(&l), string(l.State), output.OrDash(strings.Join(abridged(slices.Compact(hosts)), ", ")))
+		t.Row(client.NameOf(l.Key), l.Runtime, client.Readiness(&l), client.WorkloadStateOf(&l),
+			output.OrDash(strings.Join(abridged(slices.Compact(hosts)), ", ")))
 		for _, note := range slices.Concat([]string{client.WithHostNames(status, l.Reason)}, abridged(unusual), l.Notes) {
 			t.Note(note)
 		}

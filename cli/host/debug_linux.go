@@ -42,7 +42,8 @@ func askDaemon(ctx context.Context, a *client.App, daemon string, request debugs
 
 	profile, err = debugsock.Call(ctx, directory, request)
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED) {
-		return nil, exit.Errorf(exit.Unreachable, "%s does not listen in %s: check that it runs, or choose the cell with --socket",
+		return nil, exit.Errorf(exit.Unreachable,
+			"%s does not listen in %s on this machine: run the command on its host, check that it runs, or choose the cell with --socket",
 			daemon, directory)
 	}
 	if err != nil {

@@ -242,6 +242,35 @@ func (f *file) send(ctx context.Context, action string) error {
 	return nil
 }
 
+// replacementHints says how to change the value of each keyword that the file had once, and would now repeat. Only the
+// helper knows which keywords may repeat.
+func (f *file) replacementHints() (hints []string) {
+	count := func(statements []statement) map[string]int {
+		counts := map[string]int{}
+		for _, s := range statements {
+			counts[s.words[0]]++
+		}
+		return counts
+	}
+
+	helper, isPolicy := strings.CutSuffix(f.name, ".policy")
+	if !isPolicy {
+		return nil
+	}
+
+	original := (&file{name: f.name, text: f.old}).statements()
+	before, after := count(original), count(f.statements())
+	for _, s := range original {
+		keyword := s.words[0]
+		if before[keyword] == 1 && after[keyword] > 1 {
+			hints = append(hints, fmt.Sprintf("if you mean to replace %q, first run `colloid cluster policy rm %s %s`",
+				f.withoutSecrets(s), helper, keyword))
+		}
+	}
+
+	return hints
+}
+
 // editAll changes one file on every selected host, and reports whether it was more than a dry run. It writes only if
 // all hosts accept the new content and, unless the change revokes access, are reachable.
 func editAll(ctx context.Context, a *client.App, c consent, name string, edit func(*file) error) (done bool, err error) {
@@ -266,7 +295,7 @@ func editAll(ctx context.Context, a *client.App, c consent, name string, edit fu
 		a.Data("%s:", f.machine.destination)
 		f.show()
 		if err := f.check(ctx); err != nil {
-			return false, unchanged(err.Error())
+			return false, unchanged(append([]string{err.Error()}, f.replacementHints()...)...)
 		}
 
 		changed = append(changed, f)

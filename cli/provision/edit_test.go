@@ -83,3 +83,14 @@ func TestEveryHelperHasAPolicyName(t *testing.T) {
 		}
 	}
 }
+
+func TestChangedValueGetsAHint(t *testing.T) {
+	const text = "exec *\nport_min 25\n"
+	f := &file{name: "runnerd.policy", old: text, text: text}
+	f.add(named(t, "port_min 26"))
+
+	hints := f.replacementHints()
+	if len(hints) != 1 || !strings.Contains(hints[0], "policy rm runnerd port_min") {
+		t.Errorf("got %q", hints)
+	}
+}

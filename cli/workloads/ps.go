@@ -191,9 +191,9 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 		}
 	}
 
-	field("workload", w.Key)
+	field("workload", client.NameOf(w.Key))
 	field("project", w.Project)
-	field("state", string(w.State))
+	field("state", client.WorkloadStateOf(w))
 	field("reason", w.Reason)
 	field("ready", client.Readiness(w))
 	field("image", w.Image)

@@ -50,6 +50,8 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	case w.State == api.WorkloadStalled && inOutage && r.o.failures.isFirstDeploy(view):
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
 		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason, "apply a version that works, or `colloid rollout undo "+name+"`")
+	case w.State == api.WorkloadFailed && view.isScheduled():
+		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "see `colloid logs "+name+"`; a run that succeeds clears this alarm")
 	case w.State == api.WorkloadFailed:
 		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "read its log, then change the workload or delete it")
 	case r.o.jobs.followsFailure(view):
@@ -85,6 +87,18 @@ type crashes struct {
 	reason string          // of the last one
 }
 
+// areFrequent reports whether the exits deserve an alarm.
+func (c crashes) areFrequent() bool {
+	return len(c.times) == crashesAlarming && c.span() <= crashWindow
+}
+
+// areOver reports whether the time since frequent exits is clearly longer than the time between them.
+func (c crashes) areOver(now clock.Instant) bool {
+	return now.Sub(c.times[len(c.times)-1]) > max(3*c.span(), recoveryAfter)
+}
+
+func (c crashes) span() time.Duration { return c.times[len(c.times)-1].Sub(c.times[0]) }
+
 // noteExit logs an exit that a new report from runnerd reveals, and counts it if the instance is restarted.
 func (sv *supervisor) noteExit(view *workloadView, l *localInstance, next *reconcile.Actual) {
 	switch {
@@ -96,23 +110,21 @@ func (sv *supervisor) noteExit(view *workloadView, l *localInstance, next *recon
 		times := append(l.crashes.times, sv.o.host.Now())
 		l.crashes = crashes{times: times[max(0, len(times)-crashesAlarming):], reason: exitReason(next)}
 		sv.logInstance(controller.LevelWarning, "restarting an instance", view, l, l.crashes.reason)
+		if l.crashes.areFrequent() {
+			view.crashes = l.crashes
+		}
 	}
 }
 
 // crashAlarm warns about a local instance that keeps exiting, even if it is ready in between. The alarm has the code of
 // an outage, so that it merely becomes critical if the instance stays down.
 func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
+	now := r.o.host.Now()
 	for _, l := range view.local {
-		times := l.crashes.times
-		if len(times) < crashesAlarming || !l.exists() || l.stopping || l.actual.State == reconcile.Exited {
+		if !l.crashes.areFrequent() || !l.exists() || l.stopping || l.actual.State == reconcile.Exited {
 			continue
 		}
-
-		// The instance has recovered once it has gone without an exit for clearly longer than between those exits.
-		last := times[len(times)-1]
-		span := last.Sub(times[0])
-		recovered := l.actual.State != reconcile.Backoff && r.o.host.Now().Sub(last) > max(3*span, recoveryAfter)
-		if recovered || span > crashWindow {
+		if l.actual.State != reconcile.Backoff && l.crashes.areOver(now) {
 			continue
 		}
 
@@ -120,5 +132,12 @@ func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
 			l.crashes.reason)
 		add(api.AlarmWorkloadUnavailable.Warning(text, "colloid logs "+view.name).ForWorkload(view.key))
 		return
+	}
+
+	// A move is an attempt and not a recovery. The alarm stays until the next cell has had the time to count the exits.
+	areRecent := view.crashes.areFrequent() && !view.crashes.areOver(now)
+	if areRecent && view.finished() < view.plan.Desired && r.o.failures.failedOn(view, r.o.self, view.digest) {
+		text := view.name + " kept crashing, and is being tried again: " + view.crashes.reason
+		add(api.AlarmWorkloadUnavailable.Warning(text, "colloid logs "+view.name).ForWorkload(view.key))
 	}
 }

@@ -20,8 +20,7 @@ func endedState(status *api.WorkloadStatus) (state api.WorkloadState, reason str
 
 		switch instance.State {
 		case api.InstanceFailed:
-			return api.WorkloadFailed, fmt.Sprintf("%s on cell %s%s, will not be restarted", exitText(instance), instance.Cell,
-				whyUnknown(instance)), true
+			return api.WorkloadFailed, fmt.Sprintf("%s on cell %s%s", exitText(instance), instance.Cell, whyUnknown(instance)), true
 		case api.InstanceEnded:
 			ended++
 		}
@@ -35,6 +34,14 @@ func endedState(status *api.WorkloadStatus) (state api.WorkloadState, reason str
 	}
 
 	return "", "", false
+}
+
+// afterFailure completes the reason of a failed workload with what happens next.
+func (v *workloadView) afterFailure() string {
+	if v.nextRun != 0 {
+		return "; next run at " + formatUnix(v.nextRun)
+	}
+	return textNoRestart
 }
 
 // exitText describes how an instance exited.

@@ -133,7 +133,7 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 	case view.invalid != "":
 		status.State, status.Reason = "invalid", view.invalid
 	case hasEnded && ended == api.WorkloadFailed:
-		status.State, status.Reason = ended, how
+		status.State, status.Reason = ended, how+view.afterFailure()
 	case slices.ContainsFunc(status.Instances, isPaused):
 		status.State, status.Reason = api.WorkloadPaused, "its volume is unavailable: see `colloid volumes`"
 	case view.held:
@@ -150,7 +150,7 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = "crash-loop", fmt.Sprintf("on cell %s: %s", last.cell, last.Reason)
 	case status.Ready < status.Replicas && r.waitReason(view) != "":
 		status.State, status.Reason = "waiting", r.waitReason(view)
-	case view.nextRun != 0 && view.finished() >= status.Replicas:
+	case view.nextRun != 0 && !status.Stopped && view.finished() >= status.Replicas:
 		status.State, status.Reason = "scheduled", "next run at "+formatUnix(view.nextRun)
 	case view.plan.Unplaced+view.plan.Blocked+view.plan.Stranded > 0:
 		status.State, status.Reason = "unsatisfied", r.o.shortfall(view)

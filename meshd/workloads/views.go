@@ -98,6 +98,7 @@ type workloadView struct {
 	records    []*record        // sorted by replica number and cell
 	local      []*localInstance // sorted by replica number and digest
 	prefetches []*prefetch
+	crashes    crashes // of the last local instance that kept exiting, even if it has been removed
 
 	// Results of the last decision.
 	plan    decide.Plan

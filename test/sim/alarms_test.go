@@ -8,9 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // expectAlarms checks that every running cell shows exactly the alarms with the given codes.
@@ -221,5 +223,97 @@ func TestAlarms_ProtectionIsExpectedUntilItIsWaived(t *testing.T) {
 			call(t, s.Node(0), 0, provide)
 			call(t, s.Node(0), api.ErrorExists, request(api.CodeWaive, name))
 		})
+	}
+}
+
+func TestAlarms_NoAllClearWhenAVolumeGetsWorse(t *testing.T) {
+	testenv.Full(t)
+	s := site{form(t, Options{Seed: 1, Cells: 3, Volumes: true, Synchronous: true}), t}
+	if !startSynchronous(s.World) {
+		t.Fatal(s.Failure)
+	}
+	s.pass(time.Minute)
+	hook := startWebhook(s.World)
+
+	owner := s.hosts(synchronousKey)[0]
+	others := slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n == owner })
+	for _, n := range others {
+		n.PowerOff()
+		s.pass(90 * time.Second)
+	}
+	if hook.count("replicas are healthy", false) != 1 || hook.count("replicas are healthy", true) != 0 {
+		t.Errorf("got %+v, want the first warning to stay open", hook.received)
+	}
+
+	for _, n := range others {
+		n.Boot()
+	}
+	s.pass(3 * time.Minute)
+	if len(hook.open) != 0 {
+		t.Errorf("still open: %+v", hook.open)
+	}
+}
+
+func TestAlarms_MovingACrashingServiceIsNoRecovery(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	hook := startWebhook(s.World)
+	s.apply("spread.web", nil)
+	s.pass(20 * time.Second)
+
+	crash := func(times int) {
+		for range times {
+			s.hosts("spread.web")[0].host.exit(0)
+			s.pass(20 * time.Second)
+		}
+	}
+	crash(4)
+
+	// With a growing pause between its restarts, the instance is eventually tried on another cell.
+	first := s.hosts("spread.web")[0]
+	instance := first.host.sorted()[0]
+	instance.state = reconcile.Backoff
+	instance.restarts++
+	first.host.report(instance)
+	s.pass(30 * time.Second)
+	if s.hosts("spread.web")[0] == first {
+		t.Fatal("the instance has not moved")
+	}
+
+	crash(8)
+	s.pass(3 * time.Minute)
+	if len(hook.received) != 2 || len(hook.open) != 0 {
+		t.Errorf("got %+v, want one alarm and its end", hook.received)
+	}
+}
+
+func TestAlarms_LostWritesConcernAStoppedWorkload(t *testing.T) {
+	w := newVolumeWorld(t, 1, 3, workload.FailoverDefault, 0)
+	w.start().PowerOff()
+	w.pass(time.Minute)
+
+	w.spec.Replicas, w.spec.StoppedReplicas = 0, 1
+	w.apply("stateful.db").pass(20 * time.Second)
+
+	isTheLoss := func(a api.Alarm) bool { return a.Code == api.AlarmVolumeWritesLost && a.Concerns("stateful.db") }
+	if alarms := w.status().Alarms; !slices.ContainsFunc(alarms, isTheLoss) {
+		t.Errorf("got %+v", alarms)
+	}
+}
+
+func TestAlarms_JobAnnouncesItsNextRunOnlyIfThereIsOne(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	scheduled := func(w *workload.Spec) { asJob(w); w.Schedule = "*/2 * * * *" }
+	s.apply("job.report", scheduled)
+	s.await("job.report", 1, 3*time.Minute)
+	s.finish("job.report", 3)
+	s.pass(10 * time.Second)
+	if got := s.first().Workload("job.report"); !strings.Contains(got.Reason, "next run at") {
+		t.Errorf("after a failed run: %+v", got)
+	}
+
+	s.apply("job.report", func(w *workload.Spec) { scheduled(w); w.Replicas, w.StoppedReplicas = 0, 1 })
+	s.pass(20 * time.Second)
+	if got := s.first().Workload("job.report"); got.State == api.WorkloadScheduled || got.Reason != "" {
+		t.Errorf("after stop: %+v", got)
 	}
 }

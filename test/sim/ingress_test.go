@@ -59,6 +59,11 @@ func TestIngressConvergesAfterAPartition(t *testing.T) {
 		if slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(fmt.Sprint(status.Alarms), text) }) {
 			t.Errorf("got the alarms %v, want %q", status.Alarms, want)
 		}
+		for _, alarm := range status.Alarms {
+			if alarm.Route != "" && !alarm.Concerns("spread.a") && !alarm.Concerns("spread.b") {
+				t.Errorf("the status of the route's workload would not show %+v", alarm)
+			}
+		}
 		run(t, w, 10*time.Second)
 	}
 }

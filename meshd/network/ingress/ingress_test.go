@@ -27,6 +27,10 @@ type specs struct {
 
 func (specs) Endpoints(string) []controller.Endpoint { return nil }
 
+func (s specs) Named(name string) (string, *workload.Spec) {
+	return "spread." + name, s.byKey["spread."+name]
+}
+
 func (s specs) Exposed() iter.Seq2[string, *workload.Spec] {
 	return func(yield func(string, *workload.Spec) bool) {
 		for _, key := range slices.Sorted(maps.Keys(s.byKey)) {

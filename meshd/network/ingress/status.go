@@ -158,7 +158,7 @@ func (c *Controller) Status(status *api.Status) {
 		if hasMixedTLS := mixed(routes, route.Host, route.TLS) != nil; hasMixedTLS {
 			raise(api.AlarmRouteMixedTLS.Warning(
 				route.Host+" has routes with different tls= modes, but gets one certificate",
-				"use one mode for all routes of a host").ForRoute(route.Host).Affecting(route.Workload))
+				"use one mode for all routes of a host").ForRoute(route.Host).Affecting(c.keyOf(route)))
 		}
 
 		route.Rules = nil // they may include password hashes
@@ -175,12 +175,18 @@ func (c *Controller) Status(status *api.Status) {
 		raise(api.AlarmRouteRefused.Critical(
 			fmt.Sprintf("ingress %s of %s is not served: it is claimed twice or exceeds the limit of %d routes",
 				route.Name(), route.Workload, api.RoutesMax),
-			"remove one of the ingress lines").ForRoute(route.Name()).ForWorkload(route.Workload))
+			"remove one of the ingress lines").ForRoute(route.Name()).ForWorkload(c.keyOf(route)))
 	}
 
 	if len(ingress.Edges)+len(routes) > 0 {
 		status.Ingress = ingress
 	}
+}
+
+// keyOf returns the key of a route's workload. A route has only its name.
+func (c *Controller) keyOf(route api.Route) string {
+	key, _ := c.workloads.Named(route.Workload)
+	return key
 }
 
 // describeEdges adds the edges and their CA to ingress, and raises an alarm for each edge that has a problem or is down.
@@ -220,7 +226,7 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 			severity = api.Critical
 		}
 		raise(api.AlarmRouteCertificate.New(severity, "cannot get a certificate for "+route.Host,
-			"see colloid network ingress").ForRoute(route.Host).Affecting(route.Workload))
+			"see colloid network ingress").ForRoute(route.Host).Affecting(c.keyOf(route)))
 	}
 
 	if slices.ContainsFunc(route.Endpoints, func(e api.RouteEndpoint) bool {
@@ -230,6 +236,6 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 			fmt.Sprintf("ingress %s: a ready instance of %s does not answer an edge on port %d",
 				route.Name(), route.Workload, route.Port),
 			"check the route's port= and timeout=; edged's log has the cause").
-			ForRoute(route.Name()).ForWorkload(route.Workload))
+			ForRoute(route.Name()).ForWorkload(c.keyOf(route)))
 	}
 }

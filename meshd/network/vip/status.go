@@ -81,9 +81,10 @@ func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(api.
 	}
 
 	for _, p := range a.refused {
+		key, _ := c.workloads.Named(p.Workload)
 		raise(api.AlarmVIPClaimedTwice.Critical(
 			fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
-			"give one of the workloads another address or port").ForItem(p.String()).ForWorkload(p.Workload))
+			"give one of the workloads another address or port").ForItem(p.String()).ForWorkload(key))
 	}
 }
 

@@ -151,7 +151,7 @@ func describe(family schema.FamilyID, key string, value []byte) (name string, ce
 func instanceFact(i schema.EndpointInstance) fact {
 	f := fact{subject: version(i.Digest) + " ", text: i.State.String(), gone: "removed"}
 	if i.Slot != 0 {
-		f.subject += fmt.Sprintf("(slot %d) ", i.Slot)
+		f.subject += fmt.Sprintf("(replica %d) ", i.Slot)
 	}
 
 	// A reason that begins with "exited" describes the exit itself, and replaces the name of the state below.

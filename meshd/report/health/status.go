@@ -66,23 +66,36 @@ func joined(text, clause string) string {
 	return text + "; " + clause
 }
 
-// withoutSymptoms drops the alarm about a workload's missing replicas if another alarm names the cause.
+// withoutSymptoms drops the alarms that another one stands for.
 func withoutSymptoms(alarms []api.Alarm) []api.Alarm {
-	explained := map[string]bool{}
+	explained := symptomsOf(alarms)
+	return slices.DeleteFunc(alarms, func(a api.Alarm) bool { return explained[a.ID()] })
+}
+
+// symptomsOf returns the IDs of the alarms that the given ones stand for, because they name the cause or a worse stage
+// of the same problem.
+func symptomsOf(alarms []api.Alarm) map[string]bool {
+	symptoms := map[string]bool{}
+	add := func(symptom api.Alarm) { symptoms[symptom.ID()] = true }
+
 	for _, alarm := range alarms {
 		switch alarm.Code {
+		case api.AlarmCellDead:
+			add(api.Alarm{Code: api.AlarmEdgeDown, Cell: alarm.Cell})
 		case api.AlarmWorkloadFailed:
-			explained[alarm.Workload] = true
+			add(api.Alarm{Code: api.AlarmWorkloadUnavailable, Workload: alarm.Workload})
+		case api.AlarmVolumeOwnerDown:
+			add(api.Alarm{Code: api.AlarmVolumeDegraded, Volume: alarm.Volume})
 		case api.AlarmVolumeUnavailable:
+			add(api.Alarm{Code: api.AlarmVolumeDegraded, Volume: alarm.Volume})
+			add(api.Alarm{Code: api.AlarmVolumeOwnerDown, Volume: alarm.Volume})
 			for _, key := range alarm.Affects {
-				explained[key] = true
+				add(api.Alarm{Code: api.AlarmWorkloadUnavailable, Workload: key})
 			}
 		}
 	}
 
-	return slices.DeleteFunc(alarms, func(a api.Alarm) bool {
-		return a.Code == api.AlarmWorkloadUnavailable && explained[a.Workload]
-	})
+	return symptoms
 }
 
 // addRemote adds the alarms that other cells have published. One about a workload goes on that workload's page, and any

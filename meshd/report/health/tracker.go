@@ -53,8 +53,12 @@ func (t *tracker) observe(now clock.Instant, alarms []api.Alarm) {
 		t.sightings[id].alarm = alarm
 	}
 
+	symptoms := symptomsOf(alarms)
 	for id, s := range t.sightings {
-		if _, present := sample[id]; present != s.present {
+		// An alarm that has given way to a worse one is not over, so its time to clear does not begin yet.
+		_, present := sample[id]
+		isSuperseded := s.isRaised && !present && symptoms[id]
+		if present != s.present || isSuperseded {
 			s.present = present
 			s.changed = now
 		}

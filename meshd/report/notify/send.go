@@ -304,7 +304,7 @@ func (c *Controller) Status(status *api.Status) {
 			continue
 		}
 		status.Raise(api.AlarmNotifyFailing.Warning("notifyd: "+health.OneLine(p.text, 400),
-			"see /etc/colloid/notifyd.policy on this host").ForItem(webhook))
+			"see /etc/colloid/notifyd.policy on the host that reports this").ForItem(webhook))
 	}
 
 	if c.hasSingleSender() {

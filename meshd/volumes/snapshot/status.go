@@ -53,6 +53,8 @@ func (r reporter) raise(alarm api.Alarm) {
 	var users []string
 	if r.demand != nil {
 		users = r.demand.keys
+	} else if key := controller.StoppedUser(r.specs, r.name, false); key != "" {
+		users = []string{key}
 	}
 	r.status.Raise(controller.VolumeAlarm(alarm, r.name, users))
 }
@@ -257,7 +259,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	case copies < wanted:
 		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
 			copies, wanted),
-			"a lost replica is rebuilt on a spare cell after a minute"))
+			"bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"))
 		return "degraded"
 	}
 

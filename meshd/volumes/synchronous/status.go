@@ -64,6 +64,8 @@ func (r reporter) raise(alarm api.Alarm) {
 	var users []string
 	if r.demand != nil {
 		users = r.demand.keys
+	} else if key := controller.StoppedUser(r.specs, r.name, true); key != "" {
+		users = []string{key}
 	}
 	r.status.Raise(controller.VolumeAlarm(alarm, r.name, users))
 }
@@ -243,7 +245,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	case healthy < max(v.Factor, voters):
 		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
 			healthy, max(v.Factor, voters)),
-			"a lost replica is rebuilt on a spare cell after a minute"))
+			"bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"))
 		return "degraded"
 	case voters < 3 && r.demand.factor >= 3:
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
