@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/diskbudget"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/image"
 )
@@ -52,8 +53,10 @@ func (c *cleaner) start(s *Supervisor) {
 	}
 }
 
-// isTight reports whether less than 15 % of a disk, and less than 10 GiB, is free.
-func isTight(space image.Space) bool { return space.Free < min(space.Total/100*15, 10<<30) }
+// isTight reports whether a disk is so full that caches give way.
+func isTight(space image.Space) bool {
+	return int64(space.Free) < diskbudget.Caches.Of(int64(space.Total))
+}
 
 // check updates the disk alarm, and starts a collection if one is due.
 func (c *cleaner) check() {

@@ -111,7 +111,7 @@ func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Req
 		defer func() { _ = disk.RemoveAll(tree) }() // the holder tries again
 
 		note, err := receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows))
-		if isFull(err) {
+		if disk.IsFull(err) {
 			return errors.New("the volume has no room for the data; raise its size=")
 		}
 		if err != nil {

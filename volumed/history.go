@@ -54,6 +54,7 @@ type history struct {
 	repaired           time.Time
 	faults             int64 // Store.Faults at the last repair
 	damage             error
+	trimmer            trimmer
 
 	mutex     sync.Mutex
 	want      *volumepb.History
@@ -276,6 +277,7 @@ func (h *history) do(ctx context.Context, work func(context.Context, *volumepb.H
 	want := h.desired()
 	h.replica.Store.Reserve = h.daemon.policy.Load().Reserve
 	h.replica.Protect = want.Protect || h.daemon.mayDelete() != nil // a short retention must not get around host policy
+	h.replica.Undeletable = h.daemon.mayDelete() != nil
 	h.replica.HistoryHours = int(min(want.HistoryHours, workload.VolumeHistoryMax))
 	err := work(ctx, want)
 	h.mutex.Lock()
@@ -311,6 +313,7 @@ func (h *history) step(ctx context.Context, want *volumepb.History) error {
 	}
 
 	h.exchangeIfDue(ctx, want)
+	h.trimmer.run(h.replica, h.name)
 	h.maintain(ctx, want)
 	return nil
 }
@@ -374,7 +377,12 @@ func (h *history) exchangeIfDue(ctx context.Context, want *volumepb.History) {
 	count := len(h.replica.History().Snapshots)
 
 	for _, cell := range cells {
-		peerLacks, err := h.exchange(ctx, cell, want)
+		var peerLacks bool
+		err := h.replica.WithRoom(func() (err error) {
+			peerLacks, err = h.exchange(ctx, cell, want)
+			return err
+		})
+
 		if slices.Contains(want.Peers, cell) {
 			isSurplus = isSurplus && !peerLacks && err == nil
 			failure = cmp.Or(failure, err)
@@ -385,7 +393,7 @@ func (h *history) exchangeIfDue(ctx context.Context, want *volumepb.History) {
 
 	// After most failures, the chunks that have arrived let the next attempt resume.
 	hasChanged := h.replica.Progress.Load() != progress || len(h.replica.History().Snapshots) != count
-	if (hasChanged && failure == nil) || isFull(failure) {
+	if (hasChanged && failure == nil) || disk.IsFull(failure) {
 		h.prune()
 	}
 	if failure != nil {

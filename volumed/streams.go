@@ -110,7 +110,8 @@ func (d *Daemon) withPeer(ctx context.Context, peer replica.Peer, work func(repl
 
 var destructive = []volumepb.Operation{
 	volumepb.Operation_OPERATION_RESTORE, volumepb.Operation_OPERATION_IMPORT, volumepb.Operation_OPERATION_DISCARD,
-	volumepb.Operation_OPERATION_CONVERT, volumepb.Operation_OPERATION_FILL,
+	volumepb.Operation_OPERATION_CONVERT, volumepb.Operation_OPERATION_FILL, volumepb.Operation_OPERATION_DELETE,
+	volumepb.Operation_OPERATION_REPAIR,
 }
 
 // serve answers the requests of a peer or an operator.
@@ -233,6 +234,11 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 			return err
 		}
 		return g.do(ctx, func(ctx context.Context, w *worker) error { w.repair(ctx); return w.damage })
+	case volumepb.Operation_OPERATION_DELETE:
+		if err := g.daemon.mayDelete(); err != nil {
+			return err
+		}
+		return g.do(ctx, func(context.Context, *worker) error { return g.replica.Delete(id) })
 	case volumepb.Operation_OPERATION_DISCARD:
 		if err := g.daemon.mayDelete(); err != nil {
 			return err
@@ -277,7 +283,8 @@ func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error 
 	}
 
 	if err == nil {
-		err = w.withRepair(ctx, func() error { return w.replica.Stage(ctx, s) })
+		defer w.replica.Hold(s)()
+		err = w.withRepair(ctx, func() error { return w.stage(ctx, s) })
 	}
 	if err != nil {
 		return err
@@ -336,6 +343,13 @@ func (w *worker) whileStopped(ctx context.Context, work func() error) error {
 
 // replace makes tree the live directory.
 func (w *worker) replace(ctx context.Context, tree, operation string) error {
+	if w.opened {
+		bytes := int64(w.replica.Head().Summary().GetBytes())
+		if err := prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, "") }); err != nil {
+			return err
+		}
+	}
+
 	return w.whileStopped(ctx, func() error {
 		w.repaired = time.Time{}
 		w.users.update(func() { w.users.pristine = false })

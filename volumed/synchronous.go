@@ -103,6 +103,11 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 		return h.importArchive(ctx, conn, want)
 	case volumepb.Operation_OPERATION_FILL:
 		return h.fill(ctx, conn, q, want)
+	case volumepb.Operation_OPERATION_DELETE:
+		if err := h.daemon.mayDelete(); err != nil {
+			return err
+		}
+		return h.replica.Delete(id)
 	case volumepb.Operation_OPERATION_SCRUB:
 		if err := h.replica.Verify(ctx); err != nil {
 			return err
@@ -126,8 +131,10 @@ func (h *history) snapshot(ctx context.Context, stop bool, reason string) error 
 }
 
 func (h *history) capture(ctx context.Context, root, reason string) error {
-	err := h.replica.Capture(ctx, root, reason, func() error { return confirmReads(root) })
-	if isFull(err) {
+	err := h.replica.WithRoom(func() error {
+		return h.replica.Capture(ctx, root, reason, func() error { return confirmReads(root) })
+	})
+	if disk.IsFull(err) {
 		return disk.ErrFull
 	}
 	return err
@@ -148,6 +155,11 @@ func (h *history) restore(ctx context.Context, id cas.Hash, holder uint64, want 
 		return err
 	}
 	defer h.changed()
+	defer h.replica.Hold(s)()
+
+	if err := h.prepareRestore(ctx, s, want); err != nil {
+		return err
+	}
 
 	err = h.daemon.withMount(ctx, h.name, true, func(root string) error {
 		if err := h.capture(ctx, root, "before restore"); err != nil {
@@ -285,7 +297,7 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 
 	if err != nil {
 		_ = disk.RemoveAll(tree) // the holder tries again
-		if isFull(err) {
+		if disk.IsFull(err) {
 			return errors.New("the volume has no room for the new data beside its present data; raise its size=")
 		}
 		return err

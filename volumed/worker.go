@@ -13,8 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -47,6 +45,7 @@ type worker struct {
 	scrubbed   time.Time
 	damage     error
 	oversized  error
+	trimmer    trimmer
 	captured   time.Time // when the live directory last equalled the head; zero if this process has not checked
 	longPauses int       // consecutive snapshots that used more than half of the freeze limit
 }
@@ -116,6 +115,8 @@ func (w *worker) begin() bool {
 	}
 
 	w.replica.Store.Reserve = w.daemon.policy.Load().Reserve
+	w.replica.Committed = cas.HashOf(w.want.Committed)
+	w.replica.Undeletable = w.daemon.mayDelete() != nil
 	w.replica.Protect = w.want.Protect
 	w.replica.HistoryHours = int(min(cmp.Or(w.want.HistoryHours, math.MaxUint32), workload.VolumeHistoryMax))
 	return w.daemon.ctx.Err() == nil && !w.status.Absent
@@ -226,7 +227,7 @@ func (w *worker) open() error {
 	unpacks := !w.replica.HasLive()
 	err := w.usingReserve(func() error {
 		return w.withRepair(w.ctx, func() error {
-			return w.replica.Own(w.ctx, w.want.Epoch, w.want.Owner, w.want.Create)
+			return w.replica.WithRoom(func() error { return w.replica.Own(w.ctx, w.want.Epoch, w.want.Owner, w.want.Create) })
 		})
 	})
 	if err != nil {
@@ -292,9 +293,13 @@ func (w *worker) freeze(ctx context.Context) (context.Context, func() error, err
 
 func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) error {
 	w.users.beginCapture()
-	capture, err := w.replica.Snapshot(ctx, freeze, reason)
+	var capture *snapshot.Capture
+	err := w.replica.WithRoom(func() (err error) {
+		capture, err = w.replica.Snapshot(ctx, freeze, reason)
+		return err
+	})
 	if err != nil {
-		if isFull(err) {
+		if disk.IsFull(err) {
 			err = disk.ErrFull
 		}
 		w.pruned = cas.Hash{} // gives the space of the unfinished snapshot back
@@ -337,16 +342,8 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 func (w *worker) follow() error {
 	target := cas.HashOf(w.want.Target)
 	if head := w.replica.Head(); target != (cas.Hash{}) && (head == nil || head.ID != target) {
-		err := w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer replica.Peer) error {
-			if err := w.replica.Follow(w.ctx, peer, target); err != nil {
-				return err
-			}
-			// The owner commits the snapshot when it hears of it, which must not wait for the history.
-			w.publish()
-			w.missed, _ = w.replica.MissedHistory(peer) // asked again with the next snapshot
-			return nil
-		})
-		if isFull(err) { // parts of superseded snapshots may be what fills the disk
+		err := w.replica.WithRoom(func() error { return w.copyHead(target) })
+		if disk.IsFull(err) { // parts of superseded snapshots may be what fills the disk
 			err = cmp.Or(w.prune(), disk.ErrFull)
 		}
 
@@ -373,6 +370,19 @@ func (w *worker) follow() error {
 	return w.withRepair(w.ctx, func() error { return w.replica.Stage(w.ctx, w.replica.Head()) })
 }
 
+func (w *worker) copyHead(target cas.Hash) error {
+	return w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer replica.Peer) error {
+		if err := w.replica.Follow(w.ctx, peer, target); err != nil {
+			return err
+		}
+
+		// The owner commits the snapshot when it hears of it, which must not wait for the history.
+		w.publish()
+		w.missed, _ = w.replica.MissedHistory(peer) // asked again with the next snapshot
+		return nil
+	})
+}
+
 // copyHistory copies one older snapshot, so that a new head never waits for more than that. After a failure, the rest
 // waits for the next head.
 func (w *worker) copyHistory() {
@@ -387,6 +397,9 @@ func (w *worker) copyHistory() {
 	})
 	if err != nil {
 		w.missed = nil
+	}
+	if disk.IsFull(err) {
+		w.pruned = cas.Hash{} // gives the space of the unfinished copy back
 	}
 }
 
@@ -441,8 +454,6 @@ func (w *worker) repair(ctx context.Context) {
 	w.faults, w.repaired = w.replica.Store.Faults.Load(), time.Now()
 }
 
-func isFull(err error) bool { return errors.Is(err, disk.ErrFull) || errors.Is(err, unix.ENOSPC) }
-
 // prune applies the snapshot retention limit. If no workload specifies one, it uses the maximum.
 func (w *worker) prune() error {
 	return w.replica.Prune(int(cmp.Or(w.want.Keep, math.MaxUint8)), cas.HashOf(w.want.Committed))
@@ -465,6 +476,8 @@ func (w *worker) maintain() {
 			slog.Warn("cannot prune snapshots", "volume", w.name, "error", err)
 		}
 	}
+
+	w.trimmer.run(w.replica, w.name)
 
 	newFaults := w.faults != w.replica.Store.Faults.Load()
 	retryDue := w.damage != nil && time.Since(w.repaired) > repairInterval

@@ -33,7 +33,7 @@ func Command(a *client.App) *cobra.Command {
 	command.AddCommand(listCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
 		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
-		volumeReleaseCommand(a))
+		volumeReleaseCommand(a), volumeUsageCommand(a), volumeRemoveSnapshotCommand(a))
 
 	return command
 }

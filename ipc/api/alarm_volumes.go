@@ -6,6 +6,10 @@ var (
 		"Snapshots are overdue, so a failover would lose more writes than planned.",
 		"Check the replicas in `colloid volumes`.")
 
+	AlarmVolumeCannotGrow = defineAlarm("volume-cannot-grow",
+		"A synchronous volume should be larger, but a host with a replica has no room for that or does not answer.",
+		"Free space on that host; `colloid volume df` shows what takes it.")
+
 	AlarmVolumeCannotTakeOver = defineAlarm("volume-cannot-take-over",
 		"A cell has a replica, but could not mount it.",
 		"Repair the host, or drain it.")
@@ -18,9 +22,21 @@ var (
 		"A cell has writes that the volume's owner lacks.",
 		"Inspect them, and keep or discard them as the alarm's hint describes.")
 
+	AlarmVolumeCouldBeSync = defineAlarm("volume-could-be-sync",
+		"A volume would lose its latest writes in a failover, although the cluster could now make it synchronous.",
+		"Run `colloid volume convert`, or say `replication snapshot` to keep it as it is.")
+
+	AlarmVolumeDamaged = defineAlarm("volume-damaged",
+		"The file system of a synchronous volume has errors, and may be read-only.",
+		"Run `colloid volume fsck`.")
+
 	AlarmVolumeDegraded = defineAlarm("volume-degraded",
 		"A volume has fewer healthy replicas than it should.",
 		"Bring the missing cell back, or add a spare one.")
+
+	AlarmVolumeFull = defineAlarm("volume-full",
+		"A synchronous volume has used at least 90 % of its blocks or inodes.",
+		"Delete files, or raise `size=`.")
 
 	AlarmVolumeHistoryGap = defineAlarm("volume-history-gap",
 		"A snapshot of a synchronous volume has failed.",

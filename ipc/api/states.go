@@ -81,7 +81,8 @@ const (
 	VolumeMoving      VolumeState = "moving"
 	VolumeConverting  VolumeState = "converting"
 	VolumeDegraded    VolumeState = "degraded"
-	VolumeBehind      VolumeState = "behind" // its snapshots are overdue
+	VolumeBehind      VolumeState = "behind"  // its snapshots are overdue
+	VolumeDamaged     VolumeState = "damaged" // its file system has errors
 	VolumeConflict    VolumeState = "conflict"
 	VolumeFailover    VolumeState = "failover"    // the owner is down and will be replaced
 	VolumeUnavailable VolumeState = "unavailable" // it cannot get an owner by itself

@@ -147,4 +147,6 @@ type VolumeReplica struct {
 	HasData   bool           `json:"has_data"`
 	Branches  int            `json:"branches,omitempty"`
 	Problem   string         `json:"problem,omitempty"`
+	// ReservedBytes is the disk space that the replica of a synchronous volume takes, with its log.
+	ReservedBytes uint64 `json:"reserved_bytes,omitempty"`
 }

@@ -99,6 +99,9 @@ const (
 	Operation_OPERATION_OFFER    Operation = 42 // announces that a cell has snapshots of a synchronous volume to copy
 	Operation_OPERATION_LIST     Operation = 43 // returns the volumes that exist in the group
 	Operation_OPERATION_FILL     Operation = 44 // adds a volume that does not exist; followed by an archive of it, as for IMPORT
+	Operation_OPERATION_DELETE   Operation = 60 // deletes a snapshot
+	Operation_OPERATION_CHECK    Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the replies
+	Operation_OPERATION_REPAIR   Operation = 62 // like CHECK, but stops the instances, saves a copy of the device and repairs it
 )
 
 // Enum value maps for Operation.
@@ -120,6 +123,9 @@ var (
 		42: "OPERATION_OFFER",
 		43: "OPERATION_LIST",
 		44: "OPERATION_FILL",
+		60: "OPERATION_DELETE",
+		61: "OPERATION_CHECK",
+		62: "OPERATION_REPAIR",
 	}
 	Operation_value = map[string]int32{
 		"OPERATION_UNKNOWN":  0,
@@ -138,6 +144,9 @@ var (
 		"OPERATION_OFFER":    42,
 		"OPERATION_LIST":     43,
 		"OPERATION_FILL":     44,
+		"OPERATION_DELETE":   60,
+		"OPERATION_CHECK":    61,
+		"OPERATION_REPAIR":   62,
 	}
 )
 
@@ -639,7 +648,7 @@ type Connect struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tag           uint64                 `protobuf:"varint,1,opt,name=tag,proto3" json:"tag,omitempty"`
 	Dial          uint64                 `protobuf:"varint,2,opt,name=dial,proto3" json:"dial,omitempty"`             // the Dial that it answers, or 0 for an incoming stream
-	Restricted    bool                   `protobuf:"varint,3,opt,name=restricted,proto3" json:"restricted,omitempty"` // refuse RESTORE, IMPORT, CONVERT, FILL and DISCARD
+	Restricted    bool                   `protobuf:"varint,3,opt,name=restricted,proto3" json:"restricted,omitempty"` // refuse the operations that overwrite or delete data
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1621,11 +1630,13 @@ type Request struct {
 	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Snapshot      []byte                 `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`               // RESTORE, CONVERT, OFFER: the cell that has the snapshot
-	Automatic     bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`      // SNAPSHOT: retain it like a scheduled one
-	Stop          bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
-	Synchronous   bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"` // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
-	Volume        string                 `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`            // FILL: its name; data holds a fingerprint of its source, which LIST returns
+	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`                   // RESTORE, CONVERT, OFFER: the cell that has the snapshot
+	Automatic     bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`          // SNAPSHOT: retain it like a scheduled one
+	Stop          bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                    // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
+	Synchronous   bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"`     // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
+	Volume        string                 `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`                // FILL: its name; data holds a fingerprint of its source, which LIST returns
+	Usage         bool                   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
+	NoUndo        bool                   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR: save no copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1723,18 +1734,39 @@ func (x *Request) GetVolume() string {
 	return ""
 }
 
+func (x *Request) GetUsage() bool {
+	if x != nil {
+		return x.Usage
+	}
+	return false
+}
+
+func (x *Request) GetNoUndo() bool {
+	if x != nil {
+		return x.NoUndo
+	}
+	return false
+}
+
 // Reply answers a Request. The last reply has done set.
 type Reply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Done          bool                   `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`
-	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
-	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
-	Progress      uint64                 `protobuf:"varint,4,opt,name=progress,proto3" json:"progress,omitempty"` // bytes
-	Total         uint64                 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
-	Snapshots     []*Summary             `protobuf:"bytes,6,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	Notes         []*Note                `protobuf:"bytes,7,rep,name=notes,proto3" json:"notes,omitempty"`
-	Restricted    bool                   `protobuf:"varint,20,opt,name=restricted,proto3" json:"restricted,omitempty"`                                                                    // see Connect
-	Volumes       map[string][]byte      `protobuf:"bytes,41,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // LIST: by name, the fingerprint with which each was filled, if it was
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Done       bool                   `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`
+	Error      string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	Data       []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	Progress   uint64                 `protobuf:"varint,4,opt,name=progress,proto3" json:"progress,omitempty"` // bytes
+	Total      uint64                 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
+	Snapshots  []*Summary             `protobuf:"bytes,6,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	Notes      []*Note                `protobuf:"bytes,7,rep,name=notes,proto3" json:"notes,omitempty"`
+	Restricted bool                   `protobuf:"varint,20,opt,name=restricted,proto3" json:"restricted,omitempty"`                                                                    // see Connect
+	Volumes    map[string][]byte      `protobuf:"bytes,41,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // LIST: by name, the fingerprint with which each was filled, if it was
+	// HISTORY: the first 8 bytes of the IDs of the snapshots that an operator has deleted, and of those for which the cell
+	// has no room.
+	Deleted       []byte `protobuf:"bytes,60,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Evicted       []byte `protobuf:"bytes,61,opt,name=evicted,proto3" json:"evicted,omitempty"`
+	Usage         *Usage `protobuf:"bytes,62,opt,name=usage,proto3" json:"usage,omitempty"`
+	Clean         bool   `protobuf:"varint,63,opt,name=clean,proto3" json:"clean,omitempty"` // CHECK, REPAIR: the file system is consistent
+	Copy          string `protobuf:"bytes,64,opt,name=copy,proto3" json:"copy,omitempty"`    // REPAIR: the path of the device's copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1832,6 +1864,102 @@ func (x *Reply) GetVolumes() map[string][]byte {
 	return nil
 }
 
+func (x *Reply) GetDeleted() []byte {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
+func (x *Reply) GetEvicted() []byte {
+	if x != nil {
+		return x.Evicted
+	}
+	return nil
+}
+
+func (x *Reply) GetUsage() *Usage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+func (x *Reply) GetClean() bool {
+	if x != nil {
+		return x.Clean
+	}
+	return false
+}
+
+func (x *Reply) GetCopy() string {
+	if x != nil {
+		return x.Copy
+	}
+	return ""
+}
+
+// Usage is the disk space of a group on one cell, in bytes.
+type Usage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Snapshots     uint64                 `protobuf:"varint,1,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
+	DiskFree      uint64                 `protobuf:"varint,2,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
+	DiskSize      uint64                 `protobuf:"varint,3,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Usage) Reset() {
+	*x = Usage{}
+	mi := &file_volume_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Usage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Usage) ProtoMessage() {}
+
+func (x *Usage) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Usage.ProtoReflect.Descriptor instead.
+func (*Usage) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *Usage) GetSnapshots() uint64 {
+	if x != nil {
+		return x.Snapshots
+	}
+	return 0
+}
+
+func (x *Usage) GetDiskFree() uint64 {
+	if x != nil {
+		return x.DiskFree
+	}
+	return 0
+}
+
+func (x *Usage) GetDiskSize() uint64 {
+	if x != nil {
+		return x.DiskSize
+	}
+	return 0
+}
+
 // Note is an event in the history of a group on one cell.
 type Note struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1844,7 +1972,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1984,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1997,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{17}
+	return file_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Note) GetTime() int64 {
@@ -2024,7 +2152,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\x88\x02\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xb7\x02\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -2034,7 +2162,9 @@ const file_volume_proto_rawDesc = "" +
 	"\tautomatic\x18\x06 \x01(\bR\tautomatic\x12\x12\n" +
 	"\x04stop\x18\a \x01(\bR\x04stop\x12 \n" +
 	"\vsynchronous\x18( \x01(\bR\vsynchronous\x12\x16\n" +
-	"\x06volume\x18) \x01(\tR\x06volume\"\xf4\x02\n" +
+	"\x06volume\x18) \x01(\tR\x06volume\x12\x14\n" +
+	"\x05usage\x18< \x01(\bR\x05usage\x12\x17\n" +
+	"\ano_undo\x18= \x01(\bR\x06noUndo\"\xff\x03\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
@@ -2046,10 +2176,19 @@ const file_volume_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18\x14 \x01(\bR\n" +
 	"restricted\x12<\n" +
-	"\avolumes\x18) \x03(\v2\".colloid.volume.Reply.VolumesEntryR\avolumes\x1a:\n" +
+	"\avolumes\x18) \x03(\v2\".colloid.volume.Reply.VolumesEntryR\avolumes\x12\x18\n" +
+	"\adeleted\x18< \x01(\fR\adeleted\x12\x18\n" +
+	"\aevicted\x18= \x01(\fR\aevicted\x12+\n" +
+	"\x05usage\x18> \x01(\v2\x15.colloid.volume.UsageR\x05usage\x12\x14\n" +
+	"\x05clean\x18? \x01(\bR\x05clean\x12\x12\n" +
+	"\x04copy\x18@ \x01(\tR\x04copy\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"N\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"_\n" +
+	"\x05Usage\x12\x1c\n" +
+	"\tsnapshots\x18\x01 \x01(\x04R\tsnapshots\x12\x1b\n" +
+	"\tdisk_free\x18\x02 \x01(\x04R\bdiskFree\x12\x1b\n" +
+	"\tdisk_size\x18\x03 \x01(\x04R\bdiskSize\"N\n" +
 	"\x04Note\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x1e\n" +
@@ -2062,7 +2201,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\xeb\x02\n" +
+	"\vROLE_DELETE\x10\x05*\xac\x03\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -2080,7 +2219,10 @@ const file_volume_proto_rawDesc = "" +
 	"\x11OPERATION_CONVERT\x10)\x12\x13\n" +
 	"\x0fOPERATION_OFFER\x10*\x12\x12\n" +
 	"\x0eOPERATION_LIST\x10+\x12\x12\n" +
-	"\x0eOPERATION_FILL\x10,B\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
+	"\x0eOPERATION_FILL\x10,\x12\x14\n" +
+	"\x10OPERATION_DELETE\x10<\x12\x13\n" +
+	"\x0fOPERATION_CHECK\x10=\x12\x14\n" +
+	"\x10OPERATION_REPAIR\x10>B\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
 
 var (
 	file_volume_proto_rawDescOnce sync.Once
@@ -2095,7 +2237,7 @@ func file_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_volume_proto_goTypes = []any{
 	(Role)(0),             // 0: colloid.volume.Role
 	(Operation)(0),        // 1: colloid.volume.Operation
@@ -2116,16 +2258,17 @@ var file_volume_proto_goTypes = []any{
 	(*Live)(nil),          // 16: colloid.volume.Live
 	(*Request)(nil),       // 17: colloid.volume.Request
 	(*Reply)(nil),         // 18: colloid.volume.Reply
-	(*Note)(nil),          // 19: colloid.volume.Note
-	nil,                   // 20: colloid.volume.Desired.LimitsEntry
-	nil,                   // 21: colloid.volume.Reply.VolumesEntry
+	(*Usage)(nil),         // 19: colloid.volume.Usage
+	(*Note)(nil),          // 20: colloid.volume.Note
+	nil,                   // 21: colloid.volume.Desired.LimitsEntry
+	nil,                   // 22: colloid.volume.Reply.VolumesEntry
 }
 var file_volume_proto_depIdxs = []int32{
 	3,  // 0: colloid.volume.Command.desired:type_name -> colloid.volume.Desired
 	6,  // 1: colloid.volume.Command.connect:type_name -> colloid.volume.Connect
 	4,  // 2: colloid.volume.Command.history:type_name -> colloid.volume.History
 	0,  // 3: colloid.volume.Desired.role:type_name -> colloid.volume.Role
-	20, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
+	21, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
 	0,  // 5: colloid.volume.History.role:type_name -> colloid.volume.Role
 	8,  // 6: colloid.volume.Event.host:type_name -> colloid.volume.Host
 	10, // 7: colloid.volume.Event.status:type_name -> colloid.volume.Status
@@ -2136,13 +2279,14 @@ var file_volume_proto_depIdxs = []int32{
 	15, // 12: colloid.volume.Entry.xattrs:type_name -> colloid.volume.Xattr
 	1,  // 13: colloid.volume.Request.operation:type_name -> colloid.volume.Operation
 	11, // 14: colloid.volume.Reply.snapshots:type_name -> colloid.volume.Summary
-	19, // 15: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
-	21, // 16: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	20, // 15: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
+	22, // 16: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
+	19, // 17: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_volume_proto_init() }
@@ -2167,7 +2311,7 @@ func file_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_volume_proto_rawDesc), len(file_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -257,10 +257,16 @@ type Marks map[[8]byte]struct{}
 // Add marks a chunk as referenced.
 func (m Marks) Add(h Hash) { m[[8]byte(h[:])] = struct{}{} }
 
+// Has reports whether a chunk is marked.
+func (m Marks) Has(h Hash) bool {
+	_, marked := m[[8]byte(h[:])]
+	return marked
+}
+
 // Sweep deletes all chunks that are not marked.
 func (s *Store) Sweep(marks Marks) error {
 	return s.Each(func(h Hash) error {
-		if _, marked := marks[[8]byte(h[:])]; marked {
+		if marks.Has(h) {
 			return nil
 		}
 		disk.Step()

@@ -14,6 +14,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/diskbudget"
 )
 
 // Step is called between the steps of each operation that must survive a crash. Tests replace it to kill the process.
@@ -170,19 +172,26 @@ func ReadRecord(path string) ([]byte, error) {
 // ErrFull reports that a write would use up the reserved free space.
 var ErrFull = errors.New("the disk is full")
 
-// CheckSpace returns ErrFull unless writing size bytes below path leaves reserve bytes free. A negative reserve selects
-// the default: 5% of the file system plus 256 MiB, but at most 10%.
+// IsFull reports whether an operation has failed for lack of space.
+func IsFull(err error) bool { return errors.Is(err, ErrFull) || errors.Is(err, unix.ENOSPC) }
+
+// Reserve returns the bytes that snapshots leave free on a disk. A negative setting selects the default.
+func Reserve(d diskbudget.Disk, setting int64) int64 {
+	if setting < 0 {
+		return diskbudget.Snapshots.Of(d.Total)
+	}
+	return setting
+}
+
+// CheckSpace returns ErrFull unless writing size bytes below path leaves the reserve free. See Reserve.
 func CheckSpace(path string, size, reserve int64) error {
-	var stat unix.Statfs_t
-	if err := unix.Statfs(path, &stat); err != nil {
-		return &fs.PathError{Op: "statfs", Path: path, Err: err}
+	d, err := diskbudget.Measure(path)
+	if err != nil {
+		return err
 	}
 
-	total, free := int64(stat.Blocks)*stat.Bsize, int64(stat.Bavail)*stat.Bsize
-	if reserve < 0 {
-		reserve = min(total/20+256<<20, total/10)
-	}
-	if total > 0 && free-reserve < size {
+	reserve = Reserve(d, reserve)
+	if d.Total > 0 && d.Free-reserve < size {
 		return fmt.Errorf("%w (%d MiB must stay free)", ErrFull, reserve>>20)
 	}
 

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"os"
 	"slices"
@@ -13,6 +14,7 @@ import (
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
 	"colloid.net/volumed/snapshot"
 )
 
@@ -98,21 +100,26 @@ func (r *Replica) PruneHistory(keep int) error {
 }
 
 // compare returns the snapshots worth keeping that only a peer has, newest first, and whether the peer lacks any.
-func (r *Replica) compare(peer Peer, keep int) (missing []cas.Hash, peerLacks bool, err error) {
+func (r *Replica) compare(peer Peer, keep int) (missing []*volumepb.Summary, peerLacks bool, err error) {
 	reply, err := peer.call(volumepb.Operation_OPERATION_HISTORY, nil)
 	if err != nil {
 		return nil, false, err
 	}
 
-	wanted := r.retained(keep, r.History().Snapshots, reply.Snapshots)
-	for _, summary := range reply.Snapshots {
+	r.followDeletions(reply)
+	own := r.History()
+	theirs := slices.DeleteFunc(reply.Snapshots, func(s *volumepb.Summary) bool { return r.deleted.has(cas.HashOf(s.Id)) })
+
+	wanted := r.retained(keep, own.Snapshots, theirs)
+	for _, summary := range theirs {
 		id := cas.HashOf(summary.Id)
-		if wanted[id] && r.find(id) == nil {
-			missing = append(missing, id)
+		if wanted[id] && r.find(id) == nil && !refuses(own, id) {
+			missing = append(missing, summary)
 		}
 		delete(wanted, id)
 	}
 
+	maps.DeleteFunc(wanted, func(id cas.Hash, _ bool) bool { return refuses(reply, id) })
 	return missing, len(wanted) > 0, nil
 }
 
@@ -126,12 +133,33 @@ func (r *Replica) PeerLacks(peer Peer, keep int) (bool, error) {
 // PeerLacks.
 func (r *Replica) CopyHistory(peer Peer, keep int) (peerLacks bool, err error) {
 	missing, peerLacks, err := r.compare(peer, keep)
-	for _, id := range missing {
+	for _, summary := range missing {
+		id := cas.HashOf(summary.Id)
+		isOptional := !isManual(summary.Reason) && summary.Number < r.Head().Summary().GetNumber()
+		if isOptional && r.IsShort() {
+			r.decline(id)
+			continue
+		}
+
+		// A full disk leaves replies in the stream, so it ends the exchange.
+		failure := r.copySnapshot(peer, id)
+		if disk.IsFull(failure) && isOptional {
+			r.decline(id)
+			return peerLacks, cmp.Or(r.PruneHistory(keep), errDeclined)
+		}
+		if disk.IsFull(failure) {
+			return peerLacks, failure
+		}
+
 		// A snapshot that the peer cannot provide must not hold up the older ones.
-		err = cmp.Or(err, r.copySnapshot(peer, id))
+		err = cmp.Or(err, failure)
 	}
+
 	return peerLacks, err
 }
+
+// errDeclined is not disk.ErrFull, because no newer snapshot should be evicted for an older one.
+var errDeclined = errors.New("the disk has no room for an old snapshot")
 
 func (r *Replica) copySnapshot(peer Peer, id cas.Hash) error {
 	s, err := r.Fetch(peer, id)

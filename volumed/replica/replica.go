@@ -49,6 +49,10 @@ type Replica struct {
 	Protect bool
 	// HistoryHours is how far back Prune keeps hourly and daily snapshots.
 	HistoryHours int
+	// Committed is the snapshot that a failover would use. It is neither evicted nor deleted.
+	Committed cas.Hash
+	// Undeletable keeps a full disk and a peer's deletions from removing snapshots.
+	Undeletable bool
 
 	directory string
 	scanner   *snapshot.Scanner
@@ -57,12 +61,15 @@ type Replica struct {
 	isHistory bool   // see OpenHistory
 	staged    *snapshot.Unpacked
 	leftovers []os.DirEntry
+	held      *snapshot.Snapshot // see Hold
 
 	mutex     sync.Mutex
 	snapshots []*snapshot.Snapshot // newest first
 	successor *snapshot.Snapshot   // the owner's head when this replica retired; only its header is here
 	pins      map[cas.Hash]int
 	notes     []*volumepb.Note
+	deleted   tombstones // by an operator
+	evicted   tombstones // for lack of space
 }
 
 // Open opens or creates a replica.
@@ -101,6 +108,10 @@ func Open(directory string) (_ *Replica, err error) {
 	if raw, err := os.ReadFile(r.path("successor")); err == nil {
 		r.successor, _ = snapshot.ParseHeader(raw)
 	}
+
+	// Without these records, snapshots are at worst copied back.
+	r.deleted, _ = disk.ReadRecord(r.path(fileDeleted))
+	r.evicted, _ = disk.ReadRecord(r.path(fileEvicted))
 
 	return r, r.loadHeaders()
 }

@@ -47,7 +47,7 @@ func (r *Replica) History() *volumepb.Reply {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 
-	history := &volumepb.Reply{Notes: slices.Clone(r.notes)}
+	history := &volumepb.Reply{Notes: slices.Clone(r.notes), Deleted: r.deleted, Evicted: r.evicted}
 	for _, s := range r.snapshots {
 		summary := s.Summary()
 		summary.Branch = r.tip(s)
@@ -214,15 +214,29 @@ func (r *Replica) remove(selected func(*snapshot.Snapshot) bool) error {
 		return err
 	}
 
-	marks := cas.Marks{}
-	r.scanner.Mark(marks)
-	for _, s := range r.snapshots {
-		if err := r.chunks(s, func(h cas.Hash, _ []byte) error { marks.Add(h); return nil }); err != nil {
-			return fmt.Errorf("collect garbage: snapshot %.12s: %w", s.ID, err)
-		}
+	marks, err := r.mark(r.snapshots)
+	if err != nil {
+		return err
 	}
 
 	return r.Store.Sweep(marks)
+}
+
+// mark returns the chunks that some snapshots, the held one or the scanner refer to.
+func (r *Replica) mark(snapshots []*snapshot.Snapshot) (cas.Marks, error) {
+	if r.held != nil {
+		snapshots = append(slices.Clip(snapshots), r.held)
+	}
+
+	marks := cas.Marks{}
+	r.scanner.Mark(marks)
+	for _, s := range snapshots {
+		if err := r.chunks(s, func(h cas.Hash, _ []byte) error { marks.Add(h); return nil }); err != nil {
+			return nil, fmt.Errorf("collect garbage: snapshot %.12s: %w", s.ID, err)
+		}
+	}
+
+	return marks, nil
 }
 
 // chunks visits the chunks of a snapshot's manifest, with a nil path, and then those of its files.

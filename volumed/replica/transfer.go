@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"colloid.net/ipc/volumepb"
@@ -57,6 +58,9 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 	switch q.Operation {
 	case volumepb.Operation_OPERATION_HISTORY:
 		reply = r.History()
+		if q.Usage {
+			reply.Usage, err = r.usage()
+		}
 	case volumepb.Operation_OPERATION_HEADER, volumepb.Operation_OPERATION_EXPORT:
 		s, release, err := r.Pin(cas.HashOf(q.Snapshot))
 		if err != nil {
@@ -184,11 +188,17 @@ func (r *Replica) MissedHistory(peer Peer) (missed []cas.Hash, err error) {
 		return nil, err
 	}
 
+	r.followDeletions(history)
+	own := r.History()
 	timed := historyOf(history.Snapshots, r.HistoryHours)
 	for _, summary := range history.Snapshots {
 		id := cas.HashOf(summary.Id)
 		wanted := !summary.Branch && (timed[id] || summary.Reason != "")
-		if wanted && r.find(id) == nil {
+		switch {
+		case !wanted || r.find(id) != nil || refuses(own, id):
+		case r.IsShort() && !isManual(summary.Reason):
+			r.decline(id)
+		default:
 			missed = append(missed, id)
 		}
 	}
@@ -198,6 +208,10 @@ func (r *Replica) MissedHistory(peer Peer) (missed []cas.Hash, err error) {
 
 // CopyAncestor adds a peer's snapshot to the history, unless it is not an ancestor of the head.
 func (r *Replica) CopyAncestor(peer Peer, id cas.Hash) error {
+	if r.deleted.has(id) { // since MissedHistory listed it
+		return nil
+	}
+
 	older, err := r.Fetch(peer, id)
 	if err != nil {
 		return err
@@ -235,6 +249,7 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	}
 
 	unique := r.historyMissingFrom(theirs.Snapshots)
+	maps.DeleteFunc(unique, func(id cas.Hash, _ bool) bool { return refuses(theirs, id) })
 	err = r.remove(func(old *snapshot.Snapshot) bool { return !unique[old.ID] && (!r.diverged(old) || r.redundant(old)) })
 	if err == nil && len(unique) > 0 {
 		err = fmt.Errorf("the owner lacks %d older snapshots, so this cell keeps them until they expire", len(unique))

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/diskbudget"
 	"colloid.net/runnerd/image/archive"
 	"colloid.net/runnerd/image/manifest"
 )
@@ -22,7 +24,6 @@ import (
 const (
 	ImagesMax     = 4096
 	referencesMax = archive.NamesMax // names per image
-	floorMax      = 1 << 30
 	lockTimeout   = 10 * time.Second
 )
 
@@ -135,13 +136,13 @@ func lockFile(path string) (*os.File, error) {
 // room returns an error if free disk space is below the reserve.
 func (s *Store) room() error { return CheckSpace(s.directory, s.floor, 0) }
 
-// Floor returns the disk space in bytes that images must leave free: 1 GiB, or 5% of a small file system.
+// Floor returns the disk space in bytes that images must leave free.
 func Floor(directory string) uint64 {
-	var stat unix.Statfs_t
-	if unix.Statfs(directory, &stat) != nil {
-		return floorMax
+	disk, err := diskbudget.Measure(directory)
+	if err != nil {
+		disk.Total = math.MaxInt64
 	}
-	return min(floorMax, stat.Blocks*uint64(stat.Bsize)/20)
+	return uint64(diskbudget.Images.Of(disk.Total))
 }
 
 const noSpaceRemedy = "free some space, for instance with `colloid image prune`"

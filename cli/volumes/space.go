@@ -1,0 +1,160 @@
+package volumes
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/volumepb"
+	"github.com/spf13/cobra"
+)
+
+// replicaUsage is one entry in the output of "colloid volume df -o json".
+type replicaUsage struct {
+	Cell          string `json:"cell"`
+	Volume        string `json:"volume"`
+	UsedBytes     uint64 `json:"used_bytes"`
+	ReservedBytes uint64 `json:"reserved_bytes"`
+	Snapshots     int    `json:"snapshots"`
+	SnapshotBytes uint64 `json:"snapshot_bytes"`
+	DiskFreeBytes uint64 `json:"disk_free_bytes"`
+	DiskBytes     uint64 `json:"disk_bytes"`
+}
+
+func volumeUsageCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:   "df",
+		Short: "Show the disk space that volumes take on each cell",
+		Long: `USED is the size of a volume's files on that cell. RESERVED is what the replica of a synchronous volume takes,
+however little of it is used. HISTORY is what the snapshots take in addition; they share unchanged data. DISK FREE
+describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
+
+The exit status is 1 if a cell that is up does not answer.`,
+		Example: "  colloid volume df",
+		Args:    cobra.NoArgs,
+		RunE: func(command *cobra.Command, _ []string) error {
+			return a.With(func(s *client.Session) error { return showUsage(command.Context(), s, format) })
+		},
+	}
+
+	format.Register(command)
+	return command
+}
+
+func showUsage(ctx context.Context, s *client.Session, format client.OutputFormat) error {
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+
+	var result error
+	rows := []replicaUsage{}
+	for _, v := range status.Volumes {
+		c := &volumeClient{VolumeStatus: v, ctx: ctx, app: s.App, session: s, status: status}
+		for _, cell := range c.reachable() {
+			row, err := c.usageOn(cell)
+			if err != nil {
+				s.App.Talk("colloid: %v", err)
+				result = exit.Silent(exit.Failed)
+				continue
+			}
+			rows = append(rows, row)
+		}
+	}
+
+	slices.SortStableFunc(rows, func(a, b replicaUsage) int {
+		return cmp.Compare(client.CellName(status, a.Cell), client.CellName(status, b.Cell))
+	})
+	if format == client.FormatJSON {
+		return cmp.Or(s.App.PrintJSON(rows), result)
+	}
+
+	t := output.NewTable(s.App.Output, "CELL", "VOLUME", "USED", "RESERVED", "SNAPSHOTS", "HISTORY", "DISK FREE")
+	for _, r := range rows {
+		t.Row(client.CellName(status, r.Cell), r.Volume, volumeSize(r.UsedBytes), volumeSize(r.ReservedBytes),
+			strconv.Itoa(r.Snapshots), volumeSize(r.SnapshotBytes), volumeSize(r.DiskFreeBytes)+"/"+volumeSize(r.DiskBytes))
+	}
+
+	return cmp.Or(t.Flush(), result)
+}
+
+func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
+	reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY, Usage: true})
+	if err != nil {
+		return replicaUsage{}, err
+	}
+
+	row := replicaUsage{Cell: cell, Volume: c.Name, Snapshots: len(reply.Snapshots), SnapshotBytes: reply.Usage.GetSnapshots(),
+		DiskFreeBytes: reply.Usage.GetDiskFree(), DiskBytes: reply.Usage.GetDiskSize()}
+	if c.isSynchronous() || cell == c.Owner {
+		row.UsedBytes = c.Bytes
+	}
+	for _, r := range c.Replicas {
+		if r.Cell == cell {
+			row.ReservedBytes = r.ReservedBytes
+		}
+	}
+
+	return row, nil
+}
+
+func volumeRemoveSnapshotCommand(a *client.App) *cobra.Command {
+	return onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "rm-snapshot VOLUME SNAPSHOT...",
+		Short: "Delete snapshots from all cells",
+		Long: `Deletes snapshots, which frees the data that no other snapshot shares. This cannot be undone, and works on a full
+disk. A snapshot volume keeps the snapshot that a failover would need.
+
+A cell that is down deletes its copy after it has returned. In a cluster that requires signatures, run the command again
+for that.`,
+		Example: "  colloid volume rm-snapshot db 3f9a1c 77b0e2",
+		Args:    cobra.MinimumNArgs(2),
+	}), (*volumeClient).deleteSnapshots)
+}
+
+func (c *volumeClient) deleteSnapshots(prefixes []string) error {
+	var snapshots []*volumeSnapshot
+	for _, prefix := range prefixes {
+		s, err := c.findSnapshot(prefix)
+		if err != nil {
+			return err
+		}
+		if s.Branch {
+			return exit.Errorf(exit.Failed, "%s is a branch: see colloid volume resolve %s", s.ID, c.Name)
+		}
+		snapshots = append(snapshots, s)
+	}
+
+	// A cell that lacks a snapshot must learn of the deletion too, or it could still copy it.
+	cells := c.reachable()
+	for _, cell := range cells {
+		if err := c.authorize(cell); err != nil {
+			return err
+		}
+	}
+
+	for _, s := range snapshots {
+		if err := c.deleteSnapshot(s, cells); err != nil {
+			return err
+		}
+		c.app.Data("%s deleted", s.ID)
+	}
+
+	return nil
+}
+
+func (c *volumeClient) deleteSnapshot(s *volumeSnapshot, cells []string) (result error) {
+	for _, cell := range cells {
+		_, err := c.call(cell, "deleting "+s.ID, &volumepb.Request{Operation: volumepb.Operation_OPERATION_DELETE, Snapshot: s.summary.Id})
+		if err != nil && cell == c.Owner { // it comes first, and knows best whether the snapshot is needed
+			return err
+		}
+		result = cmp.Or(result, err)
+	}
+	return result
+}

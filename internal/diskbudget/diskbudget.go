@@ -1,0 +1,48 @@
+// Package diskbudget sets the order in which the users of a host's disk give way as it fills.
+//
+// The daemons run as separate users and share no ledger. Each compares the free space with its own floor, and frees or
+// refuses only its own files. The floors are ordered, so what is cheapest to lose goes first. Live data never goes.
+package diskbudget
+
+import (
+	"io/fs"
+
+	"golang.org/x/sys/unix"
+)
+
+// Floor is an amount of free space: a share of a small disk, or a fixed amount of a large one.
+type Floor struct{ percent, limit int64 }
+
+// The floors, in the order in which a filling disk reaches them. The rest is left to the daemons' own state.
+var (
+	// Caches is where unused images are removed.
+	Caches = Floor{15, 10 << 30}
+	// History is where old automatic snapshots are removed, and no longer copied from other cells.
+	History = Floor{12, 8 << 30}
+	// Snapshots is where no new snapshot is stored.
+	Snapshots = Floor{8, 4 << 30}
+	// Volumes is where synchronous volumes stop growing.
+	Volumes = Floor{6, 2 << 30}
+	// Images is where no image is fetched.
+	Images = Floor{5, 1 << 30}
+)
+
+// Of returns the floor in bytes for a disk of total bytes.
+func (f Floor) Of(total int64) int64 { return min(total/100*f.percent, f.limit) }
+
+// Disk describes a file system in bytes. Free excludes the blocks that only root may use.
+type Disk struct{ Free, Total int64 }
+
+// Measure describes the file system that holds path.
+func Measure(path string) (Disk, error) {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(path, &stat); err != nil {
+		return Disk{}, &fs.PathError{Op: "statfs", Path: path, Err: err}
+	}
+
+	blockSize := int64(stat.Bsize)
+	return Disk{Free: int64(stat.Bavail) * blockSize, Total: int64(stat.Blocks) * blockSize}, nil
+}
+
+// Room returns the free bytes above a floor. It is negative below the floor.
+func (d Disk) Room(f Floor) int64 { return d.Free - f.Of(d.Total) }

@@ -1,0 +1,102 @@
+package replica
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/snapshot"
+)
+
+// tombstones name snapshots that must not be copied back from a peer. They are the concatenated prefixes of their IDs,
+// oldest first. A value is never changed in place.
+type tombstones []byte
+
+const (
+	tombstoneSize = 8
+	tombstonesMax = disk.RecordMax / tombstoneSize
+
+	fileDeleted = "deleted"
+	fileEvicted = "evicted"
+)
+
+func (t tombstones) has(id cas.Hash) bool {
+	for prefix := range slices.Chunk(t, tombstoneSize) {
+		if bytes.Equal(prefix, id[:tombstoneSize]) {
+			return true
+		}
+	}
+	return false
+}
+
+// with adds snapshots, and drops the oldest tombstones beyond the limit.
+func (t tombstones) with(ids ...cas.Hash) tombstones {
+	for _, id := range ids {
+		if !t.has(id) {
+			t = append(slices.Clip(t), id[:tombstoneSize]...)
+		}
+	}
+	return t[max(0, len(t)-tombstonesMax*tombstoneSize):]
+}
+
+// refuses reports whether the replica with a history would not copy a snapshot.
+func refuses(history *volumepb.Reply, id cas.Hash) bool {
+	return tombstones(history.Deleted).has(id) || tombstones(history.Evicted).has(id)
+}
+
+// decline records that this cell has no room for snapshots.
+func (r *Replica) decline(ids ...cas.Hash) {
+	r.mutex.Lock()
+	r.evicted = r.evicted.with(ids...)
+	r.mutex.Unlock()
+	_ = disk.WriteRecord(r.path(fileEvicted), r.evicted) // at worst they are copied and evicted again after a restart
+}
+
+// checkDeletable fails for a snapshot on which a volume's data depends.
+func (r *Replica) checkDeletable(s *snapshot.Snapshot) error {
+	switch {
+	case s == nil || r.isHistory:
+		return nil
+	case r.diverged(s):
+		return fmt.Errorf("%.12s is a branch: use `colloid volume resolve`", s.ID)
+	case s == r.snapshots[0] || s.ID == r.Committed:
+		return fmt.Errorf("a failover would need snapshot %.12s: try again once a newer one is committed", s.ID)
+	}
+	return nil
+}
+
+// Delete deletes a snapshot for good, whether this cell has it or not. Peers follow when they next read the history.
+func (r *Replica) Delete(id cas.Hash) error {
+	if err := r.checkDeletable(r.find(id)); err != nil {
+		return err
+	}
+
+	// The files go first, because a full disk has no room for the tombstone.
+	err := r.remove(func(s *snapshot.Snapshot) bool { return s.ID == id })
+	if r.find(id) != nil {
+		return fmt.Errorf("snapshot %.12s is being read: try again", id)
+	}
+
+	r.mutex.Lock()
+	r.deleted = r.deleted.with(id)
+	r.mutex.Unlock()
+	r.Note("deleted snapshot %.12s", id)
+	return errors.Join(err, disk.WriteRecord(r.path(fileDeleted), r.deleted))
+}
+
+// followDeletions deletes the snapshots that an operator has deleted on a peer, unless peers are not trusted with that.
+func (r *Replica) followDeletions(history *volumepb.Reply) {
+	if r.Protect || r.Undeletable {
+		return
+	}
+
+	for _, s := range r.snapshots {
+		if tombstones(history.Deleted).has(s.ID) {
+			_ = r.Delete(s.ID) // one that is still needed goes after a later exchange
+		}
+	}
+}

@@ -1,0 +1,154 @@
+package replica
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"colloid.net/internal/diskbudget"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/snapshot"
+)
+
+// negligibleShare is the divisor of the history's floor below which evicting a volume's snapshots would not help the disk.
+const negligibleShare = 100
+
+// historyRoom returns the free bytes above the floor of old snapshots, and that floor. Both are 0 if they are unknown.
+func (r *Replica) historyRoom() (room, floor int64) {
+	d, err := diskbudget.Measure(r.directory)
+	if err != nil {
+		return 0, 0
+	}
+
+	// The floor keeps its distance from a reserve that host policy sets.
+	floor = diskbudget.History.Of(d.Total) - diskbudget.Snapshots.Of(d.Total) + disk.Reserve(d, r.Store.Reserve)
+	return d.Free - floor, floor
+}
+
+// IsShort reports whether the disk is so full that old automatic snapshots give way.
+func (r *Replica) IsShort() bool {
+	room, _ := r.historyRoom()
+	return room < 0
+}
+
+// Hold protects the chunks of a snapshot that was fetched, but not added, until release is called.
+func (r *Replica) Hold(s *snapshot.Snapshot) (release func()) {
+	r.held = s
+	return func() { r.held = nil }
+}
+
+// Evictable returns the snapshots that may give way on a full disk, oldest first, and the bytes that only they take.
+// Those are the automatic ones, except the newest, the committed one, branches, and any that is pinned or protected. It
+// returns none if they are too small to matter, so that a large volume does not cost the small ones their history.
+func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
+	if r.Undeletable {
+		return nil, 0
+	}
+
+	protected := r.protected(time.Now())
+	var kept []*snapshot.Snapshot
+	r.mutex.Lock()
+	for i, s := range slices.Backward(r.snapshots) {
+		isNeeded := i == 0 || s.ID == r.Committed || r.pins[s.ID] > 0
+		if isNeeded || isManual(s.Reason) || r.diverged(s) || protected[s.ID] {
+			kept = append(kept, s)
+		} else {
+			ids = append(ids, s.ID)
+		}
+	}
+	r.mutex.Unlock()
+	if len(ids) == 0 {
+		return nil, 0
+	}
+
+	marks, err := r.mark(kept)
+	if err != nil {
+		return nil, 0 // no chunk can be collected until the damage is repaired
+	}
+
+	for _, id := range ids {
+		// The chunks that a damaged list of files hides are freed too, but not counted.
+		_ = r.chunks(r.find(id), func(h cas.Hash, _ []byte) error {
+			if !marks.Has(h) {
+				marks.Add(h)
+				bytes += r.chunkSize(h)
+			}
+			return nil
+		})
+	}
+
+	if _, floor := r.historyRoom(); bytes <= floor/negligibleShare {
+		return nil, 0
+	}
+	return ids, bytes
+}
+
+// chunkSize returns 0 for a chunk that is missing.
+func (r *Replica) chunkSize(h cas.Hash) int64 {
+	info, err := os.Stat(r.Store.Path(h))
+	if err != nil {
+		return 0
+	}
+	return snapshot.WholeBlocks(info.Size())
+}
+
+// evict removes snapshots from this cell only. Cells that have the room keep theirs.
+func (r *Replica) evict(ids ...cas.Hash) error {
+	err := r.remove(func(s *snapshot.Snapshot) bool { return slices.Contains(ids, s.ID) })
+	r.decline(ids...)
+	r.Note("removed old automatic snapshots, because the disk is short of space")
+	return err
+}
+
+// Trim evicts the oldest snapshots for as long as the disk is short of space.
+func (r *Replica) Trim() error {
+	if !r.IsShort() {
+		return nil
+	}
+
+	ids, _ := r.Evictable()
+	for ; len(ids) > 0 && r.IsShort(); ids = ids[1:] {
+		if err := r.evict(ids[0]); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// WithRoom runs work. If that fills the disk, it evicts snapshots and runs it again, until none is left to evict. An
+// attempt can read a whole volume, so each round evicts twice as many.
+func (r *Replica) WithRoom(work func() error) error {
+	for count := 1; ; count *= 2 {
+		err := work()
+		if !disk.IsFull(err) {
+			return err
+		}
+
+		ids, _ := r.Evictable()
+		if len(ids) == 0 {
+			return err
+		}
+		if failure := r.evict(ids[:min(count, len(ids))]...); failure != nil {
+			return errors.Join(err, failure)
+		}
+	}
+}
+
+// usage measures the snapshots and their disk. It may be called from any goroutine.
+func (r *Replica) usage() (*volumepb.Usage, error) {
+	d, err := diskbudget.Measure(r.directory)
+	if err != nil {
+		return nil, err
+	}
+
+	usage := &volumepb.Usage{DiskFree: uint64(d.Free), DiskSize: uint64(d.Total)}
+	err = r.Store.Each(func(h cas.Hash) error {
+		usage.Snapshots += uint64(r.chunkSize(h))
+		return nil
+	})
+	return usage, err
+}

@@ -1,0 +1,137 @@
+package replica
+
+import (
+	"crypto/rand"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/volumed/disk"
+)
+
+// smallHistory returns a history on a disk that holds six snapshots of captureTable above the default reserve. The disk
+// is attached to no directory, so it cannot outlive the test.
+func smallHistory(t *testing.T) *Replica {
+	testenv.Needs(t, testenv.Mounts)
+	config, err := unix.Fsopen("tmpfs", unix.FSOPEN_CLOEXEC)
+	must(t, err, unix.FsconfigSetString(config, "size", "2m"), unix.FsconfigCreate(config))
+	mount, err := unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, 0)
+	must(t, err, unix.Close(config))
+	t.Cleanup(func() { unix.Close(mount) })
+
+	r, err := OpenHistory(fmt.Sprintf("/proc/self/fd/%d/history", mount))
+	must(t, err)
+	r.Store.Reserve = -1
+	return r
+}
+
+// captureTable adds a snapshot that shares nothing with the others.
+func captureTable(t *testing.T, r *Replica, reason string) error {
+	tree := t.TempDir()
+	table := make([]byte, 270<<10)
+	rand.Read(table)
+	must(t, os.Mkdir(tree+"/data", 0o755), os.WriteFile(tree+"/data/table", table, 0o644))
+	return r.WithRoom(func() error { return r.Capture(t.Context(), tree, reason, func() error { return nil }) })
+}
+
+func fillDisk(r *Replica) { os.WriteFile(r.path("filler"), make([]byte, 2<<20), 0o600) }
+
+func expectIntact(t *testing.T, r *Replica, count int) {
+	t.Helper()
+	if missing, damage := r.damage(); len(missing) > 0 || len(r.snapshots) != count {
+		t.Fatalf("got %d snapshots, want %d; %v", len(r.snapshots), count, damage)
+	}
+}
+
+func TestOnlyOldAutomaticSnapshotsGiveWay(t *testing.T) {
+	r := smallHistory(t)
+	must(t, captureTable(t, r, "manual"), captureTable(t, r, "before restore"), captureTable(t, r, ""))
+	r.Committed = r.Head().ID
+	must(t, captureTable(t, r, ""))
+	_, release, err := r.Pin(r.Head().ID)
+	must(t, err)
+	defer release()
+
+	kept := r.History().Snapshots
+	for range 8 {
+		must(t, captureTable(t, r, ""))
+	}
+
+	newest := r.Head()
+	fillDisk(r)
+	must(t, r.Trim())
+	expectIntact(t, r, 5)
+	if r.Head() != newest || fmt.Sprint(r.History().Snapshots[1:]) != fmt.Sprint(kept) {
+		t.Fatalf("the history is %v", r.History())
+	}
+
+	fillDisk(r)
+	if err := captureTable(t, r, ""); !disk.IsFull(err) {
+		t.Fatalf("a snapshot without room: %v", err)
+	}
+	must(t, r.Delete(newest.ID))
+	expectIntact(t, r, 4)
+}
+
+func TestASmallDiskNeitherCopiesHistoryBackNorTakesItFromOthers(t *testing.T) {
+	small, large := smallHistory(t), openHistory(t)
+	for range 8 {
+		must(t, captureTable(t, large, ""))
+	}
+	for range 3 {
+		small.CopyHistory(dial(t, large, unlimited), 0)
+	}
+
+	fillDisk(small)
+	must(t, small.Trim(), os.Remove(small.path("filler")))
+	small, err := OpenHistory(small.directory)
+	must(t, err)
+	count := len(small.snapshots)
+
+	_, err = small.CopyHistory(dial(t, large, unlimited), 0)
+	must(t, err)
+	expectIntact(t, small, count)
+	if lacks, err := large.CopyHistory(dial(t, small, unlimited), 0); lacks || err != nil || small.Head().ID != large.Head().ID {
+		t.Fatalf("the histories have not settled: %v", err)
+	}
+	expectIntact(t, large, 8)
+}
+
+func TestADeletionReachesACellThatWasDown(t *testing.T) {
+	for protect, want := range map[bool]string{false: "2", true: "2 1"} {
+		a, b := openHistory(t), openHistory(t)
+		b.Protect = protect
+		capture(t, a, "1", "manual")
+		first := a.Head().ID
+		capture(t, a, "2", "manual")
+		_, err := b.CopyHistory(dial(t, a, unlimited), 0)
+		must(t, err, a.Delete(first))
+
+		a, err = OpenHistory(a.directory)
+		must(t, err)
+		for _, pair := range [][2]*Replica{{a, b}, {b, a}} {
+			_, err = pair[0].CopyHistory(dial(t, pair[1], unlimited), 0)
+			must(t, err)
+		}
+
+		expect(t, a, "2")
+		expect(t, b, want)
+	}
+}
+
+func TestTheSnapshotsOfAFailoverCannotBeDeleted(t *testing.T) {
+	r := own(t, open(t, t.TempDir()), 1)
+	old := commit(t, r, "1", "manual")
+	r.Committed = commit(t, r, "2", "").ID
+	head := commit(t, r, "3", "")
+
+	must(t, r.Delete(old.ID))
+	if refusals := fmt.Sprint(r.Delete(r.Committed), r.Delete(head.ID)); strings.Count(refusals, "a failover") != 2 {
+		t.Errorf("got %s", refusals)
+	}
+	expect(t, r, "live=3 3 2")
+}
