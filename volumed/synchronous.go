@@ -44,6 +44,8 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold
 		return nil, unknownVolume(q.Group)
 	case q.Operation == volumepb.Operation_OPERATION_OFFER:
 		return nil, h.offered(q.Cell)
+	case q.Operation == volumepb.Operation_OPERATION_CHECK || q.Operation == volumepb.Operation_OPERATION_REPAIR:
+		return h.fsck(conn, q)
 	case q.Operation < volumepb.Operation_OPERATION_SNAPSHOT || q.Operation == volumepb.Operation_OPERATION_EXPORT:
 		return h.replica.Serve(conn, q, hold)
 	}
@@ -69,7 +71,7 @@ func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work fu
 	// The workloads start again when the connection closes, so it must not close while work is running.
 	keep := context.AfterFunc(ctx, func() { mount.Close() })
 	_ = mount.SetReadDeadline(time.Now().Add(accessTimeout)) // Access reports a closed socket
-	root, err := mount.Access(holder.Request{Stop: stop})
+	root, _, err := mount.Access(holder.Request{Stop: stop})
 	isOpen := keep()
 	if err != nil {
 		return err

@@ -79,7 +79,7 @@ func (c *volumeClient) borrow() (release func(), err error) {
 			c.app.Talk("waiting for a cell to serve volume %s%s", c.Name, reason)
 		}
 
-		return c.Serving, err
+		return c.Serving || c.State == api.VolumeDamaged, err
 	})
 	if err != nil {
 		release()

@@ -33,7 +33,7 @@ func Command(a *client.App) *cobra.Command {
 	command.AddCommand(listCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
 		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
-		volumeReleaseCommand(a), volumeUsageCommand(a), volumeRemoveSnapshotCommand(a))
+		volumeReleaseCommand(a), volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a))
 
 	return command
 }
@@ -199,6 +199,9 @@ command exits with status 1 after the restore.`,
 }
 
 func (c *volumeClient) restore(s *volumeSnapshot) error {
+	if err := c.refuseDamaged(); err != nil {
+		return err
+	}
 	if err := c.checkHostDirectories(true); err != nil {
 		return err
 	}
@@ -429,6 +432,9 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 }
 
 func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
+	if err := c.refuseDamaged(); err != nil {
+		return err
+	}
 	if c.State == "starting" { // its workload was just applied
 		if err := c.await("the new volume", func() (bool, error) { return c.Serving, nil }); err != nil {
 			return err

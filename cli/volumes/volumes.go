@@ -22,7 +22,8 @@ func listCommand(a *client.App) *cobra.Command {
 		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. AT RISK is how many
 seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
 cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas has
-nothing at risk. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.`,
+nothing at risk. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.
+The SIZE of a synchronous volume is its used space, and the size that each replica reserves.`,
 		Example: "  colloid volumes\n  colloid volumes ls -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -61,6 +62,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 		}
 		if v.Replication == api.ReplicationSync {
 			atRisk = syncRisk(&v)
+			size += "/" + volumeSize(v.Capacity)
 		}
 		if len(status.Conversions[groupOf(v.Name)]) > 0 && v.State == "ok" {
 			v.State = "converting" // one of the two volumes is not complete

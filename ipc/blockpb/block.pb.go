@@ -77,6 +77,59 @@ func (Action) EnumDescriptor() ([]byte, []int) {
 	return file_block_proto_rawDescGZIP(), []int{0}
 }
 
+// FileSystem is the condition of a volume's ext4. The values are those of holder.FileSystem.
+type FileSystem int32
+
+const (
+	FileSystem_FILE_SYSTEM_OK         FileSystem = 0
+	FileSystem_FILE_SYSTEM_ERRORS     FileSystem = 1
+	FileSystem_FILE_SYSTEM_CORRUPT    FileSystem = 2
+	FileSystem_FILE_SYSTEM_CONSISTENT FileSystem = 3
+)
+
+// Enum value maps for FileSystem.
+var (
+	FileSystem_name = map[int32]string{
+		0: "FILE_SYSTEM_OK",
+		1: "FILE_SYSTEM_ERRORS",
+		2: "FILE_SYSTEM_CORRUPT",
+		3: "FILE_SYSTEM_CONSISTENT",
+	}
+	FileSystem_value = map[string]int32{
+		"FILE_SYSTEM_OK":         0,
+		"FILE_SYSTEM_ERRORS":     1,
+		"FILE_SYSTEM_CORRUPT":    2,
+		"FILE_SYSTEM_CONSISTENT": 3,
+	}
+)
+
+func (x FileSystem) Enum() *FileSystem {
+	p := new(FileSystem)
+	*p = x
+	return p
+}
+
+func (x FileSystem) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FileSystem) Descriptor() protoreflect.EnumDescriptor {
+	return file_block_proto_enumTypes[1].Descriptor()
+}
+
+func (FileSystem) Type() protoreflect.EnumType {
+	return &file_block_proto_enumTypes[1]
+}
+
+func (x FileSystem) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FileSystem.Descriptor instead.
+func (FileSystem) EnumDescriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{1}
+}
+
 // Command is a message from meshd to blockd.
 type Command struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -651,8 +704,16 @@ type Status struct {
 	ChecksumErrors int64  `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"` // sectors that the disk has returned wrong since the last scrub that found none
 	Unrepaired     bool   `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                               // the replica has bad sectors
 	LostSectors    int64  `protobuf:"varint,52,opt,name=lost_sectors,json=lostSectors,proto3" json:"lost_sectors,omitempty"`          // those of them that no replica has intact
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	AllocatedMib   uint32 `protobuf:"varint,60,opt,name=allocated_mib,json=allocatedMib,proto3" json:"allocated_mib,omitempty"`       // the disk space that the replica has reserved, with its log
+	Unreserved     bool   `protobuf:"varint,61,opt,name=unreserved,proto3" json:"unreserved,omitempty"`                               // the disk has no room for the whole device
+	Starved        bool   `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                     // nor for any more writes, so the replica ignores its peers
+	ShortCell      uint64 `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`               // from a leader: the cell whose disk keeps the device from growing
+	// The rest is known only while a holder is attached.
+	BlocksPercent uint32     `protobuf:"varint,64,opt,name=blocks_percent,json=blocksPercent,proto3" json:"blocks_percent,omitempty"`
+	InodesPercent uint32     `protobuf:"varint,65,opt,name=inodes_percent,json=inodesPercent,proto3" json:"inodes_percent,omitempty"`
+	FileSystem    FileSystem `protobuf:"varint,66,opt,name=file_system,json=fileSystem,proto3,enum=colloid.block.FileSystem" json:"file_system,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
@@ -872,6 +933,55 @@ func (x *Status) GetLostSectors() int64 {
 		return x.LostSectors
 	}
 	return 0
+}
+
+func (x *Status) GetAllocatedMib() uint32 {
+	if x != nil {
+		return x.AllocatedMib
+	}
+	return 0
+}
+
+func (x *Status) GetUnreserved() bool {
+	if x != nil {
+		return x.Unreserved
+	}
+	return false
+}
+
+func (x *Status) GetStarved() bool {
+	if x != nil {
+		return x.Starved
+	}
+	return false
+}
+
+func (x *Status) GetShortCell() uint64 {
+	if x != nil {
+		return x.ShortCell
+	}
+	return 0
+}
+
+func (x *Status) GetBlocksPercent() uint32 {
+	if x != nil {
+		return x.BlocksPercent
+	}
+	return 0
+}
+
+func (x *Status) GetInodesPercent() uint32 {
+	if x != nil {
+		return x.InodesPercent
+	}
+	return 0
+}
+
+func (x *Status) GetFileSystem() FileSystem {
+	if x != nil {
+		return x.FileSystem
+	}
+	return FileSystem_FILE_SYSTEM_OK
 }
 
 // Scrub is a replica's part in the last comparison of all replicas' images.
@@ -1165,7 +1275,7 @@ const file_block_proto_rawDesc = "" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x18\n" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
 	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x12\n" +
-	"\x04near\x18( \x03(\x06R\x04near\"\xb4\x06\n" +
+	"\x04near\x18( \x03(\x06R\x04near\"\xbc\b\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1200,7 +1310,18 @@ const file_block_proto_rawDesc = "" +
 	"\n" +
 	"unrepaired\x183 \x01(\bR\n" +
 	"unrepaired\x12!\n" +
-	"\flost_sectors\x184 \x01(\x03R\vlostSectors\"a\n" +
+	"\flost_sectors\x184 \x01(\x03R\vlostSectors\x12#\n" +
+	"\rallocated_mib\x18< \x01(\rR\fallocatedMib\x12\x1e\n" +
+	"\n" +
+	"unreserved\x18= \x01(\bR\n" +
+	"unreserved\x12\x18\n" +
+	"\astarved\x18> \x01(\bR\astarved\x12\x1d\n" +
+	"\n" +
+	"short_cell\x18? \x01(\x06R\tshortCell\x12%\n" +
+	"\x0eblocks_percent\x18@ \x01(\rR\rblocksPercent\x12%\n" +
+	"\x0einodes_percent\x18A \x01(\rR\rinodesPercent\x12:\n" +
+	"\vfile_system\x18B \x01(\x0e2\x19.colloid.block.FileSystemR\n" +
+	"fileSystem\"a\n" +
 	"\x05Scrub\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
@@ -1228,7 +1349,13 @@ const file_block_proto_rawDesc = "" +
 	"\rACTION_CREATE\x10\x01\x12\x0f\n" +
 	"\vACTION_JOIN\x10\x02\x12\x11\n" +
 	"\rACTION_DELETE\x10\x03\x12\x12\n" +
-	"\x0eACTION_RECOVER\x10\x04B\x19Z\x17colloid.net/ipc/blockpbb\x06proto3"
+	"\x0eACTION_RECOVER\x10\x04*m\n" +
+	"\n" +
+	"FileSystem\x12\x12\n" +
+	"\x0eFILE_SYSTEM_OK\x10\x00\x12\x16\n" +
+	"\x12FILE_SYSTEM_ERRORS\x10\x01\x12\x17\n" +
+	"\x13FILE_SYSTEM_CORRUPT\x10\x02\x12\x1a\n" +
+	"\x16FILE_SYSTEM_CONSISTENT\x10\x03B\x19Z\x17colloid.net/ipc/blockpbb\x06proto3"
 
 var (
 	file_block_proto_rawDescOnce sync.Once
@@ -1242,37 +1369,39 @@ func file_block_proto_rawDescGZIP() []byte {
 	return file_block_proto_rawDescData
 }
 
-var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_block_proto_goTypes = []any{
 	(Action)(0),     // 0: colloid.block.Action
-	(*Command)(nil), // 1: colloid.block.Command
-	(*Desired)(nil), // 2: colloid.block.Desired
-	(*Peer)(nil),    // 3: colloid.block.Peer
-	(*Member)(nil),  // 4: colloid.block.Member
-	(*Event)(nil),   // 5: colloid.block.Event
-	(*Host)(nil),    // 6: colloid.block.Host
-	(*Status)(nil),  // 7: colloid.block.Status
-	(*Scrub)(nil),   // 8: colloid.block.Scrub
-	(*Report)(nil),  // 9: colloid.block.Report
-	(*Copy)(nil),    // 10: colloid.block.Copy
+	(FileSystem)(0), // 1: colloid.block.FileSystem
+	(*Command)(nil), // 2: colloid.block.Command
+	(*Desired)(nil), // 3: colloid.block.Desired
+	(*Peer)(nil),    // 4: colloid.block.Peer
+	(*Member)(nil),  // 5: colloid.block.Member
+	(*Event)(nil),   // 6: colloid.block.Event
+	(*Host)(nil),    // 7: colloid.block.Host
+	(*Status)(nil),  // 8: colloid.block.Status
+	(*Scrub)(nil),   // 9: colloid.block.Scrub
+	(*Report)(nil),  // 10: colloid.block.Report
+	(*Copy)(nil),    // 11: colloid.block.Copy
 }
 var file_block_proto_depIdxs = []int32{
-	2,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
+	3,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
 	0,  // 1: colloid.block.Desired.action:type_name -> colloid.block.Action
-	3,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
-	4,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
-	6,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
-	7,  // 5: colloid.block.Event.status:type_name -> colloid.block.Status
-	4,  // 6: colloid.block.Status.members:type_name -> colloid.block.Member
-	8,  // 7: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	7,  // 8: colloid.block.Report.status:type_name -> colloid.block.Status
-	10, // 9: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	4,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
+	5,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
+	7,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
+	8,  // 5: colloid.block.Event.status:type_name -> colloid.block.Status
+	5,  // 6: colloid.block.Status.members:type_name -> colloid.block.Member
+	9,  // 7: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	1,  // 8: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	8,  // 9: colloid.block.Report.status:type_name -> colloid.block.Status
+	11, // 10: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -1289,7 +1418,7 @@ func file_block_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,

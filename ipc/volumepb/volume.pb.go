@@ -100,7 +100,7 @@ const (
 	Operation_OPERATION_LIST     Operation = 43 // returns the volumes that exist in the group
 	Operation_OPERATION_FILL     Operation = 44 // adds a volume that does not exist; followed by an archive of it, as for IMPORT
 	Operation_OPERATION_DELETE   Operation = 60 // deletes a snapshot
-	Operation_OPERATION_CHECK    Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the replies
+	Operation_OPERATION_CHECK    Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
 	Operation_OPERATION_REPAIR   Operation = 62 // like CHECK, but stops the instances, saves a copy of the device and repairs it
 )
 

@@ -19,6 +19,7 @@ func TestPackageKeepsVolumesAvailable(t *testing.T) {
 	p.step("fail a snapshot volume over", p.failOverShop)
 	p.step("deploy a synchronous volume", p.deployLedger)
 	p.step("upgrade its owner", p.upgradeLedgerOwner)
+	p.step("check and repair its file system", p.repairLedger)
 	p.step("shut its owner down alone", p.shutDownAlone)
 }
 
@@ -159,6 +160,12 @@ func (p *packaged) cutAllPower() {
 func (p *packaged) upgradeLedgerOwner() {
 	owner := p.ledgerOwner(p.hosts.All)
 	p.undisturbed(func() { p.switchTo(owner, "v2") }, func() error { return p.record(owner, p.get) })
+	p.ledgerOwner(p.hosts.All)
+}
+
+// repairLedger runs e2fsck within the limits of mountd's unit.
+func (p *packaged) repairLedger() {
+	p.on(p.ledgerOwner(p.hosts.All), "colloid volume fsck books-ledger; colloid volume fsck books-ledger --repair")
 	p.ledgerOwner(p.hosts.All)
 }
 

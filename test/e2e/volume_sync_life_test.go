@@ -130,7 +130,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.expectRefusal("delete the workload first", "volume", "rm", "db-0")
 	f.volume(0, "export", archive, "--stop")
 	f.run(f.owner, 0, "stop", "db")
-	f.awaitOutput(f.owner, "unused", "volumes")
+	f.awaitOutput(f.owner, "stopped", "volumes")
 	f.expectRefusal("only stopped", "volume", "rm", "db-0")
 	f.run(f.owner, 0, "delete", "stateful.db")
 	f.awaitOutput(f.owner, "removed", "volume", "rm", "db-0")

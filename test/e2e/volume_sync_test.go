@@ -125,11 +125,11 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 	f.must(cluster.WaitSyncCells(t.Context(), f.Cells))
 
 	// MariaDB first runs as in mariadb-install-db, because it cannot recover from a crash before its first checkpoint.
-	f.applyText(`stateful db { image %s; port 15432:5432 mode=host; replication sync; failover_after 2s; volume pg /var/lib/postgresql }
-		stateful redis { image %s; port 16379:6379 mode=host; replication sync; group db; volume redis /data
+	f.applyText(`stateful db { image %s; port 15432:5432 mode=host; replication sync; failover_after 2s; volume pg /var/lib/postgresql size=256mb }
+		stateful redis { image %s; port 16379:6379 mode=host; replication sync; group db; volume redis /data size=256mb
 			command redis-server --protected-mode no --appendonly yes --appendfsync always --enable-debug-command yes }
-		stateful sqlite { image %s; port 17000:7000 mode=host; replication sync; group db; volume sqlite /data }
-		stateful mariadb { image %s; port 13306:3306 mode=host; replication sync; group db; volume mariadb /data
+		stateful sqlite { image %s; port 17000:7000 mode=host; replication sync; group db; volume sqlite /data size=256mb }
+		stateful mariadb { image %s; port 13306:3306 mode=host; replication sync; group db; volume mariadb /data size=256mb
 			command sh -ec "test -e /data/ibdata1 || mariadbd --bootstrap </dev/null; exec mariadbd --skip-name-resolve" }`,
 		c.in("pg:1"), c.in("redis:1"), c.in("sqlite:1"), c.in("mariadb:1"))
 

@@ -212,10 +212,12 @@ func TestVolumeCommands(t *testing.T) {
 	f.awaitOutput(f.owner, `unrecoverable: "data/count"`, "volume", "scrub", "db")
 	f.volume(1, "restore", two)
 	f.expectCount(5)
+	f.volume(0, "rm-snapshot", two)
+	f.fails(f.owner, 1, "0 snapshots match", "volume", "restore", "db", two)
 
 	f.volume(1, "rm")
 	f.run(f.owner, 0, "stop", "db")
-	f.awaitOutput(f.owner, "unused", "volumes")
+	f.awaitOutput(f.owner, "stopped", "volumes")
 	f.volume(1, "rm") // the workload is only stopped
 	f.run(f.owner, 0, "start", "db")
 	f.expectCount(5)

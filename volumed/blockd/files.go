@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/safepath"
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/store"
@@ -79,19 +80,26 @@ func (f file) control(use func(fd int) error) error {
 	return result
 }
 
+// allocated returns the bytes that the file takes on disk, or 0 if that is unknown.
+func (f file) allocated() int64 {
+	var stat unix.Stat_t
+	_ = f.control(func(fd int) error { return unix.Fstat(fd, &stat) })
+	return stat.Blocks * 512
+}
+
 // reserve allocates the first size bytes of the file, if the file system can.
 func (f file) reserve(size int64) error {
-	return f.control(func(fd int) error {
-		var own unix.Stat_t
-		var disk unix.Statfs_t
-		if err := errors.Join(unix.Fstat(fd, &own), unix.Fstatfs(fd, &disk)); err != nil {
-			return err
-		}
+	disk, err := diskbudget.Measure(f.Name())
+	if err != nil {
+		return err
+	}
 
-		// A failed fallocate would keep what it got, and leave the host's disk full.
-		if missing := size - own.Blocks*512; missing > 0 && missing+hostReserve > int64(disk.Bavail)*disk.Bsize {
-			return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
-		}
+	// A failed fallocate would keep what it got, and leave the host's disk full.
+	if missing := size - f.allocated(); missing > max(0, disk.Room(diskbudget.Volumes)) {
+		return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
+	}
+
+	return f.control(func(fd int) error {
 		if err := unix.Fallocate(fd, 0, 0, size); err != unix.EOPNOTSUPP {
 			return err
 		}
@@ -99,9 +107,6 @@ func (f file) reserve(size int64) error {
 		return nil
 	})
 }
-
-// hostReserve is the disk space that reservations leave free.
-const hostReserve = 128 << 20
 
 // replicaFiles are the open files of a replica.
 type replicaFiles struct{ log, image, checksums, extents, checkpoint file }

@@ -18,11 +18,6 @@ import (
 )
 
 const (
-	// A device without a quota starts with sizeFirst bytes, and grows by half, but by no less than sizeFirst, when less
-	// than a quarter of it or less than freeMin is available.
-	sizeFirst = 1 << 30
-	freeMin   = 512 << 20
-
 	// holderInterval is the time between requests for a holder. After a restart it lets an existing holder reconnect.
 	holderInterval = time.Second
 	// transferQuiet is how long a leader does not mount after it tried a transfer, which may still take effect.
@@ -189,7 +184,12 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	if m == nil {
 		if !status.Leading || !want.GetMount() {
 			v.mounts.problem = nil
-		} else if v.grow(max(want.Quota, defaultSize(want, status.State.Size)), status) {
+			v.growth = growth{}
+			return
+		}
+
+		v.grow(exactly(max(want.Quota, defaultSize(want, status.State.Size))), status)
+		if status.State.Size > 0 {
 			v.requestHolder()
 		}
 		return
@@ -205,7 +205,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	if m.device.Ready() == nil {
 		order.Lease = int64(status.Lease)
 		order.Goal = v.goal(want, status)
-		order.Growing = mayGrow(want, status.State.Size) && v.reservation.err == nil
+		order.Growing = mayGrow(want, status.State.Size) && v.growth.shortCell == 0
 	}
 
 	if m.closing {
@@ -226,19 +226,13 @@ func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal
 		signalAfterCommit(v.wake)
 		return holder.Wait
 	case want == nil || !report.Mounted || report.Size != size:
-	case want.Quota > 0:
-		v.grow(want.Quota, status)
-	case v.needsSpace(want, size):
-		v.grow(min(size+max(sizeFirst, size/2), store.SizeMax), status)
+	case mayGrow(want, size):
+		v.grow(nextStep(size, report.Available), status)
+	default:
+		v.grow(exactly(want.Quota), status)
 	}
 
 	return holder.Mount
-}
-
-// needsSpace reports whether a mounted device without a quota should be larger than size.
-func (v *volume) needsSpace(want *blockpb.Desired, size int64) bool {
-	report := &v.mount.report
-	return mayGrow(want, size) && report.Mounted && report.Available < max(freeMin, size/4)
 }
 
 // mayGrow reports whether a device of size bytes is to be enlarged whenever it needs space.
@@ -258,15 +252,6 @@ func defaultSize(want *blockpb.Desired, size int64) int64 {
 		return sizeFirst
 	}
 	return 0
-}
-
-// grow enlarges the device once this replica has the disk space. It reports whether the device can be mounted.
-func (v *volume) grow(size int64, status *replica.Status) bool {
-	size = size &^ (1<<20 - 1)
-	if size > status.State.Size && v.reserve(size) {
-		v.replica.Grow(size)
-	}
-	return status.State.Size > 0
 }
 
 func (v *volume) requestHolder() {

@@ -59,6 +59,7 @@ type volume struct {
 	mount       *mount
 	mounts      mountHistory
 	reservation reservation
+	growth      growth
 	syncFailure error // of a background operation
 }
 
@@ -352,7 +353,7 @@ func (v *volume) step(tick bool) {
 
 		v.driveScrub(want)
 		status = r.Status()
-		v.reserve(status.State.Size)
+		v.maintainReservation(status.State.Size)
 		v.driveMount(want, &status)
 	}
 
@@ -394,15 +395,18 @@ func (v *volume) publish(s *replica.Status) {
 		Term: s.Term, Leading: s.Leading, HasLeader: s.HasLeader, MembersIndex: s.State.MembersIndex,
 		Formatted: s.State.Formatted, Complete: s.Complete, Size: s.State.Size, Damaged: v.damage != nil,
 		ChecksumErrors: s.ChecksumErrors, Unrepaired: s.Unrepaired, LostSectors: s.LostSectors,
-		Problem: describe(cmp.Or(v.damage, v.failure, v.mounts.problem, v.reservation.err)),
+		Problem: describe(cmp.Or(v.damage, v.failure, v.mounts.problem, v.reservation.problem())),
 	}
 	if v.replica == nil {
 		// The problems of a mount say nothing about closed files, and meshd would take them for the reason of the closing.
 		status.Problem = describe(cmp.Or(v.damage, v.failure))
+	} else {
+		v.reservation.describe(status)
 	}
 
 	if s.Leading {
 		status.Committed = s.State.Index
+		status.ShortCell = v.growth.shortCell
 	}
 	if scrub := s.Scrub; scrub.Index != 0 {
 		// Rounding keeps meshd from hearing of every range.
@@ -432,42 +436,15 @@ func (v *volume) publish(s *replica.Status) {
 		status.Serving = m.report.Mounted && !m.closing && s.Lease > now()
 		status.Reserved = m.report.Reserved
 		status.Used = m.report.Used
+		status.BlocksPercent = m.report.BlocksPercent
+		status.InodesPercent = m.report.InodesPercent
+		if !m.aborted { // ext4 takes the end of its device for an error
+			status.FileSystem = blockpb.FileSystem(m.report.FileSystem)
+		}
 		status.FlushMicroseconds = m.flushTime.Microseconds()
 	}
 
 	if !proto.Equal(status, v.status.Swap(status)) {
 		signal(v.daemon.changed)
 	}
-}
-
-// reservation is the disk space that has been allocated to the image.
-type reservation struct {
-	size    int64
-	running bool
-	err     error
-	retry   time.Time
-}
-
-// reserve starts to allocate the image, if necessary, and reports whether it has the given size. A replica without its
-// full reservation keeps working for as long as its disk has room.
-func (v *volume) reserve(size int64) bool {
-	r := &v.reservation
-	if size <= r.size || r.running || time.Now().Before(r.retry) {
-		return size <= r.size
-	}
-
-	r.running = true
-	files := v.files
-	v.inBackground(func() error { return files.reserve(size) }, func(err error) {
-		r.running = false
-		r.err = err
-		if err != nil {
-			r.retry = time.Now().Add(retryDelay)
-		} else {
-			r.size = size
-		}
-		signal(v.wake)
-	})
-
-	return false
 }

@@ -16,31 +16,42 @@ type Request struct {
 	// Stop asks for the volume itself, once its workloads have stopped. Otherwise the holder mounts a view: a private
 	// copy of the volume as a power cut right after a sync would leave it.
 	Stop bool
+	// Check asks to run e2fsck instead of giving access. With Stop it repairs the volume, after saving a copy of the
+	// device unless NoUndo is set.
+	Check, NoUndo bool
 }
 
-// Grant answers a Request. Unless it names a problem, it carries a descriptor of the root directory.
-type Grant struct{ Problem string }
+// CheckOutputMax is about the most output that is kept of e2fsck, in bytes.
+const CheckOutputMax = 128 << 10
 
-// Access sends a request to a holder, and returns the root of the file system.
-func (c Conn) Access(request Request) (*os.File, error) {
+// Grant answers a Request. Unless it names a problem, it carries a descriptor of the root directory, or of a file
+// with the output of e2fsck.
+type Grant struct {
+	Problem string
+	Clean   bool   // the file system is consistent
+	Copy    string // the path of the device's copy
+}
+
+// Access sends a request to a holder, and returns its answer with the descriptor.
+func (c Conn) Access(request Request) (*os.File, Grant, error) {
 	var grant Grant
 	if err := c.Send(request); err != nil {
-		return nil, err
+		return nil, grant, err
 	}
 
 	descriptors, err := c.Receive(&grant)
 	if err != nil {
-		return nil, fmt.Errorf("the volume was unmounted: %w", err)
+		return nil, grant, fmt.Errorf("the volume was unmounted: %w", err)
 	}
 	if len(descriptors) == 1 {
-		return os.NewFile(uintptr(descriptors[0]), "volume"), nil
+		return os.NewFile(uintptr(descriptors[0]), "volume"), grant, nil
 	}
 
 	for _, fd := range descriptors {
 		unix.Close(fd)
 	}
 
-	return nil, errors.New(grant.Problem)
+	return nil, grant, errors.New(grant.Problem)
 }
 
 // Skip waits for a message and discards it. It returns an error once the connection is closed.

@@ -46,7 +46,21 @@ type Report struct {
 	Size        int64 // the size of device that the file system has been fitted to, in bytes
 	Used        int64
 	Available   int64
+	// The shares of the file system's blocks and inodes that are in use.
+	BlocksPercent, InodesPercent uint32
+	FileSystem                   FileSystem
 }
+
+// FileSystem is the condition of a volume's ext4.
+type FileSystem uint8
+
+// Conditions of a file system.
+const (
+	FileSystemOK         FileSystem = iota
+	FileSystemErrors                // the kernel has met an error, and no check has finished since
+	FileSystemCorrupt               // a check has found damage
+	FileSystemConsistent            // the kernel has met an error, but a check has found no damage
+)
 
 // Order is a message from blockd.
 type Order struct {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +25,12 @@ type access struct {
 	directory, blockd string
 	users             *users
 	busy              sync.Mutex
+
+	// These connect it to the keeper.
+	used     atomic.Int64 // bytes in the file system
+	verdicts chan bool    // whether a check has found it clean
+	repairs  chan *repairJob
+	failures chan error // end the mount
 }
 
 func (a *access) accept(listener *net.UnixListener) {
@@ -71,13 +78,37 @@ func (a *access) serve(conn holder.Conn) {
 	a.busy.Lock()
 	defer a.busy.Unlock()
 
-	provide := a.provideView
-	if request.Stop {
-		provide = a.provideVolume
+	var err error
+	switch {
+	case request.Check && request.Stop:
+		err = a.provideRepair(conn, closed, request.NoUndo)
+	case request.Check:
+		err = a.provideCheck(conn, closed)
+	case request.Stop:
+		err = a.provideVolume(conn, closed)
+	default:
+		err = a.provideView(conn, closed)
 	}
-	if err := provide(conn, closed); err != nil {
-		_ = conn.Send(holder.Grant{Problem: holder.Describe(err)}) // the connection closes either way
+
+	if err != nil {
+		refuse(conn, err)
 	}
+}
+
+func refuse(conn holder.Conn, err error) {
+	_ = conn.Send(holder.Grant{Problem: holder.Describe(err)}) // the connection closes either way
+}
+
+// awaitUnused waits for the workloads to stop. It reports false if the client gives up first.
+func (a *access) awaitUnused(closed chan struct{}) bool {
+	for a.users.count() > 0 {
+		select {
+		case <-closed:
+			return false
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+	return true
 }
 
 // grant passes the root of a mount, and waits until the client is done with it.
@@ -102,22 +133,24 @@ func (a *access) provideVolume(conn holder.Conn, closed chan struct{}) error {
 	}
 	defer a.users.unreserve()
 
-	for a.users.count() > 0 {
-		select {
-		case <-closed:
-			return nil
-		case <-time.After(50 * time.Millisecond):
-		}
+	if !a.awaitUnused(closed) {
+		return nil
 	}
 
 	err := grant(conn, a.directory, closed)
 
 	// volumed may have died in the middle of a restore. The workloads must not start on a mixture.
-	for self("finish", a.directory, "").Run() != nil {
+	for {
+		result := runStep(self("finish", a.directory, ""))
+		if result.err == nil {
+			return err
+		}
+		if result.isDamaged { // only a repair helps, which this request would block
+			a.failures <- result.err
+			select {} // the volume stays reserved until the holder has exited
+		}
 		time.Sleep(time.Second)
 	}
-
-	return err
 }
 
 // provideView runs a second holder, which prints a line once it has mounted the view, and exits when its input closes.

@@ -128,7 +128,7 @@ func stepFormat(_, _ string) error {
 // limit the kernel code that another cell can reach. The offsets are those of struct ext4_super_block.
 func parseSuperblock(block []byte) (size int64, err error) {
 	if len(block) != superblockSize || binary.LittleEndian.Uint16(block[0x38:]) != unix.EXT4_SUPER_MAGIC {
-		return 0, errors.New("the device holds no ext4 file system")
+		return 0, fmt.Errorf("%w: the device has no ext4 superblock", errDamaged)
 	}
 
 	field := func(offset int) uint32 { return binary.LittleEndian.Uint32(block[offset:]) }
@@ -159,7 +159,7 @@ func stepMount(directory, _ string) error {
 
 	block := make([]byte, superblockSize)
 	if _, err := loop.ReadAt(block, superblockOffset); err != nil {
-		return err
+		return markDamage(err)
 	}
 
 	size, err := parseSuperblock(block)
@@ -172,15 +172,15 @@ func stepMount(directory, _ string) error {
 
 	// The option overrides the superblock, which replaying the journal can still change.
 	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, "errors=remount-ro"); err != nil {
-		return err
+		return markDamage(err)
 	}
 
 	// The cell that mounted it last may have opened the root to a group that means something else here.
 	if err := os.Chown(target, 0, 0); err != nil {
-		return err
+		return markDamage(err)
 	}
 	if err := os.Chmod(target, 0o700); err != nil {
-		return err
+		return markDamage(err)
 	}
 	if err := stepFinish(directory, ""); err != nil {
 		return err
@@ -193,7 +193,7 @@ func stepMount(directory, _ string) error {
 // stepFinish completes or discards a restore or an import that was interrupted.
 func stepFinish(directory, _ string) error {
 	if err := holder.FinishReplacement(mountPoint(directory)); err != nil {
-		return fmt.Errorf("finish an interrupted restore: %w", err)
+		return fmt.Errorf("finish an interrupted restore: %w", markDamage(err))
 	}
 	return nil
 }

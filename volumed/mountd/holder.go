@@ -2,6 +2,7 @@ package mountd
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -9,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"strconv"
@@ -55,6 +57,7 @@ type keeper struct {
 	directory string
 	fuse      *fuseConnection
 	users     *users
+	access    *access
 	conn      holder.Conn // zero while blockd is not connected
 	order     holder.Order
 	report    holder.Report
@@ -65,6 +68,10 @@ type keeper struct {
 	deadline time.Time // for closing; zero if there is none
 	grown    time.Time
 
+	onlyCheck   bool       // the holder checks its view instead of mounting it
+	unmountable time.Time  // when damage made the mount fail; zero otherwise
+	repair      *repairJob // nil unless one is waiting or running
+
 	trimmer   trimmer
 	writeBack writeBack
 	running   string // the step in progress
@@ -72,14 +79,28 @@ type keeper struct {
 }
 
 type stepResult struct {
-	output string
-	err    error
+	output    string
+	err       error
+	isDamaged bool // the error is errDamaged
+}
+
+func runStep(command *exec.Cmd) stepResult {
+	var complaint bytes.Buffer
+	command.Stderr = &complaint
+	output, err := command.Output()
+	if text := strings.TrimSpace(complaint.String()); err != nil && text != "" {
+		err = errors.New(text)
+	}
+	return stepResult{output: string(output), err: err, isDamaged: command.ProcessState.ExitCode() == exitDamaged}
 }
 
 var errUnmounted = errors.New("unmounted")
 
+func holdMount(directory, blockd string) error { return hold(directory, blockd, false) }
+func holdCheck(directory, blockd string) error { return hold(directory, blockd, true) }
+
 // hold mounts the volume of the group with the given directory, and returns once it is no longer mounted.
-func hold(directory, blockd string) error {
+func hold(directory, blockd string, onlyCheck bool) error {
 	lock, err := os.OpenFile(filepath.Join(directory, fileLock), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
@@ -93,7 +114,7 @@ func hold(directory, blockd string) error {
 		return err
 	}
 
-	k := &keeper{directory: directory, lease: time.Now(), results: make(chan stepResult, 1)}
+	k := &keeper{directory: directory, onlyCheck: onlyCheck, lease: time.Now(), results: make(chan stepResult, 1)}
 	k.trimmer = newTrimmer(directory)
 	var random [8]byte
 	rand.Read(random[:])
@@ -105,6 +126,9 @@ func hold(directory, blockd string) error {
 	}
 
 	k.users = newUsers(k.report.Mount)
+	k.access = &access{directory: directory, blockd: blockd, users: k.users,
+		verdicts: make(chan bool), repairs: make(chan *repairJob), failures: make(chan error)}
+
 	terminate := make(chan os.Signal, 1)
 	signal.Notify(terminate, unix.SIGTERM)
 	if k.isView() {
@@ -112,7 +136,7 @@ func hold(directory, blockd string) error {
 			_, _ = io.Copy(io.Discard, os.Stdin)
 			terminate <- unix.SIGTERM
 		}()
-	} else if err := k.listen(blockd); err != nil {
+	} else if err := k.listen(); err != nil {
 		return err
 	}
 
@@ -140,13 +164,13 @@ func hold(directory, blockd string) error {
 func (k *keeper) isView() bool { return strings.HasSuffix(k.directory, holder.ViewSuffix) }
 
 // listen serves runnerd, the shims and volumed until the process exits.
-func (k *keeper) listen(blockd string) error {
+func (k *keeper) listen() error {
 	if _, err := fence.Listen(k.directory, k.users.serve); err != nil {
 		return err
 	}
 	listener, err := holder.Listen(k.directory)
 	if err == nil {
-		go (&access{directory: k.directory, blockd: blockd, users: k.users}).accept(listener)
+		go k.access.accept(listener)
 	}
 	return err
 }
@@ -176,6 +200,10 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 			k.closing = true
 			k.report.Released = true
 			k.deadline = time.Now().Add(releaseTimeout)
+		case isClean := <-k.access.verdicts:
+			k.noteVerdict(isClean)
+		case k.repair = <-k.access.repairs:
+		case err = <-k.access.failures:
 		case <-k.users.changed:
 		case <-ticks:
 		}
@@ -221,6 +249,8 @@ func (k *keeper) checkAbort() error {
 		return errors.New("blockd has aborted the mount")
 	case k.closing && !k.report.Mounted && k.running == "":
 		return errUnmounted
+	case !k.unmountable.IsZero() && time.Since(k.unmountable) > damagedWait && k.access.busy.TryLock():
+		return errors.New(k.report.Problem)
 	case !k.deadline.IsZero() && time.Now().After(k.deadline):
 		return fmt.Errorf("aborted the mount, because it was still busy %v after a request to stop", releaseTimeout)
 	case k.conn.UnixConn == nil && stalled > blockdTimeout:
@@ -234,28 +264,45 @@ func (k *keeper) checkAbort() error {
 
 // isGrowing reports whether the volume gets more space when it needs some. After a failure, the workloads may use up the rest.
 func (k *keeper) isGrowing() bool {
-	working := k.conn.UnixConn != nil && k.report.Problem == "" && !k.closing
+	working := k.conn.UnixConn != nil && k.report.Problem == "" && k.report.FileSystem == holder.FileSystemOK && !k.closing
 	return k.order.Growing && k.report.Mounted && working
 }
 
 // measure updates the usage in the report. ext4 answers from memory.
 func (k *keeper) measure() {
 	var fs unix.Statfs_t
-	if k.report.Mounted && !k.closing && unix.Statfs(mountPoint(k.directory), &fs) == nil {
-		k.report.Used = int64(fs.Blocks-fs.Bfree) * fs.Bsize &^ (1<<20 - 1)
-		k.report.Available = int64(fs.Bavail) * fs.Bsize &^ (1<<20 - 1)
-		// A file system that runs out of inodes is as full as one without blocks, and growing adds both.
-		if fs.Ffree < fs.Files/4 {
-			k.report.Available = 0
-		}
+	if !k.report.Mounted || k.closing || unix.Statfs(mountPoint(k.directory), &fs) != nil {
+		return
+	}
+	if hasErrors(k.loop, &fs) {
+		k.noteErrors()
+	}
+
+	used := fs.Blocks - fs.Bfree
+	k.report.Used = coarse(int64(used) * fs.Bsize)
+	k.report.Available = coarse(int64(fs.Bavail) * fs.Bsize)
+	k.report.BlocksPercent = uint32(100 * used / max(used+fs.Bavail, 1))
+	k.report.InodesPercent = uint32(100 * (fs.Files - fs.Ffree) / max(fs.Files, 1))
+	k.access.used.Store(k.report.Used)
+
+	// A file system that runs out of inodes is as full as one without blocks, and growing adds both.
+	if fs.Ffree < fs.Files/4 {
+		k.report.Available = 0
 	}
 }
+
+// coarse rounds all but small sizes down to whole MiB, so that few writes change the report.
+func coarse(bytes int64) int64 { return cmp.Or(bytes&^(1<<20-1), bytes) }
 
 func (k *keeper) startStep() {
 	argument := k.loop
 	switch {
 	case k.running != "":
 		return
+	case k.repair != nil:
+		k.running = "repair"
+		k.report.Mounted = false
+		argument = k.repair.undo
 	case k.closing && k.users.unused():
 		k.running = "unmount"
 		k.report.Mounted = false
@@ -263,10 +310,14 @@ func (k *keeper) startStep() {
 		return
 	case k.order.Goal == holder.Format && !k.report.Formatted && !k.report.Mounted:
 		k.running = "format"
-	case k.order.Goal != holder.Mount:
+	case k.order.Goal != holder.Mount || !k.unmountable.IsZero():
 		return
+	case k.onlyCheck:
+		k.running = "check"
 	case !k.report.Mounted:
 		k.running = "mount"
+	case k.report.FileSystem != holder.FileSystemOK:
+		return // with a wrong bitmap, a trim would erase files
 	case k.order.Size > k.report.Size && time.Since(k.grown) > growRetry:
 		k.running = "grow"
 	case !k.isView() && k.trimmer.isDue():
@@ -278,16 +329,7 @@ func (k *keeper) startStep() {
 
 	command := self(k.running, k.directory, argument)
 	command.ExtraFiles = []*os.File{k.fuse.mount}
-	var complaint bytes.Buffer
-	command.Stderr = &complaint
-
-	go func() {
-		output, err := command.Output()
-		if text := strings.TrimSpace(complaint.String()); err != nil && text != "" {
-			err = errors.New(text)
-		}
-		k.results <- stepResult{string(output), err}
-	}()
+	go func() { k.results <- runStep(command) }()
 }
 
 // finishStep returns an error if the mount is over.
@@ -299,6 +341,13 @@ func (k *keeper) finishStep(result stepResult) error {
 	}
 
 	switch {
+	case step == "repair":
+		k.repair.reply(result)
+		return errUnmounted
+	case step == "mount" && result.isDamaged && !k.isView():
+		k.unmountable = time.Now()
+		k.report.Problem = holder.Describe(result.err)
+		k.noteErrors()
 	case step == "trim":
 		k.trimmer.advance(k.report.Size)
 		if result.err != nil {
@@ -309,6 +358,9 @@ func (k *keeper) finishStep(result stepResult) error {
 		k.report.Problem = holder.Describe(result.err)
 	case result.err != nil:
 		return result.err
+	case step == "check":
+		fmt.Print(result.output)
+		return errUnmounted
 	case step == "format":
 		k.report.Formatted = true
 	case step == "unmount":
@@ -341,7 +393,7 @@ func openFUSE() (_ *fuseConnection, err error) {
 		return nil, fmt.Errorf("open /dev/fuse: %w", err)
 	}
 
-	mount, err := mountDetached("fuse", "fd", fmt.Sprint(f.device), "rootmode", "100000", "user_id", "0", "group_id", "0")
+	mount, err := mountDetached("fuse", unix.MOUNT_ATTR_NODEV, "fd", fmt.Sprint(f.device), "rootmode", "100000", "user_id", "0", "group_id", "0")
 	if err != nil {
 		return nil, err
 	}
@@ -352,7 +404,7 @@ func openFUSE() (_ *fuseConnection, err error) {
 		return nil, fmt.Errorf("identify the FUSE connection: %w", err)
 	}
 
-	connections, err := mountDetached("fusectl")
+	connections, err := mountDetached("fusectl", unix.MOUNT_ATTR_NODEV)
 	if err != nil {
 		return nil, err
 	}
@@ -373,7 +425,7 @@ func (f *fuseConnection) abort() {
 }
 
 // mountDetached mounts a file system with the given keys and values, and returns the descriptor of the mount.
-func mountDetached(kind string, options ...string) (int, error) {
+func mountDetached(kind string, attributes int, options ...string) (int, error) {
 	context, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {
 		return -1, fmt.Errorf("mount %s: %w", kind, err)
@@ -391,7 +443,7 @@ func mountDetached(kind string, options ...string) (int, error) {
 		return -1, fmt.Errorf("mount %s: %w", kind, err)
 	}
 
-	return unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
+	return unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, attributes|unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 }
 
 // sharedMemory returns the memory for blockd. It stays locked for the life of this process, so that serving a request

@@ -266,7 +266,8 @@ func RunChild(arguments []string) {
 	}
 
 	roles := map[string]func(directory, argument string) error{
-		"hold": hold, "format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
+		"hold": holdMount, "hold-check": holdCheck, "check": stepCheck, "repair": stepRepair,
+		"format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
 		"sync": stepSync, "trim": stepTrim, "finish": stepFinish, "write-back": runWriteBack,
 	}
 
@@ -276,6 +277,9 @@ func RunChild(arguments []string) {
 	}
 	if err := role(arguments[1], arguments[2]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
+		if errors.Is(err, errDamaged) {
+			os.Exit(exitDamaged)
+		}
 		os.Exit(1)
 	}
 

@@ -94,6 +94,14 @@ func (u *users) reserve() bool {
 	return u.reserved
 }
 
+// exclude is like reserve, but also works for a volume that could not be mounted.
+func (u *users) exclude() {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.reserved = true
+	notify(u.changed)
+}
+
 func (u *users) unreserve() {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()

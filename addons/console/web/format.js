@@ -11,7 +11,7 @@ const tones = {
   busy: ['starting', 'updating', 'pending', 'reserved', 'requested', 'draining', 'stopping', 'moving', 'leaving', 'info', 'active'],
   warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'failover', 'drained', 'warning', 'expiring', 'unstable'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
-    'down', 'paused', 'denied', 'ejected', 'expired', 'revoked'],
+    'damaged', 'down', 'paused', 'denied', 'ejected', 'expired', 'revoked'],
   idle: ['ended', 'scheduled', 'stopped', 'unused', 'gone', 'unproven', 'not placed'],
 };
 const labels = new Map([['ok', 'healthy'], ['held', 'rolled back'], ['ended', 'completed'], ['crash-loop', 'crash loop']]);

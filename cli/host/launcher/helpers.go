@@ -90,6 +90,9 @@ var Helpers = []HelperSpec{
 			unix.CAP_SYS_RESOURCE, // grow a mounted file system
 			unix.CAP_DAC_OVERRIDE, // connect to blockd's socket
 			unix.CAP_CHOWN,        // take the root of a volume away from its previous group
+			unix.CAP_SETUID,       // run e2fsck without privileges
+			unix.CAP_SETGID,       // the same
+			unix.CAP_MKNOD,        // give e2fsck a private node of one loop device
 		},
 	},
 	{

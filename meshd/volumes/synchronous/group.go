@@ -206,7 +206,7 @@ func (g *group) members() []*blockpb.Member {
 
 // works reports whether a report, which may be nil, describes a replica that is running.
 func works(report *blockpb.Report) bool {
-	return report != nil && !report.Offline && !report.Status.Damaged
+	return report != nil && !report.Offline && !report.Status.Damaged && !report.Status.Starved
 }
 
 func hasCell(members []*blockpb.Member, cell wire.CellID) bool {
@@ -682,7 +682,9 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 // withoutMetrics returns a copy of a report without the fields that change with every write. See metricsInterval.
 func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report = proto.CloneOf(report)
-	report.Status.Used = 0
+	report.Status.Used = min(report.Status.Used, 1)
+	report.Status.BlocksPercent = uint32(fullness(report.Status.BlocksPercent).Rank())
+	report.Status.InodesPercent = uint32(fullness(report.Status.InodesPercent).Rank())
 	report.Status.Committed = 0
 	report.Status.ChecksumErrors = min(report.Status.ChecksumErrors, 1)
 	report.Status.LostSectors = min(report.Status.LostSectors, 1)

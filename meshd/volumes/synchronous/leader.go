@@ -74,7 +74,9 @@ func (g *group) updateLeader() {
 
 	// During a handover, an empty Problem proves nothing: blockd forgets the problem once it is no longer asked to
 	// mount. Advancing mountsOK would then cancel a handover that cannotMount has caused.
-	if g.local.Serving || (g.local.Problem == "" && !l.handingOver) {
+	// Damage to the file system is on every replica, so a move would only interrupt its repair.
+	needsRepair := g.local.Reserved || g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_CORRUPT
+	if g.local.Serving || needsRepair || (g.local.Problem == "" && !l.handingOver) {
 		l.mountsOK = now
 	}
 

@@ -41,6 +41,7 @@ func (c *Controller) Status(s *api.Status) {
 	}
 
 	c.describeConversions(s)
+	c.suggestConversions(s)
 	before := len(s.Volumes)
 	for _, g := range c.sortedGroups() {
 		if g.demand != nil || g.exists() {
@@ -151,7 +152,8 @@ func (r reporter) describe() api.VolumeStatus {
 // describeReplica returns the status of a cell's replica and adds its alarms.
 func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	s := r.reports[cell].Status
-	replica := api.VolumeReplica{Cell: cell.String(), Reachable: r.alive(cell), Problem: s.Problem}
+	replica := api.VolumeReplica{Cell: cell.String(), Reachable: r.alive(cell), Problem: s.Problem,
+		ReservedBytes: uint64(s.AllocatedMib) << 20}
 	if current := r.current(); identityOf(s) != current {
 		switch {
 		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():
@@ -216,13 +218,19 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	healthy := 0
 	for _, m := range members {
 		hasJoined := m.Voter || v.Factor < 3 // the second of two replicas only follows
-		isIntact := r.isUp(m) && !r.reports[wire.CellID(m.Cell)].Status.Unrepaired
+		s := r.reports[wire.CellID(m.Cell)].GetStatus()
+		isIntact := r.isUp(m) && !s.Unrepaired && !s.Unreserved
 		if isIntact && m.Current && hasJoined {
 			healthy++
 		}
 	}
 
 	r.reportSilentReplicas()
+	r.reportSpace()
+	if r.reportFileSystem() {
+		return api.VolumeDamaged
+	}
+
 	switch obstacle, hint := r.obstacle(); {
 	case r.demand == nil && controller.StoppedUser(r.specs, r.name, true) != "":
 		return api.VolumeStopped

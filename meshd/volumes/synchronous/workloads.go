@@ -184,11 +184,13 @@ func (g *group) gate() (start, stop bool, why string) {
 	case g.isMoving():
 		return false, true, "its volume is moving"
 	case g.local.Reserved:
-		return false, true, "its volume is being imported or exported"
+		return false, true, "its volume is being imported, exported or repaired"
 	case g.local.Serving:
 		return true, false, ""
 	case !g.local.Leading:
 		return false, false, "waiting for a majority of its volume's replicas"
+	case g.local.Size == 0 && g.local.ShortCell != 0:
+		return false, false, "cannot create its volume: " + g.describeShortage(wire.CellID(g.local.ShortCell))
 	case !g.local.Formatted && g.demand != nil && !g.hasEnoughVoters():
 		return false, false, "waiting for three replicas of its new volume: see `colloid volumes`"
 	}

@@ -23,7 +23,17 @@ type Message struct {
 
 	RepairRequest *RepairRequest
 	RepairReply   *RepairReply
+
+	// These concern the replica's files, and are for its caller.
+	SpaceRequest *SpaceRequest
+	SpaceOffer   *SpaceOffer
 }
+
+// SpaceRequest asks a member for a SpaceOffer, and to reserve the disk space for a device of Size bytes, which may be 0.
+type SpaceRequest struct{ Size int64 }
+
+// SpaceOffer gives the sizes of device, in bytes, for which a member has reserved the disk space, and could reserve it.
+type SpaceOffer struct{ Reserved, Limit int64 }
 
 // Reminder tells a member how far a replica that has no leader has applied the log.
 type Reminder struct {
@@ -55,6 +65,8 @@ type copyMessage struct {
 	Reply         *CopyReply
 	RepairRequest *RepairRequest
 	RepairReply   *RepairReply
+	SpaceRequest  *SpaceRequest
+	SpaceOffer    *SpaceOffer
 }
 
 // Append appends the encoding of m to p.
@@ -67,7 +79,7 @@ func (m *Message) Append(p []byte) ([]byte, error) {
 		return binary.Append(header(formatReminder), binary.LittleEndian, m.Reminder)
 	}
 
-	body := copyMessage{m.Request, m.Reply, m.RepairRequest, m.RepairReply}
+	body := copyMessage{m.Request, m.Reply, m.RepairRequest, m.RepairReply, m.SpaceRequest, m.SpaceOffer}
 	if body == (copyMessage{}) {
 		return header(formatReminder), nil
 	}
@@ -98,6 +110,8 @@ func DecodeMessage(p []byte) (*Message, error) {
 		m.Reply = decoded.Reply
 		m.RepairRequest = decoded.RepairRequest
 		m.RepairReply = decoded.RepairReply
+		m.SpaceRequest = decoded.SpaceRequest
+		m.SpaceOffer = decoded.SpaceOffer
 		return m, nil
 	case formatReminder:
 		if len(body) == 0 {

@@ -1,0 +1,61 @@
+package synchronous
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
+)
+
+func TestTheOwnersFileSystemRaisesAlarms(t *testing.T) {
+	for _, test := range []struct {
+		owner *blockpb.Status
+		alarm api.AlarmCode
+		state api.VolumeState
+	}{
+		{&blockpb.Status{BlocksPercent: 90}, api.AlarmVolumeFull, api.VolumeOK},
+		{&blockpb.Status{BlocksPercent: 2, InodesPercent: 90}, api.AlarmVolumeFull, api.VolumeOK},
+		{&blockpb.Status{ShortCell: 2}, api.AlarmVolumeCannotGrow, api.VolumeOK},
+		{&blockpb.Status{Unreserved: true}, api.AlarmVolumeDegraded, api.VolumeDegraded},
+		{&blockpb.Status{FileSystem: blockpb.FileSystem_FILE_SYSTEM_ERRORS}, api.AlarmVolumeDamaged, api.VolumeDamaged},
+	} {
+		c := newCell(t, 3)
+		c.settle(1)
+		owner := c.status(1, 1, 1, 2, 3)
+		proto.Merge(owner, test.owner)
+		c.c.HelperStatus(owner)
+		c.wait(time.Second)
+
+		var status api.Status
+		c.c.Status(&status)
+		if !status.HasAlarm(test.alarm) || status.Volumes[0].State != test.state {
+			t.Errorf("%v: the volume is %s, with the alarms %v", test.owner, status.Volumes[0].State, status.Alarms)
+		}
+	}
+}
+
+func TestAGrownClusterSuggestsAConversion(t *testing.T) {
+	for settings, want := range map[string]bool{"": true, "; replication snapshot": false, " every=5s": false} {
+		c := newCell(t, 3)
+		c.hasSnapshotVolume = true
+		c.spec = specOf(t, "volume data /data"+settings)
+		isSuggested := func() bool {
+			var status api.Status
+			c.wait(time.Second)
+			c.c.Status(&status)
+			return status.HasAlarm(api.AlarmVolumeCouldBeSync)
+		}
+		if isSuggested() {
+			t.Errorf("%q: suggested for distant cells", settings)
+		}
+
+		c.Publish(keyOf(hostName, "sync", 2), encode(&blockpb.Host{Port: 1, Near: []uint64{1, 3}}))
+		c.Publish(keyOf(hostName, "sync", 3), encode(&blockpb.Host{Port: 1, Near: []uint64{1, 2}}))
+		if isSuggested() != want {
+			t.Errorf("%q: suggested is %t", settings, !want)
+		}
+	}
+}

@@ -1,0 +1,217 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+// startOnSmallDisks gives one daemon of each cell a disk of its own.
+func startOnSmallDisks(t *testing.T, cells int, directory, size string) *syncCounter {
+	f := startSyncCounter(t, cells)
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, fmt.Sprintf("mkdir -p %s; mount -t tmpfs -o size=%s none %[1]s", directory, size)))
+	}
+	f.allow()
+	return f
+}
+
+func (f *syncCounter) inVolume(script string) {
+	f.t.Helper()
+	f.must(shellIn(filepath.Join(f.owner.Directory, "mountd/groups/db-0/live/data"), script))
+}
+
+func (f *syncCounter) awaitVolumeAlarm(code api.AlarmCode, isRaised bool) {
+	f.t.Helper()
+	f.wait(fmt.Sprint("the alarm ", code, " to be ", isRaised), func(ctx context.Context) error {
+		status, err := f.owner.Status(ctx)
+		if err == nil && status.HasAlarm(code) != isRaised {
+			err = fmt.Errorf("the alarms are %+v", status.Alarms)
+		}
+		return err
+	})
+}
+
+// withoutRestart checks that the workload keeps its process during some commands.
+func (f *syncCounter) withoutRestart(commands func()) {
+	f.t.Helper()
+	before := fmt.Sprint(f.owner.Running("runnerd-shim"))
+	commands()
+	if now := fmt.Sprint(f.owner.Running("runnerd-shim")); now != before {
+		f.t.Fatalf("the workload was stopped: %s, then %s", before, now)
+	}
+}
+
+func TestSyncVolumeHistoryOnAFullDisk(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	const rewrite = "head -c 2M /dev/urandom >../table; mv ../table table"
+	f := startOnSmallDisks(t, 2, "volumed/history", "10m")
+	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings+" every=1s keep=100"))
+	f.served(f.Running(), "ok")
+	f.countTo(1)
+	f.inVolume(rewrite)
+	first := strings.Fields(f.volume(0, "snapshot"))[0]
+	f.countTo(2)
+
+	for range 5 {
+		previous := f.snapshots()[0].ID
+		f.inVolume(rewrite)
+		f.wait("a new snapshot on both cells", func(context.Context) error {
+			if snapshots := f.snapshots(); snapshots[0].ID == previous || len(snapshots[0].Cells) < 2 {
+				return fmt.Errorf("the history is %+v", snapshots)
+			}
+			return nil
+		})
+	}
+
+	f.run(f.owner, 0, "apply", "-f", f.file(syncSettings+" keep=100"))
+	f.inVolume(rewrite)
+	f.volume(0, "restore", first)
+	f.expectCount(1)
+	undo := f.awaitSnapshot("before restore", 2)
+
+	// Something else takes the rest of every disk.
+	for _, s := range f.snapshots() {
+		if s.Reason == "automatic" {
+			f.owner.Run(t.Context(), "volume", "rm-snapshot", "db", s.ID) // it may just have been evicted
+		}
+	}
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, "! cat /dev/zero >volumed/history/filler"))
+	}
+
+	f.countTo(2)
+	f.withoutRestart(func() { f.expectRefusal("no room to save the present data", "volume", "restore", "db", first) })
+	t.Log(f.run(f.owner, 0, "volume", "df"))
+	f.volume(0, "rm-snapshot", undo)
+	f.volume(0, "restore", first)
+	f.expectCount(1)
+	if history := fmt.Sprint(f.snapshots()); strings.Contains(history, undo) {
+		t.Fatalf("%s is still in %s", undo, history)
+	}
+
+	// The volume itself fills up.
+	f.inVolume("fallocate -l $(($(df --output=avail . | tail -1) - 1024))K ballast")
+	f.awaitOutput(f.owner, "% of its space", "volumes")
+	f.withoutRestart(func() { f.expectRefusal("raise its size=", "volume", "restore", "db", first) })
+	f.inVolume("rm ballast")
+	f.awaitVolumeAlarm(api.AlarmVolumeFull, false)
+	f.inVolume("seq $(($(df --output=iavail . | tail -1) - 100)) | xargs touch")
+	f.awaitOutput(f.owner, "% of its inodes", "volumes")
+}
+
+func TestSyncVolumeGrowsOnlyIntoReservedSpace(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startOnSmallDisks(t, 3, "blockd/groups", "160m")
+	resize := func(cell *cluster.Cell, size string) {
+		f.must(shellIn(cell.Directory, "mount -o remount,size="+size+" blockd/groups"))
+	}
+
+	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
+	f.served(f.Running(), "ok")
+	f.countTo(1)
+
+	resize(f.owner, "300m")
+	f.run(f.owner, 0, "apply", "-f", f.file(strings.Replace(syncSettings, "64mb", "128mb", 1)))
+	f.awaitVolumeAlarm(api.AlarmVolumeCannotGrow, true)
+	f.countTo(2)
+	if output := f.run(f.owner, 0, "volumes"); !strings.Contains(output, "/64.0MiB") {
+		t.Fatalf("the volume has grown without a majority:\n%s", output)
+	}
+
+	// A majority is enough. The third replica works until its disk reaches the floor.
+	small := f.others()[1]
+	resize(f.others()[0], "300m")
+	f.awaitOutput(f.owner, "/128.0MiB", "volumes")
+	f.served(f.Running(), "degraded")
+	resize(small, "132m")
+	f.awaitOutput(f.owner, "takes no writes", "volumes")
+	f.countTo(3)
+
+	resize(small, "300m")
+	f.served(f.Running(), "ok")
+	f.expectCount(3)
+}
+
+// corruptFile overwrites the first sector of a file as a bug in the kernel would, so that its checksum verifies.
+func (f *syncCounter) corruptFile(name string) {
+	f.run(f.owner, 0, "stop", "db")
+	testenv.Eventually(f.t, "the holder to exit", func() bool { return len(f.owner.Running("mountd")) == 1 })
+
+	image := replicaPath(f.owner, "db-0/image")
+	output, err := exec.Command("debugfs", "-R", "bmap "+name+" 0", image).Output()
+	f.must(err)
+	block, err := strconv.Atoi(strings.TrimSpace(string(output)))
+	f.must(err)
+
+	sector := bytes.Repeat([]byte("U"), 512)
+	sum := binary.LittleEndian.AppendUint32(nil, crc32.Checksum(sector, crc32.MakeTable(crc32.Castagnoli)))
+	f.must(overwriteAt(image, sector, block*4096), overwriteAt(replicaPath(f.owner, "db-0/checksums"), sum, block*8*4))
+	f.run(f.owner, 0, "start", "db")
+}
+
+func TestSyncVolumeIsCheckedAndRepaired(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startSyncCounter(t, 1)
+	f.allow()
+	f.run(f.Cells[0], 0, "apply", "-f", f.file("replication sync; volume data /data"))
+	f.served(f.Running(), "ok")
+	f.countTo(2)
+	f.inVolume("mkdir broken; echo precious >broken/file; sync -f .")
+	f.withoutRestart(func() { f.volume(0, "fsck") })
+
+	var usage []struct {
+		Used     int `json:"used_bytes"`
+		Reserved int `json:"reserved_bytes"`
+	}
+	f.must(json.Unmarshal([]byte(f.run(f.owner, 0, "volume", "df", "-o", "json")), &usage))
+	if u := usage[0]; u.Used == 0 || u.Reserved < 512<<20 || u.Reserved > 600<<20 {
+		t.Errorf("a nearly empty volume takes %+v", u)
+	}
+
+	f.corruptFile("/data/broken")
+	f.expectCount(2)
+	f.inVolume("! cat broken/file")
+	f.awaitOutput(f.owner, "a check has found its file system damaged", "volumes")
+	f.expectRefusal("is damaged", "volume", "fsck", "db")
+	f.expectRefusal("first run", "volume", "import", "db", "/dev/null")
+
+	t.Log(f.volume(0, "fsck", "--repair"))
+	f.served(f.Running(), "ok")
+	f.countTo(3)
+	f.inVolume("grep -r precious ../lost+found")
+	f.inVolume("e2fsck -fn ../../before-fsck-*.img | grep 'directory corrupted'")
+
+	// A volume that cannot be mounted.
+	const journal = "<8>"
+	f.corruptFile(journal)
+	f.awaitVolumeAlarm(api.AlarmVolumeDamaged, true)
+	f.expectRefusal("is damaged", "volume", "fsck", "db")
+	f.volume(0, "fsck", "--repair", "--no-undo")
+	f.served(f.Running(), "ok")
+	f.expectCount(3)
+}

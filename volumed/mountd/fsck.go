@@ -1,0 +1,258 @@
+package mountd
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/safepath"
+	"colloid.net/volumed/holder"
+)
+
+const (
+	// checkerID is the user and group of e2fsck, which parses what another cell wrote. It is in a range that systemd's
+	// UIDS-GIDS.md leaves unused, so no other process can reach the device through it.
+	checkerID = 65529
+	// Exit statuses of e2fsck(8).
+	fsckUncorrected = 4
+	fsckOperational = 8 // as when it finds no superblock
+)
+
+// verdict is the output of the steps that run e2fsck.
+type verdict struct {
+	Clean  bool
+	Output []byte
+}
+
+// Write keeps the beginning of e2fsck's output.
+func (v *verdict) Write(p []byte) (int, error) {
+	room := holder.CheckOutputMax - len(v.Output)
+	switch {
+	case len(p) <= room:
+		v.Output = append(v.Output, p...)
+	case room >= 0:
+		v.Output = fmt.Appendf(v.Output, "%s\n(the rest is left out)\n", p[:room])
+	}
+	return len(p), nil
+}
+
+// privateNode returns a node for a block device that belongs to the checker and is in no directory.
+func privateNode(device uint64) (*os.File, error) {
+	mount, err := mountDetached("tmpfs", 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(mount)
+
+	const name = "device"
+	if err := unix.Mknodat(mount, name, unix.S_IFBLK|0o600, int(device)); err != nil {
+		return nil, fmt.Errorf("create a device node: %w", err)
+	}
+	if err := unix.Fchownat(mount, name, checkerID, checkerID, 0); err != nil {
+		return nil, fmt.Errorf("hand over a device node: %w", err)
+	}
+
+	return os.Open(fmt.Sprintf("/proc/self/fd/%d/%s", mount, name))
+}
+
+// e2fsck runs that program on a loop device without privileges, and returns its exit status.
+func e2fsck(loop *os.File, output io.Writer, options ...string) (status int, err error) {
+	mkfs, err := findMkfs()
+	if err != nil {
+		return 0, err
+	}
+
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(loop.Fd()), &stat); err != nil {
+		return 0, err
+	}
+	node, err := privateNode(stat.Rdev)
+	if err != nil {
+		return 0, err
+	}
+	defer node.Close()
+
+	command := exec.Command(filepath.Join(filepath.Dir(mkfs), "e2fsck"), append(options, "/proc/self/fd/3")...)
+	command.ExtraFiles = []*os.File{node}
+	command.Env = []string{"E2FSCK_CONFIG=/dev/null"}
+	command.Stdout = output
+	command.Stderr = output
+	command.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: checkerID, Gid: checkerID}}
+
+	err = command.Run()
+	status = command.ProcessState.ExitCode()
+	if status < 0 || status > fsckUncorrected|fsckOperational|1 {
+		return 0, fmt.Errorf("e2fsck: %w", err)
+	}
+
+	// A device that has failed looks like a damaged file system.
+	return status, loop.Sync()
+}
+
+// conclude checks a file system without changing it, and prints the verdict.
+func (v *verdict) conclude(loop *os.File) error {
+	status, err := e2fsck(loop, v, "-f", "-n")
+	if err != nil {
+		return err
+	}
+
+	v.Clean = status == 0
+	return json.NewEncoder(os.Stdout).Encode(v)
+}
+
+// stepCheck checks a view. Its journal must be replayed first, as after a power cut.
+func stepCheck(_, _ string) error {
+	loop, err := attachLoop()
+	if err != nil {
+		return err
+	}
+	defer loop.Close()
+
+	// The replay would silently replace a damaged journal, and so hide it from the check.
+	status, err := e2fsck(loop, io.Discard, "-n", "-E", "journal_only")
+	if err == nil && status&fsckOperational == 0 {
+		_, err = e2fsck(loop, io.Discard, "-p", "-E", "journal_only")
+	}
+	if err != nil {
+		return err
+	}
+
+	return new(verdict).conclude(loop)
+}
+
+// stepRepair unmounts the volume, copies its device to the path undo unless that is empty, and repairs it.
+func stepRepair(directory, undo string) error {
+	if err := unmountEverywhere(directory); err != nil {
+		return err
+	}
+
+	loop, err := attachLoop()
+	if err != nil {
+		return err
+	}
+	defer loop.Close()
+
+	var v verdict
+	if undo != "" {
+		if err := saveDevice(loop, undo, &v); err != nil {
+			return fmt.Errorf("nothing was changed: %w", err)
+		}
+	}
+	if _, err := e2fsck(loop, &v, "-f", "-y"); err != nil {
+		return err
+	}
+
+	return v.conclude(loop)
+}
+
+// unmountEverywhere returns once the kernel has let go of the file system. An open file or another mount namespace keeps
+// it alive after an unmount, and it would then overwrite the repairs.
+func unmountEverywhere(directory string) error {
+	var parent, root unix.Stat_t
+	if err := errors.Join(unix.Stat(directory, &parent), unix.Stat(mountPoint(directory), &root)); err != nil {
+		return err
+	}
+	if root.Dev == parent.Dev {
+		return nil
+	}
+
+	node, err := privateNode(root.Dev)
+	if err != nil {
+		return err
+	}
+	defer node.Close()
+
+	_ = stepSync(directory, "") // fails if the journal has been aborted
+	if err := unix.Unmount(mountPoint(directory), unix.MNT_DETACH); err != nil {
+		return err
+	}
+
+	for began := time.Now(); time.Since(began) < releaseTimeout; time.Sleep(100 * time.Millisecond) {
+		exclusive, err := os.OpenFile(fmt.Sprint("/proc/self/fd/", node.Fd()), os.O_RDONLY|os.O_EXCL, 0)
+		if err == nil {
+			return exclusive.Close()
+		}
+	}
+
+	return errors.New("nothing was changed, because a process on the host still uses the volume; try again")
+}
+
+// checkRoom fails unless a directory's disk can take some bytes of a device's copy.
+func checkRoom(directory string, bytes int64) error {
+	disk, err := diskbudget.Measure(directory)
+	if err == nil && disk.Room(diskbudget.Volumes) < bytes {
+		return errors.New("the host's disk has no room for a copy of the volume; free some space, or do without the copy with --no-undo")
+	}
+	return err
+}
+
+// saveDevice writes a durable, sparse copy of a device. Saving only the blocks that a repair changes would not do, because
+// they no longer fit the rest once a workload has written to the volume.
+func saveDevice(device *os.File, path string, warnings io.Writer) error {
+	size, err := device.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+
+	directory := filepath.Dir(path)
+	draft, err := os.OpenFile(filepath.Join(directory, "before-fsck.draft"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(draft.Name())
+	defer draft.Close()
+
+	const pieceSize = 256 << 10 // divides the size of every device
+	piece, zeros := make([]byte, pieceSize), make([]byte, pieceSize)
+	for offset := int64(0); offset < size; offset += pieceSize {
+		if err := salvage(device, piece, offset, warnings); err != nil {
+			return err
+		}
+		if bytes.Equal(piece, zeros) {
+			continue
+		}
+
+		if err := checkRoom(directory, pieceSize); err != nil {
+			return err
+		}
+		if _, err := draft.WriteAt(piece, offset); err != nil {
+			return err
+		}
+	}
+
+	if err := errors.Join(draft.Truncate(size), draft.Sync()); err != nil {
+		return err
+	}
+	if err := os.Rename(draft.Name(), path); err != nil {
+		return err
+	}
+
+	return errors.Join(safepath.SyncDirectory(directory), safepath.SyncDirectory(filepath.Dir(directory)))
+}
+
+// salvage reads from a device, with zeros for the blocks that no replica has intact.
+func salvage(device *os.File, p []byte, offset int64, warnings io.Writer) error {
+	if _, err := device.ReadAt(p, offset); err == nil {
+		return nil
+	}
+
+	for at := int64(0); at < int64(len(p)); at += blockSize {
+		block := p[at:][:blockSize]
+		if _, err := device.ReadAt(block, offset+at); err != nil {
+			clear(block)
+			fmt.Fprintf(warnings, "block %d is unreadable, and is zero in the copy\n", (offset+at)/blockSize)
+		}
+	}
+
+	return device.Sync() // fails if the whole device has
+}
