@@ -193,10 +193,14 @@ func (i *instance) considerVolume(check *health.Check, mountd string) {
 	// Entrypoints write configuration files without syncing them. Those must be replicated before clients arrive, or a
 	// failover would keep the clients' data and lose the files that are needed to reach it.
 	flushOnce := sync.OnceFunc(func() {
-		flushed := make(chan error, 1)
-		go func() { flushed <- backend.FlushVolume(mountd, group) }()
+		flushed := make(chan struct{})
+		go func() {
+			defer close(flushed)
+			_ = backend.FlushVolume(mountd, group) // the workload meets an error of its volume by itself
+		}()
+
 		select {
-		case <-flushed: // the workload meets an error of its volume by itself
+		case <-flushed:
 		case <-time.After(readyFlushTimeout):
 		}
 	})

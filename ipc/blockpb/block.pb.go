@@ -596,7 +596,8 @@ type Host struct {
 	Port          uint32                 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`      // 0 while blockd does not listen
 	Refusal       string                 `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"` // why the host accepts no new replica
 	PolicyError   string                 `protobuf:"bytes,5,opt,name=policy_error,json=policyError,proto3" json:"policy_error,omitempty"`
-	Near          []uint64               `protobuf:"fixed64,40,rep,packed,name=near,proto3" json:"near,omitempty"` // set by meshd: other cells that accept replicas, and are near enough for a default
+	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"` // the only reason for the refusal is the number of volumes
+	Near          []uint64               `protobuf:"fixed64,40,rep,packed,name=near,proto3" json:"near,omitempty"`             // set by meshd: other cells that accept replicas, and are near enough for a default
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -664,6 +665,13 @@ func (x *Host) GetPolicyError() string {
 		return x.PolicyError
 	}
 	return ""
+}
+
+func (x *Host) GetAtLimit() bool {
+	if x != nil {
+		return x.AtLimit
+	}
+	return false
 }
 
 func (x *Host) GetNear() []uint64 {
@@ -1268,13 +1276,14 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\x99\x01\n" +
+	"\x04body\"\xb4\x01\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x18\n" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
-	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x12\n" +
+	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x19\n" +
+	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x12\n" +
 	"\x04near\x18( \x03(\x06R\x04near\"\xbc\b\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +

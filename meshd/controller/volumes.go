@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -26,4 +27,24 @@ func StoppedUser(specs map[string]*workload.Spec, volume string, synchronous boo
 		}
 	}
 	return ""
+}
+
+// StoppedVolumeAlarm returns the alarm for the volume of a stopped workload, if some of its replicas are unreachable.
+// Such a volume has no owner that could judge their health, but its data is as much at risk as before.
+func StoppedVolumeAlarm(v *api.VolumeStatus) (alarm api.Alarm, found bool) {
+	members, missing := 0, 0
+	for _, replica := range v.Replicas {
+		if !replica.Member {
+			continue
+		}
+
+		members++
+		if !replica.Reachable {
+			missing++
+		}
+	}
+
+	text := fmt.Sprintf("%d of %d replicas are reachable", members-missing, members)
+	return api.AlarmVolumeDegraded.Warning(text, "bring the missing cell back, or start the workload so that its "+
+		"replica can be rebuilt"), missing > 0
 }

@@ -197,6 +197,23 @@ func TestAlarms_VolumeOfAStoppedWorkloadIsNotUnused(t *testing.T) {
 	w.await("unused")
 }
 
+func TestAlarms_VolumeOfAStoppedWorkloadMissesADeadReplica(t *testing.T) {
+	w := newVolumeWorld(t, 1, 3, workload.FailoverDefault, 0)
+	w.start()
+
+	w.spec.Replicas, w.spec.StoppedReplicas = 0, 1
+	w.apply("stateful.db").pass(20 * time.Second)
+	if status := w.status(); status.HasAlarm(api.AlarmVolumeDegraded) {
+		t.Fatalf("all cells are up, but the alarms are %v", status.Alarms)
+	}
+
+	w.Node(2).PowerOff()
+	w.pass(30 * time.Second)
+	if status := w.status(); !status.HasAlarm(api.AlarmVolumeDegraded) {
+		t.Errorf("a replica is dead, but the alarms are %v", status.Alarms)
+	}
+}
+
 func TestAlarms_ProtectionIsExpectedUntilItIsWaived(t *testing.T) {
 	for name, provide := range map[string]cell.Request{
 		api.ProtectionBackups:       request(api.CodeBackupSync, `{"destination":"/mnt/backups","state":"idle"}`),

@@ -340,6 +340,8 @@ func (d *Daemon) mountRefusal() error {
 	return nil
 }
 
+var errAtLimit = errors.New("too many volumes")
+
 // refusal returns the reason why the host accepts no new replica.
 func (d *Daemon) refusal() error {
 	switch limit := d.policy.Load().Groups; {
@@ -350,7 +352,7 @@ func (d *Daemon) refusal() error {
 	case d.listenError != nil:
 		return d.listenError
 	case len(d.allVolumes()) >= limit:
-		return fmt.Errorf("the host policy allows %d synchronous volumes", limit)
+		return fmt.Errorf("%w: the host policy allows %d synchronous volumes", errAtLimit, limit)
 	}
 
 	return nil
@@ -386,7 +388,7 @@ func (d *Daemon) flush() {
 	}
 
 	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
-		Refusal: describe(d.refusal()), PolicyError: describe(d.file.Err())}
+		Refusal: describe(d.refusal()), AtLimit: errors.Is(d.refusal(), errAtLimit), PolicyError: describe(d.file.Err())}
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
 	}

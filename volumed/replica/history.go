@@ -193,7 +193,7 @@ func (r *Replica) Adopt(peer Peer, last cas.Hash) error {
 		}
 
 		s, err := r.Fetch(peer, id)
-		if err != nil && id != last && err.Error() == fmt.Sprintf("%v: %.12s", ErrNoSnapshot, id) {
+		if err != nil && id != last && peer.hasDropped(id) {
 			continue // it has expired in the meantime
 		}
 		if err == nil && id == last {
@@ -241,4 +241,21 @@ func (r *Replica) Fill(ctx context.Context, peer Peer, last cas.Hash) error {
 	}
 
 	return r.install(r.TakeStaged())
+}
+
+// hasDropped reports whether the peer answers with a history that lacks a snapshot.
+func (p Peer) hasDropped(id cas.Hash) bool {
+	reply, err := p.call(volumepb.Operation_OPERATION_HISTORY, nil)
+	if err != nil {
+		return false
+	}
+
+	for _, summary := range reply.Snapshots {
+		if cas.HashOf(summary.Id) == id {
+			return false
+		}
+	}
+
+	// An empty list may be a late reply to the request that failed.
+	return len(reply.Snapshots) > 0
 }

@@ -230,6 +230,9 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	wanted := max(v.Factor, len(c.members())) // a lost replica counts towards the majority until it is removed
 	switch obstacle := r.obstacle(); {
 	case r.demand == nil && controller.StoppedUser(r.specs, r.name, false) != "":
+		if alarm, found := controller.StoppedVolumeAlarm(v); found {
+			r.raise(alarm)
+		}
 		return api.VolumeStopped
 	case r.demand == nil:
 		return "unused"

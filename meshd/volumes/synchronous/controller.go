@@ -245,7 +245,7 @@ func (c *Controller) Tick() {
 	if b := c.blockd; b != nil {
 		var value []byte
 		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
-			value = encode(&blockpb.Host{Key: b.Key, Port: b.Port, Refusal: b.Refusal, Near: c.measureNear()})
+			value = encode(&blockpb.Host{Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, Near: c.measureNear()})
 		}
 		c.publish(hostName, value)
 	}

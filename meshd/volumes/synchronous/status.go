@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
@@ -192,7 +191,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 
 	// A host that is only at its limit of volumes still mounts those that it has.
 	refusal := r.hosts[cell].GetRefusal()
-	cannotMount := refusal != "" && !strings.HasPrefix(refusal, "the host policy allows")
+	cannotMount := refusal != "" && !r.hosts[cell].GetAtLimit()
 	if cannotMount && replica.Member && r.available(cell) {
 		r.raise(api.AlarmVolumeCannotTakeOver.Warning(
 			fmt.Sprintf("cell %v has a replica, but could not take over: %s", cell, refusal),
@@ -233,6 +232,9 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 
 	switch obstacle, hint := r.obstacle(); {
 	case r.demand == nil && controller.StoppedUser(r.specs, r.name, true) != "":
+		if alarm, found := controller.StoppedVolumeAlarm(v); found {
+			r.raise(alarm)
+		}
 		return api.VolumeStopped
 	case r.demand == nil:
 		return "unused"
