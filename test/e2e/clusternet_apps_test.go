@@ -145,7 +145,7 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 	n.deploy(server(2))
 	n.enter("spread.server", 2)
 	n.await(old.cell, "the stop signal", func(*api.Status) bool {
-		return strings.Contains(old.cell.LogTail(4000), `"stopping an instance" workload=server`)
+		return strings.Contains(old.cell.LogTail(4000), `"stopping an instance" daemon=meshd workload=server`)
 	})
 	time.Sleep(time.Second) // let the change propagate to the client's cell
 	if err := echoOn(tcp, 8, time.Minute); err != nil {
