@@ -119,8 +119,14 @@ func TestDescriptorFloods(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		unix.Close(pair[0])
+		// Without CAP_SYS_RESOURCE, a user may have only RLIMIT_NOFILE descriptors in flight, so floods must not pile up.
 		unix.Close(pair[1])
+		unix.Shutdown(pair[0], unix.SHUT_WR)
+		testenv.Eventually(t, "runnerd to take or drop the descriptors", func() bool {
+			queued, err := unix.IoctlGetInt(pair[0], unix.SIOCOUTQ)
+			return err != nil || queued == 0
+		})
+		unix.Close(pair[0])
 	}
 
 	for range 20 { // through the launcher's socket, which only the launcher has
