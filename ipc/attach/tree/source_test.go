@@ -166,6 +166,10 @@ func TestDirectoriesKeepPermissionsAndTimes(t *testing.T) {
 		}
 	}
 
+	// Only root can write to a read-only directory, or clean it up.
+	os.Chmod(filepath.Join(from, "d/a/closed"), 0o700)
+	os.Chmod(filepath.Join(to, "new/a/closed"), 0o700)
+
 	os.Chmod(filepath.Join(to, "new"), 0o700)
 	os.Rename(filepath.Join(to, "new"), filepath.Join(to, "d"))
 	if _, err := Receive(bytes.NewReader(archive.Bytes()), open(t, to), ".", ReceiverOwns); err != nil {

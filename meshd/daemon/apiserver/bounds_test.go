@@ -3,6 +3,7 @@ package apiserver
 import (
 	"errors"
 	"net"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -199,8 +200,9 @@ func TestShutdownRefusalMessage(t *testing.T) {
 // Covers: F136.
 func TestARefusalSurvivesAnUnreadRequest(t *testing.T) {
 	s := streamServer(t)
+	s.options.UID = uint32(os.Geteuid())
 	for range api.ClientsMax {
-		if _, refusal := connectedAs(t, s, 0, levelWrite); refusal != "" {
+		if _, refusal := connectedAs(t, s, s.options.UID, levelWrite); refusal != "" {
 			t.Fatal(refusal)
 		}
 	}
