@@ -21,7 +21,12 @@ const inArchive wire.CellID = 0
 
 // archive keeps the facts about a replica that must outlive its cell's records: that it has finished, which
 // revision has written to its volumes, and that scaling down has removed it.
-type archive struct{ o *Orchestrator }
+type archive struct {
+	*localCell
+	views *views
+	cells *cells
+	queue *queue
+}
 
 // outranksArchived reports whether a record should be archived in place of other, which may be nil.
 func outranksArchived(i *schema.EndpointInstance, other *schema.CellEndpoint) bool {
@@ -55,10 +60,10 @@ func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (
 	id := uint64(instance.Slot)
 	if view.spec.EveryCell {
 		// With "replicas all", the cell identifies the replica.
-		id = uint64(a.o.self)
+		id = uint64(a.self)
 	}
 
-	known := a.o.views.rollout(view).done[id]
+	known := a.views.rollout(view).done[id]
 	if known != nil && !a.isStale(view, inArchive, &known.Instances[0]) && !outranksArchived(instance, known) {
 		return "", nil
 	}
@@ -74,32 +79,32 @@ func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (
 	copied.Pod, copied.Ports, copied.Holds = netip.Addr{}, nil, schema.Resources{}
 
 	// If the instance was adopted from a deleted workload of this name, the copy must not count as stale.
-	copied.Since = max(copied.Since, a.o.views.rollout(view).born)
+	copied.Since = max(copied.Since, a.views.rollout(view).born)
 	return schema.RolloutKey(view.name, schema.RolloutDone+hex64(id)),
-		schema.AppendCellEndpoint(nil, schema.CellEndpoint{Cell: a.o.self, Instances: []schema.EndpointInstance{copied}})
+		schema.AppendCellEndpoint(nil, schema.CellEndpoint{Cell: a.self, Instances: []schema.EndpointInstance{copied}})
 }
 
 // keep archives a local instance that has finished, or whose revision has taken over a replica with volumes.
 func (a *archive) keep(view *workloadView, instance *schema.EndpointInstance, hasVolumes bool) {
 	tookOver := hasVolumes && instance.Current
 	lasting := instance.Finished || tookOver
-	if !lasting || a.isStale(view, a.o.self, instance) {
+	if !lasting || a.isStale(view, a.self, instance) {
 		return
 	}
 	if key, value := a.entry(view, instance); value != nil {
-		a.o.host.Publish(key, value)
+		a.host.Publish(key, value)
 	}
 }
 
 // keepRemovals archives the end of the replicas that scaling down has removed. One cell does, to save duplicate writes.
 func (a *archive) keepRemovals(view *workloadView) {
-	if live := a.o.cells.cluster.Live; len(live) == 0 || live[0].ID != a.o.self {
+	if live := a.cells.cluster.Live; len(live) == 0 || live[0].ID != a.self {
 		return
 	}
 	for _, mark := range view.plan.Removals {
-		mark.Since = max(mark.Since, a.o.views.rollout(view).born)
+		mark.Since = max(mark.Since, a.views.rollout(view).born)
 		value := schema.AppendCellEndpoint(nil, schema.CellEndpoint{Instances: []schema.EndpointInstance{mark}})
-		a.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutDone+hex64(uint64(mark.Slot))), value)
+		a.host.Publish(schema.RolloutKey(view.name, schema.RolloutDone+hex64(uint64(mark.Slot))), value)
 	}
 }
 
@@ -112,20 +117,20 @@ func (a *archive) writeAhead(view *workloadView, instance *schema.EndpointInstan
 	}
 
 	l.unrecorded = true
-	a.o.host.Write(key, value, func(err error) {
+	a.host.Write(key, value, func(err error) {
 		if err != nil {
 			// The old revision has stopped, so waiting for the disk would keep the replica down.
-			a.o.host.Log(controller.LevelWarning, "cannot store the new revision of "+view.key+" before it starts: "+err.Error())
-			a.o.host.Publish(key, value)
+			a.host.Log(controller.LevelWarning, "cannot store the new revision of "+view.key+" before it starts: "+err.Error())
+			a.host.Publish(key, value)
 		}
 
 		l.unrecorded = false
 		// A peer needs the record too, because it restores the replica if this cell dies.
-		if len(a.o.cells.cluster.Live) > 1 {
-			l.notBefore = a.o.host.Now().Add(writeAheadWait)
+		if len(a.cells.cluster.Live) > 1 {
+			l.notBefore = a.host.Now().Add(writeAheadWait)
 		}
-		if a.o.views.all[view.key] == view { // the view may have been dropped during the write
-			a.o.queue.enqueue(view)
+		if a.views.all[view.key] == view { // the view may have been dropped during the write
+			a.queue.enqueue(view)
 		}
 	})
 }
@@ -133,7 +138,7 @@ func (a *archive) writeAhead(view *workloadView, instance *schema.EndpointInstan
 // archived returns the archived records of a workload, in a deterministic order.
 func (a *archive) archived(view *workloadView) iter.Seq2[wire.CellID, *schema.EndpointInstance] {
 	return func(yield func(wire.CellID, *schema.EndpointInstance) bool) {
-		done := a.o.views.rollout(view).done
+		done := a.views.rollout(view).done
 		if view.spec == nil || len(done) == 0 {
 			return
 		}
@@ -166,25 +171,25 @@ func (a *archive) names(view *workloadView, digest uint64) bool {
 // isStale reports whether a record was left by a deleted workload of the same name, and says nothing about the present
 // one. An instance that still runs on a live cell is adopted instead.
 func (a *archive) isStale(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) bool {
-	if instance.Since >= a.o.views.rollout(view).born {
+	if instance.Since >= a.views.rollout(view).born {
 		return false
 	}
 	if cell == inArchive || instance.Finished {
 		return true
 	}
-	return cell != a.o.self && !a.o.cell(cell).Live()
+	return cell != a.self && !a.cells.get(cell).Live()
 }
 
 // discardStale removes the finished local instances that a deleted workload of the same name has left. It has runnerd
 // remove each instance first, and deletes the record in a later call, once the instance is gone.
 func (a *archive) discardStale(view *workloadView) {
-	wasRecreated := a.o.views.rollout(view).born != 0
-	if !wasRecreated || !a.o.cells.mode.authoritative {
+	wasRecreated := a.views.rollout(view).born != 0
+	if !wasRecreated || !a.cells.mode.authoritative {
 		return
 	}
 
 	for _, r := range view.records {
-		if r.cell != a.o.self {
+		if r.cell != a.self {
 			continue
 		}
 
@@ -201,6 +206,6 @@ func (a *archive) discardStale(view *workloadView) {
 			return true
 		})
 
-		a.o.account(r)
+		a.cells.account(r)
 	}
 }

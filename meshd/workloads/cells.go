@@ -19,7 +19,13 @@ const snapshotDistrust = 20 * time.Second
 
 // cells is the controller's view of the members, with their ledgers.
 type cells struct {
-	o       *Orchestrator
+	*localCell
+	runner          *runnerState
+	views           *views
+	queue           *queue
+	retryPrefetches func()
+	isStopping      func() bool
+
 	byID    map[wire.CellID]*cellView
 	cluster decide.Cluster
 	mode    mode
@@ -67,35 +73,46 @@ type mode struct {
 	stopsAll                         bool
 }
 
-func (o *Orchestrator) mode() mode {
-	self := o.host.Self()
+func (cs *cells) currentMode() mode {
+	self := cs.host.Self()
 	return mode{
 		booting: self.Booting, authoritative: self.Authoritative, mayStart: self.MayStart,
-		acts:     o.runner.works() && o.runner.listed,
-		stopsAll: o.evacuation.stop || self.Revoked || o.host.Authority().Stopped(),
+		acts:     cs.runner.works() && cs.runner.listed,
+		stopsAll: cs.isStopping() || self.Revoked || cs.host.Authority().Stopped(),
 	}
 }
 
-func (o *Orchestrator) resetCells() {
-	o.cells = cells{o: o, byID: make(map[wire.CellID]*cellView), due: clock.Never}
-	o.cells.cluster = decide.Cluster{Self: o.self, Cell: func(id wire.CellID) *placement.Cell { return &o.cell(id).Cell }}
-	o.cells.cluster.K0, o.cells.cluster.K1 = o.host.HashKey()
-	o.ClusterChanged()
+func (cs *cells) reset() {
+	cs.byID = make(map[wire.CellID]*cellView)
+	cs.mode = mode{}
+	cs.due = clock.Never
+	cs.freed, cs.filled = false, false
+	cs.distrustUntil = 0
+
+	cs.cluster = decide.Cluster{Self: cs.self, Cell: func(id wire.CellID) *placement.Cell { return &cs.get(id).Cell }}
+	cs.cluster.K0, cs.cluster.K1 = cs.host.HashKey()
+	cs.invalidate()
 }
 
-// cell returns the view of a cell. One that is not a member is down.
-func (o *Orchestrator) cell(id wire.CellID) *cellView {
-	c := o.cells.byID[id]
+// invalidate has the members read again before the next decision.
+func (cs *cells) invalidate() {
+	cs.stale = true
+	cs.queue.wakeSoon()
+}
+
+// get returns the view of a cell. One that is not a member is down.
+func (cs *cells) get(id wire.CellID) *cellView {
+	c := cs.byID[id]
 	if c == nil {
 		c = &cellView{Cell: placement.Cell{ID: id}, workloads: make(map[*workloadView]int)}
-		o.cells.byID[id] = c
+		cs.byID[id] = c
 	}
 	return c
 }
 
 func (cs *cells) sweepCells() {
 	for id, c := range cs.byID {
-		if _, known := cs.o.host.Member(id); !known && len(c.workloads) == 0 && !c.Live() {
+		if _, known := cs.host.Member(id); !known && len(c.workloads) == 0 && !c.Live() {
 			delete(cs.byID, id)
 		}
 	}
@@ -104,25 +121,25 @@ func (cs *cells) sweepCells() {
 // refreshCells takes in the changes of members and ledgers, and queues the seeking workloads that they affect: those
 // that look for a cell, or otherwise depend on the whole cluster.
 func (cs *cells) refreshCells() {
-	if cs.stale || cs.o.mode() != cs.mode {
+	if cs.stale || cs.currentMode() != cs.mode {
 		cs.refreshMembers()
 		// Like freed room, a changed member, signature or freeze can let any seeking workload go on.
 		cs.freed = true
 	}
 
 	// Freed room can change the candidates for volumes; see Generation.
-	if cs.freed && len(cs.o.views.groups) > 0 {
-		cs.o.generation++
+	if cs.freed && len(cs.views.groups) > 0 {
+		cs.views.generation++
 	}
 
 	if cs.freed || cs.filled {
-		for view := range cs.o.views.seeking {
+		for view := range cs.views.seeking {
 			if view.isQueued() {
 				continue
 			}
 			// Less room matters only to a workload that was counting on it.
 			if cs.freed || slices.ContainsFunc(view.plan.Claims, cs.isVoid) {
-				cs.o.queue.enqueue(view)
+				cs.queue.enqueue(view)
 			}
 		}
 	}
@@ -132,14 +149,14 @@ func (cs *cells) refreshCells() {
 
 // isVoid reports whether the cell that was expected to reserve an instance may have given the room to another.
 func (cs *cells) isVoid(claim decide.Claim) bool {
-	return cs.o.cell(claim.Cell).Lacks(claim.Needs) != placement.Nothing
+	return cs.get(claim.Cell).Lacks(claim.Needs) != placement.Nothing
 }
 
 // refreshMembers takes in the state of the members and of the local cell, and queues the workloads that a change
 // affects. It sets due to the time at which that state next changes without an event.
 func (cs *cells) refreshMembers() {
-	self, now := cs.o.host.Self(), cs.o.host.Now()
-	cs.due = cs.o.host.UpdateHolds() // when the next flap damping ends
+	self, now := cs.host.Self(), cs.host.Now()
+	cs.due = cs.host.UpdateHolds() // when the next flap damping ends
 	cs.stale = false
 	cs.updateDistrust(self, now)
 	if cs.distrustUntil != 0 {
@@ -170,7 +187,7 @@ func (cs *cells) updateDistrust(self controller.Self, now clock.Instant) {
 
 // updateMode takes in the mode of the local cell. Every decision depends on it, so a change queues all workloads.
 func (cs *cells) updateMode() {
-	current := cs.o.mode()
+	current := cs.currentMode()
 	if current == cs.mode {
 		return
 	}
@@ -178,8 +195,8 @@ func (cs *cells) updateMode() {
 	cs.mode = current
 	cs.cluster.Authoritative = current.authoritative
 	cs.cluster.MayStart = current.mayStart && !current.stopsAll
-	for _, view := range cs.o.views.all {
-		cs.o.queue.enqueue(view)
+	for _, view := range cs.views.all {
+		cs.queue.enqueue(view)
 	}
 }
 
@@ -188,8 +205,8 @@ func (cs *cells) updateOffers(self controller.Self) {
 	before := cs.cluster.Live
 	cs.cluster.Live = make([]*placement.Cell, 0, len(before))
 	cs.cluster.Absent = nil
-	for m := range cs.o.host.Members() {
-		cell := cs.o.cell(m.ID)
+	for m := range cs.host.Members() {
+		cell := cs.get(m.ID)
 		cs.updateCell(cell, cs.offerOf(m, self), m.Contact.Labels)
 		if cell.Live() {
 			cs.cluster.Live = append(cs.cluster.Live, &cell.Cell)
@@ -200,8 +217,8 @@ func (cs *cells) updateOffers(self controller.Self) {
 
 	// A cell that is no longer a member is down.
 	for _, cell := range before {
-		if _, known := cs.o.host.Member(cell.ID); !known {
-			cs.updateCell(cs.o.cell(cell.ID), placement.Offer{}, nil)
+		if _, known := cs.host.Member(cell.ID); !known {
+			cs.updateCell(cs.get(cell.ID), placement.Offer{}, nil)
 		}
 	}
 }
@@ -213,28 +230,28 @@ func (cs *cells) updateCell(c *cellView, offer placement.Offer, labels [][2]stri
 		return
 	}
 	if offer.Presence == placement.Up && c.Presence == placement.Down {
-		cs.o.prefetches.retryFailed()
+		cs.retryPrefetches()
 	}
 
 	if c.Live() {
-		c.lastLive = cs.o.host.Now()
+		c.lastLive = cs.host.Now()
 	}
 
 	c.Offer, c.Labels = offer, slices.Clone(labels)
 	for view := range c.workloads {
-		cs.o.queue.enqueue(view)
+		cs.queue.enqueue(view)
 	}
 }
 
 // offerOf translates a member into the terms of placement.
 func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Offer {
-	remote := m.ID != cs.o.self
+	remote := m.ID != cs.self
 	offer := placement.Offer{
 		Flags: m.Contact.Flags, Arch: m.Contact.Arch, Hostname: m.Contact.Hostname, Capacity: *m.Capacity,
 		Closed: m.Closed, Drained: m.Drained || m.State == schema.Gone, Leaving: m.State == schema.Leaving,
 	}
-	if !remote && cs.o.runner.known {
-		offer.Capacity = cs.o.runner.hello.Capacity // a booting cell has not published it yet
+	if !remote && cs.runner.known {
+		offer.Capacity = cs.runner.hello.Capacity // a booting cell has not published it yet
 	}
 
 	switch {
@@ -254,7 +271,7 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	// An isolated cell does not publish its suspicions, so the state of a peer that it cannot reach stays alive.
 	outOfReach := m.Suspected && self.Isolated
 	doubted := remote && (outOfReach || cs.distrustUntil != 0)
-	offer.Trusted = up && !doubted && !cs.o.unsupervisedAt(m.ID)
+	offer.Trusted = up && !doubted && !cs.runner.unsupervisedAt(m.ID)
 
 	// A cell that is open, but flapping or not known to be up, is the last resort. A closed cell is never Eligible, so
 	// that tells nothing about its reliability.

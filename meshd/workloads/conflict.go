@@ -53,12 +53,12 @@ func (v *workloadView) revision(rollout *rolloutView, digest uint64) (found revi
 }
 
 // specOf returns the spec of a revision, or nil if it is unknown.
-func (o *Orchestrator) specOf(view *workloadView, digest uint64) *workload.Spec {
+func (v *views) specOf(view *workloadView, digest uint64) *workload.Spec {
 	if digest == view.digest {
 		return view.spec
 	}
 
-	r, known := view.revision(o.views.rollout(view), digest)
+	r, known := view.revision(v.rollout(view), digest)
 	// After a rollback, instances of the spec that the operator applied may still run. No rollout key holds that spec.
 	if !known && digest == view.wantedDigest {
 		return view.wanted
@@ -69,12 +69,12 @@ func (o *Orchestrator) specOf(view *workloadView, digest uint64) *workload.Spec 
 
 // resolveConflict selects the spec that stands for a workload in conflict, and returns the number of replicas to
 // maintain. Each replica keeps its own revision, so the spec matters only for status, routing and volumes.
-func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
+func (sp *specs) resolveConflict(view *workloadView) (replicas int) {
 	chosen := view.siblings[0]
 	chosenHasRecord := false
 	for cell, instance := range view.instances() {
-		r, known := view.revision(o.views.rollout(view), instance.Digest)
-		present := o.cell(cell).Live() && instance.State != schema.EndpointStopped
+		r, known := view.revision(sp.views.rollout(view), instance.Digest)
+		present := sp.cells.get(cell).Live() && instance.State != schema.EndpointStopped
 		desired := known && instance.Slot < r.spec.Replicas
 
 		// A replica is kept if it has an instance, or if the revision that it last ran still includes it.
@@ -90,7 +90,7 @@ func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
 	}
 
 	if chosen.digest != view.digest || view.spec == nil {
-		o.setSpec(view, chosen)
+		sp.setSpec(view, chosen)
 	}
 
 	return replicas
@@ -98,15 +98,15 @@ func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
 
 // sweep deletes a workload's retained specs that no record names, and its moves once they are finished.
 func (h *history) sweep(view *workloadView) {
-	rollout := h.o.views.rollout(view)
+	rollout := h.views.rollout(view)
 	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) {
-		if strings.HasPrefix(field, schema.RolloutLive) && !h.o.archive.names(view, rollout.revisions[field].digest) {
-			h.o.host.Publish(schema.RolloutKey(view.name, field), nil)
+		if strings.HasPrefix(field, schema.RolloutLive) && !h.archive.names(view, rollout.revisions[field].digest) {
+			h.host.Publish(schema.RolloutKey(view.name, field), nil)
 		}
 	}
 
-	if len(rollout.moves) > 0 && !h.o.rebalancer.isMoving(view) {
-		h.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), nil)
+	if len(rollout.moves) > 0 && !h.isMoving(view) {
+		h.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), nil)
 	}
 }
 
@@ -155,7 +155,7 @@ func (h *history) retain(view *workloadView, actual *reconcile.Actual) {
 	if isStored || len(actual.Spec) > wire.ValueMax || !view.signed.Permits(view.key, actual.Spec) {
 		return
 	}
-	if _, known := view.revision(h.o.views.rollout(view), digest); !known {
-		h.o.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutLive+hex64(digest)), actual.Spec)
+	if _, known := view.revision(h.views.rollout(view), digest); !known {
+		h.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutLive+hex64(digest)), actual.Spec)
 	}
 }

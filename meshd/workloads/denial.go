@@ -49,7 +49,13 @@ func (a *denialAge) countSweep(digest uint64) (expired bool) {
 }
 
 // denials tracks which hosts refuse which revisions.
-type denials struct{ o *Orchestrator }
+type denials struct {
+	*localCell
+	runner  *runnerState
+	views   *views
+	queue   *queue
+	archive *archive
+}
 
 // viewDenial mirrors a cell's denial after its key has changed, and queues the workloads that it affects.
 func (ds *denials) viewDenial(key string) {
@@ -58,30 +64,30 @@ func (ds *denials) viewDenial(key string) {
 		return
 	}
 
-	list := slices.DeleteFunc(ds.o.views.denials[name], func(d denial) bool { return d.cell == cell })
-	value, _ := ds.o.host.Value(key)
+	list := slices.DeleteFunc(ds.views.denials[name], func(d denial) bool { return d.cell == cell })
+	value, _ := ds.host.Value(key)
 	if parsed, err := schema.ParseCellDenial(value); err == nil {
 		list = append(list, denial{cell, &parsed})
 		slices.SortFunc(list, func(a, b denial) int { return cmp.Compare(a.cell, b.cell) })
 	}
 
-	ds.o.views.denials[name] = list
+	ds.views.denials[name] = list
 	if len(list) == 0 {
-		delete(ds.o.views.denials, name)
+		delete(ds.views.denials, name)
 	}
 
 	for _, kind := range workloadKinds {
-		if view := ds.o.views.all[kind+name]; view != nil {
-			ds.o.queue.enqueue(view)
-			ds.o.queue.enqueueNeighbours(view)
+		if view := ds.views.all[kind+name]; view != nil {
+			ds.queue.enqueue(view)
+			ds.queue.enqueueNeighbours(view)
 		}
 	}
 }
 
 // ownDenial returns this cell's denial of a workload name, or nil.
 func (ds *denials) ownDenial(name string) *schema.CellDenial {
-	for _, d := range ds.o.views.denials[name] {
-		if d.cell == ds.o.self {
+	for _, d := range ds.views.denials[name] {
+		if d.cell == ds.self {
 			return d.CellDenial
 		}
 	}
@@ -90,7 +96,7 @@ func (ds *denials) ownDenial(name string) *schema.CellDenial {
 
 // refusals returns the denials of the hosts that refuse a revision.
 func (ds *denials) refusals(view *workloadView, digest uint64) (list []denial) {
-	for _, d := range ds.o.views.denials[view.name] {
+	for _, d := range ds.views.denials[view.name] {
 		if d.KeyHash == view.hash && d.refuses(digest) {
 			list = append(list, d)
 		}
@@ -104,7 +110,7 @@ func (ds *denials) hasRefused(view *workloadView, cell wire.CellID, digest uint6
 
 // failuresOf returns the reports of the cells where a revision kept failing, oldest first.
 func (ds *denials) failuresOf(view *workloadView, digest uint64) (list []denial) {
-	for _, d := range ds.o.views.denials[view.name] {
+	for _, d := range ds.views.denials[view.name] {
 		if d.KeyHash == view.hash && d.Digest == digest && d.Failure != 0 {
 			list = append(list, d)
 		}
@@ -121,8 +127,8 @@ func (ds *denials) deny(view *workloadView, digest uint64, reason string) {
 // publishDenial publishes a denial that also keeps the earlier refusals, so that two revisions do not take turns in
 // being tried here.
 func (ds *denials) publishDenial(view *workloadView, d schema.CellDenial) {
-	key := schema.DenyKey(ds.o.self, view.name)
-	value, _ := ds.o.host.Value(key)
+	key := schema.DenyKey(ds.self, view.name)
+	value, _ := ds.host.Value(key)
 	if before, err := schema.ParseCellDenial(value); err == nil && before.KeyHash == view.hash {
 		// The previous denial is kept only if it was a refusal, and not the report of a failure.
 		d.Earlier = before.Earlier
@@ -133,14 +139,14 @@ func (ds *denials) publishDenial(view *workloadView, d schema.CellDenial) {
 	}
 
 	d.KeyHash = view.hash
-	ds.o.host.Publish(key, schema.AppendCellDenial(nil, d))
+	ds.host.Publish(key, schema.AppendCellDenial(nil, d))
 }
 
 // reviewDenial withdraws this cell's denial with exponential backoff so that the workload is retried: a missing image
 // or file may have appeared. A refusal stays while all replicas are placed elsewhere. It runs once per sweep.
 func (ds *denials) reviewDenial(view *workloadView) {
 	d, plan := ds.ownDenial(view.name), &view.plan
-	if d == nil || d.KeyHash != view.hash || !ds.o.runner.listed {
+	if d == nil || d.KeyHash != view.hash || !ds.runner.listed {
 		return
 	}
 
@@ -155,26 +161,26 @@ func (ds *denials) reviewDenial(view *workloadView) {
 		withdraw = view.retry.countSweep(view.digest)
 	case reportsFailure:
 		// The report ends with its revision, or once the workload has been healthy for long enough.
-		obsolete := d.Digest != view.digest && !ds.o.archive.names(view, d.Digest)
-		withdraw = obsolete || view.outage.healthyFor(ds.o.host.Now()) >= failureMemory
+		obsolete := d.Digest != view.digest && !ds.archive.names(view, d.Digest)
+		withdraw = obsolete || view.outage.HealthyFor(ds.host.Now()) >= failureMemory
 	}
 
 	if withdraw {
-		ds.o.host.Publish(schema.DenyKey(ds.o.self, view.name), nil)
+		ds.host.Publish(schema.DenyKey(ds.self, view.name), nil)
 	}
 }
 
 // withdrawDenials deletes this cell's denials after host policy may have changed, except those just confirmed.
 func (ds *denials) withdrawDenials() {
-	if ds.o.runner.retry {
-		for _, name := range slices.Sorted(maps.Keys(ds.o.views.denials)) {
-			ds.o.host.Publish(schema.DenyKey(ds.o.self, name), nil)
+	if ds.runner.retry {
+		for _, name := range slices.Sorted(maps.Keys(ds.views.denials)) {
+			ds.host.Publish(schema.DenyKey(ds.self, name), nil)
 		}
 	}
 
-	ds.o.runner.retry = false
-	for _, actual := range ds.o.actualSorted() {
-		if view := ds.o.views.all[actual.Key]; view != nil && actual.State == reconcile.Denied && ds.o.runner.listed {
+	ds.runner.retry = false
+	for _, actual := range ds.runner.actualSorted() {
+		if view := ds.views.all[actual.Key]; view != nil && actual.State == reconcile.Denied && ds.runner.listed {
 			ds.deny(view, actual.ID.Digest, actual.Reason)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // host-network instances, gateways replace the cell's address if that is a loopback address.
 func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 	table := make(map[string][]dns.Target)
-	for _, actual := range o.actualSorted() {
+	for _, actual := range o.runner.actualSorted() {
 		if !o.supervisor.takesTraffic(&actual) {
 			continue
 		}
@@ -35,7 +35,7 @@ func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 			for i := range record.Instances {
 				instance := &record.Instances[i]
 				target := dns.Target{Label: targetLabel(instance.Slot, record.cell.String()), Addresses: []netip.Addr{record.Address}}
-				if instance.State == schema.EndpointReady && farPorts(&target, o.specOf(view, instance.Digest), instance.Ports) {
+				if instance.State == schema.EndpointReady && farPorts(&target, o.views.specOf(view, instance.Digest), instance.Ports) {
 					table[view.name] = append(table[view.name], target)
 				}
 			}
@@ -48,7 +48,7 @@ func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 // Forwarding returns the DNS settings of this cell's containers, by address.
 func (o *Orchestrator) Forwarding() map[netip.Addr]dns.Forwarding {
 	clients := make(map[netip.Addr]dns.Forwarding)
-	for _, actual := range o.actualSorted() {
+	for _, actual := range o.runner.actualSorted() {
 		if !actual.Address.IsValid() {
 			continue
 		}

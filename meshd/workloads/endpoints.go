@@ -64,20 +64,20 @@ func (r *record) find(digest uint64) *schema.EndpointInstance {
 }
 
 // record returns a replica's record on a cell, creating it if necessary.
-func (o *Orchestrator) record(view *workloadView, cell wire.CellID, slot uint16) *record {
+func (cs *cells) record(view *workloadView, cell wire.CellID, slot uint16) *record {
 	at, found := view.searchRecord(cell, slot)
 	if !found {
 		view.records = slices.Insert(view.records, at, &record{cell: cell, slot: slot})
-		o.cell(cell).workloads[view]++
+		cs.get(cell).workloads[view]++
 	}
 	return view.records[at]
 }
 
 // dropRecord removes an empty record.
-func (o *Orchestrator) dropRecord(view *workloadView, r *record) {
+func (cs *cells) dropRecord(view *workloadView, r *record) {
 	at, _ := view.searchRecord(r.cell, r.slot)
 	view.records = slices.Delete(view.records, at, at+1)
-	workloads := o.cell(r.cell).workloads
+	workloads := cs.get(r.cell).workloads
 	workloads[view]--
 	if workloads[view] == 0 {
 		delete(workloads, view)
@@ -85,14 +85,14 @@ func (o *Orchestrator) dropRecord(view *workloadView, r *record) {
 }
 
 // account updates a changed record's share of its cell's ledger and instance count.
-func (o *Orchestrator) account(r *record) {
-	c, footprint := o.cell(r.cell), placement.FootprintOf(r.Instances)
+func (cs *cells) account(r *record) {
+	c, footprint := cs.get(r.cell), placement.FootprintOf(r.Instances)
 	// refreshCells passes these on to the workloads that look for room. One change can both free and take resources.
 	if !footprint.Covers(&r.footprint) {
-		o.cells.freed = true
+		cs.freed = true
 	}
 	if !r.footprint.Covers(&footprint) {
-		o.cells.filled = true
+		cs.filled = true
 	}
 
 	c.Ledger.Remove(&r.footprint)
@@ -122,8 +122,8 @@ func (o *Orchestrator) viewEndpoint(key string) {
 		return
 	}
 
-	view := o.view(workloadKey)
-	r := o.record(view, cell, slot)
+	view := o.views.ensure(workloadKey)
+	r := o.cells.record(view, cell, slot)
 	o.queue.enqueue(view)
 	o.queue.enqueueNeighbours(view)
 	self := o.host.Self()
@@ -136,41 +136,41 @@ func (o *Orchestrator) viewEndpoint(key string) {
 
 	r.CellEndpoint, _ = schema.ParseCellEndpoint(value)
 	r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Slot != slot })
-	o.account(r)
+	o.cells.account(r)
 	loadedFromDisk := o.host.Now() == o.started
 
-	// Instances from before the restart show that this host has a runnerd; see runnerExpected.
+	// Instances from before the restart show that this host has a runnerd; see isExpected.
 	if cell == o.self && r.counted > 0 && loadedFromDisk {
 		o.runner.ranBefore = true
 	}
 	if len(r.Instances) == 0 {
-		o.dropRecord(view, r)
+		o.cells.dropRecord(view, r)
 	}
 }
 
 // publishRecords publishes the local records of a workload. Until runnerd has listed its instances, those of the
 // previous run stay, unless the host has rebooted.
-func (o *Orchestrator) publishRecords(view *workloadView) {
-	if !o.runner.adopted && !o.runner.hostIsEmpty() {
+func (sv *supervisor) publishRecords(view *workloadView) {
+	if !sv.runner.adopted && !sv.runner.hostIsEmpty() {
 		return
 	}
 
 	for _, r := range slices.Backward(view.records) { // dropRecord deletes from the slice
-		if r.cell != o.self {
+		if r.cell != sv.self {
 			continue
 		}
 
-		key := schema.EndpointKey(o.self, view.key, r.slot)
+		key := schema.EndpointKey(sv.self, view.key, r.slot)
 		if len(r.Instances) > 0 {
-			r.Address = o.host.Self().Address
-			o.host.Publish(key, schema.AppendCellEndpoint(nil, r.CellEndpoint))
+			r.Address = sv.host.Self().Address
+			sv.host.Publish(key, schema.AppendCellEndpoint(nil, r.CellEndpoint))
 			continue
 		}
 
-		o.host.Publish(key, nil)
+		sv.host.Publish(key, nil)
 		// A booting cell drops the write. The empty record then stays, so that the deletion is tried again.
-		if _, stored := o.host.Value(key); !stored {
-			o.dropRecord(view, r)
+		if _, stored := sv.host.Value(key); !stored {
+			sv.cells.dropRecord(view, r)
 		}
 	}
 }
@@ -216,7 +216,7 @@ func (o *Orchestrator) Endpoints(name string) (list []controller.Endpoint) {
 				continue
 			}
 
-			e := controller.Endpoint{EndpointInstance: *instance, Cell: cell, Spec: o.specOf(view, instance.Digest)}
+			e := controller.Endpoint{EndpointInstance: *instance, Cell: cell, Spec: o.views.specOf(view, instance.Digest)}
 			e.Ousted = e.Spec != nil && len(e.Spec.Volumes) > 0 && o.isOusted(view, cell, instance)
 
 			// Clients must not be sent to an instance that has lost its volume. One that drains or stops would get them

@@ -105,12 +105,12 @@ func (s *secrets) available(key string, spec *workload.Spec) bool {
 }
 
 // fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable.
-func (o *Orchestrator) fillEnvironment(action *reconcile.Action) bool {
+func (s *secrets) fillEnvironment(action *reconcile.Action) bool {
 	spec, err := workload.Decode(action.Spec)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return true
 	}
-	action.Environment, err = o.secrets.openEnvironment(schema.WorkloadName(action.Key), spec.EnvironmentDigest)
+	action.Environment, err = s.openEnvironment(schema.WorkloadName(action.Key), spec.EnvironmentDigest)
 	return err == nil
 }
 

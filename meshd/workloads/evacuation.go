@@ -16,7 +16,13 @@ import (
 
 // evacuation implements controller.Evacuator.
 type evacuation struct {
-	o     *Orchestrator
+	*localCell
+	runner     *runnerState
+	views      *views
+	cells      *cells
+	ownership  *ownership
+	supervisor *supervisor
+
 	until clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
 	due   clock.Instant // until, or clock.Never once a tick has seen it
 	stop  bool          // the remaining instances are being stopped
@@ -25,8 +31,15 @@ type evacuation struct {
 	cancelsOnTimeout bool // instead of stopping the instances that still serve when the handover ends
 }
 
+func (e *evacuation) reset() {
+	e.until, e.due = clock.Never, clock.Never
+	e.stop, e.force, e.cancelsOnTimeout = false, false, false
+}
+
+func (e *evacuation) isStopping() bool { return e.stop }
+
 func (e *evacuation) BeforeDrain(id wire.CellID, abandon bool) error {
-	return e.o.ownership.release(id, abandon, "colloid cells drain "+id.String())
+	return e.ownership.release(id, abandon, "colloid cells drain "+id.String())
 }
 
 // BeginLeave starts the handover, which may take up to limit. It refuses if leaving would stop a frozen workload or
@@ -35,17 +48,17 @@ func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error 
 	if key, found := e.frozenHere(); found && !force {
 		return e.frozenRefusal(key)
 	}
-	if err := e.o.ownership.release(e.o.self, abandon, "colloid cells leave"); err != nil {
+	if err := e.ownership.release(e.self, abandon, "colloid cells leave"); err != nil {
 		return err
 	}
-	if e.o.host.Self().Booting {
+	if e.host.Self().Booting {
 		limit = 0 // no peer is known that could take over
 	}
 
 	e.cancelsOnTimeout = limit > 0 && !force // a limit of 0 asks for no handover
 	e.force = force
 	e.stop = false
-	e.until = e.o.host.Now().Add(limit)
+	e.until = e.host.Now().Add(limit)
 	e.due = e.until
 	return nil
 }
@@ -62,7 +75,7 @@ func (e *evacuation) CancelLeave() { e.until, e.due, e.stop = clock.Never, clock
 
 // tick clears a deadline that has passed, because a wrapping evacuator may not pass ContinueLeave on.
 func (e *evacuation) tick() {
-	if e.due.Reached(e.o.host.Now()) {
+	if e.due.Reached(e.host.Now()) {
 		e.due = clock.Never
 	}
 }
@@ -70,7 +83,7 @@ func (e *evacuation) tick() {
 // advance takes a leave through its two phases: the handover, in which other cells replace the instances, and then the
 // stop of those that remain. done reports that the cell may go. An error cancels the leave.
 func (e *evacuation) advance() (done bool, err error) {
-	now, runner := e.o.host.Now(), &e.o.runner
+	now, runner := e.host.Now(), e.runner
 	runnerIsAway := !runner.listed || runner.silent
 	if runnerIsAway && len(e.Remaining()) > 0 {
 		return e.advanceWithoutRunner()
@@ -95,7 +108,7 @@ func (e *evacuation) advance() (done bool, err error) {
 
 // advanceWithoutRunner is advance for a cell on which instances may be running, but runnerd cannot be told to stop them.
 func (e *evacuation) advanceWithoutRunner() (done bool, err error) {
-	if !e.until.Reached(e.o.host.Now()) && !e.o.unsupervised() {
+	if !e.until.Reached(e.host.Now()) && !e.runner.unsupervised() {
 		return false, nil // runnerd may be restarting
 	}
 	if !e.force {
@@ -119,8 +132,8 @@ func (e *evacuation) checkStop() error {
 
 // hasPeers reports whether another cell could take over.
 func (e *evacuation) hasPeers() bool {
-	for m := range e.o.host.Members() {
-		if m.ID != e.o.self && (m.State == schema.Alive || m.State == schema.Suspect) {
+	for m := range e.host.Members() {
+		if m.ID != e.self && (m.State == schema.Alive || m.State == schema.Suspect) {
 			return true
 		}
 	}
@@ -130,20 +143,20 @@ func (e *evacuation) hasPeers() bool {
 // stopRest begins to stop all remaining instances.
 func (e *evacuation) stopRest() {
 	longest := reconcile.GraceDefault
-	for _, actual := range e.o.runner.actual {
+	for _, actual := range e.runner.actual {
 		longest = max(longest, graceOf(&actual))
 	}
-	e.stop, e.until = true, e.o.host.Now().Add(longest+stopSlack)
+	e.stop, e.until = true, e.host.Now().Add(longest+stopSlack)
 	e.due = e.until
-	e.o.host.Log(controller.LevelInfo, "leaving: stopping the remaining instances")
-	e.o.ClusterChanged()
+	e.host.Log(controller.LevelInfo, "leaving: stopping the remaining instances")
+	e.cells.invalidate()
 }
 
 // frozenHere returns the first frozen workload with a local instance. No peer takes over such an instance, and only an
 // operator may stop it (SAFE-1).
 func (e *evacuation) frozenHere() (key string, found bool) {
-	for _, actual := range e.o.actualSorted() {
-		frozen := actual.State != reconcile.Denied && e.o.isFrozen(actual.Key)
+	for _, actual := range e.runner.actualSorted() {
+		frozen := actual.State != reconcile.Denied && e.views.isFrozen(actual.Key)
 		if frozen && (!found || actual.Key < key) {
 			key = actual.Key
 			found = true
@@ -154,7 +167,7 @@ func (e *evacuation) frozenHere() (key string, found bool) {
 
 func (e *evacuation) frozenRefusal(key string) error {
 	way := "apply a specification that every cell's version can decode"
-	if view := e.o.views.workloads[key]; view != nil && view.conflicted() {
+	if view := e.views.workloads[key]; view != nil && view.conflicted() {
 		way = "`colloid resolve " + key + "`"
 	}
 	return errors.New(key + " is frozen and runs here, so no other cell can take it over: " + way +
@@ -187,19 +200,19 @@ func leftText(left []api.LeftInstance) string {
 // published endpoints.
 func (e *evacuation) Remaining() []api.LeftInstance {
 	var list []api.LeftInstance
-	for _, actual := range e.o.actualSorted() {
+	for _, actual := range e.runner.actualSorted() {
 		if actual.State != reconcile.Denied && actual.State != reconcile.Exited {
 			list = append(list, api.LeftInstance{Key: actual.Key, Slot: int(actual.ID.Slot), PID: int(actual.PID)})
 		}
 	}
 
-	if e.o.runner.listed || len(list) > 0 || !e.o.runnerExpected() {
+	if e.runner.listed || len(list) > 0 || !e.runner.isExpected() {
 		return list
 	}
 
-	for _, view := range e.o.cell(e.o.self).sortedWorkloads() {
+	for _, view := range e.cells.get(e.self).sortedWorkloads() {
 		for cell, instance := range view.instances() {
-			if cell == e.o.self && instance.Exists() && instance.State != schema.EndpointExited {
+			if cell == e.self && instance.Exists() && instance.State != schema.EndpointExited {
 				list = append(list, api.LeftInstance{Key: view.key, Slot: int(instance.Slot)})
 			}
 		}
@@ -210,8 +223,8 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 
 // stillServing returns the key of a serving local instance that has no replacement yet, or "".
 func (e *evacuation) stillServing() string {
-	for _, actual := range e.o.actualSorted() {
-		if e.o.supervisor.takesTraffic(&actual) {
+	for _, actual := range e.runner.actualSorted() {
+		if e.supervisor.takesTraffic(&actual) {
 			return actual.Key
 		}
 	}

@@ -5,12 +5,13 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/summary"
 )
 
 const (
@@ -24,10 +25,6 @@ const (
 	stableAfter = 10 * time.Second
 	// failureMemory is how long a workload must be healthy before placement stops avoiding the cells where it failed.
 	failureMemory = 10 * time.Minute
-	// outageAfter is how long a workload may stay below its desired count, without progress, before an alarm is raised.
-	outageAfter = 30 * time.Second
-	// recoveryAfter is how long the desired count must hold to end an outage. A crashing process can be briefly ready.
-	recoveryAfter = 5 * time.Second
 )
 
 // streak holds the start of an instance's current period of failure and of readiness, or 0.
@@ -37,10 +34,18 @@ type streak struct {
 }
 
 // failures watches for instances that keep failing, and for outages.
-type failures struct{ o *Orchestrator }
+type failures struct {
+	*localCell
+	views      *views
+	cells      *cells
+	denials    *denials
+	supervisor *supervisor
+	jobs       *jobs
+	rollouts   *rollouts
+}
 
 func (fs *failures) failedOn(view *workloadView, cell wire.CellID, digest uint64) bool {
-	return slices.ContainsFunc(fs.o.denials.failuresOf(view, digest), func(d denial) bool { return d.cell == cell })
+	return slices.ContainsFunc(fs.denials.failuresOf(view, digest), func(d denial) bool { return d.cell == cell })
 }
 
 // watchFailures reports the local instances that keep failing, so that another cell is tried.
@@ -62,7 +67,7 @@ func (fs *failures) watchFailures(view *workloadView) {
 
 		if l.actual.State == reconcile.Ready {
 			fs.watchRecovery(view, l)
-		} else if !fs.o.ownInstance(view, l.slot, l.digest).Finished {
+		} else if !fs.ownInstance(view, l.slot, l.digest).Finished {
 			fs.watchFailure(view, l)
 		}
 	}
@@ -76,14 +81,14 @@ func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 		s.failing = 0
 	}
 
-	s.ready = cmp.Or(s.ready, fs.o.host.Now())
-	if !fs.o.elapsed(view, s.ready, stableAfter) {
+	s.ready = cmp.Or(s.ready, fs.host.Now())
+	if !fs.elapsed(view, s.ready, stableAfter) {
 		return
 	}
 
 	s.failing = 0
-	if fs.failedOn(view, fs.o.self, l.digest) && !fs.hasUnready(view, l.digest) {
-		fs.o.host.Publish(schema.DenyKey(fs.o.self, view.name), nil)
+	if fs.failedOn(view, fs.self, l.digest) && !fs.hasUnready(view, l.digest) {
+		fs.host.Publish(schema.DenyKey(fs.self, view.name), nil)
 	}
 }
 
@@ -91,7 +96,7 @@ func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 // too: the report may be about a replica that is being tried elsewhere, and a withdrawal would draw it back.
 func (fs *failures) hasUnready(view *workloadView, digest uint64) bool {
 	for cell, instance := range view.instances() {
-		isActive := instance.State != schema.EndpointStopped && !instance.Finished && fs.o.cell(cell).Live()
+		isActive := instance.State != schema.EndpointStopped && !instance.Finished && fs.cells.get(cell).Live()
 		if isActive && instance.Digest == digest && instance.State != schema.EndpointReady {
 			return true
 		}
@@ -102,7 +107,7 @@ func (fs *failures) hasUnready(view *workloadView, digest uint64) bool {
 // watchFailure reports an instance that has not been ready for too long, so that placement tries another cell.
 func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	// Nobody knows how long a first start, a job or the recovery of a database takes, and a move would begin it again.
-	record := fs.o.ownInstance(view, l.slot, l.digest)
+	record := fs.ownInstance(view, l.slot, l.digest)
 	mayBeSlow := !record.Proven || l.spec.Job || len(l.spec.Volumes) > 0
 	isWorking := l.actual.State == reconcile.Starting || (l.spec.Job && l.actual.State == reconcile.Unready)
 	if mayBeSlow && isWorking {
@@ -111,7 +116,7 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 
 	// The reports about a revision are numbered across the cells.
 	lastReport := uint32(0)
-	for _, other := range fs.o.denials.failuresOf(view, l.digest) {
+	for _, other := range fs.denials.failuresOf(view, l.digest) {
 		lastReport = other.Failure
 	}
 
@@ -121,22 +126,22 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	}
 
 	s := &l.streak
-	s.failing = cmp.Or(s.failing, fs.o.host.Now())
-	if !fs.o.elapsed(view, s.failing, limit) {
+	s.failing = cmp.Or(s.failing, fs.host.Now())
+	if !fs.elapsed(view, s.failing, limit) {
 		return
 	}
 
 	// A new revision is judged as a rollout instead, and a refusal says more than a failure.
-	judged := fs.o.rollouts.isUpdate(view, record)
-	if judged || fs.o.denials.hasRefused(view, fs.o.self, l.digest) {
+	judged := fs.rollouts.isUpdate(view, record)
+	if judged || fs.denials.hasRefused(view, fs.self, l.digest) {
 		return
 	}
 
 	// If the instance stays and keeps failing, it is reported again, which makes this cell the one that failed last.
-	s.failing = fs.o.host.Now()
-	fs.o.wakeAt(view, s.failing.Add(limit))
-	fs.o.supervisor.logInstance(controller.LevelWarning, "an instance keeps failing on this cell", view, l, reason)
-	fs.o.denials.publishDenial(view, schema.CellDenial{Digest: l.digest, Reason: reason, Failure: lastReport + 1})
+	s.failing = fs.host.Now()
+	fs.wakeAt(view, s.failing.Add(limit))
+	fs.supervisor.logInstance(controller.LevelWarning, "an instance keeps failing on this cell", view, l, reason)
+	fs.denials.publishDenial(view, schema.CellDenial{Digest: l.digest, Reason: reason, Failure: lastReport + 1})
 }
 
 // failureLimit returns how long an instance may go on failing in its present way before it is reported, and the reason
@@ -150,96 +155,43 @@ func failureLimit(view *workloadView, actual *reconcile.Actual, reports int) (li
 	case actual.State == reconcile.Unready:
 		return unhealthyAfter << doublings, cmp.Or(actual.Reason, "the health check fails"), true
 	case actual.State == reconcile.Starting && actual.PID != 0:
-		timeToStart := rolloutDeadline(view.spec) + startPeriod(view.spec)
+		timeToStart := rollout.TimeToStart(view.spec)
 		return timeToStart + failAfter<<doublings, cmp.Or(actual.Reason, "did not become ready"), true
 	}
 
 	return 0, "", false // it is stopping, or its process has not been launched yet
 }
 
-func startPeriod(spec *workload.Spec) time.Duration {
-	return time.Duration(spec.Health.StartPeriodMillisecond) * time.Millisecond
-}
-
-// outage tracks how long a workload has been below its desired count.
-type outage struct {
-	since     clock.Instant // start of the shortfall, or its last progress
-	healthy   clock.Instant // when the desired count was reached; 0 during a shortfall
-	fetching  bool          // a first attempt is fetching its image
-	starting  bool          // a first attempt is starting
-	deploying bool          // see availability
-	blocked   bool          // by a dependency
-	digest    uint64
-	peak      int // most instances ready at digest
-}
-
-// observeOutage updates a workload's outage from its records. Progress restarts the time to the alarm: an image is
-// being fetched, or more instances of the desired revision are ready than ever before.
+// observeOutage updates a workload's outage from its records.
 func (fs *failures) observeOutage(view *workloadView) {
-	outage, now := &view.outage, fs.o.host.Now()
-	seen := fs.survey(view)
-
-	isFirstVisit := outage.since == 0
-	// A fetch has lasted until now, even if it is over, and so has the wait for a dependency that has just been met.
-	blocked := fs.o.jobs.blocker(view) != nil
-	progress := outage.fetching || (outage.blocked && !blocked)
-	if outage.digest != view.digest {
-		outage.digest = view.digest
-		outage.peak = 0
-	}
-	if seen.updated > outage.peak {
-		outage.peak = seen.updated
-		progress = true
-	}
-
-	// After a lasting recovery, a shortfall is a new outage. After a brief one, the earlier outage goes on.
-	recovered := outage.healthyFor(now) >= recoveryAfter
-	if isFirstVisit || progress || recovered {
-		outage.since = now
-	}
-
-	outage.starting = seen.starting
-	outage.fetching = seen.fetching
-	outage.blocked = blocked
-	outage.deploying = seen.deploying
-	if seen.serving+view.finished() < view.plan.Desired {
-		outage.healthy = 0
-	} else if outage.healthy == 0 {
-		outage.healthy = now
-	}
-}
-
-// availability sums up the instances of a workload.
-type availability struct {
-	serving int
-	updated int // serving at the desired revision
-	// These report whether an instance is on its first attempt to start, and whether such a one is fetching its image.
-	starting, fetching bool
-	// deploying is set if such an instance belongs to the first deploy and is within its deadline. No service is lost yet.
-	deploying bool
+	view.outage.Observe(fs.host.Now(), fs.survey(view))
 }
 
 // survey returns the availability of a workload on the cells whose records can be trusted.
-func (fs *failures) survey(view *workloadView) (seen availability) {
+func (fs *failures) survey(view *workloadView) summary.Availability {
+	seen := summary.Availability{
+		Digest: view.digest, Wanted: view.plan.Desired - view.plan.Finished(), Blocked: fs.jobs.blocker(view) != nil,
+	}
+
 	for cell, instance := range view.instances() {
-		if !fs.o.cell(cell).Trusted {
+		if !fs.cells.get(cell).Trusted {
 			continue
 		}
 
 		// An instance that keeps failing does not count while it is briefly ready.
 		if instance.State == schema.EndpointReady && !fs.failedOn(view, cell, instance.Digest) {
-			seen.serving++
+			seen.Serving++
 			if instance.Digest == view.digest {
-				seen.updated++
+				seen.Updated++
 			}
 		}
 
 		// Only a first attempt is excused for fetching or starting, or a crash loop would never raise the alarm.
 		isFirstStart := instance.State == schema.EndpointStarting && instance.Restarts == 0
-		if isFirstStart && len(fs.o.denials.failuresOf(view, instance.Digest)) == 0 {
-			seen.starting = true
-			seen.deploying = seen.deploying || (!instance.Proven && !instance.Overdue && fs.isFirstDeploy(view))
-			seen.fetching = seen.fetching || instance.Fetching
+		if isFirstStart && len(fs.denials.failuresOf(view, instance.Digest)) == 0 {
+			seen.Starting = true
+			seen.Deploying = seen.Deploying || (!instance.Proven && !instance.Overdue && fs.isFirstDeploy(view))
+			seen.Fetching = seen.Fetching || instance.Fetching
 		}
 	}
 
@@ -248,17 +200,6 @@ func (fs *failures) survey(view *workloadView) (seen availability) {
 
 // isFirstDeploy reports whether a workload has never had a good revision.
 func (fs *failures) isFirstDeploy(view *workloadView) bool {
-	_, hasGood := fs.o.views.rollout(view).revisions[schema.RolloutGood]
+	_, hasGood := fs.views.rollout(view).revisions[schema.RolloutGood]
 	return !hasGood
-}
-
-func (u *outage) healthyFor(now clock.Instant) time.Duration { return now.Sub(cmp.Or(u.healthy, now)) }
-
-// overdue reports whether the shortfall deserves an alarm.
-func (u *outage) overdue(now clock.Instant, spec *workload.Spec) bool {
-	if u.healthy != 0 || u.fetching || u.deploying || now.Sub(u.since) <= outageAfter {
-		return false
-	}
-	inStartPeriod := u.starting && now.Sub(u.since) <= startPeriod(spec)
-	return !inStartPeriod
 }

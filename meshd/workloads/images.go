@@ -43,7 +43,7 @@ func ImagesInUse(o *Orchestrator) (needed map[[32]byte]bool, known bool) {
 		}
 
 		for _, instance := range view.instances() {
-			need(o.specOf(view, instance.Digest))
+			need(o.views.specOf(view, instance.Digest))
 		}
 	}
 
@@ -53,12 +53,12 @@ func ImagesInUse(o *Orchestrator) (needed map[[32]byte]bool, known bool) {
 // undoTarget returns the newest earlier revision that was good and has another image. If none is known to be good, it
 // returns the newest with another image, or nil.
 func (h *history) undoTarget(view *workloadView) (target *workload.Spec) {
-	rollout := h.o.views.rollout(view)
+	rollout := h.views.rollout(view)
 	if view.wanted == nil || len(rollout.revisions) == 0 {
 		return nil
 	}
 
-	value, _ := h.o.host.Value(schema.RolloutKey(view.name, schema.RolloutMarks))
+	value, _ := h.host.Value(schema.RolloutKey(view.name, schema.RolloutMarks))
 	marks, _ := schema.ParseMarks(value)
 	for _, digest := range h.revisionsOf(view.name) {
 		spec := rollout.revisions[schema.RevisionField(digest)].spec

@@ -21,7 +21,7 @@ func (o *Orchestrator) Plan(key string) decide.Plan {
 
 // Idle reports whether the cell has decided about every change that it knows of.
 func (o *Orchestrator) Idle() bool {
-	return o.queue.due == clock.Never && !o.queue.nextTimer().Reached(o.host.Now()) && o.mode() == o.cells.mode
+	return o.queue.due == clock.Never && !o.queue.nextTimer().Reached(o.host.Now()) && o.cells.currentMode() == o.cells.mode
 }
 
 // PlanIsShared reports whether the plans are current and depend only on replicated state. The local exceptions are
@@ -82,4 +82,4 @@ func (o *Orchestrator) Occupancies() []controller.Occupancy {
 }
 
 // StopsAll reports whether the cell is stopping all its instances without waiting for replacements.
-func (o *Orchestrator) StopsAll() bool { return o.mode().stopsAll }
+func (o *Orchestrator) StopsAll() bool { return o.cells.currentMode().stopsAll }

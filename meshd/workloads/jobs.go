@@ -3,20 +3,23 @@ package workloads
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/job"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
 // jobs handles schedules and dependencies.
-type jobs struct{ o *Orchestrator }
+type jobs struct {
+	*localCell
+	views   *views
+	cells   *cells
+	queue   *queue
+	archive *archive
+}
 
 // blocker returns the first unmet dependency, or nil. Dependencies only delay the first start of a revision, so that
 // they never hold up a restart, a failover or a rollback.
@@ -26,7 +29,7 @@ func (j *jobs) blocker(view *workloadView) *workload.Dependency {
 	}
 
 	// The revision has been started before: it is the target of a rollback, or it has a record.
-	if view.held || j.o.archive.names(view, view.digest) {
+	if view.held || j.archive.names(view, view.digest) {
 		return nil
 	}
 	if view.hasVolumes() && view.spec.IsBeingRestored() {
@@ -34,7 +37,7 @@ func (j *jobs) blocker(view *workloadView) *workload.Dependency {
 	}
 
 	for i, d := range view.spec.DependsOn {
-		if other := j.o.views.named(d.Name); other == nil || other.dots == d.Outdated || !other.reached.has(d.Condition) {
+		if other := j.views.named(d.Name); other == nil || other.dots == d.Outdated || !other.reached.Has(d.Condition) {
 			return &view.spec.DependsOn[i]
 		}
 	}
@@ -47,64 +50,37 @@ func (j *jobs) waitsFor(view *workloadView) string {
 	switch d := j.blocker(view); {
 	case d == nil:
 		return ""
-	case j.o.views.named(d.Name) == nil:
+	case j.views.named(d.Name) == nil:
 		return "depends on " + d.Name + ", which does not exist"
 	default:
 		return fmt.Sprintf("waiting for %s to be %s", d.Name, d.Condition)
 	}
 }
 
-// conditions is a set of workload.Condition.
-type conditions uint8
-
-func (c conditions) has(condition workload.Condition) bool { return c&(1<<condition) != 0 }
-
 // updateConditions works out what the desired revision has reached, and queues the workloads that wait for it.
 func (j *jobs) updateConditions(view *workloadView) {
-	const started, healthy, completed = 1 << workload.ConditionStarted, 1 << workload.ConditionHealthy, 1 << workload.ConditionCompleted
-	var reached conditions
+	reached := job.Completion(&view.plan)
 	for cell, instance := range view.instances() {
-		c := j.o.cell(cell)
-		isRunning := c.Live() && instance.Exists() && !instance.Fetching
-
 		// After a failed rollout, the instances of other revisions stand in for the desired one.
-		counts := instance.Digest == view.digest || view.rolloutFailure != nil
-		if !isRunning || !counts {
-			continue
-		}
-
-		reached |= started
-		if c.Trusted && instance.State == schema.EndpointReady {
-			reached |= healthy
+		if instance.Digest == view.digest || view.rolloutFailure != nil {
+			reached |= job.ReachedBy(instance, &j.cells.get(cell).Cell)
 		}
 	}
 
-	failed := func(r decide.Replica) bool { return r.ExitCode != 0 }
-	if n := view.plan.Desired; n > 0 && view.finished() >= n && !slices.ContainsFunc(view.plan.Replicas, failed) {
-		// A workload that has completed no longer runs, but still meets the weaker conditions.
-		reached = started | healthy | completed
-	}
 	if reached != view.reached {
 		view.reached = reached
-		j.o.queue.enqueueAll(j.o.views.referrers[view.name])
+		j.queue.enqueueAll(j.views.referrers[view.name])
 	}
 }
 
 // validateDependencies rejects a spec that would close a dependency cycle.
 func (j *jobs) validateDependencies(key string, spec *workload.Spec) error {
-	seen := map[string]bool{}
-	for queue := slices.Clone(spec.DependsOn); len(queue) > 0; queue = queue[1:] {
-		name := queue[0].Name
-		if name == schema.WorkloadName(key) {
-			return fmt.Errorf("depends_on forms a cycle through %s; remove one dependency",
-				cmp.Or(strings.Join(slices.Sorted(maps.Keys(seen)), ", "), name))
+	return job.CheckCycle(schema.WorkloadName(key), spec, func(name string) *workload.Spec {
+		if other := j.views.named(name); other != nil {
+			return other.wanted
 		}
-		if other := j.o.views.named(name); other != nil && other.wanted != nil && !seen[name] {
-			seen[name], queue = true, append(queue, other.wanted.DependsOn...)
-		}
-	}
-
-	return nil
+		return nil
+	})
 }
 
 // isAwaited reports whether an attempt of a job may still be running on a cell that has been unreachable for less than
@@ -114,9 +90,9 @@ func (j *jobs) isAwaited(view *workloadView, on wire.CellID, record *schema.Endp
 		return false
 	}
 
-	cell := j.o.cell(on)
+	cell := j.cells.get(on)
 	delay := time.Duration(cmp.Or(view.spec.FailoverAfterSeconds, workload.FailoverAfterDefault)) * time.Second
-	return !cell.Live() && !j.o.elapsed(view, cmp.Or(cell.lastLive, j.o.started), delay)
+	return !cell.Live() && !j.elapsed(view, cmp.Or(cell.lastLive, j.started), delay)
 }
 
 // hasEarlierRun reports whether a scheduled job has been edited while it runs. That run finishes first, unless the job
@@ -127,7 +103,7 @@ func (j *jobs) hasEarlierRun(view *workloadView) bool {
 	}
 
 	for cell, instance := range view.instances() {
-		if instance.IsRunning() && j.o.cell(cell).Live() {
+		if instance.IsRunning() && j.cells.get(cell).Live() {
 			return true
 		}
 	}

@@ -17,6 +17,8 @@ import (
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/probation"
 	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/summary"
 )
 
 const (
@@ -33,7 +35,7 @@ type localInstance struct {
 	actual   reconcile.Actual // valid if reported
 	reported bool
 	spec     *workload.Spec // of actual; never nil
-	crashes  crashes
+	crashes  summary.Crashes
 
 	starting bool          // a start has been decided, and runnerd has not answered it
 	raw      []byte        // the spec to start
@@ -50,7 +52,7 @@ type localInstance struct {
 	since   clock.Instant        // when that state began
 	unready clock.Instant        // since when it has not served, or 0
 	streak  streak
-	attempt attempt
+	attempt rollout.Attempt
 
 	probation  probation.Timer
 	justPassed bool // the rollout has yet to take note of it
@@ -80,24 +82,35 @@ func (v *workloadView) localOf(slot uint16, digest uint64) *localInstance {
 }
 
 // ownInstance returns the record of a local instance, or nil.
-func (o *Orchestrator) ownInstance(view *workloadView, slot uint16, digest uint64) *schema.EndpointInstance {
-	if at, found := view.searchRecord(o.self, slot); found {
+func (lc *localCell) ownInstance(view *workloadView, slot uint16, digest uint64) *schema.EndpointInstance {
+	if at, found := view.searchRecord(lc.self, slot); found {
 		return view.records[at].find(digest)
 	}
 	return nil
 }
 
 // supervisor keeps the records of local instances in line with runnerd, and sends it commands.
-type supervisor struct{ o *Orchestrator }
+type supervisor struct {
+	*localCell
+	runner    *runnerState
+	views     *views
+	cells     *cells
+	queue     *queue
+	secrets   *secrets
+	ownership *ownership
+	helper    Helper
+
+	actions, actionsDelayed uint64
+}
 
 // takesTraffic reports whether a local instance is ready and has not announced its stop.
 func (sv *supervisor) takesTraffic(actual *reconcile.Actual) bool {
-	view := sv.o.views.all[actual.Key]
+	view := sv.views.all[actual.Key]
 	if view == nil || actual.State != reconcile.Ready {
 		return false
 	}
 
-	instance := sv.o.ownInstance(view, actual.ID.Slot, actual.ID.Digest)
+	instance := sv.ownInstance(view, actual.ID.Slot, actual.ID.Digest)
 	if instance == nil {
 		return true // it has no record yet, and so has announced nothing
 	}
@@ -112,29 +125,29 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 		return nil
 	}
 
-	view := sv.o.view(actual.Key)
+	view := sv.views.ensure(actual.Key)
 	l := view.localOf(actual.ID.Slot, actual.ID.Digest)
 	sv.noteExit(view, l, &actual)
 	l.setReport(actual)
 
 	// Another workload may be waiting for the volumes; see awaitsFormerUser.
 	if len(l.spec.Volumes) > 0 {
-		for _, other := range sv.o.views.groups[l.spec.GroupName(view.key)] {
-			sv.o.queue.enqueue(other)
+		for _, other := range sv.views.groups[l.spec.GroupName(view.key)] {
+			sv.queue.enqueue(other)
 		}
 	}
 
 	// The host counts an exited instance until its removal is complete, and a start may be waiting for that; see
 	// makeRoom.
-	_, hadExited := sv.o.runner.exited[actual.ID]
+	_, hadExited := sv.runner.exited[actual.ID]
 	if actual.State == reconcile.Exited {
-		sv.o.runner.exited[actual.ID] = struct{}{}
+		sv.runner.exited[actual.ID] = struct{}{}
 	} else if hadExited && actual.State != reconcile.Stopping {
-		delete(sv.o.runner.exited, actual.ID)
-		sv.o.queue.enqueueAll(sv.o.views.crowded)
+		delete(sv.runner.exited, actual.ID)
+		sv.queue.enqueueAll(sv.views.crowded)
 	}
 
-	sv.o.queue.enqueue(view)
+	sv.queue.enqueue(view)
 	return view
 }
 
@@ -160,27 +173,27 @@ func (l *localInstance) setReport(actual reconcile.Actual) {
 		l.stopping = false
 		l.evicted = false
 		l.streak = streak{}
-		l.attempt = attempt{}
+		l.attempt = rollout.Attempt{}
 		l.probation = probation.Timer{}
 	}
 }
 
 // followHost makes the local records of a workload reflect what runnerd has reported.
 func (sv *supervisor) followHost(view *workloadView) {
-	if !sv.o.runner.listed && !sv.o.runner.hostIsEmpty() {
+	if !sv.runner.listed && !sv.runner.hostIsEmpty() {
 		return
 	}
 
 	for _, l := range view.local {
-		if l.exists() && sv.o.ownInstance(view, l.slot, l.digest) == nil {
+		if l.exists() && sv.ownInstance(view, l.slot, l.digest) == nil {
 			// The record was lost with the state directory, or belongs to the cluster that this cell has left.
-			r := sv.o.record(view, sv.o.self, l.slot)
-			r.Instances = append(r.Instances, schema.EndpointInstance{Slot: l.slot, Digest: l.digest, Since: sv.o.wallSeconds()})
+			r := sv.cells.record(view, sv.self, l.slot)
+			r.Instances = append(r.Instances, schema.EndpointInstance{Slot: l.slot, Digest: l.digest, Since: sv.wallSeconds()})
 		}
 	}
 
 	for _, r := range view.records {
-		if r.cell != sv.o.self {
+		if r.cell != sv.self {
 			continue
 		}
 
@@ -194,7 +207,7 @@ func (sv *supervisor) followHost(view *workloadView) {
 		slices.SortStableFunc(r.Instances, func(a, b schema.EndpointInstance) int {
 			return cmp.Compare(publishOrder(&a), publishOrder(&b))
 		})
-		sv.o.account(r)
+		sv.cells.account(r)
 	}
 }
 
@@ -206,17 +219,17 @@ func (sv *supervisor) hasLapsed(view *workloadView, record *schema.EndpointInsta
 		return false
 	}
 
-	spec := sv.o.specOf(view, record.Digest)
+	spec := sv.views.specOf(view, record.Digest)
 	if spec == nil || len(spec.Volumes) == 0 {
 		return false
 	}
-	if start, _, _ := sv.o.ownership.gate(view, record.Slot); start {
+	if start, _, _ := sv.ownership.gate(view, record.Slot); start {
 		return false
 	}
 
-	for m := range sv.o.host.Members() {
-		other := sv.o.cell(m.ID)
-		if m.ID != sv.o.self && !other.Emptying() && placement.Refusal(&other.Cell, spec) == placement.Nothing {
+	for m := range sv.host.Members() {
+		other := sv.cells.get(m.ID)
+		if m.ID != sv.self && !other.Emptying() && placement.Refusal(&other.Cell, spec) == placement.Nothing {
 			return true
 		}
 	}
@@ -231,7 +244,7 @@ func publishOrder(i *schema.EndpointInstance) int {
 	return 0
 }
 
-func (o *Orchestrator) wallSeconds() uint64 { return uint64(max(1, o.host.Wall().Unix())) }
+func (lc *localCell) wallSeconds() uint64 { return uint64(max(1, lc.host.Wall().Unix())) }
 
 var publishedStates = map[reconcile.State]schema.EndpointState{
 	reconcile.Ready: schema.EndpointReady, reconcile.Unready: schema.EndpointUnready,
@@ -244,7 +257,7 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 	switch {
 	case l.exists():
 		restarts := record.Restarts
-		copyReport(record, l, sv.o.cell(sv.o.self).Flags)
+		copyReport(record, l, sv.cells.get(sv.self).Flags)
 		sv.followProbation(view, record, l, record.Restarts > restarts)
 		noteCompletion(record, l)
 	case !l.starting && !l.stopping:
@@ -259,7 +272,7 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 
 	if record.State != l.state {
 		l.state = record.State
-		l.since = sv.o.host.Now()
+		l.since = sv.host.Now()
 	}
 
 	sv.runTimers(view, record, l)
@@ -277,8 +290,8 @@ func (sv *supervisor) followProbation(view *workloadView, record *schema.Endpoin
 		spec = view.spec
 	}
 
-	verdict, due := l.probation.Observe(sv.o.host.Now(), probation.TermsOf(spec, record.MustStay), &l.actual, restarted)
-	sv.o.wakeAt(view, due)
+	verdict, due := l.probation.Observe(sv.host.Now(), probation.TermsOf(spec, record.MustStay), &l.actual, restarted)
+	sv.wakeAt(view, due)
 
 	switch verdict {
 	case probation.Passed:
@@ -311,8 +324,8 @@ func (sv *supervisor) runTimers(view *workloadView, record *schema.EndpointInsta
 		return
 	}
 
-	l.unready = cmp.Or(l.unready, sv.o.host.Now())
-	record.Overdue = record.Overdue || sv.o.elapsed(view, l.unready, rolloutDeadline(policy)+startPeriod(policy))
+	l.unready = cmp.Or(l.unready, sv.host.Now())
+	record.Overdue = record.Overdue || sv.elapsed(view, l.unready, rollout.TimeToStart(policy))
 }
 
 // copyReport copies runnerd's report about an instance into its record. flags are those of the local cell.
@@ -373,24 +386,24 @@ func graceOf(actual *reconcile.Actual) time.Duration {
 
 // command sends runnerd the outstanding commands for a workload's instances, and repeats those without an answer.
 func (sv *supervisor) command(view *workloadView) {
-	sv.o.views.crowded.set(view, false) // makeRoom sets it again if a start still has to wait
+	sv.views.crowded.set(view, false) // makeRoom sets it again if a start still has to wait
 	for _, l := range view.local {
 		action, isDue := sv.actionFor(view, l)
 		if !isDue {
 			continue
 		}
 
-		sentRecently := l.asked != 0 && !sv.o.elapsed(view, l.asked, reconcile.RepeatInterval)
+		sentRecently := l.asked != 0 && !sv.elapsed(view, l.asked, reconcile.RepeatInterval)
 		if sentRecently {
 			continue
 		}
-		if action.Kind == reconcile.Start && !sv.o.fillEnvironment(&action) {
-			sv.o.views.bodiless.set(view, true) // it is queued again when secrets and files arrive
+		if action.Kind == reconcile.Start && !sv.secrets.fillEnvironment(&action) {
+			sv.views.bodiless.set(view, true) // it is queued again when secrets and files arrive
 			continue
 		}
 		if sv.send(view, action) {
-			l.asked = sv.o.host.Now()
-			sv.o.wakeAt(view, l.asked.Add(reconcile.RepeatInterval))
+			l.asked = sv.host.Now()
+			sv.wakeAt(view, l.asked.Add(reconcile.RepeatInterval))
 		}
 	}
 }
@@ -404,13 +417,13 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 
 	// runnerd lists a denied instance until a stop dismisses it. That is safe once the cell can publish the denial.
 	denied := l.reported && l.actual.State == reconcile.Denied
-	dismiss := denied && sv.o.cells.mode.authoritative && !sv.o.cells.mode.booting
+	dismiss := denied && sv.cells.mode.authoritative && !sv.cells.mode.booting
 	switch {
 	case l.reported && l.actual.State == reconcile.Stopping:
 		return action, false // runnerd is stopping it already
 	case l.stopping || dismiss:
 		action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
-	case l.starting && (l.unrecorded || !sv.o.elapsed(view, l.notBefore, 0)):
+	case l.starting && (l.unrecorded || !sv.elapsed(view, l.notBefore, 0)):
 		return action, false // the disk and the peers must learn of its revision first; see writeAhead
 	case l.starting && sv.makeRoom(view, l):
 		action.Kind, action.Spec = reconcile.Start, l.raw
@@ -427,15 +440,15 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 
 // send hands an action to runnerd. If runnerd cannot take it, the workload is tried again soon.
 func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
-	if sv.o.config.Runner == nil || !sv.o.config.Runner.Do(action) {
-		sv.o.actionsDelayed++
-		sv.o.wakeAt(view, sv.o.host.Now().Add(busyRetry))
+	if sv.helper == nil || !sv.helper.Do(action) {
+		sv.actionsDelayed++
+		sv.wakeAt(view, sv.host.Now().Add(busyRetry))
 		return false
 	}
 
-	sv.o.actions++
+	sv.actions++
 	if action.Kind == reconcile.Prepare {
-		sv.o.host.Log(controller.LevelInfo, "prefetching a revision", "workload", view.name, "revision", hex64(action.ID.Digest))
+		sv.host.Log(controller.LevelInfo, "prefetching a revision", "workload", view.name, "revision", hex64(action.ID.Digest))
 	}
 
 	return true
@@ -444,17 +457,17 @@ func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
 // makeRoom reports whether the host has room for a start. Finished instances are not in the ledger, but the host counts
 // them until they are removed, which this requests as far as necessary.
 func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool {
-	if len(sv.o.runner.exited) == 0 || starting.asked != 0 {
+	if len(sv.runner.exited) == 0 || starting.asked != 0 {
 		return true // nothing can be in the way, or the start has been sent before
 	}
 
-	self, needs := sv.o.cell(sv.o.self), &sv.o.ownInstance(view, starting.slot, starting.digest).Holds
+	self, needs := sv.cells.get(sv.self), &sv.ownInstance(view, starting.slot, starting.digest).Holds
 	total := self.Ledger.Amount // includes the reservation of the starting instance
 	free := true
 
 	// Finished instances are kept for their logs as long as they fit beside the new one. The others are evicted.
-	for _, id := range slices.SortedFunc(maps.Keys(sv.o.runner.exited), reconcile.InstanceID.Compare) {
-		other := sv.o.view(sv.o.runner.actual[id].Key)
+	for _, id := range slices.SortedFunc(maps.Keys(sv.runner.exited), reconcile.InstanceID.Compare) {
+		other := sv.views.ensure(sv.runner.actual[id].Key)
 		l := other.localOf(id.Slot, id.Digest)
 		if l.spec.Restart == workload.RestartAlways {
 			continue // such an exit counts as a failure, so the ledger still has the instance; see copyReport
@@ -471,14 +484,14 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 		free = false
 		if !l.evicted {
 			l.evicted = true
-			sv.o.queue.enqueue(other)
+			sv.queue.enqueue(other)
 			// If other is view itself, it leaves the queue when this decision ends, and needs a timer instead.
-			sv.o.wakeAt(view, sv.o.host.Now().Add(batchDelay))
+			sv.wakeAt(view, sv.host.Now().Add(batchDelay))
 		}
 	}
 
 	if !free {
-		sv.o.views.crowded.set(view, true)
+		sv.views.crowded.set(view, true)
 	}
 
 	return free
@@ -486,5 +499,5 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 
 // logInstance logs a change of a local instance.
 func (sv *supervisor) logInstance(level controller.Level, message string, view *workloadView, l *localInstance, reason string) {
-	sv.o.host.Log(level, message, "workload", view.name, "replica", l.slot, "revision", hex64(l.digest), "reason", reason)
+	sv.host.Log(level, message, "workload", view.name, "replica", l.slot, "revision", hex64(l.digest), "reason", reason)
 }

@@ -29,13 +29,17 @@ type Config struct {
 	Trace func(key string, before schema.EndpointState, step decide.Step)
 }
 
+// localCell is the cell on which the orchestrator runs.
+type localCell struct {
+	host    controller.Host
+	self    wire.CellID
+	started clock.Instant // when meshd started
+}
+
 // Orchestrator implements controller.Controller for workloads.
 type Orchestrator struct {
-	host    controller.Host
-	config  Config
-	self    wire.CellID
-	started clock.Instant
-	runner  runnerState // survives a change of cluster
+	localCell
+	runner runnerState // survives a change of cluster
 
 	views      views
 	cells      cells
@@ -55,23 +59,80 @@ type Orchestrator struct {
 	history    history
 	reporter   reporter
 	ownership  ownership
-	generation uint64 // see Generation
-
-	specWatchers []func(name string)
-
-	actions, actionsDelayed uint64
+	specs      specs
 }
 
 // New returns an orchestrator. Pass its Registration to the cell.
 func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator {
-	o := &Orchestrator{host: host, config: config, secrets: secrets{host, bodies}}
+	o := &Orchestrator{localCell: localCell{host: host}, secrets: secrets{host, bodies}}
+	local := &o.localCell
+
+	// The state that this cell has observed.
+	o.runner = runnerState{
+		localCell: local, launched: config.RunnerExpected, rebooted: config.Rebooted,
+		actual: make(map[reconcile.InstanceID]reconcile.Actual),
+	}
+	o.views = views{localCell: local}
+	o.cells = cells{
+		localCell: local, runner: &o.runner, views: &o.views, queue: &o.queue,
+		retryPrefetches: o.prefetches.retryFailed, isStopping: o.evacuation.isStopping,
+	}
+	o.queue = queue{localCell: local, views: &o.views, cells: &o.cells, reconcile: o.reconciler.reconcile}
+
+	// The records that it keeps about workloads.
+	o.specs = specs{
+		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, hasEarlierRun: o.jobs.hasEarlierRun,
+	}
+	o.archive = archive{localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue}
+	o.denials = denials{localCell: local, runner: &o.runner, views: &o.views, queue: &o.queue, archive: &o.archive}
+	o.ownership = ownership{localCell: local, views: &o.views, cells: &o.cells}
+
+	// The parts that act on that state.
+	o.supervisor = supervisor{
+		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets,
+		ownership: &o.ownership, helper: config.Runner,
+	}
+	o.jobs = jobs{localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, archive: &o.archive}
+	o.rollouts = rollouts{
+		localCell: local, views: &o.views, cells: &o.cells, specs: &o.specs, denials: &o.denials,
+		rank: o.reconciler.rank,
+	}
+	o.failures = failures{
+		localCell: local, views: &o.views, cells: &o.cells, denials: &o.denials, supervisor: &o.supervisor,
+		jobs: &o.jobs, rollouts: &o.rollouts,
+	}
+	o.prefetches = prefetches{
+		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, denials: &o.denials,
+		supervisor: &o.supervisor, rollouts: &o.rollouts,
+	}
+	o.rebalancer = rebalancer{
+		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, ownership: &o.ownership,
+		describe: o.reconciler.describe, target: o.tenancy.target,
+	}
+	o.tenancy = tenancy{
+		localCell: local, views: &o.views, cells: &o.cells, denials: &o.denials, ownership: &o.ownership,
+		rebalancer: &o.rebalancer,
+	}
+	o.history = history{localCell: local, views: &o.views, archive: &o.archive, isMoving: o.rebalancer.isMoving}
+	o.evacuation = evacuation{
+		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, ownership: &o.ownership,
+		supervisor: &o.supervisor,
+	}
+
+	// These two combine the others, for a decision and for status.
+	o.reconciler = reconciler{
+		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, specs: &o.specs,
+		archive: &o.archive, denials: &o.denials, ownership: &o.ownership, supervisor: &o.supervisor, jobs: &o.jobs,
+		rollouts: &o.rollouts, failures: &o.failures, prefetches: &o.prefetches, rebalancer: &o.rebalancer,
+		tenancy: &o.tenancy, history: &o.history, trace: config.Trace,
+	}
+	o.reporter = reporter{
+		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets,
+		archive: &o.archive, denials: &o.denials, ownership: &o.ownership, jobs: &o.jobs, rollouts: &o.rollouts,
+		failures: &o.failures, tenancy: &o.tenancy, rank: o.reconciler.rank,
+	}
+
 	bodies.Arrived = o.reconciler.bodyArrived
-	o.history, o.reporter = history{o}, reporter{o}
-	o.reconciler, o.supervisor, o.rollouts = reconciler{o}, supervisor{o}, rollouts{o}
-	o.denials, o.failures, o.jobs, o.tenancy = denials{o}, failures{o}, jobs{o}, tenancy{o}
-	o.ownership.o, o.rebalancer.o, o.archive.o = o, o, o
-	o.runner.actual = make(map[reconcile.InstanceID]reconcile.Actual)
-	o.runner.rebooted = config.Rebooted
 	return o
 }
 
@@ -89,7 +150,7 @@ func (o *Orchestrator) Registration() controller.Registration {
 		},
 		StatusPage: o.reporter.statusPage,
 		Validate:   o.validate,
-		Advertise:  o.advertise,
+		Advertise:  o.runner.advertise,
 		Writes: struct {
 			*history
 			*secrets
@@ -109,17 +170,16 @@ func (o *Orchestrator) Reset() {
 	}
 
 	o.rebalancer.requests = nil
-	o.views = newViews()
-	o.queue = queue{o: o, due: clock.Never}
-	o.prefetches = prefetches{o: o, outstanding: map[*prefetch]*workloadView{}, waiting: viewSet{}}
-	o.evacuation = evacuation{o: o, until: clock.Never, due: clock.Never}
-	o.resetCells()
-	o.generation++
+	o.views.reset()
+	o.queue.reset()
+	o.prefetches.reset()
+	o.evacuation.reset()
+	o.cells.reset()
 
 	o.runner.exited = make(map[reconcile.InstanceID]struct{})
 
 	// The instances keep running, so the new views must know them.
-	for _, actual := range o.actualSorted() {
+	for _, actual := range o.runner.actualSorted() {
 		o.supervisor.noteActual(actual)
 	}
 }
@@ -141,20 +201,17 @@ func (o *Orchestrator) KeyChanged(family schema.FamilyID, name []byte) {
 }
 
 // ClusterChanged implements controller.Controller.
-func (o *Orchestrator) ClusterChanged() {
-	o.cells.stale = true
-	o.queue.wakeSoon()
-}
+func (o *Orchestrator) ClusterChanged() { o.cells.invalidate() }
 
 // Tick implements controller.Controller.
 func (o *Orchestrator) Tick() {
 	now := o.host.Now()
-	if o.mode() != o.cells.mode || o.cells.due.Reached(now) {
+	if o.cells.currentMode() != o.cells.mode || o.cells.due.Reached(now) {
 		o.cells.due = clock.Never
 		o.ClusterChanged()
 	}
 
-	o.tickSupervision()
+	o.runner.tickSupervision()
 	o.evacuation.tick()
 	o.queue.expireTimers()
 	if o.queue.due.Reached(now) {
@@ -191,12 +248,12 @@ func (o *Orchestrator) Deadline() clock.Instant {
 	if len(o.rebalancer.requests) > 0 {
 		return o.host.Now()
 	}
-	return min(o.queue.due, o.queue.nextTimer(), o.cells.due, o.supervisionDeadline(), o.evacuation.due)
+	return min(o.queue.due, o.queue.nextTimer(), o.cells.due, o.runner.supervisionDeadline(), o.evacuation.due)
 }
 
 // member returns a cell, or the zero Member if it is unknown.
-func (o *Orchestrator) member(id wire.CellID) controller.Member {
-	m, _ := o.host.Member(id)
+func (lc *localCell) member(id wire.CellID) controller.Member {
+	m, _ := lc.host.Member(id)
 	return m
 }
 

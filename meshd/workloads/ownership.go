@@ -15,7 +15,10 @@ import (
 // ownership pins each replica with volumes to the cell that has its data. It keeps its own records for the slots
 // that no volume controller manages.
 type ownership struct {
-	o       *Orchestrator
+	*localCell
+	views *views
+	cells *cells
+
 	volumes Volumes // may be nil
 }
 
@@ -44,7 +47,7 @@ func (p *ownership) gate(view *workloadView, slot uint16) (start, stop bool, why
 
 // record returns the owner record of a slot. Its To is 0 if the data was abandoned or the slot has never run.
 func (p *ownership) record(view *workloadView, slot uint16) schema.Assignment {
-	if siblings := p.o.views.rollout(view).owners[slot]; len(siblings) > 0 {
+	if siblings := p.views.rollout(view).owners[slot]; len(siblings) > 0 {
 		return siblings[0]
 	}
 	return schema.Assignment{}
@@ -59,7 +62,7 @@ func (p *ownership) dataCell(view *workloadView, slot uint16) wire.CellID {
 		return owner
 	}
 
-	for _, member := range p.o.views.groups[view.group] {
+	for _, member := range p.views.groups[view.group] {
 		if owner := p.record(member, slot).To; owner != 0 {
 			return owner
 		}
@@ -72,9 +75,9 @@ func (p *ownership) dataCell(view *workloadView, slot uint16) wire.CellID {
 // instance of the group is.
 func (p *ownership) firstCell(view *workloadView, slot uint16) (first wire.CellID) {
 	since := uint64(math.MaxUint64)
-	for _, member := range p.o.views.groups[view.group] {
+	for _, member := range p.views.groups[view.group] {
 		for cell, instance := range member.instancesOf(slot) {
-			c, spec := p.o.cell(cell), p.o.specOf(member, instance.Digest)
+			c, spec := p.cells.get(cell), p.views.specOf(member, instance.Digest)
 			stays := c.Live() && !c.Emptying() && instance.State != schema.EndpointStopped
 			hasVolumes := spec != nil && len(spec.Volumes) > 0
 			if !stays || !hasVolumes {
@@ -101,7 +104,7 @@ func (p *ownership) owner(view *workloadView, slot uint16) (owner wire.CellID, l
 
 	owner = p.dataCell(view, slot)
 	// The members of a group must agree on a cell before any of them has created the volumes.
-	if owner == 0 && len(p.o.views.groups[view.group]) > 1 {
+	if owner == 0 && len(p.views.groups[view.group]) > 1 {
 		return p.firstCell(view, slot), false
 	}
 
@@ -117,15 +120,15 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since ui
 		return
 	}
 
-	o, slot, name := p.o, actual.ID.Slot, schema.WorkloadName(view.key)
+	slot, name := actual.ID.Slot, schema.WorkloadName(view.key)
 	if _, ok := p.managed(view, slot); ok {
-		o.host.Publish(ownerKey(name, slot), nil) // the volume controller has taken over
+		p.host.Publish(ownerKey(name, slot), nil) // the volume controller has taken over
 		return
 	}
 
 	record := p.record(view, slot)
 	hasOwner := record.To != 0
-	abandonedHere := record.From == o.self
+	abandonedHere := record.From == p.self
 	staysAbandoned := abandonedHere && !reclaim
 
 	notLaunched := actual.State == reconcile.Starting && actual.PID == 0
@@ -141,21 +144,21 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since ui
 		record.From = 0
 	}
 
-	record.Slot, record.To, record.Since = slot, o.self, since
-	o.host.Publish(ownerKey(name, slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
+	record.Slot, record.To, record.Since = slot, p.self, since
+	p.host.Publish(ownerKey(name, slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
 }
 
 // release frees the replicas whose only copy of the data is on a cell, so that they start elsewhere with empty
 // volumes. Unless abandon is set, it refuses with an error that suggests the command.
 func (p *ownership) release(cell wire.CellID, abandon bool, command string) error {
 	var list []string
-	for _, key := range p.o.views.workloadKeys() {
-		view := p.o.views.workloads[key]
+	for _, key := range p.views.workloadKeys() {
+		view := p.views.workloads[key]
 		if !view.hasVolumes() {
 			continue
 		}
 
-		for _, slot := range slices.Sorted(maps.Keys(p.o.views.rollout(view).owners)) {
+		for _, slot := range slices.Sorted(maps.Keys(p.views.rollout(view).owners)) {
 			// A volume controller answers for its own slots, and a replica that scaling down has removed starts
 			// nowhere.
 			if _, managed := p.managed(view, slot); managed || slot >= view.spec.Replicas || p.record(view, slot).To != cell {
@@ -164,7 +167,7 @@ func (p *ownership) release(cell wire.CellID, abandon bool, command string) erro
 			list = append(list, fmt.Sprintf("%s/%d", key, slot))
 			if abandon {
 				record := schema.Assignment{Slot: slot, From: cell, Since: math.MaxUint64} // loses to any concurrent claim
-				p.o.host.Publish(ownerKey(schema.WorkloadName(key), slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
+				p.host.Publish(ownerKey(schema.WorkloadName(key), slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
 			}
 		}
 	}
@@ -179,7 +182,7 @@ func (p *ownership) release(cell wire.CellID, abandon bool, command string) erro
 // otherCopy returns a cell with data that the owner of a slot lacks, or 0. The data was abandoned, or written during
 // a concurrent first start.
 func (p *ownership) otherCopy(view *workloadView, slot uint16, owner wire.CellID) wire.CellID {
-	for _, record := range p.o.views.rollout(view).owners[slot] {
+	for _, record := range p.views.rollout(view).owners[slot] {
 		for _, cell := range [...]wire.CellID{record.From, record.To} {
 			if cell != 0 && cell != owner {
 				return cell

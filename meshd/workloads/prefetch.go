@@ -11,6 +11,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/rollout"
 )
 
 // Images and modules are prefetched in two cases: on a failover candidate, so that failover needs no pull, and for a
@@ -40,10 +41,24 @@ const (
 
 // prefetches counts the prefetches of all workloads.
 type prefetches struct {
-	o           *Orchestrator
+	*localCell
+	views      *views
+	cells      *cells
+	queue      *queue
+	secrets    *secrets
+	denials    *denials
+	supervisor *supervisor
+	rollouts   *rollouts
+
 	count       int
 	outstanding map[*prefetch]*workloadView // requests without an answer
 	waiting     viewSet                     // for one of those to be answered
+}
+
+func (ps *prefetches) reset() {
+	ps.count = 0
+	ps.outstanding = map[*prefetch]*workloadView{}
+	ps.waiting = viewSet{}
 }
 
 // prefetch is the state of one instance's prefetch.
@@ -78,14 +93,14 @@ func (ps *prefetches) prefetch(view *workloadView) {
 	for _, p := range view.prefetches {
 		// A reservation keeps its prefetch, and a cell that may not start anything keeps all those of a workload that
 		// still has a spec. The others are withdrawn at the end, unless need marks them again.
-		instance := ps.o.ownInstance(view, p.id.Slot, p.id.Digest)
+		instance := ps.ownInstance(view, p.id.Slot, p.id.Digest)
 		reserved := p.forUpdate && instance != nil && instance.State == schema.EndpointReserved
-		cannotAct := !ps.o.cells.cluster.MayStart && view.spec != nil
+		cannotAct := !ps.cells.cluster.MayStart && view.spec != nil
 		p.needed = reserved || cannotAct
 	}
 
 	for _, step := range view.plan.Steps {
-		if step.Action == decide.Prepare && ps.o.cells.mode.authoritative {
+		if step.Action == decide.Prepare && ps.cells.mode.authoritative {
 			ps.request(view, ps.need(view, step.Record.Slot, step.Record.Digest, true))
 		}
 	}
@@ -93,13 +108,13 @@ func (ps *prefetches) prefetch(view *workloadView) {
 	// If a prefetch keeps failing, this cell denies the revision, so that another cell is tried.
 	for _, p := range view.prefetches {
 		// An update is judged as a rollout instead, so that a missing image does not send its replica round the cluster.
-		judged := p.id.Digest == view.digest && ps.o.rollouts.onTrial(view)
+		judged := p.id.Digest == view.digest && ps.rollouts.onTrial(view)
 		holdsUpReplica := p.needed && p.forUpdate && p.failing != 0
 		if !holdsUpReplica || view.spec == nil || judged {
 			continue
 		}
-		if ps.o.elapsed(view, p.failing, rolloutDeadline(view.spec)) {
-			ps.o.denials.deny(view, p.id.Digest, p.failure)
+		if ps.elapsed(view, p.failing, rollout.Deadline(view.spec)) {
+			ps.denials.deny(view, p.id.Digest, p.failure)
 		}
 	}
 
@@ -114,7 +129,7 @@ func (ps *prefetches) prefetch(view *workloadView) {
 func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, forUpdate bool) *prefetch {
 	p := view.findPrefetch(slot, digest)
 	if p == nil {
-		p = &prefetch{id: reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: digest}, since: ps.o.host.Now()}
+		p = &prefetch{id: reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: digest}, since: ps.host.Now()}
 		view.prefetches = append(view.prefetches, p)
 		ps.count++
 	}
@@ -129,13 +144,13 @@ func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, forUp
 
 // prefetchForFailover fetches the desired revision on a failover candidate, unless its rollout has stalled.
 func (ps *prefetches) prefetchForFailover(view *workloadView) {
-	mode, slot := ps.o.cells.mode, view.plan.PrefetchSlot
-	caughtUp := ps.o.cells.cluster.MayStart && mode.authoritative && !mode.booting
+	mode, slot := ps.cells.mode, view.plan.PrefetchSlot
+	caughtUp := ps.cells.cluster.MayStart && mode.authoritative && !mode.booting
 	if !caughtUp || view.stalled() {
 		return
 	}
-	if !ps.o.secrets.available(view.key, view.spec) {
-		ps.o.views.bodiless.set(view, true)
+	if !ps.secrets.available(view.key, view.spec) {
+		ps.views.bodiless.set(view, true)
 		return
 	}
 	if ps.count >= failoverImagesMax && view.findPrefetch(slot, view.digest) == nil {
@@ -145,9 +160,9 @@ func (ps *prefetches) prefetchForFailover(view *workloadView) {
 	p := ps.need(view, slot, view.digest, false)
 	starting := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return !r.Updated && !r.Finished })
 	switch {
-	case p.done != 0 && !ps.o.elapsed(view, p.done, prepareAgain):
+	case p.done != 0 && !ps.elapsed(view, p.done, prepareAgain):
 		// The image was fetched recently enough.
-	case p.done == 0 && starting && !ps.o.elapsed(view, p.since, failoverPrefetchDelay):
+	case p.done == 0 && starting && !ps.elapsed(view, p.since, failoverPrefetchDelay):
 		// The replicas' own pulls go first.
 	default:
 		ps.request(view, p)
@@ -157,15 +172,15 @@ func (ps *prefetches) prefetchForFailover(view *workloadView) {
 // request asks runnerd for a prefetch, unless it is done, outstanding or backing off.
 func (ps *prefetches) request(view *workloadView, p *prefetch) {
 	if p.asked != 0 {
-		if !ps.o.elapsed(view, p.asked, prepareTimeout) {
+		if !ps.elapsed(view, p.asked, prepareTimeout) {
 			return
 		}
 		ps.prefetchAnswered(view, p.id)
-		p.fail(ps.o.host.Now(), fmt.Sprintf("runnerd has not answered for %v", prepareTimeout))
+		p.fail(ps.host.Now(), fmt.Sprintf("runnerd has not answered for %v", prepareTimeout))
 	}
 
 	prepared := p.forUpdate && p.done != 0 // only a failover candidate repeats a prefetch that has succeeded
-	if prepared || !ps.o.elapsed(view, p.again, 0) {
+	if prepared || !ps.elapsed(view, p.again, 0) {
 		return
 	}
 
@@ -182,27 +197,27 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 		return
 	}
 
-	action := reconcile.Action{Kind: reconcile.Prepare, ID: p.id, Key: view.key, Spec: ps.o.reconciler.rawOf(view, p.id.Digest)}
+	action := reconcile.Action{Kind: reconcile.Prepare, ID: p.id, Key: view.key, Spec: ps.views.rawOf(view, p.id.Digest)}
 	// A failover candidate gets no secrets. An update does, so that host policy can check them.
-	if p.forUpdate && !ps.o.fillEnvironment(&action) {
+	if p.forUpdate && !ps.secrets.fillEnvironment(&action) {
 		return
 	}
-	if !ps.o.supervisor.send(view, action) {
+	if !ps.supervisor.send(view, action) {
 		return
 	}
 
-	p.asked, p.tried = ps.o.host.Now(), true
+	p.asked, p.tried = ps.host.Now(), true
 	ps.outstanding[p] = view
-	ps.o.wakeAt(view, p.asked.Add(prepareTimeout))
+	ps.wakeAt(view, p.asked.Add(prepareTimeout))
 }
 
 // withdraw ends a prefetch, so that runnerd stops fetching and unpins the image. It reports whether that is done.
 func (ps *prefetches) withdraw(view *workloadView, p *prefetch) bool {
-	instance := ps.o.ownInstance(view, p.id.Slot, p.id.Digest)
+	instance := ps.ownInstance(view, p.id.Slot, p.id.Digest)
 
 	// An instance that has started has taken over the request, so runnerd has nothing to withdraw.
 	used := instance != nil && instance.Exists()
-	if p.tried && !used && !ps.o.supervisor.send(view, reconcile.Action{Kind: reconcile.Withdraw, ID: p.id}) {
+	if p.tried && !used && !ps.supervisor.send(view, reconcile.Action{Kind: reconcile.Withdraw, ID: p.id}) {
 		return false
 	}
 
@@ -222,7 +237,7 @@ func (ps *prefetches) endRequest(p *prefetch) {
 	if p.asked != 0 {
 		p.asked = 0
 		delete(ps.outstanding, p)
-		ps.o.queue.enqueueAll(ps.waiting)
+		ps.queue.enqueueAll(ps.waiting)
 	}
 }
 
@@ -238,10 +253,10 @@ func backoff(failures int) time.Duration {
 
 // invalidatePrefetches forgets all results after a hello from runnerd, whose policy may have changed.
 func (ps *prefetches) invalidatePrefetches(isNewConnection bool) {
-	for _, view := range ps.o.views.all {
+	for _, view := range ps.views.all {
 		for _, p := range view.prefetches {
 			if isNewConnection {
-				p.noteReconnect(ps.o.host.Now())
+				p.noteReconnect(ps.host.Now())
 			}
 			if p.interrupted < interruptionsMax {
 				p.again = 0 // it may be retried at once
@@ -250,7 +265,7 @@ func (ps *prefetches) invalidatePrefetches(isNewConnection bool) {
 			ps.endRequest(p)
 			p.done = 0
 			p.clearFailure()
-			ps.o.queue.enqueue(view)
+			ps.queue.enqueue(view)
 		}
 	}
 }
@@ -279,12 +294,12 @@ func (p *prefetch) clearFailure() {
 // retryFailed ends the backoff of the prefetches that updates wait for. It is called when a cell has come back, which
 // may have their images.
 func (ps *prefetches) retryFailed() {
-	for view := range ps.o.cell(ps.o.self).workloads {
+	for view := range ps.cells.get(ps.self).workloads {
 		for _, p := range view.prefetches {
 			if p.forUpdate && p.failing != 0 {
 				p.again = 0
 				p.failures = 0
-				ps.o.queue.enqueue(view)
+				ps.queue.enqueue(view)
 			}
 		}
 	}
@@ -298,7 +313,7 @@ func (ps *prefetches) lookupPrefetch(id reconcile.InstanceID) (*workloadView, *p
 		}
 	}
 
-	for _, view := range ps.o.views.all {
+	for _, view := range ps.views.all {
 		if view.hash == id.KeyHash {
 			return view, view.findPrefetch(id.Slot, id.Digest)
 		}
@@ -343,7 +358,7 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 // waitsForPreparation returns the status reason for an update that is blocked on a prefetch, or "".
 func (r *reporter) waitsForPreparation(view *workloadView) string {
 	for _, p := range view.prefetches {
-		text := "on cell " + r.o.self.String() + ": the update is waiting, "
+		text := "on cell " + r.self.String() + ": the update is waiting, "
 		switch {
 		case !p.forUpdate || p.done != 0:
 		case p.failure != "":
@@ -359,7 +374,7 @@ func (r *reporter) waitsForPreparation(view *workloadView) string {
 // failoverReason returns the placement reason for a failover candidate. Prefetch progress is known only for this cell.
 func (r *reporter) failoverReason(view *workloadView, ranked *decide.Ranked) string {
 	text := ranked.Reason + "; failover candidate"
-	if ranked.Cell != r.o.self {
+	if ranked.Cell != r.self {
 		return text
 	}
 

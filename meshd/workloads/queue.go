@@ -22,7 +22,11 @@ const (
 
 // queue holds the workloads about which the cell has to decide again.
 type queue struct {
-	o       *Orchestrator
+	*localCell
+	views     *views
+	cells     *cells
+	reconcile func(*workloadView) (work int, stable bool)
+
 	changed changedHeap
 	timers  timerHeap
 	round   uint64        // counts calls of work
@@ -89,6 +93,12 @@ func (h *timerHeap) Pop() any {
 	return t
 }
 
+func (q *queue) reset() {
+	q.changed, q.timers = nil, nil
+	q.round = 0
+	q.due = clock.Never
+}
+
 func (q *queue) nextTimer() clock.Instant {
 	if len(q.timers) == 0 {
 		return clock.Never
@@ -127,40 +137,40 @@ func (q *queue) enqueueAll(views viewSet) {
 
 // enqueueLocal schedules the workloads with records on this cell.
 func (q *queue) enqueueLocal() {
-	for view := range q.o.cell(q.o.self).workloads {
+	for view := range q.cells.get(q.self).workloads {
 		q.enqueue(view)
 	}
 }
 
 // enqueueNeighbours schedules the workloads whose placement depends on that of a workload.
 func (q *queue) enqueueNeighbours(view *workloadView) {
-	for _, other := range q.o.views.rivals(view) {
+	for _, other := range q.views.rivals(view) {
 		q.enqueue(other)
 	}
-	for _, other := range q.o.views.groups[view.group] {
+	for _, other := range q.views.groups[view.group] {
 		if other != view {
 			q.enqueue(other)
 		}
 	}
 }
 
-func (q *queue) wakeSoon() { q.due = min(q.due, q.o.host.Now().Add(batchDelay)) }
+func (q *queue) wakeSoon() { q.due = min(q.due, q.host.Now().Add(batchDelay)) }
 
 // elapsed reports whether d has passed since start. If not, it schedules a decision about the workload for that time.
-func (o *Orchestrator) elapsed(view *workloadView, start clock.Instant, d time.Duration) bool {
+func (lc *localCell) elapsed(view *workloadView, start clock.Instant, d time.Duration) bool {
 	end := start.Add(d)
-	if end.Reached(o.host.Now()) {
+	if end.Reached(lc.host.Now()) {
 		return true
 	}
-	o.wakeAt(view, end)
+	lc.wakeAt(view, end)
 	return false
 }
 
-func (o *Orchestrator) wakeAt(view *workloadView, at clock.Instant) { view.due = min(view.due, at) }
+func (lc *localCell) wakeAt(view *workloadView, at clock.Instant) { view.due = min(view.due, at) }
 
 // expireTimers queues the workloads whose timers have fired, for this very tick. It skips void timers.
 func (q *queue) expireTimers() {
-	for now := q.o.host.Now(); q.nextTimer().Reached(now); {
+	for now := q.host.Now(); q.nextTimer().Reached(now); {
 		if t := heap.Pop(&q.timers).(timer); t.view.armed == t.due {
 			t.view.armed = clock.Never
 			q.enqueue(t.view)
@@ -171,28 +181,28 @@ func (q *queue) expireTimers() {
 
 // work decides about the queued workloads, as far as one tick allows.
 func (q *queue) work() {
-	q.o.cells.refreshCells()
+	q.cells.refreshCells()
 	q.round++
 	for left := workPerTick; left > 0 && len(q.changed) > 0; {
 		left -= workPerWorkload + q.process(q.changed[0])
-		if q.o.cells.freed { // a waiting workload of higher priority comes before the rest of the queue
-			left -= len(q.o.views.seeking)
-			q.o.cells.refreshCells()
+		if q.cells.freed { // a waiting workload of higher priority comes before the rest of the queue
+			left -= len(q.views.seeking)
+			q.cells.refreshCells()
 		}
 	}
 
 	// Leftover work continues with the next tick. A changed ledger needs one more round, for refreshCells to see it.
 	q.due = clock.Never
 	if len(q.changed) > 0 {
-		q.due = q.o.host.Now()
-	} else if q.o.cells.freed || q.o.cells.filled {
+		q.due = q.host.Now()
+	} else if q.cells.freed || q.cells.filled {
 		q.wakeSoon()
 	}
 }
 
 // refresh brings the plan of one workload up to date, for a query.
 func (q *queue) refresh(view *workloadView) {
-	q.o.cells.refreshCells()
+	q.cells.refreshCells()
 	if view.isQueued() {
 		q.process(view)
 	}
@@ -201,14 +211,14 @@ func (q *queue) refresh(view *workloadView) {
 // process decides about a workload, acts, and sets its timer. It returns the work done.
 func (q *queue) process(view *workloadView) (work int) {
 	view.due = clock.Never // wakeAt lowers it to the time at which the decision wants to be repeated
-	work, stable := q.o.reconciler.reconcile(view)
+	work, stable := q.reconcile(view)
 
 	// The workload leaves the queue only now, because its own steps may have queued it again.
 	if view.isQueued() {
 		heap.Remove(&q.changed, view.place.index-1)
 	}
 	if !stable {
-		q.o.wakeAt(view, q.o.host.Now().Add(batchDelay))
+		q.wakeAt(view, q.host.Now().Add(batchDelay))
 	}
 
 	// A timer that fires early does no harm, so the one that is armed is replaced only by an earlier one.

@@ -22,15 +22,22 @@ type rebalance struct {
 
 // rebalancer serves "colloid cluster rebalance".
 type rebalancer struct {
-	o        *Orchestrator
+	*localCell
+	views     *views
+	cells     *cells
+	queue     *queue
+	ownership *ownership
+	describe  func(*workloadView) *decide.Workload
+	target    func(key string, slot uint16) wire.CellID
+
 	requests []*rebalance // in progress, oldest first
 }
 
 // requestedMove returns the cell to which "colloid cluster rebalance" sent an instance, or 0.
 func (rb *rebalancer) requestedMove(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) wire.CellID {
-	for _, move := range rb.o.views.rollout(view).moves {
+	for _, move := range rb.views.rollout(view).moves {
 		namesInstance := move.From == cell && move.Slot == instance.Slot && move.Since == instance.Since
-		if namesInstance && rb.o.cell(move.To).Live() {
+		if namesInstance && rb.cells.get(move.To).Live() {
 			return move.To
 		}
 	}
@@ -40,7 +47,7 @@ func (rb *rebalancer) requestedMove(view *workloadView, cell wire.CellID, instan
 // isMoving reports whether a requested move is still in progress. One whose destination cannot take it is not.
 func (rb *rebalancer) isMoving(view *workloadView) bool {
 	for cell, instance := range view.instances() {
-		if !instance.Exists() || !rb.o.cell(cell).Live() || rb.requestedMove(view, cell, instance) == 0 {
+		if !instance.Exists() || !rb.cells.get(cell).Live() || rb.requestedMove(view, cell, instance) == 0 {
 			continue
 		}
 
@@ -50,7 +57,7 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 		}
 
 		// The volumes move first, and the plan follows them.
-		if view.hasVolumes() && rb.o.Target(view.key, instance.Slot) != cell {
+		if view.hasVolumes() && rb.target(view.key, instance.Slot) != cell {
 			return true
 		}
 	}
@@ -61,7 +68,7 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 // rebalanceCommand moves replicas to the cells that would get them if they were started now. The payload is one
 // byte: 1 for a dry run, which only lists the moves, and otherwise 0.
 func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Response)) {
-	switch self := rb.o.host.Self(); {
+	switch self := rb.host.Self(); {
 	case len(payload) != 1 || payload[0] > 1:
 		reply(controller.Failure(api.ErrorInvalid, "rebalance: malformed request"))
 	case self.Booting:
@@ -72,7 +79,7 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 		reply(controller.Failure(api.ErrorBusy, "rebalance: other requests are in progress; try again later"))
 	default:
 		rb.requests = append(rb.requests, &rebalance{
-			keys: rb.o.views.workloadKeys(), dryRun: payload[0] == 1, result: api.Rebalance{Moves: []api.Move{}}, reply: reply,
+			keys: rb.views.workloadKeys(), dryRun: payload[0] == 1, result: api.Rebalance{Moves: []api.Move{}}, reply: reply,
 		})
 		rb.continueRebalance()
 	}
@@ -82,7 +89,7 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 func (rb *rebalancer) continueRebalance() {
 	r := rb.requests[0]
 	for left := workPerTick; left > 0 && len(r.keys) > 0; r.keys = r.keys[1:] {
-		if view := rb.o.views.workloads[r.keys[0]]; view != nil {
+		if view := rb.views.workloads[r.keys[0]]; view != nil {
 			left -= workPerWorkload + rb.rebalanceWorkload(view, r)
 		}
 	}
@@ -95,7 +102,7 @@ func (rb *rebalancer) continueRebalance() {
 
 // rebalanceWorkload moves the replicas of one workload if it is healthy. It returns the work done.
 func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
-	rb.o.queue.refresh(view)
+	rb.queue.refresh(view)
 	if view.frozen || view.rolloutFailure != nil || view.spec.NoFailover {
 		return 0
 	}
@@ -104,11 +111,11 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	}
 
 	// Only replicated volumes can move, and moving shared ones would stop the other workloads of the group too.
-	if _, replicated := rb.o.ownership.managed(view, 0); view.hasVolumes() && (!replicated || len(rb.o.views.groups[view.group]) > 1) {
+	if _, replicated := rb.ownership.managed(view, 0); view.hasVolumes() && (!replicated || len(rb.views.groups[view.group]) > 1) {
 		return 0
 	}
 
-	relocations, work := decide.Rebalance(&rb.o.cells.cluster, rb.o.reconciler.describe(view))
+	relocations, work := decide.Rebalance(&rb.cells.cluster, rb.describe(view))
 	var moves []schema.Assignment
 	for _, m := range relocations[:min(len(relocations), schema.AssignmentsMax)] {
 		x := m.Instance
@@ -117,7 +124,7 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	}
 
 	if len(moves) > 0 && !r.dryRun {
-		rb.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), schema.AppendAssignments(nil, moves))
+		rb.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), schema.AppendAssignments(nil, moves))
 	}
 
 	return work

@@ -29,61 +29,80 @@ const (
 )
 
 // reconciler prepares the decision about one workload, and carries it out.
-type reconciler struct{ o *Orchestrator }
+type reconciler struct {
+	*localCell
+	views      *views
+	cells      *cells
+	queue      *queue
+	secrets    *secrets
+	specs      *specs
+	archive    *archive
+	denials    *denials
+	ownership  *ownership
+	supervisor *supervisor
+	jobs       *jobs
+	rollouts   *rollouts
+	failures   *failures
+	prefetches *prefetches
+	rebalancer *rebalancer
+	tenancy    *tenancy
+	history    *history
+	trace      func(key string, before schema.EndpointState, step decide.Step)
+}
 
 // reconcile decides about a workload and acts. It returns the work done, and whether the decision has come to rest.
 func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
-	rc.o.supervisor.followHost(view)
-	rc.o.views.bodiless.set(view, false)
-	if rc.o.cells.mode.acts {
-		rc.o.archive.discardStale(view)
+	rc.supervisor.followHost(view)
+	rc.views.bodiless.set(view, false)
+	if rc.cells.mode.acts {
+		rc.archive.discardStale(view)
 		rc.recordLasting(view)
 	}
 
-	view.finishesRun = rc.o.jobs.hasEarlierRun(view)
+	view.finishesRun = rc.jobs.hasEarlierRun(view)
 
 	// One step can allow the next, such as a start after a reservation, so the decision is repeated until none is left.
 	var input *decide.Workload
 	for round := 0; round < roundsMax && !stable; round++ {
 		input = rc.describe(view)
-		view.plan = decide.Decide(&rc.o.cells.cluster, input)
+		view.plan = decide.Decide(&rc.cells.cluster, input)
 		work += view.plan.Work
-		stable = !rc.o.cells.mode.acts || !rc.takeSteps(view)
+		stable = !rc.cells.mode.acts || !rc.takeSteps(view)
 	}
 
-	if rc.o.cells.mode.acts {
-		rc.o.supervisor.command(view)
-		rc.o.prefetches.prefetch(view)
-		if rc.o.rollouts.watchRollout(view) {
+	if rc.cells.mode.acts {
+		rc.supervisor.command(view)
+		rc.prefetches.prefetch(view)
+		if rc.rollouts.watchRollout(view) {
 			stable = false
 		}
-		rc.o.failures.watchFailures(view)
+		rc.failures.watchFailures(view)
 	}
 
 	view.plan.Steps = nil
-	rc.o.archive.keepRemovals(view)
-	rc.o.publishRecords(view)
-	rc.o.failures.observeOutage(view)
-	rc.o.jobs.updateConditions(view)
-	rc.o.jobs.triggerRun(view)
+	rc.archive.keepRemovals(view)
+	rc.supervisor.publishRecords(view)
+	rc.failures.observeOutage(view)
+	rc.jobs.updateConditions(view)
+	rc.jobs.triggerRun(view)
 	if view.sweepDue {
 		view.sweepDue = false
-		rc.o.denials.reviewDenial(view)
-		rc.o.history.sweep(view)
+		rc.denials.reviewDenial(view)
+		rc.history.sweep(view)
 	}
 
-	if view.settling(rc.o.host.Now()) {
-		rc.o.wakeAt(view, view.settled)
+	if view.settling(rc.host.Now()) {
+		rc.wakeAt(view, view.settled)
 	}
 	if view.group != "" {
-		rc.o.generation++ // the volume controller depends on the plan
+		rc.views.generation++ // the volume controller depends on the plan
 	}
 
 	// No key of the workload changes when a cell gets room, a cell joins, or a signature arrives. If the workload may
 	// be waiting for one of these, refreshCells has to queue it.
 	barred := input.Desired != nil && input.Desired.Barred
 	unsigned := view.signed.Active() && (input.Frozen || barred)
-	rc.o.views.seeking.set(view, view.plan.Seeks || input.Policy.EveryCell || unsigned)
+	rc.views.seeking.set(view, view.plan.Seeks || input.Policy.EveryCell || unsigned)
 	rc.tidy(view)
 	return work, stable
 }
@@ -91,22 +110,22 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 // tidy drops the local state that has no instance any more, and the view itself once nothing is left of the workload.
 func (rc *reconciler) tidy(view *workloadView) {
 	view.local = slices.DeleteFunc(view.local, func(l *localInstance) bool {
-		return !l.reported && rc.o.ownInstance(view, l.slot, l.digest) == nil
+		return !l.reported && rc.ownInstance(view, l.slot, l.digest) == nil
 	})
-	if rc.o.views.workloads[view.key] != nil || len(view.local) > 0 {
+	if rc.views.workloads[view.key] != nil || len(view.local) > 0 {
 		return
 	}
 
 	// The workload is deleted. This cell withdraws its denial, so that applying the workload again is a fresh attempt.
 	// Denials are stored by name. One with a different hash is for another key of that name, and stays.
-	if denial := rc.o.denials.ownDenial(view.name); denial != nil && denial.KeyHash == view.hash {
-		rc.o.host.Publish(schema.DenyKey(rc.o.self, view.name), nil)
+	if denial := rc.denials.ownDenial(view.name); denial != nil && denial.KeyHash == view.hash {
+		rc.host.Publish(schema.DenyKey(rc.self, view.name), nil)
 	}
 
 	if len(view.records)+len(view.prefetches) == 0 {
-		delete(rc.o.views.all, view.key)
-		delete(rc.o.views.seeking, view)
-		delete(rc.o.prefetches.waiting, view)
+		delete(rc.views.all, view.key)
+		delete(rc.views.seeking, view)
+		delete(rc.prefetches.waiting, view)
 		view.due, view.armed = clock.Never, clock.Never
 	}
 }
@@ -122,37 +141,37 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 			continue
 		}
 
-		instance := rc.o.ownInstance(view, l.slot, l.digest)
+		instance := rc.ownInstance(view, l.slot, l.digest)
 
 		// A replica whose data was abandoned is pinned again if it has stayed, because the drain or leave was cancelled.
 		// The data is abandoned before the drain is written, so a check at every visit could pin it again in between.
 		// Only the sweep checks, about once a minute.
-		stayed := view.sweepDue && view.placed(rc.o.self, l.slot) && !rc.o.cell(rc.o.self).Emptying()
-		rc.o.ownership.claim(view, &l.actual, instance.Since, stayed)
+		stayed := view.sweepDue && view.placed(rc.self, l.slot) && !rc.cells.get(rc.self).Emptying()
+		rc.ownership.claim(view, &l.actual, instance.Since, stayed)
 		if l.actual.ID.KeyHash == view.hash { // otherwise it is from before a join, and about to be restarted
-			rc.o.history.retain(view, &l.actual)
-			rc.o.archive.keep(view, instance, len(l.spec.Volumes) > 0)
+			rc.history.retain(view, &l.actual)
+			rc.archive.keep(view, instance, len(l.spec.Volumes) > 0)
 		}
 	}
 }
 
 // describe returns the input for a decision about a workload.
 func (rc *reconciler) describe(view *workloadView) *decide.Workload {
-	w := &decide.Workload{Frozen: rc.o.isFrozen(view.key), Settling: view.settling(rc.o.host.Now()), Stalled: view.stalled()}
+	w := &decide.Workload{Frozen: rc.views.isFrozen(view.key), Settling: view.settling(rc.host.Now()), Stalled: view.stalled()}
 	switch {
 	case view.conflicted() && len(view.siblings) > 0:
 		// Concurrent edits disagree, so no revision is desired until an operator chooses one.
-		w.Replicas = rc.o.resolveConflict(view)
+		w.Replicas = rc.specs.resolveConflict(view)
 	case w.Frozen && len(view.records) > 0:
 		// A frozen workload keeps every replica that has a record. Records are sorted by slot.
 		w.Replicas = int(view.records[len(view.records)-1].slot) + 1
 	case !w.Frozen && view.spec != nil:
 		w.Desired = rc.describeRevision(view, revision{view.spec, view.raw, view.digest})
-		w.Desired.Barred = w.Desired.Barred || rc.o.jobs.blocker(view) != nil
+		w.Desired.Barred = w.Desired.Barred || rc.jobs.blocker(view) != nil
 		w.Replicas = int(view.spec.Replicas)
 	}
 
-	w.Hash, w.Policy = rc.o.tenancy.rankingHash(view), view.spec
+	w.Hash, w.Policy = rc.tenancy.rankingHash(view), view.spec
 	if w.Desired != nil && view.spec.Schedule != "" {
 		// The spec in effect has a schedule only until its first run; see scheduledRun. Until then the job has no
 		// replicas. EveryCell would override that number.
@@ -184,11 +203,11 @@ func (rc *reconciler) describeRevision(view *workloadView, r revision) *decide.R
 		described.Barred = described.Barred || !shared || r.spec.GroupName(view.key) != view.group
 	}
 
-	for _, d := range rc.o.denials.refusals(view, r.digest) {
+	for _, d := range rc.denials.refusals(view, r.digest) {
 		described.Denied = append(described.Denied, d.cell)
 	}
 
-	for _, d := range rc.o.denials.failuresOf(view, r.digest) {
+	for _, d := range rc.denials.failuresOf(view, r.digest) {
 		described.Failed = append(described.Failed, d.cell)
 	}
 
@@ -198,17 +217,17 @@ func (rc *reconciler) describeRevision(view *workloadView, r revision) *decide.R
 // describeNeighbours adds the constraints that come from the workload's volumes and from other workloads.
 func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload) {
 	if view.group != "" {
-		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.o.ownership.owner(view, slot) }
+		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.ownership.owner(view, slot) }
 	}
 
 	// A workload without volumes has the group "", which has no members.
-	for _, other := range rc.o.views.groups[view.group] {
+	for _, other := range rc.views.groups[view.group] {
 		if other != view {
 			w.Companions = append(w.Companions, rc.describeRevision(other, revision{other.spec, other.raw, other.digest}))
 		}
 	}
 
-	for _, rival := range rc.o.views.rivals(view) {
+	for _, rival := range rc.views.rivals(view) {
 		for cell, instance := range rival.instances() {
 			if instance.State == schema.EndpointStopped || instance.Finished {
 				continue
@@ -223,7 +242,7 @@ func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload)
 
 // describeInstances adds the published and the archived instances, and the other revisions that they name.
 func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) {
-	rollout := rc.o.views.rollout(view)
+	rollout := rc.views.rollout(view)
 	w.Instances = make([]decide.Instance, 0, len(view.records)+len(rollout.done))
 	var seen []uint64
 
@@ -245,43 +264,43 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 	}
 
 	for cell, record := range view.instances() {
-		if rc.o.archive.isStale(view, cell, record) {
+		if rc.archive.isStale(view, cell, record) {
 			continue
 		}
 
-		x := decide.Instance{Cell: cell, MoveTo: rc.o.rebalancer.requestedMove(view, cell, record)}
-		x.Awaited = rc.o.jobs.isAwaited(view, cell, record)
-		x.Displaced = w.Rivals[cell] && rc.o.views.hasRival(view, cell, record)
-		if cell == rc.o.self && rc.o.cells.mode.acts {
+		x := decide.Instance{Cell: cell, MoveTo: rc.rebalancer.requestedMove(view, cell, record)}
+		x.Awaited = rc.jobs.isAwaited(view, cell, record)
+		x.Displaced = w.Rivals[cell] && rc.views.hasRival(view, cell, record)
+		if cell == rc.self && rc.cells.mode.acts {
 			rc.describeLocal(view, record, &x)
 		}
 
 		add(x, record)
 	}
 
-	for cell, record := range rc.o.archive.archived(view) {
+	for cell, record := range rc.archive.archived(view) {
 		add(decide.Instance{Cell: cell, Archived: true}, record)
 	}
 }
 
 // describeLocal adds what only this cell knows about an instance.
 func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointInstance, x *decide.Instance) {
-	l, mode := view.localOf(record.Slot, record.Digest), rc.o.cells.mode
+	l, mode := view.localOf(record.Slot, record.Digest), rc.cells.mode
 	if record.State == schema.EndpointReserved {
 		rc.describeReservation(view, record, l, x)
 		return
 	}
 	if record.State == schema.EndpointDraining {
-		x.Announced = rc.o.elapsed(view, l.since, linger)
+		x.Announced = rc.elapsed(view, l.since, linger)
 	}
 
-	if self := rc.o.cell(rc.o.self); view.spec != nil && view.spec.EveryCell && self.Emptying() {
+	if self := rc.cells.get(rc.self); view.spec != nil && view.spec.EveryCell && self.Emptying() {
 		x.Attends = self.runsOtherWorkloads()
 	}
 
 	// The volume controller stops an instance that must no longer use its volumes.
-	if spec := cmp.Or(rc.o.specOf(view, record.Digest), l.spec); len(spec.Volumes) > 0 {
-		_, x.Fenced, _ = rc.o.ownership.gate(view, record.Slot)
+	if spec := cmp.Or(rc.views.specOf(view, record.Digest), l.spec); len(spec.Volumes) > 0 {
+		_, x.Fenced, _ = rc.ownership.gate(view, record.Slot)
 	}
 
 	// Key hashes differ between clusters. An instance from before a join has data of its own, so it must not be stopped
@@ -291,7 +310,7 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 
 	// Once the desired state is known, such an instance is stopped so that it can restart under its new identity. An
 	// evicted one has finished, and is in the way of a start; see makeRoom.
-	removable := mode.authoritative && !mode.booting && !rc.o.isFrozen(view.key)
+	removable := mode.authoritative && !mode.booting && !rc.views.isFrozen(view.key)
 	mustGo := removable && (fromBeforeJoin || l.evicted)
 	x.Fenced = x.Fenced || mode.stopsAll || mustGo
 }
@@ -301,36 +320,36 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 func (rc *reconciler) describeReservation(view *workloadView, record *schema.EndpointInstance, l *localInstance, x *decide.Instance) {
 	// The only report that leaves a record reserved is a denial. The start waits until actionFor has dismissed it.
 	x.Gated = l.reported
-	spec := rc.o.specOf(view, record.Digest)
+	spec := rc.views.specOf(view, record.Digest)
 	if spec == nil {
 		return
 	}
 
 	leased := false
 	if len(spec.Volumes) > 0 {
-		start, _, _ := rc.o.ownership.gate(view, record.Slot)
-		_, leased = rc.o.ownership.managed(view, record.Slot)
+		start, _, _ := rc.ownership.gate(view, record.Slot)
+		_, leased = rc.ownership.managed(view, record.Slot)
 		x.Gated = x.Gated || !start || rc.awaitsFormerUser(view, record.Slot)
-		if !x.Gated && view.settling(rc.o.host.Now()) {
+		if !x.Gated && view.settling(rc.host.Now()) {
 			// The record of an existing owner may arrive just after the spec.
-			x.Gated = rc.o.ownership.dataCell(view, record.Slot) == 0
+			x.Gated = rc.ownership.dataCell(view, record.Slot) == 0
 		}
 	}
 
-	if !rc.o.secrets.available(view.key, spec) {
+	if !rc.secrets.available(view.key, spec) {
 		x.Gated = true
-		rc.o.views.bodiless.set(view, true)
+		rc.views.bodiless.set(view, true)
 		// A replica with volumes is not worth moving for a slow transfer.
-		if len(spec.Volumes) == 0 && rc.o.elapsed(view, l.since, bodyTimeout) {
-			rc.o.denials.publishDenial(view, schema.CellDenial{Digest: record.Digest, Reason: blobs.ErrMissing.Error(), LacksFiles: true})
+		if len(spec.Volumes) == 0 && rc.elapsed(view, l.since, bodyTimeout) {
+			rc.denials.publishDenial(view, schema.CellDenial{Digest: record.Digest, Reason: blobs.ErrMissing.Error(), LacksFiles: true})
 		}
 	}
 
 	exclusive := strings.HasPrefix(view.key, schema.PrefixStateful) || spec.Job
 
 	// The lease of a replicated volume excludes a second instance better than waiting does.
-	unopposed := !exclusive || leased || len(rc.o.cells.cluster.Live) == 1
-	x.Announced = unopposed || rc.o.elapsed(view, l.since, reserveWait)
+	unopposed := !exclusive || leased || len(rc.cells.cluster.Live) == 1
+	x.Announced = unopposed || rc.elapsed(view, l.since, reserveWait)
 	p := view.findPrefetch(record.Slot, record.Digest)
 	fetched := p != nil && p.forUpdate && p.done != 0
 
@@ -341,9 +360,9 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 // awaitsFormerUser reports whether a deleted workload still runs on a replica's volumes, as after a rename. Just after
 // an edit every other user counts, because its deletion may be on the way.
 func (rc *reconciler) awaitsFormerUser(view *workloadView, slot uint16) bool {
-	for other := range rc.o.cell(rc.o.self).workloads {
-		isDeleted := rc.o.views.workloads[other.key] == nil
-		if other == view || (!isDeleted && !view.settling(rc.o.host.Now())) {
+	for other := range rc.cells.get(rc.self).workloads {
+		isDeleted := rc.views.workloads[other.key] == nil
+		if other == view || (!isDeleted && !view.settling(rc.host.Now())) {
 			continue
 		}
 
@@ -367,32 +386,32 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 		}
 
 		next := step.Record
-		r, l := rc.o.record(view, rc.o.self, next.Slot), view.localOf(next.Slot, next.Digest)
+		r, l := rc.cells.record(view, rc.self, next.Slot), view.localOf(next.Slot, next.Digest)
 		if step.Action == decide.Reserve && l.exists() {
 			continue // an instance of an earlier life has the same identity; its removal will queue the workload
 		}
 
 		changed = true
-		if rc.o.config.Trace != nil {
-			rc.o.config.Trace(view.key, cmp.Or(r.find(next.Digest), &schema.EndpointInstance{}).State, step)
+		if rc.trace != nil {
+			rc.trace(view.key, cmp.Or(r.find(next.Digest), &schema.EndpointInstance{}).State, step)
 		}
 
 		switch step.Action {
 		case decide.Reserve:
 			// The plan has only made Since later than the replica's other records. A time before born would make the
 			// instance look like a leftover of a deleted workload with the same name.
-			next.Since = max(next.Since, rc.o.wallSeconds(), rc.o.views.rollout(view).born)
+			next.Since = max(next.Since, rc.wallSeconds(), rc.views.rollout(view).born)
 			l.reason = step.Reason
 		case decide.Start:
-			l.starting, l.raw, l.asked, l.unready = true, rc.rawOf(view, next.Digest), 0, 0
-			rc.o.supervisor.logInstance(controller.LevelInfo, "starting an instance", view, l, string(cmp.Or(l.reason, step.Reason)))
+			l.starting, l.raw, l.asked, l.unready = true, rc.views.rawOf(view, next.Digest), 0, 0
+			rc.supervisor.logInstance(controller.LevelInfo, "starting an instance", view, l, string(cmp.Or(l.reason, step.Reason)))
 			// A new revision is about to use the data of the old one.
-			if next.Replaces && !next.Tentative && len(rc.o.specOf(view, next.Digest).Volumes) > 0 {
-				rc.o.archive.writeAhead(view, &next, l)
+			if next.Replaces && !next.Tentative && len(rc.views.specOf(view, next.Digest).Volumes) > 0 {
+				rc.archive.writeAhead(view, &next, l)
 			}
 		case decide.Stop:
 			l.starting, l.stopping, l.asked = false, true, 0
-			rc.o.supervisor.logInstance(controller.LevelInfo, "stopping an instance", view, l, string(step.Reason))
+			rc.supervisor.logInstance(controller.LevelInfo, "stopping an instance", view, l, string(step.Reason))
 		}
 
 		if record := r.find(next.Digest); step.Action == decide.Forget {
@@ -405,42 +424,42 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 	}
 
 	if changed {
-		rc.o.supervisor.followHost(view)
-		rc.o.queue.enqueueNeighbours(view)
+		rc.supervisor.followHost(view)
+		rc.queue.enqueueNeighbours(view)
 	}
 
 	return changed
 }
 
 // rawOf returns the encoded spec of a revision that a decision has used.
-func (rc *reconciler) rawOf(view *workloadView, digest uint64) []byte {
+func (v *views) rawOf(view *workloadView, digest uint64) []byte {
 	if digest == view.digest {
 		return view.raw
 	}
-	r, _ := view.revision(rc.o.views.rollout(view), digest)
+	r, _ := view.revision(v.rollout(view), digest)
 	return r.raw
 }
 
 // bodyArrived lets the workloads go on that were waiting for secrets and files.
 func (rc *reconciler) bodyArrived() {
-	rc.o.queue.enqueueAll(rc.o.views.bodiless)
+	rc.queue.enqueueAll(rc.views.bodiless)
 
 	// Withdraw the denials for missing secrets and files that this cell now has, or no longer needs.
 	var names []string
-	for name := range rc.o.views.denials {
-		if d := rc.o.denials.ownDenial(name); d != nil && d.LacksFiles {
+	for name := range rc.views.denials {
+		if d := rc.denials.ownDenial(name); d != nil && d.LacksFiles {
 			names = append(names, name)
 		}
 	}
 
 	slices.Sort(names)
 	for _, name := range names {
-		view := rc.o.views.named(name)
+		view := rc.views.named(name)
 		if view == nil {
 			continue
 		}
-		if spec := rc.o.specOf(view, rc.o.denials.ownDenial(name).Digest); spec == nil || rc.o.secrets.available(view.key, spec) {
-			rc.o.host.Publish(schema.DenyKey(rc.o.self, name), nil)
+		if spec := rc.views.specOf(view, rc.denials.ownDenial(name).Digest); spec == nil || rc.secrets.available(view.key, spec) {
+			rc.host.Publish(schema.DenyKey(rc.self, name), nil)
 		}
 	}
 }

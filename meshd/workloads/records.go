@@ -9,6 +9,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/job"
 )
 
 // rolloutView mirrors the rollout.* keys of one workload name.
@@ -21,7 +22,7 @@ type rolloutView struct {
 	done            map[uint64]*schema.CellEndpoint // by replica
 	moves           []schema.Assignment
 	born            uint64 // see schema.RolloutBorn
-	runs            runs
+	runs            job.Runs
 }
 
 // siblingsOf returns the non-empty values of a register. They are valid until the next write.
@@ -87,9 +88,9 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 		}
 		slices.SortFunc(v.rolloutFailures, func(a, b schema.RolloutFailure) int { return cmp.Compare(a.Cell, b.Cell) })
 	case field == schema.RolloutRun:
-		v.runs = runs{}
+		v.runs = job.Runs{}
 		for _, value := range values {
-			if r := parseRuns(value); r.latest > v.runs.latest {
+			if r := job.ParseRuns(value); r.Latest > v.runs.Latest {
 				v.runs = r
 			}
 		}

@@ -23,7 +23,7 @@ func FuzzRolloutRecords(f *testing.F) {
 			v.set(field, nil, nil)
 		}
 
-		if len(v.rolloutFailures)+len(v.good)+len(v.revisions)+len(v.owners[1])+len(v.done)+len(v.moves) > 0 || v.runs.latest != 0 {
+		if len(v.rolloutFailures)+len(v.good)+len(v.revisions)+len(v.owners[1])+len(v.done)+len(v.moves) > 0 || v.runs.Latest != 0 {
 			t.Fatalf("%+v", v)
 		}
 	})

@@ -14,11 +14,16 @@ import (
 )
 
 // history keeps the previous revisions of workloads.
-type history struct{ o *Orchestrator }
+type history struct {
+	*localCell
+	views    *views
+	archive  *archive
+	isMoving func(*workloadView) bool
+}
 
 // Replace implements controller.WriteHooks.
 func (h *history) Replace(key string, value []byte) (committed func()) {
-	before, _ := h.o.host.Value(key)
+	before, _ := h.host.Value(key)
 	before, outcome := slices.Clone(before), h.outcomeOf(key)
 	return func() { h.remember(key, before, value, outcome) }
 }
@@ -41,7 +46,7 @@ func latestOf(r crdt.Register, found bool) (dot wire.Dot, value []byte, ok bool)
 
 // revisionsOf returns the digests of a workload's previous revisions, newest first. Concurrent lists are merged.
 func (h *history) revisionsOf(name string) []uint64 {
-	r, found := h.o.host.Store().Get([]byte(schema.RolloutKey(name, schema.RolloutRevisions)))
+	r, found := h.host.Store().Get([]byte(schema.RolloutKey(name, schema.RolloutRevisions)))
 	_, newest, _ := latestOf(r, found)
 	digests, _ := schema.ParseRevisions(newest)
 	for raw := entriesOf(r, found); len(raw) > 0; {
@@ -64,7 +69,7 @@ func (h *history) revisionsOf(name string) []uint64 {
 
 // outcomeOf returns the outcome of the workload's current rollout, or 0 if it is undecided.
 func (h *history) outcomeOf(key string) schema.Outcome {
-	view := h.o.views.workloads[key]
+	view := h.views.workloads[key]
 	if view == nil || view.wanted == nil {
 		return 0
 	}
@@ -75,7 +80,7 @@ func (h *history) outcomeOf(key string) schema.Outcome {
 		return jobOutcome(view)
 	}
 
-	if rollout := h.o.views.rollouts[schema.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {
+	if rollout := h.views.rollouts[schema.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {
 		return schema.OutcomeGood
 	}
 
@@ -90,7 +95,7 @@ func jobOutcome(view *workloadView) schema.Outcome {
 		}
 	}
 
-	if finished := view.finished(); finished > 0 && finished >= view.plan.Desired {
+	if finished := view.plan.Finished(); finished > 0 && finished >= view.plan.Desired {
 		return schema.OutcomeGood
 	}
 
@@ -100,7 +105,7 @@ func jobOutcome(view *workloadView) schema.Outcome {
 // mark records a revision's outcome and drops the outcomes of revisions not in kept. An outcome of 0 means that
 // the rollout did not conclude, and leaves any earlier mark of the revision in place.
 func (h *history) mark(name string, digest uint64, outcome schema.Outcome, kept []uint64) {
-	r, found := h.o.host.Store().Get([]byte(schema.RolloutKey(name, schema.RolloutMarks)))
+	r, found := h.host.Store().Get([]byte(schema.RolloutKey(name, schema.RolloutMarks)))
 	_, value, _ := latestOf(r, found)
 	before, _ := schema.ParseMarks(value)
 	var marks []schema.Mark
@@ -116,7 +121,7 @@ func (h *history) mark(name string, digest uint64, outcome schema.Outcome, kept 
 	}
 
 	if !slices.Equal(before, marks) {
-		h.o.host.Publish(schema.RolloutKey(name, schema.RolloutMarks), schema.AppendMarks(nil, marks))
+		h.host.Publish(schema.RolloutKey(name, schema.RolloutMarks), schema.AppendMarks(nil, marks))
 	}
 }
 
@@ -145,18 +150,18 @@ func (h *history) remember(key string, before, after []byte, outcome schema.Outc
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
 	past = slices.Insert(past, 0, digest)
 	kept := past[:min(len(past), schema.RevisionsMax)]
-	h.o.host.Publish(schema.RolloutKey(name, schema.RevisionField(digest)), before)
-	h.o.host.Publish(schema.RolloutKey(name, schema.RolloutRevisions), schema.AppendRevisions(nil, kept))
+	h.host.Publish(schema.RolloutKey(name, schema.RevisionField(digest)), before)
+	h.host.Publish(schema.RolloutKey(name, schema.RolloutRevisions), schema.AppendRevisions(nil, kept))
 	h.mark(name, digest, outcome, kept)
 
 	for _, old := range past[len(kept):] {
-		h.o.host.Publish(schema.RolloutKey(name, schema.RevisionField(old)), nil)
+		h.host.Publish(schema.RolloutKey(name, schema.RevisionField(old)), nil)
 	}
 }
 
 // beginLife marks the records that a deleted workload has left, so that the new one of its name is not taken for it.
 func (h *history) beginLife(key string) {
-	view := h.o.views.all[key]
+	view := h.views.all[key]
 	if view == nil || len(view.records) == 0 {
 		return
 	}
@@ -166,19 +171,19 @@ func (h *history) beginLife(key string) {
 		born = max(born, instance.Since+1)
 	}
 
-	h.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutBorn), strconv.AppendUint(nil, born, 10))
+	h.host.Publish(schema.RolloutKey(view.name, schema.RolloutBorn), strconv.AppendUint(nil, born, 10))
 }
 
 // withdrawAll deletes the rollout keys of a workload name, except for the owners of volumes.
 func (h *history) withdrawAll(name string) {
 	var fields []string
-	if rollout := h.o.views.rollouts[name]; rollout != nil {
+	if rollout := h.views.rollouts[name]; rollout != nil {
 		fields = slices.Sorted(maps.Keys(rollout.fields))
 	}
 
 	for _, field := range append(fields, schema.RolloutRevisions, schema.RolloutMarks) {
 		if !strings.HasPrefix(field, schema.RolloutOwner) {
-			h.o.host.Publish(schema.RolloutKey(name, field), nil)
+			h.host.Publish(schema.RolloutKey(name, field), nil)
 		}
 	}
 }

@@ -2,67 +2,47 @@ package workloads
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"colloid.net/internal/workload"
-	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/summary"
 )
-
-// Thresholds for rollout success and failure.
-const (
-	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
-	deadlineDefault = 2 * time.Minute
-	// restartsMax is how often an instance on probation may fail to launch, or be stopped by Colloid or its host.
-	restartsMax = 3
-	// While a deadline runs, it is checked every checkInterval. A gap of more than suspendedAfter means that the cell did
-	// not run.
-	checkInterval  = time.Second
-	suspendedAfter = 3 * time.Second
-)
-
-// attempt follows a local instance of a spec that is not known to be good.
-type attempt struct {
-	dots     uint64 // of the write that it was started for
-	restarts uint32 // restart count when first seen
-	since    clock.Instant
-}
-
-// trial holds this cell's timers for the rollout of one write of a workload. Zero times are not running.
-type trial struct {
-	dots    uint64
-	blocked clock.Instant // since when no cell could take the revision
-	checked clock.Instant // when a running deadline was last checked
-	resumed clock.Instant // when the cell last came back from being suspended
-}
 
 // workloadKinds lists the workload key prefixes.
 var workloadKinds = [...]string{schema.PrefixSpread, schema.PrefixStateful, schema.PrefixWasm, schema.PrefixJob}
 
 // rollouts selects the spec in effect, and judges updates.
-type rollouts struct{ o *Orchestrator }
+type rollouts struct {
+	*localCell
+	views   *views
+	cells   *cells
+	specs   *specs
+	denials *denials
+	rank    func(*workloadView) []decide.Ranked
+}
 
 // applyRollout selects a workload's effective spec: the desired one or, if its rollout failed, the last good one. It
 // depends only on the store, so all cells agree (EXEC-2).
 func (rs *rollouts) applyRollout(view *workloadView) {
-	r, rollout := revision{view.wanted, view.wantedRaw, view.wantedDigest}, rs.o.views.rollout(view)
+	r, stored := revision{view.wanted, view.wantedRaw, view.wantedDigest}, rs.views.rollout(view)
 	view.rolloutFailure, view.held = nil, false
 	if view.frozen || view.wanted == nil { // there is no rollout that could have failed
-		rs.o.setSpec(view, r)
+		rs.specs.setSpec(view, r)
 		return
 	}
 
-	view.rolloutFailure = view.findFailure(rollout)
+	lastGood, known := stored.revisions[schema.RolloutGood]
+	isGood := known && lastGood.digest == view.wantedDigest
+	view.rolloutFailure = rollout.FindFailure(stored.rolloutFailures, view.dots, view.wantedDigest, isGood)
 	if view.rolloutFailure != nil && view.wanted.Update.AutoRollback {
-		good, ok := decodeRevision(view.rollbackSpec(rollout))
+		good, ok := decodeRevision(view.rollbackSpec(stored))
 		// The record may belong to another workload kind with the same name.
 		if ok && workload.CheckKey(view.key, good.spec) == nil && good.digest != view.wantedDigest {
 			r, view.held = good, true
@@ -72,33 +52,17 @@ func (rs *rollouts) applyRollout(view *workloadView) {
 		}
 	}
 
-	rs.o.setSpec(view, scheduledRun(r, rollout))
-}
-
-// findFailure returns the failure of the operator's present write, or nil.
-func (v *workloadView) findFailure(rollout *rolloutView) *schema.RolloutFailure {
-	good, known := rollout.revisions[schema.RolloutGood]
-	isGood := known && good.digest == v.wantedDigest
-	for i := range rollout.rolloutFailures {
-		f := &rollout.rolloutFailures[i]
-		// Instances are judged only until their revision is good. A later failure comes from a cell that had missed that.
-		outdated := isGood && f.Kind != schema.FailedToPlace
-		if f.Dots == v.dots && f.Digest == v.wantedDigest && !outdated {
-			return f
-		}
-	}
-
-	return nil
+	rs.specs.setSpec(view, scheduledRun(r, stored))
 }
 
 // rollbackSpec returns the last good spec. Any member can write that record, so with signatures only the revision that
 // the operator named will do.
-func (v *workloadView) rollbackSpec(rollout *rolloutView) []byte {
-	if len(rollout.good) == 0 || v.signed.Permits(v.key, rollout.good) {
-		return rollout.good
+func (v *workloadView) rollbackSpec(stored *rolloutView) []byte {
+	if len(stored.good) == 0 || v.signed.Permits(v.key, stored.good) {
+		return stored.good
 	}
 
-	for _, r := range rollout.revisions {
+	for _, r := range stored.revisions {
 		if r.digest != v.wantedDigest && v.signed.Permits(v.key, r.raw) {
 			return r.raw
 		}
@@ -115,7 +79,7 @@ func (v *workloadView) stalled() bool {
 
 // onTrial reports whether the desired spec is unproven and has a good predecessor.
 func (rs *rollouts) onTrial(view *workloadView) bool {
-	good, ok := rs.o.views.rollout(view).revisions[schema.RolloutGood]
+	good, ok := rs.views.rollout(view).revisions[schema.RolloutGood]
 	hasPredecessor := ok && good.digest != view.digest
 	return hasPredecessor && !view.held && workload.CheckKey(view.key, good.spec) == nil
 }
@@ -123,11 +87,7 @@ func (rs *rollouts) onTrial(view *workloadView) bool {
 // watchRollout publishes the failure or success of a workload's rollout. It reports whether that has changed the input
 // of the decision.
 func (rs *rollouts) watchRollout(view *workloadView) (changed bool) {
-	// The dots identify the operator's write. Each write starts a new trial, even if it repeats a spec.
-	if view.trial.dots != view.dots {
-		view.trial = trial{dots: view.dots}
-	}
-	if self := rs.o.host.Self(); self.Booting || self.Leaving {
+	if self := rs.host.Self(); self.Booting || self.Leaving {
 		return false
 	}
 
@@ -137,9 +97,9 @@ func (rs *rollouts) watchRollout(view *workloadView) (changed bool) {
 		return false
 	}
 
-	view.trial.detectSuspension(rs.o.host.Now())
+	view.trial.Begin(rs.host.Now(), view.dots)
 	for _, l := range view.local {
-		record := rs.o.ownInstance(view, l.slot, l.digest)
+		record := rs.ownInstance(view, l.slot, l.digest)
 		if l.exists() && l.digest == view.digest && record.State != schema.EndpointStopping {
 			hadFailed := record.Failed
 			rs.judgeInstance(view, record, l)
@@ -153,12 +113,13 @@ func (rs *rollouts) watchRollout(view *workloadView) (changed bool) {
 
 	rs.judgePlacement(view)
 	rs.prove(view)
+	rs.wakeAt(view, view.trial.Due())
 	return changed
 }
 
 // isGood reports whether the revision in effect has passed its probation in every placed replica.
 func (rs *rollouts) isGood(view *workloadView) bool {
-	good, ok := rs.o.views.rollout(view).revisions[schema.RolloutGood]
+	good, ok := rs.views.rollout(view).revisions[schema.RolloutGood]
 	return ok && good.digest == view.digest
 }
 
@@ -172,32 +133,13 @@ func (rs *rollouts) isUpdate(view *workloadView, record *schema.EndpointInstance
 	return rs.onTrial(view) || (record.Tentative && !view.held)
 }
 
-// detectSuspension notes that the cell was suspended if the periodic check of a running deadline is long overdue.
-func (t *trial) detectSuspension(now clock.Instant) {
-	if t.checked != 0 && now.Sub(t.checked) > suspendedAfter {
-		t.resumed = now
-	}
-	t.checked = 0 // missesDeadline sets it again if a deadline is still running
-}
-
-// missesDeadline reports whether limit has passed since start. The deadline starts again after the cell was suspended:
-// its instances may have been suspended too, and it has yet to learn how the rollout went on.
-func (rs *rollouts) missesDeadline(view *workloadView, start clock.Instant, limit time.Duration) bool {
-	if rs.o.elapsed(view, max(start, view.trial.resumed), limit) {
-		return true
-	}
-	view.trial.checked = rs.o.host.Now()
-	rs.o.wakeAt(view, view.trial.checked.Add(checkInterval))
-	return false
-}
-
 // judgeInstance fails the rollout if a local instance of the desired spec has failed its probation or misses its
 // deadline. It withdraws this cell's report of such a failure if the instance passes after all.
 func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
-	actual, a := &l.actual, &l.attempt
+	actual := &l.actual
 	if record.Passed {
 		f := view.rolloutFailure
-		failedHere := f != nil && f.Kind == schema.FailedToRun && f.Cell == rs.o.self
+		failedHere := f != nil && f.Kind == schema.FailedToRun && f.Cell == rs.self
 		if failedHere && l.justPassed {
 			rs.clearFailure(view)
 		}
@@ -206,13 +148,9 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 		return
 	}
 
-	// Each write of the workload is judged afresh, and the time spent waiting for data is not the revision's fault.
-	isRetried := a.dots != 0 && a.dots != view.dots
-	if isRetried && actual.State != reconcile.Exited {
+	isRetried := view.trial.Follow(&l.attempt, actual)
+	if isRetried {
 		record.Failed = false
-	}
-	if a.dots != view.dots || l.awaitsData() {
-		*a = attempt{dots: view.dots, restarts: actual.Restarts, since: rs.o.host.Now()}
 	}
 
 	isFirstStart := actual.State == reconcile.Starting && actual.PID != 0 && actual.Restarts == 0
@@ -220,15 +158,9 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 		return
 	}
 
-	reason := rs.whyFailed(view, record, l)
+	reason := view.trial.WhyFailed(view.spec, l.attempt, actual, record.Failed)
 	if reason == "" {
 		return
-	}
-
-	if actual.Reason != "" {
-		reason += ": " + actual.Reason
-	} else if actual.Restarts > 0 || actual.State == reconcile.Exited {
-		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
 	}
 
 	cannotLaunch := record.Tentative && !record.Proven && actual.ExitCode == reconcile.ExitUnknown
@@ -244,35 +176,18 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 	rs.publishFailure(view, schema.FailedToRun, reason)
 }
 
-// whyFailed returns the way in which an instance has failed its probation, or "".
-func (rs *rollouts) whyFailed(view *workloadView, record *schema.EndpointInstance, l *localInstance) string {
-	actual, a := &l.actual, &l.attempt
-	limit := rolloutDeadline(view.spec) + startPeriod(view.spec)
-
-	switch {
-	case record.Failed:
-		return fmt.Sprintf("ended before it had been ready for %s", view.spec.Update.MinReady())
-	case actual.ExitCode == reconcile.ExitUnknown && actual.Restarts >= a.restarts+restartsMax:
-		return fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
-	case actual.State != reconcile.Ready && rs.missesDeadline(view, a.since, limit):
-		return fmt.Sprintf("not ready within %s of its start", limit)
-	}
-
-	return ""
-}
-
 // judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a
 // failure, since the old instances keep serving.
 func (rs *rollouts) judgePreparation(view *workloadView) {
-	limit := rolloutDeadline(view.spec)
+	limit := rollout.Deadline(view.spec)
 	for _, p := range view.prefetches {
 		if !p.forUpdate || p.id.Digest != view.digest || p.failing == 0 {
 			continue
 		}
-		if rs.o.host.Self().Isolated { // the partition explains the failure, so the deadline starts when it ends
-			p.failing = rs.o.host.Now()
+		if rs.host.Self().Isolated { // the partition explains the failure, so the deadline starts when it ends
+			p.failing = rs.host.Now()
 		}
-		if rs.missesDeadline(view, p.failing, limit) {
+		if view.trial.Misses(p.failing, limit) {
 			rs.publishFailure(view, schema.FailedToPrepare, fmt.Sprintf("could not be prepared for %s: %s", limit, p.failure))
 		}
 	}
@@ -285,21 +200,21 @@ func (rs *rollouts) triesElsewhere(view *workloadView, reason string) bool {
 	if view.spec.Stateful || isPinned(view.spec) || view.rolloutFailure != nil {
 		return false
 	}
-	if rs.o.denials.hasRefused(view, rs.o.self, view.digest) {
+	if rs.denials.hasRefused(view, rs.self, view.digest) {
 		return true
 	}
 
 	hasRun := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Updated })
-	if !hasRun && len(rs.o.denials.refusals(view, view.digest)) > 0 {
+	if !hasRun && len(rs.denials.refusals(view, view.digest)) > 0 {
 		return false
 	}
 
 	isFree := func(c decide.Ranked) bool { return !c.Placed && c.Blocker == placement.Nothing }
-	if !slices.ContainsFunc(rs.o.reporter.rank(view), isFree) {
+	if !slices.ContainsFunc(rs.rank(view), isFree) {
 		return false
 	}
 
-	rs.o.denials.deny(view, view.digest, reason)
+	rs.denials.deny(view, view.digest, reason)
 	return true
 }
 
@@ -308,21 +223,18 @@ func (rs *rollouts) triesElsewhere(view *workloadView, reason string) bool {
 func (rs *rollouts) judgePlacement(view *workloadView) {
 	replicas := view.plan.Replicas
 
+	// The wait is as long as that for the alarm about any other shortfall, unless the spec has a shorter deadline.
+	limit := min(summary.OutageAfter, rollout.Deadline(view.spec))
+
 	// Only the cell of the first blocked replica judges. While it is isolated, the partition may be the cause.
 	first := slices.IndexFunc(replicas, func(r decide.Replica) bool { return r.Blocked })
-	isJudge := first >= 0 && replicas[first].Cell == rs.o.self && !rs.o.host.Self().Isolated
-	if !isJudge {
-		view.trial.blocked = 0
-		if rs.hasOvercomeFailure(view) {
-			rs.clearFailure(view)
-		}
-		return
+	isJudge := first >= 0 && replicas[first].Cell == rs.self && !rs.host.Self().Isolated
+	if !isJudge && rs.hasOvercomeFailure(view) {
+		rs.clearFailure(view)
 	}
 
-	view.trial.blocked = cmp.Or(view.trial.blocked, rs.o.host.Now())
-	// The wait is as long as that for the alarm about any other shortfall, unless the spec has a shorter deadline.
-	if rs.missesDeadline(view, view.trial.blocked, min(outageAfter, rolloutDeadline(view.spec))) {
-		rs.publishFailure(view, schema.FailedToPlace, "could not be placed: "+rs.o.shortfall(view))
+	if view.trial.StaysBlocked(isJudge, limit) {
+		rs.publishFailure(view, schema.FailedToPlace, "could not be placed: "+rs.denials.shortfall(view))
 	}
 }
 
@@ -335,13 +247,13 @@ func (rs *rollouts) hasOvercomeFailure(view *workloadView) bool {
 
 	runsHere := false
 	for cell, instance := range view.instances() {
-		if instance.Digest != view.digest || !rs.o.cell(cell).Live() {
+		if instance.Digest != view.digest || !rs.cells.get(cell).Live() {
 			continue
 		}
 		if instance.State == schema.EndpointReserved && !instance.Prepared {
 			return false
 		}
-		if cell == rs.o.self && instance.Exists() {
+		if cell == rs.self && instance.Exists() {
 			runsHere = true
 		}
 	}
@@ -355,45 +267,31 @@ func (rs *rollouts) publishFailure(view *workloadView, kind schema.FailureKind, 
 	if f := view.rolloutFailure; f != nil && (f.Kind == schema.FailedToRun || kind != schema.FailedToRun) {
 		return
 	}
-	rs.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
-	failure := schema.RolloutFailure{Dots: view.dots, Digest: view.wantedDigest, Cell: rs.o.self, Kind: kind, Reason: reason}
-	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutFailed), schema.AppendRolloutFailure(nil, failure))
+	rs.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
+	failure := schema.RolloutFailure{Dots: view.dots, Digest: view.wantedDigest, Cell: rs.self, Kind: kind, Reason: reason}
+	rs.host.Publish(schema.RolloutKey(view.name, schema.RolloutFailed), schema.AppendRolloutFailure(nil, failure))
 }
 
 func (rs *rollouts) clearFailure(view *workloadView) {
-	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutFailed), nil)
+	rs.host.Publish(schema.RolloutKey(view.name, schema.RolloutFailed), nil)
 }
 
-// prove records a spec as good once it has passed its probation in every placed replica. Replicas that have no cell, or
-// whose cell is down, drained or leaving, need not pass. The cell of the first updated replica writes the record.
+// prove records a spec as good once it has passed its probation in every placed replica.
 func (rs *rollouts) prove(view *workloadView) {
-	rollout := rs.o.views.rollout(view)
-	if bytes.Equal(rollout.good, view.raw) {
+	stored := rs.views.rollout(view)
+	if bytes.Equal(stored.good, view.raw) {
 		return
 	}
 
-	var writer wire.CellID
-	for _, replica := range view.plan.Replicas {
-		if replica.Updated && replica.Passed {
-			writer = cmp.Or(writer, replica.Cell)
-		} else if !replica.Waiting && !rs.o.cell(replica.Cell).Emptying() {
-			return
-		}
-	}
-
-	if writer != rs.o.self || view.settling(rs.o.host.Now()) {
+	writer := rollout.Prover(view.plan.Replicas, rs.cells.cluster.Cell)
+	if writer != rs.self || view.settling(rs.host.Now()) {
 		return
 	}
 
 	// A good spec also ends the recorded failures, whether they concern this write or an earlier one.
-	failed := len(rollout.rolloutFailures) > 0
-	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutGood), view.raw)
+	failed := len(stored.rolloutFailures) > 0
+	rs.host.Publish(schema.RolloutKey(view.name, schema.RolloutGood), view.raw)
 	if failed {
 		rs.clearFailure(view)
 	}
-}
-
-// rolloutDeadline returns how long an instance may take to become ready.
-func rolloutDeadline(spec *workload.Spec) time.Duration {
-	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, deadlineDefault)
 }

@@ -15,6 +15,9 @@ import (
 
 // runnerState tracks runnerd and the local instances.
 type runnerState struct {
+	*localCell
+
+	launched  bool // see Config.RunnerExpected
 	connected bool
 	hello     HelperHello
 	known     bool                                      // a Hello was seen in this run
@@ -149,9 +152,9 @@ func (r *runnerState) works() bool { return r.connected && !r.silent }
 // displace the instances that have replaced them.
 func (r *runnerState) hostIsEmpty() bool { return r.rebooted && !r.known }
 
-func (o *Orchestrator) actualSorted() []reconcile.Actual {
-	list := make([]reconcile.Actual, 0, len(o.runner.actual))
-	for _, actual := range o.runner.actual {
+func (r *runnerState) actualSorted() []reconcile.Actual {
+	list := make([]reconcile.Actual, 0, len(r.actual))
+	for _, actual := range r.actual {
 		list = append(list, actual)
 	}
 	slices.SortFunc(list, func(a, b reconcile.Actual) int { return a.ID.Compare(b.ID) })

@@ -7,15 +7,15 @@ import (
 )
 
 // unsigned reports whether a workload has neither a signed spec nor a signed deletion. Its instances keep running.
-func (o *Orchestrator) unsigned(key string) bool {
-	return o.views.workloads[key] == nil && !o.host.Authority().Permits(key, nil)
+func (v *views) unsigned(key string) bool {
+	return v.workloads[key] == nil && !v.host.Authority().Permits(key, nil)
 }
 
 // unsignedAlarms returns one alarm for each workload that runs here without a signed spec.
 func (r *reporter) unsignedAlarms() (alarms []api.Alarm) {
 	last := ""
-	for _, actual := range r.o.actualSorted() {
-		if actual.Key != last && r.o.unsigned(actual.Key) {
+	for _, actual := range r.runner.actualSorted() {
+		if actual.Key != last && r.views.unsigned(actual.Key) {
 			last, alarms = actual.Key, append(alarms, api.AlarmWorkloadUnsigned.Warning(actual.Key+" runs here without a signed spec and will not fail over",
 				"apply it again; to stop it, then delete it").ForWorkload(actual.Key))
 		}
@@ -36,7 +36,7 @@ func (r *reporter) admission(view *workloadView) []api.AdmissionCheck {
 	}
 
 	host := api.AdmissionCheck{Name: "host policy", Passed: true, Detail: "no cell has refused it"}
-	if refusals := r.o.denials.refusals(view, view.digest); len(refusals) > 0 {
+	if refusals := r.denials.refusals(view, view.digest); len(refusals) > 0 {
 		host.Passed, host.Detail = false, fmt.Sprintf("%v: %s", refusals[0].cell, refusals[0].Reason)
 	}
 

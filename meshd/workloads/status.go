@@ -15,10 +15,26 @@ import (
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/summary"
 )
 
 // reporter renders the orchestrator's state for status and explain.
-type reporter struct{ o *Orchestrator }
+type reporter struct {
+	*localCell
+	runner    *runnerState
+	views     *views
+	cells     *cells
+	queue     *queue
+	secrets   *secrets
+	archive   *archive
+	denials   *denials
+	ownership *ownership
+	jobs      *jobs
+	rollouts  *rollouts
+	failures  *failures
+	tenancy   *tenancy
+	rank      func(*workloadView) []decide.Ranked
+}
 
 // Status implements controller.Controller.
 func (o *Orchestrator) Status(status *api.Status) {
@@ -47,9 +63,9 @@ func (o *Orchestrator) Status(status *api.Status) {
 	o.reporter.absenceAlarms(status.Raise)
 	if status.Metrics != nil {
 		status.Metrics = append(status.Metrics, []api.Metric{
-			{Name: "colloid_actions_total", Help: "commands sent to runnerd", Kind: "counter", Value: float64(o.actions)},
+			{Name: "colloid_actions_total", Help: "commands sent to runnerd", Kind: "counter", Value: float64(o.supervisor.actions)},
 			{Name: "colloid_actions_delayed_total", Help: "commands that runnerd could not accept immediately",
-				Kind: "counter", Value: float64(o.actionsDelayed)},
+				Kind: "counter", Value: float64(o.supervisor.actionsDelayed)},
 			{Name: "colloid_instances", Help: "instances on this cell", Kind: "gauge", Value: float64(len(o.runner.actual))},
 		}...)
 	}
@@ -60,14 +76,14 @@ const rowsPerPage = 2000
 
 // statusPage lists the workloads whose keys follow after, as far as a page allows.
 func (r *reporter) statusPage(status *api.Status, after string) {
-	keys := r.o.views.workloadKeys()
+	keys := r.views.workloadKeys()
 	at, found := slices.BinarySearch(keys, after)
 	if found {
 		at++
 	}
 
 	for rows := 0; rows < rowsPerPage && at < len(keys); at++ {
-		w := r.workloadStatus(r.o.views.workloads[keys[at]])
+		w := r.workloadStatus(r.views.workloads[keys[at]])
 		status.Workloads = append(status.Workloads, w)
 		rows += 1 + len(w.Instances)
 	}
@@ -78,7 +94,7 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 
 	for i := range status.Workloads {
 		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })
-		r.crashAlarm(r.o.views.workloads[status.Workloads[i].Key], status.Raise)
+		r.crashAlarm(r.views.workloads[status.Workloads[i].Key], status.Raise)
 	}
 }
 
@@ -97,83 +113,47 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 			status.Replicas = int(view.spec.Replicas)
 		}
 
-		status.Notes = workloadNotes(view.spec)
+		status.Notes = summary.Notes(view.spec)
 		if len(view.spec.Volumes) > 0 {
 			status.VolumeGroup = view.spec.GroupName(view.key)
 		}
 	}
 
 	status.Stopped = view.wanted != nil && view.wanted.StoppedReplicas > 0
-	old := 0
-	for _, instance := range status.Instances {
-		if instance.State != api.InstanceReady {
-			continue
-		}
-
-		status.Serving++
-		if instance.Placed && instance.Digest == status.Digest {
-			status.Ready++
-		} else if instance.Digest != status.Digest {
-			old++
-		}
-	}
 
 	r.describeRollout(&status, view)
-	r.summarize(&status, view, old)
+	r.factsOf(view).Summarize(&status)
 	return status
 }
 
-// summarize sets the state and reason of a workload, of which old instances serve an earlier revision. The first
-// state that applies is shown, so causes that need an operator come before their symptoms.
-func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old int) {
-	ended, how, hasEnded := endedState(status)
-	switch {
-	case view.conflicted():
-		status.State, status.Reason = "conflict", "frozen until `colloid resolve "+view.key+"`"
-	case view.invalid != "":
-		status.State, status.Reason = "invalid", view.invalid
-	case hasEnded && ended == api.WorkloadFailed:
-		status.State, status.Reason = ended, how+view.afterFailure()
-	case slices.ContainsFunc(status.Instances, isPaused):
-		status.State, status.Reason = api.WorkloadPaused, "its volume is unavailable: see `colloid volumes`"
-	case view.held:
-		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
-			status.Digest, status.Desired, view.rolloutFailure.Cell, view.rolloutFailure.Reason)
-	case view.rolloutFailure != nil:
-		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.rolloutFailure.Cell,
-			view.rolloutFailure.Reason)
-	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
-		status.State, status.Reason = api.WorkloadUnsupervised, unsupervisedReason(status.Instances)
-	case r.crashLoops(view):
-		failures := r.o.denials.failuresOf(view, view.digest)
-		last := failures[len(failures)-1]
-		status.State, status.Reason = "crash-loop", fmt.Sprintf("on cell %s: %s", last.cell, last.Reason)
-	case status.Ready < status.Replicas && r.waitReason(view) != "":
-		status.State, status.Reason = "waiting", r.waitReason(view)
-	case view.nextRun != 0 && !status.Stopped && view.finished() >= status.Replicas:
-		status.State, status.Reason = "scheduled", "next run at "+formatUnix(view.nextRun)
-	case view.plan.Unplaced+view.plan.Blocked+view.plan.Stranded > 0:
-		status.State, status.Reason = "unsatisfied", r.o.shortfall(view)
-	case r.unmetAvoid(view) != "":
-		status.State, status.Reason = "unsatisfied", r.unmetAvoid(view)
-	case status.Ready >= status.Replicas && view.isTentative():
-		status.State, status.Reason = api.WorkloadUpdating, fmt.Sprintf("on probation until it has been ready for %s", view.spec.Update.MinReady())
-	case status.Ready >= status.Replicas:
-		status.State = "ok"
-	case hasEnded:
-		status.State = ended
-	case old > 0:
-		status.State, status.Reason = "updating", notReadyReason(status.Instances)
-	default:
-		status.State, status.Reason = "starting", cmp.Or(endedReason(status.Instances), notReadyReason(status.Instances))
+// factsOf gathers what explains the state of a workload, apart from its instances.
+func (r *reporter) factsOf(view *workloadView) *summary.Facts {
+	facts := &summary.Facts{
+		Conflicted:  view.conflicted(),
+		Invalid:     view.invalid,
+		Failure:     view.rolloutFailure,
+		Held:        view.held,
+		Finished:    view.plan.Finished(),
+		NextRun:     view.nextRun,
+		Waiting:     r.waitReason(view),
+		Unsatisfied: r.unmetAvoid(view),
+		Preparing:   r.waitsForPreparation(view),
+		Environment: r.secrets.waitsForEnvironment(view),
 	}
 
-	if reason := r.waitsForPreparation(view); reason != "" && (status.State == "updating" || status.State == "starting") {
-		status.Reason = reason
+	if view.plan.Unplaced+view.plan.Blocked+view.plan.Stranded > 0 {
+		facts.Unsatisfied = r.denials.shortfall(view)
 	}
-	if reason := r.o.secrets.waitsForEnvironment(view); reason != "" && status.Reason == "" && status.State != "ok" {
-		status.Reason = reason
+	if view.spec != nil && view.isTentative() {
+		facts.Probation = view.spec.Update.MinReady()
 	}
+	if r.crashLoops(view) {
+		failures := r.denials.failuresOf(view, view.digest)
+		last := failures[len(failures)-1]
+		facts.CrashLoop = fmt.Sprintf("on cell %s: %s", last.cell, last.Reason)
+	}
+
+	return facts
 }
 
 // unmetAvoid explains that a workload shares a cell with one that it avoids and that cannot move, or returns "".
@@ -183,8 +163,8 @@ func (r *reporter) unmetAvoid(view *workloadView) string {
 	}
 
 	for _, name := range view.spec.Avoid {
-		rival := r.o.views.named(name)
-		if rival == nil || !slices.Contains(r.o.views.rivals(view), rival) {
+		rival := r.views.named(name)
+		if rival == nil || !slices.Contains(r.views.rivals(view), rival) {
 			continue
 		}
 
@@ -200,12 +180,12 @@ func (r *reporter) unmetAvoid(view *workloadView) string {
 }
 
 // shortfall explains why replicas of a workload find no cell.
-func (o *Orchestrator) shortfall(view *workloadView) string {
+func (ds *denials) shortfall(view *workloadView) string {
 	plan := &view.plan
 	missing := min(plan.Unplaced+max(plan.Blocked, plan.Stranded), plan.Desired)
 	text := fmt.Sprintf("no cell for %d of %d replicas: %s", missing, plan.Desired,
 		cmp.Or(plan.Shortfall, "their revision cannot be started"))
-	if refusals := o.denials.refusals(view, view.digest); len(refusals) > 0 && refusals[0].Digest == view.digest {
+	if refusals := ds.refusals(view, view.digest); len(refusals) > 0 && refusals[0].Digest == view.digest {
 		text += fmt.Sprintf("; on cell %s: %s", refusals[0].cell, refusals[0].Reason)
 	}
 	return text
@@ -215,7 +195,7 @@ func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadVie
 	if view.held {
 		status.Desired = hex64(view.wantedDigest)
 	}
-	status.Good = r.o.rollouts.isGood(view)
+	status.Good = r.rollouts.isGood(view)
 }
 
 // isTentative reports whether a replica may still return from the desired revision to the previous one.
@@ -223,45 +203,18 @@ func (v *workloadView) isTentative() bool {
 	return slices.ContainsFunc(v.plan.Replicas, func(r decide.Replica) bool { return r.Updated && r.Digest != v.digest })
 }
 
-// endedReason explains why an instance exited, or names the cell to ask if the reason did not fit in its endpoint.
-func endedReason(instances []api.InstanceInfo) string {
-	for _, instance := range instances {
-		switch {
-		case instance.State != api.InstanceBackoff:
-		case instance.Reason != "":
-			return "on cell " + instance.Cell + ": " + instance.Reason
-		default:
-			return "an instance has exited: run `colloid explain` on " + instance.Cell + " for details"
-		}
-	}
-
-	return ""
-}
-
-// notReadyReason returns an instance's health check failure or, for a local instance, its startup progress. Progress
-// changes too often to replicate.
-func notReadyReason(instances []api.InstanceInfo) string {
-	for _, instance := range instances {
-		if (instance.State == api.InstanceStarting || instance.State == api.InstanceUnready) &&
-			instance.Reason != "" {
-			return "on cell " + instance.Cell + ": " + instance.Reason
-		}
-	}
-	return ""
-}
-
 // inOutage reports whether a workload needs an alarm for missing replicas. Waiting for a dependency is progress, since
 // the dependency raises its own alarm.
 func (r *reporter) inOutage(view *workloadView) bool {
-	if d := r.o.jobs.blocker(view); d != nil && r.canBeMet(d) {
+	if d := r.jobs.blocker(view); d != nil && r.canBeMet(d) {
 		return false
 	}
-	return view.outage.overdue(r.o.host.Now(), view.spec)
+	return view.outage.Overdue(r.host.Now(), view.spec)
 }
 
 // canBeMet reports whether the workload that a dependency names is on its way to the condition.
 func (r *reporter) canBeMet(d *workload.Dependency) bool {
-	other := r.o.views.named(d.Name)
+	other := r.views.named(d.Name)
 	if other == nil || other.plan.Desired <= 0 || r.waitsInCircle(other) {
 		return false
 	}
@@ -275,11 +228,11 @@ func (r *reporter) waitsInCircle(view *workloadView) bool {
 	seen := map[*workloadView]bool{}
 	for view != nil && !seen[view] {
 		seen[view] = true
-		d := r.o.jobs.blocker(view)
+		d := r.jobs.blocker(view)
 		if d == nil {
 			return false
 		}
-		view = r.o.views.named(d.Name)
+		view = r.views.named(d.Name)
 	}
 
 	return view != nil
@@ -287,16 +240,16 @@ func (r *reporter) waitsInCircle(view *workloadView) bool {
 
 // crashLoops reports whether a workload keeps failing, and trying another cell has not helped or is impossible.
 func (r *reporter) crashLoops(view *workloadView) bool {
-	if view.outage.healthy != 0 || len(r.o.denials.failuresOf(view, view.digest)) == 0 {
+	if view.outage.IsHealthy() || len(r.denials.failuresOf(view, view.digest)) == 0 {
 		return false
 	}
 
 	for cell, instance := range view.instances() {
 		desired := instance.Digest == view.digest && instance.Exists() && view.placed(cell, instance.Slot)
-		if !desired || !r.o.cell(cell).Live() {
+		if !desired || !r.cells.get(cell).Live() {
 			continue
 		}
-		if r.o.failures.failedOn(view, cell, view.digest) {
+		if r.failures.failedOn(view, cell, view.digest) {
 			return true
 		}
 
@@ -320,14 +273,14 @@ func (r *reporter) waitReason(view *workloadView) string {
 			return fmt.Sprintf("it may still run on cell %s, which is unavailable; another cell takes over after failover_after", replica.Cell)
 		case replica.Waiting:
 			return fmt.Sprintf("a replica is pinned to cell %s, which is unavailable", replica.Cell)
-		case replica.Cell == r.o.self:
-			if start, _, why := r.o.ownership.gate(view, replica.Slot); !start && why != "" {
+		case replica.Cell == r.self:
+			if start, _, why := r.ownership.gate(view, replica.Slot); !start && why != "" {
 				return why
 			}
 		}
 	}
 
-	return r.o.jobs.waitsFor(view)
+	return r.jobs.waitsFor(view)
 }
 
 // instancesOf lists the instances that the cells report, followed by finished ones that have been removed.
@@ -344,7 +297,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if !instance.Exists() && r.runsReplica(view, instance.Slot) {
 				continue
 			}
-			if r.o.archive.isStale(view, record.cell, instance) {
+			if r.archive.isStale(view, record.cell, instance) {
 				continue
 			}
 
@@ -357,7 +310,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if !instance.Finished || instance.Digest != view.digest {
 				info.State = cmp.Or(r.doubt(record.cell), info.State)
 			}
-			if record.cell == r.o.self {
+			if record.cell == r.self {
 				describeLocal(&info, view, instance)
 			}
 			r.notePause(&info, view)
@@ -380,7 +333,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 
 func (r *reporter) runsReplica(view *workloadView, slot uint16) bool {
 	for cell, instance := range view.instancesOf(slot) {
-		if instance.Exists() && !instance.Finished && r.o.cell(cell).Live() {
+		if instance.Exists() && !instance.Finished && r.cells.get(cell).Live() {
 			return true
 		}
 	}
@@ -398,15 +351,15 @@ func (v *workloadView) hasInstance(on wire.CellID, slot uint16, digest uint64) b
 
 // doubt returns the state to show for the instances of a cell whose records may be outdated, or "".
 func (r *reporter) doubt(id wire.CellID) api.InstanceState {
-	switch c := r.o.cell(id); {
-	case c.Trusted && (id != r.o.self || r.o.runner.known):
+	switch c := r.cells.get(id); {
+	case c.Trusted && (id != r.self || r.runner.known):
 		// The records are current. The local ones are from the previous run until runnerd has connected.
 		return ""
 	case !c.Live():
 		return "unreachable"
-	case r.o.member(id).Suspected && r.o.host.Self().Isolated:
+	case r.member(id).Suspected && r.host.Self().Isolated:
 		return "unreachable" // an isolated cell does not declare its peers dead
-	case r.o.unsupervisedAt(id):
+	case r.runner.unsupervisedAt(id):
 		return api.InstanceUnsupervised
 	}
 
@@ -421,7 +374,7 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 		Placed: view.placed(cell, instance.Slot),
 	}
 	if info.Placed && view.hasVolumes() {
-		if other := r.o.ownership.otherCopy(view, instance.Slot, cell); other != 0 {
+		if other := r.ownership.otherCopy(view, instance.Slot, cell); other != 0 {
 			info.DataOn = other.String()
 		}
 	}
@@ -440,14 +393,12 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 
 // notePause corrects the state of a running instance whose volume accepts no writes. Its health check may still pass.
 func (r *reporter) notePause(info *api.InstanceInfo, view *workloadView) {
-	volumes := r.o.ownership.volumes
+	volumes := r.ownership.volumes
 	isRunning := info.State == api.InstanceReady || info.State == api.InstanceUnready
 	if isRunning && volumes != nil && view.hasVolumes() && volumes.Paused(view.key, uint16(info.Slot)) {
 		info.State = api.InstancePaused
 	}
 }
-
-func isPaused(info api.InstanceInfo) bool { return info.State == api.InstancePaused }
 
 // describeLocal adds the details of a local instance that its record leaves out or shortens.
 func describeLocal(info *api.InstanceInfo, view *workloadView, instance *schema.EndpointInstance) {
@@ -462,7 +413,7 @@ func describeLocal(info *api.InstanceInfo, view *workloadView, instance *schema.
 		info.Reason = exitReason(actual)
 	}
 	if actual.State == reconcile.Exited {
-		info.Reason += textNoRestart
+		info.Reason += summary.TextNoRestart
 	}
 }
 
@@ -481,22 +432,22 @@ func runtimeName(r workload.Runtime) string {
 
 // explainReply explains a workload's placement.
 func (r *reporter) explainReply(key string) controller.Response {
-	view := r.o.views.workloads[key]
+	view := r.views.workloads[key]
 	if view == nil {
 		return controller.Response{Status: api.NotFound}
 	}
 
-	r.o.queue.refresh(view)
+	r.queue.refresh(view)
 	status := r.workloadStatus(view)
 	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
 	explanation.Denials = map[string]string{}
 
-	for _, d := range r.o.denials.refusals(view, view.digest) {
+	for _, d := range r.denials.refusals(view, view.digest) {
 		explanation.Denials[d.cell.String()] = d.Reason
 	}
 
 	explanation.Admission = r.admission(view)
-	explanation.Runs = r.o.jobs.history(view)
+	explanation.Runs = summary.Runs(r.jobs.scheduleOf(view))
 	for _, ranked := range r.rank(view) {
 		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,
@@ -507,15 +458,15 @@ func (r *reporter) explainReply(key string) controller.Response {
 		if ranked.IsFailoverCandidate {
 			line.Reason = r.failoverReason(view, &ranked)
 		}
-		if other := r.o.member(ranked.Cell); other.DampedUntil > r.o.host.Now() {
-			line.Reason = dampedReason(ranked.Placed, ranked.Reason, other.DampedUntil.Sub(r.o.host.Now()))
+		if other := r.member(ranked.Cell); other.DampedUntil > r.host.Now() {
+			line.Reason = dampedReason(ranked.Placed, ranked.Reason, other.DampedUntil.Sub(r.host.Now()))
 		}
 
 		for _, instance := range status.Instances {
 			if instance.Cell == line.Cell {
 				line.Instance = string(instance.State)
 				if instance.ExitCode != nil {
-					line.Instance = exitText(instance)
+					line.Instance = summary.ExitText(instance)
 				}
 				if instance.Reason != "" {
 					line.Instance += ": " + instance.Reason
@@ -527,7 +478,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 	}
 
 	// The ranking has only live cells. Those that are down follow it, unless they have left for good.
-	for m := range r.o.host.Members() {
+	for m := range r.host.Members() {
 		id := m.ID
 		hasStatus := m.State != 0 // the record of a new member may not have arrived yet
 		if hasStatus && !m.InService && m.State != schema.Gone {
@@ -539,11 +490,11 @@ func (r *reporter) explainReply(key string) controller.Response {
 	return controller.JSON(explanation)
 }
 
-func (r *reporter) rank(view *workloadView) []decide.Ranked {
+func (rc *reconciler) rank(view *workloadView) []decide.Ranked {
 	if view.spec == nil {
 		return nil
 	}
-	return decide.Explain(&r.o.cells.cluster, r.o.reconciler.describe(view))
+	return decide.Explain(&rc.cells.cluster, rc.describe(view))
 }
 
 // dampedReason returns the placement reason for a cell under flap damping.

@@ -15,6 +15,9 @@ import (
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/job"
+	"colloid.net/meshd/workloads/rollout"
+	"colloid.net/meshd/workloads/summary"
 )
 
 const (
@@ -37,6 +40,10 @@ func (s viewSet) set(view *workloadView, member bool) {
 
 // views mirror the workload keys of the store in decoded form.
 type views struct {
+	*localCell
+
+	generation uint64 // see Orchestrator.Generation
+
 	// all also has the workloads of which only instances or records are left. workloads has those with a spec.
 	all, workloads map[string]*workloadView
 	keys           []string                // of workloads, sorted; nil if outdated
@@ -54,8 +61,11 @@ type views struct {
 	crowded   viewSet                    // wait for finished instances to be removed
 }
 
-func newViews() views {
-	return views{
+func (v *views) reset() {
+	*v = views{
+		localCell:  v.localCell,
+		generation: v.generation + 1,
+
 		all:       make(map[string]*workloadView),
 		workloads: make(map[string]*workloadView),
 		denials:   make(map[string][]denial),
@@ -98,13 +108,13 @@ type workloadView struct {
 	records    []*record        // sorted by replica number and cell
 	local      []*localInstance // sorted by replica number and digest
 	prefetches []*prefetch
-	crashes    crashes // of the last local instance that kept exiting, even if it has been removed
+	crashes    summary.Crashes // of the last local instance that kept exiting, even if it has been removed
 
 	// Results of the last decision.
 	plan    decide.Plan
-	reached conditions
-	outage  outage
-	trial   trial
+	reached job.Conditions
+	outage  summary.Outage
+	trial   rollout.Trial
 	retry   denialAge
 	nextRun int64 // next run of a scheduled job, in Unix seconds
 	// finishesRun is set while a run from before the latest edit of a scheduled job goes on.
@@ -116,15 +126,15 @@ type workloadView struct {
 	sweepDue bool
 }
 
-// view returns the view of a workload key, creating it if necessary.
-func (o *Orchestrator) view(key string) *workloadView {
-	view := o.views.all[key]
+// ensure returns the view of a workload key, creating it if necessary.
+func (v *views) ensure(key string) *workloadView {
+	view := v.all[key]
 	if view == nil {
 		view = &workloadView{
-			key: key, name: schema.WorkloadName(key), hash: o.host.Store().Hash([]byte(key)),
-			signed: o.host.Authority(), armed: clock.Never,
+			key: key, name: schema.WorkloadName(key), hash: v.host.Store().Hash([]byte(key)),
+			signed: v.host.Authority(), armed: clock.Never,
 		}
-		o.views.all[key] = view
+		v.all[key] = view
 	}
 
 	return view
@@ -138,7 +148,7 @@ func (o *Orchestrator) viewWorkload(key string) {
 		return
 	}
 
-	view := o.view(key)
+	view := o.views.ensure(key)
 	existed := o.views.workloads[key] != nil
 	dots := uint64(0) // identifies the operator's write
 	if exists {
@@ -213,56 +223,67 @@ func (v *workloadView) edited(now clock.Instant) {
 
 func (v *workloadView) settling(now clock.Instant) bool { return v.settled > now }
 
+// specs changes the spec in effect of a workload, and tells all that depend on it.
+type specs struct {
+	*localCell
+	views         *views
+	cells         *cells
+	queue         *queue
+	hasEarlierRun func(*workloadView) bool
+
+	watchers []func(name string)
+}
+
 // setSpec replaces the spec in effect, and updates the indexes that depend on it.
-func (o *Orchestrator) setSpec(view *workloadView, r revision) {
-	o.queue.enqueue(view)
+func (sp *specs) setSpec(view *workloadView, r revision) {
+	sp.queue.enqueue(view)
 	if view.spec == r.spec {
 		return
 	}
 
-	o.queue.enqueueNeighbours(view)
-	o.index(view, false)
+	sp.queue.enqueueNeighbours(view)
+	sp.index(view, false)
 
 	// The new revision has met no condition yet, and the plans of dependent workloads assumed that it had.
 	if r.digest != view.digest && view.reached != 0 {
 		view.reached = 0
-		o.queue.enqueueAll(o.views.referrers[view.name])
+		sp.queue.enqueueAll(sp.views.referrers[view.name])
 	}
 
-	if o.cell(o.self).Emptying() {
-		o.cells.freed = true // see runsOtherWorkloads
+	if sp.cells.get(sp.self).Emptying() {
+		sp.cells.freed = true // see runsOtherWorkloads
 	}
 
-	o.views.keysNeeded.replace(view.spec, r.spec)
+	sp.views.keysNeeded.replace(view.spec, r.spec)
 	view.spec, view.raw, view.digest, view.demand = r.spec, r.raw, r.digest, nil
-	view.finishesRun = o.jobs.hasEarlierRun(view)
-	o.index(view, true)
-	o.queue.enqueueNeighbours(view)
+	view.finishesRun = sp.hasEarlierRun(view)
+	sp.index(view, true)
+	sp.queue.enqueueNeighbours(view)
 
-	for _, changed := range o.specWatchers {
+	for _, changed := range sp.watchers {
 		changed(view.name)
 	}
 }
 
 // index enters a workload in the indexes, or removes it.
-func (o *Orchestrator) index(view *workloadView, present bool) {
+func (sp *specs) index(view *workloadView, present bool) {
 	if view.spec == nil {
 		return
 	}
 
-	o.views.exposed.set(view, present && len(view.spec.VIPs)+len(view.spec.Ingress) > 0)
+	sp.views.exposed.set(view, present && len(view.spec.VIPs)+len(view.spec.Ingress) > 0)
 	names := slices.Clone(view.spec.Avoid)
 	for _, d := range view.spec.DependsOn {
 		names = append(names, d.Name)
 	}
 
 	for _, name := range names {
-		if o.views.referrers[name] == nil {
-			o.views.referrers[name] = viewSet{}
+		if sp.views.referrers[name] == nil {
+			sp.views.referrers[name] = viewSet{}
 		}
-		o.views.referrers[name].set(view, present)
-		if len(o.views.referrers[name]) == 0 {
-			delete(o.views.referrers, name)
+		sp.views.referrers[name].set(view, present)
+		if len(sp.views.referrers[name]) == 0 {
+			delete(sp.views.referrers, name)
 		}
 	}
 
@@ -270,18 +291,18 @@ func (o *Orchestrator) index(view *workloadView, present bool) {
 		return
 	}
 
-	o.generation++ // the result of Workloads changes, and it lists only workloads with volumes
+	sp.views.generation++ // the result of Workloads changes, and it lists only workloads with volumes
 	group := view.spec.GroupName(view.key)
-	members := slices.DeleteFunc(o.views.groups[group], func(other *workloadView) bool { return other == view })
+	members := slices.DeleteFunc(sp.views.groups[group], func(other *workloadView) bool { return other == view })
 	view.group = ""
 	if present {
 		view.group, members = group, append(members, view)
 		slices.SortFunc(members, compareKeys)
 	}
 
-	o.views.groups[group] = members
+	sp.views.groups[group] = members
 	if len(members) == 0 {
-		delete(o.views.groups, group)
+		delete(sp.views.groups, group)
 	}
 }
 
@@ -366,18 +387,18 @@ func (o *Orchestrator) Named(name string) (key string, spec *workload.Spec) {
 
 // WatchSpecs adds a function that is called with a workload's name when its spec in effect changes.
 func (o *Orchestrator) WatchSpecs(changed func(name string)) {
-	o.specWatchers = append(o.specWatchers, changed)
+	o.specs.watchers = append(o.specs.watchers, changed)
 }
 
 // conflicted reports whether the workload has concurrent specs.
 func (v *workloadView) conflicted() bool { return v.frozen && v.invalid == "" }
 
 // isFrozen reports whether a workload's instances must stay as they are until an operator acts.
-func (o *Orchestrator) isFrozen(key string) bool {
-	if view := o.views.workloads[key]; view != nil {
+func (v *views) isFrozen(key string) bool {
+	if view := v.workloads[key]; view != nil {
 		return view.frozen
 	}
-	return o.unsigned(key)
+	return v.unsigned(key)
 }
 
 // named returns the workload with a name, of any kind, or nil.
@@ -411,16 +432,6 @@ func (v *views) rollout(view *workloadView) *rolloutView {
 }
 
 var noRollout rolloutView
-
-// finished returns the number of replicas that have run to completion at the desired revision.
-func (v *workloadView) finished() (count int) {
-	for i := range v.plan.Replicas {
-		if v.plan.Replicas[i].Finished {
-			count++
-		}
-	}
-	return count
-}
 
 // placed reports whether a replica runs, or is about to run, on a cell where it may stay.
 func (v *workloadView) placed(cell wire.CellID, slot uint16) bool {

@@ -41,7 +41,7 @@ func (o *Orchestrator) VolumeChanged(name string) {
 }
 
 // Generation changes whenever the results of Workloads, Target or Candidates may have changed.
-func (o *Orchestrator) Generation() uint64 { return o.generation }
+func (o *Orchestrator) Generation() uint64 { return o.views.generation }
 
 // Workloads returns the key and effective spec of every workload with volumes, in a deterministic order. The replica
 // count is lowered to not far above the replicas that exist, so that the cost follows what is placed.
@@ -114,24 +114,28 @@ func (v *workloadView) volumeDemand() *workload.Spec {
 // Candidates returns the cells that could restore a replica and the rest of its group, best first. Cells that accept no
 // new work are left out.
 func (o *Orchestrator) Candidates(key string, slot uint16) []wire.CellID {
-	view := o.views.workloads[key]
+	return o.tenancy.hostsFor(key, slot)
+}
+
+func (ty *tenancy) hostsFor(key string, slot uint16) []wire.CellID {
+	view := ty.views.workloads[key]
 	if view == nil || view.group == "" {
 		return nil
 	}
-	if cells := o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, false)); len(cells) > 0 {
+	if cells := ty.candidates(view, slot, ty.tenants(view, slot, false)); len(cells) > 0 {
 		return cells
 	}
 
 	// A current revision that fits nowhere counts as failing, so the replica would be updated.
-	cells := o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, true))
-	owner := o.ownership.dataCell(view, slot)
-	if len(cells) > 0 || owner == 0 || o.cell(owner).Live() {
+	cells := ty.candidates(view, slot, ty.tenants(view, slot, true))
+	owner := ty.ownership.dataCell(view, slot)
+	if len(cells) > 0 || owner == 0 || ty.cells.get(owner).Live() {
 		return cells
 	}
 
 	// A job that does not fit must not keep the services down.
-	if services := withoutJobs(o.tenancy.tenants(view, slot, false)); len(services) > 0 {
-		return o.tenancy.candidates(view, slot, services)
+	if services := withoutJobs(ty.tenants(view, slot, false)); len(services) > 0 {
+		return ty.candidates(view, slot, services)
 	}
 
 	return nil
@@ -151,19 +155,26 @@ type tenant struct {
 }
 
 // tenancy works out which cells can host the workloads that share a replica's volumes.
-type tenancy struct{ o *Orchestrator }
+type tenancy struct {
+	*localCell
+	views      *views
+	cells      *cells
+	denials    *denials
+	ownership  *ownership
+	rebalancer *rebalancer
+}
 
 // tenants lists the members of a group that have a replica in a slot. Each has its desired revision if desired is set.
 // Otherwise it has the latest revision with volumes that has taken over the replica, if there is one.
 func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list []tenant) {
-	for _, member := range ty.o.views.groups[view.group] {
+	for _, member := range ty.views.groups[view.group] {
 		if slot >= member.volumeDemand().Replicas {
 			continue
 		}
 
 		t, generation := tenant{view: member, digest: member.digest, spec: member.spec}, uint32(0)
 		for _, instance := range member.instancesOf(slot) {
-			spec := ty.o.specOf(member, instance.Digest)
+			spec := ty.views.specOf(member, instance.Digest)
 			isLatest := instance.Current && instance.Generation >= generation
 			hasVolumes := spec != nil && len(spec.Volumes) > 0
 			if !desired && isLatest && hasVolumes {
@@ -208,7 +219,7 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 		}
 
 		// Any rival keeps a newcomer out, but only an older one displaces a resident.
-		if ty.o.views.hasRival(t.view, c.ID, resident) {
+		if ty.views.hasRival(t.view, c.ID, resident) {
 			return false
 		}
 		if running {
@@ -221,7 +232,7 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 		})
 
 		lacksRoom := total.Exceeds(&c.Capacity, &t.needs) != placement.Nothing
-		if portTaken || lacksRoom || ty.o.denials.hasRefused(t.view, c.ID, t.digest) {
+		if portTaken || lacksRoom || ty.denials.hasRefused(t.view, c.ID, t.digest) {
 			return false
 		}
 	}
@@ -234,7 +245,7 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 func (ty *tenancy) candidates(view *workloadView, slot uint16, tenants []tenant) []wire.CellID {
 	onCell, inZone := map[wire.CellID]int{}, map[string]int{}
 	for _, replica := range view.plan.Replicas {
-		if c := ty.o.cell(replica.Cell); replica.Slot != slot && c.Zone != "" {
+		if c := ty.cells.get(replica.Cell); replica.Slot != slot && c.Zone != "" {
 			inZone[c.Zone]++
 		}
 		if replica.Slot != slot {
@@ -242,10 +253,10 @@ func (ty *tenancy) candidates(view *workloadView, slot uint16, tenants []tenant)
 		}
 	}
 
-	cells := slices.DeleteFunc(slices.Clone(ty.o.cells.cluster.Live), func(c *placement.Cell) bool {
+	cells := slices.DeleteFunc(slices.Clone(ty.cells.cluster.Live), func(c *placement.Cell) bool {
 		return c.Closed || !ty.canHost(c, slot, tenants)
 	})
-	ranking := placement.NewRanking(ty.o.cells.cluster.K0, ty.o.cells.cluster.K1, ty.rankingHash(view))
+	ranking := placement.NewRanking(ty.cells.cluster.K0, ty.cells.cluster.K1, ty.rankingHash(view))
 
 	// A damped cell ranks as if it had one more replica.
 	lastResort := func(c *placement.Cell) int {
@@ -275,27 +286,31 @@ func (ty *tenancy) rankingHash(view *workloadView) uint64 {
 	if view.group == "" {
 		return view.hash
 	}
-	return ty.o.host.Store().Hash([]byte(schema.PrefixStateful + view.group))
+	return ty.host.Store().Hash([]byte(schema.PrefixStateful + view.group))
 }
 
 // Target returns the cell on which a stateful slot should run, or 0. If that is not the slot's live owner, the volumes
 // should be moved there.
 func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
-	view := o.views.workloads[key]
+	return o.tenancy.target(key, slot)
+}
+
+func (ty *tenancy) target(key string, slot uint16) wire.CellID {
+	view := ty.views.workloads[key]
 	if view == nil || view.group == "" {
 		return 0
 	}
 
-	owner := o.ownership.dataCell(view, slot)
+	owner := ty.ownership.dataCell(view, slot)
 	if owner == 0 {
-		return o.ownership.firstCell(view, slot)
+		return ty.ownership.firstCell(view, slot)
 	}
 
-	destination := o.tenancy.destination(view, slot, owner)
-	overBudget := func(member *workloadView) bool { return !o.tenancy.mayStop(member, slot, owner) }
+	destination := ty.destination(view, slot, owner)
+	overBudget := func(member *workloadView) bool { return !ty.mayStop(member, slot, owner) }
 
 	// A move stops every member of the group. The budget does not delay a failover, because they are down already.
-	if destination != owner && o.cell(owner).Live() && slices.ContainsFunc(o.views.groups[view.group], overBudget) {
+	if destination != owner && ty.cells.get(owner).Live() && slices.ContainsFunc(ty.views.groups[view.group], overBudget) {
 		return owner
 	}
 
@@ -305,7 +320,7 @@ func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
 // destination returns the cell that should own a replica's volumes. That is the present owner unless there is a reason
 // and a place to move.
 func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellID) wire.CellID {
-	c, current, desired := &ty.o.cell(owner).Cell, ty.tenants(view, slot, false), ty.tenants(view, slot, true)
+	c, current, desired := &ty.cells.get(owner).Cell, ty.tenants(view, slot, false), ty.tenants(view, slot, true)
 	takesDesired := ty.canHost(c, slot, desired)
 	var cells []wire.CellID
 	takesNeither := func() bool { return !takesDesired && !ty.canHost(c, slot, current) }
@@ -313,13 +328,13 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 	switch {
 	case !c.Live() || c.Emptying() || takesNeither():
 		// The replica cannot stay.
-		cells = ty.o.Candidates(view.key, slot)
+		cells = ty.hostsFor(view.key, slot)
 	case !takesDesired && slices.ContainsFunc(desired, func(t tenant) bool { return t.view.isBlocked(slot) }):
 		// The replica could stay, but it is its turn for an update that needs another cell.
 		cells = ty.candidates(view, slot, desired)
 	default:
 		requested := ty.requestedOwner(current, slot, owner)
-		if requested != 0 && slices.Contains(ty.o.Candidates(view.key, slot), requested) {
+		if requested != 0 && slices.Contains(ty.hostsFor(view.key, slot), requested) {
 			return requested
 		}
 		if ty.isDoubledUp(view, slot, owner) {
@@ -346,7 +361,7 @@ func (ty *tenancy) isDoubledUp(view *workloadView, slot uint16, owner wire.CellI
 
 // isVacant reports whether a cell is reliable, and has no replica of a workload.
 func (ty *tenancy) isVacant(view *workloadView, id wire.CellID) bool {
-	c := ty.o.cell(id)
+	c := ty.cells.get(id)
 	return c.Trusted && !c.Damped && !slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Cell == id })
 }
 
@@ -381,7 +396,7 @@ func (ty *tenancy) cannotFailOver(view *workloadView) wire.CellID {
 
 	// A service that suits no other cell is pinned by its constraints.
 	var atRisk wire.CellID
-	for _, c := range ty.o.cells.cluster.Live {
+	for _, c := range ty.cells.cluster.Live {
 		if c.ID == first.Cell || c.Closed || placement.Refusal(c, view.spec) != placement.Nothing {
 			continue
 		}
@@ -412,7 +427,7 @@ func (ty *tenancy) mayStop(view *workloadView, slot uint16, owner wire.CellID) b
 			continue
 		}
 
-		home := cmp.Or(ty.o.ownership.dataCell(view, other.Slot), other.Cell)
+		home := cmp.Or(ty.ownership.dataCell(view, other.Slot), other.Cell)
 		if !ty.serves(view, other.Slot, home) {
 			down++
 		} else if other.Slot < slot && ty.destination(view, other.Slot, home) != home { // it moves first
@@ -425,7 +440,7 @@ func (ty *tenancy) mayStop(view *workloadView, slot uint16, owner wire.CellID) b
 
 func (ty *tenancy) serves(view *workloadView, slot uint16, on wire.CellID) bool {
 	for cell, instance := range view.instancesOf(slot) {
-		if cell == on && instance.State == schema.EndpointReady && ty.o.cell(cell).Trusted {
+		if cell == on && instance.State == schema.EndpointReady && ty.cells.get(cell).Trusted {
 			return true
 		}
 	}
@@ -437,7 +452,7 @@ func (ty *tenancy) requestedOwner(tenants []tenant, slot uint16, owner wire.Cell
 	for _, t := range tenants {
 		for cell, instance := range t.view.instancesOf(slot) {
 			if cell == owner {
-				requested = cmp.Or(requested, ty.o.rebalancer.requestedMove(t.view, cell, instance))
+				requested = cmp.Or(requested, ty.rebalancer.requestedMove(t.view, cell, instance))
 			}
 		}
 	}

@@ -211,6 +211,16 @@ type Plan struct {
 	Work int
 }
 
+// Finished returns the number of replicas that have run to completion at the desired revision.
+func (p *Plan) Finished() (count int) {
+	for i := range p.Replicas {
+		if p.Replicas[i].Finished {
+			count++
+		}
+	}
+	return count
+}
+
 // pass is one evaluation of a workload.
 type pass struct {
 	*Cluster

@@ -1,4 +1,4 @@
-package workloads
+package summary
 
 import (
 	"strings"
@@ -47,13 +47,13 @@ func TestEndedWorkloadIsNotStarting(t *testing.T) {
 }
 
 func TestUnenforcedDiskLimitIsReported(t *testing.T) {
-	notes := workloadNotes(&workload.Spec{Runtime: workload.RuntimeProcess, DiskMiB: 512})
+	notes := Notes(&workload.Spec{Runtime: workload.RuntimeProcess, DiskMiB: 512})
 	if len(notes) != 1 || !strings.Contains(notes[0], "disk limit of 512 MiB not enforced") {
 		t.Errorf("%q", notes)
 	}
 
 	for _, spec := range []*workload.Spec{nil, {Runtime: workload.RuntimeProcess}, {Runtime: workload.RuntimeOCI, DiskMiB: 5}} {
-		if notes := workloadNotes(spec); notes != nil {
+		if notes := Notes(spec); notes != nil {
 			t.Errorf("%+v: %q", spec, notes)
 		}
 	}

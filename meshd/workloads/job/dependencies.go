@@ -1,0 +1,70 @@
+package job
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
+)
+
+// Conditions is the set of workload.Condition that a workload has reached.
+type Conditions uint8
+
+const (
+	started   Conditions = 1 << workload.ConditionStarted
+	healthy   Conditions = 1 << workload.ConditionHealthy
+	completed Conditions = 1 << workload.ConditionCompleted
+)
+
+// Has reports whether the set contains a condition.
+func (c Conditions) Has(condition workload.Condition) bool { return c&(1<<condition) != 0 }
+
+// ReachedBy returns the conditions that an instance on a cell meets.
+func ReachedBy(instance *schema.EndpointInstance, cell *placement.Cell) Conditions {
+	isRunning := cell.Live() && instance.Exists() && !instance.Fetching
+	if !isRunning {
+		return 0
+	}
+	if cell.Trusted && instance.State == schema.EndpointReady {
+		return started | healthy
+	}
+
+	return started
+}
+
+// Completion returns the conditions that a workload meets by having finished. One that has completed no longer runs,
+// but still meets the weaker conditions.
+func Completion(plan *decide.Plan) Conditions {
+	failed := func(r decide.Replica) bool { return r.ExitCode != 0 }
+	if plan.Desired == 0 || plan.Finished() < plan.Desired || slices.ContainsFunc(plan.Replicas, failed) {
+		return 0
+	}
+
+	return started | healthy | completed
+}
+
+// CheckCycle returns an error if a workload's new spec would close a cycle of dependencies. specOf returns the spec of
+// another workload, or nil.
+func CheckCycle(name string, spec *workload.Spec, specOf func(name string) *workload.Spec) error {
+	seen := map[string]bool{}
+	for queue := slices.Clone(spec.DependsOn); len(queue) > 0; queue = queue[1:] {
+		next := queue[0].Name
+		if next == name {
+			path := strings.Join(slices.Sorted(maps.Keys(seen)), ", ")
+			return fmt.Errorf("depends_on forms a cycle through %s; remove one dependency", cmp.Or(path, name))
+		}
+
+		if other := specOf(next); other != nil && !seen[next] {
+			seen[next] = true
+			queue = append(queue, other.DependsOn...)
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,169 @@
+// Package rollout judges the update of a workload: when it has failed, and when its revision has become the good one.
+// Package probation does the same for a single instance. Time is an argument, and the caller publishes the results.
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// Thresholds for rollout success and failure.
+const (
+	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
+	deadlineDefault = 2 * time.Minute
+	// restartsMax is how often an instance on probation may fail to launch, or be stopped by Colloid or its host.
+	restartsMax = 3
+	// While a deadline runs, it is checked every checkInterval. A gap of more than suspendedAfter means that the cell did
+	// not run.
+	checkInterval  = time.Second
+	suspendedAfter = 3 * time.Second
+)
+
+// Deadline returns how long a step of a rollout may take, such as fetching the image.
+func Deadline(spec *workload.Spec) time.Duration {
+	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, deadlineDefault)
+}
+
+// TimeToStart returns how long an instance may take to become ready.
+func TimeToStart(spec *workload.Spec) time.Duration {
+	return Deadline(spec) + time.Duration(spec.Health.StartPeriodMillisecond)*time.Millisecond
+}
+
+// Trial holds one cell's timers for the rollout of one write of a workload. Each visit calls Begin, then any of the
+// other methods, and at last Due.
+type Trial struct {
+	dots     uint64
+	now, due clock.Instant // of the visit
+
+	// Zero times are not running.
+	blocked clock.Instant // since when no cell could take the revision
+	checked clock.Instant // when a running deadline was last checked
+	resumed clock.Instant // when the cell last came back from being suspended
+}
+
+// Begin starts a visit. dots identify the operator's write. Each write starts a new trial, even if it repeats a spec.
+func (t *Trial) Begin(now clock.Instant, dots uint64) {
+	if t.dots != dots {
+		*t = Trial{dots: dots}
+	}
+
+	wasSuspended := t.checked != 0 && now.Sub(t.checked) > suspendedAfter
+	if wasSuspended {
+		t.resumed = now
+	}
+
+	t.checked = 0 // Misses sets it again if a deadline is still running
+	t.now = now
+	t.due = clock.Never
+}
+
+// Due returns when the next visit is needed, or clock.Never.
+func (t *Trial) Due() clock.Instant { return t.due }
+
+// Misses reports whether limit has passed since start. The deadline starts again after the cell was suspended:
+// its instances may have been suspended too, and it has yet to learn how the rollout went on.
+func (t *Trial) Misses(start clock.Instant, limit time.Duration) bool {
+	end := max(start, t.resumed).Add(limit)
+	if end.Reached(t.now) {
+		return true
+	}
+
+	t.checked = t.now
+	t.due = min(t.due, end, t.now.Add(checkInterval))
+	return false
+}
+
+// StaysBlocked notes whether a successor finds no cell, and reports whether that has been so for limit.
+func (t *Trial) StaysBlocked(isBlocked bool, limit time.Duration) bool {
+	if !isBlocked {
+		t.blocked = 0
+		return false
+	}
+
+	t.blocked = cmp.Or(t.blocked, t.now)
+	return t.Misses(t.blocked, limit)
+}
+
+// Attempt follows a local instance of a revision that is not known to be good.
+type Attempt struct {
+	dots     uint64 // of the write that it was started for
+	restarts uint32 // restart count when first seen
+	since    clock.Instant
+}
+
+// Follow takes in the host's report about an instance. Each write of the workload is judged afresh, and the time spent
+// waiting for data is not the revision's fault. Follow reports whether a new write has given the instance another chance.
+func (t *Trial) Follow(a *Attempt, actual *reconcile.Actual) (isRetried bool) {
+	isRetried = a.dots != 0 && a.dots != t.dots && actual.State != reconcile.Exited
+
+	awaitsData := actual.State == reconcile.Starting && actual.AwaitsData
+	if a.dots != t.dots || awaitsData {
+		*a = Attempt{dots: t.dots, restarts: actual.Restarts, since: t.now}
+	}
+
+	return isRetried
+}
+
+// WhyFailed returns the way in which an instance has failed the rollout of spec, or "". endedEarly is set if it has
+// failed its probation.
+func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *reconcile.Actual, endedEarly bool) string {
+	var reason string
+	switch limit := TimeToStart(spec); {
+	case endedEarly:
+		reason = fmt.Sprintf("ended before it had been ready for %s", spec.Update.MinReady())
+	case actual.ExitCode == reconcile.ExitUnknown && actual.Restarts >= a.restarts+restartsMax:
+		reason = fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
+	case actual.State != reconcile.Ready && t.Misses(a.since, limit):
+		reason = fmt.Sprintf("not ready within %s of its start", limit)
+	default:
+		return ""
+	}
+
+	if actual.Reason != "" {
+		return reason + ": " + actual.Reason
+	}
+	if actual.Restarts > 0 || actual.State == reconcile.Exited {
+		return fmt.Sprintf("%s: exit code %d", reason, actual.ExitCode)
+	}
+
+	return reason
+}
+
+// FindFailure returns the first of the published failures that concerns a write and its revision, or nil. isGood is set
+// if that revision is the good one.
+func FindFailure(failures []schema.RolloutFailure, dots, digest uint64, isGood bool) *schema.RolloutFailure {
+	for i := range failures {
+		f := &failures[i]
+		// Instances are judged only until their revision is good. A later failure comes from a cell that had missed that.
+		outdated := isGood && f.Kind != schema.FailedToPlace
+		if f.Dots == dots && f.Digest == digest && !outdated {
+			return f
+		}
+	}
+
+	return nil
+}
+
+// Prover returns the cell that records a revision as good, which is that of the first updated replica. It returns 0
+// until the revision has passed its probation in every placed replica. Those whose cell is down or emptying need not pass.
+func Prover(replicas []decide.Replica, cell func(wire.CellID) *placement.Cell) wire.CellID {
+	var prover wire.CellID
+	for _, replica := range replicas {
+		if replica.Updated && replica.Passed {
+			prover = cmp.Or(prover, replica.Cell)
+		} else if !replica.Waiting && !cell(replica.Cell).Emptying() {
+			return 0
+		}
+	}
+
+	return prover
+}

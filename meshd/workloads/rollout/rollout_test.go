@@ -1,0 +1,87 @@
+package rollout
+
+import (
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+func at(seconds int) clock.Instant { return clock.Instant(1).Add(time.Duration(seconds) * time.Second) }
+
+// firstFailure visits an instance every second, and returns the second in which it fails, or -1.
+func firstFailure(trial *Trial, a *Attempt, dots uint64, actual reconcile.Actual, from, to int) int {
+	spec := &workload.Spec{Update: workload.Update{DeadlineSeconds: 30}}
+	for second := from; second <= to; second++ {
+		trial.Begin(at(second), dots)
+		trial.Follow(a, &actual)
+		if trial.WhyFailed(spec, *a, &actual, false) != "" {
+			return second
+		}
+	}
+
+	return -1
+}
+
+func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
+	starting := reconcile.Actual{State: reconcile.Starting}
+	for _, c := range []struct {
+		name   string
+		first  reconcile.Actual // until second 20
+		resume int
+		dots   uint64
+		want   int
+	}{
+		{"undisturbed", starting, 21, 1, 30},
+		{"the host was suspended", starting, 100, 1, 130},
+		{"applied again", starting, 21, 2, 51},
+		{"waited for data", reconcile.Actual{State: reconcile.Starting, AwaitsData: true}, 21, 1, 50},
+	} {
+		var trial Trial
+		var attempt Attempt
+		firstFailure(&trial, &attempt, 1, c.first, 0, 20)
+		if due := trial.Due(); due != at(21) {
+			t.Errorf("%s: the next visit is at %v", c.name, due)
+		}
+
+		if got := firstFailure(&trial, &attempt, c.dots, starting, c.resume, 200); got != c.want {
+			t.Errorf("%s: failed in second %d, want %d", c.name, got, c.want)
+		}
+	}
+}
+
+func TestFailureBelongsToOneWriteOfAnUnprovenRevision(t *testing.T) {
+	failures := []schema.RolloutFailure{{Dots: 1, Digest: 7, Kind: schema.FailedToRun}}
+
+	if FindFailure(failures, 1, 7, false) == nil {
+		t.Error("the failure of the present write is ignored")
+	}
+	if FindFailure(failures, 2, 7, false) != nil {
+		t.Error("applying the spec again gives it no new chance")
+	}
+	if FindFailure(failures, 1, 7, true) != nil {
+		t.Error("a late report fails a good revision")
+	}
+}
+
+func TestRevisionIsGoodOnceEveryAvailableReplicaHasPassed(t *testing.T) {
+	cell := func(id wire.CellID) *placement.Cell { return &placement.Cell{ID: id} }
+	passed := decide.Replica{Cell: 1, Updated: true, Passed: true}
+
+	for other, want := range map[decide.Replica]wire.CellID{
+		{Cell: 2, Updated: true, Passed: true}: 1,
+		{Cell: 2, Waiting: true}:               1,
+		{Cell: 2, Updated: true}:               0,
+		{Cell: 2}:                              0,
+	} {
+		if got := Prover([]decide.Replica{passed, other}, cell); got != want {
+			t.Errorf("beside %+v the prover is %v, want %v", other, got, want)
+		}
+	}
+}

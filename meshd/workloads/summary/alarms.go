@@ -1,0 +1,76 @@
+package summary
+
+import (
+	"cmp"
+	"fmt"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/job"
+)
+
+// History is what the alarms of a workload depend on, besides its present state.
+type History struct {
+	InOutage      bool          // replicas have been missing for too long
+	IsFirstDeploy bool          // no revision has been good yet
+	Schedule      *job.Schedule // nil unless it is a scheduled job
+	NextRun       int64         // in Unix seconds
+}
+
+// Alarms adds the alarms of a workload whose state has been set by Summarize.
+func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
+	name := schema.WorkloadName(w.Key)
+	raise := func(code api.AlarmCode, severity api.Severity, text, hint string) {
+		add(code.New(severity, name+": "+text, hint).ForWorkload(w.Key))
+	}
+
+	// A limit that it has hit is the only reason that a ready instance can have.
+	for _, instance := range w.Instances {
+		if instance.State == api.InstanceReady && instance.Reason != "" {
+			raise(api.AlarmWorkloadLimit, api.Warning, "on cell "+instance.Cell+": "+instance.Reason,
+				"the warning ends ten minutes after the last time")
+			break
+		}
+	}
+
+	// A shortfall is only a warning until it becomes an outage. A first deploy that stalls is nothing else than an outage.
+	if h.InOutage {
+		text := fmt.Sprintf("%d of %d replicas are serving: %s", w.Serving, w.Replicas, cmp.Or(w.Reason, string(w.State)))
+		raise(api.AlarmWorkloadUnavailable, api.Critical, text, "colloid explain "+name)
+	} else if w.State == api.WorkloadUnsatisfied || w.State == api.WorkloadInvalid {
+		raise(api.AlarmWorkloadUnavailable, api.Warning, w.Reason, "colloid explain "+name)
+	}
+
+	switch {
+	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
+	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
+		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason, "apply a version that works, or `colloid rollout undo "+name+"`")
+	case w.State == api.WorkloadFailed && h.Schedule != nil:
+		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "see `colloid logs "+name+"`; a run that succeeds clears this alarm")
+	case w.State == api.WorkloadFailed:
+		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "read its log, then change the workload or delete it")
+	case h.Schedule != nil && h.Schedule.FollowsFailure():
+		raise(api.AlarmWorkloadFailed, api.Critical, "its last run failed, and the next one has not finished yet",
+			"see its runs with `colloid explain "+name+"`; a run that succeeds clears this alarm")
+	}
+
+	if h.Schedule != nil {
+		h.missedRun(w.Key, add)
+	}
+}
+
+func (h History) missedRun(key string, add func(api.Alarm)) {
+	due := h.Schedule.Missed(h.NextRun)
+	if due == 0 {
+		return
+	}
+
+	name := schema.WorkloadName(key)
+	text := name + " has missed its run of " + job.FormatTime(due)
+	if h.Schedule.IsActive() {
+		text += ", because the previous run has not finished"
+	}
+
+	hint := "see its runs with `colloid explain " + name + "`; the timeout key stops a run that hangs"
+	add(api.AlarmJobMissed.Critical(text, hint).ForWorkload(key))
+}

@@ -1,0 +1,68 @@
+package summary
+
+import (
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/store/schema"
+)
+
+func TestOnlyAWorkloadThatWorksIsOK(t *testing.T) {
+	ready := api.InstanceInfo{State: api.InstanceReady, Digest: "new", Placed: true}
+	old := api.InstanceInfo{State: api.InstanceReady, Digest: "old", Placed: true}
+	failure := &schema.RolloutFailure{Reason: "exit code 1"}
+
+	for _, c := range []struct {
+		facts    Facts
+		instance api.InstanceInfo
+		want     api.WorkloadState
+	}{
+		{Facts{}, ready, api.WorkloadOK},
+		{Facts{}, old, api.WorkloadUpdating},
+		{Facts{}, api.InstanceInfo{State: api.InstancePaused}, api.WorkloadPaused},
+		{Facts{Probation: time.Second}, ready, api.WorkloadUpdating},
+		{Facts{Failure: failure}, old, api.WorkloadStalled},
+		{Facts{Failure: failure, Held: true}, ready, api.WorkloadHeld},
+		{Facts{CrashLoop: "exit code 1"}, ready, api.WorkloadCrashLoop},
+		{Facts{Waiting: "for db", Unsatisfied: "no cell"}, old, api.WorkloadWaiting},
+		{Facts{Conflicted: true, Failure: failure}, ready, api.WorkloadConflict},
+	} {
+		w := api.WorkloadStatus{Replicas: 1, Digest: "new", Instances: []api.InstanceInfo{c.instance}}
+		c.facts.Summarize(&w)
+		if w.State != c.want {
+			t.Errorf("%+v with %+v is %s, want %s", c.facts, c.instance, w.State, c.want)
+		}
+	}
+}
+
+func TestStalledFirstDeployRaisesOneAlarm(t *testing.T) {
+	var alarms []api.Alarm
+	w := api.WorkloadStatus{Key: "spread.web", Replicas: 1, State: api.WorkloadStalled}
+	History{InOutage: true, IsFirstDeploy: true}.Alarms(&w, func(a api.Alarm) { alarms = append(alarms, a) })
+
+	if len(alarms) != 1 || alarms[0].Severity != api.Critical {
+		t.Errorf("alarms: %+v", alarms)
+	}
+}
+
+func TestOnlyLastingReadinessEndsAnOutage(t *testing.T) {
+	for readyFor, want := range map[time.Duration]bool{time.Second: true, time.Minute: false} {
+		var outage Outage
+		now := clock.Instant(1)
+		observe := func(serving int, d time.Duration) {
+			outage.Observe(now, Availability{Wanted: 1, Serving: serving, Updated: serving})
+			now = now.Add(d)
+		}
+
+		observe(1, time.Hour)
+		observe(0, 20*time.Second)
+		observe(1, readyFor)
+		observe(0, 20*time.Second)
+		if got := outage.Overdue(now, &workload.Spec{}); got != want {
+			t.Errorf("after being ready for %v: overdue = %v", readyFor, got)
+		}
+	}
+}
