@@ -82,9 +82,9 @@ var layers = [][]string{
 	{"cli/backups", "cli/cluster", "cli/provision"},
 	{"cli"},
 	{"cmd", "packaging", "systemd", "examples", "test/testreport", "test/invariants", "test/archtest"},
-	{"test/cluster"},
+	{"test/cluster", "test/dockerd"},
 	{"test/e2e/debimage", "test/demo", "test/chaos/judge"},
-	{"test/chaos"},
+	{"test/chaos", "test/differential"},
 	{"test/e2e", "test/bench", "test/vm"},
 	{"cmd/colloid-lab"},
 }
