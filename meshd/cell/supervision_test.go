@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
@@ -153,110 +152,6 @@ func TestLeaveWithoutRunnerd(t *testing.T) {
 		reply.Left[0].Key != "spread.web" || reply.Left[0].PID == 0 {
 		t.Errorf("%d %s %s", r.Status, r.Text, r.Payload)
 	}
-}
-
-// Draining or leaving with volumes needs confirmation. After that, status shows where the data is.
-func TestVolumesAreNotLeftSilently(t *testing.T) {
-	for name, take := range map[string]func(w *sim.World, n *sim.Node){
-		"leave": func(w *sim.World, n *sim.Node) {
-			request := cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}
-			if r := ask(t, w, n, request); r.Status != api.Error || !strings.Contains(r.Text, "st/0") ||
-				!strings.Contains(r.Text, "`colloid cells leave --abandon-volumes`") {
-				t.Errorf("leave: %d %s", r.Status, r.Text)
-			}
-
-			request.Payload = []byte{0, 60, 2}
-			if r := ask(t, w, n, request); r.Status != api.OK || len(r.Payload) > 0 {
-				t.Errorf("leave: %d %s", r.Status, r.Text)
-			}
-		},
-		"drain": func(w *sim.World, n *sim.Node) {
-			payload := append(binaryID(uint64(n.ID())), 1)
-			other := w.Node((n.Index + 1) % 3)
-			if r := ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: payload}); r.Status != api.Error ||
-				!strings.Contains(r.Text, "`colloid cells drain "+n.ID().String()+" --abandon-volumes`") {
-				t.Errorf("drain: %d %s", r.Status, r.Text)
-			}
-
-			payload[8] = 2
-			if r := ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: payload}); r.Status != api.OK {
-				t.Errorf("drain: %d %s", r.Status, r.Text)
-			}
-		},
-		"death": func(w *sim.World, n *sim.Node) {
-			n.PowerOff()
-			w.Run(time.Minute)
-			other, id := w.Node((n.Index+1)%3), binaryID(uint64(n.ID()))
-			ask(t, w, other, cell.Request{Code: api.CodeForget, Payload: id})
-			w.Run(time.Minute)
-			if got := other.Workload("stateful.st"); got.State != "waiting" {
-				t.Errorf("forget gave up the data: %+v", got)
-			}
-
-			ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: append(id, 2)})
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			w := cluster(t, sim.Options{Seed: 1, Cells: 3})
-			w.Run(15 * time.Second)
-			raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/db", Stateful: true,
-				Volumes: []workload.Volume{{Name: "data", MountPath: "/data"}}})
-			if err != nil {
-				t.Fatal(err)
-			}
-
-			digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "stateful.st", raw, api.ExpectAny)))
-			var holder *sim.Node
-			held := func() bool {
-				for _, n := range w.Nodes() {
-					if n.Up() && n != holder && len(n.Running()) == 1 && n.Workload("stateful.st").State == "ok" {
-						holder = n
-						return true
-					}
-				}
-				return false
-			}
-			if _, ok := w.Until(time.Minute, held); !ok {
-				t.Fatal("the replica does not start")
-			}
-
-			first := holder
-			if s := statusOf(t, w, first); alarmOf(s, "without its volume data").Text != "" {
-				t.Errorf("a first start: %+v", s.Alarms)
-			}
-
-			take(w, first)
-			if _, ok := w.Until(2*time.Minute, held); !ok {
-				t.Fatal("the replica does not start elsewhere")
-			}
-
-			w.Run(5 * time.Second)
-			want := "st/0 started on cell " + holder.ID().String() + " without its volume data, which is on cell " +
-				first.ID().String()
-			for range 2 {
-				for _, n := range w.Nodes() {
-					if n == first {
-						continue
-					}
-					if s := statusOf(t, w, n); alarmOf(s, want).Severity != "warning" {
-						t.Errorf("n%d: %+v", n.Index, s.Alarms)
-					}
-				}
-
-				holder.Kill() // the warning must survive a meshd restart
-				w.Run(time.Second)
-				holder.Boot()
-				w.Run(40 * time.Second)
-			}
-		})
-	}
-}
-
-func binaryID(id uint64) (raw []byte) {
-	for shift := 56; shift >= 0; shift -= 8 {
-		raw = append(raw, byte(id>>shift))
-	}
-	return raw
 }
 
 // A restarting cell keeps advertising its runtimes until runnerd reports otherwise, so that its workloads stay placed.

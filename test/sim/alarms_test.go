@@ -159,7 +159,7 @@ func TestAlarms_FailingJobHasOneAlarmUntilItSucceeds(t *testing.T) {
 }
 
 func TestAlarms_WorkloadWithoutAMajorityIsPaused(t *testing.T) {
-	s := site{form(t, Options{Seed: 1, Cells: 3, Volumes: true, Synchronous: true}), t}
+	s := site{form(t, Options{Seed: 1, Cells: 3, Synchronous: true}), t}
 	if !startSynchronous(s.World) {
 		t.Fatal(s.Failure)
 	}
@@ -245,7 +245,7 @@ func TestAlarms_ProtectionIsExpectedUntilItIsWaived(t *testing.T) {
 
 func TestAlarms_NoAllClearWhenAVolumeGetsWorse(t *testing.T) {
 	testenv.Full(t)
-	s := site{form(t, Options{Seed: 1, Cells: 3, Volumes: true, Synchronous: true}), t}
+	s := site{form(t, Options{Seed: 1, Cells: 3, Synchronous: true}), t}
 	if !startSynchronous(s.World) {
 		t.Fatal(s.Failure)
 	}

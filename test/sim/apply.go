@@ -282,7 +282,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		w.losing(n, 0)
 		payload := []byte{0, 20}
 		if f.Abandon {
-			payload, n.abandoned = append(payload, 2), true
+			payload = append(payload, 2)
 		}
 
 		n.Command(cell.Request{Code: api.CodeLeave, Payload: payload}, func(r cell.Response) {

@@ -97,7 +97,7 @@ func TestAttempts_ScheduledRunOutlastsADeploy(t *testing.T) {
 	}
 
 	for _, data := range []func(*workload.Spec){stateless, stateful} {
-		s := newSiteWith(t, Options{Cells: 3, Volumes: true}, Machine{})
+		s := newSite(t, 3, Machine{})
 		s.release("job.bill", "/bin/a", 0, asJob, everyTenMinutes, data)
 		s.await("job.bill", 1, 10*time.Minute)
 		s.release("job.bill", "/bin/b", 11*time.Minute, asJob, everyTenMinutes, data)
@@ -127,7 +127,7 @@ func TestFailover_IsAsFastForAServiceThatMayFinish(t *testing.T) {
 
 func TestRename_OldWorkloadLeavesTheVolumeFirst(t *testing.T) {
 	t.Parallel()
-	s := newSiteWith(t, Options{Cells: 3, Volumes: true}, Machine{})
+	s := newSite(t, 3, Machine{})
 	shared := func(w *workload.Spec) { w.Group = "data" }
 	s.release("stateful.old", imageLingers, 30*time.Second, withVolume, shared)
 

@@ -321,10 +321,6 @@ func (n *Node) volumesAllow(one *wanted, outdated *instance) bool {
 // awaitsVolume reports whether the machine holds room for a replica of another workload, whose volume is not available
 // and which suits no other machine.
 func (n *Node) awaitsVolume(except string) bool {
-	if !n.world.options.Volumes {
-		return false
-	}
-
 	for _, other := range n.wanted() {
 		if other.key == except || other.frozen || len(other.spec.Volumes) == 0 {
 			continue
@@ -374,9 +370,7 @@ func (n *Node) mayUseVolumes(one *wanted, slot uint16) bool {
 	if owner, found := n.ownerOf(one, slot); found && owner != n.ID() {
 		return false
 	}
-	if !n.world.options.Volumes {
-		return true
-	}
+
 	open, _, _ := n.assembly.Volumes.Gate(one.key, slot)
 	return !n.world.exempt(!open, "EXEC-1, the volume is not available")
 }
@@ -401,22 +395,9 @@ func (n *Node) hasReplicaDown(one *wanted) bool {
 	return false
 }
 
-// ownerOf returns the cell in a slot's owner record, or 0 if the record names none.
+// ownerOf returns the cell that has the volumes of a slot, if they exist.
 func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool) {
-	if n.world.options.Volumes {
-		return n.assembly.Volumes.Owner(one.key, slot)
-	}
-
-	key := schema.RolloutKey(schema.WorkloadName(one.key), fmt.Sprintf("%s%016x", schema.RolloutOwner, slot))
-	register, found := n.cell.Store().Get([]byte(key))
-	if found {
-		value, _ := register.Live()
-		if owners, _ := schema.ParseAssignments(value); len(owners) > 0 {
-			owner = owners[0].To
-		}
-	}
-
-	return owner, found
+	return n.assembly.Volumes.Owner(one.key, slot)
 }
 
 // room returns an error if spec does not fit beside the counted instances. A machine that has shrunk still has room

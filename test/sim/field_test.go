@@ -205,7 +205,7 @@ func TestPlacement_ReplicasAreSpreadOverZones(t *testing.T) {
 }
 
 func TestPlacement_CostFollowsWhatIsPlaced(t *testing.T) {
-	s := newSiteWith(t, Options{Cells: 1, Volumes: true}, Machine{})
+	s := newSite(t, 1, Machine{})
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	s.apply("stateful.db", func(w *workload.Spec) {
@@ -354,7 +354,7 @@ func asDatabase(replicas uint16, image string) func(*workload.Spec) {
 func TestUpdate_VolumesMoveWithinTheBudget(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	s := newSiteWith(t, Options{Cells: 6, Volumes: true}, Machine{})
+	s := newSite(t, 6, Machine{})
 	s.apply("stateful.db", asDatabase(3, "/bin/a"))
 	s.pass(time.Minute)
 	s.expectAtLeast("stateful.db", 2)
@@ -373,7 +373,7 @@ func TestUpdate_VolumesMoveWithinTheBudget(t *testing.T) {
 func TestUpdate_DatabasesSurviveTheLossOfAZone(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	s := site{world(t, Options{Seed: 1, Cells: 6, Volumes: true}), t}
+	s := site{world(t, Options{Seed: 1, Cells: 6}), t}
 	for i, n := range s.nodes {
 		n.equip(Machine{Labels: [][2]string{{"zone", zones[i/2]}}})
 	}
@@ -440,7 +440,7 @@ func TestUpdate_PowerLossDoesNotDowngradeData(t *testing.T) {
 
 func TestUpdate_ForgettingACellKeepsTheRevisionOfItsData(t *testing.T) {
 	t.Parallel()
-	s := newSiteWith(t, Options{Cells: 5, Volumes: true}, Machine{})
+	s := newSite(t, 5, Machine{})
 	patient := func(image string) func(*workload.Spec) {
 		return func(w *workload.Spec) { asDatabase(2, image)(w); w.FailoverAfterSeconds = 60 }
 	}

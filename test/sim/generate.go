@@ -34,7 +34,7 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 		s.Faults = append(s.Faults, f)
 	}
 
-	s.Volumes, s.Routing = g.oneIn(3), g.oneIn(3)
+	s.Routing = g.oneIn(3)
 	if g.has(Crash) && cells > 2 && g.oneIn(2) { // a machine that stays down until progress has been checked
 		at := time.Duration(g.random.Int64N(int64(duration))).Round(time.Millisecond)
 		s.Faults = append(s.Faults, Fault{At: at, For: forGood, Verb: Crash, Node: g.random.IntN(cells)})

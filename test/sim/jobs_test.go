@@ -205,7 +205,7 @@ func TestPlacement_GroupSharesACell(t *testing.T) {
 	for range 2 {
 		s.pass(20 * time.Second)
 		host := s.hosts("stateful.w0")[0]
-		if len(host.Running()) != 4 || running(s.World) != 4 || host.abandoned {
+		if len(host.Running()) != 4 || running(s.World) != 4 {
 			t.Fatal(s.describe())
 		}
 		s.first().drain(host, true, true, nil)

@@ -77,7 +77,7 @@ func (n *Node) drain(target *Node, wantDrained, abandon bool, done func(cell.Res
 	target.emptied = true
 	switch {
 	case wantDrained && abandon:
-		flag, target.abandoned = 2, true
+		flag = 2
 	case wantDrained:
 		flag = 1
 	}

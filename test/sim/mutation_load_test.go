@@ -363,15 +363,11 @@ func TestPrefetchCheckerFires(t *testing.T) {
 	}
 }
 
-func TestDataCheckerFires(t *testing.T) {
+// The owner's directory is emptied under a running instance.
+func TestVolumeCheckerFires(t *testing.T) {
 	t.Parallel()
 	write := Fault{Verb: Write, Key: "stateful.db", Replicas: 1, Image: "/bin/a", Shape: Shape{Volume: true}}
-	brokenFor(t, []*Checker{checkData()}, "DATA", []Fault{write}, func(w *World) {
-		w.After(90*time.Second, func() {
-			i := w.instancesOf(w.nodes[0].wanted()[0].hash)[0]
-			for _, n := range w.nodes {
-				n.host.Do(reconcile.Action{Kind: reconcile.Start, ID: i.id, Key: i.key, Spec: i.spec})
-			}
-		})
+	broken(t, "VOLUME", []Fault{write}, func(w *World) {
+		w.After(90*time.Second, func() { w.runner(t, "stateful.db").volumed.groups[0].live = nil })
 	})
 }

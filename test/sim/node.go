@@ -65,7 +65,6 @@ type Node struct {
 	arch      string        // CPU architecture; "" for the native one
 	versions  wire.Versions // supported protocol versions
 	emptied   bool          // an operator has drained it at some time
-	abandoned bool          // an operator gave up its volumes
 	forced    bool          // it was told to leave by force
 }
 

@@ -257,9 +257,6 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 func (w *World) volumeHosts(one *wanted, slot uint16) ([]*Node, error) {
 	owner, _ := w.firstUp().ownerOf(one, slot)
 	hosts := slices.DeleteFunc(slices.Clone(w.nodes), func(n *Node) bool { return !n.Up() || n.ID() != owner })
-	if !w.options.Volumes {
-		return hosts, nil
-	}
 
 	name := one.spec.VolumeGroup(one.key, slot)
 	for _, v := range w.firstUp().status().Volumes {

@@ -14,7 +14,7 @@ func needs400MiB(w *workload.Spec) { w.MemoryMiB = 400 }
 
 func TestFailover_EndedJobNeedsNoRoom(t *testing.T) {
 	t.Parallel()
-	s := newSiteWith(t, Options{Cells: 3, Volumes: true}, Machine{Memory: 1024})
+	s := newSite(t, 3, Machine{Memory: 1024})
 	shared := func(w *workload.Spec) {
 		withVolume(w)
 		w.Stateful = true
@@ -33,7 +33,7 @@ func TestFailover_EndedJobNeedsNoRoom(t *testing.T) {
 func TestDrain_ReplicasWithVolumesSpreadOutAgain(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	s := newSiteWith(t, Options{Cells: 3, Volumes: true}, Machine{})
+	s := newSite(t, 3, Machine{})
 	s.release("stateful.db", "/bin/a", time.Minute, withVolume, threeReplicas)
 	for _, n := range s.nodes {
 		for _, drained := range []bool{true, false} {

@@ -23,7 +23,7 @@ func Checkers() []*Checker {
 		checkConflictFreezes(), checkConflictIsSeen(), checkNothingStopsEarly(), checkStatefulOnce(),
 		checkDeaths(), checkSameState(), checkSamePlan(), checkIdle(), checkAmplification(), checkBounds(),
 		checkVersions(), checkMovement(), checkTransitions(), checkQueue(), checkProgress(), checkRouting(),
-		checkServing(), checkData(), checkEnvironments(), checkPrefetch(),
+		checkServing(), checkEnvironments(), checkPrefetch(),
 		checkSuspicions(), checkSpreading(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
 	}
 }
@@ -336,7 +336,7 @@ func checkSamePlan() *Checker {
 func samePlan(a, b *Node) error {
 	for _, one := range a.wanted() {
 		// The replicas of a volume learn of a new owner from its election, before the store has it.
-		if a.world.exempt(a.world.options.Volumes && a.disagreesOnOwner(b, one.key), "EXEC-2, a volume is changing owners") {
+		if a.world.exempt(a.disagreesOnOwner(b, one.key), "EXEC-2, a volume is changing owners") {
 			continue
 		}
 		if x, y := a.Orchestrator().Plan(one.key), b.Orchestrator().Plan(one.key); !slices.Equal(x.Replicas, y.Replicas) {

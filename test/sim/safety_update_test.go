@@ -140,28 +140,24 @@ func TestSafety_UpdateOnAShrunkenCellKeepsServing(t *testing.T) {
 // The volumes of an earlier revision are on other cells, so every replica has to move.
 func TestSafety_AddingVolumesMovesOneReplicaAtATime(t *testing.T) {
 	t.Parallel()
-	for name, replicated := range map[string]bool{"pinned": false, "replicated": true} {
-		t.Run(name, func(t *testing.T) {
-			s := newSiteWith(t, Options{Cells: 4, Volumes: replicated}, Machine{})
-			for _, n := range s.nodes[:2] {
-				s.Apply(Fault{Verb: Equip, Node: n.Index, Machine: Machine{Labels: [][2]string{{"zone", "a"}}}})
-			}
+	s := newSite(t, 4, Machine{})
+	for _, n := range s.nodes[:2] {
+		s.Apply(Fault{Verb: Equip, Node: n.Index, Machine: Machine{Labels: [][2]string{{"zone", "a"}}}})
+	}
 
-			for _, volumes := range []bool{true, false, true} {
-				s.pass(time.Minute)
-				s.apply("stateful.db", func(w *workload.Spec) {
-					w.Replicas, w.Constraints = 2, []workload.Constraint{{Label: "zone", Value: "a", Negate: !volumes}}
-					if volumes {
-						withVolume(w)
-					}
-				})
-			}
-
-			s.pass(time.Minute)
-			if hosts := s.hosts("stateful.db"); !slices.Equal(hosts, s.nodes[:2]) {
-				t.Errorf("%d replicas are ready, but not on the cells that have their data", len(hosts))
+	for _, volumes := range []bool{true, false, true} {
+		s.pass(time.Minute)
+		s.apply("stateful.db", func(w *workload.Spec) {
+			w.Replicas, w.Constraints = 2, []workload.Constraint{{Label: "zone", Value: "a", Negate: !volumes}}
+			if volumes {
+				withVolume(w)
 			}
 		})
+	}
+
+	s.pass(time.Minute)
+	if hosts := s.hosts("stateful.db"); !slices.Equal(hosts, s.nodes[:2]) {
+		t.Errorf("%d replicas are ready, but not on the cells that have their data", len(hosts))
 	}
 }
 

@@ -17,10 +17,9 @@ type Scenario struct {
 	Duration time.Duration // length of the fault phase
 	Network  NetworkOptions
 	NAT      []NATKind // see Options.NAT
-	Volumes  bool      // machines replicate volumes
 	Routing  bool      // machines run the cluster network, and are gateways
 	Faults   []Fault   // sorted by time
-	// Synchronous runs a workload on a synchronous volume. It needs Volumes.
+	// Synchronous runs a workload on a synchronous volume.
 	Synchronous bool
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
 	// break rules.
@@ -66,7 +65,7 @@ func (r Result) String() string {
 }
 
 func (s Scenario) options(trace func(line string)) Options {
-	options := Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Volumes: s.Volumes, Trace: trace}
+	options := Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Trace: trace}
 	options.Synchronous = s.Synchronous
 	if s.Routing {
 		options.NetworkRange, options.Pools = "10.64.0.0/12", []string{"192.0.2.0/24"}

@@ -237,7 +237,7 @@ func (n *Node) mayLoseItsOwn(i *instance, spec *workload.Spec) error {
 
 // isFenced reports whether the volume controller requires an instance to stop.
 func (n *Node) isFenced(i *instance) (fenced bool) {
-	if n.world.options.Volumes && len(i.runs.Volumes) > 0 {
+	if len(i.runs.Volumes) > 0 {
 		_, fenced, _ = n.assembly.Volumes.Gate(i.key, i.id.Slot)
 	}
 	return fenced
@@ -247,53 +247,4 @@ func (n *Node) isFenced(i *instance) (fenced bool) {
 type slotName struct {
 	key  string
 	slot uint16
-}
-
-// checkData verifies that a stateful replica never starts without its data. Data counts from the moment when it exists
-// on one machine of an undisturbed cluster, until an operator abandons it or a disk is lost.
-func checkData() *Checker {
-	holders := map[slotName]*Node{}
-	return &Checker{
-		Name: "DATA", Every: 5 * time.Second,
-		Begin: func(*World) { clear(holders) },
-		Lost:  func(*World, *Node) { clear(holders) },
-		Periodic: func(w *World) error {
-			if w.exempt(w.options.Volumes, "DATA, replicated data may move (see VOLUME)") {
-				return nil
-			}
-
-			disturbed := func(n *Node) bool { return n.QuietFor() < togetherFor || n.host.away || n.disk.full }
-			if slices.ContainsFunc(w.nodes, disturbed) || !w.sameState() {
-				return nil
-			}
-
-			for _, n := range w.nodes {
-				for name, i := range n.host.slots {
-					established := n.host.instances[i.id] == i && w.now-i.started > togetherFor
-					if len(i.runs.Volumes) > 0 && established && holders[name] == nil {
-						holders[name] = n
-					}
-				}
-			}
-
-			return nil
-		},
-		Action: func(w *World, n *Node, action reconcile.Action) error {
-			name := slotName{action.Key, action.ID.Slot}
-			holder := holders[name]
-			if action.Kind != reconcile.Start || holder == nil || n.host.instances[action.ID] != nil {
-				return nil
-			}
-			if spec, err := workload.Decode(action.Spec); err != nil || len(spec.Volumes) == 0 || holder.abandoned {
-				delete(holders, name)
-				return nil
-			}
-			w.examined("DATA")
-			if holder != n && n.cell.ClusterID() == w.cluster {
-				return fmt.Errorf("n%d starts %s/%d, whose data is on n%d", n.Index, name.key, name.slot, holder.Index)
-			}
-
-			return nil
-		},
-	}
 }

@@ -73,7 +73,7 @@ func compare(t *testing.T, want, got string) {
 // tell runs a scenario file and returns its text with the resulting traces. Lines that begin with | are traces, with #
 // comments; all others are commands:
 //
-//	cells 3 seed 7          form a cluster; with "volumes" after the seed, one that replicates them
+//	cells 3 seed 7          form a cluster
 //	VERB ...                a fault, see Verb; "for D" ends it while the story goes on
 //	run 10s                 let time pass
 //	show cells|state|workloads|KEY    print what each cell thinks
@@ -149,9 +149,8 @@ func act(w *World, fields []string, line string, trace func(string)) (*World, er
 }
 
 func begin(fields []string, trace func(string)) (*World, error) {
-	volumes := len(fields) == 5 && fields[4] == "volumes"
-	if len(fields) != 4 && !volumes {
-		return nil, fmt.Errorf("want: cells N seed S [volumes]")
+	if len(fields) != 4 {
+		return nil, fmt.Errorf("want: cells N seed S")
 	}
 
 	cells, err := strconv.Atoi(fields[1])
@@ -164,7 +163,7 @@ func begin(fields []string, trace func(string)) (*World, error) {
 		return nil, err
 	}
 
-	w := New(Options{Seed: seed, Cells: cells, Volumes: volumes, Trace: trace})
+	w := New(Options{Seed: seed, Cells: cells, Trace: trace})
 	oracle := newOracle(w)
 	for _, c := range append(Checkers(), oracle.checker()) {
 		w.AddChecker(c)

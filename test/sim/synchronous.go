@@ -36,7 +36,6 @@ func Synchronous(seed uint64) Scenario {
 	verbs := []Verb{NetworkFaults, Partition, Cut, Deaf, Crash, Kill, Wipe, Pause, Starve, Runnerd, Exit, Join, Drain, Uncordon}
 	s := Generate(seed, 3+random.IntN(4), time.Duration(5+random.IntN(6))*time.Minute, verbs)
 	s.Synchronous = true
-	s.Volumes = true
 	s.Routing = false
 	s.Checkers = []*Checker{}
 

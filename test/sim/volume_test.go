@@ -32,7 +32,7 @@ func newVolumeWorld(t *testing.T, seed uint64, cells int, policy workload.Failov
 		w.spec.FailoverAfterSeconds = workload.FailoverAfterMin
 	}
 
-	w.World = New(Options{Seed: seed, Cells: cells, Volumes: true, Trace: func(line string) {
+	w.World = New(Options{Seed: seed, Cells: cells, Trace: func(line string) {
 		if strings.Contains(line, "volume") || strings.Contains(line, "* ") || strings.Contains(line, "stateful") {
 			trace = append(trace, line)
 		}

@@ -99,6 +99,8 @@ type volumed struct {
 	unplugged bool // the machine has no uplink
 	stuck     bool // it cannot store snapshots, as with a full disk
 	run       int  // run number of the connected meshd, or 0
+
+	isScheduled bool // a step is pending
 }
 
 type volumeCopy struct {
@@ -114,22 +116,26 @@ type volumeCopy struct {
 	taken   time.Duration
 }
 
-func newVolumed(n *Node) *volumed {
-	v := &volumed{node: n}
-	if n.world.options.Volumes {
-		n.world.After(volumedInterval, v.step)
+func newVolumed(n *Node) *volumed { return &volumed{node: n} }
+
+// wake schedules the next step. A volumed that is connected and has no volumes takes none.
+func (v *volumed) wake() {
+	if v.isScheduled {
+		return
 	}
-	return v
+
+	v.isScheduled = true
+	v.node.world.After(volumedInterval, v.step)
 }
 
 func (v *volumed) config() snapshot.Config {
-	if !v.node.world.options.Volumes {
-		return snapshot.Config{}
-	}
 	return snapshot.Config{Desire: v.desire, Random: v.node.world.random.Uint64, Uplink: func() bool { return !v.unplugged }}
 }
 
-func (v *volumed) connect() { v.down = false }
+func (v *volumed) connect() {
+	v.down = false
+	v.wake()
+}
 
 // crash loses everything that is not on disk. Shims keep their lease.
 func (v *volumed) crash() {
@@ -171,6 +177,7 @@ func (v *volumed) desire(d snapshot.Desired) {
 	if c == nil {
 		c = &volumeCopy{Local: snapshot.Local{Group: d.Group}}
 		v.groups = append(v.groups, c)
+		v.wake()
 	}
 
 	c.history = h
@@ -185,7 +192,11 @@ func (v *volumed) desire(d snapshot.Desired) {
 
 func (v *volumed) step() {
 	n, w := v.node, v.node.world
-	w.After(volumedInterval, v.step)
+	v.isScheduled = false
+	if len(v.groups) > 0 || v.run != n.run {
+		v.wake()
+	}
+
 	connecting := !v.down && n.awake() && v.run != n.run
 	if connecting {
 		v.run = n.run

@@ -33,9 +33,7 @@ type Options struct {
 	Version6 bool
 	// Tracking makes a shared NAT allocate ports as Linux does.
 	Tracking bool
-	// Volumes gives each machine a volumed. Without it, volumes stay on their machine.
-	Volumes bool
-	// Synchronous also gives each machine a blockd.
+	// Synchronous gives each machine a blockd.
 	Synchronous bool
 	Timing      cell.Timing
 	// Trace, if set, receives one line per notable event, for failure reports.

@@ -30,7 +30,7 @@ type Config struct {
 	Bodies       blobs.Config
 	Restarts     restart.Config
 	Orchestrator workloads.Config
-	Volumes      snapshot.Config // without Desire, volumes are not replicated
+	Volumes      snapshot.Config
 	SyncVolumes  synchronous.Config
 	Network      network.Config
 	VIPs         vip.Config
@@ -63,16 +63,15 @@ func New(config Config) *Assembly {
 	workloads := a.Orchestrator.Registration()
 
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
-	if config.Volumes.Desire != nil {
-		config.Volumes.IsTaken = func(name string) bool { return a.SyncVolumes.HasData(name) }
-		a.Volumes = snapshot.New(a.Cell.Host(), snapshotWorkloads{a.Orchestrator}, config.Volumes)
-		config.SyncVolumes.HasSnapshotVolume = a.Volumes.Exists
-		config.SyncVolumes.Network = a.Network
-		a.SyncVolumes = synchronous.New(a.Cell.Host(), a.Orchestrator, config.SyncVolumes)
-		a.registerVolumes()
-		workloads.Evacuator = a.SyncVolumes.Evacuator(a.Volumes.Evacuator(workloads.Evacuator))
-		config.Restarts.Prepared = a.Volumes.PreparedForRestart
-	}
+
+	config.Volumes.IsTaken = func(name string) bool { return a.SyncVolumes.HasData(name) }
+	a.Volumes = snapshot.New(a.Cell.Host(), snapshotWorkloads{a.Orchestrator}, config.Volumes)
+	config.SyncVolumes.HasSnapshotVolume = a.Volumes.Exists
+	config.SyncVolumes.Network = a.Network
+	a.SyncVolumes = synchronous.New(a.Cell.Host(), a.Orchestrator, config.SyncVolumes)
+	a.registerVolumes()
+	workloads.Evacuator = a.SyncVolumes.Evacuator(a.Volumes.Evacuator(workloads.Evacuator))
+	config.Restarts.Prepared = a.Volumes.PreparedForRestart
 
 	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)
 	a.Cell.Register(a.Restarts.Registration())
