@@ -15,10 +15,9 @@ func TestWrongArgumentCountPrintsUsage(t *testing.T) {
 		"get":                 "colloid get: got 0 arguments; usage: colloid get KEY",
 		"get a b":             "colloid get: got 2 arguments; usage: colloid get KEY",
 		"cluster export web":  "colloid cluster export: got 1 argument; usage: colloid cluster export [flags]",
-		"rollout undo":        "usage: colloid rollout undo NAME",
+		"rollback":            "usage: colloid rollback PROJECT",
 		"image rm":            "usage: colloid images rm IMAGE",
 		"wasm nosuch":         `unknown command "nosuch" for "colloid wasm"`,
-		"rollout nosuch":      `unknown command "nosuch" for "colloid rollout"`,
 		"connect a b --merge": "usage: colloid connect HOST",
 	} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
@@ -37,9 +36,9 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 		"delete -- -a":           "workload -a not found",
 		"explain -- -a":          "-a",
 		"resolve --take 1 -- -a": "workload -a not found",
-		"rollout status -- -a":   "-a",
-		"rollout undo -- -a":     "-a",
-		"rollout history -- -a":  "-a",
+		"releases status -- -a":  "-a",
+		"rollback -- -a":         "-a",
+		"releases -- -a":         "-a",
 		"logs -- -a":             "-a",
 		"top --once -- -a":       "-a",
 		"exec -- -a/0 -- true":   "-a",
@@ -59,7 +58,7 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 
 func TestNegativeTimeoutsAreRefused(t *testing.T) {
 	d := newFake(t)
-	for _, arguments := range []string{"cells drain cell --timeout -1s", "rollout status web --wait --timeout -1s"} {
+	for _, arguments := range []string{"cells drain cell --timeout -1s", "releases status web --wait --timeout -1s"} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
 		if code != exit.Usage || !strings.Contains(errors, "--timeout is -1s, expected 0") {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
@@ -93,14 +92,14 @@ func TestNotFoundExitsWithStatusOne(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	for _, arguments := range []string{"get nothing", "get spread.nothing", "explain nothing", "delete nothing",
-		"resolve nothing --take 1", "rollout status nothing", "rollout history nothing", "rollout undo nothing",
-		"rollout undo web --to ff", "cells drain nothing", "cells uncordon nothing", "cells forget nothing"} {
+		"resolve nothing --take 1", "releases status nothing", "releases nothing", "rollback nothing",
+		"rollback web 7", "cells drain nothing", "cells uncordon nothing", "cells forget nothing"} {
 		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Failed || errors == "" {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}
 	}
 
-	for _, arguments := range []string{"get ?", "explain ?", "delete ?", "rollout status ?", "get", "cells drain"} {
+	for _, arguments := range []string{"get ?", "explain ?", "delete ?", "releases status ?", "get", "cells drain"} {
 		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Usage || errors == "" {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}

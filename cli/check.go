@@ -3,8 +3,9 @@ package cli
 import (
 	"strings"
 
-	"colloid.net/cli/client"
 	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
 )
 
 // CheckArguments parses and validates a command line without running it. Tests use it to check the commands shown in
@@ -57,7 +58,7 @@ func Usage(name string) (text string, known bool) {
 	command.InitDefaultHelpFlag()
 	text = command.UsageString()
 	if name != "" {
-		for _, sub := range command.Commands() { // as in "rollout status NAME --wait"
+		for _, sub := range command.Commands() { // as in "releases status NAME --wait"
 			text += sub.UsageString()
 		}
 	}

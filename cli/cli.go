@@ -8,6 +8,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/cluster"
@@ -20,8 +23,6 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/version"
-	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 )
 
 // Main runs one command and returns its exit status.
@@ -88,7 +89,8 @@ func addCommands(root *cobra.Command, a *client.App) {
 		workloads.ApplyCommand(a),
 		workloads.DiffCommand(a),
 		workloads.ConvertCommand(a),
-		workloads.RolloutCommand(a),
+		workloads.ReleasesCommand(a),
+		workloads.RollbackCommand(a),
 		workloads.ScaleCommand(a),
 		workloads.StopCommand(a),
 		workloads.StartCommand(a),

@@ -13,10 +13,11 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/cli/exit"
-	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
 )
 
 // below returns the visible commands at every level below parent.
@@ -41,7 +42,7 @@ func TestCommandsThatPrintDataHaveJSON(t *testing.T) {
 	// These verbs report only what they have done, or whether a check has passed.
 	actions := strings.Fields(`accept-loss acknowledge add admit approve backup check connect delete disable drain forget
 		freeze import init keygen leave lock log-level login logout now pin promote push release renew resize resolve restart
-		restore revoke rm rotate rotate-root scale scrub seal set snapshot start stop uncordon undo unfreeze unlock upgrade use
+		restore revoke rm rotate rotate-root scale scrub seal set snapshot start stop uncordon rollback unfreeze unlock upgrade use
 		verify waive fsck rm-snapshot`)
 	// These serve or pass on bytes that have a format of their own.
 	streams := strings.Fields("ca console convert cp exec export logs metrics port-forward profile run")

@@ -115,7 +115,7 @@ func TestRolloutOfAFinishedJobIsOver(t *testing.T) {
 	for state, want := range map[string]int{"ended": exit.OK, "scheduled": exit.OK, "failed": exit.NeedsOperator} {
 		d := newFake(t)
 		d.status.Workloads = []api.WorkloadStatus{{Key: "job.a", State: api.WorkloadState(state), Replicas: 1}}
-		if r := d.run("", "rollout", "status", "job.a"); r.exit != want {
+		if r := d.run("", "releases", "status", "job.a"); r.exit != want {
 			t.Errorf("%s: exit status %d, want %d: %+v", state, r.exit, want, r)
 		}
 	}
@@ -130,7 +130,7 @@ func TestListingsFitTheTerminalAndNameHosts(t *testing.T) {
 	d.status.Conflicts, w.Reason, w.Instances[1].Reason, d.status.Alarms[0].Text = nil, long, long, long
 	for command, want := range map[string]string{
 		"status": "\n  on cell two: too", "status api": "api@one: ready", "ps --cell two": "END", "cells": "two",
-		"rollout status api": "END", "events one": "api@one: ready",
+		"releases status api": "END", "events one": "api@one: ready",
 	} {
 		d.hold(api1)
 		r := d.runWith("", map[string]string{"COLUMNS": "80"}, strings.Fields(command)...)
@@ -146,7 +146,7 @@ func TestTyposGetSuggestions(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
 	for command, want := range map[string]string{
-		"statsu": "status", "aply -f x": "apply", "rollout udno": "undo", "apply --wiat": "--wait", "status wbe": "web",
+		"statsu": "status", "aply -f x": "apply", "images prnue": "prune", "apply --wiat": "--wait", "status wbe": "web",
 		"cells drain twoo": "two",
 	} {
 		if r := d.run("", strings.Fields(command)...); r.exit == 0 || !strings.Contains(r.errors, "did you mean "+want) {

@@ -28,7 +28,6 @@ type fakeRunnerd struct {
 	some          bool     // send one image before the error
 	references    []string // names of every image; nil echoes the request
 	loaded        string   // content of the last file
-	loadedAt      time.Time
 	requests      []string
 }
 
@@ -87,7 +86,7 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
 
-	if q.Operation == operator.OperationCheck {
+	if q.Operation == operator.OperationCheck || q.Operation == operator.OperationMissing {
 		return
 	}
 
@@ -103,8 +102,11 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 		Size: 3 << 20, Created: time.Unix(1700000000, 0).UTC(), Architecture: "amd64"}
 	switch q.Operation {
 	case operator.OperationResolve:
+		if d.loaded != "" {
+			image.Digest = fmt.Sprintf("sha256:%x", d.digest(""))
+		}
 		send(operator.Reply{Resolved: &operator.Resolved{Reference: q.Reference, Digest: image.Digest,
-			Architectures: d.architectures, Loaded: d.loaded != "", LoadedAt: d.loadedAt}})
+			Architectures: d.architectures, Loaded: d.loaded != ""}})
 	case operator.OperationLoad:
 		text, _ := io.ReadAll(file)
 		file.Close()
@@ -164,7 +166,7 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	d.run(web2, "apply", "-f", "-").expectError(t, exit.Usage, "no reference", "nothing was written")
 }
 
-// A tag is resolved at apply time, and moves only with --pull or when an image is loaded under it.
+// A tag is resolved at apply time, and moves only with --pull.
 // Covers: F84.
 func TestApplyPinsATag(t *testing.T) {
 	d := newFake(t)
@@ -183,10 +185,7 @@ func TestApplyPinsATag(t *testing.T) {
 	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web unchanged\n")
 	d.runnerd.locked(func() { d.runnerd.refuse = "" })
 	d.run(web2, "apply", "--pull", "-f", "-").expect(t, exit.OK, "web updated\n")
-	d.runnerd.locked(func() { d.runnerd.generation, d.runnerd.loaded = "built", "archive" })
-	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web unchanged\n") // it was loaded long ago
-	d.runnerd.locked(func() { d.runnerd.loadedAt = time.Now() })
-	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web updated\n")
+
 	if held := d.held("spread.web"); held.ImageDigest != d.runnerd.digest("example.org/web:1") {
 		t.Error("the tag moved and the digest did not")
 	}

@@ -40,6 +40,7 @@ type fakeDaemon struct {
 	status     api.Status
 	trust      trust.View
 	revocation api.RevokeReply
+	releases   []api.Release // newest first
 	refuse     map[api.Code]refusal
 	sealed     []string // environments that were stored
 	// beforeWrite runs once before the next write, to simulate a concurrent operator.
@@ -160,6 +161,8 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 		return document(api.KeyList{Keys: d.list(string(payload))})
 	case api.CodeSet, api.CodeDelete, api.CodeResolve:
 		return d.write(code, payload)
+	case api.CodeReleases, api.CodeRecordRelease, api.CodeKeepSecrets:
+		return d.answerReleases(code, payload)
 	case api.CodeEnvironment:
 		r, err := api.ParseEnvironmentRequest(payload)
 		if err != nil {

@@ -4,10 +4,11 @@ import (
 	"fmt"
 	"strings"
 
-	"colloid.net/cli/client"
-	"colloid.net/cli/exit"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
 )
 
 // noSubcommand is the argument check of a command that has subcommands and takes no arguments itself.
@@ -50,7 +51,8 @@ var synonyms = map[string]string{
 	"remove":     "delete",
 	"rm":         "delete",
 	"rmi":        "images rm",
-	"rollback":   "rollout undo",
+	"history":    "releases",
+	"undo":       "rollback",
 	"services":   "ps",
 	"shell":      "exec",
 	"stack":      "apply",

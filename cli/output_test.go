@@ -83,7 +83,7 @@ func TestEmptyArgumentsAreRefused(t *testing.T) {
 	d.hold(web2)
 	for _, arguments := range [][]string{{"cp", "", "web/0:x"}, {"cp", "web/0:x", ""}, {"get", ""}, {"explain", ""}, {"logs", ""},
 		{"top", ""}, {"cells", "drain", ""}, {"cells", "uncordon", ""}, {"cells", "forget", ""}, {"delete", ""}, {"cluster", "export", ""}, {"connect", ""},
-		{"rollout", "undo", ""}, {"rollout", "status", ""}, {"wasm", "invoke", ""}, {"image", "pull", ""}, {"image", "rm", ""},
+		{"rollback", ""}, {"releases", ""}, {"releases", "status", ""}, {"wasm", "invoke", ""}, {"image", "pull", ""}, {"image", "rm", ""},
 		{"resolve", "", "--take", "1"}, {"exec", "", "--", "sh"}, {"exec", "web/0", "--", ""}, {"apply", "-f", ""},
 		{"logs", "web", "--since", ""}, {"apply", "-f", "-", "--set", ""}, {"--socket", "", "status"}, {"diff", "-f", ""},
 		{"delete", "spread.web", ""}} {

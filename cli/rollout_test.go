@@ -147,170 +147,26 @@ func TestRolloutStatusExits(t *testing.T) {
 		{"conflict", nil, exit.NeedsOperator, "conflict"},
 	} {
 		d.workload(test.state, test.change)
-		r := d.run("", "rollout", "status", "web")
+		r := d.run("", "releases", "status", "web")
 		if r.exit != test.exit || !strings.Contains(r.output, test.says) || strings.Contains(r.output, "\x1b") {
 			t.Errorf("%s: exit %d, %q, want %d, %q", test.state, r.exit, r.output, test.exit, test.says)
 		}
 	}
 
 	d.workload("ok", nil) // ready for less than ten seconds
-	if r := d.run("", "rollout", "status", "web", "--wait", "--timeout", "50ms"); r.exit != exit.Failed {
+	if r := d.run("", "releases", "status", "web", "--wait", "--timeout", "50ms"); r.exit != exit.Failed {
 		t.Errorf("watch: exit %d", r.exit)
 	}
 
 	d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
-	r := d.run("", "rollout", "status", "web", "--wait", "-o", "json")
+	r := d.run("", "releases", "status", "web", "--wait", "-o", "json")
 	var w api.WorkloadStatus
 	if err := json.Unmarshal([]byte(r.output), &w); err != nil || r.exit != exit.OK || !w.Good {
 		t.Errorf("exit %d, %v, %q", r.exit, err, r.output)
 	}
 
-	d.run("", "rollout", "status", "other").expectError(t, exit.Failed, "workload other not found")
-	d.run("", "rollout", "status", "web", "--timeout", "1s").expectError(t, exit.Usage, "--wait")
-}
-
-// former adds a revision to the history.
-func (d *fakeDaemon) former(text string) string {
-	d.t.Helper()
-	blocks, err := workload.Parse("test", []byte(text), workload.ParseOptions{})
-	if err != nil {
-		d.t.Fatal(err)
-	}
-
-	encoded, err := workload.Encode(blocks[0].Spec)
-	if err != nil {
-		d.t.Fatal(err)
-	}
-
-	digest := fmt.Sprintf("%016x", blocks[0].Spec.Digest())
-	d.keys["rollout.web.past-"+digest] = []api.EntryValue{d.value(ownActor, encoded)}
-	list := d.value(ownActor, []byte{1})
-	list.Text = digest
-	if before := d.keys["rollout.web.past"]; len(before) > 0 {
-		list.Text += " " + before[0].Text
-	}
-
-	d.keys["rollout.web.past"] = []api.EntryValue{list}
-	return digest
-}
-
-// instances returns the instance digest of the spec under key.
-func (d *fakeDaemon) instances(key string) string {
-	return fmt.Sprintf("%016x", d.held(key).InstanceDigest())
-}
-
-// Status, history and --to use the same version names.
-// Covers: F74.
-func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
-	d := newFake(t)
-	d.hold(strings.Replace(web2, "web:1", "web:3", 1))
-	five := d.former(web5)
-	two := d.former(web2)
-
-	name := d.instances("rollout.web.past-" + two)
-	if name == two || name != d.instances("rollout.web.past-"+five) {
-		t.Fatalf("%s, %s, %s", name, two, five)
-	}
-
-	d.run("", "rollout", "history", "web").expect(t, 0,
-		d.instances("spread.web")+"  current          replicas=2, image=example.org/web:3, sha256=f2d887004394\n"+
-			name+"  unproven         replicas=2, image=example.org/web:1\n"+
-			name+"  unproven         replicas=5, image=example.org/web:1 (differs only in replicas or placement: --to "+five+")\n")
-
-	for to, replicas := range map[string]int{name: 2, name[:8]: 2, five: 2, two: 2} {
-		d.run("", "rollout", "undo", "web", "--to", to).expect(t, 0,
-			fmt.Sprintf("web rolled back to %s: replicas=%d, image=example.org/web:1\n", name, replicas))
-	}
-}
-
-func TestRolloutUndo(t *testing.T) {
-	d := newFake(t)
-	d.hold(web5)
-	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no previous version")
-	smaller := d.held("spread.web")
-	smaller.Replicas = 2
-	encoded, _ := workload.Encode(smaller)
-	d.keys["rollout.web.good"] = []api.EntryValue{d.value(ownActor, encoded)}
-	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no previous version")
-	delete(d.keys, "rollout.web.good")
-	oldestStored := d.former(strings.Replace(web2, "web:1", "web:0", 1))
-	beforeStored := d.former(strings.Replace(web2, "web:1", "web:2", 1))
-	oldest, before := d.instances("rollout.web.past-"+oldestStored), d.instances("rollout.web.past-"+beforeStored)
-	d.run("", "rollout", "history", "web").expect(t, 0,
-		d.instances("spread.web")+"  current          replicas=5, image=example.org/web:1, sha256=1b0bb9e04a8c\n"+
-			before+"  unproven         replicas=2, image=example.org/web:2\n"+
-			oldest+"  unproven         replicas=2, image=example.org/web:0\n")
-
-	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good", "--to")
-	d.marks(oldestStored+"=good", beforeStored+"=good")
-	d.run("", "rollout", "undo", "web").expect(t, 0, "web rolled back to "+before+": replicas=5, image=example.org/web:2\n")
-	if held := d.held("spread.web"); held.Replicas != 5 || held.Image != "example.org/web:2" {
-		t.Errorf("%d replicas of %s, want the old image at the present scale", held.Replicas, held.Image)
-	}
-
-	d.run("", "rollout", "undo", "web", "--to", oldest[:6]).expect(t, 0,
-		"web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
-	d.run("", "rollout", "undo", "web", "--to", oldestStored).expect(t, 0,
-		"web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
-	d.run("", "rollout", "undo", "web", "--to", "ffffff").expectError(t, exit.Failed, "rollout history")
-
-	// The last good version comes first.
-	delete(d.keys, "spread.web")
-	d.hold(web5)
-	d.keys["rollout.web.good"] = d.keys["rollout.web.past-"+beforeStored]
-	d.run("", "rollout", "undo", "web").expect(t, 0, "web rolled back to "+before+": replicas=5, image=example.org/web:2\n")
-	delete(d.keys, "spread.web")
-	d.hold(web5)
-	writes := d.writes
-	d.beforeWrite = func() { d.keys["spread.web"][0].Sequence++ }
-	d.run("", "rollout", "undo", "web").expectError(t, exit.Conflict, "modified concurrently")
-	if d.writes != writes {
-		t.Error("overwrote a concurrent change")
-	}
-}
-
-// marks stores the outcomes of previous revisions.
-func (d *fakeDaemon) marks(words ...string) {
-	value := d.value(ownActor, []byte{1})
-	value.Text = strings.Join(words, " ")
-	d.keys["rollout.web.marks"] = []api.EntryValue{value}
-}
-
-// After a failed rollout, undo restores the good revision and a second undo is an error. Only --to selects a failed
-// revision.
-func TestUndoSkipsFailedRevisions(t *testing.T) {
-	d := newFake(t)
-	bad := strings.Replace(web2, "web:1", "web:bad", 1)
-	goodStored := d.former(web2)
-	earlier := d.keys["rollout.web.past"]
-	badStored := d.former(bad)
-	later := d.keys["rollout.web.past"] // the history after undoing the bad revision
-	d.keys["rollout.web.past"] = earlier
-	d.keys["spread.web"] = d.keys["rollout.web.past-"+badStored]
-	d.keys["rollout.web.good"] = d.keys["rollout.web.past-"+goodStored]
-	d.workload("held", nil)
-	good, failed := d.instances("rollout.web.good"), d.instances("spread.web")
-	d.run("", "rollout", "history", "web").expect(t, 0,
-		failed+"  current, failed  replicas=2, image=example.org/web:bad\n"+
-			good+"  good             replicas=2, image=example.org/web:1\n")
-	d.run("", "rollout", "undo", "web").expect(t, 0, "web rolled back to "+good+": replicas=2, image=example.org/web:1\n")
-	d.keys["rollout.web.past"] = later
-	d.marks(badStored + "=failed")
-	d.workload("ok", nil)
-	writes := d.writes
-	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good", "history")
-	d.marks() // undone before the rollout had an outcome
-	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good")
-	if d.writes != writes {
-		t.Error("something was written")
-	}
-
-	d.marks(badStored + "=failed")
-	d.run("", "rollout", "history", "web").expect(t, 0,
-		good+"  current, good    replicas=2, image=example.org/web:1\n"+
-			failed+"  failed           replicas=2, image=example.org/web:bad\n")
-	d.run("", "rollout", "undo", "web", "--to", failed[:8]).expect(t, 0,
-		"web rolled back to "+failed+": replicas=2, image=example.org/web:bad\n")
+	d.run("", "releases", "status", "other").expectError(t, exit.Failed, "workload other not found")
+	d.run("", "releases", "status", "web", "--timeout", "1s").expectError(t, exit.Usage, "--wait")
 }
 
 // Applying the same file after a failure tries once more; otherwise it writes nothing.
@@ -374,4 +230,34 @@ func TestDrainWaitsAndReports(t *testing.T) {
 		strings.Contains(r.output, "colloid resolve") {
 		t.Errorf("status: %q", r.output)
 	}
+}
+
+// former adds a revision to the history.
+func (d *fakeDaemon) former(text string) string {
+	d.t.Helper()
+	blocks, err := workload.Parse("test", []byte(text), workload.ParseOptions{})
+	if err != nil {
+		d.t.Fatal(err)
+	}
+
+	encoded, err := workload.Encode(blocks[0].Spec)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+
+	digest := fmt.Sprintf("%016x", blocks[0].Spec.Digest())
+	d.keys["rollout.web.past-"+digest] = []api.EntryValue{d.value(ownActor, encoded)}
+	list := d.value(ownActor, []byte{1})
+	list.Text = digest
+	if before := d.keys["rollout.web.past"]; len(before) > 0 {
+		list.Text += " " + before[0].Text
+	}
+
+	d.keys["rollout.web.past"] = []api.EntryValue{list}
+	return digest
+}
+
+// instances returns the instance digest of the spec under key.
+func (d *fakeDaemon) instances(key string) string {
+	return fmt.Sprintf("%016x", d.held(key).InstanceDigest())
 }

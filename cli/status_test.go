@@ -172,7 +172,7 @@ func TestReadyCountIncludesOldInstances(t *testing.T) {
 	}
 
 	d.workload("updating", func(w *api.WorkloadStatus) { w.Ready, w.Serving = 0, 2 })
-	if r := d.run("", "rollout", "status", "spread.web"); !strings.Contains(r.output, "0 of 2 ready in version 00000000000000d2, 2 serving in total") {
+	if r := d.run("", "releases", "status", "spread.web"); !strings.Contains(r.output, "0 of 2 ready in version 00000000000000d2, 2 serving in total") {
 		t.Errorf("%q", r.output)
 	}
 }

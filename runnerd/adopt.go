@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/logs"
 	"colloid.net/runnerd/shim"
 )
 
@@ -116,6 +117,7 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 		r.Release(directory) // its mounts and network
 	}
 
+	logs.Retain(s.options.Directory, gone.Key, id.Digest, directory)
 	s.dispose(id, directory)
 	s.announceGone(gone)
 }

@@ -68,18 +68,27 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	}
 
 	if m.GetLogs().GetPreviousOf() != "" {
-		directory, err := logs.Previous(a.supervisor.options.Directory, m.GetLogs().PreviousOf)
+		directories, err := logs.Previous(a.supervisor.options.Directory, m.GetLogs().PreviousOf, id.Digest)
 		if err != nil {
 			return refuse("%w", err)
 		}
-		i = &instance{directory: directory} // stands in for the removed instance whose log was retained
+		if !m.GetLogs().History || id.Digest != 0 {
+			directories = directories[len(directories)-1:]
+		}
+
+		a.attachLogs(from, m.Channel, directories, m.GetLogs())
+		return nil
 	}
 
 	if i == nil {
 		return refuse("instance %s does not exist on this host", id)
 	}
 	if what, ok := m.What.(*runnerpb.Attach_Logs); ok {
-		a.attachLogs(from, m.Channel, i, what.Logs)
+		if i.directory == "" {
+			return refuse("it never ran on this host%s", because(i.reason))
+		}
+
+		a.attachLogs(from, m.Channel, []string{i.directory}, what.Logs)
 		return nil
 	}
 
@@ -152,23 +161,23 @@ func (a *attachments) attached(to *session, channel uint64, err error) {
 	to.Send(&runnerpb.Event{Body: &runnerpb.Event_Attached{Attached: answer}})
 }
 
-// attachLogs serves the output of an instance in any phase, as long as it has a directory.
-func (a *attachments) attachLogs(from *session, channel uint64, i *instance, m *runnerpb.Logs) {
-	switch {
-	case i.directory == "":
-		a.attached(from, channel, fmt.Errorf("it never ran on this host%s", because(i.reason)))
-		return
-	case a.logs >= logsMax:
+// attachLogs serves the logs in the directories of instances, one after the other.
+func (a *attachments) attachLogs(from *session, channel uint64, directories []string, m *runnerpb.Logs) {
+	if a.logs >= logsMax {
 		a.attached(from, channel, fmt.Errorf("%d logs are already being read on this host: close one", logsMax))
 		return
 	}
 
-	directory := i.directory
 	options := logs.Options{
 		TailLines: m.TailLines, SinceUnixMilliseconds: int64(min(m.SinceUnixMilliseconds, logs.Never)), Follow: m.Follow,
 	}
 	a.attachPipe(from, channel, &a.logs, func(to *pipeSink) error {
-		return logs.Copy(to.context, directory, options, to)
+		for _, directory := range directories {
+			if err := logs.Copy(to.context, directory, options, to); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }
 

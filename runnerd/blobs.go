@@ -114,6 +114,8 @@ func (b *blobRequests) refused(from *session, m *runnerpb.NoBlob) {
 		err := fmt.Errorf("%.200q", m.Reason)
 		if m.Alone {
 			err = image.ErrAlone
+		} else if m.Pushed {
+			err = fmt.Errorf("%w: %w", image.ErrUnanswered, err)
 		}
 		request.answer <- blobAnswer{err: err}
 	}

@@ -19,7 +19,7 @@ const (
 	// spareImages is how many unused images stay while the disk has space, so that a workload that is deleted and
 	// applied again, or a repeated job, needs no pull.
 	spareImages = 5
-	// A loaded image that no revision names yet stays for loadedFresh, during which apply prefers it, and unless the disk
+	// A loaded image that no revision names yet stays for loadedFresh, since an apply may follow, and unless the disk
 	// is tight for loadedGrace.
 	loadedFresh = time.Hour
 	loadedGrace = 24 * time.Hour

@@ -40,6 +40,8 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 		return s.host(from, body.Host)
 	case *runnerpb.Command_Publish:
 		return s.publisher.receive(body.Publish)
+	case *runnerpb.Command_KeepImages:
+		return s.copier.receive(body.KeepImages)
 	case *runnerpb.Command_ImageUses:
 		s.cleaner.answered(body.ImageUses)
 		return nil

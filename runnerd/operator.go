@@ -13,13 +13,14 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/audit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 	"colloid.net/runnerd/image"
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -236,6 +237,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 			}
 		}
 
+		defer o.supervisor.copier.wake() // a workload may name it already
 		return show(images.Load(ctx, file, progress))
 	case operator.OperationMissing:
 		send(operator.Reply{Missing: slices.DeleteFunc(q.Blobs, images.HasLoadedBlob)})
@@ -270,7 +272,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		r, err := resolve(ctx, q.Reference)
 		if err == nil {
 			send(operator.Reply{Resolved: &operator.Resolved{Reference: r.Reference, Digest: r.Digest.String(),
-				Architectures: r.Architectures, Loaded: r.Loaded, LoadedAt: r.LoadedAt, Volumes: r.Volumes}})
+				Architectures: r.Architectures, Loaded: r.Loaded, Volumes: r.Volumes}})
 		}
 
 		return err

@@ -45,6 +45,8 @@ type Supervisor struct {
 	total       cgroup.Total // the limits of all instances together
 	totalErr    error        // why they are not in force
 	cleaner     cleaner
+	copier      copier
+	recorder    recorder
 	policyFile  *policyfile.File[*policy.Policy]
 	policy      *policy.Policy // the last valid one
 	instances   map[InstanceID]*instance
@@ -130,6 +132,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	// can enforce a spec's limits, so a missing cgroup controller stops no adopted instance.
 	s.enforcePolicy(func(spec *workload.Spec) (policy.Permit, error) { return permitOf(s.policy, spec) })
 	s.cleaner.start(s)
+	s.copier.start(s)
 	go s.loop()
 	return s, nil
 }
@@ -168,6 +171,7 @@ func (s *Supervisor) loop() {
 			s.writeAgain()
 			s.findLimitHits()
 			s.cleaner.check()
+			s.recorder.check(s)
 			s.checkNetwork()
 			s.publisher.update()
 		case <-s.quit:
@@ -256,7 +260,7 @@ func (s *Supervisor) forget(i *instance) {
 	i.stopTimers()
 	delete(s.instances, i.id)
 	if i.directory != "" {
-		logs.Retain(s.options.Directory, i.key, i.directory)
+		logs.Retain(s.options.Directory, i.key, i.id.Digest, i.directory)
 	}
 
 	s.dispose(i.id, i.directory)

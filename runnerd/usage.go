@@ -11,13 +11,14 @@ import (
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/cgroup"
+	"colloid.net/runnerd/logs"
 	"colloid.net/runnerd/procfs"
 )
 
 // usageIntervalMin is the minimum sampling interval.
 const usageIntervalMin = time.Second
 
-// attachUsage streams resource usage until the reader disconnects. Usage is sampled only on demand.
+// attachUsage streams resource usage until the reader disconnects.
 func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usage) {
 	if a.usages >= usagesMax {
 		a.attached(from, channel, fmt.Errorf("%d usage streams are already open on this host: close one", usagesMax))
@@ -26,6 +27,13 @@ func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usa
 
 	interval := time.Duration(m.GetIntervalMilliseconds()) * time.Millisecond
 	a.attachPipe(from, channel, &a.usages, func(to *pipeSink) error {
+		if m.GetHistory() {
+			send := func(sample []byte) error { return to.frame(attach.KindUsage, sample) }
+			if err := logs.CopySamples(a.supervisor.options.Directory, send); err != nil {
+				return err
+			}
+		}
+
 		for {
 			picture := a.usage()
 			if err := to.frame(attach.KindUsage, picture.Encode()); err != nil {

@@ -13,6 +13,7 @@ import (
 )
 
 // A backup is a set of restic snapshots that have the same tag backup=ID: one for each volume, with the file NAME.tar,
+// one for each pushed image, with the file image.SHA256,
 // and one with the definitions. That one is written last, and its tags describe the backup. Without it, the others are
 // the remains of an interrupted backup. The host name of all of them is hostPrefix and the ID of the cluster.
 const (
@@ -208,9 +209,10 @@ func (c catalog) find(id, name string) (snapshotID, file string, err error) {
 	}
 
 	file = name
+	isImage := strings.HasPrefix(name, imagePrefix) && c[i].snapshots[name] != ""
 	if _, isVolume := c[i].Volume(name); isVolume {
 		file = volumeFile(name)
-	} else if name != api.BackupDefinitions {
+	} else if !isImage && name != api.BackupDefinitions {
 		return "", "", fmt.Errorf("backup %s has no volume %.80q", id, name)
 	}
 

@@ -47,7 +47,12 @@ func save(ctx context.Context, from source, to *repository, isRequested bool) (a
 }
 
 func (j *job) run(ctx context.Context) error {
-	definitions, err := j.source.definitions()
+	status, err := j.source.status()
+	if err != nil {
+		return fmt.Errorf("read the status: %w", err)
+	}
+
+	definitions, err := j.source.definitions(status)
 	if err != nil {
 		return fmt.Errorf("read the workloads: %w", err)
 	}
@@ -55,7 +60,8 @@ func (j *job) run(ctx context.Context) error {
 		return errNothingToSave
 	}
 
-	status, err := j.source.status()
+	// A workload that was applied in the meantime may have brought a volume.
+	status, err = j.source.status()
 	if err != nil {
 		return fmt.Errorf("list the volumes: %w", err)
 	}
@@ -67,6 +73,12 @@ func (j *job) run(ctx context.Context) error {
 			j.noteMissing(name, errors.New("it is being restored"))
 		} else if err := j.saveVolume(ctx, name, awaitedData(definitions, name)); err != nil {
 			return fmt.Errorf("save volume %s: %w", name, err)
+		}
+	}
+
+	for _, image := range status.Images {
+		if err := j.saveImage(ctx, status.Cell.ID, image, definitions); err != nil {
+			return fmt.Errorf("save image %s: %w", image.Digest, err)
 		}
 	}
 

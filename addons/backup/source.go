@@ -58,8 +58,8 @@ type definition struct {
 	spec *workload.Spec
 }
 
-// definitions returns all workloads, except for the jobs of "colloid run".
-func (s source) definitions() (all []definition, err error) {
+// definitions returns the serving revisions of all workloads, except for the jobs of "colloid run".
+func (s source) definitions(status *api.Status) (all []definition, err error) {
 	err = s.with(func(client *api.Client) error {
 		for _, kind := range []workload.Kind{workload.KindStateful, workload.KindSpread, workload.KindWasm, workload.KindJob} {
 			var list api.KeyList
@@ -68,7 +68,7 @@ func (s source) definitions() (all []definition, err error) {
 			}
 
 			for _, key := range slices.Sorted(slices.Values(list.Keys)) {
-				d, err := fetchDefinition(client, key)
+				d, err := fetchDefinition(client, status, key)
 				if err != nil {
 					return fmt.Errorf("%s: %w", key, err)
 				}
@@ -85,7 +85,7 @@ func (s source) definitions() (all []definition, err error) {
 }
 
 // fetchDefinition returns a definition without a spec if the workload does not exist.
-func fetchDefinition(client *api.Client, key string) (d definition, err error) {
+func fetchDefinition(client *api.Client, status *api.Status, key string) (d definition, err error) {
 	var entries api.Entries
 	if err := client.DoJSON(api.CodeGet, []byte(key), &entries); err != nil && !errors.Is(err, api.ErrNotFound) {
 		return d, err
@@ -104,6 +104,10 @@ func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 		d.Problem = "it is in conflict, so only one of its values is saved"
 	case d.spec.IsBeingRestored():
 		d.Problem = "it is being restored"
+	}
+
+	if err := d.useServing(client, status); err != nil {
+		return d, err
 	}
 
 	if d.spec.EnvironmentDigest == [32]byte{} {

@@ -27,7 +27,7 @@ type action struct {
 	Targets  []string `json:"targets"`
 	Replicas *uint16  `json:"replicas"` // scale
 	Take     int      `json:"take"`     // resolve: the value to keep, from 1
-	Digest   string   `json:"digest"`   // resolve: the values that were shown; rollback: the version, optional
+	Digest   string   `json:"digest"`   // resolve: the values that were shown; rollback: the ID of the release
 	Source   string   `json:"source"`   // restore: the ID of the snapshot or backup
 }
 
@@ -55,9 +55,9 @@ func (a action) invocation() (invocation, error) {
 	case a.Name == "stop", a.Name == "start", a.Name == "delete":
 		return quick(append([]string{a.Name, "--"}, a.Targets...)...)
 	case a.Name == "rollback" && a.Digest != "":
-		return quick("rollout", "undo", "--to="+a.Digest, "--", a.Target)
-	case a.Name == "rollback":
-		return quick("rollout", "undo", "--", a.Target)
+		return slow("rollback", "--yes", "--", a.Target, a.Digest)
+	case a.Name == "preview-rollback" && a.Digest != "":
+		return quick("rollback", "--dry-run", "--", a.Target, a.Digest)
 	case a.Name == "drain":
 		return quick("cells", "drain", "--timeout=0", "--", a.Target)
 	case a.Name == "approve":
@@ -116,6 +116,9 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 	// Closing the page must not interrupt a change.
 	output, notes, err := s.run(context.WithoutCancel(r.Context()), command)
 	slog.Info("action", "command", strings.Join(command.arguments, " "), "client", r.RemoteAddr, "ok", err == nil)
+	if command.arguments[0] == "rollback" { // it prints a diff
+		output = maskDefinition(output)
+	}
 	if err != nil {
 		refuse(w, withOutput(err, output))
 		return

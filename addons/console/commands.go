@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -24,8 +25,8 @@ const (
 	outputBytesMax = 16 << 20
 )
 
-func (s *server) versions(w http.ResponseWriter, r *http.Request) {
-	s.relayJSON(w, r, "rollout", "history", "--output=json", "--", r.PathValue("key"))
+func (s *server) releases(w http.ResponseWriter, r *http.Request) {
+	s.relayJSON(w, r, "releases", "--output=json", "--", r.PathValue("key"))
 }
 
 func (s *server) audit(w http.ResponseWriter, r *http.Request) {
@@ -58,15 +59,17 @@ func (s *server) relayInvocation(w http.ResponseWriter, r *http.Request, i invoc
 
 // logs streams the output and the messages of `colloid logs` until the browser disconnects.
 func (s *server) logs(w http.ResponseWriter, r *http.Request) {
-	mode := "--follow"
+	mode := []string{"--follow", "--tail=500"}
 	if r.FormValue("previous") == "true" {
-		mode = "--previous"
+		mode = []string{"--previous", "--tail=500"}
+	} else if since := r.FormValue("since"); since != "" {
+		mode = []string{"--since=" + since, "--until=" + cmp.Or(r.FormValue("until"), "0s")}
 	}
 
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	out := flushingWriter{w}
 	_, _ = out.Write(nil) // send the header
-	command := s.command(r.Context(), "logs", mode, "--timestamps", "--tail=500", "--", r.PathValue("key"))
+	command := s.command(r.Context(), slices.Concat([]string{"logs"}, mode, []string{"--timestamps", "--", r.PathValue("key")})...)
 
 	command.Stdout, command.Stderr = out, out
 	if err := command.Run(); command.ProcessState == nil {

@@ -59,7 +59,7 @@ func New(options Options) http.Handler {
 	data.HandleFunc("GET /api/state", s.state)
 	data.HandleFunc("GET /api/usage/{subject}", s.usage)
 	data.HandleFunc("GET /api/workloads/{key}", s.workload)
-	data.Handle("GET /api/workloads/{key}/versions", limit(commandsMax, s.versions))
+	data.Handle("GET /api/workloads/{key}/releases", limit(commandsMax, s.releases))
 	data.Handle("GET /api/workloads/{key}/logs", limit(logStreamsMax, s.logs))
 	data.Handle("GET /api/audit/{chain}", limit(commandsMax, s.audit))
 	data.Handle("GET /api/volumes/{name}/history", limit(commandsMax, s.volumeHistory))

@@ -106,13 +106,13 @@ func TestReadOnlySessionCannotDeploy(t *testing.T) {
 
 // A request must not be able to add flags such as --from-file, which would read the user's files.
 func FuzzActionArguments(f *testing.F) {
-	for _, name := range strings.Fields(`scale restart rollback drain uncordon approve resolve stop start delete run
+	for _, name := range strings.Fields(`scale restart rollback preview-rollback drain uncordon approve resolve stop start delete run
 		snapshot restore-snapshot backup restore-backup`) {
 		f.Add([]byte(`{"name":"` + name + `","target":"--socket=x","digest":"--from-file=x","replicas":1,` +
 			`"targets":["--file=x"],"source":"--file=x","replica":"--socket=x","command":["--user=0"]}`))
 	}
 
-	allowed := strings.Fields(`scale restart rollout undo drain uncordon cells approve resolve stop start delete run volume
+	allowed := strings.Fields(`scale restart rollback --dry-run drain uncordon cells approve resolve stop start delete run volume
 		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --yes --from --volume`)
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, _ := parseAction(strings.NewReader(string(body)))

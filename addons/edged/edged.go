@@ -317,6 +317,7 @@ func (d *daemon) report() []byte {
 			r.Expires, err = d.certs.Status(route.Host)
 			if err != nil {
 				r.Error = fmt.Sprintf("%.1000s", err)
+				r.NeedsDNS = errors.As(err, new(certs.DNSError))
 			}
 		}
 		report.Routes[route.Name()] = r

@@ -116,12 +116,14 @@ type plan struct {
 	volumes []api.BackupVolume
 	// replaced names the elements of volumes that exist, and skipped those of the backup that no workload would use.
 	replaced, skipped []string
+	// images has a workload for each file of the backup that holds a pushed image.
+	images map[string]*workload.Spec
 }
 
 // makePlan decides how to restore a target. Workloads that exist are never changed. Volumes are replaced only if they
 // belong to the target; others are added if a workload that is created needs them.
 func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster) (*plan, error) {
-	p := &plan{}
+	p := &plan{images: map[string]*workload.Spec{}}
 	groups := map[string]bool{} // of the target's workloads
 	for _, s := range saved {
 		d, err := decodeDefinition(s)
@@ -134,6 +136,8 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 		if len(d.Spec.Volumes) > 0 {
 			groups[d.Spec.GroupName(d.Key)] = true
 		}
+
+		p.addImage(s.Image, d.Spec)
 
 		_, name, _ := workload.SplitKey(d.Key)
 		if key, exists := now.workloads[name]; exists {
@@ -174,6 +178,12 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 	}
 
 	return p, nil
+}
+
+func (p *plan) addImage(file string, spec *workload.Spec) {
+	if file != "" {
+		p.images[file] = spec
+	}
 }
 
 // includes reports whether a workload belongs to the target. A volume needs its workloads only to come into being.

@@ -4,9 +4,11 @@ import (
 	"archive/tar"
 	"bufio"
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +31,7 @@ type restore struct {
 	from             string
 	isVolume         bool // --volume
 	all, yes, dryRun bool
+	wait             bool
 	timeout          time.Duration
 	backup           api.Backup
 	isSigned         bool // the cluster requires signed changes
@@ -41,7 +44,7 @@ func restoreCommand(a *client.App) *cobra.Command {
 		Short: "Restore a volume, a project or everything",
 		Long: `Restores from the newest complete backup. If several clusters have one there, choose with --from. Workloads that
 do not exist are created, and start only when all data is in place. Workloads that exist keep their present definitions;
-to go back to those in the backup, delete them first.
+to go back to those in the backup, delete them first. A backup has the revisions that were serving, and their pushed images.
 
 A volume that exists is replaced after confirmation, as by "colloid volume import": its workloads restart, and the replaced
 data is kept as a snapshot. If the command is interrupted, run it again.
@@ -66,7 +69,8 @@ The data passes through this machine, so run the command on a host if the volume
 	command.MarkFlagsMutuallyExclusive("volume", "all")
 	command.Flags().BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	command.Flags().BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
-	command.Flags().DurationVar(&r.timeout, "timeout", 10*time.Minute, "maximum time to wait for a volume to be created or replicated")
+	command.Flags().DurationVar(&r.timeout, "timeout", 10*time.Minute, "maximum time to wait for each volume, and for the workloads")
+	command.Flags().BoolVar(&r.wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
 	return command
 }
 
@@ -226,6 +230,9 @@ func (r *restore) withSignature(read func() error) (err error) {
 }
 
 func (r *restore) execute(p *plan) error {
+	if err := r.loadImages(p); err != nil {
+		return err
+	}
 	if err := workloads.ApplyDefinitions(r.session, p.held()); err != nil {
 		return err
 	}
@@ -248,15 +255,48 @@ func (r *restore) execute(p *plan) error {
 	if err := r.withdraw(p.held()); err != nil {
 		return err
 	}
-	if err := workloads.ApplyDefinitions(r.session, p.create); err != nil {
+	if err := workloads.ReleaseDefinitions(r.ctx, r.session, p.create, "restore from backup "+r.backup.ID); err != nil {
 		return err
 	}
-
-	for _, d := range p.create {
-		r.app.Data("%s created", client.NameOf(d.Key))
+	if !r.wait {
+		return incomplete
 	}
 
-	return incomplete
+	// The workloads that were kept count too, or repeating a restore that has failed would succeed.
+	keys := slices.Clone(p.kept)
+	for _, d := range p.create {
+		keys = append(keys, d.Key)
+	}
+	return cmp.Or(workloads.AwaitServing(r.ctx, r.session, keys, r.timeout), incomplete)
+}
+
+// loadImages loads the pushed images of which no live cell has a copy.
+func (r *restore) loadImages(p *plan) error {
+	for _, file := range slices.Sorted(maps.Keys(p.images)) {
+		spec := p.images[file]
+		isKept := func(i api.PushedImage) bool {
+			return i.Digest == fmt.Sprintf("sha256:%x", spec.ImageDigest) && len(i.Cells) > 0
+		}
+		if slices.ContainsFunc(r.status.Images, isKept) {
+			continue
+		}
+
+		r.app.Talk("restoring image %s", spec.Image)
+		err := r.withSignature(func() error {
+			saved, err := r.open(api.BackupRead, r.backup.ID+"/"+file)
+			if err != nil {
+				return err
+			}
+			defer saved.Close()
+
+			return workloads.LoadImage(r.ctx, r.app, spec, saved)
+		})
+		if err != nil {
+			return r.explain(err)
+		}
+	}
+
+	return nil
 }
 
 // withdraw removes the waiting instances of held workloads. A workload that has an instance does not wait for its

@@ -10,9 +10,10 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
-	"github.com/spf13/cobra"
 )
 
 // Environment holds the process resources that the CLI uses.
@@ -47,6 +48,7 @@ type App struct {
 	Watches atomic.Bool
 
 	remote       remote
+	pushed       PushedImages
 	syncTimedOut atomic.Bool // see whileSyncing
 }
 

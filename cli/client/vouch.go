@@ -57,6 +57,12 @@ func (g *Signer) vouchedHeads(key string) []*trust.Statement {
 		return g.Heads[key]
 	}
 
+	genuine := g.genuineStore()
+	return slices.DeleteFunc(slices.Clone(genuine.Heads[key]), func(s *trust.Statement) bool { return genuine.Authorize(s) != nil })
+}
+
+// genuineStore returns the signer's view without the statements that a cell could have forged.
+func (g *Signer) genuineStore() *trust.Store {
 	isForged := func(s *trust.Statement) bool {
 		if s == nil || s.Cluster != g.Cluster || s.Verify() != nil {
 			return true
@@ -74,7 +80,7 @@ func (g *Signer) vouchedHeads(key string) []*trust.Statement {
 		}
 	}
 
-	return slices.DeleteFunc(slices.Clone(genuine.Heads[key]), func(s *trust.Statement) bool { return genuine.Authorize(s) != nil })
+	return genuine
 }
 
 // checkOrigin applies the rule of EditedFrom.

@@ -197,7 +197,7 @@ func (g *Signer) rollback(key string) (digest trust.Digest, err error) {
 	return digest, err
 }
 
-// CheckWasSigned keeps "rollout undo" from signing a spec that a member planted in the revision history.
+// CheckWasSigned keeps a command from signing a spec that a member planted in the revision history.
 func CheckWasSigned(s *Session, key string, spec []byte) error {
 	s.EditedFrom(key, spec)
 	request := api.WriteRequest{Key: key, Value: spec}

@@ -17,6 +17,7 @@ const (
 	NeedsOperator = 3 // the cluster needs an operator's attention
 	Unreachable   = 4 // the daemon is unreachable
 	Conflict      = 5 // the key holds concurrent values, or changed since it was read
+	NeedsDNS      = 6 // a release works, except that a route lacks its DNS records
 	// Misconfigured means that the cell's configuration or state directory is unusable, so a restart will not help.
 	Misconfigured = 78
 )
@@ -27,9 +28,10 @@ const Help = `Exit statuses of every command:
     0  success
     1  the command failed, or the cell, workload, key or version was not found
     2  invalid arguments or an invalid file (nothing was written)
-    3  status, rollout status, --wait: a conflict, failed rollout or critical alarm needs attention
+    3  status, releases status, --wait: a conflict, failed release or critical alarm needs attention
     4  the daemon is unreachable
     5  the key has concurrent values, or changed since it was read
+    6  --wait: the release works, but a route gets no certificate until its DNS records exist
    78  the cell's configuration or state directory is unusable; an init system should not restart it
   125  run: the job could not run; otherwise run exits with the job's code
   130  interrupted by Ctrl-C or SIGTERM

@@ -5,11 +5,12 @@ import (
 	"runtime"
 	"syscall"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/output"
 	"colloid.net/internal/version"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // versionDocument is the output of `version -o json`.
@@ -25,6 +26,7 @@ func VersionCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:     "version",
+		Hidden:  true, // the help lists --version
 		Short:   "Print the client and daemon versions",
 		Example: "  colloid version",
 		Args:    cobra.NoArgs,

@@ -4,14 +4,16 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
-	"github.com/spf13/cobra"
 )
 
 const (
@@ -32,17 +34,18 @@ const (
 // LogsCommand returns `colloid logs`.
 func LogsCommand(a *client.App) *cobra.Command {
 	var f Follower
-	var since string
+	var since, until string
 	command := &cobra.Command{
 		Use:               "logs WORKLOAD[/INDEX | @CELL] | PROJECT",
 		ValidArgsFunction: a.CompleteFirst(client.WorkloadAndReplicaNames),
 		Short:             "Print the logs of a workload or a project",
 		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
 WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one cell.
-Each replica keeps its last 10 to 20 MiB of output, across restarts.
+Each instance keeps its last 10 to 20 MiB of output. With --since or --until, and no INDEX, the output also has the
+instances that were replaced or removed. Each cell keeps their logs for a week, unless its disk is tight.
 
 --follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
-the log of any replica is unavailable.`,
+the log of any replica or cell is unavailable, and names it.`,
 		Example: "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -58,6 +61,14 @@ the log of any replica is unavailable.`,
 					return err
 				}
 			}
+
+			if until != "" {
+				f.until, err = parseTime("--until", until, time.Now())
+				if err != nil {
+					return err
+				}
+			}
+			f.history = (since != "" || until != "") && !f.previous && f.Reference.Index < 0
 
 			if f.previous && (f.Follow || f.Reference.Index >= 0) {
 				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")
@@ -76,18 +87,23 @@ the log of any replica is unavailable.`,
 	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
 	flags.IntVar(&f.Tail, "tail", -1, "number of recent lines to show per replica (-1 for all)")
 	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "show timestamps (accurate to 0.1s)")
+	flags.StringVar(&until, "until", "", "show lines until a duration ago or a time")
+	command.MarkFlagsMutuallyExclusive("until", "follow")
+	command.MarkFlagsMutuallyExclusive("until", "tail")
 	return command
 }
 
 // ParseSince converts a timestamp, or a duration before now, to Unix milliseconds.
-func ParseSince(text string, now time.Time) (int64, error) {
+func ParseSince(text string, now time.Time) (int64, error) { return parseTime("--since", text, now) }
+
+func parseTime(flag, text string, now time.Time) (int64, error) {
 	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
 		return max(1, now.Add(-ago).UnixMilli()), nil
 	}
 
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil || at.UnixMilli() <= 0 {
-		return 0, exit.Errorf(exit.Usage, "--since is %.60q, expected a duration as in 10m or a time as in %s", text,
+		return 0, exit.Errorf(exit.Usage, "%s is %.60q, expected a duration as in 10m or a time as in %s", flag, text,
 			now.UTC().Format(time.RFC3339))
 	}
 
@@ -102,12 +118,16 @@ type Follower struct {
 	Tail       int
 	timestamps bool
 	previous   bool
+	history    bool   // also read the logs of removed instances
+	until      int64  // Unix milliseconds, or 0
+	version    string // if set, only instances with this digest
 
 	app     *client.App
 	keys    []string // of the workloads
 	name    string   // of the workload or project, for messages
 	streams *client.Multiplexer
 	sources map[client.Instance]*source
+	queued  []*source // see openRetained
 	events  chan logEvent
 	printer logPrinter
 	chain   *chain // set if a replica was selected by index
@@ -117,14 +137,15 @@ type Follower struct {
 
 // source is the log of one replica.
 type source struct {
-	replica client.Replica
-	host    string
-	remote  *client.Remote
-	open    bool
-	fresh   bool      // appeared after the command started
-	present bool      // all stored lines have arrived
-	retry   time.Time // earliest retry after a failure
-	gone    bool      // its cell was reported as unreachable
+	replica  client.Replica
+	host     string
+	remote   *client.Remote
+	open     bool
+	fresh    bool      // appeared after the command started
+	present  bool      // all stored lines have arrived
+	retry    time.Time // earliest retry after a failure
+	retained bool      // it stands for the removed instances on a cell
+	gone     bool      // its cell was reported as unreachable
 	// The resume position: the last timestamp, and the number of lines seen with it.
 	last int64
 	seen int
@@ -169,11 +190,11 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	if err != nil {
 		return err
 	}
-	if len(replicas) == 0 && !f.Follow {
+	if len(replicas) == 0 && !f.Follow && !f.history {
 		return exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`", f.name, f.name)
 	}
 
-	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1
+	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1 && !f.history
 	f.printer.single = f.Reference.Index >= 0 || aloneOnCell
 	f.printer.gathering = !f.printer.single // a single log needs no sorting
 	if f.Reference.Index >= 0 {
@@ -188,7 +209,9 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	defer f.disconnect()
 
 	s.Close() // long-running commands hold only one connection
+	f.warnOfUnaskedCells(status)
 	f.look(status, replicas)
+	f.addRetained(status)
 	f.printer.started = f.printer.started || !f.printer.gathering
 	err = f.run(ctx)
 	f.printer.flush()
@@ -237,6 +260,10 @@ func (f *Follower) find(status *api.Status) ([]client.Replica, error) {
 		all = append(all, replicas...)
 	}
 
+	if f.version != "" {
+		all = slices.DeleteFunc(all, func(r client.Replica) bool { return r.Info.Digest != f.version })
+	}
+
 	return all, nil
 }
 
@@ -260,6 +287,7 @@ func (f *Follower) run(ctx context.Context) error {
 	defer look.Stop()
 
 	for {
+		f.openRetained()
 		if f.printer.gathering && f.allPresent() {
 			f.printer.flush()
 		}
@@ -315,7 +343,11 @@ func (f *Follower) say(format string, arguments ...any) {
 func (f *Follower) open(s *source) {
 	request := s.replica.Request()
 	request.Previous = f.previous
-	request.Follow, request.SinceUnixMilliseconds = f.Follow, uint64(f.since)
+	request.Follow, request.SinceUnixMilliseconds = f.Follow && !s.retained, uint64(f.since)
+	if s.retained {
+		request.History = true
+		request.Digest = f.version
+	}
 	switch {
 	case s.last > 0: // resume
 		request.SinceUnixMilliseconds, s.skip = uint64(s.last), s.seen
@@ -340,7 +372,7 @@ func (f *Follower) open(s *source) {
 func (f *Follower) read(s *source, from *client.Remote) {
 	defer from.Close()
 
-	if !f.Follow {
+	if !f.Follow || s.retained {
 		_ = from.CloseWrite()
 	}
 
@@ -387,6 +419,10 @@ func (f *Follower) handle(event logEvent) {
 }
 
 func (f *Follower) line(s *source, line attach.Line) {
+	if f.until != 0 && line.UnixMilliseconds > f.until {
+		return
+	}
+
 	if s.last > 0 && line.UnixMilliseconds > 0 && s.skip > 0 {
 		if line.UnixMilliseconds < s.last {
 			return
@@ -416,11 +452,11 @@ func (f *Follower) line(s *source, line attach.Line) {
 func (f *Follower) ended(s *source, err error) {
 	s.open = false
 	f.printer.finish(s)
-	if f.previous && strings.Contains(err.Error(), attach.NoPreviousLog) {
+	if (f.previous || s.retained) && strings.Contains(err.Error(), attach.NoPreviousLog) {
 		delete(f.sources, s.replica.Instance())
 		return
 	}
-	if errors.Is(err, io.EOF) && !f.Follow {
+	if errors.Is(err, io.EOF) && (!f.Follow || s.retained) {
 		s.present = true
 		return
 	}

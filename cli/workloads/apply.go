@@ -7,13 +7,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
-	"github.com/spf13/cobra"
 )
 
 // ApplyCommand returns `colloid apply`.
@@ -34,8 +35,10 @@ if any block is invalid. The result for each workload is printed on standard out
 A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
 unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
 An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
-An image tag is resolved when it is first applied, when the image line changes, and when another image has been
-loaded or pushed under it within the last hour. To follow a tag that has moved in the registry, use --pull.
+Each apply that changes a project records a release; see "colloid releases" and "colloid rollback".
+
+An image changes only with its image line, with --build or with --pull. Use --pull to follow a tag that has moved in
+the registry, or that you have pushed again from this machine.
 Workloads that are not in the file are kept; remove them with "colloid delete".
 
 Without -f, it reads the Compose file of the working directory and its override file, or those in $COMPOSE_FILE.
@@ -65,6 +68,12 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 				return err
 			}
 
+			if len(files.files) == 0 {
+				flags.file = "." // the default files are in the working directory
+			} else if files.files[0] != "-" {
+				flags.file = files.files[0]
+			}
+
 			return flags.apply(command.Context(), a, all, orphans)
 		},
 	}
@@ -80,7 +89,7 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
 		`start no workload on a new volume until "colloid volume import" has provided its data`)
 	command.Flags().BoolVarP(&flags.yes, "yes", "y", false, "do not ask before turning off the failover of a synchronous volume")
-	flags.wait.register(command)
+	flags.wait.registerForRelease(command)
 	command.Flags().BoolVar(&build, "build", false, "build the images of a Compose file on this machine, and push them")
 	registerBuilder(command, &builderName)
 	command.MarkFlagsMutuallyExclusive("self-contained", "build")
@@ -98,11 +107,13 @@ type applyFlags struct {
 	dryRun, force, removeOrphans bool
 	yes                          bool
 	seen                         string              // see checkSeen
+	file                         string              // see deployment
 	format                       client.OutputFormat // of a dry run
 }
 
 func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orphans []string) error {
 	var steps []step
+	deployed := &deployment{file: f.file}
 	filler := newFiller(a, all, f.wait.timeout)
 	write := func(s *client.Session) (err error) {
 		steps, err = plan(s, all)
@@ -134,6 +145,9 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 			return err
 		}
 
+		if err := deployed.begin(s, steps, orphans); err != nil {
+			return err
+		}
 		return f.writeAll(a, s, steps, orphans)
 	}
 	if f.dryRun {
@@ -144,10 +158,13 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		if err := s.Atomically(func() error { return write(s) }); err != nil {
 			return err
 		}
+		if err := deployed.record(s); err != nil {
+			return err
+		}
 		if err := filler.FillRemaining(ctx, s); err != nil {
 			return err
 		}
-		return f.wait.wait(ctx, a, s, keysOfSteps(steps))
+		return deployed.finish(ctx, s, f.wait)
 	})
 }
 

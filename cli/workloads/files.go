@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
@@ -19,7 +21,6 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // fileFlags are the flags of every command that reads configuration.
@@ -96,6 +97,7 @@ type desired struct {
 	sources     map[string]string // by volume, the local directory that fills it
 	fills       []*volumes.Fill   // those of the sources that no earlier workload shares
 	awaitImport bool              // see fileFlags
+	isPushed    bool              // this command has chosen an image that no registry has
 }
 
 func (d *desired) addNote(format string, arguments ...any) {

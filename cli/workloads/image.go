@@ -11,12 +11,13 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/operator"
-	"github.com/spf13/cobra"
 )
 
 // ImageCommand returns `colloid image`.
@@ -48,6 +49,9 @@ resumes where it stopped. Credentials are read from /etc/colloid/registries.cred
 			request := operator.Request{Operation: operator.OperationPull, Reference: arguments[0]}
 			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {
 				a.Data("%s@%s", output.Printable(cutDigest(arguments[0])), output.Printable(i.Digest))
+				if !i.Loaded {
+					a.PushedImages().Forget(arguments[0]) // the name means the registry's image again
+				}
 			})
 		},
 	}
@@ -78,6 +82,13 @@ FILE may be - for standard input.`,
 			err = showImages(command.Context(), a, request, file, format, func(i *operator.Image) {
 				for _, name := range imageNames(i) {
 					a.Data("%s@%s", output.Printable(name), output.Printable(i.Digest))
+				}
+
+				for _, name := range i.References {
+					if _, err := recordPushed(command.Context(), a, name, i.Digest); err != nil {
+						a.PushedImages().Forget(name)
+						a.Talk("warning: name %s with its digest: %v", name, err)
+					}
 				}
 			})
 
@@ -192,7 +203,11 @@ removing the last name, or the digest, deletes it. Images in use and layers shar
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationRemove, Reference: arguments[0]}
-			return askRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
+			err := askRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
+			if err == nil {
+				a.PushedImages().Forget(arguments[0])
+			}
+			return err
 		},
 	}
 }

@@ -10,13 +10,14 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/workloads/builder"
 	"colloid.net/ipc/operator"
-	"github.com/spf13/cobra"
 )
 
 // environmentBuilder is the environment variable that holds the default of --builder.
@@ -40,8 +41,10 @@ func imagePush(a *client.App) *cobra.Command {
 		Use:   "push IMAGE...",
 		Short: "Send images from a local Docker, Podman or Buildah to the cluster",
 		Long: `Sends each image to one cell, without the layers that earlier pushes have left there, and prints its digest. No
-registry is involved: other cells fetch the image from that cell. For the next hour, "colloid apply" through that cell
-uses the image wherever a workload has the same name for it. The image must be built for the cell's architecture.`,
+registry is involved: once a workload uses the image, three cells keep it, and backups include it.
+
+This machine remembers the name. "colloid apply" takes the image for a workload that is new or whose image line has
+changed, and "colloid apply --pull" for the others. The image must be built for the cell's architecture.`,
 		Example: "  colloid image push web:1.4",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, names []string) error {
@@ -94,19 +97,30 @@ func pushImage(ctx context.Context, a *client.App, candidates []builder.Builder,
 		return nil, err
 	}
 
+	return recordPushed(ctx, a, name, image.Manifest().Digest)
+}
+
+// recordPushed remembers the image that this machine has just loaded under a name.
+func recordPushed(ctx context.Context, a *client.App, name, digest string) (*operator.Resolved, error) {
 	loaded, err := resolveLoaded(ctx, a, name)
-	if err == nil && loaded.Digest != image.Manifest().Digest {
-		err = exit.Errorf(exit.Conflict, "another image was pushed as %s at the same time: repeat the command", name)
+	if err != nil {
+		return nil, err
+	}
+	if loaded.Digest != digest {
+		return nil, exit.Errorf(exit.Conflict, "another image was pushed as %s at the same time: repeat the command", name)
 	}
 
-	return loaded, err
+	if err := a.PushedImages().Save(name, &client.PushedImage{Resolved: *loaded}); err != nil {
+		a.Talk("warning: this machine cannot remember %s, so name it with its digest: %v", name, err)
+	}
+	return loaded, nil
 }
 
 func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, name, path string) (*os.File, error) {
 	var failures []string
 	for _, b := range candidates {
-		_ = os.Remove(path) // a failed attempt may have left a part
-		err := b.Save(ctx, name, path)
+		_ = os.Remove(path)                            // a failed attempt may have left a part
+		err := b.Save(ctx, client.WithTag(name), path) // without a tag, Docker saves the whole repository
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}

@@ -45,21 +45,7 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 			continue
 		}
 
-		var err error
-		if previous := stored[cmp.Or(d.basis, d.key)]; d.keepsImageOf(previous) {
-			err = d.keepImage(ctx, a, previous)
-		} else {
-			if known[d.spec.Image] == nil {
-				known[d.spec.Image] = d.justLoadedImage(ctx, a)
-			}
-			if known[d.spec.Image] == nil {
-				known[d.spec.Image], err = resolveImage(ctx, a, d.spec.Image)
-			}
-			if err == nil {
-				err = d.pin(known[d.spec.Image])
-			}
-		}
-
+		err := d.chooseImage(ctx, a, stored[cmp.Or(d.basis, d.key)], known)
 		if err != nil {
 			var f *exit.Error
 			if !errors.As(err, &f) || f.Code != exit.Usage {
@@ -76,31 +62,79 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 	return nil
 }
 
-// keepsImageOf reports whether the workload stays with the digest of its stored revision, which may be nil. A tag that
-// moved must not upgrade a database just because another line of the file has changed.
-func (d *desired) keepsImageOf(previous *workload.Spec) bool {
-	if d.pull || previous == nil || previous.ImageDigest == [32]byte{} {
+// chooseImage pins the workload. previous is its stored revision, or nil. known caches the answers of registries.
+//
+// Unless the operator asks for a pull, only a changed image line changes the image. A tag that has moved must not upgrade
+// a database, and a name that someone else has loaded on a cell must not get this operator's signature.
+func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *workload.Spec, known map[string]*operator.Resolved) (err error) {
+	name, image := client.NameOf(d.key), d.spec.Image
+	isSameLine := d.hasImageLineOf(previous)
+	if record := a.PushedImages().Find(image); record != nil {
+		if !isSameLine {
+			return d.pin(&record.Resolved)
+		}
+		return d.choosePushed(record, previous)
+	}
+
+	hasRegistry := !strings.HasPrefix(image, "localhost/")
+	if isSameLine && !d.pull {
+		return d.keepImage(previous)
+	}
+
+	if known[image] == nil && (hasRegistry || !isSameLine) {
+		known[image], err = resolveImage(ctx, a, image)
+		if err != nil {
+			return err
+		}
+	}
+
+	switch resolved := known[image]; {
+	case resolved != nil && !resolved.Loaded:
+		return d.pin(resolved)
+	case isSameLine:
+		d.addNote("warning: %s keeps its image: no registry has supplied %s, and it was not pushed from this machine", name, image)
+		return d.keepImage(previous)
+	case hasRegistry:
+		return fmt.Errorf("no registry has supplied %s, and the cell's image of that name was not pushed from this machine: "+
+			"push it, or write image %[1]s@%s if you trust that one", image, resolved.Digest)
+	default:
+		err = d.pin(resolved)
+		d.addNote("warning: %s: %s was not pushed from this machine, so that digest is the cell's choice", name, image)
+		return err
+	}
+}
+
+// choosePushed decides between the stored image and the one that this machine has pushed under the same name.
+func (d *desired) choosePushed(record *client.PushedImage, previous *workload.Spec) error {
+	name := client.NameOf(d.key)
+	isNewer := !slices.Contains(record.Applied, cmp.Or(d.basis, d.key))
+	switch {
+	case record.Digest == imageDigest(previous):
+	case isNewer && d.pull:
+		return d.pin(&record.Resolved)
+	case isNewer:
+		d.addNote("%s keeps its image; to deploy the %s that you have pushed, use --pull", name, d.spec.Image)
+	case d.pull:
+		d.addNote("%s keeps its image, which has replaced the %s that you pushed; to deploy yours, push it again", name, d.spec.Image)
+	}
+
+	return d.keepImage(previous)
+}
+
+func imageDigest(spec *workload.Spec) string { return fmt.Sprintf("sha256:%x", spec.ImageDigest) }
+
+// hasImageLineOf reports whether the workload names the same image as its stored revision, which may be nil.
+func (d *desired) hasImageLineOf(previous *workload.Spec) bool {
+	if previous == nil || previous.ImageDigest == [32]byte{} {
 		return false
 	}
+
 	sameArchitecture := d.spec.Architecture == "" || d.spec.Architecture == previous.Architecture
 	return previous.Image == d.spec.Image && sameArchitecture
 }
 
-// justLoaded is how long loading an image counts as a request to use it. An older one may have been superseded.
-const justLoaded = time.Hour
-
-// keepImage pins the workload like its stored revision, unless the operator has just loaded an image under its tag.
-func (d *desired) keepImage(ctx context.Context, a *client.App, previous *workload.Spec) (err error) {
-	// A machine without runnerd has no loaded images.
-	if local, err := resolveLoaded(ctx, a, d.spec.Image); err == nil {
-		if time.Since(local.LoadedAt) < justLoaded {
-			return d.pin(local)
-		}
-		if local.Digest != fmt.Sprintf("sha256:%x", previous.ImageDigest) {
-			d.addNote("%s: keeping its image; to use the one that was loaded here as %s, load it again", client.NameOf(d.key), d.spec.Image)
-		}
-	}
-
+// keepImage pins the workload like its stored revision.
+func (d *desired) keepImage(previous *workload.Spec) (err error) {
 	d.spec.ImageDigest, d.spec.Architecture = previous.ImageDigest, previous.Architecture
 	d.encoded, err = workload.Encode(d.spec)
 	return err
@@ -115,19 +149,6 @@ func resolveLoaded(ctx context.Context, a *client.App, name string) (*operator.R
 		err = exit.Errorf(exit.Failed, "no image %s was loaded on the cell", name)
 	}
 	return local, err
-}
-
-// justLoadedImage returns the image that the operator has just loaded or pushed under the workload's tag, or nil. It
-// takes precedence over a registry's image of the same name, unless the workload asks for a pull.
-func (d *desired) justLoadedImage(ctx context.Context, a *client.App) *operator.Resolved {
-	if d.pull {
-		return nil
-	}
-	local, err := resolveLoaded(ctx, a, d.spec.Image)
-	if err != nil || time.Since(local.LoadedAt) >= justLoaded {
-		return nil
-	}
-	return local
 }
 
 // resolveImage asks runnerd to resolve an image reference.
@@ -166,7 +187,8 @@ func (d *desired) pin(r *operator.Resolved) error {
 	copy(d.spec.ImageDigest[:], raw)
 	d.note = fmt.Sprintf("%s: %s is sha256:%x", client.NameOf(d.key), d.spec.Image, raw)
 	if r.Loaded {
-		d.note += ", loaded on this machine"
+		d.isPushed = true
+		d.note += ", pushed or loaded"
 	}
 	if err := d.chooseArchitecture(r.Architectures); err != nil {
 		return err

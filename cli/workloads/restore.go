@@ -1,7 +1,9 @@
 package workloads
 
 import (
+	"context"
 	"fmt"
+	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
@@ -64,9 +66,45 @@ func CheckDefinitions(s *client.Session, definitions []Definition) error {
 
 // ApplyDefinitions writes workloads as "colloid apply" does, but prints no results.
 func ApplyDefinitions(s *client.Session, definitions []Definition) error {
+	return applyDefinitions(s, definitions, new(deployment))
+}
+
+// ReleaseDefinitions is like ApplyDefinitions, but also prints the results and records releases with a summary.
+func ReleaseDefinitions(ctx context.Context, s *client.Session, definitions []Definition, summary string) error {
+	d := &deployment{summary: summary}
+	if err := applyDefinitions(s, definitions, d); err != nil {
+		return err
+	}
+	for _, definition := range definitions {
+		s.App.Data("%s created", client.NameOf(definition.Key))
+	}
+	if err := d.record(s); err != nil {
+		return err
+	}
+
+	return d.finish(ctx, s, waitFlags{})
+}
+
+// AwaitServing waits like "colloid apply --wait" for the revisions that the workloads have now.
+func AwaitServing(ctx context.Context, s *client.Session, keys []string, timeout time.Duration) (err error) {
+	w := &waiter{waitFlags: waitFlags{enabled: true, timeout: timeout}, session: s, keys: keys, release: map[string]*workload.Spec{}}
+	for _, key := range keys {
+		w.release[key], _, err = storedSpec(s, key)
+		if err != nil {
+			return err
+		}
+	}
+
+	return w.run(ctx)
+}
+
+func applyDefinitions(s *client.Session, definitions []Definition, d *deployment) error {
 	return s.Atomically(func() error {
 		steps, err := planDefinitions(s, definitions)
 		if err != nil {
+			return err
+		}
+		if err := d.begin(s, steps, nil); err != nil {
 			return err
 		}
 		if err := storeEnvironments(s.App, s, steps); err != nil {

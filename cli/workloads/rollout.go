@@ -5,28 +5,22 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
-// rolloutInterval is how often `rollout status --wait` polls.
+// rolloutInterval is how often `releases status --wait` polls.
 const rolloutInterval = 500 * time.Millisecond
 
-// RolloutCommand returns `colloid rollout`.
-func RolloutCommand(a *client.App) *cobra.Command {
-	command := &cobra.Command{
-		Use:     "rollout",
-		Short:   "Watch or undo the rollout of a workload",
-		Example: "  colloid rollout status web --wait\n  colloid rollout undo web",
-		Args:    cobra.NoArgs,
-		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
-	}
-
-	command.AddCommand(rolloutStatusCommand(a), rolloutUndoCommand(a), rolloutHistoryCommand(a))
-	return command
+// rolloutKey returns the key of one field of a workload's rollout state.
+func rolloutKey(key, field string) string {
+	_, name, _ := workload.SplitKey(key)
+	return "rollout." + name + "." + field
 }
 
 func rolloutStatusCommand(a *client.App) *cobra.Command {
@@ -40,7 +34,7 @@ func rolloutStatusCommand(a *client.App) *cobra.Command {
 		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version
 or have completed, 1 if the rollout is in progress, and 3 if it has failed or the key is in conflict. --wait waits until
 the rollout fails or all replicas have completed or been ready for min_ready.`,
-		Example:           "  colloid rollout status web --wait --timeout 5m",
+		Example:           "  colloid releases status web --wait --timeout 5m",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, arguments []string) error {

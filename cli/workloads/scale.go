@@ -1,17 +1,19 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // ScaleCommand returns `colloid scale`.
@@ -152,18 +154,18 @@ func editStored(s *client.Session, w *api.WorkloadStatus, stored []byte, edit fu
 func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spec, edit func(*workload.Spec) error) (*workload.Spec, error) {
 	spec, replicas := applied, applied.Replicas
 	if w != nil && w.Desired != "" { // rolled back
-		good, err := version(s, rolloutKey(w.Key, "good"))
+		good, encoded, err := storedSpec(s, rolloutKey(w.Key, "good"))
 		if err != nil {
 			return nil, err
 		}
 		if good == nil {
 			return nil, errors.New("its last good version is not known here; apply a version that works")
 		}
-		if err := client.CheckWasSigned(s, w.Key, good.encoded); err != nil {
+		if err := client.CheckWasSigned(s, w.Key, encoded); err != nil {
 			return nil, err
 		}
 
-		spec = good.spec
+		spec = good
 		if !spec.EveryCell && !applied.EveryCell {
 			spec.Replicas = replicas
 		}
@@ -181,7 +183,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 	}
 	if w != nil && w.State == api.WorkloadStalled && spec.Replicas >= replicas {
 		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
-			"first apply a version that works, or run `colloid rollout undo " + client.NameOf(w.Key) + "`")
+			"first apply a version that works, or run `colloid rollback " + cmp.Or(w.Project, client.NameOf(w.Key)) + "`")
 	}
 
 	return spec, nil

@@ -1,17 +1,22 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/instances"
 	"colloid.net/cli/output"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // waitFlags are the flags of the commands that can wait for a rollout.
@@ -35,6 +40,14 @@ func (f *waitFlags) register(command *cobra.Command) {
 		}
 		return nil
 	}
+}
+
+// registerForRelease is like register, for the commands that record a release.
+func (f *waitFlags) registerForRelease(command *cobra.Command) {
+	f.register(command)
+	command.Long += `
+It also waits until the routes work at the edges, and prints their URLs. The status is 3 if they do not or if another
+release replaces this one, and 6 if they lack only DNS records.`
 }
 
 // Tolerance is how long a workload may be in a bad state before waiting for it fails. Some bad states are temporary: an
@@ -77,58 +90,203 @@ func isComplete(w *api.WorkloadStatus) bool {
 	return (kind != workload.KindJob || w.Replicas == 0) && rolloutExit(w, true) == exit.OK
 }
 
-// wait implements --wait for the given workloads.
-func (f waitFlags) wait(ctx context.Context, a *client.App, s *client.Session, keys []string) error {
-	start, all := time.Now(), make([]progress, len(keys))
-	for f.enabled {
-		status, err := s.Status(false)
-		if err != nil {
+// wait implements --wait for the given workloads, whichever revisions they have.
+func (f waitFlags) wait(ctx context.Context, _ *client.App, s *client.Session, keys []string) error {
+	return (&waiter{waitFlags: f, session: s, keys: keys}).run(ctx)
+}
+
+const (
+	// reconnectTimeout is how long waiting goes on without any cell that answers.
+	reconnectTimeout = 30 * time.Second
+	// isolationTolerance is how long a release may go unconfirmed because its cell is isolated.
+	isolationTolerance = 10 * time.Second
+
+	lastLogLines   = 15
+	lastLogTimeout = 5 * time.Second
+)
+
+// waiter is one run of --wait.
+type waiter struct {
+	waitFlags
+	session *client.Session
+	keys    []string
+	// release holds the revisions to wait for, by key. If it is nil, any will do, and routes are not checked.
+	release map[string]*workload.Spec
+
+	start     time.Time
+	progress  map[string]*progress
+	obstacles map[obstacle]time.Time // those of the last poll, with the time at which each appeared
+}
+
+// obstacle keeps a workload that is ready from serving.
+type obstacle struct {
+	text      string
+	tolerance time.Duration // after which waiting fails; 0 if it is a normal step
+}
+
+func (w *waiter) run(ctx context.Context) error {
+	if !w.enabled {
+		return nil
+	}
+
+	w.start = time.Now()
+	w.progress = map[string]*progress{}
+	for _, key := range w.keys {
+		w.progress[key] = new(progress)
+	}
+
+	for answered := time.Now(); ; {
+		pending, err := w.poll(ctx)
+		failure, _ := errors.AsType[*exit.Error](err)
+		switch {
+		case failure != nil && failure.Code == exit.Unreachable && time.Since(answered) < reconnectTimeout:
+			pending = []string{"a cell that answers"}
+			w.reconnect()
+		case err != nil || len(pending) == 0:
 			return err
+		default:
+			answered = time.Now()
 		}
 
-		var pending []string
-		for i, key := range keys {
-			w, name := client.FindWorkload(status, key), client.NameOf(key)
-			if w == nil {
-				return exit.Errorf(exit.Failed, "%s was deleted", name)
-			}
-
-			line := name + ": " + string(w.State)
-			if ready := client.Readiness(w); ready != "-" {
-				line += ", ready " + ready
-			}
-
-			line += reason(client.WithHostNames(status, w.Reason))
-			if all[i].failed(w) {
-				logs := "colloid logs " + name
-				if w.State == "held" || (w.State == "stalled" && !runsDesired(w)) {
-					logs += " --previous"
-				}
-				return &exit.Error{Code: exit.NeedsOperator, Lines: []string{line, "see `colloid status " + name + "` and `" + logs + "`"}}
-			}
-
-			if line != all[i].line {
-				all[i].line = line
-				a.Talk("%5s  %s", output.Duration(int64(time.Since(start).Seconds())), line)
-			}
-			if !isComplete(w) {
-				pending = append(pending, name)
-			}
-		}
-
-		if len(pending) == 0 {
-			break
-		}
-		if f.timeout > 0 && time.Since(start) >= f.timeout {
+		if w.timeout > 0 && time.Since(w.start) >= w.timeout {
 			return exit.Errorf(exit.Failed, "timed out waiting for %s; the rollout continues", strings.Join(pending, ", "))
 		}
+		if err := pause(ctx); err != nil {
+			return err
+		}
+	}
+}
 
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(rolloutInterval):
+// pause waits for the next poll.
+func pause(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(rolloutInterval):
+		return nil
+	}
+}
+
+// reconnect moves to any cell that answers, because a rollout does not depend on the one that received it.
+func (w *waiter) reconnect() {
+	s, err := w.session.App.Dial()
+	if err != nil {
+		return
+	}
+
+	s.App.AtExit(s.Close)
+	w.session = s
+}
+
+// poll reports progress, and returns the names of the workloads that do not serve yet.
+func (w *waiter) poll(ctx context.Context) (pending []string, err error) {
+	status, err := w.session.Status(false)
+	if err != nil {
+		return nil, err
+	}
+	if status.Cell.State == api.PhaseBooting {
+		return []string{"the cell to sync"}, nil
+	}
+
+	earlier := w.obstacles
+	w.obstacles = map[obstacle]time.Time{}
+	for _, key := range w.keys {
+		serves, err := w.check(ctx, status, key, earlier)
+		if err != nil {
+			return nil, err
+		}
+		if !serves {
+			pending = append(pending, client.NameOf(key))
 		}
 	}
 
-	return nil
+	if len(pending) > 0 || w.release == nil {
+		return pending, nil
+	}
+	return nil, reportRoutes(w.session.App, status, w.keys)
+}
+
+// check reports the progress of one workload, and whether it serves.
+func (w *waiter) check(ctx context.Context, status *api.Status, key string, earlier map[obstacle]time.Time) (bool, error) {
+	now, name := client.FindWorkload(status, key), client.NameOf(key)
+	if now == nil {
+		return false, exit.Errorf(exit.Failed, "%s was deleted", name)
+	}
+	if err := w.checkSuperseded(status, now); err != nil {
+		return false, err
+	}
+
+	line := name + ": " + string(now.State)
+	if ready := client.Readiness(now); ready != "-" {
+		line += ", ready " + ready
+	}
+	line += reason(client.WithHostNames(status, now.Reason))
+
+	p := w.progress[key]
+	if p.failed(now) {
+		return false, w.failure(ctx, now, line)
+	}
+
+	var blocker obstacle
+	if w.release != nil && isComplete(now) {
+		blocker = findObstacle(status, now)
+	}
+	if blocker.text != "" {
+		line += ", but " + blocker.text
+		w.obstacles[blocker] = cmp.Or(earlier[blocker], time.Now())
+		if blocker.tolerance > 0 && time.Since(w.obstacles[blocker]) >= blocker.tolerance {
+			return false, exit.Errorf(exit.NeedsOperator, "%s", line)
+		}
+	}
+
+	if line != p.line {
+		p.line = line
+		w.session.App.Talk("%5s  %s", output.Duration(int64(time.Since(w.start).Seconds())), line)
+	}
+	return isComplete(now) && blocker.text == "", nil
+}
+
+// checkSuperseded fails if a workload no longer has the release's revision. It reads the key after the status, so a
+// status that describes another revision cannot pass.
+func (w *waiter) checkSuperseded(status *api.Status, now *api.WorkloadStatus) error {
+	own := w.release[now.Key]
+	if own == nil || now.State == api.WorkloadConflict {
+		return nil
+	}
+
+	stored, _, err := storedSpec(w.session, now.Key)
+	if err != nil {
+		return err
+	}
+
+	name := client.NameOf(now.Key)
+	if isSameRevision(own, stored) {
+		if own.Replicas > 0 && stored.Replicas == 0 {
+			return exit.Errorf(exit.NeedsOperator, "%s was stopped before this release had passed", name)
+		}
+		return nil
+	}
+
+	project, by := projectOf(now.Key, own.Project), "another change"
+	if h, err := readHistory(w.session, status, project); err == nil && h.current != nil {
+		by = fmt.Sprintf("release %d (%s)", h.current.Number, h.current.Summary)
+	}
+	return exit.Errorf(exit.NeedsOperator, "%s: this release was superseded by %s: see `colloid releases %s`", name, by, project)
+}
+
+// failure prints the last log lines of a workload that has failed, and returns the command's error.
+func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line string) error {
+	name := client.NameOf(now.Key)
+	logs := "colloid logs " + name
+	if now.State == api.WorkloadHeld || (now.State == api.WorkloadStalled && !runsDesired(now)) {
+		logs += " --previous"
+	}
+
+	if w.release != nil {
+		ctx, cancel := context.WithTimeout(ctx, lastLogTimeout)
+		defer cancel()
+		instances.ShowLastLines(ctx, w.session.App, now.Key, cmp.Or(now.Desired, now.Digest), lastLogLines)
+	}
+
+	return &exit.Error{Code: exit.NeedsOperator, Lines: []string{line, "see `colloid status " + name + "` and `" + logs + "`"}}
 }

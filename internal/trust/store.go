@@ -157,7 +157,7 @@ func (o Operator) Grants() []string {
 	return grants
 }
 
-// historyMax bounds Store.History per workload. It exceeds the revisions that "colloid rollout undo" offers.
+// historyMax bounds Store.History per workload. It exceeds the revisions that "colloid rollback" offers.
 const historyMax = 32
 
 // Store holds the statements in effect on one host. A statement is authorized once, when it is added, and stays

@@ -2,6 +2,10 @@ package api
 
 // Alarms about workloads.
 var (
+	AlarmImageCopies = defineAlarm("image-copies",
+		"A pushed image has fewer copies than it should, or none on a live cell.",
+		"Free disk space on the other cells, or bring back a cell that has the image, or push it again.")
+
 	AlarmJobMissed = defineAlarm("job-missed",
 		"A scheduled job has missed a run.",
 		"See its runs with `colloid explain`. Set `timeout` if a run hangs.")
@@ -40,5 +44,5 @@ var (
 
 	AlarmWorkloadUpdateFailed = defineAlarm("workload-update-failed",
 		"An update has failed or stalled.",
-		"Apply a revision that works, or run `colloid rollout undo`.")
+		"Apply a revision that works, or run `colloid rollback`.")
 )

@@ -25,6 +25,7 @@ const (
 	BackupNow = "now"
 	// BackupRead needs write access. Its argument is the ID of a backup, a slash, and the name of a volume or
 	// BackupDefinitions. It returns the volume as a tar archive, or the definitions (JSON []BackupDefinition).
+	// It also returns the file that a BackupDefinition.Image names.
 	BackupRead = "read"
 )
 
@@ -115,6 +116,9 @@ type BackupDefinition struct {
 	Files       map[string][]byte `json:"files,omitempty"`   // by path
 	Spec        []byte            `json:"spec"`
 	Environment []byte            `json:"environment,omitempty"`
+	// Image names the file of the backup that holds the workload's pushed image or module, for `colloid image load`.
+	Image string `json:"image,omitempty"`
+
 	// Problem is why the workload is not saved exactly, such as a conflict.
 	Problem string `json:"problem,omitempty"`
 }

@@ -19,6 +19,9 @@ func (c Code) RequestMax() int {
 	if c == CodeEnvironment {
 		return EnvironmentRequestMax
 	}
+	if c == CodeRecordRelease {
+		return releaseRequestMax
+	}
 	if c == CodeEdgeSync || c == CodeEdgeShare || c == CodeBackupSync {
 		return edgeRequestMax
 	}

@@ -91,6 +91,8 @@ type RouteReport struct {
 	States  map[string]string `json:"states"`           // by RouteEndpoint.ID
 	Expires time.Time         `json:"expires,omitzero"` // certificate expiry; zero if there is none
 	Error   string            `json:"error,omitempty"`  // error from the last attempt to get a certificate
+	// NeedsDNS is set if that attempt failed because the CA found no address for the host.
+	NeedsDNS bool `json:"needs_dns,omitempty"`
 	// Responses counts the status classes 1xx to 5xx since edged started. It is known for the local edge only.
 	Responses [5]uint64 `json:"responses,omitzero"`
 }

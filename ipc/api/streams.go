@@ -24,6 +24,7 @@ const (
 	StreamVolume  uint8 = 4
 	StreamInvoke  uint8 = 5
 	StreamCopy    uint8 = 6
+	StreamBlob    uint8 = 7
 	StreamBackup  uint8 = 12
 )
 

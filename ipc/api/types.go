@@ -43,6 +43,7 @@ type Status struct {
 	Control        *BundleStatus   `json:"control,omitempty"` // nil without a control plane
 	Outbox         *OutboxStatus   `json:"outbox,omitempty"`
 	Backups        []BackupHost    `json:"backups,omitempty"`
+	Images         []PushedImage   `json:"images,omitempty"`
 
 	Protections []Protection `json:"protections,omitempty"` // those that the cluster has or expects
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -50,6 +51,10 @@ type Request struct {
 	// the stream closes.
 	Blob   string `json:"blob,omitempty"`
 	Offset int64  `json:"offset,omitempty"`
+
+	// History selects the logs of all removed instances of Key, or the stored usage samples before the present ones.
+	// With a Digest, it selects the last removed instance of that version.
+	History bool `json:"history,omitempty"`
 
 	Previous    bool     `json:"previous,omitempty"`    // logs: read the last removed instance of Key
 	User        string   `json:"user,omitempty"`        // exec: USER[:GROUP]
@@ -212,12 +217,20 @@ func ParseSize(payload []byte) (rows, columns uint16, err error) {
 	return binary.BigEndian.Uint16(payload), binary.BigEndian.Uint16(payload[2:]), nil
 }
 
+// A cell stores a Usage every UsageInterval, and keeps it for UsageRetention.
+const (
+	UsageInterval  = time.Minute
+	UsageRetention = 24 * time.Hour
+)
+
 // Usage is a sample of the resource usage of a cell's instances. Counters are cumulative while an instance runs.
 type Usage struct {
 	UnixMilliseconds int64           `json:"unix_ms"`
 	Instances        []InstanceUsage `json:"instances"`
 	// Omitted is how many instances beyond InstancesMax, or beyond one frame, are left out.
 	Omitted int `json:"omitted,omitempty"`
+	// Past marks a stored sample; see Request.History.
+	Past bool `json:"past,omitempty"`
 }
 
 // InstanceUsage is the resource usage of one instance. A nil field is unavailable on that host.

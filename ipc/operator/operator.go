@@ -76,12 +76,11 @@ type Image struct {
 
 // Resolved is the result of resolving a tag.
 type Resolved struct {
-	Reference     string    `json:"reference"` // fully qualified
-	Digest        string    `json:"digest"`    // sha256:...
-	Architectures []string  `json:"architectures,omitempty"`
-	Volumes       []string  `json:"volumes,omitempty"`
-	Loaded        bool      `json:"loaded,omitempty"`
-	LoadedAt      time.Time `json:"loaded_at,omitzero"`
+	Reference     string   `json:"reference"` // fully qualified
+	Digest        string   `json:"digest"`    // sha256:...
+	Architectures []string `json:"architectures,omitempty"`
+	Volumes       []string `json:"volumes,omitempty"`
+	Loaded        bool     `json:"loaded,omitempty"`
 }
 
 // RefusedError is an error from runnerd. Its text is a complete message for the operator.

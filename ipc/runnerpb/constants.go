@@ -9,3 +9,6 @@ const (
 
 // ImageQueryMax limits the digests of an ImageQuery.
 const ImageQueryMax = 1024
+
+// KeepImagesMax limits the images of KeepImages and KeptImages.
+const KeepImagesMax = 1024

@@ -217,6 +217,7 @@ type Command struct {
 	//	*Command_Statement
 	//	*Command_ImageUses
 	//	*Command_Publish
+	//	*Command_KeepImages
 	Body          isCommand_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -356,6 +357,15 @@ func (x *Command) GetPublish() *Publish {
 	return nil
 }
 
+func (x *Command) GetKeepImages() *KeepImages {
+	if x != nil {
+		if x, ok := x.Body.(*Command_KeepImages); ok {
+			return x.KeepImages
+		}
+	}
+	return nil
+}
+
 type isCommand_Body interface {
 	isCommand_Body()
 }
@@ -400,6 +410,10 @@ type Command_Publish struct {
 	Publish *Publish `protobuf:"bytes,230,opt,name=publish,proto3,oneof"`
 }
 
+type Command_KeepImages struct {
+	KeepImages *KeepImages `protobuf:"bytes,240,opt,name=keep_images,json=keepImages,proto3,oneof"`
+}
+
 func (*Command_Start) isCommand_Body() {}
 
 func (*Command_Stop) isCommand_Body() {}
@@ -419,6 +433,8 @@ func (*Command_Statement) isCommand_Body() {}
 func (*Command_ImageUses) isCommand_Body() {}
 
 func (*Command_Publish) isCommand_Body() {}
+
+func (*Command_KeepImages) isCommand_Body() {}
 
 // Publish is part of the list of workloads with ports that every cell publishes. A complete list replaces the last one.
 type Publish struct {
@@ -595,6 +611,157 @@ func (x *ImageQuery) GetDigests() [][]byte {
 	return nil
 }
 
+// KeepImages lists the images and modules of which this host is to keep a copy if they were pushed. It replaces the last
+// list, and the copies of all others are removed.
+type KeepImages struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Images        []*KeepImage           `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"` // at most KeepImagesMax
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepImages) Reset() {
+	*x = KeepImages{}
+	mi := &file_runner_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepImages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepImages) ProtoMessage() {}
+
+func (x *KeepImages) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepImages.ProtoReflect.Descriptor instead.
+func (*KeepImages) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *KeepImages) GetImages() []*KeepImage {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
+type KeepImage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Digest        []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	Fetch         bool                   `protobuf:"varint,2,opt,name=fetch,proto3" json:"fetch,omitempty"`   // get it from another cell, unless it was pushed to this one
+	Needed        bool                   `protobuf:"varint,3,opt,name=needed,proto3" json:"needed,omitempty"` // keep it even if the disk is tight
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepImage) Reset() {
+	*x = KeepImage{}
+	mi := &file_runner_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepImage) ProtoMessage() {}
+
+func (x *KeepImage) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepImage.ProtoReflect.Descriptor instead.
+func (*KeepImage) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KeepImage) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *KeepImage) GetFetch() bool {
+	if x != nil {
+		return x.Fetch
+	}
+	return false
+}
+
+func (x *KeepImage) GetNeeded() bool {
+	if x != nil {
+		return x.Needed
+	}
+	return false
+}
+
+// KeptImages lists the complete copies on this host. It follows each KeepImages, and each change.
+type KeptImages struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Digests       [][]byte               `protobuf:"bytes,1,rep,name=digests,proto3" json:"digests,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptImages) Reset() {
+	*x = KeptImages{}
+	mi := &file_runner_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptImages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptImages) ProtoMessage() {}
+
+func (x *KeptImages) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptImages.ProtoReflect.Descriptor instead.
+func (*KeptImages) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *KeptImages) GetDigests() [][]byte {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
+}
+
 // ImageUses answers an ImageQuery.
 type ImageUses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -606,7 +773,7 @@ type ImageUses struct {
 
 func (x *ImageUses) Reset() {
 	*x = ImageUses{}
-	mi := &file_runner_proto_msgTypes[5]
+	mi := &file_runner_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +785,7 @@ func (x *ImageUses) String() string {
 func (*ImageUses) ProtoMessage() {}
 
 func (x *ImageUses) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[5]
+	mi := &file_runner_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +798,7 @@ func (x *ImageUses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageUses.ProtoReflect.Descriptor instead.
 func (*ImageUses) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{5}
+	return file_runner_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ImageUses) GetNumber() uint64 {
@@ -661,7 +828,7 @@ type Host struct {
 
 func (x *Host) Reset() {
 	*x = Host{}
-	mi := &file_runner_proto_msgTypes[6]
+	mi := &file_runner_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -673,7 +840,7 @@ func (x *Host) String() string {
 func (*Host) ProtoMessage() {}
 
 func (x *Host) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[6]
+	mi := &file_runner_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -686,7 +853,7 @@ func (x *Host) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Host.ProtoReflect.Descriptor instead.
 func (*Host) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{6}
+	return file_runner_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Host) GetAddress() []byte {
@@ -707,15 +874,16 @@ func (x *Host) GetPort() uint32 {
 type NoBlob struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Request       uint64                 `protobuf:"varint,1,opt,name=request,proto3" json:"request,omitempty"`
-	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"` // one line, for the log
-	Alone         bool                   `protobuf:"varint,3,opt,name=alone,proto3" json:"alone,omitempty"`  // no cell is known to have the image
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`  // one line, for the log
+	Alone         bool                   `protobuf:"varint,3,opt,name=alone,proto3" json:"alone,omitempty"`   // no cell is known to have the image
+	Pushed        bool                   `protobuf:"varint,4,opt,name=pushed,proto3" json:"pushed,omitempty"` // live cells have a copy of the image, which was pushed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NoBlob) Reset() {
 	*x = NoBlob{}
-	mi := &file_runner_proto_msgTypes[7]
+	mi := &file_runner_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +895,7 @@ func (x *NoBlob) String() string {
 func (*NoBlob) ProtoMessage() {}
 
 func (x *NoBlob) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[7]
+	mi := &file_runner_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +908,7 @@ func (x *NoBlob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoBlob.ProtoReflect.Descriptor instead.
 func (*NoBlob) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{7}
+	return file_runner_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *NoBlob) GetRequest() uint64 {
@@ -760,6 +928,13 @@ func (x *NoBlob) GetReason() string {
 func (x *NoBlob) GetAlone() bool {
 	if x != nil {
 		return x.Alone
+	}
+	return false
+}
+
+func (x *NoBlob) GetPushed() bool {
+	if x != nil {
+		return x.Pushed
 	}
 	return false
 }
@@ -785,7 +960,7 @@ type Start struct {
 
 func (x *Start) Reset() {
 	*x = Start{}
-	mi := &file_runner_proto_msgTypes[8]
+	mi := &file_runner_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -797,7 +972,7 @@ func (x *Start) String() string {
 func (*Start) ProtoMessage() {}
 
 func (x *Start) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[8]
+	mi := &file_runner_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -810,7 +985,7 @@ func (x *Start) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Start.ProtoReflect.Descriptor instead.
 func (*Start) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{8}
+	return file_runner_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Start) GetId() *InstanceID {
@@ -896,7 +1071,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_runner_proto_msgTypes[9]
+	mi := &file_runner_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +1083,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[9]
+	mi := &file_runner_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +1096,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{9}
+	return file_runner_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *File) GetPath() string {
@@ -975,7 +1150,7 @@ type Attach struct {
 
 func (x *Attach) Reset() {
 	*x = Attach{}
-	mi := &file_runner_proto_msgTypes[10]
+	mi := &file_runner_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -987,7 +1162,7 @@ func (x *Attach) String() string {
 func (*Attach) ProtoMessage() {}
 
 func (x *Attach) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[10]
+	mi := &file_runner_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1000,7 +1175,7 @@ func (x *Attach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attach.ProtoReflect.Descriptor instead.
 func (*Attach) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{10}
+	return file_runner_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Attach) GetChannel() uint64 {
@@ -1160,7 +1335,7 @@ type Blob struct {
 
 func (x *Blob) Reset() {
 	*x = Blob{}
-	mi := &file_runner_proto_msgTypes[11]
+	mi := &file_runner_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1347,7 @@ func (x *Blob) String() string {
 func (*Blob) ProtoMessage() {}
 
 func (x *Blob) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[11]
+	mi := &file_runner_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1360,7 @@ func (x *Blob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blob.ProtoReflect.Descriptor instead.
 func (*Blob) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{11}
+	return file_runner_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Blob) GetDigest() []byte {
@@ -1214,7 +1389,7 @@ type BlobSink struct {
 
 func (x *BlobSink) Reset() {
 	*x = BlobSink{}
-	mi := &file_runner_proto_msgTypes[12]
+	mi := &file_runner_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1401,7 @@ func (x *BlobSink) String() string {
 func (*BlobSink) ProtoMessage() {}
 
 func (x *BlobSink) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[12]
+	mi := &file_runner_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1414,7 @@ func (x *BlobSink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobSink.ProtoReflect.Descriptor instead.
 func (*BlobSink) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{12}
+	return file_runner_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *BlobSink) GetRequest() uint64 {
@@ -1265,7 +1440,7 @@ type Invoke struct {
 
 func (x *Invoke) Reset() {
 	*x = Invoke{}
-	mi := &file_runner_proto_msgTypes[13]
+	mi := &file_runner_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1452,7 @@ func (x *Invoke) String() string {
 func (*Invoke) ProtoMessage() {}
 
 func (x *Invoke) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[13]
+	mi := &file_runner_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1465,7 @@ func (x *Invoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invoke.ProtoReflect.Descriptor instead.
 func (*Invoke) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{13}
+	return file_runner_proto_rawDescGZIP(), []int{16}
 }
 
 // Usage: the descriptor is the reading end of a pipe with frames of ipc/attach: the resource usage of this
@@ -1298,13 +1473,14 @@ func (*Invoke) Descriptor() ([]byte, []int) {
 type Usage struct {
 	state                protoimpl.MessageState `protogen:"open.v1"`
 	IntervalMilliseconds uint32                 `protobuf:"varint,1,opt,name=interval_milliseconds,json=intervalMilliseconds,proto3" json:"interval_milliseconds,omitempty"` // 0 = once
+	History              bool                   `protobuf:"varint,2,opt,name=history,proto3" json:"history,omitempty"`                                                       // begin with the stored samples
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_runner_proto_msgTypes[14]
+	mi := &file_runner_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1492,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[14]
+	mi := &file_runner_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1505,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{14}
+	return file_runner_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Usage) GetIntervalMilliseconds() uint32 {
@@ -1337,6 +1513,13 @@ func (x *Usage) GetIntervalMilliseconds() uint32 {
 		return x.IntervalMilliseconds
 	}
 	return 0
+}
+
+func (x *Usage) GetHistory() bool {
+	if x != nil {
+		return x.History
+	}
+	return false
 }
 
 // Resolver: the descriptor is a socket on port 53 of the bridge of this host's containers, to answer the
@@ -1351,7 +1534,7 @@ type Resolver struct {
 
 func (x *Resolver) Reset() {
 	*x = Resolver{}
-	mi := &file_runner_proto_msgTypes[15]
+	mi := &file_runner_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1363,7 +1546,7 @@ func (x *Resolver) String() string {
 func (*Resolver) ProtoMessage() {}
 
 func (x *Resolver) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[15]
+	mi := &file_runner_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1376,7 +1559,7 @@ func (x *Resolver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolver.ProtoReflect.Descriptor instead.
 func (*Resolver) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{15}
+	return file_runner_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Resolver) GetIpv6() bool {
@@ -1400,13 +1583,14 @@ type Logs struct {
 	SinceUnixMilliseconds uint64                 `protobuf:"varint,2,opt,name=since_unix_milliseconds,json=sinceUnixMilliseconds,proto3" json:"since_unix_milliseconds,omitempty"`
 	Follow                bool                   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
 	PreviousOf            string                 `protobuf:"bytes,4,opt,name=previous_of,json=previousOf,proto3" json:"previous_of,omitempty"` // a workload key: read the log of its last removed instance instead
+	History               bool                   `protobuf:"varint,5,opt,name=history,proto3" json:"history,omitempty"`                        // with previous_of: read those of all its removed instances
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
 
 func (x *Logs) Reset() {
 	*x = Logs{}
-	mi := &file_runner_proto_msgTypes[16]
+	mi := &file_runner_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1418,7 +1602,7 @@ func (x *Logs) String() string {
 func (*Logs) ProtoMessage() {}
 
 func (x *Logs) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[16]
+	mi := &file_runner_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1431,7 +1615,7 @@ func (x *Logs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Logs.ProtoReflect.Descriptor instead.
 func (*Logs) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{16}
+	return file_runner_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Logs) GetTailLines() uint32 {
@@ -1462,6 +1646,13 @@ func (x *Logs) GetPreviousOf() string {
 	return ""
 }
 
+func (x *Logs) GetHistory() bool {
+	if x != nil {
+		return x.History
+	}
+	return false
+}
+
 // Exec: the descriptor is a SOCK_STREAM with frames of ipc/attach.
 type Exec struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1479,7 +1670,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_runner_proto_msgTypes[17]
+	mi := &file_runner_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1491,7 +1682,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[17]
+	mi := &file_runner_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1504,7 +1695,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{17}
+	return file_runner_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Exec) GetArguments() []string {
@@ -1575,7 +1766,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_runner_proto_msgTypes[18]
+	mi := &file_runner_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1778,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[18]
+	mi := &file_runner_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1791,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{18}
+	return file_runner_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Copy) GetPath() string {
@@ -1635,7 +1826,7 @@ type Stop struct {
 
 func (x *Stop) Reset() {
 	*x = Stop{}
-	mi := &file_runner_proto_msgTypes[19]
+	mi := &file_runner_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1838,7 @@ func (x *Stop) String() string {
 func (*Stop) ProtoMessage() {}
 
 func (x *Stop) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[19]
+	mi := &file_runner_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1851,7 @@ func (x *Stop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stop.ProtoReflect.Descriptor instead.
 func (*Stop) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{19}
+	return file_runner_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Stop) GetId() *InstanceID {
@@ -1693,7 +1884,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_runner_proto_msgTypes[20]
+	mi := &file_runner_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1705,7 +1896,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[20]
+	mi := &file_runner_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1718,7 +1909,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{20}
+	return file_runner_proto_rawDescGZIP(), []int{23}
 }
 
 type Event struct {
@@ -1734,6 +1925,7 @@ type Event struct {
 	//	*Event_BlobRequest
 	//	*Event_Prepared
 	//	*Event_ImageQuery
+	//	*Event_KeptImages
 	Body          isEvent_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1741,7 +1933,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_runner_proto_msgTypes[21]
+	mi := &file_runner_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1753,7 +1945,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[21]
+	mi := &file_runner_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1766,7 +1958,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{21}
+	return file_runner_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Event) GetAcknowledged() uint64 {
@@ -1855,6 +2047,15 @@ func (x *Event) GetImageQuery() *ImageQuery {
 	return nil
 }
 
+func (x *Event) GetKeptImages() *KeptImages {
+	if x != nil {
+		if x, ok := x.Body.(*Event_KeptImages); ok {
+			return x.KeptImages
+		}
+	}
+	return nil
+}
+
 type isEvent_Body interface {
 	isEvent_Body()
 }
@@ -1891,6 +2092,10 @@ type Event_ImageQuery struct {
 	ImageQuery *ImageQuery `protobuf:"bytes,220,opt,name=image_query,json=imageQuery,proto3,oneof"`
 }
 
+type Event_KeptImages struct {
+	KeptImages *KeptImages `protobuf:"bytes,240,opt,name=kept_images,json=keptImages,proto3,oneof"`
+}
+
 func (*Event_Hello) isEvent_Body() {}
 
 func (*Event_Instance) isEvent_Body() {}
@@ -1907,6 +2112,8 @@ func (*Event_Prepared) isEvent_Body() {}
 
 func (*Event_ImageQuery) isEvent_Body() {}
 
+func (*Event_KeptImages) isEvent_Body() {}
+
 // Prepared answers a Start with prepare_only, when the prefetch succeeds or fails.
 type Prepared struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1918,7 +2125,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_runner_proto_msgTypes[22]
+	mi := &file_runner_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2137,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[22]
+	mi := &file_runner_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2150,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{22}
+	return file_runner_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Prepared) GetId() *InstanceID {
@@ -1974,7 +2181,7 @@ type BlobRequest struct {
 
 func (x *BlobRequest) Reset() {
 	*x = BlobRequest{}
-	mi := &file_runner_proto_msgTypes[23]
+	mi := &file_runner_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1986,7 +2193,7 @@ func (x *BlobRequest) String() string {
 func (*BlobRequest) ProtoMessage() {}
 
 func (x *BlobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[23]
+	mi := &file_runner_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1999,7 +2206,7 @@ func (x *BlobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobRequest.ProtoReflect.Descriptor instead.
 func (*BlobRequest) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{23}
+	return file_runner_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BlobRequest) GetNumber() uint64 {
@@ -2048,7 +2255,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_runner_proto_msgTypes[24]
+	mi := &file_runner_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2060,7 +2267,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[24]
+	mi := &file_runner_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2073,7 +2280,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{24}
+	return file_runner_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Attached) GetChannel() uint64 {
@@ -2118,7 +2325,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_runner_proto_msgTypes[25]
+	mi := &file_runner_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2337,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[25]
+	mi := &file_runner_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2350,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{25}
+	return file_runner_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Hello) GetProtocol() uint32 {
@@ -2287,7 +2494,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2299,7 +2506,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2312,7 +2519,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{26}
+	return file_runner_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Alarm) GetCode() string {
@@ -2369,7 +2576,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2381,7 +2588,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2394,7 +2601,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{27}
+	return file_runner_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Network) GetRanges() []*Range {
@@ -2422,7 +2629,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2434,7 +2641,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2447,7 +2654,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{28}
+	return file_runner_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Range) GetAddress() []byte {
@@ -2487,7 +2694,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2706,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2719,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{29}
+	return file_runner_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Instance) GetId() *InstanceID {
@@ -2630,7 +2837,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2849,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2862,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{30}
+	return file_runner_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Listing) GetCount() uint32 {
@@ -2676,7 +2883,7 @@ type StartFragment struct {
 
 func (x *StartFragment) Reset() {
 	*x = StartFragment{}
-	mi := &file_runner_proto_msgTypes[31]
+	mi := &file_runner_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +2895,7 @@ func (x *StartFragment) String() string {
 func (*StartFragment) ProtoMessage() {}
 
 func (x *StartFragment) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[31]
+	mi := &file_runner_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +2908,7 @@ func (x *StartFragment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFragment.ProtoReflect.Descriptor instead.
 func (*StartFragment) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{31}
+	return file_runner_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StartFragment) GetData() []byte {
@@ -2727,7 +2934,7 @@ const file_runner_proto_rawDesc = "" +
 	"InstanceID\x12\x19\n" +
 	"\bkey_hash\x18\x01 \x01(\x06R\akeyHash\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\x88\x04\n" +
+	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\xc5\x04\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12*\n" +
 	"\x05start\x18\x02 \x01(\v2\x12.colloid.ipc.StartH\x00R\x05start\x12'\n" +
@@ -2740,7 +2947,9 @@ const file_runner_proto_rawDesc = "" +
 	"\tstatement\x18\xd2\x01 \x01(\fH\x00R\tstatement\x128\n" +
 	"\n" +
 	"image_uses\x18\xdc\x01 \x01(\v2\x16.colloid.ipc.ImageUsesH\x00R\timageUses\x121\n" +
-	"\apublish\x18\xe6\x01 \x01(\v2\x14.colloid.ipc.PublishH\x00R\apublishB\x06\n" +
+	"\apublish\x18\xe6\x01 \x01(\v2\x14.colloid.ipc.PublishH\x00R\apublish\x12;\n" +
+	"\vkeep_images\x18\xf0\x01 \x01(\v2\x17.colloid.ipc.KeepImagesH\x00R\n" +
+	"keepImagesB\x06\n" +
 	"\x04body\"\x92\x01\n" +
 	"\aPublish\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\bR\x05first\x12\x12\n" +
@@ -2753,17 +2962,28 @@ const file_runner_proto_rawDesc = "" +
 	"\n" +
 	"ImageQuery\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x18\n" +
-	"\adigests\x18\x02 \x03(\fR\adigests\"N\n" +
+	"\adigests\x18\x02 \x03(\fR\adigests\"<\n" +
+	"\n" +
+	"KeepImages\x12.\n" +
+	"\x06images\x18\x01 \x03(\v2\x16.colloid.ipc.KeepImageR\x06images\"Q\n" +
+	"\tKeepImage\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x14\n" +
+	"\x05fetch\x18\x02 \x01(\bR\x05fetch\x12\x16\n" +
+	"\x06needed\x18\x03 \x01(\bR\x06needed\"&\n" +
+	"\n" +
+	"KeptImages\x12\x18\n" +
+	"\adigests\x18\x01 \x03(\fR\adigests\"N\n" +
 	"\tImageUses\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12)\n" +
 	"\x04uses\x18\x02 \x03(\x0e2\x15.colloid.ipc.ImageUseR\x04uses\"4\n" +
 	"\x04Host\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04port\x18F \x01(\rR\x04port\"P\n" +
+	"\x04port\x18F \x01(\rR\x04port\"h\n" +
 	"\x06NoBlob\x12\x18\n" +
 	"\arequest\x18\x01 \x01(\x04R\arequest\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05alone\x18\x03 \x01(\bR\x05alone\"\xb1\x02\n" +
+	"\x05alone\x18\x03 \x01(\bR\x05alone\x12\x16\n" +
+	"\x06pushed\x18\x04 \x01(\bR\x06pushed\"\xb1\x02\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -2799,19 +3019,21 @@ const file_runner_proto_rawDesc = "" +
 	"\bBlobSink\x12\x18\n" +
 	"\arequest\x18\x01 \x01(\x04R\arequest\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\b\n" +
-	"\x06Invoke\"<\n" +
+	"\x06Invoke\"V\n" +
 	"\x05Usage\x123\n" +
-	"\x15interval_milliseconds\x18\x01 \x01(\rR\x14intervalMilliseconds\"6\n" +
+	"\x15interval_milliseconds\x18\x01 \x01(\rR\x14intervalMilliseconds\x12\x18\n" +
+	"\ahistory\x18\x02 \x01(\bR\ahistory\"6\n" +
 	"\bResolver\x12\x12\n" +
 	"\x04ipv6\x18\x01 \x01(\bR\x04ipv6\x12\x16\n" +
-	"\x06stream\x18\x02 \x01(\bR\x06stream\"\x96\x01\n" +
+	"\x06stream\x18\x02 \x01(\bR\x06stream\"\xb0\x01\n" +
 	"\x04Logs\x12\x1d\n" +
 	"\n" +
 	"tail_lines\x18\x01 \x01(\rR\ttailLines\x126\n" +
 	"\x17since_unix_milliseconds\x18\x02 \x01(\x04R\x15sinceUnixMilliseconds\x12\x16\n" +
 	"\x06follow\x18\x03 \x01(\bR\x06follow\x12\x1f\n" +
 	"\vprevious_of\x18\x04 \x01(\tR\n" +
-	"previousOf\"\xd0\x01\n" +
+	"previousOf\x12\x18\n" +
+	"\ahistory\x18\x05 \x01(\bR\ahistory\"\xd0\x01\n" +
 	"\x04Exec\x12\x1c\n" +
 	"\targuments\x18\x01 \x03(\tR\targuments\x12\x1a\n" +
 	"\bterminal\x18\x02 \x01(\bR\bterminal\x12\x12\n" +
@@ -2829,7 +3051,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12-\n" +
 	"\x12grace_milliseconds\x18\x02 \x01(\rR\x11graceMilliseconds\x12$\n" +
 	"\rprepared_only\x18\xb4\x01 \x01(\bR\fpreparedOnly\"\x06\n" +
-	"\x04List\"\xdf\x03\n" +
+	"\x04List\"\x9c\x04\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x05hello\x18\x02 \x01(\v2\x12.colloid.ipc.HelloH\x00R\x05hello\x123\n" +
@@ -2840,7 +3062,9 @@ const file_runner_proto_rawDesc = "" +
 	"\fblob_request\x18P \x01(\v2\x18.colloid.ipc.BlobRequestH\x00R\vblobRequest\x124\n" +
 	"\bprepared\x18\xb4\x01 \x01(\v2\x15.colloid.ipc.PreparedH\x00R\bprepared\x12;\n" +
 	"\vimage_query\x18\xdc\x01 \x01(\v2\x17.colloid.ipc.ImageQueryH\x00R\n" +
-	"imageQueryB\x06\n" +
+	"imageQuery\x12;\n" +
+	"\vkept_images\x18\xf0\x01 \x01(\v2\x17.colloid.ipc.KeptImagesH\x00R\n" +
+	"keptImagesB\x06\n" +
 	"\x04body\"I\n" +
 	"\bPrepared\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x14\n" +
@@ -2942,7 +3166,7 @@ func file_runner_proto_rawDescGZIP() []byte {
 }
 
 var file_runner_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_runner_proto_goTypes = []any{
 	(ImageUse)(0),         // 0: colloid.ipc.ImageUse
 	(InstanceState)(0),    // 1: colloid.ipc.InstanceState
@@ -2951,76 +3175,82 @@ var file_runner_proto_goTypes = []any{
 	(*Publish)(nil),       // 4: colloid.ipc.Publish
 	(*Publisher)(nil),     // 5: colloid.ipc.Publisher
 	(*ImageQuery)(nil),    // 6: colloid.ipc.ImageQuery
-	(*ImageUses)(nil),     // 7: colloid.ipc.ImageUses
-	(*Host)(nil),          // 8: colloid.ipc.Host
-	(*NoBlob)(nil),        // 9: colloid.ipc.NoBlob
-	(*Start)(nil),         // 10: colloid.ipc.Start
-	(*File)(nil),          // 11: colloid.ipc.File
-	(*Attach)(nil),        // 12: colloid.ipc.Attach
-	(*Blob)(nil),          // 13: colloid.ipc.Blob
-	(*BlobSink)(nil),      // 14: colloid.ipc.BlobSink
-	(*Invoke)(nil),        // 15: colloid.ipc.Invoke
-	(*Usage)(nil),         // 16: colloid.ipc.Usage
-	(*Resolver)(nil),      // 17: colloid.ipc.Resolver
-	(*Logs)(nil),          // 18: colloid.ipc.Logs
-	(*Exec)(nil),          // 19: colloid.ipc.Exec
-	(*Copy)(nil),          // 20: colloid.ipc.Copy
-	(*Stop)(nil),          // 21: colloid.ipc.Stop
-	(*List)(nil),          // 22: colloid.ipc.List
-	(*Event)(nil),         // 23: colloid.ipc.Event
-	(*Prepared)(nil),      // 24: colloid.ipc.Prepared
-	(*BlobRequest)(nil),   // 25: colloid.ipc.BlobRequest
-	(*Attached)(nil),      // 26: colloid.ipc.Attached
-	(*Hello)(nil),         // 27: colloid.ipc.Hello
-	(*Alarm)(nil),         // 28: colloid.ipc.Alarm
-	(*Network)(nil),       // 29: colloid.ipc.Network
-	(*Range)(nil),         // 30: colloid.ipc.Range
-	(*Instance)(nil),      // 31: colloid.ipc.Instance
-	(*Listing)(nil),       // 32: colloid.ipc.Listing
-	(*StartFragment)(nil), // 33: colloid.ipc.StartFragment
+	(*KeepImages)(nil),    // 7: colloid.ipc.KeepImages
+	(*KeepImage)(nil),     // 8: colloid.ipc.KeepImage
+	(*KeptImages)(nil),    // 9: colloid.ipc.KeptImages
+	(*ImageUses)(nil),     // 10: colloid.ipc.ImageUses
+	(*Host)(nil),          // 11: colloid.ipc.Host
+	(*NoBlob)(nil),        // 12: colloid.ipc.NoBlob
+	(*Start)(nil),         // 13: colloid.ipc.Start
+	(*File)(nil),          // 14: colloid.ipc.File
+	(*Attach)(nil),        // 15: colloid.ipc.Attach
+	(*Blob)(nil),          // 16: colloid.ipc.Blob
+	(*BlobSink)(nil),      // 17: colloid.ipc.BlobSink
+	(*Invoke)(nil),        // 18: colloid.ipc.Invoke
+	(*Usage)(nil),         // 19: colloid.ipc.Usage
+	(*Resolver)(nil),      // 20: colloid.ipc.Resolver
+	(*Logs)(nil),          // 21: colloid.ipc.Logs
+	(*Exec)(nil),          // 22: colloid.ipc.Exec
+	(*Copy)(nil),          // 23: colloid.ipc.Copy
+	(*Stop)(nil),          // 24: colloid.ipc.Stop
+	(*List)(nil),          // 25: colloid.ipc.List
+	(*Event)(nil),         // 26: colloid.ipc.Event
+	(*Prepared)(nil),      // 27: colloid.ipc.Prepared
+	(*BlobRequest)(nil),   // 28: colloid.ipc.BlobRequest
+	(*Attached)(nil),      // 29: colloid.ipc.Attached
+	(*Hello)(nil),         // 30: colloid.ipc.Hello
+	(*Alarm)(nil),         // 31: colloid.ipc.Alarm
+	(*Network)(nil),       // 32: colloid.ipc.Network
+	(*Range)(nil),         // 33: colloid.ipc.Range
+	(*Instance)(nil),      // 34: colloid.ipc.Instance
+	(*Listing)(nil),       // 35: colloid.ipc.Listing
+	(*StartFragment)(nil), // 36: colloid.ipc.StartFragment
 }
 var file_runner_proto_depIdxs = []int32{
-	10, // 0: colloid.ipc.Command.start:type_name -> colloid.ipc.Start
-	21, // 1: colloid.ipc.Command.stop:type_name -> colloid.ipc.Stop
-	22, // 2: colloid.ipc.Command.list:type_name -> colloid.ipc.List
-	12, // 3: colloid.ipc.Command.attach:type_name -> colloid.ipc.Attach
-	33, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
-	9,  // 5: colloid.ipc.Command.no_blob:type_name -> colloid.ipc.NoBlob
-	8,  // 6: colloid.ipc.Command.host:type_name -> colloid.ipc.Host
-	7,  // 7: colloid.ipc.Command.image_uses:type_name -> colloid.ipc.ImageUses
+	13, // 0: colloid.ipc.Command.start:type_name -> colloid.ipc.Start
+	24, // 1: colloid.ipc.Command.stop:type_name -> colloid.ipc.Stop
+	25, // 2: colloid.ipc.Command.list:type_name -> colloid.ipc.List
+	15, // 3: colloid.ipc.Command.attach:type_name -> colloid.ipc.Attach
+	36, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
+	12, // 5: colloid.ipc.Command.no_blob:type_name -> colloid.ipc.NoBlob
+	11, // 6: colloid.ipc.Command.host:type_name -> colloid.ipc.Host
+	10, // 7: colloid.ipc.Command.image_uses:type_name -> colloid.ipc.ImageUses
 	4,  // 8: colloid.ipc.Command.publish:type_name -> colloid.ipc.Publish
-	5,  // 9: colloid.ipc.Publish.workloads:type_name -> colloid.ipc.Publisher
-	0,  // 10: colloid.ipc.ImageUses.uses:type_name -> colloid.ipc.ImageUse
-	2,  // 11: colloid.ipc.Start.id:type_name -> colloid.ipc.InstanceID
-	11, // 12: colloid.ipc.Start.files:type_name -> colloid.ipc.File
-	2,  // 13: colloid.ipc.Attach.id:type_name -> colloid.ipc.InstanceID
-	18, // 14: colloid.ipc.Attach.logs:type_name -> colloid.ipc.Logs
-	19, // 15: colloid.ipc.Attach.exec:type_name -> colloid.ipc.Exec
-	20, // 16: colloid.ipc.Attach.copy:type_name -> colloid.ipc.Copy
-	15, // 17: colloid.ipc.Attach.invoke:type_name -> colloid.ipc.Invoke
-	16, // 18: colloid.ipc.Attach.usage:type_name -> colloid.ipc.Usage
-	17, // 19: colloid.ipc.Attach.resolver:type_name -> colloid.ipc.Resolver
-	13, // 20: colloid.ipc.Attach.blob:type_name -> colloid.ipc.Blob
-	14, // 21: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
-	2,  // 22: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
-	27, // 23: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
-	31, // 24: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
-	32, // 25: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
-	26, // 26: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
-	29, // 27: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
-	25, // 28: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
-	24, // 29: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
-	6,  // 30: colloid.ipc.Event.image_query:type_name -> colloid.ipc.ImageQuery
-	2,  // 31: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
-	28, // 32: colloid.ipc.Hello.alarms:type_name -> colloid.ipc.Alarm
-	30, // 33: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
-	2,  // 34: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
-	1,  // 35: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	7,  // 9: colloid.ipc.Command.keep_images:type_name -> colloid.ipc.KeepImages
+	5,  // 10: colloid.ipc.Publish.workloads:type_name -> colloid.ipc.Publisher
+	8,  // 11: colloid.ipc.KeepImages.images:type_name -> colloid.ipc.KeepImage
+	0,  // 12: colloid.ipc.ImageUses.uses:type_name -> colloid.ipc.ImageUse
+	2,  // 13: colloid.ipc.Start.id:type_name -> colloid.ipc.InstanceID
+	14, // 14: colloid.ipc.Start.files:type_name -> colloid.ipc.File
+	2,  // 15: colloid.ipc.Attach.id:type_name -> colloid.ipc.InstanceID
+	21, // 16: colloid.ipc.Attach.logs:type_name -> colloid.ipc.Logs
+	22, // 17: colloid.ipc.Attach.exec:type_name -> colloid.ipc.Exec
+	23, // 18: colloid.ipc.Attach.copy:type_name -> colloid.ipc.Copy
+	18, // 19: colloid.ipc.Attach.invoke:type_name -> colloid.ipc.Invoke
+	19, // 20: colloid.ipc.Attach.usage:type_name -> colloid.ipc.Usage
+	20, // 21: colloid.ipc.Attach.resolver:type_name -> colloid.ipc.Resolver
+	16, // 22: colloid.ipc.Attach.blob:type_name -> colloid.ipc.Blob
+	17, // 23: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
+	2,  // 24: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
+	30, // 25: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
+	34, // 26: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
+	35, // 27: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
+	29, // 28: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
+	32, // 29: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
+	28, // 30: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
+	27, // 31: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
+	6,  // 32: colloid.ipc.Event.image_query:type_name -> colloid.ipc.ImageQuery
+	9,  // 33: colloid.ipc.Event.kept_images:type_name -> colloid.ipc.KeptImages
+	2,  // 34: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
+	31, // 35: colloid.ipc.Hello.alarms:type_name -> colloid.ipc.Alarm
+	33, // 36: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
+	2,  // 37: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
+	1,  // 38: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_runner_proto_init() }
@@ -3039,8 +3269,9 @@ func file_runner_proto_init() {
 		(*Command_Statement)(nil),
 		(*Command_ImageUses)(nil),
 		(*Command_Publish)(nil),
+		(*Command_KeepImages)(nil),
 	}
-	file_runner_proto_msgTypes[10].OneofWrappers = []any{
+	file_runner_proto_msgTypes[13].OneofWrappers = []any{
 		(*Attach_Logs)(nil),
 		(*Attach_Exec)(nil),
 		(*Attach_Copy)(nil),
@@ -3050,7 +3281,7 @@ func file_runner_proto_init() {
 		(*Attach_Blob)(nil),
 		(*Attach_BlobSink)(nil),
 	}
-	file_runner_proto_msgTypes[21].OneofWrappers = []any{
+	file_runner_proto_msgTypes[24].OneofWrappers = []any{
 		(*Event_Hello)(nil),
 		(*Event_Instance)(nil),
 		(*Event_Listing)(nil),
@@ -3059,6 +3290,7 @@ func file_runner_proto_init() {
 		(*Event_BlobRequest)(nil),
 		(*Event_Prepared)(nil),
 		(*Event_ImageQuery)(nil),
+		(*Event_KeptImages)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3066,7 +3298,7 @@ func file_runner_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_runner_proto_rawDesc), len(file_runner_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   32,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"sync"
 	"time"
 
@@ -173,7 +174,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	kind := t.stream.Kind()
 	if kind == wire.StreamMetrics {
 		return &runnerpb.Attach{What: &runnerpb.Attach_Usage{
-			Usage: &runnerpb.Usage{IntervalMilliseconds: r.IntervalMilliseconds},
+			Usage: &runnerpb.Usage{IntervalMilliseconds: r.IntervalMilliseconds, History: r.History},
 		}}, nil
 	}
 
@@ -191,9 +192,10 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 		return nil, fmt.Errorf("the request is for %.96q but the stream is for %.96q", r.Key, t.stream.Name())
 	}
 
-	if kind == wire.StreamLogs && r.Previous {
-		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{
-			PreviousOf: r.Key, TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds,
+	if kind == wire.StreamLogs && (r.Previous || r.History) {
+		version, _ := strconv.ParseUint(r.Digest, 16, 64) // 0 selects all
+		return &runnerpb.Attach{Id: &runnerpb.InstanceID{Digest: version}, What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{
+			PreviousOf: r.Key, History: r.History, TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds,
 		}}}, nil
 	}
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"time"
@@ -78,7 +79,7 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 		return errBadBlobRequest
 	}
 
-	p := &blobPull{owner: b, number: w.Number}
+	p := &blobPull{owner: b, number: w.Number, image: [32]byte(w.Image)}
 	if len(b.pulls) >= blobPullsMax {
 		p.none(fmt.Sprintf("%d blobs are already being fetched from other cells", blobPullsMax))
 		return nil
@@ -91,11 +92,26 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 
 	p.request = attach.Append(nil, attach.KindRequest, payload)
 	now := b.daemon.reactor.Now()
-	p.image = [32]byte(w.Image)
 	skip := func(id wire.CellID) bool {
 		return slices.Contains(w.Avoid, uint64(id)) || b.silent[id] > now || slices.Contains(p.holders, id)
 	}
-	p.holders = b.holders(p.image, skip, holdersMax)
+
+	// No registry has a pushed image, so a cell with a copy is asked even if it has failed before, though after the others.
+	// That may be this cell, whose runnerd has the copy but has not unpacked it.
+	var lastResort []wire.CellID
+	for _, id := range b.daemon.assembly.Images.Holders(p.image) {
+		switch {
+		case skip(id):
+			lastResort = append(lastResort, id)
+		case id == b.daemon.cell.Self():
+			p.holders = slices.Insert(p.holders, 0, id)
+		default:
+			p.holders = append(p.holders, id)
+		}
+	}
+	rand.Shuffle(len(lastResort), func(i, j int) { lastResort[i], lastResort[j] = lastResort[j], lastResort[i] })
+
+	p.holders = slices.Concat(p.holders, b.holders(p.image, skip, holdersMax), lastResort)
 
 	p.why, p.alone = "no cell is known to have the blob", len(p.holders) == 0
 	// Search further only for the first blob of an image, unless a peer turned out to have that one.
@@ -176,6 +192,7 @@ func (p *blobPull) none(reason string) {
 	// If this is lost, runnerd times out.
 	p.owner.daemon.runner.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
 		Request: p.number, Reason: reason, Alone: p.alone,
+		Pushed: len(p.owner.daemon.assembly.Images.Holders(p.image)) > 0,
 	}}})
 }
 

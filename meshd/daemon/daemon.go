@@ -19,6 +19,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/cpu"
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/debugsock"
 	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
@@ -47,8 +50,7 @@ import (
 	"colloid.net/meshd/volumes/snapshot"
 	"colloid.net/meshd/volumes/synchronous"
 	"colloid.net/meshd/workloads"
-	"golang.org/x/sys/cpu"
-	"golang.org/x/sys/unix"
+	"colloid.net/meshd/workloads/pushed"
 )
 
 // Options configures a Daemon.
@@ -339,6 +341,7 @@ func (d *Daemon) assemble(config cell.Config, loaded storage.Loaded) {
 		Cell:        config,
 		Network:     clusternetwork.Config{Configure: d.bpfd.Configure, Publish: d.runner.Publish, Port: d.reactor.LocalAddress().Port()},
 		VIPs:        vip.Config{Lease: d.gwd.Lease},
+		Images:      pushed.Config{Keep: d.runner.KeepImages},
 		Outbox:      d.outbox.open(d, loaded.Seed),
 		Events:      d.events.open(filepath.Join(d.options.Directory, "events.jsonl")),
 		Orchestrator: workloads.Config{

@@ -116,6 +116,7 @@ func (d *Daemon) bindRunner() {
 	d.runner.Bind(d.assembly.Orchestrator, runnerclient.Observers{
 		BeginListing: d.wasm.BeginListing, Instance: d.wasm.Observe, EndListing: d.wasm.EndListing,
 		BlobRequest: d.blobs.wanted, Network: d.names.network,
+		Hello: d.assembly.Images.HelperHello, KeptImages: d.assembly.Images.HelperKept, ImagesInUse: d.assembly.ImagesInUse,
 		Disconnected: func() {
 			d.blobs.helperGone()
 			d.names.detached()

@@ -77,7 +77,8 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route work
 
 		health := min(c.observe(i.Cell).health, suspected) // a dead cell counts only as suspected
 		e := api.RouteEndpoint{
-			ID: fmt.Sprintf("%s-%d-%x", i.Cell, i.Slot, i.Digest), Cell: i.Cell.String(),
+			// The port keeps an edge's report from before a change of the route from counting afterwards.
+			ID: fmt.Sprintf("%s-%d-%x-%d", i.Cell, i.Slot, i.Digest, route.Port), Cell: i.Cell.String(),
 			State: endpointStates[rankOf(i.State, health)],
 		}
 

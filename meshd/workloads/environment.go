@@ -179,3 +179,18 @@ func (s *secrets) Import(key string, original, plain []byte) []byte {
 	s.bodies.Keep(blobs.ID{Workload: name, Digest: digest}, sealed, func(error) {})
 	return value
 }
+
+// undoneRotations returns the secrets to which an automatic rollback has given their old values.
+func (s *secrets) undoneRotations(view *workloadView) []string {
+	if !view.held || view.spec.EnvironmentDigest == view.wanted.EnvironmentDigest {
+		return nil
+	}
+
+	running, runningErr := s.openEnvironment(view.name, view.spec.EnvironmentDigest)
+	applied, appliedErr := s.openEnvironment(view.name, view.wanted.EnvironmentDigest)
+	if runningErr != nil || appliedErr != nil {
+		return nil
+	}
+
+	return running.KeepSecrets(applied)
+}

@@ -75,3 +75,23 @@ func (h *history) undoTarget(view *workloadView) (target *workload.Spec) {
 
 	return target
 }
+
+// Projects returns the projects that have a workload. A workload outside a project is a project of one. It returns nil
+// while that is unknown, because a spec cannot be read or has lost its signature.
+func Projects(o *Orchestrator) map[string]bool {
+	for key, view := range o.views.all {
+		if view.invalid != "" || o.views.unsigned(key) {
+			return nil
+		}
+	}
+
+	projects := map[string]bool{}
+	for _, view := range o.views.workloads {
+		projects[view.name] = true
+		if view.spec != nil {
+			projects[view.spec.Project] = true
+		}
+	}
+
+	return projects
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -123,6 +124,10 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 
 	r.describeRollout(&status, view)
 	r.factsOf(view).Summarize(&status)
+	if rotated := r.secrets.undoneRotations(view); len(rotated) > 0 {
+		status.Reason += "; the rollback has brought back the old value of the secret " + strings.Join(rotated, ", ")
+	}
+
 	return status
 }
 

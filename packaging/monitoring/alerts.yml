@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The update of {{ $labels.workload }} failed."
-          description: "Start with `colloid rollout status {{ $labels.workload }}`."
+          description: "Start with `colloid releases status {{ $labels.workload }}`."
 
       - alert: ColloidVolumeUnavailable
         expr: max by (job, volume) (colloid_volume_state{state=~"unavailable|conflict"})

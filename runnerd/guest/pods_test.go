@@ -140,6 +140,7 @@ func (p *pods) load(base string) {
 	}
 
 	_, digest, _ := strings.Cut(strings.TrimSpace(string(output)), boxName+"@sha256:")
+	digest, _, _ = strings.Cut(digest, "\n") // without meshd, a warning follows
 	bytes, err := hex.DecodeString(digest)
 	if err != nil || len(bytes) != len(p.digest) {
 		p.t.Fatalf("colloid image load reports %q", output)

@@ -146,8 +146,10 @@ func Open(options Options) (*Client, error) {
 		return nil, fmt.Errorf("image directory: %w", err)
 	}
 
-	if err := os.MkdirAll(filepath.Join(options.Directory, modulesName), 0o700); err != nil {
-		return nil, fmt.Errorf("image directory: %w", err)
+	for _, name := range []string{modulesName, pushedName} {
+		if err := os.MkdirAll(filepath.Join(options.Directory, name), 0o700); err != nil {
+			return nil, fmt.Errorf("image directory: %w", err)
+		}
 	}
 
 	c := &Client{

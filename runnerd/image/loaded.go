@@ -62,6 +62,24 @@ func (c *Client) fetchLoaded(ctx context.Context, digest Digest) error {
 }
 
 func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Digest) error {
+	stage, err := os.CreateTemp(filepath.Join(c.options.Directory, modulesName), "new-")
+	if err != nil {
+		socket.Close()
+		return err
+	}
+	defer os.Remove(stage.Name())
+	defer stage.Close()
+
+	if err := c.receive(ctx, socket, stage, executableSizeMax); err != nil {
+		return err
+	}
+
+	_, err = c.keepLoaded(stage, digest)
+	return err
+}
+
+// receive copies at most limit bytes from another cell to a file, and closes the socket.
+func (c *Client) receive(ctx context.Context, socket, to *os.File, limit int64) error {
 	conn, err := net.FileConn(socket)
 	socket.Close()
 	if err != nil {
@@ -70,25 +88,17 @@ func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Dige
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
-	stage, err := os.CreateTemp(filepath.Join(c.options.Directory, modulesName), "new-")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(stage.Name())
-	defer stage.Close()
-
-	for size := 0; size <= executableSizeMax && err == nil; size += peerChunk {
+	for ; limit > 0 && err == nil; limit -= peerChunk {
 		_ = conn.SetReadDeadline(time.Now().Add(peerChunkTimeout))
 		err = store.CheckSpace(c.options.Directory, c.floor, peerChunk)
 		if err == nil {
-			_, err = io.CopyN(stage, conn, peerChunk)
+			_, err = io.CopyN(to, conn, min(limit, peerChunk))
 		}
 	}
 
-	if err == nil || err == io.EOF {
-		_, err = c.keepLoaded(stage, digest)
+	if err == io.EOF {
+		return nil
 	}
-
 	return err
 }
 
@@ -109,25 +119,19 @@ func kindOf(file *os.File) string {
 
 // sharedPaths lists the files that may be sent to another cell as the blob with this digest.
 func (c *Client) sharedPaths(digest Digest, sharing Sharing) []string {
-	paths := []string{
-		c.keptPath(digest, false), filepath.Join(c.options.Directory, store.KeptName, store.KeptLoaded+digest.Hex()),
+	paths := []string{c.pushedPath(digest), c.keptPath(digest, false)}
+	if loaded := c.loadedPath(digest); loaded != "" {
+		paths = append(paths, loaded)
 	}
 	if sharing == policy.ShareAll {
 		paths = append(paths, c.keptPath(digest, true))
-	}
-	if info, err := os.Lstat(c.modulePath(digest)); err == nil && info.Mode() == loadedMode {
-		paths = append(paths, c.modulePath(digest))
 	}
 
 	return paths
 }
 
-// HasLoadedBlob reports whether a loaded image has the blob with a digest of the form sha256:HEX.
+// HasLoadedBlob reports whether a blob or module with a digest of the form sha256:HEX was loaded on this host.
 func (c *Client) HasLoadedBlob(text string) bool {
 	digest, err := manifest.ParseHex(strings.TrimPrefix(text, "sha256:"))
-	if err != nil {
-		return false
-	}
-	_, err = os.Lstat(filepath.Join(c.options.Directory, store.KeptName, store.KeptLoaded+digest.Hex()))
-	return err == nil
+	return err == nil && c.loadedPath(digest) != ""
 }

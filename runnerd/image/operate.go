@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"time"
 
 	"colloid.net/runnerd/image/registry"
 	"colloid.net/runnerd/image/store"
@@ -17,7 +16,6 @@ type Resolved struct {
 	Architectures []string // supported architectures
 	Volumes       []string // paths of VOLUME instructions
 	Loaded        bool     // it is an image that an operator loaded here
-	LoadedAt      time.Time
 }
 
 // localHost is the registry name of images that an operator loads on each machine.
@@ -77,7 +75,6 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 		for _, known := range image.References {
 			if name, _, _, err := registry.Normalize(known); err == nil && name == r.Reference && image.Loaded {
 				r.Digest, r.Architectures, r.Loaded = image.Digest, []string{image.Architecture}, true
-				r.LoadedAt = image.LoadedAt
 				if _, config, err := c.find(ctx, image.Digest); err == nil {
 					r.Volumes = config.Volumes
 				}

@@ -25,7 +25,8 @@ const (
 	keptMax = 4 << 30
 	// unpackedEstimate is the disk space needed to unpack a blob, as a multiple of its size.
 	unpackedEstimate = 4
-	// A peer that sent corrupt data or stalled is skipped for avoidFor. At most avoidMax such peers are tracked.
+	// A peer that sent corrupt data or stalled is skipped for avoidFor, unless no other has a pushed image. At most
+	// avoidMax such peers are tracked.
 	avoidFor = 10 * time.Minute
 	avoidMax = 64
 )
@@ -42,6 +43,9 @@ type Peers interface {
 
 // ErrAlone means that no cell is known to have an image.
 var ErrAlone = errors.New("no cell is known to have the blob")
+
+// ErrUnanswered means that live cells have a pushed image, but none of them has supplied the blob.
+var ErrUnanswered = errors.New("no cell that has the pushed image has supplied it")
 
 // ErrUnshared means that a blob is missing or that policy forbids sharing it.
 var ErrUnshared = errors.New("this cell does not have the blob, or does not share it")
@@ -65,7 +69,7 @@ func (b *imageBlobs) peer(ctx context.Context, digest Digest, _, offset int64) (
 
 	file, cell, err := c.options.Peers.Blob(ctx, b.image, digest, max(offset, 0), c.avoided())
 	if err != nil {
-		return nil, registry.Grant{Alone: errors.Is(err, ErrAlone)}
+		return nil, registry.Grant{Alone: errors.Is(err, ErrAlone), Pushed: errors.Is(err, ErrUnanswered)}
 	}
 
 	b.asked = cell

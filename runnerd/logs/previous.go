@@ -6,6 +6,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
@@ -13,57 +16,113 @@ import (
 )
 
 const (
+	// RetentionDefault is how long the log of a removed instance is kept.
+	RetentionDefault = 7 * 24 * time.Hour
+
+	// previousName has a directory for each workload key. That has one for each removed instance, which is named by the
+	// time of the removal in Unix nanoseconds, a hyphen and the instance's digest.
 	previousName = "previous-logs"
-	previousMax  = 32 // workloads
-	// olderUnneeded is the size of the current log file above which the rotated one is not retained.
-	olderUnneeded = 1 << 20
+	// workloadBytesMax limits the retained logs of one workload. Each counts as at least logBytesMin.
+	workloadBytesMax = 256 << 20
+	logBytesMin      = 16 << 10
+	// spared is how many workloads keep their last log on a tight disk, because it may explain a failed update.
+	spared = 32
 )
 
-// Previous returns the directory with the log that Retain last kept for a workload.
-func Previous(state, key string) (string, error) {
+var logFiles = []string{shim.FileLog, shim.FileTimes, shim.FileLogOld, shim.FileTimesOld}
+
+// Previous returns the directories with the retained logs of a workload, oldest first. There is at least one.
+// A version other than 0 selects the instances with that digest.
+func Previous(state, key string, version uint64) (directories []string, err error) {
 	if _, _, ok := workload.SplitKey(key); !ok {
-		return "", fmt.Errorf("invalid workload key %.100q", key)
+		return nil, fmt.Errorf("invalid workload key %.100q", key)
 	}
-	directory := filepath.Join(state, previousName, key)
-	if _, err := os.Stat(directory); err != nil {
-		return "", errors.New(attach.NoPreviousLog)
+
+	root := filepath.Join(state, previousName, key)
+	entries, _ := os.ReadDir(root)
+	for _, entry := range entries {
+		if version == 0 || strings.HasSuffix(entry.Name(), fmt.Sprintf("-%016x", version)) {
+			directories = append(directories, filepath.Join(root, entry.Name()))
+		}
 	}
-	return directory, nil
+	if len(directories) == 0 {
+		return nil, errors.New(attach.NoPreviousLog)
+	}
+
+	return directories, nil
 }
 
-// Retain keeps the log of an instance whose directory is about to be removed. It replaces the workload's earlier
-// retained log and evicts the oldest ones beyond 32. It is best effort and ignores empty logs.
-func Retain(state, key, instance string) {
+// Retain keeps the log of an instance whose directory is about to be removed. It is best effort and ignores empty logs.
+func Retain(state, key string, version uint64, instance string) {
 	info, err := os.Lstat(filepath.Join(instance, shim.FileLog))
 	if _, _, ok := workload.SplitKey(key); !ok || err != nil || info.Size() == 0 {
 		return
 	}
 
-	root := filepath.Join(state, previousName)
-	directory := filepath.Join(root, key)
-	if os.RemoveAll(directory) != nil || os.MkdirAll(directory, 0o700) != nil {
+	directory := filepath.Join(state, previousName, key, fmt.Sprintf("%020d-%016x", time.Now().UnixNano(), version))
+	if os.MkdirAll(directory, 0o700) != nil {
 		return
 	}
 
-	names := []string{shim.FileLog, shim.FileTimes}
-	if info.Size() < olderUnneeded {
-		names = append(names, shim.FileLogOld, shim.FileTimesOld)
-	}
-
-	for _, name := range names {
+	for _, name := range logFiles {
 		_ = os.Link(filepath.Join(instance, name), filepath.Join(directory, name))
 	}
+}
 
-	entries, _ := os.ReadDir(root)
-	var kept []os.FileInfo
-	for _, entry := range entries {
-		if info, err := entry.Info(); err == nil {
-			kept = append(kept, info)
+// Prune removes the logs that were retained before a time, and the oldest of a workload that has too many. While
+// isTight returns true, it goes on to remove the oldest of all.
+func Prune(state string, before time.Time, isTight func() bool) {
+	var earlier, last []string
+	root := filepath.Join(state, previousName)
+	workloads, _ := os.ReadDir(root)
+	for _, w := range workloads {
+		directories, _ := Previous(state, w.Name(), 0)
+		kept := pruneWorkload(directories, before)
+		if len(kept) == 0 {
+			_ = os.Remove(filepath.Join(root, w.Name()))
+			continue
+		}
+
+		last = append(last, kept[0])
+		earlier = append(earlier, kept[1:]...)
+	}
+
+	oldestFirst := func(a, b string) int { return strings.Compare(filepath.Base(a), filepath.Base(b)) }
+	slices.SortFunc(last, oldestFirst)
+	earlier = append(earlier, last[:max(0, len(last)-spared)]...)
+	slices.SortFunc(earlier, oldestFirst)
+
+	for _, directory := range earlier {
+		if !isTight() {
+			return
+		}
+		_ = os.RemoveAll(directory)
+	}
+}
+
+// pruneWorkload applies the limits of age and size to a result of Previous. It returns the rest, newest first.
+func pruneWorkload(directories []string, before time.Time) (kept []string) {
+	var total int64
+	for _, directory := range slices.Backward(directories) {
+		total += max(sizeOf(directory), logBytesMin)
+		digits, _, _ := strings.Cut(filepath.Base(directory), "-")
+		retained, _ := strconv.ParseInt(digits, 10, 64)
+		if total > workloadBytesMax || retained < before.UnixNano() {
+			_ = os.RemoveAll(directory)
+		} else {
+			kept = append(kept, directory)
 		}
 	}
 
-	slices.SortFunc(kept, func(a, b os.FileInfo) int { return b.ModTime().Compare(a.ModTime()) })
-	for _, old := range kept[min(len(kept), previousMax):] {
-		_ = os.RemoveAll(filepath.Join(root, old.Name()))
+	return kept
+}
+
+func sizeOf(directory string) (size int64) {
+	for _, name := range logFiles {
+		if info, err := os.Lstat(filepath.Join(directory, name)); err == nil {
+			size += info.Size()
+		}
 	}
+
+	return size
 }

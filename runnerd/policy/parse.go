@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/workload/syntax"
@@ -98,6 +99,7 @@ func (p *parser) keywords() *keyword.Table {
 		policy.LogRate = int(p.number(s, "bytes per second as in 256kb", 0, 1<<30, units{"": 1, "kb": 1 << 10, "mb": 1 << 20}))
 	})
 	t.Flag("log_journal", &policy.Journal)
+	t.Duration("log_retention", &policy.LogRetention, time.Minute, 365*24*time.Hour)
 
 	return t
 }

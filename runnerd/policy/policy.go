@@ -5,6 +5,8 @@
 package policy
 
 import (
+	"time"
+
 	"colloid.net/internal/workload"
 )
 
@@ -22,6 +24,9 @@ const (
 
 // Policy is a parsed host policy.
 type Policy struct {
+	// LogRetention is how long the log of a removed instance is kept; 0 selects the default.
+	LogRetention time.Duration
+
 	Instances     int    // instances at a time
 	CPUMillicores uint32 // cap on the sum of requests, 0 = the host's
 	MemoryMiB     uint32 // cap on all instances together, 0 = see MemoryCapacity

@@ -34,6 +34,10 @@ var unfuzzed = map[string]string{
 	"internal/debugsock Call":  "passes its input to encoding/json",
 	"internal/debugsock serve": "passes root's input to encoding/json",
 
+	"cli/client PushedImages.Find": "passes its input to encoding/json",
+	"cli/workloads LoadImage":      "copies bytes unparsed",
+	"cli/workloads readHistory":    "passes its input to encoding/json",
+
 	"cli/compose noFiles.Load": "refuses every path",
 
 	"addons/controld Member.query":                 "passes its input to encoding/json",

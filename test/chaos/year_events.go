@@ -134,7 +134,7 @@ func (y *year) badRelease() {
 func (y *year) rollback() {
 	previous := y.deployed
 	y.goodRelease()
-	y.must(y.changeVersion(previous, "colloid rollout undo shop-web && colloid rollout status shop-web --wait"))
+	y.must(y.changeVersion(previous, "colloid rollback shop --yes --wait"))
 }
 
 func (y *year) rotateSecret() {
@@ -277,9 +277,6 @@ func (y *year) reinstall(h *cluster.Host) {
 
 // loseAllHosts follows the guide to backups. Only the writes since the last backup began may be lost.
 func (y *year) loseAllHosts() {
-	// A backup has no images, so the laptop's must be those that serve. After a rollback, they are not.
-	y.must(y.deployVersion(y.deployed))
-
 	began := time.Now()
 	y.operate("colloid backup now")
 	y.powerOffAll()
@@ -294,10 +291,6 @@ func (y *year) loseAllHosts() {
 
 	y.operate("colloid context rm default")
 	y.createCluster()
-	for _, service := range []string{"web", "worker", "migrate"} {
-		y.operate("colloid image push localhost/shop-" + service)
-	}
-
 	y.operate("colloid backup restore --all")
 	y.trustCluster()
 	y.judge.Check(judge.Effective, y.poll(func() error {

@@ -15,9 +15,10 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/ipc/api"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/api"
 )
 
 // Cell is one machine of the cluster.
@@ -322,7 +323,8 @@ func (c *Cell) CLI(ctx context.Context, arguments ...string) *exec.Cmd {
 	command := exec.CommandContext(ctx, c.cluster.Program("colloid"),
 		append([]string{"--socket", c.Socket()}, arguments...)...)
 	key := "COLLOID_OPERATOR_KEY=" + filepath.Join(c.cluster.Directory, "operator.key")
-	command.Env = slices.Concat([]string{key}, os.Environ(), c.ClientEnvironment)
+	settings := "XDG_CONFIG_HOME=" + filepath.Join(c.cluster.Directory, "config")
+	command.Env = slices.Concat([]string{key}, os.Environ(), []string{settings}, c.ClientEnvironment)
 	return command
 }
 

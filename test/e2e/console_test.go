@@ -176,10 +176,7 @@ func (c consoleFixture) workloadActions() {
 	c.tab.confirm("")
 	c.awaitWorkload(c.local, "spread.hello", func(w api.WorkloadStatus) bool { return w.Digest != first })
 	c.tab.capture("rollout")
-	c.tab.visit("workloads/hello/versions", first[:8])
-	c.tab.click("td [data-action=rollback]")
-	c.tab.confirm("")
-	c.awaitWorkload(c.local, "spread.hello", func(w api.WorkloadStatus) bool { return w.Digest == first })
+
 	c.tab.command("scale hello")
 	c.tab.confirm("2")
 	c.awaitWorkload(c.local, "spread.hello", func(w api.WorkloadStatus) bool { return w.Replicas == 2 })

@@ -6,8 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/internal/testenv"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // A copy into a full or read-only container fails with the path and cause, and preserves existing files.
@@ -37,7 +38,7 @@ func TestCopyIntoContainersThatAreFull(t *testing.T) {
 
 	c.specialTargets(small, sum)
 	c.run(from, 0, "apply", "-f", c.webFile(c.in("web:1"), 1, "read_only true"))
-	c.run(from, 0, "rollout", "status", "web", "--wait", "--timeout", "110s")
+	c.run(from, 0, "releases", "status", "web", "--wait", "--timeout", "110s")
 	c.fails(from, 1, "web/0: create www/file: read-only file system", "cp", small, "web/0:/www/file")
 }
 

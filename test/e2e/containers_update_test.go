@@ -178,7 +178,7 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 	}
 
 	c.waitLong("the version to be good", func(ctx context.Context) error {
-		result, err := first.Run(ctx, "rollout", "status", "web")
+		result, err := first.Run(ctx, "releases", "status", "web")
 		if err == nil && result.Exit != 0 {
 			err = fmt.Errorf("exit %d: %s", result.Exit, result.Output)
 		}
@@ -227,13 +227,13 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 	}
 
 	t.Log(c.run(first, 3, "status"))
-	result, err := first.Run(t.Context(), "rollout", "status", "web")
+	result, err := first.Run(t.Context(), "releases", "status", "web")
 	if err != nil || result.Exit != 3 {
-		t.Errorf("rollout status: exit %d, %v: %s", result.Exit, err, result.Output)
+		t.Errorf("releases status: exit %d, %v: %s", result.Exit, err, result.Output)
 	}
 
 	t.Log(result.Output)
-	c.run(first, 0, "rollout", "undo", "web")
+	c.run(first, 0, "rollback", "web", "--yes")
 	c.waitLong("the alarm to clear", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "status")
 		if err == nil && result.Exit != 0 {

@@ -92,10 +92,10 @@ func (f controlFixture) write() {
 		}
 	}
 
-	versions := strings.Split(strings.TrimSpace(f.run(f.Cells[0], 0, "rollout", "history", "idle")), "\n")
-	f.ok("rollout", "undo", "idle", "--to", strings.Fields(versions[len(versions)-1])[0])
+	f.applyText("spread idle { process %s; replicas 0; env RELEASE second }", f.Program("hello"))
+	f.ok("rollback", "idle", "1", "--yes")
 	f.ok("delete", "idle")
-	if won == 0 || f.stateIndex() != before+won+3 {
+	if won == 0 || f.stateIndex() != before+won+4 {
 		f.t.Fatalf("%d concurrent edits succeeded, and the index moved from %d to %d", won, before, f.stateIndex())
 	}
 }

@@ -224,10 +224,10 @@ func (d *deploying) words(cell *cluster.Cell, command ...string) int64 {
 }
 
 // diskUse returns the bytes in a cell's directory. It leaves out the containers' roots, which show the images again, and
-// the audit journals, which are rotated only at a size that a test does not reach.
+// the audit journals and usage samples, which are limited only at a size or an age that a test does not reach.
 func diskUse(directory string) (bytes int64) {
 	_ = filepath.WalkDir(directory, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.Name() == "rootfs" {
+		if err == nil && (entry.Name() == "rootfs" || entry.Name() == "usage") {
 			return filepath.SkipDir
 		}
 		var stat unix.Stat_t

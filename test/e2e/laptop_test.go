@@ -14,12 +14,13 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/internal/testenv"
-	"colloid.net/runnerd/image/imagetest"
-	"colloid.net/test/cluster"
 	"github.com/google/go-containerregistry/pkg/name"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/runnerd/image/imagetest"
+	"colloid.net/test/cluster"
 )
 
 // remoteFixture is a running cluster with an operator who has only SSH access to it.
@@ -108,7 +109,7 @@ func (f remoteFixture) transferData() {
 func (f remoteFixture) console() {
 	console, url := f.background("exec colloid console --listen 127.0.0.1:0")
 	base, token, _ := strings.Cut(url, "/#token=")
-	request, err := http.NewRequest(http.MethodGet, base+"/api/workloads/stateful.shop-db/versions", nil)
+	request, err := http.NewRequest(http.MethodGet, base+"/api/workloads/stateful.shop-db/releases", nil)
 	f.check(err)
 	request.Header.Set("Authorization", "Bearer "+token)
 	response, err := f.cluster.HTTP(waitTimeout).Do(request)
@@ -225,6 +226,12 @@ func TestRemoteSigning(t *testing.T) {
 	l.environment = []string{"COLLOID_OPERATOR_KEY=" + filepath.Join(f.Directory, "operator.key")}
 	l.shell("colloid context set prod host1; colloid apply -f " + f.config(1, ""))
 	l.shell("colloid stop hello; colloid start hello; colloid restart hello", "restarting")
+
+	// Only the release itself has the signature of a revision as old as the first.
+	for _, line := range []string{"env V 2", "env V 3"} {
+		l.shell("colloid apply --wait -f " + f.config(1, line+"; update min_ready=1s"))
+	}
+	l.shell("colloid rollback hello 1 --yes", "- env V 3", "hello updated")
 
 	other := l.shell("COLLOID_OPERATOR_KEY=other.key colloid trust operator keygen 2>/dev/null")
 	l.shell(fmt.Sprintf("sed -i s/%s/%s/ .config/colloid/contexts.json", strings.TrimSpace(root), strings.Fields(other)[2]))

@@ -99,7 +99,7 @@ func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 }
 
 // With a host port, each cell stops the old instance before starting the new one. A client that follows the ready list
-// sees no failures, during the update or `rollout undo`.
+// sees no failures, during the update or `rollback`.
 // Covers: F75.
 func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	testenv.Full(t)
@@ -108,11 +108,11 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(3, shortProbation))
 	before := f.answers(first, 3)
-	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
+	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "50s")
 	digest := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
 	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2; "+shortProbation))
-	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
+	f.run(f.Cells[2], 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 
 	after := f.answers(first, 3)
@@ -125,13 +125,13 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	}
 
 	load = f.strictLoad(f.Cells[2])
-	f.run(f.Cells[1], 0, "rollout", "undo", "hello")
-	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
+	f.run(f.Cells[1], 0, "rollback", "hello", "--yes")
+	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 	if now := f.workload(first).Digest; now != digest {
 		t.Errorf("version %s after undo, want %s", now, digest)
 	}
-	if out := f.run(first, 0, "rollout", "history", "hello"); strings.Count(out, "\n") != 2 || strings.Count(out, "good") != 2 {
+	if out := f.run(first, 0, "releases", "hello"); strings.Count(out, "\n") != 4 || strings.Count(out, "good") != 3 {
 		t.Errorf("history: %q", out)
 	}
 }
@@ -148,7 +148,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	load := f.strictLoad(f.Cells[1])
 	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n %s\n}\n", f.Program("misbehave"), f.port, shortProbation)
 	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: a connection to the first port
-	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
+	f.run(f.Cells[2], 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 
 	for _, answer := range f.answers(first, 3) {
@@ -160,7 +160,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	// Both commands report the failing health check on every cell.
 	f.run(first, 0, "apply", "-f", f.file(strings.Replace(slow, "replicas 3", "replicas 3\n health tcp 9", 1)))
 	for _, cell := range f.Cells {
-		for _, command := range [][]string{{"explain", "hello"}, {"status"}, {"rollout", "status", "hello"}} {
+		for _, command := range [][]string{{"explain", "hello"}, {"status"}, {"releases", "status", "hello"}} {
 			f.wait("the reason on "+cell.Name, func(ctx context.Context) error {
 				result, err := cell.Run(ctx, command...)
 				if err == nil && !strings.Contains(result.Output, "tcp 9: connection refused") {
@@ -181,7 +181,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(3, "update rollback=true min_ready=1s"))
 	f.answers(first, 3)
-	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
+	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "50s")
 	good := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
 	bad := f.file(fmt.Sprintf("spread hello {\n process %s\n args crash\n replicas 3\n port %d\n update rollback=true\n}\n",
@@ -196,7 +196,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 		return err
 	})
 
-	f.run(f.Cells[1], 3, "rollout", "status", "hello", "--wait", "--timeout", "55s")
+	f.run(f.Cells[1], 3, "releases", "status", "hello", "--wait", "--timeout", "55s")
 	f.answers(first, 3)
 	f.noneFailed(load)
 	for _, cell := range f.Cells {
@@ -218,15 +218,15 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	}
 
 	// Undo restores the good version. A second undo does not return to the failed one.
-	f.run(f.Cells[2], 0, "rollout", "undo", "hello")
-	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
-	result, err := first.Run(t.Context(), "rollout", "undo", "hello")
-	if err != nil || result.Exit != 1 || !strings.Contains(result.Errors, "no other version that is known to be good") {
+	f.run(f.Cells[2], 0, "rollback", "hello", "--yes")
+	f.run(f.Cells[2], 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
+	result, err := first.Run(t.Context(), "rollback", "hello", "--yes")
+	if err != nil || result.Exit != 1 || !strings.Contains(result.Errors, "no other release that is known to be good") {
 		t.Errorf("%+v, %v", result, err)
 	}
 
-	history := strings.Split(f.run(first, 0, "rollout", "history", "hello"), "\n")
-	if len(history) != 3 || !strings.HasPrefix(history[0], good+"  current, good") || !strings.Contains(history[1], "  failed  ") {
+	history := strings.Split(f.run(first, 0, "releases", "hello"), "\n")
+	if len(history) != 5 || !strings.Contains(history[1], "current, good") || !strings.Contains(history[2], "  failed  ") {
 		t.Errorf("history: %q", history)
 	}
 }
@@ -324,7 +324,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 		}
 	}
 
-	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
+	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "50s")
 	f.run(f.Cells[2], 0, "diff", "-f", secret(one, content))
 	text += f.run(f.Cells[1], 0, "apply", "-f", secret(one, content))
 	if !strings.Contains(text, "hello unchanged") {
@@ -333,7 +333,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 
 	load := f.strictLoad(f.Cells[2])
 	text += f.run(f.Cells[1], 0, "apply", "-f", secret(two, content))
-	text += f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
+	text += f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 
 	for _, got := range f.answers(first, 3) {

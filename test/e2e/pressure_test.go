@@ -216,7 +216,7 @@ func TestUnusedImagesMakeRoomForReleases(t *testing.T) {
 	}
 
 	requests := len(n.registry.Requests())
-	n.run(n.Cells[0], 0, "rollout", "undo", "web")
+	n.run(n.Cells[0], 0, "rollback", "web", "--yes")
 	n.await(n.Cells[0], "the rollback", func(s *api.Status) bool {
 		w, _ := workloadOf(s, "spread.web")
 		return w.Ready == 1

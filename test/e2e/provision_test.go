@@ -110,7 +110,7 @@ services:
 		p.t.Error("that is more than 2 MB")
 	}
 
-	p.shell("colloid apply -f compose.yaml --wait", "site-web updated")
+	p.shell("colloid apply -f compose.yaml --pull --wait", "site-web updated")
 	p.awaitPage(0, "hello")
 }
 

@@ -76,7 +76,7 @@ func TestReadmeExampleWorks(t *testing.T) {
 
 	runSession(n.fixture, session, func() {
 		n.answersOf(web, 2)
-		n.run(n.Cells[0], 0, "rollout", "status", "db", "--wait")
+		n.run(n.Cells[0], 0, "releases", "status", "db", "--wait")
 		n.run(n.Cells[0], 0, "volume", "snapshot", "db")
 	})
 }

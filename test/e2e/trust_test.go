@@ -71,7 +71,7 @@ func TestSignedOperation(t *testing.T) {
 		f.must(os.WriteFile(f.path("secret"), []byte(secret), 0o600))
 		f.applyText("spread hello { process %s; port %d; replicas 2; secret A from file %s; update min_ready=1s }",
 			f.Program("hello"), f.port, f.path("secret"))
-		f.ok("rollout", "status", "hello", "--wait")
+		f.ok("releases", "status", "hello", "--wait")
 	}
 
 	apply("one")
@@ -105,8 +105,8 @@ func TestSignedOperation(t *testing.T) {
 	f.as("admin")
 	f.ok("trust", "remove", "ci", root)
 	f.fails(first, 1, "outdated", "trust", "import", f.path("roster"))
-	f.ok("rollout", "undo", "hello")
-	f.ok("rollout", "status", "hello", "--wait")
+	f.ok("rollback", "hello", "--yes")
+	f.ok("releases", "status", "hello", "--wait")
 	f.as("ci")
 	f.fails(first, 1, "not in the roster", "delete", "hello")
 	f.as("admin")

@@ -248,9 +248,6 @@ func TestEverydayCommandsKeepDataSafe(t *testing.T) {
 	}
 	cell := f.Cells[0]
 	f.run(cell, 0, "apply", "--wait", "-f", spec("volume old /old"))
-	status, err := cell.Status(t.Context())
-	f.must(err)
-	before := fmt.Sprintf("%.8s", status.Workloads[0].Digest)
 	file := spec("volume old /old; volume data /data")
 	f.run(cell, 0, "apply", "--wait", "-f", file)
 
@@ -260,7 +257,7 @@ func TestEverydayCommandsKeepDataSafe(t *testing.T) {
 	}
 
 	f.fails(cell, 125, "a second copy", "run", "-f", file, "db")
-	f.fails(cell, 1, "would no longer be mounted", "rollout", "undo", "db", "--to", before)
+	f.fails(cell, 2, "would no longer be mounted", "rollback", "db", "--yes")
 
 	// Owners survive a round trip through the operator's machine, and nothing is dropped without an error.
 	local := t.TempDir()
@@ -381,7 +378,7 @@ func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
 
 	sql := func(script string) string {
 		t.Helper()
-		f.run(f.Cells[0], 0, "rollout", "status", "db", "--wait")
+		f.run(f.Cells[0], 0, "releases", "status", "db", "--wait")
 		output, diagnostics, exit := f.stream(strings.NewReader(script), "run", "-f", file, "db", "mariadb", "-N")
 		if exit != 0 {
 			t.Fatalf("exit status %d: %s", exit, diagnostics)

@@ -2,6 +2,7 @@ package feed
 
 import (
 	"context"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -34,7 +35,8 @@ type Point struct {
 	Memory     *float64 `json:"memory_bytes"`
 }
 
-// Sampler receives resource usage from each cell's runnerd, and keeps 15 minutes of totals.
+// Sampler receives resource usage from each cell's runnerd, and keeps 15 minutes of totals. For the day before
+// those, it has each cell's usage by minute.
 type Sampler struct {
 	options Options
 	latest  func() Snapshot
@@ -43,6 +45,7 @@ type Sampler struct {
 	streams map[uint32]*usageStream // by handle
 	handle  uint32                  // the last one used
 	history map[string][]Point      // by workload key or cell ID
+	days    map[string]day          // by cell ID
 }
 
 type usageStream struct {
@@ -52,10 +55,12 @@ type usageStream struct {
 	received  time.Time // time of the last sample, or of opening the stream
 	sampled   int64     // Unix milliseconds on the remote clock
 	instances []Usage
+	isPast    bool // the last sample was a stored one
+	day       day  // nil if no history is kept
 }
 
 func newSampler(options Options, latest func() Snapshot) *Sampler {
-	return &Sampler{options: options, latest: latest, streams: map[uint32]*usageStream{}}
+	return &Sampler{options: options, latest: latest, streams: map[uint32]*usageStream{}, days: map[string]day{}}
 }
 
 // Current returns the usage of the instances that were measured recently, in no particular order.
@@ -71,7 +76,7 @@ func (s *Sampler) Current() (all []Usage) {
 	defer s.mutex.Unlock()
 
 	for _, stream := range s.streams {
-		if responding[stream.cell] && time.Since(stream.received) < sampleLifetime {
+		if responding[stream.cell] && !stream.isPast && time.Since(stream.received) < sampleLifetime {
 			all = append(all, stream.instances...)
 		}
 	}
@@ -83,7 +88,18 @@ func (s *Sampler) Current() (all []Usage) {
 func (s *Sampler) History(subject string) []Point {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	return slices.Clone(s.history[subject])
+
+	// The first points may precede the first samples.
+	recent := s.history[subject]
+	first := slices.IndexFunc(recent, func(p Point) bool { return p.Millicores != nil })
+	if first < 0 {
+		if earlier := s.totalsBefore(subject, math.MaxInt64); len(earlier) > 0 {
+			return earlier
+		}
+		return slices.Clone(recent)
+	}
+
+	return append(s.totalsBefore(subject, recent[first].Time), recent[first:]...)
 }
 
 func (s *Sampler) run(ctx context.Context) {
@@ -139,7 +155,7 @@ func (s *Sampler) subscribe(connection *api.StreamConnection) {
 		_ = connection.Cancel(handle)
 	}
 
-	request, _ := (&attach.Request{IntervalMilliseconds: uint32(sampleInterval.Milliseconds())}).Encode()
+	request, _ := (&attach.Request{IntervalMilliseconds: uint32(sampleInterval.Milliseconds()), History: !s.options.LocalUsage}).Encode()
 	for _, open := range added {
 		_ = connection.Open(open)
 		_ = connection.Write(open.Handle, attach.Append(nil, attach.KindRequest, request))
@@ -162,10 +178,11 @@ func (s *Sampler) plan(status *api.Status) (expired []uint32, added []api.Stream
 
 	for _, c := range status.Cells {
 		id, err := strconv.ParseUint(c.ID, 16, 64)
-		needed := Responding(c) && c.Instances > 0 && (c.Self || !s.options.LocalUsage)
+		hasSamples := c.Instances > 0 || (!s.options.LocalUsage && len(status.Cells) <= sampledCellsMax)
+		needed := Responding(c) && hasSamples && (c.Self || !s.options.LocalUsage)
 		if err == nil && needed && !covered[c.ID] && len(s.streams) < sampledCellsMax {
 			s.handle++
-			s.streams[s.handle] = &usageStream{cell: c.ID, received: time.Now()}
+			s.streams[s.handle] = &usageStream{cell: c.ID, received: time.Now(), day: s.dayOf(c.ID)}
 			added = append(added, api.StreamOpen{Handle: s.handle, Kind: api.StreamMetrics, Cell: id, Name: "cell.usage"})
 		}
 	}
@@ -216,6 +233,9 @@ func (u *usageStream) update(sample *attach.Usage) {
 		}
 		u.instances = append(u.instances, usage)
 	}
+
+	u.isPast = sample.Past
+	u.day.add(sample.UnixMilliseconds, u.instances)
 }
 
 // record adds a point for each workload and cell, and drops the history of those that no longer exist.
@@ -249,6 +269,7 @@ func (s *Sampler) record(now time.Time) {
 	}
 
 	s.history = history
+	s.expireDays(now)
 }
 
 func (p Point) plus(usage Usage) Point {

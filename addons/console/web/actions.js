@@ -1,7 +1,8 @@
 // Changes to the cluster. Each is confirmed in a dialog, and its effect appears only when the feed reports it.
 //
 // An action has a verb, a subject, a text and the body of its request. consequences, which may be asynchronous, returns
-// {lost, kept}: two lists of phrases. If confirmation is set, the operator must type it, and again
+// {lost, kept}: two lists of phrases, and optionally changes, a diff. result replaces the command's output.
+// If confirmation is set, the operator must type it, and again
 // after a failure, to whose message afterFailure is added.
 
 import {create, h, render} from './dom.js';
@@ -64,7 +65,7 @@ function lifecycle(subject, workloads, name) {
     .filter(Boolean);
 }
 
-export const forWorkload = w => [scale(w), restart(w), rollBack(w), ...lifecycle(f.nameOf(w.key), [w], f.nameOf(w.key))];
+export const forWorkload = w => [scale(w), restart(w), ...lifecycle(f.nameOf(w.key), [w], f.nameOf(w.key))];
 export const forProject = (name, workloads) => lifecycle(`project ${name}`, workloads, name);
 
 const scale = w => ({
@@ -86,12 +87,20 @@ export const runNow = w => ({
   text: 'Runs a one-off copy of the job and shows its output. The schedule continues, so a scheduled run may overlap it.',
 });
 
-export const rollBack = (w, to) => ({
-  verb: 'Roll back', subject: f.nameOf(w.key), body: {name: 'rollback', target: w.key, digest: to?.digest}, danger: true,
-  text: (to ? `Applies version \`${f.short(to.version)}\` again: ${to.summary.replace(/^replicas=\d+, /, '')}.`
-    : 'Applies the most recent previous version that was healthy.') + ' The number of replicas stays as it is.',
-  consequences: () => ({lost: ['The current settings, which remain in the list of versions', ...instanceLosses([w])],
-    kept: keptVolumes([w]).map(volume => `${volume}, with its current data`)}),
+export const rollBack = ({project, id, number}) => ({
+  verb: 'Roll back', subject: project, body: {name: 'rollback', target: project, digest: id}, danger: true,
+  text: `Applies the images and settings of release ${number} as a new release.`,
+  result: `${project} is returning to release ${number}`,
+  async consequences() {
+    const workloads = store.status.workloads.filter(w => (w.project ?? f.nameOf(w.key)) === project);
+    const {output, notes} = await post('actions', {name: 'preview-rollback', target: project, digest: id});
+    return {
+      changes: [output, notes].filter(Boolean).join('\n'),
+      lost: ['Open connections of the services that change, and any files that their containers wrote outside volumes'],
+      kept: ['The numbers of replicas and the present values of secrets',
+        ...keptVolumes(workloads).map(volume => `${volume}, with its current data`)],
+    };
+  },
 });
 
 export const drainOrUncordon = c => c.drained ? {
@@ -184,6 +193,7 @@ export function confirm(action) {
     render(dialog, h('form', {onsubmit: submit},
       h('h2', title),
       h('p', prose(action.text)),
+      h('pre.notice.idle', {hidden: !consequences?.changes}, consequences?.changes),
       consequenceList('bad', 'Lost', consequences?.lost),
       consequenceList('good', 'Kept', consequences?.kept),
       action.input && h('label', action.prompt, h('input', {...action.input, required: true})),
@@ -222,6 +232,7 @@ export function confirm(action) {
   function succeed({output, notes}) {
     if (!action.showsOutput) {
       dialog.close();
+      if (action.result) return toast(action.result, notes.includes('warning') && notes);
       return toast(f.withHostNames(output).replaceAll('\n', ', ') || `${title}: accepted`, withoutPrefix(notes));
     }
     const text = [output, notes].filter(Boolean).join('\n');

@@ -5,7 +5,7 @@ import * as f from './format.js';
 import {resource, setView, store} from './store.js';
 import {card, muted} from './ui.js';
 
-const gapMin = 12000; // milliseconds without a sample that break the line
+const gapMin = 90000; // milliseconds without a sample that break the line; older samples are a minute apart
 const spanMin = 60000;
 
 /** Charts the totals for a workload key or a cell ID. The captions state limits or capacity. */

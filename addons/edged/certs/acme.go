@@ -71,6 +71,11 @@ func newIssuer(m *Manager, p edge.Policy) *issuer {
 	return i
 }
 
+// DNSError is the message of a CA that has found no address for a host.
+type DNSError string
+
+func (e DNSError) Error() string { return string(e) }
+
 // issue prefers HTTP-01. DNS-01 serves wildcards, and hosts that the CA cannot reach.
 func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 	if host == caHost {
@@ -80,6 +85,7 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 	}
 
 	var failures []string
+	lacksAddress := false
 	for _, ca := range []*certmagic.ACMEIssuer{i.http, i.dns} {
 		needsDNS := ca == i.http && isWildcard(host)
 		lacksZone := ca == i.dns && i.zones.ZoneOf(host) == ""
@@ -94,6 +100,7 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 
 		if problem, ok := errors.AsType[acme.Problem](err); ok { // report the CA's own message
 			err = fmt.Errorf("%s (%s)", problem.Detail, problem.Type)
+			lacksAddress = ca == i.http && problem.Type == acme.ProblemTypeDNS
 		} else if unreachable, ok := errors.AsType[*url.Error](err); ok {
 			err = fmt.Errorf("cannot reach the CA: %w", unreachable)
 		}
@@ -102,6 +109,8 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 	}
 
 	switch {
+	case lacksAddress && len(failures) == 1:
+		return nil, DNSError(failures[0])
 	case failures != nil:
 		return nil, errors.New(strings.Join(slices.Compact(failures), "; with DNS-01: "))
 	case isWildcard(host):

@@ -109,13 +109,14 @@ func isHelperCommand(code api.Code) bool {
 // backupCommands are the only commands open to the backup unit. They are also too frequent to log.
 var backupCommands = map[api.Code]bool{
 	api.CodeStatus: true, api.CodeList: true, api.CodeGet: true, api.CodeBackupSync: true, api.CodeBackupEnvironment: true,
+	api.CodeReleases: true, api.CodeTrust: true,
 }
 
 // mayOpen reports whether a client at this level may open a stream.
 func (l level) mayOpen(open api.StreamOpen) bool {
 	if l == levelBackup {
 		readsVolume := open.Kind == api.StreamVolume && strings.HasPrefix(open.Name, api.VolumeStreamRead)
-		return readsVolume || open.Kind == api.StreamBackupAccept
+		return readsVolume || open.Kind == api.StreamBlob || open.Kind == api.StreamBackupAccept
 	}
 	return l >= streamLevel(open)
 }
@@ -167,6 +168,10 @@ var levels = map[api.Code]level{
 	api.CodeTrust:       levelRead,
 	api.CodeStatement:   levelWrite,
 	api.CodeSignedWrite: levelWrite,
+
+	api.CodeReleases:      levelRead,
+	api.CodeRecordRelease: levelWrite,
+	api.CodeKeepSecrets:   levelWrite,
 
 	api.CodeBackupSync:        levelWrite,
 	api.CodeBackupEnvironment: levelWrite,

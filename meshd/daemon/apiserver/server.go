@@ -463,6 +463,10 @@ func describe(code api.Code, payload []byte) string {
 		return "signed " + describe(api.CodeSet, payload)
 	case api.CodeStatement:
 		return "signed statement"
+	case api.CodeRecordRelease:
+		return "record a release"
+	case api.CodeKeepSecrets:
+		return "prepare the secrets of a rollback"
 	case api.CodeLeave:
 		return "leave"
 	case api.CodeAcceptLoss:

@@ -22,6 +22,8 @@ import (
 	"colloid.net/meshd/volumes/synchronous"
 	"colloid.net/meshd/workloads"
 	"colloid.net/meshd/workloads/blobs"
+	"colloid.net/meshd/workloads/pushed"
+	"colloid.net/meshd/workloads/releases"
 )
 
 // Config holds the cell's configuration and each controller's connection to its helper.
@@ -34,6 +36,7 @@ type Config struct {
 	SyncVolumes  synchronous.Config
 	Network      network.Config
 	VIPs         vip.Config
+	Images       pushed.Config
 	Outbox       observer.Outbox
 	Events       []events.Entry // saved by an earlier run
 }
@@ -48,6 +51,8 @@ type Assembly struct {
 	SyncVolumes  *synchronous.Controller
 	Network      *network.Controller
 	VIPs         *vip.Controller
+	Releases     *releases.Controller
+	Images       *pushed.Controller
 	Observer     *observer.Controller
 	Events       *events.Log
 }
@@ -83,6 +88,7 @@ func New(config Config) *Assembly {
 	a.Observer = observer.New(a.Cell.Host(), config.Outbox)
 	a.Cell.Register(a.Observer.Registration())
 	a.Cell.Register(backups.New(a.Cell.Host(), a.Bodies).Registration())
+	a.registerReleases(config.Images)
 	a.Cell.Register(labels.New(a.Cell.Host()).Registration())
 	a.Events = events.New(a.Cell.Host(), config.Events)
 	a.Cell.Register(a.Events.Registration())

@@ -71,7 +71,7 @@ func (c *Controller) encodeReport() map[string][]byte {
 
 		values[c.subject(statesPrefix, route.Name())] = states
 		if !report.Expires.IsZero() || report.Error != "" {
-			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error}
+			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error, NeedsDNS: report.NeedsDNS}
 			values[c.subject(certificatePrefix, route.Host)] = encodeTruncating(&certificate, &certificate.Error)
 		}
 	}

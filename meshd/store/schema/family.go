@@ -28,6 +28,8 @@ const (
 	FamilyNotified
 	FamilyBackup
 	FamilyProtection
+	FamilyRelease
+	FamilyImage
 )
 
 // Family holds the rules for the keys that share a prefix. Its functions are optional, receive the whole key name
@@ -86,6 +88,8 @@ var families = [...]Family{
 	perCell(FamilyAlarm, PrefixAlarm, nil),
 	{ID: FamilyNotified, Prefix: PrefixNotified, Classify: always(Derived)},
 	{ID: FamilyProtection, Prefix: PrefixProtection, Classify: always(Derived)},
+	{ID: FamilyRelease, Prefix: PrefixRelease, Classify: always(Derived)},
+	perCell(FamilyImage, PrefixImage, nil),
 }
 
 var unknownFamily Family

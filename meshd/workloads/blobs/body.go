@@ -73,8 +73,9 @@ type entry struct {
 // Store is the controller that holds the cell's bodies.
 type Store struct {
 	controller.Base
-	// Arrived is called when a missing body becomes available.
+	// Arrived is called when a missing body becomes available, unless Claim has returned true for it. Claim may be nil.
 	Arrived func()
+	Claim   func(ID) bool
 
 	host       controller.Host
 	disk       Disk
@@ -157,7 +158,9 @@ func (s *Store) Keep(id ID, sealed []byte, done func(error)) {
 	}
 	if s.missing[id] != nil {
 		delete(s.missing, id)
-		s.Arrived()
+		if s.Claim == nil || !s.Claim(id) {
+			s.Arrived()
+		}
 	}
 
 	e := s.entries[id]
@@ -228,11 +231,24 @@ func (s *Store) KeyChanged(_ schema.FamilyID, name []byte) {
 			continue
 		}
 
-		s.references[key] = append(s.references[key], id)
-		if s.missing[id] == nil && !s.Has(id) {
-			s.missing[id] = &fetch{since: s.host.Now(), next: dot.Actor} // ask the spec's writer first
-			s.due = s.host.Now()
-		}
+		s.addReference(key, id, dot.Actor)
+	}
+}
+
+// SetReferences replaces the bodies that a key of another family keeps on every cell. A missing one is first requested
+// from the key's writer.
+func (s *Store) SetReferences(key string, ids []ID, writer wire.CellID) {
+	delete(s.references, key)
+	for _, id := range ids {
+		s.addReference(key, id, writer)
+	}
+}
+
+func (s *Store) addReference(key string, id ID, writer wire.CellID) {
+	s.references[key] = append(s.references[key], id)
+	if s.missing[id] == nil && !s.Has(id) {
+		s.missing[id] = &fetch{since: s.host.Now(), next: writer}
+		s.due = s.host.Now()
 	}
 }
 

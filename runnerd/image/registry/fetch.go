@@ -75,6 +75,15 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 	if err != nil && f.egressFilter != nil {
 		err = f.egressFilter.explain(err)
 	}
+
+	// A registry that lacks a pushed image is not the cause, and its refusal is not final.
+	if err != nil && f.peers.failure != nil {
+		interrupted := fmt.Errorf("the transfer from another cell will resume: %w", f.peers.failure)
+		if f.who != "localhost" {
+			interrupted = fmt.Errorf("%w; the registry has not supplied it either: %v", interrupted, err)
+		}
+		err = interrupted
+	}
 	if err != nil && context.Cause(ctx) != nil && !errors.As(err, new(refusal)) {
 		err = context.Cause(ctx)
 	}

@@ -95,6 +95,9 @@ type Layer struct {
 // Grant is runnerd's reply to MessageBlob, MessagePeer or MessageLayers. For MessagePeer, the descriptor is a socket to
 // read the blob from, and is absent if no cell has it.
 type Grant struct {
+	// Pushed means that the image was pushed, and that live cells have it although none has answered.
+	Pushed bool `json:"pushed,omitempty"`
+
 	Offset  int64  `json:"offset,omitempty"` // bytes already downloaded
 	Missing []bool `json:"missing,omitempty"`
 	Cell    string `json:"cell,omitempty"`  // the sending cell

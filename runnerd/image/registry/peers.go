@@ -24,9 +24,19 @@ const (
 type peers struct {
 	alone   bool   // no cell has the image
 	current string // the peer being read from; "" for the registry
-	names   []string
-	bytes   map[string]int64
-	blobs   map[string]int
+	// failure is why the cells that have the image did not supply the latest blob, or nil.
+	failure error
+
+	names []string
+	bytes map[string]int64
+	blobs map[string]int
+}
+
+// noteUnavailable records that no cell has answered a request for a blob.
+func (p *peers) noteUnavailable(answer Grant) {
+	if p.failure == nil && answer.Pushed {
+		p.failure = errors.New("none of the cells that have it answers")
+	}
 }
 
 // count records where a blob came from.
@@ -109,6 +119,7 @@ func (d *memory) Write(p []byte) (int, error) {
 // failures and cancellation are.
 func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error) {
 	defer func() { f.peers.current = "" }()
+	f.peers.failure = nil
 
 	hasPeers := func() bool { return f.job.Peers && !f.peers.alone }
 	for failed := 0; hasPeers() && failed < peersMax && ctx.Err() == nil; {
@@ -119,6 +130,7 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 		}
 		if file == nil {
 			f.peers.alone = from.Alone
+			f.peers.noteUnavailable(from)
 			return false, nil
 		}
 
@@ -131,6 +143,7 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 		switch {
 		case cause == nil && t.right():
 			f.peers.count(f.peers.current, written-before)
+			f.peers.failure = nil
 			return true, nil
 		case cause == nil && short: // the partial data may be valid
 			cause = fmt.Errorf("transfer ended after %d of %d bytes", written, most)
@@ -153,7 +166,8 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 			return false, ctx.Err()
 		}
 
-		f.peer.Lied(fmt.Sprintf("%s of %s: %v", f.peers.current, t.name(), cause))
+		f.peers.failure = fmt.Errorf("%s of %s: %v", f.peers.current, t.name(), cause)
+		f.peer.Lied(f.peers.failure.Error())
 		failed++
 	}
 

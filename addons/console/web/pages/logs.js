@@ -1,6 +1,6 @@
 import {h} from '../dom.js';
 import * as f from '../format.js';
-import {request, setView, sleep, store} from '../store.js';
+import {now, request, setView, sleep, store} from '../store.js';
 import * as ui from '../ui.js';
 
 const linesMax = 2000;
@@ -10,26 +10,43 @@ const linePattern = /^(\S+) (.*?) \| (-|\d{4}-[\d-]+T[\d:.]+Z) (.*)$/s; // of `c
 export function logs(w) {
   const {view} = store;
   view.stream ??= open(w.key, view);
-  const {stream, paused, previous = false} = view;
+  const {stream, paused, mode = 'running'} = view;
   const lines = (paused ?? stream.lines).filter(line => f.matches(view.query, line.text));
   const pause = on => setView({paused: on ? paused ?? stream.lines : null});
   const resume = () => {
     document.querySelector('.log').scrollTop = 0;
     pause(false);
   };
-  const choose = (text, value) => h('button', {'aria-pressed': previous === value, onclick() {
+  const reopen = changes => {
     view.close();
-    setView({previous: value, paused: null});
-  }}, text);
+    setView({...changes, paused: null});
+  };
+  const choose = (text, value) => h('button', {
+    'aria-pressed': mode === value, 'data-mode': value,
+    onclick: () => reopen({mode: value, since: view.since || localTime(now() - 3600000)}),
+  }, text);
+  const bound = (text, name) => h('label', text, h('input', {
+    type: 'datetime-local', name, value: view[name] ?? '', onchange: event => reopen({[name]: event.target.value}),
+  }));
   return [
     h('.toolbar', ui.filterInput('Filter by text, replica or cell'), h('.buttons',
       ui.muted(paused ? 'Paused' : stream.state),
-      h('.segments', choose('Running', false), choose('Previous', true)),
+      h('.segments', choose('Running', 'running'), choose('Previous', 'previous'), choose('Time range', 'range')),
       h('button.button', {onclick: paused ? resume : () => pause(true)}, paused ? 'Resume' : 'Pause'))),
+    h('.toolbar.range', {hidden: mode !== 'range'}, bound('From', 'since'), bound('To', 'until'),
+      ui.muted(stream.lines.length < linesMax ? 'Includes replaced instances' : `Only the last ${linesMax} lines of the range`)),
     // The box is laid out bottom-up, so it follows new lines while scrollTop is 0.
     h('.log', {tabindex: 0, role: 'log', 'aria-live': 'off', onscroll: event => pause(event.target.scrollTop < -4)},
       h('div', lines.length ? lines.map(line => line.row) : h('.message', view.query ? 'No matching lines' : 'No output'))),
   ];
+}
+
+/** Formats a time as the value of a datetime-local input. */
+const localTime = time => new Date(time - new Date(time).getTimezoneOffset() * 60000).toISOString().slice(0, 16);
+
+function queryOf({mode, since, until}) {
+  if (mode !== 'range') return `previous=${mode === 'previous'}`;
+  return new URLSearchParams({since: new Date(since || 1).toISOString(), until: until ? new Date(until).toISOString() : ''});
 }
 
 /** Starts a stream. It closes while the tab is hidden, because browsers allow only six connections to a server. */
@@ -37,6 +54,7 @@ function open(key, view) {
   const stream = {lines: [], state: 'Connecting…'};
   const controller = new AbortController();
   const {signal} = controller;
+  const follows = (view.mode ?? 'running') === 'running';
   view.close = () => {
     controller.abort();
     view.stream = null;
@@ -45,13 +63,13 @@ function open(key, view) {
   (async () => {
     do {
       try {
-        await read(stream, await request(`workloads/${encodeURIComponent(key)}/logs?previous=${!!view.previous}`, {signal}));
-        stream.state = view.previous ? 'End of log' : 'Reconnecting…';
+        await read(stream, await request(`workloads/${encodeURIComponent(key)}/logs?${queryOf(view)}`, {signal}));
+        stream.state = follows ? 'Reconnecting…' : 'End of log';
       } catch (error) {
         stream.state = `Disconnected: ${error.message}`;
       }
       await sleep(3000);
-    } while (!signal.aborted && !view.previous);
+    } while (!signal.aborted && follows);
   })();
   return stream;
 }

@@ -8,7 +8,7 @@ import {edit} from './editor.js';
 import {logs} from './logs.js';
 import {terminal} from './terminal.js';
 
-const tabs = new Map(Object.entries({summary, logs, terminal, placement, versions, definition, edit, events}));
+const tabs = new Map(Object.entries({summary, logs, terminal, placement, releases, definition, edit, events}));
 
 const details = w => resource(`workloads/${encodeURIComponent(w.key)}`);
 const eventsOf = w => store.events.filter(e => e.workload === f.nameOf(w.key));
@@ -141,13 +141,17 @@ function placement(w) {
   ]);
 }
 
-function versions(w) {
-  return ui.loaded(resource(`workloads/${encodeURIComponent(w.key)}/versions`, 3000), rows =>
-    ui.card('', ui.table('versions', rows, [
-      ['Version', v => [version(v.version), ' ', v.current && ui.tag('current')], {class: 'fit'}],
-      ['Outcome', v => ui.badge(v.outcome)],
-      ['Summary', v => v.summary, {class: 'text'}],
-      ['', v => !v.current && actions.button(actions.rollBack(w, v)), {class: 'number'}],
+function releases(w) {
+  return ui.loaded(resource(`workloads/${encodeURIComponent(w.key)}/releases`, 3000), rows =>
+    ui.card(w.project ? `Releases of project ${w.project}` : '', ui.table('releases', rows, [
+      ['Release', r => [`${r.number} `, r.current && ui.tag('current')], {class: 'fit'}],
+      ['Result', r => ui.badge(r.outcome)],
+      ['Time', r => h('time', {title: f.dateTime(r.time)}, f.ago(r.time))],
+      ['Operator', r => r.operator || f.none],
+      ['Commit', r => r.commit ? ui.mono(r.commit) : f.none],
+      ['Version', r => r.versions[f.nameOf(w.key)] ? version(r.versions[f.nameOf(w.key)]) : f.none],
+      ['Summary', r => r.summary, {class: 'text'}],
+      ['', r => !r.current && actions.button(actions.rollBack(r)), {class: 'number'}],
     ])));
 }
 

@@ -35,6 +35,10 @@ type Observers struct {
 	BlobRequest              func(*runnerpb.BlobRequest) error
 	Network                  func(*runnerpb.Network) error
 	Disconnected             func()
+
+	Hello       func()
+	KeptImages  func(*runnerpb.KeptImages) error
+	ImagesInUse func() (needed map[[32]byte]bool, known bool)
 }
 
 // Client is meshd's client of runnerd. Its methods must be called on the event loop.
@@ -130,6 +134,7 @@ func (c *Client) Event(event *runnerpb.Event) error {
 		}
 		c.resendStatements()
 		c.orchestrator.HelperHello(helloOf(body.Hello))
+		c.observers.Hello()
 		c.observers.BeginListing()
 	case *runnerpb.Event_Instance:
 		actual, err := actualOf(body.Instance)
@@ -155,11 +160,18 @@ func (c *Client) Event(event *runnerpb.Event) error {
 		return c.observers.BlobRequest(body.BlobRequest)
 	case *runnerpb.Event_Network:
 		return c.observers.Network(body.Network)
+	case *runnerpb.Event_KeptImages:
+		return c.observers.KeptImages(body.KeptImages)
 	case *runnerpb.Event_ImageQuery:
 		return c.answerImages(body.ImageQuery)
 	}
 
 	return nil
+}
+
+// KeepImages sends the list of pushed images to keep, and reports whether it could.
+func (c *Client) KeepImages(list *runnerpb.KeepImages) bool {
+	return len(c.unsent) == 0 && c.Send(&runnerpb.Command{Body: &runnerpb.Command_KeepImages{KeepImages: list}})
 }
 
 // answerImages tells runnerd which images the cluster needs. If the answer is lost, runnerd removes nothing and asks again.
@@ -168,7 +180,7 @@ func (c *Client) answerImages(query *runnerpb.ImageQuery) error {
 		return fmt.Errorf("a query for %d images: want at most %d", len(query.Digests), runnerpb.ImageQueryMax)
 	}
 
-	needed, known := workloads.ImagesInUse(c.orchestrator)
+	needed, known := c.observers.ImagesInUse()
 	if !known || len(c.unsent) > 0 {
 		return nil
 	}

@@ -1,0 +1,172 @@
+package backup
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+
+	"colloid.net/internal/imagearchive"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/attach"
+)
+
+// imagePrefix begins the name of the file that holds a pushed image. No volume has a dot in its name.
+const imagePrefix = "image."
+
+// saveImage saves a pushed image if any of the definitions uses it, and names its file in those. It tries each cell that
+// has a copy, beginning with the local one, and returns only the errors of the destination.
+func (j *job) saveImage(ctx context.Context, local string, image api.PushedImage, definitions []definition) error {
+	var users []*definition
+	for i, d := range definitions {
+		if fmt.Sprintf("sha256:%x", d.spec.ImageDigest) == image.Digest {
+			users = append(users, &definitions[i])
+		}
+	}
+	if len(users) == 0 {
+		return nil
+	}
+
+	if at := slices.Index(image.Cells, local); at > 0 {
+		image.Cells[0], image.Cells[at] = local, image.Cells[0]
+	}
+
+	spec := users[0].spec
+	file := fmt.Sprintf("%s%x", imagePrefix, spec.ImageDigest)
+	failure := errors.New("no live cell has a copy")
+	for _, cell := range image.Cells {
+		export := func(ctx context.Context, to io.Writer) error {
+			open := func(blob imagearchive.Blob) (io.ReadCloser, error) { return j.source.openBlob(ctx, cell, blob.Digest) }
+			return writeImage(to, spec, open)
+		}
+
+		_, failure = j.repository.save(ctx, j.Cluster, file, []string{tagBackup + j.ID}, export)
+		if _, isSource := errors.AsType[sourceError](failure); isSource {
+			continue
+		}
+
+		for _, d := range users {
+			d.Image = file
+		}
+		return failure
+	}
+
+	for _, d := range users {
+		d.Problem = fmt.Sprintf("its pushed image cannot be read: %v", failure)
+	}
+	return nil
+}
+
+// openBlob reads a blob from a cell. The content is not verified.
+func (s source) openBlob(ctx context.Context, cell string, digest [32]byte) (io.ReadCloser, error) {
+	id, _ := strconv.ParseUint(cell, 16, 64) // meshd formatted it
+	stream, err := s.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBlob, Cell: id, Name: "blob"})
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(ctx, func() { stream.Close() })
+
+	request, _ := (&attach.Request{Blob: hex.EncodeToString(digest[:])}).Encode()
+	_, _ = stream.Write(attach.Append(nil, attach.KindRequest, request)) // reading reports the cause of a failure
+
+	// The blob follows the answer without framing, so nothing may be read ahead.
+	var answer bytes.Buffer
+	for {
+		kind, payload, size, err := attach.Decode(answer.Bytes())
+		switch {
+		case err != nil:
+		case size == 0:
+			_, err = io.CopyN(&answer, stream, 1)
+		case kind == attach.KindAccepted:
+			return stream, nil
+		default:
+			err = fmt.Errorf("%.200q", payload)
+		}
+
+		if err != nil {
+			stream.Close()
+			return nil, fmt.Errorf("cell %s: %w", cell, err)
+		}
+	}
+}
+
+type blobOpener = func(imagearchive.Blob) (io.ReadCloser, error)
+
+// writeImage writes a file for "colloid image load": a module or an executable itself, or else an OCI layout. The same
+// image always gives the same bytes, so restic stores it once.
+func writeImage(to io.Writer, spec *workload.Spec, open blobOpener) error {
+	blobs, err := imagearchive.Walk(spec.ImageDigest, open)
+	if err != nil {
+		return err
+	}
+	if len(blobs) == 1 {
+		return copyBlob(to, blobs[0], open)
+	}
+
+	var manifest bytes.Buffer
+	if err := copyBlob(&manifest, imagearchive.Blob{Digest: spec.ImageDigest, Size: manifestSizeMax}, open); err != nil {
+		return err
+	}
+	blobs[0].Size = int64(manifest.Len())
+
+	var described struct{ MediaType string }
+	_ = json.Unmarshal(manifest.Bytes(), &described) // Walk has parsed it
+	index := fmt.Sprintf(`{"schemaVersion":2,"manifests":[{"mediaType":%q,"digest":"sha256:%x","size":%d,`+
+		`"annotations":{"org.opencontainers.image.ref.name":%q}}]}`, described.MediaType, spec.ImageDigest, manifest.Len(), spec.Image)
+
+	archive := tar.NewWriter(to)
+	for _, file := range [][2]string{{"oci-layout", `{"imageLayoutVersion":"1.0.0"}`}, {"index.json", index}} {
+		if err := archive.WriteHeader(&tar.Header{Name: file[0], Size: int64(len(file[1])), Mode: 0o644}); err != nil {
+			return err
+		}
+		if _, err := io.WriteString(archive, file[1]); err != nil {
+			return err
+		}
+	}
+
+	for _, blob := range blobs {
+		name := fmt.Sprintf("blobs/sha256/%x", blob.Digest)
+		if err := archive.WriteHeader(&tar.Header{Name: name, Size: blob.Size, Mode: 0o644}); err != nil {
+			return err
+		}
+		if err := copyBlob(archive, blob, open); err != nil {
+			return err
+		}
+	}
+
+	return archive.Close()
+}
+
+// Limits of the blobs whose size no manifest declares.
+const (
+	manifestSizeMax = 4 << 20
+	programSizeMax  = 1 << 30
+)
+
+// copyBlob copies and verifies a blob of at most blob.Size bytes.
+func copyBlob(to io.Writer, blob imagearchive.Blob, open blobOpener) error {
+	content, err := open(blob)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+
+	hash := sha256.New()
+	if _, err := io.Copy(io.MultiWriter(to, hash), io.LimitReader(content, cmp.Or(blob.Size, programSizeMax))); err != nil {
+		return err
+	}
+	if [32]byte(hash.Sum(nil)) != blob.Digest {
+		return fmt.Errorf("blob sha256:%x does not match its digest", blob.Digest)
+	}
+
+	return nil
+}

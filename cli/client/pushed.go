@@ -1,0 +1,99 @@
+package client
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"colloid.net/internal/safepath"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
+)
+
+// PushedImage is this machine's record of the image that it last pushed or loaded into a cluster under a name. Unlike a
+// cell's own tags, no other operator can change it, and it does not depend on the cell that a command reaches.
+type PushedImage struct {
+	operator.Resolved
+	// Applied lists the keys of the workloads that have had this image. Any other that they have now is newer.
+	Applied []string `json:"applied,omitempty"`
+}
+
+// PushedImages is the directory with the records of one cluster. It is empty if there is no place for them.
+type PushedImages string
+
+// PushedImages returns the records of the selected cluster.
+func (a *App) PushedImages() PushedImages {
+	if a.pushed != "" || a.configDirectory() == "" {
+		return a.pushed
+	}
+
+	s, err := a.Dial()
+	if err != nil {
+		return ""
+	}
+	defer s.Close()
+
+	var status api.Status
+	if s.Call(api.CodeStatus, []byte{0}, &status) == nil {
+		a.pushed = PushedImages(filepath.Join(a.configDirectory(), "pushed", "cluster-"+url.QueryEscape(status.Cell.Cluster)))
+	}
+	return a.pushed
+}
+
+// WithTag returns an image's name with its default tag, unless it has one.
+func WithTag(name string) string {
+	if strings.Contains(path.Base(name), ":") {
+		return name
+	}
+
+	return name + ":latest"
+}
+
+// file returns the same path for all spellings of a name.
+func (p PushedImages) file(name string) string {
+	for _, prefix := range []string{"index.docker.io/", "docker.io/", "library/"} {
+		name = strings.TrimPrefix(name, prefix)
+	}
+
+	return filepath.Join(string(p), fmt.Sprintf("%x.json", sha256.Sum256([]byte(WithTag(name)))))
+}
+
+// Find returns the record of a name, or nil.
+func (p PushedImages) Find(name string) (record *PushedImage) {
+	if p == "" {
+		return nil
+	}
+
+	text, err := os.ReadFile(p.file(name))
+	if err != nil || json.Unmarshal(text, &record) != nil {
+		return nil
+	}
+
+	return record
+}
+
+// Save replaces the record of a name.
+func (p PushedImages) Save(name string, record *PushedImage) error {
+	if p == "" {
+		return errors.New("HOME is not set, or the cell does not answer")
+	}
+	if err := os.MkdirAll(string(p), 0o700); err != nil {
+		return err
+	}
+
+	text, _ := json.Marshal(record) // it has only strings
+	return safepath.WriteFile(p.file(name), text, 0o600)
+}
+
+// Forget removes the record of a name, if there is one.
+func (p PushedImages) Forget(name string) {
+	if p != "" {
+		_ = os.Remove(p.file(name))
+	}
+}

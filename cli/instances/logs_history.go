@@ -1,0 +1,71 @@
+package instances
+
+import (
+	"context"
+	"io"
+
+	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
+)
+
+// retainedStreamsMax is how many logs of removed instances are read at a time. A connection has few streams.
+const retainedStreamsMax = 12
+
+// ShowLastLines prints the last output of one version of a workload on standard error, whether or not its instances still
+// exist. It is best effort.
+func ShowLastLines(ctx context.Context, a *client.App, key, version string, lines int) {
+	standardOutput, standardError := a.Output, a.Errors
+	a.Output, a.Errors = a.Errors, io.Discard
+	defer func() { a.Output, a.Errors = standardOutput, standardError }()
+
+	_ = ShowLogs(ctx, a, &Follower{Reference: client.Reference{Workload: key, Index: -1}, Tail: lines, history: true, version: version})
+}
+
+// warnOfUnaskedCells names the cells that are down, since any of them may have the log of a removed instance.
+func (f *Follower) warnOfUnaskedCells(status *api.Status) {
+	asksAllCells := (f.history || f.previous) && f.Reference.Cell == ""
+	if !asksAllCells {
+		return
+	}
+
+	for _, cell := range status.Cells {
+		if cell.State != api.MemberAlive && cell.State != api.MemberGone {
+			f.failed = true
+			f.app.Talk("colloid: cell %s is %s, so its logs are missing", client.CellName(status, cell.ID), cell.State)
+		}
+	}
+}
+
+// addRetained queues a request to each cell for the logs of each workload's removed instances.
+func (f *Follower) addRetained(status *api.Status) {
+	if !f.history {
+		return
+	}
+
+	for _, key := range f.keys {
+		cells, _ := f.Reference.FindPrevious(status, key) // find has reported an unknown cell
+		for _, r := range cells {
+			f.queued = append(f.queued, &source{replica: r, host: client.HostOf(status, r.Info.Cell), retained: true})
+		}
+	}
+}
+
+// openRetained opens as many of the queued logs as the limit allows.
+func (f *Follower) openRetained() {
+	for len(f.queued) > 0 && f.streams != nil {
+		open := 0
+		for _, s := range f.sources {
+			if s.retained && s.open {
+				open++
+			}
+		}
+		if open >= retainedStreamsMax {
+			return
+		}
+
+		s := f.queued[0]
+		f.queued = f.queued[1:]
+		f.sources[s.replica.Instance()] = s
+		f.open(s)
+	}
+}

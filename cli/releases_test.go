@@ -1,0 +1,200 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/trust/trusttest"
+	"colloid.net/ipc/api"
+)
+
+func (d *fakeDaemon) answerReleases(code api.Code, payload []byte) (api.ReplyStatus, []byte) {
+	switch code {
+	case api.CodeKeepSecrets:
+		return document(api.KeptSecrets{})
+	case api.CodeReleases:
+		return document(slices.DeleteFunc(slices.Clone(d.releases), func(r api.Release) bool { return r.Project != string(payload) }))
+	}
+
+	var request api.RecordRelease
+	if err := json.Unmarshal(payload, &request); err != nil {
+		d.t.Error(err)
+	}
+	for i := range d.releases {
+		if d.releases[i].ID == request.Replaces {
+			d.releases[i].Outcome = request.Outcome
+		}
+	}
+
+	request.Release.Number = uint32(len(d.releases) + 1)
+	d.releases = slices.Insert(d.releases, 0, request.Release)
+	return document(request.Release)
+}
+
+// release applies a version of web, which then reaches a state.
+func (d *fakeDaemon) release(tag, state string) {
+	d.t.Helper()
+	d.run(strings.Replace(web2, "web:1", "web:"+tag, 1), "apply", "-f", "-").expectError(d.t, exit.OK, "web: release")
+	d.workload(state, func(w *api.WorkloadStatus) { w.Good = state == "ok" })
+}
+
+func (d *fakeDaemon) expectWeb(tag string, replicas uint16) {
+	d.t.Helper()
+	if held := d.held("spread.web"); held.Image != "example.org/web:"+tag || held.Replicas != replicas {
+		d.t.Errorf("%d replicas of %s, want %d of tag %s", held.Replicas, held.Image, replicas, tag)
+	}
+}
+
+// Covers: F74.
+func TestRollbackReturnsToTheLastGoodRelease(t *testing.T) {
+	d := newFake(t)
+	d.release("good", "ok")
+	d.run("", "rollback", "web").expectError(t, exit.Failed, "no other release")
+	d.release("bad", "stalled")
+	d.release("slow", "updating")
+	d.run("", "scale", "web=5")
+
+	r := d.run("n\n", "rollback", "web")
+	r.expectError(t, exit.Failed, "nothing was changed")
+	if !strings.Contains(r.output, "-> example.org/web:good") || !strings.Contains(r.output, "No data is restored or deleted") {
+		t.Errorf("the question follows %q", r.output)
+	}
+
+	d.run("y\n", "rollback", "web").expectError(t, exit.OK)
+	d.expectWeb("good", 5)
+	d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
+	d.run("", "rollback", "web", "-y").expectError(t, exit.Failed, "no other release")
+
+	rows := regexp.MustCompile(`\n4 .* current, good +rollback to 1\n3 .* unproven .*\n2 .* failed .*\n1 .* good `)
+	if r := d.run("", "releases", "web"); !rows.MatchString(r.output) {
+		t.Errorf("releases prints\n%s", r.output)
+	}
+	version := fmt.Sprintf("%016x", d.held("spread.web").InstanceDigest())
+	if r := d.run("", "releases", "web", "-o", "json"); !strings.Contains(r.output, version) {
+		t.Errorf("no release has the version %s of status: %s", version, r.output)
+	}
+
+	d.run("", "rollback", "web", "2", "-y").expectError(t, exit.OK)
+	d.beforeWrite = func() { d.keys["spread.web"][0].Sequence++ }
+	d.run("", "rollback", "web", "-y").expectError(t, exit.Conflict, "modified concurrently")
+	d.expectWeb("bad", 5)
+}
+
+func TestRollbackNeitherRunsNorAwaitsAMigration(t *testing.T) {
+	d := newFake(t)
+	const text = "job migrate { image a/b:N; project shop }\nspread web { image example.org/web:N; project shop; depends_on migrate }"
+	d.run(strings.ReplaceAll(text, "N", "1"), "apply", "-f", "-").expectError(t, exit.OK)
+	d.status.Workloads = []api.WorkloadStatus{
+		{Key: "job.migrate", Project: "shop", State: "ended", Replicas: 1},
+		{Key: "spread.web", Project: "shop", State: "ok", Good: true, Replicas: 1},
+	}
+	d.run(strings.ReplaceAll(text, "N", "2"), "apply", "-f", "-").expectError(t, exit.OK)
+	d.status.Workloads[0].State = "failed"
+
+	d.run("", "rollback", "web", "-y").expectError(t, exit.Usage, "colloid rollback shop")
+	d.run("", "rollback", "shop", "-y", "--wait").expectError(t, exit.OK, "do not run again: migrate")
+	d.expectWeb("1", 1)
+	if d.held("job.migrate").Image != "a/b:2" || len(d.held("spread.web").DependsOn) > 0 {
+		t.Errorf("the job has %s, and web waits for %v", d.held("job.migrate").Image, d.held("spread.web").DependsOn)
+	}
+}
+
+func TestOnlyTheOperatorsOwnPushChangesAnImage(t *testing.T) {
+	d := newFake(t)
+	anna, bob := map[string]string{"HOME": t.TempDir()}, map[string]string{"HOME": t.TempDir()}
+	load := func(operator map[string]string, content string) {
+		d.runnerd.locked(func() { d.runnerd.generation, d.runnerd.references = content, []string{"example.org/web:1"} })
+		d.runWith(content, operator, "image", "load", "-").expectError(t, exit.OK)
+	}
+
+	load(anna, "one")
+	d.runWith(web2, bob, "apply", "-f", "-").expectError(t, exit.Failed, "was not pushed from this machine")
+	d.runWith(web2, anna, "apply", "-f", "-").expect(t, exit.OK, "web created\n")
+
+	load(bob, "two")
+	asked := d.runnerd.asked()
+	d.runWith(web2, anna, "apply", "-f", "-").expect(t, exit.OK, "web unchanged\n")
+	d.runWith(web2, bob, "apply", "-f", "-").expectError(t, exit.OK, "use --pull")
+	d.runWith(web2, bob, "apply", "-f", "-", "--pull").expect(t, exit.OK, "web updated\n")
+	d.runWith(web2, anna, "apply", "-f", "-", "--pull").expect(t, exit.OK, "web unchanged\n")
+	if d.runnerd.asked() != asked {
+		t.Error("a cell was asked what the tag means")
+	}
+
+	load(bob, "three")
+	d.run(web2, "apply", "-f", "-", "--pull").expect(t, exit.OK, "web unchanged\n")
+}
+
+func TestWaitChecksRoutesAtTheEdges(t *testing.T) {
+	routing := map[string]string{"a": api.EndpointRouting}
+	valid := time.Now().Add(time.Hour)
+	for _, test := range []struct {
+		report api.RouteReport
+		exit   int
+		says   string
+	}{
+		{api.RouteReport{States: routing, Expires: valid}, exit.OK, "web serves https://shop.test/api\n"},
+		{api.RouteReport{States: map[string]string{"a": api.EndpointEjected}, Expires: valid}, exit.Failed, "on port 81"},
+		{api.RouteReport{Expires: valid}, exit.Failed, "does not route"},
+		{api.RouteReport{States: routing, Error: "rate limited"}, exit.Failed, "has no certificate: rate limited"},
+		{api.RouteReport{States: routing, Error: "NXDOMAIN", NeedsDNS: true}, exit.NeedsDNS, "shop.test  AAAA  2001:db8::1"},
+	} {
+		d := newFake(t)
+		d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
+		d.status.Ingress = &api.Ingress{
+			Edges: []api.Edge{{Cell: ownActor, Up: true, HTTPS: []string{"[::]:443"}, Addresses: []string{"2001:db8::1"}}},
+			Routes: []api.Route{{
+				Host: "shop.test", Path: "/api", Workload: "web", Port: 81, TLS: "acme",
+				Edges: map[string]api.RouteReport{ownActor: test.report},
+			}},
+		}
+
+		r := d.run(web2, "apply", "-f", "-", "--wait", "--timeout", "1ns")
+		if r.exit != test.exit || !strings.Contains(r.output+r.errors, test.says) {
+			t.Errorf("got %+v, want exit %d and %q", r, test.exit, test.says)
+		}
+	}
+}
+
+func TestRollbackSignsNoPlantedRevision(t *testing.T) {
+	d := newFake(t)
+	d.release("old", "ok")
+	d.release("new", "ok")
+
+	d.trust.Pin(trusttest.Key("root"))
+	for _, statement := range trusttest.Roster("root", 1, 1, "other") {
+		if _, err := d.trust.Add(statement); err != nil {
+			t.Fatal(err)
+		}
+	}
+	d.refuse[api.CodeValidate] = refusal{api.ErrorUnsigned, "unsigned"}
+
+	key := filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(key, fmt.Appendf(nil, "%s%x", client.KeyFilePrefix, trusttest.Private("admin").Seed()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	revision := &d.releases[1].Revisions[0]
+	for _, test := range []struct {
+		signer string
+		signed []byte
+		exit   int
+	}{
+		{"admin", revision.Spec, exit.OK},
+		{"admin", d.releases[0].Revisions[0].Spec, exit.Failed},
+		{"other", revision.Spec, exit.Failed}, // the deploy key of another project
+		{"attacker", revision.Spec, exit.Failed},
+	} {
+		revision.Statement = trusttest.Sign(&d.trust.Store, test.signer, revision.Key, test.signed).Encode()
+		d.runWith("", map[string]string{client.EnvironmentOperatorKey: key}, "rollback", "web", "--dry-run").expectError(t, test.exit)
+	}
+}

@@ -1,0 +1,128 @@
+package workloads
+
+import (
+	"context"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
+)
+
+// copyTimeout is how long a command waits for the second copy of a pushed image.
+const copyTimeout = time.Minute
+
+// noteApplied adds the workloads to this machine's records of the pushed images that they now have.
+func noteApplied(a *client.App, steps []step) {
+	for _, st := range steps {
+		if st.spec.Runtime != workload.RuntimeOCI {
+			continue
+		}
+
+		record := a.PushedImages().Find(st.spec.Image)
+		if record == nil || record.Digest != imageDigest(st.spec) || slices.Contains(record.Applied, st.key) {
+			continue
+		}
+
+		record.Applied = append(record.Applied, st.key)
+		if err := a.PushedImages().Save(st.spec.Image, record); err != nil {
+			a.Talk("warning: cannot record that %s was applied: %v", st.spec.Image, err)
+		}
+	}
+}
+
+// awaitCopies waits until two cells have each pushed image of the changed workloads, and warns if they do not.
+func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, steps []step) {
+	members := slices.DeleteFunc(slices.Clone(status.Cells), func(c api.CellInfo) bool { return c.State == api.MemberGone })
+	if len(members) < 2 {
+		return
+	}
+
+	pending := pushedImages(ctx, s.App, status, steps)
+	for began := time.Now(); len(pending) > 0; {
+		status, err := s.Status(false)
+		if err != nil {
+			break
+		}
+
+		for _, image := range status.Images {
+			if len(image.Cells) >= 2 {
+				delete(pending, image.Digest)
+			}
+		}
+
+		canCopy := slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool {
+			return !c.Self && c.State == api.MemberAlive && !c.Drained && len(c.Runtimes) > 0
+		})
+		if len(pending) == 0 || !canCopy || time.Since(began) > copyTimeout || pause(ctx) != nil {
+			break
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Values(pending)) {
+		s.App.Talk("warning: no second cell has a copy of %s yet, so the loss of one host would lose it", name)
+	}
+}
+
+// pushedImages returns the names of the changed workloads' images that no registry has, by digest.
+func pushedImages(ctx context.Context, a *client.App, status *api.Status, steps []step) map[string]string {
+	pushed, unknown := map[string]string{}, map[string]string{}
+	for _, st := range steps {
+		if st.applyResult == unchanged || st.spec.ImageDigest == [32]byte{} {
+			continue
+		}
+
+		digest := imageDigest(st.spec)
+		if st.isPushed || slices.ContainsFunc(status.Images, func(i api.PushedImage) bool { return i.Digest == digest }) {
+			pushed[digest] = st.spec.Image
+		} else {
+			unknown[digest] = st.spec.Image
+		}
+	}
+	if len(unknown) == 0 {
+		return pushed
+	}
+
+	// A file can name a loaded image by its digest.
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+
+	question := operator.Request{Operation: operator.OperationMissing, Blobs: slices.Collect(maps.Keys(unknown))}
+	err := askRunnerd(ctx, a, question, nil, func(r operator.Reply) {
+		for _, digest := range r.Missing {
+			delete(unknown, digest)
+		}
+	})
+	if err == nil {
+		maps.Copy(pushed, unknown)
+	}
+
+	return pushed
+}
+
+// LoadImage loads an image or module from a backup into the selected cell, and checks that it has the spec's digest.
+func LoadImage(ctx context.Context, a *client.App, spec *workload.Spec, content io.Reader) error {
+	file, remove, err := spool(func(to io.Writer) error {
+		_, err := io.Copy(to, content)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer remove()
+
+	isLoaded := false
+	err = showImages(ctx, a, operator.Request{Operation: operator.OperationLoad}, file, "", func(i *operator.Image) {
+		isLoaded = isLoaded || i.Digest == imageDigest(spec)
+	})
+	if err == nil && !isLoaded {
+		return exit.Errorf(exit.Failed, "the backup has another image in place of %s", spec.Image)
+	}
+
+	return err
+}

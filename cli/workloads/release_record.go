@@ -1,0 +1,198 @@
+package workloads
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// deployment follows one apply, rollback or restore from its writes to its result.
+type deployment struct {
+	summary string // replaces the list of changes
+	commit  string
+	file    string // a file whose git repository has the commit, or ""
+
+	steps     []step
+	removed   []string // keys that the command deletes
+	status    *api.Status
+	histories map[string]*history // by project; like status, from before the writes
+}
+
+// begin notes how the current releases have fared, which the writes will hide.
+func (d *deployment) begin(s *client.Session, steps []step, removed []string) (err error) {
+	d.steps = steps
+	d.removed = removed
+	d.histories = map[string]*history{}
+	d.status, err = s.Status(false)
+	if err != nil {
+		return err
+	}
+
+	for _, st := range steps {
+		project := projectOf(st.key, st.spec.Project)
+		if d.histories[project] != nil {
+			continue
+		}
+
+		d.histories[project], err = readHistory(s, d.status, project)
+		if err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// record stores a release for each project that has changed. One without a current release gets one too, because an
+// earlier command may have been interrupted here.
+func (d *deployment) record(s *client.Session) error {
+	noteApplied(s.App, d.steps)
+
+	for _, project := range slices.Sorted(maps.Keys(d.histories)) {
+		h := d.histories[project]
+		changes := d.changesOf(h)
+		if len(changes) == 0 && h.current != nil {
+			continue
+		}
+
+		err := d.recordProject(s, h, changes)
+
+		// A store that is full must still let an operator scale down.
+		if refusal, isRefused := errors.AsType[*api.ReplyError](err); isRefused {
+			s.App.Talk("warning: %s is applied, but a rollback cannot return to this release: %s", project, refusal.Text)
+		} else if err != nil {
+			return s.Explain("record the release of "+project, err)
+		}
+	}
+
+	return nil
+}
+
+func (d *deployment) changesOf(h *history) (changes []string) {
+	nameOf := func(key string) string { return strings.TrimPrefix(client.NameOf(key), h.project+"-") }
+	for _, st := range d.steps {
+		if st.applyResult != unchanged && projectOf(st.key, st.spec.Project) == h.project {
+			changes = append(changes, nameOf(st.key))
+		}
+	}
+	for _, key := range d.removed {
+		changes = append(changes, nameOf(key)+" (removed)")
+	}
+
+	return changes
+}
+
+func (d *deployment) recordProject(s *client.Session, h *history, changes []string) error {
+	if d.file != "" {
+		d.commit = gitCommit(filepath.Dir(d.file))
+		d.file = ""
+	}
+
+	request := api.RecordRelease{Release: api.Release{
+		Project:   h.project,
+		ID:        fmt.Sprintf("%016x", rand.Uint64()),
+		Time:      time.Now().UTC().Truncate(time.Second),
+		Operator:  cmp.Or(s.App.Variable("SUDO_USER"), s.App.Variable("USER"), s.App.Variable("USERNAME")),
+		Commit:    d.commit,
+		Summary:   cmp.Or(d.summary, strings.TrimSpace("apply "+strings.Join(changes, ", "))),
+		Revisions: d.revisionsOf(h),
+	}}
+	if h.current != nil {
+		request.Replaces = h.current.ID
+		request.Outcome = h.current.Outcome
+	}
+	if err := addSignatures(s, &request.Release); err != nil {
+		return err
+	}
+
+	payload, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+
+	var recorded api.Release
+	if err := s.Call(api.CodeRecordRelease, payload, &recorded); err != nil {
+		return err
+	}
+
+	s.App.Talk("%s: release %d", h.project, recorded.Number)
+	return nil
+}
+
+// revisionsOf returns all workloads that a project has after the writes.
+func (d *deployment) revisionsOf(h *history) (revisions []api.Revision) {
+	for _, st := range d.steps {
+		if projectOf(st.key, st.spec.Project) == h.project {
+			revisions = append(revisions, api.Revision{Key: st.key, Spec: st.encoded})
+		}
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(h.stored)) {
+		encoded, err := workload.Encode(h.stored[key])
+		if err == nil && findStep(d.steps, client.NameOf(key)) == nil && !slices.Contains(d.removed, key) {
+			revisions = append(revisions, api.Revision{Key: key, Spec: encoded, Skipped: h.stored[key].Job})
+		}
+	}
+
+	return revisions
+}
+
+// addSignatures completes a release in a cluster that requires signatures, and names the operator as its roster does.
+func addSignatures(s *client.Session, release *api.Release) error {
+	key, keyErr := client.OperatorKey(s.App)
+	for i, revision := range release.Revisions {
+		view, err := s.TrustView(revision.Key)
+		if err != nil || view.Root.IsZero() {
+			return err
+		}
+
+		for _, head := range view.Heads[revision.Key] {
+			if head != nil && bytes.Equal(head.Value, revision.Spec) {
+				release.Revisions[i].Statement = head.Encode()
+			}
+		}
+
+		if keyErr == nil {
+			listed, _ := view.Operator(trust.PublicKey(key))
+			release.Operator = cmp.Or(listed.Name, release.Operator)
+		}
+	}
+
+	return nil
+}
+
+// gitCommit returns the commit that a directory has checked out, or "". It ends in -dirty if tracked files differ.
+func gitCommit(directory string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+
+	text, _ := exec.CommandContext(ctx, "git", "-C", directory, "describe", "--always", "--dirty", "--exclude=*").Output()
+	return strings.TrimSpace(string(text))
+}
+
+// finish waits for copies of the pushed images and, if asked to, for the release to serve.
+func (d *deployment) finish(ctx context.Context, s *client.Session, flags waitFlags) error {
+	awaitCopies(ctx, s, d.status, d.steps)
+
+	w := &waiter{waitFlags: flags, session: s, keys: keysOfSteps(d.steps), release: map[string]*workload.Spec{}}
+	for _, st := range d.steps {
+		w.release[st.key] = st.spec
+	}
+
+	return w.run(ctx)
+}

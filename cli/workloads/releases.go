@@ -1,0 +1,229 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// ReleasesCommand returns `colloid releases`.
+func ReleasesCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:     "releases PROJECT",
+		Aliases: []string{"release", "rollout"},
+		Short:   "List what was deployed, by whom, and whether it worked",
+		Long: `Each apply, rollback or restore that changes a project records a release. A workload outside a project is a project
+of one. The cluster keeps the last eight releases and the last good one, with their secrets, files and pushed images.
+
+A release is good once it has passed its probation and its routes work. It is unproven if it is still in progress, or was
+replaced before it had a result.`,
+		Example:           "  colloid releases shop\n  colloid releases status shop --wait",
+		ValidArgsFunction: a.CompleteKeys,
+		Args: func(_ *cobra.Command, arguments []string) error {
+			if len(arguments) != 1 || arguments[0] == "" {
+				return exit.Errorf(exit.Usage, "usage: colloid releases PROJECT; to return to a release, use `colloid rollback`")
+			}
+			return nil
+		},
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			return a.With(func(s *client.Session) error {
+				h, err := findHistory(s, arguments[0])
+				if err != nil {
+					return err
+				}
+				return h.print(a, format)
+			})
+		},
+	}
+
+	format.Register(command)
+	command.AddCommand(rolloutStatusCommand(a))
+	return command
+}
+
+// history holds the releases of a project, and its present state.
+type history struct {
+	project  string
+	status   *api.Status
+	releases []api.Release             // newest first
+	current  *api.Release              // the newest that the stored workloads match, or nil
+	stored   map[string]*workload.Spec // the project's workloads by key, except for those in conflict
+}
+
+// projectOf returns the name under which a workload's releases are kept.
+func projectOf(key, project string) string { return cmp.Or(project, client.NameOf(key)) }
+
+// findHistory reads the history of the project that has a name, or else of the named workload's project.
+func findHistory(s *client.Session, name string) (*history, error) {
+	status, err := s.Status(false)
+	if err != nil {
+		return nil, err
+	}
+
+	if !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Project == name }) {
+		key, err := s.WorkloadKey(name)
+		if err != nil {
+			return nil, err
+		}
+
+		name = client.NameOf(key)
+		if w := client.FindWorkload(status, key); w != nil {
+			name = projectOf(key, w.Project)
+		}
+	}
+
+	return readHistory(s, status, name)
+}
+
+func readHistory(s *client.Session, status *api.Status, project string) (h *history, err error) {
+	h = &history{project: project, status: status, stored: map[string]*workload.Spec{}}
+	h.releases, err = s.Releases(project)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, w := range status.Workloads {
+		if projectOf(w.Key, w.Project) != project || w.State == api.WorkloadConflict {
+			continue
+		}
+
+		spec, _, err := storedSpec(s, w.Key)
+		if err != nil {
+			return nil, err
+		}
+		if spec != nil && spec.Client == "" { // the jobs of `colloid run` belong to no release
+			h.stored[w.Key] = spec
+		}
+	}
+
+	if at := slices.IndexFunc(h.releases, h.matches); at >= 0 {
+		h.current = &h.releases[at]
+		h.current.Outcome = outcomeOf(status, h.current)
+	}
+
+	return h, nil
+}
+
+// storedSpec returns a spec that is stored under a key, or nil if there is none.
+func storedSpec(s *client.Session, key string) (spec *workload.Spec, encoded []byte, err error) {
+	entries, err := s.Get(key)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	for _, v := range client.LiveValues(entries) {
+		if spec, err := workload.Decode(v.Value); err == nil {
+			return spec, v.Value, nil
+		}
+	}
+
+	return nil, nil, nil
+}
+
+// matches reports whether the stored workloads have the revisions of a release. Some may have been deleted since.
+func (h *history) matches(release api.Release) bool {
+	matched := false
+	for _, revision := range release.Revisions {
+		if client.FindWorkload(h.status, revision.Key) == nil {
+			continue
+		}
+
+		spec, _ := workload.Decode(revision.Spec)
+		if !isSameRevision(spec, h.stored[revision.Key]) {
+			return false
+		}
+		matched = true
+	}
+
+	return matched
+}
+
+// isSameRevision reports whether two specs differ only by what scaling, stopping, restarting, converting volumes or the
+// order of an update leave behind. A nil spec matches none.
+func isSameRevision(a, b *workload.Spec) bool {
+	if a == nil || b == nil {
+		return false
+	}
+
+	digest := func(spec *workload.Spec) uint64 {
+		bare := restored(spec, b)
+		bare.DependsOn = slices.Clone(bare.DependsOn)
+		for i := range bare.DependsOn {
+			bare.DependsOn[i].Outdated = 0
+		}
+		return bare.Digest()
+	}
+
+	return digest(a) == digest(b)
+}
+
+// outcomeOf judges the release that is current. An outage after its probation does not count against it.
+func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
+	outcome := api.ReleaseGood
+	for _, revision := range release.Revisions {
+		w := client.FindWorkload(status, revision.Key)
+		spec, err := workload.Decode(revision.Spec)
+		if w == nil || err != nil || revision.Skipped || spec.Schedule != "" {
+			continue
+		}
+
+		hasPassed := isComplete(w) || (w.Good && w.Desired == "" && w.State != api.WorkloadStalled)
+		switch {
+		case hasPassed && isUnanswered(status, w):
+			return api.ReleaseFailed
+		case hasPassed:
+		case rolloutExit(w, true) == exit.NeedsOperator || w.State == api.WorkloadCrashLoop:
+			return api.ReleaseFailed
+		default:
+			outcome = api.ReleaseUnproven
+		}
+	}
+
+	return outcome
+}
+
+// releaseRow is one element of `colloid releases -o json`.
+type releaseRow struct {
+	api.Release
+	Current bool `json:"current"`
+	// Versions has the version of each workload, as status shows it, by name.
+	Versions map[string]string `json:"versions"`
+}
+
+func (h *history) print(a *client.App, format client.OutputFormat) error {
+	rows := []releaseRow{}
+	for i, release := range h.releases {
+		row := releaseRow{Release: release, Current: h.current == &h.releases[i], Versions: map[string]string{}}
+		row.Revisions = nil // specs contain variables
+		for _, revision := range release.Revisions {
+			if spec, err := workload.Decode(revision.Spec); err == nil {
+				row.Versions[client.NameOf(revision.Key)] = fmt.Sprintf("%016x", spec.InstanceDigest())
+			}
+		}
+		rows = append(rows, row)
+	}
+	if format == client.FormatJSON {
+		return a.PrintJSON(rows)
+	}
+
+	t := output.NewTable(a.Output, "RELEASE", "ID", "TIME", "OPERATOR", "COMMIT", "RESULT", "SUMMARY")
+	for _, row := range rows {
+		result := string(row.Outcome)
+		if row.Current {
+			result = "current, " + result
+		}
+		t.Row(fmt.Sprint(row.Number), fmt.Sprintf("%.8s", row.ID), row.Time.Local().Format("2006-01-02 15:04"),
+			output.OrDash(row.Operator), output.OrDash(row.Commit), result, row.Summary)
+	}
+
+	return t.Flush()
+}

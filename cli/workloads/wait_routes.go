@@ -1,0 +1,207 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// How long a route may fail before waiting for it does.
+const (
+	// routeTolerance covers several probes by an edge, and a restart of one.
+	routeTolerance = 10 * time.Second
+	// certificateTolerance covers an edge's second order, or its third if the edges also create the DNS records.
+	certificateTolerance = 30 * time.Second
+	recordsTolerance     = 2 * time.Minute
+)
+
+// routesOf returns the routes that should answer for a workload.
+func routesOf(status *api.Status, w *api.WorkloadStatus) []api.Route {
+	if status.Ingress == nil || w.Replicas == 0 {
+		return nil
+	}
+
+	return slices.DeleteFunc(slices.Clone(status.Ingress.Routes), func(r api.Route) bool { return r.Workload != client.NameOf(w.Key) })
+}
+
+// edgesOf returns the edges to which a route's clients are sent.
+func edgesOf(status *api.Status, route api.Route) []api.Edge {
+	return slices.DeleteFunc(slices.Clone(status.Ingress.Edges), func(e api.Edge) bool {
+		return !e.Up || e.Stopping || len(listenersOf(e, route)) == 0
+	})
+}
+
+func hasTLS(route api.Route) bool { return route.TLS != workload.TLSNone.String() }
+
+func listenersOf(edge api.Edge, route api.Route) []string {
+	if hasTLS(route) {
+		return edge.HTTPS
+	}
+
+	return edge.HTTP
+}
+
+// findObstacle returns what keeps clients from a workload that is ready, or the zero value.
+func findObstacle(status *api.Status, w *api.WorkloadStatus) obstacle {
+	if status.Cell.Isolated != "" {
+		return obstacle{"this cell is cut off from most others, which may still serve an earlier release", isolationTolerance}
+	}
+
+	for _, alarm := range status.Alarms {
+		if alarm.Code == api.AlarmRouteRefused && alarm.Concerns(w.Key) {
+			return obstacle{alarm.Text, routeTolerance}
+		}
+	}
+
+	for _, route := range routesOf(status, w) {
+		edges := edgesOf(status, route)
+		if len(edges) == 0 {
+			return obstacle{"no edge serves " + route.Name() + ": see `colloid network ingress`", routeTolerance}
+		}
+
+		found := cmp.Or(endpointObstacle(status, route, edges), certificateObstacle(route, edges))
+		if found.text != "" {
+			return found
+		}
+	}
+
+	return obstacle{}
+}
+
+func hasEndpoint(report api.RouteReport, state string) bool {
+	return slices.Contains(slices.Collect(maps.Values(report.States)), state)
+}
+
+func endpointObstacle(status *api.Status, route api.Route, edges []api.Edge) obstacle {
+	for _, edge := range edges {
+		report, name := route.Edges[edge.Cell], client.CellName(status, edge.Cell)
+		switch {
+		case hasEndpoint(report, api.EndpointRouting):
+		case hasEndpoint(report, api.EndpointEjected) && !edge.Suspected:
+			return obstacle{fmt.Sprintf("%s does not answer edge %s on port %d", route.Name(), name, route.Port), routeTolerance}
+		default:
+			return obstacle{text: fmt.Sprintf("edge %s does not route %s yet", name, route.Name())}
+		}
+	}
+
+	return obstacle{}
+}
+
+// isUnanswered reports whether a workload has a route on which its ready instances answer no edge.
+func isUnanswered(status *api.Status, w *api.WorkloadStatus) bool {
+	return w.State == api.WorkloadOK && slices.ContainsFunc(routesOf(status, w), func(route api.Route) bool {
+		isEjected := false
+		for _, report := range route.Edges {
+			if hasEndpoint(report, api.EndpointRouting) {
+				return false
+			}
+			isEjected = isEjected || hasEndpoint(report, api.EndpointEjected)
+		}
+
+		isReady := func(e api.RouteEndpoint) bool { return e.State == api.EndpointRouting }
+		return isEjected && slices.ContainsFunc(route.Endpoints, isReady)
+	})
+}
+
+// certificateObstacle leaves a lack of DNS records to reportRoutes, so that everything else is checked first.
+func certificateObstacle(route api.Route, edges []api.Edge) (found obstacle) {
+	if !hasTLS(route) || lacksDNS(route, edges) {
+		return found
+	}
+
+	for _, edge := range edges {
+		switch report := route.Edges[edge.Cell]; {
+		case report.Expires.After(time.Now()):
+		case report.Error == "":
+			found.text = route.Host + " has no certificate yet"
+		case edge.DNS:
+			return obstacle{route.Host + " has no certificate: " + report.Error, recordsTolerance}
+		default:
+			return obstacle{route.Host + " has no certificate: " + report.Error, certificateTolerance}
+		}
+	}
+
+	return found
+}
+
+// lacksDNS reports whether a route has no certificate because the CA has found no address for it.
+func lacksDNS(route api.Route, edges []api.Edge) bool {
+	return slices.ContainsFunc(edges, func(edge api.Edge) bool {
+		report := route.Edges[edge.Cell]
+		return report.NeedsDNS && report.Expires.IsZero()
+	})
+}
+
+// reportRoutes prints the URLs of the workloads. Its error lists the DNS records that are missing.
+func reportRoutes(a *client.App, status *api.Status, keys []string) error {
+	var records []string
+	for _, key := range keys {
+		for _, route := range routesOf(status, client.FindWorkload(status, key)) {
+			edges := edgesOf(status, route)
+			if lacksDNS(route, edges) {
+				records = append(records, recordsOf(status, route.Host, edges)...)
+			} else {
+				a.Data("%s serves %s", client.NameOf(key), urlOf(route, edges[0]))
+			}
+		}
+	}
+	if len(records) == 0 {
+		return nil
+	}
+
+	slices.Sort(records)
+	lines := slices.Concat(
+		[]string{"the release works, but gets no certificate until these DNS records exist:"},
+		slices.Compact(records),
+		[]string{"the edges keep trying; see `colloid network ingress`"})
+	return &exit.Error{Code: exit.NeedsDNS, Lines: lines}
+}
+
+func urlOf(route api.Route, edge api.Edge) string {
+	scheme, usualPort := "http", uint16(80)
+	if hasTLS(route) {
+		scheme, usualPort = "https", 443
+	}
+
+	listener := listenersOf(edge, route)[0]
+	port := listener[max(0, strings.LastIndexByte(listener, ':')):]
+	if port == fmt.Sprint(":", usualPort) {
+		port = ""
+	}
+
+	return scheme + "://" + route.Host + port + route.Path
+}
+
+// recordsOf returns the DNS records that send a host's clients to the edges.
+func recordsOf(status *api.Status, host string, edges []api.Edge) (records []string) {
+	for _, edge := range edges {
+		addresses := edge.Addresses
+		if len(addresses) == 0 {
+			cell, _ := client.FindCell(status.Cells, edge.Cell)
+			own, _ := netip.ParseAddrPort(cell.Address)
+			addresses = []string{own.Addr().String()}
+			if !own.Addr().IsGlobalUnicast() || own.Addr().IsPrivate() {
+				addresses = []string{"the public address of " + client.CellName(status, edge.Cell)}
+			}
+		}
+
+		for _, address := range addresses {
+			kind := "A"
+			if strings.Contains(address, ":") {
+				kind = "AAAA"
+			}
+			records = append(records, fmt.Sprintf("  %s  %s  %s", host, kind, address))
+		}
+	}
+
+	return records
+}

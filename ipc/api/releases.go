@@ -1,0 +1,79 @@
+package api
+
+import "time"
+
+// Commands for releases.
+const (
+	CodeReleases      Code = 0x40 // r  project -> []Release (JSON), newest first
+	CodeRecordRelease Code = 0x41 // w  RecordRelease -> Release without its revisions (both JSON)
+	CodeKeepSecrets   Code = 0x42 // w  KeepSecrets -> KeptSecrets (both JSON)
+)
+
+// releaseRequestMax replaces RequestMax for CodeRecordRelease.
+const releaseRequestMax = 2 << 20
+
+// ReleaseOutcome is how a release has fared.
+type ReleaseOutcome string
+
+// Values of ReleaseOutcome.
+const (
+	ReleaseGood     ReleaseOutcome = "good" // it has passed its probation
+	ReleaseFailed   ReleaseOutcome = "failed"
+	ReleaseUnproven ReleaseOutcome = "unproven" // it is in progress, or was replaced while it was
+)
+
+// Release is the state of a project after an apply, a rollback or a restore. A workload outside a project is a project
+// of one. Any member can write a release, so it proves nothing except through the signatures of its revisions.
+type Release struct {
+	Project string `json:"project"`
+	ID      string `json:"id"` // unique; 16 hexadecimal digits
+	// Number counts the project's releases from 1. Those on the two sides of a partition can have the same.
+	Number   uint32    `json:"number"`
+	Time     time.Time `json:"time"` // on the operator's clock
+	Operator string    `json:"operator"`
+	Commit   string    `json:"commit,omitempty"` // of the git repository that holds the files
+	Summary  string    `json:"summary"`
+	// Outcome is stored when the next release replaces this one. Until then, clients derive it from the status.
+	Outcome   ReleaseOutcome `json:"outcome"`
+	Revisions []Revision     `json:"revisions,omitempty"`
+}
+
+// Revision is one workload of a release.
+type Revision struct {
+	Key  string `json:"key"`
+	Spec []byte `json:"spec"` // the value of the key
+	// Statement is the encoded trust.Statement that signed Spec, if the cluster requires one.
+	Statement []byte `json:"statement,omitempty"`
+	// Skipped is set for a job that the command did not cover, and that therefore does not decide the outcome.
+	Skipped bool `json:"skipped,omitempty"`
+}
+
+// RecordRelease is the payload of CodeRecordRelease. The cell assigns the number.
+type RecordRelease struct {
+	Release Release `json:"release"`
+	// Replaces is the ID of the release that was current, if any, and Outcome is how that one has fared.
+	Replaces string         `json:"replaces,omitempty"`
+	Outcome  ReleaseOutcome `json:"outcome,omitempty"`
+}
+
+// KeepSecrets asks a cell to store an old environment of a workload with the values that its secrets have in the present
+// one. Both are named as in workload.Spec.EnvironmentDigest. Present is zero if there is none.
+type KeepSecrets struct {
+	Key     string   `json:"key"`
+	Old     [32]byte `json:"old"`
+	Present [32]byte `json:"present"`
+}
+
+// KeptSecrets answers KeepSecrets. It has names, but no values.
+type KeptSecrets struct {
+	Digest  [32]byte `json:"digest"`            // of the new environment
+	Rotated []string `json:"rotated,omitempty"` // the secrets that differ between the old and the present one
+	Changes []string `json:"changes,omitempty"` // from the present one to the new one, as lines of a diff
+	Launch  []byte   `json:"launch,omitempty"`  // see workload.Join
+}
+
+// PushedImage is an image, module or executable that an operator has pushed or loaded, and that a release names.
+type PushedImage struct {
+	Digest string   `json:"digest"` // sha256:HEX
+	Cells  []string `json:"cells"`  // the live cells that have a complete copy
+}

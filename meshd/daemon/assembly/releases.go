@@ -1,0 +1,26 @@
+package assembly
+
+import (
+	"colloid.net/meshd/workloads"
+	"colloid.net/meshd/workloads/pushed"
+	"colloid.net/meshd/workloads/releases"
+)
+
+func (a *Assembly) registerReleases(images pushed.Config) {
+	a.Releases = releases.New(a.Cell.Host(), a.Bodies, func() map[string]bool { return workloads.Projects(a.Orchestrator) })
+	a.Cell.Register(a.Releases.Registration())
+
+	images.InUse = a.ImagesInUse
+	a.Images = pushed.New(a.Cell.Host(), images)
+	a.Cell.Register(a.Images.Registration())
+}
+
+// ImagesInUse is like workloads.ImagesInUse, and includes the images of releases.
+func (a *Assembly) ImagesInUse() (needed map[[32]byte]bool, known bool) {
+	needed, known = workloads.ImagesInUse(a.Orchestrator)
+	if known {
+		a.Releases.AddImages(needed)
+	}
+
+	return needed, known
+}

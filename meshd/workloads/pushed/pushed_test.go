@@ -1,0 +1,84 @@
+package pushed
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/ipc/runnerpb"
+	"colloid.net/meshd/controller/controllertest"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+var digest = [32]byte{1}
+
+// fixture is one of five cells, in a cluster that needs one image.
+type fixture struct {
+	*controllertest.Host
+	keeps, fetches bool
+}
+
+func newFixture(self wire.CellID, holders []wire.CellID, dead wire.CellID) *fixture {
+	f := &fixture{Host: controllertest.New(self, 1, 2, 3, 4, 5)}
+	for id, m := range f.Cells {
+		m.Contact.Flags = schema.FlagOCI
+		if id == dead {
+			m.State, m.InService = schema.Dead, false
+		}
+	}
+
+	f.Register(New(f, Config{
+		InUse: func() (map[[32]byte]bool, bool) { return map[[32]byte]bool{digest: true}, true },
+		Keep: func(list *runnerpb.KeepImages) bool {
+			f.keeps = len(list.Images) > 0
+			f.fetches = f.keeps && list.Images[0].Fetch
+			return true
+		},
+	}).Registration())
+
+	for _, id := range holders {
+		f.Publish(schema.ImageKey(id, digest), []byte("kept"))
+	}
+	f.Run(time.Second)
+	return f
+}
+
+// The cases are every set of holders, with each cell or none dead.
+func TestCellsAgreeOnThreeCopiesAndKeepThoseTheyHave(t *testing.T) {
+	for set := 1; set < 1<<5; set++ {
+		all := []wire.CellID{1, 2, 3, 4, 5}
+		holders := slices.DeleteFunc(slices.Clone(all), func(id wire.CellID) bool { return set>>(id-1)&1 == 0 })
+		for dead := range wire.CellID(6) {
+			var had, kept, fetched int
+			for _, id := range all {
+				switch f := newFixture(id, holders, dead); {
+				case id == dead:
+				case slices.Contains(holders, id) && f.keeps:
+					had++
+					kept++
+				case slices.Contains(holders, id):
+					had++
+				case f.fetches:
+					fetched++
+				}
+			}
+
+			if kept != min(had, Copies) || kept+fetched != Copies {
+				t.Errorf("holders %v, dead %v: %d of %d keep their copy, and %d fetch one", holders, dead, kept, had, fetched)
+			}
+		}
+	}
+}
+
+func TestMissingCopiesRaiseAnAlarm(t *testing.T) {
+	for dead, want := range map[wire.CellID]string{0: "warning: the pushed image", 2: "critical: no live cell"} {
+		f := newFixture(1, []wire.CellID{2}, dead)
+		early := f.Alarms()
+		f.Run(alarmAfter)
+		if early != "" || !strings.HasPrefix(f.Alarms(), want) {
+			t.Errorf("got %q and then %q, want %q", early, f.Alarms(), want)
+		}
+	}
+}

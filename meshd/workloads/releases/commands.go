@@ -1,0 +1,145 @@
+package releases
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/blobs"
+)
+
+// list serves api.CodeReleases. It omits a release whose body has not arrived.
+func (c *Controller) list(project []byte, reply func(controller.Response)) {
+	list := []api.Release{}
+	for _, r := range c.projects[string(project)] {
+		if described, ok := c.open(r); ok {
+			list = append(list, described)
+		}
+	}
+
+	reply(controller.JSON(list))
+}
+
+// record serves api.CodeRecordRelease. It replies once the release is durable on this cell.
+func (c *Controller) record(payload []byte, reply func(controller.Response)) {
+	var request api.RecordRelease
+	err := json.Unmarshal(payload, &request)
+	described := request.Release
+	key := schema.ReleaseKey(described.Project, described.ID)
+	_, _, isValid := schema.SplitRelease(key)
+	_, exists := c.host.Value(key)
+	used, limit := c.host.KeyQuota()
+	switch {
+	case err != nil || !isValid || exists:
+		reply(controller.Failure(api.ErrorInvalid, "malformed release"))
+		return
+	case c.host.Self().Booting:
+		reply(controller.Syncing())
+		return
+	case used >= limit-limit/4: // the rest is left to workloads and their replicas
+		reply(controller.Failure(api.ErrorNoSpace, controller.ErrNoRoom.Error()))
+		return
+	}
+
+	described.Number = 1
+	if list := c.projects[described.Project]; len(list) > 0 {
+		described.Number += list[0].Number
+	}
+
+	plain, _ := json.Marshal(described) // it has just been decoded
+	digest, sealed := c.host.Seal(described.Project, plain)
+	written := func(err error) {
+		if err != nil {
+			reply(c.host.WriteFailure(key, err))
+			return
+		}
+
+		c.retire(request)
+		described.Revisions = nil
+		reply(controller.JSON(described))
+	}
+
+	c.bodies.Keep(blobs.ID{Workload: described.Project, Digest: digest}, sealed, func(err error) {
+		if err != nil {
+			written(err)
+			return
+		}
+		c.host.Write(key, header{Body: digest, Number: described.Number}.encode(), written)
+	})
+}
+
+// retire stores the outcome of the release that a new one has replaced, and removes those that are no longer retained.
+func (c *Controller) retire(request api.RecordRelease) {
+	isNew := func(r *release) bool { return r.id == request.Release.ID }
+	older := slices.DeleteFunc(slices.Clone(c.projects[request.Release.Project]), isNew)
+	for _, r := range older {
+		if r.id == request.Replaces {
+			r.Outcome = uint8(max(0, slices.Index(outcomes, request.Outcome)))
+			c.host.Publish(r.key(), r.encode())
+		}
+	}
+
+	lastGood := slices.IndexFunc(older, (*release).isGood)
+	for i, r := range older {
+		if i+1 >= Retained && i != lastGood {
+			c.host.Publish(r.key(), nil)
+		}
+	}
+}
+
+// keepSecrets serves api.CodeKeepSecrets. If no spec comes to name the result, the store of bodies removes it.
+func (c *Controller) keepSecrets(payload []byte, reply func(controller.Response)) {
+	var request api.KeepSecrets
+	if json.Unmarshal(payload, &request) != nil || !schema.IsWorkload([]byte(request.Key)) {
+		reply(controller.Failure(api.ErrorInvalid, "malformed request"))
+		return
+	}
+
+	name := schema.WorkloadName(request.Key)
+	old, oldErr := c.environment(name, request.Old)
+	present, presentErr := c.environment(name, request.Present)
+	if err := cmp.Or(oldErr, presentErr); err != nil {
+		reply(controller.Failure(api.ErrorNotFound, err.Error()))
+		return
+	}
+
+	kept := api.KeptSecrets{Digest: request.Old, Launch: old.Launch, Rotated: old.KeepSecrets(present)}
+	kept.Changes = workload.DiffEnvironments(present, old)
+	if len(kept.Rotated) == 0 {
+		reply(controller.JSON(kept))
+		return
+	}
+
+	plain, err := workload.EncodeEnvironment(old)
+	if err != nil {
+		reply(controller.Failure(api.ErrorInvalid, err.Error()))
+		return
+	}
+
+	digest, sealed := c.host.Seal(name, plain)
+	kept.Digest = digest
+	c.bodies.Put(blobs.ID{Workload: name, Digest: digest}, sealed, func(_ bool, err error) {
+		if err != nil {
+			reply(c.host.WriteFailure(request.Key, err))
+			return
+		}
+		reply(controller.JSON(kept))
+	})
+}
+
+func (c *Controller) environment(name string, digest [32]byte) (*workload.Environment, error) {
+	if digest == [32]byte{} {
+		return new(workload.Environment), nil
+	}
+
+	plain, err := c.bodies.Open(blobs.ID{Workload: name, Digest: digest})
+	if err != nil {
+		return nil, err
+	}
+
+	return workload.DecodeEnvironment(plain)
+}

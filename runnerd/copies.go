@@ -1,0 +1,125 @@
+package runnerd
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"colloid.net/internal/diskbudget"
+	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/image"
+)
+
+// Copies of pushed images are checked at copiesInterval. After a failure, the delay grows to that from copiesRetry.
+const (
+	copiesInterval = time.Minute
+	copiesRetry    = time.Second
+)
+
+// copier keeps the copies of pushed images that meshd asks for. It works on a goroutine of its own.
+type copier struct {
+	s       *Supervisor
+	list    atomic.Pointer[runnerpb.KeepImages] // nil until meshd has sent one
+	changed chan struct{}
+}
+
+func (c *copier) start(s *Supervisor) {
+	c.s = s
+	c.changed = make(chan struct{}, 1)
+
+	ctx, cancel := context.WithCancel(context.Background())
+	go c.run(ctx)
+	go func() {
+		<-s.quit
+		cancel()
+	}()
+}
+
+// receive takes in a new list.
+func (c *copier) receive(list *runnerpb.KeepImages) error {
+	isMalformed := func(i *runnerpb.KeepImage) bool { return len(i.GetDigest()) != sha256.Size }
+	if len(list.GetImages()) > runnerpb.KeepImagesMax || slices.ContainsFunc(list.GetImages(), isMalformed) {
+		return errors.New("malformed list of images to keep")
+	}
+
+	c.list.Store(list)
+	c.wake()
+	return nil
+}
+
+func (c *copier) wake() {
+	select {
+	case c.changed <- struct{}{}:
+	default:
+	}
+}
+
+func (c *copier) run(ctx context.Context) {
+	copies := c.s.images.Copies()
+	delay, retry := copiesInterval, copiesRetry
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.changed:
+		case <-time.After(delay):
+		}
+
+		list := c.list.Load()
+		if list == nil || c.update(ctx, copies, list) {
+			delay, retry = copiesInterval, copiesRetry
+		} else {
+			delay, retry = retry, min(2*retry, copiesInterval)
+		}
+	}
+}
+
+// update makes the copies match a list, and reports whether it has succeeded.
+func (c *copier) update(ctx context.Context, copies *image.Copies, list *runnerpb.KeepImages) bool {
+	// A copy that gave way returns only once there is much more space, so that it is not fetched again and again.
+	space := c.s.images.Space()
+	isRoomy := int64(space.Free) >= 2*diskbudget.Caches.Of(int64(space.Total))
+
+	var wanted, missing []image.Digest
+	var kept [][]byte
+	for _, i := range list.Images {
+		if !i.Needed && isTight(space) {
+			continue
+		}
+
+		digest := image.Digest(i.Digest)
+		wanted = append(wanted, digest)
+		if copies.Keep(ctx, digest, false) == nil {
+			kept = append(kept, i.Digest)
+		} else if i.Fetch && (i.Needed || isRoomy) {
+			missing = append(missing, digest)
+		}
+	}
+
+	// Other cells wait for this report, so it precedes the transfers.
+	ok := c.report(kept)
+	copies.RemoveOthers(wanted)
+
+	for _, digest := range missing {
+		if err := copies.Keep(ctx, digest, true); err != nil {
+			slog.Warn("cannot copy a pushed image", "image", digest, "error", err)
+			ok = false
+			continue
+		}
+
+		kept = append(kept, digest[:])
+		ok = c.report(kept) && ok
+	}
+
+	return ok
+}
+
+func (c *copier) report(kept [][]byte) (sent bool) {
+	event := &runnerpb.Event{Body: &runnerpb.Event_KeptImages{KeptImages: &runnerpb.KeptImages{Digests: kept}}}
+	c.s.do(func() { sent = c.s.session != nil && c.s.session.Send(event) })
+	return sent
+}

@@ -1,0 +1,216 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"colloid.net/internal/imagearchive"
+	"colloid.net/internal/safepath"
+	"colloid.net/runnerd/image/manifest"
+	"colloid.net/runnerd/image/store"
+)
+
+const (
+	// pushedName is the directory with this host's copies of pushed images. It has their blobs, named by digest. They
+	// are not unpacked, so a host can keep an image that it cannot run, and removing a local image leaves them alone.
+	pushedName = "pushed"
+	// partialSuffix marks a blob that is not complete, or not verified.
+	partialSuffix = ".partial"
+	// verifyInterval is how often a blob is compared with its digest.
+	verifyInterval = 24 * time.Hour
+)
+
+// Copies maintains this host's copies of pushed images. It is not safe for concurrent use.
+type Copies struct {
+	client   *Client
+	verified map[Digest]time.Time
+}
+
+// Copies returns the copies in the client's directory.
+func (c *Client) Copies() *Copies { return &Copies{client: c, verified: map[Digest]time.Time{}} }
+
+func (c *Client) pushedPath(digest Digest) string {
+	return filepath.Join(c.options.Directory, pushedName, digest.Hex())
+}
+
+// Keep completes the copy of an image or module from what was loaded on this host and, with fetch, from other cells. It
+// replaces damaged blobs. After an error, the next call resumes the transfer.
+func (c *Copies) Keep(ctx context.Context, image Digest, fetch bool) error {
+	ensure := func(blob imagearchive.Blob) error {
+		switch {
+		case c.isIntact(blob.Digest) || c.adopt(blob.Digest):
+			return nil
+		case !fetch:
+			return ErrAbsent
+		}
+		return c.fetch(ctx, image, blob)
+	}
+
+	blobs, err := imagearchive.Walk(image, func(blob imagearchive.Blob) (io.ReadCloser, error) {
+		if err := ensure(blob); err != nil {
+			return nil, err
+		}
+		return c.open(blob)
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, blob := range blobs {
+		if err := ensure(blob); err != nil {
+			return err
+		}
+	}
+
+	return safepath.SyncDirectory(filepath.Dir(c.client.pushedPath(image)))
+}
+
+func (c *Copies) open(blob imagearchive.Blob) (io.ReadCloser, error) {
+	return os.Open(c.client.pushedPath(blob.Digest))
+}
+
+// isIntact reports whether a blob is stored. It removes one that does not match its digest.
+func (c *Copies) isIntact(digest Digest) bool {
+	path := c.client.pushedPath(digest)
+	if _, err := os.Lstat(path); err != nil {
+		return false
+	}
+	if time.Since(c.verified[digest]) < verifyInterval {
+		return true
+	}
+
+	err := verifyFile(path, digest)
+	if errors.Is(err, errMismatch) {
+		slog.Warn("removing a damaged blob of a pushed image", "blob", digest)
+		_ = os.Remove(path)
+	}
+	if err == nil {
+		c.verified[digest] = time.Now()
+	}
+	return err == nil
+}
+
+var errMismatch = errors.New("the content does not match its digest")
+
+func verifyFile(path string, digest Digest) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	hash := sha256.New()
+	if _, err := io.Copy(hash, file); err != nil {
+		return err
+	}
+	if Digest(hash.Sum(nil)) != digest {
+		return errMismatch
+	}
+
+	return file.Sync()
+}
+
+// adopt links a blob that was loaded on this host, and reports whether there is an intact one.
+func (c *Copies) adopt(digest Digest) bool {
+	source := c.client.loadedPath(digest)
+	if source == "" {
+		return false
+	}
+
+	delete(c.verified, digest)
+	return os.Link(source, c.client.pushedPath(digest)) == nil && c.isIntact(digest)
+}
+
+// fetch gets a blob from other cells. It keeps what a cell has sent before it stalled.
+func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob) error {
+	if c.client.options.Peers == nil {
+		return ErrAlone
+	}
+
+	path := c.client.pushedPath(blob.Digest)
+	partial, err := os.OpenFile(path+partialSuffix, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	defer partial.Close()
+
+	limit := min(cmp.Or(blob.Size, executableSizeMax), manifest.LayerSizeMax)
+	var failed []uint64
+	for range loadedTries {
+		offset, _ := partial.Seek(0, io.SeekEnd)
+		socket, cell, askErr := c.client.options.Peers.Blob(ctx, image, blob.Digest, offset, failed)
+		if askErr != nil {
+			err = cmp.Or(err, askErr)
+			break
+		}
+		failed = append(failed, cell)
+
+		err = c.client.receive(ctx, socket, partial, limit-offset)
+		size, _ := partial.Seek(0, io.SeekEnd)
+		if err != nil || size < blob.Size {
+			err = fmt.Errorf("transfer from cell %s: %w", cellName(cell), cmp.Or(err, io.ErrUnexpectedEOF))
+			continue
+		}
+
+		err = verifyFile(partial.Name(), blob.Digest)
+		if err == nil {
+			c.verified[blob.Digest] = time.Now()
+			return os.Rename(partial.Name(), path)
+		}
+		_ = partial.Truncate(0)
+	}
+
+	// Without a declared size, a cell may have sent more than the blob has, and no other would resume from there.
+	if blob.Size == 0 {
+		_ = os.Remove(partial.Name())
+	}
+	return err
+}
+
+// RemoveOthers removes the blobs that none of the images has.
+func (c *Copies) RemoveOthers(images []Digest) {
+	used := map[Digest]bool{}
+	for _, image := range images {
+		blobs, err := imagearchive.Walk(image, c.open)
+		if _, failed := errors.AsType[*fs.PathError](err); failed && !errors.Is(err, fs.ErrNotExist) {
+			return // any blob may belong to the manifest that could not be read
+		}
+
+		for _, blob := range blobs {
+			used[blob.Digest] = true
+		}
+	}
+
+	directory := filepath.Join(c.client.options.Directory, pushedName)
+	entries, _ := os.ReadDir(directory)
+	for _, entry := range entries {
+		digest, _ := manifest.ParseHex(strings.TrimSuffix(entry.Name(), partialSuffix))
+		if !used[digest] {
+			_ = os.Remove(filepath.Join(directory, entry.Name()))
+			delete(c.verified, digest)
+		}
+	}
+}
+
+// loadedPath returns the file of a blob, module or executable that was loaded on this host, or "".
+func (c *Client) loadedPath(digest Digest) string {
+	blob := filepath.Join(c.options.Directory, store.KeptName, store.KeptLoaded+digest.Hex())
+	if _, err := os.Lstat(blob); err == nil {
+		return blob
+	}
+	if info, err := os.Lstat(c.modulePath(digest)); err == nil && info.Mode() == loadedMode {
+		return c.modulePath(digest)
+	}
+
+	return ""
+}

@@ -1,0 +1,42 @@
+package runnerd
+
+import (
+	"cmp"
+	"time"
+
+	"colloid.net/internal/diskbudget"
+	"colloid.net/ipc/attach"
+	"colloid.net/runnerd/logs"
+)
+
+// recorder stores usage samples, and removes old samples and logs. It belongs to the supervisor goroutine.
+type recorder struct {
+	last   time.Time
+	isBusy bool
+}
+
+// check starts the work that is due.
+func (r *recorder) check(s *Supervisor) {
+	// All cells sample at the start of each minute, so that their samples can be added up.
+	minute := time.Now().Truncate(attach.UsageInterval)
+	if r.isBusy || minute.Equal(r.last) {
+		return
+	}
+
+	r.isBusy = true
+	r.last = minute
+
+	state, retention := s.options.Directory, cmp.Or(s.policy.LogRetention, logs.RetentionDefault)
+	go func() {
+		defer s.post(func() { r.isBusy = false })
+
+		isTight := func() bool {
+			disk, err := diskbudget.Measure(state)
+			return err == nil && disk.Room(diskbudget.Logs) < 0
+		}
+		logs.Prune(state, time.Now().Add(-retention), isTight)
+		logs.PruneSamples(state, time.Now(), isTight)
+
+		logs.AppendSample(state, s.attachments.usage())
+	}()
+}
