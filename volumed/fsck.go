@@ -5,20 +5,20 @@ import (
 	"io"
 	"strings"
 
-	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/holder"
 )
 
 // fsck asks the holder to check or repair the file system, and passes on the output of e2fsck.
 func (h *history) fsck(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
-	mount, err := holder.Dial(fence.GroupDirectory(mountdDirectory(h.daemon.process.Directory), h.name))
+	mount, err := holder.Dial(h.mountDirectory())
 	if err != nil {
 		return nil, errNotOwner
 	}
 	defer mount.Close()
 
-	request := holder.Request{Check: true, Stop: q.Operation == volumepb.Operation_OPERATION_REPAIR, NoUndo: q.NoUndo}
+	request := holder.Request{Check: true, Stop: q.Operation == volumepb.Operation_OPERATION_REPAIR, NoUndo: q.NoUndo,
+		Revert: q.Revert}
 	reply := &volumepb.Reply{}
 	_, err = operate(h.ctx, conn, h.replica, func(ctx context.Context) error {
 		defer context.AfterFunc(ctx, func() { mount.Close() })()
@@ -34,13 +34,18 @@ func (h *history) fsck(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Repl
 		return err
 	})
 
-	switch {
-	case err != nil || !request.Stop:
-	case request.NoUndo:
-		h.replica.Note("ran e2fsck to repair the file system")
-	default:
-		h.replica.Note("ran e2fsck to repair the file system, after copying it to %s", reply.Copy)
+	if err != nil || !request.Stop {
+		return reply, err
 	}
 
-	return reply, err
+	event := "ran e2fsck to repair the file system"
+	if request.Revert != "" {
+		event = "reverted the file system to " + request.Revert
+	}
+	if !request.NoUndo {
+		event += ", after copying it to " + reply.Copy
+	}
+
+	h.replica.Note("%s", event)
+	return reply, nil
 }

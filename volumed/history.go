@@ -48,6 +48,7 @@ type history struct {
 	// turn holds a value while a goroutine changes the replica. It guards the fields up to the mutex.
 	turn               chan struct{}
 	snapshots, copying task
+	recovery           task      // see finishAbandoned
 	notBefore          time.Time // for the next scheduled snapshot
 	checked            time.Time // when the volume was last found unchanged
 	exchanged          time.Time
@@ -283,7 +284,7 @@ func (h *history) do(ctx context.Context, work func(context.Context, *volumepb.H
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
 
-	if problem := describe(cmp.Or(h.damage, h.snapshots.problem(), h.copying.problem())); problem != h.problem {
+	if problem := describe(cmp.Or(h.recovery.problem(), h.damage, h.snapshots.problem(), h.copying.problem())); problem != h.problem {
 		h.problem = problem
 		signal(h.daemon.changed)
 	}
@@ -303,6 +304,7 @@ func (h *history) run() {
 }
 
 func (h *history) step(ctx context.Context, want *volumepb.History) error {
+	h.finishAbandoned(ctx, want)
 	if want.Role != volumepb.Role_ROLE_OWN {
 		h.snapshots = task{}
 	} else if h.isSnapshotDue(want) {

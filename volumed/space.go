@@ -2,6 +2,7 @@ package volumed
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -16,6 +17,9 @@ import (
 )
 
 const spaceRemedy = "see `colloid volume df`, and free some space, for instance with `colloid volume rm-snapshot`"
+
+var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has no room to save the present data: " +
+	spaceRemedy)
 
 // trimmer keeps a replica's snapshots within the disk's budget.
 type trimmer struct{ due time.Time }
@@ -48,36 +52,16 @@ func prepareUndo(r *replica.Replica, directory string, bytes int64, take func() 
 
 	reserve := disk.Reserve(d, r.Store.Reserve)
 	if d.Free-reserve < bytes && disk.IsFull(take()) {
-		return fmt.Errorf("nothing was changed, because the host's disk has no room to save the present data: %s", spaceRemedy)
+		return errNoRoomForUndo
 	}
 
-	r.Store.Reserve = min(reserve, diskbudget.Images.Of(d.Total))
+	lowerReserve(r, d)
 	return nil
 }
 
-// prepareRestore fails if a restore would run out of space. The workloads keep running.
-func (h *history) prepareRestore(ctx context.Context, s *snapshot.Snapshot, want *volumepb.History) error {
-	bytes, inodes, err := s.Footprint(h.replica.Store)
-	if err != nil {
-		h.repair(ctx, want)
-		bytes, inodes, err = s.Footprint(h.replica.Store)
-	}
-	if err != nil {
-		return err
-	}
-
-	return h.daemon.withMount(ctx, h.name, false, func(view string) error {
-		var volume unix.Statfs_t
-		if err := unix.Statfs(view, &volume); err != nil {
-			return err
-		}
-		if err := h.checkGrowth(shortfall(&volume, bytes, inodes), want.Grows); err != nil {
-			return err
-		}
-
-		used := int64(volume.Blocks-volume.Bfree) * volume.Bsize
-		return prepareUndo(h.replica, h.directory, used, func() error { return h.capture(ctx, view, "") })
-	})
+// lowerReserve lets snapshots use a part of the reserve of their disk until the next turn.
+func lowerReserve(r *replica.Replica, d diskbudget.Disk) {
+	r.Store.Reserve = min(disk.Reserve(d, r.Store.Reserve), diskbudget.Images.Of(d.Total))
 }
 
 // shortfall returns by how many bytes a file system must grow to take further bytes and inodes. Growth adds both.
@@ -87,22 +71,47 @@ func shortfall(volume *unix.Statfs_t, bytes, inodes int64) int64 {
 	return missing + missing/8 // for ext4's own tables
 }
 
-// checkGrowth fails unless the volume can get some more bytes, as far as this host can tell.
-func (h *history) checkGrowth(bytes int64, grows bool) error {
-	const refusal = "nothing was changed, because the volume has no room for the snapshot beside its present data"
+// emptied describes a file system as it would be without its files.
+func emptied(volume unix.Statfs_t) *unix.Statfs_t {
+	volume.Bavail += volume.Blocks - volume.Bfree
+	volume.Ffree = volume.Files
+	return &volume
+}
+
+// checkGrowth fails unless the volume can get some more bytes on this host and on a majority. It assumes that each host
+// keeps replicas and snapshots on one disk.
+func (h *history) checkGrowth(ctx context.Context, bytes int64, want *volumepb.History) error {
+	const refusal = "nothing was changed, because the new data does not fit in the volume"
 	if bytes == 0 {
 		return nil
 	}
-	if !grows {
+	if !want.Grows {
 		return fmt.Errorf("%s: raise its size= by at least %d MiB", refusal, bytes>>20+1)
 	}
 
-	d, err := diskbudget.Measure(h.directory)
+	own, err := diskbudget.Measure(h.directory)
 	if err != nil {
 		return err
 	}
-	if d.Room(diskbudget.Volumes) < bytes {
-		return fmt.Errorf("%s, and the host's disk has none to grow it by %d MiB: %s", refusal, bytes>>20+1, spaceRemedy)
+	if own.Room(diskbudget.Volumes) < bytes {
+		return fmt.Errorf("%s, and the host's disk has no room to grow it by %d MiB: %s", refusal, bytes>>20+1, spaceRemedy)
+	}
+
+	err = h.onMajority(ctx, want, func(peer replica.Peer) error {
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY, Group: h.name, Synchronous: true, Usage: true}
+		reply, err := peer.Call(request, nil)
+		if err != nil {
+			return err
+		}
+
+		theirs := diskbudget.Disk{Free: int64(reply.Usage.GetDiskFree()), Total: int64(reply.Usage.GetDiskSize())}
+		if theirs.Room(diskbudget.Volumes) < bytes {
+			return disk.ErrFull
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("%s, and it cannot grow by %d MiB (%w): %s", refusal, bytes>>20+1, err, spaceRemedy)
 	}
 
 	return nil

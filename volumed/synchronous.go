@@ -7,12 +7,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
@@ -47,7 +46,11 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold
 	case q.Operation == volumepb.Operation_OPERATION_CHECK || q.Operation == volumepb.Operation_OPERATION_REPAIR:
 		return h.fsck(conn, q)
 	case q.Operation < volumepb.Operation_OPERATION_SNAPSHOT || q.Operation == volumepb.Operation_OPERATION_EXPORT:
-		return h.replica.Serve(conn, q, hold)
+		reply, err := h.replica.Serve(conn, q, hold)
+		if usage := reply.GetUsage(); usage != nil {
+			usage.RepairCopies = uint64(diskbudget.Allocated(filepath.Join(h.mountDirectory(), holder.CopyPattern)))
+		}
+		return reply, err
 	}
 
 	return operate(h.ctx, conn, h.replica, func(ctx context.Context) error {
@@ -55,9 +58,29 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold
 	})
 }
 
-// withMount borrows the file system of a volume that this cell owns. With stop, work gets the volume itself once its
-// workloads have stopped. Otherwise it gets a view, and the workloads keep running.
+// mountDirectory returns the directory in which mountd keeps the volume's mount point.
+func (h *history) mountDirectory() string {
+	return fence.GroupDirectory(mountdDirectory(h.daemon.process.Directory), h.name)
+}
+
+// withMount is like borrowMount, but refuses a volume whose files are incomplete, so that no snapshot, export or backup
+// passes them off as its data.
 func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work func(root string) error) error {
+	return d.borrowMount(ctx, group, stop, func(root string) error {
+		fallback, err := fence.Fallback(root)
+		if err != nil {
+			return err
+		}
+		if fallback != nil {
+			return errors.New("a restore or an import of the volume is unfinished: see `colloid volumes`")
+		}
+		return work(root)
+	})
+}
+
+// borrowMount borrows the file system of a volume that this cell owns. With stop, work gets the volume itself once its
+// workloads have stopped. Otherwise it gets a view, and the workloads keep running.
+func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work func(root string) error) error {
 	if !workload.ValidVolumeGroup(group) {
 		return errors.New("invalid volume name")
 	}
@@ -98,16 +121,21 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 		}
 		return h.snapshot(ctx, q.Stop, "manual")
 	case volumepb.Operation_OPERATION_RESTORE:
-		return h.restore(ctx, id, q.Cell, want)
+		return h.restore(ctx, q, want)
+	case volumepb.Operation_OPERATION_COPY:
+		return h.copyFallback(ctx, id, q.Cell, want)
 	case volumepb.Operation_OPERATION_CONVERT:
 		return h.convert(ctx, id, q.Cell, want)
 	case volumepb.Operation_OPERATION_IMPORT:
-		return h.importArchive(ctx, conn, want)
+		return h.importArchive(ctx, conn, int64(min(q.Size, archiveMax)), want)
 	case volumepb.Operation_OPERATION_FILL:
 		return h.fill(ctx, conn, q, want)
 	case volumepb.Operation_OPERATION_DELETE:
 		if err := h.daemon.mayDelete(); err != nil {
 			return err
+		}
+		if id == h.fallback() {
+			return fmt.Errorf("the volume is being restored from snapshot %.12s", id)
 		}
 		return h.replica.Delete(id)
 	case volumepb.Operation_OPERATION_SCRUB:
@@ -142,64 +170,6 @@ func (h *history) capture(ctx context.Context, root, reason string) error {
 	return err
 }
 
-func (h *history) restore(ctx context.Context, id cas.Hash, holder uint64, want *volumepb.History) error {
-	s, release, err := h.replica.Pin(id)
-	if err == nil {
-		defer release()
-	} else if holder != 0 && holder != want.Cell {
-		err = h.withPeer(ctx, holder, func(peer replica.Peer) (err error) {
-			s, err = h.replica.Fetch(peer, id)
-			return err
-		})
-	}
-
-	if err != nil {
-		return err
-	}
-	defer h.changed()
-	defer h.replica.Hold(s)()
-
-	if err := h.prepareRestore(ctx, s, want); err != nil {
-		return err
-	}
-
-	err = h.daemon.withMount(ctx, h.name, true, func(root string) error {
-		if err := h.capture(ctx, root, "before restore"); err != nil {
-			return fmt.Errorf("save the present data: %w", err)
-		}
-		h.awaitCopy(ctx, want)
-		return replaceVolumes(root, func(tree string) error { return h.unpack(ctx, s, root, tree, want) })
-	})
-	if err == nil {
-		h.replica.Note("restored snapshot %.12s", id)
-		h.replica.NoteDropped(s)
-	}
-
-	return err
-}
-
-// unpack writes a snapshot to a new tree below root, and tries again after a repair if it meets a corrupt chunk.
-func (h *history) unpack(ctx context.Context, s *snapshot.Snapshot, root, tree string, want *volumepb.History) error {
-	pace := pacer(ctx, root, want.Grows)
-	progress := func(bytes int) {
-		h.replica.Progress.Add(uint64(bytes))
-		pace()
-	}
-
-	h.replica.Store.Reserve = 0 // the reserve is for the host's disk, and the next turn sets it again
-	_, err := s.Unpack(ctx, h.replica.Store, tree, nil, progress)
-	if !errors.Is(err, cas.ErrMissing) {
-		return err
-	}
-	if err := errors.Join(h.replica.Verify(ctx), disk.RemoveAll(tree)); err != nil {
-		return err
-	}
-
-	h.repair(ctx, want)
-	_, err = s.Unpack(ctx, h.replica.Store, tree, nil, progress)
-	return err
-}
-
 // convert fills the empty volume from the snapshot volume that it replaces.
 func (h *history) convert(ctx context.Context, id cas.Hash, holder uint64, want *volumepb.History) error {
 	defer h.changed()
@@ -219,47 +189,6 @@ func (h *history) convert(ctx context.Context, id cas.Hash, holder uint64, want 
 	}
 
 	return err
-}
-
-func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, want *volumepb.History) error {
-	defer h.changed()
-
-	var note string
-	err := h.daemon.withMount(ctx, h.name, true, func(root string) error {
-		return replaceVolumes(root, func(tree string) (err error) {
-			note, err = receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows))
-			if err != nil {
-				return err
-			}
-
-			current, currentErr := volumesIn(root)
-			imported, importedErr := volumesIn(tree)
-			if err := errors.Join(currentErr, importedErr); err != nil {
-				return err
-			}
-
-			// A volume that the archive lacks would start empty.
-			if slices.ContainsFunc(current, func(name string) bool { return !slices.Contains(imported, name) }) {
-				return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(current, ", "))
-			}
-			if err := h.capture(ctx, root, "before import"); err != nil {
-				return errors.New("save the present data: " + err.Error()) // a full disk here is the host's
-			}
-
-			h.awaitCopy(ctx, want)
-			return ctx.Err()
-		})
-	})
-	if err != nil {
-		return err
-	}
-
-	h.replica.Note("imported an archive")
-	if note != "" {
-		h.replica.NoteIncomplete(note)
-	}
-
-	return nil
 }
 
 // pacer returns a function that waits while the volume at root is nearly full and about to grow. Without it, unpacking
@@ -300,7 +229,7 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 	if err != nil {
 		_ = disk.RemoveAll(tree) // the holder tries again
 		if disk.IsFull(err) {
-			return errors.New("the volume has no room for the new data beside its present data; raise its size=")
+			return errors.New("the volume has no room for the new data; raise its size=")
 		}
 		return err
 	}
@@ -311,20 +240,6 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 
 	_ = disk.RemoveAll(tree) // it can also delete what is read-only
 	return disk.SyncFS(root)
-}
-
-// awaitCopy gives the peers a limited time to copy the snapshot that undoes a replacement, so that it outlives this host.
-func (h *history) awaitCopy(ctx context.Context, want *volumepb.History) {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-
-	for ; len(want.Peers) > 0 && ctx.Err() == nil; time.Sleep(exchangeRest) {
-		for _, cell := range want.Peers {
-			if peerLacks, err := h.exchange(ctx, cell, want); !peerLacks && err == nil {
-				return
-			}
-		}
-	}
 }
 
 func volumesIn(path string) (names []string, err error) {

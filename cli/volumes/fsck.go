@@ -1,18 +1,21 @@
 package volumes
 
 import (
+	"path"
 	"strings"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
-	"github.com/spf13/cobra"
 )
 
 func volumeCheckCommand(a *client.App) *cobra.Command {
 	var repair, noUndo bool
+	var revert string
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "fsck VOLUME",
 		Short: "Check or repair the file system of a synchronous volume",
@@ -21,12 +24,15 @@ status is 1 if the file system needs a repair.
 
 With --repair, the command stops the workload, saves a copy of the whole device on the owner's host, lets e2fsck repair
 the volume, and starts the workload again. A repair can remove damaged files or move them to lost+found. The copy stays
-until you delete it.`,
+until you delete it.
+
+--revert puts such a copy back, with its damage and without anything that was written since. It also stops the workload
+and saves a copy first. "colloid volume history" lists the copies.`,
 		Example: "  colloid volume fsck db\n  colloid volume fsck db --repair",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
-		if noUndo && !repair {
-			return exit.Errorf(exit.Usage, "--no-undo needs --repair")
+		if noUndo && !repair && revert == "" {
+			return exit.Errorf(exit.Usage, "--no-undo needs --repair or --revert")
 		}
 		if !c.isSynchronous() {
 			return exit.Errorf(exit.Failed, "volume %s has no file system of its own: see colloid volume scrub", c.Name)
@@ -40,6 +46,9 @@ until you delete it.`,
 			defer release()
 		}
 
+		if revert != "" {
+			return c.revertFileSystem(path.Base(revert), noUndo)
+		}
 		if repair {
 			return c.repairFileSystem(noUndo)
 		}
@@ -47,7 +56,9 @@ until you delete it.`,
 	})
 
 	command.Flags().BoolVar(&repair, "repair", false, "stop the workload and repair the file system")
-	command.Flags().BoolVar(&noUndo, "no-undo", false, "with --repair, save no copy of the device")
+	command.Flags().BoolVar(&noUndo, "no-undo", false, "with --repair or --revert, save no copy of the device")
+	command.Flags().StringVar(&revert, "revert", "", "stop the workload and put back the `COPY` that a repair has saved")
+	command.MarkFlagsMutuallyExclusive("repair", "revert")
 	return command
 }
 
@@ -87,18 +98,40 @@ func (c *volumeClient) checkFileSystem() error {
 	return nil
 }
 
-func (c *volumeClient) repairFileSystem(noUndo bool) error {
+// changeFileSystem sends a request for a repair, and reports the way back.
+func (c *volumeClient) changeFileSystem(label string, request *volumepb.Request) (*volumepb.Reply, error) {
 	if err := c.authorize(c.Owner); err != nil {
-		return err
+		return nil, err
 	}
 
-	reply, err := c.runCheck("repairing", &volumepb.Request{Operation: volumepb.Operation_OPERATION_REPAIR, NoUndo: noUndo})
+	request.Operation = volumepb.Operation_OPERATION_REPAIR
+	reply, err := c.runCheck(label, request)
+	if saved := output.Printable(reply.GetCopy()); err == nil && saved != "" {
+		c.app.Talk("colloid: the volume as it was before is in %s on %s; delete that file once you have checked the data",
+			saved, client.CellName(c.status, c.Owner))
+		c.app.Talk("colloid: to undo, run `colloid volume fsck %s --revert %s`", c.Name, path.Base(saved))
+	}
+
+	return reply, err
+}
+
+func (c *volumeClient) revertFileSystem(name string, noUndo bool) error {
+	reply, err := c.changeFileSystem("reverting", &volumepb.Request{Revert: name, NoUndo: noUndo})
 	if err != nil {
 		return err
 	}
-	if reply.Copy != "" {
-		c.app.Talk("colloid: the volume as it was before is in %s on %s; delete that file once you have checked the data",
-			output.Printable(reply.Copy), client.CellName(c.status, c.Owner))
+
+	c.app.Data("%s reverted to %s", c.Name, name)
+	if !reply.Clean {
+		c.app.Talk("warning: the file system has the errors of that copy again")
+	}
+	return nil
+}
+
+func (c *volumeClient) repairFileSystem(noUndo bool) error {
+	reply, err := c.changeFileSystem("repairing", &volumepb.Request{NoUndo: noUndo})
+	if err != nil {
+		return err
 	}
 	if !reply.Clean {
 		return exit.Errorf(exit.Failed, "volume %s still has errors: repeat the repair, or export a snapshot and import it "+

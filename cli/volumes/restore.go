@@ -26,7 +26,7 @@ type Import struct {
 
 // Run imports the archive, and waits until it is replicated.
 func (i Import) Run(ctx context.Context, s *client.Session) error {
-	c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: i.Name}, ctx: ctx, app: s.App, session: s, timeout: i.Timeout, isNew: i.IsNew}
+	c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: i.Name}, ctx: ctx, app: s.App, session: s, timeout: i.Timeout, noUndo: i.IsNew}
 	for began := time.Now(); ctx.Err() == nil && time.Since(began) < i.Timeout; time.Sleep(volumePollInterval) {
 		status, err := s.Status(false)
 		if err != nil {
@@ -49,7 +49,8 @@ func (i Import) Run(ctx context.Context, s *client.Session) error {
 	}
 	defer archive.Close()
 
-	return c.importArchive(archive, i.Bytes)
+	// The estimate counts the holes in files, so it must not get a backup refused.
+	return c.importArchive(archive, i.Bytes, 0)
 }
 
 // borrow waits until the volume is served, and makes its owner serve it until release even if no workload uses it.

@@ -6,23 +6,26 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/volumepb"
-	"github.com/spf13/cobra"
 )
 
 // replicaUsage is one entry in the output of "colloid volume df -o json".
 type replicaUsage struct {
-	Cell          string `json:"cell"`
-	Volume        string `json:"volume"`
-	UsedBytes     uint64 `json:"used_bytes"`
-	ReservedBytes uint64 `json:"reserved_bytes"`
-	Snapshots     int    `json:"snapshots"`
-	SnapshotBytes uint64 `json:"snapshot_bytes"`
-	DiskFreeBytes uint64 `json:"disk_free_bytes"`
-	DiskBytes     uint64 `json:"disk_bytes"`
+	Cell            string `json:"cell"`
+	Volume          string `json:"volume"`
+	UsedBytes       uint64 `json:"used_bytes"`
+	ReservedBytes   uint64 `json:"reserved_bytes"`
+	Snapshots       int    `json:"snapshots"`
+	SnapshotBytes   uint64 `json:"snapshot_bytes"`
+	RetiredBytes    uint64 `json:"retired_bytes"`
+	RepairCopyBytes uint64 `json:"repair_copy_bytes"`
+	DiskFreeBytes   uint64 `json:"disk_free_bytes"`
+	DiskBytes       uint64 `json:"disk_bytes"`
 }
 
 func volumeUsageCommand(a *client.App) *cobra.Command {
@@ -31,7 +34,8 @@ func volumeUsageCommand(a *client.App) *cobra.Command {
 		Use:   "df",
 		Short: "Show the disk space that volumes take on each cell",
 		Long: `USED is the size of a volume's files on that cell. RESERVED is what the replica of a synchronous volume takes,
-however little of it is used. HISTORY is what the snapshots take in addition; they share unchanged data. DISK FREE
+however little of it is used. HISTORY is what the snapshots take in addition; they share unchanged data. SET ASIDE is
+what retired replicas and the copies of "colloid volume fsck" take, until you delete them on their host. DISK FREE
 describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
 
 The exit status is 1 if a cell that is up does not answer.`,
@@ -74,13 +78,29 @@ func showUsage(ctx context.Context, s *client.Session, format client.OutputForma
 		return cmp.Or(s.App.PrintJSON(rows), result)
 	}
 
-	t := output.NewTable(s.App.Output, "CELL", "VOLUME", "USED", "RESERVED", "SNAPSHOTS", "HISTORY", "DISK FREE")
+	t := output.NewTable(s.App.Output, "CELL", "VOLUME", "USED", "RESERVED", "SNAPSHOTS", "HISTORY", "SET ASIDE", "DISK FREE")
 	for _, r := range rows {
 		t.Row(client.CellName(status, r.Cell), r.Volume, volumeSize(r.UsedBytes), volumeSize(r.ReservedBytes),
-			strconv.Itoa(r.Snapshots), volumeSize(r.SnapshotBytes), volumeSize(r.DiskFreeBytes)+"/"+volumeSize(r.DiskBytes))
+			strconv.Itoa(r.Snapshots), volumeSize(r.SnapshotBytes), volumeSize(r.RetiredBytes+r.RepairCopyBytes),
+			volumeSize(r.DiskFreeBytes)+"/"+volumeSize(r.DiskBytes))
 	}
 
-	return cmp.Or(t.Flush(), result)
+	result = cmp.Or(t.Flush(), result)
+	for _, r := range rows {
+		r.suggestDeletions(s.App, client.CellName(status, r.Cell))
+	}
+
+	return result
+}
+
+func (r replicaUsage) suggestDeletions(a *client.App, host string) {
+	const advice = "colloid: once you have checked the data of %s, free %s on %s by deleting /var/lib/colloid/%s"
+	if r.RetiredBytes > 0 {
+		a.Talk(advice, r.Volume, volumeSize(r.RetiredBytes), host, "blockd/groups/"+r.Volume+".retired-*")
+	}
+	if r.RepairCopyBytes > 0 {
+		a.Talk(advice, r.Volume, volumeSize(r.RepairCopyBytes), host, "mountd/groups/"+r.Volume+"/before-fsck-*.img")
+	}
 }
 
 func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
@@ -90,13 +110,14 @@ func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
 	}
 
 	row := replicaUsage{Cell: cell, Volume: c.Name, Snapshots: len(reply.Snapshots), SnapshotBytes: reply.Usage.GetSnapshots(),
-		DiskFreeBytes: reply.Usage.GetDiskFree(), DiskBytes: reply.Usage.GetDiskSize()}
+		DiskFreeBytes: reply.Usage.GetDiskFree(), DiskBytes: reply.Usage.GetDiskSize(), RepairCopyBytes: reply.Usage.GetRepairCopies()}
 	if c.isSynchronous() || cell == c.Owner {
 		row.UsedBytes = c.Bytes
 	}
 	for _, r := range c.Replicas {
 		if r.Cell == cell {
 			row.ReservedBytes = r.ReservedBytes
+			row.RetiredBytes = r.RetiredBytes
 		}
 	}
 

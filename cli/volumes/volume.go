@@ -12,12 +12,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
-	"github.com/spf13/cobra"
 )
 
 // Command returns `colloid volumes`.
@@ -179,11 +180,14 @@ func (c *volumeClient) printSnapshots(snapshots []*volumeSnapshot) error {
 }
 
 func volumeRestoreCommand(a *client.App) *cobra.Command {
-	return onVolume(a, waitsForCommit(&cobra.Command{
+	var noUndo, yes bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "restore VOLUME SNAPSHOT",
 		Short: "Replace a volume's data with a snapshot",
-		Long: `Unpacks the snapshot, stops the workload, swaps the data atomically and starts the workload again. The replaced
-data is saved as a snapshot first, so a restore can be undone.
+		Long: `Checks for space, stops the workload, replaces the data and starts the workload again. The workload sees the old
+data or the new, even if a host fails. The replaced data is saved as a snapshot first, so a restore can be undone.
+
+If the hosts have no room for that snapshot of a synchronous volume, export the volume and use --no-undo.
 
 Device nodes, file capabilities and the setuid and setgid bits of files are not restored. If the snapshot has any, the
 command exits with status 1 after the restore.`,
@@ -194,8 +198,32 @@ command exits with status 1 after the restore.`,
 		if err != nil {
 			return err
 		}
+		if noUndo {
+			if err := c.confirmNoUndo(yes); err != nil {
+				return err
+			}
+		}
+
 		return c.restore(s)
 	})
+
+	command.Flags().BoolVar(&noUndo, "no-undo", false, "discard the present data of a synchronous volume instead of saving it")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	return command
+}
+
+func (c *volumeClient) confirmNoUndo(isConfirmed bool) error {
+	if !c.isSynchronous() {
+		return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes; to make room, see `colloid volume df`")
+	}
+
+	c.noUndo = true
+	if isConfirmed {
+		return nil
+	}
+
+	c.app.Talk("This discards the present data of %s for good. To keep it, first run `colloid volume export %[1]s FILE`.", c.Name)
+	return Confirm(c.app)
 }
 
 func (c *volumeClient) restore(s *volumeSnapshot) error {
@@ -210,7 +238,7 @@ func (c *volumeClient) restore(s *volumeSnapshot) error {
 	}
 
 	reply, err := c.call(c.Owner, "restoring", &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
-		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0])})
+		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0]), NoUndo: c.noUndo})
 	if err != nil {
 		return err
 	}
@@ -228,7 +256,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 
 	c.app.Data("%s %s", c.Name, result)
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
-		if strings.HasPrefix(s.Reason, "before ") && !c.isNew {
+		if strings.HasPrefix(s.Reason, "before ") && !c.noUndo {
 			c.app.Talk("colloid: to undo, run `colloid volume restore %s %s`", c.Name, shortSnapshot(s))
 			break
 		}
@@ -362,7 +390,8 @@ each volume of the workload, which must have been applied. The rest works like "
 A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
 any, or has ACLs but was not made with "tar --xattrs", the files are imported without them, and the exit status is 1.
 
-The workload of a synchronous volume is stopped while the archive is read.`,
+The workload of a synchronous volume is stopped while the archive is read. A FILE that is larger than that volume can
+become is refused beforehand. If it would fit because it is mostly zeros, pass it on standard input.`,
 		Example: "  colloid volume import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
@@ -370,7 +399,7 @@ The workload of a synchronous volume is stopped while the archive is read.`,
 			return err
 		}
 		if arguments[0] == "-" {
-			return c.importArchive(a.Input, 0)
+			return c.importArchive(a.Input, 0, 0)
 		}
 
 		file, err := os.Open(arguments[0])
@@ -384,7 +413,8 @@ The workload of a synchronous volume is stopped while the archive is read.`,
 			return exit.Errorf(exit.Failed, "%w", err)
 		}
 
-		return c.importArchive(file, uint64(info.Size()))
+		size := uint64(info.Size())
+		return c.importArchive(file, size, size)
 	})
 
 	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")
@@ -431,7 +461,8 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 	return reply, err
 }
 
-func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
+// importArchive sends an archive of about size bytes. A synchronous volume first checks that it can hold needed bytes.
+func (c *volumeClient) importArchive(archive io.Reader, size, needed uint64) error {
 	if err := c.refuseDamaged(); err != nil {
 		return err
 	}
@@ -441,7 +472,7 @@ func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
 		}
 	}
 
-	reply, err := c.upload(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT}, "importing", archive, size)
+	reply, err := c.upload(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Size: needed}, "importing", archive, size)
 	if err != nil {
 		return err
 	}

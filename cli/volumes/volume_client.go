@@ -32,7 +32,7 @@ type volumeClient struct {
 	status  *api.Status
 	timeout time.Duration
 	kind    string // selects one of the two volumes that share a name during a conversion; may be empty
-	isNew   bool   // an import replaces nothing, so there is nothing to undo
+	noUndo  bool   // an import replaces nothing, or the operator has given up the data that a restore replaces
 	omitted error  // set by an export whose archive is valid but incomplete
 }
 

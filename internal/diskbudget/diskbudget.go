@@ -27,6 +27,8 @@ var (
 	Volumes = Floor{6, 2 << 30}
 	// Images is where no image is fetched.
 	Images = Floor{5, 1 << 30}
+	// Scratch is where a snapshot or an export of a synchronous volume stops setting aside the blocks that change under it.
+	Scratch = Floor{2, 256 << 20}
 )
 
 // Of returns the floor in bytes for a disk of total bytes.

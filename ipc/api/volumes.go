@@ -149,4 +149,6 @@ type VolumeReplica struct {
 	Problem   string         `json:"problem,omitempty"`
 	// ReservedBytes is the disk space that the replica of a synchronous volume takes, with its log.
 	ReservedBytes uint64 `json:"reserved_bytes,omitempty"`
+	// RetiredBytes is the disk space of the cell's earlier replicas of that volume, which were set aside.
+	RetiredBytes uint64 `json:"retired_bytes,omitempty"`
 }

@@ -716,6 +716,7 @@ type Status struct {
 	Unreserved     bool   `protobuf:"varint,61,opt,name=unreserved,proto3" json:"unreserved,omitempty"`                               // the disk has no room for the whole device
 	Starved        bool   `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                     // nor for any more writes, so the replica ignores its peers
 	ShortCell      uint64 `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`               // from a leader: the cell whose disk keeps the device from growing
+	RetiredMib     uint32 `protobuf:"varint,70,opt,name=retired_mib,json=retiredMib,proto3" json:"retired_mib,omitempty"`             // the disk space of the earlier replicas that were set aside
 	// The rest is known only while a holder is attached.
 	BlocksPercent uint32     `protobuf:"varint,64,opt,name=blocks_percent,json=blocksPercent,proto3" json:"blocks_percent,omitempty"`
 	InodesPercent uint32     `protobuf:"varint,65,opt,name=inodes_percent,json=inodesPercent,proto3" json:"inodes_percent,omitempty"`
@@ -967,6 +968,13 @@ func (x *Status) GetStarved() bool {
 func (x *Status) GetShortCell() uint64 {
 	if x != nil {
 		return x.ShortCell
+	}
+	return 0
+}
+
+func (x *Status) GetRetiredMib() uint32 {
+	if x != nil {
+		return x.RetiredMib
 	}
 	return 0
 }
@@ -1284,7 +1292,7 @@ const file_block_proto_rawDesc = "" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
 	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x19\n" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x12\n" +
-	"\x04near\x18( \x03(\x06R\x04near\"\xbc\b\n" +
+	"\x04near\x18( \x03(\x06R\x04near\"\xdd\b\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1326,7 +1334,9 @@ const file_block_proto_rawDesc = "" +
 	"unreserved\x12\x18\n" +
 	"\astarved\x18> \x01(\bR\astarved\x12\x1d\n" +
 	"\n" +
-	"short_cell\x18? \x01(\x06R\tshortCell\x12%\n" +
+	"short_cell\x18? \x01(\x06R\tshortCell\x12\x1f\n" +
+	"\vretired_mib\x18F \x01(\rR\n" +
+	"retiredMib\x12%\n" +
 	"\x0eblocks_percent\x18@ \x01(\rR\rblocksPercent\x12%\n" +
 	"\x0einodes_percent\x18A \x01(\rR\rinodesPercent\x12:\n" +
 	"\vfile_system\x18B \x01(\x0e2\x19.colloid.block.FileSystemR\n" +

@@ -102,6 +102,7 @@ const (
 	Operation_OPERATION_DELETE   Operation = 60 // deletes a snapshot
 	Operation_OPERATION_CHECK    Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
 	Operation_OPERATION_REPAIR   Operation = 62 // like CHECK, but stops the instances, saves a copy of the device and repairs it
+	Operation_OPERATION_COPY     Operation = 70 // like OFFER for one snapshot, but answers only once this cell has it intact
 )
 
 // Enum value maps for Operation.
@@ -126,6 +127,7 @@ var (
 		60: "OPERATION_DELETE",
 		61: "OPERATION_CHECK",
 		62: "OPERATION_REPAIR",
+		70: "OPERATION_COPY",
 	}
 	Operation_value = map[string]int32{
 		"OPERATION_UNKNOWN":  0,
@@ -147,6 +149,7 @@ var (
 		"OPERATION_DELETE":   60,
 		"OPERATION_CHECK":    61,
 		"OPERATION_REPAIR":   62,
+		"OPERATION_COPY":     70,
 	}
 )
 
@@ -1630,13 +1633,15 @@ type Request struct {
 	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Snapshot      []byte                 `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`                   // RESTORE, CONVERT, OFFER: the cell that has the snapshot
+	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`                   // RESTORE, CONVERT, OFFER, COPY: the cell that has the snapshot
 	Automatic     bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`          // SNAPSHOT: retain it like a scheduled one
 	Stop          bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                    // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
 	Synchronous   bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"`     // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
 	Volume        string                 `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`                // FILL: its name; data holds a fingerprint of its source, which LIST returns
 	Usage         bool                   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
-	NoUndo        bool                   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR: save no copy
+	NoUndo        bool                   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
+	Size          uint64                 `protobuf:"varint,70,opt,name=size,proto3" json:"size,omitempty"`                   // IMPORT: the bytes in the archive, or 0 if that is unknown
+	Revert        string                 `protobuf:"bytes,71,opt,name=revert,proto3" json:"revert,omitempty"`                // REPAIR: instead of repairing, write back the copy of the device that has this file name
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1746,6 +1751,20 @@ func (x *Request) GetNoUndo() bool {
 		return x.NoUndo
 	}
 	return false
+}
+
+func (x *Request) GetSize() uint64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *Request) GetRevert() string {
+	if x != nil {
+		return x.Revert
+	}
+	return ""
 }
 
 // Reply answers a Request. The last reply has done set.
@@ -1905,6 +1924,7 @@ type Usage struct {
 	Snapshots     uint64                 `protobuf:"varint,1,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
 	DiskFree      uint64                 `protobuf:"varint,2,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
 	DiskSize      uint64                 `protobuf:"varint,3,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
+	RepairCopies  uint64                 `protobuf:"varint,70,opt,name=repair_copies,json=repairCopies,proto3" json:"repair_copies,omitempty"` // the copies of the device that REPAIR has saved
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1956,6 +1976,13 @@ func (x *Usage) GetDiskFree() uint64 {
 func (x *Usage) GetDiskSize() uint64 {
 	if x != nil {
 		return x.DiskSize
+	}
+	return 0
+}
+
+func (x *Usage) GetRepairCopies() uint64 {
+	if x != nil {
+		return x.RepairCopies
 	}
 	return 0
 }
@@ -2152,7 +2179,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xb7\x02\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xe3\x02\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -2164,7 +2191,9 @@ const file_volume_proto_rawDesc = "" +
 	"\vsynchronous\x18( \x01(\bR\vsynchronous\x12\x16\n" +
 	"\x06volume\x18) \x01(\tR\x06volume\x12\x14\n" +
 	"\x05usage\x18< \x01(\bR\x05usage\x12\x17\n" +
-	"\ano_undo\x18= \x01(\bR\x06noUndo\"\xff\x03\n" +
+	"\ano_undo\x18= \x01(\bR\x06noUndo\x12\x12\n" +
+	"\x04size\x18F \x01(\x04R\x04size\x12\x16\n" +
+	"\x06revert\x18G \x01(\tR\x06revert\"\xff\x03\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
@@ -2184,11 +2213,12 @@ const file_volume_proto_rawDesc = "" +
 	"\x04copy\x18@ \x01(\tR\x04copy\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"_\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x84\x01\n" +
 	"\x05Usage\x12\x1c\n" +
 	"\tsnapshots\x18\x01 \x01(\x04R\tsnapshots\x12\x1b\n" +
 	"\tdisk_free\x18\x02 \x01(\x04R\bdiskFree\x12\x1b\n" +
-	"\tdisk_size\x18\x03 \x01(\x04R\bdiskSize\"N\n" +
+	"\tdisk_size\x18\x03 \x01(\x04R\bdiskSize\x12#\n" +
+	"\rrepair_copies\x18F \x01(\x04R\frepairCopies\"N\n" +
 	"\x04Note\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x1e\n" +
@@ -2201,7 +2231,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\xac\x03\n" +
+	"\vROLE_DELETE\x10\x05*\xc0\x03\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -2222,7 +2252,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x0eOPERATION_FILL\x10,\x12\x14\n" +
 	"\x10OPERATION_DELETE\x10<\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10=\x12\x14\n" +
-	"\x10OPERATION_REPAIR\x10>B\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
+	"\x10OPERATION_REPAIR\x10>\x12\x12\n" +
+	"\x0eOPERATION_COPY\x10FB\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
 
 var (
 	file_volume_proto_rawDescOnce sync.Once

@@ -165,8 +165,17 @@ func fullDisk(r *run) {
 	priority := func(n int) []string { return r.applying(r.web(2, 1, fmt.Sprint("priority ", n))) }
 
 	free := fill("meshd")
+	r.check("a write uses the space that meshd has reserved", r.prints(full, 0, "", priority(9)...)())
+
+	// Using up that reserve would take thousands of writes. Truncating a file releases what lies beyond its end.
+	log := filepath.Join(full.Directory, "meshd/writes.log")
+	info, err := os.Stat(log)
+	r.must(err)
+	r.must(os.Truncate(log, info.Size()))
+	fill("meshd")
+
 	last := "" // the log's last page has space for a few writes
-	err := errors.New("not tried")
+	err = errors.New("not tried")
 	for n := 10; n < 120 && err != nil; n++ {
 		last, err = r.colloid(full, "get", "web"), r.prints(full, 1, "full", priority(n)...)()
 	}

@@ -3,6 +3,7 @@ package blockd
 import (
 	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/internal/diskbudget"
@@ -255,4 +256,31 @@ func (v *volume) collectOffers(status *replica.Status) (members []memberSpace, i
 	}
 
 	return members, isComplete
+}
+
+// retiredInfix comes between the name of the group and a time in the name of a replica that was set aside.
+const retiredInfix = ".retired-"
+
+// retiredSpace is the disk space of a volume's retired replicas. It is polled, because an operator deletes them by hand.
+type retiredSpace struct {
+	mib         atomic.Uint32
+	isMeasuring atomic.Bool
+	due         time.Time
+}
+
+// current returns the last measurement in MiB, and starts another if that is old. It does not wait for the disk.
+func (s *retiredSpace) current(directory string) uint32 {
+	const interval = 10 * time.Second
+	if time.Now().Before(s.due) || s.isMeasuring.Load() {
+		return s.mib.Load()
+	}
+
+	s.due = time.Now().Add(interval)
+	s.isMeasuring.Store(true)
+	go func() {
+		s.mib.Store(uint32(diskbudget.Allocated(directory+retiredInfix+"*/*") >> 20))
+		s.isMeasuring.Store(false)
+	}()
+
+	return s.mib.Load()
 }

@@ -6,8 +6,6 @@ import (
 	"os"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
@@ -33,10 +31,10 @@ type viewMount struct {
 // serveView serves the holder of a view until its connection closes.
 func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
 	m := &viewMount{volume: v}
-	scratch, err := os.OpenFile(v.directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	scratch, err := openScratch(v.directory)
 	if err == nil {
 		defer scratch.Close()
-		err = m.open(file{scratch}, report)
+		err = m.open(scratch, report)
 	}
 
 	if err != nil {
@@ -60,7 +58,7 @@ func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *o
 	<-served
 }
 
-func (m *viewMount) open(scratch file, report holder.Report) error {
+func (m *viewMount) open(scratch scratchFile, report holder.Report) error {
 	v := m.volume
 	v.do(func() {
 		m.replica = v.replica

@@ -59,6 +59,7 @@ type volume struct {
 	mount       *mount
 	mounts      mountHistory
 	reservation reservation
+	retired     retiredSpace
 	growth      growth
 	syncFailure error // of a background operation
 }
@@ -288,7 +289,7 @@ func (v *volume) isCurrent(want *blockpb.Desired) bool {
 
 // retire sets the replica's files aside. Only an operator deletes them.
 func (v *volume) retire() error {
-	prefix := v.directory + ".retired-"
+	prefix := v.directory + retiredInfix
 	if kept, _ := filepath.Glob(prefix + "*"); len(kept) >= retiredMax {
 		return fmt.Errorf("cannot rebuild the replica: delete some of the old ones, %s*", prefix)
 	}
@@ -404,6 +405,7 @@ func (v *volume) publish(s *replica.Status) {
 		v.reservation.describe(status)
 	}
 
+	status.RetiredMib = v.retired.current(v.directory)
 	if s.Leading {
 		status.Committed = s.State.Index
 		status.ShortCell = v.growth.shortCell

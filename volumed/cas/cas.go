@@ -62,6 +62,7 @@ type Store struct {
 
 	directory string
 	pending   map[Hash]bool
+	absent    map[Hash]int64 // see DryRun; nil in a real store
 }
 
 // Open opens or creates a store and discards unfinished writes.
@@ -91,6 +92,11 @@ func (s *Store) Has(h Hash) bool {
 	return unix.Stat(s.Path(h), &stat) == nil
 }
 
+// DryRun returns a store with the same chunks whose Put writes nothing, but enters the size of each new chunk in absent.
+func (s *Store) DryRun(absent map[Hash]int64) *Store {
+	return &Store{directory: s.directory, absent: absent}
+}
+
 // Put adds a chunk of 1 to ChunkMax bytes. It is readable and durable after Flush.
 func (s *Store) Put(data []byte) (Hash, error) {
 	if len(data) == 0 || len(data) > ChunkMax {
@@ -99,6 +105,10 @@ func (s *Store) Put(data []byte) (Hash, error) {
 
 	h := Sum(data)
 	if s.pending[h] || s.Has(h) {
+		return h, nil
+	}
+	if s.absent != nil {
+		s.absent[h] = int64(len(data))
 		return h, nil
 	}
 	if err := disk.CheckSpace(s.directory, int64(len(data)), s.Reserve); err != nil {

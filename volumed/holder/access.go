@@ -19,7 +19,12 @@ type Request struct {
 	// Check asks to run e2fsck instead of giving access. With Stop it repairs the volume, after saving a copy of the
 	// device unless NoUndo is set.
 	Check, NoUndo bool
+	// Revert turns a repair into writing back the copy that has this file name.
+	Revert string
 }
+
+// CopyPattern matches the names of the copies of a device in its group's directory. The star stands for a time.
+const CopyPattern = "before-fsck-*.img"
 
 // CheckOutputMax is about the most output that is kept of e2fsck, in bytes.
 const CheckOutputMax = 128 << 10

@@ -81,7 +81,7 @@ func (a *access) serve(conn holder.Conn) {
 	var err error
 	switch {
 	case request.Check && request.Stop:
-		err = a.provideRepair(conn, closed, request.NoUndo)
+		err = a.provideRepair(conn, closed, request)
 	case request.Check:
 		err = a.provideCheck(conn, closed)
 	case request.Stop:

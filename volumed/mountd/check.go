@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -69,7 +70,7 @@ func (k *keeper) noteVerdict(isClean bool) {
 // repairJob asks the keeper for the step that repairs the volume. The holder exits after it, so that the next mount
 // shares no cache with the damaged one.
 type repairJob struct {
-	undo  string // see stepRepair
+	plan  repairPlan
 	reply func(stepResult)
 }
 
@@ -121,14 +122,40 @@ func (a *access) provideCheck(conn holder.Conn, closed chan struct{}) error {
 	return v.send(conn, "")
 }
 
-// provideRepair stops the workloads and repairs the volume. Once that has begun, it no longer depends on the client.
-func (a *access) provideRepair(conn holder.Conn, closed chan struct{}, noUndo bool) error {
-	var undo string
-	if !noUndo {
-		undo = filepath.Join(a.directory, "before-fsck-"+time.Now().UTC().Format("20060102T150405.000Z")+".img")
-		if err := checkRoom(a.directory, a.used.Load()); err != nil {
-			return fmt.Errorf("nothing was changed: %w", err)
+// repairPlan is the argument of stepRepair. Either path may be empty.
+type repairPlan struct {
+	Undo   string // where to save a copy of the device first
+	Revert string // the copy to write back instead of running a repair
+}
+
+func (p repairPlan) encode() string {
+	text, _ := json.Marshal(p) // strings always marshal
+	return string(text)
+}
+
+func (a *access) planRepair(request holder.Request) (plan repairPlan, err error) {
+	if request.Revert != "" {
+		copies, _ := filepath.Glob(filepath.Join(a.directory, holder.CopyPattern)) // fails only for a bad pattern
+		plan.Revert = filepath.Join(a.directory, request.Revert)
+		if !slices.Contains(copies, plan.Revert) {
+			return plan, fmt.Errorf("this host has no copy %.60q; `colloid volume history` names the host that made it, "+
+				"from which you can copy it to %s", request.Revert, a.directory)
 		}
+	}
+	if request.NoUndo {
+		return plan, nil
+	}
+
+	now := time.Now().UTC().Format("20060102T150405.000Z")
+	plan.Undo = filepath.Join(a.directory, strings.Replace(holder.CopyPattern, "*", now, 1))
+	return plan, checkRoom(a.directory, a.used.Load())
+}
+
+// provideRepair stops the workloads and repairs the volume. Once that has begun, it no longer depends on the client.
+func (a *access) provideRepair(conn holder.Conn, closed chan struct{}, request holder.Request) error {
+	plan, err := a.planRepair(request)
+	if err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
 	}
 
 	a.users.exclude()
@@ -138,11 +165,11 @@ func (a *access) provideRepair(conn holder.Conn, closed chan struct{}, noUndo bo
 	}
 
 	replied := make(chan struct{})
-	a.repairs <- &repairJob{undo: undo, reply: func(result stepResult) {
+	a.repairs <- &repairJob{plan: plan, reply: func(result stepResult) {
 		defer close(replied)
 		v, err := result.verdict()
 		if err == nil {
-			err = v.send(conn, undo)
+			err = v.send(conn, plan.Undo)
 		}
 		if err != nil {
 			refuse(conn, err)

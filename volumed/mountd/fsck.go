@@ -130,8 +130,12 @@ func stepCheck(_, _ string) error {
 	return new(verdict).conclude(loop)
 }
 
-// stepRepair unmounts the volume, copies its device to the path undo unless that is empty, and repairs it.
-func stepRepair(directory, undo string) error {
+// stepRepair unmounts the volume, and carries out an encoded repairPlan.
+func stepRepair(directory, argument string) error {
+	var plan repairPlan
+	if err := json.Unmarshal([]byte(argument), &plan); err != nil {
+		return err
+	}
 	if err := unmountEverywhere(directory); err != nil {
 		return err
 	}
@@ -143,12 +147,18 @@ func stepRepair(directory, undo string) error {
 	defer loop.Close()
 
 	var v verdict
-	if undo != "" {
-		if err := saveDevice(loop, undo, &v); err != nil {
+	if plan.Undo != "" {
+		if err := saveDevice(loop, plan.Undo, &v); err != nil {
 			return fmt.Errorf("nothing was changed: %w", err)
 		}
 	}
-	if _, err := e2fsck(loop, &v, "-f", "-y"); err != nil {
+
+	if plan.Revert != "" {
+		err = revertDevice(loop, plan.Revert)
+	} else {
+		_, err = e2fsck(loop, &v, "-f", "-y")
+	}
+	if err != nil {
 		return err
 	}
 
@@ -196,6 +206,9 @@ func checkRoom(directory string, bytes int64) error {
 	return err
 }
 
+// pieceSize divides the size of every device.
+const pieceSize = 256 << 10
+
 // saveDevice writes a durable, sparse copy of a device. Saving only the blocks that a repair changes would not do, because
 // they no longer fit the rest once a workload has written to the volume.
 func saveDevice(device *os.File, path string, warnings io.Writer) error {
@@ -212,7 +225,6 @@ func saveDevice(device *os.File, path string, warnings io.Writer) error {
 	defer os.Remove(draft.Name())
 	defer draft.Close()
 
-	const pieceSize = 256 << 10 // divides the size of every device
 	piece, zeros := make([]byte, pieceSize), make([]byte, pieceSize)
 	for offset := int64(0); offset < size; offset += pieceSize {
 		if err := salvage(device, piece, offset, warnings); err != nil {
@@ -238,6 +250,73 @@ func saveDevice(device *os.File, path string, warnings io.Writer) error {
 	}
 
 	return errors.Join(safepath.SyncDirectory(directory), safepath.SyncDirectory(filepath.Dir(directory)))
+}
+
+// revertDevice writes a copy from saveDevice back. The superblock is erased first and written last, so that an
+// interruption leaves a volume that is reported as damaged, and not a mixture that mounts.
+func revertDevice(device *os.File, path string) error {
+	// volumed can write to this directory, and must not get another file's content this way.
+	saved, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	defer saved.Close()
+
+	size, err := checkCopy(device, saved)
+	if err != nil {
+		return fmt.Errorf("nothing was changed: %s: %w", filepath.Base(path), err)
+	}
+
+	if _, err := device.WriteAt(make([]byte, blockSize), 0); err != nil {
+		return err
+	}
+	if err := device.Sync(); err != nil {
+		return err
+	}
+	if err := copyDifferences(device, saved, blockSize, size); err != nil {
+		return err
+	}
+
+	return copyDifferences(device, saved, 0, blockSize)
+}
+
+// checkCopy returns the size of a copy, or an error if it cannot be one of the device, which may have grown since.
+func checkCopy(device, saved *os.File) (size int64, err error) {
+	capacity, capacityErr := device.Seek(0, io.SeekEnd)
+	size, sizeErr := saved.Seek(0, io.SeekEnd)
+	block := make([]byte, superblockSize)
+	_, readErr := saved.ReadAt(block, superblockOffset)
+	if err := errors.Join(capacityErr, sizeErr, readErr); err != nil {
+		return 0, err
+	}
+
+	needed, _ := parseSuperblock(block) // the superblock may be what was damaged
+	if size > capacity || size < needed || size%pieceSize != 0 {
+		return 0, errors.New("it is truncated, or larger than the volume")
+	}
+	return size, nil
+}
+
+// copyDifferences durably makes a range of a device equal to that of a file. Skipping equal pieces spares the replicas
+// most of the volume.
+func copyDifferences(device, saved *os.File, start, end int64) error {
+	wanted, present := make([]byte, pieceSize), make([]byte, pieceSize)
+	for offset := start; offset < end; offset += pieceSize {
+		length := min(pieceSize, end-offset)
+		if _, err := saved.ReadAt(wanted[:length], offset); err != nil {
+			return err
+		}
+
+		_, err := device.ReadAt(present[:length], offset)
+		if err == nil && bytes.Equal(wanted[:length], present[:length]) {
+			continue
+		}
+		if _, err := device.WriteAt(wanted[:length], offset); err != nil {
+			return err
+		}
+	}
+
+	return device.Sync()
 }
 
 // salvage reads from a device, with zeros for the blocks that no replica has intact.

@@ -302,7 +302,7 @@ func (k *keeper) startStep() {
 	case k.repair != nil:
 		k.running = "repair"
 		k.report.Mounted = false
-		argument = k.repair.undo
+		argument = k.repair.plan.encode()
 	case k.closing && k.users.unused():
 		k.running = "unmount"
 		k.report.Mounted = false

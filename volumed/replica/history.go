@@ -53,7 +53,7 @@ func (r *Replica) Capture(ctx context.Context, tree, reason string, confirm func
 		err = confirm()
 	}
 	if err != nil {
-		return err
+		return r.withShortage(ctx, tree, err)
 	}
 	if head := r.Head(); reason == "" && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return nil
@@ -142,7 +142,7 @@ func (r *Replica) CopyHistory(peer Peer, keep int) (peerLacks bool, err error) {
 		}
 
 		// A full disk leaves replies in the stream, so it ends the exchange.
-		failure := r.copySnapshot(peer, id)
+		failure := r.CopySnapshot(peer, id)
 		if disk.IsFull(failure) && isOptional {
 			r.decline(id)
 			return peerLacks, cmp.Or(r.PruneHistory(keep), errDeclined)
@@ -161,9 +161,10 @@ func (r *Replica) CopyHistory(peer Peer, keep int) (peerLacks bool, err error) {
 // errDeclined is not disk.ErrFull, because no newer snapshot should be evicted for an older one.
 var errDeclined = errors.New("the disk has no room for an old snapshot")
 
-func (r *Replica) copySnapshot(peer Peer, id cas.Hash) error {
+// CopySnapshot adds a peer's snapshot to a history, or completes it.
+func (r *Replica) CopySnapshot(peer Peer, id cas.Hash) error {
 	s, err := r.Fetch(peer, id)
-	if err != nil {
+	if err != nil || r.find(id) != nil {
 		return err
 	}
 
@@ -173,6 +174,11 @@ func (r *Replica) copySnapshot(peer Peer, id cas.Hash) error {
 	}
 
 	return r.add(s)
+}
+
+// Repeat records a snapshot again as the head. With a reason it counts as a manual one, which no cell evicts.
+func (r *Replica) Repeat(s *snapshot.Snapshot, reason string) error {
+	return r.extend(&volumepb.Header{Time: s.Time, Bytes: s.Bytes, Files: s.Files, Manifest: s.Manifest, Reason: reason})
 }
 
 // ErrNotEmpty is returned for a conversion into a volume that has data.
@@ -200,7 +206,7 @@ func (r *Replica) Adopt(peer Peer, last cas.Hash) error {
 			err = r.checkRestorable(s)
 		}
 		if err == nil {
-			err = r.extend(&volumepb.Header{Time: s.Time, Bytes: s.Bytes, Files: s.Files, Manifest: s.Manifest, Reason: s.Reason})
+			err = r.Repeat(s, s.Reason)
 		}
 
 		if err != nil || id == last {

@@ -435,7 +435,7 @@ func isManual(reason string) bool { return reason != "" && reason != ReasonExit 
 func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) (*snapshot.Capture, error) {
 	c, err := r.scanner.Take(ctx, freeze)
 	if err != nil {
-		return c, err
+		return c, r.withShortage(ctx, r.path("live"), err)
 	}
 	if head := r.Head(); !isManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return c, nil

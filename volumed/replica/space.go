@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"os"
 	"slices"
@@ -40,8 +41,8 @@ func (r *Replica) Hold(s *snapshot.Snapshot) (release func()) {
 	return func() { r.held = nil }
 }
 
-// Evictable returns the snapshots that may give way on a full disk, oldest first, and the bytes that only they take.
-// Those are the automatic ones, except the newest, the committed one, branches, and any that is pinned or protected. It
+// Evictable returns the snapshots that may give way on a full disk, in that order, and the bytes that only they take.
+// Those are the automatic ones, except the newest, the committed one, branches, and any that is pinned or an anchor. It
 // returns none if they are too small to matter, so that a large volume does not cost the small ones their history.
 func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	if r.Undeletable {
@@ -49,17 +50,24 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	}
 
 	protected := r.protected(time.Now())
+	anchors := r.anchors(time.Now())
+	var lastResort []cas.Hash
 	var kept []*snapshot.Snapshot
 	r.mutex.Lock()
 	for i, s := range slices.Backward(r.snapshots) {
 		isNeeded := i == 0 || s.ID == r.Committed || r.pins[s.ID] > 0
-		if isNeeded || isManual(s.Reason) || r.diverged(s) || protected[s.ID] {
+		switch {
+		case isNeeded || isManual(s.Reason) || r.diverged(s) || anchors[s.ID]:
 			kept = append(kept, s)
-		} else {
+		case protected[s.ID]:
+			lastResort = append(lastResort, s.ID)
+		default:
 			ids = append(ids, s.ID)
 		}
 	}
 	r.mutex.Unlock()
+
+	ids = append(ids, lastResort...)
 	if len(ids) == 0 {
 		return nil, 0
 	}
@@ -119,7 +127,51 @@ func (r *Replica) Trim() error {
 	return nil
 }
 
-// WithRoom runs work. If that fills the disk, it evicts snapshots and runs it again, until none is left to evict. An
+// shortage is the error of a snapshot that did not fit on the disk.
+type shortage struct {
+	error
+	remaining func() int64 // returns at most the bytes that are still to be stored; it may read the whole volume
+}
+
+func (s shortage) Unwrap() error { return s.error }
+
+// withShortage lets WithRoom find out how much of a tree a failed capture has left to store.
+func (r *Replica) withShortage(ctx context.Context, tree string, err error) error {
+	if !disk.IsFull(err) {
+		return err
+	}
+
+	return shortage{err, func() (bytes int64) {
+		absent := map[cas.Hash]int64{}
+		scanner := snapshot.NewScanner(r.Store.DryRun(absent), tree, r.Temporary())
+		_, _ = scanner.Take(ctx, nil) // a scan that ends early still gives a lower bound
+
+		for _, size := range absent {
+			bytes += snapshot.WholeBlocks(size)
+		}
+		return bytes
+	}}
+}
+
+// checkDownload fails if the wanted chunks of a snapshot do not fit.
+func (r *Replica) checkDownload(s *snapshot.Snapshot, wanted map[cas.Hash]bool) error {
+	bytes, err := s.ChunkBytes(r.Store, wanted)
+	if err != nil || bytes == 0 {
+		return err
+	}
+	if err := disk.CheckSpace(r.directory, bytes, r.Store.Reserve); err != nil {
+		return shortage{err, func() int64 { return bytes }}
+	}
+	return nil
+}
+
+// isHopeless reports whether the work that has failed with err would not fit even with some more bytes.
+func (r *Replica) isHopeless(err error, more int64) bool {
+	s, isKnown := errors.AsType[shortage](err)
+	return isKnown && disk.IsFull(disk.CheckSpace(r.directory, s.remaining()-more, r.Store.Reserve))
+}
+
+// WithRoom runs work. If that fills the disk, it evicts snapshots and runs it again, as long as that can help. An
 // attempt can read a whole volume, so each round evicts twice as many.
 func (r *Replica) WithRoom(work func() error) error {
 	for count := 1; ; count *= 2 {
@@ -128,8 +180,8 @@ func (r *Replica) WithRoom(work func() error) error {
 			return err
 		}
 
-		ids, _ := r.Evictable()
-		if len(ids) == 0 {
+		ids, bytes := r.Evictable()
+		if len(ids) == 0 || r.isHopeless(err, bytes) {
 			return err
 		}
 		if failure := r.evict(ids[:min(count, len(ids))]...); failure != nil {

@@ -153,6 +153,9 @@ func (r *Replica) Fetch(peer Peer, id cas.Hash) (*snapshot.Snapshot, error) {
 	for complete := false; err == nil && !complete; {
 		wanted := map[cas.Hash]bool{}
 		complete, err = r.missing(s, wanted)
+		if err == nil && complete {
+			err = r.checkDownload(s, wanted)
+		}
 		if err == nil {
 			err = r.download(peer, wanted)
 		}

@@ -32,3 +32,19 @@ func (s *Snapshot) Footprint(store *cas.Store) (bytes, inodes int64, err error) 
 
 	return bytes, inodes, err
 }
+
+// ChunkBytes returns the disk space that some of the chunks of the snapshot's files take in a store.
+func (s *Snapshot) ChunkBytes(store *cas.Store, chunks map[cas.Hash]bool) (bytes int64, err error) {
+	counted := cas.Marks{}
+	err = s.Walk(store, func(entry *volumepb.Entry) error {
+		for e := range Extents(entry.Extents).all {
+			if chunks[e.hash] && !counted.Has(e.hash) {
+				counted.Add(e.hash)
+				bytes += WholeBlocks(e.length)
+			}
+		}
+		return nil
+	})
+
+	return bytes, err
+}

@@ -10,9 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
-	"golang.org/x/sys/unix"
 )
 
 // Concurrent appends share one sync, and a single append is not delayed.
@@ -112,15 +113,15 @@ func TestPeersAreBounded(t *testing.T) {
 	}
 }
 
-// On a full file system, appends fail with ENOSPC, small files are saved by releasing ballast, and writes resume when
-// space is freed.
+// On a full file system, appends fail with ENOSPC once their reserve is used up, small files are saved by releasing
+// ballast, and writes resume when space is freed.
 // Covers: F157.
 func TestFullDisk(t *testing.T) {
 	testenv.Needs(t, testenv.Mounts)
 
 	f := newFixture(t)
 	mount := t.TempDir()
-	if err := unix.Mount("tmpfs", mount, "tmpfs", 0, "size=3m,mode=0700"); err != nil {
+	if err := unix.Mount("tmpfs", mount, "tmpfs", 0, "size=5m,mode=0700"); err != nil {
 		t.Skipf("mounting a tmpfs: %v", err)
 	}
 	t.Cleanup(func() { unix.Unmount(mount, unix.MNT_DETACH) })
@@ -131,7 +132,12 @@ func TestFullDisk(t *testing.T) {
 
 	filler := filepath.Join(mount, "filler")
 	fill(t, filler)
-	big := bytes.Repeat([]byte("x"), 20000)
+	big := bytes.Repeat([]byte("x"), logReserve*2/3)
+	d.AppendWrite(9, big)
+	if err := f.results.wait(t, 9); err != nil {
+		t.Errorf("append into the reserve: %v", err)
+	}
+
 	d.AppendWrite(2, big)
 	if err := f.results.wait(t, 2); !IsNoSpace(err) || !strings.Contains(err.Error(), f.path) {
 		t.Errorf("append on a full disk: %v", err)
@@ -154,7 +160,7 @@ func TestFullDisk(t *testing.T) {
 	d.Close()
 	fill(t, filler+"2")
 	d, second := f.open(t) // the incarnation can be raised
-	if second.Self != first.Self || second.Incarnation != 51 || len(second.Writes) != 1 {
+	if second.Self != first.Self || second.Incarnation != 51 || len(second.Writes) != 2 {
 		t.Errorf("reopened on a full disk: %+v", second)
 	}
 

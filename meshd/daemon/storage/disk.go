@@ -35,6 +35,8 @@ type diskFile interface {
 	Truncate(size int64) error
 	// Allocate reserves disk blocks for the file.
 	Allocate(size int64) error
+	// Reserve allocates blocks beyond the end of the file, if it can, so that appending to it works on a full disk.
+	Reserve(offset, length int64)
 	Close() error
 }
 
@@ -128,6 +130,10 @@ func (f systemFile) Allocate(size int64) error {
 	}
 
 	return nil
+}
+
+func (f systemFile) Reserve(offset, length int64) {
+	_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, offset, length) // an append reports the lack of space
 }
 
 // missing reports that a file does not exist.

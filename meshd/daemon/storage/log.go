@@ -8,6 +8,10 @@ import (
 // logReadMax exceeds the size of a full log plus a torn batch.
 const logReadMax = LogMax + 2*appendBytesMax
 
+// logReserve is the space that stays allocated beyond the end of the log. The commands that free a full disk are writes
+// too, and blocks that the log already owns cannot be taken by the program that has filled it.
+const logReserve = 1 << 20
+
 // logHeader starts every log.
 var logHeader = appendEnvelope(nil, kindLog)
 
@@ -33,6 +37,8 @@ func (w *writer) appendAll(jobs []appendJob) error {
 	if _, err := w.log.Write(data); err != nil {
 		if w.log.Truncate(w.logSize) != nil {
 			w.abandonLog()
+		} else {
+			w.log.Reserve(w.logSize, logReserve) // truncating has released it
 		}
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
@@ -44,6 +50,7 @@ func (w *writer) appendAll(jobs []appendJob) error {
 	}
 
 	w.logSize += int64(len(data))
+	w.log.Reserve(w.logSize, logReserve)
 	w.logLast = jobs[len(jobs)-1].sequence
 	return nil
 }
@@ -102,6 +109,7 @@ func (w *writer) installLog(data []byte) error {
 	}
 
 	w.log, w.logSize = f, int64(len(data))
+	w.log.Reserve(w.logSize, logReserve)
 	return nil
 }
 
@@ -111,7 +119,12 @@ func (w *writer) reuseLog() error {
 		return err
 	}
 
-	err := w.log.Truncate(w.logSize)
+	// Truncating releases the reserve, even if the size stays the same.
+	size, err := w.disk.Size(nameLog)
+	if err == nil && size != w.logSize {
+		err = w.log.Truncate(w.logSize)
+		w.log.Reserve(w.logSize, logReserve)
+	}
 	if err == nil {
 		err = w.log.Sync()
 	}

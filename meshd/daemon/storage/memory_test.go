@@ -261,6 +261,8 @@ func (f *memoryFile) Truncate(size int64) error {
 	return nil
 }
 
+func (f *memoryFile) Reserve(int64, int64) {}
+
 func (f *memoryFile) Allocate(size int64) error {
 	f.disk.mutex.Lock()
 	defer f.disk.mutex.Unlock()

@@ -152,7 +152,7 @@ func (r reporter) describe() api.VolumeStatus {
 func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	s := r.reports[cell].Status
 	replica := api.VolumeReplica{Cell: cell.String(), Reachable: r.alive(cell), Problem: s.Problem,
-		ReservedBytes: uint64(s.AllocatedMib) << 20}
+		ReservedBytes: uint64(s.AllocatedMib) << 20, RetiredBytes: uint64(s.RetiredMib) << 20}
 	if current := r.current(); identityOf(s) != current {
 		switch {
 		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():

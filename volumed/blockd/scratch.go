@@ -1,0 +1,56 @@
+package blockd
+
+import (
+	"errors"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/diskbudget"
+)
+
+// scratchMemoryMax is the most that a view keeps in memory, in bytes.
+const scratchMemoryMax = 64 << 20
+
+var errScratchFull = errors.New("the disk has no room for the blocks that have changed since the view was opened")
+
+// scratchFile holds the extents in which a view differs from the image. A busy workload can make that the whole volume, so
+// the view fails before it would fill the host's disk.
+type scratchFile struct {
+	file
+	room func() int64 // the bytes that it may still take
+}
+
+// openScratch returns a file without a name. On a full disk it is in memory, so that the volume can still be exported.
+func openScratch(directory string) (scratchFile, error) {
+	diskRoom := func() int64 {
+		disk, _ := diskbudget.Measure(directory) // a disk that does not answer has no room
+		return disk.Room(diskbudget.Scratch)
+	}
+	if diskRoom() > scratchMemoryMax {
+		onDisk, err := os.OpenFile(directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
+		return scratchFile{file: file{File: onDisk}, room: diskRoom}, err
+	}
+
+	fd, err := unix.MemfdCreate("view", unix.MFD_CLOEXEC)
+	if err != nil {
+		return scratchFile{}, os.NewSyscallError("memfd_create", err)
+	}
+
+	inMemory := file{File: os.NewFile(uintptr(fd), "view")}
+	return scratchFile{file: inMemory, room: func() int64 { return scratchMemoryMax - inMemory.allocated() }}, nil
+}
+
+func (s scratchFile) Write(p []byte, offset int64) error {
+	if s.room() < int64(len(p)) {
+		return errScratchFull
+	}
+	return s.file.Write(p, offset)
+}
+
+func (s scratchFile) Zero(offset, length int64) error {
+	if s.room() < length {
+		return errScratchFull
+	}
+	return s.file.Zero(offset, length)
+}
