@@ -48,3 +48,18 @@ func TestTurningOffLosslessFailoverNeedsConfirmation(t *testing.T) {
 		}
 	}
 }
+
+func TestForgettingAVoterSaysWhatWillStop(t *testing.T) {
+	d := newFake(t)
+	d.status = sampleStatus(d)
+	d.status.Volumes = []api.VolumeStatus{{Name: "db-0", Replication: api.ReplicationSync, Replicas: []api.VolumeReplica{
+		{Cell: ownActor, Member: true, Voter: true, Reachable: true, Current: true},
+		{Cell: "00000000000000b2", Member: true, Voter: true},
+		{Cell: "00000000000000c3", Member: true, Voter: true, Reachable: true, Current: true},
+	}}}
+
+	r := d.run("", "cells", "forget", "two")
+	if r.exit != 0 || !strings.Contains(r.errors, "db-0") || !strings.Contains(r.errors, "replication_factor") {
+		t.Errorf("exit %d: %s", r.exit, r.errors)
+	}
+}

@@ -6,10 +6,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // instanceRow is one element of `colloid ps -o json`.
@@ -208,7 +210,9 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 	}
 
 	for _, v := range status.Volumes {
-		if slices.Contains(v.Workloads, w.Key) {
+		group, _ := workload.SplitVolumeGroup(v.Name)
+		isKeptForIt := w.Stopped && group == w.VolumeGroup
+		if isKeptForIt || slices.Contains(v.Workloads, w.Key) {
 			field("volume", fmt.Sprintf("%s on %s: %s, %s", v.Name, output.OrDash(v.Owner), v.State, output.Counted(len(v.Replicas), "replica")))
 		}
 	}

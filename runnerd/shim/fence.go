@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/fence"
+	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 )
@@ -36,6 +37,9 @@ type fencer struct {
 	volume record.Record
 	conn   fence.Conn
 	order  fence.Order
+	// deadline makes the kernel hold back the workload's answers after the lease, even if the workload runs before the
+	// shim does. It is nil on a host without cgroup v2, and without root.
+	deadline *cgroup.SendDeadline
 }
 
 // attachVolume registers the workload with volumed, if it has volumes. A new workload must not run unless this
@@ -60,8 +64,17 @@ func (s *shim) attachVolume() error {
 		}
 	}
 
+	f.deadline, _ = s.config.Cgroup.LimitSending() // without it, freezing the workload is the only fence
+	f.moveDeadline()
+
 	go f.run()
 	return nil
+}
+
+func (f *fencer) moveDeadline() {
+	if f.deadline != nil {
+		_ = f.deadline.Set(f.order.Lease) // updating an array cannot fail
+	}
 }
 
 func (f *fencer) run() {
@@ -123,6 +136,7 @@ func (f *fencer) receive(timeout time.Duration) {
 			order.Lease = f.order.Lease
 		}
 		f.order = order
+		f.moveDeadline()
 	case !errors.Is(err, os.ErrDeadlineExceeded):
 		f.conn.Close()
 		f.conn, f.order.Freeze = fence.Conn{}, 0

@@ -322,7 +322,8 @@ func (c *Cluster) Close() error {
 		problems = append(problems, cell.Kill())
 	}
 
-	problems = append(problems, c.network.close(), removeControlGroups(c.Directory), os.RemoveAll(c.Directory))
+	problems = append(problems, c.network.close(), removeControlGroups(c.Directory))
+	problems = append(problems, unmountBelow(c.Directory), os.RemoveAll(c.Directory))
 	return errors.Join(problems...)
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -44,6 +45,11 @@ var syncFaults = []syncFault{
 	{"replace-disk", 1, (*syncFixture).replaceDisk},
 	{"revert-disk", 1, (*syncFixture).revertDisk},
 	{"rot-disk", 3, (*syncFixture).rotDisk},
+	{"flip-bits", 3, (*syncFixture).flipBits},
+	{"truncate-file", 3, (*syncFixture).truncateFile},
+	{"busy-catch-up", 2, (*syncFixture).catchUpUnderWrites},
+	{"freeze-disk", 1, (*syncFixture).freezeDisk},
+	{"cut-on-full-disks", 2, (*syncFixture).cutOnFullDisks},
 	{"fill-disks", 1, (*syncFixture).fillDisks},
 	{"export-import", 1, (*syncFixture).exportAndImport},
 }
@@ -337,14 +343,113 @@ func (f *syncFixture) rotDisk() {
 	f.served(f.Running(), "ok")
 }
 
-// fillDisks checks that the volume keeps working, through a checkpoint, while no host has any space left.
-func (f *syncFixture) fillDisks() {
+// flipBits damages different sectors with data on the two followers, and then makes one of them the owner.
+func (f *syncFixture) flipBits() {
 	f.served(f.Running(), "ok")
-	for _, cell := range f.Cells {
-		f.must(shellIn(cell.Directory, "fallocate -l 3G blockd/filler || cat /dev/zero >>blockd/filler || :"))
+	for parity, cell := range f.others() {
+		image, err := os.OpenFile(replicaPath(cell, "db-0/image"), os.O_RDWR, 0)
+		f.must(err)
+		size, err := image.Seek(0, io.SeekEnd)
+		f.must(err)
+
+		for flipped := 0; flipped < 200; {
+			offset := f.random.Int64N(size)&^512 | int64(parity)*512
+			var data [1]byte
+			_, err := image.ReadAt(data[:], offset)
+			if err == nil && data[0] != 0 {
+				data[0] ^= 1 << f.random.IntN(8)
+				_, err = image.WriteAt(data[:], offset)
+				flipped++
+			}
+			f.must(err)
+		}
+
+		f.must(image.Sync(), image.Close())
 	}
 
+	f.cutOwner()
+	f.repairAll()
+}
+
+// repairAll keeps the damage of several faults from adding up to a sector that no replica has.
+func (f *syncFixture) repairAll() {
+	f.served(f.Running(), "ok")
+	f.volume(0, "scrub")
+	f.served(f.Running(), "ok")
+}
+
+// truncateFile shortens any file of a replica while its host is off.
+func (f *syncFixture) truncateFile() {
+	f.served(f.Running(), "ok")
+	names := []string{"image", "checksums", "extents", "checkpoint", "log"}
+	name := names[f.random.IntN(len(names))]
+	victim := f.pick(f.Cells)
+	f.t.Logf("truncating the %s of %s", name, victim.Name)
+
+	f.powerOff(victim)
+	f.served(f.Running(), "degraded")
+	f.must(shellIn(victim.Directory, "mount -o loop disk blockd"))
+	path := replicaPath(victim, "db-0/"+name)
+	info, err := os.Stat(path)
+	f.must(err)
+	f.must(os.Truncate(path, f.random.Int64N(info.Size())), victim.PowerOn(f.t.Context()))
+
+	f.repairAll()
+	f.must(shellIn(victim.Directory, "rm -rf blockd/groups/db-0.retired-*"))
+}
+
+// catchUpUnderWrites keeps changing random pages of what a follower has to copy, and then relies on that follower.
+func (f *syncFixture) catchUpUnderWrites() {
+	f.served(f.Running(), "ok")
+	behind := f.pick(f.others())
+	f.powerOff(behind)
 	f.writeBallast()
+	f.served(f.Running(), "degraded")
+
+	ballast, err := os.OpenFile(filepath.Join(f.owner.Directory, "mountd/groups/db-0/live/ballast"), os.O_WRONLY|unix.O_DSYNC, 0)
+	f.must(err)
+	defer ballast.Close()
+
+	const pageSize = 8 << 10
+	pages := f.random.Perm(ballastMiB << 20 / pageSize)
+	go func() {
+		data := make([]byte, pageSize)
+		for i, err := 0, error(nil); err == nil; i++ { // until the file is closed
+			rand.Read(data)
+			_, err = ballast.WriteAt(data, int64(pages[i%len(pages)]*pageSize))
+		}
+	}()
+
+	f.powerOn(behind)
+	f.served(f.Running(), "ok")
+	f.must(ballast.Close())
+	f.cutOwner()
+}
+
+// freezeDisk makes a disk hang, for less or more than the time after which its replica counts as failed.
+func (f *syncFixture) freezeDisk() {
+	script := fmt.Sprintf("fsfreeze -f blockd; sleep %d; fsfreeze -u blockd", f.random.IntN(20))
+	f.must(shellIn(f.pick(f.Cells).Directory, script))
+}
+
+// fillDisks checks that the volume keeps working, through a checkpoint, while no host has any space left.
+func (f *syncFixture) fillDisks() { f.onFullDisks(f.writeBallast) }
+
+// cutOnFullDisks checks that neither a failover nor the return of a replica needs any space.
+func (f *syncFixture) cutOnFullDisks() {
+	f.onFullDisks(func() {
+		f.cutOwner()
+		f.served(f.Running(), "ok")
+	})
+}
+
+func (f *syncFixture) onFullDisks(work func()) {
+	f.served(f.Running(), "ok")
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, "fallocate -l 3G blockd/filler || cat /dev/zero >>blockd/filler || sync -f blockd"))
+	}
+
+	work()
 	f.awaitWrites()
 	for _, cell := range f.Cells {
 		f.must(shellIn(cell.Directory, "rm blockd/filler; sync -f blockd"))

@@ -101,6 +101,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.must(damaged.Start(t.Context()))
 	f.served(f.Running(), "ok")
 	f.expectRetired(damaged)
+	f.awaitOutput(f.owner, "by deleting /var/lib/colloid/blockd/groups/db-0.retired-", "volume", "df")
 
 	// The operator recovers from a lost majority, with the replica that was rebuilt.
 	f.countTo(5)
@@ -131,6 +132,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.volume(0, "export", archive, "--stop")
 	f.run(f.owner, 0, "stop", "db")
 	f.awaitOutput(f.owner, "stopped", "volumes")
+	f.awaitOutput(f.owner, "stopped, 3 replicas", "status", "db")
 	f.expectRefusal("only stopped", "volume", "rm", "db-0")
 	f.run(f.owner, 0, "delete", "stateful.db")
 	f.awaitOutput(f.owner, "removed", "volume", "rm", "db-0")

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 	"testing"
@@ -125,4 +126,95 @@ func TestSyncVolumeSurvivesBadBitsAndIsExportedOffline(t *testing.T) {
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"), last.PowerOff(), f.owner.PowerOff())
 	f.must(shellIn(last.Directory, export+` && mkdir rescued && mount -o loop db.img rescued
 		trap 'umount rescued' EXIT; grep -q 'the last write' rescued/data/marker`))
+}
+
+// This is a soak because it depends on the speed of the machine: the default leaves a margin of 3 s.
+func TestSyncVolumeSitsOutSevenSecondsByDefault(t *testing.T) {
+	testenv.Soak(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	const hiccup = 7 * time.Second
+	f := startSyncCounterOnDisks(t, "blockd")
+	f.run(f.Cells[0], 0, "apply", "-f", f.file("replication sync; volume data /data size=64mb"))
+	f.served(f.Running(), "ok")
+	f.countTo(1)
+
+	owner := f.owner
+	processes := fmt.Sprint(owner.Running("hello"))
+	expectSameProcess := func(fault string) {
+		f.served(f.Running(), "ok")
+		f.countTo(f.count() + 1)
+		time.Sleep(5 * time.Second) // a move would have begun by now
+		if now := fmt.Sprint(owner.Running("hello")); now != processes {
+			t.Fatalf("%s restarted the workload: %v, then %v", fault, processes, now)
+		}
+	}
+
+	f.must(owner.Cut())
+	time.Sleep(hiccup)
+	f.must(owner.Heal())
+	expectSameProcess("a network drop")
+
+	owner.Pause()
+	time.Sleep(hiccup)
+	owner.Resume()
+	expectSameProcess("a pause")
+
+	f.must(shellIn(owner.Directory, `fsfreeze -f blockd
+		date | dd of=mountd/groups/db-0/live/data/marker conv=fsync & sleep 10; fsfreeze -u blockd; wait $!`))
+	expectSameProcess("a frozen disk")
+}
+
+// When a frozen host resumes, its workload may run before any of Colloid's processes. Here those never resume.
+func TestWorkloadThatOutrunsItsShimAnswersNoOne(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, syncSettings)
+	old, others := f.owner, f.others()
+	old.Pause()
+	defer old.Resume()
+	f.served(others, "degraded")
+	f.countTo(2)
+
+	for pid := range old.Running("hello") {
+		f.must(unix.Kill(pid, unix.SIGCONT))
+	}
+	if count, err := old.Count(t.Context(), http.MethodGet, f.port); err == nil {
+		t.Fatalf("the former owner has answered %d", count)
+	}
+}
+
+func TestWithoutWriteBackOnlyReadinessFlushes(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	const entrypoint = "#!/bin/sh\necho written by the entrypoint >$COLLOID_VOLUME_DATA/configuration\nexec %s\n"
+	f := startSyncCounter(t, 1)
+	f.allow()
+	program := f.Program("hello")
+	f.must(os.Rename(program, program+".real"), os.WriteFile(program, fmt.Appendf(nil, entrypoint, program+".real"), 0o755))
+	f.applyText("stateful db { process %s; port %d; health http %[2]d /healthz; %s write_back=false }",
+		program, f.port, syncSettings)
+	f.served(f.Running(), "ok")
+	f.awaitOutput(f.owner, " ready ", "ps")
+
+	isOnDevice := func(text string) bool { return shellIn(replicaPath(f.owner, "db-0"), "grep -q '"+text+"' log") == nil }
+	if !isOnDevice("written by the entrypoint") {
+		t.Error("the instance is ready, but its files are not replicated")
+	}
+
+	// The kernel may write a file back at any time, so this looks for the process that would do it.
+	for pid := range f.owner.Running("mountd") {
+		arguments, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		if bytes.Contains(arguments, []byte("write-back")) {
+			t.Error("the holder flushes the volume periodically")
+		}
+	}
 }

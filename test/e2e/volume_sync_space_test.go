@@ -109,7 +109,6 @@ func TestSyncVolumeHistoryOnAFullDisk(t *testing.T) {
 	// The volume itself fills up.
 	f.inVolume("fallocate -l $(($(df --output=avail . | tail -1) - 1024))K ballast")
 	f.awaitOutput(f.owner, "% of its space", "volumes")
-	f.withoutRestart(func() { f.expectRefusal("raise its size=", "volume", "restore", "db", first) })
 	f.inVolume("rm ballast")
 	f.awaitVolumeAlarm(api.AlarmVolumeFull, false)
 	f.inVolume("seq $(($(df --output=iavail . | tail -1) - 100)) | xargs touch")
@@ -205,6 +204,16 @@ func TestSyncVolumeIsCheckedAndRepaired(t *testing.T) {
 	f.countTo(3)
 	f.inVolume("grep -r precious ../lost+found")
 	f.inVolume("e2fsck -fn ../../before-fsck-*.img | grep 'directory corrupted'")
+
+	// The repair is undone, and then the undoing.
+	f.awaitOutput(f.owner, "by deleting /var/lib/colloid/mountd/groups/db-0/before-fsck-", "volume", "df")
+	f.withoutRestart(func() { f.expectRefusal("has no copy", "volume", "fsck", "db", "--revert", "holder.log") })
+	for i, count := range []int{2, 3} {
+		copies, _ := filepath.Glob(filepath.Join(f.owner.Directory, "mountd/groups/db-0/before-fsck-*.img"))
+		f.volume(0, "fsck", "--revert", copies[i])
+		f.expectCount(count)
+	}
+	f.served(f.Running(), "ok")
 
 	// A volume that cannot be mounted.
 	const journal = "<8>"

@@ -3,6 +3,7 @@ package sim
 import (
 	"encoding/binary"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -209,7 +210,9 @@ func TestAlarms_VolumeOfAStoppedWorkloadMissesADeadReplica(t *testing.T) {
 
 	w.Node(2).PowerOff()
 	w.pass(30 * time.Second)
-	if status := w.status(); !status.HasAlarm(api.AlarmVolumeDegraded) {
+	status := w.status()
+	isNamed := strings.Contains(fmt.Sprint(status.Alarms), "is dead, with a replica of volume db-0")
+	if !isNamed || status.HasAlarm(api.AlarmVolumeDegraded) {
 		t.Errorf("a replica is dead, but the alarms are %v", status.Alarms)
 	}
 }
@@ -258,7 +261,7 @@ func TestAlarms_NoAllClearWhenAVolumeGetsWorse(t *testing.T) {
 		n.PowerOff()
 		s.pass(90 * time.Second)
 	}
-	if hook.count("replicas are healthy", false) != 1 || hook.count("replicas are healthy", true) != 0 {
+	if hook.count("with a replica of", false) != 1 || hook.count("is dead", true) != 0 || hook.count("replicas are healthy", true) != 0 {
 		t.Errorf("got %+v, want the first warning to stay open", hook.received)
 	}
 

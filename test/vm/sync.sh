@@ -87,6 +87,37 @@ short_memory() {
 	on "$owner" "rm $live/data/ballast; ! dmesg | grep -i 'blocked for more\|out of memory'"
 }
 
+# All machines lose their page caches at once, under writes. The owner stays off, so the data must come from the others.
+power_cut() {
+	await is_ok "$owner"
+	while :; do
+		number=$(date +%s%N)
+		if [ "$(request "$owner" "/cgi-bin/put?$number" 2>&1)" = ok ]; then echo "$number"; else sleep 1; fi
+	done >"$work/acknowledged" &
+	client=$!
+	trap 'kill $client' EXIT
+	await awk 'END { exit NR < 20 }' "$work/acknowledged"
+
+	printf '%s\n' 1 2 3 | xargs -P 3 -I NUMBER "$work/node" NUMBER off
+	kill $client
+	trap - EXIT
+
+	old=$owner
+	others=$(echo 1 2 3 | tr -d "$old")
+	for n in $others; do
+		"$work/node" "$n" on
+	done
+	await find_owner $others
+	request "$owner" /ledger >"$work/ledger"
+	"$work/node" "$old" on
+
+	if grep -vxFf "$work/ledger" "$work/acknowledged"; then
+		echo "these acknowledged writes were lost" && return 1
+	fi
+	echo "all $(wc -l <"$work/acknowledged") acknowledged writes are present on node$owner"
+	await is_ok "$old"
+}
+
 hostile_superblock() {
 	on "$owner" "tune2fs -e panic \$(findmnt -no source $live); colloid scale ledger 0"
 	await on "$owner" "! findmnt $live"

@@ -6,10 +6,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
 )
 
@@ -31,8 +33,12 @@ func smallHistory(t *testing.T) *Replica {
 
 // captureTable adds a snapshot that shares nothing with the others.
 func captureTable(t *testing.T, r *Replica, reason string) error {
+	return captureBytes(t, r, 270<<10, reason)
+}
+
+func captureBytes(t *testing.T, r *Replica, size int, reason string) error {
 	tree := t.TempDir()
-	table := make([]byte, 270<<10)
+	table := make([]byte, size)
 	rand.Read(table)
 	must(t, os.Mkdir(tree+"/data", 0o755), os.WriteFile(tree+"/data/table", table, 0o644))
 	return r.WithRoom(func() error { return r.Capture(t.Context(), tree, reason, func() error { return nil }) })
@@ -134,4 +140,47 @@ func TestTheSnapshotsOfAFailoverCannotBeDeleted(t *testing.T) {
 		t.Errorf("got %s", refusals)
 	}
 	expect(t, r, "live=3 3 2")
+}
+
+func TestASnapshotThatCanNeverFitEvictsNothing(t *testing.T) {
+	small, large := smallHistory(t), openHistory(t)
+	for range 4 {
+		must(t, captureTable(t, small, ""))
+	}
+
+	err := captureBytes(t, small, 3<<20, "")
+	must(t, small.PruneHistory(0))
+	if !disk.IsFull(err) {
+		t.Fatalf("taking the snapshot: %v", err)
+	}
+	expectIntact(t, small, 4)
+
+	must(t, captureBytes(t, large, 3<<20, ""))
+	err = small.WithRoom(func() error { return small.CopySnapshot(dial(t, large, unlimited), large.Head().ID) })
+	if !disk.IsFull(err) {
+		t.Fatalf("copying the snapshot: %v", err)
+	}
+	expectIntact(t, small, 4)
+}
+
+func TestAFullDiskThinsAProtectedHistoryOutButKeepsItsReach(t *testing.T) {
+	r := smallHistory(t)
+	r.Protect = true
+
+	var ids []cas.Hash
+	for _, days := range []time.Duration{9, 6, 5, 4, 3} {
+		must(t, captureTable(t, r, ""))
+		at := time.Now().Add(-days * day)
+		must(t, os.Chtimes(r.path("snapshots", r.Head().ID.String()), at, at))
+		ids = append(ids, r.Head().ID)
+	}
+
+	// A hostile owner sends snapshots for which the unprotected space is not enough.
+	for range 3 {
+		must(t, captureBytes(t, r, 500<<10, ""))
+	}
+
+	if r.find(ids[0]) == nil || r.find(ids[4]) == nil {
+		t.Fatalf("last week's or yesterday's data is gone: %v", r.History())
+	}
 }

@@ -22,6 +22,7 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 	}
 
 	status.Alarms = withoutSymptoms(merged(status.Alarms))
+	attributeDegradedVolumes(status)
 	if !c.sampling {
 		c.addRemote(status, after)
 	}

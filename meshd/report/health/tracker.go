@@ -57,7 +57,8 @@ func (t *tracker) observe(now clock.Instant, alarms []api.Alarm) {
 	for id, s := range t.sightings {
 		// An alarm that has given way to a worse one is not over, so its time to clear does not begin yet.
 		_, present := sample[id]
-		isSuperseded := s.isRaised && !present && symptoms[id]
+		isExplained := symptoms[id] || isAttributed(s.alarm, alarms)
+		isSuperseded := s.isRaised && !present && isExplained
 		if present != s.present || isSuperseded {
 			s.present = present
 			s.changed = now

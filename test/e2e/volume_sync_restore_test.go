@@ -1,0 +1,150 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
+)
+
+// writeTable replaces a file that takes about 55 % of a volume of 64 MiB.
+func (f *syncCounter) writeTable() {
+	f.inVolume("rm -f table; sync -f .; head -c 31M /dev/urandom >table; cksum table >sum; sync -f .")
+}
+
+func (f *syncCounter) expectTable(count int) {
+	f.t.Helper()
+	f.expectCount(count)
+	f.inVolume("cksum table | cmp - sum")
+}
+
+func TestSyncVolumeThatIsOverHalfFullIsRestored(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, syncSettings)
+	f.writeTable()
+	first := strings.Fields(f.volume(0, "snapshot"))[0]
+	archive := filepath.Join(t.TempDir(), "db.tar")
+	f.volume(0, "export", archive)
+
+	f.countTo(2)
+	f.volume(0, "restore", first)
+	f.expectTable(1)
+	f.volume(0, "restore", f.awaitSnapshot("before restore", 3))
+	f.expectTable(2)
+
+	f.must(os.Truncate(archive, 80<<20))
+	f.withoutRestart(func() { f.expectRefusal("raise its size=", "volume", "import", "db", archive) })
+
+	// The damage shows only after the old files are gone.
+	f.must(os.Truncate(archive, 20<<20))
+	f.expectRefusal("(before import)", "volume", "import", "db", archive)
+	f.expectTable(2)
+
+	// The owner dies at that point.
+	f.countTo(3)
+	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volume", "import", "db", "-")
+	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
+	input, err := command.StdinPipe()
+	f.must(err, command.Start())
+	f.wait("the old files to be deleted", func(context.Context) error {
+		return shellIn(f.owner.Directory, "cd mountd/groups/db-0/live; test -d .import && test ! -e data")
+	})
+
+	f.must(f.owner.PowerOff(), input.Close())
+	if command.Wait() == nil {
+		t.Error("the import has succeeded")
+	}
+	f.served(f.Running(), "degraded")
+	f.expectTable(3)
+}
+
+// fillDisk leaves no block on the disk of each cell.
+func (f *syncCounter) fillDisk(cells ...*cluster.Cell) {
+	for _, cell := range cells {
+		f.must(shellIn(cell.Directory, `filler=$(mktemp filler.XXXX); sync -f .
+			fallocate -l 1G $filler || cat /dev/zero >>$filler || sync -f .; ! cat /dev/zero >>$filler`))
+	}
+}
+
+// The commands are those of "If every disk is full" in the guide to volumes.
+func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startSyncCounterOnDisks(t, ".")
+	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
+	f.served(f.Running(), "ok")
+
+	var snapshots []string
+	for count := 1; count <= 3; count++ {
+		f.countTo(count)
+		f.writeTable()
+		snapshots = append(snapshots, strings.Fields(f.volume(0, "snapshot"))[0])
+	}
+	testenv.Eventually(t, "all cells to have the last snapshot", func() bool { return len(f.snapshots()[0].Cells) == 3 })
+	f.writeTable()
+
+	f.fillDisk(f.others()...)
+	f.withoutRestart(func() { f.expectRefusal("too few cells can keep a snapshot", "volume", "restore", "db", snapshots[0]) })
+
+	// The workload, the cluster's state and every command that helps keep working.
+	f.fillDisk(f.Cells...)
+	archive := filepath.Join(t.TempDir(), "db.tar")
+	f.withoutRestart(func() {
+		f.countTo(4)
+		f.expectRefusal("--no-undo", "volume", "restore", "db", snapshots[0])
+		for keep := 10; keep < 30; keep++ {
+			f.run(f.owner, 0, "apply", "-f", f.file(fmt.Sprint(syncSettings, " keep=", keep)))
+		}
+
+		t.Log(f.run(f.owner, 0, "volume", "df"))
+		f.volume(0, "export", archive)
+	})
+
+	// So they do after the daemons have crashed.
+	for _, name := range []string{"meshd", "volumed", "blockd", "runnerd"} {
+		_, err := f.others()[0].SignalProgram(name, unix.SIGKILL)
+		f.must(err)
+	}
+	f.awaitOutput(f.others()[0], snapshots[1], "volume", "history", "db")
+	f.served(f.Running(), "ok")
+	f.awaitSnapshot("manual", 3)
+
+	f.volume(0, "rm-snapshot", snapshots[1])
+	f.expectRefusal("use --yes", "volume", "restore", "db", snapshots[0], "--no-undo")
+	f.volume(0, "restore", snapshots[0], "--no-undo", "--yes")
+	f.expectTable(1)
+
+	f.volume(0, "rm-snapshot", snapshots[2])
+	f.volume(0, "import", archive)
+	f.expectTable(4)
+	f.served(f.Running(), "ok")
+}
+
+// startSyncCounterOnDisks starts three cells, which each have a directory of their state on an ext4 of its own.
+func startSyncCounterOnDisks(t *testing.T, directory string) *syncCounter {
+	mountDisks := func(c *cluster.Cluster) error {
+		return shellIn(c.Directory, `for cell in cell-1 cell-2 cell-3; do
+			target=$cell/`+directory+`; mkdir -p $target
+			mkfs.ext4 -q -m 0 -b 4096 $cell.disk 400M; mount -o loop $cell.disk $target; done`)
+	}
+
+	cells := startWith(t, cluster.Options{Cells: 3, Named: true, Helpers: syncHelpers, Prepare: mountDisks})
+	f := &syncCounter{volumeFixture{fixture: cells}, watch(t, cells.Cluster)}
+	f.allow()
+	return f
+}
