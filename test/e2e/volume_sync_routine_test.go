@@ -202,7 +202,7 @@ func TestWithoutWriteBackOnlyReadinessFlushes(t *testing.T) {
 	shell := f.Program("hello")
 	f.must(shellIn(f.Directory, fmt.Sprintf("mv %s %[1]s.real; cp /bin/sh %[1]s", shell)))
 	entrypoint := "echo written by the entrypoint >$COLLOID_VOLUME_DATA/configuration; exec " + shell + ".real"
-	f.applyText("stateful db { process %s -c %q; port %d; health http %[3]d /healthz; %s write_back=false }",
+	f.applyText("stateful db { process %s; args -c %q; port %d; health http %[3]d /healthz; %s write_back=false }",
 		shell, entrypoint, f.port, syncSettings)
 	f.served(f.Running(), "ok")
 	f.awaitOutput(f.owner, " ready ", "ps")
