@@ -454,7 +454,7 @@ func (h *history) withRepair(ctx context.Context, want *volumepb.History, work f
 }
 
 func (h *history) verify(ctx context.Context, s *snapshot.Snapshot, want *volumepb.History) error {
-	return h.withRepair(ctx, want, func() error { return h.replica.VerifySnapshot(ctx, s) })
+	return h.withRepair(ctx, want, func() error { return s.Verify(ctx, h.replica.Store) })
 }
 
 // unpack writes a snapshot to a new tree below root.

@@ -16,6 +16,7 @@ var unfuzzed = map[string]string{
 	"volumed/blockd volume.receive":                delegatesTo + "readMessage",
 	"volumed/mountd stepResult.verdict":            "reads the output of its own program",
 	"volumed/mountd keeper.finishStep":             "reads the output of its own program",
+	"volumed/mountd stepRepair":                    "reads an argument from its own program",
 	"volumed/mountd hasErrors":                     "only compares the text with a constant",
 	"meshd/volumes/synchronous Controller.Command": "passes its input to encoding/json",
 	"meshd/volumes/synchronous Controller.receive": "passes its input to encoding/json",

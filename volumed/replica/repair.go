@@ -2,7 +2,6 @@ package replica
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +14,6 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/snapshot"
 )
 
 // namedMax is the number of files that a DamageError names.
@@ -31,15 +29,6 @@ func (r *Replica) Verify(ctx context.Context) error {
 			return err
 		}
 		return ctx.Err()
-	})
-}
-
-// VerifySnapshot reads the chunks of one snapshot, and returns cas.ErrMissing at the first that is absent or corrupt.
-func (r *Replica) VerifySnapshot(ctx context.Context, s *snapshot.Snapshot) error {
-	buffer := new(cas.Buffer)
-	return r.chunks(s, func(h cas.Hash, _ []byte) error {
-		_, err := r.Store.Get(h, buffer)
-		return cmp.Or(err, ctx.Err())
 	})
 }
 

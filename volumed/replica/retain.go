@@ -141,23 +141,20 @@ const day = 24 * time.Hour
 // protected returns the snapshot that was the latest at each full hour of the last day and at each midnight (UTC) of
 // the last week.
 func (r *Replica) protected(now time.Time) map[cas.Hash]bool {
-	return r.latestAt(now, func(hour time.Time) bool { return now.Sub(hour) <= day || isMidnight(hour) })
+	return r.latestAt(now, func(hour time.Time, age time.Duration) bool { return age <= day || isMidnight(hour) })
 }
 
-// anchors returns those of the protected snapshots that even a full disk keeps: the ones of the last two midnights and
+// isAnchor selects those of the protected snapshots that even a full disk keeps: the ones of the last two midnights and
 // of a week ago. A hostile owner that fills the disk can thin the history out, but not shorten it.
-func (r *Replica) anchors(now time.Time) map[cas.Hash]bool {
-	return r.latestAt(now, func(hour time.Time) bool {
-		age := now.Sub(hour)
-		return isMidnight(hour) && (age < 2*day || age >= ProtectFor)
-	})
+func isAnchor(hour time.Time, age time.Duration) bool {
+	return isMidnight(hour) && (age < 2*day || age >= ProtectFor)
 }
 
 func isMidnight(t time.Time) bool { return t.Equal(t.Truncate(day)) }
 
 // latestAt returns the snapshot that was the latest at each selected full hour of the last week, or else the first one.
 // It uses the times of arrival, because a peer chooses those in the headers. Without Protect it returns none.
-func (r *Replica) latestAt(now time.Time, selected func(hour time.Time) bool) map[cas.Hash]bool {
+func (r *Replica) latestAt(now time.Time, selected func(hour time.Time, age time.Duration) bool) map[cas.Hash]bool {
 	if !r.Protect {
 		return nil
 	}
@@ -175,7 +172,7 @@ func (r *Replica) latestAt(now time.Time, selected func(hour time.Time) bool) ma
 		for len(ids) > 1 && arrived[ids[len(ids)-1]].After(at) {
 			ids = ids[:len(ids)-1]
 		}
-		if selected(at) {
+		if selected(at, now.Sub(at)) {
 			keep[ids[len(ids)-1]] = true
 		}
 	}

@@ -50,14 +50,15 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	}
 
 	protected := r.protected(time.Now())
-	anchors := r.anchors(time.Now())
+	anchors := r.latestAt(time.Now(), isAnchor)
 	var lastResort []cas.Hash
 	var kept []*snapshot.Snapshot
 	r.mutex.Lock()
 	for i, s := range slices.Backward(r.snapshots) {
 		isNeeded := i == 0 || s.ID == r.Committed || r.pins[s.ID] > 0
+		isOperators := isManual(s.Reason) || r.diverged(s)
 		switch {
-		case isNeeded || isManual(s.Reason) || r.diverged(s) || anchors[s.ID]:
+		case isNeeded || isOperators || anchors[s.ID]:
 			kept = append(kept, s)
 		case protected[s.ID]:
 			lastResort = append(lastResort, s.ID)
@@ -153,22 +154,16 @@ func (r *Replica) withShortage(ctx context.Context, tree string, err error) erro
 	}}
 }
 
-// checkDownload fails if the wanted chunks of a snapshot do not fit.
-func (r *Replica) checkDownload(s *snapshot.Snapshot, wanted map[cas.Hash]bool) error {
-	bytes, err := s.ChunkBytes(r.Store, wanted)
+// checkDownload fails if the wanted chunks of a snapshot do not fit on the disk of a directory.
+func checkDownload(store *cas.Store, directory string, s *snapshot.Snapshot, wanted map[cas.Hash]bool) error {
+	bytes, err := s.ChunkBytes(store, wanted)
 	if err != nil || bytes == 0 {
 		return err
 	}
-	if err := disk.CheckSpace(r.directory, bytes, r.Store.Reserve); err != nil {
+	if err := disk.CheckSpace(directory, bytes, store.Reserve); err != nil {
 		return shortage{err, func() int64 { return bytes }}
 	}
 	return nil
-}
-
-// isHopeless reports whether the work that has failed with err would not fit even with some more bytes.
-func (r *Replica) isHopeless(err error, more int64) bool {
-	s, isKnown := errors.AsType[shortage](err)
-	return isKnown && disk.IsFull(disk.CheckSpace(r.directory, s.remaining()-more, r.Store.Reserve))
 }
 
 // WithRoom runs work. If that fills the disk, it evicts snapshots and runs it again, as long as that can help. An
@@ -181,9 +176,15 @@ func (r *Replica) WithRoom(work func() error) error {
 		}
 
 		ids, bytes := r.Evictable()
-		if len(ids) == 0 || r.isHopeless(err, bytes) {
+		if len(ids) == 0 {
 			return err
 		}
+
+		short, isKnown := errors.AsType[shortage](err)
+		if isKnown && disk.IsFull(disk.CheckSpace(r.directory, short.remaining()-bytes, r.Store.Reserve)) {
+			return err
+		}
+
 		if failure := r.evict(ids[:min(count, len(ids))]...); failure != nil {
 			return errors.Join(err, failure)
 		}

@@ -154,7 +154,7 @@ func (r *Replica) Fetch(peer Peer, id cas.Hash) (*snapshot.Snapshot, error) {
 		wanted := map[cas.Hash]bool{}
 		complete, err = r.missing(s, wanted)
 		if err == nil && complete {
-			err = r.checkDownload(s, wanted)
+			err = checkDownload(r.Store, r.directory, s, wanted)
 		}
 		if err == nil {
 			err = r.download(peer, wanted)
