@@ -20,6 +20,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/version"
@@ -257,6 +258,17 @@ func (d *Daemon) mayDelete() error {
 	return nil
 }
 
+// advertisedRoom returns the value of volumepb.Host.RoomMib.
+func (d *Daemon) advertisedRoom() *uint32 {
+	space, err := diskbudget.Measure(d.process.Directory)
+	if err != nil || space.Total == 0 {
+		return nil
+	}
+
+	room := space.Free - disk.Reserve(space, d.file.Policy().Reserve)
+	return new(diskbudget.Advertise(room, d.sentHost.GetRoomMib()))
+}
+
 // flush sends meshd everything that has changed.
 func (d *Daemon) flush() {
 	if d.session == nil {
@@ -283,7 +295,7 @@ func (d *Daemon) flush() {
 	}
 
 	host := &volumepb.Host{Software: version.String(), Refusal: describe(d.refusal()),
-		PolicyError: describe(d.file.Err())}
+		PolicyError: describe(d.file.Err()), RoomMib: d.advertisedRoom()}
 	if listed && !proto.Equal(host, d.sentHost) && d.session.Send(&volumepb.Event{Body: &volumepb.Event_Host{Host: host}}) {
 		d.sentHost = host
 	}

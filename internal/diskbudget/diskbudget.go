@@ -6,6 +6,7 @@ package diskbudget
 
 import (
 	"io/fs"
+	"math"
 
 	"golang.org/x/sys/unix"
 )
@@ -50,3 +51,14 @@ func Measure(path string) (Disk, error) {
 
 // Room returns the free bytes above a floor. It is negative below the floor.
 func (d Disk) Room(f Floor) int64 { return d.Free - f.Of(d.Total) }
+
+// Advertise converts room from bytes to the MiB that a host reports to the cluster. It repeats the previous report while
+// that is within about 3 %, so that a busy disk causes little gossip. Only a disk without any room reports 0.
+func Advertise(room int64, previous uint32) uint32 {
+	mib := min((max(room, 0)+1<<20-1)>>20, math.MaxUint32)
+	change := mib - int64(previous)
+	if max(change, -change) <= mib/32 {
+		return previous
+	}
+	return uint32(mib)
+}

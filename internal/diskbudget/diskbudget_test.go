@@ -12,3 +12,14 @@ func TestTheFloorsKeepTheirOrderOnEveryDisk(t *testing.T) {
 		}
 	}
 }
+
+func TestAdvertiseIgnoresSmallChangesButNotAFullDisk(t *testing.T) {
+	for _, test := range []struct {
+		room           int64
+		previous, want uint32
+	}{{990 << 20, 1000, 1000}, {900 << 20, 1000, 900}, {1, 0, 1}, {0, 1, 0}, {-5 << 20, 1000, 0}} {
+		if got := Advertise(test.room, test.previous); got != test.want {
+			t.Errorf("%+v: got %d", test, got)
+		}
+	}
+}

@@ -10,10 +10,6 @@ var (
 		"A scheduled job has missed a run.",
 		"See its runs with `colloid explain`. Set `timeout` if a run hangs.")
 
-	AlarmWorkloadDataElsewhere = defineAlarm("workload-data-elsewhere",
-		"A replica has started without its volume, which is on another cell.",
-		"Bring that cell back, or copy the data.")
-
 	AlarmWorkloadFailed = defineAlarm("workload-failed",
 		"A workload or a job's run has failed, and is not restarted.",
 		"Read its log, and change or delete the workload.")

@@ -188,7 +188,6 @@ type InstanceInfo struct {
 	ExitCode *int          `json:"exit_code,omitempty"` // set in state ended or failed; -1 = unknown
 	Placed   bool          `json:"placed"`              // false for a surplus instance waiting for its replacement
 	PID      int           `json:"pid,omitempty"`       // local instances only
-	DataOn   string        `json:"data_on,omitempty"`   // the cell that holds its earlier volume data
 	OOMKills int           `json:"oom_kills,omitempty"` // local instances only
 	Reason   string        `json:"reason,omitempty"`
 }

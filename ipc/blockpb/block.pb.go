@@ -596,8 +596,9 @@ type Host struct {
 	Port          uint32                 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`      // 0 while blockd does not listen
 	Refusal       string                 `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"` // why the host accepts no new replica
 	PolicyError   string                 `protobuf:"bytes,5,opt,name=policy_error,json=policyError,proto3" json:"policy_error,omitempty"`
-	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"` // the only reason for the refusal is the number of volumes
-	Near          []uint64               `protobuf:"fixed64,40,rep,packed,name=near,proto3" json:"near,omitempty"`             // set by meshd: other cells that accept replicas, and are near enough for a default
+	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"`       // the only reason for the refusal is the number of volumes
+	RoomMib       *uint32                `protobuf:"varint,7,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"` // roughly what the disk's budget leaves for replicas; absent if unknown
+	Near          []uint64               `protobuf:"fixed64,40,rep,packed,name=near,proto3" json:"near,omitempty"`                   // set by meshd: other cells that accept replicas, and are near enough for a default
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -672,6 +673,13 @@ func (x *Host) GetAtLimit() bool {
 		return x.AtLimit
 	}
 	return false
+}
+
+func (x *Host) GetRoomMib() uint32 {
+	if x != nil && x.RoomMib != nil {
+		return *x.RoomMib
+	}
+	return 0
 }
 
 func (x *Host) GetNear() []uint64 {
@@ -1284,15 +1292,17 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\xb4\x01\n" +
+	"\x04body\"\xe1\x01\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x18\n" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
 	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x19\n" +
-	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x12\n" +
-	"\x04near\x18( \x03(\x06R\x04near\"\xdd\b\n" +
+	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
+	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x12\n" +
+	"\x04near\x18( \x03(\x06R\x04nearB\v\n" +
+	"\t_room_mib\"\xdd\b\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1432,6 +1442,7 @@ func file_block_proto_init() {
 		(*Event_Host)(nil),
 		(*Event_Status)(nil),
 	}
+	file_block_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

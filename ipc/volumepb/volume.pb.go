@@ -836,6 +836,7 @@ type Host struct {
 	Software      string                 `protobuf:"bytes,1,opt,name=software,proto3" json:"software,omitempty"`
 	Refusal       string                 `protobuf:"bytes,2,opt,name=refusal,proto3" json:"refusal,omitempty"` // why the host accepts no new group
 	PolicyError   string                 `protobuf:"bytes,3,opt,name=policy_error,json=policyError,proto3" json:"policy_error,omitempty"`
+	RoomMib       *uint32                `protobuf:"varint,4,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"` // roughly what the disk's budget leaves for snapshots; absent if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -889,6 +890,13 @@ func (x *Host) GetPolicyError() string {
 		return x.PolicyError
 	}
 	return ""
+}
+
+func (x *Host) GetRoomMib() uint32 {
+	if x != nil && x.RoomMib != nil {
+		return *x.RoomMib
+	}
+	return 0
 }
 
 // Dial asks for a stream to another cell's volumed.
@@ -2110,11 +2118,13 @@ const file_volume_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x16.colloid.volume.StatusH\x00R\x06status\x12*\n" +
 	"\x04dial\x18\x04 \x01(\v2\x14.colloid.volume.DialH\x00R\x04dial\x129\n" +
 	"\ahistory\x18) \x01(\v2\x1d.colloid.volume.HistoryStatusH\x00R\ahistoryB\x06\n" +
-	"\x04body\"_\n" +
+	"\x04body\"\x8c\x01\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x18\n" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12!\n" +
-	"\fpolicy_error\x18\x03 \x01(\tR\vpolicyError\"2\n" +
+	"\fpolicy_error\x18\x03 \x01(\tR\vpolicyError\x12\x1e\n" +
+	"\broom_mib\x18\x04 \x01(\rH\x00R\aroomMib\x88\x01\x01B\v\n" +
+	"\t_room_mib\"2\n" +
 	"\x04Dial\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\xdc\x03\n" +
@@ -2336,6 +2346,7 @@ func file_volume_proto_init() {
 		(*Event_Dial)(nil),
 		(*Event_History)(nil),
 	}
+	file_volume_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

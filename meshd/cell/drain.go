@@ -70,17 +70,10 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	case c.lifecycle.Phase() == Booting:
 		reply(controller.Syncing())
 		return
-	// A departed cell has no work to move, but its flag can still be cleared and its volumes abandoned.
+	// A departed cell has no work to move, but its flag can still be cleared.
 	case view == nil || (view.gone() && mode == drainNormal):
 		reply(Response{Status: api.NotFound})
 		return
-	}
-
-	if wantDrained {
-		if err := c.controllers.evacuator().BeforeDrain(id, mode == drainAbandon); err != nil {
-			reply(failure(api.ErrorInvalid, err.Error()))
-			return
-		}
 	}
 
 	key := schema.DrainKey(id)

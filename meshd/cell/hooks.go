@@ -6,7 +6,6 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -45,7 +44,6 @@ func (noHooks) Replace(string, []byte) func()              { return func() {} }
 func (noHooks) Reveal(string, []byte) ([]string, []byte)   { return nil, nil }
 func (noHooks) Export(string, []byte) []byte               { return nil }
 func (noHooks) Import(_ string, value, _ []byte) []byte    { return value }
-func (noHooks) BeforeDrain(wire.CellID, bool) error        { return nil }
 func (noHooks) BeginLeave(time.Duration, bool, bool) error { return nil }
 func (noHooks) ContinueLeave() (bool, error)               { return true, nil }
 func (noHooks) CancelLeave()                               {}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -48,8 +47,6 @@ type WriteHooks interface {
 
 // Evacuator moves work off a cell. Its errors are shown to the operator.
 type Evacuator interface {
-	// BeforeDrain may veto draining a cell. With abandon, the operator accepts that volumes stay behind.
-	BeforeDrain(cell wire.CellID, abandon bool) error
 	// BeginLeave vetoes or starts the handover of the local cell's work, which may take up to limit.
 	BeginLeave(limit time.Duration, force, abandon bool) error
 	// ContinueLeave is called on every tick until it reports completion or an error, which cancels the leave.

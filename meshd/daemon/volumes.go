@@ -12,7 +12,7 @@ import (
 )
 
 func (d *Daemon) bindVolumes() {
-	d.volumes = volumeclient.Client{Link: d.link(snapshot.HelperName), Controller: d.assembly.Volumes, Streams: d.cell.Streams,
+	d.volumes = volumeclient.Client{Link: d.link(snapshot.HelperName), Controller: d.assembly.SnapshotVolumes, Streams: d.cell.Streams,
 		Authority: d.cell.Authority(), SyncVolumes: d.assembly.SyncVolumes}
 	helperlink.Bind(d.volumes.Link, "volumes", &d.volumes)
 	d.cell.Serve(wire.StreamVolume, d.volumes.Accept)
@@ -25,7 +25,7 @@ func (d *Daemon) shutDown() {
 	const sendTime = 50 * time.Millisecond
 	timer := time.AfterFunc(time.Second, func() { d.stop(nil) })
 	d.volumes.Link.Post(func() {
-		if d.assembly.Volumes.Shutdown() {
+		if d.assembly.SnapshotVolumes.Shutdown() {
 			timer.Reset(sendTime)
 		} else {
 			timer.Reset(0)

@@ -14,9 +14,6 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	view := r.views.workloads[w.Key]
 	name := view.name
 
-	volumeAlarms(w, add)
-	r.tenancy.failoverAlarm(view, add)
-
 	history := summary.History{
 		InOutage:      r.inOutage(view),
 		IsFirstDeploy: r.failures.isFirstDeploy(view),

@@ -17,7 +17,7 @@ import (
 // instances once it is active. The failure detector needs this time to correct the snapshot.
 const snapshotDistrust = 20 * time.Second
 
-// cells is the controller's view of the members, with their ledgers.
+// cells is the controller's view of the members, with their allocations.
 type cells struct {
 	*localCell
 	runner          *runnerState
@@ -31,7 +31,7 @@ type cells struct {
 	mode    mode
 	stale   bool          // a member may have changed
 	due     clock.Instant // when a member changes without an event
-	// freed and filled are set if a ledger has shrunk or grown since the seeking workloads were last checked.
+	// freed and filled are set if an allocation has shrunk or grown since the seeking workloads were last checked.
 	freed, filled bool
 
 	distrustUntil clock.Instant // see snapshotDistrust
@@ -118,7 +118,7 @@ func (cs *cells) sweepCells() {
 	}
 }
 
-// refreshCells takes in the changes of members and ledgers, and queues the seeking workloads that they affect: those
+// refreshCells takes in the changes of members and allocations, and queues the seeking workloads that they affect: those
 // that look for a cell, or otherwise depend on the whole cluster.
 func (cs *cells) refreshCells() {
 	if cs.stale || cs.currentMode() != cs.mode {
@@ -149,7 +149,8 @@ func (cs *cells) refreshCells() {
 
 // isVoid reports whether the cell that was expected to reserve an instance may have given the room to another.
 func (cs *cells) isVoid(claim decide.Claim) bool {
-	return cs.get(claim.Cell).Lacks(claim.Needs) != placement.Nothing
+	cell := &cs.get(claim.Cell).Cell
+	return placement.CheckCapacity(cell, placement.Pending{}, placement.Tenant{Needs: claim.Needs}).Exists()
 }
 
 // refreshMembers takes in the state of the members and of the local cell, and queues the workloads that a change

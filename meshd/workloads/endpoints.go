@@ -84,7 +84,7 @@ func (cs *cells) dropRecord(view *workloadView, r *record) {
 	}
 }
 
-// account updates a changed record's share of its cell's ledger and instance count.
+// account updates a changed record's share of its cell's allocation and instance count.
 func (cs *cells) account(r *record) {
 	c, footprint := cs.get(r.cell), placement.FootprintOf(r.Instances)
 	// refreshCells passes these on to the workloads that look for room. One change can both free and take resources.
@@ -95,8 +95,8 @@ func (cs *cells) account(r *record) {
 		cs.filled = true
 	}
 
-	c.Ledger.Remove(&r.footprint)
-	c.Ledger.Add(&footprint)
+	c.Allocated.Remove(&r.footprint)
+	c.Allocated.Add(&footprint)
 	r.footprint = footprint
 
 	c.instances -= r.counted
@@ -179,8 +179,7 @@ func (sv *supervisor) publishRecords(view *workloadView) {
 func (o *Orchestrator) isOusted(view *workloadView, on wire.CellID, instance *schema.EndpointInstance) bool {
 	for cell, other := range view.instancesOf(instance.Slot) {
 		if cell != on && other.Exists() && other.Since > instance.Since {
-			owner, _ := o.ownership.managed(view, instance.Slot)
-			return owner == cell
+			return o.ownership.dataCell(view, instance.Slot) == cell
 		}
 	}
 	return false

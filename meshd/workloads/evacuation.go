@@ -9,7 +9,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
 )
@@ -20,7 +19,6 @@ type evacuation struct {
 	runner     *runnerState
 	views      *views
 	cells      *cells
-	ownership  *ownership
 	supervisor *supervisor
 
 	until clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
@@ -38,18 +36,11 @@ func (e *evacuation) reset() {
 
 func (e *evacuation) isStopping() bool { return e.stop }
 
-func (e *evacuation) BeforeDrain(id wire.CellID, abandon bool) error {
-	return e.ownership.release(id, abandon, "colloid cells drain "+id.String())
-}
-
-// BeginLeave starts the handover, which may take up to limit. It refuses if leaving would stop a frozen workload or
-// abandon volumes, unless force or abandon allows that.
-func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error {
+// BeginLeave starts the handover, which may take up to limit. It refuses if leaving would stop a frozen workload,
+// unless force allows that.
+func (e *evacuation) BeginLeave(limit time.Duration, force, _ bool) error {
 	if key, found := e.frozenHere(); found && !force {
 		return e.frozenRefusal(key)
-	}
-	if err := e.ownership.release(e.self, abandon, "colloid cells leave"); err != nil {
-		return err
 	}
 	if e.host.Self().Booting {
 		limit = 0 // no peer is known that could take over
@@ -176,6 +167,9 @@ func (e *evacuation) frozenRefusal(key string) error {
 
 // stopSlack is added to the longest stop grace period to get the stop timeout.
 const stopSlack = 5 * time.Second
+
+// replicasNamed limits the replicas listed in one message.
+const replicasNamed = 5
 
 // leftText lists instances so that an operator can stop them manually.
 func leftText(left []api.LeftInstance) string {

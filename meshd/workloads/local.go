@@ -454,7 +454,7 @@ func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
 	return true
 }
 
-// makeRoom reports whether the host has room for a start. Finished instances are not in the ledger, but the host counts
+// makeRoom reports whether the host has room for a start. Finished instances are not in the allocation, but the host counts
 // them until they are removed, which this requests as far as necessary.
 func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool {
 	if len(sv.runner.exited) == 0 || starting.asked != 0 {
@@ -462,7 +462,7 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 	}
 
 	self, needs := sv.cells.get(sv.self), &sv.ownInstance(view, starting.slot, starting.digest).Holds
-	total := self.Ledger.Amount // includes the reservation of the starting instance
+	total := self.Allocated.Amount // includes the reservation of the starting instance
 	free := true
 
 	// Finished instances are kept for their logs as long as they fit beside the new one. The others are evicted.
@@ -470,7 +470,7 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 		other := sv.views.ensure(sv.runner.actual[id].Key)
 		l := other.localOf(id.Slot, id.Digest)
 		if l.spec.Restart == workload.RestartAlways {
-			continue // such an exit counts as a failure, so the ledger still has the instance; see copyReport
+			continue // such an exit counts as a failure, so the allocation still has the instance; see copyReport
 		}
 
 		holds := schema.ResourcesOf(l.spec).On(self.Flags)

@@ -103,7 +103,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	}
 	o.prefetches = prefetches{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, denials: &o.denials,
-		supervisor: &o.supervisor, rollouts: &o.rollouts,
+		supervisor: &o.supervisor, rollouts: &o.rollouts, ownership: &o.ownership,
 	}
 	o.rebalancer = rebalancer{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, ownership: &o.ownership,
@@ -115,8 +115,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	}
 	o.history = history{localCell: local, views: &o.views, archive: &o.archive, isMoving: o.rebalancer.isMoving}
 	o.evacuation = evacuation{
-		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, ownership: &o.ownership,
-		supervisor: &o.supervisor,
+		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, supervisor: &o.supervisor,
 	}
 
 	// These two combine the others, for a decision and for status.

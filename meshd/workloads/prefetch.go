@@ -14,8 +14,15 @@ import (
 	"colloid.net/meshd/workloads/rollout"
 )
 
-// Images and modules are prefetched in two cases: on a failover candidate, so that failover needs no pull, and for a
-// reservation that a running instance must make way for, so that nothing stops for an unavailable image.
+// purpose is the reason to prefetch an image or module.
+type purpose uint8
+
+const (
+	forFailover purpose = iota // this cell is a failover candidate, and failover should need no pull
+	forMove                    // volumes are moving here, and nothing may stop for an unavailable image
+	forUpdate                  // likewise, for a reservation that a running instance must make way for
+)
+
 const (
 	// failoverPrefetchDelay is how long a failover candidate waits for the replicas to become ready before prefetching
 	// anyway. It gives their pulls priority.
@@ -49,6 +56,7 @@ type prefetches struct {
 	denials    *denials
 	supervisor *supervisor
 	rollouts   *rollouts
+	ownership  *ownership
 
 	count       int
 	outstanding map[*prefetch]*workloadView // requests without an answer
@@ -63,9 +71,9 @@ func (ps *prefetches) reset() {
 
 // prefetch is the state of one instance's prefetch.
 type prefetch struct {
-	id        reconcile.InstanceID
-	forUpdate bool
-	needed    bool // by the latest decision
+	id      reconcile.InstanceID
+	purpose purpose
+	needed  bool // by the latest decision
 
 	since       clock.Instant // when it was first needed
 	asked       clock.Instant // time of the outstanding request, or 0
@@ -94,14 +102,14 @@ func (ps *prefetches) prefetch(view *workloadView) {
 		// A reservation keeps its prefetch, and a cell that may not start anything keeps all those of a workload that
 		// still has a spec. The others are withdrawn at the end, unless need marks them again.
 		instance := ps.ownInstance(view, p.id.Slot, p.id.Digest)
-		reserved := p.forUpdate && instance != nil && instance.State == schema.EndpointReserved
+		reserved := p.purpose == forUpdate && instance != nil && instance.State == schema.EndpointReserved
 		cannotAct := !ps.cells.cluster.MayStart && view.spec != nil
 		p.needed = reserved || cannotAct
 	}
 
 	for _, step := range view.plan.Steps {
 		if step.Action == decide.Prepare && ps.cells.mode.authoritative {
-			ps.request(view, ps.need(view, step.Record.Slot, step.Record.Digest, true))
+			ps.request(view, ps.need(view, step.Record.Slot, step.Record.Digest, forUpdate))
 		}
 	}
 
@@ -109,7 +117,7 @@ func (ps *prefetches) prefetch(view *workloadView) {
 	for _, p := range view.prefetches {
 		// An update is judged as a rollout instead, so that a missing image does not send its replica round the cluster.
 		judged := p.id.Digest == view.digest && ps.rollouts.onTrial(view)
-		holdsUpReplica := p.needed && p.forUpdate && p.failing != 0
+		holdsUpReplica := p.needed && p.purpose == forUpdate && p.failing != 0
 		if !holdsUpReplica || view.spec == nil || judged {
 			continue
 		}
@@ -118,6 +126,7 @@ func (ps *prefetches) prefetch(view *workloadView) {
 		}
 	}
 
+	ps.prefetchForMoves(view)
 	if view.plan.Prefetch {
 		ps.prefetchForFailover(view)
 	}
@@ -126,7 +135,7 @@ func (ps *prefetches) prefetch(view *workloadView) {
 }
 
 // need marks a prefetch as needed by the latest decision, creating it if necessary.
-func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, forUpdate bool) *prefetch {
+func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, why purpose) *prefetch {
 	p := view.findPrefetch(slot, digest)
 	if p == nil {
 		p = &prefetch{id: reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: digest}, since: ps.host.Now()}
@@ -134,19 +143,26 @@ func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, forUp
 		ps.count++
 	}
 
-	if forUpdate && !p.forUpdate {
-		p.done, p.again = 0, 0 // host policy has yet to see the secrets
+	if why == forMove && p.needed && p.purpose == forUpdate {
+		return p // a reservation needs it too
 	}
 
-	p.needed, p.forUpdate = true, forUpdate
+	if why > p.purpose {
+		p.done, p.again = 0, 0 // the image may have been evicted, and host policy has yet to see the secrets
+	}
+
+	p.needed, p.purpose = true, why
 	return p
+}
+
+func (ps *prefetches) isCaughtUp() bool {
+	return ps.cells.cluster.MayStart && ps.cells.mode.authoritative && !ps.cells.mode.booting
 }
 
 // prefetchForFailover fetches the desired revision on a failover candidate, unless its rollout has stalled.
 func (ps *prefetches) prefetchForFailover(view *workloadView) {
-	mode, slot := ps.cells.mode, view.plan.PrefetchSlot
-	caughtUp := ps.cells.cluster.MayStart && mode.authoritative && !mode.booting
-	if !caughtUp || view.stalled() {
+	slot := view.plan.PrefetchSlot
+	if !ps.isCaughtUp() || view.stalled() {
 		return
 	}
 	if !ps.secrets.available(view.key, view.spec) {
@@ -157,7 +173,11 @@ func (ps *prefetches) prefetchForFailover(view *workloadView) {
 		return
 	}
 
-	p := ps.need(view, slot, view.digest, false)
+	if p := view.findPrefetch(slot, view.digest); p != nil && p.needed && p.purpose == forMove {
+		return
+	}
+
+	p := ps.need(view, slot, view.digest, forFailover)
 	starting := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return !r.Updated && !r.Finished })
 	switch {
 	case p.done != 0 && !ps.elapsed(view, p.done, prepareAgain):
@@ -179,27 +199,27 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 		p.fail(ps.host.Now(), fmt.Sprintf("runnerd has not answered for %v", prepareTimeout))
 	}
 
-	prepared := p.forUpdate && p.done != 0 // only a failover candidate repeats a prefetch that has succeeded
+	prepared := p.purpose != forFailover && p.done != 0 // only a failover candidate repeats a prefetch that has succeeded
 	if prepared || !ps.elapsed(view, p.again, 0) {
 		return
 	}
 
-	forFailover := 0
+	failovers := 0
 	for other := range ps.outstanding {
-		if !other.forUpdate {
-			forFailover++
+		if other.purpose == forFailover {
+			failovers++
 		}
 	}
 
-	overFailoverLimit := !p.forUpdate && forFailover >= failoverPrefetchesMax
+	overFailoverLimit := p.purpose == forFailover && failovers >= failoverPrefetchesMax
 	if len(ps.outstanding) >= reconcile.PreparesMax || overFailoverLimit {
 		ps.waiting.set(view, true)
 		return
 	}
 
 	action := reconcile.Action{Kind: reconcile.Prepare, ID: p.id, Key: view.key, Spec: ps.views.rawOf(view, p.id.Digest)}
-	// A failover candidate gets no secrets. An update does, so that host policy can check them.
-	if p.forUpdate && !ps.secrets.fillEnvironment(&action) {
+	// A failover candidate gets no secrets. An update or a move does, so that host policy can check them.
+	if p.purpose != forFailover && !ps.secrets.fillEnvironment(&action) {
 		return
 	}
 	if !ps.supervisor.send(view, action) {
@@ -245,6 +265,9 @@ func (p *prefetch) fail(now clock.Instant, why string) {
 	p.failures++
 	p.done, p.failure, p.failing = 0, why, cmp.Or(p.failing, now)
 	p.again = now.Add(backoff(p.failures))
+	if p.purpose == forMove {
+		p.again = now.Add(prepareBackoff) // an operator is waiting for the drain
+	}
 }
 
 func backoff(failures int) time.Duration {
@@ -296,7 +319,7 @@ func (p *prefetch) clearFailure() {
 func (ps *prefetches) retryFailed() {
 	for view := range ps.cells.get(ps.self).workloads {
 		for _, p := range view.prefetches {
-			if p.forUpdate && p.failing != 0 {
+			if p.purpose == forUpdate && p.failing != 0 {
 				p.again = 0
 				p.failures = 0
 				ps.queue.enqueue(view)
@@ -336,7 +359,7 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 			return
 		}
 		// The removal was deliberate, so a failover candidate waits for the longest backoff before it fetches again.
-		if !p.forUpdate {
+		if p.purpose == forFailover {
 			p.failures = lostFailures
 		}
 	}
@@ -360,7 +383,7 @@ func (r *reporter) waitsForPreparation(view *workloadView) string {
 	for _, p := range view.prefetches {
 		text := "on cell " + r.self.String() + ": the update is waiting, "
 		switch {
-		case !p.forUpdate || p.done != 0:
+		case p.purpose != forUpdate || p.done != 0:
 		case p.failure != "":
 			return text + "prefetch failed: " + p.failure
 		default:

@@ -191,7 +191,7 @@ func (q *queue) work() {
 		}
 	}
 
-	// Leftover work continues with the next tick. A changed ledger needs one more round, for refreshCells to see it.
+	// Leftover work continues with the next tick. A changed allocation needs one more round, for refreshCells to see it.
 	q.due = clock.Never
 	if len(q.changed) > 0 {
 		q.due = q.host.Now()

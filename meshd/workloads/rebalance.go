@@ -110,8 +110,8 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 		return 0
 	}
 
-	// Only replicated volumes can move, and moving shared ones would stop the other workloads of the group too.
-	if _, replicated := rb.ownership.managed(view, 0); view.hasVolumes() && (!replicated || len(rb.views.groups[view.group]) > 1) {
+	// Only existing volumes can move, and moving shared ones would stop the other workloads of the group too.
+	if view.hasVolumes() && (rb.ownership.dataCell(view, 0) == 0 || len(rb.views.groups[view.group]) > 1) {
 		return 0
 	}
 

@@ -13,6 +13,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -142,12 +143,6 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 		}
 
 		instance := rc.ownInstance(view, l.slot, l.digest)
-
-		// A replica whose data was abandoned is pinned again if it has stayed, because the drain or leave was cancelled.
-		// The data is abandoned before the drain is written, so a check at every visit could pin it again in between.
-		// Only the sweep checks, about once a minute.
-		stayed := view.sweepDue && view.placed(rc.self, l.slot) && !rc.cells.get(rc.self).Emptying()
-		rc.ownership.claim(view, &l.actual, instance.Since, stayed)
 		if l.actual.ID.KeyHash == view.hash { // otherwise it is from before a join, and about to be restarted
 			rc.history.retain(view, &l.actual)
 			rc.archive.keep(view, instance, len(l.spec.Volumes) > 0)
@@ -218,12 +213,15 @@ func (rc *reconciler) describeRevision(view *workloadView, r revision) *decide.R
 func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload) {
 	if view.group != "" {
 		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.ownership.owner(view, slot) }
+		w.Storage = func(slot uint16, cell wire.CellID) placement.Storage { return rc.ownership.storage(view, slot, cell) }
 	}
 
 	// A workload without volumes has the group "", which has no members.
 	for _, other := range rc.views.groups[view.group] {
 		if other != view {
-			w.Companions = append(w.Companions, rc.describeRevision(other, revision{other.spec, other.raw, other.digest}))
+			companion := rc.describeRevision(other, revision{other.spec, other.raw, other.digest})
+			companion.FinishedIn = other.finishedSlots()
+			w.Companions = append(w.Companions, companion)
 		}
 	}
 
@@ -328,11 +326,11 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 	leased := false
 	if len(spec.Volumes) > 0 {
 		start, _, _ := rc.ownership.gate(view, record.Slot)
-		_, leased = rc.ownership.managed(view, record.Slot)
+		leased = rc.ownership.dataCell(view, record.Slot) != 0
 		x.Gated = x.Gated || !start || rc.awaitsFormerUser(view, record.Slot)
 		if !x.Gated && view.settling(rc.host.Now()) {
 			// The record of an existing owner may arrive just after the spec.
-			x.Gated = rc.ownership.dataCell(view, record.Slot) == 0
+			x.Gated = !leased
 		}
 	}
 
@@ -351,7 +349,7 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 	unopposed := !exclusive || leased || len(rc.cells.cluster.Live) == 1
 	x.Announced = unopposed || rc.elapsed(view, l.since, reserveWait)
 	p := view.findPrefetch(record.Slot, record.Digest)
-	fetched := p != nil && p.forUpdate && p.done != 0
+	fetched := p != nil && p.purpose == forUpdate && p.done != 0
 
 	// Prepared lets the predecessor stop, so nothing else may still hold up the start.
 	record.Prepared = fetched && !x.Gated

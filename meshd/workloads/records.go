@@ -14,12 +14,12 @@ import (
 
 // rolloutView mirrors the rollout.* keys of one workload name.
 type rolloutView struct {
-	fields          map[string]struct{}             // fields that have a value
-	rolloutFailures []schema.RolloutFailure         // sorted by cell
-	good            []byte                          // encoded spec
-	revisions       map[string]revision             // by field
-	owners          map[uint16][]schema.Assignment  // by slot; the first concurrent value wins
-	done            map[uint64]*schema.CellEndpoint // by replica
+	fields          map[string]struct{}                 // fields that have a value
+	rolloutFailures []schema.RolloutFailure             // sorted by cell
+	good            []byte                              // encoded spec
+	revisions       map[string]revision                 // by field
+	fetched         map[wire.CellID][]schema.Assignment // see schema.RolloutFetched
+	done            map[uint64]*schema.CellEndpoint     // by replica
 	moves           []schema.Assignment
 	born            uint64 // see schema.RolloutBorn
 	runs            job.Runs
@@ -48,7 +48,7 @@ func (o *Orchestrator) viewRollout(key string) {
 	view := o.views.rollouts[name]
 	if view == nil {
 		view = &rolloutView{
-			fields: map[string]struct{}{}, revisions: map[string]revision{}, owners: map[uint16][]schema.Assignment{},
+			fields: map[string]struct{}{}, revisions: map[string]revision{}, fetched: map[wire.CellID][]schema.Assignment{},
 			done: map[uint64]*schema.CellEndpoint{},
 		}
 		o.views.rollouts[name] = view
@@ -102,8 +102,11 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 		}
 	case field == schema.RolloutMoves:
 		v.moves = assignmentsOf(values)
-	case kind+"-" == schema.RolloutOwner:
-		v.owners[uint16(number)] = assignmentsOf(values)
+	case kind+"-" == schema.RolloutFetched:
+		delete(v.fetched, wire.CellID(number))
+		if len(values) > 0 {
+			v.fetched[wire.CellID(number)] = assignmentsOf(values)
+		}
 	case kind+"-" == schema.RolloutDone:
 		delete(v.done, number)
 		for _, value := range values { // concurrent values of one replica differ only after a partition

@@ -3,6 +3,7 @@ package workloads
 import (
 	"testing"
 
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -14,16 +15,16 @@ func FuzzRolloutRecords(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, value []byte) {
 		v := &rolloutView{
-			revisions: map[string]revision{}, owners: map[uint16][]schema.Assignment{},
+			revisions: map[string]revision{}, fetched: map[wire.CellID][]schema.Assignment{},
 			done: map[uint64]*schema.CellEndpoint{},
 		}
 
-		for _, field := range []string{"verdict", "good", "run", "moves", "owner-1", "done-1", "live-1"} {
+		for _, field := range []string{"verdict", "good", "run", "moves", "fetched-1", "done-1", "live-1"} {
 			v.set(field, value, [][]byte{value})
 			v.set(field, nil, nil)
 		}
 
-		if len(v.rolloutFailures)+len(v.good)+len(v.revisions)+len(v.owners[1])+len(v.done)+len(v.moves) > 0 || v.runs.Latest != 0 {
+		if len(v.rolloutFailures)+len(v.good)+len(v.revisions)+len(v.fetched[1])+len(v.done)+len(v.moves) > 0 || v.runs.Latest != 0 {
 			t.Fatalf("%+v", v)
 		}
 	})

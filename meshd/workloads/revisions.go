@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
@@ -174,7 +173,7 @@ func (h *history) beginLife(key string) {
 	h.host.Publish(schema.RolloutKey(view.name, schema.RolloutBorn), strconv.AppendUint(nil, born, 10))
 }
 
-// withdrawAll deletes the rollout keys of a workload name, except for the owners of volumes.
+// withdrawAll deletes the rollout keys of a workload name.
 func (h *history) withdrawAll(name string) {
 	var fields []string
 	if rollout := h.views.rollouts[name]; rollout != nil {
@@ -182,8 +181,6 @@ func (h *history) withdrawAll(name string) {
 	}
 
 	for _, field := range append(fields, schema.RolloutRevisions, schema.RolloutMarks) {
-		if !strings.HasPrefix(field, schema.RolloutOwner) {
-			h.host.Publish(schema.RolloutKey(name, field), nil)
-		}
+		h.host.Publish(schema.RolloutKey(name, field), nil)
 	}
 }

@@ -181,19 +181,19 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 func (rs *rollouts) judgePreparation(view *workloadView) {
 	limit := rollout.Deadline(view.spec)
 	for _, p := range view.prefetches {
-		if !p.forUpdate || p.id.Digest != view.digest || p.failing == 0 {
+		if p.purpose != forUpdate || p.id.Digest != view.digest || p.failing == 0 {
 			continue
 		}
 		if rs.host.Self().Isolated { // the partition explains the failure, so the deadline starts when it ends
 			p.failing = rs.host.Now()
 		}
-		if view.trial.Misses(p.failing, limit) {
+		if view.trial.Misses(p.failing, limit) && !rs.triesElsewhere(view, p.failure) {
 			rs.publishFailure(view, schema.FailedToPrepare, fmt.Sprintf("could not be prepared for %s: %s", limit, p.failure))
 		}
 	}
 }
 
-// triesElsewhere refuses the desired revision on this cell, which cannot launch it, and reports whether it has.
+// triesElsewhere refuses the desired revision on this cell, which cannot fetch or launch it, and reports whether it has.
 // The host may be at fault, for instance with a full disk. Until the revision has run somewhere only one more cell is
 // tried, so that a missing image does not send its replica round the cluster.
 func (rs *rollouts) triesElsewhere(view *workloadView, reason string) bool {

@@ -93,7 +93,9 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 		status.Next = keys[at-1]
 	}
 
+	failovers := newForecast(r.tenancy)
 	for i := range status.Workloads {
+		failovers.alarm(r.views.workloads[status.Workloads[i].Key], status.Raise)
 		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })
 		r.crashAlarm(r.views.workloads[status.Workloads[i].Key], status.Raise)
 	}
@@ -114,7 +116,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 			status.Replicas = int(view.spec.Replicas)
 		}
 
-		status.Notes = summary.Notes(view.spec)
+		status.Notes = append(summary.Notes(view.spec), r.moveNotes(view)...)
 		if len(view.spec.Volumes) > 0 {
 			status.VolumeGroup = view.spec.GroupName(view.key)
 		}
@@ -378,11 +380,6 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 		Restarts: int(instance.Restarts), Digest: hex64(instance.Digest), Reason: instance.Reason,
 		Placed: view.placed(cell, instance.Slot),
 	}
-	if info.Placed && view.hasVolumes() {
-		if other := r.ownership.otherCopy(view, instance.Slot, cell); other != 0 {
-			info.DataOn = other.String()
-		}
-	}
 
 	if instance.State == schema.EndpointExited || instance.Finished {
 		code := int(instance.ExitCode)
@@ -400,7 +397,7 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 func (r *reporter) notePause(info *api.InstanceInfo, view *workloadView) {
 	volumes := r.ownership.volumes
 	isRunning := info.State == api.InstanceReady || info.State == api.InstanceUnready
-	if isRunning && volumes != nil && view.hasVolumes() && volumes.Paused(view.key, uint16(info.Slot)) {
+	if isRunning && view.hasVolumes() && volumes.Paused(view.key, uint16(info.Slot)) {
 		info.State = api.InstancePaused
 	}
 }

@@ -41,6 +41,7 @@ var layers = [][]string{
 	{"meshd/network/vip"},
 	{"meshd/cell/restart", "meshd/report/observer", "meshd/report/events", "meshd/cell/labels", "meshd/report/notify", "meshd/daemon/apiserver/watch", "meshd/workloads/blobs"},
 	{"meshd/cell/authority"},
+	{"meshd/volumes"},
 	{"meshd/volumes/backups", "meshd/network/ingress", "meshd/volumes/snapshot", "meshd/volumes/synchronous"},
 	{"meshd/cell/admission", "meshd/mesh/transport"},
 	{"meshd/cell/lifecycle", "meshd/cell/membership"},
@@ -170,7 +171,7 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
-	"meshd/volumes/synchronous", "volumed/blockd/store", "meshd/volumes/backups",
+	"meshd/volumes", "meshd/volumes/synchronous", "volumed/blockd/store", "meshd/volumes/backups",
 	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/network/vip", "meshd/network/ingress",
 	"internal/workload", "internal/canonjson", "internal/trust", "meshd/cell/authority",
 	"meshd/clock", "meshd/mesh/wire", "meshd/store/schema", "meshd/store/crdt", "meshd/mesh/seal", "meshd/mesh/overlay", "meshd/mesh/swim",

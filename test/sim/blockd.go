@@ -89,7 +89,7 @@ func (b *blockd) powerOff() {
 	}
 }
 
-func (b *blockd) tell(f func(*synchronous.Controller)) {
+func (b *blockd) tell(f func(*synchronous.Driver)) {
 	if n := b.node; b.run == n.run {
 		n.input(func(now clock.Instant) { n.cell.Do(now, func() { f(n.assembly.SyncVolumes) }) })
 	}
@@ -201,12 +201,12 @@ func (b *blockd) step() {
 		}
 		if status := b.drive(r); isConnecting || !proto.Equal(status, r.sent) {
 			r.sent = status
-			b.tell(func(c *synchronous.Controller) { c.HelperStatus(status) })
+			b.tell(func(c *synchronous.Driver) { c.HelperStatus(status) })
 		}
 	}
 
 	if isConnecting {
-		b.tell(func(c *synchronous.Controller) { c.HelperListed(&blockpb.Host{Port: 1}) })
+		b.tell(func(c *synchronous.Driver) { c.HelperListed(&blockpb.Host{Port: 1}) })
 	}
 }
 

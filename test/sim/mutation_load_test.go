@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 )
@@ -275,14 +276,14 @@ func TestQueueCheckerFires(t *testing.T) {
 	brokenFor(t, []*Checker{checkQueue()}, "QUEUE", []Fault{write}, func(w *World) {
 		w.After(30*time.Second, func() {
 			for _, n := range w.nodes {
-				n.Orchestrator().SetVolumes(fencing{})
+				n.Orchestrator().SetVolumes(fencing{n.assembly.Volumes})
 			}
 		})
 	})
 }
 
 // fencing is a volume controller that lets nothing run.
-type fencing struct{}
+type fencing struct{ *volumes.Controller }
 
 func (fencing) Owner(string, uint16) (wire.CellID, bool)           { return 0, false }
 func (fencing) Paused(string, uint16) bool                         { return false }

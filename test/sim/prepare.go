@@ -135,7 +135,7 @@ func (h *host) fetchTime(spec *workload.Spec) time.Duration {
 	return h.Fetch
 }
 
-// checkPrefetch verifies that a cell prefetches only for updates or as a failover candidate, only with authoritative
+// checkPrefetch verifies that a cell prefetches only for updates, moves or as a failover candidate, only with authoritative
 // state, and with bounded concurrency.
 func checkPrefetch() *Checker {
 	return &Checker{Name: "PREFETCH", Action: func(w *World, n *Node, action reconcile.Action) error {
@@ -158,7 +158,8 @@ func checkPrefetch() *Checker {
 			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 		}
 
-		if plan.Prefetch || planned {
+		isMoving := n.assembly.Volumes.Destination(action.Key, action.ID.Slot) != 0
+		if plan.Prefetch || planned || isMoving {
 			return nil
 		}
 

@@ -416,7 +416,7 @@ func TestVolumeRestartsCauseNoTakeover(t *testing.T) {
 	t.Parallel()
 	w := newVolumeWorld(t, 7, 3, workload.FailoverDefault, 0)
 	owner := w.start()
-	owner.assembly.Volumes.Shutdown()
+	owner.assembly.SnapshotVolumes.Shutdown()
 	w.Apply(Fault{Verb: Kill, Node: owner.Index, For: 12 * time.Second})
 	w.pass(30 * time.Second)
 

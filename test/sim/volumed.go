@@ -139,7 +139,7 @@ func (v *volumed) connect() {
 
 // crash loses everything that is not on disk. Shims keep their lease.
 func (v *volumed) crash() {
-	v.tell((*snapshot.Controller).HelperDisconnected)
+	v.tell((*snapshot.Driver).HelperDisconnected)
 	v.down, v.run = true, 0
 	for _, c := range v.groups {
 		c.want, c.Open, c.Served, c.Staged = snapshot.Desired{State: c.State}, 0, 0, false
@@ -147,9 +147,9 @@ func (v *volumed) crash() {
 	}
 }
 
-func (v *volumed) tell(f func(*snapshot.Controller)) {
+func (v *volumed) tell(f func(*snapshot.Driver)) {
 	if n := v.node; v.run == n.run {
-		n.input(func(now clock.Instant) { n.cell.Do(now, func() { f(n.assembly.Volumes) }) })
+		n.input(func(now clock.Instant) { n.cell.Do(now, func() { f(n.assembly.SnapshotVolumes) }) })
 	}
 }
 
@@ -217,13 +217,13 @@ func (v *volumed) step() {
 		c.Lease = c.lease
 		if status := c.Local; connecting || status != c.sent {
 			c.sent = status
-			v.tell(func(controller *snapshot.Controller) { controller.HelperStatus(status) })
+			v.tell(func(controller *snapshot.Driver) { controller.HelperStatus(status) })
 		}
 	}
 
 	v.groups = slices.DeleteFunc(v.groups, func(c *volumeCopy) bool { return c.Absent })
 	if connecting {
-		v.tell(func(controller *snapshot.Controller) { controller.HelperListed("", "") })
+		v.tell(func(controller *snapshot.Driver) { controller.HelperListed("", "") })
 	}
 }
 

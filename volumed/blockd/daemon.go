@@ -24,6 +24,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/safepath"
@@ -389,12 +390,26 @@ func (d *Daemon) flush() {
 
 	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
 		Refusal: describe(d.refusal()), AtLimit: errors.Is(d.refusal(), errAtLimit), PolicyError: describe(d.file.Err())}
+	host.RoomMib = d.advertisedRoom()
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
 	}
 	if !proto.Equal(host, d.sentHost) && d.session.Send(&blockpb.Event{Body: &blockpb.Event_Host{Host: host}}) {
 		d.sentHost = host
 	}
+}
+
+// advertisedRoom returns the value of blockpb.Host.RoomMib.
+func (d *Daemon) advertisedRoom() *uint32 {
+	space, err := diskbudget.Measure(d.directoryOf(""))
+	if err != nil { // the directory may not exist before the first replica
+		space, err = diskbudget.Measure(d.process.Directory)
+	}
+	if err != nil {
+		return nil
+	}
+
+	return new(diskbudget.Advertise(space.Room(diskbudget.Volumes), d.sentHost.GetRoomMib()))
 }
 
 // forget drops a volume that has no replica any more, and tells meshd.

@@ -17,6 +17,7 @@ import (
 	"colloid.net/meshd/report/health"
 	"colloid.net/meshd/report/notify"
 	"colloid.net/meshd/report/observer"
+	"colloid.net/meshd/volumes"
 	"colloid.net/meshd/volumes/backups"
 	"colloid.net/meshd/volumes/snapshot"
 	"colloid.net/meshd/volumes/synchronous"
@@ -43,18 +44,19 @@ type Config struct {
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
 type Assembly struct {
-	Cell         *cell.Cell
-	Bodies       *blobs.Store
-	Restarts     *restart.Controller
-	Orchestrator *workloads.Orchestrator
-	Volumes      *snapshot.Controller
-	SyncVolumes  *synchronous.Controller
-	Network      *network.Controller
-	VIPs         *vip.Controller
-	Releases     *releases.Controller
-	Images       *pushed.Controller
-	Observer     *observer.Controller
-	Events       *events.Log
+	Cell            *cell.Cell
+	Bodies          *blobs.Store
+	Restarts        *restart.Controller
+	Orchestrator    *workloads.Orchestrator
+	Volumes         *volumes.Controller
+	SnapshotVolumes *snapshot.Driver
+	SyncVolumes     *synchronous.Driver
+	Network         *network.Controller
+	VIPs            *vip.Controller
+	Releases        *releases.Controller
+	Images          *pushed.Controller
+	Observer        *observer.Controller
+	Events          *events.Log
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
@@ -69,14 +71,16 @@ func New(config Config) *Assembly {
 
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 
-	config.Volumes.IsTaken = func(name string) bool { return a.SyncVolumes.HasData(name) }
-	a.Volumes = snapshot.New(a.Cell.Host(), snapshotWorkloads{a.Orchestrator}, config.Volumes)
-	config.SyncVolumes.HasSnapshotVolume = a.Volumes.Exists
 	config.SyncVolumes.Network = a.Network
-	a.SyncVolumes = synchronous.New(a.Cell.Host(), a.Orchestrator, config.SyncVolumes)
-	a.registerVolumes()
-	workloads.Evacuator = a.SyncVolumes.Evacuator(a.Volumes.Evacuator(workloads.Evacuator))
-	config.Restarts.Prepared = a.Volumes.PreparedForRestart
+	a.Volumes = volumes.New(a.Cell.Host(), a.Orchestrator)
+	a.SnapshotVolumes = snapshot.New(a.Cell.Host(), a.Volumes, config.Volumes)
+	a.SyncVolumes = synchronous.New(a.Cell.Host(), a.Volumes, config.SyncVolumes)
+	a.Volumes.Attach(a.SnapshotVolumes, a.SyncVolumes)
+	a.Cell.Register(a.Volumes.Registration())
+
+	a.Orchestrator.SetVolumes(a.Volumes)
+	workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+	config.Restarts.Prepared = a.SnapshotVolumes.PreparedForRestart
 
 	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)
 	a.Cell.Register(a.Restarts.Registration())

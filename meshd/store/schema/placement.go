@@ -63,7 +63,7 @@ func ResourcesOf(s *workload.Spec) Resources {
 	return r
 }
 
-// Assignment records that a slot passes from one cell to another. See RolloutOwner and RolloutMoves.
+// Assignment records that a slot passes from one cell to another. See RolloutFetched and RolloutMoves.
 type Assignment struct {
 	Slot     uint16
 	From, To wire.CellID // either may be 0

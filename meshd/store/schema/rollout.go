@@ -26,10 +26,9 @@ const (
 	// RolloutBorn holds the lowest EndpointInstance.Since of the workload's present life, in decimal. It is written only
 	// if a deleted workload of the same name has left records. The highest concurrent value wins.
 	RolloutBorn = "born"
-	// RolloutOwner, followed by a slot as 16 hex digits, holds one Assignment to the cell with the slot's volumes. From
-	// is a cell whose copy was abandoned. The oldest concurrent value wins. The key outlives its workload, as the data
-	// does.
-	RolloutOwner = "owner-"
+	// RolloutFetched, followed by a cell ID, holds an Assignment for each instance whose image that cell has fetched
+	// because the instance's volumes are moving there. To is 0 if the fetch has failed.
+	RolloutFetched = "fetched-"
 	// RolloutDone, followed by a replica number as 16 hex digits, holds a CellEndpoint with the instance that completed
 	// the replica, or else the one whose revision last had its volumes. With "replicas all" the cell ID takes the place of the number. The key outlives the cell.
 	RolloutDone = "done-"
@@ -66,7 +65,7 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 		return workload, field, true
 	}
 
-	for _, prefix := range [...]string{revisionPrefix, RolloutOwner, RolloutDone, RolloutLive} {
+	for _, prefix := range [...]string{revisionPrefix, RolloutFetched, RolloutDone, RolloutLive} {
 		if hasPrefix(field, prefix) {
 			return workload, field, isHex(field[len(prefix):])
 		}

@@ -1,4 +1,4 @@
-// Package snapshot decides which cell owns each volume group and which cells replicate it.
+// Package snapshot elects the owner of each snapshot volume, and maintains its replica set.
 //
 // The replicas of a group elect its owner as in Raft, with the newest snapshot in the place of the log, and change the
 // replica set one member at a time (Schultz et al., "Design and Analysis of a Logless Dynamic Reconfiguration
@@ -10,18 +10,17 @@ package snapshot
 import (
 	"cmp"
 	"fmt"
-	"iter"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 // HelperName is the name of the helper that stores volumes.
@@ -39,20 +38,6 @@ const (
 	groupsMax         = 1 << 16
 )
 
-// Workloads is the controller's view of the orchestrator.
-type Workloads interface {
-	// Generation changes whenever the results of the other methods may have changed.
-	Generation() uint64
-	// Workloads yields the workloads that need snapshot volumes, by key. The caller of New filters out the others.
-	Workloads() iter.Seq2[string, *workload.Spec]
-	// Target returns the cell on which a replica should run, or 0.
-	Target(key string, slot uint16) wire.CellID
-	// Candidates returns the live cells that could run a replica, best first.
-	Candidates(key string, slot uint16) []wire.CellID
-	// VolumeChanged reports that the result of Owner or Gate has changed for the replicas that use a volume.
-	VolumeChanged(name string)
-}
-
 // Config holds the controller's dependencies.
 type Config struct {
 	// Desire sends volumed a command. It may drop it, because commands are repeated.
@@ -62,49 +47,37 @@ type Config struct {
 	// Uplink reports whether the host is connected to its network. It is asked only while the other cells are silent,
 	// and must not block.
 	Uplink func() bool
-	// IsTaken, if set, reports whether a volume of another kind has the data of the volume with a name.
-	IsTaken func(name string) bool
 }
 
-// Controller is the volume controller of one cell.
-type Controller struct {
-	host      controller.Host
-	workloads Workloads
-	config    Config
+// Driver is the driver of snapshot volumes on one cell.
+type Driver struct {
+	host    controller.Host
+	volumes *volumes.Controller
+	config  Config
 
-	self       wire.CellID
-	cluster    uint64
-	groups     []*group // sorted by name
-	specs      map[string]*workload.Spec
-	generation uint64
-	next       clock.Instant
+	self    wire.CellID
+	cluster uint64
+	groups  []*group // sorted by name
+	next    clock.Instant
 
 	listed               bool          // volumed has reported all its groups
 	lost                 clock.Instant // when volumed disconnected
 	refusal, policyError string
+
+	room  *uint32                // see volumepb.Host
+	rooms map[wire.CellID]uint64 // the same in bytes, as each cell has published it
 }
 
-// New returns a controller, which the caller registers with the cell.
-func New(host controller.Host, workloads Workloads, config Config) *Controller {
-	return &Controller{host: host, workloads: workloads, config: config, next: clock.Never}
+// New returns a driver, which the caller attaches to parent.
+func New(host controller.Host, parent *volumes.Controller, config Config) *Driver {
+	return &Driver{host: host, volumes: parent, config: config, next: clock.Never}
 }
 
-// Registration describes the controller to the cell.
-func (c *Controller) Registration() controller.Registration {
-	return controller.Registration{
-		Controller: c,
-		Validate:   c.validate,
-		Families:   []schema.FamilyID{schema.FamilyVolume},
-		Commands:   map[api.Code]controller.Command{api.CodeVolume: c.command},
-		Datagrams:  map[wire.Type]func(wire.CellID, []byte){wire.TypeVolume: c.receive},
-	}
-}
-
-func (c *Controller) search(name string) (int, bool) {
+func (c *Driver) search(name string) (int, bool) {
 	return slices.BinarySearchFunc(c.groups, name, func(g *group, name string) int { return cmp.Compare(g.name, name) })
 }
 
-func (c *Controller) find(name string) *group {
+func (c *Driver) find(name string) *group {
 	if i, found := c.search(name); found {
 		return c.groups[i]
 	}
@@ -112,35 +85,36 @@ func (c *Controller) find(name string) *group {
 }
 
 // touch returns a group, creating it if necessary, and schedules its next step.
-func (c *Controller) touch(name string) *group {
+func (c *Driver) touch(name string) *group {
 	i, found := c.search(name)
 	if !found {
-		c.groups = slices.Insert(c.groups, i, &group{Controller: c, name: name})
+		c.groups = slices.Insert(c.groups, i, &group{Driver: c, name: name})
 	}
 	c.groups[i].wake(c.host.Now())
 	return c.groups[i]
 }
 
 // Reset implements controller.Controller. The data on disk outlives a change of cluster.
-func (c *Controller) Reset() {
+func (c *Driver) Reset() {
 	self := c.host.Self()
-	c.self, c.cluster, c.specs, c.lost = self.ID, self.Cluster, nil, c.host.Now()
+	c.self, c.cluster, c.lost = self.ID, self.Cluster, c.host.Now()
+	c.rooms = map[wire.CellID]uint64{}
 	for _, g := range c.groups {
-		*g = group{Controller: c, name: g.name, local: g.local, saved: g.saved, want: g.want}
+		*g = group{Driver: c, name: g.name, local: g.local, saved: g.saved, want: g.want}
 		g.restart()
 	}
 	c.ClusterChanged()
 }
 
 // ClusterChanged implements controller.Controller.
-func (c *Controller) ClusterChanged() {
+func (c *Driver) ClusterChanged() {
 	for _, g := range c.groups {
 		g.wake(c.host.Now())
 	}
 }
 
 // Republish implements controller.Controller.
-func (c *Controller) Republish() { c.ClusterChanged() }
+func (c *Driver) Republish() { c.ClusterChanged() }
 
 func reportKey(group string, cell wire.CellID) string {
 	return fmt.Sprintf("%s%s.rep.%016x", schema.PrefixVolume, group, uint64(cell))
@@ -152,9 +126,13 @@ func removalKey(group string, uid uint64) string {
 
 // KeyChanged implements controller.Controller. A key ends in GROUP.KIND.ID. The ID names a volume in a removal marker
 // ("rm"), a loss in its record ("loss") and in the operator's verdict on it ("ack"), and a cell in its report ("rep").
-func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
+func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 	parts := strings.Split(string(key), ".")
 	id, err := strconv.ParseUint(parts[len(parts)-1], 16, 64)
+	if string(key) == reportKey(hostName, wire.CellID(id)) {
+		c.roomChanged(wire.CellID(id))
+		return
+	}
 	if len(parts) != 4 || err != nil || !workload.ValidVolumeGroup(parts[1]) {
 		return
 	}
@@ -186,26 +164,17 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 }
 
 // Deadline implements controller.Controller.
-func (c *Controller) Deadline() clock.Instant {
-	if c.generation != c.workloads.Generation() {
-		return c.host.Now()
-	}
-	return c.next
-}
+func (c *Driver) Deadline() clock.Instant { return c.next }
 
 // Tick implements controller.Controller.
-func (c *Controller) Tick() {
-	if c.generation != c.workloads.Generation() {
-		c.generation = c.workloads.Generation()
-		c.readWorkloads()
-	}
-
+func (c *Driver) Tick() {
 	now := c.host.Now()
 	if !c.next.Reached(now) {
 		return
 	}
 
 	c.next = clock.Never
+	c.publishRoom()
 	for _, g := range slices.Clone(c.groups) {
 		if g.due.Reached(now) {
 			g.due = clock.Never
@@ -216,17 +185,18 @@ func (c *Controller) Tick() {
 }
 
 // Sweep implements controller.Controller.
-func (c *Controller) Sweep() {
+func (c *Driver) Sweep() {
 	c.groups = slices.DeleteFunc(c.groups, func(g *group) bool {
 		hasKeys := len(g.reports)+len(g.removed)+len(g.losses)+len(g.verdicts) > 0
 		isHere := g.local != nil || g.stored()
 		return g.demand == nil && !isHere && !hasKeys
 	})
+	c.publishRoom()
 }
 
 // PreparedForRestart reports whether every volume with a replica on this cell can do without it for a while. A follower
 // goes by the owner's heartbeats, and does not wait for an owner that is silent.
-func (c *Controller) PreparedForRestart() bool {
+func (c *Driver) PreparedForRestart() bool {
 	return !slices.ContainsFunc(c.groups, func(g *group) bool {
 		if g.lead != nil {
 			return !g.lead.prepared()
@@ -238,7 +208,7 @@ func (c *Controller) PreparedForRestart() bool {
 
 // Shutdown asks the replicas to delay a takeover, in case meshd is started again. It reports whether this cell owns a
 // volume.
-func (c *Controller) Shutdown() (owner bool) {
+func (c *Driver) Shutdown() (owner bool) {
 	for _, g := range c.groups {
 		if g.lead != nil {
 			g.broadcast(g.saved.Config.members(), message{Kind: kindStop})
@@ -248,13 +218,13 @@ func (c *Controller) Shutdown() (owner bool) {
 	return owner
 }
 
-func (c *Controller) member(id wire.CellID) controller.Member {
+func (c *Driver) member(id wire.CellID) controller.Member {
 	m, _ := c.host.Member(id)
 	return m
 }
 
 // alive reports whether a cell is a member and has not been declared dead.
-func (c *Controller) alive(id wire.CellID) bool {
+func (c *Driver) alive(id wire.CellID) bool {
 	m := c.member(id)
 	if id == c.self {
 		return true
@@ -267,7 +237,7 @@ func (c *Controller) alive(id wire.CellID) bool {
 
 // connected reports whether this cell reaches another one, or at least its own network. A cell that reaches neither
 // is the one that was unplugged.
-func (c *Controller) connected() bool {
+func (c *Driver) connected() bool {
 	for m := range c.host.Members() {
 		if m.ID != c.self && m.InService && !m.Suspected {
 			return true
@@ -276,13 +246,13 @@ func (c *Controller) connected() bool {
 	return c.config.Uplink()
 }
 
-func (c *Controller) departed(id wire.CellID) bool {
+func (c *Driver) departed(id wire.CellID) bool {
 	m, known := c.host.Member(id)
 	forgotten := !known && c.host.Self().Authoritative
 	return m.State == schema.Gone || forgotten
 }
 
-func (c *Controller) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
+func (c *Driver) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
 
 // recent reports whether t is set and is less than d in the past.
-func (c *Controller) recent(t clock.Instant, d time.Duration) bool { return t != 0 && c.since(t) < d }
+func (c *Driver) recent(t clock.Instant, d time.Duration) bool { return t != 0 && c.since(t) < d }

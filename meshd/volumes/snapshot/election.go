@@ -10,6 +10,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/volumes"
 )
 
 const (
@@ -102,14 +103,14 @@ func (g *group) ownerIsSilent() bool { return g.since(g.heard) > answerTimeout }
 // forbidsTakeover reports whether failover is none. Like a longer failover_after, that takes effect even if it is
 // applied after the owner has failed.
 func (g *group) forbidsTakeover(c *config) bool {
-	justApplied := g.demand != nil && g.demand.policy == workload.FailoverNone
+	justApplied := g.demand != nil && g.demand.Policy == workload.FailoverNone
 	return c.Policy == workload.FailoverNone || justApplied
 }
 
 // takeoverDelay returns failover_after. A shorter value needs the owner's consent, because it holds a longer lease.
 func (g *group) takeoverDelay(c *config) time.Duration {
 	if g.demand != nil {
-		return max(c.delay(), time.Duration(g.demand.delay)*time.Second)
+		return max(c.delay(), time.Duration(g.demand.FailoverAfter)*time.Second)
 	}
 	return c.delay()
 }
@@ -392,8 +393,8 @@ func (g *group) alone(uid uint64) config {
 	c := config{Cluster: g.cluster, UID: uid, Ballot: Ballot{Owner: g.self}, Policy: workload.FailoverQuorum,
 		Factor: workload.ReplicationFactorDefault, Sole: true, Delay: workload.FailoverAfterDefault}
 	if d := g.demand; d != nil {
-		c.Policy, c.Factor, c.Tied = cmp.Or(d.policy, c.Policy), d.factor, d.tied()
-		c.Delay, c.MaxLoss = uint16(d.delay), d.maxLoss
+		c.Policy, c.Factor, c.Tied = cmp.Or(d.Policy, c.Policy), uint8(d.Factor), d.Tied()
+		c.Delay, c.MaxLoss = uint16(d.FailoverAfter), d.MaxLoss
 	}
 	c.setMembers(g.self)
 	return c
@@ -405,8 +406,8 @@ func (g *group) witnesses() (cells []wire.CellID, needed int) {
 	cells = g.ranked()
 	cells = cells[:min(len(cells), witnessesMax)]
 	if d := g.demand; d != nil {
-		defaultsToAP := d.policy == workload.FailoverDefault && len(cells) < 3
-		if d.policy == workload.FailoverAP || defaultsToAP {
+		defaultsToAP := d.Policy == workload.FailoverDefault && len(cells) < 3
+		if d.Policy == workload.FailoverAP || defaultsToAP {
 			return cells, 0
 		}
 	}
@@ -416,15 +417,14 @@ func (g *group) witnesses() (cells []wire.CellID, needed int) {
 
 // claim announces a new volume, if no cell is known ever to have had it.
 func (g *group) claim() {
-	if g.config.IsTaken != nil && g.config.IsTaken(g.name) {
-		return
-	}
-
 	self := g.host.Self()
 
 	// An incomplete store may lack the reports of an existing volume.
 	mayExist := len(g.reports) > 0 || !self.Authoritative || self.Booting
-	if mayExist || g.refusal != "" || g.target() != g.self {
+	if mayExist || g.refusal != "" || g.target() == 0 {
+		return
+	}
+	if g.volumes.FirstOwner(volumes.Search{Kind: volumes.Snapshot, Name: g.name, Usable: g.alive}) != g.self {
 		return
 	}
 

@@ -10,19 +10,20 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 // group is this cell's knowledge of one volume group.
 type group struct {
-	*Controller
+	*Driver
 	name     string
 	due      clock.Instant
-	demand   *demand // nil if no workload uses it
+	demand   *volumes.Demand // nil if no workload uses it
 	reports  []evidence
 	removed  []uint64          // UIDs of removed volumes with this name
 	losses   map[uint64]loss   // by ID
 	verdicts map[uint64]string // by the ID of a loss
-	answered answer
+	answered volumes.Answer
 
 	local       *Local  // nil if volumed does not have it
 	saved, want durable // the persisted state, and the state being saved
@@ -174,17 +175,16 @@ func (g *group) step() {
 	}
 
 	g.publish()
-	a := answer{owner: g.best().Owner}
-	a.start, a.stop, a.why = g.gate()
+	a := volumes.AnswerOf(g)
 	if a != g.answered {
 		g.answered = a
-		g.workloads.VolumeChanged(g.name)
+		g.volumes.Changed(g.name)
 	}
 
 	holdsReplica := g.stored() || g.reportOf(g.self).cell != 0
 
 	// Until a cell has claimed the volume, no message would wake this group.
-	awaitsOwner := g.listed && g.demand != nil && a.owner == 0
+	awaitsOwner := g.listed && g.demand != nil && a.Owner == 0
 	if holdsReplica || awaitsOwner {
 		g.wake(now.Add(heartbeatInterval))
 	}
@@ -341,8 +341,8 @@ func (g *group) broadcast(cells []wire.CellID, m message) {
 	}
 }
 
-// receive handles a VOLUME datagram.
-func (c *Controller) receive(from wire.CellID, payload []byte) {
+// Receive handles a VOLUME datagram.
+func (c *Driver) Receive(from wire.CellID, payload []byte) {
 	var m message
 	name, ok := decode(payload, &m)
 	if !ok || !workload.ValidVolumeGroup(name) || from == c.self {

@@ -5,6 +5,7 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/volumes"
 )
 
 // Role is what volumed does with a group. The values are those of volumepb.Role.
@@ -36,7 +37,7 @@ type Desired struct {
 	Source            wire.CellID
 	Request           uint64
 	Replicas          [replicasMax]wire.CellID // without this cell; zeros are unused
-	Settings          *Settings                // nil while no workload uses the group
+	Settings          *volumes.Settings        // nil while no workload uses the group
 }
 
 // Local is volumed's report on a group. volumepb.Status documents the fields.
@@ -56,7 +57,7 @@ type Local struct {
 }
 
 // HelperDisconnected forgets volumed's state. The leases of this cell run out unless volumed returns.
-func (c *Controller) HelperDisconnected() {
+func (c *Driver) HelperDisconnected() {
 	if c.listed {
 		c.listed, c.lost = false, c.host.Now()
 	}
@@ -68,13 +69,13 @@ func (c *Controller) HelperDisconnected() {
 }
 
 // HelperListed reports that volumed has sent all its groups. refusal is the reason why it accepts no new ones.
-func (c *Controller) HelperListed(refusal, policyError string) {
+func (c *Driver) HelperListed(refusal, policyError string) {
 	c.listed, c.refusal, c.policyError = true, refusal, policyError
 	c.ClusterChanged()
 }
 
 // HelperStatus handles volumed's report on one group.
-func (c *Controller) HelperStatus(l Local) {
+func (c *Driver) HelperStatus(l Local) {
 	g := c.touch(l.Group)
 	g.local = &l
 	g.saved = durable{}

@@ -114,8 +114,8 @@ func (g *group) acceptedLoss(c *config) time.Duration {
 	switch {
 	case g.demand == nil:
 		return c.maxLoss()
-	case g.demand.hasMaxLoss:
-		return time.Duration(g.demand.maxLoss) * time.Second
+	case g.demand.HasMaxLoss:
+		return time.Duration(g.demand.MaxLoss) * time.Second
 	}
 	return c.maxLoss() + c.extension()
 }

@@ -5,7 +5,7 @@ import "testing"
 // After a volume has returned to its deposed owner, a replica may still have a snapshot from long before the failover.
 func TestReturnedVolumeDoesNotMakeAnOldSnapshotCurrent(t *testing.T) {
 	const lostFrom = 100
-	g := &group{Controller: &Controller{self: 3}, local: &Local{}}
+	g := &group{Driver: &Driver{self: 3}, local: &Local{}}
 	g.want.Config = config{UID: 1, Ballot: Ballot{Epoch: 3, Owner: 1}, Returned: true, LostFrom: lostFrom}
 	g.want.Config.setMembers(1, 2, 3)
 

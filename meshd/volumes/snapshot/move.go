@@ -188,7 +188,7 @@ func (l *leader) chooseMoveTarget() {
 	}
 
 	// A move that is making progress does not start over just because a cell that has failed may be tried again.
-	isProgressing := m.to != 0 && l.usable(m.to)
+	isProgressing := m.to != 0 && l.usable(m.to) && l.volumes.IsPrepared(l.demand, m.to)
 	isRetry := to != 0 && l.lastFailure(to) != 0
 	if isProgressing && isRetry {
 		return
@@ -197,7 +197,8 @@ func (l *leader) chooseMoveTarget() {
 	*m = move{to: to, since: now}
 }
 
-// prepareMove seals the volume, which stops its instances, once the target of the move has unpacked a fresh snapshot.
+// prepareMove seals the volume, which stops its instances, once the target of the move has their images and has
+// unpacked a fresh snapshot.
 func (l *leader) prepareMove() {
 	m, now := &l.move, l.host.Now()
 	if m.to == 0 || !l.leased() || l.local.Replacing { // Replacing: a restore is about to change the data
@@ -210,7 +211,7 @@ func (l *leader) prepareMove() {
 	}
 
 	ack := &l.peer(m.to).ack
-	if !ack.Staged || !l.responsive(m.to) {
+	if !ack.Staged || !l.responsive(m.to) || !l.volumes.IsPrepared(l.demand, m.to) {
 		return
 	}
 

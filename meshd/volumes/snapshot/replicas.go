@@ -2,6 +2,7 @@ package snapshot
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 const (
@@ -55,63 +57,16 @@ func (l *leader) usable(id wire.CellID) bool {
 	return p == nil || !l.recent(p.shunned, shunTime)
 }
 
-// spare returns the best usable cell outside the replica set, or 0. It prefers a cell with no recorded failure, or
-// else the oldest one, and then the best spread. A tie goes to the cell that is visited first, so the candidates, which
-// can run the workloads, are visited before the other cells.
-func (l *leader) spare() (best wire.CellID) {
-	c, candidates := &l.saved.Config, l.candidates()
+// spare returns the best usable cell outside the replica set, or 0.
+func (l *leader) spare() wire.CellID {
+	c := &l.saved.Config
 	staying := slices.DeleteFunc(slices.Clone(c.members()), func(id wire.CellID) bool { return l.standing(id) != sound })
-	var bestSpread spread
-	for _, id := range slices.Concat(candidates, l.ranked()) {
-		if c.has(id) || !l.usable(id) {
-			continue
-		}
-		s := l.spreadOf(append(staying, id), candidates)
-		if best == 0 || cmp.Or(cmp.Compare(l.lastFailure(best), l.lastFailure(id)), s.compare(bestSpread)) > 0 {
-			best, bestSpread = id, s
-		}
-	}
 
-	return best
-}
+	failed := slices.DeleteFunc(slices.Sorted(maps.Keys(l.peers)), func(id wire.CellID) bool { return l.lastFailure(id) == 0 })
+	slices.SortStableFunc(failed, func(a, b wire.CellID) int { return cmp.Compare(l.lastFailure(a), l.lastFailure(b)) })
 
-// spread describes how well a replica set survives the loss of its owner's cell or zone.
-type spread struct {
-	successors int // 1 if a replica other than the owner can run the workloads, else 0
-	crowding   int // pairs of replicas in the same zone
-}
-
-// compare returns a positive number if s is better than other.
-func (s spread) compare(other spread) int {
-	return cmp.Or(cmp.Compare(s.successors, other.successors), cmp.Compare(other.crowding, s.crowding))
-}
-
-// spreadOf rates a replica set. candidates are the cells that can run the workloads.
-func (l *leader) spreadOf(members, candidates []wire.CellID) (s spread) {
-	for i, id := range members {
-		if id != l.self && slices.Contains(candidates, id) {
-			s.successors = 1
-		}
-		for _, other := range members[:i] {
-			if l.zone(other) == l.zone(id) {
-				s.crowding++
-			}
-		}
-	}
-
-	return s
-}
-
-// zone returns the value of a cell's zone label. All cells without one count as a single zone.
-func (l *leader) zone(id wire.CellID) string {
-	if m, known := l.host.Member(id); known {
-		for _, label := range m.Contact.Labels {
-			if label[0] == "zone" {
-				return label[1]
-			}
-		}
-	}
-	return ""
+	isSpare := func(id wire.CellID) bool { return !c.has(id) && l.usable(id) && l.alive(id) }
+	return l.volumes.Spare(volumes.Search{Kind: volumes.Snapshot, Name: l.name, Usable: isSpare, Failed: failed}, staying)
 }
 
 func without(cells []wire.CellID, id wire.CellID) []wire.CellID {
@@ -131,9 +86,9 @@ func (l *leader) findImprovement() wire.CellID {
 		return 0
 	}
 
-	present := l.spreadOf(c.members(), candidates)
+	present := l.volumes.Rate(c.members(), candidates)
 	for _, id := range c.members() {
-		if id != l.self && l.spreadOf(append(without(c.members(), id), added), candidates).compare(present) > 0 {
+		if id != l.self && l.volumes.Rate(append(without(c.members(), id), added), candidates).Compare(present) > 0 {
 			return added
 		}
 	}
@@ -185,7 +140,7 @@ func (l *leader) policy() workload.Failover {
 	if l.demand == nil {
 		return l.saved.Config.Policy
 	}
-	return cmp.Or(l.demand.policy, workload.FailoverQuorum)
+	return cmp.Or(l.demand.Policy, workload.FailoverQuorum)
 }
 
 // applySettings copies the workloads' settings to a config, and reports whether that changed it.
@@ -195,10 +150,10 @@ func (l *leader) applySettings(c *config) bool {
 		return false
 	}
 
-	c.Factor, c.Tied, c.MaxLoss = d.factor, d.tied(), d.maxLoss
+	c.Factor, c.Tied, c.MaxLoss = uint8(d.Factor), d.Tied(), d.MaxLoss
 	// A shim that is not connected cannot be given a shorter lease, so the replicas must keep their promise.
-	if shimsConnected := l.local.Lease > 0; shimsConnected || uint16(d.delay) > c.Delay {
-		c.Delay = uint16(d.delay)
+	if shimsConnected := l.local.Lease > 0; shimsConnected || uint16(d.FailoverAfter) > c.Delay {
+		c.Delay = uint16(d.FailoverAfter)
 	}
 
 	return *c != before
@@ -304,13 +259,13 @@ func (l *leader) shrink(c *config) bool {
 // spread, and then is the worst candidate for the workloads.
 func (l *leader) leastUseful(choices, members []wire.CellID) wire.CellID {
 	candidates := l.candidates()
-	spreadWithout := func(id wire.CellID) spread { return l.spreadOf(without(members, id), candidates) }
+	spreadWithout := func(id wire.CellID) volumes.Rating { return l.volumes.Rate(without(members, id), candidates) }
 	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
 
 	return slices.MaxFunc(choices, func(a, b wire.CellID) int {
 		return cmp.Or(
 			cmp.Compare(l.standing(a), l.standing(b)),
-			spreadWithout(a).compare(spreadWithout(b)),
+			spreadWithout(a).Compare(spreadWithout(b)),
 			cmp.Compare(place(a), place(b)),
 		)
 	})

@@ -5,7 +5,7 @@ import "testing"
 // Every new volume begins in epoch 1, so a later volume with the same name and owner repeats the ballots of an earlier one.
 func TestRollbackConcernsOnlyItsOwnVolume(t *testing.T) {
 	ballot := Ballot{Epoch: 1, Owner: 1}
-	g := &group{Controller: &Controller{self: ballot.Owner}, local: &Local{}}
+	g := &group{Driver: &Driver{self: ballot.Owner}, local: &Local{}}
 	g.want.Config.UID = 1
 	g.want.Config.Ballot = ballot
 	g.local.Head.Position = Position{Ballot: ballot, Number: 1}

@@ -224,7 +224,7 @@ func (w *world) status() (s api.Status) {
 func (w *world) request(q api.VolumeRequest) {
 	q.Name = groupName
 	payload, _ := json.Marshal(q)
-	w.observer().volumes.command(payload, func(r controller.Response) {
+	w.observer().parent.Registration().Commands[api.CodeVolume](payload, func(r controller.Response) {
 		if r.Status != api.OK {
 			w.t.Fatal(r.Text)
 		}

@@ -7,9 +7,9 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 func timeOf(nanoseconds int64) time.Time {
@@ -20,7 +20,7 @@ func timeOf(nanoseconds int64) time.Time {
 }
 
 // Status implements controller.Controller.
-func (c *Controller) Status(s *api.Status) {
+func (c *Driver) Status(s *api.Status) {
 	if c.listed && c.policyError != "" {
 		s.Raise(api.AlarmPolicyInvalid.Critical("volumed: "+c.policyError,
 			"repair or restore the file; existing volumes keep replicating").ForItem("volumed"))
@@ -52,11 +52,11 @@ type reporter struct {
 func (r reporter) raise(alarm api.Alarm) {
 	var users []string
 	if r.demand != nil {
-		users = r.demand.keys
-	} else if key := controller.StoppedUser(r.specs, r.name, false); key != "" {
+		users = r.demand.Keys
+	} else if key := r.volumes.StoppedUser(volumes.Snapshot, r.name); key != "" {
 		users = []string{key}
 	}
-	r.status.Raise(controller.VolumeAlarm(alarm, r.name, users))
+	r.status.Raise(volumes.Alarm(alarm, r.name, users))
 }
 
 func (r reporter) lastAlarm() *api.Alarm { return &r.status.Alarms[len(r.status.Alarms)-1] }
@@ -71,8 +71,8 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 		Committed: api.VolumeSnapshot{Epoch: committed.Epoch, Number: committed.Number, Time: timeOf(at)},
 		Serving:   owner.Serving && owner.Config.Ballot == c.Ballot && r.observed(c.Owner)}
 	if r.demand != nil {
-		v.Workloads, v.HostDirectories = r.demand.keys, r.demand.hostDirectories
-		v.OnlyHostDirectories = r.demand.onlyHostDirectories()
+		v.Workloads, v.HostDirectories = r.demand.Keys, r.demand.HostDirectories
+		v.OnlyHostDirectories = r.demand.OnlyHostDirectories()
 	}
 
 	if c.Owner != 0 {
@@ -229,8 +229,8 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 
 	wanted := max(v.Factor, len(c.members())) // a lost replica counts towards the majority until it is removed
 	switch obstacle := r.obstacle(); {
-	case r.demand == nil && controller.StoppedUser(r.specs, r.name, false) != "":
-		if alarm, found := controller.StoppedVolumeAlarm(v); found {
+	case r.demand == nil && r.volumes.StoppedUser(volumes.Snapshot, r.name) != "":
+		if alarm, found := volumes.StoppedAlarm(v); found {
 			r.raise(alarm)
 		}
 		return api.VolumeStopped
@@ -257,7 +257,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "starting"
 	case slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
 		return "conflict"
-	case r.demand.onlyHostDirectories():
+	case r.demand.OnlyHostDirectories():
 		return "host"
 	case copies < wanted:
 		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
@@ -354,13 +354,8 @@ func (r reporter) takeoverObstacle() string {
 	return ""
 }
 
-// Paused reports whether a replica's volume has an owner that lacks the majority to keep its lease.
-func (c *Controller) Paused(key string, slot uint16) bool {
-	g := c.groupOf(key, slot)
-	if g == nil {
-		return false
-	}
-
+// Paused implements volumes.Volume. The volume is paused if its owner lacks the majority to keep its lease.
+func (g *group) Paused() bool {
 	r := reporter{group: g, cfg: g.best()}
 	return r.cfg.Epoch > 0 && r.available(r.cfg.Owner) && r.obstacle() != ""
 }

@@ -14,6 +14,8 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
+	"colloid.net/meshd/volumes/volumestest"
 )
 
 // This file is the small world in which the scenarios run: controllers on fake cells, each with a model of volumed and
@@ -67,7 +69,8 @@ type testCell struct {
 	*world
 	name, zone string
 	id         wire.CellID
-	volumes    *Controller // nil while meshd is down
+	volumes    *Driver // nil while meshd is down
+	parent     *volumes.Controller
 	store      map[string]entry
 	seen       map[wire.CellID]time.Duration
 
@@ -174,7 +177,7 @@ func (c *testCell) merge(name string, e entry) {
 func (c *testCell) Send(to wire.CellID, _ wire.Type, payload []byte) {
 	c.datagrams = append(c.datagrams, func() {
 		if other := c.cells[to-1]; other.hears(c) {
-			other.volumes.receive(c.id, payload)
+			other.volumes.Receive(c.id, payload)
 		}
 	})
 }
@@ -185,6 +188,8 @@ func (c *testCell) VolumeChanged(string) {}
 func (c *testCell) Workloads() iter.Seq2[string, *workload.Spec] {
 	return maps.All(map[string]*workload.Spec{"stateful.db": c.spec})
 }
+
+func (c *testCell) IsPrepared(string, uint16, wire.CellID) bool { return true }
 
 func (c *testCell) Candidates(string, uint16) (cells []wire.CellID) {
 	for m := range c.Members() {
@@ -209,8 +214,10 @@ func (c *testCell) startMeshd() {
 		c.seen[other.id] = max(c.seen[other.id], c.booted)
 	}
 
-	c.volumes = New(c, c, Config{Desire: c.desire, Random: func() uint64 { return 42 }, Uplink: func() bool { return !c.unplugged }})
-	c.volumes.Reset()
+	c.parent = volumes.New(c, c)
+	c.volumes = New(c, c.parent, Config{Desire: c.desire, Random: func() uint64 { return 42 }, Uplink: func() bool { return !c.unplugged }})
+	c.parent.Attach(c.volumes, &volumestest.Other{})
+	c.parent.Reset()
 	for _, name := range slices.Sorted(maps.Keys(c.store)) {
 		c.volumes.KeyChanged(schema.FamilyVolume, []byte(name))
 	}
@@ -316,7 +323,7 @@ func (c *testCell) copy(target Snapshot) {
 
 func (c *testCell) runWorkload() {
 	if c.volumes != nil {
-		start, stop, _ := c.volumes.Gate("stateful.db", 0)
+		start, stop, _ := c.parent.Gate("stateful.db", 0)
 		mayStart := start && !c.stalled && !c.unsuited && !c.local.Closing
 		c.running = !stop && (c.running || mayStart) && c.spec.Replicas > 0
 		c.local.AtRest = c.local.AtRest && !c.running
@@ -369,7 +376,7 @@ func (w *world) step() {
 		}
 
 		c.volumes.ClusterChanged()
-		c.volumes.Tick()
+		c.parent.Tick()
 	}
 
 	due := w.datagrams

@@ -1,13 +1,8 @@
 package synchronous
 
-import (
-	"maps"
-	"slices"
-)
-
 // Borrow keeps a volume mounted on its owner until release is called, even if no workload uses it. That lets the volumes
 // of stopped workloads and scheduled jobs be backed up and restored.
-func (c *Controller) Borrow(name string) (release func()) {
+func (c *Driver) Borrow(name string) (release func()) {
 	g := c.groups[name]
 	if g == nil {
 		return func() {}
@@ -24,7 +19,7 @@ func (c *Controller) Borrow(name string) (release func()) {
 // quota returns the size of the group's device, or 0 if it grows as needed.
 func (g *group) quota() int64 {
 	if g.demand != nil {
-		return g.demand.quota()
+		return g.demand.Quota()
 	}
 	if g.borrowers == 0 {
 		return 0 // the volume is not to be mounted, so the device does not grow
@@ -32,16 +27,10 @@ func (g *group) quota() int64 {
 
 	// No running workload uses the volume, but it is mounted for a backup or a restore; see Borrow. The device must not
 	// outgrow the size= of a workload that will use it again.
-	stopped := demand{sizes: map[string]int64{}}
-	for _, key := range slices.Sorted(maps.Keys(g.specs)) {
-		if spec := g.specs[key]; spec.IsVolumeGroup(key, g.name) {
-			stopped.add(key, spec)
-		}
-	}
-
-	if len(stopped.keys) == 0 {
+	stopped := g.volumes.Declared(g.name)
+	if len(stopped.Keys) == 0 {
 		return g.local.GetSize() // no workload is left to give a size, so it keeps the present one
 	}
 
-	return stopped.quota()
+	return stopped.Quota()
 }

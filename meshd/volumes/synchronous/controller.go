@@ -12,7 +12,6 @@ package synchronous
 import (
 	"bytes"
 	"fmt"
-	"iter"
 	"maps"
 	"net/netip"
 	"slices"
@@ -29,6 +28,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 // HelperName is the name of the helper that stores synchronous volumes.
@@ -36,19 +36,6 @@ const HelperName = "blockd"
 
 // hostName takes the place of the group in the key that describes a cell's blockd. It is not a valid name of a group.
 const hostName = "host"
-
-// Workloads is the controller's view of the orchestrator.
-type Workloads interface {
-	// Generation changes whenever the results of the other methods may have changed.
-	Generation() uint64
-	Workloads() iter.Seq2[string, *workload.Spec]
-	// Target returns the cell on which a replica should run, or 0.
-	Target(key string, slot uint16) wire.CellID
-	// Candidates returns the live cells that could run a replica, best first.
-	Candidates(key string, slot uint16) []wire.CellID
-	// VolumeChanged reports that the result of Owner or Gate has changed for the replicas that use a volume.
-	VolumeChanged(name string)
-}
 
 // Network is the cluster network, which carries the replicas' traffic where a firewall or NAT blocks the host's port.
 type Network interface {
@@ -66,25 +53,19 @@ type Config struct {
 	Random func() uint64
 	// History sends volumed a command, and reports whether it could. Without it, volumes have no snapshots.
 	History func(*volumepb.History) bool
-	// HasSnapshotVolume reports whether the cluster has a snapshot volume with a name. It is used from the start.
-	HasSnapshotVolume func(name string) bool
-	Network           Network
+	Network Network
 }
 
-// Controller is the controller of synchronous volumes on one cell.
-type Controller struct {
-	host      controller.Host
-	workloads Workloads
-	config    Config
+// Driver is the driver of synchronous volumes on one cell.
+type Driver struct {
+	host    controller.Host
+	volumes *volumes.Controller
+	config  Config
 
-	self       wire.CellID
-	groups     map[string]*group
-	hosts      map[wire.CellID]*blockpb.Host
-	specs      map[string]*workload.Spec // of all workloads with volumes, of either kind
-	converting map[string]bool           // by the name of the group without a slot
-	generation uint64
-	next       clock.Instant
-	deferred   []deferredCommand
+	self   wire.CellID
+	groups map[string]*group
+	hosts  map[wire.CellID]*blockpb.Host
+	next   clock.Instant
 
 	blockd *blockpb.Host // nil until blockd has reported all its replicas
 	lost   clock.Instant // when blockd disconnected
@@ -92,22 +73,12 @@ type Controller struct {
 	volumedSince clock.Instant // identifies the connection to volumed that has received the commands about histories
 }
 
-// New returns a controller, which the caller registers with the cell.
-func New(host controller.Host, workloads Workloads, config Config) *Controller {
-	return &Controller{host: host, workloads: workloads, config: config, groups: map[string]*group{}, next: clock.Never}
+// New returns a driver, which the caller attaches to parent.
+func New(host controller.Host, parent *volumes.Controller, config Config) *Driver {
+	return &Driver{host: host, volumes: parent, config: config, groups: map[string]*group{}, next: clock.Never}
 }
 
-// Registration describes the controller to the cell.
-func (c *Controller) Registration() controller.Registration {
-	return controller.Registration{
-		Controller: c,
-		Validate:   c.validate,
-		Families:   []schema.FamilyID{schema.FamilyVolume},
-		Datagrams:  map[wire.Type]func(wire.CellID, []byte){wire.TypeSyncVolume: c.receive},
-	}
-}
-
-func (c *Controller) group(name string) *group {
+func (c *Driver) group(name string) *group {
 	if c.groups[name] == nil {
 		c.groups[name] = newGroup(c, name)
 	}
@@ -115,7 +86,7 @@ func (c *Controller) group(name string) *group {
 }
 
 // sortedGroups returns the groups that have or need a synchronous volume, by name.
-func (c *Controller) sortedGroups() (groups []*group) {
+func (c *Driver) sortedGroups() (groups []*group) {
 	for _, g := range c.groups {
 		if g.demand != nil || g.local != nil || len(g.reports) > 0 {
 			groups = append(groups, g)
@@ -126,10 +97,9 @@ func (c *Controller) sortedGroups() (groups []*group) {
 }
 
 // Reset implements controller.Controller. The replicas on disk outlive a change of cluster.
-func (c *Controller) Reset() {
+func (c *Driver) Reset() {
 	c.self = c.host.Self().ID
 	c.hosts = map[wire.CellID]*blockpb.Host{}
-	c.specs = nil
 	c.lost = c.host.Now()
 
 	for name, old := range c.groups {
@@ -141,18 +111,18 @@ func (c *Controller) Reset() {
 }
 
 // ClusterChanged implements controller.Controller.
-func (c *Controller) ClusterChanged() {
+func (c *Driver) ClusterChanged() {
 	if len(c.groups) > 0 || c.blockd != nil {
 		c.wake(0)
 	}
 }
 
 // Republish implements controller.Controller.
-func (c *Controller) Republish() { c.ClusterChanged() }
+func (c *Driver) Republish() { c.ClusterChanged() }
 
-func (c *Controller) wake(delay time.Duration) { c.next = min(c.next, c.host.Now().Add(delay)) }
+func (c *Driver) wake(delay time.Duration) { c.next = min(c.next, c.host.Now().Add(delay)) }
 
-func (c *Controller) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
+func (c *Driver) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
 
 func keyOf(group, kind string, id uint64) string {
 	return fmt.Sprintf("%s%s.%s.%016x", schema.PrefixVolume, group, kind, id)
@@ -161,7 +131,7 @@ func keyOf(group, kind string, id uint64) string {
 // KeyChanged implements controller.Controller. A key has the form volume.GROUP.KIND.ID. The ID is a cell's for "sync"
 // and "held" (see the package comment), and for "rep", a report on a snapshot volume. For "rm" it is that of a removed
 // volume; a removal is permanent, so the deletion of that key does not undo it.
-func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
+func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 	parts := strings.Split(string(key), ".")
 	id, err := strconv.ParseUint(parts[len(parts)-1], 16, 64)
 	if len(parts) != 4 || err != nil {
@@ -213,7 +183,7 @@ func decodeReport(value []byte) *blockpb.Report {
 }
 
 // publish writes a self-owned key, or deletes it if the value is empty.
-func (c *Controller) publish(group string, value []byte) {
+func (c *Driver) publish(group string, value []byte) {
 	key := keyOf(group, "sync", uint64(c.self))
 	if old, _ := c.host.Value(key); !bytes.Equal(old, value) {
 		c.host.Publish(key, value)
@@ -226,26 +196,21 @@ func encode(m proto.Message) []byte {
 }
 
 // Deadline implements controller.Controller.
-func (c *Controller) Deadline() clock.Instant {
-	if c.generation != c.workloads.Generation() {
-		return c.host.Now()
-	}
-	return c.next
-}
+func (c *Driver) Deadline() clock.Instant { return c.next }
 
 // Tick implements controller.Controller.
-func (c *Controller) Tick() {
-	c.readWorkloads()
+func (c *Driver) Tick() {
 	if !c.next.Reached(c.host.Now()) {
 		return
 	}
 
 	c.next = clock.Never
-	c.executeDeferred()
 	if b := c.blockd; b != nil {
 		var value []byte
 		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
-			value = encode(&blockpb.Host{Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, Near: c.measureNear()})
+			value = encode(&blockpb.Host{
+				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, Near: c.measureNear(),
+			})
 		}
 		c.publish(hostName, value)
 	}
@@ -259,7 +224,7 @@ func (c *Controller) Tick() {
 }
 
 // Sweep implements controller.Controller.
-func (c *Controller) Sweep() {
+func (c *Driver) Sweep() {
 	maps.DeleteFunc(c.groups, func(_ string, g *group) bool {
 		isIdle := g.demand == nil && g.local == nil && !g.isCreating
 		return isIdle && len(g.reports)+len(g.removed)+len(g.held) == 0
@@ -267,7 +232,7 @@ func (c *Controller) Sweep() {
 }
 
 // HelperDisconnected forgets blockd's state.
-func (c *Controller) HelperDisconnected() {
+func (c *Driver) HelperDisconnected() {
 	if c.blockd != nil {
 		c.lost = c.host.Now()
 	}
@@ -283,7 +248,7 @@ func (c *Controller) HelperDisconnected() {
 }
 
 // HelperListed reports that blockd has sent all its replicas, or that its own state has changed since.
-func (c *Controller) HelperListed(host *blockpb.Host) {
+func (c *Driver) HelperListed(host *blockpb.Host) {
 	c.blockd = host
 	c.config.Network.SetBlockPort(uint16(host.Port))
 	for _, g := range c.groups {
@@ -297,7 +262,7 @@ func (c *Controller) HelperListed(host *blockpb.Host) {
 }
 
 // HelperStatus handles blockd's report on one replica.
-func (c *Controller) HelperStatus(status *blockpb.Status) {
+func (c *Driver) HelperStatus(status *blockpb.Status) {
 	g := c.group(status.Group)
 	g.isCreating = false
 
@@ -314,13 +279,13 @@ func (c *Controller) HelperStatus(status *blockpb.Status) {
 	c.wake(0)
 }
 
-func (c *Controller) member(id wire.CellID) controller.Member {
+func (c *Driver) member(id wire.CellID) controller.Member {
 	m, _ := c.host.Member(id)
 	return m
 }
 
 // alive reports whether a cell is a member and has not been declared dead.
-func (c *Controller) alive(id wire.CellID) bool {
+func (c *Driver) alive(id wire.CellID) bool {
 	m := c.member(id)
 	// A cell that is out of service, such as a degraded one, counts only while it answers probes.
 	isFailing := !m.InService && m.Suspected
@@ -329,25 +294,25 @@ func (c *Controller) alive(id wire.CellID) bool {
 }
 
 // departed reports whether a cell has left, or was forgotten or revoked.
-func (c *Controller) departed(id wire.CellID) bool {
+func (c *Driver) departed(id wire.CellID) bool {
 	m, known := c.host.Member(id)
 	return m.State == schema.Gone || (!known && c.host.Self().Authoritative)
 }
 
 // allows reports whether a cell, which may be down, accepts new replicas.
-func (c *Controller) allows(id wire.CellID) bool {
+func (c *Driver) allows(id wire.CellID) bool {
 	host := c.hosts[id]
 	return host.GetPort() != 0 && host.Refusal == "" && !c.departed(id)
 }
 
 // usable reports whether a cell can receive a replica or a workload now.
-func (c *Controller) usable(id wire.CellID) bool {
+func (c *Driver) usable(id wire.CellID) bool {
 	m := c.member(id)
 	takesWork := m.InService && !m.Closed
 	return c.allows(id) && c.alive(id) && takesWork
 }
 
-func (c *Controller) countAllowing() (n int) {
+func (c *Driver) countAllowing() (n int) {
 	for id := range c.hosts {
 		if c.allows(id) {
 			n++

@@ -18,12 +18,16 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
+	"colloid.net/meshd/volumes/volumestest"
 )
 
 const (
 	testKey    = "stateful.db"
 	testGroup  = "db-0"
 	testVolume = 77
+
+	removalDelay = 2 * time.Second // as in package volumes
 )
 
 // cell runs the controller of cell 1. The test plays blockd, the orchestrator and the other cells. The replica on cell n
@@ -31,7 +35,7 @@ const (
 type cell struct {
 	controller.Host
 	t       *testing.T
-	c       *Controller
+	c       *Driver
 	now     clock.Instant
 	members map[wire.CellID]*controller.Member
 	values  map[string][]byte
@@ -40,7 +44,10 @@ type cell struct {
 	command *blockpb.Desired
 	saves   int
 
-	hasSnapshotVolume bool
+	parent     *volumes.Controller
+	snapshots  volumestest.Other
+	changes    uint64 // of the spec
+	lacksImage bool   // on every other cell
 }
 
 type admitAll struct{ controller.Authority }
@@ -67,13 +74,15 @@ func (*cell) Authority() controller.Authority      { return admitAll{} }
 func (*cell) Store() controller.Reader             { return hasher{} }
 func (*cell) Helper(string) controller.HelperState { return controller.HelperState{} }
 func (*cell) Log(controller.Level, string, ...any) {}
-func (*cell) Generation() uint64                   { return 1 }
+func (c *cell) Generation() uint64                 { return 1 + c.changes }
 func (*cell) VolumeChanged(string)                 {}
 func (c *cell) Target(string, uint16) wire.CellID  { return c.target }
 func (c *cell) Value(name string) ([]byte, bool)   { return c.values[name], len(c.values[name]) > 0 }
 func (c *cell) Workloads() iter.Seq2[string, *workload.Spec] {
 	return maps.All(map[string]*workload.Spec{testKey: c.spec})
 }
+
+func (c *cell) IsPrepared(string, uint16, wire.CellID) bool { return !c.lacksImage }
 
 func (c *cell) Candidates(string, uint16) (cells []wire.CellID) {
 	for m := range c.Members() {
@@ -128,9 +137,10 @@ func newCell(t *testing.T, cells wire.CellID) *cell {
 		return true
 	}
 
-	c.c = New(c, c, Config{Desire: desire, Random: func() uint64 { return testVolume },
-		Network: c, HasSnapshotVolume: func(string) bool { return c.hasSnapshotVolume }})
-	c.c.Reset()
+	c.parent = volumes.New(c, c)
+	c.c = New(c, c.parent, Config{Desire: desire, Random: func() uint64 { return testVolume }, Network: c})
+	c.parent.Attach(&c.snapshots, c.c)
+	c.parent.Reset()
 	for id := wire.CellID(1); id <= cells; id++ {
 		c.members[id] = &controller.Member{ID: id, State: schema.Alive, InService: true, Contact: &schema.CellContact{}}
 		c.Publish(keyOf(hostName, "sync", uint64(id)), encode(&blockpb.Host{Port: 1}))
@@ -142,7 +152,7 @@ func newCell(t *testing.T, cells wire.CellID) *cell {
 
 func (c *cell) wait(duration time.Duration) {
 	for end := c.now.Add(duration); c.now < end; c.now = c.now.Add(100 * time.Millisecond) {
-		c.c.Tick()
+		c.parent.Tick()
 	}
 }
 
@@ -230,7 +240,7 @@ func TestAVolumeIsNotCreatedIfItMayExist(t *testing.T) {
 	for name, arrange := range map[string]func(*cell){
 		"a dead cell has it":         func(c *cell) { c.report(2, c.status(2, 2, 2)); c.kill(2) },
 		"its report is unreadable":   func(c *cell) { c.Publish(keyOf(testGroup, "sync", 2), []byte("junk")) },
-		"it is a snapshot volume":    func(c *cell) { c.hasSnapshotVolume = true },
+		"it is a snapshot volume":    func(c *cell) { c.snapshots.HasVolumes = true },
 		"most cells are unreachable": func(c *cell) { c.kill(2); c.kill(3) },
 		"this cell has lost it":      func(c *cell) { c.report(1, c.status(1, 1, 1)) },
 	} {
@@ -239,7 +249,7 @@ func TestAVolumeIsNotCreatedIfItMayExist(t *testing.T) {
 		if c.wait(10 * time.Minute); c.command != nil {
 			t.Errorf("%s: got %v, want no command", name, c.command)
 		}
-		if start, _, _ := c.c.Gate(testKey, 0); start {
+		if start, _, _ := c.parent.Gate(testKey, 0); start {
 			t.Errorf("%s: the workload may start", name)
 		}
 	}
@@ -304,7 +314,7 @@ func TestAVolumeFromAnotherClusterYields(t *testing.T) {
 		brought.Volume = volume
 		c.c.HelperStatus(brought)
 		c.wait(time.Minute)
-		if owner, _ := c.c.Owner(testKey, 0); owner != 2 || c.command.Mount || c.command.Action != blockpb.Action_ACTION_KEEP {
+		if owner, _ := c.parent.Owner(testKey, 0); owner != 2 || c.command.Mount || c.command.Action != blockpb.Action_ACTION_KEEP {
 			t.Errorf("cell %v owns the volume, and the command is %v", owner, c.command)
 		}
 	}
@@ -375,7 +385,7 @@ func TestDrainStopsTheWorkloadOnlyOnceTheDestinationIsReady(t *testing.T) {
 	c.members[1].Closed = true
 	c.target = 4
 	c.wait(10 * time.Second)
-	if start, stop, _ := c.c.Gate(testKey, 0); !start || stop || !c.command.Mount {
+	if start, stop, _ := c.parent.Gate(testKey, 0); !start || stop || !c.command.Mount {
 		t.Fatalf("the volume stopped serving while cell 4 has no replica: %v", c.command)
 	}
 
@@ -383,7 +393,7 @@ func TestDrainStopsTheWorkloadOnlyOnceTheDestinationIsReady(t *testing.T) {
 	c.c.HelperStatus(c.status(1, 1, 1, 2, 3, 4))
 	c.wait(time.Second)
 	c.expectVoters(1, 2, 3, 4)
-	if _, stop, _ := c.c.Gate(testKey, 0); !stop || c.command.Mount || c.command.Transfer != 104 {
+	if _, stop, _ := c.parent.Gate(testKey, 0); !stop || c.command.Mount || c.command.Transfer != 104 {
 		t.Fatalf("got %v, want a handover to cell 4", c.command)
 	}
 }
@@ -408,9 +418,9 @@ func TestRemovalWaitsUntilTheDeletionOfTheWorkloadHasSettled(t *testing.T) {
 	c := newCell(t, 3)
 	c.settle(1)
 	c.spec = nil
-	c.c.readSpecs()
+	c.changes++
 	replies := 0
-	c.c.Command([]byte(`{"name": "db-0", "remove": true}`), func(controller.Response) { replies++ })
+	c.parent.Registration().Commands[api.CodeVolume]([]byte(`{"name": "db-0", "remove": true}`), func(controller.Response) { replies++ })
 	if c.wait(removalDelay / 2); replies != 0 {
 		t.Fatal("the volume was removed at once")
 	}
@@ -432,7 +442,7 @@ func TestApplyCannotSeparateAWorkloadFromItsData(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.c.validate(testKey, value); err == nil || !strings.Contains(err.Error(), want) {
+		if err := c.parent.Registration().Validate(testKey, value); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want an error with %q", settings, err, want)
 		}
 	}
@@ -488,14 +498,14 @@ func TestRemovingAnUnreadableReportHidesNoLaterOne(t *testing.T) {
 		spec := c.spec
 		c.spec = nil
 		c.Publish(keyOf(testGroup, "sync", 2), []byte("junk"))
-		c.c.Command([]byte(`{"name": "db-0", "remove": true}`), func(controller.Response) {})
-		if c.wait(2 * removalDelay); c.c.HasData(testGroup) {
+		c.parent.Registration().Commands[api.CodeVolume]([]byte(`{"name": "db-0", "remove": true}`), func(controller.Response) {})
+		if c.wait(2 * removalDelay); c.c.Volume(testGroup) != nil {
 			t.Fatal("the volume was not removed")
 		}
 
 		c.Publish(keyOf(testGroup, "sync", later.cell), []byte(later.report))
 		c.spec = spec
-		c.c.readSpecs()
+		c.changes++
 		if c.wait(time.Minute); c.command != nil {
 			t.Errorf("after a report %s: got %v, want no command", name, c.command)
 		}
@@ -522,7 +532,7 @@ func TestAFailedRecoveryIsReportedAndCanBeRepeated(t *testing.T) {
 
 	promote := func() (response controller.Response) {
 		request := api.VolumeRequest{Name: testGroup, Owner: 1, Epoch: c.c.groups[testGroup].epoch()}
-		c.c.execute(request, func(r controller.Response) { response = r })
+		c.c.Volume(testGroup).Execute(request, func(r controller.Response) { response = r })
 		c.wait(time.Second)
 		return response
 	}

@@ -46,14 +46,14 @@ func TestAConversionAdmitsOnlyItsOwnSteps(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.c.validate(testKey, value); (err == nil) != test.isValid {
+		if err := c.parent.Registration().Validate(testKey, value); (err == nil) != test.isValid {
 			t.Errorf("%+v: got %v", test, err)
 		}
-		if stop, _ := c.c.Hold(testKey, 0); stop != (test.from != none) {
+		if _, stop, _ := c.parent.Gate(testKey, 0); stop != (test.from != none) {
 			t.Errorf("%+v: the workload must stop: %v", test, stop)
 		}
 
-		if err := c.c.validate(testKey, nil); (err == nil) != (test.from == none) {
+		if err := c.parent.Registration().Validate(testKey, nil); (err == nil) != (test.from == none) {
 			t.Errorf("%+v: deleting the workload: %v", test, err)
 		}
 	}
@@ -63,11 +63,11 @@ func TestAConversionAdmitsOnlyItsOwnSteps(t *testing.T) {
 // keep the workload from starting.
 func TestAbandonedConversionIsConfirmedOnlyOnceItsVolumeIsReported(t *testing.T) {
 	c := newCell(t, 3)
-	c.hasSnapshotVolume = true
+	c.snapshots.HasVolumes = true
 	enter := func(phase workload.Conversion) {
 		c.spec = specOf(t, "replication snapshot; volume data /data")
 		c.spec.Conversion = phase
-		c.c.readSpecs()
+		c.changes++
 		c.wait(time.Second)
 	}
 

@@ -12,13 +12,13 @@ import (
 const nearMax = 32
 
 // allowing returns the cells that accept new replicas, alive or not, in ascending order.
-func (c *Controller) allowing() []wire.CellID {
+func (c *Driver) allowing() []wire.CellID {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.hosts)), func(cell wire.CellID) bool { return !c.allows(cell) })
 }
 
 // measureNear returns the value of blockpb.Host.Near for this cell. A cell that has not answered since meshd started
 // keeps its place, so that cells that are temporarily down still count.
-func (c *Controller) measureNear() (near []uint64) {
+func (c *Driver) measureNear() (near []uint64) {
 	if c.blockd.Refusal != "" {
 		return nil
 	}
@@ -44,26 +44,12 @@ func (c *Controller) measureNear() (near []uint64) {
 }
 
 // areNear reports whether either of two cells has measured a short round trip to the other.
-func (c *Controller) areNear(a, b wire.CellID) bool {
+func (c *Driver) areNear(a, b wire.CellID) bool {
 	return slices.Contains(c.hosts[a].GetNear(), uint64(b)) || slices.Contains(c.hosts[b].GetNear(), uint64(a))
 }
 
 // hasNearMajority reports whether a cell could keep two more replicas nearby.
-func (c *Controller) hasNearMajority(cell wire.CellID) bool {
+func (c *Driver) hasNearMajority(cell wire.CellID) bool {
 	near := slices.DeleteFunc(c.allowing(), func(other wire.CellID) bool { return !c.areNear(cell, other) })
 	return len(near) >= 2
-}
-
-// preferring returns the cells that satisfy a condition, followed by the others. Both keep their order.
-func preferring(cells []wire.CellID, condition func(wire.CellID) bool) []wire.CellID {
-	var first, last []wire.CellID
-	for _, cell := range cells {
-		if condition(cell) {
-			first = append(first, cell)
-		} else {
-			last = append(last, cell)
-		}
-	}
-
-	return append(first, last...)
 }

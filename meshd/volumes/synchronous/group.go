@@ -17,6 +17,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 const (
@@ -46,9 +47,9 @@ func identityOf(s *blockpb.Status) identity { return identity{s.GetVolume(), s.G
 
 // group is this cell's knowledge of one volume group.
 type group struct {
-	*Controller
+	*Driver
 	name    string
-	demand  *demand // nil if no workload uses it as a synchronous volume
+	demand  *volumes.Demand // nil if no workload uses it as a synchronous volume
 	reports map[wire.CellID]*blockpb.Report
 	removed map[uint64]bool        // IDs of volumes with this name that an operator has removed; see removalID
 	held    map[wire.CellID]string // the step of a conversion that each cell has confirmed; only for slot 0
@@ -56,9 +57,8 @@ type group struct {
 	local       *blockpb.Status // nil if blockd has no replica
 	hadLeader   clock.Instant   // when the local replica last had a leader, or was first seen
 	sent        *blockpb.Desired
-	removableAt clock.Instant // see removalDelay
 	published   clock.Instant
-	answered    answer
+	answered    volumes.Answer
 	creating    uint64 // the ID of the volume that this cell is creating
 	isCreating  bool   // blockd has not answered the command to create it
 	recoverTo   uint64 // the generation that an operator has asked this cell to begin
@@ -70,8 +70,8 @@ type group struct {
 	history     history
 }
 
-func newGroup(c *Controller, name string) *group {
-	return &group{Controller: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
+func newGroup(c *Driver, name string) *group {
+	return &group{Driver: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
 		held: map[wire.CellID]string{}, history: history{sent: map[uint64]*volumepb.History{}}}
 }
 
@@ -229,17 +229,15 @@ func (g *group) step() {
 		g.saveRole()
 	}
 
-	a := answer{}
-	a.owner, _ = g.owner()
-	a.start, a.stop, a.why = g.gate()
+	a := volumes.AnswerOf(g)
 	if a != g.answered {
 		g.answered = a
-		g.workloads.VolumeChanged(g.name)
+		g.volumes.Changed(g.name)
 	}
 
 	// Timeouts decide much of the above, so a cell that has a part in the volume, or may create it, polls.
 	holdsReplica := g.local != nil || g.reports[g.self] != nil
-	mayCreate := g.blockd != nil && a.owner == 0
+	mayCreate := g.blockd != nil && a.Owner == 0
 	switch {
 	case g.local != nil && !g.local.HasLeader:
 		g.wake(stagger / 5) // often enough to keep the campaigns of the replicas apart
@@ -264,7 +262,7 @@ func (g *group) saveRole() {
 
 	current := role{membersIndex: g.local.MembersIndex}
 	if g.demand != nil {
-		current.workloads = len(g.demand.keys)
+		current.workloads = len(g.demand.Keys)
 	}
 	if current != g.saved {
 		g.saved = current
@@ -330,7 +328,7 @@ func (g *group) desired() *blockpb.Desired {
 		}
 		d.Mount = g.shouldMount()
 		d.Quota = g.quota()
-		d.NoWriteBack = g.demand != nil && !g.demand.writesBack
+		d.NoWriteBack = g.demand != nil && !g.demand.WritesBack
 	}
 
 	return d
@@ -370,7 +368,7 @@ func (g *group) shouldMount() bool {
 // hasEnoughVoters reports whether a new volume may take its first write. Otherwise the writes of its first seconds would
 // be acknowledged by one cell alone.
 func (g *group) hasEnoughVoters() bool {
-	if g.demand.factor < 3 || g.countAllowing() < 3 {
+	if g.demand.Factor < 3 || g.countAllowing() < 3 {
 		return true
 	}
 	return countVoters(g.local.Members) >= 3
@@ -451,12 +449,13 @@ func (g *group) shouldJoin() bool {
 // shouldCreate reports whether this cell creates the volume. No cell may ever have had it, and a majority of the cells
 // must be alive, so that two sides of a partition do not both create it.
 func (g *group) shouldCreate() bool {
-	mayExist := g.exists() || g.isInSnapshotVolume() || g.local.GetDamaged()
+	mayExist := g.Exists() || g.local.GetDamaged()
 	if g.demand == nil || mayExist {
 		return false
 	}
-	choices := preferring(slices.Concat([]wire.CellID{g.target()}, g.candidates()), g.hasNearMajority)
-	return g.seesMajority() && g.firstUsable(choices) == g.self
+
+	search := volumes.Search{Kind: volumes.Synchronous, Name: g.name, Usable: g.usable, IsNear: g.hasNearMajority}
+	return g.seesMajority() && g.volumes.FirstOwner(search) == g.self
 }
 
 // seesMajority reports whether more than half of the cells that have not left are alive.
@@ -474,7 +473,7 @@ func (g *group) seesMajority() bool {
 }
 
 func (g *group) firstUsable(cells []wire.CellID) wire.CellID {
-	if i := slices.IndexFunc(cells, g.usable); i >= 0 {
+	if i := slices.IndexFunc(cells, g.canReceive); i >= 0 {
 		return cells[i]
 	}
 	return 0
@@ -526,13 +525,15 @@ func (g *group) ownersGrace() time.Duration {
 
 // failoverAfter returns the setting in effect, in seconds.
 func (g *group) failoverAfter() uint32 {
-	if g.demand == nil || g.demand.failoverAfter == 0 {
+	if g.demand == nil {
 		return workload.SyncFailoverAfterDefault
 	}
-	return g.demand.failoverAfter
+	return g.demand.FailoverAfter
 }
 
-func (g *group) waitsForOwner() bool { return g.demand != nil && g.demand.noFailover }
+func (g *group) waitsForOwner() bool {
+	return g.demand != nil && g.demand.Policy == workload.FailoverNone
+}
 
 // rank returns the number of live voters that are better placed than this cell to succeed the owner.
 func (g *group) rank(owner wire.CellID) (better int) {

@@ -1,7 +1,6 @@
 package synchronous
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -9,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
@@ -32,7 +30,7 @@ type history struct {
 }
 
 // HistoryStatus handles volumed's report on the snapshots of a group.
-func (c *Controller) HistoryStatus(status *volumepb.HistoryStatus) {
+func (c *Driver) HistoryStatus(status *volumepb.HistoryStatus) {
 	if g := c.groups[status.Group]; g != nil {
 		g.history.problem = strings.ToValidUTF8(status.Problem[:min(len(status.Problem), historyProblemMax)], "")
 		c.wake(0)
@@ -40,7 +38,7 @@ func (c *Controller) HistoryStatus(status *volumepb.HistoryStatus) {
 }
 
 // commandHistories tells volumed which snapshots to take, to copy and to delete.
-func (c *Controller) commandHistories() {
+func (c *Driver) commandHistories() {
 	volumed := c.host.Helper(historyHelper)
 	self := c.host.Self()
 	caughtUp := !self.Booting && self.Authoritative
@@ -117,10 +115,10 @@ func (g *group) desiredHistory() *volumepb.History {
 	// quota also returns 0 for a group that no workload or borrower uses, and that does not mean "no limit".
 	want.Grows = (g.demand != nil || g.borrowers > 0) && g.quota() == 0
 	if d := g.demand; d != nil {
-		want.Keep = cmp.Or(d.keep, workload.VolumeKeepDefault)
-		want.HistoryHours = cmp.Or(d.historyHours, workload.VolumeHistoryDefault)
-		if !d.isConverting { // 0 suspends the schedule; the conversion takes its own snapshots
-			want.EverySeconds = cmp.Or(d.everySeconds, workload.SyncEveryDefault)
+		want.Keep = d.Keep
+		want.HistoryHours = d.HistoryHours
+		if !d.IsConverting { // 0 suspends the schedule; the conversion takes its own snapshots
+			want.EverySeconds = d.EverySeconds
 		}
 	}
 

@@ -12,6 +12,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 const (
@@ -103,8 +104,8 @@ func (l *leader) memberOn(cell wire.CellID) *blockpb.Member {
 	return nil
 }
 
-// planMove chooses the destination, and begins the handover once that is a voter that has caught up. A handover
-// continues if the destination merely falls behind again.
+// planMove chooses the destination, and begins the handover once that is a voter that has caught up and has the
+// images. A handover continues if the destination merely falls behind again.
 func (l *leader) planMove() {
 	if destination := l.chooseDestination(); destination != l.destination {
 		l.destination = destination
@@ -116,7 +117,8 @@ func (l *leader) planMove() {
 	switch {
 	case l.destination == 0 || !m.GetVoter() || !m.Responding:
 		l.handingOver = false
-	case m.Current && l.since(l.chosen) >= moveDelay && !l.handingOver:
+	case l.handingOver:
+	case m.Current && l.since(l.chosen) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination):
 		l.handingOver = true
 		l.log(controller.LevelInfo, "handing a volume over", "cell", l.destination, "reason", "its workload has to move")
 	}
@@ -158,31 +160,25 @@ func (l *leader) destinations(target wire.CellID, cannotMount bool) []wire.CellI
 		return []wire.CellID{target} // a rebalance, which no other cell would satisfy
 	}
 
-	choices := []wire.CellID{l.destination, target} // a move that has begun keeps its destination
+	// A move that has begun keeps its destination, unless that may never get the images.
+	choices := []wire.CellID{target}
+	if l.handingOver || l.volumes.IsPrepared(l.demand, l.destination) {
+		choices = []wire.CellID{l.destination, target}
+	}
+
 	if l.demand == nil {
 		// Any cell can keep an unused volume, but one that has a replica saves a full copy.
-		choices = slices.Concat(choices, l.invited, l.ranked())
+		choices = slices.Concat(choices, l.invited, []wire.CellID{l.spare(l.invited)})
 	}
 
 	return append(choices, l.candidates()...)
-}
-
-// ranked returns all cells, in an order that is specific to the group.
-func (l *leader) ranked() (cells []wire.CellID) {
-	scores := map[wire.CellID]uint64{}
-	for m := range l.host.Members() {
-		cells = append(cells, m.ID)
-		scores[m.ID] = l.host.Store().Hash([]byte(keyOf(l.name, "sync", uint64(m.ID))))
-	}
-	slices.SortStableFunc(cells, func(a, b wire.CellID) int { return cmp.Compare(scores[b], scores[a]) })
-	return cells
 }
 
 // updateFactor sets the number of replicas that the volume should have. An unused volume keeps its number.
 func (l *leader) updateFactor() {
 	switch {
 	case l.demand != nil:
-		l.factor = l.demand.factor
+		l.factor = l.demand.Factor
 	case l.factor == 0:
 		// Learners may be replacements, and do not count, except the second of two replicas, which only follows.
 		l.factor = max(countVoters(l.local.Members), min(len(l.local.Members), 2))
@@ -194,7 +190,6 @@ func (l *leader) updateFactor() {
 func (l *leader) chooseReplicas() {
 	present := l.presentReplicas()
 	sound := slices.DeleteFunc(slices.Clone(present), func(cell wire.CellID) bool { return l.failing(cell) || l.member(cell).Drained })
-	spares := l.spares()
 
 	invited := []wire.CellID{l.self}
 	factor := l.factor
@@ -209,9 +204,9 @@ func (l *leader) chooseReplicas() {
 		}
 	}
 
-	invited = l.fill(invited, sound, factor)
-	invited = l.fill(invited, spares, factor)
-	invited = l.fill(invited, present, factor)
+	invited = l.volumes.Retain(invited, sound, factor)
+	invited = l.addSpares(invited, factor)
+	invited = l.volumes.Retain(invited, present, factor)
 	for _, cell := range invited {
 		// A cell that never answers counts as silent since its invitation.
 		l.answers[cell] = cmp.Or(l.answers[cell], l.host.Now())
@@ -241,45 +236,27 @@ func (l *leader) presentReplicas() []wire.CellID {
 	})
 }
 
-// spares returns the cells that could take a replica. Near cells come first, and then those that can run the workload.
-func (l *leader) spares() []wire.CellID {
-	spares := slices.DeleteFunc(slices.Concat(l.candidates(), l.ranked()), func(cell wire.CellID) bool {
-		return !l.usable(cell) || l.failing(cell)
-	})
-	return preferring(spares, func(cell wire.CellID) bool { return l.areNear(l.self, cell) })
+// spare returns the best cell for a replica beside the given ones, or 0.
+func (l *leader) spare(members []wire.CellID) wire.CellID {
+	search := volumes.Search{
+		Kind:   volumes.Synchronous,
+		Name:   l.name,
+		Usable: func(cell wire.CellID) bool { return l.usable(cell) && !l.failing(cell) },
+		IsNear: func(cell wire.CellID) bool { return l.areNear(l.self, cell) },
+	}
+	return l.volumes.Spare(search, members)
 }
 
-// fill adds choices to cells until there are enough. It prefers the zone with the fewest replicas, then earlier choices.
-func (l *leader) fill(cells, choices []wire.CellID, enough int) []wire.CellID {
-	crowding := func(choice wire.CellID) (n int) {
-		for _, cell := range cells {
-			if l.zone(cell) == l.zone(choice) {
-				n++
-			}
-		}
-		return n
-	}
-
-	for len(cells) < enough {
-		left := slices.DeleteFunc(slices.Clone(choices), func(choice wire.CellID) bool { return slices.Contains(cells, choice) })
-		if len(left) == 0 {
+// addSpares adds cells to members until there are enough, or none is left.
+func (l *leader) addSpares(members []wire.CellID, enough int) []wire.CellID {
+	for len(members) < enough {
+		cell := l.spare(members)
+		if cell == 0 {
 			break
 		}
-		cells = append(cells, slices.MinFunc(left, func(a, b wire.CellID) int { return cmp.Compare(crowding(a), crowding(b)) }))
+		members = append(members, cell)
 	}
-
-	return cells
-}
-
-func (l *leader) zone(cell wire.CellID) string {
-	if m, known := l.host.Member(cell); known {
-		for _, label := range m.Contact.Labels {
-			if label[0] == "zone" {
-				return label[1]
-			}
-		}
-	}
-	return ""
+	return members
 }
 
 // command adds the leader's part to a command.
@@ -321,7 +298,7 @@ func (l *leader) command(d *blockpb.Desired) {
 func (g *group) seats(members []*blockpb.Member) int {
 	seats := countVoters(members)
 	if g.demand != nil {
-		seats = min(seats, g.demand.factor)
+		seats = min(seats, g.demand.Factor)
 	} else if g.lead != nil {
 		seats = min(seats, g.lead.factor)
 	}

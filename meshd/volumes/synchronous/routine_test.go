@@ -47,12 +47,12 @@ func TestADepartedVoterKeepsItsSeatUntilTheFactorIsLowered(t *testing.T) {
 	c.expectVoters(1, 2, 3)
 
 	c.spec = nil // stopping the workload lowers nothing
-	c.c.readSpecs()
+	c.changes++
 	c.wait(time.Minute)
 	c.expectVoters(1, 2, 3)
 
 	c.spec = specOf(t, "replication sync; replication_factor 2; volume data /data")
-	c.c.readSpecs()
+	c.changes++
 	c.wait(time.Second)
 	c.expectVoters(1)
 }
@@ -77,7 +77,7 @@ func (noEvacuation) ContinueLeave() (bool, error)               { return true, n
 func TestAVoterLeavesOnlyIfTheMajorityRemains(t *testing.T) {
 	c := newCell(t, 3)
 	c.settle(2)
-	e := c.c.Evacuator(noEvacuation{})
+	e := c.parent.Evacuator(noEvacuation{})
 	if err := e.BeginLeave(time.Minute, false, false); err != nil {
 		t.Fatal(err)
 	}

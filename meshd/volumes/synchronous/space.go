@@ -1,6 +1,7 @@
 package synchronous
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,8 +9,9 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
-	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/volumes"
+	"colloid.net/meshd/workloads/placement"
 )
 
 // The use of a volume's blocks or inodes, in percent, at which its alarm is raised and becomes critical.
@@ -80,41 +82,77 @@ func (r reporter) reportFileSystem() bool {
 }
 
 // suggestConversions names the snapshot volumes that would be synchronous if they were created now.
-func (c *Controller) suggestConversions(s *api.Status) {
-	users := map[string][]string{}
-	for _, key := range slices.Sorted(maps.Keys(c.specs)) {
-		name := c.specs[key].VolumeGroup(key, 0)
-		users[name] = append(users[name], key)
+func (c *Driver) suggestConversions(s *api.Status) {
+	isChosen := map[string]bool{} // a workload's settings speak against a conversion
+	for key, spec := range c.volumes.Specs() {
+		name := spec.VolumeGroup(key, 0)
+		isExplicit := spec.Replication != workload.ReplicationDefault || spec.SnapshotSetting() != ""
+		isChosen[name] = isChosen[name] || isExplicit || spec.Conversion != workload.ConversionNone
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(users)) {
-		if !c.config.HasSnapshotVolume(name) || slices.ContainsFunc(users[name], c.needsSnapshots) {
+	for _, name := range slices.Sorted(maps.Keys(isChosen)) {
+		if isChosen[name] || !c.volumes.BelongsTo(volumes.Snapshot, name) || !c.hasThreeCells(name) {
 			continue
 		}
 
 		alarm := api.AlarmVolumeCouldBeSync.New(api.Info, "a failover would lose its latest writes, but three cells could now keep it synchronous",
 			fmt.Sprintf("run `colloid volume convert %s sync`, or say `replication snapshot` to keep it as it is", name))
-		s.Raise(controller.VolumeAlarm(alarm, name, nil))
+		s.Raise(volumes.Alarm(alarm, name, nil))
 	}
 }
 
-// needsSnapshots reports whether a workload's settings or its cells speak against a conversion.
-func (c *Controller) needsSnapshots(key string) bool {
-	spec := c.specs[key]
-	isChosen := spec.Replication != workload.ReplicationDefault || spec.SnapshotSetting() != ""
-	if isChosen || spec.Conversion != workload.ConversionNone || c.countAllowing() < 3 {
-		return true
+// hasThreeCells reports whether three cells could both run a group's workloads and keep it synchronous.
+func (c *Driver) hasThreeCells(name string) bool {
+	if c.countAllowing() < 3 {
+		return false
 	}
 
 	suitable := 0
-	for _, cell := range c.workloads.Candidates(key, 0) {
+	for _, cell := range c.volumes.Candidates(c.volumes.Declared(name)) {
 		if c.allows(cell) && c.hasNearMajority(cell) {
 			suitable++
 		}
 		if suitable == 3 {
-			return false
+			return true
 		}
 	}
 
-	return true
+	return false
+}
+
+// What blockd allocates for a replica, in MiB: its log, and the device of a new volume.
+const (
+	logMiB       = 64
+	firstSizeMiB = 512 // without a quota
+)
+
+// Storage implements volumes.Volume. Every replica allocates the whole device, so the need of a new one is known.
+func (g *group) Storage(cell wire.CellID) placement.Storage {
+	if report := g.reports[cell]; report != nil {
+		if report.Status.Unreserved {
+			return placement.StorageTight
+		}
+		return placement.StorageFits
+	}
+	if !g.allows(cell) {
+		return placement.StorageForbidden
+	}
+
+	_, owner := g.owner()
+	size := cmp.Or(owner.GetStatus().GetSize()>>20, g.quota()>>20, firstSizeMiB)
+	room := g.hosts[cell].RoomMib
+	switch {
+	case room == nil || int64(*room) >= size+logMiB:
+		return placement.StorageFits
+	case !owner.GetStatus().GetFormatted():
+		// A new volume waits for three voters, and blockd can start it smaller or name the disk that prevents it.
+		return placement.StorageTight
+	}
+
+	return placement.StorageFull
+}
+
+// canReceive reports whether a cell can take over the volume, or get a replica of it, now.
+func (g *group) canReceive(cell wire.CellID) bool {
+	return g.usable(cell) && g.Storage(cell).IsPossible()
 }

@@ -40,7 +40,7 @@ func TestTheOwnersFileSystemRaisesAlarms(t *testing.T) {
 func TestAGrownClusterSuggestsAConversion(t *testing.T) {
 	for settings, want := range map[string]bool{"": true, "; replication snapshot": false, " every=5s": false} {
 		c := newCell(t, 3)
-		c.hasSnapshotVolume = true
+		c.snapshots.HasVolumes = true
 		c.spec = specOf(t, "volume data /data"+settings)
 		isSuggested := func() bool {
 			var status api.Status

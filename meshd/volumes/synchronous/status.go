@@ -8,8 +8,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/clusternet"
-	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/volumes"
 )
 
 // epoch returns the last term in which a replica led, above the number of forced recoveries.
@@ -24,7 +24,7 @@ func (g *group) epoch() (epoch uint64) {
 }
 
 // Status implements controller.Controller.
-func (c *Controller) Status(s *api.Status) {
+func (c *Driver) Status(s *api.Status) {
 	if text := c.blockd.GetPolicyError(); text != "" {
 		s.Raise(api.AlarmPolicyInvalid.Critical("synchronous volumes: "+text,
 			"repair or restore the file; existing volumes keep replicating").ForItem("blockd"))
@@ -43,7 +43,7 @@ func (c *Controller) Status(s *api.Status) {
 	c.suggestConversions(s)
 	before := len(s.Volumes)
 	for _, g := range c.sortedGroups() {
-		if g.demand != nil || g.exists() {
+		if g.demand != nil || g.Exists() {
 			s.Volumes = append(s.Volumes, reporter{g, s}.describe())
 		}
 	}
@@ -63,11 +63,11 @@ type reporter struct {
 func (r reporter) raise(alarm api.Alarm) {
 	var users []string
 	if r.demand != nil {
-		users = r.demand.keys
-	} else if key := controller.StoppedUser(r.specs, r.name, true); key != "" {
+		users = r.demand.Keys
+	} else if key := r.volumes.StoppedUser(volumes.Synchronous, r.name); key != "" {
 		users = []string{key}
 	}
-	r.status.Raise(controller.VolumeAlarm(alarm, r.name, users))
+	r.status.Raise(volumes.Alarm(alarm, r.name, users))
 }
 
 // available reports whether a cell's report can be taken as current, and describes a replica that works.
@@ -113,9 +113,9 @@ func (r reporter) describe() api.VolumeStatus {
 	}
 
 	if r.demand != nil {
-		v.Workloads = r.demand.keys
+		v.Workloads = r.demand.Keys
 		// A cluster with too few cells for the factor does not make the volume degraded.
-		v.Factor = min(r.demand.factor, max(r.countAllowing(), len(r.members())))
+		v.Factor = min(r.demand.Factor, max(r.countAllowing(), len(r.members())))
 	}
 
 	if r.waitsForOwner() || countVoters(r.members()) < 3 {
@@ -231,8 +231,8 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	}
 
 	switch obstacle, hint := r.obstacle(); {
-	case r.demand == nil && controller.StoppedUser(r.specs, r.name, true) != "":
-		if alarm, found := controller.StoppedVolumeAlarm(v); found {
+	case r.demand == nil && r.volumes.StoppedUser(volumes.Synchronous, r.name) != "":
+		if alarm, found := volumes.StoppedAlarm(v); found {
 			r.raise(alarm)
 		}
 		return api.VolumeStopped
@@ -257,7 +257,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 			healthy, max(v.Factor, voters)),
 			"bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"))
 		return "degraded"
-	case voters < 3 && r.demand.factor >= 3:
+	case voters < 3 && r.demand.Factor >= 3:
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
 		r.raise(api.AlarmVolumeNoFailover.Warning(
 			"writes are acknowledged by one cell alone, and there is no automatic failover",
@@ -293,7 +293,7 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	switch {
 	case r.host.Self().Booting:
 		// This cell does not know yet which others are up.
-	case !r.exists():
+	case !r.Exists():
 		return r.creationObstacle(), ""
 	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):
 		return "the cell that was creating it is down",
@@ -319,9 +319,9 @@ func (g *group) isIsolatedFromMajority() bool {
 	return g.host.Self().Isolated && countVoters(answering) <= countVoters(g.members())/2
 }
 
-// Paused reports whether the volume of a managed replica accepts no writes until cells return or an operator acts.
-func (c *Controller) Paused(key string, slot uint16) bool {
-	r := reporter{group: c.groupOf(key, slot)}
+// Paused implements volumes.Volume.
+func (g *group) Paused() bool {
+	r := reporter{group: g}
 	obstacle, _ := r.obstacle()
-	return r.exists() && obstacle != ""
+	return r.Exists() && obstacle != ""
 }

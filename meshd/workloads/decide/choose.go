@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
@@ -16,12 +17,11 @@ type choice struct {
 	revision *Revision
 	replaces bool // see schema.EndpointInstance.Replaces
 	replica  *replica
-	adds     placement.Amount // to the cell's ledger
+	adds     placement.Amount // to the cell's allocation
 }
 
 // load is what a workload has on one cell.
 type load struct {
-	replicas int        // counted for spreading
 	holders  []*replica // have an instance or a choice there
 	expected placement.Amount
 	choices  []*choice
@@ -29,8 +29,8 @@ type load struct {
 
 // spread tracks the replicas of a workload by cell and zone while a pass places them.
 type spread struct {
-	cells map[wire.CellID]*load
-	zones map[string]int
+	cells  map[wire.CellID]*load
+	counts placement.Spread
 }
 
 func (s *spread) on(cell wire.CellID) *load {
@@ -47,7 +47,6 @@ func (s *spread) on(cell wire.CellID) *load {
 // new workload whichever of its records they have seen so far.
 func (s *spread) begin(p *pass) {
 	s.cells = make(map[wire.CellID]*load, len(p.replicas))
-	s.zones = make(map[string]int)
 	for _, r := range p.replicas {
 		for _, x := range r.live {
 			l := s.on(x.Cell)
@@ -75,14 +74,12 @@ func (s *spread) countExisting(r *replica) {
 // count moves a replica to a cell, or to none if that is nil.
 func (s *spread) count(r *replica, cell *placement.Cell) {
 	if r.counted != nil {
-		s.on(r.counted.ID).replicas--
-		s.zones[r.counted.Zone]--
+		s.counts.Add(r.counted, -1)
 	}
 
 	r.counted = cell
 	if cell != nil {
-		s.on(cell.ID).replicas++
-		s.zones[cell.Zone]++
+		s.counts.Add(cell, 1)
 	}
 }
 
@@ -112,40 +109,37 @@ func (s *spread) cancel(c *choice) {
 	s.countExisting(c.replica)
 }
 
-// cost orders the cells that could take an instance.
-type cost struct {
-	penalty      int
-	damped       bool
-	inZone, here int // replicas of the workload
-	score        uint64
-}
-
-func (a cost) compare(b cost) int {
-	return cmp.Or(cmp.Compare(a.penalty, b.penalty), trueFirst(!a.damped, !b.damped), cmp.Compare(a.inZone, b.inZone),
-		cmp.Compare(a.here, b.here), cmp.Compare(b.score, a.score))
-}
-
-func (p *pass) costOf(r *replica, revision *Revision, c *placement.Cell) cost {
-	k := cost{penalty: p.failurePenalty(revision, c.ID), damped: c.Damped, score: p.score(r, c.ID)}
-	if l := p.spread.cells[c.ID]; l != nil {
-		k.here = l.replicas
+// pending returns what the earlier choices of the pass will take of a cell.
+func (s *spread) pending(c *placement.Cell) (pending placement.Pending) {
+	l := s.cells[c.ID]
+	if l == nil {
+		return pending
 	}
 
-	// A cell without a zone is a failure domain of its own.
-	k.inZone = k.here
-	if c.Zone != "" {
-		k.inZone = p.spread.zones[c.Zone]
+	pending.Amount = l.expected
+	for _, other := range l.choices {
+		pending.Ports = append(pending.Ports, other.revision.Needs.On(c.Flags).Ports...)
 	}
 
-	return k
+	return pending
 }
 
-// score is the rendezvous weight. Interchangeable replicas share one ranking, and so one failover candidate.
-func (p *pass) score(r *replica, cell wire.CellID) uint64 {
-	if p.Policy.Stateful {
-		return p.ranking.Score(cell, r.slot)
+// request returns the order of the cells for an instance of a replica. The caller sets Accepts.
+func (p *pass) request(r *replica, revision *Revision) placement.Request {
+	request := placement.Request{Ranking: p.ranking, Slot: RankingSlot(p.Policy, r.slot), Spread: p.spread.counts}
+	if len(revision.Failed) > 0 {
+		request.Penalty = func(c *placement.Cell) int { return p.failurePenalty(revision, c.ID) }
 	}
-	return p.ranking.Score(cell, 0)
+	return request
+}
+
+// RankingSlot returns the number by which a replica ranks the cells. Interchangeable replicas share one ranking, and so
+// one failover candidate.
+func RankingSlot(spec *workload.Spec, slot uint16) uint16 {
+	if spec.Stateful {
+		return slot
+	}
+	return 0
 }
 
 // choose applies rule 3. It returns the cell for a new instance of a replica, or nil if none has a penalty below limit.
@@ -199,9 +193,9 @@ func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *
 		return nil
 	}
 
-	chosen, blocker := p.try(r, revision, c)
+	chosen, obstacle := p.try(r, revision, c)
 	if chosen == nil && p.plan.Shortfall == "" {
-		p.plan.Shortfall = fmt.Sprintf("on cell %s: %s", c.ID, placement.Describe(blocker, c, revision.Spec))
+		p.plan.Shortfall = fmt.Sprintf("on cell %s: %s", c.ID, obstacle.Describe(c))
 		if r.owner == c.ID {
 			p.plan.Shortfall = "waiting for the owner of the volume, " + p.plan.Shortfall
 		}
@@ -243,22 +237,19 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 	counted := r.counted
 	p.spread.count(r, nil)
 	var tally placement.Tally // is used only if no cell is chosen, and then has the blocker of every cell that qualifies
-	var best cost
 
-	for _, c := range p.Live {
-		k := p.costOf(r, revision, c)
-		if k.penalty >= limit {
-			continue
-		}
-		if chosen != nil && k.compare(best) >= 0 {
-			continue
+	request := p.request(r, revision)
+	request.Accepts = func(c *placement.Cell) bool {
+		if p.failurePenalty(revision, c.ID) >= limit {
+			return false
 		}
 
-		candidate, blocker := p.try(r, revision, c)
-		tally[blocker]++
-		if candidate != nil {
-			chosen, best = candidate, k
-		}
+		_, obstacle := p.check(r, revision, c)
+		tally[obstacle.Blocker]++
+		return !obstacle.Exists()
+	}
+	if best := request.Choose(p.Live); best != nil {
+		chosen, _ = p.try(r, revision, best)
 	}
 
 	p.spread.count(r, counted)
@@ -289,12 +280,106 @@ func (p *pass) noteFailedSearch(revision *Revision, existing *member, limit int,
 }
 
 // try returns the choice of a cell for a new instance, or what stands against it.
-func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, placement.Blocker) {
-	if b := p.admits(r, revision, c); b != placement.Nothing {
-		return nil, b
+func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, placement.Obstacle) {
+	t, obstacle := p.check(r, revision, c)
+	if obstacle.Exists() {
+		return nil, obstacle
+	}
+	return &choice{cell: c, revision: revision, replaces: t.InPlace, replica: r, adds: t.Adds()}, obstacle
+}
+
+// check returns a new instance of a replica as a cell would run it, and what stands against that.
+func (p *pass) check(r *replica, revision *Revision, c *placement.Cell) (placement.Tenant, placement.Obstacle) {
+	isSuccessor := r.current != nil && !r.isCurrent(revision.Digest)
+	stopsFirst := p.exclusive() || p.Policy.Update.StopFirst || r.has((*member).standsIn)
+
+	tenants := []placement.Tenant{p.tenant(r, revision, c)}
+	tenants[0].InPlace = isSuccessor && stopsFirst
+
+	// The volumes would be created here, which ties every workload that shares them to this cell.
+	if len(revision.Spec.Volumes) > 0 && r.owner == 0 {
+		tenants = append(tenants, p.companions(r, c)...)
 	}
 
-	otherRevisions := 0 // records of the replica on this cell
+	pending := p.spread.pending(c)
+	obstacle := placement.Check(c, pending, tenants...)
+
+	// A successor that does not fit beside its predecessor may fit in its place.
+	if obstacle.Exists() && isSuccessor && r.isOn(c) {
+		tenants[0].InPlace = true
+		obstacle = placement.Check(c, pending, tenants...)
+	}
+
+	return tenants[0], obstacle
+}
+
+// tenant describes a new instance of a replica on a cell.
+func (p *pass) tenant(r *replica, revision *Revision, c *placement.Cell) placement.Tenant {
+	// A pinned replica has no other cell, so it may use one that is closed or has another replica.
+	pinned := p.pin(r, revision) == c.ID
+	pinnedByVolumes := pinned && !p.Policy.EveryCell
+	mayShare := pinned || revision.Spec.Oversubscribe
+
+	// A closed cell still takes a new instance of a replica that it already has.
+	closedToReplica := c.Closed && !r.isOn(c)
+	open := c.Live() && !c.Emptying() && !closedToReplica
+
+	t := placement.Tenant{
+		Spec:     revision.Spec,
+		Needs:    &revision.Needs,
+		Held:     r.holdings(c, nil),
+		Settled:  p.disabledByTest(ruleResources),
+		Closed:   !pinned && !open,
+		Denied:   slices.Contains(revision.Denied, c.ID),
+		HasRival: p.Rivals[c.ID] && !pinnedByVolumes, // with volumes, rivals are checked when their owner is chosen
+		Occupied: !r.canRecord(revision, c) || (!mayShare && p.hasOtherReplica(r, c)),
+	}
+	if p.Storage != nil && !pinned && len(revision.Spec.Volumes) > 0 {
+		t.Storage = p.Storage(r.slot, c.ID)
+	}
+
+	return t
+}
+
+// companions describes the other workloads that share a replica's volumes.
+func (p *pass) companions(r *replica, c *placement.Cell) (tenants []placement.Tenant) {
+	for _, other := range p.Companions {
+		if r.slot >= other.Spec.Replicas {
+			continue // it has no replica that uses these volumes
+		}
+
+		tenants = append(tenants, placement.Tenant{
+			Spec:    other.Spec,
+			Needs:   &other.Needs,
+			Settled: slices.Contains(other.FinishedIn, r.slot),
+			Denied:  slices.Contains(other.Denied, c.ID),
+		})
+	}
+
+	return tenants
+}
+
+// hasOtherReplica reports whether another replica keeps r off a cell. Any does so for a newcomer. Of several that are
+// there already, the lowest may stay.
+func (p *pass) hasOtherReplica(r *replica, c *placement.Cell) bool {
+	l := p.spread.cells[c.ID]
+	if l == nil {
+		return false
+	}
+
+	if r.isOn(c) {
+		return slices.ContainsFunc(l.holders, func(other *replica) bool { return other.id < r.id })
+	}
+	return slices.ContainsFunc(l.holders, func(other *replica) bool { return other != r })
+}
+
+func (r *replica) isOn(c *placement.Cell) bool {
+	return r.has(func(x *member) bool { return x.Cell == c.ID })
+}
+
+// canRecord reports whether the replica's key on a cell can hold a new instance of a revision.
+func (r *replica) canRecord(revision *Revision, c *placement.Cell) bool {
+	otherRevisions := 0
 	for _, x := range r.records {
 		if x.Cell != c.ID || x.Archived {
 			continue
@@ -302,158 +387,27 @@ func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, 
 		if x.Digest != revision.Digest {
 			otherRevisions++
 		} else if x.State != schema.EndpointStopped {
-			return nil, placement.HasReplica // the host cannot tell two such instances apart
+			return false // the host cannot tell two such instances apart
 		}
 	}
 
-	if otherRevisions >= schema.EndpointInstancesMax {
-		return nil, placement.HasReplica // the replica's key on this cell can hold no more
-	}
-
-	isSuccessor := r.current != nil && !r.isCurrent(revision.Digest)
-	stopsFirst := p.exclusive() || p.Policy.Update.StopFirst || r.has((*member).standsIn)
-	replaces := isSuccessor && stopsFirst
-	adds, b := p.room(r, &revision.Needs, c, replaces, nil)
-
-	// A successor that does not fit beside its predecessor may fit in its place.
-	mayRetryInPlace := b != placement.Nothing && isSuccessor && !replaces
-	if mayRetryInPlace && r.has(func(x *member) bool { return x.Cell == c.ID }) {
-		replaces = true
-		adds, b = p.room(r, &revision.Needs, c, replaces, nil)
-	}
-
-	// The volumes would be created here, which ties every workload that shares them to this cell.
-	if b == placement.Nothing && len(revision.Spec.Volumes) > 0 && r.owner == 0 {
-		b = p.admitsCompanions(r, c, adds)
-	}
-	if b != placement.Nothing {
-		return nil, b
-	}
-
-	return &choice{cell: c, revision: revision, replaces: replaces, replica: r, adds: adds}, placement.Nothing
+	return otherRevisions < schema.EndpointInstancesMax
 }
 
-// admits checks everything about a cell except its room, and returns the blocker for a new instance, or Nothing.
-func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placement.Blocker {
-	if b := placement.Refusal(c, revision.Spec); b != placement.Nothing {
-		return b
-	}
-
-	pinned := p.pin(r, revision) == c.ID
-	pinnedByVolumes := pinned && !p.Policy.EveryCell
-	resident := r.has(func(x *member) bool { return x.Cell == c.ID })
-
-	// A closed cell still takes a new instance of a replica that it already has.
-	closedToReplica := c.Closed && !resident
-	open := c.Live() && !c.Emptying() && !closedToReplica
-
-	// A pinned replica has no other cell, so it may use one that is closed or has another replica.
-	switch {
-	case !pinned && !open:
-		return placement.Closed
-	case c.Unsupervised():
-		return placement.Unsupervised
-	case slices.Contains(revision.Denied, c.ID):
-		return placement.Denied
-	case p.Rivals[c.ID] && !pinnedByVolumes: // with volumes, rivals are checked when their owner is chosen
-		return placement.HasRival
-	case pinned || revision.Spec.Oversubscribe:
-		return placement.Nothing
-	}
-
-	// Any other replica keeps a newcomer off the cell. Of several that are there already, the lowest may stay.
-	excludes := func(other *replica) bool {
-		if resident {
-			return other.id < r.id
-		}
-		return other != r
-	}
-	if l := p.spread.cells[c.ID]; l != nil && slices.ContainsFunc(l.holders, excludes) {
-		return placement.HasReplica
-	}
-
-	return placement.Nothing
-}
-
-// room checks whether a cell has the capacity and the host ports for an instance of a replica, and returns what the
-// instance would add to the cell's ledger. With inPlace, the instance starts only after the replica's present one has
-// stopped, and reuses its resources. If the instance has a record already, that is given as self.
-func (p *pass) room(r *replica, needs *schema.Resources, c *placement.Cell, inPlace bool, self *member) (placement.Amount, placement.Blocker) {
-	// The replica's footprints on the cell.
-	var (
-		before placement.Footprint // as the ledger has it
-		after  placement.Footprint // with the instance
-		beside placement.Footprint // of its other instances, except those that take another's place
-	)
-
+// holdings returns what the replica holds on a cell. own is the record of the instance to be placed, or nil.
+func (r *replica) holdings(c *placement.Cell, own *member) (held placement.Holdings) {
 	for _, x := range r.live {
-		if x.Cell != c.ID {
-			continue
-		}
-
-		before.Add(&x.EndpointInstance)
-		if x == self {
-			continue
-		}
-
-		after.Add(&x.EndpointInstance)
-		if !x.Replaces {
-			beside.Add(&x.EndpointInstance)
+		if x == own {
+			held.AddOwn(&x.EndpointInstance)
+		} else if x.Cell == c.ID {
+			held.Add(&x.EndpointInstance)
 		}
 	}
-
-	after.Reserve(needs, inPlace)
-	adds := after.Amount().Minus(before.Amount())
-	if p.disabledByTest(ruleResources) {
-		return adds, placement.Nothing
-	}
-
-	total := c.Ledger.Plus(adds)
-
-	// A new instance must also fit beside the earlier choices of this pass. One with a record is in the ledger, and
-	// comes before them.
-	var choices []*choice
-	if l := p.spread.cells[c.ID]; l != nil && self == nil {
-		total, choices = total.Plus(l.expected), l.choices
-	}
-	if b := total.Exceeds(&c.Capacity, needs); b != placement.Nothing {
-		return adds, b
-	}
-
-	for _, port := range needs.On(c.Flags).Ports {
-		holders := c.Ledger.PortHolders(port)
-		if before.HasPort(port) && (inPlace || !beside.HasPort(port)) {
-			holders-- // the replica itself holds the port, and no instance that keeps running needs it
-		}
-
-		expected := slices.ContainsFunc(choices, func(other *choice) bool {
-			return slices.Contains(other.revision.Needs.On(c.Flags).Ports, port)
-		})
-		if holders > 0 || expected {
-			return adds, placement.PortTaken
-		}
-	}
-
-	return adds, placement.Nothing
+	return held
 }
 
-// admitsCompanions checks that a cell can also run the other workloads that will share a replica's new volumes.
-func (p *pass) admitsCompanions(r *replica, c *placement.Cell, adds placement.Amount) placement.Blocker {
-	total := c.Ledger.Plus(adds)
-	for _, other := range p.Companions {
-		if r.slot >= other.Spec.Replicas {
-			continue // it has no replica that uses these volumes
-		}
-		if slices.Contains(other.Denied, c.ID) {
-			return placement.Denied
-		}
-
-		total = total.Plus(placement.AmountOf(&other.Needs))
-		b := cmp.Or(placement.Refusal(c, other.Spec), c.Lacks(&other.Needs), total.Exceeds(&c.Capacity, &other.Needs))
-		if b != placement.Nothing {
-			return b
-		}
-	}
-
-	return placement.Nothing
+// stillFits reports whether a reservation's cell has the capacity for it. It comes before the choices of the pass.
+func (p *pass) stillFits(r *replica, x *member) bool {
+	t := placement.Tenant{Needs: &x.Holds, Held: r.holdings(x.cell, x), InPlace: x.Replaces}
+	return p.disabledByTest(ruleResources) || !placement.CheckCapacity(x.cell, placement.Pending{}, t).Exists()
 }

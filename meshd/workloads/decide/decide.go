@@ -58,6 +58,8 @@ type Revision struct {
 	Barred bool
 	Denied []wire.CellID // cells whose host refused it
 	Failed []wire.CellID // cells where it kept failing, least recent first
+	// FinishedIn lists the replicas in which a companion has run to its end, and so needs no capacity.
+	FinishedIn []uint16
 }
 
 // Instance is an instance record, and what else the deciding cell knows about the instance.
@@ -103,6 +105,8 @@ type Workload struct {
 	// Owner returns the cell that has the volumes of a replica, or 0. If leased is set, the volumes themselves keep an
 	// instance on any other cell from running. Owner may be nil.
 	Owner func(slot uint16) (cell wire.CellID, leased bool)
+	// Storage reports whether a cell can keep a copy of a replica's volumes. It may be nil.
+	Storage func(slot uint16, cell wire.CellID) placement.Storage
 	// Companions lists the revisions of other workloads that share the volumes, and so must fit on the same cell.
 	Companions []*Revision
 	// Rivals lists the cells that run a workload with which this one must not share a cell.

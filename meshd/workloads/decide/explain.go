@@ -37,11 +37,7 @@ func (p *pass) isFailoverCandidate(c *placement.Cell) (slot uint16, ok bool) {
 	for _, r := range p.replicas[:min(len(p.replicas), prefetchReplicasMax)] {
 		hasCell := r.counted != nil
 		if hasCell && p.isNextFor(r, c) {
-			// Interchangeable replicas share one candidate; see score.
-			if p.Policy.Stateful {
-				slot = r.slot
-			}
-			return slot, true
+			return RankingSlot(p.Policy, r.slot), true
 		}
 	}
 
@@ -56,21 +52,15 @@ func (p *pass) isNextFor(r *replica, c *placement.Cell) bool {
 	p.spread.count(r, nil)
 	defer p.spread.count(r, counted)
 
-	// admits must not see the replica's instances. costOf reads only the slot, so r and lost cost the same.
 	lost := &replica{id: r.id, slot: r.slot}
-	takes := func(c *placement.Cell) bool {
-		return c != counted && p.admits(lost, p.Desired, c) == placement.Nothing && c.Lacks(&p.Desired.Needs) == placement.Nothing
-	}
-	if !takes(c) {
-		return false
+	request := p.request(lost, p.Desired)
+	request.Accepts = func(c *placement.Cell) bool {
+		return c != counted && !placement.Check(c, placement.Pending{}, p.tenant(lost, p.Desired, c)).Exists()
 	}
 
-	// Most cells meet a better one within a few steps.
-	own := p.costOf(r, p.Desired, c)
-	return !slices.ContainsFunc(p.Live, func(other *placement.Cell) bool {
-		p.plan.Work++
-		return p.costOf(r, p.Desired, other).compare(own) < 0 && takes(other)
-	})
+	isNext, examined := request.Chooses(c, p.Live)
+	p.plan.Work += examined
+	return isNext
 }
 
 // Ranked is one line of Explain.
@@ -100,13 +90,14 @@ func Explain(c *Cluster, w *Workload) []Ranked {
 	lines := make([]Ranked, 0, len(p.Live))
 	for _, cell := range p.Live {
 		r := cmp.Or(placed[cell.ID], new(replica))
-		line := Ranked{Cell: cell.ID, Score: p.score(r, cell.ID), Placed: placed[cell.ID] != nil}
+		line := Ranked{Cell: cell.ID, Score: p.ranking.Score(cell.ID, RankingSlot(p.Policy, r.slot)), Placed: placed[cell.ID] != nil}
 		if line.Placed {
 			line.Reason = p.placedReason(r.slot, cell.ID)
 		} else {
-			_, line.Blocker = p.try(r, revision, cell)
+			_, obstacle := p.check(r, revision, cell)
+			line.Blocker = obstacle.Blocker
 			_, line.IsFailoverCandidate = p.isFailoverCandidate(cell)
-			line.Reason = p.unplacedReason(revision, cell, line.Blocker)
+			line.Reason = p.unplacedReason(revision, cell, obstacle)
 		}
 
 		lines = append(lines, line)
@@ -127,11 +118,11 @@ func (p *pass) placedReason(slot uint16, cell wire.CellID) string {
 	return fmt.Sprintf("placed as replica %d", slot)
 }
 
-// unplacedReason explains why a cell has no replica. b is its blocker, or Nothing if it could take one.
-func (p *pass) unplacedReason(revision *Revision, cell *placement.Cell, b placement.Blocker) string {
+// unplacedReason explains why a cell has no replica.
+func (p *pass) unplacedReason(revision *Revision, cell *placement.Cell, obstacle placement.Obstacle) string {
 	switch placed := len(p.plan.Replicas); {
-	case b != placement.Nothing:
-		return placement.Describe(b, cell, revision.Spec)
+	case obstacle.Exists():
+		return obstacle.Describe(cell)
 	case p.failurePenalty(revision, cell.ID) > 0:
 		return "avoided: the workload kept failing there"
 	case p.plan.Desired == 0:
@@ -170,7 +161,7 @@ func Rebalance(c *Cluster, w *Workload) (moves []Relocation, work int) {
 		residents[r.live[0].Cell] = append(residents[r.live[0].Cell], r)
 	}
 
-	p.spread = spread{cells: map[wire.CellID]*load{}, zones: map[string]int{}}
+	p.spread = spread{cells: map[wire.CellID]*load{}}
 
 	// Build the new layout. A place that a resident fills needs no move; the other places become targets.
 	var targets []*choice
@@ -209,31 +200,28 @@ func (p *pass) interchangeable(a, b *replica) bool { return a.id == b.id || !p.P
 // isAvailableTo reports whether a new layout can put a replica on a cell. residents lists the replicas that run there
 // now and that the layout has not used yet.
 func (p *pass) isAvailableTo(r *replica, c *placement.Cell, residents []*replica) bool {
-	if slices.ContainsFunc(residents, func(other *replica) bool { return p.interchangeable(r, other) }) {
-		return true // the resident stays, so nothing moves and no capacity is needed
-	}
-	if len(residents) > 0 && !p.Policy.Oversubscribe {
+	t := p.tenant(r, p.Desired, c)
+
+	// If the resident stays, nothing moves and no capacity is needed.
+	t.Settled = slices.ContainsFunc(residents, func(other *replica) bool { return p.interchangeable(r, other) })
+	if !t.Settled && len(residents) > 0 && !p.Policy.Oversubscribe {
 		return false // two replicas cannot swap cells, because neither can leave first
 	}
-	_, blocker := p.room(r, &p.Desired.Needs, c, false, nil)
-	return blocker == placement.Nothing
+
+	return !placement.Check(c, p.spread.pending(c), t).Exists()
 }
 
 // idealCell returns the best cell for a replica in a layout that is being built from scratch, or nil.
-func (p *pass) idealCell(r *replica, residents map[wire.CellID][]*replica) (ideal *choice) {
+func (p *pass) idealCell(r *replica, residents map[wire.CellID][]*replica) *choice {
 	fresh := &replica{id: r.id, slot: r.slot} // the same replica, as if it had never run
-	var lowest cost
-	for _, c := range p.Live {
-		cellCost := p.costOf(fresh, p.Desired, c)
-		if ideal != nil && cellCost.compare(lowest) >= 0 {
-			continue
-		}
-		if p.admits(fresh, p.Desired, c) == placement.Nothing && p.isAvailableTo(fresh, c, residents[c.ID]) {
-			ideal = &choice{cell: c, revision: p.Desired, replica: fresh}
-			lowest = cellCost
-		}
-	}
+	request := p.request(fresh, p.Desired)
+	request.Accepts = func(c *placement.Cell) bool { return p.isAvailableTo(fresh, c, residents[c.ID]) }
 
 	p.plan.Work += len(p.Live)
-	return ideal
+	ideal := request.Choose(p.Live)
+	if ideal == nil {
+		return nil
+	}
+
+	return &choice{cell: ideal, revision: p.Desired, replica: fresh}
 }

@@ -204,9 +204,9 @@ func (m *model) answer(q *question) []Step {
 			cluster.Live = append(cluster.Live, &all[c])
 		}
 
-		all[c].Ledger.Memory = int64(q.cells[c].other)
+		all[c].Allocated.Memory = int64(q.cells[c].other)
 		if !q.forgotten[c] {
-			m.addRecords(q, w, c, &all[c].Ledger)
+			m.addRecords(q, w, c, &all[c].Allocated)
 		}
 	}
 
@@ -219,7 +219,7 @@ func (m *model) answer(q *question) []Step {
 	return steps
 }
 
-func (m *model) addRecords(q *question, w *Workload, c int, ledger *placement.Ledger) {
+func (m *model) addRecords(q *question, w *Workload, c int, allocation *placement.Allocation) {
 	for slot := range slots {
 		var footprint placement.Footprint
 		for revision, e := range q.cells[c].records[slot] {
@@ -236,7 +236,7 @@ func (m *model) addRecords(q *question, w *Workload, c int, ledger *placement.Le
 			w.Instances = append(w.Instances, x)
 		}
 
-		ledger.Add(&footprint)
+		allocation.Add(&footprint)
 	}
 }
 

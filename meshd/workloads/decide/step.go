@@ -373,7 +373,7 @@ func (p *pass) whyRelease(r *replica, x *member) Reason {
 
 	// The room that x reserved may be gone: the cell may have shrunk, an instance that it did not know of may have
 	// appeared, or another workload may have taken the room during a lapse of x that has now ended.
-	if _, b := p.room(r, &x.Holds, x.cell, x.Replaces, x); b != placement.Nothing {
+	if !p.stillFits(r, x) {
 		return Unfit
 	}
 

@@ -1,5 +1,5 @@
-// Package placement answers questions about one cell: whether it suits a spec, whether it has room for it, and how it
-// ranks in rendezvous hashing. Package decide combines the answers.
+// Package placement chooses cells. [Request.Choose] serves instances, the owners and replicas of both kinds of volume,
+// and the forecast of a failover. [Check] decides whether one cell can run a set of instances together.
 //
-// Every answer depends only on replicated state, so all cells agree (EXEC-2).
+// Every answer depends only on its arguments, so cells with equal state agree (EXEC-2).
 package placement

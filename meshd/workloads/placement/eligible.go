@@ -49,8 +49,8 @@ type Offer struct {
 type Cell struct {
 	ID wire.CellID
 	Offer
-	Labels [][2]string // name, value
-	Ledger Ledger
+	Labels    [][2]string // name, value
+	Allocated Allocation
 }
 
 // Live reports whether the cell takes part in placement.
@@ -73,6 +73,8 @@ const (
 	LacksCPU
 	LacksMemory
 	LacksDisk
+	LacksVolumeSpace
+	ForbidsVolume
 	LacksSlot
 	PortTaken
 	Denied
@@ -195,20 +197,24 @@ func missingAddress(cell *Cell, spec *workload.Spec) netip.Addr {
 	return netip.Addr{}
 }
 
-// Describe explains a blocker of a spec on a cell in one lower-case sentence.
-func Describe(b Blocker, cell *Cell, spec *workload.Spec) string {
-	short := func(used int64, request, capacity uint32) int64 { return used + int64(request) - int64(capacity) }
-	switch b {
+// Describe explains an obstacle in one lower-case sentence. The cell is the one on which it was found.
+func (o Obstacle) Describe(cell *Cell) string {
+	spec := o.spec
+	switch o.Blocker {
 	case HasReplica:
 		return "already runs a replica"
 	case HasRival:
 		return "runs a workload that must not share a cell with this one"
 	case LacksCPU:
-		return fmt.Sprintf("needs %d more millicores of cpu", short(cell.Ledger.CPU, spec.CPUMillicores, cell.Capacity.CPUMillicores))
+		return fmt.Sprintf("needs %d more millicores of cpu", o.missing)
 	case LacksMemory:
-		return fmt.Sprintf("needs %d MiB more memory", short(cell.Ledger.Memory, spec.MemoryMiB, cell.Capacity.MemoryMiB))
+		return fmt.Sprintf("needs %d MiB more memory", o.missing)
 	case LacksDisk:
-		return fmt.Sprintf("needs %d MiB more disk", short(cell.Ledger.Disk, spec.DiskMiB, cell.Capacity.DiskMiB))
+		return fmt.Sprintf("needs %d MiB more disk", o.missing)
+	case LacksVolumeSpace:
+		return "its disk has no room for the volume"
+	case ForbidsVolume:
+		return "its host accepts no new synchronous volume"
 	case LacksSlot:
 		return fmt.Sprintf("all %d instance slots taken", cell.Capacity.InstancesMax)
 	case PortTaken:
@@ -257,7 +263,7 @@ func describeClosed(cell *Cell) string {
 // describePort names the first host port of a spec that is taken on a cell.
 func describePort(cell *Cell, spec *workload.Spec) string {
 	for _, port := range schema.ResourcesOf(spec).On(cell.Flags).Ports {
-		if cell.Ledger.ports[port] == 0 {
+		if cell.Allocated.ports[port] == 0 {
 			continue
 		}
 
@@ -274,7 +280,7 @@ func describePort(cell *Cell, spec *workload.Spec) string {
 		return fmt.Sprintf("host port %d/%s taken", uint16(port), protocol)
 	}
 
-	return "host port taken" // by an instance that is not in the ledger yet
+	return "host port taken" // by an instance that is not in the allocation yet
 }
 
 // Tally counts cells by blocker.
@@ -286,6 +292,8 @@ var tallyPhrases = [blockerCount]string{
 	LacksCPU:          "short of cpu",
 	LacksMemory:       "short of memory",
 	LacksDisk:         "short of disk",
+	LacksVolumeSpace:  "without room for the volume",
+	ForbidsVolume:     "not accepting the volume",
 	LacksSlot:         "without a free instance slot",
 	PortTaken:         "with the host port taken",
 	Denied:            "whose host refused the workload",

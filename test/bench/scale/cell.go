@@ -21,7 +21,9 @@ import (
 	"colloid.net/meshd/report/events"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 	"colloid.net/meshd/volumes/snapshot"
+	"colloid.net/meshd/volumes/synchronous"
 	orchestration "colloid.net/meshd/workloads"
 	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/decide"
@@ -70,12 +72,14 @@ func newCell() *cell {
 
 	bodies := blobs.New(c, blobs.Config{})
 	c.orchestrator = orchestration.New(c, bodies, orchestration.Config{Runner: c})
-	volumes := snapshot.New(c, c.orchestrator, snapshot.Config{Desire: func(snapshot.Desired) {}})
-	c.orchestrator.SetVolumes(volumes)
+	storage := volumes.New(c, c.orchestrator)
+	storage.Attach(snapshot.New(c, storage, snapshot.Config{Desire: func(snapshot.Desired) {}}),
+		synchronous.New(c, storage, synchronous.Config{}))
+	c.orchestrator.SetVolumes(storage)
 	routing := network.New(c, c, c.orchestrator, network.Config{Configure: func(*bpfpb.Network) {}})
 
 	c.registrations = []controller.Registration{
-		bodies.Registration(), volumes.Registration(), c.orchestrator.Registration(),
+		bodies.Registration(), storage.Registration(), c.orchestrator.Registration(),
 		ingress.New(c, c.orchestrator, routing, bodies).Registration(),
 		vip.New(c, c.orchestrator, routing, vip.Config{Lease: func(*gwpb.Lease) {}}).Registration(),
 		routing.Registration(), events.New(c, nil).Registration(),

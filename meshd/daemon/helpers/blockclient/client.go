@@ -13,7 +13,7 @@ import (
 // Client implements helperlink.Client. It belongs to meshd's event loop.
 type Client struct {
 	Link       *helperlink.Link
-	Controller *synchronous.Controller
+	Controller *synchronous.Driver
 }
 
 // Connected implements helperlink.Client.

@@ -22,10 +22,10 @@ import (
 type Client struct {
 	Authority  *authority.Controller
 	Link       *helperlink.Link
-	Controller *snapshot.Controller
+	Controller *snapshot.Driver
 	Streams    func() *stream.Mux
 	// SyncVolumes decides about the snapshots of synchronous volumes.
-	SyncVolumes *synchronous.Controller
+	SyncVolumes *synchronous.Driver
 }
 
 // Connected implements helperlink.Client.
@@ -45,6 +45,7 @@ func (c *Client) Event(event *volumepb.Event) error {
 		if body.Host.Refusal != "" {
 			degradations = []string{"no new volumes: " + body.Host.Refusal}
 		}
+		c.Controller.HelperRoom(body.Host.RoomMib)
 		c.Controller.HelperListed(body.Host.Refusal, body.Host.PolicyError)
 		c.Link.Describe(body.Host.Software, degradations)
 	case *volumepb.Event_Status:

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"maps"
 	"slices"
 
 	"colloid.net/meshd/store/schema"
@@ -36,19 +37,25 @@ func (a Amount) max(b Amount) Amount {
 // Exceeds returns the first resource that needs requests and of which a is more than the capacity, or Nothing. A
 // capacity of zero is unlimited.
 func (a Amount) Exceeds(capacity *schema.CellCapacity, needs *schema.Resources) Blocker {
+	blocker, _ := a.excess(capacity, needs)
+	return blocker
+}
+
+// excess is like Exceeds, and also returns how much is missing.
+func (a Amount) excess(capacity *schema.CellCapacity, needs *schema.Resources) (Blocker, int64) {
 	over := func(total int64, request, limit uint32) bool { return request > 0 && limit > 0 && total > int64(limit) }
 	switch {
 	case over(a.Instances, 1, capacity.InstancesMax):
-		return LacksSlot
+		return LacksSlot, a.Instances - int64(capacity.InstancesMax)
 	case over(a.CPU, needs.CPUMillicores, capacity.CPUMillicores):
-		return LacksCPU
+		return LacksCPU, a.CPU - int64(capacity.CPUMillicores)
 	case over(a.Memory, needs.MemoryMiB, capacity.MemoryMiB):
-		return LacksMemory
+		return LacksMemory, a.Memory - int64(capacity.MemoryMiB)
 	case over(a.Disk, needs.DiskMiB, capacity.DiskMiB):
-		return LacksDisk
+		return LacksDisk, a.Disk - int64(capacity.DiskMiB)
 	}
 
-	return Nothing
+	return Nothing, 0
 }
 
 // Footprint is what the instances of one replica hold on one cell. A reservation that replaces its predecessor in
@@ -100,48 +107,33 @@ func (f *Footprint) Covers(other *Footprint) bool {
 	return !missing && f.Amount().max(other.Amount()) == f.Amount()
 }
 
-// Ledger is the sum of the footprints on one cell. The zero value is empty.
-type Ledger struct {
+// Allocation is the sum of the footprints on one cell. The zero value is empty.
+type Allocation struct {
 	Amount
 	ports map[uint32]int // number of footprints that hold each host port
 }
 
 // Add enters a footprint.
-func (l *Ledger) Add(f *Footprint) {
-	l.Amount = l.Plus(f.Amount())
+func (a *Allocation) Add(f *Footprint) {
+	a.Amount = a.Plus(f.Amount())
 	for _, port := range f.ports {
-		if l.ports == nil {
-			l.ports = make(map[uint32]int)
+		if a.ports == nil {
+			a.ports = make(map[uint32]int)
 		}
-		l.ports[port]++
+		a.ports[port]++
 	}
 }
 
 // Remove undoes Add.
-func (l *Ledger) Remove(f *Footprint) {
-	l.Amount = l.Minus(f.Amount())
+func (a *Allocation) Remove(f *Footprint) {
+	a.Amount = a.Minus(f.Amount())
 	for _, port := range f.ports {
-		l.ports[port]--
-		if l.ports[port] == 0 {
-			delete(l.ports, port)
+		a.ports[port]--
+		if a.ports[port] == 0 {
+			delete(a.ports, port)
 		}
 	}
 }
 
-// PortHolders returns the number of footprints that hold a host port.
-func (l *Ledger) PortHolders(port uint32) int { return l.ports[port] }
-
-// Lacks returns the first resource that a cell lacks for one more instance, or Nothing.
-func (c *Cell) Lacks(needs *schema.Resources) Blocker {
-	if b := c.Ledger.Plus(AmountOf(needs)).Exceeds(&c.Capacity, needs); b != Nothing {
-		return b
-	}
-
-	for _, port := range needs.On(c.Flags).Ports {
-		if c.Ledger.ports[port] > 0 {
-			return PortTaken
-		}
-	}
-
-	return Nothing
-}
+// Clone returns a copy that can be changed independently.
+func (a *Allocation) Clone() Allocation { return Allocation{a.Amount, maps.Clone(a.ports)} }

@@ -1,0 +1,136 @@
+package workloads
+
+import (
+	"fmt"
+	"slices"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+)
+
+// A replica with volumes can reserve only their owner, so no reservation prepares its move. Instead, the destination of
+// the volumes fetches the images while it copies the data, and reports the result under schema.RolloutFetched.
+
+// IsPrepared reports whether a cell has the images of all instances that a move of a replica's volumes would stop here.
+func (o *Orchestrator) IsPrepared(key string, slot uint16, to wire.CellID) bool {
+	view := o.views.workloads[key]
+	if view == nil {
+		return true
+	}
+
+	for _, member := range o.views.groups[view.group] {
+		for cell, instance := range member.instancesOf(slot) {
+			if cell == o.self && o.views.awaitsFetch(member, cell, instance, to) {
+				return false
+			}
+		}
+	}
+
+	return true
+}
+
+// servesFromImage reports whether clients would wait for a fetch if an instance moved.
+func (v *views) servesFromImage(view *workloadView, instance *schema.EndpointInstance) bool {
+	spec := v.specOf(view, instance.Digest)
+	return instance.State == schema.EndpointReady && spec != nil && !spec.Job && placement.Fetches(spec)
+}
+
+func (v *views) awaitsFetch(view *workloadView, from wire.CellID, instance *schema.EndpointInstance, to wire.CellID) bool {
+	success := schema.Assignment{Slot: instance.Slot, From: from, To: to, Since: instance.Since}
+	return v.servesFromImage(view, instance) && !slices.Contains(v.rollout(view).fetched[to], success)
+}
+
+// failsToFetch reports whether a cell cannot fetch an image for the present move of a group's volumes.
+func (v *views) failsToFetch(group string, slot uint16, cell wire.CellID) bool {
+	isFailure := func(a schema.Assignment) bool { return a.Slot == slot && a.To == 0 }
+	return slices.ContainsFunc(v.groups[group], func(member *workloadView) bool {
+		return slices.ContainsFunc(v.rollout(member).fetched[cell], isFailure)
+	})
+}
+
+// prefetchForMoves fetches the images of the instances whose volumes are moving here, and publishes the results.
+func (ps *prefetches) prefetchForMoves(view *workloadView) {
+	if view.spec == nil || !ps.isCaughtUp() {
+		return
+	}
+
+	var results []schema.Assignment
+	for cell, instance := range view.instances() {
+		if !ps.isExpected(view, cell, instance) || len(results) == schema.AssignmentsMax {
+			continue
+		}
+
+		p := ps.prefetchForMove(view, instance)
+		result := schema.Assignment{Slot: instance.Slot, From: cell, Since: instance.Since}
+		if p.done != 0 {
+			result.To = ps.self
+		}
+		if p.done != 0 || p.failing != 0 {
+			results = append(results, result)
+		}
+	}
+
+	published := ps.views.rollout(view).fetched[ps.self]
+	isNew := func(a schema.Assignment) bool { return !slices.Contains(published, a) }
+	if len(results) == len(published) && !slices.ContainsFunc(results, isNew) {
+		return
+	}
+
+	var value []byte
+	if len(results) > 0 {
+		value = schema.AppendAssignments(nil, results)
+	}
+	ps.host.Publish(schema.RolloutKey(view.name, schema.RolloutFetched+hex64(uint64(ps.self))), value)
+}
+
+// isExpected reports whether an instance on another cell may be about to move here with its volumes.
+func (ps *prefetches) isExpected(view *workloadView, on wire.CellID, instance *schema.EndpointInstance) bool {
+	if !view.hasVolumes() || on == ps.self || !ps.cells.get(on).Live() || !ps.views.servesFromImage(view, instance) {
+		return false
+	}
+
+	// After a failure the move turns to another cell. This one keeps trying, in case that fails too.
+	destination := ps.ownership.volumes.Destination(view.key, instance.Slot)
+	return destination == ps.self || (destination != 0 && ps.views.failsToFetch(view.group, instance.Slot, ps.self))
+}
+
+// prefetchForMove fetches the revision with which an instance's replica would go on here.
+func (ps *prefetches) prefetchForMove(view *workloadView, instance *schema.EndpointInstance) *prefetch {
+	r, isKnown := view.revision(ps.views.rollout(view), instance.Digest)
+	suits := isKnown && placement.Refusal(&ps.cells.get(ps.self).Cell, r.spec) == placement.Nothing
+	if !suits || ps.denials.hasRefused(view, ps.self, r.digest) {
+		r = revision{view.spec, view.raw, view.digest}
+	}
+
+	p := ps.need(view, instance.Slot, r.digest, forMove)
+	if ps.secrets.available(view.key, r.spec) {
+		ps.request(view, p)
+	} else {
+		ps.views.bodiless.set(view, true)
+	}
+
+	return p
+}
+
+// moveNotes explains which replicas of a workload wait for an image before they move.
+func (r *reporter) moveNotes(view *workloadView) (notes []string) {
+	if !view.hasVolumes() {
+		return nil
+	}
+
+	for cell, instance := range view.instances() {
+		to := r.ownership.volumes.Destination(view.key, instance.Slot)
+		if to == 0 || to == cell || !r.cells.get(cell).Live() || !r.views.awaitsFetch(view, cell, instance, to) {
+			continue
+		}
+
+		note := fmt.Sprintf("replica %d moves once cell %s has fetched its image", instance.Slot, to)
+		if r.views.failsToFetch(view.group, instance.Slot, to) {
+			note += "; a fetch has failed there, and that cell's log has the cause"
+		}
+		notes = append(notes, note)
+	}
+
+	return notes
+}

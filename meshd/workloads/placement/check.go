@@ -1,0 +1,159 @@
+package placement
+
+import (
+	"slices"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
+)
+
+// Storage says whether a cell can keep a copy of a volume.
+type Storage uint8
+
+// The values of Storage, from best to worst.
+const (
+	StorageFits      Storage = iota // also if the free space is unknown
+	StorageTight                    // the copy may not fit, so any other cell is better
+	StorageFull                     // the copy would exceed the disk's budget
+	StorageForbidden                // the host accepts no new volume of this kind
+)
+
+// IsPossible reports whether the cell may be given the copy.
+func (s Storage) IsPossible() bool { return s <= StorageTight }
+
+// Tenant is an instance that one cell is asked to run, with what is known about it on that cell.
+type Tenant struct {
+	Spec  *workload.Spec
+	Needs *schema.Resources
+	Held  Holdings
+	// InPlace is set if the instance starts only after those in Held have stopped, and reuses their resources.
+	InPlace bool
+	// Settled is set if the cell has nothing to start, because the instance runs there or has finished.
+	Settled bool
+
+	Storage  Storage // for its volumes
+	Closed   bool    // the cell accepts no new instance of this replica
+	Denied   bool    // the host has refused the revision
+	HasRival bool    // the cell runs a workload with which it must not share one
+	Occupied bool    // another instance of its workload excludes it
+}
+
+// Holdings is what a tenant's replica has in a cell's allocation already. The zero value is nothing.
+type Holdings struct {
+	all    Footprint
+	others Footprint // without the tenant's own record
+	beside Footprint // also without the instances that take another's place
+}
+
+// Add includes another instance of the replica.
+func (h *Holdings) Add(record *schema.EndpointInstance) {
+	h.all.Add(record)
+	h.others.Add(record)
+	if !record.Replaces {
+		h.beside.Add(record)
+	}
+}
+
+// AddOwn includes the tenant's own reservation.
+func (h *Holdings) AddOwn(record *schema.EndpointInstance) { h.all.Add(record) }
+
+// Adds returns the amount by which the tenant would raise the cell's allocation.
+func (t *Tenant) Adds() Amount {
+	after := t.Held.others
+	after.Reserve(t.Needs, t.InPlace)
+	return after.Amount().Minus(t.Held.all.Amount())
+}
+
+// Pending is what a cell is expected to allocate before the tenants.
+type Pending struct {
+	Amount
+	Ports []uint32 // as in schema.Resources
+}
+
+// Obstacle is the reason why a cell cannot run a set of tenants. The zero value is none.
+type Obstacle struct {
+	Blocker Blocker
+
+	spec    *workload.Spec // of the tenant that it concerns
+	missing int64          // of the resource that Blocker names; always positive
+}
+
+// Exists reports whether there is an obstacle.
+func (o Obstacle) Exists() bool { return o.Blocker != Nothing }
+
+// Check returns what keeps a cell from running all tenants together.
+func Check(c *Cell, pending Pending, tenants ...Tenant) Obstacle {
+	for i := range tenants {
+		if b := tenants[i].admission(c); b != Nothing {
+			return Obstacle{Blocker: b, spec: tenants[i].Spec}
+		}
+	}
+
+	return CheckCapacity(c, pending, tenants...)
+}
+
+// admission checks everything about a cell except its capacity.
+func (t *Tenant) admission(c *Cell) Blocker {
+	if b := Refusal(c, t.Spec); b != Nothing {
+		return b
+	}
+
+	switch {
+	case t.Closed:
+		return Closed
+	case c.Unsupervised() && !t.Settled:
+		return Unsupervised
+	case t.Denied && !t.Settled:
+		return Denied
+	case t.HasRival:
+		return HasRival
+	case t.Occupied:
+		return HasReplica
+	case t.Storage == StorageFull:
+		return LacksVolumeSpace
+	case t.Storage == StorageForbidden:
+		return ForbidsVolume
+	}
+
+	return Nothing
+}
+
+// CheckCapacity is the part of [Check] that concerns resources and host ports.
+func CheckCapacity(c *Cell, pending Pending, tenants ...Tenant) Obstacle {
+	total := c.Allocated.Plus(pending.Amount)
+	for i := range tenants {
+		if !tenants[i].Settled {
+			total = total.Plus(tenants[i].Adds())
+		}
+	}
+
+	for i := range tenants {
+		t := &tenants[i]
+		if t.Settled {
+			continue
+		}
+
+		if b, missing := total.excess(&c.Capacity, t.Needs); b != Nothing {
+			return Obstacle{Blocker: b, spec: t.Spec, missing: missing}
+		}
+		if t.lacksPort(c, pending) {
+			return Obstacle{Blocker: PortTaken, spec: t.Spec}
+		}
+	}
+
+	return Obstacle{}
+}
+
+func (t *Tenant) lacksPort(c *Cell, pending Pending) bool {
+	for _, port := range t.Needs.On(c.Flags).Ports {
+		holders := c.Allocated.ports[port]
+		if t.Held.all.HasPort(port) && (t.InPlace || !t.Held.beside.HasPort(port)) {
+			holders-- // the replica itself holds the port, and no instance that keeps running needs it
+		}
+		if holders > 0 || slices.Contains(pending.Ports, port) {
+			return true
+		}
+	}
+
+	return false
+}

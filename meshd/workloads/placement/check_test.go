@@ -1,0 +1,56 @@
+package placement
+
+import (
+	"slices"
+	"testing"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+func TestTheShortfallCountsEverythingThatHasToFit(t *testing.T) {
+	cell := &Cell{Offer: Offer{Flags: schema.FlagOCI, Capacity: schema.CellCapacity{MemoryMiB: 1024}}}
+	cell.Allocated.Memory = 400
+
+	service := Tenant{Spec: &workload.Spec{Runtime: workload.RuntimeOCI}, Needs: &schema.Resources{MemoryMiB: 400}}
+	finished := service
+	finished.Settled = true
+
+	for want, obstacle := range map[string]Obstacle{
+		"":                          Check(cell, Pending{}, service, finished),
+		"needs 176 MiB more memory": Check(cell, Pending{}, service, service),
+		"needs 76 MiB more memory":  Check(cell, Pending{Amount: Amount{Memory: 300}}, service),
+	} {
+		if got := obstacle.Describe(cell); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestChooseAndRankAgreeOnTheOrder(t *testing.T) {
+	cells := []*Cell{{ID: 7}, {ID: 6}, {ID: 5}, {ID: 4}, {ID: 3}, {ID: 2}, {ID: 1}}
+	cells[2].Damped = true
+	cells[3].Zone = "a"
+	cells[4].Zone = "a"
+
+	request := Request{
+		Accepts:    func(c *Cell) bool { return c.ID != 7 },
+		Penalty:    func(c *Cell) int { return map[wire.CellID]int{6: 1}[c.ID] },
+		Preference: func(c *Cell) int { return map[wire.CellID]int{2: 1}[c.ID] },
+	}
+	request.Spread.Add(cells[3], 1)
+
+	want := []wire.CellID{1, 2, 3, 4, 5, 6}
+	if got := request.Rank(cells); !slices.Equal(got, want) {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+
+	for _, id := range want {
+		best := request.Choose(cells)
+		if isBest, _ := request.Chooses(best, cells); best.ID != id || !isBest {
+			t.Fatalf("got cell %d (confirmed: %t), want %d", best.ID, isBest, id)
+		}
+		cells = cells[:len(cells)-1]
+	}
+}

@@ -1,0 +1,148 @@
+package placement
+
+import (
+	"cmp"
+	"slices"
+
+	"colloid.net/meshd/mesh/wire"
+)
+
+// Spread counts the replicas of one workload or volume by cell and zone. The zero value is empty.
+type Spread struct {
+	cells map[wire.CellID]int
+	zones map[string]int
+}
+
+// Add counts n more replicas on a cell. n may be negative.
+func (s *Spread) Add(c *Cell, n int) {
+	if s.cells == nil {
+		s.cells = make(map[wire.CellID]int)
+	}
+	s.cells[c.ID] += n
+
+	if c.Zone == "" {
+		return
+	}
+	if s.zones == nil {
+		s.zones = make(map[string]int)
+	}
+	s.zones[c.Zone] += n
+}
+
+// On returns the number of replicas on a cell.
+func (s *Spread) On(c *Cell) int { return s.cells[c.ID] }
+
+// InZone returns the number of replicas in a cell's zone. A cell without a zone is a failure domain of its own.
+func (s *Spread) InZone(c *Cell) int {
+	if c.Zone == "" {
+		return s.On(c)
+	}
+	return s.zones[c.Zone]
+}
+
+// Request asks for the cell of one replica of a workload or a volume. Of the cells that it accepts, the best one has,
+// in this order: the lowest penalty, no flap damping, the fewest replicas in its zone, the fewest replicas itself, the
+// lowest preference, and the highest rendezvous score.
+type Request struct {
+	Ranking Ranking
+	Slot    uint16
+	Spread  Spread // the other replicas
+
+	// Accepts reports whether a cell can take the replica. It is called only for cells that could change the result.
+	Accepts func(*Cell) bool
+	// Penalty and Preference may be nil.
+	Penalty, Preference func(*Cell) int
+}
+
+// Choose returns the best cell, or nil if the request accepts none.
+func (r *Request) Choose(cells []*Cell) (best *Cell) {
+	var lowest cost
+	for _, c := range cells {
+		k := r.costOf(c)
+		isBetter := best == nil || k.compare(&lowest) < 0
+		if isBetter && r.Accepts(c) {
+			best, lowest = c, k
+		}
+	}
+
+	return best
+}
+
+// Chooses reports whether Choose would return c, and how many cells it has examined. Most cells meet a better one
+// within a few steps.
+func (r *Request) Chooses(c *Cell, cells []*Cell) (isBest bool, examined int) {
+	if !r.Accepts(c) {
+		return false, 0
+	}
+
+	own := r.costOf(c)
+	for i, other := range cells {
+		k := r.costOf(other)
+		if k.compare(&own) < 0 && r.Accepts(other) {
+			return false, i + 1
+		}
+	}
+
+	return true, len(cells)
+}
+
+// Rank returns all accepted cells, in the order in which Choose would fall back on them.
+func (r *Request) Rank(cells []*Cell) []wire.CellID {
+	type entry struct {
+		id   wire.CellID
+		cost cost
+	}
+
+	entries := make([]entry, 0, len(cells))
+	for _, c := range cells {
+		if r.Accepts(c) {
+			entries = append(entries, entry{c.ID, r.costOf(c)})
+		}
+	}
+	slices.SortStableFunc(entries, func(a, b entry) int { return a.cost.compare(&b.cost) })
+
+	ids := make([]wire.CellID, len(entries))
+	for i := range entries {
+		ids[i] = entries[i].id
+	}
+
+	return ids
+}
+
+// cost holds the criteria of [Request] for one cell.
+type cost struct {
+	penalty, damped, inZone, here, preference int
+	score                                     uint64
+}
+
+func (r *Request) costOf(c *Cell) cost {
+	k := cost{inZone: r.Spread.InZone(c), here: r.Spread.On(c), score: r.Ranking.Score(c.ID, r.Slot)}
+	if c.Damped {
+		k.damped = 1
+	}
+	if r.Penalty != nil {
+		k.penalty = r.Penalty(c)
+	}
+	if r.Preference != nil {
+		k.preference = r.Preference(c)
+	}
+
+	return k
+}
+
+func (a *cost) compare(b *cost) int {
+	switch {
+	case a.penalty != b.penalty:
+		return a.penalty - b.penalty
+	case a.damped != b.damped:
+		return a.damped - b.damped
+	case a.inZone != b.inZone:
+		return a.inZone - b.inZone
+	case a.here != b.here:
+		return a.here - b.here
+	case a.preference != b.preference:
+		return a.preference - b.preference
+	}
+
+	return cmp.Compare(b.score, a.score)
+}
