@@ -8,12 +8,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // drainInterval is how often drain polls the status.
@@ -31,6 +32,8 @@ func DrainCommand(a *client.App) *cobra.Command {
 its replacement is ready, and the cell gets no new work until "colloid cells uncordon". The command waits until the cell
 is empty, even if the local daemon restarts. After --timeout it lists the remaining instances and exits with
 status 1.
+
+A stateless replica stops without a replacement if every other cell has one already and max_unavailable allows it.
 
 Volumes move with their instances and lose no writes. The cell remains a replica of them unless another cell can
 take its place. The command also waits while a synchronous volume would lose its majority without the cell.`,

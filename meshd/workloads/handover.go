@@ -38,7 +38,8 @@ func (v *views) servesFromImage(view *workloadView, instance *schema.EndpointIns
 
 func (v *views) awaitsFetch(view *workloadView, from wire.CellID, instance *schema.EndpointInstance, to wire.CellID) bool {
 	success := schema.Assignment{Slot: instance.Slot, From: from, To: to, Since: instance.Since}
-	return v.servesFromImage(view, instance) && !slices.Contains(v.rollout(view).fetched[to], success)
+	canReport := v.named(view.name) == view // see publishFetched
+	return canReport && v.servesFromImage(view, instance) && !slices.Contains(v.rollout(view).fetched[to], success)
 }
 
 // failsToFetch reports whether a cell cannot fetch an image for the present move of a group's volumes.
@@ -49,15 +50,15 @@ func (v *views) failsToFetch(group string, slot uint16, cell wire.CellID) bool {
 	})
 }
 
-// prefetchForMoves fetches the images of the instances whose volumes are moving here, and publishes the results.
-func (ps *prefetches) prefetchForMoves(view *workloadView) {
-	if view.spec == nil || !ps.isCaughtUp() {
-		return
+// prefetchForMoves fetches the images of the instances whose volumes are moving here, and returns the results.
+func (ps *prefetches) prefetchForMoves(view *workloadView) []schema.Assignment {
+	if !view.hasVolumes() || !ps.isCaughtUp() {
+		return nil
 	}
 
 	var results []schema.Assignment
 	for cell, instance := range view.instances() {
-		if !ps.isExpected(view, cell, instance) || len(results) == schema.AssignmentsMax {
+		if !ps.isExpected(view, cell, instance) {
 			continue
 		}
 
@@ -71,10 +72,52 @@ func (ps *prefetches) prefetchForMoves(view *workloadView) {
 		}
 	}
 
+	return results
+}
+
+// overtakenReservations returns a result for each reservation that still waits for an image which this failover
+// candidate has fetched. It shows the other cell that the image is not at fault.
+func (ps *prefetches) overtakenReservations(view *workloadView) (results []schema.Assignment) {
+	p := view.findPrefetch(view.plan.PrefetchSlot, view.digest)
+	if p == nil || p.done == 0 {
+		return nil
+	}
+
+	for cell, instance := range view.instances() {
+		isFetching := instance.State == schema.EndpointReserved && instance.Replaces && !instance.Prepared
+		if isFetching && instance.Digest == view.digest && ps.cells.get(cell).Live() {
+			results = append(results, schema.Assignment{Slot: instance.Slot, From: cell, To: ps.self, Since: instance.Since})
+		}
+	}
+
+	return results
+}
+
+// isFetchedElsewhere reports whether another cell has the image for which a local reservation waits.
+func (v *views) isFetchedElsewhere(view *workloadView, reservation *schema.EndpointInstance) bool {
+	for cell, results := range v.rollout(view).fetched {
+		if slices.Contains(results, schema.Assignment{Slot: reservation.Slot, From: v.self, To: cell, Since: reservation.Since}) {
+			return true
+		}
+	}
+	return false
+}
+
+// publishFetched updates this cell's schema.RolloutFetched.
+func (ps *prefetches) publishFetched(view *workloadView, results []schema.Assignment) {
+	if view.spec == nil || !ps.isCaughtUp() {
+		return
+	}
+
+	results = results[:min(len(results), schema.AssignmentsMax)]
 	published := ps.views.rollout(view).fetched[ps.self]
 	isNew := func(a schema.Assignment) bool { return !slices.Contains(published, a) }
 	if len(results) == len(published) && !slices.ContainsFunc(results, isNew) {
 		return
+	}
+
+	if ps.views.named(view.name) != view {
+		return // workloads whose names clash share the key, and must not take turns in writing it
 	}
 
 	var value []byte
@@ -86,7 +129,7 @@ func (ps *prefetches) prefetchForMoves(view *workloadView) {
 
 // isExpected reports whether an instance on another cell may be about to move here with its volumes.
 func (ps *prefetches) isExpected(view *workloadView, on wire.CellID, instance *schema.EndpointInstance) bool {
-	if !view.hasVolumes() || on == ps.self || !ps.cells.get(on).Live() || !ps.views.servesFromImage(view, instance) {
+	if on == ps.self || !ps.cells.get(on).Live() || !ps.views.servesFromImage(view, instance) {
 		return false
 	}
 

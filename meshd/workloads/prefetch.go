@@ -82,6 +82,7 @@ type prefetch struct {
 	failure     string        // last error, or ""
 	failing     clock.Instant // since when it has failed, or 0
 	failures    int           // consecutive failures
+	excused     int           // how many of those came before another cell was known to have the image
 	tried       bool          // requested on this connection, so runnerd may be pinning the image
 	interrupted int           // consecutive connections that closed before the answer
 }
@@ -126,10 +127,12 @@ func (ps *prefetches) prefetch(view *workloadView) {
 		}
 	}
 
-	ps.prefetchForMoves(view)
+	results := ps.prefetchForMoves(view)
 	if view.plan.Prefetch {
 		ps.prefetchForFailover(view)
+		results = append(results, ps.overtakenReservations(view)...)
 	}
+	ps.publishFetched(view, results)
 
 	view.prefetches = slices.DeleteFunc(view.prefetches, func(p *prefetch) bool { return !p.needed && ps.withdraw(view, p) })
 }
@@ -312,6 +315,7 @@ func (p *prefetch) clearFailure() {
 	p.failure = ""
 	p.failing = 0
 	p.failures = 0
+	p.excused = 0
 }
 
 // retryFailed ends the backoff of the prefetches that updates wait for. It is called when a cell has come back, which
@@ -322,6 +326,7 @@ func (ps *prefetches) retryFailed() {
 			if p.purpose == forUpdate && p.failing != 0 {
 				p.again = 0
 				p.failures = 0
+				p.excused = 0
 				ps.queue.enqueue(view)
 			}
 		}

@@ -187,13 +187,43 @@ func (rs *rollouts) judgePreparation(view *workloadView) {
 		if rs.host.Self().Isolated { // the partition explains the failure, so the deadline starts when it ends
 			p.failing = rs.host.Now()
 		}
-		if view.trial.Misses(p.failing, limit) && !rs.triesElsewhere(view, p.failure) {
+		if rs.leavesToAnother(view, p) {
+			continue
+		}
+		if view.trial.Misses(p.failing, limit) {
 			rs.publishFailure(view, schema.FailedToPrepare, fmt.Sprintf("could not be prepared for %s: %s", limit, p.failure))
 		}
 	}
 }
 
-// triesElsewhere refuses the desired revision on this cell, which cannot fetch or launch it, and reports whether it has.
+// leavesToAnother refuses the desired revision on this cell, which cannot fetch it although another can, and reports
+// whether it has. A missing image or an outage of the registry thus moves nothing.
+func (rs *rollouts) leavesToAnother(view *workloadView, p *prefetch) bool {
+	reservation := rs.ownInstance(view, p.id.Slot, p.id.Digest)
+	if reservation == nil || isPinned(view.spec) || !rs.views.isFetchedElsewhere(view, reservation) || !rs.hasFreeCell(view) {
+		return false
+	}
+
+	// The registry may have recovered since the last attempt, so only the next one counts.
+	if p.excused == 0 {
+		p.excused = p.failures
+		p.again = 0
+		rs.wakeAt(view, rs.host.Now().Add(batchDelay))
+	}
+	if p.failures <= p.excused {
+		return false
+	}
+
+	rs.denials.deny(view, view.digest, p.failure)
+	return true
+}
+
+// hasFreeCell reports whether a cell without a replica could take the desired revision.
+func (rs *rollouts) hasFreeCell(view *workloadView) bool {
+	return slices.ContainsFunc(rs.rank(view), func(c decide.Ranked) bool { return !c.Placed && c.Blocker == placement.Nothing })
+}
+
+// triesElsewhere refuses the desired revision on this cell, which cannot launch it, and reports whether it has.
 // The host may be at fault, for instance with a full disk. Until the revision has run somewhere only one more cell is
 // tried, so that a missing image does not send its replica round the cluster.
 func (rs *rollouts) triesElsewhere(view *workloadView, reason string) bool {
@@ -209,8 +239,7 @@ func (rs *rollouts) triesElsewhere(view *workloadView, reason string) bool {
 		return false
 	}
 
-	isFree := func(c decide.Ranked) bool { return !c.Placed && c.Blocker == placement.Nothing }
-	if !slices.ContainsFunc(rs.rank(view), isFree) {
+	if !rs.hasFreeCell(view) {
 		return false
 	}
 

@@ -18,6 +18,7 @@ var unfuzzed = map[string]string{
 	"volumed/mountd keeper.finishStep":         "reads the output of its own program",
 	"volumed/mountd stepRepair":                "reads an argument from its own program",
 	"volumed/mountd hasErrors":                 "only compares the text with a constant",
+	"meshd/volumes/volumestest idle.Receive":   "is a test double that ignores its input",
 	"meshd/volumes Controller.command":         "passes its input to encoding/json",
 	"meshd/volumes/synchronous Driver.Receive": "passes its input to encoding/json",
 	"meshd/cell/labels Controller.command":     "passes its input to encoding/json",

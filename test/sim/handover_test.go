@@ -78,7 +78,7 @@ func TestUpdate_ThatStopsFirstLeavesAHostThatCannotFetchIt(t *testing.T) {
 	inEachCluster(t, func(s site) {
 		s.release("spread.web", "a", 15*time.Second, fromRegistry, stopsFirst)
 		s.hosts("spread.web")[0].host.Missing = diskIsFull
-		s.release("spread.web", "b", 150*time.Second, fromRegistry, stopsFirst)
+		s.release("spread.web", "b", 40*time.Second, fromRegistry, stopsFirst)
 		s.expectImages("spread.web", "registry.example/b")
 		s.expectState("spread.web", "ok")
 
@@ -86,11 +86,21 @@ func TestUpdate_ThatStopsFirstLeavesAHostThatCannotFetchIt(t *testing.T) {
 			n.host.Missing = diskIsFull
 		}
 		s.release("spread.web", "c", 0, fromRegistry, stopsFirst)
-		if down := s.downtime("spread.web", 250*time.Second); down > 0 {
+		if down := s.downtime("spread.web", 130*time.Second); down > 0 {
 			s.t.Fatalf("down for %v because of an image that no cell has", down)
 		}
 		s.expectState("spread.web", "stalled")
 	})
+}
+
+func TestUpdate_TakesAVolumeFromAHostThatCannotFetchIt(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	s.release("stateful.db", "a", 20*time.Second, fromRegistry, withVolume)
+	s.hosts("stateful.db")[0].host.Missing = diskIsFull
+	s.release("stateful.db", "b", time.Minute, fromRegistry, withVolume)
+	s.expectImages("stateful.db", "registry.example/b")
+	s.expectState("stateful.db", "ok")
 }
 
 func TestStatus_WarnsOfServicesThatCompeteInAFailover(t *testing.T) {
@@ -111,4 +121,26 @@ func TestStatus_WarnsOfServicesThatCompeteInAFailover(t *testing.T) {
 	s.nodes[1].PowerOff()
 	s.await("spread.b", 1, 2*time.Minute)
 	s.expectImages("spread.a")
+}
+
+func TestDrain_FinishesWithAsManyReplicasAsHosts(t *testing.T) {
+	t.Parallel()
+	inEachCluster(t, func(s site) {
+		s.release("spread.web", "/bin/a", 30*time.Second, threeReplicas, onHostPort)
+		expect := func(drained *Node, want []*Node) {
+			s.t.Helper()
+			s.first().Drain(drained, true)
+			s.pass(10 * time.Second)
+			if !slices.Equal(s.hosts("spread.web"), want) {
+				s.t.Fatal(s.describe())
+			}
+		}
+
+		expect(s.nodes[0], s.nodes[1:3])
+		expect(s.nodes[1], s.nodes[1:3]) // a second drain would exceed max_unavailable
+
+		s.first().Drain(s.nodes[0], false)
+		s.first().Drain(s.nodes[1], false)
+		s.await("spread.web", 3, 30*time.Second)
+	})
 }

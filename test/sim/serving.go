@@ -153,6 +153,10 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		least -= max(1, int(spec.Update.UnavailableMax))
 	case slices.ContainsFunc(unnoticed, func(l loss) bool { return l.slot == i.id.Slot }):
 		// As far as the cell can know, the replica has another instance. The stop must keep the level, not raise it.
+	case slices.Contains(drains(n), n.ID()) && !s.hasSpareCell(w, i, spec):
+		// The replica sits the drain out, within the budget and never as the last one.
+		least = max(1, int(spec.Replicas)-max(1, int(spec.Update.UnavailableMax)))
+		one.level = left
 	default:
 		least = int(spec.Replicas) - list[at].completed
 	}
@@ -166,6 +170,16 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	}
 
 	return nil
+}
+
+// hasSpareCell reports whether a machine that suits a spec has no instance of it, and every cell can know that.
+func (s *serving) hasSpareCell(w *World, i *instance, spec *workload.Spec) bool {
+	hasSpare := slices.ContainsFunc(w.nodes, func(n *Node) bool {
+		suits, _ := n.offers(spec)
+		serves := slices.ContainsFunc(s.ready[n], func(other *instance) bool { return other.key == i.key })
+		return suits && n.takesWork() && !serves
+	})
+	return hasSpare && !w.exempt(!w.undisturbed(), "SERVING, a fault may hide a spare cell from a drained one")
 }
 
 // applyDrains lowers the level for each replica whose cell was drained while the replica was down for an update. The

@@ -26,8 +26,8 @@ const (
 	// RolloutBorn holds the lowest EndpointInstance.Since of the workload's present life, in decimal. It is written only
 	// if a deleted workload of the same name has left records. The highest concurrent value wins.
 	RolloutBorn = "born"
-	// RolloutFetched, followed by a cell ID, holds an Assignment for each instance whose image that cell has fetched
-	// because the instance's volumes are moving there. To is 0 if the fetch has failed.
+	// RolloutFetched, followed by a cell ID, holds an Assignment for each instance whose image that cell has fetched:
+	// one whose volumes are moving there, or a reservation that still lacks the image. To is 0 if the fetch has failed.
 	RolloutFetched = "fetched-"
 	// RolloutDone, followed by a replica number as 16 hex digits, holds a CellEndpoint with the instance that completed
 	// the replica, or else the one whose revision last had its volumes. With "replicas all" the cell ID takes the place of the number. The key outlives the cell.

@@ -175,7 +175,7 @@ func (g *group) step() {
 	}
 
 	g.publish()
-	a := volumes.AnswerOf(g)
+	a := volumes.AnswerOf(volume{g})
 	if a != g.answered {
 		g.answered = a
 		g.volumes.Changed(g.name)

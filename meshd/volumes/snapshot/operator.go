@@ -11,7 +11,7 @@ import (
 
 // Execute implements volumes.Volume. It removes the volume, acknowledges losses, releases a tied group, or promotes a
 // replica. A release or promotion that is passed to another cell is not confirmed: status shows its effect.
-func (g *group) Execute(q api.VolumeRequest, reply func(controller.Response)) {
+func (g volume) Execute(q api.VolumeRequest, reply func(controller.Response)) {
 	owner := wire.CellID(q.Owner)
 	localVolumedDown := owner == g.self && !g.listed
 

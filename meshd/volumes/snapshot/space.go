@@ -46,7 +46,7 @@ func (c *Driver) roomChanged(cell wire.CellID) {
 
 // Storage implements volumes.Volume. A copy can be much smaller than its files, and redundancy must not be given up on
 // a guess. So only a disk that has reached its floor is excluded, and one that looks too small comes last.
-func (g *group) Storage(cell wire.CellID) placement.Storage {
+func (g volume) Storage(cell wire.CellID) placement.Storage {
 	room, isKnown := g.rooms[cell]
 	if cell == g.self && g.room != nil {
 		room, isKnown = uint64(*g.room)<<20, true

@@ -355,7 +355,7 @@ func (r reporter) takeoverObstacle() string {
 }
 
 // Paused implements volumes.Volume. The volume is paused if its owner lacks the majority to keep its lease.
-func (g *group) Paused() bool {
-	r := reporter{group: g, cfg: g.best()}
+func (g volume) Paused() bool {
+	r := reporter{group: g.group, cfg: g.best()}
 	return r.cfg.Epoch > 0 && r.available(r.cfg.Owner) && r.obstacle() != ""
 }

@@ -30,20 +30,23 @@ func (c *Driver) SetDemands(demands map[string]*volumes.Demand) {
 // Volume implements volumes.Driver.
 func (c *Driver) Volume(name string) volumes.Volume {
 	g := c.find(name)
-	if g == nil || (g.demand == nil && len(g.reports) == 0 && !g.Exists()) {
+	if g == nil || (g.demand == nil && len(g.reports) == 0 && !volume{g}.Exists()) {
 		return nil
 	}
-	return g
+	return volume{g}
 }
 
+// volume presents a group to the volume controller.
+type volume struct{ *group }
+
 // Exists implements volumes.Volume.
-func (g *group) Exists() bool { return g.best().UID != 0 }
+func (g volume) Exists() bool { return g.best().UID != 0 }
 
 // MayHaveData implements volumes.Volume.
-func (g *group) MayHaveData() bool { return g.everUsed() }
+func (g volume) MayHaveData() bool { return g.everUsed() }
 
 // Owner implements volumes.Volume.
-func (g *group) Owner() (owner, destination wire.CellID) {
+func (g volume) Owner() (owner, destination wire.CellID) {
 	owner = g.best().Owner
 	return owner, g.reportOf(owner).MovingTo
 }

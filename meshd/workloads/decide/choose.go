@@ -332,7 +332,7 @@ func (p *pass) tenant(r *replica, revision *Revision, c *placement.Cell) placeme
 		Closed:   !pinned && !open,
 		Denied:   slices.Contains(revision.Denied, c.ID),
 		HasRival: p.Rivals[c.ID] && !pinnedByVolumes, // with volumes, rivals are checked when their owner is chosen
-		Occupied: !r.canRecord(revision, c) || (!mayShare && p.hasOtherReplica(r, c)),
+		Occupied: !r.canRecord(revision, c) || (!mayShare && p.spread.hasOtherReplica(r, c)),
 	}
 	if p.Storage != nil && !pinned && len(revision.Spec.Volumes) > 0 {
 		t.Storage = p.Storage(r.slot, c.ID)
@@ -342,8 +342,8 @@ func (p *pass) tenant(r *replica, revision *Revision, c *placement.Cell) placeme
 }
 
 // companions describes the other workloads that share a replica's volumes.
-func (p *pass) companions(r *replica, c *placement.Cell) (tenants []placement.Tenant) {
-	for _, other := range p.Companions {
+func (w *Workload) companions(r *replica, c *placement.Cell) (tenants []placement.Tenant) {
+	for _, other := range w.Companions {
 		if r.slot >= other.Spec.Replicas {
 			continue // it has no replica that uses these volumes
 		}
@@ -361,8 +361,8 @@ func (p *pass) companions(r *replica, c *placement.Cell) (tenants []placement.Te
 
 // hasOtherReplica reports whether another replica keeps r off a cell. Any does so for a newcomer. Of several that are
 // there already, the lowest may stay.
-func (p *pass) hasOtherReplica(r *replica, c *placement.Cell) bool {
-	l := p.spread.cells[c.ID]
+func (s *spread) hasOtherReplica(r *replica, c *placement.Cell) bool {
+	l := s.cells[c.ID]
 	if l == nil {
 		return false
 	}

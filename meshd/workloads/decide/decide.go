@@ -323,19 +323,19 @@ func (p *pass) isDesired(digest uint64) bool { return p.Desired != nil && p.Desi
 func (r *Revision) startable() bool { return r != nil && !r.Barred }
 
 // exclusive reports whether a replica must never have two running instances.
-func (p *pass) exclusive() bool { return p.Policy.Stateful || p.Policy.Job }
+func (w *Workload) exclusive() bool { return w.Policy.Stateful || w.Policy.Job }
 
 // pinned reports whether a replica waits for its cell instead of failing over.
-func (p *pass) pinned() bool {
-	return p.Policy.NoFailover || p.Policy.Failover == workload.FailoverNone
+func (w *Workload) pinned() bool {
+	return w.Policy.NoFailover || w.Policy.Failover == workload.FailoverNone
 }
 
 // movable reports whether an instance that does not work should be tried on another cell.
-func (p *pass) movable() bool { return !p.pinned() && !p.Policy.Stateful }
+func (w *Workload) movable() bool { return !w.pinned() && !w.Policy.Stateful }
 
 // eager reports whether a replica is replaced on mere suspicion. A wrong guess then costs only a spare instance.
-func (p *pass) eager() bool {
-	return p.movable() && !p.Policy.Job && p.Policy.Restart != workload.RestartNever
+func (w *Workload) eager() bool {
+	return w.movable() && !w.Policy.Job && w.Policy.Restart != workload.RestartNever
 }
 
 // maxUnavailable returns the number of replicas that may be updated, or be down, at once.

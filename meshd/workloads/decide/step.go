@@ -416,9 +416,38 @@ func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
 		return Replaced
 	case p.isAwaited(r, x) && p.withinBudget(r, final):
 		return MakesWay
+	case p.sitsOutDrain(r, x):
+		return CellLeaves
 	}
 
 	return ""
+}
+
+// sitsOutDrain reports whether a stateless replica stops without a replacement, because its cell is drained and every
+// other suitable cell serves a replica already. Waiting would never end. It returns once a cell can take it.
+func (p *pass) sitsOutDrain(r *replica, x *member) bool {
+	isStuck := r.stranded && x.cell.Drained && p.isDesired(x.Digest)
+	if !isStuck || !p.eager() {
+		return false
+	}
+
+	// Unlike in othersDown, a replica without a cell is not excused, or one drain after another would stop them all.
+	var serving []*placement.Cell
+	for _, other := range p.replicas {
+		y := other.best(x.Digest)
+		stays := y != nil && y.ready() && y.Passed && y.penalty == 0
+		if other.desired && stays {
+			serving = append(serving, y.cell)
+		}
+	}
+	if len(serving) == 0 || p.plan.Desired-len(serving) > p.maxUnavailable() {
+		return false
+	}
+
+	return !slices.ContainsFunc(p.Live, func(c *placement.Cell) bool {
+		suits := !c.Closed && placement.Refusal(c, p.Desired.Spec) == placement.Nothing
+		return suits && !slices.Contains(serving, c)
+	})
 }
 
 // isDispensable reports whether the workload has enough serving replicas without the surplus replica r, whose serving
