@@ -31,13 +31,18 @@ func TestComposeProjectLifecycle(t *testing.T) {
 	d.hold("spread shop-own { image a }")
 	for text, want := range map[string]string{
 		"web: {image: a, privileged: true}": "service web: privileged", "own: {image: a}": "outside this project",
-		"web: {image: a, volumes: [/data]}": "cannot change its kind",
 	} {
 		services("db: {image: changed}, " + text)
 		if r := d.run("", "apply", "-f", file); r.exit == 0 || !strings.Contains(r.errors, want) || d.writes != 4 {
 			t.Errorf("%s: %d writes, %+v", text, d.writes, r)
 		}
 	}
+
+	// A native workload keeps its kind, while a service's follows its volumes.
+	d.run("stateful shop-own { image a; volume data /data }", "apply", "-f", "-").expectError(t, exit.Failed, "cannot change its kind")
+	services("db: {image: changed}, web: {image: a, volumes: [/data]}")
+	d.run("", "apply", "-f", file, "wbe").expectError(t, exit.Usage, "no service")
+	d.run("", "apply", "-f", file, "web").expect(t, 0, "shop-web updated\n")
 
 	services("db: {image: a}")
 	d.run("", "apply", "-f", file).expect(t, 0, "shop-db unchanged\n")

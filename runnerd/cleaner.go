@@ -88,6 +88,7 @@ func (c *cleaner) check() {
 
 	go func() {
 		c.s.images.RemoveOldBlobs()
+		c.collectFiles(space)
 		removed, err := 0, error(nil)
 		if count > 0 {
 			removed, err = c.collect(shortage)

@@ -94,3 +94,11 @@ func TestOnlyAGrowingLayerIsBlamedForAFullDisk(t *testing.T) {
 		}
 	}
 }
+
+func TestKeptLayerHasNotGrownByARestart(t *testing.T) {
+	before := layerSizes{at: time.Now(), space: image.Space{Free: 1000, Floor: 100}, kept: map[string]uint64{"layer": 900}}
+	now := layerSizes{space: image.Space{Free: 100, Floor: 100}, sizes: map[containerRun]uint64{{epoch: 2, kept: "layer"}: 900}}
+	if _, found, _ := findCulprit(&before, &now); found {
+		t.Error("a container that has written nothing would lose its files")
+	}
+}

@@ -262,12 +262,12 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 
 // room checks spec against the policy's capacity limits. Like placement, it ignores resources that spec does not request.
 func (s *Supervisor) room(spec *workload.Spec) error {
-	count, millicores, mebibytes := 0, uint64(spec.CPUMillicores), uint64(spec.MemoryMiB)
+	count, millicores, mebibytes := 0, uint64(spec.Reserved().CPUMillicores), uint64(spec.Reserved().MemoryMiB)
 	for _, i := range s.instances {
 		if i.phase != phaseDenied {
 			count++
-			millicores += uint64(i.spec.CPUMillicores)
-			mebibytes += uint64(i.spec.MemoryMiB)
+			millicores += uint64(i.spec.Reserved().CPUMillicores)
+			mebibytes += uint64(i.spec.Reserved().MemoryMiB)
 		}
 	}
 
@@ -275,10 +275,10 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 	switch {
 	case count >= p.Instances:
 		return fmt.Errorf("the host's policy allows %d instances and all are in use", p.Instances)
-	case p.CPUMillicores > 0 && spec.CPUMillicores > 0 && millicores > uint64(p.CPUMillicores):
+	case p.CPUMillicores > 0 && spec.Reserved().CPUMillicores > 0 && millicores > uint64(p.CPUMillicores):
 		return fmt.Errorf("instances would need %d millicores, but the host's policy allows %d",
 			millicores, p.CPUMillicores)
-	case p.MemoryMiB > 0 && spec.MemoryMiB > 0 && mebibytes > uint64(p.MemoryMiB):
+	case p.MemoryMiB > 0 && spec.Reserved().MemoryMiB > 0 && mebibytes > uint64(p.MemoryMiB):
 		return fmt.Errorf("instances would need %d MiB, but the host's policy allows %d", mebibytes, p.MemoryMiB)
 	}
 

@@ -3,12 +3,14 @@ package runnerd
 import (
 	"errors"
 	"fmt"
+	"math"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
-	"google.golang.org/protobuf/proto"
 )
 
 // variableFiles tells a process where its files are.
@@ -48,7 +50,8 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifi
 	}
 
 	for _, f := range m.Files {
-		if f.Mode > 0o777 {
+		mayHaveType := i.spec.Runtime == workload.RuntimeOCI && f.Mode <= math.MaxUint16
+		if f.Mode > 0o777 && !mayHaveType {
 			return fmt.Errorf("file %.80q has mode %o, expected permission bits", f.Path, f.Mode)
 		}
 		supplied.Files = append(supplied.Files, workload.File{Path: f.Path, Mode: uint16(f.Mode), Content: f.Content,

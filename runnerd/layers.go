@@ -21,10 +21,11 @@ type layerWatch struct {
 	baseline layerSizes
 }
 
-// containerRun identifies one run of a container. Each has a new layer.
+// containerRun identifies one run of a container. Each has a new layer, unless the layer is kept.
 type containerRun struct {
 	id    InstanceID
 	epoch int
+	kept  string // the directory of a kept layer
 }
 
 // layerSizes is one measurement.
@@ -32,6 +33,7 @@ type layerSizes struct {
 	at    time.Time
 	space image.Space
 	sizes map[containerRun]uint64
+	kept  map[string]uint64 // all kept layers by directory, also those of stopped containers
 }
 
 func (w *layerWatch) run() {
@@ -69,6 +71,12 @@ func (w *layerWatch) check() {
 
 	w.s.report(culprit.id, culprit.epoch, func(i *instance) {
 		w.s.forceRestart(i, "stopped because the disk was nearly full and it kept writing outside its volumes")
+		if culprit.kept != "" {
+			w.s.containers.Kept.Discard(i.directory, culprit.kept)
+			w.s.network.notices.Post(quoteKey(i.key)+" was filling the disk, and has lost the files outside its volumes",
+				"mount a volume where it writes")
+		}
+
 		run := w.s.runOf(i)
 		go run.Kill() // it would go on writing during a grace period
 	})
@@ -82,13 +90,18 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 		for id, i := range w.s.instances {
 			isUnlimited := i.phase == phaseRunning && i.spec.Runtime == workload.RuntimeOCI && i.spec.DiskMiB == 0
 			if isUnlimited && i.forcedReason == "" {
-				runs = append(runs, containerRun{id, i.epoch})
+				runs = append(runs, containerRun{id, i.epoch, w.s.containers.Kept.Layer(i.key, id.Slot, i.spec)})
 			}
 		}
 	})
 
+	now.kept = map[string]uint64{}
+	for _, layer := range w.s.containers.Kept.Layers() {
+		now.kept[layer] = image.KeptLayerSize(layer, space)
+	}
+
 	for _, run := range runs {
-		now.sizes[run] = w.s.images.LayerSize(run.id.String(), space)
+		now.sizes[run] = max(now.kept[run.kept], w.s.images.LayerSize(run.id.String(), space))
 	}
 
 	return now
@@ -104,7 +117,7 @@ func findCulprit(before, now *layerSizes) (culprit containerRun, found, isSettle
 
 	var most, total uint64
 	for run, size := range now.sizes {
-		growth := size - min(size, before.sizes[run])
+		growth := size - min(size, max(before.sizes[run], before.kept[run.kept]))
 		total += growth
 		if growth > most {
 			culprit, most = run, growth

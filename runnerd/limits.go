@@ -115,9 +115,10 @@ func (i *instance) processShortage(hits cgroup.Hits) string {
 func oomScore(spec *workload.Spec, totalMiB uint32) int {
 	const unreserved, reserved, prioritySign = 900, 100, 50
 	advantage := prioritySign*cmp.Compare(spec.Priority, 0) + int(spec.Priority)/3
-	if spec.MemoryMiB == 0 {
+	mebibytes := spec.Reserved().MemoryMiB
+	if mebibytes == 0 {
 		return unreserved - advantage
 	}
-	share := uint64(spec.MemoryMiB) * 1000 / uint64(max(totalMiB, 1))
+	share := uint64(mebibytes) * 1000 / uint64(max(totalMiB, 1))
 	return max(reserved-advantage-int(share), 1)
 }

@@ -22,6 +22,11 @@ func (s *Supervisor) watchLiveness(i *instance) {
 		return
 	}
 
+	// Docker restarts no unhealthy container. The cause is usually elsewhere, such as a database that is down.
+	if i.spec.DockerCompatible {
+		return
+	}
+
 	id, epoch, limit := i.id, i.epoch, s.options.Timing.Liveness
 	i.timer = time.AfterFunc(limit, func() {
 		s.report(id, epoch, func(i *instance) {

@@ -48,6 +48,9 @@ const (
 	liveness     = time.Minute
 	aheadLeast   = 30 * time.Second
 
+	// dockerBackoffReset is the uptime after which Docker restarts a container without a growing delay.
+	dockerBackoffReset = 10 * time.Second
+
 	// The backoff grows by 5/2, so a crash loop makes 7 starts in five minutes. Doubling would make 9; the limit is 8.
 	backoffNumerator   = 5
 	backoffDenominator = 2

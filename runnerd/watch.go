@@ -282,7 +282,8 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 	}
 
 	timing := &s.options.Timing
-	if ran >= timing.BackoffReset {
+	isRoutine := i.spec.DockerCompatible && !isForced && ran >= dockerBackoffReset
+	if ran >= timing.BackoffReset || isRoutine {
 		i.delay = 0 // it ran for long, so this is no crash loop and the backoff starts over
 	}
 

@@ -145,7 +145,9 @@ func (d *definition) addReadableFields() error {
 	}
 
 	for _, f := range environment.Files {
-		d.Files[f.Path] = f.Content
+		if f.Type() == 0 {
+			d.Files[f.Path] = f.Content
+		}
 	}
 
 	return nil

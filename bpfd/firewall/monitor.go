@@ -47,7 +47,10 @@ func (m *Monitor) Check(c tunnel.Config) (alarm *bpfpb.Alarm) {
 	if err != nil {
 		return nil // nothing was observed; the next check tries again
 	}
-	defer func() { _ = conn.CloseLasting() }() // nothing was written
+	defer func() { _ = conn.CloseLasting() }() // no write is pending
+
+	passDockerPolicy(conn, nftables.TableFamilyIPv4)
+	passDockerPolicy(conn, nftables.TableFamilyIPv6)
 
 	subnet := clusternet.Prefix(c.Subnet)
 	intact := m.subnet == c.Range.Prefix6(subnet)

@@ -22,8 +22,6 @@ type service struct {
 	lines   []line
 	job     bool
 	volumes []string // native names
-	files   int
-	bytes   int64 // total size of the files
 }
 
 // line is a native statement. origin is the Compose key that errors in it are attributed to.

@@ -6,10 +6,12 @@
 package compose
 
 import (
+	"bufio"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -18,11 +20,13 @@ import (
 	"strings"
 	"sync"
 
-	"colloid.net/internal/workload"
 	"github.com/compose-spec/compose-go/v2/cli"
+	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/sirupsen/logrus"
+
+	"colloid.net/internal/workload"
 )
 
 // IsFile reports whether name has the extension of a Compose file.
@@ -41,6 +45,7 @@ type Options struct {
 	Build     bool     // the caller runs the builds
 	Name      string
 	Profiles  []string
+	Services  []string // their profiles are enabled too; a name that is no service is ignored
 	EnvFiles  []string // default: .env next to the first file
 	Variables []string // NAME=VALUE; they override the environment and EnvFiles
 	// SelfContained loads only Input, and rejects the keys that name local files. The environment is not used.
@@ -58,6 +63,7 @@ type Project struct {
 	file     string
 	building bool // Options.Build
 	problems []string
+	warnings []warning // the parts of those Warnings that concern a key
 	// hostDirectories maps the names of host directories to their paths.
 	hostDirectories map[string]string
 }
@@ -91,6 +97,9 @@ func Open(o Options) (*Project, error) {
 	}
 
 	model, err := open(o)
+	if err == nil {
+		model, err = enableServices(model, o.Services)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", strings.Join(o.Files, ", "), err)
 	}
@@ -98,6 +107,42 @@ func Open(o Options) (*Project, error) {
 	p.model = model.WithoutUnnecessaryResources()
 	p.Name = nativeName(p.model.Name)
 	return p, nil
+}
+
+func enableServices(model *types.Project, names []string) (*types.Project, error) {
+	isDisabled := func(name string) bool { return slices.Contains(model.DisabledServiceNames(), name) }
+	if !slices.ContainsFunc(names, isDisabled) {
+		return model, nil
+	}
+
+	model, err := model.WithServicesEnabled(names...)
+	if err != nil {
+		return nil, err
+	}
+
+	return model.WithServicesEnvironmentResolved(false)
+}
+
+func init() { dotenv.RegisterFormat("raw", readRawVariables) }
+
+// readRawVariables reads an env_file in the format of `docker run --env-file`, which has no quotes and no interpolation.
+func readRawVariables(r io.Reader, _ string, variables map[string]string, lookup func(string) (string, bool)) error {
+	lines := bufio.NewScanner(r)
+	for lines.Scan() {
+		name, value, isSet := strings.Cut(strings.TrimLeft(lines.Text(), " \t\ufeff"), "=")
+		if name == "" || strings.HasPrefix(name, "#") {
+			continue
+		}
+
+		if !isSet {
+			value, isSet = lookup(name)
+		}
+		if isSet {
+			variables[name] = value
+		}
+	}
+
+	return lines.Err()
 }
 
 // openFiles loads a project as docker compose does.
@@ -228,10 +273,28 @@ func (p *Project) fail(subject, key, text string) {
 	}
 }
 
+// warning is one line of Project.Warnings.
+type warning struct {
+	index    int
+	subjects []string
+	text     string
+}
+
+// warn records a warning. Subjects with the same one share a line.
 func (p *Project) warn(subject, key, text string) {
-	if line := fmt.Sprintf("%s: %s: %s", subject, key, text); !slices.Contains(p.Warnings, line) {
-		p.Warnings = append(p.Warnings, line)
+	text = key + ": " + text
+	at := slices.IndexFunc(p.warnings, func(w warning) bool { return w.text == text })
+	if at < 0 {
+		at = len(p.warnings)
+		p.warnings = append(p.warnings, warning{index: len(p.Warnings), text: text})
+		p.Warnings = append(p.Warnings, "")
 	}
+
+	w := &p.warnings[at]
+	if !slices.Contains(w.subjects, subject) {
+		w.subjects = append(w.subjects, subject)
+	}
+	p.Warnings[w.index] = strings.Join(w.subjects, ", ") + ": " + text
 }
 
 // WorkloadName returns the name of a service's workload.

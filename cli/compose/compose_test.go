@@ -60,8 +60,8 @@ func TestKeysAreTranslated(t *testing.T) {
 		{`ports: ["80:8080", "[::1]:53:53/udp"], expose: [90]`, "port 80:8080|port [::1]:53:53/udp|port 90"},
 		{`networks: {back: {aliases: [w]}}, container_name: My_Web`, "alias w network=shop-back|alias my_web"},
 		{`volumes: ["data:/data/"]`, "stateful shop-web {|volume shop-data /data every=5s|group shop-data"},
-		{`volumes: ["./conf:/c:ro", /c/cache]`, "file /c/a.conf from file ./conf/a.conf mode=0600\n    volume shop-web-c-cache /c/cache"},
-		{`tmpfs: ["/run:rw,size=1m"], volumes: [{type: tmpfs, target: /t}]`, "tmpfs /run size=1m|tmpfs /t"},
+		{`volumes: ["./conf:/c:ro", /c/cache]`, "file /c from directory ./conf\n    volume shop-web-c-cache /c/cache"},
+		{`tmpfs: ["/run:rw,size=1m"], volumes: [{type: tmpfs, target: /t}]`, "tmpfs /run size=1m exec=false|tmpfs /t exec=false"},
 		{`secrets: [key]`, "file /run/secrets/key from literal hunter2"},
 		{`configs: [{source: c, uid: "7", mode: 0440}]`, "file /c from literal hello mode=0440 owner=7:0"},
 		{`healthcheck: {test: a b, interval: 90s, retries: 5}`, `health exec /bin/sh -c "a b" interval=1m30s timeout=30s failures=5`},
@@ -72,7 +72,8 @@ func TestKeysAreTranslated(t *testing.T) {
 		{`deploy: {update_config: {failure_action: rollback, delay: 1500ms}}`, "update rollback=true min_ready=2s stop_first=true"},
 		{`ulimits: {nofile: 9, memlock: {soft: -1, hard: -1}}, shm_size: 1g`, "ulimit nofile 9:9|ulimit memlock -1:-1|shm_size 1024mb"},
 		{`healthcheck: {test: a}, x-colloid: {health: http 80 /, alias: [a, b]}`, "health http 80 /|alias web|alias b"},
-		{`init: true`, "restart on-failure"},
+		{`init: true`, "restart on-failure|docker_compatible true"},
+		{`deploy: {resources: {reservations: {cpus: "0.1", memory: 16m}}}`, "reserve_cpu 100m|reserve_mem 16mb"},
 		{`volumes: ["./conf/:/c", "./new:/n"]`, "stateful shop-web {|volume shop-conf /c from=./conf|volume shop-new /n from=./new"},
 		{`volumes: ["./conf:/c:ro"]}, writer: {image: a, volumes: ["./conf:/w"]`, "volume shop-conf /c from=./conf read_only=true"},
 		{`ports: ["80:80", "10000-10100:10000-10100/udp"]`, "port 80:80|port 10000-10100:10000-10100/udp"},
@@ -187,4 +188,25 @@ func TestUpdateOrder(t *testing.T) {
 			t.Errorf("%s: want stop_first=%t, got\n%s%s%s", keys, want, text, warnings, problems)
 		}
 	}
+}
+
+func TestServicesShareAWarning(t *testing.T) {
+	const keys = "labels: {a: b}, logging: {driver: local}"
+	_, warnings, _ := convert(t, oneService(keys+"}, db: {image: a, "+keys+"}, cache: {image: a, "+keys), nil)
+	if strings.Count(warnings, "\n") != 1 || !strings.Contains(warnings, "service cache, service db, service web: labels") {
+		t.Errorf("want two lines, got\n%s", warnings)
+	}
+}
+
+func FuzzRawVariables(f *testing.F) {
+	f.Add("# comment\n A='$b' # c\nUNSET\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		variables := map[string]string{}
+		_ = readRawVariables(strings.NewReader(text), "", variables, func(string) (string, bool) { return "", false })
+		for name, value := range variables {
+			if !strings.Contains(text, name+"="+value) {
+				t.Errorf("%q has no variable %q with the value %q", text, name, value)
+			}
+		}
+	})
 }

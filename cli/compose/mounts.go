@@ -13,6 +13,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
 )
 
@@ -66,15 +67,23 @@ func (s *service) mounts() {
 
 func (s *service) tmpfs(key, path, options string) {
 	words := []string{path}
+	isExecutable := false
 	for o := range strings.SplitSeq(options, ",") {
 		name, value, _ := strings.Cut(o, "=")
 		switch n, err := strconv.ParseInt(value, 10, 64); {
-		case value == "0" || slices.Contains([]string{"", "rw", "exec", "nosuid", "nodev"}, o): // the defaults
+		case o == "exec" || o == "noexec":
+			isExecutable = o == "exec"
+		case o == "" || value == "0" || listed("rw nosuid nodev defaults relatime", o): // the defaults
+		case o == "noatime" || o == "nodiratime": // they only save writes to a disk
 		case name == "size" && err == nil:
 			words = append(words, "size="+mebibytes(types.UnitBytes(n)))
 		default:
 			words = append(words, o)
 		}
+	}
+
+	if !isExecutable {
+		words = append(words, "exec=false")
 	}
 
 	s.put(key, "tmpfs", words...)
@@ -89,6 +98,10 @@ func (s *service) volume(m types.ServiceVolumeConfig) {
 	}
 
 	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
+	if orZero(m.Volume).NoCopy {
+		words = append(words, "copy=false")
+	}
+
 	settings := s.project.settings("volume "+m.Source, config.Extensions)
 	for _, key := range sorted(settings) {
 		words = append(words, fmt.Sprintf("%s=%v", key, settings[key]))
@@ -166,7 +179,7 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 			"mount a directory or a named volume for data", s.project.display(m.Source), m.Target)
 	}
 
-	return s.copyTree(m.Source, m.Target)
+	return s.sendCopy(m.Source, m.Target)
 }
 
 // isHostDirectory reports whether the source of a bind mount stands for a directory on the host that runs the service.
@@ -293,47 +306,45 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 			"to send a copy, or run one replica", source)
 	}
 
-	s.note("%s is the volume %s at %s, which is filled from that directory only once", source, name, m.Target)
+	s.note("%s is the volume %s at %s, which is filled from that directory only once, or from the image if that is missing", source, name, m.Target)
 	s.volumes = append(s.volumes, name)
 	s.put("volumes", "volume", append([]string{name, m.Target, "from=" + m.Source}, option("read_only", m.ReadOnly)...)...)
 	return nil
 }
 
-// copyTree adds the files below source, following symbolic links. It skips paths that another mount hides.
-func (s *service) copyTree(source, target string) error {
+// sendCopy mounts a copy of a local file or directory.
+func (s *service) sendCopy(source, target string) error {
 	info, err := os.Stat(source)
-	if err != nil {
+	if err != nil || !info.IsDir() {
+		return s.file("volumes", source, target)
+	}
+
+	var hidden []string
+	for _, m := range s.Volumes {
+		hidden = append(hidden, absolute("/", m.Target))
+	}
+	if _, err := filetree.Read(source, target, hidden); err != nil {
 		return err
 	}
-	if !info.IsDir() {
-		return s.file("volumes", source, target, fmt.Sprintf("mode=%04o", info.Mode().Perm()))
-	}
 
-	entries, err := os.ReadDir(source)
-	for _, entry := range entries {
-		path := filepath.Join(target, entry.Name())
-		hidden := slices.ContainsFunc(s.Volumes, func(m types.ServiceVolumeConfig) bool { return absolute("/", m.Target) == path })
-		if err == nil && !hidden && entry.Name() != ".git" {
-			err = s.copyTree(filepath.Join(source, entry.Name()), path)
-		}
-	}
-
-	return err
+	s.put("volumes", "file", target, "from", "directory", source)
+	return nil
 }
 
+// file mounts a copy of a local file. Without options, it keeps its owner and mode.
 func (s *service) file(key, source, target string, options ...string) error {
 	info, err := os.Stat(source)
 	if err != nil {
 		return err
 	}
-	if !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is not a regular file, so it cannot be sent to other cells; remove the mount", source)
+	if err := filetree.Check(source, info, 0, 0); err != nil {
+		return err
 	}
 
-	s.files, s.bytes = s.files+1, s.bytes+info.Size()
-	if info.Size() > workload.FileSizeMax || s.files > workload.EnvironmentFilesMax || s.bytes > workload.EnvironmentSizeMax {
-		return fmt.Errorf("%s exceeds the limit of %d files, %d MiB each and %d MiB in total; put the files in the image, or %s",
-			source, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20, useVolume)
+	// Outside Linux, a secret's mode could only lock out a process that changes its user.
+	owner := filetree.Owner(info)
+	if len(options) == 0 && (owner != "" || key == "volumes") {
+		options = append(option("owner", owner), fmt.Sprintf("mode=%04o", info.Mode().Perm()))
 	}
 
 	s.put(key, "file", append([]string{target, "from", "file", source}, options...)...)

@@ -19,6 +19,7 @@ func (s *service) translate() {
 	s.project.checkKeys("service "+s.Name, "", s.ServiceConfig, serviceSupport)
 	s.Deploy = cmp.Or(s.Deploy, &types.DeployConfig{})
 	s.put("name", "project", s.project.Name)
+	s.put("name", "docker_compatible", "true")
 	s.program()
 	s.networks()
 	s.ports()
@@ -68,6 +69,12 @@ func (s *service) networks() {
 	s.putIf(s.NetworkMode == "none", "network_mode", "network_mode", "none")
 	s.putIf(s.isInternal(), "networks", "network_mode", "internal")
 	if s.isOutsideCluster() {
+		return
+	}
+
+	// On Docker's default bridge, the containers of all projects reach each other, but not by the names of their services.
+	if s.NetworkMode == "bridge" || s.NetworkMode == "default" {
+		s.put("network_mode", "network", "bridge")
 		return
 	}
 
@@ -253,6 +260,12 @@ func (s *service) resources() {
 
 	s.putIf(cpus > 0, "cpus", "cpu", fmt.Sprintf("%.0fm", cpus*1000))
 	s.putIf(memory > 0, "mem_limit", "mem", mebibytes(memory))
+
+	reserved := orZero(s.Deploy.Resources.Reservations)
+	reservedMemory := cmp.Or(reserved.MemoryBytes, s.MemReservation)
+	s.putIf(reserved.NanoCPUs > 0, "deploy.resources.reservations", "reserve_cpu", fmt.Sprintf("%.0fm", reserved.NanoCPUs*1000))
+	s.putIf(reservedMemory > 0, "mem_reservation", "reserve_mem", mebibytes(reservedMemory))
+
 	s.putIf(pids > 0, "pids_limit", "pids", fmt.Sprint(pids))
 	s.putIf(s.ShmSize > 0, "shm_size", "shm_size", mebibytes(s.ShmSize))
 
@@ -266,6 +279,8 @@ func (s *service) container() {
 	s.putIf(s.User != "", "user", "user", s.User)
 	s.putIf(s.WorkingDir != "", "working_dir", "workdir", absolute("/", s.WorkingDir))
 	s.putIf(s.Hostname != "", "hostname", "hostname", s.Hostname)
+	s.putIf(s.DomainName != "", "domainname", "domainname", s.DomainName)
+	s.putIf(len(s.GroupAdd) > 0, "group_add", "group_add", s.GroupAdd...)
 	s.putIf(orZero(s.Init), "init", "init", "true")
 	s.putIf(s.ReadOnly, "read_only", "read_only", "true")
 	s.putIf(len(s.CapAdd) > 0, "cap_add", "cap_add", s.CapAdd...)
@@ -277,6 +292,7 @@ func (s *service) container() {
 
 	s.putIf(len(s.DNS) > 0, "dns", "dns", s.DNS...)
 	s.putIf(len(s.DNSSearch) > 0, "dns_search", "dns_search", s.DNSSearch...)
+	s.putIf(len(s.DNSOpts) > 0, "dns_opt", "dns_options", s.DNSOpts...)
 	for _, name := range sorted(s.ExtraHosts) {
 		for _, address := range s.ExtraHosts[name] {
 			s.put("extra_hosts", "extra_host", name, address)

@@ -33,7 +33,9 @@ var serviceSupport = support{
 		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor deploy.update_config.order
 		deploy.update_config.failure_action=rollback deploy.update_config.failure_action=pause
 		depends_on.condition depends_on.required pull_policy=always pull_policy=missing pull_policy=if_not_present
-		network_mode=host network_mode=none dns dns_search extra_hosts ipc=private cgroup=private runtime=runc`,
+		network_mode=host network_mode=none dns dns_search extra_hosts ipc=private cgroup=private runtime=runc
+		network_mode=bridge network_mode=default dns_opt domainname group_add volumes.volume.nocopy mem_reservation
+		deploy.resources.reservations.cpus deploy.resources.reservations.memory`,
 	nested: `depends_on networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
 		deploy.resources.limits deploy.resources.reservations deploy.update_config`,
 	harmless: map[string]string{
@@ -45,8 +47,7 @@ var serviceSupport = support{
 		"logging":                        "logs are rotated on each cell and read with `colloid logs`",
 		"pull_policy pull_refresh_after": "a tag is resolved when it is first applied, and again only with --pull or pull_policy: always",
 
-		"mem_reservation cpu_shares deploy.resources.reservations.cpus deploy.resources.reservations.memory": "" +
-			"placement reserves the CPU and memory limits",
+		"cpu_shares": "set `cpus` to limit a service, or `deploy.resources.reservations` to reserve capacity for it",
 		"deploy.restart_policy.delay deploy.restart_policy.max_attempts deploy.restart_policy.window": restartsBackOff,
 		"deploy.rollback_config": "a rollback follows the update_config of the revision that it restores",
 	},
@@ -58,12 +59,10 @@ var serviceSupport = support{
 		"networks.ipv4_address networks.ipv6_address": "use the service's name, which has a stable address",
 
 		"network_mode":            "use host or none, or remove it and reach other services by name",
-		"dns_opt":                 "containers use the options in the host's /etc/resolv.conf; set RES_OPTIONS in the environment to add others",
 		"external_links":          "join the other service's network with `external: true`",
 		"volumes_from":            "mount the same named volumes in both services",
 		"volumes.volume.subpath":  "use a separate named volume",
 		"runtime":                 "host policy selects the container runtime; run Wasm modules in a native `wasm` block",
-		"group_add":               "use `user: USER:GROUP`, or add the group in the image",
 		"storage_opt":             "set disk under " + extension,
 		"pre_start":               "use a separate service and depends_on with service_completed_successfully",
 		"post_start pre_stop":     "run the command from the entrypoint",

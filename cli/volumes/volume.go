@@ -386,6 +386,7 @@ func volumeImportCommand(a *client.App) *cobra.Command {
 		Short: "Replace a volume's data with a tar archive",
 		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
 each volume of the workload, which must have been applied. The rest works like "colloid volume restore".
+For a workload with one volume, the archive may instead come from "tar -C DIRECTORY -c ." in that volume's data.
 
 A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
 any, or has ACLs but was not made with "tar --xattrs", the files are imported without them, and the exit status is 1.
@@ -399,7 +400,7 @@ become is refused beforehand. If it would fit because it is mostly zeros, pass i
 			return err
 		}
 		if arguments[0] == "-" {
-			return c.importArchive(a.Input, 0, 0)
+			return c.importAnyLayout(a.Input, 0)
 		}
 
 		file, err := os.Open(arguments[0])
@@ -413,8 +414,7 @@ become is refused beforehand. If it would fit because it is mostly zeros, pass i
 			return exit.Errorf(exit.Failed, "%w", err)
 		}
 
-		size := uint64(info.Size())
-		return c.importArchive(file, size, size)
+		return c.importAnyLayout(file, uint64(info.Size()))
 	})
 
 	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")

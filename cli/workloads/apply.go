@@ -25,7 +25,7 @@ func ApplyCommand(a *client.App) *cobra.Command {
 	var builderName string
 
 	command := &cobra.Command{
-		Use:   "apply [-f FILE]",
+		Use:   "apply [-f FILE] [SERVICE...]",
 		Short: "Create or update workloads from a file",
 		Long: `Validates all files, compares them with the cluster and writes the workloads that differ. Nothing is written
 if any block is invalid. The result for each workload is printed on standard output:
@@ -42,14 +42,16 @@ the registry, or that you have pushed again from this machine.
 Workloads that are not in the file are kept; remove them with "colloid delete".
 
 Without -f, it reads the Compose file of the working directory and its override file, or those in $COMPOSE_FILE.
+With SERVICE, it applies only those services of the project and their dependencies.
 
 To apply exactly the changes that you have reviewed, pass the digest from --dry-run -o json to --seen.
 
 A new volume with from=, or for a writable Compose mount such as ./data, is filled from that local directory before its
 workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.`,
 		Example: "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
-		Args:    cobra.NoArgs,
-		RunE: func(command *cobra.Command, _ []string) error {
+		Args:    cobra.ArbitraryArgs,
+		RunE: func(command *cobra.Command, services []string) error {
+			files.compose.Services = services
 			if build {
 				files.build = func(project *compose.Project, all []desired) error {
 					return buildImages(command.Context(), a, builderName, project, all)
@@ -280,6 +282,14 @@ func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResu
 	if st.applyResult == conflicted && !force {
 		adviseConflict(a, st.held)
 		return conflicted, nil
+	}
+
+	// A service's kind is a part of its key, and changes with its first or last volume.
+	if st.replaced != nil {
+		result, err := deleteOne(a, s, st.replaced, force)
+		if err != nil || result == conflicted {
+			return result, err
+		}
 	}
 
 	request := api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}

@@ -4,10 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
@@ -15,7 +18,6 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // ConvertCommand returns `colloid convert`.
@@ -190,6 +192,11 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 		return nil, nil, err
 	}
 
+	blocks, err = selectServices(p, blocks, f.compose.Services)
+	if err != nil {
+		return nil, nil, err
+	}
+
 	for _, block := range blocks {
 		if old := specs[block.Key()]; old != nil && old.Project != p.Name {
 			return nil, nil, rejected(client.NameOf(block.Key()) + " exists outside this project; delete it, or use another --project-name")
@@ -198,6 +205,11 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 		d, err := f.prepareBlock(a, block)
 		if err != nil {
 			return nil, nil, rejected(err.Error())
+		}
+
+		if old := storedKey(specs, block.Name); old != "" && specs[d.key] == nil && specs[old].Project == p.Name {
+			d.replaces = old
+			d.basis = old
 		}
 
 		d.pull = p.AlwaysPulls(block.Name)
@@ -290,8 +302,8 @@ func keysOfProject(specs map[string]*workload.Spec, project string) []string {
 }
 
 // deleteProject deletes all workloads of a project, including those that its file no longer has.
-func deleteProject(a *client.App, s *client.Session, project string, force bool) error {
-	specs, err := storedSpecs(s)
+func deleteProject(ctx context.Context, a *client.App, project string, force bool) error {
+	specs, err := fetchSpecs(a)
 	if err != nil {
 		return err
 	}
@@ -301,5 +313,15 @@ func deleteProject(a *client.App, s *client.Session, project string, force bool)
 		a.Talk("project %s has no workloads", project)
 	}
 
-	return deleteAll(a, s, keys, false, force)
+	restore := redirectOutput(a, io.Discard)
+	_, err = stopDependants(ctx, a, specs, keys)
+	restore()
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if err != nil { // a workload that cannot be edited can still be deleted
+		a.Talk("warning: the services could not be stopped in the order of their dependencies")
+	}
+
+	return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, false, force) })
 }

@@ -3,11 +3,12 @@ package workloads
 import (
 	"errors"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // DeleteCommand returns `colloid delete`.
@@ -19,12 +20,12 @@ func DeleteCommand(a *client.App) *cobra.Command {
 		Short: "Delete workloads",
 		Long: `Deletes the named workloads, or all workloads in a file, and stops their instances. A workload named on the
 command line must exist. Missing workloads in a file are ignored. A Compose file, or -p alone, selects a
-whole project.`,
+whole project, whose services stop before those on which they depend.`,
 		Example:           "  colloid delete web\n  colloid delete -f web.colloid",
 		ValidArgsFunction: a.CompleteKeys,
-		RunE: func(_ *cobra.Command, keys []string) error {
+		RunE: func(command *cobra.Command, keys []string) error {
 			if project := files.compose.Name; project != "" && len(keys)+len(files.files) == 0 {
-				return a.Change(func(s *client.Session) error { return deleteProject(a, s, project, force) })
+				return deleteProject(command.Context(), a, project, force)
 			}
 			if (len(keys) > 0) == (len(files.files) > 0) {
 				return exit.Errorf(exit.Usage, "specify either workloads, -f FILE or -p PROJECT")
@@ -33,7 +34,7 @@ whole project.`,
 			if project, err := files.openProject(a); err != nil {
 				return err
 			} else if project != nil {
-				return a.Change(func(s *client.Session) error { return deleteProject(a, s, project.Name, force) })
+				return deleteProject(command.Context(), a, project.Name, force)
 			}
 
 			mustExist := len(keys) > 0

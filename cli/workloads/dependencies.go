@@ -87,9 +87,9 @@ func (d *desired) setOutdatedWrites(of func(name string) uint64) {
 		spec.DependsOn[i].Outdated = of(spec.DependsOn[i].Name)
 	}
 
-	_, overflow := workload.Split(&spec)
+	const laterEdits = 16 // bytes that restart and stop may add
 	encoded, err := workload.Encode(&spec)
-	if err == nil && overflow == nil {
+	if err == nil && len(encoded)+laterEdits <= workload.RegisterSizeMax {
 		d.spec = &spec
 		d.encoded = encoded
 	}

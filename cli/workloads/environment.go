@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -17,6 +18,16 @@ import (
 func fetchSources(a *client.App, d *desired, block workload.Block) error {
 	environment := new(workload.Environment)
 	for _, source := range block.Sources {
+		if source.Origin == workload.FromDirectory {
+			files, err := filetree.Read(besideFile(block.File, source.From), source.Path, mountPaths(block))
+			if err != nil {
+				return fmt.Errorf("%s:%d: %s: %w", block.File, source.Line, source.Path, err)
+			}
+
+			environment.Files = append(environment.Files, files...)
+			continue
+		}
+
 		content, err := readSource(a, block.File, source)
 		if err != nil {
 			return fmt.Errorf("%s:%d: %s%s: %w", block.File, source.Line, source.Name, source.Path, err)
@@ -31,6 +42,7 @@ func fetchSources(a *client.App, d *desired, block workload.Block) error {
 		environment.Variables = append(environment.Variables, workload.Variable{Name: source.Name, Value: string(content)})
 	}
 
+	d.mounts = mountPaths(block)
 	d.spec, d.launch = workload.Split(d.spec)
 	environment.Launch, d.base = d.launch, d.spec.EnvironmentDigest
 	if environment.IsEmpty() && d.base == [32]byte{} {
@@ -45,6 +57,21 @@ func fetchSources(a *client.App, d *desired, block workload.Block) error {
 	d.environment = plain
 	d.spec.EnvironmentDigest = [32]byte{1} // placeholder; the daemon computes the digest
 	return nil
+}
+
+// mountPaths returns the paths at which a block mounts anything.
+func mountPaths(block workload.Block) (paths []string) {
+	for _, v := range block.Spec.Volumes {
+		paths = append(paths, v.MountPath)
+	}
+	for _, t := range block.Spec.Container.Tmpfs {
+		paths = append(paths, t.Path)
+	}
+	for _, source := range block.Sources {
+		paths = append(paths, source.Path)
+	}
+
+	return paths
 }
 
 func readSource(a *client.App, configuration string, source workload.Source) ([]byte, error) {

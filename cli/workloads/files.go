@@ -92,12 +92,15 @@ type desired struct {
 	launch      []byte            // settings that workload.Split moved from spec into environment
 	base        [32]byte          // the file's env_digest
 	warning     string            // warning returned when environment was stored
-	basis       string            // for a one-off job, the key of the workload whose image it runs
+	basis       string            // for a one-off job or a changed kind, the key of the workload whose image it runs
 	pull        bool              // resolve the image's tag even if it is already pinned
 	sources     map[string]string // by volume, the local directory that fills it
 	fills       []*volumes.Fill   // those of the sources that no earlier workload shares
 	awaitImport bool              // see fileFlags
 	isPushed    bool              // this command has chosen an image that no registry has
+	isInspected bool              // the image's configuration has been read
+	mounts      []string          // see mountPaths
+	replaces    string            // the key of the same Compose service, if it had another kind
 }
 
 func (d *desired) addNote(format string, arguments ...any) {
@@ -188,6 +191,9 @@ func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string,
 		if err == nil && flags.build != nil {
 			err = flags.build(project, all)
 		}
+	} else if err == nil && len(flags.compose.Services) > 0 {
+		err = exit.Errorf(exit.Usage, "unexpected argument %.80q: only services of a Compose file can be named, and a file is given with -f",
+			flags.compose.Services[0])
 	} else if err == nil {
 		all, err = loadKeys(a, flags, func(block workload.Block) (desired, error) { return flags.prepareBlock(a, block) })
 	}

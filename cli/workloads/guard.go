@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -14,7 +15,7 @@ import (
 // instances become ready without their data, or a VIP no longer reaches them. --force skips it.
 func checkUpdate(st step) error {
 	var previous []*workload.Spec
-	for _, v := range client.LiveValues(st.held) {
+	for _, v := range client.LiveValues(cmp.Or(st.replaced, st.held)) {
 		if old, err := workload.Decode(v.Value); err == nil {
 			previous = append(previous, old)
 		}

@@ -175,6 +175,11 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 	if err != nil {
 		return rejected(err.Error())
 	}
+
+	// Only some of the services may have been selected.
+	builds = slices.DeleteFunc(builds, func(build compose.Build) bool {
+		return !slices.ContainsFunc(all, func(d desired) bool { return d.spec.Image == build.Image })
+	})
 	if len(builds) == 0 {
 		a.Talk("no service has a build section")
 		return nil

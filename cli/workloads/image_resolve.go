@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -194,13 +193,7 @@ func (d *desired) pin(r *operator.Resolved) error {
 		return err
 	}
 
-	for _, volume := range r.Volumes {
-		if !d.spec.Mounts(path.Clean(volume)) {
-			d.note += fmt.Sprintf("\nwarning: %s: the image keeps data in %.200q, which is lost at every restart: "+
-				"add a volume there in a stateful block, or a tmpfs if that is intended", client.NameOf(d.key), volume)
-		}
-	}
-
+	d.setImageVolumes(r.Volumes)
 	d.encoded, err = workload.Encode(d.spec)
 	return err
 }

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
@@ -15,7 +17,6 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // exitNotRun is the status of `colloid run` if the job has no exit code. docker run uses the same one.
@@ -23,13 +24,15 @@ const exitNotRun = 125
 
 // jobFlags are the flags of `colloid run`.
 type jobFlags struct {
-	files               fileFlags
-	variables, networks []string
-	user, entrypoint    string
-	keep, input         bool
+	files                    fileFlags
+	variables, networks      []string
+	user, entrypoint         string
+	keep, input              bool
+	noDependencies, terminal bool
 
-	fromCompose bool // the template is a Compose service
-	ownProgram  bool // the job runs the template's program unchanged
+	missing     []workload.Block // dependencies of the template that the cluster lacks
+	fromCompose bool             // the template is a Compose service
+	ownProgram  bool             // the job runs the template's program unchanged
 }
 
 // RunJobCommand returns `colloid run`.
@@ -48,6 +51,7 @@ With -f, the first argument is a service or workload in that file. The job gets 
 networks and volumes, but not its ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
 entrypoint. In a workload file it replaces args or, if there are none, command. While a service with a writable volume
 is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
+The dependencies of a Compose service are created first, unless they exist.
 
 Beside a Compose file, a service needs no -f. To run an image that has the name of a service, add its tag.`,
 		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
@@ -56,6 +60,11 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 		Args:        cobra.MinimumNArgs(1),
 		Annotations: map[string]string{client.TakesWords: "true"},
 		RunE: func(command *cobra.Command, arguments []string) error {
+			if flags.terminal {
+				return exit.Errorf(exit.Usage, "a job has no terminal: leave out -t, or use `colloid exec -it` in a running service")
+			}
+
+			flags.files.compose.Services = arguments[:1]
 			block, err := flags.template(a, arguments[0])
 			if err != nil {
 				return err
@@ -81,6 +90,10 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 				return rejected(err.Error())
 			}
 
+			if err := flags.createDependencies(command.Context(), a); err != nil {
+				return err
+			}
+
 			d.basis, d.pull = basis, flags.files.pull
 			return runJob(command.Context(), a, d, token, &flags)
 		},
@@ -97,6 +110,14 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
 	set.BoolVarP(&flags.input, "interactive", "i", false, "forward standard input even if it is a terminal; -i=false never does")
 	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
+	set.BoolVar(&flags.noDependencies, "no-deps", false, "do not create the dependencies of a Compose service")
+
+	// Commands that were written for Docker have these.
+	set.Bool("rm", false, "delete the job afterwards, which is the default")
+	set.BoolP("no-tty", "T", false, "use no terminal, which is the default")
+	set.BoolVarP(&flags.terminal, "tty", "t", false, "not supported")
+	set.Lookup("tty").Hidden = true
+	command.MarkFlagsMutuallyExclusive("rm", "keep")
 	return command
 }
 
@@ -133,10 +154,16 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 	case err != nil:
 	case project != nil:
 		f.fromCompose = true
-		blocks, _, err = projectBlocks(a, f.files, project)
 		if !project.Defines(name) {
 			name = project.WorkloadName(name)
 		}
+
+		var specs map[string]*workload.Spec
+		blocks, specs, err = projectBlocks(a, f.files, project)
+		needed, _ := selectServices(project, blocks, []string{name}) // an unknown name is reported below
+		f.missing = slices.DeleteFunc(needed, func(b workload.Block) bool {
+			return f.noDependencies || b.Name == name || storedKey(specs, b.Name) != ""
+		})
 	case len(f.files.files) > 0:
 		_, err = loadKeys(a, f.files, func(block workload.Block) (desired, error) {
 			blocks = append(blocks, block)
@@ -175,7 +202,11 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	f.ownProgram = len(arguments) == 0 && f.entrypoint == "" && !s.Job
 	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule, s.Project = true, workload.RestartNever, 1, false, "", ""
 	s.TimeZone = ""
-	s.Ports, s.VIPs, s.Ingress, s.Aliases, s.DependsOn = nil, nil, nil, nil, nil
+	s.Ports, s.VIPs, s.Ingress, s.Aliases = nil, nil, nil, nil
+	s.ImageVolumes = nil
+	s.DependsOn = slices.DeleteFunc(s.DependsOn, func(d workload.Dependency) bool {
+		return !slices.ContainsFunc(f.missing, func(b workload.Block) bool { return b.Name == d.Name })
+	})
 	s.Health, s.Update = workload.Health{Kind: workload.HealthNone}, workload.Update{}
 	s.Networks = append(s.Networks, f.networks...)
 
@@ -237,7 +268,7 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 	var job *client.Replica
 	result := a.With(func(s *client.Session) error { return newFiller(a, all, fillTimeout).FillRemaining(ctx, s) })
 	if result == nil {
-		job, result = awaitJob(ctx, a, d.key)
+		job, result = awaitJob(ctx, a, d.key, flags.missing)
 	}
 	if result == nil {
 		result = instances.AttachJob(ctx, a, job, token, flags.input, exitNotRun)
@@ -275,9 +306,10 @@ func refuseSecondWriter(s *client.Session, job desired) error {
 // jobPollInterval is how often "colloid run" checks whether its job has reached a cell.
 const jobPollInterval = 50 * time.Millisecond
 
-// awaitJob waits until a cell has accepted a job, and returns that instance.
-func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Replica, err error) {
+// awaitJob waits until a cell has accepted a job, and returns that instance. It fails if one of the dependencies does.
+func awaitJob(ctx context.Context, a *client.App, key string, dependencies []workload.Block) (job *client.Replica, err error) {
 	var p progress
+	awaited := make([]progress, len(dependencies))
 	err = a.With(func(s *client.Session) error {
 		for ; ctx.Err() == nil; time.Sleep(jobPollInterval) {
 			status, err := s.Status(false)
@@ -293,11 +325,13 @@ func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Repli
 				return exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
 			}
 
-			for _, instance := range w.Instances {
-				if instance.State == api.InstanceStarting {
-					job = &client.Replica{Key: key, Info: instance}
-					return nil
-				}
+			at := slices.IndexFunc(w.Instances, func(i api.InstanceInfo) bool { return i.State == api.InstanceStarting })
+			if at >= 0 {
+				job = &client.Replica{Key: key, Info: w.Instances[at]}
+				return nil
+			}
+			if err := checkDependencies(status, dependencies, awaited); err != nil {
+				return err
 			}
 
 			if w.State == api.WorkloadWaiting && w.Reason != p.line {
@@ -310,4 +344,17 @@ func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Repli
 	})
 
 	return job, err
+}
+
+// checkDependencies returns an error if a dependency of a job has failed. awaited follows each of them.
+func checkDependencies(status *api.Status, dependencies []workload.Block, awaited []progress) error {
+	for i, block := range dependencies {
+		w := client.FindWorkload(status, block.Key())
+		if w != nil && awaited[i].failed(w) {
+			return exit.Errorf(exitNotRun, "cannot run the job: its dependency %s is %s: %s", block.Name, w.State,
+				client.WithHostNames(status, w.Reason))
+		}
+	}
+
+	return nil
 }

@@ -7,12 +7,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // lifecycleCommand completes a command whose arguments name workloads and projects.
@@ -70,7 +71,7 @@ func StopCommand(a *client.App) *cobra.Command {
 		Use:   "stop NAME|PROJECT...",
 		Short: "Stop workloads and keep their configuration and volumes",
 		Long: `Scales the workloads to 0 and remembers their number of replicas for "colloid start". The next "colloid apply" of
-their file starts them too.`,
+their file starts them too. A Compose service stops once the services that depend on it have exited.`,
 		Example: "  colloid stop shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			keys, err := expandProjects(a, names, nil)
@@ -78,21 +79,43 @@ their file starts them too.`,
 				return err
 			}
 
-			return editWorkloads(command.Context(), a, keys, wait, "stopping", func(_ int, spec *workload.Spec) error {
-				if spec.Replicas == 0 {
-					return errNoChange
-				}
-				spec.StoppedReplicas = spec.Replicas
-				spec.StoppedEveryCell = spec.EveryCell
-				spec.Replicas = 0
-				spec.EveryCell = false
-				return nil
-			})
+			specs, err := fetchSpecs(a)
+			if err != nil {
+				return err
+			}
+
+			rest, err := stopDependants(command.Context(), a, specs, keys)
+			if err != nil {
+				return err
+			}
+			if err := editWorkloads(command.Context(), a, rest, waitFlags{}, "stopping", markStopped); err != nil || !wait.enabled {
+				return err
+			}
+
+			return a.With(func(s *client.Session) error { return wait.wait(command.Context(), a, s, keys) })
 		},
 	})
 
 	command.Long = strings.Replace(command.Long, waitHelp, "--wait waits until their instances have exited.", 1)
 	return command
+}
+
+// markStopped is the edit of `colloid stop`.
+func markStopped(_ int, spec *workload.Spec) error {
+	if spec.Replicas == 0 {
+		return errNoChange
+	}
+
+	spec.StoppedReplicas = spec.Replicas
+	spec.StoppedEveryCell = spec.EveryCell
+	spec.Replicas = 0
+	spec.EveryCell = false
+	return nil
+}
+
+// hasExited reports whether all replicas of a service have exited for good.
+func hasExited(w *api.WorkloadStatus) bool {
+	return w != nil && (w.State == api.WorkloadEnded || w.State == api.WorkloadFailed)
 }
 
 // StartCommand returns `colloid start`.
@@ -101,7 +124,7 @@ func StartCommand(a *client.App) *cobra.Command {
 	return lifecycleCommand(a, &wait, &cobra.Command{
 		Use:     "start NAME|PROJECT...",
 		Short:   "Start workloads that were stopped",
-		Long:    `Restores the number of replicas that the workloads had before "colloid stop".`,
+		Long:    `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again.`,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			hasReplicas := func(spec *workload.Spec) bool { return spec.Replicas > 0 || spec.StoppedReplicas > 0 }
@@ -110,9 +133,22 @@ func StartCommand(a *client.App) *cobra.Command {
 				return err
 			}
 
-			return editWorkloads(command.Context(), a, keys, wait, "starting", func(_ int, spec *workload.Spec) error {
+			var status *api.Status
+			err = a.With(func(s *client.Session) error {
+				status, err = s.Status(false)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+
+			return editWorkloads(command.Context(), a, keys, wait, "starting", func(i int, spec *workload.Spec) error {
 				if !hasReplicas(spec) {
 					return errors.New("it has 0 replicas and was not stopped; use `colloid scale`")
+				}
+				if spec.Replicas > 0 && !spec.Job && hasExited(client.FindWorkload(status, keys[i])) {
+					spec.Generation++
+					return nil
 				}
 				if spec.Replicas > 0 {
 					return errNoChange
@@ -136,6 +172,7 @@ func RestartCommand(a *client.App) *cobra.Command {
 		Short: "Replace the instances of workloads, or run a job again",
 		Long: `Starts a rolling update to a new version with the same image and settings. After an automatic rollback, those are the
 ones of the version that runs. A workload whose update has stalled is not restarted, nor are a project's scheduled jobs.
+A Compose service keeps its files, so each of its containers stops before the next starts.
 
 WORKLOAD/INDEX instead stops one container or process gracefully and starts it again on the same cell, with no
 replacement in the meantime. Host policy must allow that, as for "colloid exec".`,

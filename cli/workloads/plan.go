@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -27,7 +28,8 @@ type step struct {
 	desired
 	applyResult applyResult
 	held        *api.Entries
-	changes     []string // readable diff from current to desired
+	replaced    *api.Entries // of desired.replaces, or nil
+	changes     []string     // readable diff from current to desired
 }
 
 // plan compares the desired workloads with the cluster. It writes nothing.
@@ -40,33 +42,51 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 
 	for _, d := range all {
 		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.key) })
-		if other >= 0 && !slices.Contains(existing, d.key) {
+		if other >= 0 && !slices.Contains(existing, d.key) && existing[other] != d.replaces {
 			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind: "+
 				"run `colloid delete %[2]s` first; nothing was written", d.key, existing[other])
 		}
-		if err := seal(s, &d, false); err != nil {
-			return nil, err
-		}
 
-		held, err := s.Get(d.key)
+		st, err := planStep(s, d)
 		if err != nil {
 			return nil, err
 		}
-		if err := d.keepGeneration(held); err != nil {
-			return nil, rejected(client.NameOf(d.key) + ": " + err.Error())
-		}
-		if err := d.keepStopped(held); err != nil {
-			return nil, rejected(client.NameOf(d.key) + ": " + err.Error())
-		}
-
-		d.keepOutdatedWrites(held)
-		steps = append(steps, compare(d, held))
+		steps = append(steps, st)
 	}
 
 	steps = dependenciesFirst(steps)
 	awaitDependencies(steps)
 
 	return steps, nil
+}
+
+func planStep(s *client.Session, d desired) (step, error) {
+	if err := seal(s, &d, false); err != nil {
+		return step{}, err
+	}
+
+	held, err := s.Get(d.key)
+	if err != nil {
+		return step{}, err
+	}
+
+	var replaced *api.Entries
+	if d.replaces != "" {
+		replaced, err = s.Get(d.replaces)
+		if err != nil {
+			return step{}, err
+		}
+	}
+
+	if err := cmp.Or(d.keepGeneration(held), d.keepStopped(held), d.keepFiles(cmp.Or(replaced, held))); err != nil {
+		return step{}, rejected(client.NameOf(d.key) + ": " + err.Error())
+	}
+
+	d.keepOutdatedWrites(held)
+	st := compare(d, cmp.Or(replaced, held))
+	st.held = held
+	st.replaced = replaced
+	return st, nil
 }
 
 // validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.

@@ -2,6 +2,7 @@ package workload
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"flag"
@@ -101,7 +102,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 			name == "Replication" || name == "Client" || strings.HasPrefix(name, "Stopped") {
 			continue // mutually exclusive with fields that are set
 		}
-		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() {
+		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() && reflect.ValueOf(*fullService()).Field(i).IsZero() {
 			t.Errorf("full() leaves %s at its default", name)
 		}
 	}
@@ -141,7 +142,7 @@ func TestLimitsOfTheFixedFields(t *testing.T) {
 		{"too large", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 65535)} }), "at most 65536"},
 		{"placement inputs above the register", base(func(s *Spec) {
 			for i := range 8 {
-				s.Constraints = append(s.Constraints, Constraint{Label: fmt.Sprint("l", i), Value: strings.Repeat("v", 60)})
+				s.Constraints = append(s.Constraints, Constraint{Label: fmt.Sprint("l", i), Value: fmt.Sprintf("%.30x", sha256.Sum256([]byte{byte(i)}))})
 			}
 		}), "at most 512"},
 	} {
@@ -305,6 +306,8 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.Replication = ReplicationSync
 		s.NetworkMode, s.HostNetwork = NetworkHost, "a"
 		s.StoppedReplicas, s.StoppedEveryCell = 1, true
+		s.DockerCompatible, s.Incarnation = true, 1
+		s.Reserve.MemoryMiB, s.ImageVolumes = 1, []string{"/data"}
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()
 		if changed := s.InstanceDigest() != all; changed == placementOnly[name] {
@@ -350,6 +353,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add(mustEncode(f, full()))
 	f.Add(mustEncode(f, &Spec{Runtime: RuntimeWasm, Image: "oci://a/b", Capabilities: 3}))
 	f.Add(mustEncode(f, fullJob()))
+	f.Add(mustEncode(f, withManyNames()))
 	f.Add(mustEncode(f, &Spec{Runtime: RuntimeProcess, Image: "/b", Ports: []Port{{Host: 7, Container: 7, Protocol: UDP}},
 		Health: Health{Kind: HealthHTTP, Port: 7, Path: "/"}}))
 
@@ -389,6 +393,7 @@ func FuzzDecode(f *testing.F) {
 		// Commands and meshd set these fields, so a file has no keys for them.
 		s.Run = 0
 		s.Generation = 0
+		s.Incarnation = 0
 		s.Client = ""
 		s.StoppedReplicas = 0
 		s.StoppedEveryCell = false

@@ -21,7 +21,10 @@ type Container struct {
 	CapAdd   []string // Linux capabilities, in upper case and without CAP_
 	CapDrop  []string // like CapAdd; ALL drops every default capability
 	Devices  []Device
+	Groups   []string // supplementary groups, by name or number
 
+	DomainName string   // follows the host name in /etc/hosts, and is the NIS domain name
+	DNSOptions []string // for resolv.conf, after those of the host
 	DNS        []string // addresses of name servers; empty means the host's
 	DNSSearch  []string // search domains; empty means the host's, and "." means none
 	ExtraHosts []string // NAME=ADDRESS or NAME=HostGateway, for /etc/hosts
@@ -29,9 +32,11 @@ type Container struct {
 
 // Tmpfs is an in-memory file system.
 type Tmpfs struct {
-	Path    string
-	SizeMiB uint32 // 0 means half of the host's memory; the memory limit applies in any case
-	Mode    uint16 // mode of its root directory; 0 means 1777
+	Path     string
+	SizeMiB  uint32 // 0 means half of the host's memory; the memory limit applies in any case
+	Mode     uint16 // mode of its root directory; 0 means 1777
+	UID, GID uint16 // owner of its root directory
+	NoExec   bool
 }
 
 // Ulimit is a resource limit; see setrlimit(2).
@@ -47,6 +52,7 @@ const Unlimited uint64 = math.MaxUint64
 const (
 	TmpfsMax   = 16
 	SysctlsMax = 64
+	GroupsMax  = 32
 )
 
 // These lists are in the order of the kernel's numbers, which are the same on amd64 and arm64.
@@ -145,22 +151,60 @@ func readStopSignal(r *blockReader, s *syntax.Statement) {
 	}
 }
 
-const tmpfsUsage = "/PATH [size=64mb] [mode=1777]"
+const tmpfsUsage = "/PATH [size=64mb] [mode=1777] [uid=0] [gid=0] [exec=false]"
 
 func readTmpfs(r *blockReader, s *syntax.Statement) {
 	t := Tmpfs{Path: s.Arguments[0].Text}
 	r.options(s.Arguments[1:], tmpfsUsage, func(name string, value syntax.Word) bool {
-		if name == "size" {
+		switch name {
+		case "size":
 			t.SizeMiB = r.mebibytes(value)
-			return true
+		case "uid":
+			t.UID = uint16(r.number(value, 0, math.MaxUint16, "a user ID from 0 to 65535"))
+		case "gid":
+			t.GID = uint16(r.number(value, 0, math.MaxUint16, "a group ID from 0 to 65535"))
+		case "exec":
+			t.NoExec = !r.boolean(value)
+		case "mode":
+			mode, err := strconv.ParseUint(value.Text, 8, 12)
+			t.Mode = uint16(mode)
+			return err == nil && mode != 0
+		default:
+			return false
 		}
-		mode, err := strconv.ParseUint(value.Text, 8, 12)
-		t.Mode = uint16(mode)
-		return name == "mode" && err == nil && mode != 0
+
+		return true
 	})
 
 	r.place(s)
 	r.spec.Container.Tmpfs = append(r.spec.Container.Tmpfs, t)
+}
+
+func encodeTmpfsOptions(w *tlvWriter, kind byte, s *Spec) {
+	for i, t := range s.Container.Tmpfs {
+		hasOptions := t.UID != 0 || t.GID != 0 || t.NoExec
+		w.putIf(hasOptions, kind, numbers(uint16(i), t.UID, t.GID, uint16(boolByte(t.NoExec)))...)
+	}
+}
+
+func decodeTmpfsOptions(r *reader, s *Spec) {
+	if i := r.uvarint(); i < uint64(len(s.Container.Tmpfs)) {
+		t := &s.Container.Tmpfs[i]
+		t.UID = uint16(r.uvarint())
+		t.GID = uint16(r.uvarint())
+		t.NoExec = r.uvarint() != 0
+	}
+}
+
+func readGroups(r *blockReader, s *syntax.Statement) { r.spec.Container.Groups = texts(s.Arguments) }
+
+func (c *Container) checkGroups(l *problems) {
+	l.need(len(c.Groups) <= GroupsMax, "group_add", "%d groups, expected at most %d", len(c.Groups), GroupsMax)
+	for _, group := range c.Groups {
+		id, _ := strconv.ParseUint(group, 10, 64) // 0 for a name
+		l.need(validToken(group, ".-") && id <= math.MaxUint16, "group_add",
+			"invalid group %q, expected a name or a number up to 65535", group)
+	}
 }
 
 func readUlimit(r *blockReader, s *syntax.Statement) {
@@ -197,6 +241,7 @@ func readSysctl(r *blockReader, s *syntax.Statement) {
 func (c *Container) lines(w *lineWriter) {
 	w.putIf(c.WorkDir != "", "workdir", syntax.Quote(c.WorkDir))
 	w.putIf(c.Hostname != "", "hostname", c.Hostname)
+	w.putIf(len(c.Groups) > 0, "group_add", c.Groups...)
 	w.putIf(c.Init, "init", "true")
 	w.putIf(c.ShmMiB != 0, "shm_size", formatUnits(c.ShmMiB, memoryUnits))
 
@@ -207,6 +252,12 @@ func (c *Container) lines(w *lineWriter) {
 		}
 		if t.Mode != 0 {
 			words = append(words, "mode="+strconv.FormatUint(uint64(t.Mode), 8))
+		}
+		if t.UID != 0 || t.GID != 0 {
+			words = append(words, "uid="+strconv.Itoa(int(t.UID)), "gid="+strconv.Itoa(int(t.GID)))
+		}
+		if t.NoExec {
+			words = append(words, "exec=false")
 		}
 		w.put("tmpfs", words...)
 	}
@@ -270,6 +321,7 @@ func (s *Spec) checkContainer(l *problems) {
 
 	c.checkKernelSettings(l)
 	c.checkDevices(l)
+	c.checkGroups(l)
 	c.checkNames(l)
 	isConfined := s.NetworkMode == NetworkInternal || s.NetworkMode == NetworkNone
 	l.need(len(c.DNS) == 0 || !isConfined, "dns", "with network_mode %v, no query is sent to a name server; remove dns", s.NetworkMode)

@@ -23,6 +23,8 @@ var effects = map[string]string{
 	"TestComposeProjectsAndEverydayCommands":       "project",
 	"TestDeterministicResultsSurviveWorkerRestart": "deterministic",
 	"TestComposeBehavesLikeDocker":                 "network_mode",
+	"TestSameAsDocker":                             "docker_compatible image_volumes group_add domainname dns_options",
+	"TestReservationsDecidePlacement":              "reserve_cpu reserve_mem",
 	"TestContainersResolveAsTheHostDoes":           "dns dns_search extra_host",
 	"TestClusterNetworkServices":                   "network alias",
 	"TestSafety_PinnedReplicaWaitsForItsCell":      "no_failover",

@@ -20,12 +20,24 @@ type Environment struct {
 type Variable struct{ Name, Value string }
 
 // File is a file provided to an instance: at Path in a container, or under $COLLOID_FILES for a process.
+//
+// A container can also get directories. One hides what the image has at its path, and holds the files, links and
+// directories whose parent it is.
 type File struct {
 	Path    string
-	Mode    uint16 // permission bits
+	Mode    uint16 // permission bits, and ModeDirectory or ModeLink unless it is a regular file
 	Content []byte
 	Owner   string // USER[:GROUP] inside a container; empty means the workload's user
 }
+
+// Types of a File, with the values of stat(2).
+const (
+	ModeDirectory = 0o040000
+	ModeLink      = 0o120000 // a symbolic link, whose Content is the target
+)
+
+// Type returns ModeDirectory, ModeLink, or 0 for a regular file.
+func (f File) Type() uint16 { return f.Mode &^ 0o777 }
 
 // Limits of an environment. Sizes are in bytes.
 const (
@@ -55,7 +67,14 @@ func (e *Environment) Names() []string {
 		names = append(names, "secret "+v.Name)
 	}
 	for _, f := range e.Files {
-		names = append(names, fmt.Sprintf("file %s mode=%04o, %d bytes", f.Path, f.Mode, len(f.Content)))
+		switch f.Type() {
+		case ModeDirectory:
+			names = append(names, "directory "+f.Path)
+		case ModeLink:
+			names = append(names, "link "+f.Path)
+		default:
+			names = append(names, fmt.Sprintf("file %s mode=%04o, %d bytes", f.Path, f.Mode, len(f.Content)))
+		}
 	}
 	return names
 }
@@ -119,7 +138,7 @@ func (e *Environment) check() error {
 				"and /dev", f.Path)
 		case f.Owner != "" && !validUser(f.Owner):
 			return fmt.Errorf("file %s has an invalid owner, expected USER or USER:GROUP", f.Path)
-		case f.Mode > 0o777:
+		case f.Type() != 0 && f.Type() != ModeDirectory && f.Type() != ModeLink:
 			return fmt.Errorf("file %s has mode %o, expected permission bits up to 0777", f.Path, f.Mode)
 		case len(f.Content) > FileSizeMax:
 			return fmt.Errorf("file %s has %d bytes, expected at most %d", f.Path, len(f.Content), FileSizeMax)
@@ -133,10 +152,11 @@ func (e *Environment) check() error {
 	return nil
 }
 
-// hasParent reports whether one of the sorted files is a parent directory of path.
+// hasParent reports whether one of the sorted files is a parent of path, but not a directory.
 func hasParent(files []File, path string) bool {
 	for end := strings.LastIndexByte(path, '/'); end > 0; end = strings.LastIndexByte(path[:end], '/') {
-		if _, found := slices.BinarySearchFunc(files, path[:end], func(f File, p string) int { return cmp.Compare(f.Path, p) }); found {
+		at, found := slices.BinarySearchFunc(files, path[:end], func(f File, p string) int { return cmp.Compare(f.Path, p) })
+		if found && files[at].Type() != ModeDirectory {
 			return true
 		}
 	}

@@ -77,6 +77,8 @@ func (s *Spec) lines() []line {
 	s.networkLines(&w)
 	w.putIf(s.CPUMillicores != 0, "cpu", formatCPU(s.CPUMillicores))
 	w.putIf(s.MemoryMiB != 0, "mem", formatUnits(s.MemoryMiB, memoryUnits))
+	w.putIf(s.Reserve.CPUMillicores != 0, "reserve_cpu", formatCPU(s.Reserve.CPUMillicores))
+	w.putIf(s.Reserve.MemoryMiB != 0, "reserve_mem", formatUnits(s.Reserve.MemoryMiB, memoryUnits))
 	w.putIf(s.DiskMiB != 0, "disk", formatUnits(s.DiskMiB, memoryUnits))
 	w.putIf(s.PidsMax != 0, "pids", decimal(s.PidsMax))
 
@@ -93,6 +95,8 @@ func (s *Spec) lines() []line {
 	w.putIf(s.User != "", "user", quote(s.User))
 	w.putIf(s.ReadOnlyRoot, "read_only", "true")
 	s.Container.lines(&w)
+	w.putIf(s.DockerCompatible, "docker_compatible", "true")
+	w.putIf(len(s.ImageVolumes) > 0, "image_volumes", quoteAll(s.ImageVolumes)...)
 	w.putIf(s.signed(), "signature", hex.EncodeToString(s.SignatureKeyID[:]), hex.EncodeToString(s.Signature[:]))
 
 	for _, record := range s.UnknownInformative {

@@ -91,7 +91,7 @@ func TestFormatGolden(t *testing.T) {
 // the export of some workload.
 // Covers: F156.
 func TestEveryKeyIsFormatted(t *testing.T) {
-	all := Format("job.x", fullJob()) +
+	all := Format("job.x", fullJob()) + Format("spread.x", fullService()) +
 		Format("stateful.x", full()) + Format("wasm.x", &Spec{Runtime: RuntimeWasm, Image: "https://a/b",
 		Capabilities: 1, Deterministic: true, NoFailover: true}) +
 		Format("spread.x", &Spec{Runtime: RuntimeProcess, Image: "/b", Replication: ReplicationSync})

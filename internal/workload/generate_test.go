@@ -192,7 +192,7 @@ func drawWords(t *rapid.T, s *Spec) {
 			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
 			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
 			rapid.Uint16Range(0, VolumeHistoryMax).Draw(t, "history"), false,
-		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, BackingUnset, 0, false}
+		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, false, BackingUnset, 0, false}
 	}))
 	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {
 		s.Group = anyName.Draw(t, "group")
@@ -240,10 +240,19 @@ func fullJob() *Spec {
 		EveryCell: true, DependsOn: []Dependency{{Name: "db", Condition: ConditionHealthy}}, Avoid: []string{"db"}, StopSignal: 3,
 		NetworkMode: NetworkHost, HostNetwork: "a",
 		Container: Container{
-			ShmMiB: 128, Tmpfs: []Tmpfs{{"/t", 1, 0o700}}, Ulimits: []Ulimit{{"core", 1, Unlimited}}, WorkDir: "/w",
+			ShmMiB: 128, Tmpfs: []Tmpfs{{Path: "/t", SizeMiB: 1, Mode: 0o700}}, Ulimits: []Ulimit{{"core", 1, Unlimited}}, WorkDir: "/w",
 			Hostname: "h", Init: true, Sysctls: []string{"kernel.sem=1"}, CapAdd: []string{"KILL"}, CapDrop: []string{"ALL"},
 			Devices: []Device{{"/dev/a", "/dev/b", true}},
 			DNS:     []string{"::1"}, DNSSearch: []string{"a"}, ExtraHosts: []string{"a=::1"},
 		},
+	}
+}
+
+// fullService sets the fields that Compose services use.
+func fullService() *Spec {
+	return &Spec{
+		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
+		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"}, Incarnation: 1,
+		Container: Container{Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}},
 	}
 }

@@ -47,7 +47,7 @@ func init() {
 		"mem":                {"256mb|1gb", 1, 1, false, readMemory},
 		"disk":               {"512mb|10gb", 1, 1, false, readDisk},
 		"pids":               {"NUMBER", 1, 1, false, readPids},
-		"volume":             {volumeUsage, 2, 11, true, readVolume},
+		"volume":             {volumeUsage, 2, 13, true, readVolume},
 		"project":            {"NAME", 1, 1, false, readProject},
 		"group":              {"NAME", 1, 1, false, readGroup},
 		"replication":        {"sync|snapshot", 1, 1, false, readReplication},
@@ -75,9 +75,16 @@ func init() {
 		"dns":                {"ADDRESS...", 1, many, false, readDNS},
 		"dns_search":         {"DOMAIN...", 1, many, false, readDNSSearch},
 		"extra_host":         {"NAME ADDRESS|" + HostGateway, 2, 2, true, readExtraHost},
+		"dns_options":        {"OPTION...", 1, many, false, readDNSOptions},
+		"domainname":         {"NAME", 1, 1, false, readDomainName},
+		"group_add":          {"GROUP...", 1, many, false, readGroups},
+		"docker_compatible":  {"true|false", 1, 1, false, readDockerCompatible},
+		"image_volumes":      {"/PATH...", 1, many, false, readImageVolumes},
+		"reserve_cpu":        {"500m|2|1.5", 1, 1, false, readReservedCPU},
+		"reserve_mem":        {"256mb|1gb", 1, 1, false, readReservedMemory},
 		"init":               {"true|false", 1, 1, false, readInit},
 		"shm_size":           {"64mb", 1, 1, false, readShmSize},
-		"tmpfs":              {tmpfsUsage, 1, 3, true, readTmpfs},
+		"tmpfs":              {tmpfsUsage, 1, 6, true, readTmpfs},
 		"ulimit":             {"NAME SOFT[:HARD]", 1, 2, true, readUlimit},
 		"sysctl":             {"NAME VALUE", 1, 2, true, readSysctl},
 		"cap_add":            {"NAME...", 1, many, false, readCapAdd},
@@ -277,11 +284,15 @@ func (r *blockReader) options(words []syntax.Word, usage string, set func(string
 }
 
 func readCPU(r *blockReader, s *syntax.Statement) {
-	value, ok := parseCPU(s.Arguments[0].Text)
+	r.spec.CPUMillicores = r.millicores(s.Arguments[0])
+}
+
+func (r *blockReader) millicores(word syntax.Word) uint32 {
+	value, ok := parseCPU(word.Text)
 	if !ok || value == 0 {
-		r.expected(s.Arguments[0], "thousandths of a core as in 500m, or cores as in 2 or 1.5")
+		r.expected(word, "thousandths of a core as in 500m, or cores as in 2 or 1.5")
 	}
-	r.spec.CPUMillicores = value
+	return value
 }
 
 func readMemory(r *blockReader, s *syntax.Statement) { r.spec.MemoryMiB = r.mebibytes(s.Arguments[0]) }

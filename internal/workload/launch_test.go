@@ -42,8 +42,8 @@ func TestManyVolumesWithLongNamesFit(t *testing.T) {
 	}
 
 	head, launch := Split(s)
-	if err := head.Validate(); err != nil || pinnedSize(head) > RegisterSizeMax {
-		t.Fatalf("the head has %d bytes: %v", pinnedSize(head), err)
+	if err := head.Validate(); err != nil || registerSize(head) > RegisterSizeMax {
+		t.Fatalf("the head has %d bytes: %v", registerSize(head), err)
 	}
 	if joined, err := Join(head, launch); err != nil || joined.Digest() != s.Digest() {
 		t.Errorf("got %+v, %v", joined, err)

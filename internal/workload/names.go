@@ -23,6 +23,14 @@ func readDNSSearch(r *blockReader, s *syntax.Statement) {
 	r.spec.Container.DNSSearch = texts(s.Arguments)
 }
 
+func readDNSOptions(r *blockReader, s *syntax.Statement) {
+	r.spec.Container.DNSOptions = texts(s.Arguments)
+}
+
+func readDomainName(r *blockReader, s *syntax.Statement) {
+	r.spec.Container.DomainName = s.Arguments[0].Text
+}
+
 func readExtraHost(r *blockReader, s *syntax.Statement) {
 	r.place(s)
 	r.spec.Container.ExtraHosts = append(r.spec.Container.ExtraHosts, s.Arguments[0].Text+"="+s.Arguments[1].Text)
@@ -41,6 +49,8 @@ func (c *Container) NameServers() (list []netip.Addr) {
 func (c *Container) nameLines(w *lineWriter) {
 	w.putIf(len(c.DNS) > 0, "dns", c.DNS...)
 	w.putIf(len(c.DNSSearch) > 0, "dns_search", c.DNSSearch...)
+	w.putIf(len(c.DNSOptions) > 0, "dns_options", c.DNSOptions...)
+	w.putIf(c.DomainName != "", "domainname", c.DomainName)
 	for _, host := range c.ExtraHosts {
 		name, address, _ := strings.Cut(host, "=")
 		w.put("extra_host", name, address)
@@ -66,6 +76,14 @@ func (c *Container) checkNames(l *problems) {
 	for _, domain := range c.DNSSearch {
 		l.need(domain == "." || validDomain(domain), "dns_search", "invalid domain %q, expected a name such as example.com", domain)
 	}
+
+	for _, option := range c.DNSOptions {
+		l.need(validToken(option, "-:"), "dns_options", "invalid option %q, expected one such as ndots:2", option)
+	}
+
+	validName := len(c.DomainName) <= 64 && validDomain(c.DomainName)
+	l.need(c.DomainName == "" || validName, "domainname", "invalid name %q, expected at most 64 letters, digits, dots and hyphens",
+		c.DomainName)
 
 	l.need(len(c.ExtraHosts) <= ExtraHostsMax, "extra_host", "%d names, expected at most %d", len(c.ExtraHosts), ExtraHostsMax)
 	for i, host := range c.ExtraHosts {

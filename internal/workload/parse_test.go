@@ -242,7 +242,7 @@ func TestParseErrorMessages(t *testing.T) {
 		{"spread x { image a; secret P from file \"\" }",
 			`f:1:40: from file has an empty name, expected secret NAME from file FILE|env VARIABLE|literal VALUE`},
 		{"spread x { image a; file /a from file \"\" }",
-			`f:1:39: from file has an empty name, expected file /PATH from file FILE|literal TEXT [mode=0444] [owner=USER[:GROUP]]`},
+			`f:1:39: from file has an empty name, expected file /PATH from file FILE|literal TEXT|directory DIRECTORY [mode=0444] [owner=USER[:GROUP]]`},
 		{"spread X { image a }", `f:1:8: invalid workload name "X", expected 1 to 63 of a-z, 0-9 and -`},
 		{"spread x { image a }\nspread x { image a }",
 			"f:2:8: name x is already used by the spread block of line 1, expected another"},

@@ -99,6 +99,16 @@ var recordCodecs = []recordCodec{
 			s.VIPs[i].Edges = true
 		}
 	}},
+	flagRecord(0xca, func(s *Spec) *bool { return &s.DockerCompatible }),
+	numberRecord(0xcb, func(s *Spec) *uint16 { return &s.Incarnation }),
+	listRecord(0xcc, func(s *Spec) *[]string { return &s.ImageVolumes }),
+	numberRecord(0xcd, func(s *Spec) *uint32 { return &s.Reserve.CPUMillicores }),
+	numberRecord(0xce, func(s *Spec) *uint32 { return &s.Reserve.MemoryMiB }),
+	listRecord(0xcf, func(s *Spec) *[]string { return &s.Container.Groups }),
+	textRecord(0xd0, func(s *Spec) *string { return &s.Container.DomainName }),
+	listRecord(0xd1, func(s *Spec) *[]string { return &s.Container.DNSOptions }),
+	{0xd2, encodeTmpfsOptions, decodeTmpfsOptions},
+	{0xd3, encodeNoCopy, decodeNoCopy},
 	numberRecord(0xd8, func(s *Spec) *uint8 { return (*uint8)(&s.Replication) }),
 	numberRecord(0xd9, func(s *Spec) *uint8 { return (*uint8)(&s.Conversion) }),
 	numberRecord(0xda, func(s *Spec) *uint32 { return &s.ConversionID }),

@@ -11,9 +11,10 @@ type Origin string
 
 // Origins.
 const (
-	FromFile     Origin = "file"
-	FromVariable Origin = "env"
-	FromLiteral  Origin = "literal"
+	FromFile      Origin = "file"
+	FromDirectory Origin = "directory"
+	FromVariable  Origin = "env"
+	FromLiteral   Origin = "literal"
 )
 
 // Source is a secret or file whose content the caller must fetch, because this package does no I/O.
@@ -54,7 +55,7 @@ func readSecret(r *blockReader, s *syntax.Statement) {
 // modeUnset marks a file without mode= until the runtime, which decides the default, is known.
 const modeUnset = 0xffff
 
-const fileUsage = "/PATH from file FILE|literal TEXT [mode=0444] [owner=USER[:GROUP]]"
+const fileUsage = "/PATH from file FILE|literal TEXT|directory DIRECTORY [mode=0444] [owner=USER[:GROUP]]"
 
 func readFile(r *blockReader, s *syntax.Statement) {
 	place := s.Arguments[0]
@@ -74,8 +75,11 @@ func readFile(r *blockReader, s *syntax.Statement) {
 			source.Mode = uint16(mode)
 			return name == "mode" && err == nil
 		})
-	if !r.origin(s, &source, fileUsage, FromFile, FromLiteral) {
+	if !r.origin(s, &source, fileUsage, FromFile, FromLiteral, FromDirectory) {
 		return
+	}
+	if source.Origin == FromDirectory && len(s.Arguments) > 4 {
+		r.fail(s.Arguments[4].Position, "a directory keeps its own modes and owners; remove the options")
 	}
 
 	for _, other := range r.sources {
@@ -131,6 +135,8 @@ func (r *blockReader) checkSources() {
 			r.fail(r.first["file"], "modules cannot be given files, expected secret or volume")
 		} else if source.Owner != "" && r.spec.Runtime == RuntimeProcess {
 			r.fail(r.first["file"], "owner= applies only to containers; a process always owns its files")
+		} else if source.Origin == FromDirectory && r.spec.Runtime == RuntimeProcess {
+			r.fail(r.first["file"], "only a container can be given a directory, expected single files")
 		}
 
 		for _, v := range r.env {

@@ -157,7 +157,7 @@ type Spec struct {
 	NoFailover    bool
 	Oversubscribe bool
 	Replicas      uint16 // 0 stops all instances but keeps the workload
-	CPUMillicores uint32 // request and limit; 0 = none
+	CPUMillicores uint32 // limit; 0 = none; see also Reserved
 	MemoryMiB     uint32
 	Image         string // OCI reference, module URL, or absolute path of the binary
 	ImageDigest   [32]byte
@@ -218,4 +218,14 @@ type Spec struct {
 	// Client is set by `colloid run`: the ClientDigest of a token. The job starts when a client presents that token,
 	// and then has the client's standard streams instead of a log. It is not part of the configuration text.
 	Client string
+
+	// DockerCompatible selects Docker's behaviour where Colloid's own differs: the container keeps its files (see
+	// KeepsFiles), has Docker's names and resolver address, is not restarted for being unhealthy, and reserves only what
+	// Reserve says.
+	DockerCompatible bool
+	Reserve          Reservation
+	// ImageVolumes lists the paths that the image declares with VOLUME. `colloid apply` sets it with ImageDigest.
+	ImageVolumes []string
+	// Incarnation tells a workload from a deleted one with the same name. It is not part of the configuration text.
+	Incarnation uint16
 }

@@ -83,14 +83,16 @@ func (s *Spec) check() problems {
 	s.checkLimits(&l)
 	s.checkContainer(&l)
 	s.checkScheduling(&l)
+	s.checkDockerCompatible(&l)
+	s.checkReservation(&l)
 	s.checkUnknown(&l)
 	if len(l) == 0 {
 		if size := EncodedSize(s); size > SpecSizeMax {
 			l.add("", 0, "specification takes %d bytes, expected at most %d: shorten names, arguments or variables",
 				size, SpecSizeMax)
-		} else if head, _ := Split(s); pinnedSize(head) > RegisterSizeMax {
+		} else if head, _ := Split(s); registerSize(head) > RegisterSizeMax {
 			l.add("", 0, "image, ports, volumes, networks, dependencies and constraints take %d bytes, "+
-				"expected at most %d: use fewer or shorter names and paths", pinnedSize(head), RegisterSizeMax)
+				"expected at most %d: use fewer or shorter names and paths", registerSize(head), RegisterSizeMax)
 		}
 	}
 
@@ -299,7 +301,9 @@ func (s *Spec) checkVolumes(l *problems) {
 		}
 
 		same := func(other Volume) bool {
-			return other.Name == volume.Name || other.MountPath == volume.MountPath
+			// A container may mount one volume at several paths.
+			isSecondMount := s.Runtime == RuntimeOCI && other.VolumeOptions == volume.VolumeOptions && other.Backing == volume.Backing
+			return (other.Name == volume.Name && !isSecondMount) || other.MountPath == volume.MountPath
 		}
 		if slices.ContainsFunc(s.Volumes[:i], same) {
 			l.add("volume", i, "name or path of volume %s is given twice; both must be unique", volume.Name)

@@ -15,6 +15,7 @@ type Volume struct {
 	Name, MountPath string
 	VolumeOptions
 	ReadOnly bool
+	NoCopy   bool // an empty volume does not get the files of the image
 	Backing  Backing
 	// AwaitData is the number of replicas, counting from the first, whose volume is never created empty. Their instances
 	// wait until "colloid apply" has filled it or "colloid volume import" has replaced it.
@@ -47,7 +48,7 @@ const (
 // HostDirectories returns the names of the volumes that are backed by a host directory.
 func (s *Spec) HostDirectories() (names []string) {
 	for _, v := range s.Volumes {
-		if v.Backing == BackingHost {
+		if v.Backing == BackingHost && !slices.Contains(names, v.Name) {
 			names = append(names, v.Name)
 		}
 	}
@@ -83,7 +84,7 @@ const (
 )
 
 const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] [host=true] " +
-	"[write_back=false] [from=DIRECTORY] [await_data=REPLICAS|await_import=REPLICAS]"
+	"[write_back=false] [copy=false] [from=DIRECTORY] [await_data=REPLICAS|await_import=REPLICAS]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
 func (s *Spec) GroupName(key string) string {
@@ -147,6 +148,8 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 			v.NoWriteBack = !r.boolean(value)
 		case "read_only":
 			v.ReadOnly = r.boolean(value)
+		case "copy":
+			v.NoCopy = !r.boolean(value)
 		case "host":
 			v.Backing = BackingReplicated
 			if r.boolean(value) {
@@ -201,6 +204,9 @@ func (v Volume) words() []string {
 	}
 	if v.ReadOnly {
 		words = append(words, "read_only=true")
+	}
+	if v.NoCopy {
+		words = append(words, "copy=false")
 	}
 	if v.Backing != BackingUnset {
 		words = append(words, "host="+strconv.FormatBool(v.Backing == BackingHost))
@@ -293,6 +299,18 @@ func encodeBackings(w *tlvWriter, kind byte, s *Spec) {
 func decodeBacking(r *reader, s *Spec) {
 	if i := int(r.byte()); i < len(s.Volumes) {
 		s.Volumes[i].Backing = Backing(r.byte())
+	}
+}
+
+func encodeNoCopy(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		w.putIf(v.NoCopy, kind, byte(i))
+	}
+}
+
+func decodeNoCopy(r *reader, s *Spec) {
+	if i := int(r.byte()); i < len(s.Volumes) {
+		s.Volumes[i].NoCopy = true
 	}
 }
 

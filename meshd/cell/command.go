@@ -216,8 +216,9 @@ func (c *Cell) checkKeyAndSpec(code api.Code, write api.WriteRequest) (Response,
 		return failure(api.ErrorInvalid, write.Key+": "+err.Error()), false
 	}
 
-	// Only a new key is refused. Concurrent writes can create both kinds, and each must remain editable.
-	if other := c.namesake(write.Key); other != "" && !c.holds(write.Key) {
+	// Only a new key is refused. Concurrent writes can create both kinds, and each must remain editable. A client
+	// validates a workload that changes its kind before it deletes the old one.
+	if other := c.namesake(write.Key); other != "" && !c.holds(write.Key) && code != api.CodeValidate {
 		return failure(api.ErrorExists, write.Key+": "+other+
 			" has this name, and names must be unique across workload kinds: delete it or choose another name"), false
 	}

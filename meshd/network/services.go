@@ -338,6 +338,9 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 		Name: s.name, Networks: s.spec.JoinedNetworks(), Aliases: s.spec.Aliases,
 		Addresses: c.addresses(s.address, hasIPv6), Replicas: map[string][]netip.Addr{},
 	}
+	if s.spec.DockerCompatible {
+		entry.Containers = map[string][]netip.Addr{}
+	}
 
 	// Worst first, so that a successor replaces the instance that it took the slot from.
 	for _, i := range slices.SortedStableFunc(slices.Values(s.instances), func(a, b instance) int {
@@ -346,6 +349,15 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 		// A replica has its name before it is ready, so that the members of a quorum can find each other.
 		if s.spec.Stateful && i.rank != onDeadCell {
 			entry.Replicas[fmt.Sprint(i.slot)] = c.addresses(i.address, i.ipv6)
+		}
+
+		// Docker resolves the name of a container, which Compose numbers from 1, and its host name.
+		if s.spec.DockerCompatible && i.rank != onDeadCell {
+			addresses := c.addresses(i.address, i.ipv6)
+			entry.Containers[i.spec.DefaultHostname(s.key, i.slot, uint64(i.cell))] = addresses
+			if len(s.spec.Volumes) == 0 || s.spec.Replicas <= 1 { // otherwise db-1 is the host name of the second replica
+				entry.Containers[fmt.Sprintf("%s-%d", s.name, int(i.slot)+1)] = addresses
+			}
 		}
 
 		if i.cell == self {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
@@ -104,6 +105,11 @@ func (fs *failures) hasUnready(view *workloadView, digest uint64) bool {
 	return false
 }
 
+// isRoutineExit reports whether an instance last exited in order to be restarted, as queue workers do under Docker.
+func isRoutineExit(spec *workload.Spec, actual *reconcile.Actual) bool {
+	return spec.DockerCompatible && actual.Restarts > 0 && actual.ExitCode == 0
+}
+
 // watchFailure reports an instance that has not been ready for too long, so that placement tries another cell.
 func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	// Nobody knows how long a first start, a job or the recovery of a database takes, and a move would begin it again.
@@ -111,6 +117,12 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	mayBeSlow := !record.Proven || l.spec.Job || len(l.spec.Volumes) > 0
 	isWorking := l.actual.State == reconcile.Starting || (l.spec.Job && l.actual.State == reconcile.Unready)
 	if mayBeSlow && isWorking {
+		return
+	}
+
+	// Docker leaves an unhealthy container running, and a move would lose its files.
+	isLeftAlone := l.spec.DockerCompatible && l.actual.State == reconcile.Unready
+	if isLeftAlone || isRoutineExit(l.spec, &l.actual) {
 		return
 	}
 

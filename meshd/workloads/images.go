@@ -33,6 +33,11 @@ func ImagesInUse(o *Orchestrator) (needed map[[32]byte]bool, known bool) {
 			return nil, false // a newer version may be able to read it
 		}
 
+		// runnerd asks about the files that it keeps for a workload as it does about images.
+		if view.wanted != nil && view.wanted.KeepsFiles() {
+			needed[view.wanted.FilesDigest(view.key)] = true
+		}
+
 		need(view.wanted)
 		need(view.spec)
 		need(o.views.rollout(view).revisions[schema.RolloutGood].spec)
@@ -40,6 +45,9 @@ func ImagesInUse(o *Orchestrator) (needed map[[32]byte]bool, known bool) {
 
 		for _, sibling := range view.siblings {
 			need(sibling.spec)
+			if sibling.spec != nil && sibling.spec.KeepsFiles() {
+				needed[sibling.spec.FilesDigest(view.key)] = true
+			}
 		}
 
 		for _, instance := range view.instances() {

@@ -178,11 +178,34 @@ func (rc *reconciler) describe(view *workloadView) *decide.Workload {
 		// Without a spec, nothing tells whether two instances with one number are duplicates. EveryCell makes each a
 		// replica of its own, so that a frozen workload keeps both.
 		w.Policy = &workload.Spec{EveryCell: w.Frozen}
+	} else if rc.inheritsFiles(view) {
+		w.Policy = new(*view.spec)
+		w.Policy.Update.StopFirst = true
 	}
 
 	rc.describeNeighbours(view, w)
 	rc.describeInstances(view, w)
 	return w
+}
+
+// inheritsFiles reports whether the revision in effect needs files that an instance of another revision is using.
+func (rc *reconciler) inheritsFiles(view *workloadView) bool {
+	if !view.spec.KeepsFiles() {
+		return false
+	}
+
+	for _, instance := range view.instances() {
+		if instance.Digest == view.digest {
+			continue
+		}
+
+		other := rc.views.specOf(view, instance.Digest)
+		if other != nil && view.spec.SharesFilesWith(other) {
+			return true
+		}
+	}
+
+	return false
 }
 
 // describeRevision returns a revision with its needs, whether it may start, and the cells that denied it or where it

@@ -135,7 +135,12 @@ type Owners struct{ UID, GID, Count uint32 }
 
 // MakeVolume creates a volume's directory if necessary, gives its files to owners, and returns its path.
 func (j *Job) MakeVolume(name string, owners Owners) (string, error) {
-	root, err := os.OpenRoot(j.VolumeRoot)
+	return owners.MakeDirectory(j.VolumeRoot, name)
+}
+
+// MakeDirectory is like Job.MakeVolume for a volume in any directory.
+func (o Owners) MakeDirectory(directory, name string) (string, error) {
+	root, err := os.OpenRoot(directory)
 	if err != nil {
 		return "", err
 	}
@@ -151,8 +156,8 @@ func (j *Job) MakeVolume(name string, owners Owners) (string, error) {
 	}
 
 	// shift changes the top directory last, so its owner shows whether the work is done.
-	if uid := info.Sys().(*syscall.Stat_t).Uid; CanSwitchUser() && uid != owners.UID+uid%owners.Count {
-		if err := owners.shift(root, name); err != nil {
+	if uid := info.Sys().(*syscall.Stat_t).Uid; CanSwitchUser() && uid != o.UID+uid%o.Count {
+		if err := o.shift(root, name); err != nil {
 			return "", fmt.Errorf("change the owner of volume %s: %w", name, err)
 		}
 	}
@@ -163,7 +168,7 @@ func (j *Job) MakeVolume(name string, owners Owners) (string, error) {
 	}
 	defer parent.Close()
 
-	return filepath.Join(j.VolumeRoot, name), parent.Sync() // the workload cannot sync its own mount point
+	return filepath.Join(directory, name), parent.Sync() // the workload cannot sync its own mount point
 }
 
 func (o Owners) shift(parent *os.Root, name string) error {

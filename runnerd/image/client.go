@@ -244,6 +244,13 @@ func (c *Client) Mount(ctx context.Context, name string, digest [32]byte, ids ID
 	return reply.Path, err
 }
 
+// MountKept is like Mount, but has the writable layer in an existing directory, where it stays after Unmount.
+func (c *Client) MountKept(ctx context.Context, name string, digest [32]byte, ids IDRange, directory string) (string, error) {
+	request := store.Request{Operation: store.OperationMount, Name: name, Digest: digest, IDs: ids, Kept: directory}
+	reply, err := c.request(ctx, request, nil, nil)
+	return reply.Path, err
+}
+
 // Unmount removes a root and its writable layer. A missing root is not an error.
 func (c *Client) Unmount(ctx context.Context, name string) error {
 	_, err := c.request(ctx, store.Request{Operation: store.OperationUnmount, Name: name}, nil, nil)

@@ -69,3 +69,9 @@ func (c *Client) LayerSize(name string, space Space) uint64 {
 	bytes, inodes := store.Written(c.options.Directory, name)
 	return max(bytes, inodes*space.InodeBytes)
 }
+
+// KeptLayerSize is like LayerSize for a directory that was passed to MountKept.
+func KeptLayerSize(directory string, space Space) uint64 {
+	bytes, inodes := store.Usage(directory)
+	return max(bytes, inodes*space.InodeBytes)
+}

@@ -40,6 +40,8 @@ type Request struct {
 	Internal bool            // the container may not open connections that leave the cluster
 	// Offered lists the container ports that IPv6 clients must reach even if the server listens on IPv4 only.
 	Offered []workload.Port
+	// DockerResolver makes the name server answer at the address of Docker's too.
+	DockerResolver bool
 }
 
 // Lease describes a container's network.
@@ -172,6 +174,10 @@ func (n *Network) Prepare(ctx context.Context, name string, request Request) (Le
 			n.mutex.Unlock()
 			awaitAddresses(lease, gateway, deadline)
 		}
+	}
+
+	if err == nil && request.DockerResolver {
+		err = inNamespace(lease.Namespace, func() error { return redirectDockerResolver(lease.Gateway) })
 	}
 
 	return lease, err

@@ -8,10 +8,14 @@ import (
 	"os"
 	"slices"
 
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/hostnet/nft"
 	"colloid.net/internal/hostnet/resolvconf"
+	"colloid.net/internal/hostnet/sysctl"
 )
 
 // resolver holds the DNS sockets. runnerd binds them for meshd, which cannot bind privileged ports.
@@ -153,4 +157,33 @@ func (n *Network) resolvers() []netip.Addr {
 	return slices.DeleteFunc(resolvconf.Load(resolvconf.Path).Servers, func(a netip.Addr) bool {
 		return a.IsLoopback() || a.Zone() != ""
 	})
+}
+
+// dockerResolver is the address of Docker's name server in a container. Configurations of nginx and HAProxy name it.
+var dockerResolver = netip.AddrFrom4([4]byte{127, 0, 0, 11})
+
+// redirectDockerResolver sends the queries for dockerResolver to the gateway. It runs in the container's namespace.
+func redirectDockerResolver(gateway netip.Addr) error {
+	b := nft.NewBatch()
+	table := b.Table(nftables.TableFamilyIPv4, "colloid-resolver")
+	loopback := netip.MustParsePrefix("127.0.0.0/8")
+
+	output := b.Chain(table, "output", nftables.ChainTypeNAT, nftables.ChainHookOutput, *nftables.ChainPriorityNATDest)
+	for _, protocol := range []nft.Expr{nft.UDP, nft.TCP} {
+		b.Rule(output, nft.ToAddr(dockerResolver), protocol, nft.ToPort(resolverPort), nft.Value(gateway.AsSlice()...), nft.DNAT(false, 0))
+	}
+
+	leaving := b.Chain(table, "leaving", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource)
+	b.Rule(leaving, nft.Translated, nft.Expr{&expr.Masq{}})
+
+	// The queries come from a loopback address, so they need route_localnet, which must not let anything else in.
+	arriving := b.Chain(table, "arriving", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw)
+	b.Rule(arriving, nft.Input(interfaceInside), nft.To(loopback), nft.Drop)
+	b.Rule(arriving, nft.Input(interfaceInside), nft.From(loopback), nft.Drop)
+
+	if _, err := b.Commit(nil); err != nil {
+		return fmt.Errorf("redirect %s: %w", dockerResolver, err)
+	}
+
+	return sysctl.Set("ipv4/conf/" + interfaceInside + "/route_localnet=1")
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -32,20 +33,13 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 		return nil, nil, err
 	}
 
-	mounts := bundleMounts(c)
-	for n, f := range c.Files {
-		source := filepath.Join(files, fmt.Sprint(n))
-		if err := writeBundleFile(c, &f, openIn(root), source); err != nil {
-			return nil, nil, fmt.Errorf("write %s: %w", f.Path, err)
-		}
-
-		options := []string{"bind", "nosuid", "nodev"}
-		if f.ReadOnly {
-			options = append(options, "ro")
-		}
-
-		mounts = append(mounts, bundleMount{f.Path, "bind", source, options})
+	stored, err := bundleFiles(c, openIn(root), files)
+	if err != nil {
+		return nil, nil, err
 	}
+
+	mounts := append(bundleMounts(c), stored...)
+	slices.SortStableFunc(mounts, func(a, b bundleMount) int { return parentsFirst(a.Destination, b.Destination) })
 
 	first := bundleProcess(c, identity)
 	process, err = json.Marshal(first)
@@ -57,6 +51,7 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 	config, err = json.Marshal(map[string]any{
 		"ociVersion": "1.0.2",
 		"hostname":   c.Hostname,
+		"domainname": c.DomainName,
 		"root":       map[string]any{"path": rootfs, "readonly": c.ReadOnlyRoot},
 		"mounts":     mounts,
 		"process":    first,
@@ -73,29 +68,29 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 	return config, process, err
 }
 
-// writeBundleFile writes one file with the owner and the mode that it should have in the container.
-func writeBundleFile(c *Config, f *File, open openFile, path string) error {
-	owner, err := f.owner(*c, open)
+// bundleFiles writes c.Files into a directory, and returns their mounts.
+func bundleFiles(c *Config, open openFile, directory string) (mounts []bundleMount, err error) {
+	handle, err := os.Open(directory)
 	if err != nil {
-		return err
+		return nil, err
+	}
+	defer handle.Close()
+
+	store := fileStore{directory: int(handle.Fd()), open: open, uidBase: c.UIDBase, gidBase: c.GIDBase}
+	files, err := store.write(c)
+	if err != nil {
+		return nil, err
 	}
 
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
+	for _, f := range files {
+		options := []string{"bind", "nosuid", "nodev"}
+		if f.readOnly {
+			options = append(options, "ro")
+		}
+		mounts = append(mounts, bundleMount{f.target, "bind", filepath.Join(directory, f.name), options})
 	}
-	defer file.Close()
 
-	if _, err := file.Write(f.Content); err != nil {
-		return err
-	}
-	if err := file.Chown(int(c.UIDBase+owner.UID), int(c.GIDBase+owner.GID)); err != nil {
-		return err
-	}
-	if err := file.Chmod(os.FileMode(f.Mode & 0o777)); err != nil {
-		return err
-	}
-	return file.Close()
+	return mounts, nil
 }
 
 // bundleProcess returns an OCI process without arguments or environment.
@@ -153,8 +148,11 @@ func bundleMounts(c *Config) []bundleMount {
 
 	for _, m := range c.Mounts {
 		if m.Tmpfs {
-			list = append(list, bundleMount{m.Target, "tmpfs", "tmpfs",
-				append(m.tmpfsOptions(), "nosuid", "nodev")})
+			options := append(m.tmpfsOptions(), "nosuid", "nodev")
+			if m.NoExec {
+				options = append(options, "noexec")
+			}
+			list = append(list, bundleMount{m.Target, "tmpfs", "tmpfs", options})
 			continue
 		}
 

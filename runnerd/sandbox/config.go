@@ -17,7 +17,7 @@ import (
 
 // Bounds.
 const (
-	MountsMax   = 32
+	MountsMax   = 48
 	FilesMax    = 2048 + 64
 	FileSizeMax = 12<<20 + 64<<10 // total for all files
 	IDCount     = 65536           // UIDs and GIDs per instance
@@ -30,10 +30,11 @@ type Config struct {
 	ReadOnlyRoot bool
 	// UIDBase and GIDBase are the host IDs of the container's root. Count consecutive IDs are mapped.
 	UIDBase, GIDBase, Count uint32
-	// User is "user" or "user:group", by name or number. If it is empty, UID, GID and AdditionalGIDs are used.
+	// User is "user" or "user:group", by name or number. If it is empty, UID and GID are used.
 	User             string
 	UID, GID         uint32
-	AdditionalGIDs   []uint32
+	Groups           []string // supplementary groups besides the user's own, by name or number
+	DomainName       string
 	Hostname         string
 	WorkingDirectory string
 	// NetworkNamespace is the path of the network namespace to join. If it is empty, a new one with only loopback is
@@ -61,6 +62,8 @@ type Mount struct {
 	ReadOnly, Tmpfs bool
 	SizeMiB         uint32 // tmpfs size; 0 means half of the host's memory
 	Mode            uint32 // tmpfs mode; 0 means 1777
+	UID, GID        uint16 // owner of a tmpfs
+	NoExec          bool   // for a tmpfs
 	Owners          Owners
 }
 
@@ -81,10 +84,11 @@ type Limit struct {
 	Soft, Hard uint64
 }
 
-// File is an in-memory file mounted over the image.
+// File is an in-memory file mounted over the image. If its parent is an earlier File, it is a part of that directory
+// instead of a mount of its own.
 type File struct {
 	Path     string
-	Mode     uint32
+	Mode     uint32 // permission bits, and S_IFDIR or S_IFLNK unless it is a regular file
 	Content  []byte
 	ReadOnly bool
 	// Owned makes the container's user own the file, instead of the container's root.
@@ -103,18 +107,16 @@ func (c *Config) Record() record.Record {
 	r.Set("user", c.User)
 	r.SetUint("uid", uint64(c.UID))
 	r.SetUint("gid", uint64(c.GID))
+	r["group"] = c.Groups
 
-	for _, gid := range c.AdditionalGIDs {
-		r.Add("group", strconv.FormatUint(uint64(gid), 10))
-	}
-
+	r.Set("domain", c.DomainName)
 	r.Set("hostname", c.Hostname)
 	r.Set("directory", c.WorkingDirectory)
 	r.Set("network", c.NetworkNamespace)
 	for _, m := range c.Mounts {
 		for _, value := range []string{m.Source, m.Target, strconv.FormatBool(m.ReadOnly),
 			strconv.FormatBool(m.Tmpfs), strconv.FormatUint(uint64(m.SizeMiB), 10), fmt.Sprint(m.Mode),
-			fmt.Sprint(m.Owners)} {
+			fmt.Sprint(m.Owners), fmt.Sprint(m.UID), fmt.Sprint(m.GID), strconv.FormatBool(m.NoExec)} {
 			r.Add("mount", value)
 		}
 	}
@@ -155,14 +157,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		Capabilities: append([]string{}, r["capability"]...), ShmMiB: uint32(r.Uint("shm")),
 		Sysctls: r["sysctl"], Monitor: r.Get("monitor") == "true",
 		Init: r.Get("init") == "true", StopSignal: int(r.Int("stop")),
-	}
-
-	for _, text := range r["group"] {
-		gid, err := strconv.ParseUint(text, 10, 32)
-		if err != nil {
-			return nil, fmt.Errorf("sandbox: group %q is not a number", text)
-		}
-		c.AdditionalGIDs = append(c.AdditionalGIDs, uint32(gid))
+		Groups: r["group"], DomainName: r.Get("domain"),
 	}
 
 	for _, text := range r["limit"] {
@@ -182,16 +177,19 @@ func ParseRecord(r record.Record) (*Config, error) {
 	}
 
 	mounts, files := r["mount"], r["file"]
-	if len(mounts)%7 != 0 || len(files)%6 != 0 {
+	if len(mounts)%10 != 0 || len(files)%6 != 0 {
 		return nil, errors.New("sandbox: the configuration has an incomplete mount or file")
 	}
 
-	for ; len(mounts) > 0; mounts = mounts[7:] {
+	for ; len(mounts) > 0; mounts = mounts[10:] {
 		size, _ := strconv.ParseUint(mounts[4], 10, 32)
 		mode, _ := strconv.ParseUint(mounts[5], 10, 12)
 		owners, _ := strconv.ParseUint(mounts[6], 10, 2)
+		uid, _ := strconv.ParseUint(mounts[7], 10, 16)
+		gid, _ := strconv.ParseUint(mounts[8], 10, 16)
 		c.Mounts = append(c.Mounts, Mount{Source: mounts[0], Target: mounts[1], ReadOnly: mounts[2] == "true",
-			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size), Mode: uint32(mode), Owners: Owners(owners)})
+			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size), Mode: uint32(mode), Owners: Owners(owners),
+			UID: uint16(uid), GID: uint16(gid), NoExec: mounts[9] == "true"})
 	}
 
 	for ; len(files) > 0; files = files[6:] {
@@ -286,6 +284,9 @@ func (m *Mount) tmpfsOptions() []string {
 	if m.SizeMiB != 0 {
 		options = append(options, fmt.Sprintf("size=%dm", m.SizeMiB))
 	}
+	if m.UID != 0 || m.GID != 0 {
+		options = append(options, fmt.Sprint("uid=", m.UID), fmt.Sprint("gid=", m.GID))
+	}
 	return options
 }
 
@@ -308,5 +309,6 @@ func (f *File) owner(c Config, open openFile) (Identity, error) {
 		return Identity{}, nil
 	}
 	c.User = cmp.Or(f.Owner, c.User)
+	c.Groups = nil
 	return resolveUser(&c, open)
 }

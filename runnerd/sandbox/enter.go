@@ -3,7 +3,8 @@ package sandbox
 import (
 	"fmt"
 	"os"
-	"strconv"
+	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -64,13 +65,19 @@ func Separate() error {
 
 // fill adds the instance-specific parts to the root.
 func (e *entry) fill() error {
-	if err := run(e.mountDevices, e.mountExtra, e.writeFiles, e.workingDirectory, e.finishRoot); err != nil {
+	if err := run(e.mountDevices, e.mountExtra, e.workingDirectory, e.finishRoot); err != nil {
 		return err
 	}
 
 	if e.config.Hostname != "" {
 		if err := unix.Sethostname([]byte(e.config.Hostname)); err != nil {
 			return fmt.Errorf("set the host name: %w", err)
+		}
+	}
+
+	if e.config.DomainName != "" {
+		if err := unix.Setdomainname([]byte(e.config.DomainName)); err != nil {
+			return fmt.Errorf("set the domain name: %w", err)
 		}
 	}
 
@@ -248,37 +255,43 @@ func (e *entry) mountDev() error {
 	return setAttributes(dev, unix.MOUNT_ATTR_RDONLY)
 }
 
-// mountExtra attaches the configured mounts in order.
+// pendingMount is a detached mount and its target.
+type pendingMount struct {
+	mount  *os.File
+	target string
+}
+
+// mountExtra attaches the configured mounts and files, parents first.
 func (e *entry) mountExtra() error {
-	inherited := e.mounts
+	var pending []pendingMount
 	for _, m := range e.config.Mounts {
-		if m.Tmpfs {
-			mount, err := newMount("tmpfs", attributesBasic, m.tmpfsOptions()...)
-			if err != nil {
-				return err
-			}
-
-			err = e.attachDirectory(mount, m.Target)
-			mount.Close()
-			if err != nil {
-				return err
-			}
-
+		if !m.Tmpfs {
+			pending = append(pending, pendingMount{e.mounts[0], m.Target})
+			e.mounts = e.mounts[1:]
 			continue
 		}
 
-		mount := inherited[0]
-		inherited = inherited[1:]
-		var stat unix.Stat_t
-		if err := unix.Fstat(int(mount.Fd()), &stat); err != nil {
-			return fmt.Errorf("stat %s: %w", m.Source, err)
+		attributes := attributesBasic
+		if m.NoExec {
+			attributes = attributesData
 		}
 
-		put := e.attachFile
-		if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
-			put = e.attachDirectory
+		mount, err := newMount("tmpfs", attributes, m.tmpfsOptions()...)
+		if err != nil {
+			return err
 		}
-		if err := put(mount, m.Target); err != nil {
+		pending = append(pending, pendingMount{mount, m.Target})
+	}
+
+	files, err := e.storeFiles()
+	if err != nil {
+		return err
+	}
+
+	pending = append(pending, files...)
+	slices.SortStableFunc(pending, func(a, b pendingMount) int { return parentsFirst(a.target, b.target) })
+	for _, p := range pending {
+		if err := e.attachPending(p); err != nil {
 			return err
 		}
 	}
@@ -286,71 +299,62 @@ func (e *entry) mountExtra() error {
 	return nil
 }
 
-// writeFiles keeps runnerd's files in memory that belongs to the instance, never on a disk.
-func (e *entry) writeFiles() error {
-	if len(e.config.Files) == 0 {
-		return nil
+// parentsFirst orders mount targets by their depth. That also puts /var/run before /run/secrets/key, although only a link
+// makes it a parent.
+func parentsFirst(a, b string) int { return strings.Count(a, "/") - strings.Count(b, "/") }
+
+func (e *entry) attachPending(p pendingMount) error {
+	defer p.mount.Close()
+
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(p.mount.Fd()), &stat); err != nil {
+		return fmt.Errorf("stat %s: %w", p.mount.Name(), err)
+	}
+	if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
+		return e.attachDirectory(p.mount, p.target)
 	}
 
-	store, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=32m", fmt.Sprint("nr_inodes=", 2*FilesMax))
-	if err != nil {
-		return err
-	}
-	defer store.Close()
-
-	// Before Linux 6.15, part of a detached mount cannot be cloned.
-	if err := e.attachDirectory(store, "/dev/shm"); err != nil {
-		return err
-	}
-
-	for n, f := range e.config.Files {
-		if err := e.writeFile(store, strconv.Itoa(n), f); err != nil {
-			return fmt.Errorf("write %s: %w", f.Path, err)
-		}
-	}
-
-	return detach(store)
+	return e.attachFile(p.mount, p.target)
 }
 
-func (e *entry) writeFile(store *os.File, name string, f File) error {
-	owner, err := f.owner(*e.config, openIn(int(e.root.Fd())))
+// storeFiles keeps runnerd's files in memory that belongs to the instance, never on a disk. It returns their detached
+// mounts.
+func (e *entry) storeFiles() (mounts []pendingMount, err error) {
+	if len(e.config.Files) == 0 {
+		return nil, nil
+	}
+
+	memory, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=32m", fmt.Sprint("nr_inodes=", 2*FilesMax))
 	if err != nil {
-		return err
+		return nil, err
+	}
+	defer memory.Close()
+
+	// Before Linux 6.15, part of a detached mount cannot be cloned.
+	if err := e.attachDirectory(memory, "/dev/shm"); err != nil {
+		return nil, err
 	}
 
-	fd, err := unix.Openat(int(store.Fd()), name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
+	store := fileStore{directory: int(memory.Fd()), open: openIn(int(e.root.Fd()))}
+	files, err := store.write(e.config)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
-	file := os.NewFile(uintptr(fd), name)
-	_, err = file.Write(f.Content)
-	if err == nil {
-		err = file.Chown(int(owner.UID), int(owner.GID))
-	}
-	if err == nil {
-		err = unix.Fchmod(fd, f.Mode&0o777)
-	}
-	if closeErr := file.Close(); err == nil {
-		err = closeErr
+	for _, f := range files {
+		attributes := uint64(attributesBasic)
+		if f.readOnly {
+			attributes |= unix.MOUNT_ATTR_RDONLY
+		}
+
+		mount, err := copyMount(store.directory, f.name, attributes)
+		if err != nil {
+			return nil, err
+		}
+		mounts = append(mounts, pendingMount{mount, f.target})
 	}
 
-	if err != nil {
-		return err
-	}
-
-	attributes := uint64(attributesBasic)
-	if f.ReadOnly {
-		attributes |= unix.MOUNT_ATTR_RDONLY
-	}
-
-	mount, err := copyMount(int(store.Fd()), name, attributes)
-	if err != nil {
-		return err
-	}
-	defer mount.Close()
-
-	return e.attachFile(mount, f.Path)
+	return mounts, detach(memory)
 }
 
 // workingDirectory creates the working directory if the image lacks it, as Docker does.
@@ -439,7 +443,7 @@ func (e *entry) finishRoot() error {
 		return err
 	}
 
-	for _, file := range append(e.nodes, e.mounts...) {
+	for _, file := range e.nodes {
 		file.Close()
 	}
 

@@ -125,7 +125,7 @@ func FuzzParseRecord(f *testing.F) {
 	c := &Config{
 		Rootfs: "/r", UIDBase: idFirst, GIDBase: idFirst, Count: IDCount, User: "app", Init: true,
 		Mounts: []Mount{{Target: "/tmp", Tmpfs: true}}, Files: []File{{Path: "/etc/hosts", Mode: 0o644, Content: []byte("x\x00")}},
-		AdditionalGIDs: []uint32{5}, StopSignal: 3,
+		Groups: []string{"5"}, StopSignal: 3,
 	}
 
 	f.Add(c.Record().Encode())

@@ -29,11 +29,11 @@ type openFile func(name string) (*os.File, error)
 // 0.
 func resolveUser(c *Config, open openFile) (Identity, error) {
 	if c.User == "" {
-		id := Identity{UID: c.UID, GID: c.GID, Groups: c.AdditionalGIDs, Home: "/"}
+		id := Identity{UID: c.UID, GID: c.GID, Home: "/"}
 		if entry := findEntry(open, "/etc/passwd", 7, func(f []string) bool { return f[2] == fmt.Sprint(c.UID) }); entry != nil {
 			id.Home = homeOf(entry)
 		}
-		return id, nil
+		return id.withGroups(c, open)
 	}
 
 	name, group, hasGroup := strings.Cut(c.User, ":")
@@ -61,26 +61,48 @@ func resolveUser(c *Config, open openFile) (Identity, error) {
 	}
 
 	if hasGroup {
-		gid, isNumber := idNumber(group)
-		entry := findEntry(open, "/etc/group", 4, func(f []string) bool { return f[0] == group })
-		if entry != nil {
-			gid, isNumber = idNumber(entry[2])
-		}
-		if !isNumber && entry == nil && isDigits(group) {
-			return Identity{}, beyond("group", group, c)
-		}
-		if !isNumber {
-			return Identity{}, fmt.Errorf("the image has no group %.50q in /etc/group", group)
+		gid, err := resolveGroup(c, open, group)
+		if err != nil {
+			return Identity{}, err
 		}
 
 		id.GID, id.Groups = gid, nil
 	}
 
-	if len(c.AdditionalGIDs) > 0 {
-		id.Groups = append(id.Groups, c.AdditionalGIDs...)
+	if err := id.check(c); err != nil {
+		return id, err
 	}
 
-	return id, id.check(c)
+	return id.withGroups(c, open)
+}
+
+// withGroups adds the configured supplementary groups.
+func (id Identity) withGroups(c *Config, open openFile) (Identity, error) {
+	for _, group := range c.Groups {
+		gid, err := resolveGroup(c, open, group)
+		if err != nil {
+			return Identity{}, err
+		}
+		id.Groups = append(id.Groups, gid)
+	}
+
+	return id, nil
+}
+
+func resolveGroup(c *Config, open openFile, group string) (uint32, error) {
+	gid, isNumber := idNumber(group)
+	entry := findEntry(open, "/etc/group", 4, func(f []string) bool { return f[0] == group })
+	if entry != nil {
+		gid, isNumber = idNumber(entry[2])
+	}
+	if !isNumber && entry == nil && isDigits(group) {
+		return 0, beyond("group", group, c)
+	}
+	if !isNumber {
+		return 0, fmt.Errorf("the image has no group %.50q in /etc/group", group)
+	}
+
+	return gid, nil
 }
 
 func (id Identity) check(c *Config) error {

@@ -7,6 +7,8 @@ const delegatesTo = "delegates to "
 var unfuzzed = map[string]string{
 	"test/compat ReadJSON":                     "reads the repository's own fixtures",
 	"internal/helper checkFormat":              "only compares the text with a constant",
+	"cli/filetree Read":                        "copies bytes unparsed",
+	"cli/filetree tree.add":                    "copies bytes unparsed",
 	"test/sim memoryFile.Read":                 "copies bytes unparsed",
 	"volumed/blockd file.Read":                 "copies bytes unparsed",
 	"volumed/blockd mount.Read":                "copies bytes unparsed",

@@ -73,6 +73,7 @@ var layers = [][]string{
 	{"runnerd"},
 	{"runnerd/guest"},
 	{"cli/host/launcher", "cli/host/doctor"},
+	{"cli/filetree"},
 	{"cli/compose"},
 	{"addons/console"},
 	{"cli/output"},

@@ -241,11 +241,15 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	client, service := n.pair(0, 1)
 	n.shell(client.cell.Do, `nft 'table ip filter { chain DOCKER-USER {}
 		chain FORWARD { type filter hook forward priority 0; policy drop; jump DOCKER-USER; }; }'`)
+	n.reaches(client.do, service[0])
+
+	// Docker's policy needs no operator, but a rule of the administrator is not overridden.
+	n.shell(client.cell.Do, "nft add rule ip filter DOCKER-USER drop")
 	n.await(client.cell, "the firewall alarm", func(s *api.Status) bool {
 		return echoFrom(client.do, "tcp", service[0], 8) != nil && alarmMentions(s, "-I DOCKER-USER") && s.NeedsHuman
 	})
 	n.shell(client.cell.Do,
-		`nft 'table ip filter { chain DOCKER-USER { iifname "colloid*" accept; oifname "colloid*" accept; }; }'`)
+		`nft 'flush chain ip filter DOCKER-USER; table ip filter { chain DOCKER-USER { iifname "colloid*" accept; oifname "colloid*" accept; }; }'`)
 	n.await(client.cell, "the alarm to clear", func(s *api.Status) bool {
 		return echoFrom(client.do, "tcp", service[0], 8) == nil && !alarmMentions(s, "DOCKER-USER")
 	})

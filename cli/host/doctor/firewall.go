@@ -19,6 +19,10 @@ func (h Host) firewall(add report) string {
 
 	known := firewalls.Loaded()
 	for _, f := range known {
+		if f.Name == "Docker" && len(known) == 1 {
+			continue // bpfd lets the traffic pass
+		}
+
 		fix := "unless you have done so, run:\n" + f.Allow
 		if open := firewalls.OpenPort([]firewalls.Firewall{f}, fmt.Sprintf("%d/udp", h.Port)); open != "" {
 			fix += "\n" + open + "\nand open each published port in the same way, and 80/tcp and 443/tcp on an edge"

@@ -12,13 +12,14 @@ import (
 
 // Service holds the records of one workload.
 type Service struct {
-	Name      string
-	Networks  []string
-	Aliases   []workload.Alias
-	Addresses []netip.Addr
-	Targets   []Target
-	Replicas  map[string][]netip.Addr // stateful replicas by index, whether ready or not
-	Clients   []Client                // its containers on this host
+	Name       string
+	Networks   []string
+	Aliases    []workload.Alias
+	Addresses  []netip.Addr
+	Targets    []Target
+	Replicas   map[string][]netip.Addr // stateful replicas by index, whether ready or not
+	Containers map[string][]netip.Addr // names of single instances
+	Clients    []Client                // its containers on this host
 }
 
 // Client is a container that can send queries.
@@ -69,7 +70,26 @@ func NewServiceTable(services []*Service) *Table {
 		}
 	}
 
+	for _, s := range services {
+		t.addContainers(s)
+	}
+
 	return t
+}
+
+// addContainers adds the names of a service's instances, except where a workload has the same name.
+func (t *Table) addContainers(s *Service) {
+	for name, addresses := range s.Containers {
+		if t.services[name] == nil {
+			t.services[name] = map[string][]*Service{}
+		}
+
+		for _, network := range s.Networks {
+			if t.services[name][network] == nil {
+				t.services[name][network] = []*Service{{Name: name, Addresses: addresses}}
+			}
+		}
+	}
 }
 
 // NewTable returns the table of a cell without the cluster network, where a name stands for a workload's instances.
@@ -108,6 +128,14 @@ func (t *Table) lookup(name string) []*Service {
 			return list
 		}
 	}
+
+	// Docker also resolves NAME.PROJECT_NETWORK. The underscore keeps that apart from public names.
+	stem, suffix, _ := strings.Cut(name, ".")
+	network := strings.ReplaceAll(suffix, "_", "-")
+	if network != suffix && slices.Contains(t.networks, network) {
+		return t.services[stem][network]
+	}
+
 	return nil
 }
 

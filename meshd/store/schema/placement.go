@@ -37,7 +37,8 @@ const ProtocolHostNetwork = 2
 
 // ResourcesOf returns the resources that an instance of a spec reserves. Its ports depend on the cell; see [Resources.On].
 func ResourcesOf(s *workload.Spec) Resources {
-	r := Resources{CPUMillicores: s.CPUMillicores, MemoryMiB: s.MemoryMiB, DiskMiB: s.DiskMiB}
+	reserved := s.Reserved()
+	r := Resources{CPUMillicores: reserved.CPUMillicores, MemoryMiB: reserved.MemoryMiB, DiskMiB: s.DiskMiB}
 	for _, port := range s.Ports {
 		list := &r.Ports
 		if s.IsOnEveryCell(port) {

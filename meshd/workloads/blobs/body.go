@@ -265,7 +265,9 @@ func (s *Store) Secrets() (list []string) {
 				list = append(list, id.Workload+": secret "+v.Name)
 			}
 			for _, f := range e.Files {
-				list = append(list, id.Workload+": file "+f.Path)
+				if f.Type() == 0 {
+					list = append(list, id.Workload+": file "+f.Path)
+				}
 			}
 		}
 	}

@@ -2,6 +2,7 @@ package oci
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"path/filepath"
@@ -25,15 +26,16 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 	entrypoint, arguments := programOf(j)
 	j.Config.Arguments = append(slices.Clone(entrypoint), arguments...)
 	settings := &spec.Container
-	hostname := cmp.Or(settings.Hostname, hostnameOf(j))
+	hostname := cmp.Or(settings.Hostname, spec.DefaultHostname(j.Key, j.ID.Slot, j.Cell))
 
 	j.Config.Environment = sandbox.MergeVariables([]string{"PATH=" + backend.DefaultPath, "HOSTNAME=" + hostname},
 		j.Image.Environment, j.Config.Environment)
 	for _, t := range settings.Tmpfs {
-		mounts = append(mounts, sandbox.Mount{Target: t.Path, Tmpfs: true, SizeMiB: t.SizeMiB, Mode: uint32(t.Mode)})
+		mounts = append(mounts, sandbox.Mount{
+			Target: t.Path, Tmpfs: true, SizeMiB: t.SizeMiB, Mode: uint32(t.Mode), UID: t.UID, GID: t.GID, NoExec: t.NoExec,
+		})
 	}
 
-	slices.SortFunc(mounts, func(a, b sandbox.Mount) int { return cmp.Compare(a.Target, b.Target) }) // parents first
 	var limits []sandbox.Limit
 	for _, u := range settings.Ulimits {
 		limits = append(limits, sandbox.Limit{Name: u.Name, Resource: u.Resource(), Soft: u.Soft, Hard: u.Hard})
@@ -47,6 +49,7 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 		NetworkNamespace: lease.Namespace, Mounts: mounts, Files: sandboxFiles(j, hostname, lease),
 		Capabilities: capabilities(settings), Limits: limits, ShmMiB: settings.ShmMiB, Sysctls: settings.Sysctls,
 		Monitor: true, Init: settings.Init, StopSignal: stopSignal(j),
+		Groups: settings.Groups, DomainName: settings.DomainName,
 	}
 
 	r := record.Record{}
@@ -79,34 +82,6 @@ func withoutNames(environment, secrets []string) []string {
 	})
 }
 
-// hostnameMax is the longest label of a domain name.
-const hostnameMax = 63
-
-// hostnameOf returns a host name such as "web-0-0ed8834c", which ends in a prefix of the cell's ID. A replica with
-// volumes is just "db-0" on every cell, because programs such as RabbitMQ store their data under the host name.
-func hostnameOf(j *backend.Job) string {
-	name := j.Key
-	if _, after, found := strings.Cut(j.Key, "."); found {
-		name = after
-	}
-
-	name = strings.Map(func(r rune) rune {
-		letter := 'a' <= r && r <= 'z'
-		digit := '0' <= r && r <= '9'
-		if letter || digit || r == '-' {
-			return r
-		}
-		return '-'
-	}, strings.ToLower(name))
-
-	name = fmt.Sprintf("%s-%d", name[:min(len(name), hostnameMax-len("-65535-0ed8834c"))], j.ID.Slot)
-	if len(j.Spec.Volumes) > 0 {
-		return name
-	}
-
-	return fmt.Sprintf("%s-%08x", name, j.Cell>>32)
-}
-
 // sandboxFiles returns the hostname, hosts and resolv.conf files and the workload's own files.
 func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox.File {
 	own := "127.0.1.1"
@@ -114,9 +89,14 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 		own = lease.IPv4.String()
 	}
 
-	hosts := "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n" + own + " " + hostname + "\n"
+	names := hostname
+	if domain := j.Spec.Container.DomainName; domain != "" {
+		names = hostname + "." + domain + " " + hostname
+	}
+
+	hosts := "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n" + own + " " + names + "\n"
 	if lease.IPv6.IsValid() {
-		hosts += lease.IPv6.String() + " " + hostname + "\n"
+		hosts += lease.IPv6.String() + " " + names + "\n"
 	}
 
 	for _, entry := range j.Spec.Container.ExtraHosts {
@@ -132,6 +112,9 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 		{Path: "/etc/hostname", Mode: 0o644, Content: []byte(hostname + "\n")},
 		{Path: "/etc/resolv.conf", Mode: 0o644, Content: []byte(resolvers(&j.Spec.Container, lease))},
 	}
+	if j.Spec.DockerCompatible { // programs look for it to find out whether they run in a container
+		files = append(files, sandbox.File{Path: "/.dockerenv", Mode: 0o755})
+	}
 
 	for _, f := range j.Files {
 		files = append(files, sandbox.File{
@@ -145,6 +128,7 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 // resolvers returns the resolv.conf of a container. It has the host's search list and options.
 func resolvers(settings *workload.Container, lease podnet.Lease) string {
 	config := resolvconf.Load(resolvconf.Path)
+	config.Options = append(config.Options, settings.DNSOptions...)
 	if len(settings.DNSSearch) > 0 {
 		config.Search = slices.Clone(settings.DNSSearch)
 	}
@@ -168,7 +152,8 @@ func resolvers(settings *workload.Container, lease podnet.Lease) string {
 }
 
 // volumes returns a container's mounts: host directories, which the policy check has found, and managed directories.
-func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox.Mount, error) {
+// isNew is false if the container has run before with the same layer.
+func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool) ([]sandbox.Mount, error) {
 	var mounts []sandbox.Mount
 	for _, v := range j.Spec.Volumes {
 		if v.Backing == workload.BackingHost {
@@ -178,16 +163,43 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 			continue
 		}
 
-		place := filepath.Join(j.VolumeRoot, v.Name)
-		if err := seedVolume(rootfs, v.MountPath, place); err != nil {
-			return nil, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
+		// Docker fills a volume whenever a new container finds it empty. One whose data was supplied is meant to be empty.
+		refill := j.Spec.DockerCompatible && isNew && v.AwaitData == 0
+		mount, err := makeVolume(j.VolumeRoot, v, rootfs, base, refill)
+		if err != nil {
+			return nil, err
 		}
-		if _, err := j.MakeVolume(v.Name, backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}); err != nil {
-			return nil, fmt.Errorf("create volume %s: %w", v.Name, err)
+		mounts = append(mounts, mount)
+	}
+
+	for _, path := range j.Spec.AnonymousVolumes() {
+		if slices.ContainsFunc(j.Files, func(f workload.File) bool { return f.Path == path }) {
+			continue
 		}
 
-		mounts = append(mounts, sandbox.Mount{Source: place, Target: v.MountPath, ReadOnly: v.ReadOnly})
+		v := workload.Volume{Name: fmt.Sprintf("%.8x", sha256.Sum256([]byte(path))), MountPath: path}
+		mount, err := makeVolume(b.Kept.volumes(j), v, rootfs, base, isNew)
+		if err != nil {
+			return nil, err
+		}
+		mounts = append(mounts, mount)
 	}
 
 	return mounts, nil
+}
+
+// makeVolume prepares a volume in a directory. A new one gets the files of the image, and with refill so does an empty one.
+func makeVolume(directory string, v workload.Volume, rootfs string, base uint32, refill bool) (sandbox.Mount, error) {
+	if !v.NoCopy {
+		if err := seedVolume(rootfs, v.MountPath, filepath.Join(directory, v.Name), refill); err != nil {
+			return sandbox.Mount{}, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
+		}
+	}
+
+	place, err := ownersOf(base).MakeDirectory(directory, v.Name)
+	if err != nil {
+		return sandbox.Mount{}, fmt.Errorf("create volume %s: %w", v.Name, err)
+	}
+
+	return sandbox.Mount{Source: place, Target: v.MountPath, ReadOnly: v.ReadOnly}, nil
 }

@@ -30,6 +30,7 @@ import (
 type Images interface {
 	Ensure(ctx context.Context, reference string, digest [32]byte, progress func(image.Progress)) (image.Config, error)
 	Mount(ctx context.Context, name string, digest [32]byte, ids image.IDRange, diskMiB uint32) (string, error)
+	MountKept(ctx context.Context, name string, digest [32]byte, ids image.IDRange, directory string) (string, error)
 	Unmount(ctx context.Context, name string) error
 }
 
@@ -60,6 +61,8 @@ type Network interface {
 
 // Backend runs containers.
 type Backend struct {
+	Kept *KeptFiles
+
 	directory string // runnerd's state directory
 	owners    safepath.Users
 	images    Images // nil if this host cannot run containers
@@ -70,7 +73,7 @@ type Backend struct {
 
 // New returns a backend that keeps its state in directory. With nil images it denies every container.
 func New(directory string, owners safepath.Users, images Images, network Network) *Backend {
-	b := &Backend{directory: directory, owners: owners, images: images, network: network}
+	b := &Backend{Kept: newKeptFiles(directory), directory: directory, owners: owners, images: images, network: network}
 	b.ids, b.idsErr = sandbox.OpenAllocator(filepath.Join(directory, "ids"))
 	return b
 }
@@ -107,7 +110,7 @@ func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(strin
 	}
 
 	j.Image = config
-	return nil
+	return b.Kept.await(ctx, j, progress)
 }
 
 // Prepare implements backend.Backend.
@@ -127,8 +130,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		return nil, backend.Denial{Err: err}
 	}
 
-	// Containers that share volumes share their IDs, which are named after the volumes' directory.
-	base, err := b.ids.Take(cmp.Or(j.VolumeRoot, j.ID.String()))
+	base, err := b.takeIDs(j)
 	if err != nil {
 		return nil, err
 	}
@@ -150,6 +152,12 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		return nil, err
 	}
 
+	layer := b.Kept.Layer(j.Key, j.ID.Slot, j.Spec)
+	isNew := layer == "" || !exists(filepath.Join(layer, fileCreated))
+	if err := b.Kept.take(j, base); err != nil {
+		return nil, err
+	}
+
 	// Set up the root and the network concurrently.
 	var lease podnet.Lease
 	joined := make(chan error, 1)
@@ -159,21 +167,59 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		joined <- err
 	}()
 
-	rootfs, err := b.images.Mount(ctx, j.ID.String(), j.Spec.ImageDigest,
-		image.IDRange{Base: base, Count: sandbox.IDCount}, j.Spec.DiskMiB)
+	rootfs, err := b.mountRoot(ctx, j, layer, base)
 	if err := errors.Join(err, <-joined); err != nil {
 		return nil, err
 	}
 
-	mounts, err := b.volumes(j, rootfs, base)
+	mounts, err := b.volumes(j, rootfs, base, isNew)
 	if err != nil {
 		return nil, err
+	}
+	if isNew && layer != "" {
+		_ = os.Mkdir(filepath.Join(layer, fileCreated), 0o700) // without it, the next run looks for empty volumes again
 	}
 
 	describe(j, rootfs, base, lease, mounts)
 	j.Config.Sandbox.Devices = devices
 	j.Config.Runtime = runtime
 	return nil, nil
+}
+
+// fileCreated exists in a kept layer once the volumes of its container have been filled from the image.
+const fileCreated = "created"
+
+// takeIDs returns the first host ID of a container. Containers that share files share their IDs, which are named after
+// the files' directory, and are taken for as long as that exists.
+func (b *Backend) takeIDs(j *backend.Job) (uint32, error) {
+	replica := b.Kept.replica(j.Key, j.ID.Slot, j.Spec)
+	if replica == "" || j.Spec.DiskMiB > 0 { // a quota belongs to the IDs
+		replica = ""
+	} else if err := os.MkdirAll(replica, backend.DirectoryMode); err != nil {
+		return 0, err
+	}
+
+	return b.ids.Take(cmp.Or(j.VolumeRoot, replica, j.ID.String()))
+}
+
+// mountRoot mounts a container's image with a kept layer or, if that is "", with a new one.
+func (b *Backend) mountRoot(ctx context.Context, j *backend.Job, layer string, base uint32) (string, error) {
+	ids := image.IDRange{Base: base, Count: sandbox.IDCount}
+	if layer == "" {
+		return b.images.Mount(ctx, j.ID.String(), j.Spec.ImageDigest, ids, j.Spec.DiskMiB)
+	}
+
+	// The container has other IDs than before if its volumes have been away from this host.
+	directory, err := ownersOf(base).MakeDirectory(layer, "files")
+	if err != nil {
+		return "", fmt.Errorf("keep the container's files: %w", err)
+	}
+
+	return b.images.MountKept(ctx, j.ID.String(), j.Spec.ImageDigest, ids, directory)
+}
+
+func ownersOf(base uint32) backend.Owners {
+	return backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}
 }
 
 // hostNamespace is the host's network namespace, for the shim or the external runtime that opens the path.
@@ -191,7 +237,7 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 
 	lease, err := b.network.Prepare(ctx, j.ID.String(), podnet.Request{
 		Settings: settings, Cell: j.Cell, Ports: j.Spec.EachPort(), Internal: j.Spec.NetworkMode == workload.NetworkInternal,
-		Offered: offeredPorts(j.Spec),
+		Offered: offeredPorts(j.Spec), DockerResolver: j.Spec.DockerCompatible,
 	})
 
 	var refused *podnet.Refusal
@@ -272,6 +318,9 @@ func (b *Backend) Release(directory string) error {
 
 	if err := errors.Join(failures...); err != nil {
 		return err // the record stays: the next release tries again
+	}
+	if err := b.Kept.released(directory); err != nil {
+		return err
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -18,12 +18,21 @@ import (
 var seeding sync.Mutex
 
 // seedVolume creates the volume directory place as a copy of mountPath in the image, with owners and modes. It does
-// nothing if the volume exists or the image has no such directory. The volume appears only once it is complete.
-func seedVolume(rootfs, mountPath, place string) error {
+// nothing if the image has no such directory, or if the volume exists, unless it is empty and refill is set. A new volume
+// appears only once it is complete.
+func seedVolume(rootfs, mountPath, place string, refill bool) error {
 	seeding.Lock()
 	defer seeding.Unlock()
 
-	if _, err := os.Lstat(place); !errors.Is(err, fs.ErrNotExist) {
+	complete := place + ".seeded"
+	if exists(complete) { // an earlier call was interrupted
+		return moveEntries(complete, place)
+	}
+
+	_, err := os.Lstat(place)
+	isMissing := errors.Is(err, fs.ErrNotExist)
+	needsFiles := isMissing || (refill && isEmpty(place))
+	if !needsFiles {
 		return err
 	}
 
@@ -54,7 +63,70 @@ func seedVolume(rootfs, mountPath, place string) error {
 		return err
 	}
 
-	return os.Rename(staging, place)
+	if isMissing {
+		return os.Rename(staging, place)
+	}
+
+	// Another container may have mounted the directory, so it cannot be replaced.
+	if err := os.Rename(staging, complete); err != nil {
+		return err
+	}
+
+	return moveEntries(complete, place)
+}
+
+func openDirectory(path string) (*os.File, error) {
+	return os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+}
+
+func isEmpty(path string) bool {
+	directory, err := openDirectory(path)
+	if err != nil {
+		return false
+	}
+	defer directory.Close()
+
+	_, err = directory.Readdirnames(1)
+	return err == io.EOF
+}
+
+// moveEntries gives a directory the entries, the owner and the mode of another, which it removes. It replaces no entry.
+func moveEntries(from, to string) error {
+	source, err := openDirectory(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+
+	target, err := openDirectory(to)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+
+	names, err := source.Readdirnames(0)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range names {
+		err := unix.Renameat2(int(source.Fd()), name, int(target.Fd()), name, unix.RENAME_NOREPLACE)
+		if err != nil && err != unix.EEXIST {
+			return fmt.Errorf("move %q: %w", name, err)
+		}
+	}
+
+	info, err := source.Stat()
+	if err != nil {
+		return err
+	}
+
+	stat := info.Sys().(*syscall.Stat_t)
+	if err := errors.Join(target.Chown(int(stat.Uid), int(stat.Gid)), target.Chmod(info.Mode())); err != nil {
+		return err
+	}
+
+	return os.RemoveAll(from)
 }
 
 // openInImage opens a directory, resolving symbolic links as the container would.

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -99,20 +100,31 @@ func (j *mountJob) prepare() error {
 		return err
 	}
 
-	space := filepath.Join(j.directory, spaceName)
+	space := j.space()
 	if j.wanted.DiskMiB > 0 {
 		if err := j.limit(space); err != nil {
 			return err
 		}
 	}
 
-	for _, name := range []string{upperName, workName} {
-		if err := os.Mkdir(filepath.Join(space, name), 0o755); err != nil {
-			return err
-		}
+	if err := os.MkdirAll(filepath.Join(space, workName), 0o755); err != nil {
+		return err
+	}
+
+	err = os.Mkdir(filepath.Join(space, upperName), 0o755)
+	if errors.Is(err, fs.ErrExist) { // it was kept
+		return nil
+	}
+	if err != nil {
+		return err
 	}
 
 	return j.likeLower(filepath.Join(space, upperName))
+}
+
+// space returns the directory that holds the writable layer.
+func (j *mountJob) space() string {
+	return cmp.Or(j.wanted.Kept, filepath.Join(j.directory, spaceName))
 }
 
 // limit caps the writable layer with a project quota if possible, and otherwise with a tmpfs, which counts towards the
@@ -198,8 +210,7 @@ func (j *mountJob) mapLowers() (bool, error) {
 	return true, nil
 }
 
-// overlay mounts the root. It refers to directories by descriptor, because mount options are limited to one page. The
-// upper layer is discarded after a reboot, so the mount is volatile.
+// overlay mounts the root. It refers to directories by descriptor, because mount options are limited to one page.
 func (j *mountJob) overlay(metadataOnly bool) error {
 	lowers := make([]string, len(j.lowers))
 	for i, lower := range j.lowers {
@@ -210,17 +221,22 @@ func (j *mountJob) overlay(metadataOnly bool) error {
 		lowers[i] = path
 	}
 
-	upper, err := j.open(filepath.Join(j.directory, spaceName, upperName))
+	upper, err := j.open(filepath.Join(j.space(), upperName))
 	if err != nil {
 		return err
 	}
 
-	work, err := j.open(filepath.Join(j.directory, spaceName, workName))
+	work, err := j.open(filepath.Join(j.space(), workName))
 	if err != nil {
 		return err
 	}
 
-	data := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,volatile", strings.Join(lowers, ":"), upper, work)
+	data := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s", strings.Join(lowers, ":"), upper, work)
+	if j.wanted.Kept == "" {
+		data += ",volatile" // the layer is discarded after a reboot, so it need not be synced
+	} else {
+		data += ",index=off" // an index would tie the layer to the inodes of the image, which may be unpacked again
+	}
 	if metadataOnly {
 		data += ",metacopy=on" // chown then copies up only metadata
 	}
@@ -277,6 +293,10 @@ func chownTree(root string, ids IDRange) error {
 		}
 
 		stat := info.Sys().(*syscall.Stat_t)
+		if stat.Uid >= ids.Base && stat.Uid-ids.Base < ids.Count {
+			return nil // it is in a kept layer
+		}
+
 		capability := make([]byte, capabilityMax)
 		n := 0
 		if info.Mode().IsRegular() {

@@ -42,6 +42,7 @@ type rootDescription struct {
 	Digest  manifest.Digest `json:"digest"`
 	IDs     IDRange         `json:"ids"`
 	DiskMiB uint32          `json:"disk_mib"`
+	Kept    string          `json:"kept,omitempty"` // see Request
 }
 
 func (r *roots) init(directory string) { r.directory, r.seed = directory, maphash.MakeSeed() }
@@ -103,6 +104,11 @@ func parseRoot(text []byte) (d rootDescription, err error) {
 // Mount mounts an image with a writable layer and returns the root's path. It is idempotent. If the root is no longer
 // mounted, as after a reboot, the writable layer is reset.
 func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB uint32) (string, error) {
+	return s.mountRoot(name, rootDescription{Digest: digest, IDs: ids, DiskMiB: diskMiB})
+}
+
+func (s *Store) mountRoot(name string, wanted rootDescription) (string, error) {
+	ids := wanted.IDs
 	if !validRoot(name) {
 		return "", refuse("invalid root file system name %.100q", name)
 	}
@@ -117,7 +123,6 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 	defer s.records.RUnlock()
 
 	directory := filepath.Join(s.roots.directory, name)
-	wanted := rootDescription{digest, ids, diskMiB}
 	rootfs := filepath.Join(directory, rootfsName)
 	if have, err := s.roots.describe(name); err == nil && mounted(rootfs) {
 		if have != wanted {
@@ -126,7 +131,7 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 		return rootfs, nil
 	}
 
-	r, err := s.load(digest)
+	r, err := s.load(wanted.Digest)
 	if err != nil {
 		return "", err
 	}
@@ -159,7 +164,11 @@ func (s *Store) Unmount(name string) error {
 // Written returns the disk space and the inodes of the writable layer of a root in a store. Files that are deleted
 // but still open do not count.
 func Written(directory, name string) (bytes, inodes uint64) {
-	upper := filepath.Join(directory, rootsName, name, spaceName, upperName)
+	return Usage(filepath.Join(directory, rootsName, name, spaceName, upperName))
+}
+
+// Usage is like Written for any directory.
+func Usage(upper string) (bytes, inodes uint64) {
 	_ = filepath.WalkDir(upper, func(path string, _ fs.DirEntry, _ error) error {
 		var stat unix.Stat_t
 		if unix.Lstat(path, &stat) == nil {

@@ -43,6 +43,7 @@ type Request struct {
 	Name    string  `json:"name,omitempty"` // name of a root file system
 	IDs     IDRange `json:"ids,omitzero"`
 	DiskMiB uint32  `json:"disk_mib,omitempty"`
+	Kept    string  `json:"kept,omitempty"` // a directory for the writable layer, which outlives the mount
 }
 
 // IDRange maps a container's UIDs and GIDs to host IDs. A zero Count means no mapping.

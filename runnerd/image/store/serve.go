@@ -148,7 +148,7 @@ func (v *server) carryOut(q *Request, file *os.File, reply *Reply, send func(Rep
 		}
 		return s.Load(file, q.Architecture, progress, func(i Image) { send(Reply{Image: &i}) })
 	case OperationMount:
-		reply.Path, err = s.Mount(q.Name, q.Digest, q.IDs, q.DiskMiB)
+		reply.Path, err = s.mountRoot(q.Name, rootDescription{Digest: q.Digest, IDs: q.IDs, DiskMiB: q.DiskMiB, Kept: q.Kept})
 	case OperationUnmount:
 		err = s.Unmount(q.Name)
 	case OperationRemove:

@@ -1,0 +1,50 @@
+package firewall
+
+import (
+	"log/slog"
+	"reflect"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"colloid.net/internal/hostnet/firewalls"
+	"colloid.net/internal/hostnet/nft"
+)
+
+// passDockerPolicy exempts Colloid's interfaces from the policy that dockerd gives the chain FORWARD, which drops all
+// traffic but Docker's own. The rules go last, so those of the administrator still apply. If another firewall program is
+// loaded, the policy may be its own, and is left alone.
+func passDockerPolicy(conn *nftables.Conn, family nftables.TableFamily) {
+	table := &nftables.Table{Family: family, Name: "filter"}
+	chain, err := conn.ListChain(table, "FORWARD")
+	if err != nil || chain.Policy == nil || *chain.Policy != nftables.ChainPolicyDrop {
+		return
+	}
+
+	rules, err := conn.GetRules(table, chain)
+	if err != nil || !slices.ContainsFunc(rules, jumpsToDocker) {
+		return
+	}
+
+	for _, match := range []nft.Expr{nft.Input("colloid*"), nft.Output("colloid*")} {
+		isPresent := slices.ContainsFunc(rules, func(r *nftables.Rule) bool {
+			return len(r.Exprs) > len(match) && reflect.DeepEqual(nft.Expr(r.Exprs[:len(match)]), match)
+		})
+		if isPresent || len(firewalls.Loaded()) > 1 {
+			continue
+		}
+
+		conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: slices.Concat(match, nft.Expr{&expr.Counter{}}, nft.Accept)})
+		if conn.Flush() == nil { // otherwise the Monitor reports the dropped traffic
+			slog.Info("added a rule that lets container traffic pass Docker's policy", "chain", chain.Name)
+		}
+	}
+}
+
+func jumpsToDocker(r *nftables.Rule) bool {
+	return slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
+		verdict, ok := e.(*expr.Verdict)
+		return ok && verdict.Chain == "DOCKER-USER"
+	})
+}

@@ -1,0 +1,105 @@
+// Package filetree reads a local directory for a container that gets a read-only copy of it.
+package filetree
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"runtime"
+	"slices"
+
+	"colloid.net/internal/workload"
+)
+
+// Read returns the directory source and everything below it, with owners, modes and links, as it appears at target. It
+// leaves out .git, and the paths below target that other mounts hide.
+func Read(source, target string, hidden []string) ([]workload.File, error) {
+	info, err := os.Stat(source)
+	if err != nil {
+		return nil, err
+	}
+	if !info.IsDir() {
+		return nil, fmt.Errorf("%s is not a directory", source)
+	}
+
+	t := tree{hidden: hidden}
+	err = t.add(source, target, info)
+	return t.files, err
+}
+
+// Check returns an error unless a file can be sent, given the number and the size of those before it.
+func Check(name string, info fs.FileInfo, files int, bytes int64) error {
+	if info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0 {
+		return fmt.Errorf("%s is not a regular file, so it cannot be sent to other cells; remove the mount", name)
+	}
+
+	isTooLarge := info.Size() > workload.FileSizeMax || bytes+info.Size() > workload.EnvironmentSizeMax
+	if isTooLarge || files >= workload.EnvironmentFilesMax {
+		return fmt.Errorf("%s exceeds the limit of %d files, %d MiB each and %d MiB in total; put the files in the image or in a volume",
+			name, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20)
+	}
+
+	return nil
+}
+
+type tree struct {
+	hidden []string
+	files  []workload.File
+	bytes  int64
+}
+
+func (t *tree) add(source, target string, info fs.FileInfo) error {
+	err := Check(source, info, len(t.files), t.bytes)
+	if err != nil {
+		return err
+	}
+
+	file := workload.File{Path: target, Mode: uint16(info.Mode().Perm()), Owner: Owner(info)}
+	if runtime.GOOS == "windows" { // it has no modes
+		file.Mode = 0o755
+	}
+
+	switch info.Mode().Type() {
+	case fs.ModeDir:
+		file.Mode |= workload.ModeDirectory
+		t.files = append(t.files, file)
+		return t.addEntries(source, target)
+	case fs.ModeSymlink:
+		var link string
+		link, err = os.Readlink(source)
+		file.Mode = workload.ModeLink | 0o777
+		file.Content = []byte(filepath.ToSlash(link))
+	default:
+		file.Content, err = os.ReadFile(source)
+	}
+
+	t.files = append(t.files, file)
+	t.bytes += int64(len(file.Content))
+	return err
+}
+
+func (t *tree) addEntries(source, target string) error {
+	entries, err := os.ReadDir(source)
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range entries {
+		inside := path.Join(target, entry.Name())
+		if entry.Name() == ".git" || slices.Contains(t.hidden, inside) {
+			continue
+		}
+
+		info, err := entry.Info()
+		if err != nil {
+			return err
+		}
+		if err := t.add(filepath.Join(source, entry.Name()), inside, info); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}

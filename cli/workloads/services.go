@@ -1,0 +1,221 @@
+package workloads
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// setImageVolumes records the paths that an image declares with VOLUME, and warns of those that are not mounted.
+func (d *desired) setImageVolumes(declared []string) {
+	d.isInspected = true
+	for _, volume := range slices.Sorted(slices.Values(declared)) {
+		volume = path.Join("/", volume)
+		isAbove := func(mount string) bool { return mount != "" && strings.HasPrefix(volume+"/", mount+"/") }
+		isMounted := slices.ContainsFunc(d.mounts, isAbove)
+
+		// A path that has a volume is recorded too, in case that is removed. One that has a copy of local files is not.
+		isKept := d.spec.KeepsFiles() && workload.ValidFilePath(volume) && (!isMounted || d.spec.Mounts(volume))
+		if isKept && !slices.Contains(d.spec.ImageVolumes, volume) {
+			d.spec.ImageVolumes = append(d.spec.ImageVolumes, volume)
+		}
+
+		switch {
+		case isMounted || (d.spec.DockerCompatible && d.spec.Job):
+		case isKept:
+			d.addNote("warning: %s: the image keeps data in %.200q, which stays on one cell and is lost in a failover: "+
+				"before it holds data, add `volumes: [%.200q]` to the service", client.NameOf(d.key), volume, volume)
+		default:
+			d.addNote("warning: %s: the image keeps data in %.200q, which is lost at every restart: "+
+				"add a volume there in a stateful block, or a tmpfs if that is intended", client.NameOf(d.key), volume)
+		}
+	}
+}
+
+// keepFiles lets a service find the files that cells have kept for it. held is the entry under which it is stored. A
+// service that was deleted gets a new incarnation, and thus new containers.
+func (d *desired) keepFiles(held *api.Entries) (err error) {
+	if !d.spec.KeepsFiles() || len(held.Entries) == 0 {
+		return nil
+	}
+
+	d.spec.Incarnation = uint16(1 + held.Entries[0].Sequence%math.MaxUint16)
+	for _, v := range client.LiveValues(held) {
+		old, invalid := workload.Decode(v.Value)
+		if invalid != nil {
+			continue
+		}
+
+		d.spec.Incarnation = old.Incarnation
+		// An image that is given by its digest is not inspected, and is taken for a version of the previous one.
+		if !d.isInspected && len(d.spec.ImageVolumes) == 0 {
+			d.spec.ImageVolumes = old.ImageVolumes
+		}
+	}
+
+	d.encoded, err = workload.Encode(d.spec)
+	return err
+}
+
+// selectServices returns the blocks of the named services and of their dependencies, or all if there are no names.
+func selectServices(p *compose.Project, blocks []workload.Block, names []string) ([]workload.Block, error) {
+	if len(names) == 0 {
+		return blocks, nil
+	}
+
+	selected := map[string]bool{}
+	for _, name := range names {
+		at := slices.IndexFunc(blocks, func(b workload.Block) bool { return b.Name == name || b.Name == p.WorkloadName(name) })
+		if at < 0 {
+			return nil, exit.Errorf(exit.Usage, "the project has no service %.80q; a file is given with -f", name)
+		}
+		selected[blocks[at].Name] = true
+	}
+
+	for _, block := range slices.Backward(blocks) { // dependencies come first
+		for _, dependency := range block.Spec.DependsOn {
+			selected[dependency.Name] = selected[dependency.Name] || selected[block.Name]
+		}
+	}
+
+	return slices.DeleteFunc(slices.Clone(blocks), func(b workload.Block) bool { return !selected[b.Name] }), nil
+}
+
+// storedKey returns the key of the workload with a name, whatever its kind, or "".
+func storedKey(specs map[string]*workload.Spec, name string) string {
+	for key := range specs {
+		if client.NameOf(key) == name {
+			return key
+		}
+	}
+
+	return ""
+}
+
+// createDependencies applies the dependencies of a one-off job that the cluster lacks. Those that exist stay as they are.
+func (f *jobFlags) createDependencies(ctx context.Context, a *client.App) error {
+	if len(f.missing) == 0 {
+		return nil
+	}
+
+	var all []desired
+	for _, block := range f.missing {
+		d, err := f.files.prepareBlock(a, block)
+		if err != nil {
+			return rejected(err.Error())
+		}
+		all = append(all, d)
+	}
+
+	if err := complete(a, all, false); err != nil {
+		return err
+	}
+	for _, d := range all {
+		for line := range strings.Lines(d.note) {
+			a.Talk("%s", strings.TrimSuffix(line, "\n"))
+		}
+	}
+
+	defer redirectOutput(a, a.Errors)() // standard output belongs to the job
+	return applyFlags{wait: waitFlags{timeout: fillTimeout}}.apply(ctx, a, all, nil)
+}
+
+func redirectOutput(a *client.App, to io.Writer) (restore func()) {
+	original := a.Output
+	a.Output = to
+	return func() { a.Output = original }
+}
+
+// stopOrder divides workloads into the groups in which to stop them, so that a Compose service outlives its dependants.
+func stopOrder(specs map[string]*workload.Spec, keys []string) (groups [][]string) {
+	for len(keys) > 0 {
+		needed := map[string]bool{}
+		for _, key := range keys {
+			if spec := specs[key]; spec != nil && spec.DockerCompatible {
+				for _, dependency := range spec.DependsOn {
+					needed[dependency.Name] = true
+				}
+			}
+		}
+
+		free := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return needed[client.NameOf(key)] })
+		if len(free) == 0 { // concurrent edits can form a cycle
+			free = keys
+		}
+
+		groups = append(groups, free)
+		keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(free, key) })
+	}
+
+	return groups
+}
+
+// exitMargin is how long a stop may take besides the grace period that a workload sets.
+const exitMargin = 30 * time.Second
+
+// stopDependants stops the workloads that must exit before others, and returns the keys of the rest.
+func stopDependants(ctx context.Context, a *client.App, specs map[string]*workload.Spec, keys []string) ([]string, error) {
+	groups := stopOrder(specs, keys)
+	for ; len(groups) > 1; groups = groups[1:] {
+		if err := editWorkloads(ctx, a, groups[0], waitFlags{}, "stopping", markStopped); err != nil {
+			return nil, err
+		}
+
+		start := time.Now()
+		for _, key := range groups[0] {
+			if specs[key] == nil {
+				continue
+			}
+
+			deadline := start.Add(exitMargin + time.Duration(specs[key].StopGraceSeconds)*time.Second)
+			if err := a.With(func(s *client.Session) error { return awaitExit(ctx, s, key, deadline) }); err != nil {
+				return nil, err
+			}
+		}
+	}
+
+	return slices.Concat(groups...), nil
+}
+
+// awaitExit waits until a workload has no instances. It gives up at the deadline, because their cell may be down.
+func awaitExit(ctx context.Context, s *client.Session, key string, deadline time.Time) error {
+	for time.Now().Before(deadline) {
+		w, err := workloadStatus(s, key)
+		if err != nil {
+			return fmt.Errorf("wait for %s to exit: %w", client.NameOf(key), err)
+		}
+		if len(w.Instances) == 0 {
+			return nil
+		}
+
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(rolloutInterval):
+		}
+	}
+
+	s.App.Talk("warning: %s has not exited yet; stopping its dependencies anyway", client.NameOf(key))
+	return nil
+}
+
+// fetchSpecs is like storedSpecs, with a session of its own.
+func fetchSpecs(a *client.App) (specs map[string]*workload.Spec, err error) {
+	err = a.With(func(s *client.Session) error {
+		specs, err = storedSpecs(s)
+		return err
+	})
+
+	return specs, err
+}

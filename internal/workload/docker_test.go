@@ -1,0 +1,85 @@
+package workload
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"reflect"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+func withManyNames() *Spec {
+	const project = "mailserver-production"
+	s := &Spec{Runtime: RuntimeOCI, Image: "ghcr.io/example/dovecot:2.34", Project: project, Stateful: true, Replicas: 1}
+	s.DockerCompatible = true
+	for name := range strings.FieldsSeq("mail index crypt sockets certificates sieve backup logs") {
+		s.Volumes = append(s.Volumes, Volume{Name: project + "-" + name, MountPath: "/var/lib/" + name})
+	}
+	for name := range strings.FieldsSeq("mysql redis unbound rspamd clamd postfix") {
+		s.DependsOn = append(s.DependsOn, Dependency{Name: project + "-" + name})
+	}
+	for name := range strings.FieldsSeq("default frontend backend") {
+		s.Networks = append(s.Networks, project+"-"+name)
+	}
+
+	return s
+}
+
+func TestManyNamesFitARegister(t *testing.T) {
+	s := withManyNames()
+	s.Container.DNS = []string{"192.0.2.53"}
+	s.Container.Devices = []Device{{"/dev/dri", "/dev/dri", false}}
+	s.ImageDigest = sha256.Sum256([]byte("image"))
+	s.EnvironmentDigest = sha256.Sum256([]byte("environment"))
+
+	head, launch := Split(s)
+	encoded := mustEncode(t, head)
+	if len(encoded) > RegisterSizeMax || EncodedSize(head) <= RegisterSizeMax {
+		t.Fatalf("%d bytes were packed into %d", EncodedSize(head), len(encoded))
+	}
+
+	decoded, err := Decode(encoded)
+	if err != nil || len(decoded.Container.DNS) != 1 || len(decoded.Container.Devices) != 1 {
+		t.Fatalf("got %+v, %v", decoded, err)
+	}
+	if joined, err := Join(decoded, launch); err != nil || !reflect.DeepEqual(joined, s) {
+		t.Errorf("got %+v, %v", joined, err)
+	}
+	if _, err := Decode(appendSpec(nil, head)); err == nil {
+		t.Error("the spec has a second encoding")
+	}
+}
+
+func TestPackingRoundTrips(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		words := rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 20, 200), 1, 4).Draw(t, "words")
+		plain := bytes.Join(rapid.SliceOfN(rapid.SampledFrom(words), 25, 60).Draw(t, "text"), nil)
+		plain[0] = byte(RuntimeOCI)
+
+		if got, err := unpack(fitRegister(plain)); err != nil || !bytes.Equal(got, plain) {
+			t.Fatalf("got %x, %v", got, err)
+		}
+	})
+}
+
+func TestDockerKeysRoundTrip(t *testing.T) {
+	blocks, err := Parse("f", []byte(`stateful a { image a; docker_compatible true; image_volumes /v /w; cpu 2; mem 1gb
+		reserve_mem 64mb; group_add mail 7; domainname example.org; dns_options ndots:2
+		tmpfs /t uid=1 gid=2 exec=false; volume data /v copy=false; volume data /again }`))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	s, err := Decode(mustEncode(t, blocks[0].Spec))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if again, err := Parse("f", []byte(Format("stateful.a", s))); err != nil || !reflect.DeepEqual(again[0].Spec, blocks[0].Spec) {
+		t.Errorf("got %s, %v", Format("stateful.a", s), err)
+	}
+	if s.Reserved() != (Reservation{MemoryMiB: 64}) || !reflect.DeepEqual(s.AnonymousVolumes(), []string{"/w"}) {
+		t.Errorf("it reserves %v and has the anonymous volumes %v", s.Reserved(), s.AnonymousVolumes())
+	}
+}

@@ -1,0 +1,253 @@
+package oci
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/runnerd/backend"
+)
+
+// KeptFiles stores the files that outlive the runs of a container; see workload.Spec.KeepsFiles. A replica has these
+// parts, each of which one instance uses at a time:
+//
+//	kept/FILES-DIGEST/SLOT/layer-LAYER-DIGEST   a writable layer
+//	kept/FILES-DIGEST/SLOT/volumes              the anonymous volumes
+//
+// In a part, the link "user" leads to the directory of the instance that used it last.
+// KeptFiles is safe for concurrent use.
+type KeptFiles struct {
+	directory string
+	trash     string // runnerd empties it when it starts
+
+	mutex    sync.Mutex
+	discards map[string]string // layers to remove once they are unmounted, by the directory of their instance
+}
+
+const userName = "user"
+
+var errFilesInUse = errors.New("waiting for the previous container, which still uses its files")
+
+func newKeptFiles(state string) *KeptFiles {
+	return &KeptFiles{
+		directory: filepath.Join(state, "kept"),
+		trash:     filepath.Join(state, "trash"),
+		discards:  map[string]string{},
+	}
+}
+
+// replica returns the directory of a replica, or "" if its files are not kept.
+func (k *KeptFiles) replica(key string, slot uint16, spec *workload.Spec) string {
+	if !spec.KeepsFiles() {
+		return ""
+	}
+
+	owner := spec.FilesDigest(key)
+	return filepath.Join(k.directory, hex.EncodeToString(owner[:]), strconv.Itoa(int(slot)))
+}
+
+// Layer returns the directory of an instance's layer, or "" if it is not kept. One with a size limit never is, because
+// it may be in memory.
+func (k *KeptFiles) Layer(key string, slot uint16, spec *workload.Spec) string {
+	if !spec.KeepsFiles() || spec.DiskMiB > 0 {
+		return ""
+	}
+
+	return filepath.Join(k.replica(key, slot, spec), fmt.Sprintf("layer-%016x", spec.LayerDigest()))
+}
+
+// Layers returns the directories of all kept layers.
+func (k *KeptFiles) Layers() []string { return glob(k.directory, "*/*/layer-*") }
+
+// volumes returns the directory of a job's anonymous volumes, or "" if it has none.
+func (k *KeptFiles) volumes(j *backend.Job) string {
+	if len(j.Spec.AnonymousVolumes()) == 0 {
+		return ""
+	}
+
+	return filepath.Join(k.replica(j.Key, j.ID.Slot, j.Spec), "volumes")
+}
+
+func (k *KeptFiles) parts(j *backend.Job) []string {
+	parts := []string{k.Layer(j.Key, j.ID.Slot, j.Spec), k.volumes(j)}
+	return slices.DeleteFunc(parts, func(part string) bool { return part == "" })
+}
+
+// isTaken reports whether another instance has mounted files that a job needs.
+func (k *KeptFiles) isTaken(j *backend.Job) bool {
+	return slices.ContainsFunc(k.parts(j), func(part string) bool {
+		return userOf(part) != j.Config.Directory && exists(filepath.Join(part, userName, fileContainer))
+	})
+}
+
+// await waits until a job's files are free.
+func (k *KeptFiles) await(ctx context.Context, j *backend.Job, progress func(string)) error {
+	if k.isTaken(j) {
+		progress(errFilesInUse.Error())
+	}
+
+	for k.isTaken(j) {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+
+	return nil
+}
+
+// take creates a job's parts if necessary, and holds them for as long as the job has a container record.
+func (k *KeptFiles) take(j *backend.Job, base uint32) error {
+	k.mutex.Lock()
+	defer k.mutex.Unlock()
+
+	if k.isTaken(j) {
+		return errFilesInUse
+	}
+
+	for _, part := range k.parts(j) {
+		if err := takePart(part, j.Config.Directory, base); err != nil {
+			return fmt.Errorf("keep the container's files: %w", err)
+		}
+		k.pruneLayers(filepath.Dir(part))
+	}
+
+	return nil
+}
+
+func takePart(part, user string, base uint32) error {
+	if err := os.MkdirAll(part, backend.DirectoryMode); err != nil {
+		return err
+	}
+
+	// The path can be guessed, so only the host's and the container's root may enter.
+	if err := errors.Join(os.Chmod(part, 0o710), os.Chown(part, 0, int(base))); err != nil {
+		return err
+	}
+	if userOf(part) == user {
+		return nil
+	}
+
+	link := filepath.Join(part, userName)
+	_ = os.Remove(link) // Symlink fails if it is still there
+	return os.Symlink(user, link)
+}
+
+// pruneLayers removes the layers of a replica's earlier revisions. Without an instance, the replica may only be stopped,
+// and nothing tells which layer it will need.
+func (k *KeptFiles) pruneLayers(replica string) {
+	layers := glob(replica, "layer-*")
+	if !slices.ContainsFunc(layers, hasUser) {
+		return
+	}
+
+	for _, layer := range layers {
+		if !hasUser(layer) {
+			k.remove(layer)
+		}
+	}
+}
+
+// Discard makes the instance in a directory lose its layer when its run ends.
+func (k *KeptFiles) Discard(instance, layer string) {
+	k.mutex.Lock()
+	defer k.mutex.Unlock()
+	k.discards[instance] = layer
+}
+
+// released is called when the root of the instance in a directory has been unmounted.
+func (k *KeptFiles) released(instance string) error {
+	k.mutex.Lock()
+	layer := k.discards[instance]
+	delete(k.discards, instance)
+	k.mutex.Unlock()
+
+	if layer == "" {
+		return nil
+	}
+
+	return os.RemoveAll(layer)
+}
+
+// Prune removes the layers that later revisions have replaced, and returns the workload.Spec.FilesDigest of each
+// workload that has files here.
+func (k *KeptFiles) Prune() (owners [][32]byte) {
+	k.mutex.Lock()
+	defer k.mutex.Unlock()
+
+	for _, replica := range glob(k.directory, "*/*") {
+		k.pruneLayers(replica)
+	}
+
+	for _, directory := range glob(k.directory, "*") {
+		owner, err := hex.DecodeString(filepath.Base(directory))
+		if err == nil && len(owner) == 32 {
+			owners = append(owners, [32]byte(owner))
+		}
+	}
+
+	return owners
+}
+
+// Expire removes the files of a workload that has not existed for the time of grace.
+func (k *KeptFiles) Expire(owner [32]byte, isDeleted bool, grace time.Duration) {
+	k.mutex.Lock()
+	defer k.mutex.Unlock()
+
+	directory := filepath.Join(k.directory, hex.EncodeToString(owner[:]))
+	if !isDeleted || slices.ContainsFunc(glob(directory, "*/*"), hasUser) {
+		_ = os.Chtimes(directory, time.Time{}, time.Now()) // a failure only shortens the grace
+		return
+	}
+
+	info, err := os.Stat(directory)
+	if err == nil && time.Since(info.ModTime()) >= grace {
+		slog.Info("removing the container files of a deleted workload", "directory", directory)
+		k.remove(directory)
+	}
+}
+
+// remove deletes a directory in the background.
+func (k *KeptFiles) remove(directory string) {
+	trash := filepath.Join(k.trash, backend.Nonce())
+	if err := os.Rename(directory, trash); err != nil {
+		slog.Warn("cannot clean up", "directory", directory, "error", err)
+		return
+	}
+
+	go func() { _ = os.RemoveAll(trash) }() // the next runnerd tries again
+}
+
+func userOf(part string) string {
+	user, _ := os.Readlink(filepath.Join(part, userName))
+	return user
+}
+
+func hasUser(part string) bool { return exists(filepath.Join(part, userName)) }
+
+// exists returns false only if path is certainly absent.
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// glob returns the paths in a directory that match a valid pattern.
+func glob(directory, pattern string) []string {
+	paths, _ := fs.Glob(os.DirFS(directory), pattern)
+	for i := range paths {
+		paths[i] = filepath.Join(directory, paths[i])
+	}
+
+	return paths
+}
