@@ -76,6 +76,12 @@ test-full: ## run make test plus the slower tests, with VMs, routers and databas
 	@export COLLOID_TIER=full; $(call RUN_TESTS,-timeout 35m)
 	@$(MAKE) --no-print-directory vm
 
+.PHONY: test-docker
+test-docker: ## compare Compose projects on Docker and on Colloid; REWRITE=1 records Docker's output
+	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak
+	COLLOID_TIER=soak $(GO) test -count=1 -timeout 30m ./test/differential $(if $(REWRITE),-rewrite)
+	COLLOID_TIER=soak $(GO) test -count=1 -timeout 30m ./test/e2e -run '^(TestSameAsDocker|TestMigrationGuide)$$'
+
 .PHONY: soak
 soak: ## run full fault matrices and long repetitions (several hours)
 	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak
@@ -194,8 +200,8 @@ vulncheck: ## report known vulnerabilities that the code can reach (needs the ne
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 $(PACKAGES)
 
 .PHONY: docs
-docs: ## regenerate the references of the CLI, metrics and alarms
-	$(GO) test -count=1 ./cli ./internal/metrics ./ipc/api -run '^TestReferenceIsCurrent$$' -rewrite
+docs: ## regenerate the references of the CLI, metrics, alarms and differences from Docker
+	$(GO) test -count=1 ./cli ./internal/metrics ./ipc/api ./test/differential -run '^TestReferenceIsCurrent$$' -rewrite
 
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)

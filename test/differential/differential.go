@@ -1,0 +1,189 @@
+package differential
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"go.yaml.in/yaml/v4"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/runnerd/image/imagetest"
+	"colloid.net/test/e2e/debimage"
+)
+
+// Result classifies a difference.
+type Result string
+
+// The results of a case in which Colloid differs from Docker.
+const (
+	Intended   Result = "intended"   // follows from running on a cluster
+	Refused    Result = "refused"    // apply fails, and gives advice
+	Announced  Result = "announced"  // apply names the difference
+	Unforeseen Result = "unforeseen" // it depends on what the program does, which apply cannot know
+)
+
+// Difference describes a case in which Colloid differs from Docker.
+type Difference struct {
+	Result Result
+	// Colloid is what the case prints on Colloid. If it is empty, the case prints the result and Text.
+	Colloid string
+	// Text is the reason or, if the case is refused or announced, a part of apply's message.
+	Text string
+}
+
+// Side is a system that runs projects.
+type Side struct {
+	// Environment holds PATH, SIDE and IMAGES, and whatever the client needs.
+	Environment []string
+	// InNetwork calls a function in the network namespace of the host.
+	InNetwork func(func() error) error
+}
+
+const scriptTimeout = 10 * time.Minute
+
+// Run runs a project's script, and returns its cases and the messages of its commands.
+func (s Side) Run(t testing.TB, project string) (cases, messages string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), scriptTimeout)
+	defer cancel()
+
+	const script = `. "$1"; . "$2"; down || true`
+	command := exec.CommandContext(ctx, "bash", "-c", script, "bash", dataPath(t, "lib.bash"), dataPath(t, project+".sh"))
+	command.Dir = filepath.Join(t.TempDir(), project)
+	command.Env = s.Environment
+	command.WaitDelay = time.Second
+	check(t, os.Mkdir(command.Dir, 0o755))
+
+	var output, errors bytes.Buffer
+	command.Stdout = &output
+	command.Stderr = &errors
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("messages:\n%s", &errors)
+		}
+	})
+
+	check(t, s.InNetwork(command.Start))
+	if err := command.Wait(); err != nil {
+		t.Errorf("%s.sh: %v", project, err)
+	}
+
+	return output.String(), errors.String()
+}
+
+// Compare runs a project on Colloid, and reports each case that is neither as recorded nor a listed difference.
+func (s Side) Compare(t testing.TB, project string) {
+	t.Helper()
+	output, messages := s.Run(t, project)
+	cases := parseCases(output)
+	listed := differences(t)
+
+	for name, docker := range recorded(t, project) {
+		want := docker
+		difference, differs := listed[name]
+		isSaid := difference.Result == Refused || difference.Result == Announced
+		switch {
+		case differs && difference.Colloid == "":
+			want = string(difference.Result) + ": " + difference.Text
+		case differs:
+			want = difference.Colloid
+			if isSaid && !strings.Contains(messages, difference.Text) {
+				t.Errorf("%s: apply did not say %q", name, difference.Text)
+			}
+		}
+
+		if got, ran := cases[name]; !ran {
+			t.Errorf("%s: did not run", name)
+		} else if got != want {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+// Projects returns the names of the projects.
+func Projects(t testing.TB) (names []string) {
+	scripts, err := filepath.Glob(dataPath(t, "*.sh"))
+	check(t, err)
+
+	for _, script := range scripts {
+		names = append(names, strings.TrimSuffix(filepath.Base(script), ".sh"))
+	}
+
+	return names
+}
+
+// tellScript requests a missing page from the service db, which logs its name. A new container's network may need a moment.
+const tellScript = `#!/bin/sh
+for attempt in 1 2 3 4 5; do
+	wget -O- "http://db/$1" 2>&1 | grep -q 404 && break
+	sleep 1
+done
+`
+
+// Images returns the images of the projects by name.
+func Images(t testing.TB) map[string]v1.Image {
+	content := map[string]string{"bin/tell": tellScript, "www/index.html": "ok\n", "seed/file": "seed\n"}
+	layer := imagetest.TarWith(t, content,
+		tar.Header{Name: "bin/tell", Mode: 0o755},
+		tar.Header{Name: "etc/conf.d/", Typeflag: tar.TypeDir},
+		tar.Header{Name: "etc/conf.d/default.conf"},
+		tar.Header{Name: "www/", Typeflag: tar.TypeDir},
+		tar.Header{Name: "www/index.html"},
+		tar.Header{Name: "owned/", Typeflag: tar.TypeDir, Uid: 1000, Mode: 0o700},
+		tar.Header{Name: "seed/", Typeflag: tar.TypeDir, Uid: 1000, Mode: 0o775},
+		tar.Header{Name: "seed/file", Uid: 1000, Mode: 0o640},
+		tar.Header{Name: "seed/link", Typeflag: tar.TypeSymlink, Linkname: "file"},
+		tar.Header{Name: "seed/sub/", Typeflag: tar.TypeDir, Uid: 33, Mode: 0o2750},
+	)
+
+	sleep := []string{"sleep", "1000"}
+	return map[string]v1.Image{
+		"box":    debimage.Image(t, v1.Config{Cmd: sleep, Env: []string{"PATH=/bin", "FROM_IMAGE=yes"}}, layer),
+		"volume": debimage.Image(t, v1.Config{Cmd: sleep, Volumes: map[string]struct{}{"/owned": {}}}, layer),
+		"entry":  debimage.Image(t, v1.Config{Entrypoint: []string{"printf", `[%s]\n`, "entry"}, Cmd: []string{"cmd"}}, layer),
+	}
+}
+
+func parseCases(output string) map[string]string {
+	cases := map[string]string{}
+	for line := range strings.Lines(output) {
+		name, value, _ := strings.Cut(line, ":")
+		cases[name] = strings.TrimSpace(value)
+	}
+
+	return cases
+}
+
+func recorded(t testing.TB, project string) map[string]string {
+	text, err := os.ReadFile(dataPath(t, project+".out"))
+	check(t, err)
+	return parseCases(string(text))
+}
+
+func differences(t testing.TB) (byCase map[string]Difference) {
+	text, err := os.ReadFile(dataPath(t, "differences.yaml"))
+	check(t, err)
+	check(t, yaml.Unmarshal(text, &byCase))
+	return byCase
+}
+
+func dataPath(t testing.TB, name string) string {
+	root, err := testenv.ModuleRoot()
+	check(t, err)
+	return filepath.Join(root, "test/differential/testdata", name)
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,109 @@
+package differential
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/test/dockerd"
+)
+
+var rewrite = flag.Bool("rewrite", false, "write the recordings or the reference instead of checking them")
+
+func TestRecordingsMatchDocker(t *testing.T) {
+	testenv.Soak(t)
+	engine := dockerd.Start(t)
+	for name, image := range Images(t) {
+		engine.Load(t, name, image)
+	}
+
+	docker := Side{
+		Environment: []string{"SIDE=docker", "IMAGES=", "HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin"},
+		InNetwork:   engine.InNetwork,
+	}
+
+	for _, project := range Projects(t) {
+		t.Run(project, func(t *testing.T) {
+			t.Parallel()
+			output, messages := docker.Run(t, project)
+			if strings.Contains(messages, "timed out") {
+				t.Error("the script does not work under Docker")
+			}
+
+			expectFile(t, dataPath(t, project+".out"), output, "make test-docker REWRITE=1")
+		})
+	}
+}
+
+const (
+	referencePath = "../../docs/reference/docker-compatibility.md"
+	tablesBegin   = "<!-- Generated from test/differential by make docs. -->\n"
+	tablesEnd     = "<!-- End of the generated part. -->\n"
+)
+
+var sections = []struct {
+	result        Result
+	title, column string
+}{
+	{Intended, "Intended differences", "On Colloid"},
+	{Unforeseen, "Differences that `apply` cannot foresee", "On Colloid"},
+	{Announced, "Announced by `apply`", "Message"},
+	{Refused, "Refused with advice", "Message"},
+}
+
+func TestReferenceIsCurrent(t *testing.T) {
+	cases := map[string]string{}
+	for _, project := range Projects(t) {
+		for name, value := range recorded(t, project) {
+			if _, isTaken := cases[name]; isTaken {
+				t.Errorf("two cases are named %q", name)
+			}
+			cases[name] = value
+		}
+	}
+
+	listed := differences(t)
+	rows := map[Result][]string{}
+	for _, name := range slices.Sorted(maps.Keys(listed)) {
+		d := listed[name]
+		if docker, exists := cases[name]; !exists || docker == d.Colloid {
+			t.Errorf("%q is not a case that differs", name)
+		}
+		rows[d.Result] = append(rows[d.Result], fmt.Sprintf("| %s | %s |\n", name, d.Text))
+	}
+
+	tables := fmt.Sprintf("\nOf %d cases, %d give the same result as Docker. These are the others.\n\n", len(cases), len(cases)-len(listed))
+	for _, section := range sections {
+		tables += fmt.Sprintf("### %s (%d)\n\n", section.title, len(rows[section.result]))
+		tables += fmt.Sprintf("| Case | %s |\n|---|---|\n%s\n", section.column, strings.Join(rows[section.result], ""))
+		delete(rows, section.result)
+	}
+	if len(rows) > 0 {
+		t.Errorf("unknown results: %v", rows)
+	}
+
+	text, err := os.ReadFile(referencePath)
+	check(t, err)
+
+	before, _, _ := strings.Cut(string(text), tablesBegin)
+	_, after, _ := strings.Cut(string(text), tablesEnd)
+	expectFile(t, referencePath, before+tablesBegin+tables+tablesEnd+after, "make docs")
+}
+
+func expectFile(t *testing.T, path, want, remedy string) {
+	t.Helper()
+	if *rewrite {
+		check(t, os.WriteFile(path, []byte(want), 0o644))
+	}
+
+	text, err := os.ReadFile(path)
+	check(t, err)
+	if string(text) != want {
+		t.Errorf("%s is out of date; `%s` changes it to:\n%s", path, remedy, want)
+	}
+}

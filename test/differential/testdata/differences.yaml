@@ -1,0 +1,161 @@
+# The cases in which Colloid differs from Docker; see the type Difference. `make docs` puts them into the reference.
+
+update of a server:
+  result: intended
+  colloid: server2-start server1-stop
+  text: "The new container starts first, so that no request is lost. `order: stop-first` changes that"
+exit 1 without restart:
+  result: intended
+  colloid: "2"
+  text: 'A service that fails is restarted, unless it has `restart: "no"`'
+up repeats an unchanged service that has completed:
+  result: intended
+  colloid: "no"
+  text: It runs again when it changes, and with `colloid restart`
+
+default capabilities:
+  result: unforeseen
+  colloid: "CapEff: 00000000a80405fb"
+  text: "`NET_RAW` is missing, so that no container can forge packets"
+set-user-ID programs:
+  result: unforeseen
+  colloid: "NoNewPrivs: 1"
+  text: They gain no privileges, so `sudo` fails
+user IDs above 65535:
+  result: unforeseen
+  colloid: "no"
+  text: The container's user namespace has no such IDs
+/sys/class/net:
+  result: unforeseen
+  colloid: "no"
+  text: It is missing, because the container does not own its network namespace. Read `/proc/net`
+addresses of a service with two replicas:
+  result: unforeseen
+  colloid: "1"
+  text: A name has one address, which survives failovers and balances connections. `shop-web-2` names one replica
+reverse lookup of a peer:
+  result: unforeseen
+  colloid: "no"
+  text: Addresses have no names
+interfaces of a service in two networks:
+  result: unforeseen
+  colloid: "1"
+  text: One interface reaches all of a service's networks
+
+writing to a mounted file:
+  result: announced
+  colloid: "no"
+  text: IS READ-ONLY; add :ro to confirm, or mount a directory or a named volume for data
+an edit of a mounted file before the next apply:
+  result: announced
+  colloid: site
+  text: as a copy, which each apply updates
+writes reach the local directory:
+  result: announced
+  colloid: "no"
+  text: filled from that directory only once
+writable directory that does not exist:
+  result: announced
+  colloid: index.html
+  text: or from the image if that is missing
+removing the last volume:
+  result: refused
+  colloid: "no"
+  text: "the workload would start without that data: check the volume's name and path, or use --force"
+
+privileged:
+  result: refused
+  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+pid host:
+  result: refused
+  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+ipc host:
+  result: refused
+  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+userns_mode:
+  result: refused
+  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+security_opt seccomp:
+  result: refused
+  text: "seccomp:unconfined is not supported, because only the host configures the sandbox; remove it"
+the Docker socket:
+  result: refused
+  text: "there is no Docker socket; configure the service statically, using service names as host names"
+gpus:
+  result: refused
+  text: "not supported; list the device's path under `devices`, and grant it in host policy"
+static address:
+  result: refused
+  text: "not supported; use the service's name, which has a stable address"
+network_mode service:
+  result: refused
+  text: "not supported; use host or none, or remove it and reach other services by name"
+external_links:
+  result: refused
+  text: "not supported; join the other service's network with `external: true`"
+volumes_from:
+  result: refused
+  text: "not supported; mount the same named volumes in both services"
+volume subpath:
+  result: refused
+  text: "not supported; use a separate named volume"
+volume driver_opts:
+  result: refused
+  text: "not supported; remove it for a replicated volume, or use `bind NAME PATH` in a host's runnerd.policy"
+replicas that share a volume:
+  result: refused
+  text: "replicas cannot share the volume data; run one replica, or set replicas under x-colloid to give each its own volume"
+post_start and pre_stop:
+  result: refused
+  text: "not supported; run the command from the entrypoint"
+storage_opt:
+  result: refused
+  text: "not supported; set disk under x-colloid"
+a range of host ports for one port:
+  result: refused
+  text: "a host port cannot be picked from 8000-8010; choose one port"
+build:
+  result: announced
+  text: "only `colloid apply --build` builds the image box"
+labels and annotations:
+  result: announced
+  text: "has no effect: Colloid does not store labels"
+tty, stdin_open and attach:
+  result: announced
+  text: "has no effect: containers run detached; use `colloid exec` for a terminal"
+logging:
+  result: announced
+  text: "has no effect: logs are rotated on each cell and read with `colloid logs`"
+develop:
+  result: announced
+  text: "has no effect: apply the file again after a change"
+pull_policy daily:
+  result: announced
+  text: "has no effect: a tag is resolved when it is first applied, and again only with --pull or pull_policy: always"
+cpu_shares:
+  result: announced
+  text: "has no effect: set `cpus` to limit a service, or `deploy.resources.reservations` to reserve capacity for it"
+depends_on with restart:
+  result: announced
+  text: "has no effect: a service keeps its address when it is updated, so its clients are not restarted"
+restart with a limit:
+  result: announced
+  text: "the limit has no effect: restarts continue with increasing delays"
+restart_policy with a limit:
+  result: announced
+  text: "has no effect: restarts continue with increasing delays"
+rollback_config:
+  result: announced
+  text: "has no effect: a rollback follows the update_config of the revision that it restores"
+a random host port:
+  result: announced
+  text: "80 gets no random host port; write HOST:80 to reach it from outside the cluster"
+ipam:
+  result: announced
+  text: "has no effect: addresses come from the range in bpfd.policy"
+external volume:
+  result: announced
+  text: "Docker's volumes are not visible; it starts empty unless the cluster has it"
+a directory of the host:
+  result: announced
+  text: "/srv/media is a directory of the host: nothing is copied or replicated, and the service runs only on a host whose runnerd.policy has `bind keys-host-srv-media /srv/media`; for a replicated volume, use a directory inside the project"

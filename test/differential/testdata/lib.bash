@@ -1,0 +1,60 @@
+# The verbs of a project's script. It runs in an empty directory with the project's name. $SIDE is docker or colloid,
+# and $IMAGES is the prefix of the images' names. Standard output holds one line for each case.
+set -u
+umask 022
+project=$(basename "$PWD")
+
+# see CASE COMMAND prints a case: what a shell command prints, on one line.
+# can CASE COMMAND prints only whether it succeeds.
+# await COMMAND repeats a command until it succeeds, for at least a minute.
+observers='
+see() { echo "$1: $(eval "$2" </dev/null | tr -s "\n\t " " " | sed "s/^ //; s/ $//")"; }
+can() { if (eval "$2") </dev/null >&2; then echo "$1: yes"; else echo "$1: no"; fi; }
+await() {
+	for attempt in $(seq 120); do
+		if (eval "$1") </dev/null >/dev/null 2>&1; then return; fi
+		sleep 0.5
+	done
+	echo "timed out: $1" >&2
+	return 1
+}'
+eval "$observers"
+
+# inside SERVICE runs standard input in a service's container, where see, can and await work too.
+inside() { execute "$1" sh -c "$observers"$'\n'"$(cat)" </dev/null; }
+
+# compose writes standard input to compose.yaml. *box is a service that sleeps, and stops and updates quickly.
+compose() {
+	echo 'x-box: &box {image: "${IMAGES}box", stop_signal: SIGKILL, deploy: {update_config: {monitor: 1s}}}' >compose.yaml
+	cat >>compose.yaml
+}
+
+if [ "$SIDE" = docker ]; then
+	launch() { docker compose up --detach "$@" >&2; }
+	up() { launch "$@"; }
+	down() { docker compose --profile '*' down --remove-orphans >&2; }
+	control() { docker compose "$@" >&2; }
+	scale() { docker compose scale "$@" >&2; }
+	execute() { docker compose exec -T "$@"; }
+	run() { docker compose run --rm -T "$@"; }
+	logs() { docker compose logs --no-log-prefix "$1"; }
+	check() { docker compose config --quiet && echo accepted; }
+else
+	launch() { colloid apply "$@" >&2; }
+	up() { launch --wait --timeout 3m "$@"; }
+	down() { colloid delete -p "$project" >&2; }
+	control() { colloid "$1" --wait --timeout 3m "$project${2:+-$2}" >&2; }
+	scale() { colloid scale --wait "$project-$1" >&2; }
+	execute() { colloid exec -i "$project-$1/0" -- "${@:2}"; }
+	run() { colloid run --rm -T "$@"; }
+	logs() { colloid logs "$project-$1/0"; }
+	check() {
+		if ! said=$(colloid convert -f compose.yaml 2>&1 >/dev/null); then
+			echo "refused: $(echo "$said" | sed -n 's/.*compose.yaml: [a-z]* [a-z]*: [^ ]* //p' | head -n 1)"
+		elif [[ $said == *warning:* ]]; then
+			echo "announced: $(echo "$said" | sed -n 's/^warning: [a-z]* [a-z]*: [^ ]* //p' | head -n 1)"
+		else
+			echo accepted
+		fi
+	}
+fi

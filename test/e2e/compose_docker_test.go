@@ -1,0 +1,137 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
+	"colloid.net/test/differential"
+)
+
+// TestSameAsDocker runs the projects of package differential on one cell that requires signatures.
+func TestSameAsDocker(t *testing.T) {
+	testenv.Full(t)
+	testenv.Needs(t, testenv.BlockDevices) // a project is given /dev/fuse
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
+	for name, image := range differential.Images(t) {
+		n.registry.Push(t, name+":latest", image)
+	}
+
+	l := n.signedOperator("allow_unlimited\nhost_network names-host\ndevice /dev/fuse\n")
+	colloid := differential.Side{
+		Environment: append(l.command(t.Context(), "").Env, "SIDE=colloid", "IMAGES="+n.in("")),
+		InNetwork:   n.Cells[0].Do,
+	}
+
+	for _, project := range differential.Projects(t) {
+		t.Run(project, func(t *testing.T) {
+			t.Parallel()
+			colloid.Compare(t, project)
+		})
+	}
+}
+
+// signedOperator makes a cluster of one cell require signatures, and returns an operator who works on its host and may
+// exec. policy is added to runnerd.policy.
+func (n networked) signedOperator(policy string) *laptop {
+	l := &laptop{t: n.t, cluster: n.Cluster, home: filepath.Join(n.Directory, "operator")}
+	l.environment = []string{"COLLOID_SOCKET=" + n.Cells[0].Socket()}
+	n.check(os.Mkdir(l.home, 0o755))
+
+	operator := l.shell("colloid trust operator keygen 2>/dev/null")
+	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+operator+"exec *\n"+policy))
+	l.shell(`root=$(colloid trust init --root-key root.key | awk 'END {print $NF}')
+		colloid trust pin $root --config-dir ` + n.ConfigDirectory(0))
+	remoteFixture{l, n}.until("colloid trust show", "Pinned:  true")
+	return l
+}
+
+const enduringProject = `name: shop
+x-service: &service {image: %q, restart: always, stop_signal: SIGKILL}
+services:
+  worker: {<<: *service, command: sh -c "echo run; sleep 11"}
+  sick: {<<: *service, command: sh -c "echo run; sleep 1000", healthcheck: {test: test ! -e /tmp/sick, interval: 2s}}
+`
+
+// A worker that exits in order to be restarted is no crash loop, and an unhealthy service is left running.
+func TestComposeRestartsLikeDocker(t *testing.T) {
+	testenv.Soak(t)
+	t.Parallel()
+	f := startThreeHosts(t)
+	f.write("compose.yaml", fmt.Sprintf(enduringProject, f.n.in("idle:1")))
+	f.shell("colloid apply --wait sick; colloid exec sick -- busybox touch /tmp/sick; colloid apply")
+
+	// With a growing delay, the eighth run would begin four minutes after the seventh.
+	for run := 1; run <= 8; run++ {
+		f.until(fmt.Sprintf("colloid logs worker | grep run | sed -n %dp", run), "run")
+	}
+
+	f.shell("test $(colloid logs sick | grep -c run) = 1; colloid exec sick -- busybox ls /tmp/sick")
+	for _, cell := range f.n.Cells {
+		status, err := cell.Status(t.Context())
+		f.check(err)
+		if alarmMentions(status, "shop-worker") {
+			t.Errorf("alarms: %v", status.Alarms)
+		}
+	}
+}
+
+const countingProject = `name: shop
+services:
+  app:
+    image: %q
+    command: sh -c "echo >>/tmp/starts; echo >>/owned/starts; echo starts $$(cat /tmp/starts /owned/starts | wc -l); sleep 1000"
+    environment: [VERSION]
+    stop_signal: SIGKILL
+    deploy: {update_config: {monitor: 1s}}
+`
+
+// Neither a restart nor an update may move a service away from its files, and they survive a restart of all daemons.
+func TestComposeFilesStayWithTheirService(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
+	n.reportOnFailure("shop")
+	n.registry.Push(t, "volume:1", differential.Images(t)["volume"])
+
+	file := filepath.Join(t.TempDir(), "compose.yaml")
+	n.check(os.WriteFile(file, fmt.Appendf(nil, countingProject, n.in("volume:1")), 0o644))
+	n.prints(0, `volumes: ["/owned"]`, "apply", "-f", file, "--wait")
+	n.run(n.Cells[0], 0, "restart", "shop", "--wait")
+	n.logs("shop-app", "starts 4")
+
+	n.run(n.Cells[0], 0, "stop", "shop", "--wait")
+	for _, cell := range n.Cells {
+		n.check(cell.Kill())
+	}
+	for _, cell := range n.Cells {
+		n.check(cell.Start(t.Context()))
+	}
+	for _, cell := range n.Cells {
+		n.check(cell.WaitActive(t.Context(), waitTimeout))
+	}
+
+	n.deploy(fmt.Sprintf("spread everywhere { image %s; replicas all }", n.in("idle:1")))
+	n.awaitReadyCount("spread.everywhere", 2)
+	n.run(n.Cells[0], 0, "start", "shop", "--wait")
+	n.logs("shop-app", "starts 6")
+
+	n.run(n.Cells[0], 0, "apply", "-f", file, "--wait", "--set", "VERSION=2")
+	n.logs("shop-app", "starts 5")
+}
+
+func TestReservationsDecidePlacement(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	f := start(t, 1)
+	for name, reservation := range map[string]string{"cpu": "reserve_cpu 4000", "memory": "reserve_mem 1000gb"} {
+		f.run(f.Cells[0], 0, "apply", "-f", f.file(fmt.Sprintf("spread %s { process %s; %s }", name, f.Program("hello"), reservation)))
+	}
+
+	f.awaitOutput("explain cpu", "more millicores")
+	f.awaitOutput("explain memory", "more memory")
+}
