@@ -30,7 +30,7 @@ func withManyNames() *Spec {
 func TestManyNamesFitARegister(t *testing.T) {
 	s := withManyNames()
 	s.Container.DNS = []string{"192.0.2.53"}
-	s.Container.Devices = []Device{{"/dev/dri", "/dev/dri", false}}
+	s.Container.Devices = []Device{{"/dev/dri", "/dev/gpu", false}}
 	s.ImageDigest = sha256.Sum256([]byte("image"))
 	s.EnvironmentDigest = sha256.Sum256([]byte("environment"))
 
@@ -81,5 +81,13 @@ func TestDockerKeysRoundTrip(t *testing.T) {
 	}
 	if s.Reserved() != (Reservation{MemoryMiB: 64}) || !reflect.DeepEqual(s.AnonymousVolumes(), []string{"/w"}) {
 		t.Errorf("it reserves %v and has the anonymous volumes %v", s.Reserved(), s.AnonymousVolumes())
+	}
+}
+
+func TestLaunchSettingsCannotAddADevice(t *testing.T) {
+	launch := appendSpec(nil, &Spec{Container: Container{Devices: []Device{{Path: "/dev/sda"}}}})
+	joined, err := Join(&Spec{Runtime: RuntimeOCI, Image: "a"}, launch)
+	if err == nil && len(joined.Container.Devices) > 0 {
+		t.Errorf("got %v", joined.Container.Devices)
 	}
 }

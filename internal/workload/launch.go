@@ -58,6 +58,7 @@ func Join(head *Spec, launch []byte) (*Spec, error) {
 
 	s := new(*head)
 	swapLaunch(s, moved)
+	s.Container.Devices = head.Container.Devices // an operator's rights are checked against the head alone
 	s.Volumes = slices.Clone(s.Volumes)
 	for i := range min(len(s.Volumes), len(moved.Volumes)) {
 		s.Volumes[i].MountPath = moved.Volumes[i].MountPath
