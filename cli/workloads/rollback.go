@@ -203,7 +203,7 @@ func (r *rollback) plan(s *client.Session) ([]step, error) {
 
 // prepare returns the workload that takes the place of a revision.
 func (r *rollback) prepare(s *client.Session, revision api.Revision, old *workload.Spec) (desired, error) {
-	d := desired{key: revision.Key, spec: old, place: fmt.Sprint("release ", r.target.Number)}
+	d := desired{key: revision.Key, spec: old, place: fmt.Sprint("release ", r.target.Number), isInspected: true}
 	if err := client.CheckRevision(s, revision); err != nil {
 		return d, err
 	}
@@ -289,6 +289,7 @@ func restored(old, current *workload.Spec) *workload.Spec {
 	}
 
 	spec.Generation = current.Generation
+	spec.Incarnation = current.Incarnation
 	spec.Replicas = current.Replicas
 	spec.EveryCell = current.EveryCell
 	spec.StoppedReplicas = current.StoppedReplicas

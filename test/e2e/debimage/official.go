@@ -76,7 +76,7 @@ func OfficialAdminer(t testing.TB) v1.Image {
 	}
 
 	const program = "/usr/share/adminer/adminer.php"
-	command := strings.Fields("php -n -d display_errors=0" + phpOptions("pgsql") + " -S 0.0.0.0:8080 " + program)
+	command := strings.Fields("php -n -d display_errors=0 -d session.save_path=/tmp" + phpOptions("pgsql") + " -S 0.0.0.0:8080 " + program)
 	return Image(t, v1.Config{Cmd: command, User: "app", StopSignal: "SIGINT"},
 		Layer(t, program, drivers[len(drivers)-1], "/usr/bin/php", "/usr/share/zoneinfo/UTC"))
 }
