@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"strings"
 	"time"
@@ -206,6 +207,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 		order.Lease = int64(status.Lease)
 		order.Goal = v.goal(want, status)
 		order.Growing = mayGrow(want, status.State.Size) && v.growth.shortCell == 0
+		order.Discard = nextDiscard(status.LostExtents)
 	}
 
 	if m.closing {
@@ -213,6 +215,14 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	}
 
 	m.send(order)
+}
+
+// nextDiscard picks one of the extents with lost sectors. Only a write cures those, and none may ever come to free space.
+func nextDiscard(lost []int64) holder.Range {
+	if len(lost) == 0 {
+		return holder.Range{}
+	}
+	return holder.Range{Offset: lost[rand.IntN(len(lost))] * extentSize, Length: extentSize}
 }
 
 // goal returns the order for the holder of a device that is ready.
@@ -310,6 +320,7 @@ func (m *mount) Read(p []byte, offset int64) error {
 
 		m.volume.runUnlocked(reading)
 		if m.aborted {
+			_ = reading.Finish() // only releases it
 			return errAborted
 		}
 		if m.volume.replica == nil || m.device != d { // the replica was closed meanwhile
@@ -331,16 +342,7 @@ func (m *mount) Read(p []byte, offset int64) error {
 }
 
 func (m *mount) Write(p []byte, offset int64) error {
-	m.volume.mutex.Lock()
-	defer m.volume.mutex.Unlock()
-
-	if m.device != nil {
-		for _, reading := range m.device.Prefetch(offset, int64(len(p))) {
-			m.volume.runUnlocked(reading)
-		}
-	}
-
-	return m.await(func(d *replica.Device) error { return d.Write(p, offset) })
+	return m.do(func(d *replica.Device) error { return d.Write(p, offset) })
 }
 
 func (m *mount) Zero(offset, length int64) error {

@@ -15,10 +15,10 @@ import (
 // viewLease is the lease of a view. It only tells the holder that blockd is still there.
 const viewLease = 5 * time.Second
 
-// A read of a damaged sector polls for its repair, and fails the view if that takes too long.
+// A read polls for the repair or the move of its sectors, and fails the view if that takes too long.
 const (
-	viewRepairInterval = 20 * time.Millisecond
-	viewRepairWait     = 30 * time.Second
+	viewPollInterval = 2 * time.Millisecond
+	viewRepairWait   = 30 * time.Second
 )
 
 // viewMount serves a copy of a volume as it was at one instant, for an export. It implements fuse.Device.
@@ -106,13 +106,15 @@ func (m *viewMount) do(offset, length int64, request func() error) error {
 }
 
 func (m *viewMount) Read(p []byte, offset int64) error {
-	for start := time.Now(); ; time.Sleep(viewRepairInterval) {
+	for start := time.Now(); ; time.Sleep(viewPollInterval) {
 		var reading *store.Reading
 		err := m.do(offset, int64(len(p)), func() error {
 			if time.Since(start) > viewRepairWait {
 				m.view.Fail(replica.ErrRepairing)
 			}
-			reading = m.view.BeginRead(p, offset)
+			if m.view.Err() == nil {
+				reading = m.view.BeginRead(p, offset)
+			}
 			return m.view.Err()
 		})
 		if err != nil {
@@ -121,18 +123,28 @@ func (m *viewMount) Read(p []byte, offset int64) error {
 
 		reading.Run()
 		err = m.do(0, 0, func() error { return m.replica.FinishViewRead(m.view, reading) })
-		if err != replica.ErrRepairing {
+		if err != replica.ErrRepairing && err != replica.ErrWait {
+			return err
+		}
+	}
+}
+
+// change is like do for a write, which waits while the disk is behind.
+func (m *viewMount) change(offset, length int64, write func() error) error {
+	for ; ; time.Sleep(viewPollInterval) {
+		err := m.do(offset, length, func() error { return m.replica.ChangeView(write) })
+		if err != replica.ErrWait {
 			return err
 		}
 	}
 }
 
 func (m *viewMount) Write(p []byte, offset int64) error {
-	return m.do(offset, int64(len(p)), func() error { return m.view.Write(p, offset) })
+	return m.change(offset, int64(len(p)), func() error { return m.view.Write(p, offset) })
 }
 
 func (m *viewMount) Zero(offset, length int64) error {
-	return m.do(offset, length, func() error { return m.view.Zero(offset, length) })
+	return m.change(offset, length, func() error { return m.view.Zero(offset, length) })
 }
 
 // Flush makes nothing durable. It fails once the view has, which lets a reader confirm that all its reads were good.

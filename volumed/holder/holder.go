@@ -74,7 +74,12 @@ type Order struct {
 	Growing bool
 	// WriteBack asks the holder to flush the file system every few seconds.
 	WriteBack bool
+	// Discard asks the holder to discard the free blocks in a part of the device, unless it is empty.
+	Discard Range
 }
+
+// Range is a part of a device, in bytes.
+type Range struct{ Offset, Length int64 }
 
 // Goal is the state that a holder should reach.
 type Goal uint8

@@ -72,6 +72,8 @@ type keeper struct {
 	unmountable time.Time  // when damage made the mount fail; zero otherwise
 	repair      *repairJob // nil unless one is waiting or running
 
+	activity  activity
+	discarded time.Time
 	trimmer   trimmer
 	writeBack writeBack
 	running   string // the step in progress
@@ -183,12 +185,14 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		before := k.report
 		var err error
 		var measureAgain <-chan time.Time
-		if k.isGrowing() {
+		if k.isGrowing() && !k.activity.watch(mountPoint(k.directory)) {
 			measureAgain = time.After(measureInterval(k.report.Available))
 		}
 
 		select {
 		case <-measureAgain:
+		case <-k.activity.written:
+			k.activity.note()
 		case k.conn = <-connections:
 			k.send(k.fuse.device, k.fuse.memory)
 			k.report.Reconnected = true
@@ -222,6 +226,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		k.writeBack.set(k.directory, k.order.WriteBack && k.report.Mounted && !k.closing)
 		k.startStep()
 		if k.report != before {
+			k.activity.note() // writes through a memory mapping cause no event
 			k.send()
 		}
 	}
@@ -320,6 +325,10 @@ func (k *keeper) startStep() {
 		return // with a wrong bitmap, a trim would erase files
 	case k.order.Size > k.report.Size && time.Since(k.grown) > growRetry:
 		k.running = "grow"
+	case k.order.Discard.Length > 0 && time.Since(k.discarded) > discardInterval:
+		k.running = "discard"
+		k.discarded = time.Now()
+		argument = fmt.Sprint(k.order.Discard.Offset, k.order.Discard.Length)
 	case !k.isView() && k.trimmer.isDue():
 		k.running = "trim"
 		argument = strconv.FormatInt(k.trimmer.offset, 10)
@@ -348,6 +357,8 @@ func (k *keeper) finishStep(result stepResult) error {
 		k.unmountable = time.Now()
 		k.report.Problem = holder.Describe(result.err)
 		k.noteErrors()
+	case step == "discard":
+		// blockd repeats its order for as long as the sectors are lost.
 	case step == "trim":
 		k.trimmer.advance(k.report.Size)
 		if result.err != nil {

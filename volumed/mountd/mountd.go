@@ -268,7 +268,7 @@ func RunChild(arguments []string) {
 	roles := map[string]func(directory, argument string) error{
 		"hold": holdMount, "hold-check": holdCheck, "check": stepCheck, "repair": stepRepair,
 		"format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
-		"sync": stepSync, "trim": stepTrim, "finish": stepFinish, "write-back": runWriteBack,
+		"sync": stepSync, "trim": stepTrim, "discard": stepDiscard, "finish": stepFinish, "write-back": runWriteBack,
 	}
 
 	role := roles[arguments[0]]

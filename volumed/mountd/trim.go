@@ -1,6 +1,7 @@
 package mountd
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,6 +16,10 @@ const (
 	trimInterval = 7 * 24 * time.Hour
 	// trimRange is the part of the device that one step trims. Growth and unmounting wait for the step.
 	trimRange = 1 << 30
+	// trimLengthMin is the shortest run of free blocks to trim, in bytes. Shorter ones would rarely clear one of blockd's extents.
+	trimLengthMin = 256 << 10
+	// discardInterval is the least time between two discards that blockd has ordered.
+	discardInterval = 2 * time.Second
 	// fileTrimmed is in a group's directory. Its time of modification is that of the last trim on this host.
 	fileTrimmed = "trimmed"
 )
@@ -60,20 +65,31 @@ func stepTrim(directory, offset string) error {
 	if err != nil {
 		return err
 	}
+	return trim(directory, start, trimRange, trimLengthMin)
+}
 
+// stepDiscard discards every free block in a range, which is given as an offset and a length in bytes.
+func stepDiscard(directory, argument string) error {
+	var start, length uint64
+	if _, err := fmt.Sscan(argument, &start, &length); err != nil {
+		return err
+	}
+
+	// ext4 skips the block groups that it has trimmed before, unless the minimum is lower than in the previous call.
+	length = min(length, trimRange)
+	return errors.Join(trim(directory, start, length, trimLengthMin), trim(directory, start, length, 0))
+}
+
+func trim(directory string, start, length, lengthMin uint64) error {
 	root, err := os.Open(mountPoint(directory))
 	if err != nil {
 		return err
 	}
 	defer root.Close()
 
-	const (
-		trim      = 0xc0185879 // FITRIM
-		lengthMin = 256 << 10  // shorter runs would rarely clear one of blockd's extents
-	)
-
-	request := struct{ start, length, lengthMin uint64 }{start, trimRange, lengthMin}
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, root.Fd(), trim, uintptr(unsafe.Pointer(&request))); errno != 0 {
+	const fitrim = 0xc0185879
+	request := struct{ start, length, lengthMin uint64 }{start, length, lengthMin}
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, root.Fd(), fitrim, uintptr(unsafe.Pointer(&request))); errno != 0 {
 		return fmt.Errorf("at byte %d: %w", start, errno)
 	}
 

@@ -192,6 +192,9 @@ func visitUnapplied(s *store.Store, visit func(operation) error) error {
 
 // hasRoom reports whether the leader may propose another entry.
 func (r *Replica) hasRoom() bool {
+	if r.isBacklogged() {
+		return false
+	}
 	return r.store.BytesAfter(r.store.State.Index) < r.limits.window && r.store.Free() > 2*r.limits.margin
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"iter"
 	"math"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -54,6 +55,8 @@ type Extent struct {
 	Changed uint64  // the index of the last entry that changed it
 	Data    []byte  // empty if it has only zeros, as after a trim
 	Bad     []int64 // the offsets in the device of the sectors that the sender does not have intact
+	// Checksums holds the checksums that the sender has stored for those sectors, by offset.
+	Checksums map[int64]uint32
 }
 
 // extentSet is a bitmap of extents. That of the largest device has 2 MiB.
@@ -200,17 +203,39 @@ func (r *Replica) continueCopy() error {
 		Snapshot: &pb.Snapshot{Metadata: metadata, Data: data}})
 }
 
-// receiveCopy writes a reply to the image, and then asks for more or finishes the copy.
-func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
+// awaitsReply reports whether a reply answers the last request of the running copy.
+func (r *Replica) awaitsReply(from uint64, reply *CopyReply) bool {
 	c := r.copy
 	isWaiting := c != nil && c.phase == receiving && from == c.leader
-	if !isWaiting || reply.CopyRequest != c.request || reply.State.Index < c.request.Index {
+	return isWaiting && reply.CopyRequest == c.request && reply.State.Index >= c.request.Index
+}
+
+func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
+	if !r.awaitsReply(from, reply) {
 		return nil
 	}
 	if err := reply.State.Validate(); err != nil {
 		return err
 	}
 
+	for i, extent := range reply.Extents {
+		if i >= extentsPerReply || extent.Number < 0 || extent.Number != reply.Wanted[i] {
+			return errMalformed
+		}
+	}
+
+	hasOldData := r.store.State.Index > 0
+	if hasOldData && slices.ContainsFunc(reply.Extents, hasBadSectors) {
+		r.salvage(from, reply)
+		return nil
+	}
+
+	return r.acceptReply(reply)
+}
+
+// acceptReply writes a reply to the image, and then asks for more or finishes the copy.
+func (r *Replica) acceptReply(reply *CopyReply) error {
+	c := r.copy
 	c.newest = max(c.newest, reply.Newest)
 	if reply.IsPlan {
 		c.addPlan(reply)
@@ -227,7 +252,7 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 	switch {
 	case isFetched && c.request.Index >= c.base.Index:
 		c.phase = saving
-	case c.unsaved >= r.store.Identity().LogSize/2:
+	case c.unsaved >= r.store.Identity().LogSize/2 || r.isBacklogged():
 		// The last checkpoint must be short, or the leader's log would wrap during it.
 		c.phase = marking
 	default:
@@ -278,7 +303,7 @@ func (c *imageCopy) chooseExtents() (done bool) {
 // writeReply writes the entries and then the extents of a reply to the image.
 func (r *Replica) writeReply(reply *CopyReply) error {
 	c := r.copy
-	if c.request.Plan || len(reply.Extents) > extentsPerReply {
+	if c.request.Plan {
 		return errMalformed
 	}
 
@@ -296,10 +321,7 @@ func (r *Replica) writeReply(reply *CopyReply) error {
 		}
 	}
 
-	for i, extent := range reply.Extents {
-		if extent.Number < 0 || extent.Number != c.request.Wanted[i] {
-			return errMalformed
-		}
+	for _, extent := range reply.Extents {
 		if err := r.writeExtent(extent, reply.State.Size); err != nil {
 			return err
 		}

@@ -3,6 +3,9 @@ package replica
 import (
 	"time"
 
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+
 	"colloid.net/volumed/blockd/store"
 )
 
@@ -20,41 +23,70 @@ func (r *Replica) mayServe(request *CopyRequest) bool {
 }
 
 // serveCopy answers a member's request.
-func (r *Replica) serveCopy(to uint64, request *CopyRequest) error {
+func (r *Replica) serveCopy(to uint64, request *CopyRequest) {
 	if !r.mayServe(request) || indexOf(r.store.State.Members, to) < 0 || r.members.copiers[to].reading {
-		return nil
+		return
 	}
 
 	reply := &CopyReply{CopyRequest: *request}
 	if first, _ := r.store.Bounds(); request.Plan || request.Index+1 < first {
 		r.planCopy(reply)
-		return r.sendCopy(to, reply, nil)
+		r.sendCopy(to, reply)
+		return
 	}
 
-	bytes, err := r.addEntries(reply)
-	if err != nil {
-		return err
-	}
+	stubs, bytes := r.entriesAfter(request.Index)
+	reading := r.store.BeginLogRead(stubs)
+	r.members.copiers[to] = copier{index: request.Index, asked: r.config.Now(), reading: true}
+	r.inBackground(reading.Run, func() error {
+		entries, err := reading.Finish()
+		if err != nil && err != raft.ErrCompacted { // without the entries, the member's next request gets a plan
+			return err
+		}
 
-	size := r.store.Identity().ExtentSize
+		for _, e := range entries {
+			reply.Entries = append(reply.Entries, operationsOf(e))
+		}
+
+		count := max(1, extentsPerReply-bytes/r.store.Identity().ExtentSize)
+		r.serveExtents(to, reply, request.Wanted[:count])
+		return nil
+	})
+}
+
+// serveExtents adds extents to a reply, and sends it.
+func (r *Replica) serveExtents(to uint64, reply *CopyReply, wanted []int64) {
 	var readings []*store.Reading
-	for _, extent := range request.Wanted[:max(1, extentsPerReply-bytes/size)] {
-		if extent < 0 || extent >= store.SizeMax/size {
+	for _, extent := range wanted {
+		if extent < 0 || extent >= store.SizeMax/r.store.Identity().ExtentSize {
 			break
 		}
 		readings = append(readings, r.store.BeginReadExtent(extent))
 	}
 
-	r.members.copiers[to] = copier{index: request.Index, asked: r.config.Now(), reading: true}
 	r.readInBackground(readings, (*store.Reading).Run, func() error {
-		r.members.copiers[to] = copier{index: request.Index, asked: r.config.Now()}
-		if !r.mayServe(request) {
+		r.members.copiers[to] = copier{index: reply.Index, asked: r.config.Now()}
+		if !r.mayServe(&reply.CopyRequest) {
 			return nil
 		}
-		return r.sendCopy(to, reply, readings)
-	})
 
-	return nil
+		for _, reading := range readings {
+			extent := r.inspect(reading)
+			withheld, err := r.repairs.withholds(extent, to)
+			if withheld || err != nil {
+				delete(r.members.copiers, to) // slowing the writer would not help this copy
+				return err                    // the member asks again
+			}
+
+			if store.IsZero(extent.Data) && !hasBadSectors(extent) {
+				extent.Data = nil
+			}
+			reply.Extents = append(reply.Extents, extent)
+		}
+
+		r.sendCopy(to, reply)
+		return nil
+	})
 }
 
 // planCopy lists the extents that the requester has to fetch.
@@ -73,40 +105,19 @@ func (r *Replica) planCopy(reply *CopyReply) {
 	}
 }
 
-// addEntries adds applied entries to a reply until they fill their share of it, and returns their size.
-func (r *Replica) addEntries(reply *CopyReply) (bytes int64, err error) {
+// entriesAfter returns the stubs of as many applied entries as fill their share of a reply, and their size.
+func (r *Replica) entriesAfter(index uint64) (stubs []*pb.Entry, bytes int64) {
 	limit := (extentsPerReply - 1) * r.store.Identity().ExtentSize
-	for index := reply.Index + 1; index <= r.store.State.Index && bytes < limit; index++ {
-		e, err := r.store.Entry(index)
-		if err != nil {
-			return 0, err
-		}
-
-		reply.Entries = append(reply.Entries, operationsOf(e))
-		bytes += int64(len(e.Data))
+	for next := index + 1; next <= r.store.State.Index && bytes < limit; next++ {
+		stub := r.store.Stub(next)
+		stubs = append(stubs, stub)
+		bytes += int64(len(stub.Data))
 	}
-
-	return bytes, nil
+	return stubs, bytes
 }
 
-// sendCopy completes a reply with the present state and extents, and sends it.
-func (r *Replica) sendCopy(to uint64, reply *CopyReply, readings []*store.Reading) error {
-	for _, reading := range readings {
-		extent, err := r.finishExtent(reading)
-		if err != nil {
-			return err
-		}
-		if withheld, err := r.repairs.withholds(extent, to); withheld || err != nil {
-			delete(r.members.copiers, to) // slowing the writer would not help this copy
-			return err                    // the member asks again
-		}
-
-		if store.IsZero(extent.Data) {
-			extent.Data = nil
-		}
-		reply.Extents = append(reply.Extents, extent)
-	}
-
+// sendCopy completes a reply with the present state, and sends it.
+func (r *Replica) sendCopy(to uint64, reply *CopyReply) {
 	// Until a leader has applied an entry of its own term, its image may be ahead of its applied index, as after a
 	// restart. Only the end of its log is then a safe bound.
 	reply.State = r.store.State.Clone()
@@ -116,7 +127,6 @@ func (r *Replica) sendCopy(to uint64, reply *CopyReply, readings []*store.Readin
 	}
 
 	r.config.Send(&Message{From: r.id, To: to, Reply: reply})
-	return nil
 }
 
 // outrunsCopy reports whether the writer must wait, because a running copy is in danger of losing its place in the log.

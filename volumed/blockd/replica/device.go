@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"errors"
 	"sync/atomic"
 	"unsafe"
@@ -173,16 +174,7 @@ func (d *Device) Zero(offset, length int64) error {
 	return d.add(operation{kind: opZero, offset: offset, length: length})
 }
 
-// Prefetch returns reads that the caller should run before a write, so that applying the write does not wait for them.
-func (d *Device) Prefetch(offset, length int64) []*store.Reading {
-	s := d.replica.store
-	if !(operation{offset: offset, length: length}).fits(s.State.Size) {
-		return nil
-	}
-	return s.Prefetch(offset, length)
-}
-
-// BeginRead prepares to fill p with what was last written, whether it was flushed or not. The caller may run the result
+// BeginRead prepares to fill p with what was last written, whether it was flushed or not. The caller runs the result
 // concurrently with the replica, and then passes it to FinishRead.
 func (d *Device) BeginRead(p []byte, offset int64) (*store.Reading, error) {
 	if err := d.Ready(); err != nil {
@@ -198,26 +190,22 @@ func (d *Device) BeginRead(p []byte, offset int64) (*store.Reading, error) {
 
 // FinishRead completes a read. After ErrWait or ErrRepairing, the caller begins it again.
 func (d *Device) FinishRead(reading *store.Reading) error {
+	r := d.replica
+	r.err = cmp.Or(r.err, reading.Finish()) // a failed read stops the replica
 	if err := d.Ready(); err != nil {
 		return err
 	}
 
-	r := d.replica
 	r.err = d.addLaterWrites(reading)
-	if r.err != nil { // a failed read stops the replica
+	if r.err != nil {
 		return ErrWait
 	}
 
 	return r.awaitRepair(reading.Bad)
 }
 
-// addLaterWrites finishes a reading of the image, and lays the later writes over it: first those in the log, then the
-// staged ones.
+// addLaterWrites lays the unapplied writes over a reading of the image: first those in the log, then the staged ones.
 func (d *Device) addLaterWrites(reading *store.Reading) error {
-	if err := reading.Finish(); err != nil {
-		return err
-	}
-
 	overlay := func(o operation) error {
 		o.overlay(reading)
 		return nil

@@ -3,6 +3,7 @@ package replica
 import (
 	"maps"
 	"math/rand/v2"
+	"runtime/debug"
 	"slices"
 	"syscall"
 
@@ -31,6 +32,8 @@ type simDisk struct {
 	fuse  int
 	blown bool
 	full  bool // the next write blows the fuse
+	// isLocked is set while the replica's driver would hold its lock, under which only the log may be written.
+	isLocked bool
 }
 
 func newSimDisk(ignoreSync bool) *simDisk {
@@ -55,6 +58,20 @@ func (d *simDisk) operate() error {
 		return syscall.ENOSPC
 	}
 	return nil
+}
+
+func (d *simDisk) checkUnlocked() {
+	if d.isLocked {
+		panic("the replica waits for the disk under its lock:\n" + string(debug.Stack()))
+	}
+}
+
+// unlocked calls f as a driver does that has released its lock.
+func (d *simDisk) unlocked(f func()) {
+	wasLocked := d.isLocked
+	d.isLocked = false
+	f()
+	d.isLocked = wasLocked
 }
 
 // clone returns a disk with the durable contents of d.
@@ -100,6 +117,7 @@ func (f *simFile) current(number int64) (content [sectorSize]byte) {
 }
 
 func (f *simFile) Read(p []byte, offset int64) error {
+	f.disk.checkUnlocked()
 	for len(p) > 0 {
 		content := f.current(offset / sectorSize)
 		n := copy(p, content[offset%sectorSize:])
@@ -110,6 +128,10 @@ func (f *simFile) Read(p []byte, offset int64) error {
 }
 
 func (f *simFile) Write(p []byte, offset int64) error {
+	if f != f.disk.log() {
+		f.disk.checkUnlocked()
+	}
+
 	f.disk.blown = f.disk.blown || f.disk.full
 	if err := f.disk.operate(); err != nil {
 		return err
@@ -134,6 +156,7 @@ func (f *simFile) Write(p []byte, offset int64) error {
 func (f *simFile) Zero(offset, length int64) error { return f.Write(make([]byte, length), offset) }
 
 func (f *simFile) Sync() error {
+	f.disk.checkUnlocked()
 	if err := f.disk.operate(); err != nil {
 		return err
 	}

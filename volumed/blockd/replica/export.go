@@ -20,6 +20,7 @@ func Export(files store.Files, to store.File) (size int64, bad []int64, err erro
 
 	for extent, changed := s.NextChange(0, 0); changed != 0; extent, changed = s.NextChange(extent+1, 0) {
 		reading := s.BeginReadExtent(extent)
+		reading.Run()
 		if err := reading.Finish(); err != nil {
 			return 0, nil, err
 		}

@@ -79,6 +79,7 @@ func FuzzMessage(f *testing.F) {
 		disk := newFollowerDisk(t)
 		r, settle := openFollower(t, disk)
 		r.Receive(m)
+		r.Tick()
 		settle()
 
 		for number := range disk.files[1].cached {

@@ -59,12 +59,14 @@ type repair struct {
 // repairer is the part of a replica that replaces bad sectors.
 type repairer struct {
 	*Replica
-	damaged  map[int64]*damage // by extent
-	queue    []int64
-	running  []*repair
-	retried  time.Duration
-	withheld time.Duration // when a copy first had to wait for the present damage, or 0
-	asked    []*Message    // requests that this replica cannot answer yet
+	damaged   map[int64]*damage // by extent
+	queue     []int64
+	running   []*repair
+	checking  int // extents that have left the queue, and are being read
+	answering int // requests whose extents are being read
+	retried   time.Duration
+	withheld  time.Duration // when a copy first had to wait for the present damage, or 0
+	asked     []*Message    // requests that this replica cannot answer yet
 	// resuming is set while the replica looks for the bad sectors that the previous process has left. Those say nothing new
 	// about the disk: they were counted before, or a power cut has torn their repair.
 	resuming bool
@@ -95,7 +97,7 @@ func (r *Replica) noteBad(extent int64, bad []int64) {
 	}
 }
 
-func (p *repairer) isIdle() bool { return len(p.queue) == 0 && len(p.running) == 0 }
+func (p *repairer) isIdle() bool { return len(p.queue) == 0 && p.checking == 0 && len(p.running) == 0 }
 
 func (p *repairer) schedule(extent int64) {
 	if d := p.damaged[extent]; !d.scheduled {
@@ -126,15 +128,11 @@ func (r *Replica) awaitRepair(bad []int64) error {
 	return ErrRepairing
 }
 
-// finishExtent finishes the reading of an extent, and schedules the repair of its bad sectors.
-func (r *Replica) finishExtent(reading *store.Reading) (Extent, error) {
-	if err := reading.Finish(); err != nil {
-		return Extent{}, err
-	}
-
+// inspect returns the extent in a finished reading, and schedules the repair of its bad sectors.
+func (r *Replica) inspect(reading *store.Reading) Extent {
 	number := reading.Offset / r.store.Identity().ExtentSize
 	r.noteBad(number, reading.Bad)
-	return Extent{Number: number, Changed: r.store.Changed(number), Data: reading.Data, Bad: reading.Bad}, nil
+	return Extent{Number: number, Changed: r.store.Changed(number), Data: reading.Data, Bad: reading.Bad, Checksums: reading.Checksums}
 }
 
 // suspend puts the running repairs back into the queue. They cannot follow the changes that a copy makes.
@@ -174,45 +172,50 @@ func (p *repairer) retry() {
 }
 
 // advance does the work on this replica's repairs, and on those of its peers, that has become possible.
-func (p *repairer) advance() error {
+func (p *repairer) advance() {
 	if !p.isExact() {
-		return nil
-	}
-	if err := p.answer(); err != nil {
-		return err
+		return
 	}
 
+	p.answer()
 	attempts := p.running
 	p.running = nil
 	for _, attempt := range attempts {
-		if err := p.proceed(attempt); err != nil {
-			return err
-		}
+		p.proceed(attempt)
 	}
 
-	for range min(len(p.queue), repairsMax-len(p.running)) {
+	for len(p.queue) > 0 && p.checking+len(p.running) < repairsMax && !p.isBacklogged() {
 		extent := p.queue[0]
 		p.queue = p.queue[1:]
-		if err := p.begin(extent); err != nil {
-			return err
-		}
+		p.checking++
+		p.readExtent(extent, func(reading *store.Reading) {
+			p.checking--
+			p.begin(extent, reading)
+		})
 	}
-
-	return nil
 }
 
-// begin verifies an extent, and asks the other members for it if it is damaged.
-func (p *repairer) begin(extent int64) error {
+func (p *repairer) readExtent(extent int64, done func(*store.Reading)) {
 	reading := p.store.BeginReadExtent(extent)
-	if err := reading.Finish(); err != nil {
-		return err
+	p.readInBackground([]*store.Reading{reading}, (*store.Reading).Run, func() error {
+		done(reading)
+		return nil
+	})
+}
+
+// begin asks the other members for an extent, if a reading shows that it is damaged.
+func (p *repairer) begin(extent int64, reading *store.Reading) {
+	if !p.isExact() { // a copy has begun during the read
+		p.queue = append(p.queue, extent)
+		return
 	}
+
 	if len(reading.Bad) == 0 {
 		delete(p.damaged, extent)
 		if len(p.damaged) == 0 {
 			p.withheld = 0
 		}
-		return nil
+		return
 	}
 
 	if d := p.damaged[extent]; !d.counted && reading.Corrupt > 0 {
@@ -227,7 +230,7 @@ func (p *repairer) begin(extent int64) error {
 	attempt.RepairRequest = RepairRequest{Extent: extent, Index: p.store.State.Index}
 	p.damaged[extent].replies = attempt.replies
 	p.ask(attempt)
-	return p.proceed(attempt)
+	p.proceed(attempt)
 }
 
 func (p *repairer) ask(attempt *repair) {
@@ -240,7 +243,7 @@ func (p *repairer) ask(attempt *repair) {
 }
 
 // proceed uses the replies to an attempt, and adds the attempt to the running ones unless it is over.
-func (p *repairer) proceed(attempt *repair) error {
+func (p *repairer) proceed(attempt *repair) {
 	allAnswered := true
 	for _, m := range p.store.State.Members {
 		reply := attempt.replies[m.Replica]
@@ -248,9 +251,7 @@ func (p *repairer) proceed(attempt *repair) error {
 			allAnswered = allAnswered && m.Replica == p.id
 			continue
 		}
-		if err := p.install(attempt, &reply.Extent); err != nil {
-			return err
-		}
+		p.install(attempt, &reply.Extent)
 	}
 
 	d := p.damaged[attempt.Extent]
@@ -272,14 +273,12 @@ func (p *repairer) proceed(attempt *repair) error {
 		}
 		p.running = append(p.running, attempt)
 	}
-
-	return nil
 }
 
 // install writes the sectors that a peer has intact, and then drops the peer's data.
-func (p *repairer) install(attempt *repair, peer *Extent) error {
+func (p *repairer) install(attempt *repair, peer *Extent) {
 	if peer.Data == nil {
-		return nil
+		return
 	}
 
 	var left []int64
@@ -289,14 +288,12 @@ func (p *repairer) install(attempt *repair, peer *Extent) error {
 			left = append(left, sector)
 			continue
 		}
-		if err := p.store.RepairImage(peer.Data[start:][:store.SectorSize], sector); err != nil {
-			return err
-		}
+		p.store.RepairImage([store.SectorSize]byte(peer.Data[start:]), sector)
 	}
 
 	attempt.bad = left
 	peer.Data = nil
-	return nil
+	peer.Checksums = nil
 }
 
 func (p *repairer) receive(from uint64, reply *RepairReply) {
@@ -320,30 +317,36 @@ func (p *repairer) queueRequest(m *Message) {
 	}
 }
 
-func (p *repairer) answer() error {
+func (p *repairer) answer() {
 	requests := p.asked
 	p.asked = nil
 	for _, m := range requests {
-		if m.RepairRequest.Index > p.store.State.Index {
+		if m.RepairRequest.Index > p.store.State.Index || p.answering >= repairsMax {
 			p.asked = append(p.asked, m)
 			continue
 		}
 
-		extent, err := p.finishExtent(p.store.BeginReadExtent(m.RepairRequest.Extent))
-		if err != nil {
-			return err
-		}
-		p.config.Send(&Message{From: p.id, To: m.From, RepairReply: &RepairReply{Extent: extent, Index: p.store.State.Index}})
+		p.answering++
+		p.readExtent(m.RepairRequest.Extent, func(reading *store.Reading) {
+			p.answering--
+			if p.isExact() { // otherwise a copy has begun, and the member asks again
+				reply := &RepairReply{Extent: p.inspect(reading), Index: p.store.State.Index}
+				p.config.Send(&Message{From: p.id, To: m.From, RepairReply: reply})
+			}
+		})
 	}
-
-	return nil
 }
 
-func (p *repairer) countLost() (sectors int64) {
-	for _, d := range p.damaged {
-		sectors += int64(len(d.lost))
+func (p *repairer) listLost() (sectors int64, extents []int64) {
+	for extent, d := range p.damaged {
+		if len(d.lost) > 0 {
+			sectors += int64(len(d.lost))
+			extents = append(extents, extent)
+		}
 	}
-	return sectors
+
+	slices.Sort(extents)
+	return sectors, extents
 }
 
 // withholds reports whether the copy of an extent to a member must wait for a repair.

@@ -215,6 +215,39 @@ func TestACopyDoesNotOverwriteTheOnlyIntactSector(t *testing.T) {
 	w.expectQuiet(t, "newer", nil)
 }
 
+// Both current replicas have a bad sector in an extent that the third one has to copy.
+func TestACopyKeepsTheLastIntactSectorIfItIsCurrent(t *testing.T) {
+	flipData := func(d *simDisk) { d.image().flip(quietOffset) }
+	for name, test := range map[string]struct {
+		first string // the text that is written to the sector while the third replica is down
+		rot   func(*simDisk)
+		want  error
+	}{
+		"flipped data":     {"precious", flipData, nil},
+		"flipped checksum": {"precious", func(d *simDisk) { d.checksums().flip(store.ChecksumBytes(quietOffset)) }, nil},
+		"truncated image":  {"precious", func(d *simDisk) { d.image().truncate(simSectors) }, nil},
+		"outdated copy":    {"newer", flipData, ErrLost},
+		"lost write":       {"newer", func(d *simDisk) { d.image().replace(simSectors, [sectorSize]byte(sectorOf("precious"))) }, ErrLost},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newQuietWorld()
+			w.cells[2].offUntil = w.now + 8*time.Second
+			w.cells[2].stop(true)
+			w.writeQuiet(test.first)
+			w.runFor(7 * time.Second)
+
+			test.rot(w.cells[0].disk)
+			test.rot(w.cells[1].disk)
+			w.awaitRecovery()
+			w.expectQuiet(t, test.first, test.want)
+			if test.want == nil {
+				w.awaitCleanScrub()
+				w.expectQuiet(t, test.first, nil)
+			}
+		})
+	}
+}
+
 func TestALaggingReplicaDoesNotRepairWithOldData(t *testing.T) {
 	w := newQuietWorld()
 	w.cells[2].hungUntil = w.now + 2*time.Second
@@ -317,7 +350,9 @@ func TestAViewGetsItsOwnVersionOrFails(t *testing.T) {
 		var err error
 		found := make([]byte, simExtentSize)
 		w.await("a read", func() bool {
-			err = r.FinishViewRead(view, view.BeginRead(found, quietOffset))
+			reading := view.BeginRead(found, quietOffset)
+			reading.Run()
+			err = r.FinishViewRead(view, reading)
 			return err != ErrRepairing
 		})
 		if err != want || view.Err() != want || (err == nil && !bytes.Equal(found, extentOf("precious"))) {

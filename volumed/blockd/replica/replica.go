@@ -4,10 +4,12 @@
 // writes that preceded the flush. docs/design/sync-volumes.md has the argument.
 //
 // A Replica is a deterministic state machine. Its driver supplies the files, the clock, the network and a way to run
-// slow disk operations, and must serialize all calls.
+// slow disk operations, and must serialize all calls. Once a replica is open, its methods touch a file only to append
+// whole pages to the log, which reads nothing and syncs nothing.
 package replica
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -66,10 +68,13 @@ type Replica struct {
 	// its writes, so it does not show the state at any earlier entry.
 	replayed uint64
 
-	syncing, checkpointing     bool
-	syncBegan, checkpointBegan time.Duration
-	unsynced                   bool          // the log has records that no sync in progress covers
-	responses                  []*pb.Message // wait for the next sync
+	isOpen   bool                     // Open has replayed the log
+	outboxes map[uint64][]*pb.Message // by follower; see send
+
+	syncing, writing, checkpointing        bool
+	syncBegan, writeBegan, checkpointBegan time.Duration
+	unsynced                               bool          // the log has records that no sync in progress covers
+	responses                              []*pb.Message // wait for the next sync
 
 	// No replica but promisee gets this replica's vote before promiseEnd.
 	promisee   uint64
@@ -104,6 +109,7 @@ func Open(config Config) (r *Replica, err error) {
 	}
 
 	r = &Replica{config: config, store: s, id: s.Identity().Replica, limits: limitsFor(s.Identity().LogSize)}
+	r.outboxes = map[uint64][]*pb.Message{}
 	r.members.heard = map[uint64]time.Duration{}
 	r.members.copiers = map[uint64]copier{}
 	r.repairs = repairer{Replica: r, damaged: map[int64]*damage{}}
@@ -133,6 +139,8 @@ func Open(config Config) (r *Replica, err error) {
 		return err
 	})
 
+	r.isOpen = true
+	r.run(s.LoadUnapplied)
 	return r, r.err
 }
 
@@ -200,13 +208,11 @@ func (r *Replica) process() error {
 	}
 
 	r.startSync()
-	if err := r.repairs.advance(); err != nil {
-		return err
-	}
-
+	r.repairs.advance()
 	r.advanceVerifier()
 	r.finishScrub()
 	r.startCheckpoint()
+	r.startWriting()
 	return nil
 }
 
@@ -217,14 +223,6 @@ func (r *Replica) append(m *pb.Message) error {
 	}
 	if len(m.Entries) > 0 {
 		r.replayed = min(r.replayed, m.Entries[0].GetIndex()-1)
-	}
-
-	for _, e := range m.Entries {
-		// Applying a malformed entry reports the error.
-		_ = decodeOperations(operationsOf(e), func(o operation) error {
-			r.store.ExpectWrite(o.offset, int64(len(o.data)))
-			return nil
-		})
 	}
 
 	wrote, err := r.store.Append(m)
@@ -249,6 +247,9 @@ func (r *Replica) dispatch(m *pb.Message) error {
 			}
 		}
 		r.respond(m.Responses)
+		if !r.isOpen { // most of the log would otherwise end up in memory
+			return r.store.Drain()
+		}
 	default:
 		r.send(m)
 	}
@@ -288,12 +289,6 @@ func (r *Replica) apply(e *pb.Entry) (err error) {
 	return nil
 }
 
-func (r *Replica) send(m *pb.Message) {
-	if !r.config.Send(&Message{From: r.id, To: m.GetTo(), Acknowledged: r.acknowledgedBy(m.GetTo()), Raft: m}) {
-		r.raft.ReportUnreachable(m.GetTo())
-	}
-}
-
 func (r *Replica) takeResponses() []*pb.Message {
 	responses := r.responses
 	r.responses = nil
@@ -313,7 +308,8 @@ func (r *Replica) respond(responses []*pb.Message) {
 
 // startSync syncs the log, and then releases the acknowledgements and votes that depend on it.
 func (r *Replica) startSync() {
-	if r.syncing || !r.unsynced {
+	// Without acknowledgements the leader soon sends no more, which bounds the backlog of a follower.
+	if r.syncing || !r.unsynced || r.isBacklogged() {
 		return
 	}
 
@@ -337,6 +333,33 @@ func (r *Replica) startSync() {
 			}
 
 			return nil
+		})
+	})
+}
+
+// isBacklogged reports whether so many changes wait for the disk that their source has to wait too.
+func (r *Replica) isBacklogged() bool { return r.store.Backlog() >= r.limits.window }
+
+// startWriting takes the next changes from the store's queue to the files.
+func (r *Replica) startWriting() {
+	if r.writing {
+		return
+	}
+
+	batch := r.store.BeginBatch()
+	if batch == nil {
+		return
+	}
+
+	r.writing = true
+	r.writeBegan = r.config.Now()
+	r.config.Background(batch.Run, func(err error) {
+		r.run(func() error {
+			if err == nil {
+				r.writing = false
+				r.store.FinishBatch(batch)
+			}
+			return err
 		})
 	})
 }
@@ -368,7 +391,11 @@ func (r *Replica) startCheckpoint() {
 	r.checkpointing = true
 	r.checkpointBegan = r.config.Now()
 	checkpoint := r.store.BeginCheckpoint()
+	r.store.AfterWrites(func() { r.runCheckpoint(checkpoint, waiting) })
+}
 
+// runCheckpoint completes a checkpoint, and then continues the copy that waits for it, if any.
+func (r *Replica) runCheckpoint(checkpoint *store.Checkpoint, waiting *imageCopy) {
 	r.config.Background(checkpoint.Run, func(err error) {
 		r.run(func() error {
 			if err != nil {
@@ -393,6 +420,9 @@ func (r *Replica) stalled() bool {
 	if r.syncing && now-r.syncBegan > syncTimeout {
 		return true
 	}
+	if r.writing && now-r.writeBegan > syncTimeout {
+		return true
+	}
 	return r.checkpointing && now-r.checkpointBegan > checkpointTimeout
 }
 
@@ -410,7 +440,7 @@ func (r *Replica) Receive(m *Message) {
 
 		switch {
 		case m.Request != nil:
-			return r.serveCopy(m.From, m.Request)
+			r.serveCopy(m.From, m.Request)
 		case m.Reply != nil:
 			return r.receiveCopy(m.From, m.Reply)
 		case m.RepairRequest != nil:
@@ -514,6 +544,7 @@ func (r *Replica) Tick() {
 	}
 
 	r.run(func() error {
+		r.store.Expedite()
 		r.retryCopy()
 		r.repairs.retry()
 		r.verifier.budget = verifiedPerTick
@@ -605,10 +636,27 @@ func (r *Replica) OpenView(scratch store.File) *store.View {
 	return r.store.OpenView(scratch)
 }
 
-// FinishViewRead completes a read from a view. After ErrRepairing, the caller begins it again. Any other error ends the
-// view.
+// ChangeView calls change, which writes to a view. It returns ErrWait instead while the disk is behind.
+func (r *Replica) ChangeView(change func() error) error {
+	err := ErrWait
+	r.run(func() error {
+		if !r.isBacklogged() {
+			err = change()
+		}
+		return nil
+	})
+	return err
+}
+
+// FinishViewRead completes a read from a view. After ErrWait or ErrRepairing, the caller begins it again. Any other error
+// ends the view.
 func (r *Replica) FinishViewRead(view *store.View, reading *store.Reading) error {
-	view.Fail(reading.Finish())
+	err := reading.Finish()
+	if err == store.ErrMoved {
+		return cmp.Or(view.Err(), ErrWait)
+	}
+
+	view.Fail(err)
 	if view.Err() != nil || len(reading.Bad) == 0 {
 		return view.Err()
 	}
@@ -647,6 +695,8 @@ type Status struct {
 	// Unrepaired is set while the image is known to have bad sectors. No member has an intact copy of LostSectors of them.
 	Unrepaired  bool
 	LostSectors int64
+	// LostExtents holds the numbers of the extents with those sectors, in ascending order.
+	LostExtents []int64
 }
 
 // Status returns the replica's status.
@@ -656,7 +706,7 @@ func (r *Replica) Status() Status {
 	s.Scrub = r.scrubStatus()
 	s.ChecksumErrors = r.store.Health.Errors
 	s.Unrepaired = len(r.repairs.damaged) > 0
-	s.LostSectors = r.repairs.countLost()
+	s.LostSectors, s.LostExtents = r.repairs.listLost()
 	_, s.LastIndex = r.store.Bounds()
 	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
 
@@ -696,6 +746,9 @@ func Recover(files store.Files, self store.Member, generation uint64) error {
 		// Changes of the members are skipped, because Fork replaces all members.
 		if err == nil && e.GetType() == pb.EntryNormal {
 			err = applyBatch(s, e)
+		}
+		if err == nil {
+			err = s.Drain()
 		}
 		if err != nil {
 			return err

@@ -151,7 +151,14 @@ func TestAViewKeepsItsInstant(t *testing.T) {
 	inView, inVolume := make([]byte, 2*sectorSize), make([]byte, 2*sectorSize)
 	reading := view.BeginRead(inView, offset)
 	write("newer")
+	settle()
 	view.Write(sectorOf("own"), offset)
+	reading.Run()
+	if err := r.FinishViewRead(view, reading); err != ErrWait {
+		t.Fatalf("a read of extents that have moved meanwhile returned %v", err)
+	}
+
+	reading = view.BeginRead(inView, offset)
 	reading.Run()
 
 	err := errors.Join(r.FinishViewRead(view, reading), readDevice(device, inVolume, offset))

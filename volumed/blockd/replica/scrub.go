@@ -29,7 +29,8 @@ func (s Scrub) isFinished() bool { return s.Sum != 0 }
 type scrubber struct {
 	Scrub
 	hash   hash.Hash
-	hashed bool // the last range has been added
+	hashed bool // the last range has been queued
+	queued int  // ranges that are in the store's queue
 	// The index and term of the last entry that this replica proposed.
 	proposed, proposedIn uint64
 }
@@ -49,7 +50,7 @@ func (r *Replica) Scrub(since uint64) (busy bool) {
 
 		// The next range starts where the last one ended, which is known only once its entry has been applied.
 		isPending := s.proposedIn == r.store.State.Term && s.proposed > r.store.State.Index
-		if !busy || isPending || !r.hasRoom() {
+		if !busy || isPending || s.queued > 0 || !r.hasRoom() {
 			return nil
 		}
 
@@ -119,14 +120,17 @@ func (r *Replica) applyScrub(e *pb.Entry) error {
 			r.verifier.restart()
 		}
 
-		complete, err := r.store.HashChecksums(s.hash, o.offset, o.length)
-		if !complete {
-			s.noteDamage()
-		}
+		s.queued++
+		r.store.HashChecksums(s.hash, o.offset, o.length, func(complete bool) {
+			s.queued--
+			if !complete && s.Index == index {
+				s.noteDamage()
+			}
+		})
 
 		s.Offset += o.length
 		s.hashed = s.Offset >= r.store.State.Size
-		return err
+		return nil
 	})
 }
 
@@ -139,7 +143,7 @@ func (s *scrubber) noteDamage() {
 // finishScrub sets the result of a scrub once the image is verified, and each damaged extent has had a chance of repair.
 func (r *Replica) finishScrub() {
 	s := &r.scrub
-	isBusy := !s.hashed || r.verifier.active || !r.repairs.isIdle()
+	isBusy := !s.hashed || s.queued > 0 || r.verifier.active || !r.repairs.isIdle()
 	if s.Index == 0 || s.isFinished() || isBusy {
 		return
 	}

@@ -166,7 +166,9 @@ func (c *cell) later(delay time.Duration, f func()) {
 		case c.now < c.pausedUntil:
 			c.later(c.pausedUntil-c.now, f)
 		default:
+			c.disk.isLocked = true
 			f()
+			c.disk.isLocked = false
 			c.checkProcess()
 		}
 	})
@@ -209,7 +211,8 @@ func (c *cell) start() {
 	background := func(run func() error, done func(error)) {
 		begin := func() {
 			c.later(max(c.latency(), c.hungUntil-c.now), func() {
-				err := run()
+				var err error
+				c.disk.unlocked(func() { err = run() })
 				c.later(c.latency(), func() { done(err) })
 			})
 		}
@@ -392,6 +395,9 @@ func (c *cell) request(m *mount) (err error) {
 		c.counts["flushes"]++
 		m.flushed = m.flushing - 1
 		m.flushing = 0
+		if m.flushed == len(m.writes) && c.random.IntN(20) == 0 {
+			c.openView(m)
+		}
 		if m.needed >= 0 && m.flushed > m.needed {
 			c.failf("a flush of %d writes was acknowledged after a later mount had found only %d", m.flushed, m.needed)
 		}
@@ -432,9 +438,7 @@ func (c *cell) read(m *mount, first, count int) error {
 		return err
 	}
 
-	delay := c.upTo(50 * time.Millisecond)
-	c.later(delay, reading.Run)
-	c.later(delay+c.upTo(50*time.Millisecond), func() {
+	c.runRead(reading, func() {
 		if device.FinishRead(reading) != nil {
 			return
 		}
@@ -448,11 +452,21 @@ func (c *cell) read(m *mount, first, count int) error {
 	return nil
 }
 
+// runRead runs a reading after a while, and calls finish after another.
+func (c *cell) runRead(reading *store.Reading, finish func()) {
+	c.later(c.upTo(50*time.Millisecond), func() {
+		c.disk.unlocked(reading.Run)
+		c.later(c.upTo(50*time.Millisecond), finish)
+	})
+}
+
 func readDevice(d *Device, p []byte, offset int64) error {
 	reading, err := d.BeginRead(p, offset)
 	if err != nil {
 		return err
 	}
+
+	d.replica.config.Files.Image.(*simFile).disk.unlocked(reading.Run)
 	return d.FinishRead(reading)
 }
 
@@ -750,7 +764,7 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	}
 	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks",
 		"deposed mounts", "transfers", "replaced disks", "power cuts",
-		"lost sectors", "partitions", "membership changes", "compared checksums"} {
+		"lost sectors", "partitions", "membership changes", "compared checksums", "reads of views"} {
 		if counts[name] == 0 && seeds >= 25 {
 			t.Errorf("the runs had no %s", name)
 		}

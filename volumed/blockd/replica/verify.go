@@ -75,7 +75,10 @@ func (r *Replica) advanceVerifier() {
 
 	v.reading = true
 	v.budget -= len(readings)
-	r.readInBackground(readings, readFromDisk, func() error { return r.finishVerifying(readings) })
+	r.readInBackground(readings, readFromDisk, func() error {
+		r.finishVerifying(readings)
+		return nil
+	})
 }
 
 func readFromDisk(reading *store.Reading) {
@@ -83,30 +86,40 @@ func readFromDisk(reading *store.Reading) {
 	reading.Run()
 }
 
-func (r *Replica) finishVerifying(readings []*store.Reading) error {
+func (r *Replica) finishVerifying(readings []*store.Reading) {
 	r.verifier.reading = false
 	for _, reading := range readings {
-		extent, err := r.finishExtent(reading)
-		if err != nil {
-			return err
-		}
-
+		extent := r.inspect(reading)
 		if len(extent.Bad) > 0 {
 			r.verifier.found[extent.Number] = true
 			r.repairs.schedule(extent.Number) // lost sectors get another chance too
 		}
 	}
-
-	return nil
 }
 
-// readInBackground passes each reading to read, concurrently with the replica, and then runs done.
+// readInBackground passes each reading to read, concurrently with the replica. It then finishes them and runs done.
 func (r *Replica) readInBackground(readings []*store.Reading, read func(*store.Reading), done func() error) {
-	readAll := func() error {
+	readAll := func() {
 		for _, reading := range readings {
 			read(reading)
 		}
-		return nil // Finish reports errors
 	}
-	r.config.Background(readAll, func(error) { r.run(done) })
+
+	r.inBackground(readAll, func() error {
+		for _, reading := range readings {
+			if err := reading.Finish(); err != nil {
+				return err
+			}
+		}
+		return done()
+	})
+}
+
+// inBackground calls work concurrently with the replica, and then runs done.
+func (r *Replica) inBackground(work func(), done func() error) {
+	run := func() error {
+		work()
+		return nil
+	}
+	r.config.Background(run, func(error) { r.run(done) })
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"math/bits"
 	"slices"
 )
 
@@ -24,6 +25,13 @@ var errUnaligned = errors.New("the range does not consist of whole sectors")
 // checksum returns the CRC-32C of a sector, except that it avoids the reserved values.
 func checksum(sector []byte) uint32 {
 	return max(crc32.Checksum(sector, castagnoli), checksumMissing+1)
+}
+
+// IsOriginal reports whether a sector with the contents damaged, which do not match its stored checksum, held candidate
+// before the damage. Equal contents alone do not show that, because the disk may have lost a later write.
+func IsOriginal(candidate, damaged []byte, stored uint32) bool {
+	flipped := bits.OnesCount32(checksum(candidate) ^ stored)
+	return flipped == 0 || (flipped == 1 && bytes.Equal(candidate, damaged))
 }
 
 // ChecksumBytes returns the bytes of Files.Checksums that cover the given bytes of the image.
@@ -46,38 +54,28 @@ func (f sectorFile) readChecksums(offset, length int64) ([]byte, error) {
 	return sums, f.checksums.Read(sums, f.base+ChecksumBytes(offset))
 }
 
-// read fills p, and returns the offsets of the sectors that fail verification. corrupt counts those of them that were
-// not stored as missing.
-func (f sectorFile) read(p []byte, offset int64) (bad []int64, corrupt int64, err error) {
+// read fills p, and adds the sectors that fail verification to bad, which maps their offsets to their stored checksums.
+func (f sectorFile) read(p []byte, offset int64, bad map[int64]uint32) error {
 	sums, err := f.readChecksums(offset, int64(len(p)))
 	if err != nil {
-		return nil, 0, err
+		return err
 	}
 	if err := f.data.Read(p, offset); err != nil {
-		return nil, 0, err
+		return err
 	}
 
 	for start := int64(0); start < int64(len(p)); start += SectorSize {
 		stored := binary.LittleEndian.Uint32(sums[ChecksumBytes(start):])
-		if stored == checksum(p[start:][:SectorSize]) {
-			continue
-		}
-
-		bad = append(bad, offset+start)
-		if stored != checksumMissing {
-			corrupt++
+		if stored != checksum(p[start:][:SectorSize]) {
+			bad[offset+start] = stored
 		}
 	}
 
-	return bad, corrupt, nil
+	return nil
 }
 
 // write stores p. The sectors at the offsets in missing will fail verification.
 func (f sectorFile) write(p []byte, offset int64, missing []int64) error {
-	if !IsAligned(offset, int64(len(p))) {
-		return errUnaligned
-	}
-
 	sums := make([]byte, 0, ChecksumBytes(int64(len(p))))
 	for start := int64(0); start < int64(len(p)); start += SectorSize {
 		sum := checksum(p[start:][:SectorSize])
@@ -94,9 +92,6 @@ func (f sectorFile) write(p []byte, offset int64, missing []int64) error {
 }
 
 func (f sectorFile) zero(offset, length int64) error {
-	if !IsAligned(offset, length) {
-		return errUnaligned
-	}
 	if err := f.data.Zero(offset, length); err != nil {
 		return err
 	}
@@ -129,10 +124,10 @@ func (f sectorFile) evict(offset, length int64) {
 	}
 }
 
-// ExpectWrite announces a call of WriteImage. Checksums fill only a part of a page, so writing them would otherwise wait
-// for the disk to read the rest, one page after the other.
-func (s *Store) ExpectWrite(offset, length int64) {
-	if file, ok := s.image.checksums.(cachedFile); ok && length >= SectorSize {
-		file.Load(ChecksumBytes(offset), ChecksumBytes(length))
+// loadChecksums prepares for a write. Checksums fill only a part of a page, so writing them would otherwise wait for the
+// disk to read the rest, one page after the other.
+func (f sectorFile) loadChecksums(part span) {
+	if file, ok := f.checksums.(cachedFile); ok {
+		file.Load(f.base+ChecksumBytes(part.offset), ChecksumBytes(part.length))
 	}
 }

@@ -105,11 +105,22 @@ func (t *extentTable) takeDirty() (pages []tablePage) {
 	return pages
 }
 
-// span is a range of bytes within one extent.
+// span is a range of bytes.
 type span struct{ offset, length int64 }
 
 // in returns the span's part of p, which holds the device's bytes from start on.
 func (s span) in(p []byte, start int64) []byte { return p[s.offset-start:][:s.length] }
+
+func (s span) contains(offset int64) bool { return offset >= s.offset && offset < s.offset+s.length }
+
+// intersect returns the common part of two spans, whose length is 0 if there is none.
+func (s span) intersect(other span) span {
+	start := max(s.offset, other.offset)
+	end := min(s.offset+s.length, other.offset+other.length)
+	return span{start, max(0, end-start)}
+}
+
+func (t *extentTable) spanOf(extent int64) span { return span{extent * t.size, t.size} }
 
 // split returns the extents that a range of bytes touches, each with its part of the range.
 func (t *extentTable) split(offset, length int64) iter.Seq2[int64, span] {

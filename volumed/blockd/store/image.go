@@ -3,10 +3,17 @@ package store
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash"
+	"maps"
 	"slices"
 )
+
+// ErrMoved means that a read from a view must begin again, because an extent was on its way to the view's own file.
+var ErrMoved = errors.New("the data was being moved")
+
+var errNotRun = errors.New("the read has not run")
 
 // Reading is a verified read from the image or from a view. Its slow part, Run, needs no lock.
 type Reading struct {
@@ -15,14 +22,16 @@ type Reading struct {
 	// Bad holds the offsets of the sectors that have failed verification, in ascending order. Their data must not be used.
 	// A power cut also leaves such sectors, until the log has been replayed.
 	Bad []int64
+	// Checksums holds the stored checksums of those sectors, by offset.
+	Checksums map[int64]uint32
 	// Corrupt counts the bad sectors that were intact when they were written to this disk.
 	Corrupt int64
 
-	store    *Store
-	view     *View  // nil for a read from the image
-	applied  uint64 // the applied index when the parts were located
-	parts    []readingPart
-	verified bool // Run has read all parts and found no bad sector
+	store   *Store
+	view    *View // nil for a read from the image
+	parts   []readingPart
+	changes []*task // those to its range that Run may have missed, or seen in part
+	err     error
 }
 
 type readingPart struct {
@@ -31,12 +40,8 @@ type readingPart struct {
 	source *sectorFile // nil if the extent holds zeros
 }
 
-// BeginRead prepares to fill p with whole sectors of the image. The caller may call Run, and must call Finish.
-func (s *Store) BeginRead(p []byte, offset int64) *Reading {
-	r := &Reading{Data: p, Offset: offset, store: s}
-	r.locate()
-	return r
-}
+// BeginRead prepares to fill p with whole sectors of the image. The caller calls Run, and must then call Finish.
+func (s *Store) BeginRead(p []byte, offset int64) *Reading { return s.beginRead(p, offset, nil) }
 
 // BeginReadExtent is like BeginRead for the part of an extent that lies within the device.
 func (s *Store) BeginReadExtent(extent int64) *Reading {
@@ -45,11 +50,22 @@ func (s *Store) BeginReadExtent(extent int64) *Reading {
 	return s.BeginRead(make([]byte, length), offset)
 }
 
-func (r *Reading) locate() {
-	r.applied = r.store.State.Index
-	r.parts = r.parts[:0]
-	for extent, part := range r.store.extents.split(r.Offset, int64(len(r.Data))) {
+func (s *Store) beginRead(p []byte, offset int64, view *View) *Reading {
+	r := &Reading{Data: p, Offset: offset, store: s, view: view, err: errNotRun}
+	for extent, part := range s.extents.split(offset, int64(len(p))) {
 		r.parts = append(r.parts, readingPart{part, extent, r.sourceOf(extent)})
+	}
+	for _, t := range s.queue {
+		r.note(t)
+	}
+
+	s.readings = append(s.readings, r)
+	return r
+}
+
+func (r *Reading) note(t *task) {
+	if t.intersect(span{r.Offset, int64(len(r.Data))}).length > 0 {
+		r.changes = append(r.changes, t)
 	}
 }
 
@@ -68,8 +84,10 @@ func (r *Reading) Evict() { r.store.image.evict(r.Offset, int64(len(r.Data))) }
 
 // Run reads from the disk. It may run concurrently with the store's methods.
 func (r *Reading) Run() {
-	err := r.fill()
-	r.verified = err == nil && len(r.Bad) == 0
+	r.err = r.fill()
+	if r.err != nil { // an error retires the replica, so the disk gets a second chance
+		r.err = r.fill()
+	}
 }
 
 func (r *Reading) fill() error {
@@ -77,8 +95,7 @@ func (r *Reading) fill() error {
 		return errUnaligned
 	}
 
-	r.Bad = nil
-	r.Corrupt = 0
+	r.Checksums = map[int64]uint32{}
 	for _, part := range r.parts {
 		p := part.in(r.Data, r.Offset)
 		if part.source == nil {
@@ -86,54 +103,92 @@ func (r *Reading) fill() error {
 			continue
 		}
 
-		bad, corrupt, err := part.source.read(p, part.offset)
-		if err != nil {
+		if err := part.source.read(p, part.offset, r.Checksums); err != nil {
 			return fmt.Errorf("%w: read image: %w", ErrDamaged, err)
 		}
-		r.Bad = append(r.Bad, bad...)
-		r.Corrupt += corrupt
 	}
 
 	return nil
 }
 
-// Finish makes the fields describe the present contents. If a write may have overlapped Run, it reads again, which then
-// finds the data in the page cache.
+// Finish makes the fields describe the present contents. It does no I/O.
 func (r *Reading) Finish() error {
-	if r.verified && !slices.ContainsFunc(r.parts, r.isOutdated) {
-		return nil
+	s := r.store
+	s.readings = slices.DeleteFunc(s.readings, func(other *Reading) bool { return other == r })
+	if r.err != nil {
+		return r.err
 	}
 
-	r.locate()
-	return r.fill()
+	for _, part := range r.parts {
+		if err := r.update(part); err != nil {
+			return err
+		}
+	}
+
+	for sector, stored := range r.Checksums {
+		r.Bad = append(r.Bad, sector)
+		if stored != checksumMissing {
+			r.Corrupt++
+		}
+	}
+
+	slices.Sort(r.Bad)
+	return nil
 }
 
-func (r *Reading) isOutdated(part readingPart) bool {
-	return r.store.extents.get(part.extent) > r.applied || r.sourceOf(part.extent) != part.source
+// update lays the changes over one part.
+func (r *Reading) update(part readingPart) error {
+	source := r.sourceOf(part.extent)
+	for _, t := range r.changes {
+		common := t.intersect(part.span)
+		switch {
+		case t.target != source || common.length == 0:
+			continue
+		case t.isCopy:
+			return ErrMoved
+		case t.data == nil:
+			clear(common.in(r.Data, r.Offset))
+		default:
+			copy(common.in(r.Data, r.Offset), common.in(t.data, t.offset))
+		}
+
+		maps.DeleteFunc(r.Checksums, func(sector int64, _ uint32) bool { return common.contains(sector) })
+		for _, sector := range t.missing {
+			if common.contains(sector) && IsAligned(sector, 0) {
+				r.Checksums[sector] = checksumMissing
+			}
+		}
+	}
+
+	return nil
 }
 
 // WriteImage writes whole sectors to the image on behalf of the committed entry with the given index. The sectors at the
-// offsets in missing are stored as bad.
+// offsets in missing are stored as bad. The caller must not modify p afterwards.
 func (s *Store) WriteImage(p []byte, offset int64, index uint64, missing ...int64) error {
+	if !IsAligned(offset, int64(len(p))) {
+		return errUnaligned
+	}
+
 	for extent := range s.extents.split(offset, int64(len(p))) {
 		s.view.save(extent)
-		if s.extents.get(extent) == 0 { // its other sectors have no checksums yet
-			if err := s.image.expectZeros(extent*s.extents.size, s.extents.size); err != nil {
-				return fmt.Errorf("write checksums: %w", err)
-			}
+		if s.extents.get(extent) == 0 {
+			s.enqueue(initializeTask(&s.image, s.extents.spanOf(extent)))
 		}
 		s.extents.mark(extent, index)
 	}
 
-	if err := s.image.write(p, offset, missing); err != nil {
-		return fmt.Errorf("write image: %w", err)
-	}
+	s.enqueue(writeTask(&s.image, p, offset, missing))
 	return nil
 }
 
 // ZeroImage is like WriteImage with zeros. It skips extents that were never written, so that trimming a mostly empty
 // file system adds nothing to a later copy.
 func (s *Store) ZeroImage(offset, length int64, index uint64) error {
+	if !IsAligned(offset, length) {
+		return errUnaligned
+	}
+
 	for extent, part := range s.extents.split(offset, length) {
 		if s.extents.get(extent) == 0 {
 			continue
@@ -141,33 +196,42 @@ func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 
 		s.view.save(extent)
 		s.extents.mark(extent, index)
-		if err := s.image.zero(part.offset, part.length); err != nil {
-			return fmt.Errorf("write image: %w", err)
-		}
+		s.enqueue(zeroTask(&s.image, part))
 	}
 
 	return nil
 }
 
-// RepairImage replaces bad sectors with the data that they should hold at the applied index. That is no change to the
+// RepairImage replaces a bad sector with the data that it should hold at the applied index. That is no change to the
 // device, so a view profits from it too.
-func (s *Store) RepairImage(p []byte, offset int64) error {
-	if err := s.image.write(p, offset, nil); err != nil {
-		return fmt.Errorf("repair image: %w", err)
-	}
-	return nil
+func (s *Store) RepairImage(sector [SectorSize]byte, offset int64) {
+	s.enqueue(writeTask(&s.image, sector[:], offset, nil))
+	s.Expedite()
 }
 
-// HashChecksums adds the stored checksums of a range to a hash. On an intact replica, the result depends only on the
-// bytes in the range. complete is false if a sector has no checksum.
-func (s *Store) HashChecksums(h hash.Hash, offset, length int64) (complete bool, err error) {
-	complete = true
+// HashChecksums adds the checksums that a range has at the applied index to a hash, which belongs to the queue until
+// FinishBatch calls done. On an intact replica, the result depends only on the bytes in the range. complete is false if a
+// sector has no checksum.
+func (s *Store) HashChecksums(h hash.Hash, offset, length int64, done func(complete bool)) {
+	var written []span
 	for extent, part := range s.extents.split(offset, length) {
-		if s.extents.get(extent) == 0 {
-			continue
+		if s.extents.get(extent) != 0 {
+			written = append(written, part)
 		}
+	}
 
-		sums, err := s.image.readChecksums(part.offset, part.length)
+	var complete bool
+	run := func() (err error) {
+		complete, err = s.image.hashChecksums(h, written)
+		return err
+	}
+	s.enqueue(&task{run: run, done: func() { done(complete) }})
+}
+
+func (f sectorFile) hashChecksums(h hash.Hash, parts []span) (complete bool, err error) {
+	complete = true
+	for _, part := range parts {
+		sums, err := f.readChecksums(part.offset, part.length)
 		if err != nil {
 			return false, fmt.Errorf("%w: read checksums: %w", ErrDamaged, err)
 		}

@@ -64,6 +64,7 @@ type ring struct {
 	synced     int64 // the position up to which the log is known to be durable
 	session    uint32
 	buffer     []byte
+	blank      []byte // the data of all stubs
 
 	term, vote, commit  uint64
 	baseIndex, baseTerm uint64 // the entry before the first one
@@ -359,18 +360,7 @@ func (s *Store) Entry(index uint64) (*pb.Entry, error) {
 	if p.cached != nil {
 		return p.cached, nil
 	}
-
-	h, data, err := s.log.read(p.position)
-	if err != nil {
-		return nil, fmt.Errorf("%w: read entry %d: %w", ErrDamaged, index, err)
-	}
-
-	e := &pb.Entry{Index: new(h.Index), Term: new(h.EntryTerm), Data: data}
-	if h.Kind == kindMembership {
-		e.Type = pb.EntryConfChange.Enum()
-	}
-
-	return e, nil
+	return s.log.readEntry(p.position)
 }
 
 // InitialState implements raft.Storage.
@@ -379,7 +369,8 @@ func (s *Store) InitialState() (*pb.HardState, *pb.ConfState, error) {
 	return hard, s.State.ConfState(), nil
 }
 
-// Entries implements raft.Storage. It measures entries by their log space, which the receiver has to find.
+// Entries implements raft.Storage. It measures entries by their log space, which the receiver has to find. It
+// returns stubs for the applied ones; see IsStub.
 func (s *Store) Entries(low, high, maxSize uint64) (entries []*pb.Entry, err error) {
 	if low <= s.log.baseIndex {
 		return nil, raft.ErrCompacted
@@ -393,6 +384,11 @@ func (s *Store) Entries(low, high, maxSize uint64) (entries []*pb.Entry, err err
 		total += uint64(RecordSize(s.log.at(index).length))
 		if total > maxSize && index > low {
 			break
+		}
+
+		if index <= s.State.Index {
+			entries = append(entries, s.Stub(index))
+			continue
 		}
 
 		e, err := s.Entry(index)

@@ -32,12 +32,13 @@ const (
 	MembersMax = 12
 )
 
-// File is a file of unlimited length, in which bytes that were never written read as zeros.
+// File is a file of unlimited length, in which bytes that were never written read as zeros. Its methods are called
+// concurrently.
 type File interface {
 	Read(p []byte, offset int64) error
 	Write(p []byte, offset int64) error
 	Zero(offset, length int64) error
-	// Sync makes all earlier changes durable. It may run concurrently with the other methods.
+	// Sync makes all earlier changes durable.
 	Sync() error
 }
 
@@ -170,6 +171,11 @@ type Store struct {
 	log     ring
 	extents extentTable
 	view    *View // nil if none is open
+
+	queue    []*task    // changes that have not reached the files, oldest first
+	backlog  int64      // the cost of the queue
+	due      int        // the tasks at the head of the queue that must not wait for more
+	readings []*Reading // those that have begun and not finished
 }
 
 // Create initializes empty files. The first replica of a volume passes a state with itself as the only member, at
@@ -316,7 +322,8 @@ type Checkpoint struct {
 	pages   []tablePage
 }
 
-// BeginCheckpoint captures the applied state. The caller runs the result and passes it to FinishCheckpoint.
+// BeginCheckpoint captures the applied state. The caller waits for the queued changes (see AfterWrites), runs the
+// result and passes it to FinishCheckpoint.
 func (s *Store) BeginCheckpoint() *Checkpoint {
 	c := s.durable
 	c.Copied = s.Copied
@@ -364,6 +371,10 @@ func (s *Store) SavedHealth() Health { return s.durable.Health }
 // Fork turns the replica into the only member of a new generation of its volume, with the applied state. The store
 // must not be used afterwards.
 func (s *Store) Fork(self Member, generation uint64) error {
+	if err := s.Drain(); err != nil {
+		return err
+	}
+
 	c := s.BeginCheckpoint()
 	content := &c.content
 	content.Generation = generation

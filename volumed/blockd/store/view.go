@@ -2,7 +2,8 @@ package store
 
 import (
 	"errors"
-	"fmt"
+	"maps"
+	"slices"
 )
 
 // View is a private, writable copy of the image as it was at one log index. It costs nothing to open: an extent is copied
@@ -50,9 +51,18 @@ func (v *View) save(extent int64) {
 	}
 
 	v.saved[extent] = true
-	if err := v.copyExtent(extent); err != nil {
-		v.Fail(fmt.Errorf("save a changed extent: %w", err))
+	whole := v.store.extents.spanOf(extent)
+	if v.store.extents.get(extent) == 0 {
+		v.enqueue(initializeTask(&v.file, whole))
+		return
 	}
+
+	v.enqueue(&task{target: &v.file, span: whole, isCopy: true, run: func() error { return v.copyFromImage(whole) }})
+}
+
+func (v *View) enqueue(t *task) {
+	t.view = v
+	v.store.enqueue(t)
 }
 
 // shares reports whether the view is open, and takes an extent from the image. v may be nil.
@@ -64,54 +74,46 @@ func (v *View) shares(extent int64) bool {
 // Shares reports whether the view takes the sector at an offset from the image, so that a repair of the image helps it.
 func (v *View) Shares(offset int64) bool { return v.shares(offset / v.store.extents.size) }
 
-func (v *View) copyExtent(extent int64) error {
-	size := v.store.extents.size
-	if v.store.extents.get(extent) == 0 {
-		return v.file.expectZeros(extent*size, size)
-	}
-
-	reading := v.store.BeginReadExtent(extent)
-	if err := reading.Finish(); err != nil {
+func (v *View) copyFromImage(extent span) error {
+	data := make([]byte, extent.length)
+	bad := map[int64]uint32{}
+	if err := v.store.image.read(data, extent.offset, bad); err != nil {
 		return err
 	}
-	return v.file.write(reading.Data, reading.Offset, reading.Bad)
+	return v.file.write(data, extent.offset, slices.Collect(maps.Keys(bad)))
 }
 
-// Prefetch returns the reads that a write to a range will cause, because a view needs the old data. Running them first
-// keeps the write from waiting for the disk.
-func (s *Store) Prefetch(offset, length int64) (readings []*Reading) {
-	for extent := range s.extents.split(offset, length) {
-		if s.view.shares(extent) && s.extents.get(extent) != 0 {
-			readings = append(readings, s.BeginReadExtent(extent))
-		}
-	}
-	return readings
-}
-
-// BeginRead is like Store.BeginRead. The result is valid only if Err still returns nil after Finish.
-func (v *View) BeginRead(p []byte, offset int64) *Reading {
-	r := &Reading{Data: p, Offset: offset, store: v.store, view: v}
-	r.locate()
-	return r
-}
+// BeginRead is like Store.BeginRead. The result is valid only if Err still returns nil after Finish, which may return
+// ErrMoved.
+func (v *View) BeginRead(p []byte, offset int64) *Reading { return v.store.beginRead(p, offset, v) }
 
 // Write changes whole sectors of the view, and not the image.
 func (v *View) Write(p []byte, offset int64) error {
-	return v.change(offset, int64(len(p)), func(part span) error { return v.file.write(part.in(p, offset), part.offset, nil) })
+	return v.change(writeTask(&v.file, slices.Clone(p), offset, nil))
 }
 
 // Zero is like Write with zeros.
 func (v *View) Zero(offset, length int64) error {
-	return v.change(offset, length, func(part span) error { return v.file.zero(part.offset, part.length) })
-}
-
-func (v *View) change(offset, length int64, write func(span) error) error {
-	for extent, part := range v.store.extents.split(offset, length) {
-		v.save(extent)
-		if v.err == nil {
-			v.Fail(write(part))
+	for _, part := range v.store.extents.split(offset, length) {
+		if err := v.change(zeroTask(&v.file, part)); err != nil {
+			return err
 		}
 	}
-
 	return v.err
+}
+
+func (v *View) change(t *task) error {
+	if !IsAligned(t.offset, t.length) {
+		v.Fail(errUnaligned)
+	}
+	if v.err != nil {
+		return v.err
+	}
+
+	for extent := range v.store.extents.split(t.offset, t.length) {
+		v.save(extent)
+	}
+
+	v.enqueue(t)
+	return nil
 }
