@@ -31,6 +31,8 @@ func RunKeeper() {
 		err = keep(os.Args[1:])
 	case os.Getenv(hostKeeperVariable) != "":
 		err = keepHost(os.Args[1])
+	case os.Getenv(slowDiskVariable) != "":
+		err = serveSlowDisk(os.Getenv(slowDiskVariable))
 	default:
 		return
 	}

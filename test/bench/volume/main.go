@@ -31,29 +31,60 @@ const (
 	inserted = 50_000_000
 )
 
-var parts = []struct {
-	name string
-	run  func(*bench)
-}{{"transfer", (*bench).transfer}, {"pgbench", (*bench).pgbench}, {"files", (*bench).files}, {"large", (*bench).large},
-	{"sync-pgbench", (*bench).syncPgbench}, {"sync-failover", (*bench).syncFailover}, {"sync-idle", (*bench).syncIdle}}
+// part is a measurement on a cluster of its own.
+type part struct {
+	name      string
+	run       func(*bench)
+	slowDisks bool
+	repeated  bool // each round needs a new cluster
+}
+
+var parts = []part{
+	{name: "transfer", run: (*bench).transfer},
+	{name: "replicate", run: (*bench).replicate, repeated: true},
+	{name: "pgbench", run: (*bench).pgbench},
+	{name: "files", run: (*bench).files},
+	{name: "large", run: (*bench).large},
+	{name: "sync-pgbench", run: func(b *bench) { b.syncPgbench("shared_disk") }},
+	{name: "sync-pgbench-slow", run: func(b *bench) { b.syncPgbench("slow_disk") }, slowDisks: true},
+	{name: "sync-read", run: (*bench).syncRead, slowDisks: true},
+	{name: "sync-snapshot", run: (*bench).syncSnapshot},
+	{name: "sync-failover", run: func(b *bench) { b.syncFailover("sync_failover", "failover_after 2s", 0) }},
+	{name: "sync-failover-default", run: func(b *bench) { b.syncFailover("sync_failover_default", "", 0) }},
+	{name: "sync-failover-full", run: func(b *bench) { b.syncFailover("sync_failover_full", "failover_after 2s", *gigabytes) }},
+	{name: "sync-idle", run: (*bench).syncIdle},
+}
 
 var (
-	rounds    = flag.Int("rounds", 3, "runs of each server and number of clients in sync-pgbench")
-	gigabytes = flag.Int("gigabytes", 10, "data in the volume for the second failover of sync-failover")
+	rounds    = flag.Int("rounds", 5, "runs of which replicate and the sync parts report the median")
+	period    = flag.Duration("period", 12*time.Second, "length of a run in sync-pgbench and sync-idle, and of the rest before a failover")
+	gigabytes = flag.Int("gigabytes", 10, "data in the volume for sync-failover-full")
 )
 
 func main() {
 	cluster.RunKeeper()
 	binaries := flag.String("bin", "../../bin", "directory with the binaries")
-	only := flag.String("only", "", "run one part: transfer, pgbench, files, large, sync-pgbench, sync-failover or sync-idle")
+	var names []string
+	for _, part := range parts {
+		names = append(names, part.name)
+	}
+
+	only := flag.String("only", "", "run one part: "+strings.Join(names, ", "))
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
 	for _, part := range parts {
-		if *only == "" || *only == part.name {
-			measure(ctx, *binaries, part.name, part.run)
+		if *only != "" && *only != part.name {
+			continue
 		}
+
+		results := samples{}
+		measure(ctx, *binaries, part, results)
+		for round := 1; part.repeated && round < *rounds; round++ {
+			measure(ctx, *binaries, part, results)
+		}
+		results.report()
 	}
 }
 
@@ -83,19 +114,24 @@ func number(pattern, text string) float64 {
 
 type bench struct {
 	*cluster.Cluster
-	ctx   context.Context
-	owner *cluster.Cell
+	ctx     context.Context
+	owner   *cluster.Cell
+	results samples
 }
 
-func measure(ctx context.Context, binaries, name string, run func(*bench)) {
+func measure(ctx context.Context, binaries string, p part, results samples) {
 	options := cluster.Options{Name: "colloid-bench", Binaries: must(filepath.Abs(binaries)),
 		Programs: []string{"hello"}, PolicyLines: "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"}
-	if strings.HasPrefix(name, "sync") {
+	if strings.HasPrefix(p.name, "sync") {
 		options.AllowSyncVolumes()
 	}
+	if p.slowDisks {
+		options.Prepare = mountSlowDisks
+	}
+
 	c := must(cluster.Start(ctx, options))
 	defer c.Close()
-	run(&bench{Cluster: c, ctx: ctx})
+	p.run(&bench{Cluster: c, ctx: ctx, results: results})
 }
 
 func (b *bench) shell(format string, arguments ...any) string {
@@ -186,7 +222,7 @@ func (b *bench) transfer() {
 	report("restic_first_1g_s", restic)
 	report("volume_first_1g_s", first)
 	report("volume_vs_restic_speedup", restic/first)
-	report("volume_replicate_twice_1g_s", seconds(func() { b.counter(3) }))
+	b.counter(3)
 
 	writeRandom(data+"/file", gigabyte, inserted)
 	follower := b.others()[0]

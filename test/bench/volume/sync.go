@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"math"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -55,23 +55,23 @@ func postgresProcess(port int, create, options string) string {
 const initDatabase = "initdb -U postgres -D data/pg && " +
 	"printf 'host all all all trust\\nhost replication all all trust\\n' >>data/pg/pg_hba.conf && sync -f data/pg"
 
-func (b *bench) startSyncPostgres(size string) {
+func (b *bench) startSyncPostgres(size, settings string) {
 	check(cluster.WaitSyncCells(b.ctx, b.Cells))
-	b.apply("stateful db { %s; replication sync; failover_after 2s; volume data /data size=%s }",
-		postgresProcess(5432, initDatabase, ""), size)
+	b.apply("stateful db { %s; replication sync; volume data /data size=%s; %s }",
+		postgresProcess(5432, initDatabase, ""), size, settings)
 	b.awaitPostgres(5432, "create table if not exists t (n int)")
 }
 
 // syncPgbench compares a synchronous volume with PostgreSQL's own quorum replication to two standbys. The runs alternate,
 // and each includes a checkpoint.
-func (b *bench) syncPgbench() {
+func (b *bench) syncPgbench(disk string) {
 	b.apply("stateful primary { %s }", postgresProcess(5433, initDatabase, "-c 'synchronous_standby_names=ANY 1 (*)'"))
 	b.awaitPostgres(5433, "select 1")
 	primary := b.owner
 	copyPrimary := fmt.Sprintf("rm -rf data/pg; pg_basebackup -c fast -R -U postgres -h %s -p 5433 -D data/pg", primary.Address)
 	b.apply("spread standby { %s; replicas 2 }", postgresProcess(5434, copyPrimary, ""))
 	b.awaitPostgres(5433, "select 1 / (count(*) / 2) from pg_stat_replication where sync_state = 'quorum'")
-	b.startSyncPostgres("2gb")
+	b.startSyncPostgres("2gb", "")
 
 	servers := []struct {
 		name string
@@ -83,64 +83,66 @@ func (b *bench) syncPgbench() {
 		b.shell("%s -i -s 8 -q 2>/dev/null", client("pgbench", s.cell, s.port))
 	}
 
+	worst := math.Inf(1)
 	for _, clients := range []int{1, 8} {
-		var rates [2]float64
+		ratio := fmt.Sprintf("sync_vs_postgres_%s_ratio_%d", disk, clients)
 		for range *rounds {
+			var rates [2]float64
 			for i, s := range servers {
-				output := b.shell("(sleep 5; %s -qc checkpoint) & %s -n -c %d -T 12; wait", client("psql", s.cell, s.port),
-					client("pgbench", s.cell, s.port), clients)
-				rates[i] += number(`tps = ([\d.]+)`, output) / float64(*rounds)
+				output := b.shell("(sleep %.1f; %s -qc checkpoint) & %s -n -c %d -T %.0f; wait", 0.4*period.Seconds(),
+					client("psql", s.cell, s.port), client("pgbench", s.cell, s.port), clients, period.Seconds())
+				rates[i] = number(`tps = ([\d.]+)`, output)
+				b.results.add(fmt.Sprintf("%s_%s_tps_%d", s.name, disk, clients), rates[i])
 			}
+			b.results.add(ratio, rates[0]/rates[1])
 		}
 
-		for i, s := range servers {
-			report(fmt.Sprintf("%s_tps_%d", s.name, clients), rates[i])
-		}
-
-		report(fmt.Sprint("sync_vs_postgres_quorum_ratio_", clients), rates[0]/rates[1])
+		worst = min(worst, b.results.median(ratio))
 	}
+
+	report(fmt.Sprintf("sync_vs_postgres_%s_ratio", disk), worst)
 }
 
-// syncFailover kills the owner while a client commits, first with an empty volume and then with a full one.
-func (b *bench) syncFailover() {
-	b.startSyncPostgres(fmt.Sprint(*gigabytes+1, "gb"))
-	lost := 0.0
-	for round, name := range []string{"sync_failover", fmt.Sprintf("sync_failover_%dg", *gigabytes)} {
-		if round > 0 {
-			ballast := filepath.Join(b.owner.Directory, "mountd/groups/db-0/live/data/ballast")
-			size := int64(*gigabytes) * gigabyte
-			report("sync_write_mb_s", float64(size)/1e6/(seconds(func() { writeRandom(ballast, size, 0) })-2))
-		}
+// syncFailover kills the owner of a volume with some gigabytes of other data while a client commits.
+func (b *bench) syncFailover(name, settings string, gigabytes int) {
+	b.startSyncPostgres(fmt.Sprint(gigabytes+1, "gb"), settings)
+	if gigabytes > 0 {
+		ballast := filepath.Join(b.owner.Directory, "mountd/groups/db-0/live/data/ballast")
+		size := int64(gigabytes) * gigabyte
+		report("sync_write_mb_s", float64(size)/1e6/(seconds(func() { writeRandom(ballast, size, 0) })-2))
+	}
 
+	lost := 0.0
+	for round := range *rounds {
 		b.owner = must(cluster.WaitVolume(b.ctx, b.Running(), "db-0", "ok"))
 		old := b.owner
-		time.Sleep(10 * time.Second) // the failure detector is slower for a cell that has just joined
-		b.shell("(seq 1000000 | sed 's/.*/insert into t values (%d);/' | timeout 20 sh -c '%s' >commits 2>&1 &); sleep 2",
+		time.Sleep(*period) // the failure detector is slower for a cell that has just joined
+		b.shell("(seq 1000000 | sed 's/.*/insert into t values (%d);/' | timeout 20 sh -c '%s' >commits-%[1]d 2>&1 &); sleep 2",
 			round+1, client("psql", old, 5432))
 		killed := time.Now()
 		check(old.PowerOff())
 		b.awaitPostgres(5432, "insert into t values (0)")
-		report(name+"_s", time.Since(killed).Seconds())
+		b.results.add(name+"_s", time.Since(killed).Seconds())
 
 		// The rest of the time is PostgreSQL's crash recovery.
 		started := b.shell("%s -Atc 'select extract(epoch from pg_postmaster_start_time())'", client("psql", b.owner, 5432))
-		report(name+"_postgres_started_s", number(`([\d.]+)`, started)-float64(killed.UnixMilli())/1000)
-		acknowledged := number(`(\d+)`, b.shell("grep -c '^INSERT' commits"))
+		b.results.add(name+"_postgres_started_s", number(`([\d.]+)`, started)-float64(killed.UnixMilli())/1000)
+		acknowledged := number(`(\d+)`, b.shell("grep -c '^INSERT' commits-%d", round+1))
 		present := number(`(\d+)`, b.shell("%s -Atc 'select count(*) from t where n = %d'", client("psql", b.owner, 5432), round+1))
 		lost += max(0, acknowledged-present)
 		check(old.PowerOn(b.ctx))
 	}
 
-	report("sync_lost_commits", lost)
+	report(name+"_lost_commits", lost)
 }
 
 // syncIdle measures what twenty idle volumes cost, and then how long a restart of blockd delays a write.
 func (b *bench) syncIdle() {
-	const volumes, period = 20, 20 * time.Second
+	const volumes = 20
 	check(cluster.WaitSyncCells(b.ctx, b.Cells))
 	var file strings.Builder
 	for i := range volumes {
-		fmt.Fprintf(&file, "stateful v%d { process %s; port %d; replication sync; volume data /data size=64mb }\n", i,
+		fmt.Fprintf(&file, "stateful v%d { process %s; port %d; replication sync; volume data /data }\n", i,
 			b.Program("hello"), port+i)
 	}
 
@@ -150,11 +152,15 @@ func (b *bench) syncIdle() {
 	}
 
 	time.Sleep(10 * time.Second)
-	before, _ := b.syncUsage()
-	time.Sleep(period)
-	after, megabytes := b.syncUsage()
-	report("sync_idle_cpu_percent", 100*(after-before)/period.Seconds()/float64(len(b.Cells)))
-	report("sync_idle_mb", megabytes/float64(len(b.Cells)))
+	for range *rounds {
+		b.measureIdle()
+	}
+
+	var kib float64
+	for _, cell := range b.Cells {
+		kib = max(kib, number(`(\d+)\stotal`, b.shell("du -skc %s/blockd %[1]s/volumed", cell.Directory)))
+	}
+	report("sync_idle_disk_gib", kib/(1<<20))
 
 	must(b.owner.SignalProgram("blockd", syscall.SIGUSR2))
 	var slowest float64
@@ -165,18 +171,37 @@ func (b *bench) syncIdle() {
 	report("sync_upgrade_pause_s", slowest)
 }
 
-// syncUsage returns the CPU seconds and the proportional memory of blockd, mountd and the holders on all cells.
-func (b *bench) syncUsage() (cpu, megabytes float64) {
+// measureIdle records the usage of the busiest cell in one period.
+func (b *bench) measureIdle() {
+	before := map[*cluster.Cell]float64{}
 	for _, cell := range b.Cells {
-		for _, pid := range cell.Processes() {
-			path, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
-			if !slices.Contains([]string{"blockd", "mountd"}, filepath.Base(path)) {
-				continue
-			}
-			stat := strings.Fields(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)))))
-			cpu += (must(strconv.ParseFloat(stat[13], 64)) + must(strconv.ParseFloat(stat[14], 64))) / 100
-			megabytes += number(`Pss:\s*(\d+)`, string(must(os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))))) * 1024 / 1e6
+		before[cell], _ = syncUsage(cell)
+	}
+	time.Sleep(*period)
+
+	var busiest, largest float64
+	for _, cell := range b.Cells {
+		cpu, megabytes := syncUsage(cell)
+		busiest = max(busiest, cpu-before[cell])
+		largest = max(largest, megabytes)
+	}
+
+	b.results.add("sync_idle_cpu_percent", 100*busiest/period.Seconds())
+	b.results.add("sync_idle_mb", largest)
+}
+
+// syncUsage returns the CPU seconds and the proportional memory of a cell's blockd, mountd and holders.
+func syncUsage(cell *cluster.Cell) (cpu, megabytes float64) {
+	for _, pid := range cell.Processes() {
+		path, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+		if !slices.Contains([]string{"blockd", "mountd"}, filepath.Base(path)) {
+			continue
 		}
+
+		for _, thread := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))) {
+			cpu += number(`(\d+)`, string(must(os.ReadFile(thread)))) / 1e9
+		}
+		megabytes += number(`Pss:\s*(\d+)`, string(must(os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))))) * 1024 / 1e6
 	}
 
 	if megabytes == 0 {

@@ -395,7 +395,7 @@ func (c *cell) request(m *mount) (err error) {
 		c.counts["flushes"]++
 		m.flushed = m.flushing - 1
 		m.flushing = 0
-		if m.flushed == len(m.writes) && c.random.IntN(20) == 0 {
+		if !c.calm && m.flushed == len(m.writes) && c.random.IntN(20) == 0 {
 			c.openView(m)
 		}
 		if m.needed >= 0 && m.flushed > m.needed {
