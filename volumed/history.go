@@ -468,5 +468,8 @@ func (h *history) maintain(ctx context.Context, want *volumepb.History) {
 	}
 	if os.WriteFile(stamp, []byte("\n"), 0o600) == nil && err == nil {
 		h.daemon.workers.Go(func() { _ = h.replica.Verify(h.ctx) }) // a fault triggers a repair
+		if err := h.scrubBlockCache(ctx); err != nil {
+			slog.Error("the scrub of the last snapshot has failed", "volume", h.name, "error", err)
+		}
 	}
 }

@@ -131,12 +131,12 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, size i
 }
 
 func (r *replacement) run(ctx context.Context) error {
-	err := r.daemon.borrowMount(ctx, r.name, false, func(view string) error { return r.prepare(ctx, view) })
+	err := r.daemon.borrowMount(ctx, r.name, false, func(view string, _ *holder.Versions) error { return r.prepare(ctx, view) })
 	if err != nil {
 		return err
 	}
 
-	return r.daemon.borrowMount(ctx, r.name, true, func(root string) error {
+	return r.daemon.borrowMount(ctx, r.name, true, func(root string, _ *holder.Versions) error {
 		fallback, err := fence.Fallback(root)
 		switch {
 		case err != nil:
@@ -380,7 +380,7 @@ func (h *history) finishAbandoned(ctx context.Context, want *volumepb.History) {
 		return
 	}
 
-	err := h.daemon.borrowMount(ctx, h.name, true, func(root string) error {
+	err := h.daemon.borrowMount(ctx, h.name, true, func(root string, _ *holder.Versions) error {
 		id, err := fence.Fallback(root)
 		if id == nil {
 			return err

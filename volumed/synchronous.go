@@ -63,10 +63,15 @@ func (h *history) mountDirectory() string {
 	return fence.GroupDirectory(mountdDirectory(h.daemon.process.Directory), h.name)
 }
 
-// withMount is like borrowMount, but refuses a volume whose files are incomplete, so that no snapshot, export or backup
-// passes them off as its data.
+// withMount is like withVersions, for work that needs no versions.
 func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work func(root string) error) error {
-	return d.borrowMount(ctx, group, stop, func(root string) error {
+	return d.withVersions(ctx, group, stop, func(root string, _ *holder.Versions) error { return work(root) })
+}
+
+// withVersions is like borrowMount, but refuses a volume whose files are incomplete, so that no snapshot, export or backup
+// passes them off as its data.
+func (d *Daemon) withVersions(ctx context.Context, group string, stop bool, work func(string, *holder.Versions) error) error {
+	return d.borrowMount(ctx, group, stop, func(root string, versions *holder.Versions) error {
 		fallback, err := fence.Fallback(root)
 		if err != nil {
 			return err
@@ -74,13 +79,13 @@ func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work fu
 		if fallback != nil {
 			return errors.New("a restore or an import of the volume is unfinished: see `colloid volumes`")
 		}
-		return work(root)
+		return work(root, versions)
 	})
 }
 
 // borrowMount borrows the file system of a volume that this cell owns. With stop, work gets the volume itself once its
-// workloads have stopped. Otherwise it gets a view, and the workloads keep running.
-func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work func(root string) error) error {
+// workloads have stopped. Otherwise it gets a view, if possible with its versions, and the workloads keep running.
+func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work func(string, *holder.Versions) error) error {
 	if !workload.ValidVolumeGroup(group) {
 		return errors.New("invalid volume name")
 	}
@@ -94,7 +99,7 @@ func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work 
 	// The workloads start again when the connection closes, so it must not close while work is running.
 	keep := context.AfterFunc(ctx, func() { mount.Close() })
 	_ = mount.SetReadDeadline(time.Now().Add(accessTimeout)) // Access reports a closed socket
-	root, _, err := mount.Access(holder.Request{Stop: stop})
+	root, grant, err := mount.Access(holder.Request{Stop: stop})
 	isOpen := keep()
 	if err != nil {
 		return err
@@ -106,7 +111,7 @@ func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work 
 	}
 
 	// After an abort, the mount point is an empty directory. This path keeps leading to the dead file system instead.
-	return work(fmt.Sprintf("/proc/self/fd/%d/", root.Fd()))
+	return work(fmt.Sprintf("/proc/self/fd/%d/", root.Fd()), grant.Versions)
 }
 
 // confirmReads fails if the device has failed. ext4 silently skips the blocks of a directory that it cannot read.
@@ -143,7 +148,7 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 			return err
 		}
 		h.repair(ctx, want)
-		return h.damage
+		return errors.Join(h.damage, h.scrubBlockCache(ctx))
 	}
 
 	return fmt.Errorf("unknown operation %d", q.Operation)
@@ -152,7 +157,10 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 func (h *history) snapshot(ctx context.Context, stop bool, reason string) error {
 	defer h.changed() // also gives the space of an unfinished snapshot back
 	began := time.Now()
-	if err := h.daemon.withMount(ctx, h.name, stop, func(root string) error { return h.capture(ctx, root, reason) }); err != nil {
+	err := h.daemon.withVersions(ctx, h.name, stop, func(root string, versions *holder.Versions) error {
+		return h.captureChanges(ctx, root, versions, reason)
+	})
+	if err != nil {
 		return fmt.Errorf("snapshot: %w", err)
 	}
 	h.checked = began
@@ -161,8 +169,12 @@ func (h *history) snapshot(ctx context.Context, stop bool, reason string) error 
 }
 
 func (h *history) capture(ctx context.Context, root, reason string) error {
+	return h.captureChanges(ctx, root, nil, reason)
+}
+
+func (h *history) captureChanges(ctx context.Context, root string, versions *holder.Versions, reason string) error {
 	err := h.replica.WithRoom(func() error {
-		return h.replica.Capture(ctx, root, reason, func() error { return confirmReads(root) })
+		return h.replica.Capture(ctx, root, versions, reason, func() error { return confirmReads(root) })
 	})
 	if disk.IsFull(err) {
 		return disk.ErrFull

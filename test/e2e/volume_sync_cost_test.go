@@ -1,8 +1,10 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -79,4 +81,55 @@ func TestDeletingTheFileWithALostSectorClearsTheAlarm(t *testing.T) {
 	f.inVolume("rm marker; sync -f .")
 	f.awaitVolumeAlarm(api.AlarmVolumeSectorsLost, false)
 	f.inVolume("dd if=other iflag=direct | grep neighbor")
+}
+
+// snapshotReads takes a snapshot, checks that it equals the volume, and returns the bytes that blockd has read for it.
+func (f *syncCounter) snapshotReads() int {
+	f.t.Helper()
+	count := func() (bytes int) {
+		for pid := range f.owner.Running("blockd") {
+			counters, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+			f.must(err)
+			fmt.Sscanf(string(counters), "rchar: %d", &bytes)
+		}
+		return bytes
+	}
+
+	before := count()
+	id := strings.Fields(f.volume(0, "snapshot"))[0]
+	read := count() - before
+
+	directory := f.t.TempDir()
+	f.volume(0, "export", directory+"/tar", "--snapshot", id)
+	f.inVolume(fmt.Sprintf("tar -C %s -xf %[1]s/tar; diff -r . %[1]s/data", directory))
+	return read
+}
+
+func TestSyncVolumeSnapshotsReadOnlyWhatHasChanged(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	const size, content = 32 << 20, "a text in the middle"
+	f := startSyncCounter(t, 1)
+	f.deployAlone()
+	f.inVolume(`(head -c 16M /dev/urandom; echo ` + content + `; head -c 16M /dev/urandom) >table
+for name in appended cut zeroed shifted replaced; do head -c 600K /dev/urandom >$name; done; sync -f .`)
+	f.snapshotReads()
+
+	// Most of these change a file without writing to its blocks.
+	f.inVolume(`dd if=/dev/urandom of=table bs=8K seek=1000 count=1 conv=notrunc
+echo more >>appended; truncate -s 100K cut; truncate -s 600K cut; fallocate -z -o 128K -l 128K zeroed
+fallocate -c -o 64K -l 64K shifted; rm replaced; fallocate -l 600K replaced`)
+	if read := f.snapshotReads(); read > size/2 {
+		t.Errorf("the second snapshot has read %d bytes", read)
+	}
+
+	// The disk changes data in a way that neither the log nor the checksums show.
+	f.volume(0, "scrub")
+	f.diverge(f.owner, content)
+	f.expectRefusal("differs from the last snapshot", "volume", "scrub", "db")
+	f.inVolume("dd if=table iflag=nocache count=0")
+	f.snapshotReads()
 }

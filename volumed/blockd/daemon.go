@@ -227,6 +227,11 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 		return
 	}
 
+	if v := d.volume(report.Group); v != nil && report.WantsVersions {
+		v.sendVersions(conn)
+		return
+	}
+
 	var link *mountdLink
 	for err == nil && report.Group == "" {
 		unixsock.Close(descriptors)

@@ -15,11 +15,12 @@ import (
 	"colloid.net/internal/safepath"
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/holder"
 )
 
 const (
 	logSize    = 256 * fuse.RequestMax // 64 MiB
-	extentSize = 256 << 10
+	extentSize = holder.ExtentSize
 )
 
 // file implements store.File.

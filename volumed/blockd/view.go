@@ -73,6 +73,24 @@ func (m *viewMount) open(scratch scratchFile, report holder.Report) error {
 	return nil
 }
 
+// sendVersions describes the open view to a holder. After a failure it sends nothing, and a snapshot reads everything.
+func (v *volume) sendVersions(conn holder.Conn) {
+	var versions holder.Versions
+	v.do(func() {
+		if v.replica != nil {
+			versions = holder.Versions{Epoch: v.epoch, Extents: v.replica.ViewVersions(holder.UnknownVersion)}
+		}
+	})
+
+	file, err := versions.File()
+	if err != nil {
+		return
+	}
+	defer file.Close()
+
+	_ = conn.Send(holder.Order{}, int(file.Fd()))
+}
+
 func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
 	for ticks := time.Tick(time.Second); ; {
 		order := holder.Order{Goal: holder.Mount, Lease: int64(now() + viewLease)}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -52,9 +53,12 @@ type volume struct {
 
 	background sync.WaitGroup // operations on the files that run without the mutex
 
-	mutex       sync.Mutex
-	changed     sync.Cond        // signalled after each event of the replica
-	replica     *replica.Replica // nil while the files are closed
+	mutex   sync.Mutex
+	changed sync.Cond        // signalled after each event of the replica
+	replica *replica.Replica // nil while the files are closed
+	// epoch is new whenever the replica is opened. Its files may have been restored meanwhile, after which the same log
+	// index stands for other data.
+	epoch       uint64
 	links       map[uint64]*link // by replica ID
 	mount       *mount
 	mounts      mountHistory
@@ -209,6 +213,7 @@ func (v *volume) open() error {
 		}
 
 		v.replica = r
+		v.epoch = rand.Uint64()
 		v.identity = r.Status().Identity
 		v.reservation = reservation{}
 		v.setPeers(v.saved.Peers)

@@ -35,6 +35,8 @@ type Grant struct {
 	Problem string
 	Clean   bool   // the file system is consistent
 	Copy    string // the path of the device's copy
+	// Versions describes a view, or is nil. It travels as a second descriptor.
+	Versions *Versions `json:"-"`
 }
 
 // Access sends a request to a holder, and returns its answer with the descriptor.
@@ -48,12 +50,11 @@ func (c Conn) Access(request Request) (*os.File, Grant, error) {
 	if err != nil {
 		return nil, grant, fmt.Errorf("the volume was unmounted: %w", err)
 	}
-	if len(descriptors) == 1 {
-		return os.NewFile(uintptr(descriptors[0]), "volume"), grant, nil
+	if len(descriptors) == 2 {
+		grant.Versions = readVersions(descriptors[1])
 	}
-
-	for _, fd := range descriptors {
-		unix.Close(fd)
+	if len(descriptors) > 0 {
+		return os.NewFile(uintptr(descriptors[0]), "volume"), grant, nil
 	}
 
 	return nil, grant, errors.New(grant.Problem)

@@ -36,6 +36,9 @@ type Report struct {
 	// Problem is why mountd starts no holder for a new volume, or why a holder failed to mount or grow its volume.
 	Problem     string
 	PolicyError string
+	// WantsVersions makes the report a question. blockd answers with an empty Order, which carries the Versions of the
+	// group's open view, and closes the connection.
+	WantsVersions bool
 
 	Mount       uint64 // random; identifies the mount
 	Formatted   bool   // this holder has created a file system and flushed it

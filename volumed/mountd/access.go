@@ -112,13 +112,13 @@ func (a *access) awaitUnused(closed chan struct{}) bool {
 }
 
 // grant passes the root of a mount, and waits until the client is done with it.
-func grant(conn holder.Conn, directory string, closed chan struct{}) error {
+func grant(conn holder.Conn, directory string, closed chan struct{}, versions ...int) error {
 	root, err := unix.Open(mountPoint(directory), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 
-	err = conn.Send(holder.Grant{}, root)
+	err = conn.Send(holder.Grant{}, append([]int{root}, versions...)...)
 	unix.Close(root)
 	if err == nil {
 		<-closed
@@ -180,7 +180,9 @@ func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
 
 	_, err := bufio.NewReader(output).ReadString('\n')
 	if err == nil {
-		err = grant(conn, directory, closed)
+		versions := a.askVersions()
+		err = grant(conn, directory, closed, versions...)
+		unixsock.Close(versions)
 	}
 
 	input.Close()
@@ -189,4 +191,21 @@ func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
 	}
 
 	return err
+}
+
+// askVersions returns the descriptor of the holder.Versions of the view, or none. The view must be mounted, so that they
+// account for the replay of its journal.
+func (a *access) askVersions() []int {
+	conn, err := holder.Dial(a.blockd)
+	if err != nil {
+		return nil
+	}
+	defer conn.Close()
+
+	// Receive fails too if one of these does.
+	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+	_ = conn.Send(holder.Report{Group: filepath.Base(a.directory), WantsVersions: true})
+
+	descriptors, _ := conn.Receive(&holder.Order{}) // without them, a snapshot reads everything
+	return descriptors
 }

@@ -15,6 +15,7 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
+	"colloid.net/volumed/holder"
 	"colloid.net/volumed/snapshot"
 )
 
@@ -43,17 +44,19 @@ func (r *Replica) Changed() time.Time {
 
 // Capture adds a snapshot of a tree that nothing writes to, unless it is automatic and nothing has changed. confirm must
 // report whether everything that was read from the tree was correct.
-func (r *Replica) Capture(ctx context.Context, tree, reason string, confirm func() error) error {
-	// A new scanner reads every file. In the image of a running file system, a file's times can be older or newer than
-	// its content, so they do not show whether it has changed.
-	scanner := snapshot.NewScanner(r.Store, tree, r.Temporary())
-	scanner.Progress = r.advance
+// With the versions of a view, it reads only what has changed.
+func (r *Replica) Capture(ctx context.Context, tree string, versions *holder.Versions, reason string, confirm func() error) error {
+	scanner := r.newViewScanner(tree, versions)
 	c, err := scanner.Take(ctx, nil)
 	if err == nil {
 		err = confirm()
 	}
 	if err != nil {
 		return r.withShortage(ctx, tree, err)
+	}
+
+	if scanner.Blocks != nil {
+		defer r.saveBlockCache(scanner.Blocks) // the snapshot has the first claim to the disk
 	}
 	if head := r.Head(); reason == "" && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return nil

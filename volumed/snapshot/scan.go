@@ -78,6 +78,8 @@ type node struct {
 type Scanner struct {
 	// Progress receives the number of bytes in each chunk that is read.
 	Progress func(bytes int)
+	// Blocks may be set for one call of Take without a Freezer, if the tree is a view of a synchronous volume.
+	Blocks *BlockCache
 
 	store         *cas.Store
 	root, scratch string
@@ -415,6 +417,10 @@ func (p *pass) read(ctx context.Context, parent *os.File, path string, stat *uni
 	c.xattrs, err = readXattrs(file, p.buffer)
 	if err != nil || stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 		return c, err
+	}
+	if p.Blocks != nil {
+		c.extents, err = p.chunkChanges(ctx, file, stat)
+		return c, errors.Join(err, unchanged(file, stat))
 	}
 	if !p.copying {
 		c.extents, err = p.chunkFile(file, stat.Size, ctx.Err)

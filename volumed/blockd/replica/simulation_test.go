@@ -69,13 +69,14 @@ type world struct {
 	failure      error
 	counts       map[string]int
 
-	cells   []*cell
-	blocked [simCells][simCells]bool
-	loss    float64
-	wanted  []*cell
-	mounts  []*mount // those that have read the volume, in the order of their terms
-	stamp   uint64
-	sums    map[uint64]uint64 // by the index of a scrub
+	cells    []*cell
+	blocked  [simCells][simCells]bool
+	loss     float64
+	wanted   []*cell
+	mounts   []*mount // those that have read the volume, in the order of their terms
+	stamp    uint64
+	sums     map[uint64]uint64 // by the index of a scrub
+	versions map[extentVersion][]uint64
 }
 
 type cell struct {
@@ -688,6 +689,7 @@ func (w *world) heal() {
 
 func newWorld(seed uint64, ignoreSync bool, counts map[string]int) *world {
 	w := &world{random: rand.New(rand.NewPCG(seed, 0)), ignoreSync: ignoreSync, counts: counts, now: time.Second}
+	w.versions = map[extentVersion][]uint64{}
 	for number := range simCells {
 		c := &cell{world: w, number: number, id: w.random.Uint64() >> 1}
 		state := store.State{}

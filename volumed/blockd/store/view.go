@@ -15,6 +15,10 @@ type View struct {
 	file  sectorFile
 	saved map[int64]bool // the extents that file holds
 	err   error
+
+	index uint64 // the applied index when the view was opened
+	// changed is the extent table at that index, with a later index for each extent that the view itself has written.
+	changed []uint64
 }
 
 // OpenView returns a view of the applied state, which must not be a mixture. file is empty. A store has at most one view,
@@ -26,7 +30,26 @@ func (s *Store) OpenView(file File) *View {
 
 	s.view = &View{Size: s.State.Size, store: s, saved: map[int64]bool{}}
 	s.view.file = sectorFile{data: file, checksums: file, base: s.State.Size + s.extents.size}
+	s.view.index = s.State.Index
+	s.view.changed = make([]uint64, (s.State.Size+s.extents.size-1)/s.extents.size)
+	copy(s.view.changed, s.extents.changed)
 	return s.view
+}
+
+// ViewVersions returns, for each extent of the open view, a log index at which the device had the same data there, or
+// unknown. It returns nil if no view is open.
+func (s *Store) ViewVersions(unknown uint64) []uint64 {
+	if s.view == nil {
+		return nil
+	}
+
+	versions := slices.Clone(s.view.changed)
+	for extent, index := range versions {
+		if index > s.view.index {
+			versions[extent] = unknown
+		}
+	}
+	return versions
 }
 
 // Close makes all later calls fail.
@@ -112,6 +135,7 @@ func (v *View) change(t *task) error {
 
 	for extent := range v.store.extents.split(t.offset, t.length) {
 		v.save(extent)
+		v.changed[extent] = v.index + 1
 	}
 
 	v.enqueue(t)
