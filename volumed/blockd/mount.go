@@ -185,11 +185,11 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	if m == nil {
 		if !status.Leading || !want.GetMount() {
 			v.mounts.problem = nil
-			v.growth = growth{}
+			v.space.Grow(replica.Need{}, status)
 			return
 		}
 
-		v.grow(exactly(max(want.Quota, defaultSize(want, status.State.Size))), status)
+		v.space.Grow(exactly(max(want.Quota, defaultSize(want, status.State.Size))), status)
 		if status.State.Size > 0 {
 			v.requestHolder()
 		}
@@ -206,7 +206,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	if m.device.Ready() == nil {
 		order.Lease = int64(status.Lease)
 		order.Goal = v.goal(want, status)
-		order.Growing = mayGrow(want, status.State.Size) && v.growth.shortCell == 0
+		order.Growing = mayGrow(want, status.State.Size) && v.space.ShortCell() == 0
 		order.Discard = nextDiscard(status.LostExtents)
 	}
 
@@ -237,9 +237,9 @@ func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal
 		return holder.Wait
 	case want == nil || !report.Mounted || report.Size != size:
 	case mayGrow(want, size):
-		v.grow(nextStep(size, report.Available), status)
+		v.space.Grow(nextStep(size, report.Available), status)
 	default:
-		v.grow(exactly(want.Quota), status)
+		v.space.Grow(exactly(want.Quota), status)
 	}
 
 	return holder.Mount

@@ -52,10 +52,6 @@ type link struct {
 	cancel context.CancelFunc
 	wake   chan struct{}
 
-	// The volume's mutex guards the peer's last offer.
-	offer   replica.SpaceOffer
-	offered time.Time
-
 	mutex    sync.Mutex
 	queue    []byte
 	incoming net.Conn
@@ -325,7 +321,7 @@ func (v *volume) receive(stream io.Reader, greeting hello) {
 		m.To = greeting.To
 		v.do(func() {
 			if v.replica != nil {
-				v.deliver(m)
+				v.space.Receive(m)
 			}
 		})
 	}

@@ -62,10 +62,9 @@ type volume struct {
 	links       map[uint64]*link // by replica ID
 	mount       *mount
 	mounts      mountHistory
-	reservation reservation
 	retired     retiredSpace
-	growth      growth
-	syncFailure error // of a background operation
+	space       *replica.Space // of the replica
+	syncFailure error          // of a background operation
 }
 
 func newVolume(d *Daemon, group string) *volume {
@@ -215,7 +214,7 @@ func (v *volume) open() error {
 		v.replica = r
 		v.epoch = rand.Uint64()
 		v.identity = r.Status().Identity
-		v.reservation = reservation{}
+		v.space = replica.NewSpace(r, replicaDisk{v.directory, files}, func() { signal(v.wake) })
 		v.setPeers(v.saved.Peers)
 		if v.mount != nil {
 			v.mount.attach()
@@ -359,7 +358,7 @@ func (v *volume) step(tick bool) {
 
 		v.driveScrub(want)
 		status = r.Status()
-		v.maintainReservation(status.State.Size)
+		v.space.Maintain()
 		v.driveMount(want, &status)
 	}
 
@@ -401,19 +400,19 @@ func (v *volume) publish(s *replica.Status) {
 		Term: s.Term, Leading: s.Leading, HasLeader: s.HasLeader, MembersIndex: s.State.MembersIndex,
 		Formatted: s.State.Formatted, Complete: s.Complete, Size: s.State.Size, Damaged: v.damage != nil,
 		ChecksumErrors: s.ChecksumErrors, Unrepaired: s.Unrepaired, LostSectors: s.LostSectors,
-		Problem: describe(cmp.Or(v.damage, v.failure, v.mounts.problem, v.reservation.problem())),
+		Problem: describe(cmp.Or(v.damage, v.failure, v.mounts.problem)),
 	}
 	if v.replica == nil {
 		// The problems of a mount say nothing about closed files, and meshd would take them for the reason of the closing.
 		status.Problem = describe(cmp.Or(v.damage, v.failure))
 	} else {
-		v.reservation.describe(status)
+		describeSpace(v.space, status)
 	}
 
 	status.RetiredMib = v.retired.current(v.directory)
 	if s.Leading {
 		status.Committed = s.State.Index
-		status.ShortCell = v.growth.shortCell
+		status.ShortCell = v.space.ShortCell()
 	}
 	if scrub := s.Scrub; scrub.Index != 0 {
 		// Rounding keeps meshd from hearing of every range.

@@ -34,10 +34,13 @@ type simDisk struct {
 	full  bool // the next write blows the fuse
 	// isLocked is set while the replica's driver would hold its lock, under which only the log may be written.
 	isLocked bool
+
+	reserved int64 // bytes at the start of the image
+	room     int64 // without any, a write beyond the reservation blows the fuse
 }
 
 func newSimDisk(ignoreSync bool) *simDisk {
-	d := &simDisk{}
+	d := &simDisk{room: simPlenty}
 	for i := range d.files {
 		d.files[i] = &simFile{disk: d, durable: map[int64]sector{}, cached: map[int64][]sector{}}
 	}
@@ -132,7 +135,8 @@ func (f *simFile) Write(p []byte, offset int64) error {
 		f.disk.checkUnlocked()
 	}
 
-	f.disk.blown = f.disk.blown || f.disk.full
+	needsRoom := f == f.disk.image() && offset+int64(len(p)) > f.disk.reserved
+	f.disk.blown = f.disk.blown || f.disk.full || (needsRoom && f.disk.room == 0)
 	if err := f.disk.operate(); err != nil {
 		return err
 	}

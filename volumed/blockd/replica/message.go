@@ -24,7 +24,7 @@ type Message struct {
 	RepairRequest *RepairRequest
 	RepairReply   *RepairReply
 
-	// These concern the replica's files, and are for its caller.
+	// These concern the replica's files, and are for its Space.
 	SpaceRequest *SpaceRequest
 	SpaceOffer   *SpaceOffer
 }

@@ -66,6 +66,7 @@ type world struct {
 	calm         bool
 	noScrubs     bool
 	fixedMembers bool
+	size         int64 // to which the device should grow, or 0
 	failure      error
 	counts       map[string]int
 
@@ -85,6 +86,7 @@ type cell struct {
 	disk        *simDisk
 	id          uint64
 	replica     *Replica // nil while the process is down
+	space       *Space
 	mount       *mount
 	pausedUntil time.Duration
 	hungUntil   time.Duration // of the disk
@@ -234,6 +236,7 @@ func (c *cell) start() {
 	}
 
 	c.replica = r
+	c.space = NewSpace(r, c.disk, func() {})
 	for _, begin := range started {
 		begin()
 	}
@@ -298,7 +301,7 @@ func (c *cell) send(m *Message) bool {
 		}
 		received.From = m.From
 		received.To = m.To
-		to.replica.Receive(received)
+		to.space.Receive(received)
 	})
 
 	return true
@@ -346,6 +349,8 @@ func (c *cell) tick() {
 	r.Tick()
 	status := r.Status()
 	c.scrub(&status)
+	c.space.Maintain()
+	c.grow(&status)
 
 	switch {
 	case !status.HasLeader && c.random.IntN(3) == 0:
@@ -721,6 +726,7 @@ func (w *world) endFaults() {
 	w.calm = true
 	for _, c := range w.cells {
 		c.disk.fuse = 0
+		c.disk.room = simPlenty
 	}
 }
 
