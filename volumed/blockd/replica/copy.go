@@ -176,6 +176,23 @@ func (r *Replica) retryCopy() {
 	}
 }
 
+// lacksBound reports whether a restart has interrupted a copy, and no other has begun. None will if the log suffices.
+func (r *Replica) lacksBound() bool { return r.copy == nil && r.store.MixedUntil == mixedUnknown }
+
+// askForBound asks the leader for an empty plan, whose Newest bounds whatever an interrupted copy has brought. The image
+// would otherwise count as incomplete until the next election.
+func (r *Replica) askForBound() {
+	if !r.lacksBound() || r.isLeader() || !r.hearsLeader() {
+		return
+	}
+
+	status := r.raft.BasicStatus()
+	if r.boundRequest.Term != status.GetTerm() {
+		r.boundRequest = CopyRequest{Term: status.GetTerm(), Began: r.config.Now(), Plan: true, Since: math.MaxUint64}
+	}
+	r.config.Send(&Message{From: r.id, To: status.Lead, Request: new(r.boundRequest)})
+}
+
 // continueCopy is called when the checkpoint that the copy was waiting for is durable. After the first it asks for
 // extents, and after the second it gives Raft the snapshot that ends the copy.
 func (r *Replica) continueCopy() error {
@@ -211,6 +228,10 @@ func (r *Replica) awaitsReply(from uint64, reply *CopyReply) bool {
 }
 
 func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
+	if r.lacksBound() && reply.Plan && reply.CopyRequest == r.boundRequest {
+		r.store.MixedUntil = max(reply.Newest, r.copiedUntil)
+		return nil
+	}
 	if !r.awaitsReply(from, reply) {
 		return nil
 	}

@@ -93,3 +93,16 @@ func TestAResumedCopyFetchesWhatItsOwnLogMayHaveOverwritten(t *testing.T) {
 		t.Fatalf("the follower asks for the extents %v, want 3", wanted)
 	}
 }
+
+func TestAReplicaThatNeedsNoCopyAfterARestartBecomesComplete(t *testing.T) {
+	w := newQuietWorld()
+	follower := w.cells[1]
+	follower.stop(false)
+	follower.start()
+	follower.replica.store.MixedUntil = mixedUnknown
+
+	w.await("a complete image", func() bool { return follower.replica.Status().Complete })
+	if w.failure != nil {
+		t.Fatal(w.failure)
+	}
+}

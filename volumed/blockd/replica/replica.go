@@ -63,7 +63,8 @@ type Replica struct {
 
 	firstTerm uint64 // the term when the replica was opened
 	// copiedUntil is the newest index of any sector that a copy has brought since the replica was opened.
-	copiedUntil uint64
+	copiedUntil  uint64
+	boundRequest CopyRequest // see askForBound
 	// replayed is the last entry that is left of those that the replica had when it was opened. The image may already hold
 	// its writes, so it does not show the state at any earlier entry.
 	replayed uint64
@@ -546,6 +547,7 @@ func (r *Replica) Tick() {
 	r.run(func() error {
 		r.store.Expedite()
 		r.retryCopy()
+		r.askForBound()
 		r.repairs.retry()
 		r.verifier.budget = verifiedPerTick
 		if !r.isLeader() {
