@@ -39,7 +39,8 @@ func (c *Cell) MountSlowDisk(name string, latency Latency) error {
 	}
 
 	const script = `loop=$(losetup --find --show --direct-io=on "$0"); trap 'losetup -d $loop' EXIT
-		mkfs.ext4 -q -m 0 -N 50000 -E lazy_itable_init=0,nodiscard $loop; mount $loop "$1"; rmdir "$1/lost+found"`
+		mkfs.ext4 -q -m 0 -N 50000 -E lazy_itable_init=0,nodiscard $loop
+		owner=$(stat -c %u:%g "$1"); mount $loop "$1"; chown $owner "$1"; rmdir "$1/lost+found"`
 	output, err := exec.Command("sh", "-ec", script, device, directory).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("mount a slow disk: %w: %s", err, output)
