@@ -37,6 +37,7 @@ type mountHistory struct {
 type mount struct {
 	volume *volume
 	orders chan holder.Order // holds the newest order
+	order  holder.Order      // the last one
 	report holder.Report
 	stage  []byte
 	device *replica.Device // of the volume's current replica
@@ -157,7 +158,24 @@ func (m *mount) reported(report holder.Report) {
 	signal(m.volume.wake)
 }
 
+// extendLease repeats the last order with a later lease, if the device still works.
+func (m *mount) extendLease(lease time.Duration) {
+	if m.aborted || m.device.Ready() != nil {
+		return
+	}
+
+	order := m.order
+	order.Lease = int64(lease)
+	m.send(order)
+}
+
 func (m *mount) send(order holder.Order) {
+	// Each renewal of the lease repeats the order, in case a stopped holder has missed it.
+	if order == m.order && order.Lease > int64(now()) {
+		return
+	}
+
+	m.order = order
 	select {
 	case <-m.orders:
 	default:

@@ -319,11 +319,7 @@ func (v *volume) receive(stream io.Reader, greeting hello) {
 
 		m.From = greeting.From
 		m.To = greeting.To
-		v.do(func() {
-			if v.replica != nil {
-				v.space.Receive(m)
-			}
-		})
+		v.handle(func() { v.space.Receive(m) })
 	}
 }
 

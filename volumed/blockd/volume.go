@@ -25,6 +25,9 @@ import (
 // retryDelay is the time before a failed operation on a replica's files is tried again.
 const retryDelay = 2 * time.Second
 
+// idleAfter is how long nothing must happen to a volume before it ticks less often.
+const idleAfter = 2 * time.Second
+
 // retiredMax limits the old replicas that a host keeps of one volume.
 const retiredMax = 8
 
@@ -49,7 +52,9 @@ type volume struct {
 	damage   error
 	failure  error // of the last operation on the files
 	retry    time.Time
-	scrubbed time.Time // when the last range of a scrub was proposed
+	scrubbed time.Time      // when the last range of a scrub was proposed
+	last     replica.Status // at the last step
+	active   time.Time      // when the volume last showed a change, or had no leader
 
 	background sync.WaitGroup // operations on the files that run without the mutex
 
@@ -81,10 +86,43 @@ func (v *volume) do(f func()) {
 	v.changed.Broadcast()
 }
 
+// handle is like do for an event of the open replica. A new lease or leader takes effect at once, and not at the next tick.
+func (v *volume) handle(event func()) {
+	v.do(func() {
+		r := v.replica
+		if r == nil {
+			return
+		}
+
+		lease, term := r.Lease(), r.AppliedTerm()
+		event()
+		if r.AppliedTerm() != term {
+			signal(v.wake)
+		}
+		if r.Lease() != lease && v.mount != nil {
+			v.mount.extendLease(r.Lease())
+		}
+	})
+}
+
+// untilTick makes all volumes tick at the same instants, so that an idle host wakes once for all of them.
+func (v *volume) untilTick() time.Duration {
+	interval := replica.TickInterval
+	if time.Since(v.active) > idleAfter {
+		interval = replica.IdleTickInterval
+	}
+
+	instant := now()
+	delay := interval - instant%interval
+	if v.last.PromiseEnd > instant { // failover_after counts from when the leader is missed
+		return min(delay, v.last.PromiseEnd-instant)
+	}
+	return delay
+}
+
 func (v *volume) run() {
-	// Volumes tick at the same instants, so that an idle host wakes once for all of them.
-	untilTick := func() time.Duration { return replica.TickInterval - time.Duration(fence.Now())%replica.TickInterval }
-	timer := time.NewTimer(untilTick())
+	v.active = time.Now()
+	timer := time.NewTimer(v.untilTick())
 	for tick := true; ; {
 		if gone := v.maintainFiles(); gone {
 			v.do(func() { v.setPeers(nil) })
@@ -93,10 +131,13 @@ func (v *volume) run() {
 		}
 
 		v.do(func() { v.step(tick) })
+		if tick {
+			timer.Reset(v.untilTick())
+		}
+
 		select {
 		case <-timer.C:
 			tick = true
-			timer.Reset(untilTick())
 		case <-v.wake:
 			tick = false
 		case <-v.daemon.ctx.Done():
@@ -232,14 +273,10 @@ func now() time.Duration { return time.Duration(fence.Now()) }
 func (v *volume) inBackground(run func() error, done func(error)) {
 	v.background.Go(func() {
 		err := run()
-		v.do(func() {
-			if errors.Is(err, store.ErrDamaged) {
-				v.syncFailure = err
-			}
-			if v.replica != nil {
-				done(err)
-			}
-		})
+		if errors.Is(err, store.ErrDamaged) {
+			v.do(func() { v.syncFailure = err })
+		}
+		v.handle(func() { done(err) })
 	})
 }
 
@@ -349,7 +386,7 @@ func (v *volume) step(tick bool) {
 		if !v.isCurrent(want) {
 			want = nil
 		}
-		if tick {
+		if tick || r.AppliedTerm() != v.last.State.Term { // a new leader needs a lease
 			v.tick(want)
 		}
 		if want.GetCampaign() { // a new command does not wait for the next tick
@@ -362,6 +399,11 @@ func (v *volume) step(tick bool) {
 		v.driveMount(want, &status)
 	}
 
+	if !status.HasLeader || status.State.Index != v.last.State.Index {
+		v.active = time.Now()
+	}
+
+	v.last = status
 	v.publish(&status)
 }
 
@@ -451,6 +493,7 @@ func (v *volume) publish(s *replica.Status) {
 	}
 
 	if !proto.Equal(status, v.status.Swap(status)) {
+		v.active = time.Now()
 		signal(v.daemon.changed)
 	}
 }

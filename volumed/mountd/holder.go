@@ -181,16 +181,16 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 	connections := make(chan holder.Conn)
 	orders := make(chan holder.Order)
 	go follow(context.Background(), blockd, connections, orders)
-	for ticks := time.Tick(time.Second); ; {
+	for {
 		before := k.report
 		var err error
-		var measureAgain <-chan time.Time
+		interval := time.Second
 		if k.isGrowing() && !k.activity.watch(mountPoint(k.directory)) {
-			measureAgain = time.After(measureInterval(k.report.Available))
+			interval = min(interval, measureInterval(k.report.Available))
 		}
 
 		select {
-		case <-measureAgain:
+		case <-time.After(interval):
 		case <-k.activity.written:
 			k.activity.note()
 		case k.conn = <-connections:
@@ -209,7 +209,6 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		case k.repair = <-k.access.repairs:
 		case err = <-k.access.failures:
 		case <-k.users.changed:
-		case <-ticks:
 		}
 
 		if err == nil {

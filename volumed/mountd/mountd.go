@@ -210,7 +210,7 @@ func (d *daemon) spawn(directory string) error {
 
 // self returns a command that runs this version of the program, even if an upgrade has replaced its file.
 func self(arguments ...string) *exec.Cmd {
-	return &exec.Cmd{Path: "/proc/self/exe", Args: append([]string{"mountd"}, arguments...), Env: []string{"GOMAXPROCS=2"}, Dir: "/"}
+	return &exec.Cmd{Path: "/proc/self/exe", Args: append([]string{"mountd"}, arguments...), Env: []string{"GOMAXPROCS=1"}, Dir: "/"}
 }
 
 func mountPoint(directory string) string { return filepath.Join(directory, "live") }

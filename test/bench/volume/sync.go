@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log"
 	"math"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -165,7 +164,7 @@ func (b *bench) syncIdle() {
 	must(b.owner.SignalProgram("blockd", syscall.SIGUSR2))
 	var slowest float64
 	for start := time.Now(); time.Since(start) < 10*time.Second; time.Sleep(5 * time.Millisecond) {
-		slowest = max(slowest, seconds(func() { must(b.owner.Count(b.ctx, http.MethodPost, port)) }))
+		slowest = max(slowest, seconds(func() { b.awaitAnswer([]*cluster.Cell{b.owner}) }))
 	}
 
 	report("sync_upgrade_pause_s", slowest)

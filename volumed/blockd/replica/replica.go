@@ -29,6 +29,8 @@ import (
 const (
 	// TickInterval is how often the driver calls Tick.
 	TickInterval = 250 * time.Millisecond
+	// IdleTickInterval takes its place while the replica has a leader, and its Status does not change.
+	IdleTickInterval = 2 * TickInterval
 	// leaseTime is how long an owner may serve after it sent a heartbeat that a majority answered.
 	leaseTime = 1500 * time.Millisecond
 	// promiseTime is how long a replica withholds its vote after hearing from a leader. It exceeds leaseTime by a
@@ -675,6 +677,12 @@ func (r *Replica) FinishViewRead(view *store.View, reading *store.Reading) error
 	return view.Err()
 }
 
+// Lease returns Status.Lease.
+func (r *Replica) Lease() time.Duration { return r.lease }
+
+// AppliedTerm returns the term of the last applied entry, which changes when an election is complete.
+func (r *Replica) AppliedTerm() uint64 { return r.store.State.Term }
+
 // Status describes a replica.
 type Status struct {
 	store.Identity
@@ -686,6 +694,8 @@ type Status struct {
 	Leading bool
 	// HasLeader is set while this replica leads or has recently heard from a leader.
 	HasLeader bool
+	// PromiseEnd is the time until which this replica votes for no other than its last leader.
+	PromiseEnd time.Duration
 	// Complete is unset while the image lacks a part of a copy from another replica.
 	Complete bool
 	// Stalled is set while a write to the disk has been running for too long.
@@ -708,6 +718,7 @@ type Status struct {
 func (r *Replica) Status() Status {
 	basic := r.raft.BasicStatus()
 	s := Status{Identity: r.store.Identity(), State: r.store.State.Clone(), Term: basic.GetTerm(), Lease: r.lease}
+	s.PromiseEnd = r.promiseEnd
 	s.Scrub = r.scrubStatus()
 	s.ChecksumErrors = r.store.Health.Errors
 	s.Unrepaired = len(r.repairs.damaged) > 0

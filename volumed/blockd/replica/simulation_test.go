@@ -334,7 +334,12 @@ func (c *cell) deliveryTime(bytes int) time.Duration {
 // tick also plays the part of meshd.
 func (c *cell) tick() {
 	r := c.replica
-	c.later(TickInterval, c.tick)
+	if !c.calm && r.hearsLeader() && c.random.IntN(4) == 0 {
+		c.later(IdleTickInterval, c.tick)
+	} else {
+		c.later(TickInterval, c.tick)
+	}
+
 	var members []store.Member
 	for _, other := range c.wanted {
 		members = append(members, store.Member{Replica: other.id, Cell: uint64(other.number), Voter: true})
