@@ -15,7 +15,7 @@ import (
 // then asks for that vote, which the other replica refuses because of its longer log, and cannot use itself.
 func TestAVolumeRecoversIfOnlyALearnerKnowsOfItsDemotion(t *testing.T) {
 	disagreements := 0
-	for seed := range uint64(6) {
+	for seed := uint64(0); disagreements < 2 && seed < 100; seed++ {
 		w := newWorld(seed, false, map[string]int{})
 		w.calm = true
 		w.wanted = w.cells[:2]
