@@ -20,6 +20,7 @@ func (f *syncCounter) deployAlone() {
 	f.allow()
 	f.run(f.Cells[0], 0, "apply", "-f", f.file("replication sync; replication_factor 1; volume data /data size=128mb"))
 	f.served(f.Running(), "ok")
+	f.countTo(1)
 }
 
 // countCommits overwrites a page durably for a second, and returns how often.
