@@ -19,6 +19,8 @@ var unfuzzed = map[string]string{
 	"volumed/mountd stepResult.verdict":        "reads the output of its own program",
 	"volumed/mountd keeper.finishStep":         "reads the output of its own program",
 	"volumed/mountd stepRepair":                "reads an argument from its own program",
+	"volumed/mountd stepDiscard":               "reads an argument from its own program",
+	"volumed/replica BlockFile.scannerOf":      delegatesTo + "NewBlockCache",
 	"volumed/mountd hasErrors":                 "only compares the text with a constant",
 	"meshd/volumes/volumestest idle.Receive":   "is a test double that ignores its input",
 	"meshd/volumes Controller.command":         "passes its input to encoding/json",

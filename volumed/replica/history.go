@@ -46,7 +46,7 @@ func (r *Replica) Changed() time.Time {
 // report whether everything that was read from the tree was correct.
 // With the versions of a view, it reads only what has changed.
 func (r *Replica) Capture(ctx context.Context, tree string, versions *holder.Versions, reason string, confirm func() error) error {
-	scanner := r.newViewScanner(tree, versions)
+	scanner := r.Blocks.scannerOf(tree, versions)
 	c, err := scanner.Take(ctx, nil)
 	if err == nil {
 		err = confirm()
@@ -56,7 +56,7 @@ func (r *Replica) Capture(ctx context.Context, tree string, versions *holder.Ver
 	}
 
 	if scanner.Blocks != nil {
-		defer r.saveBlockCache(scanner.Blocks) // the snapshot has the first claim to the disk
+		defer r.Blocks.save(scanner.Blocks) // the snapshot has the first claim to the disk
 	}
 	if head := r.Head(); reason == "" && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return nil

@@ -42,7 +42,8 @@ const notesMax = 100
 // Replica is one copy of a volume group. Head, History, Pin, Serve, Verify, Note and Temporary may be called from any
 // goroutine; the other methods belong to one.
 type Replica struct {
-	Store *cas.Store
+	Store  *cas.Store
+	Blocks BlockFile
 	// Progress counts the bytes that were chunked, received, verified or unpacked.
 	Progress atomic.Uint64
 	// Protect makes Prune keep earlier heads, which a hostile owner could otherwise push out with new snapshots.
@@ -75,6 +76,7 @@ type Replica struct {
 // Open opens or creates a replica.
 func Open(directory string) (_ *Replica, err error) {
 	r := &Replica{directory: directory, writer: rand.Uint64(), pins: map[cas.Hash]int{}}
+	r.Blocks = BlockFile{replica: r}
 
 	// Host processes reach their volumes through this directory.
 	if err := os.MkdirAll(directory, 0o711); err != nil {

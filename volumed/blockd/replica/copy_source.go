@@ -9,6 +9,12 @@ import (
 	"colloid.net/volumed/blockd/store"
 )
 
+// copySource is the part of a replica that serves copies while it leads.
+type copySource struct {
+	*Replica
+	copiers map[uint64]copier // by member
+}
+
 // copier is a leader's knowledge of a member that copies its image.
 type copier struct {
 	index   uint64 // the member needs the entries after this one
@@ -18,27 +24,27 @@ type copier struct {
 
 // mayServe reports whether this replica leads in a request's term, and is no older than the image of the requester. A new
 // leader must answer too, because it may need this follower to commit its first entry.
-func (r *Replica) mayServe(request *CopyRequest) bool {
-	return r.isLeader() && request.Term == r.raft.BasicStatus().GetTerm() && request.Index <= r.store.State.Index
+func (s *copySource) mayServe(request *CopyRequest) bool {
+	return s.isLeader() && request.Term == s.raft.BasicStatus().GetTerm() && request.Index <= s.store.State.Index
 }
 
 // serveCopy answers a member's request.
-func (r *Replica) serveCopy(to uint64, request *CopyRequest) {
-	if !r.mayServe(request) || indexOf(r.store.State.Members, to) < 0 || r.members.copiers[to].reading {
+func (s *copySource) serveCopy(to uint64, request *CopyRequest) {
+	if !s.mayServe(request) || indexOf(s.store.State.Members, to) < 0 || s.copiers[to].reading {
 		return
 	}
 
 	reply := &CopyReply{CopyRequest: *request}
-	if first, _ := r.store.Bounds(); request.Plan || request.Index+1 < first {
-		r.planCopy(reply)
-		r.sendCopy(to, reply)
+	if first, _ := s.store.Bounds(); request.Plan || request.Index+1 < first {
+		s.planCopy(reply)
+		s.sendCopy(to, reply)
 		return
 	}
 
-	stubs, bytes := r.entriesAfter(request.Index)
-	reading := r.store.BeginLogRead(stubs)
-	r.members.copiers[to] = copier{index: request.Index, asked: r.config.Now(), reading: true}
-	r.inBackground(reading.Run, func() error {
+	stubs, bytes := s.entriesAfter(request.Index)
+	reading := s.store.BeginLogRead(stubs)
+	s.copiers[to] = copier{index: request.Index, asked: s.config.Now(), reading: true}
+	s.inBackground(reading.Run, func() error {
 		entries, err := reading.Finish()
 		if err != nil && err != raft.ErrCompacted { // without the entries, the member's next request gets a plan
 			return err
@@ -48,34 +54,34 @@ func (r *Replica) serveCopy(to uint64, request *CopyRequest) {
 			reply.Entries = append(reply.Entries, operationsOf(e))
 		}
 
-		count := max(1, extentsPerReply-bytes/r.store.Identity().ExtentSize)
-		r.serveExtents(to, reply, request.Wanted[:count])
+		count := max(1, extentsPerReply-bytes/s.store.Identity().ExtentSize)
+		s.serveExtents(to, reply, request.Wanted[:count])
 		return nil
 	})
 }
 
 // serveExtents adds extents to a reply, and sends it.
-func (r *Replica) serveExtents(to uint64, reply *CopyReply, wanted []int64) {
+func (s *copySource) serveExtents(to uint64, reply *CopyReply, wanted []int64) {
 	var readings []*store.Reading
 	for _, extent := range wanted {
-		if extent < 0 || extent >= store.SizeMax/r.store.Identity().ExtentSize {
+		if extent < 0 || extent >= store.SizeMax/s.store.Identity().ExtentSize {
 			break
 		}
-		readings = append(readings, r.store.BeginReadExtent(extent))
+		readings = append(readings, s.store.BeginReadExtent(extent))
 	}
 
-	r.readInBackground(readings, (*store.Reading).Run, func() error {
-		r.members.copiers[to] = copier{index: reply.Index, asked: r.config.Now()}
-		if !r.mayServe(&reply.CopyRequest) {
+	s.readInBackground(readings, (*store.Reading).Run, func() error {
+		s.copiers[to] = copier{index: reply.Index, asked: s.config.Now()}
+		if !s.mayServe(&reply.CopyRequest) {
 			return nil
 		}
 
 		for _, reading := range readings {
-			extent := r.inspect(reading)
-			withheld, err := r.repairs.withholds(extent, to)
+			extent := s.inspect(reading)
+			withheld, err := s.repairs.withholds(extent, to)
 			if withheld || err != nil {
-				delete(r.members.copiers, to) // slowing the writer would not help this copy
-				return err                    // the member asks again
+				delete(s.copiers, to) // slowing the writer would not help this copy
+				return err            // the member asks again
 			}
 
 			if store.IsZero(extent.Data) && !hasBadSectors(extent) {
@@ -84,16 +90,16 @@ func (r *Replica) serveExtents(to uint64, reply *CopyReply, wanted []int64) {
 			reply.Extents = append(reply.Extents, extent)
 		}
 
-		r.sendCopy(to, reply)
+		s.sendCopy(to, reply)
 		return nil
 	})
 }
 
 // planCopy lists the extents that the requester has to fetch.
-func (r *Replica) planCopy(reply *CopyReply) {
+func (s *copySource) planCopy(reply *CopyReply) {
 	reply.IsPlan = true
 	for next := int64(0); ; {
-		extent, changed := r.store.NextChange(next, reply.Since)
+		extent, changed := s.store.NextChange(next, reply.Since)
 		if changed == 0 {
 			return
 		}
@@ -106,10 +112,10 @@ func (r *Replica) planCopy(reply *CopyReply) {
 }
 
 // entriesAfter returns the stubs of as many applied entries as fill their share of a reply, and their size.
-func (r *Replica) entriesAfter(index uint64) (stubs []*pb.Entry, bytes int64) {
-	limit := (extentsPerReply - 1) * r.store.Identity().ExtentSize
-	for next := index + 1; next <= r.store.State.Index && bytes < limit; next++ {
-		stub := r.store.Stub(next)
+func (s *copySource) entriesAfter(index uint64) (stubs []*pb.Entry, bytes int64) {
+	limit := (extentsPerReply - 1) * s.store.Identity().ExtentSize
+	for next := index + 1; next <= s.store.State.Index && bytes < limit; next++ {
+		stub := s.store.Stub(next)
 		stubs = append(stubs, stub)
 		bytes += int64(len(stub.Data))
 	}
@@ -117,24 +123,24 @@ func (r *Replica) entriesAfter(index uint64) (stubs []*pb.Entry, bytes int64) {
 }
 
 // sendCopy completes a reply with the present state, and sends it.
-func (r *Replica) sendCopy(to uint64, reply *CopyReply) {
+func (s *copySource) sendCopy(to uint64, reply *CopyReply) {
 	// Until a leader has applied an entry of its own term, its image may be ahead of its applied index, as after a
 	// restart. Only the end of its log is then a safe bound.
-	reply.State = r.store.State.Clone()
-	_, reply.Newest = r.store.Bounds()
-	if r.leading() {
+	reply.State = s.store.State.Clone()
+	_, reply.Newest = s.store.Bounds()
+	if s.leading() {
 		reply.Newest = reply.State.Index
 	}
 
-	r.config.Send(&Message{From: r.id, To: to, Reply: reply})
+	s.config.Send(&Message{From: s.id, To: to, Reply: reply})
 }
 
 // outrunsCopy reports whether the writer must wait, because a running copy is in danger of losing its place in the log.
 // A member that stops asking holds nothing up.
-func (r *Replica) outrunsCopy() bool {
-	for _, c := range r.members.copiers {
-		isRunning := r.config.Now()-c.asked < copyHold
-		if isRunning && r.store.BytesAfter(c.index) > r.store.Identity().LogSize/2 {
+func (s *copySource) outrunsCopy() bool {
+	for _, c := range s.copiers {
+		isRunning := s.config.Now()-c.asked < copyHold
+		if isRunning && s.store.BytesAfter(c.index) > s.store.Identity().LogSize/2 {
 			return true
 		}
 	}

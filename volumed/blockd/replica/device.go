@@ -124,7 +124,7 @@ func (d *Device) Ready() error {
 // logBatch moves the staged operations to the log.
 func (d *Device) logBatch() error {
 	r := d.replica
-	if !r.hasRoom() || r.outrunsCopy() {
+	if !r.hasRoom() || r.source.outrunsCopy() {
 		return ErrWait
 	}
 

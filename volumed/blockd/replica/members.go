@@ -15,9 +15,8 @@ import (
 
 // membership is a leader's knowledge of the other members.
 type membership struct {
-	wanted  []store.Member
-	heard   map[uint64]time.Duration // when each last answered
-	copiers map[uint64]copier
+	wanted []store.Member
+	heard  map[uint64]time.Duration // when each last answered
 	// commits holds the commit index at each of the last ticks, oldest first. Under load no follower ever has the newest
 	// entry, so the oldest of these is the bar for being current.
 	commits  [4]uint64
@@ -219,7 +218,7 @@ func (r *Replica) applyMembership(e *pb.Entry) error {
 	state.Members = slices.DeleteFunc(state.Members, func(m store.Member) bool { return m.Replica == member.Replica })
 	if change.GetType() == pb.ConfChangeRemoveNode {
 		delete(r.members.heard, member.Replica)
-		delete(r.members.copiers, member.Replica)
+		delete(r.source.copiers, member.Replica)
 	} else {
 		state.Members = append(state.Members, member)
 	}

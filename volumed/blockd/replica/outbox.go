@@ -12,35 +12,41 @@ import (
 // outboxMax limits the messages that wait for a read of the log, for one follower.
 const outboxMax = 1024
 
+// outbox is the part of a replica that sends Raft's messages.
+type outbox struct {
+	*Replica
+	waiting map[uint64][]*pb.Message // by follower
+}
+
 // send sends a message from Raft. Entries that have to be read from the disk first hold up the later entries for the same
 // follower, which would reject them, but no heartbeat and no other follower.
-func (r *Replica) send(m *pb.Message) {
+func (o *outbox) send(m *pb.Message) {
 	to := m.GetTo()
-	waiting := r.outboxes[to]
+	waiting := o.waiting[to]
 	switch {
 	case m.GetType() != pb.MsgApp:
-		r.transmit(m)
+		o.transmit(m)
 	case len(waiting) >= outboxMax:
-		r.raft.ReportUnreachable(to)
+		o.raft.ReportUnreachable(to)
 	case len(waiting) > 0:
-		r.outboxes[to] = append(waiting, m)
+		o.waiting[to] = append(waiting, m)
 	case slices.ContainsFunc(m.Entries, store.IsStub):
-		r.outboxes[to] = []*pb.Message{m}
-		reading := r.store.BeginLogRead(m.Entries)
-		r.inBackground(reading.Run, func() error { return r.resumeSending(to, reading) })
+		o.waiting[to] = []*pb.Message{m}
+		reading := o.store.BeginLogRead(m.Entries)
+		o.inBackground(reading.Run, func() error { return o.resumeSending(to, reading) })
 	default:
-		r.transmit(m)
+		o.transmit(m)
 	}
 }
 
-// resumeSending completes the first message of an outbox, and sends those that are then ready.
-func (r *Replica) resumeSending(to uint64, reading *store.LogReading) error {
-	waiting := r.outboxes[to]
-	delete(r.outboxes, to)
+// resumeSending completes the first message that waits for a follower, and sends those that are then ready.
+func (o *outbox) resumeSending(to uint64, reading *store.LogReading) error {
+	waiting := o.waiting[to]
+	delete(o.waiting, to)
 
 	entries, err := reading.Finish()
 	if err == raft.ErrCompacted {
-		r.raft.ReportUnreachable(to) // Raft probes the follower again, and finds that it needs a copy
+		o.raft.ReportUnreachable(to) // Raft probes the follower again, and finds that it needs a copy
 		return nil
 	} else if err != nil {
 		return err
@@ -48,14 +54,14 @@ func (r *Replica) resumeSending(to uint64, reading *store.LogReading) error {
 
 	waiting[0].Entries = entries
 	for _, m := range waiting {
-		r.send(m)
+		o.send(m)
 	}
 
 	return nil
 }
 
-func (r *Replica) transmit(m *pb.Message) {
-	if !r.config.Send(&Message{From: r.id, To: m.GetTo(), Acknowledged: r.acknowledgedBy(m.GetTo()), Raft: m}) {
-		r.raft.ReportUnreachable(m.GetTo())
+func (o *outbox) transmit(m *pb.Message) {
+	if !o.config.Send(&Message{From: o.id, To: m.GetTo(), Acknowledged: o.acknowledgedBy(m.GetTo()), Raft: m}) {
+		o.raft.ReportUnreachable(m.GetTo())
 	}
 }

@@ -71,8 +71,7 @@ type Replica struct {
 	// its writes, so it does not show the state at any earlier entry.
 	replayed uint64
 
-	isOpen   bool                     // Open has replayed the log
-	outboxes map[uint64][]*pb.Message // by follower; see send
+	isOpen bool // Open has replayed the log
 
 	syncing, writing, checkpointing        bool
 	syncBegan, writeBegan, checkpointBegan time.Duration
@@ -86,6 +85,8 @@ type Replica struct {
 	lease      time.Duration
 
 	members  membership
+	outbox   outbox
+	source   copySource
 	copy     *imageCopy
 	device   *Device
 	scrub    scrubber
@@ -112,9 +113,9 @@ func Open(config Config) (r *Replica, err error) {
 	}
 
 	r = &Replica{config: config, store: s, id: s.Identity().Replica, limits: limitsFor(s.Identity().LogSize)}
-	r.outboxes = map[uint64][]*pb.Message{}
+	r.outbox = outbox{Replica: r, waiting: map[uint64][]*pb.Message{}}
 	r.members.heard = map[uint64]time.Duration{}
-	r.members.copiers = map[uint64]copier{}
+	r.source = copySource{Replica: r, copiers: map[uint64]copier{}}
 	r.repairs = repairer{Replica: r, damaged: map[int64]*damage{}}
 	_, r.replayed = s.Bounds()
 
@@ -254,7 +255,7 @@ func (r *Replica) dispatch(m *pb.Message) error {
 			return r.store.Drain()
 		}
 	default:
-		r.send(m)
+		r.outbox.send(m)
 	}
 
 	return nil
@@ -304,7 +305,7 @@ func (r *Replica) respond(responses []*pb.Message) {
 		if m.GetTo() == r.id {
 			_ = r.raft.Step(m) // fails only if this replica has been removed
 		} else {
-			r.send(m)
+			r.outbox.send(m)
 		}
 	}
 }
@@ -443,7 +444,7 @@ func (r *Replica) Receive(m *Message) {
 
 		switch {
 		case m.Request != nil:
-			r.serveCopy(m.From, m.Request)
+			r.source.serveCopy(m.From, m.Request)
 		case m.Reply != nil:
 			return r.receiveCopy(m.From, m.Reply)
 		case m.RepairRequest != nil:
