@@ -24,8 +24,8 @@ linters:
       - path: _test\.go
         linters: [errcheck, gocognit]
       # These functions are over the limit. Remove an entry when you split its function, and add none.
-      - text: '\.(signals|wait|add|joinSeeds|usual|converse)` is high'
-        path: instances/exec|workloads/wait|authority/authority|daemon/seeds|nat/port_preservation|image/fetch
+      - text: '\.(signals|add|joinSeeds|usual|converse)` is high'
+        path: instances/exec|authority/authority|daemon/seeds|nat/port_preservation|image/fetch
         linters: [gocognit]
 
 issues:

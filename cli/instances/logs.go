@@ -68,7 +68,9 @@ the log of any replica or cell is unavailable, and names it.`,
 					return err
 				}
 			}
-			f.history = (since != "" || until != "") && !f.previous && f.Reference.Index < 0
+
+			hasRange := since != "" || until != ""
+			f.history = hasRange && !f.previous && f.Reference.Index < 0
 
 			if f.previous && (f.Follow || f.Reference.Index >= 0) {
 				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")

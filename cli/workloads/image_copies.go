@@ -57,9 +57,11 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 		}
 
 		canCopy := slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool {
-			return !c.Self && c.State == api.MemberAlive && !c.Drained && len(c.Runtimes) > 0
+			takesWork := c.State == api.MemberAlive && !c.Drained
+			return !c.Self && takesWork && len(c.Runtimes) > 0
 		})
-		if len(pending) == 0 || !canCopy || time.Since(began) > copyTimeout || pause(ctx) != nil {
+		givesUp := !canCopy || time.Since(began) > copyTimeout
+		if len(pending) == 0 || givesUp || pause(ctx) != nil {
 			break
 		}
 	}

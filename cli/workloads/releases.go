@@ -172,11 +172,13 @@ func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
 	for _, revision := range release.Revisions {
 		w := client.FindWorkload(status, revision.Key)
 		spec, err := workload.Decode(revision.Spec)
-		if w == nil || err != nil || revision.Skipped || spec.Schedule != "" {
+		isJudged := err == nil && !revision.Skipped && spec.Schedule == ""
+		if w == nil || !isJudged {
 			continue
 		}
 
-		hasPassed := isComplete(w) || (w.Good && w.Desired == "" && w.State != api.WorkloadStalled)
+		wasReady := w.Good && w.Desired == "" && w.State != api.WorkloadStalled
+		hasPassed := isComplete(w) || wasReady
 		switch {
 		case hasPassed && isUnanswered(status, w):
 			return api.ReleaseFailed

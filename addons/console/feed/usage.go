@@ -92,12 +92,12 @@ func (s *Sampler) History(subject string) []Point {
 	// The first points may precede the first samples.
 	recent := s.history[subject]
 	first := slices.IndexFunc(recent, func(p Point) bool { return p.Millicores != nil })
-	if first < 0 {
-		if earlier := s.totalsBefore(subject, math.MaxInt64); len(earlier) > 0 {
-			return earlier
-		}
-		return slices.Clone(recent)
+	if len(recent) == 0 {
+		return s.totalsBefore(subject, math.MaxInt64)
 	}
+
+	// Without any, the empty points show that the subject uses nothing now.
+	first = max(first, 0)
 
 	return append(s.totalsBefore(subject, recent[first].Time), recent[first:]...)
 }
@@ -179,7 +179,8 @@ func (s *Sampler) plan(status *api.Status) (expired []uint32, added []api.Stream
 	for _, c := range status.Cells {
 		id, err := strconv.ParseUint(c.ID, 16, 64)
 		hasSamples := c.Instances > 0 || (!s.options.LocalUsage && len(status.Cells) <= sampledCellsMax)
-		needed := Responding(c) && hasSamples && (c.Self || !s.options.LocalUsage)
+		isSelected := c.Self || !s.options.LocalUsage
+		needed := Responding(c) && hasSamples && isSelected
 		if err == nil && needed && !covered[c.ID] && len(s.streams) < sampledCellsMax {
 			s.handle++
 			s.streams[s.handle] = &usageStream{cell: c.ID, received: time.Now(), day: s.dayOf(c.ID)}
