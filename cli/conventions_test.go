@@ -43,7 +43,7 @@ func TestCommandsThatPrintDataHaveJSON(t *testing.T) {
 	actions := strings.Fields(`accept-loss acknowledge add admit approve backup check connect delete disable drain forget
 		freeze import init keygen leave lock log-level login logout now pin promote push release renew resize resolve restart
 		restore revoke rm rotate rotate-root scale scrub seal set snapshot start stop uncordon rollback unfreeze unlock upgrade use
-		verify waive fsck rm-snapshot`)
+		verify waive fsck rm-snapshot pull rebuild recover replace`)
 	// These serve or pass on bytes that have a format of their own.
 	streams := strings.Fields("ca console convert cp exec export logs metrics port-forward profile run")
 

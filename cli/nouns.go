@@ -51,7 +51,7 @@ func addVerbAliases(command *cobra.Command) {
 
 func cellsCommand(a *client.App) *cobra.Command {
 	command := cluster.CellsCommand(a)
-	command.AddCommand(provision.AddCommand(a), provision.UpgradeCommand(a))
+	command.AddCommand(provision.AddCommand(a), provision.ReplaceCommand(a), provision.UpgradeCommand(a))
 	command.AddCommand(host.LogLevelCommand(a), host.ProfileCommand(a))
 	return command
 }
@@ -76,7 +76,7 @@ func networkCommand(a *client.App) *cobra.Command {
 func clusterCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:     "cluster",
-		Short:   "Manage joining, host policies, auditing and the control plane",
+		Short:   "Manage the cluster file, host policies, joining and auditing",
 		Example: "  colloid cluster token\n  colloid cluster rebalance --dry-run",
 	}
 
@@ -84,6 +84,10 @@ func clusterCommand(a *client.App) *cobra.Command {
 	policy.AddCommand(provision.PolicyCommands(a)...)
 
 	command.AddCommand(
+		provision.DiffCommand(a),
+		provision.ApplyCommand(a),
+		provision.PullCommand(a),
+		provision.RebuildCommand(a),
 		cluster.RebalanceCommand(a),
 		cluster.TokenCommand(a),
 		cluster.LockCommand(a),
@@ -99,7 +103,8 @@ func clusterCommand(a *client.App) *cobra.Command {
 }
 
 func trustCommand(a *client.App) *cobra.Command {
-	command := security.TrustCommand(a)
+	command := security.TrustCommand(a, provision.Team{App: a})
+	command.AddCommand(provision.RecoverCommand(a))
 	command.AddCommand(security.OperatorCommand(a), security.FreezeCommand(a), security.UnfreezeCommand(a))
 	return defaultTo("show", command)
 }

@@ -142,7 +142,7 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 		return nil, "", err
 	}
 
-	operator, err := a.supervisor.grants.use(grant, i.key, r.digest(), a.supervisor.policy,
+	operator, err := a.supervisor.grants.use(grant, i.key, r.digest(), a.supervisor.verifier.withAdmins(a.supervisor.policy),
 		a.supervisor.options.PolicyFile, time.Now())
 	if err != nil {
 		return nil, "", err

@@ -95,7 +95,7 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 	who := p.Operator(claimed.KeyID)
 	if who == nil {
 		return "", fmt.Errorf("no operator of this host has the key %x...: add the line that `colloid trust operator show` "+
-			"prints to its %s", claimed.KeyID, file)
+			"prints to its %s or, if it pins a root key, become an admin with `colloid trust add`", claimed.KeyID, file)
 	}
 
 	signed, err := grant.Verify(raw, who.Key, now)

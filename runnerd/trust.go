@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trustfile"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/runnerd/policy"
 )
 
 // verifier checks operator signatures on a host that pins a root key. It keeps a trust store of its own, so that a
@@ -79,6 +81,23 @@ func (v *verifier) add(from *session, raw []byte) {
 		v.s.forgetDenials()
 		v.s.relist()
 	}
+}
+
+// withAdmins returns a copy of host policy whose operators include the admins of the roster.
+func (v *verifier) withAdmins(p *policy.Policy) *policy.Policy {
+	// Without a usable pin, the removal of an admin would not arrive.
+	if !v.pinned() || v.err != nil {
+		return p
+	}
+
+	extended := *p
+	extended.Operators = slices.Clone(p.Operators)
+	for _, o := range v.trustStore.Operators() {
+		if o.Role == trust.RoleAdmin {
+			extended.Operators = append(extended.Operators, policy.Operator{Name: o.Name, Key: o.Key[:]})
+		}
+	}
+	return &extended
 }
 
 // admit checks that an operator signed the spec of a Start command and has not retired it.

@@ -89,7 +89,8 @@ func (w flushingWriter) Write(p []byte) (int, error) {
 }
 
 func (s *server) command(ctx context.Context, arguments ...string) *exec.Cmd {
-	command := exec.CommandContext(ctx, s.CLI, append([]string{"--socket=" + s.Socket}, arguments...)...)
+	cluster := cmp.Or(s.ClusterFlag, "--socket="+s.Socket)
+	command := exec.CommandContext(ctx, s.CLI, append([]string{cluster}, arguments...)...)
 	// Without a controlling terminal, a command fails instead of prompting.
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGTERM}
 	return command

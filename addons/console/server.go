@@ -43,6 +43,8 @@ type Options struct {
 	CLI      string // path of the colloid binary
 	Token    string // the bearer token that every API request needs
 	ReadOnly bool
+	// ClusterFlag, if set, selects the cluster of each command in place of Socket, as in "--context=prod".
+	ClusterFlag string
 	// Certificate lists the names that a Host header may have besides loopback names. It is nil without TLS.
 	Certificate *x509.Certificate
 }

@@ -146,6 +146,27 @@ func (u *unit) list() (backups []api.Backup, err error) {
 	return backups, u.explain(err)
 }
 
+// Newest returns the ID of a cluster's newest complete backup in the destination of a cell.
+func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cluster string) (string, error) {
+	host, err := chooseHost(status, cell)
+	if err != nil {
+		return "", exit.Errorf(exit.Failed, "%w", err)
+	}
+
+	u := &unit{BackupHost: host, ctx: ctx, session: s, status: status}
+	backups, err := u.list()
+	if err != nil {
+		return "", err
+	}
+
+	for _, b := range backups {
+		if b.Cluster == cluster && len(b.Missing) == 0 && !b.IsFromTheFuture(time.Now()) {
+			return b.ID, nil
+		}
+	}
+	return "", u.explain(errors.New("cluster " + cluster + " has no complete backup: choose one from `colloid backups ls` with --from"))
+}
+
 func listCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := onUnit(a, &cobra.Command{

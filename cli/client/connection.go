@@ -76,6 +76,17 @@ func (a *App) Dial() (*Session, error) {
 	return a.dialLocal()
 }
 
+// FindAPI is like Dial, but returns only the means of opening connections.
+func (a *App) FindAPI() (api.Dialer, error) {
+	s, err := a.Dial()
+	if err != nil {
+		return nil, err
+	}
+
+	s.Close()
+	return s.Dialer, nil
+}
+
 // dialLocal connects to the first socket on which a daemon responds.
 func (a *App) dialLocal() (*Session, error) {
 	if runtime.GOOS != "linux" && a.Socket == "" {

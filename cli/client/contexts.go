@@ -30,10 +30,18 @@ type Context struct {
 	Root trust.Key `json:"root,omitzero"`
 	// Cells are tried in order. The one that answered last comes first.
 	Cells []ssh.Destination `json:"cells"`
-	// Policy holds the statements that new hosts get, by helper. If it is nil, they get the defaults.
-	Policy map[string][]string `json:"policy,omitzero"`
+	// IDs has the ID of each host's cell, from the cluster file or from when the host first answered.
+	IDs map[ssh.Destination]string `json:"ids,omitempty"`
+	// Revoked lists the cells that are known to be revoked, so that no outdated cluster file brings their hosts back.
+	Revoked []string `json:"revoked,omitempty"`
+	// File is the absolute path of the cluster file, or empty.
+	File string `json:"file,omitempty"`
+	// User, if set, logs in to the hosts of the cluster file in place of the users that it names.
+	User string `json:"user,omitempty"`
 	// Packages is the directory or URL from which the hosts were last installed.
 	Packages string `json:"packages,omitempty"`
+	// PackagesKey is the OpenSSH public key that must have signed the packages at a URL.
+	PackagesKey string `json:"packages_key,omitempty"`
 }
 
 // Contexts is the content of contexts.json in the operator's configuration directory.
@@ -82,7 +90,7 @@ func (a *App) Contexts() (*Contexts, error) {
 	}
 
 	for name, c := range contexts.All {
-		if c == nil || len(c.Cells) == 0 {
+		if c == nil {
 			return nil, exit.Errorf(exit.Usage, "read %s: context %q has no cells: correct or remove the file", path, name)
 		}
 		c.Name = name

@@ -115,44 +115,10 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 		return nil, r.failure
 	}
 
-	var failures []string
-	var failed []ssh.Destination
-	var impaired *link
-	r.current = nil
-
-	for _, destination := range target.Cells {
-		l, self, err := a.connect(destination, destination.Start, target.Cluster)
-		if err != nil {
-			failures = append(failures, output.Printable(fmt.Sprintf("%s: %v", destination, err)))
-			failed = append(failed, destination)
-			continue
-		}
-
-		if self.State == api.PhaseActive && self.Isolated == "" {
-			r.current = l
-			break
-		}
-
-		// A change through a cell that is cut off or starting would reach the others late.
-		impaired = cmp.Or(impaired, l)
-	}
-
-	r.current = cmp.Or(r.current, impaired)
-	if r.current == nil {
-		r.failure = &exit.Error{Code: exit.Unreachable, Lines: failures}
+	r.current, r.failure = a.chooseCell(target)
+	if r.failure != nil {
 		r.failedAt = time.Now()
 		return nil, r.failure
-	}
-
-	if r.reported == nil {
-		r.reported = map[ssh.Destination]bool{}
-	}
-
-	for i, destination := range failed {
-		if !r.reported[destination] {
-			r.reported[destination] = true
-			a.Talk("warning: %s; using %s", failures[i], r.current.destination)
-		}
 	}
 
 	a.preferCell(target, r.current.destination)
@@ -162,6 +128,90 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 	}
 
 	return s, nil
+}
+
+// chooseCell connects to the first cell that answers and is not revoked.
+func (a *App) chooseCell(target *Context) (*link, error) {
+	for len(target.Cells) > 0 {
+		chosen, failed, err := a.firstCell(target)
+		if err != nil || target.Root.IsZero() {
+			return chosen, err
+		}
+
+		witnesses := slices.DeleteFunc(slices.Clone(target.Cells), func(d ssh.Destination) bool {
+			return d == chosen.destination || slices.Contains(failed, d)
+		})
+		a.learnRevocations(target, chosen, witnesses)
+		if slices.Contains(target.Cells, chosen.destination) {
+			return chosen, nil
+		}
+	}
+
+	return nil, exit.Errorf(exit.Unreachable, "context %s has no cells: list some with `colloid context set`", target.Name)
+}
+
+// firstCell connects to the first cell that answers, and also returns those that did not.
+func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination, err error) {
+	var failures []string
+	for _, destination := range target.Cells {
+		l, self, err := a.connect(destination, destination.Start, target.Cluster)
+		if err == nil {
+			err = a.noteID(target, destination, self.ID)
+		}
+		if err != nil {
+			failures = append(failures, output.Printable(fmt.Sprintf("%s: %v", destination, err)))
+			failed = append(failed, destination)
+			continue
+		}
+
+		if isInTouch(self) {
+			chosen = l
+			break
+		}
+
+		// A change through a cell that is cut off or starting would reach the others late.
+		chosen = cmp.Or(chosen, l)
+	}
+
+	if chosen == nil {
+		return nil, nil, &exit.Error{Code: exit.Unreachable, Lines: failures}
+	}
+
+	r := &a.remote
+	if r.reported == nil {
+		r.reported = map[ssh.Destination]bool{}
+	}
+
+	for i, destination := range failed {
+		if !r.reported[destination] {
+			r.reported[destination] = true
+			a.Talk("warning: %s; using %s", failures[i], chosen.destination)
+		}
+	}
+
+	return chosen, failed, nil
+}
+
+// noteID records the ID that a host's cell reports for the first time. A revoked host could report another one later, so
+// a context with a root key refuses that.
+func (a *App) noteID(target *Context, destination ssh.Destination, id string) error {
+	known := target.IDs[destination]
+	switch {
+	case slices.Contains(target.Revoked, id):
+		return errors.New("its cell was revoked")
+	case known == id || target.Name == "":
+		return nil
+	case known != "" && !target.Root.IsZero():
+		return errors.New("it has another cell than before: if it was replaced, run `colloid context set` again")
+	}
+
+	a.amend(target, func(c *Context) {
+		if c.IDs == nil {
+			c.IDs = map[ssh.Destination]string{}
+		}
+		c.IDs[destination] = id
+	})
+	return nil
 }
 
 // preferCell moves a cell to the front of its context, so that the next command neither waits for a dead host nor
@@ -177,16 +227,20 @@ func (a *App) preferCell(target *Context, cell ssh.Destination) {
 		}
 	}
 
-	moveToFront(target)
+	a.amend(target, moveToFront)
+}
+
+// amend changes the selected context, and saves the change if it can. The file may be read-only.
+func (a *App) amend(target *Context, change func(*Context)) {
+	change(target)
 	if target.Name == "" {
 		return
 	}
 
-	// The order is only a preference, and the file may be read-only.
 	_ = a.UpdateContexts(func(contexts *Contexts) error {
 		saved, err := contexts.Find(target.Name)
 		if err == nil {
-			moveToFront(saved)
+			change(saved)
 		}
 		return err
 	})

@@ -134,7 +134,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 
 	a.Data("%s forgotten", cell.ID)
 	volumes.NoteDeparture(a, status, cell.ID)
-	return nil
+	return a.DropCells(status.Cell.Cluster, []string{cell.ID}, false)
 }
 
 // describeReach formats a cell's reachability, which is unknown for dead and departed cells.

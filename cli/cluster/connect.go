@@ -54,7 +54,7 @@ Volumes move to other cells first, and the leave is cancelled if that takes long
 				if err := confirmLeave(a, s, yes); err != nil {
 					return err
 				}
-				return leaveCluster(command.Context(), a, s, request, drain)
+				return leaveAndDrop(command.Context(), a, s, request, drain)
 			})
 		},
 	}
@@ -74,6 +74,22 @@ const (
 
 // leaveSlack is added to the drain timeout to cover the stop grace period.
 const leaveSlack = 30 * time.Second
+
+// leaveAndDrop is like leaveCluster, but also removes a remote host from the operator's contexts.
+func leaveAndDrop(ctx context.Context, a *client.App, s *client.Session, request []byte, drain time.Duration) error {
+	if s.Relay == nil {
+		return leaveCluster(ctx, a, s, request, drain)
+	}
+
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	if err := leaveCluster(ctx, a, s, request, drain); err != nil {
+		return err
+	}
+	return a.DropCells(status.Cell.Cluster, []string{status.Cell.ID}, false)
+}
 
 // leaveCluster asks the daemon to leave and waits for it to exit. It prints progress only after the request is
 // accepted.

@@ -100,6 +100,14 @@ func setDrained(s *client.Session, name string, drainMode byte) (cellID, host st
 	}
 
 	err = s.Call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), drainMode), nil)
+	if client.NeedsSignature(err) {
+		value := "drain"
+		if drainMode == drainNo {
+			value = ""
+		}
+		err = client.Declare(s, "cell."+cell.ID+".drain", value)
+	}
+
 	return cell.ID, client.WithHostNames(status, cell.ID), s.Explain("cell "+cell.ID, err)
 }
 

@@ -1,14 +1,12 @@
 package cluster
 
 import (
-	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -74,14 +72,26 @@ func label(a *client.App, s *client.Session, name string, changes map[string]str
 		return nil
 	}
 
-	request, err := json.Marshal(api.LabelRequest{Cell: cell.ID, Labels: changes})
-	if err != nil {
+	if err := s.SetLabels(cell.ID, changes); err != nil {
 		return err
-	}
-	if err := s.Call(api.CodeLabel, request, nil); err != nil {
-		return s.Explain("cell "+cell.ID, err)
 	}
 
 	a.Data("%s labelled", client.WithHostNames(status, cell.ID))
+	return recordLabels(a, cell.ID, changes)
+}
+
+// recordLabels repeats a change in the cluster file, if there is one, so that the host's replacement gets it too.
+func recordLabels(a *client.App, cell string, changes map[string]string) error {
+	f, path := a.ClusterFile()
+	if f == nil || f.HostOf(cell) == nil {
+		return nil
+	}
+
+	labels := f.HostOf(cell).Labels
+	maps.Copy(labels, changes)
+	maps.DeleteFunc(labels, func(_, value string) bool { return value == "" })
+	if err := f.Write(path); err != nil {
+		return exit.Errorf(exit.Failed, "record the labels in the cluster file: %w", err)
+	}
 	return nil
 }

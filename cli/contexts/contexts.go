@@ -4,10 +4,13 @@ package contexts
 import (
 	"cmp"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/internal/trust"
@@ -38,64 +41,134 @@ The context "local" is this machine's cell. Contexts are stored in ~/.config/col
 }
 
 func setCommand(a *client.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "set NAME [USER@]HOST[:PORT]...",
+	var path, user string
+	command := &cobra.Command{
+		Use:   "set NAME [[USER@]HOST[:PORT]...]",
 		Short: "Create a context or replace its cells, and make it current",
-		Long: `Logs in to the first host that answers and records its cluster. From then on, commands skip a host that belongs
-to another cluster. HOST may be an alias from your ssh configuration.`,
-		Example: "  colloid context set prod root@host1 root@host2 root@host3",
-		Args:    cobra.MinimumNArgs(2),
-		RunE: func(_ *cobra.Command, arguments []string) error {
-			name := arguments[0]
-			if err := client.CheckContextName(name); err != nil {
-				return err
+		Long: `Without hosts, takes the hosts, their cells and the root key from the cluster file. If that file has an SSH key for
+your operator key, commands log in as the user colloid-relay.
+
+With hosts, logs in to each and records what they report. From then on, commands skip a host that belongs to another
+cluster. HOST may be an alias from your ssh configuration.`,
+		Example: "  colloid context set prod -f colloid.cluster\n  colloid context set prod root@host1 root@host2 root@host3",
+		Args:    cobra.MinimumNArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			name, hosts := arguments[0], arguments[1:]
+			if a.Socket != "" || a.SSH != "" || a.Context != "" {
+				return exit.Errorf(exit.Usage, "the arguments name the cells: omit --socket, --ssh and --context")
+			}
+			if len(hosts) == 0 {
+				return setContext(a, name, func(c *client.Context) error { return takeFromFile(a, c, path, user) })
 			}
 
-			cells, err := client.Destinations(arguments[1:])
-			if err != nil {
-				return err
+			if command.Flags().Changed("file") || user != "" {
+				return exit.Errorf(exit.Usage, "--file and --user cannot be combined with hosts")
 			}
-
-			cluster, err := clusterOf(a, arguments[1:])
-			if err != nil {
-				return err
-			}
-
-			err = a.UpdateContexts(func(contexts *client.Contexts) error {
-				c := contexts.All[name]
-				if c == nil || c.Cluster != cluster {
-					c = &client.Context{Cluster: cluster}
-				}
-
-				c.Cells = cells
-				c.Root = trust.Key{} // the next signed change records it
-				contexts.All[name] = c
-				contexts.Current = name
-				return nil
-			})
-			if err == nil {
-				a.Data("the current context is %s", name)
-			}
-
-			return err
+			return setContext(a, name, func(c *client.Context) error { return takeFromHosts(a, c, hosts) })
 		},
 	}
+
+	command.Flags().StringVarP(&path, "file", "f", clusterfile.DefaultName, "the cluster `FILE`")
+	command.Flags().StringVar(&user, "user", "", "log in to the hosts of the file as this user")
+	return command
 }
 
-// clusterOf returns the cluster ID of the first cell that answers.
-func clusterOf(a *client.App, cells []string) (cluster string, err error) {
-	if a.Socket != "" || a.SSH != "" || a.Context != "" {
-		return "", exit.Errorf(exit.Usage, "the arguments name the cells: omit --socket, --ssh and --context")
+// setContext fills in a new or existing context, and makes it current.
+func setContext(a *client.App, name string, fill func(*client.Context) error) error {
+	if err := client.CheckContextName(name); err != nil {
+		return err
 	}
 
-	a.SSH = strings.Join(cells, ",")
-	err = a.With(func(s *client.Session) error {
-		status, err := s.Status(false)
-		cluster = status.Cell.Cluster
-		return err
+	err := a.UpdateContexts(func(contexts *client.Contexts) error {
+		contexts.All[name] = cmp.Or(contexts.All[name], new(client.Context))
+		contexts.Current = name
+		return fill(contexts.All[name])
 	})
+	if err == nil {
+		a.Data("the current context is %s", name)
+	}
+	return err
+}
 
-	return cluster, err
+func takeFromFile(a *client.App, c *client.Context, path, user string) error {
+	absolute, err := filepath.Abs(path)
+	if err != nil {
+		return err
+	}
+
+	f, err := clusterfile.Read(absolute)
+	if err != nil {
+		return exit.Errorf(exit.Usage, "%w: name the cluster file with --file, or list the hosts", err)
+	}
+
+	if user != "" {
+		if _, err := ssh.ParseDestination(user + "@host"); err != nil {
+			return exit.Errorf(exit.Usage, "invalid --user %.80q", user)
+		}
+	}
+
+	c.Cells, c.User = nil, cmp.Or(user, relayUser(a, f))
+	c.Follow(f, absolute)
+	return nil
+}
+
+// relayUser returns the user that the cluster file provides for the operator, or "".
+func relayUser(a *client.App, f *clusterfile.File) string {
+	key, err := client.OperatorKey(a)
+	if err != nil {
+		return ""
+	}
+
+	o := f.Operator(trust.PublicKey(key))
+	if o == nil || o.SSHKey == "" {
+		return ""
+	}
+	return clusterfile.RelayUser
+}
+
+// takeFromHosts records the cluster and the root key of the first cell that answers, and the ID of each.
+func takeFromHosts(a *client.App, c *client.Context, hosts []string) error {
+	cells, err := client.Destinations(hosts)
+	if err != nil {
+		return err
+	}
+
+	var first *trust.View
+	var failures []string
+	ids := map[ssh.Destination]string{}
+	for _, destination := range cells {
+		view, err := viewAt(a, destination)
+		if err != nil {
+			failures = append(failures, output.Printable(err.Error()))
+			continue
+		}
+
+		first = cmp.Or(first, view)
+		ids[destination] = view.Cell.String()
+	}
+
+	if first == nil {
+		return &exit.Error{Code: exit.Unreachable, Lines: failures}
+	}
+	for _, failure := range failures {
+		a.Talk("warning: %s", failure)
+	}
+
+	if c.Cluster != first.Cluster.String() {
+		*c = client.Context{Cluster: first.Cluster.String()}
+	}
+	c.Cells, c.IDs, c.Root, c.User = cells, ids, first.Root, ""
+	return nil
+}
+
+func viewAt(a *client.App, destination ssh.Destination) (*trust.View, error) {
+	s, err := a.DialCell(destination)
+	if err != nil {
+		return nil, err
+	}
+	defer s.Close()
+
+	return s.TrustView(trust.SubjectRoster)
 }
 
 func useCommand(a *client.App) *cobra.Command {
@@ -165,10 +238,14 @@ func listCommand(a *client.App) *cobra.Command {
 
 			t := output.NewTable(a.Output, "NAME", "CELLS")
 			for _, row := range rows {
+				cells := output.OrDash(strings.Join(row.Cells, ", "))
+				if row.Name == client.LocalContext {
+					cells = "this machine"
+				}
 				if row.Current {
 					row.Name += " *"
 				}
-				t.Row(row.Name, cmp.Or(strings.Join(row.Cells, ", "), "this machine"))
+				t.Row(row.Name, cells)
 			}
 
 			return t.Flush()
@@ -183,6 +260,7 @@ func removeCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "rm NAME",
 		Short:   "Remove a context, without changing its cluster",
+		Long:    "The cluster file stays, and so do the keys and secrets on this machine.",
 		Example: "  colloid context rm staging",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {

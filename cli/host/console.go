@@ -15,7 +15,8 @@ func ConsoleCommand(a *client.App) *cobra.Command {
 		Long: `Prints a URL with a session token, and serves the console until interrupted. Anyone who has the URL can use
 the console with your access to the cluster. Addresses other than loopback need TLS.
 
-With a remote cluster, the console runs on a cell and is served on this machine's loopback address through SSH.`,
+With a remote cluster, the console runs on this machine and signs with your operator key. That needs Linux, and the
+program consoled beside colloid. Otherwise a cell serves a read-only console on this machine's loopback address.`,
 		Example: "  colloid console\n  colloid console --read-only --listen :8443 --tls-cert cert.pem --tls-key key.pem",
 	})
 
@@ -45,7 +46,7 @@ func serverCommand(a *client.App, address string, command *cobra.Command) *cobra
 
 	command.RunE = func(*cobra.Command, []string) error {
 		if a.IsRemote() {
-			return forwardConsole(a, command)
+			return remoteConsole(a, command)
 		}
 		return execServer(a, command)
 	}
@@ -62,7 +63,6 @@ func forwardConsole(a *client.App, command *cobra.Command) error {
 
 	// The flags exist and have these types.
 	address, _ := flags.GetString("listen")
-	readOnly, _ := flags.GetBool("read-only")
 	urlFile, _ := flags.GetString("url-file")
 
 	announce := func(url string) error {
@@ -73,10 +73,11 @@ func forwardConsole(a *client.App, command *cobra.Command) error {
 		return nil
 	}
 
+	a.Talk("warning: this console runs on a cell, where your key is not, and is read-only: see `colloid console --help`")
 	a.Watches.Store(true)
 	return a.With(func(s *client.Session) error {
 		s.Close() // the console has its own connections
-		if err := s.Relay.ForwardConsole(command.Context(), address, readOnly, announce); err != nil {
+		if err := s.Relay.ForwardConsole(command.Context(), address, announce); err != nil {
 			return exit.Errorf(exit.Failed, "console on %s: %w", s.Path, err)
 		}
 		return nil

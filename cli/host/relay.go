@@ -7,28 +7,23 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/relay"
 	"colloid.net/cli/exit"
-	"colloid.net/ipc/api"
+	"colloid.net/internal/trust"
 	"github.com/spf13/cobra"
 )
 
 // RelayCommand returns `colloid relay`, which a remote CLI runs through ssh.
 func RelayCommand(a *client.App) *cobra.Command {
-	return &cobra.Command{
+	var key trust.Key
+	command := &cobra.Command{
 		Use:    "relay",
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			server := &relay.Server{
-				FindAPI: func() (api.Dialer, error) {
-					s, err := a.Dial()
-					if err != nil {
-						return nil, err
-					}
-					s.Close()
-					return s.Dialer, nil
-				},
-				Runnerd: a.Runnerd,
-				Console: func(ctx context.Context, readOnly bool) (string, error) { return startConsole(ctx, a, readOnly) },
+				Operator: key,
+				FindAPI:  a.FindAPI,
+				Runnerd:  a.Runnerd,
+				Console:  func(ctx context.Context) (string, error) { return startConsole(ctx, a) },
 				// /tmp is often in memory.
 				UploadDirectory: cmp.Or(a.Variable("TMPDIR"), "/var/tmp"),
 			}
@@ -39,4 +34,7 @@ func RelayCommand(a *client.App) *cobra.Command {
 			return nil
 		},
 	}
+
+	command.Flags().TextVar(&key, "operator", key, "serve only what the roster allows this `KEY`")
+	return command
 }

@@ -1,15 +1,17 @@
 package provision
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload/syntax"
 )
@@ -21,24 +23,10 @@ type statement struct {
 }
 
 func newStatement(s syntax.Statement) statement {
-	result := statement{words: []string{s.Name}, text: s.Name}
+	result := statement{words: []string{s.Name}, text: clusterfile.Canonical(s)}
 	for _, argument := range s.Arguments {
 		result.words = append(result.words, argument.Text)
-		word := syntax.Quote(argument.Text)
-		if argument.Quoted && word == argument.Text { // a quoted word is never a keyword such as "any"
-			word = `"` + word + `"`
-		}
-		result.text += " " + word
 	}
-
-	if s.Block {
-		var body []string
-		for _, inner := range s.Body {
-			body = append(body, newStatement(inner).text)
-		}
-		result.text += " { " + strings.Join(body, "; ") + " }"
-	}
-
 	return result
 }
 
@@ -67,7 +55,7 @@ func (s statement) matches(pattern statement) bool {
 // file is a configuration file of one host, with the changes that have not been written yet.
 type file struct {
 	machine *machine
-	name    string // in the configuration directory
+	name    string // in the configuration directory, or an absolute path
 	old     string // as it was read; empty if the file is missing
 	text    string
 	changes []string // for display: "+ STATEMENT" or "- STATEMENT"
@@ -75,7 +63,25 @@ type file struct {
 
 const credentialsName = "registries.credentials"
 
-func (f *file) path() string { return paths.SystemConfigDirectory + "/" + f.name }
+func fileNameOf(policy string) string {
+	if policy == clusterfile.Registries {
+		return credentialsName
+	}
+	return policy + ".policy"
+}
+
+// policy reverses fileNameOf.
+func (f *file) policy() string {
+	policy, _, _ := strings.Cut(f.name, ".")
+	return policy
+}
+
+func (f *file) path() string {
+	if strings.HasPrefix(f.name, "/") {
+		return f.name
+	}
+	return paths.SystemConfigDirectory + "/" + f.name
+}
 
 // open reads a file from the host's configuration directory.
 func (m *machine) open(ctx context.Context, name string) (*file, error) {
@@ -168,38 +174,43 @@ func (f *file) record(sign string, s statement) {
 	f.changes = append(f.changes, sign+" "+f.withoutSecrets(s))
 }
 
-// webhookSecrets matches everything in a URL but its scheme and host.
-var webhookSecrets = regexp.MustCompile(`(://)(?:[^/]*@)?([^/?#\s"]*).*`)
-
 // withoutSecrets returns the text of a statement as it may be shown.
 func (f *file) withoutSecrets(s statement) string {
-	switch f.name {
-	case credentialsName: // the body holds the password
-		return strings.Join(s.words, " ") + " { ... }"
-	case "backup.policy":
-		if s.words[0] == "password" || s.words[0] == "s3_key" {
-			return s.words[0] + " ..."
-		}
-	case "notifyd.policy":
-		return webhookSecrets.ReplaceAllString(s.text, "$1$2/...")
-	}
-
-	return s.text
+	shown, _ := clusterfile.Redact(f.policy(), s.text)
+	return shown
 }
 
-// show prints the pending changes, if there are any.
-func (f *file) show() {
-	if len(f.changes) > 0 {
-		f.machine.app.Data("  %s:", f.path())
+// hideSecrets removes the file's secrets from a message of the host.
+func (f *file) hideSecrets(message string) string {
+	const lengthMin = 4 // a shorter value would match unrelated words
+	for _, s := range f.statements() {
+		_, secrets := clusterfile.Conceal(f.policy(), s.text)
+		for _, value := range secrets {
+			if len(value) >= lengthMin {
+				message = strings.ReplaceAll(message, value, "...")
+			}
+		}
 	}
+	return message
+}
+
+// differences returns the lines that describe the pending changes, if there are any.
+func (f *file) differences() []string {
+	if len(f.changes) == 0 {
+		return nil
+	}
+
+	lines := []string{f.path() + ":"}
 	for _, change := range f.changes {
-		f.machine.app.Data("    %s", change)
+		lines = append(lines, "  "+change)
 	}
+	return lines
 }
 
 // writeScript replaces the file $1 with standard input, if the old content has the digest $2 and the new content the
 // digest $3. A new file gets the mode $4, and an existing one keeps its mode and owner. With $5 set to "check", the
-// script only validates the new content. Helpers and systemd never see a partial file.
+// script only validates the new content. Helpers and systemd never see a partial file. If $6 names a group, only
+// root and that group can read the file.
 const writeScript = `
 new=$(mktemp "$1.XXXXXX")
 trap 'rm -f "$new"' EXIT
@@ -207,9 +218,8 @@ digest() { if [ -e "$1" ]; then cat "$1"; fi | sha256sum | cut -c -64; }
 cat >"$new"
 [ "$(digest "$new")" = "$3" ] || { echo "the transfer was interrupted" >&2; exit 1; }
 if [ -e "$1" ]; then chown --reference="$1" "$new"; chmod --reference="$1" "$new"; else chmod "$4" "$new"; fi
-case $1 in */notifyd.policy) chgrp colloid-notifyd "$new"; chmod 640 "$new" ;; esac
-case $1 in */backup.policy) chgrp colloid-backup "$new"; chmod 640 "$new" ;; esac
-case $1 in *.policy) colloid cluster policy check "$new" >/dev/null ;; *) chmod o= "$new" ;; esac
+if [ -n "$6" ]; then chgrp "$6" "$new"; chmod 640 "$new"; fi
+case $1 in *.policy) colloid cluster policy check "$new" >/dev/null ;; *.credentials) chmod o= "$new" ;; esac
 [ "$(digest "$1")" = "$2" ] || { echo "the file was changed meanwhile: repeat the command" >&2; exit 1; }
 [ "$5" != check ] || exit 0
 sync "$new"
@@ -218,25 +228,32 @@ sync "${1%/*}"
 `
 
 // check validates the new content with the helper's own parser.
-func (f *file) check(ctx context.Context) error { return f.send(ctx, "check") }
+func (f *file) check(ctx context.Context) error {
+	if f.name == loginsPath { // it has no parser, and its directory may not exist yet
+		return nil
+	}
+	return f.send(ctx, "check")
+}
 
 // write validates the new content and replaces the file.
 func (f *file) write(ctx context.Context) error { return f.send(ctx, "write") }
 
 func (f *file) send(ctx context.Context, action string) error {
-	if len(f.changes) == 0 {
+	if f.text == f.old {
 		return nil
 	}
 
 	digest := func(text string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(text))) }
-	mode := "644"
-	if f.name == credentialsName {
+	mode, group := "644", ""
+	if f.name == credentialsName || f.name == recordPath {
 		mode = "600"
+	} else if clusterfile.MayHoldSecrets(f.policy()) {
+		group = "colloid-" + f.policy()
 	}
 
-	_, err := f.machine.run(ctx, strings.NewReader(f.text), writeScript, f.path(), digest(f.old), digest(f.text), mode, action)
+	_, err := f.machine.run(ctx, strings.NewReader(f.text), writeScript, f.path(), digest(f.old), digest(f.text), mode, action, group)
 	if err != nil {
-		return f.machine.failure(action+" "+f.path(), err)
+		return f.machine.failure(action+" "+f.path(), cmp.Or(ctx.Err(), errors.New(f.hideSecrets(err.Error()))))
 	}
 
 	return nil
@@ -263,7 +280,7 @@ func (f *file) replacementHints() (hints []string) {
 	for _, s := range original {
 		keyword := s.words[0]
 		if before[keyword] == 1 && after[keyword] > 1 {
-			hints = append(hints, fmt.Sprintf("if you mean to replace %q, first run `colloid cluster policy rm %s %s`",
+			hints = append(hints, fmt.Sprintf("if you mean to replace %q, use --replace, or first run `colloid cluster policy rm %s %s`",
 				f.withoutSecrets(s), helper, keyword))
 		}
 	}
@@ -271,51 +288,55 @@ func (f *file) replacementHints() (hints []string) {
 	return hints
 }
 
-// editAll changes one file on every selected host, and reports whether it was more than a dry run. It writes only if
-// all hosts accept the new content and, unless the change revokes access, are reachable.
-func editAll(ctx context.Context, a *client.App, c consent, name string, edit func(*file) error) (done bool, err error) {
+// editAll changes one file on every selected host, without a cluster file. It writes only if all hosts accept the new
+// content and, unless the change revokes access, are reachable.
+func editAll(ctx context.Context, a *client.App, c consent, name string, edit func(*file) error) error {
 	files, unreachable, err := openAll(ctx, a, name)
 	if err != nil {
-		return false, err
+		return err
 	}
 	if len(unreachable) > 0 && !c.revokes {
-		return false, unchanged(unreachable...)
+		return unchanged(unreachable...)
+	}
+
+	if slices.ContainsFunc(files, func(f *file) bool { return f.machine.facts["has_record"] != "" }) {
+		target, _ := a.Target()
+		if target.Name != "" {
+			return errNoFile(target)
+		}
+		a.Talk("warning: with --ssh, the change stays out of the cluster file, and `colloid cluster apply` undoes it")
 	}
 
 	var changed []*file
 	for _, f := range files {
 		if err := edit(f); err != nil {
-			return false, unchanged(f.machine.failure("edit", err).Error())
-		}
-		if len(f.changes) == 0 {
-			a.Data("%s: unchanged", f.machine.destination)
-			continue
+			return unchanged(f.machine.failure("edit", err).Error())
 		}
 
-		a.Data("%s:", f.machine.destination)
-		f.show()
+		showDifference(a, difference{f.machine.destination.String(), f.differences()})
 		if err := f.check(ctx); err != nil {
-			return false, unchanged(append([]string{err.Error()}, f.replacementHints()...)...)
+			return unchanged(append([]string{err.Error()}, f.replacementHints()...)...)
 		}
-
-		changed = append(changed, f)
+		if len(f.changes) > 0 {
+			changed = append(changed, f)
+		}
 	}
 
 	if len(changed) == 0 {
-		return !c.dryRun, missed(unreachable)
+		return missed(unreachable)
 	}
-	if proceed, err := c.askToWrite(a, changed); !proceed {
-		return false, err
+	if proceed, err := c.confirm(a, endedProtections(changed)); !proceed {
+		return err
 	}
 
 	for _, f := range changed {
 		if err := f.write(ctx); err != nil {
-			return false, exit.Errorf(exit.Failed, "%w; repeat the command to change the remaining hosts", err)
+			return exit.Errorf(exit.Failed, "%w; repeat the command to change the remaining hosts", err)
 		}
 		f.machine.say("wrote %s", f.path())
 	}
 
-	return true, missed(unreachable)
+	return missed(unreachable)
 }
 
 // missed returns the failure of a command that has left out the unreachable hosts, if there are any.

@@ -3,6 +3,7 @@ package provision
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/host"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
@@ -44,44 +46,27 @@ func findSeed(a *client.App) (*seed, error) {
 	return &seed{session: session, status: status, signed: !view.Root.IsZero()}, nil
 }
 
-// checkJoin returns the reason why a host must not join. policy is what the host is about to get.
-func (s *seed) checkJoin(ctx context.Context, h *plannedHost, policy map[string][]string) error {
-	if h.status != nil {
-		if err := s.checkCluster(h.status); err != nil {
-			return err
-		}
-	}
+// failureTimeout is how long the cluster may take to declare a cell dead.
+const failureTimeout = 30 * time.Second
 
-	pinsRoot := func(text string) bool { return strings.HasPrefix(text, "root ") }
-	if !s.signed || slices.ContainsFunc(policy["trust"], pinsRoot) {
-		return nil
-	}
-
-	pinned, err := h.open(ctx, "trust.policy")
-	if err == nil && len(pinned.statements()) == 0 {
-		// The key must come from the operator, because a cell could name its own.
-		err = errors.New("the cluster requires signatures, so first run `colloid cluster policy add trust 'root KEY'` with its root key")
-	}
-
-	return err
-}
-
-// checkCluster keeps a host from being taken out of a cluster that is in use.
-func (s *seed) checkCluster(status *api.Status) error {
-	inUse := len(members(status)) > 1 || len(status.Workloads) > 0 || len(status.Volumes) > 0
-	if inUse && status.Cell.Cluster != s.status.Cell.Cluster {
-		return errors.New("its cell has workloads, volumes or peers in another cluster: run `colloid cells leave` or `colloid connect --merge` there")
-	}
-	return nil
+// forget removes a cell from the cluster, which refuses that while the cell is alive.
+func (s *seed) forget(ctx context.Context, cell string) error {
+	request := binary.BigEndian.AppendUint64(nil, volumes.VolumeCellID(cell))
+	return poll(ctx, failureTimeout, func() error {
+		return s.session.Explain("forget "+cell, s.session.Call(api.CodeForget, request, nil))
+	})
 }
 
 // tokenLifetime limits the join token if an interrupt keeps it from being revoked.
 const tokenLifetime = 10 * time.Minute
 
-// join connects a host's cell to the cluster, unless it is a member, and waits until the seed sees it.
+// join admits a host's cell and connects it, unless it is a member. It waits until the cell has the cluster's state.
 func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, status *api.Status) error {
-	if err := s.checkCluster(status); err != nil {
-		return err
+	id := status.Cell.ID
+	if s.signed {
+		if err := s.admit(joiner, id); err != nil {
+			return err
+		}
 	}
 
 	if status.Cell.Cluster != s.status.Cell.Cluster {
@@ -90,23 +75,32 @@ func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, sta
 		}
 	}
 
-	hello, err := joiner.Hello()
-	if err != nil {
-		return err
-	}
-	if s.signed {
-		m.say("this cell gets no work until you run `colloid trust admit %s`", hello.Cell)
-		return nil
-	}
-
 	return poll(ctx, startTimeout, func() error {
+		hello, err := joiner.Hello()
+		if err != nil || hello.State != api.PhaseActive {
+			return cmp.Or(err, fmt.Errorf("the cell is %s", hello.State))
+		}
+
 		view, err := s.session.Status(false)
-		isAlive := func(c api.CellInfo) bool { return c.ID == hello.Cell && c.State == api.MemberAlive }
+		isAlive := func(c api.CellInfo) bool { return c.ID == id && c.State == api.MemberAlive }
 		if err == nil && !slices.ContainsFunc(view.Cells, isAlive) {
 			err = fmt.Errorf("%s does not see the new cell: see `colloid network check`", s.session.Path)
 		}
 		return err
 	})
+}
+
+// admit signs the full key of a cell, as its own host reports it.
+func (s *seed) admit(joiner *client.Session, id string) error {
+	view, err := joiner.TrustView(trust.SubjectRoster)
+	if err != nil {
+		return err
+	}
+	if !strings.HasPrefix(view.CellKey.String(), id) {
+		return errors.New("its cell reports a key that does not match its ID")
+	}
+
+	return client.Declare(s.session, trust.PrefixAdmit+id, string(view.CellKey[:]))
 }
 
 func (s *seed) connect(ctx context.Context, m *machine, joiner *client.Session) error {

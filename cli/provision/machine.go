@@ -1,7 +1,7 @@
 // Package provision installs, joins, configures and upgrades hosts through the operator's own SSH login.
 //
 // It is the only code that writes host policy from outside a host. Every command shows its changes first, checks what
-// is already done, and can be repeated after an interrupt. No host decides what is written to another.
+// is already done, and can be repeated after an interrupt. No single host decides what is written to another.
 package provision
 
 import (
@@ -46,10 +46,11 @@ if has systemctl; then
 	echo "systemd_state=$(systemctl is-system-running 2>/dev/null)"
 fi
 if has curl; then echo downloader=yes; fi
+if has restic; then echo restic=yes; fi
 if has mke2fs || [ -e /usr/sbin/mke2fs ]; then echo e2fsprogs=yes; fi
 # The package's last script creates the marker.
 if has colloid && [ -e /var/lib/colloid/.installed ]; then echo installed=yes; fi
-if [ -e /var/lib/colloid/.installed ] || [ -e /var/lib/colloid/meshd ]; then echo has_state=yes; fi
+if [ -e ` + recordPath + ` ]; then echo has_record=yes; fi
 if [ -e /usr/lib/systemd/system/colloid-controld.service ]; then echo controld=yes; fi
 if grep -qsE '^ *[0-9]+: [0-9A-F]+:(0050|01BB) [0-9A-F:]+ 0A ' /proc/net/tcp /proc/net/tcp6; then echo web_ports=taken; fi
 `
@@ -69,20 +70,12 @@ func inspect(ctx context.Context, a *client.App, destinations []ssh.Destination)
 // inspectEach returns the usable hosts, and a message for each of the others.
 func inspectEach(ctx context.Context, a *client.App, destinations []ssh.Destination) (machines []*machine, problems []string) {
 	for _, destination := range destinations {
-		m := &machine{app: a, destination: destination, login: destination.Share()}
-		a.AtExit(m.login.Close)
-		m.say("checking the host")
-		text, err := m.login.Run(ctx, nil, "sh", "-c", inspectScript)
+		m, err := logIn(ctx, a, destination)
 		if ctx.Err() != nil {
 			return nil, nil
 		}
-
-		m.facts = parseFacts(string(text))
-		if err == nil && m.facts["privileged"] == "" {
-			err = errors.New("the user is not root and cannot use sudo without a password")
-		}
 		if err != nil {
-			problems = append(problems, m.failure("log in", err).Error())
+			problems = append(problems, err.Error())
 			continue
 		}
 
@@ -90,6 +83,23 @@ func inspectEach(ctx context.Context, a *client.App, destinations []ssh.Destinat
 	}
 
 	return machines, problems
+}
+
+// logIn collects the facts of a host. It returns the machine even if that fails.
+func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*machine, error) {
+	m := &machine{app: a, destination: destination, login: destination.Share()}
+	a.AtExit(m.login.Close)
+	m.say("checking the host")
+
+	text, err := m.login.Run(ctx, nil, "sh", "-c", inspectScript)
+	m.facts = parseFacts(string(text))
+	if err == nil && m.facts["privileged"] == "" {
+		err = errors.New("the user is not root and cannot use sudo without a password")
+	}
+	if err != nil {
+		return m, m.failure("log in", err)
+	}
+	return m, nil
 }
 
 // unchanged returns the failure for problems that were found before any change.
@@ -166,7 +176,7 @@ type consent struct {
 }
 
 func (c *consent) register(command *cobra.Command) {
-	command.Flags().BoolVarP(&c.yes, "yes", "y", false, "do not ask on a terminal before changing the hosts")
+	command.Flags().BoolVarP(&c.yes, "yes", "y", false, "do not ask for confirmation")
 	command.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the changes without making them")
 }
 
@@ -193,7 +203,20 @@ func selectedCluster(a *client.App) (*client.Context, error) {
 	if err == nil && target == nil {
 		err = exit.Errorf(exit.Usage, "this command reaches hosts over SSH: select them with `colloid context set`, or with --ssh")
 	}
-	return target, err
+	if err != nil {
+		return nil, err
+	}
+
+	// Connecting drops the revoked hosts from the context. The command also works while the daemons are down.
+	if !target.Root.IsZero() {
+		if session, err := a.Dial(); err == nil {
+			session.Close()
+		}
+	}
+	if len(target.Cells) == 0 {
+		return nil, exit.Errorf(exit.Usage, "context %s has no cells: list some with `colloid context set`", target.Name)
+	}
+	return target, nil
 }
 
 // updateContext saves a change to the selected context. The hosts of --ssh have none.

@@ -21,27 +21,59 @@ import (
 // environmentPackages is the environment variable that holds the default of --packages.
 const environmentPackages = "COLLOID_PACKAGES"
 
-// source is a directory or an HTTPS URL with the output of `make packages`. It is empty if none is known.
-type source string
-
-func registerPackages(command *cobra.Command, packages *string) {
-	command.Flags().StringVar(packages, "packages", "", "`DIRECTORY` or HTTPS URL with the output of \"make packages\"")
+// source is the output of `make packages`.
+type source struct {
+	location string // a directory or an HTTPS URL; empty if none is known
+	key      string // the OpenSSH public key that must have signed it; a directory needs none
 }
 
-// findSource returns the first source of: the flag, the environment, the context, and the directory dist of the
+func (s source) String() string { return s.location }
+
+// remember makes s the default of a context.
+func (s source) remember(c *client.Context) { c.Packages, c.PackagesKey = s.location, s.key }
+
+// packageFlags select a source.
+type packageFlags struct{ packages, keyFile string }
+
+func (p *packageFlags) register(command *cobra.Command) {
+	command.Flags().StringVar(&p.packages, "packages", "", "`DIRECTORY` or HTTPS URL with the output of \"make packages\"")
+	command.Flags().StringVar(&p.keyFile, "packages-key", "", "`FILE` with the public key that has signed the packages; a URL needs it")
+}
+
+// findSource returns the packages that the flags or the context select.
+func (p *packageFlags) findSource(a *client.App, c *client.Context) (source, error) {
+	location, err := findLocation(a, p.packages, c.Packages)
+	if err != nil {
+		return source{}, err
+	}
+
+	key, err := readSSHKey(a, p.keyFile)
+	s := source{location, key}
+	if err != nil || !s.isURL() {
+		return s, err
+	}
+
+	// A key from the same server would prove nothing.
+	s.key = cmp.Or(key, c.PackagesKey)
+	if s.key == "" {
+		return s, exit.Errorf(exit.Usage, "the hosts run what %s serves as root: name the release's public key with --packages-key", s)
+	}
+	return s, nil
+}
+
+// findLocation returns the first location of: the flag, the environment, the context, and the directory dist of the
 // build that this binary is from. The working directory is no candidate, because its packages would run as root.
-func findSource(a *client.App, flag, remembered string) (source, error) {
+func findLocation(a *client.App, flag, remembered string) (string, error) {
 	given := cmp.Or(flag, a.Variable(environmentPackages), remembered)
 	switch {
 	case strings.Contains(given, "://") && strings.Contains(given, "@"):
 		return "", exit.Errorf(exit.Usage, "--packages: the URL must not contain a password, which the hosts would log")
 	case strings.HasPrefix(given, "https://"):
-		return source(strings.TrimSuffix(given, "/")), nil
+		return strings.TrimSuffix(given, "/"), nil
 	case strings.Contains(given, "://"):
 		return "", exit.Errorf(exit.Usage, "--packages %s: use HTTPS, because the hosts run its install.sh as root", given)
 	case given != "":
-		absolute, err := filepath.Abs(given)
-		return source(absolute), err
+		return filepath.Abs(given)
 	}
 
 	self, err := os.Executable()
@@ -55,10 +87,10 @@ func findSource(a *client.App, flag, remembered string) (source, error) {
 		return "", nil
 	}
 
-	return source(built), nil
+	return built, nil
 }
 
-func (s source) isURL() bool { return strings.HasPrefix(string(s), "https://") }
+func (s source) isURL() bool { return strings.HasPrefix(s.location, "https://") }
 
 const (
 	checksumsName = "SHA256SUMS"
@@ -82,15 +114,15 @@ func (m *machine) findRelease(ctx context.Context, from source) (*release, error
 	var checksums string
 	var err error
 	switch {
-	case from == "":
+	case from.location == "":
 		return nil, errors.New("no packages to install: run `make packages`, and pass its directory dist to --packages")
 	case from.isURL() && m.facts["downloader"] == "":
 		return nil, errors.New("it has no curl: install it, or pass a directory to --packages")
 	case from.isURL():
-		checksums, err = m.run(ctx, nil, fetchFunction+`fetch "$1"`, string(from)+"/"+checksumsName)
+		checksums, err = m.run(ctx, nil, fetchFunction+`fetch "$1"`, from.location+"/"+checksumsName)
 	default:
 		var text []byte
-		text, err = m.app.ReadInput(filepath.Join(string(from), checksumsName))
+		text, err = m.app.ReadInput(filepath.Join(from.location, checksumsName))
 		checksums = string(text)
 	}
 
@@ -120,6 +152,7 @@ func (m *machine) findRelease(ctx context.Context, from source) (*release, error
 
 // installScript installs from the URL $1 or, if that is empty, from the archive on standard input. install.sh verifies
 // the checksums, so an interrupted upload installs nothing, and also their signature if it is from a signed release.
+// If $2 is a public key, install.sh runs only if that key has signed it.
 //
 // Once the package manager has started, it must finish even if the connection is lost. It therefore writes to a file,
 // and a repeated command waits for the lock. The daemons must not inherit the lock. A new host often installs its own
@@ -128,11 +161,22 @@ const installScript = fetchFunction + `
 work=$(mktemp -d /var/tmp/colloid-install.XXXXXX)
 trap 'rm -rf "$work"' EXIT
 trap '' HUP PIPE
-if [ -n "$1" ]; then fetch "$1/install.sh" >"$work/install.sh"; else tar -xof - -C "$work"; fi
+if [ -n "$1" ]; then
+	for name in install.sh SHA256SUMS SHA256SUMS.sig; do fetch "$1/$name" >"$work/$name"; done
+else
+	tar -xof - -C "$work"
+fi
+if [ -n "$2" ]; then
+	echo "$2" >"$work/key"
+	echo "colloid $2" >"$work/signers"
+	(cd "$work" && ssh-keygen -Y verify -f signers -I colloid -n colloid-release -s SHA256SUMS.sig <SHA256SUMS &&
+		grep -qxF "$(sha256sum install.sh)" SHA256SUMS) ||
+		{ echo "the packages are not signed by the key of --packages-key; nothing was installed" >&2; exit 1; }
+fi
 tries=0
-until LC_ALL=C flock -o /run/colloid-install.lock sh "$work/install.sh" "${1:-$work}" </dev/null >"$work/log" 2>&1; do
+until LC_ALL=C flock -o /run/colloid-install.lock sh "$work/install.sh" ${2:+--key "$work/key"} "${1:-$work}" </dev/null >"$work/log" 2>&1; do
 	tries=$((tries + 1))
-	if [ $tries = 60 ] || ! grep -q 'locked by another process' "$work/log"; then
+	if [ $tries = 60 ] || ! grep -q 'locked by ' "$work/log"; then
 		tail -n 5 "$work/log" >&2
 		exit 1
 	fi
@@ -144,7 +188,7 @@ done
 func (m *machine) install(ctx context.Context, r *release) error {
 	m.say("installing Colloid %s", r.version)
 	if r.source.isURL() {
-		_, err := m.run(ctx, nil, installScript, string(r.source))
+		_, err := m.run(ctx, nil, installScript, r.source.location, r.source.key)
 		return err
 	}
 
@@ -156,7 +200,7 @@ func (m *machine) install(ctx context.Context, r *release) error {
 		packed <- err
 	}()
 
-	_, err := m.run(ctx, reader, installScript, "")
+	_, err := m.run(ctx, reader, installScript, "", r.source.key)
 	reader.Close()
 
 	// A local failure is the cause of the host's, and a closed pipe its consequence.
@@ -171,13 +215,13 @@ func (m *machine) install(ctx context.Context, r *release) error {
 func (m *machine) pack(to io.Writer, r *release) error {
 	names := []string{checksumsName, installerName}
 	// Only `make release` signs. Its install.sh refuses to go on without the signature.
-	if _, err := os.Stat(filepath.Join(string(r.source), signatureName)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(r.source.location, signatureName)); !errors.Is(err, os.ErrNotExist) {
 		names = append(names, signatureName)
 	}
 
 	archive := tar.NewWriter(to)
 	for _, name := range append(names, r.files...) {
-		if err := m.packFile(archive, filepath.Join(string(r.source), name)); err != nil {
+		if err := m.packFile(archive, filepath.Join(r.source.location, name)); err != nil {
 			return err
 		}
 	}

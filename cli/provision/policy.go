@@ -3,32 +3,29 @@ package provision
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/security"
 	"github.com/spf13/cobra"
 )
 
-const policyHelp = `HELPER names a file in /etc/colloid, such as runnerd for runnerd.policy. The command logs in to every host of the
-context, or to those of --ssh. It shows the change and checks it on all hosts before it writes to any. The context
-remembers the change for the hosts that "colloid cells add" sets up later.`
+const policyHelp = `HELPER names a file in /etc/colloid, such as runnerd for runnerd.policy. The command edits the cluster file and
+applies it, after all hosts have checked the change. If some are down, it changes the others and fails. Secrets go to the
+hosts and to your configuration directory, and the file gets references to them.
+
+With --ssh, or in a cluster that was set up by hand, it edits only the hosts' files.`
 
 // PolicyCommands returns the subcommands of `colloid cluster policy` that act on all hosts.
 func PolicyCommands(a *client.App) []*cobra.Command {
 	return []*cobra.Command{policyShow(a), policyAdd(a), policyRemove(a)}
 }
 
-// policyNames lists the policy files, without their extension.
-var policyNames = []string{"backup", "blockd", "bpfd", "controld", "edged", "gwd", "mountd", "notifyd", "runnerd", "trust", "volumed"}
-
 func checkHelper(name string) error {
-	if !slices.Contains(policyNames, name) {
-		return exit.Errorf(exit.Usage, "no policy is called %.40q: use one of %s", name, strings.Join(policyNames, ", "))
+	if !slices.Contains(clusterfile.Helpers, name) {
+		return exit.Errorf(exit.Usage, "no policy is called %.40q: use one of %s", name, strings.Join(clusterfile.Helpers, ", "))
 	}
 	return nil
 }
@@ -79,187 +76,192 @@ func statementsByHost(files []*file) map[string][]string {
 }
 
 func policyAdd(a *client.App) *cobra.Command {
-	return policyEdit(a, &cobra.Command{
-		Use:     "add HELPER STATEMENT...",
-		Short:   "Add statements to a helper's policy on every host",
-		Long:    "Each STATEMENT is one argument, so quote it. To change a value, remove the old statement first.\n\n" + policyHelp,
-		Example: "  colloid cluster policy add runnerd 'port_min 25' 'bind media /srv/media'",
-	}, func(f *file, s statement) error {
-		f.add(s)
-		return nil
+	var replace bool
+	command := policyCommand(a, &cobra.Command{
+		Use:   "add HELPER STATEMENT...",
+		Short: "Add statements to a helper's policy on every host",
+		Long:  "Each STATEMENT is one argument, so quote it. ${NAME} in it refers to an environment variable.\n\n" + policyHelp,
+		Example: "  colloid cluster policy add runnerd 'port_min 25' 'bind media /srv/media'\n" +
+			"  colloid cluster policy add edged 'public_address 192.0.2.10' --host host1",
+	}, func(e *policyEdit, statements []statement) {
+		e.added = statements
+		e.removes = func(s statement) bool {
+			return replace && slices.ContainsFunc(statements, func(added statement) bool { return s.startsWith(added.words[0]) })
+		}
 	})
+
+	command.Flags().BoolVar(&replace, "replace", false, "remove the other statements with the same keywords")
+	return command
 }
 
 func policyRemove(a *client.App) *cobra.Command {
-	return policyEdit(a, &cobra.Command{
+	return policyCommand(a, &cobra.Command{
 		Use:   "rm HELPER STATEMENT...",
 		Short: "Remove statements from a helper's policy on every host",
-		Long: "Removes the statements that start with the words of a STATEMENT. Instances that are then no longer allowed stop.\n" +
-			"If some hosts are unreachable, it changes the others and fails.\n\n" +
+		Long: "Removes the statements that start with the words of a STATEMENT. Instances that are then no longer allowed stop.\n\n" +
 			policyHelp,
 		Example: "  colloid cluster policy rm runnerd port_min 'bind media'",
-	}, func(f *file, pattern statement) error {
-		return f.remove(func(s statement) bool { return s.matches(pattern) })
+	}, func(e *policyEdit, patterns []statement) {
+		e.removes = func(s statement) bool { return slices.ContainsFunc(patterns, s.matches) }
 	})
 }
 
-// policyEdit completes a command that calls edit for each statement in its arguments.
-func policyEdit(a *client.App, command *cobra.Command, edit func(*file, statement) error) *cobra.Command {
-	var c consent
-	c.register(command)
+// policyCommand completes a command whose arguments are a helper and statements. define turns those into an edit.
+func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdit, []statement)) *cobra.Command {
+	var e policyEdit
+	e.register(command)
+	command.Flags().StringSliceVar(&e.hosts, "host", nil, "change only this `HOST` of the cluster file; may be repeated")
 	command.Args = cobra.MinimumNArgs(2)
 
 	command.RunE = func(_ *cobra.Command, arguments []string) error {
-		helper := arguments[0]
-		if err := checkHelper(helper); err != nil {
+		e.policy = arguments[0]
+		if err := checkHelper(e.policy); err != nil {
 			return err
 		}
 
-		statements, err := parseStatements("argument", strings.Join(arguments[1:], "\n"))
-		if err != nil {
-			return exit.Errorf(exit.Usage, "%w", err)
-		}
-		if len(statements) != len(arguments)-1 {
-			return exit.Errorf(exit.Usage, "each argument after %s must be exactly one statement", helper)
-		}
-
-		editEach := func(f *file) error {
-			for _, s := range statements {
-				if err := edit(f, s); err != nil {
-					return err
-				}
+		var statements []statement
+		for _, text := range arguments[1:] {
+			s, err := clusterfile.ParseStatement(text)
+			if err != nil {
+				return exit.Errorf(exit.Usage, "in an argument after %s: %w", e.policy, err)
 			}
-			return nil
+			statements = append(statements, newStatement(s))
 		}
 
-		c.revokes = command.Name() == "rm"
-		done, err := editAll(command.Context(), a, c, helper+".policy", editEach)
-		if !done {
-			return err
-		}
-
-		return cmp.Or(rememberPolicy(a, helper, editEach), err)
+		define(&e, statements)
+		return e.run(command.Context(), a)
 	}
 
 	return command
 }
 
-// rememberPolicy applies an edit to the policy that the context keeps for new hosts.
-func rememberPolicy(a *client.App, helper string, edit func(*file) error) error {
-	target, err := selectedCluster(a)
-	if err != nil || target.Name == "" {
-		return err
+// policyEdit is a change of one policy.
+type policyEdit struct {
+	consent
+	policy  string
+	hosts   []string    // empty selects all
+	added   []statement // may have references
+	removes func(statement) bool
+}
+
+func (e *policyEdit) run(ctx context.Context, a *client.App) error {
+	setsPassword := slices.ContainsFunc(e.added, func(s statement) bool { return s.startsWith("password") })
+	if e.policy == "backup" && setsPassword {
+		a.Talk("Keep the password and the destination's key somewhere else, as in a password manager. Nothing can be " +
+			"restored without them, and the cluster file does not hold them.")
 	}
 
-	policy, err := policyOf(a, target)
+	if !usesFile(a) && len(e.hosts) == 0 {
+		e.revokes = len(e.added) == 0
+		return editAll(ctx, a, e.consent, fileNameOf(e.policy), e.editHostFile)
+	}
+
+	c, err := openChange(ctx, a, options{consent: e.consent})
 	if err != nil {
 		return err
 	}
-
-	f := &file{name: helper + ".policy", text: strings.Join(policy[helper], "\n")}
-	if err := edit(f); err != nil {
-		return exit.Errorf(exit.Failed, "update the policy of context %s: %w", target.Name, err)
+	if err := e.editClusterFile(c); err != nil {
+		return err
 	}
-
-	policy[helper] = nil
-	for _, s := range f.statements() {
-		policy[helper] = append(policy[helper], s.text)
-	}
-
-	return updateContext(a, target, func(c *client.Context) { c.Policy = policy })
+	return c.apply(ctx)
 }
 
-// policyOf returns the statements for a context's new hosts, by helper: the remembered ones, or else the defaults.
-func policyOf(a *client.App, c *client.Context) (map[string][]string, error) {
-	if c.Policy != nil {
-		return maps.Clone(c.Policy), nil
-	}
-
-	key, err := security.EnsureOperatorKey(a)
-	if err != nil {
-		return nil, err
-	}
-
-	// Two operators may have the same user name, and a policy cannot list a name twice.
-	words := strings.Fields(security.OperatorLine(a, key))
-	name, public := words[1], words[2]
-	return map[string][]string{
-		"edged":   {"listen http :80", "listen https :443"},
-		"mountd":  {"sync_volumes true"},
-		"runnerd": {fmt.Sprintf("operator %.50s-%.8s %s", name, public, public), "exec *"},
-	}, nil
+func hasText(statements []statement, text string) bool {
+	return slices.ContainsFunc(statements, func(s statement) bool { return s.text == text })
 }
 
-// grantFlags withhold the default grants.
-type grantFlags struct {
-	noIngress     bool
-	noExec        bool
-	noSyncVolumes bool
-}
-
-func (g *grantFlags) register(command *cobra.Command) {
-	command.Flags().BoolVar(&g.noIngress, "no-ingress", false, "do not serve HTTP and HTTPS on ports 80 and 443")
-	command.Flags().BoolVar(&g.noExec, "no-exec", false, "do not allow exec and cp with your operator key")
-	command.Flags().BoolVar(&g.noSyncVolumes, "no-sync-volumes", false, "do not allow synchronous volumes")
-}
-
-// withhold removes the statements of the withheld grants.
-func (g *grantFlags) withhold(policy map[string][]string) {
-	drop := func(helper, keyword string) {
-		policy[helper] = slices.DeleteFunc(slices.Clone(policy[helper]), func(text string) bool {
-			return strings.HasPrefix(text, keyword+" ")
-		})
-	}
-	if g.noIngress {
-		drop("edged", "listen")
-	}
-	if g.noExec {
-		drop("runnerd", "operator")
-		drop("runnerd", "exec")
-	}
-
-	if g.noSyncVolumes {
-		drop("mountd", "sync_volumes")
-	}
-}
-
-// hostChoices maps the keyword of a grant to the keywords with which a host has made its own choice. An exec statement
-// applies to all operators, so adding one would widen the access of those that the host lists.
-var hostChoices = map[string][]string{
-	"listen":       {"listen"},
-	"sync_volumes": {"sync_volumes"},
-	"exec":         {"exec", "operator"},
-}
-
-// planPolicy returns the host's policy files with the statements added, except where the host has made its own choice.
-func (m *machine) planPolicy(ctx context.Context, policy map[string][]string) ([]*file, error) {
-	var files []*file
-	for _, helper := range policyNames {
-		statements, err := parseStatements("the context's policy", strings.Join(policy[helper], "\n"))
+func (e *policyEdit) editHostFile(f *file) error {
+	var added []statement
+	for _, template := range e.added {
+		s, err := clusterfile.Expand(template.text, f.machine.app.Variable)
 		if err != nil {
-			return nil, exit.Errorf(exit.Usage, "%w", err)
+			return err
 		}
+		added = append(added, newStatement(s))
+	}
 
-		// controld is a package of its own, which new hosts do not get.
-		if len(statements) == 0 || helper == "controld" {
+	err := f.remove(func(s statement) bool { return e.removes(s) && !hasText(added, s.text) })
+	for _, s := range added {
+		f.add(s)
+	}
+	return err
+}
+
+func (e *policyEdit) editClusterFile(c *change) error {
+	destinations, err := client.Destinations(e.hosts)
+	if err != nil {
+		return err
+	}
+
+	var selected []*clusterfile.Host
+	for _, destination := range destinations {
+		entry := c.file.Host(destination)
+		if entry == nil {
+			return exit.Errorf(exit.Usage, "%s has no host %s", c.path, destination)
+		}
+		selected = append(selected, entry)
+	}
+
+	c.alsoRemoves = func(entry *clusterfile.Host, policy string, s statement) bool {
+		isSelected := len(selected) == 0 || slices.Contains(selected, entry)
+		return isSelected && policy == e.policy && e.removes(s)
+	}
+
+	isAddress := func(s statement) bool { return clusterfile.SettingOf(e.policy, s.text).IsAddress() }
+	shared := slices.DeleteFunc(slices.Clone(e.added), isAddress)
+	addresses := slices.DeleteFunc(slices.Clone(e.added), func(s statement) bool { return !isAddress(s) })
+	if len(addresses) > 0 && cmp.Or(len(selected), len(c.file.Hosts)) > 1 {
+		return exit.Errorf(exit.Usage, "%s belongs to one host: name it with --host", addresses[0].words[0])
+	}
+
+	for _, entry := range selected {
+		e.unshare(c, entry)
+		e.edit(c, entry.Policy, e.added)
+	}
+	if len(selected) > 0 {
+		return nil
+	}
+
+	e.edit(c, c.file.Policy, shared)
+	for _, entry := range c.file.Hosts {
+		e.edit(c, entry.Policy, addresses)
+	}
+	return nil
+}
+
+// unshare gives a host its own copy of each setting of all hosts from which the edit removes a statement.
+func (e *policyEdit) unshare(c *change, entry *clusterfile.Host) {
+	shared := c.file.Policy[e.policy]
+	for _, template := range shared {
+		setting := clusterfile.SettingOf(e.policy, template)
+		if !e.removes(c.reveal(template)) || slices.Contains(entry.Without, setting) {
 			continue
 		}
 
-		f, err := m.open(ctx, helper+".policy")
-		if err != nil {
-			return nil, err
-		}
-
-		own := f.statements()
-		for _, s := range statements {
-			decides := func(other statement) bool { return slices.Contains(hostChoices[s.words[0]], other.words[0]) }
-			if !slices.ContainsFunc(own, decides) {
-				f.add(s)
+		entry.Withhold(setting)
+		for _, other := range shared {
+			if clusterfile.SettingOf(e.policy, other) == setting {
+				entry.Policy[e.policy] = append(entry.Policy[e.policy], other)
 			}
 		}
+	}
+}
 
-		files = append(files, f)
+// edit changes one block of the file. A statement that the block already has keeps its references.
+func (e *policyEdit) edit(c *change, block clusterfile.Policy, added []statement) {
+	isSame := func(template string, s statement) bool {
+		return template == s.text || c.reveal(template).text == s.text
 	}
 
-	return files, nil
+	block[e.policy] = slices.DeleteFunc(block[e.policy], func(template string) bool {
+		stays := slices.ContainsFunc(added, func(s statement) bool { return isSame(template, s) })
+		literal, _ := clusterfile.ParseStatement(template) // the operator may name a statement by its reference
+		return !stays && (e.removes(c.reveal(template)) || e.removes(newStatement(literal)))
+	})
+
+	for _, s := range added {
+		if !slices.ContainsFunc(block[e.policy], func(template string) bool { return isSame(template, s) }) {
+			block[e.policy] = append(block[e.policy], c.conceal(e.policy, s.text))
+		}
+	}
 }

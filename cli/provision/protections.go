@@ -32,22 +32,25 @@ func (f *file) endedProtection() string {
 	return ""
 }
 
-// askToWrite is like ask, but a change that ends a protection needs a confirmation even in a script.
-func (c *consent) askToWrite(a *client.App, changed []*file) (bool, error) {
-	for _, f := range changed {
-		protection := f.endedProtection()
-		if protection == "" {
-			continue
+// endedProtections describes the protections that hosts stop providing with the changes to their files.
+func endedProtections(files []*file) (risks []string) {
+	for _, f := range files {
+		if protection := f.endedProtection(); protection != "" {
+			risks = append(risks, "this ends "+protection+" on these hosts")
 		}
+	}
+	return risks
+}
 
-		a.Talk("warning: this ends %s on these hosts", protection)
-		if c.dryRun || c.yes {
-			break
-		}
-
-		err := volumes.Confirm(a)
-		return err == nil, err
+// confirm is like ask, but a change that has risks needs a confirmation even in a script.
+func (c *consent) confirm(a *client.App, risks []string) (bool, error) {
+	for _, risk := range slices.Compact(slices.Sorted(slices.Values(risks))) {
+		a.Talk("warning: %s", risk)
+	}
+	if len(risks) == 0 || c.dryRun || c.yes {
+		return c.ask(a)
 	}
 
-	return c.ask(a)
+	err := volumes.Confirm(a)
+	return err == nil, err
 }

@@ -22,7 +22,7 @@ func TestScriptNeedsYesToEndAProtection(t *testing.T) {
 		a := &client.App{Environment: client.Environment{Input: strings.NewReader(""), Errors: &messages}}
 		changed := []*file{{name: "notifyd.policy", old: first + second, text: c.remaining}}
 
-		proceeds, _ := (&consent{yes: c.yes}).askToWrite(a, changed)
+		proceeds, _ := (&consent{yes: c.yes}).confirm(a, endedProtections(changed))
 		if proceeds != c.proceeds || strings.Contains(messages.String(), "ends notifications") != c.warns {
 			t.Errorf("%+v: proceeds is %v after %q", c, proceeds, messages.String())
 		}

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
@@ -32,7 +33,7 @@ func registryLogin(a *client.App) *cobra.Command {
 "colloid image pull". Docker Hub is docker.io.
 
 This edits /etc/colloid/registries.credentials on every host of the context, or on those of --ssh. The credentials
-stay out of the cluster's state and out of the context, so log in again after adding a host.`,
+stay out of the cluster's state. The cluster file gets a reference to the password, so that new hosts get it too.`,
 		Example: "  colloid images login ghcr.io --username anna",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -59,13 +60,7 @@ stay out of the cluster's state and out of the context, so log in again after ad
 				return exit.Errorf(exit.Usage, "the user name or the password is too long")
 			}
 
-			_, err = editAll(command.Context(), a, c, credentialsName, func(f *file) error {
-				err := f.remove(func(s statement) bool { return isEntryOf(s, registry) && s.text != entry[0].text })
-				f.add(entry[0])
-				return err
-			})
-
-			return err
+			return editRegistry(command.Context(), a, c, registry, entry)
 		},
 	}
 
@@ -84,16 +79,19 @@ func registryLogout(a *client.App) *cobra.Command {
 		Example: "  colloid images logout ghcr.io",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
-			c.revokes = true
-			_, err := editAll(command.Context(), a, c, credentialsName, func(f *file) error {
-				return f.remove(func(s statement) bool { return isEntryOf(s, registryName(arguments[0])) })
-			})
-			return err
+			return editRegistry(command.Context(), a, c, registryName(arguments[0]), nil)
 		},
 	}
 
 	c.register(command)
 	return command
+}
+
+// editRegistry replaces the entries of a registry.
+func editRegistry(ctx context.Context, a *client.App, c consent, registry string, entries []statement) error {
+	e := policyEdit{consent: c, policy: clusterfile.Registries, added: entries}
+	e.removes = func(s statement) bool { return isEntryOf(s, registry) }
+	return e.run(ctx, a)
 }
 
 // registryName returns the name under which runnerd looks up a registry. It refuses a file with two names for one.

@@ -11,314 +11,157 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/client/ssh"
-	"colloid.net/cli/exit"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/security"
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
-const setupHelp = `The user must be root, or able to use sudo without a password. The command checks the hosts, shows what it will
-install and add to their policy, and asks if it runs on a terminal. It is safe to interrupt and to repeat.
-
-By default, host policy grants HTTP and HTTPS ingress on ports 80 and 443, exec and cp for your operator key, and
-synchronous volumes. The --no flags withhold a grant; "colloid cluster policy rm" revokes one.
-
-Without --packages, the packages come from $COLLOID_PACKAGES, from where the context's came from, or from the directory
-dist beside this binary's directory bin.`
-
-// setupFlags are the flags of init and cells add.
-type setupFlags struct {
-	consent
-	grantFlags
-	packages string
+// hasMembers reports whether any host of the file has been set up.
+func (c *change) hasMembers() bool {
+	return slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool { return entry.Cell != "" })
 }
 
-func (f *setupFlags) register(command *cobra.Command) {
-	f.consent.register(command)
-	f.grantFlags.register(command)
-	registerPackages(command, &f.packages)
-}
-
-// InitCommand returns `colloid init`.
-func InitCommand(a *client.App) *cobra.Command {
-	var flags setupFlags
-	var name string
-	command := &cobra.Command{
-		Use:   "init [USER@]HOST[:PORT]",
-		Short: "Set up the first host of a cluster over SSH",
-		Long: "Installs Colloid on a host, starts its cell, and makes it the current context. Add more hosts with\n" +
-			"\"colloid cells add\".\n\n" + setupHelp,
-		Example: "  colloid init root@host1\n  colloid init admin@host1 --name staging --packages dist --no-ingress",
-		Args:    cobra.ExactArgs(1),
-		RunE: func(command *cobra.Command, arguments []string) error {
-			if a.Socket != "" || a.SSH != "" || a.Context != "" {
-				return exit.Errorf(exit.Usage, "init creates a context: name it with --name, and omit --socket, --ssh and --context")
-			}
-			if err := client.CheckContextName(name); err != nil {
-				return err
-			}
-
-			destinations, err := client.Destinations(arguments)
-			if err != nil {
-				return err
-			}
-
-			return initCluster(command.Context(), a, flags, name, destinations[0])
-		},
-	}
-
-	command.Flags().StringVar(&name, "name", "default", "name of the new context")
-	flags.register(command)
-	return command
-}
-
-func initCluster(ctx context.Context, a *client.App, flags setupFlags, name string, first ssh.Destination) error {
-	contexts, err := a.Contexts()
-	if err != nil {
-		return err
-	}
-
-	c := cmp.Or(contexts.All[name], &client.Context{Cells: []ssh.Destination{first}})
-	taken := exit.Errorf(exit.Usage, "context %s names another cluster: join that with `colloid cells add`, "+
-		"or choose another --name", name)
-	if !slices.Contains(c.Cells, first) {
-		return taken
-	}
-
-	s, err := newSetup(ctx, a, flags, c, []ssh.Destination{first})
-	if err != nil {
-		return err
-	}
-
-	// A reinstalled host must rejoin the others, and not replace them in the context.
-	if current := s.hosts[0].status; len(c.Cells) > 1 && (current == nil || current.Cell.Cluster != c.Cluster) {
-		return taken
-	}
-
-	checkCluster := func(status *api.Status) error {
-		if c.Cluster != "" && status.Cell.Cluster != c.Cluster {
-			return fmt.Errorf("its cell is not in the cluster of context %s: remove the context, or choose another --name", name)
-		}
-		return nil
-	}
-
-	s.show()
-	if proceed, err := flags.ask(a); !proceed {
-		return err
-	}
-
-	session, status, err := s.prepare(ctx, s.hosts[0], checkCluster)
-	if err != nil {
-		return err
-	}
-
-	session.Close()
-	c.Cluster = status.Cell.Cluster
-	c.Policy = s.policy
-	c.Packages = string(s.source)
-
-	err = a.UpdateContexts(func(contexts *client.Contexts) error {
-		contexts.All[name] = c
-		contexts.Current = name
-		return nil
-	})
-	if err == nil {
-		a.Data("%s is ready, and the current context is %s", first, name)
-	}
-
-	return err
-}
-
-// AddCommand returns `colloid cells add`.
-func AddCommand(a *client.App) *cobra.Command {
-	var flags setupFlags
-	command := &cobra.Command{
-		Use:   "add [USER@]HOST[:PORT]...",
-		Short: "Set up hosts over SSH and join them to the cluster",
-		Long: `Installs Colloid on each host, joins it to the current context's cluster, and adds it to the context. The hosts get
-the policy that "colloid init" and "colloid cluster policy add" have given the others.
-
-` + setupHelp,
-		Example: "  colloid cells add root@host2 root@host3",
-		Args:    cobra.MinimumNArgs(1),
-		RunE: func(command *cobra.Command, arguments []string) error {
-			destinations, err := client.Destinations(arguments)
-			if err != nil {
-				return err
-			}
-			return addCells(command.Context(), a, flags, destinations)
-		},
-	}
-
-	flags.register(command)
-	return command
-}
-
-func addCells(ctx context.Context, a *client.App, flags setupFlags, destinations []ssh.Destination) error {
-	target, err := selectedCluster(a)
-	if err != nil {
-		return err
-	}
-
-	seed, err := findSeed(a)
-	if err != nil {
-		return err
-	}
-
-	s, err := newSetup(ctx, a, flags, target, destinations)
-	if err != nil {
-		return err
-	}
-
-	for _, h := range s.hosts {
-		if err := seed.checkJoin(ctx, h, s.policy); err != nil {
-			return unchanged(h.failure("cannot join", err).Error())
-		}
-	}
-
-	s.show()
-	if proceed, err := flags.ask(a); !proceed {
-		return err
-	}
-
-	for _, h := range s.hosts {
-		session, status, err := s.prepare(ctx, h, seed.checkCluster)
-		if err != nil {
-			return err
-		}
-
-		err = seed.join(ctx, h.machine, session, status)
-		session.Close()
-		if err != nil {
-			return h.failure("join the cluster", err)
-		}
-
-		err = updateContext(a, target, func(c *client.Context) {
-			if !slices.Contains(c.Cells, h.destination) {
-				c.Cells = append(c.Cells, h.destination)
-			}
-			c.Packages = string(s.source)
-		})
-		if err != nil {
-			return err
-		}
-
-		a.Data("%s is a member of the cluster", h.destination)
-	}
-
-	return nil
-}
-
-// setup is the plan for a group of hosts.
-type setup struct {
-	app     *client.App
-	cluster string // the context's, or empty
-	source  source
-	policy  map[string][]string
-	hosts   []*plannedHost
-}
-
-// plannedHost is a host with the changes that it needs.
-type plannedHost struct {
-	*machine
-	release *release    // nil if Colloid is installed
-	status  *api.Status // nil unless its cell is running
-	files   []*file
-}
-
-// newSetup checks all hosts and plans their changes.
-func newSetup(ctx context.Context, a *client.App, flags setupFlags, c *client.Context, destinations []ssh.Destination) (*setup, error) {
-	s := &setup{app: a, cluster: c.Cluster}
-	var err error
-	s.source, err = findSource(a, flags.packages, c.Packages)
-	if err != nil {
-		return nil, err
-	}
-
-	machines, err := inspect(ctx, a, destinations)
-	if err != nil {
-		return nil, err
-	}
-	s.policy, err = policyOf(a, c)
-	if err != nil {
-		return nil, err
-	}
-
-	flags.withhold(s.policy)
-	var problems []string
-	for _, m := range machines {
-		h := &plannedHost{machine: m}
-		if err := s.plan(ctx, h); err != nil {
-			problems = append(problems, m.failure("cannot set up the host", err).Error())
-		}
-		s.hosts = append(s.hosts, h)
-	}
-
-	if len(problems) > 0 {
-		return nil, unchanged(problems...)
-	}
-
-	return s, nil
-}
-
-func (s *setup) plan(ctx context.Context, h *plannedHost) (err error) {
+// planSetUp checks that a host can become a member, and finds its packages.
+func (c *change) planSetUp(ctx context.Context, h *plannedHost) error {
 	if err := h.checkPlatform(); err != nil {
 		return err
 	}
-
-	if h.facts["installed"] == "" {
-		h.release, err = h.findRelease(ctx, s.source)
-		if err != nil {
-			return err
-		}
-	} else if session, status, err := h.connect(); err == nil { // otherwise prepare starts the cell
-		session.Close()
-		h.status = status
-	}
-
-	// A member got its policy before it joined, possibly with grants withheld or revoked since.
-	if h.status != nil && h.status.Cell.Cluster == s.cluster {
-		return nil
-	}
-	h.files, err = h.planPolicy(ctx, s.policy)
-	if err != nil {
+	if err := c.checkAdmitter(); err != nil {
 		return err
 	}
 
 	for _, f := range h.files {
-		if h.release == nil {
-			if err := f.check(ctx); err != nil {
-				return err
-			}
-		}
-
 		opensWebPort := slices.Contains(f.changes, "+ listen http :80") || slices.Contains(f.changes, "+ listen https :443")
 		if opensWebPort && h.facts["web_ports"] == "taken" {
 			return errors.New("another server listens on port 80 or 443: stop it, or use --no-ingress")
 		}
 	}
 
+	if h.status != nil {
+		return c.checkCell(h.status)
+	}
+	if h.facts["installed"] != "" {
+		return nil
+	}
+
+	from, err := c.findSource(c.app, c.target)
+	if err != nil {
+		return err
+	}
+
+	from.remember(c.target)
+	h.release, err = h.findRelease(ctx, from)
+	return err
+}
+
+// checkAdmitter returns an error if the operator could install a host, but not make it a member.
+func (c *change) checkAdmitter() error {
+	if c.hasMembers() && c.seed == nil {
+		return c.seedErr
+	}
+	if c.file.Root.IsZero() || c.dryRun {
+		return nil
+	}
+
+	key, err := client.OperatorKey(c.app)
+	if err != nil {
+		return err
+	}
+
+	self := c.file.Operator(trust.PublicKey(key))
+	if self == nil || self.Role != trust.RoleAdmin {
+		return errors.New("only an admin can admit it: see `colloid trust add` and `colloid trust recover`")
+	}
 	return nil
 }
 
-// show prints the plan.
-func (s *setup) show() {
-	for _, h := range s.hosts {
-		s.app.Data("%s:", h.destination)
-		if h.release != nil {
-			s.app.Data("  install %s from %s", strings.Join(h.release.files, " and "), h.release.source)
-		} else {
-			s.app.Data("  Colloid is installed")
-		}
+// checkCell keeps a host from being taken out of a cluster that is in use, and a revoked one from getting new secrets.
+func (c *change) checkCell(status *api.Status) error {
+	hasWork := len(status.Workloads) > 0 || len(status.Volumes) > 0
+	keepsWork := !c.hasMembers() && c.file.Restoring == "" // init signs what a single cell runs
+	switch {
+	case c.isRevoked(status.Cell.ID):
+		return errors.New("its cell was revoked: reinstall the machine")
+	case c.file.HostOf(status.Cell.ID) != nil:
+		return fmt.Errorf("its cell is that of %s", c.file.HostOf(status.Cell.ID).Destination)
+	case status.Cell.Cluster == c.file.Cluster:
+		return nil
+	case len(members(status)) > 1 || (hasWork && !keepsWork):
+		return errors.New("its cell has workloads, volumes or peers in another cluster: run `colloid cells leave` or " +
+			"`colloid connect --merge` there, or manage that cluster with `colloid context set` and `colloid cluster pull`")
+	}
+	return nil
+}
 
-		if h.facts["uid"] != "0" {
-			s.app.Data("  add user %s to the groups %s and %s", h.facts["user"], api.GroupRead, api.GroupWrite)
-		}
+// setUp installs and configures a host, and makes its cell a member. The first one begins the cluster.
+func (c *change) setUp(ctx context.Context, h *plannedHost) error {
+	session, status, err := c.start(ctx, h)
+	if err != nil {
+		return err
+	}
+	defer session.Close()
 
-		for _, f := range h.files {
-			f.show()
+	isFirst := !c.hasMembers()
+	if isFirst {
+		if err := c.bootstrap(h, session, status); err != nil {
+			return err
 		}
 	}
+
+	// The pin comes before the cluster's state. The edge comes after it, because it could not serve a client sooner.
+	edge := slices.IndexFunc(h.files, func(f *file) bool { return f.policy() == "edged" })
+	if err := h.writeFiles(ctx, slices.Delete(slices.Clone(h.files), edge, edge+1)); err != nil {
+		return err
+	}
+	if err := h.awaitPin(ctx, session, c.file.Root, isFirst); err != nil {
+		return err
+	}
+	if err := h.doctor(ctx); err != nil {
+		return err
+	}
+
+	if !isFirst {
+		if err := c.seed.join(ctx, h.machine, session, status); err != nil {
+			return h.failure("join the cluster", err)
+		}
+	}
+	if err := h.writeFiles(ctx, h.files[edge:edge+1]); err != nil {
+		return err
+	}
+	if _, err := h.run(ctx, nil, startScript); err != nil {
+		return h.failure("start the helpers", err)
+	}
+
+	h.entry.Cell = status.Cell.ID
+	if err := c.save(); err != nil || !isFirst {
+		return err
+	}
+
+	c.connect()
+	return c.seedErr
+}
+
+// bootstrap makes a single cell the file's cluster, and signs its state.
+func (c *change) bootstrap(h *plannedHost, session *client.Session, status *api.Status) error {
+	view, err := session.TrustView(trust.SubjectRoster)
+	if err != nil {
+		return err
+	}
+	if !view.Root.IsZero() && view.Root != c.file.Root {
+		return h.failure("begin a cluster", errors.New("its cell has another root key: see `colloid context set` and `colloid cluster pull`"))
+	}
+
+	c.file.Cluster = status.Cell.Cluster
+	if err := c.save(); err != nil || view.Epoch != 0 {
+		return err
+	}
+
+	root, err := security.RootKey(c.app, c.file.Root, "")
+	if err != nil {
+		return err
+	}
+	return security.BeginTrust(session, root, c.file.Roster(), nil)
 }
 
 // startTimeout is how long a cell has to become active, and to see a new member.
@@ -345,34 +188,29 @@ func (m *machine) statusAsRoot(ctx context.Context) (*api.Status, error) {
 	return status, err
 }
 
-// prepare installs, configures and starts a host's cell, and returns a session on it. A host that already has a cell
-// is changed only if accept agrees to its status.
-func (s *setup) prepare(ctx context.Context, h *plannedHost, accept func(*api.Status) error) (*client.Session, *api.Status, error) {
+// start installs and starts a host's cell, and returns a session on it. It refuses a cell that must not join.
+func (c *change) start(ctx context.Context, h *plannedHost) (*client.Session, *api.Status, error) {
 	if h.release != nil {
-		err := h.install(ctx, h.release)
-		if err == nil {
-			// The package has brought its own files, which hold only comments.
-			h.files, err = h.planPolicy(ctx, s.policy)
-		}
-		if err != nil {
+		if err := h.install(ctx, h.release); err != nil {
 			return nil, nil, h.failure("install the package", err)
 		}
-	}
 
-	if h.facts["has_state"] != "" {
-		status, err := h.statusAsRoot(ctx)
-		if err == nil {
-			err = accept(status)
-		}
-		if err != nil {
-			return nil, nil, h.failure("its policy was not changed", err)
-		}
-	}
-
-	for _, f := range h.files {
-		if err := f.write(ctx); err != nil {
+		// The package has brought its own files, which hold only comments.
+		if err := h.load(ctx); err != nil {
 			return nil, nil, err
 		}
+		if err := c.planFiles(h); err != nil {
+			return nil, nil, h.failure("plan its policy", err)
+		}
+	}
+
+	h.say("starting the cell")
+	status, err := h.statusAsRoot(ctx)
+	if err != nil {
+		return nil, nil, h.failure("wait for the cell", fmt.Errorf("%w: see `journalctl -u 'colloid-*'` on the host", err))
+	}
+	if err := c.checkCell(status); err != nil {
+		return nil, nil, h.failure("its policy was not changed", err)
 	}
 
 	if h.facts["uid"] != "0" {
@@ -381,31 +219,8 @@ func (s *setup) prepare(ctx context.Context, h *plannedHost, accept func(*api.St
 		}
 	}
 
-	h.say("starting the cell")
-	if _, err := h.run(ctx, nil, startScript); err != nil {
-		return nil, nil, h.failure("start the cell", err)
-	}
-
-	var session *client.Session
-	var status *api.Status
-	err := poll(ctx, startTimeout, func() (err error) {
-		session, status, err = h.connect()
-		if err == nil && status.Cell.State != api.PhaseActive {
-			session.Close()
-			err = fmt.Errorf("the cell is %s", status.Cell.State)
-		}
-		return err
-	})
-	if err != nil {
-		return nil, nil, h.failure("wait for the cell", fmt.Errorf("%w: see `journalctl -u 'colloid-*'` on the host", err))
-	}
-
-	if err := h.doctor(ctx); err != nil {
-		session.Close()
-		return nil, nil, err
-	}
-
-	return session, status, nil
+	session, _, err := h.connect()
+	return session, status, err
 }
 
 // connect opens a session on the host's cell.

@@ -21,9 +21,9 @@ import (
 // upgrade holds the flags of `colloid cells upgrade`.
 type upgrade struct {
 	consent
-	packages string
-	timeout  time.Duration
-	force    bool
+	packageFlags
+	timeout time.Duration
+	force   bool
 }
 
 // UpgradeCommand returns `colloid cells upgrade`.
@@ -43,8 +43,8 @@ packages and --force to go back.`,
 		RunE:    func(command *cobra.Command, _ []string) error { return u.run(command.Context(), a) },
 	}
 
-	u.register(command)
-	registerPackages(command, &u.packages)
+	u.consent.register(command)
+	u.packageFlags.register(command)
 	command.Flags().DurationVar(&u.timeout, "timeout", 3*time.Minute, "how long to wait for each host to become healthy")
 	command.Flags().BoolVar(&u.force, "force", false, "also upgrade hosts that are unhealthy beforehand")
 	return command
@@ -56,7 +56,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 		return err
 	}
 
-	from, err := findSource(a, u.packages, target.Packages)
+	from, err := u.findSource(a, target)
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 		a.Data("%s runs %s and is healthy", h.destination, h.release.version)
 	}
 
-	return updateContext(a, target, func(c *client.Context) { c.Packages = string(from) })
+	return updateContext(a, target, from.remember)
 }
 
 // planUpgrade finds a host's release and prints the change.

@@ -21,8 +21,8 @@ func OperatorCommand(a *client.App) *cobra.Command {
 		Use:   "operator",
 		Short: "Manage your operator key for exec, cp and signed changes",
 		Long: `exec and cp require an operator key that the replica's host trusts. Your key is read from $COLLOID_OPERATOR_KEY,
-or from colloid/operator.key in your configuration directory. Host policy (/etc/colloid/runnerd.policy) lists the
-trusted public keys and the workloads they can access:
+or from colloid/operator.key in your configuration directory. A host that pins a root key trusts the admins of
+"colloid trust show". Host policy (/etc/colloid/runnerd.policy) lists any other keys, and the workloads they can access:
 
   operator anna 5b1f...
   exec web db-*`,
@@ -108,29 +108,39 @@ func makeOperatorKey(a *client.App) error {
 	}
 
 	a.Talk("colloid: key written to %s. To sign changes, have the public key added with `colloid trust add`.", path)
-	a.Talk("For exec and cp, add this line to /etc/colloid/runnerd.policy of each host, and one like \"exec WORKLOAD\":")
+	a.Talk("For exec and cp on hosts that pin no root key, add this line to /etc/colloid/runnerd.policy, and one like \"exec WORKLOAD\":")
 	a.Data("%s", OperatorLine(a, key))
 	return nil
 }
 
 // createKey writes a new private key to a file that must not exist.
 func createKey(path string) (ed25519.PrivateKey, error) {
+	key := NewKey()
+	return key, writeKey(path, key)
+}
+
+// NewKey returns a random private key.
+func NewKey() ed25519.PrivateKey {
 	seed := make([]byte, ed25519.SeedSize)
 	_, _ = rand.Read(seed) // never fails
+	return ed25519.NewKeyFromSeed(seed)
+}
+
+func writeKey(path string, key ed25519.PrivateKey) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return nil, exit.Errorf(exit.Failed, "create a key: %w", err)
+		return exit.Errorf(exit.Failed, "create a key: %w", err)
 	}
 
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL does not follow a symlink
 	if err == nil {
-		_, err = fmt.Fprintf(file, "%s%x\n", client.KeyFilePrefix, seed)
+		_, err = fmt.Fprintf(file, "%s%x\n", client.KeyFilePrefix, key.Seed())
 		err = errors.Join(err, file.Sync(), file.Close())
 	}
 	if err != nil {
-		return nil, exit.Errorf(exit.Failed, "create a key: %w", err)
+		return exit.Errorf(exit.Failed, "create a key: %w", err)
 	}
 
-	return ed25519.NewKeyFromSeed(seed), nil
+	return nil
 }
 
 // EnsureOperatorKey returns the operator's key, and creates it if there is none.

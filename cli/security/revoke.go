@@ -1,6 +1,7 @@
 package security
 
 import (
+	"cmp"
 	"encoding/hex"
 	"encoding/json"
 	"slices"
@@ -58,6 +59,7 @@ it. Repeat it with the cell ID to see the lists again.`,
   colloid cells revoke node1 --keep node2 --keep node3 --expel others`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
+			a.Avoid(arguments[0])
 			return a.With(func(s *client.Session) error { return revokeCell(a, s, arguments[0], flags) })
 		},
 	}
@@ -142,6 +144,10 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 		return err
 	}
 
+	if cell.Self && a.Avoid(s.Path) { // the context knows the host by another name
+		return a.With(func(other *client.Session) error { return revokeCell(a, other, name, flags) })
+	}
+
 	earlier := slices.IndexFunc(status.Cells, func(c api.CellInfo) bool { return c.Revoked && c.Hostname == name })
 	if earlier >= 0 && !cell.Revoked && !strings.EqualFold(cell.ID, name) {
 		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s: use the cell ID",
@@ -176,6 +182,7 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 		a.Talk("warning: no member has the ID %s; if you meant to expel one, check `colloid cells`", cell.ID)
 	}
 
+	dropErr := a.DropCells(status.Cell.Cluster, out, true)
 	reply.Unconfirmed = awaitConfirmations(s, status.Cells, cell.ID, reply.Unconfirmed)
 	if flags.format == client.FormatJSON {
 		if err := a.PrintJSON(reply); err != nil {
@@ -185,7 +192,7 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 		printRevocation(a, status, cell.ID, reply)
 	}
 
-	return reportUnconfirmed(a, status, out, reply.Unconfirmed)
+	return cmp.Or(reportUnconfirmed(a, status, out, reply.Unconfirmed), dropErr)
 }
 
 // confirmationTimeout is how long the command waits for the other cells.
@@ -248,6 +255,15 @@ func printRevocation(a *client.App, status *api.Status, id string, reply api.Rev
 	section("The cell could have read these secrets. Change them and apply the workloads again:", reply.Secrets)
 	if status.Ingress != nil {
 		a.Data("\nIt could read the ingress TLS keys. Run `colloid network ingress renew`, and again with --ca for the local CA.")
+	}
+
+	a.Data("\nIt could read all volumes, logs and plain environment variables, and every file in its own /etc/colloid.")
+	f, _ := a.ClusterFile()
+	if f == nil {
+		a.Data("Replace any credentials that it had there: for backups, webhooks, DNS, BGP, registries and the audit mirror.")
+	} else {
+		section("Its policy had these credentials. Replace them at their providers, and then in the cluster file:",
+			credentialsOf(f, append([]string{id}, reply.Expelled...)))
 	}
 
 	section("These workloads were last applied on an expelled cell, and keep running. Check them:", reply.Workloads)

@@ -23,16 +23,17 @@ import (
 )
 
 // TrustCommand returns `colloid trust`.
-func TrustCommand(a *client.App) *cobra.Command {
+func TrustCommand(a *client.App, team Team) *cobra.Command {
 	command := &cobra.Command{
 		Use: "trust", Short: "Require operator signatures for changes",
-		Long: `After "colloid trust init", applies, deletes, admissions and revocations need the signature of an operator in a
-roster that the root key has signed. The usual commands sign with your operator key (see "colloid trust operator").`,
+		Long: `After "colloid init" or "colloid trust init", applies, deletes, drains, labels, admissions and revocations need the
+signature of an operator in a roster that the root key has signed.
+The usual commands sign with your operator key (see "colloid trust operator").`,
 		Example: "  colloid trust init\n  colloid trust show",
 	}
 
 	command.AddCommand(trustInitCommand(a), trustPinCommand(a), trustShowCommand(a), trustAdmitCommand(a))
-	command.AddCommand(rosterCommands(a)...)
+	command.AddCommand(rosterCommands(a, team)...)
 	command.AddCommand(rosterFileCommands(a)...)
 	return command
 }
@@ -153,6 +154,8 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 	for _, cell := range status.Cells {
 		if cell.Revoked {
 			all = append(all, g.Draft(trust.PrefixRevoke+cell.ID, []byte("revoked")))
+		} else if cell.Self && !g.CellKey.IsZero() {
+			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, g.CellKey[:]))
 		} else if cell.State != api.MemberGone {
 			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, []byte("admitted")))
 		}
@@ -161,7 +164,9 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 	keys, err := g.Session.List("")
 	for _, key := range keys {
 		_, _, isWorkload := workload.SplitKey(key)
-		if !isWorkload && !(strings.HasPrefix(key, "volume.") && strings.Contains(key, ".rm.")) {
+		isRemoval := strings.HasPrefix(key, "volume.") && strings.Contains(key, ".rm.")
+		isDrainOrLabels := strings.HasPrefix(key, "cell.") && (strings.HasSuffix(key, ".drain") || strings.HasSuffix(key, ".labels"))
+		if !isWorkload && !isRemoval && !isDrainOrLabels {
 			continue
 		}
 

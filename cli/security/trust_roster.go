@@ -2,6 +2,7 @@ package security
 
 import (
 	"cmp"
+	"context"
 	"crypto/ed25519"
 	"net/netip"
 	"slices"
@@ -12,7 +13,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/internal/canonjson"
 	"colloid.net/internal/trust"
-	"colloid.net/internal/workload"
 	"github.com/spf13/cobra"
 )
 
@@ -129,8 +129,9 @@ type rosterEdit struct {
 func (e *rosterEdit) remove(name string) (found bool) {
 	count := len(e.operators)
 	e.operators = slices.DeleteFunc(e.operators, func(o trust.Operator) bool { return o.Name == name })
-	e.newEpoch = len(e.operators) < count
-	return e.newEpoch
+	found = len(e.operators) < count
+	e.newEpoch = e.newEpoch || found
+	return found
 }
 
 func errOperatorName(name string) error {
@@ -139,16 +140,10 @@ func errOperatorName(name string) error {
 
 func (e *rosterEdit) add(o trust.Operator) error {
 	e.remove(o.Name)
-	validAdmin := o.Role == trust.RoleAdmin && len(o.Prefixes)+len(o.Grants()) == 0
-	validDeployer := o.Role == trust.RoleDeploy && len(o.Prefixes) > 0
-	switch {
-	case !workload.ValidName(o.Name):
-		return errOperatorName(o.Name)
-	case !validAdmin && !validDeployer:
-		return exit.Errorf(exit.Usage, "use either --role admin, or --role deploy with --prefix")
-	case slices.ContainsFunc(o.Prefixes, func(p string) bool { return !workload.ValidName(p + "x") }):
-		return exit.Errorf(exit.Usage, "invalid --prefix: use the beginning of a workload name, such as shop-")
-	case slices.ContainsFunc(e.operators, func(other trust.Operator) bool { return other.Key == o.Key }):
+	if err := o.Check(); err != nil {
+		return exit.Errorf(exit.Usage, "%w", err)
+	}
+	if slices.ContainsFunc(e.operators, func(other trust.Operator) bool { return other.Key == o.Key }) {
 		return exit.Errorf(exit.Usage, "another operator already has this key: see `colloid trust show`")
 	}
 
@@ -266,33 +261,47 @@ func parseGrants(ports, vips []string) (numbers []uint16, addresses []netip.Addr
 	return numbers, addresses, nil
 }
 
-func rosterCommands(a *client.App) []*cobra.Command {
+func addOperatorCommand(a *client.App, team Team) *cobra.Command {
 	var o trust.Operator
 	var ports, vips []string
+	var sshKeyFile string
 	add := withRoster(a, &cobra.Command{
 		Use: "add NAME KEY", Short: "Add an operator, or replace an operator's key or role",
-		Long:    `KEY is the public key that "colloid trust operator show" prints for that operator.`,
-		Example: "  colloid trust add anna 5b1f... --role admin\n  colloid trust add ci 90d2... --prefix shop-",
+		Long: `KEY is the public key that "colloid trust operator show" prints for that operator.
+
+In a cluster from "colloid init", the command finds the root key by itself and edits the cluster file. With --ssh-key, the
+operator can log in to every host as the user colloid-relay, which has no shell. A deploy key then sees only its projects.`,
+		Example: "  colloid trust add anna 5b1f... --role admin\n  colloid trust add ci 90d2... --prefix shop- --ssh-key ci.pub",
 		Args:    cobra.ExactArgs(2),
-	}, func(e *rosterEdit, arguments []string) (err error) {
-		o.Key, err = parsePublicKey(arguments[1])
-		if err != nil {
+		PreRunE: func(_ *cobra.Command, arguments []string) (err error) {
+			o.Name = arguments[0]
+			o.Key, err = parsePublicKey(arguments[1])
+			if err != nil {
+				return err
+			}
+			o.Ports, o.VIPs, err = parseGrants(ports, vips)
 			return err
-		}
-		o.Name = arguments[0]
-		o.Ports, o.VIPs, err = parseGrants(ports, vips)
-		if err != nil {
-			return err
+		},
+	}, func(e *rosterEdit, _ []string) error {
+		if sshKeyFile != "" {
+			return exit.Errorf(exit.Usage, "--ssh-key needs a context with a cluster file: see `colloid cluster pull`")
 		}
 		return e.add(o)
 	})
+	forTeam(team, add, func(ctx context.Context, rootFile string, _ []string) error {
+		return team.Add(ctx, o, rootFile, sshKeyFile)
+	})
 
+	add.Flags().StringVar(&sshKeyFile, "ssh-key", "", "`FILE` with the operator's public SSH key")
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
+	return add
+}
 
+func rosterCommands(a *client.App, team Team) []*cobra.Command {
 	remove := withRoster(a, &cobra.Command{
 		Use: "rm NAME", Short: "Remove an operator",
 		Long: `Signs the current state again with your key, so nothing stops, and lists the changes that the removed key signed
@@ -304,6 +313,9 @@ last. If the key was stolen, review them.`,
 		}
 		return nil
 	})
+	forTeam(team, remove, func(ctx context.Context, rootFile string, arguments []string) error {
+		return team.Remove(ctx, arguments[0], rootFile)
+	})
 
 	rotate := withRoster(a, &cobra.Command{
 		Use: "rotate-root NEW-FILE", Short: "Replace the root key with a new one",
@@ -313,8 +325,11 @@ last. If the key was stolen, review them.`,
 		e.nextRoot, e.newEpoch = arguments[0], true
 		return nil
 	})
+	forTeam(team, rotate, func(context.Context, string, []string) error {
+		return exit.Errorf(exit.Usage, "this cluster has a cluster file: replace its root key with `colloid trust recover`")
+	})
 
-	return []*cobra.Command{add, remove, rotate}
+	return []*cobra.Command{addOperatorCommand(a, team), remove, rotate}
 }
 
 func rosterFileCommands(a *client.App) []*cobra.Command {

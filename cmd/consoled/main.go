@@ -35,6 +35,7 @@ var (
 	mode     = flag.String("mode", "", "console or metrics")
 	socket   = flag.String("socket", "", "path of the local API socket")
 	cli      = flag.String("cli", "", "path of the colloid binary")
+	cluster  = flag.String("cluster-flag", "", "flag of colloid that selects a remote cluster")
 	address  = flag.String("listen", "", "address to listen on")
 	certFile = flag.String("tls-cert", "", "PEM certificate chain")
 	keyFile  = flag.String("tls-key", "", "PEM private key")
@@ -85,6 +86,7 @@ func run(ctx context.Context) error {
 		source = feed.New(feed.Options{Socket: *socket, Interval: 250 * time.Millisecond})
 		options := console.Options{
 			Feed: source, Socket: *socket, CLI: *cli, Token: rand.Text(), ReadOnly: *readOnly, Certificate: certificate,
+			ClusterFlag: *cluster,
 		}
 		// Browsers never send the fragment, so the token stays out of logs and Referer headers.
 		server.Handler, url = console.New(options), url+"/#token="+options.Token

@@ -50,7 +50,7 @@ const (
 	PrefixOperator = "operator." // + name; the value is an Operator
 	SubjectFreeze  = "freeze"    // frozen while the value is not empty
 	SubjectBundle  = "bundle"    // the value is a Bundle
-	PrefixAdmit    = "admit."    // + cell ID
+	PrefixAdmit    = "admit."    // + cell ID; a value of 32 bytes is the cell's full key
 	PrefixRevoke   = "revoke."   // + cell ID
 	PrefixRestore  = "restore."  // + cell ID; the value is the Unix time until which the cell may overwrite volumes
 )

@@ -34,7 +34,23 @@ type Operator struct {
 	Address  string       `json:"address,omitempty"` // of a control plane member
 }
 
-func (o Operator) covers(name string) bool {
+// Check returns an error unless o is a valid admin or deploy key.
+func (o Operator) Check() error {
+	validAdmin := o.Role == RoleAdmin && len(o.Prefixes)+len(o.Grants()) == 0
+	validDeployer := o.Role == RoleDeploy && len(o.Prefixes) > 0
+	switch {
+	case !workload.ValidName(o.Name):
+		return fmt.Errorf("invalid operator name %.80q: use a-z, 0-9 and -", o.Name)
+	case !validAdmin && !validDeployer:
+		return errors.New("use either the role admin, or the role deploy with a prefix")
+	case slices.ContainsFunc(o.Prefixes, func(p string) bool { return !workload.ValidName(p + "x") }):
+		return errors.New("invalid prefix: use the beginning of a workload name, such as shop-")
+	}
+	return nil
+}
+
+// Covers reports whether a name has one of the operator's prefixes.
+func (o Operator) Covers(name string) bool {
 	return slices.ContainsFunc(o.Prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
 
@@ -48,7 +64,7 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 		return nil
 	case o.Role != RoleDeploy || !isWorkload || s.Freeze != 0:
 		return fmt.Errorf("operator %s is not an admin", o.Name)
-	case !o.covers(name):
+	case !o.Covers(name):
 		return fmt.Errorf("operator %s may only deploy names that begin with %s", o.Name, strings.Join(o.Prefixes, " or "))
 	}
 
@@ -60,9 +76,9 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 	return cmp.Or(o.mayName(spec), o.mayExpose(spec))
 }
 
-// owns reports whether a network or a project belongs to the operator. The prefix "shop-" covers the name "shop".
-func (o Operator) owns(name string) bool {
-	return name != workload.DefaultNetwork && o.covers(name+"-")
+// Owns reports whether a network or a project belongs to the operator. The prefix "shop-" covers the name "shop".
+func (o Operator) Owns(name string) bool {
+	return name != workload.DefaultNetwork && o.Covers(name+"-")
 }
 
 // mayName checks every name that a deploy key's spec claims.
@@ -73,7 +89,7 @@ func (o Operator) mayName(spec *workload.Spec) error {
 	}
 
 	for _, network := range spec.Networks {
-		if network != workload.DefaultNetwork && !o.owns(network) {
+		if network != workload.DefaultNetwork && !o.Owns(network) {
 			return refuse("network", network)
 		}
 	}
@@ -85,29 +101,29 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		}
 
 		// In the operator's own networks, any alias is harmless. Elsewhere, one with a dot could be an Internet name.
-		shared := slices.ContainsFunc(networks, func(network string) bool { return !o.owns(network) })
-		if shared && (!o.covers(alias.Name) || strings.Contains(alias.Name, ".")) {
+		shared := slices.ContainsFunc(networks, func(network string) bool { return !o.Owns(network) })
+		if shared && (!o.Covers(alias.Name) || strings.Contains(alias.Name, ".")) {
 			return refuse("alias", alias.Name)
 		}
 	}
 
 	for _, directory := range spec.HostDirectories() {
-		if !o.covers(directory) {
+		if !o.Covers(directory) {
 			return refuse("host directory", directory)
 		}
 	}
 
 	// Placement keeps the two workloads apart in both directions, so this could leave another's workload no cell.
 	for _, name := range spec.Avoid {
-		if !o.covers(name) {
+		if !o.Covers(name) {
 			return refuse("avoided workload", name)
 		}
 	}
 
-	if spec.Group != "" && !o.covers(spec.Group) {
+	if spec.Group != "" && !o.Covers(spec.Group) {
 		return refuse("volumes of group", spec.Group)
 	}
-	if spec.Project != "" && !o.owns(spec.Project) {
+	if spec.Project != "" && !o.Owns(spec.Project) {
 		return refuse("project", spec.Project)
 	}
 
@@ -179,8 +195,29 @@ type Store struct {
 type View struct {
 	Store
 	Cell     ID   `json:"cell"`               // the local one
+	CellKey  Key  `json:"cell_key,omitzero"`  // its identity
 	Isolated bool `json:"isolated,omitempty"` // it is revoked or cannot reach most cells
 	Skewed   bool `json:"skewed,omitempty"`   // most cells report clock skew against the control plane
+}
+
+// Verified returns a store with those statements of untrusted views whose signatures lead to root. Only the newest
+// roster among them counts. A view may be nil.
+func Verified(root Key, views ...*View) *Store {
+	var all []*Statement
+	for _, view := range views {
+		if view != nil {
+			all = append(all, slices.Concat(slices.Collect(maps.Values(view.Heads))...)...)
+		}
+	}
+
+	all = slices.DeleteFunc(all, func(s *Statement) bool { return s == nil || s.Verify() != nil })
+	slices.SortFunc(all, Compare)
+
+	verified := &Store{Root: root}
+	for _, s := range all {
+		_, _ = verified.Add(s) // a refused statement is left out
+	}
+	return verified
 }
 
 // Clone returns a copy that later calls of Add do not affect.

@@ -9,6 +9,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell/authority"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/store/schema"
 )
@@ -52,6 +53,10 @@ func (h host) MembershipChanged() {
 	h.c.membership.Review()
 	h.c.membership.Update()
 	h.c.controllers.clusterChanged()
+}
+
+func (h host) Impersonates(key identity.PublicKey) bool {
+	return h.c.authority.Impersonates(key.ID(), [32]byte(key))
 }
 
 func (h host) Replacing(key string, value []byte) func() {

@@ -118,6 +118,7 @@ func New(config Config) *Cell {
 		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
 	}
 
+	config.Authority.CellKey = [32]byte(config.Identity.Public())
 	c.authority = authority.New(host{c}, config.Authority)
 	c.Register(c.authority.Registration())
 	c.transport = newTransport(c)

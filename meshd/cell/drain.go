@@ -16,7 +16,7 @@ func (c *Cell) viewDrain(key string) {
 		return
 	}
 
-	register, found := c.store.Get([]byte(key))
+	register, found := reader{c}.Get([]byte(key))
 	drained := found && !register.Absent()
 	if _, was := c.views.drained[id]; was == drained {
 		return
@@ -37,9 +37,9 @@ func (c *Cell) isDrained(id wire.CellID) bool {
 }
 
 // withdrawDrain clears this cell's drain flag when it leaves. It also runs after a join, in case the cell left while
-// unreachable: an operator who connects a machine expects it to be used.
+// unreachable: an operator who connects a machine expects it to be used. A signed drain stays until an operator ends it.
 func (c *Cell) withdrawDrain() {
-	if !c.isDrained(c.config.Self) {
+	if !c.isDrained(c.config.Self) || c.authority.Active() {
 		return
 	}
 	c.operatorWrite(schema.DrainKey(c.config.Self), nil, func(err error) {
@@ -77,7 +77,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	}
 
 	key := schema.DrainKey(id)
-	register, found := c.store.Get([]byte(key))
+	register, found := reader{c}.Get([]byte(key))
 
 	// No write is needed, unless it has to resolve a conflict.
 	if c.isDrained(id) == wantDrained && !(found && register.Conflicted()) {

@@ -28,7 +28,8 @@ type signatures struct {
 func newSignatures(c *Cell) *signatures {
 	return &signatures{c: c, Records: identity.Records{
 		Identity: c.config.Identity, Cluster: c.lifecycle.ClusterID(), Store: c.store,
-		Gone: func(id wire.CellID) bool { return id != c.config.Self && c.views.cells[id].gone() },
+		Gone:         func(id wire.CellID) bool { return id != c.config.Self && c.views.cells[id].gone() },
+		Impersonates: host{c}.Impersonates,
 	}}
 }
 

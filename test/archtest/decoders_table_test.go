@@ -68,6 +68,7 @@ var unfuzzed = map[string]string{
 	"cli/client App.Contexts":                  "passes the operator's own file to encoding/json",
 	"cli/provision machine.doctor":             "passes its input to encoding/json",
 	"cli/provision machine.statusAsRoot":       "passes its input to encoding/json",
+	"cli/provision change.writePulled":         "copies the operator's own file unparsed",
 	"cli/provision parseFacts":                 "only splits lines at an equals sign",
 	"cli/instances parsePorts":                 "passes an argument to strconv",
 	"cli/client/ssh Login.Run":                 "returns bounded output unparsed",

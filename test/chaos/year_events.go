@@ -251,22 +251,20 @@ func (y *year) upgradeColloid() {
 }
 
 func (y *year) replaceDeadHost() {
-	h, id := y.victim()
+	h, _ := y.victim()
 	y.must(y.powerOff(h))
 	y.sleep(y.seconds(20, 45))
-	y.operate("colloid cells forget " + id)
 
 	y.reinstall(h)
-	y.operate("colloid cells add root@" + h.Name)
+	y.operate("colloid cells replace " + h.Name)
 }
 
 func (y *year) replaceStolenHost() {
 	h, id := y.victim()
-	trusted := y.machines.Except(h)[0]
-	y.operate(fmt.Sprintf("colloid --ssh root@%s cells revoke %s --keep others", trusted.Name, id))
+	y.operate(fmt.Sprintf("colloid cells revoke %s --keep others", id))
 
 	y.reinstall(h)
-	y.operate("colloid cells add root@" + h.Name)
+	y.operate("colloid cells replace " + h.Name)
 }
 
 func (y *year) reinstall(h *cluster.Host) {

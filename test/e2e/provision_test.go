@@ -19,8 +19,7 @@ import (
 // provisioning is a laptop with three fresh hosts.
 type provisioning struct{ hostsFixture }
 
-func TestProvisioning(t *testing.T) {
-	testenv.Full(t)
+func needProvisioning(t *testing.T) {
 	for _, program := range []string{"curl", "buildah", "busybox"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip("needs the Debian packages curl, buildah and busybox-static")
@@ -28,6 +27,11 @@ func TestProvisioning(t *testing.T) {
 	}
 
 	needHosts(t)
+}
+
+func TestProvisioning(t *testing.T) {
+	testenv.Full(t)
+	needProvisioning(t)
 	t.Parallel()
 	p := provisioning{startHosts(t, 3)}
 	p.step("refusals", p.refusals)
@@ -56,7 +60,7 @@ func (p provisioning) refusals() {
 
 func (p provisioning) setUp() {
 	p.shell("colloid init root@host1 --packages v1", "root@host1 is ready")
-	if again := p.shell("colloid init root@host1", "Colloid is installed"); strings.Contains(again, "+ ") {
+	if again := p.shell("colloid init root@host1", "root@host1: unchanged"); strings.Contains(again, "+ ") {
 		p.t.Errorf("a repeated init changed the policy:\n%s", again)
 	}
 
@@ -70,7 +74,7 @@ func (p provisioning) setUp() {
 	p.shell("colloid cells add admin@host3 --no-ingress --no-exec --no-sync-volumes", "add user admin to the groups")
 	p.shell("colloid cells add root@host2 root@host1 admin@host3; colloid context ls", "root@host1, root@host2, admin@host3\n")
 	p.shell("colloid cluster policy show edged", "root@host2:\n  listen http :80\n  listen https :443\nadmin@host3:\n")
-	p.shell("ssh host3 '! grep -h ^[a-z] /etc/colloid/*.policy'; ssh host2 grep ^sync_volumes /etc/colloid/mountd.policy")
+	p.shell("ssh host3 '! grep -h ^[a-z] /etc/colloid/*d.policy'; ssh host2 grep ^sync_volumes /etc/colloid/mountd.policy")
 	p.shell(`test "$(colloid --ssh admin@host3 cells | grep -c alive)" = 3; test "$(colloid cluster token ls -o json)" = []`)
 }
 
@@ -130,9 +134,8 @@ func (p provisioning) deployWithoutFirstHost() {
 	p.write("app/www/index.html", "last\n")
 	p.shell("colloid apply -f compose.yaml --build --wait", "warning: root@host1: ", "site-web updated")
 	p.awaitPage(1, "last")
-	p.expect(1, "colloid cluster policy add runnerd 'port_min 25'", "root@host1: log in", "no host was changed")
-	p.expect(1, "colloid cluster policy rm runnerd operator", "root@host2: wrote", "root@host1: log in")
-	p.shell("! grep 'operator anna' .config/colloid/contexts.json")
+	p.expect(1, "colloid cluster policy rm runnerd exec", "root@host2: wrote", "root@host1: log in", "cluster apply")
+	p.shell("! grep 'exec [*]' colloid.cluster")
 }
 
 func (p provisioning) awaitPage(cell int, want string) {
@@ -147,7 +150,7 @@ func (p provisioning) editPolicy() {
 	p.expect(1, "colloid cluster policy add runnerd 'port_min many'", "port_min", "no host was changed")
 	p.shell("colloid cluster policy add runnerd 'port_min 25'; ssh host3 grep -x \"'port_min 25'\" /etc/colloid/runnerd.policy")
 	p.expect(1, "colloid cluster policy add mountd 'sync_volumes true' 'sync_volumes false'", "given twice", "no host was changed")
-	p.shell("grep 'port_min 25' .config/colloid/contexts.json")
+	p.shell("grep 'port_min 25' colloid.cluster")
 	p.shell("colloid cluster policy rm runnerd port_min; ssh host3 '! grep ^port_min /etc/colloid/runnerd.policy'", "- port_min 25")
 
 	const login = " | colloid images login a.example -u anna"
@@ -170,7 +173,11 @@ func (p provisioning) upgrade() {
 
 	p.shell("colloid --ssh root@host1 cells upgrade --packages v2 --force", "not running -> 0.0.2")
 
-	p.shell("colloid cells upgrade --packages "+p.serveReleases()+"/v2", "root@host1: 0.0.2, unchanged", "admin@host3 runs 0.0.2")
+	// The server's own key proves nothing.
+	fromURL := "colloid cells upgrade --packages " + p.serveReleases() + "/v2"
+	p.expect(2, fromURL, "--packages-key")
+	p.expect(3, fromURL+" --ssh root@host2 --force --packages-key id.pub", "not signed by")
+	p.shell(fromURL+" --packages-key v2/key.pub", "root@host1: 0.0.2, unchanged", "admin@host3 runs 0.0.2")
 	p.shell("ssh host2 grep ^listen /etc/colloid/edged.policy")
 	p.awaitPage(1, "hello")
 }

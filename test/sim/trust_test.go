@@ -335,3 +335,30 @@ func TestCellWithAnotherRootTakesNoFailover(t *testing.T) {
 
 	w.alarms("another root key")
 }
+
+func TestOnlyAnAdminDrainsOrLabelsACell(t *testing.T) {
+	w := newTrustWorld(t)
+	victim := w.nodes[1].ID()
+	expect := func(want bool) {
+		t.Helper()
+		w.pass(10 * time.Second)
+		for _, n := range w.honest {
+			m, _ := n.cell.Host().Member(victim)
+			if m.Drained != want || slices.Contains(m.Contact.Labels, [2]string{"disk", "ssd"}) != want {
+				t.Fatalf("cell %v sees drained=%v and the labels %v", n.ID(), m.Drained, m.Contact.Labels)
+			}
+		}
+	}
+
+	w.forge(schema.DrainKey(victim), []byte("drain"))
+	w.forge(schema.LabelsKey(victim), []byte("disk=ssd"))
+	expect(false)
+
+	w.declare(schema.DrainKey(victim), []byte("drain"))
+	w.declare(schema.LabelsKey(victim), []byte("disk=ssd"))
+	expect(true)
+
+	w.declare(schema.DrainKey(victim), nil)
+	w.declare(schema.LabelsKey(victim), nil)
+	expect(false)
+}

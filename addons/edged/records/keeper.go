@@ -48,6 +48,8 @@ type goal struct {
 	untouched []netip.Addr
 	known     []netip.Addr // of all edges
 
+	predecessor string // see edge.DNS
+
 	hasSuspect bool // the cell of an edge has only just gone silent
 	setsTTL    bool // only one edge does, because their policies may differ
 
@@ -129,6 +131,7 @@ func goalOf(dns edge.DNS, config api.EdgeConfig) (g goal, rank int) {
 	slices.SortFunc(g.healthy, netip.Addr.Compare)
 	g.healthy = slices.Compact(g.healthy)
 	g.cluster = fmt.Sprintf("%016x", config.Cluster)
+	g.predecessor = dns.Predecessor
 	g.self = config.Cell
 	g.isTied = config.Half
 	g.hosts = hostsByZone(dns, config)
@@ -280,11 +283,13 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 		if h.target != host && g.manages(h.target) {
 			continue // a CNAME of a managed name fails over with it
 		}
+
+		inherited := g.inherit(host, &h, found)
 		if text := unmanaged(host, h); text != "" {
 			p.problems = append(p.problems, errors.New(text))
 		}
 
-		changes := g.plan(host, h)
+		changes := append(inherited, g.plan(host, h)...)
 		err := p.apply(ctx, changes)
 		if len(changes) == 0 && g.setsTTL { // otherwise the next pass does it
 			err = p.updateTTL(ctx, host, h, found)

@@ -245,3 +245,26 @@ func TestAliasOfAManagedNameIsNoProblem(t *testing.T) {
 		}
 	}
 }
+
+func TestRebuiltClusterWithdrawsOnlyItsPredecessor(t *testing.T) {
+	runSite(t, func(s *site) {
+		for i := range s.keepers {
+			s.keepers[i].Configure(s.Context(), nil, edge.DNS{}, api.EdgeConfig{})
+		}
+
+		config := api.EdgeConfig{
+			Cluster: 7, Cell: "4", Majority: true, Routes: []api.Route{{Host: host}},
+			Edges: []api.Edge{{Cell: "4", Up: true, DNS: true, Addresses: []string{"192.0.2.4"}}},
+		}
+		dns := edge.DNS{Zones: []string{"test"}, Predecessor: "00000000000000ff"}
+		s.keepers[0].Configure(s.Context(), &s.zone, dns, config)
+		s.expect(time.Hour, "1234")
+
+		dns.Predecessor = "0000000000000000"
+		s.keepers[0].Configure(s.Context(), &s.zone, dns, config)
+		s.expect(time.Hour, "134", "14", "4")
+		if len(s.zone.records) != 2 {
+			s.Errorf("want one address and its marker, got %v", s.zone.records)
+		}
+	})
+}

@@ -72,6 +72,23 @@ func readHost(host, cluster string, zone []dnszone.Record) (h hostRecords) {
 	return h
 }
 
+// inherit returns the changes that replace the predecessor's markers of a host with this cluster's, and updates h as if
+// they were made. The addresses are then withdrawn like those of any other departed edge.
+func (g goal) inherit(host string, h *hostRecords, zone []dnszone.Record) (changes []change) {
+	if g.predecessor == "" || g.predecessor == g.cluster {
+		return nil
+	}
+
+	for _, address := range readHost(host, g.predecessor, zone).marked {
+		if !slices.Contains(h.marked, address) {
+			changes = append(changes, addition(marker(host, g.cluster, address)))
+			h.marked = append(h.marked, address)
+		}
+		changes = append(changes, removal(marker(host, g.predecessor, address)))
+	}
+	return changes
+}
+
 // plan returns the changes for one host, in the order in which they must be made. If one fails, the rest must wait.
 //
 // Additions come first, and nothing is removed unless some edge is healthy, so the host never loses its last record.

@@ -14,6 +14,7 @@ import (
 	"regexp"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"github.com/hashicorp/yamux"
 )
@@ -194,16 +195,16 @@ func ListenLoopback(address string) (net.Listener, error) {
 // tokenPattern matches the tokens of crypto/rand.Text. Any other character could change the meaning of the URL.
 var tokenPattern = regexp.MustCompile(`^[A-Z2-7]{26,64}$`)
 
-// ForwardConsole starts the cell's web console and serves it on a local loopback address, until ctx is done or the
+// ForwardConsole starts the cell's read-only console and serves it on a local loopback address, until ctx is done or the
 // link fails. It passes the URL to ready. The cell supplies only the token in it.
-func (c *Client) ForwardConsole(ctx context.Context, address string, readOnly bool, ready func(url string) error) error {
+func (c *Client) ForwardConsole(ctx context.Context, address string, ready func(url string) error) error {
 	listener, err := ListenLoopback(address)
 	if err != nil {
 		return fmt.Errorf("%w: choose another address with --listen", err)
 	}
 	defer listener.Close()
 
-	q := request{Service: serviceConsole, ReadOnly: readOnly}
+	q := request{Service: serviceConsole}
 	first, answer, err := c.open(q)
 	if err != nil {
 		return err
@@ -248,4 +249,44 @@ func (c *Client) forward(socket net.Conn, q request) {
 		return
 	}
 	join(s, socket)
+}
+
+// ServeAPI makes a remote cell's API available at a local socket, until the result is closed. Only the socket's directory
+// protects it.
+func ServeAPI(path string, find func() (api.Dialer, error)) (io.Closer, error) {
+	listener, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+
+	go func() {
+		for {
+			local, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go forwardAPI(local, find)
+		}
+	}()
+	return listener, nil
+}
+
+func forwardAPI(local net.Conn, find func() (api.Dialer, error)) {
+	defer local.Close()
+
+	dial, err := find()
+	if err != nil {
+		return
+	}
+
+	remote, err := dial()
+	if err != nil {
+		return
+	}
+
+	go func() {
+		_, _ = io.Copy(remote, local)
+		remote.Close()
+	}()
+	_, _ = io.Copy(local, remote)
 }

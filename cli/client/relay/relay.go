@@ -33,10 +33,9 @@ const (
 
 // request is the first message of a stream.
 type request struct {
-	Service  string            `json:"service"`
-	Runnerd  *operator.Request `json:"runnerd,omitempty"`
-	Upload   bool              `json:"upload,omitempty"`    // a file for runnerd follows the reply, compressed with DEFLATE
-	ReadOnly bool              `json:"read_only,omitempty"` // the console refuses changes
+	Service string            `json:"service"`
+	Runnerd *operator.Request `json:"runnerd,omitempty"`
+	Upload  bool              `json:"upload,omitempty"` // a file for runnerd follows the reply, compressed with DEFLATE
 }
 
 // reply answers a request. If Error is set, the stream ends.

@@ -99,10 +99,10 @@ func TestCellCannotChooseTheConsoleURL(t *testing.T) {
 	}
 	defer listener.Close()
 
-	c := connect(t, &Server{Console: func(context.Context, bool) (string, error) {
+	c := connect(t, &Server{Console: func(context.Context) (string, error) {
 		return "http://" + listener.Addr().String() + "/#token=" + rand.Text() + " file:///tmp/x.command", nil
 	}})
-	err = c.ForwardConsole(t.Context(), "127.0.0.1:0", false, func(url string) error { return errors.New(url) })
+	err = c.ForwardConsole(t.Context(), "127.0.0.1:0", func(url string) error { return errors.New(url) })
 	if !strings.Contains(fmt.Sprint(err), "invalid session token") {
 		t.Errorf("got %v", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"github.com/hashicorp/yamux"
@@ -22,10 +23,12 @@ type Server struct {
 	FindAPI func() (api.Dialer, error)
 	// Runnerd sends a request to runnerd, like operator.Do.
 	Runnerd func(ctx context.Context, q operator.Request, file *os.File, each func(operator.Reply)) error
-	// Console starts the web console on a loopback address and returns its URL. It is called at most once.
-	Console func(ctx context.Context, readOnly bool) (url string, err error)
+	// Console starts a read-only web console on a loopback address and returns its URL. It is called at most once.
+	Console func(ctx context.Context) (url string, err error)
 	// UploadDirectory holds each upload, as an unlinked file, until runnerd has read it.
 	UploadDirectory string
+	// Operator, if set, limits the client to what the roster allows that key.
+	Operator trust.Key
 
 	consoleOnce sync.Once
 	consoleURL  string
@@ -66,6 +69,25 @@ func (v *Server) serveStream(ctx context.Context, s *stream) {
 		return
 	}
 
+	o, err := v.operator()
+	if err != nil {
+		_ = writeMessage(s, reply{Error: err.Error()})
+		return
+	}
+
+	watching, stopWatching := context.WithCancel(ctx)
+	defer stopWatching()
+	go v.watchOperator(watching, o, func() { s.Close() })
+
+	if o.Role == trust.RoleAdmin {
+		v.serveService(ctx, s, q)
+	} else {
+		v.serveConfined(ctx, s, q, o)
+	}
+}
+
+// serveService answers a request with all rights of the user.
+func (v *Server) serveService(ctx context.Context, s *stream, q request) {
 	var socket net.Conn
 	var answer reply
 	var err error
@@ -73,7 +95,7 @@ func (v *Server) serveStream(ctx context.Context, s *stream) {
 	case q.Service == serviceAPI:
 		socket, err = v.dialAPI()
 	case q.Service == serviceConsole:
-		socket, answer.Token, err = v.dialConsole(ctx, q.ReadOnly)
+		socket, answer.Token, err = v.dialConsole(ctx)
 	case q.Service == serviceRunnerd && q.Runnerd != nil:
 		v.serveRunnerd(ctx, s, q)
 		return
@@ -98,8 +120,8 @@ func (v *Server) dialAPI() (net.Conn, error) {
 	return dial()
 }
 
-func (v *Server) dialConsole(ctx context.Context, readOnly bool) (socket net.Conn, token string, err error) {
-	v.consoleOnce.Do(func() { v.consoleURL, v.consoleErr = v.Console(ctx, readOnly) })
+func (v *Server) dialConsole(ctx context.Context) (socket net.Conn, token string, err error) {
+	v.consoleOnce.Do(func() { v.consoleURL, v.consoleErr = v.Console(ctx) })
 	if v.consoleErr != nil {
 		return nil, "", v.consoleErr
 	}

@@ -120,6 +120,15 @@ func (d Destination) HostName(ctx context.Context) string {
 	return d.Host
 }
 
+// Address returns an IP address that ssh connects to, preferably of IPv4. It is invalid if the name does not resolve.
+func (d Destination) Address(ctx context.Context) netip.Addr {
+	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", d.HostName(ctx))
+	if len(addresses) == 0 {
+		return netip.Addr{}
+	}
+	return slices.MinFunc(addresses, netip.Addr.Compare).Unmap()
+}
+
 // plainWord matches the words that need no quotes in a shell.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9_./:@+-]+$`)
 

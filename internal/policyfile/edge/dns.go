@@ -30,6 +30,8 @@ type DNS struct {
 	Zones     []string
 	TTL       time.Duration
 	Delay     time.Duration // until a new record has reached all of a zone's servers
+	// Predecessor is the ID of a lost cluster whose records this one takes over, or empty.
+	Predecessor string
 }
 
 const (
@@ -101,4 +103,9 @@ func (p *Policy) setPublicAddresses(words []string) error {
 	}
 
 	return keyword.Expect(len(words) > 0 && len(words) <= publicAddressesMax, usage)
+}
+
+func (d *DNS) setPredecessor(id string) error {
+	d.Predecessor = id
+	return keyword.Expect(len(id) == 16 && strings.Trim(id, "0123456789abcdef") == "", "a cluster's ID")
 }

@@ -72,6 +72,7 @@ func Parse(name string, text []byte) (Policy, error) {
 	keywords.Words("public_address", p.setPublicAddresses)
 	keywords.Words("dns_provider", p.DNS.setProvider)
 	keywords.Words("dns_zone", p.DNS.setZones).Repeatable()
+	keywords.Value("dns_predecessor", p.DNS.setPredecessor)
 	keywords.Duration("dns_ttl", &p.DNS.TTL, time.Second, time.Hour)
 	keywords.Duration("dns_delay", &p.DNS.Delay, 0, 3*time.Minute)
 

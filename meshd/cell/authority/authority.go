@@ -45,6 +45,7 @@ type Host interface {
 type Config struct {
 	TrustStore *trust.Store // with the host's pin applied
 	Limits     trust.Limits
+	CellKey    trust.Key // this cell's identity
 	Accepted   func(*trust.Statement)
 }
 
@@ -59,6 +60,7 @@ type refusal struct {
 type Controller struct {
 	controller.Base
 	host     Host
+	cellKey  trust.Key
 	accepted func(*trust.Statement)
 
 	trustStore    *trust.Store
@@ -90,6 +92,7 @@ type Controller struct {
 // New returns a controller. Register it before the controllers that read workloads.
 func New(host Host, config Config) *Controller {
 	c := &Controller{host: host, trustStore: config.TrustStore, accepted: config.Accepted, transitionEnds: clock.Never}
+	c.cellKey = config.CellKey
 	c.bundles.limits, c.offerExpires = config.Limits, clock.Never
 	if c.trustStore == nil {
 		c.trustStore = new(trust.Store)
@@ -456,6 +459,17 @@ func (c *Controller) Admitted(id wire.CellID) bool {
 	return len(heads) > 0 && (len(own) == 0 || heads[0].Epoch >= own[0].Epoch)
 }
 
+// Impersonates reports whether an admission gives a cell's ID to another key. An ID is only the first 64 bits of a key.
+func (c *Controller) Impersonates(id wire.CellID, key trust.Key) bool {
+	if !c.hasAdmissions {
+		return false
+	}
+
+	return slices.ContainsFunc(c.trustStore.Heads[trust.PrefixAdmit+id.String()], func(s *trust.Statement) bool {
+		return len(s.Value) == len(key) && trust.Key(s.Value) != key
+	})
+}
+
 // ProvesRevocation reports whether statement is an admin's revocation of a cell, and adds it to the trust store if so. A
 // revocation carries its statement, because a cell that was offline receives it before it can sync.
 func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
@@ -576,7 +590,7 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 
 	self := c.host.Self()
 	view := trust.View{Store: *c.trustStore.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked,
-		Skewed: c.bundles.enabled && c.mostCellsSkewed()}
+		CellKey: c.cellKey, Skewed: c.bundles.enabled && c.mostCellsSkewed()}
 	for other, heads := range view.Heads {
 		if !strings.HasPrefix(other, string(subject)) && !heads[0].Governs() {
 			delete(view.Heads, other)

@@ -243,3 +243,13 @@ func TestBundleJudgeTellsDelayFromSkew(t *testing.T) {
 		}
 	}
 }
+
+func TestAdmissionNamesTheFullKey(t *testing.T) {
+	c := newSignedCell()
+	admitted, sameID := trust.Key{7: 2, 31: 1}, trust.Key{7: 2, 31: 9}
+	c.receive(c.sign("admin", trust.PrefixAdmit+trust.ID(2).String(), string(admitted[:])))
+
+	if c.authority.Impersonates(2, admitted) || !c.authority.Impersonates(2, sameID) {
+		t.Error("the admission does not tell two keys with one ID apart")
+	}
+}

@@ -37,6 +37,8 @@ type Host interface {
 	Entropy([]byte)
 	// ProvesRevocation reports whether statement is an admin's revocation of target.
 	ProvesRevocation(target wire.CellID, statement []byte) bool
+	// Impersonates reports whether an admin has admitted another key with the same ID.
+	Impersonates(identity.PublicKey) bool
 	// MayRevoke reports whether an admin has revoked target, or none needs to.
 	MayRevoke(target wire.CellID) bool
 	// Credentials returns the keys of the roster's statements and of those about the given subjects, in order.
@@ -294,7 +296,7 @@ func (c *Controller) compute(revoked map[wire.CellID][]*record, inherits func(ke
 	var roots []key
 	if authority.Active() && len(revoked) > 0 {
 		for cell := range c.chains { // the order does not affect the result
-			if authority.Admitted(cell.ID()) {
+			if authority.Admitted(cell.ID()) && !c.host.Impersonates(cell) {
 				roots = append(roots, cell)
 			}
 		}

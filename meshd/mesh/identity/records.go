@@ -24,6 +24,8 @@ type Records struct {
 	Store    *crdt.Store
 	// Gone reports whether another cell has left or was removed.
 	Gone func(wire.CellID) bool
+	// Impersonates, if set, reports whether an operator has admitted another key with the same ID.
+	Impersonates func(PublicKey) bool
 
 	scratch   []byte
 	nextFloor uint64 // set between the two steps of Compact
@@ -143,6 +145,10 @@ func (r *Records) PublicKey(id wire.CellID) (PublicKey, bool) {
 // Matches reports false if key's ID is known to belong to another key. An ID has only 64 bits, so the stored contact
 // pins the remainder.
 func (r *Records) Matches(key PublicKey) bool {
+	if r.Impersonates != nil && r.Impersonates(key) {
+		return false
+	}
+
 	pinned, known := r.PublicKey(key.ID())
 	return !known || pinned == key
 }

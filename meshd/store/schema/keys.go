@@ -3,6 +3,7 @@
 package schema
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -102,9 +103,13 @@ func IsWorkload(name []byte) bool {
 	return false
 }
 
-// NeedsSignature reports whether a key is a workload or a volume removal. After "colloid trust init" their values come
-// from signed statements.
+// NeedsSignature reports whether a key is a workload, a volume removal, or the drain flag or labels of a cell. After
+// "colloid trust init" their values come from signed statements.
 func NeedsSignature(name []byte) bool {
+	if hasPrefix(name, PrefixCell) {
+		return bytes.HasSuffix(name, []byte(".drain")) || bytes.HasSuffix(name, []byte(".labels"))
+	}
+
 	_, _, removal := cutLastCell(name, ".rm.")
 	return IsWorkload(name) || (removal && hasPrefix(name, PrefixVolume))
 }

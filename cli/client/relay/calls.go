@@ -1,0 +1,144 @@
+package relay
+
+import (
+	"encoding/json"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/trust"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// call answers one request of a deploy key. A call that is not listed here is denied. To allow one, check that its request
+// names only the key's own workloads, and remove all others from its reply.
+func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
+	isAllowed := false
+	switch code {
+	case api.CodeHello, api.CodeWatch, api.CodeAccess:
+		isAllowed = true
+	case api.CodeGet, api.CodeExplain:
+		if !c.hasKey(string(payload)) {
+			return nil, api.ErrNotFound // the CLI tries a name as a workload before it tries it as a project
+		}
+		isAllowed = true
+	case api.CodeSet, api.CodeDelete, api.CodeResolve, api.CodeValidate, api.CodeSignedWrite:
+		request, err := api.ParseWriteRequest(payload)
+		isAllowed = err == nil && c.hasWorkload(request.Key)
+	case api.CodeEnvironment:
+		request, err := api.ParseEnvironmentRequest(payload)
+		isAllowed = err == nil && c.hasWorkload(request.Key)
+	case api.CodeVIPs:
+		addresses := strings.Fields(string(payload))
+		isAllowed = len(addresses) > 0 && len(keep(addresses, c.hasVIP)) == len(addresses)
+	case api.CodeStatus:
+		return c.status()
+	case api.CodeList:
+		return filtered(c, code, payload, func(list *api.KeyList) { list.Keys = keep(list.Keys, c.hasKey) })
+	case api.CodeEvents:
+		return filtered(c, code, payload, c.filterEvents)
+	case api.CodeTrust:
+		return filtered(c, code, payload, c.filterTrust)
+	}
+
+	if !isAllowed {
+		return nil, errDenied
+	}
+	return c.daemon.Do(code, payload)
+}
+
+// filtered makes a call whose reply is a JSON document, and edits that.
+func filtered[T any](c *confined, code api.Code, payload []byte, filter func(*T)) ([]byte, error) {
+	var document T
+	if err := c.daemon.DoJSON(code, payload, &document); err != nil {
+		return nil, err
+	}
+
+	filter(&document)
+	return json.Marshal(document)
+}
+
+// keep returns the elements that are selected.
+func keep[T any](all []T, isSelected func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(all), func(element T) bool { return !isSelected(element) })
+}
+
+func (c *confined) hasWorkload(key string) bool {
+	_, name, isWorkload := workload.SplitKey(key)
+	return isWorkload && c.Covers(name)
+}
+
+// hasKey reports whether a key of the store is one of the operator's workloads, or records its rollouts.
+func (c *confined) hasKey(key string) bool {
+	rest, isRollout := strings.CutPrefix(key, "rollout.")
+	return c.hasWorkload(key) || (isRollout && c.Covers(rest))
+}
+
+func (c *confined) hasVIP(text string) bool {
+	address, err := netip.ParseAddr(text)
+	return err == nil && slices.Contains(c.VIPs, address.Unmap())
+}
+
+// status returns the cells, and what concerns the operator's workloads. A field that is not copied here stays hidden.
+func (c *confined) status() ([]byte, error) {
+	all, err := api.ReadStatus(c.daemon.DoJSON, 0)
+	if err != nil {
+		return nil, err
+	}
+
+	own := api.Status{
+		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncNear: all.SyncNear,
+		Workloads: keep(all.Workloads, func(w api.WorkloadStatus) bool { return c.hasWorkload(w.Key) }),
+		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.Covers(v.Name) }),
+		Conflicts: keep(all.Conflicts, func(conflict api.ConflictInfo) bool { return c.hasWorkload(conflict.Key) }),
+		VIPs:      keep(all.VIPs, func(v api.VIPInfo) bool { return c.hasVIP(v.Address) }),
+	}
+	own.NeedsHuman = len(own.Conflicts) > 0
+
+	for _, alarm := range all.Alarms {
+		if c.filterAlarm(&alarm) {
+			own.Alarms = append(own.Alarms, alarm)
+			own.NeedsHuman = own.NeedsHuman || alarm.Severity == api.Critical
+		}
+	}
+
+	if ingress := all.Ingress; ingress != nil {
+		routes := keep(ingress.Routes, func(r api.Route) bool { return c.Covers(r.Workload) })
+		own.Ingress = &api.Ingress{Edges: ingress.Edges, Routes: routes, CA: ingress.CA}
+	}
+	if network := all.ClusterNetwork; network != nil {
+		network.Services = keep(network.Services, func(s api.ServiceInfo) bool { return c.Covers(s.Name) })
+		own.ClusterNetwork = network
+	}
+
+	return json.Marshal(own)
+}
+
+// filterAlarm removes the other workloads that an alarm affects, and reports whether it concerns the operator.
+func (c *confined) filterAlarm(alarm *api.Alarm) bool {
+	alarm.Affects = keep(alarm.Affects, c.hasWorkload)
+	if alarm.Workload != "" {
+		return c.hasWorkload(alarm.Workload)
+	}
+	return len(alarm.Affects) > 0
+}
+
+func (c *confined) filterEvents(events *[]api.Event) {
+	*events = keep(*events, func(e api.Event) bool {
+		if e.Alarm != nil {
+			return c.filterAlarm(e.Alarm)
+		}
+		return c.Covers(e.Workload)
+	})
+}
+
+// filterTrust leaves the roster, the revocations and the operator's own workloads.
+func (c *confined) filterTrust(view *trust.View) {
+	maps.DeleteFunc(view.History, func(key string, _ []trust.Digest) bool { return !c.hasWorkload(key) })
+	maps.DeleteFunc(view.Heads, func(subject string, _ []*trust.Statement) bool {
+		governs := (&trust.Statement{Subject: subject}).Governs()
+		return !governs && !strings.HasPrefix(subject, trust.PrefixRevoke) && !c.hasKey(subject)
+	})
+}

@@ -1,0 +1,183 @@
+package relay
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"reflect"
+	"slices"
+	"time"
+
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
+)
+
+// A relay that an SSH key runs for one operator serves only while the roster lists that operator. For a deploy key, it
+// passes on only what this file and calls.go list, and only for the key's own workloads.
+
+// errDenied refuses a request of a deploy key.
+var errDenied = errors.New("a deploy key may only see and change its own projects")
+
+// operator returns the roster's present entry for the server's key. Without a key, the user has all its own rights.
+func (v *Server) operator() (trust.Operator, error) {
+	if v.Operator.IsZero() {
+		return trust.Operator{Role: trust.RoleAdmin}, nil
+	}
+
+	daemon, err := api.Dialer(v.dialAPI).Client()
+	if err != nil {
+		return trust.Operator{}, err
+	}
+	defer daemon.Close()
+
+	var view trust.View
+	if err := daemon.DoJSON(api.CodeTrust, []byte(trust.SubjectRoster), &view); err != nil {
+		return trust.Operator{}, fmt.Errorf("read the roster: %w", err)
+	}
+
+	o, isListed := view.Operator(v.Operator)
+	if !isListed {
+		return o, errRemoved
+	}
+	return o, nil
+}
+
+var errRemoved = errors.New("the operator of this SSH key is not in the roster: ask an admin to run `colloid trust add`")
+
+// rosterInterval is how long a login can outlast a change of its operator.
+const rosterInterval = 2 * time.Second
+
+// watchOperator calls stop when the server's operator is removed, or its entry differs from the one that a stream was
+// opened with.
+func (v *Server) watchOperator(ctx context.Context, opened trust.Operator, stop func()) {
+	for !v.Operator.IsZero() {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(rosterInterval):
+		}
+
+		// Any failure counts, because a client could provoke one by using up the user's connections.
+		current, err := v.operator()
+		if err != nil || !reflect.DeepEqual(current, opened) {
+			stop()
+			return
+		}
+	}
+}
+
+// deployOperations are the requests to runnerd that building and applying a project needs.
+var deployOperations = []string{operator.OperationCheck, operator.OperationLoad, operator.OperationMissing, operator.OperationResolve}
+
+// deployStreams are the kinds of stream that a deploy key may open to its workloads. runnerd also checks the grant of an
+// exec.
+var deployStreams = []uint8{api.StreamLogs, api.StreamExec}
+
+// serveConfined is like serveService for a deploy key.
+func (v *Server) serveConfined(ctx context.Context, s *stream, q request, o trust.Operator) {
+	if q.Service == serviceRunnerd && q.Runnerd != nil && slices.Contains(deployOperations, q.Runnerd.Operation) {
+		v.serveRunnerd(ctx, s, q)
+		return
+	}
+	if q.Service != serviceAPI {
+		_ = writeMessage(s, reply{Error: errDenied.Error()})
+		return
+	}
+
+	socket, err := v.dialAPI()
+	if err != nil {
+		_ = writeMessage(s, reply{Error: err.Error()})
+		return
+	}
+	defer socket.Close()
+
+	daemon, _ := api.Dialer(func() (net.Conn, error) { return socket, nil }).Client() // this dialer cannot fail
+	c := &confined{Operator: o, daemon: daemon}
+	if writeMessage(s, reply{}) == nil {
+		c.serve(s, socket)
+	}
+}
+
+// confined is a deploy key's connection to meshd.
+type confined struct {
+	trust.Operator
+	daemon *api.Client
+}
+
+// serve answers calls until the client disconnects or opens a stream.
+func (c *confined) serve(client, socket net.Conn) {
+	for {
+		code, payload, err := api.ReadFrame(client, api.EnvironmentRequestMax, nil)
+		if err != nil {
+			return
+		}
+		if api.Code(code) == api.CodeStreamOpen {
+			c.serveStreams(client, socket, payload)
+			return
+		}
+
+		frames := encodeReply(c.call(api.Code(code), payload))
+		if _, err := client.Write(frames); err != nil || frames == nil {
+			return
+		}
+	}
+}
+
+// encodeReply reverses api.Client.Do. It returns nil if the daemon has not answered.
+func encodeReply(payload []byte, err error) []byte {
+	refusal, isRefusal := errors.AsType[*api.ReplyError](err)
+	conflict, isConflict := errors.AsType[*api.ConflictError](err)
+	switch {
+	case err == nil:
+		return api.AppendReply(nil, payload)
+	case errors.Is(err, errDenied):
+		return api.AppendError(nil, api.ErrorInvalid, err.Error())
+	case isRefusal:
+		return api.AppendError(nil, refusal.Errno, refusal.Text)
+	case isConflict:
+		entries, _ := json.Marshal(conflict.Entries) // it was decoded from JSON
+		return api.AppendFrame(nil, byte(api.Conflict), entries)
+	case errors.Is(err, api.ErrNotFound):
+		return api.AppendFrame(nil, byte(api.NotFound), nil)
+	}
+	return nil
+}
+
+// serveStreams passes on the frames of streams, beginning with a request to open one. Any other frame, or a stream that
+// is not allowed, closes the connection.
+func (c *confined) serveStreams(client, socket net.Conn, payload []byte) {
+	code := byte(api.CodeStreamOpen)
+	if !c.allowsFrame(api.Code(code), payload) {
+		_, _ = client.Write(encodeReply(nil, errDenied))
+		return
+	}
+
+	_ = socket.SetDeadline(time.Time{}) // an earlier call has set one
+	go func() {
+		_, _ = io.Copy(client, socket)
+		client.Close()
+	}()
+
+	for c.allowsFrame(api.Code(code), payload) {
+		err := api.WriteFrame(socket, code, payload)
+		if err == nil {
+			code, payload, err = api.ReadFrame(client, api.RequestMax, nil)
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+func (c *confined) allowsFrame(code api.Code, payload []byte) bool {
+	if code != api.CodeStreamOpen {
+		return code == api.CodeStreamData || code == api.CodeStreamClose
+	}
+
+	open, err := api.ParseStreamOpen(payload)
+	return err == nil && slices.Contains(deployStreams, open.Kind) && c.hasWorkload(open.Name)
+}

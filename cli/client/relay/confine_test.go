@@ -1,0 +1,227 @@
+package relay
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
+)
+
+// deployCalls lists the calls that a deploy key may make, with a request that names a project. Every other code must be
+// denied, so a new call is closed until it is added here and in confined.call.
+var deployCalls = map[api.Code]func(project string) []byte{
+	api.CodeHello: nil, api.CodeWatch: nil, api.CodeAccess: nil,
+	api.CodeStatus: nil, api.CodeList: nil, api.CodeEvents: nil, api.CodeTrust: nil,
+
+	api.CodeGet: keyIn, api.CodeExplain: keyIn,
+	api.CodeSet: writeIn, api.CodeDelete: writeIn, api.CodeResolve: writeIn, api.CodeValidate: writeIn, api.CodeSignedWrite: writeIn,
+
+	api.CodeEnvironment: func(project string) []byte { return api.EnvironmentRequest{Key: string(keyIn(project))}.Append(nil) },
+	api.CodeVIPs: func(project string) []byte {
+		return []byte(map[string]string{"shop": "192.0.2.1", "blog": "192.0.2.1 192.0.2.2"}[project])
+	},
+}
+
+func keyIn(project string) []byte { return []byte("spread." + project + "-web") }
+
+func writeIn(project string) []byte { return api.WriteRequest{Key: string(keyIn(project))}.Append(nil) }
+
+// openCell is a cell with the projects shop and blog, which grants every request.
+type openCell struct {
+	mutex     sync.Mutex
+	isRemoved bool // the roster lacks the deploy key
+}
+
+func (d *openCell) serve(socket net.Conn) {
+	defer socket.Close()
+	for {
+		code, _, err := api.ReadFrame(socket, api.RequestMax, nil)
+		if err != nil {
+			return
+		}
+
+		text, _ := json.Marshal(d.document(api.Code(code)))
+		socket.Write(api.AppendReply(nil, text))
+	}
+}
+
+func (d *openCell) document(code api.Code) any {
+	d.mutex.Lock()
+	defer d.mutex.Unlock()
+
+	status := api.Status{Ingress: new(api.Ingress), ClusterNetwork: new(api.ClusterNetwork), Backups: []api.BackupHost{{Destination: "blog"}}}
+	view := trust.View{Store: trust.Store{Heads: map[string][]*trust.Statement{}, History: map[string][]trust.Digest{}}}
+	var list api.KeyList
+	var events []api.Event
+	for _, name := range []string{"shop-web", "blog-web"} {
+		key := "spread." + name
+		alarm := api.Alarm{Workload: key, Affects: []string{"spread.shop-web", "spread.blog-web"}}
+		status.Workloads = append(status.Workloads, api.WorkloadStatus{Key: key})
+		status.Volumes = append(status.Volumes, api.VolumeStatus{Name: name + "-0"})
+		status.Conflicts = append(status.Conflicts, api.ConflictInfo{Key: key})
+		status.Alarms = append(status.Alarms, alarm)
+		status.Ingress.Routes = append(status.Ingress.Routes, api.Route{Workload: name})
+		status.ClusterNetwork.Services = append(status.ClusterNetwork.Services, api.ServiceInfo{Name: name})
+		list.Keys = append(list.Keys, key, "rollout."+name+".past")
+		events = append(events, api.Event{Workload: name}, api.Event{Alarm: &alarm})
+		view.Heads[key], view.History[key] = []*trust.Statement{{Subject: key}}, nil
+	}
+
+	if !d.isRemoved {
+		entry, _ := json.Marshal(trust.Operator{
+			Key: trust.Key{1}, Role: trust.RoleDeploy, Prefixes: []string{"shop-"}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+		})
+		view.Heads["operator.ci"] = []*trust.Statement{{Value: entry}}
+	}
+
+	return map[api.Code]any{api.CodeStatus: status, api.CodeTrust: view, api.CodeList: list, api.CodeEvents: events}[code]
+}
+
+func connectAsDeployKey(t *testing.T, d *openCell) *Client {
+	dial := func() (net.Conn, error) {
+		near, far := net.Pipe()
+		go d.serve(far)
+		return near, nil
+	}
+
+	return connect(t, &Server{
+		Operator: trust.Key{1},
+		FindAPI:  func() (api.Dialer, error) { return dial, nil },
+		Runnerd:  func(context.Context, operator.Request, *os.File, func(operator.Reply)) error { return nil },
+		Console:  func(context.Context) (string, error) { return "", errors.New("the console was started") },
+	})
+}
+
+func do(c *Client, code api.Code, payload []byte) ([]byte, error) {
+	daemon, err := api.Dialer(c.DialAPI).Client()
+	if err != nil {
+		return nil, err
+	}
+	defer daemon.Close()
+
+	return daemon.Do(code, payload)
+}
+
+func isDenied(err error) bool { return err != nil && err.Error() == errDenied.Error() }
+
+func TestDeployKeyIsDeniedEveryUnlistedCall(t *testing.T) {
+	c := connectAsDeployKey(t, new(openCell))
+	for code := range 256 {
+		if _, isListed := deployCalls[api.Code(code)]; isListed {
+			continue
+		}
+
+		for _, payload := range [][]byte{nil, keyIn("shop"), writeIn("shop")} {
+			if _, err := do(c, api.Code(code), payload); !isDenied(err) {
+				t.Errorf("call %#x with %q: %v", code, payload, err)
+			}
+		}
+	}
+}
+
+func TestDeployKeyCallsReachOnlyItsProject(t *testing.T) {
+	c := connectAsDeployKey(t, new(openCell))
+	for code, request := range deployCalls {
+		var payload []byte
+		if request != nil {
+			payload = request("shop")
+			if _, err := do(c, code, request("blog")); err == nil {
+				t.Errorf("call %#x reaches another project", code)
+			}
+		}
+
+		reply, err := do(c, code, payload)
+		hidesOwn := string(reply) != "null" && !bytes.Contains(reply, []byte("shop-web"))
+		if err != nil || hidesOwn || bytes.Contains(reply, []byte("blog")) {
+			t.Errorf("call %#x: %s, %v", code, reply, err)
+		}
+	}
+
+	for _, key := range []string{"cluster.door", "rollout.blog-web.past", "trust.0", "spread.shop", "kv.shop-web.x"} {
+		if _, err := do(c, api.CodeGet, []byte(key)); err == nil {
+			t.Errorf("it can read %s", key)
+		}
+	}
+}
+
+func TestDeployKeyOpensOnlyStreamsOfItsWorkloads(t *testing.T) {
+	c := connectAsDeployKey(t, new(openCell))
+	open := func(kind uint8, project string) []byte {
+		return (&api.StreamOpen{Kind: kind, Name: string(keyIn(project))}).Append(nil)
+	}
+
+	for number := range 256 {
+		for _, project := range []string{"shop", "blog"} {
+			kind := uint8(number)
+			_, err := do(c, api.CodeStreamOpen, open(kind, project))
+			want := project == "shop" && (kind == api.StreamLogs || kind == api.StreamExec)
+			if (err == nil) != want {
+				t.Errorf("stream %d of %s: %v", kind, project, err)
+			}
+		}
+	}
+
+	// An open stream is no way around the checks.
+	for code, payload := range map[api.Code][]byte{api.CodeStatus: {0}, api.CodeStreamOpen: open(api.StreamLogs, "blog")} {
+		daemon, _ := api.Dialer(c.DialAPI).Client()
+		daemon.Do(api.CodeStreamOpen, open(api.StreamLogs, "shop"))
+		if _, err := daemon.Do(code, payload); err == nil {
+			t.Errorf("call %#x passed behind a stream", code)
+		}
+	}
+}
+
+func TestDeployKeyUsesOnlyListedServices(t *testing.T) {
+	c := connectAsDeployKey(t, new(openCell))
+	for operation, want := range map[string]bool{
+		operator.OperationCheck: true, operator.OperationLoad: true, operator.OperationMissing: true, operator.OperationResolve: true,
+		operator.OperationList: false, operator.OperationPull: false, operator.OperationRemove: false, operator.OperationPrune: false,
+		"new": false,
+	} {
+		err := c.Runnerd(t.Context(), operator.Request{Operation: operation}, nil, func(operator.Reply) {})
+		if (err == nil) != want {
+			t.Errorf("%s: %v", operation, err)
+		}
+	}
+
+	for _, service := range []string{serviceConsole, serviceRunnerd, "new"} {
+		if _, _, err := c.open(request{Service: service}); !isDenied(err) {
+			t.Errorf("%s: %v", service, err)
+		}
+	}
+}
+
+func TestRemovedOperatorLosesItsOpenLogin(t *testing.T) {
+	testenv.Full(t)
+	d := new(openCell)
+	c := connectAsDeployKey(t, d)
+	opened, err := c.DialAPI()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	d.mutex.Lock()
+	d.isRemoved = true
+	d.mutex.Unlock()
+
+	if _, err := c.DialAPI(); err == nil {
+		t.Error("it can still connect")
+	}
+
+	opened.SetDeadline(time.Now().Add(time.Minute))
+	if _, err := opened.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("its connection: %v", err)
+	}
+}

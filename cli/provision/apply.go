@@ -1,0 +1,68 @@
+package provision
+
+import (
+	"cmp"
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"github.com/spf13/cobra"
+)
+
+// DiffCommand returns `colloid cluster diff`.
+func DiffCommand(a *client.App) *cobra.Command {
+	o := options{consent: consent{dryRun: true}, setsUpHosts: true, isExact: true}
+	command := &cobra.Command{
+		Use:   "diff",
+		Short: "Show how the hosts differ from the cluster file",
+		Long: `Logs in to every host and shows what "colloid cluster apply" would change. It exits with status 1 if there is a
+difference, or if a host cannot be checked.`,
+		Example: "  colloid cluster diff",
+		Args:    cobra.NoArgs,
+		RunE: func(command *cobra.Command, _ []string) error {
+			c, err := openChange(command.Context(), a, o)
+			if err != nil {
+				return err
+			}
+			if err := c.apply(command.Context()); err != nil {
+				return err
+			}
+
+			if slices.ContainsFunc(c.differences(), func(d difference) bool { return len(d.Changes) > 0 }) {
+				err = exit.Silent(exit.Failed)
+			}
+			return cmp.Or(c.reportMissed(), err)
+		},
+	}
+
+	o.format.Register(command)
+	o.packageFlags.register(command)
+	return command
+}
+
+// ApplyCommand returns `colloid cluster apply`.
+func ApplyCommand(a *client.App) *cobra.Command {
+	o := options{isExact: true}
+	command := &cobra.Command{
+		Use:   "apply",
+		Short: "Make the hosts match the cluster file",
+		Long: `Sets up the hosts that are new in the cluster file, and gives all of them its policy, labels and operators. It refuses
+a file that lacks a change which the hosts already have. Removing an operator, or a policy line that was written by hand,
+needs confirmation. It never removes a cell.
+
+If a host is down, the command changes the others and fails. It is safe to interrupt and to repeat.`,
+		Example: "  colloid cluster apply",
+		Args:    cobra.NoArgs,
+		RunE: func(command *cobra.Command, _ []string) error {
+			c, err := openChange(command.Context(), a, o)
+			if err != nil {
+				return err
+			}
+			return c.apply(command.Context())
+		},
+	}
+
+	o.format.Register(command)
+	o.registerSetUp(command)
+	return command
+}

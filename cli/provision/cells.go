@@ -1,0 +1,362 @@
+package provision
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+const setupHelp = `The user must be root, or able to use sudo without a password. The command checks the hosts, shows what it will
+install and add to their policy, and asks if it runs on a terminal. It is safe to interrupt and to repeat.
+
+By default, host policy grants HTTP and HTTPS ingress on ports 80 and 443, exec and cp for admins, and synchronous
+volumes. The --no flags withhold a grant; "colloid cluster policy rm" revokes one.
+
+Without --packages, the packages come from $COLLOID_PACKAGES, from where the context's came from, or from the directory
+dist beside this binary's directory bin.`
+
+// registerSetUp adds the flags of a command that sets up hosts.
+func (o *options) registerSetUp(command *cobra.Command) {
+	o.setsUpHosts = true
+	o.consent.register(command)
+	o.packageFlags.register(command)
+}
+
+// defaultGrants is the policy of a new cluster.
+var defaultGrants = []struct {
+	flag, usage, policy string
+	statements          []string
+	// choices are the keywords with which a host has made its own choice. An exec statement applies to all operators, so
+	// adding one would widen the access of those that the host lists.
+	choices []string
+}{
+	{
+		"no-ingress", "do not serve HTTP and HTTPS on ports 80 and 443",
+		"edged", []string{"listen http :80", "listen https :443"}, []string{"listen"},
+	},
+	{"no-exec", "do not allow exec and cp", "runnerd", []string{"exec *"}, []string{"exec", "operator"}},
+	{"no-sync-volumes", "do not allow synchronous volumes", "mountd", []string{"sync_volumes true"}, []string{"sync_volumes"}},
+}
+
+// withheld holds the flags that withhold the default grants, by policy.
+type withheld map[string]*bool
+
+func (w withheld) register(command *cobra.Command) {
+	for _, g := range defaultGrants {
+		w[g.policy] = command.Flags().Bool(g.flag, false, g.usage)
+	}
+}
+
+// addHost adds a host to the file. It goes without the grants that are withheld, or that it has decided on itself.
+func (c *change) addHost(ctx context.Context, destination ssh.Destination, w withheld) error {
+	entry := clusterfile.NewHost(destination)
+	c.file.Hosts = append(c.file.Hosts, entry)
+	if err := c.inspectHosts(ctx); err != nil {
+		return err
+	}
+
+	for _, g := range defaultGrants {
+		own := c.hosts[entry].policyFile(g.policy).statements()
+		own = slices.DeleteFunc(own, func(s statement) bool { return !slices.Contains(g.choices, s.words[0]) })
+		for _, s := range own {
+			entry.Policy[g.policy] = append(entry.Policy[g.policy], s.text)
+		}
+
+		isShared := len(c.file.Policy[g.policy]) > 0
+		if isShared && (*w[g.policy] || len(own) > 0) {
+			entry.Withhold(clusterfile.SettingOf(g.policy, g.statements[0]))
+		}
+	}
+	return nil
+}
+
+// InitCommand returns `colloid init`.
+func InitCommand(a *client.App) *cobra.Command {
+	var o options
+	var name string
+	w := withheld{}
+	command := &cobra.Command{
+		Use:   "init [USER@]HOST[:PORT]",
+		Short: "Set up the first host of a cluster over SSH",
+		Long: `Installs Colloid on a host, starts its cell, and makes it the current context. Add more hosts with
+"colloid cells add". The cluster accepts only signed changes; the keys are created on this machine and stay there.
+
+It writes the cluster file, colloid.cluster or NAME.cluster, to the working directory. Keep that in version control.
+
+` + setupHelp,
+		Example: "  colloid init root@host1\n  colloid init admin@host1 --name staging --packages dist --no-ingress",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			destinations, err := client.Destinations(arguments)
+			if err != nil {
+				return err
+			}
+
+			target, err := contextNamed(a, name)
+			if err != nil {
+				return err
+			}
+
+			c, err := openFirst(command.Context(), a, o, target, destinations[0], w)
+			if err != nil {
+				return err
+			}
+			if err := c.applyFor(command.Context(), destinations); err != nil || o.dryRun {
+				return err
+			}
+
+			a.Data("%s is ready, the current context is %s, and the cluster file is %s", destinations[0], name, c.path)
+			return a.UpdateContexts(func(contexts *client.Contexts) error {
+				contexts.Current = name
+				return nil
+			})
+		},
+	}
+
+	command.Flags().StringVar(&name, "name", "default", "name of the new context")
+	o.registerSetUp(command)
+	w.register(command)
+	return command
+}
+
+// contextNamed returns the saved context with a name, or a new one.
+func contextNamed(a *client.App, name string) (*client.Context, error) {
+	if a.Socket != "" || a.SSH != "" || a.Context != "" {
+		return nil, exit.Errorf(exit.Usage, "this command creates a context: name it with --name, and omit --socket, --ssh and --context")
+	}
+	if err := client.CheckContextName(name); err != nil {
+		return nil, err
+	}
+
+	contexts, err := a.Contexts()
+	if err != nil {
+		return nil, err
+	}
+	return cmp.Or(contexts.All[name], &client.Context{Name: name}), nil
+}
+
+// openFirst begins a cluster file with one host, or opens the file of an earlier init of that host.
+func openFirst(ctx context.Context, a *client.App, o options, target *client.Context, first ssh.Destination, w withheld,
+) (*change, error) {
+	path := target.ClusterFilePath()
+	taken := exit.Errorf(exit.Usage, "context %s or %s names another cluster: join that with `colloid cells add`, bring it "+
+		"back with `colloid cluster rebuild`, or choose another --name", target.Name, path)
+
+	f, err := clusterfile.Read(path)
+	switch {
+	case err == nil && f.Host(first) != nil && cmp.Or(target.Cluster, f.Cluster) == f.Cluster && !f.Root.IsZero():
+		c := newChange(a, o, target, f, path)
+		return c, c.survey(ctx)
+	case !errors.Is(err, fs.ErrNotExist) || target.Cluster != "":
+		return nil, taken
+	}
+
+	c := newChange(a, o, target, &clusterfile.File{Policy: clusterfile.Policy{}}, path)
+	for _, g := range defaultGrants {
+		if !*w[g.policy] {
+			c.file.Policy[g.policy] = slices.Clone(g.statements)
+		}
+	}
+
+	if err := c.enrol(); err != nil {
+		return nil, err
+	}
+	return c, c.addHost(ctx, first, w)
+}
+
+// applyFor is like apply for a command that succeeds if the given hosts are members, even while others are down.
+func (c *change) applyFor(ctx context.Context, destinations []ssh.Destination) error {
+	for _, destination := range destinations {
+		entry := c.file.Host(destination)
+		if entry.Cell == "" || c.runsItsCell(entry) {
+			continue
+		}
+
+		reason := fmt.Errorf("the cell of %s is not running: start it, or see `colloid cells replace`", destination)
+		if c.hosts[entry] != nil {
+			reason = cmp.Or(c.whyOutOfReach(entry), reason)
+		}
+		return unchanged(reason.Error(), "if all hosts are lost, see `colloid cluster rebuild`")
+	}
+
+	c.toleratesMissed = true
+	return c.apply(ctx)
+}
+
+// AddCommand returns `colloid cells add`.
+func AddCommand(a *client.App) *cobra.Command {
+	var o options
+	w := withheld{}
+	command := &cobra.Command{
+		Use:   "add [USER@]HOST[:PORT]...",
+		Short: "Set up hosts over SSH and join them to the cluster",
+		Long: `Adds each host to the cluster file and the context, installs Colloid on it, and joins and admits its cell. The hosts
+get the policy that the file has for all hosts.
+
+` + setupHelp,
+		Example: "  colloid cells add root@host2 root@host3",
+		Args:    cobra.MinimumNArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			destinations, err := client.Destinations(arguments)
+			if err != nil {
+				return err
+			}
+
+			c, err := openChange(command.Context(), a, o)
+			if err != nil {
+				return err
+			}
+			return c.addCells(command.Context(), destinations, w)
+		},
+	}
+
+	o.registerSetUp(command)
+	w.register(command)
+	return command
+}
+
+func (c *change) addCells(ctx context.Context, destinations []ssh.Destination, w withheld) error {
+	for _, destination := range destinations {
+		entry := c.file.Host(destination)
+		if entry != nil && c.hasDeparted(entry) {
+			c.moveEntry(ctx, entry, destination)
+		}
+		if entry != nil {
+			continue
+		}
+
+		if err := c.addHost(ctx, destination, w); err != nil {
+			return err
+		}
+	}
+
+	return c.applyAndAnnounce(ctx, destinations...)
+}
+
+func (c *change) applyAndAnnounce(ctx context.Context, destinations ...ssh.Destination) error {
+	if err := c.applyFor(ctx, destinations); err != nil || c.dryRun {
+		return err
+	}
+
+	for _, destination := range destinations {
+		c.app.Data("%s is a member of the cluster", destination)
+	}
+	return nil
+}
+
+// moveEntry gives the labels and the policy of a host to a machine that has yet to join. If that is at another
+// destination, it does not get the old one's addresses.
+func (c *change) moveEntry(ctx context.Context, entry *clusterfile.Host, to ssh.Destination) {
+	isSameMachine := entry.Destination.Host == to.Host
+	if entry.Destination != to {
+		delete(c.hosts, entry)
+	}
+
+	entry.Destination, entry.Cell = to, ""
+	if isSameMachine {
+		return
+	}
+
+	for policy, statements := range entry.Policy {
+		entry.Policy[policy] = nil
+		for _, text := range statements {
+			if clusterfile.SettingOf(policy, text).IsAddress() {
+				text = c.readdress(ctx, to, text)
+			}
+			if text != "" {
+				entry.Policy[policy] = append(entry.Policy[policy], text)
+			}
+		}
+	}
+}
+
+// readdress returns the statement that replaces an address of another machine, or "" if the operator has to give one.
+func (c *change) readdress(ctx context.Context, to ssh.Destination, old string) string {
+	words := strings.Fields(old)
+	previous, _ := netip.ParseAddr(words[len(words)-1])
+	address := to.Address(ctx)
+
+	// The operator may log in through a private network that the site's clients cannot reach.
+	isAlike := address.IsGlobalUnicast() && address.IsPrivate() == previous.IsPrivate() && !sharedAddresses.Contains(address)
+	if words[0] == "public_address" && isAlike {
+		return "public_address " + address.String()
+	}
+
+	c.app.Talk("warning: %s does not inherit %q: give it its own with `colloid cluster policy add --host`", to, old)
+	return ""
+}
+
+// sharedAddresses (RFC 6598) are common in VPNs.
+var sharedAddresses = netip.MustParsePrefix("100.64.0.0/10")
+
+// ReplaceCommand returns `colloid cells replace`.
+func ReplaceCommand(a *client.App) *cobra.Command {
+	var o options
+	command := &cobra.Command{
+		Use:   "replace OLD-HOST [[USER@]NEW-HOST[:PORT]]",
+		Short: "Set up a host in place of a dead or revoked one",
+		Long: `Forgets the cell of OLD-HOST, and sets up NEW-HOST with its labels and policy, as "colloid cells add" would. Without
+NEW-HOST, the new machine is at the old destination. It is safe to interrupt and to repeat.
+
+If the old machine or its disk may be in other hands, run "colloid cells revoke" first.`,
+		Example: "  colloid cells replace host2\n  colloid cells replace host2 root@host4",
+		Args:    cobra.RangeArgs(1, 2),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			destinations, err := client.Destinations(arguments)
+			if err != nil {
+				return err
+			}
+
+			c, err := openChange(command.Context(), a, o)
+			if err != nil {
+				return err
+			}
+			return c.replaceHost(command.Context(), destinations[0], destinations[len(destinations)-1])
+		},
+	}
+
+	o.registerSetUp(command)
+	return command
+}
+
+func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) error {
+	entry, successor := c.file.Host(old), c.file.Host(next)
+	switch {
+	case entry == nil && successor == nil:
+		return exit.Errorf(exit.Usage, "%s has no host %s: add the new one with `colloid cells add`", c.path, old)
+	case entry == nil, entry == successor && c.runsItsCell(entry): // an earlier run has come this far
+		return c.applyAndAnnounce(ctx, successor.Destination)
+	case successor != nil && successor != entry:
+		return exit.Errorf(exit.Usage, "%s is already in the cluster file", next)
+	case c.runsItsCell(entry):
+		return unchanged(fmt.Sprintf("%s is running: add the new host, and then use `colloid cells leave`", old))
+	case c.seed == nil:
+		return unchanged(c.seedErr.Error(), "if all hosts are lost, see `colloid cluster rebuild`")
+	case entry == successor && entry.Cell != "" && !c.hasDeparted(entry) && !c.wasReinstalled(entry):
+		return unchanged(fmt.Sprintf("no new machine answers at %s: reinstall it, or name another", old))
+	}
+
+	if cell := entry.Cell; cell != "" && !c.hasDeparted(entry) {
+		c.app.Data("forget cell %s of %s", cell, entry.Destination)
+		volumes.NoteDeparture(c.app, c.seed.status, cell)
+		c.seed.status.Cells = slices.DeleteFunc(c.seed.status.Cells, func(other api.CellInfo) bool { return other.ID == cell })
+		c.prepare = func() error { return c.seed.forget(ctx, cell) }
+	}
+
+	next.User = cmp.Or(next.User, entry.Destination.User)
+	c.moveEntry(ctx, entry, next)
+	return c.applyAndAnnounce(ctx, next)
+}

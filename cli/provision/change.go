@@ -1,0 +1,343 @@
+package provision
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/security"
+	"colloid.net/ipc/api"
+)
+
+// change is one run of a command that makes the hosts match the cluster file. Every such command opens the file, edits
+// it in memory and calls apply. The file is saved before the hosts follow, so `colloid cluster apply` completes a change
+// that was interrupted or that missed a host.
+type change struct {
+	options
+	app    *client.App
+	target *client.Context
+
+	file    *clusterfile.File
+	path    string
+	applied *clusterfile.File // the newest copy that a host has; empty if none has any
+	secrets map[string]string // new ones, by the name of their reference
+
+	seed    *seed // nil if no cell answers
+	seedErr error
+	hosts   map[*clusterfile.Host]*plannedHost
+
+	roster  rosterChange
+	newRoot ed25519.PrivateKey // not saved yet
+	// prepare, if set, runs after the operator has agreed and before anything is saved.
+	prepare func() error
+	risks   []string // what needs a confirmation even in a script
+	missed  []string // what cannot be done now
+}
+
+// options say how far a change goes.
+type options struct {
+	consent
+	packageFlags
+	format client.OutputFormat
+	// setsUpHosts installs and joins the hosts that have no cell yet.
+	setsUpHosts bool
+	// isExact also undoes the changes that were made without the file.
+	isExact bool
+	// toleratesMissed is set if the command has done its work even while other hosts are down.
+	toleratesMissed bool
+	// alsoRemoves, if set, selects hand-written statements that the operator has asked to remove.
+	alsoRemoves func(h *clusterfile.Host, policy string, s statement) bool
+}
+
+func newChange(a *client.App, o options, target *client.Context, f *clusterfile.File, path string) *change {
+	return &change{
+		options: o, app: a, target: target, file: f, path: path, applied: new(clusterfile.File),
+		secrets: map[string]string{}, hosts: map[*clusterfile.Host]*plannedHost{},
+	}
+}
+
+// selectedContext returns the context that the command is for.
+func selectedContext(a *client.App) (*client.Context, error) {
+	target, err := a.Target()
+	if err == nil && (target == nil || target.Name == "") {
+		err = exit.Errorf(exit.Usage, "this command needs a context, and not --ssh or a local cell: see `colloid context set`")
+	}
+	return target, err
+}
+
+func errNoFile(target *client.Context) error {
+	return exit.Errorf(exit.Usage, "this command needs the cluster file, and %s does not exist: name yours with "+
+		"`colloid context set %s --file FILE`, or rebuild it from the hosts with `colloid cluster pull`",
+		target.ClusterFilePath(), target.Name)
+}
+
+// openChange reads the cluster file of the selected context and surveys its hosts.
+func openChange(ctx context.Context, a *client.App, o options) (*change, error) {
+	target, err := selectedContext(a)
+	if err != nil {
+		return nil, err
+	}
+
+	path := target.ClusterFilePath()
+	f, err := clusterfile.Read(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, errNoFile(target)
+	case err != nil:
+		return nil, &exit.Error{Code: exit.Usage, Lines: strings.Split(err.Error(), "\n")}
+	case f.Cluster != target.Cluster:
+		return nil, exit.Errorf(exit.Usage, "%s describes another cluster than context %s: see `colloid context set`", path, target.Name)
+	case f.Root.IsZero() && !target.Root.IsZero():
+		return nil, exit.Errorf(exit.Usage, "the cluster requires signatures, but %s has no root key: run `colloid cluster pull`", path)
+	}
+
+	c := newChange(a, o, target, f, path)
+	return c, c.survey(ctx)
+}
+
+// survey asks the cluster and the hosts for their state. It fails if the file is outdated.
+func (c *change) survey(ctx context.Context) error {
+	// Connecting also finds the hosts that were revoked, which must not be logged in to.
+	c.connect()
+	if err := c.inspectHosts(ctx); err != nil {
+		return err
+	}
+
+	for _, entry := range c.file.Hosts {
+		h := c.hosts[entry]
+		if h == nil || h.record.file.Cluster != c.file.Cluster {
+			continue
+		}
+
+		theirs := h.record.file
+		if !c.file.Revision.Includes(theirs.Revision) {
+			return &exit.Error{Code: exit.Conflict, Lines: []string{
+				fmt.Sprintf("%s is outdated: it lacks revision %d, which %s has", c.path, theirs.Revision.Number, h.destination),
+				"update it from version control or with `colloid cluster pull`, and repeat the command",
+			}}
+		}
+		if theirs.Revision.Number > c.applied.Revision.Number {
+			c.applied = theirs
+		}
+	}
+
+	return nil
+}
+
+// connect opens a session on a member of the file's cluster. Host policy can be changed without one.
+func (c *change) connect() {
+	c.target.Follow(c.file, c.path)
+	c.app.Select(c.target)
+	c.seed, c.seedErr = findSeed(c.app)
+}
+
+// inspectHosts logs in to the hosts that have not been inspected yet, except revoked ones.
+func (c *change) inspectHosts(ctx context.Context) error {
+	for _, entry := range c.file.Hosts {
+		if c.hosts[entry] != nil || c.isRevoked(entry.Cell) {
+			continue
+		}
+
+		destination := entry.Destination
+		if c.target.User != clusterfile.RelayUser {
+			destination.User = cmp.Or(c.target.User, destination.User)
+		}
+		c.hosts[entry] = surveyHost(ctx, c.app, destination)
+	}
+	return ctx.Err()
+}
+
+// cell returns what the cluster reports about a cell. One that it does not know is gone.
+func (s *seed) cell(id string) api.CellInfo {
+	for _, cell := range s.status.Cells {
+		if cell.ID == id {
+			return cell
+		}
+	}
+	return api.CellInfo{ID: id, State: api.MemberGone}
+}
+
+func (c *change) isRevoked(cell string) bool {
+	if c.file.Root.IsZero() && c.seed != nil && c.seed.cell(cell).Revoked {
+		return true
+	}
+	return slices.Contains(c.target.Revoked, cell)
+}
+
+// runsItsCell reports whether a host says that it is the member that the file names.
+func (c *change) runsItsCell(entry *clusterfile.Host) bool {
+	h := c.hosts[entry]
+	return h != nil && h.status != nil && h.status.Cell.ID == entry.Cell && h.status.Cell.Cluster == c.file.Cluster
+}
+
+// hasDeparted reports whether a host's cell has left, or was forgotten or revoked.
+func (c *change) hasDeparted(entry *clusterfile.Host) bool {
+	if entry.Cell == "" {
+		return false
+	}
+
+	isGone := c.seed != nil && c.seed.cell(entry.Cell).State == api.MemberGone
+	return c.isRevoked(entry.Cell) || (isGone && !c.runsItsCell(entry))
+}
+
+// apply shows what differs from the file and, if the operator agrees, changes it.
+func (c *change) apply(ctx context.Context) error {
+	if err := c.plan(ctx); err != nil {
+		return err
+	}
+
+	c.show()
+	if proceed, err := c.confirm(c.app, c.risks); !proceed {
+		return err
+	}
+
+	if err := c.execute(ctx); err != nil {
+		return err
+	}
+	return c.reportMissed()
+}
+
+// reportMissed returns an error if the command has left out something that it was asked to do.
+func (c *change) reportMissed() error {
+	if len(c.missed) == 0 {
+		return nil
+	}
+
+	lines := append(c.missed, "when that is corrected, run `colloid cluster apply`")
+	if !c.toleratesMissed {
+		return &exit.Error{Code: exit.Failed, Lines: lines}
+	}
+
+	for _, line := range lines {
+		c.app.Talk("warning: %s", line)
+	}
+	return nil
+}
+
+// planned returns the hosts that the change reaches, in the order of the file.
+func (c *change) planned() []*plannedHost {
+	var all []*plannedHost
+	for _, entry := range c.file.Hosts {
+		h := c.hosts[entry]
+		if h != nil && h.entry == entry {
+			all = append(all, h)
+		}
+	}
+	return all
+}
+
+func (c *change) execute(ctx context.Context) error {
+	for _, h := range c.planned() {
+		if err := h.provideRestic(ctx); err != nil {
+			return err
+		}
+	}
+
+	if c.prepare != nil {
+		if err := c.prepare(); err != nil {
+			return err
+		}
+	}
+
+	// A cluster that does not exist yet leaves no file behind if its first host cannot be installed.
+	if c.file.Cluster != "" {
+		if err := c.save(); err != nil {
+			return err
+		}
+	}
+	if err := c.publishRoster(); err != nil {
+		return err
+	}
+
+	for _, h := range c.planned() {
+		if err := c.executeOn(ctx, h); err != nil {
+			return err
+		}
+	}
+
+	// Each host that has joined has changed the file again.
+	return c.writeRecords(ctx)
+}
+
+func (c *change) writeRecords(ctx context.Context) error {
+	for _, h := range c.planned() {
+		if err := h.writeRecord(ctx, c.file); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *change) executeOn(ctx context.Context, h *plannedHost) error {
+	step := c.update
+	if h.entry.Cell == "" {
+		step = c.setUp
+	}
+	if err := step(ctx, h); err != nil {
+		return err
+	}
+
+	if len(h.labels) > 0 {
+		if err := c.seed.session.SetLabels(h.entry.Cell, h.labels); err != nil {
+			return err
+		}
+	}
+	return h.writeRecord(ctx, c.file)
+}
+
+// update writes the policy of a member.
+func (c *change) update(ctx context.Context, h *plannedHost) error {
+	if err := h.writeFiles(ctx, h.files); err != nil {
+		return err
+	}
+	if h.status == nil || h.pinnedRoot() == c.file.Root {
+		return nil
+	}
+
+	session, _, err := h.connect()
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+
+	return h.awaitPin(ctx, session, c.file.Root, true)
+}
+
+// save stores the new keys and secrets, the file and the context, in that order. A file that differs from the hosts'
+// copy gets a new revision.
+func (c *change) save() error {
+	if c.newRoot != nil {
+		if err := security.SaveRootKey(c.app, c.newRoot); err != nil {
+			return err
+		}
+		c.newRoot = nil
+	}
+	if err := saveSecrets(c.app, c.secrets); err != nil {
+		return err
+	}
+
+	if c.file.String() != c.applied.String() {
+		c.file.Revision = c.file.Revision.Next()
+		if err := c.file.Write(c.path); err != nil {
+			return exit.Errorf(exit.Failed, "save the cluster file: %w", err)
+		}
+	}
+
+	isNew := c.target.Cluster != c.file.Cluster
+	c.target.Follow(c.file, c.path)
+	return c.app.UpdateContexts(func(contexts *client.Contexts) error {
+		if isNew || contexts.All[c.target.Name] == nil {
+			contexts.Current = c.target.Name
+		}
+		contexts.All[c.target.Name] = c.target
+		return nil
+	})
+}

@@ -1,0 +1,284 @@
+package provision
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/security"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/workload"
+)
+
+// rosterChange is the difference between the cluster's roster and the file's operators.
+type rosterChange struct {
+	removed []string
+	added   []trust.Operator // or changed
+
+	requested  string // the operator whom the command adds or changes
+	rootFile   string // --root-key
+	isRecovery bool   // the command signs a whole new roster
+}
+
+func (r *rosterChange) differences() []string {
+	var lines []string
+	for _, name := range r.removed {
+		lines = append(lines, "- "+name)
+	}
+	for _, o := range r.added {
+		words := slices.Concat([]string{"+", o.Name, o.Key.String(), o.Role}, o.Prefixes, o.Grants())
+		lines = append(lines, strings.Join(words, " "))
+	}
+	return lines
+}
+
+func hasName(operators []trust.Operator, name string) bool {
+	return slices.ContainsFunc(operators, func(o trust.Operator) bool { return o.Name == name })
+}
+
+func hasOperator(operators []trust.Operator, wanted trust.Operator) bool {
+	return slices.ContainsFunc(operators, func(o trust.Operator) bool {
+		sameRights := o.Role == wanted.Role && slices.Equal(o.Prefixes, wanted.Prefixes) && slices.Equal(o.Grants(), wanted.Grants())
+		return o.Name == wanted.Name && o.Key == wanted.Key && sameRights
+	})
+}
+
+// currentRoster returns the operators that a root key has signed, without the members of the control plane.
+func currentRoster(s *client.Session, root trust.Key) ([]trust.Operator, error) {
+	view, err := s.TrustView(trust.SubjectRoster)
+	if err != nil {
+		return nil, err
+	}
+
+	verified := trust.Verified(root, view)
+	if view.Root != root || (!root.IsZero() && verified.Epoch == 0) {
+		return nil, fmt.Errorf("%s follows another root key than the cluster file", s.Path)
+	}
+	return slices.DeleteFunc(verified.Operators(), func(o trust.Operator) bool { return o.Role == trust.RoleControl }), nil
+}
+
+func (c *change) planRoster() error {
+	if c.roster.isRecovery || !c.hasMembers() {
+		return nil
+	}
+	if c.file.Root.IsZero() && len(c.file.Operators) > 0 {
+		return exit.Errorf(exit.Usage, "the cluster file has operators, but %w", client.ErrNoTrust)
+	}
+
+	var current []trust.Operator
+	err := c.seedErr
+	if err == nil {
+		current, err = currentRoster(c.seed.session, c.file.Root)
+	}
+	if err != nil {
+		return c.planWithoutRoster(err)
+	}
+
+	for _, o := range c.file.Roster() {
+		if !hasOperator(current, o) {
+			c.planOperator(o, hasName(current, o.Name))
+		}
+	}
+
+	for _, o := range current {
+		if !hasName(c.file.Roster(), o.Name) {
+			c.roster.removed = append(c.roster.removed, o.Name)
+			c.risks = append(c.risks, fmt.Sprintf("this removes operator %s, whom the cluster file lacks", o.Name))
+		}
+	}
+
+	if len(c.roster.differences()) == 0 || c.dryRun {
+		return nil
+	}
+	_, err = security.RootKey(c.app, c.file.Root, c.roster.rootFile)
+	return err
+}
+
+// planWithoutRoster lets host policy be repaired while the roster cannot be read, unless the operators have changed.
+func (c *change) planWithoutRoster(cause error) error {
+	isSame := reflect.DeepEqual(c.file.Operators, c.applied.Operators)
+	if c.roster.requested != "" || !isSame {
+		return unchanged("cannot change the operators: " + cause.Error())
+	}
+
+	c.app.Talk("warning: the operators were not checked: %v", cause)
+	return nil
+}
+
+// planOperator handles an operator of the file whom the roster lacks or, if isListed, has with another key or role.
+func (c *change) planOperator(o trust.Operator, isListed bool) {
+	// If this entry was applied before, the roster has changed since, and is newer than the file.
+	isOutdated := o.Name != c.roster.requested && hasOperator(c.applied.Roster(), o)
+	if isOutdated && !isListed {
+		c.app.Talk("operator %s was removed from the roster, and so goes from the cluster file", o.Name)
+		c.file.RemoveOperator(o.Name)
+		return
+	}
+
+	if isOutdated {
+		c.risks = append(c.risks, fmt.Sprintf("this brings back an earlier key or role of operator %s", o.Name))
+	}
+	c.roster.added = append(c.roster.added, o)
+}
+
+func (c *change) publishRoster() error {
+	if c.roster.isRecovery || len(c.roster.differences()) == 0 {
+		return nil
+	}
+
+	root, err := security.RootKey(c.app, c.file.Root, c.roster.rootFile)
+	if err != nil {
+		return err
+	}
+	return security.EditOperators(c.seed.session, root, c.roster.removed, c.roster.added)
+}
+
+// Team implements security.Team with the cluster file.
+type Team struct{ App *client.App }
+
+// IsSelected implements security.Team.
+func (t Team) IsSelected() bool { return usesFile(t.App) }
+
+// usesFile reports whether the selected context has, or has had, a cluster file.
+func usesFile(a *client.App) bool {
+	target, _ := a.Target()
+	f, _ := a.ClusterFile()
+	return f != nil || (target != nil && target.File != "")
+}
+
+// Add implements security.Team.
+func (t Team) Add(ctx context.Context, o trust.Operator, rootFile, sshKeyFile string) error {
+	if err := o.Check(); err != nil {
+		return exit.Errorf(exit.Usage, "%w", err)
+	}
+
+	sshKey, err := readSSHKey(t.App, sshKeyFile)
+	if err != nil {
+		return err
+	}
+
+	// The roster reaches a host that is down through the cluster, but an SSH key does not.
+	c, err := openChange(ctx, t.App, options{toleratesMissed: sshKey == ""})
+	if err != nil {
+		return err
+	}
+
+	if previous := c.file.Operator(o.Key); previous != nil {
+		sshKey = cmp.Or(sshKey, previous.SSHKey)
+	}
+	if sshKey == "" && o.Role == trust.RoleDeploy {
+		return exit.Errorf(exit.Usage, "a deploy key needs --ssh-key, because any other login could read all projects")
+	}
+
+	added := clusterfile.Operator{Operator: o, SSHKey: sshKey}
+	index := slices.IndexFunc(c.file.Operators, func(other clusterfile.Operator) bool { return other.Name == o.Name })
+	if index >= 0 {
+		c.file.Operators[index] = added
+	} else {
+		c.file.Operators = append(c.file.Operators, added)
+	}
+
+	c.roster.requested, c.roster.rootFile = o.Name, rootFile
+	return c.apply(ctx)
+}
+
+// readSSHKey returns the public key in a file, or "" if path is empty.
+func readSSHKey(a *client.App, path string) (string, error) {
+	if path == "" {
+		return "", nil
+	}
+
+	text, err := a.ReadInput(path)
+	if err != nil {
+		return "", err
+	}
+
+	key, err := clusterfile.ParseSSHKey(string(text))
+	if err != nil {
+		return "", exit.Errorf(exit.Usage, "%s: %w", path, err)
+	}
+	return key, nil
+}
+
+// Remove implements security.Team. The roster changes first, because that must not wait for a current file or for a
+// host that is down, and it disables the SSH key too.
+func (t Team) Remove(ctx context.Context, name, rootFile string) error {
+	wasListed, err := t.removeFromRoster(name, rootFile)
+	if err != nil {
+		return err
+	}
+
+	c, err := openChange(ctx, t.App, options{toleratesMissed: true})
+	if err != nil {
+		return err
+	}
+
+	wasInFile := c.file.RemoveOperator(name)
+	if !wasListed && !wasInFile && !hasName(c.applied.Roster(), name) {
+		return exit.Errorf(exit.Failed, "operator %.80q not found: see `colloid trust show`", name)
+	}
+
+	c.roster.rootFile = rootFile
+	return c.apply(ctx)
+}
+
+func (t Team) removeFromRoster(name, rootFile string) (wasListed bool, err error) {
+	err = t.App.With(func(s *client.Session) error {
+		g, err := client.NewSigner(s, trust.SubjectRoster)
+		if err != nil || !hasName(g.Operators(), name) {
+			return err
+		}
+
+		root, err := security.RootKey(t.App, g.Root, rootFile)
+		if err != nil {
+			return err
+		}
+
+		wasListed = true
+		return security.EditOperators(s, root, []string{name}, nil)
+	})
+
+	if wasListed && err == nil {
+		t.App.Talk("%s is no longer an operator. Remove any SSH login that they have as another user than %s.", name, clusterfile.RelayUser)
+	}
+	return wasListed, err
+}
+
+var notInName = regexp.MustCompile(`[^a-z0-9]+`)
+
+// enrol makes the operator who runs the command an admin in the file, and gives the file a new root key.
+func (c *change) enrol() error {
+	key, err := security.EnsureOperatorKey(c.app)
+	if err != nil {
+		return err
+	}
+
+	c.newRoot = security.NewKey()
+	c.file.Root = trust.PublicKey(c.newRoot)
+
+	self := trust.Operator{Key: trust.PublicKey(key), Role: trust.RoleAdmin}
+	if listed := c.file.Operator(self.Key); listed != nil {
+		self.Name = listed.Name
+		listed.Operator = self
+		return nil
+	}
+
+	user := strings.ToLower(cmp.Or(c.app.Variable("USER"), c.app.Variable("USERNAME")))
+	self.Name = notInName.ReplaceAllString(fmt.Sprintf("%.40s", user), "-")
+	if !workload.ValidName(self.Name) {
+		self.Name = "admin"
+	}
+	if hasName(c.file.Roster(), self.Name) {
+		self.Name = fmt.Sprintf("%s-%.8s", self.Name, self.Key)
+	}
+
+	c.file.Operators = append(c.file.Operators, clusterfile.Operator{Operator: self})
+	return nil
+}

@@ -1,0 +1,316 @@
+package provision
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+)
+
+// plan compares the cluster with the file, and has the hosts check their new policy. It changes nothing.
+func (c *change) plan(ctx context.Context) error {
+	c.dropDeparted()
+	if _, err := clusterfile.Parse("the changed cluster file", c.file.String()); err != nil {
+		return exit.Errorf(exit.Usage, "%w", err)
+	}
+	if err := c.inspectHosts(ctx); err != nil {
+		return err
+	}
+
+	if err := c.planRoster(); err != nil {
+		return err
+	}
+	c.noteUnlisted()
+
+	var problems []string
+	for _, entry := range c.file.Hosts {
+		reason := c.whyOutOfReach(entry)
+		if reason != nil {
+			c.missed = append(c.missed, reason.Error())
+			continue
+		}
+
+		h := c.hosts[entry]
+		h.entry = entry
+		if err := c.planHost(ctx, h); err != nil {
+			problems = append(problems, strings.Split(err.Error(), "\n")...)
+		}
+	}
+
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case len(problems) > 0:
+		return unchanged(problems...)
+	case len(c.planned()) == 0:
+		return unchanged(append(c.missed, "if all hosts are lost, see `colloid cluster rebuild`")...)
+	}
+	return nil
+}
+
+// dropDeparted removes the hosts from the file whose cells were removed without it.
+func (c *change) dropDeparted() {
+	c.file.Hosts = slices.DeleteFunc(c.file.Hosts, func(entry *clusterfile.Host) bool {
+		if !c.hasDeparted(entry) {
+			return false
+		}
+		c.app.Talk("%s: its cell has left or was revoked, so it goes from the cluster file", entry.Destination)
+		return true
+	})
+}
+
+// noteUnlisted reports the members that the file lacks. Deleting a host's lines never removes its cell.
+func (c *change) noteUnlisted() {
+	if c.seed == nil {
+		return
+	}
+
+	for _, cell := range members(c.seed.status) {
+		isJoining := slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool {
+			status := c.hosts[entry].status
+			return status != nil && status.Cell.ID == cell.ID
+		})
+		if c.file.HostOf(cell.ID) == nil && !isJoining {
+			c.missed = append(c.missed, fmt.Sprintf("cell %s (%s) is a member, but not in the cluster file: list it with "+
+				"`colloid cells add`, or remove it with `colloid cells leave` or `colloid cells forget`", cell.ID, cell.Hostname))
+		}
+	}
+}
+
+// whyOutOfReach returns the reason why the change goes on without a host, or nil.
+func (c *change) whyOutOfReach(entry *clusterfile.Host) error {
+	h := c.hosts[entry]
+	switch {
+	case entry.Cell == "" && c.setsUpHosts:
+		return nil
+	case entry.Cell == "":
+		return fmt.Errorf("%s has not been set up", h.destination)
+	case h.err != nil:
+		return h.err
+	case c.wasReinstalled(entry):
+		return fmt.Errorf("%s no longer has cell %s: see `colloid cells replace`", h.destination, entry.Cell)
+	}
+	return nil
+}
+
+// wasReinstalled reports whether another machine, or another installation, answers in place of a member.
+func (c *change) wasReinstalled(entry *clusterfile.Host) bool {
+	h := c.hosts[entry]
+	if entry.Cell == "" || h == nil || h.err != nil {
+		return false
+	}
+	return h.facts["installed"] == "" || (h.status != nil && !c.runsItsCell(entry))
+}
+
+func (c *change) planHost(ctx context.Context, h *plannedHost) error {
+	if h.err != nil {
+		return h.err
+	}
+	if err := c.planFiles(h); err != nil {
+		return h.failure("plan its policy", err)
+	}
+
+	if h.entry.Cell == "" {
+		if err := c.planSetUp(ctx, h); err != nil {
+			return h.failure("cannot set up the host", err)
+		}
+	}
+
+	c.planLabels(h)
+	c.risks = append(c.risks, endedProtections(h.files)...)
+	if h.release != nil { // it has no parser yet
+		return nil
+	}
+
+	for _, f := range h.files {
+		if h.needsRestic(f) { // see provideRestic
+			continue
+		}
+		if err := f.check(ctx); err != nil {
+			return &exit.Error{Code: exit.Failed, Lines: append([]string{err.Error()}, f.replacementHints()...)}
+		}
+	}
+	return nil
+}
+
+func (c *change) planFiles(h *plannedHost) error {
+	h.files, h.secrets = nil, map[string]string{}
+	for _, policy := range clusterfile.PolicyNames {
+		if policy == "controld" && h.facts["controld"] == "" { // it is a package of its own
+			continue
+		}
+
+		f, err := c.planPolicy(h, policy)
+		if err != nil {
+			return err
+		}
+		h.files = append(h.files, f)
+	}
+
+	h.files = append(h.files, h.planLogins(c.file.Operators))
+	return nil
+}
+
+// wanted returns the statements that the file gives to one policy of a host, with their secrets.
+func (c *change) wanted(h *plannedHost, policy string) ([]statement, error) {
+	lookup := func(name string) string {
+		h.secrets[name] = c.secretFor(h, name)
+		return h.secrets[name]
+	}
+
+	var all []statement
+	for _, template := range c.file.Statements(h.entry, policy) {
+		s, err := clusterfile.Expand(template, lookup)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, newStatement(s))
+	}
+	return all, nil
+}
+
+func (c *change) planPolicy(h *plannedHost, policy string) (*file, error) {
+	wanted, err := c.wanted(h, policy)
+	if err != nil {
+		return nil, err
+	}
+
+	f := h.policyFile(policy)
+	managed := h.managed(h.entry.Cell, policy)
+	err = f.remove(func(s statement) bool {
+		isRequested := c.alsoRemoves != nil && c.alsoRemoves(h.entry, policy, s)
+		switch {
+		case hasText(wanted, s.text):
+			return false
+		case policy == "trust" && s.startsWith("root"):
+			return c.replacesPin(h)
+		case isRequested || slices.Contains(managed, s.text):
+			return true
+		case c.isExact:
+			c.risks = append(c.risks, fmt.Sprintf("this removes %q, which was written by hand on %s", f.withoutSecrets(s), h.destination))
+		}
+		return c.isExact
+	})
+
+	for _, s := range wanted {
+		f.add(s)
+	}
+	return f, err
+}
+
+// replacesPin reports whether a host's pin gives way to the file's root key, which differs. No change unpins a host.
+func (c *change) replacesPin(h *plannedHost) bool {
+	if c.file.Root.IsZero() {
+		return false
+	}
+
+	isCatchingUp := c.applied.Root == c.file.Root
+	if !isCatchingUp && !c.roster.isRecovery {
+		c.risks = append(c.risks, fmt.Sprintf("this replaces the root key of %s", h.destination))
+	}
+	return true
+}
+
+// planLabels sets the labels in the file, and removes those that it had. Other labels stay.
+func (c *change) planLabels(h *plannedHost) {
+	if h.entry.Cell == "" {
+		h.labels = h.entry.Labels
+		return
+	}
+	if c.seed == nil || c.roster.isRecovery {
+		return
+	}
+
+	h.labels = map[string]string{}
+	current := c.seed.cell(h.entry.Cell).Labels
+	recorded := h.recordedEntry(h.entry.Cell).Labels
+	names := slices.AppendSeq(slices.Collect(maps.Keys(recorded)), maps.Keys(h.entry.Labels))
+	for _, name := range names {
+		wanted := h.entry.Labels[name]
+		switch {
+		case wanted == current[name]:
+		case wanted != recorded[name]:
+			h.labels[name] = wanted
+		case c.isExact:
+			h.labels[name] = wanted
+			c.risks = append(c.risks, fmt.Sprintf("this undoes a change of the label %s of %s", name, h.destination))
+		}
+	}
+}
+
+// differences returns the lines that describe the changes of a host.
+func (h *plannedHost) differences() []string {
+	var lines []string
+	if h.release != nil {
+		lines = append(lines, fmt.Sprintf("install %s from %s", strings.Join(h.release.files, " and "), h.release.source))
+	}
+	if h.entry.Cell == "" && h.facts["uid"] != "0" {
+		lines = append(lines, fmt.Sprintf("add user %s to the groups %s and %s", h.facts["user"], api.GroupRead, api.GroupWrite))
+	}
+	if h.entry.Cell == "" {
+		lines = append(lines, "admit its cell")
+	}
+
+	for _, f := range h.files {
+		if h.needsRestic(f) {
+			lines = append(lines, "install restic")
+		}
+		lines = append(lines, f.differences()...)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(h.labels)) {
+		if h.labels[name] == "" {
+			lines = append(lines, "- label "+name)
+		} else {
+			lines = append(lines, "+ label "+name+"="+h.labels[name])
+		}
+	}
+	return lines
+}
+
+// difference is one element of `colloid cluster diff -o json`.
+type difference struct {
+	Subject string   `json:"subject"` // a host, or "operators"
+	Changes []string `json:"changes,omitempty"`
+}
+
+func (c *change) differences() []difference {
+	var all []difference
+	if lines := c.roster.differences(); len(lines) > 0 {
+		all = append(all, difference{"operators", lines})
+	}
+	for _, h := range c.planned() {
+		all = append(all, difference{h.destination.String(), h.differences()})
+	}
+	return all
+}
+
+func (c *change) show() {
+	if c.format == client.FormatJSON {
+		_ = c.app.PrintJSON(c.differences()) // the writer records its error
+		c.app.Output = c.app.Errors          // whatever follows is progress
+		return
+	}
+
+	for _, d := range c.differences() {
+		showDifference(c.app, d)
+	}
+}
+
+func showDifference(a *client.App, d difference) {
+	if len(d.Changes) == 0 {
+		a.Data("%s: unchanged", d.Subject)
+		return
+	}
+
+	a.Data("%s:", d.Subject)
+	for _, line := range d.Changes {
+		a.Data("  %s", line)
+	}
+}

@@ -1,0 +1,146 @@
+package provision
+
+import (
+	"context"
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/security"
+	"colloid.net/internal/trust"
+	"github.com/spf13/cobra"
+)
+
+// RecoverCommand returns `colloid trust recover`.
+func RecoverCommand(a *client.App) *cobra.Command {
+	var o options
+	var lost []string
+	command := &cobra.Command{
+		Use:   "recover",
+		Short: "Regain control over SSH after the root key was lost or stolen",
+		Long: `Creates a new root key on this machine, makes you an admin, and pins the key on every host of the cluster file. It
+needs no earlier key, only root access over SSH. Nothing restarts, and the operators that --remove does not name stay.
+It signs again only what the old root key has authorized.
+
+Afterwards, commit the cluster file. The other operators then run "colloid context set" again.`,
+		Example: "  colloid trust recover --remove anna",
+		Args:    cobra.NoArgs,
+		RunE: func(command *cobra.Command, _ []string) error {
+			c, err := openChange(command.Context(), a, o)
+			if err != nil {
+				return err
+			}
+			return c.regainControl(command.Context(), lost)
+		},
+	}
+
+	command.Flags().StringSliceVar(&lost, "remove", nil, "`OPERATOR` whose key was lost; may be repeated")
+	o.consent.register(command)
+	return command
+}
+
+func (c *change) regainControl(ctx context.Context, lost []string) error {
+	if c.file.Root.IsZero() {
+		return exit.Errorf(exit.Failed, "%w", client.ErrNoTrust)
+	}
+
+	c.roster.isRecovery = true
+	if c.hasRecovered(lost) {
+		c.app.Talk("this machine has the root key, and no other key is to be removed; checking that all hosts pin it")
+		return c.apply(ctx)
+	}
+
+	previous, session, err := c.verifiedState()
+	if err != nil {
+		return err
+	}
+
+	for _, name := range lost {
+		if !c.file.RemoveOperator(name) {
+			return exit.Errorf(exit.Usage, "the cluster file has no operator %.80q", name)
+		}
+	}
+
+	// A thief of the root key can add to the roster, and the file can list a removed key. Only those in both stay.
+	c.file.Operators = slices.DeleteFunc(c.file.Operators, func(o clusterfile.Operator) bool {
+		return !hasOperator(previous.Operators(), o.Operator)
+	})
+	if err := c.enrol(); err != nil {
+		return err
+	}
+
+	c.roster.added = c.file.Roster()
+	for _, o := range previous.Operators() {
+		if !hasOperator(c.roster.added, o) {
+			c.roster.removed = append(c.roster.removed, o.Name)
+		}
+	}
+	if previous.Controlled() {
+		c.risks = append(c.risks, "this disables the control plane until `colloid cluster control init`")
+	}
+
+	// The new roster has no effect until a host pins its key, so an interrupt before that changes nothing.
+	c.prepare = func() error { return security.BeginTrust(session, c.newRoot, c.file.Roster(), previous) }
+	if err := c.apply(ctx); err != nil || c.dryRun {
+		return err
+	}
+
+	c.app.Data("all hosts pin the new root key: commit %s, and remove a lost machine's SSH key from the hosts", c.path)
+	return nil
+}
+
+// hasRecovered reports whether an earlier run of the same command has saved its root key, so that only pins may be left.
+func (c *change) hasRecovered(lost []string) bool {
+	_, rootErr := security.RootKey(c.app, c.file.Root, "")
+	key, keyErr := client.OperatorKey(c.app)
+	if rootErr != nil || keyErr != nil || c.file.Operator(trust.PublicKey(key)) == nil {
+		return false
+	}
+
+	if len(lost) > 0 {
+		return !slices.ContainsFunc(c.file.Operators, func(o clusterfile.Operator) bool {
+			return slices.Contains(lost, o.Name) && o.Key != trust.PublicKey(key)
+		})
+	}
+
+	for _, h := range c.hosts {
+		if h.err == nil && !h.pinnedRoot().IsZero() && h.pinnedRoot() != c.file.Root {
+			return true
+		}
+	}
+	return false
+}
+
+// verifiedState returns the statements that lead to the file's root key, and a session for storing new ones. It asks
+// every member, so that no single one can hide a revision or a revocation.
+func (c *change) verifiedState() (*trust.Store, *client.Session, error) {
+	if c.seed == nil {
+		return nil, nil, c.seedErr
+	}
+
+	var views []*trust.View
+	for _, entry := range c.file.Hosts {
+		if !c.runsItsCell(entry) {
+			continue
+		}
+
+		session, _, err := c.hosts[entry].connect()
+		if err != nil {
+			return nil, nil, err
+		}
+
+		view, err := session.TrustView("")
+		session.Close()
+		if err != nil {
+			return nil, nil, err
+		}
+		views = append(views, view)
+	}
+
+	verified := trust.Verified(c.file.Root, views...)
+	if verified.Epoch == 0 || verified.Cluster.String() != c.file.Cluster {
+		return nil, nil, unchanged("no host that you can log in to as root has a roster from the root key in " + c.path)
+	}
+	return verified, c.seed.session, nil
+}

@@ -1,0 +1,87 @@
+package provision
+
+import (
+	"cmp"
+	"maps"
+	"os"
+	"path/filepath"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/safepath"
+)
+
+// secretsDirectory, in the operator's configuration directory, has one file for each secret that was given on this
+// machine. No command deletes one, because old backups may need it.
+const secretsDirectory = "secrets"
+
+func saveSecrets(a *client.App, secrets map[string]string) error {
+	for name, value := range secrets {
+		path, err := a.PrivatePath(secretsDirectory, name)
+		if err == nil {
+			err = os.MkdirAll(filepath.Dir(path), 0o700)
+		}
+		if err == nil {
+			err = safepath.WriteFile(path, []byte(value), 0o600)
+		}
+		if err != nil {
+			return exit.Errorf(exit.Failed, "save the secret %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func savedSecret(a *client.App, name string) string {
+	path, err := a.PrivatePath(secretsDirectory, name)
+	if err != nil {
+		return ""
+	}
+
+	value, _ := os.ReadFile(path) // most operators have none
+	return string(value)
+}
+
+// secret returns the value of a reference for any host, or "".
+func (c *change) secret(name string) string {
+	return cmp.Or(c.secrets[name], c.app.Variable(name), c.agreedSecret(name), savedSecret(c.app, name))
+}
+
+// secretFor is like secret, but a host keeps the value that it has unless the operator gives one, or it alone disagrees.
+func (c *change) secretFor(h *plannedHost, name string) string {
+	return cmp.Or(c.app.Variable(name), c.agreedSecret(name), h.record.Secrets[name], c.secret(name))
+}
+
+// agreedSecret returns the value that most members with the secret have, or "". At least two must agree, so that one
+// compromised host cannot choose a webhook or a password for the others.
+func (c *change) agreedSecret(name string) string {
+	votes := map[string]int{}
+	holders := 0
+	for _, entry := range c.file.Hosts {
+		h := c.hosts[entry]
+		if entry.Cell != "" && h != nil && h.record.Secrets[name] != "" {
+			votes[h.record.Secrets[name]]++
+			holders++
+		}
+	}
+
+	for value, count := range votes {
+		if count >= 2 && 2*count > holders {
+			return value
+		}
+	}
+	return ""
+}
+
+// conceal returns a statement as the cluster file has it, and keeps its secrets for saving.
+func (c *change) conceal(policy, text string) string {
+	template, secrets := clusterfile.Conceal(policy, text)
+	maps.Copy(c.secrets, secrets)
+	return template
+}
+
+// reveal returns a statement of the file with those secrets that are known. The others are replaced by their names.
+func (c *change) reveal(template string) statement {
+	s, _ := clusterfile.Expand(template, func(name string) string { return cmp.Or(c.secret(name), name) }) // it has been parsed
+	return newStatement(s)
+}

@@ -1,0 +1,153 @@
+package security
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/internal/trust"
+	"github.com/spf13/cobra"
+)
+
+// This file has the changes of trust that the commands for provisioned clusters make. Their root key is in the
+// configuration directory of the operator who created it.
+
+func rootKeyPath(a *client.App, root trust.Key) (string, error) {
+	return a.PrivatePath("roots", fmt.Sprintf("%.16s.key", root))
+}
+
+// SaveRootKey stores a new root key where RootKey finds it.
+func SaveRootKey(a *client.App, key ed25519.PrivateKey) error {
+	path, err := rootKeyPath(a, trust.PublicKey(key))
+	if err != nil {
+		return err
+	}
+
+	a.Talk("colloid: creating the cluster's root key in %s", path)
+	return writeKey(path, key)
+}
+
+// RootKey reads the private half of a root key from a file or, if path is empty, from where SaveRootKey has put it.
+func RootKey(a *client.App, root trust.Key, path string) (key ed25519.PrivateKey, err error) {
+	if path == "" {
+		path, err = rootKeyPath(a, root)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	key, err = client.ReadKey(path, "root key", "ask the operator who has it, or replace it with `colloid trust recover`")
+	if err == nil && trust.PublicKey(key) != root {
+		return nil, errWrongRoot()
+	}
+	return key, err
+}
+
+// BeginTrust publishes the first roster of a root key. It signs the statements of previous again or, if that is nil,
+// the unsigned state of the session's cell. The roster takes effect as each host pins the key.
+func BeginTrust(s *client.Session, root ed25519.PrivateKey, operators []trust.Operator, previous *trust.Store) error {
+	view, err := s.TrustView("")
+	if err != nil {
+		return err
+	}
+
+	g := &client.Signer{View: view, Session: s, Now: uint64(time.Now().UnixMilli())}
+	g.Key, err = client.OperatorKey(s.App)
+	if err != nil {
+		return err
+	}
+
+	var current []*trust.Statement
+	if previous != nil {
+		view.Store = *previous
+		current = previous.Statements()
+	} else {
+		current, err = unsignedState(g)
+	}
+	if err != nil {
+		return err
+	}
+
+	r, err := signRoster(root, view.Cluster, nextEpoch(view.Epoch), operators, trust.Control{})
+	if err != nil {
+		return err
+	}
+
+	view.Pin(trust.PublicKey(root))
+	return publishRoster(g, r, current)
+}
+
+// EditOperators removes operators by name, and then adds or replaces others. It signs again only the statements that
+// lead to the root key, whatever else the session's cell reports.
+func EditOperators(s *client.Session, root ed25519.PrivateKey, removed []string, added []trust.Operator) error {
+	g, err := client.NewSigner(s, "")
+	if err != nil {
+		return err
+	}
+	g.View.Store = *trust.Verified(trust.PublicKey(root), g.View)
+
+	change := func(e *rosterEdit) error {
+		for _, name := range removed {
+			e.remove(name)
+		}
+		for _, o := range added {
+			if err := e.add(o); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return editRoster(s.App, &g.View.Store, root, change, func(r roster) error { return publishRoster(g, r, g.Statements()) })
+}
+
+// Team changes the operators of a cluster that has a cluster file. rootFile and sshKeyFile may be empty.
+type Team interface {
+	// IsSelected reports whether the command is for such a cluster.
+	IsSelected() bool
+	Add(ctx context.Context, o trust.Operator, rootFile, sshKeyFile string) error
+	Remove(ctx context.Context, name, rootFile string) error
+}
+
+// forTeam makes a command of withRoster call run instead, if the cluster has a cluster file.
+func forTeam(team Team, command *cobra.Command, run func(ctx context.Context, rootFile string, arguments []string) error) {
+	direct := command.RunE
+	command.RunE = func(_ *cobra.Command, arguments []string) error {
+		flags := command.Flags()
+		if flags.Changed("roster") || !team.IsSelected() {
+			return direct(command, arguments)
+		}
+
+		rootFile := ""
+		if flags.Changed("root-key") {
+			rootFile = flags.Lookup("root-key").Value.String()
+		}
+		return run(command.Context(), rootFile, arguments)
+	}
+}
+
+// credentialsOf lists the statements with secrets that the cluster file gives to some cells, without their values.
+func credentialsOf(f *clusterfile.File, cells []string) []string {
+	var lines []string
+	for _, cell := range cells {
+		// A host that is no longer listed had at least the policy of all hosts.
+		h := cmp.Or(f.HostOf(cell), new(clusterfile.Host))
+		for _, policy := range clusterfile.PolicyNames {
+			for _, statement := range f.Statements(h, policy) {
+				shown, hasSecret := clusterfile.Redact(policy, statement)
+				keyword := clusterfile.SettingOf(policy, statement).Keyword
+				namesKeyFile := keyword == "ssh_key" || keyword == "certificate"
+				if hasSecret || namesKeyFile {
+					lines = append(lines, policy+": "+shown)
+				}
+			}
+		}
+	}
+
+	slices.Sort(lines)
+	return slices.Compact(lines)
+}
