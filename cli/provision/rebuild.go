@@ -73,9 +73,13 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 		return err
 	}
 
-	if err := c.restore(ctx, r.from); err != nil {
+	// On new addresses, the routes often lack only their DNS records. The restore has printed those, and is complete.
+	outcome := c.restore(ctx, r.from)
+	failure, hasStatus := errors.AsType[*exit.Error](outcome)
+	needsDNS := hasStatus && failure.Code == exit.NeedsDNS
+	if outcome != nil && !needsDNS {
 		a.Talk("colloid: the new cluster runs, but the restore is not finished: repeat the command")
-		return err
+		return outcome
 	}
 
 	c.file.Restoring = ""
@@ -87,7 +91,7 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 	}
 
 	a.Data("the cluster is rebuilt: commit %s, and have the other operators run `colloid context set` again", c.path)
-	return nil
+	return outcome
 }
 
 func (r *rebuild) open(a *client.App) (*change, error) {

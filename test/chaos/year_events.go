@@ -287,9 +287,7 @@ func (y *year) loseAllHosts() {
 	y.clients.ignoreStatus.Store(true)
 	defer y.clients.ignoreStatus.Store(false)
 
-	y.operate("colloid context rm default")
-	y.createCluster()
-	y.operate("colloid backup restore --all")
+	y.operate("colloid cluster rebuild --yes")
 	y.trustCluster()
 	y.judge.Check(judge.Effective, y.poll(func() error {
 		failing := y.judge.Failing()

@@ -143,8 +143,8 @@ func (p team) deployKey() {
 	p.handOver("ci")
 
 	p.writeProject("ci", "shop", "    environment: {MOTTO: own}")
-	p.shell(as("ci", "colloid apply -f compose.yaml --build --wait"))
-	seen := p.shell(as("ci", `colloid logs shop-web; colloid status; colloid ps; colloid events; colloid rollout history shop-web; colloid cluster export
+	p.shell(as("ci", "colloid apply -f compose.yaml --build --wait"), "release 1")
+	seen := p.shell(as("ci", `colloid logs shop-web; colloid status; colloid ps; colloid events; colloid releases shop; colloid cluster export
 		ssh colloid-relay@host1 cat /etc/passwd </dev/null`), "started", "own")
 	if regexp.MustCompile("blog|hunter2|root:").MatchString(seen) {
 		p.t.Errorf("the deploy key saw more than its project:\n%s", seen)
@@ -236,7 +236,7 @@ func (p team) reinstall(number int) {
 }
 
 func (p team) giveBackupKey(number int) {
-	p.shell(fmt.Sprintf("ssh root@host%d 'cat >/etc/backup.key; sync' <id", number))
+	p.shell(fmt.Sprintf("ssh root@host%d 'cat >/etc/backup.key; sync /etc/backup.key /etc' <id", number))
 }
 
 func (p team) setUpWithBackups() {
@@ -261,7 +261,7 @@ func (p team) setUpWithBackups() {
 	p.writeProject(".", "site", `    volumes: ["data:/data"]
     x-colloid: {ingress: app.example.com port=80 tls=local}
 volumes: {data: {}}`)
-	p.shell("colloid apply -f compose.yaml --build --wait; colloid exec site-web/0 -- busybox sh -c 'echo kept >/data/page; busybox sync'")
+	p.shell("colloid apply -f compose.yaml --build --wait; colloid exec site-web/0 -- busybox sh -c 'echo kept >/data/page'")
 	p.shell("colloid backup now")
 }
 
@@ -288,6 +288,9 @@ func (p team) replaceDeadHost() {
 
 func (p team) rebuild() {
 	p.expect(1, "colloid cluster rebuild --yes", "is not lost")
+	for _, h := range p.hosts.All[:3] {
+		p.check(h.PowerOff())
+	}
 	for number := 1; number <= 3; number++ {
 		p.reinstall(number)
 	}
@@ -299,7 +302,6 @@ func (p team) rebuild() {
 	began := time.Now()
 	p.interruptAt(2, "exec colloid cluster rebuild --yes")
 	p.shell("colloid cluster rebuild --yes", "the cluster is rebuilt")
-	p.shell("colloid image push localhost/site-web")
 	p.await(fmt.Sprintf("curl -fsk -m 5 --resolve app.example.com:443:%s https://app.example.com/data/page | grep kept", p.host(2).Address))
 	p.t.Logf("the site was back after %.0f s", time.Since(began).Seconds())
 

@@ -33,6 +33,16 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 	case api.CodeVIPs:
 		addresses := strings.Fields(string(payload))
 		isAllowed = len(addresses) > 0 && len(keep(addresses, c.hasVIP)) == len(addresses)
+	case api.CodeKeepSecrets:
+		var request api.KeepSecrets
+		err := json.Unmarshal(payload, &request)
+		isAllowed = err == nil && c.hasWorkload(request.Key)
+	case api.CodeRecordRelease:
+		var request api.RecordRelease
+		err := json.Unmarshal(payload, &request)
+		isAllowed = err == nil && c.hasRelease(request.Release)
+	case api.CodeReleases:
+		return filtered(c, code, payload, func(list *[]api.Release) { *list = keep(*list, c.hasRelease) })
 	case api.CodeStatus:
 		return c.status()
 	case api.CodeList:
@@ -76,6 +86,12 @@ func (c *confined) hasKey(key string) bool {
 	return c.hasWorkload(key) || (isRollout && c.Covers(rest))
 }
 
+// hasRelease also checks the revisions, because an admin's rollback of the project would apply them all.
+func (c *confined) hasRelease(release api.Release) bool {
+	isForeign := func(r api.Revision) bool { return !c.hasWorkload(r.Key) }
+	return c.Owns(release.Project) && !slices.ContainsFunc(release.Revisions, isForeign)
+}
+
 func (c *confined) hasVIP(text string) bool {
 	address, err := netip.ParseAddr(text)
 	return err == nil && slices.Contains(c.VIPs, address.Unmap())
@@ -89,7 +105,7 @@ func (c *confined) status() ([]byte, error) {
 	}
 
 	own := api.Status{
-		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncNear: all.SyncNear,
+		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncNear: all.SyncNear, Images: all.Images,
 		Workloads: keep(all.Workloads, func(w api.WorkloadStatus) bool { return c.hasWorkload(w.Key) }),
 		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.Covers(v.Name) }),
 		Conflicts: keep(all.Conflicts, func(conflict api.ConflictInfo) bool { return c.hasWorkload(conflict.Key) }),

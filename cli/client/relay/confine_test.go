@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -23,12 +24,16 @@ import (
 // denied, so a new call is closed until it is added here and in confined.call.
 var deployCalls = map[api.Code]func(project string) []byte{
 	api.CodeHello: nil, api.CodeWatch: nil, api.CodeAccess: nil,
-	api.CodeStatus: nil, api.CodeList: nil, api.CodeEvents: nil, api.CodeTrust: nil,
+	api.CodeStatus: nil, api.CodeList: nil, api.CodeEvents: nil, api.CodeTrust: nil, api.CodeReleases: nil,
 
 	api.CodeGet: keyIn, api.CodeExplain: keyIn,
 	api.CodeSet: writeIn, api.CodeDelete: writeIn, api.CodeResolve: writeIn, api.CodeValidate: writeIn, api.CodeSignedWrite: writeIn,
 
 	api.CodeEnvironment: func(project string) []byte { return api.EnvironmentRequest{Key: string(keyIn(project))}.Append(nil) },
+	api.CodeKeepSecrets: func(project string) []byte { return fmt.Appendf(nil, `{"key": %q}`, keyIn(project)) },
+	api.CodeRecordRelease: func(project string) []byte {
+		return fmt.Appendf(nil, `{"release": {"project": "shop", "revisions": [{"key": %q}]}}`, keyIn(project))
+	},
 	api.CodeVIPs: func(project string) []byte {
 		return []byte(map[string]string{"shop": "192.0.2.1", "blog": "192.0.2.1 192.0.2.2"}[project])
 	},
@@ -65,6 +70,7 @@ func (d *openCell) document(code api.Code) any {
 	view := trust.View{Store: trust.Store{Heads: map[string][]*trust.Statement{}, History: map[string][]trust.Digest{}}}
 	var list api.KeyList
 	var events []api.Event
+	var releases []api.Release
 	for _, name := range []string{"shop-web", "blog-web"} {
 		key := "spread." + name
 		alarm := api.Alarm{Workload: key, Affects: []string{"spread.shop-web", "spread.blog-web"}}
@@ -76,6 +82,7 @@ func (d *openCell) document(code api.Code) any {
 		status.ClusterNetwork.Services = append(status.ClusterNetwork.Services, api.ServiceInfo{Name: name})
 		list.Keys = append(list.Keys, key, "rollout."+name+".past")
 		events = append(events, api.Event{Workload: name}, api.Event{Alarm: &alarm})
+		releases = append(releases, api.Release{Project: name})
 		view.Heads[key], view.History[key] = []*trust.Statement{{Subject: key}}, nil
 	}
 
@@ -86,7 +93,9 @@ func (d *openCell) document(code api.Code) any {
 		view.Heads["operator.ci"] = []*trust.Statement{{Value: entry}}
 	}
 
-	return map[api.Code]any{api.CodeStatus: status, api.CodeTrust: view, api.CodeList: list, api.CodeEvents: events}[code]
+	return map[api.Code]any{
+		api.CodeStatus: status, api.CodeTrust: view, api.CodeList: list, api.CodeEvents: events, api.CodeReleases: releases,
+	}[code]
 }
 
 func connectAsDeployKey(t *testing.T, d *openCell) *Client {
@@ -224,4 +233,24 @@ func TestRemovedOperatorLosesItsOpenLogin(t *testing.T) {
 	if _, err := opened.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("its connection: %v", err)
 	}
+}
+
+func FuzzDeployKeyCall(f *testing.F) {
+	for code := range deployCalls {
+		f.Add(byte(code), writeIn("shop"))
+	}
+
+	f.Fuzz(func(t *testing.T, code byte, payload []byte) {
+		near, far := net.Pipe()
+		defer near.Close()
+		go new(openCell).serve(far)
+
+		daemon, _ := api.Dialer(func() (net.Conn, error) { return near, nil }).Client()
+		c := &confined{Operator: trust.Operator{Prefixes: []string{"shop-"}}, daemon: daemon}
+		reply, err := c.call(api.Code(code), payload)
+		_, isListed := deployCalls[api.Code(code)]
+		if bytes.Contains(reply, []byte("blog")) || (err == nil && !isListed) {
+			t.Errorf("got %s", reply)
+		}
+	})
 }
