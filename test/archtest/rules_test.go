@@ -13,7 +13,7 @@ const module = "colloid.net/"
 var layers = [][]string{
 	{"internal/imagearchive"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/workloads/builder"},
-	{"internal/safepath", "internal/diskbudget", "internal/canonjson"},
+	{"internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare"},
 	{"internal/audit", "internal/service"},
 	{"internal/policyfile"},
 	{"internal/hostnet/nft", "internal/hostnet/sysctl", "ipc/bpfpb", "ipc/gwpb", "ipc/vippool", "ipc/clusternet"},

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/fairshare"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/keytls"
 	"colloid.net/ipc/blockpb"
@@ -59,6 +60,8 @@ type link struct {
 
 // setPeers opens and closes links. The caller holds the mutex.
 func (v *volume) setPeers(peers []*blockpb.Peer) {
+	v.peerAddresses.Store(new(addressesOf(peers)))
+
 	for id, l := range v.links {
 		if !slices.ContainsFunc(peers, func(p *blockpb.Peer) bool { return proto.Equal(p, l.peer) }) {
 			l.cancel()
@@ -245,21 +248,23 @@ func (l *link) transmit(conn *tls.Conn, valid func() bool) {
 	}
 }
 
-// acceptPeers serves the TCP port. It closes the oldest unfinished handshake to make room for a new one, so that idle
-// connections cannot lock the peers out.
+// acceptPeers serves the TCP port. Handshakes from the addresses of peers have a pool of their own, so strangers cannot
+// lock them out. A peer behind a NAT counts as a stranger, and is evicted only after those with more connections.
 func (d *Daemon) acceptPeers(listener net.Listener) {
 	config := keytls.Config(d.key, func(trust.Key) bool { return true }, protocol) // the hello selects the key
-	var mutex sync.Mutex
-	var pending []net.Conn
+	var members, strangers fairshare.Pool
 
 	accept(listener, func(socket net.Conn) {
-		mutex.Lock()
-		defer mutex.Unlock()
+		remote, _ := netip.ParseAddrPort(socket.RemoteAddr().String())
+		pool := &strangers
+		if slices.ContainsFunc(d.allVolumes(), func(v *volume) bool { return v.hasPeerAt(remote.Addr()) }) {
+			pool = &members
+		}
 
-		pending = append(pending, socket)
-		if len(pending) > handshakesMax {
-			pending[0].Close()
-			pending = pending[1:]
+		unit, _ := pool.Acquire(fairshare.Client(remote.Addr()), handshakesMax, func() { socket.Close() })
+		if unit == nil {
+			socket.Close()
+			return
 		}
 
 		go func() {
@@ -267,9 +272,7 @@ func (d *Daemon) acceptPeers(listener net.Listener) {
 
 			conn := tls.Server(socket, config)
 			v, l, greeting, err := d.authenticate(conn)
-			mutex.Lock()
-			pending = slices.DeleteFunc(pending, func(other net.Conn) bool { return other == socket })
-			mutex.Unlock()
+			unit.Release()
 			if err == nil {
 				defer context.AfterFunc(l.ctx, func() { socket.Close() })()
 				l.replaceIncoming(socket)
@@ -277,6 +280,24 @@ func (d *Daemon) acceptPeers(listener net.Listener) {
 			}
 		}()
 	})
+}
+
+// hasPeerAt reports whether another replica of the volume has an address.
+func (v *volume) hasPeerAt(address netip.Addr) bool {
+	addresses := v.peerAddresses.Load()
+	return addresses != nil && slices.Contains(*addresses, address)
+}
+
+func addressesOf(peers []*blockpb.Peer) (list []netip.Addr) {
+	for _, peer := range peers {
+		for _, text := range []string{peer.Address, peer.Fallback} {
+			if address, err := netip.ParseAddrPort(text); err == nil {
+				list = append(list, address.Addr())
+			}
+		}
+	}
+
+	return list
 }
 
 func (d *Daemon) authenticate(conn *tls.Conn) (v *volume, l *link, greeting hello, err error) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -39,6 +40,8 @@ const (
 
 // volume is this cell's replica of one volume group.
 type volume struct {
+	peerAddresses atomic.Pointer[[]netip.Addr] // read for each connection, without the mutex
+
 	daemon           *Daemon
 	group, directory string
 	wake             chan struct{}

@@ -3,9 +3,11 @@ package proxy
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -33,9 +35,10 @@ type Proxy struct {
 	// Notices receives the limits that were hit.
 	Notices notice.Board
 
-	table     atomic.Pointer[table]
-	endpoints map[endpointKey]*endpoint
-	owners    map[string]*owner // by workload
+	table      atomic.Pointer[table]
+	restricted atomic.Pointer[table] // the routes that limit their clients, by lower-case name
+	endpoints  map[endpointKey]*endpoint
+	owners     map[string]*owner // by workload
 }
 
 // Access describes a finished request. It omits the query, which often carries credentials.
@@ -53,6 +56,7 @@ const statusClientLeft = 499
 func New() *Proxy {
 	p := &Proxy{endpoints: map[endpointKey]*endpoint{}}
 	p.table.Store(new(table))
+	p.restricted.Store(new(table))
 	return p
 }
 
@@ -72,7 +76,7 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 		http.Error(w, "invalid request target", http.StatusBadRequest)
 	case route == nil:
 		http.Error(w, "no route for this host and path", http.StatusNotFound)
-	case p.table.Load().evadesRestriction(host, r.URL.Path, route):
+	case p.restricted.Load().evadesRestriction(host, r.URL.Path, route):
 		http.Error(w, "ambiguous spelling of a restricted path", http.StatusBadRequest)
 	case r.TLS == nil && route.secure.Load():
 		if port := int(p.HTTPSPort.Load()); port != 0 && port != 443 {
@@ -90,19 +94,17 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// forward passes a request on, unless its workload has used up its share. A hung workload thus cannot block the others.
+// forward passes a request on within the share of its workload. A hung workload thus cannot block the others.
 func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *route) {
-	owner, share := route.owner.Load(), p.WorkloadShare.Load()
-	defer owner.requests.Add(-1)
-
-	if open := owner.requests.Add(1); share == 0 || open <= share || owner.isAlone.Load() {
-		route.reverse.ServeHTTP(w, r)
-		return
+	owner, share := route.owner.Load(), int(p.WorkloadShare.Load())
+	if share == 0 || owner.isAlone.Load() {
+		share = math.MaxInt
 	}
 
-	p.Notices.Post(fmt.Sprintf("%s reached its share of %d open requests", owner.workload, share), server.LimitHint)
-	w.Header().Set("Connection", "close") // an idle connection would still count against max_connections
-	http.Error(w, "too many concurrent requests", http.StatusServiceUnavailable)
+	report := func() {
+		p.Notices.Post(fmt.Sprintf("%s reached its share of %d open requests", owner.workload, share), server.LimitHint)
+	}
+	server.RequestLimit{Pool: &owner.requests, Size: share, OnFull: report}.Serve(w, r, route.reverse)
 }
 
 // unambiguous rejects dot segments, with which a backend could resolve the path to one outside the route.
@@ -201,6 +203,8 @@ func fail(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case errors.Is(err, server.ErrBody):
 		status = http.StatusBadRequest
+	case errors.Is(context.Cause(r.Context()), server.ErrCrowded):
+		status = http.StatusServiceUnavailable
 	case r.Context().Err() != nil:
 		status = statusClientLeft
 	case errors.Is(err, errNoEndpoint):

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"colloid.net/addons/edged/server"
+	"colloid.net/internal/fairshare"
 	"colloid.net/internal/notice"
 	"colloid.net/ipc/api"
 )
@@ -45,7 +46,7 @@ type route struct {
 // owner counts the open requests of all routes of a workload.
 type owner struct {
 	workload string
-	requests atomic.Int64
+	requests fairshare.Pool
 	isAlone  atomic.Bool // no other workload has a route
 }
 
@@ -83,6 +84,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 		next[config.Name()] = r
 	}
 
+	p.restricted.Store(next.restricted())
 	p.table.Store(&next)
 	for key, e := range p.endpoints {
 		if endpoints[key] == nil {

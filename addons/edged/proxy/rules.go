@@ -8,13 +8,9 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"path"
 	"slices"
 	"strings"
 	"sync"
-	"unicode"
-
-	"golang.org/x/crypto/bcrypt"
 
 	"colloid.net/internal/workload"
 )
@@ -32,6 +28,7 @@ type rules struct {
 	headers     map[string]string // by canonical name
 
 	verified sync.Map // the digests of the credentials that were right, by user
+	logins   *logins  // nil without users
 }
 
 func parseRules(source map[string]string) *rules {
@@ -55,6 +52,7 @@ func parseRules(source map[string]string) *rules {
 				user, hash, _ := strings.Cut(entry, ":")
 				r.users[user] = hash
 			}
+			r.logins = newLogins(r.users)
 		case workload.RuleAffinity:
 			r.affinity = true
 		case workload.RuleMaintenance:
@@ -111,66 +109,6 @@ func (r *rules) allows(remote string) bool {
 	}
 	client, _ := netip.ParseAddrPort(remote)
 	return slices.ContainsFunc(r.allowed, func(p netip.Prefix) bool { return p.Contains(client.Addr().Unmap()) })
-}
-
-// evadesRestriction reports whether some servers would take a path for one below a restricted route, other than the one
-// that it matches. They ignore case or path parameters, or take a backslash for a slash.
-func (t table) evadesRestriction(host, requested string, matched *route) bool {
-	if !strings.ContainsFunc(requested, func(c rune) bool { return c == ';' || c == '\\' || unicode.IsUpper(c) }) {
-		return false
-	}
-
-	segments := strings.Split(strings.ReplaceAll(requested, `\`, "/"), "/")
-	for i := range segments {
-		segments[i], _, _ = strings.Cut(segments[i], ";")
-	}
-
-	plain := path.Clean("/" + strings.Join(segments, "/"))
-	for _, spelling := range []string{plain, strings.ToLower(plain)} {
-		other := t.find(host, spelling)
-		if other == nil || len(other.path) <= len(matched.path) {
-			continue
-		}
-		if rules := other.rules.Load(); rules.allowed != nil || len(rules.users) > 0 {
-			return true
-		}
-	}
-
-	return false
-}
-
-// hashing lets one request at a time compute a hash, so that guessing passwords cannot take more than one core.
-var hashing = make(chan struct{}, 1)
-
-func (r *rules) authenticates(request *http.Request) bool {
-	if len(r.users) == 0 {
-		return true
-	}
-
-	user, password, _ := request.BasicAuth()
-	hash, known := r.users[user]
-	if !known {
-		return false
-	}
-
-	digest := sha256.Sum256([]byte(hash + password))
-	if last, ok := r.verified.Load(user); ok && last == digest {
-		return true
-	}
-
-	select {
-	case hashing <- struct{}{}:
-		defer func() { <-hashing }()
-	case <-request.Context().Done():
-		return false
-	}
-
-	if bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) != nil {
-		return false
-	}
-
-	r.verified.Store(user, digest)
-	return true
 }
 
 // stripPath removes as many segments from a URL's path as the route's path has. The route has matched the clean path, so

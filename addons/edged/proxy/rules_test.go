@@ -1,12 +1,14 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/cookiejar"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/crypto/bcrypt"
 
@@ -31,6 +33,7 @@ func TestRouteRules(t *testing.T) {
 		withRules(routeTo("strip", "/a/b", app), "strip=true", "header.X-Frame-Options=DENY"),
 		withRules(routeTo("open", "", app), "allow=10.0.0.0/8,127.0.0.1"),
 		withRules(routeTo("open", "/admin", app), "allow=10.0.0.0/8"),
+		withRules(routeTo("open", "/Staff", app), "allow=10.0.0.0/8"),
 		withRules(routeTo("closed", "", app), "allow=10.0.0.0/8", "maintenance=secret"),
 		withRules(routeTo("down", "", app), "maintenance=Back <soon>"),
 		withRules(routeTo("newer", "", app), "future=1"),
@@ -50,6 +53,9 @@ func TestRouteRules(t *testing.T) {
 		"GET open /;/admin;x/y":     " 400 ",
 		`GET open /admin\y`:         " 400 ",
 		"GET open /Other;x":         "app /",
+		"GET open /staff":           " 400 ",
+		"GET open /STAFF/x":         " 400 ",
+		"GET open /Staff/X":         " 403 ",
 		"GET closed /":              " 403 ",
 		"GET down /":                "Back &lt;soon&gt;",
 		"POST down /":               " 503 ",
@@ -118,5 +124,43 @@ func TestCookieAffinity(t *testing.T) {
 	e.SetRoutes([]api.Route{route})
 	if sticky() == first {
 		t.Error("the client stays with an endpoint that is about to stop")
+	}
+}
+
+func login(ctx context.Context, site *rules, client, user, password string) bool {
+	request := &http.Request{RemoteAddr: client + ":1", Header: http.Header{}}
+	request.SetBasicAuth(user, password)
+	return site.authenticates(request.WithContext(ctx))
+}
+
+func protectedSite() *rules {
+	hash := must(bcrypt.GenerateFromPassword([]byte("right"), 8))
+	return parseRules(map[string]string{"auth": "anna:" + string(hash)})
+}
+
+func TestPasswordGuessesDoNotDelayOtherSites(t *testing.T) {
+	const guesses = 200
+	attacked, other := protectedSite(), protectedSite()
+	answered := make(chan bool, guesses)
+	for n := range guesses {
+		go func() { answered <- login(t.Context(), attacked, fmt.Sprint("192.0.2.", n), "anna", "wrong") }()
+	}
+	<-answered
+
+	if !login(t.Context(), other, "192.0.2.1", "anna", "right") || len(answered) > guesses/2 {
+		t.Errorf("the login has waited for %d guesses", len(answered))
+	}
+}
+
+func TestUnknownUserWaitsForAHashLikeAKnownOne(t *testing.T) {
+	site := protectedSite()
+	hashing <- struct{}{}
+	defer func() { <-hashing }()
+
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+
+	if login(ctx, site, "192.0.2.1", "bob", "right") || ctx.Err() == nil {
+		t.Error("the speed of the answer reveals that the user does not exist")
 	}
 }

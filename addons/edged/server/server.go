@@ -12,10 +12,9 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"sync"
-	"sync/atomic"
 	"time"
 
+	"colloid.net/internal/fairshare"
 	"colloid.net/internal/notice"
 )
 
@@ -28,12 +27,12 @@ const (
 )
 
 // LimitHint is the remedy for the limits that derive from Options.MaxConnections.
-const LimitHint = "further ones are refused; unless this is an attack or a hung workload, raise max_connections in edged.policy"
+const LimitHint = "the clients with the most are cut off; unless this is an attack or a hung workload, raise max_connections in edged.policy"
 
 // Options configures a Server.
 type Options struct {
-	// MaxConnections limits both the connections and the concurrent requests. One public IPv4 address or IPv6 /64 gets a
-	// quarter of each.
+	// MaxConnections limits both the connections and the concurrent requests. At the limit, the client with the most
+	// makes room for the others.
 	MaxConnections int
 	// ClientTimeout is how long a client may stall a request body or a response. The handshake and the header get as
 	// long, but at most 10 s each.
@@ -56,17 +55,14 @@ type Server struct {
 	tls                   *tls.Config
 	ready                 *queue
 	accepted              chan struct{} // closed after the last connection has been accepted
-	connections, requests quota
+	connections, requests fairshare.Pool
 }
 
 // Start serves on listener until Stop.
 func Start(listener net.Listener, handler http.Handler, options Options) *Server {
 	s := &Server{options: options, handler: handler, accepted: make(chan struct{})}
 	s.ready = &queue{Listener: listener, conns: make(chan net.Conn), closed: make(chan struct{})}
-	notices := cmp.Or(options.Notices, new(notice.Board))
-	s.connections = quota{what: "connections", limit: options.MaxConnections, notices: notices}
-
-	s.requests = quota{what: "open requests", limit: options.MaxConnections, notices: notices}
+	s.options.Notices = cmp.Or(options.Notices, new(notice.Board))
 	if options.Certificate != nil {
 		s.tls = &tls.Config{GetCertificate: options.Certificate, NextProtos: []string{"h2", "http/1.1"}}
 	}
@@ -75,8 +71,9 @@ func Start(listener net.Listener, handler http.Handler, options Options) *Server
 		Handler: http.HandlerFunc(s.serve), Protocols: new(http.Protocols), DisableGeneralOptionsHandler: true,
 		MaxHeaderBytes: headerBytesMax, ReadHeaderTimeout: min(options.ClientTimeout, headerTimeoutMax),
 		IdleTimeout: idleTimeout, ErrorLog: slog.NewLogLogger(slog.Default().Handler(), slog.LevelDebug),
+		// TCP keep-alives find dead clients. A ping would wait behind a slow download, and end it.
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10, SendPingTimeout: idleTimeout,
+			MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10,
 			MaxReceiveBufferPerConnection: 512 << 10, MaxReceiveBufferPerStream: 512 << 10,
 		},
 		ConnState: func(conn net.Conn, state http.ConnState) {
@@ -106,7 +103,7 @@ func (s *Server) Stop(grace time.Duration) <-chan struct{} {
 
 		// Shutdown drops the clients that have connected but not yet sent their request.
 		<-s.accepted
-		for end := time.Now().Add(min(grace, firstRequestGrace)); s.connections.isUsed() && time.Now().Before(end); {
+		for end := time.Now().Add(min(grace, firstRequestGrace)); s.connections.Len() > 0 && time.Now().Before(end); {
 			time.Sleep(10 * time.Millisecond)
 		}
 
@@ -126,14 +123,38 @@ func (s *Server) accept(listener net.Listener) {
 		conn, err := listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
-		} else if err != nil {
+		}
+		if err != nil {
 			time.Sleep(100 * time.Millisecond) // out of descriptors
-		} else if client := s.clientOf(conn.RemoteAddr().String()); s.connections.acquire(client) {
-			go s.handshake(&clientConn{Conn: conn, server: s, client: client})
-		} else {
-			conn.Close()
+			continue
+		}
+
+		accepted := &clientConn{Conn: conn, pace: pace{timeout: s.options.ClientTimeout}}
+		if s.admit(accepted, conn.RemoteAddr()) {
+			limitUnsent(conn)
+			go s.handshake(accepted)
 		}
 	}
+}
+
+// admit counts a connection for a client, instead of any earlier one. It closes the connection if there is no room.
+func (s *Server) admit(conn *clientConn, client net.Addr) bool {
+	conn.unit.Release()
+	unit, wasFull := s.connections.Acquire(ClientOf(client.String()), s.options.MaxConnections, func() { conn.Conn.Close() })
+	if wasFull {
+		s.reportLimit("connections")
+	}
+	if unit == nil {
+		conn.Close()
+		return false
+	}
+
+	conn.unit = unit
+	return true
+}
+
+func (s *Server) reportLimit(what string) {
+	s.options.Notices.Post(fmt.Sprintf("a listener reached its limit of %d %s", s.options.MaxConnections, what), LimitHint)
 }
 
 // handshake runs outside net/http so that the framing check can see the plaintext.
@@ -150,10 +171,7 @@ func (s *Server) handshake(accepted *clientConn) {
 		conn = proxied
 
 		// The connection counts against the share of the client, not that of the proxy.
-		s.connections.release(accepted.client)
-		accepted.client = s.clientOf(proxied.RemoteAddr().String())
-		if !s.connections.acquire(accepted.client) {
-			accepted.Conn.Close()
+		if !s.admit(accepted, proxied.RemoteAddr()) {
 			return
 		}
 	}
@@ -192,7 +210,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	guard := &responseGuard{ResponseWriter: w, control: http.NewResponseController(w), last: r.TransferEncoding != nil}
 	if r.ProtoMajor == 2 {
 		guard.timeout = s.options.ClientTimeout
-		defer guard.arm() // for the data that net/http sends after the handler returns
+		defer guard.arm(0) // for the data that net/http sends after the handler returns
 	}
 
 	var body *bodyGuard
@@ -205,14 +223,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	}
 
 	r = s.forwarded(r)
-	client := s.clientOf(r.RemoteAddr)
-	if !s.requests.acquire(client) {
-		http.Error(guard, "too many concurrent requests", http.StatusServiceUnavailable)
-		return
-	}
-	defer s.requests.release(client)
-
-	s.handler.ServeHTTP(guard, r)
+	limit := RequestLimit{Pool: &s.requests, Size: s.options.MaxConnections, OnFull: func() { s.reportLimit("open requests") }}
+	limit.Serve(guard, r, s.handler)
 	if body != nil {
 		body.linger(r.Context(), guard)
 	}
@@ -234,25 +246,22 @@ func (q *queue) Accept() (net.Conn, error) {
 	}
 }
 
-// clientConn holds a share of the connection quota, and times out writes.
+// clientConn holds a unit of the pool of connections, and times out writes.
 type clientConn struct {
 	net.Conn
-	server *Server
-	client netip.Prefix
-	closed atomic.Bool
+	unit *fairshare.Unit
+	pace pace
 }
 
 func (c *clientConn) Write(p []byte) (int, error) {
-	_ = c.SetWriteDeadline(time.Now().Add(c.server.options.ClientTimeout))
+	_ = c.SetWriteDeadline(c.pace.deadline(len(p)))
 	return c.Conn.Write(p)
 }
 
 func (c *clientConn) CloseWrite() error { return closeWrite(c.Conn) }
 
 func (c *clientConn) Close() error {
-	if !c.closed.Swap(true) {
-		c.server.connections.release(c.client)
-	}
+	c.unit.Release()
 	return c.Conn.Close()
 }
 
@@ -261,59 +270,4 @@ func closeWrite(conn net.Conn) error {
 		return half.CloseWrite()
 	}
 	return errors.ErrUnsupported
-}
-
-// clientOf returns the zero value for a trusted proxy, and for a private address, which may be a gateway. Either carries
-// many clients.
-func (s *Server) clientOf(remote string) (client netip.Prefix) {
-	if ip := addressOf(remote).Unmap(); ip.IsGlobalUnicast() && !ip.IsPrivate() && !s.isTrusted(ip) {
-		client, _ = ip.Prefix(min(ip.BitLen(), 64))
-	}
-	return client
-}
-
-type quota struct {
-	what    string
-	notices *notice.Board
-
-	mutex       sync.Mutex
-	limit, used int
-	byClient    map[netip.Prefix]int
-}
-
-func (q *quota) acquire(client netip.Prefix) bool {
-	q.mutex.Lock()
-	defer q.mutex.Unlock()
-
-	if q.used >= q.limit {
-		q.notices.Post(fmt.Sprintf("a listener reached its limit of %d %s", q.limit, q.what), LimitHint)
-		return false
-	}
-	if share := q.limit / 4; client.IsValid() && q.byClient[client] >= share {
-		q.notices.Post(fmt.Sprintf("a client address reached its share of %d %s", share, q.what), LimitHint)
-		return false
-	}
-	if q.byClient == nil {
-		q.byClient = map[netip.Prefix]int{}
-	}
-
-	q.used++
-	q.byClient[client]++
-	return true
-}
-
-func (q *quota) isUsed() bool {
-	q.mutex.Lock()
-	defer q.mutex.Unlock()
-	return q.used > 0
-}
-
-func (q *quota) release(client netip.Prefix) {
-	q.mutex.Lock()
-	defer q.mutex.Unlock()
-	q.used--
-	q.byClient[client]--
-	if q.byClient[client] == 0 {
-		delete(q.byClient, client)
-	}
 }

@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/internal/notice"
 	"colloid.net/internal/testenv"
 )
 
@@ -154,7 +153,7 @@ func TestStalledClientsReleaseTheirHandlers(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	released := make(chan string, 4)
-	address := start(t, Options{MaxConnections: 64, ClientTimeout: 3 * time.Second}, func(w http.ResponseWriter, r *http.Request) {
+	address := start(t, Options{MaxConnections: 64, ClientTimeout: 2 * time.Second}, func(w http.ResponseWriter, r *http.Request) {
 		_, err := io.Copy(io.Discard, r.Body)
 		for block := make([]byte, 32<<10); err == nil; {
 			_, err = w.Write(block)
@@ -163,8 +162,8 @@ func TestStalledClientsReleaseTheirHandlers(t *testing.T) {
 	})
 
 	send(t, address, final)
-	transport := &http.Transport{Protocols: new(http.Protocols)}
-	transport.Protocols.SetUnencryptedHTTP2(true)
+	transport := newTransport(true)
+	transport.HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}
 	silent, writer := io.Pipe()
 	defer writer.Close()
 
@@ -198,14 +197,5 @@ func TestMemoryIsBoundedUnderAFlood(t *testing.T) {
 	statuses(t, last)
 	if grown := heap() - before; grown > 4<<20 {
 		t.Errorf("the heap grew by %d bytes", grown)
-	}
-}
-
-func TestOnePublicClientGetsAQuarter(t *testing.T) {
-	q := quota{notices: new(notice.Board), limit: 4}
-	clientOf := new(Server).clientOf
-	if !q.acquire(clientOf("[2001:db8::1]:1")) || q.acquire(clientOf("[2001:db8::2]:1")) ||
-		!q.acquire(clientOf("10.0.0.1:1")) || !q.acquire(clientOf("10.0.0.1:2")) {
-		t.Error(q.byClient)
 	}
 }

@@ -5,10 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // uploadRateMin is the rate in bytes per second below which a request body eventually times out.
@@ -23,18 +27,60 @@ func IsGRPC(r *http.Request) bool {
 	return r.ProtoMajor == 2 && ok && !strings.HasPrefix(suffix, "-")
 }
 
+const (
+	// bytesPerTimeout is how much a client must read on average in each ClientTimeout.
+	bytesPerTimeout = 128 << 10
+	// bufferedMax is the most that a client is assumed to have received but not yet read.
+	bufferedMax = 16 << 20
+)
+
+// pace sets the deadlines of a response. A client that reads steadily can accept nothing for minutes, while it empties its
+// buffers. So it has stalled only once it has had the time to read all that was sent.
+type pace struct {
+	timeout  time.Duration
+	caughtUp time.Time // when the slowest acceptable client has read everything
+}
+
+// deadline returns the deadline for a write of n bytes.
+func (p *pace) deadline(n int) time.Time {
+	now := time.Now()
+	perByte := p.timeout / bytesPerTimeout
+	behind := max(p.caughtUp.Sub(now), 0) + time.Duration(n)*perByte
+
+	p.caughtUp = now.Add(min(behind, bufferedMax*perByte))
+	return p.caughtUp.Add(p.timeout)
+}
+
+// limitUnsent keeps the kernel from buffering megabytes for a client that reads nothing.
+func limitUnsent(conn net.Conn) {
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return
+	}
+
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return // it is closed
+	}
+
+	// Without the option, such a client only lasts longer.
+	_ = raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, bytesPerTimeout)
+	})
+}
+
 // responseGuard times out HTTP/2 clients that withhold flow control credit. clientConn covers HTTP/1.
 type responseGuard struct {
 	http.ResponseWriter
 	control *http.ResponseController
-	timeout time.Duration // 0 for HTTP/1
-	last    bool          // close the connection afterwards; the handler must call WriteHeader
+	pace         // its timeout is 0 for HTTP/1
+	last    bool // close the connection afterwards; the handler must call WriteHeader
 }
 
 func (g *responseGuard) Unwrap() http.ResponseWriter { return g.ResponseWriter }
 
-func (g *responseGuard) arm()    { _ = g.control.SetWriteDeadline(time.Now().Add(g.timeout)) }
-func (g *responseGuard) disarm() { _ = g.control.SetWriteDeadline(time.Time{}) }
+func (g *responseGuard) arm(n int) { _ = g.control.SetWriteDeadline(g.deadline(n)) }
+func (g *responseGuard) disarm()   { _ = g.control.SetWriteDeadline(time.Time{}) }
 
 func (g *responseGuard) WriteHeader(status int) {
 	if g.last && status >= http.StatusOK {
@@ -45,7 +91,7 @@ func (g *responseGuard) WriteHeader(status int) {
 
 func (g *responseGuard) Write(p []byte) (int, error) {
 	if g.timeout != 0 {
-		g.arm()
+		g.arm(len(p))
 		defer g.disarm()
 	}
 	return g.ResponseWriter.Write(p)
@@ -53,7 +99,7 @@ func (g *responseGuard) Write(p []byte) (int, error) {
 
 func (g *responseGuard) FlushError() error {
 	if g.timeout != 0 {
-		g.arm()
+		g.arm(0)
 		defer g.disarm()
 	}
 	return g.control.Flush()
