@@ -1,16 +1,19 @@
 package volumed
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/landlock-lsm/go-landlock/landlock"
 	llsyscall "github.com/landlock-lsm/go-landlock/landlock/syscall"
 )
 
 // Confine uses Landlock to limit the whole process to its state directory and to mountd's, which has the synchronous
-// volumes, and to reading /proc and the directory of its policy file.
+// volumes, and to reading /proc and its policy file.
 // CAP_DAC_OVERRIDE would otherwise open every file on the host. It reports false if the kernel lacks
 // version 2 of Landlock (Linux 5.19), without which files could not move between directories.
 func Confine(directory, policy string) (confined bool, err error) {
@@ -19,14 +22,9 @@ func Confine(directory, policy string) (confined bool, err error) {
 		return false, nil
 	}
 
-	// The policy's whole directory is needed, because editors replace the file.
-	readable := []string{"/proc", filepath.Dir(policy)}
-	if target, err := filepath.EvalSymlinks(policy); err == nil {
-		readable = append(readable, filepath.Dir(target))
-	}
-
 	rules := []landlock.Rule{
-		landlock.PathAccess(llsyscall.AccessFSReadFile|llsyscall.AccessFSReadDir, readable...).IgnoreIfMissing(),
+		landlock.PathAccess(llsyscall.AccessFSReadFile|llsyscall.AccessFSReadDir, "/proc"),
+		landlock.PathAccess(llsyscall.AccessFSReadFile, policy).IgnoreIfMissing(), // other policies beside it hold secrets
 		landlock.RWDirs(directory, mountdDirectory(directory)).WithRefer().WithIoctlDev().WithResolveUnix().IgnoreIfMissing(),
 	}
 	if socket := os.Getenv("NOTIFY_SOCKET"); filepath.IsAbs(socket) {
@@ -38,4 +36,25 @@ func Confine(directory, policy string) (confined bool, err error) {
 		return false, fmt.Errorf("apply the Landlock ruleset: %w", err)
 	}
 	return true, nil
+}
+
+// UntilReplaced returns a context that ends once a policy's path leads to another file. Call it before Confine, whose rule
+// covers only the present file. Only a new process can read the next one.
+func UntilReplaced(parent context.Context, policy string) context.Context {
+	ctx, cancel := context.WithCancel(parent)
+	original, _ := os.Stat(policy) // it is optional
+
+	go func() {
+		defer cancel()
+
+		for ctx.Err() == nil {
+			time.Sleep(time.Second)
+			if present, err := os.Stat(policy); err == nil && !os.SameFile(original, present) {
+				slog.Info("restarting to read a new policy file", "path", policy)
+				return
+			}
+		}
+	}()
+
+	return ctx
 }

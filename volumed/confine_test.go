@@ -4,6 +4,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -33,6 +34,10 @@ func TestConfinedProcessReachesOnlyItsOwnDirectory(t *testing.T) {
 		}
 	}
 
+	if err := write("/etc/backup.policy"); err != nil {
+		t.Fatal(err)
+	}
+
 	listener, err := net.Listen("unix", root+"/meshd/s")
 	if err != nil {
 		t.Fatal(err)
@@ -50,9 +55,23 @@ func TestConfinedProcessReachesOnlyItsOwnDirectory(t *testing.T) {
 	if read("/meshd/file") == nil || write("/meshd/new") == nil || write("/etc/file") == nil {
 		t.Error("it reaches other files")
 	}
+	if read("/etc/backup.policy") == nil {
+		t.Error("it reads the policy of another helper")
+	}
 
 	version, _, _ := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
 	if _, err := net.Dial("unix", listener.Addr().String()); err == nil && version >= 9 {
 		t.Error("it reaches another daemon's socket")
 	}
+}
+
+func TestNewPolicyFileEndsTheProcess(t *testing.T) {
+	t.Parallel()
+	policy := filepath.Join(t.TempDir(), "volumed.policy")
+	ctx := UntilReplaced(t.Context(), policy)
+	if err := os.WriteFile(policy, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	<-ctx.Done()
 }

@@ -150,3 +150,15 @@ func (u Users) String() string {
 	}
 	return strings.Join(names, " or ")
 }
+
+// OpenDirectory opens a directory that an untrusted user controls. It fails with ELOOP if any part of the path is a
+// symbolic link, so the caller resolves the part that it trusts.
+func OpenDirectory(path string) (*os.File, error) {
+	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
+	fd, err := unix.Openat2(unix.AT_FDCWD, path, &how)
+	if err != nil {
+		return nil, &os.PathError{Op: "open without following links", Path: path, Err: err}
+	}
+
+	return os.NewFile(uintptr(fd), path), nil
+}

@@ -38,8 +38,9 @@ type Job struct {
 	Secrets []string        // must never be written to disk
 	Image   image.Config    // a container's image configuration, set by Fetch
 	Cell    uint64
-	// VolumeRoot has one directory for each volume. HoldVolumes sets it.
-	VolumeRoot string
+	// VolumeRoot has one directory for each volume. HoldVolumes sets it. volumed can redirect that path at any time, so
+	// privileged code uses PinnedRoot, which leads to the same directory while the volumes are held.
+	VolumeRoot, PinnedRoot string
 	// The instance's addresses, set by Prepare. They are invalid if it uses the host's network.
 	Address, AddressIPv6 netip.Addr
 	Config               shim.Config // completed by the backend

@@ -15,14 +15,25 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/shim"
 )
 
 const volumeRetry = 100 * time.Millisecond
 
-// volumeProvider has the directories of the socket and of the files of a volume group.
-type volumeProvider struct{ socket, root string }
+// volumeProvider has the directory of a volume group's socket, and the state directory of its helper.
+type volumeProvider struct{ socket, state string }
+
+// openRoot opens the directory with a group's volumes. Only the path up to the state directory may have links.
+func (p volumeProvider) openRoot(group string) (*os.File, error) {
+	state, err := filepath.EvalSymlinks(p.state)
+	if err != nil {
+		return nil, err
+	}
+
+	return safepath.OpenDirectory(fence.LiveDirectory(state, group))
+}
 
 // HoldVolumes waits until the volumed with the given state directory has opened the job's volumes, and sets
 // j.VolumeRoot. Until release is called, volumed neither snapshots nor replaces them.
@@ -36,8 +47,8 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, waiting func(caus
 	// The holder of a synchronous volume's mount takes volumed's place. It listens in the group's own directory.
 	mountd := filepath.Join(volumed, "../mountd")
 	providers := []volumeProvider{
-		{socket: volumed, root: fence.LiveDirectory(volumed, group)},
-		{socket: fence.GroupDirectory(mountd, group), root: fence.LiveDirectory(mountd, group)},
+		{socket: volumed, state: volumed},
+		{socket: fence.GroupDirectory(mountd, group), state: mountd},
 	}
 	if j.Spec.IsSync() {
 		slices.Reverse(providers)
@@ -53,14 +64,19 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, waiting func(caus
 				err = cmp.Or(err, failure)
 				continue
 			}
-			err = j.checkAwaitedData(provider.root)
+
+			var root *os.File
+			root, err = j.pinRoot(provider, group)
 			if err != nil {
 				conn.Close() // lets volumed add the data
 				break
 			}
 
-			j.VolumeRoot = provider.root
-			return func() { conn.Close() }, shim.UseVolume(j.Config.Directory, provider.socket, group, order.Token)
+			release = func() {
+				root.Close()
+				conn.Close()
+			}
+			return release, shim.UseVolume(j.Config.Directory, provider.socket, group, order.Token)
 		}
 
 		if reported != err.Error() {
@@ -70,6 +86,23 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, waiting func(caus
 	}
 
 	return func() {}, ctx.Err()
+}
+
+// pinRoot sets j.VolumeRoot and j.PinnedRoot, which is valid until the result is closed.
+func (j *Job) pinRoot(provider volumeProvider, group string) (*os.File, error) {
+	root, err := provider.openRoot(group)
+	if err != nil {
+		return nil, err
+	}
+
+	j.VolumeRoot = root.Name()
+	j.PinnedRoot = fmt.Sprint("/proc/self/fd/", root.Fd())
+	if err := j.checkAwaitedData(j.PinnedRoot); err != nil {
+		root.Close()
+		return nil, err
+	}
+
+	return root, nil
 }
 
 // FlushVolume makes everything that was written to a synchronous volume durable on a majority of its replicas. mountd is
@@ -135,7 +168,8 @@ type Owners struct{ UID, GID, Count uint32 }
 
 // MakeVolume creates a volume's directory if necessary, gives its files to owners, and returns its path.
 func (j *Job) MakeVolume(name string, owners Owners) (string, error) {
-	return owners.MakeDirectory(j.VolumeRoot, name)
+	_, err := owners.MakeDirectory(j.PinnedRoot, name)
+	return filepath.Join(j.VolumeRoot, name), err
 }
 
 // MakeDirectory is like Job.MakeVolume for a volume in any directory.

@@ -65,6 +65,7 @@ type Mount struct {
 	UID, GID        uint16 // owner of a tmpfs
 	NoExec          bool   // for a tmpfs
 	Owners          Owners
+	NoLinks         bool // a lesser user controls Source, which must be a directory with no link on its path
 }
 
 // Owners selects how the file owners of a mount appear inside.
@@ -118,6 +119,9 @@ func (c *Config) Record() record.Record {
 			strconv.FormatBool(m.Tmpfs), strconv.FormatUint(uint64(m.SizeMiB), 10), fmt.Sprint(m.Mode),
 			fmt.Sprint(m.Owners), fmt.Sprint(m.UID), fmt.Sprint(m.GID), strconv.FormatBool(m.NoExec)} {
 			r.Add("mount", value)
+		}
+		if m.NoLinks {
+			r.Add("no_links", m.Source)
 		}
 	}
 
@@ -189,7 +193,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		gid, _ := strconv.ParseUint(mounts[8], 10, 16)
 		c.Mounts = append(c.Mounts, Mount{Source: mounts[0], Target: mounts[1], ReadOnly: mounts[2] == "true",
 			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size), Mode: uint32(mode), Owners: Owners(owners),
-			UID: uint16(uid), GID: uint16(gid), NoExec: mounts[9] == "true"})
+			UID: uint16(uid), GID: uint16(gid), NoExec: mounts[9] == "true", NoLinks: slices.Contains(r["no_links"], mounts[0])})
 	}
 
 	for ; len(files) > 0; files = files[6:] {

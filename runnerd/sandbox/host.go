@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/safepath"
 )
 
 // devices lists the harmless host device nodes that every sandbox gets.
@@ -96,17 +98,32 @@ func (h *Host) openDevices() error {
 	return nil
 }
 
+// copySource is like copyMount, for the source of m.
+func (m Mount) copySource(attributes uint64) (*os.File, error) {
+	if !m.NoLinks {
+		return copyMount(unix.AT_FDCWD, m.Source, attributes)
+	}
+
+	source, err := safepath.OpenDirectory(m.Source)
+	if err != nil {
+		return nil, err
+	}
+	defer source.Close()
+
+	return copyMount(int(source.Fd()), "", attributes)
+}
+
 // openOwn clones the instance's root and configured mounts. On error it also returns those already opened.
 func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
-	take := func(path string, attributes uint64) error {
-		mount, err := copyMount(unix.AT_FDCWD, path, attributes)
+	take := func(m Mount, attributes uint64) error {
+		mount, err := m.copySource(attributes)
 		if err == nil {
 			list = append(list, mount)
 		}
 		return err
 	}
 	if c.Rootfs != "" {
-		if err := take(c.Rootfs, attributesBasic); err != nil {
+		if err := take(Mount{Source: c.Rootfs}, attributesBasic); err != nil {
 			return list, err
 		}
 	}
@@ -120,7 +137,7 @@ func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
 		if m.ReadOnly {
 			attributes |= unix.MOUNT_ATTR_RDONLY
 		}
-		if err := take(m.Source, attributes); err != nil {
+		if err := take(m, attributes); err != nil {
 			return list, err
 		}
 		if err := mapOwners(list[len(list)-1], c, m.Owners, idle); err != nil {

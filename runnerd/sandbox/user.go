@@ -39,8 +39,11 @@ func resolveUser(c *Config, open openFile) (Identity, error) {
 	name, group, hasGroup := strings.Cut(c.User, ":")
 	number, isNumber := idNumber(name)
 	entry := findEntry(open, "/etc/passwd", 7, func(f []string) bool {
-		matchesID := isNumber && f[2] == name
-		return f[0] == name || matchesID
+		// A number is always an ID. Otherwise an image could name its root account "1000".
+		if isDigits(name) {
+			return isNumber && f[2] == fmt.Sprint(number)
+		}
+		return f[0] == name
 	})
 
 	id := Identity{Home: "/"}
@@ -91,7 +94,7 @@ func (id Identity) withGroups(c *Config, open openFile) (Identity, error) {
 
 func resolveGroup(c *Config, open openFile, group string) (uint32, error) {
 	gid, isNumber := idNumber(group)
-	entry := findEntry(open, "/etc/group", 4, func(f []string) bool { return f[0] == group })
+	entry := findEntry(open, "/etc/group", 4, func(f []string) bool { return f[0] == group && !isDigits(group) })
 	if entry != nil {
 		gid, isNumber = idNumber(entry[2])
 	}

@@ -251,7 +251,7 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 		}
 		if confined {
 			inside := insideVolumes + strconv.Itoa(n)
-			world.Mounts, place = append(world.Mounts, sandbox.Mount{Source: place, Target: inside}), inside
+			world.Mounts, place = append(world.Mounts, sandbox.Mount{Source: place, Target: inside, NoLinks: true}), inside
 		}
 
 		settings.Volumes = append(settings.Volumes, wasm.Volume{Directory: place, Mount: volume.MountPath})

@@ -165,10 +165,13 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool
 
 		// Docker fills a volume whenever a new container finds it empty. One whose data was supplied is meant to be empty.
 		refill := j.Spec.DockerCompatible && isNew && v.AwaitData == 0
-		mount, err := makeVolume(j.VolumeRoot, v, rootfs, base, refill)
+		mount, err := makeVolume(j.PinnedRoot, v, rootfs, base, refill)
 		if err != nil {
 			return nil, err
 		}
+
+		mount.Source = filepath.Join(j.VolumeRoot, v.Name) // another process mounts it
+		mount.NoLinks = true
 		mounts = append(mounts, mount)
 	}
 

@@ -53,7 +53,13 @@ func seedVolume(rootfs, mountPath, place string, refill bool) error {
 	}
 	defer os.RemoveAll(staging)
 
-	target, err := os.OpenRoot(staging)
+	directory, err := openDirectory(staging) // volumed could have replaced it with a link
+	if err != nil {
+		return err
+	}
+	defer directory.Close()
+
+	target, err := os.OpenRoot(fmt.Sprint("/proc/self/fd/", directory.Fd()))
 	if err != nil {
 		return err
 	}

@@ -18,10 +18,10 @@ func linkVolumes(j *backend.Job) error {
 	}
 
 	if j.Config.Identity { // the process may enter the root of its volumes but not change it
-		if err := os.Lchown(j.VolumeRoot, -1, int(j.Config.GID)); err != nil {
+		if err := os.Chown(j.PinnedRoot, -1, int(j.Config.GID)); err != nil {
 			return err
 		}
-		if err := os.Chmod(j.VolumeRoot, 0o710); err != nil {
+		if err := os.Chmod(j.PinnedRoot, 0o710); err != nil {
 			return err
 		}
 	}

@@ -202,6 +202,7 @@ func fileAttempts() map[string]attempt {
 		"modprobe":     func() error { return write("/proc/sys/kernel/modprobe", "/tmp/x") },
 		"sysrq":        func() error { return write("/proc/sysrq-trigger", "h") },
 		"kcore":        func() error { return readSome("/proc/kcore") },
+		"interrupts":   func() error { return readSome("/proc/interrupts") },
 		"kmsg":         func() error { return readSome("/proc/kmsg") },
 		"keys":         func() error { return readSome("/proc/keys") },
 		"uevent":       func() error { return write("/sys/kernel/uevent_helper", "/tmp/x") },
