@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -103,6 +104,9 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		arguments = append([]string{option}, arguments...)
 	}
 
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
 	command := exec.CommandContext(ctx, program, arguments...)
 	command.Dir = r.directory
 	command.Env = []string{
@@ -111,7 +115,7 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		"RESTIC_CACHE_DIR=" + filepath.Join(r.directory, "cache"), "TMPDIR=" + r.temporaryDirectory(), "HOME=" + r.directory,
 	}
 
-	messages := &tail{}
+	messages := &tail{giveUp: cancel}
 	if input != nil {
 		command.Stdin = input
 	}
@@ -127,6 +131,10 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
+		if cause, ok := errors.AsType[cannotOpen](err); ok {
+			return explain(err, cause.Error())
+		}
+
 		fromSSH, _ := os.ReadFile(filepath.Join(r.directory, sshLog)) // it exists only for SFTP
 		_, _ = messages.Write(fromSSH)                                // a tail accepts everything
 		return explain(err, string(messages.text))
@@ -148,12 +156,32 @@ func (r *repository) runWithin(ctx context.Context, limit time.Duration, output 
 }
 
 // tail keeps the end of a program's messages.
-type tail struct{ text []byte }
+type tail struct {
+	text   []byte
+	giveUp context.CancelCauseFunc // called with a cannotOpen
+}
+
+// retriedOpen matches a failure to open the repository. Since version 0.18, restic repeats that for 15 minutes, even if the
+// bucket does not exist.
+var retriedOpen = regexp.MustCompile(`Stat\(<config/\w*>\) returned error, retrying after \S+ (.*)\n`)
+
+// openAttempts is how often restic may try to open the repository.
+const openAttempts = 2
+
+// cannotOpen is the cause of such a failure. It reads like the error of earlier versions.
+type cannotOpen string
+
+func (c cannotOpen) Error() string { return "unable to open config file: " + string(c) }
 
 func (t *tail) Write(p []byte) (int, error) {
 	const size = 8 << 10
 	t.text = append(t.text, p...)
 	t.text = slices.Delete(t.text, 0, max(0, len(t.text)-size))
+
+	if failures := retriedOpen.FindAllSubmatch(t.text, -1); len(failures) >= openAttempts {
+		t.giveUp(cannotOpen(failures[len(failures)-1][1]))
+	}
+
 	return len(p), nil
 }
 
@@ -167,6 +195,7 @@ var (
 
 // explain turns restic's messages into one line. Its exit status tells the causes apart only in recent versions.
 func explain(err error, messages string) error {
+	messages = withoutJSON(messages)
 	var lines []string
 	for line := range strings.Lines(messages) {
 		if strings.TrimSpace(line) != "" && !noise.MatchString(line) {
@@ -191,7 +220,7 @@ func explain(err error, messages string) error {
 		return fmt.Errorf("the destination or this host's disk is full: %.300s", detail)
 	case strings.Contains(messages, "read-only file system"):
 		return fmt.Errorf("the destination is read-only: add it to ReadWritePaths= with `systemctl edit colloid-backup`: %.300s", detail)
-	case detail == "":
+	case detail == "", errors.As(err, new(cannotOpen)):
 		return fmt.Errorf("restic: %w", err)
 	}
 
@@ -200,6 +229,20 @@ func explain(err error, messages string) error {
 	}
 
 	return fmt.Errorf("restic: %w: %.400s", err, detail)
+}
+
+// withoutJSON unwraps the errors that restic 0.18 prints as JSON objects.
+func withoutJSON(messages string) string {
+	var text strings.Builder
+	for line := range strings.Lines(messages) {
+		var object struct{ Message string }
+		if json.Unmarshal([]byte(line), &object) == nil && object.Message != "" {
+			line = object.Message + "\n"
+		}
+		text.WriteString(line)
+	}
+
+	return text.String()
 }
 
 // list reads the catalog. Like dump, it takes no lock, so that it works on a destination that is full or read-only.

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -116,5 +118,42 @@ func serveSSH(listener *net.TCPListener, directory string) {
 		server.Stdout = socket
 		_ = server.Run() // the client reports a failure
 		socket.Close()
+	}
+}
+
+func TestMissingBucketIsReportedClearly(t *testing.T) {
+	testenv.Full(t)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusNotFound)
+		io.WriteString(w, "<Error><Code>NoSuchBucket</Code><Message>The specified bucket does not exist</Message></Error>")
+	}))
+	defer server.Close()
+
+	r := newRepository(t, "destination /unused")
+	r.policy.Destination = "s3:" + server.URL + "/missing"
+	r.policy.S3KeyID, r.policy.S3Secret = "id", "secret"
+
+	if _, err := r.list(t.Context()); !errors.Is(err, errNoRepository) {
+		t.Errorf("list: %v", err)
+	}
+	if err := r.create(t.Context()); err == nil || !strings.Contains(err.Error(), "bucket does not exist") {
+		t.Errorf("create: %v", err)
+	}
+}
+
+// The messages are those of restic 0.18.1.
+func TestNewerResticIsUnderstood(t *testing.T) {
+	var cause error
+	messages := tail{giveUp: func(err error) { cause = err }}
+	for range openAttempts {
+		fmt.Fprintln(&messages, "Stat(<config/>) returned error, retrying after 1.02s: Stat: Access Denied.")
+	}
+	if cause != cannotOpen("Stat: Access Denied.") {
+		t.Errorf("gave up with %v", cause)
+	}
+
+	err := explain(io.EOF, `{"message_type":"exit_error","code":1,"message":"Fatal: no route\nIs there a repository at the following location?"}`)
+	if !strings.HasSuffix(err.Error(), ": no route") {
+		t.Errorf("explained as %v", err)
 	}
 }
