@@ -7,7 +7,6 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/hostnet/dnat"
 	"colloid.net/internal/hostnet/nft"
@@ -130,12 +129,40 @@ func (f family) addPublished(table dnat.Table, s *bpfpb.Service, backends []uint
 
 // masquerade makes the backends on other cells reply through this host to the clients of published ports and VIPs.
 func (f family) masquerade() {
-	snat := &expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1}
-	if f.ipv6 {
-		snat.Family = unix.NFPROTO_IPV6
+	leaving := f.Chain(f.table, "masquerade", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, beforeSNAT)
+	forwarded := slices.Concat(toTunnel, f.fromEntryPoint())
+	asOutsider := nft.SNAT(f.addr(clusternet.OutsiderVia(f.Subnet, f.ipv6)))
+	f.Rule(leaving, forwarded, f.fromPublic(), asOutsider)
+	f.Rule(leaving, forwarded, nft.HasPriority(clusternet.OutsiderPriority), asOutsider)
+	f.Rule(leaving, forwarded, nft.SNAT(f.addr(clusternet.Gateway(f.Subnet))))
+
+	// The tunnel carries only the cluster's addresses, so the backend's cell completes the translation.
+	var sources []uint32
+	for _, p := range f.Peers {
+		sources = append(sources, clusternet.OutsiderVia(p.Subnet, f.ipv6))
 	}
-	c := f.Chain(f.table, "masquerade", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, beforeSNAT)
-	f.Rule(c, toTunnel, f.fromEntryPoint(), nft.Value(f.addr(clusternet.Gateway(f.Subnet)).AsSlice()...), nft.Expr{snat})
+
+	outsider := clusternet.Outsider4
+	if f.ipv6 {
+		outsider = clusternet.Outsider6
+	}
+
+	translate := slices.Concat(nft.Source(f.ipv6), f.in("outsiders", sources), nft.SNAT(outsider))
+	toProcesses := f.Chain(f.table, "masquerade_to_host", nftables.ChainTypeNAT, nftables.ChainHookInput, beforeSNAT)
+	f.Rule(leaving, translate)
+	f.Rule(toProcesses, translate)
+}
+
+// fromPublic matches the packets whose source is neither private nor the cluster's.
+func (f family) fromPublic() nft.Expr {
+	match := nft.Not(nft.From(f.prefix(f.Range.IPv4)))
+	for _, private := range clusternet.Private {
+		if private.Addr().Is6() == f.ipv6 {
+			match = slices.Concat(match, nft.Not(nft.From(private)))
+		}
+	}
+
+	return match
 }
 
 // fromEntryPoint matches the connections that this host has translated from a published port or a VIP.

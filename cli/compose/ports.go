@@ -81,9 +81,7 @@ func (s *service) port(config types.ServicePortConfig) (workload.Port, error) {
 	if config.HostIP != "" {
 		port.Address, err = netip.ParseAddr(config.HostIP)
 	}
-	if port.Address.IsUnspecified() {
-		port.Address = netip.Addr{}
-	}
+	port.Bind(port.Address)
 
 	return port, err
 }
@@ -94,7 +92,7 @@ func joinRanges(ports []workload.Port) (joined []workload.Port) {
 		at := slices.IndexFunc(joined, func(r workload.Port) bool {
 			next := workload.Port{
 				Host: r.Host + r.Following + 1, Container: r.Container + r.Following + 1, Protocol: r.Protocol, Address: r.Address,
-				HostMode: r.HostMode,
+				HostMode: r.HostMode, Wildcard: r.Wildcard,
 			}
 			return r.Host != 0 && next == port
 		})

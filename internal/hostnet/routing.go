@@ -173,9 +173,12 @@ func coverRoutes(link netlink.Link, f family) (cover netip.Prefix, err error) {
 
 	for _, route := range routes {
 		destination := toPrefix(route.Dst)
-		if !destination.Addr().IsGlobalUnicast() {
+		// The address that stands for public clients is far from the cluster's range, and is never routed untranslated.
+		address := destination.Addr()
+		if !address.IsGlobalUnicast() || address == clusternet.Outsider4 || address == clusternet.Outsider6 {
 			continue
 		}
+
 		cover = cmp.Or(cover, destination)
 		for cover.Bits() > destination.Bits() || !cover.Contains(destination.Addr()) {
 			cover, _ = cover.Addr().Prefix(cover.Bits() - 1)

@@ -21,6 +21,7 @@ func (s *Spec) EachPort() []Port {
 		for offset := range int(port.Following) + 1 {
 			single := port
 			single.Following = 0
+			single.Wildcard = false // it is the same socket either way
 			single.Host += uint16(offset)
 			single.Container += uint16(offset)
 			ports = append(ports, single)
@@ -87,9 +88,7 @@ func parsePort(text string) (port Port, ok bool) {
 		if err != nil {
 			return port, false
 		}
-		if !bound.Addr().IsUnspecified() {
-			port.Address = bound.Addr().Unmap()
-		}
+		port.Bind(bound.Addr().Unmap())
 	}
 
 	first, following, ok := parsePortRange(host[colon+1:])
@@ -131,6 +130,32 @@ func (s *Spec) checkPortRanges(l *problems) {
 		total, PublishedPortsMax)
 }
 
+// Bind sets the host address of a port. An unspecified one stands for all addresses of both IP versions.
+func (p *Port) Bind(address netip.Addr) {
+	p.Wildcard = address.IsUnspecified()
+	p.Address = address
+	if p.Wildcard {
+		p.Address = netip.Addr{}
+	}
+}
+
+// databasePorts names the servers that are often run without a password, by their usual port.
+var databasePorts = map[uint16]string{
+	1433: "SQL Server", 2379: "etcd", 3306: "MySQL", 5432: "PostgreSQL", 5984: "CouchDB", 6379: "Redis",
+	9042: "Cassandra", 9200: "Elasticsearch", 11211: "memcached", 27017: "MongoDB",
+}
+
+// ExposedDatabase returns the kind of database that a container's port opens on every address although the operator has
+// not said so, or "".
+func (s *Spec) ExposedDatabase(port Port) string {
+	isDeliberate := port.Wildcard || port.Address.IsValid()
+	if s.Runtime != RuntimeOCI || port.Host == 0 || isDeliberate {
+		return ""
+	}
+
+	return databasePorts[port.Container]
+}
+
 // Collides reports whether the two ports cannot be used together.
 func (p Port) Collides(other Port) bool {
 	areBoundApart := p.Address.IsValid() && other.Address.IsValid() && p.Address != other.Address
@@ -168,6 +193,8 @@ func (p Port) String() string {
 	}
 
 	switch {
+	case p.Wildcard && p.Host != 0:
+		return "0.0.0.0:" + text
 	case p.Address.Is6():
 		return "[" + p.Address.String() + "]:" + text
 	case p.Address.Is4():

@@ -64,3 +64,14 @@ func FuzzPort(f *testing.F) {
 		}
 	})
 }
+
+func TestOnlyAnUnintendedDatabasePortIsExposed(t *testing.T) {
+	for text, want := range map[string]string{
+		"5432:5432": "PostgreSQL", "16379:6379": "Redis", "5432": "", "8080:80": "", "0.0.0.0:5432:5432": "", "127.0.0.1:5432:5432": "",
+	} {
+		port, _ := parsePort(text)
+		if got := (&Spec{Runtime: RuntimeOCI}).ExposedDatabase(port); got != want {
+			t.Errorf("%s exposes %q, want %q", text, got, want)
+		}
+	}
+}

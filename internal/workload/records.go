@@ -58,11 +58,14 @@ var recordCodecs = []recordCodec{
 		for i, p := range s.Ports {
 			if p.Address.IsValid() {
 				w.put(kind, append([]byte{byte(i)}, p.Address.AsSlice()...))
+			} else if p.Wildcard && p.Host != 0 {
+				w.put(kind, []byte{byte(i), 0, 0, 0, 0})
 			}
 		}
 	}, func(r *reader, s *Spec) {
 		if i := int(r.byte()); i < len(s.Ports) {
-			s.Ports[i].Address, _ = netip.AddrFromSlice([]byte(r.remainder()))
+			address, _ := netip.AddrFromSlice([]byte(r.remainder()))
+			s.Ports[i].Bind(address)
 		}
 	}},
 	textRecord(0xa0, func(s *Spec) *string { return &s.Group }),

@@ -48,6 +48,7 @@ type Port struct {
 	Address         netip.Addr // host address on which Host is published; the zero value means all
 	Following       uint16     // number of further ports in a range that begins at Host and at Container
 	HostMode        bool       // mode=host: published only where an instance runs
+	Wildcard        bool       // the operator wrote 0.0.0.0 or [::], and so knows that it is open on every address
 }
 
 // Modes of announcing a VIP to the external network.

@@ -82,6 +82,10 @@ var (
 		"A tunnel has had no recent WireGuard handshake.",
 		"Run `colloid network check` on both hosts.")
 
+	AlarmPortExposed = defineAlarm("port-exposed",
+		"The usual port of a database is published on every address of the hosts, including public ones.",
+		"Remove the port or bind it to 127.0.0.1. To keep it open, bind it to 0.0.0.0.")
+
 	AlarmPortUnpublished = defineAlarm("port-unpublished",
 		"A port is not published, because it is taken or not allowed.",
 		"Choose another port, or free this one.")

@@ -21,6 +21,7 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 		NextRun:       view.nextRun,
 	}
 	history.Alarms(w, add)
+	summary.ExposedPorts(w.Key, view.spec, add)
 
 	for _, kind := range workloadKinds {
 		if other := kind + name; other > w.Key && r.views.workloads[other] != nil { // each pair once

@@ -73,7 +73,7 @@ func (s *sockets) openFallback(own netip.Addr) error {
 	}
 
 	s.fallback = append(s.fallback, streams)
-	datagrams, err := s.listen(net.ListenConfig{Control: setOption(unix.SO_RCVMARK)}, "udp", address, originalPort)
+	datagrams, err := s.listen(net.ListenConfig{Control: setOption(unix.SO_RCVMARK, 1)}, "udp", address, originalPort)
 	if err == nil {
 		s.fallback = append(s.fallback, datagrams)
 	}

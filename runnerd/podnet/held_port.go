@@ -59,7 +59,7 @@ func (r *relay) bind(port workload.Port, portOf func(*net.TCPConn, []byte) uint1
 
 	var config net.ListenConfig
 	if isShared {
-		config.Control = setOption(unix.SO_REUSEPORT)
+		config.Control = setOption(unix.SO_REUSEPORT, 1)
 	}
 
 	address := fmt.Sprintf(":%d", port.Host)

@@ -343,37 +343,6 @@ func TestOneContainerCannotUseUpConntrack(t *testing.T) {
 	}
 }
 
-func TestRelayHasAShareForEachClientAndContainer(t *testing.T) {
-	q := quota{size: 8, used: map[user]int{}}
-	var releases []func()
-	for _, c := range []struct {
-		container, client string
-		want              int
-	}{
-		{"10.0.0.2", "2001:db8::1", 1}, {"10.0.0.2", "2001:db8::2", 0}, {"10.0.0.2", "fd00::1", 3},
-		{"10.0.0.3", "fd00::1", 4}, {"10.0.0.4", "fd00::1", 0},
-	} {
-		before := len(releases)
-		for range q.size {
-			if release, _ := q.acquire(netip.MustParseAddr(c.container), netip.MustParseAddr(c.client)); release != nil {
-				releases = append(releases, release)
-			}
-		}
-
-		if got := len(releases) - before; got != c.want {
-			t.Errorf("%v got %d connections", c, got)
-		}
-	}
-
-	for _, release := range releases {
-		release()
-	}
-
-	if len(q.used) > 0 {
-		t.Errorf("%v is left", q.used)
-	}
-}
-
 // A program that has had a port gets time to bind it again, even if runnerd starts first or meshd asks for the port anew.
 func TestClusterPortWaitsForTheProgramThatHadIt(t *testing.T) {
 	s := newStage(t)
@@ -466,4 +435,32 @@ func TestHeldPortCannotBeTakenWhileItRefusesClients(t *testing.T) {
 	expectHeld("while it listens")
 	held.stopListening()
 	expectHeld("after it has stopped listening")
+}
+
+func TestFullRelayAdmitsOtherClientsAndContainers(t *testing.T) {
+	quotas := newRelayQuotas()
+	quotas.size = 8
+	relays := make([]relay, 3)
+	for i := range relays {
+		relays[i].quotas = quotas
+		relays[i].onLimit = func(netip.Addr, string) {}
+		relays[i].address.Store(new(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)})))
+	}
+
+	for _, c := range []struct {
+		container int
+		client    string
+		want      int
+	}{
+		{0, "2001:db8::1", 4}, {0, "2001:db8::2", 0}, {0, "2001:db8:1::1", 2}, {1, "fd00::1", 4}, {2, "fd00::1", 3},
+	} {
+		got := 0
+		for relays[c.container].acquire(t.Context(), "tcp", netip.MustParseAddr(c.client), func() {}) {
+			got++
+		}
+
+		if got != c.want {
+			t.Errorf("%v got %d connections", c, got)
+		}
+	}
 }

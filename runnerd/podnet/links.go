@@ -14,10 +14,11 @@ import (
 	"runtime"
 	"time"
 
-	"colloid.net/internal/hostnet/sysctl"
-	"colloid.net/ipc/clusternet"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/hostnet/sysctl"
+	"colloid.net/ipc/clusternet"
 )
 
 // interfaceInside is the name of a container's interface.
@@ -138,6 +139,16 @@ func isDefault(r netlink.Route) bool {
 	return ones == 0
 }
 
+// isForOutsiders reports whether a route is that of bpfd to clusternet.OutsiderVia, which lies in the cell's own subnet.
+func isForOutsiders(r netlink.Route) bool {
+	if ones, bits := r.Dst.Mask.Size(); ones != bits {
+		return false
+	}
+
+	link, err := netlink.LinkByIndex(r.LinkIndex)
+	return err == nil && link.Attrs().Name == clusternet.Device
+}
+
 // inUse returns a host route that overlaps p, or "".
 func (n *Network) inUse(p netip.Prefix, bridge string) string {
 	family, own := netlink.FAMILY_V4, -1
@@ -154,7 +165,7 @@ func (n *Network) inUse(p netip.Prefix, bridge string) string {
 	}
 
 	for _, route := range routes {
-		if isDefault(route) || route.LinkIndex == own {
+		if isDefault(route) || route.LinkIndex == own || isForOutsiders(route) {
 			continue
 		}
 		a, _ := netip.AddrFromSlice(route.Dst.IP)

@@ -107,11 +107,11 @@ func (n *Network) holdMissingPorts() error {
 	return errors.Join(failures...)
 }
 
-// setOption returns a net.ListenConfig.Control that turns a socket option on.
-func setOption(option int) func(string, string, syscall.RawConn) error {
+// setOption returns a net.ListenConfig.Control that sets a socket option.
+func setOption(option, value int) func(string, string, syscall.RawConn) error {
 	return func(_, _ string, raw syscall.RawConn) error {
 		var optionErr error
-		err := raw.Control(func(fd uintptr) { optionErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, option, 1) })
+		err := raw.Control(func(fd uintptr) { optionErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, option, value) })
 		return errors.Join(err, optionErr)
 	}
 }

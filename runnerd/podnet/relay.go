@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/fairshare"
+	"colloid.net/ipc/clusternet"
 )
 
 // Limits of the relay. Its memory counts against no workload, so the buffers are small and of a fixed size.
@@ -26,103 +29,79 @@ const (
 )
 
 // relayQuotas bounds the relayed connections of all containers. Spoofed datagrams cannot use up the quota of TCP.
-type relayQuotas struct{ tcp, udp *quota }
+type relayQuotas struct {
+	size     int
+	tcp, udp *fairshare.Pool // by container
+}
 
 func newRelayQuotas() relayQuotas {
 	var info unix.Sysinfo_t
 	_ = unix.Sysinfo(&info) // fails only for a bad pointer
 	size := int(min(max(info.Totalram*uint64(info.Unit)/memoryPerConnection, 256), 16384))
-	return relayQuotas{&quota{size: size, used: map[user]int{}}, &quota{size: size, used: map[user]int{}}}
-}
-
-// user is what a quota counts by: the host if it is zero, a container, or a container's public client.
-type user struct {
-	container netip.Addr
-	client    netip.Prefix
-}
-
-type quota struct {
-	size  int
-	mutex sync.Mutex
-	used  map[user]int
-}
-
-// acquire takes a connection. A container gets half of the quota, and a public /64 a quarter of that. A private address
-// may be a gateway that carries all clients. If a limit is reached, release is nil.
-func (q *quota) acquire(container, client netip.Addr) (release func(), reached string) {
-	type limit struct {
-		user
-		count int
-		scope string
-	}
-
-	limits := []limit{{user{}, q.size, " on this host"}, {user{container: container}, q.size / 2, ""}}
-	client = client.Unmap()
-	if client.IsGlobalUnicast() && !client.IsPrivate() {
-		network, _ := client.Prefix(min(client.BitLen(), 64))
-		limits = append(limits, limit{user{container, network}, q.size / 8, " from one client"})
-	}
-
-	q.mutex.Lock()
-	defer q.mutex.Unlock()
-
-	for _, l := range limits {
-		if q.used[l.user] >= l.count {
-			return nil, fmt.Sprintf("%d relayed IPv6 connections%s", l.count, l.scope)
-		}
-	}
-
-	for _, l := range limits {
-		q.used[l.user]++
-	}
-
-	return func() {
-		q.mutex.Lock()
-		defer q.mutex.Unlock()
-		for _, l := range limits {
-			q.used[l.user]--
-			if q.used[l.user] == 0 {
-				delete(q.used, l.user)
-			}
-		}
-	}, ""
+	return relayQuotas{size: size, tcp: new(fairshare.Pool), udp: new(fairshare.Pool)}
 }
 
 // relay copies connections to a container's IPv4 address. It serves the clients whose packets the kernel cannot
-// forward, because it does not translate between IP versions. The container sees them come from the gateway address.
+// forward, because it does not translate between IP versions. The container sees a public one come from
+// clusternet.Outsider4, and any other from the gateway address.
 type relay struct {
-	address atomic.Pointer[netip.Addr] // the container's
-	quotas  relayQuotas
-	onLimit func(container netip.Addr, limit string)
+	address  atomic.Pointer[netip.Addr] // the container's
+	quotas   relayQuotas
+	tcp, udp fairshare.Pool // by client
+	onLimit  func(container netip.Addr, limit string)
 }
 
 // dial connects to a port of the container for a client. It returns nil if that fails or exceeds a limit. Otherwise the
-// caller must call done, which closes the connection.
-func (r *relay) dial(network string, client netip.Addr, port uint16) (conn net.Conn, done func()) {
-	address, q := *r.address.Load(), r.quotas.tcp
-	if network == "udp" {
-		q = r.quotas.udp
-	}
+// caller must call done, which closes the connection and calls onEnd. An eviction does the same.
+func (r *relay) dial(network string, client netip.Addr, port uint16, onEnd func()) (conn net.Conn, done func()) {
+	address := *r.address.Load()
 	if client.Unmap() == address {
 		return nil, nil // the relay of a cluster port would connect to itself for ever while the rules are missing
 	}
 
-	release, reached := q.acquire(address, client)
-	if release == nil {
-		r.onLimit(address, reached)
+	ctx, end := context.WithCancel(context.Background())
+	if !r.acquire(ctx, network, client, end) {
+		end()
 		return nil, nil
 	}
 
-	conn, err := net.DialTimeout(network, netip.AddrPortFrom(address, port).String(), relayDialTimeout)
+	dialer := net.Dialer{Timeout: relayDialTimeout}
+	if clusternet.IsPublic(client) {
+		dialer.Control = setOption(unix.SO_PRIORITY, clusternet.OutsiderPriority)
+	}
+
+	conn, err := dialer.DialContext(ctx, network, netip.AddrPortFrom(address, port).String())
 	if err != nil {
-		release()
+		end()
 		return nil, nil
 	}
 
-	return conn, func() {
+	context.AfterFunc(ctx, func() {
 		conn.Close()
-		release()
+		onEnd()
+	})
+	return conn, end
+}
+
+// acquire counts a connection until ctx ends, and reports whether there is room. A container gets half of the host's.
+func (r *relay) acquire(ctx context.Context, network string, client netip.Addr, evict func()) bool {
+	container := *r.address.Load()
+	take := func(pool *fairshare.Pool, holder netip.Addr, limit int, scope string) bool {
+		unit, wasFull := pool.Acquire(fairshare.Client(holder), limit, evict)
+		if wasFull {
+			r.onLimit(container, fmt.Sprintf("%d relayed IPv6 connections%s", limit, scope))
+		}
+
+		context.AfterFunc(ctx, unit.Release)
+		return unit != nil
 	}
+
+	own, host := &r.tcp, r.quotas.tcp
+	if network == "udp" {
+		own, host = &r.udp, r.quotas.udp
+	}
+
+	return take(own, client, r.quotas.size/2, "") && take(host, container, r.quotas.size, " on this host")
 }
 
 // listen opens a socket and relays its clients until it is closed. portOf returns the container's port for a TCP
@@ -159,7 +138,7 @@ func (r *relay) serveStreams(listener *net.TCPListener, portOf func(*net.TCPConn
 			defer client.Close()
 
 			from, _ := netip.ParseAddrPort(fmt.Sprint(client.RemoteAddr()))
-			server, done := r.dial("tcp", from.Addr(), portOf(client, nil))
+			server, done := r.dial("tcp", from.Addr(), portOf(client, nil), func() { client.Close() })
 			if server == nil {
 				_ = client.SetLinger(0) // a reset is the closest thing to a refusal
 				return
@@ -213,7 +192,7 @@ func (r *relay) serveDatagrams(conn *net.UDPConn, portOf func(*net.TCPConn, []by
 		known, _ := flows.Load(key)
 		server, isKnown := known.(*net.UDPConn)
 		if !isKnown {
-			dialed, done := r.dial("udp", client.Addr(), key.port)
+			dialed, done := r.dial("udp", client.Addr(), key.port, func() {})
 			if dialed == nil {
 				return
 			}

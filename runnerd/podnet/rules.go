@@ -164,6 +164,7 @@ func (r *rules) translation() {
 	r.Rule(cluster, nft.Not(r.from), nft.Not(fromTunnel), nft.Accept) // other clients pass the gate
 	r.Rule(cluster, nft.To(loopback), nft.Accept)                     // a port that is published there is for the host alone
 	r.Rule(host, nft.ToAddr(netip.IPv6Loopback()), nft.Accept)        // cannot be routed to another interface
+	r.Rule(outwards, r.to, nft.IPv4, nft.HasPriority(clusternet.OutsiderPriority), nft.SNAT(clusternet.Outsider4))
 
 	for _, subnet := range r.subnets() {
 		for _, c := range []*nftables.Chain{cluster, host} {

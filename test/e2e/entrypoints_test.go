@@ -244,6 +244,7 @@ func TestEntryPointsBehaveAlike(t *testing.T) {
 		return append([]origin{{name: "the server's host", in: b.cell.Do}, {name: "the server", in: b.do}}, clients...)
 	}
 	s.allWork("the first release", beside(server), s.points())
+	s.looksPublic(clients[1], server)
 
 	// Long-lived clients keep their sockets. They are idle during a restart of the daemons, and then send slowly.
 	streams, flows, lasting := map[string]func() error{}, map[string]func() error{}, map[string]func() error{}
@@ -281,6 +282,17 @@ func TestEntryPointsBehaveAlike(t *testing.T) {
 	s.await(s.Cells[0], "no alarm about the host", func(status *api.Status) bool {
 		return !alarmMentions(status, "firewall") && !alarmMentions(status, "forwarding")
 	})
+}
+
+// looksPublic checks that a server which refuses private addresses still serves a public client, by every way in but the edge.
+func (s echoService) looksPublic(client origin, server box) {
+	// Health checks are private clients too, but they send no data.
+	s.shell(server.do, `nft add table inet distrust
+		nft add chain inet distrust input '{ type filter hook input priority 0; }'
+		nft add rule inet distrust input th dport 7 meta length gt 100 ip saddr '{ 10.0.0.0/8, 127.0.0.0/8 }' drop`)
+	defer s.shell(server.do, "nft delete table inet distrust")
+
+	s.allWork("refusing private clients", []origin{client}, s.points())
 }
 
 // keepUsing opens connection after connection to each entry point that the client can reach, and fails the test if one

@@ -131,6 +131,23 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 		return nil
 	})
 
+	// Through any other cell, a public client must not look like a member of a private network.
+	for i, point := range entryPoints("port", 7200, "tcp")(empty.Public()) {
+		want := []string{" 198.19.255.1", " 2001:2::1"}[i]
+		n.eventually("a client that looks public", func() error {
+			conn, err := outside.dial(point)
+			if err != nil {
+				return err
+			}
+			defer conn.Close()
+
+			if got, _ := io.ReadAll(conn); !strings.HasSuffix(string(got), want) {
+				return fmt.Errorf("%v answers %q", point, got)
+			}
+			return nil
+		})
+	}
+
 	for _, blocks := range []string{
 		n.idle("spread rival", 1, "port 7006:80"), n.idle("spread rival", 1, "port 7000:80/udp mode=host"),
 		n.idle("spread rival", 1, "port 7100:80"), n.idle("spread rival", 1, "port 7400:80") + n.idle("spread other", 1, "port 7400:80"),

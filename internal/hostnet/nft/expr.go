@@ -215,3 +215,18 @@ func DNAT(ipv6 bool, portRegister uint32) Expr {
 func conntrack(key expr.CtKey, bits uint32) Expr {
 	return slices.Concat(Expr{&expr.Ct{Key: key, Register: 1}}, Mask(Uint32(bits)...), Not(Equal(0, 0, 0, 0)))
 }
+
+// SNAT translates the source of a connection to an address.
+func SNAT(to netip.Addr) Expr {
+	translate := &expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1}
+	if to.Is6() {
+		translate.Family = unix.NFPROTO_IPV6
+	}
+
+	return slices.Concat(Value(to.AsSlice()...), Expr{translate})
+}
+
+// HasPriority matches the packets of sockets with a value of SO_PRIORITY.
+func HasPriority(priority uint32) Expr {
+	return slices.Concat(Meta(expr.MetaKeyPRIORITY), Equal(binary.NativeEndian.AppendUint32(nil, priority)...))
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/job"
@@ -73,4 +74,19 @@ func (h History) missedRun(key string, add func(api.Alarm)) {
 
 	hint := "see its runs with `colloid explain " + name + "`; the timeout key stops a run that hangs"
 	add(api.AlarmJobMissed.Critical(text, hint).ForWorkload(key))
+}
+
+// ExposedPorts warns about the databases that a workload opens to everyone. spec may be nil.
+func ExposedPorts(key string, spec *workload.Spec, add func(api.Alarm)) {
+	if spec == nil {
+		return
+	}
+
+	for _, port := range spec.Ports {
+		if database := spec.ExposedDatabase(port); database != "" {
+			text := fmt.Sprintf("%s: the port of %s is published on every address, as %s", schema.WorkloadName(key), database, port.HostString())
+			hint := fmt.Sprintf("other workloads do not need that: remove it or write 127.0.0.1:%s; 0.0.0.0:%[1]s keeps it open", port)
+			add(api.AlarmPortExposed.Warning(text, hint).ForWorkload(key).ForItem(port.HostString()))
+		}
+	}
 }
