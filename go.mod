@@ -1,6 +1,8 @@
 module colloid.net
 
-go 1.26.0
+go 1.26.8
+
+toolchain go1.26.12
 
 tool (
 	github.com/letsencrypt/pebble/v2/cmd/pebble

@@ -1,6 +1,6 @@
 module colloid.net/test/bench
 
-go 1.26.0
+go 1.26.8
 
 require (
 	colloid.net v0.0.0
