@@ -10,8 +10,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 
-	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
@@ -33,9 +33,22 @@ func NewConn(stream io.ReadWriter) *Conn {
 	return &Conn{bufio.NewReaderSize(stream, 2*dataMax), stream}
 }
 
+// sendBuffers keeps a transfer from making as much garbage as it sends.
+var sendBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
 // Send writes one message.
 func (c *Conn) Send(m proto.Message) error {
-	_, err := protodelim.MarshalTo(c.w, m)
+	buffer := sendBuffers.Get().(*[]byte)
+	defer sendBuffers.Put(buffer)
+
+	prefix := protowire.AppendVarint((*buffer)[:0], uint64(proto.Size(m)))
+	encoded, err := proto.MarshalOptions{}.MarshalAppend(prefix, m)
+	if err != nil {
+		return err
+	}
+
+	*buffer = encoded
+	_, err = c.w.Write(encoded)
 	return err
 }
 
@@ -55,6 +68,11 @@ const fieldsMax = 65536
 // ReadDelimited reads a length-prefixed message of at most limit bytes from an untrusted source. Its memory grows with
 // the bytes that arrive, not with the length claimed. It returns io.EOF only if r ends before the message begins.
 func ReadDelimited(r *bufio.Reader, limit uint64, m proto.Message) error {
+	return readDelimited(r, limit, func(raw []byte) error { return proto.Unmarshal(raw, m) })
+}
+
+// readDelimited passes the next message to decode, which must not keep it.
+func readDelimited(r *bufio.Reader, limit uint64, decode func(raw []byte) error) error {
 	size, err := binary.ReadUvarint(r)
 	if err != nil {
 		return err
@@ -80,7 +98,7 @@ func ReadDelimited(r *bufio.Reader, limit uint64, m proto.Message) error {
 		return errors.New("a message has too many fields")
 	}
 
-	return proto.Unmarshal(raw, m)
+	return decode(raw)
 }
 
 // CountFields returns the number of top-level fields of an encoded message, up to the first malformed one.
@@ -131,4 +149,41 @@ func (c *Conn) Wait(each func(*Reply) error) (*Reply, error) {
 			}
 		}
 	}
+}
+
+// Download is like Call for a request whose intermediate replies have only data. It passes that data to each without
+// copying it, so each must not keep it.
+func (c *Conn) Download(request *Request, each func(data []byte) error) error {
+	var last Reply
+	decode := func(raw []byte) error {
+		if data, ok := onlyData(raw); ok {
+			return each(data)
+		}
+		return proto.Unmarshal(raw, &last)
+	}
+
+	err := c.Send(request)
+	for err == nil && !last.Done && last.Error == "" {
+		err = readDelimited(c.r, MessageMax, decode)
+	}
+
+	switch {
+	case err == io.EOF:
+		return io.ErrUnexpectedEOF
+	case err == nil && last.Error != "":
+		return errors.New(last.Error)
+	}
+	return err
+}
+
+// onlyData returns the data of an encoded Reply that has no other field.
+func onlyData(reply []byte) (data []byte, ok bool) {
+	const dataField = 3
+	number, kind, tagSize := protowire.ConsumeTag(reply)
+	if number != dataField || kind != protowire.BytesType {
+		return nil, false
+	}
+
+	data, size := protowire.ConsumeBytes(reply[tagSize:])
+	return data, tagSize+size == len(reply)
 }

@@ -104,18 +104,14 @@ func (r *Replica) download(peer Peer, wanted map[cas.Hash]bool) error {
 	for batch := range slices.Chunk(hashes, batchMax*cas.HashSize) {
 		request := peer.request(volumepb.Operation_OPERATION_CHUNKS)
 		request.Data = batch
-		_, err := peer.Call(request, func(reply *volumepb.Reply) error {
-			if len(reply.Data) == 0 {
-				return nil
-			}
-
-			h, err := r.Store.Put(reply.Data)
+		err := peer.Download(request, func(chunk []byte) error {
+			h, err := r.Store.Put(chunk)
 			if err == nil && !wanted[h] {
 				return errors.New("the peer sent a chunk that was not requested")
 			}
 
 			delete(wanted, h)
-			r.advance(len(reply.Data))
+			r.advance(len(chunk))
 			return err
 		})
 		if err != nil {
