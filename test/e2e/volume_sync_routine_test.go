@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"strings"
 	"testing"
@@ -176,6 +175,17 @@ func TestWorkloadThatOutrunsItsShimAnswersNoOne(t *testing.T) {
 
 	f := deploySyncCounter(t, syncSettings)
 	old, others := f.owner, f.others()
+
+	// This path is answered from memory. One that touches the volume would hang by itself.
+	ask := func(context.Context) error {
+		response, err := f.HTTP(3 * time.Second).Get(fmt.Sprintf("http://%s:%d/healthz", old.Address, f.port))
+		if err != nil {
+			return err
+		}
+		return response.Body.Close()
+	}
+	f.wait("an answer", ask)
+
 	old.Pause()
 	defer old.Resume()
 	f.served(others, "degraded")
@@ -184,8 +194,8 @@ func TestWorkloadThatOutrunsItsShimAnswersNoOne(t *testing.T) {
 	for pid := range old.Running("hello") {
 		f.must(unix.Kill(pid, unix.SIGCONT))
 	}
-	if count, err := old.Count(t.Context(), http.MethodGet, f.port); err == nil {
-		t.Fatalf("the former owner has answered %d", count)
+	if ask(t.Context()) == nil {
+		t.Fatal("the former owner has answered")
 	}
 }
 
