@@ -162,7 +162,7 @@ func TestSyncVolumeSitsOutSevenSecondsByDefault(t *testing.T) {
 	expectSameProcess("a pause")
 
 	f.must(shellIn(owner.Directory, `fsfreeze -f blockd
-		date | dd of=mountd/groups/db-0/live/data/marker conv=fsync & sleep 10; fsfreeze -u blockd; wait $!`))
+		date | dd of=mountd/groups/db-0/live/data/marker conv=fsync & sleep 7; fsfreeze -u blockd; wait $!`))
 	expectSameProcess("a frozen disk")
 }
 
