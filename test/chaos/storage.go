@@ -172,6 +172,7 @@ func fullDisk(r *run) {
 	info, err := os.Stat(log)
 	r.must(err)
 	r.must(os.Truncate(log, info.Size()))
+	r.must(os.Chtimes(log, info.ModTime(), info.ModTime())) // or meshd would report the file as damaged
 	fill("meshd")
 
 	last := "" // the log's last page has space for a few writes
