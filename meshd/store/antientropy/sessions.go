@@ -178,12 +178,17 @@ func (a *Sessions) Abandon(now clock.Instant) {
 }
 
 // AbandonFor aborts a bootstrap session with a cell other than peer if it has not responded within the timeout, so that
-// peer can be tried instead.
+// peer can be tried instead. It also aborts a session that peer has begun and then left silent for that long.
 func (a *Sessions) AbandonFor(now clock.Instant, peer wire.CellID, timeout time.Duration) {
 	s := a.slot(0)
 	awaitsBootstrap := s.active && s.bootstrap && !s.begun
 	if awaitsBootstrap && s.peer != peer && now.Sub(s.started) >= timeout {
 		a.fail(s)
+	}
+
+	// The peer may have given its session up for a late BEGIN of one that this cell has abandoned.
+	if incoming := a.find(peer); a.Serving(peer) && now.Sub(incoming.heard) >= timeout {
+		a.fail(incoming)
 	}
 }
 
@@ -213,7 +218,10 @@ func (a *Sessions) Stats() Stats { return a.stats }
 // message is merged whether or not a session runs, because gossip sends them too.
 func (a *Sessions) Receive(now clock.Instant, from wire.CellID, header wire.Header, payload []byte) {
 	s := a.find(from)
-	if s != nil && header.Type != wire.TypeAEBegin && header.Type != wire.TypeDeltaAck {
+
+	// After reordered BEGINs the two cells are in different sessions, and the peer's repeated END must not keep ours alive.
+	endsAnother := s != nil && header.Type == wire.TypeAEEnd && header.Nonce != s.nonce
+	if s != nil && !endsAnother && header.Type != wire.TypeAEBegin && header.Type != wire.TypeDeltaAck {
 		s.heard = now // acks may belong to gossip, and BEGIN is handled below
 	}
 
