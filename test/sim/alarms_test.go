@@ -93,7 +93,7 @@ func TestAlarms_ThirdCrashRaisesOneAlarmUntilTheServiceStaysUp(t *testing.T) {
 	s.pass(20 * time.Second)
 
 	for crash := 1; crash <= 8; crash++ {
-		s.hosts("spread.web")[0].host.exit(0)
+		s.hosts("spread.web")[0].host.exit(0, 0)
 		s.pass(20 * time.Second)
 		if crash < 3 {
 			s.expectAlarms()
@@ -282,7 +282,7 @@ func TestAlarms_MovingACrashingServiceIsNoRecovery(t *testing.T) {
 
 	crash := func(times int) {
 		for range times {
-			s.hosts("spread.web")[0].host.exit(0)
+			s.hosts("spread.web")[0].host.exit(0, 0)
 			s.pass(20 * time.Second)
 		}
 	}

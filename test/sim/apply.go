@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // Spec encodes a process workload for scenarios.
@@ -88,7 +89,8 @@ func (w *World) Apply(f Fault) {
 		n.host.leave()
 		w.After(f.For, n.host.comeBack)
 	case Exit:
-		n.host.exit(int(w.random.Uint32() >> 1))
+		codes := []int32{0, 1, reconcile.ExitUnknown}
+		n.host.exit(int(w.random.Uint32()>>1), codes[w.random.IntN(len(codes))])
 	case Spoof:
 		w.spoof(n, f.For)
 	case Upgrade:

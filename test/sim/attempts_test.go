@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -27,25 +28,26 @@ func TestAttempts_EndOfACopyStopsNothing(t *testing.T) {
 	t.Parallel()
 	for key, kind := range map[string]func(*workload.Spec){"job.migrate": asJob, "spread.migrate": onFailure} {
 		t.Run(key, func(t *testing.T) {
-			s := newSite(t, 3, Machine{})
-			s.release(key, "/bin/a", 15*time.Second, kind)
-			original := s.hosts(key)[0]
-			s.Isolate(original)
-			s.await(key, 2, 3*time.Minute)
-			for _, n := range s.hosts(key) {
-				if n != original {
-					n.host.ended(n.host.slots[slotName{key, 0}], 0, 0)
+			inEachCluster(t, func(s site) {
+				s.release(key, "/bin/a", 15*time.Second, kind)
+				original := s.hosts(key)[0]
+				mend := s.cutOff(original)
+				s.await(key, 2, 3*time.Minute)
+				for _, n := range s.hosts(key) {
+					if n != original {
+						n.host.ended(n.host.slots[slotName{key, 0}], 0, 0)
+					}
 				}
-			}
 
-			s.Heal()
-			s.pass(time.Minute)
-			s.expectImages(key, "/bin/a")
-			s.expectState(key, "ok")
+				mend()
+				s.pass(time.Minute)
+				s.expectImages(key, "/bin/a")
+				s.expectState(key, "ok")
 
-			s.finish(key, 1)
-			s.pass(5 * time.Second)
-			s.expectState(key, "failed")
+				s.finish(key, 1)
+				s.pass(5 * time.Second)
+				s.expectState(key, "failed")
+			})
 		})
 	}
 }
@@ -53,13 +55,14 @@ func TestAttempts_EndOfACopyStopsNothing(t *testing.T) {
 func TestAttempts_PinnedRunStartsOnceInAPartition(t *testing.T) {
 	t.Parallel()
 	for cutOff := range 3 {
-		s := newSite(t, 3, Machine{})
-		s.release("job.bill", imageQuits, 15*time.Second, asJob, everyTenMinutes, noFailover)
-		s.Isolate(s.nodes[cutOff])
-		s.pass(5 * time.Minute)
-		s.Heal()
-		s.pass(2 * time.Minute)
-		s.expectTotals(1, 0)
+		inEachCluster(t, func(s site) {
+			s.release("job.bill", imageQuits, 15*time.Second, asJob, everyTenMinutes, noFailover)
+			mend := s.cutOff(s.nodes[cutOff])
+			s.pass(5 * time.Minute)
+			mend()
+			s.pass(2 * time.Minute)
+			s.expectTotals(1, 0)
+		})
 	}
 }
 
@@ -78,13 +81,14 @@ func TestAttempts_PinnedRunIsNotRepeatedAfterAReboot(t *testing.T) {
 func TestAttempts_StartedScheduleWaitsForItsNextTime(t *testing.T) {
 	t.Parallel()
 	for _, stopped := range []time.Duration{time.Minute, 10 * time.Minute} {
-		s := newSite(t, 3, Machine{})
-		s.release("job.bill", "/bin/a", 0, asJob, everyTenMinutes)
-		s.await("job.bill", 1, 10*time.Minute)
-		s.release("job.bill", "/bin/a", stopped, asJob, everyTenMinutes, func(w *workload.Spec) { w.Replicas = 0 })
-		s.release("job.bill", "/bin/a", time.Minute, asJob, everyTenMinutes)
-		s.expectTotals(1, 1)
-		s.await("job.bill", 1, 10*time.Minute)
+		inEachCluster(t, func(s site) {
+			s.release("job.bill", "/bin/a", 0, asJob, everyTenMinutes)
+			s.await("job.bill", 1, 10*time.Minute)
+			s.release("job.bill", "/bin/a", stopped, asJob, everyTenMinutes, func(w *workload.Spec) { w.Replicas = 0 })
+			s.release("job.bill", "/bin/a", time.Minute, asJob, everyTenMinutes)
+			s.expectTotals(1, 1)
+			s.await("job.bill", 1, 10*time.Minute)
+		})
 	}
 }
 
@@ -97,45 +101,50 @@ func TestAttempts_ScheduledRunOutlastsADeploy(t *testing.T) {
 	}
 
 	for _, data := range []func(*workload.Spec){stateless, stateful} {
-		s := newSite(t, 3, Machine{})
-		s.release("job.bill", "/bin/a", 0, asJob, everyTenMinutes, data)
-		s.await("job.bill", 1, 10*time.Minute)
-		s.release("job.bill", "/bin/b", 11*time.Minute, asJob, everyTenMinutes, data)
-		s.expectImages("job.bill", "/bin/a")
+		inEachCluster(t, func(s site) {
+			s.release("job.bill", "/bin/a", 0, asJob, everyTenMinutes, data)
+			s.await("job.bill", 1, 10*time.Minute)
+			s.release("job.bill", "/bin/b", 11*time.Minute, asJob, everyTenMinutes, data)
+			s.expectImages("job.bill", "/bin/a")
 
-		s.finish("job.bill", 0)
-		s.pass(30 * time.Second)
-		s.expectImages("job.bill", "/bin/b")
+			s.finish("job.bill", 0)
+			s.pass(30 * time.Second)
+			s.expectImages("job.bill", "/bin/b")
+		})
 	}
 }
 
 func TestFailover_IsAsFastForAServiceThatMayFinish(t *testing.T) {
 	t.Parallel()
-	failover := func(edits ...func(*workload.Spec)) time.Duration {
-		s := newSite(t, 3, Machine{})
-		s.release("spread.web", "/bin/a", 30*time.Second, edits...)
-		s.hosts("spread.web")[0].PowerOff()
-		return until(t, s.World, time.Minute, "the failover", func() bool { return len(s.hosts("spread.web")) == 1 })
+	failovers := func(edits ...func(*workload.Spec)) (times []time.Duration) {
+		inEachCluster(t, func(s site) {
+			s.release("spread.web", "/bin/a", 30*time.Second, edits...)
+			s.hosts("spread.web")[0].PowerOff()
+			isBack := func() bool { return len(s.hosts("spread.web")) == 1 }
+			times = append(times, until(s.t, s.World, 3*time.Minute, "the failover", isBack))
+		})
+		return times
 	}
 
-	got, want := failover(onFailure), failover()
+	got, want := failovers(onFailure), failovers()
 	t.Logf("on-failure: %v, always: %v", got, want)
-	if got > want+time.Second {
+	if !slices.EqualFunc(got, want, func(got, want time.Duration) bool { return got <= want+time.Second }) {
 		t.Error("the restart policy delays the failover")
 	}
 }
 
 func TestRename_OldWorkloadLeavesTheVolumeFirst(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 3, Machine{})
-	shared := func(w *workload.Spec) { w.Group = "data" }
-	s.release("stateful.old", imageLingers, 30*time.Second, withVolume, shared)
+	inEachCluster(t, func(s site) {
+		shared := func(w *workload.Spec) { w.Group = "data" }
+		s.release("stateful.old", imageLingers, 30*time.Second, withVolume, shared)
 
-	// The deletion may arrive after the new workload.
-	s.release("stateful.new", "/bin/a", 300*time.Millisecond, withVolume, shared)
-	s.Apply(Fault{Verb: Delete, Key: "stateful.old"})
-	s.await("stateful.new", 1, time.Minute)
-	s.expectImages("stateful.old")
+		// The deletion may arrive after the new workload.
+		s.release("stateful.new", "/bin/a", 300*time.Millisecond, withVolume, shared)
+		s.Apply(Fault{Verb: Delete, Key: "stateful.old"})
+		s.await("stateful.new", 1, time.Minute)
+		s.expectImages("stateful.old")
+	})
 }
 
 func TestAgent_StopsLastOnADrainedCell(t *testing.T) {
@@ -154,15 +163,16 @@ func TestAgent_StopsLastOnADrainedCell(t *testing.T) {
 
 func TestAgent_StopsLastWhenItsConstraintChanges(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 3, Machine{})
-	s.nodes[1].host.StartDelay = 20 * time.Second
-	for _, host := range []string{"n0", "n1"} {
-		s.release("spread.agent", "/bin/a", 15*time.Second, onEveryCell, func(w *workload.Spec) {
-			w.Constraints = []workload.Constraint{{Label: "hostname", Value: host}}
-		})
-	}
+	inEachCluster(t, func(s site) {
+		s.nodes[1].host.StartDelay = 20 * time.Second
+		for _, host := range []string{"n0", "n1"} {
+			s.release("spread.agent", "/bin/a", 15*time.Second, onEveryCell, func(w *workload.Spec) {
+				w.Constraints = []workload.Constraint{{Label: "hostname", Value: host}}
+			})
+		}
 
-	s.expectTotals(2, 0)
-	s.pass(15 * time.Second)
-	s.expectTotals(2, 1)
+		s.expectTotals(2, 0)
+		s.pass(15 * time.Second)
+		s.expectTotals(2, 1)
+	})
 }

@@ -31,7 +31,8 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 
 	// A machine's labels and runtimes take effect once its cell has published them.
 	published := n.cell.Phase() == cell.Active && w.now-n.booted > 10*time.Second
-	if ok, why := n.offers(spec); !ok && why != "policy" && published {
+	ok, why := n.offers(spec)
+	if !ok && why != "policy" && !w.exempt(!published, "CAPACITY, the cell has just booted") {
 		return fmt.Errorf("n%d starts %s, although its %s does not match", n.Index, action.Key, why)
 	}
 	if err := n.room(spec, func(i *instance) bool { return i.state != reconcile.Exited }); err != nil {
@@ -50,7 +51,7 @@ func checkDrains() *Checker {
 		}
 
 		w.examined("DRAIN")
-		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !n.isPinned(action) {
+		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !w.exempt(n.isPinned(action), "DRAIN, the replica cannot move") {
 			return fmt.Errorf("n%d starts %s although it is drained", n.Index, action.Key)
 		}
 

@@ -113,7 +113,7 @@ func (w *World) placed() error {
 	}
 
 	for i := range list {
-		if one := &list[i]; !one.frozen {
+		if one := &list[i]; !w.exempt(one.frozen, "EXEC-1, the workload is frozen") {
 			if err := w.placedKey(one); err != nil {
 				return err
 			}
@@ -176,13 +176,16 @@ func (w *World) placedKey(one *wanted) error {
 	isStarting := slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool {
 		return i.state == reconcile.Starting && i.id.Digest == spec.InstanceDigest()
 	})
-	isBad := !works(spec.Image) || (one.stalled && !isStarting)
+	isBroken := !works(spec.Image) && !finishes(spec)
+	isBad := isBroken || (one.stalled && !isStarting)
 
 	switch {
 	case w.exempt(isBad, "EXEC-1, the update is bad (see PROGRESS)"):
 		return nil
 	case w.exempt(len(spec.DependsOn) > 0 && !one.held && !w.hasStarted(one), "EXEC-1, a dependency is unmet"):
 		return nil
+	case spec.Schedule != "":
+		return w.runsOnSchedule(one)
 	case spec.EveryCell:
 		return w.placedEverywhere(one)
 	}
@@ -315,7 +318,7 @@ func (n *Node) volumesAllow(one *wanted, outdated *instance) bool {
 		return n.ownsMissingSlot(one)
 	}
 	// A replica that has data and does not serve uses up max_unavailable.
-	return n.mayUseVolumes(one, outdated.id.Slot) && !n.hasReplicaDown(one)
+	return n.mayUseVolumes(one, outdated.id.Slot) && !n.world.exempt(n.hasReplicaDown(one), "EXEC-1, a replica with data is down")
 }
 
 // awaitsVolume reports whether the machine holds room for a replica of another workload, whose volume is not available

@@ -22,6 +22,9 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	// Only a minority may lose state, so that there is always data to preserve.
 	g.fragile = g.random.Perm(cells)[:(cells-1)/2]
 	g.keys = g.someKeys()
+	g.shares = g.oneIn(2)
+	g.routes = g.oneIn(3)
+	s.Routing = g.routes
 	if g.has(Equip) {
 		s.Faults = g.machines()
 	}
@@ -34,7 +37,6 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 		s.Faults = append(s.Faults, f)
 	}
 
-	s.Routing = g.oneIn(3)
 	if g.has(Crash) && cells > 2 && g.oneIn(2) { // a machine that stays down until progress has been checked
 		at := time.Duration(g.random.Int64N(int64(duration))).Round(time.Millisecond)
 		s.Faults = append(s.Faults, Fault{At: at, For: forGood, Verb: Crash, Node: g.random.IntN(cells)})
@@ -150,6 +152,8 @@ type generator struct {
 	drained  []int
 	keys     []string
 	narrow   bool // machines have little capacity
+	shares   bool // all workloads with a volume use the same one
+	routes   bool // without gateways, a spec with a VIP would be refused
 	arches   []string
 }
 

@@ -51,6 +51,9 @@ type instance struct {
 	started  time.Duration
 	restarts uint32
 	handed   bool // runnerd has the environment that the specification names
+
+	node *Node
+	conduct
 }
 
 func newHost(n *Node) *host {
@@ -60,6 +63,10 @@ func newHost(n *Node) *host {
 }
 
 func (h *host) crash() {
+	for _, i := range h.instances {
+		i.endReadiness(h.node.world.now)
+	}
+
 	h.run++
 	h.dropPreparing()
 	h.instances = make(map[reconcile.InstanceID]*instance)
@@ -112,6 +119,7 @@ func (h *host) actual(i *instance) reconcile.Actual {
 }
 
 func (h *host) report(i *instance) {
+	i.noteConduct(h.node.world.now)
 	if h.away {
 		return
 	}
@@ -166,7 +174,7 @@ func (h *host) start(action reconcile.Action) {
 
 	h.nextPID++
 	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: reconcile.Starting,
-		pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil}
+		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil}
 	if reason := h.refusal(spec); reason != "" {
 		h.deny(i, reason)
 		return
@@ -175,6 +183,7 @@ func (h *host) start(action reconcile.Action) {
 	h.instances[action.ID] = i
 	h.slots[slotName{i.key, i.id.Slot}] = i
 	h.Starts++
+	h.node.world.started[i.key] = append(h.node.world.started[i.key], i)
 	h.node.world.Tracef("n%d starts %s", h.node.Index, action.Key)
 	h.report(i)
 	h.attempt(i, time.Second)
@@ -201,7 +210,7 @@ func (h *host) stop(action reconcile.Action) {
 
 	h.Stops++
 	h.node.world.Tracef("n%d stops %s", h.node.Index, action.Key)
-	if i.runs != nil && strings.HasPrefix(bare(i.runs.Image), imageLingers) && i.state != reconcile.Backoff {
+	if i.runs != nil && strings.HasPrefix(bare(i.runs.Image), imageLingers) && i.hasProcess() {
 		i.state = reconcile.Stopping
 		h.report(i)
 		h.later(i, action.Grace, reconcile.Stopping, func() { h.gone(i) })
@@ -231,8 +240,8 @@ func (h *host) comeBack() {
 	h.connect()
 }
 
-// exit makes an instance exit. runnerd restarts it after a backoff, independently of meshd.
-func (h *host) exit(pick int) {
+// exit makes an instance exit. runnerd applies its restart policy, independently of meshd.
+func (h *host) exit(pick int, code int32) {
 	list := h.sorted()
 	if len(list) == 0 {
 		return
@@ -243,31 +252,8 @@ func (h *host) exit(pick int) {
 		return
 	}
 
-	h.node.world.Tracef("n%d: %s exits", h.node.Index, i.key)
-	if i.runs.Restart != workload.RestartAlways {
-		i.state = reconcile.Exited
-		h.report(i)
-		return
-	}
-
-	i.state = reconcile.Backoff
-	i.restarts++
-	h.report(i)
-
-	h.later(i, time.Second, reconcile.Backoff, func() {
-		if i.lacksEnvironment() {
-			return // until meshd resends the environment
-		}
-
-		if h.Broken || !works(i.runs.Image) {
-			i.state = reconcile.Starting
-			h.attempt(i, time.Second)
-			return
-		}
-
-		i.state = reconcile.Ready
-		h.report(i)
-	})
+	h.node.world.Tracef("n%d: %s exits with code %d", h.node.Index, i.key, code)
+	h.ended(i, code, time.Second)
 }
 
 // Running returns the keys of the instances that run on the node, sorted.

@@ -112,9 +112,10 @@ func (h *host) refusal(spec *workload.Spec) string {
 
 // later calls a function after a delay, unless the instance has been removed or has changed state.
 func (h *host) later(i *instance, d time.Duration, state reconcile.State, do func()) {
-	run := h.run
+	run, restarts := h.run, i.restarts
 	h.node.world.After(d, func() {
-		if h.run == run && h.instances[i.id] == i && i.state == state {
+		isUnchanged := i.state == state && i.restarts == restarts
+		if h.run == run && h.instances[i.id] == i && isUnchanged {
 			do()
 		}
 	})
@@ -133,6 +134,8 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 	delay := h.StartDelay + h.fetchTime(i.runs)
 	if isProgram(image, imageSlow) {
 		delay += slowStart
+	} else if isProgram(image, imageWarms) {
+		delay += warmStart
 	}
 
 	h.later(i, delay, reconcile.Starting, func() {
@@ -158,6 +161,8 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 			h.later(i, fadesAfter, reconcile.Ready, func() { h.ended(i, 1, pause) })
 		case isProgram(image, imageQuits):
 			h.later(i, quitsAfter, reconcile.Ready, func() { h.ended(i, 0, pause) })
+		case isProgram(image, imageBatch):
+			h.later(i, batchTime, reconcile.Ready, func() { h.ended(i, 0, pause) })
 		}
 	})
 }
@@ -166,7 +171,8 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 func (h *host) ended(i *instance, code int32, pause time.Duration) {
 	i.exitCode = code
 	completed := code == 0 && i.runs.Restart == workload.RestartOnFailure
-	if completed || i.runs.Restart == workload.RestartNever {
+	isInterrupted := code == reconcile.ExitUnknown && !i.runs.Job && !h.CannotLaunch
+	if completed || (i.runs.Restart == workload.RestartNever && !isInterrupted) {
 		i.state = reconcile.Exited
 		h.report(i)
 		return

@@ -26,17 +26,28 @@ const (
 	imageFades   = "/bin/fades"   // becomes ready, and crashes after fadesAfter
 	imageQuits   = "/bin/quits"   // becomes ready, and exits with code 0 after quitsAfter
 	imageSlow    = "/bin/slow"    // works, but needs slowStart to become ready
+	imageWarms   = "/bin/warms"   // works, but needs warmStart to become ready
+	imageBatch   = "/bin/batch"   // like imageQuits, but runs for batchTime
 )
 
 const (
 	fadesAfter = 8 * time.Second
 	quitsAfter = 3 * time.Second
 	slowStart  = 170 * time.Second
+	warmStart  = 35 * time.Second
+	batchTime  = 90 * time.Second
 )
 
 // works reports whether a program becomes ready and stays so.
 func works(image string) bool {
-	return !isProgram(image, imageCrashes, imageHangs, imageFades, imageQuits)
+	return !isProgram(image, imageCrashes, imageHangs, imageFades, imageQuits, imageBatch)
+}
+
+// finishes reports whether a spec is a job whose program ends by itself, and is not restarted then.
+func finishes(spec *workload.Spec) bool {
+	succeeds := isProgram(spec.Image, imageQuits, imageBatch)
+	failsForGood := isProgram(spec.Image, imageCrashes, imageFades) && spec.Restart == workload.RestartNever
+	return spec.Job && (succeeds || failsForGood)
 }
 
 // isProgram reports whether an image is one of the given misbehaving programs.
@@ -240,6 +251,6 @@ func isNamed(n *Node, digest [32]byte, action reconcile.Action) bool {
 	}
 
 	key := n.disk.cluster.Key
-	return seal.ClusterID(key) != n.cell.ClusterID() ||
+	return n.world.exempt(seal.ClusterID(key) != n.cell.ClusterID(), "ENVIRONMENT, the cell is changing clusters") ||
 		seal.EnvironmentDigest(key, schema.WorkloadName(action.Key), plain) == digest
 }

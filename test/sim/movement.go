@@ -26,7 +26,11 @@ func checkMovement() *Checker {
 	forget := func(*World) { clear(settled) }
 	return &Checker{
 		Name: "EXEC-3", Every: 10 * time.Second, Begin: forget,
-		Lost: func(w *World, _ *Node) { forget(w) }, // a restored disk brings back records that are older still
+		Lost: func(w *World, _ *Node) {
+			if w.exempt(len(settled) > 0, "EXEC-3, a restored disk brings back older records") {
+				forget(w)
+			}
+		},
 		Periodic: func(w *World) error {
 			if w.undisturbed() && w.sameState() {
 				w.findSettled(settled)

@@ -372,3 +372,82 @@ func TestVolumeCheckerFires(t *testing.T) {
 		w.After(90*time.Second, func() { w.runner(t, "stateful.db").volumed.groups[0].live = nil })
 	})
 }
+
+// expectViolation lets time pass, and checks which rule has objected and why.
+func (s site) expectViolation(d time.Duration, rule, reason string) {
+	s.t.Helper()
+	err := s.Run(d)
+	if RuleOf(err) != rule || !strings.Contains(err.Error(), reason) {
+		s.t.Fatalf("got %v, want a violation of %s with %q", err, rule, reason)
+	}
+}
+
+// misreport makes runnerd report a state that the latest instance of a workload does not have.
+func (n *Node) misreport(key string, state reconcile.State) {
+	lie := *n.host.slots[slotName{key, 0}]
+	lie.state = state
+	n.host.report(&lie)
+}
+
+// The cell takes a program that hangs for ready, in a first deploy and in an update.
+func TestProbationCheckerFires(t *testing.T) {
+	t.Parallel()
+	for first, reason := range map[string]string{imageHangs: "no instance", "/bin/a": "drains"} {
+		s := newSite(t, 1, Machine{})
+		s.release("spread.web", first, time.Minute)
+		s.release("spread.web", imageHangs, 5*time.Second)
+		s.first().misreport("spread.web", reconcile.Ready)
+		s.expectViolation(time.Minute, "PROBATION", reason)
+	}
+}
+
+func TestAttemptCheckerFires(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("job.a", "/bin/a", 5*time.Second, asJob)
+	s.first().misreport("job.a", reconcile.Exited)
+	s.expectViolation(time.Minute, "ATTEMPT", "no attempt has exited")
+
+	s = newSite(t, 2, Machine{})
+	s.release("job.a", imageQuits, 2*time.Minute, asJob)
+	i := s.started["job.a"][0]
+	s.nodes[1-i.node.Index].host.Do(reconcile.Action{Kind: reconcile.Start, ID: i.id, Key: i.key, Spec: i.spec})
+	s.expectViolation(time.Second, "ATTEMPT", "has already run")
+
+	s = newSite(t, 1, Machine{})
+	s.release("job.a", "/bin/a", 5*time.Minute, asJob, everyTenMinutes)
+	record := schema.EndpointInstance{Digest: s.started["job.a"][0].id.Digest}
+	s.first().stepped("job.a", schema.EndpointReady, decide.Step{Action: decide.Stop, Record: record})
+	s.expectViolation(time.Second, "ATTEMPT", "stops a scheduled run")
+}
+
+// The cell takes an instance that is still stopping for gone.
+func TestOrderCheckerFires(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("spread.worker", imageLingers, 15*time.Second, stopsFirst)
+	s.release("spread.worker", "/bin/b", 3*time.Second, stopsFirst)
+	s.first().misreport("spread.worker", reconcile.Gone)
+	s.expectViolation(time.Minute, "ORDER", "has exited")
+
+	s = newSite(t, 1, Machine{})
+	shared := func(w *workload.Spec) { w.Group = "data" }
+	s.release("stateful.old", imageLingers, 15*time.Second, withVolume, shared)
+	s.first().Delete("stateful.old")
+	s.release("stateful.new", "/bin/a", 3*time.Second, withVolume, shared)
+	s.first().misreport("stateful.old", reconcile.Gone)
+	s.expectViolation(time.Minute, "ORDER", "still uses")
+}
+
+// The time of day stands still, so no run becomes due.
+func TestProgressCheckerFiresForASchedule(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	write := Fault{Verb: Write, Key: "job.a", Replicas: 1, Image: imageQuits, Shape: Shape{Every: 1}}
+	broken(t, "PROGRESS", []Fault{write}, func(w *World) {
+		w.AddChecker(&Checker{Step: func(w *World, n *Node) error {
+			n.WallError = -w.now
+			return nil
+		}})
+	})
+}

@@ -176,7 +176,7 @@ func TestSafe5CheckerFires(t *testing.T) {
 		start := reconcile.Action{Kind: reconcile.Start, Key: "stateful.db", ID: reconcile.InstanceID{KeyHash: hash}}
 		w.After(40*time.Second, func() {
 			w.Node(0).host.leave() // otherwise meshd would stop the extra instance
-			w.Node(0).host.instances[start.ID] = &instance{id: start.ID, key: start.Key, started: w.now}
+			w.Node(0).host.instances[start.ID] = &instance{node: w.Node(0), id: start.ID, key: start.Key, started: w.now}
 		})
 		w.After(80*time.Second, func() { w.Node(1).host.Do(start) })
 	})

@@ -54,7 +54,8 @@ type Node struct {
 
 	// Time of the last fault affecting the machine, its process or its links.
 	disturbed time.Duration
-	outside   bool // it left the cluster, or forgot it, and has not joined again
+	outside   bool          // it left the cluster, or forgot it, and has not joined again
+	jumped    time.Duration // when its clock last jumped
 	booted    time.Duration
 	backup    *image // an older copy of its disk
 	backupAt  time.Duration
@@ -209,6 +210,7 @@ func (n *Node) Resume() {
 func (n *Node) JumpClock(d time.Duration) {
 	n.world.disturb(n)
 	n.offset += d
+	n.jumped = n.world.now
 	n.armed = 0 // the armed tick would come too late
 	n.rearm()
 }

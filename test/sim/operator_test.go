@@ -168,7 +168,7 @@ func TestExplainShowsExitReason(t *testing.T) {
 	n.Set("spread.a", Spec(1, "/bin/a"), api.ExpectAny, nil)
 	until(t, w, 20*time.Second, "running", func() bool { return running(w) == 1 })
 	run(t, w, 5*time.Second)
-	n.host.exit(0)
+	n.host.exit(0, 0)
 	run(t, w, 200*time.Millisecond)
 	var explanation api.Explanation
 

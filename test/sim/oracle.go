@@ -98,8 +98,8 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	}
 
 	for _, other := range o.writes[w.key] {
-		if other.dot == w.dot {
-			other.excused, w.excused = true, true // a restored disk reuses dots
+		if o.world.exempt(other.dot == w.dot, "SAFE-4, a restored disk reuses a dot") {
+			other.excused, w.excused = true, true
 		} else if other.dot.Actor == own.Actor && other.dot.Sequence < own.Sequence && other.lost[n] {
 			w.seen[own.Actor] = max(w.seen[own.Actor], other.dot.Sequence) // a cell's later write wins after a restore too
 		}
@@ -137,7 +137,7 @@ func (o *oracle) losing(n *Node, since time.Duration) {
 				w.lost = make(map[*Node]bool)
 			}
 			w.lost[n] = true
-			w.excused = w.excused || !o.survives(w)
+			w.excused = w.excused || o.world.exempt(!o.survives(w), "SAFE-4, the last copy may be on a lost disk")
 		}
 	}
 }

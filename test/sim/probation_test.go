@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
@@ -13,22 +14,45 @@ import (
 )
 
 // inEachCluster runs a test on three cells: alone, beside a dead fourth one, and beside one that is cut off.
-func inEachCluster(t *testing.T, test func(s site)) {
-	t.Run("healthy", func(t *testing.T) { test(newSite(t, 3, Machine{})) })
+func inEachCluster(t *testing.T, test func(s site)) { inEachClusterWith(t, Options{}, Machine{}, test) }
 
-	t.Run("dead host", func(t *testing.T) {
-		s := newSite(t, 4, Machine{})
-		s.nodes[3].PowerOff()
-		s.pass(15 * time.Second)
-		test(s)
+// inEachClusterWith is like inEachCluster with other options and machines.
+func inEachClusterWith(t *testing.T, options Options, machine Machine, test func(s site)) {
+	t.Run("healthy", func(t *testing.T) {
+		options.Cells = 3
+		test(newSiteWith(t, options, machine))
 	})
 
-	t.Run("partition", func(t *testing.T) {
-		s := newSite(t, 4, Machine{})
-		s.Isolate(s.nodes[3])
-		s.pass(15 * time.Second)
-		test(s)
-	})
+	beside := func(name string, fault func(*Node)) {
+		t.Run(name, func(t *testing.T) {
+			testenv.Full(t)
+			options.Cells = 4
+			s := newSiteWith(t, options, machine)
+			fault(s.nodes[3])
+			s.pass(15 * time.Second)
+			test(s)
+		})
+	}
+
+	beside("dead host", (*Node).PowerOff)
+	beside("partition", func(n *Node) { n.world.Isolate(n) })
+}
+
+// cutOff cuts all links of a machine, and returns a function that mends those to the first three.
+func (w *World) cutOff(n *Node) (mend func()) {
+	for _, other := range w.nodes {
+		if other != n {
+			w.Cut(n, other)
+			w.Cut(other, n)
+		}
+	}
+
+	return func() {
+		for _, other := range w.nodes[:3] {
+			w.Mend(n, other)
+			w.Mend(other, n)
+		}
+	}
 }
 
 // release applies a workload with a program, and lets time pass.
@@ -189,31 +213,32 @@ func TestUpdate_WaitsForTheDependencyThatWasAppliedWithIt(t *testing.T) {
 
 func TestUpdate_OldPortStaysPublishedWhileItsRevisionRuns(t *testing.T) {
 	t.Parallel()
-	s := newSiteWith(t, Scenario{Cells: 3, Routing: true}.options(nil), Machine{})
-	s.pass(15 * time.Second)
+	inEachClusterWith(t, Scenario{Routing: true}.options(nil), Machine{}, func(s site) {
+		s.pass(15 * time.Second)
 
-	release := func(port uint16, startDelay time.Duration, wantOpen bool) {
-		t.Helper()
-		for _, n := range s.nodes {
-			n.host.StartDelay = startDelay
-		}
-		s.release("spread.web", "registry.example/a", 3*time.Minute, func(w *workload.Spec) {
-			w.Runtime = workload.RuntimeOCI
-			w.Ports = []workload.Port{{Host: 8000 + port, Container: port}}
-		})
-
-		for _, n := range s.nodes {
-			held := slices.ContainsFunc(n.host.published.Workloads, func(p clusternetwork.Publisher) bool { return p.Spec.Ports[0].Host == 8080 })
-			forwarded := slices.ContainsFunc(n.bpfd.applied.Services[0].Published, func(p *bpfpb.PublishedPort) bool {
-				return p.Port == 8080 && p.Target == 80
+		release := func(port uint16, startDelay time.Duration, wantOpen bool) {
+			s.t.Helper()
+			for _, n := range s.nodes[:3] {
+				n.host.StartDelay = startDelay
+			}
+			s.release("spread.web", "registry.example/a", 3*time.Minute, func(w *workload.Spec) {
+				w.Runtime = workload.RuntimeOCI
+				w.Ports = []workload.Port{{Host: 8000 + port, Container: port}}
 			})
-			if held != wantOpen || forwarded != wantOpen {
-				t.Fatalf("n%d: port 8080 is held: %t, forwarded: %t; want %t", n.Index, held, forwarded, wantOpen)
+
+			for _, n := range s.nodes[:3] {
+				held := slices.ContainsFunc(n.host.published.Workloads, func(p clusternetwork.Publisher) bool { return p.Spec.Ports[0].Host == 8080 })
+				forwarded := slices.ContainsFunc(n.bpfd.applied.Services[0].Published, func(p *bpfpb.PublishedPort) bool {
+					return p.Port == 8080 && p.Target == 80
+				})
+				if held != wantOpen || forwarded != wantOpen {
+					s.t.Fatalf("n%d: port 8080 is held: %t, forwarded: %t; want %t", n.Index, held, forwarded, wantOpen)
+				}
 			}
 		}
-	}
 
-	release(80, time.Second, true)
-	release(81, time.Hour, true)
-	release(82, time.Second, false)
+		release(80, time.Second, true)
+		release(81, time.Hour, true)
+		release(82, time.Second, false)
+	})
 }

@@ -118,7 +118,7 @@ func (p *progress) observe(w *World) error {
 				return other != i && other.id.Slot == i.id.Slot && !works(other.runs.Image)
 			}
 			desired := !one.frozen && !one.spec.EveryCell && i.id.Slot < one.spec.Replicas
-			knownReady := i.state == reconcile.Ready && w.now-i.started > noticeWithin
+			knownReady := works(i.runs.Image) && i.state == reconcile.Ready && w.now-i.started > noticeWithin
 			if desired && knownReady && !slices.ContainsFunc(all, rival) {
 				p.served[slotName{i.key, i.id.Slot}] = i.runs
 			}
@@ -139,7 +139,7 @@ func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
 
 	inPlace := action.Kind == reconcile.Prepare && n.plans(action.Key, action.ID.Slot)
 	startsSuccessor := action.Kind == reconcile.Start && (works(spec.Image) || spec.Stateful)
-	if inPlace || startsSuccessor {
+	if n.world.exempt(inPlace || startsSuccessor, "PROGRESS, a successor may have taken over") {
 		delete(p.served, name)
 	}
 
@@ -178,11 +178,9 @@ func (p *progress) write(_ *World, _ *Node, record *wire.Record) error {
 	return nil
 }
 
-const mayFinish = "PROGRESS, the workload may finish"
-
 func (p *progress) check(w *World) error {
 	for _, one := range w.firstUp().wanted() {
-		if w.exempt(one.frozen, "PROGRESS, the workload is frozen") || w.exempt(one.spec.Restart != workload.RestartAlways, mayFinish) {
+		if w.exempt(one.frozen, "PROGRESS, the workload is frozen") {
 			continue
 		}
 
@@ -206,7 +204,8 @@ func (p *progress) check(w *World) error {
 // checkReplica verifies that a replica which has served still does, if a machine could run its revision.
 func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	spec := p.served[slotName{one.key, slot}]
-	if spec == nil || w.exempt(spec.Restart != workload.RestartAlways, mayFinish) {
+	hasFinished := slices.ContainsFunc(w.started[one.key], func(i *instance) bool { return i.id.Slot == slot && i.hasFinished })
+	if spec == nil || spec.Job || w.exempt(hasFinished, "PROGRESS, the replica has finished before") { // placedKey checks both
 		return nil
 	}
 
@@ -280,7 +279,7 @@ func checkRouting() *Checker {
 		}
 
 		for _, one := range w.firstUp().wanted() {
-			if one.frozen || len(one.spec.Ingress) == 0 {
+			if w.exempt(one.frozen, "ROUTING, the workload is frozen") || len(one.spec.Ingress) == 0 {
 				continue
 			}
 			for _, n := range w.nodes {

@@ -14,37 +14,39 @@ func needs400MiB(w *workload.Spec) { w.MemoryMiB = 400 }
 
 func TestFailover_EndedJobNeedsNoRoom(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 3, Machine{Memory: 1024})
-	shared := func(w *workload.Spec) {
-		withVolume(w)
-		w.Stateful = true
-		w.Group = "data"
-	}
+	inEachClusterWith(t, Options{}, Machine{Memory: 1024}, func(s site) {
+		shared := func(w *workload.Spec) {
+			withVolume(w)
+			w.Stateful = true
+			w.Group = "data"
+		}
 
-	s.release("stateful.db", "/bin/a", 0, shared, needs400MiB)
-	s.release("job.seed", imageQuits, time.Minute, asJob, shared, needs400MiB)
-	s.release("spread.web", "/bin/a", time.Minute, threeReplicas, needs400MiB)
-	s.expectState("job.seed", "ended")
+		s.release("stateful.db", "/bin/a", 0, shared, needs400MiB)
+		s.release("job.seed", imageQuits, time.Minute, asJob, shared, needs400MiB)
+		s.release("spread.web", "/bin/a", time.Minute, threeReplicas, needs400MiB)
+		s.expectState("job.seed", "ended")
 
-	s.hosts("stateful.db")[0].PowerOff()
-	s.await("stateful.db", 1, 5*time.Minute)
+		s.hosts("stateful.db")[0].PowerOff()
+		s.await("stateful.db", 1, 5*time.Minute)
+	})
 }
 
 func TestDrain_ReplicasWithVolumesSpreadOutAgain(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	s := newSite(t, 3, Machine{})
-	s.release("stateful.db", "/bin/a", time.Minute, withVolume, threeReplicas)
-	for _, n := range s.nodes {
-		for _, drained := range []bool{true, false} {
-			s.first().Drain(n, drained)
-			s.pass(time.Minute)
+	inEachCluster(t, func(s site) {
+		s.release("stateful.db", "/bin/a", time.Minute, withVolume, threeReplicas)
+		for _, n := range s.nodes[:3] {
+			for _, drained := range []bool{true, false} {
+				s.first().Drain(n, drained)
+				s.pass(time.Minute)
+			}
 		}
-	}
 
-	if !slices.Equal(s.hosts("stateful.db"), s.nodes) {
-		t.Fatal(s.describe())
-	}
+		if !slices.Equal(s.hosts("stateful.db"), s.nodes[:3]) {
+			s.t.Fatal(s.describe())
+		}
+	})
 }
 
 func TestUpdate_LeavesAHostThatCannotLaunchIt(t *testing.T) {

@@ -71,7 +71,7 @@ func TestPendingWriteIsNotStable(t *testing.T) {
 		n.disk.latency = 500 * time.Millisecond
 		n.Set("spread.slow", spec(t, 0, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, 10*time.Millisecond)
-		n.Host().exit(0) // its endpoint changes
+		n.Host().exit(0, 0) // its endpoint changes
 		run(t, w, 5*time.Second)
 		if !everywhere(w, "spread.slow", spec(t, 0, "/bin/b"))() {
 			t.Fatalf("seed %d: an acknowledged write is lost", seed)
@@ -277,7 +277,7 @@ func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 				continue
 			}
 
-			n.Host().exit(0)
+			n.Host().exit(0, 0)
 			key := n.EndpointKey("spread.web")
 			until(t, w, 20*time.Millisecond, "all cells know of the exit", func() bool {
 				for _, m := range w.Nodes() {

@@ -39,7 +39,8 @@ func TestRestartedCellIsActiveWithinASecond(t *testing.T) {
 // must not end its boot on it and take the workload for deleted.
 func TestSessionBegunWhileBootingEndsNoBoot(t *testing.T) {
 	t.Parallel()
-	for _, seed := range seeds(20) {
+	const reordersCalls = 134 // the stale call arrives after a newer one
+	for _, seed := range append(seeds(20), reordersCalls) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 12*time.Second)
 		informed, first, second := w.Node(0), w.Node(1), w.Node(2)
@@ -128,5 +129,23 @@ func TestWriteAfterFreedTombstoneIsNoConflict(t *testing.T) {
 
 	if examined == 0 {
 		t.Error("the writer never was the first to free the tombstone")
+	}
+}
+
+// Whichever peer a booting cell tries first, the one that it cannot reach must not keep it from the other.
+func TestBootPassesOverAnUnreachablePeer(t *testing.T) {
+	t.Parallel()
+	for _, seed := range seeds(8) {
+		w := form(t, Options{Seed: seed, Cells: 3})
+		run(t, w, 15*time.Second)
+		booting, reachable := w.Node(0), w.Node(1)
+		booting.Kill()
+		w.cutOff(booting)
+		booting.Boot()
+		run(t, w, 5*time.Second)
+
+		w.Mend(booting, reachable)
+		w.Mend(reachable, booting)
+		until(t, w, 10*time.Second, "the cell to be active", func() bool { return phases(w) == 3 })
 	}
 }

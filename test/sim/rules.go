@@ -23,7 +23,7 @@ func Checkers() []*Checker {
 		checkConflictFreezes(), checkConflictIsSeen(), checkNothingStopsEarly(), checkStatefulOnce(),
 		checkDeaths(), checkSameState(), checkSamePlan(), checkIdle(), checkAmplification(), checkBounds(),
 		checkVersions(), checkMovement(), checkTransitions(), checkQueue(), checkProgress(), checkRouting(),
-		checkServing(), checkEnvironments(), checkPrefetch(),
+		checkServing(), checkProbation(), checkAttempts(), checkOrder(), checkEnvironments(), checkPrefetch(),
 		checkSuspicions(), checkSpreading(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
 	}
 }
@@ -45,7 +45,9 @@ func checkConflictFreezes() *Checker {
 		if runsElsewhere {
 			return true
 		}
-		return !w.undisturbed() && slices.ContainsFunc(holders[slot], func(id wire.CellID) bool { return id != n.ID() })
+
+		ranElsewhere := slices.ContainsFunc(holders[slot], func(id wire.CellID) bool { return id != n.ID() })
+		return w.exempt(ranElsewhere && !w.undisturbed(), "SAFE-1, a fault may hide that a duplicate has stopped")
 	}
 
 	// A successor takes over from a stopped instance when its cell decides to start it, although the command waits until
@@ -69,7 +71,7 @@ func checkConflictFreezes() *Checker {
 		if action.Kind == reconcile.Stop && found && register.Conflicted() {
 			i := n.host.instances[action.ID]
 			forcedLeave := n.forced && n.cell.Phase() == cell.Leaving
-			allowed = i == nil || forcedLeave
+			allowed = i == nil || w.exempt(forcedLeave, "SAFE-1, a leave is forced")
 			if !allowed {
 				allowed = (exclusive && duplicated(w, n, slot)) || w.exempt(n.isFenced(i), "SAFE-1, its volume moves")
 			}
@@ -156,19 +158,19 @@ func checkStatefulOnce() *Checker {
 	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: oneOwner, Action: func(w *World, n *Node, action reconcile.Action) error {
 		startsStateful := action.Kind == reconcile.Start && strings.HasPrefix(action.Key, schema.PrefixStateful)
 		repeated := n.host.instances[action.ID] != nil // a repeated start only resends secrets
-		if !startsStateful || repeated || n.QuietFor() < togetherFor {
+		if !startsStateful || repeated {
 			return nil
 		}
 
 		for _, other := range w.nodes {
-			if other == n || other.QuietFor() < togetherFor || other.cell.ClusterID() != n.cell.ClusterID() {
+			if other == n {
 				continue
 			}
 
 			w.examined("SAFE-5")
 			for _, i := range other.host.sorted() {
 				sameSlot := i.key == action.Key && i.id.Slot == action.ID.Slot
-				if sameSlot && i.state != reconcile.Exited && w.now-i.started > togetherFor {
+				if sameSlot && i.state != reconcile.Exited && !w.exempt(!n.mustKnow(i), "SAFE-5, the other instance is new, or hidden by a fault") {
 					return fmt.Errorf("n%d starts %s, slot %d, which n%d runs", n.Index, i.key, i.id.Slot, other.Index)
 				}
 			}
@@ -187,7 +189,7 @@ func oneOwner(w *World) error {
 
 	owners := make(map[slot]*Node)
 	for _, n := range w.nodes {
-		if n.QuietFor() < oneOwnerWithin || n.host.away || n.cell.ClusterID() != w.cluster {
+		if w.exempt(n.QuietFor() < oneOwnerWithin || n.host.away, "SAFE-5, too soon after a fault") || n.cell.ClusterID() != w.cluster {
 			continue
 		}
 
@@ -197,8 +199,8 @@ func oneOwner(w *World) error {
 			}
 
 			// An instance from before a join has its own history, so it runs until an operator resolves the conflict.
-			if r, found := n.cell.Store().Get([]byte(i.key)); found && r.Conflicted() &&
-				i.id.KeyHash != n.cell.Store().Hash([]byte(i.key)) {
+			isFromBeforeJoin := i.id.KeyHash != n.cell.Store().Hash([]byte(i.key))
+			if w.exempt(isFromBeforeJoin && frozen(n, i.key), "SAFE-5, in conflict since a join") {
 				continue
 			}
 
@@ -229,7 +231,7 @@ func checkDeaths() *Checker {
 		if !ok || err != nil || status.MemberState != schema.Dead {
 			return nil
 		}
-		if w.stormedWithin(togetherFor) || n.router.off() { // a router that is off partitions the cluster
+		if w.exempt(w.stormedWithin(togetherFor) || n.router.off(), "FALSE-DEATH, the network is very bad or a NAT is off") {
 			return nil
 		}
 
@@ -309,7 +311,10 @@ func checkSamePlan() *Checker {
 	look := func(w *World) error {
 		plans := make(map[uint64]*Node)
 		for _, n := range w.nodes {
-			if !n.awake() || n.cell.ClusterID() != w.cluster || !n.Orchestrator().PlanIsShared() {
+			if !n.awake() || n.cell.ClusterID() != w.cluster {
+				continue
+			}
+			if w.exempt(!n.Orchestrator().PlanIsShared(), "EXEC-2, the plan depends on local knowledge") {
 				continue
 			}
 

@@ -228,7 +228,7 @@ func TestSafety_HealthyReplicaDoesNotExcuseItsCell(t *testing.T) {
 		n.host.StartDelay = time.Second
 	}
 
-	s.nodes[0].host.exit(0)
+	s.nodes[0].host.exit(0, 0)
 	s.pass(2 * time.Minute)
 	s.nodes[0].host.Broken = false
 	s.await("spread.web", 2, 20*time.Minute)
@@ -243,7 +243,7 @@ func TestSafety_FailingInstanceIsRescheduled(t *testing.T) {
 	s.pass(30 * time.Second)
 	fail := func(n *Node) {
 		n.host.Broken = true
-		n.host.exit(0)
+		n.host.exit(0, 0)
 	}
 
 	fail(s.hosts("spread.web")[0])
@@ -274,7 +274,7 @@ func TestSafety_CompletionOutlivesItsCell(t *testing.T) {
 	s.apply("spread.once", func(w *workload.Spec) { w.Restart = workload.RestartNever })
 	s.pass(15 * time.Second)
 	host := s.hosts("spread.once")[0]
-	host.host.exit(0)
+	host.host.exit(0, 0)
 	s.Apply(Fault{Verb: Join})
 	s.pass(time.Minute)
 	host.PowerOff()

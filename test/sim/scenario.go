@@ -94,7 +94,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	}()
 
 	checkers := s.Checkers
-	if checkers == nil {
+	if !w.exempt(checkers != nil, "most rules, the scenario selects its own") {
 		checkers = Checkers()
 	}
 
@@ -231,7 +231,7 @@ func (w *World) reconnect() {
 	}
 }
 
-// resolveAll resolves the remaining conflicts, replaces broken programs, and waits for the cluster to react.
+// resolveAll resolves the remaining conflicts, replaces broken programs and schedules, and waits for the cluster to react.
 func (w *World) resolveAll() {
 	resolved, repaired := 0, 0
 	for _, key := range w.conflicts() {
@@ -246,7 +246,7 @@ func (w *World) resolveAll() {
 	}
 
 	for _, wanted := range w.nodes[0].wanted() {
-		if !wanted.frozen && !works(wanted.applied.Image) {
+		if !wanted.frozen && (!works(wanted.applied.Image) || wanted.applied.Schedule != "") {
 			f := Fault{Key: wanted.key, Replicas: 1, Image: "/bin/repaired"}
 			n := w.nodes[w.random.IntN(len(w.nodes))]
 			n.specify(&f, func(value []byte) { n.Set(f.Key, value, api.ExpectAny, nil) })

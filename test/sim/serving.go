@@ -147,7 +147,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		return nil
 	}
 
-	makesWay := i.id.Digest != spec.InstanceDigest() && n.couldReplace(i, spec)
+	makesWay := i.id.Digest != spec.InstanceDigest() && (spec.Update.StopFirst || n.couldReplace(i, spec))
 	switch {
 	case spec.Stateful || makesWay:
 		least -= max(1, int(spec.Update.UnavailableMax))
@@ -165,7 +165,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	if left+len(unnoticed) < least {
 		return fmt.Errorf("n%d stops %s, which leaves %d serving: want at least %d", n.Index, i.key, left, least)
 	}
-	if left < least {
+	if w.exempt(left < least, "SERVING, a fault has hidden a loss from the cell") {
 		one.level = left
 	}
 

@@ -25,6 +25,9 @@ type Shape struct {
 	Restart           workload.RestartPolicy
 	Pile              bool // several replicas on one machine, if need be (oversubscribe)
 	Volume            bool
+	Shared            bool // the volume belongs to a group
+	StopFirst         bool
+	Every             uint8  // minutes between the runs of a job
 	Everywhere        bool   // replicas all
 	Pinned            bool   // no_failover
 	Avoid             string // name of a workload
@@ -36,6 +39,9 @@ type Shape struct {
 
 // routeAddress is the VIP of all workloads with Shape.Route.
 var routeAddress = netip.MustParseAddr("192.0.2.100")
+
+// everyMax limits Shape.Every.
+const everyMax = 3
 
 // secretSize is the unit of Shape.Secret, in bytes.
 const secretSize = 150
@@ -50,7 +56,7 @@ func (f *Fault) spec() *workload.Spec {
 		CPUMillicores: s.CPU, MemoryMiB: s.Memory, DiskMiB: s.Disk, Ports: slices.Clone(s.Ports),
 		Constraints: slices.Clone(s.Where), Architecture: s.Arch, Priority: s.Priority,
 		Update: workload.Update{UnavailableMax: s.Unavailable, MinReadySeconds: s.MinReady,
-			DeadlineSeconds: s.Deadline, AutoRollback: f.Rollback},
+			DeadlineSeconds: s.Deadline, AutoRollback: f.Rollback, StopFirst: s.StopFirst},
 		StopGraceSeconds: s.Grace, Restart: s.Restart, Oversubscribe: s.Pile, EveryCell: s.Everywhere, NoFailover: s.Pinned,
 	}
 
@@ -67,6 +73,13 @@ func (f *Fault) spec() *workload.Spec {
 	if strings.HasPrefix(f.Key, schema.PrefixJob) {
 		spec.Job, spec.Stateful, spec.Restart = true, s.Volume, max(s.Restart, workload.RestartOnFailure)
 	}
+	if s.Shared {
+		spec.Group = "shared"
+	}
+	if s.Every != 0 {
+		spec.Schedule = fmt.Sprintf("*/%d * * * *", s.Every)
+	}
+
 	if s.Avoid != "" {
 		spec.Avoid = []string{s.Avoid}
 	}
@@ -138,11 +151,15 @@ func (s *Shape) String() string {
 	number("deadline", int(s.Deadline))
 	number("grace", int(s.Grace))
 	number("restart", int(s.Restart))
+	number("every", int(s.Every))
 
 	for _, flag := range []struct {
 		name string
 		set  bool
-	}{{"pile", s.Pile}, {"volume", s.Volume}, {"everywhere", s.Everywhere}, {"pinned", s.Pinned}} {
+	}{
+		{"pile", s.Pile}, {"volume", s.Volume}, {"everywhere", s.Everywhere}, {"pinned", s.Pinned},
+		{"shared", s.Shared}, {"stopfirst", s.StopFirst},
+	} {
 		if flag.set {
 			b.WriteString(" " + flag.name + "=true")
 		}
@@ -202,6 +219,12 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 		s.Pile, err = strconv.ParseBool(value)
 	case "volume":
 		s.Volume, err = strconv.ParseBool(value)
+	case "shared":
+		s.Shared, err = strconv.ParseBool(value)
+	case "stopfirst":
+		s.StopFirst, err = strconv.ParseBool(value)
+	case "every":
+		s.Every = uint8(number(0, everyMax))
 	case "everywhere":
 		s.Everywhere, err = strconv.ParseBool(value)
 	case "pinned":

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -79,7 +78,7 @@ func (g *generator) machine(node int) Machine {
 	return m
 }
 
-// specify generates a workload spec. Half have only replicas and a program.
+// specify generates a workload spec. A third have only replicas and a program.
 func (g *generator) specify(f *Fault) {
 	f.Replicas, f.Image = 1+g.random.IntN(4), "/bin/"+pick(g, lastNames)
 	if strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(2) {
@@ -88,27 +87,15 @@ func (g *generator) specify(f *Fault) {
 	if g.oneIn(30) {
 		f.Replicas = 0
 	}
-	if g.oneIn(2) {
+	if g.oneIn(3) {
 		return
 	}
 
 	s := &f.Shape
-	switch g.random.IntN(12) {
-	case 0:
-		f.Image = cmp.Or(map[string]string{"/bin/a": imageFades, "/bin/b": imageQuits}[f.Image], imageCrashes)
-	case 1:
-		f.Image = imageHangs
-	case 2, 3:
-		f.Image, s.Grace = imageLingers, uint16(1+g.random.IntN(15))
-	case 4, 5, 6:
-		if !strings.HasPrefix(f.Key, schema.PrefixWasm) {
-			f.Image = "registry.example/" + pick(g, lastNames)
-		}
-	}
-
+	g.specifyProgram(f)
 	g.specifyNeeds(f)
 	f.Rollback = g.oneIn(3)
-	if f.Rollback || !works(f.Image) {
+	if f.Rollback || !works(f.Image) || f.Image == imageWarms {
 		s.Deadline = uint16(g.random.IntN(2) * 20)
 	}
 	if g.oneIn(4) {
@@ -118,7 +105,8 @@ func (g *generator) specify(f *Fault) {
 		s.MinReady = uint16(1 + g.random.IntN(10))
 	}
 
-	if g.oneIn(8) {
+	s.StopFirst = g.oneIn(4)
+	if g.oneIn(4) {
 		s.Restart = workload.RestartPolicy(1 + g.random.IntN(2))
 	}
 	if g.oneIn(6) {
@@ -129,7 +117,48 @@ func (g *generator) specify(f *Fault) {
 	}
 
 	s.Volume = strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(2)
+	if strings.HasPrefix(f.Key, schema.PrefixJob) {
+		g.specifyJob(f)
+	}
+
+	s.Shared = s.Volume && g.shares
 	g.specifyRelations(f)
+}
+
+// specifyProgram replaces most programs with one that is slow, ends by itself or has to be fetched.
+func (g *generator) specifyProgram(f *Fault) {
+	switch g.random.IntN(16) {
+	case 0, 1, 2, 3:
+		f.Image = pick(g, []string{imageCrashes, imageHangs, imageFades, imageQuits})
+	case 4, 5:
+		f.Image = imageLingers
+		f.Shape.Grace = pick(g, []uint16{1, 5, 15, 45, 100})
+	case 6:
+		f.Image = imageWarms
+	case 7:
+		f.Image = imageSlow
+		f.Replicas = min(f.Replicas, 1) // more would not be updated in workloadsWithin
+	case 8, 9, 10, 11:
+		if !strings.HasPrefix(f.Key, schema.PrefixWasm) {
+			f.Image = "registry.example/" + pick(g, lastNames)
+		}
+	}
+}
+
+// specifyJob lets most jobs succeed or fail by themselves, and gives some a volume or a schedule.
+func (g *generator) specifyJob(f *Fault) {
+	s := &f.Shape
+	if strings.HasPrefix(f.Image, "/") {
+		f.Image = pick(g, []string{f.Image, imageQuits, imageBatch, imageBatch, imageFades})
+	}
+
+	s.Restart = pick(g, []workload.RestartPolicy{workload.RestartOnFailure, workload.RestartNever})
+	s.Volume = g.oneIn(3)
+	s.Pinned = g.oneIn(4)
+	if g.oneIn(2) {
+		s.Every = uint8(1 + g.random.IntN(everyMax))
+		f.Replicas = min(f.Replicas, 1)
+	}
 }
 
 // specifyRelations generates the settings that tie a workload to cells, other workloads and clients.
@@ -149,7 +178,8 @@ func (g *generator) specifyRelations(f *Fault) {
 		s.Pinned = true
 	}
 
-	if len(s.Ports) > 0 && s.Ports[0].Protocol == workload.TCP && !strings.HasPrefix(f.Key, schema.PrefixJob) {
+	listens := len(s.Ports) > 0 && s.Ports[0].Protocol == workload.TCP
+	if g.routes && listens && !strings.HasPrefix(f.Key, schema.PrefixJob) {
 		s.Route = s.Ports[0].Container
 	}
 }

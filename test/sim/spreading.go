@@ -68,7 +68,7 @@ func (s *spreading) window(w *World) error {
 	s.deltas, s.writes = 0, append(s.writes[:0], s.writes[begin:]...) // the latest writes may still be in flight
 	quiet := s.quiet
 	s.quiet = s.clear(w)
-	if !quiet || !s.quiet || writes == 0 {
+	if w.exempt(!quiet || !s.quiet, "GOSSIP, faults or packet loss") || writes == 0 {
 		return nil
 	}
 
@@ -83,7 +83,7 @@ func (s *spreading) window(w *World) error {
 // reaches checks, after a delay, that an operator's write has reached all cells.
 func (s *spreading) reaches(w *World, n *Node, record *wire.Record) {
 	inCluster := n.cell != nil && n.cell.ClusterID() == w.cluster
-	if schema.CategoryOf(record.Name) != schema.Operator || !inCluster || !s.clear(w) {
+	if schema.CategoryOf(record.Name) != schema.Operator || !inCluster || w.exempt(!s.clear(w), "GOSSIP, faults or packet loss") {
 		return
 	}
 
@@ -94,7 +94,7 @@ func (s *spreading) reaches(w *World, n *Node, record *wire.Record) {
 
 	name := string(record.Name)
 	w.After(spreadWithin, func() {
-		if !s.clear(w) {
+		if w.exempt(!s.clear(w), "GOSSIP, faults or packet loss") {
 			return
 		}
 

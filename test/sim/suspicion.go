@@ -48,10 +48,10 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 	_, value, _, ok := wire.NextEntry(record.Entries)
 	status, err := schema.ParseCellStatus(value)
 	isSuspicion := ok && err == nil && status.MemberState == schema.Suspect
-	if !isSuspicion || w.stormedWithin(togetherFor) {
+	if !isSuspicion || w.exempt(w.stormedWithin(togetherFor), "SUSPECT, the network is very bad") {
 		return nil
 	}
-	if n.router != nil && n.router.off() {
+	if w.exempt(n.router != nil && n.router.off(), "SUSPECT, a NAT is off") {
 		return nil // a partition separates the accuser from the others
 	}
 
@@ -68,7 +68,7 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 		// A blocked machine reaches only the first one.
 		onlyPathOut := n.NAT == Blocked && target.Index == 0
 		onlyPathIn := target.NAT == Blocked && n.Index == 0
-		if w.running() < helpedCells || onlyPathOut || onlyPathIn {
+		if w.exempt(w.running() < helpedCells || onlyPathOut || onlyPathIn, "SUSPECT, packet loss with few paths") {
 			continue // there are too few independent paths to rule out packet loss
 		}
 

@@ -94,7 +94,8 @@ func awaitVolume(w *World, states ...string) bool {
 
 // awaitFailover checks that writes continue although a machine stays down, unless its loss is the second.
 func awaitFailover(w *World, faults []Fault) bool {
-	if slices.ContainsFunc(faults, func(f Fault) bool { return f.Verb == Wipe }) {
+	isWiped := slices.ContainsFunc(faults, func(f Fault) bool { return f.Verb == Wipe })
+	if w.exempt(isWiped, "VOLUME, no failover after a second loss") {
 		return true
 	}
 	if w.Run(max(0, w.faultsEnd-w.now)) != nil {
@@ -107,7 +108,8 @@ func awaitFailover(w *World, faults []Fault) bool {
 	}
 
 	// The workload needs a machine that takes work.
-	if !slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.cell != nil && !isDrained(n) }) {
+	hasMachine := slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.cell != nil && !isDrained(n) })
+	if w.exempt(!hasMachine, "VOLUME, every machine is drained or down") {
 		return true
 	}
 

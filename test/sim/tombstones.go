@@ -99,13 +99,13 @@ func tombstones(n *Node) map[string][]byte {
 // only after n did so, and therefore counts only if it was a member at both checks.
 func (g *tombstoneTracker) tooEarly(w *World, n *Node, name string, context []byte) error {
 	for _, other := range g.counted[n] {
-		if other == n || other.cell == nil || g.lost[other] {
+		if other == n || other.cell == nil || w.exempt(g.lost[other], "TOMBSTONE, a member has lost its disk") {
 			continue
 		}
 
 		activeMember := !other.outside && other.cell.ClusterID() == w.cluster && other.cell.Phase() == cell.Active
 		justArrived := w.now-max(other.booted, g.outside[other]) < knownFor
-		if !activeMember || justArrived || !countedBy(n, other) {
+		if w.exempt(!activeMember || justArrived, "TOMBSTONE, a member has just arrived") || !countedBy(n, other) {
 			continue
 		}
 
@@ -180,7 +180,7 @@ func (g *tombstoneTracker) leak(w *World) string {
 	}
 
 	for _, n := range w.nodes {
-		if n.cell == nil || n.cell.ClusterID() != w.cluster || g.hasAbsentMember(n, members) {
+		if n.cell == nil || n.cell.ClusterID() != w.cluster || w.exempt(g.hasAbsentMember(n, members), "TOMBSTONE, a member is absent") {
 			return ""
 		}
 	}
@@ -193,7 +193,7 @@ func (g *tombstoneTracker) leak(w *World) string {
 
 		held := tombstones(n)
 		for _, name := range sortedKeys(held) {
-			if written(held[name], members) {
+			if !w.exempt(!written(held[name], members), "TOMBSTONE, its writer has lost its disk") {
 				return fmt.Sprintf("n%d still has the tombstone of %s", n.Index, name)
 			}
 		}

@@ -72,12 +72,12 @@ func checkVersions() *Checker {
 		if negotiated || kind.Plain() || relayHeader {
 			return nil
 		}
-		if to.disk.identities > 1 {
+		if w.exempt(to.disk.identities > 1, "VERSION, the machine has had another ID") {
 			return nil // it may be addressed to the machine's previous cell ID
 		}
 
 		disturbed := from.QuietFor() < versionsWithin || to.QuietFor() < versionsWithin
-		if disturbed || from.cell.ClusterID() != to.cell.ClusterID() {
+		if w.exempt(disturbed || from.cell.ClusterID() != to.cell.ClusterID(), "VERSION, the contact may not have spread") {
 			return nil
 		}
 		if !ok {

@@ -18,9 +18,14 @@ const volumedInterval = 50 * time.Millisecond
 type content struct {
 	previous *content
 	writes   int
+	ancestor *content // one that it is known to include, which saves walking back at every write
 }
 
 func (c *content) includes(other *content) bool {
+	if c != nil && c.ancestor == other {
+		return true
+	}
+
 	for c != nil && other != nil && c.writes > other.writes {
 		c = c.previous
 	}
@@ -263,6 +268,9 @@ func (v *volumed) write(c *volumeCopy) {
 	}
 
 	next := &content{previous: c.live}
+	if exclusive {
+		next.ancestor = h.committed.data
+	}
 	if c.live != nil {
 		next.writes = c.live.writes + 1
 	}

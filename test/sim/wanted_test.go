@@ -132,7 +132,7 @@ func TestEnvironmentIsResentToRunnerd(t *testing.T) {
 	w := equipped(t, 2, "write 0 spread.a replicas=2 image=/bin/a secret=2")
 	n := w.Node(0)
 	n.host.leave()
-	n.host.exit(0)
+	n.host.exit(0, 0)
 	run(t, w, 5*time.Second)
 	if n.host.sorted()[0].state == reconcile.Ready {
 		t.Fatal("it started without its environment")

@@ -81,7 +81,7 @@ func TestCrashDuringConflict(t *testing.T) {
 
 		before := w.describe()
 		for _, n := range w.Nodes() {
-			n.host.exit(0)
+			n.host.exit(0, 0)
 			n.Kill()
 			run(t, w, 3*time.Second)
 			n.Boot()

@@ -71,7 +71,8 @@ type World struct {
 	faultFree  bool             // the fault phase is over
 	flaky      bool             // prefetches fail occasionally
 
-	examinations map[string]int // by rule, see examined
+	examinations map[string]int         // by rule, see examined
+	started      map[string][]*instance // every instance of the run, by key
 
 	checks     []*Checker
 	losesNow   *Node
@@ -91,6 +92,7 @@ func New(options Options) *World {
 		drained: make(map[int]struct{}),
 
 		examinations: make(map[string]int),
+		started:      make(map[string][]*instance),
 	}
 
 	w.network.init(w, options.Network)

@@ -2,12 +2,15 @@ package decide
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/probation"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // This file models a cluster around Decide: three cells with their own views, hosts, gossip and an operator. A state is
@@ -18,20 +21,28 @@ const (
 	slots     = 3
 	revisions = 3
 	capacity  = 4 // units of memory per cell
+	// companionSize is the memory of the workload that shares a volume.
+	companionSize = 2
 	// counterMax bounds generations and ages, which cells with outdated views can raise for as long as gossip is delayed.
 	counterMax = 5
 )
 
 // setup is the fixed part of a model.
 type setup struct {
-	name     string
-	policy   workload.Spec
-	replicas uint8
-	size     [revisions]uint32
-	broken   [revisions]bool // never passes its probation
-	crashes  bool            // a broken successor becomes ready and then exits, instead of hanging
-	port     bool
-	volumes  bool
+	name      string
+	policy    workload.Spec
+	replicas  uint8
+	size      [revisions]uint32
+	broken    [revisions]bool // never passes its probation
+	crashes   bool            // a broken successor becomes ready and then exits, instead of hanging
+	exitCode  int32           // of that exit
+	slow      bool            // revision 2 misses its deadline, and becomes ready after that
+	jobFails  bool            // an attempt may also exit with code 1
+	scheduled bool            // each revision is a run
+	shared    bool            // another workload uses the volume of replica 0
+	port      bool
+	large     bool // is searched with one event less, unless it is steady
+	volumes   bool
 }
 
 // entry is a compact instance record. The zero value is no record.
@@ -39,12 +50,15 @@ type entry struct {
 	state                                         schema.EndpointState
 	generation, since                             uint8
 	current, proven, replaces, prepared, finished bool
-	passed, tentative, failed                     bool
+	passed, tentative, failed, mustStay           bool
+	exitCode                                      int8
 }
 
 func (e entry) running() bool {
 	return e.state != 0 && e.state != schema.EndpointReserved && e.state != schema.EndpointStopped && !e.finished
 }
+
+func (e entry) holds() bool { return e.running() || e.state == schema.EndpointReserved }
 
 func (e entry) serving() bool {
 	return e.state == schema.EndpointReady || e.state == schema.EndpointDraining
@@ -52,8 +66,9 @@ func (e entry) serving() bool {
 
 // published is what one cell writes.
 type published struct {
-	records [slots][revisions]entry
-	other   uint8 // memory that other workloads hold
+	records   [slots][revisions]entry
+	other     uint8 // memory that other workloads hold
+	companion uint8 // memory that the other user of a shared volume holds
 }
 
 // facts is the replicated state that no single cell owns.
@@ -80,6 +95,7 @@ type state struct {
 	// down marks the replicas that a cell has stopped on purpose, until they serve again.
 	down                [slots]bool
 	events              uint8
+	started             [revisions]bool // kept only for runs that must not start twice
 	faulted, wasDivided bool
 }
 
@@ -94,14 +110,17 @@ func idOf(c int) wire.CellID { return wire.CellID(c + 1) }
 // model runs Decide on the states of one setup.
 type model struct {
 	*setup
-	without   rule
-	revisions [revisions]*Revision
-	decisions map[question][]Step
-	reasons   map[Reason]int
+	without    rule
+	revisions  [revisions]*Revision
+	decisions  map[question][]Step
+	reasons    map[Reason]int
+	exemptions map[string]int // how often each has excused a violation
 	// broadcast makes a cell's records reach both peers at the same time, which leaves far fewer states.
 	broadcast bool
 	// hasty ends a probation as soon as the instance is ready.
-	hasty   bool
+	hasty bool
+	// mutate changes the input of every decision, to show that a check can fail. It may be nil.
+	mutate  func(*Cluster, *Workload)
 	tracing bool // moves name their cell
 }
 
@@ -114,6 +133,7 @@ type question struct {
 
 func newModel(k *setup, without rule) *model {
 	m := &model{setup: k, without: without, decisions: map[question][]Step{}, reasons: map[Reason]int{}}
+	m.exemptions = map[string]int{}
 	for i := range m.revisions {
 		spec := k.policy
 		spec.Runtime, spec.MemoryMiB = workload.RuntimeProcess, k.size[i]
@@ -122,6 +142,9 @@ func newModel(k *setup, without rule) *model {
 		}
 		if k.volumes {
 			spec.Volumes = []workload.Volume{{Name: "data"}}
+		}
+		if k.scheduled {
+			spec.Run = uint32(i + 1)
 		}
 
 		m.revisions[i] = &Revision{Digest: uint64(i + 1), Spec: &spec, Needs: schema.ResourcesOf(&spec)}
@@ -134,15 +157,15 @@ func (m *model) expand(e entry, slot, revision int) schema.EndpointInstance {
 	return schema.EndpointInstance{
 		Slot: uint16(slot), Digest: uint64(revision + 1), State: e.state, Generation: uint32(e.generation), Since: uint64(e.since),
 		Holds: m.revisions[revision].Needs, Current: e.current, Proven: e.proven, Replaces: e.replaces, Prepared: e.prepared,
-		Passed: e.passed, Tentative: e.tentative, Failed: e.failed,
-		Finished: e.finished, Overdue: m.broken[revision] && e.state == schema.EndpointStarting,
+		Passed: e.passed, Tentative: e.tentative, Failed: e.failed, MustStay: e.mustStay, ExitCode: int32(e.exitCode),
+		Finished: e.finished, Overdue: e.state == schema.EndpointStarting,
 	}
 }
 
 func compact(i *schema.EndpointInstance) entry {
 	return entry{
 		i.State, uint8(i.Generation), uint8(i.Since), i.Current, i.Proven, i.Replaces, i.Prepared, i.Finished,
-		i.Passed, i.Tentative, i.Failed,
+		i.Passed, i.Tentative, i.Failed, i.MustStay, int8(i.ExitCode),
 	}
 }
 
@@ -192,7 +215,11 @@ func (m *model) answer(q *question) []Step {
 	}
 
 	if m.volumes {
-		w.Owner = func(slot uint16) (wire.CellID, bool) { return wire.CellID(q.owner[slot]), true }
+		w.Owner = func(slot uint16) (wire.CellID, bool) { return wire.CellID(q.owner[slot]), q.owner[slot] != 0 }
+	}
+	if m.shared {
+		spec := &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, MemoryMiB: companionSize}
+		w.Companions = []*Revision{{Spec: spec, Needs: schema.ResourcesOf(spec)}}
 	}
 
 	for c := range all {
@@ -202,12 +229,18 @@ func (m *model) answer(q *question) []Step {
 		if q.connected(self, c) {
 			all[c].Presence, all[c].Trusted = placement.Up, true
 			cluster.Live = append(cluster.Live, &all[c])
+		} else if !q.forgotten[c] {
+			cluster.Absent = append(cluster.Absent, &all[c])
 		}
 
-		all[c].Allocated.Memory = int64(q.cells[c].other)
+		all[c].Allocated.Memory = int64(q.cells[c].other + q.cells[c].companion)
 		if !q.forgotten[c] {
 			m.addRecords(q, w, c, &all[c].Allocated)
 		}
+	}
+
+	if m.mutate != nil {
+		m.mutate(cluster, w)
 	}
 
 	steps := Decide(cluster, w).Steps
@@ -250,28 +283,8 @@ func (m *model) decide(s *state, c int) (violation string) {
 			}
 
 			changed = true
-			slot := int(step.Record.Slot)
-			e := &s.own(c).records[slot][step.Record.Digest-1]
-			wasServing := e.serving()
-			if *e = compact(&step.Record); step.Action == Forget {
-				*e = entry{}
-			}
-			if step.Action == Stop && q.conflict && step.Reason != Duplicate && step.Reason != Fenced {
-				return "an instance is stopped during a conflict"
-			}
-
-			scalesDown := step.Action == Stop && step.Reason == ScaledDown && wasServing && !m.policy.Stateful && !m.policy.Job
-			if scalesDown && !q.deleted && s.servingBelow(slots) == 0 && !s.faulted && !s.wasDivided && s.knowsAll(c) {
-				return "scaling down stops the last replica that serves"
-			}
-
-			// A move of a volume stops its replica too, but that is the volume controller's decision.
-			excused := step.Reason == Fenced || step.Reason == ScaledDown
-
-			// No cell can know that a fault has just taken the instance that replaced its own.
-			excused = excused || step.Reason == Replaced && s.faulted && !s.knowsAll(c)
-			if wasServing && !e.serving() && !excused && !s.serves(slot) {
-				s.down[slot] = true
+			if violation := m.take(s, c, step); violation != "" {
+				return violation
 			}
 		}
 
@@ -281,6 +294,88 @@ func (m *model) decide(s *state, c int) (violation string) {
 	}
 
 	return "a cell keeps changing its mind without any input"
+}
+
+// exempt counts the use of an exemption from a check if it applies, and reports whether it does.
+func (m *model) exempt(applies bool, name string) bool {
+	if applies {
+		m.exemptions[name]++
+	}
+
+	return applies
+}
+
+func (m *model) runsOnce() bool { return m.scheduled && m.policy.NoFailover }
+
+// take carries out a step. It returns a violation or "".
+func (m *model) take(s *state, c int, step Step) (violation string) {
+	revision := step.Record.Digest - 1
+	e := &s.own(c).records[step.Record.Slot][revision]
+	wasServing := e.serving()
+	*e = compact(&step.Record)
+
+	switch step.Action {
+	case Forget:
+		*e = entry{}
+	case Reserve:
+		choosesOwner := m.shared && s.views[c].owner[0] == 0
+		if choosesOwner && uint32(s.own(c).other)+m.size[revision]+companionSize > capacity {
+			return "a shared volume is placed where its other user does not fit"
+		}
+	case Start:
+		isGivenUp := slices.Contains(s.truth.drained[:], true) || slices.Contains(s.truth.forgotten[:], true)
+		if s.started[revision] && !m.exempt(isGivenUp, "a second start after a drain or forget") {
+			return "a run with no_failover starts twice"
+		}
+		s.started[revision] = m.runsOnce()
+	case Stop:
+		return m.checkStop(s, c, step, wasServing)
+	}
+
+	return ""
+}
+
+// checkStop returns what is wrong with a stop that a cell has just decided, or "". It notes a replica that is now down.
+func (m *model) checkStop(s *state, c int, step Step, wasServing bool) string {
+	slot := int(step.Record.Slot)
+	switch {
+	case step.Reason == Fenced:
+		return "" // a move of a volume stops its replica too, but that is the volume controller's decision
+	case s.views[c].conflict && step.Reason != Duplicate:
+		return "an instance is stopped during a conflict"
+	case !wasServing:
+		return ""
+	case step.Reason == ScaledDown:
+		mustServe := !m.policy.Stateful && !m.policy.Job && !s.views[c].deleted
+		mayBeMisled := s.faulted || s.wasDivided || !s.knowsAll(c)
+		if mustServe && s.servingBelow(slots) == 0 && !m.exempt(mayBeMisled, "scaling down with an outdated view") {
+			return "scaling down stops the last replica that serves"
+		}
+		return ""
+	case m.policy.Job && step.Reason == Duplicate && s.views[c].yieldsToResult(&step.Record):
+		return "the end of a later attempt stops an older one"
+	}
+
+	mayBeMisled := step.Reason == Replaced && s.faulted && !s.knowsAll(c)
+	if !s.serves(slot) && !m.exempt(mayBeMisled, "a fault has just taken the replacement") {
+		s.down[slot] = true
+	}
+
+	return ""
+}
+
+// yieldsToResult reports whether all other attempts of a stopped one's replica are later ones of its generation that have finished.
+func (k *knowledge) yieldsToResult(stopped *schema.EndpointInstance) bool {
+	for c := range cells {
+		for _, e := range k.cells[c].records[stopped.Slot] {
+			isLaterResult := e.finished && uint64(e.since) > stopped.Since && uint32(e.generation) == stopped.Generation
+			if e.state != 0 && e != compact(stopped) && !isLaterResult {
+				return false
+			}
+		}
+	}
+
+	return true
 }
 
 // knowsAll reports whether a cell's view of the other cells is up to date.
@@ -305,7 +400,7 @@ func (s *state) serves(slot int) bool {
 }
 
 func (m *model) used(s *state, c int, f func(entry) bool) (memory uint32, instances int) {
-	memory = uint32(s.own(c).other)
+	memory = uint32(s.own(c).other + s.own(c).companion)
 	for slot := range slots {
 		for revision, e := range s.own(c).records[slot] {
 			if f(e) {
@@ -335,6 +430,9 @@ func (m *model) progress(s *state, visit visitor) {
 		m.broadcasts(s, c, visit)
 		m.hostWork(s, c, visit)
 		m.probations(s, c, visit)
+		m.deadlines(s, c, visit)
+		m.attempts(s, c, visit)
+		m.share(s, c, visit)
 	}
 
 	if s.truth.isolated != 0 {
@@ -396,10 +494,10 @@ func (m *model) hostWork(s *state, c int, visit visitor) {
 			switch {
 			case e.state == schema.EndpointRequested && m.broken[revision] && (!m.crashes || !e.tentative):
 				observed, what = schema.EndpointStarting, "an instance hangs"
-			case e.state == schema.EndpointRequested:
+			case e.state == schema.EndpointRequested && m.isSlow(revision):
+				observed, what = schema.EndpointStarting, "an instance misses its deadline"
+			case e.state == schema.EndpointRequested, e.state == schema.EndpointStarting && m.isSlow(revision):
 				observed, what = schema.EndpointReady, "an instance becomes ready"
-			case e.serving() && m.policy.Job:
-				observed, what = schema.EndpointExited, "a job finishes"
 			case e.state != schema.EndpointStopping:
 				continue
 			}
@@ -411,7 +509,6 @@ func (m *model) hostWork(s *state, c int, visit visitor) {
 					return
 				}
 				Observe(record, observed)
-				record.Finished = observed == schema.EndpointExited
 				if m.passesAtOnce(record, revision) {
 					Pass(record)
 				}
@@ -439,12 +536,11 @@ func (m *model) probations(s *state, c int, visit visitor) {
 
 			switch {
 			case e.serving() && m.broken[revision]:
-				changed.state = schema.EndpointBackoff
-				changed.failed = !e.passed
+				m.change(changed, func(record *schema.EndpointInstance) { m.exit(record, m.exitCode) })
 				if changed.failed && isJudged {
 					m.stall(&next, c)
 				}
-				visit("an instance crashes", next, c)
+				visit("an instance exits", next, c)
 			case e.serving() && !e.passed:
 				m.change(changed, Pass)
 				visit("an instance passes its probation", next, c)
@@ -453,6 +549,97 @@ func (m *model) probations(s *state, c int, visit visitor) {
 				visit("the update stalls", next, c)
 			}
 		}
+	}
+}
+
+// exit ends an instance's process, and applies the restart policy and the terms of the probation.
+func (m *model) exit(record *schema.EndpointInstance, code int32) {
+	actual := reconcile.Actual{State: reconcile.Backoff, ExitCode: code}
+	record.State = schema.EndpointBackoff
+	record.ExitCode = code
+
+	isCompleted := m.policy.Restart == workload.RestartOnFailure && code == 0
+	if isCompleted || m.policy.Restart == workload.RestartNever {
+		actual.State = reconcile.Exited
+		record.State = schema.EndpointExited
+	}
+
+	if !record.Passed {
+		verdict, _ := new(probation.Timer).Observe(1, probation.TermsOf(&m.policy, record.MustStay), &actual, true)
+		record.Failed = verdict == probation.Failed
+		if verdict == probation.Passed {
+			Pass(record)
+		}
+	}
+
+	record.Finished = actual.State == reconcile.Exited && !record.Tentative
+}
+
+func (m *model) isSlow(revision int) bool { return m.slow && revision == 2 }
+
+// deadlines lets a slow instance stall the update, and end that by passing.
+func (m *model) deadlines(s *state, c int, visit visitor) {
+	if !m.isSlow(int(s.truth.revision)) || s.views[c].facts != s.truth {
+		return
+	}
+
+	next := *s
+	e := s.own(c).records[0][s.truth.revision]
+	switch {
+	case e.state == schema.EndpointStarting && !e.passed && s.events == 0:
+		m.stall(&next, c)
+		visit("the update stalls", next, c)
+	case e.passed && s.truth.stalled:
+		next.truth.stalled = false
+		visit("the update goes on", next, c)
+	}
+}
+
+// attempts visits the exits and retries of the jobs on a cell.
+func (m *model) attempts(s *state, c int, visit visitor) {
+	for slot := 0; m.policy.Job && slot < slots; slot++ {
+		for revision, e := range s.own(c).records[slot] {
+			happens := func(what string, change func(*schema.EndpointInstance)) {
+				next := *s
+				m.change(&next.own(c).records[slot][revision], change)
+				visit(what, next, c)
+			}
+
+			if e.serving() {
+				happens("a job finishes", func(record *schema.EndpointInstance) { m.exit(record, 0) })
+			}
+			if e.serving() && m.jobFails {
+				happens("a job fails", func(record *schema.EndpointInstance) { m.exit(record, 1) })
+			}
+			if e.state == schema.EndpointBackoff {
+				happens("a job is retried", func(record *schema.EndpointInstance) {
+					Observe(record, schema.EndpointReady)
+					record.ExitCode = 0
+				})
+			}
+		}
+	}
+}
+
+// share creates the shared volume where its replica is reserved, and starts and stops its other user.
+func (m *model) share(s *state, c int, visit visitor) {
+	if !m.shared {
+		return
+	}
+
+	next := *s
+	held, instances := m.used(s, c, entry.holds)
+	isOpen := int(s.truth.owner[0]) == c+1 && !s.truth.sealed[0]
+	switch {
+	case s.truth.owner[0] == 0 && instances > 0:
+		next.truth.owner[0] = uint8(c + 1)
+		visit("the volume is created", next, -1)
+	case isOpen && s.own(c).companion == 0 && max(held, uint32(s.own(c).other)+m.size[0])+companionSize <= capacity:
+		next.own(c).companion = companionSize
+		visit("the other user of the volume starts", next, c)
+	case !isOpen && s.own(c).companion > 0:
+		next.own(c).companion = 0
+		visit("the other user of the volume exits", next, c)
 	}
 }
 
@@ -470,11 +657,11 @@ func (m *model) stall(s *state, reporter int) {
 func (m *model) moveVolume(s *state, slot int, visit visitor) {
 	f, owner := &s.truth, int(s.truth.owner[slot])-1
 	unusable := func(c int) bool { return f.dead[c] || f.drained[c] || int(f.isolated) == c+1 }
-	if slot >= int(f.replicas) || !f.sealed[slot] && !unusable(owner) {
+	if owner < 0 || slot >= int(f.replicas) || !f.sealed[slot] && !unusable(owner) {
 		return
 	}
 
-	inUse := false
+	inUse := s.own(owner).companion > 0 && !f.dead[owner]
 	for _, e := range s.own(owner).records[slot] {
 		inUse = inUse || e.running() && !f.dead[owner]
 	}
@@ -514,13 +701,15 @@ func (m *model) disturbances(s *state, visit visitor) {
 
 	event("delete", true, func(n *state) { n.truth.deleted, n.truth.conflict, n.truth.replicas = true, false, 0 })
 	for revision := range uint8(revisions) { // applying an earlier revision is a rollback
-		event(fmt.Sprint("apply revision ", revision), revision != f.revision || f.conflict, func(n *state) {
+		isNew := revision != f.revision || f.conflict
+		event(fmt.Sprint("apply revision ", revision), isNew && !m.scheduled, func(n *state) {
 			n.truth.revision, n.truth.conflict = revision, false
 			n.truth.stalled = false
 		})
 	}
 
-	event("scale up", f.replicas < slots && !f.conflict && !m.volumes, func(n *state) { n.truth.replicas++ })
+	canGrow := !m.volumes && !m.scheduled && !m.jobFails
+	event("scale up", f.replicas < slots && !f.conflict && canGrow, func(n *state) { n.truth.replicas++ })
 	event("scale down", f.replicas > 1 && !f.conflict, func(n *state) { n.truth.replicas-- })
 	event("conflict", !f.conflict, func(n *state) { n.truth.conflict = true })
 	for c := range cells {
@@ -533,8 +722,9 @@ func (m *model) disturbances(s *state, visit visitor) {
 		event(fmt.Sprint("death of ", c), true, func(n *state) { n.truth.dead[c], n.faulted, n.down = true, true, [slots]bool{} })
 		event(fmt.Sprint("partition off ", c), f.isolated == 0, func(n *state) { n.truth.isolated, n.wasDivided = uint8(c+1), true })
 		event(fmt.Sprint("reboot of ", c), *s.own(c) != published{}, func(n *state) { m.reboot(n, c) })
-		held, _ := m.used(s, c, func(e entry) bool { return e.running() || e.state == schema.EndpointReserved })
+		held, _ := m.used(s, c, entry.holds)
 		event(fmt.Sprint("another workload fills ", c), held < capacity, func(n *state) { n.own(c).other += uint8(capacity - held) })
+		event(fmt.Sprint("another workload takes half of ", c), m.shared && held == 0, func(n *state) { n.own(c).other = capacity / 2 })
 	}
 }
 
@@ -543,6 +733,10 @@ func (m *model) reboot(s *state, c int) {
 	for slot := range slots {
 		for revision := range revisions {
 			if e := &s.own(c).records[slot][revision]; e.state != 0 {
+				if m.runsOnce() && e.running() { // the controller fails a lost run
+					e.finished, e.current, e.exitCode = true, true, reconcile.ExitUnknown
+				}
+
 				m.change(e, Vanish)
 				e.prepared = false
 			}

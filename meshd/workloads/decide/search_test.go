@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"hash/maphash"
+	"math/bits"
 	"slices"
 	"strings"
 	"testing"
@@ -23,10 +24,20 @@ var setups = func() []*setup {
 		{name: "growing", replicas: 2, size: [revisions]uint32{2, 3, 3}},
 		{name: "stateful", replicas: 2, policy: workload.Spec{Stateful: true}},
 		{name: "volumes", replicas: 2, policy: workload.Spec{Stateful: true}, volumes: true},
-		{name: "late crash", replicas: 1, crashes: true, policy: workload.Spec{Restart: workload.RestartOnFailure}},
-		{name: "late crash in place", replicas: 1, crashes: true, port: true},
-		{name: "stop first", replicas: 1, crashes: true, policy: workload.Spec{Update: workload.Update{StopFirst: true}}},
+		{name: "late crash", replicas: 1, crashes: true, exitCode: 1, policy: workload.Spec{Restart: workload.RestartOnFailure}},
+		{name: "late crash in place", large: true, replicas: 1, crashes: true, exitCode: 1, port: true},
+		{name: "stop first", large: true, replicas: 1, crashes: true, policy: workload.Spec{Update: workload.Update{StopFirst: true}}},
 		{name: "job", replicas: 1, policy: workload.Spec{Job: true, Restart: workload.RestartNever}},
+		{name: "final crash", large: true, replicas: 1, crashes: true, exitCode: 1, policy: workload.Spec{Restart: workload.RestartNever}},
+		{name: "exit 0", large: true, replicas: 1, crashes: true},
+		{name: "exit 0 for good", large: true, replicas: 1, crashes: true, policy: workload.Spec{Restart: workload.RestartOnFailure}},
+		{name: "stop first, two replicas", replicas: 2, policy: workload.Spec{Update: workload.Update{StopFirst: true}}},
+		{name: "slow start", large: true, replicas: 1, slow: true},
+		{name: "shared volume", large: true, replicas: 1, policy: workload.Spec{Stateful: true}, volumes: true, shared: true},
+		{name: "failing job", replicas: 1, jobFails: true, policy: workload.Spec{Job: true, Restart: workload.RestartNever}},
+		{name: "retried job", replicas: 1, jobFails: true, policy: workload.Spec{Job: true, Restart: workload.RestartOnFailure}},
+		{name: "schedule", replicas: 1, scheduled: true, policy: workload.Spec{Job: true, Restart: workload.RestartNever}},
+		{name: "pinned schedule", replicas: 1, scheduled: true, policy: workload.Spec{Job: true, Restart: workload.RestartNever, NoFailover: true}},
 	}
 
 	for _, k := range list {
@@ -52,19 +63,37 @@ func (m *model) checkAlways(s *state) string {
 		if s.down[slot] {
 			down++
 		}
-		// Only the lease of a volume works across a partition.
-		exclusive := m.volumes || (m.policy.Stateful || m.policy.Job) && !s.wasDivided
-		if exclusive && s.count(slot, func(e entry, _ int) bool { return e.running() }) > 1 {
-			return fmt.Sprintf("replica %d runs twice", slot)
+		if violation := m.checkOverlap(s, slot); violation != "" {
+			return violation
 		}
 	}
 
 	switch {
-	case s.wasDivided || m.policy.Job: // the budget applies to each side
+	case down == 0 || m.policy.Job:
+	case m.exempt(s.wasDivided, "the budget applies to each side of a partition"):
 	case down > 1:
 		return "more replicas are stopped than max_unavailable allows"
-	case down > 0 && m.startsFirst(s) && !s.faulted: // a cell may rely on an instance that a fault has just taken
+	case m.startsFirst(s) && !m.exempt(s.faulted, "a fault has just taken the replacement"):
 		return "a replica is stopped before its successor is ready"
+	}
+
+	return ""
+}
+
+// checkOverlap returns a violation if a replica has instances that must not run together, or "".
+func (m *model) checkOverlap(s *state, slot int) string {
+	var running uint // a bit for each revision
+	instances := s.count(slot, func(e entry, revision int) bool {
+		if e.running() {
+			running |= 1 << revision
+		}
+		return e.running()
+	})
+
+	isExclusive := m.policy.Stateful || m.policy.Job
+	overlaps := (isExclusive && instances > 1) || (m.policy.Update.StopFirst && bits.OnesCount(running) > 1)
+	if overlaps && !m.exempt(s.wasDivided && !m.volumes, "only the lease of a volume works across a partition") {
+		return fmt.Sprintf("replica %d runs twice", slot)
 	}
 
 	return ""
@@ -101,20 +130,20 @@ func (m *model) checkAtRest(s *state) string {
 		switch {
 		case count(func(e entry, _ int) bool { return e.state == schema.EndpointReserved && !s.truth.sealed[slot] }) > 0:
 			return fmt.Sprintf("replica %d keeps a reservation for ever", slot)
-		case f.conflict: // spare instances stay, and new replicas wait
+		case m.exempt(f.conflict, "the workload is frozen"): // spare instances stay, and new replicas wait
 		case slot >= int(f.replicas):
 			if running > 0 && (m.policy.Stateful || m.policy.Job || s.servingBelow(slot) >= int(f.replicas)) {
 				return fmt.Sprintf("replica %d still runs", slot)
 			}
 		case running-broken > 1 || broken > 1:
 			return fmt.Sprintf("replica %d keeps a spare instance", slot)
-		case m.volumes && (f.dead[f.owner[slot]-1] || s.own(int(f.owner[slot])-1).other > 0): // it cannot use the spare cell
+		case m.exempt(m.isTiedDown(s, slot), "the replica is tied to a dead or full cell"):
 		case spare && running == 0 && updated == 0:
 			return fmt.Sprintf("replica %d is missing, although a cell is free", slot)
-		case spare && !m.broken[f.revision] && updated == 0:
+		case spare && !m.broken[f.revision] && updated == 0 && !m.exempt(f.stalled, "the update has missed its deadline"):
 			return fmt.Sprintf("replica %d is not updated", slot)
-		case slices.Contains(f.forgotten[:], true): // the revision of its replicas is forgotten with a cell
-		case spare && (m.startsFirst(s) || m.crashes) && !m.policy.Job && slot < int(m.replicas) && !s.serves(slot) && s.events < 3:
+		case m.exempt(slices.Contains(f.forgotten[:], true), "revisions are forgotten with a cell"):
+		case spare && (m.startsFirst(s) || m.crashes) && !m.policy.Job && slot < int(m.replicas) && !s.serves(slot):
 			return fmt.Sprintf("replica %d has lost its working revision", slot)
 		}
 
@@ -123,11 +152,23 @@ func (m *model) checkAtRest(s *state) string {
 		}
 	}
 
-	if touched > 1 && !s.wasDivided && !s.faulted && !m.policy.Job {
+	if touched > 1 && !m.policy.Job && !m.exempt(s.wasDivided || s.faulted, "a fault lets a bad revision spread") {
 		return "the broken revision has spread to several replicas"
 	}
 
 	return ""
+}
+
+// isTiedDown reports whether a replica may be unable to use a spare cell, because of its volume or no_failover.
+func (m *model) isTiedDown(s *state, slot int) bool {
+	for c := range cells {
+		isTied := m.policy.NoFailover || (m.volumes && int(s.truth.owner[slot]) == c+1)
+		if isTied && (s.truth.dead[c] || s.own(c).other > 0) {
+			return true
+		}
+	}
+
+	return false
 }
 
 func (s *state) servingBelow(end int) (n int) {
@@ -147,7 +188,6 @@ type search struct {
 	parent []int32
 	edges  [][2]int32 // to, from; only those without an event
 	rests  []int32    // states in which nothing more happens, or beyond which the search does not go
-
 }
 
 // finding is the result of a search.
@@ -173,7 +213,7 @@ func (m *model) start() (s state) {
 		moved = false
 		from := s
 		m.successors(&from, 0, func(what string, next *state, _ string) {
-			if !moved && what != "a job finishes" {
+			if !moved && (m.scheduled || !strings.HasPrefix(what, "a job")) {
 				s, moved = *next, true
 			}
 		})
@@ -319,12 +359,38 @@ func (x *search) trace(s state, events uint8, last int32) string {
 	return strings.Join(lines, "\n")
 }
 
-// beginnings returns the states from which the searches start: at rest, and just after an apply of each new revision.
+// beginnings returns the states from which the searches start: empty, at rest, and just after an apply of each new revision.
 func (m *model) beginnings() map[string]state {
 	steady := m.start()
 	broken, working := steady, steady
 	broken.truth.revision, working.truth.revision = 1, 2
-	return map[string]state{"steady": steady, "bad update": broken, "good update": working}
+
+	first := state{truth: facts{replicas: m.replicas}}
+	for c := range cells {
+		first.views[c].facts = first.truth
+	}
+
+	return map[string]state{"first deploy": first, "steady": steady, "bad update": broken, "good update": working}
+}
+
+// searches names the beginnings from which a setup is searched.
+func (k *setup) searches() []string {
+	switch {
+	case k.slow || k.scheduled:
+		return []string{"good update"}
+	case k.crashes:
+		return []string{"bad update"}
+	case k.jobFails:
+		return []string{"steady", "good update"}
+	case k.shared:
+		return []string{"first deploy", "steady", "good update"}
+	}
+
+	return []string{"steady", "bad update", "good update"}
+}
+
+func setupNamed(name string) *setup {
+	return setups[slices.IndexFunc(setups, func(k *setup) bool { return k.name == name })]
 }
 
 var searchTime = flag.Duration("search-time", 30*time.Minute, "time for all searches of the soak tier")
@@ -341,9 +407,9 @@ func TestSearch(t *testing.T) {
 
 	used := map[Reason]int{}
 	for _, k := range setups {
-		for _, name := range []string{"steady", "bad update", "good update"} {
+		for _, name := range k.searches() {
 			t.Run(k.name+"/"+name, func(t *testing.T) {
-				if name == "good update" {
+				if name == "good update" && !k.slow && !k.scheduled {
 					testenv.Soak(t) // it has as many states as all the others together, twice over
 				}
 
@@ -352,19 +418,22 @@ func TestSearch(t *testing.T) {
 				}
 
 				events := events
-				if k.crashes && (k.port || k.policy.Update.StopFirst) {
-					events-- // the return of the predecessor multiplies the states
+				if k.large && name != "steady" {
+					events--
 				}
 
 				m := newModel(k, 0)
-				m.broadcast = name != "steady"
+				m.broadcast = name != "steady" || k.jobFails
 				f := explore(m, m.beginnings()[name], events, time.Now().Add(limit))
-				t.Logf("%d states, %d at rest, %d cut off at counterMax, %d decisions; complete: %t",
-					f.states, f.atRest, f.cutOff, len(m.decisions), f.complete)
+				t.Logf("%d states, %d at rest, %d decisions; exemptions: %v", f.states, f.atRest, len(m.decisions), m.exemptions)
+				if f.cutOff > 0 {
+					t.Logf("INCOMPLETE: %d states exceed counterMax, and were not followed", f.cutOff)
+				}
+
 				if f.violation != "" {
 					t.Errorf("%s\n%s", f.violation, f.trace)
 				} else if !f.complete && !testenv.IsSoak() {
-					t.Error("the search did not finish")
+					t.Error("INCOMPLETE: the search did not finish")
 				} else if !f.complete {
 					t.Skip("INCOMPLETE: the search has hit its limit of time or states, and found no violation until then")
 				}
@@ -395,7 +464,7 @@ func TestEveryRuleIsNecessary(t *testing.T) {
 		{ruleStopping, "stateful", "bad update", "max_unavailable"},
 		{ruleAnnounce, "stateful", "good update", ""},
 	} {
-		m := newModel(setups[slices.IndexFunc(setups, func(k *setup) bool { return k.name == test.setup })], test.without)
+		m := newModel(setupNamed(test.setup), test.without)
 		m.broadcast = true
 		f := explore(m, m.beginnings()[test.beginning], 1, time.Now().Add(10*time.Minute))
 		if t.Logf("without rule %d: %s", test.without, f.violation); f.violation == "" || !strings.Contains(f.violation, test.want) {
@@ -408,7 +477,7 @@ func TestEveryRuleIsNecessary(t *testing.T) {
 // revision with an outdated generation. Started as it is, that instance would be stopped as replaced, again and again.
 func TestRollbackWhileTheOldInstanceStops(t *testing.T) {
 	testenv.Full(t)
-	m := newModel(setups[slices.IndexFunc(setups, func(k *setup) bool { return k.name == "stateless" })], 0)
+	m := newModel(setupNamed("stateless"), 0)
 	m.broadcast = true
 	first := m.beginnings()["good update"]
 
@@ -428,12 +497,67 @@ func TestRollbackWhileTheOldInstanceStops(t *testing.T) {
 
 // If readiness alone commits an update, a program that crashes later takes the replica down.
 func TestProbationIsNecessary(t *testing.T) {
-	m := newModel(setups[slices.IndexFunc(setups, func(k *setup) bool { return k.name == "late crash in place" })], 0)
+	m := newModel(setupNamed("late crash in place"), 0)
 	m.broadcast = true
 	m.hasty = true
 
 	f := explore(m, m.beginnings()["bad update"], 0, time.Now().Add(10*time.Minute))
 	if !strings.Contains(f.violation, "lost its working revision") {
 		t.Errorf("without a probation, the search found %q", f.violation)
+	}
+}
+
+// Each mutation hides from Decide what it needs for one rule, and the search must find the consequence.
+func TestSearchFindsMutations(t *testing.T) {
+	testenv.Full(t)
+	inRecords := func(change func(*Instance)) func(*Cluster, *Workload) {
+		return func(_ *Cluster, w *Workload) {
+			for i := range w.Instances {
+				change(&w.Instances[i])
+			}
+		}
+	}
+
+	for _, test := range []struct {
+		setup, beginning, want string
+		mutate                 func(*Cluster, *Workload)
+	}{
+		{"exit 0 for good", "bad update", "lost its working revision", inRecords(func(x *Instance) { x.MustStay = false })},
+		{"stop first", "bad update", "runs twice", func(_ *Cluster, w *Workload) { w.Policy = new(workload.Spec) }},
+		{"shared volume", "first deploy", "does not fit", func(_ *Cluster, w *Workload) { w.Companions = nil }},
+		{"pinned schedule", "good update", "starts twice", func(c *Cluster, _ *Workload) { c.Absent = nil }},
+		{"failing job", "steady", "stops an older one", inRecords(func(x *Instance) {
+			if x.Finished {
+				x.Since = 0
+			}
+		})},
+		{"slow start", "good update", "before its successor is ready", inRecords(func(x *Instance) {
+			if x.Overdue {
+				x.State, x.Tentative = schema.EndpointReady, false
+			}
+		})},
+		{"stateful", "good update", "runs twice", inRecords(func(x *Instance) { // a slow stop
+			if x.State == schema.EndpointStopping {
+				x.Finished = true
+			}
+		})},
+	} {
+		m := newModel(setupNamed(test.setup), 0)
+		m.broadcast = true
+		first := m.beginnings()[test.beginning]
+
+		m.mutate = test.mutate
+		clear(m.decisions)
+		f := explore(m, first, 1, time.Now().Add(10*time.Minute))
+		if !strings.Contains(f.violation, test.want) {
+			t.Errorf("%s: the search found %q, want %q", test.setup, f.violation, test.want)
+		}
+	}
+}
+
+func TestSearchThatHitsItsLimitIsIncomplete(t *testing.T) {
+	m := newModel(setupNamed("single"), 0)
+	if f := explore(m, m.start(), 1, time.Time{}); f.complete {
+		t.Errorf("a search without any time is complete after %d states", f.states)
 	}
 }

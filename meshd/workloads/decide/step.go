@@ -215,7 +215,10 @@ func (p *pass) blocks(x, y *member) bool {
 	if x == y {
 		return false
 	}
-	if p.exclusive() || (p.Policy.Update.StopFirst && x.Digest != y.Digest) {
+
+	// A stopping x may be making way for a successor, whose start this cell learns of only together with the exit of x.
+	mayMixRevisions := x.Digest != y.Digest || x.stopping()
+	if p.exclusive() || (p.Policy.Update.StopFirst && mayMixRevisions) {
 		return true
 	}
 
