@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -359,12 +360,12 @@ func (n *Node) routes(one *wanted) error {
 			}
 
 			n.world.examined("ROUTING")
-			id := fmt.Sprintf("%s-%d-%x", host.ID(), i.id.Slot, i.id.Digest)
+			id := fmt.Sprintf("%s-%d-%x-", host.ID(), i.id.Slot, i.id.Digest)
 			want := netip.AddrPortFrom(host.bpfd.address(i), i.runs.Ingress[0].Port).String()
 			if err := n.forwards(one, host, i); err != nil {
 				return err
 			}
-			if !slices.ContainsFunc(endpoints, func(e api.RouteEndpoint) bool { return e.ID == id && e.Address == want }) {
+			if !slices.ContainsFunc(endpoints, func(e api.RouteEndpoint) bool { return strings.HasPrefix(e.ID, id) && e.Address == want }) {
 				return fmt.Errorf("n%d does not route %s to %s on n%d: %+v", n.Index, one.key, want, host.Index, endpoints)
 			}
 		}
