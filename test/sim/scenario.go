@@ -94,7 +94,8 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	}()
 
 	checkers := s.Checkers
-	if !w.exempt(checkers != nil, "most rules, the scenario selects its own") {
+	w.exempt(s.Synchronous, "most rules, the scenario tests a synchronous volume")
+	if checkers == nil {
 		checkers = Checkers()
 	}
 

@@ -148,8 +148,9 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	}
 
 	makesWay := i.id.Digest != spec.InstanceDigest() && (spec.Update.StopFirst || n.couldReplace(i, spec))
+	isWithdrawn := i.id.Digest != spec.InstanceDigest() && i.readyFor(w.now) < i.runs.Update.MinReady()
 	switch {
-	case spec.Stateful || makesWay:
+	case spec.Stateful || makesWay || w.exempt(isWithdrawn, "SERVING, an edit during a probation brings the predecessor back"):
 		least -= max(1, int(spec.Update.UnavailableMax))
 	case slices.ContainsFunc(unnoticed, func(l loss) bool { return l.slot == i.id.Slot }):
 		// As far as the cell can know, the replica has another instance. The stop must keep the level, not raise it.
