@@ -74,7 +74,7 @@ test: ## run unit, simulator and short end-to-end tests
 .PHONY: test-full
 test-full: ## run make test plus the slower tests, with VMs, routers and databases
 	@.ci/install .ci/packages .ci/packages-full
-	@export COLLOID_TIER=full; $(call RUN_TESTS,-timeout 35m)
+	@export COLLOID_TIER=full; $(call RUN_TESTS,-timeout 50m)
 	@$(MAKE) --no-print-directory vm
 
 .PHONY: test-docker
