@@ -58,6 +58,13 @@ func TestSyncVolumeThatIsOverHalfFullIsRestored(t *testing.T) {
 	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
 	input, err := command.StdinPipe()
 	f.must(err, command.Start())
+
+	// The CLI reads the start of the archive before it begins.
+	content, err := os.ReadFile(archive)
+	f.must(err)
+	_, err = input.Write(content[:64<<10])
+	f.must(err)
+
 	f.wait("the old files to be deleted", func(context.Context) error {
 		return shellIn(f.owner.Directory, "cd mountd/groups/db-0/live; test -d .import && test ! -e data")
 	})
