@@ -188,14 +188,16 @@ func stopDependants(ctx context.Context, a *client.App, specs map[string]*worklo
 	return slices.Concat(groups...), nil
 }
 
-// awaitExit waits until a workload has no instances. It gives up at the deadline, because their cell may be down.
+// awaitExit waits until a workload has no instances on live cells. It gives up at the deadline.
 func awaitExit(ctx context.Context, s *client.Session, key string, deadline time.Time) error {
 	for time.Now().Before(deadline) {
 		w, err := workloadStatus(s, key)
 		if err != nil {
 			return fmt.Errorf("wait for %s to exit: %w", client.NameOf(key), err)
 		}
-		if len(w.Instances) == 0 {
+
+		isReachable := func(i api.InstanceInfo) bool { return i.State != api.InstanceUnreachable }
+		if !slices.ContainsFunc(w.Instances, isReachable) {
 			return nil
 		}
 
