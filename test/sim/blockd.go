@@ -315,7 +315,12 @@ func (b *blockd) increment(r *blockReplica) {
 
 	var sector [store.SectorSize]byte
 	reading, err := m.device.BeginRead(sector[:], 0)
-	if err != nil || m.device.FinishRead(reading) != nil {
+	if err != nil {
+		return
+	}
+
+	reading.Run()
+	if m.device.FinishRead(reading) != nil {
 		return
 	}
 

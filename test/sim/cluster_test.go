@@ -117,8 +117,16 @@ func TestSurplusStaysWhileReplacementIsSuspected(t *testing.T) {
 	s.pass(time.Second)
 	s.nodes[0].Drain(s.nodes[2], true)
 	s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 2 })
-	s.pass(time.Minute)
+
+	polled(t, s.World, time.Minute, "the suspicion ends", func() bool {
+		status := statusOf(t, s.nodes[2])
+		return status.HasAlarm(api.AlarmCellDead)
+	})
 	s.expectTotals(3, 0)
+
+	// Now the only other cell has a replica already, so the drain goes on without a replacement.
+	s.pass(time.Minute)
+	s.expectTotals(3, 1)
 }
 
 // meshd restarts while its workloads run: nothing is stopped or started.
