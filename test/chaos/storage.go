@@ -168,12 +168,19 @@ func fullDisk(r *run) {
 	r.check("a write uses the space that meshd has reserved", r.prints(full, 0, "", priority(9)...)())
 
 	// Using up that reserve would take thousands of writes. Truncating a file releases what lies beyond its end.
+	// meshd is stopped meanwhile, or its next write would reserve that space again.
+	_, err := full.SignalProgram("meshd", unix.SIGSTOP)
+	r.must(err)
+
 	log := filepath.Join(full.Directory, "meshd/writes.log")
 	info, err := os.Stat(log)
 	r.must(err)
 	r.must(os.Truncate(log, info.Size()))
 	r.must(os.Chtimes(log, info.ModTime(), info.ModTime())) // or meshd would report the file as damaged
 	fill("meshd")
+
+	_, err = full.SignalProgram("meshd", unix.SIGCONT)
+	r.must(err)
 
 	last := "" // the log's last page has space for a few writes
 	err = errors.New("not tried")
