@@ -67,6 +67,10 @@ func (s *shim) startExternal() error {
 	pidFile := s.path("runtime.pid")
 	_ = os.Remove(pidFile)
 	err = besideHost(s.config.Sandbox.Rootfs, place, func() error {
+		if err := resetSignals(); err != nil {
+			return err
+		}
+
 		bundle := filepath.Join(place, "bundle")
 		if err := s.writeBundle(bundle, filepath.Join(place, "rootfs")); err != nil {
 			return err

@@ -44,6 +44,9 @@ func stage() (int, error) {
 
 	// Credentials and no_new_privs are per thread, so exec must run on the thread that sets them.
 	runtime.LockOSThread()
+	if err := resetSignals(); err != nil {
+		return 0, err
+	}
 	if err := awaitWord(); err != nil {
 		return 0, err
 	}
