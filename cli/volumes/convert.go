@@ -121,6 +121,10 @@ func (v *conversion) run(kind string) error {
 		err = v.copyAll(kind)
 	}
 
+	if err != nil {
+		v.reconnect()
+	}
+
 	isInCharge := func(m member) bool { return m.spec.ConversionID == v.id }
 	if err != nil && v.readMembers() == nil && !slices.ContainsFunc(v.members, isInCharge) {
 		return exit.Errorf(exit.Failed, "%w", err) // there is nothing to undo
@@ -140,6 +144,23 @@ func (v *conversion) run(kind string) error {
 
 	v.app.Data("%s converted to replication %s", v.group, kind)
 	return nil
+}
+
+// reconnect replaces the session if it has failed, and reports whether it has done so. The cell may have died, or a
+// signal to the whole process group may have ended ssh, and neither must leave the workloads stopped.
+func (v *conversion) reconnect() bool {
+	if _, err := v.session.Status(false); err == nil {
+		return false
+	}
+
+	s, err := v.app.Dial()
+	if err != nil {
+		return false
+	}
+
+	v.app.AtExit(s.Close)
+	v.session = s
+	return true
 }
 
 // readMembers finds the workloads that use the group.
@@ -468,6 +489,14 @@ func (c *volumeClient) criticalAlarms() string {
 // settle makes one kind final, removes the volumes of the other, and lets the workloads run again. It ignores an
 // interrupt, which must not leave them stopped.
 func (v *conversion) settle(kind string) error {
+	err := v.trySettle(kind)
+	if err != nil && v.reconnect() {
+		return v.trySettle(kind)
+	}
+	return err
+}
+
+func (v *conversion) trySettle(kind string) error {
 	if err := v.write(kind, workload.ConversionSettled); err != nil {
 		return err
 	}

@@ -150,6 +150,10 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 		reason = "fewer than three of the cells that allow synchronous volumes can run it"
 	case !hasNearTriple(status, cells):
 		reason = fmt.Sprintf("no three cells have measured a round trip of at most %v to each other", workload.SyncRoundTripMax)
+	case countInService(status, cells) < 3:
+		d.addNote("%s: the new volume %s is synchronous, but cannot fail over until three of its cells are up and uncordoned",
+			client.NameOf(d.key), g.name)
+		return workload.ReplicationSync
 	default:
 		d.addNote("%s: the new volume %s is synchronous, so a failover loses no acknowledged write", client.NameOf(d.key), g.name)
 		return workload.ReplicationSync
@@ -203,10 +207,22 @@ func (g volumeGroup) makeSynchronous() error {
 	return nil
 }
 
-// eligibleCells returns the cells, even if they are down, that allow synchronous volumes and could run the group.
+// countInService returns how many of the cells could take a new replica now.
+func countInService(status *api.Status, cells []string) (count int) {
+	for _, cell := range status.Cells {
+		isOpen := cell.State == api.MemberAlive && !cell.Drained
+		if isOpen && slices.Contains(cells, cell.ID) {
+			count++
+		}
+	}
+	return count
+}
+
+// eligibleCells returns the cells that allow synchronous volumes and could run the group. Those that are down or drained
+// count, because a volume keeps its kind long after a host's maintenance.
 func (g volumeGroup) eligibleCells(status *api.Status) (cells []string) {
 	for _, cell := range status.Cells {
-		isRetiring := cell.Drained || cell.Revoked || cell.State == api.MemberLeaving
+		isRetiring := cell.Revoked || cell.State == api.MemberLeaving
 		cannotRun := func(d *desired) bool { return !couldRun(&cell, d.spec) }
 		if !isRetiring && slices.Contains(status.SyncCells, cell.ID) && !slices.ContainsFunc(g.members, cannotRun) {
 			cells = append(cells, cell.ID)

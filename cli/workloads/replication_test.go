@@ -38,9 +38,10 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		want     string
 	}{
 		{"", func(*api.Status) {}, isSync},
-		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync},
+		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync + ", but cannot fail over"},
 		{"", func(s *api.Status) { s.SyncCells = s.SyncCells[:2] }, "fewer than three hosts"},
-		{"", func(s *api.Status) { s.Cells[2].Drained = true }, "can run it"},
+		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync + ", but cannot fail over"},
+		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, "can run it"},
 		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, "can run it"},
 		{"", func(s *api.Status) { delete(s.SyncNear, "c") }, "round trip"},
 		{"constraint hostname!=b", func(*api.Status) {}, "can run it"},
@@ -52,7 +53,7 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		test.change(status)
 		all := desiredOf(t, "stateful db { volume data /data; "+test.settings+" }")
 		kind := volumeGroupsOf(all)[0].chooseKind(status)
-		if !strings.Contains(all[0].note, test.want) || (kind == workload.ReplicationSync) != (test.want == isSync) {
+		if !strings.Contains(all[0].note, test.want) || (kind == workload.ReplicationSync) != strings.HasPrefix(test.want, isSync) {
 			t.Errorf("%q: got %v and %q, want %q", test.settings, kind, all[0].note, test.want)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -122,6 +123,17 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 			steps = append(steps, st)
 		}
 
+		for _, st := range steps {
+			w := client.FindWorkload(status, st.key)
+			if err := checkCanStart(status, w, st, steps); err != nil {
+				return rejected(client.NameOf(st.key) + ": " + err.Error())
+			}
+			if st.spec.Replicas == 0 && servesPreviousRevision(w) {
+				a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `colloid rollback %s` "+
+					"returns to the one that has served", client.NameOf(w.Key), cmp.Or(w.Project, client.NameOf(w.Key)))
+			}
+		}
+
 		return applySteps(a, s, steps, false)
 	}
 
@@ -131,6 +143,54 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 		}
 		return wait.wait(ctx, a, s, append(keysOfSteps(steps), kept...))
 	})
+}
+
+// servesPreviousRevision reports whether a workload, whose status may be nil, relies on a revision that it is leaving.
+func servesPreviousRevision(w *api.WorkloadStatus) bool {
+	isPrevious := func(i api.InstanceInfo) bool { return i.State == api.InstanceReady && i.Digest != w.Digest }
+	return w != nil && !w.Good && slices.ContainsFunc(w.Instances, isPrevious)
+}
+
+// checkCanStart returns an error if an edit would have no effect, because the instances that it asks for would wait
+// for a dependency that needs an operator. steps holds all edits of the command, and w may be nil.
+func checkCanStart(status *api.Status, w *api.WorkloadStatus, st step, steps []step) error {
+	if w == nil || !needsFirstStart(w, st) {
+		return nil
+	}
+
+	for _, d := range st.spec.DependsOn {
+		if edited := findStep(steps, d.Name); edited != nil && edited.spec.Replicas > 0 {
+			continue
+		}
+
+		i := slices.IndexFunc(status.Workloads, func(other api.WorkloadStatus) bool { return client.NameOf(other.Key) == d.Name })
+		switch {
+		case i < 0: // a deploy key does not see other projects
+		case status.Workloads[i].Stopped:
+			return fmt.Errorf("it would wait for %s, which is stopped; first run `colloid start %[1]s`", d.Name)
+		case status.Workloads[i].State == api.WorkloadFailed:
+			return fmt.Errorf("it would wait for %s, which has failed; first run that again with `colloid restart %[1]s`, "+
+				"apply a version that works, or run `colloid rollback %s`", d.Name, cmp.Or(w.Project, d.Name))
+		}
+	}
+
+	return nil
+}
+
+// needsFirstStart reports whether an edit asks for an instance of a revision that has none. Only that waits for
+// dependencies.
+func needsFirstStart(w *api.WorkloadStatus, st step) bool {
+	if st.spec.Replicas == 0 || st.spec.Schedule != "" {
+		return false
+	}
+
+	digest := fmt.Sprintf("%016x", st.spec.InstanceDigest())
+	if digest != w.Digest {
+		return true
+	}
+
+	hasStarted := slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Digest == digest })
+	return !hasStarted && int(st.spec.Replicas) > w.Replicas
 }
 
 // editStored edits a spec in its stored form, and returns the result both decoded and encoded.

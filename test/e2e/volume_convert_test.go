@@ -61,6 +61,15 @@ func (c *interruptedConversion) overtake() (kind string) {
 	return c.to
 }
 
+// loseConnection restarts the daemon that the command talks to. The command must finish by itself.
+func (c *interruptedConversion) loseConnection() (kind string) {
+	cell := c.others()[0]
+	c.must(cell.Kill(), cell.Start(c.t.Context()))
+	c.awaitOutput(cell, "db-0", "volumes")
+	c.resume()
+	return c.to
+}
+
 // rebootOwner kills the cell that has the data while the command continues.
 func (c *interruptedConversion) rebootOwner() (kind string) {
 	c.must(c.owner.Kill(), c.command.Process.Signal(unix.SIGCONT), c.owner.Start(c.t.Context()))
@@ -84,14 +93,14 @@ func TestInterruptedConversionLosesNothing(t *testing.T) {
 	interruptions := []interruption{
 		{"kill", true, (*interruptedConversion).kill},
 		{"overtake", true, (*interruptedConversion).overtake},
+		{"lose the connection", true, (*interruptedConversion).loseConnection},
 	}
 	if testenv.IsSoak() {
 		interruptions = append(interruptions,
 			interruption{"kill", false, (*interruptedConversion).kill},
 			interruption{"overtake", false, (*interruptedConversion).overtake},
 			interruption{"reboot", true, (*interruptedConversion).rebootOwner},
-			interruption{"reboot", false, (*interruptedConversion).rebootOwner},
-			interruption{"overtake", true, (*interruptedConversion).overtake})
+			interruption{"reboot", false, (*interruptedConversion).rebootOwner})
 		// The kind has changed an odd number of times, so the second pass meets each case in the other direction.
 		interruptions = append(interruptions, interruptions...)
 	}

@@ -157,6 +157,9 @@ func (f *syncCounter) corruptFile(name string) {
 	f.run(f.owner, 0, "stop", "db")
 	testenv.Eventually(f.t, "the holder to exit", func() bool { return len(f.owner.Running("mountd")) == 1 })
 
+	// The last writes of the unmount may still be queued, and would replace the damage. A scrub waits for them.
+	f.volume(0, "scrub")
+
 	image := replicaPath(f.owner, "db-0/image")
 	output, err := exec.Command("debugfs", "-R", "bmap "+name+" 0", image).Output()
 	f.must(err)

@@ -442,7 +442,9 @@ func checkIdle() *Checker {
 			most = idleBehind
 		}
 
-		most += w.heartbeats(&status) / float64(len(w.nodes))
+		// An automatic rollback can bring back a VIP meanwhile.
+		later := w.firstUp().status()
+		most += max(w.heartbeats(&status), w.heartbeats(&later)) / float64(len(w.nodes))
 		if rate > most {
 			return fmt.Errorf("idle cells each send %.1f datagrams per second, want at most %.1f", rate, most)
 		}

@@ -75,6 +75,9 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 	case f.Held:
 		return api.WorkloadHeld, fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
 			w.Digest, w.Desired, f.Failure.Cell, f.Failure.Reason)
+	case f.Failure != nil && isOnlyLate(w):
+		return api.WorkloadStalled, fmt.Sprintf("it is late on cell %s, but keeps running and may still become ready: %s",
+			f.Failure.Cell, f.Failure.Reason)
 	case f.Failure != nil:
 		return api.WorkloadStalled, fmt.Sprintf("the update failed on cell %s and was stopped: %s", f.Failure.Cell, f.Failure.Reason)
 	case w.Ready < w.Replicas && unsupervisedReason(w.Instances) != "":
@@ -84,6 +87,20 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 	}
 
 	return "", ""
+}
+
+// isOnlyLate reports whether a workload is still on its first start, and has no other revision that could serve instead.
+func isOnlyLate(w *api.WorkloadStatus) bool {
+	isStarting := false
+	for _, instance := range w.Instances {
+		if instance.Digest != w.Digest || instance.Restarts > 0 {
+			return false
+		}
+		if instance.State == api.InstanceStarting {
+			isStarting = true
+		}
+	}
+	return isStarting
 }
 
 // progress returns how far any other workload has come. servesOld is set if an earlier revision still serves.

@@ -1,6 +1,7 @@
 package summary
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -64,5 +65,15 @@ func TestOnlyLastingReadinessEndsAnOutage(t *testing.T) {
 		if got := outage.Overdue(now, &workload.Spec{}); got != want {
 			t.Errorf("after being ready for %v: overdue = %v", readyFor, got)
 		}
+	}
+}
+
+func TestSlowFirstStartIsNotReportedAsStopped(t *testing.T) {
+	w := api.WorkloadStatus{Replicas: 1, Instances: []api.InstanceInfo{{State: api.InstanceStarting}}}
+	facts := Facts{Failure: &schema.RolloutFailure{Reason: "not ready"}}
+	facts.Summarize(&w)
+
+	if w.State != api.WorkloadStalled || !strings.Contains(w.Reason, "keeps running") {
+		t.Errorf("it is %s: %s", w.State, w.Reason)
 	}
 }
