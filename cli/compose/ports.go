@@ -33,8 +33,9 @@ func (s *service) ports() {
 		declared[workload.Port{Container: port.Container, Protocol: port.Protocol}.String()] = true
 	}
 
-	// compose-go has taken the ranges apart. Placement knows single ports exactly, so they stay if they fit.
-	if len(ports)+len(s.Expose) > workload.PortsMax {
+	// compose-go has taken the ranges apart. Placement knows single ports exactly, so a few stay as they are.
+	const fewPorts = 16
+	if len(ports)+len(s.Expose) > fewPorts {
 		ports = joinRanges(ports)
 	}
 

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"bytes"
-	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"flag"
@@ -136,15 +135,16 @@ func TestLimitsOfTheFixedFields(t *testing.T) {
 		{"too much memory", base(func(s *Spec) { s.MemoryMiB = MemoryMiBMax + 16 }), "at most 1048560"},
 		{"image of 255", base(func(s *Spec) { s.Image = strings.Repeat("a", 255) }), ""},
 		{"image of 256", base(func(s *Spec) { s.Image = strings.Repeat("a", 256) }), "at most 255"},
-		{"17 ports", base(func(s *Spec) { s.Ports = make([]Port, 17) }), "at most 16"},
+		{"too many ports", base(func(s *Spec) { s.Ports = make([]Port, PortsMax+1) }), "at most 128"},
 		{"argument of 256", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 256)} }), ""},
 		{"large arguments", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 65000)} }), ""},
 		{"too large", base(func(s *Spec) { s.Arguments = []string{strings.Repeat("a", 65535)} }), "at most 65536"},
 		{"placement inputs above the register", base(func(s *Spec) {
-			for i := range 8 {
-				s.Constraints = append(s.Constraints, Constraint{Label: fmt.Sprint("l", i), Value: fmt.Sprintf("%.30x", sha256.Sum256([]byte{byte(i)}))})
+			s.Stateful = true
+			for i := range VolumesMax {
+				s.Volumes = append(s.Volumes, Volume{Name: fmt.Sprint("v", i), MountPath: fmt.Sprintf("/%0200d", i)})
 			}
-		}), "at most 512"},
+		}), "at most 16384"},
 	} {
 		encoded, err := Encode(test.spec)
 		if test.error != "" {

@@ -50,7 +50,7 @@ const Unlimited uint64 = math.MaxUint64
 
 // Limits of the container keys.
 const (
-	TmpfsMax   = 16
+	TmpfsMax   = 128
 	SysctlsMax = 64
 	GroupsMax  = 32
 )

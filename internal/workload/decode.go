@@ -21,12 +21,7 @@ var (
 // Decode parses an untrusted encoded spec. It accepts only canonical input, so Encode(Decode(b)) equals b. The result
 // does not alias encoded.
 func Decode(encoded []byte) (*Spec, error) {
-	plain, err := unpack(encoded)
-	if err != nil {
-		return nil, err
-	}
-
-	s, err := decodeUnchecked(plain)
+	s, err := decodeUnchecked(encoded)
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +30,7 @@ func Decode(encoded []byte) (*Spec, error) {
 	}
 
 	// Re-encoding detects explicit defaults, inconsistent flags and reserved bits.
-	if !bytes.Equal(fitRegister(appendSpec(make([]byte, 0, RegisterSizeMax), s)), encoded) {
+	if !bytes.Equal(appendSpec(make([]byte, 0, len(encoded)), s), encoded) {
 		return nil, ErrNotCanonical
 	}
 

@@ -18,7 +18,7 @@ type Device struct {
 }
 
 // DevicesMax limits Container.Devices.
-const DevicesMax = 16
+const DevicesMax = 64
 
 const deviceUsage = "/dev/NAME [/dev/TARGET] [read_only=true]"
 

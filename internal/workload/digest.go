@@ -8,7 +8,7 @@ import (
 
 // Digest returns the first 8 bytes of the SHA-256 of the canonical encoding, as a big-endian number.
 func (s *Spec) Digest() uint64 {
-	sum := sha256.Sum256(appendSpec(make([]byte, 0, RegisterSizeMax), s))
+	sum := sha256.Sum256(appendSpec(make([]byte, 0, splitSize), s))
 	return binary.BigEndian.Uint64(sum[:])
 }
 

@@ -1,27 +1,23 @@
 package workload
 
 import (
-	"bytes"
 	"crypto/sha256"
+	"fmt"
 	"reflect"
-	"strings"
 	"testing"
-
-	"pgregory.net/rapid"
 )
 
 func withManyNames() *Spec {
 	const project = "mailserver-production"
 	s := &Spec{Runtime: RuntimeOCI, Image: "ghcr.io/example/dovecot:2.34", Project: project, Stateful: true, Replicas: 1}
 	s.DockerCompatible = true
-	for name := range strings.FieldsSeq("mail index crypt sockets certificates sieve backup logs") {
-		s.Volumes = append(s.Volumes, Volume{Name: project + "-" + name, MountPath: "/var/lib/" + name})
-	}
-	for name := range strings.FieldsSeq("mysql redis unbound rspamd clamd postfix") {
-		s.DependsOn = append(s.DependsOn, Dependency{Name: project + "-" + name})
-	}
-	for name := range strings.FieldsSeq("default frontend backend") {
-		s.Networks = append(s.Networks, project+"-"+name)
+	for i := range VolumesMax / 2 {
+		name := fmt.Sprintf("%s-%.6x", project, sha256.Sum256([]byte{byte(i)}))
+		s.Volumes = append(s.Volumes, Volume{Name: name, MountPath: "/var/lib/" + name})
+		s.DependsOn = append(s.DependsOn, Dependency{Name: name})
+		s.Networks = append(s.Networks, name)
+		s.Aliases = append(s.Aliases, Alias{Name: name})
+		s.Ports = append(s.Ports, Port{Host: uint16(8000 + 2*i), Container: uint16(1 + i)})
 	}
 
 	return s
@@ -36,8 +32,8 @@ func TestManyNamesFitARegister(t *testing.T) {
 
 	head, launch := Split(s)
 	encoded := mustEncode(t, head)
-	if len(encoded) > RegisterSizeMax || EncodedSize(head) <= RegisterSizeMax {
-		t.Fatalf("%d bytes were packed into %d", EncodedSize(head), len(encoded))
+	if len(encoded) > RegisterSizeMax {
+		t.Fatalf("the head has %d bytes", len(encoded))
 	}
 
 	decoded, err := Decode(encoded)
@@ -47,21 +43,6 @@ func TestManyNamesFitARegister(t *testing.T) {
 	if joined, err := Join(decoded, launch); err != nil || !reflect.DeepEqual(joined, s) {
 		t.Errorf("got %+v, %v", joined, err)
 	}
-	if _, err := Decode(appendSpec(nil, head)); err == nil {
-		t.Error("the spec has a second encoding")
-	}
-}
-
-func TestPackingRoundTrips(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		words := rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 20, 200), 1, 4).Draw(t, "words")
-		plain := bytes.Join(rapid.SliceOfN(rapid.SampledFrom(words), 25, 60).Draw(t, "text"), nil)
-		plain[0] = byte(RuntimeOCI)
-
-		if got, err := unpack(fitRegister(plain)); err != nil || !bytes.Equal(got, plain) {
-			t.Fatalf("got %x, %v", got, err)
-		}
-	})
 }
 
 func TestDockerKeysRoundTrip(t *testing.T) {

@@ -17,16 +17,14 @@ import (
 //	capabilities 4,
 //	volume count 1, each: name uvarint length, name, mount uvarint length, mount path,
 //	records (type 1, uvarint length, value) in ascending order, omitted for default values
-//
-// The result is packed if that makes it fit a register; see pack.go.
 func Encode(s *Spec) ([]byte, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
-	return fitRegister(appendSpec(make([]byte, 0, RegisterSizeMax), s)), nil
+	return appendSpec(make([]byte, 0, splitSize), s), nil
 }
 
-// EncodedSize returns the encoded length of s in bytes before packing, even if s is too large or otherwise invalid.
+// EncodedSize returns the encoded length of s in bytes, even if s is too large or otherwise invalid.
 func EncodedSize(s *Spec) int { return len(appendSpec(nil, s)) }
 
 // appendSpec encodes s without validating it. It truncates overlong fields, which Validate rejects.

@@ -12,7 +12,7 @@ import (
 
 // Limits and defaults of the ingress key.
 const (
-	IngressMax                   = 16
+	IngressMax                   = 128
 	IngressTimeoutSecondsDefault = 30
 	IngressTimeoutSecondsMax     = 3600
 )

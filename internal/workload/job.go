@@ -53,7 +53,7 @@ func decodeOutdatedWrite(r *reader, s *Spec) {
 }
 
 // DependenciesMax limits the depends_on lines of a workload.
-const DependenciesMax = 32
+const DependenciesMax = 128
 
 // TimeoutSecondsMax limits Spec.TimeoutSeconds to 30 days.
 const TimeoutSecondsMax = 30 * 24 * 3600

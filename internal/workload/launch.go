@@ -1,27 +1,23 @@
 package workload
 
-import (
-	"math"
-	"slices"
-	"strconv"
-)
+import "math"
 
 // RegisterSizeMax bounds the part of an encoded spec that is stored in the workload's register, in bytes.
-const RegisterSizeMax = 512
+const RegisterSizeMax = 16 << 10
 
-// imageVolumesSize is the space that Split leaves for Spec.ImageVolumes, which apply adds later.
-const imageVolumesSize = 64
+// splitSize is the size up to which a spec stays whole. Such a register travels in one datagram.
+const splitSize = 512
 
-// Split moves the settings that only matter for starting an instance out of a spec that does not fit its register:
-// command, arguments, variables, health command, container options and, if that is not enough, mount paths. They travel as Environment.Launch, and [Join]
-// restores them. If the spec fits, head is a copy of it and launch is nil.
+// Split moves the settings that only matter for starting an instance out of a large spec: command, arguments, variables,
+// health command and container options. They travel as Environment.Launch, and [Join] restores them. If the spec is
+// small, head is a copy of it and launch is nil.
 func Split(s *Spec) (head *Spec, launch []byte) {
 	head = new(*s)
-	limit := RegisterSizeMax
-	if s.KeepsFiles() && len(s.ImageVolumes) == 0 {
-		limit -= imageVolumesSize
-	}
-	if pinnedSize(s) <= limit {
+
+	// Apply adds the image's volumes later. A file must be split like the text of the spec that it has become.
+	written := *s
+	written.ImageVolumes = nil
+	if pinnedSize(&written) <= splitSize {
 		return head, nil
 	}
 
@@ -33,15 +29,6 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 	swapLaunch(head, &moved)
 	head.Container.DNS = moved.Container.DNS         // meshd forwards the container's queries
 	head.Container.Devices = moved.Container.Devices // and places it where they are
-	if registerSize(head) > limit {
-		// Placement needs the names of the volumes, but not where they are mounted.
-		head.Volumes = slices.Clone(head.Volumes)
-		for i := range head.Volumes {
-			moved.Volumes = append(moved.Volumes, Volume{MountPath: head.Volumes[i].MountPath})
-			head.Volumes[i].MountPath = "/" + strconv.Itoa(i)
-		}
-	}
-
 	return head, appendSpec(nil, &moved)
 }
 
@@ -59,11 +46,6 @@ func Join(head *Spec, launch []byte) (*Spec, error) {
 	s := new(*head)
 	swapLaunch(s, moved)
 	s.Container.Devices = head.Container.Devices // an operator's rights are checked against the head alone
-	s.Volumes = slices.Clone(s.Volumes)
-	for i := range min(len(s.Volumes), len(moved.Volumes)) {
-		s.Volumes[i].MountPath = moved.Volumes[i].MountPath
-	}
-
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
@@ -89,25 +71,4 @@ func pinnedSize(s *Spec) int {
 	}
 
 	return EncodedSize(&pinned)
-}
-
-// pinsSize is the space that a packed spec leaves for what apply, restart and stop add to it.
-const pinsSize = 2*(2+32) + 32
-
-// registerSize is like pinnedSize, but takes packing into account.
-func registerSize(s *Spec) int {
-	size := pinnedSize(s)
-	if size <= RegisterSizeMax || size > unpackedMax {
-		return size
-	}
-
-	bare := *s
-	bare.ImageDigest = [32]byte{}
-	bare.EnvironmentDigest = [32]byte{}
-	bare.Architecture = ""
-	bare.Generation = 0
-	bare.Incarnation = 0
-	bare.Replicas = 1
-	bare.StoppedReplicas = 0
-	return min(size, len(pack(appendSpec(nil, &bare)))+pinsSize)
 }

@@ -12,7 +12,7 @@ func FuzzJoin(f *testing.F) {
 	}
 
 	head, launch := Split(large)
-	if encoded, err := Encode(head); err != nil || len(encoded) > RegisterSizeMax {
+	if encoded, err := Encode(head); err != nil || len(encoded) > splitSize {
 		f.Fatalf("head has %d bytes, %v", len(encoded), err)
 	}
 	if joined, err := Join(head, launch); err != nil || joined.Digest() != large.Digest() {
@@ -42,8 +42,8 @@ func TestManyVolumesWithLongNamesFit(t *testing.T) {
 	}
 
 	head, launch := Split(s)
-	if err := head.Validate(); err != nil || registerSize(head) > RegisterSizeMax {
-		t.Fatalf("the head has %d bytes: %v", registerSize(head), err)
+	if err := head.Validate(); err != nil || pinnedSize(head) > RegisterSizeMax {
+		t.Fatalf("the head has %d bytes: %v", pinnedSize(head), err)
 	}
 	if joined, err := Join(head, launch); err != nil || joined.Digest() != s.Digest() {
 		t.Errorf("got %+v, %v", joined, err)

@@ -12,8 +12,8 @@ const DefaultNetwork = "default"
 
 // Limits of the network and alias keys.
 const (
-	NetworksMax = 16
-	AliasesMax  = 32
+	NetworksMax = 128
+	AliasesMax  = 128
 )
 
 // NetworkMode is the way in which a container is connected.

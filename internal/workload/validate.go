@@ -13,9 +13,10 @@ import (
 
 // Limits of individual fields. SpecSizeMax limits the total.
 const (
-	PortsMax             = 16 // the capacity of an endpoint record
+	PortsMax             = 128
 	VIPsMax              = 16
-	VolumesMax           = 16
+	VolumesMax           = 128
+	moduleVolumesMax     = 16 // each is a descriptor that the worker inherits
 	ConstraintsMax       = 16
 	ReplicationFactorMax = 16
 	ImageLengthMax       = 255
@@ -90,9 +91,9 @@ func (s *Spec) check() problems {
 		if size := EncodedSize(s); size > SpecSizeMax {
 			l.add("", 0, "specification takes %d bytes, expected at most %d: shorten names, arguments or variables",
 				size, SpecSizeMax)
-		} else if head, _ := Split(s); registerSize(head) > RegisterSizeMax {
+		} else if head, _ := Split(s); pinnedSize(head) > RegisterSizeMax {
 			l.add("", 0, "image, ports, volumes, networks, dependencies and constraints take %d bytes, "+
-				"expected at most %d: use fewer or shorter names and paths", registerSize(head), RegisterSizeMax)
+				"expected at most %d: use fewer or shorter names and paths", pinnedSize(head), RegisterSizeMax)
 		}
 	}
 
@@ -283,8 +284,13 @@ func (s *Spec) checkVolumes(l *problems) {
 		"only a stateful workload replicates volumes; remove this setting")
 	l.need(s.ReplicationFactor <= ReplicationFactorMax, "replication_factor", "%d copies, expected 1 to %d",
 		s.ReplicationFactor, ReplicationFactorMax)
-	if len(s.Volumes) > VolumesMax {
-		l.add("volume", VolumesMax, "%d volumes, expected at most %d", len(s.Volumes), VolumesMax)
+
+	limit := VolumesMax
+	if s.Runtime == RuntimeWasm {
+		limit = moduleVolumesMax
+	}
+	if len(s.Volumes) > limit {
+		l.add("volume", limit, "%d volumes, expected at most %d", len(s.Volumes), limit)
 		return
 	}
 

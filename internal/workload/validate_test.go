@@ -109,7 +109,7 @@ func TestValidateRefuses(t *testing.T) {
 		},
 		"health path too long": func(s *Spec) {
 			s.Health = Health{Kind: HealthHTTP, Port: 1,
-				Path: "/" + strings.Repeat("a", unpackedMax)}
+				Path: "/" + strings.Repeat("a", RegisterSizeMax)}
 		},
 		"health exec nothing": func(s *Spec) { s.Health = Health{Kind: HealthExec} },
 		"health tcp with command": func(s *Spec) {

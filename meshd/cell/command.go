@@ -197,9 +197,9 @@ func (c *Cell) checkKeyAndSpec(code api.Code, write api.WriteRequest) (Response,
 			"wasm.NAME, where NAME is 1 to 63 characters from a-z, 0-9 and -", write.Key)), false
 	}
 
-	if len(write.Value) > wire.ValueMax {
+	if len(write.Value) > wire.LargeValueMax {
 		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes exceeds the limit of %d",
-			write.Key, len(write.Value), wire.ValueMax)), false
+			write.Key, len(write.Value), wire.LargeValueMax)), false
 	}
 	if code == api.CodeDelete {
 		return Response{}, true

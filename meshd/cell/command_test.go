@@ -169,7 +169,7 @@ func TestWritesAreChecked(t *testing.T) {
 		{"spread.a\x00", spec(t, 1), "a-z"},
 		{"stateful.web", spec(t, 1), "stateful"},
 		{"wasm.web", spec(t, 1), "wasm"},
-		{"spread.web", make([]byte, 513), "limit of 512"},
+		{"spread.web", make([]byte, 16385), "limit of 16384"},
 		{"spread.web", []byte{9, 9, 9}, "spread.web"},
 		{"spread.web", nil, "delete"},
 	}

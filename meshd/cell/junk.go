@@ -26,12 +26,15 @@ const (
 	// foreignBytesMax is the room in one register for the entries and dots of cells that are not members. More than that
 	// is a flood too. With the default limits, it adds up to half of the store's memory.
 	foreignBytesMax = 2048
+	// ordinaryEntryMax is the size of the largest entry with a writer's proof whose value is not a large one.
+	ordinaryEntryMax = wire.EntryHeaderSize + wire.ValueMax + wire.WriterProofSize
 )
 
 type junk struct {
 	c           *Cell
 	due         bool          // look for junk as soon as no session is running
 	excessUntil clock.Instant // the same for records that look useful; see excess
+	largeUntil  clock.Instant // the same for large values; see noteLargeValues
 	floodUntil  clock.Instant // 0 if there has been no flood
 }
 
@@ -109,15 +112,60 @@ func (j *junk) bloated(r register) bool {
 	if len(r.Entries())+len(r.Context()) <= foreignBytesMax {
 		return false
 	}
+	if schema.FamilyOf(r.Name()).ID == schema.FamilyTrust {
+		return false // it is one statement, which counts whichever cell has written it
+	}
 
 	size := 0
 	r.Dots(func(dot wire.Dot, entrySize int) {
 		if j.c.membership.Standing(dot.Actor) != membership.Member {
-			size += wire.DotSize + entrySize
+			size += j.weight(entrySize)
 		}
 	})
 
 	return size > foreignBytesMax
+}
+
+// weight returns how much of foreignBytesMax an entry takes with its dot. A large spec must outlive the cell on which it
+// was applied, so it counts as an ordinary one unless there is a flood of large values.
+func (j *junk) weight(entrySize int) int {
+	if j.c.now >= j.largeUntil {
+		entrySize = min(entrySize, ordinaryEntryMax)
+	}
+
+	return wire.DotSize + entrySize
+}
+
+// noteLargeValues declares a flood if the large values of unknown signers and of cells that are not members take more
+// than half of foreignBytesMax for each key that the store may hold.
+func (j *junk) noteLargeValues() {
+	c := j.c
+	total := 0
+	c.store.Walk("", func(r register) bool {
+		if len(r.Entries()) <= foreignBytesMax {
+			return true
+		}
+
+		if schema.FamilyOf(r.Name()).ID == schema.FamilyTrust {
+			if c.authority.UnknownSigner(r.Name()) {
+				total += len(r.Entries())
+			}
+			return true
+		}
+
+		r.Dots(func(dot wire.Dot, entrySize int) {
+			if entrySize > ordinaryEntryMax && c.membership.Standing(dot.Actor) != membership.Member {
+				total += entrySize
+			}
+		})
+
+		return true
+	})
+
+	if total > int(c.config.KeysMax)*foreignBytesMax/2 {
+		j.largeUntil = c.now.Add(floodDuration)
+		j.floodUntil = j.largeUntil
+	}
 }
 
 // trim reduces a bloated register to what members have written. The values of revoked cells stay as far as they fit.
@@ -134,7 +182,7 @@ func (j *junk) trim(name string) {
 			return false
 		}
 
-		room -= wire.DotSize + entrySize
+		room -= j.weight(entrySize)
 		return room >= 0
 	})
 
@@ -149,6 +197,7 @@ func (j *junk) tick() {
 	}
 
 	j.due = false
+	j.noteLargeValues()
 	names, bloated := j.find()
 
 	// A bloated register is a flood by itself. Without a flood, the junk stays.
@@ -185,7 +234,7 @@ func (j *junk) find() (names, bloated []string) {
 	c := j.c
 	var foreign []register       // written by no member
 	volumes := map[string]bool{} // that members have written about
-	full := c.store.Len() >= c.keyLimit()
+	full := c.store.Len() >= c.keyLimit() || c.now < j.largeUntil
 
 	c.store.Walk("", func(r register) bool {
 		if j.bloated(r) {

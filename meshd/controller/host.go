@@ -33,7 +33,7 @@ type Host interface {
 	// next write.
 	Value(name string) ([]byte, bool)
 	// Publish writes a self-owned or derived key, unless it has this value already. An empty value deletes the key;
-	// the limit is wire.ValueMax bytes. Publish does not wait for the disk. A booting cell drops the write and calls
+	// schema.Fits has the size limit. Publish does not wait for the disk. A booting cell drops the write and calls
 	// Republish later. Writes of keys that another cell owns are ignored.
 	Publish(name string, value []byte)
 	// Write stores a value durably and only then makes it visible. It calls done exactly once, and fails while

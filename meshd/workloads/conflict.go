@@ -152,7 +152,7 @@ func (h *history) retain(view *workloadView, actual *reconcile.Actual) {
 	}
 
 	isStored := digest == view.digest || digest == view.wantedDigest
-	if isStored || len(actual.Spec) > wire.ValueMax || !view.signed.Permits(view.key, actual.Spec) {
+	if isStored || len(actual.Spec) > wire.LargeValueMax || !view.signed.Permits(view.key, actual.Spec) {
 		return
 	}
 	if _, known := view.revision(h.views.rollout(view), digest); !known {

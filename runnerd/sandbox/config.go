@@ -17,7 +17,7 @@ import (
 
 // Bounds.
 const (
-	MountsMax   = 48
+	MountsMax   = 512
 	FilesMax    = 2048 + 64
 	FileSizeMax = 12<<20 + 64<<10 // total for all files
 	IDCount     = 65536           // UIDs and GIDs per instance

@@ -37,6 +37,7 @@ func TestCompatibilityOfNumbers(t *testing.T) {
 		"wire.TypeAEMerkleReq":      int(wire.TypeAEMerkleReq),
 		"wire.TypeAEMerkleResp":     int(wire.TypeAEMerkleResp),
 		"wire.TypeAEVector":         int(wire.TypeAEVector),
+		"wire.TypeSegment":          int(wire.TypeSegment),
 		"wire.TypeBriefing":         int(wire.TypeBriefing),
 		"wire.TypeBriefingAck":      int(wire.TypeBriefingAck),
 		"wire.TypeVolumeRequest":    int(wire.TypeVolumeRequest),

@@ -144,7 +144,7 @@ func parseImportedKey(raw []byte) (key importedKey, rest []byte, ok bool) {
 	waiting := raw[10]
 	rest = raw[importedKeyFixed:]
 	validName := nameSize != 0 && nameSize <= wire.NameMax
-	validValue := valueSize != 0 && valueSize <= wire.ValueMax
+	validValue := valueSize != 0 && valueSize <= wire.LargeValueMax
 
 	truncated := int64(nameSize)+valueSize+environmentSize > int64(len(rest))
 	if !validName || !validValue || waiting > 1 || truncated {

@@ -74,6 +74,22 @@ type replyPath struct {
 }
 
 func (t *Transport) deliver(reply replyPath, header wire.Header, payload []byte) {
+	if header.Type == wire.TypeSegment {
+		segment, err := wire.ParseSegment(payload)
+		if err != nil {
+			t.Counters.Malformed++
+			return
+		}
+
+		payload = t.reassembler.add(header.Sender, segment)
+		if payload == nil {
+			return
+		}
+
+		header.Type = segment.Of.Type
+		header.PayloadLength = segment.Of.Size
+	}
+
 	t.reply = reply
 	t.host.Message(reply.address, header, payload)
 	t.reply = replyPath{}

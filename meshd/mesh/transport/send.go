@@ -11,6 +11,11 @@ import (
 // Send routes, seals and transmits a message. Messages to unknown cells are counted and dropped; the protocols
 // retransmit as needed.
 func (t *Transport) Send(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
+	if len(payload) > wire.SealedPayloadMax {
+		t.sendSegments(to, kind, nonce, payload)
+		return
+	}
+
 	if member := t.members.Get(to); member != nil && member.Address.IsValid() {
 		if to != t.reply.to || !t.reply.address.IsValid() {
 			t.sendMember(member, kind, nonce, payload)

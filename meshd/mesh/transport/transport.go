@@ -123,14 +123,15 @@ type Transport struct {
 	config Config
 
 	// Replaced by Enter.
-	members   *overlay.Members
-	detector  *swim.Detector
-	resync    Resync
-	connector connector
-	guard     *overlay.AmplificationLimiter
-	finder    *overlay.Finder
-	nat       *nat.Traversal
-	checks    addressChecks
+	members     *overlay.Members
+	detector    *swim.Detector
+	resync      Resync
+	connector   connector
+	guard       *overlay.AmplificationLimiter
+	finder      *overlay.Finder
+	nat         *nat.Traversal
+	checks      addressChecks
+	reassembler reassembler
 	// onPrivateNetwork is set once a member has answered at a private address, as it does if the operator has joined
 	// the hosts over a private network.
 	onPrivateNetwork bool
@@ -153,6 +154,7 @@ type Transport struct {
 	scratch  []byte    // one outgoing datagram
 	envelope []byte    // one outgoing datagram for a relay
 	payload  []byte    // one outgoing payload
+	segment  []byte    // one outgoing segment
 }
 
 // New returns a transport that is not in a cluster yet.
@@ -182,6 +184,7 @@ func (t *Transport) Enter(cluster Cluster) {
 	t.enterNetwork(cluster.Contacted)
 	t.Streams.enterStreams()
 	t.Pending, t.checks, t.observedVersion = PendingPeers{}, addressChecks{}, nil
+	t.reassembler = reassembler{}
 }
 
 // NAT returns the NAT traversal state of the current cluster.

@@ -48,7 +48,7 @@ func CheckVector(raw []byte) error {
 
 // CheckRecord validates r. It needs a valid name, a context of 1 to FrameContextMax dots that satisfies CheckVector,
 // and exactly EntryCount entries with strictly ascending actors. Each entry's dot must be in the context and its value
-// at most ValueMax bytes. Only the store can verify KeyHash.
+// at most LargeValueMax bytes. Only the store can verify KeyHash.
 func CheckRecord(r *Record) error {
 	if !ValidName(r.Name) {
 		return ErrName
@@ -76,17 +76,15 @@ func CheckRecord(r *Record) error {
 		}
 
 		context = context[DotSize:]
-		length, proof := entryLengths(entries[DotSize:])
-		if length > ValueMax || proof > ProofMax {
+		l := layoutOf(entries[DotSize:], entries[EntryHeaderSize:])
+		if !l.valid {
 			return ErrValue
 		}
-
-		length += proof
-		if EntryHeaderSize+length > len(entries) {
+		if EntryHeaderSize+l.end > len(entries) {
 			return ErrLength
 		}
 
-		entries = entries[EntryHeaderSize+length:]
+		entries = entries[EntryHeaderSize+l.end:]
 	}
 
 	if count != r.EntryCount {
@@ -130,19 +128,17 @@ func ParseDelta(payload []byte, r *Record) error {
 		return ErrLength
 	}
 
-	contextSize := int(payload[24]) * DotSize
-	valueLength, proof := entryLengths(payload[25:])
-	if valueLength > ValueMax || proof > ProofMax {
+	valueAt := DeltaHeadSize + int(payload[24])*DotSize
+	l := layoutOf(payload[25:], payload[min(valueAt, len(payload)):])
+	if !l.valid {
 		return ErrValue
 	}
 
-	valueLength += proof
-	if len(payload) != DeltaHeadSize+contextSize+valueLength+int(payload[27]) {
+	nameAt := valueAt + l.end
+	if len(payload) != nameAt+int(payload[27]) {
 		return ErrLength
 	}
 
-	valueAt := DeltaHeadSize + contextSize
-	nameAt := valueAt + valueLength
 	if r.entry == nil {
 		r.entry = make([]byte, 0, EntryHeaderSize+ValueMax+ProofMax)
 	}
@@ -190,8 +186,7 @@ func NextStateRecord(payload []byte, r *Record) (rest []byte, err error) {
 		if len(payload) < contextAt+EntryHeaderSize {
 			return nil, ErrLength
 		}
-		value, proof := entryLengths(payload[contextAt+DotSize:])
-		contextAt += EntryHeaderSize + value + proof
+		contextAt += EntryHeaderSize + layoutOf(payload[contextAt+DotSize:], payload[contextAt+EntryHeaderSize:]).end
 	}
 
 	nameAt := contextAt + int(payload[9])*DotSize

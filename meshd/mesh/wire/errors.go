@@ -20,8 +20,8 @@ var (
 	ErrCell = errors.New("wire: reserved cell id")
 	// ErrName reports a key name that is empty, too long or not printable ASCII.
 	ErrName = errors.New("wire: malformed key name")
-	// ErrValue reports a value longer than ValueMax.
-	ErrValue = errors.New("wire: value longer than 512 bytes")
+	// ErrValue reports a value or a proof of an invalid size.
+	ErrValue = errors.New("wire: invalid size of a value")
 	// ErrEntry reports entries that are unsorted, duplicated, missing from the context, or have an invalid dot.
 	ErrEntry = errors.New("wire: malformed entries")
 	// ErrContext reports a context or vector that is unsorted, has the wrong length, or has a duplicate or invalid dot.

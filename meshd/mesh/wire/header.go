@@ -5,7 +5,7 @@ import "encoding/binary"
 // typeNames lists the message types of this version; a type without a name is unknown.
 var typeNames = [256]string{
 	TypePing: "PING", TypePong: "PONG", TypeFindNode: "FIND_NODE", TypeNodes: "NODES",
-	TypeDelta: "CRDT_DELTA", TypeDeltaAck: "CRDT_DELTA_ACK",
+	TypeDelta: "CRDT_DELTA", TypeDeltaAck: "CRDT_DELTA_ACK", TypeSegment: "SEGMENT",
 	TypeAEBegin: "AE_BEGIN", TypeAEState: "AE_STATE", TypeAEEnd: "AE_END",
 	TypePingReq: "PING_REQ", TypePingReqAck: "PING_REQ_ACK", TypeLeave: "LEAVE",
 	TypePunchReq: "PUNCH_REQ", TypePunchSyn: "PUNCH_SYN", TypePunchKeep: "PUNCH_KEEPALIVE",

@@ -12,33 +12,58 @@ func NextEntry(raw []byte) (dot Dot, value, rest []byte, ok bool) {
 		return Dot{}, nil, nil, false
 	}
 
-	valueSize, proofSize := entryLengths(raw[DotSize:])
-	end := EntryHeaderSize + valueSize
-	if end+proofSize > len(raw) {
+	l := layoutOf(raw[DotSize:], raw[EntryHeaderSize:])
+	body := raw[EntryHeaderSize:]
+	if !l.valid || l.end > len(body) {
 		return Dot{}, nil, nil, false
 	}
 
-	return DotAt(raw), raw[EntryHeaderSize:end:end], raw[end+proofSize:], true
+	return DotAt(raw), body[l.value:l.proof:l.proof], body[l.end:], true
 }
 
-const valueLengthBits = 10
+const (
+	valueLengthBits = 10
+	// largeValueMark stands for the length of a value above ValueMax, which is in the largeLengthSize bytes before it.
+	largeValueMark  = 1<<valueLengthBits - 1
+	largeLengthSize = 2
+)
 
-func entryLengths(field []byte) (value, proof int) {
+// layout holds offsets into the body of an entry, which is the part after its header.
+type layout struct {
+	value, proof, end int
+	valid             bool // the sizes are canonical and within their limits
+}
+
+// layoutOf decodes the lengths field of an entry. The body may be truncated.
+func layoutOf(field, body []byte) layout {
 	n := int(binary.BigEndian.Uint16(field))
-	return n & (1<<valueLengthBits - 1), 8 * (n >> valueLengthBits)
+	valueSize := n & largeValueMark
+	proofSize := 8 * (n >> valueLengthBits)
+
+	l := layout{valid: valueSize <= ValueMax}
+	if valueSize == largeValueMark && len(body) >= largeLengthSize {
+		valueSize = int(binary.BigEndian.Uint16(body))
+		l = layout{value: largeLengthSize, valid: valueSize > ValueMax && valueSize <= LargeValueMax}
+	}
+
+	l.proof = l.value + valueSize
+	l.end = l.proof + proofSize
+	l.valid = l.valid && proofSize <= ProofMax
+	return l
 }
 
 // ProofAt returns the proof of the first entry of raw. It is empty if the entry is unsigned or missing.
 func ProofAt(raw []byte) []byte {
-	_, value, rest, ok := NextEntry(raw)
-	if !ok {
+	if _, _, _, ok := NextEntry(raw); !ok {
 		return nil
 	}
-	end := len(raw) - len(rest)
-	return raw[EntryHeaderSize+len(value) : end : end]
+
+	body := raw[EntryHeaderSize:]
+	l := layoutOf(raw[DotSize:], body)
+	return body[l.proof:l.end:l.end]
 }
 
-// AppendEntry appends one unsigned entry. The value must be at most ValueMax bytes.
+// AppendEntry appends one unsigned entry. The value must be at most LargeValueMax bytes.
 func AppendEntry(dst []byte, dot Dot, value []byte) []byte {
 	return AppendSignedEntry(dst, dot, value, nil)
 }
@@ -46,11 +71,19 @@ func AppendEntry(dst []byte, dot Dot, value []byte) []byte {
 // AppendSignedEntry appends an entry with a proof: an 8-byte rank, followed by a signature whose format depends on the
 // key's family. The proof's size must be a multiple of 8 and at most ProofMax. See also WriterProofSize.
 func AppendSignedEntry(dst []byte, dot Dot, value, proof []byte) []byte {
-	if len(value) > ValueMax || len(proof) > ProofMax || len(proof)%8 != 0 {
+	if len(value) > LargeValueMax || len(proof) > ProofMax || len(proof)%8 != 0 {
 		panic("wire: invalid size of an entry's value or proof")
 	}
+
 	dst = AppendDot(dst, dot)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(len(proof)/8<<valueLengthBits|len(value)))
+	proofBits := uint16(len(proof) / 8 << valueLengthBits)
+	if len(value) <= ValueMax {
+		dst = binary.BigEndian.AppendUint16(dst, proofBits|uint16(len(value)))
+	} else {
+		dst = binary.BigEndian.AppendUint16(dst, proofBits|largeValueMark)
+		dst = binary.BigEndian.AppendUint16(dst, uint16(len(value)))
+	}
+
 	return append(append(dst, value...), proof...)
 }
 

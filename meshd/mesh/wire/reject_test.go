@@ -73,8 +73,8 @@ func TestTypesOfTheTable(t *testing.T) {
 		}
 	}
 
-	if known != 41 {
-		t.Errorf("%d known types, want 41", known)
+	if known != 42 {
+		t.Errorf("%d known types, want 42", known)
 	}
 }
 
@@ -434,7 +434,7 @@ func TestAppendersPanicOnInvalidMessages(t *testing.T) {
 		"too many contacts":       func() { AppendNodes(nil, make([]Contact, 43)) },
 		"chunk too long":          func() { AppendStreamData(nil, StreamData{1, 1, make([]byte, 1175)}) },
 		"reason too large":        func() { AppendStreamClose(nil, StreamClose{Stream: 1, Reset: true, Reason: 64}) },
-		"value too long":          func() { AppendEntry(nil, Dot{1, 1}, make([]byte, 513)) },
+		"value too long":          func() { AppendEntry(nil, Dot{1, 1}, make([]byte, LargeValueMax+1)) },
 	} {
 		func() {
 			defer func() {

@@ -23,7 +23,9 @@ const (
 	// SealedPayloadMax leaves space for the trailer and a relay's envelope.
 	SealedPayloadMax = PayloadMax - TrailerSize - RelayOverhead
 	ValueMax         = 512
-	ProofMax         = 384 // see AppendSignedEntry
+	// LargeValueMax replaces ValueMax for the keys that schema.Fits selects. Their records may need segments.
+	LargeValueMax = 16 << 10
+	ProofMax      = 384 // see AppendSignedEntry
 	// WriterProofSize is the size of a public key and a signature. A proof of this size has no rank: it only shows who
 	// wrote one of a key's concurrent values. A member status has one for each reporter.
 	WriterProofSize = 96
@@ -63,6 +65,7 @@ const (
 	TypeAEVector      Type = 0x17
 	TypeBriefing      Type = 0x1A // admissions and revocations; see package transport
 	TypeBriefingAck   Type = 0x1B
+	TypeSegment       Type = 0x1C // a part of a large CRDT_DELTA or AE_STATE
 	TypeVolumeRequest Type = 0x20
 	TypeVolumeChunk   Type = 0x21
 	TypeVolumeDone    Type = 0x22
@@ -182,7 +185,8 @@ type Contact struct {
 // all use it.
 //
 // Entries holds EntryCount tuples of actor (8 bytes), sequence (8), lengths (2), value and proof. The low 10 bits of
-// lengths count the value's bytes, and the high 6 bits the proof's 8-byte words. Context holds (actor, sequence) pairs
+// lengths count the value's bytes, and the high 6 bits the proof's 8-byte words. For a value above ValueMax, the low bits
+// are all set, and two bytes before the value hold its size. Context holds (actor, sequence) pairs
 // and includes every entry's dot. Both are strictly sorted by actor. The Record does not own these slices.
 //
 // ParseDelta assembles its entry in a buffer kept in the Record, so reusing a Record avoids allocation. Copies share

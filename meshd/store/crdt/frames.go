@@ -6,13 +6,14 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
-// FrameBudgetMin is the least budget that holds any single entry.
+// FrameBudgetMin is the least budget that holds any single entry of up to wire.ValueMax bytes.
 const FrameBudgetMin = wire.RecordHeadSize + wire.EntryHeaderSize + wire.ValueMax + wire.ProofMax +
 	wire.DotSize + wire.NameMax
 
 // Frames calls yield with fragments of the named register until it returns false. Each is at most budget bytes in
 // AE_STATE form and has at most wire.FrameContextMax context actors. A fragment's context covers only its own entries,
 // with entryless actors last, so each is a valid older state and may safely be lost, duplicated or reordered.
+// The exception to the budget is an entry that exceeds it, which gets a fragment to itself.
 //
 // The record is valid only during the call, and yield must not modify the store. Frames panics if budget is below
 // FrameBudgetMin.
@@ -44,7 +45,7 @@ func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) 
 		for len(rest) > 0 && frame.EntryCount < wire.FrameContextMax {
 			_, _, after, _ := wire.NextEntry(rest)
 			needed := len(rest) - len(after) + wire.DotSize // the entry, and its dot in the context
-			if size+needed > room {
+			if size+needed > room && frame.EntryCount > 0 {
 				break
 			}
 			size += needed
@@ -58,7 +59,7 @@ func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) 
 		// Claims fill the space after the last entry.
 		take := 0
 		if len(entries) == 0 {
-			take = min(claims-claimsSent, wire.FrameContextMax-frame.EntryCount, (room-size)/wire.DotSize)
+			take = min(claims-claimsSent, wire.FrameContextMax-frame.EntryCount, max(room-size, 0)/wire.DotSize)
 		}
 
 		s.context = appendFrameContext(s.context[:0], r, frame.Entries, claimsSent, claimsSent+take)

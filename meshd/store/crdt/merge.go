@@ -184,7 +184,7 @@ func (s *Store) WriteProven(name, value, proof []byte, dot wire.Dot) Outcome {
 	validDot := dot.Actor.Valid() && dot.Sequence != 0
 	deletesStatus := category == schema.Status && len(value) == 0
 
-	validValue := len(value) <= wire.ValueMax && !deletesStatus
+	validValue := schema.Fits(name, value) && !deletesStatus
 	if !wire.ValidName(name) || !validValue || !validDot {
 		return Outcome{Rejected: true}
 	}
@@ -515,15 +515,12 @@ func wellFormed(record *wire.Record) bool {
 	last = 0
 	for rest := record.Entries; len(rest) > 0; count++ {
 		dot, value, after, ok := wire.NextEntry(rest)
-		if !ok || len(value) > wire.ValueMax {
+		if !ok || !schema.Fits(record.Name, value) {
 			return false
 		}
 
 		// Entries are sorted by writer, and each is its writer's latest write in the context.
 		if dot.Actor <= last || wire.ContextLookup(context, dot.Actor) != dot.Sequence {
-			return false
-		}
-		if len(wire.ProofAt(rest)) > wire.ProofMax {
 			return false
 		}
 

@@ -115,8 +115,10 @@ func (s *Store) setLimits(keys, bytes int) (previousKeys, previousBytes int) {
 func (s *Store) verifyWriters(local Register, record *wire.Record, verify Verifier) Verdict {
 	for rest := record.Entries; len(rest) > 0; {
 		e := entryAt(rest)
-		raw := rest[:wire.EntryHeaderSize+len(e.Value)+len(e.Proof)]
-		rest = rest[len(raw):]
+		_, _, after, _ := wire.NextEntry(rest)
+		raw := rest[:len(rest)-len(after)]
+		rest = after
+
 		seen := wire.ContextLookup(local.Context(), e.Dot.Actor)
 		superseded := seen > e.Dot.Sequence
 

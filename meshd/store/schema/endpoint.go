@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"net/netip"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -90,10 +91,10 @@ func (i *EndpointInstance) IsRunning() bool {
 	return i.State == EndpointStarting && !i.Fetching
 }
 
-// Limits of a CellEndpoint. Within them, everything but the reasons fits in one value.
+// Limits of a CellEndpoint.
 const (
 	EndpointInstancesMax = 3
-	EndpointPortsMax     = 16
+	EndpointPortsMax     = workload.PortsMax
 	EndpointReasonMax    = 120 // bytes
 )
 
@@ -107,14 +108,17 @@ type CellEndpoint struct {
 }
 
 const (
-	tagAddress  = 2
-	tagInstance = 3
-	tagCell     = 4
-	tagWhy      = 5 // index of an instance, and its reason
+	tagAddress   = 2
+	tagInstance  = 3
+	tagCell      = 4
+	tagWhy       = 5 // index of an instance, and its reason
+	tagMorePorts = 6 // index of an instance, and the continuation of its lists
 
 	endpointSingle tags = 1<<tagAddress | 1<<tagCell
 
 	instanceHeadSize = 43
+	// listMax is the number of items in each list of one field.
+	listMax = 16
 )
 
 func (i *EndpointInstance) flags() [13]*bool {
@@ -125,7 +129,7 @@ func (i *EndpointInstance) flags() [13]*bool {
 }
 
 // AppendCellEndpoint appends the encoding of e to dst. It omits instances and ports beyond the limits, and shortens
-// reasons to fit. It panics on an unspecified or multicast address.
+// reasons. It panics on an unspecified or multicast address.
 func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	start := len(dst)
 	dst = append(dst, valueVersion)
@@ -147,12 +151,21 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		dst = appendTLV64(dst, tagCell, uint64(e.Cell))
 	}
 
-	// The reasons come last and get the remaining space, because no decision reads them.
+	// No decision reads the reasons, so they do not make the value a large one.
 	for i := range instances {
 		const overhead = 3 // tag, length and index
 		room := min(EndpointReasonMax, wire.ValueMax-(len(dst)-start)-overhead)
 		if reason := instances[i].Reason; reason != "" && room > 0 {
 			dst = appendTLV(dst, tagWhy, append([]byte{byte(i)}, Printable(reason, room)...))
+		}
+	}
+
+	for n := range instances {
+		i := &instances[n]
+		count := min(max(len(i.Ports), len(i.Holds.Ports)), EndpointPortsMax)
+		for first := listMax; first < count; first += listMax {
+			head := []byte{byte(n), 0} // the list for the pod address is empty
+			dst = appendTLV(dst, tagMorePorts, i.appendPorts(head, first))
 		}
 	}
 
@@ -186,14 +199,18 @@ func appendInstance(dst []byte, i *EndpointInstance) []byte {
 	}
 
 	dst = append(append(dst, byte(len(pod))), pod...)
+	return i.appendPorts(dst, 0)
+}
 
-	ports := i.Ports[:min(len(i.Ports), EndpointPortsMax)]
+// appendPorts encodes up to listMax of the published and of the reserved ports, beginning at an index.
+func (i *EndpointInstance) appendPorts(dst []byte, first int) []byte {
+	ports := i.Ports[min(len(i.Ports), first):min(len(i.Ports), first+listMax)]
 	dst = append(dst, byte(2*len(ports)))
 	for _, port := range ports {
 		dst = binary.BigEndian.AppendUint16(dst, port)
 	}
 
-	held := i.Holds.Ports[:min(len(i.Holds.Ports), EndpointPortsMax)]
+	held := i.Holds.Ports[min(len(i.Holds.Ports), first):min(len(i.Holds.Ports), first+listMax)]
 	dst = append(dst, byte(3*len(held)))
 	for _, port := range held {
 		dst = append(dst, byte(port>>16), byte(port>>8), byte(port))
@@ -223,6 +240,11 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 			return err
 		case tagWhy:
 			return e.addReason(field)
+		case tagMorePorts:
+			if len(field) == 0 || int(field[0]) >= len(e.Instances) {
+				return errTLV
+			}
+			return e.Instances[field[0]].parseLists(field[1:])
 		}
 
 		return nil
@@ -272,13 +294,13 @@ func (i *EndpointInstance) parseLists(rest []byte) error {
 	var lists [3][]byte
 
 	// unit is the size of an item. The pod address counts as a list of single bytes. It shares the limit of the port
-	// lists, which works because EndpointPortsMax is 16, the size of an IPv6 address.
+	// lists, which works because listMax is 16, the size of an IPv6 address.
 	for n, unit := range [...]int{1, 2, 3} {
 		if len(rest) == 0 {
 			return errTLV
 		}
 		size := int(rest[0])
-		if len(rest) <= size || size%unit != 0 || size > unit*EndpointPortsMax {
+		if len(rest) <= size || size%unit != 0 || size > unit*listMax {
 			return errTLV
 		}
 		lists[n], rest = rest[1:1+size], rest[1+size:]
@@ -298,6 +320,10 @@ func (i *EndpointInstance) parseLists(rest []byte) error {
 
 	for raw := lists[2]; len(raw) > 0; raw = raw[3:] {
 		i.Holds.Ports = append(i.Holds.Ports, uint32(raw[0])<<16|uint32(binary.BigEndian.Uint16(raw[1:])))
+	}
+
+	if max(len(i.Ports), len(i.Holds.Ports)) > EndpointPortsMax {
+		return errTLV
 	}
 
 	return nil

@@ -36,7 +36,7 @@ func TestFullEndpointLosesOnlyReasons(t *testing.T) {
 	prefix := []byte("prefix")
 	value := AppendCellEndpoint(prefix, want)[len(prefix):]
 	got, err := ParseCellEndpoint(value)
-	if err != nil || len(value) > wire.ValueMax || got.Instances[0].Reason == "" {
+	if err != nil || len(value) > wire.LargeValueMax || got.Instances[0].Reason == "" {
 		t.Fatalf("%d bytes: %+v, %v", len(value), got, err)
 	}
 

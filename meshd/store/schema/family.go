@@ -127,6 +127,21 @@ func CategoryOf(name []byte) Category {
 	return category
 }
 
+// Fits reports whether a key may have a value of this size. Only the families whose values grow with a workload's
+// spec may exceed wire.ValueMax.
+func Fits(name, value []byte) bool {
+	if len(value) <= wire.ValueMax {
+		return true
+	}
+
+	switch FamilyOf(name).ID {
+	case FamilyWorkload, FamilyRollout, FamilyTrust, FamilyEndpoint:
+		return len(value) <= wire.LargeValueMax
+	}
+
+	return false
+}
+
 // WriterOf returns the only cell that may write a SingleWriter key. It returns false for all other keys.
 func WriterOf(name []byte) (wire.CellID, bool) {
 	category, owner := FamilyOf(name).classify(name)

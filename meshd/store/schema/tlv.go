@@ -50,7 +50,7 @@ func (s tags) has(tag byte) bool { return tag < 32 && s>>tag&1 != 0 }
 
 // eachTLV calls f for each field of a value. Tags in single must not repeat.
 func eachTLV(value []byte, single tags, f func(tag byte, field []byte) error) error {
-	if len(value) < 1 || len(value) > wire.ValueMax || value[0] != valueVersion {
+	if len(value) < 1 || len(value) > wire.LargeValueMax || value[0] != valueVersion {
 		return errTLV
 	}
 
