@@ -1,16 +1,22 @@
 package firewall
 
 import (
+	"bytes"
+	"fmt"
 	"log/slog"
 	"reflect"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
 
 	"colloid.net/internal/hostnet/firewalls"
 	"colloid.net/internal/hostnet/nft"
 )
+
+// exemptionComment tells the rules of passDockerPolicy from equal ones of the administrator.
+var exemptionComment = userdata.AppendString(nil, userdata.TypeComment, "added by Colloid")
 
 // passDockerPolicy exempts Colloid's interfaces from the policy that dockerd gives the chain FORWARD, which drops all
 // traffic but Docker's own. The rules go last, so those of the administrator still apply. If another firewall program is
@@ -35,11 +41,31 @@ func passDockerPolicy(conn *nftables.Conn, family nftables.TableFamily) {
 			continue
 		}
 
-		conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: slices.Concat(match, nft.Expr{&expr.Counter{}}, nft.Accept)})
+		accept := slices.Concat(match, nft.Expr{&expr.Counter{}}, nft.Accept)
+		conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: accept, UserData: exemptionComment})
 		if conn.Flush() == nil { // otherwise the Monitor reports the dropped traffic
 			slog.Info("added a rule that lets container traffic pass Docker's policy", "chain", chain.Name)
 		}
 	}
+}
+
+// removeExemptions deletes the rules that passDockerPolicy has added.
+func removeExemptions(family nftables.TableFamily) error {
+	conn := new(nftables.Conn)
+	table := &nftables.Table{Family: family, Name: "filter"}
+	rules, _ := conn.GetRules(table, &nftables.Chain{Name: "FORWARD"}) // nothing is added to a chain that cannot be read
+
+	for _, rule := range rules {
+		if bytes.Equal(rule.UserData, exemptionComment) {
+			_ = conn.DelRule(rule) // it fails only for a rule without a handle
+		}
+	}
+
+	if err := conn.Flush(); err != nil {
+		return fmt.Errorf("remove Colloid's rules from the chain FORWARD: %w", err)
+	}
+
+	return nil
 }
 
 func jumpsToDocker(r *nftables.Rule) bool {

@@ -99,7 +99,8 @@ func Apply(c tunnel.Config, previous nft.Installed) (nft.Installed, error) {
 // Remove deletes all rules of this package.
 func Remove() error {
 	return errors.Join(nft.RemoveTable(nftables.TableFamilyINet, tableName),
-		nft.RemoveTable(nftables.TableFamilyINet, monitorTable))
+		nft.RemoveTable(nftables.TableFamilyINet, monitorTable),
+		removeExemptions(nftables.TableFamilyIPv4), removeExemptions(nftables.TableFamilyIPv6))
 }
 
 func (r *rules) filter(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) *nftables.Chain {
