@@ -182,6 +182,13 @@ func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *p
 		return penalty
 	}
 
+	request.Preference = func(c *placement.Cell) (worst int) {
+		for i := range tenants {
+			worst = max(worst, placement.LimitPreference(tenants[i].spec, c, false))
+		}
+		return worst
+	}
+
 	return request
 }
 

@@ -406,7 +406,9 @@ func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool)
 // room returns an error if spec does not fit beside the counted instances. A machine that has shrunk still has room
 // for a spec that does not request the resource which is short.
 func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
-	requests := func(s *workload.Spec) [4]uint32 { return [4]uint32{s.CPUMillicores, s.MemoryMiB, s.DiskMiB, 1} }
+	requests := func(s *workload.Spec) [4]uint32 {
+		return [4]uint32{s.Reserved().CPUMillicores, s.Reserved().MemoryMiB, s.DiskMiB, 1}
+	}
 	asked := requests(spec)
 	used := asked
 	for _, i := range n.host.sorted() {

@@ -555,3 +555,25 @@ func TestPlacement_LabelsChangeWithoutARestart(t *testing.T) {
 		}
 	}
 }
+
+func TestPlacementPrefersACellOnWhichTheMemoryLimitFits(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{Memory: 1024})
+	large := s.nodes[1]
+	s.Apply(Fault{Verb: Equip, Node: 1, Machine: Machine{Memory: 8192}})
+	s.pass(time.Minute)
+
+	keys := []string{"spread.a", "spread.b", "spread.c", "spread.d", "spread.e"}
+	for _, key := range keys {
+		s.apply(key, func(w *workload.Spec) { w.MemoryMiB, w.Reserve.MemoryMiB = 4096, 16 })
+		s.await(key, 1, time.Minute)
+		if s.hosts(key)[0] != large {
+			t.Errorf("%s runs on a cell with less memory than its limit", key)
+		}
+	}
+
+	large.PowerOff()
+	for _, key := range keys {
+		s.await(key, 1, time.Minute)
+	}
+}

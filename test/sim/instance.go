@@ -90,20 +90,20 @@ func (h *host) refusal(spec *workload.Spec) string {
 		}
 	}
 
-	count, cpuMillis, memory := uint32(1), spec.CPUMillicores, spec.MemoryMiB
+	count, cpuMillis, memory := uint32(1), spec.Reserved().CPUMillicores, spec.Reserved().MemoryMiB
 	for _, i := range h.instances {
 		count++
-		cpuMillis += i.runs.CPUMillicores
-		memory += i.runs.MemoryMiB
+		cpuMillis += i.runs.Reserved().CPUMillicores
+		memory += i.runs.Reserved().MemoryMiB
 	}
 
 	limit := h.node.machine.capacity()
 	switch {
 	case count > limit.InstancesMax:
 		return fmt.Sprintf("all %d instances are in use", limit.InstancesMax)
-	case spec.CPUMillicores > 0 && cpuMillis > limit.CPUMillicores:
+	case spec.Reserved().CPUMillicores > 0 && cpuMillis > limit.CPUMillicores:
 		return fmt.Sprintf("instances need %d millicores, but the limit is %d", cpuMillis, limit.CPUMillicores)
-	case spec.MemoryMiB > 0 && memory > limit.MemoryMiB:
+	case spec.Reserved().MemoryMiB > 0 && memory > limit.MemoryMiB:
 		return fmt.Sprintf("instances need %d MiB, but the limit is %d", memory, limit.MemoryMiB)
 	}
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -145,4 +146,25 @@ func (a *cost) compare(b *cost) int {
 	}
 
 	return cmp.Compare(b.score, a.score)
+}
+
+// LimitPreference ranks a cell by how well a memory limit that is not reserved fits there: 0 if it does, 1 if it would
+// without the reservations of other instances, and otherwise 2. isThere means that the cell already has the replica.
+func LimitPreference(spec *workload.Spec, c *Cell, isThere bool) int {
+	limit, capacity := int64(spec.MemoryMiB), int64(c.Capacity.MemoryMiB)
+	reserved := int64(spec.Reserved().MemoryMiB)
+
+	free := capacity - c.Allocated.Memory
+	if isThere {
+		free += reserved
+	}
+
+	switch {
+	case limit <= reserved || capacity == 0 || limit <= min(free, capacity):
+		return 0
+	case limit <= capacity:
+		return 1
+	}
+
+	return 2
 }
