@@ -95,7 +95,9 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	// A job of "colloid run" waits for this attachment before it runs; see jobClient.
 	starting := i.phase == phaseLaunching || i.phase == phaseWaiting
 	if x := m.GetExec(); x != nil && starting && i.spec.Client != "" {
-		a.attachClient(from, m.Channel, a.supervisor.clientOf(i), x.Arguments, x.Input)
+		a.attachClient(from, m.Channel, a.supervisor.clientOf(i), &execRequest{
+			arguments: x.Arguments, terminal: x.Terminal, input: x.Input, rows: uint16(x.Rows), columns: uint16(x.Columns),
+		})
 		return nil
 	}
 	if i.phase != phaseRunning {

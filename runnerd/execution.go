@@ -61,12 +61,7 @@ func (e *execution) start(job *backend.Job, r *execRequest) error {
 	}
 
 	var standard [3]*os.File
-	if r.terminal {
-		err = e.openTerminal(r, &standard)
-	} else {
-		err = e.openPipes(r, &standard)
-	}
-
+	err = e.openStreams(r, &standard)
 	if err == nil {
 		e.inside, err = shim.Start(config, binary, standard, r.terminal)
 	}
@@ -85,8 +80,12 @@ func (e *execution) start(job *backend.Job, r *execRequest) error {
 	return err
 }
 
-// openPipes puts the command's ends of its standard streams in standard, and keeps the other ends.
-func (e *execution) openPipes(r *execRequest, standard *[3]*os.File) (err error) {
+// openStreams puts the command's ends of its standard streams in standard, and keeps the other ends.
+func (e *execution) openStreams(r *execRequest, standard *[3]*os.File) (err error) {
+	if r.terminal {
+		return e.openTerminal(r, standard)
+	}
+
 	if r.input {
 		standard[0], e.input, err = os.Pipe()
 		if err != nil {

@@ -144,10 +144,10 @@ func (c *jobClient) Close() { c.supervisor.post(c.kill) }
 
 // attachClient serves the exec request with which "colloid run" attaches to its job. The only argument is the token.
 // It needs no grant, because whoever wrote the job has already chosen what runs.
-func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, arguments []string, input bool) {
+func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, r *execRequest) {
 	i := c.instance
-	genuine := len(arguments) == 1 &&
-		subtle.ConstantTimeCompare([]byte(workload.ClientDigest(arguments[0])), []byte(i.spec.Client)) == 1
+	genuine := len(r.arguments) == 1 &&
+		subtle.ConstantTimeCompare([]byte(workload.ClientDigest(r.arguments[0])), []byte(i.spec.Client)) == 1
 	switch {
 	case !genuine || c.attached:
 		a.attached(from, channel, errors.New("the job belongs to another colloid run"))
@@ -159,7 +159,7 @@ func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, 
 
 	e := &execution{gone: make(chan struct{}), quit: a.supervisor.quit, queue: newInputQueue(), inside: c}
 	var standard [3]*os.File
-	err := e.openPipes(&execRequest{input: input}, &standard)
+	err := e.openStreams(r, &standard)
 	var theirs *os.File
 	if err == nil {
 		e.connection, theirs, err = socketPair()
@@ -175,7 +175,8 @@ func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, 
 	}
 
 	for i, file := range standard {
-		if i > 0 || input {
+		isPipe := !r.terminal && (i > 0 || r.input) // other files have a path, by which any user could open them
+		if isPipe {
 			_ = file.Chmod(0o666) // lets the job reopen /dev/stdout
 		}
 	}

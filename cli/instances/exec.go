@@ -108,14 +108,25 @@ func openInside(a *client.App, s *client.Session, kind uint8, name string, reque
 	return streams, stream, target, nil
 }
 
-func runExec(ctx context.Context, a *client.App, name string, request *attach.Request) error {
+// prepareTerminal gives a request for a terminal the size of the local one. It returns that if its input is forwarded.
+func prepareTerminal(a *client.App, request *attach.Request) *localTerminal {
 	local := openTerminal(a)
-	if request.Terminal && local != nil {
-		if columns, rows, err := local.size(); err == nil {
-			request.Rows, request.Columns = uint16(rows), uint16(columns)
-		}
+	if !request.Terminal || local == nil {
+		return nil
 	}
 
+	if columns, rows, err := local.size(); err == nil {
+		request.Rows, request.Columns = uint16(rows), uint16(columns)
+	}
+	if !request.Input {
+		return nil
+	}
+
+	return local
+}
+
+func runExec(ctx context.Context, a *client.App, name string, request *attach.Request) error {
+	local := prepareTerminal(a, request)
 	return a.With(func(s *client.Session) error {
 		streams, stream, target, err := openInside(a, s, api.StreamExec, name, request)
 		if err != nil {
@@ -125,17 +136,14 @@ func runExec(ctx context.Context, a *client.App, name string, request *attach.Re
 
 		s.Close() // long-running commands hold only one connection
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
-		if request.Terminal && local != nil && request.Input {
-			x.local = local
-		}
-
+		x.local = local
 		return x.run(ctx)
 	})
 }
 
 // AttachJob connects the standard streams to a job of "colloid run", which waits for the given token. It returns the
 // job's exit status as an error. The status is notRun if the job's own is unknown.
-func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token string, input bool, notRun int) error {
+func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token string, input, terminal bool, notRun int) error {
 	return a.With(func(s *client.Session) error {
 		streams, err := client.DialStreams(s)
 		if err != nil {
@@ -145,6 +153,9 @@ func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token st
 
 		request := job.Request()
 		request.Arguments, request.Input = []string{token}, input
+		request.Terminal = terminal
+		local := prepareTerminal(a, request)
+
 		stream, err := streams.Open(api.StreamExec, job.CellID(), job.Key, nil, request)
 		if err != nil {
 			return s.Explain(job.Name(), err)
@@ -152,6 +163,7 @@ func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token st
 
 		s.Close()
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: client.NameOf(job.Key), request: request}
+		x.local = local
 		err = x.run(ctx)
 		if failure, ok := errors.AsType[*exit.Error](err); ok && len(failure.Lines) > 0 {
 			failure.Code = notRun

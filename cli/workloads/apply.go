@@ -131,6 +131,7 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		}
 
 		warnOfDenials(ctx, a, steps)
+		warnOfRemovedVolumes(a, steps)
 		announcePorts(a, steps)
 		if f.dryRun || !f.removeOrphans {
 			warnOfOrphans(a, orphans)

@@ -212,6 +212,7 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 			d.basis = old
 		}
 
+		d.fromCompose = true
 		d.pull = p.AlwaysPulls(block.Name)
 		all = append(all, d)
 	}

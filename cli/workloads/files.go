@@ -99,6 +99,7 @@ type desired struct {
 	awaitImport bool              // see fileFlags
 	isPushed    bool              // this command has chosen an image that no registry has
 	isInspected bool              // the image's configuration has been read
+	fromCompose bool              // it is a service of the Compose file that is being applied
 	mounts      []string          // see mountPaths
 	replaces    string            // the key of the same Compose service, if it had another kind
 }
@@ -143,6 +144,9 @@ func complete(a *client.App, all []desired, pull bool) error {
 		return err
 	}
 
+	if err := inspectPinnedImages(a, stored, all); err != nil {
+		return err
+	}
 	if err := resolveImages(a, stored, all); err != nil {
 		return err
 	}
@@ -159,7 +163,7 @@ func complete(a *client.App, all []desired, pull bool) error {
 // relatedKeys returns the keys whose stored specs can affect complete. status is nil if no workload has volumes.
 func relatedKeys(status *api.Status, all []desired) (keys []string) {
 	for _, d := range all {
-		if d.needsDigest() {
+		if d.needsDigest() || d.spec.KeepsFiles() {
 			keys = append(keys, cmp.Or(d.basis, d.key))
 		}
 		if len(d.spec.Volumes) == 0 {

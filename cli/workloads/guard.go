@@ -25,7 +25,7 @@ func checkUpdate(st step) error {
 	}
 
 	for _, old := range previous {
-		if err := checkMounts(old, st.spec); err != nil {
+		if err := checkMounts(old, st.spec, st.removedVolumes(old)); err != nil {
 			return err
 		}
 	}
@@ -48,9 +48,51 @@ func checkFiles(sealed []string, st step) error {
 	return nil
 }
 
-// checkMounts requires each writable volume of a service to stay mounted at its path.
-func checkMounts(old, spec *workload.Spec) error {
+// removedVolumes returns the volumes whose line was deleted from a Compose service. A typo cannot do that: it would
+// leave either the name or the path.
+func (st step) removedVolumes(old *workload.Spec) []workload.Volume {
+	if !st.fromCompose {
+		return nil
+	}
+
+	isNew := func(v workload.Volume) bool { return !hasVolume(old, v.Name) }
+	if slices.ContainsFunc(st.spec.Volumes, isNew) {
+		return nil // the name of an anonymous volume changes with its path
+	}
+
+	return slices.DeleteFunc(slices.Clone(old.Volumes), func(v workload.Volume) bool {
+		return hasVolume(st.spec, v.Name) || slices.Contains(st.mounts, v.MountPath)
+	})
+}
+
+func hasVolume(spec *workload.Spec, name string) bool {
+	return slices.ContainsFunc(spec.Volumes, func(v workload.Volume) bool { return v.Name == name })
+}
+
+// warnOfRemovedVolumes names the data that services will run without.
+func warnOfRemovedVolumes(a *client.App, steps []step) {
+	for _, st := range steps {
+		for _, value := range client.LiveValues(cmp.Or(st.replaced, st.held)) {
+			old, err := workload.Decode(value.Value)
+			if err != nil {
+				continue
+			}
+
+			for _, v := range st.removedVolumes(old) {
+				a.Talk("warning: %s no longer mounts the volume %s at %s; it keeps its data, and can be mounted again",
+					client.NameOf(st.key), v.Name, v.MountPath)
+			}
+		}
+	}
+}
+
+// checkMounts requires each writable volume of a service to stay mounted at its path, unless it is among removed.
+func checkMounts(old, spec *workload.Spec, removed []workload.Volume) error {
 	for _, v := range old.Volumes {
+		if slices.Contains(removed, v) {
+			continue
+		}
+
 		kept := func(other workload.Volume) bool { return other.Name == v.Name && other.MountPath == v.MountPath }
 		if !old.Job && !v.ReadOnly && !slices.ContainsFunc(spec.Volumes, kept) {
 			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data: "+

@@ -31,6 +31,8 @@ type jobFlags struct {
 	noDependencies, terminal bool
 
 	missing     []workload.Block // dependencies of the template that the cluster lacks
+	stopped     []string         // keys of those that were stopped
+	awaited     []workload.Block // both of these
 	fromCompose bool             // the template is a Compose service
 	ownProgram  bool             // the job runs the template's program unchanged
 }
@@ -43,6 +45,7 @@ func RunJobCommand(a *client.App) *cobra.Command {
 		Short: "Run a one-off job and print its output",
 		Long: `Runs an image once on some cell, connected to this command's standard output and standard error, and to its
 standard input unless that is a terminal. Every byte is delivered, and nothing is logged. The job is deleted afterwards.
+With -t, the job gets a terminal and your input, as for an interactive shell.
 
 The exit status is the job's, or 125 if it could not run or the connection was lost. The job is then killed, and never
 runs a second time. Signals are forwarded to it; a second Ctrl-C kills it.
@@ -51,7 +54,7 @@ With -f, the first argument is a service or workload in that file. The job gets 
 networks and volumes, but not its ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
 entrypoint. In a workload file it replaces args or, if there are none, command. While a service with a writable volume
 is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
-The dependencies of a Compose service are created first, unless they exist.
+The dependencies of a Compose service are created or started first.
 
 Beside a Compose file, a service needs no -f. To run an image that has the name of a service, add its tag.`,
 		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
@@ -60,10 +63,6 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 		Args:        cobra.MinimumNArgs(1),
 		Annotations: map[string]string{client.TakesWords: "true"},
 		RunE: func(command *cobra.Command, arguments []string) error {
-			if flags.terminal {
-				return exit.Errorf(exit.Usage, "a job has no terminal: leave out -t, or use `colloid exec -it` in a running service")
-			}
-
 			flags.files.compose.Services = arguments[:1]
 			block, err := flags.template(a, arguments[0])
 			if err != nil {
@@ -79,7 +78,7 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 			token := rand.Text()
 			block.Spec.Client = workload.ClientDigest(token)
 			if !command.Flags().Changed("interactive") {
-				flags.input = !instances.HasTerminalInput(a)
+				flags.input = flags.terminal || !instances.HasTerminalInput(a)
 			}
 			if err := block.Spec.Validate(); err != nil {
 				return rejected(err.Error())
@@ -90,7 +89,7 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 				return rejected(err.Error())
 			}
 
-			if err := flags.createDependencies(command.Context(), a); err != nil {
+			if err := flags.startDependencies(command.Context(), a); err != nil {
 				return err
 			}
 
@@ -109,14 +108,14 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 	set.StringVarP(&flags.user, "user", "u", "", "run as USER[:GROUP]")
 	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
 	set.BoolVarP(&flags.input, "interactive", "i", false, "forward standard input even if it is a terminal; -i=false never does")
+	set.BoolVarP(&flags.terminal, "tty", "t", false, "allocate a terminal")
 	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
-	set.BoolVar(&flags.noDependencies, "no-deps", false, "do not create the dependencies of a Compose service")
+	set.BoolVar(&flags.noDependencies, "no-deps", false, "do not start the dependencies of a Compose service")
 
 	// Commands that were written for Docker have these.
 	set.Bool("rm", false, "delete the job afterwards, which is the default")
 	set.BoolP("no-tty", "T", false, "use no terminal, which is the default")
-	set.BoolVarP(&flags.terminal, "tty", "t", false, "not supported")
-	set.Lookup("tty").Hidden = true
+	command.MarkFlagsMutuallyExclusive("tty", "no-tty")
 	command.MarkFlagsMutuallyExclusive("rm", "keep")
 	return command
 }
@@ -161,9 +160,9 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 		var specs map[string]*workload.Spec
 		blocks, specs, err = projectBlocks(a, f.files, project)
 		needed, _ := selectServices(project, blocks, []string{name}) // an unknown name is reported below
-		f.missing = slices.DeleteFunc(needed, func(b workload.Block) bool {
-			return f.noDependencies || b.Name == name || storedKey(specs, b.Name) != ""
-		})
+		if !f.noDependencies {
+			f.findDependencies(slices.DeleteFunc(needed, func(b workload.Block) bool { return b.Name == name }), specs)
+		}
 	case len(f.files.files) > 0:
 		_, err = loadKeys(a, f.files, func(block workload.Block) (desired, error) {
 			blocks = append(blocks, block)
@@ -205,7 +204,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	s.Ports, s.VIPs, s.Ingress, s.Aliases = nil, nil, nil, nil
 	s.ImageVolumes = nil
 	s.DependsOn = slices.DeleteFunc(s.DependsOn, func(d workload.Dependency) bool {
-		return !slices.ContainsFunc(f.missing, func(b workload.Block) bool { return b.Name == d.Name })
+		return !slices.ContainsFunc(f.awaited, func(b workload.Block) bool { return b.Name == d.Name })
 	})
 	s.Health, s.Update = workload.Health{Kind: workload.HealthNone}, workload.Update{}
 	s.Networks = append(s.Networks, f.networks...)
@@ -224,6 +223,11 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 
 	if f.user != "" {
 		s.User = f.user
+	}
+
+	hasTerm := slices.ContainsFunc(s.Environment, func(v string) bool { return strings.HasPrefix(v, "TERM=") })
+	if f.terminal && !hasTerm && s.Runtime == workload.RuntimeOCI {
+		f.variables = slices.Insert(f.variables, 0, "TERM=xterm")
 	}
 
 	for _, variable := range f.variables {
@@ -268,10 +272,10 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 	var job *client.Replica
 	result := a.With(func(s *client.Session) error { return newFiller(a, all, fillTimeout).FillRemaining(ctx, s) })
 	if result == nil {
-		job, result = awaitJob(ctx, a, d.key, flags.missing)
+		job, result = awaitJob(ctx, a, d.key, flags.awaited)
 	}
 	if result == nil {
-		result = instances.AttachJob(ctx, a, job, token, flags.input, exitNotRun)
+		result = instances.AttachJob(ctx, a, job, token, flags.input, flags.terminal, exitNotRun)
 	}
 
 	if flags.keep || a.With(func(s *client.Session) error {

@@ -113,6 +113,19 @@ func markStopped(_ int, spec *workload.Spec) error {
 	return nil
 }
 
+// markStarted reverses markStopped.
+func markStarted(_ int, spec *workload.Spec) error {
+	if spec.Replicas > 0 {
+		return errNoChange
+	}
+
+	spec.Replicas = spec.StoppedReplicas
+	spec.EveryCell = spec.StoppedEveryCell
+	spec.StoppedReplicas = 0
+	spec.StoppedEveryCell = false
+	return nil
+}
+
 // hasExited reports whether all replicas of a service have exited for good.
 func hasExited(w *api.WorkloadStatus) bool {
 	return w != nil && (w.State == api.WorkloadEnded || w.State == api.WorkloadFailed)
@@ -150,15 +163,8 @@ func StartCommand(a *client.App) *cobra.Command {
 					spec.Generation++
 					return nil
 				}
-				if spec.Replicas > 0 {
-					return errNoChange
-				}
 
-				spec.Replicas = spec.StoppedReplicas
-				spec.EveryCell = spec.StoppedEveryCell
-				spec.StoppedReplicas = 0
-				spec.StoppedEveryCell = false
-				return nil
+				return markStarted(i, spec)
 			})
 		},
 	})

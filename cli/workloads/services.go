@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
 )
 
 // setImageVolumes records the paths that an image declares with VOLUME, and warns of those that are not mounted.
@@ -43,6 +45,41 @@ func (d *desired) setImageVolumes(declared []string) {
 	}
 }
 
+// inspectPinnedImages finds the VOLUMEs of the new images that services name by their digest. Such an image needs no
+// registry to be applied, so a failure is only a warning.
+func inspectPinnedImages(a *client.App, stored map[string]*workload.Spec, all []desired) error {
+	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
+	defer cancel()
+
+	for i := range all {
+		d := &all[i]
+		previous := stored[cmp.Or(d.basis, d.key)]
+		isSameImage := previous != nil && previous.KeepsFiles() && previous.ImageDigest == d.spec.ImageDigest
+		isKnown := isSameImage || d.isInspected || len(d.spec.ImageVolumes) > 0
+		if d.needsDigest() || !d.spec.KeepsFiles() || isKnown {
+			continue
+		}
+
+		request := operator.Request{Operation: operator.OperationResolve, Reference: d.spec.Image + "@" + imageDigest(d.spec)}
+		err := askRunnerd(ctx, a, request, nil, func(r operator.Reply) {
+			if r.Resolved != nil {
+				d.setImageVolumes(r.Resolved.Volumes)
+			}
+		})
+		if err != nil {
+			d.addNote("warning: %s: cannot read which VOLUMEs the image declares: %v; mount a volume wherever it keeps data, "+
+				"or an update may discard that", client.NameOf(d.key), err)
+		}
+
+		d.encoded, err = workload.Encode(d.spec)
+		if err != nil {
+			return rejected(client.NameOf(d.key) + ": " + err.Error())
+		}
+	}
+
+	return nil
+}
+
 // keepFiles lets a service find the files that cells have kept for it. held is the entry under which it is stored. A
 // service that was deleted gets a new incarnation, and thus new containers.
 func (d *desired) keepFiles(held *api.Entries) (err error) {
@@ -58,7 +95,7 @@ func (d *desired) keepFiles(held *api.Entries) (err error) {
 		}
 
 		d.spec.Incarnation = old.Incarnation
-		// An image that is given by its digest is not inspected, and is taken for a version of the previous one.
+		// An image that was not inspected is the previous one, or is taken for a version of it.
 		if !d.isInspected && len(d.spec.ImageVolumes) == 0 {
 			d.spec.ImageVolumes = old.ImageVolumes
 		}
@@ -103,8 +140,31 @@ func storedKey(specs map[string]*workload.Spec, name string) string {
 	return ""
 }
 
-// createDependencies applies the dependencies of a one-off job that the cluster lacks. Those that exist stay as they are.
-func (f *jobFlags) createDependencies(ctx context.Context, a *client.App) error {
+// findDependencies notes which of a one-off job's dependencies are missing or stopped. specs holds the cluster's workloads.
+func (f *jobFlags) findDependencies(dependencies []workload.Block, specs map[string]*workload.Spec) {
+	for _, block := range dependencies {
+		switch key := storedKey(specs, block.Name); {
+		case key == "":
+			f.missing = append(f.missing, block)
+		case specs[key].Replicas == 0 && specs[key].StoppedReplicas > 0:
+			f.stopped = append(f.stopped, key)
+		default:
+			continue
+		}
+
+		f.awaited = append(f.awaited, block)
+	}
+}
+
+// startDependencies starts the stopped dependencies of a one-off job, and applies those that the cluster lacks.
+func (f *jobFlags) startDependencies(ctx context.Context, a *client.App) error {
+	defer redirectOutput(a, a.Errors)() // standard output belongs to the job
+
+	if len(f.stopped) > 0 {
+		if err := editWorkloads(ctx, a, f.stopped, waitFlags{}, "starting", markStarted); err != nil {
+			return err
+		}
+	}
 	if len(f.missing) == 0 {
 		return nil
 	}
@@ -127,7 +187,6 @@ func (f *jobFlags) createDependencies(ctx context.Context, a *client.App) error 
 		}
 	}
 
-	defer redirectOutput(a, a.Errors)() // standard output belongs to the job
 	return applyFlags{wait: waitFlags{timeout: fillTimeout}}.apply(ctx, a, all, nil)
 }
 

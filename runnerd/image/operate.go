@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strings"
 
 	"colloid.net/runnerd/image/registry"
 	"colloid.net/runnerd/image/store"
@@ -30,6 +31,9 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	}
 
 	r := Resolved{Reference: full}
+	if _, digest, isPinned := strings.Cut(reference, "@"); isPinned {
+		return c.resolvePinned(ctx, r, digest)
+	}
 	if host == localHost {
 		return c.resolveLoaded(ctx, r, &Refusal{fmt.Sprintf("no image %s was loaded here: see `colloid image ls`", full)})
 	}
@@ -42,6 +46,24 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	r.Digest, r.Architectures = outcome.Digest, outcome.Architectures
 	r.Volumes = outcome.Volumes
 	return r, nil
+}
+
+// resolvePinned describes the image with a digest. It asks the registry only if this host lacks the image.
+func (c *Client) resolvePinned(ctx context.Context, r Resolved, digest string) (Resolved, error) {
+	if err := r.Digest.UnmarshalText([]byte(digest)); err != nil {
+		return r, &Refusal{err.Error()}
+	}
+
+	stored, config, err := c.find(ctx, r.Digest)
+	if err == nil && stored.Digest != (Digest{}) {
+		r.Volumes = config.Volumes
+		return r, nil
+	}
+
+	job := &registry.Job{Kind: registry.JobResolve, Reference: r.Reference, Digest: r.Digest, Architecture: architecture}
+	outcome, err := c.fetch(job, noBlobs{}, &pull{turn: ctx})
+	r.Volumes = outcome.Volumes
+	return r, err
 }
 
 // ResolveModule returns the digest of the module at an http, https or oci URL. It stores nothing.

@@ -45,8 +45,6 @@ type Config struct {
 	attached bool // the last three extra files are Standard
 	// Runtime is the external OCI runtime, or "" for the built-in one. Name is the container's name.
 	Runtime, Name string
-	// Terminal makes an exec process's standard input its controlling terminal.
-	Terminal bool
 	// binary is set if the executable is passed as a verified descriptor. Otherwise the sandbox looks up argv[0].
 	binary bool
 	// nested marks the stage that a monitor starts inside its namespaces.

@@ -44,7 +44,7 @@ func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*In
 		return &Inside{sandbox: process}, nil
 	}
 
-	c.binary, c.Terminal = true, terminal
+	c.binary = true
 	descriptors := [3]uintptr{standard[0].Fd(), standard[1].Fd(), standard[2].Fd()}
 	stage, err := forkStage(c, descriptors, binary.Fd(), nil)
 	if err != nil {

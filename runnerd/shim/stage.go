@@ -40,6 +40,9 @@ func stage() (int, error) {
 	}
 	if config.Sandbox != nil && config.Sandbox.Monitor && !config.nested {
 		sandbox.HearSignals()
+	} else {
+		// This session becomes the workload's. The call fails unless an operator has asked for a terminal.
+		_ = unix.IoctlSetInt(0, unix.TIOCSCTTY, 0)
 	}
 
 	// Credentials and no_new_privs are per thread, so exec must run on the thread that sets them.
