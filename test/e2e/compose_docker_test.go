@@ -4,9 +4,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
 	"colloid.net/test/differential"
 )
@@ -29,6 +33,10 @@ func TestSameAsDocker(t *testing.T) {
 
 	for _, project := range differential.Projects(t) {
 		t.Run(project, func(t *testing.T) {
+			if project == "deploy" || project == "large" {
+				testenv.Soak(t)
+			}
+
 			t.Parallel()
 			colloid.Compare(t, project)
 		})
@@ -91,15 +99,16 @@ services:
 `
 
 // Neither a restart nor an update may move a service away from its files, and they survive a restart of all daemons.
+// The image is given by its digest.
 func TestComposeFilesStayWithTheirService(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
 	n.reportOnFailure("shop")
-	n.registry.Push(t, "volume:1", differential.Images(t)["volume"])
+	digest := n.registry.Push(t, "volume:1", differential.Images(t)["volume"])
 
 	file := filepath.Join(t.TempDir(), "compose.yaml")
-	n.check(os.WriteFile(file, fmt.Appendf(nil, countingProject, n.in("volume:1")), 0o644))
+	n.check(os.WriteFile(file, fmt.Appendf(nil, countingProject, n.in("volume@"+digest.String())), 0o644))
 	n.prints(0, `volumes: ["/owned"]`, "apply", "-f", file, "--wait")
 	n.run(n.Cells[0], 0, "restart", "shop", "--wait")
 	n.logs("shop-app", "starts 4")
@@ -122,6 +131,119 @@ func TestComposeFilesStayWithTheirService(t *testing.T) {
 
 	n.run(n.Cells[0], 0, "apply", "-f", file, "--wait", "--set", "VERSION=2")
 	n.logs("shop-app", "starts 5")
+}
+
+func TestComposeFilesAfterAPowerCutAndAFullDisk(t *testing.T) {
+	testenv.Soak(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
+	n.reportOnFailure("shop")
+	n.registry.Push(t, "volume:1", differential.Images(t)["volume"])
+	f := remoteFixture{n.signedOperator(""), n}
+
+	// The disk is mounted before each boot, because the harness unmounts whatever a killed cell leaves.
+	cell, disk := n.Cells[0], t.TempDir()
+	state := filepath.Join(cell.Directory, "runnerd")
+	n.check(unix.Mount("colloid-e2e", disk, "tmpfs", 0, "size=128m"))
+	t.Cleanup(func() { _ = unix.Unmount(disk, unix.MNT_DETACH) })
+	boot := func() {
+		n.check(unix.Mount(disk, state, "", unix.MS_BIND, ""))
+		n.check(unix.Mount("", state, "", unix.MS_PRIVATE, ""))
+		n.check(forgetBoot(cell))
+		n.check(cell.PowerOn(t.Context()))
+		n.check(cell.WaitActive(t.Context(), waitTimeout))
+	}
+
+	n.check(cell.PowerOff())
+	f.shell("cp -a " + state + "/. " + disk)
+	boot()
+
+	const count = "echo $(colloid exec app -- grep -c '' /tmp/starts /owned/starts)"
+	f.write("compose.yaml", fmt.Sprintf(countingProject, n.in("volume:1")))
+	f.shell("colloid apply --wait")
+	n.check(cell.PowerOff())
+	boot()
+	f.until(count, "/tmp/starts:2 /owned/starts:2")
+
+	f.shell("colloid exec app -- dd if=/dev/zero of=/tmp/filler bs=1M || true")
+	f.until(count, "/tmp/starts:1 /owned/starts:3")
+	n.await(cell, "the alarm", func(s *api.Status) bool { return alarmMentions(s, "has lost the files") })
+}
+
+func TestLargeServiceFailsOver(t *testing.T) {
+	testenv.Soak(t)
+	t.Parallel()
+	f := startThreeHosts(t)
+	f.n.reportOnFailure("shop")
+	f.n.registry.Push(t, "box:1", differential.Images(t)["box"])
+
+	var volumes, ports strings.Builder
+	for i := 100; i < 228; i++ {
+		fmt.Fprintf(&volumes, "/www/a-long-name-for-directory-%d, ", i)
+		fmt.Fprintf(&ports, `"19%d:80", `, i)
+	}
+
+	f.write("compose.yaml", fmt.Sprintf(`name: shop
+services:
+  app:
+    image: %q
+    command: httpd -f -h /www
+    stop_signal: SIGKILL
+    environment: [VERSION]
+    volumes: [%s]
+    ports: [%s]
+    x-colloid: {group: shop-data}
+`, f.n.in("box:1"), &volumes, &ports))
+
+	const file = "/a-long-name-for-directory-227/file"
+	f.shell("colloid apply --wait; colloid exec app -- sh -c 'echo written >/www" + file + "'")
+	f.shell("VERSION=2 colloid apply --wait; colloid rollback shop --yes --wait")
+
+	owner, err := cluster.WaitVolume(t.Context(), f.n.Cells, "shop-data-0", "ok")
+	f.check(err)
+	f.check(owner.PowerOff())
+	for _, cell := range f.n.Running() {
+		f.until(fmt.Sprintf("curl -sm 5 %s:19227%s", cell.Address, file), "written")
+	}
+}
+
+// bpfd cannot exempt containers from Docker's policy in these cases, so all cells must name a remedy that works.
+func TestDockerPolicyThatNeedsTheOperator(t *testing.T) {
+	testenv.Soak(t)
+	needFirewalls(t)
+	for name, shell := range map[string]string{
+		"ufw":    "",
+		"legacy": `iptables() { iptables-legacy "$@"; }; ip6tables() { ip6tables-legacy "$@"; }; `,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := startNetworked(t, cluster.Options{Cells: 2}, nil)
+			client, service := n.pair(0, 1)
+			if name == "ufw" {
+				n.check(client.cell.StartFirewall(t.Context(), cluster.UFW))
+			}
+			n.administer(client.cell, shell+`for t in iptables ip6tables; do
+				$t -N DOCKER-USER; $t -I FORWARD -j DOCKER-USER; $t -P FORWARD DROP; done`)
+
+			var remedy string
+			for _, cell := range []*cluster.Cell{n.Cells[1], client.cell} {
+				n.await(cell, "the firewall alarm", func(s *api.Status) bool {
+					_ = echoFrom(client.do, "tcp", service[0], 8) // the alarm needs traffic
+					for _, alarm := range s.Alarms {
+						if alarm.Code == api.AlarmNetworkFirewall {
+							remedy = strings.TrimPrefix(alarm.Hint, "run: ")
+							return true
+						}
+					}
+					return false
+				})
+			}
+
+			const withoutSystemd = "mount -t tmpfs none /etc/systemd; systemctl() { :; }; "
+			n.administer(client.cell, withoutSystemd+shell+remedy)
+			n.reaches(client.do, service...)
+		})
+	}
 }
 
 func TestReservationsDecidePlacement(t *testing.T) {

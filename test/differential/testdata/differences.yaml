@@ -58,10 +58,6 @@ writable directory that does not exist:
   result: announced
   colloid: index.html
   text: or from the image if that is missing
-removing the last volume:
-  result: refused
-  colloid: "no"
-  text: "the workload would start without that data: check the volume's name and path, or use --force"
 
 privileged:
   result: refused
@@ -120,6 +116,9 @@ build:
 labels and annotations:
   result: announced
   text: "has no effect: Colloid does not store labels"
+labels of volumes, networks and secrets:
+  result: announced
+  text: "has no effect: Colloid does not store labels"
 tty, stdin_open and attach:
   result: announced
   text: "has no effect: containers run detached; use `colloid exec` for a terminal"
@@ -130,6 +129,9 @@ develop:
   result: announced
   text: "has no effect: apply the file again after a change"
 pull_policy daily:
+  result: announced
+  text: "has no effect: a tag is resolved when it is first applied, and again only with --pull or pull_policy: always"
+pull_policy never:
   result: announced
   text: "has no effect: a tag is resolved when it is first applied, and again only with --pull or pull_policy: always"
 cpu_shares:

@@ -24,11 +24,17 @@ key 'storage_opt' 'storage_opt: {size: 1G}'
 key 'a range of host ports for one port' 'ports: ["8000-8010:80"]'
 
 key 'build' 'build: .'
-key 'labels and annotations' 'labels: {a: b}, label_file: labels, annotations: {a: b}'
+key 'labels and annotations' 'labels: {a: b}, label_file: labels, annotations: {a: b}, deploy: {labels: {a: b}}'
+key 'labels of volumes, networks and secrets' \
+	'volumes: [{type: volume, source: data, target: /data, volume: {labels: {a: b}}}], networks: [net], secrets: [key]' \
+	'volumes: {data: {labels: {a: b}}}
+networks: {net: {labels: {a: b}}}
+secrets: {key: {file: labels, name: other, labels: {a: b}}}'
 key 'tty, stdin_open and attach' 'tty: true, stdin_open: true, attach: false'
 key 'logging' 'logging: {driver: json-file}'
 key 'develop' 'develop: {watch: [{path: ., action: rebuild}]}'
 key 'pull_policy daily' 'pull_policy: daily'
+key 'pull_policy never' 'pull_policy: never, pull_refresh_after: 1h'
 key 'cpu_shares' 'cpu_shares: 512'
 key 'depends_on with restart' 'depends_on: {db: {condition: service_started, restart: true}}'
 key 'restart with a limit' 'restart: "on-failure:3"'
@@ -41,3 +47,5 @@ key 'a directory of the host' 'volumes: ["/srv/media:/media"]'
 
 key 'placement is accepted' 'deploy: {placement: {constraints: [node.labels.zone==a], max_replicas_per_node: 1}}'
 key 'enable_ipv6 is accepted' 'networks: [net]' 'networks: {net: {enable_ipv6: true}}'
+key 'pull_policy always is accepted' 'pull_policy: always'
+key 'driver overlay is accepted' 'networks: [net]' 'networks: {net: {driver: overlay}}'

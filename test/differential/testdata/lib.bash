@@ -37,6 +37,7 @@ if [ "$SIDE" = docker ]; then
 	scale() { docker compose scale "$@" >&2; }
 	execute() { docker compose exec -T "$@"; }
 	run() { docker compose run --rm -T "$@"; }
+	interactive='docker compose run --rm'
 	logs() { docker compose logs --no-log-prefix "$1"; }
 	check() { docker compose config --quiet && echo accepted; }
 else
@@ -47,6 +48,7 @@ else
 	scale() { colloid scale --wait "$project-$1" >&2; }
 	execute() { colloid exec -i "$project-$1/0" -- "${@:2}"; }
 	run() { colloid run --rm -T "$@"; }
+	interactive='colloid run --rm -t'
 	logs() { colloid logs "$project-$1/0"; }
 	check() {
 		if ! said=$(colloid convert -f compose.yaml 2>&1 >/dev/null); then

@@ -55,5 +55,4 @@ see 'files after down and up' 'starts app; starts server'
 
 write 2
 can 'removing the last volume' up
-[ "$SIDE" = docker ] || up --force
 see 'files after removing the last volume' 'starts app'
