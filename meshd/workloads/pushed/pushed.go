@@ -34,7 +34,7 @@ const (
 
 	// settleTime gathers the changes of one command.
 	settleTime = 200 * time.Millisecond
-	// alarmAfter is how long copies may be missing before status reports it.
+	// alarmAfter is how long the repair of missing copies may take before status reports it.
 	alarmAfter = 5 * time.Minute
 )
 
@@ -285,7 +285,10 @@ func (c *Controller) Status(status *api.Status) {
 		}
 		status.Images = append(status.Images, described)
 
-		if i.shortSince != 0 && c.host.Now().Sub(i.shortSince) >= alarmAfter {
+		// Without a source there is no repair to wait for. An isolated cell cannot tell which of the others are alive.
+		isLost := i.isNeeded && len(described.Cells) == 0 && !c.host.Self().Isolated
+		isOverdue := i.shortSince != 0 && c.host.Now().Sub(i.shortSince) >= alarmAfter
+		if isLost || isOverdue {
 			status.Raise(alarmOf(described).ForItem(described.Digest).Everywhere())
 		}
 	}

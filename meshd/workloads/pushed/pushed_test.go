@@ -77,7 +77,7 @@ func TestMissingCopiesRaiseAnAlarm(t *testing.T) {
 		f := newFixture(1, []wire.CellID{2}, dead)
 		early := f.Alarms()
 		f.Run(alarmAfter)
-		if early != "" || !strings.HasPrefix(f.Alarms(), want) {
+		if isLost := dead != 0; (early != "") != isLost || !strings.HasPrefix(f.Alarms(), want) {
 			t.Errorf("got %q and then %q, want %q", early, f.Alarms(), want)
 		}
 	}
