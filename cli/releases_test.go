@@ -25,19 +25,21 @@ func (d *fakeDaemon) answerReleases(code api.Code, payload []byte) (api.ReplySta
 		return document(slices.DeleteFunc(slices.Clone(d.releases), func(r api.Release) bool { return r.Project != string(payload) }))
 	}
 
-	var request api.RecordRelease
+	var request api.Release
 	if err := json.Unmarshal(payload, &request); err != nil {
 		d.t.Error(err)
 	}
 	for i := range d.releases {
-		if d.releases[i].ID == request.Replaces {
+		if d.releases[i].ID == request.ID {
 			d.releases[i].Outcome = request.Outcome
+			return api.OK, nil
 		}
 	}
 
-	request.Release.Number = uint32(len(d.releases) + 1)
-	d.releases = slices.Insert(d.releases, 0, request.Release)
-	return document(request.Release)
+	request.Outcome = api.ReleaseUnproven
+	request.Number = uint32(len(d.releases) + 1)
+	d.releases = slices.Insert(d.releases, 0, request)
+	return document(request)
 }
 
 // release applies a version of web, which then reaches a state.
@@ -197,4 +199,17 @@ func TestRollbackSignsNoPlantedRevision(t *testing.T) {
 		revision.Statement = trusttest.Sign(&d.trust.Store, test.signer, revision.Key, test.signed).Encode()
 		d.runWith("", map[string]string{client.EnvironmentOperatorKey: key}, "rollback", "web", "--dry-run").expectError(t, test.exit)
 	}
+}
+
+func TestAnInterruptedApplyLeavesTheWayBack(t *testing.T) {
+	d := newFake(t)
+	d.release("good", "ok")
+
+	d.beforeWrite = func() { d.refuse[api.CodeRecordRelease] = refusal{api.ErrorIO, "interrupted"} }
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.OK, "interrupted")
+	d.beforeWrite = nil
+	clear(d.refuse)
+
+	d.run("", "rollback", "web", "-y").expectError(t, exit.OK)
+	d.expectWeb("good", 2)
 }

@@ -23,9 +23,10 @@ import (
 
 // deployment follows one apply, rollback or restore from its writes to its result.
 type deployment struct {
-	summary string // replaces the list of changes
-	commit  string
-	file    string // a file whose git repository has the commit, or ""
+	summary    string // replaces the list of changes
+	rollbackTo uint32 // see api.Release
+	commit     string
+	file       string // a file whose git repository has the commit, or ""
 
 	steps     []step
 	removed   []string // keys that the command deletes
@@ -33,7 +34,7 @@ type deployment struct {
 	histories map[string]*history // by project; like status, from before the writes
 }
 
-// begin notes how the current releases have fared, which the writes will hide.
+// begin stores how the current releases have fared, which the writes will hide.
 func (d *deployment) begin(s *client.Session, steps []step, removed []string) (err error) {
 	d.steps = steps
 	d.removed = removed
@@ -49,9 +50,21 @@ func (d *deployment) begin(s *client.Session, steps []step, removed []string) (e
 			continue
 		}
 
-		d.histories[project], err = readHistory(s, d.status, project)
+		h, err := readHistory(s, d.status, project)
 		if err != nil {
 			return err
+		}
+
+		d.histories[project] = h
+		if h.current == nil || len(d.changesOf(h)) == 0 {
+			continue
+		}
+
+		// A refusal must not block the command, and record reports its cause.
+		payload, _ := json.Marshal(api.Release{Project: project, ID: h.current.ID, Outcome: h.current.Outcome})
+		err = s.Call(api.CodeRecordRelease, payload, nil)
+		if err != nil && !errors.As(err, new(*api.ReplyError)) {
+			return s.Explain("record the release of "+project, err)
 		}
 	}
 
@@ -103,20 +116,17 @@ func (d *deployment) recordProject(s *client.Session, h *history, changes []stri
 		d.file = ""
 	}
 
-	request := api.RecordRelease{Release: api.Release{
-		Project:   h.project,
-		ID:        fmt.Sprintf("%016x", rand.Uint64()),
-		Time:      time.Now().UTC().Truncate(time.Second),
-		Operator:  cmp.Or(s.App.Variable("SUDO_USER"), s.App.Variable("USER"), s.App.Variable("USERNAME")),
-		Commit:    d.commit,
-		Summary:   cmp.Or(d.summary, strings.TrimSpace("apply "+strings.Join(changes, ", "))),
-		Revisions: d.revisionsOf(h),
-	}}
-	if h.current != nil {
-		request.Replaces = h.current.ID
-		request.Outcome = h.current.Outcome
+	request := api.Release{
+		Project:    h.project,
+		ID:         fmt.Sprintf("%016x", rand.Uint64()),
+		Time:       time.Now().UTC().Truncate(time.Second),
+		Operator:   cmp.Or(s.App.Variable("SUDO_USER"), s.App.Variable("USER"), s.App.Variable("USERNAME")),
+		Commit:     d.commit,
+		Summary:    cmp.Or(d.summary, strings.TrimSpace("apply "+strings.Join(changes, ", "))),
+		Revisions:  d.revisionsOf(h),
+		RollbackTo: d.rollbackTo,
 	}
-	if err := addSignatures(s, &request.Release); err != nil {
+	if err := addSignatures(s, &request); err != nil {
 		return err
 	}
 

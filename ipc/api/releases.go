@@ -2,10 +2,11 @@ package api
 
 import "time"
 
-// Commands for releases.
+// Commands for releases. CodeRecordRelease assigns the number. Given a release without revisions, it stores only the
+// outcome of the one that has its ID, and the reply is empty.
 const (
 	CodeReleases      Code = 0x40 // r  project -> []Release (JSON), newest first
-	CodeRecordRelease Code = 0x41 // w  RecordRelease -> Release without its revisions (both JSON)
+	CodeRecordRelease Code = 0x41 // w  Release -> Release without its revisions (both JSON)
 	CodeKeepSecrets   Code = 0x42 // w  KeepSecrets -> KeptSecrets (both JSON)
 )
 
@@ -33,7 +34,9 @@ type Release struct {
 	Operator string    `json:"operator"`
 	Commit   string    `json:"commit,omitempty"` // of the git repository that holds the files
 	Summary  string    `json:"summary"`
-	// Outcome is stored when the next release replaces this one. Until then, clients derive it from the status.
+	// RollbackTo is the number of the release to which a rollback has returned, or 0.
+	RollbackTo uint32 `json:"rollback_to,omitempty"`
+	// Outcome is stored before a command replaces this release. While it is current, clients derive it from the status.
 	Outcome   ReleaseOutcome `json:"outcome"`
 	Revisions []Revision     `json:"revisions,omitempty"`
 }
@@ -46,14 +49,6 @@ type Revision struct {
 	Statement []byte `json:"statement,omitempty"`
 	// Skipped is set for a job that the command did not cover, and that therefore does not decide the outcome.
 	Skipped bool `json:"skipped,omitempty"`
-}
-
-// RecordRelease is the payload of CodeRecordRelease. The cell assigns the number.
-type RecordRelease struct {
-	Release Release `json:"release"`
-	// Replaces is the ID of the release that was current, if any, and Outcome is how that one has fared.
-	Replaces string         `json:"replaces,omitempty"`
-	Outcome  ReleaseOutcome `json:"outcome,omitempty"`
 }
 
 // KeepSecrets asks a cell to store an old environment of a workload with the values that its secrets have in the present

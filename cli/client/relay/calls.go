@@ -38,9 +38,9 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 		err := json.Unmarshal(payload, &request)
 		isAllowed = err == nil && c.hasWorkload(request.Key)
 	case api.CodeRecordRelease:
-		var request api.RecordRelease
+		var request api.Release
 		err := json.Unmarshal(payload, &request)
-		isAllowed = err == nil && c.hasRelease(request.Release)
+		isAllowed = err == nil && c.hasRelease(request)
 	case api.CodeReleases:
 		return filtered(c, code, payload, func(list *[]api.Release) { *list = keep(*list, c.hasRelease) })
 	case api.CodeStatus:

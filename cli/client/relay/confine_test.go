@@ -32,7 +32,7 @@ var deployCalls = map[api.Code]func(project string) []byte{
 	api.CodeEnvironment: func(project string) []byte { return api.EnvironmentRequest{Key: string(keyIn(project))}.Append(nil) },
 	api.CodeKeepSecrets: func(project string) []byte { return fmt.Appendf(nil, `{"key": %q}`, keyIn(project)) },
 	api.CodeRecordRelease: func(project string) []byte {
-		return fmt.Appendf(nil, `{"release": {"project": "shop", "revisions": [{"key": %q}]}}`, keyIn(project))
+		return fmt.Appendf(nil, `{"project": "shop", "revisions": [{"key": %q}]}`, keyIn(project))
 	},
 	api.CodeVIPs: func(project string) []byte {
 		return []byte(map[string]string{"shop": "192.0.2.1", "blog": "192.0.2.1 192.0.2.2"}[project])

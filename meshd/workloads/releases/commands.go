@@ -26,9 +26,14 @@ func (c *Controller) list(project []byte, reply func(controller.Response)) {
 
 // record serves api.CodeRecordRelease. It replies once the release is durable on this cell.
 func (c *Controller) record(payload []byte, reply func(controller.Response)) {
-	var request api.RecordRelease
-	err := json.Unmarshal(payload, &request)
-	described := request.Release
+	var described api.Release
+	err := json.Unmarshal(payload, &described)
+	if err == nil && len(described.Revisions) == 0 {
+		c.storeOutcome(described)
+		reply(controller.Response{Status: api.OK})
+		return
+	}
+
 	key := schema.ReleaseKey(described.Project, described.ID)
 	_, _, isValid := schema.SplitRelease(key)
 	_, exists := c.host.Value(key)
@@ -58,7 +63,7 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 			return
 		}
 
-		c.retire(request)
+		c.retire(described)
 		described.Revisions = nil
 		reply(controller.JSON(described))
 	}
@@ -72,16 +77,21 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 	})
 }
 
-// retire stores the outcome of the release that a new one has replaced, and removes those that are no longer retained.
-func (c *Controller) retire(request api.RecordRelease) {
-	isNew := func(r *release) bool { return r.id == request.Release.ID }
-	older := slices.DeleteFunc(slices.Clone(c.projects[request.Release.Project]), isNew)
-	for _, r := range older {
-		if r.id == request.Replaces {
-			r.Outcome = uint8(max(0, slices.Index(outcomes, request.Outcome)))
+// storeOutcome ignores a release that is no longer retained.
+func (c *Controller) storeOutcome(described api.Release) {
+	for _, r := range c.projects[described.Project] {
+		if r.id == described.ID {
+			r.Outcome = uint8(max(0, slices.Index(outcomes, described.Outcome)))
 			c.host.Publish(r.key(), r.encode())
+			return
 		}
 	}
+}
+
+// retire removes the releases for which a new one leaves no place.
+func (c *Controller) retire(added api.Release) {
+	isNew := func(r *release) bool { return r.id == added.ID }
+	older := slices.DeleteFunc(slices.Clone(c.projects[added.Project]), isNew)
 
 	lastGood := slices.IndexFunc(older, (*release).isGood)
 	for i, r := range older {

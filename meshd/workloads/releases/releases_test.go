@@ -45,16 +45,17 @@ func (f *fixture) record(t *testing.T, number byte, previous api.ReleaseOutcome)
 	f.bodies.Keep(environment, sealed, func(error) {})
 
 	spec, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Image: "a/b", ImageDigest: [32]byte{number}, EnvironmentDigest: digest})
-	payload, _ := json.Marshal(api.RecordRelease{
-		Release:  api.Release{Project: "shop", ID: fmt.Sprintf("%016x", number), Revisions: []api.Revision{{Key: "spread.web", Spec: spec}}},
-		Replaces: fmt.Sprintf("%016x", number-1),
-		Outcome:  previous,
-	})
-	if response := f.Call(api.CodeRecordRelease, payload); err != nil || response.Status != api.OK {
-		t.Fatal(err, response.Text)
+	for _, release := range []api.Release{
+		{Project: "shop", ID: fmt.Sprintf("%016x", number-1), Outcome: previous},
+		{Project: "shop", ID: fmt.Sprintf("%016x", number), Revisions: []api.Revision{{Key: "spread.web", Spec: spec}}},
+	} {
+		payload, _ := json.Marshal(release)
+		if response := f.Call(api.CodeRecordRelease, payload); err != nil || response.Status != api.OK {
+			t.Fatal(err, response.Text)
+		}
+		f.Run(0)
 	}
 
-	f.Run(0)
 	return environment
 }
 
