@@ -252,7 +252,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 
 	switch f.Verb {
 	case Write:
-		n.specify(&f, func(value []byte) { n.Set(f.Key, value, api.ExpectAny, nil) })
+		n.specify(&f, func(value []byte) { n.deploy(f.Key, value) })
 	case Drain:
 		w.drained[other.Index] = struct{}{}
 		n.drain(other, true, f.Abandon, nil)

@@ -93,6 +93,7 @@ func (h *host) greet() {
 				Software: "sim", Flags: h.Flags | h.portFlags(),
 				Capacity: n.machine.capacity(),
 			})
+			n.assembly.Images.HelperHello()
 		})
 
 		for _, i := range h.sorted() {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -108,6 +109,11 @@ func drainRequest(id wire.CellID, flag byte) cell.Request {
 // specify stores a fault's secrets and then builds its spec, as the CLI does.
 func (n *Node) specify(f *Fault, done func(value []byte)) {
 	spec := f.spec()
+	if n.world.options.Releases && spec.Runtime != workload.RuntimeProcess {
+		spec.ImageDigest = sha256.Sum256([]byte(spec.Image))
+		n.copier.push(spec.ImageDigest)
+	}
+
 	finish := func() {
 		value, err := workload.Encode(spec)
 		if err != nil {

@@ -451,3 +451,18 @@ func TestProgressCheckerFiresForASchedule(t *testing.T) {
 		}})
 	})
 }
+
+func TestReleaseCheckerFires(t *testing.T) {
+	t.Parallel()
+	write := Fault{At: 15 * time.Second, Verb: Write, Key: "spread.web", Replicas: 1, Image: "localhost/web"}
+	s := Scenario{Seed: 1, Cells: 3, Duration: time.Minute, Releases: true, Faults: []Fault{write}}
+	for want, breaking := range map[string]func(*World){
+		"":        nil,
+		"RELEASE": func(w *World) { w.Node(1).copier.cannotCopy = true },
+	} {
+		s.Prepare = breaking
+		if failure := s.Run(nil).Failure; RuleOf(failure) != want {
+			t.Errorf("got %v, want rule %q", failure, want)
+		}
+	}
+}

@@ -36,6 +36,7 @@ type Node struct {
 	cell    *cell.Cell
 	disk    *disk
 	gateway gateway
+	copier  *copier
 	host    *host
 	volumed *volumed
 	blockd  *blockd
@@ -136,6 +137,7 @@ func (n *Node) Boot() {
 		Volumes:      n.volumed.config(),
 		SyncVolumes:  n.blockd.config(),
 		Bodies:       blobs.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
+		Images:       n.copier.config(),
 		Cell:         config,
 		Network:      n.bpfd.start(n),
 		Orchestrator: workloads.Config{Runner: n.host, Rebooted: n.rebooted, Trace: n.stepped},
@@ -178,6 +180,7 @@ func (n *Node) PowerOff() {
 // Wipe erases the disk of a machine that is down.
 func (n *Node) Wipe() {
 	n.disk.wipe()
+	clear(n.copier.images)
 	n.volumed.groups = nil
 	n.blockd.replicas = nil
 }

@@ -25,6 +25,7 @@ func Checkers() []*Checker {
 		checkVersions(), checkMovement(), checkTransitions(), checkQueue(), checkProgress(), checkRouting(),
 		checkServing(), checkProbation(), checkAttempts(), checkOrder(), checkEnvironments(), checkPrefetch(),
 		checkSuspicions(), checkSpreading(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
+		checkReleases(),
 	}
 }
 

@@ -18,6 +18,7 @@ type Scenario struct {
 	Network  NetworkOptions
 	NAT      []NATKind // see Options.NAT
 	Routing  bool      // machines run the cluster network, and are gateways
+	Releases bool      // see Options.Releases
 	Faults   []Fault   // sorted by time
 	// Synchronous runs a workload on a synchronous volume.
 	Synchronous bool
@@ -67,6 +68,7 @@ func (r Result) String() string {
 func (s Scenario) options(trace func(line string)) Options {
 	options := Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Trace: trace}
 	options.Synchronous = s.Synchronous
+	options.Releases = s.Releases
 	if s.Routing {
 		options.NetworkRange, options.Pools = "10.64.0.0/12", []string{"192.0.2.0/24"}
 	}

@@ -46,6 +46,8 @@ type Options struct {
 	NetworkRange string
 	// Configure, if set, adjusts a cell's configuration at each boot. By default all cells share a join token.
 	Configure func(*Node, *cell.Config)
+	// Releases makes the Write fault push its image or module, and record a release.
+	Releases bool
 }
 
 // World is a simulated cluster with its network and clock.
@@ -110,6 +112,7 @@ func (w *World) AddNode() *Node {
 	n := &Node{world: w, Index: index, Address: address, offset: time.Duration(1 + w.random.Int64N(int64(time.Hour))), versions: wire.Supported}
 	n.disk = newDisk(w, n)
 	n.host = newHost(n)
+	n.copier = &copier{node: n, images: map[[32]byte]bool{}}
 	n.volumed = newVolumed(n)
 	n.blockd = newBlockd(n)
 
