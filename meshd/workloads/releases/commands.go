@@ -81,8 +81,9 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 func (c *Controller) storeOutcome(described api.Release) {
 	for _, r := range c.projects[described.Project] {
 		if r.id == described.ID {
-			r.Outcome = uint8(max(0, slices.Index(outcomes, described.Outcome)))
-			c.host.Publish(r.key(), r.encode())
+			updated := r.header // r mirrors the store, which may refuse the write
+			updated.Outcome = uint8(max(0, slices.Index(outcomes, described.Outcome)))
+			c.host.Publish(r.key(), updated.encode())
 			return
 		}
 	}
