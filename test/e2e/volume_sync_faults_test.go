@@ -325,7 +325,7 @@ func (f *syncFixture) revertDisk() {
 	f.awaitOutput(lagging, "only 1 of its 3 voting replicas", "volumes")
 	f.powerOn(owner)
 	f.served(f.Running(), "ok")
-	f.must(shellIn(reverted.Directory, "rm -r blockd/groups/db-0.retired-*"))
+	f.must(shellIn(reverted.Directory, "rm -r blockd/groups/db-0.retired-*; sync -f blockd"))
 }
 
 // rotDisk destroys a part of the image or the checksums of a running replica.
@@ -395,7 +395,7 @@ func (f *syncFixture) truncateFile() {
 	f.must(os.Truncate(path, f.random.Int64N(info.Size())), victim.PowerOn(f.t.Context()))
 
 	f.repairAll()
-	f.must(shellIn(victim.Directory, "rm -rf blockd/groups/db-0.retired-*"))
+	f.must(shellIn(victim.Directory, "rm -rf blockd/groups/db-0.retired-*; sync -f blockd"))
 }
 
 // catchUpUnderWrites keeps changing random pages of what a follower has to copy, and then relies on that follower.

@@ -109,6 +109,44 @@ func (f file) reserve(size int64) error {
 	})
 }
 
+// releaseReservation frees the ranges of a file that are allocated but were never written. Its contents do not change.
+func releaseReservation(path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+
+	// lseek reports such a range as a hole, but only while it is not in the page cache.
+	file{f}.Evict(0, size)
+
+	for end := int64(0); end < size; {
+		start, err := f.Seek(end, unix.SEEK_HOLE)
+		if err != nil || start == size {
+			return err
+		}
+
+		end, err = f.Seek(start, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) {
+			end = size
+		} else if err != nil {
+			return err
+		}
+
+		const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
+		if err := unix.Fallocate(int(f.Fd()), punch, start, end-start); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
 // replicaFiles are the open files of a replica.
 type replicaFiles struct{ log, image, checksums, extents, checkpoint file }
 

@@ -337,7 +337,17 @@ func (v *volume) retire() error {
 	if kept, _ := filepath.Glob(prefix + "*"); len(kept) >= retiredMax {
 		return fmt.Errorf("cannot rebuild the replica: delete some of the old ones, %s*", prefix)
 	}
-	return v.moveTo(prefix + time.Now().UTC().Format("20060102T150405.000Z")) // fails if the name is taken
+
+	retired := prefix + time.Now().UTC().Format("20060102T150405.000Z")
+	if err := v.moveTo(retired); err != nil { // fails if the name is taken
+		return err
+	}
+
+	// The new replica needs the space that the old one has reserved.
+	if err := releaseReservation(filepath.Join(retired, "image")); err != nil {
+		slog.Warn("cannot free the unused space of a retired replica", "volume", v.group, "error", err)
+	}
+	return nil
 }
 
 func (v *volume) moveTo(path string) error {
