@@ -27,6 +27,8 @@ var yearEvents = []event{
 	{"bad-release", (*year).badRelease},
 	{"rollback", (*year).rollback},
 	{"new-secret", (*year).rotateSecret},
+	{"rename", (*year).renameService},
+	{"bad-bits", (*year).damageDisk},
 	{"hiccup", (*year).hiccup},
 	{"reboot", (*year).rebootHost},
 	{"power-cut", (*year).powerCut},
@@ -139,6 +141,39 @@ func (y *year) rollback() {
 
 func (y *year) rotateSecret() {
 	y.must(y.deployVersion(shopVersion{release: y.deployed.release, secret: y.nextSerial()}))
+}
+
+// renameService gives the service with the uploads another name. Its volume and its route must follow.
+func (y *year) renameService() {
+	name := fmt.Sprint("files", y.nextSerial())
+	y.note("the service with the uploads is now called %s", name)
+	y.write("compose.yaml", strings.Replace(shopProject, "\n  files:", "\n  "+name+":", 1))
+	y.must(y.deployVersion(y.deployed, "--remove-orphans"))
+}
+
+// badBitsScript overwrites a byte in each of the first blocks of every replica, which hold the metadata of its file system.
+const badBitsScript = `for image in /var/lib/colloid/blockd/groups/*-0/image; do
+	for block in $(seq 0 199); do
+		printf U | dd of=$image bs=1 seek=$((block * 4096 + 1100)) conv=notrunc status=none
+	done
+	sync $image
+done`
+
+// damageDisk corrupts the replicas of one host, which then has to stand in for another.
+func (y *year) damageDisk() {
+	h, _ := y.victim()
+	damaged := y.hosts[(slices.Index(y.hosts, h)+1+y.random.IntN(len(y.hosts)-1))%len(y.hosts)]
+	y.note("the disk of %s changes some bits", damaged.Name)
+	_, err := damaged.Run(y.ctx, badBitsScript)
+	y.must(err)
+
+	y.note("%s reboots", h.Name)
+	y.must(h.Reboot(y.ctx))
+
+	// This stands for the weekly scrub, without which the damage of several events would add up.
+	for _, v := range y.currentStatus().Volumes {
+		y.await(func() error { return y.attempt("colloid volume scrub " + v.Name) })
+	}
 }
 
 func (y *year) hiccup() {
@@ -288,6 +323,7 @@ func (y *year) loseAllHosts() {
 	defer y.clients.ignoreStatus.Store(false)
 
 	y.operate("colloid cluster rebuild --yes")
+	y.shareClusterFile()
 	y.trustCluster()
 	y.judge.Check(judge.Effective, y.poll(func() error {
 		failing := y.judge.Failing()

@@ -43,6 +43,7 @@ func (y *year) setUp() {
 	y.write("compose.yaml", shopProject)
 
 	y.createCluster()
+	y.addTeam()
 	y.must(y.deployVersion(shopVersion{}))
 	y.operate("colloid backup now")
 }
@@ -172,7 +173,7 @@ func (y *year) deployVersion(v shopVersion, flags ...string) error {
 func (y *year) changeVersion(v shopVersion, command string) error {
 	y.note("the operator wants %v", v)
 	y.judge.Requested(v.String())
-	if err := y.attempt(command); err != nil {
+	if err := y.attempt(y.anyOperator().runs(command)); err != nil {
 		return err
 	}
 
