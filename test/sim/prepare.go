@@ -148,7 +148,9 @@ func checkPrefetch() *Checker {
 		plan := n.Orchestrator().Plan(action.Key)
 		planned := slices.ContainsFunc(plan.Steps, func(s decide.Step) bool { return s.Record.Slot == action.ID.Slot })
 
-		justified := err == nil && (placement.Fetches(spec) || planned)
+		// An update or a move also prepares a process, so that host policy checks it before anything stops.
+		isMoving := n.assembly.Volumes.Destination(action.Key, action.ID.Slot) != 0
+		justified := err == nil && (placement.Fetches(spec) || planned || isMoving)
 		switch {
 		case !justified:
 			return fmt.Errorf("n%d prefetches %s, which has no image or module", n.Index, action.Key)
@@ -158,7 +160,6 @@ func checkPrefetch() *Checker {
 			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 		}
 
-		isMoving := n.assembly.Volumes.Destination(action.Key, action.ID.Slot) != 0
 		if plan.Prefetch || planned || isMoving {
 			return nil
 		}
