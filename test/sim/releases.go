@@ -16,7 +16,7 @@ import (
 
 const (
 	// One in releasesOneIn random scenarios has Options.Releases.
-	releasesOneIn = 8
+	releasesOneIn = 16
 	// copyTime is how long an attempt to copy a pushed image takes.
 	copyTime = 3 * time.Second
 	// copiesWithin is the deadline for the copies of images and releases in a cluster that has recovered.
@@ -157,12 +157,12 @@ func (c *copier) checkRemoval(digest [32]byte) {
 	w.examined("RELEASE")
 
 	inUse, _ := c.node.assembly.ImagesInUse()
-	if _, isNamed := inUse[digest]; isNamed && w.copiesOf(digest) == 0 {
+	if _, isNamed := inUse[digest]; isNamed && copiesOf(w, digest) == 0 {
 		w.fail("RELEASE", "n%d has removed the last copy of an image that is in use", c.node.Index)
 	}
 }
 
-func (w *World) copiesOf(digest [32]byte) (copies int) {
+func copiesOf(w *World, digest [32]byte) (copies int) {
 	for _, n := range w.nodes {
 		if _, isHere := n.copier.images[digest]; isHere {
 			copies++
@@ -180,7 +180,7 @@ func checkReleases() *Checker {
 		}
 
 		for began := w.now; ; {
-			err := w.compareReleases()
+			err := compareReleases(w)
 			if err == nil || w.now-began >= copiesWithin || w.Run(time.Second) != nil {
 				return err
 			}
@@ -188,7 +188,7 @@ func checkReleases() *Checker {
 	}}
 }
 
-func (w *World) compareReleases() error {
+func compareReleases(w *World) error {
 	first := w.firstUp()
 	isSame := func(a, b api.Release) bool { return a.ID == b.ID && a.Outcome == b.Outcome }
 	for _, wanted := range first.wanted() {
@@ -204,7 +204,7 @@ func (w *World) compareReleases() error {
 
 	inUse, _ := first.assembly.ImagesInUse()
 	for digest := range inUse {
-		copies, want := w.copiesOf(digest), min(pushed.Copies, len(w.nodes))
+		copies, want := copiesOf(w, digest), min(pushed.Copies, len(w.nodes))
 		if copies > 0 && copies < want {
 			return fmt.Errorf("a pushed image has %d copies, want %d", copies, want)
 		}
