@@ -9,10 +9,12 @@ package network
 import (
 	"iter"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/clock"
@@ -113,7 +115,7 @@ func New(host controller.Host, paths controller.Paths, workloads Workloads, conf
 
 // Registration describes the controller to the cell.
 func (c *Controller) Registration() controller.Registration {
-	return controller.Registration{Controller: c, StatusPage: c.statusPage, Families: []schema.FamilyID{
+	return controller.Registration{Controller: c, StatusPage: c.statusPage, Advertise: c.advertise, Families: []schema.FamilyID{
 		schema.FamilyNetwork, schema.FamilyService, schema.FamilyEndpoint, schema.FamilyWorkload, schema.FamilyRollout,
 	}}
 }
@@ -175,8 +177,25 @@ func (c *Controller) Republish() { c.changed() }
 
 // HostChanged handles bpfd's description of this host.
 func (c *Controller) HostChanged(host *bpfpb.Host) {
+	wasFirewalled := c.isFirewalled()
 	c.bpfd = host
 	c.changed()
+
+	if c.isFirewalled() != wasFirewalled {
+		c.host.Readvertise()
+	}
+}
+
+func (c *Controller) isFirewalled() bool {
+	return slices.ContainsFunc(c.bpfd.GetAlarms(), func(a *bpfpb.Alarm) bool {
+		return a.Critical && a.Code == string(api.AlarmNetworkFirewall)
+	})
+}
+
+func (c *Controller) advertise(a *controller.Advertisement) {
+	if c.isFirewalled() {
+		a.Flags |= schema.FlagFirewalled
+	}
 }
 
 // SetBlockPort lets other hosts reach blockd's TCP port through the cluster network.

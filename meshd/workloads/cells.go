@@ -274,8 +274,9 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	doubted := remote && (outOfReach || cs.distrustUntil != 0)
 	offer.Trusted = up && !doubted && !cs.runner.unsupervisedAt(m.ID)
 
-	// A cell that is open, but flapping or not known to be up, is the last resort. A closed cell is never Eligible, so
-	// that tells nothing about its reliability.
-	offer.Damped = !m.Closed && (!m.Eligible || !up)
+	// A cell that is open, but flapping, firewalled or not known to be up, is the last resort. A closed cell is never
+	// Eligible, so that tells nothing about its reliability.
+	isFirewalled := offer.Flags&schema.FlagFirewalled != 0
+	offer.Damped = !m.Closed && (!m.Eligible || !up || isFirewalled)
 	return offer
 }

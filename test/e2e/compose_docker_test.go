@@ -239,6 +239,12 @@ func TestDockerPolicyThatNeedsTheOperator(t *testing.T) {
 				})
 			}
 
+			n.deploy(fmt.Sprintf("spread later { image %s; replicas 2; oversubscribe true }", n.in("idle:1")))
+			n.await(n.Cells[1], "both new replicas on the other cell", func(s *api.Status) bool {
+				w, err := workloadOf(s, "spread.later")
+				return err == nil && w.Ready == 2 && w.Instances[0].Cell == w.Instances[1].Cell
+			})
+
 			const withoutSystemd = "mount -t tmpfs none /etc/systemd; systemctl() { :; }; "
 			n.administer(client.cell, withoutSystemd+shell+remedy)
 			n.reaches(client.do, service...)

@@ -27,6 +27,8 @@ const (
 	FlagUnsupervised = 1 << 11
 	// FlagClusterPorts marks a cell that publishes ports for the cluster, so that instances do not reserve them there.
 	FlagClusterPorts = 1 << 12
+	// FlagFirewalled marks a cell on which another firewall drops all container traffic. It is placement's last resort.
+	FlagFirewalled = 1 << 13
 	// FlagLowMTU marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
 	FlagLowMTU = 1 << 15
 	// FlagRestarting marks a cell that has announced the restart of a daemon.
