@@ -98,6 +98,7 @@ func hostAlarms(s *Supervisor) []api.Alarm {
 			"start systemd-journald, or remove that line from runnerd.policy").ForItem("runnerd"))
 	}
 
+	alarms = append(alarms, s.drift.alarms...)
 	return slices.Concat(alarms, s.unwritten.alarms(s.options.Directory), s.network.alarms, s.publisher.alarms(), s.alarms)
 }
 

@@ -13,6 +13,9 @@ import (
 // checkPolicy reloads the policy file and, if it changed, applies it and reports the new capacity to meshd.
 func (s *Supervisor) checkPolicy() {
 	s.verifier.refresh()
+	if s.drift.refresh(s.options.Directory) {
+		s.relist()
+	}
 	if !s.policyFile.Refresh() {
 		return
 	}

@@ -55,6 +55,7 @@ type Supervisor struct {
 	alarms      []api.Alarm // raised since runnerd started
 	unwritten   unwritten
 	verifier    verifier
+	drift       driftWatch
 	session     *session
 	launchSlot  time.Duration
 	attachments attachments

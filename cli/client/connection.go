@@ -60,8 +60,9 @@ type Session struct {
 	Relay  *relay.Client // nil for the local cell
 	App    *App
 
-	origins     map[string][]byte // see EditedFrom
-	transaction *transaction      // see atomically
+	origins      map[string][]byte // see EditedFrom
+	transaction  *transaction      // see atomically
+	hasCompacted bool
 }
 
 // Dial connects to the selected cell: one of a remote cluster, or else the local one.

@@ -3,6 +3,7 @@ package client
 import (
 	"crypto/ed25519"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"slices"
 	"time"
@@ -56,7 +57,48 @@ func (s *Session) Write(code api.Code, request api.WriteRequest) error {
 
 	request.Value = statement.Encode()
 	_, err = s.Do(api.CodeSignedWrite, request.Append(nil))
+	if err == nil && g.Settled && !s.hasCompacted {
+		s.hasCompacted = true
+		_ = s.compact() // the write has succeeded, and the next command tries again
+	}
 	return err
+}
+
+// compact frees the keys of workloads that were deleted a while ago, which no cell can do without a signature.
+func (s *Session) compact() error {
+	g, err := NewSigner(s, "")
+	if err != nil || !g.Settled {
+		return err
+	}
+
+	o, _ := g.Operator(trust.PublicKey(g.Key))
+	before := g.Now - min(g.Now, uint64(trust.SettleTime.Milliseconds()))
+
+	var drafts []*trust.Statement
+	for _, r := range g.genuineStore().Compact(o, before) {
+		draft := &trust.Statement{Header: trust.Header{Cluster: g.Cluster, Epoch: g.Epoch}}
+		r.Fill(draft)
+		drafts = append(drafts, draft)
+	}
+	return g.Store(drafts...)
+}
+
+// Forget removes a dead cell from the cluster, with a signature if that needs one.
+func (s *Session) Forget(cell string) error {
+	request, err := hex.DecodeString(cell)
+	if err != nil {
+		return exit.Errorf(exit.Failed, "invalid cell ID %.40q from the daemon", cell)
+	}
+
+	err = s.Call(api.CodeForget, request, nil)
+	if NeedsSignature(err) {
+		refusal, _ := errors.AsType[*api.ReplyError](err)
+		if err := Declare(s, trust.PrefixForget+cell, refusal.Text); err != nil {
+			return err
+		}
+		err = s.Call(api.CodeForget, request, nil)
+	}
+	return s.Explain("forget "+cell, err)
 }
 
 // NeedsSignature reports whether err is the daemon's refusal of an unsigned write.
@@ -106,7 +148,7 @@ func NewSigner(s *Session, prefix string) (*Signer, error) {
 // Draft returns an unsigned statement that supersedes the current ones.
 func (g *Signer) Draft(subject string, value []byte) *trust.Statement {
 	s := &trust.Statement{Subject: subject, Value: value,
-		Header: trust.Header{Cluster: g.Cluster, Epoch: g.Epoch, Cell: g.Cell, Revision: g.Now}}
+		Header: trust.Header{Cluster: g.Cluster, Epoch: g.Epoch, Cell: g.Cell, Revision: max(g.Now, g.Floor(subject)+1)}}
 	s.Supersede(g.Heads[subject])
 	s.Stamp = trust.ID(s.Revision)
 	for _, head := range g.Heads[subject] {

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"encoding/binary"
 	"fmt"
 	"io"
 	"strings"
@@ -124,12 +123,8 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 		return err
 	}
 
-	var id uint64
-	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
-		return exit.Errorf(exit.Failed, "invalid cell ID %q from the daemon: %w", output.Printable(cell.ID), err)
-	}
-	if err := s.Call(api.CodeForget, binary.BigEndian.AppendUint64(nil, id), nil); err != nil {
-		return s.Explain("forget "+cell.ID, err)
+	if err := s.Forget(cell.ID); err != nil {
+		return err
 	}
 
 	a.Data("%s forgotten", cell.ID)

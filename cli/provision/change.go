@@ -272,6 +272,9 @@ func (c *change) writeRecords(ctx context.Context) error {
 		if err := h.writeRecord(ctx, c.file); err != nil {
 			return err
 		}
+		if err := h.writeRevision(ctx, c.file); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -290,7 +293,13 @@ func (c *change) executeOn(ctx context.Context, h *plannedHost) error {
 			return err
 		}
 	}
-	return h.writeRecord(ctx, c.file)
+
+	// The other members follow at once unless a host is being installed, so they lag only after an interrupt.
+	isInstalling := slices.ContainsFunc(c.planned(), func(other *plannedHost) bool { return other.entry.Cell == "" })
+	if err := h.writeRecord(ctx, c.file); err != nil || isInstalling {
+		return err
+	}
+	return h.writeRevision(ctx, c.file)
 }
 
 // update writes the policy of a member.

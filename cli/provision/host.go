@@ -13,19 +13,22 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
+	"colloid.net/internal/policyfile/applied"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
 
 // Files that provisioning keeps on each host, besides its policy.
 const (
-	recordPath = "/var/lib/colloid/cluster.json"
-	relayHome  = "/var/lib/" + clusterfile.RelayUser
-	loginsPath = relayHome + "/.ssh/authorized_keys"
+	recordPath   = "/var/lib/colloid/" + applied.RecordName
+	revisionPath = "/var/lib/colloid/" + applied.RevisionName
+	relayHome    = "/var/lib/" + clusterfile.RelayUser
+	loginsPath   = relayHome + "/.ssh/authorized_keys"
 )
 
 // record is a host's copy of the cluster file, as it was last applied there. Only root can read it.
 type record struct {
+	applied.Record
 	Text    string            `json:"file"`
 	Secrets map[string]string `json:"secrets"` // those that the host's own policy has
 
@@ -44,6 +47,7 @@ type plannedHost struct {
 	release *release          // nil if Colloid is installed
 	files   []*file
 	secrets map[string]string // that its files will have
+	digests map[string]string // of the statements that the cluster file gives it, by path
 	labels  map[string]string // an empty value removes one
 }
 
@@ -68,7 +72,7 @@ done
 `
 
 func (h *plannedHost) load(ctx context.Context) error {
-	wanted := []string{recordPath, loginsPath}
+	wanted := []string{recordPath, revisionPath, loginsPath}
 	for _, policy := range clusterfile.PolicyNames {
 		wanted = append(wanted, h.policyFile(policy).path())
 	}
@@ -137,15 +141,23 @@ func (h *plannedHost) managed(cell, policy string) []string {
 }
 
 // writeRecord notes on the host that it matches a cluster file.
-func (h *plannedHost) writeRecord(ctx context.Context, applied *clusterfile.File) error {
-	text, err := json.Marshal(record{Text: applied.String(), Secrets: h.secrets})
+func (h *plannedHost) writeRecord(ctx context.Context, f *clusterfile.File) error {
+	text, err := json.Marshal(record{Record: applied.Record{Digests: h.digests}, Text: f.String(), Secrets: h.secrets})
 	if err != nil {
 		return err
 	}
+	return h.overwrite(ctx, recordPath, string(text))
+}
 
-	f := h.fileNamed(recordPath)
-	f.text = string(text)
-	h.contents[recordPath] = f.text
+// writeRevision tells the host's cell which revision it has. The cells that have an older one then raise an alarm.
+func (h *plannedHost) writeRevision(ctx context.Context, f *clusterfile.File) error {
+	return h.overwrite(ctx, revisionPath, fmt.Sprintln(f.Cluster, f.Revision.Number))
+}
+
+func (h *plannedHost) overwrite(ctx context.Context, path, text string) error {
+	f := h.fileNamed(path)
+	f.text = text
+	h.contents[path] = text
 	return f.write(ctx)
 }
 

@@ -3,7 +3,6 @@ package provision
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/host"
-	"colloid.net/cli/volumes"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
@@ -51,10 +49,7 @@ const failureTimeout = 30 * time.Second
 
 // forget removes a cell from the cluster, which refuses that while the cell is alive.
 func (s *seed) forget(ctx context.Context, cell string) error {
-	request := binary.BigEndian.AppendUint64(nil, volumes.VolumeCellID(cell))
-	return poll(ctx, failureTimeout, func() error {
-		return s.session.Explain("forget "+cell, s.session.Call(api.CodeForget, request, nil))
-	})
+	return poll(ctx, failureTimeout, func() error { return s.session.Forget(cell) })
 }
 
 // tokenLifetime limits the join token if an interrupt keeps it from being revoked.

@@ -10,6 +10,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/policyfile/applied"
 	"colloid.net/ipc/api"
 )
 
@@ -140,7 +141,7 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 }
 
 func (c *change) planFiles(h *plannedHost) error {
-	h.files, h.secrets = nil, map[string]string{}
+	h.files, h.secrets, h.digests = nil, map[string]string{}, map[string]string{}
 	for _, policy := range clusterfile.PolicyNames {
 		if policy == "controld" && h.facts["controld"] == "" { // it is a package of its own
 			continue
@@ -198,9 +199,13 @@ func (c *change) planPolicy(h *plannedHost, policy string) (*file, error) {
 		return c.isExact
 	})
 
+	var exact []byte
 	for _, s := range wanted {
 		f.add(s)
+		exact = fmt.Appendln(exact, s.text)
 	}
+
+	h.digests[f.path()] = applied.Digest(exact)
 	return f, err
 }
 

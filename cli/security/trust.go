@@ -2,6 +2,7 @@ package security
 
 import (
 	"crypto/ed25519"
+	"encoding/binary"
 	"errors"
 	"os"
 	"path/filepath"
@@ -26,7 +27,7 @@ import (
 func TrustCommand(a *client.App, team Team) *cobra.Command {
 	command := &cobra.Command{
 		Use: "trust", Short: "Require operator signatures for changes",
-		Long: `After "colloid init" or "colloid trust init", applies, deletes, drains, labels, admissions and revocations need the
+		Long: `After "colloid init" or "colloid trust init", applies, deletes, drains, labels, and adding or removing cells need the
 signature of an operator in a roster that the root key has signed.
 The usual commands sign with your operator key (see "colloid trust operator").`,
 		Example: "  colloid trust init\n  colloid trust show",
@@ -152,12 +153,17 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 	}
 
 	for _, cell := range status.Cells {
-		if cell.Revoked {
+		key, hasKey := g.Keys[trust.ID(volumes.VolumeCellID(cell.ID))]
+		switch {
+		case cell.Revoked:
 			all = append(all, g.Draft(trust.PrefixRevoke+cell.ID, []byte("revoked")))
-		} else if cell.Self && !g.CellKey.IsZero() {
+		case cell.Self:
 			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, g.CellKey[:]))
-		} else if cell.State != api.MemberGone {
-			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, []byte("admitted")))
+		case cell.State == api.MemberGone:
+		case !hasKey:
+			return nil, exit.Errorf(exit.Failed, "the key of cell %s has not arrived: repeat the command, or forget that cell", cell.ID)
+		default:
+			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, key[:]))
 		}
 	}
 
@@ -242,11 +248,12 @@ func trustShowCommand(a *client.App) *cobra.Command {
 			case format == client.FormatJSON:
 				return a.PrintJSON(map[string]any{
 					"root": v.Root, "pinned": v.Pinned == v.Root, "epoch": v.Epoch, "frozen": v.Frozen(), "operators": v.Operators(),
-					"admitted": admittedCells(v),
+					"admitted": admittedCells(v), "cell_key": v.CellKey,
 				})
 			}
 
-			a.Data("Root:    %v\nPinned:  %t\nEpoch:   %d\nFrozen:  %t\n", v.Root, v.Pinned == v.Root, v.Epoch, v.Frozen())
+			a.Data("Root:    %v\nPinned:  %t\nEpoch:   %d\nFrozen:  %t", v.Root, v.Pinned == v.Root, v.Epoch, v.Frozen())
+			a.Data("Cell:    %v\n", v.CellKey)
 			if err := printRoster(a, v.Operators()); err != nil {
 				return err
 			}
@@ -279,31 +286,41 @@ func printRoster(a *client.App, operators []trust.Operator) error {
 
 func trustAdmitCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "admit CELL-ID", Short: "Sign the admission of a cell",
+		Use: "admit CELL-KEY", Short: "Sign the admission of a cell",
 		Long: `A cell gets no work, traffic or volumes until an admin admits it, before or after it joins, and any revocation
-expels it. Read the ID from "colloid status" on that machine; any member can claim a host name.`,
-		Example: "  colloid trust admit 3f9a6c01d2b47e58", Args: cobra.ExactArgs(1),
-		RunE: online(a, func(s *client.Session, arguments []string) error {
-			var id trust.ID
-			if id.UnmarshalText([]byte(arguments[0])) != nil || len(arguments[0]) != len(id.String()) {
-				return exit.Errorf(exit.Usage, "invalid cell ID %.80q: use all 16 digits from `colloid status` on that machine", arguments[0])
-			}
-
-			status, err := s.Status(false)
-			if err != nil {
-				return err
-			}
-			if err := client.Declare(s, trust.PrefixAdmit+id.String(), "admitted"); err != nil {
-				return err
-			}
-			if _, err := client.FindCell(status.Cells, id.String()); err != nil {
-				a.Talk("warning: no cell with this ID has joined; if it is mistyped, run `colloid cells revoke %v`", id)
-			}
-
-			a.Data("%v admitted", id)
-			return nil
-		}),
+expels it. Read the key from the line "Cell" of "colloid trust show" on that machine; any member can claim a host name.`,
+		Example: "  colloid trust admit 3f9a6c01d2b47e58...", Args: cobra.ExactArgs(1),
+		RunE: online(a, func(s *client.Session, arguments []string) error { return admit(s, arguments[0]) }),
 	}
+}
+
+func admit(s *client.Session, text string) error {
+	key, err := parsePublicKey(text)
+	if err != nil {
+		return exit.Errorf(exit.Usage, "invalid cell key %.80q: use all 64 digits from `colloid trust show` on that machine", text)
+	}
+
+	g, err := client.NewSigner(s, "")
+	if err != nil {
+		return err
+	}
+
+	// A mistyped key would make all records of the real cell count as forged.
+	id := trust.ID(binary.BigEndian.Uint64(key[:]))
+	known, hasJoined := g.Keys[id]
+	if hasJoined && known != key {
+		return exit.Errorf(exit.Failed, "cell %v has joined with another key: check yours, or run `colloid cells revoke %[1]v`", id)
+	}
+
+	if err := g.Store(g.Draft(trust.PrefixAdmit+id.String(), key[:])); err != nil {
+		return err
+	}
+	if !hasJoined {
+		s.App.Talk("warning: no cell with this key has joined; if it is mistyped, run `colloid cells revoke %v`", id)
+	}
+
+	s.App.Data("%v admitted", id)
+	return nil
 }
 
 // FreezeCommand returns `colloid trust freeze`.

@@ -94,7 +94,8 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 	current = slices.DeleteFunc(slices.Clone(current), func(s *trust.Statement) bool {
 		// The control plane's leader signs the workloads again when it sees the roster.
 		signedByLeader := s.Subject == trust.SubjectBundle || (s.IsWorkload() && g.Controlled())
-		return s.NeedsRoot() || signedByLeader
+		// The new epoch refuses all that a range tombstone has retired.
+		return s.NeedsRoot() || signedByLeader || s.Subject == trust.SubjectDeleted
 	})
 
 	for _, s := range current {

@@ -50,8 +50,10 @@ const (
 	PrefixOperator = "operator." // + name; the value is an Operator
 	SubjectFreeze  = "freeze"    // frozen while the value is not empty
 	SubjectBundle  = "bundle"    // the value is a Bundle
+	SubjectDeleted = "deleted"   // a Range; the value is its first and last key, with a space between them
 	PrefixAdmit    = "admit."    // + cell ID; a value of 32 bytes is the cell's full key
 	PrefixRevoke   = "revoke."   // + cell ID
+	PrefixForget   = "forget."   // + cell ID; the value is the incarnation of its status, in decimal
 	PrefixRestore  = "restore."  // + cell ID; the value is the Unix time until which the cell may overwrite volumes
 )
 
@@ -149,14 +151,9 @@ func (s *Statement) Encode() []byte {
 
 // Decode reverses Encode and verifies the signature. The result does not alias raw.
 func Decode(raw []byte) (*Statement, error) {
-	var p proof
-	if _, err := binary.Decode(raw, binary.BigEndian, &p); err != nil {
-		return nil, errMalformed
-	}
-
-	s := &Statement{
-		Header: p.Header, Subject: string(bytes.TrimRight(p.Subject[:], "\x00")), Value: slices.Clone(raw[ProofSize:]),
-		Seen: slices.DeleteFunc(p.Seen[:], func(s Seen) bool { return s == Seen{} }), Signature: p.Signature[:],
+	s, err := DecodeVerified(raw)
+	if err != nil {
+		return nil, err
 	}
 	if !bytes.Equal(s.Encode(), raw) {
 		return nil, errMalformed
@@ -168,6 +165,20 @@ func Decode(raw []byte) (*Statement, error) {
 	return s, nil
 }
 
+// DecodeVerified is a faster Decode for bytes that Decode has accepted before. It checks no signature.
+func DecodeVerified(raw []byte) (*Statement, error) {
+	var p proof
+	if _, err := binary.Decode(raw, binary.BigEndian, &p); err != nil {
+		return nil, errMalformed
+	}
+
+	s := &Statement{
+		Header: p.Header, Subject: string(bytes.TrimRight(p.Subject[:], "\x00")), Value: slices.Clone(raw[ProofSize:]),
+		Seen: slices.DeleteFunc(p.Seen[:], func(s Seen) bool { return s == Seen{} }), Signature: p.Signature[:],
+	}
+	return s, nil
+}
+
 // writer identifies a signer working through one cell. The revisions of one writer are totally ordered.
 func (s *Statement) writer() ID {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(s.Signer[:], uint64(s.Cell)))
@@ -176,11 +187,20 @@ func (s *Statement) writer() ID {
 
 // Slot names the statement's place in the replicated store, where only its own writer can replace it.
 func (s *Statement) Slot() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%v %v %d %s", s.Signer, s.Cell, s.Epoch, s.Subject))
+	place := fmt.Appendf(nil, "%v %v %d %s", s.Signer, s.Cell, s.Epoch, s.Subject)
+	if s.Subject == SubjectDeleted { // one writer has many ranges
+		place = fmt.Appendf(place, " %d %s", s.Floor, s.Value)
+	}
+
+	sum := sha256.Sum256(place)
 	return fmt.Sprintf("%x", sum[:16])
 }
 
 func (s *Statement) supersedes(old *Statement) bool {
+	if s.Subject == SubjectDeleted {
+		return s.extent().retires(s.Epoch, old)
+	}
+
 	writer := old.writer()
 	if old.Revision >= s.Revision {
 		return false
@@ -229,6 +249,7 @@ const (
 	levelRoster
 	levelOperator
 	levelFreeze
+	levelDeleted
 	levelOther
 )
 
@@ -242,6 +263,8 @@ func (s *Statement) level() int {
 		return levelOperator
 	case s.Subject == SubjectFreeze:
 		return levelFreeze
+	case s.Subject == SubjectDeleted:
+		return levelDeleted
 	}
 
 	return levelOther

@@ -62,6 +62,8 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 		return errors.New("it was not committed by the control plane")
 	case ordered, o.Role == RoleAdmin:
 		return nil
+	case o.OwnsRange(s):
+		return nil
 	case o.Role != RoleDeploy || !isWorkload || s.Freeze != 0:
 		return fmt.Errorf("operator %s is not an admin", o.Name)
 	case !o.Covers(name):
@@ -198,6 +200,10 @@ type View struct {
 	CellKey  Key  `json:"cell_key,omitzero"`  // its identity
 	Isolated bool `json:"isolated,omitempty"` // it is revoked or cannot reach most cells
 	Skewed   bool `json:"skewed,omitempty"`   // most cells report clock skew against the control plane
+	// Settled is set if all members have been connected for SettleTime.
+	Settled bool `json:"settled,omitempty"`
+	// Keys holds the identities of the members. Only a view of all subjects has them.
+	Keys map[ID]Key `json:"keys,omitempty"`
 }
 
 // Verified returns a store with those statements of untrusted views whose signatures lead to root. Only the newest
@@ -357,6 +363,10 @@ func (l *Store) Authorize(s *Statement) error {
 		}
 	}
 
+	if s.Subject == SubjectDeleted && l.Controlled() {
+		return errors.New("the control plane keeps its deletions")
+	}
+
 	if !s.NeedsRoot() {
 		return firstFailure(l.Checks(s))
 	}
@@ -381,6 +391,10 @@ func (l *Store) Authorize(s *Statement) error {
 
 // Obsolete reports whether s or a successor has been added.
 func (l *Store) Obsolete(s *Statement) bool {
+	if l.Retired(s) {
+		return true
+	}
+
 	return slices.ContainsFunc(l.Heads[s.Subject], func(head *Statement) bool {
 		if bytes.Equal(head.Signature, s.Signature) {
 			return true
@@ -408,6 +422,8 @@ func (l *Store) Add(s *Statement) (changed bool, err error) {
 	case s.level() == levelRoster && s.Epoch > l.Epoch:
 		l.begin(l.Root, s.Epoch)
 		l.Cluster = s.Cluster
+	case s.Subject == SubjectDeleted:
+		l.dropRetired(s)
 	case s.IsWorkload():
 		l.remember(s)
 	}

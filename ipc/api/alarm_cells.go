@@ -74,6 +74,10 @@ var (
 		"Only one host has a webhook, so that host's failure would not be reported.",
 		"Add the webhook to `notifyd.policy` on another host.")
 
+	AlarmPolicyDrift = defineAlarm("policy-drift",
+		"A host's policy was edited by hand, or the host has missed a change of the cluster file.",
+		"See `colloid cluster diff`. Then run `colloid cluster apply`, after `colloid cluster pull` to keep an edit.")
+
 	AlarmPolicyIneffective = defineAlarm("policy-ineffective",
 		"A line of a policy file has no effect on its host.",
 		"Provide what the line needs, or remove it.")

@@ -55,7 +55,7 @@ var (
 		"Run `colloid trust admit`, or revoke the cell.")
 
 	AlarmTrustOldSignature = defineAlarm("trust-old-signature",
-		"A workload was signed under an earlier roster.",
+		"A workload was signed under an earlier roster, or this cell has missed its deletion.",
 		"Review it, and restart or delete it.")
 
 	AlarmTrustOtherRoot = defineAlarm("trust-other-root",

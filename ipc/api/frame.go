@@ -17,7 +17,7 @@ const (
 	CodeList     Code = 0x07 // r  prefix -> KeyList (JSON)
 	CodeConnect  Code = 0x08 // w  mode u8 (ConnectMove...), address text -> ConnectReply (JSON)
 	CodeLeave    Code = 0x09 // w  drain limit seconds u16, then, if any, flags u8 (1: force, 2: abandon volumes) -> empty or LeaveReply
-	CodeForget   Code = 0x0A // w  cell id u64 -> empty
+	CodeForget   Code = 0x0A // w  cell id u64 -> empty, or ErrorUnsigned with the value to sign
 	CodePeers    Code = 0x0B // r  -> PeerList (JSON)
 	CodeValidate Code = 0x2d // r  WriteRequest -> nothing, or the error that CodeSet would return
 	CodeExplain  Code = 0x0E // r  workload key -> Explanation (JSON)

@@ -355,6 +355,9 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.MemberState.String()+
 			": only dead or leaving cells can be forgotten; run `colloid cells leave` on it"))
 		return
+	case !view.gone() && !c.authority.MayForget(id, view.status.Incarnation):
+		reply(failure(api.ErrorUnsigned, fmt.Sprint(view.status.Incarnation))) // the value to sign
+		return
 	}
 
 	c.declareGone(id)

@@ -121,7 +121,8 @@ func (s *signatures) forged(text string) {
 
 func (s *signatures) prune() {
 	s.pruneDue = false
-	for _, name := range s.Store.Prune(s.Obsolete) {
+	isObsolete := func(name []byte, e crdt.Entry) bool { return s.Obsolete(name, e) || s.c.authority.Retired(name, e) }
+	for _, name := range s.Store.Prune(isObsolete) {
 		s.c.changed(name, change{from: s.c.config.Self}) // a sender makes the owner republish the key if it is in use
 	}
 }

@@ -248,6 +248,13 @@ func (c *Cell) hasStoredContact(id wire.CellID) bool {
 // absent.
 func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	status, err := schema.ParseCellStatus(value)
+
+	// Without the signature that it needs, forgetting a cell is only one more report of its failure.
+	isForgotten := status.MemberState == schema.Gone && !slices.Contains(status.Claimants, view.id)
+	if isForgotten && view.id != c.config.Self && !c.authority.MayForget(view.id, status.Incarnation) {
+		status.MemberState = schema.Dead
+	}
+
 	// An expelled cell counts as gone. Unlike a stored status, this cannot be refuted.
 	if view.id != c.config.Self && c.membership.Standing(view.id) == membership.Expelled {
 		status.MemberState, live, err = schema.Gone, true, nil

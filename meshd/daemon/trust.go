@@ -5,9 +5,11 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"net"
+	"path/filepath"
 	"time"
 
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/policyfile/applied"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/keytls"
 	"colloid.net/internal/trust/trustfile"
@@ -36,12 +38,15 @@ func (t *trustFiles) open(d *Daemon) authority.Config {
 func (t *trustFiles) watch() {
 	for d := t.daemon; ; time.Sleep(time.Second) {
 		root, err := t.files.Pin()
+		cluster, revision := applied.Revision(filepath.Dir(d.options.Directory))
+
 		var changed *trust.Store
 		var version uint64
 		if !d.Inspect(func(c *cell.Cell) {
 			c.Do(d.reactor.Now(), func() {
 				c.Authority().SetPin(root, err)
 				c.Authority().SetLimits(t.files.Limits())
+				c.Authority().SetFileRevision(cluster, revision)
 			})
 			if trustStore, v := c.Authority().TrustStore(); v != t.saved {
 				changed, version = trustStore.Clone(), v

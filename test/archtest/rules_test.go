@@ -26,7 +26,7 @@ var layers = [][]string{
 	{"internal/control/protocol"},
 	{"internal/control/fsm"},
 	{"ipc/fence", "ipc/volumepb", "ipc/blockpb", "volumed/holder"},
-	{"internal/policyfile/edge"},
+	{"internal/policyfile/edge", "internal/policyfile/applied"},
 	{"meshd/clock"},
 	{"meshd/mesh/wire"},
 	{"meshd/store/schema"},

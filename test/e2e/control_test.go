@@ -130,7 +130,7 @@ func (f controlFixture) loseAndRestore() {
 // strangerID admits a cell that never joins.
 func (f controlFixture) strangerID() string {
 	const id = "0123456789abcdef"
-	f.ok("trust", "admit", id)
+	f.ok("trust", "admit", strings.Repeat(id, 4))
 	return id
 }
 

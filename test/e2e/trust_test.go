@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -138,7 +139,14 @@ func TestSignedVolumeOperations(t *testing.T) {
 	}
 
 	id := f.id(f.Cells[1])
-	f.ok("trust", "admit", id)
+	f.fails(f.Cells[0], 2, "64 digits", "trust", "admit", id)
+	f.fails(f.Cells[0], 1, "another key", "trust", "admit", strings.Repeat(id, 4))
+	shown, err := f.Cells[1].Run(t.Context(), "trust", "show")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.ok("trust", "admit", regexp.MustCompile(id+"[0-9a-f]{48}").FindString(shown.Stdout))
+
 	f.as("nobody")
 	f.fails(f.Cells[0], 1, "requires a signature", "cells", "revoke", id)
 	f.as("admin")

@@ -3,6 +3,7 @@ package sim
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -361,4 +362,127 @@ func TestOnlyAnAdminDrainsOrLabelsACell(t *testing.T) {
 	w.declare(schema.DrainKey(victim), nil)
 	w.declare(schema.LabelsKey(victim), nil)
 	expect(false)
+}
+
+func TestDeletedWorkloadsLeaveASignedStore(t *testing.T) {
+	t.Parallel()
+	w := newTrustWorld(t)
+	spec := w.declare("spread.web", Spec(4, "/bin/v1")).Value
+	statements := func(n *Node) (count int) {
+		n.cell.Store().Walk(schema.PrefixTrust, func(crdt.Register) bool { count++; return true })
+		return count
+	}
+	view := func() trust.View { return callJSON[trust.View](t, w.nodes[0], cell.Request{Code: api.CodeTrust}) }
+	before := statements(w.nodes[0])
+
+	var deleted []*trust.Statement
+	for i := range 10 {
+		deleted = append(deleted, w.declare(fmt.Sprint("spread.old-", i), spec, func(s *trust.Statement) { s.Cell = 2 }))
+	}
+	w.pass(time.Minute)
+	w.honest[1].PowerOff()
+	for _, s := range deleted {
+		w.declare(s.Subject, nil)
+	}
+
+	w.pass(trust.SettleTime + time.Minute)
+	if view().Settled {
+		t.Fatal("deletions may be dropped before they have reached a cell")
+	}
+
+	w.honest[1].Boot()
+	w.pass(trust.SettleTime + 2*time.Minute)
+	settled := view()
+	if !settled.Settled {
+		t.Fatal("deletions may never be dropped")
+	}
+	for _, r := range settled.Compact(trust.Operator{Role: trust.RoleAdmin}, 100) {
+		w.declare("", nil, r.Fill)
+	}
+
+	w.pass(2 * time.Minute)
+	w.put(w.hostile, deleted...)
+	w.honest[2].PowerOff()
+	w.honest[2].Boot()
+	w.runs(spec, w.honest...)
+
+	for _, n := range w.honest {
+		if got := statements(n); got != before+1 {
+			t.Errorf("n%d stores %d statements, want %d", n.Index, got, before+1)
+		}
+		n.cell.Host().Store().Walk("", func(r crdt.Register) bool {
+			// Each cell frees the tombstones of its own keys in batches.
+			if bytes.Contains(r.Name(), []byte("old-")) && !r.Signed() {
+				t.Errorf("n%d still has %s", n.Index, r.Name())
+			}
+			return true
+		})
+	}
+}
+
+func TestOnlyAnAdminForgetsACell(t *testing.T) {
+	t.Parallel()
+	w := newTrustWorld(t)
+	victim := w.honest[2]
+	expect := func(when string, want schema.MemberState) {
+		t.Helper()
+		w.pass(2 * time.Minute)
+		for _, n := range w.honest[:2] {
+			if m, _ := n.cell.Host().Member(victim.ID()); m.State != want {
+				t.Fatalf("%s, n%d sees the cell as %v, want %v", when, n.Index, m.State, want)
+			}
+		}
+	}
+	claimGone := func() {
+		host, key := w.hostile.cell.Host(), schema.StatusKey(victim.ID())
+		value, _ := host.Value(key)
+		status, _ := schema.ParseCellStatus(value)
+		status.MemberState, status.Claimants = schema.Gone, []wire.CellID{w.hostile.ID()}
+		w.hostile.Input(func(now clock.Instant) {
+			w.hostile.cell.Do(now, func() { host.Publish(key, schema.AppendCellStatus(nil, status)) })
+		})
+	}
+
+	claimGone()
+	expect("while it runs", schema.Alive)
+	victim.PowerOff()
+	claimGone()
+	expect("without a signature", schema.Dead)
+
+	var refusal cell.Response
+	forget := cell.Request{Code: api.CodeForget, Payload: binary.BigEndian.AppendUint64(nil, uint64(victim.ID()))}
+	w.nodes[0].Command(forget, func(r cell.Response) { refusal = r })
+	w.declare(trust.PrefixForget+victim.ID().String(), []byte(refusal.Text))
+	expect("with a signature", schema.Gone)
+	w.honest[1].PowerOff()
+	w.honest[1].Boot()
+	expect("after a restart", schema.Gone)
+
+	victim.Boot()
+	expect("after its return", schema.Alive)
+	victim.PowerOff()
+	claimGone()
+	expect("with the old signature", schema.Dead)
+}
+
+func TestHostThatMissedTheClusterFileRaisesAnAlarm(t *testing.T) {
+	t.Parallel()
+	w := newTrustWorld(t)
+	apply := func(revision uint64, nodes ...*Node) {
+		for _, n := range nodes {
+			n.Input(func(now clock.Instant) {
+				n.cell.Do(now, func() { n.cell.Authority().SetFileRevision(trust.ID(w.cluster).String(), revision) })
+			})
+		}
+		w.pass(3 * time.Minute)
+	}
+
+	apply(1, w.nodes...)
+	apply(2, w.honest...)
+	w.alarms("has missed revision 2")
+
+	apply(2, w.nodes...)
+	if got := fmt.Sprint(w.status().Alarms); strings.Contains(got, "missed") {
+		t.Error(got)
+	}
 }

@@ -27,6 +27,9 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 	case api.CodeSet, api.CodeDelete, api.CodeResolve, api.CodeValidate, api.CodeSignedWrite:
 		request, err := api.ParseWriteRequest(payload)
 		isAllowed = err == nil && c.hasWorkload(request.Key)
+	case api.CodeStatement:
+		s, err := trust.Decode(payload)
+		isAllowed = err == nil && s.Signer == c.Key && c.OwnsRange(s)
 	case api.CodeEnvironment:
 		request, err := api.ParseEnvironmentRequest(payload)
 		isAllowed = err == nil && c.hasWorkload(request.Key)
@@ -152,6 +155,12 @@ func (c *confined) filterEvents(events *[]api.Event) {
 
 // filterTrust leaves the roster, the revocations and the operator's own workloads.
 func (c *confined) filterTrust(view *trust.View) {
+	ranges := keep(view.Heads[trust.SubjectDeleted], c.OwnsRange)
+	delete(view.Heads, trust.SubjectDeleted)
+	if len(ranges) > 0 {
+		view.Heads[trust.SubjectDeleted] = ranges
+	}
+
 	maps.DeleteFunc(view.History, func(key string, _ []trust.Digest) bool { return !c.hasWorkload(key) })
 	maps.DeleteFunc(view.Heads, func(subject string, _ []*trust.Statement) bool {
 		governs := (&trust.Statement{Subject: subject}).Governs()

@@ -16,6 +16,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
@@ -29,6 +30,7 @@ var deployCalls = map[api.Code]func(project string) []byte{
 	api.CodeGet: keyIn, api.CodeExplain: keyIn,
 	api.CodeSet: writeIn, api.CodeDelete: writeIn, api.CodeResolve: writeIn, api.CodeValidate: writeIn, api.CodeSignedWrite: writeIn,
 
+	api.CodeStatement:   func(project string) []byte { return rangeOf(string(keyIn(project))).Encode() },
 	api.CodeEnvironment: func(project string) []byte { return api.EnvironmentRequest{Key: string(keyIn(project))}.Append(nil) },
 	api.CodeKeepSecrets: func(project string) []byte { return fmt.Appendf(nil, `{"key": %q}`, keyIn(project)) },
 	api.CodeRecordRelease: func(project string) []byte {
@@ -40,6 +42,10 @@ var deployCalls = map[api.Code]func(project string) []byte{
 }
 
 func keyIn(project string) []byte { return []byte("spread." + project + "-web") }
+
+func rangeOf(key string) *trust.Statement {
+	return trusttest.Sign(new(trust.Store), "ci", "", nil, trust.Range{First: key, Last: key}.Fill)
+}
 
 func writeIn(project string) []byte { return api.WriteRequest{Key: string(keyIn(project))}.Append(nil) }
 
@@ -88,7 +94,7 @@ func (d *openCell) document(code api.Code) any {
 
 	if !d.isRemoved {
 		entry, _ := json.Marshal(trust.Operator{
-			Key: trust.Key{1}, Role: trust.RoleDeploy, Prefixes: []string{"shop-"}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+			Key: trusttest.Key("ci"), Role: trust.RoleDeploy, Prefixes: []string{"shop-"}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
 		})
 		view.Heads["operator.ci"] = []*trust.Statement{{Value: entry}}
 	}
@@ -106,7 +112,7 @@ func connectAsDeployKey(t *testing.T, d *openCell) *Client {
 	}
 
 	return connect(t, &Server{
-		Operator: trust.Key{1},
+		Operator: trusttest.Key("ci"),
 		FindAPI:  func() (api.Dialer, error) { return dial, nil },
 		Runnerd:  func(context.Context, operator.Request, *os.File, func(operator.Reply)) error { return nil },
 		Console:  func(context.Context) (string, error) { return "", errors.New("the console was started") },

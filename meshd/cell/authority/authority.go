@@ -19,6 +19,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
@@ -77,6 +78,9 @@ type Controller struct {
 	previous       []wire.CellID      // the members before the current roster
 	transitionEnds clock.Instant      // clock.Never outside a transition
 
+	wholeSince   clock.Instant // since when all members are in service, or clock.Never
+	fileRevision fileRevision
+
 	outliers     []wire.CellID // see FollowsOtherRoot
 	recountRoots bool          // countRoots is due
 
@@ -124,6 +128,7 @@ func (c *Controller) Reset() {
 
 	c.registers, c.refused, c.hasAdmissions = map[string]crdt.Register{}, map[string]refusal{}, false
 	c.active, c.started, c.transitionEnds, c.previous = !c.trustStore.Root.IsZero(), c.host.Now(), clock.Never, nil
+	c.wholeSince = clock.Never
 	for _, subject := range slices.Sorted(maps.Keys(c.trustStore.Heads)) {
 		c.project(subject)
 	}
@@ -165,6 +170,9 @@ func (c *Controller) verify(name []byte, e crdt.Entry) crdt.Verdict {
 	s, err := c.decode(slices.Concat(e.Proof, e.Value))
 	if err != nil || len(e.Proof) != trust.ProofSize || schema.PrefixTrust+s.Slot() != string(name) {
 		return crdt.Forged
+	}
+	if c.trustStore.Retired(s) {
+		return crdt.Ignored
 	}
 	return crdt.Valid
 }
@@ -357,7 +365,12 @@ func (c *Controller) activate() {
 // register and may change the membership instead.
 func (c *Controller) project(subject string) {
 	name := []byte(subject)
+	if subject == trust.SubjectDeleted {
+		c.dropDeleted()
+		return
+	}
 	if !schema.NeedsSignature(name) {
+		c.rereadStatus(subject)
 		c.notifyDue = true
 		c.hasAdmissions = c.hasAdmissions || strings.HasPrefix(subject, trust.PrefixAdmit)
 		return
@@ -408,6 +421,8 @@ func (c *Controller) Tick() {
 	}
 	if c.recountRoots {
 		c.countRoots()
+		c.checkWhole()
+		c.compareRevisions()
 	}
 
 	if c.notifyDue {
@@ -481,6 +496,33 @@ func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
 	return true
 }
 
+// MayForget reports whether other cells may mark a cell as gone at an incarnation of its status. What an admin has
+// admitted, only an admin can forget. A cell that returns has a new incarnation, so the statement cannot be used again.
+func (c *Controller) MayForget(id wire.CellID, incarnation uint32) bool {
+	if c.trustStore.Heads[trust.PrefixAdmit+id.String()] == nil {
+		return true
+	}
+
+	return slices.ContainsFunc(c.trustStore.Heads[trust.PrefixForget+id.String()], func(s *trust.Statement) bool {
+		return string(s.Value) == fmt.Sprint(incarnation)
+	})
+}
+
+// rereadStatus has the status of a gone cell judged again, if a subject bears on MayForget.
+func (c *Controller) rereadStatus(subject string) {
+	text := strings.TrimPrefix(strings.TrimPrefix(subject, trust.PrefixAdmit), trust.PrefixForget)
+	id, isCell := wire.DecodeCellID(text)
+	if !isCell || id == c.host.Self().ID {
+		return
+	}
+
+	value, _ := c.host.Value(schema.StatusKey(id))
+	status, err := schema.ParseCellStatus(value)
+	if err == nil && status.MemberState == schema.Gone {
+		c.host.Reread(schema.StatusKey(id))
+	}
+}
+
 // MayRevoke reports whether the revocation of a cell is in the trust store, or needs no signature.
 func (c *Controller) MayRevoke(id wire.CellID) bool {
 	return !c.requiresSignatures() || c.trustStore.Heads[trust.PrefixRevoke+id.String()] != nil
@@ -541,6 +583,8 @@ func (c *Controller) Open(key string, statement []byte) (value []byte, write fun
 	switch {
 	case err != nil:
 		return nil, nil, err
+	case c.trustStore.Retired(s):
+		return nil, nil, errors.New("this revision is older than a deletion: check the clock of your machine")
 	case s.Subject != key || c.trustStore.Obsolete(s):
 		return nil, nil, errors.New("a newer signed revision has retired this one")
 	case c.pinError != nil:
@@ -558,12 +602,25 @@ func (c *Controller) store(s *trust.Statement, done func(error)) {
 	})
 }
 
-// statementCommand stores a signed statement from the CLI. The key quota applies only to workloads, so that a full
-// store never prevents a change of the roster or a revocation.
+// checkStorable applies the key quota to what a deploy key can sign. A full store never prevents a change of the roster
+// or a revocation, and leaves some space for the range tombstones that free it.
+func (c *Controller) checkStorable(s *trust.Statement) error {
+	used, limit := c.host.KeyQuota()
+	isRange := s.Subject == trust.SubjectDeleted
+	switch {
+	case s.IsWorkload() && used >= limit, isRange && used >= limit+limit/2:
+		return errors.New("the cluster's store is full: raise --keys-max")
+	case isRange:
+		return c.trustStore.Authorize(s)
+	}
+	return nil
+}
+
+// statementCommand stores a signed statement from the CLI.
 func (c *Controller) statementCommand(payload []byte, reply func(controller.Response)) {
 	s, err := c.decode(payload)
-	if used, limit := c.host.KeyQuota(); err == nil && used >= limit && s.IsWorkload() {
-		err = errors.New("the cluster's store is full: raise --keys-max")
+	if err == nil {
+		err = c.checkStorable(s)
 	}
 	if err != nil {
 		reply(controller.Failure(api.ErrorInvalid, err.Error()))
@@ -590,7 +647,11 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 
 	self := c.host.Self()
 	view := trust.View{Store: *c.trustStore.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked,
-		CellKey: c.cellKey, Skewed: c.bundles.enabled && c.mostCellsSkewed()}
+		CellKey: c.cellKey, Skewed: c.bundles.enabled && c.mostCellsSkewed(), Settled: c.isSettled()}
+	if len(subject) == 0 {
+		view.Keys = c.memberKeys()
+	}
+
 	for other, heads := range view.Heads {
 		if !strings.HasPrefix(other, string(subject)) && !heads[0].Governs() {
 			delete(view.Heads, other)
@@ -599,4 +660,16 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 	}
 
 	reply(controller.JSON(view))
+}
+
+// memberKeys returns the keys that have signed the members' contacts.
+func (c *Controller) memberKeys() map[trust.ID]trust.Key {
+	keys := map[trust.ID]trust.Key{}
+	for m := range c.host.Members() {
+		contact, found := c.host.Store().Get([]byte(schema.ContactKey(m.ID)))
+		if found && contact.Signed() {
+			keys[trust.ID(m.ID)] = trust.Key(identity.Signer(contact.SignedEntry()))
+		}
+	}
+	return keys
 }

@@ -19,6 +19,7 @@ func (c *Controller) Republish() {
 		c.host.Publish(rootKey(self), c.trustStore.Root[:])
 		c.host.Publish(holdKey(self), c.bundles.verdict.holdReport())
 		c.host.Publish(api.ControlOfferKey(self.String()), c.offer)
+		c.publishRevision()
 	}
 }
 

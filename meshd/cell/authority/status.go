@@ -83,6 +83,7 @@ func (c *Controller) Status(status *api.Status) {
 	}
 
 	c.refusalAlarm(alarm)
+	c.revisionAlarm(alarm)
 
 	// After the transition, every workload should have been signed again for the current roster.
 	for _, s := range c.trustStore.Statements() {
@@ -95,6 +96,10 @@ func (c *Controller) Status(status *api.Status) {
 			alarm(api.AlarmTrustOldSignature.Warning(
 				s.Subject+" was signed under an earlier roster, so other cells may ignore it",
 				hint).ForWorkload(s.Subject))
+		} else if isSpec && s.Epoch == c.trustStore.Epoch && c.trustStore.Retired(s) {
+			alarm(api.AlarmTrustOldSignature.Warning(
+				s.Subject+" is among the workloads that an operator has declared deleted, so other cells may ignore it",
+				"review it, then restart or delete it from this cell").ForWorkload(s.Subject))
 		}
 	}
 }
@@ -149,7 +154,7 @@ func (c *Controller) clusterAlarms(alarm func(api.Alarm)) {
 		if m.State == schema.Alive && !c.Admitted(m.ID) {
 			alarm(api.AlarmTrustNotAdmitted.Warning(
 				fmt.Sprintf("cell %v has joined but is not admitted, so it gets no work", m.ID),
-				"read its ID from `colloid status` on that machine and run `colloid trust admit ID`, or revoke it").
+				"read its key from `colloid trust show` on that machine and run `colloid trust admit KEY`, or revoke it").
 				ForCell(m.ID))
 		}
 	}
