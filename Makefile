@@ -31,8 +31,7 @@ clients: CLIENTS ?= linux-amd64 linux-arm64 darwin-amd64 darwin-arm64 windows-am
 clients: ## build the CLI for Linux, macOS and Windows into bin/SYSTEM-ARCH/; CLIENTS=darwin-arm64 selects some
 	@set -e; for client in $(CLIENTS); do \
 		echo "bin/$$client"; \
-		GOOS=$${client%-*} GOARCH=$${client#*-} $(GO) build -ldflags '$(LDFLAGS)' -o bin/$$client/ ./cmd/colloid \
-			$$(test $${client%-*} != linux || echo ./cmd/consoled); \
+		GOOS=$${client%-*} GOARCH=$${client#*-} $(GO) build -ldflags '$(LDFLAGS)' -o bin/$$client/ ./cmd/colloid; \
 	done
 
 .PHONY: lab

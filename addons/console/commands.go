@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 )
 
@@ -92,7 +91,7 @@ func (s *server) command(ctx context.Context, arguments ...string) *exec.Cmd {
 	cluster := cmp.Or(s.ClusterFlag, "--socket="+s.Socket)
 	command := exec.CommandContext(ctx, s.CLI, append([]string{cluster}, arguments...)...)
 	// Without a controlling terminal, a command fails instead of prompting.
-	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGTERM}
+	command.SysProcAttr = detached()
 	return command
 }
 

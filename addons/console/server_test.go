@@ -113,7 +113,7 @@ func FuzzActionArguments(f *testing.F) {
 	}
 
 	allowed := strings.Fields(`scale restart rollback --dry-run drain uncordon cells approve resolve stop start delete run volume
-		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --yes --from --volume`)
+		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --framed --yes --from --volume`)
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, _ := parseAction(strings.NewReader(string(body)))
 		command, _ := a.invocation()

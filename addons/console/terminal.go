@@ -5,18 +5,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
-	"os"
+	"os/exec"
 	"strings"
-	"syscall"
 	"time"
 
+	"colloid.net/ipc/attach"
 	"github.com/coder/websocket"
-	"github.com/creack/pty"
 )
 
-// A terminal is a WebSocket to a pseudo-terminal on which `colloid exec` runs, so it needs the same signed grant, and
+// A terminal is a WebSocket to the pipes of `colloid exec --framed`, so it needs the same signed grant, and
 // the host audits it in the same way. Binary messages carry input and output. The browser's text messages are
 // terminalControl documents, of which the first starts the command.
 const (
@@ -49,10 +49,10 @@ func parseTerminalControl(message []byte) (c terminalControl, err error) {
 
 // arguments returns the command line that the first message asks for. Its text appears only after "--".
 func (c terminalControl) arguments() []string {
-	return append([]string{"exec", "--interactive", "--tty", "--", c.Replica, "--"}, c.Command...)
+	return append([]string{"exec", "--interactive", "--tty", "--framed", "--", c.Replica, "--"}, c.Command...)
 }
 
-func (c terminalControl) size() *pty.Winsize { return &pty.Winsize{Rows: c.Rows, Cols: c.Columns} }
+func (c terminalControl) size() []byte { return attach.AppendSize(nil, c.Rows, c.Columns) }
 
 // terminal serves one session. The reason in the closing message is for the operator.
 func (s *server) terminal(w http.ResponseWriter, r *http.Request) {
@@ -113,17 +113,16 @@ func (s *server) runTerminal(ctx context.Context, socket *websocket.Conn, start 
 	defer cancel()
 
 	command := s.command(ctx, start.arguments()...)
+	messages := &tailBuffer{size: terminalMessageMax}
+	command.Stderr, command.WaitDelay = messages, time.Second
 
-	// The CLI forwards other signals, which a shell may ignore. If it is killed, the host kills the command.
-	attributes := &syscall.SysProcAttr{Setsid: true, Setctty: true, Pdeathsig: syscall.SIGKILL}
-	device, err := pty.StartWithAttrs(command, start.size(), attributes)
-	if err != nil {
+	t := &terminalSession{socket: socket, unshown: make(chan struct{}, terminalWindow)}
+	if err := t.start(command); err != nil {
 		_ = socket.Write(ctx, websocket.MessageBinary, []byte(err.Error()))
 		return "not started"
 	}
-	defer device.Close()
 
-	t := &terminalSession{socket: socket, device: device, unshown: make(chan struct{}, terminalWindow)}
+	_ = t.input.Write(attach.KindResize, start.size()) // fails only after the command has exited
 	go func() {
 		t.forwardInput(ctx)
 		cancel()
@@ -133,6 +132,9 @@ func (s *server) runTerminal(ctx context.Context, socket *websocket.Conn, start 
 	}
 
 	_ = command.Wait() // the state gives the result
+	if text := messages.String(); text != "" {
+		_ = socket.Write(ctx, websocket.MessageBinary, []byte(strings.ReplaceAll(text, "\n", "\r\n")))
+	}
 	if !command.ProcessState.Exited() {
 		return "disconnected"
 	}
@@ -140,19 +142,35 @@ func (s *server) runTerminal(ctx context.Context, socket *websocket.Conn, start 
 	return fmt.Sprint("exit status ", command.ProcessState.ExitCode())
 }
 
-// terminalSession joins a WebSocket and a pseudo-terminal.
+// terminalSession joins a WebSocket and the pipes of a command.
 type terminalSession struct {
 	socket  *websocket.Conn
-	device  *os.File
+	input   *attach.Writer
+	output  io.Reader
 	unshown chan struct{} // one element for each output message that the browser has not confirmed
+}
+
+// start starts a command. If it is killed, or its input closes, the host kills the remote command.
+func (t *terminalSession) start(command *exec.Cmd) error {
+	input, err := command.StdinPipe()
+	if err != nil {
+		return err
+	}
+
+	t.input = attach.NewWriter(input)
+	t.output, err = command.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	return command.Start()
 }
 
 // forwardOutput returns nil once the command has exited and all its output is sent.
 func (t *terminalSession) forwardOutput(ctx context.Context) error {
 	buffer := make([]byte, 16<<10)
 	for {
-		n, err := t.device.Read(buffer)
-		if errors.Is(err, syscall.EIO) { // how Linux reports that the other side is closed
+		n, err := t.output.Read(buffer)
+		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
@@ -174,12 +192,12 @@ func (t *terminalSession) forwardOutput(ctx context.Context) error {
 // forwardInput handles the browser's messages until the socket closes.
 func (t *terminalSession) forwardInput(ctx context.Context) {
 	// A command that echoes a long paste stops reading until its output is confirmed, so input must not hold up the rest.
-	input := make(chan []byte, terminalInputQueue)
+	input := make(chan terminalFrame, terminalInputQueue)
 	defer close(input)
 
 	go func() {
-		for data := range input {
-			_, _ = t.device.Write(data) // fails only after the command has exited
+		for frame := range input {
+			_ = t.input.Write(frame.kind, frame.payload) // fails only after the command has exited
 		}
 	}()
 
@@ -189,28 +207,41 @@ func (t *terminalSession) forwardInput(ctx context.Context) {
 		if err != nil {
 			return
 		}
+
+		frame := terminalFrame{attach.KindInput, message}
 		if kind == websocket.MessageText {
-			t.control(message)
+			frame = terminalFrame{attach.KindResize, t.control(message)}
+		}
+		if len(frame.payload) == 0 {
 			continue
 		}
 
 		select {
-		case input <- message:
+		case input <- frame:
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (t *terminalSession) control(message []byte) {
+// terminalFrame is input, or a new size, for the command.
+type terminalFrame struct {
+	kind    attach.Kind
+	payload []byte
+}
+
+// control handles a text message, and returns the encoded size if it has one.
+func (t *terminalSession) control(message []byte) []byte {
 	c, err := parseTerminalControl(message)
 	if err != nil {
-		return
-	}
-	if c.Rows > 0 && c.Columns > 0 {
-		_ = pty.Setsize(t.device, c.size()) // fails only after the command has exited
+		return nil
 	}
 	if c.Shown && len(t.unshown) > 0 {
 		<-t.unshown
 	}
+
+	if c.Rows == 0 || c.Columns == 0 {
+		return nil
+	}
+	return c.size()
 }

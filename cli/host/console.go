@@ -1,9 +1,14 @@
 package host
 
 import (
+	"os"
+	"path/filepath"
+	"strings"
+
+	"colloid.net/addons/console"
 	"colloid.net/cli/client"
+	"colloid.net/cli/client/relay"
 	"colloid.net/cli/exit"
-	"colloid.net/internal/safepath"
 	"github.com/spf13/cobra"
 )
 
@@ -15,8 +20,7 @@ func ConsoleCommand(a *client.App) *cobra.Command {
 		Long: `Prints a URL with a session token, and serves the console until interrupted. Anyone who has the URL can use
 the console with your access to the cluster. Addresses other than loopback need TLS.
 
-With a remote cluster, the console runs on this machine and signs with your operator key. That needs Linux, and the
-program consoled beside colloid. Otherwise a cell serves a read-only console on this machine's loopback address.`,
+With a remote cluster, the console runs on this machine and signs with your operator key.`,
 		Example: "  colloid console\n  colloid console --read-only --listen :8443 --tls-cert cert.pem --tls-key key.pem",
 	})
 
@@ -54,32 +58,56 @@ func serverCommand(a *client.App, address string, command *cobra.Command) *cobra
 	return command
 }
 
-// forwardConsole serves the console of a remote cell on this machine.
-func forwardConsole(a *client.App, command *cobra.Command) error {
-	flags := command.Flags()
-	if flags.Changed("tls-cert") {
-		return exit.Errorf(exit.Usage, "a remote console is served only on a loopback address: omit --tls-cert and --tls-key")
+// remoteConsole serves the console of a remote cluster from this process. It reads the state through a private socket,
+// while its commands log in by themselves, and so distrust the cell like any remote command.
+func remoteConsole(a *client.App, command *cobra.Command) error {
+	if _, err := a.FindAPI(); err != nil {
+		return err
 	}
 
-	// The flags exist and have these types.
-	address, _ := flags.GetString("listen")
-	urlFile, _ := flags.GetString("url-file")
-
-	announce := func(url string) error {
-		if urlFile != "" {
-			return safepath.WriteFile(urlFile, []byte(url+"\n"), 0o600)
-		}
-		a.Data("%s", url)
-		return nil
+	self, err := os.Executable()
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
 	}
 
-	a.Talk("warning: this console runs on a cell, where your key is not, and is read-only: see `colloid console --help`")
+	directory, err := os.MkdirTemp("", "colloid-console-")
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
+	}
+	a.AtExit(func() { _ = os.RemoveAll(directory) })
+
+	socket := filepath.Join(directory, "api.sock")
+	listener, err := relay.ServeAPI(socket, a.FindAPI)
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w", err)
+	}
+	defer listener.Close()
+
+	flag := func(name string) string { return command.Flag(name).Value.String() }
+	endpoint := console.Endpoint{
+		Address: flag("listen"), CertFile: flag("tls-cert"), KeyFile: flag("tls-key"), URLFile: flag("url-file"), Output: a.Output,
+	}
+	options := console.Options{
+		Feed: console.NewFeed(socket), Socket: socket, CLI: self, ClusterFlag: clusterFlag(a), ReadOnly: flag("read-only") == "true",
+	}
+
 	a.Watches.Store(true)
-	return a.With(func(s *client.Session) error {
-		s.Close() // the console has its own connections
-		if err := s.Relay.ForwardConsole(command.Context(), address, announce); err != nil {
-			return exit.Errorf(exit.Failed, "console on %s: %w", s.Path, err)
-		}
-		return nil
-	})
+	if err := endpoint.ServeConsole(command.Context(), options); err != nil {
+		return exit.Errorf(exit.Failed, "console: %w", err)
+	}
+	return nil
+}
+
+// clusterFlag returns the flag that selects the same remote cluster, even after the current context has changed.
+func clusterFlag(a *client.App) string {
+	target, _ := a.Target()
+	if target.Name != "" {
+		return "--context=" + target.Name
+	}
+
+	var cells []string
+	for _, destination := range target.Cells {
+		cells = append(cells, destination.String())
+	}
+	return "--ssh=" + strings.Join(cells, ",")
 }

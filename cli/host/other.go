@@ -33,10 +33,6 @@ func runDoctor(context.Context, *client.App, *pflag.FlagSet, client.OutputFormat
 
 func execServer(*client.App, *cobra.Command) error { return exit.ErrNotLinux }
 
-func remoteConsole(a *client.App, command *cobra.Command) error { return forwardConsole(a, command) }
-
-func startConsole(context.Context, *client.App) (string, error) { return "", exit.ErrNotLinux }
-
 func setLogLevel(context.Context, *client.App, string, slog.Level) error { return exit.ErrNotLinux }
 
 func takeProfile(context.Context, *client.App, string, string, time.Duration) ([]byte, error) {

@@ -2,7 +2,6 @@ package host
 
 import (
 	"cmp"
-	"context"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/relay"
@@ -23,7 +22,6 @@ func RelayCommand(a *client.App) *cobra.Command {
 				Operator: key,
 				FindAPI:  a.FindAPI,
 				Runnerd:  a.Runnerd,
-				Console:  func(ctx context.Context) (string, error) { return startConsole(ctx, a) },
 				// /tmp is often in memory.
 				UploadDirectory: cmp.Or(a.Variable("TMPDIR"), "/var/tmp"),
 			}

@@ -26,7 +26,7 @@ import (
 
 // ExecCommand returns `colloid exec`.
 func ExecCommand(a *client.App) *cobra.Command {
-	var interactive, terminal bool
+	var interactive, terminal, framed bool
 	var user string
 	var variables []string
 
@@ -60,9 +60,13 @@ connection was lost.`,
 				}
 			}
 
-			return runExec(command.Context(), a, arguments[0], &attach.Request{
-				Arguments: words, Terminal: terminal, Input: interactive, User: user, Environment: variables,
-			})
+			request := &attach.Request{Arguments: words, Terminal: terminal, Input: interactive, User: user, Environment: variables}
+			if framed {
+				if err := useFramedInput(a, request); err != nil {
+					return err
+				}
+			}
+			return runExec(command.Context(), a, arguments[0], request)
 		},
 	}
 
@@ -71,6 +75,8 @@ connection was lost.`,
 	command.Flags().StringArrayVarP(&variables, "env", "e", nil, "set NAME=VALUE, or pass on your own NAME; may be repeated")
 	command.Flags().BoolVarP(&interactive, "interactive", "i", false, "forward standard input")
 	command.Flags().BoolVarP(&terminal, "tty", "t", false, "allocate a terminal")
+	command.Flags().BoolVar(&framed, "framed", false, "read input and terminal sizes as frames, for the web console")
+	_ = command.Flags().MarkHidden("framed") // the flag exists
 	return command
 }
 
@@ -137,6 +143,10 @@ func runExec(ctx context.Context, a *client.App, name string, request *attach.Re
 		s.Close() // long-running commands hold only one connection
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
 		x.local = local
+		if framed, ok := a.Input.(*framedInput); ok {
+			framed.sizes = x.frames
+		}
+
 		return x.run(ctx)
 	})
 }

@@ -15,7 +15,7 @@ import (
 func TestServesTLSAndKeepsTheURLPrivate(t *testing.T) {
 	t.Chdir(t.TempDir())
 	*mode, *socket, *address, *certFile, *urlFile = "console", "./absent.sock", ":0", "", "url"
-	if _, _, err := listen(); err == nil || !strings.Contains(err.Error(), "--tls-cert") {
+	if err := run(t.Context()); err == nil || !strings.Contains(err.Error(), "--tls-cert") {
 		t.Fatalf("a public address without TLS: %v", err)
 	}
 

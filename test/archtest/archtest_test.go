@@ -174,6 +174,8 @@ func checkHome(pkg, target string) string {
 		return ""
 	case below(pkg, "internal"):
 		return "internal imports only ipc"
+	case pkg == "cli/host" && target == "addons/console":
+		return "" // the console of a remote cluster runs where the operator's key is, and that machine has only the CLI
 	case homeOf(pkg) != homeOf(target):
 		return "outside its own directory, a daemon or the CLI imports only internal and ipc"
 	}

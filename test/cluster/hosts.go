@@ -245,10 +245,8 @@ func (s *Hosts) createLaptop() error {
 	if err := os.MkdirAll(bin, 0o755); err != nil {
 		return err
 	}
-	for _, name := range []string{"colloid", "consoled"} {
-		if err := copyProgram(filepath.Join(s.record.Options.Binaries, name), filepath.Join(bin, name)); err != nil {
-			return err
-		}
+	if err := copyProgram(filepath.Join(s.record.Options.Binaries, "colloid"), filepath.Join(bin, "colloid")); err != nil {
+		return err
 	}
 
 	var config []byte

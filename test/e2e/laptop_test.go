@@ -31,7 +31,7 @@ type remoteFixture struct {
 
 func startRemote(t *testing.T) remoteFixture {
 	needSSH(t)
-	n := startNetworked(t, cluster.Options{Cells: 2, Named: true, Helpers: []string{"consoled"}}, nil)
+	n := startNetworked(t, cluster.Options{Cells: 2, Named: true}, nil)
 	l := newLaptop(t, n.Cluster)
 	operator := l.shell("colloid trust operator keygen 2>/dev/null")
 
@@ -122,13 +122,6 @@ func (f remoteFixture) console() {
 	if status := f.interrupt(console); status != 0 {
 		f.t.Errorf("the console exited with status %d", status)
 	}
-
-	f.n.eventually("consoled exits", func() error {
-		if len(f.n.Cells[0].Running("consoled")) > 0 {
-			return errors.New("it still runs")
-		}
-		return nil
-	})
 }
 
 // deployKey uses a key that may run only the relay, as the guide recommends for CI.

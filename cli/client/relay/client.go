@@ -11,7 +11,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"regexp"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -190,65 +189,6 @@ func ListenLoopback(address string) (net.Listener, error) {
 		return nil, fmt.Errorf("%s is not a loopback address", address)
 	}
 	return net.Listen("tcp", resolved.String())
-}
-
-// tokenPattern matches the tokens of crypto/rand.Text. Any other character could change the meaning of the URL.
-var tokenPattern = regexp.MustCompile(`^[A-Z2-7]{26,64}$`)
-
-// ForwardConsole starts the cell's read-only console and serves it on a local loopback address, until ctx is done or the
-// link fails. It passes the URL to ready. The cell supplies only the token in it.
-func (c *Client) ForwardConsole(ctx context.Context, address string, ready func(url string) error) error {
-	listener, err := ListenLoopback(address)
-	if err != nil {
-		return fmt.Errorf("%w: choose another address with --listen", err)
-	}
-	defer listener.Close()
-
-	q := request{Service: serviceConsole}
-	first, answer, err := c.open(q)
-	if err != nil {
-		return err
-	}
-
-	first.Close()
-	if !tokenPattern.MatchString(answer.Token) {
-		return errors.New("the cell sent an invalid session token")
-	}
-	if err := ready("http://" + listener.Addr().String() + "/#token=" + answer.Token); err != nil {
-		return err
-	}
-
-	go func() {
-		select {
-		case <-ctx.Done():
-		case <-c.session.CloseChan():
-		}
-		listener.Close()
-	}()
-
-	for {
-		socket, err := listener.Accept()
-		switch {
-		case ctx.Err() != nil:
-			return nil
-		case c.session.IsClosed():
-			return errLost
-		case err != nil:
-			return err
-		}
-
-		go c.forward(socket, q)
-	}
-}
-
-// forward joins a local connection to a new stream.
-func (c *Client) forward(socket net.Conn, q request) {
-	s, _, err := c.open(q)
-	if err != nil {
-		socket.Close()
-		return
-	}
-	join(s, socket)
 }
 
 // ServeAPI makes a remote cell's API available at a local socket, until the result is closed. Only the socket's directory

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -115,7 +114,6 @@ func connectAsDeployKey(t *testing.T, d *openCell) *Client {
 		Operator: trusttest.Key("ci"),
 		FindAPI:  func() (api.Dialer, error) { return dial, nil },
 		Runnerd:  func(context.Context, operator.Request, *os.File, func(operator.Reply)) error { return nil },
-		Console:  func(context.Context) (string, error) { return "", errors.New("the console was started") },
 	})
 }
 
@@ -211,7 +209,7 @@ func TestDeployKeyUsesOnlyListedServices(t *testing.T) {
 		}
 	}
 
-	for _, service := range []string{serviceConsole, serviceRunnerd, "new"} {
+	for _, service := range []string{serviceRunnerd, "new"} {
 		if _, _, err := c.open(request{Service: service}); !isDenied(err) {
 			t.Errorf("%s: %v", service, err)
 		}

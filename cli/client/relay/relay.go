@@ -28,7 +28,6 @@ const greeting = "colloid-relay 1"
 const (
 	serviceAPI     = "api"     // the stream continues as a connection to meshd's socket
 	serviceRunnerd = "runnerd" // the client sends the upload, if any, and the cell sends each operator.Reply
-	serviceConsole = "console" // the stream continues as a connection to the web console
 )
 
 // request is the first message of a stream.
@@ -41,7 +40,6 @@ type request struct {
 // reply answers a request. If Error is set, the stream ends.
 type reply struct {
 	Error string `json:"error,omitempty"`
-	Token string `json:"token,omitempty"` // the console's session token
 }
 
 // messageMax is the maximum size of a message in bytes.

@@ -92,22 +92,6 @@ func TestStreamTimesOutAndClosesLikeASocket(t *testing.T) {
 	}
 }
 
-func TestCellCannotChooseTheConsoleURL(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer listener.Close()
-
-	c := connect(t, &Server{Console: func(context.Context) (string, error) {
-		return "http://" + listener.Addr().String() + "/#token=" + rand.Text() + " file:///tmp/x.command", nil
-	}})
-	err = c.ForwardConsole(t.Context(), "127.0.0.1:0", func(url string) error { return errors.New(url) })
-	if !strings.Contains(fmt.Sprint(err), "invalid session token") {
-		t.Errorf("got %v", err)
-	}
-}
-
 func FuzzCellOutput(f *testing.F) {
 	f.Add([]byte(greeting + "\n\x00\x00\x00\x02{}"))
 	f.Add([]byte("motd\n" + greeting + "\n\xff\xff\xff\xff"))

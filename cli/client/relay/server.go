@@ -8,8 +8,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"strings"
-	"sync"
 
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
@@ -23,16 +21,10 @@ type Server struct {
 	FindAPI func() (api.Dialer, error)
 	// Runnerd sends a request to runnerd, like operator.Do.
 	Runnerd func(ctx context.Context, q operator.Request, file *os.File, each func(operator.Reply)) error
-	// Console starts a read-only web console on a loopback address and returns its URL. It is called at most once.
-	Console func(ctx context.Context) (url string, err error)
 	// UploadDirectory holds each upload, as an unlinked file, until runnerd has read it.
 	UploadDirectory string
 	// Operator, if set, limits the client to what the roster allows that key.
 	Operator trust.Key
-
-	consoleOnce sync.Once
-	consoleURL  string
-	consoleErr  error
 }
 
 // Serve answers requests until the link ends or ctx is done.
@@ -89,13 +81,10 @@ func (v *Server) serveStream(ctx context.Context, s *stream) {
 // serveService answers a request with all rights of the user.
 func (v *Server) serveService(ctx context.Context, s *stream, q request) {
 	var socket net.Conn
-	var answer reply
 	var err error
 	switch {
 	case q.Service == serviceAPI:
 		socket, err = v.dialAPI()
-	case q.Service == serviceConsole:
-		socket, answer.Token, err = v.dialConsole(ctx)
 	case q.Service == serviceRunnerd && q.Runnerd != nil:
 		v.serveRunnerd(ctx, s, q)
 		return
@@ -108,7 +97,7 @@ func (v *Server) serveService(ctx context.Context, s *stream, q request) {
 		return
 	}
 
-	_ = writeMessage(s, answer) // join notices a failed stream
+	_ = writeMessage(s, reply{}) // join notices a failed stream
 	join(s, socket)
 }
 
@@ -118,16 +107,6 @@ func (v *Server) dialAPI() (net.Conn, error) {
 		return nil, err
 	}
 	return dial()
-}
-
-func (v *Server) dialConsole(ctx context.Context) (socket net.Conn, token string, err error) {
-	v.consoleOnce.Do(func() { v.consoleURL, v.consoleErr = v.Console(ctx) })
-	if v.consoleErr != nil {
-		return nil, "", v.consoleErr
-	}
-	address, token, _ := strings.Cut(strings.TrimPrefix(v.consoleURL, "http://"), "/#token=")
-	socket, err = net.Dial("tcp", address)
-	return socket, token, err
 }
 
 func (v *Server) serveRunnerd(ctx context.Context, s *stream, q request) {

@@ -1,0 +1,10 @@
+//go:build !linux && !windows
+
+package console
+
+import "syscall"
+
+// detached returns the attributes of a process that cannot use this one's terminal.
+func detached() *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Setsid: true}
+}
