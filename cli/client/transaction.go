@@ -6,7 +6,9 @@ import (
 	"crypto/rand"
 	"errors"
 	"slices"
+	"strings"
 
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/control/protocol"
 	"colloid.net/internal/trust"
@@ -22,6 +24,10 @@ type transaction struct {
 
 // ErrNoControl means that the cluster has no control plane.
 var ErrNoControl = errors.New("the control plane is not enabled: see `colloid cluster control init --help`")
+
+// ErrConfinedControl means that a deploy key would have to reach the control plane through its confined login.
+var ErrConfinedControl = errors.New("a deploy key that logs in as " + clusterfile.RelayUser + " cannot use the control plane, " +
+	"which would show it all projects: deploy as an admin, or see `colloid cluster control disable`")
 
 // ControlClient returns a client of the control plane, or errNoControl.
 func (s *Session) ControlClient() (*protocol.Client, error) {
@@ -50,6 +56,11 @@ func (s *Session) transact(f func() error) error {
 	g, err := NewSigner(s, "")
 	if err != nil {
 		return err
+	}
+
+	o, _ := g.Operator(trust.PublicKey(g.Key))
+	if o.Role == trust.RoleDeploy && strings.HasPrefix(s.Path, clusterfile.RelayUser+"@") {
+		return exit.Errorf(exit.Failed, "nothing was written: %w", ErrConfinedControl)
 	}
 	if err := g.CatchUp(); err != nil {
 		return exit.Errorf(exit.Failed, "nothing was written: %w: see `colloid cluster control status`", err)

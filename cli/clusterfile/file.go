@@ -46,6 +46,10 @@ type File struct {
 	Operators []Operator
 	Policy    Policy // of all hosts
 
+	// Removed maps each former operator to the root key that they may still have. It tells a repeated removal from a
+	// mistyped name.
+	Removed map[string]trust.Key
+
 	comments map[string][]string // by the path of the statement that they precede
 }
 
@@ -153,7 +157,19 @@ func (f *File) Operator(key trust.Key) *Operator {
 func (f *File) RemoveOperator(name string) bool {
 	count := len(f.Operators)
 	f.Operators = slices.DeleteFunc(f.Operators, func(o Operator) bool { return o.Name == name })
-	return len(f.Operators) < count
+	if len(f.Operators) == count {
+		return false
+	}
+
+	f.noteRemoved(name, f.Root)
+	return true
+}
+
+func (f *File) noteRemoved(name string, root trust.Key) {
+	if f.Removed == nil {
+		f.Removed = map[string]trust.Key{}
+	}
+	f.Removed[name] = root
 }
 
 // Roster returns the operators as the root key signs them.

@@ -116,6 +116,9 @@ func (f *File) String() string {
 		p.line("revision %d %s", f.Revision.Number, f.Revision.Tag)
 	}
 	p.optional("restoring", f.Restoring)
+	for _, name := range slices.Sorted(maps.Keys(f.Removed)) {
+		p.line("removed %s %v", name, f.Removed[name])
+	}
 
 	for _, h := range f.Hosts {
 		p.block("host "+h.Destination.String(), func() { p.host(h) })

@@ -107,6 +107,11 @@ func (p *parser) topLevel(s syntax.Statement, words []string) error {
 		return parseID(&f.Restoring, words[0])
 	case isLine(s, "root", 1):
 		return parseKey(&f.Root, words[0])
+	case isLine(s, "removed", 2):
+		var root trust.Key
+		err := parseKey(&root, words[1])
+		f.noteRemoved(words[0], root)
+		return cmp.Or(err, checkWord(words[0]))
 	case isLine(s, "revision", 2):
 		number, err := strconv.ParseUint(words[0], 10, 63)
 		f.Revision = Revision{number, words[1]}

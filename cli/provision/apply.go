@@ -47,8 +47,8 @@ func ApplyCommand(a *client.App) *cobra.Command {
 		Use:   "apply",
 		Short: "Make the hosts match the cluster file",
 		Long: `Sets up the hosts that are new in the cluster file, and gives all of them its policy, labels and operators. It refuses
-a file that lacks a change which the hosts already have. Removing an operator, or a policy line that was written by hand,
-needs confirmation. It never removes a cell.
+a file that lacks a change which the hosts already have. Removing a host, an operator, or a policy line that was written
+by hand needs confirmation. A removed host first moves its work to the others; a dead one is forgotten.
 
 If a host is down, the command changes the others and fails. It is safe to interrupt and to repeat.`,
 		Example: "  colloid cluster apply",

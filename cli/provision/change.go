@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/security"
@@ -33,9 +35,11 @@ type change struct {
 	seed    *seed // nil if no cell answers
 	seedErr error
 	hosts   map[*clusterfile.Host]*plannedHost
+	known   map[ssh.Destination]string // the context's cells before it followed the file
 
-	roster  rosterChange
-	newRoot ed25519.PrivateKey // not saved yet
+	removals []removal
+	roster   rosterChange
+	newRoot  ed25519.PrivateKey // not saved yet
 	// prepare, if set, runs after the operator has agreed and before anything is saved.
 	prepare func() error
 	risks   []string // what needs a confirmation even in a script
@@ -60,7 +64,7 @@ type options struct {
 func newChange(a *client.App, o options, target *client.Context, f *clusterfile.File, path string) *change {
 	return &change{
 		options: o, app: a, target: target, file: f, path: path, applied: new(clusterfile.File),
-		secrets: map[string]string{}, hosts: map[*clusterfile.Host]*plannedHost{},
+		secrets: map[string]string{}, hosts: map[*clusterfile.Host]*plannedHost{}, known: maps.Clone(target.IDs),
 	}
 }
 
@@ -237,6 +241,13 @@ func (c *change) planned() []*plannedHost {
 func (c *change) execute(ctx context.Context) error {
 	for _, h := range c.planned() {
 		if err := h.provideRestic(ctx); err != nil {
+			return err
+		}
+	}
+
+	// The context and the hosts' copies list a member until it has gone, so that a repeated command finds it.
+	for _, r := range c.removals {
+		if err := c.remove(ctx, r); err != nil {
 			return err
 		}
 	}

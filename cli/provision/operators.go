@@ -177,6 +177,10 @@ func (t Team) Add(ctx context.Context, o trust.Operator, rootFile, sshKeyFile st
 		return exit.Errorf(exit.Usage, "a deploy key needs --ssh-key, because any other login could read all projects")
 	}
 
+	if o.Role == trust.RoleDeploy && c.seed != nil && c.seed.status.Control != nil {
+		return exit.Errorf(exit.Failed, "%w", client.ErrConfinedControl)
+	}
+
 	added := clusterfile.Operator{Operator: o, SSHKey: sshKey}
 	index := slices.IndexFunc(c.file.Operators, func(other clusterfile.Operator) bool { return other.Name == o.Name })
 	if index >= 0 {
@@ -220,7 +224,8 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 		return err
 	}
 
-	wasInFile := c.file.RemoveOperator(name)
+	c.file.RemoveOperator(name)
+	_, wasInFile := c.file.Removed[name]
 	if !wasListed && !wasInFile && !hasName(c.applied.Roster(), name) {
 		return exit.Errorf(exit.Failed, "operator %.80q not found: see `colloid trust show`", name)
 	}

@@ -27,7 +27,9 @@ func (c *change) plan(ctx context.Context) error {
 	if err := c.planRoster(); err != nil {
 		return err
 	}
-	c.noteUnlisted()
+	if err := c.planRemovals(ctx); err != nil {
+		return err
+	}
 
 	var problems []string
 	for _, entry := range c.file.Hosts {
@@ -64,24 +66,6 @@ func (c *change) dropDeparted() {
 		c.app.Talk("%s: its cell has left or was revoked, so it goes from the cluster file", entry.Destination)
 		return true
 	})
-}
-
-// noteUnlisted reports the members that the file lacks. Deleting a host's lines never removes its cell.
-func (c *change) noteUnlisted() {
-	if c.seed == nil {
-		return
-	}
-
-	for _, cell := range members(c.seed.status) {
-		isJoining := slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool {
-			status := c.hosts[entry].status
-			return status != nil && status.Cell.ID == cell.ID
-		})
-		if c.file.HostOf(cell.ID) == nil && !isJoining {
-			c.missed = append(c.missed, fmt.Sprintf("cell %s (%s) is a member, but not in the cluster file: list it with "+
-				"`colloid cells add`, or remove it with `colloid cells leave` or `colloid cells forget`", cell.ID, cell.Hostname))
-		}
-	}
 }
 
 // whyOutOfReach returns the reason why the change goes on without a host, or nil.
@@ -121,6 +105,10 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 		if err := c.planSetUp(ctx, h); err != nil {
 			return h.failure("cannot set up the host", err)
 		}
+	}
+
+	if err := h.checkNamedFiles(ctx); err != nil {
+		return err
 	}
 
 	c.planLabels(h)
@@ -292,6 +280,9 @@ func (c *change) differences() []difference {
 	}
 	for _, h := range c.planned() {
 		all = append(all, difference{h.destination.String(), h.differences()})
+	}
+	for _, r := range c.removals {
+		all = append(all, r.difference())
 	}
 	return all
 }

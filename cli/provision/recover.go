@@ -57,7 +57,8 @@ func (c *change) regainControl(ctx context.Context, lost []string) error {
 	}
 
 	for _, name := range lost {
-		if !c.file.RemoveOperator(name) {
+		c.file.RemoveOperator(name)
+		if _, wasListed := c.file.Removed[name]; !wasListed {
 			return exit.Errorf(exit.Usage, "the cluster file has no operator %.80q", name)
 		}
 	}
@@ -99,8 +100,10 @@ func (c *change) hasRecovered(lost []string) bool {
 	}
 
 	if len(lost) > 0 {
-		return !slices.ContainsFunc(c.file.Operators, func(o clusterfile.Operator) bool {
-			return slices.Contains(lost, o.Name) && o.Key != trust.PublicKey(key)
+		return !slices.ContainsFunc(lost, func(name string) bool {
+			knownRoot, wasRemoved := c.file.Removed[name]
+			isListed := hasName(c.file.Roster(), name) && c.file.Operator(trust.PublicKey(key)).Name != name
+			return isListed || !wasRemoved || knownRoot == c.file.Root
 		})
 	}
 

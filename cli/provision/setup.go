@@ -109,6 +109,10 @@ func (c *change) setUp(ctx context.Context, h *plannedHost) error {
 		}
 	}
 
+	if err := h.shareNamedFiles(ctx); err != nil {
+		return err
+	}
+
 	// The pin comes before the cluster's state. The edge comes after it, because it could not serve a client sooner.
 	edge := slices.IndexFunc(h.files, func(f *file) bool { return f.policy() == "edged" })
 	if err := h.writeFiles(ctx, slices.Delete(slices.Clone(h.files), edge, edge+1)); err != nil {

@@ -3,14 +3,23 @@ package e2e
 import (
 	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"net/http"
+	"net/netip"
+	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/runnerd/image/imagetest"
+	"colloid.net/test/cluster"
 	"github.com/coder/websocket"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
 // team is a provisioned cluster with several operators, each with a configuration directory and a copy of the cluster
@@ -104,7 +113,7 @@ func (p team) intruder() {
 	p.shell("colloid cells uncordon host3; ! colloid cells | grep drained")
 }
 
-// console opens the console's terminal, which needs the operator's key.
+// console uses the console's terminal and its deploy, which need the operator's key. The laptop has only the CLI.
 func (p team) console() {
 	console, url := p.background("exec colloid console --listen 127.0.0.1:0")
 	base, token, _ := strings.Cut(url, "/#token=")
@@ -117,12 +126,17 @@ func (p team) console() {
 		}
 		defer socket.CloseNow()
 
-		const start = `{"replica": "blog-web/0", "command": ["busybox", "env"], "rows": 24, "columns": 80}`
-		err = socket.Write(ctx, websocket.MessageText, []byte(start))
+		const start = `{"replica": "blog-web/0", "command": ["busybox", "sh"], "rows": 24, "columns": 80}`
+		const typed = "until busybox stty size | busybox grep '30 100'; do :; done; busybox env; exit\n"
+		err = errors.Join(socket.Write(ctx, websocket.MessageText, []byte(start)),
+			socket.Write(ctx, websocket.MessageText, []byte(`{"rows": 30, "columns": 100}`)),
+			socket.Write(ctx, websocket.MessageBinary, []byte(typed)))
+
 		var screen, message []byte
 		for err == nil {
 			_, message, err = socket.Read(ctx)
 			screen = append(screen, message...)
+			socket.Write(ctx, websocket.MessageText, []byte(`{"shown": true}`))
 		}
 
 		if !bytes.Contains(screen, []byte("MOTTO=")) {
@@ -131,17 +145,32 @@ func (p team) console() {
 		return nil
 	})
 
+	post := func(path, plan string) string {
+		const project = "name: web\nservices: {idle: {image: localhost/blog-web, deploy: {replicas: 0}}}"
+		p.write("draft.json", fmt.Sprintf(`{"text": %q, "plan": %q}`, project, plan))
+		return p.shell(fmt.Sprintf("curl -sS --fail-with-body -H 'Authorization: Bearer %s' -H 'Origin: %s' --json @draft.json %[2]s%s",
+			token, base, path))
+	}
+
+	var review struct{ Plan struct{ Digest string } }
+	p.check(json.Unmarshal([]byte(post("/api/plan", "")), &review))
+	post("/api/apply", review.Plan.Digest)
+	p.shell("colloid delete web-idle")
+
 	p.same("the console's exit status", fmt.Sprint(p.interrupt(console)), "0")
 }
 
-func (p team) deployKey() {
+func (p team) addDeployKey() {
 	add := "colloid trust add ci " + p.newKey("ci") + " --prefix shop-"
 	p.expect(2, add, "--ssh-key")
 	p.shell(`ssh-keygen -q -t ed25519 -N '' -f ci/id; sed 's|/id$|/ci/id|' ssh_config >ci/ssh_config
 		mkdir ci/bin; sed 's|/ssh_config|/ci&|' bin/ssh >ci/bin/ssh; chmod +x ci/bin/ssh`)
 	p.shell(add+" --ssh-key ci/id.pub", "+ the SSH key of ci")
 	p.handOver("ci")
+}
 
+func (p team) deployKey() {
+	p.addDeployKey()
 	p.writeProject("ci", "shop", "    environment: {MOTTO: own}")
 	p.shell(as("ci", "colloid apply -f compose.yaml --build --wait"), "release 1")
 	seen := p.shell(as("ci", `colloid logs shop-web; colloid status; colloid ps; colloid events; colloid releases shop; colloid cluster export
@@ -221,6 +250,137 @@ func (p team) lostLaptop() {
 	p.same("the workload's process", p.on(p.host(2), process), before)
 }
 
+func TestTeamCommandsCanBeRepeated(t *testing.T) {
+	testenv.Soak(t)
+	p := startTeam(t, 3)
+	p.step("set up", func() { p.shell("colloid init root@host1; colloid cells add root@host2 root@host3") })
+	p.step("private images", p.privateImages)
+	p.step("interrupts", p.interrupts)
+	p.step("a host that is down", p.hostIsDown)
+	p.step("deleted workloads", p.deletedWorkloads)
+	p.step("a new address", p.newAddress)
+	p.step("remove hosts", p.removeHosts)
+}
+
+// startRegistry starts a registry that needs a password, lets the hosts use it, and returns its name.
+func (p team) startRegistry(images map[string]v1.Image) string {
+	listener, err := p.cluster.Listen()
+	p.check(err)
+	registry := imagetest.NewRegistryOn(p.t, listener, p.cluster.Dial)
+	for name, image := range images {
+		registry.Push(p.t, name, image)
+	}
+
+	registry.Wrap(func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if _, password, _ := r.BasicAuth(); password != "hunter2" {
+				w.Header().Set("WWW-Authenticate", `Basic realm="test"`)
+				w.WriteHeader(http.StatusUnauthorized)
+				return
+			}
+			next.ServeHTTP(w, r)
+		})
+	})
+
+	allow := fmt.Sprintf("colloid cluster policy add runnerd 'registry %s { private; ca /etc/registry.pem }'", registry.Host)
+	p.expect(1, allow, "it lacks /etc/registry.pem", "no host was changed")
+	p.write("registry.pem", string(registry.CA))
+	for number := 1; number <= 3; number++ {
+		p.giveFiles(number)
+	}
+
+	p.shell(allow + "; echo hunter2 | colloid images login -u anna " + registry.Host)
+	return registry.Host
+}
+
+func (p team) privateImages() {
+	image := imagetest.Busybox(p.t, runtime.GOARCH, v1.Config{Cmd: []string{"sleep", "999"}, StopSignal: "SIGKILL"})
+	registry := p.startRegistry(map[string]v1.Image{"shop:1": image})
+	p.addDeployKey()
+
+	p.write("ci/compose.yaml", fmt.Sprintf("name: shop\nservices: {a: &web {image: %s/shop:1}, b: *web, c: *web, d: *web}", registry))
+	p.shell(as("ci", "colloid apply -f compose.yaml --wait; for name in b c d; do colloid delete shop-$name; done"))
+}
+
+// deletedWorkloads waits until a change by the deploy key replaces its three deletions with one statement.
+func (p team) deletedWorkloads() {
+	const isFreed = "ssh host1 '! grep -q spread.shop-c /var/lib/colloid/meshd/trust.ledger /var/lib/colloid/runnerd/trust.ledger'"
+	p.check(cluster.WaitFor(p.t.Context(), 8*time.Minute, "deletions to be freed", func(ctx context.Context) error {
+		p.shell(as("ci", "colloid restart shop-a; sleep 10"))
+		return p.cluster.AtOperator(p.command(ctx, isFreed).Run)
+	}))
+
+	p.shell(as("ci", "colloid apply -f compose.yaml --wait"), "shop-c created")
+	p.shell("colloid trust rm ci; ! colloid status -o json | grep '\"trust-'")
+}
+
+// interruptingSSH interrupts its caller when that has changed the first host, and is about to change the second.
+const interruptingSSH = `#!/bin/sh
+case "$*" in *host2*sha256sum*write*) kill -INT $PPID; sleep 1; exit 255 ;; esac
+exec "$HOME/bin/ssh" "$@"
+`
+
+func (p team) interrupts() {
+	p.write("interrupting/ssh", interruptingSSH)
+	p.shell("chmod +x interrupting/ssh; ssh-keygen -q -t ed25519 -N '' -f bob.id")
+	p.shell("echo 'policy runnerd { port_min 25 }' >>colloid.cluster")
+
+	add := "trust add bob " + p.newKey("bob") + " --role admin --ssh-key bob.id.pub"
+	for _, command := range []string{"cluster apply", add, "trust rm bob", "trust recover --remove bob"} {
+		p.shell("cp colloid.cluster outdated; ! PATH=$PWD/interrupting:$PATH colloid "+command, "interrupted")
+		p.shell("colloid "+command, "root@host3: wrote")
+		p.shell("colloid "+command+"; colloid cluster diff; cp colloid.cluster current", "root@host3: unchanged")
+
+		p.expect(5, "cp outdated colloid.cluster; colloid "+command, "is outdated")
+		p.shell("cp current colloid.cluster")
+	}
+
+	p.expect(5, "cp outdated colloid.cluster; colloid "+add, "is outdated")
+	p.shell("cp current colloid.cluster; ! colloid trust show | grep ^bob")
+	p.expect(1, "colloid trust rm bbo", "not found")
+	p.expect(2, "colloid trust recover --remove bbo", "no operator")
+	p.handOver("ci")
+}
+
+func (p team) hostIsDown() {
+	p.shell(`sed -i 's/^Host host3$/&\nPort 1/' ssh_config; sed -i 's/port_min 25/port_min 26/' colloid.cluster`)
+	p.expect(1, "colloid cluster apply", "root@host2: wrote", "root@host3: log in")
+	p.shell("colloid trust add eve "+p.newKey("eve")+" --role admin", "warning: root@host3: log in")
+	p.shell("sed -i '/^Port 1$/d' ssh_config")
+
+	p.on(p.host(2), "echo 'acme_email anna@example.com' >>/etc/colloid/edged.policy")
+	p.await("colloid status | grep 'edged.policy differs from the cluster file'")
+	p.await("colloid status | grep 'has missed revision'")
+	p.shell("colloid cluster apply --yes", "+ port_min 26")
+	p.await("! colloid status -o json | grep policy-drift")
+}
+
+func (p team) newAddress() {
+	old := p.host(3).Address
+	octets := old.As4()
+	octets[3] = 200
+	address := netip.AddrFrom4(octets)
+
+	p.on(p.host(3), fmt.Sprintf(`systemd-run --on-active=1 --timer-property=AccuracySec=1ms sh -c \
+		"ip address del %s/24 dev eth0; ip address add %s/24 dev eth0; ip route add $(ip route show default)"`, old, address))
+	p.await(fmt.Sprintf("colloid cells | grep %s.*alive", address))
+	p.shell(fmt.Sprintf("sed -i s/root@host3/root@%s/ colloid.cluster; colloid cluster apply; colloid context ls | grep %[1]s", address))
+}
+
+func (p team) removeHosts() {
+	p.shell("sed -i '/^host root@[0-9]/,/^}/d' colloid.cluster")
+	p.expect(1, "colloid cluster diff", "remove its cell")
+	p.expect(1, "colloid cluster policy add runnerd 'log_rate 0'", "was deleted", "no host was changed")
+	p.expect(1, "colloid cluster apply", "removes host3", "--yes")
+	p.shell("colloid cluster apply --yes; colloid cluster apply; colloid cluster diff", "has left")
+
+	p.check(p.host(2).PowerOff())
+	p.await("colloid cells | grep dead")
+	p.expect(1, "ssh host1 colloid cells forget host2 --yes", "requires a signature")
+	p.shell("colloid trust rm eve; sed -i '/^host root@host2/,/^}/d' colloid.cluster")
+	p.shell("colloid cluster apply --yes; colloid cluster diff; ! colloid cells | grep dead", "forget its dead cell")
+}
+
 // The fourth host keeps the backups.
 func TestTeamSurvivesTheLossOfHosts(t *testing.T) {
 	testenv.Soak(t)
@@ -232,18 +392,16 @@ func TestTeamSurvivesTheLossOfHosts(t *testing.T) {
 
 func (p team) reinstall(number int) {
 	p.check(p.host(number).Replace(p.t.Context()))
-	p.giveBackupKey(number)
+	p.giveFiles(number)
 }
 
-func (p team) giveBackupKey(number int) {
-	p.shell(fmt.Sprintf("ssh root@host%d 'cat >/etc/backup.key; sync /etc/backup.key /etc' <id", number))
+// giveFiles copies the files that host policy names to a host.
+func (p team) giveFiles(number int) {
+	p.shell(fmt.Sprintf(`ssh root@host%d 'cat >/etc/registry.pem' <registry.pem
+		ssh root@host%[1]d 'umask 77; cat >/etc/backup.key; sync /etc/registry.pem /etc/backup.key /etc' <id`, number))
 }
 
 func (p team) setUpWithBackups() {
-	for number := 1; number <= 3; number++ {
-		p.giveBackupKey(number)
-	}
-
 	// The first host is busy with its own updates, and has no restic until apt-get installs it.
 	p.on(p.host(1), `mv /usr/bin/restic /root
 		printf '#!/bin/sh\ncase "$*" in *install*restic*) mv /root/restic /usr/bin ;; esac\n' >/usr/local/bin/apt-get
@@ -253,6 +411,8 @@ func (p team) setUpWithBackups() {
 		systemd-run perl -MFcntl /root/lock
 		until [ -e /run/locked ]; do sleep 0.2; done`)
 	p.shell("colloid init root@host1; colloid cells add root@host2 root@host3")
+	registry := p.startRegistry(stackImages(p.t))
+	p.on(p.host(1), "chgrp colloid-backup /etc/backup.key; chmod g+r /etc/backup.key")
 
 	hostKey := p.on(p.host(4), "cut -d' ' -f1,2 /etc/ssh/ssh_host_ed25519_key.pub")
 	p.shell(fmt.Sprintf("colloid cluster policy add backup 'destination sftp:admin@%s:/home/admin/backups' 'password hunter2' "+
@@ -262,6 +422,11 @@ func (p team) setUpWithBackups() {
     x-colloid: {ingress: app.example.com port=80 tls=local}
 volumes: {data: {}}`)
 	p.shell("colloid apply -f compose.yaml --build --wait; colloid exec site-web/0 -- busybox sh -c 'echo kept >/data/page'")
+
+	example, err := filepath.Abs("../../examples/stack/compose.yaml")
+	p.check(err)
+	p.shell(fmt.Sprintf("DB_PASSWORD=test REGISTRY=%s APP_IMAGE=%[1]s/app:1 colloid apply -f %s --wait", registry, example))
+	p.await(fmt.Sprintf("curl -fs -m 5 http://%s:8080/first", p.host(2).Address))
 	p.shell("colloid backup now")
 }
 
@@ -296,15 +461,19 @@ func (p team) rebuild() {
 	}
 
 	p.expect(1, "colloid init root@host1", "cluster rebuild")
-	p.expect(1, as("new", "cp ../colloid.cluster .; colloid cluster rebuild --yes"), "BACKUP_PASSWORD_", "no host was changed")
+	p.expect(1, as("new", "cp ../colloid.cluster .; colloid cluster rebuild --yes"), "_PASSWORD_", "no host was changed")
 	p.expect(1, "colloid context rm default; colloid cluster rebuild", "takes over", "--yes")
 
+	// Two hosts of the file get other addresses.
+	const rebuild = "colloid cluster rebuild --yes root@host3 root@host2 root@host1"
 	began := time.Now()
-	p.interruptAt(2, "exec colloid cluster rebuild --yes")
-	p.shell("colloid cluster rebuild --yes", "the cluster is rebuilt")
+	p.interruptAt(2, "exec "+rebuild)
+	p.t.Log(p.shell(rebuild, "the cluster is rebuilt"))
+	p.await(fmt.Sprintf("curl -fs -m 5 -o visit http://%s:8080/second", p.host(2).Address))
+	p.shell("grep visit visit; ! grep 'visit 1,' visit")
 	p.await(fmt.Sprintf("curl -fsk -m 5 --resolve app.example.com:443:%s https://app.example.com/data/page | grep kept", p.host(2).Address))
 	p.t.Logf("the site was back after %.0f s", time.Since(began).Seconds())
 
 	p.expect(1, "colloid cluster rebuild --yes", "is not lost")
-	p.shell("colloid cluster diff; colloid --ssh root@host3 cells leave --abandon-volumes --force; ! colloid context ls | grep host3")
+	p.shell("colloid cluster diff; colloid --ssh root@host3 cells leave --abandon-volumes --force --yes; ! colloid context ls | grep host3")
 }

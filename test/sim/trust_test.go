@@ -382,7 +382,10 @@ func TestDeletedWorkloadsLeaveASignedStore(t *testing.T) {
 	w.pass(time.Minute)
 	w.honest[1].PowerOff()
 	for _, s := range deleted {
-		w.declare(s.Subject, nil)
+		deletion := trusttest.Sign(trustStoreOf(w.nodes[0]), "admin", s.Subject, nil)
+		write := api.WriteRequest{Key: s.Subject, Value: deletion.Encode()}
+		w.nodes[0].Command(cell.Request{Code: api.CodeSignedWrite, Payload: write.Append(nil)}, func(cell.Response) {})
+		w.pass(time.Second)
 	}
 
 	w.pass(trust.SettleTime + time.Minute)

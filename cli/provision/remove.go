@@ -1,0 +1,126 @@
+package provision
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/volumes"
+	"colloid.net/ipc/api"
+)
+
+// removal is a member whose lines the operator has deleted from the cluster file.
+type removal struct {
+	cell api.CellInfo
+	host *plannedHost // nil if the cell is dead
+}
+
+func (r removal) difference() difference {
+	if r.host == nil {
+		return difference{r.cell.Hostname, []string{"- forget its dead cell " + r.cell.ID}}
+	}
+	return difference{r.host.destination.String(), []string{"- move its work away, and remove its cell " + r.cell.ID}}
+}
+
+// unlisted returns the members that the file lacks.
+func (c *change) unlisted() []api.CellInfo {
+	if c.seed == nil {
+		return nil
+	}
+
+	return slices.DeleteFunc(members(c.seed.status), func(cell api.CellInfo) bool {
+		return slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool {
+			status := c.hosts[entry].status // a joining host has no cell in the file yet
+			return entry.Cell == cell.ID || (status != nil && status.Cell.ID == cell.ID)
+		})
+	})
+}
+
+// planRemovals decides about the members that the file lacks. Only `colloid cluster apply` removes one, and only if the
+// file has listed it before.
+func (c *change) planRemovals(ctx context.Context) error {
+	var removed []string
+	for _, cell := range c.unlisted() {
+		switch {
+		case c.applied.HostOf(cell.ID) == nil:
+			c.missed = append(c.missed, fmt.Sprintf("cell %s (%s) is a member, but not in the cluster file: list it with "+
+				"`colloid cells add`, or remove it with `colloid cells leave` or `colloid cells forget`", cell.ID, cell.Hostname))
+			continue
+		case !c.isExact:
+			return unchanged(fmt.Sprintf("%s was deleted from %s: restore its lines, or first remove it with `colloid cluster apply`",
+				cell.Hostname, c.path))
+		}
+
+		r, err := c.planRemoval(ctx, cell)
+		if err != nil {
+			return unchanged(err.Error())
+		}
+
+		c.removals, removed = append(c.removals, r), append(removed, cell.ID)
+		c.risks = append(c.risks, fmt.Sprintf("this removes %s from the cluster", cell.Hostname))
+		volumes.NoteDeparture(c.app, c.seed.status, cell.ID)
+	}
+
+	if len(removed) > 0 {
+		client.WarnOfLostProtections(c.app, c.seed.status, removed...)
+	}
+	return nil
+}
+
+func (c *change) planRemoval(ctx context.Context, cell api.CellInfo) (removal, error) {
+	if cell.State == api.MemberDead {
+		return removal{cell: cell}, nil
+	}
+	if slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool { return entry.Cell == "" }) {
+		return removal{}, fmt.Errorf("the work of %s may need the new hosts: keep its lines until they are set up", cell.Hostname)
+	}
+
+	// The destination comes from the context, because no host may choose where the operator logs in.
+	for destination, id := range c.known {
+		if id != cell.ID {
+			continue
+		}
+
+		h := surveyHost(ctx, c.app, destination)
+		if h.err != nil || (h.status != nil && h.status.Cell.ID == id) {
+			return removal{cell, h}, h.err
+		}
+	}
+	return removal{}, fmt.Errorf("context %s cannot reach the cell of %s: run `colloid cells leave` there", c.target.Name, cell.Hostname)
+}
+
+// leaveScript waits for the leave that an interrupted run has begun, or else begins one. The cell stays if its work
+// cannot move.
+const leaveScript = `
+is_leaving() { colloid --context local cells 2>/dev/null | grep -q "^$1.* leaving"; }
+is_leaving "$1" || exec colloid --context local cells leave --yes --drain 5m
+while is_leaving "$1"; do sleep 1; done
+`
+
+// remove takes a member out of the cluster.
+func (c *change) remove(ctx context.Context, r removal) error {
+	if r.host == nil {
+		return c.seed.forget(ctx, r.cell.ID)
+	}
+
+	r.host.say("moving its work away, for up to 5 minutes")
+	if _, err := r.host.run(ctx, nil, leaveScript, r.cell.ID); err != nil {
+		return r.host.failure("leave the cluster", err)
+	}
+
+	err := poll(ctx, failureTimeout, func() error {
+		status, err := c.seed.session.Status(false)
+		if err == nil && slices.ContainsFunc(members(status), func(m api.CellInfo) bool { return m.ID == r.cell.ID }) {
+			return fmt.Errorf("%s still counts it as a member: see `colloid status`", c.seed.session.Path)
+		}
+		return err
+	})
+	if err != nil {
+		return r.host.failure("leave the cluster", err)
+	}
+
+	r.host.say("has left; erase its disk, which still holds the secrets of its policy")
+	return nil
+}
