@@ -116,7 +116,6 @@ var unfuzzed = map[string]string{
 	"internal/policyfile Open":     "passes the text to the parser of the helper",
 
 	"cli/workloads readSource":         "takes a file of the operator as it is",
-	"cli/cluster forgetCell":           "reads an id that the same function has looked up in a status",
 	"cli/client App.ReadInput":         delegatesTo + "readBounded",
 	"cli/workloads wasmInvocation":     "takes standard input as it is, bounded",
 	"cli/instances copyTarget.receive": delegatesTo + "ReceiveInto",

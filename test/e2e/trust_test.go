@@ -145,7 +145,7 @@ func TestSignedVolumeOperations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.ok("trust", "admit", regexp.MustCompile(id+"[0-9a-f]{48}").FindString(shown.Stdout))
+	f.ok("trust", "admit", regexp.MustCompile(id+"[0-9a-f]{48}").FindString(shown.Output))
 
 	f.as("nobody")
 	f.fails(f.Cells[0], 1, "requires a signature", "cells", "revoke", id)

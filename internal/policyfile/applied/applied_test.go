@@ -31,3 +31,14 @@ func TestOnlyChangedStatementsAreDrift(t *testing.T) {
 		}
 	}
 }
+
+func FuzzFiles(f *testing.F) {
+	f.Add([]byte("5d0c2b7e91a4f368 7\n"))
+	f.Add([]byte("registry a { http }"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		directory := t.TempDir()
+		os.WriteFile(filepath.Join(directory, RevisionName), text, 0o600)
+		Revision(directory)
+		Digest(text)
+	})
+}
