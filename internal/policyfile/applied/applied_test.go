@@ -38,7 +38,13 @@ func FuzzFiles(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		directory := t.TempDir()
 		os.WriteFile(filepath.Join(directory, RevisionName), text, 0o600)
-		Revision(directory)
-		Digest(text)
+		if cluster, revision := Revision(directory); cluster == "" && revision != 0 {
+			t.Errorf("revision %d of no cluster", revision)
+		}
+
+		commented := Digest(append([]byte("# comment\n"), text...))
+		if commented != "" && commented != Digest(text) {
+			t.Error("a comment has changed the digest")
+		}
 	})
 }

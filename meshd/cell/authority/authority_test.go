@@ -253,3 +253,14 @@ func TestAdmissionNamesTheFullKey(t *testing.T) {
 		t.Error("the admission does not tell two keys with one ID apart")
 	}
 }
+
+func TestCellThatMissedADeletionRaisesAnAlarm(t *testing.T) {
+	c := newSignedCell()
+	c.receive(c.sign("admin", web, "v1"))
+	c.receive(c.sign("admin", "", "", trust.Range{First: web, Last: web, Floor: 2}.Fill))
+	c.expectSpec(t, web, "v1")
+	c.expectAlarm(t, "declared deleted")
+
+	c.receive(c.sign("admin", web, "", func(s *trust.Statement) { s.Revision = 3 }))
+	c.expectSpec(t, web, "")
+}
