@@ -281,14 +281,27 @@ func (p *repairer) install(attempt *repair, peer *Extent) {
 		return
 	}
 
-	var left []int64
+	extentSize := p.store.Identity().ExtentSize
+	var intact, left []int64
 	for _, sector := range attempt.bad {
-		start := sector % p.store.Identity().ExtentSize
+		start := sector % extentSize
 		if start+store.SectorSize > int64(len(peer.Data)) || slices.Contains(peer.Bad, sector) {
 			left = append(left, sector)
 			continue
 		}
-		p.store.RepairImage([store.SectorSize]byte(peer.Data[start:]), sector)
+		intact = append(intact, sector)
+	}
+
+	// A truncated file damages whole extents, so neighbouring sectors share one write.
+	for len(intact) > 0 {
+		count := 1
+		for count < len(intact) && intact[count] == intact[count-1]+store.SectorSize {
+			count++
+		}
+
+		start := intact[0] % extentSize
+		p.store.RepairImage(peer.Data[start:][:count*store.SectorSize], intact[0])
+		intact = intact[count:]
 	}
 
 	attempt.bad = left

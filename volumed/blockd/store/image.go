@@ -202,10 +202,10 @@ func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 	return nil
 }
 
-// RepairImage replaces a bad sector with the data that it should hold at the applied index. That is no change to the
-// device, so a view profits from it too.
-func (s *Store) RepairImage(sector [SectorSize]byte, offset int64) {
-	s.enqueue(writeTask(&s.image, sector[:], offset, nil))
+// RepairImage replaces whole bad sectors with the data that they should hold at the applied index. That is no change to
+// the device, so a view profits from it too.
+func (s *Store) RepairImage(sectors []byte, offset int64) {
+	s.enqueue(writeTask(&s.image, slices.Clone(sectors), offset, nil))
 	s.Expedite()
 }
 
