@@ -18,16 +18,17 @@ import (
 
 // wanted is a workload's final desired state.
 type wanted struct {
-	key       string
-	hash      uint64
-	spec      *workload.Spec // nil if frozen
-	applied   *workload.Spec // differs from spec after a rollback
-	dots      uint64
-	completed int
-	finished  []string // IDs of the cells of the completed replicas
-	stalled   bool     // the rollout failed and was not rolled back
-	held      bool     // the rollout failed and was rolled back
-	frozen    bool
+	key           string
+	hash          uint64
+	spec          *workload.Spec // nil if frozen
+	applied       *workload.Spec // differs from spec after a rollback
+	dots          uint64
+	completed     int
+	finished      []string // IDs of the cells of the completed replicas
+	finishedSlots []uint16
+	stalled       bool // the rollout failed and was not rolled back
+	held          bool // the rollout failed and was rolled back
+	frozen        bool
 }
 
 // wanted lists all workloads in placement order: by descending priority, then ascending key hash.
@@ -162,6 +163,7 @@ func (a *wanted) readRollout(store *crdt.Store) {
 		if run.Finished && run.Digest == a.spec.InstanceDigest() && desiredSlot {
 			a.completed++
 			a.finished = append(a.finished, done.Cell.String())
+			a.finishedSlots = append(a.finishedSlots, run.Slot)
 		}
 
 		return true
@@ -356,12 +358,13 @@ func (n *Node) awaitsCell(one *wanted) bool {
 	})
 }
 
-// ownsMissingSlot reports whether a slot has no instance, and has its data on this machine or nowhere.
+// ownsMissingSlot reports whether an unfinished slot has no instance, and has its data on this machine or nowhere.
 func (n *Node) ownsMissingSlot(one *wanted) bool {
 	instances := n.world.instancesOf(one.hash)
 	for slot := range one.spec.Replicas {
 		missing := !slices.ContainsFunc(instances, func(i *instance) bool { return i.id.Slot == slot })
-		if missing && n.mayUseVolumes(one, slot) {
+		hasFinished := slices.Contains(one.finishedSlots, slot)
+		if missing && !hasFinished && n.mayUseVolumes(one, slot) {
 			return true
 		}
 	}
