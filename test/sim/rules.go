@@ -423,7 +423,7 @@ func checkIdle() *Checker {
 		}
 
 		crashes := func(n *Node) bool {
-			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return strings.HasPrefix(bare(i.runs.Image), imageCrashes) })
+			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return isProgram(i.runs.Image, imageCrashes, imageFades) })
 		}
 		if w.exempt(slices.ContainsFunc(w.nodes, crashes), "AVAIL-4, an instance keeps crashing") {
 			return nil
