@@ -45,6 +45,9 @@ type mount struct {
 	closing   bool // the holder was told to unmount
 	aborted   bool // all requests fail
 	flushTime time.Duration
+
+	// changes counts the writes, and flushed those of them that are known to be durable.
+	changes, flushed uint64
 }
 
 // serveHolder serves the holder of a volume or a view until its connection closes. It owns the two descriptors.
@@ -116,6 +119,10 @@ func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *
 
 // begin makes m the volume's mount. It fails while the previous holder is still connected.
 func (m *mount) begin() (ok bool) {
+	if !store.IsZero(m.stage) {
+		m.changes++ // an earlier process may have left writes to flush
+	}
+
 	v := m.volume
 	v.do(func() {
 		ok = v.mount == nil
@@ -321,6 +328,16 @@ func (m *mount) do(request func(*replica.Device) error) error {
 	return m.await(request)
 }
 
+// change is like do, for a request that the next flush must cover.
+func (m *mount) change(request func(*replica.Device) error) error {
+	m.volume.mutex.Lock()
+	defer m.volume.mutex.Unlock()
+
+	err := m.await(request)
+	m.changes++
+	return err
+}
+
 // runUnlocked releases the mutex while it reads from the disk, so that other reads, commits and heartbeats continue.
 func (v *volume) runUnlocked(reading *store.Reading) {
 	v.mutex.Unlock()
@@ -360,11 +377,11 @@ func (m *mount) Read(p []byte, offset int64) error {
 }
 
 func (m *mount) Write(p []byte, offset int64) error {
-	return m.do(func(d *replica.Device) error { return d.Write(p, offset) })
+	return m.change(func(d *replica.Device) error { return d.Write(p, offset) })
 }
 
 func (m *mount) Zero(offset, length int64) error {
-	return m.do(func(d *replica.Device) error { return d.Zero(offset, length) })
+	return m.change(func(d *replica.Device) error { return d.Zero(offset, length) })
 }
 
 func (m *mount) Size() (size int64, err error) {
@@ -380,6 +397,13 @@ func (m *mount) Flush() error {
 	m.volume.mutex.Lock()
 	defer m.volume.mutex.Unlock()
 
+	// The kernel flushes a file while it attaches it to a loop device. If that waited for a majority, so would everything
+	// else on the host that looks for a free loop device, including the mounts of other volumes.
+	changes := m.changes
+	if changes == m.flushed && !m.aborted {
+		return nil
+	}
+
 	var ticket uint64
 	err := m.await(func(d *replica.Device) (err error) {
 		ticket, err = d.Flush()
@@ -387,6 +411,9 @@ func (m *mount) Flush() error {
 	})
 	if err == nil {
 		err = m.await(func(d *replica.Device) error { return d.Flushed(ticket) })
+	}
+	if err == nil {
+		m.flushed = max(m.flushed, changes)
 	}
 
 	m.flushTime += (time.Since(start) - m.flushTime) / 16

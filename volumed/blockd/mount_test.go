@@ -11,6 +11,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -80,6 +81,40 @@ func TestCommitsAndReadsDoNotWaitForSlowReads(t *testing.T) {
 		t.Fatal("a request has waited for the disk on behalf of another")
 	}
 	close(image.release)
+}
+
+func TestOnlyAFlushWithWorkToDoNeedsAMajority(t *testing.T) {
+	for name, isResumed := range map[string]bool{"a new mount": false, "the mount of an earlier process": true} {
+		opened, err := openFiles(t.TempDir(), os.O_RDWR|os.O_CREATE)
+		mustSucceed(t, err)
+		defer opened.close()
+
+		state := store.State{Index: 1, Term: 1, Members: []store.Member{{Replica: 1, Voter: true}, {Replica: 2, Voter: true}}}
+		mustSucceed(t, store.Create(opened.store(), store.Identity{Replica: 1, LogSize: logSize, ExtentSize: extentSize}, state))
+
+		synctest.Test(t, func(t *testing.T) {
+			v := &volume{}
+			v.changed.L = &v.mutex
+			config := replica.Config{Files: opened.store(), Now: now, Send: v.send, Background: v.inBackground}
+			v.replica, err = replica.Open(config)
+			mustSucceed(t, err)
+
+			m := &mount{volume: v, report: holder.Report{Mount: 1}, stage: make([]byte, replica.StageSize(logSize))}
+			if isResumed {
+				m.stage[3] = 1 // in the count of its batches
+			}
+			m.begin()
+
+			result := make(chan error, 1)
+			go func() { result <- m.Flush() }()
+			synctest.Wait()
+			v.do(func() { m.aborted = true })
+
+			if hasWaited := <-result != nil; hasWaited != isResumed {
+				t.Errorf("%s: the flush has waited: %v", name, hasWaited)
+			}
+		})
+	}
 }
 
 // fileDevice implements fuse.Device.
