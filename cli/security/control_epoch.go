@@ -87,6 +87,14 @@ func (e *epochChange) open(s *client.Session, rootFile string) (err error) {
 		return err
 	}
 
+	// In a cluster from "colloid init", the key is in the operator's configuration directory.
+	if f, _ := s.App.ClusterFile(); f != nil && rootFile == rootKeyDefault {
+		saved, _ := rootKeyPath(s.App, e.Root)
+		if _, err := os.Stat(saved); err == nil {
+			rootFile = saved
+		}
+	}
+
 	e.root, err = client.ReadKey(rootFile, "root key", "name its file with --root-key")
 	if err != nil {
 		return err
@@ -205,6 +213,7 @@ func (e *epochChange) adopt() (err error) {
 }
 
 func (e *epochChange) enable(names []string) error {
+	warnOfConfinedKeys(e.Session.App)
 	if e.Controlled() {
 		return exit.Errorf(exit.Failed, "the control plane is already enabled: see `colloid cluster control status`")
 	}

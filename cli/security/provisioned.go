@@ -151,3 +151,17 @@ func credentialsOf(f *clusterfile.File, cells []string) []string {
 	slices.Sort(lines)
 	return slices.Compact(lines)
 }
+
+// warnOfConfinedKeys names the deploy keys that stop working with a control plane.
+func warnOfConfinedKeys(a *client.App) {
+	f, _ := a.ClusterFile()
+	if f == nil {
+		return
+	}
+
+	for _, o := range f.Operators {
+		if o.Role == trust.RoleDeploy && o.SSHKey != "" {
+			a.Talk("warning: operator %s: %v", o.Name, client.ErrConfinedControl)
+		}
+	}
+}

@@ -262,6 +262,24 @@ func TestTeamCommandsCanBeRepeated(t *testing.T) {
 	p.step("remove hosts", p.removeHosts)
 }
 
+func TestTeamWithAControlPlane(t *testing.T) {
+	testenv.Soak(t)
+	p := startTeam(t, 1)
+	p.shell("colloid init root@host1; cat v1/colloid-controld_*.deb | ssh host1 'cat >controld.deb; dpkg -i controld.deb'")
+	p.shell("colloid cluster policy add controld 'listen :12422'")
+	p.addDeployKey()
+	p.awaitOn(p.host(1), "pgrep -x controld")
+	p.shell("colloid cluster control init host1", "warning: operator ci")
+
+	p.writeProject("ci", "shop", "")
+	p.shell("colloid apply -f ci/compose.yaml --build --wait; colloid cluster diff")
+	p.expect(1, as("ci", "colloid restart shop-web"), "cannot use the control plane")
+	p.shell(as("ci", "colloid ps"), "shop-web")
+
+	p.shell("colloid cluster control disable")
+	p.shell(as("ci", "colloid restart shop-web"))
+}
+
 // startRegistry starts a registry that needs a password, lets the hosts use it, and returns its name.
 func (p team) startRegistry(images map[string]v1.Image) string {
 	listener, err := p.cluster.Listen()
@@ -475,5 +493,7 @@ func (p team) rebuild() {
 	p.t.Logf("the site was back after %.0f s", time.Since(began).Seconds())
 
 	p.expect(1, "colloid cluster rebuild --yes", "is not lost")
-	p.shell("colloid cluster diff; colloid --ssh root@host3 cells leave --abandon-volumes --force --yes; ! colloid context ls | grep host3")
+	p.shell("colloid cluster diff; sed -i '/^host root@host1/,/^}/d' colloid.cluster; colloid cluster apply --yes", "has left")
+	p.await(fmt.Sprintf("curl -fs -m 5 http://%s:8080/third", p.host(2).Address))
+	p.shell("colloid --ssh root@host3 cells leave --abandon-volumes --force --yes; ! colloid context ls | grep host3")
 }
