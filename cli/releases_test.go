@@ -20,6 +20,11 @@ import (
 func (d *fakeDaemon) answerReleases(code api.Code, payload []byte) (api.ReplyStatus, []byte) {
 	switch code {
 	case api.CodeKeepSecrets:
+		var request api.KeepSecrets
+		_ = json.Unmarshal(payload, &request)
+		if request.Old != request.Present { // the tests have only one secret
+			return document(api.KeptSecrets{Digest: request.Present, Rotated: []string{"TOKEN"}})
+		}
 		return document(api.KeptSecrets{})
 	case api.CodeReleases:
 		return document(slices.DeleteFunc(slices.Clone(d.releases), func(r api.Release) bool { return r.Project != string(payload) }))
@@ -212,4 +217,81 @@ func TestAnInterruptedApplyLeavesTheWayBack(t *testing.T) {
 
 	d.run("", "rollback", "web", "-y").expectError(t, exit.OK)
 	d.expectWeb("good", 2)
+}
+
+func TestEachRollbackGoesFurtherBack(t *testing.T) {
+	d := newFake(t)
+	for _, tag := range []string{"1", "2", "3"} {
+		d.release(tag, "ok")
+	}
+	for _, tag := range []string{"2", "1"} {
+		d.run("", "rollback", "web", "-y").expectError(t, exit.OK)
+		d.expectWeb(tag, 2)
+	}
+	d.run("", "rollback", "web", "-y").expectError(t, exit.Failed, "no other release")
+	d.run("", "rollback", "web", "1", "-y").expectError(t, exit.OK)
+
+	// A rollback that fails has not replaced the release before it.
+	d.workload("stalled", nil)
+	d.run("", "rollback", "web", "-y").expectError(t, exit.OK)
+	d.expectWeb("2", 2)
+}
+
+func TestARollbackThatChangesNothingFails(t *testing.T) {
+	d := newFake(t)
+	for _, secret := range []string{"right", "wrong"} {
+		d.run("spread web { image a/b:1; secret TOKEN from literal "+secret+" }", "apply", "-f", "-").expectError(t, exit.OK)
+		d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
+	}
+
+	wrong := d.held("spread.web").EnvironmentDigest
+	d.run("", "rollback", "web", "-y").expectError(t, exit.Failed, "colloid rollback web 1 --restore-secrets")
+	d.run("", "rollback", "web", "1", "--restore-secrets", "-y").expectError(t, exit.OK)
+	if d.held("spread.web").EnvironmentDigest == wrong {
+		t.Error("the secret has not returned")
+	}
+}
+
+func TestApplyRunsAFailedJobAgain(t *testing.T) {
+	d := newFake(t)
+	const text = "job migrate { image a/b:1 }"
+	d.run(text, "apply", "-f", "-").expectError(t, exit.OK)
+
+	for state, result := range map[api.WorkloadState]string{api.WorkloadFailed: "retried", api.WorkloadEnded: "unchanged"} {
+		d.status.Workloads = []api.WorkloadStatus{{Key: "job.migrate", State: state, Replicas: 1}}
+		before := d.held("job.migrate").InstanceDigest()
+		d.run(text, "apply", "-f", "-").expect(t, exit.OK, "migrate "+result+"\n")
+
+		runsAgain := d.held("job.migrate").InstanceDigest() != before
+		if runsAgain != (state == api.WorkloadFailed) {
+			t.Errorf("a job that has %s runs again: %v", state, runsAgain)
+		}
+	}
+}
+
+func TestRollbackCrossesTheFirstVolume(t *testing.T) {
+	d := newFake(t)
+	serves := func(key string, replicas uint16) {
+		t.Helper()
+		d.status.Workloads = []api.WorkloadStatus{{Key: key, Project: "shop", State: "ok", Good: true}}
+		for other, values := range d.keys {
+			if other != key && !values[0].Deleted {
+				t.Errorf("%s runs beside %s", other, key)
+			}
+		}
+		if got := d.held(key).Replicas; got != replicas {
+			t.Errorf("%s has %d replicas, want %d", key, got, replicas)
+		}
+	}
+
+	const text = "name: shop\nvolumes: {data: {}}\nservices:\n  web: {image: 'a/b:1', %s}\n"
+	d.run(fmt.Sprintf(text, "scale: 3"), "apply", "-f", "-").expectError(t, exit.OK)
+	serves("spread.shop-web", 3)
+	d.run(fmt.Sprintf(text, "volumes: ['data:/data']"), "apply", "-f", "-").expectError(t, exit.OK)
+	serves("stateful.shop-web", 1)
+
+	d.run("", "rollback", "shop", "-y").expectError(t, exit.OK)
+	serves("spread.shop-web", 3)
+	d.run("", "rollback", "shop", "2", "-y").expectError(t, exit.OK)
+	serves("stateful.shop-web", 1)
 }

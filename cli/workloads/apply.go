@@ -33,7 +33,7 @@ if any block is invalid. The result for each workload is printed on standard out
   web created|updated|unchanged|retried|conflict
 
 A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
-unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
+unless --force is given. Applying the same file again changes nothing, except that a failed rollout or job is retried.
 An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
 Each apply that changes a project records a release; see "colloid releases" and "colloid rollback".
 
@@ -204,10 +204,8 @@ func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string)
 		return err
 	}
 
-	if f.dryRun || f.seen != "" {
-		if err := markRetries(s, steps); err != nil {
-			return err
-		}
+	if err := markRetries(s, steps); err != nil {
+		return err
 	}
 
 	if err := checkSeen(steps, f.seen); err != nil {
@@ -274,11 +272,7 @@ func applySteps(a *client.App, s *client.Session, steps []step, force bool) erro
 // writeStep applies one step and returns its outcome.
 func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResult, error) {
 	if st.applyResult == unchanged {
-		failed, err := hasFailed(s, st.key)
-		if err != nil || !failed {
-			return unchanged, err
-		}
-		st.applyResult = retried
+		return unchanged, nil
 	}
 
 	if st.applyResult == conflicted && !force {
@@ -415,19 +409,4 @@ func printDifferences(a *client.App, steps []step) error {
 	}
 
 	return nil
-}
-
-// hasFailed reports whether the workload's rollout has failed.
-func hasFailed(s *client.Session, key string) (bool, error) {
-	entries, err := s.Get(rolloutKey(key, "verdict"))
-	if err != nil || len(client.LiveValues(entries)) == 0 {
-		return false, err
-	}
-
-	w, err := workloadStatus(s, key)
-	if err != nil {
-		return false, err
-	}
-
-	return w.State == "held" || w.State == "stalled", nil
 }

@@ -19,7 +19,7 @@ const (
 	created    applyResult = "created"
 	updated    applyResult = "updated"
 	unchanged  applyResult = "unchanged"
-	retried    applyResult = "retried" // unchanged, but its update had failed
+	retried    applyResult = "retried" // unchanged, but its update or its run had failed
 	conflicted applyResult = "conflict"
 )
 
@@ -87,6 +87,51 @@ func planStep(s *client.Session, d desired) (step, error) {
 	st.held = held
 	st.replaced = replaced
 	return st, nil
+}
+
+// markRetries has the unchanged workloads written again whose rollout has failed, and the jobs that have failed.
+func markRetries(s *client.Session, steps []step) error {
+	if !slices.ContainsFunc(steps, func(st step) bool { return st.applyResult == unchanged }) {
+		return nil
+	}
+
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+
+	for i := range steps {
+		st := &steps[i]
+		w := client.FindWorkload(status, st.key)
+		if st.applyResult != unchanged || w == nil {
+			continue
+		}
+
+		if err := st.markRetry(s, w.State); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func (st *step) markRetry(s *client.Session, state api.WorkloadState) (err error) {
+	// Cells remember the result of a job's revision, so only a new one runs.
+	if state == api.WorkloadFailed && st.spec.Job && st.spec.Schedule == "" {
+		st.applyResult = retried
+		st.spec.Generation++
+		st.encoded, err = workload.Encode(st.spec)
+		return err
+	}
+	if state != api.WorkloadHeld && state != api.WorkloadStalled {
+		return nil
+	}
+
+	failure, err := s.Get(rolloutKey(st.key, "verdict"))
+	if err == nil && len(client.LiveValues(failure)) > 0 {
+		st.applyResult = retried
+	}
+	return err
 }
 
 // validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.

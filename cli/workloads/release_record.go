@@ -99,7 +99,8 @@ func (d *deployment) record(s *client.Session) error {
 func (d *deployment) changesOf(h *history) (changes []string) {
 	nameOf := func(key string) string { return strings.TrimPrefix(client.NameOf(key), h.project+"-") }
 	for _, st := range d.steps {
-		if st.applyResult != unchanged && projectOf(st.key, st.spec.Project) == h.project {
+		isChanged := st.applyResult != unchanged && st.applyResult != retried
+		if isChanged && projectOf(st.key, st.spec.Project) == h.project {
 			changes = append(changes, nameOf(st.key))
 		}
 	}

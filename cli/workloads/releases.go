@@ -129,41 +129,30 @@ func storedSpec(s *client.Session, key string) (spec *workload.Spec, encoded []b
 	return nil, nil, nil
 }
 
+// presentKey returns the key that a workload has now, or "". A service's kind changes with its first or last volume.
+func (h *history) presentKey(key string) string {
+	if client.FindWorkload(h.status, key) != nil {
+		return key
+	}
+	return storedKey(h.stored, client.NameOf(key))
+}
+
 // matches reports whether the stored workloads have the revisions of a release. Some may have been deleted since.
 func (h *history) matches(release api.Release) bool {
 	matched := false
 	for _, revision := range release.Revisions {
-		if client.FindWorkload(h.status, revision.Key) == nil {
+		if h.presentKey(revision.Key) == "" {
 			continue
 		}
 
 		spec, _ := workload.Decode(revision.Spec)
-		if !isSameRevision(spec, h.stored[revision.Key]) {
+		if !workload.SameRevision(spec, h.stored[revision.Key]) {
 			return false
 		}
 		matched = true
 	}
 
 	return matched
-}
-
-// isSameRevision reports whether two specs differ only by what scaling, stopping, restarting, converting volumes or the
-// order of an update leave behind. A nil spec matches none.
-func isSameRevision(a, b *workload.Spec) bool {
-	if a == nil || b == nil {
-		return false
-	}
-
-	digest := func(spec *workload.Spec) uint64 {
-		bare := restored(spec, b)
-		bare.DependsOn = slices.Clone(bare.DependsOn)
-		for i := range bare.DependsOn {
-			bare.DependsOn[i].Outdated = 0
-		}
-		return bare.Digest()
-	}
-
-	return digest(a) == digest(b)
 }
 
 // outcomeOf judges the release that is current. An outage after its probation does not count against it.

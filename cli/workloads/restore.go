@@ -104,6 +104,9 @@ func applyDefinitions(s *client.Session, definitions []Definition, d *deployment
 		if err != nil {
 			return err
 		}
+		if err := markRetries(s, steps); err != nil {
+			return err
+		}
 		if err := d.begin(s, steps, nil); err != nil {
 			return err
 		}

@@ -28,25 +28,6 @@ func describePlan(steps []step) api.Plan {
 	return p
 }
 
-// markRetries anticipates writeStep, which writes an unchanged workload again if its rollout has failed.
-func markRetries(s *client.Session, steps []step) error {
-	for i := range steps {
-		if steps[i].applyResult != unchanged {
-			continue
-		}
-
-		failed, err := hasFailed(s, steps[i].key)
-		if err != nil {
-			return err
-		}
-		if failed {
-			steps[i].applyResult = retried
-		}
-	}
-
-	return nil
-}
-
 // planDigest identifies both the values that the steps replace and those that they write.
 func planDigest(steps []step) string {
 	hash := sha256.New()

@@ -1,10 +1,12 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -23,9 +25,10 @@ type rollback struct {
 	applyFlags
 	restoreSecrets bool
 
-	history *history
-	target  *api.Release
-	sealed  map[string][]string // changes of secrets and files, by key
+	history      *history
+	target       *api.Release
+	sealed       map[string][]string // changes of secrets and files, by key
+	keepsSecrets bool                // some secret differs from the target, and stays as it is
 }
 
 // RollbackCommand returns `colloid rollback`.
@@ -35,7 +38,8 @@ func RollbackCommand(a *client.App) *cobra.Command {
 		Use:   "rollback PROJECT [RELEASE]",
 		Short: "Return a project to an earlier release",
 		Long: `Shows what would change, asks for confirmation, and applies the images and settings of an earlier release as a new
-one. RELEASE is a number or an ID from "colloid releases". The default is the last good release before the current one.
+one. RELEASE is a number or an ID from "colloid releases". The default is the last good release before the current one,
+and each further rollback goes further back.
 
 A rollback never restores or deletes data, so the old code must be able to use the data as it is now. Jobs such as
 migrations do not run again, and nothing waits for them. The numbers of replicas stay as they are. So do the values of
@@ -77,6 +81,9 @@ func (r *rollback) run(ctx context.Context, s *client.Session, name, release str
 	}
 
 	hasChanges := r.describe(s.App, steps, orphans)
+	if !hasChanges && !r.history.isInEffect(*r.target) {
+		return r.explainNoEffect(orphans)
+	}
 	if r.dryRun {
 		return nil
 	}
@@ -89,7 +96,7 @@ func (r *rollback) run(ctx context.Context, s *client.Session, name, release str
 		orphans = nil
 	}
 
-	d := &deployment{summary: fmt.Sprint("rollback to ", r.target.Number), commit: r.target.Commit}
+	d := &deployment{summary: fmt.Sprint("rollback to ", r.target.Number), rollbackTo: r.target.Number, commit: r.target.Commit}
 	if err := d.begin(s, steps, orphans); err != nil {
 		return err
 	}
@@ -103,6 +110,23 @@ func (r *rollback) run(ctx context.Context, s *client.Session, name, release str
 	}
 
 	return d.finish(ctx, s, r.wait)
+}
+
+// explainNoEffect returns the error for a target that differs only in what a rollback leaves alone.
+func (r *rollback) explainNoEffect(orphans []string) error {
+	remedy := "it differs only in jobs, which a rollback does not run; apply its file instead"
+	if r.keepsSecrets {
+		remedy = "to bring back its secrets, run " + r.commandWith("--restore-secrets")
+	} else if len(orphans) > 0 {
+		remedy = "to delete the services that it did not have, run " + r.commandWith("--remove-orphans")
+	}
+
+	return exit.Errorf(exit.Failed, "a rollback to release %d would change nothing: %s", r.target.Number, remedy)
+}
+
+// commandWith returns this command with a flag. It names the release, because a second rollback would go further back.
+func (r *rollback) commandWith(flag string) string {
+	return fmt.Sprintf("`colloid rollback %s %d %s`", r.history.project, r.target.Number, flag)
 }
 
 func (r *rollback) chooseTarget(s *client.Session, name, release string) (err error) {
@@ -124,17 +148,28 @@ func (r *rollback) chooseTarget(s *client.Session, name, release string) (err er
 	return err
 }
 
-// lastGood returns the newest good release to which a rollback would change something.
+// isInEffect reports whether the project is at a release, or as near to it as an earlier rollback has brought it.
+func (h *history) isInEffect(release api.Release) bool {
+	if h.current == nil {
+		return false
+	}
+
+	hasSameWorkloads := len(release.Revisions) == len(h.current.Revisions)
+	return h.current.RollbackTo == release.Number || (hasSameWorkloads && h.matches(release))
+}
+
+// lastGood returns the newest good release that is not in effect, and that no rollback has abandoned.
 func (h *history) lastGood() (*api.Release, error) {
+	newest := uint32(math.MaxUint32) // the releases after this one were abandoned
 	for i, release := range h.releases {
-		if release.Outcome != api.ReleaseGood {
+		if release.Number > newest || release.Outcome == api.ReleaseFailed {
 			continue
 		}
 
-		hasOtherWorkloads := h.current != nil && len(release.Revisions) != len(h.current.Revisions)
-		if hasOtherWorkloads || !h.matches(release) {
+		if release.Outcome == api.ReleaseGood && !h.isInEffect(release) {
 			return &h.releases[i], nil
 		}
+		newest = cmp.Or(release.RollbackTo, newest)
 	}
 
 	return nil, exit.Errorf(exit.Failed, "%s has no other release that is known to be good: name one from `colloid releases %[1]s`", h.project)
@@ -208,14 +243,26 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 		return d, err
 	}
 
-	present, _, err := storedSpec(s, d.key)
+	if key := r.history.presentKey(d.key); key != d.key {
+		d.replaces = key
+	}
+
+	present, _, err := storedSpec(s, cmp.Or(d.replaces, d.key))
 	if err != nil {
 		return d, err
 	}
 
+	switch {
+	case present == nil:
+	case d.replaces == "":
+		d.spec = workload.RolledBack(old, present)
+	case present.Replicas == 0:
+		// Each replica has volumes of its own, so their number does not carry over to another kind. Being stopped does.
+		d.spec = workload.Stopped(old)
+	}
+
 	request := api.KeepSecrets{Key: d.key, Old: old.EnvironmentDigest}
 	if present != nil {
-		d.spec = restored(old, present)
 		d.base = present.EnvironmentDigest // the cell reports the changes of secrets and files
 		request.Present = present.EnvironmentDigest
 	}
@@ -234,7 +281,8 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 	for _, name := range kept.Rotated {
 		line := "secret " + name + " returns to its OLD value"
 		if !r.restoreSecrets {
-			line = "secret " + name + " keeps its present value; --restore-secrets brings back the old one"
+			line = "secret " + name + " keeps its present value; " + r.commandWith("--restore-secrets") + " brings back the old one"
+			r.keepsSecrets = true
 			d.spec.EnvironmentDigest = kept.Digest
 		}
 		r.sealed[d.key] = append(r.sealed[d.key], line)
@@ -270,29 +318,10 @@ func (r *rollback) describe(a *client.App, steps []step, orphans []string) (hasC
 			hasChanges = true
 			a.Data("%s is deleted, but not its volumes", client.NameOf(key))
 		} else {
-			a.Data("%s stays although the release did not have it; --remove-orphans deletes it", client.NameOf(key))
+			a.Data("%s stays although the release did not have it; %s deletes it", client.NameOf(key), r.commandWith("--remove-orphans"))
 		}
 	}
 
 	a.Data("No data is restored or deleted: volumes stay as they are now.")
 	return hasChanges
-}
-
-// restored returns the spec that a rollback from current to old applies. It undoes no scaling, restart or conversion of
-// the volumes.
-func restored(old, current *workload.Spec) *workload.Spec {
-	spec := new(*old)
-	if len(current.Volumes) > 0 && len(spec.Volumes) > 0 {
-		spec = spec.WithKind(current.IsSync())
-		spec.Conversion = workload.ConversionNone
-		spec.ConversionID = 0
-	}
-
-	spec.Generation = current.Generation
-	spec.Incarnation = current.Incarnation
-	spec.Replicas = current.Replicas
-	spec.EveryCell = current.EveryCell
-	spec.StoppedReplicas = current.StoppedReplicas
-	spec.StoppedEveryCell = current.StoppedEveryCell
-	return spec
 }

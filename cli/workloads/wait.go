@@ -260,7 +260,7 @@ func (w *waiter) checkSuperseded(status *api.Status, now *api.WorkloadStatus) er
 	}
 
 	name := client.NameOf(now.Key)
-	if isSameRevision(own, stored) {
+	if workload.SameRevision(own, stored) {
 		if own.Replicas > 0 && stored.Replicas == 0 {
 			return exit.Errorf(exit.NeedsOperator, "%s was stopped before this release had passed", name)
 		}

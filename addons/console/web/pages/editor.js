@@ -164,7 +164,7 @@ function stepCard({key, result, changes = []}) {
     lines.length > 0 && h('pre.diff', lines.map(line => h({'-': 'del', '+': 'ins'}[line[0]] ?? 'span', line))),
     lines.some(line => /^\+ env_digest /.test(line)) && result === 'updated' &&
       h('footer', ui.note('`env_digest` covers secrets, files and long settings. Secrets and files are never shown.')),
-    result === 'retried' && h('.inset', 'Its definition is unchanged, but its last update failed. Applying tries that update again.'),
+    result === 'retried' && h('.inset', 'Its definition is unchanged, but its last update or run failed. Applying tries that again.'),
     dropsSecrets && h('footer', ui.notice('bad', 'The workload loses the secrets and files that are removed above.')),
   ], ui.muted(key.split('.')[0]));
 }
