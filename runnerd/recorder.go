@@ -26,6 +26,13 @@ func (r *recorder) check(s *Supervisor) {
 	r.isBusy = true
 	r.last = minute
 
+	var instances []string
+	for _, i := range s.instances {
+		if i.directory != "" {
+			instances = append(instances, i.directory)
+		}
+	}
+
 	state, retention := s.options.Directory, cmp.Or(s.policy.LogRetention, logs.RetentionDefault)
 	go func() {
 		defer s.post(func() { r.isBusy = false })
@@ -34,7 +41,7 @@ func (r *recorder) check(s *Supervisor) {
 			disk, err := diskbudget.Measure(state)
 			return err == nil && disk.Room(diskbudget.Logs) < 0
 		}
-		logs.Prune(state, time.Now().Add(-retention), isTight)
+		logs.Prune(state, instances, time.Now().Add(-retention), isTight)
 		logs.PruneSamples(state, time.Now(), isTight)
 
 		logs.AppendSample(state, s.attachments.usage())

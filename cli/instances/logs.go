@@ -41,8 +41,8 @@ func LogsCommand(a *client.App) *cobra.Command {
 		Short:             "Print the logs of a workload or a project",
 		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
 WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one cell.
-Each instance keeps its last 10 to 20 MiB of output. With --since or --until, and no INDEX, the output also has the
-instances that were replaced or removed. Each cell keeps their logs for a week, unless its disk is tight.
+Each instance keeps up to 260 MiB of output. With --since or --until, and no INDEX, the output also has the
+instances that were replaced or removed. Each cell keeps logs for a week, unless its disk is tight.
 
 --follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
 the log of any replica or cell is unavailable, and names it.`,

@@ -18,7 +18,7 @@ type Floor struct{ percent, limit int64 }
 var (
 	// Caches is where unused images are removed.
 	Caches = Floor{15, 10 << 30}
-	// Logs is where the logs of removed instances and old usage samples are removed.
+	// Logs is where old logs and usage samples are removed.
 	Logs = Floor{13, 9 << 30}
 	// History is where old automatic snapshots are removed, and no longer copied from other cells.
 	History = Floor{12, 8 << 30}

@@ -1,17 +1,19 @@
 // Package logs reads and follows the log files that an instance's shim writes.
 //
 // It depends only on the files, so it tolerates a killed shim, a restarted instance and multiple rotations between
-// polls. A reader uses 64 KiB and four descriptors.
+// polls. A reader uses 64 KiB and six descriptors.
 package logs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -29,6 +31,7 @@ const (
 	// Never is a time in the far future, in Unix milliseconds. As a start time it skips all stored output.
 	Never     = 1 << 48
 	blockSize = 64 << 10
+	allLines  = -1
 )
 
 // Options selects the lines to read.
@@ -52,23 +55,24 @@ var ErrGone = errors.New("the instance no longer exists")
 
 // Copy sends the log in an instance's directory to a sink. Unless Follow is set, it returns after the stored lines.
 func Copy(ctx context.Context, directory string, options Options, to Sink) error {
-	r := &reader{directory: directory, to: to}
+	r := &reader{directory: directory, to: to, since: options.SinceUnixMilliseconds}
 	defer r.closeAll()
 
-	if err := r.openKept(options); err != nil {
+	if r.since < Never {
+		r.linesLeft = cmp.Or(int(options.TailLines), allLines)
+	}
+
+	if err := r.openKept(); err != nil {
+		return err
+	}
+
+	if err := r.readParts(); err != nil {
 		return err
 	}
 
 	for _, f := range r.kept {
-		r.file = f
-		for {
-			n, err := r.read()
-			if err != nil {
-				return err
-			}
-			if n == 0 {
-				break
-			}
+		if err := r.readAll(f); err != nil {
+			return err
 		}
 	}
 
@@ -120,6 +124,8 @@ func inodeOf(info os.FileInfo) uint64 {
 type reader struct {
 	directory string
 	to        Sink
+	since     int64      // see Options
+	linesLeft int        // how many more lines seek may select, or allLines
 	kept      []*logFile // older first
 	file      *logFile   // the one being read
 	buffer    [blockSize]byte
@@ -135,14 +141,16 @@ func (r *reader) closeAll() {
 	}
 }
 
-func (r *reader) open(name string) (*logFile, error) {
-	path := filepath.Join(r.directory, name)
+func (r *reader) open(name string) (*logFile, error) { return openFile(r.directory, name) }
+
+func openFile(directory, name string) (*logFile, error) {
+	path := filepath.Join(directory, name)
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
 
-	f := &logFile{file: file, times: shim.OpenTimes(r.directory, file)}
+	f := &logFile{file: file, times: shim.OpenTimes(directory, file)}
 	if info, err := file.Stat(); err == nil {
 		f.end = info.Size()
 	}
@@ -151,7 +159,7 @@ func (r *reader) open(name string) (*logFile, error) {
 }
 
 // openKept opens the rotated and current log files and finds the starting position.
-func (r *reader) openKept(options Options) error {
+func (r *reader) openKept() error {
 	current, err := r.open(shim.FileLog)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // nothing was written yet
@@ -170,21 +178,33 @@ func (r *reader) openKept(options Options) error {
 		}
 	}
 
-	if since := options.SinceUnixMilliseconds; since > 0 {
-		for _, f := range r.kept {
-			if since >= Never {
-				f.position = f.end // even without timestamps
-				continue
-			}
-			f.position = f.lineStart(f.times.Since(since, f.end))
+	for _, f := range slices.Backward(r.kept) {
+		if err := r.seek(f); err != nil {
+			return err
 		}
 	}
 
-	if options.TailLines > 0 {
-		return r.tail(int(options.TailLines))
+	return nil
+}
+
+// seek moves a file's position to its first selected line. It must be called for the newest file first.
+func (r *reader) seek(f *logFile) error {
+	if r.linesLeft == 0 {
+		f.position = f.end
+		return nil
 	}
 
-	return nil
+	if r.since > 0 {
+		f.position = f.lineStart(f.times.Since(r.since, f.end))
+	}
+	if r.linesLeft == allLines {
+		return nil
+	}
+
+	position, missing, err := f.back(r.linesLeft, r.buffer[:])
+	f.position = max(f.position, position)
+	r.linesLeft = missing
+	return err
 }
 
 // lineStart returns the offset of the first line that starts at or after position.
@@ -206,26 +226,6 @@ func (f *logFile) lineStart(position int64) int64 {
 	}
 
 	return min(position, f.end)
-}
-
-// tail moves the positions so that at most count lines are left.
-func (r *reader) tail(count int) error {
-	for i := len(r.kept) - 1; i >= 0; i-- {
-		f := r.kept[i]
-		if count == 0 {
-			f.position = f.end
-			continue
-		}
-
-		position, left, err := f.back(count, r.buffer[:])
-		if err != nil {
-			return err
-		}
-
-		f.position, count = max(f.position, position), left
-	}
-
-	return nil
 }
 
 // back returns the offset of a file's last count lines, and the shortfall if it has fewer. A trailing newline belongs
@@ -258,6 +258,17 @@ func (f *logFile) back(count int, block []byte) (position int64, missing int, er
 	}
 
 	return f.position, max(0, count), nil
+}
+
+// readAll delivers a file from its position to its end.
+func (r *reader) readAll(f *logFile) error {
+	r.file = f
+	for {
+		n, err := r.read()
+		if n == 0 || err != nil {
+			return err
+		}
+	}
 }
 
 // read delivers one block of the file and returns its size.

@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	// RetentionDefault is how long the log of a removed instance is kept.
+	// RetentionDefault is how long logs are kept.
 	RetentionDefault = 7 * 24 * time.Hour
 
 	// previousName has a directory for each workload key. That has one for each removed instance, which is named by the
-	// time of the removal in Unix nanoseconds, a hyphen and the instance's digest.
+	// time of the removal in Unix nanoseconds, a hyphen and the instance's digest. Each of its shim.LogParts has one too.
 	previousName = "previous-logs"
 	// workloadBytesMax limits the retained logs of one workload. Each counts as at least logBytesMin.
 	workloadBytesMax = 256 << 20
@@ -67,12 +67,21 @@ func Retain(state, key string, version uint64, instance string) {
 	for _, name := range logFiles {
 		_ = os.Link(filepath.Join(instance, name), filepath.Join(directory, name))
 	}
+
+	for _, part := range shim.LogParts(instance) {
+		_ = os.Rename(part, filepath.Join(filepath.Dir(directory), fmt.Sprintf("%s-%016x", filepath.Base(part), version)))
+	}
 }
 
 // Prune removes the logs that were retained before a time, and the oldest of a workload that has too many. While
-// isTight returns true, it goes on to remove the oldest of all.
-func Prune(state string, before time.Time, isTight func() bool) {
+// isTight returns true, it goes on to remove the oldest of all. It treats the shim.LogParts of the instances, which are
+// given by their directories, in the same way.
+func Prune(state string, instances []string, before time.Time, isTight func() bool) {
 	var earlier, last []string
+	for _, instance := range instances {
+		earlier = append(earlier, pruneWorkload(shim.LogParts(instance), before)...)
+	}
+
 	root := filepath.Join(state, previousName)
 	workloads, _ := os.ReadDir(root)
 	for _, w := range workloads {
@@ -100,7 +109,7 @@ func Prune(state string, before time.Time, isTight func() bool) {
 	}
 }
 
-// pruneWorkload applies the limits of age and size to a result of Previous. It returns the rest, newest first.
+// pruneWorkload applies the limits of age and size to directories, oldest first. It returns the rest, newest first.
 func pruneWorkload(directories []string, before time.Time) (kept []string) {
 	var total int64
 	for _, directory := range slices.Backward(directories) {

@@ -1,8 +1,13 @@
 package logs
 
 import (
+	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,7 +29,7 @@ func TestRetainedLogsGoByAgeAndForSpace(t *testing.T) {
 		isTight bool
 		want    int
 	}{{time.Hour, false, 3}, {time.Hour, true, 1}, {RetentionDefault + time.Hour, false, 0}} {
-		Prune(state, time.Now().Add(step.age-RetentionDefault), func() bool { return step.isTight })
+		Prune(state, nil, time.Now().Add(step.age-RetentionDefault), func() bool { return step.isTight })
 		all, _ := Previous(state, "spread.web", 0)
 		last, _ := Previous(state, "spread.web", 3)
 		if len(all) != step.want || len(last) != min(1, step.want) {
@@ -51,4 +56,52 @@ func TestSamplesAreKeptForADay(t *testing.T) {
 			t.Errorf("%d samples, want %d: %v", got, want, err)
 		}
 	}
+}
+
+func TestARunningInstanceKeepsMoreThanTwoFiles(t *testing.T) {
+	const lineSize = 1 << 10
+	const perFile = shim.LogFileMax / lineSize
+	const lines = 4*perFile + 1
+
+	var output bytes.Buffer
+	padding := strings.Repeat(".", lineSize-7)
+	for i := range lines {
+		fmt.Fprintf(&output, "%06d%s\n", i, padding)
+	}
+
+	state, instance, began := t.TempDir(), t.TempDir(), time.Now().Add(-time.Second)
+	if err := shim.Drain(instance, 0, &output); err != nil {
+		t.Fatal(err)
+	}
+
+	expect := func(what string, options Options, want int, directories ...string) {
+		t.Helper()
+		var got []string
+		for _, directory := range directories {
+			c := kept(t, directory, options)
+			got = append(got, c.lines...)
+			if slices.Contains(c.times, 0) {
+				t.Errorf("%s: a line has no time", what)
+			}
+		}
+		if len(got) != want || !slices.IsSorted(got) || (want > 0 && got[0][:6] != fmt.Sprintf("%06d", lines-want)) {
+			t.Fatalf("%s: got %d lines, want the last %d in order", what, len(got), want)
+		}
+	}
+
+	Prune(state, []string{instance}, began, func() bool { return false })
+	expect("since the start", Options{SinceUnixMilliseconds: began.UnixMilli()}, lines, instance)
+	expect("since later", Options{SinceUnixMilliseconds: began.Add(time.Hour).UnixMilli()}, 0, instance)
+	expect("the tail", Options{TailLines: 2*perFile + 9}, 2*perFile+9, instance)
+
+	Prune(state, []string{instance}, began, func() bool { return len(shim.LogParts(instance)) > 2 })
+	expect("on a tight disk", Options{}, lines-perFile, instance)
+
+	newest, _ := strconv.ParseInt(filepath.Base(shim.LogParts(instance)[1]), 10, 64)
+	Prune(state, []string{instance}, time.Unix(0, newest), func() bool { return false })
+	expect("after the retention", Options{}, lines-2*perFile, instance)
+
+	Retain(state, "spread.web", 1, instance)
+	directories, _ := Previous(state, "spread.web", 0)
+	expect("after its removal", Options{}, lines-2*perFile, directories...)
 }

@@ -17,6 +17,7 @@
 //	pipe                    FIFO for stdout and stderr
 //	log, log.1              the last 10 to 20 MiB of output
 //	log.times, log.1.times  timestamps; see Times
+//	log.parts/              earlier output; see LogParts
 //	dropped                 number of log bytes discarded
 package shim
 
@@ -31,6 +32,7 @@ const (
 	FileLogOld   = "log.1"
 	FileTimes    = "log.times"
 	FileTimesOld = "log.1.times"
+	dirLogParts  = "log.parts"
 	FileDropped  = "dropped"
 	DirScratch   = "scratch"
 )

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LogFileMax is the maximum size of each of the two log files, in bytes.
+// LogFileMax is the maximum size of each log file, in bytes.
 const LogFileMax = 10 << 20
 
 const (
@@ -26,7 +26,7 @@ const (
 	burstSeconds  = 4 // allows a burst of output at startup
 )
 
-// boundedLog is a rate-limited log that rotates between two files.
+// boundedLog is a rate-limited log that rotates between two files, and keeps earlier ones as LogParts.
 type boundedLog struct {
 	directory string
 	fileMax   int64
@@ -129,6 +129,8 @@ func (l *boundedLog) rotate() {
 		l.file.Close()
 		l.file = nil
 	}
+
+	l.setOldAside()
 	if err := os.Rename(l.path(FileLog), l.path(FileLogOld)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		_ = os.Truncate(l.path(FileLog), 0) // enforce the size limit even if rotation fails
 	}

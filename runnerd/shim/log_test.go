@@ -144,3 +144,25 @@ func TestTrailingDroppedOutputIsMarked(t *testing.T) {
 		t.Fatalf("%d bytes, %v", len(text), err)
 	}
 }
+
+func TestEarlierOutputIsKeptInBoundedParts(t *testing.T) {
+	l, err := openLog(t.TempDir(), 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	l.fileMax = 1
+	all := []byte("abcdefghijklmnopqrstuvwxyz0123456789")
+	for i := range all {
+		l.write(time.Now(), all[i:i+1])
+	}
+
+	var kept []byte
+	for _, part := range LogParts(l.directory) {
+		text, _ := os.ReadFile(part + "/" + FileLog)
+		kept = append(kept, text...)
+	}
+	if len(kept) != logPartsMax || !bytes.HasSuffix(all[:len(all)-2], kept) {
+		t.Errorf("the parts hold %q", kept)
+	}
+}
