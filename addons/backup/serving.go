@@ -19,11 +19,13 @@ func (d *definition) useServing(client *api.Client, status *api.Status) error {
 	}
 
 	w := &status.Workloads[at]
+	d.status = w
 	if d.spec.Job {
 		return d.useCompleted(client, w)
 	}
 
 	good, err := readLastGood(client, d.Key)
+	d.hasNeverServed = good == nil && d.spec.Replicas > 0 && w.Ready == 0 && w.State != api.WorkloadEnded
 	if err != nil || good == nil || !isServing(w, good, d.spec) {
 		return err
 	}
@@ -79,14 +81,22 @@ func (d *definition) useCompleted(client *api.Client, w *api.WorkloadStatus) err
 	return nil
 }
 
-// replaceSpec saves an earlier revision, whose stored form is original. Any member can write the records that hold such
-// revisions, and a restore signs what it finds. So where operators sign, this cell must have seen the signature.
-func (d *definition) replaceSpec(client *api.Client, spec *workload.Spec, original []byte) error {
+// wasSigned reports whether an earlier revision may be saved. Any member can write the records that hold such revisions,
+// and a restore signs what it finds. So where operators sign, this cell must have seen the signature.
+func wasSigned(client *api.Client, key string, encoded []byte) (bool, error) {
 	var view trust.View
-	if err := client.DoJSON(api.CodeTrust, []byte(d.Key), &view); err != nil {
+	if err := client.DoJSON(api.CodeTrust, []byte(key), &view); err != nil {
+		return false, err
+	}
+	return view.Root.IsZero() || slices.Contains(view.History[key], sha256.Sum256(encoded)), nil
+}
+
+// replaceSpec saves an earlier revision, whose stored form is original.
+func (d *definition) replaceSpec(client *api.Client, spec *workload.Spec, original []byte) error {
+	isGenuine, err := wasSigned(client, d.Key, original)
+	if err != nil {
 		return err
 	}
-	isGenuine := view.Root.IsZero() || slices.Contains(view.History[d.Key], sha256.Sum256(original))
 
 	encoded, err := workload.Encode(spec)
 	if err == nil && isGenuine && workload.CheckKey(d.Key, spec) == nil {

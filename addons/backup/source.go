@@ -56,6 +56,11 @@ func (s source) sync(report api.BackupHost) (turn api.BackupTurn, err error) {
 type definition struct {
 	api.BackupDefinition
 	spec *workload.Spec
+
+	applied        *workload.Spec      // as stored, whether or not it serves
+	status         *api.WorkloadStatus // may be nil
+	hasNeverServed bool                // it is a service of which no revision has passed its probation
+	secretsOf      [32]byte            // the environment whose secrets replace those of spec, or zero
 }
 
 // definitions returns the serving revisions of all workloads, except for the jobs of "colloid run".
@@ -78,10 +83,34 @@ func (s source) definitions(status *api.Status) (all []definition, err error) {
 			}
 		}
 
-		return nil
+		return completeDefinitions(client, all)
 	})
 
 	return all, err
+}
+
+// completeDefinitions makes the definitions of each project fit together, and adds their environments.
+func completeDefinitions(client *api.Client, all []definition) error {
+	projects := map[string][]*definition{}
+	for i, d := range all {
+		if project := d.applied.Project; project != "" {
+			projects[project] = append(projects[project], &all[i])
+		}
+	}
+
+	for project, definitions := range projects {
+		if err := useServingRelease(client, project, definitions); err != nil {
+			return fmt.Errorf("%s: %w", project, err)
+		}
+	}
+
+	for i := range all {
+		if err := all[i].addEnvironment(client); err != nil {
+			return fmt.Errorf("%s: %w", all[i].Key, err)
+		}
+	}
+
+	return nil
 }
 
 // fetchDefinition returns a definition without a spec if the workload does not exist.
@@ -93,7 +122,7 @@ func fetchDefinition(client *api.Client, status *api.Status, key string) (d defi
 
 	for _, v := range entries.Entries {
 		if spec, err := workload.Decode(v.Value); err == nil && !v.Deleted && workload.CheckKey(key, spec) == nil {
-			d = definition{api.BackupDefinition{Key: key, Spec: v.Value}, spec}
+			d = definition{BackupDefinition: api.BackupDefinition{Key: key, Spec: v.Value}, spec: spec, applied: spec}
 		}
 	}
 
@@ -106,24 +135,25 @@ func fetchDefinition(client *api.Client, status *api.Status, key string) (d defi
 		d.Problem = "it is being restored"
 	}
 
-	if err := d.useServing(client, status); err != nil {
-		return d, err
-	}
+	err = d.useServing(client, status)
+	return d, err
+}
 
+func (d *definition) addEnvironment(client *api.Client) (err error) {
 	if d.spec.EnvironmentDigest == [32]byte{} {
-		d.Text = workload.Format(key, d.spec)
-		return d, nil
+		d.Text = workload.Format(d.Key, d.spec)
+		return nil
 	}
 
-	d.Environment, err = client.Do(api.CodeBackupEnvironment, append(d.spec.EnvironmentDigest[:], key...))
+	d.Environment, err = d.readEnvironment(client)
 	if refusal, ok := errors.AsType[*api.ReplyError](err); ok {
 		d.Problem = refusal.Text
-		return d, nil
+		return nil
 	} else if err != nil {
-		return d, err
+		return err
 	}
 
-	return d, d.addReadableFields()
+	return d.addReadableFields()
 }
 
 func (d *definition) addReadableFields() error {

@@ -403,3 +403,32 @@ func TestReleasesInBrowser(t *testing.T) {
 	tab.until(`!replies.join().includes('swordfish')`)
 	s.eventually("the rollback", func() error { return s.page(cell, "one new") })
 }
+
+func TestAHalfFailedReleaseIsRetriedAndNotRestored(t *testing.T) {
+	testenv.Soak(t)
+	needRestic(t)
+	s := startSite(t, 1, "backup")
+	cell, destination := s.Cells[0], backupDirectory(t)
+	with := func(secret, others string) []string {
+		return append(s.apply(secret, "spread shop-web", others+"\nspread shop-web"), "--pull")
+	}
+
+	const common = "image localhost/shop:1; project shop; "
+	const worker = "spread shop-worker { " + common + "stop_grace 1s; update min_ready=1s rollback=true; command %s }\n"
+	s.load("ci", cell, "one")
+	s.as("ci", cell, 0, "", with("old", fmt.Sprintf(worker, "sleep 999"))...)
+
+	// The migration fails, so the worker stays as it is. The web server takes over.
+	s.load("ci", cell, "two")
+	migration := "job shop-migrate { " + common + `restart never; command sh -c "echo attempt; exit 1" }`
+	second := with("new", fmt.Sprintf(worker, "sleep 999; depends_on shop-migrate")+migration)
+	s.as("ci", cell, 3, "", second...)
+	s.as("ci", cell, 3, "shop-migrate retried", second...)
+	s.as("ci", cell, 0, "attempt.*attempt", "logs", "shop-migrate", "--since", "1h")
+	s.as("ci", cell, 0, "", "releases", "status", "shop-web", "--wait")
+	s.serves("two new")
+
+	s.backUpTo(destination)
+	s.as("admin", cell, 0, "", "backup", "now")
+	s.restoreElsewhere(destination, "one new")
+}

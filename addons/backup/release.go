@@ -1,0 +1,134 @@
+package backup
+
+import (
+	"slices"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// useServingRelease saves a project whose newest release has taken over only in part as a rollback would leave it.
+// It changes either all of the project's definitions, or none.
+func useServingRelease(client *api.Client, project string, definitions []*definition) error {
+	var releases []api.Release
+	if err := client.DoJSON(api.CodeReleases, []byte(project), &releases); err != nil {
+		return err
+	}
+
+	// If several releases have failed in a row, the last good one may be much older than anything that serves.
+	at := slices.IndexFunc(releases, func(r api.Release) bool { return r.Outcome == api.ReleaseGood })
+	if at != 0 && at != 1 {
+		return nil
+	}
+
+	earlier := map[string]*workload.Spec{}
+	for _, revision := range releases[at].Revisions {
+		spec, err := workload.Decode(revision.Spec)
+		if err != nil || workload.CheckKey(revision.Key, spec) != nil {
+			return nil
+		}
+		earlier[revision.Key] = spec
+	}
+
+	replacements := planReturn(definitions, earlier)
+	for _, revision := range releases[at].Revisions {
+		if replacements[revision.Key] == nil {
+			continue
+		}
+
+		isGenuine, err := wasSigned(client, revision.Key, revision.Spec)
+		if err != nil || !isGenuine {
+			return err
+		}
+	}
+
+	for _, d := range definitions {
+		spec := replacements[d.Key]
+		if spec == nil {
+			continue
+		}
+
+		encoded, err := workload.Encode(spec)
+		if err != nil {
+			return err
+		}
+
+		d.secretsOf = d.spec.EnvironmentDigest
+		d.spec = spec
+		d.Spec = encoded
+	}
+
+	return nil
+}
+
+// planReturn returns the specs that bring a project back to the revisions of an earlier release, by key. It returns nil
+// if the later release has taken over everywhere, or if the earlier one might no longer work.
+func planReturn(definitions []*definition, earlier map[string]*workload.Spec) map[string]*workload.Spec {
+	for key := range earlier {
+		if !slices.ContainsFunc(definitions, func(d *definition) bool { return d.Key == key }) {
+			return nil // the earlier code may need a service that was removed
+		}
+	}
+
+	isPartial := false
+	replacements := map[string]*workload.Spec{}
+	for _, d := range definitions {
+		old := earlier[d.Key]
+		switch {
+		case d.Problem != "" || d.status == nil:
+			return nil
+		case workload.SameRevision(old, d.applied): // no part of the later release
+		case workload.SameRevision(old, d.spec):
+			// A job proves nothing, because it may have succeeded before it was run again.
+			isPartial = isPartial || !d.spec.Job
+		case d.mayHaveChangedData():
+			return nil
+		case old == nil:
+			isPartial = isPartial || d.hasNeverServed
+			replacements[d.Key] = workload.Stopped(d.spec)
+		default:
+			replacements[d.Key] = workload.RolledBack(old, d.spec)
+		}
+	}
+
+	if !isPartial {
+		return nil
+	}
+	return replacements
+}
+
+// mayHaveChangedData reports whether the revision has had a volume, or is a job such as a migration that has not failed.
+// Older code must not meet that data.
+func (d *definition) mayHaveChangedData() bool {
+	if d.spec.Job && d.spec.Schedule == "" {
+		return d.status.State != api.WorkloadFailed
+	}
+	return slices.ContainsFunc(d.spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly })
+}
+
+// readEnvironment returns the encoded secrets and files of the definition. The return to an earlier release does not
+// undo the rotation of a secret.
+func (d *definition) readEnvironment(client *api.Client) ([]byte, error) {
+	encoded, err := client.Do(api.CodeBackupEnvironment, append(d.spec.EnvironmentDigest[:], d.Key...))
+	if err != nil || d.secretsOf == [32]byte{} {
+		return encoded, err
+	}
+
+	old, err := workload.DecodeEnvironment(encoded)
+	if err != nil {
+		return nil, err
+	}
+
+	encoded, err = client.Do(api.CodeBackupEnvironment, append(d.secretsOf[:], d.Key...))
+	if err != nil {
+		return nil, err
+	}
+
+	present, err := workload.DecodeEnvironment(encoded)
+	if err != nil {
+		return nil, err
+	}
+
+	old.KeepSecrets(present)
+	return workload.EncodeEnvironment(old)
+}

@@ -1,0 +1,72 @@
+package backup
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"io"
+	"testing"
+
+	"colloid.net/internal/imagearchive"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+func TestAPartialReleaseIsSavedAsTheOneBefore(t *testing.T) {
+	version := func(tag string) *workload.Spec {
+		return &workload.Spec{Runtime: workload.RuntimeOCI, Image: "a/b:" + tag, Replicas: 1}
+	}
+
+	// Unless a case changes that, web has taken over, worker has not, and extra is new.
+	for name, test := range map[string]struct {
+		change  func(web, worker, extra *definition)
+		returns bool
+	}{
+		"an update has failed": {func(_, _, _ *definition) {}, true},
+		"all have taken over":  {func(_, worker, _ *definition) { worker.spec = worker.applied }, false},
+		"a new service has failed": {func(_, worker, extra *definition) {
+			worker.spec = worker.applied
+			extra.hasNeverServed = true
+		}, true},
+		"a service is only restarting": {func(_, worker, _ *definition) {
+			worker.applied = version("1")
+			worker.applied.Generation++
+		}, false},
+		"a migration has run": {func(_, _, extra *definition) {
+			extra.spec.Job = true
+			extra.status.State = api.WorkloadEnded
+		}, false},
+		"new code has had a volume": {func(web, _, _ *definition) { web.spec.Volumes = []workload.Volume{{Name: "d", MountPath: "/d"}} }, false},
+		"a service was removed":     {func(web, _, _ *definition) { web.Key = "renamed" }, false},
+	} {
+		define := func(key, serving string) *definition {
+			d := &definition{spec: version(serving), applied: version("2"), status: new(api.WorkloadStatus)}
+			d.Key = key
+			return d
+		}
+		web, worker, extra := define("web", "2"), define("worker", "1"), define("extra", "2")
+		test.change(web, worker, extra)
+
+		got := planReturn([]*definition{web, worker, extra}, map[string]*workload.Spec{"web": version("1"), "worker": version("1")})
+		if (got != nil) != test.returns {
+			t.Errorf("%s: replaced %v", name, got)
+		} else if got != nil && (got["web"].Image != "a/b:1" || got["extra"].Replicas != 0) {
+			t.Errorf("%s: web has %s, and extra %d replicas", name, got["web"].Image, got["extra"].Replicas)
+		}
+	}
+}
+
+func TestOnlyAnIntactModuleIsSaved(t *testing.T) {
+	module := append([]byte("\x00asm\x01\x00\x00\x00"), make([]byte, manifestSizeMax)...)
+	spec := &workload.Spec{Runtime: workload.RuntimeWasm, ImageDigest: sha256.Sum256(module)}
+	open := func(imagearchive.Blob) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(module)), nil }
+
+	var saved bytes.Buffer
+	if err := writeImage(&saved, spec, open); err != nil || !bytes.Equal(saved.Bytes(), module) {
+		t.Errorf("saved %d of %d bytes: %v", saved.Len(), len(module), err)
+	}
+
+	module[len(module)-1]++
+	if writeImage(io.Discard, spec, open) == nil {
+		t.Error("a corrupt module was saved")
+	}
+}
