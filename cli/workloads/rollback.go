@@ -161,12 +161,15 @@ func (h *history) isInEffect(release api.Release) bool {
 // lastGood returns the newest good release that is not in effect, and that no rollback has abandoned.
 func (h *history) lastGood() (*api.Release, error) {
 	newest := uint32(math.MaxUint32) // the releases after this one were abandoned
+	var inEffect uint32              // a release that is in effect through a chain of rollbacks
 	for i, release := range h.releases {
 		if release.Number > newest || release.Outcome == api.ReleaseFailed {
 			continue
 		}
 
-		if release.Outcome == api.ReleaseGood && !h.isInEffect(release) {
+		if release.Number == inEffect || h.isInEffect(release) {
+			inEffect = release.RollbackTo
+		} else if release.Outcome == api.ReleaseGood {
 			return &h.releases[i], nil
 		}
 		newest = cmp.Or(release.RollbackTo, newest)
