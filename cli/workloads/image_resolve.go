@@ -35,7 +35,7 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
-	known := map[string]*operator.Resolved{}
+	tags := newTagResolver(a)
 	var problems []string
 	code := exit.Usage // unless the error is transient
 	for i := range all {
@@ -44,7 +44,7 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 			continue
 		}
 
-		err := d.chooseImage(ctx, a, stored[cmp.Or(d.basis, d.key)], known)
+		err := d.chooseImage(ctx, a, stored[cmp.Or(d.basis, d.key)], tags)
 		if err != nil {
 			var f *exit.Error
 			if !errors.As(err, &f) || f.Code != exit.Usage {
@@ -61,11 +61,11 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 	return nil
 }
 
-// chooseImage pins the workload. previous is its stored revision, or nil. known caches the answers of registries.
+// chooseImage pins the workload. previous is its stored revision, or nil.
 //
 // Unless the operator asks for a pull, only a changed image line changes the image. A tag that has moved must not upgrade
 // a database, and a name that someone else has loaded on a cell must not get this operator's signature.
-func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *workload.Spec, known map[string]*operator.Resolved) (err error) {
+func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *workload.Spec, tags *tagResolver) (err error) {
 	name, image := client.NameOf(d.key), d.spec.Image
 	isSameLine := d.hasImageLineOf(previous)
 	if record := a.PushedImages().Find(image); record != nil {
@@ -80,14 +80,15 @@ func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *work
 		return d.keepImage(previous)
 	}
 
-	if known[image] == nil && (hasRegistry || !isSameLine) {
-		known[image], err = resolveImage(ctx, a, image)
+	var resolved *operator.Resolved
+	if hasRegistry || !isSameLine {
+		resolved, err = tags.resolve(ctx, image)
 		if err != nil {
 			return err
 		}
 	}
 
-	switch resolved := known[image]; {
+	switch {
 	case resolved != nil && !resolved.Loaded:
 		return d.pin(resolved)
 	case isSameLine:
@@ -148,30 +149,6 @@ func resolveLoaded(ctx context.Context, a *client.App, name string) (*operator.R
 		err = exit.Errorf(exit.Failed, "no image %s was loaded on the cell", name)
 	}
 	return local, err
-}
-
-// resolveImage asks runnerd to resolve an image reference.
-func resolveImage(ctx context.Context, a *client.App, reference string) (*operator.Resolved, error) {
-	var resolved *operator.Resolved
-	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
-	err := askRunnerd(ctx, a, request, nil, func(r operator.Reply) {
-		if r.Resolved != nil {
-			resolved = r.Resolved
-		}
-	})
-	if err == nil && resolved == nil {
-		err = fmt.Errorf("no reply from runnerd")
-	}
-
-	if err != nil && strings.Contains(reference, "://") {
-		return nil, fmt.Errorf("cannot resolve module %s: %w; or add its sha256 to the workload", reference, err)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %s@sha256:DIGEST",
-			reference, err, reference)
-	}
-
-	return resolved, nil
 }
 
 // pin stores the resolved digest and architecture in the spec.

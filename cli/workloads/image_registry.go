@@ -1,0 +1,140 @@
+package workloads
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/go-containerregistry/pkg/authn"
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+
+	"colloid.net/ipc/operator"
+)
+
+const (
+	// registryTimeout is how long this machine tries to resolve a tag before it leaves that to the hosts.
+	registryTimeout = 10 * time.Second
+	// registryDocumentMax limits a manifest or the configuration of an image, in bytes.
+	registryDocumentMax = 4 << 20
+)
+
+// registryClient resolves image tags on this machine, with the credentials of "docker login".
+type registryClient struct {
+	transport http.RoundTripper // nil for the default
+	timedOut  []string          // registries that are not asked again
+}
+
+// RoundTrip refuses plain HTTP, to which the library falls back for private addresses.
+func (c *registryClient) RoundTrip(request *http.Request) (*http.Response, error) {
+	if request.URL.Scheme != "https" {
+		return nil, errors.New("plain HTTP is not trusted")
+	}
+
+	response, err := cmp.Or(c.transport, http.DefaultTransport).RoundTrip(request)
+	if err == nil {
+		response.Body = http.MaxBytesReader(nil, response.Body, registryDocumentMax)
+	}
+	return response, err
+}
+
+func (c *registryClient) resolve(ctx context.Context, reference string) (*operator.Resolved, error) {
+	if strings.Contains(reference, "://") {
+		return nil, errors.New("modules are not downloaded")
+	}
+
+	tag, err := name.NewTag(reference)
+	if err != nil {
+		return nil, err
+	}
+
+	registry := tag.RegistryStr()
+	if isLoopback(registry) {
+		return nil, errors.New(registry + " is not the hosts' registry")
+	}
+	if slices.Contains(c.timedOut, registry) {
+		return nil, errors.New(registry + " does not answer")
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
+	defer cancel()
+
+	document, err := remote.Get(tag, remote.WithContext(ctx), remote.WithTransport(c), remote.WithAuthFromKeychain(authn.DefaultKeychain),
+		remote.WithRetryPredicate(func(error) bool { return false }))
+	if ctx.Err() != nil {
+		c.timedOut = append(c.timedOut, registry)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	resolved := &operator.Resolved{Reference: tag.Name(), Digest: document.Digest.String()}
+	return resolved, inspectImage(document, resolved)
+}
+
+func isLoopback(registry string) bool {
+	host := (&url.URL{Host: registry}).Hostname()
+	address, _ := netip.ParseAddr(host)
+	return address.IsLoopback() || strings.HasSuffix("."+host, ".localhost")
+}
+
+// inspectImage fills in the architectures and the volumes.
+func inspectImage(document *remote.Descriptor, resolved *operator.Resolved) (err error) {
+	var image v1.Image
+	if document.MediaType.IsIndex() {
+		image, resolved.Architectures, err = openIndex(document)
+	} else {
+		image, err = document.Image()
+	}
+	if err != nil {
+		return err
+	}
+
+	config, err := image.ConfigFile()
+	if err != nil {
+		return err
+	}
+	if config.OS != "linux" {
+		return errNotForLinux
+	}
+
+	if resolved.Architectures == nil {
+		resolved.Architectures = []string{config.Architecture}
+	}
+	resolved.Volumes = slices.Sorted(maps.Keys(config.Config.Volumes))
+	return nil
+}
+
+var errNotForLinux = errors.New("the image is not for Linux")
+
+// openIndex returns the first Linux image of an index, and the architectures of all.
+func openIndex(document *remote.Descriptor) (first v1.Image, offered []string, err error) {
+	index, err := document.ImageIndex()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	list, err := index.IndexManifest()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	images := slices.DeleteFunc(list.Manifests, func(d v1.Descriptor) bool { return d.Platform == nil || d.Platform.OS != "linux" })
+	if len(images) == 0 {
+		return nil, nil, errNotForLinux
+	}
+	for _, image := range images {
+		offered = append(offered, image.Platform.Architecture)
+	}
+
+	first, err = index.Image(images[0].Digest)
+	return first, offered, err
+}
