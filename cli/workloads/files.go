@@ -99,7 +99,7 @@ type desired struct {
 	awaitImport bool              // see fileFlags
 	isPushed    bool              // this command has chosen an image that no registry has
 	isInspected bool              // the image's configuration has been read
-	fromCompose bool              // it is a service of the Compose file that is being applied
+	fromCompose bool              // it is a service of a Compose file
 	mounts      []string          // see mountPaths
 	replaces    string            // the key of the same Compose service, if it had another kind
 }

@@ -246,8 +246,9 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 		return d, err
 	}
 
-	if key := r.history.presentKey(d.key); key != d.key {
+	if key := r.history.presentKey(d.key); key != d.key && key != "" {
 		d.replaces = key
+		d.fromCompose = true // only such a service changes its kind
 	}
 
 	present, _, err := storedSpec(s, cmp.Or(d.replaces, d.key))
@@ -325,6 +326,7 @@ func (r *rollback) describe(a *client.App, steps []step, orphans []string) (hasC
 		}
 	}
 
+	warnOfRemovedVolumes(a, steps)
 	a.Data("No data is restored or deleted: volumes stay as they are now.")
 	return hasChanges
 }
