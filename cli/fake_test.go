@@ -25,24 +25,25 @@ import (
 
 // fakeDaemon serves the API on a real Unix socket, backed by a store with dots and compare-and-swap.
 type fakeDaemon struct {
-	left       []api.LeftInstance // returned by LEAVE
-	listener   net.Listener
-	dying      bool // see restart
-	drained    bool // a drain was asked for
-	t          *testing.T
-	path       string
-	runnerd    *fakeRunnerd
-	mutex      sync.Mutex
-	keys       map[string][]api.EntryValue
-	sequence   uint64
-	writes     int      // successful SET, DELETE and RESOLVE requests
-	requests   []string // code and payload of everything but GET, LIST and HELLO
-	status     api.Status
-	trust      trust.View
-	revocation api.RevokeReply
-	releases   []api.Release // newest first
-	refuse     map[api.Code]refusal
-	sealed     []string // environments that were stored
+	left         []api.LeftInstance // returned by LEAVE
+	listener     net.Listener
+	dying        bool // see restart
+	drained      bool // a drain was asked for
+	t            *testing.T
+	path         string
+	runnerd      *fakeRunnerd
+	mutex        sync.Mutex
+	keys         map[string][]api.EntryValue
+	sequence     uint64
+	writes       int      // successful SET, DELETE and RESOLVE requests
+	requests     []string // code and payload of everything but GET, LIST and HELLO
+	status       api.Status
+	trust        trust.View
+	revocation   api.RevokeReply
+	afterRelease func()        // called when a release has been recorded
+	releases     []api.Release // newest first
+	refuse       map[api.Code]refusal
+	sealed       []string // environments that were stored
 	// beforeWrite runs once before the next write, to simulate a concurrent operator.
 	beforeWrite func()
 }

@@ -44,6 +44,9 @@ func (d *fakeDaemon) answerReleases(code api.Code, payload []byte) (api.ReplySta
 	request.Outcome = api.ReleaseUnproven
 	request.Number = uint32(len(d.releases) + 1)
 	d.releases = slices.Insert(d.releases, 0, request)
+	if d.afterRelease != nil {
+		d.afterRelease()
+	}
 	return document(request)
 }
 
@@ -294,4 +297,13 @@ func TestRollbackCrossesTheFirstVolume(t *testing.T) {
 	serves("spread.shop-web", 3)
 	d.run("", "rollback", "shop", "2", "-y").expectError(t, exit.OK)
 	serves("stateful.shop-web", 1)
+}
+
+func TestWaitFailsIfItsReleaseIsUndone(t *testing.T) {
+	d := newFake(t)
+	d.release("good", "ok")
+
+	good := d.keys["spread.web"]
+	d.afterRelease = func() { d.keys["spread.web"] = good }
+	d.run(web2, "apply", "-f", "-", "--wait").expectError(t, exit.NeedsOperator, "superseded")
 }

@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/workloads/registry"
 	"colloid.net/ipc/operator"
 )
 
@@ -19,7 +20,7 @@ import (
 // remote host must not choose one unnoticed.
 type tagResolver struct {
 	app        *client.App
-	registries registryClient
+	registries registry.Client
 	known      map[string]*operator.Resolved
 	others     iter.Seq[*client.Session]
 }
@@ -63,7 +64,7 @@ func (t *tagResolver) lookUp(ctx context.Context, reference string) (*operator.R
 	}
 
 	first.host = t.app.RemoteHost()
-	own, ownErr := t.registries.resolve(ctx, reference)
+	own, ownErr := t.registries.Resolve(ctx, reference)
 	if ownErr == nil {
 		if first.err != nil {
 			t.app.Talk("warning: %s may be unable to pull %s: %v", first.host, reference, first.err)

@@ -213,8 +213,9 @@ var constantsOnly = map[string]*regexp.Regexp{
 // noNetwork lists the packages that must not open network sockets.
 var noNetwork = []string{"cli", "internal/workload"}
 
-// mayImportNet lists the exceptions to noNetwork: the path to a remote cell over SSH, and the checks of a host's ports.
-var mayImportNet = []string{"cli/client/relay", "cli/client/ssh", "cli/host/doctor"}
+// mayImportNet lists the exceptions to noNetwork: the path to a remote cell over SSH, the checks of a host's ports, and
+// the lookup of image tags.
+var mayImportNet = []string{"cli/client/relay", "cli/client/ssh", "cli/host/doctor", "cli/workloads/registry"}
 
 // below reports whether a package path is path itself or below it.
 func below(pkg, path string) bool { return pkg == path || strings.HasPrefix(pkg, path+"/") }

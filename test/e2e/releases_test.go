@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -215,7 +216,7 @@ func (s site) backUpTo(destination string) {
 }
 
 // restoreElsewhere destroys the cluster, and restores its backup into a new one.
-func (s site) restoreElsewhere(destination, want string) {
+func (s site) restoreElsewhere(destination, want string) site {
 	for _, cell := range s.Running() {
 		s.check(cell.PowerOff())
 	}
@@ -226,6 +227,7 @@ func (s site) restoreElsewhere(destination, want string) {
 	next.as("admin", next.Cells[0], 0, "", "backup", "restore", "--all", "--yes")
 	next.serves(want)
 	next.as("admin", next.Cells[0], 0, "current, good +restore from backup", "releases", "shop")
+	return next
 }
 
 func noiseFile(size int) imagetest.File {
@@ -431,4 +433,24 @@ func TestAHalfFailedReleaseIsRetriedAndNotRestored(t *testing.T) {
 	s.backUpTo(destination)
 	s.as("admin", cell, 0, "", "backup", "now")
 	s.restoreElsewhere(destination, "one new")
+}
+
+func TestRestoreBringsBackALoadedModule(t *testing.T) {
+	testenv.Soak(t)
+	needRestic(t)
+	s := startSite(t, 1, "backup")
+	cell, destination := s.Cells[0], backupDirectory(t)
+	module, err := os.ReadFile(s.Program("hello.wasm"))
+	s.check(err)
+
+	s.load("admin", cell, "one")
+	s.as("admin", cell, 0, "sha256", "image", "load", s.Program("hello.wasm"))
+	text := fmt.Sprintf("wasm greeter { module file:///nowhere/hello.wasm; sha256 %x; update min_ready=1s\n"+
+		"capabilities kv_read,kv_write,clock,random,env,stdio }\nspread shop-web", sha256.Sum256(module))
+	s.as("admin", cell, 0, "", s.apply("secret", "spread shop-web", text)...)
+
+	s.backUpTo(destination)
+	s.as("admin", cell, 0, "", "backup", "now")
+	next := s.restoreElsewhere(destination, "one secret")
+	next.as("admin", next.Cells[0], 0, "hello world", "wasm", "invoke", "greeter", "world")
 }

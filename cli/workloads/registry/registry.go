@@ -1,4 +1,5 @@
-package workloads
+// Package registry resolves image tags on the operator's machine, so that no host chooses the digest that is signed.
+package registry
 
 import (
 	"cmp"
@@ -21,32 +22,33 @@ import (
 )
 
 const (
-	// registryTimeout is how long this machine tries to resolve a tag before it leaves that to the hosts.
-	registryTimeout = 10 * time.Second
-	// registryDocumentMax limits a manifest or the configuration of an image, in bytes.
-	registryDocumentMax = 4 << 20
+	// timeout is how long this machine tries to resolve a tag before it leaves that to the hosts.
+	timeout = 10 * time.Second
+	// documentMax limits a manifest or the configuration of an image, in bytes.
+	documentMax = 4 << 20
 )
 
-// registryClient resolves image tags on this machine, with the credentials of "docker login".
-type registryClient struct {
+// Client asks registries with the credentials of "docker login". Its zero value is ready to use.
+type Client struct {
 	transport http.RoundTripper // nil for the default
 	timedOut  []string          // registries that are not asked again
 }
 
 // RoundTrip refuses plain HTTP, to which the library falls back for private addresses.
-func (c *registryClient) RoundTrip(request *http.Request) (*http.Response, error) {
+func (c *Client) RoundTrip(request *http.Request) (*http.Response, error) {
 	if request.URL.Scheme != "https" {
 		return nil, errors.New("plain HTTP is not trusted")
 	}
 
 	response, err := cmp.Or(c.transport, http.DefaultTransport).RoundTrip(request)
 	if err == nil {
-		response.Body = http.MaxBytesReader(nil, response.Body, registryDocumentMax)
+		response.Body = http.MaxBytesReader(nil, response.Body, documentMax)
 	}
 	return response, err
 }
 
-func (c *registryClient) resolve(ctx context.Context, reference string) (*operator.Resolved, error) {
+// Resolve returns the image that a tag names. It refuses the URL of a module, and a registry on this machine itself.
+func (c *Client) Resolve(ctx context.Context, reference string) (*operator.Resolved, error) {
 	if strings.Contains(reference, "://") {
 		return nil, errors.New("modules are not downloaded")
 	}
@@ -64,7 +66,7 @@ func (c *registryClient) resolve(ctx context.Context, reference string) (*operat
 		return nil, errors.New(registry + " does not answer")
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	document, err := remote.Get(tag, remote.WithContext(ctx), remote.WithTransport(c), remote.WithAuthFromKeychain(authn.DefaultKeychain),
