@@ -400,6 +400,7 @@ func TestReleasesInBrowser(t *testing.T) {
 	tab.visit("workloads/shop-web/releases", "Releases of project shop", "current", "good")
 	tab.click("td [data-action=rollback]")
 	tab.shows("dialog", "TOKEN keeps its present value", "env KEY ••••")
+	tab.capture("rollback")
 	tab.confirm("")
 	tab.shows("main", "rollback to 1")
 	tab.until(`!replies.join().includes('swordfish')`)
@@ -423,7 +424,7 @@ func TestAHalfFailedReleaseIsRetriedAndNotRestored(t *testing.T) {
 	// The migration fails, so the worker stays as it is. The web server takes over.
 	s.load("ci", cell, "two")
 	migration := "job shop-migrate { " + common + `restart never; command sh -c "echo attempt; exit 1" }`
-	second := with("new", fmt.Sprintf(worker, "sleep 999; depends_on shop-migrate")+migration)
+	second := with("new", fmt.Sprintf(worker, "sleep 999; depends_on shop-migrate completed")+migration)
 	s.as("ci", cell, 3, "", second...)
 	s.as("ci", cell, 3, "shop-migrate retried", second...)
 	s.as("ci", cell, 0, "attempt.*attempt", "logs", "shop-migrate", "--since", "1h")
