@@ -106,7 +106,7 @@ func TestSignedOperation(t *testing.T) {
 	f.as("admin")
 	f.ok("trust", "remove", "ci", root)
 	f.fails(first, 1, "outdated", "trust", "import", f.path("roster"))
-	f.ok("rollback", "hello", "--yes")
+	f.ok("rollback", "hello", "--yes", "--restore-secrets")
 	f.ok("releases", "status", "hello", "--wait")
 	f.as("ci")
 	f.fails(first, 1, "not in the roster", "delete", "hello")
