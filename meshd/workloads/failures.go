@@ -120,8 +120,8 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 		return
 	}
 
-	// Docker leaves an unhealthy container running, and a move would lose its files.
-	isLeftAlone := l.spec.DockerCompatible && l.actual.State == reconcile.Unready
+	// Docker leaves a slow or unhealthy container running, and a move would lose its files.
+	isLeftAlone := l.spec.DockerCompatible && (isWorking || l.actual.State == reconcile.Unready)
 	if isLeftAlone || isRoutineExit(l.spec, &l.actual) {
 		return
 	}
@@ -167,8 +167,9 @@ func failureLimit(view *workloadView, actual *reconcile.Actual, reports int) (li
 	case actual.State == reconcile.Unready:
 		return unhealthyAfter << doublings, cmp.Or(actual.Reason, "the health check fails"), true
 	case actual.State == reconcile.Starting && actual.PID != 0:
-		timeToStart := rollout.TimeToStart(view.spec)
-		return timeToStart + failAfter<<doublings, cmp.Or(actual.Reason, "did not become ready"), true
+		// A move begins the start again, so a program that is only slow must soon get all the time that it needs.
+		timeToStart := rollout.TimeToStart(view.spec) + failAfter
+		return timeToStart << min(reports, failDoublingsMax), cmp.Or(actual.Reason, "did not become ready"), true
 	}
 
 	return 0, "", false // it is stopping, or its process has not been launched yet

@@ -78,6 +78,9 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 			stable = false
 		}
 		rc.failures.watchFailures(view)
+		if view.plan.Declines {
+			rc.denials.deny(view, view.digest, "it could not take this run")
+		}
 	}
 
 	view.plan.Steps = nil

@@ -176,3 +176,19 @@ func TestAgent_StopsLastWhenItsConstraintChanges(t *testing.T) {
 		s.expectTotals(2, 1)
 	})
 }
+
+func TestAttempts_RunWithoutFailoverLeavesACellThatCannotTakeIt(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	jobs := []string{"a", "b", "c", "d"}
+	s.release("spread.web", "/bin/a", 15*time.Second, func(w *workload.Spec) {
+		w.Replicas = 2
+		w.Avoid = jobs
+	})
+	for _, name := range jobs {
+		s.release("job."+name, "/bin/a", 0, asJob, everyTenMinutes, noFailover)
+	}
+
+	s.pass(11 * time.Minute)
+	s.expectTotals(2+len(jobs), 0)
+}

@@ -179,6 +179,16 @@ func TestProbation_SlowFirstStartRunsOnce(t *testing.T) {
 	})
 }
 
+func TestSlowServiceReturnsAfterAFailover(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	s.release("spread.web", imageSlow, 4*time.Minute)
+	s.hosts("spread.web")[0].PowerOff()
+
+	s.pass(320 * time.Second) // one deadline and one start
+	s.expectState("spread.web", "ok")
+}
+
 func TestProbation_UndoWaitsForASlowStop(t *testing.T) {
 	t.Parallel()
 	inEachCluster(t, func(s site) {

@@ -182,11 +182,27 @@ func (p *pass) chooseAmongAll(r *replica, revision *Revision) *choice {
 		isOpen := !c.Emptying() && !slices.Contains(revision.Denied, c.ID)
 		isLargeEnough := placement.AmountOf(&revision.Needs).Exceeds(&c.Capacity, &revision.Needs) == placement.Nothing
 		if isOpen && isLargeEnough && placement.Refusal(c, revision.Spec) == placement.Nothing {
-			return p.choosePinned(r, revision, c)
+			return p.chooseOrDecline(r, revision, c)
 		}
 	}
 
 	return p.chooseAny(r, revision, mustLeave) // finds none either, and explains why
+}
+
+// chooseOrDecline tries the cell of a run that starts at most once. Only that cell knows that it has not started the run,
+// so only its refusal passes the run on to the next one.
+func (p *pass) chooseOrDecline(r *replica, revision *Revision, c *placement.Cell) *choice {
+	chosen := p.choosePinned(r, revision, c)
+	if chosen != nil || c.ID != p.Self || !p.isDesired(revision.Digest) {
+		return chosen
+	}
+
+	takesPart := slices.ContainsFunc(p.Instances, func(x Instance) bool { return x.Cell == c.ID && x.IsRunning() })
+	if !takesPart && p.chooseAny(r, revision, mustLeave) != nil {
+		p.plan.Declines = true
+	}
+
+	return nil
 }
 
 // choosePinned tries the only cell that a replica may use, and records why the replica must wait if that fails.

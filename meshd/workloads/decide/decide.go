@@ -206,6 +206,8 @@ type Plan struct {
 	Unplaced, Blocked, Stranded int
 	// Shortfall explains the first of them.
 	Shortfall string
+	// Declines is set if only this cell may start a run, but only others can. It has to refuse the desired revision.
+	Declines bool
 	// Seeks is set if the plan has looked for a cell, so that it may change with any cell's state or free room.
 	Seeks bool
 	// Prefetch is set if this cell would get the replica PrefetchSlot should its cell fail.
