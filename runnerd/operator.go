@@ -238,7 +238,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		}
 
 		defer o.supervisor.copier.wake() // a workload may name it already
-		return show(images.Load(ctx, file, progress))
+		return show(images.Load(ctx, file, progress, q.Prefixes...))
 	case operator.OperationMissing:
 		send(operator.Reply{Missing: slices.DeleteFunc(q.Blobs, images.HasLoadedBlob)})
 		return nil

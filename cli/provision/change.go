@@ -1,6 +1,7 @@
 package provision
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/ed25519"
@@ -8,6 +9,8 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -83,6 +86,26 @@ func errNoFile(target *client.Context) error {
 		target.ClusterFilePath(), target.Name)
 }
 
+// checkWorkingCopy refuses to ignore a differing copy of the context's file in the working directory. It does not use
+// that copy either, because the file decides what runs as root, and any repository could contain one.
+func checkWorkingCopy(a *client.App, target *client.Context) error {
+	path := target.ClusterFilePath()
+	nearby, _ := filepath.Abs(filepath.Base(path))
+	if nearby == path {
+		return nil
+	}
+
+	recorded, _ := os.ReadFile(path) // the caller reports a failure
+	text, _ := os.ReadFile(nearby)   // usually there is none
+	if bytes.Contains(text, []byte(target.Cluster)) && len(text) > 0 && !bytes.Equal(text, recorded) {
+		return exit.Errorf(exit.Usage, "context %s uses %s, and the copy in this directory differs: run the command there, "+
+			"or switch with `colloid context set %[1]s --file %[3]s`", target.Name, path, filepath.Base(path))
+	}
+
+	a.Talk("using %s", path)
+	return nil
+}
+
 // openChange reads the cluster file of the selected context and surveys its hosts.
 func openChange(ctx context.Context, a *client.App, o options) (*change, error) {
 	target, err := selectedContext(a)
@@ -91,6 +114,10 @@ func openChange(ctx context.Context, a *client.App, o options) (*change, error) 
 	}
 
 	path := target.ClusterFilePath()
+	if err := checkWorkingCopy(a, target); err != nil {
+		return nil, err
+	}
+
 	f, err := clusterfile.Read(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

@@ -105,6 +105,12 @@ func (r *rebuild) open(a *client.App) (*change, error) {
 		return nil, err
 	}
 
+	if r.path == "" {
+		if err := checkWorkingCopy(a, target); err != nil {
+			return nil, err
+		}
+	}
+
 	path, err := filepath.Abs(cmp.Or(r.path, target.ClusterFilePath()))
 	if err != nil {
 		return nil, err

@@ -8,7 +8,7 @@ var (
 
 	AlarmCellDead = defineAlarm("cell-dead",
 		"A cell has stopped answering, and its work has moved where possible.",
-		"Repair the host, or remove the cell with `colloid cells forget`.")
+		"Repair the host, replace it with `colloid cells replace`, or remove the cell with `colloid cells forget`.")
 
 	AlarmCellDuplicateID = defineAlarm("cell-duplicate-id",
 		"Two machines use one cell ID, usually because a disk image was cloned.",

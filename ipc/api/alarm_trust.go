@@ -60,7 +60,7 @@ var (
 
 	AlarmTrustOtherRoot = defineAlarm("trust-other-root",
 		"A cell follows another root key than most cells.",
-		"Run `colloid trust pin` with the same key on every host.")
+		"Run `colloid cluster apply` or, without a cluster file, `colloid trust pin` with the same key on every host.")
 
 	AlarmTrustRevocationRefused = defineAlarm("trust-revocation-refused",
 		"A cell refuses a revocation, so it is sent nothing.",

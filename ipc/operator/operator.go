@@ -42,6 +42,8 @@ type Request struct {
 	Blobs []string `json:"blobs,omitempty"`
 	// LoadedOnly makes OperationResolve consider only the images that were loaded on this host, and no registry.
 	LoadedOnly bool `json:"loaded_only,omitempty"`
+	// Prefixes, if any, limits the names below localhost/ that OperationLoad may set. The relay sets it for a deploy key.
+	Prefixes []string `json:"prefixes,omitempty"`
 }
 
 // Reply is one part of a response. A reply with Error set is the last.

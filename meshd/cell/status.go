@@ -251,7 +251,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
 			add(api.AlarmCellDead.Warning("cell "+id.String()+" is dead",
-				"repair it, or `colloid cells forget "+id.String()+"`").ForCell(id).Everywhere())
+				"repair it, or run `colloid cells replace` or `colloid cells forget "+id.String()+"`").ForCell(id).Everywhere())
 		}
 	}
 

@@ -153,7 +153,8 @@ var ErrAbsent = store.ErrAbsent
 func IsModule(file *os.File) bool { return kindOf(file) != "" }
 
 // Load imports the images of an archive, or a Wasm module, from an open file.
-func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress)) ([]Image, error) {
+// prefixes, if any, limits the names below localhost/ that it may set.
+func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress), prefixes ...string) ([]Image, error) {
 	if IsModule(file) {
 		digest, err := c.keepLoaded(file, Digest{})
 		if err != nil {
@@ -168,7 +169,7 @@ func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress
 		return []Image{{Digest: digest, Size: info.Size(), Architecture: kindOf(file), Loaded: true}}, nil
 	}
 
-	return c.images(ctx, store.Request{Operation: store.OperationLoad, Architecture: architecture}, file, progress)
+	return c.images(ctx, store.Request{Operation: store.OperationLoad, Architecture: architecture, Prefixes: prefixes}, file, progress)
 }
 
 // Normalize fully qualifies an image reference. repository is the result without the tag.

@@ -183,6 +183,7 @@ func (p team) deployKey() {
 		p.expect(1, as("ci", "colloid "+command))
 	}
 
+	p.expect(1, as("ci", "colloid image push localhost/blog-web"), "may not name an image")
 	p.shell(as("ci", "colloid delete shop-web"))
 	p.shell("colloid trust rm ci", "- the SSH key of ci")
 	p.expect(4, as("ci", "colloid ps"), "Permission denied")
@@ -198,6 +199,7 @@ func (p team) twoCopies() {
 		p.expect(5, "colloid "+command, "is outdated")
 	}
 
+	p.expect(2, "cd bob; colloid cluster apply", "the copy in this directory differs")
 	p.shell("cp bob/colloid.cluster .")
 	p.on(p.host(2), "echo 'bind media /srv' >>/etc/colloid/runnerd.policy")
 	p.expect(1, "colloid cluster diff", "- bind media /srv")

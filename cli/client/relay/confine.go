@@ -80,6 +80,7 @@ var deployStreams = []uint8{api.StreamLogs, api.StreamExec}
 // serveConfined is like serveService for a deploy key.
 func (v *Server) serveConfined(ctx context.Context, s *stream, q request, o trust.Operator) {
 	if q.Service == serviceRunnerd && q.Runnerd != nil && slices.Contains(deployOperations, q.Runnerd.Operation) {
+		q.Runnerd.Prefixes = o.Prefixes
 		v.serveRunnerd(ctx, s, q)
 		return
 	}

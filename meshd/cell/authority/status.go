@@ -149,7 +149,7 @@ func (c *Controller) clusterAlarms(alarm func(api.Alarm)) {
 			alarm(api.AlarmTrustOtherRoot.Critical(
 				fmt.Sprintf("cell %v follows another root key than most cells, so it gets no new work and "+
 					"may run outdated revisions", m.ID),
-				"run `colloid trust pin KEY` with the same key on every host").ForCell(m.ID))
+				"run `colloid cluster apply` or, without a cluster file, `colloid trust pin KEY` on every host").ForCell(m.ID))
 		}
 		if m.State == schema.Alive && !c.Admitted(m.ID) {
 			alarm(api.AlarmTrustNotAdmitted.Warning(

@@ -5,20 +5,28 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"colloid.net/runnerd/image/archive"
 	"colloid.net/runnerd/image/manifest"
+	"colloid.net/runnerd/image/registry"
 )
 
 // Load imports all images in an OCI layout or docker archive, calling loaded for each with its names in the archive. It
-// is all-or-nothing, unless writing an image record fails.
-func (s *Store) Load(file *os.File, architecture string, progress Progress, loaded func(Image)) error {
+// is all-or-nothing, unless writing an image record fails. prefixes, if any, limits the names; see checkLocalNames.
+func (s *Store) Load(file *os.File, architecture string, prefixes []string, progress Progress, loaded func(Image)) error {
 	opened, err := archive.Open(file)
 	if err != nil {
 		return refusal{err}
 	}
 	defer opened.Close()
+
+	for _, image := range opened.Images {
+		if err := checkLocalNames(image.References, prefixes); err != nil {
+			return refusal{err}
+		}
+	}
 	defer s.beginImport()()
 
 	fail := func(n int, outcome string, err error) error {
@@ -62,6 +70,22 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 		loaded(image)
 	}
 
+	return nil
+}
+
+// checkLocalNames keeps a deploy key from choosing the image of another project. Only below localhost/ does a client take
+// a cell's word for what a name means. The prefix "shop-" covers shop, shop-web and shop/web.
+func checkLocalNames(references, prefixes []string) error {
+	for _, reference := range references {
+		_, repository, _, _ := registry.Normalize(reference) // an invalid name is never resolved
+		rest, isLocal := strings.CutPrefix(repository, "localhost/")
+		name, _, _ := strings.Cut(rest, "/")
+
+		isOwn := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(name+"-", prefix) })
+		if isLocal && len(prefixes) > 0 && !isOwn {
+			return fmt.Errorf("this deploy key may not name an image %s: begin with localhost/%s", reference, prefixes[0])
+		}
+	}
 	return nil
 }
 

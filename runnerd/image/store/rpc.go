@@ -38,7 +38,8 @@ type Request struct {
 
 	Diffs []manifest.Digest `json:"diffs,omitempty"` // diff IDs of all layers, lowest first
 
-	Names []string `json:"names,omitempty"` // image names to remove
+	Names    []string `json:"names,omitempty"`    // image names to remove
+	Prefixes []string `json:"prefixes,omitempty"` // see Store.Load
 
 	Name    string  `json:"name,omitempty"` // name of a root file system
 	IDs     IDRange `json:"ids,omitzero"`

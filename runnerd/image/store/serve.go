@@ -146,7 +146,7 @@ func (v *server) carryOut(q *Request, file *os.File, reply *Reply, send func(Rep
 		if file == nil {
 			return errors.New("the request has no file descriptor")
 		}
-		return s.Load(file, q.Architecture, progress, func(i Image) { send(Reply{Image: &i}) })
+		return s.Load(file, q.Architecture, q.Prefixes, progress, func(i Image) { send(Reply{Image: &i}) })
 	case OperationMount:
 		reply.Path, err = s.mountRoot(q.Name, rootDescription{Digest: q.Digest, IDs: q.IDs, DiskMiB: q.DiskMiB, Kept: q.Kept})
 	case OperationUnmount:
