@@ -132,7 +132,7 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 		lastReport = other.Failure
 	}
 
-	limit, reason, isFailing := failureLimit(view, &l.actual, int(lastReport))
+	limit, reason, isFailing := failureLimit(view, l, int(lastReport))
 	if !isFailing {
 		return
 	}
@@ -158,7 +158,9 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 
 // failureLimit returns how long an instance may go on failing in its present way before it is reported, and the reason
 // to report. reports is the number of earlier reports about its revision.
-func failureLimit(view *workloadView, actual *reconcile.Actual, reports int) (limit time.Duration, reason string, isFailing bool) {
+func failureLimit(view *workloadView, l *localInstance, reports int) (limit time.Duration, reason string, isFailing bool) {
+	actual := &l.actual
+
 	// Moves slow down if they do not help: the limit doubles each time that there is one more report per replica.
 	doublings := min(reports/view.plan.Desired, failDoublingsMax)
 	switch {
@@ -167,8 +169,9 @@ func failureLimit(view *workloadView, actual *reconcile.Actual, reports int) (li
 	case actual.State == reconcile.Unready:
 		return unhealthyAfter << doublings, cmp.Or(actual.Reason, "the health check fails"), true
 	case actual.State == reconcile.Starting && actual.PID != 0:
-		// A move begins the start again, so a program that is only slow must soon get all the time that it needs.
-		timeToStart := rollout.TimeToStart(view.spec) + failAfter
+		// A move begins the start again, so a program that is only slow must soon get all the time that it needs. The
+		// shorter deadline of a failed update does not apply to its predecessor.
+		timeToStart := max(rollout.TimeToStart(view.spec), rollout.TimeToStart(l.spec)) + failAfter
 		return timeToStart << min(reports, failDoublingsMax), cmp.Or(actual.Reason, "did not become ready"), true
 	}
 

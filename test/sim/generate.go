@@ -15,7 +15,7 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 		random: rand.New(rand.NewPCG(seed, 0x7363656e6172696f)), cells: cells, duration: duration, verbs: verbs,
 	}
 	s := Scenario{Seed: seed, Cells: cells, Duration: duration}
-	s.Releases = seed%releasesOneIn == releasesOneIn/2
+	s.Releases = seed%releasesOneIn == 0
 	if g.has(NetworkFaults) && g.random.IntN(2) == 0 {
 		s.Network = NetworkOptions{Loss: g.random.Float64() * 0.05, DelayMax: g.milliseconds(1, 40)}
 	}

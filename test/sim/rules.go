@@ -171,7 +171,18 @@ func checkStatefulOnce() *Checker {
 			w.examined("SAFE-5")
 			for _, i := range other.host.sorted() {
 				sameSlot := i.key == action.Key && i.id.Slot == action.ID.Slot
-				if sameSlot && i.state != reconcile.Exited && !w.exempt(!n.mustKnow(i), "SAFE-5, the other instance is new, or hidden by a fault") {
+				if !sameSlot || i.state == reconcile.Exited {
+					continue
+				}
+
+				// runnerd launches nothing before volumed has admitted it, which the simulated host does not wait for.
+				isAdmitted := slices.ContainsFunc(other.volumed.groups, func(c *volumeCopy) bool { return slices.Contains(c.users, i) })
+				hasSnapshotVolume := len(i.runs.Volumes) > 0 && !i.runs.IsSync()
+				needsLease := i.restarts > 0 && hasSnapshotVolume && !isAdmitted
+				if w.exempt(needsLease, "SAFE-5, the other instance has crashed, and cannot restart without its volume") {
+					continue
+				}
+				if !w.exempt(!n.mustKnow(i), "SAFE-5, the other instance is new, or hidden by a fault") {
 					return fmt.Errorf("n%d starts %s, slot %d, which n%d runs", n.Index, i.key, i.id.Slot, other.Index)
 				}
 			}
@@ -345,7 +356,16 @@ func samePlan(a, b *Node) error {
 		if a.world.exempt(a.disagreesOnOwner(b, one.key), "EXEC-2, a volume is changing owners") {
 			continue
 		}
-		if x, y := a.Orchestrator().Plan(one.key), b.Orchestrator().Plan(one.key); !slices.Equal(x.Replicas, y.Replicas) {
+
+		isSame := func(x, y decide.Replica) bool {
+			if a.world.exempt(one.stalled && x.Blocked != y.Blocked, "EXEC-2, a stalled update notices lost room only once a minute") {
+				x.Blocked = y.Blocked
+			}
+			return x == y
+		}
+
+		x, y := a.Orchestrator().Plan(one.key), b.Orchestrator().Plan(one.key)
+		if !slices.EqualFunc(x.Replicas, y.Replicas, isSame) {
 			return fmt.Errorf("equal state, but n%d and n%d place %s differently: %+v and %+v",
 				a.Index, b.Index, one.key, x.Replicas, y.Replicas)
 		}

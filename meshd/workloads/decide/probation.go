@@ -15,8 +15,12 @@ func (p *pass) setTerms(r *replica, successor *Revision, record *schema.Endpoint
 	exitsRoutinely := serves && predecessor.Restarts > 0 && predecessor.ExitCode == 0
 	record.MustStay = (serves && !exitsRoutinely) || r.has(func(x *member) bool { return x.MustStay })
 
+	// A cell that returns can bring a current revision from an earlier workload of this name, whose spec is lost.
+	isFallback := func(x *member) bool { return x.serving() && x.Passed && p.revision(x.Digest).startable() }
+	hasFallback := p.revision(r.current.Digest).startable() || r.has(isFallback)
+
 	// Old code must never meet data that new code has written.
-	canReturn := p.revision(r.current.Digest).startable() && !successor.Spec.WritesData()
+	canReturn := hasFallback && !successor.Spec.WritesData()
 	hasWorked := r.passed || serves || r.has((*member).standsIn)
 	record.Tentative = canReturn && r.proven && hasWorked
 }
