@@ -203,3 +203,12 @@ func TestApplyTiesAWorkloadToTheDependencyThatChangesWithIt(t *testing.T) {
 		t.Errorf("%d writes, want none for an unchanged application", d.writes)
 	}
 }
+
+func TestRestartBeginsWithTheDependencies(t *testing.T) {
+	d := newFake(t)
+	d.run("job migrate { image a; project shop; depends_on db healthy }\nspread db { image a; project shop }", "apply", "-f", "-")
+	d.run("", "restart", "migrate", "db").expect(t, 0, "db restarting\nmigrate restarting\n")
+	if d.held("job.migrate").DependsOn[0].Outdated == 0 {
+		t.Error("the migration would accept the database that is about to stop")
+	}
+}

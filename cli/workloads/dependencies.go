@@ -54,7 +54,7 @@ func awaitDependencies(steps []step) {
 
 		steps[i].setOutdatedWrites(func(name string) uint64 {
 			other := findStep(steps, name)
-			if other == nil || other.applyResult != updated {
+			if other == nil || !slices.Contains([]applyResult{updated, starting, restarting}, other.applyResult) {
 				return 0
 			}
 

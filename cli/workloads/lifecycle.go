@@ -126,18 +126,23 @@ func markStarted(_ int, spec *workload.Spec) error {
 	return nil
 }
 
-// hasExited reports whether all replicas of a service have exited for good.
-func hasExited(w *api.WorkloadStatus) bool {
-	return w != nil && (w.State == api.WorkloadEnded || w.State == api.WorkloadFailed)
+// runsAgainOnStart reports whether a service has exited for good, or a job without a schedule has failed. w may be nil.
+func runsAgainOnStart(spec *workload.Spec, w *api.WorkloadStatus) bool {
+	if w == nil || spec.Schedule != "" {
+		return false
+	}
+
+	return w.State == api.WorkloadFailed || (w.State == api.WorkloadEnded && !spec.Job)
 }
 
 // StartCommand returns `colloid start`.
 func StartCommand(a *client.App) *cobra.Command {
 	var wait waitFlags
 	return lifecycleCommand(a, &wait, &cobra.Command{
-		Use:     "start NAME|PROJECT...",
-		Short:   "Start workloads that were stopped",
-		Long:    `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again.`,
+		Use:   "start NAME|PROJECT...",
+		Short: "Start workloads that were stopped",
+		Long: `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again,
+and so does a job that has failed.`,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			hasReplicas := func(spec *workload.Spec) bool { return spec.Replicas > 0 || spec.StoppedReplicas > 0 }
@@ -155,11 +160,11 @@ func StartCommand(a *client.App) *cobra.Command {
 				return err
 			}
 
-			return editWorkloads(command.Context(), a, keys, wait, "starting", func(i int, spec *workload.Spec) error {
+			return editWorkloads(command.Context(), a, keys, wait, starting, func(i int, spec *workload.Spec) error {
 				if !hasReplicas(spec) {
 					return errors.New("it has 0 replicas and was not stopped; use `colloid scale`")
 				}
-				if spec.Replicas > 0 && !spec.Job && hasExited(client.FindWorkload(status, keys[i])) {
+				if spec.Replicas > 0 && runsAgainOnStart(spec, client.FindWorkload(status, keys[i])) {
 					spec.Generation++
 					return nil
 				}
@@ -196,7 +201,7 @@ replacement in the meantime. Host policy must allow that, as for "colloid exec".
 				return err
 			}
 
-			return editWorkloads(command.Context(), a, keys, wait, "restarting", func(_ int, spec *workload.Spec) error {
+			return editWorkloads(command.Context(), a, keys, wait, restarting, func(_ int, spec *workload.Spec) error {
 				if spec.Schedule != "" {
 					return errors.New("it runs on a schedule; run it now with `colloid run -f FILE NAME`")
 				}

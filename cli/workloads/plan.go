@@ -20,6 +20,8 @@ const (
 	updated    applyResult = "updated"
 	unchanged  applyResult = "unchanged"
 	retried    applyResult = "retried" // unchanged, but its update or its run had failed
+	starting   applyResult = "starting"
+	restarting applyResult = "restarting"
 	conflicted applyResult = "conflict"
 )
 

@@ -134,6 +134,11 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 			}
 		}
 
+		if done == starting || done == restarting {
+			steps = dependenciesFirst(steps)
+			awaitDependencies(steps)
+		}
+
 		return applySteps(a, s, steps, false)
 	}
 
@@ -244,6 +249,11 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 	if w != nil && w.State == api.WorkloadStalled && spec.Replicas >= replicas {
 		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
 			"first apply a version that works, or run `colloid rollback " + cmp.Or(w.Project, client.NameOf(w.Key)) + "`")
+	}
+
+	// Cells keep the result of a finished workload while it is stopped, but its status then no longer shows that.
+	if spec.Replicas == 0 && runsAgainOnStart(spec, w) {
+		spec.Generation++
 	}
 
 	return spec, nil

@@ -161,7 +161,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, a *client.App) error {
 	defer redirectOutput(a, a.Errors)() // standard output belongs to the job
 
 	if len(f.stopped) > 0 {
-		if err := editWorkloads(ctx, a, f.stopped, waitFlags{}, "starting", markStarted); err != nil {
+		if err := editWorkloads(ctx, a, f.stopped, waitFlags{}, starting, markStarted); err != nil {
 			return err
 		}
 	}

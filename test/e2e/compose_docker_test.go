@@ -170,6 +170,38 @@ func TestComposeFilesAfterAPowerCutAndAFullDisk(t *testing.T) {
 	n.await(cell, "the alarm", func(s *api.Status) bool { return alarmMentions(s, "has lost the files") })
 }
 
+const migratingProject = `name: shop
+x-service: &service {image: %q, stop_signal: SIGKILL, deploy: {update_config: {monitor: 1s}}}
+services:
+  db:
+    <<: *service
+    command: sh -c "sleep 3; exec httpd -f -h /www"
+    healthcheck: {test: pidof httpd, interval: 1s, retries: 60}
+    volumes: [/www]
+  migrate:
+    <<: *service
+    command: sh -c "sleep 2; wget -O- http://db/schema"
+    depends_on: {db: {condition: service_healthy}}
+  web: {<<: *service, depends_on: {migrate: {condition: service_completed_successfully}}}
+  once: {<<: *service, command: sh -c "echo >>/tmp/runs; echo run $$(wc -l </tmp/runs)"}
+`
+
+func TestStartAndRestartRunAMigrationAgain(t *testing.T) {
+	testenv.Soak(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
+	n.reportOnFailure("shop")
+	n.registry.Push(t, "box:1", differential.Images(t)["box"])
+	f := remoteFixture{n.signedOperator(""), n}
+	f.write("compose.yaml", fmt.Sprintf(migratingProject, n.in("box:1")))
+
+	f.shell("! colloid apply --wait", "shop-migrate")
+	f.shell("colloid exec db -- touch /www/schema; colloid stop shop --wait; colloid start shop --wait")
+	f.until("colloid logs once", "run 2")
+	f.shell("colloid restart shop --wait")
+	f.shell("colloid apply", "shop-migrate unchanged", "shop-web unchanged")
+}
+
 func TestLargeServiceFailsOver(t *testing.T) {
 	testenv.Soak(t)
 	t.Parallel()
