@@ -59,11 +59,12 @@ type Project struct {
 	Warnings []string        // Convert adds more
 	Notes    []string        // set by Convert: how each bind mount is treated
 
-	model    *types.Project
-	file     string
-	building bool // Options.Build
-	problems []string
-	warnings []warning // the parts of those Warnings that concern a key
+	model     *types.Project
+	file      string
+	building  bool // Options.Build
+	problems  []string
+	anonymous []string  // names of the anonymous volumes that Convert has met
+	warnings  []warning // the parts of those Warnings that concern a key
 	// hostDirectories maps the names of host directories to their paths.
 	hostDirectories map[string]string
 }
@@ -216,6 +217,7 @@ func (p *Project) AlwaysPulls(name string) bool {
 // existing volumes to the groups that hold their data, and may be nil. The error has one line for each problem.
 func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, text string, err error) {
 	p.checkProject()
+	p.anonymous = nil
 	var services []*service
 	for _, name := range p.dependencyOrder() {
 		s := &service{ServiceConfig: p.model.Services[name], project: p}

@@ -107,6 +107,7 @@ func TestUnsupportedKeysAreErrors(t *testing.T) {
 		{`ports: ["8000-8010:80"]`, "cannot be picked"},
 		{`volumes: ["data:/data"], scale: 2`, "replicas cannot share"},
 		{`volumes: ["d:/data"]`, "at least two characters"},
+		{`volumes: [/a/data, /a-data]`, "volumes: both /a-data and another volume become"},
 		{`mem_limit: 512`, "mem_limit: 512 bytes"},
 		{`volumes: ["nfs:/data"]`, "volume nfs: driver_opts"},
 		{`networks: {back: {ipv4_address: 10.0.0.1}}`, "service web: networks.ipv4_address"},

@@ -97,6 +97,10 @@ func (s *service) volume(m types.ServiceVolumeConfig) {
 			"its own volume", m.Source, extension)
 	}
 
+	if m.Source == "" {
+		s.checkAnonymous(name, m.Target)
+	}
+
 	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
 	if orZero(m.Volume).NoCopy {
 		words = append(words, "copy=false")
@@ -109,6 +113,23 @@ func (s *service) volume(m types.ServiceVolumeConfig) {
 
 	s.volumes = append(s.volumes, name)
 	s.put("volumes", "volume", words...)
+}
+
+// checkAnonymous refuses an anonymous volume whose generated name belongs to another volume, whose files it would share.
+func (s *service) checkAnonymous(name, target string) {
+	p := s.project
+	var names []string
+	for _, volume := range p.model.Volumes {
+		names = append(names, nativeName(volume.Name))
+	}
+	for _, directory := range p.dataDirectories() {
+		names = append(names, p.WorkloadName(p.relative(directory)))
+	}
+
+	if slices.Contains(names, name) || slices.Contains(p.anonymous, name) {
+		s.fail("volumes", "both %s and another volume become %s; mount a named volume there", target, name)
+	}
+	p.anonymous = append(p.anonymous, name)
 }
 
 // assignGroups puts services that share volumes, directly or through others, in one group. Data is stored by group, so

@@ -25,12 +25,44 @@ func checkUpdate(st step) error {
 	}
 
 	for _, old := range previous {
+		for _, path := range old.AnonymousVolumes() {
+			if slices.ContainsFunc(st.spec.Volumes, func(v workload.Volume) bool { return strings.HasPrefix(path+"/", v.MountPath+"/") }) {
+				return fmt.Errorf("the new volume would not have the data that is in %.200q now: save what you need with "+
+					"`colloid cp`, and then use --force", path)
+			}
+		}
+
 		if err := checkMounts(old, st.spec, st.removedVolumes(old)); err != nil {
 			return err
 		}
 	}
 
 	return checkTargets(previous, st.spec)
+}
+
+// checkKindChange refuses to place a service anew if that could take it away from the data in its image's VOLUMEs.
+func checkKindChange(s *client.Session, st step) error {
+	if st.replaced == nil {
+		return nil
+	}
+
+	var paths []string
+	for _, v := range client.LiveValues(st.replaced) {
+		if old, err := workload.Decode(v.Value); err == nil {
+			paths = append(paths, old.AnonymousVolumes()...)
+		}
+	}
+	if len(paths) == 0 {
+		return nil
+	}
+
+	status, err := s.Status(false)
+	if err != nil || len(status.Cells) <= 1 {
+		return err
+	}
+
+	return rejected(fmt.Sprintf("%s: adding its first volume or removing its last may move it to another cell, without its data in %q: "+
+		"save that with `colloid cp` and mount a volume there, or use --force", client.NameOf(st.key), paths))
 }
 
 // checkFiles keeps a directory from taking the place of a file, which sealed describes. That happens if the source of a

@@ -148,7 +148,10 @@ func validate(s *client.Session, steps []step) error {
 			continue
 		}
 		if err := checkUpdate(st); err != nil {
-			return rejected(fmt.Sprintf("%s: %v; nothing was written", client.NameOf(st.key), err))
+			return rejected(fmt.Sprintf("%s: %v", client.NameOf(st.key), err))
+		}
+		if err := checkKindChange(s, st); err != nil {
+			return err
 		}
 		if err := s.Write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}); err != nil {
 			return s.Explain(st.key, err)

@@ -241,6 +241,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 
 		spec.StoppedReplicas = applied.StoppedReplicas
 		spec.StoppedEveryCell = applied.StoppedEveryCell
+		spec.LastCells = applied.LastCells
 	}
 
 	if err := edit(spec); err != nil {
@@ -249,6 +250,10 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 	if w != nil && w.State == api.WorkloadStalled && spec.Replicas >= replicas {
 		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
 			"first apply a version that works, or run `colloid rollback " + cmp.Or(w.Project, client.NameOf(w.Key)) + "`")
+	}
+
+	if spec.Replicas == 0 {
+		noteLastCells(spec, w)
 	}
 
 	// Cells keep the result of a finished workload while it is stopped, but its status then no longer shows that.

@@ -8,6 +8,7 @@ import (
 	"math"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -36,7 +37,7 @@ func (d *desired) setImageVolumes(declared []string) {
 		switch {
 		case isMounted || (d.spec.DockerCompatible && d.spec.Job):
 		case isKept:
-			d.addNote("warning: %s: the image keeps data in %.200q, which stays on one cell and is lost in a failover: "+
+			d.addNote("warning: %s: the image keeps data in %.200q, which stays on one cell and is lost in a failover, drain or host reboot: "+
 				"before it holds data, add `volumes: [%.200q]` to the service", client.NameOf(d.key), volume, volume)
 		default:
 			d.addNote("warning: %s: the image keeps data in %.200q, which is lost at every restart: "+
@@ -95,6 +96,7 @@ func (d *desired) keepFiles(held *api.Entries) (err error) {
 		}
 
 		d.spec.Incarnation = old.Incarnation
+		d.spec.LastCells = old.LastCells
 		// An image that was not inspected is the previous one, or is taken for a version of it.
 		if !d.isInspected && len(d.spec.ImageVolumes) == 0 {
 			d.spec.ImageVolumes = old.ImageVolumes
@@ -103,6 +105,28 @@ func (d *desired) keepFiles(held *api.Entries) (err error) {
 
 	d.encoded, err = workload.Encode(d.spec)
 	return err
+}
+
+// lastCellsMax bounds the size of workload.Spec.LastCells.
+const lastCellsMax = 64
+
+// noteLastCells records where the replicas of a service run. One with volumes returns to those anyway. w may be nil.
+func noteLastCells(spec *workload.Spec, w *api.WorkloadStatus) {
+	if w == nil || w.EveryCell || !spec.KeepsFiles() || len(spec.Volumes) > 0 {
+		return
+	}
+
+	for _, i := range w.Instances {
+		cell, err := strconv.ParseUint(i.Cell, 16, 64)
+		if err != nil || i.State == api.InstanceUnreachable || uint(i.Slot) >= lastCellsMax {
+			continue
+		}
+
+		for len(spec.LastCells) <= i.Slot {
+			spec.LastCells = append(spec.LastCells, 0)
+		}
+		spec.LastCells[i.Slot] = cell
+	}
 }
 
 // selectServices returns the blocks of the named services and of their dependencies, or all if there are no names.

@@ -293,7 +293,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true, "Conversion": true, "ConversionID": true,
-		"StoppedReplicas": true, "StoppedEveryCell": true}
+		"StoppedReplicas": true, "StoppedEveryCell": true, "LastCells": true}
 
 	for i := range reflect.TypeFor[Spec]().NumField() {
 		name := reflect.TypeFor[Spec]().Field(i).Name
@@ -394,6 +394,7 @@ func FuzzDecode(f *testing.F) {
 		s.Run = 0
 		s.Generation = 0
 		s.Incarnation = 0
+		s.LastCells = nil
 		s.Client = ""
 		s.StoppedReplicas = 0
 		s.StoppedEveryCell = false

@@ -20,6 +20,7 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.Replicas = 0
 	instance.StoppedReplicas = 0
 	instance.StoppedEveryCell = false
+	instance.LastCells = nil
 	instance.clearReplication()
 	instance.Priority, instance.Project = 0, ""
 	instance.EveryCell, instance.Schedule, instance.DependsOn = false, "", nil

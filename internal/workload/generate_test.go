@@ -252,7 +252,7 @@ func fullJob() *Spec {
 func fullService() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
-		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"}, Incarnation: 1,
+		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"}, Incarnation: 1, LastCells: []uint64{0, 7},
 		Container: Container{Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}},
 	}
 }

@@ -14,9 +14,10 @@ const splitSize = 512
 func Split(s *Spec) (head *Spec, launch []byte) {
 	head = new(*s)
 
-	// Apply adds the image's volumes later. A file must be split like the text of the spec that it has become.
+	// Apply adds these later. A file must be split like the text of the spec that it has become.
 	written := *s
 	written.ImageVolumes = nil
+	written.LastCells = nil
 	if pinnedSize(&written) <= splitSize {
 		return head, nil
 	}

@@ -14,7 +14,7 @@ const HostGateway = "host-gateway"
 const (
 	NameServersMax   = 8
 	SearchDomainsMax = 16
-	ExtraHostsMax    = 64
+	ExtraHostsMax    = 1024
 )
 
 func readDNS(r *blockReader, s *syntax.Statement) { r.spec.Container.DNS = texts(s.Arguments) }

@@ -112,6 +112,14 @@ var recordCodecs = []recordCodec{
 	listRecord(0xd1, func(s *Spec) *[]string { return &s.Container.DNSOptions }),
 	{0xd2, encodeTmpfsOptions, decodeTmpfsOptions},
 	{0xd3, encodeNoCopy, decodeNoCopy},
+	// last cells: one ID for each replica
+	{0xd4, func(w *tlvWriter, kind byte, s *Spec) {
+		w.putIf(len(s.LastCells) > 0, kind, numbers(s.LastCells...)...)
+	}, func(r *reader, s *Spec) {
+		for len(r.rest) > 0 {
+			s.LastCells = append(s.LastCells, r.uvarint())
+		}
+	}},
 	numberRecord(0xd8, func(s *Spec) *uint8 { return (*uint8)(&s.Replication) }),
 	numberRecord(0xd9, func(s *Spec) *uint8 { return (*uint8)(&s.Conversion) }),
 	numberRecord(0xda, func(s *Spec) *uint32 { return &s.ConversionID }),

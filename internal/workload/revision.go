@@ -14,6 +14,7 @@ func RolledBack(old, current *Spec) *Spec {
 
 	spec.Generation = current.Generation
 	spec.Incarnation = current.Incarnation
+	spec.LastCells = current.LastCells
 	spec.Replicas = current.Replicas
 	spec.EveryCell = current.EveryCell
 	spec.StoppedReplicas = current.StoppedReplicas

@@ -229,4 +229,7 @@ type Spec struct {
 	ImageVolumes []string
 	// Incarnation tells a workload from a deleted one with the same name. It is not part of the configuration text.
 	Incarnation uint16
+	// LastCells holds the ID of the cell on which each replica ran before it was last stopped, or 0. That cell has its
+	// files, so it starts there if it can. It is not part of the configuration text.
+	LastCells []uint64
 }

@@ -202,6 +202,30 @@ func TestStartAndRestartRunAMigrationAgain(t *testing.T) {
 	f.shell("colloid apply", "shop-migrate unchanged", "shop-web unchanged")
 }
 
+func TestEditsKeepAServiceWithItsImageVolume(t *testing.T) {
+	testenv.Soak(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
+	n.registry.Push(t, "volume:1", differential.Images(t)["volume"])
+
+	file := filepath.Join(t.TempDir(), "compose.yaml")
+	write := func(line string) {
+		n.check(os.WriteFile(file, fmt.Appendf(nil, countingProject+"    %s\n", n.in("volume:1"), line), 0o644))
+	}
+
+	write("")
+	n.run(n.Cells[0], 0, "apply", "-f", file, "--wait")
+	n.run(n.Cells[0], 0, "stop", "shop", "--wait")
+	n.run(n.Cells[0], 0, "start", "shop", "--wait")
+	n.logs("shop-app", "starts 4")
+	n.prints(0, "unchanged", "apply", "-f", file)
+
+	write("volumes: [/other]")
+	n.fails(n.Cells[0], 2, "may move it to another cell", "apply", "-f", file)
+	write("volumes: [/owned]")
+	n.fails(n.Cells[0], 2, "would not have the data", "apply", "-f", file)
+}
+
 func TestLargeServiceFailsOver(t *testing.T) {
 	testenv.Soak(t)
 	t.Parallel()

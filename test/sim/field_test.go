@@ -577,3 +577,20 @@ func TestPlacementPrefersACellOnWhichTheMemoryLimitFits(t *testing.T) {
 		s.await(key, 1, time.Minute)
 	}
 }
+
+func TestStoppedReplicaStartsOnItsLastCell(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	for _, n := range s.nodes {
+		s.apply("spread.a", func(w *workload.Spec) { w.Replicas = 0 })
+		s.pass(time.Minute)
+		s.apply("spread.a", func(w *workload.Spec) { w.LastCells = []uint64{uint64(n.ID())} })
+		s.await("spread.a", 1, time.Minute)
+		if s.hosts("spread.a")[0] != n {
+			t.Errorf("it has not started on %v", n.ID())
+		}
+	}
+
+	s.hosts("spread.a")[0].PowerOff()
+	s.await("spread.a", 1, time.Minute)
+}

@@ -158,6 +158,9 @@ func (p *pass) choose(r *replica, revision *Revision, limit int) (chosen *choice
 	} else {
 		chosen = p.chooseOwn(r, revision, limit)
 		if chosen == nil {
+			chosen = p.chooseLast(r, revision)
+		}
+		if chosen == nil {
 			chosen = p.chooseAny(r, revision, limit)
 		}
 	}
@@ -224,6 +227,22 @@ func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *
 	}
 
 	return chosen
+}
+
+// chooseLast returns a replica that was stopped to the cell that has its files.
+func (p *pass) chooseLast(r *replica, revision *Revision) *choice {
+	if len(r.live) > 0 || int(r.slot) >= len(p.Policy.LastCells) {
+		return nil
+	}
+
+	for _, c := range p.Live {
+		if uint64(c.ID) == p.Policy.LastCells[r.slot] && p.failurePenalty(revision, c.ID) == 0 {
+			chosen, _ := p.try(r, revision, c)
+			return chosen
+		}
+	}
+
+	return nil
 }
 
 // chooseOwn keeps a replica on its cell when the revision changes. As in chooseAny, the cell qualifies only if the new
