@@ -151,6 +151,14 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 			rc.archive.keep(view, instance, len(l.spec.Volumes) > 0)
 		}
 	}
+
+	// A run that a reboot has ended has no instance; see endLostRun. It must not start again once this cell is forgotten.
+	for cell, record := range view.instances() {
+		isLostRun := record.Finished && record.State == schema.EndpointStopped && record.ExitCode == reconcile.ExitUnknown
+		if cell == rc.self && isLostRun && record.Digest == view.digest {
+			rc.archive.keep(view, record, false)
+		}
+	}
 }
 
 // describe returns the input for a decision about a workload.

@@ -76,6 +76,12 @@ func TestAttempts_PinnedRunIsNotRepeatedAfterAReboot(t *testing.T) {
 	s.pass(time.Minute)
 	s.expectTotals(1, 0)
 	s.expectState("job.bill", "failed")
+
+	host.PowerOff()
+	s.pass(time.Minute)
+	s.Apply(Fault{Verb: Forget, Node: s.first().Index, Other: host.Index})
+	s.pass(5 * time.Minute)
+	s.expectTotals(1, 0)
 }
 
 func TestAttempts_StartedScheduleWaitsForItsNextTime(t *testing.T) {
