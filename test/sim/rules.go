@@ -177,8 +177,7 @@ func checkStatefulOnce() *Checker {
 
 				// runnerd launches nothing before volumed has admitted it, which the simulated host does not wait for.
 				isAdmitted := slices.ContainsFunc(other.volumed.groups, func(c *volumeCopy) bool { return slices.Contains(c.users, i) })
-				hasSnapshotVolume := len(i.runs.Volumes) > 0 && !i.runs.IsSync()
-				needsLease := i.restarts > 0 && hasSnapshotVolume && !isAdmitted
+				needsLease := i.restarts > 0 && len(i.runs.Volumes) > 0 && !i.runs.IsSync() && !isAdmitted
 				if w.exempt(needsLease, "SAFE-5, the other instance has crashed, and cannot restart without its volume") {
 					continue
 				}
