@@ -236,6 +236,14 @@ func (r *rollback) plan(s *client.Session) ([]step, error) {
 	if len(jobs) > 0 {
 		s.App.Talk("these jobs stay as they are, and do not run again: %s", strings.Join(jobs, ", "))
 	}
+	for _, name := range jobs {
+		w := client.FindWorkload(r.history.status, workload.Key(workload.KindJob, name))
+		if w != nil && w.State == api.WorkloadFailed {
+			s.App.Talk("warning: %s has failed, and may have done part of its work; its alarm stays until you apply a version "+
+				"that works, or run `colloid delete %[1]s`", name)
+		}
+	}
+
 	return plan(s, all)
 }
 
