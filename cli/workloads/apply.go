@@ -173,11 +173,23 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 }
 
 // writeAll writes the steps and deletes the orphans. One that hands its volume on goes first, so that the cells know to
-// wait for its exit.
+// wait for its exit. So does one that hands a route on, because a route has one owner.
 func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orphans []string) error {
 	renamed, err := findRenamed(s, steps, orphans)
 	if err != nil {
 		return err
+	}
+
+	owners, err := routeOwners(s, orphans)
+	if err != nil {
+		return err
+	}
+	for _, st := range steps {
+		for _, route := range st.spec.Ingress {
+			if owner := owners[route.Name()]; owner != "" && !slices.Contains(renamed, owner) {
+				renamed = append(renamed, owner)
+			}
+		}
 	}
 
 	if len(renamed) > 0 {
@@ -200,7 +212,14 @@ func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orp
 
 // checkPlan returns the reason why the steps must not be written, if there is one.
 func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string) error {
-	if err := validate(s, steps); err != nil && !f.force {
+	var removed []string
+	if f.removeOrphans {
+		removed = orphans
+	} else if err := checkRenames(s, steps, orphans); err != nil {
+		return err
+	}
+
+	if err := validate(s, steps, removed); err != nil && !f.force {
 		return err
 	}
 
@@ -209,13 +228,6 @@ func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string)
 	}
 
 	if err := checkSeen(steps, f.seen); err != nil {
-		return err
-	}
-
-	var removed []string
-	if f.removeOrphans {
-		removed = orphans
-	} else if err := checkRenames(s, steps, orphans); err != nil {
 		return err
 	}
 

@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
@@ -209,4 +210,39 @@ func checkRoutes(steps []step) error {
 	}
 
 	return nil
+}
+
+// routeOwners returns the keys of stored workloads by the names of their routes.
+func routeOwners(s *client.Session, keys []string) (map[string]string, error) {
+	owners := map[string]string{}
+	for _, key := range keys {
+		held, err := s.Get(key)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, v := range client.LiveValues(held) {
+			spec, err := workload.Decode(v.Value)
+			if err != nil {
+				continue // it has no routes
+			}
+			for _, route := range spec.Ingress {
+				owners[route.Name()] = key
+			}
+		}
+	}
+
+	return owners, nil
+}
+
+// encodeWithout returns the step's spec without the routes that owners names.
+func (st step) encodeWithout(owners map[string]string) ([]byte, error) {
+	isOwned := func(route workload.Ingress) bool { return owners[route.Name()] != "" }
+	if !slices.ContainsFunc(st.spec.Ingress, isOwned) {
+		return st.encoded, nil
+	}
+
+	spec := *st.spec
+	spec.Ingress = slices.DeleteFunc(slices.Clone(spec.Ingress), isOwned)
+	return workload.Encode(&spec)
 }

@@ -137,9 +137,15 @@ func (st *step) markRetry(s *client.Session, state api.WorkloadState) (err error
 }
 
 // validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
-// The daemon checks each against the current state, not against the other steps.
-func validate(s *client.Session, steps []step) error {
+// The daemon checks each against the current state, not against the other steps. It is therefore not asked about the
+// routes that the steps take over from the workloads in removed.
+func validate(s *client.Session, steps []step, removed []string) error {
 	if err := checkRoutes(steps); err != nil {
+		return err
+	}
+
+	released, err := routeOwners(s, removed)
+	if err != nil {
 		return err
 	}
 
@@ -153,7 +159,12 @@ func validate(s *client.Session, steps []step) error {
 		if err := checkKindChange(s, st); err != nil {
 			return err
 		}
-		if err := s.Write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}); err != nil {
+
+		value, err := st.encodeWithout(released)
+		if err != nil {
+			return rejected(fmt.Sprintf("%s cannot take over a route: %v; delete the service that has it first", client.NameOf(st.key), err))
+		}
+		if err := s.Write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: value}); err != nil {
 			return s.Explain(st.key, err)
 		}
 	}

@@ -53,7 +53,7 @@ func planDefinitions(s *client.Session, definitions []Definition) ([]step, error
 		return nil, err
 	}
 
-	return steps, validate(s, steps)
+	return steps, validate(s, steps, nil)
 }
 
 // CheckDefinitions returns the error with which ApplyDefinitions would refuse the workloads. It writes nothing.
