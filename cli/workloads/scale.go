@@ -123,15 +123,8 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 			steps = append(steps, st)
 		}
 
-		for _, st := range steps {
-			w := client.FindWorkload(status, st.key)
-			if err := checkCanStart(status, w, st, steps); err != nil {
-				return rejected(client.NameOf(st.key) + ": " + err.Error())
-			}
-			if st.spec.Replicas == 0 && servesPreviousRevision(w) {
-				a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `colloid rollback %s` "+
-					"returns to the one that has served", client.NameOf(w.Key), cmp.Or(w.Project, client.NameOf(w.Key)))
-			}
+		if err := reviewEdits(a, status, steps); err != nil {
+			return err
 		}
 
 		if done == starting || done == restarting {
@@ -148,6 +141,22 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 		}
 		return wait.wait(ctx, a, s, append(keysOfSteps(steps), kept...))
 	})
+}
+
+// reviewEdits refuses the edits that would have no effect, and warns of those that `colloid start` cannot undo.
+func reviewEdits(a *client.App, status *api.Status, steps []step) error {
+	for _, st := range steps {
+		w := client.FindWorkload(status, st.key)
+		if err := checkCanStart(status, w, st, steps); err != nil {
+			return rejected(client.NameOf(st.key) + ": " + err.Error())
+		}
+		if st.spec.Replicas == 0 && servesPreviousRevision(w) {
+			a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `colloid rollback %s` "+
+				"returns to the one that has served", client.NameOf(w.Key), cmp.Or(w.Project, client.NameOf(w.Key)))
+		}
+	}
+
+	return nil
 }
 
 // servesPreviousRevision reports whether a workload, whose status may be nil, relies on a revision that it is leaving.

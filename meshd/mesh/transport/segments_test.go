@@ -14,7 +14,8 @@ func TestReassemblyKeepsSendersApart(t *testing.T) {
 	last := wire.Segment{Of: whole, Index: 1, Data: payload[wire.SegmentDataMax:]}
 
 	var r reassembler
-	if r.add(1, last) != nil || r.add(1, last) != nil || r.add(2, first) != nil {
+	once := r.add(1, last)
+	if once != nil || r.add(1, last) != nil || r.add(2, first) != nil {
 		t.Fatal("a duplicate, or the segment of another sender, has completed a message")
 	}
 	if got := r.add(1, first); !bytes.Equal(got, payload) {
