@@ -154,7 +154,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		least -= max(1, int(spec.Update.UnavailableMax))
 	case slices.ContainsFunc(unnoticed, func(l loss) bool { return l.slot == i.id.Slot }):
 		// As far as the cell can know, the replica has another instance. The stop must keep the level, not raise it.
-	case slices.Contains(drains(n), n.ID()) && !s.hasSpareCell(w, i, spec):
+	case spec.Replicas > 0 && slices.Contains(drains(n), n.ID()) && !s.hasSpareCell(w, i, spec):
 		// The replica sits the drain out, within the budget and never as the last one.
 		least = max(1, int(spec.Replicas)-max(1, int(spec.Update.UnavailableMax)))
 		one.level = left
