@@ -25,7 +25,8 @@ func (d *definition) useServing(client *api.Client, status *api.Status) error {
 	}
 
 	good, err := readLastGood(client, d.Key)
-	d.hasNeverServed = good == nil && d.spec.Replicas > 0 && w.Ready == 0 && w.State != api.WorkloadEnded
+	isDown := d.spec.Replicas > 0 && w.Ready == 0 && w.State != api.WorkloadEnded
+	d.hasNeverServed = good == nil && isDown
 	if err != nil || good == nil || !isServing(w, good, d.spec) {
 		return err
 	}

@@ -112,7 +112,8 @@ const lastCellsMax = 64
 
 // noteLastCells records where the replicas of a service run. One with volumes returns to those anyway. w may be nil.
 func noteLastCells(spec *workload.Spec, w *api.WorkloadStatus) {
-	if w == nil || w.EveryCell || !spec.KeepsFiles() || len(spec.Volumes) > 0 {
+	hasOnlyLocalFiles := spec.KeepsFiles() && len(spec.Volumes) == 0
+	if w == nil || w.EveryCell || !hasOnlyLocalFiles {
 		return
 	}
 

@@ -277,6 +277,7 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	// A cell that is open, but flapping, firewalled or not known to be up, is the last resort. A closed cell is never
 	// Eligible, so that tells nothing about its reliability.
 	isFirewalled := offer.Flags&schema.FlagFirewalled != 0
-	offer.Damped = !m.Closed && (!m.Eligible || !up || isFirewalled)
+	isReliable := m.Eligible && up && !isFirewalled
+	offer.Damped = !m.Closed && !isReliable
 	return offer
 }

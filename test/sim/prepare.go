@@ -150,7 +150,8 @@ func checkPrefetch() *Checker {
 
 		// An update or a move also prepares a process, so that host policy checks it before anything stops.
 		isMoving := n.assembly.Volumes.Destination(action.Key, action.ID.Slot) != 0
-		justified := err == nil && (placement.Fetches(spec) || planned || isMoving)
+		isAboutToStart := planned || isMoving
+		justified := err == nil && (placement.Fetches(spec) || isAboutToStart)
 		switch {
 		case !justified:
 			return fmt.Errorf("n%d prefetches %s, which has no image or module", n.Index, action.Key)

@@ -141,7 +141,8 @@ func (c *copier) fetch() {
 		digest := [32]byte(i.Digest)
 		holders := c.node.assembly.Images.Holders(digest)
 		supplies := func(n *Node) bool {
-			return n.awake() && n.copier.isUp() && n.copier.images[digest] && slices.Contains(holders, n.ID())
+			answers := n.awake() && n.copier.isUp()
+			return answers && n.copier.images[digest] && slices.Contains(holders, n.ID())
 		}
 		if i.Fetch && slices.ContainsFunc(c.node.world.nodes, supplies) {
 			c.images[digest] = true

@@ -177,7 +177,8 @@ func checkStatefulOnce() *Checker {
 
 				// runnerd launches nothing before volumed has admitted it, which the simulated host does not wait for.
 				isAdmitted := slices.ContainsFunc(other.volumed.groups, func(c *volumeCopy) bool { return slices.Contains(c.users, i) })
-				needsLease := i.restarts > 0 && len(i.runs.Volumes) > 0 && !i.runs.IsSync() && !isAdmitted
+				restartsOnSnapshotVolume := i.restarts > 0 && len(i.runs.Volumes) > 0 && !i.runs.IsSync()
+				needsLease := restartsOnSnapshotVolume && !isAdmitted
 				if w.exempt(needsLease, "SAFE-5, the other instance has crashed, and cannot restart without its volume") {
 					continue
 				}
