@@ -8,12 +8,14 @@ import (
 )
 
 // useServingRelease saves a project whose newest release has taken over only in part as a rollback would leave it.
-// It changes either all of the project's definitions, or none.
+// It changes either all of the project's definitions, or none. In that case it marks those that do not fit the others.
 func useServingRelease(client *api.Client, project string, definitions []*definition) error {
 	var releases []api.Release
 	if err := client.DoJSON(api.CodeReleases, []byte(project), &releases); err != nil {
 		return err
 	}
+
+	markMixture(definitions, releases)
 
 	// If several releases have failed in a row, the last good one may be much older than anything that serves.
 	at := slices.IndexFunc(releases, func(r api.Release) bool { return r.Outcome == api.ReleaseGood })
@@ -31,6 +33,10 @@ func useServingRelease(client *api.Client, project string, definitions []*defini
 	}
 
 	replacements := planReturn(definitions, earlier)
+	if replacements == nil {
+		return nil
+	}
+
 	for _, revision := range releases[at].Revisions {
 		if replacements[revision.Key] == nil {
 			continue
@@ -43,6 +49,7 @@ func useServingRelease(client *api.Client, project string, definitions []*defini
 	}
 
 	for _, d := range definitions {
+		d.Behind = false
 		spec := replacements[d.Key]
 		if spec == nil {
 			continue
@@ -59,6 +66,32 @@ func useServingRelease(client *api.Client, project string, definitions []*defini
 	}
 
 	return nil
+}
+
+// markMixture marks the definitions that have an earlier revision, unless one release has all the saved revisions.
+func markMixture(definitions []*definition, releases []api.Release) {
+	hasAll := func(release api.Release) bool {
+		return !slices.ContainsFunc(definitions, func(d *definition) bool { return !d.isPartOf(release) })
+	}
+	if len(definitions) == 1 || slices.ContainsFunc(releases, hasAll) {
+		return
+	}
+
+	for _, d := range definitions {
+		d.Behind = !workload.SameRevision(d.spec, d.applied)
+	}
+}
+
+// isPartOf reports whether a release has the saved revision. For a job that it has skipped, any revision will do.
+func (d *definition) isPartOf(release api.Release) bool {
+	for _, revision := range release.Revisions {
+		if revision.Key == d.Key {
+			spec, _ := workload.Decode(revision.Spec) // nil matches no revision
+			return revision.Skipped || workload.SameRevision(spec, d.spec)
+		}
+	}
+
+	return false
 }
 
 // planReturn returns the specs that bring a project back to the revisions of an earlier release, by key. It returns nil

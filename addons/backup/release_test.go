@@ -55,6 +55,32 @@ func TestAPartialReleaseIsSavedAsTheOneBefore(t *testing.T) {
 	}
 }
 
+func TestAMixtureOfReleasesIsMarked(t *testing.T) {
+	version := func(tag string) *workload.Spec {
+		return &workload.Spec{Runtime: workload.RuntimeOCI, Image: "a/b:" + tag, ImageDigest: [32]byte{1}, Replicas: 1}
+	}
+
+	var releases []api.Release
+	for _, tag := range []string{"2", "1"} {
+		spec, err := workload.Encode(version(tag))
+		if err != nil {
+			t.Fatal(err)
+		}
+		releases = append(releases, api.Release{Revisions: []api.Revision{{Key: "web", Spec: spec}, {Key: "worker", Spec: spec}}})
+	}
+
+	for serving, isMixture := range map[[2]string]bool{{"1", "1"}: false, {"2", "1"}: true, {"2", "2"}: false} {
+		web := &definition{spec: version(serving[0]), applied: version("2")}
+		worker := &definition{spec: version(serving[1]), applied: version("2")}
+		web.Key, worker.Key = "web", "worker"
+
+		markMixture([]*definition{web, worker}, releases)
+		if web.Behind || worker.Behind != isMixture {
+			t.Errorf("with the releases %s, web is marked: %t, and worker: %t", serving, web.Behind, worker.Behind)
+		}
+	}
+}
+
 func TestOnlyAnIntactModuleIsSaved(t *testing.T) {
 	module := append([]byte("\x00asm\x01\x00\x00\x00"), make([]byte, manifestSizeMax)...)
 	spec := &workload.Spec{Runtime: workload.RuntimeWasm, ImageDigest: sha256.Sum256(module)}

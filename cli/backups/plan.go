@@ -118,12 +118,14 @@ type plan struct {
 	replaced, skipped []string
 	// images has a workload for each file of the backup that holds a pushed image.
 	images map[string]*workload.Spec
+	// behind names, by project, the elements of create that are from an earlier release than the others.
+	behind map[string][]string
 }
 
 // makePlan decides how to restore a target. Workloads that exist are never changed. Volumes are replaced only if they
 // belong to the target; others are added if a workload that is created needs them.
 func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster) (*plan, error) {
-	p := &plan{images: map[string]*workload.Spec{}}
+	p := &plan{images: map[string]*workload.Spec{}, behind: map[string][]string{}}
 	groups := map[string]bool{} // of the target's workloads
 	for _, s := range saved {
 		d, err := decodeDefinition(s)
@@ -148,7 +150,7 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 			return nil, fmt.Errorf("%s cannot be restored from backup %s, because %w", client.NameOf(d.Key), b.ID, err)
 		}
 
-		p.create = append(p.create, d)
+		p.addWorkload(s, d)
 	}
 
 	for _, v := range b.Volumes {
@@ -178,6 +180,13 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 	}
 
 	return p, nil
+}
+
+func (p *plan) addWorkload(saved api.BackupDefinition, d workloads.Definition) {
+	p.create = append(p.create, d)
+	if saved.Behind {
+		p.behind[d.Spec.Project] = append(p.behind[d.Spec.Project], client.NameOf(d.Key))
+	}
 }
 
 func (p *plan) addImage(file string, spec *workload.Spec) {
@@ -270,7 +279,7 @@ func (p *plan) directoriesOf(group string) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// describe returns one line for each change.
+// describe returns one line for each change, and then the warnings.
 func (p *plan) describe() (lines []string) {
 	for _, v := range p.volumes {
 		if slices.Contains(p.replaced, v.Name) {
@@ -297,6 +306,11 @@ func (p *plan) describe() (lines []string) {
 
 	for _, name := range p.skipped {
 		lines = append(lines, "SKIP volume "+name+", which no workload uses; apply one with --await-import, and restore the volume then")
+	}
+
+	for _, project := range slices.Sorted(maps.Keys(p.behind)) {
+		lines = append(lines, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, because its last one had not taken over %s; "+
+			"apply a version that works afterwards, or choose another backup with --from", project, strings.Join(p.behind[project], ", ")))
 	}
 
 	return lines

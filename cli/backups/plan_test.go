@@ -75,6 +75,20 @@ func TestPlan(t *testing.T) {
 	}
 }
 
+func TestPlanWarnsOfAMixtureOfReleases(t *testing.T) {
+	saved := definitionsOf(t, shop)
+	saved[1].Behind = true
+	p, err := makePlan(api.Backup{}, saved, target{}, cluster{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	got := strings.Join(p.describe(), "\n")
+	if !strings.Contains(got, "project shop is restored as a MIXTURE") || !strings.Contains(got, "over web; apply") {
+		t.Errorf("got %s", got)
+	}
+}
+
 func TestChooseBackup(t *testing.T) {
 	db := []api.BackupVolume{{Name: "db-0"}}
 	now := time.Unix(1e9, 0)

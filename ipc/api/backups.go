@@ -119,6 +119,9 @@ type BackupDefinition struct {
 	// Image names the file of the backup that holds the workload's pushed image or module, for `colloid image load`.
 	Image string `json:"image,omitempty"`
 
+	// Behind is set if an earlier revision is saved because the applied one had not taken over, and no release had that
+	// revision together with those of the project's other workloads.
+	Behind bool `json:"behind,omitempty"`
 	// Problem is why the workload is not saved exactly, such as a conflict.
 	Problem string `json:"problem,omitempty"`
 }
