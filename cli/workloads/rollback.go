@@ -239,7 +239,7 @@ func (r *rollback) plan(s *client.Session) ([]step, error) {
 	for _, name := range jobs {
 		w := client.FindWorkload(r.history.status, workload.Key(workload.KindJob, name))
 		if w != nil && w.State == api.WorkloadFailed {
-			s.App.Talk("warning: %s has failed, and may have done part of its work; its alarm stays until you apply a version "+
+			s.App.Talk("warning: %s has failed, and may have done part of its work; status warns of it until you apply a version "+
 				"that works, or run `colloid delete %[1]s`", name)
 		}
 	}

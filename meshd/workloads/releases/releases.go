@@ -68,7 +68,7 @@ type Controller struct {
 }
 
 // New returns a controller. inUse returns the projects that have workloads, or nil if they are unknown.
-// Register it after the store of bodies.
+// Register it after the store of bodies and the orchestrator.
 func New(host controller.Host, bodies *blobs.Store, inUse func() map[string]bool) *Controller {
 	c := &Controller{host: host, bodies: bodies, inUse: inUse}
 	bodies.Claim = c.claim
@@ -80,6 +80,7 @@ func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: c,
 		Families:   []schema.FamilyID{schema.FamilyRelease},
+		StatusPage: c.statusPage,
 		Commands: map[api.Code]controller.Command{
 			api.CodeReleases:      c.list,
 			api.CodeRecordRelease: c.record,
