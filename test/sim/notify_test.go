@@ -126,6 +126,24 @@ func TestSuccessorClearsWhatADeadSenderRaised(t *testing.T) {
 	}
 }
 
+func TestCrashAlarmOfADeadCellClearsOnce(t *testing.T) {
+	t.Parallel()
+	s, first := siteWithOneReplica(t)
+	hook := startWebhook(s.World)
+	for range 4 {
+		first.host.exit(0, 0)
+		s.pass(20 * time.Second)
+	}
+
+	for _, event := range []func(){first.PowerOff, first.Boot} {
+		event()
+		s.pass(2 * time.Minute)
+		if hook.count("crashing", false) != 1 || hook.count("crashing", true) != 1 {
+			t.Fatalf("got %+v, want one alarm and its end", hook.received)
+		}
+	}
+}
+
 func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})

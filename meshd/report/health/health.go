@@ -47,6 +47,7 @@ type Controller struct {
 
 	published map[wire.CellID]map[string]record // mirrors the store; by alarm ID
 	refreshed clock.Instant                     // when the texts of this cell's records were last renewed
+	absences  map[wire.CellID]absence           // of cells that have published alarms
 	announced map[string]api.Alarm              // logged as raised; by ID
 
 	tracker  *tracker
@@ -83,6 +84,7 @@ func (c *Controller) Reset() {
 	*c = Controller{
 		host: c.host, config: c.config,
 		published: map[wire.CellID]map[string]record{},
+		absences:  map[wire.CellID]absence{},
 		tracker:   newTracker(now),
 		due:       now.Add(sampleInterval),
 	}
@@ -121,6 +123,7 @@ func (c *Controller) Tick() {
 	}
 
 	c.tracker.observe(now, complete.alarms)
+	c.noteAbsences()
 	c.publish()
 	c.announce()
 }
@@ -137,7 +140,7 @@ func (c *Controller) samplePage() {
 }
 
 // Raised returns the steady alarms of the whole cluster by ID. Those of a dead cell stay raised, because nobody has seen
-// them clear.
+// them clear, unless they are about a workload; see hasLapsed.
 func (c *Controller) Raised() map[string]api.Alarm {
 	raised := map[string]api.Alarm{}
 	for id, s := range c.tracker.sightings {
@@ -147,7 +150,7 @@ func (c *Controller) Raised() map[string]api.Alarm {
 	}
 
 	for _, r := range c.records() {
-		if r.Severity.Rank() > raised[r.id].Severity.Rank() {
+		if r.Severity.Rank() > raised[r.id].Severity.Rank() && !c.hasLapsed(r) {
 			raised[r.id] = r.Alarm
 		}
 	}
