@@ -48,6 +48,9 @@ func (c *change) regainControl(ctx context.Context, lost []string) error {
 	c.roster.isRecovery = true
 	if c.hasRecovered(lost) {
 		c.app.Talk("this machine has the root key, and no other key is to be removed; checking that all hosts pin it")
+		if err := security.RepeatReview(c.app, c.file.Root); err != nil {
+			return err
+		}
 		return c.apply(ctx)
 	}
 

@@ -5,11 +5,15 @@ import (
 	"context"
 	"crypto/ed25519"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"github.com/spf13/cobra"
 )
@@ -78,8 +82,58 @@ func BeginTrust(s *client.Session, root ed25519.PrivateKey, operators []trust.Op
 		return err
 	}
 
+	// Pinning discards the old roster, so publishRoster cannot tell whose keys are removed.
+	before := view.Clone()
 	view.Pin(trust.PublicKey(root))
-	return publishRoster(g, r, current)
+	if err := publishRoster(g, r, current); err != nil {
+		return err
+	}
+
+	review := reviewList(before, &view.Store, carriedOver(current, &view.Store))
+	for _, line := range review {
+		s.App.Talk("%s", line)
+	}
+
+	return saveReview(s.App, trust.PublicKey(root), review)
+}
+
+func reviewPath(a *client.App, root trust.Key) (string, error) {
+	return a.PrivatePath("reviews", fmt.Sprintf("%.16s.txt", root))
+}
+
+// saveReview keeps the list of changes to review. The hosts forget who has made them once they pin the new root key.
+func saveReview(a *client.App, root trust.Key, lines []string) error {
+	if len(lines) == 0 {
+		return nil
+	}
+
+	path, err := reviewPath(a, root)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+
+	return safepath.WriteFile(path, []byte(strings.Join(lines, "\n")+"\n"), 0o600)
+}
+
+// RepeatReview prints the changes to review that BeginTrust has listed for a root key on this machine.
+func RepeatReview(a *client.App, root trust.Key) error {
+	path, err := reviewPath(a, root)
+	if err != nil {
+		return err
+	}
+
+	text, err := os.ReadFile(path)
+	if os.IsNotExist(err) {
+		return nil
+	}
+
+	for line := range strings.Lines(string(text)) {
+		a.Talk("%s", strings.TrimSpace(line))
+	}
+	return err
 }
 
 // EditOperators removes operators by name, and then adds or replaces others. It signs again only the statements that

@@ -91,22 +91,9 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 			client.EnvironmentOperatorKey)
 	}
 
-	current = slices.DeleteFunc(slices.Clone(current), func(s *trust.Statement) bool {
-		// The control plane's leader signs the workloads again when it sees the roster.
-		signedByLeader := s.Subject == trust.SubjectBundle || (s.IsWorkload() && g.Controlled())
-		// The new epoch refuses all that a range tombstone has retired.
-		return s.NeedsRoot() || signedByLeader || s.Subject == trust.SubjectDeleted
-	})
-
-	for _, s := range current {
-		_, stays := g.Operator(s.Signer)
-		if o, was := before.Operator(s.Signer); was && !stays && o.Role != trust.RoleControl {
-			outcome := "signed it last, and it stays in effect"
-			if s.IsWorkload() && len(s.Value) == 0 {
-				outcome = "deleted it, and it stays deleted"
-			}
-			g.Session.App.Talk("review %s: the removed key of %s %s", s.Subject, o.Name, outcome)
-		}
+	current = carriedOver(current, &g.View.Store)
+	for _, line := range reviewList(before, &g.View.Store, current) {
+		g.Session.App.Talk("%s", line)
 	}
 
 	delete(g.Heads, trust.SubjectFreeze) // a freeze must never prevent removing a key
@@ -118,6 +105,35 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 	}
 
 	return g.Store(append(drafts, all...)...)
+}
+
+// carriedOver returns the statements that an admin signs again in the new epoch of a trust store.
+func carriedOver(current []*trust.Statement, after *trust.Store) []*trust.Statement {
+	return slices.DeleteFunc(slices.Clone(current), func(s *trust.Statement) bool {
+		// The control plane's leader signs the workloads again when it sees the roster.
+		signedByLeader := s.Subject == trust.SubjectBundle || (s.IsWorkload() && after.Controlled())
+		// The new epoch refuses all that a range tombstone has retired.
+		return s.NeedsRoot() || signedByLeader || s.Subject == trust.SubjectDeleted
+	})
+}
+
+// reviewList returns a line for each statement whose signer a change of the roster removes.
+func reviewList(before, after *trust.Store, carried []*trust.Statement) (lines []string) {
+	for _, s := range carried {
+		_, stays := after.Operator(s.Signer)
+		o, was := before.Operator(s.Signer)
+		if !was || stays || o.Role == trust.RoleControl {
+			continue
+		}
+
+		outcome := "signed it last, and it stays in effect"
+		if s.IsWorkload() && len(s.Value) == 0 {
+			outcome = "deleted it, and it stays deleted"
+		}
+		lines = append(lines, "review "+s.Subject+": the removed key of "+o.Name+" "+outcome)
+	}
+
+	return lines
 }
 
 // rosterEdit is a change of the roster in progress.

@@ -9,6 +9,7 @@ var unfuzzed = map[string]string{
 	"internal/helper checkFormat":              "only compares the text with a constant",
 	"cli/filetree Read":                        "copies bytes unparsed",
 	"cli/filetree tree.add":                    "copies bytes unparsed",
+	"cli/security RepeatReview":                "prints the lines of its own file",
 	"test/sim memoryFile.Read":                 "copies bytes unparsed",
 	"volumed/blockd file.Read":                 "copies bytes unparsed",
 	"volumed/blockd mount.Read":                "copies bytes unparsed",
