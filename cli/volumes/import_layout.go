@@ -20,6 +20,8 @@ const layoutPeekSize = 64 << 10
 
 // importAnyLayout imports an archive that has either a directory for each volume, or the content of the only volume.
 func (c *volumeClient) importAnyLayout(input io.Reader, size uint64) error {
+	c.warnOfUnknownSize(size)
+
 	archive := bufio.NewReaderSize(input, layoutPeekSize)
 	start, _ := archive.Peek(layoutPeekSize) // the upload reports an error
 	first, isDot := firstBelowDot(start)
@@ -43,6 +45,15 @@ func (c *volumeClient) importAnyLayout(input io.Reader, size uint64) error {
 
 	go func() { writer.CloseWithError(moveBelow(writer, archive, names[0])) }()
 	return c.importArchive(reader, size, size)
+}
+
+// warnOfUnknownSize tells the operator that a stream skips the check that precedes the stop of the workloads. Those of
+// a snapshot volume run until the whole archive has been unpacked.
+func (c *volumeClient) warnOfUnknownSize(size uint64) {
+	if size == 0 && c.isSynchronous() {
+		c.app.Talk("warning: the size of a stream is unknown; if it does not fit into volume %s, the workloads stay stopped until "+
+			"the old data is back; name a file to have that checked first", c.Name)
+	}
 }
 
 // firstBelowDot returns the name of an archive's second entry. isDot is false unless it has one, and the first is ".".

@@ -169,14 +169,29 @@ func VolumesOn(status *api.Status, id string) (left []string) {
 	return left
 }
 
-// NoteKeptVolumes tells the operator that deleting a workload has kept its volumes. status may be nil.
-func NoteKeptVolumes(a *client.App, status *api.Status, key string) {
+// NoteKeptVolumes tells the operator that deleting workloads has kept their volumes. status is from before that, and
+// may be nil.
+func NoteKeptVolumes(a *client.App, status *api.Status, deletedKeys []string) {
 	if status == nil {
 		return
 	}
+
 	for _, v := range status.Volumes {
-		if v.Owner != "" && slices.Contains(v.Workloads, key) {
-			a.Talk("colloid: volume %s is kept; `colloid volume rm %[1]s` deletes the data of all mounts of %s", v.Name, client.NameOf(key))
+		var deleted, remaining []string
+		for _, key := range v.Workloads {
+			if slices.Contains(deletedKeys, key) {
+				deleted = append(deleted, client.NameOf(key))
+			} else {
+				remaining = append(remaining, client.NameOf(key))
+			}
+		}
+
+		switch {
+		case v.Owner == "" || len(deleted) == 0:
+		case len(remaining) > 0:
+			a.Talk("colloid: volume %s is kept, and is still used by %s", v.Name, strings.Join(remaining, ", "))
+		default:
+			a.Talk("colloid: volume %s is kept; `colloid volume rm %[1]s` deletes the data of all mounts of %s", v.Name, strings.Join(deleted, ", "))
 		}
 	}
 }

@@ -78,6 +78,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 	}
 
 	code := exit.OK
+	var gone []string
 	before, _ := s.Status(false) // only needed for the note about volumes
 	for _, entries := range held {
 		result, err := deleteOne(a, s, entries, force)
@@ -89,10 +90,11 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 		if result == conflicted {
 			code = exit.Conflict
 		} else {
-			volumes.NoteKeptVolumes(a, before, entries.Key)
+			gone = append(gone, entries.Key)
 		}
 	}
 
+	volumes.NoteKeptVolumes(a, before, gone)
 	if code != exit.OK {
 		return exit.Silent(code)
 	}

@@ -129,6 +129,10 @@ func (h Host) cgroups(add report) string {
 	if _, err := fs.Stat(h.Files, "sys/fs/cgroup/cgroup.controllers"); err != nil {
 		add(Warn, "cgroup v2 is not the only hierarchy, so limits are weaker or missing",
 			"boot with systemd.unified_cgroup_hierarchy=1")
+		if !strings.Contains(h.text("proc/self/mounts"), " cgroup2 ") {
+			add(Warn, "without cgroup v2 the kernel cannot enforce a volume's lease, so after a pause of this host "+
+				"a workload can briefly answer beside its successor", "boot with systemd.unified_cgroup_hierarchy=1")
+		}
 		return ""
 	}
 

@@ -54,6 +54,18 @@ func TestControllerInCgroupV1IsNoFailure(t *testing.T) {
 	}
 }
 
+func TestLeaseNeedsCgroupV2(t *testing.T) {
+	for mounts, want := range map[string]bool{"none /a cgroup rw,memory 0 0": true, "none /unified cgroup2 rw 0 0": false} {
+		host := Host{Files: fstest.MapFS{"proc/self/mounts": {Data: []byte(mounts)}}}
+
+		var findings string
+		host.cgroups(func(_, text, _ string) { findings += text })
+		if strings.Contains(findings, "lease") != want {
+			t.Errorf("with %q: %s", mounts, findings)
+		}
+	}
+}
+
 func TestDroppingFirewallIsFound(t *testing.T) {
 	testenv.EnterNamespace(t)
 	if _, err := exec.LookPath("nft"); err != nil {

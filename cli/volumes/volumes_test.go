@@ -1,0 +1,35 @@
+package volumes
+
+import (
+	"strings"
+	"testing"
+
+	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
+)
+
+func TestRemovalIsSuggestedOnlyForAnUnusedVolume(t *testing.T) {
+	users := []string{"stateful.web", "stateful.worker"}
+	status := &api.Status{Volumes: []api.VolumeStatus{{Name: "uploads-0", Owner: "a", Workloads: users}}}
+
+	for deleted := range len(users) + 1 {
+		var messages strings.Builder
+		NoteKeptVolumes(&client.App{Environment: client.Environment{Errors: &messages}}, status, users[:deleted])
+		if strings.Contains(messages.String(), "volume rm") != (deleted == len(users)) {
+			t.Errorf("after deleting %q: %q", users[:deleted], messages.String())
+		}
+	}
+}
+
+func TestImportOfUnknownSizeWarns(t *testing.T) {
+	for size, warns := range map[uint64]bool{0: true, 1024: false} {
+		var messages strings.Builder
+		c := &volumeClient{app: &client.App{Environment: client.Environment{Errors: &messages}}}
+		c.Replication = api.ReplicationSync
+
+		c.warnOfUnknownSize(size)
+		if strings.Contains(messages.String(), "warning") != warns {
+			t.Errorf("with the size %d: %q", size, messages.String())
+		}
+	}
+}
