@@ -93,3 +93,30 @@ func TestPredecessorIsRememberedDuringAProbation(t *testing.T) {
 		t.Errorf("want no step, got %+v", plan.Steps)
 	}
 }
+
+// Cell 2 has returned with the record of a revision whose spec is lost, from an earlier workload of the same name.
+func TestStaleRecordDoesNotSkipTheProbation(t *testing.T) {
+	spec := &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1}
+	offer := placement.Offer{Flags: schema.FlagProcess, Presence: placement.Up, Trusted: true}
+	live := []*placement.Cell{{ID: 1, Offer: offer}, {ID: 2, Offer: offer}}
+
+	serving := schema.EndpointInstance{Digest: 1, Generation: 1, State: schema.EndpointReady, Current: true, Proven: true, Passed: true}
+	stale := schema.EndpointInstance{Digest: 9, Generation: 5, State: schema.EndpointStopped, Current: true, Proven: true, Passed: true}
+	w := &Workload{
+		Policy: spec, Replicas: 1, Desired: &Revision{Digest: 2, Spec: spec}, Revisions: []*Revision{{Digest: 1, Spec: spec}},
+		Instances: []Instance{{EndpointInstance: serving, Cell: 1}, {EndpointInstance: stale, Cell: 2}},
+	}
+
+	var steps []Step
+	for _, self := range live {
+		cluster := &Cluster{
+			Self: self.ID, Live: live, Authoritative: true, MayStart: true,
+			Cell: func(id wire.CellID) *placement.Cell { return live[id-1] },
+		}
+		steps = append(steps, Decide(cluster, w).Steps...)
+	}
+
+	if len(steps) != 1 || steps[0].Action != Reserve || !steps[0].Record.Tentative {
+		t.Errorf("want only the reservation of a successor on probation, got %+v", steps)
+	}
+}

@@ -1,0 +1,39 @@
+package firewall
+
+import (
+	"os/exec"
+	"testing"
+
+	"colloid.net/internal/testenv/netnstest"
+	"colloid.net/ipc/bpfpb"
+)
+
+// Instances stay ready behind such a firewall, so only the alarm tells the operator.
+func TestFirewallThatDropsForwardedTrafficIsCritical(t *testing.T) {
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skip("needs nft (Debian: nftables)")
+	}
+
+	c := newCell(t)
+	var monitor Monitor
+	var alarm *bpfpb.Alarm
+	check := func() error {
+		alarm = monitor.Check(c.config)
+		return nil
+	}
+
+	c.host.Do(check)
+	c.app.Expect(localApp, remoteApp+":80", remoteApp+" from "+localApp)
+	c.host.Do(check)
+	if alarm != nil {
+		t.Fatalf("without a firewall: %v", alarm)
+	}
+
+	const ufw = "table ip filter { chain ufw-user-forward {}; chain FORWARD { type filter hook forward priority 0; policy drop; }; }"
+	c.host.Do(exec.Command("nft", ufw).Run)
+	c.app.Expect(localApp, remoteApp+":80", netnstest.Dropped)
+	c.host.Do(check)
+	if !alarm.GetCritical() {
+		t.Errorf("got %v, want a critical alarm", alarm)
+	}
+}
