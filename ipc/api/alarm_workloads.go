@@ -14,6 +14,10 @@ var (
 		"A workload or a job's run has failed, and is not restarted.",
 		"Read its log, and change or delete the workload.")
 
+	AlarmWorkloadFilesLeft = defineAlarm("workload-files-left",
+		"A service has moved without the data in its image's `VOLUME`, and runs with none or with an older copy.",
+		"Mount a volume or a tmpfs there. The data stays on the previous cell. The alarm clears after an hour.")
+
 	AlarmWorkloadFilesMissing = defineAlarm("workload-files-missing",
 		"A cell cannot get a workload's secrets and files.",
 		"Apply the workload again, or bring back the cell where it was applied.")

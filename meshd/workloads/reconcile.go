@@ -434,6 +434,7 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			// instance look like a leftover of a deleted workload with the same name.
 			next.Since = max(next.Since, rc.wallSeconds(), rc.views.rollout(view).born)
 			l.reason = step.Reason
+			rc.noteLeftFiles(view, &next)
 		case decide.Start:
 			l.starting, l.raw, l.asked, l.unready = true, rc.views.rawOf(view, next.Digest), 0, 0
 			rc.supervisor.logInstance(controller.LevelInfo, "starting an instance", view, l, string(cmp.Or(l.reason, step.Reason)))

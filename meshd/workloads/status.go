@@ -97,6 +97,7 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 	for i := range status.Workloads {
 		failovers.alarm(r.views.workloads[status.Workloads[i].Key], status.Raise)
 		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })
+		r.leftFilesAlarms(r.views.workloads[status.Workloads[i].Key], status.Raise)
 		r.crashAlarm(r.views.workloads[status.Workloads[i].Key], status.Raise)
 	}
 }

@@ -108,7 +108,8 @@ type workloadView struct {
 	records    []*record        // sorted by replica number and cell
 	local      []*localInstance // sorted by replica number and digest
 	prefetches []*prefetch
-	crashes    summary.Crashes // of the last local instance that kept exiting, even if it has been removed
+	crashes    summary.Crashes      // of the last local instance that kept exiting, even if it has been removed
+	leftFiles  map[uint16]leftFiles // by replica number
 
 	// Results of the last decision.
 	plan    decide.Plan

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -54,6 +55,36 @@ func TestReboot_LostInstanceDoesNotDisplaceItsReplacement(t *testing.T) {
 	first.host.comeBack()
 	s.pass(time.Minute)
 	expectReadyOnlyOn(t, s, second)
+}
+
+func TestReboot_EachMoveAwayFromAnImagesVolumeIsAnAlarm(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	hook := startWebhook(s.World)
+	for _, image := range []string{"a/db:1", "a/db:2"} {
+		s.release("spread.db", image, time.Minute, func(w *workload.Spec) {
+			w.Runtime = workload.RuntimeOCI
+			w.ImageDigest = [32]byte{1}
+			w.DockerCompatible = true
+			w.ImageVolumes = []string{"/data"}
+		})
+		s.expectAlarms()
+	}
+
+	// The second move can bring it back to its older copy.
+	for range 2 {
+		host := s.hosts("spread.db")[0]
+		host.PowerOff()
+		s.pass(time.Minute)
+		if hook.count("/data stays on cell", false) != 1 {
+			t.Fatalf("got %+v", hook.received)
+		}
+
+		host.Boot()
+		s.pass(3 * time.Minute)
+		s.expectAlarms(api.AlarmWorkloadFilesLeft)
+		hook.received = nil
+	}
 }
 
 func TestReboot_ReplicaMovesIfRunnerdDoesNotStart(t *testing.T) {
