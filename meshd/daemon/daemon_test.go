@@ -103,12 +103,13 @@ func (r *running) inspect(f func(c *cell.Cell)) {
 	}
 }
 
+// allSee holds once each cell knows n live cells and has synced with them, before which it refuses writes and streams.
 func allSee(cells []*running, n int) func() bool {
 	return func() bool {
 		for _, r := range cells {
-			alive := 0
-			r.inspect(func(c *cell.Cell) { alive = c.AliveCount() })
-			if alive != n {
+			ready := false
+			r.inspect(func(c *cell.Cell) { ready = c.AliveCount() == n && c.Phase() != cell.Booting })
+			if !ready {
 				return false
 			}
 		}

@@ -34,7 +34,10 @@ func pair(t testing.TB) (a, b *running, target wire.CellID) {
 	b.proxy, b.socket, b.address = StartDaemon(t, a.address)
 	for _, r := range []*running{a, b} {
 		testenv.Eventually(t, "two cells see each other", func() (done bool) {
-			r.inspect(func(c *cell.Cell) { target, done = c.Self(), c.AliveCount() == 2 })
+			r.inspect(func(c *cell.Cell) {
+				target = c.Self()
+				done = c.AliveCount() == 2 && c.Phase() != cell.Booting
+			})
 			return done
 		})
 	}
