@@ -112,9 +112,12 @@ func (b *blobRequests) take(from *session, number uint64) *blobRequest {
 func (b *blobRequests) refused(from *session, m *runnerpb.NoBlob) {
 	if request := b.take(from, m.Request); request != nil {
 		err := fmt.Errorf("%.200q", m.Reason)
-		if m.Alone {
+		switch {
+		case m.Alone:
 			err = image.ErrAlone
-		} else if m.Pushed {
+		case m.Pushed && m.Busy:
+			err = image.ErrBusy
+		case m.Pushed:
 			err = fmt.Errorf("%w: %w", image.ErrUnanswered, err)
 		}
 		request.answer <- blobAnswer{err: err}

@@ -877,6 +877,7 @@ type NoBlob struct {
 	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`  // one line, for the log
 	Alone         bool                   `protobuf:"varint,3,opt,name=alone,proto3" json:"alone,omitempty"`   // no cell is known to have the image
 	Pushed        bool                   `protobuf:"varint,4,opt,name=pushed,proto3" json:"pushed,omitempty"` // live cells have a copy of the image, which was pushed
+	Busy          bool                   `protobuf:"varint,5,opt,name=busy,proto3" json:"busy,omitempty"`     // a cell had no room for another transfer, or did not answer in time
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -935,6 +936,13 @@ func (x *NoBlob) GetAlone() bool {
 func (x *NoBlob) GetPushed() bool {
 	if x != nil {
 		return x.Pushed
+	}
+	return false
+}
+
+func (x *NoBlob) GetBusy() bool {
+	if x != nil {
+		return x.Busy
 	}
 	return false
 }
@@ -2978,12 +2986,13 @@ const file_runner_proto_rawDesc = "" +
 	"\x04uses\x18\x02 \x03(\x0e2\x15.colloid.ipc.ImageUseR\x04uses\"4\n" +
 	"\x04Host\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04port\x18F \x01(\rR\x04port\"h\n" +
+	"\x04port\x18F \x01(\rR\x04port\"|\n" +
 	"\x06NoBlob\x12\x18\n" +
 	"\arequest\x18\x01 \x01(\x04R\arequest\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05alone\x18\x03 \x01(\bR\x05alone\x12\x16\n" +
-	"\x06pushed\x18\x04 \x01(\bR\x06pushed\"\xb1\x02\n" +
+	"\x06pushed\x18\x04 \x01(\bR\x06pushed\x12\x12\n" +
+	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xb1\x02\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +

@@ -21,7 +21,7 @@ const (
 	AttachmentsMax = 192
 	// requestTimeout is how long a stream's opener has to send its request.
 	requestTimeout = 10 * time.Second
-	// blobsServedMax limits the attachments that serve image blobs. Rejected peers fall back to the registry.
+	// blobsServedMax limits the attachments that serve image blobs. Rejected peers use the registry, or ask again.
 	blobsServedMax = 4
 	// attachBlock is an attachment's buffer size in each direction.
 	attachBlock = 32 << 10

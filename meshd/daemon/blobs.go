@@ -56,6 +56,7 @@ type blobPull struct {
 	holders  []wire.CellID
 	why      string // why the last peer failed
 	alone    bool   // there was no peer to try
+	busy     bool   // a later request may succeed
 	stream   *stream.Stream
 	head     []byte // partial response
 	accepted bool
@@ -81,6 +82,7 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 
 	p := &blobPull{owner: b, number: w.Number, image: [32]byte(w.Image)}
 	if len(b.pulls) >= blobPullsMax {
+		p.busy = true
 		p.none(fmt.Sprintf("%d blobs are already being fetched from other cells", blobPullsMax))
 		return nil
 	}
@@ -171,6 +173,7 @@ func (p *blobPull) next() {
 	p.timer = time.AfterFunc(holderTimeout, func() {
 		d.inbox.post(func() {
 			if p.stream == opened && !p.accepted && !p.over {
+				p.busy = true
 				p.owner.remember(holder)
 				p.giveUp("cell " + holder.String() + " does not answer")
 			}
@@ -191,7 +194,7 @@ func (p *blobPull) giveUp(why string) {
 func (p *blobPull) none(reason string) {
 	// If this is lost, runnerd times out.
 	p.owner.daemon.runner.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{
-		Request: p.number, Reason: reason, Alone: p.alone,
+		Request: p.number, Reason: reason, Alone: p.alone, Busy: p.busy,
 		Pushed: len(p.owner.daemon.assembly.Images.Holders(p.image)) > 0,
 	}}})
 }
@@ -326,6 +329,7 @@ func (p *blobPull) Closed(s *stream.Stream, reason stream.Reason) {
 	switch {
 	case p.over || s != p.stream:
 	case !p.accepted:
+		p.busy = p.busy || reason == stream.ReasonBusy
 		p.why = fmt.Sprintf("cell %v: %v", s.Peer(), reason)
 		p.next()
 	case reason != stream.ReasonNone:

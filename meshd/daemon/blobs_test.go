@@ -218,7 +218,7 @@ func TestUnavailableBlob(t *testing.T) {
 
 	p.want(nil)
 	refuse()
-	if m := p.none(); m.Alone || !strings.Contains(m.Reason, "it is not shared") {
+	if m := p.none(); m.Alone || m.Busy || !strings.Contains(m.Reason, "it is not shared") {
 		t.Errorf("%v", m)
 	}
 
@@ -229,7 +229,7 @@ func TestUnavailableBlob(t *testing.T) {
 
 	p.b.inspect(func(*cell.Cell) { p.b.daemon.attachments.blobs = blobsServedMax })
 	p.want(nil)
-	if m := p.none(); m.Alone || !strings.Contains(m.Reason, "busy") {
+	if m := p.none(); m.Alone || !m.Busy {
 		t.Errorf("%v", m)
 	}
 
@@ -268,7 +268,7 @@ func TestBlobRequestsAreBounded(t *testing.T) {
 	})
 
 	p.want(nil)
-	if m := p.none(); !strings.Contains(m.Reason, "already") {
+	if m := p.none(); !m.Busy {
 		t.Errorf("%v", m)
 	}
 

@@ -47,6 +47,9 @@ var ErrAlone = errors.New("no cell is known to have the blob")
 // ErrUnanswered means that live cells have a pushed image, but none of them has supplied the blob.
 var ErrUnanswered = errors.New("no cell that has the pushed image has supplied it")
 
+// ErrBusy is an ErrUnanswered that may pass, because the cells are occupied with other transfers.
+var ErrBusy = fmt.Errorf("%w: they are busy", ErrUnanswered)
+
 // ErrUnshared means that a blob is missing or that policy forbids sharing it.
 var ErrUnshared = errors.New("this cell does not have the blob, or does not share it")
 
@@ -67,7 +70,7 @@ func (b *imageBlobs) peer(ctx context.Context, digest Digest, _, offset int64) (
 		return nil, registry.Grant{Alone: true}
 	}
 
-	file, cell, err := c.options.Peers.Blob(ctx, b.image, digest, max(offset, 0), c.avoided())
+	file, cell, err := b.awaitPeer(ctx, digest, max(offset, 0))
 	if err != nil {
 		return nil, registry.Grant{Alone: errors.Is(err, ErrAlone), Pushed: errors.Is(err, ErrUnanswered)}
 	}
@@ -76,6 +79,30 @@ func (b *imageBlobs) peer(ctx context.Context, digest Digest, _, offset int64) (
 	grant := registry.Grant{Cell: cellName(cell)}
 	b.pull.report(Progress{From: "cell " + grant.Cell})
 	return file, grant
+}
+
+// A pull asks busy cells again at busyInterval, for up to busyTimeout.
+const (
+	busyInterval = time.Second
+	busyTimeout  = 10 * time.Minute
+)
+
+// awaitPeer is like Peers.Blob, but waits for its turn. After a push, all cells want all images from the one that has
+// them, and an instance must not count as failed for being last in line.
+func (b *imageBlobs) awaitPeer(ctx context.Context, digest Digest, offset int64) (*os.File, uint64, error) {
+	deadline := time.Now().Add(busyTimeout)
+	for {
+		file, cell, err := b.client.options.Peers.Blob(ctx, b.image, digest, offset, b.client.avoided())
+		if !errors.Is(err, ErrBusy) || time.Now().After(deadline) {
+			return file, cell, err
+		}
+
+		select {
+		case <-ctx.Done():
+			return nil, 0, ctx.Err()
+		case <-time.After(busyInterval):
+		}
+	}
 }
 
 func cellName(cell uint64) string {

@@ -451,3 +451,30 @@ func TestBlobCacheIsBounded(t *testing.T) {
 		t.Errorf("%q is kept on a full disk", list)
 	}
 }
+
+// busyCells refuses the first requests.
+type busyCells struct {
+	Peers
+	refusals int
+}
+
+func (p *busyCells) Blob(ctx context.Context, image, digest [32]byte, offset int64, avoid []uint64) (*os.File, uint64, error) {
+	if p.refusals > 0 {
+		p.refusals--
+		return nil, 0, ErrBusy
+	}
+	return p.Peers.Blob(ctx, image, digest, offset, avoid)
+}
+
+func TestPullWaitsForABusyCell(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	r := imagetest.NewRegistry(t)
+	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(1<<10))))
+	peers := &busyCells{Peers: &cells{list: []cell{honest(holder(t, r, "x:1", digest))}}, refusals: 2}
+	r.Wrap(hangUp)
+
+	c := newClient(t, func(o *Options) { o.Hosts, o.Peers = hosts(r), peers })
+	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
+		t.Fatal(err)
+	}
+}
