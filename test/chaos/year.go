@@ -20,12 +20,13 @@ import (
 	"colloid.net/test/cluster"
 )
 
-// YearOptions configure Year. Output is required.
+// YearOptions configure Year. Interval and Output are required.
 type YearOptions struct {
-	Events   int       // how many to draw; 0 means one of each kind
-	Kinds    []string  // the kinds to draw from; empty means all of YearKinds
-	Packages string    // directory of the release to install; if empty, Options.Binaries are packaged
-	Output   io.Writer // receives the timeline and the table of downtime
+	Events   int           // how many to draw; 0 means one of each kind
+	Kinds    []string      // the kinds to draw from; empty means all of YearKinds
+	Packages string        // directory of the release to install; if empty, Options.Binaries are packaged
+	Interval time.Duration // between two requests of a client
+	Output   io.Writer     // receives the timeline and the table of downtime
 }
 
 // Year returns a scenario that lives with a cluster as its owner does. It sets up hosts with the README's commands,
@@ -63,6 +64,7 @@ type year struct {
 
 	random   *rand.Rand // of the current event
 	label    string     // of the current event, in the table of downtime
+	pending  hostFault  // strikes during the next command; or nil
 	downtime map[string][]map[string]judge.Outage
 	deployed shopVersion
 	serial   int // the last number that a release, a secret or a package was given
@@ -134,13 +136,17 @@ func (y *year) attempt(command string) error {
 }
 
 // operate runs a command that must succeed.
-func (y *year) operate(command string) { y.must(y.attempt(command)) }
+func (y *year) operate(command string) {
+	y.accomplish(func() error { return y.attempt(command) })
+}
 
-// readStatus asks the first host that answers. Unlike most methods, it may be called on any goroutine.
+// readStatus asks the first host that answers, and shows the answer to the judge. Unlike most methods, it may be called on
+// any goroutine.
 func (y *year) readStatus(ctx context.Context) (*api.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 
+	requested := time.Now()
 	result, err := y.machines.Shell(ctx, "exec colloid status -o json")
 	if err != nil {
 		return nil, err
@@ -149,6 +155,10 @@ func (y *year) readStatus(ctx context.Context) (*api.Status, error) {
 	status := new(api.Status)
 	if err := json.Unmarshal([]byte(result.Output), status); err != nil {
 		return nil, fmt.Errorf("colloid status: exit status %d: %s", result.Exit, result.Errors)
+	}
+
+	if !y.clients.ignoreStatus.Load() {
+		y.judge.Reported(status, requested)
 	}
 
 	return status, nil
@@ -173,7 +183,7 @@ const (
 // does not recover, because all later events would fail too.
 func (y *year) awaitRecovery() {
 	began := time.Now()
-	lastFault := began
+	wasSound := false
 	followed := map[string]bool{}
 
 	err := y.poll(func() error {
@@ -185,11 +195,17 @@ func (y *year) awaitRecovery() {
 		failing := y.judge.Failing()
 		err = errors.Join(judge.FullProtection(status, len(y.hosts), shopVolumes),
 			expect(len(failing) == 0, "requests for %v fail", failing))
-		if err == nil {
-			return expect(time.Since(lastFault) >= steadyTime, "the cluster does not stay sound")
+		if err == nil && wasSound {
+			return nil
 		}
 
-		lastFault = time.Now()
+		wasSound = err == nil
+		if wasSound {
+			y.sleep(steadyTime)
+			return errors.New("the cluster does not stay sound")
+		}
+
+		y.Log("not yet recovered: %v", err)
 		if time.Since(began) >= adviceDelay {
 			y.followAdvice(status, followed)
 		}

@@ -40,10 +40,9 @@ var storeURLs = map[string]string{orders: shopURL + orders, uploads: filesURL + 
 
 // The habits of the clients.
 const (
-	requestInterval = 200 * time.Millisecond
-	requestTimeout  = 3 * time.Second        // a slower answer counts as downtime
-	connectTimeout  = 300 * time.Millisecond // for one address, before the next is tried
-	statusInterval  = 5 * time.Second
+	requestTimeout = 3 * time.Second        // a slower answer counts as downtime
+	connectTimeout = 300 * time.Millisecond // for one address, before the next is tried
+	statusInterval = 5 * time.Second
 )
 
 // clients are the shop's customers, and an operator who keeps an eye on the status.
@@ -131,13 +130,13 @@ func (y *year) startClients() {
 	y.clients.cancel = cancel
 
 	for _, service := range shopServices {
-		y.clients.repeat(ctx, requestInterval, func() { y.visit(ctx, service) })
+		y.clients.repeat(ctx, y.options.Interval, func() { y.visit(ctx, service) })
 	}
 
+	// Between events, awaitRecovery watches the status. During one, any alarm is justified, and only silence can be wrong.
 	y.clients.repeat(ctx, statusInterval, func() {
-		requested := time.Now()
-		if status, err := y.readStatus(ctx); err == nil && !y.clients.ignoreStatus.Load() {
-			y.judge.Reported(status, requested)
+		if len(y.judge.Failing()) > 0 {
+			_, _ = y.readStatus(ctx) // if no host answers, none says that all is well
 		}
 	})
 }

@@ -29,14 +29,15 @@ var yearEvents = []event{
 	{"new-secret", (*year).rotateSecret},
 	{"rename", (*year).renameService},
 	{"bad-bits", (*year).damageDisk},
-	{"hiccup", (*year).hiccup},
-	{"reboot", (*year).rebootHost},
-	{"power-cut", (*year).powerCut},
-	{"power-cut-in-release", (*year).powerCutInRelease},
+	{"hiccup", alone((*year).hiccup)},
+	{"reboot", alone((*year).reboot)},
+	{"power-cut", alone((*year).powerCut)},
+	{"full-disk", alone((*year).fullDisk)},
 	{"blackout", (*year).blackout},
-	{"full-disk", (*year).fillHostDisk},
 	{"drain", (*year).drainHost},
 	{"upgrade", (*year).upgradeColloid},
+	{"fault-in-release", during((*year).goodRelease, (*year).rotateSecret, (*year).renameService)},
+	{"fault-in-maintenance", during((*year).drainHost, (*year).upgradeColloid, (*year).backUp)},
 	{"replaced-host", (*year).replaceDeadHost},
 	{"revoked-host", (*year).replaceStolenHost},
 	{"lost-cluster", (*year).loseAllHosts},
@@ -118,7 +119,7 @@ func (y *year) victim() (*cluster.Host, string) {
 	return y.hosts[i], ids[y.hosts[i].Name]
 }
 
-func (y *year) goodRelease() { y.must(y.deployVersion(y.nextRelease(""))) }
+func (y *year) goodRelease() { y.deploy(y.nextRelease("")) }
 
 // badRelease deploys a release that does not work, and then reverts the change.
 func (y *year) badRelease() {
@@ -130,7 +131,7 @@ func (y *year) badRelease() {
 	good := y.deployed
 	_ = y.deployVersion(y.nextRelease(flaw), "--timeout 45s") // a success is a violation
 	y.sleep(y.seconds(0, 20))
-	y.must(y.deployVersion(good))
+	y.deploy(good)
 }
 
 func (y *year) rollback() {
@@ -140,7 +141,7 @@ func (y *year) rollback() {
 }
 
 func (y *year) rotateSecret() {
-	y.must(y.deployVersion(shopVersion{release: y.deployed.release, secret: y.nextSerial()}))
+	y.deploy(shopVersion{release: y.deployed.release, secret: y.nextSerial()})
 }
 
 // renameService gives the service with the uploads another name. Its volume and its route must follow.
@@ -148,7 +149,7 @@ func (y *year) renameService() {
 	name := fmt.Sprint("files", y.nextSerial())
 	y.note("the service with the uploads is now called %s", name)
 	y.write("compose.yaml", strings.Replace(shopProject, "\n  files:", "\n  "+name+":", 1))
-	y.must(y.deployVersion(y.deployed, "--remove-orphans"))
+	y.deploy(y.deployed, "--remove-orphans")
 }
 
 // badBitsScript overwrites a byte in each of the first blocks of every replica, which hold the metadata of its file system.
@@ -176,67 +177,12 @@ func (y *year) damageDisk() {
 	}
 }
 
-func (y *year) hiccup() {
-	h, _ := y.victim()
-	length := y.seconds(1, 6)
-	if y.random.IntN(2) == 0 {
-		y.note("%s is suspended for %v", h.Name, length)
-		y.must(h.Pause())
-	} else {
-		y.note("%s loses its network for %v", h.Name, length)
-		y.must(h.Disconnect())
-	}
-
-	y.sleep(length)
-	y.must(h.Resume())
-}
-
-func (y *year) rebootHost() {
-	h, _ := y.victim()
-	y.note("%s reboots", h.Name)
-	y.must(h.Reboot(y.ctx))
-	y.note("%s is up", h.Name)
-}
-
-func (y *year) powerOff(h *cluster.Host) error {
-	y.note("%s loses power", h.Name)
-	return h.PowerOff()
-}
-
-func (y *year) powerOn(h *cluster.Host) {
-	y.note("%s has power again", h.Name)
-	y.must(h.PowerOn(y.ctx))
-}
-
-func (y *year) powerCut() {
-	h, _ := y.victim()
-	y.must(y.powerOff(h))
-	y.sleep(y.seconds(5, 60))
-	y.powerOn(h)
-}
-
-func (y *year) powerCutInRelease() {
-	h, _ := y.victim()
-	cut := make(chan error, 1)
-	timer := time.AfterFunc(y.seconds(1, 15), func() { cut <- y.powerOff(h) })
-	defer timer.Stop()
-
-	// The command may fail, as long as it says so. The operator then repeats it.
-	next := y.nextRelease("")
-	err := y.deployVersion(next, "--timeout 90s")
-	y.must(<-cut)
-	y.powerOn(h)
-	if err != nil {
-		y.await(func() error { return y.deployVersion(next) })
-	}
-}
-
 // blackout cuts the power of all hosts at once. They return one after another.
 func (y *year) blackout() {
 	y.powerOffAll()
 	for _, i := range y.random.Perm(len(y.hosts)) {
 		y.sleep(y.seconds(0, 5))
-		y.powerOn(y.hosts[i])
+		y.must(y.powerOn(y.hosts[i]))
 	}
 }
 
@@ -247,16 +193,6 @@ func (y *year) powerOffAll() {
 		}
 		return y.powerOff(h)
 	}))
-}
-
-// fillHostDisk lets something other than Colloid take all free space for a while.
-func (y *year) fillHostDisk() {
-	h, _ := y.victim()
-
-	// fallocate keeps what it got before it failed. It writes nothing, so the disk's file does not grow.
-	y.operate("ssh root@" + h.Name + " '! fallocate --length 1T /var/ballast'")
-	y.sleep(y.seconds(20, 45))
-	y.operate("ssh root@" + h.Name + " rm /var/ballast")
 }
 
 func (y *year) drainHost() {
@@ -270,6 +206,8 @@ func (y *year) drainHost() {
 	y.operate("colloid cells uncordon " + h.Name)
 }
 
+func (y *year) backUp() { y.operate("colloid backup now") }
+
 // upgradeColloid builds the source tree under a new version, and installs that.
 func (y *year) upgradeColloid() {
 	version := fmt.Sprint("0.1.", y.nextSerial())
@@ -280,8 +218,15 @@ func (y *year) upgradeColloid() {
 
 	y.operate("colloid cells upgrade --packages dist")
 	for _, h := range y.hosts {
-		_, err := h.Run(y.ctx, "colloid version | grep -F 'meshd "+version+"'")
-		y.judge.Check(judge.Effective, err)
+		// The host may just have booted.
+		var running string
+		y.await(func() (err error) {
+			running, err = h.Run(y.ctx, "colloid version | grep 'meshd [0-9]'")
+			return err
+		})
+
+		upgraded := strings.Contains(running, "meshd "+version)
+		y.judge.Check(judge.Effective, expect(upgraded, "%s was upgraded to %s, but runs %s", h.Name, version, running))
 	}
 }
 
@@ -311,7 +256,7 @@ func (y *year) reinstall(h *cluster.Host) {
 // loseAllHosts follows the guide to backups. Only the writes since the last backup began may be lost.
 func (y *year) loseAllHosts() {
 	began := time.Now()
-	y.operate("colloid backup now")
+	y.backUp()
 	y.powerOffAll()
 	for _, h := range y.hosts {
 		y.reinstall(h)

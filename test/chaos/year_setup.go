@@ -44,8 +44,8 @@ func (y *year) setUp() {
 
 	y.createCluster()
 	y.addTeam()
-	y.must(y.deployVersion(shopVersion{}))
-	y.operate("colloid backup now")
+	y.deploy(shopVersion{})
+	y.backUp()
 }
 
 func (y *year) startMachines() {
@@ -160,6 +160,11 @@ func (y *year) nextSerial() int {
 
 func (y *year) nextRelease(flaw string) shopVersion {
 	return shopVersion{release: y.nextSerial(), secret: y.deployed.secret, flaw: flaw}
+}
+
+// deploy is like deployVersion, for a version that must come to serve.
+func (y *year) deploy(v shopVersion, flags ...string) {
+	y.accomplish(func() error { return y.deployVersion(v, flags...) })
 }
 
 // deployVersion builds and applies a version of the shop.

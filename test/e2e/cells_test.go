@@ -87,7 +87,7 @@ var programs = sync.OnceValues(func() (string, error) {
 	}
 
 	return directory, testenv.Build(directory, append(cluster.Appliance, "./examples/hello",
-		"./test/e2e/misbehave")...)
+		"./test/e2e/misbehave", "./test/chaos/shop")...)
 })
 
 // touchSources stats every source file, so that the test cache is invalidated when the built binaries would change.
