@@ -19,6 +19,7 @@ import (
 	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/image/layer"
 	"colloid.net/runnerd/image/manifest"
+	"colloid.net/runnerd/image/registry"
 )
 
 // Source provides the blobs of an image, from a directory or an archive.
@@ -103,6 +104,11 @@ func (s *Store) adopt(wanted ImportSpec, d documents) (Image, error) {
 		if err := s.claim(wanted); err != nil {
 			return Image{}, err
 		}
+
+		// The names under which it was pulled may since have been given to newer images.
+		if !d.record.Loaded {
+			d.record.References = nil
+		}
 		d.record.LoadedAt = time.Now().UTC()
 		d.record.Replaced = false
 	}
@@ -117,6 +123,10 @@ func (s *Store) adopt(wanted ImportSpec, d documents) (Image, error) {
 
 // claim removes an image's names from other loaded images.
 func (s *Store) claim(wanted ImportSpec) error {
+	isClaimed := func(name string) bool {
+		return slices.ContainsFunc(wanted.References, func(claimed string) bool { return fullName(claimed) == fullName(name) })
+	}
+
 	entries, err := os.ReadDir(filepath.Join(s.directory, imagesName))
 	for _, entry := range entries {
 		digest, parseErr := manifest.ParseHex(entry.Name())
@@ -129,14 +139,23 @@ func (s *Store) claim(wanted ImportSpec) error {
 			continue
 		}
 
-		if left := without(r.References, wanted.References); len(left) < len(r.References) {
-			r.References = left
-			r.Replaced = len(left) == 0
+		if slices.ContainsFunc(r.References, isClaimed) {
+			r.References = slices.DeleteFunc(r.References, isClaimed)
+			r.Replaced = len(r.References) == 0
 			err = errors.Join(err, s.save(digest, r))
 		}
 	}
 
 	return err
+}
+
+// fullName returns the spelling by which names are compared: "web" is also "docker.io/library/web:latest".
+func fullName(name string) string {
+	full, _, _, err := registry.Normalize(name)
+	if err != nil {
+		return name
+	}
+	return full
 }
 
 // documents holds the verified metadata of an image.
