@@ -211,6 +211,7 @@ func (fs *failures) survey(view *workloadView) summary.Availability {
 		}
 	}
 
+	seen.Lost = seen.Serving == 0 && !view.isJob() && !fs.isFirstDeploy(view)
 	return seen
 }
 

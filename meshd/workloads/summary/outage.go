@@ -26,6 +26,8 @@ type Availability struct {
 	Starting, Fetching bool
 	// Deploying is set if such an instance belongs to the first deploy and is within its deadline. No service is lost yet.
 	Deploying bool
+	// Lost is set if no instance is serving, and the workload is a service that has worked before.
+	Lost bool
 }
 
 // Outage tracks how long a workload has been below its desired count.
@@ -62,7 +64,7 @@ func (u *Outage) Observe(now clock.Instant, seen Availability) {
 	}
 
 	u.starting = seen.Starting
-	u.fetching = seen.Fetching
+	u.fetching = seen.Fetching && !seen.Lost // a pull can take an hour, during which the site would be down unnoticed
 	u.blocked = seen.Blocked
 	u.deploying = seen.Deploying
 	if seen.Serving < seen.Wanted {

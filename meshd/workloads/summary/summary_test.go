@@ -77,3 +77,18 @@ func TestSlowFirstStartIsNotReportedAsStopped(t *testing.T) {
 		t.Errorf("it is %s: %s", w.State, w.Reason)
 	}
 }
+
+func TestPullExcusesNoLostService(t *testing.T) {
+	for _, isLost := range []bool{false, true} {
+		var outage Outage
+		began := clock.Instant(1)
+		now := began.Add(time.Minute)
+		seen := Availability{Wanted: 1, Starting: true, Fetching: true, Lost: isLost}
+		outage.Observe(began, seen)
+		outage.Observe(now, seen)
+
+		if got := outage.Overdue(now, &workload.Spec{}); got != isLost {
+			t.Errorf("lost = %v: overdue = %v", isLost, got)
+		}
+	}
+}
