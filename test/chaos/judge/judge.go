@@ -31,6 +31,7 @@ var Promises = []Promise{Durable, Effective, Truthful, Protected}
 // Limits of the time for which status may be wrong.
 const (
 	SilenceMax    = 30 * time.Second // all is well, although the site fails
+	PendingMax    = 90 * time.Second // a service is shown as down, but nobody is alerted
 	FalseAlarmMax = time.Minute      // something is critical, although the site works and all faults are repaired
 )
 
@@ -249,8 +250,14 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 	j.mutex.Lock()
 	defer j.mutex.Unlock()
 
+	// Cells that have just booted cannot know for how long the site has been down.
+	patience := SilenceMax
+	if status.Cell.State == api.PhaseBooting || slices.ContainsFunc(status.Workloads, isDown) {
+		patience = PendingMax
+	}
+
 	for service, since := range j.failingSince {
-		if !status.NeedsHuman && requested.Sub(since) >= SilenceMax {
+		if !status.NeedsHuman && requested.Sub(since) >= patience {
 			j.violate(Truthful, "requests for %s have failed since %s, but status asks for no attention", service, clock(since))
 		}
 	}
@@ -265,6 +272,10 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 		j.violate(Truthful, "a critical alarm lasts although nothing is wrong: %s", status.Alarms[critical].Text)
 	}
 }
+
+func isDown(w api.WorkloadStatus) bool { return !isJob(w) && w.Ready == 0 && w.State != api.WorkloadOK }
+
+func isJob(w api.WorkloadStatus) bool { return strings.HasPrefix(w.Key, "job.") }
 
 func isCritical(alarm api.Alarm) bool { return alarm.Severity == "critical" }
 
@@ -296,8 +307,7 @@ func FullProtection(status *api.Status, cells, volumes int) error {
 	}
 
 	for _, w := range status.Workloads {
-		isJob := strings.HasPrefix(w.Key, "job.")
-		if !isJob && w.Ready < w.Replicas {
+		if !isJob(w) && w.Ready < w.Replicas {
 			return fmt.Errorf("%s is %s, with %d of %d replicas ready: %s", w.Key, w.State, w.Ready, w.Replicas, w.Reason)
 		}
 	}

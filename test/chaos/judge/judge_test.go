@@ -12,6 +12,7 @@ func at(seconds int64) time.Time { return time.Unix(1000+seconds, 0) }
 
 var (
 	allWell = &api.Status{}
+	pending = &api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.web", Replicas: 1}}}
 	alarmed = &api.Status{NeedsHuman: true, Alarms: []api.Alarm{{Severity: "critical", Text: "fire"}}}
 )
 
@@ -73,6 +74,15 @@ func TestHistories(t *testing.T) {
 			j.Reported(alarmed, at(200))
 			j.Answered("pages", at(201), at(201), true)
 			j.Reported(allWell, at(202))
+		}},
+		{"status shows a service as down, and then raises an alarm", nil, func(j *Judge) {
+			j.Answered("pages", at(0), at(0), false)
+			j.Reported(pending, at(89))
+			j.Reported(alarmed, at(90))
+		}},
+		{"status shows a service as down, but raises no alarm", []Promise{Truthful}, func(j *Judge) {
+			j.Answered("pages", at(0), at(0), false)
+			j.Reported(pending, at(90))
 		}},
 		{"a false alarm lasts", []Promise{Truthful}, func(j *Judge) {
 			j.Reported(alarmed, at(0))
