@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -44,6 +45,9 @@ type Engine struct {
 	InNetwork func(func() error) error
 
 	directory string
+	cgroups   []string
+	process   *os.Process // PID 1 of the engine's namespace
+	exited    chan struct{}
 }
 
 // Start starts an engine in an empty network namespace. It skips the test if Docker is not installed.
@@ -78,7 +82,8 @@ func StartIn(t testing.TB, inNetwork func(func() error) error) *Engine {
 	check(t, err)
 	defer log.Close()
 
-	arguments := append([]string{"-euc", engineScript, "sh", directory}, createCgroups(t, filepath.Base(directory))...)
+	e.cgroups = createCgroups(t, filepath.Base(directory))
+	arguments := append([]string{"-euc", engineScript, "sh", directory}, e.cgroups...)
 	daemon := exec.Command("sh", arguments...)
 	daemon.Env = []string{"PATH=" + systemPath}
 	daemon.Stdout = log
@@ -86,17 +91,15 @@ func StartIn(t testing.TB, inNetwork func(func() error) error) *Engine {
 	daemon.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID | syscall.CLONE_NEWNS}
 	check(t, inNetwork(daemon.Start))
 
-	exited := make(chan struct{})
+	e.process = daemon.Process
+	e.exited = make(chan struct{})
 	go func() {
 		_ = daemon.Wait() // it only ever fails or is killed
-		close(exited)
+		close(e.exited)
 	}()
-	t.Cleanup(func() {
-		_ = daemon.Process.Kill() // the kernel kills the rest of its PID namespace
-		<-exited
-	})
+	t.Cleanup(e.Kill)
 
-	if !e.await(t.Context(), exited) {
+	if !e.await(t.Context()) {
 		text, _ := os.ReadFile(log.Name())
 		t.Fatalf("dockerd did not start:\n%s", text)
 	}
@@ -105,13 +108,13 @@ func StartIn(t testing.TB, inNetwork func(func() error) error) *Engine {
 }
 
 // await reports whether the engine answers before it exits or times out.
-func (e *Engine) await(ctx context.Context, exited <-chan struct{}) bool {
+func (e *Engine) await(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 
 	for e.Command(ctx, "ps").Run() != nil {
 		select {
-		case <-exited:
+		case <-e.exited:
 			return false
 		case <-ctx.Done():
 			return false
@@ -120,6 +123,25 @@ func (e *Engine) await(ctx context.Context, exited <-chan struct{}) bool {
 	}
 
 	return true
+}
+
+// Kill kills the engine and its containers. It may be called twice.
+func (e *Engine) Kill() {
+	_ = e.process.Kill() // the kernel kills the rest of its PID namespace
+	<-e.exited
+}
+
+// Processes returns the PIDs of the engine's daemons, shims and containers.
+func (e *Engine) Processes() (pids []int) {
+	for _, group := range cgroupTree(e.cgroups[0]) {
+		text, _ := os.ReadFile(filepath.Join(group, "cgroup.procs")) // it may have been removed meanwhile
+		for word := range strings.FieldsSeq(string(text)) {
+			pid, _ := strconv.Atoi(word)
+			pids = append(pids, pid)
+		}
+	}
+
+	return pids
 }
 
 // Command prepares a run of the client.
@@ -205,8 +227,8 @@ func createCgroups(t testing.TB, name string) []string {
 	return groups
 }
 
-func removeCgroup(t testing.TB, top string) {
-	var groups []string
+// cgroupTree returns a cgroup and those below it, parents first.
+func cgroupTree(top string) (groups []string) {
 	_ = filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.IsDir() {
 			groups = append(groups, path)
@@ -214,7 +236,11 @@ func removeCgroup(t testing.TB, top string) {
 		return nil
 	})
 
-	for _, group := range slices.Backward(groups) {
+	return groups
+}
+
+func removeCgroup(t testing.TB, top string) {
+	for _, group := range slices.Backward(cgroupTree(top)) {
 		if err := syscall.Rmdir(group); err != nil {
 			t.Errorf("remove cgroup %s: %v", group, err)
 		}

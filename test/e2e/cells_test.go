@@ -117,6 +117,13 @@ func start(t *testing.T, cells int) *fixture {
 	return startWith(t, cluster.Options{Cells: cells})
 }
 
+func (f *fixture) check(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}
+
 // long reports whether the soak tier is selected.
 func long() bool { return testenv.IsSoak() }
 

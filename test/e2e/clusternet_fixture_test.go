@@ -268,13 +268,6 @@ func (n networked) resolve(b box, name string) (addresses []string) {
 	return addresses
 }
 
-func (n networked) check(err error) {
-	n.t.Helper()
-	if err != nil {
-		n.t.Fatal(err)
-	}
-}
-
 // shell runs a script of the host in a network namespace and returns its output.
 func (n networked) shell(in netns, script string) string {
 	n.t.Helper()
