@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -40,7 +41,12 @@ func (f *fixture) strictLoad(from *cluster.Cell) *cluster.Load {
 		ready.Store(&urls)
 	}
 
-	look()
+	testenv.Eventually(f.t, from.Name+" to list a ready instance", func() bool {
+		look()
+		urls := ready.Load()
+		return urls != nil && len(*urls) > 0
+	})
+
 	ctx, cancel := context.WithCancel(f.t.Context())
 	f.t.Cleanup(cancel)
 
@@ -98,6 +104,16 @@ func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 	return api.WorkloadStatus{}
 }
 
+// awaitRollout waits until every cell reports that hello is rolled out, and returns their output. It begins with the cell
+// that took the change, because the others may not have it yet.
+func (f *fixture) awaitRollout(writer *cluster.Cell) (output string) {
+	f.t.Helper()
+	for _, cell := range append([]*cluster.Cell{writer}, f.Except(writer)...) {
+		output += f.run(cell, 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
+	}
+	return output
+}
+
 // With a host port, each cell stops the old instance before starting the new one. A client that follows the ready list
 // sees no failures, during the update or `rollback`.
 // Covers: F75.
@@ -112,7 +128,7 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	digest := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
 	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2; "+shortProbation))
-	f.run(f.Cells[2], 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
+	f.awaitRollout(first)
 	f.noneFailed(load)
 
 	after := f.answers(first, 3)
@@ -126,7 +142,7 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 
 	load = f.strictLoad(f.Cells[2])
 	f.run(f.Cells[1], 0, "rollback", "hello", "--yes")
-	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
+	f.awaitRollout(f.Cells[1])
 	f.noneFailed(load)
 	if now := f.workload(first).Digest; now != digest {
 		t.Errorf("version %s after undo, want %s", now, digest)
@@ -148,7 +164,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	load := f.strictLoad(f.Cells[1])
 	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n %s\n}\n", f.Program("misbehave"), f.port, shortProbation)
 	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: a connection to the first port
-	f.run(f.Cells[2], 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
+	f.awaitRollout(first)
 	f.noneFailed(load)
 
 	for _, answer := range f.answers(first, 3) {
@@ -180,7 +196,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	f := start(t, 3)
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(3, "update rollback=true min_ready=1s"))
-	f.answers(first, 3)
+	before := f.answers(first, 3)
 	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "50s")
 	good := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
@@ -197,7 +213,11 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	})
 
 	f.run(f.Cells[1], 3, "releases", "status", "hello", "--wait", "--timeout", "55s")
-	f.answers(first, 3)
+	started := slices.DeleteFunc(f.answers(first, 3), func(answer string) bool { return slices.Contains(before, answer) })
+	if len(started) > 1 {
+		t.Errorf("a version that never served replaced more than one of %q: %q", before, started)
+	}
+
 	f.noneFailed(load)
 	for _, cell := range f.Cells {
 		f.wait("the hold on "+cell.Name, func(ctx context.Context) error {
@@ -220,15 +240,20 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	// Undo restores the good version. A second undo does not return to the failed one.
 	f.run(f.Cells[2], 0, "rollback", "hello", "--yes")
 	f.run(f.Cells[2], 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
-	result, err := first.Run(t.Context(), "rollback", "hello", "--yes")
+	result, err := f.Cells[2].Run(t.Context(), "rollback", "hello", "--yes")
 	if err != nil || result.Exit != 1 || !strings.Contains(result.Errors, "no other release that is known to be good") {
 		t.Errorf("%+v, %v", result, err)
 	}
 
-	history := strings.Split(f.run(first, 0, "releases", "hello"), "\n")
+	history := strings.Split(f.run(f.Cells[2], 0, "releases", "hello"), "\n")
 	if len(history) != 5 || !strings.Contains(history[1], "current, good") || !strings.Contains(history[2], "  failed  ") {
 		t.Errorf("history: %q", history)
 	}
+
+	f.wait("the alarm to clear", func(ctx context.Context) error {
+		_, err := first.Command(ctx, "status")
+		return err
+	})
 }
 
 // The drain is requested from another cell and survives a restart.
@@ -333,7 +358,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 
 	load := f.strictLoad(f.Cells[2])
 	text += f.run(f.Cells[1], 0, "apply", "-f", secret(two, content))
-	text += f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
+	text += f.awaitRollout(f.Cells[1])
 	f.noneFailed(load)
 
 	for _, got := range f.answers(first, 3) {

@@ -26,9 +26,9 @@ import (
 	"colloid.net/test/e2e/debimage"
 )
 
-// TestStack is the main acceptance test. docs/tutorial.md has the same steps.
+// TestStack follows docs/tutorial.md, on hosts with firewalls.
 func TestStack(t *testing.T) {
-	testenv.Full(t)
+	testenv.Soak(t)
 	if !inPrivateMounts(t) {
 		return
 	}

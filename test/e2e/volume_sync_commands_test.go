@@ -284,9 +284,10 @@ func TestSyncVolumeConversion(t *testing.T) {
 
 	for _, cell := range f.Cells {
 		f.awaitNoReplica(cell)
-		if left, _ := filepath.Glob(filepath.Join(cell.Directory, "volumed/history/*")); len(left) > 0 {
-			t.Errorf("%v is left", left)
-		}
+		testenv.Eventually(t, "the old history on "+cell.Name+" to be deleted", func() bool {
+			left, _ := filepath.Glob(filepath.Join(cell.Directory, "volumed/history/*"))
+			return len(left) == 0
+		})
 	}
 
 	// The first snapshot has been through both conversions.

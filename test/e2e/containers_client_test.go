@@ -3,12 +3,10 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
 )
@@ -150,95 +148,4 @@ func (l *client) stop(t *testing.T, what string) {
 	if l.result.Errors > 0 || l.result.Requests < 30 {
 		t.Errorf("%s: %d of %d requests failed, last with %v", what, l.result.Errors, l.result.Requests, l.result.LastError)
 	}
-}
-
-// A rolling update fails no request. A version that never becomes ready is rolled back automatically, without touching
-// serving instances, and status reports it.
-// Covers: F75.
-func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	c := startContainers(t, nil)
-	c.push("web:1", "one", nil)
-	c.push("web:2", "two", nil)
-	c.push("web:3", "three", nil)
-	first := c.Cells[0]
-	update := "update rollback=true deadline=20s min_ready=2s"
-	c.run(first, 0, "apply", "-f", c.webFile(c.in("web:1"), 3, update))
-	c.serve(3, "one")
-	load := c.startClient()
-	time.Sleep(time.Second)
-	began := time.Now()
-	c.run(first, 0, "apply", "-f", c.webFile(c.in("web:2"), 3, update))
-	two := pids(c.serve(3, "two"))
-	t.Logf("updated in %v", time.Since(began).Round(10*time.Millisecond))
-	load.stop(t, "update")
-	if load.answers["one"] == 0 || load.answers["two"] == 0 {
-		t.Errorf("answers %v, want some of each version", load.answers)
-	}
-
-	c.waitLong("the version to be good", func(ctx context.Context) error {
-		result, err := first.Run(ctx, "releases", "status", "web")
-		if err == nil && result.Exit != 0 {
-			err = fmt.Errorf("exit %d: %s", result.Exit, result.Output)
-		}
-		if err != nil {
-			return err
-		}
-
-		status, err := first.Status(ctx)
-		if err != nil {
-			return err
-		}
-		if w, err := workloadOf(status, web); err != nil || !w.Good {
-			return fmt.Errorf("not good yet: %+v, %v", w, err)
-		}
-
-		return nil
-	})
-
-	load = c.startClient()
-	began = time.Now()
-	c.run(first, 0, "apply", "-f", c.webFile(c.in("web:3"), 3, update, `args sh -c "exit 1"`))
-
-	c.waitLong("the update to be taken back", func(ctx context.Context) error {
-		result, err := first.Run(ctx, "status")
-		if err == nil && (result.Exit != 3 || !strings.Contains(result.Output, "held")) {
-			err = fmt.Errorf("exit %d: %s", result.Exit, result.Output)
-		}
-		return err
-	})
-
-	t.Logf("taken back after %v", time.Since(began).Round(10*time.Millisecond))
-	after := pids(c.serve(3, "two"))
-	load.stop(t, "rollback")
-	kept := 0
-
-	for _, i := range after {
-		for _, j := range two {
-			if i == j {
-				kept++
-			}
-		}
-	}
-
-	if kept < 2 {
-		t.Errorf("instances %v became %v: a version that never served replaced more than one", two, after)
-	}
-
-	t.Log(c.run(first, 3, "status"))
-	result, err := first.Run(t.Context(), "releases", "status", "web")
-	if err != nil || result.Exit != 3 {
-		t.Errorf("releases status: exit %d, %v: %s", result.Exit, err, result.Output)
-	}
-
-	t.Log(result.Output)
-	c.run(first, 0, "rollback", "web", "--yes")
-	c.waitLong("the alarm to clear", func(ctx context.Context) error {
-		result, err := first.Run(ctx, "status")
-		if err == nil && result.Exit != 0 {
-			err = fmt.Errorf("exit %d: %s", result.Exit, result.Output)
-		}
-		return err
-	})
 }
