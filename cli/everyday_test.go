@@ -212,3 +212,27 @@ func TestRestartBeginsWithTheDependencies(t *testing.T) {
 		t.Error("the migration would accept the database that is about to stop")
 	}
 }
+
+// The tag may have moved to a version that cannot read the data, or name an image that only a colleague has pushed.
+func TestRenamedServiceKeepsItsImage(t *testing.T) {
+	d := newFake(t)
+	file := filepath.Join(t.TempDir(), "compose.yaml")
+	apply := func(service string, flags ...string) [32]byte {
+		text := "name: shop\nservices: {" + service + ": {image: example.org/db}}"
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		d.runnerd.locked(func() { d.runnerd.generation = service })
+		d.run("", append([]string{"apply", "-f", file, "--remove-orphans"}, flags...)...).expectError(t, exit.OK)
+		return d.held("spread.shop-" + service).ImageDigest
+	}
+
+	first := apply("old")
+	if apply("new") != first {
+		t.Error("the rename has changed the image")
+	}
+	if apply("newer", "--pull") == first {
+		t.Error("--pull has not changed the image")
+	}
+}

@@ -210,6 +210,8 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 		if old := storedKey(specs, block.Name); old != "" && specs[d.key] == nil && specs[old].Project == p.Name {
 			d.replaces = old
 			d.basis = old
+		} else if specs[d.key] == nil && d.needsDigest() {
+			d.basis = d.serviceWithSameImage(specs, p.Name)
 		}
 
 		d.fromCompose = true
@@ -218,6 +220,20 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 	}
 
 	return all, slices.DeleteFunc(keysOfProject(specs, p.Name), func(key string) bool { return p.Defines(client.NameOf(key)) }), nil
+}
+
+// serviceWithSameImage returns the key of a stored service from which a new or renamed one takes its image, or "". As on a
+// Docker host, a name then means one image throughout the project.
+func (d *desired) serviceWithSameImage(specs map[string]*workload.Spec, project string) string {
+	for _, key := range keysOfProject(specs, project) {
+		// A deploy key is confined by the names of workloads, and only a spec that keeps files lists the image's VOLUMEs.
+		isOwn := strings.HasPrefix(client.NameOf(key), project+"-")
+		if isOwn && specs[key].KeepsFiles() && d.hasImageLineOf(specs[key]) {
+			return key
+		}
+	}
+
+	return ""
 }
 
 // storedSpecs returns all workloads by key, without the settings that workload.Split moves. Of conflicting values it

@@ -92,7 +92,7 @@ type desired struct {
 	launch      []byte            // settings that workload.Split moved from spec into environment
 	base        [32]byte          // the file's env_digest
 	warning     string            // warning returned when environment was stored
-	basis       string            // for a one-off job or a changed kind, the key of the workload whose image it runs
+	basis       string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
 	pull        bool              // resolve the image's tag even if it is already pinned
 	sources     map[string]string // by volume, the local directory that fills it
 	fills       []*volumes.Fill   // those of the sources that no earlier workload shares

@@ -136,6 +136,12 @@ func (d *desired) hasImageLineOf(previous *workload.Spec) bool {
 // keepImage pins the workload like its stored revision.
 func (d *desired) keepImage(previous *workload.Spec) (err error) {
 	d.spec.ImageDigest, d.spec.Architecture = previous.ImageDigest, previous.Architecture
+
+	isNewService := d.fromCompose && d.basis != "" && d.replaces == ""
+	if isNewService {
+		d.setImageVolumes(previous.ImageVolumes)
+	}
+
 	d.encoded, err = workload.Encode(d.spec)
 	return err
 }
