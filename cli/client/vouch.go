@@ -83,6 +83,30 @@ func (g *Signer) genuineStore() *trust.Store {
 	return genuine
 }
 
+// isVouched reports whether an operator has signed a value, or named it as the one to roll back to.
+func (g *Signer) isVouched(key string, value []byte) bool {
+	return slices.ContainsFunc(g.vouchedHeads(key), func(head *trust.Statement) bool {
+		return bytes.Equal(head.Value, value) || head.Rollback == sha256.Sum256(value)
+	})
+}
+
+// LacksSignature reports whether a remote cell of a signed cluster has supplied a value for which it shows no valid
+// signature. Unlike EditedFrom it is for commands that must go on, because they are the way to sign a workload again.
+func (s *Session) LacksSignature(key string, value []byte) bool {
+	target, _ := s.App.Target()
+	if s.Relay == nil || target == nil || target.Root.IsZero() {
+		return false
+	}
+
+	view, err := s.TrustView(key)
+	if err != nil || s.checkView(view) != nil {
+		return true
+	}
+
+	g := &Signer{View: view, Session: s}
+	return !g.isVouched(key, value)
+}
+
 // checkOrigin applies the rule of EditedFrom.
 func (g *Signer) checkOrigin(key string) error {
 	value, edited := g.Session.origins[key]
@@ -90,10 +114,8 @@ func (g *Signer) checkOrigin(key string) error {
 		return nil
 	}
 
-	for _, head := range g.vouchedHeads(key) {
-		if bytes.Equal(head.Value, value) || head.Rollback == sha256.Sum256(value) {
-			return nil
-		}
+	if g.isVouched(key, value) {
+		return nil
 	}
 
 	return exit.Errorf(exit.Failed, "%s: %s shows no valid signature for the version to change: apply it from its file",

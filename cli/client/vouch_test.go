@@ -2,10 +2,12 @@ package client
 
 import (
 	"crypto/ed25519"
+	"net"
 	"testing"
 
 	"colloid.net/cli/client/relay"
 	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
 )
 
 // A cell can sign a spec of its own, but not with a key that the root has authorized.
@@ -20,5 +22,23 @@ func TestRemoteSessionRefusesToSignAPlantedSpec(t *testing.T) {
 	g.Session.EditedFrom("spread.web", planted.Value)
 	if err := g.checkOrigin("spread.web"); err == nil {
 		t.Error("the spec was accepted")
+	}
+}
+
+func TestCellThatShowsNoSignaturesVouchesForNothing(t *testing.T) {
+	ours, theirs := net.Pipe()
+	theirs.Close()
+	connection, err := api.Dialer(func() (net.Conn, error) { return ours, nil }).Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer connection.Close()
+
+	for root, want := range map[trust.Key]bool{{}: false, {1}: true} {
+		s := &Session{Client: connection, Relay: new(relay.Client), App: new(App)}
+		s.App.remote.selectOnce.Do(func() { s.App.remote.target = &Context{Name: "default", Root: root} })
+		if got := s.LacksSignature("spread.web", []byte("planted")); got != want {
+			t.Errorf("with the root %v: got %v", root, got)
+		}
 	}
 }

@@ -113,6 +113,7 @@ func (d *desired) addNote(format string, arguments ...any) {
 func complete(a *client.App, all []desired, pull bool) error {
 	var status *api.Status
 	stored := map[string]*workload.Spec{}
+	unsigned := map[string]bool{}
 	err := a.With(func(s *client.Session) (err error) {
 		for i := range all {
 			d := &all[i]
@@ -134,6 +135,7 @@ func complete(a *client.App, all []desired, pull bool) error {
 			for _, v := range client.LiveValues(entries) {
 				if spec, err := workload.Decode(v.Value); err == nil {
 					stored[key] = spec
+					unsigned[key] = s.LacksSignature(key, v.Value)
 				}
 			}
 		}
@@ -147,7 +149,7 @@ func complete(a *client.App, all []desired, pull bool) error {
 	if err := inspectPinnedImages(a, stored, all); err != nil {
 		return err
 	}
-	if err := resolveImages(a, stored, all); err != nil {
+	if err := resolveImages(a, stored, unsigned, all); err != nil {
 		return err
 	}
 	if err := chooseBackings(status, stored, all); err != nil {

@@ -30,8 +30,8 @@ func (d *desired) needsDigest() bool {
 
 // resolveImages pins each image tag and module URL to a digest, so that all cells run the same image whenever they
 // start it. A single-architecture image restricts the workload to that architecture. stored holds the cluster's
-// workloads by key.
-func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desired) error {
+// workloads by key, and unsigned those of them for which there is only the cell's word.
+func resolveImages(a *client.App, stored map[string]*workload.Spec, unsigned map[string]bool, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
@@ -44,7 +44,12 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 			continue
 		}
 
-		err := d.chooseImage(ctx, a, stored[cmp.Or(d.basis, d.key)], tags)
+		basis := cmp.Or(d.basis, d.key)
+		err := d.chooseImage(ctx, a, stored[basis], tags)
+		if unsigned[basis] && d.spec.ImageDigest == stored[basis].ImageDigest {
+			d.addNote("warning: %s keeps the image %s, for which the cell shows no valid signature: "+
+				"if you do not trust it, apply with --pull or --build", client.NameOf(d.key), imageDigest(d.spec))
+		}
 		if err != nil {
 			var f *exit.Error
 			if !errors.As(err, &f) || f.Code != exit.Usage {
