@@ -28,7 +28,6 @@ func deploySyncCounter(t *testing.T, settings string) *syncCounter {
 // failover_after is long, so that the result does not depend on the speed of the machine.
 func TestSyncVolumeSitsOutHiccupsButNotAShutdown(t *testing.T) {
 	testenv.Full(t)
-	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
