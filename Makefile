@@ -43,7 +43,7 @@ demo: lab ## start three cells, kill one and watch the failover; KEEP=1 leaves t
 	@bin/colloid-lab demo $(if $(KEEP),--keep)
 
 .PHONY: chaos
-chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root; ARGS=host-crash selects one
+chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root; ARGS=partition selects one
 	@bin/colloid-lab chaos run --report bin/chaos-report.json $(ARGS)
 
 .PHONY: year

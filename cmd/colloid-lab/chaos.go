@@ -36,7 +36,7 @@ func (l *lab) chaosRun() *cobra.Command {
 	var options chaos.Options
 	command := &cobra.Command{
 		Use: "run [SCENARIO...]", Short: "Run all scenarios, or the named ones, each on a new cluster",
-		Example: "  colloid-lab chaos run host-crash partition --report /tmp/report.json",
+		Example: "  colloid-lab chaos run leader-crash partition --report /tmp/report.json",
 	}
 
 	config, _ := os.UserConfigDir()

@@ -33,7 +33,7 @@ func main() {
   colloid-lab kill 2
   colloid-lab colloid 1 status
   colloid-lab down
-  colloid-lab chaos run host-crash`,
+  colloid-lab chaos run partition`,
 		SilenceErrors: true, SilenceUsage: true, CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}
 

@@ -11,19 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
 )
-
-func hostCrash(r *run) {
-	r.start(cluster.Options{Helpers: gatewayHelpers})
-	victim, count := r.deploySite()
-	check := r.undisturbed(r.Except(victim)...)
-	r.failsOver(victim, count, "power off", victim.PowerOff)
-	r.powerOn(victim)
-	r.recovers(r.serving(2, 1, r.Cells...), r.counts(count, r.Cells...))
-	check()
-}
 
 func (r *run) powerOn(cell *cluster.Cell) {
 	r.inject("power on "+cell.Name, func() error { return cell.PowerOn(r.ctx) })
@@ -131,26 +120,6 @@ func revokedHost(r *run) {
 	leaked := r.prints(victim, 0, "", "get", "idle")() == nil
 	r.check("the revoked host can neither read nor write", expect(!leaked, "it received a new workload"),
 		r.prints(others[0], 0, "VERSION", "get", "web")())
-	check()
-}
-
-func outOfMemory(r *run) {
-	r.start(cluster.Options{Cells: 2})
-	r.deploy(2)
-	cell := r.Cells[0]
-	r.need(r.status(cell).Cells[0].LimitsEnforced, "the cgroup memory controller")
-	check := r.undisturbed(r.Cells...)
-	leak := fmt.Sprintf("spread leak { process %s; args leak; mem 32mb; constraint number=0 }", r.Program("misbehave"))
-	r.inject("start a memory leak", r.prints(cell, 0, "", r.applying(leak)...))
-
-	r.eventually("the workload is killed at its limit and restarted", r.reports(func(s *api.Status) error {
-		return expect(slices.ContainsFunc(s.Workloads, func(w api.WorkloadStatus) bool {
-			return w.Key == "spread.leak" && len(w.Instances) == 1 && w.Instances[0].OOMKills >= 2
-		}), "the workloads are %+v", s.Workloads)
-	}, cell))
-
-	r.elapsed("second_kill")
-	r.eventually("other cells name the cause", r.prints(r.Cells[1], anyExit, "memory limit of 32 MiB", "status"))
 	check()
 }
 

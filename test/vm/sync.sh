@@ -61,7 +61,7 @@ EOF'
 	on "$owner" 'pid=$(pgrep -x blockd); grep "^CapPrm:.0*$" /proc/$pid/status; test $(($(cut -d" " -f9 /proc/$pid/stat) & 0x80000)) != 0'
 }
 
-# The workload allocates twice the size of the volume, since the emulated CPU could not write that fast. The sleep keeps
+# The workload allocates four times the size of the volume, since the emulated CPU could not write that fast. The sleep keeps
 # it below the 8 GiB/s that the guide promises, however fast the guest runs.
 grow() {
 	on "$owner" "cd $live/data/cgi-bin; cat >burst <<'EOF'

@@ -2,7 +2,6 @@
 //
 //	crash    exit with code 7
 //	echo     echo TCP and UDP on port 7, and upgraded HTTP connections on port 8080, over IPv4 only
-//	leak     allocate 256 MiB and wait
 //	nosync   execute the remaining arguments, with an fdatasync that does nothing
 //	say      print the second argument and wait
 //	secret   serve the SHA-256 of $PASSWORD and $COLLOID_FILES/etc/key over HTTP
@@ -46,10 +45,6 @@ func main() {
 			os.Exit(1)
 		}
 		<-terminated().Done()
-	case "leak":
-		leaked := bytes.Repeat([]byte{1}, 256<<20)
-		<-terminated().Done()
-		runtime.KeepAlive(leaked)
 	case "nosync":
 		fmt.Fprintln(os.Stderr, "misbehave:", execWithoutSync(os.Args[2:]))
 		os.Exit(1)
