@@ -91,6 +91,8 @@ func recordSpecs(t *testing.T, path string) {
 		Client: ClientDigest("token")}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedReplicas: 2, Generation: 4}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedEveryCell: true}).Text = ""
+	add("spread.recreated", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Incarnation: 2, LastCells: []uint64{3},
+		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("stateful.converted", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}, Conversion: ConversionCopying, ConversionID: 5}).Text = ""
 
@@ -117,4 +119,6 @@ var rareSpecs = []string{
 	`spread web { image a; port 127.0.0.1:80:80; port 9000-9010:9000-9010; health tcp 80 start_period=5s }`,
 	`spread site { image a; port 80; ingress example.com; vip 10.0.0.1:443 to=edges }`,
 	`stateful db { image a; volume a /a host=true read_only=true; volume b /b await_data=1; replication snapshot }`,
+	`stateful mail { image a; docker_compatible true; image_volumes /v /w; reserve_cpu 1; reserve_mem 64mb; group_add mail 7
+		domainname example.org; dns_options ndots:2; tmpfs /t uid=1 gid=2 exec=false; volume data /v copy=false }`,
 }

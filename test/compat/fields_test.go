@@ -82,6 +82,10 @@ func TestCompatibilityOfNamedFields(t *testing.T) {
 		"volume request":    api.VolumeRequest{},
 		"explanation":       api.Explanation{},
 		"event":             api.Event{},
+		"release":           api.Release{},
+		"keep secrets":      api.KeepSecrets{},
+		"kept secrets":      api.KeptSecrets{},
+		"plan":              api.Plan{},
 		"trust view":        trust.View{},
 		"attach request":    attach.Request{},
 
@@ -99,8 +103,13 @@ func TestCompatibilityOfNamedFields(t *testing.T) {
 		"control member":  protocol.MemberStatus{},
 		"control backup":  protocol.Backup{},
 
-		"block snapshot":   store.Snapshot{},
-		"block copy reply": replica.CopyReply{},
+		"block snapshot":       store.Snapshot{},
+		"block copy reply":     replica.CopyReply{},
+		"block copy request":   replica.CopyRequest{},
+		"block repair request": replica.RepairRequest{},
+		"block repair reply":   replica.RepairReply{},
+		"block space request":  replica.SpaceRequest{},
+		"block space offer":    replica.SpaceOffer{},
 
 		// A holder keeps running during an upgrade.
 		"holder report":  holder.Report{},

@@ -37,6 +37,7 @@ func TestCompatibilityOfMessages(t *testing.T) {
 	permit := grant.Grant{Workload: "spread.web", Expiry: time.Unix(1e9, 0), Nonce: [16]byte{1}, Command: command.Digest()}
 	appendEntries := &raftpb.Message{Type: raftpb.MsgApp.Enum(), Term: new(uint64(2)), Index: new(uint64(3)),
 		Entries: []*raftpb.Entry{{Index: new(uint64(4)), Data: []byte("batch")}}}
+	reminder := &replica.Reminder{Index: 1, Term: 2, MembersIndex: 3, CurrentTerm: 4}
 
 	rows := map[string]string{"api token": api.FormatToken([32]byte{1, 2, 31: 3})}
 	for name, raw := range map[string][]byte{
@@ -58,8 +59,9 @@ func TestCompatibilityOfMessages(t *testing.T) {
 		"fence order":  fenced(fence.Order{Token: 1, Lease: 2, Freeze: 3, Kill: true}),
 		"fence frozen": fenced(fence.Frozen{Until: 1}),
 
-		"block raft":  must((&replica.Message{Acknowledged: 1, Raft: appendEntries}).Append(nil)),
-		"block empty": must((&replica.Message{Acknowledged: 1}).Append(nil)),
+		"block raft":     must((&replica.Message{Acknowledged: 1, Raft: appendEntries}).Append(nil)),
+		"block reminder": must((&replica.Message{Reminder: reminder}).Append(nil)),
+		"block empty":    must((&replica.Message{Acknowledged: 1}).Append(nil)),
 	} {
 		rows[name] = hex.EncodeToString(raw)
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/api"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
 	"colloid.net/test/compat"
@@ -77,8 +78,9 @@ var releasedCounters = map[string]struct{ port, count int }{"db": {8081, 5}, "no
 type releasedFacts struct {
 	Identities []string // see releasedCluster.identities
 	AuditLog   []string
-	Snapshot   string // of notes, taken when its counter was 2
-	Files      string // in that snapshot
+	Releases   []string // see releasedCluster.releases
+	Snapshot   string   // of notes, taken when its counter was 2
+	Files      string   // in that snapshot
 }
 
 type releasedCluster struct{ volumeFixture }
@@ -104,6 +106,7 @@ func TestCompatibilityOfACluster(t *testing.T) {
 		}
 
 		same(t, "the identities", facts.Identities, f.identities())
+		same(t, "the releases", facts.Releases, f.releases())
 		f.expectContainer()
 		same(t, "the audit log", facts.AuditLog, f.auditLog(len(facts.AuditLog))[:len(facts.AuditLog)])
 
@@ -139,6 +142,7 @@ func recordCluster(t *testing.T, path string) {
 	}
 
 	facts.Identities = f.identities()
+	facts.Releases = f.releases()
 	facts.AuditLog = f.auditLog(1)
 
 	// One cell saves a snapshot of its state. The others leave part of theirs in the write log.
@@ -311,6 +315,21 @@ func (f *releasedCluster) identities() (list []string) {
 			line += fmt.Sprintf(", %s %s", w.Key, w.Digest)
 		}
 		list = append(list, line)
+	}
+
+	return list
+}
+
+// releases lists the number, the ID and the summary of each release of box.
+func (f *releasedCluster) releases() (list []string) {
+	var releases []api.Release
+	f.must(json.Unmarshal([]byte(f.run(f.Cells[0], 0, "releases", "box", "-o", "json")), &releases))
+	if len(releases) == 0 {
+		f.t.Fatal("box has no release")
+	}
+
+	for _, r := range releases {
+		list = append(list, fmt.Sprintf("%d %s %s", r.Number, r.ID, r.Summary))
 	}
 
 	return list
