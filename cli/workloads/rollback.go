@@ -154,8 +154,17 @@ func (h *history) isInEffect(release api.Release) bool {
 		return false
 	}
 
-	hasSameWorkloads := len(release.Revisions) == len(h.current.Revisions)
+	hasSameWorkloads := slices.Equal(sortedKeysOf(release), sortedKeysOf(*h.current))
 	return h.current.RollbackTo == release.Number || (hasSameWorkloads && h.matches(release))
+}
+
+func sortedKeysOf(release api.Release) (keys []string) {
+	for _, revision := range release.Revisions {
+		keys = append(keys, revision.Key)
+	}
+
+	slices.Sort(keys)
+	return keys
 }
 
 // lastGood returns the newest good release that is not in effect, and that no rollback has abandoned.
