@@ -137,6 +137,10 @@ func (v statusView) document(status *api.Status) any {
 }
 
 func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) error {
+	if s.App.IsRemote() {
+		nameReporter(status)
+	}
+
 	if len(v.names) == 0 || len(status.Alarms) > 0 {
 		fmt.Fprintln(w, verdict(status))
 		client.PrintAlarms(w, status)
@@ -151,6 +155,16 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 		return workloads.PrintDetails(w, s, status, &status.Workloads[0])
 	}
 	return printWorkloads(w, status)
+}
+
+// nameReporter words the answering cell's alarms about itself like those of other cells, for an operator who does not
+// know which host has answered.
+func nameReporter(status *api.Status) {
+	for i, alarm := range status.Alarms {
+		if alarm.Cell == status.Cell.ID && !strings.Contains(alarm.Text, alarm.Cell) {
+			status.Alarms[i].Text = "cell " + alarm.Cell + " reports: " + alarm.Text
+		}
+	}
 }
 
 // verdict sums up a status in one line. It is OK only if every workload can do its work now.

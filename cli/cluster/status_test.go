@@ -14,3 +14,17 @@ func TestStatusDoesNotCountDepartedCells(t *testing.T) {
 		t.Errorf("got %v:\n%s", err, &text)
 	}
 }
+
+func TestEveryFullDiskHasAHost(t *testing.T) {
+	status := &api.Status{Cell: api.CellSelf{ID: "a1"}, Alarms: []api.Alarm{
+		{Cell: "a1", Text: "the disk is full"},
+		{Cell: "b2", Text: "cell b2 reports: the disk is full"},
+	}}
+
+	nameReporter(status)
+	for _, alarm := range status.Alarms {
+		if alarm.Text != "cell "+alarm.Cell+" reports: the disk is full" {
+			t.Error(alarm.Text)
+		}
+	}
+}

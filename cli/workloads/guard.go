@@ -120,6 +120,12 @@ func warnOfRemovedVolumes(a *client.App, steps []step) {
 
 // checkMounts requires each writable volume of a service to stay mounted at its path, unless it is among removed.
 func checkMounts(old, spec *workload.Spec, removed []workload.Volume) error {
+	// Even with --force, the cell refuses to move a workload from its data to another group.
+	remedy := "use --force"
+	if len(spec.Volumes) > 0 && spec.Group != old.Group {
+		remedy = "delete the workload first, which keeps the old volume"
+	}
+
 	for _, v := range old.Volumes {
 		if slices.Contains(removed, v) {
 			continue
@@ -128,7 +134,7 @@ func checkMounts(old, spec *workload.Spec, removed []workload.Volume) error {
 		kept := func(other workload.Volume) bool { return other.Name == v.Name && other.MountPath == v.MountPath }
 		if !old.Job && !v.ReadOnly && !slices.ContainsFunc(spec.Volumes, kept) {
 			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data: "+
-				"check the volume's name and path, or use --force", v.Name, v.MountPath)
+				"check the volume's name and path, or %s", v.Name, v.MountPath, remedy)
 		}
 
 		switched := func(other workload.Volume) bool {

@@ -516,7 +516,7 @@ func (c *Cell) noteStorage(err error) {
 	}
 
 	c.alarms.raise(api.AlarmStateUnwritable.Critical("cannot write to the state directory: "+err.Error(),
-		"free space or repair the disk; gossip continues, new configuration is refused"))
+		"free space or repair the disk; gossip continues, but this cell refuses the changes that it cannot save"))
 }
 
 // noteOwnDotAhead records that a peer holds a dot of ours that this run has not issued.

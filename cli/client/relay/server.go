@@ -175,7 +175,8 @@ func (v *Server) receiveUpload(from io.Reader) (*os.File, error) {
 	}
 	if err != nil {
 		file.Close()
-		return nil, fmt.Errorf("store the upload in %s: %w", v.UploadDirectory, err)
+		host, _ := os.Hostname()
+		return nil, fmt.Errorf("store the upload on %s: %w; --ssh selects another host", host, err)
 	}
 
 	return file, nil
