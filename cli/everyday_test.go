@@ -224,7 +224,11 @@ func TestRenamedServiceKeepsItsImage(t *testing.T) {
 		}
 
 		d.runnerd.locked(func() { d.runnerd.generation = service })
-		d.run("", append([]string{"apply", "-f", file, "--remove-orphans"}, flags...)...).expectError(t, exit.OK)
+		r := d.run("", append([]string{"apply", "-f", file, "--remove-orphans"}, flags...)...)
+		r.expectError(t, exit.OK)
+		if service != "old" {
+			r.expectError(t, exit.OK, "a renamed one is down")
+		}
 		return d.held("spread.shop-" + service).ImageDigest
 	}
 

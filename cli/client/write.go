@@ -249,7 +249,8 @@ func CheckWasSigned(s *Session, key string, spec []byte) error {
 
 	view, err := s.TrustView(key)
 	if err == nil && !slices.Contains(view.History[key], sha256.Sum256(spec)) {
-		return exit.Errorf(exit.Failed, "%s: this cell has never seen that version signed: apply it from its file", NameOf(key))
+		return exit.Errorf(exit.Failed, "%s: this cell knows no valid signature of that version, as when its "+
+			"signer has been removed: apply it from its file", NameOf(key))
 	}
 
 	return err

@@ -133,6 +133,10 @@ func reviewList(before, after *trust.Store, carried []*trust.Statement) (lines [
 		lines = append(lines, "review "+s.Subject+": the removed key of "+o.Name+" "+outcome)
 	}
 
+	if len(lines) > 0 {
+		lines = append(lines, "warning: `colloid rollback` may refuse the releases of a removed key, so keep their files")
+	}
+
 	return lines
 }
 

@@ -192,8 +192,13 @@ func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orp
 		}
 	}
 
+	addsService := slices.ContainsFunc(steps, func(st step) bool { return st.applyResult == created && !st.spec.Job })
+	if addsService && len(orphans) > 0 {
+		a.Talk("warning: removed services stop at once, so a renamed one is down until it is ready under its new name")
+	}
+
 	if len(renamed) > 0 {
-		if err := deleteAll(a, s, renamed, false, f.force); err != nil {
+		if err := deleteAll(a, s, renamed, deletion{force: f.force, isRename: true}); err != nil {
 			return err
 		}
 	}
@@ -207,7 +212,7 @@ func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orp
 		return nil
 	}
 
-	return deleteAll(a, s, others, false, f.force)
+	return deleteAll(a, s, others, deletion{force: f.force})
 }
 
 // checkPlan returns the reason why the steps must not be written, if there is one.

@@ -340,5 +340,5 @@ func deleteProject(ctx context.Context, a *client.App, project string, force boo
 		a.Talk("warning: the services could not be stopped in the order of their dependencies")
 	}
 
-	return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, false, force) })
+	return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, deletion{force: force}) })
 }

@@ -48,7 +48,7 @@ whole project, whose services stop before those on which they depend.`,
 				}
 			}
 
-			return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, mustExist, force) })
+			return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, deletion{mustExist: mustExist, force: force}) })
 		},
 	}
 
@@ -57,8 +57,15 @@ whole project, whose services stop before those on which they depend.`,
 	return command
 }
 
+// deletion holds the options of deleteAll.
+type deletion struct {
+	mustExist bool
+	force     bool
+	isRename  bool // the volumes pass to successors, so the operator must not be told how to delete them
+}
+
 // deleteAll checks every key before it deletes the first.
-func deleteAll(a *client.App, s *client.Session, names []string, mustExist, force bool) error {
+func deleteAll(a *client.App, s *client.Session, names []string, options deletion) error {
 	var held []*api.Entries
 	for _, name := range names {
 		key, err := s.FullKey(name)
@@ -70,7 +77,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 		if err != nil {
 			return err
 		}
-		if len(client.LiveValues(entries)) == 0 && mustExist {
+		if len(client.LiveValues(entries)) == 0 && options.mustExist {
 			return exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
 		}
 
@@ -81,7 +88,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 	var gone []string
 	before, _ := s.Status(false) // only needed for the note about volumes
 	for _, entries := range held {
-		result, err := deleteOne(a, s, entries, force)
+		result, err := deleteOne(a, s, entries, options.force)
 		if err != nil {
 			return err
 		}
@@ -94,7 +101,9 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 		}
 	}
 
-	volumes.NoteKeptVolumes(a, before, gone)
+	if !options.isRename {
+		volumes.NoteKeptVolumes(a, before, gone)
+	}
 	if code != exit.OK {
 		return exit.Silent(code)
 	}
