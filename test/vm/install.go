@@ -253,7 +253,7 @@ const (
 	kernelState = `ls /sys/class/net /sys/fs/bpf; ip -br -4 address; ip route; ip rule; ip -6 rule; nft list ruleset
 		tc filter show dev eth0 ingress; tc filter show dev eth0 egress
 		bpftool prog | sed -n '/^[0-9]/{/cgroup_\|lsm/!p}'; sed -n /colloid/p /proc/mounts
-		ps -eo comm | sed -n '/meshd\|runnerd\|bpfd\|volumed\|blockd\|mountd\|gwd\|httpd/p'`
+		ps -eo comm | sed -n '/meshd\|runnerd\|bpfd\|volumed\|^blockd\|mountd\|gwd\|httpd/p'`
 	pids      = `ps -C httpd -o pid=,ppid= | awk '{ parent[$1] = $2 } END { for (p in parent) if (!(parent[p] in parent)) print p }' | sort`
 	booted    = "systemctl is-system-running --wait"
 	configure = `printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
