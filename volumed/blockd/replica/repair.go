@@ -54,6 +54,16 @@ type repair struct {
 	bad         []int64 // offsets of the sectors that have been bad, and unwritten, since Index
 	began, sent time.Duration
 	replies     map[uint64]*RepairReply // by member
+	zeros       map[int64]int           // by bad sector, how many members have the checksum of zeros for it
+}
+
+// countZeros takes in the checksums that one member has for its bad sectors.
+func (r *repair) countZeros(checksums map[int64]uint32) {
+	for _, sector := range r.bad {
+		if store.IsChecksumOfZeros(checksums[sector]) {
+			r.zeros[sector]++
+		}
+	}
 }
 
 // repairer is the part of a replica that replaces bad sectors.
@@ -226,7 +236,8 @@ func (p *repairer) begin(extent int64, reading *store.Reading) {
 		}
 	}
 
-	attempt := &repair{bad: reading.Bad, began: p.config.Now(), replies: map[uint64]*RepairReply{}}
+	attempt := &repair{bad: reading.Bad, began: p.config.Now(), replies: map[uint64]*RepairReply{}, zeros: map[int64]int{}}
+	attempt.countZeros(reading.Checksums)
 	attempt.RepairRequest = RepairRequest{Extent: extent, Index: p.store.State.Index}
 	p.damaged[extent].replies = attempt.replies
 	p.ask(attempt)
@@ -254,6 +265,10 @@ func (p *repairer) proceed(attempt *repair) {
 		p.install(attempt, &reply.Extent)
 	}
 
+	if allAnswered {
+		p.restoreZeros(attempt)
+	}
+
 	d := p.damaged[attempt.Extent]
 	switch now := p.config.Now(); {
 	case len(attempt.bad) == 0:
@@ -273,6 +288,21 @@ func (p *repairer) proceed(attempt *repair) {
 		}
 		p.running = append(p.running, attempt)
 	}
+}
+
+// restoreZeros repairs the sectors that are bad on all members, if all their checksums say that they were empty. No scrub
+// reads unused space, so damage can gather there. One member's word is not enough: its disk may have lost a checksum.
+func (p *repairer) restoreZeros(attempt *repair) {
+	var left []int64
+	for _, sector := range attempt.bad {
+		if attempt.zeros[sector] < max(2, len(p.store.State.Members)) {
+			left = append(left, sector)
+			continue
+		}
+		p.store.RepairImage(make([]byte, store.SectorSize), sector)
+	}
+
+	attempt.bad = left
 }
 
 // install writes the sectors that a peer has intact, and then drops the peer's data.
@@ -305,6 +335,7 @@ func (p *repairer) install(attempt *repair, peer *Extent) {
 	}
 
 	attempt.bad = left
+	attempt.countZeros(peer.Checksums)
 	peer.Data = nil
 	peer.Checksums = nil
 }

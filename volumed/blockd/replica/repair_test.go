@@ -387,3 +387,19 @@ func TestAnExportIncludesTheLogAndNamesBadSectors(t *testing.T) {
 		t.Fatal(w.failure)
 	}
 }
+
+// No scrub reads an extent that was never written, so damage can gather there on every disk.
+func TestDamageToUnusedSpaceIsNoLoss(t *testing.T) {
+	const unused = quietOffset + simExtentSize
+	w := newQuietWorld()
+	for _, c := range w.wanted {
+		c.disk.image().flip(unused + sectorSize)
+	}
+
+	w.await("a write", func() bool { return w.leader().mount.device.Write(sectorOf("first"), unused) == nil })
+	w.runFor(5 * time.Second)
+	w.awaitCleanScrub()
+	if w.failure != nil {
+		t.Fatal(w.failure)
+	}
+}

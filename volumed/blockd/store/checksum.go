@@ -34,6 +34,9 @@ func IsOriginal(candidate, damaged []byte, stored uint32) bool {
 	return flipped == 0 || (flipped == 1 && bytes.Equal(candidate, damaged))
 }
 
+// IsChecksumOfZeros reports whether a stored checksum is that of a sector of zeros.
+func IsChecksumOfZeros(stored uint32) bool { return stored == checksumOfZeros }
+
 // ChecksumBytes returns the bytes of Files.Checksums that cover the given bytes of the image.
 func ChecksumBytes(size int64) int64 { return size / SectorSize * checksumSize }
 
