@@ -48,7 +48,9 @@ whole project, whose services stop before those on which they depend.`,
 				}
 			}
 
-			return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, deletion{mustExist: mustExist, force: force}) })
+			return a.Change(func(s *client.Session) error {
+				return deleteAll(a, s, keys, deletion{mustExist: mustExist, force: force})
+			})
 		},
 	}
 

@@ -28,7 +28,8 @@ func TestYear(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	result := scenario.Run(t.Context(), chaos.Options{Binaries: binaries, Timeout: 5 * time.Minute, Seed: 1, Log: t.Logf})
+	// With this seed, the database's host loses power for long enough to cause a failover.
+	result := scenario.Run(t.Context(), chaos.Options{Binaries: binaries, Timeout: 5 * time.Minute, Seed: 27, Log: t.Logf})
 	switch result.Verdict {
 	case chaos.Skip:
 		t.Skip(result.Reason)
