@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -58,17 +59,22 @@ type origin struct {
 	in      netns
 	sources []netip.Addr  // one for each family, or none to let the kernel choose
 	timeout time.Duration // of a connection attempt; the default is for clients that try again
+	udpPort int           // the source port of datagrams, or 0 to let the kernel choose
 }
 
 func (c origin) dial(e entryPoint) (conn net.Conn, err error) {
 	dialer := net.Dialer{Timeout: cmp.Or(c.timeout, 2*time.Second)}
+	if e.protocol == "udp" {
+		dialer.LocalAddr = &net.UDPAddr{Port: c.udpPort}
+	}
+
 	for _, source := range c.sources {
 		if source.Is6() != e.address.Addr().Is6() {
 			continue
 		}
 		dialer.LocalAddr = &net.TCPAddr{IP: source.AsSlice()}
 		if e.protocol == "udp" {
-			dialer.LocalAddr = &net.UDPAddr{IP: source.AsSlice()}
+			dialer.LocalAddr = &net.UDPAddr{IP: source.AsSlice(), Port: c.udpPort}
 		}
 	}
 
@@ -302,9 +308,18 @@ func (n networked) keepUsing(client origin, points []entryPoint) (stop func()) {
 	var running sync.WaitGroup
 	client.timeout = 30 * time.Second
 
+	// A datagram from a port that was used before continues that flow, which stays with its instance even while that
+	// stops. The kernel chooses ports at random, so the client counts through those below the ephemeral range.
+	var lastPort atomic.Int32
+	lastPort.Store(13000)
+
 	combinations([]origin{client}, points, func(name string, c origin, e entryPoint) {
 		running.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
+				if e.protocol == "udp" {
+					c.udpPort = int(lastPort.Add(1))
+				}
+
 				conn, err := c.dial(e)
 				if err == nil {
 					err = errors.Join(echoOn(conn, len(echoPattern), c.timeout), conn.Close())
