@@ -274,10 +274,10 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	doubted := remote && (outOfReach || cs.distrustUntil != 0)
 	offer.Trusted = up && !doubted && !cs.runner.unsupervisedAt(m.ID)
 
-	// A cell that is open, but flapping, firewalled or not known to be up, is the last resort. A closed cell is never
+	// A cell that is open, but flapping, firewalled, full or not known to be up, is the last resort. A closed cell is never
 	// Eligible, so that tells nothing about its reliability.
-	isFirewalled := offer.Flags&schema.FlagFirewalled != 0
-	isReliable := m.Eligible && up && !isFirewalled
+	isImpaired := offer.Flags&(schema.FlagFirewalled|schema.FlagDiskFull) != 0
+	isReliable := m.Eligible && up && !isImpaired
 	offer.Damped = !m.Closed && !isReliable
 	return offer
 }

@@ -36,7 +36,7 @@ type runnerState struct {
 
 // runnerFlagsMask selects the contact flags that runnerd controls.
 const runnerFlagsMask = schema.FlagProcess | schema.FlagOCI | schema.FlagWasm | schema.FlagForbidsProcess |
-	schema.FlagForbidsOCI | schema.FlagForbidsWasm | schema.FlagClusterPorts
+	schema.FlagForbidsOCI | schema.FlagForbidsWasm | schema.FlagClusterPorts | schema.FlagDiskFull
 
 // HelperHello begins a full instance listing from runnerd. Instances not reported before HelperListing are dropped.
 func (o *Orchestrator) HelperHello(hello HelperHello) {

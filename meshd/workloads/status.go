@@ -461,8 +461,13 @@ func (r *reporter) explainReply(key string) controller.Response {
 		if ranked.IsFailoverCandidate {
 			line.Reason = r.failoverReason(view, &ranked)
 		}
-		if other := r.member(ranked.Cell); other.DampedUntil > r.host.Now() {
+
+		other := r.member(ranked.Cell)
+		if other.DampedUntil > r.host.Now() {
 			line.Reason = dampedReason(ranked.Placed, ranked.Reason, other.DampedUntil.Sub(r.host.Now()))
+		}
+		if r.cells.get(ranked.Cell).Flags&schema.FlagDiskFull != 0 {
+			line.Reason += "; its disk is full, so it is the last resort for new instances"
 		}
 
 		for _, instance := range status.Instances {

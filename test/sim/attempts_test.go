@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
 )
 
 func everyTenMinutes(w *workload.Spec) { w.Schedule = "*/10 * * * *" }
@@ -197,4 +198,38 @@ func TestAttempts_RunWithoutFailoverLeavesACellThatCannotTakeIt(t *testing.T) {
 
 	s.pass(11 * time.Minute)
 	s.expectTotals(2+len(jobs), 0)
+}
+
+func TestAttempts_ScheduledRunAvoidsAFullDisk(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	fill := func(n *Node) {
+		n.host.Flags |= schema.FlagDiskFull
+		n.host.greet()
+	}
+	nextRun := func() *Node {
+		s.await("job.bill", 1, 11*time.Minute)
+		host := s.hosts("job.bill")[0]
+		s.finish("job.bill", 0)
+		s.pass(30 * time.Second)
+		return host
+	}
+
+	s.release("spread.web", "/bin/a", 30*time.Second)
+	serving := s.hosts("spread.web")
+	s.release("job.bill", "/bin/a", 0, asJob, everyTenMinutes)
+
+	for range s.nodes {
+		host := nextRun()
+		if host.host.Flags&schema.FlagDiskFull != 0 {
+			t.Fatalf("the job ran on a full disk, although another cell has space: %s", s.describe())
+		}
+		if !slices.Equal(s.hosts("spread.web"), serving) {
+			t.Fatalf("a full disk has moved a service that works: %s", s.describe())
+		}
+		fill(host)
+	}
+
+	// A job may need no space, or even free some, so it runs when every disk is full.
+	nextRun()
 }

@@ -29,6 +29,8 @@ const (
 	FlagClusterPorts = 1 << 12
 	// FlagFirewalled marks a cell on which another firewall drops all container traffic. It is placement's last resort.
 	FlagFirewalled = 1 << 13
+	// FlagDiskFull marks a cell whose disk has no room for images and containers. It is placement's last resort.
+	FlagDiskFull = 1 << 14
 	// FlagLowMTU marks a cell that recently exceeded a path MTU. Large datagrams sent to it may be lost silently.
 	FlagLowMTU = 1 << 15
 	// FlagRestarting marks a cell that has announced the restart of a daemon.

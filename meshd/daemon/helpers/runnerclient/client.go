@@ -238,6 +238,10 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 			alarm = alarm.Affecting(reported.Workload)
 		}
 		alarms = append(alarms, alarm)
+
+		if alarm.Code == api.AlarmDiskFull {
+			flags |= schema.FlagDiskFull
+		}
 	}
 
 	return workloads.HelperHello{
