@@ -391,7 +391,7 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 		return
 	}
 
-	fmt.Fprintf(w, "  running instances are unchanged; choose a value with\n"+
+	fmt.Fprintf(w, "  updates wait until you choose a value with\n"+
 		"    colloid resolve %s --seen %s --take N\n    colloid resolve %s --seen %s --from-file FILE\n",
 		output.Printable(c.Key), c.Digest, output.Printable(c.Key), c.Digest)
 }

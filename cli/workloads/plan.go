@@ -240,7 +240,7 @@ func adviseConflict(a *client.App, entries *api.Entries) {
 		return
 	}
 
-	a.Talk("colloid: %s has %d concurrent values; running instances are unchanged:", client.NameOf(entries.Key), len(entries.Entries))
+	a.Talk("colloid: %s has %d concurrent values; updates wait until you choose one:", client.NameOf(entries.Key), len(entries.Entries))
 	texts := client.DescribeValues(entries.Key, entries.Entries)
 	for i, v := range entries.Entries {
 		a.Talk("  %d  %s  (written by cell %s, sequence %d)", i+1, texts[i], v.Actor, v.Sequence)
