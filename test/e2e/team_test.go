@@ -234,7 +234,8 @@ func (p team) stolenHost() {
 }
 
 func (p team) lostLaptop() {
-	const process = "pgrep -f '^busybox httpd'"
+	// httpd forks for each connection, so every health check briefly adds a process with the same command line.
+	const process = "pgrep -o -f '^busybox httpd'"
 	before := p.on(p.host(2), process)
 
 	p.shell("cp bob/colloid.cluster .")
