@@ -319,6 +319,16 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	f.awaitOutput(f.owner, "ada\nbob\n", "wasm", "invoke", "--function", "sign", "db", "bob")
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"), learner.Start(t.Context()))
 	f.served(f.Running(), "ok")
+
+	// That state depends only on blockd, but a scrub also needs volumed. This command warns of each cell that does not answer.
+	f.wait("both cells to serve their snapshots", func(ctx context.Context) error {
+		result, err := learner.Run(ctx, "volume", "history", "db", "-o", "json")
+		if err == nil && (result.Exit != 0 || strings.Contains(result.Errors, "colloid: ")) {
+			err = errors.New(result.Errors)
+		}
+		return err
+	})
+
 	if output := f.volume(0, "scrub"); strings.Count(output, "matches the others") != 2 {
 		t.Fatalf("the scrub printed %q", output)
 	}
