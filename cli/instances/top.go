@@ -21,6 +21,8 @@ const (
 	topInterval = 2 * time.Second
 	// topFirst is the interval between the first two samples.
 	topFirst = time.Second
+	// topPatience is how long the first picture waits for the samples of a slow cell.
+	topPatience = 5 * time.Second
 	// topCells is the maximum number of cells queried for instance usage.
 	topCells = 60
 	// topName replaces the workload key in usage streams, which cover a whole cell.
@@ -47,7 +49,7 @@ or -o json, the command samples for one second and prints the result.`,
 
 			a.Watches.Store(live)
 			return a.With(func(s *client.Session) error {
-				t := &top{app: a, usage: map[uint64]*cellUsage{}}
+				t := &top{app: a, usage: map[uint64]*cellUsage{}, sampled: make(chan struct{}, 1)}
 				if len(arguments) > 0 {
 					var err error
 					t.only, err = s.Keys(arguments[0])
@@ -69,7 +71,8 @@ or -o json, the command samples for one second and prints the result.`,
 type top struct {
 	app     *client.App
 	streams *client.Multiplexer
-	only    []string // keys of the workloads to show; nil shows all
+	only    []string      // keys of the workloads to show; nil shows all
+	sampled chan struct{} // signals a change of usage
 
 	mutex sync.Mutex
 	usage map[uint64]*cellUsage
@@ -125,16 +128,9 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 
 	s.Close() // long-running commands hold only one connection
 	t.ask(status)
-	for wait := topFirst + topFirst/2; ; wait = topInterval {
-		select {
-		case <-ctx.Done():
-			if !live {
-				return ctx.Err() // nothing was shown
-			}
-			return nil
-		case <-time.After(wait):
-		}
+	t.awaitRates(ctx)
 
+	for ctx.Err() == nil {
 		err := t.app.With(func(s *client.Session) (err error) {
 			status, err = s.Status(false)
 			return err
@@ -161,7 +157,45 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 		if !live {
 			return nil
 		}
+
+		select {
+		case <-ctx.Done():
+		case <-time.After(topInterval):
+		}
 	}
+
+	if !live {
+		return ctx.Err() // nothing was shown
+	}
+
+	return nil
+}
+
+// awaitRates waits up to topPatience until each open stream has delivered the two samples that a rate needs.
+func (t *top) awaitRates(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, topPatience)
+	defer cancel()
+
+	for !t.hasRates() {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.sampled:
+		}
+	}
+}
+
+func (t *top) hasRates() bool {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+
+	for _, u := range t.usage {
+		if u.stream != nil && u.first == nil {
+			return false
+		}
+	}
+
+	return true
 }
 
 // ask opens a usage stream to each cell that lacks one.
@@ -222,6 +256,12 @@ func (t *top) read(into *cellUsage, stream *client.Remote) {
 		}
 
 		t.mutex.Unlock()
+
+		select {
+		case t.sampled <- struct{}{}:
+		default: // a signal is pending
+		}
+
 		if err != nil {
 			stream.Close()
 			return

@@ -569,6 +569,12 @@ func TestTopShowsEveryReplica(t *testing.T) {
 			}
 		}
 
+		// A busy host is late with its samples.
+		if _, err := cell.SignalProgram("runnerd", unix.SIGSTOP); err != nil {
+			t.Fatal(err)
+		}
+		time.AfterFunc(time.Second, func() { cell.SignalProgram("runnerd", unix.SIGCONT) })
+
 		text := f.run(cell, 0, "top", "-o", "json")
 		if err := json.Unmarshal([]byte(text), &picture); err != nil || len(picture.Instances) != 2 {
 			t.Fatalf("%v\n%s", err, text)
