@@ -82,17 +82,25 @@ func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
 	}
 }
 
+// needStaticBinary skips a test of the init, which is this program run inside an image without a dynamic linker.
+func needStaticBinary(t *testing.T) {
+	t.Helper()
+	self, err := elf.Open("/proc/self/exe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer self.Close()
+
+	if self.Section(".interp") != nil {
+		t.Skip("needs a static test binary, which -race rules out")
+	}
+}
+
 // Covers: F138.
 func TestSandboxZombiesAreReaped(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
-	if self, err := elf.Open("/proc/self/exe"); err == nil {
-		defer self.Close()
-		if self.Section(".interp") != nil {
-			t.Log("the init needs a static binary; builds without -race cover it")
-			return
-		}
-	}
+	needStaticBinary(t)
 
 	b.config.Sandbox.Init = true
 	output := b.run("/escape", "zombies")

@@ -22,7 +22,10 @@ func TestContainersInheritNoSignalState(t *testing.T) {
 	for _, kind := range []string{"plain", "init", "runc"} {
 		t.Run(kind, func(t *testing.T) {
 			b := newBox(t)
-			b.config.Sandbox.Init = kind == "init"
+			if kind == "init" {
+				needStaticBinary(t)
+				b.config.Sandbox.Init = true
+			}
 			if kind == "runc" {
 				path, err := exec.LookPath("runc")
 				if err != nil {
