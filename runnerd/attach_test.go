@@ -34,9 +34,14 @@ func operatorPolicy() string {
 
 func oneGrant(t *testing.T, c grant.Command) []byte {
 	t.Helper()
+	return grantBy(t, testOperator, c)
+}
+
+func grantBy(t *testing.T, operator ed25519.PrivateKey, c grant.Command) []byte {
+	t.Helper()
 	g := grant.Grant{Workload: "spread.box", Command: c.Digest(), Expiry: time.Now().Add(time.Minute)}
 	rand.Read(g.Nonce[:])
-	raw, err := grant.Sign(g, testOperator)
+	raw, err := grant.Sign(g, operator)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -37,6 +37,12 @@ func (v *verifier) pinned() bool { return !v.trustStore.Pinned.IsZero() }
 
 // refresh applies the pin and saves the trust store. If the disk is full, the trust store in memory still applies.
 func (v *verifier) refresh() {
+	v.applyPin()
+	v.dirty = v.dirty && v.files.Save(v.trustStore) != nil
+}
+
+// applyPin reads the pin file. A new root key discards the roster.
+func (v *verifier) applyPin() {
 	root, err := v.files.Pin()
 	if root != v.trustStore.Pinned || (err == nil) != (v.err == nil) {
 		outcome := "root " + root.String()
@@ -50,12 +56,12 @@ func (v *verifier) refresh() {
 		v.s.forgetDenials()
 		v.s.relist() // meshd answers with all statements
 	}
-
-	v.dirty = v.dirty && v.files.Save(v.trustStore) != nil
 }
 
 // add enters a signed statement from meshd in the trust store. It does nothing on a host without a usable pin.
 func (v *verifier) add(from *session, raw []byte) {
+	// meshd sends the roster of a new root key as soon as it sees the pin, which may be before the next periodic check.
+	v.applyPin()
 	if !v.pinned() || v.err != nil {
 		return
 	}

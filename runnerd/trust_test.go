@@ -5,10 +5,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/grant"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 )
@@ -76,4 +78,34 @@ func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
 	expect(revision(1), "retired")
 	expect(revision(4), "no signature")
 	expect(revision(3), "")
+}
+
+// `colloid trust recover` returns when meshd has passed on the new roster, so runnerd must not be later than that.
+func TestRosterOfANewPinAppliesAtOnce(t *testing.T) {
+	h := newHost(t)
+	h.timing.PolicyCheck = time.Hour
+	h.writePolicy("exec *")
+
+	client := runnerdtest.Attach(t, h.open())
+	id := client.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
+	client.Await(id, ready)
+
+	for round, root := range []string{"first", "replacement"} {
+		pin := "root " + trusttest.Key(root).String()
+		if err := os.WriteFile(h.policy+".trust", []byte(pin), 0o644); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, s := range trusttest.Roster(root, 7, uint64(round+1)) {
+			client.Send(&runnerpb.Command{Body: &runnerpb.Command_Statement{Statement: s.Encode()}})
+		}
+
+		permission := grantBy(t, trusttest.Private("admin"), grant.Command{Arguments: []string{"true"}})
+		request := &runnerpb.Exec{Arguments: []string{"true"}, Grant: permission}
+		file, err := client.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Exec{Exec: request}})
+		if err != nil {
+			t.Fatalf("exec as the admin of the %s root key: %v", root, err)
+		}
+		newSession(t, file).exit()
+	}
 }
