@@ -225,6 +225,7 @@ func (c *Cell) viewHealth(key string) {
 		if view.hasCapacity {
 			view.capacity = capacity
 		}
+	case "root": // the authority reads it from the store
 	default:
 		return
 	}

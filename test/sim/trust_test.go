@@ -337,6 +337,39 @@ func TestCellWithAnotherRootTakesNoFailover(t *testing.T) {
 	w.alarms("another root key")
 }
 
+// `colloid trust recover` pins one host after the other, and no alarm may outlast it.
+func TestOtherRootIsNoticedAndForgottenPromptly(t *testing.T) {
+	t.Parallel()
+	w := newTrustWorld(t)
+	w.pass(time.Minute)
+
+	pin := func(n *Node) {
+		n.Input(func(now clock.Instant) {
+			n.cell.Do(now, func() { n.cell.Authority().SetPin(trusttest.Key("replacement"), nil) })
+		})
+		w.pass(2 * time.Second)
+	}
+	expectOutlier := func(outlier *Node) {
+		t.Helper()
+		for _, observer := range w.nodes {
+			for _, n := range w.nodes {
+				got := observer.cell.Authority().FollowsOtherRoot(n.ID())
+				if got != (n == outlier) {
+					t.Errorf("n%d says that n%d follows another root: %v", observer.Index, n.Index, got)
+				}
+			}
+		}
+	}
+
+	for _, n := range w.nodes[1:] {
+		pin(n)
+	}
+	expectOutlier(w.nodes[0])
+
+	pin(w.nodes[0])
+	expectOutlier(nil)
+}
+
 func TestOnlyAnAdminDrainsOrLabelsACell(t *testing.T) {
 	w := newTrustWorld(t)
 	victim := w.nodes[1].ID()

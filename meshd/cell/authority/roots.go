@@ -11,12 +11,10 @@ import (
 // A cell that still follows a replaced root cannot verify new revisions and would start retired ones. Each cell therefore
 // publishes its root, and one that differs from the majority's gets no new work. A single member cannot abuse this.
 
-func rootKey(id wire.CellID) string { return schema.PrefixHealth + id.String() + ".root" }
-
 // Republish implements controller.Controller.
 func (c *Controller) Republish() {
 	if self := c.host.Self().ID; c.active {
-		c.host.Publish(rootKey(self), c.trustStore.Root[:])
+		c.host.Publish(schema.RootKey(self), c.trustStore.Root[:])
 		c.host.Publish(holdKey(self), c.bundles.verdict.holdReport())
 		c.host.Publish(api.ControlOfferKey(self.String()), c.offer)
 		c.publishRevision()
@@ -26,7 +24,7 @@ func (c *Controller) Republish() {
 // ClusterChanged implements controller.Controller.
 func (c *Controller) ClusterChanged() { c.recountRoots = c.active }
 
-// Sweep implements controller.Controller. Changes of the published roots are not reported, so it polls them.
+// Sweep implements controller.Controller. Changes of the published revisions are not reported, so it polls them.
 func (c *Controller) Sweep() { c.recountRoots = c.active }
 
 // FollowsOtherRoot reports whether most admitted members follow another root than a cell does.
@@ -40,7 +38,8 @@ func (c *Controller) countRoots() {
 	var members, outliers []wire.CellID
 	roots, votes := map[wire.CellID]string{}, map[string]int{}
 	for m := range c.host.Members() {
-		if root, found := c.host.Value(rootKey(m.ID)); found && m.State != schema.Gone && c.Admitted(m.ID) {
+		root, found := c.host.Value(schema.RootKey(m.ID))
+		if found && m.State != schema.Gone && c.Admitted(m.ID) {
 			members, roots[m.ID] = append(members, m.ID), string(root)
 			votes[string(root)]++
 		}

@@ -58,7 +58,7 @@ type Family struct {
 var families = [...]Family{
 	{
 		ID: FamilyHealth, Prefix: PrefixHealth, Classify: classifyHealth, Describe: describeHealth,
-		Quiet: isLoad, Reclaim: true,
+		Quiet: isQuietHealth, Reclaim: true,
 	},
 	{
 		ID: FamilyEndpoint, Prefix: PrefixEndpoint, Classify: classifyEndpoint, Describe: describeEndpoint,
@@ -210,9 +210,14 @@ func classifyHealth(name []byte) (Category, wire.CellID) {
 	return ifWellFormed(ok, SingleWriter, cell)
 }
 
-func isLoad(name []byte) bool {
+// isQuietHealth selects the fields that have no bearing on membership or placement, such as the load.
+func isQuietHealth(name []byte) bool {
 	_, field, _ := splitCell(name, PrefixHealth)
-	return string(field) != fieldStatus && string(field) != fieldContact && string(field) != fieldCapacity
+	switch string(field) {
+	case fieldStatus, fieldContact, fieldCapacity, fieldRoot:
+		return false
+	}
+	return true
 }
 
 func endpointCell(name []byte) wire.CellID {

@@ -124,6 +124,7 @@ const (
 	fieldStatus   = "status"
 	fieldContact  = "contact"
 	fieldCapacity = "capacity"
+	fieldRoot     = "root"
 )
 
 // StatusKey returns the key of a cell's membership status.
@@ -134,6 +135,9 @@ func ContactKey(cell wire.CellID) string { return PrefixHealth + cell.String() +
 
 // CapacityKey returns the key of a cell's allocatable resources.
 func CapacityKey(cell wire.CellID) string { return PrefixHealth + cell.String() + "." + fieldCapacity }
+
+// RootKey returns the key that holds the public root key which a cell follows.
+func RootKey(cell wire.CellID) string { return PrefixHealth + cell.String() + "." + fieldRoot }
 
 // AppendContactKey is like ContactKey but does not allocate.
 func AppendContactKey(dst []byte, cell wire.CellID) []byte {
