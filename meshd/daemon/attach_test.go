@@ -52,6 +52,11 @@ func helperPair(t *testing.T, r *running) *ring.Link {
 		t.Fatal(err)
 	}
 
+	listing, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{}}})
+	if err != nil || !link.Send(listing) {
+		t.Fatal(err)
+	}
+
 	return link
 }
 
@@ -155,10 +160,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	}
 
 	link := helperPair(t, r)
-	testenv.Eventually(t, "a runnerd", func() (there bool) {
-		r.inspect(func(*cell.Cell) { there = r.daemon.links["runnerd"].Connected() })
-		return there
-	})
+	awaitRunnerd(t, r, true)
 
 	go func() {
 		a := nextAttach(t, link)
@@ -182,6 +184,35 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	noAttachments(t, r)
 }
 
+// Instances keep running while runnerd restarts, so a command about them must not fail either.
+func TestAttachmentWaitsForARestartOfRunnerd(t *testing.T) {
+	r := startDaemon(t, reactor.DriverAuto)
+	c, self := dialStreams(t, r), selfOf(r)
+
+	first := helperPair(t, r)
+	awaitRunnerd(t, r, true)
+	r.inspect(func(*cell.Cell) { r.daemon.links["runnerd"].Heartbeat() }) // reads the Hello
+	first.Close()
+	awaitRunnerd(t, r, false)
+
+	openRequest(t, c, 1, api.StreamMetrics, self, requestFrame(t, &attach.Request{IntervalMilliseconds: 1234}))
+	time.Sleep(2 * reopenInterval) // the length of the restart
+
+	got := nextAttach(t, helperPair(t, r))
+	if got.GetUsage().GetIntervalMilliseconds() != 1234 {
+		t.Errorf("the new runnerd got the request %v", got)
+	}
+}
+
+// awaitRunnerd waits until the daemon has taken in runnerd's arrival or departure.
+func awaitRunnerd(t *testing.T, r *running, wantConnected bool) {
+	t.Helper()
+	testenv.Eventually(t, "the connection to runnerd to change", func() (done bool) {
+		r.inspect(func(*cell.Cell) { done = r.daemon.links["runnerd"].Connected() == wantConnected })
+		return done
+	})
+}
+
 func noAttachments(t *testing.T, r *running) {
 	t.Helper()
 	testenv.Eventually(t, "no attachment is left", func() (none bool) {
@@ -197,10 +228,7 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 	b.join(a)
 	testenv.Eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
 	link, target := helperPair(t, b), selfOf(b)
-	testenv.Eventually(t, "a runnerd", func() (there bool) {
-		b.inspect(func(*cell.Cell) { there = b.daemon.links["runnerd"].Connected() })
-		return there
-	})
+	awaitRunnerd(t, b, true)
 
 	attached := func(handle uint32, c *api.StreamConnection) *os.File {
 		openRequest(t, c, handle, api.StreamMetrics, target, requestFrame(t, &attach.Request{}))

@@ -14,7 +14,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -314,33 +313,8 @@ func TestExecNeedsAGrant(t *testing.T) {
 			return nil
 		})
 
-		f.awaitSupervised(host)
 		f.answers(a, 1)
 	}
-}
-
-// awaitSupervised waits until a cell's runnerd is connected and has reported an instance of hello. Until then exec fails,
-// although the instance answers. The cell may still be syncing, because exec has to wait for that by itself.
-func (f *fixture) awaitSupervised(cell *cluster.Cell) {
-	f.t.Helper()
-	isConnected := func(h api.HelperInfo) bool { return h.Name == "runnerd" && h.Connected }
-	isReported := func(i api.InstanceInfo) bool { return i.PID != 0 }
-
-	f.wait("runnerd to report the instance on "+cell.Name, func(ctx context.Context) error {
-		status, err := cell.Status(ctx)
-		if err != nil {
-			return err
-		}
-		if !slices.ContainsFunc(status.Cell.Helpers, isConnected) {
-			return fmt.Errorf("the helpers are %+v", status.Cell.Helpers)
-		}
-
-		w, err := workloadOf(status, key)
-		if err == nil && !slices.ContainsFunc(w.Instances, isReported) {
-			err = fmt.Errorf("the instances are %+v", w.Instances)
-		}
-		return err
-	})
 }
 
 // ends waits for a command and checks its exit status and message.
