@@ -68,18 +68,14 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	}
 
 	if m.GetLogs().GetPreviousOf() != "" {
-		directories, err := logs.Previous(a.supervisor.options.Directory, m.GetLogs().PreviousOf, id.Digest)
-		if err != nil {
-			return refuse("%w", err)
-		}
-		if !m.GetLogs().History || id.Digest != 0 {
-			directories = directories[len(directories)-1:]
-		}
-
-		a.attachLogs(from, m.Channel, directories, m.GetLogs())
+		a.attachPreviousLogs(from, m.Channel, id.Digest, m.GetLogs())
 		return nil
 	}
 
+	if i == nil && m.GetLogs() != nil { // it was removed after meshd had looked it up
+		a.attachLogs(from, m.Channel, nil, m.GetLogs())
+		return nil
+	}
 	if i == nil {
 		return refuse("instance %s does not exist on this host", id)
 	}
@@ -163,7 +159,24 @@ func (a *attachments) attached(to *session, channel uint64, err error) {
 	to.Send(&runnerpb.Event{Body: &runnerpb.Event_Attached{Attached: answer}})
 }
 
-// attachLogs serves the logs in the directories of instances, one after the other.
+// attachPreviousLogs serves the logs of a workload's removed instances. A digest other than 0 selects one revision.
+func (a *attachments) attachPreviousLogs(from *session, channel, digest uint64, m *runnerpb.Logs) {
+	directories, err := logs.Previous(a.supervisor.options.Directory, m.PreviousOf, digest)
+	if err != nil {
+		a.attached(from, channel, err)
+		return
+	}
+
+	wantsOnlyLast := !m.History || digest != 0
+	if wantsOnlyLast && len(directories) > 1 {
+		directories = directories[len(directories)-1:]
+	}
+
+	a.attachLogs(from, channel, directories, m)
+}
+
+// attachLogs serves the logs in the directories of instances, one after the other. Without any, it answers with
+// attach.KindNotFound.
 func (a *attachments) attachLogs(from *session, channel uint64, directories []string, m *runnerpb.Logs) {
 	if a.logs >= logsMax {
 		a.attached(from, channel, fmt.Errorf("%d logs are already being read on this host: close one", logsMax))
@@ -174,6 +187,10 @@ func (a *attachments) attachLogs(from *session, channel uint64, directories []st
 		TailLines: m.TailLines, SinceUnixMilliseconds: int64(min(m.SinceUnixMilliseconds, logs.Never)), Follow: m.Follow,
 	}
 	a.attachPipe(from, channel, &a.logs, func(to *pipeSink) error {
+		if len(directories) == 0 {
+			return to.frame(attach.KindNotFound, []byte("this host has no such log: see `colloid ps`"))
+		}
+
 		for _, directory := range directories {
 			if err := logs.Copy(to.context, directory, options, to); err != nil {
 				return err

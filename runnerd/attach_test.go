@@ -442,8 +442,21 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 		}
 		return err == nil
 	})
-	if _, err := c.Attach(runnerd.InstanceID{KeyHash: 1}, &runnerpb.Attach{What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{}}}); err == nil {
-		t.Fatal("logs of nothing")
+}
+
+func TestMissingLogsAreNotFound(t *testing.T) {
+	c := runnerdtest.Attach(t, newHost(t).open())
+	for _, request := range []*runnerpb.Logs{{}, {PreviousOf: "spread.box"}} {
+		file, err := c.Attach(runnerd.InstanceID{KeyHash: 1}, &runnerpb.Attach{What: &runnerpb.Attach_Logs{Logs: request}})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		kind, _, err := attach.NewReader(file).Next()
+		file.Close()
+		if kind != attach.KindNotFound {
+			t.Errorf("request {%v}: got frame %d, %v", request, kind, err)
+		}
 	}
 }
 

@@ -187,15 +187,19 @@ func (r *Remote) Close() {
 }
 
 // Refused is the error for a request that the remote cell rejected.
-type Refused struct{ Reason string }
+type Refused struct {
+	Reason   string
+	NotFound bool // the cell does not have the instance or the log
+}
 
 func (r *Refused) Error() string { return r.Reason }
 
 // Next reads one frame; a refusal is an error.
 func Next(reader *attach.Reader) (attach.Kind, []byte, error) {
 	kind, payload, err := reader.Next()
-	if err == nil && kind == attach.KindFailed {
-		return kind, nil, &Refused{output.Printable(string(payload))}
+	isRefusal := kind == attach.KindFailed || kind == attach.KindNotFound
+	if err == nil && isRefusal {
+		return kind, nil, &Refused{Reason: output.Printable(string(payload)), NotFound: kind == attach.KindNotFound}
 	}
 	return kind, payload, err
 }

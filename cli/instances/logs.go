@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -450,11 +449,23 @@ func (f *Follower) line(s *source, line attach.Line) {
 	f.printer.line(s, line)
 }
 
+// mayBeMissing reports whether the output is complete even if a cell does not have a source's log.
+func (f *Follower) mayBeMissing(s *source) bool {
+	if f.previous || s.retained {
+		return true // every cell is asked
+	}
+
+	// The instance was removed after status had listed it, so its lines come with its cell's retained logs.
+	return f.history && !f.Follow
+}
+
 // ended handles a log stream that finished or failed.
 func (f *Follower) ended(s *source, err error) {
 	s.open = false
 	f.printer.finish(s)
-	if (f.previous || s.retained) && strings.Contains(err.Error(), attach.NoPreviousLog) {
+
+	refusal, isRefused := errors.AsType[*client.Refused](err)
+	if isRefused && refusal.NotFound && f.mayBeMissing(s) {
 		delete(f.sources, s.replica.Instance())
 		return
 	}

@@ -85,6 +85,24 @@ func TestLinesOfReplicasAreMerged(t *testing.T) {
 	}
 }
 
+// Just after an update, status can list an instance that its cell has already removed.
+func TestRemovedInstanceDoesNotFailTheHistory(t *testing.T) {
+	for _, c := range []struct{ history, notFound, wantFailure bool }{
+		{history: true, notFound: true},
+		{history: true, wantFailure: true},
+		{notFound: true, wantFailure: true},
+	} {
+		var output bytes.Buffer
+		a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
+		f := &Follower{app: a, printer: newLogPrinter(a, false), history: c.history}
+
+		f.ended(&source{replica: client.Replica{Key: "spread.web"}}, &client.Refused{Reason: "refused", NotFound: c.notFound})
+		if f.failed != c.wantFailure {
+			t.Errorf("%+v: failed is %v, with the output %q", c, f.failed, &output)
+		}
+	}
+}
+
 // A split line counts as one line when a log is resumed.
 func TestPartsOfALineAreSkippedTogether(t *testing.T) {
 	var output bytes.Buffer

@@ -88,7 +88,7 @@ func (r *stepReader) Read(p []byte) (int, error) {
 
 func TestHostileFramesAreRefused(t *testing.T) {
 	for _, raw := range [][]byte{
-		{0, 0, 0, 0}, {14, 0, 0, 0}, {255, 0, 0, 1, 1}, {6, 0xff, 0xff, 0xff}, {6, 0, 0x80, 1},
+		{0, 0, 0, 0}, {15, 0, 0, 0}, {255, 0, 0, 1, 1}, {6, 0xff, 0xff, 0xff}, {6, 0, 0x80, 1},
 	} {
 		if _, _, _, err := Decode(raw); !errors.Is(err, ErrMalformed) {
 			t.Errorf("%v: %v", raw, err)

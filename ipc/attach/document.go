@@ -70,9 +70,6 @@ const (
 	CommandConnect = "colloid:connect"
 )
 
-// NoPreviousLog is the failure text of a cell that has retained no log of the workload.
-const NoPreviousLog = "no previous log"
-
 // Encode validates r and returns the payload of a KindRequest frame.
 func (r *Request) Encode() ([]byte, error) {
 	if err := r.validate(); err != nil {

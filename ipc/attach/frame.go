@@ -35,6 +35,7 @@ const (
 	KindLine     Kind = 11 // Line of a log
 	KindPresent  Kind = 12 // empty: all stored lines have been sent
 	KindUsage    Kind = 13 // Usage (JSON)
+	KindNotFound Kind = 14 // like KindFailed, for an instance or a log that the host does not have
 )
 
 // Protocol limits.
@@ -67,7 +68,7 @@ func Decode(buffer []byte) (kind Kind, payload []byte, size int, err error) {
 
 	head := binary.BigEndian.Uint32(buffer)
 	kind, length := Kind(head>>24), int(head&0xffffff)
-	if kind == 0 || kind > KindUsage || length > PayloadMax {
+	if kind == 0 || kind > KindNotFound || length > PayloadMax {
 		return 0, nil, 0, fmt.Errorf("frame type %d with %d bytes: %w", kind, length, ErrMalformed)
 	}
 	if len(buffer) < HeaderSize+length {

@@ -162,6 +162,10 @@ func (t *attachment) readRequest() {
 func (t *attachment) request(r *attach.Request) {
 	d := t.owner.daemon
 	command, err := t.command(r)
+	if errors.Is(err, errNoInstance) {
+		t.end(attach.KindNotFound, err.Error())
+		return
+	}
 	if err != nil {
 		t.fail(err.Error())
 		return
@@ -237,6 +241,8 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	return command, nil
 }
 
+var errNoInstance = errors.New("no such instance")
+
 // instance finds the requested local instance by digest, defaulting to the serving one.
 func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) {
 	var found *reconcile.Actual
@@ -252,21 +258,24 @@ func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) 
 	}
 
 	if found == nil {
-		return reconcile.InstanceID{}, fmt.Errorf("cell %v runs no such instance of %.96s: see `colloid status`",
-			a.daemon.cell.Self(), r.Key)
+		return reconcile.InstanceID{}, fmt.Errorf("cell %v runs %w of %.96s: see `colloid status`",
+			a.daemon.cell.Self(), errNoInstance, r.Key)
 	}
 
 	return found.ID, nil
 }
 
 // fail sends a final error frame.
-func (t *attachment) fail(reason string) {
+func (t *attachment) fail(reason string) { t.end(attach.KindFailed, reason) }
+
+// end is like fail, with the kind of the frame.
+func (t *attachment) end(kind attach.Kind, reason string) {
 	if t.over || t.failed {
 		return
 	}
 
 	t.failed, t.head = true, nil
-	_, err := t.stream.Write(attach.Append(nil, attach.KindFailed, []byte(reason[:min(len(reason), 1<<10)])))
+	_, err := t.stream.Write(attach.Append(nil, kind, []byte(reason[:min(len(reason), 1<<10)])))
 	if err != nil {
 		t.stream.Reset(stream.ReasonFailed)
 		return

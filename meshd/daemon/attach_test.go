@@ -133,7 +133,12 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 			if got = append(got, event.Data...); event.Fin || event.Closed {
 				c.Cancel(handle)
 				kind, payload, size, err := attach.Decode(got)
-				if err != nil || size == 0 || kind != attach.KindFailed {
+				want := attach.KindFailed
+				if bytes.Contains(payload, []byte("no such instance")) {
+					want = attach.KindNotFound
+				}
+
+				if err != nil || size == 0 || kind != want {
 					t.Fatalf("%q %v", got, err)
 				}
 				return string(payload)

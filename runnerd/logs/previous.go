@@ -1,7 +1,6 @@
 package logs
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,7 +10,6 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/shim"
 )
 
@@ -31,7 +29,7 @@ const (
 
 var logFiles = []string{shim.FileLog, shim.FileTimes, shim.FileLogOld, shim.FileTimesOld}
 
-// Previous returns the directories with the retained logs of a workload, oldest first. There is at least one.
+// Previous returns the directories with the retained logs of a workload, oldest first.
 // A version other than 0 selects the instances with that digest.
 func Previous(state, key string, version uint64) (directories []string, err error) {
 	if _, _, ok := workload.SplitKey(key); !ok {
@@ -44,9 +42,6 @@ func Previous(state, key string, version uint64) (directories []string, err erro
 		if version == 0 || strings.HasSuffix(entry.Name(), fmt.Sprintf("-%016x", version)) {
 			directories = append(directories, filepath.Join(root, entry.Name()))
 		}
-	}
-	if len(directories) == 0 {
-		return nil, errors.New(attach.NoPreviousLog)
 	}
 
 	return directories, nil
