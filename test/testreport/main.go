@@ -155,15 +155,24 @@ func (r *reporter) summary() {
 		r.tests, skips, r.failures)
 }
 
-// lastMessages returns the first line of a test's last messages, so that the summary explains a failure even if the
-// log is truncated.
+// lastMessages returns the first and the last line of a test's last messages, so that the summary explains a failure
+// even if the log is truncated. The error of a command is usually at the end of its output.
 func lastMessages(output []string) string {
 	var lines []string
+	first := "" // of the current message
 	for _, line := range output {
-		if message.MatchString(line) {
-			lines = append(lines, fmt.Sprintf("\n      %.400s", strings.TrimSpace(line)))
+		text := strings.TrimSpace(line)
+		isContinuation := text != "" && strings.HasPrefix(line, " ")
+
+		switch {
+		case message.MatchString(line):
+			first = fmt.Sprintf("\n      %.400s", text)
+			lines = append(lines, first)
+		case isContinuation && first != "":
+			lines[len(lines)-1] = fmt.Sprintf("%s ... %.400s", first, text)
 		}
 	}
+
 	return strings.Join(lines[max(0, len(lines)-8):], "")
 }
 

@@ -88,3 +88,20 @@ func TestStrictModeAcceptsTheExpectedSkip(t *testing.T) {
 		}
 	}
 }
+
+func TestSummaryKeepsTheEndOfALongMessage(t *testing.T) {
+	got := lastMessages([]string{
+		"=== RUN   TestX\n",
+		"    a_test.go:7: a script\n",
+		"        its progress\n",
+		"        its error\n",
+		"        \n",
+		"    a_test.go:9: done\n",
+		"--- FAIL: TestX (0.00s)\n",
+	})
+
+	want := "\n      a_test.go:7: a script ... its error\n      a_test.go:9: done"
+	if got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
