@@ -250,6 +250,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	holders, others := f.holders()
 
 	from, host := others[0], holders[0]
+	f.answers(from, 1)
 
 	// Check exit statuses, stdout and stderr.
 	if out := f.run(from, 0, "exec", "hello/0", "--", "/bin/sh", "-c", "echo out; echo err >&2; pwd; cat"); !strings.HasPrefix(out, "out\n/") {
@@ -463,6 +464,7 @@ func TestExecOnATerminal(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
 	f.answers(f.Cells[0], 1)
 	_, others := f.holders()
+	f.answers(others[0], 1)
 	master, slave := terminalPair(t)
 
 	before, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)

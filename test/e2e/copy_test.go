@@ -24,6 +24,8 @@ func TestCopyStaysInTheInstance(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
 	f.answers(f.Cells[0], 1)
 	_, others := f.holders()
+	f.answers(others[0], 1)
+
 	from, directory := others[0], t.TempDir()
 	source := filepath.Join(directory, "source")
 	os.MkdirAll(filepath.Join(source, "sub"), 0o755)

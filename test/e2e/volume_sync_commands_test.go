@@ -255,20 +255,22 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.expectRefusal(`would drop 1 device nodes, setuid`, "volume", "convert", "db", "sync")
 	f.must(os.Remove(filler))
 
-	// A command that is killed is finished by the next.
+	// A command that is killed is finished by the next. These use the cell of the refusals, which is the first to know
+	// that those have removed their copies.
+	first := f.Running()[0]
 	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volume", "convert", "db", "sync")
-	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
+	command.Env = []string{"COLLOID_SOCKET=" + first.Socket()}
 	f.must(command.Start())
-	f.awaitOutput(f.owner, "db-0    sync", "volumes")
+	f.awaitOutput(first, "db-0    sync", "volumes")
 	f.must(command.Process.Kill())
 	_ = command.Wait()
 
-	result, _ := f.owner.Run(t.Context(), "delete", "stateful.db")
+	result, _ := first.Run(t.Context(), "delete", "stateful.db")
 	if !strings.Contains(result.Errors, "is being converted") {
 		t.Fatalf("deleting the workload during a conversion: %+v", result)
 	}
 
-	f.volume(0, "convert", "sync")
+	f.run(first, 0, "volume", "convert", "db", "sync")
 	f.served(f.Running(), "ok")
 	f.expectKind("sync")
 	f.expectCount(2)
@@ -276,7 +278,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.awaitOutput(f.owner, "unchanged", "apply", "-f", plain)
 
 	f.expectRefusal("loses its latest writes", "volume", "convert", "db", "snapshot")
-	f.volume(0, "convert", "snapshot", "--yes")
+	f.run(first, 0, "volume", "convert", "db", "snapshot", "--yes")
 	f.served(f.Running(), "ok")
 	f.expectKind("snapshot")
 	f.expectCount(3)
