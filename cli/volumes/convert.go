@@ -96,6 +96,15 @@ func (v *conversion) run(kind string) error {
 		return err
 	}
 
+	// A conversion may have just ended through another cell. Taking it over before its last write has arrived here would
+	// cause a conflict, which keeps the workloads stopped.
+	if v.isInProgress() {
+		time.Sleep(settleTime)
+		if err := v.readMembers(); err != nil {
+			return err
+		}
+	}
+
 	if v.isInProgress() {
 		v.app.Talk("colloid: cleaning up after an interrupted conversion")
 		v.takesOver = true

@@ -278,7 +278,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.awaitOutput(f.owner, "unchanged", "apply", "-f", plain)
 
 	f.expectRefusal("loses its latest writes", "volume", "convert", "db", "snapshot")
-	f.run(first, 0, "volume", "convert", "db", "snapshot", "--yes")
+	f.volume(0, "convert", "snapshot", "--yes")
 	f.served(f.Running(), "ok")
 	f.expectKind("snapshot")
 	f.expectCount(3)
