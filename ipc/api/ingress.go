@@ -112,7 +112,8 @@ type EdgeConfig struct {
 	Cell    string  `json:"cell"`
 	Routes  []Route `json:"routes"`
 	Edges   []Edge  `json:"edges"`
-	// Majority is set if this cell reaches more than half of the cells, itself included.
+	// Majority is set if this cell reaches more than half of the cells, itself included. While an edge is suspected,
+	// only the cells that have answered since it fell silent count.
 	Majority bool `json:"majority"`
 	// Half is set if it reaches exactly half of them.
 	Half bool `json:"half,omitempty"`

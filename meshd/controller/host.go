@@ -106,6 +106,9 @@ type Member struct {
 	Drained     bool
 	Suspected   bool // this cell's probes are unanswered; known before State changes
 	Restarting  bool // announced a restart less than RestartGrace ago, and has not finished it
+
+	Answered clock.Instant // when it last answered a probe of this cell, or 0
+	Awaited  clock.Instant // when this cell sent the first of the probes that it has left unanswered, or 0
 }
 
 // RestartGrace is how long a daemon may take for an announced restart before its absence counts as a failure.

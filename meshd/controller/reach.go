@@ -1,6 +1,9 @@
 package controller
 
-import "colloid.net/meshd/store/schema"
+import (
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/store/schema"
+)
 
 // Reach is the part of the cluster that answers this cell, itself included.
 type Reach struct {
@@ -9,14 +12,20 @@ type Reach struct {
 	HasLowestID bool
 }
 
-// ReachOf counts the members that have not left.
-func ReachOf(host Host) (r Reach) {
+// ReachOf counts the members that have not left. A member counts as reached until it is suspected.
+func ReachOf(host Host) Reach { return ReachSince(host, 0) }
+
+// ReachSince is like ReachOf, but counts another member as reached only if it has answered at or after since.
+func ReachSince(host Host, since clock.Instant) (r Reach) {
+	self := host.Self().ID
 	for m := range host.Members() {
 		if m.State == schema.Gone {
 			continue
 		}
+
 		r.Total++
-		if m.State != schema.Dead && !m.Suspected {
+		hasAnswered := m.ID == self || m.Answered >= since
+		if hasAnswered && m.State != schema.Dead && !m.Suspected {
 			r.Reached++
 			r.HasLowestID = r.HasLowestID || r.Total == 1 // members come in the order of their IDs
 		}

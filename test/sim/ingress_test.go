@@ -67,3 +67,67 @@ func TestIngressConvergesAfterAPartition(t *testing.T) {
 		run(t, w, 10*time.Second)
 	}
 }
+
+// countWithdrawals reports a healthy edge on n. When n answers, done gets the number of edges to withdraw from DNS.
+func countWithdrawals(t *testing.T, n *Node, done func(count int)) {
+	report, _ := json.Marshal(api.EdgeReport{Edge: api.Edge{Up: true, HTTP: []string{"[::]:80"}}})
+	n.Command(cell.Request{Code: api.CodeEdgeSync, Payload: report}, func(r cell.Response) {
+		var config api.EdgeConfig
+		if err := json.Unmarshal(r.Payload, &config); err != nil {
+			t.Errorf("the edge's configuration: %v", err)
+		}
+
+		count := 0
+		for _, edge := range config.Edges {
+			if config.Majority && (edge.Suspected || !edge.Up) {
+				count++
+			}
+		}
+
+		done(count)
+	})
+}
+
+// A cell comes to suspect the others one at a time. In between, it must not take those that it has yet to probe for a
+// majority.
+func TestOnlyTheMajorityWithdrawsEdges(t *testing.T) {
+	for _, split := range []struct{ cells, cutOff int }{{3, 1}, {4, 2}, {5, 1}, {5, 2}} {
+		for seed := range uint64(3) {
+			t.Run(fmt.Sprintf("%d of %d, seed %d", split.cutOff, split.cells, seed), func(t *testing.T) {
+				t.Parallel()
+				checkWithdrawals(t, Options{Seed: seed, Cells: split.cells}, split.cutOff)
+			})
+		}
+	}
+}
+
+// checkWithdrawals cuts the first cutOff cells off, and checks what the edges on both sides are told.
+func checkWithdrawals(t *testing.T, options Options, cutOff int) {
+	w := form(t, options)
+	run(t, w, 20*time.Second)
+
+	most := make([]int, options.Cells) // by node, the most edges that it was told to withdraw at once
+	watch := func(duration time.Duration) {
+		const interval = 100 * time.Millisecond
+		for range duration / interval {
+			for i := range most {
+				countWithdrawals(t, w.Node(i), func(count int) { most[i] = max(most[i], count) })
+			}
+			run(t, w, interval)
+		}
+	}
+
+	watch(2 * time.Second)
+	w.Partition(func(i int) int { return min(i/cutOff, 1) })
+	watch(15 * time.Second)
+
+	for i, got := range most {
+		want := 0
+		if isInMajority := i >= cutOff && 2*cutOff < options.Cells; isInMajority {
+			want = cutOff
+		}
+		if got != want {
+			t.Errorf("node %d was told to withdraw %d edges, want %d", i, got, want)
+		}
+	}
+}

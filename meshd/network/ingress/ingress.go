@@ -212,9 +212,8 @@ func (c *Controller) sync(payload []byte) (any, error) {
 
 	c.report, c.silentAt = report, now.Add(reportTimeout)
 	c.due = min(c.due, max(now, c.published.Add(publishInterval)))
-	reach := controller.ReachOf(c.host)
 	config := api.EdgeConfig{
-		Cluster: self.Cluster, Cell: self.ID.String(), Majority: reach.IsMajority() && !self.Isolated, Half: reach.IsHalf(),
+		Cluster: self.Cluster, Cell: self.ID.String(), Majority: c.hasMajority(), Half: controller.ReachOf(c.host).IsHalf(),
 		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),
 	}
 
@@ -225,6 +224,26 @@ func (c *Controller) sync(payload []byte) (any, error) {
 
 	config.Secrets, config.Incomplete = c.secretsVersion()
 	return config, nil
+}
+
+// hasMajority reports whether more than half of the cells answer this one, and have done so since each suspected edge
+// fell silent. A cell that is cut off comes to suspect the others one at a time, seconds apart. If those that it has yet
+// to suspect counted, it would withdraw a healthy edge from DNS.
+func (c *Controller) hasMajority() bool {
+	var since clock.Instant
+	for cell, edge := range c.edges() {
+		if !edge.Suspected {
+			continue
+		}
+
+		m, _ := c.host.Member(cell)
+		if m.Awaited == 0 {
+			return false // only other cells suspect it, so this one cannot tell when it fell silent
+		}
+		since = max(since, m.Awaited)
+	}
+
+	return controller.ReachSince(c.host, since).IsMajority() && !c.host.Self().Isolated
 }
 
 // routes returns the routes in order of name. Concurrent applies can claim a route twice or exceed the limit; the
