@@ -58,15 +58,21 @@ func (c *Driver) isCreatingUnwanted(key string, spec *workload.Spec) bool {
 	return false
 }
 
+// describeConversions adds the confirmed steps to status. A dead cell cannot withdraw its confirmation, so that counts
+// only until the conversion has ended.
 func (c *Driver) describeConversions(s *api.Status) {
 	s.Conversions = map[string]map[string]string{}
 	for name, g := range c.groups {
+		group := strings.TrimSuffix(name, "-0")
 		steps := map[string]string{}
 		for cell, step := range g.held {
-			steps[cell.String()] = step
+			if c.alive(cell) || c.volumes.IsConverting(group) {
+				steps[cell.String()] = step
+			}
 		}
+
 		if len(steps) > 0 {
-			s.Conversions[strings.TrimSuffix(name, "-0")] = steps
+			s.Conversions[group] = steps
 		}
 	}
 }

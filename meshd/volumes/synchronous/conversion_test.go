@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
 )
 
@@ -87,5 +88,25 @@ func TestAbandonedConversionIsConfirmedOnlyOnceItsVolumeIsReported(t *testing.T)
 	c.wait(time.Second)
 	if !isConfirmed() {
 		t.Fatal("the cell did not confirm after blockd had created the volume")
+	}
+}
+
+// A volume is not backed up while status lists its conversion.
+func TestCellThatDiedDuringAConversionDoesNotProlongIt(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	c.Publish(keyOf(testGroup, "held", 3), []byte("a step"))
+	c.wait(time.Second)
+
+	var status api.Status
+	c.c.describeConversions(&status)
+	if len(status.Conversions) != 1 {
+		t.Fatalf("got the conversions %v while a living cell holds the workloads", status.Conversions)
+	}
+
+	c.kill(3)
+	c.c.describeConversions(&status)
+	if len(status.Conversions) != 0 {
+		t.Errorf("got the conversions %v after that cell has died", status.Conversions)
 	}
 }
