@@ -96,20 +96,11 @@ func (v *conversion) run(kind string) error {
 		return err
 	}
 
-	// A conversion may have just ended through another cell. Taking it over before its last write has arrived here would
-	// cause a conflict, which keeps the workloads stopped.
-	if v.isInProgress() {
-		time.Sleep(settleTime)
-		if err := v.readMembers(); err != nil {
-			return err
-		}
-	}
-
 	if v.isInProgress() {
 		v.app.Talk("colloid: cleaning up after an interrupted conversion")
 		v.takesOver = true
 		if err := v.settle(v.kindWithData()); err != nil {
-			return err
+			return exit.Errorf(exit.Failed, "%w; the workloads stay stopped until you run the command again", err)
 		}
 	}
 
@@ -533,7 +524,35 @@ func (v *conversion) trySettle(kind string) error {
 		time.Sleep(volumePollInterval)
 	}
 
-	return v.write(kind, workload.ConversionNone)
+	step := v.members[0].spec.ConversionStep()
+	if err := v.write(kind, workload.ConversionNone); err != nil {
+		return err
+	}
+
+	// The conversion is over, so there is nothing to undo or repeat if the wait fails.
+	if err := v.awaitWithdrawals(step); err != nil {
+		v.app.Talk("warning: not all cells may know that the conversion has ended: %v; see colloid volumes before you change %s again",
+			err, v.group)
+	}
+
+	return nil
+}
+
+// awaitWithdrawals waits until no living cell confirms the last step any more. On a cell that still did, the next command
+// would take this conversion for an interrupted one, and its clean-up would conflict with the write that ended it.
+func (v *conversion) awaitWithdrawals(step string) error {
+	for began := time.Now(); time.Since(began) < promoteTimeout; time.Sleep(volumePollInterval) {
+		if err := v.refreshStatus(); err != nil {
+			return err
+		}
+
+		confirmed := slices.Collect(maps.Values(v.status.Conversions[v.group]))
+		if !slices.Contains(confirmed, step) {
+			return nil
+		}
+	}
+
+	return fmt.Errorf("no answer within %v", promoteTimeout)
 }
 
 // awaitConfirmations waits until a majority has confirmed the last step. It also gives the other living cells some time,

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
@@ -296,6 +297,34 @@ func TestSyncVolumeConversion(t *testing.T) {
 	manual := slices.DeleteFunc(f.snapshots(), func(s listedSnapshot) bool { return s.Reason != "manual" })
 	f.volume(0, "restore", manual[len(manual)-1].ID)
 	f.expectCount(1)
+}
+
+// A cell that had yet to learn of the end of a conversion would take it for an interrupted one. Cleaning up there would
+// cause a conflict, which keeps the workloads stopped.
+func TestConversionEndsOnEveryCellBeforeTheCommandDoes(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startSyncCounter(t, 3)
+	f.run(f.Cells[0], 0, "apply", "-f", f.file("volume data /data size=64mb"))
+	f.served(f.Running(), "ok")
+	f.allow()
+
+	distant := f.Except(f.owner)[0]
+	stop, err := distant.Intercept(func(frame []byte, forward func([]byte)) {
+		time.AfterFunc(75*time.Millisecond, func() { forward(frame) })
+	})
+	f.must(err)
+	defer stop()
+
+	f.run(f.owner, 0, "volume", "convert", "db", "sync")
+	status, err := distant.Status(t.Context())
+	f.must(err)
+	if step := status.Conversions["db"][status.Cell.ID]; step != "" {
+		t.Errorf("the command has succeeded, but %s is still in step %s", distant.Name, step)
+	}
 }
 
 // With two cells, the second replica has no vote: its failure stops nothing, and only an operator lets it take over.
