@@ -26,6 +26,9 @@ type membership struct {
 	recorded  time.Duration // when the members' positions were last proposed
 }
 
+// hasRecentChange reports whether the last proposed change is uncommitted, or was committed within the last few ticks.
+func (m *membership) hasRecentChange() bool { return m.proposed > m.commits[0] }
+
 // Progress is a leader's view of one member.
 type Progress struct {
 	Responding bool

@@ -51,6 +51,45 @@ func TestAVolumeRecoversIfOnlyALearnerKnowsOfItsDemotion(t *testing.T) {
 	}
 }
 
+// The leader reports the new members as soon as it has applied the change. If it failed before the followers knew, they
+// would look for a majority among the old voters.
+func TestTheCommitOfNewMembersIsAnnouncedAtOnce(t *testing.T) {
+	w := newWorld(1, false, map[string]int{})
+	w.calm = true
+	w.wanted = w.cells[:4]
+	w.awaitRecovery()
+
+	leader, follower := w.cells[0], w.cells[1]
+	announced := leader.replica.members.proposed // the last change whose commit the follower was sent
+	deferred := 0
+	leader.replica.config.Send = func(m *Message) bool {
+		change := leader.replica.members.proposed
+		isNews := m.To == follower.id && announced < change && m.Raft.GetCommit() >= change
+		if isNews {
+			announced = change
+		}
+		if isNews && m.Deferrable() {
+			t.Errorf("the commit of the change at index %d waits for the next message", change)
+		}
+		if m.Deferrable() {
+			deferred++
+		}
+		return leader.send(m)
+	}
+
+	w.wanted = w.cells[:3]
+	w.awaitRecovery()
+	if w.failure != nil || announced != leader.replica.Status().State.MembersIndex {
+		t.Fatalf("the last change was not announced: %v%s", w.failure, w.describe())
+	}
+
+	deferred = 0
+	w.runFor(5 * time.Second)
+	if deferred == 0 {
+		t.Error("the commits of ordinary writes are no longer deferred")
+	}
+}
+
 func TestAnIdleVolumeRemembersItsMembersAfterARestart(t *testing.T) {
 	disk := newFollowerDisk(t)
 	self := store.Member{Replica: 7, Voter: true}

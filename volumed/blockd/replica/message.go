@@ -15,6 +15,8 @@ type Message struct {
 	From, To uint64 // not encoded, because a connection joins two fixed replicas
 	// Acknowledged is the sender's store.Member.Acknowledged for the receiver, or 0.
 	Acknowledged uint64
+	// isUrgent keeps the message from being deferred. It is not encoded.
+	isUrgent bool
 
 	Raft     *pb.Message
 	Request  *CopyRequest
@@ -47,7 +49,8 @@ type Reminder struct {
 // Deferrable reports whether the message may wait for the next one. That holds for the notice of a new commit index
 // that follows each flush, and delaying it halves the packets of a database's commit.
 func (m *Message) Deferrable() bool {
-	return m.Raft != nil && m.Raft.GetType() == pb.MsgApp && len(m.Raft.Entries) == 0
+	isNotice := m.Raft != nil && m.Raft.GetType() == pb.MsgApp && len(m.Raft.Entries) == 0
+	return isNotice && !m.isUrgent
 }
 
 // An encoded message starts with its format in one byte, and Acknowledged in 64 bits, little-endian.

@@ -61,7 +61,13 @@ func (o *outbox) resumeSending(to uint64, reading *store.LogReading) error {
 }
 
 func (o *outbox) transmit(m *pb.Message) {
-	if !o.config.Send(&Message{From: o.id, To: m.GetTo(), Acknowledged: o.acknowledgedBy(m.GetTo()), Raft: m}) {
+	message := &Message{From: o.id, To: m.GetTo(), Acknowledged: o.acknowledgedBy(m.GetTo()), Raft: m}
+
+	// A follower applies a change of the members only when it hears of the commit. Until then, it may be unable to
+	// replace this leader.
+	message.isUrgent = o.members.hasRecentChange()
+
+	if !o.config.Send(message) {
 		o.raft.ReportUnreachable(m.GetTo())
 	}
 }
