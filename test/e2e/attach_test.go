@@ -106,7 +106,9 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	f := start(t, 3)
 	a := f.Cells[0]
 	f.run(a, 0, "apply", "-f", f.config(2, ""))
-	f.answers(a, 2)
+	for _, cell := range f.Cells {
+		f.answers(cell, 2)
+	}
 
 	holders, others := f.holders()
 	if len(holders) != 2 || len(others) != 1 {
