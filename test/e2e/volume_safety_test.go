@@ -454,7 +454,10 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 	c.awaitOutput("logs db", "db-0 has film-on-"+second.Name)
 
 	f.must(second.PowerOff())
-	f.awaitOutput(f.Cells[0], "the cell with its host directory is down", "volumes")
+	for _, cell := range f.Running() {
+		f.awaitOutput(cell, "the cell with its host directory is down", "volumes")
+	}
+
 	if v := f.volumeStatus(first); v.Serving {
 		t.Fatalf("the workload started without its directory: %+v", v)
 	}
