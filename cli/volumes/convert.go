@@ -531,7 +531,7 @@ func (v *conversion) trySettle(kind string) error {
 
 	// The conversion is over, so there is nothing to undo or repeat if the wait fails.
 	if err := v.awaitWithdrawals(step); err != nil {
-		v.app.Talk("warning: not all cells may know that the conversion has ended: %v; see colloid volumes before you change %s again",
+		v.app.Talk("warning: not all cells may know that the conversion has ended: %v; before you change %s again, see colloid volumes",
 			err, v.group)
 	}
 
