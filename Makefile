@@ -89,7 +89,7 @@ soak: ## run full fault matrices and long repetitions (several hours)
 	@export COLLOID_TIER=soak; $(call RUN_TESTS,-timeout 6h)
 	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
 	$(GO) run ./test/vm -only netem -run .
-	@$(MAKE) --no-print-directory clients chaos demo-ten check-packages vm-install
+	@$(MAKE) --no-print-directory mutants clients chaos demo-ten check-packages vm-install
 
 # The simulator's tests start no goroutine, so they cannot race, and the detector would make them take half an hour.
 .PHONY: race
@@ -244,6 +244,10 @@ sim: ## run the fixed set of simulator seeds and shrink the first failure
 .PHONY: sim-long
 sim-long: ## run simulator seeds until interrupted, starting at SEED
 	$(GO) run ./cmd/colloid-sim -set long -seed $(or $(SEED),1000000)
+
+.PHONY: mutants
+mutants: ## plant bugs one at a time, and fail unless a test catches each; ARGS=edge selects some by name
+	$(GO) run ./test/mutants $(ARGS)
 
 .PHONY: invariants
 invariants: ## list the tests that cover each requirement; fail if one has none

@@ -104,12 +104,12 @@ func TestAdversarialNextHops(t *testing.T) {
 	}{
 		"straight":           {map[wire.CellID]choice{0x40: fixed(0x10)}, 0, ReasonNone},
 		"nearer, then there": {map[wire.CellID]choice{0x40: fixed(0x30), 0x30: fixed(0x10)}, 0, ReasonNone},
-		"farther":            {map[wire.CellID]choice{0x30: fixed(0x40), 0x40: fixed(0x10)}, 0, ReasonTimeout},
+		"farther":            {map[wire.CellID]choice{0x30: fixed(0x40), 0x40: fixed(0x10)}, 0, ReasonNoRoute},
 		"farther, but home":  {map[wire.CellID]choice{0x30: fixed(0x40), 0x40: fixed(0x10)}, 0x40, ReasonNone},
-		"back to the source": {map[wire.CellID]choice{0x30: fixed(0x80)}, 0, ReasonTimeout},
-		"home and back":      {map[wire.CellID]choice{0x30: fixed(0x40), 0x40: fixed(0x30)}, 0x40, ReasonTimeout},
-		"nowhere":            {map[wire.CellID]choice{0x40: fixed(0)}, 0, ReasonTimeout},
-		"itself":             {map[wire.CellID]choice{0x30: fixed(0x30)}, 0, ReasonTimeout},
+		"back to the source": {map[wire.CellID]choice{0x30: fixed(0x80)}, 0, ReasonNoRoute},
+		"home and back":      {map[wire.CellID]choice{0x30: fixed(0x40), 0x40: fixed(0x30)}, 0x40, ReasonNoRoute},
+		"nowhere":            {map[wire.CellID]choice{0x40: fixed(0)}, 0, ReasonNoRoute},
+		"itself":             {map[wire.CellID]choice{0x30: fixed(0x30)}, 0, ReasonNoRoute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t, 1, near)
@@ -143,8 +143,8 @@ func TestAdversarialNextHops(t *testing.T) {
 			e := &end{write: 5000, half: true}
 			b.open(0x80, 0x10, wire.StreamLogs, e)
 			b.run(20*time.Second, func() bool { return e.closed || e.accepted })
-			if e.accepted != (c.reason == ReasonNone) || (e.reason != ReasonNone) == e.accepted {
-				t.Fatalf("accepted %v, %v", e.accepted, e.reason)
+			if e.reason != c.reason || e.accepted != (c.reason == ReasonNone) {
+				t.Fatalf("accepted %v with the reason %q, want %q", e.accepted, e.reason, c.reason)
 			}
 			if opens > 4*(openTries+refusalsQuick) {
 				t.Fatalf("%d STREAM_OPEN were sent", opens)

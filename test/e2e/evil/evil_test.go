@@ -284,6 +284,7 @@ func TestHostileCommands(t *testing.T) {
 		{"digest of something else", func(m *runnerpb.Start) { m.Id.Digest++ }},
 		{"address of seven bytes", func(m *runnerpb.Start) { m.Address = make([]byte, 7) }},
 	} {
+		t.Log(c.name)
 		for _, prepare := range []bool{false, true} {
 			m := good()
 			slot++

@@ -1,0 +1,114 @@
+package main
+
+// mutants lists the bugs by area. A good one compiles, looks like a plausible mistake and breaks a promise to users.
+// Keep its old text short, and name only the tests that catch it, because each costs a build and a run.
+var mutants = []mutant{
+	// Replication of synchronous volumes.
+	{
+		name: "blockd-cut-off-leader-renews-lease",
+		file: "volumed/blockd/replica/replica.go",
+		edits: []edit{{
+			"r.raft.Tick()\n",
+			"r.raft.Tick()\nr.lease = r.config.Now() + leaseTime\n",
+		}},
+		suite: suite{"volumed/blockd/replica", "TestACutOffLeaderLosesItsLease"},
+	},
+	{
+		name:  "blockd-follower-votes-despite-promise",
+		file:  "volumed/blockd/replica/replica.go",
+		edits: []edit{{"!r.mayVoteFor(m.GetFrom())", "false"}},
+		suite: suite{"volumed/blockd/replica", "TestAFollowerKeepsItsPromise"},
+	},
+	{
+		name:  "blockd-restart-forgets-promise",
+		file:  "volumed/blockd/replica/replica.go",
+		edits: []edit{{"r.promise(raft.None)", ""}},
+		suite: suite{"volumed/blockd/replica", "TestAFollowerKeepsItsPromise"},
+	},
+
+	// Durability.
+	{
+		name:  "blockd-fuse-answers-fsync-at-once",
+		file:  "volumed/blockd/fuse/fuse.go",
+		edits: []edit{{"return newReply(), device.Flush()", "go device.Flush()\nreturn newReply(), nil"}},
+		suite: suite{"volumed/blockd/fuse", "TestFsyncWaitsForTheDevice"},
+	},
+	{
+		name:  "blockd-file-sync-does-nothing",
+		file:  "volumed/blockd/files.go",
+		edits: []edit{{"f.control(unix.Fdatasync)", "error(nil)"}},
+		suite: suite{"volumed/blockd", "TestSyncReachesTheKernel"},
+	},
+	{
+		name:  "snapshots-never-sync",
+		file:  "volumed/disk/disk.go",
+		edits: []edit{{"= unix.Fsync", "= func(int) error { return nil }"}},
+		suite: suite{"volumed/disk", "TestSyncReachesTheKernel"},
+	},
+	{
+		name:  "snapshots-chunks-are-not-synced",
+		file:  "volumed/cas/cas.go",
+		edits: []edit{{"s.sync(files)", "s.sync(nil)"}},
+		suite: suite{"volumed/disk", "TestASnapshotSurvivesAPowerCut"},
+	},
+	{
+		name:  "snapshots-rename-is-not-synced",
+		file:  "volumed/disk/disk.go",
+		edits: []edit{{"return Sync(filepath.Dir(to))", "return nil"}},
+		suite: suite{"volumed/disk", "TestASnapshotSurvivesAPowerCut"},
+	},
+
+	// Trust.
+	{
+		name:  "trust-signature-is-not-checked",
+		file:  "internal/trust/statement.go",
+		edits: []edit{{"!ed25519.Verify(s.Signer[:], message, s.Signature)", "len(message) == 0"}},
+		suite: suite{"internal/trust", "TestPublishedVectors"},
+	},
+	{
+		name:  "trust-deploy-key-takes-other-volumes",
+		file:  "internal/trust/store.go",
+		edits: []edit{{"!o.Covers(spec.Group)", "false"}},
+		suite: suite{"internal/trust", "TestStoreRefusesUnauthorizedStatements"},
+	},
+	{
+		name:  "trust-old-roster-returns",
+		file:  "internal/trust/store.go",
+		edits: []edit{{"s.Epoch < max(l.Epoch, 1)", "s.Epoch < 1"}},
+		suite: suite{"internal/trust", "TestStoreRefusesUnauthorizedStatements"},
+	},
+
+	// Placement and updates.
+	{
+		name:  "placement-ignores-pending-instances",
+		file:  "meshd/workloads/placement/check.go",
+		edits: []edit{{"c.Allocated.Plus(pending.Amount)", "c.Allocated.Plus(Amount{})"}},
+		suite: suite{"meshd/workloads/placement", "TestTheShortfallCountsEverythingThatHasToFit"},
+	},
+	{
+		name:  "placement-forgets-the-predecessor",
+		file:  "meshd/workloads/decide/step.go",
+		edits: []edit{{"r.has(func(y *member) bool { return y.tentative })", "false"}},
+		suite: suite{"meshd/workloads/decide", "TestPredecessorIsRememberedDuringAProbation"},
+	},
+
+	// The edge.
+	{
+		name:  "edge-repeats-a-post",
+		file:  "addons/edged/proxy/routes.go",
+		edits: []edit{{"== http.MethodOptions", "== http.MethodOptions || true"}},
+		suite: suite{"addons/edged/proxy", "TestOnlySafeOrUnsentRequestsAreRetried"},
+	},
+	{
+		name:  "edge-passes-forged-headers",
+		file:  "addons/edged/proxy/proxy.go",
+		edits: []edit{{`strings.HasPrefix(name, "X-Forwarded")`, `name == "X-Forwarded-For"`}},
+		suite: suite{"addons/edged/proxy", "TestClientsCannotForgeHeadersAndResponsesStream"},
+	},
+	{
+		name:  "edge-ignores-the-allow-list",
+		file:  "addons/edged/proxy/rules.go",
+		edits: []edit{{"!r.allows(request.RemoteAddr)", "false"}},
+		suite: suite{"addons/edged/proxy", "TestRouteRules"},
+	},
+}
