@@ -2,6 +2,7 @@ package controld
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"encoding/hex"
 	"encoding/json"
@@ -12,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -235,6 +237,10 @@ func (m *Member) commit(n *node, body []byte) (any, error) {
 		if err := authorize(roster, operator, &request); err != nil {
 			return nil, err
 		}
+		n.read(func(s *fsm.State) { err = checkRollbacks(s, operator, request.Changes) })
+		if err != nil {
+			return nil, err
+		}
 		if err := recordStatements(n, roster); err != nil {
 			return nil, err
 		}
@@ -249,6 +255,20 @@ func (m *Member) commit(n *node, body []byte) (any, error) {
 	update := protocol.Update{Index: result.Index}
 	n.read(func(s *fsm.State) { update.Statements = s.Drafts(roster, result.Index) })
 	return update, m.sign(update.Statements)
+}
+
+// checkRollbacks lets a deploy key name only a rollback revision that is permitted already. No role can be checked
+// against a digest, and cells check none once the control plane has signed.
+func checkRollbacks(s *fsm.State, operator trust.Operator, changes []protocol.Change) error {
+	for _, change := range changes {
+		old := s.Workloads[change.Key]
+		permitted := []trust.Digest{{}, old.Rollback, sha256.Sum256(old.Value)}
+		if operator.Role == trust.RoleDeploy && !slices.Contains(permitted, change.Rollback) {
+			return &protocol.Refusal{Conflict: true, Text: change.Key + " does not have the revision that is named for rollback"}
+		}
+	}
+
+	return nil
 }
 
 func authorize(roster *trust.Store, operator trust.Operator, request *protocol.Request) error {

@@ -42,6 +42,7 @@ func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
 		"unsigned":        {Body: altered.Body},
 		"altered":         altered,
 		"may only deploy": p.request("web", web, db),
+		"for rollback":    p.request("web", protocol.Change{Key: web.Key, Value: spec, Rollback: trust.Digest{1}}),
 		"cannot check":    p.request("web", newer),
 		"not an admin":    p.request("a", web),
 		"not a workload":  p.request("admin", protocol.Change{Key: trust.SubjectBundle}),

@@ -237,7 +237,7 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 func (t Team) removeFromRoster(name, rootFile string) (wasListed bool, err error) {
 	err = t.App.With(func(s *client.Session) error {
 		g, err := client.NewSigner(s, trust.SubjectRoster)
-		if err != nil || !hasName(g.Operators(), name) {
+		if err != nil || !hasName(slices.Concat(g.Operators(), g.Disabled()), name) {
 			return err
 		}
 

@@ -375,7 +375,7 @@ func (e *epochChange) remove(names []string) error {
 // publish begins an epoch with the given control plane, or with none.
 func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) error {
 	operators := slices.DeleteFunc(e.Operators(), func(o trust.Operator) bool { return o.Role == trust.RoleControl })
-	r, err := signRoster(e.root, e.Cluster, nextEpoch(e.Epoch), append(operators, members...),
+	r, err := signRoster(e.root, e.Cluster, nextEpoch(e.LastEpoch()), append(operators, members...),
 		trust.Control{Plane: plane, Members: len(members)})
 	if err == nil {
 		err = publishRoster(e.Signer, r, e.Statements())

@@ -258,6 +258,10 @@ func trustShowCommand(a *client.App) *cobra.Command {
 				return err
 			}
 
+			for _, o := range v.Disabled() {
+				a.Talk("warning: %s is disabled, but not yet removed: run `colloid trust rm %[1]s`", output.Printable(o.Name))
+			}
+
 			status, err := s.Status(false)
 			if err != nil {
 				return err

@@ -74,7 +74,8 @@ func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operato
 }
 
 // publishRoster stores a roster. If it begins an epoch, the current statements are signed again first, and the
-// statement that puts everything into effect is stored last. An interruption therefore changes nothing.
+// statement that puts everything into effect is stored last. An interruption therefore changes nothing, except that the
+// removed keys, which are disabled before all else, stay so.
 func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error {
 	before := g.Clone()
 	if err := r.addTo(&g.View.Store); err != nil {
@@ -90,6 +91,8 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 		return exit.Errorf(exit.Failed, "this change signs all workloads again: set $%s to the key of an admin in the new roster",
 			client.EnvironmentOperatorKey)
 	}
+
+	storeDisablings(g.Session, r)
 
 	current = carriedOver(current, &g.View.Store)
 	for _, line := range reviewList(before, &g.View.Store, current) {
@@ -121,7 +124,7 @@ func carriedOver(current []*trust.Statement, after *trust.Store) []*trust.Statem
 func reviewList(before, after *trust.Store, carried []*trust.Statement) (lines []string) {
 	for _, s := range carried {
 		_, stays := after.Operator(s.Signer)
-		o, was := before.Operator(s.Signer)
+		o, was := before.Entry(s.Signer)
 		if !was || stays || o.Role == trust.RoleControl {
 			continue
 		}
@@ -143,8 +146,9 @@ func reviewList(before, after *trust.Store, carried []*trust.Statement) (lines [
 // rosterEdit is a change of the roster in progress.
 type rosterEdit struct {
 	operators []trust.Operator
-	newEpoch  bool   // a key loses rights
-	nextRoot  string // file for a new root key
+	disabled  []trust.Operator // by an interrupted change, which this one completes
+	newEpoch  bool             // a key loses rights
+	nextRoot  string           // file for a new root key
 }
 
 func (e *rosterEdit) remove(name string) (found bool) {
@@ -152,7 +156,7 @@ func (e *rosterEdit) remove(name string) (found bool) {
 	e.operators = slices.DeleteFunc(e.operators, func(o trust.Operator) bool { return o.Name == name })
 	found = len(e.operators) < count
 	e.newEpoch = e.newEpoch || found
-	return found
+	return found || slices.ContainsFunc(e.disabled, func(o trust.Operator) bool { return o.Name == name })
 }
 
 func errOperatorName(name string) error {
@@ -183,7 +187,7 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 		return errWrongRoot()
 	}
 
-	e, epoch, chain := rosterEdit{operators: l.Operators()}, l.Epoch, slices.Clone(l.Heads[trust.SubjectRoot])
+	e, epoch, chain := rosterEdit{operators: l.Operators(), disabled: l.Disabled()}, l.Epoch, slices.Clone(l.Heads[trust.SubjectRoot])
 	if err := change(&e); err != nil {
 		return err
 	}
@@ -194,8 +198,13 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 		}
 	}
 
-	if e.newEpoch {
-		epoch = nextEpoch(epoch)
+	if e.newEpoch || len(e.disabled) > 0 {
+		epoch = nextEpoch(l.LastEpoch())
+	}
+
+	disablings, err := signDisablings(root, l, epoch, e.operators)
+	if err != nil {
+		return err
 	}
 
 	if previous := root; e.nextRoot != "" {
@@ -211,7 +220,7 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 	r, invalid := signRoster(root, l.Cluster, epoch, e.operators, l.Control())
 	err = cmp.Or(err, invalid)
 	if err == nil {
-		err = save(append(chain, r...))
+		err = save(slices.Concat(chain, r, disablings))
 	}
 
 	if err != nil {
@@ -325,8 +334,8 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 func rosterCommands(a *client.App, team Team) []*cobra.Command {
 	remove := withRoster(a, &cobra.Command{
 		Use: "rm NAME", Short: "Remove an operator",
-		Long: `Signs the current state again with your key, so nothing stops, and lists the changes that the removed key signed
-last. If the key was stolen, review them.`,
+		Long: `Disables the key at once. It then signs the current state again with your key, so nothing stops, and lists the changes
+that the removed key signed last. If the key was stolen, review them.`,
 		Example: "  colloid trust rm ci", Args: cobra.ExactArgs(1),
 	}, func(e *rosterEdit, arguments []string) error {
 		if !e.remove(arguments[0]) {

@@ -104,6 +104,10 @@ func (l *Store) Reached(s *Statement) bool {
 
 // AuthorizeChange returns the reason why an operator may not ask the control plane to change a workload, or nil.
 func (l *Store) AuthorizeChange(operator Key, key string, spec []byte) error {
+	if l.IsDisabled(operator) {
+		return fmt.Errorf("key %.16s is disabled", operator)
+	}
+
 	s := &Statement{Header: Header{Cluster: l.Cluster, Epoch: l.Epoch, Signer: operator}, Subject: key, Value: spec}
 	if err := firstFailure(l.checks(s, false)); err != nil {
 		return err

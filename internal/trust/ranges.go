@@ -111,6 +111,7 @@ func (l *Store) dropRetired(tombstone *Statement) {
 	maps.DeleteFunc(l.Heads, func(_ string, heads []*Statement) bool {
 		return isDeleted(heads) && r.retires(tombstone.Epoch, heads[len(heads)-1])
 	})
+	maps.DeleteFunc(l.Claims, func(key string, _ []Claim) bool { return l.Heads[key] == nil })
 }
 
 // Compact returns the new range tombstones with which an operator can replace the deletions before a revision. None of

@@ -43,11 +43,12 @@ func (id *ID) UnmarshalText(text []byte) error {
 	return err
 }
 
-// Subjects of statements, besides workload keys and volume removal keys. The root signs the first three.
+// Subjects of statements, besides workload keys and volume removal keys. The root signs the first four.
 const (
 	SubjectRoot    = "root"      // the value is the next root key
 	SubjectRoster  = "roster"    // begins the statement's epoch; the value is a Control, or empty
 	PrefixOperator = "operator." // + name; the value is an Operator
+	PrefixDisabled = "disabled." // + an operator's key; see Disabling
 	SubjectFreeze  = "freeze"    // frozen while the value is not empty
 	SubjectBundle  = "bundle"    // the value is a Bundle
 	SubjectDeleted = "deleted"   // a Range; the value is its first and last key, with a space between them
@@ -193,6 +194,9 @@ func (s *Statement) Slot() string {
 	}
 
 	sum := sha256.Sum256(place)
+	if s.Disables() {
+		return fmt.Sprintf("%s%x", PrefixDisabled, sum[:16]) // the store exempts it from its limits
+	}
 	return fmt.Sprintf("%x", sum[:16])
 }
 
@@ -259,7 +263,7 @@ func (s *Statement) level() int {
 		return levelRoot
 	case s.Subject == SubjectRoster:
 		return levelRoster
-	case strings.HasPrefix(s.Subject, PrefixOperator):
+	case strings.HasPrefix(s.Subject, PrefixOperator), s.Disables():
 		return levelOperator
 	case s.Subject == SubjectFreeze:
 		return levelFreeze

@@ -54,6 +54,10 @@ func (o Operator) Covers(name string) bool {
 	return slices.ContainsFunc(o.Prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
 
+// deployRevisionMax is the highest revision that a deploy key may sign. It is half of what a statement can hold, so an
+// admin can always supersede it.
+const deployRevisionMax = 1 << 52
+
 // maySign checks the role. ordered means that s must come from the control plane.
 func (o Operator) maySign(s *Statement, ordered bool) error {
 	_, name, isWorkload := workload.SplitKey(s.Subject)
@@ -62,6 +66,8 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 		return errors.New("it was not committed by the control plane")
 	case ordered, o.Role == RoleAdmin:
 		return nil
+	case o.Role == RoleDeploy && s.Revision > deployRevisionMax:
+		return fmt.Errorf("operator %s may not sign revision %d: an admin must change this workload", o.Name, s.Revision)
 	case o.OwnsRange(s):
 		return nil
 	case o.Role != RoleDeploy || !isWorkload || s.Freeze != 0:
@@ -191,6 +197,8 @@ type Store struct {
 	Heads map[string][]*Statement `json:"heads"`
 	// History lists the specs of each workload that were once in effect, newest first.
 	History map[string][]Digest `json:"history,omitempty"`
+	// Claims lists the rollback revisions of each workload that must fit the role of the deploy key that named them.
+	Claims map[string][]Claim `json:"claims,omitempty"`
 }
 
 // View is meshd's answer to api.CodeTrust.
@@ -229,7 +237,7 @@ func Verified(root Key, views ...*View) *Store {
 // Clone returns a copy that later calls of Add do not affect.
 func (l *Store) Clone() *Store {
 	c := *l
-	c.Heads, c.History = maps.Clone(l.Heads), maps.Clone(l.History)
+	c.Heads, c.History, c.Claims = maps.Clone(l.Heads), maps.Clone(l.History), maps.Clone(l.Claims)
 	return &c
 }
 
@@ -250,6 +258,7 @@ func (l *Store) begin(root Key, epoch uint64) {
 	maps.DeleteFunc(l.Heads, func(subject string, _ []*Statement) bool {
 		return subject == SubjectRoster || strings.HasPrefix(subject, PrefixOperator)
 	})
+	l.dropDisablings()
 }
 
 // Statements returns all heads in the order of Compare.
@@ -259,8 +268,12 @@ func (l *Store) Statements() []*Statement {
 	return all
 }
 
-// Operators returns the roster, sorted by name.
-func (l *Store) Operators() (roster []Operator) {
+// Operators returns the roster without the disabled keys, sorted by name.
+func (l *Store) Operators() []Operator {
+	return slices.DeleteFunc(l.entries(), func(o Operator) bool { return l.IsDisabled(o.Key) })
+}
+
+func (l *Store) entries() (roster []Operator) {
 	for subject, heads := range l.Heads {
 		if !strings.HasPrefix(subject, PrefixOperator) {
 			continue
@@ -275,9 +288,17 @@ func (l *Store) Operators() (roster []Operator) {
 	return roster
 }
 
-// Operator looks a key up in the roster.
+// Operator looks a key up in the roster. It does not find a disabled one.
 func (l *Store) Operator(key Key) (Operator, bool) {
-	for _, o := range l.Operators() {
+	if l.IsDisabled(key) {
+		return Operator{}, false
+	}
+	return l.Entry(key)
+}
+
+// Entry is like Operator, but also finds a disabled key. It is for judging what a key has signed earlier.
+func (l *Store) Entry(key Key) (Operator, bool) {
+	for _, o := range l.entries() {
 		if o.Key == key {
 			return o, true
 		}
@@ -320,7 +341,7 @@ func (l *Store) checks(s *Statement, ordered bool) (checks []Check) {
 		return passed
 	}
 
-	o, listed := l.Operator(s.Signer)
+	o, listed := l.Entry(s.Signer)
 	refusal, unfrozen := o.maySign(s, ordered), "not frozen"
 	exempt := slices.ContainsFunc(l.Heads[SubjectFreeze], func(f *Statement) bool {
 		if ordered {
@@ -382,6 +403,10 @@ func (l *Store) Authorize(s *Statement) error {
 		if malformed || retired(s) || slices.ContainsFunc(l.Heads[SubjectRoot], retired) {
 			return errors.New("the next root key is malformed or was used before")
 		}
+	case s.Disables():
+		if s.Epoch <= l.Epoch {
+			return errors.New("a later roster has replaced it")
+		}
 	case s.Epoch < max(l.Epoch, 1), s.level() == levelOperator && s.Epoch != l.Epoch:
 		return errors.New("it does not belong to the current roster")
 	}
@@ -391,6 +416,9 @@ func (l *Store) Authorize(s *Statement) error {
 
 // Obsolete reports whether s or a successor has been added.
 func (l *Store) Obsolete(s *Statement) bool {
+	if s.Disables() {
+		return l.isSpent(s)
+	}
 	if l.Retired(s) {
 		return true
 	}
@@ -425,6 +453,7 @@ func (l *Store) Add(s *Statement) (changed bool, err error) {
 	case s.Subject == SubjectDeleted:
 		l.dropRetired(s)
 	case s.IsWorkload():
+		l.noteClaim(s)
 		l.remember(s)
 	}
 
@@ -441,8 +470,13 @@ func (l *Store) remember(s *Statement) {
 		l.History = map[string][]Digest{}
 	}
 
+	earlier := l.History[s.Subject]
+	if _, isClaimed := l.claim(s.Subject, s.Rollback); !isClaimed {
+		earlier = append([]Digest{s.Rollback}, earlier...)
+	}
+
 	history := []Digest{sha256.Sum256(s.Value)}
-	for _, digest := range append([]Digest{s.Rollback}, l.History[s.Subject]...) {
+	for _, digest := range earlier {
 		if len(history) < historyMax && !digest.IsZero() && !slices.Contains(history, digest) {
 			history = append(history, digest)
 		}
@@ -458,12 +492,16 @@ func (l *Store) remember(s *Statement) {
 func (l *Store) Permits(key string, raw []byte) error {
 	heads, digest := l.Heads[key], Digest(sha256.Sum256(raw))
 	for _, head := range heads {
-		if bytes.Equal(head.Value, raw) || head.Rollback == digest {
+		if bytes.Equal(head.Value, raw) {
 			return nil
 		}
 		if spec, err := workload.Decode(head.Value); err == nil && isRun(spec, raw) {
 			return nil
 		}
+	}
+
+	if slices.ContainsFunc(heads, func(head *Statement) bool { return head.Rollback == digest }) {
+		return l.checkClaim(key, raw)
 	}
 
 	historyUnknown := len(heads) > 0 && len(l.History[key]) == 0

@@ -2,10 +2,12 @@ package trust_test
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/json"
 	"math/rand/v2"
 	"os"
 	"reflect"
+	"slices"
 	"testing"
 
 	"colloid.net/internal/canonjson"
@@ -142,5 +144,83 @@ func BenchmarkDecode(b *testing.B) {
 	raw := sign(new(trust.Store), "admin", "spread.web", make([]byte, 200)).Encode()
 	for b.Loop() {
 		trust.Decode(raw)
+	}
+}
+
+func TestDisabledKeyIsNoOperatorButItsWorkloadsStay(t *testing.T) {
+	l, spec := newStore(t), encode(t, workload.Spec{})
+	earlier := sign(l, "shop", "spread.shop-web", spec)
+	disabling := func(signer string) *trust.Statement {
+		s := trust.Disabling(l.Cluster, trusttest.Key("shop"), 5)
+		_ = s.Sign(trusttest.Private(signer))
+		return s
+	}
+
+	if _, err := l.Add(disabling("admin")); err == nil {
+		t.Error("an admin can disable a key, and so a stolen admin key could disable all others")
+	}
+
+	add(t, l, disabling("root"), earlier)
+	add(t, l, trusttest.Roster("root", 7, 3, "shop")...) // from a change that did not know of the removal
+	_, isOperator := l.Operator(trusttest.Key("shop"))
+	if isOperator || len(l.Operators()) != 1 || l.AuthorizeChange(trusttest.Key("shop"), "spread.shop-web", spec) == nil {
+		t.Errorf("the key is still an operator: %v", l.Operators())
+	}
+	if err := l.Permits("spread.shop-web", spec); err != nil {
+		t.Errorf("its workload: %v", err)
+	}
+
+	add(t, l, trusttest.Roster("root", 7, 6, "shop")...)
+	if add(t, l, disabling("root")).IsDisabled(trusttest.Key("shop")) {
+		t.Error("a replay disables a key that was added again")
+	}
+}
+
+func TestAdminCanSupersedeEveryRevisionOfADeployKey(t *testing.T) {
+	const key = "spread.shop-web"
+	for _, revision := range []uint64{1 << 52, 1<<53 - 1} {
+		l := newStore(t)
+		_, _ = l.Add(sign(l, "shop", key, encode(t, workload.Spec{}), func(s *trust.Statement) { s.Revision = revision }))
+		_, _ = l.Add(sign(l, "shop", "", nil, trust.Range{First: key, Last: key, Floor: revision - 1}.Fill))
+
+		deletion := &trust.Statement{Subject: key, Header: trust.Header{Cluster: 7, Epoch: 2, Revision: l.Floor(key) + 1}}
+		deletion.Supersede(l.Heads[key])
+		if err := deletion.Sign(trusttest.Private("admin")); err != nil {
+			t.Fatalf("delete revision %d: %v", revision, err)
+		}
+		if err := add(t, l, deletion).Permits(key, nil); err != nil {
+			t.Errorf("after revision %d: %v", revision, err)
+		}
+	}
+}
+
+func TestRollbackRevisionMustFitTheRole(t *testing.T) {
+	const key = "spread.shop-web"
+	plain, own := encode(t, workload.Spec{}), encode(t, workload.Spec{Project: "shop"})
+	foreign := encode(t, workload.Spec{Project: "bank"})
+	naming := func(spec []byte) func(*trust.Statement) {
+		return func(s *trust.Statement) { s.Rollback = sha256.Sum256(spec) }
+	}
+
+	l := newStore(t)
+	add(t, l, sign(l, "shop", key, plain, naming(own)))
+	if err := l.Permits(key, own); err != nil {
+		t.Errorf("a revision within the role: %v", err)
+	}
+
+	// Neither a second statement nor an admin who copies the digest makes the revision valid.
+	for _, signer := range []string{"shop", "shop", "admin"} {
+		add(t, l, sign(l, signer, key, plain, naming(foreign)))
+		if l.Permits(key, foreign) == nil || slices.Contains(l.History[key], sha256.Sum256(foreign)) {
+			t.Errorf("signed by %s, a revision beyond the role counts as signed", signer)
+		}
+	}
+
+	add(t, l, sign(l, "admin", key, foreign))
+	for range 2 {
+		add(t, l, sign(l, "shop", key, plain, naming(foreign)))
+		if err := l.Permits(key, foreign); err != nil {
+			t.Errorf("the admin's revision that the key has replaced: %v", err)
+		}
 	}
 }

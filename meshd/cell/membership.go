@@ -28,6 +28,16 @@ func (h membershipHost) ProvesRevocation(id wire.CellID, statement []byte) bool 
 	return h.c.authority.ProvesRevocation(id, statement)
 }
 
+func (h membershipHost) IsDisabled(statement []byte) bool { return h.c.authority.IsDisabled(statement) }
+
+// isReserved implements crdt.Options.Reserved.
+func (c *Cell) isReserved(name []byte, e crdt.Entry) bool {
+	if schema.FamilyOf(name).ID == schema.FamilyMember {
+		return c.membership.Reserved(e.Value)
+	}
+	return c.authority.Reserved(name, e)
+}
+
 func (h host) HasState() bool {
 	boot := h.c.lifecycle.Boot()
 	return boot.Authoritative || boot.HadSnapshot

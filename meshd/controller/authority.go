@@ -14,6 +14,9 @@ type Authority interface {
 	Admitted(wire.CellID) bool
 	// Stopped reports whether host policy stops all local instances because of a stale bundle or clock skew.
 	Stopped() bool
+	// QuotaOf selects the workloads and projects that share a quota with the named one, because a deploy key can write
+	// them all. Together they may take half of any limit of the cluster. It returns nil if no deploy key has the name.
+	QuotaOf(name string) (counts func(name string) bool)
 	// Explain returns the signature checks of a workload.
 	Explain(key string) []api.AdmissionCheck
 }

@@ -59,10 +59,31 @@ func (o *Orchestrator) validateKeys(key string, spec *workload.Spec) error {
 		added -= keysOf(view.spec).total(cells)
 	}
 
+	if added <= 0 {
+		return nil
+	}
+
+	_, limit := o.host.KeyQuota()
 	needed := o.views.keysNeeded.total(cells) + added
-	if _, limit := o.host.KeyQuota(); added > 0 && needed > limit {
+	if needed > limit {
 		return fmt.Errorf("%w: the workloads and their replicas would need %d keys, but the smallest cell's limit allows %d; "+
 			"run fewer replicas, or raise --keys-max on every cell", controller.ErrNoRoom, needed, limit)
+	}
+
+	counts := o.host.Authority().QuotaOf(schema.WorkloadName(key))
+	if counts == nil {
+		return nil
+	}
+
+	needed = added
+	for _, view := range o.views.workloads {
+		if counts(view.name) {
+			needed += keysOf(view.spec).total(cells)
+		}
+	}
+	if needed > limit/2 {
+		return fmt.Errorf("%w: the workloads of its deploy key would need %d keys, but their quota is %d; "+
+			"run fewer replicas, or raise --keys-max on every cell", controller.ErrNoRoom, needed, limit/2)
 	}
 
 	return nil

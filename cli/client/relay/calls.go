@@ -162,6 +162,7 @@ func (c *confined) filterTrust(view *trust.View) {
 	}
 
 	maps.DeleteFunc(view.History, func(key string, _ []trust.Digest) bool { return !c.hasWorkload(key) })
+	maps.DeleteFunc(view.Claims, func(key string, _ []trust.Claim) bool { return !c.hasWorkload(key) })
 	maps.DeleteFunc(view.Heads, func(subject string, _ []*trust.Statement) bool {
 		governs := (&trust.Statement{Subject: subject}).Governs()
 		return !governs && !strings.HasPrefix(subject, trust.PrefixRevoke) && !c.hasKey(subject)

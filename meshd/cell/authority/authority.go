@@ -74,9 +74,10 @@ type Controller struct {
 	started       clock.Instant
 
 	registers      map[string]crdt.Register
-	refused        map[string]refusal // by key
-	previous       []wire.CellID      // the members before the current roster
-	transitionEnds clock.Instant      // clock.Never outside a transition
+	refused        map[string]refusal   // by key
+	footprints     map[string]footprint // of all stored statements, by key
+	previous       []wire.CellID        // the members before the current roster
+	transitionEnds clock.Instant        // clock.Never outside a transition
 
 	wholeSince   clock.Instant // since when all members are in service, or clock.Never
 	fileRevision fileRevision
@@ -128,7 +129,7 @@ func (c *Controller) Reset() {
 
 	c.registers, c.refused, c.hasAdmissions = map[string]crdt.Register{}, map[string]refusal{}, false
 	c.active, c.started, c.transitionEnds, c.previous = !c.trustStore.Root.IsZero(), c.host.Now(), clock.Never, nil
-	c.wholeSince = clock.Never
+	c.wholeSince, c.footprints = clock.Never, map[string]footprint{}
 	for _, subject := range slices.Sorted(maps.Keys(c.trustStore.Heads)) {
 		c.project(subject)
 	}
@@ -203,7 +204,9 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 
 	r, found := c.host.Store().Get(name)
 	if !found {
-		delete(c.refused, strings.TrimPrefix(string(name), schema.PrefixTrust)) // dropped as junk
+		slot := strings.TrimPrefix(string(name), schema.PrefixTrust) // it was retired, or dropped as junk
+		delete(c.refused, slot)
+		delete(c.footprints, slot)
 		return
 	}
 
@@ -212,6 +215,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 		return
 	}
 
+	c.footprints[s.Slot()] = footprintOf(s)
 	fresh := !c.syncing()
 	if changed := c.add(s, fresh); !changed {
 		return
@@ -230,6 +234,7 @@ func (c *Controller) replay() {
 	defer func() { c.deferred, c.notifyDue = false, true }()
 	c.host.Store().Walk(schema.PrefixTrust, func(r crdt.Register) bool {
 		if s := c.statementIn(r); s != nil {
+			c.footprints[s.Slot()] = footprintOf(s)
 			c.refused[s.Slot()] = refusal{Statement: s, since: c.refused[s.Slot()].since}
 		}
 		return true
@@ -534,7 +539,7 @@ func (c *Controller) UnknownSigner(name []byte) bool {
 	if !refused {
 		return false
 	}
-	_, listed := c.trustStore.Operator(r.Signer)
+	_, listed := c.trustStore.Entry(r.Signer)
 	return !listed && r.Signer != c.trustStore.Root
 }
 
@@ -591,7 +596,14 @@ func (c *Controller) Open(key string, statement []byte) (value []byte, write fun
 		return nil, nil, c.pinError
 	}
 
-	return s.Value, func(done func(error)) { c.store(s, done) }, c.trustStore.Authorize(s)
+	if err := c.checkSigner(s); err != nil {
+		return nil, nil, err
+	}
+	if err := c.trustStore.Authorize(s); err != nil {
+		return nil, nil, err
+	}
+
+	return s.Value, func(done func(error)) { c.store(s, done) }, c.checkQuota(s)
 }
 
 func (c *Controller) store(s *trust.Statement, done func(error)) {
@@ -600,20 +612,6 @@ func (c *Controller) store(s *trust.Statement, done func(error)) {
 		c.KeyChanged(schema.FamilyTrust, []byte(key)) // the reply must reflect the write
 		done(err)
 	})
-}
-
-// checkStorable applies the key quota to what a deploy key can sign. A full store never prevents a change of the roster
-// or a revocation, and leaves some space for the range tombstones that free it.
-func (c *Controller) checkStorable(s *trust.Statement) error {
-	used, limit := c.host.KeyQuota()
-	isRange := s.Subject == trust.SubjectDeleted
-	switch {
-	case s.IsWorkload() && used >= limit, isRange && used >= limit+limit/2:
-		return errors.New("the cluster's store is full: raise --keys-max")
-	case isRange:
-		return c.trustStore.Authorize(s)
-	}
-	return nil
 }
 
 // statementCommand stores a signed statement from the CLI.
@@ -625,6 +623,11 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 	if err != nil {
 		reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		return
+	}
+
+	// A key's workloads may have filled the disk, so it is disabled even if the write fails.
+	if s.Disables() {
+		c.add(s, false)
 	}
 
 	c.store(s, func(err error) {
@@ -656,6 +659,7 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 		if !strings.HasPrefix(other, string(subject)) && !heads[0].Governs() {
 			delete(view.Heads, other)
 			delete(view.History, other)
+			delete(view.Claims, other)
 		}
 	}
 

@@ -37,6 +37,8 @@ type Host interface {
 	Entropy([]byte)
 	// ProvesRevocation reports whether statement is an admin's revocation of target.
 	ProvesRevocation(target wire.CellID, statement []byte) bool
+	// IsDisabled reports whether the signer of a statement may give no more commands.
+	IsDisabled(statement []byte) bool
 	// Impersonates reports whether an admin has admitted another key with the same ID.
 	Impersonates(identity.PublicKey) bool
 	// MayRevoke reports whether an admin has revoked target, or none needs to.

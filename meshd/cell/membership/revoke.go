@@ -61,7 +61,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		answer := c.describe(target, c.dependents(target))
 		answer.Dependents = answer.Expelled
 		reply(controller.JSON(answer))
-	case !c.authorized(&record{target: target, statement: request.Authorization}):
+	case c.host.IsDisabled(request.Authorization), !c.authorized(&record{target: target, statement: request.Authorization}):
 		refuse(api.ErrorPermission, "the revocation needs an administrator's signature: see `colloid help trust`")
 	default:
 		c.revoke(target, request, reply)

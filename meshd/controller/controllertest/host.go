@@ -182,12 +182,13 @@ func (h *Host) Wall() time.Time { return time.Unix(1_800_000_000, int64(h.Instan
 // Store implements controller.Host.
 func (h *Host) Store() controller.Reader { return h.Keys }
 
-// Authority implements controller.Host. It admits every cell, and its other methods panic.
+// Authority implements controller.Host. It admits every cell and has no quotas. Its other methods panic.
 func (h *Host) Authority() controller.Authority { return admitAll{} }
 
 type admitAll struct{ controller.Authority }
 
-func (admitAll) Admitted(wire.CellID) bool { return true }
+func (admitAll) Admitted(wire.CellID) bool        { return true }
+func (admitAll) QuotaOf(string) func(string) bool { return nil }
 
 // Readvertise implements controller.Host. It does nothing.
 func (h *Host) Readvertise() {}

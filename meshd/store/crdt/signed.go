@@ -84,7 +84,7 @@ func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verif
 
 	s.entries, s.context = append(s.entries[:0], record.Entries...), append(s.context[:0], record.Context...)
 	isLocal := verify == nil // this cell wrote the record, or loaded it from its snapshot
-	if s.isExemptFromLimits(record.Name, e.Value, isLocal) {
+	if s.isExemptFromLimits(record.Name, e, isLocal) {
 		keysMax, bytesMax := s.setLimits(unlimited, unlimited)
 		defer s.setLimits(keysMax, bytesMax)
 	}
@@ -93,13 +93,13 @@ func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verif
 	return outcome
 }
 
-// isExemptFromLimits reports whether a record may exceed the store's limits. This cell's own admissions and revocations
-// always may.
-func (s *Store) isExemptFromLimits(name, value []byte, own bool) bool {
-	if schema.FamilyOf(name).ID != schema.FamilyMember {
+// isExemptFromLimits reports whether a record may exceed the store's limits. This cell's own admissions, revocations
+// and disablings of keys always may.
+func (s *Store) isExemptFromLimits(name []byte, e Entry, own bool) bool {
+	if schema.FamilyOf(name).ID != schema.FamilyMember && !bytes.HasPrefix(name, []byte(schema.PrefixDisabled)) {
 		return false
 	}
-	return own || (s.reserved != nil && s.reserved(value))
+	return own || (s.reserved != nil && s.reserved(name, e))
 }
 
 const unlimited = math.MaxInt / 2

@@ -142,7 +142,7 @@ func (s *Store) load(data []byte) error {
 		return ErrSnapshotDamaged
 	}
 
-	// Membership records may have been stored beyond the limits, so the limits are checked at the end, without them.
+	// Some records may have been stored beyond the limits, so the limits are checked at the end, without them.
 	keysMax, bytesMax := s.setLimits(unlimited, unlimited)
 	defer s.setLimits(keysMax, bytesMax)
 
@@ -156,7 +156,9 @@ func (s *Store) load(data []byte) error {
 	}
 
 	exempt := 0
-	s.Walk(schema.PrefixMember, func(Register) bool { exempt++; return true })
+	for _, prefix := range []string{schema.PrefixMember, schema.PrefixDisabled} {
+		s.Walk(prefix, func(Register) bool { exempt++; return true })
+	}
 
 	// Memory is counted in pages, and each exempt record may have needed a new one.
 	if s.Len()-exempt > keysMax || s.arena.bytes-exempt*pageSize > bytesMax {

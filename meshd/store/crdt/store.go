@@ -26,8 +26,9 @@ type Options struct {
 	// ClaimLimit, if set, returns the highest incarnation of a cell that a peer's context or stability vector may claim
 	// to supersede. known is false if the store has no record of the cell.
 	ClaimLimit func(wire.CellID) (incarnation uint32, known bool)
-	// Reserved, if set, reports whether a peer's membership record with the given value is exempt from the limits.
-	Reserved func(value []byte) bool
+	// Reserved, if set, reports whether a peer's membership record, or its disabling of an operator's key, is exempt
+	// from the limits.
+	Reserved func(name []byte, e Entry) bool
 }
 
 // KeysDefault is the default for Options.KeysMax.
@@ -72,7 +73,7 @@ type Store struct {
 	keysMax            int
 	horizon            func(wire.CellID) uint32
 	claimLimit         func(wire.CellID) (uint32, bool)
-	reserved           func(value []byte) bool
+	reserved           func(name []byte, e Entry) bool
 	refused            bool // a mutation was rejected as Full; see Degraded
 
 	arena arena

@@ -44,6 +44,7 @@ const (
 	PrefixGateway  = "gw."
 	PrefixMetric   = "metric."
 	PrefixTrust    = "trust."
+	PrefixDisabled = PrefixTrust + "disabled." // the statements that disable an operator's key
 	PrefixKV       = "kv."
 	PrefixRollout  = "rollout."
 	PrefixCell     = "cell."

@@ -40,6 +40,8 @@ var (
 	ErrMissing = errors.New("its secrets, files and settings have not arrived on this cell")
 	ErrQuota   = fmt.Errorf("secrets and files, including earlier revisions, exceed the cluster's quota of %d MiB; "+
 		"move large files into images or delete unused workloads", Quota>>20)
+	ErrDeployQuota = fmt.Errorf("the secrets, files and releases under the prefixes of a deploy key exceed its quota of %d MiB; "+
+		"move large files into images or delete unused workloads", Quota/2>>20)
 )
 
 // ID names a body.
@@ -140,6 +142,10 @@ func (s *Store) Put(id ID, sealed []byte, done func(soleCopy bool, err error)) {
 		done(false, ErrQuota)
 		return
 	}
+	if err := s.CheckDeployQuota(id, len(sealed)); err != nil {
+		done(false, err)
+		return
+	}
 
 	s.Keep(id, sealed, func(err error) {
 		if err != nil {
@@ -186,6 +192,26 @@ func (s *Store) fits(size int) bool {
 		}
 	}
 	return live <= Quota && all <= 2*Quota
+}
+
+// CheckDeployQuota returns ErrDeployQuota if a new body would give the names of a deploy key more than half of Quota.
+func (s *Store) CheckDeployQuota(id ID, size int) error {
+	const sizeMin = 16 << 10 // bounds the number of bodies, and with it the keys of releases
+
+	counts := s.host.Authority().QuotaOf(id.Workload)
+	if counts == nil || s.Has(id) {
+		return nil
+	}
+
+	for other, e := range s.entries {
+		if counts(other.Workload) {
+			size += max(len(e.sealed), sizeMin)
+		}
+	}
+	if size > Quota/2 {
+		return ErrDeployQuota
+	}
+	return nil
 }
 
 func (s *Store) referenced() map[ID]bool {

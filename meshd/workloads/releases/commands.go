@@ -57,6 +57,12 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 
 	plain, _ := json.Marshal(described) // it has just been decoded
 	digest, sealed := c.host.Seal(described.Project, plain)
+	body := blobs.ID{Workload: described.Project, Digest: digest}
+	if err := c.bodies.CheckDeployQuota(body, len(sealed)); err != nil {
+		reply(controller.Failure(api.ErrorNoSpace, err.Error()))
+		return
+	}
+
 	written := func(err error) {
 		if err != nil {
 			reply(c.host.WriteFailure(key, err))
@@ -68,7 +74,7 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 		reply(controller.JSON(described))
 	}
 
-	c.bodies.Keep(blobs.ID{Workload: described.Project, Digest: digest}, sealed, func(err error) {
+	c.bodies.Keep(body, sealed, func(err error) {
 		if err != nil {
 			written(err)
 			return
