@@ -21,8 +21,13 @@ export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
 
+# Compiles the packages of one program after the other, and names each, so that a long first build is not silent.
+COMPILE_IN_TURN = set -e; done=0; for program in $(1); do done=$$((done + 1)); \
+	echo "  [$$done/$(words $(1))] $${program\#\#*/}"; GOGC=400 $(GO) list -export -deps $$program >/dev/null; done
+
 .PHONY: build
 build: ## build static binaries and the examples into bin/
+	$(if $(PROGRESS),@$(call COMPILE_IN_TURN,$(PROGRAMS)))
 	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ $(PROGRAMS) ./examples/hello
 	GOOS=wasip1 GOARCH=wasm $(GO) build -trimpath -ldflags "-s -w" -buildmode=c-shared -o bin/hello.wasm ./examples/hello-wasm
 
@@ -39,7 +44,9 @@ lab: build ## build bin/colloid-lab, which runs a disposable cluster on this mac
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./test/e2e/misbehave
 
 .PHONY: demo
-demo: lab ## start three cells, kill one and watch the failover; KEEP=1 leaves them running
+demo: ## start three cells, kill one and watch the failover; KEEP=1 leaves them running
+	@echo "Compiling Colloid. The first time, this downloads its libraries and takes about five minutes on two cores."
+	@$(MAKE) --no-print-directory --silent lab PROGRESS=1
 	@bin/colloid-lab demo $(if $(KEEP),--keep)
 
 .PHONY: chaos
@@ -60,7 +67,7 @@ TEST_RECORD ?= bin/test.json
 RUN_TESTS = all=$$($(GO) list $(PACKAGES)) && for select in -vx -x; do \
 		echo "$$all" | sort -r | grep $$select colloid.net/test/e2e | \
 			xargs -r $(GO) test -json -vet=off -toolexec 'env GOGC=400' $(1) || \
-			echo "go test failed"; done | \
+			echo '{"Action":"go-fail"}'; done | \
 	{ mkdir -p bin && tee $(TEST_RECORD); } | $(GO) run ./test/testreport
 
 # On a fresh machine, Go fetches and compiles the end-to-end tests, and with them most of the code, while apt installs
@@ -70,10 +77,15 @@ test: ## run unit, simulator and short end-to-end tests
 	@GOGC=400 $(GO) list -export -test ./test/e2e >/dev/null & build=$$!; .ci/install .ci/packages && wait $$build
 	@$(call RUN_TESTS,-timeout 20m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 
-.PHONY: test-full
-test-full: ## run make test plus the slower tests, with VMs, routers and databases
+.PHONY: gate
+gate: ## run make test, the slower package tests and one end-to-end test of each capability; needs root
 	@.ci/install .ci/packages .ci/packages-full
-	@export COLLOID_TIER=full; $(call RUN_TESTS,-timeout 50m)
+	@$(GO) run ./test/gate -go $(GO) -records $(or $(RECORDS),bin)
+
+.PHONY: test-full
+test-full: ## run every ordinary test, with VMs, routers and databases; SHUFFLE=on and GOSSIP_DELAY=1500ms uncover races
+	@.ci/install .ci/packages .ci/packages-full
+	@export COLLOID_TIER=full COLLOID_TEST_GOSSIP_DELAY=$(GOSSIP_DELAY); $(call RUN_TESTS,-timeout 2h -shuffle $(or $(SHUFFLE),off))
 	@$(MAKE) --no-print-directory vm
 
 .PHONY: test-docker

@@ -4,9 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
-  # New vulnerabilities are published while the code stays the same.
+  # Runs the tests that the gate leaves out. Also, new vulnerabilities are published while the code stays the same.
   schedule:
-    - cron: "17 4 * * 1"
+    - cron: "17 4 * * *"
 
 permissions:
   contents: read
@@ -17,9 +17,8 @@ concurrency:
 
 jobs:
   test:
-    if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 75
+    timeout-minutes: 150
     # The tests need Debian 12 and root, and create namespaces, cgroups and mounts. /tmp is a volume because overlayfs
     # cannot be stacked on the container's own, and /dev is the host's so that new loop devices appear.
     container:
@@ -36,7 +35,10 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - if: github.event_name != 'schedule'
+        run: .ci/run
+      - if: github.event_name == 'schedule'
+        run: mkdir -p "$COLLOID_CI_LOGS" && make test-full SHUFFLE=on TEST_RECORD="$COLLOID_CI_LOGS/full.json"
       - if: failure()
         uses: actions/upload-artifact@v5
         with:

@@ -8,6 +8,9 @@ import (
 // SkipPrefix starts the skip message of a test that belongs to a later tier. CI accepts these skips.
 const SkipPrefix = "runs in make "
 
+// SkipToFull is the skip message of a test that belongs to the full tier.
+const SkipToFull = SkipPrefix + "test-full"
+
 // IsSoak reports whether long repetitions and full fault matrices should run.
 func IsSoak() bool { return os.Getenv("COLLOID_TIER") == "soak" }
 
@@ -35,9 +38,34 @@ func Repetitions(n int) int {
 func Full(t testing.TB) {
 	t.Helper()
 	if !IsFull() {
-		t.Skip(SkipPrefix + "test-full")
+		t.Skip(SkipToFull)
 	}
 }
+
+// Gate selects an end-to-end test for the gate and the tiers after it. The gate covers each capability once, so a test of a
+// capability that it already has belongs in the full tier.
+func Gate(t testing.TB) {
+	t.Helper()
+	if os.Getenv("COLLOID_TIER") != "gate" && !IsFull() {
+		t.Skip(SkipPrefix + "gate")
+	}
+}
+
+// GuardsAttribute is the key of the test attribute that Guards sets.
+const GuardsAttribute = "guards"
+
+// Promise is something that must hold in every run.
+type Promise string
+
+// The promises that tests guard.
+const (
+	Data     Promise = "data"
+	Security Promise = "security"
+)
+
+// Guards marks an end-to-end test whose failure may mean lost data or a broken security promise. The gate never runs it
+// again, because passing twice does not undo what has happened once.
+func Guards(t testing.TB, promise Promise) { t.Attr(GuardsAttribute, string(promise)) }
 
 // Soak skips a long-running test unless the soak tier is selected.
 func Soak(t testing.TB) {

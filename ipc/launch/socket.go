@@ -34,6 +34,10 @@ const (
 // HelpersVariable is the environment variable that lists the started helpers for meshd, separated by commas.
 const HelpersVariable = "COLLOID_HELPERS"
 
+// GossipDelayVariable is the environment variable with which tests make meshd's gossip leave late, by a duration such as
+// "1500ms". That turns rare races between cells into certain ones.
+const GossipDelayVariable = "COLLOID_TEST_GOSSIP_DELAY"
+
 // descriptorsMax leaves space for surplus descriptors, so that they are detected and closed.
 const descriptorsMax = 4
 

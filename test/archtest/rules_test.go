@@ -85,7 +85,7 @@ var layers = [][]string{
 	{"cli/backups", "cli/cluster"},
 	{"cli/provision"},
 	{"cli"},
-	{"cmd", "packaging", "systemd", "examples", "test/testreport", "test/invariants", "test/mutants", "test/archtest"},
+	{"cmd", "packaging", "systemd", "examples", "test/testreport", "test/gate", "test/invariants", "test/mutants", "test/archtest"},
 	{"test/cluster", "test/dockerd"},
 	{"test/e2e/debimage", "test/demo", "test/chaos/judge"},
 	{"test/chaos", "test/differential"},

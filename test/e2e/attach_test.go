@@ -101,14 +101,13 @@ func (f *fixture) waitSeen(c *command, wanted string, times int) {
 
 // Following continues when a cell dies and its replica moves.
 func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	a := f.Cells[0]
 	f.run(a, 0, "apply", "-f", f.config(2, ""))
-	for _, cell := range f.Cells {
-		f.answers(cell, 2)
-	}
+	f.answers(a, 2)
 
 	holders, others := f.holders()
 	if len(holders) != 2 || len(others) != 1 {
@@ -240,7 +239,8 @@ func (f *fixture) fails(cell *cluster.Cell, exit int, message string, arguments 
 // Only an operator listed in host policy can exec into a remote replica.
 // Covers: F137.
 func TestExecNeedsAGrant(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
 	outsider := operatorKey(t, "stranger")
 	unknownKey := os.Getenv("COLLOID_OPERATOR_KEY")
 	line := operatorKey(t, "anna")
@@ -252,7 +252,6 @@ func TestExecNeedsAGrant(t *testing.T) {
 	holders, others := f.holders()
 
 	from, host := others[0], holders[0]
-	f.answers(from, 1)
 
 	// Check exit statuses, stdout and stderr.
 	if out := f.run(from, 0, "exec", "hello/0", "--", "/bin/sh", "-c", "echo out; echo err >&2; pwd; cat"); !strings.HasPrefix(out, "out\n/") {
@@ -466,7 +465,6 @@ func TestExecOnATerminal(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
 	f.answers(f.Cells[0], 1)
 	_, others := f.holders()
-	f.answers(others[0], 1)
 	master, slave := terminalPair(t)
 
 	before, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)

@@ -142,7 +142,9 @@ func (f *backupFixture) expectServed(count int) {
 }
 
 func TestRestoreReplacesNothingSilently(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	t.Parallel()
 	f := startBackups(t, 1)
 	f.backupFails("no host has a backup destination", "list")

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/launch"
 	"colloid.net/test/cluster"
 )
 
@@ -29,11 +31,7 @@ func TestMain(m *testing.M) {
 	cluster.RunKeeper()
 	flag.Parse()
 	if !parallelGiven() {
-		together := "4" // these tests mostly wait
-		if !testenv.Has(testenv.NetworkNamespaces) {
-			together = "1" // all cells share the ports of the loopback interface
-		}
-		if err := flag.Set("test.parallel", together); err != nil {
+		if err := flag.Set("test.parallel", strconv.Itoa(clustersAtATime())); err != nil {
 			panic(err)
 		}
 	}
@@ -47,6 +45,17 @@ func TestMain(m *testing.M) {
 	}
 
 	os.Exit(code)
+}
+
+// clustersAtATime returns how many tests may run in parallel.
+func clustersAtATime() int {
+	switch {
+	case !testenv.Has(testenv.NetworkNamespaces):
+		return 1 // all cells share the ports of the loopback interface
+	case testenv.IsFull():
+		return max(4, runtime.NumCPU()) // these tests mostly wait, and the load uncovers races
+	}
+	return runtime.NumCPU()
 }
 
 // parallelGiven reports whether the command line sets how many tests run at a time.
@@ -139,6 +148,10 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 		t.Fatal(err)
 	}
 
+	if delay := os.Getenv(launch.GossipDelayVariable); delay != "" {
+		t.Logf("gossip leaves %s late", delay)
+	}
+
 	options.Name, options.Binaries, options.Log = "colloid-e2e", directory, t.Logf
 	options.Programs, options.Modules = []string{"hello", "misbehave"}, []string{"hello.wasm", "streams.wasm"}
 	c, err := cluster.Start(t.Context(), options)
@@ -163,6 +176,10 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 	})
 	if f.port, err = c.FreePort(portWish); err != nil {
 		t.Fatal(err)
+	}
+	if isSigned(t) {
+		_, err := c.InitTrust(t.Context())
+		f.check(err)
 	}
 
 	return f
@@ -255,6 +272,8 @@ func same(t *testing.T, what string, before, after []string) {
 
 // Covers: F4.
 func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(3, ""))
@@ -297,7 +316,8 @@ func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 // The replica moves before the cell leaves.
 // Covers: F8.
 func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))

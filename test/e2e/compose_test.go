@@ -77,7 +77,9 @@ const dataProject = `services:
 `
 
 func TestComposeDataDirectory(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	t.Parallel()
 	hosts := startThreeHosts(t)
 

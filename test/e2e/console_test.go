@@ -41,7 +41,7 @@ func startConsoleFixture(t *testing.T) consoleFixture {
 
 // The test is not parallel, because Chromium's CPU use would disturb the others.
 func TestConsoleInBrowser(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
 	c := startConsoleFixture(t)
 	url, metrics := c.serve("console"), c.serve("cluster", "metrics")
 

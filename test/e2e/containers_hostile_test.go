@@ -65,7 +65,9 @@ func hostileLayers(t *testing.T) map[string]struct {
 // Path escapes and decompression bombs are rejected on pull and load and leave no files. Device nodes are skipped.
 // Covers: F140.
 func TestHostileImagesAreRefused(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
+	signChanges(t)
 	c := startContainers(t, nil)
 	cell := c.Cells[0]
 	for name, hostile := range hostileLayers(t) {

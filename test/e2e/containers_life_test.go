@@ -21,7 +21,8 @@ import (
 // workload releases its resources.
 // Covers: F134.
 func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.published = true
@@ -162,7 +163,9 @@ spread crash {
 // Two hosts deny an image, so it runs on the third and explain shows why. A policy change lets replicas start.
 // Covers: D2.
 func TestDeniedImageMovesElsewhere(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
+	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, func(registry string, cell int) string {
 		return []string{"containers none\n", "image_deny " + registry + "/web*\n", ""}[cell]

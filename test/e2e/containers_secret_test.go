@@ -20,7 +20,9 @@ import (
 // Changing one triggers an update.
 // Covers: F83.
 func TestSecretsReachContainersAndNothingElse(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
+	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)

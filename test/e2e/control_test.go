@@ -16,7 +16,7 @@ import (
 type controlFixture struct{ *trustFixture }
 
 func TestControlPlane(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
 	cells := startWith(t, cluster.Options{Cells: 4, Named: true, Helpers: []string{"controld"}})
 	f := controlFixture{&trustFixture{&volumeFixture{fixture: cells}, t.TempDir()}}
 	f.as("admin")

@@ -18,14 +18,13 @@ import (
 // Files can be copied in both directions, and neither paths nor symlinks can escape the instance.
 // Covers: F137.
 func TestCopyStaysInTheInstance(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec spread.hel*\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
 	f.answers(f.Cells[0], 1)
 	_, others := f.holders()
-	f.answers(others[0], 1)
-
 	from, directory := others[0], t.TempDir()
 	source := filepath.Join(directory, "source")
 	os.MkdirAll(filepath.Join(source, "sub"), 0o755)

@@ -24,6 +24,7 @@ func (n networked) prints(exit int, want string, arguments ...string) {
 }
 
 func TestComposeProjectsAndEverydayCommands(t *testing.T) {
+	signChanges(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2, Named: true}, nil)
 	cell, image, file := n.Cells[0], n.in("idle:1"), filepath.Join(t.TempDir(), "compose.yaml")

@@ -109,7 +109,8 @@ func (n networked) sharedSerial(host, previous string) (serial string) {
 }
 
 func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	if _, err := exec.LookPath("knotd"); err != nil {
 		t.Skip("needs the Debian package knot")

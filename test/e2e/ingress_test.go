@@ -92,6 +92,7 @@ func (n networked) servesLocally(url string, addresses ...string) (ca string) {
 }
 
 func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
+	signChanges(t)
 	t.Parallel()
 	g := gateways{networked: startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"gwd", "edged"}}, nil)}
 	first, second, vip := g.Cells[0], g.Cells[1], g.VIP(0).String()

@@ -37,7 +37,8 @@ func TestHostInAnotherNetworkNeedsApproval(t *testing.T) {
 }
 
 func TestLockTokenAndUnlock(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 4, Apart: true, NoToken: true})
 	seed, merged, holder, late := f.Cells[0], f.Cells[1], f.Cells[2], f.Cells[3]

@@ -217,7 +217,8 @@ func (f remoteFixture) forwardPort() {
 }
 
 func TestRemoteSigning(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
 	t.Parallel()
 	needSSH(t)
 	f := start(t, 1)

@@ -18,7 +18,8 @@ import (
 
 // TestAuditLedger follows docs/guides/audit.md. It is not parallel, because Chromium's CPU use would disturb the others.
 func TestAuditLedger(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
 	cells := startWith(t, cluster.Options{Cells: 1, Named: true, Helpers: []string{"controld", "consoled"}})
 	f, cell := &trustFixture{&volumeFixture{fixture: cells}, t.TempDir()}, cells.Cells[0]
 

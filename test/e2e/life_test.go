@@ -118,7 +118,8 @@ func (f *fixture) awaitRollout(writer *cluster.Cell) (output string) {
 // sees no failures, during the update or `rollback`.
 // Covers: F75.
 func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
@@ -191,7 +192,8 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 // The key keeps the applied spec, and status exits with 3 until the next apply.
 // Covers: F75.
 func TestBadUpdateRollsBackByItself(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]

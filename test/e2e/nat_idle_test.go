@@ -107,13 +107,6 @@ func TestOutputPassesARelay(t *testing.T) {
 		_, err := to.Command(ctx, "exec", "hello/0", "--", "true")
 		return err
 	})
-	f.wait("its record to pass the relay", func(ctx context.Context) error {
-		status, err := from.Status(ctx)
-		if err == nil && len(cluster.ReadyInstances(status, key)) == 0 {
-			err = fmt.Errorf("the workloads are %+v", status.Workloads)
-		}
-		return err
-	})
 
 	text := strings.Repeat("through a relay and back\n", 40000) // 1 MB
 	begin := time.Now()

@@ -21,7 +21,8 @@ import (
 
 // The simulator checks the time limit, and that each notification is sent once, for every choice of the victim.
 func TestWebhookHearsOfADeadCellAndEventsSurviveIt(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	var mutex sync.Mutex
 	var received []api.Notification

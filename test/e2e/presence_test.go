@@ -45,6 +45,7 @@ func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, 
 // After an address change, all cells list the new address, new instances get it, and no NAT is reported.
 // Covers: F158.
 func TestHostAddressChange(t *testing.T) {
+	signChanges(t)
 	t.Parallel()
 	testenv.Needs(t, testenv.Containers)
 	for _, version6 := range []bool{false, true} {

@@ -30,7 +30,7 @@ func needProvisioning(t *testing.T) {
 }
 
 func TestProvisioning(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
 	needProvisioning(t)
 	t.Parallel()
 	p := provisioning{startHosts(t, 3)}

@@ -137,7 +137,7 @@ func (s site) awaitCopies(cell *cluster.Cell, images, copies int) {
 var broken = []string{"min_ready=1s", `min_ready=1s rollback=true; command sh -c "echo no such table; exit 1"`}
 
 func TestTwoOperatorsDeployAndRollBack(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
 	t.Parallel()
 	s := startSite(t, 2)
 	a, b := s.Cells[0], s.Cells[1]

@@ -72,7 +72,9 @@ func TestDrainFinishesWithAReplicaOnEveryHost(t *testing.T) {
 }
 
 func TestDrainMovesAContainerWithItsVolume(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	t.Parallel()
 	options := cluster.Options{}
 	options.AllowSyncVolumes()

@@ -15,7 +15,8 @@ import (
 )
 
 func TestRevokeUnderLoad(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 3}, nil)
 	n.deploy(n.idle("spread app", 0), n.idle("spread db", 1, "secret PASSWORD from literal swordfish"),

@@ -26,7 +26,6 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 	f.answers(f.Cells[0], 1)
 	holders, others := f.holders()
 	from, host := others[0], holders[0]
-	f.answers(from, 1)
 
 	stuffed := func(words ...string) *command { // its input exceeds all buffers
 		c := f.background(from, append([]string{"exec", "-i", "hello/0", "--"}, words...)...)

@@ -24,7 +24,6 @@ type trustFixture struct {
 }
 
 func startTrust(t *testing.T, cells int) *trustFixture {
-	testenv.Full(t)
 	t.Parallel()
 	f := &trustFixture{&volumeFixture{fixture: start(t, cells)}, t.TempDir()}
 	f.as("admin")
@@ -64,7 +63,8 @@ func (f *trustFixture) processes() (all []map[int][]string) {
 }
 
 func TestSignedOperation(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Security)
 	f := startTrust(t, 2)
 	first, root := f.Cells[0], "--root-key="+f.path("root")
 

@@ -253,7 +253,8 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 
 // Covers: F112.
 func TestVIPFailover(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 	t.Parallel()
 	g := startGateways(t, cluster.Options{})
 	g.deploy(g.hello("vip " + g.vip + ":80 target=8080"))

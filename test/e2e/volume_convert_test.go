@@ -22,8 +22,6 @@ type interruptedConversion struct {
 // volume exists, or once the copy is complete and the command is about to switch to it.
 func (f *syncCounter) suspendConversion(from, to string, whenCopied bool) *interruptedConversion {
 	cell := f.others()[0]
-	f.awaitOutput(cell, " ok ", "volumes") // the owner knows it first
-
 	command := exec.CommandContext(f.t.Context(), f.Program("colloid"), "volume", "convert", "--yes", "db", to, "--timeout", "30s")
 	command.Env = []string{"COLLOID_SOCKET=" + cell.Socket()}
 	messages, err := command.StderrPipe()

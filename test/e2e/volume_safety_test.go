@@ -302,7 +302,9 @@ func TestVolumeThatIsTooBusyToSnapshotCanBeExported(t *testing.T) {
 }
 
 func TestRunDeliversEveryByte(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("box:1", "one", nil)

@@ -111,7 +111,9 @@ func overwriteAt(path string, data []byte, offset int) error {
 }
 
 func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	if !inPrivateMounts(t) {
 		return
 	}
@@ -256,22 +258,20 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.expectRefusal(`would drop 1 device nodes, setuid`, "volume", "convert", "db", "sync")
 	f.must(os.Remove(filler))
 
-	// A command that is killed is finished by the next. These use the cell of the refusals, which is the first to know
-	// that those have removed their copies.
-	first := f.Running()[0]
+	// A command that is killed is finished by the next.
 	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volume", "convert", "db", "sync")
-	command.Env = []string{"COLLOID_SOCKET=" + first.Socket()}
+	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
 	f.must(command.Start())
-	f.awaitOutput(first, "db-0    sync", "volumes")
+	f.awaitOutput(f.owner, "db-0    sync", "volumes")
 	f.must(command.Process.Kill())
 	_ = command.Wait()
 
-	result, _ := first.Run(t.Context(), "delete", "stateful.db")
+	result, _ := f.owner.Run(t.Context(), "delete", "stateful.db")
 	if !strings.Contains(result.Errors, "is being converted") {
 		t.Fatalf("deleting the workload during a conversion: %+v", result)
 	}
 
-	f.run(first, 0, "volume", "convert", "db", "sync")
+	f.volume(0, "convert", "sync")
 	f.served(f.Running(), "ok")
 	f.expectKind("sync")
 	f.expectCount(2)
@@ -350,16 +350,6 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	f.awaitOutput(f.owner, "ada\nbob\n", "wasm", "invoke", "--function", "sign", "db", "bob")
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"), learner.Start(t.Context()))
 	f.served(f.Running(), "ok")
-
-	// That state depends only on blockd, but a scrub also needs volumed. This command warns of each cell that does not answer.
-	f.wait("both cells to serve their snapshots", func(ctx context.Context) error {
-		result, err := learner.Run(ctx, "volume", "history", "db", "-o", "json")
-		if err == nil && (result.Exit != 0 || strings.Contains(result.Errors, "colloid: ")) {
-			err = errors.New(result.Errors)
-		}
-		return err
-	})
-
 	if output := f.volume(0, "scrub"); strings.Count(output, "matches the others") != 2 {
 		t.Fatalf("the scrub printed %q", output)
 	}

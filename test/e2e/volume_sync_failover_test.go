@@ -1,9 +1,15 @@
 package e2e
 
-import "testing"
+import (
+	"testing"
+
+	"colloid.net/internal/testenv"
+)
 
 // This is the one test of synchronous volumes in the short tier.
 func TestSyncVolumeFailsOverWithEveryWrite(t *testing.T) {
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return

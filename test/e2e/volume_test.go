@@ -106,6 +106,8 @@ func (f *volumeFixture) awaitOutput(cell *cluster.Cell, want string, arguments .
 
 // Covers: EXEC-5, F87, F90, F93.
 func TestVolumeFailover(t *testing.T) {
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
 	t.Parallel()
 	f := &volumeFixture{fixture: start(t, 3)}
 	f.applyCounter()

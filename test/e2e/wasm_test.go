@@ -123,7 +123,8 @@ func (f *fixture) endRunaways(cell *cluster.Cell) {
 // A Go module runs on two of three cells and is invoked from all three. Its worker survives meshd and runnerd crashes.
 // Covers: EXEC-4, F144.
 func TestModulesAreInvokedThroughTheCommandLine(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
+	signChanges(t)
 
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := start(t, 3)

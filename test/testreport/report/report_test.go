@@ -1,4 +1,4 @@
-package main
+package report
 
 import (
 	"io"
@@ -22,11 +22,11 @@ const good = `{"Action":"start","Package":"colloid.net/a"}
 func run(t *testing.T, input string) (bool, string) {
 	t.Helper()
 	var out strings.Builder
-	passed, err := report(strings.NewReader(input), &out, false)
+	result, err := Summarize(strings.NewReader(input), &out, false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return passed, out.String()
+	return result.OK(), out.String()
 }
 
 func TestSkippedTestsAreCountedByReason(t *testing.T) {
@@ -74,8 +74,8 @@ func TestStrictModeAcceptsOnlyTierSkips(t *testing.T) {
 		good: false,
 		strings.Replace(good, "needs root", testenv.SkipPrefix+"soak", 1): true,
 	} {
-		if passed, err := report(strings.NewReader(input), io.Discard, true); err != nil || passed != want {
-			t.Errorf("passed = %v, %v; want %v for\n%s", passed, err, want, input)
+		if result, err := Summarize(strings.NewReader(input), io.Discard, true); err != nil || result.OK() != want {
+			t.Errorf("passed = %v, %v; want %v for\n%s", result.OK(), err, want, input)
 		}
 	}
 }
@@ -83,8 +83,8 @@ func TestStrictModeAcceptsOnlyTierSkips(t *testing.T) {
 func TestStrictModeAcceptsTheExpectedSkip(t *testing.T) {
 	for expected, want := range map[string]bool{"root": true, "cgroup v1": false, "": false} {
 		t.Setenv("COLLOID_EXPECTED_SKIP", expected)
-		if passed, err := report(strings.NewReader(good), io.Discard, true); err != nil || passed != want {
-			t.Errorf("expecting %q: passed = %v, %v; want %v", expected, passed, err, want)
+		if result, err := Summarize(strings.NewReader(good), io.Discard, true); err != nil || result.OK() != want {
+			t.Errorf("expecting %q: passed = %v, %v; want %v", expected, result.OK(), err, want)
 		}
 	}
 }
