@@ -218,8 +218,8 @@ func TestPinningIsReportedOnlyOnWrite(t *testing.T) {
 // Covers: F56.
 func TestSyncingDaemonIsExplained(t *testing.T) {
 	d := newFake(t)
-	d.refuse[api.CodeSet] = refusal{api.ErrorBusy, "still syncing"}
-	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid: web: still syncing: try again")
+	d.refuse[api.CodeSet] = refusal{api.ErrorBusy, "this cell is leaving"}
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid: web: this cell is leaving")
 	d.refuse[api.CodeSet] = refusal{api.ErrorPermission, "not allowed"}
 	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid-admin")
 }

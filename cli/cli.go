@@ -56,7 +56,8 @@ Other machines join it with "colloid connect HOST".`,
 		Args:          cobra.NoArgs,
 		SilenceErrors: true,
 		SilenceUsage:  true,
-		PersistentPreRunE: func(command *cobra.Command, _ []string) error {
+		PersistentPreRunE: func(command *cobra.Command, arguments []string) error {
+			a.CatchesUp = catchesUp(command, arguments)
 			a.AwaitsSync = awaitsSync(command)
 			return cmp.Or(refuseEmptyFlags(command.Flags()), checkScope(a, command))
 		},

@@ -46,6 +46,8 @@ type fakeDaemon struct {
 	sealed       []string // environments that were stored
 	// beforeWrite runs once before the next write, to simulate a concurrent operator.
 	beforeWrite func()
+	peers       api.CatchUp
+	onCatchUp   func() // brings the changes of other cells
 }
 
 type refusal struct {
@@ -141,6 +143,16 @@ func writeFrame(w io.Writer, status api.ReplyStatus, payload []byte) {
 	w.Write(append(frame, payload...))
 }
 
+func (d *fakeDaemon) catchUp() (api.ReplyStatus, []byte) {
+	if d.status.Cell.State == api.PhaseBooting {
+		return api.Error, append(binary.BigEndian.AppendUint16(nil, api.ErrorAgain), "syncing"...)
+	}
+	if d.onCatchUp != nil {
+		d.onCatchUp()
+	}
+	return document(d.peers)
+}
+
 func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []byte) {
 	if r, ok := d.refuse[code]; ok {
 		return api.Error, append(binary.BigEndian.AppendUint16(nil, r.number), r.text...)
@@ -149,10 +161,14 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 	switch code {
 	case api.CodeEvents:
 		return document([]api.Event{{Sequence: 1, Time: time.Now(), Workload: "api", Cell: ownActor, Text: "ready"}})
-	case api.CodeValidate, api.CodeVIPs:
+	case api.CodeValidate, api.CodeVIPs, api.CodeAwaitRunner:
 		return api.OK, nil
 	case api.CodeHello:
 		return document(api.HelloReply{Protocol: 1, Cell: ownActor, Version: "test", State: d.status.Cell.State})
+	case api.CodeCatchUp:
+		return d.catchUp()
+	case api.CodeWatch:
+		return api.OK, binary.BigEndian.AppendUint64(nil, 1)
 	case api.CodeGet:
 		if len(d.keys[string(payload)]) == 0 {
 			return api.NotFound, nil

@@ -307,3 +307,59 @@ func TestWaitFailsIfItsReleaseIsUndone(t *testing.T) {
 	d.afterRelease = func() { d.keys["spread.web"] = good }
 	d.run(web2, "apply", "-f", "-", "--wait").expectError(t, exit.NeedsOperator, "superseded")
 }
+
+func TestWaitSucceedsOnlyAfterAPeerHasAnswered(t *testing.T) {
+	for _, c := range []struct {
+		peers api.CatchUp
+		exit  int
+	}{
+		{api.CatchUp{}, exit.OK},
+		{api.CatchUp{Peers: 2}, exit.OK},
+		{api.CatchUp{Peers: 2, Living: 2, Answered: 1}, exit.OK},
+		{api.CatchUp{Peers: 2, Living: 1}, exit.Failed},
+	} {
+		d := newFake(t)
+		d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
+		d.peers = c.peers
+		if r := d.run(web2, "apply", "-f", "-", "--wait", "--timeout", "1ns"); r.exit != c.exit {
+			t.Errorf("with %+v: got %+v, want exit %d", c.peers, r, c.exit)
+		}
+	}
+}
+
+func TestWaitFailsIfAPeerKnowsALaterRelease(t *testing.T) {
+	d := newFake(t)
+	d.release("good", "ok")
+
+	later := d.keys["spread.web"]
+	d.afterRelease = func() { d.onCatchUp = func() { d.keys["spread.web"] = later } }
+	d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
+	d.run(web2, "apply", "-f", "-", "--wait").expectError(t, exit.NeedsOperator, "superseded")
+}
+
+func TestChangeIsPlannedOnWhatOtherCellsKnow(t *testing.T) {
+	d := newFake(t)
+	d.hold(web2)
+	d.onCatchUp = func() { clear(d.keys) } // another cell has deleted the workload
+	d.run(web2, "apply", "-f", "-").expect(t, 0, "web created\n")
+}
+
+func TestOnlyPlainStatusStaysLocal(t *testing.T) {
+	for command, want := range map[string]int{"status": 0, "status web": 1, "ps": 1, "scale web 3": 1} {
+		d := newFake(t)
+		d.hold(web2)
+
+		catchUps := 0
+		d.onCatchUp = func() { catchUps++ }
+		d.run("", strings.Fields(command)...)
+		if catchUps != want {
+			t.Errorf("%s caught up %d times, want %d", command, catchUps, want)
+		}
+	}
+}
+
+func TestCellWithoutPeersAcceptsAChangeWithAWarning(t *testing.T) {
+	d := newFake(t)
+	d.peers = api.CatchUp{Peers: 2, Living: 2}
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.OK, "reached none of its 2 peers")
+}

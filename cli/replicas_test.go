@@ -38,7 +38,7 @@ func (d *fakeDaemon) soon(change func()) {
 
 func TestRequestIsRepeatedWhileTheCellSyncs(t *testing.T) {
 	d := newFake(t)
-	d.refuse[api.CodeSet] = refusal{api.ErrorSyncing, "syncing"}
+	d.refuse[api.CodeSet] = refusal{api.ErrorAgain, "syncing"}
 	d.soon(func() { clear(d.refuse) })
 	d.run(web2, "apply", "-f", "-").expect(t, 0, "web created\n")
 }

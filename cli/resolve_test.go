@@ -126,9 +126,7 @@ func TestRemedyIsNotRepeated(t *testing.T) {
 		refusal
 		want string
 	}{
-		{refusal{api.ErrorBusy, "still syncing: try again in a moment"},
-			"colloid: web: still syncing: try again in a moment\n"},
-		{refusal{api.ErrorBusy, "too many writes"}, "colloid: web: too many writes: try again in a few seconds\n"},
+		{refusal{api.ErrorPermission, "join group colloid-admin"}, "colloid: web: join group colloid-admin\n"},
 		{refusal{api.ErrorExists, "spread.web: wasm.web has this name"}, "colloid: web: wasm.web has this name\n"},
 		{refusal{api.ErrorNoSpace, "spread.web: the cluster holds 58982 keys"},
 			"colloid: web: the cluster holds 58982 keys\n"},

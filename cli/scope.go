@@ -25,6 +25,14 @@ var immediateCommands = []string{
 	"colloid volumes", "colloid volumes ls", "colloid network check", "colloid cluster control status",
 }
 
+// catchesUp reports whether a command should see everything that has happened on other cells. Plain status does not: it shows
+// one cell's view without any traffic, which is how an operator finds out that two views differ.
+func catchesUp(command *cobra.Command, arguments []string) bool {
+	name := command.CommandPath()
+	isPlainStatus := name == "colloid status" && len(arguments) == 0
+	return !isPlainStatus && !command.Hidden && !slices.Contains(hostCommands, name)
+}
+
 // awaitsSync reports whether a command should begin only once its cell has synced.
 func awaitsSync(command *cobra.Command) bool {
 	name := command.CommandPath()

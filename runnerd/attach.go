@@ -64,7 +64,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		return nil
 	}
 	if from.attaching >= attachesMax {
-		return refuse("%d attach requests are already in progress: try again", attachesMax)
+		return refuse("%d attach requests are already in progress: close some (logs, exec, cp)", attachesMax)
 	}
 
 	if m.GetLogs().GetPreviousOf() != "" {

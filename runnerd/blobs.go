@@ -159,7 +159,7 @@ func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob
 		return fmt.Errorf("invalid blob request: digest of %d bytes, offset %d", len(m.Digest), m.Offset)
 	}
 	if from.attaching >= attachesMax {
-		a.attached(from, channel, fmt.Errorf("%d attach requests are already in progress: try again", attachesMax))
+		a.attached(from, channel, fmt.Errorf("%d attach requests are already in progress", attachesMax))
 		return nil
 	}
 

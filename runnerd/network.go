@@ -193,7 +193,7 @@ func (s *Supervisor) networkMessage() *runnerpb.Network {
 func (s *Supervisor) attachResolver(from *session, channel uint64, m *runnerpb.Resolver) {
 	switch network := s.options.Network; {
 	case from.attaching >= attachesMax:
-		s.attachments.attached(from, channel, fmt.Errorf("%d attach requests are already in progress: try again", attachesMax))
+		s.attachments.attached(from, channel, fmt.Errorf("%d attach requests are already in progress", attachesMax))
 	case network == nil:
 		s.attachments.attached(from, channel, errors.New("the container network is not set up"))
 	default:

@@ -170,6 +170,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		reply.Restricted = restricted
 		reply.Done = true
 		reply.Error = describe(err)
+		reply.Temporary = errors.Is(err, errNotOwner)
 		if conn.Send(reply) != nil || byOperator {
 			return
 		}
@@ -200,7 +201,11 @@ func operate(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, perfo
 	}
 }
 
-var errNotOwner = errors.New("the cell does not own the volume at the moment: check `colloid volumes` and try again")
+var (
+	// errNotOwner is temporary: the request may have overtaken meshd's command to open the volume.
+	errNotOwner      = errors.New("the cell does not own the volume at the moment: see `colloid volumes`")
+	errLostOwnership = errors.New("the cell lost the volume during the operation: see `colloid volumes`")
+)
 
 func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
 	id := cas.HashOf(q.Snapshot)
@@ -262,7 +267,7 @@ func (g *group) do(ctx context.Context, job func(context.Context, *worker) error
 		err := job(both, w)
 		w.publish()
 		if err != nil && role.Err() != nil {
-			err = errNotOwner
+			err = errLostOwnership
 		}
 		done <- err
 	}:

@@ -37,6 +37,8 @@ type App struct {
 	Context string         // --context
 	// Local is set for commands that act on this host, and so ignore the current context.
 	Local bool
+	// CatchesUp makes the first connection to a cell bring it up to date with its peers.
+	CatchesUp bool
 	// AwaitsSync makes With wait for a cell that has just started.
 	AwaitsSync bool
 	Cell       CellFlags
@@ -47,9 +49,9 @@ type App struct {
 	// Watches is set by commands that run until interrupted, for which an interrupt is not a failure.
 	Watches atomic.Bool
 
-	remote       remote
-	pushed       PushedImages
-	syncTimedOut atomic.Bool // see whileSyncing
+	remote  remote
+	pushed  PushedImages
+	waiting waiting
 }
 
 // TakesWords annotates a command that passes all arguments after the first to a workload. They may be empty.

@@ -63,10 +63,22 @@ type Session struct {
 	origins      map[string][]byte // see EditedFrom
 	transaction  *transaction      // see atomically
 	hasCompacted bool
+	changeIndex  uint64 // see AwaitChange
 }
 
-// Dial connects to the selected cell: one of a remote cluster, or else the local one.
+// Dial connects to the selected cell: one of a remote cluster, or else the local one. If the command catches up, the cell
+// has done so when Dial returns, unless it has only just started.
 func (a *App) Dial() (*Session, error) {
+	s, err := a.dial()
+	if err != nil {
+		return nil, err
+	}
+
+	s.catchUpOnce(false)
+	return s, nil
+}
+
+func (a *App) dial() (*Session, error) {
 	target, err := a.Target()
 	if err != nil {
 		return nil, err
@@ -139,18 +151,13 @@ func (s *Session) Close() { s.Client.Close() }
 
 // With connects to the daemon, calls f and closes the connection.
 func (a *App) With(f func(*Session) error) error {
-	s, err := a.Dial()
+	s, err := a.dial()
 	if err != nil {
 		return err
 	}
 	defer s.Close()
 
-	if a.AwaitsSync {
-		if err := s.awaitSync(); err != nil {
-			return err
-		}
-	}
-
+	s.catchUpOnce(a.AwaitsSync)
 	return f(s)
 }
 
@@ -211,8 +218,6 @@ func hint(number uint16, text string) string {
 	switch {
 	case number == api.ErrorPermission && !strings.Contains(text, api.GroupWrite):
 		return ": run as root or join group " + api.GroupWrite
-	case number == api.ErrorBusy && !strings.Contains(text, "try again"):
-		return ": try again in a few seconds"
 	case number == api.ErrorNoSpace && strings.Contains(text, "disk"):
 		return ": free disk space on this cell"
 	}

@@ -339,6 +339,7 @@ func (a *App) Runnerd(ctx context.Context, q operator.Request, file *os.File, ea
 		return err
 	}
 
+	a.waiting.runnerd.Do(a.awaitRunnerd)
 	if target == nil {
 		path, err := a.runnerdSocket()
 		if err != nil {

@@ -112,7 +112,8 @@ func (c connection) connect(ctx context.Context, s *client.Session) error {
 		}
 
 		text := output.Printable(refused.Error())
-		merging := refused.Errno == api.ErrorBusy && c.mode == api.ConnectStartup
+		isTemporary := refused.Errno == api.ErrorBusy || refused.Errno == api.ErrorAgain
+		merging := isTemporary && c.mode == api.ConnectStartup
 		waiting := refused.Errno == api.ErrorPending || merging
 		if !waiting || time.Now().After(deadline) {
 			return exit.Errorf(exit.Failed, "connect %s: %s", c.target.Address(), text)

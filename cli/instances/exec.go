@@ -304,7 +304,7 @@ func lostOrRefused(err error, accepted bool) int {
 	}
 
 	switch reply.Errno {
-	case api.ErrorBusy, api.ErrorSyncing, api.ErrorPermission, api.ErrorInvalid:
+	case api.ErrorBusy, api.ErrorAgain, api.ErrorPermission, api.ErrorInvalid:
 		return exit.Failed
 	}
 

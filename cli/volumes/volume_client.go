@@ -96,12 +96,22 @@ func (c *volumeClient) call(cell, label string, request *volumepb.Request) (repl
 
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
-	err = c.withCell(cell, func(conn *volumepb.Conn) (err error) {
-		reply, err = conn.Call(request, func(r *volumepb.Reply) error { bar.show(r.Progress, r.Total); return nil })
-		return err
+	err = c.app.Repeat(func() error {
+		return c.withCell(cell, func(conn *volumepb.Conn) (err error) {
+			reply, err = conn.Call(request, func(r *volumepb.Reply) error { bar.show(r.Progress, r.Total); return nil })
+			if reply.GetTemporary() && c.isStillOwner(cell) {
+				return &api.ReplyError{Errno: api.ErrorAgain, Text: reply.Error}
+			}
+			return err
+		})
 	})
 
 	return reply, err
+}
+
+// isStillOwner reports whether the cluster expects a cell to serve the volume, so that its volumed soon will.
+func (c *volumeClient) isStillOwner(cell string) bool {
+	return c.ctx.Err() == nil && c.refresh() == nil && c.Owner == cell
 }
 
 func (c *volumeClient) request(q api.VolumeRequest) error {

@@ -44,10 +44,18 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 	}
 
 	pending := pushedImages(ctx, s.App, status, steps)
-	for began := time.Now(); len(pending) > 0; {
+	if len(pending) == 0 {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
+	defer cancel()
+
+	// Whatever ends the wait, the warnings below name the images that are at risk.
+	_ = s.Await(ctx, func() (bool, error) {
 		status, err := s.Status(false)
 		if err != nil {
-			break
+			return false, err
 		}
 
 		for _, image := range status.Images {
@@ -60,11 +68,8 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 			takesWork := c.State == api.MemberAlive && !c.Drained
 			return !c.Self && takesWork && len(c.Runtimes) > 0
 		})
-		givesUp := !canCopy || time.Since(began) > copyTimeout
-		if len(pending) == 0 || givesUp || pause(ctx) != nil {
-			break
-		}
-	}
+		return len(pending) == 0 || !canCopy, nil
+	})
 
 	for _, name := range slices.Sorted(maps.Values(pending)) {
 		s.App.Talk("warning: no second cell has a copy of %s yet, so the loss of one host would lose it", name)

@@ -98,10 +98,8 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 			return printRollout(a, w, format, code)
 		}
 
-		select {
-		case <-ctx.Done():
+		if s.AwaitChange(ctx) != nil {
 			return printRollout(a, w, format, exit.Failed)
-		case <-time.After(rolloutInterval):
 		}
 	}
 }

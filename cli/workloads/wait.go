@@ -116,6 +116,8 @@ type waiter struct {
 	start     time.Time
 	progress  map[string]*progress
 	obstacles map[obstacle]time.Time // those of the last poll, with the time at which each appeared
+
+	unconfirmedSince time.Time // zero unless the workloads serve here and no peer answers
 }
 
 // obstacle keeps a workload that is ready from serving.
@@ -136,7 +138,7 @@ func (w *waiter) run(ctx context.Context) error {
 	}
 
 	for answered := time.Now(); ; {
-		pending, err := w.poll(ctx)
+		pending, err := w.pollConfirmed(ctx)
 		failure, _ := errors.AsType[*exit.Error](err)
 		switch {
 		case failure != nil && failure.Code == exit.Unreachable && time.Since(answered) < reconnectTimeout:
@@ -151,19 +153,9 @@ func (w *waiter) run(ctx context.Context) error {
 		if w.timeout > 0 && time.Since(w.start) >= w.timeout {
 			return exit.Errorf(exit.Failed, "timed out waiting for %s; the rollout continues", strings.Join(pending, ", "))
 		}
-		if err := pause(ctx); err != nil {
+		if err := w.session.AwaitChange(ctx); err != nil {
 			return err
 		}
-	}
-}
-
-// pause waits for the next poll.
-func pause(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(rolloutInterval):
-		return nil
 	}
 }
 
@@ -178,14 +170,48 @@ func (w *waiter) reconnect() {
 	w.session = s
 }
 
-// poll reports progress, and returns the names of the workloads that do not serve yet.
-func (w *waiter) poll(ctx context.Context) (pending []string, err error) {
-	status, err := w.session.Status(false)
+// pollConfirmed is like poll, but takes success only from a cell that has just heard from a peer. On its own, a cell cannot
+// know that a later release has replaced this one, and a release that only one cell has is lost with that cell.
+func (w *waiter) pollConfirmed(ctx context.Context) (pending []string, err error) {
+	_, pending, err = w.poll(ctx)
+	if err != nil || len(pending) > 0 {
+		return pending, err
+	}
+
+	peers, err := w.session.CatchUp()
 	if err != nil {
-		return nil, err
+		return nil, w.session.Explain("confirm the result with the other cells", err)
+	}
+	if peers.Living > 0 && peers.Answered == 0 {
+		return []string{"another cell to answer"}, w.noteUnconfirmed()
+	}
+
+	w.unconfirmedSince = time.Time{}
+	status, pending, err := w.poll(ctx)
+	if err != nil || len(pending) > 0 || w.release == nil {
+		return pending, err
+	}
+	return nil, reportRoutes(w.session.App, status, w.keys)
+}
+
+// noteUnconfirmed returns an error once no peer has answered for isolationTolerance.
+func (w *waiter) noteUnconfirmed() error {
+	w.unconfirmedSince = cmp.Or(w.unconfirmedSince, time.Now())
+	if time.Since(w.unconfirmedSince) < isolationTolerance {
+		return nil
+	}
+	return exit.Errorf(exit.NeedsOperator, "this cell is cut off from the others, which may serve another release: "+
+		"see `colloid status` on one of them")
+}
+
+// poll reports progress, and returns the names of the workloads that do not serve yet.
+func (w *waiter) poll(ctx context.Context) (status *api.Status, pending []string, err error) {
+	status, err = w.session.Status(false)
+	if err != nil {
+		return nil, nil, err
 	}
 	if status.Cell.State == api.PhaseBooting {
-		return []string{"the cell to sync"}, nil
+		return status, []string{"the cell to sync"}, nil
 	}
 
 	earlier := w.obstacles
@@ -193,17 +219,14 @@ func (w *waiter) poll(ctx context.Context) (pending []string, err error) {
 	for _, key := range w.keys {
 		serves, err := w.check(ctx, status, key, earlier)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		if !serves {
 			pending = append(pending, client.NameOf(key))
 		}
 	}
 
-	if len(pending) > 0 || w.release == nil {
-		return pending, nil
-	}
-	return nil, reportRoutes(w.session.App, status, w.keys)
+	return status, pending, nil
 }
 
 // check reports the progress of one workload, and whether it serves.

@@ -17,6 +17,7 @@ import (
 	"runtime/debug"
 	"strings"
 	"syscall"
+	"time"
 
 	"colloid.net/internal/service"
 	"colloid.net/internal/version"
@@ -171,6 +172,14 @@ func parse(arguments []string) (daemon.Options, error) {
 
 	options.KeysMax = uint32(keysMax)
 	options.Helpers = strings.FieldsFunc(os.Getenv(launch.HelpersVariable), func(r rune) bool { return r == ',' })
+	if text := os.Getenv(launch.GossipDelayVariable); text != "" {
+		delay, err := time.ParseDuration(text)
+		if err != nil {
+			return options, fmt.Errorf("$%s: %w", launch.GossipDelayVariable, err)
+		}
+		options.GossipDelay = delay
+	}
+
 	return options, nil
 }
 

@@ -11,7 +11,7 @@ import (
 
 // Commands that only the backup unit may use.
 const (
-	CodeBackupSync        Code = 0xec // BackupHost -> BackupTurn (both JSON); ErrorSyncing while the cell is catching up
+	CodeBackupSync        Code = 0xec // BackupHost -> BackupTurn (both JSON); ErrorAgain while the cell is catching up
 	CodeBackupEnvironment Code = 0xed // digest (32 bytes), workload key -> its secrets and files; see workload.Environment
 )
 

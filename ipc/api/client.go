@@ -25,8 +25,9 @@ const ReplyMax = 64 << 20
 // DefaultTimeout is how long Do waits for the reply to an ordinary command.
 const DefaultTimeout = 15 * time.Second
 
-// SyncWait is how long an operator's request or stream is repeated while a cell refuses it with ErrorSyncing.
-const SyncWait = 10 * time.Second
+// HelperWait is how long a cell refuses requests with ErrorAgain because the helper that they need is starting. After that,
+// the helper counts as down.
+const HelperWait = 10 * time.Second
 
 // ErrNotFound is returned by Do when the requested object does not exist.
 var ErrNotFound = errors.New("not found")

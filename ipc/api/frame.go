@@ -55,8 +55,8 @@ const (
 	ErrorPermission  uint16 = 1   // EPERM
 	ErrorNotFound    uint16 = 2   // ENOENT, with a hint in the message
 	ErrorIO          uint16 = 5   // EIO
-	ErrorSyncing     uint16 = 11  // EAGAIN: the cell has not synced since it started, and has done nothing
-	ErrorBusy        uint16 = 16  // EBUSY: a limit or another request is in the way
+	ErrorAgain       uint16 = 11  // EAGAIN: the refusal is temporary and nothing has changed, so clients repeat the request
+	ErrorBusy        uint16 = 16  // EBUSY: a limit or another request is in the way, perhaps for long
 	ErrorExists      uint16 = 17  // EEXIST
 	ErrorInvalid     uint16 = 22  // EINVAL: the request is malformed or not allowed as it is
 	ErrorNoSpace     uint16 = 28  // ENOSPC

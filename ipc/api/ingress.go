@@ -5,7 +5,7 @@ import "time"
 // Commands of the HTTP ingress. They need write access, except that edged's user may use the CodeEdge commands and
 // CodeWatch, and nothing else.
 const (
-	CodeEdgeSync  Code = 0x70 // EdgeReport -> EdgeConfig (both JSON); ErrorSyncing while the cell is catching up
+	CodeEdgeSync  Code = 0x70 // EdgeReport -> EdgeConfig (both JSON); ErrorAgain while the cell is catching up
 	CodeEdgeFetch Code = 0x71 // empty -> the secrets of all edges (JSON [][]byte)
 	CodeEdgeShare Code = 0x72 // all secrets that this edge holds (JSON [][]byte) -> empty
 	CodeRenew     Code = 0x73 // u8: 0 replaces the ACME certificates, 1 the local CA -> empty

@@ -1,7 +1,7 @@
 package api
 
 // CodeNotify is notifyd's only command. It takes a NotifyRequest and returns a NotifyReply, both as JSON. It fails with
-// ErrorSyncing while the cell catches up with its cluster.
+// ErrorAgain while the cell catches up with its cluster.
 const CodeNotify Code = 0x78
 
 // WebhooksMax is the number of webhooks that a host can have.

@@ -1780,6 +1780,7 @@ type Reply struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Done       bool                   `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`
 	Error      string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	Temporary  bool                   `protobuf:"varint,8,opt,name=temporary,proto3" json:"temporary,omitempty"` // the error may pass by itself, and nothing has changed
 	Data       []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
 	Progress   uint64                 `protobuf:"varint,4,opt,name=progress,proto3" json:"progress,omitempty"` // bytes
 	Total      uint64                 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
@@ -1840,6 +1841,13 @@ func (x *Reply) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *Reply) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
 }
 
 func (x *Reply) GetData() []byte {
@@ -2203,10 +2211,11 @@ const file_volume_proto_rawDesc = "" +
 	"\x05usage\x18< \x01(\bR\x05usage\x12\x17\n" +
 	"\ano_undo\x18= \x01(\bR\x06noUndo\x12\x12\n" +
 	"\x04size\x18F \x01(\x04R\x04size\x12\x16\n" +
-	"\x06revert\x18G \x01(\tR\x06revert\"\xff\x03\n" +
+	"\x06revert\x18G \x01(\tR\x06revert\"\x9d\x04\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
+	"\ttemporary\x18\b \x01(\bR\ttemporary\x12\x12\n" +
 	"\x04data\x18\x03 \x01(\fR\x04data\x12\x1a\n" +
 	"\bprogress\x18\x04 \x01(\x04R\bprogress\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\x04R\x05total\x125\n" +

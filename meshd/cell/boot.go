@@ -75,6 +75,7 @@ func (c *Cell) sessionCompleted(_ clock.Instant, session antientropy.Result) {
 	}
 
 	c.recovery.add(session.Peer)
+	c.catchUps.sessionCompleted(c.now, session)
 	c.resync.startWanted()
 	c.lifecycle.Synced(session.Peer, session.Authoritative)
 }

@@ -58,7 +58,9 @@ type Cell struct {
 	gossip     *gossip.Gossip
 	sessions   *antientropy.Sessions
 	resync     *resync
+	late       lateGossip
 
+	catchUps        catchUps
 	views           views
 	changes         changes
 	junk            junk
@@ -166,9 +168,11 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		Silent:     c.transport.TryOtherAddresses,
 	})
 
+	c.late = lateGossip{}
 	c.gossip = gossip.New(gossip.Options{
 		Self: self, Random: c.config.Random, Members: c.members, Store: c.store,
-		Send: c.transport.Send, Suspected: c.detector.Suspected, Missed: func(id wire.CellID) { c.resync.missedNews(id) },
+		Send:      c.late.delayed(c.transport.Send, c.timing.GossipDelay, transportHost{c}.Now),
+		Suspected: c.detector.Suspected, Missed: func(id wire.CellID) { c.resync.missedNews(id) },
 	})
 
 	c.sessions = antientropy.New(antientropy.Options{
@@ -183,6 +187,10 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		members: c.members, detector: c.detector, sessions: c.sessions,
 		returns: map[wire.CellID]clock.Instant{}, missed: map[wire.CellID]struct{}{},
 	}
+
+	c.catchUps.members = c.members
+	c.catchUps.detector = c.detector
+	c.catchUps.sessions = c.sessions
 
 	c.transport.Enter(transport.Cluster{
 		Key: cluster.Key, Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: contacted,
@@ -240,6 +248,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.transport.Streams.Mux().Tick(now)
 	c.detector.Tick(now)
 	c.gossip.Tick(now)
+	c.late.tick(now, c.transport.Send)
 	c.sessions.Tick(now)
 	c.processChanges()
 	c.tickIsolation()
@@ -252,12 +261,15 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.controllers.each(controller.Controller.Tick)
 	c.lifecycle.TickLeave()
 	c.processChanges()
+	c.catchUps.tick(now)
 }
 
 // Deadline returns the time of the next Tick.
 func (c *Cell) Deadline() clock.Instant {
 	next := clock.Earliest(c.detector.Deadline(), c.gossip.Deadline())
+	next = clock.Earliest(next, c.late.deadline())
 	next = clock.Earliest(next, c.sessions.Deadline())
+	next = clock.Earliest(next, c.catchUps.deadline())
 	next = clock.Earliest(next, c.transport.Streams.Mux().Deadline())
 	next = clock.Earliest(next, c.controllers.deadline())
 	next = clock.Earliest(next, c.lifecycle.Deadline())

@@ -45,6 +45,12 @@ func (c *Cell) command(request Request, reply func(Response)) {
 		c.lifecycle.Leave(request.Payload, reply)
 	case api.CodeForget:
 		c.forget(request.Payload, reply)
+	case api.CodeCatchUp:
+		if c.lifecycle.Phase() == Booting {
+			reply(controller.Syncing())
+			return
+		}
+		c.catchUps.begin(c.now, c.config.Random, reply)
 	case api.CodePeers:
 		reply(document(api.PeerList{Peers: overview(c, 0).Cells}))
 	case api.CodeAcceptLoss:
@@ -117,7 +123,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		if !found {
 			// Where operators sign, reader returns only verified values, and a change of the roster during the write can
 			// leave the key without one.
-			reply(failure(api.ErrorBusy, name+": the roster changed while the write was being stored: try again"))
+			reply(failure(api.ErrorBusy, name+": the roster changed while the write was being stored: see `colloid trust show`"))
 			return
 		}
 
@@ -125,11 +131,11 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 	})
 }
 
-// writeFailure converts the error of a write to a response. ErrorBusy tells the client that a retry may succeed.
+// writeFailure converts the error of a write to a response.
 func writeFailure(key string, err error) Response {
 	switch err {
 	case errPending, errWritesFull, errMoving:
-		return failure(api.ErrorBusy, key+": "+err.Error())
+		return failure(api.ErrorAgain, key+": "+err.Error())
 	case errUnsigned:
 		return failure(api.ErrorUnsigned, key+": "+err.Error())
 	case errLeft:

@@ -137,7 +137,7 @@ func TestNoWriteBeforeTheFirstSync(t *testing.T) {
 	w.Run(time.Second)
 
 	r := ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent))
-	if r.Errno != api.ErrorSyncing || !strings.Contains(r.Text, "syncing") {
+	if r.Errno != api.ErrorAgain || !strings.Contains(r.Text, "syncing") {
 		t.Fatalf("%d %s", r.Errno, r.Text)
 	}
 

@@ -124,6 +124,7 @@ type Timing struct {
 	IsolationHold       time.Duration // 30 s
 	ReadmissionHold     time.Duration // 10 s, doubling to 5 min
 	BootSettle          time.Duration // 10 s
+	GossipDelay         time.Duration // 0; gossip leaves this much later, as from a cell that lacks CPU time
 }
 
 // Request is an authorized command from the control socket, with host names already resolved.

@@ -254,9 +254,9 @@ func TestInvokeErrorMessages(t *testing.T) {
 		want     string
 		again    bool
 	}{
-		{reconcile.Ready, "", 0, 2, on + "is not responding or has just exited: try again", true},
-		{reconcile.Starting, "", 0, 1, on + "is starting: try again", true},
-		{reconcile.Starting, "", 3, 1, on + "is starting, after 3 restarts: try again", true},
+		{reconcile.Ready, "", 0, 2, on + "is not responding or has just exited", true},
+		{reconcile.Starting, "", 0, 1, on + "is starting", true},
+		{reconcile.Starting, "", 3, 1, on + "is starting, after 3 restarts", true},
 		{reconcile.Backoff, "the module cannot be instantiated: unreachable", 4, 0,
 			on + "has exited: the module cannot be instantiated: unreachable", false},
 	} {

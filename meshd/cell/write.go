@@ -17,12 +17,12 @@ import (
 
 // Errors of operator writes.
 var (
-	errPending    = errors.New("another write of this key is being stored: try again")
+	errPending    = errors.New("another write of this key is being stored")
 	errStoreFull  = errors.New("the store of this cell is full")
-	errWritesFull = errors.New("too many writes are being stored: try again")
-	errSuperseded = errors.New("a peer claims a later write of this cell: try again, or use another cell")
+	errWritesFull = errors.New("too many writes are being stored")
+	errSuperseded = errors.New("a peer claims a later write of this cell: use another cell")
 	errRevoked    = errors.New("this cell was revoked, so no other cell would get the change: use a member of the cluster")
-	errMoving     = errors.New("this cell is joining another cluster: try again in a moment")
+	errMoving     = errors.New("this cell is joining another cluster")
 )
 
 // writesPendingMax bounds operator writes that wait for the disk. More are refused, not queued.

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/mesh/stream"
@@ -28,9 +27,6 @@ const (
 	attachBlock = 32 << 10
 	// lingerTimeout is how long the opener has to read the remaining data after EOF.
 	lingerTimeout = time.Minute
-	// runnerdWait is how long streams wait for a runnerd that is starting. It ends before their opener gives up, so that
-	// the error names runnerd.
-	runnerdWait = api.SyncWait - 2*time.Second
 )
 
 // attachments connects incoming log, exec, copy, metrics and blob streams to descriptors from runnerd. It is owned by
@@ -47,7 +43,7 @@ func (d *Daemon) serveAttachments() {
 	for _, kind := range []wire.StreamType{
 		wire.StreamLogs, wire.StreamExec, wire.StreamMetrics, wire.StreamCopy, wire.StreamBlob,
 	} {
-		d.cell.Serve(kind, d.attachments.accept)
+		d.Serve(kind, d.attachments.accept)
 	}
 }
 
@@ -75,11 +71,6 @@ type attachment struct {
 
 // accept accepts a stream and waits for its request.
 func (a *attachments) accept(s *stream.Stream) {
-	if a.daemon.assembly.Orchestrator.HelperIsStarting(runnerdWait) {
-		s.Reject(stream.ReasonSyncing) // the opener tries again
-		return
-	}
-
 	blob := s.Kind() == wire.StreamBlob
 	tooManyBlobs := blob && a.blobs >= blobsServedMax
 	if a.count >= AttachmentsMax || tooManyBlobs {

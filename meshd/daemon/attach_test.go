@@ -182,7 +182,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 		nextAttach(t, link)
 		link.Close()
 	}()
-	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "disconnected") {
+	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "exited before") {
 		t.Errorf("%q", got)
 	}
 

@@ -72,6 +72,8 @@ type Options struct {
 
 	TrustPolicy string // pins the root key; need not exist
 
+	// GossipDelay makes gossip leave late. Only tests set it.
+	GossipDelay time.Duration
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets       string
 	EdgeUID, ControlUID uint // see apiserver.Options
@@ -399,6 +401,7 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		Entropy: func(p []byte) { crand.Read(p) },
 		Network: network{d.reactor}, Storage: store{d.storage}, Logger: cellLogger{d.log},
 		Observe: d.options.Observe, Metrics: d.wasm.Metrics,
+		Timing: cell.Timing{GossipDelay: d.options.GossipDelay},
 	}, nil
 }
 
@@ -454,6 +457,15 @@ func (d *Daemon) handle(ctx context.Context, request apiserver.Request) apiserve
 	}
 
 	d.inbox.post(func() {
+		if refusal, isRefused := d.refuseWhileStarting(request.Code); isRefused {
+			answer <- refusal
+			return
+		}
+		if request.Code == api.CodeAwaitRunner {
+			answer <- cell.Response{Status: api.OK}
+			return
+		}
+
 		d.cell.Command(d.reactor.Now(), translated, func(r cell.Response) {
 			d.greet()
 			answer <- r

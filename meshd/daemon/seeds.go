@@ -60,7 +60,7 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 			switch r.Errno {
 			case api.ErrorPermission, api.ErrorExists:
 				severity = api.Critical
-			case api.ErrorPending, api.ErrorBusy:
+			case api.ErrorPending, api.ErrorBusy, api.ErrorAgain:
 				backoff = min(backoff, 2*seedRetryMin)
 			}
 

@@ -11,8 +11,12 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
-// reopenInterval is the pause before a stream that a syncing cell has refused is opened again.
-const reopenInterval = 200 * time.Millisecond
+const (
+	// reopenInterval is the pause before a stream that a starting cell or helper has refused is opened again.
+	reopenInterval = 200 * time.Millisecond
+	// reopenTimeout outlasts the wait for a helper, so that the error names the one that has not come back.
+	reopenTimeout = api.HelperWait + 2*time.Second
+)
 
 // clientStream connects a stream to a control client. The reactor goroutine owns its fields unless noted. It buffers
 // only one client frame and the control.Sink queue; beyond that the stream window provides backpressure.
@@ -39,7 +43,7 @@ type clientStream struct {
 // openStream implements control.Options.OpenStream, on a client's goroutine.
 func (d *Daemon) openStream(open api.StreamOpen, _ uint32, sink apiserver.Sink) apiserver.Handle {
 	s := &clientStream{daemon: d, sink: sink, request: open, taken: make(chan struct{}, 1)}
-	s.retryUntil = time.Now().Add(api.SyncWait)
+	s.retryUntil = time.Now().Add(reopenTimeout)
 	d.inbox.post(func() { s.open(open) })
 	return s
 }
@@ -243,7 +247,7 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 	errno := api.ErrorIO
 	switch reason {
 	case stream.ReasonSyncing:
-		errno = api.ErrorSyncing
+		errno = api.ErrorAgain
 	case stream.ReasonRefused:
 		errno = api.ErrorPermission
 	case stream.ReasonNotFound, stream.ReasonKind:
@@ -258,15 +262,9 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 
 	why := reason.String()
 	if reason == stream.ReasonBusy {
-		why = fmt.Sprintf("busy: the cell has reached a limit: try again in a moment. "+
-			"A cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top) if this lasts",
+		why = fmt.Sprintf("busy: a cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top)",
 			stream.StreamsMax, stream.PeerStreamsMax)
 	}
 
 	s.close(errno, fmt.Sprintf("stream to %s on cell %v: %s", from.Name(), from.Peer(), why))
-}
-
-// Serve registers a stream handler; see [cell.Cell.Serve]. It must be called before Run.
-func (d *Daemon) Serve(kind wire.StreamType, service func(s *stream.Stream)) {
-	d.cell.Serve(kind, service)
 }

@@ -15,7 +15,7 @@ func (d *Daemon) bindVolumes() {
 	d.volumes = volumeclient.Client{Link: d.link(snapshot.HelperName), Controller: d.assembly.SnapshotVolumes, Streams: d.cell.Streams,
 		Authority: d.cell.Authority(), SyncVolumes: d.assembly.SyncVolumes}
 	helperlink.Bind(d.volumes.Link, "volumes", &d.volumes)
-	d.cell.Serve(wire.StreamVolume, d.volumes.Accept)
+	d.Serve(wire.StreamVolume, d.volumes.Accept)
 	d.blockd = blockclient.Client{Link: d.link(synchronous.HelperName), Controller: d.assembly.SyncVolumes}
 	helperlink.Bind(d.blockd.Link, "synchronous volumes", &d.blockd)
 }

@@ -70,7 +70,7 @@ func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bo
 		of := fmt.Sprintf("the instance of %s on cell %s", view.key, instance.Cell)
 		switch instance.State {
 		case api.InstanceReady, api.InstanceDraining, api.InstanceStopping:
-			return of + " is not responding or has just exited: try again", true
+			return of + " is not responding or has just exited", true
 		case api.InstanceStarting, api.InstanceUnready, api.InstanceReserved,
 			api.InstanceRequested:
 			text = of + " is starting"
@@ -80,7 +80,7 @@ func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bo
 			if instance.Reason != "" {
 				text += ", " + instance.Reason
 			}
-			return text + ": try again", true
+			return text, true
 		case "unreachable":
 			ended = cmp.Or(ended, fmt.Sprintf("cell %s, which has an instance of %s, is unreachable", instance.Cell, view.key))
 		default:
@@ -95,7 +95,7 @@ func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bo
 		return fmt.Sprintf("%s has no instance: %s, %s", view.key, status.State, status.Reason), false
 	}
 
-	return fmt.Sprintf("%s has no instance yet (%s): try again", view.key, status.State), true
+	return fmt.Sprintf("%s has no instance yet (%s)", view.key, status.State), true
 }
 
 // isModule reports whether a workload is a Wasm module, or might be because its spec is unreadable.

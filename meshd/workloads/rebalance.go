@@ -74,9 +74,9 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 	case self.Booting:
 		reply(controller.Syncing())
 	case self.Isolated:
-		reply(controller.Failure(api.ErrorBusy, "rebalance: this cell is not in sync with the cluster; try again later"))
+		reply(controller.Failure(api.ErrorBusy, "rebalance: this cell is cut off from most others: use one of those"))
 	case len(rb.requests) == rebalancesMax:
-		reply(controller.Failure(api.ErrorBusy, "rebalance: other requests are in progress; try again later"))
+		reply(controller.Failure(api.ErrorAgain, "rebalance: other requests are in progress"))
 	default:
 		rb.requests = append(rb.requests, &rebalance{
 			keys: rb.views.workloadKeys(), dryRun: payload[0] == 1, result: api.Rebalance{Moves: []api.Move{}}, reply: reply,

@@ -30,13 +30,6 @@ func (r *runnerState) unsupervised() bool {
 	return r.marked || !r.member(r.self).Restarting
 }
 
-// HelperIsStarting reports whether runnerd is expected to connect and list its instances, and has been away for less
-// than limit.
-func (o *Orchestrator) HelperIsStarting(limit time.Duration) bool {
-	isReady := o.runner.connected && o.runner.adopted
-	return !isReady && o.runner.isExpected() && o.host.Now().Sub(o.runner.away) < limit
-}
-
 // silence returns the seconds for which a connected runnerd has been unresponsive, or 0.
 func (r *reporter) silence() int64 {
 	if !r.runner.silent {

@@ -101,7 +101,7 @@ func (q *Queue) Add(from audit.Source, job *backend.Job) {
 
 	r := &request{job: job, awaited: true}
 	if len(q.queued[class]) >= queuedMax {
-		err := fmt.Errorf("%d prefetches are already queued on this host: try again later", queuedMax)
+		err := fmt.Errorf("%d prefetches are already queued on this host", queuedMax)
 		q.audit.Denied(from, r.String(), err.Error())
 		q.answer(job.ID, err)
 		return

@@ -64,4 +64,4 @@ hash -r
 umount --lazy /.host/old
 mount --make-rshared /
 exec setpriv --bounding-set=-sys_time,-sys_module,-sys_rawio,-syslog,-audit_control,-wake_alarm \
-	env -i container=other /lib/systemd/systemd
+	env -i container=other /lib/systemd/systemd "systemd.setenv=$SERVICE_VARIABLE"

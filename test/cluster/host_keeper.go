@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/launch"
 )
 
 // A host's keeper plays its hardware. It boots the host, boots it again after a reboot, and cuts the power on SIGTERM.
@@ -112,6 +114,7 @@ func (h *Host) bootCommand(powered context.Context) *exec.Cmd {
 		fmt.Sprintf("MAC=02:00:00:00:01:%02x", h.index+1),
 		fmt.Sprintf("ADDRESS=%s/24", h.Address),
 		fmt.Sprintf("GATEWAY=%s", h.set.Operator()),
+		"SERVICE_VARIABLE=" + launch.GossipDelayVariable + "=" + os.Getenv(launch.GossipDelayVariable),
 	}
 	return boot
 }

@@ -129,7 +129,7 @@ func grant(conn holder.Conn, directory string, closed chan struct{}, versions ..
 
 func (a *access) provideVolume(conn holder.Conn, closed chan struct{}) error {
 	if !a.users.reserve() {
-		return errors.New("the volume is being mounted or unmounted; try again")
+		return errors.New("the volume is being mounted or unmounted: see `colloid volumes`")
 	}
 	defer a.users.unreserve()
 

@@ -78,7 +78,7 @@ func (r *Replica) Delete(id cas.Hash) error {
 	// The files go first, because a full disk has no room for the tombstone.
 	err := r.remove(func(s *snapshot.Snapshot) bool { return s.ID == id })
 	if r.find(id) != nil {
-		return fmt.Errorf("snapshot %.12s is being read: try again", id)
+		return fmt.Errorf("snapshot %.12s is being read by an export, a backup or another cell: delete it when that has ended", id)
 	}
 
 	r.mutex.Lock()

@@ -194,7 +194,7 @@ func (r *Replica) Discard(id cas.Hash) error {
 	}
 
 	if r.find(id) != nil {
-		return fmt.Errorf("branch %.12s is being read: try again", id)
+		return fmt.Errorf("branch %.12s is being read by an export or a restore: delete it when that has ended", id)
 	}
 
 	r.Note("deleted branch %.12s", id)

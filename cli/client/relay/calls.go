@@ -17,7 +17,7 @@ import (
 func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 	isAllowed := false
 	switch code {
-	case api.CodeHello, api.CodeWatch, api.CodeAccess:
+	case api.CodeHello, api.CodeWatch, api.CodeAccess, api.CodeCatchUp, api.CodeAwaitRunner:
 		isAllowed = true
 	case api.CodeGet, api.CodeExplain:
 		if !c.hasKey(string(payload)) {

@@ -23,7 +23,7 @@ import (
 // deployCalls lists the calls that a deploy key may make, with a request that names a project. Every other code must be
 // denied, so a new call is closed until it is added here and in confined.call.
 var deployCalls = map[api.Code]func(project string) []byte{
-	api.CodeHello: nil, api.CodeWatch: nil, api.CodeAccess: nil,
+	api.CodeHello: nil, api.CodeWatch: nil, api.CodeAccess: nil, api.CodeCatchUp: nil, api.CodeAwaitRunner: nil,
 	api.CodeStatus: nil, api.CodeList: nil, api.CodeEvents: nil, api.CodeTrust: nil, api.CodeReleases: nil,
 
 	api.CodeGet: keyIn, api.CodeExplain: keyIn,

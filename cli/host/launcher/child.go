@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -189,14 +191,17 @@ func explainStart(p Program, err error) error {
 	return fmt.Errorf("start %s: %w", p.Name, err)
 }
 
+var inheritedVariables = []string{
+	"PATH", "HOME", "LANG", "TZ", "TMPDIR", "GOTRACEBACK", "GODEBUG", "COLLOID_DEBUG", launch.GossipDelayVariable,
+}
+
 // inheritedEnvironment returns only the variables that children need. The rest may contain the operator's credentials.
 func inheritedEnvironment(all []string) []string {
 	var kept []string
 	for _, variable := range all {
-		for _, prefix := range [...]string{"PATH=", "HOME=", "LANG=", "TZ=", "TMPDIR=", "GOTRACEBACK=", "GODEBUG=", "COLLOID_DEBUG="} {
-			if len(variable) >= len(prefix) && variable[:len(prefix)] == prefix {
-				kept = append(kept, variable)
-			}
+		name, _, _ := strings.Cut(variable, "=")
+		if slices.Contains(inheritedVariables, name) {
+			kept = append(kept, variable)
 		}
 	}
 

@@ -167,7 +167,7 @@ func Publish(cell *api.Client, s *trust.Statement) error {
 	for deadline := time.Now().Add(2 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		_, err := cell.Do(api.CodeControlPublish, s.Encode())
 		reply, ok := errors.AsType[*api.ReplyError](err)
-		isBusy := ok && (reply.Errno == api.ErrorBusy || reply.Errno == api.ErrorSyncing)
+		isBusy := ok && reply.Errno == api.ErrorAgain
 		if !isBusy || time.Now().After(deadline) {
 			return err
 		}

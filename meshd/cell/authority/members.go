@@ -81,7 +81,7 @@ func (c *Controller) publishCommand(payload []byte, reply func(controller.Respon
 		return
 	}
 	if signer, _ := c.trustStore.Operator(s.Signer); signer.Role != trust.RoleControl || s.Epoch != c.trustStore.Epoch {
-		reply(controller.Failure(api.ErrorBusy, "the signer is not a control plane member in this cell's roster"))
+		reply(controller.Failure(api.ErrorAgain, "the signer is not a control plane member in this cell's roster"))
 		return
 	}
 

@@ -74,7 +74,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 
 	switch {
 	case l.joining != nil:
-		reply(controller.Failure(api.ErrorBusy, "another connect is in progress: try again"))
+		reply(controller.Failure(api.ErrorAgain, "another connect is in progress"))
 		return
 	case l.leaving != nil && l.leaving.revoked:
 		reply(controller.Failure(api.ErrorPermission, "this cell was revoked: "+revokedHint))
@@ -320,7 +320,7 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 			": it was revoked or this disk was cloned; restart colloid to generate a new ID"))
 		return
 	case welcome.Refused == join.RefusedTooMany:
-		j.refusal = welcome.Refused
+		j.errno, j.refusal = api.ErrorAgain, welcome.Refused
 		j.next = max(j.next, l.host.Now().Add(joinBusyWait))
 		return
 	case welcome.Refused != "" && welcome.Unauthenticated:

@@ -117,7 +117,7 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for "+j.answered.String()+" to join this cell's cluster"))
 	case !l.cluster.Joined:
 		// The cell has no saved peer, and may be alone again at the next attempt.
-		l.finishJoin(controller.Failure(api.ErrorBusy, "another cell may be joining this one: try again"))
+		l.finishJoin(controller.Failure(api.ErrorAgain, "another cell may be joining this one"))
 	default:
 		l.finishJoin(controller.Failure(api.ErrorExists, j.answered.String()+" is in a different cluster: run `colloid connect` "+
 			"on each running cell that should move"))
@@ -194,7 +194,8 @@ func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
 	}
 
 	l.Connect(Request{Addresses: []netip.AddrPort{from}, Startup: true}, func(r controller.Response) {
-		if r.Status != api.OK && r.Errno != api.ErrorBusy {
+		isTemporary := r.Errno == api.ErrorBusy || r.Errno == api.ErrorAgain
+		if r.Status != api.OK && !isTemporary {
 			l.host.Log(controller.LevelWarning, "cannot follow "+from.String()+" to its cluster: "+r.Text)
 		}
 	})

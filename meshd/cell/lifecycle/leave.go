@@ -91,13 +91,17 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 		l.leaving.reply = reply
 		return
 	}
-	if l.phase == Leaving || l.Moving() {
-		reply(controller.Failure(api.ErrorBusy, "this cell is already leaving or joining: try again in a moment"))
+	if l.phase == Leaving {
+		reply(controller.Failure(api.ErrorBusy, "this cell is already leaving"))
+		return
+	}
+	if l.Moving() {
+		reply(controller.Failure(api.ErrorAgain, "this cell is joining another cluster"))
 		return
 	}
 
 	if text := l.bootingRefusal(); text != "" && !force {
-		reply(controller.Failure(api.ErrorSyncing, text))
+		reply(controller.Failure(api.ErrorAgain, text))
 		return
 	}
 	if err := l.host.Evacuator().BeginLeave(limit, force, flags&leaveAbandon != 0); err != nil {

@@ -319,7 +319,7 @@ func TestFailedHandoverCancelsTheLeave(t *testing.T) {
 
 func TestBootingCellWithInstancesLeavesOnlyByForce(t *testing.T) {
 	c := startCell(restarted())
-	expectReply(t, c.leave(0), api.ErrorSyncing)
+	expectReply(t, c.leave(0), api.ErrorAgain)
 	c.leave(leaveForce)
 	c.expectPhase(t, Leaving, "with --force")
 }

@@ -43,7 +43,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		// Booting alone is no reason to refuse: any member can make a cell boot again by reporting it as gone.
 		reply(controller.Syncing())
 	case c.revoking:
-		refuse(api.ErrorBusy, "this cell is storing another revocation: try again in a moment")
+		refuse(api.ErrorAgain, "this cell is storing another revocation")
 	case self.Leaving || !c.members[c.host.Public()]:
 		refuse(api.ErrorInvalid, "this cell is leaving or is not a member: run the command on another member")
 	case target == self.ID:

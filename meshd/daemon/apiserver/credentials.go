@@ -152,6 +152,7 @@ var levels = map[api.Code]level{
 	api.CodeForget:    levelWrite,
 	api.CodeVIPs:      levelRead,
 	api.CodePeers:     levelRead,
+	api.CodeCatchUp:   levelRead,
 	api.CodeVolume:    levelWrite,
 	api.CodeWaive:     levelWrite,
 	api.CodeEvents:    levelRead,
@@ -160,6 +161,8 @@ var levels = map[api.Code]level{
 	api.CodeValidate:  levelRead,
 	api.CodeExplain:   levelRead,
 	api.CodeAdmission: levelWrite,
+
+	api.CodeAwaitRunner: levelRead,
 
 	api.CodeEdgeSync:    levelWrite,
 	api.CodeEdgeFetch:   levelWrite,

@@ -32,9 +32,9 @@ const (
 func (a absence) refusal(name, where string) string {
 	switch a {
 	case absenceStarting:
-		return fmt.Sprintf("the instance of %s on %s is starting: try again", name, where)
+		return fmt.Sprintf("the instance of %s on %s is starting", name, where)
 	case absenceBusy:
-		return fmt.Sprintf("the instance of %s on %s already has %d invocations pending: try again", name, where,
+		return fmt.Sprintf("the instance of %s on %s already has %d invocations pending", name, where,
 			invoke.InvocationsMax)
 	}
 	return ""

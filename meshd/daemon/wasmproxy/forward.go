@@ -64,7 +64,7 @@ func (w *Proxy) forward(ctx context.Context, name string, call *invoke.Invocatio
 		if !again {
 			return answer, true
 		}
-		if r.Errno == 0 || answer.Errno == api.ErrorBusy {
+		if r.Errno == 0 || answer.Errno == api.ErrorAgain || answer.Errno == api.ErrorBusy {
 			r = answer
 		}
 	}
@@ -122,7 +122,7 @@ func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, 
 		errno := api.ErrorUnreachable
 		switch {
 		case end.reason == stream.ReasonSyncing && !end.accepted:
-			errno = api.ErrorSyncing
+			errno = api.ErrorAgain
 		case end.reason == stream.ReasonBusy:
 			errno = api.ErrorBusy
 		case end.reason == stream.ReasonTimeout:
@@ -156,7 +156,7 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r apiserver.
 		if string(outcome) == messageBusy {
 			why = absenceBusy
 		}
-		return apiserver.Response{Status: api.Error, Errno: api.ErrorBusy,
+		return apiserver.Response{Status: api.Error, Errno: api.ErrorAgain,
 			Text: why.refusal(name, "cell "+target.String())}, true
 	case errno != 0:
 		return apiserver.Response{Status: api.Error, Errno: errno,

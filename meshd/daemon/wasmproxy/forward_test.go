@@ -120,10 +120,10 @@ func TestForwardWhenLocalInstanceUnavailable(t *testing.T) {
 	own := a.connectWorker("wasm.w", 0, 0) // without a Hello, the worker counts as starting
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")
-	refusedWith(t, err, api.ErrorBusy, "the instance of w on this cell is starting: try again")
+	refusedWith(t, err, api.ErrorAgain, "the instance of w on this cell is starting")
 	f := b.connectWorker("wasm.w", 0, 0)
 	_, err = a.invoke("w", "f", "x")
-	refusedWith(t, err, api.ErrorBusy, "the instance of w on cell "+target.String()+" is starting: try again")
+	refusedWith(t, err, api.ErrorAgain, "the instance of w on cell "+target.String()+" is starting")
 	f.hello()
 	b.connected("w")
 	go f.echo()
@@ -165,11 +165,11 @@ func TestForwardWhenLocalInstanceUnavailable(t *testing.T) {
 
 	empty := fill(b)
 	_, err = a.invoke("w", "f", "y")
-	refusedWith(t, err, api.ErrorBusy, "this cell already has 64 invocations pending")
+	refusedWith(t, err, api.ErrorAgain, "this cell already has 64 invocations pending")
 	emptyOwn()
 	a.proxy.drop(a.proxy.byInstance[own.actual.ID])
 	_, err = a.invoke("w", "f", "y")
-	refusedWith(t, err, api.ErrorBusy, "on cell "+target.String()+" already has 64 invocations pending")
+	refusedWith(t, err, api.ErrorAgain, "on cell "+target.String()+" already has 64 invocations pending")
 	empty()
 	waitIdle(t, a, b)
 }

@@ -27,7 +27,7 @@ func FuzzParseForwarded(f *testing.F) {
 			if _, err := invoke.ParseOutcome(response.Payload); err != nil || again || !bytes.Equal(response.Payload, reply[2:]) {
 				t.Fatalf("%x became %+v, %t, %v", reply, response, again, err)
 			}
-		case response.Status != api.Error || response.Errno == 0 || again && response.Errno != api.ErrorBusy:
+		case response.Status != api.Error || response.Errno == 0 || again && response.Errno != api.ErrorAgain:
 			t.Fatalf("%x became %+v, %t", reply, response, again)
 		case !strings.Contains(response.Text, "f") || !strings.Contains(response.Text, "0000000000000abc") ||
 			len(response.Text) > invoke.TextMax+100 ||

@@ -84,7 +84,7 @@ func (w *Proxy) elsewhere(ctx context.Context, name string, call *invoke.Invocat
 
 	switch {
 	case why == absenceBusy:
-		return refuse(api.ErrorBusy, text)
+		return refuse(api.ErrorAgain, text)
 	case response.Errno != 0: // the most informative error from a peer
 		return response
 	}
@@ -100,7 +100,7 @@ func (w *Proxy) elsewhere(ctx context.Context, name string, call *invoke.Invocat
 		text = known
 	}
 
-	return refuse(api.ErrorBusy, text)
+	return refuse(api.ErrorAgain, text)
 }
 
 // deadlineErrno translates a worker's error number to that of a reply.

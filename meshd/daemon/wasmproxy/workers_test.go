@@ -141,7 +141,7 @@ func TestInvocationsGoToAConnectedWorker(t *testing.T) {
 
 	refused("w", api.ErrorNotFound, "no workload is named \"w\"")
 	f := r.connectWorker("wasm.w", 0, 0)
-	refused("w", api.ErrorBusy, "starting")
+	refused("w", api.ErrorAgain, "starting")
 	f.hello()
 	r.connected("w")
 	go f.echo()
@@ -154,7 +154,7 @@ func TestInvocationsGoToAConnectedWorker(t *testing.T) {
 
 	f.conn.Close()
 	r.connected("")
-	refused("w", api.ErrorBusy, "starting")
+	refused("w", api.ErrorAgain, "starting")
 	f.actual.State = reconcile.Exited
 	f.actual.PID = 0
 	done := make(chan struct{})

@@ -10,7 +10,7 @@ import (
 // Values of Welcome.Refused that this package produces. A seed may refuse for other reasons.
 const (
 	RefusedToken   = "the join token is not valid for this cluster, or no longer: run `colloid cluster token` on a member"
-	RefusedTooMany = "too many joins at the moment: try again in a few seconds"
+	RefusedTooMany = "too many joins at the moment"
 	RefusedVersion = "the other cell uses another version of the protocol: upgrade the older one"
 	refusalUnknown = "the other cell refused for a reason this version does not know: upgrade this cell"
 )

@@ -90,14 +90,14 @@ const (
 	ReasonFailed                  // the service failed
 	ReasonStopping                // the cell stops, or left the cluster
 	ReasonForgotten               // the peer restarted and lost the stream
-	ReasonSyncing                 // the cell has not synced since it started
+	ReasonSyncing                 // the cell has not synced since it started, or the stream's helper is starting
 	reasonCount
 )
 
 var reasonNames = [reasonCount]string{
 	"done", "canceled", "refused", "not found", "unknown kind of stream", "busy", "no answer", "protocol error",
 	"no route", "too many hops", "loop", "failed", "cell is stopping", "its daemon was restarted",
-	"the cell is still syncing with the cluster",
+	"the cell is still starting, or syncing with the cluster",
 }
 
 // String returns a description of the reason.

@@ -135,8 +135,8 @@ func TestRouteClaimedConcurrentlyIsServedOnce(t *testing.T) {
 func TestBootingCellSendsNoRoutes(t *testing.T) {
 	c := newCell(t)
 	c.Local.Booting = true
-	if response := c.Call(api.CodeEdgeSync, []byte("{}")); response.Errno != api.ErrorSyncing {
-		t.Errorf("response: %+v, want ErrorSyncing", response)
+	if response := c.Call(api.CodeEdgeSync, []byte("{}")); response.Errno != api.ErrorAgain {
+		t.Errorf("response: %+v, want ErrorAgain", response)
 	}
 }
 

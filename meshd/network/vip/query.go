@@ -45,7 +45,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	s := &survey{started: c.host.Now(), due: c.host.Now(), reply: reply}
 	switch addresses := strings.Fields(string(payload)); {
 	case len(c.surveys) == surveysMax:
-		reply(controller.Failure(api.ErrorBusy, "too many VIP queries are in progress; try again"))
+		reply(controller.Failure(api.ErrorAgain, "too many VIP queries are in progress"))
 		return
 	case len(addresses) == 0:
 		c.askOwners(s)

@@ -68,7 +68,7 @@ func (c *Controller) waive(payload []byte, reply func(controller.Response)) {
 		return
 	}
 	if c.host.Self().Booting {
-		reply(controller.Failure(api.ErrorBusy, "the cell is catching up with its cluster; try again"))
+		reply(controller.Syncing())
 		return
 	}
 

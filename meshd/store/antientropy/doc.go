@@ -28,8 +28,9 @@
 //
 // # Limits
 //
-// A cell runs one outgoing and two incoming sessions, at most one per peer. Up to 128 further BEGINs wait for up to 2
-// s. In a simultaneous open, the higher ID yields. A session has at most 64 unacknowledged frames and 64 answers. It
+// A cell runs one outgoing and two incoming sessions, and up to eight more outgoing ones for an operator's command, but at
+// most one per peer. Up to 128 further BEGINs wait for up to 2 s.
+// In a simultaneous open, the higher ID yields. A session has at most 64 unacknowledged frames and 64 answers. It
 // sends 100 messages per second, or 2000 if one side is booting or has less than half of the other's keys, and
 // after its first 64 messages, which show that the difference is large.
 //

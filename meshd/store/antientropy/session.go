@@ -102,7 +102,9 @@ func (a *Sessions) complete(now clock.Instant, s *session) {
 		a.Store.RaiseStable(s.vector)
 	}
 
-	result := Result{Peer: s.peer, Bootstrap: s.bootstrap, Authoritative: s.peerAuthoritative}
+	result := Result{
+		Peer: s.peer, Bootstrap: s.bootstrap, Authoritative: s.peerAuthoritative, Initiated: s.initiator, Started: s.started,
+	}
 	a.closed[a.closedAt] = ending{s.peer, s.nonce}
 	a.closedAt = (a.closedAt + 1) % closedMax
 	a.close(s)

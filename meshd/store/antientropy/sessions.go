@@ -11,7 +11,10 @@ import (
 
 // Limits of the package; see the package comment.
 const (
-	outgoingMax = 1
+	// ParallelMax is the number of sessions that StartParallel can run at a time.
+	ParallelMax = 8
+
+	outgoingMax = 1 + ParallelMax
 	incomingMax = 2
 	slotsMax    = 64   // limit on unacknowledged frames, and separately on answers
 	vectorsMax  = 4096 // peers whose vectors are remembered
@@ -68,6 +71,9 @@ type Result struct {
 	// Authoritative is set if the peer had finished booting when it began the session. A session delivers only what the
 	// peer had at that moment, so the peer's present phase says nothing about the state that has arrived.
 	Authoritative bool
+
+	Initiated bool          // this cell began the session
+	Started   clock.Instant // on this cell's clock
 }
 
 // Stats holds cumulative counters.
@@ -85,7 +91,7 @@ type Stats struct {
 type Sessions struct {
 	Options
 	stats    Stats
-	sessions [outgoingMax + incomingMax]*session // the first slot is for the outgoing session
+	sessions [outgoingMax + incomingMax]*session // Start uses the first slot, and StartParallel the next ones
 	waiting  []waitingBegin                      // BEGINs waiting for a free session
 	closed   [closedMax]ending
 	closedAt int
@@ -126,18 +132,32 @@ func New(options Options) *Sessions {
 	return &Sessions{Options: options, vectors: make(map[wire.CellID][]byte)}
 }
 
-// Start begins a session with peer. It returns false if an outgoing session, or any session with peer, is running.
+// Start begins a session with peer. It returns false if its previous session, or any session with peer, is running.
 // Completed reports success; failure is silent. A bootstrap session, by which a booting cell syncs, sends at the bulk
 // transfer rate and survives Abandon.
 func (a *Sessions) Start(now clock.Instant, peer wire.CellID, bootstrap bool) bool {
+	return a.initiate(a.slot(0), now, peer, bootstrap)
+}
+
+// StartParallel is like Start for a session that an operator waits for. Up to ParallelMax of them run beside the others,
+// so a silent peer delays no one else.
+func (a *Sessions) StartParallel(now clock.Instant, peer wire.CellID) bool {
+	for i := 1; i < outgoingMax; i++ {
+		if s := a.slot(i); !s.active {
+			return a.initiate(s, now, peer, false)
+		}
+	}
+	return false
+}
+
+func (a *Sessions) initiate(s *session, now clock.Instant, peer wire.CellID, bootstrap bool) bool {
 	if !peer.Valid() || peer == a.Self {
 		return false
 	}
-	if a.find(peer) != nil || a.slot(0).active {
+	if a.find(peer) != nil || s.active {
 		return false
 	}
 
-	s := a.slot(0)
 	a.open(s, now, peer, true, a.nonce(peer))
 	s.bootstrap, s.fast = bootstrap, bootstrap
 	s.view = a.Store.View()
@@ -163,7 +183,7 @@ func (a *Sessions) begunHere(peer wire.CellID, nonce uint32) bool {
 	return nonce&1 == 1 == (a.Self > peer)
 }
 
-// Abandon aborts the outgoing session, unless it is a bootstrap, and any stalled incoming ones. Call it after this
+// Abandon aborts the outgoing sessions, except for a bootstrap, and any stalled incoming ones. Call it after this
 // cell's address changes, so that dead sessions do not block new ones until they time out.
 func (a *Sessions) Abandon(now clock.Instant) {
 	for i, s := range a.sessions {
@@ -205,7 +225,7 @@ func (a *Sessions) Idle() bool {
 // Serving reports whether a session that peer began is in progress.
 func (a *Sessions) Serving(peer wire.CellID) bool {
 	s := a.find(peer)
-	return s != nil && s != a.slot(0)
+	return s != nil && !s.initiator
 }
 
 // Running reports whether a session with peer is in progress.

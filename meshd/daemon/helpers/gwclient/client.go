@@ -34,6 +34,7 @@ func (c *Client) Event(event *gwpb.Event) error {
 			c.version = report.Version
 			c.Link.Describe(c.version, nil)
 		}
+		c.Link.MarkReady()
 		c.VIPs.GatewayChanged(report)
 	}
 	return nil

@@ -23,20 +23,27 @@ type request struct {
 
 // RequestFD sends the command that build makes for a fresh tag, and waits for the helper to pass a descriptor with
 // that tag. Unless cancel is called first, done runs exactly once, later, on the event loop: with the file, which it
-// then owns, or with an error after RejectFD, FDTimeout, a failed Send or a disconnect.
+// then owns, or with an error after RejectFD, FDTimeout or a disconnect.
 func (l *Link) RequestFD(build func(tag uint64) proto.Message, done func(*os.File, error)) (cancel func()) {
 	l.lastTag++
 	tag := l.lastTag
 	l.requests[tag] = &request{done, time.AfterFunc(FDTimeout, func() {
 		l.RejectFD(tag, fmt.Errorf("%s did not respond within %v", l.name, FDTimeout))
 	})}
-	if !l.Connected() {
-		l.RejectFD(tag, fmt.Errorf("%s is not connected; try again", l.name))
-	} else if !l.Send(build(tag)) {
-		l.RejectFD(tag, fmt.Errorf("%s is busy; try again", l.name))
-	}
+	l.sendRequest(tag, build(tag))
 
 	return func() { l.take(tag) }
+}
+
+// sendRequest sends the command of a request as soon as the ring has room, unless the request is over by then.
+func (l *Link) sendRequest(tag uint64, command proto.Message) {
+	switch {
+	case l.requests[tag] == nil:
+	case !l.Connected():
+		l.RejectFD(tag, fmt.Errorf("%s is not connected: see `colloid status`", l.name))
+	case !l.Send(command):
+		time.AfterFunc(sendRetry, func() { l.Post(func() { l.sendRequest(tag, command) }) })
+	}
 }
 
 // RejectFD fails a request. A Client calls it when the helper reports a refusal. Unknown tags are ignored.

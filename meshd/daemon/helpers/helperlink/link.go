@@ -77,6 +77,10 @@ type Link struct {
 	deliver func(record []byte) error
 	state   controller.HelperState
 
+	hasConnected bool
+	isReady      bool      // the helper has reported its state on this connection
+	awaySince    time.Time // when the helper last stopped being ready, or when meshd started
+
 	ring     *ring.Link // nil while disconnected
 	buffer   []byte
 	sequence uint64
@@ -90,7 +94,7 @@ type Link struct {
 
 // New returns a disconnected link to the helper called name. Call Bind before Serve.
 func New(name string, loop Loop, log *slog.Logger) *Link {
-	return &Link{name: name, loop: loop, log: log.With("helper", name), requests: map[uint64]*request{}}
+	return &Link{name: name, loop: loop, log: log.With("helper", name), requests: map[uint64]*request{}, awaySince: time.Now()}
 }
 
 // Bind makes client the receiver of l's events. feature names, for status, what the cell lacks without the helper.
@@ -103,6 +107,7 @@ func Bind[E Event](l *Link, feature string, client Client[E]) {
 		}
 		if r := l.ring; event.GetAcknowledged() == ring.Restart && l.exiting != r && l.OnRestart != nil {
 			l.exiting = r
+			l.markAway()
 			l.loop.Do(func() { l.OnRestart(func() { l.allowExit(r) }) })
 		}
 
@@ -157,6 +162,7 @@ func (l *Link) attach(r *ring.Link) {
 	}
 
 	l.ring, l.buffer, l.sequence, l.waiting, l.missed = r, make([]byte, ring.RecordMax), 0, false, 0
+	l.hasConnected = true
 	l.Report()
 	l.loop.Do(l.client.Connected)
 	l.drain(r)
@@ -181,8 +187,9 @@ func (l *Link) Close() {
 	l.loop.Unwatch(l.ring.Notify())
 	l.ring.Close()
 	l.ring = nil
+	l.markAway()
 	for tag := range l.requests {
-		l.RejectFD(tag, fmt.Errorf("%s disconnected; try again", l.name))
+		l.RejectFD(tag, fmt.Errorf("%s exited before it answered", l.name))
 	}
 
 	l.loop.Do(l.client.Disconnected)
@@ -210,11 +217,32 @@ func (l *Link) drain(r *ring.Link) {
 	l.loop.Post(func() { l.drain(r) })
 }
 
-// Describe records the helper's version and the features that it cannot provide on this host, for status.
+// Describe records the helper's version and the features that it cannot provide on this host, for status. It implies
+// MarkReady.
 func (l *Link) Describe(version string, degradations []string) {
 	l.state.Version, l.state.Degradations = version, degradations
+	l.MarkReady()
 	l.Report()
 }
+
+// MarkReady records that the helper has reported its whole state, and so can serve requests.
+func (l *Link) MarkReady() { l.isReady = l.Steady() }
+
+// markAway keeps the time of the first failure, so a helper that crashes at every start does not count as starting for ever.
+func (l *Link) markAway() {
+	if l.isReady {
+		l.isReady = false
+		l.awaySince = time.Now()
+	}
+}
+
+// IsStarting reports whether the helper is not ready, and has been so for less than limit.
+func (l *Link) IsStarting(limit time.Duration) bool {
+	return !l.isReady && time.Since(l.awaySince) < limit
+}
+
+// HasConnected reports whether the helper has ever connected to this meshd.
+func (l *Link) HasConnected() bool { return l.hasConnected }
 
 // Report passes the helper's current state to Loop.SetHelper.
 func (l *Link) Report() {

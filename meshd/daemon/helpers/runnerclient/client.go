@@ -146,6 +146,7 @@ func (c *Client) Event(event *runnerpb.Event) error {
 	case *runnerpb.Event_Listing:
 		c.orchestrator.HelperListing()
 		c.observers.EndListing()
+		c.link.MarkReady()
 	case *runnerpb.Event_Attached:
 		if body.Attached.Error != "" {
 			c.link.RejectFD(body.Attached.Channel, errors.New(body.Attached.Error))

@@ -1,0 +1,162 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+)
+
+const (
+	// repeatTimeout is how long a request is repeated while the cell refuses it with api.ErrorAgain.
+	repeatTimeout  = 30 * time.Second
+	repeatInterval = 100 * time.Millisecond
+	// repeatNoticeAfter is how long a command repeats a request before it says why.
+	repeatNoticeAfter = 2 * time.Second
+
+	// changeInterval is the shortest time between two checks of a condition, which keeps a busy cluster from occupying
+	// its cell with status requests.
+	changeInterval = 100 * time.Millisecond
+)
+
+// waiting is the state of one CLI run's waits.
+type waiting struct {
+	hasGivenUp atomic.Bool // a request was repeated in vain, so later ones are sent only once
+	runnerd    sync.Once
+
+	mutex    sync.Mutex
+	caughtUp map[string]bool // by Session.Path
+}
+
+// Do sends a request like [api.Client.Do], and repeats it for up to 30 s while the cell refuses it with [api.ErrorAgain].
+func (s *Session) Do(code api.Code, payload []byte) (reply []byte, err error) {
+	err = s.App.Repeat(func() error {
+		reply, err = s.Client.Do(code, payload)
+		return err
+	})
+	return reply, err
+}
+
+// Repeat calls try until it returns anything but a refusal with [api.ErrorAgain], for at most 30 s, and returns the last
+// result. A command that has waited in vain does not wait again.
+func (a *App) Repeat(try func() error) error {
+	start := time.Now()
+	hasAnnounced := false
+
+	for {
+		err := try()
+		if !isTemporary(err) || a.waiting.hasGivenUp.Load() {
+			return err
+		}
+
+		waited := time.Since(start)
+		if waited >= repeatTimeout {
+			a.waiting.hasGivenUp.Store(true)
+			return err
+		}
+		if waited >= repeatNoticeAfter && !hasAnnounced {
+			hasAnnounced = true
+			a.Talk("colloid: waiting: %v", err)
+		}
+
+		time.Sleep(repeatInterval)
+	}
+}
+
+func isTemporary(err error) bool {
+	refusal, isRefused := errors.AsType[*api.ReplyError](err)
+	return isRefused && refusal.Errno == api.ErrorAgain
+}
+
+// CatchUp makes the session's cell fetch everything that its peers know by now; see [api.CodeCatchUp]. Every command does
+// that once before it begins, so call this only to confirm a result. It does not wait for a cell that has just started.
+func (s *Session) CatchUp() (api.CatchUp, error) {
+	var result api.CatchUp
+	reply, err := s.Client.Do(api.CodeCatchUp, nil)
+	if err != nil {
+		return result, err
+	}
+	return result, understand(reply, &result)
+}
+
+// catchUpOnce lets the cell catch up, unless it has done so for this command.
+//
+// A cell that has just started answers reads from its saved state. Repeating only the write that it refuses would carry out
+// a plan that was made from outdated facts, so with awaitsSync the command begins only when the cell has synced.
+func (s *Session) catchUpOnce(awaitsSync bool) {
+	w := &s.App.waiting
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+
+	if !s.App.CatchesUp || w.caughtUp[s.Path] {
+		return
+	}
+
+	var result api.CatchUp
+	try := func() (err error) {
+		result, err = s.CatchUp()
+		return err
+	}
+
+	var err error
+	if awaitsSync {
+		err = s.App.Repeat(try)
+	} else {
+		err = try()
+	}
+	if err != nil {
+		return // if it matters, the command's own requests fail in the same way
+	}
+
+	if w.caughtUp == nil {
+		w.caughtUp = map[string]bool{}
+	}
+	w.caughtUp[s.Path] = true
+
+	if result.Peers > 0 && result.Answered == 0 {
+		s.App.Talk("warning: this cell reached none of its %s, so it may not know of recent changes",
+			output.Counted(result.Peers, "peer"))
+	}
+}
+
+// awaitRunnerd waits while the selected cell's runnerd is starting. runnerd also works without meshd, so errors are ignored.
+func (a *App) awaitRunnerd() {
+	s, err := a.dial()
+	if err != nil {
+		return
+	}
+	defer s.Close()
+
+	_, _ = s.Do(api.CodeAwaitRunner, nil)
+}
+
+// Await calls isDone until it returns true or an error, or until ctx ends. Between two calls it waits for a change; see
+// [Session.AwaitChange]. Commands wait through this function, and not in loops of their own.
+func (s *Session) Await(ctx context.Context, isDone func() (bool, error)) error {
+	for {
+		if done, err := isDone(); done || err != nil {
+			return err
+		}
+		if err := s.AwaitChange(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// AwaitChange returns when the cell's state has changed since the session's last wait, and after a second at the latest,
+// because alarms and measurements change without notice. Use it in place of [Session.Await] only if the session may be
+// replaced during the wait. Its only error is that of ctx: the next request reports a broken connection.
+func (s *Session) AwaitChange(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(changeInterval):
+	}
+
+	s.changeIndex, _ = s.Client.Watch(s.changeIndex)
+	return ctx.Err()
+}
