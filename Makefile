@@ -150,9 +150,9 @@ bench-scale: ## benchmark the controllers with the records of 1,000 cells and 10
 	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmark(ManyContainers|IdleCell)$$' ./test/e2e
 
 .PHONY: bench-cluster
-bench-cluster: build ## benchmark failover, idle cost and 128 cells against Swarm and memberlist; ARGS="-only failover"
+bench-cluster: build ## benchmark failover, gaps, idle cost and 128 cells against Docker and memberlist; ARGS="-only failover"
 	cd test/bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../../bin $(ARGS)
-	$(if $(ARGS),,COLLOID_TIER=soak $(GO) test -count=1 -v -timeout 20m -run '^TestBenchmark(ContainerFailover|AgainstSwarm)$$' ./test/e2e)
+	$(if $(ARGS),,COLLOID_TIER=soak $(GO) test -count=1 -v -timeout 45m -run '^TestBenchmark(ContainerFailover|AgainstSwarm|.*Application.*)$$' ./test/e2e)
 
 .PHONY: e2e
 e2e: build ## run all end-to-end tests, including the long ones

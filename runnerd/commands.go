@@ -116,10 +116,11 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 			return nil
 		}
 		i.dirty = true // reply to a repeated command by resending the state
+		followRoutes(s, i, routePortsOf(m))
 		return s.supplyAgain(from, i, m)
 	}
 
-	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId}
+	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, routePorts: routePortsOf(m)}
 	permit, err := s.admit(i, m)
 	if err == nil {
 		if m.PrepareOnly {

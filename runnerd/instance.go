@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -52,6 +53,7 @@ type instance struct {
 	specBytes   []byte
 	launchBytes []byte // joined with specBytes to form spec
 	spec        *workload.Spec
+	routePorts  []uint16 // see runnerpb.Start
 	address     netip.Addr
 	cell        uint64
 	directory   string
@@ -126,6 +128,10 @@ func (i *instance) record() record.Record {
 		r.Set("own_address_ipv6", i.ownAddressIPv6.String())
 	}
 
+	for _, port := range i.routePorts {
+		r.Add("route_port", strconv.Itoa(int(port)))
+	}
+
 	r.SetUint("oom_kills", uint64(i.oomKills))
 	return r
 }
@@ -150,6 +156,11 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		delay: time.Duration(r.Int("delay")), next: time.Duration(r.Int("next")),
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
 		oomKills: uint32(r.Uint("oom_kills")),
+	}
+
+	for _, text := range r["route_port"] {
+		port, _ := strconv.ParseUint(text, 10, 16) // checked below
+		i.routePorts = append(i.routePorts, uint16(port))
 	}
 
 	i.ownAddress, _ = netip.ParseAddr(r.Get("own_address"))

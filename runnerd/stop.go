@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/procfs"
 )
@@ -39,6 +40,13 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 	i.denied = denied
 	s.prefetch.Cancel(i.id)
 	launching := i.phase == phaseLaunching
+
+	// meshd announces its own stops before it sends them, but learns of a shutdown only from the new phase.
+	var withdrawal time.Duration
+	if s.releasing && i.phase == phaseRunning && i.ready == readinessReady {
+		withdrawal = workload.WithdrawalWait
+	}
+
 	s.enter(i, phaseStopping, reason)
 	forceStop := make(chan struct{})
 	i.forceStop = forceStop
@@ -52,6 +60,8 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 			}
 			r.Await()
 		}
+
+		time.Sleep(withdrawal)
 		r.End(grace, forceStop)
 		s.report(id, epoch, func(i *instance) { s.stopEnded(i) })
 	}()

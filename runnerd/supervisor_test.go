@@ -316,7 +316,7 @@ func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 		t.Fatalf("%v", i)
 	}
 
-	want := fmt.Sprintf("tcp %d: connection refused", port)
+	want := fmt.Sprintf("port %d: nothing listens on it", port)
 	client.Until("the reason", func() bool {
 		i := client.Locked(id)
 		return i.GetState() == starting && i.GetReason() == want

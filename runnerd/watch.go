@@ -4,12 +4,14 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/backend/oci"
@@ -156,6 +158,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 	check := health.Check{
 		Spec:    oci.WithImageHealth(i.spec, i.directory),
 		Address: address, Own: i.ownAddress.IsValid(), Ready: wasReady,
+		RoutePorts: i.routePorts, Sockets: i.sockets(s.runOf(i)),
 		Changed: func(ready bool, reason string) {
 			s.report(id, epoch, func(i *instance) { s.healthChanged(i, ready, reason) })
 		},
@@ -180,6 +183,31 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 	}
 
 	go check.Run(ctx)
+}
+
+func (i *instance) sockets(r backend.Run) health.Sockets {
+	sockets := health.Sockets{Processes: r.Members, AreHidden: oci.HasExternalRuntime(i.directory)}
+	if i.ownAddress.IsValid() {
+		sockets.Namespace = i.process.PID
+	}
+	return sockets
+}
+
+func routePortsOf(m *runnerpb.Start) (ports []uint16) {
+	for _, port := range m.RoutePorts[:min(len(m.RoutePorts), workload.IngressMax)] {
+		ports = append(ports, uint16(port))
+	}
+	return ports
+}
+
+// followRoutes changes the ports that a starting instance must listen on. One that has been ready keeps its ports, so
+// that a wrong route cannot take it out of service.
+func followRoutes(s *Supervisor, i *instance, ports []uint16) {
+	isStarting := i.phase == phaseRunning && i.ready == readinessUnknown
+	if isStarting && !slices.Equal(i.routePorts, ports) {
+		i.routePorts = ports
+		s.running(i)
+	}
 }
 
 // readyFlushTimeout is how long the readiness of an instance waits for its volume.

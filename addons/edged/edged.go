@@ -72,6 +72,10 @@ type daemon struct {
 	started bool // has had routes, and so can listen
 	shared  bool // meshd has this edge's secrets
 	lost    string
+
+	// held has the numbers of held requests by route. Every change is gossiped, so they are sampled once per heartbeat.
+	held    map[string]int
+	sampled time.Time
 }
 
 // Run serves until ctx is cancelled, or until the policy has no listeners and the cluster knows that.
@@ -162,6 +166,7 @@ func (d *daemon) applyPolicy() {
 	p, problem := d.file.Policy(), d.file.Err()
 	d.proxy.HTTPSPort.Store(uint32(p.First(true).Port()))
 	d.proxy.WorkloadShare.Store(int64(p.MaxConnections) * 3 / 4)
+	d.proxy.HeldMax.Store(int64(p.MaxConnections) / 2)
 	d.trustedProxies.Store(&p.TrustedProxies)
 	if p.AccessLog {
 		d.proxy.AccessLog.Store(&d.access)
@@ -310,8 +315,18 @@ func (d *daemon) followEdges(ctx context.Context, config api.EdgeConfig) {
 
 func (d *daemon) report() []byte {
 	report := api.EdgeReport{Edge: d.edge, CA: d.certs.CA(), Routes: map[string]api.RouteReport{}}
+	isSampling := time.Since(d.sampled) >= api.WatchHeartbeat
+	if isSampling {
+		d.held, d.sampled = map[string]int{}, time.Now()
+	}
+
 	for _, route := range d.routes {
 		r, _ := d.proxy.Report(route.Name())
+		if isSampling {
+			d.held[route.Name()] = r.Held
+		}
+		r.Held = d.held[route.Name()]
+
 		if route.TLS != "none" {
 			var err error
 			r.Expires, err = d.certs.Status(route.Host)

@@ -25,7 +25,9 @@ func WorkloadStateOf(w *api.WorkloadStatus) string {
 	if w.Stopped && w.State == api.WorkloadOK {
 		return "stopped"
 	}
-	return string(w.State)
+
+	state, _ := w.ShownState()
+	return string(state)
 }
 
 // Readiness formats the ready count. Ready instances of other versions, and those on a cell that they should leave,

@@ -172,7 +172,8 @@ func verdict(status *api.Status) string {
 	critical, warnings := countAlarms(status, api.Critical), countAlarms(status, api.Warning)
 	pending := 0
 	for _, w := range status.Workloads {
-		if !slices.Contains([]api.WorkloadState{api.WorkloadOK, api.WorkloadScheduled, api.WorkloadEnded}, w.State) {
+		state, _ := w.ShownState()
+		if !slices.Contains([]api.WorkloadState{api.WorkloadOK, api.WorkloadScheduled, api.WorkloadEnded}, state) {
 			pending++
 		}
 	}
@@ -338,8 +339,12 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 		slices.Sort(hosts)
 		t.Row(client.NameOf(l.Key), l.Runtime, client.Readiness(&l), client.WorkloadStateOf(&l),
 			output.OrDash(strings.Join(abridged(slices.Compact(hosts)), ", ")))
-		for _, note := range slices.Concat([]string{client.WithHostNames(status, l.Reason)}, abridged(unusual), l.Notes) {
+		_, reason := l.ShownState()
+		for _, note := range slices.Concat([]string{client.WithHostNames(status, reason)}, abridged(unusual), l.Notes) {
 			t.Note(note)
+		}
+		if l.HeldRequests > 0 {
+			t.Note(output.Counted(l.HeldRequests, "request") + " waiting for an instance")
 		}
 	}
 

@@ -188,6 +188,9 @@ func endpointSummary(route api.Route, report api.RouteReport, host func(string) 
 	if ejected := cells[api.EndpointEjected]; ejected != nil {
 		text += " (on " + strings.Join(slices.Compact(ejected), ", ") + ")"
 	}
+	if report.Held > 0 {
+		text += "; " + output.Counted(report.Held, "request") + " waiting"
+	}
 
 	return text
 }

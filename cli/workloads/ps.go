@@ -58,6 +58,9 @@ two rows, and its name means the first.`,
 
 				err = printInstances(a.Output, rows)
 				for _, w := range status.Workloads {
+					if state, why := w.ShownState(); state == api.WorkloadRouteFailed {
+						a.Talk("%s has a route that does not work: %s", client.NameOf(w.Key), why)
+					}
 					if len(w.Instances) == 0 && w.Replicas > 0 && !hasFixedReplicas(&w) && cell == "" {
 						a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, string(w.State)+reason(w.Reason)))
 					}
@@ -196,7 +199,8 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 	field("workload", client.NameOf(w.Key))
 	field("project", w.Project)
 	field("state", client.WorkloadStateOf(w))
-	field("reason", w.Reason)
+	_, reason := w.ShownState()
+	field("reason", reason)
 	field("ready", client.Readiness(w))
 	field("image", w.Image)
 	field("version", w.Digest)

@@ -76,6 +76,7 @@ var (
 
 	edgeUp           = define("ingress_edge_up", "cell host", "1 if the cell's edged is running.")
 	routeEndpoints   = define("ingress_endpoints", "route state", "Endpoints of a route on the local edge.")
+	routeHeld        = define("ingress_held_requests", "route", "Requests that wait for an instance on the local edge.")
 	routeResponses   = define("ingress_responses_total", "route class", "Responses of the local edge, 1xx to 5xx.")
 	certificateError = define("ingress_certificate_failing", "route", "1 if the local edge's last issuance failed.")
 	certificateEnd   = define("ingress_certificate_expiry_timestamp_seconds", "route tls",

@@ -153,7 +153,8 @@ func (s *scrape) workloads() {
 			missing = 0
 		}
 
-		s.add(workloadState, 1, w.Key, string(w.State))
+		state, _ := w.ShownState()
+		s.add(workloadState, 1, w.Key, string(state))
 		s.add(workloadReplicas, float64(w.Replicas), w.Key)
 		s.add(workloadReady, float64(w.Ready), w.Key)
 		s.add(workloadServing, float64(w.Serving), w.Key)
@@ -259,6 +260,7 @@ func (s *scrape) ingress() {
 			s.add(routeEndpoints, n, route.Name(), state)
 		}
 
+		s.add(routeHeld, float64(report.Held), route.Name())
 		for i, n := range report.Responses {
 			s.add(routeResponses, float64(n), route.Name(), strconv.Itoa(i+1)+"xx")
 		}

@@ -17,7 +17,7 @@ func full() *Spec {
 		Ports: []Port{{Host: 80, Container: 8080}, {Host: 0, Container: 53, Protocol: UDP}},
 		VIPs: []VIP{vip("10.0.0.100:80", 8080, VIPModeBoth, VIPPathDSR, TCP), vip("[fd00::1]:53", 0,
 			0, 0, UDP)},
-		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}}, Ingress: []Ingress{{"a", "/b", 80, TLSLocal, 5, []RouteRule{{"header.A", "b c"}}}},
+		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}}, Ingress: []Ingress{{"a", "/b", 80, TLSLocal, 5, 0, []RouteRule{{"header.A", "b c"}}}},
 		Volumes:           []Volume{{Name: "data", MountPath: "/data", VolumeOptions: VolumeOptions{5, 2, 900, 64, 48, false}}},
 		Group:             "shop",
 		ReplicationFactor: 3, Command: []string{"redis-server"}, Arguments: []string{"--save", ""},

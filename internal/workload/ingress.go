@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"colloid.net/internal/workload/syntax"
 )
@@ -13,9 +14,16 @@ import (
 // Limits and defaults of the ingress key.
 const (
 	IngressMax                   = 128
-	IngressTimeoutSecondsDefault = 30
+	IngressTimeoutSecondsDefault = 300
 	IngressTimeoutSecondsMax     = 3600
+	IngressHoldSecondsDefault    = 60
+	// IngressHoldSecondsMax is also how long a route may lack an instance before the edges stop expecting one.
+	IngressHoldSecondsMax = 180
 )
+
+// WithdrawalWait is the time between the announcement that a ready instance with routes stops, and its stop signal. The
+// edges need it to begin holding requests, which an exiting instance would cut off.
+const WithdrawalWait = 250 * time.Millisecond
 
 // TLSMode selects the source of a route's certificate.
 type TLSMode uint8
@@ -39,6 +47,7 @@ type Ingress struct {
 	Port           uint16 // port on which the instances listen
 	TLS            TLSMode
 	TimeoutSeconds uint16 // until the first byte of a response; 0 = IngressTimeoutSecondsDefault
+	HoldSeconds    uint16 // how long a request waits for an instance; 0 = IngressHoldSecondsDefault
 	Rules          []RouteRule
 }
 
@@ -51,7 +60,7 @@ func (i Ingress) MixesTLS(other Ingress) bool {
 	return i.Host == other.Host && bothUseTLS && i.TLS != other.TLS
 }
 
-const ingressUsage = "HOST[/PATH] [port=PORT] [tls=acme|local|custom|none] [timeout=30s] [OPTION=VALUE...]"
+const ingressUsage = "HOST[/PATH] [port=PORT] [tls=acme|local|custom|none] [timeout=5m] [hold=60s] [OPTION=VALUE...]"
 
 func readIngress(r *blockReader, s *syntax.Statement) {
 	r.place(s)
@@ -66,6 +75,8 @@ func readIngress(r *blockReader, s *syntax.Statement) {
 			route.TLS = TLSMode(r.choice(value, tlsModes...))
 		case "timeout":
 			route.TimeoutSeconds = uint16(r.seconds(value, 1, IngressTimeoutSecondsMax))
+		case "hold":
+			route.HoldSeconds = uint16(r.seconds(value, 1, IngressHoldSecondsMax))
 		default:
 			route.Rules = append(route.Rules, RouteRule{Name: name, Value: value.Text})
 			return isRuleName(name)
@@ -75,6 +86,19 @@ func readIngress(r *blockReader, s *syntax.Statement) {
 	})
 
 	r.spec.Ingress = append(r.spec.Ingress, route)
+}
+
+// RoutePorts returns the ports to which the edges pass requests, in ascending order.
+func (s *Spec) RoutePorts() (ports []uint16) {
+	isAnsweredByEdge := func(r RouteRule) bool { return r.Name == RuleRedirect || r.Name == RuleMaintenance }
+	for _, route := range s.Ingress {
+		if !slices.ContainsFunc(route.Rules, isAnsweredByEdge) {
+			ports = append(ports, route.Port)
+		}
+	}
+
+	slices.Sort(ports)
+	return slices.Compact(ports)
 }
 
 func (s *Spec) firstTCPPort() uint16 {
@@ -108,6 +132,9 @@ func (i Ingress) words() []string {
 	words := []string{i.Name(), "port=" + strconv.Itoa(int(i.Port)), "tls=" + i.TLS.String()}
 	if i.TimeoutSeconds != 0 {
 		words = append(words, "timeout="+strconv.Itoa(int(i.TimeoutSeconds))+"s")
+	}
+	if i.HoldSeconds != 0 {
+		words = append(words, "hold="+strconv.Itoa(int(i.HoldSeconds))+"s")
 	}
 	for _, rule := range i.Rules {
 		words = append(words, syntax.Quote(rule.Name+"="+rule.Value))
@@ -149,7 +176,7 @@ func (s *Spec) checkIngress(l *problems) {
 			l.add("ingress", i, "invalid path %q, expected a plain prefix such as /api", route.Path)
 		case route.Port == 0 || s.lacksPort(route):
 			l.add("ingress", i, "the workload has no TCP port for %s, expected port=PORT", route.Name())
-		case route.TLS > TLSCustom || route.TimeoutSeconds > IngressTimeoutSecondsMax:
+		case route.TLS > TLSCustom || route.TimeoutSeconds > IngressTimeoutSecondsMax || route.HoldSeconds > IngressHoldSecondsMax:
 			l.add("ingress", i, "invalid options, expected %s", ingressUsage)
 		case route.TLS == TLSACME && !strings.Contains(route.Host, "."):
 			l.add("ingress", i, "%s cannot get a public certificate, expected tls=local or tls=none", route.Host)
@@ -173,4 +200,20 @@ func decodeIngress(r *reader, s *Spec) {
 		Port: uint16(r.uvarint()), TimeoutSeconds: uint16(r.uvarint()), TLS: TLSMode(r.uvarint()),
 		Host: string(r.text()), Path: r.remainder(),
 	})
+}
+
+// encodeHolds writes one record per route that sets hold=: index of the route, seconds.
+func encodeHolds(w *tlvWriter, kind byte, s *Spec) {
+	for i, route := range s.Ingress {
+		if route.HoldSeconds != 0 {
+			w.put(kind, numbers(uint32(i), uint32(route.HoldSeconds)))
+		}
+	}
+}
+
+func decodeHold(r *reader, s *Spec) {
+	i, seconds := int(r.uvarint()), uint16(r.uvarint())
+	if i < len(s.Ingress) {
+		s.Ingress[i].HoldSeconds = seconds
+	}
 }

@@ -15,11 +15,11 @@ func parseIngress(lines string) (*Spec, error) {
 
 func TestIngress(t *testing.T) {
 	const vip = "; vip 10.0.0.1:443 to=edges"
-	s, err := parseIngress("ingress A.test/api/ port=80 timeout=2m; ingress *.a.test tls=none" + vip)
+	s, err := parseIngress("ingress A.test/api/ port=80 timeout=2m hold=90s; ingress *.a.test tls=none" + vip)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := []Ingress{{"a.test", "/api", 80, TLSACME, 120, nil}, {"*.a.test", "", 80, TLSNone, 0, nil}}; !reflect.DeepEqual(s.Ingress, want) {
+	if want := []Ingress{{"a.test", "/api", 80, TLSACME, 120, 90, nil}, {"*.a.test", "", 80, TLSNone, 0, 0, nil}}; !reflect.DeepEqual(s.Ingress, want) {
 		t.Errorf("got %+v", s.Ingress)
 	}
 

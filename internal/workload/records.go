@@ -130,6 +130,7 @@ var recordCodecs = []recordCodec{
 	listRecord(0xe8, func(s *Spec) *[]string { return &s.Container.DNS }),
 	listRecord(0xe9, func(s *Spec) *[]string { return &s.Container.DNSSearch }),
 	listRecord(0xea, func(s *Spec) *[]string { return &s.Container.ExtraHosts }),
+	{0xee, encodeHolds, decodeHold},
 	numberRecord(0xf0, func(s *Spec) *uint32 { return &s.TimeoutSeconds }),
 	textRecord(0xf1, func(s *Spec) *string { return &s.TimeZone }),
 	{0xf2, encodeRouteRules, decodeRouteRule},

@@ -84,7 +84,7 @@ type HealthKind uint8
 
 // Kinds of health check.
 const (
-	HealthDefault HealthKind = 0 // TCP connect to the first TCP port; without ports, running is ready
+	HealthDefault HealthKind = 0 // the routes' ports listen, or else any TCP port; without ports, running is ready
 	HealthTCP     HealthKind = 1
 	HealthHTTP    HealthKind = 2
 	HealthExec    HealthKind = 3

@@ -68,7 +68,11 @@ type Route struct {
 	Port           uint16          `json:"port"`
 	TLS            string          `json:"tls"` // acme, local, custom or none
 	TimeoutSeconds uint16          `json:"timeout_seconds"`
+	HoldSeconds    uint16          `json:"hold_seconds"`
 	Endpoints      []RouteEndpoint `json:"endpoints"`
+	// Expected is set if a missing instance should come: the workload is not stopped, finished or crashing, and this
+	// cell reaches at least half of the cluster. Edges hold requests only briefly without it.
+	Expected bool `json:"expected,omitempty"`
 	// Rules holds the values of the route's workload.RouteRule options by name. It is present only in EdgeConfig.
 	Rules map[string]string `json:"rules,omitempty"`
 	// Edges holds the observations of each edge that is up, by cell ID. It is absent in EdgeConfig.
@@ -84,6 +88,11 @@ type RouteEndpoint struct {
 	Cell    string `json:"cell"`
 	Address string `json:"address"` // as reached from this cell; empty if there is no path
 	State   string `json:"state"`   // the best state that an edge may give it
+	// Replica is the same for the instances that succeed each other.
+	Replica   string `json:"replica"`
+	Restarts  uint16 `json:"restarts,omitempty"`
+	Stopping  bool   `json:"stopping,omitempty"`  // it has been told to stop
+	Suspected bool   `json:"suspected,omitempty"` // its cell seems to have failed
 }
 
 // RouteReport is one edge's observation of a route.
@@ -93,6 +102,8 @@ type RouteReport struct {
 	Error   string            `json:"error,omitempty"`  // error from the last attempt to get a certificate
 	// NeedsDNS is set if that attempt failed because the CA found no address for the host.
 	NeedsDNS bool `json:"needs_dns,omitempty"`
+	// Held is the number of requests that wait for an instance.
+	Held int `json:"held,omitempty"`
 	// Responses counts the status classes 1xx to 5xx since edged started. It is known for the local edge only.
 	Responses [5]uint64 `json:"responses,omitzero"`
 }

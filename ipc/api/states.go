@@ -45,8 +45,18 @@ const (
 	WorkloadUnsupervised WorkloadState = "unsupervised" // the runnerd of an instance is down
 	WorkloadConflict     WorkloadState = "conflict"
 	WorkloadInvalid      WorkloadState = "invalid"
-	WorkloadUnknown      WorkloadState = "unknown" // a cell does not answer; only the console uses it
+	WorkloadUnknown      WorkloadState = "unknown"      // a cell does not answer; only the console uses it
+	WorkloadRouteFailed  WorkloadState = "route-failed" // shown instead of ok while a route does not work; see ShownState
 )
+
+// ShownState returns the state and reason to show to an operator. State leaves the routes out, because commands that
+// wait for instances depend on it.
+func (w *WorkloadStatus) ShownState() (WorkloadState, string) {
+	if w.State == WorkloadOK && w.RouteProblem != "" {
+		return WorkloadRouteFailed, w.RouteProblem
+	}
+	return w.State, w.Reason
+}
 
 // InstanceState is the state of an instance.
 type InstanceState string

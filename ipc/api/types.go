@@ -169,6 +169,10 @@ type WorkloadStatus struct {
 	Desired   string         `json:"wanted,omitempty"`  // the applied digest, while rolled back
 	Good      bool           `json:"good,omitempty"`    // this version was ready everywhere
 	Stopped   bool           `json:"stopped,omitempty"` // by `colloid stop`
+	// RouteProblem explains why visitors cannot reach a workload that is otherwise ok. It affects no decision.
+	RouteProblem string `json:"route_problem,omitempty"`
+	// HeldRequests is the number of its requests that wait for an instance, on all edges.
+	HeldRequests int `json:"held_requests,omitempty"`
 	// VolumeGroup is the name of its volumes without their number. Unlike VolumeStatus.Workloads, it also covers a
 	// workload without replicas.
 	VolumeGroup string `json:"volume_group,omitempty"`

@@ -961,7 +961,9 @@ type Start struct {
 	DigestKey   []byte                 `protobuf:"bytes,210,opt,name=digest_key,json=digestKey,proto3" json:"digest_key,omitempty"` // for workload.EnvironmentDigest
 	// Only prefetch and precompile, at low priority, and reply with Prepared.
 	// A policy denial is reported as a DENIED Instance.
-	PrepareOnly   bool `protobuf:"varint,180,opt,name=prepare_only,json=prepareOnly,proto3" json:"prepare_only,omitempty"`
+	PrepareOnly bool `protobuf:"varint,180,opt,name=prepare_only,json=prepareOnly,proto3" json:"prepare_only,omitempty"`
+	// Without a health check, the instance must listen on these to become ready. A repeated Start replaces them until it is.
+	RoutePorts    []uint32 `protobuf:"varint,220,rep,packed,name=route_ports,json=routePorts,proto3" json:"route_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1064,6 +1066,13 @@ func (x *Start) GetPrepareOnly() bool {
 		return x.PrepareOnly
 	}
 	return false
+}
+
+func (x *Start) GetRoutePorts() []uint32 {
+	if x != nil {
+		return x.RoutePorts
+	}
+	return nil
 }
 
 // File is a file provided to an instance.
@@ -2992,7 +3001,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05alone\x18\x03 \x01(\bR\x05alone\x12\x16\n" +
 	"\x06pushed\x18\x04 \x01(\bR\x06pushed\x12\x12\n" +
-	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xb1\x02\n" +
+	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xd3\x02\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -3004,7 +3013,9 @@ const file_runner_proto_rawDesc = "" +
 	"\x06launch\x18\xc8\x01 \x01(\fR\x06launch\x12\x1e\n" +
 	"\n" +
 	"digest_key\x18\xd2\x01 \x01(\fR\tdigestKey\x12\"\n" +
-	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\"^\n" +
+	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\x12 \n" +
+	"\vroute_ports\x18\xdc\x01 \x03(\rR\n" +
+	"routePorts\"^\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +

@@ -79,7 +79,11 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route work
 		e := api.RouteEndpoint{
 			// The port keeps an edge's report from before a change of the route from counting afterwards.
 			ID: fmt.Sprintf("%s-%d-%x-%d", i.Cell, i.Slot, i.Digest, route.Port), Cell: i.Cell.String(),
-			State: endpointStates[rankOf(i.State, health)],
+			State: endpointStates[rankOf(i.State, health)], Replica: fmt.Sprint(i.Slot), Restarts: i.Restarts,
+			Stopping: i.State == schema.EndpointStopping, Suspected: health == suspected,
+		}
+		if spec.EveryCell {
+			e.Replica = e.Cell
 		}
 
 		running := cmp.Or(i.Spec, spec)

@@ -211,12 +211,58 @@ func (fs *failures) survey(view *workloadView) summary.Availability {
 		}
 	}
 
+	// An operator who drains a cell knows that its replica may find no other. That is no outage while the rest serve.
+	if seen.Serving > 0 && view.plan.Unplaced > 0 {
+		seen.Wanted -= min(view.plan.Unplaced, fs.countDrained())
+	}
+
 	seen.Lost = seen.Serving == 0 && !view.isJob() && !fs.isFirstDeploy(view)
 	return seen
+}
+
+func (fs *failures) countDrained() (count int) {
+	for m := range fs.host.Members() {
+		if m.Drained && m.State != schema.Gone {
+			count++
+		}
+	}
+	return count
 }
 
 // isFirstDeploy reports whether a workload has never had a good revision.
 func (fs *failures) isFirstDeploy(view *workloadView) bool {
 	_, hasGood := fs.views.rollout(view).revisions[schema.RolloutGood]
 	return !hasGood
+}
+
+// ExpectsInstance reports whether a workload, if it lacks a ready instance, should get one without an operator's help.
+// It does not if it is stopped, has finished, or keeps crashing.
+func (o *Orchestrator) ExpectsInstance(key string) bool {
+	view := o.views.workloads[key]
+	if view == nil || view.spec == nil {
+		return false
+	}
+
+	// The plan is empty until the first decision, so only the spec tells that the workload is stopped.
+	isStopped := view.spec.Replicas == 0 && !view.spec.EveryCell
+	hasFinished := view.plan.Desired > 0 && view.plan.Finished() >= view.plan.Desired
+	keepsCrashing := o.reporter.crashLoops(view) || o.failures.hasNeverWorked(view)
+	return !isStopped && !hasFinished && !keepsCrashing
+}
+
+// hasNeverWorked reports whether all instances have crashed repeatedly without passing their probation. A failed update
+// that is not rolled back stays in this state, and no cell reports it as a failure of its own.
+func (fs *failures) hasNeverWorked(view *workloadView) bool {
+	found := false
+	for cell, instance := range view.instances() {
+		if !instance.Exists() || !fs.cells.get(cell).Live() {
+			continue
+		}
+		if instance.Passed || instance.Restarts < summary.CrashesAlarming {
+			return false
+		}
+		found = true
+	}
+
+	return found
 }

@@ -37,9 +37,10 @@ type localInstance struct {
 	spec     *workload.Spec // of actual; never nil
 	crashes  summary.Crashes
 
-	starting bool          // a start has been decided, and runnerd has not answered it
-	raw      []byte        // the spec to start
-	reason   decide.Reason // for the reservation, which the start logs
+	starting   bool          // a start has been decided, and runnerd has not answered it
+	raw        []byte        // the spec to start
+	reason     decide.Reason // for the reservation, which the start logs
+	routePorts []uint16      // of the last start that was sent
 	// A start waits while the archive is being written, and until peers have had time to learn of it.
 	unrecorded bool
 	notBefore  clock.Instant
@@ -284,12 +285,7 @@ func (sv *supervisor) followProbation(view *workloadView, record *schema.Endpoin
 		return
 	}
 
-	// Routes and update settings can change without a new instance.
-	spec := l.spec
-	if view.spec != nil && l.digest == view.digest {
-		spec = view.spec
-	}
-
+	spec := view.routedSpec(l)
 	verdict, due := l.probation.Observe(sv.host.Now(), probation.TermsOf(spec, record.MustStay), &l.actual, restarted)
 	sv.wakeAt(view, due)
 
@@ -402,7 +398,7 @@ func (sv *supervisor) command(view *workloadView) {
 			continue
 		}
 		if sv.send(view, action) {
-			l.asked = sv.host.Now()
+			l.asked, l.routePorts = sv.host.Now(), action.RoutePorts
 			sv.wakeAt(view, l.asked.Add(reconcile.RepeatInterval))
 		}
 	}
@@ -421,6 +417,8 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 	switch {
 	case l.reported && l.actual.State == reconcile.Stopping:
 		return action, false // runnerd is stopping it already
+	case l.stopping && sv.awaitsEdges(view, l):
+		return action, false
 	case l.stopping || dismiss:
 		action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
 	case l.starting && (l.unrecorded || !sv.elapsed(view, l.notBefore, 0)):
@@ -431,8 +429,14 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 		// runnerd keeps secrets only in memory, and needs them again before it can restart the instance. It does not
 		// get those of a deleted or unreadable workload.
 		action.Kind, action.Spec = reconcile.Start, l.actual.Spec
+	case l.isWarmingUp() && view.spec != nil && !slices.Equal(l.routePorts, sv.routePorts(view, l)):
+		action.Kind, action.Spec = reconcile.Start, l.actual.Spec // a corrected route must not need a new instance
 	default:
 		return action, false
+	}
+
+	if action.Kind == reconcile.Start {
+		action.RoutePorts = sv.routePorts(view, l)
 	}
 
 	return action, true

@@ -40,6 +40,19 @@ func (r *Run) GroupPath() cgroup.Group {
 	return r.Groups.Path(r.Group)
 }
 
+// Members returns the IDs of the run's processes.
+func (r *Run) Members() (pids []int) {
+	if group := r.GroupPath(); len(group) > 0 {
+		return append(group.Members(), r.Process.PID)
+	}
+
+	tree := procfs.Tree{Session: r.Process.PID, Root: r.Process, Adopter: r.Shim, Keep: r.Shim.PID}
+	for _, p := range tree.Members() {
+		pids = append(pids, p.PID)
+	}
+	return pids
+}
+
 // Settle waits for the shim to clean up after the workload exits, and reads the exit status. It also kills any
 // remaining processes, removes the cgroup and calls Release.
 func (r *Run) Settle() (code int, reason string) {

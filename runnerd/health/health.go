@@ -1,5 +1,6 @@
-// Package health probes an instance's readiness with a TCP connection, an HTTP request or a command run as the
-// workload's user. Probes go only to local addresses, so a compromised meshd cannot use them to reach other hosts.
+// Package health probes an instance's readiness by its listening sockets, a TCP connection, an HTTP request or a command
+// run as the workload's user. Probes go only to local addresses, so a compromised meshd cannot use them to reach other
+// hosts.
 package health
 
 import (
@@ -45,6 +46,9 @@ type Check struct {
 	Address netip.Addr
 	// Own is set if runnerd assigned Address to the instance on the container network.
 	Own bool
+	// RoutePorts and Sockets are for the default check.
+	RoutePorts []uint16
+	Sockets    Sockets
 	// Ready is the initial state, for an instance that was ready before runnerd restarted.
 	Ready bool
 	// Loaded, if not nil, reports whether an instance without a probe can serve yet. It is polled every FirstInterval
@@ -203,18 +207,16 @@ type probe func(ctx context.Context, timeout time.Duration) error
 
 // probe returns the probe to run, or nil if a running instance counts as ready.
 func (c *Check) probe() probe {
-	port := c.port()
+	port := c.Spec.Health.Port
 	switch c.Spec.Health.Kind {
+	case workload.HealthDefault:
+		return c.defaultProbe()
 	case workload.HealthNone:
 		return nil
 	case workload.HealthExec:
 		return c.execute
 	case workload.HealthHTTP:
 		return func(ctx context.Context, timeout time.Duration) error { return c.http(ctx, timeout, port) }
-	}
-
-	if port == 0 {
-		return nil
 	}
 
 	return func(ctx context.Context, timeout time.Duration) error {
@@ -226,35 +228,19 @@ func (c *Check) probe() probe {
 	}
 }
 
-// port returns the port to probe, or 0.
-func (c *Check) port() uint16 {
-	if port := c.Spec.Health.Port; port != 0 {
-		return port
-	}
-	return firstTCP(c.Spec.Ports)
-}
-
-func firstTCP(ports []workload.Port) uint16 {
-	for _, port := range ports {
-		if port.Protocol == workload.TCP && port.Following == 0 { // a server opens the ports of a range on demand
-			return port.Container
-		}
-	}
-	return 0
-}
-
 func (c *Check) dial(ctx context.Context, timeout time.Duration, port uint16) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: timeout, KeepAlive: -1}
-	return dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(c.target(), port).String())
+	return dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(c.target(port), port).String())
 }
 
-func (c *Check) target() netip.Addr {
+// target returns the address at which others reach a port of the instance.
+func (c *Check) target(number uint16) netip.Addr {
 	if c.Own {
 		return c.Address
 	}
 
 	for _, port := range c.Spec.Ports {
-		if port.Address.IsValid() && port.Host == c.port() {
+		if port.Address.IsValid() && port.Host == number {
 			return Local(port.Address)
 		}
 	}
@@ -271,7 +257,7 @@ func (c *Check) http(ctx context.Context, timeout time.Duration, port uint16) er
 	defer conn.Close()
 
 	_ = conn.SetDeadline(time.Now().Add(timeout))
-	host := netip.AddrPortFrom(c.target(), port).String()
+	host := netip.AddrPortFrom(c.target(port), port).String()
 	request := "GET " + c.Spec.Health.Path + " HTTP/1.1\r\nHost: " + host +
 		"\r\nUser-Agent: colloid-health\r\nConnection: close\r\n\r\n"
 	if _, err := conn.Write([]byte(request)); err != nil {

@@ -78,23 +78,6 @@ func server(t *testing.T, text *atomic.Pointer[string]) (port uint16, count *ato
 }
 
 // Covers: F158.
-func TestDefaultIsATCPConnectionToTheFirstTCPPort(t *testing.T) {
-	port, count := server(t, new(atomic.Pointer[string]))
-	spec := &workload.Spec{Ports: []workload.Port{
-		{Host: 9, Container: 9, Protocol: workload.UDP}, {Host: port, Container: port}}}
-	if r := next(t, run(t, Check{Spec: spec})); !r.ready {
-		t.Fatalf("%+v", r)
-	}
-
-	// The kernel completes a connection before the server has accepted it.
-	for deadline := time.Now().Add(5 * time.Second); count.Load() == 0; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("ready without a connection")
-		}
-	}
-}
-
-// Covers: F158.
 func TestWithoutPortsRunningIsReady(t *testing.T) {
 	began := time.Now()
 	if r := next(t, run(t, Check{Spec: &workload.Spec{}})); !r.ready || time.Since(began) < RunningIsReady {

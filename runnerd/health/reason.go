@@ -16,6 +16,10 @@ import (
 // reason describes a failed check in one short, printable line. It omits addresses and times, so that repeated failures
 // produce the same text.
 func (c *Check) reason(err error, timeout time.Duration) string {
+	if errors.As(err, new(portError)) {
+		return printable(err.Error(), reasonMax)
+	}
+
 	var answer answerError
 	separator := ": "
 	if errors.As(err, &answer) {
@@ -29,7 +33,7 @@ func (c *Check) name() string {
 	h := &c.Spec.Health
 	switch h.Kind {
 	case workload.HealthHTTP:
-		return fmt.Sprintf("http %d %s", c.port(), printable(h.Path, pathMax))
+		return fmt.Sprintf("http %d %s", h.Port, printable(h.Path, pathMax))
 	case workload.HealthExec:
 		if len(h.Command) > 0 {
 			return "exec " + printable(h.Command[0], pathMax)
@@ -37,7 +41,7 @@ func (c *Check) name() string {
 		return "exec"
 	}
 
-	return fmt.Sprintf("tcp %d", c.port())
+	return fmt.Sprintf("tcp %d", h.Port)
 }
 
 func (c *Check) failure(err error, timeout time.Duration) string {

@@ -244,30 +244,46 @@ func (y *year) conclude() {
 }
 
 func (y *year) printDowntime() {
+	y.printTable("Seconds of downtime for one event, as mean/worst", func(outages []judge.Outage) string {
+		var total, worst time.Duration
+		for _, o := range outages {
+			total += o.Duration
+			worst = max(worst, o.Duration)
+		}
+		return fmt.Sprintf("%.1f/%.1f", total.Seconds()/float64(len(outages)), worst.Seconds())
+	})
+
+	y.printTable("Failed requests in all events, and the longest wait", func(outages []judge.Outage) string {
+		failed, longest := 0, time.Duration(0)
+		for _, o := range outages {
+			failed += o.Requests
+			longest = max(longest, o.LongestWait)
+		}
+
+		y.result.Measurements["failed_requests"] += int64(failed)
+		return fmt.Sprintf("%d, %.1f s", failed, longest.Seconds())
+	})
+}
+
+// printTable has a row for each kind of event and a column for each service.
+func (y *year) printTable(title string, summarize func([]judge.Outage) string) {
 	y.output.Lock()
 	defer y.output.Unlock()
 
-	fmt.Fprint(y.options.Output, "\nSeconds of downtime for one event, as mean/worst:\n\n")
+	fmt.Fprintf(y.options.Output, "\n%s:\n\n", title)
 	table := tabwriter.NewWriter(y.options.Output, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(table, "EVENT\tCOUNT\t%s\tFAILED REQUESTS\n", strings.ToUpper(strings.Join(shopServices, "\t")))
+	fmt.Fprintf(table, "EVENT\tCOUNT\t%s\n", strings.ToUpper(strings.Join(shopServices, "\t")))
 
 	for _, label := range slices.Sorted(maps.Keys(y.downtime)) {
-		events := y.downtime[label]
-		fmt.Fprintf(table, "%s\t%d", label, len(events))
-
-		failed := 0
+		fmt.Fprintf(table, "%s\t%d", label, len(y.downtime[label]))
 		for _, service := range shopServices {
-			var total, worst time.Duration
-			for _, outages := range events {
-				total += outages[service].Duration
-				worst = max(worst, outages[service].Duration)
-				failed += outages[service].Requests
+			var outages []judge.Outage
+			for _, event := range y.downtime[label] {
+				outages = append(outages, event[service])
 			}
-			fmt.Fprintf(table, "\t%.1f/%.1f", total.Seconds()/float64(len(events)), worst.Seconds())
+			fmt.Fprintf(table, "\t%s", summarize(outages))
 		}
-
-		fmt.Fprintf(table, "\t%d\n", failed)
-		y.result.Measurements["failed_requests"] += int64(failed)
+		fmt.Fprintln(table)
 	}
 
 	fmt.Fprintln(table)

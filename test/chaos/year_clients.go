@@ -18,29 +18,34 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/test/chaos/judge"
 )
 
 // What the shop offers to its clients.
 const (
-	pages   = "pages"   // need only the stateless service
-	orders  = "orders"  // are written to PostgreSQL
-	uploads = "uploads" // are written to files
+	pages    = "pages"    // need only the stateless service
+	orders   = "orders"   // are written to PostgreSQL
+	uploads  = "uploads"  // are written to files
+	articles = "articles" // are written to SQLite and to files, by one container that starts slowly
 )
 
-var shopServices = []string{pages, orders, uploads}
+var shopServices = []string{pages, orders, uploads, articles}
 
 const (
 	shopURL  = "https://shop.example.com/"
 	filesURL = "https://files.example.com/"
+	wikiURL  = "https://wiki.example.com/"
 )
 
 // storeURLs list what the services have stored.
-var storeURLs = map[string]string{orders: shopURL + orders, uploads: filesURL + uploads}
+var storeURLs = map[string]string{orders: shopURL + orders, uploads: filesURL + uploads, articles: wikiURL + articles}
 
 // The habits of the clients.
 const (
-	requestTimeout = 3 * time.Second        // a slower answer counts as downtime
+	slowAnswer     = 3 * time.Second        // a slower answer counts as downtime
+	requestTimeout = 70 * time.Second       // outlasts the hold of an edge
 	connectTimeout = 300 * time.Millisecond // for one address, before the next is tried
 	statusInterval = 5 * time.Second
 )
@@ -105,7 +110,7 @@ func (y *year) trustCluster() {
 		return expect(roots.AppendCertsFromPEM([]byte(result.Output)), "the ingress has no authority: %s", result.Errors)
 	})
 
-	y.clients.browser.Store(&http.Client{Timeout: time.Minute, Transport: &http.Transport{
+	y.clients.browser.Store(&http.Client{Timeout: requestTimeout, Transport: &http.Transport{
 		DialContext: y.dialAnyHost, TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
 	}})
 }
@@ -117,11 +122,30 @@ func (y *year) dialAnyHost(ctx context.Context, network, _ string) (conn net.Con
 		conn, err = y.machines.Dial(attempt, network, net.JoinHostPort(y.hosts[i].Address.String(), "443"))
 		cancel()
 		if err == nil {
-			break
+			return conn, closeIfSilent(conn)
 		}
 	}
 
-	return conn, err
+	return nil, err
+}
+
+// closeIfSilent makes a connection fail soon after its edge has lost power, although the client waits long for an answer.
+func closeIfSilent(conn net.Conn) error {
+	tcp := conn.(*net.TCPConn)
+	if err := tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second}); err != nil {
+		return err
+	}
+
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return err
+	}
+
+	var optionErr error
+	err = raw.Control(func(fd uintptr) {
+		optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(slowAnswer.Milliseconds()))
+	})
+	return errors.Join(err, optionErr)
 }
 
 func (y *year) startClients() {
@@ -144,14 +168,24 @@ func (y *year) startClients() {
 // visit uses a service once, and tells the judge how that went.
 func (y *year) visit(ctx context.Context, service string) {
 	sent := time.Now()
-	err := y.use(ctx, service)
+	result := make(chan error, 1)
+	go func() { result <- y.use(ctx, service) }()
+
+	var err error
+	select {
+	case err = <-result:
+	case <-time.After(slowAnswer):
+		y.judge.Delayed(service, sent)
+		y.note("clients: %s wait", service)
+		err = <-result
+	}
 	if ctx.Err() != nil {
 		return
 	}
 
 	changed := y.judge.Answered(service, sent, time.Now(), err == nil)
 	switch {
-	case changed && err != nil:
+	case err != nil && (changed || time.Since(sent) > slowAnswer):
 		y.note("clients: %s fail: %v", service, err)
 	case changed:
 		y.note("clients: %s work", service)
@@ -159,9 +193,6 @@ func (y *year) visit(ctx context.Context, service string) {
 }
 
 func (y *year) use(ctx context.Context, service string) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-
 	sent := time.Now()
 	if service == pages {
 		version, err := y.clients.request(ctx, http.MethodGet, shopURL+"version", "")
@@ -207,7 +238,7 @@ func (y *year) audit() {
 		return expect(len(y.list(shopURL+"shipments")) >= placed, "the worker of %v ships no orders", y.deployed)
 	}))
 
-	y.note("fully protected, with %d orders and %d uploads", found[orders], found[uploads])
+	y.note("fully protected, with %d orders, %d uploads and %d articles", found[orders], found[uploads], found[articles])
 }
 
 // reportsAreRecent holds if the job that is scheduled for every minute still runs.

@@ -22,7 +22,7 @@ var shopProject string
 var shopImagesScript string
 
 // shopVolumes is the number of volumes in shopProject.
-const shopVolumes = 2
+const shopVolumes = 3
 
 func (y *year) setUp() {
 	if err := cluster.CheckHosts(); err != nil {
@@ -31,7 +31,8 @@ func (y *year) setUp() {
 
 	servers, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres")
 	_, err := exec.LookPath("buildah")
-	y.need(err == nil && len(servers) > 0, "the Debian packages buildah and postgresql")
+	_, sqliteErr := exec.LookPath("/usr/bin/sqlite3")
+	y.need(err == nil && sqliteErr == nil && len(servers) > 0, "the Debian packages buildah, postgresql and sqlite3")
 
 	y.note("booting the hosts, and building the packages and images")
 	y.startMachines()
@@ -170,6 +171,7 @@ func (y *year) deploy(v shopVersion, flags ...string) {
 // deployVersion builds and applies a version of the shop.
 func (y *year) deployVersion(v shopVersion, flags ...string) error {
 	y.write("app/release", fmt.Sprint(v.release, " ", v.flaw))
+	y.write("wiki/release", fmt.Sprint(v.release))
 	y.write("key.txt", fmt.Sprint(v.secret))
 	return y.changeVersion(v, "colloid apply -f compose.yaml --build --wait "+strings.Join(flags, " "))
 }

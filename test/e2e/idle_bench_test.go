@@ -37,9 +37,9 @@ func TestBenchmarkIdleCell(t *testing.T) {
 	})
 
 	time.Sleep(settle)
-	before := usageByProgram(n.Cells)
+	before := usageByProgram(processesOf(n.Cells))
 	time.Sleep(period)
-	after := usageByProgram(n.Cells)
+	after := usageByProgram(processesOf(n.Cells))
 
 	cellSeconds := period.Seconds() * float64(len(n.Cells))
 	total := 0.0
@@ -58,24 +58,29 @@ type programUsage struct {
 	wakeups int
 }
 
-// usageByProgram sums the scheduler's statistics over all threads of the cells.
-func usageByProgram(cells []*cluster.Cell) map[string]programUsage {
-	usage := map[string]programUsage{}
+func processesOf(cells []*cluster.Cell) (pids []int) {
 	for _, cell := range cells {
-		for _, pid := range cell.Processes() {
-			binary, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
-			program := filepath.Base(binary)
-			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
+		pids = append(pids, cell.Processes()...)
+	}
+	return pids
+}
 
-			for _, path := range threads {
-				var running, waiting time.Duration
-				var wakeups int
-				text, _ := os.ReadFile(path) // a thread that has exited counts as zero
-				fmt.Fscan(strings.NewReader(string(text)), &running, &waiting, &wakeups)
+// usageByProgram sums the scheduler's statistics over all threads of the processes.
+func usageByProgram(pids []int) map[string]programUsage {
+	usage := map[string]programUsage{}
+	for _, pid := range pids {
+		binary, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+		program := filepath.Base(binary)
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
 
-				sum := usage[program]
-				usage[program] = programUsage{cpu: sum.cpu + running, wakeups: sum.wakeups + wakeups}
-			}
+		for _, path := range threads {
+			var running, waiting time.Duration
+			var wakeups int
+			text, _ := os.ReadFile(path) // a thread that has exited counts as zero
+			fmt.Fscan(strings.NewReader(string(text)), &running, &waiting, &wakeups)
+
+			sum := usage[program]
+			usage[program] = programUsage{cpu: sum.cpu + running, wakeups: sum.wakeups + wakeups}
 		}
 	}
 

@@ -164,7 +164,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	f.answers(first, 3)
 	load := f.strictLoad(f.Cells[1])
 	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n %s\n}\n", f.Program("misbehave"), f.port, shortProbation)
-	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: a connection to the first port
+	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: the port listens
 	f.awaitRollout(first)
 	f.noneFailed(load)
 

@@ -55,20 +55,20 @@ func TestSyncVolumeSitsOutHiccupsButNotAShutdown(t *testing.T) {
 
 	const unsynced = "written just before the shutdown"
 	f.writeMarker(unsynced)
-	f.shutDown(owner)
+	f.shutDownHost(owner)
 	f.served(f.Running(), "degraded")
 	f.expectCount(3)
 	f.expectMarker(unsynced)
 }
 
-// shutDown stops a cell's daemons in the order, and with the signals, that systemd uses.
-func (f *syncCounter) shutDown(cell *cluster.Cell) {
+// shutDownHost stops a cell's daemons in the order, and with the signals, that systemd uses.
+func (f *fixture) shutDownHost(cell *cluster.Cell) {
 	_, err := cell.SignalProgram("colloid", unix.SIGSTOP) // the launcher would start them again
-	f.must(err)
+	f.check(err)
 
 	stop := func(name string, signal unix.Signal) {
 		_, err := cell.SignalProgram(name, signal)
-		f.must(err)
+		f.check(err)
 		f.wait(name+" to exit", func(context.Context) error {
 			if left := cell.Running(name); len(left) > 0 {
 				return fmt.Errorf("running: %v", left)
@@ -80,7 +80,7 @@ func (f *syncCounter) shutDown(cell *cluster.Cell) {
 	stop("runnerd", unix.SIGUSR1)
 	stop("mountd", unix.SIGUSR1)
 	stop("blockd", unix.SIGTERM)
-	f.must(cell.PowerOff())
+	f.check(cell.PowerOff())
 }
 
 func TestSyncVolumeSurvivesBadBitsAndIsExportedOffline(t *testing.T) {

@@ -144,3 +144,28 @@ func TestDrain_FinishesWithAsManyReplicasAsHosts(t *testing.T) {
 		s.await("spread.web", 3, 30*time.Second)
 	})
 }
+
+func TestDrain_PagesNobodyWhileTheServiceServes(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2, Machine{})
+	s.release("spread.web", "/bin/a", 30*time.Second, func(spec *workload.Spec) { spec.Replicas = 2 }, onHostPort)
+	expectQuiet := func(d time.Duration) {
+		t.Helper()
+		for range d / (100 * time.Millisecond) {
+			s.pass(100 * time.Millisecond)
+			if status := statusOf(t, s.nodes[1]); status.NeedsHuman {
+				t.Fatalf("alarms: %+v", status.Alarms)
+			}
+		}
+	}
+
+	s.first().Drain(s.nodes[0], true)
+	expectQuiet(time.Minute)
+	if len(s.hosts("spread.web")) != 1 {
+		t.Fatal(s.describe())
+	}
+
+	s.first().Drain(s.nodes[0], false)
+	expectQuiet(10 * time.Second)
+	s.await("spread.web", 2, 30*time.Second)
+}

@@ -131,3 +131,38 @@ func checkWithdrawals(t *testing.T, options Options, cutOff int) {
 		}
 	}
 }
+
+func TestEdgesExpectAnInstanceUnlessItIsStoppedOrKeepsCrashing(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	routed := func(spec *workload.Spec) {
+		spec.Ports = []workload.Port{{Host: 8080, Container: 8080}}
+		spec.Ingress = []workload.Ingress{{Host: "a.test", Port: 8080}}
+	}
+	isExpected := func() (expected bool) {
+		s.first().Command(cell.Request{Code: api.CodeEdgeSync, Payload: []byte("{}")}, func(r cell.Response) {
+			var config api.EdgeConfig
+			expected = json.Unmarshal(r.Payload, &config) == nil && config.Routes[0].Expected
+		})
+		s.pass(100 * time.Millisecond)
+		return expected
+	}
+
+	s.release("spread.web", "/bin/a", 30*time.Second, routed)
+	s.hosts("spread.web")[0].PowerOff()
+	for range 300 {
+		if !isExpected() {
+			t.Fatal("no instance is expected during a failover:", s.describe())
+		}
+	}
+
+	s.apply("spread.web", func(spec *workload.Spec) { routed(spec); spec.Replicas = 0 })
+	if s.pass(10 * time.Second); isExpected() {
+		t.Error("an instance of a stopped workload is expected")
+	}
+
+	s.apply("spread.web", func(spec *workload.Spec) { routed(spec); spec.Image = imageCrashes })
+	if s.pass(time.Minute); isExpected() {
+		t.Error("an instance of a crashing workload is expected:", s.describe())
+	}
+}

@@ -163,6 +163,8 @@ func markUnknown(status *api.Status) {
 				w.State, w.Reason = "unknown", "cell "+instance.Cell+" is not responding"
 			}
 		}
+
+		w.State, w.Reason = w.ShownState()
 	}
 
 	for i, v := range status.Volumes {

@@ -11,10 +11,11 @@ const tones = {
   busy: ['starting', 'updating', 'pending', 'reserved', 'requested', 'draining', 'stopping', 'moving', 'leaving', 'info', 'active'],
   warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'failover', 'drained', 'warning', 'expiring', 'unstable'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
-    'damaged', 'down', 'paused', 'denied', 'ejected', 'expired', 'revoked'],
+    'damaged', 'down', 'paused', 'denied', 'ejected', 'expired', 'revoked', 'route-failed'],
   idle: ['ended', 'scheduled', 'stopped', 'unused', 'gone', 'unproven', 'not placed'],
 };
-const labels = new Map([['ok', 'healthy'], ['held', 'rolled back'], ['ended', 'completed'], ['crash-loop', 'crash loop']]);
+const labels = new Map([['ok', 'healthy'], ['held', 'rolled back'], ['ended', 'completed'], ['crash-loop', 'crash loop'],
+  ['route-failed', 'route failed']]);
 
 export const tone = state => Object.keys(tones).find(name => tones[name].includes(state)) ?? 'unknown';
 export const label = state => labels.get(state) ?? state;

@@ -1,15 +1,13 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
-	"net/url"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -19,67 +17,69 @@ import (
 )
 
 const (
-	dialTimeout   = 2 * time.Second
-	probeInterval = time.Second
-	// probePath is requested below a route after a timeout. No page should exist there, so a slow one is not run again.
-	probePath = ".colloid-probe"
+	dialTimeout = 2 * time.Second
 	// earlyResponseWait is how long a response may still be read after the request could not be written.
 	earlyResponseWait = 10 * time.Second
 )
 
-// errDial marks failures before any part of a request was sent.
-var errDial = errors.New("cannot connect")
+var (
+	// errDial marks failures before any part of a request was sent.
+	errDial   = errors.New("cannot connect")
+	errNoPath = errors.New("this host has no path to the instance; run bpfd on both hosts or publish the port")
+)
 
-// rank orders endpoints. A request goes to the best rank that it has not tried, so ejecting all of a route's endpoints,
-// which a client could provoke with a slow URL, does not stop the route.
+// rank orders endpoints. A request goes to the best rank that it may use, so ejecting all of a route's endpoints, which
+// a client could provoke with a slow URL, does not stop the route.
 type rank = int32
 
 const (
 	routing rank = iota
 	unprobed
 	draining
-	suspected
-	failing
-	unready // never used
+	suspected // accepts connections, although its cell seems to have failed
+	silent    // accepts connections, but does not answer
+	// The remaining ranks get no requests.
+	unreachable
+	unready
 )
 
-var stateOfRank = [...]string{
-	routing: api.EndpointRouting, unprobed: api.EndpointPending, draining: api.EndpointDraining,
-	suspected: api.EndpointEjected, failing: api.EndpointEjected, unready: api.EndpointPending,
-}
-
 type endpointKey struct {
-	workload, id, address string
-	timeout               time.Duration
+	workload, replica, id, address string
+	timeout                        time.Duration
 }
 
 // endpoint is one port of an instance, with its connections.
 type endpoint struct {
 	endpointKey
+	timing       *timing
 	http1, http2 *http.Transport
 	rank, active atomic.Int32
 	wake         chan struct{}
 
-	mutex   sync.Mutex
-	desired string // the state according to the cluster, or "" once the instance is gone
-	probed  bool
-	failure error
-	hang    *hang
-	conns   map[*backendConn]bool
+	mutex sync.Mutex
+	conns map[*backendConn]bool
+
+	// The cluster's view.
+	desired   api.RouteEndpoint // its State is "" once the instance is gone
+	withdrawn time.Time         // when isWithdrawn last ceased to hold
+
+	// The edge's observations since the instance became ready.
+	ranked           time.Time // when the rank last changed
+	connected        bool      // a connection has succeeded, also since the cell came under suspicion
+	answered         bool      // it has sent an HTTP response
+	dialErr, httpErr error     // why it is unreachable, and why it is silent
+	awaited          time.Time // since when requests have waited without any response, or zero
+	target           probeTarget
+	probed           time.Time // end of the last probe
+	wantsProbe       bool
 }
 
-// hang records a first-byte timeout. The kernel accepts connections for a hung process, so only an answer ends it.
-type hang struct {
-	transport  *http.Transport
-	host, path string
-}
-
-func newEndpoint(key endpointKey, desired string) *endpoint {
-	e := &endpoint{endpointKey: key, wake: make(chan struct{}, 1), conns: map[*backendConn]bool{}}
+func newEndpoint(key endpointKey, timing *timing) *endpoint {
+	e := &endpoint{endpointKey: key, timing: timing, wake: make(chan struct{}, 1), conns: map[*backendConn]bool{}}
 	e.http1, e.http2 = e.newTransport(), e.newTransport()
 	e.http2.Protocols = new(http.Protocols)
 	e.http2.Protocols.SetUnencryptedHTTP2(true)
-	e.update(func() { e.desired = desired })
+	e.setDesired(api.RouteEndpoint{State: api.EndpointPending})
 	go e.watch()
 	return e
 }
@@ -97,126 +97,142 @@ func (e *endpoint) newTransport() *http.Transport {
 // update applies a change under the lock and derives the rank.
 func (e *endpoint) update(change func()) {
 	e.mutex.Lock()
+	wasFailing := e.failure() != nil
 	change()
-	next, failure := routing, e.failure
-	switch {
-	case e.desired == "" || e.desired == api.EndpointPending:
-		next, e.probed, e.failure, e.hang = unready, false, nil, nil
-	case e.desired == api.EndpointDraining:
-		next = draining
-	case failure != nil:
-		next = failing
-	case e.desired == api.EndpointEjected:
-		next = suspected
-	case !e.probed:
-		next = unprobed
+
+	next := e.deriveRank()
+	if next == unready {
+		e.connected, e.answered = false, false
+		e.dialErr, e.httpErr = nil, nil
+	}
+	if e.rank.Swap(next) != next {
+		e.ranked = time.Now()
 	}
 
-	previous := e.rank.Swap(next)
+	failure := e.failure()
 	e.mutex.Unlock()
-	if next == failing && previous != failing {
+
+	if failure != nil && !wasFailing {
 		slog.Warn("endpoint ejected", "workload", e.workload, "address", e.address, "error", failure)
-	} else if next == routing && previous == failing {
+	} else if wasFailing && next == routing {
 		slog.Info("endpoint restored", "workload", e.workload, "address", e.address)
 	}
 }
 
-func (e *endpoint) setDesired(desired string) {
-	e.update(func() {
-		if e.desired != desired {
-			e.probeSoon()
-		}
-		e.desired = desired
-	})
-}
+func (e *endpoint) failure() error { return cmp.Or(e.dialErr, e.httpErr) }
 
-func (e *endpoint) probeSoon() {
-	select {
-	case e.wake <- struct{}{}:
-	default:
+func (e *endpoint) deriveRank() rank {
+	switch d := e.desired; {
+	case d.State == "" || d.State == api.EndpointPending || d.Stopping:
+		return unready // a server that is shutting down may answer with errors, or exit before it answers
+	case e.dialErr != nil || (d.Suspected && !e.connected):
+		return unreachable
+	case e.httpErr != nil:
+		return silent
+	case d.State == api.EndpointDraining:
+		return draining
+	case d.Suspected:
+		return suspected
+	case !e.connected:
+		return unprobed
 	}
+
+	return routing
 }
 
-// watch probes the endpoint until it is gone and its last request has finished.
-func (e *endpoint) watch() {
-	for {
-		e.mutex.Lock()
-		desired, hung, used := e.desired, e.hang, len(e.conns) > 0
-		e.mutex.Unlock()
-		if desired == "" && !used {
+// state returns the endpoint's state for status.
+func (e *endpoint) state() string {
+	e.mutex.Lock()
+	defer e.mutex.Unlock()
+
+	switch rank := e.rank.Load(); {
+	case e.desired.State == api.EndpointDraining:
+		return api.EndpointDraining
+	case rank == routing:
+		return api.EndpointRouting
+	case rank == unprobed || rank == unready:
+		return api.EndpointPending
+	}
+
+	return api.EndpointEjected
+}
+
+// setDesired takes in the cluster's view. An empty State means that the instance is gone.
+func (e *endpoint) setDesired(desired api.RouteEndpoint) {
+	e.update(func() {
+		if e.desired == desired {
 			return
 		}
-		if desired != api.EndpointPending || used {
-			e.probe(desired, hung)
+		if e.isWithdrawn() {
+			e.withdrawn = time.Now()
+		}
+		if desired.Suspected && !e.desired.Suspected {
+			e.connected = false // an idle connection to a dead host would swallow a request
+		}
+		if desired.State == "" {
+			desired.Restarts = max(desired.Restarts, e.desired.Restarts) // a crash stays known; see breakage
 		}
 
-		select {
-		case <-e.wake:
-		case <-time.After(probeInterval):
-		}
-	}
-}
-
-func (e *endpoint) probe(desired string, hung *hang) {
-	conn, err := e.dial(context.Background(), "tcp", e.address)
-	if err != nil {
-		// A host that lost power resets nothing. Once the cluster agrees, closing the connections lets the waiting
-		// requests move on. A refusal is different: a stopping server closes its port and then finishes its requests.
-		if (desired == "" || desired == api.EndpointEjected) && !errors.Is(err, syscall.ECONNREFUSED) {
-			e.mutex.Lock()
-			conns := slices.Collect(maps.Keys(e.conns))
-			e.mutex.Unlock()
-			for _, c := range conns {
-				c.Close()
-			}
-		}
-
-		return
-	}
-
-	conn.Close()
-	if hung == nil || hung.answers(e.address) {
-		e.update(func() {
-			if e.hang == hung {
-				e.probed, e.failure, e.hang = true, nil, nil
-			}
-		})
-	}
-}
-
-// answers reports whether the backend responds to HEAD, with any status.
-func (h *hang) answers(address string) bool {
-	response, err := h.transport.RoundTrip(&http.Request{
-		Method: http.MethodHead, Host: h.host, URL: &url.URL{Scheme: "http", Host: address, Path: h.path},
-		Header: http.Header{"User-Agent": {"colloid-edge-probe"}},
+		e.desired = desired
+		e.requestProbe()
 	})
-	if err == nil {
-		response.Body.Close()
+}
+
+// isWithdrawn reports whether the cluster is stopping the instance, has stopped it, or has lost its cell.
+func (e *endpoint) isWithdrawn() bool {
+	return e.desired.State == "" || e.desired.State == api.EndpointDraining || e.desired.Suspected
+}
+
+// isCutOff reports whether the cluster still calls the instance ready, although this edge has been unable to connect for
+// longer than the cluster needs to notice a failure. No successor will then come. An instance that has only ever
+// refused gets startTime instead, because its health check may pass before it listens.
+func (e *endpoint) isCutOff(now time.Time, startTime time.Duration) bool {
+	e.mutex.Lock()
+	defer e.mutex.Unlock()
+
+	limit := e.timing.news
+	if !e.connected && errors.Is(e.dialErr, syscall.ECONNREFUSED) {
+		limit = startTime
 	}
-	return !isTimeout(err) // some gRPC servers reset the stream instead
+
+	return e.desired.State == api.EndpointRouting && e.dialErr != nil && now.Sub(e.ranked) > limit
+}
+
+// connect opens a connection and notes the result.
+func (e *endpoint) connect() (conn net.Conn, err error) {
+	if e.address == "" {
+		err = errNoPath
+	} else {
+		conn, err = net.DialTimeout("tcp", e.address, dialTimeout)
+	}
+
+	e.update(func() {
+		e.dialErr = err
+		e.connected = e.connected || err == nil
+		if err != nil || len(e.conns) == 0 {
+			e.wakeWatch()
+		}
+		if err == nil {
+			c := &backendConn{Conn: conn, endpoint: e, closed: make(chan struct{})}
+			e.conns[c] = true
+			conn = c
+		}
+	})
+
+	return conn, err
+}
+
+func (e *endpoint) dial(context.Context, string, string) (net.Conn, error) {
+	conn, err := e.connect()
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errDial, err)
+	}
+	return conn, nil
 }
 
 func isTimeout(err error) bool {
 	timeout, ok := errors.AsType[net.Error](err)
 	return ok && timeout.Timeout()
-}
-
-func (e *endpoint) dial(context.Context, string, string) (net.Conn, error) {
-	conn, err := net.DialTimeout("tcp", e.address, dialTimeout)
-	if e.address == "" {
-		err = errors.New("this host has no path to the instance; run bpfd on both hosts or publish the port")
-	}
-	if err != nil {
-		e.update(func() { e.failure = err })
-		return nil, fmt.Errorf("%w: %w", errDial, err)
-	}
-
-	c := &backendConn{Conn: conn, endpoint: e, closed: make(chan struct{})}
-	e.mutex.Lock()
-	defer e.mutex.Unlock()
-
-	e.conns[c] = true
-	return c, nil
 }
 
 type backendConn struct {

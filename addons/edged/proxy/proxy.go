@@ -21,6 +21,7 @@ import (
 
 	"colloid.net/addons/edged/server"
 	"colloid.net/internal/notice"
+	"colloid.net/internal/workload"
 )
 
 // Proxy is the http.Handler for all routes.
@@ -32,6 +33,8 @@ type Proxy struct {
 	Unlogged  atomic.Uint64
 	// WorkloadShare limits the open requests of one workload while others have routes too. 0 means no limit.
 	WorkloadShare atomic.Int64
+	// HeldMax limits the requests that wait for an instance. 0 means no limit.
+	HeldMax atomic.Int64
 	// Notices receives the limits that were hit.
 	Notices notice.Board
 
@@ -39,6 +42,17 @@ type Proxy struct {
 	restricted atomic.Pointer[table] // the routes that limit their clients, by lower-case name
 	endpoints  map[endpointKey]*endpoint
 	owners     map[string]*owner // by workload
+	lobby      lobby
+	timing     timing
+}
+
+// timing holds the durations that tests shorten.
+type timing struct {
+	brief   time.Duration // how long a request waits while no instance is expected, which bridges late cluster state
+	news    time.Duration // how long the cluster may need to report a failure
+	vacancy time.Duration // how long a route may lack an instance before none is expected any more
+	eject   time.Duration // how long an endpoint may leave all requests unanswered
+	answer  time.Duration // the last part of that, which it has to answer a probe
 }
 
 // Access describes a finished request. It omits the query, which often carries credentials.
@@ -55,6 +69,11 @@ const statusClientLeft = 499
 // New returns a proxy without routes.
 func New() *Proxy {
 	p := &Proxy{endpoints: map[endpointKey]*endpoint{}}
+	p.timing = timing{
+		brief: 3 * time.Second, news: 5 * time.Second, vacancy: workload.IngressHoldSecondsMax * time.Second,
+		eject: 30 * time.Second, answer: 5 * time.Second,
+	}
+	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
 	p.table.Store(new(table))
 	p.restricted.Store(new(table))
 	return p
@@ -205,7 +224,7 @@ func fail(w http.ResponseWriter, r *http.Request, err error) {
 		status = http.StatusBadRequest
 	case errors.Is(context.Cause(r.Context()), server.ErrCrowded):
 		status = http.StatusServiceUnavailable
-	case r.Context().Err() != nil:
+	case r.Context().Err() != nil || errors.Is(err, errAbandoned):
 		status = statusClientLeft
 	case errors.Is(err, errNoEndpoint):
 		status = http.StatusServiceUnavailable
@@ -213,7 +232,15 @@ func fail(w http.ResponseWriter, r *http.Request, err error) {
 		status = http.StatusGatewayTimeout
 	}
 
-	http.Error(w, http.StatusText(status), status)
+	if status < http.StatusInternalServerError {
+		http.Error(w, http.StatusText(status), status)
+		return
+	}
+
+	if errors.Is(err, errLobbyFull) {
+		w.Header().Set("Connection", "close") // an idle connection would still count against max_connections
+	}
+	server.Unavailable(w, r, status, http.StatusText(status))
 }
 
 type recorder struct {

@@ -71,16 +71,16 @@ func answering(t *testing.T, text string) string {
 
 // routeTo returns a route that prefers its first address, because the others are draining.
 func routeTo(host, path string, addresses ...string) api.Route {
-	route, state := api.Route{Host: host, Path: path, TLS: "none", TimeoutSeconds: 60}, api.EndpointRouting
+	route, state := api.Route{Host: host, Path: path, TLS: "none", TimeoutSeconds: 60, HoldSeconds: 60}, api.EndpointRouting
 	for _, a := range addresses {
-		route.Endpoints, state = append(route.Endpoints, api.RouteEndpoint{ID: a, Address: a, State: state}), api.EndpointDraining
+		route.Endpoints = append(route.Endpoints, api.RouteEndpoint{ID: a, Replica: a, Address: a, State: state})
+		state = api.EndpointDraining
 	}
 	return route
 }
 
-// expect sends a request such as "GET host /path" and checks the raw response.
-func (e edge) expect(t *testing.T, request, want string) {
-	t.Helper()
+// exchange sends a request such as "GET host /path" and returns the raw response.
+func (e edge) exchange(request string) string {
 	conn, words, body := must(net.Dial("tcp", e.plain)), strings.Fields(request), ""
 	defer conn.Close()
 
@@ -88,8 +88,15 @@ func (e edge) expect(t *testing.T, request, want string) {
 		body = "data"
 	}
 
+	conn.SetDeadline(time.Now().Add(90 * time.Second))
 	fmt.Fprintf(conn, "%s %s HTTP/1.0\r\nHost: %s\r\nContent-Length: %d\r\n\r\n%s", words[0], words[2], words[1], len(body), body)
-	if got, _ := io.ReadAll(conn); !strings.Contains(string(got), want) {
+	response, _ := io.ReadAll(conn)
+	return string(response)
+}
+
+func (e edge) expect(t *testing.T, request, want string) {
+	t.Helper()
+	if got := e.exchange(request); !strings.Contains(got, want) {
 		t.Errorf("%s: got %q, want %q", request, got, want)
 	}
 }
@@ -185,14 +192,18 @@ func TestGRPC(t *testing.T) {
 
 func TestOnlySafeOrUnsentRequestsAreRetried(t *testing.T) {
 	var crashes atomic.Int32
-	good, crashing := answering(t, "good"), backend(t, func(http.ResponseWriter, *http.Request) {
-		crashes.Add(1)
-		panic(http.ErrAbortHandler)
+	good, crashing := answering(t, "good"), backend(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Connection", "close") // the transport itself would repeat a request on a reused connection
+		if r.URL.Path == "/" {
+			crashes.Add(1)
+			panic(http.ErrAbortHandler)
+		}
 	})
 
 	refusing := routeTo("refusing", "", "127.0.0.1:1", answering(t, "good"))
-	refusing.Endpoints[0].State, refusing.Endpoints[1].State = api.EndpointDraining, api.EndpointEjected
+	refusing.Endpoints[1].State, refusing.Endpoints[1].Suspected = api.EndpointEjected, true
 	e := startEdge(t, routeTo("crashing", "", crashing, good), refusing)
+	e.expect(t, "GET crashing /harmless", " 200 ")
 	e.expect(t, "GET crashing /", "good")
 	e.expect(t, "POST crashing /", " 502 ")
 	e.expect(t, "DELETE crashing /", " 502 ")

@@ -2,34 +2,17 @@ package proxy
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
-	"io"
 	"maps"
-	"math/rand/v2"
-	"net/http"
 	"net/http/httputil"
-	"path"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
-	"colloid.net/addons/edged/server"
 	"colloid.net/internal/fairshare"
 	"colloid.net/internal/notice"
 	"colloid.net/ipc/api"
 )
-
-const (
-	// sendsMax bounds the harm of a request that crashes every instance.
-	sendsMax = 3
-	// A request without a reachable endpoint waits this long for one, to bridge restarts and late cluster state.
-	waitMax      = 3 * time.Second
-	waitInterval = 100 * time.Millisecond
-)
-
-var errNoEndpoint = errors.New("no instance is ready")
 
 // route lives as long as its name, so that requests in flight see the current endpoints.
 type route struct {
@@ -41,6 +24,12 @@ type route struct {
 	rules      atomic.Pointer[rules]
 	owner      atomic.Pointer[owner]
 	responses  [5]atomic.Uint64
+
+	lobby       *lobby
+	holdSeconds atomic.Int32
+	expected    atomic.Bool               // see api.Route
+	served      atomic.Pointer[time.Time] // when it last had an endpoint that took requests
+	held        atomic.Int32
 }
 
 // owner counts the open requests of all routes of a workload.
@@ -56,21 +45,28 @@ type table map[string]*route
 // SetRoutes replaces the routes. Requests in flight finish on their endpoints. It must not be called concurrently.
 func (p *Proxy) SetRoutes(routes []api.Route) {
 	next, endpoints := table{}, map[endpointKey]*endpoint{}
+	restarts := map[[2]string]uint16{} // by workload and ID
+	now := time.Now()
 	p.setOwners(routes)
 	for _, config := range routes {
 		r := (*p.table.Load())[config.Name()]
 		if r == nil {
-			r = &route{name: config.Name(), path: config.Path, notices: &p.Notices}
+			r = &route{name: config.Name(), path: config.Path, notices: &p.Notices, lobby: &p.lobby}
 			r.reverse = newReverseProxy(r)
+			r.served.Store(&now)
 		}
 
 		var list []*endpoint
 		for _, e := range config.Endpoints {
-			key := endpointKey{config.Workload, e.ID, e.Address, time.Duration(config.TimeoutSeconds) * time.Second}
+			key := endpointKey{config.Workload, e.Replica, e.ID, e.Address, time.Duration(config.TimeoutSeconds) * time.Second}
+			restarts[[2]string{key.workload, key.id}] = e.Restarts
 			if p.endpoints[key] == nil {
-				p.endpoints[key] = newEndpoint(key, e.State)
+				p.endpoints[key] = newEndpoint(key, &p.timing)
 			}
-			p.endpoints[key].setDesired(e.State)
+			p.endpoints[key].setDesired(e)
+			if p.endpoints[key].rank.Load() < unreachable {
+				r.served.Store(&now)
+			}
 			list, endpoints[key] = append(list, p.endpoints[key]), p.endpoints[key]
 		}
 
@@ -80,15 +76,23 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 		}
 
 		r.secure.Store(config.TLS != "none")
+		r.holdSeconds.Store(int32(config.HoldSeconds))
+		r.expected.Store(config.Expected)
 		r.endpoints.Store(&list)
 		next[config.Name()] = r
 	}
 
 	p.restricted.Store(next.restricted())
-	p.table.Store(&next)
+	for name, r := range *p.table.Swap(&next) {
+		if next[name] == nil {
+			r.expected.Store(false) // its held requests fail
+		}
+	}
+
 	for key, e := range p.endpoints {
 		if endpoints[key] == nil {
-			e.setDesired("")
+			// An instance that has crashed may be listed without its address, and must not pass for one that was stopped.
+			e.setDesired(api.RouteEndpoint{Restarts: restarts[[2]string{key.workload, key.id}]})
 		}
 	}
 
@@ -113,9 +117,10 @@ func (p *Proxy) Report(name string) (report api.RouteReport, ok bool) {
 		return report, false
 	}
 
+	report.Held = int(r.held.Load())
 	report.States = map[string]string{}
 	for _, e := range *r.endpoints.Load() {
-		report.States[e.id] = stateOfRank[e.rank.Load()]
+		report.States[e.id] = e.state()
 	}
 
 	for i := range r.responses {
@@ -149,87 +154,11 @@ func (t table) find(host, path string) *route {
 	return nil
 }
 
-// pick returns the untried endpoint of the best rank that has the fewest unanswered requests.
-func (r *route) pick(tried []*endpoint) (best *endpoint) {
-	bestScore, ties := int64(unready)<<32-1, 0
-	for _, e := range *r.endpoints.Load() {
-		score := int64(e.rank.Load())<<32 | int64(e.active.Load())
-		if score > bestScore || e.address == "" || slices.Contains(tried, e) {
-			continue
-		}
-		ties++
-		if score < bestScore {
-			bestScore, ties = score, 1
-		}
-		if rand.IntN(ties) == 0 {
-			best = e
-		}
-	}
+func (r *route) hold() time.Duration { return time.Duration(r.holdSeconds.Load()) * time.Second }
 
-	return best
-}
-
-// RoundTrip tries further endpoints while the request has not been sent, or if it is safe (RFC 9110 section 9.2.1)
-// and failed early. A request that failed late is probably slow, and repeating it would multiply the load.
-func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
-	safeMethod := request.Method == http.MethodGet || request.Method == http.MethodHead || request.Method == http.MethodOptions
-	safe := safeMethod && request.Body == nil
-	if request.Body != nil {
-		request.Body = io.NopCloser(request.Body) // the transport closes it after a failed dial
-	}
-
-	var tried, sent []*endpoint
-	start, err := time.Now(), errNoEndpoint
-	for len(sent) < sendsMax && request.Context().Err() == nil {
-		e := cmp.Or(r.preferred(request, tried), r.pick(tried))
-		if e == nil {
-			if isTimeout(err) || time.Since(start) > waitMax {
-				break
-			}
-			time.Sleep(waitInterval)
-			tried = slices.Clone(sent)
-			continue
-		}
-
-		var response *http.Response
-		began := time.Now()
-		response, err = r.send(e, request)
-		if err == nil {
-			r.setAffinity(request, response, e)
-			return response, nil
-		}
-
-		tried = append(tried, e)
-		if !errors.Is(err, errDial) {
-			sent = append(sent, e)
-			if !safe || time.Since(began) > e.timeout/2 {
-				break
-			}
-		}
-
-		request = request.Clone(request.Context()) // the failed transport may still be using it
-	}
-
-	return nil, err
-}
-
-func (r *route) send(e *endpoint, request *http.Request) (*http.Response, error) {
-	e.active.Add(1)
-	defer e.active.Add(-1)
-
-	transport := e.http1
-	if server.IsGRPC(request) {
-		transport = e.http2
-	}
-
-	request.URL.Scheme, request.URL.Host = "http", e.address
-	response, err := transport.RoundTrip(request)
-	if isTimeout(err) && !errors.Is(err, errDial) {
-		e.update(func() { e.failure, e.hang = err, &hang{transport, request.Host, path.Join("/", r.path, probePath)} })
-		e.probeSoon() // restores it at once if only this URL is slow
-		r.notices.Post(fmt.Sprintf("a request for %s got no response from %s within %v", r.name, e.workload, e.timeout),
-			"if it is meant to take longer, raise timeout= in the ingress line")
-	}
-
-	return response, err
+// expectsInstance reports whether it is worth holding requests for longer than briefly.
+func (r *route) expectsInstance(now time.Time) bool {
+	isCutOff := func(e *endpoint) bool { return e.isCutOff(now, r.hold()) }
+	isLongVacant := now.Sub(*r.served.Load()) > r.lobby.timing.vacancy
+	return r.expected.Load() && !isLongVacant && !slices.ContainsFunc(*r.endpoints.Load(), isCutOff)
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 
+	"colloid.net/addons/edged/server"
 	"colloid.net/internal/workload"
 )
 
@@ -75,7 +76,7 @@ const maintenancePage = `<!doctype html>
 func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath string) bool {
 	switch {
 	case r.invalid:
-		http.Error(w, "this edge does not support an option of the route", http.StatusServiceUnavailable)
+		server.Unavailable(w, request, http.StatusServiceUnavailable, "this edge does not support an option of the route")
 	case !r.allows(request.RemoteAddr):
 		http.Error(w, "forbidden", http.StatusForbidden)
 	case !r.authenticates(request):
@@ -162,8 +163,8 @@ func hasAffinity(request *http.Request, e *endpoint) bool {
 }
 
 // preferred returns the routing endpoint that a request's cookie names, or nil.
-func (r *route) preferred(request *http.Request, tried []*endpoint) *endpoint {
-	if len(tried) > 0 || !r.rules.Load().affinity {
+func (r *route) preferred(request *http.Request) *endpoint {
+	if !r.rules.Load().affinity {
 		return nil
 	}
 

@@ -14,7 +14,8 @@ var errAmbiguous = errors.New("ambiguous request framing")
 // would repair them before a handler could tell. It answers the failed read with status 400.
 type framedConn struct {
 	net.Conn
-	line   []byte // the start of the current line
+	socket net.Conn // the TCP connection below it
+	line   []byte   // the start of the current line
 	head   head
 	body   uint64 // bytes until the next request
 	opaque bool   // no further HTTP/1 request follows; responseGuard ensures that after a chunked body

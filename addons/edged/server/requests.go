@@ -43,7 +43,7 @@ func (l RequestLimit) Serve(w http.ResponseWriter, r *http.Request, next http.Ha
 	}
 	if unit == nil {
 		w.Header().Set("Connection", "close") // an idle connection would still count against max_connections
-		http.Error(w, ErrCrowded.Error(), http.StatusServiceUnavailable)
+		Unavailable(w, r, http.StatusServiceUnavailable, ErrCrowded.Error())
 		return
 	}
 	defer unit.Release()

@@ -76,6 +76,7 @@ func Start(listener net.Listener, handler http.Handler, options Options) *Server
 			MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10,
 			MaxReceiveBufferPerConnection: 512 << 10, MaxReceiveBufferPerStream: 512 << 10,
 		},
+		ConnContext: withSocket,
 		ConnState: func(conn net.Conn, state http.ConnState) {
 			if f, ok := conn.(*framedConn); ok && state == http.StateHijacked {
 				f.opaque, f.err = true, nil
@@ -189,7 +190,7 @@ func (s *Server) handshake(accepted *clientConn) {
 	}
 
 	if !http2 {
-		conn = &framedConn{Conn: conn}
+		conn = &framedConn{Conn: conn, socket: accepted.Conn}
 	}
 
 	select {

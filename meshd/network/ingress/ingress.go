@@ -38,15 +38,23 @@ const (
 	caSubject         = reportPrefix + "-ca"           // DER
 	certificatePrefix = reportPrefix + "-certificate-" // by host: api.RouteReport without States
 	statesPrefix      = reportPrefix + "-states-"      // by route: see endpointTag
+	heldPrefix        = reportPrefix + "-held-"        // by route: the number of held requests, in decimal
 	renewSubject      = "renew"                        // time of the operator's request
 	renewCASubject    = "renew-ca"
 )
+
+// Workloads is the controller's view of the workloads.
+type Workloads interface {
+	network.Workloads
+	// ExpectsInstance reports whether a workload, if it lacks a ready instance, should get one without an operator's help.
+	ExpectsInstance(key string) bool
+}
 
 // Controller implements controller.Controller.
 type Controller struct {
 	controller.Base
 	host      controller.Host
-	workloads network.Workloads
+	workloads Workloads
 	network   *network.Controller
 	bodies    *blobs.Store
 
@@ -60,14 +68,14 @@ type Controller struct {
 }
 
 // New returns a controller. Register it after the provider of workloads and before the network controller.
-func New(host controller.Host, workloads network.Workloads, network *network.Controller, bodies *blobs.Store) *Controller {
+func New(host controller.Host, workloads Workloads, network *network.Controller, bodies *blobs.Store) *Controller {
 	return &Controller{host: host, workloads: workloads, network: network, bodies: bodies}
 }
 
 // Registration describes the controller to the cell.
 func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{
-		Controller: c, Validate: c.validate, Families: []schema.FamilyID{schema.FamilyEdge},
+		Controller: c, StatusPage: c.statusPage, Validate: c.validate, Families: []schema.FamilyID{schema.FamilyEdge},
 		Commands: map[api.Code]controller.Command{
 			api.CodeEdgeSync: c.command(c.sync), api.CodeEdgeFetch: c.command(c.fetch),
 			api.CodeEdgeShare: c.command(c.share), api.CodeRenew: c.command(c.renew),
@@ -246,15 +254,25 @@ func (c *Controller) hasMajority() bool {
 	return controller.ReachSince(c.host, since).IsMajority() && !c.host.Self().Isolated
 }
 
+// isCutOff reports whether this cell reaches fewer than half of the cells. Its edge must then fail quickly, so that
+// clients try another. In a large cluster, the cell infers its isolation long before it has probed half of the others.
+func (c *Controller) isCutOff() bool {
+	reach := controller.ReachOf(c.host)
+	return !reach.IsHalf() && (!reach.IsMajority() || c.host.Self().Isolated)
+}
+
 // routes returns the routes in order of name. Concurrent applies can claim a route twice or exceed the limit; the
 // workloads that sort last are then refused.
 func (c *Controller) routes() (routes, refused []api.Route) {
 	taken := map[string]bool{}
+	isCutOff := c.isCutOff()
 	for key, spec := range c.workloads.Exposed() {
+		isExpected := !isCutOff && c.workloads.ExpectsInstance(key)
 		for _, i := range spec.Ingress {
 			route := api.Route{
 				Host: i.Host, Path: i.Path, Workload: schema.WorkloadName(key), Port: i.Port, TLS: i.TLS.String(),
 				TimeoutSeconds: cmp.Or(i.TimeoutSeconds, workload.IngressTimeoutSecondsDefault),
+				HoldSeconds:    cmp.Or(i.HoldSeconds, workload.IngressHoldSecondsDefault), Expected: isExpected,
 			}
 			if taken[i.Name()] || len(routes) == api.RoutesMax {
 				refused = append(refused, route)

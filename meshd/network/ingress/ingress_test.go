@@ -14,18 +14,23 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/controller/controllertest"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
 )
 
-// specs holds workloads without instances, by key.
+// specs holds workloads by key. Each has a ready instance on cell 1.
 type specs struct {
 	network.Workloads
 	byKey map[string]*workload.Spec
 }
 
-func (specs) Endpoints(string) []controller.Endpoint { return nil }
+func (specs) Endpoints(string) []controller.Endpoint {
+	return []controller.Endpoint{{Cell: 1, EndpointInstance: schema.EndpointInstance{State: schema.EndpointReady}}}
+}
+
+func (specs) ExpectsInstance(string) bool { return true }
 
 func (s specs) Named(name string) (string, *workload.Spec) {
 	return "spread." + name, s.byKey["spread."+name]
@@ -40,6 +45,10 @@ func (s specs) Exposed() iter.Seq2[string, *workload.Spec] {
 		}
 	}
 }
+
+type noPaths struct{ controller.Paths }
+
+func (noPaths) Path(wire.CellID) controller.Path { return controller.Path{} }
 
 type noDisk struct{ blobs.Disk }
 
@@ -58,7 +67,7 @@ func newCell(t *testing.T) *testCell {
 	c.specs = map[string]*workload.Spec{"spread.web": routed(workload.Ingress{Host: "example.com"})}
 	workloads := specs{byKey: c.specs}
 	bodies := blobs.New(c, blobs.Config{Disk: noDisk{}})
-	c.ingress = New(c, workloads, network.New(c, nil, workloads, network.Config{}), bodies)
+	c.ingress = New(c, workloads, network.New(c, noPaths{}, workloads, network.Config{}), bodies)
 	c.Register(c.ingress.Registration())
 	return c
 }
@@ -224,5 +233,46 @@ func TestCompromisedEdgedCannotFillTheStore(t *testing.T) {
 	c.ingress.Sweep()
 	if refusal := share([]byte("one more")); refusal != "" {
 		t.Errorf("a minute later: %s", refusal)
+	}
+}
+
+func TestCutOffEdgeExpectsNoInstance(t *testing.T) {
+	c := newCell(t)
+	c.Cells[2].Suspected = true
+	if route := c.sync(api.EdgeReport{}).Routes[0]; !route.Expected || route.HoldSeconds != 60 || route.TimeoutSeconds != 300 {
+		t.Errorf("with two of three cells: %+v", route)
+	}
+
+	c.Cells[3].Suspected = true
+	if c.sync(api.EdgeReport{}).Routes[0].Expected {
+		t.Error("one of three cells expects an instance")
+	}
+}
+
+func TestWorkloadShowsWhatTheEdgesObserve(t *testing.T) {
+	c := newCell(t)
+	id := c.sync(api.EdgeReport{}).Routes[0].Endpoints[0].ID
+	secure := api.Edge{Up: true, HTTPS: []string{"0.0.0.0:443"}}
+	for _, test := range []struct {
+		edge    api.Edge
+		report  api.RouteReport
+		problem string
+	}{
+		{secure, api.RouteReport{States: map[string]string{id: api.EndpointRouting}, Held: 7}, ""},
+		{secure, api.RouteReport{States: map[string]string{id: api.EndpointEjected}}, "does not answer edge"},
+		{secure, api.RouteReport{Error: "rate limited"}, "no valid certificate"},
+		{secure, api.RouteReport{Error: "rate limited", Expires: c.Wall().Add(time.Hour)}, ""},
+		{listening, api.RouteReport{}, "no edge serves"},
+	} {
+		c.sync(api.EdgeReport{Edge: test.edge, Routes: map[string]api.RouteReport{"example.com": test.report}})
+		status := api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.web", Replicas: 1, State: api.WorkloadOK}}}
+		c.ingress.statusPage(&status, "spread.a")
+
+		w := status.Workloads[0]
+		state, reason := w.ShownState()
+		isAsExpected := (state == api.WorkloadOK) == (test.problem == "") && strings.Contains(reason, test.problem)
+		if !isAsExpected || w.HeldRequests != test.report.Held {
+			t.Errorf("%+v: got %+v", test, w)
+		}
 	}
 }

@@ -104,6 +104,7 @@ type Action struct {
 	Grace time.Duration // grace period for Stop
 	// Environment holds the decrypted secrets and files, or nil.
 	Environment *workload.Environment
+	RoutePorts  []uint16 // for Start; see runnerpb.Start
 }
 
 // Timing and limits of the conversation with runnerd.

@@ -90,27 +90,27 @@ func (u *Outage) Overdue(now clock.Instant, spec *workload.Spec) bool {
 }
 
 const (
-	// crashesAlarming exits of an instance within crashWindow raise an alarm.
-	crashesAlarming = 3
+	// CrashesAlarming exits of an instance within crashWindow raise an alarm.
+	CrashesAlarming = 3
 	crashWindow     = 15 * time.Minute
 )
 
 // Crashes is the recent history of a local instance's exits.
 type Crashes struct {
-	times  []clock.Instant // the last crashesAlarming, oldest first
+	times  []clock.Instant // the last CrashesAlarming, oldest first
 	Reason string          // of the last one
 }
 
 // Add notes an exit.
 func (c *Crashes) Add(now clock.Instant, reason string) {
 	times := append(c.times, now)
-	c.times = times[max(0, len(times)-crashesAlarming):]
+	c.times = times[max(0, len(times)-CrashesAlarming):]
 	c.Reason = reason
 }
 
 // AreFrequent reports whether the exits deserve an alarm.
 func (c *Crashes) AreFrequent() bool {
-	return len(c.times) == crashesAlarming && c.span() <= crashWindow
+	return len(c.times) == CrashesAlarming && c.span() <= crashWindow
 }
 
 // AreOver reports whether the time since frequent exits is clearly longer than the time between them.

@@ -76,3 +76,9 @@ func WithImageHealth(spec *workload.Spec, directory string) *workload.Spec {
 	h.FailuresMax = cmp.Or(h.FailuresMax, uint8(r.Uint("health_failures")))
 	return &merged
 }
+
+// HasExternalRuntime reports whether the container in directory runs under a runtime that host policy names.
+func HasExternalRuntime(directory string) bool {
+	r, _ := record.Load(filepath.Join(directory, fileContainer)) // absent for other instances
+	return r.Get("runtime") != ""
+}

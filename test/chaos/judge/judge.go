@@ -182,8 +182,19 @@ func (j *Judge) Served(version string, sent time.Time) {
 
 // Outage sums up the failures of a service.
 type Outage struct {
-	Requests int           // that failed
-	Duration time.Duration // from the start of each first failed request to the end of the next successful one
+	Requests    int           // that failed
+	Duration    time.Duration // from the start of each first failed request to the end of the next successful one
+	LongestWait time.Duration // for an answer of any kind
+}
+
+// Delayed records that a request is taking too long. The service counts as failing until a request succeeds.
+func (j *Judge) Delayed(service string, sent time.Time) {
+	j.mutex.Lock()
+	defer j.mutex.Unlock()
+
+	if _, failing := j.failingSince[service]; !failing {
+		j.failingSince[service] = sent
+	}
 }
 
 // Answered records the outcome of a request, and reports whether it differs from the previous one. The requests for one
@@ -193,6 +204,7 @@ func (j *Judge) Answered(service string, sent, ended time.Time, ok bool) (change
 	defer j.mutex.Unlock()
 
 	outage := j.outages[service]
+	outage.LongestWait = max(outage.LongestWait, ended.Sub(sent))
 	since, failing := j.failingSince[service]
 	switch {
 	case ok && failing:
@@ -211,7 +223,7 @@ func (j *Judge) Answered(service string, sent, ended time.Time, ok bool) (change
 	return ok == failing
 }
 
-// Failing returns the services whose last request failed.
+// Failing returns the services whose last request failed or is delayed.
 func (j *Judge) Failing() []string {
 	j.mutex.Lock()
 	defer j.mutex.Unlock()

@@ -127,7 +127,7 @@ func TestOutageIsSplitBetweenEvents(t *testing.T) {
 	j.Answered("pages", at(12), at(14), true)
 	second := j.TakeOutages(at(20))["pages"]
 
-	if first != (Outage{2, 5 * time.Second}) || second != (Outage{1, 4 * time.Second}) {
+	if first != (Outage{2, 5 * time.Second, 0}) || second != (Outage{1, 4 * time.Second, 2 * time.Second}) {
 		t.Errorf("the outages are %v and %v", first, second)
 	}
 }
@@ -162,5 +162,16 @@ func TestFullProtection(t *testing.T) {
 		if FullProtection(status, 3, 1) == nil {
 			t.Errorf("%s counts as full protection", name)
 		}
+	}
+}
+
+func TestLongWaitIsDowntimeButNoFailedRequest(t *testing.T) {
+	j := New(nil)
+	j.Delayed("articles", at(0))
+	failing := j.Failing()
+	j.Answered("articles", at(0), at(9), true)
+
+	if got := j.TakeOutages(at(10))["articles"]; len(failing) != 1 || got != (Outage{0, 9 * time.Second, 9 * time.Second}) {
+		t.Errorf("%v were failing, with the outage %v", failing, got)
 	}
 }

@@ -30,6 +30,11 @@ services:
     expose: [8000]
     volumes: ["uploads:/uploads"]
     x-colloid: {ingress: files.example.com port=8000 tls=local}
+  wiki:
+    build: wiki
+    command: /shop wiki
+    volumes: ["wiki:/wiki"]
+    x-colloid: {ingress: wiki.example.com port=8000 tls=local}
   db:
     image: localhost/postgres:1
     volumes: ["db:/var/lib/postgresql"]
@@ -39,5 +44,6 @@ services:
 volumes:
   db:
   uploads:
+  wiki:
 secrets:
   key: {file: key.txt}

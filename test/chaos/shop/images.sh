@@ -1,5 +1,5 @@
-# Prepares the directory app, from which each release is built, and builds the images that stand in for those of a
-# registry. $1 is the program shop, and $2 the directory of Debian's PostgreSQL.
+# Prepares the directories app and wiki, from which each release is built, and builds the images that stand in for those
+# of a registry. $1 is the program shop, and $2 the directory of Debian's PostgreSQL.
 shop=$1 postgres=$2
 umask 022
 
@@ -8,6 +8,11 @@ cp "$shop" app/shop
 : >app/release
 printf 'FROM scratch\nCOPY shop /\nCOPY release /\n' >app/Dockerfile
 buildah build --quiet --layers --format=docker --tag localhost/tools:1 app
+
+mkdir -p wiki/root
+cp -RL --parents /usr/bin/sqlite3 $(ldd /usr/bin/sqlite3 | grep -o '/[^ ]* ') wiki/root
+cp "$shop" wiki/root/shop
+printf 'FROM scratch\nCOPY root /\nCOPY release /\n' >wiki/Dockerfile
 
 mkdir -p postgres/root/bin postgres/root/etc postgres/root/var/lib postgres/root/var/run postgres/own/postgresql
 cd postgres

@@ -1,5 +1,5 @@
-// Command shop is the application that "make year" deploys. Its argument selects a part: web, files, worker, migrate or
-// report. The file /release holds the number of the release and its flaw, which only affects the part web.
+// Command shop is the application that "make year" deploys. Its argument selects a part: web, files, wiki, worker,
+// migrate or report. The file /release holds the number of the release and its flaw, which only affects the part web.
 package main
 
 import (
@@ -22,10 +22,10 @@ import (
 
 func main() {
 	parts := map[string]func(context.Context) error{
-		"web": web, "files": files, "worker": worker, "migrate": migrate, "report": report,
+		"web": web, "files": files, "wiki": wiki, "worker": worker, "migrate": migrate, "report": report,
 	}
 	if len(os.Args) != 2 || parts[os.Args[1]] == nil {
-		log.Fatal("usage: shop web|files|worker|migrate|report")
+		log.Fatal("usage: shop web|files|wiki|worker|migrate|report")
 	}
 
 	ctx, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
@@ -152,16 +152,16 @@ func web(ctx context.Context) error {
 const uploads = "/uploads"
 
 func files(ctx context.Context) error {
-	handle("GET /uploads", listUploads)
+	handle("GET /uploads", func(*http.Request) (string, error) { return listDigests(uploads) })
 	handle("PUT /uploads/{id}", func(r *http.Request) (string, error) {
-		return "", store(filepath.Base(r.PathValue("id")), r.Body)
+		return "", store(uploads, filepath.Base(r.PathValue("id")), r.Body)
 	})
 	return serve(ctx)
 }
 
 // store returns when an upload and its name are on disk.
-func store(name string, content io.Reader) error {
-	file, err := os.Create(filepath.Join(uploads, name))
+func store(path, name string, content io.Reader) error {
+	file, err := os.Create(filepath.Join(path, name))
 	if err != nil {
 		return err
 	}
@@ -174,7 +174,7 @@ func store(name string, content io.Reader) error {
 		return err
 	}
 
-	directory, err := os.Open(uploads)
+	directory, err := os.Open(path)
 	if err != nil {
 		return err
 	}
@@ -183,17 +183,17 @@ func store(name string, content io.Reader) error {
 	return directory.Sync()
 }
 
-// listUploads returns the SHA-256 of each file's content, so that a damaged file counts as lost.
-func listUploads(*http.Request) (string, error) {
+// listDigests returns the SHA-256 of each file's content, so that a damaged file counts as lost.
+func listDigests(directory string) (string, error) {
 	// Unlike a glob, this fails if the volume does, and an outage is not mistaken for a loss.
-	entries, err := os.ReadDir(uploads)
+	entries, err := os.ReadDir(directory)
 	if err != nil {
 		return "", err
 	}
 
 	var list strings.Builder
 	for _, entry := range entries {
-		content, err := os.ReadFile(filepath.Join(uploads, entry.Name()))
+		content, err := os.ReadFile(filepath.Join(directory, entry.Name()))
 		if err != nil {
 			return "", err
 		}

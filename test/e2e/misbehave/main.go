@@ -2,6 +2,7 @@
 //
 //	crash    exit with code 7
 //	echo     echo TCP and UDP on port 7, and upgraded HTTP connections on port 8080, over IPv4 only
+//	journal  store and serve /data/journal on port 8080, after the delay in the second argument
 //	nosync   execute the remaining arguments, with an fdatasync that does nothing
 //	say      print the second argument and wait
 //	secret   serve the SHA-256 of $PASSWORD and $COLLOID_FILES/etc/key over HTTP
@@ -45,6 +46,9 @@ func main() {
 			os.Exit(1)
 		}
 		<-terminated().Done()
+	case "journal":
+		fmt.Fprintln(os.Stderr, "misbehave:", journal(os.Args[2]))
+		os.Exit(1)
 	case "nosync":
 		fmt.Fprintln(os.Stderr, "misbehave:", execWithoutSync(os.Args[2:]))
 		os.Exit(1)

@@ -16,6 +16,7 @@ export function ingress() {
       ['Target', r => [ui.workloadLink(r.workload), ui.muted(`:${r.port}`)]],
       ['Edge', r => ui.cellLink(r.edge)],
       ['Endpoints', endpoints],
+      ['Requests', held],
       ['TLS', r => ui.muted(r.tls)],
       ['Certificate', r => [certificate(r), ui.note(r.report?.error)]],
     ]), ui.filterInput('Filter routes'))
@@ -35,6 +36,10 @@ function endpoints({endpoints, report}) {
   if (!endpoints?.length) return ui.badge('down', 'none');
   return h('.list', [...Map.groupBy(endpoints, e => report.states?.[e.id] ?? 'unknown')].map(([state, list]) =>
     h('span', {title: list.map(e => f.cellName(e.cell)).join(', ')}, ui.badge(state, `${list.length} ${state}`))));
+}
+
+function held({report}) {
+  return report?.held ? ui.badge('waiting', `${report.held} waiting`) : f.none;
 }
 
 function certificate({tls, report}) {

@@ -309,6 +309,10 @@ func (c *Client) Do(action reconcile.Action) bool {
 	case reconcile.Start, reconcile.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
 			PrepareOnly: action.Kind == reconcile.Prepare}
+		for _, port := range action.RoutePorts {
+			start.RoutePorts = append(start.RoutePorts, uint32(port))
+		}
+
 		if environment := action.Environment; environment != nil {
 			start.Launch = environment.Launch
 			if c.DigestKey != nil {

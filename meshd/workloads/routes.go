@@ -1,0 +1,50 @@
+package workloads
+
+import (
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// routeWait is how long a revision that has been ready before waits for the ports of its routes. A route that was
+// added since then may be wrong, and must not keep the service down after a restart or a failover.
+const routeWait = time.Minute
+
+// routedSpec returns the spec that has an instance's routes and update settings, which change without a new instance.
+func (v *workloadView) routedSpec(l *localInstance) *workload.Spec {
+	if v.spec != nil && l.digest == v.digest {
+		return v.spec
+	}
+	return l.spec
+}
+
+// routePorts returns the ports on which an instance without a health check must listen to become ready.
+func (sv *supervisor) routePorts(view *workloadView, l *localInstance) []uint16 {
+	spec := view.routedSpec(l)
+	if !l.reported && l.digest != view.digest {
+		spec = sv.views.specOf(view, l.digest) // an earlier revision is about to start
+	}
+	if spec == nil || spec.Health.Kind != workload.HealthDefault || len(spec.Ingress) == 0 {
+		return nil
+	}
+
+	record := sv.ownInstance(view, l.slot, l.digest)
+	isProven := record != nil && record.Proven
+	if l.isWarmingUp() && isProven && sv.elapsed(view, l.since, routeWait) {
+		return nil
+	}
+
+	return spec.RoutePorts()
+}
+
+// isWarmingUp reports whether the instance has a process that has not been ready yet.
+func (l *localInstance) isWarmingUp() bool {
+	return l.exists() && l.actual.State == reconcile.Starting && l.actual.PID != 0
+}
+
+// awaitsEdges reports whether the stop of an instance has to wait until the edges know of it.
+func (sv *supervisor) awaitsEdges(view *workloadView, l *localInstance) bool {
+	hasRoutes := len(l.spec.Ingress) > 0 || (view.spec != nil && len(view.spec.Ingress) > 0)
+	return hasRoutes && l.actual.State == reconcile.Ready && !sv.elapsed(view, l.since, workload.WithdrawalWait)
+}

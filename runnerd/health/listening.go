@@ -1,0 +1,126 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/runnerd/procfs"
+)
+
+// Sockets tells the default check where to find an instance's listening sockets.
+type Sockets struct {
+	// Namespace is a process in the instance's own network namespace, or 0 if the instance shares the host's.
+	Namespace int
+	// Processes lists the instance's processes. It is needed only in the host's namespace.
+	Processes func() []int
+	// AreHidden is set if the instance may have a network stack of its own, as under gVisor. The check then connects.
+	AreHidden bool
+}
+
+// portError explains why a port does not make the instance ready.
+type portError struct {
+	port  uint16
+	cause string
+}
+
+func (e portError) Error() string { return fmt.Sprintf("port %d: %s", e.port, e.cause) }
+
+// listening is the default check. It does not connect, because servers log such connections, and some ban their source.
+type listening struct {
+	*Check
+	ports []uint16
+	owned []uint32 // inodes of the sockets that were the instance's at the last probe
+}
+
+// defaultProbe returns the check for the ports of the routes or, without routes, for any declared TCP port. It returns
+// nil if there are neither.
+func (c *Check) defaultProbe() probe {
+	l := &listening{Check: c, ports: c.RoutePorts}
+	if len(l.ports) > 0 {
+		return l.probe
+	}
+
+	for _, port := range c.Spec.Ports {
+		if port.Protocol == workload.TCP && port.Following == 0 { // a server opens the ports of a range on demand
+			l.ports = append(l.ports, port.Container)
+		}
+	}
+	if len(l.ports) == 0 {
+		return nil
+	}
+
+	return l.probe
+}
+
+func (l *listening) probe(ctx context.Context, timeout time.Duration) error {
+	check := func(port uint16) error { return l.connect(ctx, timeout, port) }
+	if !l.Sockets.AreHidden {
+		// A kernel without sock_diag leaves only connecting.
+		if listeners, err := procfs.Listeners(l.Sockets.Namespace); err == nil {
+			l.owned = slices.DeleteFunc(l.owned, func(inode uint32) bool {
+				return !slices.ContainsFunc(listeners, func(s procfs.Listener) bool { return s.Inode == inode })
+			})
+			check = func(port uint16) error { return l.find(listeners, port) }
+		}
+	}
+
+	var first error
+	for _, port := range l.ports {
+		err := check(port)
+		if err == nil && len(l.RoutePorts) == 0 {
+			return nil
+		}
+		if first == nil {
+			first = err
+		}
+	}
+
+	return first
+}
+
+func (l *listening) connect(ctx context.Context, timeout time.Duration, port uint16) error {
+	conn, err := l.dial(ctx, timeout, port)
+	if err != nil {
+		return portError{port, l.failure(err, timeout)}
+	}
+
+	conn.Close()
+	return nil
+}
+
+// find returns nil if the instance listens on a port, at an address that others can reach.
+func (l *listening) find(listeners []procfs.Listener, port uint16) error {
+	target := netip.AddrPortFrom(l.target(port), port)
+	failure := portError{port, "nothing listens on it"}
+	for _, s := range listeners {
+		switch {
+		case s.Address.Port() != port:
+		case !s.Accepts(target):
+			failure.cause = fmt.Sprintf("it is open only on %s, so others cannot reach it; listen on 0.0.0.0", s.Address.Addr())
+		case !l.owns(s.Inode):
+			failure.cause = "another program listens on it"
+		default:
+			return nil
+		}
+	}
+
+	return failure
+}
+
+func (l *listening) owns(inode uint32) bool {
+	if l.Sockets.Namespace != 0 || slices.Contains(l.owned, inode) {
+		return true
+	}
+
+	holds := func(pid int) bool { return procfs.MayHoldSocket(pid, inode) }
+	if !slices.ContainsFunc(l.Sockets.Processes(), holds) {
+		return false
+	}
+
+	l.owned = append(l.owned, inode)
+	return true
+}

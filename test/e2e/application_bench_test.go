@@ -1,0 +1,170 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+	"colloid.net/test/dockerd"
+)
+
+// The benchmarks in this file are part of "make bench-cluster". Their application is one container with a volume and a
+// route, which starts at once.
+
+const (
+	idleApplications = 20
+	gapRounds        = 10
+)
+
+// TestBenchmarkIdleApplications prints the CPU use of a host with and without idle applications.
+func TestBenchmarkIdleApplications(t *testing.T) {
+	testenv.Soak(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	s := startJournalSite(t)
+	processes := func() []int { return processesOf(s.Cells) }
+
+	empty := idlePercent(t, processes) / float64(len(s.Cells))
+	for i := range idleApplications {
+		s.watchdog.Reset(syncWatchdogPeriod)
+		s.deploy(fmt.Sprintf(`stateful app%d { image %s; args 0s; replication sync; volume data /data size=64mb
+			ingress app%[1]d.test port=8080 tls=none }`, i, s.in("journal:1")))
+	}
+	s.await(s.Cells[0], "all applications", func(status *api.Status) bool {
+		return !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.State != api.WorkloadOK })
+	})
+
+	s.watchdog.Reset(syncWatchdogPeriod)
+	loaded := idlePercent(t, processes) / float64(len(s.Cells))
+	fmt.Printf("BENCH empty_cell_cpu_pct %.2f\nBENCH idle_applications_cpu_pct %.2f\n", empty, loaded)
+	fmt.Printf("BENCH idle_applications_cpu_ratio %.2f\n", loaded/empty)
+}
+
+// idlePercent waits for processes to settle, and returns the share of a core that they use.
+func idlePercent(t *testing.T, processes func() []int) (total float64) {
+	const settle, period = 20 * time.Second, 30 * time.Second
+	time.Sleep(settle)
+	before := usageByProgram(processes())
+	time.Sleep(period)
+
+	for program, usage := range usageByProgram(processes()) {
+		percent := 100 * (usage.cpu - before[program].cpu).Seconds() / period.Seconds()
+		t.Logf("%-16s %.3f %% of a core", program, percent)
+		total += percent
+	}
+
+	return total
+}
+
+// TestBenchmarkApplicationGaps prints the longest wait of a visitor during an update, a drain and a clean reboot.
+func TestBenchmarkApplicationGaps(t *testing.T) {
+	testenv.Soak(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	s := startJournalSite(t)
+	s.release(0, 0)
+	gapOf := func(event func(owner, edge *cluster.Cell)) float64 {
+		owner, edge := s.roles()
+		v := s.visit(edge, func() { event(owner, edge) })
+		if len(v.failedReads)+len(v.failedWrites) > 0 {
+			t.Errorf("failed reads %v, failed writes %v", v.failedReads, v.failedWrites)
+		}
+		return v.longestWait.Seconds()
+	}
+
+	var updates, drains, reboots, ratios []float64
+	for round := range gapRounds {
+		updates = append(updates, gapOf(func(_, _ *cluster.Cell) { s.release(round+1, 0) }))
+		drains = append(drains, gapOf(func(owner, edge *cluster.Cell) {
+			s.run(edge, 0, "cells", "drain", owner.Name)
+			s.awaitSuccessor(owner)
+			s.run(edge, 0, "cells", "uncordon", owner.Name)
+		}))
+		reboots = append(reboots, gapOf(func(owner, _ *cluster.Cell) {
+			s.shutDownHost(owner)
+			s.awaitSuccessor(owner)
+			s.check(owner.PowerOn(t.Context()))
+		}))
+		ratios = append(ratios, reboots[round]/drains[round])
+	}
+
+	printMedian(t, "update_gap_s", updates)
+	printMedian(t, "drain_gap_s", drains)
+	printMedian(t, "reboot_gap_s", reboots)
+	fmt.Printf("BENCH reboot_to_drain_gap_worst %.2f\n", slices.Max(ratios))
+}
+
+func printMedian(t *testing.T, name string, values []float64) {
+	t.Logf("%s in all rounds: %.2f", name, values)
+	fmt.Printf("BENCH %s %.2f\n", name, slices.Sorted(slices.Values(values))[len(values)/2])
+}
+
+// TestBenchmarkApplicationsUnderDocker takes the same measurements of one Docker host, with published ports for routes.
+func TestBenchmarkApplicationsUnderDocker(t *testing.T) {
+	testenv.Soak(t)
+	dockerd.Needs(t)
+	f := start(t, 1)
+	host := f.Cells[0]
+	f.check(host.Kill())
+	engine := dockerd.StartIn(t, host.Do)
+	engine.Load(t, "localhost/journal:1", journalImage(t, f.Program("misbehave")))
+
+	const firstPort = 8000
+	file := filepath.Join(t.TempDir(), "compose.yaml")
+	up := func(count, version int) {
+		var services, volumes []string
+		for i := range count {
+			services = append(services, fmt.Sprintf(`app%d: {image: "localhost/journal:1", command: [0s], environment: {VERSION: "%d"}, `+
+				`ports: ["%d:8080"], volumes: ["data%[1]d:/data"]}`, i, version, firstPort+i))
+			volumes = append(volumes, fmt.Sprintf("data%d: {}", i))
+		}
+
+		project := fmt.Sprintf("{name: bench, services: {%s}, volumes: {%s}}", strings.Join(services, ", "), strings.Join(volumes, ", "))
+		f.check(os.WriteFile(file, []byte(project), 0o644))
+		engine.Run(t, "compose", "-f", file, "up", "--detach", "--wait")
+	}
+
+	fmt.Printf("BENCH docker_empty_cpu_pct %.2f\n", idlePercent(t, engine.Processes))
+	up(1, 0)
+
+	var gaps []float64
+	url := fmt.Sprintf("http://%s:%d/version", host.Address, firstPort)
+	for round := range gapRounds {
+		gap := make(chan time.Duration, 1)
+		go func() { gap <- gapUntil(t, f.HTTP(200*time.Millisecond), url, fmt.Sprint(round+1)) }()
+		up(1, round+1)
+		gaps = append(gaps, (<-gap).Seconds())
+	}
+	printMedian(t, "docker_update_gap_s", gaps)
+
+	up(idleApplications, 0)
+	fmt.Printf("BENCH docker_idle_applications_cpu_pct %.2f\n", idlePercent(t, engine.Processes))
+}
+
+// gapUntil returns the time between the last answer of an earlier version and the first of the given one.
+func gapUntil(t *testing.T, client *http.Client, url, version string) time.Duration {
+	last := time.Now()
+	for ; t.Context().Err() == nil; time.Sleep(10 * time.Millisecond) {
+		answer, err := fetchPage(client, url)
+		if answer == version {
+			break
+		}
+		if err == nil {
+			last = time.Now()
+		}
+	}
+
+	return time.Since(last)
+}
