@@ -75,6 +75,7 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 	}
 
 	last := ""
+	isConfirmed := false // by a peer, since the rollout was last seen in progress
 	for {
 		status, err := StatusOf(s, []string{key})
 		if err != nil {
@@ -94,8 +95,21 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 			a.Talk("%s", line)
 			last = line
 		}
-		if !wait || code != exit.Failed {
+
+		needsConfirmation := wait && code == exit.OK && !isConfirmed
+		isOver := !wait || code != exit.Failed
+		if isOver && !needsConfirmation {
 			return printRollout(a, w, format, code)
+		}
+
+		// A peer may know a later revision, so the status is read again after it has answered.
+		isConfirmed = false
+		if needsConfirmation {
+			peers, err := s.CatchUp()
+			isConfirmed = err == nil && peers.Confirms()
+		}
+		if isConfirmed {
+			continue
 		}
 
 		if s.AwaitChange(ctx) != nil {

@@ -182,7 +182,7 @@ func (w *waiter) pollConfirmed(ctx context.Context) (pending []string, err error
 	if err != nil {
 		return nil, w.session.Explain("confirm the result with the other cells", err)
 	}
-	if peers.Living > 0 && peers.Answered == 0 {
+	if !peers.Confirms() {
 		return []string{"another cell to answer"}, w.noteUnconfirmed()
 	}
 

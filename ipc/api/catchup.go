@@ -18,3 +18,6 @@ type CatchUp struct {
 	// Answered counts the peers whose state, as of the request or later, has arrived. They have this cell's state too.
 	Answered int `json:"answered"`
 }
+
+// Confirms reports whether the cell's state can be taken for the cluster's: a peer has answered, or none is alive.
+func (c CatchUp) Confirms() bool { return c.Answered > 0 || c.Living == 0 }

@@ -110,7 +110,7 @@ func dial(path string) (*net.UnixConn, error) {
 	case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, fmt.Errorf("no daemon is running at %s: start it with `colloid`", path)
 	case errors.Is(err, syscall.EAGAIN):
-		return nil, fmt.Errorf("the daemon at %s is not accepting connections: try again", path)
+		return nil, fmt.Errorf("the daemon at %s is not accepting connections: it may be stuck, so see its log", path)
 	case errors.Is(err, syscall.EPROTOTYPE), errors.Is(err, syscall.ENOTSOCK):
 		return nil, fmt.Errorf("%s is not a Colloid daemon's socket", path)
 	}

@@ -51,7 +51,7 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		case err != nil && sendErr != nil:
 			return fmt.Errorf("send request to runnerd: %w", sendErr)
 		case errors.Is(err, io.EOF):
-			return errors.New("runnerd closed the connection unexpectedly: try again")
+			return errors.New("runnerd closed the connection before it answered: see its log")
 		case err != nil:
 			return fmt.Errorf("read reply from runnerd: %w", err)
 		case reply.Error != "":

@@ -121,7 +121,7 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 		var errno uint16
 		w.view, errno = w.snapshot(ctx)
 		if errno != 0 {
-			return 0, refuse(errno, "the key-value store is temporarily unavailable: try again")
+			return 0, refuse(errno, "the key-value store is temporarily unavailable")
 		}
 	} else {
 		w.view.values = map[string][]byte{}

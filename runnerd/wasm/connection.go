@@ -108,7 +108,7 @@ func (c *connection) receive(conn *invoke.Conn) {
 			default:
 				c.undone.Add(-1)
 				_ = conn.Send(&invoke.Result{ID: frame.ID, Errno: invoke.ErrorBusy,
-					Output: []byte("too many invocations are queued at this worker: try again")})
+					Output: []byte("too many invocations are queued at this worker")})
 			}
 		case *invoke.Answer:
 			frame.Value = bytes.Clone(frame.Value)

@@ -163,7 +163,7 @@ func TestRestoreReplacesNothingSilently(t *testing.T) {
 
 	f.deleteAll()
 	f.backupFails("nothing to back up", "now")
-	f.backup(0, "restore", "shop")
+	f.backup(0, "restore", "shop", "--yes")
 	f.expectServed(2)
 }
 

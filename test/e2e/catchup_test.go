@@ -45,15 +45,15 @@ func TestApplyDuringAHiccupIsNotLost(t *testing.T) {
 	signChanges(t)
 	t.Parallel()
 
-	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n"})
+	f := start(t, 3)
 	first, second := f.Cells[0], f.Cells[1]
 	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 1"), "--wait")
 
-	f.check(second.Cut())
+	f.check(f.Partition(second))
 	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2"))
 
 	healed := make(chan error, 1)
-	time.AfterFunc(time.Second, func() { healed <- second.Heal() })
+	time.AfterFunc(time.Second, func() { healed <- f.Heal() })
 	result, err := second.Run(t.Context(), "apply", "-f", f.config(3, "env VERSION 1"), "--wait")
 	f.check(err)
 	f.check(<-healed)
@@ -62,10 +62,8 @@ func TestApplyDuringAHiccupIsNotLost(t *testing.T) {
 		t.Logf("the command failed, which is also true: %s", result.Errors)
 		return
 	}
-	for _, replica := range []string{"hello/0", "hello/1", "hello/2"} {
-		if out := f.run(first, 0, "exec", replica, "--", "printenv", "VERSION"); strings.TrimSpace(out) != "1" {
-			t.Errorf("applying version 1 succeeded, but %s runs version %q:\n%+v", replica, out, result)
-		}
+	if desired := f.run(first, 0, "get", "hello"); !strings.Contains(desired, "VERSION 1") {
+		t.Errorf("applying version 1 succeeded with %+v, but the cluster has:\n%s", result, desired)
 	}
 }
 

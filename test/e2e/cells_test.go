@@ -317,7 +317,6 @@ func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 // Covers: F8.
 func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 	testenv.Gate(t)
-	signChanges(t)
 	t.Parallel()
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))

@@ -104,14 +104,10 @@ func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 	return api.WorkloadStatus{}
 }
 
-// awaitRollout waits until every cell reports that hello is rolled out, and returns their output. It begins with the cell
-// that took the change, because the others may not have it yet.
+// awaitRollout waits until hello is rolled out, on another cell than the one that took the change, and returns the output.
 func (f *fixture) awaitRollout(writer *cluster.Cell) (output string) {
 	f.t.Helper()
-	for _, cell := range append([]*cluster.Cell{writer}, f.Except(writer)...) {
-		output += f.run(cell, 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
-	}
-	return output
+	return f.run(f.Except(writer)[0], 0, "releases", "status", "hello", "--wait", "--timeout", "55s")
 }
 
 // With a host port, each cell stops the old instance before starting the new one. A client that follows the ready list

@@ -194,7 +194,7 @@ func unmountEverywhere(directory string) error {
 		}
 	}
 
-	return errors.New("nothing was changed, because a process on the host still uses the volume; try again")
+	return errors.New("nothing was changed, because a process on the host still uses the volume: stop it first")
 }
 
 // checkRoom fails unless a directory's disk can take some bytes of a device's copy.
