@@ -37,15 +37,18 @@ type blobAnswer struct {
 // peers implements image.Peers.
 type peers struct{ supervisor *Supervisor }
 
-var errNoMeshd = errors.New("meshd is not connected")
+var (
+	errNoMeshd   = fmt.Errorf("%w: meshd is not connected", image.ErrUnknown)
+	errMeshdBusy = fmt.Errorf("%w: meshd is busy", image.ErrUnknown)
+)
 
 // Blob implements image.Peers.
-func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, avoid []uint64) (*os.File, uint64, error) {
+func (p peers) Blob(ctx context.Context, of, digest [32]byte, offset int64, avoid []uint64) (*os.File, uint64, error) {
 	s := p.supervisor
 	var number uint64
 	request := &blobRequest{answer: make(chan blobAnswer, 1)}
 	err := errNoMeshd
-	s.do(func() { number, err = s.askForBlob(request, image, digest, offset, avoid) })
+	s.do(func() { number, err = s.askForBlob(request, of, digest, offset, avoid) })
 	if err != nil {
 		return nil, 0, err
 	}
@@ -57,7 +60,7 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 	case answer := <-request.answer:
 		return answer.file, answer.cell, answer.err
 	case <-timer.C:
-		err = fmt.Errorf("meshd did not find a cell within %v", blobTimeout)
+		err = fmt.Errorf("%w: meshd did not find a cell within %v", image.ErrUnknown, blobTimeout)
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-s.quit:
@@ -88,7 +91,7 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 		Number: s.blobs.number, Image: image[:], Digest: digest[:], Offset: uint64(offset), Avoid: avoid,
 	}
 	if !s.session.Send(&runnerpb.Event{Body: &runnerpb.Event_BlobRequest{BlobRequest: wanted}}) {
-		return 0, errors.New("meshd is busy")
+		return 0, errMeshdBusy
 	}
 	if s.blobs.waiting == nil {
 		s.blobs.waiting = map[uint64]*blobRequest{}
@@ -113,12 +116,16 @@ func (b *blobRequests) refused(from *session, m *runnerpb.NoBlob) {
 	if request := b.take(from, m.Request); request != nil {
 		err := fmt.Errorf("%.200q", m.Reason)
 		switch {
+		case m.Alone && m.Busy:
+			err = errors.Join(image.ErrAlone, image.ErrUnknown)
 		case m.Alone:
 			err = image.ErrAlone
 		case m.Pushed && m.Busy:
 			err = image.ErrBusy
 		case m.Pushed:
 			err = fmt.Errorf("%w: %w", image.ErrUnanswered, err)
+		case m.Busy:
+			err = fmt.Errorf("%w: %w", image.ErrUnknown, err)
 		}
 		request.answer <- blobAnswer{err: err}
 	}

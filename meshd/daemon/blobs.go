@@ -121,6 +121,13 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 		p.holders = append(p.holders, b.daemon.assembly.Orchestrator.Loaders(p.image, skip, loadersMax)...)
 	}
 
+	// The copies of an image are published some time after its push. Until then, any cell that is not asked may be the
+	// only one that has it.
+	if len(b.daemon.assembly.Images.Holders(p.image)) == 0 {
+		hasFailed := func(id wire.CellID) bool { return slices.Contains(w.Avoid, uint64(id)) || b.silent[id] > now }
+		p.busy = b.daemon.assembly.Orchestrator.SkipsLoader(hasFailed)
+	}
+
 	b.pulls[p] = struct{}{}
 	p.next()
 	return nil
@@ -158,6 +165,7 @@ func (p *blobPull) next() {
 	opened, err := d.cell.Streams().Open(holder, wire.StreamBlob, []byte(blobName), nil, p)
 	if err != nil {
 		p.why = err.Error()
+		p.busy = true
 		p.none(p.why)
 		p.finish(stream.ReasonCanceled)
 		return
@@ -165,6 +173,7 @@ func (p *blobPull) next() {
 
 	p.stream = opened
 	if n, err := opened.Write(p.request); err != nil || n != len(p.request) {
+		p.busy = true
 		p.giveUp("cell " + holder.String() + " is currently unavailable")
 		return
 	}
@@ -329,7 +338,7 @@ func (p *blobPull) Closed(s *stream.Stream, reason stream.Reason) {
 	switch {
 	case p.over || s != p.stream:
 	case !p.accepted:
-		p.busy = p.busy || reason == stream.ReasonBusy
+		p.busy = p.busy || reason == stream.ReasonBusy || reason == stream.ReasonTimeout
 		p.why = fmt.Sprintf("cell %v: %v", s.Peer(), reason)
 		p.next()
 	case reason != stream.ReasonNone:

@@ -223,7 +223,7 @@ func TestUnavailableBlob(t *testing.T) {
 	}
 
 	p.want(func(w *runnerpb.BlobRequest) { w.Avoid = []uint64{selfOf(p.b)} })
-	if m := p.none(); !m.Alone {
+	if m := p.none(); !m.Alone || !m.Busy { // the cell that was not asked may have the image
 		t.Errorf("%v", m)
 	}
 
@@ -240,7 +240,7 @@ func TestUnavailableBlob(t *testing.T) {
 	}
 
 	p.want(nil)
-	if m := p.none(); !m.Alone {
+	if m := p.none(); !m.Alone || !m.Busy { // the cell that was not asked may have the image
 		t.Errorf("%v", m)
 	}
 

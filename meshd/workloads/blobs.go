@@ -94,3 +94,14 @@ func (o *Orchestrator) Loaders(image [32]byte, avoid func(wire.CellID) bool, mos
 	first = append(first, others...)
 	return first[:min(len(first), most)]
 }
+
+// SkipsLoader reports whether Loaders leaves out a cell that is in service, because it is suspected or avoided.
+func (o *Orchestrator) SkipsLoader(avoid func(wire.CellID) bool) bool {
+	for m := range o.host.Members() {
+		if m.ID != o.self && m.InService && (m.Suspected || avoid(m.ID)) {
+			return true
+		}
+	}
+
+	return false
+}

@@ -47,7 +47,7 @@ func (c *Client) Loaded(ctx context.Context, digest [32]byte) (*os.File, error) 
 func (c *Client) fetchLoaded(ctx context.Context, digest Digest) error {
 	failure, avoid := ErrAlone, c.avoided()
 	for try := 0; try < loadedTries && c.options.Peers != nil; try++ {
-		socket, cell, err := c.options.Peers.Blob(ctx, digest, digest, 0, avoid[max(0, len(avoid)-avoidMax):])
+		socket, cell, err := c.awaitPeer(ctx, blobQuery{digest, digest, 0, avoid[max(0, len(avoid)-avoidMax):]}, true)
 		if err != nil {
 			break
 		}

@@ -50,6 +50,9 @@ var ErrUnanswered = errors.New("no cell that has the pushed image has supplied i
 // ErrBusy is an ErrUnanswered that may pass, because the cells are occupied with other transfers.
 var ErrBusy = fmt.Errorf("%w: they are busy", ErrUnanswered)
 
+// ErrUnknown means that a cell to which the image may have been pushed was not asked, or has not answered.
+var ErrUnknown = errors.New("not every cell has said whether it has the image")
+
 // ErrUnshared means that a blob is missing or that policy forbids sharing it.
 var ErrUnshared = errors.New("this cell does not have the blob, or does not share it")
 
@@ -70,9 +73,12 @@ func (b *imageBlobs) peer(ctx context.Context, digest Digest, _, offset int64) (
 		return nil, registry.Grant{Alone: true}
 	}
 
-	file, cell, err := b.awaitPeer(ctx, digest, max(offset, 0))
+	hasNoRegistry := strings.HasPrefix(b.job.Reference, "localhost/")
+	file, cell, err := c.awaitPeer(ctx, blobQuery{b.image, digest, max(offset, 0), c.avoided()}, hasNoRegistry)
 	if err != nil {
-		return nil, registry.Grant{Alone: errors.Is(err, ErrAlone), Pushed: errors.Is(err, ErrUnanswered)}
+		return nil, registry.Grant{
+			Alone: errors.Is(err, ErrAlone), Pushed: errors.Is(err, ErrUnanswered), Unknown: errors.Is(err, ErrUnknown),
+		}
 	}
 
 	b.asked = cell
@@ -87,14 +93,26 @@ const (
 	busyTimeout  = 10 * time.Minute
 )
 
+// blobQuery holds the arguments of Peers.Blob.
+type blobQuery struct {
+	image, digest Digest
+	offset        int64
+	avoid         []uint64
+}
+
 // awaitPeer is like Peers.Blob, but waits for its turn. After a push, all cells want all images from the one that has
-// them, and an instance must not count as failed for being last in line.
-func (b *imageBlobs) awaitPeer(ctx context.Context, digest Digest, offset int64) (*os.File, uint64, error) {
+// them, and an instance must not count as failed for being last in line. If only cells can have the image, it also waits
+// until all of them have answered.
+func (c *Client) awaitPeer(ctx context.Context, q blobQuery, hasNoRegistry bool) (*os.File, uint64, error) {
 	deadline := time.Now().Add(busyTimeout)
 	for {
-		file, cell, err := b.client.options.Peers.Blob(ctx, b.image, digest, offset, b.client.avoided())
-		if !errors.Is(err, ErrBusy) || time.Now().After(deadline) {
+		file, cell, err := c.options.Peers.Blob(ctx, q.image, q.digest, q.offset, q.avoid)
+		mayFindIt := hasNoRegistry && errors.Is(err, ErrUnknown)
+		if (!mayFindIt && !errors.Is(err, ErrBusy)) || time.Now().After(deadline) {
 			return file, cell, err
+		}
+		if mayFindIt {
+			q.avoid = nil // a cell that has stalled once may be the only source
 		}
 
 		select {

@@ -456,12 +456,13 @@ func TestBlobCacheIsBounded(t *testing.T) {
 type busyCells struct {
 	Peers
 	refusals int
+	err      error
 }
 
 func (p *busyCells) Blob(ctx context.Context, image, digest [32]byte, offset int64, avoid []uint64) (*os.File, uint64, error) {
 	if p.refusals > 0 {
 		p.refusals--
-		return nil, 0, ErrBusy
+		return nil, 0, p.err
 	}
 	return p.Peers.Blob(ctx, image, digest, offset, avoid)
 }
@@ -470,11 +471,33 @@ func TestPullWaitsForABusyCell(t *testing.T) {
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(1<<10))))
-	peers := &busyCells{Peers: &cells{list: []cell{honest(holder(t, r, "x:1", digest))}}, refusals: 2}
+	peers := &busyCells{Peers: &cells{list: []cell{honest(holder(t, r, "x:1", digest))}}, refusals: 2, err: ErrBusy}
 	r.Wrap(hangUp)
 
 	c := newClient(t, func(o *Options) { o.Hosts, o.Peers = hosts(r), peers })
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// Just after a push, no cell knows yet that the image has copies, and the one that has it may be too busy to answer.
+func TestSilenceOfACellDoesNotMeanThatAnImageIsMissing(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	r := imagetest.NewRegistry(t)
+	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(1<<10))))
+	source := &cells{list: []cell{honest(holder(t, r, "x:1", digest))}}
+	silentOnce := func(o *Options) {
+		o.Hosts, o.Peers = hosts(r), &busyCells{Peers: source, refusals: 1, err: errors.Join(ErrAlone, ErrUnknown)}
+	}
+
+	if _, err := newClient(t, silentOnce).Ensure(testContext(t), "localhost/x:1", digest, nil); err != nil {
+		t.Error(err)
+	}
+
+	// The registry in the name of a pushed image has never heard of it.
+	r.Wrap(func(http.Handler) http.Handler { return http.NotFoundHandler() })
+	_, err := newClient(t, silentOnce).Ensure(testContext(t), r.Host+"/x:1", digest, nil)
+	if _, isFinal := errors.AsType[*Refusal](err); isFinal || err == nil {
+		t.Errorf("want an error that is retried, got %v", err)
 	}
 }

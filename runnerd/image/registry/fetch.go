@@ -83,6 +83,8 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 			interrupted = fmt.Errorf("%w; the registry has not supplied it either: %v", interrupted, err)
 		}
 		err = interrupted
+	} else if f.peers.unknown && errors.As(err, new(refusal)) {
+		err = fmt.Errorf("%v; it will be tried again, because a cell that may have it has not answered", err)
 	}
 	if err != nil && context.Cause(ctx) != nil && !errors.As(err, new(refusal)) {
 		err = context.Cause(ctx)

@@ -97,6 +97,8 @@ type Layer struct {
 type Grant struct {
 	// Pushed means that the image was pushed, and that live cells have it although none has answered.
 	Pushed bool `json:"pushed,omitempty"`
+	// Unknown means that a cell to which the image may have been pushed has not answered.
+	Unknown bool `json:"unknown,omitempty"`
 
 	Offset  int64  `json:"offset,omitempty"` // bytes already downloaded
 	Missing []bool `json:"missing,omitempty"`

@@ -23,6 +23,7 @@ const (
 // peers tracks a job's downloads from other cells.
 type peers struct {
 	alone   bool   // no cell has the image
+	unknown bool   // see Grant.Unknown
 	current string // the peer being read from; "" for the registry
 	// failure is why the cells that have the image did not supply the latest blob, or nil.
 	failure error
@@ -34,6 +35,7 @@ type peers struct {
 
 // noteUnavailable records that no cell has answered a request for a blob.
 func (p *peers) noteUnavailable(answer Grant) {
+	p.unknown = answer.Unknown
 	if p.failure == nil && answer.Pushed {
 		p.failure = errors.New("none of the cells that have it answers")
 	}
