@@ -94,6 +94,11 @@ test-docker: ## compare Compose projects on Docker and on Colloid; REWRITE=1 rec
 	COLLOID_TIER=soak $(GO) test -count=1 -timeout 30m ./test/differential $(if $(REWRITE),-rewrite)
 	COLLOID_TIER=soak $(GO) test -count=1 -timeout 30m ./test/e2e -run '^(TestSameAsDocker|TestMigrationGuide)$$'
 
+.PHONY: test-apps
+test-apps: ## use real applications while they are updated, drained, rebooted and lose power; APP=gitea selects one
+	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak
+	COLLOID_TIER=soak $(GO) test -count=1 -timeout 2h -v ./test/e2e -run '^TestApplicationsUnderFaults$$/$(APP)'
+
 .PHONY: soak
 soak: ## run full fault matrices and long repetitions (several hours)
 	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak

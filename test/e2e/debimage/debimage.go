@@ -226,7 +226,7 @@ func Layer(t testing.TB, paths ...string) []byte {
 				libraries, _ := exec.Command("ldd", path).Output() // fails for static binaries
 				for word := range strings.FieldsSeq(string(libraries)) {
 					if strings.HasPrefix(word, "/") {
-						add(word)
+						add(filepath.Clean(word))
 					}
 				}
 
