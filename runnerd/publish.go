@@ -13,6 +13,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/podnet"
+	"colloid.net/runnerd/policy"
 )
 
 // Bounds on what meshd may ask for.
@@ -186,7 +187,7 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 	case count >= clusterPortsMax:
 		return "publish fewer, or use mode=host", fmt.Errorf("the cluster publishes more than %d ports", clusterPortsMax)
 	case port.Host < s.policy.PortMin && (isPolicyValid || !isPublished):
-		return fmt.Sprintf("add `port_min %d` to this host's runnerd.policy", port.Host), fmt.Errorf("it is below port_min %d", s.policy.PortMin)
+		return policy.Advice("port_min %d", port.Host), fmt.Errorf("it is below port_min %d", s.policy.PortMin)
 	case slices.ContainsFunc(s.network.edgePorts, port.Collides):
 		return "choose another port, or use an ingress route", errors.New("the edge listens on it")
 	case isPublished:

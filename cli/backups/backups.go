@@ -227,7 +227,7 @@ func nowCommand(a *client.App) *cobra.Command {
 		Use:   "now",
 		Short: "Make a backup and wait for it",
 		Long: `Backs up all volumes and workloads, after any backup that is running. The backup has every write that was
-acknowledged before the command began. If the command is interrupted, the backup continues.`,
+synced before the command began. If the command is interrupted, the backup continues.`,
 		Example: "  colloid backup now",
 		Args:    cobra.NoArgs,
 	}, func(u *unit, _ []string) error {

@@ -42,6 +42,11 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 			}
 		}
 
+		hasOwnerOrMode := func(secret types.ServiceSecretConfig) bool { return secret.UID+secret.GID != "" || secret.Mode != nil }
+		if slices.ContainsFunc(s.Build.Secrets, hasOwnerOrMode) {
+			p.fail("service "+name, "build.secrets", "uid, gid and mode are not supported; set them in the Dockerfile's RUN --mount")
+		}
+
 		build := Build{Image: p.imageOf(s), Arguments: p.buildArguments(s, platform)}
 		earlier := slices.IndexFunc(builds, func(b Build) bool { return b.Image == build.Image })
 		switch {

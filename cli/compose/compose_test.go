@@ -56,7 +56,10 @@ func TestKeysAreTranslated(t *testing.T) {
 		{`restart: unless-stopped`, "spread shop-web {|project shop|image web:7|network shop-default|alias web"},
 		{`entrypoint: sh -c, command: ["echo $${A}"]`, `command sh -c|args "echo \${A}"`},
 		{`entrypoint: [""], command: a b`, "command a b"},
-		{`environment: [SHOP_KEY, "a.b=", SHOP_UNSET]`, `env SHOP_KEY hunter2|env a.b ""`},
+		{`environment: [SHOP_KEY, "a.b=", SHOP_UNSET]`, `env SHOP_KEY hunter2|env a.b ""|unset_env SHOP_UNSET`},
+		{`depends_on: {db: {condition: service_healthy, required: false}}}, db: {image: a`, "depends_on shop-db healthy required=false"},
+		{`healthcheck: {test: a, interval: 1s, retries: 300}`, "health exec /bin/sh -c a interval=1s timeout=30s failures=255 start_period=45s"},
+		{`volumes: ["data:/data:z", "./conf:/c:ro,Z", {type: volume, source: data, target: /d}]`, "volume shop-data /data every=5s"},
 		{`ports: ["80:8080", "[::1]:53:53/udp"], expose: [90]`, "port 80:8080|port [::1]:53:53/udp|port 90"},
 		{`networks: {back: {aliases: [w]}}, container_name: My_Web`, "alias w network=shop-back|alias my_web"},
 		{`volumes: ["data:/data/"]`, "stateful shop-web {|volume shop-data /data every=5s|group shop-data"},
@@ -114,6 +117,7 @@ func TestUnsupportedKeysAreErrors(t *testing.T) {
 		{`sysctls: {vm.swappiness: 1}`, "service web: sysctls: "},
 		{`secrets: [unset]`, "needs the variable SHOP_UNSET"},
 		{`x-colloid: {prioriti: 1}`, "x-colloid.prioriti: unknown key prioriti, expected priority"},
+		{`deploy: {x-colloid: {priority: 1}}`, "deploy.x-colloid: not supported here"},
 		{`init: true}, Web: {image: a`, "become shop-web"},
 	} {
 		text, _, problems := convert(t, oneService(c[0]), nil)
@@ -134,11 +138,61 @@ func TestDifferencesCauseWarnings(t *testing.T) {
 	}
 }
 
+func TestWaysToTheHostAreAnnounced(t *testing.T) {
+	for keys, want := range map[string]string{
+		`extra_hosts: ["mail:host-gateway"]`:                    "'allow_host_port PORT'",
+		`extra_hosts: ["mail:172.17.0.1"]`:                      "host.docker.internal:host-gateway",
+		`environment: {DB: "pg://a@host.docker.internal:5432"}`: "DB refers to the host",
+		`environment: {SMTP: "172.17.0.1:25"}`:                  "SMTP refers to the host",
+	} {
+		if _, warnings, problems := convert(t, oneService(keys), nil); !strings.Contains(warnings, want) {
+			t.Errorf("%s: want %q, got\n%s%s", keys, want, warnings, problems)
+		}
+	}
+}
+
+func TestSettingsForAProxyYieldAnIngressLine(t *testing.T) {
+	const rule, port = "traefik.http.routers.web.rule", "traefik.http.services.any.loadbalancer.server.port"
+	for keys, want := range map[string]string{
+		"labels: ['" + rule + "=Host(`a.example`)', " + port + "=3000]":                            `["a.example port=3000"]`,
+		"expose: [80], deploy: {labels: {" + rule + ": 'Host(`a.example`) || Host(`b.lan`)'}}":     `["a.example", "b.lan tls=local"]`,
+		"expose: [80], labels: {" + rule + ": 'Host(`a.example`,`b.example`)&&PathPrefix(`/x/`)'}": `["a.example/x", "b.example/x"]`,
+		"expose: [80], labels: {" + rule + ": 'Host(`a.example`) && !PathPrefix(`/admin`)'}":       "[\"a.example\"]}`; that leaves out",
+		`labels: {traefik.frontend.rule: "Host:a.example", traefik.port: 80}`:                      `["a.example port=80"]`,
+		`labels: {caddy: a.example, caddy.reverse_proxy: "{{upstreams 8080}}"}`:                    `["a.example port=8080"]`,
+		`environment: {VIRTUAL_HOST: "a.example,b.example", VIRTUAL_PORT: 81}`:                     `["a.example port=81", "b.example port=81"]`,
+	} {
+		_, warnings, problems := convert(t, oneService(keys), nil)
+		_, advice, _ := strings.Cut(warnings, "add `")
+		if !strings.HasPrefix(advice, "x-colloid: {ingress: "+want) {
+			t.Errorf("%s: want %s, got\n%s%s", keys, want, warnings, problems)
+			continue
+		}
+
+		advice, _, _ = strings.Cut(advice, "`")
+		text, warnings, problems := convert(t, oneService(keys+", "+advice), nil)
+		if !strings.Contains(text, "ingress a.example") || strings.Contains(warnings, "no URL") {
+			t.Errorf("%s does not work:\n%s%s%s", advice, text, warnings, problems)
+		}
+	}
+}
+
+func FuzzTraefikRule(f *testing.F) {
+	f.Add("Host(`a.example`) && (PathPrefix(`/api`) || !Path(`/ws`))")
+	f.Fuzz(func(t *testing.T, rule string) {
+		for _, r := range parseTraefikRule(rule) {
+			if r.host == "" || !strings.Contains(rule, r.host) || !strings.Contains(rule, r.path) {
+				t.Errorf("%q has no route %+v", rule, r)
+			}
+		}
+	})
+}
+
 func TestPathsOutsideTheProjectAreHostDirectories(t *testing.T) {
 	text, warnings, problems := convert(t, oneService(`volumes: ["/absent/config:/config", "/absent/media:/media:ro"]`), nil)
 	for _, want := range []string{
 		"volume shop-host-absent-config /config host=true\n", "volume shop-host-absent-media /media host=true read_only=true\n",
-		"`bind shop-host-absent-media /absent/media`",
+		"policy add runnerd 'bind shop-host-absent-media /absent/media'",
 	} {
 		if !strings.Contains(text+warnings, want) {
 			t.Errorf("want %q, got\n%s%s%s", want, text, warnings, problems)

@@ -34,6 +34,7 @@ func (s *service) mounts() {
 		}
 
 		m.Target = absolute("/", m.Target)
+		s.checkMountOptions(m)
 		switch m.Type {
 		case types.VolumeTypeVolume:
 			s.volume(m)
@@ -62,6 +63,34 @@ func (s *service) mounts() {
 
 	for _, c := range s.Secrets {
 		s.fileObject("secrets", "/run/secrets", types.FileReferenceConfig(c), types.FileObjectConfig(model.Secrets[c.Source]))
+	}
+}
+
+// checkMountOptions warns of the options that have no effect on a mount.
+func (s *service) checkMountOptions(m types.ServiceVolumeConfig) {
+	bind := orZero(m.Bind)
+	hasOptionsOf := map[string]bool{
+		types.VolumeTypeBind:   m.Bind != nil && bind.SELinux == "", // the short syntax allows :z on any mount
+		types.VolumeTypeVolume: m.Volume != nil,
+		types.VolumeTypeTmpfs:  m.Tmpfs != nil,
+	}
+	for _, kind := range sorted(hasOptionsOf) {
+		if hasOptionsOf[kind] && kind != m.Type {
+			s.warn("volumes."+kind, "has no effect on a mount of type %s", m.Type)
+		}
+	}
+
+	if bind.Propagation != "" && !listed("private rprivate", bind.Propagation) {
+		s.warn("volumes.bind.propagation", "has no effect: restart the service after mounting something below %s", m.Source)
+	}
+	if bind.Recursive != "" && bind.Recursive != "enabled" {
+		s.warn("volumes.bind.recursive", "has no effect: mount the directories that the service needs one by one")
+	}
+	if m.Type == types.VolumeTypeTmpfs && m.Source != "" {
+		s.fail("volumes.source", "a tmpfs has no source; remove it, or use the type volume")
+	}
+	if m.Type == types.VolumeTypeTmpfs && m.ReadOnly {
+		s.warn("volumes.read_only", "has no effect on a tmpfs; restrict it with `tmpfs: {mode: 0o555}`")
 	}
 }
 
@@ -99,6 +128,8 @@ func (s *service) volume(m types.ServiceVolumeConfig) {
 
 	if m.Source == "" {
 		s.checkAnonymous(name, m.Target)
+		s.note("%s is the volume %s, which `run` shares and `delete` keeps, unlike Docker's anonymous volumes; "+
+			"`colloid volume rm` deletes it", m.Target, name)
 	}
 
 	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
@@ -242,7 +273,12 @@ func (s *service) hostDirectory(m types.ServiceVolumeConfig) error {
 
 	s.project.hostDirectories[name] = path
 	s.warn("volumes", "%s is a directory of the host: nothing is copied or replicated, and the service runs only on a host "+
-		"whose runnerd.policy has `bind %s %[1]s`; for a replicated volume, use a directory inside the project", path, name)
+		"that allows it with `colloid cluster policy add runnerd 'bind %s %[1]s' --host HOST`; for a replicated volume, use a "+
+		"directory inside the project", path, name)
+	if bind := orZero(m.Bind); bind.SELinux != "" {
+		s.warn("volumes.bind.selinux", "has no effect: label %s with chcon on its host", path)
+	}
+
 	s.volumes = append(s.volumes, name)
 	s.put("volumes", "volume", append([]string{name, m.Target, "host=true"}, option("read_only", m.ReadOnly)...)...)
 	return nil
@@ -327,7 +363,8 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 			"to send a copy, or run one replica", source)
 	}
 
-	s.note("%s is the volume %s at %s, which is filled from that directory only once, or from the image if that is missing", source, name, m.Target)
+	s.note("%s is the volume %s at %s, which is filled from that directory only once, or from the image if that is missing; "+
+		"nothing is written back", source, name, m.Target)
 	s.volumes = append(s.volumes, name)
 	s.put("volumes", "volume", append([]string{name, m.Target, "from=" + m.Source}, option("read_only", m.ReadOnly)...)...)
 	return nil

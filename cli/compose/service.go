@@ -30,6 +30,7 @@ func (s *service) translate() {
 	s.update()
 	s.resources()
 	s.container()
+	s.suggestRoutes()
 }
 
 func (s *service) program() {
@@ -52,6 +53,7 @@ func (s *service) program() {
 	for _, name := range sorted(s.Environment) {
 		s.project.Used[name] = true
 		s.putIf(s.Environment[name] != nil, "environment", "env", name, orZero(s.Environment[name]))
+		s.putIf(s.Environment[name] == nil, "environment", "unset_env", name)
 	}
 }
 
@@ -129,8 +131,9 @@ func (s *service) lifecycle() {
 	s.putIf(policy != "" && (policy != "always" || s.job), "restart", "restart", policy)
 	for _, name := range sorted(s.DependsOn) {
 		_, enabled := s.project.model.Services[name]
-		s.putIf(enabled, "depends_on", "depends_on", s.project.WorkloadName(name),
-			conditions[s.DependsOn[name].Condition].String())
+		config := s.DependsOn[name]
+		d := workload.Dependency{Name: s.project.WorkloadName(name), Condition: conditions[config.Condition], Optional: !config.Required}
+		s.putIf(enabled, "depends_on", "depends_on", d.Words()...)
 	}
 
 	s.putIf(s.StopSignal != "", "stop_signal", "stop_signal", s.StopSignal)
@@ -195,9 +198,16 @@ func (s *service) health() {
 		h.Interval, h.Timeout = cmp.Or(h.Interval, new(healthDefault)), cmp.Or(h.Timeout, new(healthDefault))
 	}
 
+	// Files allow for a slow start with many retries. The time of those beyond the limit becomes a part of the start period.
+	const retriesMax, startPeriodMax = 255, types.Duration(time.Hour)
+	retries, startPeriod := orZero(h.Retries), orZero(h.StartPeriod)
+	if retries > retriesMax {
+		excess := types.Duration(min(retries-retriesMax, 1<<16)) * min(cmp.Or(orZero(h.Interval), healthDefault), startPeriodMax)
+		retries, startPeriod = retriesMax, min(startPeriod+excess, startPeriodMax)
+	}
+
 	s.put("healthcheck", "health", slices.Concat(words, option("interval", orZero(h.Interval)),
-		option("timeout", orZero(h.Timeout)), option("failures", min(orZero(h.Retries), 255)),
-		option("start_period", orZero(h.StartPeriod)))...)
+		option("timeout", orZero(h.Timeout)), option("failures", retries), option("start_period", startPeriod))...)
 }
 
 // option returns the word NAME=VALUE, or nothing if value is zero.
@@ -299,6 +309,7 @@ func (s *service) container() {
 		}
 	}
 
+	s.checkHostAddresses()
 	for _, d := range s.Devices {
 		s.device(d)
 	}
@@ -306,6 +317,33 @@ func (s *service) container() {
 	for _, o := range s.SecurityOpt {
 		if !strings.HasPrefix(o, "no-new-privileges") || strings.HasSuffix(o, "false") {
 			s.fail("security_opt", "%s is not supported, because only the host configures the sandbox; remove it", o)
+		}
+	}
+}
+
+// checkHostAddresses warns of the ways in which a service under Docker reaches its host.
+func (s *service) checkHostAddresses() {
+	const dockerHostName, dockerBridge = "host.docker.internal", "172.17.0.1"
+	const remedy = "use `extra_hosts: [\"" + dockerHostName + ":host-gateway\"]` and that name"
+	if s.isOutsideCluster() {
+		return
+	}
+
+	for _, name := range sorted(s.ExtraHosts) {
+		if slices.Contains(s.ExtraHosts[name], workload.HostGateway) {
+			s.warn("extra_hosts", "host-gateway is whichever host runs the service, and a program there is reachable only after "+
+				"`colloid cluster policy add runnerd 'allow_host_port PORT'`")
+		}
+		if slices.Contains(s.ExtraHosts[name], dockerBridge) {
+			s.warn("extra_hosts", "%s is Docker's address for the host; %s", dockerBridge, remedy)
+		}
+	}
+
+	for _, name := range sorted(s.Environment) {
+		words := strings.FieldsFunc(orZero(s.Environment[name]), func(r rune) bool { return strings.ContainsRune(" ,;:/@=()", r) })
+		lacksName := slices.Contains(words, dockerHostName) && s.ExtraHosts[dockerHostName] == nil
+		if lacksName || slices.Contains(words, dockerBridge) {
+			s.warn("environment", "%s refers to the host in a way that only Docker provides; %s", name, remedy)
 		}
 	}
 }

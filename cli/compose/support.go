@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
 )
 
 // support classifies the keys of a Compose object. Each list holds dotted keys, or KEY=VALUE for a single value,
@@ -15,16 +17,21 @@ type support struct {
 	nested     string            // keys whose children are classified individually
 	harmless   map[string]string // why the keys have no effect; they cause a warning
 	remedies   map[string]string // advice for rejected keys
+
+	isExtensible bool // the object may have x-colloid
 }
 
 const (
 	restartsBackOff = "restarts continue with increasing delays"
 	noLabels        = "Colloid does not store labels"
+
+	misplacedExtension = "not supported here; move it to the first level of a service or of a top-level volume"
 )
 
 var serviceSupport = support{
+	isExtensible: true,
 	translated: `name profiles extends image build entrypoint command environment env_file container_name hostname links
-		ports expose tmpfs configs secrets restart stop_signal stop_grace_period scale platform healthcheck cpus
+		ports expose tmpfs configs secrets restart stop_signal stop_grace_period scale platform cpus
 		cpu_quota cpu_period mem_limit pids_limit shm_size ulimits user working_dir init read_only cap_add cap_drop sysctls
 		devices security_opt networks.aliases networks.priority volumes.type volumes.source volumes.target volumes.read_only
 		volumes.bind volumes.tmpfs volumes.consistency deploy.mode deploy.replicas deploy.endpoint_mode=vip
@@ -35,14 +42,16 @@ var serviceSupport = support{
 		depends_on.condition depends_on.required pull_policy=always pull_policy=missing pull_policy=if_not_present
 		network_mode=host network_mode=none dns dns_search extra_hosts ipc=private cgroup=private runtime=runc
 		network_mode=bridge network_mode=default dns_opt domainname group_add volumes.volume.nocopy mem_reservation
-		deploy.resources.reservations.cpus deploy.resources.reservations.memory`,
-	nested: `depends_on networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
+		deploy.resources.reservations.cpus deploy.resources.reservations.memory healthcheck.test healthcheck.interval
+		healthcheck.timeout healthcheck.retries healthcheck.start_period healthcheck.disable`,
+	nested: `healthcheck depends_on networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
 		deploy.resources.limits deploy.resources.reservations deploy.update_config`,
 	harmless: map[string]string{
 		"labels label_file annotations deploy.labels volumes.volume.labels": noLabels,
 
 		"stdin_open tty attach":          "containers run detached; use `colloid exec` for a terminal",
 		"depends_on.restart":             "a service keeps its address when it is updated, so its clients are not restarted",
+		"healthcheck.start_interval":     "a service that is starting is checked several times a second at first, and then less often",
 		"develop":                        "apply the file again after a change",
 		"logging":                        "logs are rotated on each cell and read with `colloid logs`",
 		"pull_policy pull_refresh_after": "a tag is resolved when it is first applied, and again only with --pull or pull_policy: always",
@@ -76,8 +85,9 @@ var networkSupport = support{
 }
 
 var volumeSupport = support{
-	translated: "name external driver=local",
-	harmless:   map[string]string{"labels": noLabels},
+	isExtensible: true,
+	translated:   "name external driver=local",
+	harmless:     map[string]string{"labels": noLabels},
 	remedies: map[string]string{
 		"driver driver_opts": "remove it for a replicated volume, or use `bind NAME PATH` in a host's runnerd.policy",
 	},
@@ -117,6 +127,9 @@ func (p *Project) checkProject() {
 	for _, name := range sorted(p.model.Networks) {
 		unique("network", name, nativeName(p.model.Networks[name].Name))
 		p.checkKeys("network "+name, "", p.model.Networks[name], networkSupport)
+		if enable := p.model.Networks[name].EnableIPv6; enable != nil && !*enable {
+			p.warn("network "+name, "enable_ipv6", "has no effect: containers have IPv6, but the names of services lead to IPv4")
+		}
 	}
 
 	for _, name := range sorted(p.model.Volumes) {
@@ -140,7 +153,7 @@ func (p *Project) checkProject() {
 	}
 
 	if p.model.Extensions[extension] != nil {
-		p.fail("project "+p.Name, extension, "not supported at the top level; move it into a service or volume")
+		p.fail("project "+p.Name, extension, misplacedExtension)
 	}
 }
 
@@ -161,6 +174,10 @@ func (p *Project) checkKeys(subject, prefix string, object any, s support) {
 
 			isKey := name != "" && name != "-" && field.Name != "Extensions"
 			switch {
+			case field.Name == "Extensions" && (prefix != "" || !s.isExtensible):
+				if extensions, _ := value.Interface().(types.Extensions); extensions[extension] != nil {
+					p.fail(subject, prefix+extension, misplacedExtension)
+				}
 			case empty || !isKey:
 			case listed(s.translated, key) || listed(s.translated, fmt.Sprintf("%s=%v", key, value)):
 			case listed(s.nested, key):

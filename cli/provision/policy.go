@@ -128,6 +128,12 @@ func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdi
 			statements = append(statements, newStatement(s))
 		}
 
+		// Advice names this command wherever host policy lacks a statement, also on hosts that were set up by hand.
+		if target, err := a.Target(); err == nil && (target == nil || target.Name == "") {
+			return exit.Errorf(exit.Usage, "this command needs a context: see `colloid context set`; if the hosts were set up "+
+				"by hand, edit /etc/colloid/%s.policy on each of them instead", e.policy)
+		}
+
 		define(&e, statements)
 		return e.run(command.Context(), a)
 	}

@@ -125,7 +125,8 @@ func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
 }
 
 func volumeRemoveSnapshotCommand(a *client.App) *cobra.Command {
-	return onVolume(a, waitsForCommit(&cobra.Command{
+	var yes bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "rm-snapshot VOLUME SNAPSHOT...",
 		Short: "Delete snapshots from all cells",
 		Long: `Deletes snapshots, which frees the data that no other snapshot shares. This cannot be undone, and works on a full
@@ -135,7 +136,15 @@ A cell that is down deletes its copy after it has returned. In a cluster that re
 for that.`,
 		Example: "  colloid volume rm-snapshot db 3f9a1c 77b0e2",
 		Args:    cobra.MinimumNArgs(2),
-	}), (*volumeClient).deleteSnapshots)
+	}), func(c *volumeClient, prefixes []string) error {
+		if err := c.confirmDeletion(yes, output.Counted(len(prefixes), "snapshot")); err != nil {
+			return err
+		}
+		return c.deleteSnapshots(prefixes)
+	})
+
+	command.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
+	return command
 }
 
 func (c *volumeClient) deleteSnapshots(prefixes []string) error {

@@ -152,7 +152,7 @@ func syncRisk(v *api.VolumeStatus) string {
 
 	switch {
 	case voters > 1:
-		return "nothing"
+		return "unsynced (~5s)"
 	case members > 1:
 		return "recent writes"
 	}

@@ -482,6 +482,7 @@ func (c *volumeClient) importArchive(archive io.Reader, size, needed uint64) err
 
 func volumeRemoveCommand(a *client.App) *cobra.Command {
 	var kind string
+	var yes bool
 	command := onVolume(a, &cobra.Command{
 		Use:   "rm VOLUME",
 		Short: "Delete an unused volume from all cells",
@@ -494,6 +495,10 @@ mounted, and not only the one after which it is named.`,
 		if err := c.selectKind(kind); err != nil {
 			return err
 		}
+		if err := c.confirmDeletion(yes, "all data ("+volumeSize(c.Bytes)+") and all snapshots"); err != nil {
+			return err
+		}
+
 		err := c.request(api.VolumeRequest{Remove: true})
 		if err == nil {
 			a.Data("%s removed", c.Name)
@@ -502,7 +507,21 @@ mounted, and not only the one after which it is named.`,
 	})
 
 	command.Flags().StringVar(&kind, "kind", "", "sync or snapshot; needed if a volume of each kind has this name")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
 	return command
+}
+
+const yesUsage = "do not ask for confirmation on a terminal"
+
+// confirmDeletion asks an operator at a terminal before a part of the volume is deleted. A script is not asked.
+func (c *volumeClient) confirmDeletion(isConfirmed bool, part string) error {
+	input, isFile := c.app.Input.(*os.File)
+	if isConfirmed || !isFile || !output.IsTerminal(input) {
+		return nil
+	}
+
+	c.app.Talk("This deletes %s of volume %s from all cells, and cannot be undone.", part, c.Name)
+	return Confirm(c.app)
 }
 
 // selectKind chooses among the volumes with the client's name. kind may be empty if there is only one.
@@ -571,7 +590,7 @@ are repaired, and a replica that differs from the majority is set aside and rebu
 
 func volumeResolveCommand(a *client.App) *cobra.Command {
 	var keep, discard string
-	var force, empty bool
+	var force, empty, yes bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "resolve VOLUME",
 		Short: "Choose between branches, or recover from lost cells",
@@ -589,6 +608,10 @@ listed. Inspect one with "colloid volume export --snapshot", then --keep or --di
 			return errors.New("--empty needs --force")
 		case keep == "" && discard == "":
 			return c.listBranches()
+		case discard != "":
+			if err := c.confirmDeletion(yes, "the branch "+discard); err != nil {
+				return err
+			}
 		}
 
 		return c.resolveBranch(keep+discard, keep != "")
@@ -598,6 +621,7 @@ listed. Inspect one with "colloid volume export --snapshot", then --keep or --di
 	command.Flags().StringVar(&discard, "discard", "", "delete this `BRANCH`")
 	command.Flags().BoolVar(&force, "force", false, "take over without the missing cells")
 	command.Flags().BoolVar(&empty, "empty", false, "with --force, allow an empty volume")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
 	command.MarkFlagsMutuallyExclusive("keep", "discard", "force")
 	return command
 }

@@ -21,8 +21,9 @@ func listCommand(a *client.App) *cobra.Command {
 		Short: "List volumes and their replicas",
 		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. AT RISK is how many
 seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
-cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas has
-nothing at risk. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.
+cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas
+loses no synced write. Like a local disk, it can lose about 5 s of those that a program has not synced, or 30 s with
+write_back=false. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.
 The SIZE of a synchronous volume is its used space, and the size that each replica reserves.`,
 		Example: "  colloid volumes\n  colloid volumes ls -o json",
 		Args:    cobra.NoArgs,

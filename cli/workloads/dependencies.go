@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"slices"
 
 	"colloid.net/cli/client"
@@ -54,12 +55,17 @@ func awaitDependencies(steps []step) {
 
 		steps[i].setOutdatedWrites(func(name string) uint64 {
 			other := findStep(steps, name)
-			if other == nil || !slices.Contains([]applyResult{updated, starting, restarting}, other.applyResult) {
+			switch {
+			case other == nil:
+				return 0
+			case other.applyResult == created && steps[i].applyResult == updated:
+				return workload.NoEarlierWrite
+			case !slices.Contains([]applyResult{updated, retried, starting, restarting}, other.applyResult):
 				return 0
 			}
 
 			dots, _ := client.Expectation(other.held) // writeStep reports an invalid digest
-			return dots
+			return cmp.Or(dots, workload.NoEarlierWrite)
 		})
 	}
 }

@@ -106,7 +106,7 @@ func printIngress(w io.Writer, status *api.Status) error {
 
 	var notes []string
 	if len(status.Ingress.Edges) == 0 {
-		notes = append(notes, `No cell is an edge. Add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy.`)
+		notes = append(notes, "No cell is an edge. Run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`.")
 	}
 
 	t := output.NewTable(w, "EDGE", "STATE", "HTTP", "HTTPS")

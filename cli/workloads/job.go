@@ -89,6 +89,7 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 				return rejected(err.Error())
 			}
 
+			warnOfDataDirectories(a, d)
 			if err := flags.startDependencies(command.Context(), a); err != nil {
 				return err
 			}
@@ -206,6 +207,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	s.DependsOn = slices.DeleteFunc(s.DependsOn, func(d workload.Dependency) bool {
 		return !slices.ContainsFunc(f.awaited, func(b workload.Block) bool { return b.Name == d.Name })
 	})
+	f.awaited = requiredOf(s, f.awaited)
 	s.Health, s.Update = workload.Health{Kind: workload.HealthNone}, workload.Update{}
 	s.Networks = append(s.Networks, f.networks...)
 
@@ -236,8 +238,42 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 			value = a.Variable(name)
 		}
 		s.Environment = slices.DeleteFunc(s.Environment, func(v string) bool { return strings.HasPrefix(v, name+"=") })
-		block.Sources = append(slices.DeleteFunc(block.Sources, func(o workload.Source) bool { return o.Name == name }),
-			workload.Source{Name: name, Origin: workload.FromLiteral, From: value})
+		block.Sources = slices.DeleteFunc(block.Sources, func(o workload.Source) bool { return o.Name == name })
+
+		if !assigned && value == "" && s.Runtime == workload.RuntimeOCI {
+			s.Container.UnsetVariables = append(s.Container.UnsetVariables, name)
+			continue
+		}
+		block.Sources = append(block.Sources, workload.Source{Name: name, Origin: workload.FromLiteral, From: value})
+	}
+}
+
+// requiredOf returns those of the dependencies, which are in the order of their starts, without which a job cannot run.
+func requiredOf(job *workload.Spec, dependencies []workload.Block) []workload.Block {
+	required := map[string]bool{}
+	require := func(spec *workload.Spec) {
+		for _, d := range spec.DependsOn {
+			required[d.Name] = required[d.Name] || !d.Optional
+		}
+	}
+
+	require(job)
+	for _, block := range slices.Backward(dependencies) {
+		if required[block.Name] {
+			require(block.Spec)
+		}
+	}
+
+	return slices.DeleteFunc(slices.Clone(dependencies), func(b workload.Block) bool { return !required[b.Name] })
+}
+
+// warnOfDataDirectories names the local directories in which the operator may look in vain for a job's results.
+func warnOfDataDirectories(a *client.App, job desired) {
+	for _, v := range job.spec.Volumes {
+		if directory := job.sources[v.Name]; directory != "" && !v.ReadOnly {
+			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s; to get them, run "+
+				"`colloid volume export %s FILE.tar`, or write to standard output", v.MountPath, directory, job.spec.VolumeGroup(job.key, 0))
+		}
 	}
 }
 

@@ -114,6 +114,7 @@ func markRetries(s *client.Session, steps []step) error {
 		}
 	}
 
+	awaitDependencies(steps)
 	return nil
 }
 

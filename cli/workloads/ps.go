@@ -166,23 +166,33 @@ func printInstances(w io.Writer, rows []instanceRow) error {
 	return t.Flush()
 }
 
-// publishedPorts returns, for example, "192.0.2.1:80,443", or "" if the instance publishes nothing.
+// publishedPorts returns, for example, "192.0.2.1:80,443 127.0.0.1:5432", or "" if the instance publishes nothing.
 func publishedPorts(i api.InstanceInfo) string {
-	var ports []string
-	for _, port := range i.Ports {
-		if port != 0 {
-			ports = append(ports, fmt.Sprint(port))
+	var addresses []string
+	ports := map[string][]string{}
+	for n, port := range i.Ports {
+		if port == 0 {
+			continue
 		}
+
+		address := i.Address
+		if n < len(i.BoundTo) && i.BoundTo[n] != "" {
+			address = i.BoundTo[n]
+		}
+		if ports[address] == nil {
+			addresses = append(addresses, address)
+		}
+		ports[address] = append(ports[address], fmt.Sprint(port))
 	}
 
-	if len(ports) == 0 {
-		return ""
+	for n, address := range addresses {
+		list := strings.Join(ports[address], ",")
+		if strings.Contains(address, ":") {
+			address = "[" + address + "]"
+		}
+		addresses[n] = address + ":" + list
 	}
-	if strings.Contains(i.Address, ":") {
-		i.Address = "[" + i.Address + "]"
-	}
-
-	return i.Address + ":" + strings.Join(ports, ",")
+	return strings.Join(addresses, " ")
 }
 
 // recentEvents is the number of events that `colloid status NAME` shows.

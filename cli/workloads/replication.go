@@ -155,13 +155,24 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 			client.NameOf(d.key), g.name)
 		return workload.ReplicationSync
 	default:
-		d.addNote("%s: the new volume %s is synchronous, so a failover loses no acknowledged write", client.NameOf(d.key), g.name)
+		d.addNote("%s: the new volume %s is synchronous, so a failover loses no synced write, and otherwise about %s, "+
+			"like a local disk", client.NameOf(d.key), g.name, g.unsyncedPeriod())
 		return workload.ReplicationSync
 	}
 
 	d.addNote("%s: the new volume %s is replicated by snapshots, so a failover loses the latest writes; it is not "+
 		"synchronous because %s", client.NameOf(d.key), g.name, reason)
 	return workload.ReplicationSnapshot
+}
+
+// unsyncedPeriod returns for how long a synchronous volume may leave data in its owner's memory alone.
+func (g volumeGroup) unsyncedPeriod() string {
+	for _, d := range g.members {
+		if slices.ContainsFunc(d.spec.Volumes, func(v workload.Volume) bool { return !v.NoWriteBack }) {
+			return "5 s"
+		}
+	}
+	return "30 s"
 }
 
 // snapshotSetting describes a setting that rules out a synchronous volume, or returns "".

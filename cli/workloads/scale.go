@@ -173,7 +173,7 @@ func checkCanStart(status *api.Status, w *api.WorkloadStatus, st step, steps []s
 	}
 
 	for _, d := range st.spec.DependsOn {
-		if edited := findStep(steps, d.Name); edited != nil && edited.spec.Replicas > 0 {
+		if edited := findStep(steps, d.Name); d.Optional || (edited != nil && edited.spec.Replicas > 0) {
 			continue
 		}
 

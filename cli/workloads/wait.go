@@ -55,6 +55,7 @@ release replaces this one, and 6 if they lack only DNS records.`
 var Tolerance = map[api.WorkloadState]time.Duration{
 	"failed": 0, "held": 0, "stalled": 0, "conflict": 0, "invalid": 0,
 	"unsatisfied": 10 * time.Second, "crash-loop": 30 * time.Second,
+	stateUnhealthy: 45 * time.Second, // Docker's default leaves 30 s between two checks
 }
 
 // progress follows one workload over successive status replies.
@@ -254,6 +255,9 @@ func (w *waiter) check(ctx context.Context, status *api.Status, key string, earl
 	if w.release != nil && isComplete(now) {
 		blocker = findObstacle(status, now)
 	}
+	if isUnhealthy(now) && !isAnyStarting(status, w.keys) {
+		blocker = obstacle{"it is unhealthy", Tolerance[stateUnhealthy]}
+	}
 	if blocker.text != "" {
 		line += ", but " + blocker.text
 		w.obstacles[blocker] = cmp.Or(earlier[blocker], time.Now())
@@ -311,5 +315,9 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 		instances.ShowLastLines(ctx, w.session.App, now.Key, cmp.Or(now.Desired, now.Digest), lastLogLines)
 	}
 
-	return &exit.Error{Code: exit.NeedsOperator, Lines: []string{line, "see `colloid status " + name + "` and `" + logs + "`"}}
+	lines := []string{line, "see `colloid status " + name + "` and `" + logs + "`"}
+	if isLate(now) {
+		lines = append(lines, "if it only needs longer, set `start_period` in its health check")
+	}
+	return &exit.Error{Code: exit.NeedsOperator, Lines: lines}
 }

@@ -121,4 +121,5 @@ var rareSpecs = []string{
 	`stateful db { image a; volume a /a host=true read_only=true; volume b /b await_data=1; replication snapshot }`,
 	`stateful mail { image a; docker_compatible true; image_volumes /v /w; reserve_cpu 1; reserve_mem 64mb; group_add mail 7
 		domainname example.org; dns_options ndots:2; tmpfs /t uid=1 gid=2 exec=false; volume data /v copy=false }`,
+	`spread app { image a; unset_env MODE; depends_on cache healthy required=false }`,
 }

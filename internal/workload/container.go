@@ -23,6 +23,8 @@ type Container struct {
 	Devices  []Device
 	Groups   []string // supplementary groups, by name or number
 
+	UnsetVariables []string // names of variables of the image that the container does not get
+
 	DomainName string   // follows the host name in /etc/hosts, and is the NIS domain name
 	DNSOptions []string // for resolv.conf, after those of the host
 	DNS        []string // addresses of name servers; empty means the host's
@@ -198,6 +200,19 @@ func decodeTmpfsOptions(r *reader, s *Spec) {
 
 func readGroups(r *blockReader, s *syntax.Statement) { r.spec.Container.Groups = texts(s.Arguments) }
 
+func readUnsetVariable(r *blockReader, s *syntax.Statement) {
+	r.place(s)
+	r.spec.Container.UnsetVariables = append(r.spec.Container.UnsetVariables, s.Arguments[0].Text)
+}
+
+func (c *Container) checkUnsetVariables(l *problems) {
+	for i, name := range c.UnsetVariables {
+		if !validVariable(name) {
+			l.add("unset_env", i, "invalid variable %q, expected a name of letters, digits and _", name)
+		}
+	}
+}
+
 func (c *Container) checkGroups(l *problems) {
 	l.need(len(c.Groups) <= GroupsMax, "group_add", "%d groups, expected at most %d", len(c.Groups), GroupsMax)
 	for _, group := range c.Groups {
@@ -242,6 +257,9 @@ func (c *Container) lines(w *lineWriter) {
 	w.putIf(c.WorkDir != "", "workdir", syntax.Quote(c.WorkDir))
 	w.putIf(c.Hostname != "", "hostname", c.Hostname)
 	w.putIf(len(c.Groups) > 0, "group_add", c.Groups...)
+	for _, name := range c.UnsetVariables {
+		w.put("unset_env", name)
+	}
 	w.putIf(c.Init, "init", "true")
 	w.putIf(c.ShmMiB != 0, "shm_size", formatUnits(c.ShmMiB, memoryUnits))
 
@@ -322,6 +340,7 @@ func (s *Spec) checkContainer(l *problems) {
 	c.checkKernelSettings(l)
 	c.checkDevices(l)
 	c.checkGroups(l)
+	c.checkUnsetVariables(l)
 	c.checkNames(l)
 	isConfined := s.NetworkMode == NetworkInternal || s.NetworkMode == NetworkNone
 	l.need(len(c.DNS) == 0 || !isConfined, "dns", "with network_mode %v, no query is sent to a name server; remove dns", s.NetworkMode)

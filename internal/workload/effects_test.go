@@ -23,7 +23,7 @@ var effects = map[string]string{
 	"TestComposeProjectsAndEverydayCommands":       "project",
 	"TestDeterministicResultsSurviveWorkerRestart": "deterministic",
 	"TestComposeBehavesLikeDocker":                 "network_mode",
-	"TestSameAsDocker":                             "docker_compatible image_volumes group_add domainname dns_options",
+	"TestSameAsDocker":                             "docker_compatible image_volumes group_add domainname dns_options unset_env",
 	"TestReservationsDecidePlacement":              "reserve_cpu reserve_mem",
 	"TestContainersResolveAsTheHostDoes":           "dns dns_search extra_host",
 	"TestClusterNetworkServices":                   "network alias",

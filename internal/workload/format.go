@@ -70,7 +70,7 @@ func (s *Spec) lines() []line {
 	w.putIf(s.TimeoutSeconds != 0, "timeout", decimal(s.TimeoutSeconds)+"s")
 
 	for _, d := range s.DependsOn {
-		w.put("depends_on", d.Name, d.Condition.String())
+		w.put("depends_on", d.Words()...)
 	}
 
 	w.putIf(len(s.Avoid) > 0, "avoid", s.Avoid...)

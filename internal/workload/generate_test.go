@@ -253,6 +253,6 @@ func fullService() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"}, Incarnation: 1, LastCells: []uint64{0, 7},
-		Container: Container{Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}},
+		Container: Container{Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}, UnsetVariables: []string{"A"}},
 	}
 }

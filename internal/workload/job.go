@@ -34,9 +34,43 @@ func (c Condition) String() string { return nameOf(int(c), conditionNames...) }
 type Dependency struct {
 	Name      string // without the kind
 	Condition Condition
+	// Optional ends the wait also if the other workload has failed, is stopped or does not exist.
+	Optional bool
 	// Outdated is set if one `colloid apply` has changed both workloads. It is the digest of the dots of the dependency's
-	// write that was replaced, which cannot meet the condition. It is not part of the configuration text.
+	// write that was replaced, which cannot meet the condition, or NoEarlierWrite. It is not part of the configuration text.
 	Outdated uint64
+}
+
+// NoEarlierWrite is the Dependency.Outdated of a dependency that was created together with the change of its dependant.
+const NoEarlierWrite = 1
+
+// Words returns the arguments of the depends_on statement.
+func (d Dependency) Words() []string {
+	if d.Optional {
+		return []string{d.Name, d.Condition.String(), "required=false"}
+	}
+	return []string{d.Name, d.Condition.String()}
+}
+
+// optionalFlag is added to the encoded condition of an optional dependency.
+const optionalFlag = 0x80
+
+// encodeDependencies writes a record with the condition and the name of each dependency.
+func encodeDependencies(w *tlvWriter, kind byte, s *Spec) {
+	for _, d := range s.DependsOn {
+		condition := byte(d.Condition)
+		if d.Optional {
+			condition |= optionalFlag
+		}
+		w.put(kind, append([]byte{condition}, d.Name...))
+	}
+}
+
+func decodeDependency(r *reader, s *Spec) {
+	condition := r.byte()
+	s.DependsOn = append(s.DependsOn, Dependency{
+		Name: r.remainder(), Condition: Condition(condition &^ optionalFlag), Optional: condition&optionalFlag != 0,
+	})
 }
 
 // encodeOutdatedWrites writes a record with the index and the value of each Dependency.Outdated that is set.
@@ -149,11 +183,23 @@ func readTimeout(r *blockReader, s *syntax.Statement) {
 	r.spec.TimeoutSeconds = r.seconds(s.Arguments[0], 1, TimeoutSecondsMax)
 }
 
+const dependsOnUsage = "NAME [started|healthy|completed] [required=true|false]"
+
 func readDependsOn(r *blockReader, s *syntax.Statement) {
-	d := Dependency{Name: s.Arguments[0].Text}
-	if len(s.Arguments) > 1 {
-		d.Condition = Condition(r.choice(s.Arguments[1], conditionNames...))
+	d, rest := Dependency{Name: s.Arguments[0].Text}, s.Arguments[1:]
+	if len(rest) > 0 && !strings.Contains(rest[0].Text, "=") {
+		d.Condition = Condition(r.choice(rest[0], conditionNames...))
+		rest = rest[1:]
 	}
+
+	r.options(rest, dependsOnUsage, func(name string, value syntax.Word) bool {
+		if name != "required" {
+			return false
+		}
+		d.Optional = !r.boolean(value)
+		return true
+	})
+
 	r.place(s)
 	r.spec.DependsOn = append(r.spec.DependsOn, d)
 }

@@ -78,6 +78,7 @@ func init() {
 		"dns_options":        {"OPTION...", 1, many, false, readDNSOptions},
 		"domainname":         {"NAME", 1, 1, false, readDomainName},
 		"group_add":          {"GROUP...", 1, many, false, readGroups},
+		"unset_env":          {"NAME", 1, 1, true, readUnsetVariable},
 		"docker_compatible":  {"true|false", 1, 1, false, readDockerCompatible},
 		"image_volumes":      {"/PATH...", 1, many, false, readImageVolumes},
 		"reserve_cpu":        {"500m|2|1.5", 1, 1, false, readReservedCPU},
@@ -95,7 +96,7 @@ func init() {
 		"time_zone":          {"Europe/Berlin", 1, 1, false, readTimeZone},
 		"timeout":            {"1h", 1, 1, false, readTimeout},
 		"avoid":              {"NAME...", 1, many, false, readAvoid},
-		"depends_on":         {"NAME [started|healthy|completed]", 1, 2, true, readDependsOn},
+		"depends_on":         {dependsOnUsage, 1, 3, true, readDependsOn},
 	}
 }
 

@@ -45,14 +45,7 @@ var recordCodecs = []recordCodec{
 		u := Ulimit{Soft: r.uvarint(), Hard: r.uvarint(), Name: r.remainder()}
 		s.Container.Ulimits = append(s.Container.Ulimits, u)
 	}},
-	// depends_on: condition, name
-	{0x9e, func(w *tlvWriter, kind byte, s *Spec) {
-		for _, d := range s.DependsOn {
-			w.put(kind, append([]byte{byte(d.Condition)}, d.Name...))
-		}
-	}, func(r *reader, s *Spec) {
-		s.DependsOn = append(s.DependsOn, Dependency{Condition: Condition(r.byte()), Name: r.remainder()})
-	}},
+	{0x9e, encodeDependencies, decodeDependency},
 	// host address of a port: index, 4 or 16 bytes
 	{0x9f, func(w *tlvWriter, kind byte, s *Spec) {
 		for i, p := range s.Ports {
@@ -120,6 +113,7 @@ var recordCodecs = []recordCodec{
 			s.LastCells = append(s.LastCells, r.uvarint())
 		}
 	}},
+	listRecord(0xd7, func(s *Spec) *[]string { return &s.Container.UnsetVariables }),
 	numberRecord(0xd8, func(s *Spec) *uint8 { return (*uint8)(&s.Replication) }),
 	numberRecord(0xd9, func(s *Spec) *uint8 { return (*uint8)(&s.Conversion) }),
 	numberRecord(0xda, func(s *Spec) *uint32 { return &s.ConversionID }),

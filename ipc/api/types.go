@@ -194,6 +194,8 @@ type InstanceInfo struct {
 	PID      int           `json:"pid,omitempty"`       // local instances only
 	OOMKills int           `json:"oom_kills,omitempty"` // local instances only
 	Reason   string        `json:"reason,omitempty"`
+	// BoundTo has an entry for each of Ports if any is published on one address only: that address, or "" for Address.
+	BoundTo []string `json:"bound_to,omitempty"`
 }
 
 // ConflictInfo describes a key with concurrent values.

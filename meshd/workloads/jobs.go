@@ -37,12 +37,31 @@ func (j *jobs) blocker(view *workloadView) *workload.Dependency {
 	}
 
 	for i, d := range view.spec.DependsOn {
-		if other := j.views.named(d.Name); other == nil || other.dots == d.Outdated || !other.reached.Has(d.Condition) {
+		if !j.isMet(view, d) {
 			return &view.spec.DependsOn[i]
 		}
 	}
 
 	return nil
+}
+
+// isMet reports whether one of a workload's dependencies lets it start.
+func (j *jobs) isMet(view *workloadView, d workload.Dependency) bool {
+	other := j.views.named(d.Name)
+	if other == nil {
+		return d.Optional
+	}
+	if other.dots == d.Outdated {
+		return false
+	}
+
+	// What was applied together concerns a first start. It must not tie later ones to the updates that follow.
+	good, hasGood := j.views.rollout(view).revisions[schema.RolloutGood]
+	if (hasGood && good.digest == view.digest) || view.spec.Run != 0 {
+		d.Outdated = 0
+	}
+
+	return other.progress.Meets(d, hasGood && !view.isJob())
 }
 
 // waitsFor describes the first unmet dependency, or returns "".
@@ -52,25 +71,57 @@ func (j *jobs) waitsFor(view *workloadView) string {
 		return ""
 	case j.views.named(d.Name) == nil:
 		return "depends on " + d.Name + ", which does not exist"
+	case d.Outdated != 0 && !j.views.named(d.Name).isJob() && !j.views.named(d.Name).progress.HasPassed:
+		return fmt.Sprintf("waiting for the new version of %s to be %s and stay up", d.Name, d.Condition)
 	default:
 		return fmt.Sprintf("waiting for %s to be %s", d.Name, d.Condition)
 	}
 }
 
-// updateConditions works out what the desired revision has reached, and queues the workloads that wait for it.
-func (j *jobs) updateConditions(view *workloadView) {
-	reached := job.Completion(&view.plan)
+// updateProgress works out how far a workload has come, and queues the workloads that wait for it.
+func (j *jobs) updateProgress(view *workloadView) {
+	if progress := j.progressOf(view); progress != view.progress {
+		view.progress = progress
+		j.queue.enqueueAll(j.views.referrers[view.name])
+	}
+}
+
+func (j *jobs) progressOf(view *workloadView) job.Progress {
+	completion := job.Completion(&view.plan)
+	good, hasGood := j.views.rollout(view).revisions[schema.RolloutGood]
+	isEmpty := view.spec != nil && view.spec.Replicas == 0
+	cannotRun := view.invalid != "" || view.rolloutFailure != nil || view.plan.Unplaced > 0
+
+	p := job.Progress{
+		Reached:       completion,
+		HasPassed:     view.isJob() || completion.Has(workload.ConditionCompleted) || (hasGood && good.digest == view.digest),
+		HasFailed:     isEmpty || cannotRun || completion != 0,
+		HasNoReplicas: isEmpty && view.spec.StoppedReplicas == 0,
+	}
+
 	for cell, instance := range view.instances() {
-		// After a failed rollout, the instances of other revisions stand in for the desired one.
-		if instance.Digest == view.digest || view.rolloutFailure != nil {
-			reached |= job.ReachedBy(instance, &j.cells.get(cell).Cell)
+		reached := job.ReachedBy(instance, &j.cells.get(cell).Cell)
+		if instance.Digest != view.digest {
+			if view.rolloutFailure != nil {
+				p.StandIns |= reached
+			}
+			continue
+		}
+
+		p.Reached |= reached
+		isFailing := instance.State == schema.EndpointUnready || instance.State == schema.EndpointBackoff
+		if reached != 0 && isFailing {
+			p.HasFailed = true
 		}
 	}
 
-	if reached != view.reached {
-		view.reached = reached
-		j.queue.enqueueAll(j.views.referrers[view.name])
+	// The revision in effect is not the one that the operator has applied.
+	if view.held {
+		p.StandIns |= p.Reached
+		p.Reached = 0
 	}
+
+	return p
 }
 
 // validateDependencies rejects a spec that would close a dependency cycle.

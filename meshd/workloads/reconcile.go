@@ -87,7 +87,7 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 	rc.archive.keepRemovals(view)
 	rc.supervisor.publishRecords(view)
 	rc.failures.observeOutage(view)
-	rc.jobs.updateConditions(view)
+	rc.jobs.updateProgress(view)
 	rc.jobs.triggerRun(view)
 	if view.sweepDue {
 		view.sweepDue = false

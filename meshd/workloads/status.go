@@ -313,6 +313,9 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if record.Address.IsValid() {
 				info.Address = record.Address.String()
 			}
+			if len(info.Ports) > 0 {
+				info.BoundTo = boundAddresses(r.views.specOf(view, instance.Digest), len(info.Ports))
+			}
 
 			// The result of the desired revision stays true whatever happens to its cell.
 			if !instance.Finished || instance.Digest != view.digest {
@@ -337,6 +340,25 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 
 	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return a.Slot - b.Slot })
 	return infos
+}
+
+// boundAddresses returns api.InstanceInfo.BoundTo for an instance with a number of ports. spec may be nil.
+func boundAddresses(spec *workload.Spec, count int) (addresses []string) {
+	if spec == nil || len(spec.Ports) != count {
+		return nil
+	}
+
+	for i, port := range spec.Ports {
+		if !port.Address.IsValid() {
+			continue
+		}
+		if addresses == nil {
+			addresses = make([]string, count)
+		}
+		addresses[i] = port.Address.String()
+	}
+
+	return addresses
 }
 
 func (r *reporter) runsReplica(view *workloadView, slot uint16) bool {

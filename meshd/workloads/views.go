@@ -112,12 +112,12 @@ type workloadView struct {
 	leftFiles  map[uint16]leftFiles // by replica number
 
 	// Results of the last decision.
-	plan    decide.Plan
-	reached job.Conditions
-	outage  summary.Outage
-	trial   rollout.Trial
-	retry   denialAge
-	nextRun int64 // next run of a scheduled job, in Unix seconds
+	plan     decide.Plan
+	progress job.Progress
+	outage   summary.Outage
+	trial    rollout.Trial
+	retry    denialAge
+	nextRun  int64 // next run of a scheduled job, in Unix seconds
 	// finishesRun is set while a run from before the latest edit of a scheduled job goes on.
 	finishesRun bool
 
@@ -167,6 +167,7 @@ func (o *Orchestrator) viewWorkload(key string) {
 	}
 
 	if dots != view.dots {
+		view.progress = job.Progress{}
 		o.queue.enqueueAll(o.views.referrers[view.name]) // see workload.Dependency.Outdated
 	}
 
@@ -246,8 +247,8 @@ func (sp *specs) setSpec(view *workloadView, r revision) {
 	sp.index(view, false)
 
 	// The new revision has met no condition yet, and the plans of dependent workloads assumed that it had.
-	if r.digest != view.digest && view.reached != 0 {
-		view.reached = 0
+	if r.digest != view.digest && view.progress != (job.Progress{}) {
+		view.progress = job.Progress{}
 		sp.queue.enqueueAll(sp.views.referrers[view.name])
 	}
 

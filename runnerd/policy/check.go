@@ -67,8 +67,8 @@ func (p Permit) Variables(variables []string) error {
 func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 	process := p.process(spec.Image)
 	if process == nil {
-		return Permit{}, fmt.Errorf("the host's policy does not list process %s: add `process %[1]s { sha256 any }`",
-			syntax.Quote(spec.Image))
+		return Permit{}, fmt.Errorf("the host's policy does not list process %s: %s", syntax.Quote(spec.Image),
+			Advice("process %s { sha256 any }", syntax.Quote(spec.Image)))
 	}
 
 	permit := Permit{Process: process}
@@ -154,7 +154,7 @@ func (p *Policy) checkPorts(process *Process, spec *workload.Spec) error {
 			number = port.Container
 		}
 		if number < p.PortMin {
-			return fmt.Errorf("port %d is below port_min %d of the host's policy: add `port_min %[1]d`", number, p.PortMin)
+			return fmt.Errorf("port %d is below port_min %d of the host's policy: %s", number, p.PortMin, Advice("port_min %d", number))
 		}
 
 		listed := func(r Range) bool { return r.First <= number && number <= r.Last }
@@ -214,4 +214,10 @@ func (process *Process) Accepts(digest, wanted [32]byte) error {
 		return fmt.Errorf("%s has sha256 %x, but the specification requires %x", process.Path, digest, wanted)
 	}
 	return nil
+}
+
+// Advice returns the remedy for something that host policy lacks a statement for.
+func Advice(format string, arguments ...any) string {
+	statement := strings.ReplaceAll(fmt.Sprintf(format, arguments...), "'", `'\''`)
+	return "run `colloid cluster policy add runnerd '" + statement + "'`"
 }

@@ -54,7 +54,7 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 			return err
 		}
 		if !slices.Contains(sandbox.DefaultCapabilities, name) && !slices.Contains(c.Capabilities, name) {
-			return fmt.Errorf("host policy does not allow cap_add %s: add `capability %s`", name, name)
+			return fmt.Errorf("host policy does not allow cap_add %s: %s", name, Advice("capability %s", name))
 		}
 	}
 
@@ -62,7 +62,7 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 		name, _, _ := strings.Cut(setting, "=")
 		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, name); return ok }
 		if !workload.NamespacedSysctl(name) || !slices.ContainsFunc(slices.Concat(safeSysctls, c.Sysctls), matches) {
-			return fmt.Errorf("host policy does not allow this kernel parameter: add `sysctl %s`", name)
+			return fmt.Errorf("host policy does not allow this kernel parameter: %s", Advice("sysctl %s", name))
 		}
 	}
 
@@ -171,7 +171,7 @@ func (c *Containers) BindNames() (names []string) {
 func (c *Containers) checkDirectories(spec *workload.Spec) error {
 	for _, name := range spec.HostDirectories() {
 		if _, listed := c.Bind(name); !listed {
-			return fmt.Errorf("host policy has no directory for volume %s: add `bind %[1]s /PATH`", name)
+			return fmt.Errorf("host policy has no directory for volume %s: %s", name, Advice("bind %s /PATH", name))
 		}
 	}
 	return nil
@@ -202,12 +202,13 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 
 	for _, port := range spec.Ports {
 		if port.Host != 0 && port.Host < p.PortMin {
-			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy: add `port_min %[1]d`", port.Host, p.PortMin)
+			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy: %s", port.Host, p.PortMin,
+				Advice("port_min %d", port.Host))
 		}
 	}
 
 	if spec.NetworkMode == workload.NetworkHost && !slices.Contains(p.Containers.HostNetworks, spec.HostNetwork) {
-		return Permit{}, fmt.Errorf("host policy does not allow the host's network: add `host_network %s`", spec.HostNetwork)
+		return Permit{}, fmt.Errorf("host policy does not allow the host's network: %s", Advice("host_network %s", spec.HostNetwork))
 	}
 	if err := p.Containers.checkDirectories(spec); err != nil {
 		return Permit{}, err

@@ -67,7 +67,8 @@ func (p *Policy) CheckImage(repository string) error {
 	}
 
 	if len(p.ImagesAllowed) > 0 && !slices.ContainsFunc(p.ImagesAllowed, matches) {
-		return fmt.Errorf("the host's policy does not list image %s: add `image_allow %[1]s`", syntax.Quote(repository))
+		return fmt.Errorf("the host's policy does not list image %s: %s", syntax.Quote(repository),
+			Advice("image_allow %s", syntax.Quote(repository)))
 	}
 
 	return nil

@@ -432,31 +432,6 @@ func (f *fixture) throughput(from *cluster.Cell) string {
 	return time.Since(began).Round(time.Millisecond).String()
 }
 
-// terminalPair makes a terminal for a command; the test holds the other end.
-func terminalPair(t *testing.T) (master, slave *os.File) {
-	t.Helper()
-	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY|unix.O_NONBLOCK, 0)
-	if err != nil {
-		t.Skip("needs pseudo-terminals: ", err)
-	}
-	t.Cleanup(func() { master.Close() })
-	raw, _ := master.SyscallConn()
-
-	raw.Control(func(fd uintptr) {
-		unix.IoctlSetPointerInt(int(fd), unix.TIOCSPTLCK, 0)
-		number, numberErr := unix.IoctlGetInt(int(fd), unix.TIOCGPTN)
-		if err = numberErr; err == nil {
-			slave, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
-		}
-		unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Row: 33, Col: 99})
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { slave.Close() })
-	return master, slave
-}
-
 // This covers window size, resizing, Ctrl-C, the exit status and restoring the local terminal.
 func TestExecOnATerminal(t *testing.T) {
 	testenv.Full(t)
@@ -465,7 +440,7 @@ func TestExecOnATerminal(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
 	f.answers(f.Cells[0], 1)
 	_, others := f.holders()
-	master, slave := terminalPair(t)
+	master, slave := testenv.Terminal(t)
 
 	before, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)
 	if err != nil {

@@ -33,7 +33,7 @@ func TestSameAsDocker(t *testing.T) {
 
 	for _, project := range differential.Projects(t) {
 		t.Run(project, func(t *testing.T) {
-			if project == "deploy" || project == "large" {
+			if project == "deploy" || project == "large" || project == "dependencies" {
 				testenv.Soak(t)
 			}
 

@@ -43,7 +43,7 @@ services:
 	n.prints(1, "cycle", "apply", "-f", n.file(n.idle("spread valid", 0)+n.idle("spread loop", 0, "depends_on loop")))
 	n.prints(1, "not found", "get", "valid")
 	low := n.file(n.idle("spread low", 0, "port 80:80"))
-	n.prints(0, "add `port_min 80`", "apply", "-f", low)
+	n.prints(0, "colloid cluster policy add runnerd 'port_min 80'", "apply", "-f", low)
 	n.run(cell, 0, "apply", "-f", file, "-p", "red")
 	n.run(cell, 0, "apply", "-f", file, "-p", "blue")
 

@@ -110,7 +110,7 @@ export const usersOf = v =>
 export function atRisk(v) {
   const replicas = v.replicas ?? [];
   if (v.replication === 'sync') {
-    if (replicas.filter(r => r.voter).length > 1) return 'nothing';
+    if (replicas.filter(r => r.voter).length > 1) return 'unsynced writes, about 5 s';
     return replicas.filter(r => r.member).length > 1 ? 'recent writes' : 'everything';
   }
   if (v.only_host_directories || !v.at_risk?.from || replicas.length < 2) return 'everything';
@@ -127,6 +127,12 @@ function edgePort(scheme) {
   return !ports.length || ports.includes(scheme === 'http' ? '80' : '443') ? '' : `:${ports[0]}`;
 }
 
+/** Lists the published ports of an instance, each with the address on which it answers. */
+export const publishedPorts = i => (i.ports ?? []).flatMap((port, n) => {
+  const address = i.bound_to?.[n] || i.address;
+  return port && address ? `${address.includes(':') ? `[${address}]` : address}:${port}` : [];
+});
+
 /** Lists where clients reach a workload: its routes, VIPs and published ports. Only a route is known to have a URL. */
 export function addressesOf(w) {
   const routes = (store.status.ingress?.routes ?? []).filter(route => route.workload === nameOf(w.key)).map(route => {
@@ -136,7 +142,6 @@ export function addressesOf(w) {
   });
   const vips = (store.status.vips ?? []).flatMap(vip => vip.ports ?? [])
     .filter(port => [w.key, nameOf(w.key)].includes(port.workload)).map(port => port.address);
-  const published = w.instances.filter(i => i.address && i.state === 'ready').flatMap(({address, ports = []}) =>
-    ports.filter(Boolean).map(port => `${address.includes(':') ? `[${address}]` : address}:${port}`));
+  const published = w.instances.filter(i => i.state === 'ready').flatMap(publishedPorts);
   return [...routes, ...[...new Set([...vips, ...published])].map(text => ({text}))];
 }

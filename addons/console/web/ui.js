@@ -138,8 +138,7 @@ export function table(name, rows, columns, whenEmpty = h('.empty', `No ${name}`)
 export function instanceTable(instances) {
   const id = i => [i.key, i.cell, i.slot, i.digest].join();
   const usage = new Map(store.usage.map(u => [id(u), u]));
-  const address = i => i.address && i.ports
-    ? `${i.address.includes(':') ? `[${i.address}]` : i.address}:${i.ports.join(',')}` : f.none;
+  const address = i => f.publishedPorts(i).join(' ') || f.none;
   return table('instances', instances.map(i => ({...usage.get(id(i)), ...i})), [
     ['Instance', i => workloadLink(i.key, i.name), {sort: i => i.name}],
     ['State', i => [badge(i.state), note(i.reason)], {sort: i => -f.severity(i.state)}],

@@ -155,7 +155,7 @@ func (c *Controller) Status(status *api.Status) {
 	up := c.describeEdges(ingress, raise)
 	if len(routes) > 0 && len(up) == 0 {
 		raise(api.AlarmEdgeMissing.Critical("no edge serves the ingress routes",
-			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`))
+			"run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`"))
 	}
 
 	for _, route := range routes {

@@ -261,7 +261,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
 		r.raise(api.AlarmVolumeNoFailover.Warning(
 			"writes are acknowledged by one cell alone, and there is no automatic failover",
-			allowHint+" on three hosts, or set replication_factor to accept this"))
+			allowHint+" for three hosts, or set replication_factor to accept this"))
 	}
 
 	return "ok"

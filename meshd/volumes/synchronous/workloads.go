@@ -10,7 +10,7 @@ import (
 )
 
 // allowHint tells an operator how to make a host accept synchronous volumes.
-const allowHint = "write `sync_volumes true` to /etc/colloid/mountd.policy"
+const allowHint = "run `colloid cluster policy add mountd 'sync_volumes true'`"
 
 // SetDemands implements volumes.Driver.
 func (c *Driver) SetDemands(demands map[string]*volumes.Demand) {

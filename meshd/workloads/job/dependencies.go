@@ -39,14 +39,42 @@ func ReachedBy(instance *schema.EndpointInstance, cell *placement.Cell) Conditio
 }
 
 // Completion returns the conditions that a workload meets by having finished. One that has completed no longer runs,
-// but still meets the weaker conditions.
+// but still meets the weaker conditions. One that has failed has at least started.
 func Completion(plan *decide.Plan) Conditions {
 	failed := func(r decide.Replica) bool { return r.ExitCode != 0 }
-	if plan.Desired == 0 || plan.Finished() < plan.Desired || slices.ContainsFunc(plan.Replicas, failed) {
+	if plan.Desired == 0 || plan.Finished() < plan.Desired {
 		return 0
+	}
+	if slices.ContainsFunc(plan.Replicas, failed) {
+		return started
 	}
 
 	return started | healthy | completed
+}
+
+// Progress is how far a workload has come, as far as it matters to those that depend on it. The zero value meets nothing.
+type Progress struct {
+	Reached  Conditions // by the revision that the operator has applied
+	StandIns Conditions // by the revisions that go on serving after its rollout has failed
+
+	HasPassed     bool // that revision is good, or has no probation
+	HasFailed     bool // it is stopped, unhealthy, late, crashing or without a cell, or it has exited
+	HasNoReplicas bool // and is not merely stopped
+}
+
+// Meets reports whether the workload satisfies a dependency on it. isUpdate is set if the dependant would replace a
+// good revision.
+func (p Progress) Meets(d workload.Dependency, isUpdate bool) bool {
+	if p.HasNoReplicas || (d.Optional && p.HasFailed) {
+		return true
+	}
+	if d.Outdated == 0 {
+		return (p.Reached | p.StandIns).Has(d.Condition)
+	}
+
+	// The two were changed together, so the dependant may need the new revision. A program that exits at once has also
+	// started, and only its probation shows that it stays.
+	return p.Reached.Has(d.Condition) && (p.HasPassed || !isUpdate)
 }
 
 // CheckCycle returns an error if a workload's new spec would close a cycle of dependencies. specOf returns the spec of

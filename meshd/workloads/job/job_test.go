@@ -56,7 +56,7 @@ func TestFailureIsRememberedDuringTheNextRun(t *testing.T) {
 
 func TestOnlySuccessCompletes(t *testing.T) {
 	plan := hourly(0).Plan
-	if Completion(plan) != 0 || Completion(&decide.Plan{}) != 0 {
+	if Completion(plan) != started || Completion(&decide.Plan{}) != 0 {
 		t.Error("a failed or stopped job lets its dependants start")
 	}
 

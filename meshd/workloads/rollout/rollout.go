@@ -20,6 +20,9 @@ import (
 const (
 	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
 	deadlineDefault = 2 * time.Minute
+	// Docker's defaults for a health check.
+	dockerInterval = 30 * time.Second
+	dockerRetries  = 3
 	// restartsMax is how often an instance on probation may fail to launch, or be stopped by Colloid or its host.
 	restartsMax = 3
 	// While a deadline runs, it is checked every checkInterval. A gap of more than suspendedAfter means that the cell did
@@ -35,7 +38,15 @@ func Deadline(spec *workload.Spec) time.Duration {
 
 // TimeToStart returns how long an instance may take to become ready.
 func TimeToStart(spec *workload.Spec) time.Duration {
-	return Deadline(spec) + time.Duration(spec.Health.StartPeriodMillisecond)*time.Millisecond
+	limit := Deadline(spec)
+
+	// Docker gives up on a container only once all retries of its health check have failed, and files rely on that.
+	if h := spec.Health; spec.DockerCompatible && spec.Update.DeadlineSeconds == 0 {
+		interval := cmp.Or(time.Duration(h.IntervalMillisecond)*time.Millisecond, dockerInterval)
+		limit = max(limit, interval*time.Duration(cmp.Or(h.FailuresMax, dockerRetries)))
+	}
+
+	return limit + time.Duration(spec.Health.StartPeriodMillisecond)*time.Millisecond
 }
 
 // Trial holds one cell's timers for the rollout of one write of a workload. Each visit calls Begin, then any of the

@@ -85,3 +85,17 @@ func TestRevisionIsGoodOnceEveryAvailableReplicaHasPassed(t *testing.T) {
 		}
 	}
 }
+
+func TestComposeServiceHasAsLongAsUnderDocker(t *testing.T) {
+	for want, spec := range map[time.Duration]workload.Spec{
+		2 * time.Minute:   {Health: workload.Health{IntervalMillisecond: 1000}},
+		150 * time.Second: {Health: workload.Health{FailuresMax: 5}},
+		310 * time.Second: {Health: workload.Health{IntervalMillisecond: 5000, FailuresMax: 60, StartPeriodMillisecond: 10_000}},
+		time.Minute:       {Health: workload.Health{FailuresMax: 60}, Update: workload.Update{DeadlineSeconds: 60}},
+	} {
+		spec.DockerCompatible = true
+		if got := TimeToStart(&spec); got != want {
+			t.Errorf("%+v: got %v, want %v", spec.Health, got, want)
+		}
+	}
+}

@@ -29,7 +29,7 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 	hostname := cmp.Or(settings.Hostname, spec.DefaultHostname(j.Key, j.ID.Slot, j.Cell))
 
 	j.Config.Environment = sandbox.MergeVariables([]string{"PATH=" + backend.DefaultPath, "HOSTNAME=" + hostname},
-		j.Image.Environment, j.Config.Environment)
+		imageVariables(j), j.Config.Environment)
 	for _, t := range settings.Tmpfs {
 		mounts = append(mounts, sandbox.Mount{
 			Target: t.Path, Tmpfs: true, SizeMiB: t.SizeMiB, Mode: uint32(t.Mode), UID: t.UID, GID: t.GID, NoExec: t.NoExec,
@@ -55,6 +55,14 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 	r := record.Record{}
 	r["variable"] = withoutNames(j.Config.Environment, j.Secrets)
 	_ = record.Keep(filepath.Join(j.Config.Directory, fileVariables), r) // on failure, probes run without these variables
+}
+
+// imageVariables returns the variables of the image that the spec does not unset.
+func imageVariables(j *backend.Job) []string {
+	return slices.DeleteFunc(slices.Clone(j.Image.Environment), func(variable string) bool {
+		name, _, _ := strings.Cut(variable, "=")
+		return slices.Contains(j.Spec.Container.UnsetVariables, name)
+	})
 }
 
 // programOf returns a container's entrypoint and arguments.
@@ -84,10 +92,9 @@ func withoutNames(environment, secrets []string) []string {
 
 // sandboxFiles returns the hostname, hosts and resolv.conf files and the workload's own files.
 func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox.File {
-	own := "127.0.1.1"
-	if lease.IPv4.IsValid() {
-		own = lease.IPv4.String()
-	}
+	// The host name has one address. Given both, glibc returns the IPv6 one first, and a server that binds it is out of reach
+	// for the edges and for clients that use its short name.
+	own := cmp.Or(lease.IPv4, lease.IPv6, netip.AddrFrom4([4]byte{127, 0, 1, 1})).String()
 
 	names := hostname
 	if domain := j.Spec.Container.DomainName; domain != "" {
@@ -95,10 +102,6 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 	}
 
 	hosts := "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n" + own + " " + names + "\n"
-	if lease.IPv6.IsValid() {
-		hosts += lease.IPv6.String() + " " + names + "\n"
-	}
-
 	for _, entry := range j.Spec.Container.ExtraHosts {
 		name, address, _ := strings.Cut(entry, "=")
 		if address == workload.HostGateway {

@@ -12,6 +12,14 @@ up repeats an unchanged service that has completed:
   result: intended
   colloid: "no"
   text: It runs again when it changes, and with `colloid restart`
+service_healthy of a service that is unchecked, with required true:
+  result: intended
+  colloid: "yes"
+  text: Without a health check, a service is healthy once it is ready
+service_healthy of a service that is finished, with required true:
+  result: intended
+  colloid: "yes"
+  text: A service that has exited with code 0 meets every condition
 
 default capabilities:
   result: unforeseen
@@ -58,6 +66,30 @@ writable directory that does not exist:
   result: announced
   colloid: index.html
   text: or from the image if that is missing
+an anonymous volume in run:
+  result: announced
+  colloid: service
+  text: which `run` shares and `delete` keeps
+an anonymous volume after run:
+  result: announced
+  colloid: job service
+  text: which `run` shares and `delete` keeps
+an anonymous volume in run while stopped:
+  result: announced
+  colloid: job service
+  text: which `run` shares and `delete` keeps
+an anonymous volume after stop and start:
+  result: announced
+  colloid: job service
+  text: which `run` shares and `delete` keeps
+an anonymous volume after down and up:
+  result: announced
+  colloid: job service
+  text: which `run` shares and `delete` keeps
+the local directory after run:
+  result: announced
+  colloid: local
+  text: stay in the cluster, and do not appear in
 
 privileged:
   result: refused
@@ -140,6 +172,15 @@ cpu_shares:
 depends_on with restart:
   result: announced
   text: "has no effect: a service keeps its address when it is updated, so its clients are not restarted"
+start_interval:
+  result: announced
+  text: "has no effect: a service that is starting is checked several times a second at first, and then less often"
+host-gateway:
+  result: announced
+  text: "host-gateway is whichever host runs the service, and a program there is reachable only after `colloid cluster policy add runnerd 'allow_host_port PORT'`"
+settings for nginx-proxy, Traefik or Caddy:
+  result: announced
+  text: 'no proxy reads this, so the service has no URL; add `x-colloid: {ingress: ["shop.example"]}`'
 restart with a limit:
   result: announced
   text: "the limit has no effect: restarts continue with increasing delays"
@@ -160,4 +201,4 @@ external volume:
   text: "Docker's volumes are not visible; it starts empty unless the cluster has it"
 a directory of the host:
   result: announced
-  text: "/srv/media is a directory of the host: nothing is copied or replicated, and the service runs only on a host whose runnerd.policy has `bind keys-host-srv-media /srv/media`; for a replicated volume, use a directory inside the project"
+  text: "/srv/media is a directory of the host: nothing is copied or replicated, and the service runs only on a host that allows it with `colloid cluster policy add runnerd 'bind keys-host-srv-media /srv/media' --host HOST`; for a replicated volume, use a directory inside the project"

@@ -29,9 +29,11 @@ compose() {
 	cat >>compose.yaml
 }
 
+# attempt SERVICE... starts those of the services whose dependencies allow it, and may return before they run.
 if [ "$SIDE" = docker ]; then
 	launch() { docker compose up --detach "$@" >&2; }
 	up() { launch "$@"; }
+	attempt() { docker compose create >&2; echo "$@" | xargs -n 1 -P 6 timeout 60 docker compose up --detach >&2; }
 	down() { docker compose --profile '*' down --remove-orphans >&2; }
 	control() { docker compose "$@" >&2; }
 	scale() { docker compose scale "$@" >&2; }
@@ -43,6 +45,7 @@ if [ "$SIDE" = docker ]; then
 else
 	launch() { colloid apply "$@" >&2; }
 	up() { launch --wait --timeout 3m "$@"; }
+	attempt() { launch "$@"; }
 	down() { colloid delete -p "$project" >&2; }
 	control() { colloid "$1" --wait --timeout 3m "$project${2:+-$2}" >&2; }
 	scale() { colloid scale --wait "$project-$1" >&2; }

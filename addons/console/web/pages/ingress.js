@@ -27,7 +27,7 @@ export function ingress() {
       ['HTTP', e => ui.mono(e.http?.join(', ') ?? f.none)],
       ['HTTPS', e => ui.mono(e.https?.join(', ') ?? f.none)],
       ['Last contact', e => ui.muted(f.lastContact(e.cell)), {class: 'number'}],
-    ], ui.empty('cells', 'No edges', 'Add `listen https :443` to `/etc/colloid/edged.policy` on a cell.'))),
+    ], ui.empty('cells', 'No edges', "Run `colloid cluster policy add edged 'listen https :443'`."))),
   ];
 }
 

@@ -1,0 +1,70 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+)
+
+func dependingOn(d workload.Dependency) func(*workload.Spec) {
+	return func(w *workload.Spec) { w.DependsOn = []workload.Dependency{d} }
+}
+
+func TestDependencies_UpdateWaitsUntilTheOneAppliedWithItHasPassed(t *testing.T) {
+	t.Parallel()
+	for name, edit := range map[string]func(*workload.Spec){
+		"stalled": func(*workload.Spec) {}, "rolled back": withRollback, "stops first": stopsFirst,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t, 3, Machine{})
+			d := workload.Dependency{Name: "api"}
+			s.release("spread.api", "/bin/a", 0, edit)
+			s.release("spread.front", "/bin/a", 20*time.Second, dependingOn(d))
+
+			register, _ := s.first().cell.Store().Get([]byte("spread.api"))
+			d.Outdated = register.DotDigest()
+			s.release("spread.api", imageCrashes, 0, edit)
+			s.release("spread.front", "/bin/b", time.Minute, dependingOn(d))
+			s.expectImages("spread.front", "/bin/a")
+
+			// A change of the front end alone can use the old API.
+			s.release("spread.other", "/bin/b", 20*time.Second, dependingOn(workload.Dependency{Name: "api"}))
+			s.expectImages("spread.other", "/bin/b")
+
+			s.release("spread.api", "/bin/b", time.Minute, edit)
+			s.expectImages("spread.front", "/bin/b")
+		})
+	}
+}
+
+func TestDependencies_OptionalOrEmptyOnesDoNotBlockForEver(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		edit       func(*workload.Spec)
+		isRequired bool
+	}{
+		"missing":     {},
+		"crashing":    {edit: func(w *workload.Spec) { w.Image = imageCrashes }},
+		"failed job":  {edit: func(w *workload.Spec) { w.Image, w.Restart = imageCrashes, workload.RestartNever }},
+		"never ready": {edit: func(w *workload.Spec) { w.Image = imageHangs }},
+		"too large":   {edit: func(w *workload.Spec) { w.MemoryMiB = 512 << 10 }},
+		"stopped":     {edit: func(w *workload.Spec) { w.Replicas, w.StoppedReplicas = 0, 1 }},
+		"no replicas": {edit: func(w *workload.Spec) { w.Replicas = 0 }, isRequired: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t, 3, Machine{})
+			if c.edit != nil {
+				s.apply("spread.db", c.edit)
+			}
+
+			d := workload.Dependency{Name: "db", Condition: workload.ConditionCompleted, Optional: !c.isRequired}
+			s.release("spread.app", "/bin/a", 10*time.Second, dependingOn(d))
+			if name == "never ready" {
+				s.expectState("spread.app", "waiting")
+				s.pass(3 * time.Minute)
+			}
+			s.expectImages("spread.app", "/bin/a")
+		})
+	}
+}
