@@ -182,6 +182,7 @@ func (l *Lifecycle) contactPeer() {
 		}
 	}
 
+	l.askForNewIdentities()
 	l.boot.calls += bootCalls
 }
 

@@ -187,10 +187,13 @@ func (l *Lifecycle) tickJoin() {
 	}
 }
 
-// Identified checks whether a seed that claims to be in this cell's cluster accepts this cell as a member.
+// Identified checks whether a seed that claims to be in this cell's cluster accepts this cell as a member. It does the same
+// for a saved peer that has a new identity.
 func (l *Lifecycle) Identified(id wire.CellID, address netip.AddrPort) {
 	if j := l.joining; j != nil && !j.committed() && slices.Contains(j.addresses, address) {
 		l.transport.Introduce(id, address, j.nonce)
+	} else if l.replacesSavedPeer(id, address) {
+		l.transport.Introduce(id, address, 0)
 	}
 }
 
