@@ -28,7 +28,7 @@ Make sure that the missing cells are switched off: nothing stops them from writi
 keeps its later writes as a branch.
 
 For a synchronous volume, the most recent reachable replica becomes the only one. The writes that it lacks are unknown,
-and are lost: there are no branches.`,
+and are lost: there are no branches. A damaged replica is used only if no other is as recent.`,
 		Example: "  colloid volume promote db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error { return c.promote(empty, yes) })
@@ -43,6 +43,8 @@ and are lost: there are no branches.`,
 func (c *volumeClient) successor() api.VolumeReplica {
 	preference := func(r api.VolumeReplica) int {
 		switch {
+		case r.Damaged:
+			return -1
 		case r.Cell == c.Owner:
 			return 2
 		case slices.Contains(c.Candidates, r.Cell):
@@ -70,6 +72,9 @@ func (c *volumeClient) successor() api.VolumeReplica {
 // describeLoss returns what making a replica the owner gives up.
 func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	switch {
+	case successor.Damaged:
+		return "this loses any writes that only the missing cells have, and " + successor.Problem +
+			"\nafterwards, run `colloid volume fsck " + c.Name + "` and check the application's data"
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing cells have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
@@ -106,6 +111,10 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 	empty = empty || c.OnlyHostDirectories
 	ownsSnapshot := best.Cell == c.Owner && best.Head.Number != 0
 	hasData := best.HasData || ownsSnapshot
+	if !hasData && c.isSynchronous() {
+		return exit.Errorf(exit.Failed, "no reachable cell has a replica of volume %s that it can continue from: "+
+			"`colloid volumes` says how to get the data back", c.Name)
+	}
 	if !hasData && !empty {
 		return exit.Errorf(exit.Failed, "no reachable cell has data of volume %s; add --empty to start without it", c.Name)
 	}

@@ -15,7 +15,7 @@ var (
 		"Repair the host, or drain it.")
 
 	AlarmVolumeChecksumErrors = defineAlarm("volume-checksum-errors",
-		"A disk has returned wrong data. The replica repairs itself from the others.",
+		"A disk has returned wrong data, or cannot read some sectors. The replica repairs itself from the others.",
 		"Check or replace the disk. A `colloid volume scrub` that finds no more errors clears the alarm.")
 
 	AlarmVolumeConflict = defineAlarm("volume-conflict",
@@ -65,6 +65,10 @@ var (
 	AlarmVolumeSectorsLost = defineAlarm("volume-sectors-lost",
 		"No replica has an intact copy of some sectors, so reading them fails.",
 		"Replace the affected files, or restore a snapshot.")
+
+	AlarmVolumeSickDisk = defineAlarm("volume-sick-disk",
+		"The disk of a replica is very slow, or has recently failed to store or read data. An owner hands over if that lasts.",
+		"Check or replace the disk, or drain the host.")
 
 	AlarmVolumeSlowSnapshots = defineAlarm("volume-slow-snapshots",
 		"Snapshots pause the workload for more than half of the freeze limit.",

@@ -144,6 +144,7 @@ type VolumeReplica struct {
 	Current   bool           `json:"current,omitempty"`   // synchronous: it is up, and keeps pace with the owner
 	LagBytes  uint64         `json:"lag_bytes,omitempty"` // synchronous: the writes that it lacks, up to 64 MiB
 	Scrub     string         `json:"scrub,omitempty"`     // synchronous: its result in the last scrub, if it took part
+	Damaged   bool           `json:"damaged,omitempty"`   // synchronous: it has stopped for good; Problem says what it lacks
 	HasData   bool           `json:"has_data"`
 	Branches  int            `json:"branches,omitempty"`
 	Problem   string         `json:"problem,omitempty"`

@@ -29,7 +29,7 @@ const (
 	Action_ACTION_CREATE  Action = 1 // create a new volume with this cell as its only member
 	Action_ACTION_JOIN    Action = 2 // create an empty replica; set aside one that is damaged or of an earlier generation
 	Action_ACTION_DELETE  Action = 3 // delete the replica
-	Action_ACTION_RECOVER Action = 4 // make the replica the only member of the given generation
+	Action_ACTION_RECOVER Action = 4 // make the replica, even a damaged one, the only member of the given generation
 )
 
 // Enum value maps for Action.
@@ -77,6 +77,59 @@ func (Action) EnumDescriptor() ([]byte, []int) {
 	return file_block_proto_rawDescGZIP(), []int{0}
 }
 
+// PauseCause is what the owner observed when its lease expired.
+type PauseCause int32
+
+const (
+	PauseCause_PAUSE_CAUSE_NO_MAJORITY PauseCause = 0 // too few replicas answered in time
+	PauseCause_PAUSE_CAUSE_DISK        PauseCause = 1 // its own disk hung or failed
+	PauseCause_PAUSE_CAUSE_HOST        PauseCause = 2 // blockd did not get to run
+	PauseCause_PAUSE_CAUSE_RESTART     PauseCause = 3 // blockd was not running
+)
+
+// Enum value maps for PauseCause.
+var (
+	PauseCause_name = map[int32]string{
+		0: "PAUSE_CAUSE_NO_MAJORITY",
+		1: "PAUSE_CAUSE_DISK",
+		2: "PAUSE_CAUSE_HOST",
+		3: "PAUSE_CAUSE_RESTART",
+	}
+	PauseCause_value = map[string]int32{
+		"PAUSE_CAUSE_NO_MAJORITY": 0,
+		"PAUSE_CAUSE_DISK":        1,
+		"PAUSE_CAUSE_HOST":        2,
+		"PAUSE_CAUSE_RESTART":     3,
+	}
+)
+
+func (x PauseCause) Enum() *PauseCause {
+	p := new(PauseCause)
+	*p = x
+	return p
+}
+
+func (x PauseCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PauseCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_block_proto_enumTypes[1].Descriptor()
+}
+
+func (PauseCause) Type() protoreflect.EnumType {
+	return &file_block_proto_enumTypes[1]
+}
+
+func (x PauseCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PauseCause.Descriptor instead.
+func (PauseCause) EnumDescriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{1}
+}
+
 // FileSystem is the condition of a volume's ext4. The values are those of holder.FileSystem.
 type FileSystem int32
 
@@ -114,11 +167,11 @@ func (x FileSystem) String() string {
 }
 
 func (FileSystem) Descriptor() protoreflect.EnumDescriptor {
-	return file_block_proto_enumTypes[1].Descriptor()
+	return file_block_proto_enumTypes[2].Descriptor()
 }
 
 func (FileSystem) Type() protoreflect.EnumType {
-	return &file_block_proto_enumTypes[1]
+	return &file_block_proto_enumTypes[2]
 }
 
 func (x FileSystem) Number() protoreflect.EnumNumber {
@@ -127,7 +180,7 @@ func (x FileSystem) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FileSystem.Descriptor instead.
 func (FileSystem) EnumDescriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{1}
+	return file_block_proto_rawDescGZIP(), []int{2}
 }
 
 // Command is a message from meshd to blockd.
@@ -712,19 +765,26 @@ type Status struct {
 	Used              int64                  `protobuf:"varint,18,opt,name=used,proto3" json:"used,omitempty"`                                                    // bytes; known only while mounted
 	FlushMicroseconds int64                  `protobuf:"varint,19,opt,name=flush_microseconds,json=flushMicroseconds,proto3" json:"flush_microseconds,omitempty"` // moving average of the time that a flush takes
 	// The last entry of the log. It is set only without a leader, when an operator may have to choose a replica.
-	LastTerm       uint64 `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
-	LastIndex      uint64 `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	Committed      uint64 `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
-	Reserved       bool   `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
-	Scrub          *Scrub `protobuf:"bytes,40,opt,name=scrub,proto3" json:"scrub,omitempty"`
-	ChecksumErrors int64  `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"` // sectors that the disk has returned wrong since the last scrub that found none
-	Unrepaired     bool   `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                               // the replica has bad sectors
-	LostSectors    int64  `protobuf:"varint,52,opt,name=lost_sectors,json=lostSectors,proto3" json:"lost_sectors,omitempty"`          // those of them that no replica has intact
-	AllocatedMib   uint32 `protobuf:"varint,60,opt,name=allocated_mib,json=allocatedMib,proto3" json:"allocated_mib,omitempty"`       // the disk space that the replica has reserved, with its log
-	Unreserved     bool   `protobuf:"varint,61,opt,name=unreserved,proto3" json:"unreserved,omitempty"`                               // the disk has no room for the whole device
-	Starved        bool   `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                     // nor for any more writes, so the replica ignores its peers
-	ShortCell      uint64 `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`               // from a leader: the cell whose disk keeps the device from growing
-	RetiredMib     uint32 `protobuf:"varint,70,opt,name=retired_mib,json=retiredMib,proto3" json:"retired_mib,omitempty"`             // the disk space of the earlier replicas that were set aside
+	LastTerm         uint64   `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	LastIndex        uint64   `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	Committed        uint64   `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
+	Reserved         bool     `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
+	Scrub            *Scrub   `protobuf:"bytes,40,opt,name=scrub,proto3" json:"scrub,omitempty"`
+	ChecksumErrors   int64    `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"`       // sectors that the disk has returned wrong since the last scrub that found none
+	Unrepaired       bool     `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                                     // the replica has bad sectors
+	LostSectors      int64    `protobuf:"varint,52,opt,name=lost_sectors,json=lostSectors,proto3" json:"lost_sectors,omitempty"`                // those of them that no replica has intact
+	AllocatedMib     uint32   `protobuf:"varint,60,opt,name=allocated_mib,json=allocatedMib,proto3" json:"allocated_mib,omitempty"`             // the disk space that the replica has reserved, with its log
+	Unreserved       bool     `protobuf:"varint,61,opt,name=unreserved,proto3" json:"unreserved,omitempty"`                                     // the disk has no room for the whole device
+	Starved          bool     `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                           // nor for any more writes, so the replica ignores its peers
+	ShortCell        uint64   `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`                     // from a leader: the cell whose disk keeps the device from growing
+	RetiredMib       uint32   `protobuf:"varint,70,opt,name=retired_mib,json=retiredMib,proto3" json:"retired_mib,omitempty"`                   // the disk space of the earlier replicas that were set aside
+	Closed           bool     `protobuf:"varint,80,opt,name=closed,proto3" json:"closed,omitempty"`                                             // the replica does not run, for the reason in problem
+	Rescuable        bool     `protobuf:"varint,81,opt,name=rescuable,proto3" json:"rescuable,omitempty"`                                       // it is damaged, but ACTION_RECOVER can continue from what it has left
+	DiskFaults       uint32   `protobuf:"varint,82,opt,name=disk_faults,json=diskFaults,proto3" json:"disk_faults,omitempty"`                   // how often an error of the disk has stopped it in the last ten minutes
+	SyncMicroseconds uint32   `protobuf:"varint,83,opt,name=sync_microseconds,json=syncMicroseconds,proto3" json:"sync_microseconds,omitempty"` // what a sync of its log has recently taken; 0 if unknown
+	Slow             bool     `protobuf:"varint,84,opt,name=slow,proto3" json:"slow,omitempty"`                                                 // that is too long for a working disk
+	Laggard          *Laggard `protobuf:"bytes,85,opt,name=laggard,proto3" json:"laggard,omitempty"`                                            // from a leader: the member that needs longest to catch up
+	Pause            *Pause   `protobuf:"bytes,86,opt,name=pause,proto3" json:"pause,omitempty"`                                                // the last time that the workloads had no lease
 	// The rest is known only while a holder is attached.
 	BlocksPercent uint32     `protobuf:"varint,64,opt,name=blocks_percent,json=blocksPercent,proto3" json:"blocks_percent,omitempty"`
 	InodesPercent uint32     `protobuf:"varint,65,opt,name=inodes_percent,json=inodesPercent,proto3" json:"inodes_percent,omitempty"`
@@ -987,6 +1047,55 @@ func (x *Status) GetRetiredMib() uint32 {
 	return 0
 }
 
+func (x *Status) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
+}
+
+func (x *Status) GetRescuable() bool {
+	if x != nil {
+		return x.Rescuable
+	}
+	return false
+}
+
+func (x *Status) GetDiskFaults() uint32 {
+	if x != nil {
+		return x.DiskFaults
+	}
+	return 0
+}
+
+func (x *Status) GetSyncMicroseconds() uint32 {
+	if x != nil {
+		return x.SyncMicroseconds
+	}
+	return 0
+}
+
+func (x *Status) GetSlow() bool {
+	if x != nil {
+		return x.Slow
+	}
+	return false
+}
+
+func (x *Status) GetLaggard() *Laggard {
+	if x != nil {
+		return x.Laggard
+	}
+	return nil
+}
+
+func (x *Status) GetPause() *Pause {
+	if x != nil {
+		return x.Pause
+	}
+	return nil
+}
+
 func (x *Status) GetBlocksPercent() uint32 {
 	if x != nil {
 		return x.BlocksPercent
@@ -1008,6 +1117,128 @@ func (x *Status) GetFileSystem() FileSystem {
 	return FileSystem_FILE_SYSTEM_OK
 }
 
+// Laggard is a member that has been behind for a while, although it answers.
+type Laggard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cell          uint64                 `protobuf:"fixed64,1,opt,name=cell,proto3" json:"cell,omitempty"`
+	BacklogMib    uint32                 `protobuf:"varint,2,opt,name=backlog_mib,json=backlogMib,proto3" json:"backlog_mib,omitempty"` // roughly what it has yet to receive
+	RateKib       uint32                 `protobuf:"varint,3,opt,name=rate_kib,json=rateKib,proto3" json:"rate_kib,omitempty"`          // what it has recently received per second
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Laggard) Reset() {
+	*x = Laggard{}
+	mi := &file_block_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Laggard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Laggard) ProtoMessage() {}
+
+func (x *Laggard) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Laggard.ProtoReflect.Descriptor instead.
+func (*Laggard) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Laggard) GetCell() uint64 {
+	if x != nil {
+		return x.Cell
+	}
+	return 0
+}
+
+func (x *Laggard) GetBacklogMib() uint32 {
+	if x != nil {
+		return x.BacklogMib
+	}
+	return 0
+}
+
+func (x *Laggard) GetRateKib() uint32 {
+	if x != nil {
+		return x.RateKib
+	}
+	return 0
+}
+
+// Pause is a time in which a mounted volume had no lease.
+type Pause struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`             // tells it from the previous one
+	Milliseconds  uint32                 `protobuf:"varint,2,opt,name=milliseconds,proto3" json:"milliseconds,omitempty"` // 0 while it lasts, or if its start is unknown
+	Cause         PauseCause             `protobuf:"varint,3,opt,name=cause,proto3,enum=colloid.block.PauseCause" json:"cause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pause) Reset() {
+	*x = Pause{}
+	mi := &file_block_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pause) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pause) ProtoMessage() {}
+
+func (x *Pause) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pause.ProtoReflect.Descriptor instead.
+func (*Pause) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Pause) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Pause) GetMilliseconds() uint32 {
+	if x != nil {
+		return x.Milliseconds
+	}
+	return 0
+}
+
+func (x *Pause) GetCause() PauseCause {
+	if x != nil {
+		return x.Cause
+	}
+	return PauseCause_PAUSE_CAUSE_NO_MAJORITY
+}
+
 // Scrub is a replica's part in the last comparison of all replicas' images.
 type Scrub struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1021,7 +1252,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1033,7 +1264,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1046,7 +1277,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{7}
+	return file_block_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Scrub) GetIndex() uint64 {
@@ -1090,13 +1321,14 @@ type Report struct {
 	FailedScrub    uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`         // the index of the last scrub that found a replica on this cell damaged
 	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"` // why volumed cannot take, copy or repair snapshots
 	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                               // set until a scrub has shown that the replica's copied data is intact
+	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                       // the last handover that this cell began because of its disk
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1340,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1353,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{8}
+	return file_block_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Report) GetStatus() *Status {
@@ -1194,6 +1426,66 @@ func (x *Report) GetUnverified() *Copy {
 	return nil
 }
 
+func (x *Report) GetFlight() *Flight {
+	if x != nil {
+		return x.Flight
+	}
+	return nil
+}
+
+// Flight is a handover from an owner with a sick disk.
+type Flight struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	To            uint64                 `protobuf:"fixed64,1,opt,name=to,proto3" json:"to,omitempty"`    // the cell
+	Time          int64                  `protobuf:"varint,2,opt,name=time,proto3" json:"time,omitempty"` // in Unix seconds
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Flight) Reset() {
+	*x = Flight{}
+	mi := &file_block_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Flight) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Flight) ProtoMessage() {}
+
+func (x *Flight) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Flight.ProtoReflect.Descriptor instead.
+func (*Flight) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Flight) GetTo() uint64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *Flight) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
 // Copy describes data that a replica has taken from other replicas' images, with any damage that those had.
 type Copy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1205,7 +1497,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1217,7 +1509,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1230,7 +1522,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{9}
+	return file_block_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Copy) GetSource() uint64 {
@@ -1302,7 +1594,8 @@ const file_block_proto_rawDesc = "" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
 	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x12\n" +
 	"\x04near\x18( \x03(\x06R\x04nearB\v\n" +
-	"\t_room_mib\"\xdd\b\n" +
+	"\t_room_mib\"\xd3\n" +
+	"\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1346,16 +1639,33 @@ const file_block_proto_rawDesc = "" +
 	"\n" +
 	"short_cell\x18? \x01(\x06R\tshortCell\x12\x1f\n" +
 	"\vretired_mib\x18F \x01(\rR\n" +
-	"retiredMib\x12%\n" +
+	"retiredMib\x12\x16\n" +
+	"\x06closed\x18P \x01(\bR\x06closed\x12\x1c\n" +
+	"\trescuable\x18Q \x01(\bR\trescuable\x12\x1f\n" +
+	"\vdisk_faults\x18R \x01(\rR\n" +
+	"diskFaults\x12+\n" +
+	"\x11sync_microseconds\x18S \x01(\rR\x10syncMicroseconds\x12\x12\n" +
+	"\x04slow\x18T \x01(\bR\x04slow\x120\n" +
+	"\alaggard\x18U \x01(\v2\x16.colloid.block.LaggardR\alaggard\x12*\n" +
+	"\x05pause\x18V \x01(\v2\x14.colloid.block.PauseR\x05pause\x12%\n" +
 	"\x0eblocks_percent\x18@ \x01(\rR\rblocksPercent\x12%\n" +
 	"\x0einodes_percent\x18A \x01(\rR\rinodesPercent\x12:\n" +
 	"\vfile_system\x18B \x01(\x0e2\x19.colloid.block.FileSystemR\n" +
-	"fileSystem\"a\n" +
+	"fileSystem\"Y\n" +
+	"\aLaggard\x12\x12\n" +
+	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\x1f\n" +
+	"\vbacklog_mib\x18\x02 \x01(\rR\n" +
+	"backlogMib\x12\x19\n" +
+	"\brate_kib\x18\x03 \x01(\rR\arateKib\"t\n" +
+	"\x05Pause\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\"\n" +
+	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\x12/\n" +
+	"\x05cause\x18\x03 \x01(\x0e2\x19.colloid.block.PauseCauseR\x05cause\"a\n" +
 	"\x05Scrub\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
-	"\adamaged\x182 \x01(\bR\adamaged\"\xcd\x02\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\xfc\x02\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
@@ -1368,7 +1678,11 @@ const file_block_proto_rawDesc = "" +
 	"\x0fhistory_problem\x18* \x01(\tR\x0ehistoryProblem\x123\n" +
 	"\n" +
 	"unverified\x18+ \x01(\v2\x13.colloid.block.CopyR\n" +
-	"unverified\"=\n" +
+	"unverified\x12-\n" +
+	"\x06flight\x18, \x01(\v2\x15.colloid.block.FlightR\x06flight\",\n" +
+	"\x06Flight\x12\x0e\n" +
+	"\x02to\x18\x01 \x01(\x06R\x02to\x12\x12\n" +
+	"\x04time\x18\x02 \x01(\x03R\x04time\"=\n" +
 	"\x04Copy\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x1d\n" +
 	"\n" +
@@ -1378,7 +1692,13 @@ const file_block_proto_rawDesc = "" +
 	"\rACTION_CREATE\x10\x01\x12\x0f\n" +
 	"\vACTION_JOIN\x10\x02\x12\x11\n" +
 	"\rACTION_DELETE\x10\x03\x12\x12\n" +
-	"\x0eACTION_RECOVER\x10\x04*m\n" +
+	"\x0eACTION_RECOVER\x10\x04*n\n" +
+	"\n" +
+	"PauseCause\x12\x1b\n" +
+	"\x17PAUSE_CAUSE_NO_MAJORITY\x10\x00\x12\x14\n" +
+	"\x10PAUSE_CAUSE_DISK\x10\x01\x12\x14\n" +
+	"\x10PAUSE_CAUSE_HOST\x10\x02\x12\x17\n" +
+	"\x13PAUSE_CAUSE_RESTART\x10\x03*m\n" +
 	"\n" +
 	"FileSystem\x12\x12\n" +
 	"\x0eFILE_SYSTEM_OK\x10\x00\x12\x16\n" +
@@ -1398,39 +1718,47 @@ func file_block_proto_rawDescGZIP() []byte {
 	return file_block_proto_rawDescData
 }
 
-var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_block_proto_goTypes = []any{
 	(Action)(0),     // 0: colloid.block.Action
-	(FileSystem)(0), // 1: colloid.block.FileSystem
-	(*Command)(nil), // 2: colloid.block.Command
-	(*Desired)(nil), // 3: colloid.block.Desired
-	(*Peer)(nil),    // 4: colloid.block.Peer
-	(*Member)(nil),  // 5: colloid.block.Member
-	(*Event)(nil),   // 6: colloid.block.Event
-	(*Host)(nil),    // 7: colloid.block.Host
-	(*Status)(nil),  // 8: colloid.block.Status
-	(*Scrub)(nil),   // 9: colloid.block.Scrub
-	(*Report)(nil),  // 10: colloid.block.Report
-	(*Copy)(nil),    // 11: colloid.block.Copy
+	(PauseCause)(0), // 1: colloid.block.PauseCause
+	(FileSystem)(0), // 2: colloid.block.FileSystem
+	(*Command)(nil), // 3: colloid.block.Command
+	(*Desired)(nil), // 4: colloid.block.Desired
+	(*Peer)(nil),    // 5: colloid.block.Peer
+	(*Member)(nil),  // 6: colloid.block.Member
+	(*Event)(nil),   // 7: colloid.block.Event
+	(*Host)(nil),    // 8: colloid.block.Host
+	(*Status)(nil),  // 9: colloid.block.Status
+	(*Laggard)(nil), // 10: colloid.block.Laggard
+	(*Pause)(nil),   // 11: colloid.block.Pause
+	(*Scrub)(nil),   // 12: colloid.block.Scrub
+	(*Report)(nil),  // 13: colloid.block.Report
+	(*Flight)(nil),  // 14: colloid.block.Flight
+	(*Copy)(nil),    // 15: colloid.block.Copy
 }
 var file_block_proto_depIdxs = []int32{
-	3,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
+	4,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
 	0,  // 1: colloid.block.Desired.action:type_name -> colloid.block.Action
-	4,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
-	5,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
-	7,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
-	8,  // 5: colloid.block.Event.status:type_name -> colloid.block.Status
-	5,  // 6: colloid.block.Status.members:type_name -> colloid.block.Member
-	9,  // 7: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	1,  // 8: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
-	8,  // 9: colloid.block.Report.status:type_name -> colloid.block.Status
-	11, // 10: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	5,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
+	6,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
+	8,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
+	9,  // 5: colloid.block.Event.status:type_name -> colloid.block.Status
+	6,  // 6: colloid.block.Status.members:type_name -> colloid.block.Member
+	12, // 7: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	10, // 8: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
+	11, // 9: colloid.block.Status.pause:type_name -> colloid.block.Pause
+	2,  // 10: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	1,  // 11: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
+	9,  // 12: colloid.block.Report.status:type_name -> colloid.block.Status
+	15, // 13: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	14, // 14: colloid.block.Report.flight:type_name -> colloid.block.Flight
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -1448,8 +1776,8 @@ func file_block_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   10,
+			NumEnums:      3,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -112,7 +112,7 @@ func TestSyncVolumeSurvivesBadBitsAndIsExportedOffline(t *testing.T) {
 	f.served(f.Running(), "degraded")
 	f.expectMarker(content)
 	f.expectCount(2)
-	f.awaitOutput(f.owner, "has returned wrong data in 1 sectors, which have been repaired", "volumes")
+	f.awaitOutput(f.owner, "has returned wrong data or errors in 1 sectors, which have been repaired", "volumes")
 
 	// The follower stops before it hears that the last write is committed, so only its log has that.
 	last := f.others()[0]

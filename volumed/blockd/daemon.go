@@ -49,6 +49,9 @@ type Daemon struct {
 	changed chan struct{}
 	policy  atomic.Pointer[Policy]
 	mountd  atomic.Pointer[mountdLink] // nil while mountd is not connected
+	pulses  pulses
+	// yieldEnd is the time until which background work waits; see yieldToSlowDisk.
+	yieldEnd atomic.Int64
 
 	mutex   sync.Mutex
 	volumes map[string]*volume

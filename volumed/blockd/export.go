@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -13,9 +15,9 @@ import (
 // Export writes the device of the replica in a directory to a new file, which then holds an ext4 file system as a power cut
 // would leave it. It needs no other host and no daemon, and only reads the directory.
 //
-// If sectors fail their checksums, it keeps the file and returns an error that names the first.
+// If the replica is known to lack anything, it keeps the file and returns an error that says what.
 func Export(directory, path string) error {
-	files, err := openFiles(directory, os.O_RDONLY)
+	files, err := openRemains(directory)
 	if err != nil {
 		return fmt.Errorf("open the replica: %w", err)
 	}
@@ -27,27 +29,46 @@ func Export(directory, path string) error {
 	}
 	defer output.Close()
 
-	bad, err := exportTo(files, output)
+	flaws, err := exportTo(files, output)
 	if err != nil {
 		return errors.Join(fmt.Errorf("export %s: %w", directory, err), os.Remove(path))
 	}
-	if len(bad) > 0 {
-		return fmt.Errorf("%s is written, but %d of its sectors are damaged, the first at byte %d: prefer another host's replica",
-			path, len(bad), bad[0])
+
+	if reason, err := os.ReadFile(filepath.Join(directory, fileDamaged)); err == nil {
+		flaws = append(flaws, string(reason))
+	}
+	if len(flaws) > 0 {
+		return fmt.Errorf("%s is written, but %s: prefer another host's replica, or else run e2fsck on the file",
+			path, strings.Join(flaws, "; "))
 	}
 
 	return nil
 }
 
-func exportTo(files *replicaFiles, output *os.File) (bad []int64, err error) {
-	size, bad, err := replica.Export(files.store(), file{output})
+// exportTo returns a phrase for each way in which the result may differ from the volume.
+func exportTo(files *replicaFiles, output *os.File) (flaws []string, err error) {
+	remains, bad, err := replica.Export(files.store(), files.guess(), file{File: output})
 	if err != nil {
 		return nil, err
 	}
-	if err := output.Truncate(size); err != nil {
+	if remains.State.Size == 0 {
+		return nil, errors.New("the replica has no data")
+	}
+	if err := output.Truncate(remains.State.Size); err != nil {
 		return nil, err
 	}
-	return bad, output.Sync()
+
+	if len(bad) > 0 {
+		flaws = append(flaws, fmt.Sprintf("%d of its sectors are damaged, the first at byte %d", len(bad), bad[0]))
+	}
+	if missing := remains.Loss.String(); missing != "" {
+		flaws = append(flaws, "the replica lacks "+missing)
+	}
+	if remains.IsMixed {
+		flaws = append(flaws, "the replica was catching up, so it mixes old and new data")
+	}
+
+	return flaws, output.Sync()
 }
 
 // lock keeps an export and a running replica from using the same files, until they are closed.

@@ -151,7 +151,8 @@ func releaseReservation(path string) error {
 type replicaFiles struct{ log, image, checksums, extents, checkpoint file }
 
 func (f *replicaFiles) store() store.Files {
-	return store.Files{Log: f.log, Image: f.image, Checksums: f.checksums, Extents: f.extents, Checkpoint: f.checkpoint}
+	return store.Files{Log: f.log, Image: f.image, Checksums: f.checksums, Extents: f.extents, Checkpoint: f.checkpoint,
+		Probe: f.probe}
 }
 
 func (f *replicaFiles) byName() map[string]*file {

@@ -42,9 +42,10 @@ type mount struct {
 	stage  []byte
 	device *replica.Device // of the volume's current replica
 
-	closing   bool // the holder was told to unmount
-	aborted   bool // all requests fail
-	flushTime time.Duration
+	isInherited bool // an earlier process has served it, and no pause says so yet
+	closing     bool // the holder was told to unmount
+	aborted     bool // all requests fail
+	flushTime   time.Duration
 
 	// changes counts the writes, and flushed those of them that are known to be durable.
 	changes, flushed uint64
@@ -86,7 +87,7 @@ func refuse(conn holder.Conn) {
 }
 
 func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
-	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report}
+	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report, isInherited: report.Reconnected && report.Mounted}
 	m.stage = memory[fuse.MemorySize:][:replica.StageSize(logSize)]
 	if !m.begin() {
 		return

@@ -3,7 +3,6 @@ package blockd
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
@@ -11,11 +10,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
-	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/internal/fairshare"
@@ -26,7 +22,7 @@ import (
 )
 
 // Each replica opens one TLS connection to each of its peers, and only sends on it: first a hello, then messages, each
-// preceded by its length in 32 bits.
+// preceded by its length in 32 bits. Heartbeats take another connection; see pulse.
 const (
 	protocol      = "colloid-block/1"
 	frameMax      = 8 << 20
@@ -36,6 +32,9 @@ const (
 	redialDelay   = 100 * time.Millisecond
 	// fallbackDelay is the head start of a peer's own address over the cluster network, as in RFC 8305.
 	fallbackDelay = 250 * time.Millisecond
+	// A connection through the cluster network looks for the direct path at intervals that double between these two.
+	directRetryMin = time.Second
+	directRetryMax = time.Minute
 	// deadAfter is how long TCP may retransmit. Beyond it, a new connection finds a healed path sooner.
 	deadAfter = 5 * time.Second
 )
@@ -44,18 +43,16 @@ const (
 type hello struct {
 	Group    [80]byte // padded with zeros
 	From, To uint64
+	IsPulse  bool // the connection serves all volumes of the two hosts, and the rest only authenticates it
 }
 
-// link is the connection to one peer.
+// link joins a replica to one peer.
 type link struct {
-	peer   *blockpb.Peer
-	ctx    context.Context // cancelled when the replica is no longer a peer
-	cancel context.CancelFunc
-	wake   chan struct{}
-
-	mutex    sync.Mutex
-	queue    []byte
-	incoming net.Conn
+	sender
+	volume     *volume
+	peer       *blockpb.Peer
+	pulse      *pulse
+	heartbeats chan *replica.Message // from the peer's pulse
 }
 
 // setPeers opens and closes links. The caller holds the mutex.
@@ -65,6 +62,7 @@ func (v *volume) setPeers(peers []*blockpb.Peer) {
 	for id, l := range v.links {
 		if !slices.ContainsFunc(peers, func(p *blockpb.Peer) bool { return proto.Equal(p, l.peer) }) {
 			l.cancel()
+			v.daemon.pulses.leave(l)
 			delete(v.links, id)
 		}
 	}
@@ -73,11 +71,20 @@ func (v *volume) setPeers(peers []*blockpb.Peer) {
 		if v.links[peer.Replica] != nil {
 			continue
 		}
-		l := &link{peer: peer, wake: make(chan struct{}, 1)}
-		l.ctx, l.cancel = context.WithCancel(v.daemon.ctx)
+		l := &link{volume: v, peer: peer, heartbeats: make(chan *replica.Message, heartbeatsMax)}
+		l.init(v.daemon, peer)
+		l.pulse = v.daemon.pulses.join(l)
 		v.links[peer.Replica] = l
-		go l.run(v)
+		go l.run(l.greeting)
+		go l.handleHeartbeats()
 	}
+}
+
+// greeting changes if the replica is replaced.
+func (l *link) greeting() hello {
+	greeting := hello{From: l.volume.status.Load().GetReplica(), To: l.peer.Replica}
+	copy(greeting.Group[:], l.volume.group)
+	return greeting
 }
 
 // send implements replica.Config.Send.
@@ -87,165 +94,19 @@ func (v *volume) send(m *replica.Message) bool {
 		return false
 	}
 
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-
-	start := len(l.queue)
-	if start > queueMax {
-		return false
+	// Heartbeats must not keep a lease alive towards a peer that can get no data, so they then share the fate of the data.
+	if m.IsHeartbeat() && l.delivers() && l.pulse.send(l, m) {
+		l.flush() // deferred messages wait no longer than for this one
+		return true
 	}
 
-	queue, err := m.Append(append(l.queue, 0, 0, 0, 0))
-	if err != nil {
+	if !l.enqueue(nil, m) {
 		return false
 	}
-
-	binary.LittleEndian.PutUint32(queue[start:], uint32(len(queue)-start-4))
-	l.queue = queue
 	if !m.Deferrable() {
 		signal(l.wake)
 	}
-
 	return true
-}
-
-// take returns the queued bytes, and makes spare the new queue.
-func (l *link) take(spare []byte) []byte {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	queue := l.queue
-	l.queue = spare[:0]
-	return queue
-}
-
-func (l *link) wait() bool {
-	select {
-	case <-l.wake:
-		return true
-	case <-l.ctx.Done():
-		return false
-	}
-}
-
-func (l *link) run(v *volume) {
-	for l.wait() {
-		greeting := hello{From: v.status.Load().GetReplica(), To: l.peer.Replica}
-		copy(greeting.Group[:], v.group)
-		conn, err := l.dial(v.daemon, &greeting)
-		if err != nil {
-			l.take(nil) // Raft repeats what matters
-			time.Sleep(redialDelay)
-			continue
-		}
-
-		l.transmit(conn, func() bool { return v.status.Load().GetReplica() == greeting.From })
-	}
-}
-
-// dial connects to the peer's host, or through the cluster network if that is the first to succeed. A firewall that drops
-// packets then costs an election only the head start.
-func (l *link) dial(d *Daemon, greeting *hello) (*tls.Conn, error) {
-	ctx, cancel := context.WithCancel(l.ctx)
-	defer cancel()
-
-	directFailed := make(chan struct{})
-	results := make(chan *tls.Conn, 2)
-	go func() {
-		conn := l.connect(ctx, d, l.peer.Address)
-		if conn == nil {
-			close(directFailed)
-		}
-		results <- conn
-	}()
-
-	go func() {
-		select {
-		case <-directFailed:
-		case <-time.After(fallbackDelay):
-		case <-ctx.Done():
-		}
-		results <- l.connect(ctx, d, l.peer.Fallback)
-	}()
-
-	conn := <-results
-	if conn == nil {
-		conn = <-results
-	} else {
-		cancel()
-		if other := <-results; other != nil {
-			other.NetConn().Close() // without a hello, the peer never uses it
-		}
-	}
-
-	if conn == nil {
-		return nil, errors.New("the peer is unreachable")
-	}
-	if err := binary.Write(conn, binary.LittleEndian, greeting); err != nil {
-		conn.Close()
-		return nil, err
-	}
-
-	return conn, nil
-}
-
-// connect returns nil unless the peer itself answers at the address, which behind a NAT may be another host's.
-func (l *link) connect(ctx context.Context, d *Daemon, text string) *tls.Conn {
-	address, err := netip.ParseAddrPort(text)
-	if err != nil {
-		return nil
-	}
-
-	dialer := tls.Dialer{
-		NetDialer: &net.Dialer{Timeout: dialTimeout, Control: limitRetransmission},
-		Config:    keytls.Config(d.key, l.hasKey, protocol),
-	}
-
-	dialer.Config.DynamicRecordSizingDisabled = true
-	conn, err := dialer.DialContext(ctx, "tcp", address.String())
-	if err != nil {
-		return nil
-	}
-
-	return conn.(*tls.Conn)
-}
-
-func (l *link) hasKey(key trust.Key) bool { return bytes.Equal(key[:], l.peer.Key) }
-
-func limitRetransmission(_, _ string, raw syscall.RawConn) error {
-	return raw.Control(func(fd uintptr) {
-		// Without the option, a dead connection only takes longer to notice.
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadAfter.Milliseconds()))
-	})
-}
-
-// transmit sends the queue until the connection fails or is no longer valid.
-func (l *link) transmit(conn *tls.Conn, valid func() bool) {
-	socket := conn.NetConn()
-	defer socket.Close()
-	defer context.AfterFunc(l.ctx, func() { socket.Close() })()
-
-	// The peer sends nothing, so the read returns when it restarts. That keeps the next message from being lost.
-	closed := make(chan struct{})
-	go func() {
-		_, _ = conn.Read(make([]byte, 1))
-		close(closed)
-	}()
-
-	for buffer := []byte(nil); valid(); {
-		buffer = l.take(buffer)
-		if _, err := conn.Write(buffer); err != nil {
-			return
-		}
-		if len(buffer) < cap(buffer)/4 && cap(buffer) > 1<<20 {
-			buffer = nil // a burst has ended
-		}
-
-		select {
-		case <-l.wake:
-		case <-closed:
-			return
-		}
-	}
 }
 
 // acceptPeers serves the TCP port. Handshakes from the addresses of peers have a pool of their own, so strangers cannot
@@ -273,9 +134,13 @@ func (d *Daemon) acceptPeers(listener net.Listener) {
 			conn := tls.Server(socket, config)
 			v, l, greeting, err := d.authenticate(conn)
 			unit.Release()
-			if err == nil {
-				defer context.AfterFunc(l.ctx, func() { socket.Close() })()
-				l.replaceIncoming(socket)
+			switch {
+			case err != nil:
+			case greeting.IsPulse:
+				defer l.pulse.accept(socket)()
+				d.pulses.receive(conn, l.peer.Key)
+			default:
+				defer l.accept(socket)()
 				v.receive(bufio.NewReaderSize(conn, 16<<10), greeting)
 			}
 		}()
@@ -318,16 +183,6 @@ func (d *Daemon) authenticate(conn *tls.Conn) (v *volume, l *link, greeting hell
 	}
 
 	return v, l, greeting, conn.SetDeadline(time.Time{})
-}
-
-// replaceIncoming limits a peer to one connection.
-func (l *link) replaceIncoming(socket net.Conn) {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	if l.incoming != nil {
-		l.incoming.Close()
-	}
-	l.incoming = socket
 }
 
 func (v *volume) receive(stream io.Reader, greeting hello) {

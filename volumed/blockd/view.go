@@ -124,6 +124,7 @@ func (m *viewMount) do(offset, length int64, request func() error) error {
 }
 
 func (m *viewMount) Read(p []byte, offset int64) error {
+	m.volume.daemon.awaitTurn()
 	for start := time.Now(); ; time.Sleep(viewPollInterval) {
 		var reading *store.Reading
 		err := m.do(offset, int64(len(p)), func() error {

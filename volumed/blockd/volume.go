@@ -53,6 +53,8 @@ type volume struct {
 	identity store.Identity
 	saved    *blockpb.Desired // the content of filePeers
 	damage   error
+	wreck    wreck
+	faults   diskFaults
 	failure  error // of the last operation on the files
 	retry    time.Time
 	scrubbed time.Time      // when the last range of a scrub was proposed
@@ -66,13 +68,13 @@ type volume struct {
 	replica *replica.Replica // nil while the files are closed
 	// epoch is new whenever the replica is opened. Its files may have been restored meanwhile, after which the same log
 	// index stands for other data.
-	epoch       uint64
-	links       map[uint64]*link // by replica ID
-	mount       *mount
-	mounts      mountHistory
-	retired     retiredSpace
-	space       *replica.Space // of the replica
-	syncFailure error          // of a background operation
+	epoch   uint64
+	links   map[uint64]*link // by replica ID
+	mount   *mount
+	mounts  mountHistory
+	pauses  pauses
+	retired retiredSpace
+	space   *replica.Space // of the replica
 }
 
 func newVolume(d *Daemon, group string) *volume {
@@ -104,6 +106,7 @@ func (v *volume) handle(event func()) {
 		}
 		if r.Lease() != lease && v.mount != nil {
 			v.mount.extendLease(r.Lease())
+			v.watchLease(false)
 		}
 	})
 }
@@ -133,6 +136,7 @@ func (v *volume) run() {
 			return
 		}
 
+		v.examineDamage()
 		v.do(func() { v.step(tick) })
 		if tick {
 			timer.Reset(v.untilTick())
@@ -165,6 +169,7 @@ func (v *volume) maintainFiles() (gone bool) {
 	if stopped != nil {
 		v.close()
 		v.fail(stopped)
+		v.faults.note(stopped)
 	}
 
 	if time.Now().Before(v.retry) {
@@ -202,7 +207,7 @@ func (v *volume) maintainFiles() (gone bool) {
 	return false
 }
 
-// fail retires a damaged replica, and schedules another attempt after any other error, such as a full disk.
+// fail stops a damaged replica for good, and schedules another attempt after any other error, such as a failed sync.
 func (v *volume) fail(err error) {
 	if describe(err) != v.status.Load().GetProblem() {
 		slog.Error("volume operation failed", "volume", v.group, "error", err)
@@ -217,7 +222,7 @@ func (v *volume) fail(err error) {
 	v.damage = err
 	v.do(v.abortMount)
 
-	// Without the marker, the next process opens the replica again, and rewrites whatever had not been synced.
+	// Without the marker, the next process opens the replica, and has to find the damage again.
 	_ = safepath.WriteFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)), 0o600)
 }
 
@@ -276,9 +281,6 @@ func now() time.Duration { return time.Duration(fence.Now()) }
 func (v *volume) inBackground(run func() error, done func(error)) {
 	v.background.Go(func() {
 		err := run()
-		if errors.Is(err, store.ErrDamaged) {
-			v.do(func() { v.syncFailure = err })
-		}
 		v.handle(func() { done(err) })
 	})
 }
@@ -289,12 +291,6 @@ func (v *volume) close() {
 	if v.files != nil {
 		v.files.close()
 		v.files = nil
-	}
-
-	// A sync can fail after the replica has stopped for another reason, and the kernel reports that only once.
-	if err := v.syncFailure; err != nil {
-		v.syncFailure = nil
-		v.fail(err)
 	}
 }
 
@@ -319,6 +315,8 @@ func (v *volume) obey(want *blockpb.Desired) error {
 		return v.retire()
 	case action == blockpb.Action_ACTION_RECOVER && superseded && v.damage == nil:
 		return v.recover(want)
+	case action == blockpb.Action_ACTION_RECOVER && v.mayRescue(want):
+		return v.rescue(want)
 	case v.isCurrent(want) && v.damage == nil:
 		return v.savePeers(want.Peers)
 	}
@@ -408,6 +406,7 @@ func (v *volume) step(tick bool) {
 
 		v.driveScrub(want)
 		status = r.Status()
+		v.yieldToSlowDisk(&status)
 		v.space.Maintain()
 		v.driveMount(want, &status)
 	}
@@ -416,6 +415,7 @@ func (v *volume) step(tick bool) {
 		v.active = time.Now()
 	}
 
+	v.watchLease(v.replica == nil || status.Stalled)
 	v.last = status
 	v.publish(&status)
 }
@@ -460,10 +460,15 @@ func (v *volume) publish(s *replica.Status) {
 	if v.replica == nil {
 		// The problems of a mount say nothing about closed files, and meshd would take them for the reason of the closing.
 		status.Problem = describe(cmp.Or(v.damage, v.failure))
+		status.Closed = status.Problem != ""
+		v.wreck.describe(status)
 	} else {
 		describeSpace(v.space, status)
 	}
 
+	describeSickness(s, status)
+	status.Pause = v.pauses.last
+	status.DiskFaults = v.faults.recent()
 	status.RetiredMib = v.retired.current(v.directory)
 	if s.Leading {
 		status.Committed = s.State.Index

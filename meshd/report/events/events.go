@@ -43,6 +43,7 @@ type fact struct {
 	subject string // distinguishes the facts of one key
 	text    string
 	gone    string // the event when the fact disappears, if any
+	number  uint32 // tells two facts with the same text apart
 }
 
 type membership struct {
@@ -72,7 +73,7 @@ func (l *Log) Since(after uint64) []Entry {
 func (l *Log) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: l,
-		Families:   []schema.FamilyID{schema.FamilyWorkload, schema.FamilyEndpoint, schema.FamilyDeny, schema.FamilyRollout},
+		Families:   []schema.FamilyID{schema.FamilyWorkload, schema.FamilyEndpoint, schema.FamilyDeny, schema.FamilyRollout, schema.FamilyVolume},
 		Commands:   map[api.Code]controller.Command{api.CodeEvents: l.list},
 	}
 }
@@ -129,6 +130,8 @@ func describe(family schema.FamilyID, key string, value []byte) (name string, ce
 		if denial, err := schema.ParseCellDenial(value); err == nil && len(value) > 0 {
 			facts = []fact{{text: "cannot run " + version(denial.Digest) + ": " + denial.Reason}}
 		}
+	case schema.FamilyVolume:
+		return describePause(key, value)
 	case schema.FamilyRollout:
 		var field string
 		name, field, _ = schema.SplitRollout(key)

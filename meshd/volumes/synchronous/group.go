@@ -206,7 +206,7 @@ func (g *group) members() []*blockpb.Member {
 
 // works reports whether a report, which may be nil, describes a replica that is running.
 func works(report *blockpb.Report) bool {
-	return report != nil && !report.Offline && !report.Status.Damaged && !report.Status.Starved
+	return report != nil && !report.Offline && !report.Status.Closed && !report.Status.Damaged && !report.Status.Starved
 }
 
 func hasCell(members []*blockpb.Member, cell wire.CellID) bool {
@@ -314,11 +314,12 @@ func (g *group) desired() *blockpb.Desired {
 		d.Volume = g.creating
 	case g.local == nil:
 		return nil
+	case g.recoverTo != 0 && (g.hasCurrent() || g.canRescue()):
+		d.Action = blockpb.Action_ACTION_RECOVER
+		d.Volume = current.volume
+		d.Generation = g.recoverTo
 	case !g.hasCurrent():
 		// The replica's identity is unknown or not the current one. It is kept, but gets no peers and is not mounted.
-	case g.recoverTo != 0:
-		d.Action = blockpb.Action_ACTION_RECOVER
-		d.Generation = g.recoverTo
 	default:
 		d.Peers = g.peers()
 		d.Campaign = g.shouldCampaign()
@@ -350,7 +351,9 @@ func (g *group) forgetFinishedRequests(current identity) {
 }
 
 // isClosedByFailure reports whether blockd has a replica that it cannot use, and has said why.
-func (g *group) isClosedByFailure() bool { return !g.local.GetComplete() && g.local.GetProblem() != "" }
+func (g *group) isClosedByFailure() bool {
+	return !g.local.GetComplete() && g.local.GetProblem() != "" && !g.local.Rescuable
+}
 
 // shouldMount reports whether this cell should have the volume mounted. It does not ask whether the replica leads: an
 // owner that has lost its majority for the moment keeps its mount.
@@ -409,6 +412,13 @@ func (g *group) isObsolete() bool {
 
 	leader := g.leaderReport()
 
+	// A host that has got a new identity keeps its replica, which is a member under the name of the former cell. The
+	// reports may all date from before that, so it is replaced only if it hears a leader itself.
+	isOwn := func(m *blockpb.Member) bool { return m.Replica == g.local.Replica }
+	if members := leader.GetStatus().GetMembers(); slices.ContainsFunc(members, isOwn) {
+		return !hasCell(members, g.self) && g.local.HasLeader && !g.local.Leading && g.canRebuild()
+	}
+
 	// A replica of the current volume is deleted once it hears no leader, and the leader reports that it is not wanted.
 	isAbandoned := !g.local.HasLeader && g.since(g.hadLeader) >= retireDelay
 	// hasCurrent also compares the generation. The leader's report says nothing about a replica of another one.
@@ -435,6 +445,8 @@ func (g *group) shouldJoin() bool {
 	case g.local == nil:
 		return true
 	case own != 0 && own != current.volume: // joining must not replace another volume of the same name
+		return false
+	case g.local.Damaged && !g.canRebuild():
 		return false
 	case g.local.Volume == 0:
 		// blockd has not opened the replica. A join creates a missing one, replaces a damaged one, and leaves any other.
@@ -537,7 +549,7 @@ func (g *group) waitsForOwner() bool {
 
 // rank returns the number of live voters that are better placed than this cell to succeed the owner.
 func (g *group) rank(owner wire.CellID) (better int) {
-	candidates := g.candidates()
+	candidates := g.heirs()
 	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
 	for _, m := range g.local.Members {
 		id := wire.CellID(m.Cell)
@@ -591,6 +603,7 @@ func (g *group) publishReport() {
 		// blockd has the replica, but cannot tell its volume. The old report still can.
 		report = offline(old, g.local.Problem)
 		report.Status.Damaged = g.local.Damaged
+		report.Status.Rescuable = g.local.Rescuable
 	case !g.mayWithdraw(old):
 		report = offline(old, "its copy is missing")
 	default:
@@ -605,7 +618,11 @@ func (g *group) publishReport() {
 	g.published = g.host.Now()
 	g.reports[g.self] = report
 
-	// The problems are cut short so that the report fits in a value.
+	// What only informs an operator is dropped or cut short, so that the report fits in a value.
+	if proto.Size(report) > wire.ValueMax {
+		report.Status.Pause = nil
+		report.Status.Laggard = nil
+	}
 	for _, text := range []*string{&report.HistoryProblem, &report.Status.Problem} {
 		if excess := proto.Size(report) - wire.ValueMax; excess > 0 {
 			*text = strings.ToValidUTF8((*text)[:max(0, len(*text)-excess)], "")
@@ -646,6 +663,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	g.describeScrub(report, old)
 
 	report.Unverified = g.unverifiedCopy(old)
+	report.Flight = g.lastFlight(old)
 	if old.GetStatus().GetVolume() == s.Volume {
 		// A replica that is closed, or is being rebuilt, must not suggest that the volume never held data.
 		s.Formatted = s.Formatted || old.Status.Formatted
@@ -690,6 +708,7 @@ func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report.Status.ChecksumErrors = min(report.Status.ChecksumErrors, 1)
 	report.Status.LostSectors = min(report.Status.LostSectors, 1)
 	report.Status.FlushMicroseconds = 0
+	report.Status.SyncMicroseconds = min(report.Status.SyncMicroseconds, 1)
 	if scrub := report.Status.Scrub; scrub != nil {
 		scrub.Offset = 0
 	}

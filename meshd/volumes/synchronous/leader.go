@@ -41,7 +41,11 @@ type leader struct {
 
 	destination wire.CellID // the cell that should own the volume instead, or 0
 	chosen      clock.Instant
-	handingOver bool // the destination is ready, so the workload must stop
+	handingOver bool      // the destination is ready, so the workload must stop
+	stopped     time.Time // when that began
+
+	fastAt    clock.Instant // when its disk was last no reason to leave
+	isFleeing bool          // see watchDisk
 }
 
 // updateLeader plans the replica set and the next owner. The plan outlasts the leadership until another cell is known to
@@ -56,7 +60,7 @@ func (g *group) updateLeader() {
 	case !g.local.Leading:
 		return
 	case g.lead == nil || g.lead.term != g.local.Term:
-		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now}
+		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now, fastAt: now}
 		g.log(controller.LevelInfo, "leading a volume", "term", g.local.Term, "reason", "a majority of its voters has elected this cell")
 	}
 
@@ -82,6 +86,7 @@ func (g *group) updateLeader() {
 	}
 
 	l.updateFactor()
+	l.watchDisk()
 	l.planMove()
 	l.chooseReplicas()
 	l.planScrub()
@@ -120,7 +125,12 @@ func (l *leader) planMove() {
 	case l.handingOver:
 	case m.Current && l.since(l.chosen) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination):
 		l.handingOver = true
-		l.log(controller.LevelInfo, "handing a volume over", "cell", l.destination, "reason", "its workload has to move")
+		l.stopped = l.host.Wall()
+		reason := "its workload has to move"
+		if l.isFleeing {
+			reason = "this host's disk is sick"
+		}
+		l.log(controller.LevelInfo, "handing a volume over", "cell", l.destination, "reason", reason)
 	}
 }
 
@@ -130,7 +140,8 @@ func (l *leader) chooseDestination() wire.CellID {
 	isMisplaced := target != 0 && target != l.self
 	cannotMount := l.cannotMount()
 	mustLeave := l.member(l.self).Closed && l.demand == nil // with a workload, the orchestrator decides
-	if !isMisplaced && !cannotMount && !mustLeave {
+	hasOtherReason := isMisplaced || cannotMount || mustLeave
+	if !hasOtherReason && !l.isFleeing {
 		return 0
 	}
 
@@ -140,7 +151,10 @@ func (l *leader) chooseDestination() wire.CellID {
 		return 0 // no handover begins, because the instances could not be stopped; one that has begun continues
 	}
 
-	choices := l.destinations(target, cannotMount)
+	choices := l.refuges()
+	if hasOtherReason {
+		choices = l.destinations(target, cannotMount)
+	}
 	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
 }
 
@@ -329,7 +343,7 @@ func (l *leader) successor() uint64 {
 		return 0
 	}
 
-	for _, cell := range l.candidates() {
+	for _, cell := range l.heirs() {
 		m := l.memberOn(cell)
 		isReady := m.GetVoter() && m.Current
 		if cell != l.self && isReady && l.usable(cell) {

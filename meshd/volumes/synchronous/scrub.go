@@ -240,6 +240,6 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 		outcome = "some of which still need another replica's copy"
 	}
 	r.raise(api.AlarmVolumeChecksumErrors.Warning(
-		fmt.Sprintf("the disk of cell %v has returned wrong data in %d sectors, %s", cell, s.ChecksumErrors, outcome),
+		fmt.Sprintf("the disk of cell %v has returned wrong data or errors in %d sectors, %s", cell, s.ChecksumErrors, outcome),
 		"check that disk; `colloid volume scrub "+r.name+"` clears this alarm if it finds no more errors").ForCell(cell))
 }

@@ -170,14 +170,16 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 
 	replica.Scrub = r.scrubResult(cell)
 	r.reportBadSectors(cell)
+	r.reportSickDisk(cell)
 	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
 		r.raise(api.AlarmVolumeHistoryGap.Warning(fmt.Sprintf("cell %v: %s", cell, problem),
 			"the volume itself is not affected, but `colloid volume history` has a gap").ForCell(cell))
 	}
 
-	replica.HasData = s.Complete && s.Formatted
+	replica.Damaged = s.Damaged
+	replica.HasData = (s.Complete && s.Formatted) || (s.Rescuable && !r.canElect())
 	if replica.HasData {
-		replica.Head = api.VolumeSnapshot{Epoch: s.LastTerm, Number: s.LastIndex}
+		replica.Head = api.VolumeSnapshot{Epoch: s.LastTerm, Number: max(1, s.LastIndex)}
 	}
 
 	for _, m := range r.members() {
@@ -204,7 +206,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 			severity = api.Critical
 		}
 		r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", cell, s.Problem),
-			"").ForCell(cell))
+			r.failureHint(s)).ForCell(cell))
 	}
 
 	return replica
@@ -253,9 +255,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 			"add a cell that allows synchronous volumes, or lower replication_factor to accept fewer copies of each write"))
 		return api.VolumeDegraded
 	case healthy < max(v.Factor, voters):
-		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
-			healthy, max(v.Factor, voters)),
-			"bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"))
+		r.raise(r.degradedAlarm(healthy, max(v.Factor, voters)))
 		return "degraded"
 	case voters < 3 && r.demand.Factor >= 3:
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
@@ -288,7 +288,6 @@ func (r reporter) reportSilentReplicas() {
 // obstacle returns the reason why the group cannot get a working owner by itself, or "".
 func (r reporter) obstacle() (obstacle, hint string) {
 	voters := countVoters(r.members())
-	const forceHint = "bring the missing cells back, or accept a possible loss with `colloid volume promote %s`"
 	owner, _ := r.owner()
 	switch {
 	case r.host.Self().Booting:
@@ -299,11 +298,13 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return "the cell that was creating it is down",
 			"bring the cell back, or delete the workload, run `colloid volume rm " + r.name + "` and apply again"
 	case voters > 0 && !r.hasMajority():
-		return fmt.Sprintf("only %d of its %d voting replicas are reachable", r.countVotersUp(), voters), fmt.Sprintf(forceHint, r.name)
+		return fmt.Sprintf("only %d of its %d voting replicas are reachable and working", r.countVotersUp(), voters), r.recoveryHint()
+	case voters == 0 && r.hasData(r.current().volume) && !slices.ContainsFunc(r.replicas(), r.available):
+		return "none of its replicas works", r.recoveryHint()
 	case voters > 0 && owner == r.self && r.isIsolatedFromMajority():
 		return "its owner cannot reach a majority of its voting replicas", "check the network and the other cells"
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
-		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", fmt.Sprintf(forceHint, r.name)
+		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", r.recoveryHint()
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
 		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
 	}

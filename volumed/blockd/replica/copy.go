@@ -16,8 +16,6 @@ const (
 	// extentsPerReply sets the size of a reply. Log entries may take the place of all extents but one.
 	extentsPerReply = 4
 	copyRetry       = 2 * time.Second
-	// copyHold is how long after a request the leader still slows its writer for the sake of a copy.
-	copyHold = time.Second
 )
 
 // CopyRequest asks a leader for the entries after Index, and for some extents.
@@ -31,7 +29,8 @@ type CopyRequest struct {
 	Cursor int64
 	Since  uint64
 
-	Wanted [extentsPerReply]int64 // numbers of extents; -1 fills the rest
+	Wanted  [extentsPerReply]int64 // numbers of extents; -1 fills the rest
+	Missing int64                  // how many extents the requester still has to fetch
 }
 
 // CopyReply answers a CopyRequest.
@@ -299,6 +298,7 @@ func (c *imageCopy) addPlan(reply *CopyReply) {
 func (c *imageCopy) chooseExtents() (done bool) {
 	request := &c.request
 	request.Since = request.Index // a further plan need not repeat the missing extents
+	request.Missing = c.missing.count()
 	for i := range request.Wanted {
 		request.Wanted[i] = -1
 	}

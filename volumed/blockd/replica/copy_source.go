@@ -18,6 +18,7 @@ type copySource struct {
 // copier is a leader's knowledge of a member that copies its image.
 type copier struct {
 	index   uint64 // the member needs the entries after this one
+	missing int64  // and so many extents
 	asked   time.Duration
 	reading bool // the extents for a reply are being read
 }
@@ -43,7 +44,7 @@ func (s *copySource) serveCopy(to uint64, request *CopyRequest) {
 
 	stubs, bytes := s.entriesAfter(request.Index)
 	reading := s.store.BeginLogRead(stubs)
-	s.copiers[to] = copier{index: request.Index, asked: s.config.Now(), reading: true}
+	s.copiers[to] = copier{index: request.Index, missing: request.Missing, asked: s.config.Now(), reading: true}
 	s.inBackground(reading.Run, func() error {
 		entries, err := reading.Finish()
 		if err != nil && err != raft.ErrCompacted { // without the entries, the member's next request gets a plan
@@ -71,7 +72,7 @@ func (s *copySource) serveExtents(to uint64, reply *CopyReply, wanted []int64) {
 	}
 
 	s.readInBackground(readings, (*store.Reading).Run, func() error {
-		s.copiers[to] = copier{index: reply.Index, asked: s.config.Now()}
+		s.copiers[to] = copier{index: reply.Index, missing: reply.Missing, asked: s.config.Now()}
 		if !s.mayServe(&reply.CopyRequest) {
 			return nil
 		}
@@ -80,8 +81,7 @@ func (s *copySource) serveExtents(to uint64, reply *CopyReply, wanted []int64) {
 			extent := s.inspect(reading)
 			withheld, err := s.repairs.withholds(extent, to)
 			if withheld || err != nil {
-				delete(s.copiers, to) // slowing the writer would not help this copy
-				return err            // the member asks again
+				return err // the member asks again
 			}
 
 			if store.IsZero(extent.Data) && !hasBadSectors(extent) {
@@ -132,17 +132,7 @@ func (s *copySource) sendCopy(to uint64, reply *CopyReply) {
 		reply.Newest = reply.State.Index
 	}
 
-	s.config.Send(&Message{From: s.id, To: to, Reply: reply})
-}
-
-// outrunsCopy reports whether the writer must wait, because a running copy is in danger of losing its place in the log.
-// A member that stops asking holds nothing up.
-func (s *copySource) outrunsCopy() bool {
-	for _, c := range s.copiers {
-		isRunning := s.config.Now()-c.asked < copyHold
-		if isRunning && s.store.BytesAfter(c.index) > s.store.Identity().LogSize/2 {
-			return true
-		}
+	if s.config.Send(&Message{From: s.id, To: to, Reply: reply}) {
+		s.pacer.noteSent(to, reply.size())
 	}
-	return false
 }

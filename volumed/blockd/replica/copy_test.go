@@ -44,7 +44,7 @@ func startBusyCopy(seed uint64, linkRate int) (w *world, follower *cell) {
 
 func TestAFollowerOfABusyVolumeCatchesUpInOnePass(t *testing.T) {
 	testenv.Full(t)
-	w, _ := startBusyCopy(1, 400_000)
+	w, _ := startBusyCopy(1, 1_500_000)
 	w.awaitRecovery()
 	w.awaitCleanScrub()
 	if w.failure != nil || w.counts["copied extents"] > busyExtents {
@@ -54,23 +54,13 @@ func TestAFollowerOfABusyVolumeCatchesUpInOnePass(t *testing.T) {
 
 func TestAnInterruptedCopyContinues(t *testing.T) {
 	testenv.Full(t)
-	w, follower := startBusyCopy(1, 400_000)
+	w, follower := startBusyCopy(1, 1_500_000)
 	w.await("most of the copy", func() bool { return w.counts["copied extents"] > busyExtents*3/4 })
 	follower.stop(true)
 	follower.start()
 	w.awaitRecovery()
 	w.awaitCleanScrub()
 	if w.failure != nil || w.counts["copied extents"] > busyExtents*3/2 {
-		t.Fatalf("%v; %v", w.failure, w.counts)
-	}
-}
-
-func TestAWriterThatOutrunsACopyIsSlowed(t *testing.T) {
-	testenv.Full(t)
-	w, follower := startBusyCopy(1, 200_000)
-	w.await("the copy to begin", func() bool { return w.counts["copied extents"] > 0 })
-	w.await("the copy to end", func() bool { return follower.replica.copy == nil })
-	if w.failure != nil || w.counts["copied extents"] > busyExtents || w.counts["flushes"] == 0 {
 		t.Fatalf("%v; %v", w.failure, w.counts)
 	}
 }

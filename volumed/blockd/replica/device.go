@@ -124,7 +124,7 @@ func (d *Device) Ready() error {
 // logBatch moves the staged operations to the log.
 func (d *Device) logBatch() error {
 	r := d.replica
-	if !r.hasRoom() || r.source.outrunsCopy() {
+	if !r.hasRoom() || r.pacer.holdsWriter() {
 		return ErrWait
 	}
 
@@ -138,6 +138,7 @@ func (d *Device) logBatch() error {
 		return ErrWait
 	}
 
+	r.pacer.written += int64(len(d.staged()))
 	d.word.Store(next << lengthBits) // counts the batch and empties the stage in one step
 	return nil
 }

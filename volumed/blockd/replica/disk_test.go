@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"maps"
 	"math/rand/v2"
 	"runtime/debug"
@@ -21,10 +22,14 @@ type simFile struct {
 	disk    *simDisk
 	durable map[int64]sector
 	cached  map[int64][]sector // oldest first
+
+	sickFile
+	failsNextSync bool
 }
 
 // simDisk holds the files of one replica.
 type simDisk struct {
+	sickness
 	files      [5]*simFile
 	ignoreSync bool
 	// fuse, if positive, is the number of operations after which all of them fail. Together with the crash or power cut
@@ -49,7 +54,8 @@ func newSimDisk(ignoreSync bool) *simDisk {
 }
 
 func (d *simDisk) Files() store.Files {
-	return store.Files{Log: d.files[0], Image: d.files[1], Extents: d.files[2], Checkpoint: d.files[3], Checksums: d.files[4]}
+	return store.Files{Log: d.files[0], Image: d.files[1], Extents: d.files[2], Checkpoint: d.files[3], Checksums: d.files[4],
+		Probe: d.probe}
 }
 
 func (d *simDisk) operate() error {
@@ -104,6 +110,7 @@ func (d *simDisk) cutPower(random *rand.Rand) (lost int) {
 		}
 
 		clear(f.cached)
+		clear(f.clean)
 	}
 
 	return lost
@@ -113,7 +120,7 @@ func (f *simFile) current(number int64) (content [sectorSize]byte) {
 	if versions := f.cached[number]; len(versions) > 0 {
 		return *versions[len(versions)-1]
 	}
-	if s := f.durable[number]; s != nil {
+	if s := cmp.Or(f.clean[number], f.durable[number]); s != nil {
 		return *s
 	}
 	return content
@@ -121,6 +128,10 @@ func (f *simFile) current(number int64) (content [sectorSize]byte) {
 
 func (f *simFile) Read(p []byte, offset int64) error {
 	f.disk.checkUnlocked()
+	if err := f.beforeRead(offset, int64(len(p))); err != nil {
+		return err
+	}
+
 	for len(p) > 0 {
 		content := f.current(offset / sectorSize)
 		n := copy(p, content[offset%sectorSize:])
@@ -138,6 +149,9 @@ func (f *simFile) Write(p []byte, offset int64) error {
 	needsRoom := f == f.disk.image() && offset+int64(len(p)) > f.disk.reserved
 	f.disk.blown = f.disk.blown || f.disk.full || (needsRoom && f.disk.room == 0)
 	if err := f.disk.operate(); err != nil {
+		return err
+	}
+	if err := f.beforeWrite(offset, int64(len(p))); err != nil {
 		return err
 	}
 
@@ -163,6 +177,10 @@ func (f *simFile) Sync() error {
 	f.disk.checkUnlocked()
 	if err := f.disk.operate(); err != nil {
 		return err
+	}
+	if f.disk.failsSyncs || f.failsNextSync {
+		f.failsNextSync = false
+		return f.failSync()
 	}
 	if f.disk.ignoreSync && f == f.disk.files[0] {
 		return nil

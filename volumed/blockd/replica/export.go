@@ -6,40 +6,26 @@ import (
 	"colloid.net/volumed/blockd/store"
 )
 
-// Export writes the device of a closed replica to an empty file, and changes none of the replica's files. Like Recover, it
-// includes every entry of the log. It returns the size of the device, and the offsets of the sectors that have failed
+// Export writes the device of a closed replica to an empty file, and changes none of the replica's files. Like Rescue, it
+// includes every entry of the log that can be read. It also returns the offsets of the sectors that have failed
 // verification, which it exports as the disk returned them.
-func Export(files store.Files, to store.File) (size int64, bad []int64, err error) {
-	s, err := store.Inspect(files)
+func Export(files store.Files, guess Guess, to store.File) (remains Remains, bad []int64, err error) {
+	s, remains, err := inspect(files, guess)
+	if err == nil && (remains.IsMixed || remains.Loss != store.Loss{}) {
+		err = s.AdoptExtents()
+	}
 	if err != nil {
-		return 0, nil, err
-	}
-	if !isRecoverable(s) {
-		return 0, nil, ErrIncomplete
+		return remains, nil, err
 	}
 
-	for extent, changed := s.NextChange(0, 0); changed != 0; extent, changed = s.NextChange(extent+1, 0) {
-		reading := s.BeginReadExtent(extent)
-		reading.Run()
-		if err := reading.Finish(); err != nil {
-			return 0, nil, err
-		}
-
-		bad = append(bad, reading.Bad...)
-		if store.IsZero(reading.Data) {
-			continue
-		}
-		if err := to.Write(reading.Data, reading.Offset); err != nil {
-			return 0, nil, err
-		}
+	bad, err = exportImage(s, to)
+	if err != nil {
+		return remains, nil, err
 	}
 
-	size = s.State.Size
 	err = visitUnapplied(s, func(o operation) error {
 		bad = slices.DeleteFunc(bad, o.overwrites)
 		switch o.kind {
-		case opGrow:
-			size = max(size, o.length)
 		case opWrite:
 			return to.Write(o.data, o.offset)
 		case opZero:
@@ -48,7 +34,28 @@ func Export(files store.Files, to store.File) (size int64, bad []int64, err erro
 		return nil
 	})
 
-	return size, bad, err
+	return remains, bad, err
+}
+
+// exportImage copies the written extents, and returns the offsets of their bad sectors.
+func exportImage(s *store.Store, to store.File) (bad []int64, err error) {
+	for extent, changed := s.NextChange(0, 0); changed != 0; extent, changed = s.NextChange(extent+1, 0) {
+		reading := s.BeginReadExtent(extent)
+		reading.Run()
+		if err := reading.Finish(); err != nil {
+			return nil, err
+		}
+
+		bad = append(bad, reading.Bad...)
+		if store.IsZero(reading.Data) {
+			continue
+		}
+		if err := to.Write(reading.Data, reading.Offset); err != nil {
+			return nil, err
+		}
+	}
+
+	return bad, nil
 }
 
 // isRecoverable reports whether the image shows one instant once the whole log is applied. A copy can leave it mixed with

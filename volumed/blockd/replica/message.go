@@ -53,6 +53,13 @@ func (m *Message) Deferrable() bool {
 	return isNotice && !m.isUrgent
 }
 
+// IsHeartbeat reports whether the message is a heartbeat or the answer to one. A lease depends on those, so the driver must
+// not queue them behind data.
+func (m *Message) IsHeartbeat() bool {
+	kind := m.Raft.GetType()
+	return kind == pb.MsgHeartbeat || kind == pb.MsgHeartbeatResp
+}
+
 // An encoded message starts with its format in one byte, and Acknowledged in 64 bits, little-endian.
 const messageHeaderSize = 9
 

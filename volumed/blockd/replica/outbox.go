@@ -69,5 +69,10 @@ func (o *outbox) transmit(m *pb.Message) {
 
 	if !o.config.Send(message) {
 		o.raft.ReportUnreachable(m.GetTo())
+		return
+	}
+
+	for _, e := range m.Entries {
+		o.pacer.noteSent(m.GetTo(), len(e.Data))
 	}
 }

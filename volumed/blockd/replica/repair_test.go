@@ -23,6 +23,7 @@ func (d *simDisk) checksums() *simFile  { return d.files[4] }
 func (f *simFile) replace(number int64, content [sectorSize]byte) {
 	f.durable[number] = &content
 	delete(f.cached, number)
+	delete(f.clean, number)
 }
 
 func (f *simFile) flip(offset int64) {
@@ -370,8 +371,8 @@ func TestAnExportIncludesTheLogAndNamesBadSectors(t *testing.T) {
 	owner.disk.blown = true // any change would fail
 
 	out := newSimDisk(false).image()
-	size, bad, err := Export(owner.disk.Files(), out)
-	if err != nil || size != 2*quietOffset || !slices.Equal(bad, []int64{quietOffset}) {
+	remains, bad, err := Export(owner.disk.Files(), Guess{}, out)
+	if size := remains.State.Size; err != nil || size != 2*quietOffset || !slices.Equal(bad, []int64{quietOffset}) {
 		t.Fatalf("got %d bytes, the bad sectors %v and %v", size, bad, err)
 	}
 

@@ -92,6 +92,9 @@ type Replica struct {
 	scrub    scrubber
 	repairs  repairer
 	verifier verifier
+	pacer    pacer
+	syncs    syncMeter
+	yields   bool // see Yield
 }
 
 // limits bound the memory that a replica uses. They follow from the size of its log.
@@ -117,6 +120,7 @@ func Open(config Config) (r *Replica, err error) {
 	r.members.heard = map[uint64]time.Duration{}
 	r.source = copySource{Replica: r, copiers: map[uint64]copier{}}
 	r.repairs = repairer{Replica: r, damaged: map[int64]*damage{}}
+	r.pacer = pacer{Replica: r}
 	_, r.replayed = s.Bounds()
 
 	// An interrupted copy may have brought bad sectors that no checkpoint has recorded.
@@ -330,6 +334,7 @@ func (r *Replica) startSync() {
 			}
 
 			r.syncing = false
+			r.syncs.record(r.syncBegan, r.config.Now())
 			r.store.Synced(head)
 			r.respond(responses)
 			if !r.unsynced { // responses that were queued during the sync depend on no later record
@@ -552,7 +557,12 @@ func (r *Replica) Tick() {
 		r.retryCopy()
 		r.askForBound()
 		r.repairs.retry()
+		r.verifyClearedPages()
 		r.verifier.budget = verifiedPerTick
+		if err := r.probeDisk(); err != nil {
+			return err
+		}
+
 		if !r.isLeader() {
 			if !r.hearsLeader() {
 				r.remindMembers()
@@ -578,6 +588,7 @@ func (r *Replica) Tick() {
 			// This sends a heartbeat, and process renews the lease when a majority has answered it.
 			r.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, uint64(r.config.Now())))
 			r.recordCommit()
+			r.pacer.measure()
 			r.reconfigure()
 			r.recordAcknowledged()
 		}
@@ -701,6 +712,10 @@ type Status struct {
 	Complete bool
 	// Stalled is set while a write to the disk has been running for too long.
 	Stalled bool
+	// SyncTime is what a sync of the log has recently taken, or 0. SlowFor is how long that has exceeded SlowSync.
+	SyncTime, SlowFor time.Duration
+	// Laggard is the member that needs longest to catch up, or the zero value. Only a leader sets it.
+	Laggard Laggard
 	// Lease is the time before which no other replica can be elected, except by a transfer.
 	Lease time.Duration
 	// Progress describes the members, in the order of State.Members. Only a leader sets it.
@@ -728,6 +743,8 @@ func (r *Replica) Status() Status {
 	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
 
 	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
+	s.SyncTime = r.syncs.median()
+	s.SlowFor = r.syncs.slowFor(r.config.Now())
 	s.Stalled = r.stalled()
 	if r.err != nil || s.Stalled {
 		return s
@@ -737,12 +754,13 @@ func (r *Replica) Status() Status {
 	s.HasLeader = r.isLeader() || r.hearsLeader()
 	if s.Leading {
 		s.Progress = r.progress()
+		s.Laggard = r.pacer.worst()
 	}
 
 	return s
 }
 
-// ErrIncomplete is returned by Recover and Export for a replica that was in the middle of a copy.
+// ErrIncomplete is returned by Recover and Rescue for a replica that was in the middle of a copy.
 var ErrIncomplete = errors.New("this replica was still copying the volume, so its data is unusable")
 
 // Recover makes a closed replica the only member of a new generation of its volume. It keeps all the entries that the
@@ -756,7 +774,11 @@ func Recover(files store.Files, self store.Member, generation uint64) error {
 	if !isRecoverable(s) {
 		return ErrIncomplete
 	}
+	return fork(s, self, generation)
+}
 
+// fork applies the whole log, and begins a new generation.
+func fork(s *store.Store, self store.Member, generation uint64) error {
 	_, last := s.Bounds()
 	for s.State.Index < last {
 		e, err := s.Entry(s.State.Index + 1)

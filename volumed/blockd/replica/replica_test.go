@@ -102,8 +102,8 @@ func TestAFailedSyncIsNeverAcknowledged(t *testing.T) {
 	r.Receive(appendMessage(pb.EntryNormal, nil))
 	disk.blown = true
 	settle()
-	if !errors.Is(r.Err(), store.ErrDamaged) {
-		t.Fatalf("the error is %v, want the replica to be damaged", r.Err())
+	if !errors.Is(r.Err(), store.ErrSync) || errors.Is(r.Err(), store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to stop without damage", r.Err())
 	}
 }
 

@@ -50,7 +50,7 @@ func (r *Replica) Scrub(since uint64) (busy bool) {
 
 		// The next range starts where the last one ended, which is known only once its entry has been applied.
 		isPending := s.proposedIn == r.store.State.Term && s.proposed > r.store.State.Index
-		if !busy || isPending || s.queued > 0 || !r.hasRoom() {
+		if !busy || r.yields || isPending || s.queued > 0 || !r.hasRoom() {
 			return nil
 		}
 

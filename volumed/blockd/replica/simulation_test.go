@@ -186,6 +186,7 @@ func (c *cell) checkProcess() {
 		c.counts["detected reverts"]++
 		c.reverted = false
 		c.wipe()
+	case c.survivesSickDisk(c.replica.Err()):
 	case c.replica.Err() != nil && c.ignoreSync:
 		c.stop(false)
 	case c.replica.Err() != nil:
@@ -213,7 +214,7 @@ func (c *cell) start() {
 	var started []func()
 	background := func(run func() error, done func(error)) {
 		begin := func() {
-			c.later(max(c.latency(), c.hungUntil-c.now), func() {
+			c.later(max(c.latency(), c.hungUntil-c.now, c.disk.delay), func() {
 				var err error
 				c.disk.unlocked(func() { err = run() })
 				c.later(c.latency(), func() { done(err) })
@@ -229,6 +230,8 @@ func (c *cell) start() {
 	r, err := Open(Config{Files: c.disk.Files(), Now: func() time.Duration { return c.now }, Send: c.send, Background: background})
 	if c.disk.blown {
 		c.stop(true)
+		return
+	} else if c.survivesSickDisk(err) {
 		return
 	} else if err != nil {
 		c.failf("open cell %d: %v", c.number, err)
@@ -293,7 +296,7 @@ func (c *cell) send(m *Message) bool {
 	}
 
 	to := c.cells[i]
-	to.later(to.deliveryTime(len(raw)), func() {
+	to.later(to.deliveryTime(m, len(raw)), func() {
 		received, err := DecodeMessage(raw)
 		if err != nil {
 			c.failf("decode: %v", err)
@@ -322,9 +325,9 @@ func (w *world) countCopy(m *Message) {
 	}
 }
 
-// deliveryTime returns how long a message takes to reach the cell.
-func (c *cell) deliveryTime(bytes int) time.Duration {
-	if c.linkRate == 0 {
+// deliveryTime returns how long a message takes to reach the cell. Heartbeats have a connection of their own.
+func (c *cell) deliveryTime(m *Message, bytes int) time.Duration {
+	if c.linkRate == 0 || m.IsHeartbeat() {
 		return c.latency()
 	}
 	c.linkFree = max(c.linkFree, c.now) + time.Duration(bytes)*time.Second/time.Duration(c.linkRate)
@@ -585,6 +588,11 @@ func (w *world) injectFault() {
 		c = leader
 	}
 
+	if !w.ignoreSync && w.random.IntN(5) == 0 {
+		w.injectSickness(c)
+		return
+	}
+
 	switch choice := w.random.IntN(15); choice {
 	case 0, 1:
 		c.stop(choice == 0)
@@ -777,7 +785,8 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	}
 	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks",
 		"deposed mounts", "transfers", "replaced disks", "power cuts",
-		"lost sectors", "partitions", "membership changes", "compared checksums", "reads of views"} {
+		"lost sectors", "partitions", "membership changes", "compared checksums", "reads of views",
+		"failed syncs", "failed reads", "slow disks"} {
 		if counts[name] == 0 && seeds >= 25 {
 			t.Errorf("the runs had no %s", name)
 		}

@@ -119,12 +119,8 @@ type cachedFile interface {
 }
 
 func (f sectorFile) evict(offset, length int64) {
-	if file, ok := f.data.(cachedFile); ok {
-		file.Evict(offset, length)
-	}
-	if file, ok := f.checksums.(cachedFile); ok {
-		file.Evict(f.base+ChecksumBytes(offset), ChecksumBytes(length))
-	}
+	evict(f.data, offset, length)
+	evict(f.checksums, f.base+ChecksumBytes(offset), ChecksumBytes(length))
 }
 
 // loadChecksums prepares for a write. Checksums fill only a part of a page, so writing them would otherwise wait for the

@@ -64,6 +64,13 @@ func (t *extentTable) load(file File, c *checkpoint, newest uint64) (damaged int
 		damaged++
 	}
 
+	// The table is ahead of the checkpoint, so the sync of its pages may have failed.
+	if t.total != c.ExtentsTotal {
+		for page := range (count + extentsPerPage - 1) / extentsPerPage {
+			t.dirty[page] = true
+		}
+	}
+
 	return damaged, nil
 }
 

@@ -83,12 +83,7 @@ func (r *Reading) sourceOf(extent int64) *sectorFile {
 func (r *Reading) Evict() { r.store.image.evict(r.Offset, int64(len(r.Data))) }
 
 // Run reads from the disk. It may run concurrently with the store's methods.
-func (r *Reading) Run() {
-	r.err = r.fill()
-	if r.err != nil { // an error retires the replica, so the disk gets a second chance
-		r.err = r.fill()
-	}
-}
+func (r *Reading) Run() { r.err = r.fill() }
 
 func (r *Reading) fill() error {
 	if !IsAligned(r.Offset, int64(len(r.Data))) {
@@ -104,7 +99,7 @@ func (r *Reading) fill() error {
 		}
 
 		if err := part.source.read(p, part.offset, r.Checksums); err != nil {
-			return fmt.Errorf("%w: read image: %w", ErrDamaged, err)
+			return fmt.Errorf("read image: %w", err)
 		}
 	}
 
@@ -233,7 +228,7 @@ func (f sectorFile) hashChecksums(h hash.Hash, parts []span) (complete bool, err
 	for _, part := range parts {
 		sums, err := f.readChecksums(part.offset, part.length)
 		if err != nil {
-			return false, fmt.Errorf("%w: read checksums: %w", ErrDamaged, err)
+			return false, fmt.Errorf("read checksums: %w", err)
 		}
 		for sum := range slices.Chunk(sums, checksumSize) {
 			complete = complete && binary.LittleEndian.Uint32(sum) > checksumMissing

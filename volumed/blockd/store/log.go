@@ -57,7 +57,7 @@ type place struct {
 // ring is the log. Records between tail and head are needed for recovery. Older entries stay readable until they are
 // overwritten, so that a follower that fell behind can usually catch up from the log.
 type ring struct {
-	file       File
+	file       *tolerantFile
 	size       int64
 	seed       uint32 // of the checksums; unknown to the workload, whose data must never pass for a record
 	head, tail int64
@@ -71,7 +71,7 @@ type ring struct {
 	entries             []place
 }
 
-func newRing(file File, c *checkpoint) ring {
+func newRing(file *tolerantFile, c *checkpoint) ring {
 	return ring{file: file, size: c.LogSize, seed: uint32(c.Replica), head: c.Position, tail: c.Position, synced: c.Position, session: c.Oldest,
 		term: c.Term, vote: c.Vote, commit: c.State.Index, baseIndex: c.State.Index, baseTerm: c.State.Term}
 }
@@ -136,10 +136,15 @@ func (r *ring) read(position int64) (h header, data []byte, err error) {
 // replay reads the records up to the first that is missing or torn.
 func (r *ring) replay(restore func(Snapshot)) error {
 	for {
+		unreadable := r.file.unreadable.Load()
 		h, data, err := r.read(r.head)
-		if errors.Is(err, errNoRecord) {
+		switch {
+		case errors.Is(err, errNoRecord) && r.file.unreadable.Load() > unreadable:
+			// Unlike a torn record, this one may have been acknowledged.
+			return fmt.Errorf("%w: the disk cannot read a part of its log", ErrDamaged)
+		case errors.Is(err, errNoRecord):
 			return nil
-		} else if err != nil {
+		case err != nil:
 			return fmt.Errorf("read log: %w", err)
 		}
 
@@ -208,8 +213,20 @@ func (r *ring) secure() error {
 		return fmt.Errorf("write log: %w", err)
 	}
 
-	r.synced = r.head
-	return syncFile(r.file)
+	if err := syncFile(r.file); err != nil {
+		return err
+	}
+
+	// Linux may have dropped such a page after replay had read it.
+	for r.synced < r.head {
+		h, _, err := r.read(r.synced)
+		if err != nil {
+			return fmt.Errorf("verify the end of the log: %w", err)
+		}
+		r.synced += RecordSize(int(h.Length))
+	}
+
+	return nil
 }
 
 // advance accounts for the record at the head.
@@ -227,6 +244,12 @@ func (r *ring) advance(h *header, cached *pb.Entry) error {
 	return nil
 }
 
+func (r *ring) forgetFirst() {
+	r.baseIndex++
+	r.baseTerm = r.entries[0].term
+	r.entries = r.entries[1:]
+}
+
 // append completes h and writes a record.
 func (r *ring) append(h header, data []byte, cached *pb.Entry) error {
 	size := RecordSize(len(data))
@@ -235,9 +258,7 @@ func (r *ring) append(h header, data []byte, cached *pb.Entry) error {
 	}
 
 	for len(r.entries) > 0 && r.entries[0].position < r.head+size-r.size {
-		r.baseIndex++
-		r.baseTerm = r.entries[0].term
-		r.entries = r.entries[1:]
+		r.forgetFirst()
 	}
 
 	h.Length = uint32(len(data))
@@ -325,6 +346,9 @@ func (s *Store) Append(m *pb.Message) (wrote bool, err error) {
 
 	return log.head != start, nil
 }
+
+// Touch appends a record that changes nothing.
+func (s *Store) Touch() error { return s.log.append(header{Kind: kindVote}, nil, nil) }
 
 // Applied records that an entry has been applied.
 func (s *Store) Applied(e *pb.Entry) {

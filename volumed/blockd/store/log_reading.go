@@ -1,6 +1,7 @@
 package store
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -42,14 +43,16 @@ func (s *Store) LoadUnapplied() error {
 // LogReading replaces stubs with their entries.
 type LogReading struct {
 	log       *ring
+	health    *Health
 	entries   []*pb.Entry
 	positions []int64 // of the stubs, which come first
 	err       error
+	failed    uint64 // the index of the entry that err is about
 }
 
 // BeginLogRead prepares to read the stubs among consecutive entries. The caller calls Run and then Finish.
 func (s *Store) BeginLogRead(entries []*pb.Entry) *LogReading {
-	r := &LogReading{log: &s.log, entries: slices.Clone(entries)}
+	r := &LogReading{log: &s.log, health: &s.Health, entries: slices.Clone(entries)}
 	if r.isOverwritten() {
 		return r
 	}
@@ -73,24 +76,37 @@ func (r *LogReading) Run() {
 		e, err := r.log.readEntry(position)
 		if err != nil {
 			r.err = err
+			r.failed = r.entries[i].GetIndex()
 			return
 		}
 		r.entries[i] = e
 	}
 }
 
-// Finish returns the entries, or raft.ErrCompacted if the log has reused their space meanwhile.
+// Finish returns the entries, or raft.ErrCompacted if the log no longer has them.
 func (r *LogReading) Finish() ([]*pb.Entry, error) {
 	if r.isOverwritten() {
 		return nil, raft.ErrCompacted
 	}
-	return r.entries, r.err
+	if !errors.Is(r.err, errNoRecord) {
+		return r.entries, r.err
+	}
+
+	// The image has the writes of an applied entry, so a follower can copy that instead. The change of Health brings on a
+	// checkpoint, after which no restart needs the record either.
+	for r.log.baseIndex < r.failed {
+		r.log.forgetFirst()
+	}
+	r.health.Errors++
+	return nil, raft.ErrCompacted
 }
 
 func (r *ring) readEntry(position int64) (*pb.Entry, error) {
 	h, data, err := r.read(position)
-	if err != nil {
+	if errors.Is(err, errNoRecord) {
 		return nil, fmt.Errorf("%w: read the log at position %d: %w", ErrDamaged, position, err)
+	} else if err != nil {
+		return nil, fmt.Errorf("read log: %w", err)
 	}
 
 	e := &pb.Entry{Index: new(h.Index), Term: new(h.EntryTerm), Data: data}

@@ -22,8 +22,13 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// ErrDamaged marks an error after which the replica's files cannot be trusted again.
-var ErrDamaged = errors.New("the replica is damaged")
+var (
+	// ErrDamaged marks an error after which the replica may lack entries that it has acknowledged, or differ from the
+	// others. It must not take part in Raft again; see Rescue.
+	ErrDamaged = errors.New("the replica is damaged")
+	// ErrSync marks a failed sync. The store must be opened again.
+	ErrSync = errors.New("the disk has failed to store a write")
+)
 
 const (
 	// SizeMax is the size of the largest device, in bytes. It bounds the memory for the table of extents.
@@ -49,6 +54,10 @@ type Files struct {
 	Checksums  File // for each sector of the image, a CRC-32C
 	Extents    File // for each extent of the image, the index of the last entry that changed it
 	Checkpoint File // two slots with the same content, which are written in turn
+
+	// Probe returns nil if the disk, and not only a cache, can still read something. That tells a bad sector from an outage.
+	// Without it, every read error counts as an outage.
+	Probe func() error
 }
 
 // Identity holds the properties of a replica that are chosen when it is created.
@@ -186,6 +195,10 @@ func Create(files Files, identity Identity, state State) error {
 }
 
 // Open reads the checkpoint and the log. The caller then applies the committed entries after State.Index.
+//
+// After a failed sync, Linux keeps the pages but no longer considers them dirty, so the files can show data that the disk
+// lacks, and lose it at any time. No process can tell. Everything that was not known to be synced is therefore written
+// again: the checkpoint and the log's tail here, the image by replay, and the extent table by the next checkpoint.
 func Open(files Files) (*Store, error) {
 	s, err := Inspect(files)
 	if err != nil {
@@ -193,7 +206,7 @@ func Open(files Files) (*Store, error) {
 	}
 
 	// The newest slot may be only in the page cache. It must reach the disk before the other slot is overwritten.
-	if err := syncFile(files.Checkpoint); err != nil {
+	if err := s.durable.writeSlot(files.Checkpoint); err != nil {
 		return nil, err
 	}
 	if err := s.log.secure(); err != nil {
@@ -207,26 +220,33 @@ func Open(files Files) (*Store, error) {
 
 // Inspect is like Open, but changes no file. The caller may only read from the result.
 func Inspect(files Files) (*Store, error) {
-	c, err := readCheckpoint(files.Checkpoint)
+	c, err := readCheckpoint(files)
 	if err != nil {
 		return nil, err
 	}
 
+	return load(files, c, func(s *Store) error {
+		if err := s.log.replay(s.restore); err != nil {
+			return err
+		}
+		return s.log.checkEnd()
+	})
+}
+
+// load builds a store from a checkpoint, and from the records that readLog finds.
+func load(files Files, c checkpoint, readLog func(*Store) error) (*Store, error) {
 	s := &Store{State: c.State.Clone(), MixedUntil: c.MixedUntil, Copied: c.Copied, Health: c.Health, files: files, durable: c}
-	s.image = sectorFile{data: files.Image, checksums: files.Checksums}
-	s.log = newRing(files.Log, &c)
-	if err := s.log.replay(s.restore); err != nil {
+	s.image = sectorFile{data: files.tolerant(files.Image), checksums: files.tolerant(files.Checksums)}
+	s.log = newRing(files.tolerant(files.Log), &c)
+	if err := readLog(s); err != nil {
 		return nil, err
 	}
 	if err := s.State.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	if err := s.log.checkEnd(); err != nil {
-		return nil, err
-	}
 
 	s.extents = extentTable{size: c.ExtentSize, dirty: map[int64]bool{}}
-	damaged, err := s.extents.load(files.Extents, &c, max(s.State.Index, c.Copied.Index, 1))
+	damaged, err := s.extents.load(files.tolerant(files.Extents), &c, max(s.State.Index, c.Copied.Index, 1))
 	if damaged > 0 {
 		s.Health.Errors += damaged
 		s.Health.Suspect = true
@@ -241,7 +261,7 @@ func (s *Store) Identity() Identity { return s.durable.Identity }
 // syncFile never leaves room for a retry: Linux reports a failed writeback once, and then drops the data.
 func syncFile(file File) error {
 	if err := file.Sync(); err != nil {
-		return fmt.Errorf("%w: sync: %w", ErrDamaged, err)
+		return fmt.Errorf("%w: %w", ErrSync, err)
 	}
 	return nil
 }
@@ -266,6 +286,10 @@ func (c *checkpoint) write(file File) error {
 
 func (c *checkpoint) writeNextSlot(file File) error {
 	c.Number++
+	return c.writeSlot(file)
+}
+
+func (c *checkpoint) writeSlot(file File) error {
 	text, err := json.Marshal(c)
 	if err != nil {
 		return err
@@ -285,9 +309,9 @@ func (c *checkpoint) writeNextSlot(file File) error {
 	return syncFile(file)
 }
 
-func readCheckpoint(file File) (newest checkpoint, err error) {
+func readCheckpoint(files Files) (newest checkpoint, err error) {
 	slots := make([]byte, 2*slotSize)
-	if err := file.Read(slots, 0); err != nil {
+	if err := files.tolerant(files.Checkpoint).Read(slots, 0); err != nil {
 		return newest, fmt.Errorf("read checkpoint: %w", err)
 	}
 
@@ -389,5 +413,13 @@ func (s *Store) Fork(self Member, generation uint64) error {
 	content.State.Members = []Member{self}
 	content.State.MembersIndex = content.State.Index
 	content.State.Writer = 0
-	return c.Run()
+	if err := c.Run(); err != nil {
+		return err
+	}
+
+	// The log may end at an unreadable page, which Open would take for a lost record.
+	if err := s.log.transfer(s.log.file.Write, make([]byte, recordAlignment), s.log.head); err != nil {
+		return fmt.Errorf("write log: %w", err)
+	}
+	return s.SyncLog()
 }

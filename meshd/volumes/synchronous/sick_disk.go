@@ -1,0 +1,175 @@
+package synchronous
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// Every commit waits for the owner's disk, so an owner with a sick one is worse than a dead owner. It hands over, but
+// cautiously: a handover restarts the workloads, and a disk may only be busy with a load that would move along.
+
+const (
+	// slowTimeout is how long the owner's disk must stay slow. blockd suspends its background work meanwhile.
+	slowTimeout = 30 * time.Second
+	// slowFactor is how many times faster the disks of a majority must be.
+	slowFactor = 10
+	// faultsMax is the number of recent faults of its disk, each of which has paused the workloads, at which an owner leaves.
+	faultsMax = 3
+	// flightPause is how long a cell that has taken over from a sick owner keeps the volume, even if it is slow too.
+	flightPause = 24 * time.Hour
+)
+
+func isSick(s *blockpb.Status) bool { return s.GetSlow() || s.GetDiskFaults() >= faultsMax }
+
+// watchDisk decides whether the owner should leave because of its disk.
+func (l *leader) watchDisk() {
+	if l.handingOver {
+		return // the workload has stopped, so the disk's times say nothing any more
+	}
+
+	if !l.local.Slow || !l.hasBetterMajority() {
+		l.fastAt = l.host.Now()
+	}
+
+	staysSlow := l.since(l.fastAt) >= slowTimeout && !l.hasJustTakenOver()
+	keepsFailing := l.local.DiskFaults >= faultsMax && l.hasBetterMajority()
+	l.isFleeing = (staysSlow || keepsFailing) && l.demand != nil && !l.waitsForOwner()
+}
+
+// isBetter reports whether a member is a current voter whose disk is clearly better than the owner's.
+func (l *leader) isBetter(m *blockpb.Member) bool {
+	if !m.GetVoter() || !l.isCurrent(m) || wire.CellID(m.Cell) == l.self {
+		return false
+	}
+
+	s := l.reports[wire.CellID(m.Cell)].Status
+	isFaster := s.SyncMicroseconds > 0 && s.SyncMicroseconds <= l.local.SyncMicroseconds/slowFactor
+	return !isSick(s) && (isFaster || !l.local.Slow)
+}
+
+// hasBetterMajority reports whether commits could do without this cell's disk.
+func (l *leader) hasBetterMajority() bool {
+	better := slices.DeleteFunc(slices.Clone(l.local.Members), func(m *blockpb.Member) bool { return !l.isBetter(m) })
+	return len(better) > countVoters(l.local.Members)/2
+}
+
+// hasJustTakenOver reports whether the volume has recently fled to this cell.
+func (g *group) hasJustTakenOver() bool {
+	return slices.ContainsFunc(g.replicas(), func(cell wire.CellID) bool {
+		flight := g.reports[cell].Flight
+		return wire.CellID(flight.GetTo()) == g.self && g.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause
+	})
+}
+
+// refuges returns the cells to which an owner with a sick disk could hand over, best first.
+func (l *leader) refuges() []wire.CellID {
+	if l.handingOver {
+		return []wire.CellID{l.destination}
+	}
+	return slices.DeleteFunc(slices.Clone(l.candidates()), func(cell wire.CellID) bool { return !l.isBetter(l.memberOn(cell)) })
+}
+
+// lastFlight returns the value of blockpb.Report.Flight that follows an old report, which may be nil.
+func (g *group) lastFlight(old *blockpb.Report) *blockpb.Flight {
+	if g.isMoving() && g.lead.isFleeing {
+		return &blockpb.Flight{To: uint64(g.lead.destination), Time: g.lead.stopped.Unix()}
+	}
+	if flight := old.GetFlight(); flight != nil && g.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause {
+		return flight
+	}
+	return nil
+}
+
+// heirs returns the cells that could run the workloads, best first, but those with a sick disk last.
+func (g *group) heirs() []wire.CellID {
+	var sound, sick []wire.CellID
+	for _, cell := range g.candidates() {
+		if isSick(g.reports[cell].GetStatus()) {
+			sick = append(sick, cell)
+		} else {
+			sound = append(sound, cell)
+		}
+	}
+	return append(sound, sick...)
+}
+
+// reportSickDisk adds the alarm about the disk of a cell's replica, if it is slow or has recently failed.
+func (r reporter) reportSickDisk(cell wire.CellID) {
+	s := r.reports[cell].Status
+	var text string
+	switch {
+	case !r.available(cell):
+		return
+	case s.Slow:
+		text = fmt.Sprintf("the disk of cell %v takes %v for a flush", cell, syncTime(s))
+		if fastest := r.fastestSync(); fastest < syncTime(s) {
+			text += fmt.Sprintf(", and the fastest replica's %v", fastest)
+		}
+	case s.DiskFaults > 0:
+		text = fmt.Sprintf("errors of the disk of cell %v have stopped its replica %d times in ten minutes", cell, s.DiskFaults)
+	default:
+		return
+	}
+
+	hint := "check that disk, and what else uses it; the volume does not need it while the other replicas are healthy"
+	if owner, _ := r.owner(); owner == cell {
+		hint = "every commit waits for that disk: check it, and what else uses it, or drain the host"
+	}
+	r.raise(api.AlarmVolumeSickDisk.Warning(text, hint).ForCell(cell))
+}
+
+func syncTime(s *blockpb.Status) time.Duration {
+	measured := time.Duration(s.SyncMicroseconds) * time.Microsecond
+	if measured > time.Second {
+		return measured.Round(100 * time.Millisecond)
+	}
+	return max(measured.Round(time.Millisecond), time.Millisecond)
+}
+
+func (g *group) fastestSync() time.Duration {
+	fastest := time.Hour
+	for _, cell := range g.replicas() {
+		if s := g.reports[cell].Status; s.SyncMicroseconds > 0 && g.available(cell) {
+			fastest = min(fastest, syncTime(s))
+		}
+	}
+	return fastest
+}
+
+// degradedAlarm returns the alarm for a volume with too few healthy replicas. It blames a missing cell only if there is one.
+func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
+	text := fmt.Sprintf("%d of %d replicas are healthy", healthy, wanted)
+	members := r.members()
+	hint := "all its cells are up; a replica that is catching up or being repaired returns by itself"
+	if slices.ContainsFunc(members, func(m *blockpb.Member) bool { return !r.alive(wire.CellID(m.Cell)) }) || len(members) < wanted {
+		hint = "bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"
+	}
+
+	if l := r.leaderReport().GetStatus().GetLaggard(); l != nil {
+		text += "; " + r.describeLaggard(l)
+		hint = "if it does not catch up, check that host's network link and disk, or drain it"
+	}
+	return api.AlarmVolumeDegraded.Warning(text, hint)
+}
+
+func (g *group) describeLaggard(l *blockpb.Laggard) string {
+	text := fmt.Sprintf("cell %v is %d MiB behind and receives %.1f MiB/s", wire.CellID(l.Cell), l.BacklogMib, float64(l.RateKib)/1024)
+
+	// The next owner commits nothing before a majority has caught up.
+	owner, _ := g.owner()
+	current := slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool {
+		return wire.CellID(m.Cell) == owner || !g.isCurrent(m)
+	})
+	voters := countVoters(g.members())
+	if voters < 3 || countVoters(current) > voters/2 || l.RateKib == 0 {
+		return text
+	}
+
+	seconds := uint64(g.failoverAfter()) + uint64(l.BacklogMib)<<10/uint64(l.RateKib)
+	return fmt.Sprintf("%s, so a failover would take about %v", text, time.Duration(min(seconds, 1<<31))*time.Second)
+}

@@ -1,0 +1,241 @@
+package synchronous
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// setDisks makes cell 1 the owner, and gives the replicas on cells 1 to 3 these times for a sync.
+func (c *cell) setDisks(times ...time.Duration) {
+	for i, measured := range times {
+		id := wire.CellID(i + 1)
+		s := c.status(id, 1, 1, 2, 3)
+		s.SyncMicroseconds = uint32(measured.Microseconds())
+		s.Slow = measured > 500*time.Millisecond
+		if id == 1 {
+			c.c.HelperStatus(s)
+		} else {
+			c.report(id, s)
+		}
+	}
+}
+
+func (c *cell) alarm(code api.AlarmCode) api.Alarm {
+	var status api.Status
+	c.c.Status(&status)
+	if i := slices.IndexFunc(status.Alarms, func(a api.Alarm) bool { return a.Code == code }); i >= 0 {
+		return status.Alarms[i]
+	}
+	return api.Alarm{}
+}
+
+const fastDisk, slowDisk = 2 * time.Millisecond, 3 * time.Second
+
+func TestASlowOwnerHandsOver(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	c.setDisks(slowDisk, fastDisk, fastDisk)
+	c.wait(slowTimeout - 2*time.Second)
+	if alarm := c.alarm(api.AlarmVolumeSickDisk); c.command.Transfer != 0 || !strings.Contains(alarm.Text, "3s for a flush, and the fastest replica's 2ms") {
+		t.Fatalf("got %v and %+v, want only an alarm", c.command, alarm)
+	}
+
+	// The disk recovers once the workload has stopped.
+	c.wait(5 * time.Second)
+	c.setDisks(fastDisk)
+	c.wait(5 * time.Second)
+	if flight := c.c.groups[testGroup].reports[1].Flight; c.command.Transfer != 102 || c.command.Mount || flight.GetTo() != 2 {
+		t.Fatalf("got %v and the record %v, want a handover to cell 2", c.command, flight)
+	}
+}
+
+func TestASlowOwnerStaysIfMovingWouldNotHelp(t *testing.T) {
+	for name, arrange := range map[string]func(*cell){
+		"all disks are busy":     func(c *cell) { c.setDisks(slowDisk, 400*time.Millisecond, 400*time.Millisecond) },
+		"only one is faster":     func(c *cell) { c.setDisks(slowDisk, fastDisk, slowDisk) },
+		"the third cell is down": func(c *cell) { c.kill(3) },
+		"failover is none": func(c *cell) {
+			c.spec = specOf(t, "replication sync; failover none; volume data /data")
+			c.changes++
+		},
+		"no other cell can run the workload": func(c *cell) {
+			c.members[2].Closed = true
+			c.members[3].Closed = true
+		},
+		"it is slow only now and then": func(c *cell) {
+			for range 10 {
+				c.wait(slowTimeout / 2)
+				c.setDisks(fastDisk)
+				c.wait(time.Second)
+				c.setDisks(slowDisk)
+			}
+			c.setDisks(fastDisk)
+		},
+	} {
+		c := newCell(t, 3)
+		c.settle(1)
+		c.setDisks(slowDisk, fastDisk, fastDisk)
+		arrange(c)
+		if c.wait(3 * slowTimeout); c.command.Transfer != 0 || !c.command.Mount {
+			t.Errorf("%s: the command is %v", name, c.command)
+		}
+	}
+}
+
+func TestALoadThatMovesAlongIsMovedOnceADay(t *testing.T) {
+	for age, moves := range map[time.Duration]bool{time.Hour: false, flightPause: true} {
+		c := newCell(t, 3)
+		c.settle(1)
+		c.setDisks(slowDisk, fastDisk, fastDisk)
+		previous := c.c.groups[testGroup].reports[2]
+		previous.Flight = &blockpb.Flight{To: 1, Time: c.Wall().Add(-age).Unix()}
+		if c.wait(3 * slowTimeout); (c.command.Transfer != 0) != moves {
+			t.Errorf("%v after the last handover, the command is %v", age, c.command)
+		}
+	}
+}
+
+func TestAnOwnerWhoseDiskKeepsFailingHandsOver(t *testing.T) {
+	for faults, moves := range map[uint32]bool{1: false, faultsMax: true} {
+		c := newCell(t, 3)
+		c.settle(1)
+		s := c.status(1, 1, 1, 2, 3)
+		s.DiskFaults = faults
+		c.c.HelperStatus(s)
+		if c.wait(5 * time.Second); (c.command.Transfer != 0) != moves || c.alarm(api.AlarmVolumeSickDisk).Code == "" {
+			t.Errorf("after %d faults, the command is %v", faults, c.command)
+		}
+	}
+}
+
+func TestStatusNamesAFollowerThatFallsBehind(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	s := c.status(1, 1, 1, 2, 3)
+	s.Members[2].Current = false
+	s.Laggard = &blockpb.Laggard{Cell: 3, BacklogMib: 600, RateKib: 2048}
+	c.c.HelperStatus(s)
+	c.wait(time.Second)
+
+	alarm := c.alarm(api.AlarmVolumeDegraded)
+	want := wire.CellID(3).String() + " is 600 MiB behind and receives 2.0 MiB/s, so a failover would take about 5m10s"
+	if !strings.Contains(alarm.Text, want) || strings.Contains(alarm.Hint, "missing cell") {
+		t.Fatalf("got %+v", alarm)
+	}
+}
+
+// damaged describes the stopped replica on a cell.
+func damaged(id wire.CellID, isRescuable bool) *blockpb.Status {
+	return &blockpb.Status{Group: testGroup, Volume: testVolume, Replica: 100 + uint64(id), Damaged: true, Closed: true,
+		Formatted: true, Rescuable: isRescuable, Problem: "the replica is damaged"}
+}
+
+func TestADamagedReplicaIsSetAsideOnlyIfAMajorityCanRebuildIt(t *testing.T) {
+	for name, test := range map[string]struct {
+		hasMissedIt, thirdHearsLeader, isSetAside bool
+	}{
+		"the leader's report is old": {false, true, false},
+		"the leader has gone since":  {true, false, false},
+		"the majority is there":      {true, true, true},
+	} {
+		c := newCell(t, 3)
+		c.settle(2)
+		leader := c.status(2, 2, 1, 2, 3)
+		leader.Members[0].Responding = !test.hasMissedIt
+		c.report(2, leader, 1, 2, 3)
+		third := c.status(3, 2, 1, 2, 3)
+		third.HasLeader = test.thirdHearsLeader
+		c.report(3, third)
+
+		c.c.HelperStatus(damaged(1, true))
+		if c.wait(time.Second); (c.command.Action == blockpb.Action_ACTION_JOIN) != test.isSetAside {
+			t.Errorf("%s: the command is %v", name, c.command)
+		}
+	}
+}
+
+func (c *cell) promote() (response controller.Response) {
+	request := api.VolumeRequest{Name: testGroup, Owner: 1, Epoch: c.c.groups[testGroup].epoch()}
+	c.c.Volume(testGroup).Execute(request, func(r controller.Response) { response = r })
+	c.wait(time.Second)
+	return response
+}
+
+func TestADamagedReplicaIsNotPromotedIfTheOthersCanElectAnOwner(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	c.c.HelperStatus(damaged(1, true))
+	c.wait(time.Second)
+	if response := c.promote(); c.command.Action == blockpb.Action_ACTION_RECOVER || response.Text == "" {
+		t.Fatalf("got %+v and %v", response, c.command)
+	}
+}
+
+// Whatever has stopped a volume, its alarm names a step that is possible, and none that deletes data.
+func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
+	const bringBack, repair, promote, export = "bring the missing", "returns by itself", "volume promote", "blockd export"
+	closed := &blockpb.Status{Group: testGroup, Volume: testVolume, Closed: true, Formatted: true, Problem: "input/output error"}
+	copying := &blockpb.Status{Group: testGroup, Volume: testVolume, Formatted: true}
+	nameless := &blockpb.Status{Group: testGroup, Damaged: true, Closed: true, Rescuable: true, Problem: "no checkpoint"}
+
+	for name, test := range map[string]struct {
+		own, others *blockpb.Status // the others are down if nil
+		want        []string
+	}{
+		"all are damaged":           {damaged(1, true), damaged(2, true), []string{promote}},
+		"the last one is damaged":   {damaged(1, true), nil, []string{bringBack, promote}},
+		"it has lost its name":      {nameless, damaged(2, false), []string{promote}},
+		"all are beyond rescue":     {damaged(1, false), damaged(2, false), []string{export}},
+		"all disks fail":            {closed, closed, []string{repair, export}},
+		"the last one is in a copy": {copying, nil, []string{bringBack, export}},
+	} {
+		c := newCell(t, 3)
+		c.settle(1)
+		c.c.HelperStatus(test.own)
+		for id := wire.CellID(2); id <= 3; id++ {
+			if test.others == nil {
+				c.kill(id)
+			} else {
+				c.report(id, test.others)
+			}
+		}
+
+		c.wait(time.Minute)
+		hint := c.alarm(api.AlarmVolumeUnavailable).Hint
+		for _, step := range []string{bringBack, repair, promote, export, "volume rm"} {
+			if strings.Contains(hint, step) != slices.Contains(test.want, step) {
+				t.Errorf("%s: the hint is %q, want %q", name, hint, test.want)
+			}
+		}
+
+		c.promote()
+		recovers := c.command.Action == blockpb.Action_ACTION_RECOVER && c.command.Volume == testVolume
+		if recovers != slices.Contains(test.want, promote) {
+			t.Errorf("%s: after a promotion, the command is %v", name, c.command)
+		}
+	}
+}
+
+// Cell 1 has the replica of the former cell 4, as after a restore from an image.
+func TestTheReplicaOfAFormerIdentityIsDeletedOnlyBesideALiveMajority(t *testing.T) {
+	for _, hearsLeader := range []bool{false, true} {
+		c := newCell(t, 4)
+		for id := wire.CellID(2); id <= 4; id++ {
+			c.report(id, c.status(id, 2, 2, 3, 4), 2, 3, 4)
+		}
+
+		local := c.status(4, 2, 2, 3, 4)
+		local.HasLeader = hearsLeader
+		c.c.HelperStatus(local)
+		if c.wait(2 * retireDelay); (c.command.Action == blockpb.Action_ACTION_DELETE) != hearsLeader {
+			t.Errorf("hearing a leader: %v; the command is %v", hearsLeader, c.command)
+		}
+	}
+}

@@ -1,0 +1,140 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// Loss is what Rescue has found to be missing from a replica. The image may have those writes all the same.
+type Loss struct {
+	// Checkpoint is set if there is none. The log cannot be read without it, so only the image is left.
+	Checkpoint bool
+	// Entries counts the entries that are missing between others. FirstEntry is the index of the first of them, or 0.
+	Entries, FirstEntry uint64
+	// End is set if the log may continue beyond its last readable entry.
+	End bool
+}
+
+// String describes the loss, and is empty if none is known.
+func (l Loss) String() string {
+	var parts []string
+	if l.Checkpoint {
+		parts = append(parts, "the writes that only its log had")
+	}
+	if l.Entries > 0 {
+		parts = append(parts, fmt.Sprintf("%d entries of its log", l.Entries))
+	}
+	if l.End {
+		parts = append(parts, "the end of its log")
+	}
+	return strings.Join(parts, " and ")
+}
+
+// Rescue is like Inspect, but also accepts a damaged replica. Empty entries stand in for those that are missing. blank is
+// used if no checkpoint is left. The caller may read from the result, or apply its log and call Fork.
+func Rescue(files Files, blank Identity) (s *Store, loss Loss, err error) {
+	c, err := readCheckpoint(files)
+	if errors.Is(err, ErrDamaged) {
+		loss.Checkpoint = true
+		c = checkpoint{Identity: blank, State: State{Index: 1, Term: 1}, Term: 1}
+	} else if err != nil {
+		return nil, loss, err
+	}
+
+	s, err = load(files, c, func(s *Store) error {
+		if loss.Checkpoint {
+			return nil
+		}
+		return s.replayAcrossGaps(&loss)
+	})
+	return s, loss, err
+}
+
+// replayAcrossGaps reads every record that is left of the log.
+func (s *Store) replayAcrossGaps(loss *Loss) error {
+	log := &s.log
+	for {
+		err := log.replay(s.restore)
+		if err != nil && !errors.Is(err, ErrDamaged) {
+			return err
+		}
+		isBroken := err != nil
+
+		later, err := log.laterRecords()
+		if err != nil {
+			return err
+		}
+
+		// What follows a record that a power cut has torn was never acknowledged, and would not form a prefix of the writes.
+		wasSynced := slices.ContainsFunc(later, func(h header) bool { return h.Synced > log.head })
+		if !isBroken && !wasSynced {
+			return nil
+		}
+
+		next := slices.IndexFunc(later, func(h header) bool { return h.Kind != kindVote })
+		if next < 0 || !log.skipTo(&later[next], loss) {
+			loss.End = true
+			return nil
+		}
+	}
+}
+
+// laterRecords returns the headers of the intact records beyond the head.
+func (r *ring) laterRecords() (headers []header, err error) {
+	for position := r.head + recordAlignment; position < r.tail+r.size; position += recordAlignment {
+		h, _, err := r.read(position)
+		if err != nil && !errors.Is(err, errNoRecord) {
+			return nil, fmt.Errorf("read log: %w", err)
+		}
+		if err == nil && h.Session >= r.session {
+			headers = append(headers, h)
+		}
+	}
+
+	return headers, nil
+}
+
+// skipTo moves the head to a later record. It fails if the gap is too small for the entries that are missing: it then held
+// a snapshot, without which the later entries have no state to build on.
+func (r *ring) skipTo(next *header, loss *Loss) bool {
+	room := uint64(next.Position-r.head) / recordAlignment
+	if next.Index > r.lastIndex()+1+room {
+		return false
+	}
+
+	for index := r.lastIndex() + 1; index < next.Index; index++ {
+		blank := &pb.Entry{Index: new(index), Term: new(next.EntryTerm)}
+		r.entries = append(r.entries, place{position: r.head, session: r.session, kind: kindData, term: next.EntryTerm, cached: blank})
+		if loss.Entries == 0 {
+			loss.FirstEntry = index
+		}
+		loss.Entries++
+	}
+
+	r.head = next.Position
+	return true
+}
+
+// AdoptExtents makes the extents count as written that have checksums, but are not in the table. Only a missing entry or
+// checkpoint knew of them.
+func (s *Store) AdoptExtents() error {
+	for extent, part := range s.extents.split(0, s.State.Size) {
+		if s.extents.get(extent) != 0 {
+			continue
+		}
+
+		sums, err := s.image.readChecksums(part.offset, part.length)
+		if err != nil {
+			return fmt.Errorf("read checksums: %w", err)
+		}
+		if !IsZero(sums) {
+			s.extents.mark(extent, max(1, s.State.Index))
+		}
+	}
+
+	return nil
+}
