@@ -29,6 +29,8 @@ var yearEvents = []event{
 	{"new-secret", (*year).rotateSecret},
 	{"rename", (*year).renameService},
 	{"bad-bits", (*year).damageDisk},
+	{"bad-sectors", (*year).badSectors},
+	{"slow-disk", (*year).slowDisk},
 	{"hiccup", alone((*year).hiccup)},
 	{"reboot", alone((*year).reboot)},
 	{"power-cut", alone((*year).powerCut)},

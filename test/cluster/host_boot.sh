@@ -15,7 +15,13 @@ ip address add "$ADDRESS" dev eth0
 ip route add default via "$GATEWAY"
 
 # The file stands for the platter: a write that reaches it survives a power cut, so it need not be synced in turn.
-mount -t ext4 -o loop,nobarrier,noinit_itable,discard "$DIRECTORY/disk" "$DIRECTORY/root"
+barrier=nobarrier
+if [ -n "${FAULTY:-}" ]; then # a process outside the host serves the file, and has to see the flushes
+	mount -i -t fuse -o fd=3,rootmode=100000,user_id=0,group_id=0 disk "$DIRECTORY/disk"
+	exec 3>&-
+	barrier=barrier
+fi
+mount -t ext4 -o loop,$barrier,noinit_itable,discard "$DIRECTORY/disk" "$DIRECTORY/root"
 cd "$DIRECTORY/root"
 if [ ! -s etc/machine-id ]; then
 	echo "$NAME" >etc/hostname

@@ -76,6 +76,14 @@ func (h *Host) runOnce(powered context.Context) (rebooted bool, err error) {
 		return boot.Process.Kill()
 	}
 
+	if h.HasFaultyDisk() {
+		release, err := h.attachFaultyDisk(boot)
+		if err != nil {
+			return false, fmt.Errorf("attach a faulty disk: %w", err)
+		}
+		defer release()
+	}
+
 	err = boot.Run()
 	if boot.ProcessState == nil {
 		return false, err

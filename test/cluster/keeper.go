@@ -32,7 +32,7 @@ func RunKeeper() {
 	case os.Getenv(hostKeeperVariable) != "":
 		err = keepHost(os.Args[1])
 	case os.Getenv(slowDiskVariable) != "":
-		err = serveSlowDisk(os.Getenv(slowDiskVariable))
+		err = serveSlowDisk(os.Getenv(slowDiskVariable), os.Args[1], os.Args[2])
 	default:
 		return
 	}

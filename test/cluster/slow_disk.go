@@ -21,6 +21,8 @@ import (
 const (
 	slowDiskVariable = "COLLOID_SLOW_DISK"
 	slowDiskSize     = 8 << 30
+	diskSuffix       = ".disk"   // follows the name of a directory in that of its disk
+	faultsSuffix     = ".faults" // follows the name of a disk in that of its DiskFaults
 )
 
 // Latency is how long a simulated disk takes for a request. It serves many at a time, and caches writes.
@@ -29,8 +31,12 @@ type Latency struct{ Read, Flush time.Duration }
 // MountSlowDisk gives a directory of the cell an ext4 on a disk of its own, which is kept in memory until the cell is
 // killed. It needs root.
 func (c *Cell) MountSlowDisk(name string, latency Latency) error {
+	return c.mountDisk(name, latency, "")
+}
+
+func (c *Cell) mountDisk(name string, latency Latency, mkfsOptions string) error {
 	directory := filepath.Join(c.Directory, name)
-	device := directory + ".disk"
+	device := directory + diskSuffix
 	if err := os.MkdirAll(directory, 0o755); err != nil {
 		return err
 	}
@@ -39,16 +45,16 @@ func (c *Cell) MountSlowDisk(name string, latency Latency) error {
 	}
 
 	const script = `loop=$(losetup --find --show --direct-io=on "$0"); trap 'losetup -d $loop' EXIT
-		mkfs.ext4 -q -m 0 -N 50000 -E lazy_itable_init=0,nodiscard $loop
+		mkfs.ext4 -q -m 0 -N 50000 -E lazy_itable_init=0,nodiscard $2 $loop
 		owner=$(stat -c %u:%g "$1"); mount $loop "$1"; chown $owner "$1"; rmdir "$1/lost+found"`
-	output, err := exec.Command("sh", "-ec", script, device, directory).CombinedOutput()
+	output, err := exec.Command("sh", "-ec", script, device, directory, mkfsOptions).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("mount a slow disk: %w: %s", err, output)
 	}
 	return nil
 }
 
-// startSlowDisk serves a file from another process, because one that waits for its own file system cannot be killed.
+// startSlowDisk mounts a file that plays a disk.
 func startSlowDisk(path string, latency Latency) error {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		return err
@@ -66,7 +72,13 @@ func startSlowDisk(path string, latency Latency) error {
 		return err
 	}
 
-	server := exec.Command("/proc/self/exe")
+	return startDiskServer(connection, path, "", latency)
+}
+
+// startDiskServer serves a FUSE connection from another process, because one that waits for its own file system cannot be
+// killed. The data is in the file platter, or in memory if that is "".
+func startDiskServer(connection *os.File, path, platter string, latency Latency) error {
+	server := exec.Command("/proc/self/exe", path+faultsSuffix, platter)
 	server.Env = []string{fmt.Sprintf("%s=%d %d", slowDiskVariable, latency.Read, latency.Flush), "GOMAXPROCS=32"}
 	server.ExtraFiles = []*os.File{connection}
 	if _, err := server.StdinPipe(); err != nil {
@@ -81,7 +93,7 @@ func startSlowDisk(path string, latency Latency) error {
 }
 
 // serveSlowDisk returns when the disk is unmounted. It exits together with its parent.
-func serveSlowDisk(setting string) (err error) {
+func serveSlowDisk(setting, faults, platter string) (err error) {
 	var disk slowDisk
 	if _, err := fmt.Sscan(setting, &disk.latency.Read, &disk.latency.Flush); err != nil {
 		return err
@@ -93,7 +105,11 @@ func serveSlowDisk(setting string) (err error) {
 		return err
 	}
 
-	disk.data, err = unix.Mmap(-1, 0, slowDiskSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
+	disk.faults, err = mapFaults(faults)
+	if err != nil {
+		return err
+	}
+	disk.data, err = mapPlatter(platter)
 	if err != nil {
 		return err
 	}
@@ -103,14 +119,41 @@ func serveSlowDisk(setting string) (err error) {
 		os.Exit(0)
 	}()
 
+	awaitMount(3)
 	fuse.Serve(os.NewFile(3, "fuse"), make([]byte, fuse.MemorySize), disk)
 	return nil
+}
+
+func mapPlatter(path string) ([]byte, error) {
+	if path == "" {
+		return unix.Mmap(-1, 0, slowDiskSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
+	}
+
+	file, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	size, err := file.Seek(0, io.SeekEnd)
+	if err != nil {
+		return nil, err
+	}
+	return unix.Mmap(int(file.Fd()), 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+}
+
+// awaitMount waits for the first request on a FUSE connection. Until it is mounted, a poll fails at once.
+func awaitMount(fd int32) {
+	for request := []unix.PollFd{{Fd: fd, Events: unix.POLLIN}}; request[0].Revents&unix.POLLIN == 0; time.Sleep(5 * time.Millisecond) {
+		_, _ = unix.Poll(request, 0) // tried again
+	}
 }
 
 // slowDisk implements fuse.Device.
 type slowDisk struct {
 	data    []byte
 	latency Latency
+	faults  *DiskFaults
 }
 
 // sleepExactly avoids time.Sleep, which rounds up to a millisecond.
@@ -122,26 +165,42 @@ func sleepExactly(duration time.Duration) {
 
 func (d slowDisk) Read(p []byte, offset int64) error {
 	sleepExactly(d.latency.Read)
+	if len(d.faults.badIn(offset, int64(len(p)))) > 0 {
+		return unix.EIO
+	}
+
 	copy(p, d.data[offset:])
 	return nil
 }
 
 func (d slowDisk) Write(p []byte, offset int64) error {
+	if err := d.faults.write(offset, int64(len(p))); err != nil {
+		return err
+	}
+
 	copy(d.data[offset:], p)
 	return nil
 }
 
 func (d slowDisk) Zero(offset, length int64) error {
-	clear(d.data[offset:][:length])
+	if err := d.faults.write(offset, length); err != nil {
+		return err
+	}
+
+	// The advice punches a hole into a file, but fails for private memory, and would round a part of a page up.
+	part := d.data[offset:][:length]
+	if length%int64(os.Getpagesize()) != 0 || unix.Madvise(part, unix.MADV_REMOVE) != nil {
+		clear(part)
+	}
 	return nil
 }
 
 func (d slowDisk) Flush() error {
-	sleepExactly(d.latency.Flush)
-	return nil
+	sleepExactly(d.latency.Flush + time.Duration(d.faults.flushDelay.Load()))
+	return d.faults.write(0, 0)
 }
 
-func (d slowDisk) Size() (int64, error) { return slowDiskSize, nil }
+func (d slowDisk) Size() (int64, error) { return int64(len(d.data)), nil }
 
 // ReadRandomly reads pages of a file with direct I/O and the given number of threads, while it calls meanwhile. It keeps
 // the file at backing out of the page cache, as if that were much larger than the memory. It returns the reads per second.

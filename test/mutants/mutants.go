@@ -58,6 +58,98 @@ var mutants = []mutant{
 		suite: suite{"volumed/disk", "TestASnapshotSurvivesAPowerCut"},
 	},
 
+	// Sick hosts.
+	{
+		name:  "sick-read-error-is-fatal",
+		file:  "volumed/blockd/store/unreadable.go",
+		edits: []edit{{"err == nil || f.probe == nil", "true"}},
+		suite: suite{"volumed/blockd/replica", "TestUnreadableSectorsOnAllHostsAreRepaired"},
+	},
+	{
+		name:  "sick-outage-counts-as-bad-sectors",
+		file:  "volumed/blockd/store/unreadable.go",
+		edits: []edit{{"err := f.probe()", "err := error(nil)"}},
+		suite: suite{"volumed/blockd/replica", "TestAnOutageOfAllDisksEndsByItself"},
+	},
+	{
+		name:  "sick-cleared-page-is-not-repaired",
+		file:  "volumed/blockd/store/unreadable.go",
+		edits: []edit{{"f.hasCleared.Store(true)", ""}},
+		suite: suite{"volumed/blockd/replica", "TestAWriteToABadPage"},
+	},
+	{
+		name:  "sick-unreadable-record-ends-the-log",
+		file:  "volumed/blockd/store/log.go",
+		edits: []edit{{"r.file.unreadable.Load() > unreadable", "unreadable < 0"}},
+		suite: suite{"volumed/blockd/replica", "TestAnUnreadableLastRecord"},
+	},
+	{
+		name:  "sick-failed-sync-is-damage",
+		file:  "volumed/blockd/store/store.go",
+		edits: []edit{{"ErrSync, err)", "ErrDamaged, err)"}},
+		suite: suite{"volumed/blockd/replica", "TestAnOutageOfAllDisksEndsByItself"},
+	},
+	{
+		name:  "sick-failed-sync-is-only-retried",
+		file:  "volumed/blockd/store/log.go",
+		edits: []edit{{"r.transfer(r.file.Write, unsynced, r.synced)", "error(nil)"}},
+		suite: suite{"volumed/blockd/replica", "TestWhatAFailedSyncHasLeft"},
+	},
+	{
+		name:  "sick-follower-slows-the-workload-at-once",
+		file:  "volumed/blockd/replica/pace.go",
+		edits: []edit{{"now-l.since < slowingDelay", "false"}},
+		suite: suite{"volumed/blockd/replica", "TestASlowFollowerSlows"},
+	},
+	{
+		name:  "sick-hopeless-follower-slows-the-workload",
+		file:  "volumed/blockd/replica/pace.go",
+		edits: []edit{{" && l.timeToCatchUp(written/2) <= catchUpTime", ""}},
+		suite: suite{"volumed/blockd/replica", "TestAHopelessFollower"},
+	},
+	{
+		name:  "sick-heartbeats-wait-behind-data",
+		file:  "volumed/blockd/peers.go",
+		edits: []edit{{"m.IsHeartbeat() &&", "false &&"}},
+		suite: suite{"volumed/blockd", "TestHeartbeatsShareOneConnection"},
+	},
+	{
+		name:  "sick-link-stays-on-the-tunnel",
+		file:  "volumed/blockd/sender.go",
+		edits: []edit{{"go s.seekDirect(ctx, found)", ""}},
+		suite: suite{"volumed/blockd", "TestALinkReturnsToTheDirectPath"},
+	},
+	{
+		name:  "sick-last-copy-is-set-aside",
+		file:  "meshd/volumes/synchronous/group.go",
+		edits: []edit{{"g.local.Damaged && !g.canRebuild()", "false"}},
+		suite: suite{"meshd/volumes/synchronous", "TestADamagedReplicaIsSetAsideOnly"},
+	},
+	{
+		name:  "sick-slow-owner-stays",
+		file:  "meshd/volumes/synchronous/leader.go",
+		edits: []edit{{"!hasOtherReason && !l.isFleeing", "!hasOtherReason"}},
+		suite: suite{"meshd/volumes/synchronous", "TestASlowOwnerHandsOver"},
+	},
+	{
+		name:  "sick-load-moves-in-circles",
+		file:  "meshd/volumes/synchronous/sick_disk.go",
+		edits: []edit{{" && !l.hasJustTakenOver()", ""}},
+		suite: suite{"meshd/volumes/synchronous", "TestALoadThatMovesAlong"},
+	},
+	{
+		name:  "sick-restored-hosts-delete-their-replicas",
+		file:  "meshd/volumes/synchronous/group.go",
+		edits: []edit{{"slices.ContainsFunc(members, isOwn)", "isOwn == nil"}},
+		suite: suite{"meshd/volumes/synchronous", "TestTheReplicaOfAFormerIdentity"},
+	},
+	{
+		name:  "sick-restored-hosts-call-only-former-keys",
+		file:  "meshd/cell/lifecycle/boot.go",
+		edits: []edit{{"l.askForNewIdentities()", ""}},
+		suite: suite{"test/sim", "TestRestoredHostsFindEachOther"},
+	},
+
 	// Trust.
 	{
 		name:  "trust-signature-is-not-checked",

@@ -1,0 +1,289 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+// sickCounter is a syncCounter whose replicas are on disks that can be given faults.
+type sickCounter struct {
+	*syncCounter
+	disks map[*cluster.Cell]*cluster.DiskFaults
+}
+
+func deployOnFaultyDisks(t *testing.T) *sickCounter {
+	f := &sickCounter{startSyncCounter(t, 3), map[*cluster.Cell]*cluster.DiskFaults{}}
+	for _, cell := range f.Cells {
+		disk, err := cell.MountFaultyDisk("blockd/groups")
+		f.must(err)
+		f.disks[cell] = disk
+	}
+
+	f.allow()
+	f.run(f.Cells[0], 0, "apply", "-f", f.file("replication sync; failover_after 1m; volume data /data size=64mb"))
+	f.served(f.Running(), "ok")
+	f.countTo(1)
+	return f
+}
+
+// offsetOf returns where a text is in the image of a cell.
+func (f *syncCounter) offsetOf(cell *cluster.Cell, text string) (offset int64) {
+	f.wait("the text in the image of "+cell.Name, func(context.Context) error {
+		image, err := os.ReadFile(replicaPath(cell, "db-0/image"))
+		offset = int64(bytes.Index(image, []byte(text)))
+		if offset < 0 {
+			return errors.Join(err, errors.New("it is missing"))
+		}
+		return nil
+	})
+	return offset
+}
+
+func TestSyncVolumeSurvivesDiskErrorsOnAllHosts(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deployOnFaultyDisks(t)
+	const start, page = "the start of a cold file", 4096
+	cold := start + strings.Repeat("cold", page)
+	f.writeMarker(cold)
+	f.inVolume("sync marker")
+
+	// The bad sectors are neighbors, so each host can cache the others' only as single pages.
+	f.withoutRestart(func() {
+		offset := f.offsetOf(f.owner, start)
+		for i, cell := range f.Cells {
+			f.offsetOf(cell, start)
+			f.must(f.disks[cell].Spoil(replicaPath(cell, "db-0/image"), offset+int64(i)*page))
+		}
+
+		if output := f.volume(0, "scrub"); strings.Count(output, "have been repaired") != len(f.Cells) {
+			t.Fatalf("the scrub reports:\n%s", output)
+		}
+		f.inVolume("dd if=marker iflag=nocache count=0")
+		f.expectMarker(cold)
+		f.awaitCuredSectors()
+
+		// A page of checksums is only ever written in part.
+		f.must(f.disks[f.owner].Spoil(replicaPath(f.owner, "db-0/checksums"), offset/128))
+		f.inVolume("printf t | dd of=marker conv=notrunc,fsync")
+		f.awaitCuredSectors()
+		f.inVolume("dd if=marker iflag=nocache count=0")
+		f.expectMarker(cold)
+	})
+
+	f.withoutRestart(func() {
+		for _, disk := range f.disks {
+			disk.FailWrites(true)
+		}
+
+		written := make(chan error, 1)
+		go func() { written <- shellIn(filepath.Dir(f.markerPath()), "echo late | dd of=late conv=fsync") }()
+		f.awaitOutput(f.owner, "the volume returns by itself", "volumes")
+		for _, disk := range f.disks {
+			disk.FailWrites(false)
+		}
+
+		f.must(<-written)
+		f.served(f.Running(), "ok")
+		f.countTo(2)
+	})
+
+	f.awaitOutput(f.owner, "the owner's disk hung or failed", "events")
+	f.awaitVolumeAlarm(api.AlarmVolumeSickDisk, true)
+	if output := f.volume(0, "scrub"); strings.Count(output, "matches the others") != len(f.Cells) {
+		t.Fatalf("the scrub reports:\n%s", output)
+	}
+}
+
+func (f *sickCounter) awaitCuredSectors() {
+	f.t.Helper()
+	for cell, disk := range f.disks {
+		f.wait("the bad sector of "+cell.Name+" to be written", func(context.Context) error {
+			if err := shellIn(replicaPath(cell, "db-0"), "sync image checksums"); err != nil || disk.BadSectors() == 0 {
+				return err
+			}
+			return errors.New("it is still bad")
+		})
+	}
+}
+
+func TestSyncVolumeIsRescuedFromDamagedReplicas(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, syncSettings)
+	const content = "the last write"
+	f.writeMarker(content)
+	f.inVolume("sync -f .")
+	for _, cell := range f.Cells {
+		f.offsetOf(cell, content)
+	}
+
+	for _, cell := range f.Cells {
+		f.must(os.Rename(replicaPath(cell, "db-0/checkpoint"), filepath.Join(cell.Directory, "checkpoint")))
+	}
+	for _, cell := range f.Cells {
+		_, err := cell.KillProgram("blockd")
+		f.must(err)
+	}
+
+	f.awaitOutput(f.Cells[0], "accept a possible loss with `colloid volume promote db-0`", "volumes")
+	export := f.Program("blockd") + " export blockd/groups/db-0 db.img"
+	if err := shellIn(f.Cells[0].Directory, export); err == nil || !strings.Contains(err.Error(), "the writes that only its log had") {
+		t.Fatalf("the export does not say what is missing: %v", err)
+	}
+	f.must(shellIn(f.Cells[0].Directory, `mkdir rescued; mount -o loop db.img rescued
+		trap 'umount rescued' EXIT; grep -q 'the last write' rescued/data/marker`))
+
+	result, err := f.Cells[1].Run(t.Context(), "volume", "promote", "db", "--yes")
+	if err != nil || result.Exit != 0 || !strings.Contains(result.Errors, "it lacks the writes that only its log had") {
+		t.Fatalf("got %+v, %v", result, err)
+	}
+
+	f.served(f.Running(), "ok")
+	f.expectMarker(content)
+	f.expectCount(1)
+	f.expectRetired(f.others()[0])
+}
+
+// keepCommitting syncs a file on the owner until the test ends or the result is called. The file is closed in between, so
+// that the volume can be unmounted.
+func (f *syncCounter) keepCommitting() (stop func()) {
+	ctx, stop := context.WithCancel(f.t.Context())
+	directory := filepath.Dir(f.markerPath())
+	go func() {
+		for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
+			_ = shellIn(directory, "echo x | dd of=busy conv=fsync") // fails once the volume has moved
+		}
+	}()
+	return stop
+}
+
+func TestSyncVolumeLeavesASlowOwner(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deployOnFaultyDisks(t)
+	slow, others := f.owner, f.others()
+	f.disks[slow].DelayFlushes(3 * time.Second)
+	defer f.disks[slow].DelayFlushes(0)
+
+	began := time.Now()
+	stop := f.keepCommitting()
+	f.awaitOutput(others[0], "the disk of cell "+slow.Name+" takes", "volumes")
+	stop()
+	if result, _ := others[0].Run(t.Context(), "volumes"); strings.Contains(result.Errors, "missing cell") {
+		t.Errorf("status blames a missing cell:\n%s", result.Errors)
+	}
+
+	f.served(others, "ok", "degraded")
+	t.Logf("the volume has moved after %v", time.Since(began).Round(time.Second))
+	f.expectCount(1)
+	f.countTo(2)
+
+	f.disks[slow].DelayFlushes(0)
+	f.awaitVolumeAlarm(api.AlarmVolumeSickDisk, false)
+}
+
+// limitUplink lets a cell send at the given rate, or without a limit if that is "".
+func (f *syncCounter) limitUplink(cell *cluster.Cell, rate string) {
+	f.t.Helper()
+	arguments := "qdisc replace dev mesh0 root tbf burst 64kb latency 100ms rate " + rate
+	if rate == "" {
+		arguments = "qdisc del dev mesh0 root"
+	}
+	f.must(cell.Do(exec.Command("tc", strings.Fields(arguments)...).Run))
+}
+
+func TestSyncVolumeKeepsItsLeaseOnASlowLink(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, "replication sync; failover_after 1m; volume data /data size=64mb")
+	for _, cell := range f.Cells {
+		f.limitUplink(cell, "24mbit")
+	}
+
+	f.inVolume("dd if=/dev/urandom of=large bs=1M count=16 conv=fsync")
+	for _, cell := range f.Cells {
+		f.limitUplink(cell, "")
+	}
+
+	// An overloaded machine may cause a pause, but one with another cause.
+	const noMajority = "a majority of its replicas did not answer in time"
+	events, err := f.owner.Command(t.Context(), "events")
+	lines := slices.DeleteFunc(strings.Split(events, "\n"), func(line string) bool { return !strings.Contains(line, noMajority) })
+	if err != nil || len(lines) > 2 {
+		t.Fatalf("the workload was paused: %v\n%s", err, events)
+	}
+	t.Logf("%d events about pauses", len(lines))
+
+	f.must(f.owner.Cut())
+	f.awaitOutput(f.owner, "paused its workloads: "+noMajority, "events")
+	f.must(f.owner.Heal())
+	f.awaitOutput(f.owner, "resumed after a pause of", "events")
+}
+
+// All hosts come back from images, and so with new machine IDs. The commands are those of the guide.
+func TestSyncVolumeIsRecoveredOnRestoredHosts(t *testing.T) {
+	testenv.Full(t)
+	if _, err := os.Stat("/etc/machine-id"); err != nil {
+		t.Skip(err)
+	}
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, syncSettings)
+	f.writeMarker("from before")
+	f.inVolume("sync -f .")
+	var former []string
+	for _, cell := range f.Cells {
+		status, err := cell.Status(t.Context())
+		f.must(err)
+		former = append(former, status.Cell.ID)
+	}
+
+	for _, cell := range f.Cells {
+		f.must(cell.PowerOff())
+	}
+	f.must(shellIn(f.Directory, "echo 0123456789abcdef0123456789abcdef >machine-id; mount --bind machine-id /etc/machine-id"))
+	for _, cell := range f.Cells {
+		f.must(cell.PowerOn(t.Context()))
+	}
+
+	for _, cell := range f.Cells {
+		f.awaitOutput(cell, "accept a possible loss with `colloid volume promote db-0`", "volumes")
+	}
+
+	f.run(f.Cells[0], 0, "volume", "promote", "db", "--yes")
+	f.served(f.Running(), "ok", "degraded")
+	for _, id := range former {
+		f.run(f.Cells[0], 0, "cells", "forget", id)
+	}
+
+	f.served(f.Running(), "ok")
+	f.expectMarker("from before")
+	f.expectCount(1)
+}
