@@ -14,6 +14,7 @@ var unfuzzed = map[string]string{
 	"volumed/blockd file.Read":                 "copies bytes unparsed",
 	"volumed/blockd mount.Read":                "copies bytes unparsed",
 	"volumed/blockd viewMount.Read":            "copies bytes unparsed",
+	"volumed/blockd Export":                    "prints the text of its own file",
 	"volumed/blockd loadKey":                   "reads 32 bytes from its own file",
 	"volumed/blockd volume.open":               "passes its own file to protobuf",
 	"volumed/blockd volume.receive":            delegatesTo + "readMessage",

@@ -122,7 +122,7 @@ var mutants = []mutant{
 	{
 		name:  "sick-last-copy-is-set-aside",
 		file:  "meshd/volumes/synchronous/group.go",
-		edits: []edit{{"g.local.Damaged && !g.canRebuild()", "false"}},
+		edits: []edit{{"g.local.Damaged && !g.triage.canRebuild()", "false"}},
 		suite: suite{"meshd/volumes/synchronous", "TestADamagedReplicaIsSetAsideOnly"},
 	},
 	{
@@ -134,7 +134,7 @@ var mutants = []mutant{
 	{
 		name:  "sick-load-moves-in-circles",
 		file:  "meshd/volumes/synchronous/sick_disk.go",
-		edits: []edit{{" && !l.hasJustTakenOver()", ""}},
+		edits: []edit{{" && !l.triage.hasJustTakenOver()", ""}},
 		suite: suite{"meshd/volumes/synchronous", "TestALoadThatMovesAlong"},
 	},
 	{
@@ -146,7 +146,7 @@ var mutants = []mutant{
 	{
 		name:  "sick-restored-hosts-call-only-former-keys",
 		file:  "meshd/cell/lifecycle/boot.go",
-		edits: []edit{{"l.askForNewIdentities()", ""}},
+		edits: []edit{{"peerSearch{l}.askForNewIdentities()", ""}},
 		suite: suite{"test/sim", "TestRestoredHostsFindEachOther"},
 	},
 

@@ -20,7 +20,7 @@ import (
 // examineRetry is the time between attempts to read a damaged replica.
 const examineRetry = 10 * time.Second
 
-// wreck is what a volume knows about its damaged replica.
+// wreck is a volume's knowledge of its damaged replica.
 type wreck struct {
 	remains *replica.Remains // nil until the files have been read
 	failure error            // of the last attempt to read or rescue them
@@ -87,7 +87,7 @@ func fileSystemSize(image store.File) int64 {
 	return blocks << (10 + shift)
 }
 
-// examineDamage finds out what a damaged replica has left.
+// examineDamage reads the remains of a damaged replica.
 func (v *volume) examineDamage() {
 	w := &v.wreck
 	if v.damage == nil {

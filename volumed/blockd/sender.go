@@ -113,7 +113,7 @@ func (s *sender) run(greeting func() hello) {
 
 		conn, isDirect := s.dial()
 		if conn == nil {
-			s.take(nil) // Raft repeats what matters
+			s.take(nil) // Raft repeats the messages that matter
 			time.Sleep(redialDelay)
 			continue
 		}
@@ -303,7 +303,7 @@ func (s *sender) delivers() bool {
 	return s.isConnected.Load() && now()-time.Duration(s.timedOut.Load()) > 2*deadAfter
 }
 
-// finish lets the peer read what is on its way, which it would drop in favour of the next connection.
+// finish lets the peer read the messages in flight, which it would drop in favour of the next connection.
 func finish(conn *tls.Conn, closed <-chan struct{}) {
 	const timeout = 250 * time.Millisecond // a small part of a lease
 	if conn.CloseWrite() != nil {

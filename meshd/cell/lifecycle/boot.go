@@ -182,7 +182,7 @@ func (l *Lifecycle) contactPeer() {
 		}
 	}
 
-	l.askForNewIdentities()
+	peerSearch{l}.askForNewIdentities()
 	l.boot.calls += bootCalls
 }
 

@@ -11,8 +11,11 @@ import (
 // accept it because its old identity has admitted the new one. But a handshake is addressed to a key. If all hosts were
 // restored, each calls only identities that no longer exist, so they have to ask who lives at the saved addresses now.
 
-// seeksRestoredPeers reports whether this cell has taken the place of another, and is still booting.
-func (l *Lifecycle) seeksRestoredPeers() bool {
+// peerSearch is the part of a boot that looks for peers with new identities.
+type peerSearch struct{ *Lifecycle }
+
+// isNeeded reports whether this cell has taken the place of another, and is still booting.
+func (l peerSearch) isNeeded() bool {
 	own := l.transport.Addresses()
 	if l.boot.authoritative || l.boot.joined || len(own) == 0 {
 		return false
@@ -28,8 +31,8 @@ func (l *Lifecycle) seeksRestoredPeers() bool {
 }
 
 // askForNewIdentities asks a few of the saved addresses for their keys.
-func (l *Lifecycle) askForNewIdentities() {
-	if !l.seeksRestoredPeers() {
+func (l peerSearch) askForNewIdentities() {
+	if !l.isNeeded() {
 		return
 	}
 
@@ -40,7 +43,7 @@ func (l *Lifecycle) askForNewIdentities() {
 }
 
 // replacesSavedPeer reports whether a cell has answered askForNewIdentities from the address of another.
-func (l *Lifecycle) replacesSavedPeer(id wire.CellID, address netip.AddrPort) bool {
+func (l peerSearch) replacesSavedPeer(id wire.CellID, address netip.AddrPort) bool {
 	wasAnother := func(peer wire.Contact) bool { return peer.Address == address && peer.ID != id }
-	return slices.ContainsFunc(l.boot.peers, wasAnother) && l.seeksRestoredPeers()
+	return slices.ContainsFunc(l.boot.peers, wasAnother) && l.isNeeded()
 }

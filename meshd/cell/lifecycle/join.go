@@ -192,7 +192,7 @@ func (l *Lifecycle) tickJoin() {
 func (l *Lifecycle) Identified(id wire.CellID, address netip.AddrPort) {
 	if j := l.joining; j != nil && !j.committed() && slices.Contains(j.addresses, address) {
 		l.transport.Introduce(id, address, j.nonce)
-	} else if l.replacesSavedPeer(id, address) {
+	} else if (peerSearch{l}).replacesSavedPeer(id, address) {
 		l.transport.Introduce(id, address, 0)
 	}
 }

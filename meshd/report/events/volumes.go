@@ -31,7 +31,8 @@ func describePause(key string, value []byte) (name string, cell wire.CellID, fac
 	dash := strings.LastIndexByte(volume, '-')
 	id, err := strconv.ParseUint(parts[3], 16, 64)
 	report := &blockpb.Report{}
-	if dash < 0 || err != nil || proto.Unmarshal(value, report) != nil || report.GetStatus().GetPause() == nil {
+	isValid := dash >= 0 && err == nil && proto.Unmarshal(value, report) == nil
+	if !isValid || report.GetStatus().GetPause() == nil {
 		return "", 0, nil
 	}
 

@@ -68,11 +68,14 @@ type group struct {
 	saved       role
 	lead        *leader
 	history     history
+	triage      triage
 }
 
 func newGroup(c *Driver, name string) *group {
-	return &group{Driver: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
+	g := &group{Driver: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
 		held: map[wire.CellID]string{}, history: history{sent: map[uint64]*volumepb.History{}}}
+	g.triage = triage{g}
+	return g
 }
 
 func (g *group) log(level controller.Level, message string, fields ...any) {
@@ -206,7 +209,9 @@ func (g *group) members() []*blockpb.Member {
 
 // works reports whether a report, which may be nil, describes a replica that is running.
 func works(report *blockpb.Report) bool {
-	return report != nil && !report.Offline && !report.Status.Closed && !report.Status.Damaged && !report.Status.Starved
+	s := report.GetStatus()
+	hasStopped := s.GetClosed() || s.GetDamaged() || s.GetStarved()
+	return report != nil && !report.Offline && !hasStopped
 }
 
 func hasCell(members []*blockpb.Member, cell wire.CellID) bool {
@@ -314,7 +319,7 @@ func (g *group) desired() *blockpb.Desired {
 		d.Volume = g.creating
 	case g.local == nil:
 		return nil
-	case g.recoverTo != 0 && (g.hasCurrent() || g.canRescue()):
+	case g.recoverTo != 0 && (g.hasCurrent() || g.triage.canRescue()):
 		d.Action = blockpb.Action_ACTION_RECOVER
 		d.Volume = current.volume
 		d.Generation = g.recoverTo
@@ -416,7 +421,8 @@ func (g *group) isObsolete() bool {
 	// reports may all date from before that, so it is replaced only if it hears a leader itself.
 	isOwn := func(m *blockpb.Member) bool { return m.Replica == g.local.Replica }
 	if members := leader.GetStatus().GetMembers(); slices.ContainsFunc(members, isOwn) {
-		return !hasCell(members, g.self) && g.local.HasLeader && !g.local.Leading && g.canRebuild()
+		follows := g.local.HasLeader && !g.local.Leading
+		return !hasCell(members, g.self) && follows && g.triage.canRebuild()
 	}
 
 	// A replica of the current volume is deleted once it hears no leader, and the leader reports that it is not wanted.
@@ -446,7 +452,7 @@ func (g *group) shouldJoin() bool {
 		return true
 	case own != 0 && own != current.volume: // joining must not replace another volume of the same name
 		return false
-	case g.local.Damaged && !g.canRebuild():
+	case g.local.Damaged && !g.triage.canRebuild():
 		return false
 	case g.local.Volume == 0:
 		// blockd has not opened the replica. A join creates a missing one, replaces a damaged one, and leaves any other.
@@ -549,7 +555,7 @@ func (g *group) waitsForOwner() bool {
 
 // rank returns the number of live voters that are better placed than this cell to succeed the owner.
 func (g *group) rank(owner wire.CellID) (better int) {
-	candidates := g.heirs()
+	candidates := g.triage.heirs()
 	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
 	for _, m := range g.local.Members {
 		id := wire.CellID(m.Cell)
@@ -663,7 +669,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	g.describeScrub(report, old)
 
 	report.Unverified = g.unverifiedCopy(old)
-	report.Flight = g.lastFlight(old)
+	report.Flight = g.triage.lastFlight(old)
 	if old.GetStatus().GetVolume() == s.Volume {
 		// A replica that is closed, or is being rebuilt, must not suggest that the volume never held data.
 		s.Formatted = s.Formatted || old.Status.Formatted

@@ -343,7 +343,7 @@ func (l *leader) successor() uint64 {
 		return 0
 	}
 
-	for _, cell := range l.heirs() {
+	for _, cell := range l.triage.heirs() {
 		m := l.memberOn(cell)
 		isReady := m.GetVoter() && m.Current
 		if cell != l.self && isReady && l.usable(cell) {

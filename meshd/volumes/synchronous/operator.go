@@ -57,7 +57,7 @@ func (g *group) Execute(q api.VolumeRequest, reply func(controller.Response)) {
 		// All that remains is a promotion, which names the new owner.
 		refuse("volume %s is synchronous, and does not support this request", g.name)
 	case q.Empty:
-		refuse("a synchronous volume cannot be promoted empty; to go on with what is left, %s", g.salvageHint())
+		refuse("a synchronous volume cannot be promoted empty; to go on with what is left, %s", g.triage.salvageHint())
 	case wire.CellID(q.Owner) != g.self:
 		g.forward(wire.CellID(q.Owner), q)
 		reply(controller.Response{})
@@ -79,10 +79,10 @@ func (g *group) promote(epoch uint64) error {
 		return nil
 	case g.isClosedByFailure():
 		return fmt.Errorf("this cell cannot use its copy of volume %s: %s", g.name, g.local.Problem)
-	case g.canRescue() && g.canElect():
+	case g.triage.canRescue() && g.triage.canElect():
 		return fmt.Errorf("this cell's copy of volume %s is damaged, and the others can elect an owner without any loss", g.name)
-	case g.canRescue():
-		g.forceRecovery()
+	case g.triage.canRescue():
+		g.triage.forceRecovery()
 	case !g.hasCurrent() || !g.local.Complete || g.local.Damaged:
 		return fmt.Errorf("this cell has no complete copy of volume %s", g.name)
 	case g.local.HasLeader:
@@ -90,17 +90,17 @@ func (g *group) promote(epoch uint64) error {
 	case g.hasMajority() && !g.isBehind(g.local):
 		g.promotedIn = epoch // an election loses nothing
 	default:
-		g.forceRecovery()
+		g.triage.forceRecovery()
 	}
 
 	g.wake(0)
 	return nil
 }
 
-func (g *group) forceRecovery() {
+func (t triage) forceRecovery() {
 	// The random bits tell this recovery from one that an operator has started on another side of a partition.
-	g.recoverTo = (g.current().recoveries()+1)<<generationShift | g.config.Random()>>generationShift
-	g.log(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
+	t.recoverTo = (t.current().recoveries()+1)<<generationShift | t.config.Random()>>generationShift
+	t.log(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
 }
 
 // remove writes a permanent marker for each volume with the group's name, so that a cell that is down deletes its copy

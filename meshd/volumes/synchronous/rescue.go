@@ -8,21 +8,25 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
+// triage is the part of a group that deals with sick and damaged replicas.
+type triage struct{ *group }
+
 // canRebuild reports whether a live majority could rebuild this cell's replica. Until then even a damaged one stays in place,
 // where a promotion can reach it.
 //
 // The leader's report may be the last one before its host failed. So it has to show that the leader has missed this
 // replica, and the others must still hear a leader themselves.
-func (g *group) canRebuild() bool {
-	members := g.leaderReport().GetStatus().GetMembers()
+func (t triage) canRebuild() bool {
+	members := t.leaderReport().GetStatus().GetMembers()
 	live := 0
 	for _, m := range members {
 		cell := wire.CellID(m.Cell)
 		switch {
 		case !m.Responding:
-		case cell == g.self:
+		case cell == t.self:
 			return false
-		case m.Voter && m.Replica != g.local.Replica && g.isUp(m) && g.reports[cell].Status.HasLeader && !g.member(cell).Suspected:
+		case !m.Voter || m.Replica == t.local.Replica:
+		case t.isUp(m) && t.reports[cell].Status.HasLeader && !t.member(cell).Suspected:
 			live++
 		}
 	}
@@ -32,22 +36,22 @@ func (g *group) canRebuild() bool {
 
 // canRescue reports whether this cell has a damaged replica from which the volume could continue. Such a replica may not
 // know its identity any more, but this cell's report does.
-func (g *group) canRescue() bool {
-	return g.local.GetRescuable() && identityOf(g.reports[g.self].GetStatus()) == g.current()
+func (t triage) canRescue() bool {
+	return t.local.GetRescuable() && identityOf(t.reports[t.self].GetStatus()) == t.current()
 }
 
 // canElect reports whether the replicas that are up can have an owner without losing a write.
-func (g *group) canElect() bool {
-	return g.hasMajority() && slices.ContainsFunc(g.members(), g.couldLead)
+func (t triage) canElect() bool {
+	return t.hasMajority() && slices.ContainsFunc(t.members(), t.couldLead)
 }
 
 // recoveryHint says how to get back a volume whose replicas cannot elect an owner. The steps that lose nothing come first.
-func (g *group) recoveryHint() string {
+func (t triage) recoveryHint() string {
 	var hasFailingDisk, hasMissingCell, canPromote bool
-	for _, cell := range g.replicas() {
-		report := g.reports[cell]
+	for _, cell := range t.replicas() {
+		report := t.reports[cell]
 		switch s := report.Status; {
-		case !g.alive(cell):
+		case !t.alive(cell):
 			hasMissingCell = true
 		case s.Rescuable || (works(report) && s.Complete):
 			canPromote = true
@@ -64,21 +68,21 @@ func (g *group) recoveryHint() string {
 		hint += "repair the hosts that report an error, after which the volume returns by itself, or "
 	}
 	if canPromote {
-		return hint + "accept a possible loss with `colloid volume promote " + g.name + "`"
+		return hint + "accept a possible loss with `colloid volume promote " + t.name + "`"
 	}
-	return hint + g.salvageHint()
+	return hint + t.salvageHint()
 }
 
 // salvageHint says how to get the data of a volume that no replica can continue.
-func (g *group) salvageHint() string {
+func (t triage) salvageHint() string {
 	return fmt.Sprintf("copy the data out with `colloid volume export %s FILE --snapshot ID`, or with `blockd export` on a host, "+
-		"and import it into a volume with another name", g.name)
+		"and import it into a volume with another name", t.name)
 }
 
 // failureHint says what becomes of a replica that reports a problem.
-func (g *group) failureHint(s *blockpb.Status) string {
+func (t triage) failureHint(s *blockpb.Status) string {
 	switch {
-	case s.Damaged && g.canElect():
+	case s.Damaged && t.canElect():
 		return "check that host's disk; the replica is rebuilt from the others"
 	case s.Damaged:
 		return "keep its files, which may be the last copy; it is rebuilt once the volume has an owner"

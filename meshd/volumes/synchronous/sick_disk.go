@@ -36,9 +36,10 @@ func (l *leader) watchDisk() {
 		l.fastAt = l.host.Now()
 	}
 
-	staysSlow := l.since(l.fastAt) >= slowTimeout && !l.hasJustTakenOver()
+	staysSlow := l.since(l.fastAt) >= slowTimeout && !l.triage.hasJustTakenOver()
 	keepsFailing := l.local.DiskFaults >= faultsMax && l.hasBetterMajority()
-	l.isFleeing = (staysSlow || keepsFailing) && l.demand != nil && !l.waitsForOwner()
+	mayMove := l.demand != nil && !l.waitsForOwner()
+	l.isFleeing = (staysSlow || keepsFailing) && mayMove
 }
 
 // isBetter reports whether a member is a current voter whose disk is clearly better than the owner's.
@@ -59,10 +60,10 @@ func (l *leader) hasBetterMajority() bool {
 }
 
 // hasJustTakenOver reports whether the volume has recently fled to this cell.
-func (g *group) hasJustTakenOver() bool {
-	return slices.ContainsFunc(g.replicas(), func(cell wire.CellID) bool {
-		flight := g.reports[cell].Flight
-		return wire.CellID(flight.GetTo()) == g.self && g.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause
+func (t triage) hasJustTakenOver() bool {
+	return slices.ContainsFunc(t.replicas(), func(cell wire.CellID) bool {
+		flight := t.reports[cell].Flight
+		return wire.CellID(flight.GetTo()) == t.self && t.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause
 	})
 }
 
@@ -75,21 +76,21 @@ func (l *leader) refuges() []wire.CellID {
 }
 
 // lastFlight returns the value of blockpb.Report.Flight that follows an old report, which may be nil.
-func (g *group) lastFlight(old *blockpb.Report) *blockpb.Flight {
-	if g.isMoving() && g.lead.isFleeing {
-		return &blockpb.Flight{To: uint64(g.lead.destination), Time: g.lead.stopped.Unix()}
+func (t triage) lastFlight(old *blockpb.Report) *blockpb.Flight {
+	if t.isMoving() && t.lead.isFleeing {
+		return &blockpb.Flight{To: uint64(t.lead.destination), Time: t.lead.stopped.Unix()}
 	}
-	if flight := old.GetFlight(); flight != nil && g.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause {
+	if flight := old.GetFlight(); flight != nil && t.host.Wall().Sub(time.Unix(flight.Time, 0)).Abs() < flightPause {
 		return flight
 	}
 	return nil
 }
 
 // heirs returns the cells that could run the workloads, best first, but those with a sick disk last.
-func (g *group) heirs() []wire.CellID {
+func (t triage) heirs() []wire.CellID {
 	var sound, sick []wire.CellID
-	for _, cell := range g.candidates() {
-		if isSick(g.reports[cell].GetStatus()) {
+	for _, cell := range t.candidates() {
+		if isSick(t.reports[cell].GetStatus()) {
 			sick = append(sick, cell)
 		} else {
 			sound = append(sound, cell)
@@ -116,9 +117,9 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 		return
 	}
 
-	hint := "check that disk, and what else uses it; the volume does not need it while the other replicas are healthy"
+	hint := "check that disk, and its other users; the volume does not need it while the other replicas are healthy"
 	if owner, _ := r.owner(); owner == cell {
-		hint = "every commit waits for that disk: check it, and what else uses it, or drain the host"
+		hint = "every commit waits for that disk: check it, and its other users, or drain the host"
 	}
 	r.raise(api.AlarmVolumeSickDisk.Warning(text, hint).ForCell(cell))
 }
@@ -131,10 +132,10 @@ func syncTime(s *blockpb.Status) time.Duration {
 	return max(measured.Round(time.Millisecond), time.Millisecond)
 }
 
-func (g *group) fastestSync() time.Duration {
+func (r reporter) fastestSync() time.Duration {
 	fastest := time.Hour
-	for _, cell := range g.replicas() {
-		if s := g.reports[cell].Status; s.SyncMicroseconds > 0 && g.available(cell) {
+	for _, cell := range r.replicas() {
+		if s := r.reports[cell].Status; s.SyncMicroseconds > 0 && r.available(cell) {
 			fastest = min(fastest, syncTime(s))
 		}
 	}
@@ -157,19 +158,19 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 	return api.AlarmVolumeDegraded.Warning(text, hint)
 }
 
-func (g *group) describeLaggard(l *blockpb.Laggard) string {
+func (r reporter) describeLaggard(l *blockpb.Laggard) string {
 	text := fmt.Sprintf("cell %v is %d MiB behind and receives %.1f MiB/s", wire.CellID(l.Cell), l.BacklogMib, float64(l.RateKib)/1024)
 
 	// The next owner commits nothing before a majority has caught up.
-	owner, _ := g.owner()
-	current := slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool {
-		return wire.CellID(m.Cell) == owner || !g.isCurrent(m)
+	owner, _ := r.owner()
+	current := slices.DeleteFunc(slices.Clone(r.members()), func(m *blockpb.Member) bool {
+		return wire.CellID(m.Cell) == owner || !r.isCurrent(m)
 	})
-	voters := countVoters(g.members())
+	voters := countVoters(r.members())
 	if voters < 3 || countVoters(current) > voters/2 || l.RateKib == 0 {
 		return text
 	}
 
-	seconds := uint64(g.failoverAfter()) + uint64(l.BacklogMib)<<10/uint64(l.RateKib)
+	seconds := uint64(r.failoverAfter()) + uint64(l.BacklogMib)<<10/uint64(l.RateKib)
 	return fmt.Sprintf("%s, so a failover would take about %v", text, time.Duration(min(seconds, 1<<31))*time.Second)
 }

@@ -177,7 +177,8 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	}
 
 	replica.Damaged = s.Damaged
-	replica.HasData = (s.Complete && s.Formatted) || (s.Rescuable && !r.canElect())
+	isLastResort := s.Rescuable && !r.triage.canElect()
+	replica.HasData = (s.Complete && s.Formatted) || isLastResort
 	if replica.HasData {
 		replica.Head = api.VolumeSnapshot{Epoch: s.LastTerm, Number: max(1, s.LastIndex)}
 	}
@@ -206,7 +207,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 			severity = api.Critical
 		}
 		r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", cell, s.Problem),
-			r.failureHint(s)).ForCell(cell))
+			r.triage.failureHint(s)).ForCell(cell))
 	}
 
 	return replica
@@ -298,13 +299,13 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return "the cell that was creating it is down",
 			"bring the cell back, or delete the workload, run `colloid volume rm " + r.name + "` and apply again"
 	case voters > 0 && !r.hasMajority():
-		return fmt.Sprintf("only %d of its %d voting replicas are reachable and working", r.countVotersUp(), voters), r.recoveryHint()
+		return fmt.Sprintf("only %d of its %d voting replicas are reachable and working", r.countVotersUp(), voters), r.triage.recoveryHint()
 	case voters == 0 && r.hasData(r.current().volume) && !slices.ContainsFunc(r.replicas(), r.available):
-		return "none of its replicas works", r.recoveryHint()
+		return "none of its replicas works", r.triage.recoveryHint()
 	case voters > 0 && owner == r.self && r.isIsolatedFromMajority():
 		return "its owner cannot reach a majority of its voting replicas", "check the network and the other cells"
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
-		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", r.recoveryHint()
+		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", r.triage.recoveryHint()
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
 		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
 	}

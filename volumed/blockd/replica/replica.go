@@ -93,7 +93,7 @@ type Replica struct {
 	repairs  repairer
 	verifier verifier
 	pacer    pacer
-	syncs    syncMeter
+	disk     diskWatch
 	yields   bool // see Yield
 }
 
@@ -121,6 +121,7 @@ func Open(config Config) (r *Replica, err error) {
 	r.source = copySource{Replica: r, copiers: map[uint64]copier{}}
 	r.repairs = repairer{Replica: r, damaged: map[int64]*damage{}}
 	r.pacer = pacer{Replica: r}
+	r.disk = diskWatch{Replica: r}
 	_, r.replayed = s.Bounds()
 
 	// An interrupted copy may have brought bad sectors that no checkpoint has recorded.
@@ -334,7 +335,7 @@ func (r *Replica) startSync() {
 			}
 
 			r.syncing = false
-			r.syncs.record(r.syncBegan, r.config.Now())
+			r.disk.record(r.syncBegan, r.config.Now())
 			r.store.Synced(head)
 			r.respond(responses)
 			if !r.unsynced { // responses that were queued during the sync depend on no later record
@@ -557,9 +558,8 @@ func (r *Replica) Tick() {
 		r.retryCopy()
 		r.askForBound()
 		r.repairs.retry()
-		r.verifyClearedPages()
 		r.verifier.budget = verifiedPerTick
-		if err := r.probeDisk(); err != nil {
+		if err := r.disk.tick(); err != nil {
 			return err
 		}
 
@@ -743,8 +743,8 @@ func (r *Replica) Status() Status {
 	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
 
 	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
-	s.SyncTime = r.syncs.median()
-	s.SlowFor = r.syncs.slowFor(r.config.Now())
+	s.SyncTime = r.disk.median()
+	s.SlowFor = r.disk.slowFor(r.config.Now())
 	s.Stalled = r.stalled()
 	if r.err != nil || s.Stalled {
 		return s

@@ -5,13 +5,13 @@ import "colloid.net/volumed/blockd/store"
 // A damaged replica must not vote, because it may lack entries that it has acknowledged. It still has most of the volume,
 // and an operator can take that if no better copy is left.
 
-// Guess stands in for what a damaged replica may no longer know about itself.
+// Guess stands in for the checkpoint of a damaged replica.
 type Guess struct {
 	store.Identity
 	Size int64 // the device has at least this many bytes
 }
 
-// Remains describes what a closed replica has left.
+// Remains describes the readable part of a closed replica.
 type Remains struct {
 	store.Identity // zero if Loss.Checkpoint is set
 	// State is that of the last checkpoint, except that Size covers every write of the log.

@@ -50,7 +50,8 @@ func (r *Replica) Scrub(since uint64) (busy bool) {
 
 		// The next range starts where the last one ended, which is known only once its entry has been applied.
 		isPending := s.proposedIn == r.store.State.Term && s.proposed > r.store.State.Index
-		if !busy || r.yields || isPending || s.queued > 0 || !r.hasRoom() {
+		mustWait := r.yields || isPending || s.queued > 0
+		if !busy || mustWait || !r.hasRoom() {
 			return nil
 		}
 

@@ -43,14 +43,6 @@ func (r *Replica) Verify() {
 	r.verifier.restart()
 }
 
-// verifyClearedPages looks for the sectors that were lost together with an unreadable page.
-func (r *Replica) verifyClearedPages() {
-	if r.store.TakeCleared() {
-		r.store.Health.Suspect = true
-		r.verifier.request(-1)
-	}
-}
-
 // advanceVerifier reads the next extents. It stays only a little ahead of the repairs.
 func (r *Replica) advanceVerifier() {
 	v := &r.verifier
@@ -59,7 +51,8 @@ func (r *Replica) advanceVerifier() {
 		r.store.Health.Suspect = len(r.repairs.damaged) > 0
 	}
 
-	mustWait := r.yields || v.reading || v.budget <= 0 || len(r.repairs.queue) > repairsMax
+	hasTurn := !r.yields && v.budget > 0
+	mustWait := !hasTurn || v.reading || len(r.repairs.queue) > repairsMax
 	if !v.active || mustWait || !r.isExact() {
 		return
 	}

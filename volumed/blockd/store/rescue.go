@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Loss is what Rescue has found to be missing from a replica. The image may have those writes all the same.
+// Loss describes the parts of a replica that Rescue has found missing. The image may have those writes all the same.
 type Loss struct {
 	// Checkpoint is set if there is none. The log cannot be read without it, so only the image is left.
 	Checkpoint bool
@@ -69,7 +69,7 @@ func (s *Store) replayAcrossGaps(loss *Loss) error {
 			return err
 		}
 
-		// What follows a record that a power cut has torn was never acknowledged, and would not form a prefix of the writes.
+		// The records after one that a power cut has torn were never acknowledged, and would not form a prefix of the writes.
 		wasSynced := slices.ContainsFunc(later, func(h header) bool { return h.Synced > log.head })
 		if !isBroken && !wasSynced {
 			return nil
