@@ -49,9 +49,11 @@ type App struct {
 	// Watches is set by commands that run until interrupted, for which an interrupt is not a failure.
 	Watches atomic.Bool
 
-	remote  remote
-	pushed  PushedImages
-	waiting waiting
+	remote      remote
+	pushed      PushedImages
+	waiting     waiting
+	consents    map[string][]string // see consentsName; nil until it is needed
+	hasDeclined bool                // see askOnce
 }
 
 // TakesWords annotates a command that passes all arguments after the first to a workload. They may be empty.

@@ -27,7 +27,11 @@ func (s *Session) Qualify(name string) string {
 		return name // the caller's own request reports a problem with the cell
 	}
 
-	project, err := compose.Open(compose.Options{Files: files})
+	// Only the names of the services are used, so there is nothing to consent to.
+	sources := s.App.ProjectFiles(".", Consent{})
+	sources.Consent = func(string) error { return nil }
+
+	project, err := compose.Open(compose.Options{Files: files, Discovered: true, Sources: sources})
 	if err != nil {
 		s.App.Talk("warning: cannot tell whether %s is a service: %v", name, err)
 		return name

@@ -3,6 +3,7 @@ package compose
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -46,6 +47,9 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 		if slices.ContainsFunc(s.Build.Secrets, hasOwnerOrMode) {
 			p.fail("service "+name, "build.secrets", "uid, gid and mode are not supported; set them in the Dockerfile's RUN --mount")
 		}
+		if err := p.admitBuild(s.Build); err != nil {
+			p.fail("service "+name, "build", err.Error())
+		}
 
 		build := Build{Image: p.imageOf(s), Arguments: p.buildArguments(s, platform)}
 		earlier := slices.IndexFunc(builds, func(b Build) bool { return b.Image == build.Image })
@@ -62,6 +66,52 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 	}
 
 	return builds, nil
+}
+
+// sshAgent stands for the operator's SSH agent in a question of consent, because its socket changes with each login.
+const sshAgent = "ssh-agent"
+
+// admitBuild checks all that the builder would read from this machine.
+func (p *Project) admitBuild(b *types.BuildConfig) error {
+	sources := []string{b.Context, dockerfileOf(b)}
+	var fields []string // of arguments that the builder splits at commas
+
+	for _, key := range b.SSH {
+		sources, fields = append(sources, key.Path), append(fields, key.ID, key.Path)
+		if key.Path != "" {
+			continue
+		}
+		if err := p.files.Consent(sshAgent); err != nil {
+			return err
+		}
+	}
+
+	for _, use := range b.Secrets {
+		secret := p.model.Secrets[use.Source]
+		sources, fields = append(sources, secret.File), append(fields, use.Target, use.Source, secret.File, secret.Environment)
+	}
+
+	for _, field := range fields {
+		if strings.ContainsAny(field, `,="`) {
+			return fmt.Errorf("%q has a comma, a quote or =, with which it could name another file; rename it", field)
+		}
+	}
+
+	for _, source := range sources {
+		if err := p.files.Admit(source); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dockerfileOf returns the value of --file. Compose has made a local context absolute. A Dockerfile is relative to the
+// context, but --file is not.
+func dockerfileOf(b *types.BuildConfig) string {
+	if filepath.IsAbs(b.Context) && !filepath.IsAbs(b.Dockerfile) {
+		return filepath.Join(b.Context, b.Dockerfile)
+	}
+	return b.Dockerfile
 }
 
 // keysOf returns the keys that are set in a build section.
@@ -93,13 +143,7 @@ func (p *Project) buildArguments(s types.ServiceConfig, platform string) []strin
 	add("target", b.Target)
 	add("network", b.Network)
 	add("cache-from", b.CacheFrom...)
-
-	// Compose has made a local context absolute. A Dockerfile is relative to the context, but --file is not.
-	if filepath.IsAbs(b.Context) && !filepath.IsAbs(b.Dockerfile) {
-		add("file", filepath.Join(b.Context, b.Dockerfile))
-	} else {
-		add("file", b.Dockerfile)
-	}
+	add("file", dockerfileOf(b))
 
 	for _, name := range sorted(b.Args) {
 		if value := b.Args[name]; value != nil {

@@ -42,3 +42,19 @@ func TestBuildSettingsAreNeverIgnored(t *testing.T) {
 		}
 	}
 }
+
+func TestBuildReadsOnlyTheProjectsFiles(t *testing.T) {
+	const secrets = "}}\nsecrets: {inside: {file: build.go}, outside: {file: ../cli.go}}"
+	for section, want := range map[string]string{
+		"context: ..":                       "outside the project",
+		"context: ., dockerfile: ../cli.go": "outside the project",
+		"context: ., secrets: [outside]":    "outside the project",
+		"context: ., ssh: [id=../cli.go]":   "outside the project",
+		"context: ., ssh: [default]":        "ssh-agent",
+		"context: ., secrets: [{source: inside, target: 'a,src=/etc/passwd'}]": "has a comma",
+	} {
+		if _, err := builds(t, "  web: {build: {"+section+secrets); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v, want %q", section, err, want)
+		}
+	}
+}

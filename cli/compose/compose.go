@@ -26,6 +26,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/sirupsen/logrus"
 
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
 )
 
@@ -48,6 +49,10 @@ type Options struct {
 	Services  []string // their profiles are enabled too; a name that is no service is ignored
 	EnvFiles  []string // default: .env next to the first file
 	Variables []string // NAME=VALUE; they override the environment and EnvFiles
+	// Sources admits the files that the project names. The default is those beside and below the first file.
+	Sources *filetree.Project
+	// Discovered is set if the project has chosen Files, as it can with COMPOSE_FILE in .env.
+	Discovered bool
 	// SelfContained loads only Input, and rejects the keys that name local files. The environment is not used.
 	SelfContained bool
 }
@@ -60,6 +65,7 @@ type Project struct {
 	Notes    []string        // set by Convert: how each bind mount is treated
 
 	model     *types.Project
+	files     *filetree.Project // Options.Sources
 	file      string
 	building  bool // Options.Build
 	problems  []string
@@ -85,7 +91,11 @@ func (c warningCollector) Format(entry *logrus.Entry) ([]byte, error) {
 
 // Open reads, merges and interpolates the files of a project.
 func Open(o Options) (*Project, error) {
-	p := &Project{file: o.Files[0], building: o.Build, Used: map[string]bool{}, hostDirectories: map[string]string{}}
+	if o.Sources == nil {
+		o.Sources = (&filetree.Project{Root: filepath.Dir(o.Files[0])}).WithoutConsent()
+	}
+
+	p := &Project{file: o.Files[0], files: o.Sources, building: o.Build, Used: map[string]bool{}, hostDirectories: map[string]string{}}
 	loggerMutex.Lock()
 	defer loggerMutex.Unlock()
 	defer logrus.SetFormatter(logrus.StandardLogger().Formatter)
@@ -100,6 +110,9 @@ func Open(o Options) (*Project, error) {
 	model, err := open(o)
 	if err == nil {
 		model, err = enableServices(model, o.Services)
+	}
+	if err == nil {
+		model, err = p.resolveFiles(model)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", strings.Join(o.Files, ", "), err)
@@ -116,12 +129,7 @@ func enableServices(model *types.Project, names []string) (*types.Project, error
 		return model, nil
 	}
 
-	model, err := model.WithServicesEnabled(names...)
-	if err != nil {
-		return nil, err
-	}
-
-	return model.WithServicesEnvironmentResolved(false)
+	return model.WithServicesEnabled(names...)
 }
 
 func init() { dotenv.RegisterFormat("raw", readRawVariables) }
@@ -156,14 +164,20 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 		defer restore()
 	}
 
+	r := &references{files: p.files, input: o.Input}
 	options, err := cli.NewProjectOptions(o.Files, cli.WithEnv(o.Variables), cli.WithOsEnv,
-		cli.WithEnvFiles(o.EnvFiles...), cli.WithDotEnv, cli.WithName(o.Name), cli.WithDefaultProfiles(o.Profiles...),
-		cli.WithLoadOptions(p.recordVariables))
+		cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o), cli.WithDotEnv, cli.WithName(o.Name),
+		cli.WithDefaultProfiles(o.Profiles...), cli.WithLoadOptions(p.recordVariables, r.install))
 	if err != nil {
 		return nil, err
 	}
 
-	return options.LoadProject(context.Background())
+	r.options = options
+	model, err := options.LoadProject(context.Background())
+	if r.err != nil {
+		return nil, r.err
+	}
+	return model, err
 }
 
 // replaceStdin makes os.Stdin yield text. compose-go reads the file "-" only from there, and the caller has already
@@ -241,7 +255,7 @@ func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, te
 
 // Volumes returns the native names of the volumes that the project's services mount. It reports no problems.
 func (p *Project) Volumes() (names []string) {
-	scratch := &Project{Name: p.Name, Used: map[string]bool{}, model: p.model, hostDirectories: map[string]string{}}
+	scratch := &Project{Name: p.Name, Used: map[string]bool{}, model: p.model, files: p.files.WithoutConsent(), hostDirectories: map[string]string{}}
 	for _, name := range sorted(p.model.Services) {
 		s := &service{ServiceConfig: p.model.Services[name], project: scratch}
 		s.translate()

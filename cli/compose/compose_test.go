@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/workload"
 )
 
@@ -26,7 +27,7 @@ func convert(t *testing.T, source string, groups map[string]string) (text, warni
 		}
 	}
 
-	p, err := Open(Options{Files: []string{filepath.Join(directory, "compose.yaml")}})
+	p, err := Open(Options{Files: []string{filepath.Join(directory, "compose.yaml")}, Sources: &filetree.Project{Root: "/"}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -381,7 +381,7 @@ func (s *service) sendCopy(source, target string) error {
 	for _, m := range s.Volumes {
 		hidden = append(hidden, absolute("/", m.Target))
 	}
-	if _, err := filetree.Read(source, target, hidden); err != nil {
+	if _, err := s.project.files.ReadDirectory(source, target, hidden); err != nil {
 		return err
 	}
 
@@ -396,6 +396,9 @@ func (s *service) file(key, source, target string, options ...string) error {
 		return err
 	}
 	if err := filetree.Check(source, info, 0, 0); err != nil {
+		return err
+	}
+	if err := s.project.files.Admit(source); err != nil {
 		return err
 	}
 

@@ -59,11 +59,8 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := checkSelfContained(model); err != nil {
-		return nil, err
-	}
 
-	return model.WithServicesEnvironmentResolved(false)
+	return model, checkSelfContained(model)
 }
 
 // checkSelfContained rejects the keys that name local files.

@@ -1,4 +1,4 @@
-// Package filetree reads a local directory for a container that gets a read-only copy of it.
+// Package filetree reads the local files that a project names, and keeps it from those that are not its own.
 package filetree
 
 import (
@@ -13,9 +13,7 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// Read returns the directory source and everything below it, with owners, modes and links, as it appears at target. It
-// leaves out .git, and the paths below target that other mounts hide.
-func Read(source, target string, hidden []string) ([]workload.File, error) {
+func read(source, target string, hidden []string) ([]workload.File, error) {
 	info, err := os.Stat(source)
 	if err != nil {
 		return nil, err

@@ -38,7 +38,7 @@ type epochChange struct {
 func controlEpochCommands(a *client.App) []*cobra.Command {
 	var e epochChange
 	define := func(run func([]string) error, command *cobra.Command) *cobra.Command {
-		rootFile := command.Flags().String("root-key", rootKeyDefault, "file of the root key")
+		rootFile := command.Flags().String("root-key", client.RootKeyDefault, "file of the root key")
 		command.RunE = online(a, func(s *client.Session, arguments []string) error {
 			if err := e.open(s, *rootFile); err != nil {
 				return err
@@ -88,7 +88,7 @@ func (e *epochChange) open(s *client.Session, rootFile string) (err error) {
 	}
 
 	// In a cluster from "colloid init", the key is in the operator's configuration directory.
-	if f, _ := s.App.ClusterFile(); f != nil && rootFile == rootKeyDefault {
+	if f, _ := s.App.ClusterFile(); f != nil && rootFile == client.RootKeyDefault {
 		saved, _ := rootKeyPath(s.App, e.Root)
 		if _, err := os.Stat(saved); err == nil {
 			rootFile = saved

@@ -57,7 +57,7 @@ and workloads, so review them first. Nothing restarts. This cannot be undone.`,
 		RunE: online(a, func(s *client.Session, _ []string) error { return initTrust(s, rootFile, name, replace) }),
 	}
 
-	command.Flags().StringVar(&rootFile, "root-key", rootKeyDefault, "file for the new root key")
+	command.Flags().StringVar(&rootFile, "root-key", client.RootKeyDefault, "file for the new root key")
 	command.Flags().StringVar(&name, "name", "admin", "your name in the roster")
 	command.Flags().BoolVar(&replace, "replace", false, "replace a lost or stolen root; takes effect as each host pins the new one")
 	return command

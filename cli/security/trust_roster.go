@@ -16,8 +16,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const rootKeyDefault = "colloid-root.key"
-
 // roster is the document of "colloid trust export": the statements that root keys have signed.
 type roster []*trust.Statement
 
@@ -235,7 +233,7 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 
 // withRoster completes a command that edits the roster, in the cluster or in a file.
 func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []string) error) *cobra.Command {
-	rootFile := command.Flags().String("root-key", rootKeyDefault, "file of the root key")
+	rootFile := command.Flags().String("root-key", client.RootKeyDefault, "file of the root key")
 	file := command.Flags().String("roster", "", "edit this exported roster instead of the cluster's; needs no daemon")
 	command.RunE = func(_ *cobra.Command, arguments []string) error {
 		root, err := client.ReadKey(*rootFile, "root key", "name its file with --root-key")

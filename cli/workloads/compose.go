@@ -64,6 +64,10 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 		return nil, exit.Errorf(exit.Usage, "--self-contained needs -f - and no other file")
 	}
 
+	if len(f.files) > 0 {
+		options.Sources = f.sourcesOf(a, "")
+	}
+
 	if slices.Contains(f.files, "-") { // standard input has no extension, so its content decides
 		text, err := a.ReadInput("-")
 		if err != nil {

@@ -3,7 +3,6 @@ package workloads
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"colloid.net/cli/client"
@@ -15,11 +14,11 @@ import (
 
 // fetchSources reads a block's secrets and files into the environment that the daemon will seal. Errors never include
 // their values.
-func fetchSources(a *client.App, d *desired, block workload.Block) error {
+func fetchSources(a *client.App, project *filetree.Project, d *desired, block workload.Block) error {
 	environment := new(workload.Environment)
 	for _, source := range block.Sources {
 		if source.Origin == workload.FromDirectory {
-			files, err := filetree.Read(besideFile(block.File, source.From), source.Path, mountPaths(block))
+			files, err := project.ReadDirectory(besideFile(block.File, source.From), source.Path, mountPaths(block))
 			if err != nil {
 				return fmt.Errorf("%s:%d: %s: %w", block.File, source.Line, source.Path, err)
 			}
@@ -28,7 +27,7 @@ func fetchSources(a *client.App, d *desired, block workload.Block) error {
 			continue
 		}
 
-		content, err := readSource(a, block.File, source)
+		content, err := readSource(a, project, block.File, source)
 		if err != nil {
 			return fmt.Errorf("%s:%d: %s%s: %w", block.File, source.Line, source.Name, source.Path, err)
 		}
@@ -74,7 +73,7 @@ func mountPaths(block workload.Block) (paths []string) {
 	return paths
 }
 
-func readSource(a *client.App, configuration string, source workload.Source) ([]byte, error) {
+func readSource(a *client.App, project *filetree.Project, configuration string, source workload.Source) ([]byte, error) {
 	switch source.Origin {
 	case workload.FromLiteral:
 		return []byte(source.From), nil
@@ -86,16 +85,7 @@ func readSource(a *client.App, configuration string, source workload.Source) ([]
 		return []byte(value), nil
 	}
 
-	name := besideFile(configuration, source.From)
-	info, err := os.Stat(name)
-	if err != nil {
-		return nil, err
-	}
-	if !info.Mode().IsRegular() || info.Size() > workload.FileSizeMax {
-		return nil, fmt.Errorf("%s must be a regular file of at most %d bytes", name, workload.FileSizeMax)
-	}
-
-	content, err := os.ReadFile(name)
+	content, err := project.ReadFile(besideFile(configuration, source.From))
 	if err == nil && source.Path == "" {
 		content = bytes.TrimSuffix(content, []byte("\n")) // added by editors, not part of the secret
 	}

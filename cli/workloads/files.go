@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -17,6 +18,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
@@ -27,6 +29,7 @@ import (
 type fileFlags struct {
 	files     []string
 	variables []string
+	allowed   []string // paths outside the project that it may use
 	compose   compose.Options
 	pull      bool // resolve image tags again
 	force     bool // create volumes even if unused ones may have their data
@@ -45,6 +48,31 @@ func (f *fileFlags) register(command *cobra.Command) {
 	command.Flags().StringArrayVar(&f.compose.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
 	command.Flags().StringArrayVar(&f.compose.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
 	registerVariables(command, &f.variables)
+	registerAllowed(command, &f.allowed)
+}
+
+func registerAllowed(command *cobra.Command, paths *[]string) {
+	command.Flags().StringArrayVar(paths, "allow-path", nil,
+		"file or directory outside the project that it may use without a question; may be repeated")
+}
+
+// sourcesOf returns the access to local files for a native file. All Compose files, and "", have that of the first file.
+func (f fileFlags) sourcesOf(a *client.App, file string) *filetree.Project {
+	if len(f.files) > 0 && (compose.IsFile(file) || !slices.Contains(f.files, file)) {
+		file = f.files[0]
+	}
+
+	directory := filepath.Dir(file)
+	if f.compose.Discovered {
+		directory = "."
+	}
+
+	sources := a.ProjectFiles(directory, client.Consent{Paths: f.allowed, MayAsk: !slices.Contains(f.files, "-")})
+	if f.selfContained {
+		sources.Root = ""
+		sources.Consent = func(string) error { return compose.ErrNotSelfContained }
+	}
+	return sources
 }
 
 // useDefaultFiles selects the Compose files of the working directory, unless -f was given.
@@ -57,6 +85,8 @@ func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
 	if err != nil {
 		return rejected(err.Error())
 	}
+
+	f.compose.Discovered = os.Getenv("COMPOSE_FILE") == ""
 	if len(f.files) > 0 {
 		a.Talk("using %s", strings.Join(f.files, ", "))
 	}
@@ -311,15 +341,19 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, e
 		}
 	}
 
+	files := f.sourcesOf(a, block.File)
 	d.sources = map[string]string{}
 	for _, fill := range block.Fills {
 		d.sources[fill.Volume] = besideFile(block.File, fill.Directory)
+		if err := files.Admit(d.sources[fill.Volume]); err != nil {
+			return d, fmt.Errorf("%s: volume %s: %w", d.place, fill.Volume, err)
+		}
 	}
 
 	if err := fillDigest(a, &d, !a.IsRemote() && !f.selfContained); err != nil {
 		return d, fmt.Errorf("%s: %w", d.place, err)
 	}
-	if err := fetchSources(a, &d, block); err != nil {
+	if err := fetchSources(a, files, &d, block); err != nil {
 		return d, err
 	}
 	if err := workload.CheckKey(d.key, d.spec); err != nil {

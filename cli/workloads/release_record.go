@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -185,15 +184,6 @@ func addSignatures(s *client.Session, release *api.Release) error {
 	}
 
 	return nil
-}
-
-// gitCommit returns the commit that a directory has checked out, or "". It ends in -dirty if tracked files differ.
-func gitCommit(directory string) string {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-
-	text, _ := exec.CommandContext(ctx, "git", "-C", directory, "describe", "--always", "--dirty", "--exclude=*").Output()
-	return strings.TrimSpace(string(text))
 }
 
 // finish waits for copies of the pushed images and, if asked to, for the release to serve.

@@ -13,6 +13,7 @@ import (
 type resolveFlags struct {
 	file      string
 	variables []string
+	allowed   []string
 	take      int
 	seen      string
 }
@@ -40,6 +41,7 @@ that digest. Replaced values are printed in full on standard error.`,
 	command.Flags().StringVar(&flags.file, "from-file", "",
 		"read the new value from a file, - for standard input")
 	registerVariables(command, &flags.variables)
+	registerAllowed(command, &flags.allowed)
 	command.Flags().IntVar(&flags.take, "take", 0, "keep value `N`, as numbered by colloid status")
 	command.Flags().StringVar(&flags.seen, "seen", "", "`DIGEST` of the values the choice is based on")
 	return command
@@ -116,7 +118,7 @@ func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags r
 		return v.Value, nil
 	}
 
-	all, _, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables})
+	all, _, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables, allowed: flags.allowed})
 	if err != nil {
 		return nil, err
 	}

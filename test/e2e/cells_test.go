@@ -523,3 +523,6 @@ func withoutRepeats(log string, size int) string {
 	text := strings.Join(lines, "")
 	return text[max(0, len(text)-size):]
 }
+
+// allowTemporary lets a workload file use the files in a test's other temporary directories.
+var allowTemporary = "--allow-path=" + os.TempDir()

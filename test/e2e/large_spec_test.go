@@ -25,7 +25,7 @@ func TestLargeSpecsAndFilesReachEveryCell(t *testing.T) {
 	}
 
 	variable := strings.Repeat("v", 60000)
-	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 3, "env LARGE "+variable, "stop_grace 1s",
+	c.run(c.Cells[0], 0, "apply", allowTemporary, "-f", c.webFile(c.in("web:1"), 3, "env LARGE "+variable, "stop_grace 1s",
 		"file /a from file "+path, "file /b from file "+path,
 		`args sh -c "(echo $LARGE | cat - /a /b | md5sum | cut -c1-32) > /dev/shm/index.html; `+
 			`exec httpd -f -p 8080 -h /dev/shm"`))

@@ -340,7 +340,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	const one, two, content = "geheimnis-nummer-eins", "geheimnis-nummer-zwei", "inhalt-der-datei"
 	leaked := f.capture(f.Cells[1], []byte("geheimnis-nummer"), []byte(content))
 
-	text := f.run(first, 0, "apply", "-f", secret(one, content))
+	text := f.run(first, 0, "apply", allowTemporary, "-f", secret(one, content))
 	for _, got := range f.answers(first, 3) {
 		if got != answer(one, content) {
 			t.Errorf("answers %q", got)
@@ -348,14 +348,14 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	}
 
 	f.run(first, 0, "releases", "status", "hello", "--wait", "--timeout", "50s")
-	f.run(f.Cells[2], 0, "diff", "-f", secret(one, content))
-	text += f.run(f.Cells[1], 0, "apply", "-f", secret(one, content))
+	f.run(f.Cells[2], 0, "diff", allowTemporary, "-f", secret(one, content))
+	text += f.run(f.Cells[1], 0, "apply", allowTemporary, "-f", secret(one, content))
 	if !strings.Contains(text, "hello unchanged") {
 		t.Errorf("equal values: %s", text)
 	}
 
 	load := f.strictLoad(f.Cells[2])
-	text += f.run(f.Cells[1], 0, "apply", "-f", secret(two, content))
+	text += f.run(f.Cells[1], 0, "apply", allowTemporary, "-f", secret(two, content))
 	text += f.awaitRollout(f.Cells[1])
 	f.noneFailed(load)
 

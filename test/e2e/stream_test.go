@@ -74,7 +74,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 		}
 	}
 
-	f.run(first, 0, "apply", "-f", f.config(3, "env PLAIN planted-variable\n secret PASSWORD from file "+secret+
+	f.run(first, 0, "apply", allowTemporary, "-f", f.config(3, "env PLAIN planted-variable\n secret PASSWORD from file "+secret+
 		"\n file /etc/key from file "+secret+" mode=0440"))
 	f.run(first, 0, "apply", "-f", f.file(fmt.Sprintf("spread talk {\n process %s\n args say planted-log\n replicas 3\n}\n",
 		f.Program("misbehave"))))

@@ -37,7 +37,7 @@ func (f *volumeFixture) applyText(format string, arguments ...any) {
 	f.t.Helper()
 	path := filepath.Join(f.t.TempDir(), "db.colloid")
 	f.must(os.WriteFile(path, fmt.Appendf(nil, format, arguments...), 0o600))
-	f.run(f.Running()[0], 0, "apply", "-f", path)
+	f.run(f.Running()[0], 0, "apply", "-f", path, allowTemporary)
 }
 
 func (f *volumeFixture) applyCounter() {

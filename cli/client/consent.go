@@ -1,0 +1,114 @@
+package client
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/filetree"
+	"colloid.net/internal/safepath"
+)
+
+// RootKeyDefault is the file of a root key, unless --root-key names another.
+const RootKeyDefault = "colloid-root.key"
+
+// consentsName is the file, in the configuration directory, that maps each project to the paths outside it that it may use.
+const consentsName = "consents.json"
+
+// Consent says how the operator allows a project to use paths outside it.
+type Consent struct {
+	Paths  []string // allowed for this run, with all that is below them
+	MayAsk bool     // standard input is free for an answer
+}
+
+// ProjectFiles returns the access to this machine's files for the configuration in a directory.
+func (a *App) ProjectFiles(directory string, consent Consent) *filetree.Project {
+	home := cmp.Or(a.Variable("HOME"), a.Variable("USERPROFILE"))
+	p := &filetree.Project{Root: filetree.RootOf(directory, home)}
+
+	p.Private = []string{RootKeyDefault, filepath.Join(p.Root, RootKeyDefault)}
+	if key, err := OperatorKeyFile(a); err == nil {
+		p.Private = append(p.Private, key)
+	}
+	if own := a.configDirectory(); own != "" {
+		p.Private = append(p.Private, filetree.WithLinks(own)...)
+	}
+	if home != "" {
+		p.Private = append(p.Private, filetree.WithLinks(filepath.Join(home, ".ssh"))...)
+	}
+
+	p.Consent = func(path string) error { return a.obtainConsent(p.Root, path, consent) }
+	return p
+}
+
+func (a *App) obtainConsent(root, path string, consent Consent) error {
+	covers := func(allowed string) bool { return allowed == path || filetree.Contains(allowed, path) }
+	if slices.ContainsFunc(consent.Paths, covers) {
+		return nil
+	}
+
+	if a.consents == nil {
+		a.consents = a.readConsents()
+	}
+	if slices.Contains(a.consents[root], path) {
+		return nil
+	}
+
+	if !consent.MayAsk || !a.askOnce("The project in %s wants to use %s, which is outside it. Allow that from now on? [y/N]", root, path) {
+		return fmt.Errorf("%s is outside the project %s: if its workloads may have it, use --allow-path %[1]s", path, root)
+	}
+
+	a.consents[root] = append(a.consents[root], path)
+	if err := a.saveConsents(); err != nil {
+		a.Talk("warning: your answer is not remembered: %v", err)
+	}
+	return nil
+}
+
+// askOnce asks a question, unless an earlier one was answered with no. It reads no input beyond the answer.
+func (a *App) askOnce(format string, arguments ...any) (isYes bool) {
+	if a.hasDeclined || a.Input == nil {
+		return false
+	}
+	a.Talk(format, arguments...)
+
+	var line []byte
+	for next := make([]byte, 1); len(line) < 80; line = append(line, next[0]) {
+		if _, err := io.ReadFull(a.Input, next); err != nil || next[0] == '\n' {
+			break
+		}
+	}
+
+	answer := strings.ToLower(strings.TrimSpace(string(line)))
+	a.hasDeclined = answer != "y" && answer != "yes"
+	return !a.hasDeclined
+}
+
+// readConsents treats a missing or corrupt file as an empty one, which only repeats the questions.
+func (a *App) readConsents() map[string][]string {
+	var consents map[string][]string
+	path, _ := a.PrivatePath(consentsName)
+	text, _ := os.ReadFile(path)
+	if json.Unmarshal(text, &consents) != nil || consents == nil {
+		return map[string][]string{}
+	}
+	return consents
+}
+
+func (a *App) saveConsents() error {
+	path, err := a.PrivatePath(consentsName)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+
+	text, _ := json.MarshalIndent(a.consents, "", "  ") // has only strings
+	return safepath.WriteFile(path, append(text, '\n'), 0o600)
+}

@@ -1,0 +1,336 @@
+package compose
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/compose-spec/compose-go/v2/cli"
+	"github.com/compose-spec/compose-go/v2/consts"
+	"github.com/compose-spec/compose-go/v2/dotenv"
+	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/paths"
+	"github.com/compose-spec/compose-go/v2/types"
+	"go.yaml.in/yaml/v4"
+
+	"colloid.net/cli/filetree"
+)
+
+// compose-go opens files by itself, and has no hook for that. This file finds each of them beforehand, and has it admitted.
+
+// admitAll returns the first refusal of a path.
+func admitAll(files *filetree.Project, key string, paths ...string) error {
+	for _, path := range paths {
+		if err := files.Admit(path); err != nil {
+			return fmt.Errorf("%s: %w", key, err)
+		}
+	}
+	return nil
+}
+
+// admitNamed returns the step that admits the Compose files and the files of variables. One that the operator has named
+// outside the project needs no consent. One inside does if it is a link that leads out.
+func (p *Project) admitNamed(o Options) cli.ProjectOptionsFn {
+	return func(options *cli.ProjectOptions) error {
+		for _, path := range slices.Concat(options.ConfigPaths, options.EnvFiles) {
+			isNamed := slices.Contains(o.EnvFiles, path) || (!o.Discovered && slices.Contains(o.Files, path))
+			if path == "-" || (isNamed && !filetree.Contains(p.files.Root, filepath.Dir(path))) {
+				continue
+			}
+			if err := p.files.Admit(path); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// resolveFiles reads env_file and label_file of the enabled services.
+func (p *Project) resolveFiles(model *types.Project) (*types.Project, error) {
+	for _, name := range sorted(model.Services) {
+		containers := []types.ContainerSpec{model.Services[name].ContainerSpec}
+		for _, hook := range model.Services[name].PreStart {
+			containers = append(containers, hook.ContainerSpec)
+		}
+
+		for _, c := range containers {
+			for _, file := range c.EnvFiles {
+				if err := admitAll(p.files, "service "+name+": env_file", file.Path); err != nil {
+					return nil, err
+				}
+			}
+			if err := admitAll(p.files, "service "+name+": label_file", c.LabelFiles...); err != nil {
+				return nil, err
+			}
+		}
+	}
+
+	model, err := model.WithServicesEnvironmentResolved(false)
+	if err != nil {
+		return nil, err
+	}
+	return model.WithServicesLabelsResolved(false)
+}
+
+// references admits the files that include and extends name, at any depth. It does so at the first such key, when
+// compose-go has yet to follow any and has completed the variables with the project's name. After a refusal, it is a
+// loader.ResourceLoader that claims every path and fails.
+type references struct {
+	files   *filetree.Project
+	options *cli.ProjectOptions
+	input   []byte // of the file "-"
+
+	isChecked bool
+	err       error
+}
+
+// scope is what the paths in a Compose file depend on.
+type scope struct {
+	directory string // for the paths of Compose files
+	// working is for the other paths of an include. In an included file, compose-go has it relative to the including one.
+	working   string
+	variables types.Mapping
+	isBase    bool     // the file is extended, so its includes do not count
+	parents   []string // the files that have led here
+}
+
+func (r *references) install(o *loader.Options) {
+	o.SkipResolveEnvironment, o.SkipResolveLabels = true, true // see resolveFiles
+	o.ResourceLoaders = append(o.ResourceLoaders, r)
+	o.Listeners = append(o.Listeners, func(string, map[string]any) {
+		if !r.isChecked {
+			r.isChecked = true
+			r.err = r.check()
+		}
+	})
+}
+
+// Accept implements loader.ResourceLoader.
+func (r *references) Accept(string) bool { return r.err != nil }
+
+// Load implements loader.ResourceLoader.
+func (r *references) Load(context.Context, string) (string, error) { return "", r.err }
+
+// Dir implements loader.ResourceLoader.
+func (r *references) Dir(string) string { return "" }
+
+func (r *references) check() error {
+	directory, err := r.options.GetWorkingDir()
+	if err != nil {
+		return err
+	}
+
+	for _, file := range r.options.ConfigPaths {
+		if file != "-" {
+			file, _ = filepath.Abs(file) // GetWorkingDir has found the working directory
+		}
+		if err := r.follow(file, scope{directory: directory, working: directory, variables: r.options.Environment}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// follow admits the files that an admitted one refers to.
+func (r *references) follow(file string, s scope) error {
+	// A file may extend its own services. compose-go reports any other cycle.
+	identity := fmt.Sprint(file, s.directory, s.working, len(s.variables), s.isBase)
+	if slices.Contains(s.parents, identity) {
+		return nil
+	}
+	if len(s.parents) >= depthMax {
+		return fmt.Errorf("%s: include and extends are nested more than %d deep", file, depthMax)
+	}
+	s.parents = append(slices.Clone(s.parents), identity)
+
+	text := r.input
+	if file != "-" {
+		text, _ = os.ReadFile(file) // compose-go reports a missing file, if it needs it
+	}
+	documents, err := splitDocuments(text)
+	if err != nil {
+		return fmt.Errorf("failed to parse %s: %w", file, err)
+	}
+
+	// Each document is followed by itself, because a later one can reset what an earlier one has included.
+	for _, document := range documents {
+		model, err := s.parse(file, document)
+		if err != nil {
+			return err
+		}
+		if err := r.followIncludes(model, s); err != nil {
+			return err
+		}
+		if err := r.followExtends(model, s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// splitDocuments returns the YAML documents of a file.
+func splitDocuments(text []byte) (documents [][]byte, err error) {
+	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
+		var node yaml.Node
+		if err := decoder.Decode(&node); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return nil, err
+		}
+
+		document, err := yaml.Marshal(&node)
+		if err != nil {
+			return nil, err
+		}
+		documents = append(documents, document)
+	}
+
+	if len(documents) == 1 {
+		return [][]byte{text}, nil
+	}
+	return documents, nil
+}
+
+// parse returns one document as compose-go sees it before it opens any other file.
+func (s scope) parse(file string, document []byte) (map[string]any, error) {
+	// compose-go refuses a model without keys, so an empty section comes first.
+	files := []types.ConfigFile{{Filename: file, Content: []byte("services: {}")}, {Filename: file, Content: document}}
+	details := types.ConfigDetails{WorkingDir: s.directory, ConfigFiles: files, Environment: s.variables.Clone()}
+
+	return loader.LoadModelWithContext(context.Background(), details, func(o *loader.Options) {
+		o.SetProjectName(s.variables[consts.ComposeProjectName], true)
+		o.SkipInclude, o.SkipExtends, o.ResolvePaths = true, true, false
+		o.SkipValidation, o.SkipNormalization, o.SkipDefaultValues = true, true, true
+	})
+}
+
+// depthMax bounds a chain of files, which links could make endless.
+const depthMax = 32
+
+func (r *references) followExtends(model map[string]any, s scope) error {
+	var bases []string
+	for _, section := range []string{"services", "jobs"} {
+		services, _ := model[section].(map[string]any)
+		for _, service := range services {
+			// In a file that is itself extended, compose-go expands ~.
+			if path, isSet := field(field(service, "extends"), "file").(string); isSet {
+				bases = append(bases, beside(s.directory, path), beside(s.directory, paths.ExpandUser(path)))
+			}
+		}
+	}
+
+	slices.Sort(bases)
+	for _, base := range slices.Compact(bases) {
+		if err := admitAll(r.files, "extends", base); err != nil {
+			return err
+		}
+
+		inner := s
+		inner.directory, inner.isBase = filepath.Dir(base), true
+		if err := r.follow(base, inner); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *references) followIncludes(model map[string]any, s scope) error {
+	if s.isBase {
+		return nil
+	}
+
+	entries, _ := model["include"].([]any)
+	for _, entry := range entries {
+		if path, isShort := entry.(string); isShort {
+			entry = map[string]any{"path": path}
+		}
+
+		var include types.IncludeConfig
+		if err := loader.Transform(entry, &include); err != nil {
+			return fmt.Errorf("include: %w", err)
+		}
+		if err := r.followInclude(include, s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// followInclude finds the same files as loader.ApplyInclude.
+func (r *references) followInclude(include types.IncludeConfig, s scope) error {
+	var files []string
+	for _, path := range include.Path {
+		files = append(files, beside(s.directory, path))
+	}
+	if len(files) == 0 {
+		return errors.New("include: an entry has no path")
+	}
+
+	inner := scope{directory: filepath.Dir(files[0]), working: s.relative(files[0]), parents: s.parents}
+	if directory := include.ProjectDirectory; filepath.IsAbs(directory) {
+		inner.directory, inner.working = directory, directory
+	} else if directory != "" {
+		inner.directory, inner.working = filepath.Join(s.working, directory), s.relative(directory)
+	}
+
+	var envFiles []string
+	for _, path := range include.EnvFile {
+		envFiles = append(envFiles, filepath.Clean(beside(s.working, path)))
+	}
+	if path := filepath.Join(inner.directory, ".env"); len(envFiles) == 0 && isFile(path) {
+		envFiles = []string{path}
+	}
+
+	if err := admitAll(r.files, "include", slices.Concat(files, envFiles)...); err != nil {
+		return err
+	}
+	variables, err := dotenv.GetEnvFromFile(s.variables, envFiles)
+	if err != nil {
+		return err
+	}
+
+	inner.variables = s.variables.Clone().Merge(variables)
+	for _, file := range files {
+		if err := r.follow(file, inner); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// relative returns the directory of a path, or the path if it is one, as seen from the scope's.
+func (s scope) relative(path string) string {
+	directory := beside(s.directory, path)
+	if info, err := os.Stat(directory); err != nil || !info.IsDir() {
+		directory = beside(s.directory, filepath.Dir(path))
+	}
+
+	if relative, err := filepath.Rel(s.directory, directory); err == nil {
+		return relative
+	}
+	return directory
+}
+
+// field returns an entry of a YAML mapping, or nil.
+func field(mapping any, key string) any {
+	entries, _ := mapping.(map[string]any)
+	return entries[key]
+}
+
+// beside joins a relative path to a directory. Like compose-go, it leaves an absolute one as it is.
+func beside(directory, path string) string {
+	if filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(directory, path)
+}
+
+func isFile(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && !info.IsDir()
+}

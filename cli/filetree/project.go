@@ -1,0 +1,171 @@
+package filetree
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/workload"
+)
+
+// Project decides which of this machine's files a project may use. Its configuration may come from a stranger, so every
+// path that it names goes through Admit.
+type Project struct {
+	// Root is the directory whose files need no consent; see RootOf.
+	Root string
+	// Private lists the files and directories that are never used, with or without consent.
+	Private []string
+	// Consent returns nil if the operator lets the project use a path outside Root. The path has no links.
+	Consent func(path string) error
+}
+
+// ErrPrivate means that a source is, or contains, one of Project.Private.
+var ErrPrivate = errors.New("keys and logins of this machine are never sent")
+
+// harmless lists the sources outside a project that need no consent.
+var harmless = []string{os.DevNull, "/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo"}
+
+// RootOf returns the git work tree that encloses a directory, or else the directory. A work tree at or above home does
+// not count: it holds the operator's settings, and would make every download a part of them.
+func RootOf(directory, home string) string {
+	if resolved, err := Resolve(directory); err == nil {
+		directory = resolved
+	}
+
+	tree := WorkTree(directory)
+	if tree == "" || (home != "" && Contains(tree, home)) {
+		return directory
+	}
+	return tree
+}
+
+// WorkTree returns the nearest directory at or above an absolute one that has an entry .git, or "".
+func WorkTree(directory string) string {
+	for _, candidate := range ancestors(directory) {
+		if _, err := os.Lstat(filepath.Join(candidate, ".git")); err == nil {
+			return candidate
+		}
+	}
+	return ""
+}
+
+// ancestors returns a path and all directories above it.
+func ancestors(path string) []string {
+	all := []string{path}
+	for parent := filepath.Dir(path); parent != path; parent = filepath.Dir(path) {
+		path = parent
+		all = append(all, path)
+	}
+	return all
+}
+
+// Resolve returns the absolute path, without links, of the file that opening path would reach.
+func Resolve(path string) (string, error) {
+	// filepath.Abs would drop "link/..", which the kernel follows.
+	resolved, err := filepath.EvalSymlinks(path)
+	if err != nil || filepath.IsAbs(resolved) {
+		return resolved, err
+	}
+
+	directory, err := os.Getwd()
+	if err == nil {
+		directory, err = filepath.EvalSymlinks(directory)
+	}
+	return filepath.Join(directory, resolved), err
+}
+
+// Contains reports whether inner exists, and is outer or lies below it. It compares files and not their names, which
+// may differ in case.
+func Contains(outer, inner string) bool {
+	wanted, err := os.Stat(outer)
+	if err != nil {
+		return false
+	}
+	inner, err = Resolve(inner)
+	if err != nil {
+		return false
+	}
+
+	return slices.ContainsFunc(ancestors(inner), func(path string) bool {
+		info, err := os.Stat(path)
+		return err == nil && os.SameFile(info, wanted)
+	})
+}
+
+// Admit returns nil if the project may use a file, or a directory with all that is below it. The reader of a directory
+// must not follow the links in it. A path that does not exist is admitted, and left for its reader to report.
+func (p *Project) Admit(path string) error {
+	if _, err := os.Stat(path); err != nil {
+		return nil
+	}
+	resolved, err := Resolve(path)
+	if err != nil {
+		return fmt.Errorf("cannot tell where %s leads: %w", path, err)
+	}
+
+	for _, private := range p.Private {
+		switch {
+		case Contains(private, resolved):
+			return fmt.Errorf("%s leads to %s: %w", path, private, ErrPrivate)
+		case Contains(resolved, private):
+			return fmt.Errorf("%s contains %s: %w; move that elsewhere, or name a smaller directory", path, private, ErrPrivate)
+		}
+	}
+
+	// A checkout's .git is not part of what its author has published. In CI, it holds the access token.
+	isGit := func(name string) bool { return strings.EqualFold(name, ".git") }
+	isOwn := Contains(p.Root, resolved) && !slices.ContainsFunc(strings.Split(resolved, string(filepath.Separator)), isGit)
+	isHarmless := slices.ContainsFunc(harmless, func(other string) bool { return Contains(other, resolved) })
+	if isOwn || isHarmless {
+		return nil
+	}
+	return p.Consent(resolved)
+}
+
+// ReadFile returns the content of a secret or a mounted file.
+func (p *Project) ReadFile(path string) ([]byte, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() || info.Size() > workload.FileSizeMax {
+		return nil, fmt.Errorf("%s must be a regular file of at most %d bytes", path, workload.FileSizeMax)
+	}
+	if err := p.Admit(path); err != nil {
+		return nil, err
+	}
+
+	return os.ReadFile(path)
+}
+
+// ReadDirectory returns the directory source and everything below it, with owners, modes and links, as it appears at
+// target. It leaves out .git, and the paths below target that other mounts hide.
+func (p *Project) ReadDirectory(source, target string, hidden []string) ([]workload.File, error) {
+	if err := p.Admit(source); err != nil {
+		return nil, err
+	}
+	return read(source, target, hidden)
+}
+
+// WithLinks returns a directory and those of its entries that are links, as a list for Project.Private.
+func WithLinks(directory string) []string {
+	paths := []string{directory}
+	entries, _ := os.ReadDir(directory) // it may not exist
+	for _, entry := range entries {
+		if entry.Type() == fs.ModeSymlink {
+			paths = append(paths, filepath.Join(directory, entry.Name()))
+		}
+	}
+	return paths
+}
+
+// WithoutConsent returns a copy of p that admits nothing for which it would need consent, and so asks no question.
+func (p *Project) WithoutConsent() *Project {
+	quiet := *p
+	quiet.Consent = func(path string) error { return fmt.Errorf("%s is outside the project", path) }
+	return &quiet
+}
