@@ -28,9 +28,10 @@ type admission struct {
 	ownKey   []byte
 	ownsPort func(port uint32) bool
 
-	known    map[string]bool // actions admitted before
-	taken    map[uint32]bool // subnets and service addresses admitted so far
-	added    []string        // actions for the audit log
+	known    map[string]bool     // actions admitted before
+	taken    map[uint32]bool     // subnets and service addresses admitted so far
+	hosts    map[netip.Addr]bool // addresses of peers admitted so far
+	added    []string            // actions for the audit log
 	refusals []refusal
 
 	refusedVIPs map[netip.Addr]string
@@ -52,7 +53,7 @@ func (a *admission) admit(desired *bpfpb.Network) *bpfpb.Network {
 		return nil
 	}
 
-	a.taken, a.known = map[uint32]bool{}, map[string]bool{}
+	a.taken, a.known, a.hosts = map[uint32]bool{}, map[string]bool{}, map[netip.Addr]bool{}
 	if p := a.previous; p != nil {
 		a.known[subnetAction(p)], a.known[portAction(p.Port)] = true, true
 		for _, peer := range p.Peers {
@@ -85,6 +86,12 @@ func (a *admission) admit(desired *bpfpb.Network) *bpfpb.Network {
 	if desired.BlockPort <= math.MaxUint16 {
 		n.BlockPort = desired.BlockPort
 	}
+
+	n.Edge = filter(desired.Edge, func(text string) bool {
+		listener, err := netip.ParseAddrPort(text)
+		isOwn := a.underlay.MTU[listener.Addr()] != 0 && !listener.Addr().IsLoopback()
+		return err == nil && listener.Port() != 0 && (isOwn || listener.Addr().IsUnspecified())
+	})
 
 	n.Vips = a.vips(desired.Vips)
 	return n
@@ -152,6 +159,7 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 			peer.Endpoint = netip.AddrPortFrom(endpoint.Addr().Unmap(), endpoint.Port()).String()
 		}
 
+		a.describeHost(p, peer)
 		keys[string(p.PublicKey)], relays[p.Subnet] = true, p.Relay && p.Via == 0
 		peers = append(peers, peer)
 	}
@@ -170,6 +178,28 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 	return peers
 }
 
+// describeHost copies those addresses of a peer that can be another host's, with their detours.
+func (a *admission) describeHost(desired, peer *bpfpb.Peer) {
+	peer.Addresses = filter(desired.Addresses, func(text string) bool {
+		address, _ := netip.ParseAddr(text)
+		isPlain := address.IsGlobalUnicast() && address.Zone() == "" && !address.Is4In6()
+		isOwn := a.underlay.MTU[address] != 0
+		if !isPlain || isOwn || a.hosts[address] {
+			return false
+		}
+
+		a.hosts[address] = true
+		return true
+	})
+
+	for _, d := range desired.Detours {
+		edge, err := netip.ParseAddrPort(d.Address)
+		if err == nil && edge.Port() != 0 && slices.Contains(peer.Addresses, edge.Addr().String()) {
+			peer.Detours = append(peer.Detours, &bpfpb.Detour{Address: d.Address, Local: d.Local})
+		}
+	}
+}
+
 // routed reports whether an address is in this cell's subnet or in that of an admitted peer.
 func (a *admission) routed(address uint32) bool {
 	subnet := clusternet.SubnetOf(address)
@@ -184,6 +214,7 @@ func (a *admission) service(s *bpfpb.Service) *bpfpb.Service {
 		HostPorts: filter(s.HostPorts, func(p *bpfpb.Port) bool { return p.Number <= math.MaxUint16 }),
 		OpenPorts: filter(s.OpenPorts, func(p *bpfpb.Port) bool { return p.Number <= math.MaxUint16 }),
 		Published: validPublished(s.Published),
+		PeerPorts: filter(s.PeerPorts, func(p *bpfpb.PeerPort) bool { return p.Number != 0 && p.Number <= math.MaxUint16 }),
 	}
 }
 

@@ -37,7 +37,7 @@ const (
 	savedFile = "network"
 	// repairInterval is how often the host's routes are read and the tunnel's routes are repaired.
 	repairInterval = 5 * time.Second
-	routesMax      = 256 // routes reported to meshd
+	routesMax      = 256 // routes or addresses reported to meshd
 	refusalsMax    = 8   // refusals reported to meshd
 	// actionsPerRecord keeps the audit log's rate limit from stalling a cell that joins a large cluster.
 	actionsPerRecord = 8
@@ -79,7 +79,7 @@ func (n *network) restore() {
 		if running, _ := n.tunnel.Find(); !running {
 			for _, s := range saved.Services {
 				s.Instances, s.Backends, s.HostPorts = nil, nil, nil // stale after a reboot
-				s.Fallbacks = nil
+				s.Fallbacks, s.PeerPorts = nil, nil
 			}
 		}
 		n.desired, n.admitted.Network = saved, saved
@@ -284,6 +284,18 @@ func (n *network) describe() *bpfpb.Host {
 
 	for _, route := range n.underlay.Routes[:min(len(n.underlay.Routes), routesMax)] {
 		host.Routes = append(host.Routes, route.String())
+	}
+
+	var addresses []netip.Addr
+	for name, stable := range n.underlay.Stable {
+		if !clusternet.IsContainerBridge(name) {
+			addresses = append(addresses, stable...)
+		}
+	}
+
+	slices.SortFunc(addresses, netip.Addr.Compare)
+	for _, own := range addresses[:min(len(addresses), routesMax)] {
+		host.Addresses = append(host.Addresses, own.String())
 	}
 
 	if errors.Is(n.failure, tunnel.ErrTaken) {

@@ -29,6 +29,7 @@ const tableName = "colloid-cluster"
 const (
 	beforeConntrack = -300
 	beforeDNAT      = -110
+	beforeRunnerd   = -11
 	beforeFirewalls = -10 // the same priority as runnerd's forward chain
 	beforeSNAT      = 90
 	afterFirewalls  = 300
@@ -49,6 +50,7 @@ type rules struct {
 	table                                   *nftables.Table
 	prerouting, input, forward, postrouting *nftables.Chain
 	output, containerNAT, hostNAT           *nftables.Chain
+	otherHosts                              *nftables.Chain
 	hostPorts                               nft.Expr
 }
 
@@ -59,6 +61,7 @@ func Apply(c tunnel.Config, previous nft.Installed) (nft.Installed, error) {
 	r.prerouting = r.filter("sources", nftables.ChainHookPrerouting, beforeConntrack)
 	r.input = r.filter("to_host", nftables.ChainHookInput, beforeFirewalls)
 	r.forward = r.filter("isolation", nftables.ChainHookForward, beforeFirewalls)
+	r.otherHosts = r.filter("other_hosts", nftables.ChainHookForward, beforeRunnerd)
 	r.output = r.filter("from_host", nftables.ChainHookOutput, beforeFirewalls)
 	r.postrouting = r.filter("leaving", nftables.ChainHookPostrouting, beforeFirewalls)
 	r.containerNAT = r.Chain(r.table, "services", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, beforeDNAT)
@@ -71,6 +74,8 @@ func Apply(c tunnel.Config, previous nft.Installed) (nft.Installed, error) {
 	}
 
 	r.Rule(r.forward, nft.Established, nft.Accept)
+	r.Rule(r.otherHosts, nft.Established, nft.Accept)
+	r.Rule(r.otherHosts, toTunnel, nft.Accept)
 
 	// A reply that conntrack does not translate back would make the client reset its connection.
 	r.Rule(r.forward, fromTunnel, nft.Invalid, nft.Drop)
@@ -122,14 +127,18 @@ const (
 // isWireGuard relies on bytes 1 to 3 of a WireGuard message being zero. Byte 1 of a mesh datagram never is.
 var isWireGuard = slices.Concat(nft.UDP, nft.Load(nft.Transport, 1, 9, 3), nft.Equal(0, 0, 0))
 
-// protectHost limits the tunnel's access to the host to ping, relayed WireGuard, blockd and the ports of process
-// workloads.
+// protectHost limits the tunnel's access to the host to ping, relayed WireGuard, blockd, the edge and the ports of
+// process workloads.
 func (r *rules) protectHost() {
 	var ports []nftables.SetElement
 	for _, s := range r.Services {
 		for _, port := range s.HostPorts {
 			ports = append(ports, nftables.SetElement{Key: nft.ServiceKey(uint16(port.Number), port.Udp)})
 		}
+	}
+
+	for _, listener := range r.Edge {
+		ports = append(ports, nftables.SetElement{Key: nft.ServiceKey(netip.MustParseAddrPort(listener).Port(), false)})
 	}
 
 	set := r.Set(r.table, "host_ports", ports, nil, nftables.TypeInetProto, nftables.TypeInetService)

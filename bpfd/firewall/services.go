@@ -60,10 +60,14 @@ func (f family) balance() {
 	}
 
 	// runnerd marks a connection only if it holds the port and the host's firewall has accepted the client.
-	for _, translate := range f.builder().Balance("published", published) {
+	toPublished := f.builder().Balance("published", published)
+	for _, translate := range toPublished {
 		f.Rule(f.containerNAT, nft.HasMark(clusternet.PublishedMark), translate)
 		f.Rule(f.hostNAT, nft.HasMark(clusternet.PublishedMark), translate)
 	}
+
+	f.confineToOtherHosts(toPublished)
+	f.translateEdge()
 
 	// Conntrack must not remember an untranslated packet to a service that is not configured yet.
 	f.Rule(f.postrouting, toTunnel, nft.To(f.prefix(f.Range.Services())), nft.Drop)

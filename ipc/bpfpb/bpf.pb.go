@@ -164,6 +164,7 @@ type Network struct {
 	Services      []*Service             `protobuf:"bytes,6,rep,name=services,proto3" json:"services,omitempty"`
 	Vips          []*VIP                 `protobuf:"bytes,15,rep,name=vips,proto3" json:"vips,omitempty"`
 	BlockPort     uint32                 `protobuf:"varint,40,opt,name=block_port,json=blockPort,proto3" json:"block_port,omitempty"` // blockd's TCP port, which other hosts may reach through the tunnel; 0 for none
+	Edge          []string               `protobuf:"bytes,41,rep,name=edge,proto3" json:"edge,omitempty"`                             // ADDRESS:PORT of this host's edge, which other hosts' containers reach through the tunnel
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -254,6 +255,13 @@ func (x *Network) GetBlockPort() uint32 {
 	return 0
 }
 
+func (x *Network) GetEdge() []string {
+	if x != nil {
+		return x.Edge
+	}
+	return nil
+}
+
 // Peer is another cell.
 type Peer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -264,6 +272,8 @@ type Peer struct {
 	Mtu           uint32                 `protobuf:"varint,6,opt,name=mtu,proto3" json:"mtu,omitempty"`          // of packets inside the tunnel
 	Relay         bool                   `protobuf:"varint,7,opt,name=relay,proto3" json:"relay,omitempty"`      // relayed packets may arrive through this peer
 	Ipv6          bool                   `protobuf:"varint,8,opt,name=ipv6,proto3" json:"ipv6,omitempty"`
+	Addresses     []string               `protobuf:"bytes,9,rep,name=addresses,proto3" json:"addresses,omitempty"` // of its host, which containers may not reach as this host
+	Detours       []*Detour              `protobuf:"bytes,10,rep,name=detours,proto3" json:"detours,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -347,6 +357,134 @@ func (x *Peer) GetIpv6() bool {
 	return false
 }
 
+func (x *Peer) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *Peer) GetDetours() []*Detour {
+	if x != nil {
+		return x.Detours
+	}
+	return nil
+}
+
+// Detour leads containers to a peer's edge through the tunnel.
+type Detour struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"` // ADDRESS:PORT, with one of Peer.addresses
+	Local         bool                   `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"`    // this host's edge answers instead
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Detour) Reset() {
+	*x = Detour{}
+	mi := &file_bpf_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Detour) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Detour) ProtoMessage() {}
+
+func (x *Detour) ProtoReflect() protoreflect.Message {
+	mi := &file_bpf_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Detour.ProtoReflect.Descriptor instead.
+func (*Detour) Descriptor() ([]byte, []int) {
+	return file_bpf_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Detour) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Detour) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
+}
+
+// PeerPort is a port that an instance holds on the host of a peer.
+type PeerPort struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Subnet        uint32                 `protobuf:"fixed32,1,opt,name=subnet,proto3" json:"subnet,omitempty"`
+	Number        uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Udp           bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerPort) Reset() {
+	*x = PeerPort{}
+	mi := &file_bpf_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerPort) ProtoMessage() {}
+
+func (x *PeerPort) ProtoReflect() protoreflect.Message {
+	mi := &file_bpf_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerPort.ProtoReflect.Descriptor instead.
+func (*PeerPort) Descriptor() ([]byte, []int) {
+	return file_bpf_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PeerPort) GetSubnet() uint32 {
+	if x != nil {
+		return x.Subnet
+	}
+	return 0
+}
+
+func (x *PeerPort) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *PeerPort) GetUdp() bool {
+	if x != nil {
+		return x.Udp
+	}
+	return false
+}
+
 // Service is one workload.
 type Service struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -358,13 +496,14 @@ type Service struct {
 	OpenPorts     []*Port                `protobuf:"bytes,10,rep,name=open_ports,json=openPorts,proto3" json:"open_ports,omitempty"` // that every member may reach: published, or the target of a route or VIP
 	Fallbacks     []uint32               `protobuf:"fixed32,21,rep,packed,name=fallbacks,proto3" json:"fallbacks,omitempty"`         // running instances that the service address, but no VIP, leads to if there is no backend
 	Published     []*PublishedPort       `protobuf:"bytes,22,rep,name=published,proto3" json:"published,omitempty"`
+	PeerPorts     []*PeerPort            `protobuf:"bytes,23,rep,name=peer_ports,json=peerPorts,proto3" json:"peer_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_bpf_proto_msgTypes[4]
+	mi := &file_bpf_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -376,7 +515,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[4]
+	mi := &file_bpf_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -389,7 +528,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{4}
+	return file_bpf_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Service) GetAddress() uint32 {
@@ -448,6 +587,13 @@ func (x *Service) GetPublished() []*PublishedPort {
 	return nil
 }
 
+func (x *Service) GetPeerPorts() []*PeerPort {
+	if x != nil {
+		return x.PeerPorts
+	}
+	return nil
+}
+
 // PublishedPort leads the connections to a port of this host that runnerd has marked to the backends of a service.
 type PublishedPort struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -463,7 +609,7 @@ type PublishedPort struct {
 
 func (x *PublishedPort) Reset() {
 	*x = PublishedPort{}
-	mi := &file_bpf_proto_msgTypes[5]
+	mi := &file_bpf_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -475,7 +621,7 @@ func (x *PublishedPort) String() string {
 func (*PublishedPort) ProtoMessage() {}
 
 func (x *PublishedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[5]
+	mi := &file_bpf_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -488,7 +634,7 @@ func (x *PublishedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishedPort.ProtoReflect.Descriptor instead.
 func (*PublishedPort) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{5}
+	return file_bpf_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PublishedPort) GetAddress() []byte {
@@ -543,7 +689,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_bpf_proto_msgTypes[6]
+	mi := &file_bpf_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +701,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[6]
+	mi := &file_bpf_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +714,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{6}
+	return file_bpf_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Port) GetNumber() uint32 {
@@ -601,7 +747,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_bpf_proto_msgTypes[7]
+	mi := &file_bpf_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +759,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[7]
+	mi := &file_bpf_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +772,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{7}
+	return file_bpf_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Event) GetAcknowledged() uint64 {
@@ -721,13 +867,14 @@ type Host struct {
 	Routes        []string               `protobuf:"bytes,9,rep,name=routes,proto3" json:"routes,omitempty"`   // parts of range_ipv4 that the host uses for something else
 	Alarms        []*Alarm               `protobuf:"bytes,10,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	Version       string                 `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"`
+	Addresses     []string               `protobuf:"bytes,12,rep,name=addresses,proto3" json:"addresses,omitempty"` // at which other hosts may reach this one, IPv4 first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Host) Reset() {
 	*x = Host{}
-	mi := &file_bpf_proto_msgTypes[8]
+	mi := &file_bpf_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +886,7 @@ func (x *Host) String() string {
 func (*Host) ProtoMessage() {}
 
 func (x *Host) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[8]
+	mi := &file_bpf_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +899,7 @@ func (x *Host) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Host.ProtoReflect.Descriptor instead.
 func (*Host) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{8}
+	return file_bpf_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Host) GetTunnel() string {
@@ -832,6 +979,13 @@ func (x *Host) GetVersion() string {
 	return ""
 }
 
+func (x *Host) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 type Alarm struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Critical      bool                   `protobuf:"varint,1,opt,name=critical,proto3" json:"critical,omitempty"`
@@ -844,7 +998,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_bpf_proto_msgTypes[9]
+	mi := &file_bpf_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +1010,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[9]
+	mi := &file_bpf_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +1023,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{9}
+	return file_bpf_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Alarm) GetCritical() bool {
@@ -910,7 +1064,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_bpf_proto_msgTypes[10]
+	mi := &file_bpf_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -922,7 +1076,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[10]
+	mi := &file_bpf_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -935,7 +1089,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{10}
+	return file_bpf_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Traffic) GetPeers() []*PeerTraffic {
@@ -957,7 +1111,7 @@ type PeerTraffic struct {
 
 func (x *PeerTraffic) Reset() {
 	*x = PeerTraffic{}
-	mi := &file_bpf_proto_msgTypes[11]
+	mi := &file_bpf_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1123,7 @@ func (x *PeerTraffic) String() string {
 func (*PeerTraffic) ProtoMessage() {}
 
 func (x *PeerTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[11]
+	mi := &file_bpf_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1136,7 @@ func (x *PeerTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerTraffic.ProtoReflect.Descriptor instead.
 func (*PeerTraffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{11}
+	return file_bpf_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PeerTraffic) GetSubnet() uint32 {
@@ -1033,7 +1187,7 @@ type VIP struct {
 
 func (x *VIP) Reset() {
 	*x = VIP{}
-	mi := &file_bpf_proto_msgTypes[12]
+	mi := &file_bpf_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1045,7 +1199,7 @@ func (x *VIP) String() string {
 func (*VIP) ProtoMessage() {}
 
 func (x *VIP) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[12]
+	mi := &file_bpf_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1058,7 +1212,7 @@ func (x *VIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VIP.ProtoReflect.Descriptor instead.
 func (*VIP) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{12}
+	return file_bpf_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *VIP) GetAddress() string {
@@ -1149,7 +1303,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_bpf_proto_msgTypes[13]
+	mi := &file_bpf_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1315,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[13]
+	mi := &file_bpf_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1328,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{13}
+	return file_bpf_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Target) GetInstance() uint32 {
@@ -1202,7 +1356,7 @@ type Balancer struct {
 
 func (x *Balancer) Reset() {
 	*x = Balancer{}
-	mi := &file_bpf_proto_msgTypes[14]
+	mi := &file_bpf_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1368,7 @@ func (x *Balancer) String() string {
 func (*Balancer) ProtoMessage() {}
 
 func (x *Balancer) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[14]
+	mi := &file_bpf_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1381,7 @@ func (x *Balancer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Balancer.ProtoReflect.Descriptor instead.
 func (*Balancer) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{14}
+	return file_bpf_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Balancer) GetVips() []*VIPState {
@@ -1256,7 +1410,7 @@ type VIPState struct {
 
 func (x *VIPState) Reset() {
 	*x = VIPState{}
-	mi := &file_bpf_proto_msgTypes[15]
+	mi := &file_bpf_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1268,7 +1422,7 @@ func (x *VIPState) String() string {
 func (*VIPState) ProtoMessage() {}
 
 func (x *VIPState) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[15]
+	mi := &file_bpf_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1281,7 +1435,7 @@ func (x *VIPState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VIPState.ProtoReflect.Descriptor instead.
 func (*VIPState) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{15}
+	return file_bpf_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *VIPState) GetAddress() string {
@@ -1326,7 +1480,7 @@ type PortTraffic struct {
 
 func (x *PortTraffic) Reset() {
 	*x = PortTraffic{}
-	mi := &file_bpf_proto_msgTypes[16]
+	mi := &file_bpf_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1492,7 @@ func (x *PortTraffic) String() string {
 func (*PortTraffic) ProtoMessage() {}
 
 func (x *PortTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[16]
+	mi := &file_bpf_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1505,7 @@ func (x *PortTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortTraffic.ProtoReflect.Descriptor instead.
 func (*PortTraffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{16}
+	return file_bpf_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PortTraffic) GetPort() string {
@@ -1400,7 +1554,7 @@ type CellTraffic struct {
 
 func (x *CellTraffic) Reset() {
 	*x = CellTraffic{}
-	mi := &file_bpf_proto_msgTypes[17]
+	mi := &file_bpf_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1566,7 @@ func (x *CellTraffic) String() string {
 func (*CellTraffic) ProtoMessage() {}
 
 func (x *CellTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[17]
+	mi := &file_bpf_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1579,7 @@ func (x *CellTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CellTraffic.ProtoReflect.Descriptor instead.
 func (*CellTraffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{17}
+	return file_bpf_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CellTraffic) GetSubnet() uint32 {
@@ -1460,7 +1614,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\x04body\"/\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\bR\x04last\"\x85\x02\n" +
+	"\x04last\x18\x02 \x01(\bR\x04last\"\x99\x02\n" +
 	"\aNetwork\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
@@ -1470,7 +1624,8 @@ const file_bpf_proto_rawDesc = "" +
 	"\bservices\x18\x06 \x03(\v2\x14.colloid.bpf.ServiceR\bservices\x12$\n" +
 	"\x04vips\x18\x0f \x03(\v2\x10.colloid.bpf.VIPR\x04vips\x12\x1d\n" +
 	"\n" +
-	"block_port\x18( \x01(\rR\tblockPort\"\xa7\x01\n" +
+	"block_port\x18( \x01(\rR\tblockPort\x12\x12\n" +
+	"\x04edge\x18) \x03(\tR\x04edge\"\xf4\x01\n" +
 	"\x04Peer\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x1d\n" +
 	"\n" +
@@ -1479,7 +1634,17 @@ const file_bpf_proto_rawDesc = "" +
 	"\x03via\x18\x05 \x01(\aR\x03via\x12\x10\n" +
 	"\x03mtu\x18\x06 \x01(\rR\x03mtu\x12\x14\n" +
 	"\x05relay\x18\a \x01(\bR\x05relay\x12\x12\n" +
-	"\x04ipv6\x18\b \x01(\bR\x04ipv6\"\xb5\x02\n" +
+	"\x04ipv6\x18\b \x01(\bR\x04ipv6\x12\x1c\n" +
+	"\taddresses\x18\t \x03(\tR\taddresses\x12-\n" +
+	"\adetours\x18\n" +
+	" \x03(\v2\x13.colloid.bpf.DetourR\adetours\"8\n" +
+	"\x06Detour\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
+	"\x05local\x18\x02 \x01(\bR\x05local\"L\n" +
+	"\bPeerPort\x12\x16\n" +
+	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x10\n" +
+	"\x03udp\x18\x03 \x01(\bR\x03udp\"\xeb\x02\n" +
 	"\aService\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\aR\aaddress\x12\x1a\n" +
 	"\bnetworks\x18\x02 \x03(\tR\bnetworks\x12\x1c\n" +
@@ -1491,7 +1656,9 @@ const file_bpf_proto_rawDesc = "" +
 	"open_ports\x18\n" +
 	" \x03(\v2\x11.colloid.bpf.PortR\topenPorts\x12\x1c\n" +
 	"\tfallbacks\x18\x15 \x03(\aR\tfallbacks\x128\n" +
-	"\tpublished\x18\x16 \x03(\v2\x1a.colloid.bpf.PublishedPortR\tpublished\"\xbd\x01\n" +
+	"\tpublished\x18\x16 \x03(\v2\x1a.colloid.bpf.PublishedPortR\tpublished\x124\n" +
+	"\n" +
+	"peer_ports\x18\x17 \x03(\v2\x15.colloid.bpf.PeerPortR\tpeerPorts\"\xbd\x01\n" +
 	"\rPublishedPort\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x10\n" +
@@ -1508,7 +1675,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\atraffic\x18\x03 \x01(\v2\x14.colloid.bpf.TrafficH\x00R\atraffic\x12.\n" +
 	"\x04port\x18\x0e \x01(\v2\x18.colloid.bpf.PortTrafficH\x00R\x04port\x123\n" +
 	"\bbalancer\x18\x0f \x01(\v2\x15.colloid.bpf.BalancerH\x00R\bbalancerB\x06\n" +
-	"\x04body\"\xaf\x02\n" +
+	"\x04body\"\xcd\x02\n" +
 	"\x04Host\x12\x16\n" +
 	"\x06tunnel\x18\x01 \x01(\tR\x06tunnel\x12\x16\n" +
 	"\x06driver\x18\x02 \x01(\tR\x06driver\x12\x1d\n" +
@@ -1524,7 +1691,8 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06routes\x18\t \x03(\tR\x06routes\x12*\n" +
 	"\x06alarms\x18\n" +
 	" \x03(\v2\x12.colloid.bpf.AlarmR\x06alarms\x12\x18\n" +
-	"\aversion\x18\v \x01(\tR\aversion\"_\n" +
+	"\aversion\x18\v \x01(\tR\aversion\x12\x1c\n" +
+	"\taddresses\x18\f \x03(\tR\taddresses\"_\n" +
 	"\x05Alarm\x12\x1a\n" +
 	"\bcritical\x18\x01 \x01(\bR\bcritical\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
@@ -1592,52 +1760,56 @@ func file_bpf_proto_rawDescGZIP() []byte {
 	return file_bpf_proto_rawDescData
 }
 
-var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_bpf_proto_goTypes = []any{
 	(*Command)(nil),       // 0: colloid.bpf.Command
 	(*Chunk)(nil),         // 1: colloid.bpf.Chunk
 	(*Network)(nil),       // 2: colloid.bpf.Network
 	(*Peer)(nil),          // 3: colloid.bpf.Peer
-	(*Service)(nil),       // 4: colloid.bpf.Service
-	(*PublishedPort)(nil), // 5: colloid.bpf.PublishedPort
-	(*Port)(nil),          // 6: colloid.bpf.Port
-	(*Event)(nil),         // 7: colloid.bpf.Event
-	(*Host)(nil),          // 8: colloid.bpf.Host
-	(*Alarm)(nil),         // 9: colloid.bpf.Alarm
-	(*Traffic)(nil),       // 10: colloid.bpf.Traffic
-	(*PeerTraffic)(nil),   // 11: colloid.bpf.PeerTraffic
-	(*VIP)(nil),           // 12: colloid.bpf.VIP
-	(*Target)(nil),        // 13: colloid.bpf.Target
-	(*Balancer)(nil),      // 14: colloid.bpf.Balancer
-	(*VIPState)(nil),      // 15: colloid.bpf.VIPState
-	(*PortTraffic)(nil),   // 16: colloid.bpf.PortTraffic
-	(*CellTraffic)(nil),   // 17: colloid.bpf.CellTraffic
-	nil,                   // 18: colloid.bpf.VIPState.DropsEntry
+	(*Detour)(nil),        // 4: colloid.bpf.Detour
+	(*PeerPort)(nil),      // 5: colloid.bpf.PeerPort
+	(*Service)(nil),       // 6: colloid.bpf.Service
+	(*PublishedPort)(nil), // 7: colloid.bpf.PublishedPort
+	(*Port)(nil),          // 8: colloid.bpf.Port
+	(*Event)(nil),         // 9: colloid.bpf.Event
+	(*Host)(nil),          // 10: colloid.bpf.Host
+	(*Alarm)(nil),         // 11: colloid.bpf.Alarm
+	(*Traffic)(nil),       // 12: colloid.bpf.Traffic
+	(*PeerTraffic)(nil),   // 13: colloid.bpf.PeerTraffic
+	(*VIP)(nil),           // 14: colloid.bpf.VIP
+	(*Target)(nil),        // 15: colloid.bpf.Target
+	(*Balancer)(nil),      // 16: colloid.bpf.Balancer
+	(*VIPState)(nil),      // 17: colloid.bpf.VIPState
+	(*PortTraffic)(nil),   // 18: colloid.bpf.PortTraffic
+	(*CellTraffic)(nil),   // 19: colloid.bpf.CellTraffic
+	nil,                   // 20: colloid.bpf.VIPState.DropsEntry
 }
 var file_bpf_proto_depIdxs = []int32{
 	1,  // 0: colloid.bpf.Command.network:type_name -> colloid.bpf.Chunk
 	3,  // 1: colloid.bpf.Network.peers:type_name -> colloid.bpf.Peer
-	4,  // 2: colloid.bpf.Network.services:type_name -> colloid.bpf.Service
-	12, // 3: colloid.bpf.Network.vips:type_name -> colloid.bpf.VIP
-	6,  // 4: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
-	6,  // 5: colloid.bpf.Service.open_ports:type_name -> colloid.bpf.Port
-	5,  // 6: colloid.bpf.Service.published:type_name -> colloid.bpf.PublishedPort
-	13, // 7: colloid.bpf.PublishedPort.other_targets:type_name -> colloid.bpf.Target
-	8,  // 8: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
-	10, // 9: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
-	16, // 10: colloid.bpf.Event.port:type_name -> colloid.bpf.PortTraffic
-	14, // 11: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
-	9,  // 12: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
-	11, // 13: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
-	13, // 14: colloid.bpf.VIP.other_targets:type_name -> colloid.bpf.Target
-	15, // 15: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
-	18, // 16: colloid.bpf.VIPState.drops:type_name -> colloid.bpf.VIPState.DropsEntry
-	17, // 17: colloid.bpf.PortTraffic.cells:type_name -> colloid.bpf.CellTraffic
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	6,  // 2: colloid.bpf.Network.services:type_name -> colloid.bpf.Service
+	14, // 3: colloid.bpf.Network.vips:type_name -> colloid.bpf.VIP
+	4,  // 4: colloid.bpf.Peer.detours:type_name -> colloid.bpf.Detour
+	8,  // 5: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
+	8,  // 6: colloid.bpf.Service.open_ports:type_name -> colloid.bpf.Port
+	7,  // 7: colloid.bpf.Service.published:type_name -> colloid.bpf.PublishedPort
+	5,  // 8: colloid.bpf.Service.peer_ports:type_name -> colloid.bpf.PeerPort
+	15, // 9: colloid.bpf.PublishedPort.other_targets:type_name -> colloid.bpf.Target
+	10, // 10: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
+	12, // 11: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
+	18, // 12: colloid.bpf.Event.port:type_name -> colloid.bpf.PortTraffic
+	16, // 13: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
+	11, // 14: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
+	13, // 15: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
+	15, // 16: colloid.bpf.VIP.other_targets:type_name -> colloid.bpf.Target
+	17, // 17: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
+	20, // 18: colloid.bpf.VIPState.drops:type_name -> colloid.bpf.VIPState.DropsEntry
+	19, // 19: colloid.bpf.PortTraffic.cells:type_name -> colloid.bpf.CellTraffic
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_bpf_proto_init() }
@@ -1648,7 +1820,7 @@ func file_bpf_proto_init() {
 	file_bpf_proto_msgTypes[0].OneofWrappers = []any{
 		(*Command_Network)(nil),
 	}
-	file_bpf_proto_msgTypes[7].OneofWrappers = []any{
+	file_bpf_proto_msgTypes[9].OneofWrappers = []any{
 		(*Event_Host)(nil),
 		(*Event_Traffic)(nil),
 		(*Event_Port)(nil),
@@ -1660,7 +1832,7 @@ func file_bpf_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_bpf_proto_rawDesc), len(file_bpf_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

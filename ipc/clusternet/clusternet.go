@@ -9,6 +9,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"slices"
+	"strings"
 )
 
 // Device is the name of the tunnel interface. It carries the cell's gateway addresses, which is how runnerd learns the
@@ -24,6 +26,19 @@ const BridgeMAC = "\x02\xc1"
 // PublishedMark is the packet mark with which runnerd hands the first packet of a connection to a published port to
 // bpfd. It lasts from runnerd's NAT chain to the end of the same hook's NAT chains.
 const PublishedMark = 0xc0110002
+
+// OtherHostMark is the packet mark with which bpfd hands a container's connection to another host of the cluster to
+// runnerd, which knows the ports that host policy allows. It lasts from one forward chain to the next.
+const OtherHostMark = 0xc0110003
+
+// insideOnly lists name prefixes of container and VM bridges.
+var insideOnly = []string{"colloid", "docker", "br-", "virbr", "cni", "lxcbr", "lxdbr", "incusbr", "flannel", "podman"}
+
+// IsContainerBridge reports whether the addresses of an interface are local to its host, and so often identical across
+// hosts.
+func IsContainerBridge(name string) bool {
+	return slices.ContainsFunc(insideOnly, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+}
 
 // TranslatedAt returns the destination at which the kernel translates a published port that is bound to an address.
 // Packets to ::1 cannot leave the host, so runnerd relays them to an IPv4 loopback address that stands for it.

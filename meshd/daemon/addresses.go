@@ -5,8 +5,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 
+	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -45,10 +45,6 @@ func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]schema.Candida
 	return candidates, nil
 }
 
-// insideOnly lists name prefixes of container and VM bridges. Their addresses are local to the host and often identical
-// across hosts.
-var insideOnly = []string{"colloid", "docker", "br-", "virbr", "cni", "lxcbr", "lxdbr", "incusbr", "flannel", "podman"}
-
 // hostAddresses lists the global addresses of this host's interfaces.
 func hostAddresses() ([]netip.Addr, error) {
 	interfaces, err := net.Interfaces()
@@ -58,7 +54,7 @@ func hostAddresses() ([]netip.Addr, error) {
 
 	var list []net.Addr
 	for _, one := range interfaces {
-		if !isContainerBridge(one.Name) {
+		if !clusternet.IsContainerBridge(one.Name) {
 			addresses, _ := one.Addrs() // the interface may have been removed
 			list = append(list, addresses...)
 		}
@@ -108,12 +104,8 @@ func localNetworks() []netip.Prefix {
 
 func isLocalNetwork(link net.Interface, network netip.Prefix) bool {
 	isPrivate := network.Addr().IsPrivate() && network.Bits() >= 8
-	isLAN := link.Flags&net.FlagPointToPoint == 0 && !isContainerBridge(link.Name)
+	isLAN := link.Flags&net.FlagPointToPoint == 0 && !clusternet.IsContainerBridge(link.Name)
 	return isPrivate && isLAN && link.Flags&net.FlagUp != 0
-}
-
-func isContainerBridge(name string) bool {
-	return slices.ContainsFunc(insideOnly, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
 
 func (d *Daemon) setMapped(addresses []netip.AddrPort) {

@@ -19,6 +19,8 @@ type Edge struct {
 	Cell  wire.CellID
 	Ports []uint16 // ports on which it listens on all addresses
 	State schema.EndpointState
+	// Listeners holds all its addresses and ports. The address is unspecified for each of Ports.
+	Listeners []netip.AddrPort
 }
 
 // SetEdges replaces the edges.

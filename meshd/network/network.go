@@ -318,6 +318,9 @@ func (c *Controller) networkMessage(self controller.Self) *bpfpb.Network {
 	n.BlockPort = uint32(c.blockPort)
 	n.Relay = c.routing.Relay
 	n.Peers = c.routing.Peers
+	for _, listener := range c.edgeOn(self.ID).Listeners {
+		n.Edge = append(n.Edge, listener.String())
+	}
 
 	n.Services = make([]*bpfpb.Service, 0, len(c.services))
 	for s := range c.addressed() {

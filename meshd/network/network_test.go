@@ -240,3 +240,24 @@ func TestPeerWithoutADirectPathIsReachedThroughItsHomeRelay(t *testing.T) {
 		t.Errorf("direct: %v; relayed, which needs a lower MTU: %v", direct, relayed)
 	}
 }
+
+func TestPeerCannotClaimTheTrafficOfOtherMachines(t *testing.T) {
+	c := newCell()
+	c.Publish(schema.NetworkKey(lowPeer), schema.AppendCellNetwork(nil, schema.CellNetwork{
+		Subnet: subnetOf(lowPeer), PublicKey: [32]byte{1}, Range: clusternet.Default, MTU: 1500,
+		Addresses: []netip.Addr{netip.MustParseAddr("192.168.1.10"), netip.MustParseAddr("203.0.113.9")},
+	}))
+
+	listeners := []netip.AddrPort{netip.MustParseAddrPort("[::]:80"), netip.MustParseAddrPort("[::]:5432")}
+	c.network.SetEdges([]Edge{{Cell: lowPeer, Listeners: listeners}, {Cell: local, Ports: []uint16{80}}})
+	c.Run(time.Second)
+
+	// The path to the peer leads to none of its addresses, so it is in another private network.
+	peer := c.sent.Peers[0]
+	if !slices.Equal(peer.Addresses, []string{"203.0.113.9"}) {
+		t.Errorf("its addresses are %v", peer.Addresses)
+	}
+	if len(peer.Detours) != 1 || !peer.Detours[0].Local {
+		t.Errorf("the detours are %v, want one to this host's edge", peer.Detours)
+	}
+}

@@ -160,6 +160,7 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 		}
 
 		m.Mtu = uint32(p.mtu)
+		c.describeHost(self, p, m)
 		n.Peers = append(n.Peers, m)
 	}
 }

@@ -247,6 +247,7 @@ func (s *service) message(ownSubnet uint32) *bpfpb.Service {
 
 	m.HostPorts = s.localHostPorts(ownSubnet)
 	m.OpenPorts = s.localOpenPorts(ownSubnet)
+	m.PeerPorts = s.peerPorts(ownSubnet)
 	return m
 }
 

@@ -99,6 +99,7 @@ func (c *Controller) claim(self wire.CellID) {
 		Range: r, MTU: uint16(min(c.bpfd.Mtu, math.MaxUint16)), IPv6: c.bpfd.Ipv6, VXLAN: c.bpfd.Tunnel == clusternet.VXLAN,
 	}
 	copy(c.own.PublicKey[:], c.bpfd.PublicKey)
+	c.own.Addresses = c.ownAddresses()
 
 	for _, text := range c.bpfd.Routes {
 		if route, _ := netip.ParsePrefix(text); route.Addr().Is4() {

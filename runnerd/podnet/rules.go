@@ -260,6 +260,7 @@ func (r *rules) forwarding() {
 	// After masquerading, a container's join request would look like one from a LAN neighbour.
 	r.Rule(c, r.from, nft.UDP, nft.ToPort(clusternet.MeshPort), nft.Drop)
 	r.Rule(c, r.from, nft.UDP, nft.ToPort(r.MeshPort), nft.Drop)
+	r.confineToOtherHosts(c)
 	if !r.Metadata {
 		r.Rule(c, r.from, nft.UDP, nft.ToPort(resolverPort), nft.Accept) // some clouds serve DNS at the same address
 		r.Rule(c, r.from, nft.TCP, nft.ToPort(resolverPort), nft.Accept)
@@ -270,6 +271,34 @@ func (r *rules) forwarding() {
 	}
 
 	r.Rule(c, r.to, nft.Not(fromTunnel), nft.Not(nft.Translated), nft.Drop)
+}
+
+// confineToOtherHosts decides on the connections that bpfd has marked. Other hosts would take them for this host's, so
+// they get only what a container gets here: ping, and the ports that host policy allows.
+func (r *rules) confineToOtherHosts(c *nftables.Chain) {
+	allowed := []nft.Expr{nft.ICMP(unix.IPPROTO_ICMP, 8), nft.ICMP(unix.IPPROTO_ICMPV6, echoRequest)}
+	for _, port := range r.Services {
+		allowed = append(allowed, toPort(port))
+	}
+
+	isMarked := nft.HasMark(clusternet.OtherHostMark)
+	for _, match := range allowed {
+		r.Rule(c, isMarked, match, nft.Mark(0), nft.Accept)
+	}
+	r.Rule(c, isMarked, nft.Reset)
+	r.Rule(c, isMarked, nft.Reject)
+}
+
+// toPort matches the packets to a port of a host, and only those to its address if it has one.
+func toPort(port workload.Port) nft.Expr {
+	match := slices.Concat(nft.TCP, nft.ToPort(port.Host))
+	if port.Protocol == workload.UDP {
+		match = slices.Concat(nft.UDP, nft.ToPort(port.Host))
+	}
+	if port.Address.IsValid() {
+		match = slices.Concat(match, nft.ToAddr(port.Address))
+	}
+	return match
 }
 
 // confineInternal refuses the connections of internal containers. It follows the rules that accept cluster traffic.
@@ -324,14 +353,7 @@ func (r *rules) hostAccess() {
 
 	r.confineInternal(input)
 	for _, port := range slices.Concat(r.Services, r.Edge) {
-		match := slices.Concat(nft.TCP, nft.ToPort(port.Host))
-		if port.Protocol == workload.UDP {
-			match = slices.Concat(nft.UDP, nft.ToPort(port.Host))
-		}
-		if port.Address.IsValid() {
-			match = slices.Concat(match, nft.ToAddr(port.Address))
-		}
-		r.Rule(input, match, nft.Accept)
+		r.Rule(input, toPort(port), nft.Accept)
 	}
 
 	r.Rule(input, nft.Reject)

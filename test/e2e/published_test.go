@@ -181,3 +181,47 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 		})
 	})
 }
+
+func TestContainerCannotBorrowItsHostsAddress(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	g := gateways{networked: startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"edged"}, PolicyLines: "allow_host_port 2200"}, nil)}
+	own, other := g.Cells[0], g.Cells[1]
+	const other6 = "2001:db8:99::2"
+	g.shell(own.Do, "ip address add 2001:db8:99::1/64 dev mesh0 nodad")
+	g.shell(other.Do, "ip address add "+other6+"/64 dev mesh0 nodad")
+	g.check(other.Do(func() error { return errors.Join(serveEchoAt(t, ":22"), serveEchoAt(t, ":2200")) }))
+	g.check(g.WriteHelperPolicy(1, "edged", "listen http :80\n"))
+
+	// The route for the LAN admits the container's host.
+	routes := fmt.Sprintf("ingress shop.test tls=none; ingress shop.test/lan tls=none allow=%s,2001:db8:99::1", own.Address)
+	g.deploy(g.hello(routes), g.idle("spread client", 0), g.idle("spread server", 1, "health none; port 7000:7; port 7100:7 mode=host"))
+	client := g.enter("spread.client", 0)
+	g.enter("spread.server", 1)
+
+	for _, address := range []string{other.Address.String(), other6} {
+		answers := func(from netns, path, status string) {
+			g.eventually(status+" for "+path+" at "+address, func() error {
+				return getFrom(from, address, "80", path+" HTTP/1.0\r\nHost: shop.test\r\nX:", " "+status+" ")
+			})
+		}
+		answers(own.Do, "/lan", "200")
+		answers(client.do, "/lan", "403")
+		answers(client.do, "/", "200")
+
+		for port, isOpen := range map[string]bool{"22": false, "2200": true, "7000": true, "7100": true} {
+			g.eventually(fmt.Sprintf("port %s of %s to be open: %t", port, address, isOpen), func() error {
+				conn, err := dialFrom(client.do, "tcp", address, port, time.Second)
+				if err == nil {
+					conn.Close()
+				}
+				if (err == nil) != isOpen {
+					return fmt.Errorf("got %v", err)
+				}
+				return nil
+			})
+		}
+	}
+
+	g.eventually("a process on the other host", func() error { return getFrom(client.do, other.Address.String(), "8080", "/", " 200 ") })
+}

@@ -185,7 +185,13 @@ func backendOf(cell wire.CellID, edge api.Edge) network.Edge {
 	}
 
 	for _, text := range slices.Concat(edge.HTTP, edge.HTTPS) {
-		if address, _ := netip.ParseAddrPort(text); address.Addr().IsUnspecified() {
+		address, err := netip.ParseAddrPort(text)
+		if err != nil {
+			continue
+		}
+
+		backend.Listeners = append(backend.Listeners, address)
+		if address.Addr().IsUnspecified() {
 			backend.Ports = append(backend.Ports, address.Port())
 		}
 	}

@@ -21,6 +21,9 @@ func NetworkKey(cell wire.CellID) string { return PrefixNetwork + cell.String() 
 // NetworkRoutesMax bounds CellNetwork.Routes.
 const NetworkRoutesMax = 32
 
+// NetworkAddressesMax bounds CellNetwork.Addresses.
+const NetworkAddressesMax = 10
+
 // CellNetwork is a cell's claim on a container subnet, with the parameters of its tunnel.
 type CellNetwork struct {
 	Subnet    uint32
@@ -31,6 +34,7 @@ type CellNetwork struct {
 	IPv6      bool
 	VXLAN     bool
 	Routes    []netip.Prefix // parts of the IPv4 range that the host uses for something else
+	Addresses []netip.Addr   // of the host, which other cells keep their containers from
 }
 
 const (
@@ -38,10 +42,11 @@ const (
 	tagRange4 = 2 // text
 	tagRange6 = 3 // text
 	tagRoute  = 4 // repeated: address 4, length 1
+	tagHost   = 5 // repeated: 4 or 16 bytes
 	claimSize = 39
 )
 
-// AppendCellNetwork encodes n, without the routes beyond NetworkRoutesMax.
+// AppendCellNetwork encodes n, without the routes and addresses beyond their limits.
 func AppendCellNetwork(dst []byte, n CellNetwork) []byte {
 	var flags byte
 	for bit, set := range [...]bool{n.InUse, n.IPv6, n.VXLAN} {
@@ -59,6 +64,10 @@ func AppendCellNetwork(dst []byte, n CellNetwork) []byte {
 		dst = appendTLV(dst, tagRoute, append(route.Addr().AsSlice(), byte(route.Bits())))
 	}
 
+	for _, address := range n.Addresses[:min(len(n.Addresses), NetworkAddressesMax)] {
+		dst = appendTLV(dst, tagHost, address.AsSlice())
+	}
+
 	return dst
 }
 
@@ -68,6 +77,7 @@ func ParseCellNetwork(value []byte) (CellNetwork, error) {
 	var ranges [2]string
 	err := eachTLV(value, 1<<tagClaim|1<<tagRange4|1<<tagRange6, func(tag byte, field []byte) error {
 		isRoute := len(field) == 5 && field[4] <= 32 // an IPv4 address and a prefix length
+		address, isAddress := netip.AddrFromSlice(field)
 		switch {
 		case tag == tagClaim && len(field) == claimSize:
 			n.Subnet, n.PublicKey = binary.BigEndian.Uint32(field), [32]byte(field[4:])
@@ -77,7 +87,9 @@ func ParseCellNetwork(value []byte) (CellNetwork, error) {
 			ranges[tag-tagRange4] = string(field)
 		case tag == tagRoute && isRoute && len(n.Routes) < NetworkRoutesMax:
 			n.Routes = append(n.Routes, netip.PrefixFrom(netip.AddrFrom4([4]byte(field)), int(field[4])))
-		case tag == tagClaim, tag == tagRoute: // malformed, or one route too many
+		case tag == tagHost && isAddress && len(n.Addresses) < NetworkAddressesMax:
+			n.Addresses = append(n.Addresses, address)
+		case tag == tagClaim, tag == tagRoute, tag == tagHost: // malformed, or one too many
 			return errTLV
 		}
 

@@ -13,13 +13,14 @@ func FuzzCellNetwork(f *testing.F) {
 	largest := CellNetwork{
 		Subnet: clusternet.Default.Guess(1, 0), PublicKey: [32]byte{1}, Range: clusternet.Default, MTU: 1500, InUse: true,
 		VXLAN: true, Routes: slices.Repeat([]netip.Prefix{netip.MustParsePrefix("10.77.0.0/16")}, NetworkRoutesMax),
+		Addresses: slices.Repeat([]netip.Addr{netip.MustParseAddr("2001:db8::1")}, NetworkAddressesMax),
 	}
 
 	survives := func(n CellNetwork) bool {
 		again, err := ParseCellNetwork(AppendCellNetwork(nil, n))
 		return err == nil && reflect.DeepEqual(again, n)
 	}
-	if !survives(largest) {
+	if !survives(largest) || !Fits(nil, AppendCellNetwork(nil, largest)) {
 		f.Error("the largest record does not survive encoding")
 	}
 
