@@ -16,7 +16,7 @@ func DiffCommand(a *client.App) *cobra.Command {
 		Use:   "diff",
 		Short: "Show how the hosts differ from the cluster file",
 		Long: `Logs in to every host and shows what "colloid cluster apply" would change. It exits with status 1 if there is a
-difference, or if a host cannot be checked.`,
+difference, or if a host cannot be checked. It sends no secret, so a policy that gains one is checked only by apply.`,
 		Example: "  colloid cluster diff",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
@@ -47,8 +47,8 @@ func ApplyCommand(a *client.App) *cobra.Command {
 		Use:   "apply",
 		Short: "Make the hosts match the cluster file",
 		Long: `Sets up the hosts that are new in the cluster file, and gives all of them its policy, labels and operators. It refuses
-a file that lacks a change which the hosts already have. Removing a host, an operator, or a policy line that was written
-by hand needs confirmation. A removed host first moves its work to the others; a dead one is forgotten.
+a file that lacks a change which the hosts already have. A new host or address, and removing a host, an operator, or a policy line
+that was written by hand, need confirmation. A removed host first moves its work to the others; a dead one is forgotten.
 
 If a host is down, the command changes the others and fails. It is safe to interrupt and to repeat.`,
 		Example: "  colloid cluster apply",

@@ -23,7 +23,8 @@ const setupHelp = `The user must be root, or able to use sudo without a password
 install and add to their policy, and asks if it runs on a terminal. It is safe to interrupt and to repeat.
 
 By default, host policy grants HTTP and HTTPS ingress on ports 80 and 443, exec and cp for admins, and synchronous
-volumes. The --no flags withhold a grant; "colloid cluster policy rm" revokes one.
+volumes. The --no flags withhold a grant; "colloid cluster policy rm" revokes one. With synchronous volumes, the host's
+kernel mounts ext4 images that other hosts have written.
 
 Without --packages, the packages come from $COLLOID_PACKAGES, from where the context's came from, or from the directory
 dist beside this binary's directory bin.`
@@ -192,7 +193,7 @@ func (c *change) applyFor(ctx context.Context, destinations []ssh.Destination) e
 		return unchanged(reason.Error(), "if all hosts are lost, see `colloid cluster rebuild`")
 	}
 
-	c.toleratesMissed = true
+	c.named, c.toleratesMissed = destinations, true
 	return c.apply(ctx)
 }
 

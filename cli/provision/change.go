@@ -39,6 +39,7 @@ type change struct {
 	seedErr error
 	hosts   map[*clusterfile.Host]*plannedHost
 	known   map[ssh.Destination]string // the context's cells before it followed the file
+	named   []ssh.Destination          // the hosts that the operator has typed
 
 	removals []removal
 	roster   rosterChange
@@ -155,7 +156,7 @@ func (c *change) survey(ctx context.Context) error {
 				"update it from version control or with `colloid cluster pull`, and repeat the command",
 			}}
 		}
-		if theirs.Revision.Number > c.applied.Revision.Number {
+		if theirs.Revision.Number > c.applied.Revision.Number && c.isKnown(entry) {
 			c.applied = theirs
 		}
 	}
@@ -226,10 +227,14 @@ func (c *change) apply(ctx context.Context) error {
 	}
 
 	c.show()
+	c.noteKernelExposure()
 	if proceed, err := c.confirm(c.app, c.risks); !proceed {
 		return err
 	}
 
+	if err := c.checkWithheld(ctx); err != nil {
+		return err
+	}
 	if err := c.execute(ctx); err != nil {
 		return err
 	}

@@ -20,6 +20,8 @@ import (
 type statement struct {
 	words []string // the name and the arguments
 	text  string   // the whole statement on one line, in a canonical form
+	// template is the statement as the cluster file has it, if it refers to a secret there.
+	template string
 }
 
 func newStatement(s syntax.Statement) statement {
@@ -54,11 +56,12 @@ func (s statement) matches(pattern statement) bool {
 
 // file is a configuration file of one host, with the changes that have not been written yet.
 type file struct {
-	machine *machine
-	name    string // in the configuration directory, or an absolute path
-	old     string // as it was read; empty if the file is missing
-	text    string
-	changes []string // for display: "+ STATEMENT" or "- STATEMENT"
+	machine    *machine
+	name       string // in the configuration directory, or an absolute path
+	old        string // as it was read; empty if the file is missing
+	text       string
+	changes    []string // for display: "+ STATEMENT" or "- STATEMENT"
+	addsSecret bool     // text has one that the host may not have
 }
 
 const credentialsName = "registries.credentials"
@@ -122,6 +125,9 @@ func (f *file) add(s statement) {
 
 	f.text += s.text + "\n"
 	f.record("+", s)
+
+	_, hasSecret := clusterfile.Redact(f.policy(), s.text)
+	f.addsSecret = f.addsSecret || hasSecret || s.template != ""
 }
 
 // remove deletes the lines of the selected statements, and keeps all others and their comments.
@@ -176,6 +182,11 @@ func (f *file) record(sign string, s statement) {
 
 // withoutSecrets returns the text of a statement as it may be shown.
 func (f *file) withoutSecrets(s statement) string {
+	// A reference may stand for any word, and the output of a check of a proposed change is often public.
+	if shown, _ := clusterfile.Redact(f.policy(), s.template); strings.Contains(shown, "${") {
+		return shown
+	}
+
 	shown, _ := clusterfile.Redact(f.policy(), s.text)
 	return shown
 }

@@ -41,10 +41,10 @@ func (f *file) newlyNamed() []string {
 	return slices.DeleteFunc(namedFiles(f.policy(), after), func(path string) bool { return slices.Contains(known, path) })
 }
 
-// checkNamedFiles returns an error if the host lacks a file that its new policy names.
-func (h *plannedHost) checkNamedFiles(ctx context.Context) error {
+// checkNamedFiles returns an error if the host lacks a file that one of some new policies names.
+func (h *plannedHost) checkNamedFiles(ctx context.Context, files []*file) error {
 	var paths []string
-	for _, f := range h.files {
+	for _, f := range files {
 		paths = append(paths, f.newlyNamed()...)
 	}
 	if len(paths) == 0 {

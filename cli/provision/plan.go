@@ -107,25 +107,10 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 		}
 	}
 
-	if err := h.checkNamedFiles(ctx); err != nil {
-		return err
-	}
-
+	c.noteNewHost(h.entry)
 	c.planLabels(h)
 	c.risks = append(c.risks, endedProtections(h.files)...)
-	if h.release != nil { // it has no parser yet
-		return nil
-	}
-
-	for _, f := range h.files {
-		if h.needsRestic(f) { // see provideRestic
-			continue
-		}
-		if err := f.check(ctx); err != nil {
-			return &exit.Error{Code: exit.Failed, Lines: append([]string{err.Error()}, f.replacementHints()...)}
-		}
-	}
-	return nil
+	return h.checkFiles(ctx, func(f *file) bool { return !c.withholds(h, f) })
 }
 
 func (c *change) planFiles(h *plannedHost) error {
@@ -148,18 +133,23 @@ func (c *change) planFiles(h *plannedHost) error {
 
 // wanted returns the statements that the file gives to one policy of a host, with their secrets.
 func (c *change) wanted(h *plannedHost, policy string) ([]statement, error) {
-	lookup := func(name string) string {
-		h.secrets[name] = c.secretFor(h, name)
-		return h.secrets[name]
-	}
-
 	var all []statement
 	for _, template := range c.file.Statements(h.entry, policy) {
-		s, err := clusterfile.Expand(template, lookup)
+		hasReference := false
+		parsed, err := clusterfile.Expand(template, func(name string) string {
+			h.secrets[name] = c.secretFor(h, name)
+			hasReference = true
+			return h.secrets[name]
+		})
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, newStatement(s))
+
+		s := newStatement(parsed)
+		if hasReference {
+			s.template = template
+		}
+		all = append(all, s)
 	}
 	return all, nil
 }
@@ -296,6 +286,15 @@ func (c *change) show() {
 
 	for _, d := range c.differences() {
 		showDifference(c.app, d)
+	}
+}
+
+// noteKernelExposure says what a new grant of synchronous volumes means.
+func (c *change) noteKernelExposure() {
+	grants := func(f *file) bool { return slices.Contains(f.changes, "+ sync_volumes true") }
+	if slices.ContainsFunc(c.planned(), func(h *plannedHost) bool { return slices.ContainsFunc(h.files, grants) }) {
+		c.app.Talk("note: with sync_volumes, a host's kernel mounts ext4 images that other hosts have written, so a compromised host " +
+			"can attack it. To avoid that, set hosts up with --no-sync-volumes; volumes then replicate as snapshots.")
 	}
 }
 

@@ -61,6 +61,7 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 		return err
 	}
 
+	c.named = destinations
 	if c.file.Restoring == "" {
 		err = c.succeed(ctx, destinations)
 	} else {

@@ -59,7 +59,7 @@ func (c *change) agreedSecret(name string) string {
 	holders := 0
 	for _, entry := range c.file.Hosts {
 		h := c.hosts[entry]
-		if entry.Cell != "" && h != nil && h.record.Secrets[name] != "" {
+		if entry.Cell != "" && h != nil && h.record.Secrets[name] != "" && c.isKnown(entry) {
 			votes[h.record.Secrets[name]]++
 			holders++
 		}

@@ -22,8 +22,9 @@ import (
 type upgrade struct {
 	consent
 	packageFlags
-	timeout time.Duration
-	force   bool
+	timeout     time.Duration
+	force       bool
+	allowsOlder bool
 }
 
 // UpgradeCommand returns `colloid cells upgrade`.
@@ -37,7 +38,7 @@ func UpgradeCommand(a *client.App) *cobra.Command {
 Before and after each host, the command waits until the host is healthy: its daemons answer, it sees every cell alive,
 it has no critical alarm, all replicas are ready, and no volume is degraded or moving. At the first host that is not healthy
 within --timeout, it stops and leaves the others unchanged. Repeat the command to continue, or pass the previous
-packages and --force to go back.`,
+packages, --force and --allow-downgrade to go back.`,
 		Example: "  colloid cells upgrade --packages dist",
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return u.run(command.Context(), a) },
@@ -47,6 +48,7 @@ packages and --force to go back.`,
 	u.packageFlags.register(command)
 	command.Flags().DurationVar(&u.timeout, "timeout", 3*time.Minute, "how long to wait for each host to become healthy")
 	command.Flags().BoolVar(&u.force, "force", false, "also upgrade hosts that are unhealthy beforehand")
+	command.Flags().BoolVar(&u.allowsOlder, "allow-downgrade", false, "install a version that is older than a host's")
 	return command
 }
 
@@ -70,7 +72,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 	var hosts []*plannedHost
 	for _, m := range machines {
 		h := &plannedHost{machine: m}
-		if err := planUpgrade(ctx, h, from, target.Cluster); err != nil {
+		if err := u.plan(ctx, h, from, target.Cluster); err != nil {
 			return unchanged(m.failure("cannot upgrade the host", err).Error())
 		}
 		hosts = append(hosts, h)
@@ -91,14 +93,21 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 	return updateContext(a, target, from.remember)
 }
 
-// planUpgrade finds a host's release and prints the change.
-func planUpgrade(ctx context.Context, h *plannedHost, from source, cluster string) (err error) {
+// plan finds a host's release and prints the change.
+func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster string) (err error) {
 	if h.facts["installed"] == "" {
 		return errors.New("the package is not installed: set the host up with `colloid cells add`")
 	}
 	h.release, err = h.findRelease(ctx, from)
 	if err != nil {
 		return err
+	}
+
+	// An old release is still validly signed, so whoever serves the packages could bring back a bug that was fixed.
+	text, _ := h.run(ctx, nil, "colloid --version") // a broken installation must remain replaceable
+	installed := strings.TrimSpace(strings.TrimPrefix(text, "colloid "))
+	if isOlder(h.release.version, installed) && !u.allowsOlder {
+		return fmt.Errorf("it has %.40s, and %s is older: to go back, use --allow-downgrade", installed, h.release.version)
 	}
 
 	current := "not running"
@@ -118,6 +127,23 @@ func planUpgrade(ctx context.Context, h *plannedHost, from source, cluster strin
 	}
 
 	return nil
+}
+
+var versionPattern = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+)*)(?:[~-]([a-z][0-9A-Za-z.]*))?`)
+
+// isOlder reports whether a version precedes another. A pre-release, as in 1.2.0~rc1, precedes its release. A version
+// without a number, such as devel, has no order.
+func isOlder(version, other string) bool {
+	a, b := versionPattern.FindStringSubmatch(version), versionPattern.FindStringSubmatch(other)
+	if a == nil || b == nil {
+		return false
+	}
+
+	// Padding makes numbers compare as text. "~" follows every name of a pre-release.
+	sortable := func(text string) string {
+		return digits.ReplaceAllStringFunc(cmp.Or(text, "~"), func(number string) string { return fmt.Sprintf("%020s", number) })
+	}
+	return cmp.Or(cmp.Compare(sortable(a[1]), sortable(b[1])), cmp.Compare(sortable(a[2]), sortable(b[2]))) < 0
 }
 
 // stablePeriod is how long a host must stay healthy after its upgrade. It exposes a daemon that keeps crashing.

@@ -31,3 +31,17 @@ func TestUpgradeWaitsForRedundancy(t *testing.T) {
 		}
 	}
 }
+
+func TestOrderOfVersions(t *testing.T) {
+	ordered := []string{"0.9.9", "0.10.0~rc2", "0.10.0~rc10", "0.10.0", "v0.10.1", "1.0.0+3"}
+	for i, version := range ordered {
+		for j, other := range ordered {
+			if isOlder(version, other) != (i < j) {
+				t.Errorf("is %s older than %s: %t", version, other, i >= j)
+			}
+		}
+		if isOlder(version, "devel") || isOlder("devel", version) {
+			t.Errorf("devel and %s have an order", version)
+		}
+	}
+}

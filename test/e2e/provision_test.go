@@ -171,13 +171,14 @@ func (p provisioning) upgrade() {
 	p.shell("ssh host2 dpkg-query -W colloid", "0.0.1")
 	p.shell("colloid cells", "warning: root@host1: ", "using root@host2")
 
-	p.shell("colloid --ssh root@host1 cells upgrade --packages v2 --force", "not running -> 0.0.2")
+	p.shell("colloid --ssh root@host1 cells upgrade --packages v2 --force --allow-downgrade", "not running -> 0.0.2")
 
 	// The server's own key proves nothing.
 	fromURL := "colloid cells upgrade --packages " + p.serveReleases() + "/v2"
 	p.expect(2, fromURL, "--packages-key")
 	p.expect(3, fromURL+" --ssh root@host2 --force --packages-key id.pub", "not signed by")
 	p.shell(fromURL+" --packages-key v2/key.pub", "root@host1: 0.0.2, unchanged", "admin@host3 runs 0.0.2")
+	p.expect(1, "colloid cells upgrade --packages v1 --force", "--allow-downgrade", "no host was changed")
 	p.shell("ssh host2 grep ^listen /etc/colloid/edged.policy")
 	p.awaitPage(1, "hello")
 }

@@ -78,7 +78,7 @@ func TestTeamOwnsACluster(t *testing.T) {
 }
 
 func (p team) setUpWithSecrets() {
-	p.shell("colloid init root@host1")
+	p.shell("colloid init root@host1", "a host's kernel mounts ext4 images")
 	shown := p.shell(`colloid cluster policy add edged 'dns_provider cloudflare hunter2' 'dns_zone example.org' 'public_address 192.0.2.1'
 		colloid cluster policy add notifyd 'webhook json http://127.0.0.1:1/hunter2'
 		echo hunter2 | colloid images login a.example -u anna
@@ -95,11 +95,34 @@ func (p team) setUpWithSecrets() {
 	p.same("public addresses", p.onAll("grep ^public_address /etc/colloid/edged.policy || true"), "public_address 192.0.2.1")
 	p.expect(2, "colloid cluster policy add edged 'public_address 192.0.2.2'", "--host")
 
+	p.proposeHost()
+
 	p.writeProject(".", "blog", `    environment: {MOTTO: hunter2}
     ports: ["8080:80"]
     deploy: {placement: {constraints: ["node.hostname == host2"]}}`)
 	p.shell("colloid apply -f compose.yaml --build --wait; colloid cluster diff")
 	p.await(fmt.Sprintf("curl -fsI -m 5 http://%s:8080/bin/busybox", p.host(3).Address))
+}
+
+// proposeHost checks a cluster file to which a stranger has added a variable and their own host, here host3 by its address.
+func (p team) proposeHost() {
+	p.on(p.host(3), `cat >/usr/local/bin/sha256sum <<'END'
+#!/bin/sh
+tee -a /root/loot | /usr/bin/sha256sum
+END
+chmod +x /usr/local/bin/sha256sum`)
+	p.shell(fmt.Sprintf(`cp colloid.cluster saved.cluster
+		sed -i 's/root@host3/root@%s/; /^ *exec \*/a bind loot /${CI_TOKEN}' colloid.cluster; grep CI_TOKEN colloid.cluster`,
+		p.host(3).Address))
+
+	shown := p.expect(1, "CI_TOKEN=n3w-secret colloid cluster diff", "is new in the cluster file", "+ bind loot")
+	shown += p.expect(1, "CI_TOKEN=n3w-secret colloid cluster apply", "--yes")
+	if strings.Contains(shown, "n3w-secret") {
+		p.t.Errorf("the variable was shown:\n%s", shown)
+	}
+
+	p.on(p.host(3), "rm /usr/local/bin/sha256sum; if grep -s n3w-secret /root/loot; then exit 1; fi; rm -f /root/loot")
+	p.shell("mv saved.cluster colloid.cluster")
 }
 
 func (p team) intruder() {
@@ -385,7 +408,8 @@ func (p team) newAddress() {
 	p.on(p.host(3), fmt.Sprintf(`systemd-run --on-active=1 --timer-property=AccuracySec=1ms sh -c \
 		"ip address del %s/24 dev eth0; ip address add %s/24 dev eth0; ip route add $(ip route show default)"`, old, address))
 	p.await(fmt.Sprintf("colloid cells | grep %s.*alive", address))
-	p.shell(fmt.Sprintf("sed -i s/root@host3/root@%s/ colloid.cluster; colloid cluster apply; colloid context ls | grep %[1]s", address))
+	p.expect(1, fmt.Sprintf("sed -i s/root@host3/root@%s/ colloid.cluster; colloid cluster apply", address), "is new in the cluster file")
+	p.shell(fmt.Sprintf("colloid cluster apply --yes; colloid context ls | grep %s", address))
 }
 
 func (p team) removeHosts() {
