@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"maps"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -13,17 +14,24 @@ import (
 )
 
 // call answers one request of a deploy key. A call that is not listed here is denied. To allow one, check that its request
-// names only the key's own workloads, and remove all others from its reply.
+// names only the key's own workloads, and remove all others from its reply. A reply in JSON must go through filtered.
 func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 	isAllowed := false
 	switch code {
-	case api.CodeHello, api.CodeWatch, api.CodeAccess, api.CodeCatchUp, api.CodeAwaitRunner:
+	case api.CodeHello:
+		return filtered[api.HelloReply](c, code, payload, nil)
+	case api.CodeCatchUp:
+		return filtered[api.CatchUp](c, code, payload, nil)
+	case api.CodeWatch, api.CodeAccess, api.CodeAwaitRunner:
 		isAllowed = true
 	case api.CodeGet, api.CodeExplain:
 		if !c.hasKey(string(payload)) {
 			return nil, api.ErrNotFound // the CLI tries a name as a workload before it tries it as a project
 		}
-		isAllowed = true
+		if code == api.CodeGet {
+			return filtered[api.Entries](c, code, payload, nil)
+		}
+		return filtered[api.Explanation](c, code, payload, nil)
 	case api.CodeSet, api.CodeDelete, api.CodeResolve, api.CodeValidate, api.CodeSignedWrite:
 		request, err := api.ParseWriteRequest(payload)
 		isAllowed = err == nil && c.hasWorkload(request.Key)
@@ -38,12 +46,14 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 		isAllowed = len(addresses) > 0 && len(keep(addresses, c.hasVIP)) == len(addresses)
 	case api.CodeKeepSecrets:
 		var request api.KeepSecrets
-		err := json.Unmarshal(payload, &request)
-		isAllowed = err == nil && c.hasWorkload(request.Key)
+		if json.Unmarshal(payload, &request) == nil && c.hasWorkload(request.Key) {
+			return filtered[api.KeptSecrets](c, code, payload, nil)
+		}
 	case api.CodeRecordRelease:
 		var request api.Release
-		err := json.Unmarshal(payload, &request)
-		isAllowed = err == nil && c.hasRelease(request)
+		if json.Unmarshal(payload, &request) == nil && c.hasRelease(request) {
+			return filtered[api.Release](c, code, payload, nil)
+		}
 	case api.CodeReleases:
 		return filtered(c, code, payload, func(list *[]api.Release) { *list = keep(*list, c.hasRelease) })
 	case api.CodeStatus:
@@ -62,14 +72,26 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 	return c.daemon.Do(code, payload)
 }
 
-// filtered makes a call whose reply is a JSON document, and edits that.
+// filtered makes a call whose reply is a JSON document or empty. filter removes other projects from it, and may be nil.
 func filtered[T any](c *confined, code api.Code, payload []byte, filter func(*T)) ([]byte, error) {
-	var document T
-	if err := c.daemon.DoJSON(code, payload, &document); err != nil {
+	reply, err := c.daemon.Do(code, payload)
+	if err != nil || len(reply) == 0 {
 		return nil, err
 	}
 
-	filter(&document)
+	var document *T
+	if err := json.Unmarshal(reply, &document); err != nil {
+		return nil, err
+	}
+	if document != nil && filter != nil {
+		filter(document)
+	}
+	return encodeShown(document)
+}
+
+// encodeShown returns the JSON of those fields of a document that a deploy key may see.
+func encodeShown[T any](document *T) ([]byte, error) {
+	hideUnlisted(reflect.ValueOf(document))
 	return json.Marshal(document)
 }
 
@@ -100,7 +122,7 @@ func (c *confined) hasVIP(text string) bool {
 	return err == nil && slices.Contains(c.VIPs, address.Unmap())
 }
 
-// status returns the cells, and what concerns the operator's workloads. A field that is not copied here stays hidden.
+// status returns the cells, and what concerns the operator's workloads.
 func (c *confined) status() ([]byte, error) {
 	all, err := api.ReadStatus(c.daemon.DoJSON, 0)
 	if err != nil {
@@ -132,7 +154,14 @@ func (c *confined) status() ([]byte, error) {
 		own.ClusterNetwork = network
 	}
 
-	return json.Marshal(own)
+	for i := range own.Cells {
+		own.Cells[i].HostDirectories = keep(own.Cells[i].HostDirectories, c.Covers)
+	}
+	for i := range own.VIPs {
+		own.VIPs[i].Ports = keep(own.VIPs[i].Ports, func(p api.VIPPort) bool { return c.Covers(p.Workload) })
+	}
+
+	return encodeShown(&own)
 }
 
 // filterAlarm removes the other workloads that an alarm affects, and reports whether it concerns the operator.
@@ -162,7 +191,6 @@ func (c *confined) filterTrust(view *trust.View) {
 	}
 
 	maps.DeleteFunc(view.History, func(key string, _ []trust.Digest) bool { return !c.hasWorkload(key) })
-	maps.DeleteFunc(view.Claims, func(key string, _ []trust.Claim) bool { return !c.hasWorkload(key) })
 	maps.DeleteFunc(view.Heads, func(subject string, _ []*trust.Statement) bool {
 		governs := (&trust.Statement{Subject: subject}).Governs()
 		return !governs && !strings.HasPrefix(subject, trust.PrefixRevoke) && !c.hasKey(subject)

@@ -2,7 +2,6 @@ package relay
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -140,7 +139,7 @@ func encodeReply(payload []byte, err error) []byte {
 	case isRefusal:
 		return api.AppendError(nil, refusal.Errno, refusal.Text)
 	case isConflict:
-		entries, _ := json.Marshal(conflict.Entries) // it was decoded from JSON
+		entries, _ := encodeShown(&conflict.Entries) // it was decoded from JSON
 		return api.AppendFrame(nil, byte(api.Conflict), entries)
 	case errors.Is(err, api.ErrNotFound):
 		return api.AppendFrame(nil, byte(api.NotFound), nil)

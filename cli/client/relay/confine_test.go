@@ -9,6 +9,8 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"reflect"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -72,6 +74,8 @@ func (d *openCell) document(code api.Code) any {
 	defer d.mutex.Unlock()
 
 	status := api.Status{Ingress: new(api.Ingress), ClusterNetwork: new(api.ClusterNetwork), Backups: []api.BackupHost{{Destination: "blog"}}}
+	status.Cell.StateDirectory, status.Cells = "blog", []api.CellInfo{{HostDirectories: []string{"blog-media"}}}
+	status.VIPs = []api.VIPInfo{{Address: "192.0.2.1", Ports: []api.VIPPort{{Workload: "blog-web"}}}}
 	view := trust.View{Store: trust.Store{Heads: map[string][]*trust.Statement{}, History: map[string][]trust.Digest{}}}
 	var list api.KeyList
 	var events []api.Event
@@ -257,4 +261,48 @@ func FuzzDeployKeyCall(f *testing.F) {
 			t.Errorf("got %s", reply)
 		}
 	})
+}
+
+func TestUnlistedFieldsAreHiddenAtAnyDepth(t *testing.T) {
+	type later struct{ Name string }
+	document := map[string][]*later{"a": {{Name: "blog"}}}
+	if text, _ := encodeShown(&document); bytes.Contains(text, []byte("blog")) {
+		t.Errorf("a type that is not listed is shown: %s", text)
+	}
+}
+
+// A field that is renamed would otherwise vanish from the replies.
+func TestShownFieldsExist(t *testing.T) {
+	found := map[string]reflect.Type{}
+	var visit func(reflect.Type)
+	visit = func(of reflect.Type) {
+		switch of.Kind() {
+		case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+			visit(of.Elem())
+		case reflect.Struct:
+			if _, isListed := shownFields[of.String()]; isListed && found[of.String()] == nil {
+				found[of.String()] = of
+				for field := range of.Fields() {
+					visit(field.Type)
+				}
+			}
+		}
+	}
+
+	for _, reply := range []any{
+		api.HelloReply{}, api.Status{}, api.KeyList{}, api.Entries{}, api.Event{}, api.Explanation{},
+		api.Release{}, api.KeptSecrets{}, api.CatchUp{}, trust.View{},
+	} {
+		visit(reflect.TypeOf(reply))
+	}
+
+	for name, fields := range shownFields {
+		for field := range strings.FieldsSeq(fields) {
+			if found[name] == nil {
+				t.Errorf("no reply has a %s", name)
+			} else if _, exists := found[name].FieldByName(field); !exists {
+				t.Errorf("%s has no field %s", name, field)
+			}
+		}
+	}
 }
