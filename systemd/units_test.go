@@ -95,3 +95,14 @@ func TestUnitsAreHardened(t *testing.T) {
 		t.Log(report[strings.LastIndex(report, "\n")+1:])
 	}
 }
+
+// File modes confine the other helpers that are not root.
+func TestHelperThatOverridesFileModesSeesOnlyListedFiles(t *testing.T) {
+	for _, h := range launcher.Helpers {
+		unit := "colloid-" + h.Name + ".service"
+		overrides := h.User != "" && slices.Contains(values(t, unit, "AmbientCapabilities"), "CAP_DAC_OVERRIDE")
+		if overrides && len(values(t, unit, "RootDirectory")) == 0 {
+			t.Errorf("%s can read every file of the host", unit)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/landlock-lsm/go-landlock/landlock"
@@ -38,7 +39,7 @@ func Confine(directory, policy string) (confined bool, err error) {
 	return true, nil
 }
 
-// UntilReplaced returns a context that ends once a policy's path leads to another file. Call it before Confine, whose rule
+// UntilReplaced returns a context that ends once a policy's file has been replaced. Call it before Confine, whose rule
 // covers only the present file. Only a new process can read the next one.
 func UntilReplaced(parent context.Context, policy string) context.Context {
 	ctx, cancel := context.WithCancel(parent)
@@ -49,7 +50,7 @@ func UntilReplaced(parent context.Context, policy string) context.Context {
 
 		for ctx.Err() == nil {
 			time.Sleep(time.Second)
-			if present, err := os.Stat(policy); err == nil && !os.SameFile(original, present) {
+			if present, err := os.Stat(policy); err == nil && isReplaced(original, present) {
 				slog.Info("restarting to read a new policy file", "path", policy)
 				return
 			}
@@ -57,4 +58,16 @@ func UntilReplaced(parent context.Context, policy string) context.Context {
 	}()
 
 	return ctx
+}
+
+// isReplaced compares two states of a policy. The systemd unit mounts the file by itself, so its path keeps leading to
+// the old one. That has then lost its name, which changes its inode but not its content.
+func isReplaced(original, present os.FileInfo) bool {
+	if !os.SameFile(original, present) {
+		return true
+	}
+
+	before, after := original.Sys().(*syscall.Stat_t), present.Sys().(*syscall.Stat_t)
+	wasRenamed := after.Ctim != before.Ctim && after.Ctim != after.Mtim
+	return after.Nlink == 0 || wasRenamed
 }

@@ -36,6 +36,7 @@ func TestPackageLifeCycle(t *testing.T) {
 	testenv.Full(t)
 	p := startPackaged(t)
 	p.step("deploy", p.deploySite)
+	p.step("the files of volumed", p.confineVolumed)
 	p.step("upgrade", func() { p.switchUnderLoad("v2") })
 	p.step("reboot", p.rebootOwner)
 	if testenv.IsSoak() {
@@ -292,4 +293,21 @@ func (p *packaged) purge() {
 	if !strings.Contains(kept+"\n", p.page) {
 		p.t.Errorf("the purge kept the pages %q, want %q", kept, p.page)
 	}
+}
+
+// volumed overrides file modes, so it must not see what it does not need. It must still see a new policy.
+func (p *packaged) confineVolumed() {
+	h := p.host(3)
+	const root = "cd /proc/$(pgrep -x volumed)/root; "
+	p.on(h, "touch /var/lib/colloid/cluster.json /new-file")
+	p.same("files that volumed sees", p.on(h, root+"ls -d new-file etc/shadow etc/colloid/* var/lib/colloid/* 2>/dev/null | xargs"),
+		"etc/colloid/volumed.policy var/lib/colloid/mountd var/lib/colloid/volumed")
+	p.on(h, "rm /var/lib/colloid/cluster.json /new-file")
+
+	for _, edit := range []string{"sed -i '$a volumes 99'", "sed -i.old '$d'"} {
+		p.on(h, edit+" /etc/colloid/volumed.policy")
+		p.awaitOn(h, root+"cmp etc/colloid/volumed.policy /etc/colloid/volumed.policy")
+	}
+	p.on(h, "rm /etc/colloid/volumed.policy.old")
+	p.awaitHealthy()
 }
