@@ -257,7 +257,7 @@ func printRevocation(a *client.App, status *api.Status, id string, reply api.Rev
 		a.Data("\nIt could read the ingress TLS keys. Run `colloid network ingress renew`, and again with --ca for the local CA.")
 	}
 
-	a.Data("\nIt could read all volumes, logs and plain environment variables, and every file in its own /etc/colloid.")
+	a.Data("\nIt could read all volumes, logs and command lines, and every file in its own /etc/colloid.")
 	f, _ := a.ClusterFile()
 	if f == nil {
 		a.Data("Replace any credentials that it had there: for backups, webhooks, DNS, BGP, registries and the audit mirror.")

@@ -135,6 +135,11 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		return refuse("project", spec.Project)
 	}
 
+	// A module without a project can call all others that have none.
+	if spec.Project == "" && spec.Capabilities&workload.CapabilityStreams != 0 {
+		return fmt.Errorf("operator %s may use the capability streams only within a project: add a `project` line", o.Name)
+	}
+
 	return nil
 }
 

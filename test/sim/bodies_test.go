@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -76,5 +77,32 @@ func TestApplyEnforcesTheBodyQuota(t *testing.T) {
 	w.Node(0).assembly.Bodies.Put(blobs.ID{Workload: "web"}, make([]byte, blobs.Quota+1), func(_ bool, e error) { err = e })
 	if err != blobs.ErrQuota {
 		t.Fatalf("Put returned %v, want ErrQuota", err)
+	}
+}
+
+func TestRevocationNamesPasswordsInVariables(t *testing.T) {
+	t.Parallel()
+	w := newTrustWorld(t)
+	spec, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/v1", Environment: []string{
+		"DATABASE=postgres://app:hunter2@db/app", "DB_PASSWORD=hunter2", "LANG=C", "TZ=UTC",
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	w.declare("spread.web", spec)
+	want := "[web: env DATABASE web: env DB_PASSWORD web: if they are secret, env LANG, TZ]"
+	if got := fmt.Sprint(w.nodes[0].assembly.Bodies.Secrets()); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestDeployKeyHasAShareOfTheBodyQuota(t *testing.T) {
+	t.Parallel()
+	bodies := newTrustWorld(t).nodes[0].assembly.Bodies
+	for name, want := range map[string]error{"web-app": blobs.ErrDeployQuota, "db": nil} {
+		if err := bodies.CheckDeployQuota(blobs.ID{Workload: name}, blobs.Quota/2+1); err != want {
+			t.Errorf("%s: got %v, want %v", name, err, want)
+		}
 	}
 }

@@ -27,6 +27,13 @@ type Config struct {
 // Bind initializes the proxy and makes it serve invocations from other cells.
 func (w *Proxy) Bind(config Config) {
 	w.config, w.hosts = config, config.Workloads.Hosts
+	w.projectOf = func(name string) string {
+		if _, spec := config.Workloads.Named(name); spec != nil {
+			return spec.Project
+		}
+		return ""
+	}
+
 	w.byInstance, w.accounts = map[reconcile.InstanceID]*worker{}, map[string]*account{}
 	config.Cell.Serve(wire.StreamInvoke, w.serveForwarded)
 }

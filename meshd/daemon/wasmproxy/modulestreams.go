@@ -105,6 +105,8 @@ func (w *Proxy) openStream(to *worker, conn *invoke.Conn, request *invoke.Reques
 		errno = invoke.ErrorInvalid
 	case len(hosts) == 0:
 		errno = invoke.ErrorNotFound
+	case w.projectOf(name) != to.project:
+		errno = invoke.ErrorPermission
 	case len(to.streams) >= invoke.StreamsMax || w.streams >= moduleStreamsMax:
 		errno = invoke.ErrorBusy
 	}

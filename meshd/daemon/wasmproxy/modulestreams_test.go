@@ -182,3 +182,15 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 	waitIdle(t, a, b)
 	testenv.Eventually(t, "no stream is counted", func() bool { return moduleStreams(a) == 0 })
 }
+
+func TestModuleCallsOnlyItsOwnProject(t *testing.T) {
+	a, _, target := pair(t)
+	a.elsewhere(target)
+	a.inspect(func(*cell.Cell) { a.proxy.projectOf = func(string) string { return "bank" } })
+
+	f := a.connectWorker("wasm.caller", 0, workload.CapabilityStreams)
+	f.hello()
+	if _, errno := f.callThrough("bank-ledger", "", ""); errno != invoke.ErrorPermission {
+		t.Errorf("errno %d, want %d", errno, invoke.ErrorPermission)
+	}
+}

@@ -24,8 +24,9 @@ const (
 // is not needed afterwards. Invocations run on the client's goroutine; only requests that need the cell use the reactor
 // goroutine.
 type Proxy struct {
-	config Config
-	hosts  func(key string) []wire.CellID // cell.Hosts
+	config    Config
+	hosts     func(key string) []wire.CellID // cell.Hosts
+	projectOf func(name string) string
 
 	// Counts of active invocations from peers, invocations forwarded to peers, and module streams. Reactor goroutine
 	// only.
@@ -53,6 +54,7 @@ type worker struct {
 	pid          uint32
 	ticks        uint64
 	name         string // workload name without the kind prefix
+	project      string // of its workload; it may call only the modules of the same
 	capabilities uint32
 	requesting   bool // a request for a connection is pending
 	conn         *invoke.Conn
@@ -99,7 +101,7 @@ func (w *Proxy) Observe(actual *reconcile.Actual) {
 
 	fresh := &worker{
 		id: actual.ID, pid: actual.PID, ticks: actual.StartTicks, name: schema.WorkloadName(actual.Key),
-		capabilities: spec.Capabilities, pending: map[uint64]waiter{},
+		project: spec.Project, capabilities: spec.Capabilities, pending: map[uint64]waiter{},
 		seen: map[string][]byte{}, streams: map[uint16]*moduleStream{},
 	}
 

@@ -278,30 +278,6 @@ func (s *Store) addReference(key string, id ID, writer wire.CellID) {
 	}
 }
 
-// Secrets describes the secrets and files of all stored revisions, without their values.
-func (s *Store) Secrets() (list []string) {
-	for id := range s.missing {
-		list = append(list, id.Workload+": secrets and files that have not reached this cell")
-	}
-
-	for id := range s.entries {
-		plain, _ := s.Open(id)
-		if e, err := workload.DecodeEnvironment(plain); err == nil {
-			for _, v := range e.Variables {
-				list = append(list, id.Workload+": secret "+v.Name)
-			}
-			for _, f := range e.Files {
-				if f.Type() == 0 {
-					list = append(list, id.Workload+": file "+f.Path)
-				}
-			}
-		}
-	}
-
-	slices.Sort(list)
-	return slices.Compact(list)
-}
-
 // Rewrite stores every body again, because the state directory was replaced.
 func (s *Store) Rewrite() {
 	for _, e := range s.entries {
