@@ -12,6 +12,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/testenv"
 )
 
@@ -112,6 +113,7 @@ func convertChanged(original *Project, change func(model reflect.Value)) convers
 	change(reflect.ValueOf(model).Elem())
 
 	p := &Project{Name: nativeName(model.Name), Used: map[string]bool{}, model: model, hostDirectories: map[string]string{}}
+	p.files = &filetree.Project{Root: "/", Consent: func(string) error { return nil }}
 	_, text, _ := p.Convert(nil)
 	builds, _ := p.Builds("")
 	slices.Sort(p.problems)

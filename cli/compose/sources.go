@@ -218,7 +218,7 @@ func (r *references) followExtends(model map[string]any, s scope) error {
 		services, _ := model[section].(map[string]any)
 		for _, service := range services {
 			// In a file that is itself extended, compose-go expands ~.
-			if path, isSet := field(field(service, "extends"), "file").(string); isSet {
+			if path, isSet := entryOf(entryOf(service, "extends"), "file").(string); isSet {
 				bases = append(bases, beside(s.directory, path), beside(s.directory, paths.ExpandUser(path)))
 			}
 		}
@@ -316,8 +316,8 @@ func (s scope) relative(path string) string {
 	return directory
 }
 
-// field returns an entry of a YAML mapping, or nil.
-func field(mapping any, key string) any {
+// entryOf returns an entry of a YAML mapping, or nil.
+func entryOf(mapping any, key string) any {
 	entries, _ := mapping.(map[string]any)
 	return entries[key]
 }

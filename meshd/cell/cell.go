@@ -149,7 +149,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		Self: self, HashKey0: k0, HashKey1: k1, KeysMax: c.config.KeysMax,
 		Horizon:     func(id wire.CellID) uint32 { return c.signatures.horizon(id) },
 		ClaimLimit:  func(id wire.CellID) (uint32, bool) { return c.signatures.claimLimit(id) },
-		Reserved:    c.isReserved,
+		Reserved:    host{c}.isReserved,
 		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
 	})
 

@@ -31,11 +31,11 @@ func (h membershipHost) ProvesRevocation(id wire.CellID, statement []byte) bool 
 func (h membershipHost) IsDisabled(statement []byte) bool { return h.c.authority.IsDisabled(statement) }
 
 // isReserved implements crdt.Options.Reserved.
-func (c *Cell) isReserved(name []byte, e crdt.Entry) bool {
+func (h host) isReserved(name []byte, e crdt.Entry) bool {
 	if schema.FamilyOf(name).ID == schema.FamilyMember {
-		return c.membership.Reserved(e.Value)
+		return h.c.membership.Reserved(e.Value)
 	}
-	return c.authority.Reserved(name, e)
+	return h.c.authority.Reserved(name, e)
 }
 
 func (h host) HasState() bool {

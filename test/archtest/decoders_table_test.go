@@ -7,7 +7,10 @@ const delegatesTo = "delegates to "
 var unfuzzed = map[string]string{
 	"test/compat ReadJSON":                     "reads the repository's own fixtures",
 	"internal/helper checkFormat":              "only compares the text with a constant",
-	"cli/filetree Read":                        "copies bytes unparsed",
+	"cli/filetree read":                        "copies bytes unparsed",
+	"cli/filetree Project.ReadFile":            "copies bytes unparsed",
+	"cli/filetree Project.ReadDirectory":       "copies bytes unparsed",
+	"cli/compose references.Load":              "returns an earlier error, and reads nothing",
 	"cli/filetree tree.add":                    "copies bytes unparsed",
 	"cli/security RepeatReview":                "prints the lines of its own file",
 	"test/sim memoryFile.Read":                 "copies bytes unparsed",
