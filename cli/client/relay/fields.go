@@ -41,7 +41,8 @@ var shownFields = map[string]string{
 	"api.VolumeStatus": "Name Workloads Replication Capacity FlushSeconds Scrub ScrubBytes HostDirectories OnlyHostDirectories Tied " +
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
 		"Candidates LastBackup Losses",
-	"api.VolumeReplica":  "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem ReservedBytes RetiredBytes",
+	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +
+		"Damaged ReservedBytes RetiredBytes",
 	"api.VolumeSnapshot": "Epoch Number Time",
 	"api.VolumeLoss":     "ID Period Unfenced Acknowledged",
 	"api.Period":         "From To",
