@@ -245,6 +245,35 @@ func TestSyncVolumeKeepsItsLeaseOnASlowLink(t *testing.T) {
 	f.awaitOutput(f.owner, "resumed after a pause of", "events")
 }
 
+func TestSyncVolumeLeavesASlowFollowerBehind(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, "replication sync; failover_after 1m; volume data /data size=256mb")
+	slow := f.others()[0]
+	shape := `tc qdisc replace dev mesh0 root handle 1: htb
+		tc class add dev mesh0 parent 1: classid 1:2 htb rate 8mbit
+		tc qdisc add dev mesh0 parent 1:2 tbf rate 8mbit burst 64kb latency 100ms
+		tc filter add dev mesh0 parent 1: protocol ip u32 match ip dst ` + slow.Address.String() + ` flowid 1:2`
+	if err := f.owner.Do(exec.Command("sh", "-ec", shape).Run); err != nil {
+		t.Skipf("the kernel cannot shape the traffic to one host: %v", err)
+	}
+
+	// The link would need minutes for these writes.
+	for range 2 {
+		began := time.Now()
+		f.inVolume("dd if=/dev/urandom of=large bs=1M count=80 conv=notrunc,fsync")
+		t.Logf("writing 80 MiB took %v", time.Since(began).Round(time.Second/10))
+		f.awaitOutput(f.owner, "so a failover would take about", "volumes")
+	}
+
+	f.awaitOutput(f.owner, "cell "+slow.Name+" is ", "volumes")
+	f.limitUplink(f.owner, "")
+	f.served(f.Running(), "ok")
+}
+
 // All hosts come back from images, and so with new machine IDs. The commands are those of the guide.
 func TestSyncVolumeIsRecoveredOnRestoredHosts(t *testing.T) {
 	testenv.Full(t)

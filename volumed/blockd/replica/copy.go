@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"encoding/json"
 	"iter"
 	"math"
@@ -15,7 +16,10 @@ import (
 const (
 	// extentsPerReply sets the size of a reply. Log entries may take the place of all extents but one.
 	extentsPerReply = 4
-	copyRetry       = 2 * time.Second
+	// A request is repeated after twice the last round trip, within these limits. On a slow link, each needless repetition
+	// would put another reply in front of the next.
+	copyRetry    = 2 * time.Second
+	copyRetryMax = 16 * time.Second
 )
 
 // CopyRequest asks a leader for the entries after Index, and for some extents.
@@ -100,14 +104,16 @@ const (
 // than request.Index. All of this happens outside Raft: the follower keeps its vote and its old log until it has synced
 // the whole pass, and only then gives Raft a snapshot.
 type imageCopy struct {
-	leader  uint64
-	phase   copyPhase
-	request CopyRequest
-	sent    time.Duration
-	missing extentSet
-	base    *store.State // the leader's state when the last extent arrived, or nil before that
-	newest  uint64       // no sector is newer than this index
-	unsaved int64        // bytes written since the last checkpoint began
+	leader    uint64
+	phase     copyPhase
+	request   CopyRequest
+	sent      time.Duration // when the request was last sent
+	asked     time.Duration // and when first
+	roundTrip time.Duration // of the previous one
+	missing   extentSet
+	base      *store.State // the leader's state when the last extent arrived, or nil before that
+	newest    uint64       // no sector is newer than this index
+	unsaved   int64        // bytes written since the last checkpoint began
 
 	oldMixedUntil uint64 // the store's MixedUntil before the copy
 }
@@ -159,8 +165,10 @@ func (r *Replica) cancelCopy() {
 	}
 }
 
+// requestExtents sends the present request, or repeats it.
 func (r *Replica) requestExtents() {
 	r.copy.sent = r.config.Now()
+	r.copy.asked = cmp.Or(r.copy.asked, r.copy.sent)
 	r.config.Send(&Message{From: r.id, To: r.copy.leader, Request: new(r.copy.request)})
 }
 
@@ -170,7 +178,7 @@ func (r *Replica) retryCopy() {
 	case c == nil:
 	case c.request.Term != r.raft.BasicStatus().GetTerm():
 		r.cancelCopy()
-	case c.phase == receiving && r.config.Now()-c.sent >= copyRetry:
+	case c.phase == receiving && r.config.Now()-c.sent >= max(copyRetry, min(2*c.roundTrip, copyRetryMax)):
 		r.requestExtents()
 	}
 }
@@ -256,6 +264,8 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 // acceptReply writes a reply to the image, and then asks for more or finishes the copy.
 func (r *Replica) acceptReply(reply *CopyReply) error {
 	c := r.copy
+	c.roundTrip = r.config.Now() - c.asked
+	c.asked = 0
 	c.newest = max(c.newest, reply.Newest)
 	if reply.IsPlan {
 		c.addPlan(reply)

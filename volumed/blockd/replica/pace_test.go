@@ -118,3 +118,18 @@ func TestSlowingEndsIfItDoesNotHelp(t *testing.T) {
 		}
 	}
 }
+
+func TestACopyOverAVerySlowLinkSendsNothingTwice(t *testing.T) {
+	w := newQuietWorld()
+	follower := w.cells[2]
+	follower.linkRate = extentsPerReply * simExtentSize / 3 // a reply takes three seconds
+	follower.wipe()
+	w.leader().mount.device = nil // ends the workload
+	clear(w.counts)
+
+	const extents = simSectors*sectorSize/simExtentSize + 1
+	w.await("the copy", func() bool { return follower.replica != nil && follower.replica.Status().Complete })
+	if w.failure != nil || w.counts["copied extents"] > extents*5/4 {
+		t.Fatalf("%v; %v", w.failure, w.counts)
+	}
+}
