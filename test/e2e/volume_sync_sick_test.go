@@ -7,7 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -230,14 +230,16 @@ func TestSyncVolumeKeepsItsLeaseOnASlowLink(t *testing.T) {
 		f.limitUplink(cell, "")
 	}
 
-	// An overloaded machine may cause a pause, but one with another cause.
+	// The write takes over ten seconds. An overloaded machine may cause a short pause meanwhile.
 	const noMajority = "a majority of its replicas did not answer in time"
+	f.served(f.Running(), "ok")
 	events, err := f.owner.Command(t.Context(), "events")
-	lines := slices.DeleteFunc(strings.Split(events, "\n"), func(line string) bool { return !strings.Contains(line, noMajority) })
-	if err != nil || len(lines) > 2 {
-		t.Fatalf("the workload was paused: %v\n%s", err, events)
+	f.must(err)
+	for _, match := range regexp.MustCompile(`pause of (\S+): `+noMajority).FindAllStringSubmatch(events, -1) {
+		if pause, _ := time.ParseDuration(match[1]); pause > 3*time.Second {
+			t.Fatalf("the workload was paused:\n%s", events)
+		}
 	}
-	t.Logf("%d events about pauses", len(lines))
 
 	f.must(f.owner.Cut())
 	f.awaitOutput(f.owner, "paused its workloads: "+noMajority, "events")
