@@ -172,7 +172,7 @@ func (d *Daemon) serveUser(conn fence.Conn) {
 func (d *Daemon) Connected(s *helper.Session) {
 	d.session, d.sent, d.sentHost = s, map[string]*volumepb.Status{}, nil
 	for _, h := range d.histories {
-		h.reported = ""
+		h.reported = nil
 	}
 	d.flush()
 }

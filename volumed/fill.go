@@ -72,7 +72,7 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 		return err
 	}
 
-	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve, func() {})
+	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve)
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 }
 
 // fill adds a volume to a synchronous group. The group's workloads are stopped meanwhile.
-func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, want *volumepb.History) error {
+func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
 	return h.daemon.withMount(ctx, h.name, true, func(root string) error {
 		tree := root + holder.DraftDirectory
 		if err := checkFill(q, root); err != nil {
@@ -110,9 +110,9 @@ func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Req
 		}
 		defer func() { _ = disk.RemoveAll(tree) }() // the holder tries again
 
-		note, err := receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows))
+		note, err := receiveArchive(conn, tree, 0)
 		if disk.IsFull(err) {
-			return errors.New("the volume has no room for the data; raise its size=")
+			return errors.New("the volume has no room for the data: " + roomRemedy)
 		}
 		if err != nil {
 			return err

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"colloid.net/internal/helper"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
@@ -43,7 +45,7 @@ type history struct {
 	ctx             context.Context // cancelled when the history is closed
 	cancel          context.CancelFunc
 	wake            chan struct{}
-	reported        string // the problem that meshd knows; guarded by process.Do
+	reported        *volumepb.HistoryStatus // what meshd knows; guarded by process.Do
 
 	// turn holds a value while a goroutine changes the replica. It guards the fields up to the mutex.
 	turn               chan struct{}
@@ -56,6 +58,7 @@ type history struct {
 	faults             int64 // Store.Faults at the last repair
 	damage             error
 	trimmer            trimmer
+	sizer              sizer
 
 	mutex     sync.Mutex
 	want      *volumepb.History
@@ -63,6 +66,7 @@ type history struct {
 	known     []uint64 // cells that are or were peers
 	offers    []uint64 // cells to exchange snapshots with as soon as possible
 	problem   string
+	size      historySize
 }
 
 // task is recurring work that is retried with a backoff.
@@ -170,7 +174,7 @@ func (d *Daemon) openHistory(name, directory string, exists bool) (*history, err
 
 	// No report is equal to this one, so the first clears any problem that meshd has from a failed attempt.
 	h := &history{daemon: d, name: name, directory: directory, replica: r, wake: make(chan struct{}, 1),
-		turn: make(chan struct{}, 1), reported: "unknown"}
+		turn: make(chan struct{}, 1)}
 	h.ctx, h.cancel = context.WithCancel(d.ctx)
 	d.histories[name] = h
 	d.workers.Go(r.Tidy)
@@ -207,10 +211,11 @@ func removeHistory(directory string) {
 func (d *Daemon) flushHistories() {
 	for name, h := range d.histories {
 		h.mutex.Lock()
-		status := &volumepb.HistoryStatus{Group: name, Problem: h.problem}
+		status := &volumepb.HistoryStatus{Group: name, Problem: h.problem,
+			SizeMib: uint32((h.size.total + 1<<20 - 1) >> 20), EvictableMib: uint32(h.size.evictable >> 20)}
 		h.mutex.Unlock()
-		if status.Problem != h.reported && d.session.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}}) {
-			h.reported = status.Problem
+		if !proto.Equal(status, h.reported) && d.session.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}}) {
+			h.reported = status
 		}
 	}
 }
@@ -284,7 +289,9 @@ func (h *history) do(ctx context.Context, work func(context.Context, *volumepb.H
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
 
-	if problem := describe(cmp.Or(h.recovery.problem(), h.damage, h.snapshots.problem(), h.copying.problem())); problem != h.problem {
+	problem := describe(cmp.Or(h.recovery.problem(), h.damage, h.snapshots.problem(), h.copying.problem()))
+	if problem != h.problem || h.sizer.historySize != h.size {
+		h.size = h.sizer.historySize
 		h.problem = problem
 		signal(h.daemon.changed)
 	}
@@ -316,6 +323,7 @@ func (h *history) step(ctx context.Context, want *volumepb.History) error {
 
 	h.exchangeIfDue(ctx, want)
 	h.trimmer.run(h.replica, h.name)
+	h.sizer.run(h.replica)
 	h.maintain(ctx, want)
 	return nil
 }

@@ -49,8 +49,8 @@ type replacement struct {
 	source        *snapshot.Snapshot // nil for an import
 	undoReason    string             // of the snapshot of the old files; empty if none is taken
 	bytes, inodes int64              // what the new files need, as far as that is known
-	// write creates tree, a directory in root, with the new files.
-	write func(root, tree string) error
+	// write creates tree, a directory in the volume, with the new files.
+	write func(tree string) error
 
 	// prepare sets these.
 	volumes   []string // the names of those that exist
@@ -68,7 +68,7 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 	defer release()
 
 	r := &replacement{history: h, want: want, source: s}
-	r.write = func(root, tree string) error { return h.unpack(ctx, s, root, tree, want) }
+	r.write = func(tree string) error { return h.unpack(ctx, s, tree, want) }
 	if !q.NoUndo {
 		r.undoReason = "before restore"
 	}
@@ -100,8 +100,8 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, size i
 
 	var note string
 	r := &replacement{history: h, want: want, undoReason: "before import", bytes: size}
-	r.write = func(root, tree string) (err error) {
-		note, err = receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows))
+	r.write = func(tree string) (err error) {
+		note, err = receiveArchive(conn, tree, 0)
 		if err != nil {
 			return err
 		}
@@ -131,12 +131,14 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, size i
 }
 
 func (r *replacement) run(ctx context.Context) error {
-	err := r.daemon.borrowMount(ctx, r.name, false, func(view string, _ *holder.Versions) error { return r.prepare(ctx, view) })
+	err := r.daemon.borrowMount(ctx, r.name, false, func(view string, grant holder.Grant) error {
+		return r.prepare(ctx, view, grant.Withheld)
+	})
 	if err != nil {
 		return err
 	}
 
-	return r.daemon.borrowMount(ctx, r.name, true, func(root string, _ *holder.Versions) error {
+	return r.daemon.borrowMount(ctx, r.name, true, func(root string, _ holder.Grant) error {
 		fallback, err := fence.Fallback(root)
 		switch {
 		case err != nil:
@@ -151,12 +153,12 @@ func (r *replacement) run(ctx context.Context) error {
 }
 
 // prepare chooses the way, and fails if any host would run out of space. The workloads keep running.
-func (r *replacement) prepare(ctx context.Context, view string) (err error) {
-	var volume unix.Statfs_t
-	if err := unix.Statfs(view, &volume); err != nil {
+func (r *replacement) prepare(ctx context.Context, view string, withheld uint64) (err error) {
+	volume, empty, err := measureVolume(view, withheld)
+	if err != nil {
 		return err
 	}
-	if err := r.checkGrowth(ctx, shortfall(emptied(volume), r.bytes, r.inodes), r.want); err != nil {
+	if err := checkFit(&empty, r.bytes, r.inodes, r.want.Grows); err != nil {
 		return err
 	}
 
@@ -179,7 +181,7 @@ func (r *replacement) prepare(ctx context.Context, view string) (err error) {
 	return r.secureHead(ctx)
 }
 
-// fitsBeside reports whether the new files fit beside the old ones. Growth does not count, because it cannot be undone.
+// fitsBeside reports whether the new files fit beside the old ones.
 func (r *replacement) fitsBeside(volume *unix.Statfs_t) bool {
 	bytes, inodes := r.bytes, r.inodes
 	if r.source == nil {
@@ -218,7 +220,7 @@ func (r *replacement) saveUndo(ctx context.Context, root string) error {
 
 func (r *replacement) writeBeside(ctx context.Context, root string) error {
 	return replaceVolumes(root, func(tree string) error {
-		if err := r.write(root, tree); err != nil || r.undoReason == "" {
+		if err := r.write(tree); err != nil || r.undoReason == "" {
 			return err
 		}
 		if err := r.saveUndo(ctx, root); err != nil {
@@ -261,7 +263,7 @@ func (r *replacement) writeInPlace(ctx context.Context, root string) error {
 }
 
 // overwrite replaces the files of a volume that has a fallback, and then opens it to workloads again.
-func overwrite(root string, write func(root, tree string) error) error {
+func overwrite(root string, write func(tree string) error) error {
 	// The attribute must be durable before any deletion is.
 	if err := disk.SyncFS(root); err != nil {
 		return err
@@ -281,7 +283,7 @@ func overwrite(root string, write func(root, tree string) error) error {
 	if err := disk.SyncFS(root); err != nil {
 		return err
 	}
-	if err := replaceVolumes(root, func(tree string) error { return write(root, tree) }); err != nil {
+	if err := replaceVolumes(root, write); err != nil {
 		return err
 	}
 
@@ -380,7 +382,7 @@ func (h *history) finishAbandoned(ctx context.Context, want *volumepb.History) {
 		return
 	}
 
-	err := h.daemon.borrowMount(ctx, h.name, true, func(root string, _ *holder.Versions) error {
+	err := h.daemon.borrowMount(ctx, h.name, true, func(root string, _ holder.Grant) error {
 		id, err := fence.Fallback(root)
 		if id == nil {
 			return err
@@ -404,7 +406,7 @@ func (h *history) finishAbandoned(ctx context.Context, want *volumepb.History) {
 }
 
 func (h *history) fallBack(ctx context.Context, s *snapshot.Snapshot, root string, want *volumepb.History) error {
-	err := overwrite(root, func(root, tree string) error { return h.unpack(ctx, s, root, tree, want) })
+	err := overwrite(root, func(tree string) error { return h.unpack(ctx, s, tree, want) })
 	if err != nil {
 		return err
 	}
@@ -457,13 +459,9 @@ func (h *history) verify(ctx context.Context, s *snapshot.Snapshot, want *volume
 	return h.withRepair(ctx, want, func() error { return s.Verify(ctx, h.replica.Store) })
 }
 
-// unpack writes a snapshot to a new tree below root.
-func (h *history) unpack(ctx context.Context, s *snapshot.Snapshot, root, tree string, want *volumepb.History) error {
-	pace := pacer(ctx, root, want.Grows)
-	progress := func(bytes int) {
-		h.replica.Progress.Add(uint64(bytes))
-		pace()
-	}
+// unpack writes a snapshot to a new tree in the volume.
+func (h *history) unpack(ctx context.Context, s *snapshot.Snapshot, tree string, want *volumepb.History) error {
+	progress := func(bytes int) { h.replica.Progress.Add(uint64(bytes)) }
 
 	// The reserve is for the host's disk, not for the volume.
 	defer func(reserve int64) { h.replica.Store.Reserve = reserve }(h.replica.Store.Reserve)

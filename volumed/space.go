@@ -10,13 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/diskbudget"
-	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/replica"
 	"colloid.net/volumed/snapshot"
 )
 
 const spaceRemedy = "see `colloid volume df`, and free some space, for instance with `colloid volume rm-snapshot`"
+
+const roomRemedy = "raise its size= if it has one, or free space on its hosts; see `colloid volume df`"
 
 var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has no room to save the present data: " +
 	spaceRemedy)
@@ -71,50 +72,64 @@ func shortfall(volume *unix.Statfs_t, bytes, inodes int64) int64 {
 	return missing + missing/8 // for ext4's own tables
 }
 
-// emptied describes a file system as it would be without its files.
-func emptied(volume unix.Statfs_t) *unix.Statfs_t {
-	volume.Bavail += volume.Blocks - volume.Bfree
-	volume.Ffree = volume.Files
-	return &volume
+// measureVolume describes the file system in a view, of which some blocks may not be used. empty is the same without its files.
+func measureVolume(view string, withheld uint64) (volume, empty unix.Statfs_t, err error) {
+	if err := unix.Statfs(view, &volume); err != nil {
+		return volume, empty, err
+	}
+
+	volume.Bavail = volume.Bfree - min(withheld, volume.Bfree)
+	empty = volume
+	empty.Bfree = volume.Blocks
+	empty.Bavail = volume.Blocks - min(withheld, volume.Blocks)
+	empty.Ffree = volume.Files
+	return volume, empty, nil
 }
 
-// checkGrowth fails unless the volume can get some more bytes on this host and on a majority. It assumes that each host
-// keeps replicas and snapshots on one disk.
-func (h *history) checkGrowth(ctx context.Context, bytes int64, want *volumepb.History) error {
-	const refusal = "nothing was changed, because the new data does not fit in the volume"
-	if bytes == 0 {
+// checkFit fails unless a synchronous volume can take further bytes and inodes. One that grows is limited only by the room
+// of its hosts.
+func checkFit(volume *unix.Statfs_t, bytes, inodes int64, grows bool) error {
+	const withheldAlways = 4096 // blocks
+
+	if grows && volume.Bfree-volume.Bavail <= withheldAlways {
 		return nil
 	}
-	if !want.Grows {
-		return fmt.Errorf("%s: raise its size= by at least %d MiB", refusal, bytes>>20+1)
+	if grows {
+		inodes = 0
 	}
 
-	own, err := diskbudget.Measure(h.directory)
-	if err != nil {
-		return err
+	if missing := shortfall(volume, bytes, inodes); missing > 0 {
+		return fmt.Errorf("nothing was changed, because the volume lacks %d MiB for the new data: %s", missing>>20+1, roomRemedy)
 	}
-	if own.Room(diskbudget.Volumes) < bytes {
-		return fmt.Errorf("%s, and the host's disk has no room to grow it by %d MiB: %s", refusal, bytes>>20+1, spaceRemedy)
-	}
-
-	err = h.onMajority(ctx, want, func(peer replica.Peer) error {
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY, Group: h.name, Synchronous: true, Usage: true}
-		reply, err := peer.Call(request, nil)
-		if err != nil {
-			return err
-		}
-
-		theirs := diskbudget.Disk{Free: int64(reply.Usage.GetDiskFree()), Total: int64(reply.Usage.GetDiskSize())}
-		if theirs.Room(diskbudget.Volumes) < bytes {
-			return disk.ErrFull
-		}
-		return nil
-	})
-	if err != nil {
-		return fmt.Errorf("%s, and it cannot grow by %d MiB (%w): %s", refusal, bytes>>20+1, err, spaceRemedy)
-	}
-
 	return nil
+}
+
+// historySize is the disk space of a volume's snapshots on this host.
+type historySize struct{ total, evictable int64 }
+
+// sizer measures a history after it has changed.
+type sizer struct {
+	historySize
+	due   time.Time
+	head  *snapshot.Snapshot
+	count int
+}
+
+func (s *sizer) run(r *replica.Replica) {
+	const restFactor = 100 // a measurement reads the snapshots' lists of files
+
+	began := time.Now()
+	head, count := r.Head(), r.Count()
+	if began.Before(s.due) || (head == s.head && count == s.count) {
+		return
+	}
+
+	usage, _ := r.Usage() // it is only shown
+	_, s.evictable = r.Evictable()
+	s.total = int64(usage.GetSnapshots())
+	s.head = head
+	s.count = count
+	s.due = time.Now().Add(restFactor * time.Since(began))
 }
 
 // stage unpacks a snapshot for a restore. It evicts no snapshot for one that would not fit anyway.

@@ -366,7 +366,7 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 	tree := g.replica.Temporary()
 	defer func() { _ = disk.RemoveAll(tree) }()
 
-	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve, func() {})
+	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve)
 	if err != nil {
 		return err
 	}

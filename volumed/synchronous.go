@@ -71,7 +71,7 @@ func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work fu
 // withVersions is like borrowMount, but refuses a volume whose files are incomplete, so that no snapshot, export or backup
 // passes them off as its data.
 func (d *Daemon) withVersions(ctx context.Context, group string, stop bool, work func(string, *holder.Versions) error) error {
-	return d.borrowMount(ctx, group, stop, func(root string, versions *holder.Versions) error {
+	return d.borrowMount(ctx, group, stop, func(root string, grant holder.Grant) error {
 		fallback, err := fence.Fallback(root)
 		if err != nil {
 			return err
@@ -79,13 +79,13 @@ func (d *Daemon) withVersions(ctx context.Context, group string, stop bool, work
 		if fallback != nil {
 			return errors.New("a restore or an import of the volume is unfinished: see `colloid volumes`")
 		}
-		return work(root, versions)
+		return work(root, grant.Versions)
 	})
 }
 
 // borrowMount borrows the file system of a volume that this cell owns. With stop, work gets the volume itself once its
 // workloads have stopped. Otherwise it gets a view, if possible with its versions, and the workloads keep running.
-func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work func(string, *holder.Versions) error) error {
+func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work func(string, holder.Grant) error) error {
 	if !workload.ValidVolumeGroup(group) {
 		return errors.New("invalid volume name")
 	}
@@ -111,7 +111,7 @@ func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work 
 	}
 
 	// After an abort, the mount point is an empty directory. This path keeps leading to the dead file system instead.
-	return work(fmt.Sprintf("/proc/self/fd/%d/", root.Fd()), grant.Versions)
+	return work(fmt.Sprintf("/proc/self/fd/%d/", root.Fd()), grant)
 }
 
 // confirmReads fails if the device has failed. ext4 silently skips the blocks of a directory that it cannot read.
@@ -134,7 +134,7 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 	case volumepb.Operation_OPERATION_IMPORT:
 		return h.importArchive(ctx, conn, int64(min(q.Size, archiveMax)), want)
 	case volumepb.Operation_OPERATION_FILL:
-		return h.fill(ctx, conn, q, want)
+		return h.fill(ctx, conn, q)
 	case volumepb.Operation_OPERATION_DELETE:
 		if err := h.daemon.mayDelete(); err != nil {
 			return err
@@ -194,32 +194,13 @@ func (h *history) convert(ctx context.Context, id cas.Hash, holder uint64, want 
 		if err := h.daemon.withPeer(ctx, source, func(peer replica.Peer) error { return h.replica.Adopt(peer, id) }); err != nil {
 			return err
 		}
-		return replaceVolumes(root, func(tree string) error { return h.unpack(ctx, h.replica.Head(), root, tree, want) })
+		return replaceVolumes(root, func(tree string) error { return h.unpack(ctx, h.replica.Head(), tree, want) })
 	})
 	if err == nil {
 		h.replica.Note("converted from a snapshot volume")
 	}
 
 	return err
-}
-
-// pacer returns a function that waits while the volume at root is nearly full and about to grow. Without it, unpacking
-// would fill the page cache, and with it the volume, faster than the volume grows.
-func pacer(ctx context.Context, root string, grows bool) func() {
-	const (
-		freeMin       = 256 << 20 // less than the free space at which blockd starts to grow a volume
-		growthTimeout = time.Minute
-	)
-
-	return func() {
-		for began := time.Now(); grows && ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
-			var fs unix.Statfs_t
-			if unix.Statfs(root, &fs) != nil || (int64(fs.Bavail)*fs.Bsize >= freeMin && fs.Ffree >= fs.Files/8) {
-				return
-			}
-			grows = time.Since(began) < growthTimeout
-		}
-	}
 }
 
 // replaceVolumes lets fill create a tree beside the volumes below root, and then swaps that tree's volumes in.
@@ -241,7 +222,7 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 	if err != nil {
 		_ = disk.RemoveAll(tree) // the holder tries again
 		if disk.IsFull(err) {
-			return errors.New("the volume has no room for the new data; raise its size=")
+			return errors.New("the volume has no room for the new data: " + roomRemedy)
 		}
 		return err
 	}
@@ -265,14 +246,13 @@ func volumesIn(path string) (names []string, err error) {
 }
 
 // receiveArchive unpacks the archive that follows an import request to the new directory tree. If some files lost
-// attributes, note says so. It calls pace before each piece.
-func receiveArchive(conn *volumepb.Conn, tree string, reserve int64, pace func()) (note string, err error) {
+// attributes, note says so.
+func receiveArchive(conn *volumepb.Conn, tree string, reserve int64) (note string, err error) {
 	archive, feed := io.Pipe()
 	defer archive.Close()
 
 	go func() {
 		_, err := conn.Wait(func(piece *volumepb.Reply) error {
-			pace()
 			_, err := feed.Write(piece.Data)
 			return err
 		})

@@ -19,7 +19,7 @@ type replicaUsage struct {
 	Cell            string `json:"cell"`
 	Volume          string `json:"volume"`
 	UsedBytes       uint64 `json:"used_bytes"`
-	ReservedBytes   uint64 `json:"reserved_bytes"`
+	AllocatedBytes  uint64 `json:"allocated_bytes"`
 	Snapshots       int    `json:"snapshots"`
 	SnapshotBytes   uint64 `json:"snapshot_bytes"`
 	RetiredBytes    uint64 `json:"retired_bytes"`
@@ -33,8 +33,8 @@ func volumeUsageCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "df",
 		Short: "Show the disk space that volumes take on each cell",
-		Long: `USED is the size of a volume's files on that cell. RESERVED is what the replica of a synchronous volume takes,
-however little of it is used. HISTORY is what the snapshots take in addition; they share unchanged data. SET ASIDE is
+		Long: `USED is the size of a volume's files on that cell. ON DISK is what the replica of a synchronous volume takes,
+with its log. HISTORY is what the snapshots take in addition; they share unchanged data. SET ASIDE is
 what retired replicas and the copies of "colloid volume fsck" take, until you delete them on their host. DISK FREE
 describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
 
@@ -78,9 +78,9 @@ func showUsage(ctx context.Context, s *client.Session, format client.OutputForma
 		return cmp.Or(s.App.PrintJSON(rows), result)
 	}
 
-	t := output.NewTable(s.App.Output, "CELL", "VOLUME", "USED", "RESERVED", "SNAPSHOTS", "HISTORY", "SET ASIDE", "DISK FREE")
+	t := output.NewTable(s.App.Output, "CELL", "VOLUME", "USED", "ON DISK", "SNAPSHOTS", "HISTORY", "SET ASIDE", "DISK FREE")
 	for _, r := range rows {
-		t.Row(client.CellName(status, r.Cell), r.Volume, volumeSize(r.UsedBytes), volumeSize(r.ReservedBytes),
+		t.Row(client.CellName(status, r.Cell), r.Volume, volumeSize(r.UsedBytes), volumeSize(r.AllocatedBytes),
 			strconv.Itoa(r.Snapshots), volumeSize(r.SnapshotBytes), volumeSize(r.RetiredBytes+r.RepairCopyBytes),
 			volumeSize(r.DiskFreeBytes)+"/"+volumeSize(r.DiskBytes))
 	}
@@ -116,7 +116,7 @@ func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
 	}
 	for _, r := range c.Replicas {
 		if r.Cell == cell {
-			row.ReservedBytes = r.ReservedBytes
+			row.AllocatedBytes = r.AllocatedBytes
 			row.RetiredBytes = r.RetiredBytes
 		}
 	}

@@ -24,7 +24,8 @@ seconds of writes a failover would lose now: the time since a second cell last h
 cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas
 loses no synced write. Like a local disk, it can lose about 5 s of those that a program has not synced, or 30 s with
 write_back=false. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.
-The SIZE of a synchronous volume is its used space, and the size that each replica reserves.`,
+SIZE is the volume's data. For a synchronous volume, HISTORY is what its snapshots take on the owner, and ROOM is how much
+more data its hosts and its size= allow.`,
 		Example: "  colloid volumes\n  colloid volumes ls -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -46,7 +47,7 @@ The SIZE of a synchronous volume is its used space, and the size that each repli
 }
 
 func printVolumes(a *client.App, status *api.Status) error {
-	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "FAILOVER", "AT RISK", "BACKUP", "REPLICAS")
+	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "HISTORY", "ROOM", "FAILOVER", "AT RISK", "BACKUP", "REPLICAS")
 	for _, v := range status.Volumes {
 		var replicas []string
 		for _, r := range v.Replicas {
@@ -61,9 +62,11 @@ func printVolumes(a *client.App, status *api.Status) error {
 		if !v.AtRisk.From.IsZero() && len(v.Replicas) > 1 {
 			atRisk = output.Duration(int64(v.AtRisk.Duration().Seconds()))
 		}
+
+		history, room := "-", "-"
 		if v.Replication == api.ReplicationSync {
 			atRisk = syncRisk(&v)
-			size += "/" + volumeSize(v.Capacity)
+			history, room = volumeSize(v.HistoryBytes), volumeSize(v.RoomBytes)
 		}
 		if len(status.Conversions[groupOf(v.Name)]) > 0 && v.State == "ok" {
 			v.State = "converting" // one of the two volumes is not complete
@@ -78,8 +81,8 @@ func printVolumes(a *client.App, status *api.Status) error {
 			replicas = append(replicas, "not replicated: "+strings.Join(v.HostDirectories, " "))
 		}
 
-		t.Row(v.Name, kind, string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, output.OrDash(v.Failover), atRisk,
-			backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
+		t.Row(v.Name, kind, string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, history, room,
+			output.OrDash(v.Failover), atRisk, backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
 	}
 
 	if err := t.Flush(); err != nil {

@@ -24,13 +24,16 @@ var (
 	History = Floor{12, 8 << 30}
 	// Snapshots is where no new snapshot is stored.
 	Snapshots = Floor{8, 4 << 30}
-	// Volumes is where synchronous volumes stop growing.
+	// Volumes is where synchronous volumes show no room, and where their views end.
 	Volumes = Floor{6, 2 << 30}
 	// Images is where no image is fetched.
 	Images = Floor{5, 1 << 30}
-	// Scratch is where a snapshot or an export of a synchronous volume stops setting aside the blocks that change under it.
-	Scratch = Floor{2, 256 << 20}
+	// Writes is where synchronous volumes stop storing even the writes that their file systems have accepted.
+	Writes = Floor{2, 256 << 20}
 )
+
+// Reserve is the size of the file that a host with synchronous volumes keeps for the time when its disk is full.
+var Reserve = Floor{5, 256 << 20}
 
 // Of returns the floor in bytes for a disk of total bytes.
 func (f Floor) Of(total int64) int64 { return min(total/100*f.percent, f.limit) }

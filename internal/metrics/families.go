@@ -63,7 +63,7 @@ var (
 	volumeFactor    = define("volume_replication_factor", "volume", "Desired replicas.")
 	volumeReplicas  = define("volume_replicas", "volume", "Reachable replicas that hold the data.")
 	volumeCommitted = define("volume_committed_timestamp_seconds", "volume", "Time of the newest replicated snapshot.")
-	volumeCapacity  = define("volume_capacity_bytes", "volume", "Size of a synchronous volume's device.")
+	volumeCapacity  = define("volume_capacity_bytes", "volume", "A synchronous volume's data and the room that is left for it.")
 	volumeFlush     = define("volume_flush_seconds", "volume", "Recent average time that a flush of a synchronous volume takes.")
 	volumeLag       = define("volume_replica_lag_bytes", "volume cell", "Writes that a replica of a synchronous volume lacks, up to 64 MiB.")
 

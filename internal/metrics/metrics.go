@@ -204,7 +204,7 @@ func (s *scrape) volumes() {
 }
 
 func (s *scrape) syncVolume(v *api.VolumeStatus) {
-	s.add(volumeCapacity, float64(v.Capacity), v.Name)
+	s.add(volumeCapacity, float64(v.Bytes+v.RoomBytes), v.Name)
 	if !v.Serving {
 		return // only an owner measures the rest
 	}

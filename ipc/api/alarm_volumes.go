@@ -7,8 +7,8 @@ var (
 		"Check the replicas in `colloid volumes`.")
 
 	AlarmVolumeCannotGrow = defineAlarm("volume-cannot-grow",
-		"A synchronous volume should be larger, but a host with a replica has no room for that or does not answer.",
-		"Free space on that host; `colloid volume df` shows what takes it.")
+		"A host with a replica of a synchronous volume has little or no room left for it.",
+		"Delete files, or free space on that host; `colloid volume df` shows what takes it.")
 
 	AlarmVolumeCannotTakeOver = defineAlarm("volume-cannot-take-over",
 		"A cell has a replica, but could not mount it.",
@@ -36,7 +36,7 @@ var (
 
 	AlarmVolumeFull = defineAlarm("volume-full",
 		"A synchronous volume has used at least 90 % of its blocks or inodes.",
-		"Delete files, or raise `size=`.")
+		"Delete files, raise `size=`, or free space on its hosts.")
 
 	AlarmVolumeHistoryGap = defineAlarm("volume-history-gap",
 		"A snapshot of a synchronous volume has failed.",

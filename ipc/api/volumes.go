@@ -52,6 +52,10 @@ type VolumeStatus struct {
 	// owner waited for a flush to reach a majority.
 	Capacity     uint64  `json:"capacity,omitempty"`
 	FlushSeconds float64 `json:"flush_seconds,omitempty"`
+	// RoomBytes is roughly how much more a synchronous volume can take, and HistoryBytes the disk space of its snapshots on
+	// its owner.
+	RoomBytes    uint64 `json:"room_bytes,omitempty"`
+	HistoryBytes uint64 `json:"history_bytes,omitempty"`
 	// Scrub identifies the last scrub of a synchronous volume; later ones have higher IDs. ScrubBytes is how far it has
 	// got through the device.
 	Scrub      uint64 `json:"scrub,omitempty"`
@@ -148,8 +152,8 @@ type VolumeReplica struct {
 	HasData   bool           `json:"has_data"`
 	Branches  int            `json:"branches,omitempty"`
 	Problem   string         `json:"problem,omitempty"`
-	// ReservedBytes is the disk space that the replica of a synchronous volume takes, with its log.
-	ReservedBytes uint64 `json:"reserved_bytes,omitempty"`
+	// AllocatedBytes is the disk space that the replica of a synchronous volume takes, with its log.
+	AllocatedBytes uint64 `json:"allocated_bytes,omitempty"`
 	// RetiredBytes is the disk space of the cell's earlier replicas of that volume, which were set aside.
 	RetiredBytes uint64 `json:"retired_bytes,omitempty"`
 }

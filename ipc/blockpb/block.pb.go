@@ -246,15 +246,16 @@ type Desired struct {
 	Cell          uint64                 `protobuf:"fixed64,4,opt,name=cell,proto3" json:"cell,omitempty"`            // this cell
 	Action        Action                 `protobuf:"varint,5,opt,name=action,proto3,enum=colloid.block.Action" json:"action,omitempty"`
 	Peers         []*Peer                `protobuf:"bytes,6,rep,name=peers,proto3" json:"peers,omitempty"`
-	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                // the configuration to work towards while this replica leads
-	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                             // try to become the leader, unless one is heard
-	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                   // mount the volume once this replica leads; if unset, unmount it once it is unused
-	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                           // the replica that should lead after the unmount
-	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                  // size of the device in bytes; 0 grows it as needed
-	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                  // as the leader, begin a scrub unless one has begun at or after this log index
-	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`   // stop the replica as damaged, if its last scrub began at this log index
-	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                         // the replica that should lead if this host shuts down
-	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"` // leave unsynced data to the kernel's own schedule
+	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                 // the configuration to work towards while this replica leads
+	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                              // try to become the leader, unless one is heard
+	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                    // mount the volume once this replica leads; if unset, unmount it once it is unused
+	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                            // the replica that should lead after the unmount
+	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                   // the most bytes that the volume may take; 0 for no limit
+	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                   // as the leader, begin a scrub unless one has begun at or after this log index
+	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`    // stop the replica as damaged, if its last scrub began at this log index
+	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                          // the replica that should lead if this host shuts down
+	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`  // leave unsynced data to the kernel's own schedule
+	EvictableMib  uint32                 `protobuf:"varint,60,opt,name=evictable_mib,json=evictableMib,proto3" json:"evictable_mib,omitempty"` // the snapshots of all volumes that this host would remove for lack of space
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -392,6 +393,13 @@ func (x *Desired) GetNoWriteBack() bool {
 		return x.NoWriteBack
 	}
 	return false
+}
+
+func (x *Desired) GetEvictableMib() uint32 {
+	if x != nil {
+		return x.EvictableMib
+	}
+	return 0
 }
 
 // Peer is another cell's replica.
@@ -773,10 +781,10 @@ type Status struct {
 	ChecksumErrors   int64    `protobuf:"varint,50,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"`       // sectors that the disk has returned wrong since the last scrub that found none
 	Unrepaired       bool     `protobuf:"varint,51,opt,name=unrepaired,proto3" json:"unrepaired,omitempty"`                                     // the replica has bad sectors
 	LostSectors      int64    `protobuf:"varint,52,opt,name=lost_sectors,json=lostSectors,proto3" json:"lost_sectors,omitempty"`                // those of them that no replica has intact
-	AllocatedMib     uint32   `protobuf:"varint,60,opt,name=allocated_mib,json=allocatedMib,proto3" json:"allocated_mib,omitempty"`             // the disk space that the replica has reserved, with its log
-	Unreserved       bool     `protobuf:"varint,61,opt,name=unreserved,proto3" json:"unreserved,omitempty"`                                     // the disk has no room for the whole device
-	Starved          bool     `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                           // nor for any more writes, so the replica ignores its peers
-	ShortCell        uint64   `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`                     // from a leader: the cell whose disk keeps the device from growing
+	AllocatedMib     uint32   `protobuf:"varint,60,opt,name=allocated_mib,json=allocatedMib,proto3" json:"allocated_mib,omitempty"`             // the disk space that the replica takes, with its log
+	Starved          bool     `protobuf:"varint,62,opt,name=starved,proto3" json:"starved,omitempty"`                                           // the replica waits for disk space
+	ShortCell        uint64   `protobuf:"fixed64,63,opt,name=short_cell,json=shortCell,proto3" json:"short_cell,omitempty"`                     // from a leader: the cell whose disk leaves the volume almost no room
+	RoomMib          uint32   `protobuf:"varint,67,opt,name=room_mib,json=roomMib,proto3" json:"room_mib,omitempty"`                            // from a leader: roughly what the volume can still take
 	RetiredMib       uint32   `protobuf:"varint,70,opt,name=retired_mib,json=retiredMib,proto3" json:"retired_mib,omitempty"`                   // the disk space of the earlier replicas that were set aside
 	Closed           bool     `protobuf:"varint,80,opt,name=closed,proto3" json:"closed,omitempty"`                                             // the replica does not run, for the reason in problem
 	Rescuable        bool     `protobuf:"varint,81,opt,name=rescuable,proto3" json:"rescuable,omitempty"`                                       // it is damaged, but ACTION_RECOVER can continue from what it has left
@@ -1019,13 +1027,6 @@ func (x *Status) GetAllocatedMib() uint32 {
 	return 0
 }
 
-func (x *Status) GetUnreserved() bool {
-	if x != nil {
-		return x.Unreserved
-	}
-	return false
-}
-
 func (x *Status) GetStarved() bool {
 	if x != nil {
 		return x.Starved
@@ -1036,6 +1037,13 @@ func (x *Status) GetStarved() bool {
 func (x *Status) GetShortCell() uint64 {
 	if x != nil {
 		return x.ShortCell
+	}
+	return 0
+}
+
+func (x *Status) GetRoomMib() uint32 {
+	if x != nil {
+		return x.RoomMib
 	}
 	return 0
 }
@@ -1321,6 +1329,7 @@ type Report struct {
 	FailedScrub    uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`         // the index of the last scrub that found a replica on this cell damaged
 	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"` // why volumed cannot take, copy or repair snapshots
 	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                               // set until a scrub has shown that the replica's copied data is intact
+	HistoryMib     uint32                 `protobuf:"varint,60,opt,name=history_mib,json=historyMib,proto3" json:"history_mib,omitempty"`            // the disk space of the volume's snapshots on this cell
 	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                       // the last handover that this cell began because of its disk
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1424,6 +1433,13 @@ func (x *Report) GetUnverified() *Copy {
 		return x.Unverified
 	}
 	return nil
+}
+
+func (x *Report) GetHistoryMib() uint32 {
+	if x != nil {
+		return x.HistoryMib
+	}
+	return 0
 }
 
 func (x *Report) GetFlight() *Flight {
@@ -1546,7 +1562,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xd5\x03\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xfa\x03\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -1565,7 +1581,8 @@ const file_block_proto_rawDesc = "" +
 	"\x05scrub\x18( \x01(\x04R\x05scrub\x12!\n" +
 	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x1c\n" +
 	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
-	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\"h\n" +
+	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\x12#\n" +
+	"\revictable_mib\x18< \x01(\rR\fevictableMib\"h\n" +
 	"\x04Peer\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x06R\areplica\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
@@ -1594,7 +1611,7 @@ const file_block_proto_rawDesc = "" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
 	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x12\n" +
 	"\x04near\x18( \x03(\x06R\x04nearB\v\n" +
-	"\t_room_mib\"\xd3\n" +
+	"\t_room_mib\"\xce\n" +
 	"\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
@@ -1631,13 +1648,11 @@ const file_block_proto_rawDesc = "" +
 	"unrepaired\x183 \x01(\bR\n" +
 	"unrepaired\x12!\n" +
 	"\flost_sectors\x184 \x01(\x03R\vlostSectors\x12#\n" +
-	"\rallocated_mib\x18< \x01(\rR\fallocatedMib\x12\x1e\n" +
-	"\n" +
-	"unreserved\x18= \x01(\bR\n" +
-	"unreserved\x12\x18\n" +
+	"\rallocated_mib\x18< \x01(\rR\fallocatedMib\x12\x18\n" +
 	"\astarved\x18> \x01(\bR\astarved\x12\x1d\n" +
 	"\n" +
-	"short_cell\x18? \x01(\x06R\tshortCell\x12\x1f\n" +
+	"short_cell\x18? \x01(\x06R\tshortCell\x12\x19\n" +
+	"\broom_mib\x18C \x01(\rR\aroomMib\x12\x1f\n" +
 	"\vretired_mib\x18F \x01(\rR\n" +
 	"retiredMib\x12\x16\n" +
 	"\x06closed\x18P \x01(\bR\x06closed\x12\x1c\n" +
@@ -1665,7 +1680,7 @@ const file_block_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
-	"\adamaged\x182 \x01(\bR\adamaged\"\xfc\x02\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\x9d\x03\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
@@ -1678,7 +1693,9 @@ const file_block_proto_rawDesc = "" +
 	"\x0fhistory_problem\x18* \x01(\tR\x0ehistoryProblem\x123\n" +
 	"\n" +
 	"unverified\x18+ \x01(\v2\x13.colloid.block.CopyR\n" +
-	"unverified\x12-\n" +
+	"unverified\x12\x1f\n" +
+	"\vhistory_mib\x18< \x01(\rR\n" +
+	"historyMib\x12-\n" +
 	"\x06flight\x18, \x01(\v2\x15.colloid.block.FlightR\x06flight\",\n" +
 	"\x06Flight\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\x06R\x02to\x12\x12\n" +

@@ -598,6 +598,8 @@ type HistoryStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	SizeMib       uint32                 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`                // the disk space of the snapshots
+	EvictableMib  uint32                 `protobuf:"varint,4,opt,name=evictable_mib,json=evictableMib,proto3" json:"evictable_mib,omitempty"` // the part of it that a lack of space would free
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -644,6 +646,20 @@ func (x *HistoryStatus) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *HistoryStatus) GetSizeMib() uint32 {
+	if x != nil {
+		return x.SizeMib
+	}
+	return 0
+}
+
+func (x *HistoryStatus) GetEvictableMib() uint32 {
+	if x != nil {
+		return x.EvictableMib
+	}
+	return 0
 }
 
 // Connect asks for a socket, which meshd joins to a stream.
@@ -2110,10 +2126,12 @@ const file_volume_proto_rawDesc = "" +
 	"\x05grows\x18\b \x01(\bR\x05grows\x12\x18\n" +
 	"\aprotect\x18\t \x01(\bR\aprotect\x12\x12\n" +
 	"\x04cell\x18\n" +
-	" \x01(\x06R\x04cell\"?\n" +
+	" \x01(\x06R\x04cell\"\x7f\n" +
 	"\rHistoryStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem\"O\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x19\n" +
+	"\bsize_mib\x18\x03 \x01(\rR\asizeMib\x12#\n" +
+	"\revictable_mib\x18\x04 \x01(\rR\fevictableMib\"O\n" +
 	"\aConnect\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x12\n" +
 	"\x04dial\x18\x02 \x01(\x04R\x04dial\x12\x1e\n" +

@@ -27,6 +27,8 @@ var unfuzzed = map[string]string{
 	"volumed/mountd stepDiscard":               "reads an argument from its own program",
 	"volumed/replica BlockFile.scannerOf":      delegatesTo + "NewBlockCache",
 	"volumed/mountd hasErrors":                 "only compares the text with a constant",
+	"volumed/mountd keeper.isTrimDue":          "only compares the text with an earlier one",
+	"volumed/mountd trimmer.advance":           "reads the output of its own program",
 	"meshd/volumes/volumestest idle.Receive":   "is a test double that ignores its input",
 	"meshd/volumes Controller.command":         "passes its input to encoding/json",
 	"meshd/volumes/synchronous Driver.Receive": "passes its input to encoding/json",

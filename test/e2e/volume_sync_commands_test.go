@@ -156,8 +156,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	// A trim clears the blocks of a deleted file on every replica.
 	deleted := strings.Repeat("deleted ", 1<<19)
 	f.writeMarker(deleted)
-	f.must(shellIn(f.owner.Directory, `cd mountd/groups/db-0; sync -f live; rm live/data/marker; sync -f live
-		touch -d "8 days ago" trimmed`))
+	f.must(shellIn(f.owner.Directory, `cd mountd/groups/db-0; sync -f live; rm live/data/marker; sync -f live`))
 
 	for _, cell := range f.Cells {
 		f.wait("a trim on "+cell.Name, func(context.Context) error {

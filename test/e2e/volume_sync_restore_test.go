@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
 )
 
@@ -85,6 +86,16 @@ func (f *syncCounter) fillDisk(cells ...*cluster.Cell) {
 	}
 }
 
+// roomForTheVolume is the free MiB with which a disk of 400 MiB has room for a few writes, but not for a snapshot of the table.
+const roomForTheVolume = 32
+
+// fillDiskUpTo leaves some MiB on the disk of each cell.
+func (f *syncCounter) fillDiskUpTo(mib int, cells ...*cluster.Cell) {
+	for _, cell := range cells {
+		f.must(shellIn(cell.Directory, fmt.Sprintf("sync -f .; fallocate -l $(($(df -m --output=avail . | tail -1) - %d))M filler", mib)))
+	}
+}
+
 // The commands are those of "If every disk is full" in the guide to volumes.
 func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	testenv.Full(t)
@@ -92,7 +103,7 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 		return
 	}
 
-	f := startSyncCounterOnDisks(t, ".")
+	f := startOnDisks(t, cluster.Options{}, ".", "400M", "400M", "400M")
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
 	f.served(f.Running(), "ok")
 
@@ -105,15 +116,19 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	testenv.Eventually(t, "all cells to have the last snapshot", func() bool { return len(f.snapshots()[0].Cells) == 3 })
 	f.writeTable()
 
-	f.fillDisk(f.others()...)
+	f.fillDiskUpTo(roomForTheVolume, f.others()...)
 	f.withoutRestart(func() { f.expectRefusal("too few cells can keep a snapshot", "volume", "restore", "db", snapshots[0]) })
 
-	// The workload, the cluster's state and every command that helps keep working.
+	f.fillDiskUpTo(roomForTheVolume, f.owner)
+	f.countTo(4)
+	f.withoutRestart(func() { f.expectRefusal("--no-undo", "volume", "restore", "db", snapshots[0]) })
+
+	// The cluster's state and every command that helps keep working.
 	f.fillDisk(f.Cells...)
+	f.awaitVolumeAlarm(api.AlarmVolumeFull, true)
 	archive := filepath.Join(t.TempDir(), "db.tar")
 	f.withoutRestart(func() {
-		f.countTo(4)
-		f.expectRefusal("--no-undo", "volume", "restore", "db", snapshots[0])
+		f.expectRefusal("free space on its hosts", "volume", "restore", "db", snapshots[0])
 		for keep := 10; keep < 30; keep++ {
 			f.run(f.owner, 0, "apply", "-f", f.file(fmt.Sprint(syncSettings, " keep=", keep)))
 		}
@@ -133,6 +148,7 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 
 	f.volume(0, "rm-snapshot", snapshots[1])
 	f.expectRefusal("use --yes", "volume", "restore", "db", snapshots[0], "--no-undo")
+	f.awaitVolumeAlarm(api.AlarmVolumeFull, false)
 	f.volume(0, "restore", snapshots[0], "--no-undo", "--yes")
 	f.expectTable(1)
 
@@ -140,18 +156,4 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	f.volume(0, "import", archive)
 	f.expectTable(4)
 	f.served(f.Running(), "ok")
-}
-
-// startSyncCounterOnDisks starts three cells, which each have a directory of their state on an ext4 of its own.
-func startSyncCounterOnDisks(t *testing.T, directory string) *syncCounter {
-	mountDisks := func(c *cluster.Cluster) error {
-		return shellIn(c.Directory, `for cell in cell-1 cell-2 cell-3; do
-			target=$cell/`+directory+`; mkdir -p $target
-			mkfs.ext4 -q -m 0 -b 4096 $cell.disk 400M; mount -o loop $cell.disk $target; done`)
-	}
-
-	cells := startWith(t, cluster.Options{Cells: 3, Named: true, Helpers: syncHelpers, Prepare: mountDisks})
-	f := &syncCounter{volumeFixture{fixture: cells}, watch(t, cells.Cluster)}
-	f.allow()
-	return f
 }

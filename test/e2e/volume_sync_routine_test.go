@@ -135,7 +135,7 @@ func TestSyncVolumeSitsOutSevenSecondsByDefault(t *testing.T) {
 	}
 
 	const hiccup = 7 * time.Second
-	f := startSyncCounterOnDisks(t, "blockd")
+	f := startOnDisks(t, cluster.Options{}, "blockd", "400M", "400M", "400M")
 	f.run(f.Cells[0], 0, "apply", "-f", f.file("replication sync; volume data /data size=64mb"))
 	f.served(f.Running(), "ok")
 	f.countTo(1)

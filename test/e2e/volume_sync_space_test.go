@@ -15,7 +15,6 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
-	"colloid.net/test/cluster"
 )
 
 // startOnSmallDisks gives one daemon of each cell a disk of its own.
@@ -115,43 +114,6 @@ func TestSyncVolumeHistoryOnAFullDisk(t *testing.T) {
 	f.awaitOutput(f.owner, "% of its inodes", "volumes")
 }
 
-func TestSyncVolumeGrowsOnlyIntoReservedSpace(t *testing.T) {
-	testenv.Full(t)
-	if !inPrivateMounts(t) {
-		return
-	}
-
-	f := startOnSmallDisks(t, 3, "blockd/groups", "160m")
-	resize := func(cell *cluster.Cell, size string) {
-		f.must(shellIn(cell.Directory, "mount -o remount,size="+size+" blockd/groups"))
-	}
-
-	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
-	f.served(f.Running(), "ok")
-	f.countTo(1)
-
-	resize(f.owner, "300m")
-	f.run(f.owner, 0, "apply", "-f", f.file(strings.Replace(syncSettings, "64mb", "128mb", 1)))
-	f.awaitVolumeAlarm(api.AlarmVolumeCannotGrow, true)
-	f.countTo(2)
-	if output := f.run(f.owner, 0, "volumes"); !strings.Contains(output, "/64.0MiB") {
-		t.Fatalf("the volume has grown without a majority:\n%s", output)
-	}
-
-	// A majority is enough. The third replica works until its disk reaches the floor.
-	small := f.others()[1]
-	resize(f.others()[0], "300m")
-	f.awaitOutput(f.owner, "/128.0MiB", "volumes")
-	f.served(f.Running(), "degraded")
-	resize(small, "132m")
-	f.awaitOutput(f.owner, "takes no writes", "volumes")
-	f.countTo(3)
-
-	resize(small, "300m")
-	f.served(f.Running(), "ok")
-	f.expectCount(3)
-}
-
 // corruptFile overwrites the first sector of a file as a bug in the kernel would, so that its checksum verifies.
 func (f *syncCounter) corruptFile(name string) {
 	f.run(f.owner, 0, "stop", "db")
@@ -187,11 +149,11 @@ func TestSyncVolumeIsCheckedAndRepaired(t *testing.T) {
 	f.withoutRestart(func() { f.volume(0, "fsck") })
 
 	var usage []struct {
-		Used     int `json:"used_bytes"`
-		Reserved int `json:"reserved_bytes"`
+		Used      int `json:"used_bytes"`
+		Allocated int `json:"allocated_bytes"`
 	}
 	f.must(json.Unmarshal([]byte(f.run(f.owner, 0, "volume", "df", "-o", "json")), &usage))
-	if u := usage[0]; u.Used == 0 || u.Reserved < 512<<20 || u.Reserved > 600<<20 {
+	if u := usage[0]; u.Used == 0 || u.Allocated < 64<<20 || u.Allocated > 128<<20 {
 		t.Errorf("a nearly empty volume takes %+v", u)
 	}
 

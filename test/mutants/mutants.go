@@ -26,6 +26,74 @@ var mutants = []mutant{
 		suite: suite{"volumed/blockd/replica", "TestAFollowerKeepsItsPromise"},
 	},
 
+	// Thin volumes.
+	{
+		name:  "thin-credit-of-any-replica",
+		file:  "volumed/blockd/replica/space.go",
+		edits: []edit{{"voters[max(leader, majority-1)]", "voters[0]"}},
+		suite: suite{"volumed/blockd/replica", "TestAWriteNeedsTheCreditOfTheOwnerAndAMajority"},
+	},
+	{
+		name:  "thin-full-disk-stops-replica",
+		file:  "volumed/blockd/replica/replica.go",
+		edits: []edit{{"store.IsFull(err)", "false"}},
+		suite: suite{"volumed/blockd/replica", "TestAStarvedFollowerWaits"},
+	},
+	{
+		name:  "thin-starved-follower-never-borrows",
+		file:  "volumed/blockd/replica/space.go",
+		edits: []edit{{"s.IsStarved() && missing <= 0", "false"}},
+		suite: suite{"volumed/blockd/replica", "TestAStarvedFollowerWaits"},
+	},
+	{
+		name:  "thin-no-rescue",
+		file:  "volumed/blockd/replica/space.go",
+		edits: []edit{{"missing <= s.reserve", "false"}},
+		suite: suite{"volumed/blockd/replica", "TestVolumesShareDisksThatFillUp"},
+	},
+	{
+		name:  "thin-discard-forgets-its-index",
+		file:  "volumed/blockd/store/sparse.go",
+		edits: []edit{{"markEmpty(extent, index)", "markEmpty(extent, 0)"}},
+		suite: suite{"volumed/blockd/replica", "TestACopyFreesSpaceBeforeItTakesAny"},
+	},
+	{
+		name:  "thin-discard-ignores-view",
+		file:  "volumed/blockd/store/sparse.go",
+		edits: []edit{{"s.view.save(extent)", ""}},
+		suite: suite{"volumed/blockd/replica", "TestAcknowledgedFlushesSurvive"},
+	},
+	{
+		name:  "thin-copy-keeps-discarded-data",
+		file:  "volumed/blockd/replica/copy.go",
+		edits: []edit{{"discardFirst(r.store, reply)", ""}},
+		suite: suite{"volumed/blockd/replica", "TestAcknowledgedFlushesSurvive"},
+	},
+	{
+		name:  "thin-repair-fills-holes",
+		file:  "volumed/blockd/replica/repair.go",
+		edits: []edit{{"peer.IsDiscarded &&", "false &&"}},
+		suite: suite{"volumed/blockd/replica", "TestARepairOfTheTableTakesNoSpace"},
+	},
+	{
+		name:  "thin-btrfs-copies-on-write",
+		file:  "volumed/blockd/files.go",
+		edits: []edit{{"disableCopyOnWrite(draft)", ""}},
+		suite: suite{"volumed/blockd", "TestAReplicaOverwritesOnAFullDisk"},
+	},
+	{
+		name:  "thin-replica-stays-on-full-host",
+		file:  "meshd/volumes/synchronous/leader.go",
+		edits: []edit{{" || l.isCramped(cell, present)", ""}},
+		suite: suite{"meshd/volumes/synchronous", "TestAReplicaWithoutRoomMakesWay"},
+	},
+	{
+		name:  "thin-owner-stays-on-full-host",
+		file:  "meshd/volumes/synchronous/leader.go",
+		edits: []edit{{"l.shouldLeaveFullDisk()", "false"}},
+		suite: suite{"meshd/volumes/synchronous", "TestAnOwnerWithoutRoomHandsOver"},
+	},
+
 	// Durability.
 	{
 		name:  "blockd-fuse-answers-fsync-at-once",

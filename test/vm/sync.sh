@@ -34,22 +34,28 @@ request() { "$work/node" lan curl -sSf --connect-timeout 20 -m 120 "http://192.1
 is_ok() { on "$1" "colloid volumes | grep '^ledger-0 .* ok .*quorum'"; }
 live=/var/lib/colloid/mountd/groups/ledger-0/live
 
-deploy() {
-	for n in 1 2 3; do
-		on $n "echo 'sync_volumes true' >>/etc/colloid/mountd.policy; sync"
-	done
-	await on 1 "test \$(colloid status -o json | grep -A3 sync_cells | grep -c '\"[0-9a-f]\{16\}\"') = 3"
-	on 1 'colloid doctor | grep "^ok *volumes *FUSE"; colloid apply -f - <<EOF
+# apply [SETTING OF THE VOLUME]
+apply() {
+	on 1 "colloid apply -f - <<EOF
 stateful ledger {
 	image localhost/box:1
 	command httpd -f -p 8080 -h /data
 	port 8090:8080 mode=host
 	replication sync
-	volume data /data
+	volume data /data ${1-}
 	stop_grace 1s
 	mem 64mb
 }
-EOF'
+EOF"
+}
+
+deploy() {
+	for n in 1 2 3; do
+		on $n "echo 'sync_volumes true' >>/etc/colloid/mountd.policy; sync"
+	done
+	await on 1 "test \$(colloid status -o json | grep -A3 sync_cells | grep -c '\"[0-9a-f]\{16\}\"') = 3"
+	on 1 'colloid doctor | grep "^ok *volumes *FUSE"'
+	apply
 	await is_ok 1
 	for n in 1 2 3; do
 		on $n "test -d $live/lost+found || exit 0; mkdir -p $live/data/cgi-bin; cd $live/data/cgi-bin
@@ -61,22 +67,13 @@ EOF'
 	on "$owner" 'pid=$(pgrep -x blockd); grep "^CapPrm:.0*$" /proc/$pid/status; test $(($(cut -d" " -f9 /proc/$pid/stat) & 0x80000)) != 0'
 }
 
-# The workload allocates four times the size of the volume, since the emulated CPU could not write that fast. The sleep keeps
-# it below the 8 GiB/s that the guide promises, however fast the guest runs.
+# Under mountd's systemd unit, the volume shows the room of its hosts, and grows with a larger size=.
 grow() {
-	on "$owner" "cd $live/data/cgi-bin; cat >burst <<'EOF'
-#!/bin/sh
-echo
-for n in \$(seq 100); do fallocate -l 20000000 /data/ballast.\$n 2>&1 || exit; sleep 0.0025; done
-echo ok
-EOF
-		chmod 755 burst"
-	answer=$("$work/node" lan curl -sf -m 300 "http://192.168.77.$owner:8090/cgi-bin/burst")
-	echo "the burst ended with: $answer"
-	test "$answer" = ok
-	# The last step of growth restores the free space, and may end after the burst.
-	await on "$owner" "test \$(df -m --output=size $live | tail -1) -gt 2900"
-	on "$owner" "rm $live/data/ballast.*"
+	on "$owner" "test \$(df -m --output=avail $live | tail -1) -lt \$(df -m --output=avail /var/lib/colloid/blockd | tail -1)"
+	size=$(($(on "$owner" "df -m --output=size $live | tail -1") + 2048))
+	apply "size=$((size + 1024))mb"
+	await on "$owner" "test \$(df -m --output=size $live | tail -1) -gt $size"
+	await find_owner 1 2 3
 }
 
 # The host has almost no memory left, and a process with a memory limit writes more than that.

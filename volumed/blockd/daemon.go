@@ -53,6 +53,8 @@ type Daemon struct {
 	// yieldEnd is the time until which background work waits; see yieldToSlowDisk.
 	yieldEnd atomic.Int64
 
+	disk hostDisk
+
 	mutex   sync.Mutex
 	volumes map[string]*volume
 
@@ -75,6 +77,7 @@ type mountdLink struct {
 func Open(p *helper.Process) (*Daemon, error) {
 	d := &Daemon{process: p, changed: make(chan struct{}, 1), file: policyfile.Open(p.Policy, ParsePolicy),
 		volumes: map[string]*volume{}}
+	d.disk.directory = d.directoryOf("")
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.policy.Store(new(d.file.Policy()))
 	if err := d.load(); err != nil {
@@ -417,7 +420,7 @@ func (d *Daemon) advertisedRoom() *uint32 {
 		return nil
 	}
 
-	return new(diskbudget.Advertise(space.Room(diskbudget.Volumes), d.sentHost.GetRoomMib()))
+	return new(diskbudget.Advertise(d.disk.withoutReserve(space).Room(diskbudget.Volumes), d.sentHost.GetRoomMib()))
 }
 
 // forget drops a volume that has no replica any more, and tells meshd.
@@ -433,6 +436,9 @@ func (d *Daemon) forget(v *volume) {
 		}
 	})
 
+	if len(d.allVolumes()) == 0 {
+		d.disk.removeReserve()
+	}
 	slog.Info("the replica is gone", "volume", v.group)
 }
 

@@ -40,12 +40,41 @@ func (f file) Write(p []byte, offset int64) error {
 	return err
 }
 
-// Zero keeps the range allocated, so that the replica's reservation stays complete.
+// Zero keeps the range allocated, so that a later write to it needs no space.
 func (f file) Zero(offset, length int64) error {
-	if f.control(func(fd int) error { return unix.Fallocate(fd, unix.FALLOC_FL_ZERO_RANGE, offset, length) }) == nil {
-		return nil
+	if err := f.fallocate(unix.FALLOC_FL_ZERO_RANGE, offset, length); err == nil || store.IsFull(err) {
+		return err
 	}
-	return f.Write(make([]byte, length), offset)
+
+	zeros := make([]byte, min(length, extentSize))
+	for end := offset + length; offset < end; offset += extentSize {
+		if err := f.Write(zeros[:min(extentSize, end-offset)], offset); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Allocate zeroes a range and gives it disk space.
+func (f file) Allocate(offset, length int64) error { return f.Zero(offset, length) }
+
+// Punch zeroes a range and frees its disk space, if the file system can.
+func (f file) Punch(offset, length int64) error {
+	err := f.fallocate(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		return f.Zero(offset, length)
+	}
+	return err
+}
+
+func (f file) fallocate(mode uint32, offset, length int64) error {
+	return f.control(func(fd int) error {
+		for {
+			if err := unix.Fallocate(fd, mode, offset, length); err != unix.EINTR {
+				return err
+			}
+		}
+	})
 }
 
 // Evict lets a scrub see the disk instead of the page cache.
@@ -88,63 +117,27 @@ func (f file) allocated() int64 {
 	return stat.Blocks * 512
 }
 
-// reserve allocates the first size bytes of the file, if the file system can.
-func (f file) reserve(size int64) error {
-	disk, err := diskbudget.Measure(f.Name())
-	if err != nil {
-		return err
+// extend gives a sparse file at least a length. Unlike a truncation, that cannot undo a concurrent write.
+func (f file) extend(length int64) {
+	if info, err := f.Stat(); err == nil && info.Size() < length {
+		_ = f.fallocate(0, length-1, 1) // a short file only causes a needless verification
 	}
-
-	// A failed fallocate would keep what it got, and leave the host's disk full.
-	if missing := size - f.allocated(); missing > max(0, disk.Room(diskbudget.Volumes)) {
-		return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
-	}
-
-	return f.control(func(fd int) error {
-		if err := unix.Fallocate(fd, 0, 0, size); err != unix.EOPNOTSUPP {
-			return err
-		}
-
-		return nil
-	})
 }
 
-// releaseReservation frees the ranges of a file that are allocated but were never written. Its contents do not change.
-func releaseReservation(path string) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+// disableCopyOnWrite makes btrfs overwrite the future files of a directory in place. Otherwise every write would need new
+// space, and the log would stop on a full disk.
+func disableCopyOnWrite(directory string) {
+	const noCopyOnWrite = 0x800000 // FS_NOCOW_FL
+
+	fd, err := unix.Open(directory, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return err
+		return
 	}
-	defer f.Close()
+	defer unix.Close(fd)
 
-	size, err := f.Seek(0, io.SeekEnd)
-	if err != nil {
-		return err
+	if flags, err := unix.IoctlGetUint32(fd, unix.FS_IOC_GETFLAGS); err == nil {
+		_ = unix.IoctlSetPointerInt(fd, unix.FS_IOC_SETFLAGS, int(flags|noCopyOnWrite)) // other file systems lack the flag
 	}
-
-	// lseek reports such a range as a hole, but only while it is not in the page cache.
-	file{f}.Evict(0, size)
-
-	for end := int64(0); end < size; {
-		start, err := f.Seek(end, unix.SEEK_HOLE)
-		if err != nil || start == size {
-			return err
-		}
-
-		end, err = f.Seek(start, unix.SEEK_DATA)
-		if errors.Is(err, unix.ENXIO) {
-			end = size
-		} else if err != nil {
-			return err
-		}
-
-		const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
-		if err := unix.Fallocate(int(f.Fd()), punch, start, end-start); err != nil {
-			return err
-		}
-	}
-
-	return nil
 }
 
 // replicaFiles are the open files of a replica.
@@ -159,16 +152,10 @@ func (f *replicaFiles) byName() map[string]*file {
 	return map[string]*file{"log": &f.log, "image": &f.image, "checksums": &f.checksums, "extents": &f.extents, "checkpoint": &f.checkpoint}
 }
 
-// reserve allocates everything that a device of the given size needs, so that a full disk does not stop the replica.
-func (f *replicaFiles) reserve(size int64) error {
-	const tablePage = 4096
-	if err := f.image.reserve(size); err != nil {
-		return err
-	}
-	if err := f.checksums.reserve(store.ChecksumBytes(size)); err != nil {
-		return err
-	}
-	return f.extents.reserve(size/extentSize*8 + tablePage)
+// extend gives the image and its checksums the lengths for a device of the given size.
+func (f *replicaFiles) extend(size int64) {
+	f.image.extend(size)
+	f.checksums.extend(store.ChecksumBytes(size))
 }
 
 // isShort reports whether the image or its checksums end before a device of the given size does.
@@ -219,6 +206,7 @@ func createReplica(directory string, volume, generation, cell uint64, first bool
 	}
 	defer os.RemoveAll(draft)
 
+	disableCopyOnWrite(draft)
 	files, err := openFiles(draft, os.O_RDWR|os.O_CREATE)
 	if err != nil {
 		return err
@@ -247,8 +235,12 @@ func createReplica(directory string, volume, generation, cell uint64, first bool
 
 // fillLog writes the whole log once, so that syncing a record later changes no metadata of the host's file system.
 func fillLog(log file) error {
-	if err := log.reserve(logSize); err != nil {
+	disk, err := diskbudget.Measure(log.Name())
+	if err != nil {
 		return err
+	}
+	if missing := logSize - log.allocated(); missing > max(0, disk.Room(diskbudget.Volumes)) {
+		return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
 	}
 
 	zeros := make([]byte, 1<<20)

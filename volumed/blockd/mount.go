@@ -211,11 +211,14 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	if m == nil {
 		if !status.Leading || !want.GetMount() {
 			v.mounts.problem = nil
-			v.space.Grow(replica.Need{}, status)
 			return
 		}
 
-		v.space.Grow(exactly(max(want.Quota, defaultSize(want, status.State.Size))), status)
+		if !v.room.isKnown || v.lacksRoomToFormat(&status.State) {
+			return
+		}
+
+		v.grow(status.State.Size, nil)
 		if status.State.Size > 0 {
 			v.requestHolder()
 		}
@@ -232,7 +235,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	if m.device.Ready() == nil {
 		order.Lease = int64(status.Lease)
 		order.Goal = v.goal(want, status)
-		order.Growing = mayGrow(want, status.State.Size) && v.space.ShortCell() == 0
+		order.Room = v.holderRoom()
 		order.Discard = nextDiscard(status.LostExtents)
 	}
 
@@ -255,39 +258,24 @@ func nextDiscard(lost []int64) holder.Range {
 func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal {
 	report := &v.mount.report
 	switch size := status.State.Size; {
+	case !v.room.isKnown:
+		return holder.Wait
 	case !status.State.Formatted && !report.Formatted:
 		return holder.Format
 	case !status.State.Formatted:
 		v.replica.MarkFormatted()
 		signalAfterCommit(v.wake)
 		return holder.Wait
-	case want == nil || !report.Mounted || report.Size != size:
-	case mayGrow(want, size):
-		v.space.Grow(nextStep(size, report.Available), status)
-	default:
-		v.space.Grow(exactly(want.Quota), status)
+	case want.GetMount() && report.Mounted && report.Size == size:
+		v.grow(size, report)
 	}
 
 	return holder.Mount
 }
 
-// mayGrow reports whether a device of size bytes is to be enlarged whenever it needs space.
-func mayGrow(want *blockpb.Desired, size int64) bool {
-	// The command to unmount the volume of a stopped workload does not carry its quota.
-	return want.GetMount() && want.Quota == 0 && size < store.SizeMax
-}
-
 // signalAfterCommit spares a step the wait for the next tick, since a commit usually takes only a moment.
 func signalAfterCommit(wake chan struct{}) {
 	time.AfterFunc(50*time.Millisecond, func() { signal(wake) })
-}
-
-// defaultSize returns the least size of a device that has no quota.
-func defaultSize(want *blockpb.Desired, size int64) int64 {
-	if want.Quota == 0 && size == 0 {
-		return sizeFirst
-	}
-	return 0
 }
 
 func (v *volume) requestHolder() {
@@ -383,6 +371,18 @@ func (m *mount) Write(p []byte, offset int64) error {
 
 func (m *mount) Zero(offset, length int64) error {
 	return m.change(func(d *replica.Device) error { return d.Zero(offset, length) })
+}
+
+func (m *mount) NextData(offset int64) (next int64, err error) {
+	if err := m.Flush(); err != nil {
+		return 0, err
+	}
+
+	err = m.do(func(d *replica.Device) (err error) {
+		next, err = d.NextData(offset)
+		return err
+	})
+	return next, err
 }
 
 func (m *mount) Size() (size int64, err error) {

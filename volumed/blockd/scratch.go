@@ -15,7 +15,7 @@ const scratchMemoryMax = 64 << 20
 var errScratchFull = errors.New("the disk has no room for the blocks that have changed since the view was opened")
 
 // scratchFile holds the extents in which a view differs from the image. A busy workload can make that the whole volume, so
-// the view fails before it would fill the host's disk.
+// the view fails before it would take the room of the volumes.
 type scratchFile struct {
 	file
 	room func() int64 // the bytes that it may still take
@@ -25,7 +25,7 @@ type scratchFile struct {
 func openScratch(directory string) (scratchFile, error) {
 	diskRoom := func() int64 {
 		disk, _ := diskbudget.Measure(directory) // a disk that does not answer has no room
-		return disk.Room(diskbudget.Scratch)
+		return disk.Room(diskbudget.Volumes)
 	}
 	if diskRoom() > scratchMemoryMax {
 		onDisk, err := os.OpenFile(directory, os.O_RDWR|unix.O_TMPFILE, 0o600)

@@ -51,8 +51,7 @@ type diskFaults []time.Time
 
 // note records the error that has stopped a replica, if it is the disk's fault. A full disk has alarms of its own.
 func (f *diskFaults) note(err error) {
-	isFull := errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
-	if errors.Is(err, unix.EIO) || (errors.Is(err, store.ErrSync) && !isFull) {
+	if errors.Is(err, unix.EIO) || (errors.Is(err, store.ErrSync) && !store.IsFull(err)) {
 		*f = append(*f, time.Now())
 	}
 }

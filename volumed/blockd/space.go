@@ -2,6 +2,7 @@ package blockd
 
 import (
 	"cmp"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -9,58 +10,115 @@ import (
 	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/holder"
 )
 
 const (
-	// A device without a quota starts with sizeFirst bytes. It grows when less than a quarter of it, or less than freeMin,
-	// is available: by half, but by no less than sizeFirst. On a disk that is short of space it grows by as little as
-	// stepMin, which makes images and old snapshots give way for the next step.
-	sizeFirst = 512 << 20
-	freeMin   = 384 << 20
-	stepMin   = 64 << 20
-	// freeUrgent is the available space below which a device grows even if a minority of its replicas has no room.
-	freeUrgent = 256 << 20
+	// firstSizeMax limits the first size of a device without a quota. A device much larger than its hosts' disks would look
+	// almost full to a program that computes a percentage.
+	firstSizeMax = 256 << 30
+	// formatRoom is the room that a new file system needs, unless its device is smaller.
+	formatRoom = 48 << 20
+
+	// A mount whose writes wait for space for so long is aborted. Its writers could not be killed, and no file be deleted.
+	noSpaceTimeout = time.Minute
+	// noSpaceTimeoutClosing takes its place while the volume should be unmounted anyway.
+	noSpaceTimeoutClosing = 10 * time.Second
 )
 
 func wholeMiB(bytes int64) int64 { return bytes &^ (1<<20 - 1) }
 
-// replicaDisk implements replica.Disk.
-type replicaDisk struct {
-	directory string
-	files     *replicaFiles
+// volumeRoom is what a leader remembers of the space for its volume.
+type volumeRoom struct {
+	replica.Room
+	isKnown bool  // it stays set while a majority does not answer
+	quota   int64 // the last one that came with a command to mount
 }
 
-func (d replicaDisk) Room() int64 {
-	disk, _ := diskbudget.Measure(d.directory) // a disk that does not answer has no room
-	return disk.Room(diskbudget.Volumes)
+// maintainSpace updates the room, and aborts a mount that has found none.
+func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
+	m := v.mount
+	isClosing := m != nil && (m.closing || m.report.Released)
+	isUnused := m == nil || (!m.report.Mounted && !isClosing)
+	v.space.Maintain(status.State.Formatted && isUnused)
+
+	if want.GetMount() {
+		v.room.quota = want.Quota
+	}
+
+	room, isKnown := v.space.Room()
+	if !isKnown {
+		v.room.isKnown = v.room.isKnown && m != nil
+		return
+	}
+
+	v.room.Room = room
+	v.room.isKnown = true
+	isOverdue := room.Blocked > noSpaceTimeout || (isClosing && room.Blocked > noSpaceTimeoutClosing)
+	if m != nil && !m.aborted && isOverdue {
+		slog.Error("writes have waited too long for disk space", "volume", v.group, "cell", room.Cell, "waited", room.Blocked)
+		v.abortMount()
+	}
 }
 
-func (d replicaDisk) Allocated() int64         { return d.files.image.allocated() }
-func (d replicaDisk) Reserve(size int64) error { return d.files.reserve(size) }
+// holderRoom returns the room in the terms of an order.
+func (v *volume) holderRoom() holder.Room {
+	return holder.Room{Capacity: wholeMiB(v.room.Capacity), Allocated: wholeMiB(v.space.Allocated()), Quota: v.room.quota}
+}
 
-func describeSpace(space *replica.Space, status *blockpb.Status) {
-	status.AllocatedMib = uint32((logSize + space.Reserved() + store.ChecksumBytes(space.Reserved())) >> 20)
-	status.Unreserved = space.Problem() != nil
-	status.Starved = space.IsStarved()
-	status.Problem = cmp.Or(status.Problem, describe(space.Problem()))
+// lacksRoomToFormat reports whether the volume has no file system yet, and the hosts have no room for one.
+func (v *volume) lacksRoomToFormat(state *store.State) bool {
+	return !state.Formatted && v.room.Capacity < min(formatRoom, cmp.Or(v.room.quota, formatRoom))
+}
+
+// grow enlarges the device if it should be larger, which takes no disk space. report is nil unless it is mounted.
+func (v *volume) grow(size int64, report *holder.Report) {
+	if wanted := deviceSize(size, v.room, report); wanted > size {
+		v.replica.Grow(wanted)
+		signalAfterCommit(v.wake)
+	}
+}
+
+// deviceSize returns the size that a device should have.
+func deviceSize(size int64, room volumeRoom, report *holder.Report) int64 {
+	switch {
+	case room.quota > 0:
+		return wholeMiB(room.quota)
+	case size == 0:
+		return wholeMiB(min(room.DiskSize, firstSizeMax))
+	case report == nil:
+		return size
+	}
+
+	lacksBlocks := report.Used > size/2 && room.Capacity > size
+	if lacksBlocks || report.InodesPercent > 75 {
+		return min(2*size, store.SizeMax)
+	}
+	return size
+}
+
+// describeSpace adds the disk space of the open replica to its status.
+func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
+	allocated := v.space.Allocated()
+	status.AllocatedMib = uint32((logSize + allocated + store.ChecksumBytes(allocated)) >> 20)
+	status.Starved = v.space.IsStarved()
 	if status.Starved {
-		status.Problem = "its replica takes no writes: " + describe(space.Problem())
+		status.Problem = "its disk is full, so its replica takes no writes"
 	}
-}
-
-func exactly(size int64) replica.Need {
-	return replica.Need{Least: wholeMiB(size), Wanted: wholeMiB(size), IsUrgent: true}
-}
-
-// nextStep returns the need of a device without a quota.
-func nextStep(size, available int64) replica.Need {
-	if available >= max(freeMin, size/4) {
-		return replica.Need{}
+	if !s.Leading || !v.room.isKnown {
+		return
 	}
-	return replica.Need{
-		Least:    min(size+stepMin, store.SizeMax),
-		Wanted:   min(wholeMiB(size+max(sizeFirst, size/2)), store.SizeMax),
-		IsUrgent: available < freeUrgent,
+
+	room := min(v.room.Capacity, cmp.Or(v.room.quota, s.State.Size)) - allocated
+	isShort := v.room.Blocked > 0 || v.lacksRoomToFormat(&s.State)
+	if m := v.mount; m != nil && m.report.Mounted {
+		room = m.report.Available
+		isShort = isShort || m.report.IsShort
+	}
+
+	status.RoomMib = diskbudget.Advertise(room, v.status.Load().GetRoomMib())
+	if isShort {
+		status.ShortCell = v.room.Cell
 	}
 }
 

@@ -26,6 +26,7 @@ type viewMount struct {
 	volume  *volume
 	replica *replica.Replica
 	view    *store.View
+	scratch scratchFile
 }
 
 // serveView serves the holder of a view until its connection closes.
@@ -64,6 +65,7 @@ func (m *viewMount) open(scratch scratchFile, report holder.Report) error {
 		m.replica = v.replica
 		if m.replica != nil && !report.Reconnected {
 			m.view = m.replica.OpenView(scratch)
+			m.scratch = scratch
 		}
 	})
 	if m.view == nil {
@@ -93,6 +95,10 @@ func (v *volume) sendVersions(conn holder.Conn) {
 
 func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
 	for ticks := time.Tick(time.Second); ; {
+		if m.scratch.room() < 0 { // the volumes need the space
+			m.volume.do(func() { m.view.Fail(errScratchFull) })
+		}
+
 		order := holder.Order{Goal: holder.Mount, Lease: int64(now() + viewLease)}
 		if err := m.Flush(); err != nil {
 			slog.Warn("a view has failed", "volume", m.volume.group, "error", err)

@@ -56,6 +56,7 @@ type volume struct {
 	wreck    wreck
 	faults   diskFaults
 	failure  error // of the last operation on the files
+	isFull   bool  // the last failure was a lack of space
 	retry    time.Time
 	scrubbed time.Time      // when the last range of a scrub was proposed
 	last     replica.Status // at the last step
@@ -75,6 +76,7 @@ type volume struct {
 	pauses  pauses
 	retired retiredSpace
 	space   *replica.Space // of the replica
+	room    volumeRoom
 }
 
 func newVolume(d *Daemon, group string) *volume {
@@ -215,6 +217,7 @@ func (v *volume) fail(err error) {
 
 	if !errors.Is(err, store.ErrDamaged) {
 		v.failure = err
+		v.isFull = store.IsFull(err)
 		v.retry = time.Now().Add(retryDelay)
 		return
 	}
@@ -249,9 +252,14 @@ func (v *volume) open() error {
 		_ = proto.Unmarshal(raw, v.saved) // without it, the replica waits for meshd
 	}
 
+	stored := files.store()
+	stored.Image = imageFile{files.image, v}
+	v.measureDisk(v.isFull) // a replay that has found the disk full gets the reserve
+	defer v.measureDisk(false)
+
 	v.do(func() {
 		var r *replica.Replica
-		r, err = replica.Open(replica.Config{Files: files.store(), Now: now, Send: v.send, Background: v.inBackground})
+		r, err = replica.Open(replica.Config{Files: stored, Now: now, Send: v.send, Background: v.inBackground})
 		if err != nil {
 			return
 		}
@@ -261,9 +269,10 @@ func (v *volume) open() error {
 		}
 
 		v.replica = r
+		v.isFull = false
 		v.epoch = rand.Uint64()
 		v.identity = r.Status().Identity
-		v.space = replica.NewSpace(r, replicaDisk{v.directory, files}, func() { signal(v.wake) })
+		v.space = replica.NewSpace(r, replicaDisk{v, files}, func() { signal(v.wake) })
 		v.setPeers(v.saved.Peers)
 		if v.mount != nil {
 			v.mount.attach()
@@ -336,16 +345,7 @@ func (v *volume) retire() error {
 		return fmt.Errorf("cannot rebuild the replica: delete some of the old ones, %s*", prefix)
 	}
 
-	retired := prefix + time.Now().UTC().Format("20060102T150405.000Z")
-	if err := v.moveTo(retired); err != nil { // fails if the name is taken
-		return err
-	}
-
-	// The new replica needs the space that the old one has reserved.
-	if err := releaseReservation(filepath.Join(retired, "image")); err != nil {
-		slog.Warn("cannot free the unused space of a retired replica", "volume", v.group, "error", err)
-	}
-	return nil
+	return v.moveTo(prefix + time.Now().UTC().Format("20060102T150405.000Z")) // fails if the name is taken
 }
 
 func (v *volume) moveTo(path string) error {
@@ -407,7 +407,7 @@ func (v *volume) step(tick bool) {
 		v.driveScrub(want)
 		status = r.Status()
 		v.yieldToSlowDisk(&status)
-		v.space.Maintain()
+		v.maintainSpace(want, &status)
 		v.driveMount(want, &status)
 	}
 
@@ -463,7 +463,7 @@ func (v *volume) publish(s *replica.Status) {
 		status.Closed = status.Problem != ""
 		v.wreck.describe(status)
 	} else {
-		describeSpace(v.space, status)
+		v.describeSpace(s, status)
 	}
 
 	describeSickness(s, status)
@@ -472,7 +472,6 @@ func (v *volume) publish(s *replica.Status) {
 	status.RetiredMib = v.retired.current(v.directory)
 	if s.Leading {
 		status.Committed = s.State.Index
-		status.ShortCell = v.space.ShortCell()
 	}
 	if scrub := s.Scrub; scrub.Index != 0 {
 		// Rounding keeps meshd from hearing of every range.

@@ -35,6 +35,8 @@ type Grant struct {
 	Problem string
 	Clean   bool   // the file system is consistent
 	Copy    string // the path of the device's copy
+	// Withheld is the number of blocks that the volume may not use, because of its hosts or its quota. A view does not show it.
+	Withheld uint64
 	// Versions describes a view, or is nil. It travels as a second descriptor.
 	Versions *Versions `json:"-"`
 }

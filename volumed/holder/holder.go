@@ -33,7 +33,7 @@ const (
 type Report struct {
 	// Group is empty in a report from mountd itself.
 	Group string
-	// Problem is why mountd starts no holder for a new volume, or why a holder failed to mount or grow its volume.
+	// Problem is why mountd starts no holder for a new volume, or why a holder failed to mount, limit or grow its volume.
 	Problem     string
 	PolicyError string
 	// WantsVersions makes the report a question. blockd answers with an empty Order, which carries the Versions of the
@@ -49,6 +49,7 @@ type Report struct {
 	Size        int64 // the size of device that the file system has been fitted to, in bytes
 	Used        int64
 	Available   int64
+	IsShort     bool // little is available, because the hosts have no room
 	// The shares of the file system's blocks and inodes that are in use.
 	BlocksPercent, InodesPercent uint32
 	FileSystem                   FileSystem
@@ -72,13 +73,18 @@ type Order struct {
 	Goal  Goal
 	Size  int64 // of the device, in bytes
 	Lease int64 // CLOCK_BOOTTIME nanoseconds until which workloads may run
-	// Growing is set while blockd can and will enlarge the device whenever its file system runs short of space. It is
-	// set in advance, so that the holder can pause a fast writer without waiting for blockd.
-	Growing bool
+	Room  Room  // valid with the goal Mount
 	// WriteBack asks the holder to flush the file system every few seconds.
 	WriteBack bool
 	// Discard asks the holder to discard the free blocks in a part of the device, unless it is empty.
 	Discard Range
+}
+
+// Room is the space that a volume may take, in bytes.
+type Room struct {
+	Capacity  int64 // what the hosts could store of the device
+	Allocated int64 // what they store of it now
+	Quota     int64 // the operator's limit, or 0
 }
 
 // Range is a part of a device, in bytes.

@@ -27,8 +27,10 @@ type access struct {
 	busy              sync.Mutex
 
 	// These connect it to the keeper.
-	used     atomic.Int64 // bytes in the file system
-	verdicts chan bool    // whether a check has found it clean
+	used     atomic.Int64  // bytes in the file system
+	withheld atomic.Uint64 // see holder.Grant
+	hasView  atomic.Bool
+	verdicts chan bool // whether a check has found it clean
 	repairs  chan *repairJob
 	failures chan error // end the mount
 }
@@ -112,13 +114,13 @@ func (a *access) awaitUnused(closed chan struct{}) bool {
 }
 
 // grant passes the root of a mount, and waits until the client is done with it.
-func grant(conn holder.Conn, directory string, closed chan struct{}, versions ...int) error {
+func (a *access) grant(conn holder.Conn, directory string, closed chan struct{}, versions ...int) error {
 	root, err := unix.Open(mountPoint(directory), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 
-	err = conn.Send(holder.Grant{}, append([]int{root}, versions...)...)
+	err = conn.Send(holder.Grant{Withheld: a.withheld.Load()}, append([]int{root}, versions...)...)
 	unix.Close(root)
 	if err == nil {
 		<-closed
@@ -137,7 +139,7 @@ func (a *access) provideVolume(conn holder.Conn, closed chan struct{}) error {
 		return nil
 	}
 
-	err := grant(conn, a.directory, closed)
+	err := a.grant(conn, a.directory, closed)
 
 	// volumed may have died in the middle of a restore. The workloads must not start on a mixture.
 	for {
@@ -155,6 +157,9 @@ func (a *access) provideVolume(conn holder.Conn, closed chan struct{}) error {
 
 // provideView runs a second holder, which prints a line once it has mounted the view, and exits when its input closes.
 func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
+	a.hasView.Store(true)
+	defer a.hasView.Store(false)
+
 	directory := a.directory + holder.ViewSuffix
 	if err := os.MkdirAll(mountPoint(directory), 0o700); err != nil {
 		return err
@@ -181,7 +186,7 @@ func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
 	_, err := bufio.NewReader(output).ReadString('\n')
 	if err == nil {
 		versions := a.askVersions()
-		err = grant(conn, directory, closed, versions...)
+		err = a.grant(conn, directory, closed, versions...)
 		unixsock.Close(versions)
 	}
 

@@ -38,7 +38,7 @@ func markDamage(err error) error {
 // hasErrors reports whether the mounted file system on a loop device is read-only or has met an error. The count is in
 // the superblock, so it survives a move to another host, until e2fsck clears it. Reading it causes no I/O.
 func hasErrors(loop string, fs *unix.Statfs_t) bool {
-	count, err := os.ReadFile(filepath.Join("/sys/fs/ext4", filepath.Base(loop), "errors_count"))
+	count, err := os.ReadFile(ext4Setting(loop, "errors_count"))
 	return fs.Flags&unix.ST_RDONLY != 0 || (err == nil && strings.TrimSpace(string(count)) != "0")
 }
 
@@ -76,6 +76,9 @@ type repairJob struct {
 
 // check runs e2fsck on a view, until cancel is closed. The caller holds a.busy.
 func (a *access) check(cancel <-chan struct{}) (verdict, error) {
+	a.hasView.Store(true)
+	defer a.hasView.Store(false)
+
 	directory := a.directory + holder.ViewSuffix
 	if err := os.MkdirAll(mountPoint(directory), 0o700); err != nil {
 		return verdict{}, err

@@ -21,6 +21,9 @@ const stepMountFD = 3
 
 const blockSize = 4096
 
+// groupsPerFlex is the number of block groups whose bitmaps lie together. Each such place takes an extent on every replica.
+const groupsPerFlex = 256
+
 // features lists the ext4 features of a volume. Naming them all keeps the file system mountable on every cell, whatever
 // the defaults of the e2fsprogs that created it.
 const features = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg," +
@@ -115,8 +118,18 @@ func stepFormat(_, _ string) error {
 	}
 	defer loop.Close()
 
-	output, err := exec.Command(mkfs, "-q", "-F", "-T", "default", "-b", fmt.Sprint(blockSize), "-I", "256", "-m", "0",
-		"-e", "remount-ro", "-O", features, "-E", "nodiscard", loop.Name()).CombinedOutput()
+	size, err := loop.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+
+	command := exec.Command(mkfs, "-q", "-F", "-T", "default", "-b", fmt.Sprint(blockSize), "-I", fmt.Sprint(inodeSize), "-m", "0",
+		"-J", fmt.Sprint("size=", journalSize(size)>>20), "-G", fmt.Sprint(groupsPerFlex), "-e", "remount-ro", "-O", features,
+		"-E", "nodiscard,lazy_itable_init=1", loop.Name())
+
+	// Writing the journal's zeros gives it disk space, so that deleting a file needs none on a full host.
+	command.Env = append(os.Environ(), "UNIX_IO_NOZEROOUT=1")
+	output, err := command.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("mkfs.ext4: %w: %s", err, bytes.TrimSpace(output))
 	}
@@ -170,8 +183,9 @@ func stepMount(directory, _ string) error {
 	target := mountPoint(directory)
 	_ = unix.Unmount(target, unix.MNT_DETACH) // left by a holder that was killed
 
-	// The option overrides the superblock, which replaying the journal can still change.
-	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, "errors=remount-ro"); err != nil {
+	// The first option overrides the superblock, which replaying the journal can still change.
+	const options = "errors=remount-ro,noinit_itable"
+	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, options); err != nil {
 		return markDamage(err)
 	}
 
@@ -247,8 +261,11 @@ func stepSync(directory, _ string) error {
 	return unix.Syncfs(int(root.Fd()))
 }
 
-func stepUnmount(directory, _ string) error {
+func stepUnmount(directory, trimsAbove string) error {
 	// Another mount namespace may keep the file system alive, in which case unmounting writes nothing.
 	err := stepSync(directory, "")
+	if err == nil {
+		trimBeforeUnmount(directory, trimsAbove)
+	}
 	return errors.Join(err, unix.Unmount(mountPoint(directory), unix.MNT_DETACH))
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -209,6 +210,35 @@ func checkRoom(directory string, bytes int64) error {
 // pieceSize divides the size of every device.
 const pieceSize = 256 << 10
 
+// openBacking opens the file behind a step's loop device, which unlike that device knows where it has only zeros.
+func openBacking() (*os.File, error) { return os.Open(fmt.Sprint("/proc/self/fd/", stepMountFD)) }
+
+// piecesWithData returns the offsets of the pieces of a range, except where all the files have holes.
+func piecesWithData(start, end int64, files ...*os.File) iter.Seq[int64] {
+	return func(yield func(int64) bool) {
+		for offset := start; offset < end; offset += pieceSize {
+			next := end
+			for _, file := range files {
+				found, err := file.Seek(offset, unix.SEEK_DATA)
+				if err == nil {
+					next = min(next, found)
+				} else if !errors.Is(err, unix.ENXIO) {
+					next = offset
+				}
+			}
+
+			if next >= end {
+				return
+			}
+
+			offset += max(0, next-offset) / pieceSize * pieceSize
+			if !yield(offset) {
+				return
+			}
+		}
+	}
+}
+
 // saveDevice writes a durable, sparse copy of a device. Saving only the blocks that a repair changes would not do, because
 // they no longer fit the rest once a workload has written to the volume.
 func saveDevice(device *os.File, path string, warnings io.Writer) error {
@@ -225,8 +255,14 @@ func saveDevice(device *os.File, path string, warnings io.Writer) error {
 	defer os.Remove(draft.Name())
 	defer draft.Close()
 
+	backing, err := openBacking()
+	if err != nil {
+		return err
+	}
+	defer backing.Close()
+
 	piece, zeros := make([]byte, pieceSize), make([]byte, pieceSize)
-	for offset := int64(0); offset < size; offset += pieceSize {
+	for offset := range piecesWithData(0, size, backing) {
 		if err := salvage(device, piece, offset, warnings); err != nil {
 			return err
 		}
@@ -300,8 +336,14 @@ func checkCopy(device, saved *os.File) (size int64, err error) {
 // copyDifferences durably makes a range of a device equal to that of a file. Skipping equal pieces spares the replicas
 // most of the volume.
 func copyDifferences(device, saved *os.File, start, end int64) error {
+	backing, err := openBacking()
+	if err != nil {
+		return err
+	}
+	defer backing.Close()
+
 	wanted, present := make([]byte, pieceSize), make([]byte, pieceSize)
-	for offset := start; offset < end; offset += pieceSize {
+	for offset := range piecesWithData(start, end, backing, saved) {
 		length := min(pieceSize, end-offset)
 		if _, err := saved.ReadAt(wanted[:length], offset); err != nil {
 			return err

@@ -37,21 +37,6 @@ const (
 	growRetry      = 10 * time.Second
 )
 
-// The page cache accepts writes faster than a volume can grow. The holder therefore watches the free space of a growing
-// volume, and pauses the workloads before they would get ENOSPC.
-const (
-	burstInterval = 10 * time.Millisecond // the least time between two measurements
-	burstReserve  = 256 << 20             // free bytes below which the workloads are paused
-	burstRate     = 8 << 30               // bytes per second that the fastest writer is assumed to take
-)
-
-// measureInterval returns how long a volume with the given free bytes can go unmeasured: the time in which the fastest
-// writer would reach the reserve.
-func measureInterval(available int64) time.Duration {
-	seconds := float64(available-burstReserve) / burstRate
-	return max(burstInterval, time.Duration(seconds*float64(time.Second)))
-}
-
 // keeper is the state of a holder.
 type keeper struct {
 	directory string
@@ -72,7 +57,7 @@ type keeper struct {
 	unmountable time.Time  // when damage made the mount fail; zero otherwise
 	repair      *repairJob // nil unless one is waiting or running
 
-	activity  activity
+	limiter   limiter
 	discarded time.Time
 	trimmer   trimmer
 	writeBack writeBack
@@ -117,7 +102,7 @@ func hold(directory, blockd string, onlyCheck bool) error {
 	}
 
 	k := &keeper{directory: directory, onlyCheck: onlyCheck, lease: time.Now(), results: make(chan stepResult, 1)}
-	k.trimmer = newTrimmer(directory)
+	k.trimmer.finished = time.Now()
 	var random [8]byte
 	rand.Read(random[:])
 
@@ -184,15 +169,8 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 	for {
 		before := k.report
 		var err error
-		interval := time.Second
-		if k.isGrowing() && !k.activity.watch(mountPoint(k.directory)) {
-			interval = min(interval, measureInterval(k.report.Available))
-		}
-
 		select {
-		case <-time.After(interval):
-		case <-k.activity.written:
-			k.activity.note()
+		case <-time.After(time.Second):
 		case k.conn = <-connections:
 			k.send(k.fuse.device, k.fuse.memory)
 			k.report.Reconnected = true
@@ -218,14 +196,12 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 			return err
 		}
 
+		k.measure() // a new mount gets its limit before it gets users
 		k.users.update(k.order.Lease, k.report.Mounted && !k.closing)
 		k.report.Reserved = k.users.isReserved()
-		k.measure()
-		k.users.pause(k.isGrowing() && k.report.Available < burstReserve)
 		k.writeBack.set(k.directory, k.order.WriteBack && k.report.Mounted && !k.closing)
 		k.startStep()
 		if k.report != before {
-			k.activity.note() // writes through a memory mapping cause no event
 			k.send()
 		}
 	}
@@ -241,6 +217,9 @@ func (k *keeper) obey() {
 	// The bound keeps a compromised blockd from stalling the host for ever with one order.
 	if remaining := min(time.Duration(k.order.Lease-fence.Now()), unmountTimeout); remaining > 0 {
 		k.lease = time.Now().Add(remaining)
+	}
+	if k.order.Goal == holder.Mount {
+		k.limiter.room = k.order.Room
 	}
 	k.closing = k.order.Goal == holder.Unmount || !k.deadline.IsZero() || k.running == "unmount"
 }
@@ -266,12 +245,6 @@ func (k *keeper) checkAbort() error {
 	return nil
 }
 
-// isGrowing reports whether the volume gets more space when it needs some. After a failure, the workloads may use up the rest.
-func (k *keeper) isGrowing() bool {
-	working := k.conn.UnixConn != nil && k.report.Problem == "" && k.report.FileSystem == holder.FileSystemOK && !k.closing
-	return k.order.Growing && k.report.Mounted && working
-}
-
 // measure updates the usage in the report. ext4 answers from memory.
 func (k *keeper) measure() {
 	var fs unix.Statfs_t
@@ -282,17 +255,16 @@ func (k *keeper) measure() {
 		k.noteErrors()
 	}
 
+	if !k.isView() {
+		k.limit(&fs)
+	}
+
 	used := fs.Blocks - fs.Bfree
 	k.report.Used = coarse(int64(used) * fs.Bsize)
 	k.report.Available = coarse(int64(fs.Bavail) * fs.Bsize)
 	k.report.BlocksPercent = uint32(100 * used / max(used+fs.Bavail, 1))
 	k.report.InodesPercent = uint32(100 * (fs.Files - fs.Ffree) / max(fs.Files, 1))
 	k.access.used.Store(k.report.Used)
-
-	// A file system that runs out of inodes is as full as one without blocks, and growing adds both.
-	if fs.Ffree < fs.Files/4 {
-		k.report.Available = 0
-	}
 }
 
 // coarse rounds all but small sizes down to whole MiB, so that few writes change the report.
@@ -310,6 +282,7 @@ func (k *keeper) startStep() {
 	case k.closing && k.users.unused():
 		k.running = "unmount"
 		k.report.Mounted = false
+		argument = strconv.FormatInt(k.trimsAbove(), 10)
 	case k.closing:
 		return
 	case k.order.Goal == holder.Format && !k.report.Formatted && !k.report.Mounted:
@@ -328,7 +301,7 @@ func (k *keeper) startStep() {
 		k.running = "discard"
 		k.discarded = time.Now()
 		argument = fmt.Sprint(k.order.Discard.Offset, k.order.Discard.Length)
-	case !k.isView() && k.trimmer.isDue():
+	case k.isTrimDue():
 		k.running = "trim"
 		argument = strconv.FormatInt(k.trimmer.offset, 10)
 	default:
@@ -359,7 +332,7 @@ func (k *keeper) finishStep(result stepResult) error {
 	case step == "discard":
 		// blockd repeats its order for as long as the sectors are lost.
 	case step == "trim":
-		k.trimmer.advance(k.report.Size)
+		k.trimmer.advance(result.output)
 		if result.err != nil {
 			fmt.Fprintln(os.Stderr, result.err) // the volume works as well without it
 		}

@@ -4,68 +4,121 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/volumed/holder"
 )
 
 const (
-	trimInterval = 7 * 24 * time.Hour
-	// trimRange is the part of the device that one step trims. Growth and unmounting wait for the step.
-	trimRange = 1 << 30
-	// trimLengthMin is the shortest run of free blocks to trim, in bytes. Shorter ones would rarely clear one of blockd's extents.
-	trimLengthMin = 256 << 10
+	// trimInterval is the time between the trims of a volume that is being written. trimIntervalShort takes its place
+	// while the hosts have less room than the deleted data takes.
+	trimInterval      = 30 * time.Second
+	trimIntervalShort = time.Second
+	// trimRange is the part of the device that one call trims, and trimStepTime how long a step begins further calls. Growth,
+	// unmounting and views wait for the step.
+	trimRange    = 1 << 30
+	trimStepTime = time.Second
+	// trimUnmountTime is the same for the trim before an unmount, which needs trimUnmountMin bytes of deleted data.
+	trimUnmountTime = 5 * time.Second
+	trimUnmountMin  = 32 << 20
+	// trimLengthMin is the shortest run of free blocks to trim, in bytes. Shorter ones cannot free one of blockd's extents.
+	trimLengthMin = holder.ExtentSize
 	// discardInterval is the least time between two discards that blockd has ordered.
 	discardInterval = 2 * time.Second
-	// fileTrimmed is in a group's directory. Its time of modification is that of the last trim on this host.
-	fileTrimmed = "trimmed"
 )
 
-// trimmer schedules the discarding of a file system's free blocks. The replicas then hold zeros in place of deleted data,
-// which a new replica need not receive and a scrub need not compare.
+// trimmer schedules the discarding of a file system's free blocks, which gives their space back on all replicas. The mount
+// option discard would not do: it reports each file by itself, and an extent is freed only when it is discarded whole.
 type trimmer struct {
-	stamp  string
-	offset int64 // of the next range
+	offset   int64     // of the next range; 0 between two passes
+	finished time.Time // when the last pass ended
+	written  string    // ext4's count of written data when that pass began
 }
 
-func newTrimmer(directory string) trimmer {
-	return trimmer{stamp: filepath.Join(directory, fileTrimmed)}
-}
+// isTrimDue reports whether the next step of a trim should run. The caller then starts it.
+func (k *keeper) isTrimDue() bool {
+	t := &k.trimmer
+	if k.isView() || k.access.hasView.Load() {
+		return false // a view would have to save the discarded data
+	}
+	if t.offset > 0 {
+		return true
+	}
 
-func (t *trimmer) isDue() bool {
-	info, err := os.Stat(t.stamp)
-	if err != nil {
-		t.restart()
+	room := k.limiter.room
+	interval := trimInterval
+	if deleted := room.Allocated - k.report.Used; room.Capacity-room.Allocated < deleted {
+		interval = trimIntervalShort
+	}
+	if time.Since(t.finished) < interval {
 		return false
 	}
-	return time.Since(info.ModTime()).Abs() > trimInterval
+
+	// Blocks become free with a commit of the journal, so an idle volume has no new ones.
+	written, err := os.ReadFile(ext4Setting(k.loop, "session_write_kbytes"))
+	if err == nil && string(written) == t.written {
+		return false
+	}
+
+	t.written = string(written)
+	return true
 }
 
-// advance moves on after a step, whether that has succeeded or not.
-func (t *trimmer) advance(size int64) {
-	t.offset += trimRange
-	if t.offset >= size {
-		t.restart()
+// advance moves on after a step with the given output. A step that has failed ends the pass.
+func (t *trimmer) advance(output string) {
+	t.offset = 0
+	_, _ = fmt.Sscan(output, &t.offset)
+	t.finished = time.Now()
+}
+
+// trimsAbove returns the argument of stepUnmount: if fewer bytes are in use, the rest is worth a trim.
+func (k *keeper) trimsAbove() int64 {
+	if k.isView() || k.report.Released || k.report.FileSystem != holder.FileSystemOK {
+		return 0
+	}
+	return k.limiter.room.Allocated - journalSize(k.report.Size) - trimUnmountMin
+}
+
+// trimBeforeUnmount gives back the space of a workload that has deleted files just before it exited.
+func trimBeforeUnmount(directory, above string) {
+	var fs unix.Statfs_t
+	threshold, err := strconv.ParseInt(above, 10, 64)
+	if err == nil && unix.Statfs(mountPoint(directory), &fs) == nil && int64(fs.Blocks-fs.Bfree)*blockSize < threshold {
+		_, _ = trimFrom(directory, 0, trimUnmountTime) // the next mount trims the rest
 	}
 }
 
-func (t *trimmer) restart() {
-	t.offset = 0
-	// Without the file no trim is due. Unlike writing it, removing it works on a full disk.
-	_ = os.Remove(t.stamp)
-	_ = os.WriteFile(t.stamp, nil, 0o600)
-}
-
-// stepTrim discards the free blocks in the range that starts at an offset in bytes.
+// stepTrim discards free blocks from an offset in bytes on, and prints where the next step should continue.
 func stepTrim(directory, offset string) error {
 	start, err := strconv.ParseUint(offset, 10, 64)
 	if err != nil {
 		return err
 	}
-	return trim(directory, start, trimRange, trimLengthMin)
+
+	next, err := trimFrom(directory, start, trimStepTime)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Println(next)
+	return err
+}
+
+// trimFrom trims for some time. It returns the offset of the rest, or 0 if there is none.
+func trimFrom(directory string, start uint64, duration time.Duration) (next uint64, err error) {
+	for began := time.Now(); time.Since(began) < duration; start += trimRange {
+		err := trim(directory, start, trimRange, trimLengthMin)
+		if errors.Is(err, unix.EINVAL) && start > 0 { // the range begins beyond the end
+			return 0, nil
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return start, nil
 }
 
 // stepDiscard discards every free block in a range, which is given as an offset and a length in bytes.

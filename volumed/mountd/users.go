@@ -43,26 +43,6 @@ func (u *users) update(lease int64, admit bool) {
 	}
 }
 
-// pause freezes or thaws the workloads.
-func (u *users) pause(paused bool) {
-	var until int64
-	if paused {
-		until = fence.Forever
-	}
-
-	u.mutex.Lock()
-	defer u.mutex.Unlock()
-
-	if until == u.order.Freeze {
-		return
-	}
-
-	u.order.Freeze = until
-	for _, wake := range u.shims {
-		notify(wake)
-	}
-}
-
 // kill tells each shim to kill its workload. A shim that misses this pauses its workload when the lease expires.
 func (u *users) kill() {
 	u.mutex.Lock()

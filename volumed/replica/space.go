@@ -191,8 +191,15 @@ func (r *Replica) WithRoom(work func() error) error {
 	}
 }
 
-// usage measures the snapshots and their disk. It may be called from any goroutine.
-func (r *Replica) usage() (*volumepb.Usage, error) {
+// Count returns the number of snapshots.
+func (r *Replica) Count() int {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return len(r.snapshots)
+}
+
+// Usage measures the snapshots and their disk. It may be called from any goroutine.
+func (r *Replica) Usage() (*volumepb.Usage, error) {
 	d, err := diskbudget.Measure(r.directory)
 	if err != nil {
 		return nil, err

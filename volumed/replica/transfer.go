@@ -59,7 +59,7 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 	case volumepb.Operation_OPERATION_HISTORY:
 		reply = r.History()
 		if q.Usage {
-			reply.Usage, err = r.usage()
+			reply.Usage, err = r.Usage()
 		}
 	case volumepb.Operation_OPERATION_HEADER, volumepb.Operation_OPERATION_EXPORT:
 		s, release, err := r.Pin(cas.HashOf(q.Snapshot))

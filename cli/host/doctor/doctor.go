@@ -215,12 +215,7 @@ func (h Host) port(add report) string {
 }
 
 func (h Host) disk(add report) string {
-	var stat unix.Statfs_t
-	path := h.Directory
-	for unix.Statfs(path, &stat) != nil && path != filepath.Dir(path) {
-		path = filepath.Dir(path)
-	}
-
+	path, stat := fileSystemOf(h.Directory)
 	free := stat.Bavail * uint64(stat.Bsize) >> 20
 	summary := fmt.Sprintf("%d MiB free in %s", free, path)
 	mount := "mount an ext4, XFS or Btrfs file system at " + h.Directory
@@ -241,4 +236,12 @@ func (h Host) disk(add report) string {
 	}
 
 	return summary
+}
+
+// fileSystemOf describes the file system of a path, or of its nearest parent that exists.
+func fileSystemOf(path string) (existing string, stat unix.Statfs_t) {
+	for unix.Statfs(path, &stat) != nil && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+	}
+	return path, stat
 }

@@ -8,6 +8,9 @@ import (
 
 var allowsSyncVolumes = regexp.MustCompile(`(?m)^\s*sync_volumes\s+true\b`)
 
+// alwaysCopies names the file systems whose copy-on-write blockd cannot turn off, by their magic number.
+var alwaysCopies = map[uint32]string{0x2fc12fc1: "ZFS", 0xca451a4e: "bcachefs", 0x3434: "NILFS"}
+
 // syncVolumes checks what mountd needs, on a host whose policy allows synchronous volumes.
 func (h Host) syncVolumes(add report) string {
 	if !allowsSyncVolumes.MatchString(h.text(strings.TrimPrefix(h.MountPolicy, "/"))) {
@@ -27,6 +30,11 @@ func (h Host) syncVolumes(add report) string {
 
 	if !exists("usr/sbin/mkfs.ext4") && !exists("sbin/mkfs.ext4") {
 		add(Fail, "mkfs.ext4 is missing, so synchronous volumes cannot be created", "install the package e2fsprogs")
+	}
+
+	if _, stat := fileSystemOf(h.Directory + "/blockd"); alwaysCopies[uint32(stat.Type)] != "" {
+		add(Warn, alwaysCopies[uint32(stat.Type)]+" never overwrites in place, so synchronous volumes stop when it is full, even for deletions",
+			"mount an ext4, XFS or Btrfs file system at "+h.Directory+"/blockd")
 	}
 
 	return "FUSE, loop devices and e2fsprogs are present"

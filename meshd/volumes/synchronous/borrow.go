@@ -16,7 +16,7 @@ func (c *Driver) Borrow(name string) (release func()) {
 	}
 }
 
-// quota returns the size of the group's device, or 0 if it grows as needed.
+// quota returns the most bytes that the group may take, or 0 if it has no limit.
 func (g *group) quota() int64 {
 	if g.demand != nil {
 		return g.demand.Quota()

@@ -432,6 +432,11 @@ func TestRemovalWaitsUntilTheDeletionOfTheWorkloadHasSettled(t *testing.T) {
 func TestApplyCannotSeparateAWorkloadFromItsData(t *testing.T) {
 	c := newCell(t, 3)
 	c.settle(1)
+	owner := c.status(1, 1, 1, 2, 3)
+	owner.Used = 90 << 20
+	c.c.HelperStatus(owner)
+	c.wait(time.Second)
+
 	for settings, want := range map[string]string{
 		"volume data /data": "colloid volume convert",
 		"replication sync; group other; volume data /data":                "leave its data behind",

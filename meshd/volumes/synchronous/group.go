@@ -210,7 +210,7 @@ func (g *group) members() []*blockpb.Member {
 // works reports whether a report, which may be nil, describes a replica that is running.
 func works(report *blockpb.Report) bool {
 	s := report.GetStatus()
-	hasStopped := s.GetClosed() || s.GetDamaged() || s.GetStarved()
+	hasStopped := s.GetClosed() || s.GetDamaged()
 	return report != nil && !report.Offline && !hasStopped
 }
 
@@ -334,6 +334,7 @@ func (g *group) desired() *blockpb.Desired {
 		}
 		d.Mount = g.shouldMount()
 		d.Quota = g.quota()
+		d.EvictableMib = g.evictableMiB()
 		d.NoWriteBack = g.demand != nil && !g.demand.WritesBack
 	}
 
@@ -666,6 +667,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	s := report.Status
 	s.Group = ""
 	report.HistoryProblem = g.history.problem
+	report.HistoryMib = g.history.sizeMiB
 	g.describeScrub(report, old)
 
 	report.Unverified = g.unverifiedCopy(old)
@@ -710,6 +712,9 @@ func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report.Status.Used = min(report.Status.Used, 1)
 	report.Status.BlocksPercent = uint32(fullness(report.Status.BlocksPercent).Rank())
 	report.Status.InodesPercent = uint32(fullness(report.Status.InodesPercent).Rank())
+	report.Status.AllocatedMib = 0
+	report.Status.RoomMib = min(report.Status.RoomMib, 1)
+	report.HistoryMib = 0
 	report.Status.Committed = 0
 	report.Status.ChecksumErrors = min(report.Status.ChecksumErrors, 1)
 	report.Status.LostSectors = min(report.Status.LostSectors, 1)

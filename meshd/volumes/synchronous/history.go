@@ -24,15 +24,18 @@ const (
 
 // history is the state of the snapshots that the local volumed keeps of a group.
 type history struct {
-	sent    map[uint64]*volumepb.History // by the ID of the volume
-	sentAt  clock.Instant
-	problem string
+	sent                  map[uint64]*volumepb.History // by the ID of the volume
+	sentAt                clock.Instant
+	problem               string
+	sizeMiB, evictableMiB uint32
 }
 
 // HistoryStatus handles volumed's report on the snapshots of a group.
 func (c *Driver) HistoryStatus(status *volumepb.HistoryStatus) {
 	if g := c.groups[status.Group]; g != nil {
 		g.history.problem = strings.ToValidUTF8(status.Problem[:min(len(status.Problem), historyProblemMax)], "")
+		g.history.sizeMiB = status.SizeMib
+		g.history.evictableMiB = status.EvictableMib
 		c.wake(0)
 	}
 }
@@ -63,6 +66,8 @@ func (c *Driver) commandHistories() {
 			g.sendHistory(want)
 		} else {
 			g.history.problem = ""
+			g.history.sizeMiB = 0
+			g.history.evictableMiB = 0
 		}
 	}
 }

@@ -138,7 +138,8 @@ func (l *leader) planMove() {
 func (l *leader) chooseDestination() wire.CellID {
 	target := l.target()
 	isMisplaced := target != 0 && target != l.self
-	cannotMount := l.cannotMount()
+	isFull := l.shouldLeaveFullDisk()
+	cannotMount := l.cannotMount() || isFull
 	mustLeave := l.member(l.self).Closed && l.demand == nil // with a workload, the orchestrator decides
 	hasOtherReason := isMisplaced || cannotMount || mustLeave
 	if !hasOtherReason && !l.isFleeing {
@@ -154,6 +155,9 @@ func (l *leader) chooseDestination() wire.CellID {
 	choices := l.refuges()
 	if hasOtherReason {
 		choices = l.destinations(target, cannotMount)
+	}
+	if isFull {
+		choices = slices.DeleteFunc(choices, func(cell wire.CellID) bool { return l.memberOn(cell) == nil || !l.hasRoom(cell) })
 	}
 	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
 }
@@ -171,6 +175,9 @@ func (l *leader) cannotMount() bool {
 func (l *leader) destinations(target wire.CellID, cannotMount bool) []wire.CellID {
 	couldStay := slices.Contains(l.candidates(), l.self) && !l.member(l.self).Closed && !cannotMount
 	if couldStay && l.demand != nil {
+		if !l.hasRoom(target) && l.roomOf(target) < l.roomOf(l.self)/2 {
+			return nil // the volume would soon come back
+		}
 		return []wire.CellID{target} // a rebalance, which no other cell would satisfy
 	}
 
@@ -203,7 +210,9 @@ func (l *leader) updateFactor() {
 // Those still count, so that a cell that is only rebooting never shrinks the majority.
 func (l *leader) chooseReplicas() {
 	present := l.presentReplicas()
-	sound := slices.DeleteFunc(slices.Clone(present), func(cell wire.CellID) bool { return l.failing(cell) || l.member(cell).Drained })
+	sound := slices.DeleteFunc(slices.Clone(present), func(cell wire.CellID) bool {
+		return l.failing(cell) || l.member(cell).Drained || l.isCramped(cell, present)
+	})
 
 	invited := []wire.CellID{l.self}
 	factor := l.factor

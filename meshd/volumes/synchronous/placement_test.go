@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -32,7 +33,9 @@ func TestALostReplicaIsRebuiltOnlyWhereItFits(t *testing.T) {
 	}
 
 	c.kill(3)
-	c.c.HelperStatus(c.status(1, 1, 1, 2, 3))
+	owner := c.status(1, 1, 1, 2, 3)
+	owner.AllocatedMib = 1000
+	c.c.HelperStatus(owner)
 	c.wait(rebuildDelay + 5*time.Second)
 	expectInvited(1, 2, 3)
 
@@ -68,5 +71,73 @@ func TestAHandoverWaitsForTheImage(t *testing.T) {
 		if _, stop, _ := c.parent.Gate(testKey, 0); stop == lacksImage {
 			t.Fatalf("the image is missing: %t; the workload must stop: %t", lacksImage, stop)
 		}
+	}
+}
+
+func TestAReplicaWithoutRoomMakesWayForASpare(t *testing.T) {
+	for name, test := range map[string]struct {
+		isFormatted, isStarved bool
+		spareMiB               uint32
+		want                   []wire.CellID
+	}{
+		"a new volume":           {false, false, 9000, []wire.CellID{1, 2, 4}},
+		"a replica that works":   {true, false, 9000, []wire.CellID{1, 2, 3}},
+		"a starved replica":      {true, true, 9000, []wire.CellID{1, 2, 4}},
+		"the spare is full, too": {true, true, 0, []wire.CellID{1, 2, 3}},
+	} {
+		c := newCell(t, 4)
+		c.settle(1)
+		c.setRoom(3, 0)
+		c.setRoom(4, test.spareMiB)
+		for id := wire.CellID(1); id <= 3; id++ {
+			s := c.status(id, 1, 1, 2, 3)
+			s.Formatted = test.isFormatted
+			s.Starved = test.isStarved && id == 3
+			if id == 1 {
+				c.c.HelperStatus(s)
+			} else {
+				c.report(id, s)
+			}
+		}
+
+		for range 3 {
+			if c.wait(time.Second); !slices.Equal(c.c.groups[testGroup].lead.invited, test.want) {
+				t.Fatalf("%s: the invited cells are %v, want %v", name, c.c.groups[testGroup].lead.invited, test.want)
+			}
+		}
+	}
+}
+
+func TestAnOwnerWithoutRoomHandsOverToAMajorityThatHasSome(t *testing.T) {
+	for thirdMiB, wantsMove := range map[uint32]bool{9000: true, 0: false} {
+		c := newCell(t, 3)
+		c.settle(1)
+		c.setRoom(1, 0)
+		c.setRoom(3, thirdMiB)
+		owner := c.status(1, 1, 1, 2, 3)
+		owner.ShortCell = 1
+		c.c.HelperStatus(owner)
+		c.wait(3 * time.Second)
+
+		// The report of the shortage ends with the mount.
+		c.c.HelperStatus(c.status(1, 1, 1, 2, 3))
+		if c.wait(time.Second); (c.command.Transfer != 0) != wantsMove {
+			t.Errorf("with %d MiB on the third cell, the command is %v", thirdMiB, c.command)
+		}
+	}
+}
+
+func TestAVolumeDoesNotReturnToAFullDisk(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	c.setRoom(2, 0)
+	c.target = 2
+	if c.wait(10 * time.Second); c.command.Transfer != 0 {
+		t.Errorf("the command is %v", c.command)
+	}
+
+	var status api.Status
+	if c.c.Status(&status); !status.HasAlarm(api.AlarmVolumeCannotGrow) {
+		t.Errorf("the alarms %v do not name the full disk", status.Alarms)
 	}
 }

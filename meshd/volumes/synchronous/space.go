@@ -1,9 +1,9 @@
 package synchronous
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"colloid.net/internal/workload"
@@ -35,14 +35,8 @@ func fullness(percent uint32) api.Severity {
 func (r reporter) reportSpace() {
 	s := r.leaderReport().GetStatus()
 	hint := "delete files, or raise size=, which adds both space and inodes"
-	if cell := wire.CellID(s.GetShortCell()); cell != 0 {
-		hint = "free space on that host; `colloid volume df` shows what takes it"
-		alarm := api.AlarmVolumeCannotGrow.Warning("it cannot grow, because "+r.describeShortage(cell), hint)
-		if s.Size == 0 {
-			alarm = api.AlarmVolumeCannotGrow.Critical("it cannot be created, because "+r.describeShortage(cell), hint)
-		}
-		r.raise(alarm)
-		hint = "delete files, or make room for the volume to grow"
+	if r.reportHosts(s) {
+		hint = "delete files, or free space on its hosts"
 	}
 
 	percent, resource := s.GetBlocksPercent(), "space"
@@ -52,6 +46,37 @@ func (r reporter) reportSpace() {
 	if severity := fullness(percent); severity != "" {
 		r.raise(api.AlarmVolumeFull.New(severity, fmt.Sprintf("it has used %d %% of its %s", percent, resource), hint))
 	}
+}
+
+// reportHosts names the hosts that a volume has outgrown, or soon will. It reports whether there are any.
+func (r reporter) reportHosts(owner *blockpb.Status) (isShort bool) {
+	const hint = "delete files, or free space on that host; `colloid volume df` shows what takes it"
+	if cell := wire.CellID(owner.GetShortCell()); cell != 0 {
+		text := "it cannot grow, because "
+		if !owner.Formatted {
+			text = "it cannot be created, because "
+		}
+		r.raise(api.AlarmVolumeCannotGrow.Critical(text+r.describeShortage(cell), hint).ForCell(cell))
+		return true
+	}
+
+	// The room that the volume shows says nothing about the hosts outside the majority.
+	used := owner.GetUsed() >> 20
+	wanted := max(used/10, ampleMiB)
+	if quota := r.quota() >> 20; quota > 0 {
+		wanted = min(wanted, quota-used)
+	}
+
+	for _, m := range owner.GetMembers() {
+		cell := wire.CellID(m.Cell)
+		if room := r.roomOf(cell); m.Voter && r.alive(cell) && room < wanted {
+			text := fmt.Sprintf("cell %v has room for only %d MiB more of it", cell, room)
+			r.raise(api.AlarmVolumeCannotGrow.Warning(text, hint).ForCell(cell))
+			isShort = true
+		}
+	}
+
+	return isShort
 }
 
 func (g *group) describeShortage(cell wire.CellID) string {
@@ -120,16 +145,34 @@ func (c *Driver) hasThreeCells(name string) bool {
 	return false
 }
 
-// What blockd allocates for a replica, in MiB: its log, and the device of a new volume.
+// Amounts of disk space, in MiB.
 const (
-	logMiB       = 64
-	firstSizeMiB = 512 // without a quota
+	logMiB     = 64 // of each replica
+	journalMiB = 32 // of each file system
+	// ampleMiB is the room that a host should have beyond the data of a volume.
+	ampleMiB = 128
 )
 
-// Storage implements volumes.Volume. Every replica allocates the whole device, so the need of a new one is known.
+// roomOf returns the MiB that a cell's disk has left for replicas. A disk that is not known counts as large.
+func (c *Driver) roomOf(cell wire.CellID) int64 {
+	if host := c.hosts[cell]; host != nil && host.RoomMib != nil {
+		return int64(*host.RoomMib)
+	}
+	return math.MaxUint32
+}
+
+// evictableMiB returns the space of the snapshots that this host would give up for its volumes.
+func (c *Driver) evictableMiB() (sum uint32) {
+	for _, g := range c.groups {
+		sum += g.history.evictableMiB
+	}
+	return sum
+}
+
+// Storage implements volumes.Volume. A new replica takes as much as the owner's.
 func (g *group) Storage(cell wire.CellID) placement.Storage {
-	if report := g.reports[cell]; report != nil {
-		if report.Status.Unreserved {
+	if g.reports[cell] != nil {
+		if !g.hasRoom(cell) {
 			return placement.StorageTight
 		}
 		return placement.StorageFits
@@ -139,17 +182,52 @@ func (g *group) Storage(cell wire.CellID) placement.Storage {
 	}
 
 	_, owner := g.owner()
-	size := cmp.Or(owner.GetStatus().GetSize()>>20, g.quota()>>20, firstSizeMiB)
-	room := g.hosts[cell].RoomMib
-	switch {
-	case room == nil || int64(*room) >= size+logMiB:
+	need := max(int64(owner.GetStatus().GetAllocatedMib()), logMiB)
+	switch room := g.roomOf(cell); {
+	case room >= need+ampleMiB:
 		return placement.StorageFits
-	case !owner.GetStatus().GetFormatted():
-		// A new volume waits for three voters, and blockd can start it smaller or name the disk that prevents it.
+	case room >= need || !owner.GetStatus().GetFormatted():
+		// A new volume waits for three voters, and blockd names the disk that prevents it.
 		return placement.StorageTight
 	}
 
 	return placement.StorageFull
+}
+
+// hasRoom reports whether the replica on a cell can grow.
+func (g *group) hasRoom(cell wire.CellID) bool {
+	return !g.reports[cell].GetStatus().GetStarved() && g.roomOf(cell) >= ampleMiB
+}
+
+// shouldLeaveFullDisk reports whether the owner's disk is all that limits the volume.
+func (l *leader) shouldLeaveFullDisk() bool {
+	// Unmounting ends the report of the shortage, and must not cancel the handover.
+	isShort := wire.CellID(l.local.ShortCell) == l.self || (l.destination != 0 && l.roomOf(l.self) < ampleMiB/2)
+	if !isShort {
+		return false
+	}
+
+	withRoom := 0
+	for _, m := range l.local.Members {
+		if cell := wire.CellID(m.Cell); m.Voter && m.Responding && cell != l.self && l.hasRoom(cell) {
+			withRoom++
+		}
+	}
+	return withRoom > countVoters(l.local.Members)/2
+}
+
+// isCramped reports whether a replica should make way for one on a cell with more room. Until the volume has data, that
+// costs nothing. Later, a replica keeps its place for as long as it works.
+func (l *leader) isCramped(cell wire.CellID, present []wire.CellID) bool {
+	isAtRisk := !l.local.Formatted && l.Storage(cell) != placement.StorageFits
+	if !isAtRisk && !l.reports[cell].GetStatus().GetStarved() {
+		return false
+	}
+
+	// The spare may already have been invited, beside a replica that still holds its seat.
+	others := slices.DeleteFunc(slices.Clone(present), func(other wire.CellID) bool { return l.Storage(other) != placement.StorageFits })
+	spare := l.spare(present)
+	return len(others) >= l.factor || (spare != 0 && l.Storage(spare) == placement.StorageFits)
 }
 
 // canReceive reports whether a cell can take over the volume, or get a replica of it, now.

@@ -19,7 +19,7 @@ func TestTheOwnersFileSystemRaisesAlarms(t *testing.T) {
 		{&blockpb.Status{BlocksPercent: 90}, api.AlarmVolumeFull, api.VolumeOK},
 		{&blockpb.Status{BlocksPercent: 2, InodesPercent: 90}, api.AlarmVolumeFull, api.VolumeOK},
 		{&blockpb.Status{ShortCell: 2}, api.AlarmVolumeCannotGrow, api.VolumeOK},
-		{&blockpb.Status{Unreserved: true}, api.AlarmVolumeDegraded, api.VolumeDegraded},
+		{&blockpb.Status{Starved: true}, api.AlarmVolumeDegraded, api.VolumeDegraded},
 		{&blockpb.Status{FileSystem: blockpb.FileSystem_FILE_SYSTEM_ERRORS}, api.AlarmVolumeDamaged, api.VolumeDamaged},
 	} {
 		c := newCell(t, 3)

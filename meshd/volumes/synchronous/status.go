@@ -108,6 +108,8 @@ func (r reporter) describe() api.VolumeStatus {
 		Serving: s.GetServing() && r.available(owner), Factor: len(r.members())}
 
 	v.Committed.Epoch = v.Epoch
+	v.RoomBytes = uint64(s.GetRoomMib()) << 20
+	v.HistoryBytes = uint64(report.GetHistoryMib()) << 20
 	if v.Serving {
 		v.FlushSeconds = float64(s.FlushMicroseconds) / 1e6
 	}
@@ -152,7 +154,7 @@ func (r reporter) describe() api.VolumeStatus {
 func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	s := r.reports[cell].Status
 	replica := api.VolumeReplica{Cell: cell.String(), Reachable: r.alive(cell), Problem: s.Problem,
-		ReservedBytes: uint64(s.AllocatedMib) << 20, RetiredBytes: uint64(s.RetiredMib) << 20}
+		AllocatedBytes: uint64(s.AllocatedMib) << 20, RetiredBytes: uint64(s.RetiredMib) << 20}
 	if current := r.current(); identityOf(s) != current {
 		switch {
 		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():
@@ -221,7 +223,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	for _, m := range members {
 		hasJoined := m.Voter || v.Factor < 3 // the second of two replicas only follows
 		s := r.reports[wire.CellID(m.Cell)].GetStatus()
-		isIntact := r.isUp(m) && !s.Unrepaired && !s.Unreserved
+		isIntact := r.isUp(m) && !s.Unrepaired && !s.Starved
 		if isIntact && m.Current && hasJoined {
 			healthy++
 		}

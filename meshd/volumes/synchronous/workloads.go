@@ -76,7 +76,7 @@ func (g *group) Gate() (start, stop bool, why string) {
 		return true, false, ""
 	case !g.local.Leading:
 		return false, false, "waiting for a majority of its volume's replicas"
-	case g.local.Size == 0 && g.local.ShortCell != 0:
+	case !g.local.Formatted && g.local.ShortCell != 0:
 		return false, false, "cannot create its volume: " + g.describeShortage(wire.CellID(g.local.ShortCell))
 	case !g.local.Formatted && g.demand != nil && !g.hasEnoughVoters():
 		return false, false, "waiting for three replicas of its new volume: see `colloid volumes`"
@@ -139,8 +139,8 @@ func (c *Driver) CheckSettings(key string, spec *workload.Spec, merged *volumes.
 		}
 
 		_, report := g.owner()
-		if size := report.GetStatus().GetSize(); sum < size {
-			return fmt.Errorf("volume %s has %d MiB and cannot shrink to %d MiB: raise size=", g.name, size>>20, sum>>20)
+		if s := report.GetStatus(); sum < s.GetSize() && sum < s.Used+journalMiB<<20 {
+			return fmt.Errorf("volume %s holds %d MiB, so it cannot shrink to %d MiB: raise size=", g.name, s.Used>>20, sum>>20)
 		}
 	}
 

@@ -135,6 +135,21 @@ func (b *bench) syncFailover(name, settings string, gigabytes int) {
 	report(name+"_lost_commits", lost)
 }
 
+// syncBusyFailover kills the owner after two minutes of pgbench, so that PostgreSQL has a long log to recover.
+func (b *bench) syncBusyFailover() {
+	b.startSyncPostgres("8gb", "")
+	b.shell("%s -i -s 8 -q 2>/dev/null", client("pgbench", b.owner, 5432))
+	for range *rounds {
+		old := must(cluster.WaitVolume(b.ctx, b.Running(), "db-0", "ok"))
+		b.shell("%s -qc checkpoint; %s -n -c 8 -T 120", client("psql", old, 5432), client("pgbench", old, 5432))
+		b.results.add("sync_failover_busy_s", seconds(func() {
+			check(old.PowerOff())
+			b.awaitPostgres(5432, "insert into t values (0)")
+		}))
+		check(old.PowerOn(b.ctx))
+	}
+}
+
 // syncIdle measures what twenty idle volumes cost, and then how long a restart of blockd delays a write.
 func (b *bench) syncIdle() {
 	const volumes = 20
@@ -150,14 +165,16 @@ func (b *bench) syncIdle() {
 		b.owner = must(cluster.WaitVolume(b.ctx, b.Running(), fmt.Sprintf("v%d-0", i), "ok"))
 	}
 
-	time.Sleep(10 * time.Second)
+	// Each volume has had some churn, and the time to give its space back.
+	b.shell("for data in cell-*/mountd/groups/*/live/data; do head -c 64M /dev/urandom >$data/churn; sync $data/churn; rm $data/churn; done")
+	time.Sleep(90 * time.Second)
 	for range *rounds {
 		b.measureIdle()
 	}
 
 	var kib float64
 	for _, cell := range b.Cells {
-		kib = max(kib, number(`(\d+)\stotal`, b.shell("du -skc %s/blockd %[1]s/volumed", cell.Directory)))
+		kib = max(kib, number(`(\d+)\stotal`, b.shell("du -skc --exclude=.reserve %s/blockd %[1]s/volumed", cell.Directory)))
 	}
 	report("sync_idle_disk_gib", kib/(1<<20))
 

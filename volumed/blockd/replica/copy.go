@@ -44,9 +44,10 @@ type CopyReply struct {
 	Newest uint64      // no sector of the leader's image was newer than this index
 
 	// IsPlan is set if the request asked for a plan, or for entries that have left the log. Changed then stands in for all
-	// entries up to State.Index.
-	IsPlan  bool
-	Changed extentSet
+	// entries up to State.Index, together with Discarded, which has the changed extents that now take no space.
+	IsPlan    bool
+	Changed   extentSet
+	Discarded extentSet
 
 	Entries [][]byte // the operations of each entry, from the one after Index on
 	Extents []Extent // the first ones of Wanted
@@ -55,9 +56,11 @@ type CopyReply struct {
 // Extent is a part of an image.
 type Extent struct {
 	Number  int64
-	Changed uint64  // the index of the last entry that changed it
-	Data    []byte  // empty if it has only zeros, as after a trim
-	Bad     []int64 // the offsets in the device of the sectors that the sender does not have intact
+	Changed uint64 // the index of the last entry that changed it
+	// IsDiscarded is set if it takes no space on the sender.
+	IsDiscarded bool
+	Data        []byte  // empty if it has only zeros
+	Bad         []int64 // the offsets in the device of the sectors that the sender does not have intact
 	// Checksums holds the checksums that the sender has stored for those sectors, by offset.
 	Checksums map[int64]uint32
 }
@@ -149,7 +152,9 @@ func (r *Replica) beginCopy(leader, term, applied uint64) error {
 	return visitUnapplied(r.store, func(o operation) error {
 		end := min(o.offset+o.length, progress.Cursor*size)
 		for extent := o.offset / size; o.changesImage() && extent*size < end; extent++ {
-			r.copy.missing.add(extent)
+			if o.kind == opWrite || r.store.Changed(extent) != 0 { // a trim can cover the whole unused device
+				r.copy.missing.add(extent)
+			}
 		}
 		return nil
 	})
@@ -268,6 +273,7 @@ func (r *Replica) acceptReply(reply *CopyReply) error {
 	c.asked = 0
 	c.newest = max(c.newest, reply.Newest)
 	if reply.IsPlan {
+		discardFirst(r.store, reply)
 		c.addPlan(reply)
 	} else if err := r.writeReply(reply); err != nil {
 		return err
@@ -290,6 +296,16 @@ func (r *Replica) acceptReply(reply *CopyReply) error {
 	}
 
 	return nil
+}
+
+// discardFirst frees the extents of a plan that are gone, so that the copy never needs more space than its result.
+func discardFirst(s *store.Store, plan *CopyReply) {
+	for extent := range plan.Discarded.from(0) {
+		if extent*s.Identity().ExtentSize >= store.SizeMax {
+			return
+		}
+		s.Discard(extent, plan.Newest) // a new leader's table can be ahead of its applied index
+	}
 }
 
 // addPlan skips to the leader's state, at the price of fetching the extents that have changed until then.
@@ -363,6 +379,11 @@ func (r *Replica) writeReply(reply *CopyReply) error {
 }
 
 func (r *Replica) writeExtent(extent Extent, deviceSize int64) error {
+	if extent.IsDiscarded {
+		r.store.Discard(extent.Number, extent.Changed)
+		return nil
+	}
+
 	size := r.store.Identity().ExtentSize
 	offset := extent.Number * size
 	length := max(0, min(size, deviceSize-offset))

@@ -104,8 +104,12 @@ func (s *copySource) planCopy(reply *CopyReply) {
 			return
 		}
 
-		if extent >= reply.Cursor || changed > reply.Index {
+		switch {
+		case extent < reply.Cursor && changed <= reply.Index:
+		case s.store.IsAllocated(extent):
 			reply.Changed.add(extent)
+		default:
+			reply.Discarded.add(extent)
 		}
 		next = extent + 1
 	}

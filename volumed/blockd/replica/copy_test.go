@@ -71,6 +71,7 @@ func TestAResumedCopyFetchesWhatItsOwnLogMayHaveOverwritten(t *testing.T) {
 	m := appendMessage(0, newBatch(1, 1, operation{kind: opZero, offset: 3 * simExtentSize, length: sectorSize}.appendTo(nil)))
 	m.Raft.Commit = new(uint64(1))
 	r.Receive(m)
+	r.store.WriteImage(sectorOf("copied"), 3*simExtentSize, 50)
 	r.store.Copied.Cursor = 10
 	r.store.Copied.Index = 50
 	r.beginCopy(1, 1, 100)

@@ -71,6 +71,7 @@ func (r *Replica) Detach() {
 	if r.device != nil {
 		r.device.deposed = true
 		r.device = nil
+		r.space.forgetWrites()
 	}
 }
 
@@ -154,15 +155,44 @@ func (d *Device) add(o operation) error {
 		return ErrRange
 	}
 
-	if len(d.staged()) >= r.limits.batch {
+	// A discard is small in the log but can keep the disks busy, so each has to wait for a place in it.
+	isHeavy := len(d.staged()) > 0 && d.freesMuch(o)
+	if len(d.staged()) >= r.limits.batch || isHeavy {
 		if err := d.logBatch(); err != nil {
 			return err
 		}
+	}
+	if !r.space.admit(d, o) {
+		return ErrWait
 	}
 
 	staged := o.appendTo(d.staged())
 	d.word.Store(d.sequence()<<lengthBits | uint64(len(staged)))
 	return nil
+}
+
+// freesMuch reports whether an operation zeroes a large range with data.
+func (d *Device) freesMuch(o operation) bool {
+	s := d.replica.store
+	if o.kind != opZero || o.length < d.replica.limits.window {
+		return false
+	}
+
+	size := s.Identity().ExtentSize
+	extent := s.NextAllocated(o.offset / size)
+	return extent >= 0 && extent*size < o.offset+o.length
+}
+
+// NextData returns the first offset, at or after the given one, at which the flushed writes may have left other bytes
+// than zeros. It returns -1 if there is none.
+func (d *Device) NextData(offset int64) (int64, error) {
+	s := d.replica.store
+	size := s.Identity().ExtentSize
+	extent := s.NextAllocated(max(0, offset) / size)
+	if extent < 0 {
+		return -1, d.Ready()
+	}
+	return max(offset, extent*size), d.Ready()
 }
 
 // Write writes at most 1/256 of the log's size. The data is durable only after a flush.

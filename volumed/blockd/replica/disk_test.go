@@ -40,12 +40,12 @@ type simDisk struct {
 	// isLocked is set while the replica's driver would hold its lock, under which only the log may be written.
 	isLocked bool
 
-	reserved int64 // bytes at the start of the image
-	room     int64 // without any, a write beyond the reservation blows the fuse
+	host      *simHost       // whose space the image takes; nil if it has no limit
+	allocated map[int64]bool // the extents of the image that take space
 }
 
 func newSimDisk(ignoreSync bool) *simDisk {
-	d := &simDisk{room: simPlenty}
+	d := &simDisk{allocated: map[int64]bool{}}
 	for i := range d.files {
 		d.files[i] = &simFile{disk: d, durable: map[int64]sector{}, cached: map[int64][]sector{}}
 	}
@@ -146,8 +146,7 @@ func (f *simFile) Write(p []byte, offset int64) error {
 		f.disk.checkUnlocked()
 	}
 
-	needsRoom := f == f.disk.image() && offset+int64(len(p)) > f.disk.reserved
-	f.disk.blown = f.disk.blown || f.disk.full || (needsRoom && f.disk.room == 0)
+	f.disk.blown = f.disk.blown || f.disk.full
 	if err := f.disk.operate(); err != nil {
 		return err
 	}

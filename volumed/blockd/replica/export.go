@@ -29,7 +29,7 @@ func Export(files store.Files, guess Guess, to store.File) (remains Remains, bad
 		case opWrite:
 			return to.Write(o.data, o.offset)
 		case opZero:
-			return to.Zero(o.offset, o.length)
+			return store.Punch(to, o.offset, o.length)
 		}
 		return nil
 	})
@@ -39,7 +39,7 @@ func Export(files store.Files, guess Guess, to store.File) (remains Remains, bad
 
 // exportImage copies the written extents, and returns the offsets of their bad sectors.
 func exportImage(s *store.Store, to store.File) (bad []int64, err error) {
-	for extent, changed := s.NextChange(0, 0); changed != 0; extent, changed = s.NextChange(extent+1, 0) {
+	for extent := s.NextAllocated(0); extent >= 0; extent = s.NextAllocated(extent + 1) {
 		reading := s.BeginReadExtent(extent)
 		reading.Run()
 		if err := reading.Finish(); err != nil {

@@ -58,6 +58,8 @@ func FuzzMessage(f *testing.F) {
 		appendMessage(pb.EntryConfChangeV2, []byte("junk")),
 		appendMessage(pb.EntryNormal, newBatch(0, 0, operation{kind: opAcknowledge, length: 1, data: []byte{1}}.appendTo(nil))),
 		{Acknowledged: 9},
+		{SpaceRequest: &SpaceRequest{Allocated: -1, IsRescue: true}},
+		{SpaceOffer: &SpaceOffer{Limit: -9}},
 		{RepairRequest: &RepairRequest{Extent: 1 << 20}},
 		{RepairReply: &RepairReply{Extent: Extent{Number: -1}}},
 		{Reminder: &Reminder{Index: 9, Term: 1, MembersIndex: 9}},
@@ -78,7 +80,7 @@ func FuzzMessage(f *testing.F) {
 		m.To = 2
 		disk := newFollowerDisk(t)
 		r, settle := openFollower(t, disk)
-		r.Receive(m)
+		NewSpace(r, disk, func() {}).Receive(m)
 		r.Tick()
 		settle()
 

@@ -31,12 +31,6 @@ type Message struct {
 	SpaceOffer   *SpaceOffer
 }
 
-// SpaceRequest asks a member for a SpaceOffer, and to reserve the disk space for a device of Size bytes, which may be 0.
-type SpaceRequest struct{ Size int64 }
-
-// SpaceOffer gives the sizes of device, in bytes, for which a member has reserved the disk space, and could reserve it.
-type SpaceOffer struct{ Reserved, Limit int64 }
-
 // Reminder tells a member how far a replica that has no leader has applied the log.
 type Reminder struct {
 	// These fields are those of the sender's store.State.
@@ -66,7 +60,9 @@ const messageHeaderSize = 9
 const (
 	formatRaft = iota + 1
 	formatCopy
-	formatReminder // the body is a Reminder, little-endian, or is empty
+	formatReminder     // the body is a Reminder, little-endian, or is empty
+	formatSpaceRequest // the body is that of the type, little-endian
+	formatSpaceOffer
 )
 
 // copyMessage is the body of formatCopy.
@@ -75,8 +71,6 @@ type copyMessage struct {
 	Reply         *CopyReply
 	RepairRequest *RepairRequest
 	RepairReply   *RepairReply
-	SpaceRequest  *SpaceRequest
-	SpaceOffer    *SpaceOffer
 }
 
 // Append appends the encoding of m to p.
@@ -88,8 +82,14 @@ func (m *Message) Append(p []byte) ([]byte, error) {
 	if m.Reminder != nil {
 		return binary.Append(header(formatReminder), binary.LittleEndian, m.Reminder)
 	}
+	if m.SpaceRequest != nil {
+		return binary.Append(header(formatSpaceRequest), binary.LittleEndian, m.SpaceRequest)
+	}
+	if m.SpaceOffer != nil {
+		return binary.Append(header(formatSpaceOffer), binary.LittleEndian, m.SpaceOffer)
+	}
 
-	body := copyMessage{m.Request, m.Reply, m.RepairRequest, m.RepairReply, m.SpaceRequest, m.SpaceOffer}
+	body := copyMessage{m.Request, m.Reply, m.RepairRequest, m.RepairReply}
 	if body == (copyMessage{}) {
 		return header(formatReminder), nil
 	}
@@ -120,9 +120,15 @@ func DecodeMessage(p []byte) (*Message, error) {
 		m.Reply = decoded.Reply
 		m.RepairRequest = decoded.RepairRequest
 		m.RepairReply = decoded.RepairReply
-		m.SpaceRequest = decoded.SpaceRequest
-		m.SpaceOffer = decoded.SpaceOffer
 		return m, nil
+	case formatSpaceRequest:
+		m.SpaceRequest = &SpaceRequest{}
+		_, err := binary.Decode(body, binary.LittleEndian, m.SpaceRequest)
+		return m, err
+	case formatSpaceOffer:
+		m.SpaceOffer = &SpaceOffer{}
+		_, err := binary.Decode(body, binary.LittleEndian, m.SpaceOffer)
+		return m, err
 	case formatReminder:
 		if len(body) == 0 {
 			return m, nil

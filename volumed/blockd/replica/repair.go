@@ -142,7 +142,8 @@ func (r *Replica) awaitRepair(bad []int64) error {
 func (r *Replica) inspect(reading *store.Reading) Extent {
 	number := reading.Offset / r.store.Identity().ExtentSize
 	r.noteBad(number, reading.Bad)
-	return Extent{Number: number, Changed: r.store.Changed(number), Data: reading.Data, Bad: reading.Bad, Checksums: reading.Checksums}
+	return Extent{Number: number, Changed: r.store.Changed(number), IsDiscarded: !r.store.IsAllocated(number),
+		Data: reading.Data, Bad: reading.Bad, Checksums: reading.Checksums}
 }
 
 // suspend puts the running repairs back into the queue. They cannot follow the changes that a copy makes.
@@ -312,6 +313,13 @@ func (p *repairer) install(attempt *repair, peer *Extent) {
 	}
 
 	extentSize := p.store.Identity().ExtentSize
+
+	// After damage to the table, this replica takes unused extents for written ones. Filling them could fill its disk.
+	if peer.IsDiscarded && int64(len(attempt.bad)) == extentSize/store.SectorSize {
+		p.store.RepairEmpty(attempt.Extent)
+		attempt.bad = nil
+	}
+
 	var intact, left []int64
 	for _, sector := range attempt.bad {
 		start := sector % extentSize

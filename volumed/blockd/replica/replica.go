@@ -75,6 +75,7 @@ type Replica struct {
 
 	syncing, writing, checkpointing        bool
 	syncBegan, writeBegan, checkpointBegan time.Duration
+	starved                                *store.Batch  // the batch that has found the disk full, until it has succeeded
 	unsynced                               bool          // the log has records that no sync in progress covers
 	responses                              []*pb.Message // wait for the next sync
 
@@ -94,7 +95,8 @@ type Replica struct {
 	verifier verifier
 	pacer    pacer
 	disk     diskWatch
-	yields   bool // see Yield
+	yields   bool   // see Yield
+	space    *Space // nil if the disk has no limit
 }
 
 // limits bound the memory that a replica uses. They follow from the size of its log.
@@ -318,7 +320,8 @@ func (r *Replica) respond(responses []*pb.Message) {
 // startSync syncs the log, and then releases the acknowledgements and votes that depend on it.
 func (r *Replica) startSync() {
 	// Without acknowledgements the leader soon sends no more, which bounds the backlog of a follower.
-	if r.syncing || !r.unsynced || r.isBacklogged() {
+	// A replica with a full disk refuses further entries instead, because its vote must still reach the disk.
+	if r.syncing || !r.unsynced || (r.isBacklogged() && r.starved == nil) {
 		return
 	}
 
@@ -352,21 +355,30 @@ func (r *Replica) isBacklogged() bool { return r.store.Backlog() >= r.limits.win
 
 // startWriting takes the next changes from the store's queue to the files.
 func (r *Replica) startWriting() {
-	if r.writing {
+	if r.writing || r.starved != nil {
 		return
 	}
-
-	batch := r.store.BeginBatch()
-	if batch == nil {
-		return
+	if batch := r.store.BeginBatch(); batch != nil {
+		r.write(batch)
 	}
+}
 
+// write runs a batch. One that finds the disk full stays at the head of the queue, and each tick tries it again.
+func (r *Replica) write(batch *store.Batch) {
 	r.writing = true
 	r.writeBegan = r.config.Now()
 	r.config.Background(batch.Run, func(err error) {
 		r.run(func() error {
+			if store.IsFull(err) {
+				r.writing = false
+				r.starved = batch
+				r.checkpointBegan = r.config.Now() // a checkpoint that waits for the queue does not hang
+				return nil
+			}
+
 			if err == nil {
 				r.writing = false
+				r.starved = nil
 				r.store.FinishBatch(batch)
 			}
 			return err
@@ -517,6 +529,8 @@ func (r *Replica) follow(m *pb.Message) error {
 		return fmt.Errorf("%w: it has writes that the other replicas lost when they were restored from a backup", store.ErrDamaged)
 	case space > 0 && space > r.store.Free()-r.limits.margin:
 		return nil // the leader repeats the entries, and a checkpoint makes room in the meantime
+	case space > 0 && r.starved != nil && r.isBacklogged():
+		return nil
 	}
 
 	return r.raft.Step(m)
@@ -555,6 +569,10 @@ func (r *Replica) Tick() {
 
 	r.run(func() error {
 		r.store.Expedite()
+		if r.starved != nil && !r.writing {
+			r.write(r.starved)
+		}
+
 		r.retryCopy()
 		r.askForBound()
 		r.repairs.retry()

@@ -78,8 +78,8 @@ func (r *Replica) scrubEnd(offset int64) int64 {
 	size := r.store.Identity().ExtentSize
 	next := offset / size
 	for range extentsPerScrub {
-		extent, changed := r.store.NextChange(next, 0)
-		if changed == 0 {
+		extent := r.store.NextAllocated(next)
+		if extent < 0 {
 			return r.store.State.Size
 		}
 		next = extent + 1

@@ -178,6 +178,7 @@ func TestAnUnreadableLastRecordIsNotTakenForATornOne(t *testing.T) {
 func TestALeaderThatCannotReadItsLogSendsItsImage(t *testing.T) {
 	w := newQuietWorld()
 	owner, follower := w.leader(), w.cells[2]
+	follower.offUntil = w.now + 300*time.Millisecond
 	follower.stop(false)
 	w.runFor(300 * time.Millisecond)
 	for offset := int64(0); offset < simLogSize; offset += simPageSize {

@@ -65,8 +65,9 @@ type world struct {
 	ignoreSync   bool
 	calm         bool
 	noScrubs     bool
+	isIdle       bool // the workload is stopped
 	fixedMembers bool
-	size         int64 // to which the device should grow, or 0
+	discards     int // one in so many requests discards a large range; 0 for none
 	failure      error
 	counts       map[string]int
 
@@ -231,6 +232,9 @@ func (c *cell) start() {
 	if c.disk.blown {
 		c.stop(true)
 		return
+	} else if store.IsFull(err) {
+		c.borrowToOpen()
+		return
 	} else if c.survivesSickDisk(err) {
 		return
 	} else if err != nil {
@@ -319,6 +323,7 @@ func (w *world) countCopy(m *Message) {
 		w.counts["resumed copies"]++
 	case m.Reply.IsPlan:
 		w.counts["copy plans"]++
+		w.counts["discards in plans"] += min(1, len(m.Reply.Discarded))
 	default:
 		w.counts["copied extents"] += len(m.Reply.Extents)
 		w.counts["copied entries"] += len(m.Reply.Entries)
@@ -357,8 +362,7 @@ func (c *cell) tick() {
 	r.Tick()
 	status := r.Status()
 	c.scrub(&status)
-	c.space.Maintain()
-	c.grow(&status)
+	c.maintainSpace()
 
 	switch {
 	case !status.HasLeader && c.random.IntN(3) == 0:
@@ -383,7 +387,7 @@ func (c *cell) unmount() {
 
 func (c *cell) work() {
 	m := c.mount
-	if m == nil || m.device == nil {
+	if m == nil || m.device == nil || (c.isIdle && m.term != 0) {
 		c.later(100*time.Millisecond, c.work)
 		return
 	}
@@ -426,6 +430,9 @@ func (c *cell) request(m *mount) (err error) {
 		return err
 	case choice < 4:
 		return c.read(m, w.first, w.count)
+	case c.discards > 0 && c.random.IntN(c.discards) == 0:
+		w.count = 1 + c.random.IntN(simSectors-w.first)
+		err = m.device.Zero(int64(w.first*sectorSize), int64(w.count*sectorSize))
 	case choice < 5:
 		w.count = 1 + c.random.IntN(min(12, simSectors-w.first))
 		err = m.device.Zero(int64(w.first*sectorSize), int64(w.count*sectorSize))
@@ -707,6 +714,7 @@ func (w *world) heal() {
 
 func newWorld(seed uint64, ignoreSync bool, counts map[string]int) *world {
 	w := &world{random: rand.New(rand.NewPCG(seed, 0)), ignoreSync: ignoreSync, counts: counts, now: time.Second}
+	w.discards = []int{0, 300, 30}[seed%3]
 	w.versions = map[extentVersion][]uint64{}
 	for number := range simCells {
 		c := &cell{world: w, number: number, id: w.random.Uint64() >> 1}
@@ -739,7 +747,6 @@ func (w *world) endFaults() {
 	w.calm = true
 	for _, c := range w.cells {
 		c.disk.fuse = 0
-		c.disk.room = simPlenty
 	}
 }
 
@@ -786,7 +793,7 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 	for _, name := range []string{"copied extents", "copied entries", "resumed copies", "full disks",
 		"deposed mounts", "transfers", "replaced disks", "power cuts",
 		"lost sectors", "partitions", "membership changes", "compared checksums", "reads of views",
-		"failed syncs", "failed reads", "slow disks"} {
+		"failed syncs", "failed reads", "slow disks", "discards in plans"} {
 		if counts[name] == 0 && seeds >= 25 {
 			t.Errorf("the runs had no %s", name)
 		}

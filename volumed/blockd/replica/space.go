@@ -9,246 +9,346 @@ import (
 	"colloid.net/volumed/blockd/store"
 )
 
+// A volume reserves nothing. The leader asks the members how large an image their disks could hold, and admits a write to
+// an extent that is not allocated only within that credit of itself and a majority. So the disks rarely refuse an entry.
+//
+// No acknowledged write depends on the credit. An entry is durable in the log, which needs no new space. A replica whose
+// disk refuses to apply it is starved: it waits with the entry in its log, and takes no further ones.
+
 const (
-	askInterval  = 200 * time.Millisecond
-	reserveRetry = 2 * time.Second
-	// offerLifetime is how long a leader relies on a member's answer.
-	offerLifetime = 2 * time.Second
-	// extentsPerStep is the unit of growth, which makes the size of a device a whole number of MiB.
-	extentsPerStep = 4
+	// A leader asks for offers at the shorter interval while its image changes in size, or while it lacks something.
+	askInterval     = 200 * time.Millisecond
+	idleAskInterval = 2 * time.Second
+	// shortageTime is how long a write waits for new credit before the volume counts as being out of space.
+	shortageTime = time.Second
+	// rescueTime is how long a rescue outlasts the shortage, which the loans hide.
+	rescueTime = 10 * time.Second
 )
 
-// Disk is the file system that holds a replica's files. All sizes are in bytes.
+// Disk is the file system that holds a replica's files.
 type Disk interface {
-	// Room returns what volumes may still take of it.
-	Room() int64
-	// Allocated returns what the image takes.
-	Allocated() int64
-	// Reserve allocates everything that a device of the given size needs. It is called in the background.
-	Reserve(size int64) error
+	// Measure describes the disk for a replica whose device has size bytes. With borrow, the replica asks for the host's
+	// reserve, and otherwise gives it back. It is called in the background.
+	Measure(size int64, borrow bool) DiskSpace
 }
 
-// Space reserves the disk space of a replica, and negotiates the growth of its device. Its methods count as the replica's.
+// DiskSpace describes a Disk in bytes.
+type DiskSpace struct {
+	Total int64
+	// Room is what all volumes together should still take. It is negative if they have taken more.
+	Room int64
+	// Credit is what this replica and Rivals others may still take. It reaches beyond Room, for the writes that a file
+	// system has already accepted, and includes a loan.
+	Credit int64
+	Rivals int
+	// Reserve is the largest loan.
+	Reserve int64
+}
+
+// SpaceRequest asks a member for a SpaceOffer.
+type SpaceRequest struct {
+	Allocated int64 // the bytes of the leader's image
+	IsRescue  bool  // the volume needs the hosts' reserves to be mounted
+}
+
+// SpaceOffer describes a member's disk. Capacity and Limit are the bytes that its image would have with DiskSpace.Room
+// and DiskSpace.Credit.
+type SpaceOffer struct{ Total, Capacity, Limit int64 }
+
+// starvedLimit is the Limit of a starved member, which cannot even overwrite.
+const starvedLimit = -1
+
+// Space keeps a replica within its disk, and a leader within those of a majority. Its methods count as the replica's.
 type Space struct {
 	replica *Replica
 	disk    Disk
 	wake    func()
 
-	reserved int64
-	needed   int64 // the size of the device, as far as this replica has heard
-	running  bool
-	err      error
-	retry    time.Duration
-	asker    uint64 // the replica that waits for the result, or 0
-	starved  bool
+	measuring bool
+	reserve   int64 // as last measured
+	request   SpaceRequest
+	requested time.Duration // when the request was made
+	asker     uint64        // the replica that made it
 
-	offers map[uint64]timedOffer // by member
-	growth growth
+	// The rest belongs to a leader.
+	offers   map[uint64]SpaceOffer // by member
+	admitted map[int64]uint64      // extents that unapplied writes will allocate, with the number of their batch
+	refused  int64                 // the bytes that a waiting write needs, or 0
+	blocked  time.Duration         // since when writes have waited for space, or 0
+	rescued  time.Duration         // the end of the rescue
 }
 
-type timedOffer struct {
-	SpaceOffer
-	expires time.Duration
-}
-
-// growth is a leader's attempt to enlarge the device.
-type growth struct {
-	target    int64 // the size that the members were last asked to reserve
-	asked     time.Duration
-	shortCell uint64
-}
-
-// Need describes how large a device should become, in bytes.
-type Need struct {
-	Least, Wanted int64
-	IsUrgent      bool // a majority is enough, even if that costs another replica its reservation
-}
-
-// NewSpace returns the Space of a replica. It calls wake when Grow may be able to take another step.
+// NewSpace returns the Space of a replica. It calls wake when a member makes its first offer.
 func NewSpace(r *Replica, disk Disk, wake func()) *Space {
-	return &Space{replica: r, disk: disk, wake: wake, offers: map[uint64]timedOffer{}}
+	r.space = &Space{replica: r, disk: disk, wake: wake, offers: map[uint64]SpaceOffer{}, admitted: map[int64]uint64{}}
+	return r.space
 }
-
-// Reserved returns the size of device for which the disk space is allocated, in bytes.
-func (s *Space) Reserved() int64 { return s.reserved }
-
-// Problem returns the reason why a part of the device has no disk space, or nil.
-func (s *Space) Problem() error {
-	if s.reserved >= s.needed {
-		return nil
-	}
-	return s.err
-}
-
-// IsStarved reports whether the reservation is incomplete and the disk has reached its floor. The replica then ignores its
-// peers, like one whose disk hangs, because their writes would fill the disk to the last byte.
-func (s *Space) IsStarved() bool { return s.starved }
-
-// ShortCell returns the cell whose disk has prevented the last call of Grow, or 0.
-func (s *Space) ShortCell() uint64 { return s.growth.shortCell }
 
 func (s *Space) now() time.Duration { return s.replica.config.Now() }
 
-func (s *Space) wholeSteps(size int64) int64 {
-	return size - size%(extentsPerStep*s.replica.store.Identity().ExtentSize)
-}
+// Allocated returns the bytes of disk space that the image needs.
+func (s *Space) Allocated() int64 { return s.replica.store.Allocated() }
 
-// Maintain allocates what the device still lacks. The driver calls it at least on each tick.
-func (s *Space) Maintain() {
-	s.needed = max(s.needed, s.replica.store.State.Size)
-	s.reserve(s.needed)
-	s.starved = s.Problem() != nil && s.disk.Room() <= 0
-}
-
-// reserve starts to allocate the image, if it is smaller than size.
-func (s *Space) reserve(size int64) {
-	if size <= s.reserved || s.running || s.now() < s.retry {
-		return
-	}
-
-	s.running = true
-	s.replica.config.Background(func() error { return s.disk.Reserve(size) }, func(err error) {
-		s.running = false
-		s.err = err
-		if err != nil {
-			s.retry = s.now() + reserveRetry
-		} else {
-			s.reserved = size
-		}
-
-		s.sendOffer(s.asker)
-		s.asker = 0
-		s.wake()
-	})
-}
-
-// offer describes this replica's disk space.
-func (s *Space) offer() SpaceOffer {
-	offer := SpaceOffer{Reserved: s.reserved, Limit: s.reserved}
-	if s.now() >= s.retry {
-		room := max(0, s.disk.Room())
-		overhead := room / 32 // for the checksums, and for what others write meanwhile
-		offer.Limit = max(s.reserved, s.wholeSteps(s.disk.Allocated()+room-overhead))
-	}
-	return offer
-}
-
-func (s *Space) sendOffer(to uint64) {
-	s.replica.config.Send(&Message{From: s.replica.id, To: to, SpaceOffer: new(s.offer())})
-}
+// IsStarved reports whether the replica waits for disk space.
+func (s *Space) IsStarved() bool { return s.replica.starved != nil }
 
 // Receive takes the place of Replica.Receive.
 func (s *Space) Receive(m *Message) {
+	r := s.replica
 	switch {
-	case s.starved || m.To != s.replica.id:
+	case m.SpaceRequest == nil && m.SpaceOffer == nil:
+		r.Receive(m)
+	case m.To != r.id || r.err != nil:
 	case m.SpaceRequest != nil:
-		if size := m.SpaceRequest.Size; size <= min(s.offer().Limit, store.SizeMax) {
-			s.asker = m.From
-			s.reserve(size)
-		}
-		s.sendOffer(m.From)
-	case m.SpaceOffer != nil:
-		maps.DeleteFunc(s.offers, func(_ uint64, o timedOffer) bool { return s.now() >= o.expires })
-		s.offers[m.From] = timedOffer{*m.SpaceOffer, s.now() + offerLifetime}
-		s.wake()
-	default:
-		if m.Reply != nil { // a copy writes to the image long before it sets the replica's size
-			s.needed = max(s.needed, min(m.Reply.State.Size, store.SizeMax))
-		}
-		s.replica.Receive(m)
+		s.answer(m.From, *m.SpaceRequest)
+	case indexOf(r.store.State.Members, m.From) >= 0:
+		s.accept(m.From, *m.SpaceOffer)
 	}
 }
 
-// memberSpace is a member and its offer, which is zero if it is down.
-type memberSpace struct {
-	store.Member
-	SpaceOffer
-	isOwner bool
-}
-
-func limitOf(m memberSpace) int64    { return m.Limit }
-func reservedOf(m memberSpace) int64 { return m.Reserved }
-
-// bottleneck returns the member with the highest value that both the owner and a majority of the voters reach.
-func bottleneck(members []memberSpace, value func(memberSpace) int64) memberSpace {
-	voters := slices.DeleteFunc(slices.Clone(members), func(m memberSpace) bool { return !m.Voter })
-	slices.SortStableFunc(voters, func(a, b memberSpace) int { return cmp.Compare(value(b), value(a)) })
-	owner := slices.IndexFunc(voters, func(m memberSpace) bool { return m.isOwner })
-	if owner < 0 {
-		return memberSpace{} // it is about to step down
-	}
-	return voters[max(owner, len(voters)/2)]
-}
-
-// planGrowth returns the size that the members should reserve for a device of size bytes, or else the cell that lacks
-// the room.
-func planGrowth(size int64, n Need, members []memberSpace) (target int64, shortCell uint64) {
-	ofMajority := bottleneck(members, limitOf)
-	tightest := ofMajority
-	for _, m := range members {
-		keepsUp := m.Limit >= size
-		if keepsUp && m.Limit < tightest.Limit {
-			tightest = m
-		}
-	}
-
-	if tightest.Limit < n.Least && n.IsUrgent {
-		tightest = ofMajority
-	}
-	if tightest.Limit < n.Least {
-		return 0, tightest.Cell
-	}
-
-	return min(n.Wanted, tightest.Limit), 0
-}
-
-// Grow takes the next step towards a larger device. The device grows only into space that the owner and a majority have
-// reserved, because a committed write must never find their disks full. status is the replica's present one.
-func (s *Space) Grow(n Need, status *Status) {
-	g := &s.growth
-	if n.Least <= status.State.Size || !status.Leading {
-		*g = growth{}
+// answer measures the disk, and makes an offer.
+func (s *Space) answer(to uint64, request SpaceRequest) {
+	s.request = request
+	s.requested = s.now()
+	s.asker = to
+	if s.measuring {
 		return
 	}
 
-	members, isComplete := s.collectOffers(status)
-	var target int64
-	if isComplete {
-		target, g.shortCell = planGrowth(status.State.Size, n, members)
-	}
-
-	s.reserve(target)
-	if target > g.target || s.now()-g.asked >= askInterval {
-		g.target = target
-		g.asked = s.now()
-		for _, m := range members {
-			if !m.isOwner {
-				s.replica.config.Send(&Message{From: s.replica.id, To: m.Replica, SpaceRequest: &SpaceRequest{Size: target}})
-			}
+	r := s.replica
+	size, occupied, borrow := r.store.State.Size, r.store.Occupied(), s.shouldBorrow()
+	var disk DiskSpace
+	s.measuring = true
+	r.inBackground(func() { disk = s.disk.Measure(size, borrow) }, func() error {
+		s.measuring = false
+		s.reserve = disk.Reserve
+		offer := SpaceOffer{Total: disk.Total, Capacity: occupied + disk.Room, Limit: occupied + s.shareOf(disk, occupied)}
+		if s.IsStarved() {
+			offer.Limit = starvedLimit
 		}
+
+		if s.asker == r.id {
+			s.accept(r.id, offer)
+		} else {
+			r.config.Send(&Message{From: r.id, To: s.asker, SpaceOffer: &offer})
+		}
+		return nil
+	})
+}
+
+// shareOf returns this replica's part of a disk's credit. The shares are equal, so that together they do not exceed it. But
+// a replica that is far behind first counts what it has to copy, or it would seem to be full.
+func (s *Space) shareOf(disk DiskSpace, occupied int64) int64 {
+	toCopy := s.request.Allocated - occupied - s.replica.store.Identity().LogSize
+	toCopy = min(max(0, toCopy), disk.Credit)
+	return toCopy + (disk.Credit-toCopy)/int64(disk.Rivals+1)
+}
+
+// shouldBorrow reports whether the host's reserve would let this replica catch up. Otherwise it would only use the reserve
+// up, and no volume on the host could be rescued.
+func (s *Space) shouldBorrow() bool {
+	missing := s.request.Allocated - s.replica.store.Occupied()
+	if s.request.IsRescue {
+		return missing <= s.reserve
 	}
 
-	size := s.wholeSteps(min(target, bottleneck(members, reservedOf).Reserved))
-	if size >= n.Least {
-		s.replica.Grow(size)
+	// The discards that would end its shortage are in the log behind the entry that it cannot apply.
+	return s.IsStarved() && missing <= 0
+}
+
+func (s *Space) accept(from uint64, offer SpaceOffer) {
+	if _, known := s.offers[from]; !known {
+		s.wake()
+	}
+	s.offers[from] = offer
+}
+
+// Maintain does a leader's periodic work. The driver calls it at least on each tick. mayRescue is set while no workload
+// can write to the volume, and so none could use up the hosts' reserves.
+func (s *Space) Maintain(mayRescue bool) {
+	r := s.replica
+	if r.err != nil || !r.isLeader() {
+		clear(s.offers)
+		s.blocked = 0
+		return
+	}
+
+	maps.DeleteFunc(s.offers, func(member uint64, _ SpaceOffer) bool { return indexOf(r.store.State.Members, member) < 0 })
+	limit, isKnown := s.bottleneck(limitOf)
+	if s.refused > 0 && isKnown && s.promised()+s.refused <= limit.Limit {
+		s.refused = 0
+	}
+
+	if isKnown && (s.refused > 0 || limit.Limit == starvedLimit) {
+		s.blocked = cmp.Or(s.blocked, s.now())
+	} else {
+		s.blocked = 0
+	}
+
+	if !mayRescue {
+		s.rescued = 0
+	} else if s.shortage() > 0 {
+		s.rescued = s.now() + rescueTime
+	}
+
+	s.ask(SpaceRequest{Allocated: s.Allocated(), IsRescue: s.now() < s.rescued})
+}
+
+// shortage returns for how long the volume has been out of space, or 0.
+func (s *Space) shortage() time.Duration {
+	if s.blocked == 0 || s.now()-s.blocked < shortageTime {
+		return 0
+	}
+	return s.now() - s.blocked
+}
+
+func (s *Space) ask(request SpaceRequest) {
+	r := s.replica
+	interval := idleAskInterval
+	if request != s.request || s.blocked != 0 || s.lacksOffers() {
+		interval = askInterval
+	}
+	if s.asker == r.id && request.IsRescue == s.request.IsRescue && s.now()-s.requested < interval {
+		return
+	}
+
+	s.answer(r.id, request)
+	for _, m := range r.store.State.Members {
+		if m.Replica != r.id {
+			r.config.Send(&Message{From: r.id, To: m.Replica, SpaceRequest: new(request)})
+		}
 	}
 }
 
-// collectOffers returns all members, and whether each one that is up has answered.
-func (s *Space) collectOffers(status *Status) (members []memberSpace, isComplete bool) {
-	isComplete = true
-	for i, member := range status.State.Members {
-		m := memberSpace{Member: member, isOwner: member.Replica == s.replica.id}
-		switch offer := s.offers[member.Replica]; {
-		case m.isOwner:
-			m.SpaceOffer = s.offer()
-		case s.now() < offer.expires:
-			m.SpaceOffer = offer.SpaceOffer
-		case status.Progress[i].Responding:
-			isComplete = false
+func (s *Space) isUp(member uint64) bool {
+	heard, ever := s.replica.members.heard[member]
+	return member == s.replica.id || (ever && s.now()-heard < promiseTime)
+}
+
+// lacksOffers reports whether a voter that is up has made no offer.
+func (s *Space) lacksOffers() bool {
+	return slices.ContainsFunc(s.replica.store.State.Members, func(m store.Member) bool {
+		_, known := s.offers[m.Replica]
+		return m.Voter && !known && s.isUp(m.Replica)
+	})
+}
+
+// memberSpace is a voter and its offer.
+type memberSpace struct {
+	store.Member
+	SpaceOffer
+}
+
+func limitOf(m memberSpace) int64    { return m.Limit }
+func capacityOf(m memberSpace) int64 { return m.Capacity }
+func totalOf(m memberSpace) int64    { return m.Total }
+
+// ranking returns the voters that are up and have made an offer, by descending value, and the size of a majority.
+func (s *Space) ranking(value func(memberSpace) int64) (voters []memberSpace, majority int) {
+	var count int
+	for _, m := range s.replica.store.State.Members {
+		if !m.Voter {
+			continue
 		}
-		members = append(members, m)
+
+		count++
+		if offer, known := s.offers[m.Replica]; known && s.isUp(m.Replica) {
+			voters = append(voters, memberSpace{m, offer})
+		}
 	}
 
-	return members, isComplete
+	slices.SortStableFunc(voters, func(a, b memberSpace) int { return cmp.Compare(value(b), value(a)) })
+	return voters, count/2 + 1
+}
+
+// bottleneck returns the voter with the highest value that both the leader and a majority reach.
+func (s *Space) bottleneck(value func(memberSpace) int64) (voter memberSpace, isKnown bool) {
+	voters, majority := s.ranking(value)
+	leader := slices.IndexFunc(voters, func(m memberSpace) bool { return m.Replica == s.replica.id })
+	if leader < 0 || len(voters) < majority {
+		return memberSpace{}, false
+	}
+	return voters[max(leader, majority-1)], true
+}
+
+// promised returns the bytes that the image needs once all admitted writes are applied.
+func (s *Space) promised() int64 {
+	state := &s.replica.store.State
+	if d := s.replica.device; d != nil && state.Writer == d.writer {
+		maps.DeleteFunc(s.admitted, func(_ int64, batch uint64) bool { return batch <= state.Sequence })
+	}
+	return s.Allocated() + int64(len(s.admitted))*s.replica.store.Identity().ExtentSize
+}
+
+// admit reports whether a device may stage an operation. s may be nil.
+func (s *Space) admit(d *Device, o operation) bool {
+	if s == nil || o.kind != opWrite {
+		return true
+	}
+
+	var fresh []int64
+	size := s.replica.store.Identity().ExtentSize
+	for extent := o.offset / size; extent*size < o.offset+o.length; extent++ {
+		if !s.replica.store.IsAllocated(extent) && s.admitted[extent] <= s.replica.store.State.Sequence {
+			fresh = append(fresh, extent)
+		}
+	}
+	if len(fresh) == 0 {
+		return true
+	}
+
+	needed := int64(len(fresh)) * size
+	if limit, isKnown := s.bottleneck(limitOf); !isKnown || s.promised()+needed > limit.Limit {
+		s.refused = needed
+		return false
+	}
+
+	s.refused = 0
+	s.blocked = 0
+	for _, extent := range fresh {
+		s.admitted[extent] = d.sequence() + 1
+	}
+	return true
+}
+
+// forgetWrites is called when a device is attached or detached. s may be nil.
+func (s *Space) forgetWrites() {
+	if s != nil {
+		clear(s.admitted)
+		s.refused = 0
+		s.blocked = 0
+	}
+}
+
+// Room is a leader's knowledge of the disks of itself and a majority. Sizes are in bytes.
+type Room struct {
+	// Capacity is how large the image may become. It is 0 if the disks grant nothing more than a rescue needs.
+	Capacity int64
+	// Cell is the cell whose disk sets the capacity.
+	Cell uint64
+	// Blocked is how long writes have been waiting for space.
+	Blocked time.Duration
+	// DiskSize is the size of the median voter's disk.
+	DiskSize int64
+}
+
+// Room returns the present room. It is unknown unless this replica leads, and a majority has answered.
+func (s *Space) Room() (room Room, isKnown bool) {
+	capacity, isKnown := s.bottleneck(capacityOf)
+	if !isKnown || !s.replica.isLeader() {
+		return Room{}, false
+	}
+
+	voters, majority := s.ranking(totalOf)
+	room = Room{Capacity: max(0, capacity.Capacity), Cell: capacity.Cell, DiskSize: voters[majority-1].Total}
+	room.Blocked = s.shortage()
+
+	// Deleted data counts as room, but a file system need not reuse its place.
+	if room.Blocked > 0 || s.request.IsRescue {
+		limit, _ := s.bottleneck(limitOf)
+		room.Capacity = 0
+		room.Cell = limit.Cell
+	}
+
+	return room, !s.lacksOffers() || room.Capacity > s.Allocated()
 }

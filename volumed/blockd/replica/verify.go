@@ -59,8 +59,8 @@ func (r *Replica) advanceVerifier() {
 
 	var readings []*store.Reading
 	for range verifiedPerRead {
-		extent, changed := r.store.NextChange(v.cursor, 0)
-		if changed == 0 {
+		extent := r.store.NextAllocated(v.cursor)
+		if extent < 0 {
 			break
 		}
 		readings = append(readings, r.store.BeginReadExtent(extent))

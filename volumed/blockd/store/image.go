@@ -73,7 +73,7 @@ func (r *Reading) sourceOf(extent int64) *sectorFile {
 	switch {
 	case r.view != nil && r.view.saved[extent]:
 		return &r.view.file
-	case r.store.extents.get(extent) == 0:
+	case !r.store.extents.has(extent):
 		return nil
 	}
 	return &r.store.image
@@ -134,6 +134,12 @@ func (r *Reading) Finish() error {
 // update lays the changes over one part.
 func (r *Reading) update(part readingPart) error {
 	source := r.sourceOf(part.extent)
+	if source == nil { // the extent may have been discarded during the read
+		clear(part.in(r.Data, r.Offset))
+		maps.DeleteFunc(r.Checksums, func(sector int64, _ uint32) bool { return part.contains(sector) })
+		return nil
+	}
+
 	for _, t := range r.changes {
 		common := t.intersect(part.span)
 		switch {
@@ -167,8 +173,8 @@ func (s *Store) WriteImage(p []byte, offset int64, index uint64, missing ...int6
 
 	for extent := range s.extents.split(offset, int64(len(p))) {
 		s.view.save(extent)
-		if s.extents.get(extent) == 0 {
-			s.enqueue(initializeTask(&s.image, s.extents.spanOf(extent)))
+		if !s.extents.has(extent) {
+			s.allocate(extent)
 		}
 		s.extents.mark(extent, index)
 	}
@@ -177,15 +183,16 @@ func (s *Store) WriteImage(p []byte, offset int64, index uint64, missing ...int6
 	return nil
 }
 
-// ZeroImage is like WriteImage with zeros. It skips extents that were never written, so that trimming a mostly empty
-// file system adds nothing to a later copy.
+// ZeroImage is like WriteImage with zeros. It discards the extents that it covers whole. It skips those that are not
+// allocated, so that trimming a mostly empty file system adds nothing to a later copy.
 func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 	if !IsAligned(offset, length) {
 		return errUnaligned
 	}
 
-	for extent, part := range s.extents.split(offset, length) {
-		if s.extents.get(extent) == 0 {
+	for extent, part := range s.extents.splitAllocated(offset, length) {
+		if part.length == s.extents.size {
+			s.Discard(extent, index)
 			continue
 		}
 
@@ -209,10 +216,8 @@ func (s *Store) RepairImage(sectors []byte, offset int64) {
 // sector has no checksum.
 func (s *Store) HashChecksums(h hash.Hash, offset, length int64, done func(complete bool)) {
 	var written []span
-	for extent, part := range s.extents.split(offset, length) {
-		if s.extents.get(extent) != 0 {
-			written = append(written, part)
-		}
+	for _, part := range s.extents.splitAllocated(offset, length) {
+		written = append(written, part)
 	}
 
 	var complete bool

@@ -14,6 +14,8 @@ const (
 	tasksPerBatch = 64
 	// taskOverhead is what a task adds to the backlog besides its data, in bytes.
 	taskOverhead = 256
+	// holeDiscount is how many bytes of a hole count as one of data. A hole takes no memory, but it delays later tasks.
+	holeDiscount = 64
 )
 
 // task is an element of the queue.
@@ -24,6 +26,10 @@ type task struct {
 	data    []byte  // the new contents; nil for zeros
 	missing []int64 // the offsets of the sectors that are stored as bad
 	isCopy  bool    // the new contents are unknown until the task has run
+	isHole  bool    // it frees its span
+	growth  int64   // what it adds to the bytes of the allocated extents
+
+	hasBegun bool // it is in a batch
 
 	run  func() error // runs concurrently with the store's methods; may be nil
 	done func()       // called by FinishBatch; may be nil
@@ -31,7 +37,12 @@ type task struct {
 	err  error
 }
 
-func (t *task) cost() int64 { return int64(len(t.data)) + taskOverhead }
+func (t *task) cost() int64 {
+	if t.isHole {
+		return t.length/holeDiscount + taskOverhead
+	}
+	return int64(len(t.data)) + taskOverhead
+}
 
 func (s *Store) enqueue(t *task) {
 	s.queue = append(s.queue, t)
@@ -55,7 +66,7 @@ func zeroTask(target *sectorFile, part span) *task {
 	return &task{target: target, span: part, run: func() error { return target.zero(part.offset, part.length) }}
 }
 
-// initializeTask writes the checksums of an extent that has never been written.
+// initializeTask writes the checksums of an extent of zeros that a view has not written.
 func initializeTask(target *sectorFile, extent span) *task {
 	return &task{target: target, span: extent, run: func() error { return target.expectZeros(extent.offset, extent.length) }}
 }
@@ -70,7 +81,10 @@ func (s *Store) Backlog() int64 { return s.backlog }
 func (s *Store) Expedite() { s.due = len(s.queue) }
 
 // Batch is the head of the queue on its way to the files. A store has at most one at a time.
-type Batch struct{ tasks []*task }
+type Batch struct {
+	tasks []*task
+	next  int // the first task that has not run
+}
 
 // BeginBatch returns the next batch, or nil if none is due. Small changes are collected, which saves each commit the
 // waking of a thread. The caller runs the result and, if that succeeds, passes it to FinishBatch.
@@ -78,10 +92,16 @@ func (s *Store) BeginBatch() *Batch {
 	if s.due == 0 && s.backlog < s.extents.size {
 		return nil
 	}
-	return &Batch{tasks: slices.Clone(s.queue[:min(len(s.queue), tasksPerBatch)])}
+
+	b := &Batch{tasks: slices.Clone(s.queue[:min(len(s.queue), tasksPerBatch)])}
+	for _, t := range b.tasks {
+		t.hasBegun = true
+	}
+	return b
 }
 
-// Run does the I/O. It may run concurrently with the store's methods. After an error the store must be opened again.
+// Run does the I/O. It may run concurrently with the store's methods. After an error for which IsFull holds, another
+// call continues the batch. After any other, the store must be opened again.
 func (b *Batch) Run() error {
 	for _, t := range b.tasks {
 		if len(t.data) > 0 {
@@ -89,7 +109,8 @@ func (b *Batch) Run() error {
 		}
 	}
 
-	for _, t := range b.tasks {
+	for ; b.next < len(b.tasks); b.next++ {
+		t := b.tasks[b.next]
 		if t.run != nil {
 			t.err = t.run()
 		}
@@ -108,6 +129,7 @@ func (s *Store) FinishBatch(b *Batch) {
 
 	for _, t := range b.tasks {
 		s.backlog -= t.cost()
+		s.occupied += t.growth
 		if t.err != nil {
 			t.view.Fail(fmt.Errorf("save a changed extent: %w", t.err))
 		}

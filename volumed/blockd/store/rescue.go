@@ -119,11 +119,11 @@ func (r *ring) skipTo(next *header, loss *Loss) bool {
 	return true
 }
 
-// AdoptExtents makes the extents count as written that have checksums, but are not in the table. Only a missing entry or
+// AdoptExtents makes the extents count as written that have checksums, although the table says otherwise. Only a missing entry or
 // checkpoint knew of them.
 func (s *Store) AdoptExtents() error {
 	for extent, part := range s.extents.split(0, s.State.Size) {
-		if s.extents.get(extent) != 0 {
+		if s.extents.has(extent) {
 			continue
 		}
 

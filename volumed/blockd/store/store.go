@@ -8,6 +8,8 @@
 // Each sector has a checksum, which is computed from the data that is written and never from the image. Every read
 // verifies it.
 //
+// The image is sparse. An extent gets all its disk space with its first write, and gives it back when it is zeroed whole.
+//
 // The package reaches the disk only through [Files] and is not safe for concurrent use, except where noted.
 package store
 
@@ -151,7 +153,8 @@ type checkpoint struct {
 	MixedUntil   uint64
 	Copied       CopyProgress
 	Health       Health
-	Extents      int64  // the number of words in the extent table
+	Gaps         []byte // a bitmap of the regions that the extent table lacks
+	Extents      int64  // the number of words in that table, if it had all regions
 	ExtentsTotal uint64 // the sum of their indexes
 	Term, Vote   uint64
 	Position     int64  // the log position at which replay starts
@@ -184,6 +187,7 @@ type Store struct {
 	queue    []*task    // changes that have not reached the files, oldest first
 	backlog  int64      // the cost of the queue
 	due      int        // the tasks at the head of the queue that must not wait for more
+	occupied int64      // the bytes of the allocated extents, without the changes in the queue
 	readings []*Reading // those that have begun and not finished
 }
 
@@ -252,6 +256,7 @@ func load(files Files, c checkpoint, readLog func(*Store) error) (*Store, error)
 		s.Health.Suspect = true
 	}
 
+	s.occupied = s.Allocated()
 	return s, err
 }
 
@@ -352,7 +357,8 @@ func (s *Store) BeginCheckpoint() *Checkpoint {
 	c := s.durable
 	c.Copied = s.Copied
 	c.Health = s.Health
-	c.Extents = int64(len(s.extents.changed))
+	c.Gaps = s.extents.gaps()
+	c.Extents = s.extents.count
 	c.ExtentsTotal = s.extents.total
 	c.State = s.State.Clone()
 	c.MixedUntil = s.MixedUntil

@@ -17,8 +17,9 @@ type View struct {
 	err   error
 
 	index uint64 // the applied index when the view was opened
-	// changed is the extent table at that index, with a later index for each extent that the view itself has written.
-	changed []uint64
+	// changed has the indexes of the extent table at that index, and a later one for each extent that the view itself has
+	// written. It has them only for the saved extents, because the others have not changed in the image.
+	changed map[int64]uint64
 }
 
 // OpenView returns a view of the applied state, which must not be a mixture. file is empty. A store has at most one view,
@@ -31,8 +32,7 @@ func (s *Store) OpenView(file File) *View {
 	s.view = &View{Size: s.State.Size, store: s, saved: map[int64]bool{}}
 	s.view.file = sectorFile{data: file, checksums: file, base: s.State.Size + s.extents.size}
 	s.view.index = s.State.Index
-	s.view.changed = make([]uint64, (s.State.Size+s.extents.size-1)/s.extents.size)
-	copy(s.view.changed, s.extents.changed)
+	s.view.changed = map[int64]uint64{}
 	return s.view
 }
 
@@ -43,11 +43,16 @@ func (s *Store) ViewVersions(unknown uint64) []uint64 {
 		return nil
 	}
 
-	versions := slices.Clone(s.view.changed)
-	for extent, index := range versions {
-		if index > s.view.index {
-			versions[extent] = unknown
+	versions := make([]uint64, (s.view.Size+s.extents.size-1)/s.extents.size)
+	for extent := range int64(len(versions)) {
+		index := s.extents.get(extent)
+		if s.view.saved[extent] {
+			index = s.view.changed[extent]
 		}
+		if index > s.view.index {
+			index = unknown
+		}
+		versions[extent] = index
 	}
 	return versions
 }
@@ -74,8 +79,9 @@ func (v *View) save(extent int64) {
 	}
 
 	v.saved[extent] = true
+	v.changed[extent] = v.store.extents.get(extent)
 	whole := v.store.extents.spanOf(extent)
-	if v.store.extents.get(extent) == 0 {
+	if !v.store.extents.has(extent) {
 		v.enqueue(initializeTask(&v.file, whole))
 		return
 	}

@@ -44,7 +44,8 @@ const disasterExposure = v => ui.tile('Lost if all cells are destroyed', v.last_
   Backup: v.last_backup ? f.dateTime(v.last_backup) : 'none',
 });
 
-const dataTile = v => ui.tile('Size', v.only_host_directories ? f.none : f.bytes(v.bytes), v.capacity ? `of ${f.bytes(v.capacity)}` : '', {
+const dataTile = v => ui.tile('Size', v.only_host_directories ? f.none : f.bytes(v.bytes), '', {
+  ...v.replication === 'sync' && {History: f.bytes(v.history_bytes ?? 0), 'Room left': f.bytes(v.room_bytes ?? 0)},
   Owner: [ui.cellLink(v.owner), v.moving_to && [' → ', ui.cellLink(v.moving_to)]],
   Serving: v.serving ? 'yes' : 'no',
 });

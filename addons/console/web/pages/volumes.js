@@ -10,6 +10,7 @@ export function volumes() {
     return [title, ui.card('', ui.empty('volumes', 'No volumes', 'Add `volume data /data` to a stateful workload.'))];
   }
   const lost = v => v.losses?.filter(loss => !loss.acknowledged).map(loss => ui.note(f.describeLoss(loss)));
+  const ifSync = (v, bytes) => v.replication === 'sync' ? f.bytes(bytes ?? 0) : f.none;
   const unreplicated = v => ui.note(v.host_directories && `Not replicated: ${v.host_directories.join(', ')}`);
   return [
     title,
@@ -22,6 +23,8 @@ export function volumes() {
       ['Replicas', v => [!v.only_host_directories && replicas(v), unreplicated(v)]],
       ['At risk', f.atRisk],
       ['Size', v => f.bytes(v.bytes), {class: 'number', sort: v => v.bytes}],
+      ['History', v => ifSync(v, v.history_bytes), {class: 'number', sort: v => v.history_bytes ?? 0}],
+      ['Room', v => ifSync(v, v.room_bytes), {class: 'number', sort: v => v.room_bytes ?? 0}],
       ['Last backup', v => v.last_backup ? f.ago(v.last_backup) : 'none', {class: 'number'}],
     ])),
   ];

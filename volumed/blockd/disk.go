@@ -1,0 +1,170 @@
+package blockd
+
+import (
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/diskbudget"
+	"colloid.net/volumed/blockd/replica"
+)
+
+const (
+	// fileReserve is beside the replicas. Its name is not that of a group.
+	fileReserve = ".reserve"
+	// loanTime is how long a volume keeps the reserve unless it asks again, and loanTurn how long if another asks too.
+	loanTime = 5 * time.Second
+	loanTurn = 20 * time.Second
+	// spareMax is the free space that the reserve leaves to the other daemons when it is filled again.
+	spareMax = 16 << 20
+)
+
+// hostDisk divides the file system that holds the replicas among them.
+//
+// It keeps a preallocated file, the reserve. A volume on a full disk may need a little space before it can give any back:
+// to apply its log, and to replay its journal. The file is then emptied for one volume at a time.
+type hostDisk struct {
+	directory string
+	missing   atomic.Int64           // the bytes that the reserve lacks
+	borrower  atomic.Pointer[volume] // nil if the reserve is not lent
+
+	mutex        sync.Mutex // held during I/O
+	lent, wanted time.Time  // when the loan began, and when the borrower last asked
+}
+
+// measure describes the disk for one of some volumes, and begins or ends its loan.
+func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpace {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+
+	disk, err := diskbudget.Measure(h.directory)
+	if err != nil {
+		return replica.DiskSpace{} // a disk that does not answer has no room
+	}
+
+	size := diskbudget.Reserve.Of(disk.Total)
+	isShort := h.withoutReserve(disk).Room(diskbudget.Writes)/int64(volumes) < min(size, logSize)
+	h.lend(v, borrow && isShort)
+
+	kept := h.resizeReserve(disk)
+	h.missing.Store(max(0, size-kept))
+	disk, _ = diskbudget.Measure(h.directory)
+
+	own := h.withoutReserve(disk)
+	space := replica.DiskSpace{Total: disk.Total, Room: own.Room(diskbudget.Volumes), Reserve: min(size, kept+disk.Free)}
+	space.Room -= space.Room / 128 // for the checksums
+	space.Credit = max(0, own.Room(diskbudget.Writes))
+	space.Rivals = volumes - 1
+	if h.borrower.Load() == v {
+		space.Credit = space.Reserve - space.Reserve/16
+		space.Rivals = 0
+	}
+
+	return space
+}
+
+// withoutReserve describes a disk as it would be with a complete reserve.
+func (h *hostDisk) withoutReserve(disk diskbudget.Disk) diskbudget.Disk {
+	disk.Free -= h.missing.Load()
+	return disk
+}
+
+func (h *hostDisk) lend(v *volume, borrow bool) {
+	switch borrower := h.borrower.Load(); {
+	case borrow && borrower == v:
+		h.wanted = time.Now()
+	case borrow && (borrower == nil || time.Since(h.lent) > loanTurn || time.Since(h.wanted) > loanTime):
+		h.borrower.Store(v)
+		h.lent = time.Now()
+		h.wanted = h.lent
+	case borrower == v || time.Since(h.wanted) > loanTime:
+		h.borrower.Store(nil)
+	}
+}
+
+// resizeReserve empties the reserve while it is lent, and otherwise fills it as far as it can. It returns its size.
+func (h *hostDisk) resizeReserve(disk diskbudget.Disk) (bytes int64) {
+	opened, err := os.OpenFile(filepath.Join(h.directory, fileReserve), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return 0
+	}
+	defer opened.Close()
+
+	// After a failure, the next measurement tries again.
+	reserve := file{opened}
+	present := reserve.allocated()
+	spare := min(spareMax, diskbudget.Writes.Of(disk.Total)/2)
+	wanted := min(diskbudget.Reserve.Of(disk.Total), present+disk.Free-spare)
+	switch isLent := h.borrower.Load() != nil; {
+	case isLent && present > 0:
+		_ = reserve.Truncate(0)
+		_ = reserve.Sync() // btrfs frees the space only with a commit
+	case !isLent && wanted > present:
+		_ = reserve.fallocate(0, 0, wanted)
+	}
+
+	return reserve.allocated()
+}
+
+// removeReserve frees the reserve of a host that has no replica left.
+func (h *hostDisk) removeReserve() {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	_ = os.Remove(filepath.Join(h.directory, fileReserve)) // a host that never had a replica has none
+}
+
+// mayAllocate reports whether a volume may take some bytes. A follower outside the majority gets writes beyond its credit,
+// and must leave the end of the disk to the other daemons.
+func (h *hostDisk) mayAllocate(v *volume, bytes int64) bool {
+	disk, err := diskbudget.Measure(h.directory)
+	if err != nil || h.borrower.Load() == v {
+		return true // the file system decides
+	}
+	return h.withoutReserve(disk).Free-bytes >= diskbudget.Writes.Of(disk.Total)/2
+}
+
+// holdsHistory reports whether volumed keeps its snapshots on the same file system.
+func (h *hostDisk) holdsHistory() bool {
+	var own, other unix.Stat_t
+	isKnown := unix.Stat(h.directory, &own) == nil && unix.Stat(filepath.Join(h.directory, "../../volumed"), &other) == nil
+	return isKnown && own.Dev == other.Dev
+}
+
+// imageFile is an image that stays within its host's budget.
+type imageFile struct {
+	file
+	volume *volume
+}
+
+// Allocate fails before the disk is full.
+func (f imageFile) Allocate(offset, length int64) error {
+	if !f.volume.daemon.disk.mayAllocate(f.volume, length) {
+		return unix.ENOSPC
+	}
+	return f.file.Allocate(offset, length)
+}
+
+// replicaDisk implements replica.Disk.
+type replicaDisk struct {
+	volume *volume
+	files  *replicaFiles
+}
+
+func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
+	d.files.extend(size)
+	space := d.volume.measureDisk(borrow)
+
+	// volumed removes old snapshots long before the disk reaches the floor of the volumes.
+	if evictable := d.volume.want.Load().GetEvictableMib(); evictable > 0 && d.volume.daemon.disk.holdsHistory() {
+		space.Room += int64(evictable) << 20
+	}
+	return space
+}
+
+func (v *volume) measureDisk(borrow bool) replica.DiskSpace {
+	return v.daemon.disk.measure(v, max(1, len(v.daemon.allVolumes())), borrow)
+}

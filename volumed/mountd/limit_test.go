@@ -1,0 +1,30 @@
+package mountd
+
+import (
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/volumed/holder"
+)
+
+func TestAFileSystemShowsTheRoomOfItsHosts(t *testing.T) {
+	const size = 100 << 30
+	fs := unix.Statfs_t{Blocks: size / blockSize, Files: 1 << 20, Ffree: 1 << 20}
+	for name, test := range map[string]struct {
+		room       holder.Room
+		shown      int64
+		isForHosts bool
+	}{
+		"large hosts":           {holder.Room{Capacity: 2 * size}, size - 16<<20, false},
+		"small hosts":           {holder.Room{Capacity: 39 << 30}, 39<<30 - journalMax, true},
+		"full hosts":            {holder.Room{}, 0, true},
+		"a quota that is lower": {holder.Room{Capacity: 39 << 30, Quota: 1 << 30}, 1<<30 - journalMax, false},
+		"a hostile blockd":      {holder.Room{Capacity: -1 << 63}, 0, true},
+	} {
+		blocks, isForHosts := reservedBlocks(&fs, size, test.room)
+		if shown := int64(fs.Blocks-blocks) * blockSize; shown != test.shown || isForHosts != test.isForHosts {
+			t.Errorf("%s: got %d MiB and %t, want %d and %t", name, shown>>20, isForHosts, test.shown>>20, test.isForHosts)
+		}
+	}
+}
