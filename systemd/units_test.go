@@ -106,3 +106,14 @@ func TestHelperThatOverridesFileModesSeesOnlyListedFiles(t *testing.T) {
 		}
 	}
 }
+
+// Units stop in the reverse of this order. The handover of a volume may go through bpfd's tunnel.
+func TestShutdownLeavesWhatAHandoverNeeds(t *testing.T) {
+	order := []string{"edged", "runnerd", "mountd", "blockd", "bpfd", "meshd"}
+	for i, name := range order[:len(order)-1] {
+		needed := "colloid-" + order[i+1] + ".service"
+		if !slices.Contains(values(t, "colloid-"+name+".service", "After"), needed) {
+			t.Errorf("%s may stop before %s has", needed, name)
+		}
+	}
+}

@@ -352,12 +352,19 @@ func (l *leader) successor() uint64 {
 		return 0
 	}
 
+	// A voter that lags catches up during the transfer, which is still much quicker than waiting for failover_after.
+	var lagging uint64
 	for _, cell := range l.triage.heirs() {
 		m := l.memberOn(cell)
-		isReady := m.GetVoter() && m.Current
-		if cell != l.self && isReady && l.usable(cell) {
+		isVoting := m.GetVoter() && m.Responding
+		switch {
+		case cell == l.self || !isVoting || !l.usable(cell):
+		case m.Current:
 			return m.Replica
+		default:
+			lagging = cmp.Or(lagging, m.Replica)
 		}
 	}
-	return 0
+
+	return lagging
 }

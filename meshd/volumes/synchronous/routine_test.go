@@ -93,3 +93,16 @@ func TestAVoterLeavesOnlyIfTheMajorityRemains(t *testing.T) {
 		t.Errorf("got %v, want a refusal with a remedy", err)
 	}
 }
+
+func TestAShutdownHandsOverEvenIfNoFollowerIsCurrent(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	s := c.status(1, 1, 1, 2, 3)
+	for i, want := range []uint64{103, 102} {
+		s.Members[i+1].Current = false
+		c.c.HelperStatus(s)
+		if c.wait(time.Second); c.command.Successor != want {
+			t.Errorf("with the members %v, the successor is %d, want %d", s.Members, c.command.Successor, want)
+		}
+	}
+}
