@@ -12,6 +12,7 @@ import (
 	"net"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -189,8 +190,10 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 			d.sealed = append(d.sealed, string(r.Plain))
 		}
 
-		digest := sha256.Sum256(r.Plain)
+		digest := workload.EnvironmentDigest(digestKey(r.Key), client.NameOf(r.Key), r.Plain)
 		return api.OK, digest[:]
+	case api.CodeDigestKey:
+		return api.OK, digestKey(string(payload))
 	}
 
 	d.requests = append(d.requests, fmt.Sprintf("%02x %q", code, payload))
@@ -221,6 +224,11 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 	}
 
 	return api.OK, nil
+}
+
+func digestKey(key string) []byte {
+	sum := sha256.Sum256([]byte(client.NameOf(key)))
+	return sum[:]
 }
 
 func document(value any) (api.ReplyStatus, []byte) {
@@ -264,7 +272,7 @@ func (d *fakeDaemon) write(code api.Code, payload []byte) (api.ReplyStatus, []by
 	}
 
 	held := d.entries(request.Key)
-	seen, _ := client.Expectation(&held)
+	seen, _ := strconv.ParseUint(held.Digest, 16, 64)
 	if len(held.Entries) == 0 {
 		seen = api.ExpectAbsent
 	}

@@ -129,7 +129,7 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 
 // jobDefinition returns the file from which `colloid run` makes a one-off copy of a scheduled job.
 func (s *server) jobDefinition(ctx context.Context, key string) (string, error) {
-	entries, err := s.entries(ctx, key)
+	entries, err := s.signedEntries(ctx, key)
 	if err != nil {
 		return "", fmt.Errorf("read %s: %w", key, err)
 	}

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -136,7 +137,7 @@ func (s *server) completeDraft(ctx context.Context, d draft) (string, error) {
 		return unmask(d.Text, "")
 	}
 
-	entries, err := s.entries(ctx, d.Key)
+	entries, err := s.signedEntries(ctx, d.Key)
 	if errors.Is(err, api.ErrNotFound) {
 		return "", errEditConflict
 	}
@@ -154,6 +155,27 @@ func (s *server) completeDraft(ctx context.Context, d draft) (string, error) {
 
 	text, err := unmask(d.Text, workload.Format(d.Key, spec))
 	return unpinNewImage(text, d.Key, spec), err
+}
+
+// signedEntries is like entries for values that an action signs again. The CLI verifies those of a remote cluster.
+func (s *server) signedEntries(ctx context.Context, key string) (*api.Entries, error) {
+	if s.ClusterFlag == "" {
+		return s.entries(ctx, key)
+	}
+
+	// A conflict makes the command fail after it has printed the values.
+	output, _, err := s.run(ctx, invocation{arguments: []string{"get", "--output=json", "--", key}})
+	var verified struct {
+		api.Entries
+		Unsigned bool `json:"unsigned"`
+	}
+	if decodeErr := json.Unmarshal([]byte(output), &verified); decodeErr != nil {
+		return nil, cmp.Or(err, decodeErr)
+	}
+	if verified.Unsigned {
+		return nil, fmt.Errorf("the hosts show no valid signature for %s: apply it from its file", key)
+	}
+	return &verified.Entries, nil
 }
 
 // soleSpec returns the definition of a workload that can be edited or copied.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -87,7 +88,7 @@ func (r *restore) run(name string) error {
 		t = target{volume: name}
 	}
 
-	p, err := r.plan(t)
+	p, err := r.plan(name, t)
 	if err != nil {
 		return err
 	}
@@ -155,7 +156,7 @@ func (r *restore) chooseBackup(name string) error {
 	return nil
 }
 
-func (r *restore) plan(t target) (*plan, error) {
+func (r *restore) plan(name string, t target) (*plan, error) {
 	now, err := r.readCluster()
 	if err != nil {
 		return nil, err
@@ -167,6 +168,10 @@ func (r *restore) plan(t target) (*plan, error) {
 		return nil, r.explain(err)
 	}
 
+	if err := r.confirmDefinitions(name, saved); err != nil {
+		return nil, err
+	}
+
 	p, err := makePlan(r.backup, saved, t, now)
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%s; nothing was changed", output.Printable(err.Error()))
@@ -176,18 +181,14 @@ func (r *restore) plan(t target) (*plan, error) {
 }
 
 func (r *restore) readCluster() (cluster, error) {
-	now := cluster{volumes: map[string]bool{}, workloads: map[string]string{}, interrupted: map[string]bool{}}
-	keys, err := r.session.WorkloadKeys()
+	now := cluster{workloads: map[string]string{}, interrupted: map[string]bool{}}
+	all, err := r.session.Workloads()
 	if err != nil {
 		return now, err
 	}
 
-	for _, key := range keys {
-		entries, err := r.session.Get(key)
-		if err != nil {
-			return now, err
-		}
-
+	for _, entries := range all {
+		key := entries.Key
 		for _, v := range client.LiveValues(entries) {
 			if spec, err := workload.Decode(v.Value); err == nil && spec.IsBeingRestored() {
 				now.interrupted[spec.GroupName(key)] = true
@@ -197,16 +198,63 @@ func (r *restore) readCluster() (cluster, error) {
 		}
 	}
 
-	status, err := r.session.Status(false)
+	now.volumes, err = client.Agree(r.session, "the volumes", func(host *client.Session) (map[string]bool, error) {
+		status, err := host.Status(false)
+		exists := map[string]bool{}
+		for _, v := range status.Volumes {
+			exists[v.Name] = true
+		}
+		return exists, err
+	})
+	return now, err
+}
+
+// confirmDefinitions has a second host read the backup from its own destination, because the operator signs its definitions.
+// Passing the request on to another host's unit would need a permission that also lets the second host overwrite volumes.
+func (r *restore) confirmDefinitions(name string, saved []api.BackupDefinition) error {
+	if !r.isSigned || !r.session.HasWitness() {
+		return nil
+	}
+
+	var dissenters []string
+	for host := range r.session.Witnesses() {
+		status, err := host.Status(false)
+		own := slices.IndexFunc(status.Backups, func(h api.BackupHost) bool { return h.Cell == host.Cell() })
+		if err != nil || own < 0 {
+			continue
+		}
+
+		u := &unit{ctx: r.ctx, session: host, status: status, BackupHost: status.Backups[own]}
+		if r.isAlsoReadBy(u, name, saved) {
+			return nil
+		}
+		dissenters = append(dissenters, host.Path)
+	}
+
+	if len(dissenters) > 0 {
+		return exit.Errorf(exit.Failed, "%s cannot confirm backup %s as %s has read it, so nothing was changed: if the hosts have "+
+			"different destinations, use --ssh to choose the one that you trust", strings.Join(dissenters, " and "), r.backup.ID, r.session.Path)
+	}
+
+	r.app.Talk("warning: no other host has a backup destination, so only %s vouches for these definitions", r.session.Path)
+	return nil
+}
+
+// isAlsoReadBy reports whether a unit leads to the same backup and definitions.
+func (r *restore) isAlsoReadBy(u *unit, name string, saved []api.BackupDefinition) bool {
+	backups, err := u.list()
 	if err != nil {
-		return now, err
+		return false
 	}
 
-	for _, v := range status.Volumes {
-		now.volumes[v.Name] = true
+	backup, err := chooseBackup(backups, r.from, name, time.Now())
+	if err != nil || !reflect.DeepEqual(backup, r.backup) {
+		return false
 	}
 
-	return now, nil
+	var theirs []api.BackupDefinition
+	err = u.call(api.BackupRead, backup.ID+"/"+api.BackupDefinitions, &theirs)
+	return err == nil && reflect.DeepEqual(theirs, saved)
 }
 
 // withSignature signs a permission to restore, if the cluster requires one, and repeats read until the unit's cell has it.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 )
@@ -25,6 +26,8 @@ type Environment struct {
 	Root     bool                // effective user is root
 	// Abandon exits the process while Main is still running, like os.Exit. If nil, Main always waits for the command.
 	Abandon func(status int)
+	// Relay, if set, connects to the relay of a host in place of ssh.
+	Relay func(ssh.Destination) (io.ReadWriteCloser, error)
 }
 
 // App holds the I/O streams, global flags and daemon connection settings of one CLI run. Commands are plain
@@ -50,6 +53,7 @@ type App struct {
 	Watches atomic.Bool
 
 	remote      remote
+	localMode   trustMode
 	pushed      PushedImages
 	waiting     waiting
 	consents    map[string][]string // see consentsName; nil until it is needed

@@ -60,8 +60,13 @@ type Session struct {
 	Relay  *relay.Client // nil for the local cell
 	App    *App
 
-	origins      map[string][]byte // see EditedFrom
-	transaction  *transaction      // see atomically
+	link      *link // nil for the local cell
+	mode      *trustMode
+	isAlone   bool // it asks no witnesses
+	isWitness bool
+	distrusts bool // see Distrusting
+
+	transaction  *transaction // see atomically
 	hasCompacted bool
 	changeIndex  uint64 // see AwaitChange
 }
@@ -122,7 +127,7 @@ func (a *App) dialLocal() (*Session, error) {
 
 		client, err := api.Dial(path)
 		if err == nil {
-			return &Session{Client: client, Dialer: api.SocketDialer(path), Path: path, App: a}, nil
+			return &Session{Client: client, Dialer: api.SocketDialer(path), Path: path, App: a, mode: &a.localMode}, nil
 		}
 		if !errors.Is(refused, os.ErrPermission) {
 			refused = err // includes the remedy
@@ -225,16 +230,6 @@ func hint(number uint16, text string) string {
 	return ""
 }
 
-// Get reads a key. For a missing key it returns no values and no error.
-func (s *Session) Get(key string) (*api.Entries, error) {
-	entries := &api.Entries{Key: key}
-	err := s.Call(api.CodeGet, []byte(key), entries)
-	if errors.Is(err, api.ErrNotFound) {
-		return &api.Entries{Key: key}, nil
-	}
-	return entries, s.Explain(key, err)
-}
-
 // List returns the keys with a prefix, sorted.
 func (s *Session) List(prefix string) ([]string, error) {
 	var keys api.KeyList
@@ -268,8 +263,7 @@ func (s *Session) Hello() (*api.HelloReply, error) {
 // WorkloadKinds lists the key prefixes under which workloads are stored.
 var WorkloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, workload.KindWasm, workload.KindJob}
 
-// FullKey is like Keys, but refuses a project. The cell chooses a project's workloads, so a command that signs a grant
-// or deletes must not follow it.
+// FullKey is like Keys, but refuses a project.
 func (s *Session) FullKey(name string) (string, error) {
 	name = s.Qualify(name)
 	keys, err := s.keys(name)
@@ -331,17 +325,18 @@ func (s *Session) keys(name string) ([]string, error) {
 }
 
 func (s *Session) projectKeys(project string) ([]string, error) {
-	status, err := s.Status(false)
+	keys, err := Agree(s, "the workloads of "+project, func(host *Session) (keys []string, err error) {
+		status, err := host.Status(false)
+		for _, w := range status.Workloads {
+			// A workload with the project's own name would have been found by its key.
+			if w.Project == project && NameOf(w.Key) != project {
+				keys = append(keys, w.Key)
+			}
+		}
+		return keys, err
+	})
 	if err != nil {
 		return nil, err
-	}
-
-	var keys []string
-	for _, w := range status.Workloads {
-		// A workload with the project's own name would have been found by its key.
-		if w.Project == project && NameOf(w.Key) != project {
-			keys = append(keys, w.Key)
-		}
 	}
 
 	if len(keys) == 0 {

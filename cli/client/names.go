@@ -43,8 +43,12 @@ func (s *Session) WorkloadKey(name string) (string, error) {
 		return "", err
 	}
 
-	keys, err := s.WorkloadKeys()
-	if err == nil && !slices.Contains(keys, key) {
+	if !isWorkload(key) {
+		return key, s.UnknownWorkload(name)
+	}
+
+	stored, err := s.Get(key)
+	if err == nil && len(LiveValues(stored)) == 0 {
 		err = s.UnknownWorkload(name)
 	}
 
@@ -82,18 +86,6 @@ func CellName(status *api.Status, id string) string {
 		return name
 	}
 	return output.ShortID(id)
-}
-
-// WorkloadKeys returns the keys of all stored workloads.
-func (s *Session) WorkloadKeys() (all []string, err error) {
-	for _, kind := range WorkloadKinds {
-		keys, err := s.List(string(kind) + ".")
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, keys...)
-	}
-	return all, nil
 }
 
 // NameOf returns a workload's name without its kind, which is how all output calls it. Other keys are returned unchanged.

@@ -22,8 +22,11 @@ func (s *Session) Qualify(name string) string {
 	}
 
 	isNamed := func(w api.WorkloadStatus) bool { return NameOf(w.Key) == name || w.Project == name }
-	status, err := s.Status(false)
-	if err != nil || slices.ContainsFunc(status.Workloads, isNamed) {
+	isTaken, err := Agree(s, name, func(host *Session) (bool, error) {
+		status, err := host.Status(false)
+		return slices.ContainsFunc(status.Workloads, isNamed), err
+	})
+	if err != nil || isTaken {
 		return name // the caller's own request reports a problem with the cell
 	}
 

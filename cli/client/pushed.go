@@ -40,9 +40,13 @@ func (a *App) PushedImages() PushedImages {
 	defer s.Close()
 
 	var status api.Status
-	if s.Call(api.CodeStatus, []byte{0}, &status) == nil {
-		a.pushed = PushedImages(filepath.Join(a.configDirectory(), "pushed", "cluster-"+url.QueryEscape(status.Cell.Cluster)))
+	if s.link != nil {
+		status.Cell.Cluster = s.Cluster()
+	} else if s.Call(api.CodeStatus, []byte{0}, &status) != nil {
+		return ""
 	}
+
+	a.pushed = PushedImages(filepath.Join(a.configDirectory(), "pushed", "cluster-"+url.QueryEscape(status.Cell.Cluster)))
 	return a.pushed
 }
 

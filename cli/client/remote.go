@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/cli/client/paths"
@@ -47,6 +48,12 @@ type remote struct {
 type link struct {
 	destination ssh.Destination
 	relay       *relay.Client
+	self        api.CellSelf // as reported on connecting
+	hasPeers    bool
+	mode        *trustMode
+	witnesses   *witnesses // nil unless this is the cell that the run uses
+
+	hasDissented atomic.Bool // see warnOfDissent
 }
 
 // Target returns the remote cluster that the flags, the environment or the current context select, in that order. It
@@ -134,14 +141,15 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 func (a *App) chooseCell(target *Context) (*link, error) {
 	for len(target.Cells) > 0 {
 		chosen, failed, err := a.firstCell(target)
-		if err != nil || target.Root.IsZero() {
-			return chosen, err
+		if err != nil {
+			return nil, err
 		}
 
-		witnesses := slices.DeleteFunc(slices.Clone(target.Cells), func(d ssh.Destination) bool {
-			return d == chosen.destination || slices.Contains(failed, d)
-		})
-		a.learnRevocations(target, chosen, witnesses)
+		chosen.mode.target = target
+		chosen.witnesses = newWitnesses(a, target, chosen, failed)
+		if !target.Root.IsZero() {
+			a.learnRevocations(target, chosen)
+		}
 		if slices.Contains(target.Cells, chosen.destination) {
 			return chosen, nil
 		}
@@ -154,9 +162,9 @@ func (a *App) chooseCell(target *Context) (*link, error) {
 func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination, err error) {
 	var failures []string
 	for _, destination := range target.Cells {
-		l, self, err := a.connect(destination, destination.Start, target.Cluster)
+		l, err := a.connect(destination, destination.Start, target.Cluster)
 		if err == nil {
-			err = a.noteID(target, destination, self.ID)
+			err = a.noteID(target, destination, l.self.ID)
 		}
 		if err != nil {
 			failures = append(failures, output.Printable(fmt.Sprintf("%s: %v", destination, err)))
@@ -164,7 +172,7 @@ func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination
 			continue
 		}
 
-		if isInTouch(self) {
+		if isInTouch(&l.self) {
 			chosen = l
 			break
 		}
@@ -248,7 +256,7 @@ func (a *App) amend(target *Context, change func(*Context)) {
 
 // DialCell opens a session on one remote cell, whatever the selected cluster is.
 func (a *App) DialCell(destination ssh.Destination) (*Session, error) {
-	l, _, err := a.connect(destination, destination.StartFresh, "")
+	l, err := a.connect(destination, destination.StartFresh, "")
 	var s *Session
 	if err == nil {
 		s, err = a.sessionOn(l)
@@ -261,11 +269,39 @@ func (a *App) DialCell(destination ssh.Destination) (*Session, error) {
 }
 
 // connect logs in to a host and checks that its cell answers and, unless cluster is empty, belongs to that cluster.
-func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.Process, error), cluster string,
-) (*link, *api.CellSelf, error) {
+func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.Process, error), cluster string) (*link, error) {
+	connection, err := a.startRelay(destination, start)
+	if err != nil {
+		return nil, err
+	}
+
+	l := &link{destination: destination, relay: connection, mode: new(trustMode)}
+	err = a.identify(l)
+	if err == nil && cluster != "" && l.self.Cluster != cluster {
+		err = errors.New("its cell belongs to another cluster: correct the context with `colloid context set`")
+	}
+	if err != nil {
+		connection.Close()
+		return nil, err
+	}
+
+	return l, nil
+}
+
+func (a *App) startRelay(destination ssh.Destination, start func(...string) (*ssh.Process, error)) (*relay.Client, error) {
+	if a.Relay != nil {
+		pipe, err := a.Relay(destination)
+		if err != nil {
+			return nil, err
+		}
+
+		a.AtExit(func() { pipe.Close() })
+		return relay.NewClient(pipe)
+	}
+
 	process, err := start("colloid", "relay")
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
 	a.AtExit(func() { process.Close() })
@@ -276,32 +312,28 @@ func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.P
 	if failure, ok := errors.AsType[*ssh.ExitError](err); ok && failure.Status == ssh.StatusNotFound {
 		err = errors.New("the host has no colloid command: install it with `colloid init` or `colloid cells add`")
 	}
-	if err != nil {
-		return nil, nil, err
-	}
-
-	l := &link{destination, connection}
-	self, err := a.identify(l)
-	if err == nil && cluster != "" && self.Cluster != cluster {
-		err = errors.New("its cell belongs to another cluster: correct the context with `colloid context set`")
-	}
-	if err != nil {
-		connection.Close()
-		return nil, nil, err
-	}
-
-	return l, self, nil
+	return connection, err
 }
 
-func (a *App) identify(l *link) (*api.CellSelf, error) {
+// identify records the identity that a link's cell reports.
+func (a *App) identify(l *link) error {
 	s, err := a.sessionOn(l)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer s.Close()
+
 	var status api.Status
-	err = s.Call(api.CodeStatus, []byte{0}, &status)
-	return &status.Cell, err
+	if err := s.Call(api.CodeStatus, []byte{0}, &status); err != nil {
+		return err
+	}
+	if !fullCellID.MatchString(status.Cell.ID) {
+		return fmt.Errorf("its cell reports the invalid ID %.40q", status.Cell.ID)
+	}
+
+	l.self = status.Cell
+	l.hasPeers = slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool { return !c.Self && c.State != api.MemberGone })
+	return nil
 }
 
 func (a *App) sessionOn(l *link) (*Session, error) {
@@ -310,7 +342,7 @@ func (a *App) sessionOn(l *link) (*Session, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Session{Client: connection, Dialer: dialer, Path: l.destination.String(), Relay: l.relay, App: a}, nil
+	return &Session{Client: connection, Dialer: dialer, Path: l.destination.String(), Relay: l.relay, App: a, link: l, mode: l.mode}, nil
 }
 
 // AtExit registers a function that closes a connection when the command returns or is abandoned.

@@ -13,21 +13,25 @@ import (
 // A stolen host still answers SSH, and can hide that it was revoked. Before the CLI uses a host of a context, it
 // therefore asks another one. A revocation counts only with an admin's signature, so no host can slander the others.
 
-// witnessesMax is the number of other hosts that are asked at once. The first answer is enough.
-const witnessesMax = 2
+// learnRevocations drops the hosts from a context that the chosen cell, or a witness, proves to be revoked.
+func (a *App) learnRevocations(target *Context, chosen *link) {
+	var views []*trust.View
+	if s, err := a.sessionOn(chosen); err == nil {
+		views = append(views, revocationsAt(s))
+		s.Close()
+	}
 
-// learnRevocations drops the hosts from a context that the chosen cell, or one of the witnesses, proves to be revoked.
-func (a *App) learnRevocations(target *Context, chosen *link, witnesses []ssh.Destination) {
-	views := []*trust.View{a.revocationsAt(chosen)}
-	for group := range slices.Chunk(witnesses, witnessesMax) {
-		view := a.askWitnesses(target.Cluster, group)
+	isConfirmed := false
+	for witness := range chosen.witnesses.all(1) {
+		view := revocationsAt(witness)
+		views = append(views, view)
 		if view != nil {
-			views = append(views, view)
+			isConfirmed = isInTouch(&witness.link.self)
 			break
 		}
 	}
-	if len(views) == 1 && len(target.Cells) > 1 {
-		a.Talk("warning: no other host confirms that %s has not been revoked", chosen.destination)
+	if !isConfirmed && len(target.Cells) > 1 {
+		chosen.witnesses.warnAlone()
 	}
 
 	var revoked []string
@@ -47,44 +51,10 @@ func (a *App) learnRevocations(target *Context, chosen *link, witnesses []ssh.De
 	_ = a.DropCells(target.Cluster, revoked, true) // if the file is read-only, the next command finds out again
 }
 
-// askWitnesses returns the revocations of the first cell that answers and is in touch with its cluster, or nil.
-func (a *App) askWitnesses(cluster string, witnesses []ssh.Destination) *trust.View {
-	answers := make(chan *trust.View, len(witnesses))
-	for _, destination := range witnesses {
-		go func() {
-			l, self, err := a.connect(destination, destination.Start, cluster)
-			if err != nil || !isInTouch(self) {
-				answers <- nil
-				return
-			}
-
-			answers <- a.revocationsAt(l)
-			l.relay.Close()
-		}()
-	}
-
-	for range witnesses {
-		view := <-answers
-		if view != nil {
-			return view
-		}
-	}
-	return nil
-}
-
-func isInTouch(self *api.CellSelf) bool { return self.State == api.PhaseActive && self.Isolated == "" }
-
 // revocationsAt returns a cell's unverified roster and revocations, or nil.
-func (a *App) revocationsAt(l *link) *trust.View {
-	s, err := a.sessionOn(l)
-	if err != nil {
-		return nil
-	}
-	defer s.Close()
-
+func revocationsAt(s *Session) *trust.View {
 	view := new(trust.View)
-	err = s.Client.DoJSON(api.CodeTrust, []byte(trust.PrefixRevoke), view)
-	if err != nil {
+	if s.Client.DoJSON(api.CodeTrust, []byte(trust.PrefixRevoke), view) != nil {
 		return nil
 	}
 	return view

@@ -12,7 +12,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/internal/control/protocol"
 	"colloid.net/internal/trust"
-	"colloid.net/ipc/api"
 )
 
 // transaction collects the writes of one command for the control plane. Its view predates all reads of the command,
@@ -29,13 +28,16 @@ var ErrNoControl = errors.New("the control plane is not enabled: see `colloid cl
 var ErrConfinedControl = errors.New("a deploy key that logs in as " + clusterfile.RelayUser + " cannot use the control plane, " +
 	"which would show it all projects: deploy as an admin, or see `colloid cluster control disable`")
 
-// ControlClient returns a client of the control plane, or errNoControl.
+// ControlClient returns a client of the control plane, or ErrNoControl.
 func (s *Session) ControlClient() (*protocol.Client, error) {
-	view, err := s.TrustView(trust.SubjectRoster)
-	if err == nil && !view.Controlled() {
-		err = exit.Errorf(exit.Failed, "%w", ErrNoControl)
+	v, err := s.Verify(trust.SubjectRoster)
+	if errors.Is(err, ErrNoTrust) || (err == nil && !v.Controlled()) {
+		return nil, exit.Errorf(exit.Failed, "%w", ErrNoControl)
 	}
-	return protocol.ViaCell(s.Dialer, view.Members()), err
+	if err != nil {
+		return nil, err
+	}
+	return protocol.ViaCell(s.Dialer, v.Members()), nil
 }
 
 // Change is like with for commands that write workloads.
@@ -103,15 +105,12 @@ func (g *Signer) deliver(update protocol.Update) error {
 		}
 	}
 
-	view, err := g.Session.TrustView("")
+	v, err := g.Session.Verify("")
 	if err != nil {
 		return err
 	}
-	if err := g.Session.checkView(view); err != nil {
-		return err
-	}
 
-	g.View = view
+	g.Verified = v
 	if slices.ContainsFunc(missing, func(s *trust.Statement) bool { return !g.Reached(s) }) {
 		return errors.New("this cell holds new revisions, for a reason that `colloid status` shows")
 	}
@@ -119,31 +118,39 @@ func (g *Signer) deliver(update protocol.Update) error {
 	return nil
 }
 
-// add authorizes a write that the local cell has validated.
-func (t *transaction) add(code api.Code, request api.WriteRequest) (err error) {
-	change := protocol.Change{Key: request.Key}
+// add authorizes a change, and keeps it for the commit.
+func (t *transaction) add(c Change) (err error) {
+	change := protocol.Change{Key: c.Basis.Key, Value: c.Value}
+	if c.isOutdated(t.Verified) {
+		return errCompareAndSet("compare-and-set failed: " + NameOf(change.Key) + " was changed after it was read")
+	}
 	if heads := t.Heads[change.Key]; len(heads) > 0 {
 		change.Expect = heads[0].Stamp
 	}
 
-	if code != api.CodeDelete {
-		if err := t.checkOrigin(change.Key); err != nil {
+	if len(c.Value) > 0 {
+		if err := t.Session.checkSpec(change.Key, c.Value); err != nil {
 			return err
 		}
-		change.Value = request.Value
+
 		change.Rollback, err = t.rollback(change.Key)
 		if err != nil {
 			return err
 		}
 	}
 
-	if err := t.AuthorizeChange(trust.PublicKey(t.Key), change.Key, change.Value); err != nil {
-		return exit.Errorf(exit.Failed, "%s: not authorized: %w", NameOf(change.Key), err)
-	}
-	if code != api.CodeValidate {
-		t.changes = append(slices.DeleteFunc(t.changes, func(c protocol.Change) bool { return c.Key == change.Key }), change)
+	if err := t.authorizeChange(change.Key, change.Value); err != nil {
+		return err
 	}
 
+	t.changes = append(slices.DeleteFunc(t.changes, func(other protocol.Change) bool { return other.Key == change.Key }), change)
+	return nil
+}
+
+func (g *Signer) authorizeChange(key string, value []byte) error {
+	if err := g.AuthorizeChange(trust.PublicKey(g.Key), key, value); err != nil {
+		return exit.Errorf(exit.Failed, "%s: not authorized: %w", NameOf(key), err)
+	}
 	return nil
 }
 
@@ -152,7 +159,7 @@ func errCompareAndSet(cause string) error {
 }
 
 func (t *transaction) commit() error {
-	request, err := protocol.Sign(t.Key, &t.View.Store, protocol.KindRequest,
+	request, err := protocol.Sign(t.Key, &t.Verified.Store, protocol.KindRequest,
 		protocol.Request{Plane: t.Control().Plane, Nonce: rand.Text(), Cell: t.Cell, Changes: t.changes})
 	var update protocol.Update
 	if err == nil {

@@ -13,9 +13,9 @@ import (
 )
 
 // LiveValues returns the entries that are not deletions.
-func LiveValues(entries *api.Entries) []api.EntryValue {
+func LiveValues(st *Stored) []api.EntryValue {
 	var live []api.EntryValue
-	for _, v := range entries.Entries {
+	for _, v := range st.Entries {
 		if !v.Deleted {
 			live = append(live, v)
 		}
@@ -24,18 +24,18 @@ func LiveValues(entries *api.Entries) []api.EntryValue {
 }
 
 // InConflict reports whether the key has concurrent values.
-func InConflict(entries *api.Entries) bool { return len(entries.Entries) > 1 }
+func InConflict(st *Stored) bool { return len(st.Entries) > 1 }
 
-// Expectation returns the digest for a compare-and-swap against entries.
-func Expectation(entries *api.Entries) (uint64, error) {
-	if len(entries.Entries) == 0 && entries.Digest == "" {
+// Expectation returns the digest for a compare-and-swap against the values of a key.
+func Expectation(st *Stored) (uint64, error) {
+	if len(st.Entries) == 0 && st.Digest == "" {
 		return api.ExpectAbsent, nil
 	}
 
-	digest, err := strconv.ParseUint(entries.Digest, 16, 64)
+	digest, err := strconv.ParseUint(st.Digest, 16, 64)
 	if err != nil || digest == api.ExpectAny {
 		return 0, exit.Errorf(exit.Failed, "%s: invalid digest %q from the daemon: check that colloid and meshd are the same version",
-			entries.Key, output.Printable(entries.Digest))
+			st.Key, output.Printable(st.Digest))
 	}
 
 	return digest, nil

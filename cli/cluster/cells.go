@@ -102,12 +102,21 @@ returns; "colloid cells revoke" prevents that.`,
 }
 
 func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
-	status, err := s.Status(false)
+	id, err := s.ResolveCell(name)
 	if err != nil {
 		return err
 	}
 
-	cell, err := client.FindCell(status.Cells, name)
+	ask := func(host *client.Session) (*api.Status, error) { return host.Status(false) }
+	status, err := client.AgreeOn(s, "cell "+id, ask, func(status *api.Status) any {
+		cell, _ := client.FindCell(status.Cells, id)
+		return []any{status.Cell.Cluster, cell.ID, cell.State, cell.Self}
+	})
+	if err != nil {
+		return err
+	}
+
+	cell, err := client.FindCell(status.Cells, id)
 	if err != nil {
 		return err
 	}

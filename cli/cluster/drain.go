@@ -81,34 +81,30 @@ const (
 
 // setDrained sets the drain mode of the named cell and returns its ID and display name.
 func setDrained(s *client.Session, name string, drainMode byte) (cellID, host string, err error) {
-	status, err := s.Status(false)
+	id, err := s.ResolveCell(name)
 	if err != nil {
 		return "", "", err
 	}
 
-	cell, err := client.FindCell(status.Cells, name)
-	if err != nil {
-		return "", "", err
-	}
-	if cell.State == "gone" && !cell.Drained && drainMode != drainAbandon { // a departed cell's drain flag can still be cleared
-		return "", "", exit.Errorf(exit.Failed, "cell %s is gone: it left the cluster or was forgotten", cell.ID)
-	}
-
-	var id uint64
-	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
-		return "", "", exit.Errorf(exit.Failed, "invalid cell ID %q from the daemon: %w", output.Printable(cell.ID), err)
-	}
-
-	err = s.Call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), drainMode), nil)
-	if client.NeedsSignature(err) {
-		value := "drain"
-		if drainMode == drainNo {
-			value = ""
+	err = s.CheckCell(id, func(cell api.CellInfo) error {
+		if cell.State == api.MemberGone && !cell.Drained && drainMode != drainAbandon { // a departed cell's drain flag can still be cleared
+			return exit.Errorf(exit.Failed, "cell %s is gone: it left the cluster or was forgotten", id)
 		}
-		err = client.Declare(s, "cell."+cell.ID+".drain", value)
+		return nil
+	})
+	if err != nil {
+		return "", "", err
 	}
 
-	return cell.ID, client.WithHostNames(status, cell.ID), s.Explain("cell "+cell.ID, err)
+	value := "drain"
+	if drainMode == drainNo {
+		value = ""
+	}
+
+	status, _ := s.Status(false) // only for the name
+	request := append(binary.BigEndian.AppendUint64(nil, volumes.VolumeCellID(id)), drainMode)
+	err = s.Request("cell "+id, api.CodeDrain, request, func() error { return client.Declare(s, "cell."+id+".drain", value) })
+	return id, client.WithHostNames(status, id), err
 }
 
 func drainCell(ctx context.Context, a *client.App, s *client.Session, name string, timeout time.Duration, abandon bool) error {

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -50,6 +51,10 @@ across restarts, and takes effect at once, or when the cell is back. Instances w
 }
 
 func label(a *client.App, s *client.Session, name string, changes map[string]string, format client.OutputFormat) error {
+	if len(changes) > 0 {
+		return changeLabels(a, s, name, changes)
+	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return err
@@ -65,19 +70,28 @@ func label(a *client.App, s *client.Session, name string, changes map[string]str
 		maps.Copy(labels, cell.Labels)
 		return a.PrintJSON(labels)
 	}
-	if len(changes) == 0 {
-		for _, name := range slices.Sorted(maps.Keys(cell.Labels)) {
-			a.Data("%s=%s", name, cell.Labels[name])
-		}
-		return nil
-	}
 
-	if err := s.SetLabels(cell.ID, changes); err != nil {
+	for _, name := range slices.Sorted(maps.Keys(cell.Labels)) {
+		a.Data("%s=%s", name, cell.Labels[name])
+	}
+	return nil
+}
+
+func changeLabels(a *client.App, s *client.Session, name string, changes map[string]string) error {
+	id, err := s.ResolveCell(name)
+	if err != nil {
+		return err
+	}
+	if err := s.CheckCell(id, func(api.CellInfo) error { return nil }); err != nil {
+		return err
+	}
+	if err := s.SetLabels(id, changes); err != nil {
 		return err
 	}
 
-	a.Data("%s labelled", client.WithHostNames(status, cell.ID))
-	return recordLabels(a, cell.ID, changes)
+	status, _ := s.Status(false) // only for the name
+	a.Data("%s labelled", client.WithHostNames(status, id))
+	return recordLabels(a, id, changes)
 }
 
 // recordLabels repeats a change in the cluster file, if there is one, so that the host's replacement gets it too.

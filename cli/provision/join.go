@@ -36,12 +36,12 @@ func findSeed(a *client.App) (*seed, error) {
 		return nil, err
 	}
 
-	view, err := session.TrustView(trust.SubjectRoster)
+	isSigned, err := session.RequiresSignatures()
 	if err != nil {
 		return nil, err
 	}
 
-	return &seed{session: session, status: status, signed: !view.Root.IsZero()}, nil
+	return &seed{session: session, status: status, signed: isSigned}, nil
 }
 
 // failureTimeout is how long the cluster may take to declare a cell dead.
@@ -95,7 +95,19 @@ func (s *seed) admit(joiner *client.Session, id string) error {
 		return errors.New("its cell reports a key that does not match its ID")
 	}
 
-	return client.Declare(s.session, trust.PrefixAdmit+id, string(view.CellKey[:]))
+	subject := trust.PrefixAdmit + id
+	g, err := client.NewSigner(s.session, subject)
+	if err != nil {
+		return err
+	}
+
+	// Another key under a member's ID would expel that member.
+	for _, head := range g.Heads[subject] {
+		if len(head.Value) == len(view.CellKey) && trust.Key(head.Value) != view.CellKey {
+			return errors.New("its cell reports the ID of a member that has another key")
+		}
+	}
+	return g.Store(g.Draft(subject, view.CellKey[:]))
 }
 
 func (s *seed) connect(ctx context.Context, m *machine, joiner *client.Session) error {

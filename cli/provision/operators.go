@@ -3,6 +3,7 @@ package provision
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"regexp"
@@ -52,13 +53,14 @@ func hasOperator(operators []trust.Operator, wanted trust.Operator) bool {
 
 // currentRoster returns the operators that a root key has signed, without the members of the control plane.
 func currentRoster(s *client.Session, root trust.Key) ([]trust.Operator, error) {
-	view, err := s.TrustView(trust.SubjectRoster)
+	verified, err := s.Verify(trust.SubjectRoster)
+	if errors.Is(err, client.ErrNoTrust) && root.IsZero() {
+		return nil, nil
+	}
 	if err != nil {
 		return nil, err
 	}
-
-	verified := trust.Verified(root, view)
-	if view.Root != root || (!root.IsZero() && verified.Epoch == 0) {
+	if verified.Root != root {
 		return nil, fmt.Errorf("%s follows another root key than the cluster file", s.Path)
 	}
 	return slices.DeleteFunc(verified.Operators(), func(o trust.Operator) bool { return o.Role == trust.RoleControl }), nil
@@ -97,8 +99,36 @@ func (c *change) planRoster() error {
 	if len(c.roster.differences()) == 0 || c.dryRun {
 		return nil
 	}
+	if err := c.checkUnrequested(); err != nil {
+		return err
+	}
+
 	_, err = security.RootKey(c.app, c.file.Root, c.roster.rootFile)
 	return err
+}
+
+// checkUnrequested keeps a command that is about something else from signing an edit of the file's operators, which
+// anyone who can change the repository may have made.
+func (c *change) checkUnrequested() error {
+	if c.isExact {
+		return nil
+	}
+
+	for _, o := range c.roster.added {
+		if o.Name != c.roster.requested {
+			return unchanged(fmt.Sprintf("%s has a key or role for operator %s that the roster lacks: remove it, or first review "+
+				"and sign it with `colloid cluster apply`", c.path, o.Name))
+		}
+	}
+
+	for _, name := range c.roster.removed {
+		if _, wasRemoved := c.file.Removed[name]; !wasRemoved {
+			return unchanged(fmt.Sprintf("%s lacks operator %s: update it with `colloid cluster pull`, or first remove that "+
+				"operator with `colloid cluster apply`", c.path, name))
+		}
+	}
+
+	return nil
 }
 
 // planWithoutRoster lets host policy be repaired while the roster cannot be read, unless the operators have changed.
@@ -236,7 +266,7 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 
 func (t Team) removeFromRoster(name, rootFile string) (wasListed bool, err error) {
 	err = t.App.With(func(s *client.Session) error {
-		g, err := client.NewSigner(s, trust.SubjectRoster)
+		g, err := s.Verify(trust.SubjectRoster)
 		if err != nil || !hasName(slices.Concat(g.Operators(), g.Disabled()), name) {
 			return err
 		}

@@ -120,7 +120,7 @@ func (c *change) hasRecovered(lost []string) bool {
 
 // verifiedState returns the statements that lead to the file's root key, and a session for storing new ones. It asks
 // every member, so that no single one can hide a revision or a revocation.
-func (c *change) verifiedState() (*trust.Store, *client.Session, error) {
+func (c *change) verifiedState() (*client.Verified, *client.Session, error) {
 	if c.seed == nil {
 		return nil, nil, c.seedErr
 	}
@@ -131,22 +131,28 @@ func (c *change) verifiedState() (*trust.Store, *client.Session, error) {
 			continue
 		}
 
-		session, _, err := c.hosts[entry].connect()
+		// No host may be able to prevent the recovery.
+		view, err := c.hosts[entry].trustView()
 		if err != nil {
-			return nil, nil, err
-		}
-
-		view, err := session.TrustView("")
-		session.Close()
-		if err != nil {
-			return nil, nil, err
+			c.app.Talk("warning: %v; changes that only this host has are not signed again", err)
+			continue
 		}
 		views = append(views, view)
 	}
 
-	verified := trust.Verified(c.file.Root, views...)
+	verified := client.VerifyViews(c.file.Root, views)
 	if verified.Epoch == 0 || verified.Cluster.String() != c.file.Cluster {
 		return nil, nil, unchanged("no host that you can log in to as root has a roster from the root key in " + c.path)
 	}
 	return verified, c.seed.session, nil
+}
+
+func (h *plannedHost) trustView() (*trust.View, error) {
+	session, _, err := h.connect()
+	if err != nil {
+		return nil, err
+	}
+	defer session.Close()
+
+	return session.TrustView("")
 }

@@ -41,7 +41,7 @@ type controlSurvey struct {
 	local  *api.Status
 }
 
-func surveyControl(s *client.Session, view *trust.View) (*controlSurvey, error) {
+func surveyControl(s *client.Session, view *trust.Store) (*controlSurvey, error) {
 	local, err := s.Status(false)
 	if err != nil {
 		return nil, err
@@ -131,7 +131,7 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 				return err
 			}
 
-			survey, err := surveyControl(s, view)
+			survey, err := surveyControl(s, &view.Store)
 			switch {
 			case err != nil:
 			case format == client.FormatJSON:
@@ -165,19 +165,20 @@ func controlBackupCommand(a *client.App) *cobra.Command {
 or volume data, and can restore only this cluster.`,
 		Example: "  colloid cluster control backup control.backup", Args: cobra.ExactArgs(1),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
-			view, err := s.TrustView(trust.SubjectRoster)
-			if err != nil {
-				return err
-			} else if !view.Controlled() {
+			view, err := s.Verify(trust.SubjectRoster)
+			if errors.Is(err, client.ErrNoTrust) || (err == nil && !view.Controlled()) {
 				return exit.Errorf(exit.Failed, "%w", client.ErrNoControl)
 			}
-
-			survey, err := surveyControl(s, view)
 			if err != nil {
 				return err
 			}
 
-			text, state, err := survey.backup(s, view)
+			survey, err := surveyControl(s, &view.Store)
+			if err != nil {
+				return err
+			}
+
+			text, state, err := survey.backup(s, &view.Store)
 			if state == nil {
 				return exit.Errorf(exit.Failed, "back up the control plane: %w: see `colloid cluster control status`", err)
 			}
@@ -195,7 +196,7 @@ or volume data, and can restore only this cluster.`,
 }
 
 // backup fetches the leader's state or, without a quorum, the newest one. If there is none, err has the last cause.
-func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte, newest *fsm.State, err error) {
+func (c *controlSurvey) backup(s *client.Session, view *trust.Store) (file []byte, newest *fsm.State, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
 	defer cancel()
 
@@ -211,7 +212,7 @@ func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte
 		var state *fsm.State
 		err = protocol.ViaCell(s.Dialer, nil).Post(ctx, member, protocol.PathBackup, nil, &text)
 		if err == nil {
-			state, err = openBackup(text, &view.Store)
+			state, err = openBackup(text, view)
 		}
 		if err == nil && (newest == nil || state.Sequence > newest.Sequence) {
 			file, newest = text, state

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/cli/client"
@@ -29,10 +30,9 @@ const (
 // epochChange is a command that enables, disables or reconfigures the control plane by signing a new roster.
 type epochChange struct {
 	*client.Signer
-	root   ed25519.PrivateKey
-	admin  trust.Operator
-	status *api.Status
-	force  bool
+	root  ed25519.PrivateKey
+	admin trust.Operator
+	force bool
 }
 
 func controlEpochCommands(a *client.App) []*cobra.Command {
@@ -82,7 +82,7 @@ Without a backup, use "colloid cluster control disable" and "colloid cluster con
 }
 
 func (e *epochChange) open(s *client.Session, rootFile string) (err error) {
-	e.Signer, err = client.NewSigner(s, "")
+	e.Signer, err = client.NewRosterSigner(s)
 	if err != nil {
 		return err
 	}
@@ -107,19 +107,18 @@ func (e *epochChange) open(s *client.Session, rootFile string) (err error) {
 		return exit.Errorf(exit.Failed, "this command needs an admin's key: set $%s", client.EnvironmentOperatorKey)
 	}
 
-	e.status, err = s.Status(false)
-	return err
+	return nil
 }
 
 // candidates returns roster entries for the controlds of the named cells, each of which has answered with its key.
 func (e *epochChange) candidates(names []string) (members []trust.Operator, err error) {
 	for _, name := range names {
-		cell, err := client.FindCell(e.status.Cells, name)
-		member := trust.Operator{Name: trust.MemberPrefix + cell.ID, Role: trust.RoleControl}
+		id, err := e.Session.ResolveCell(name)
+		member := trust.Operator{Name: trust.MemberPrefix + id, Role: trust.RoleControl}
 		switch {
 		case err != nil:
 			return nil, err
-		case !slices.Contains(admittedCells(e.View), cell.ID):
+		case !slices.Contains(admittedCells(&e.Verified.Store), id):
 			return nil, exit.Errorf(exit.Failed, "cell %s is not admitted: see `colloid trust admit`", name)
 		case slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Name == member.Name }):
 			return nil, exit.Errorf(exit.Usage, "cell %s is named twice", name)
@@ -171,14 +170,14 @@ func (e *epochChange) post(to trust.Operator, path string, in any) error {
 // adopt reads the workloads that the new epoch begins with. They replace those of every host, so this cell must not
 // be behind.
 func (e *epochChange) adopt() (err error) {
-	survey, err := surveyControl(e.Session, e.View)
+	survey, err := surveyControl(e.Session, &e.Verified.Store)
 	if err != nil {
 		return err
 	}
 	if survey.Quorum && e.CatchUp() == nil {
 		return nil
 	}
-	e.View, err = e.Session.TrustView("")
+	e.Verified, err = e.Session.VerifyAll()
 	if err != nil {
 		return err
 	}
@@ -226,16 +225,16 @@ func (e *epochChange) restore(arguments []string) error {
 		return exit.Errorf(exit.Usage, "read the backup: %w", err)
 	}
 
-	backup, err := openBackup(text, &e.View.Store)
+	backup, err := openBackup(text, &e.Verified.Store)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %w", arguments[0], err)
 	}
 
-	survey, err := surveyControl(e.Session, e.View)
+	survey, err := surveyControl(e.Session, &e.Verified.Store)
 	if err != nil {
 		return err
 	}
-	if _, live, _ := survey.backup(e.Session, e.View); live != nil && !e.force && hasNewerChanges(live, backup) {
+	if _, live, _ := survey.backup(e.Session, &e.Verified.Store); live != nil && !e.force && hasNewerChanges(live, backup) {
 		return exit.Errorf(exit.Failed, "a member has ledger entries that %s lacks: run `colloid cluster control backup` and restore that "+
 			"file, or discard them with --force", arguments[0])
 	}
@@ -266,7 +265,7 @@ func (e *epochChange) start(names []string, backup *fsm.State) error {
 		return err
 	}
 
-	genesis, err := fsm.NewGenesis(&e.View.Store, backup)
+	genesis, err := fsm.NewGenesis(&e.Verified.Store, backup)
 	if err != nil {
 		return exit.Errorf(exit.Conflict, "%w", err)
 	}
@@ -276,7 +275,7 @@ func (e *epochChange) start(names []string, backup *fsm.State) error {
 		genesis.Members = append(genesis.Members, member.Key)
 	}
 
-	signed, err := protocol.Sign(e.Key, &e.View.Store, protocol.KindGenesis, genesis)
+	signed, err := protocol.Sign(e.Key, &e.Verified.Store, protocol.KindGenesis, genesis)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "sign the initial state: %w", err)
 	}
@@ -345,23 +344,24 @@ func (e *epochChange) remove(names []string) error {
 		return exit.Errorf(exit.Failed, "remove a member: %w: see `colloid cluster control status`", err)
 	}
 
-	survey, err := surveyControl(e.Session, e.View)
+	survey, err := surveyControl(e.Session, &e.Verified.Store)
 	if err != nil {
 		return err
 	}
 
-	var cells []api.CellInfo // a member's cell may have been forgotten
-	for _, m := range survey.Members {
-		cells = append(cells, api.CellInfo{ID: m.Cell, Hostname: m.Host})
+	// A member's cell may have been forgotten, and then has only its ID.
+	id, err := e.Session.ResolveCell(names[0])
+	isNamed := func(o trust.Operator) bool {
+		return o.Cell().String() == id || (err != nil && strings.HasPrefix(o.Cell().String(), names[0]))
 	}
 
-	cell, err := client.FindCell(cells, names[0])
-	if err != nil {
+	members := slices.DeleteFunc(e.Members(), isNamed)
+	if len(members) != len(e.Members())-1 {
 		return exit.Errorf(exit.Failed, "%.80q does not name one member: see `colloid cluster control status`", names[0])
 	}
 
-	members := slices.DeleteFunc(e.Members(), func(o trust.Operator) bool { return o.Cell().String() == cell.ID })
-	working := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Cell == cell.ID || m.Index == 0 })
+	removed := e.Members()[slices.IndexFunc(e.Members(), isNamed)].Cell().String()
+	working := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Cell == removed || m.Index == 0 })
 	switch {
 	case len(members) == 0:
 		return exit.Errorf(exit.Failed, "%s is the last member: use `colloid cluster control disable`", names[0])
@@ -374,11 +374,15 @@ func (e *epochChange) remove(names []string) error {
 
 // publish begins an epoch with the given control plane, or with none.
 func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) error {
-	operators := slices.DeleteFunc(e.Operators(), func(o trust.Operator) bool { return o.Role == trust.RoleControl })
+	former, current := withoutFormerOperators(e.Signer)
+	operators := slices.DeleteFunc(e.Operators(), func(o trust.Operator) bool {
+		return o.Role == trust.RoleControl || slices.Contains(former, o.Name)
+	})
+
 	r, err := signRoster(e.root, e.Cluster, nextEpoch(e.LastEpoch()), append(operators, members...),
 		trust.Control{Plane: plane, Members: len(members)})
 	if err == nil {
-		err = publishRoster(e.Signer, r, e.Statements())
+		err = publishRoster(e.Signer, r, current)
 	}
 
 	switch {
@@ -398,7 +402,7 @@ func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) erro
 // await waits until the voters match the roster and this cell has the workloads of the new epoch.
 func (e *epochChange) await() error {
 	for deadline := time.Now().Add(epochWait); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
-		survey, err := surveyControl(e.Session, e.View)
+		survey, err := surveyControl(e.Session, &e.Verified.Store)
 		if err != nil {
 			return err
 		}

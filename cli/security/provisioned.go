@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
@@ -54,29 +53,13 @@ func RootKey(a *client.App, root trust.Key, path string) (key ed25519.PrivateKey
 
 // BeginTrust publishes the first roster of a root key. It signs the statements of previous again or, if that is nil,
 // the unsigned state of the session's cell. The roster takes effect as each host pins the key.
-func BeginTrust(s *client.Session, root ed25519.PrivateKey, operators []trust.Operator, previous *trust.Store) error {
-	view, err := s.TrustView("")
+func BeginTrust(s *client.Session, root ed25519.PrivateKey, operators []trust.Operator, previous *client.Verified) error {
+	g, current, err := prepareFirstRoster(s, previous)
 	if err != nil {
 		return err
 	}
 
-	g := &client.Signer{View: view, Session: s, Now: uint64(time.Now().UnixMilli())}
-	g.Key, err = client.OperatorKey(s.App)
-	if err != nil {
-		return err
-	}
-
-	var current []*trust.Statement
-	if previous != nil {
-		view.Store = *previous
-		current = previous.Statements()
-	} else {
-		current, err = unsignedState(g)
-	}
-	if err != nil {
-		return err
-	}
-
+	view := g.Verified
 	r, err := signRoster(root, view.Cluster, nextEpoch(view.Epoch), operators, trust.Control{})
 	if err != nil {
 		return err
@@ -136,16 +119,9 @@ func RepeatReview(a *client.App, root trust.Key) error {
 	return err
 }
 
-// EditOperators removes operators by name, and then adds or replaces others. It signs again only the statements that
-// lead to the root key, whatever else the session's cell reports.
+// EditOperators removes operators by name, and then adds or replaces others.
 func EditOperators(s *client.Session, root ed25519.PrivateKey, removed []string, added []trust.Operator) error {
-	g, err := client.NewSigner(s, "")
-	if err != nil {
-		return err
-	}
-	g.View.Store = *trust.Verified(trust.PublicKey(root), g.View)
-
-	change := func(e *rosterEdit) error {
+	return changeRoster(s, root, func(e *rosterEdit) error {
 		for _, name := range removed {
 			e.remove(name)
 		}
@@ -155,8 +131,7 @@ func EditOperators(s *client.Session, root ed25519.PrivateKey, removed []string,
 			}
 		}
 		return nil
-	}
-	return editRoster(s.App, &g.View.Store, root, change, func(r roster) error { return publishRoster(g, r, g.Statements()) })
+	})
 }
 
 // Team changes the operators of a cluster that has a cluster file. rootFile and sshKeyFile may be empty.

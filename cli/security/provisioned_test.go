@@ -38,11 +38,12 @@ func TestRecoveryListsTheChangesOfARemovedKey(t *testing.T) {
 		}
 	}
 
-	previous := &trust.Store{Cluster: 1}
-	previous.Pin(trusttest.Key("root"))
-	must(roster(trusttest.Roster("root", 1, 1, "ci")).addTo(previous))
-	_, err := previous.Add(trusttest.Sign(previous, "admin", "spread.web", nil))
+	old := &trust.View{Store: trust.Store{Cluster: 1}}
+	old.Pin(trusttest.Key("root"))
+	must(roster(trusttest.Roster("root", 1, 1, "ci")).addTo(&old.Store))
+	_, err := old.Add(trusttest.Sign(&old.Store, "admin", "spread.web", nil))
 	must(err)
+	previous := client.VerifyViews(old.Root, []*trust.View{old})
 
 	var messages strings.Builder
 	home := t.TempDir()

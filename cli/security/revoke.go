@@ -2,8 +2,8 @@ package security
 
 import (
 	"cmp"
-	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -71,28 +71,18 @@ it. Repeat it with the cell ID to see the lists again.`,
 	return command
 }
 
-// findID is like client.FindCell, but also accepts the full ID of a cell that never finished joining.
-func findID(cells []api.CellInfo, name string) (cell api.CellInfo, listed bool, err error) {
-	cell, err = client.FindCell(cells, name)
-	if raw, _ := hex.DecodeString(name); len(name) == 16 && len(raw) == 8 {
-		cell.ID = strings.ToLower(name)
-		return cell, err == nil, nil
-	}
-	return cell, err == nil, err
-}
-
 // chooseKept returns the dependents that the flags keep. Every dependent needs a choice.
-func chooseKept(a *client.App, cells []api.CellInfo, dependents []string, flags revokeFlags) (kept []string, err error) {
+func chooseKept(s *client.Session, cells []api.CellInfo, dependents []string, flags revokeFlags) (kept []string, err error) {
+	a := s.App
 	choices := map[string]bool{}
 	for i, name := range slices.Concat(flags.keep, flags.expel) {
 		id, keep := others, i < len(flags.keep)
 		if name != others {
-			cell, _, err := findID(cells, name)
+			id, err = s.ResolveCell(name)
 			if err != nil {
 				return nil, err
 			}
 
-			id = cell.ID
 			if listed := slices.Contains(dependents, id); !listed && keep {
 				kept = append(kept, id) // a flood of identities may have pushed it off the list
 			} else if !listed {
@@ -133,63 +123,109 @@ func chooseKept(a *client.App, cells []api.CellInfo, dependents []string, flags 
 	return kept, nil
 }
 
+// revocationFacts is what the command needs to know about the cell that it revokes.
+type revocationFacts struct {
+	isListed, isRevoked bool
+	dependents          []string
+	namesake            string // a revoked cell that had the name which the operator has used
+}
+
+// askAboutRevocation asks two hosts. If they disagree, the revocation goes ahead with the word of the session's own.
+func askAboutRevocation(s *client.Session, name, id string) (revocationFacts, error) {
+	facts, err := client.AgreeNow(s, "cell "+id, func(host *client.Session) (facts revocationFacts, err error) {
+		status, err := host.Status(false)
+		if err != nil {
+			return facts, err
+		}
+
+		for _, cell := range status.Cells {
+			if cell.ID == id {
+				facts.isListed = true
+				facts.isRevoked = cell.Revoked
+			} else if cell.Revoked && cell.Hostname == name {
+				facts.namesake = cell.ID
+			}
+		}
+
+		preview, err := callRevoke(host, api.RevokeRequest{Cell: id, Preview: true})
+		facts.dependents = slices.Sorted(slices.Values(preview.Dependents))
+		return facts, err
+	})
+	if errors.Is(err, client.ErrDisagreement) {
+		return facts, nil
+	}
+	return facts, err
+}
+
+// checkVolumes returns an error if a volume cannot fail over without some cells.
+func checkVolumes(host *client.Session, cells []string) error {
+	status, err := host.Status(false)
+	if err != nil {
+		return err
+	}
+
+	if names := volumesNeeding(status.Volumes, cells...); len(names) > 0 {
+		return exit.Errorf(exit.Failed, "without this cell, too few replicas of %s are reachable: bring the others back, "+
+			"drain the cell, or use --force if it is stolen", output.Printable(strings.Join(names, ", ")))
+	}
+	return nil
+}
+
 func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags) error {
-	status, err := s.Status(false)
+	id, err := s.ResolveCell(name)
 	if err != nil {
 		return err
 	}
 
-	cell, listed, err := findID(status.Cells, name)
+	// The context may know the host by another name. It is then neither used nor asked to confirm anything.
+	if a.Avoid(id) || (s.Cell() == id && a.Avoid(s.Path)) {
+		return a.With(func(other *client.Session) error { return revokeID(a, other, name, id, flags) })
+	}
+	return revokeID(a, s, name, id, flags)
+}
+
+func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFlags) error {
+	facts, err := askAboutRevocation(s, name, id)
 	if err != nil {
 		return err
 	}
-
-	if cell.Self && a.Avoid(s.Path) { // the context knows the host by another name
-		return a.With(func(other *client.Session) error { return revokeCell(a, other, name, flags) })
+	if facts.namesake != "" && !facts.isRevoked && !strings.EqualFold(id, name) {
+		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s: use the cell ID", name, facts.namesake, id)
 	}
 
-	earlier := slices.IndexFunc(status.Cells, func(c api.CellInfo) bool { return c.Revoked && c.Hostname == name })
-	if earlier >= 0 && !cell.Revoked && !strings.EqualFold(cell.ID, name) {
-		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s: use the cell ID",
-			name, status.Cells[earlier].ID, cell.ID)
-	}
-
-	preview, err := callRevoke(s, api.RevokeRequest{Cell: cell.ID, Preview: true})
-	if err != nil {
-		return err
-	}
-
-	request := api.RevokeRequest{Cell: cell.ID}
-	if !cell.Revoked || len(preview.Dependents) > 0 {
-		request.Keep, err = chooseKept(a, status.Cells, preview.Dependents, flags)
+	status, _ := s.Status(false) // only for names and advice
+	request := api.RevokeRequest{Cell: id}
+	if !facts.isRevoked || len(facts.dependents) > 0 {
+		request.Keep, err = chooseKept(s, status.Cells, facts.dependents, flags)
 		if err != nil {
 			return err
 		}
 	}
 
-	out := slices.DeleteFunc(append(preview.Dependents, cell.ID), func(id string) bool { return slices.Contains(request.Keep, id) })
-	if names := volumesNeeding(status.Volumes, out...); len(names) > 0 && !flags.force && !cell.Revoked {
-		return exit.Errorf(exit.Failed, "without this cell, too few replicas of %s are reachable: bring the others back, "+
-			"drain the cell, or use --force if it is stolen", output.Printable(strings.Join(names, ", ")))
+	out := slices.DeleteFunc(append(facts.dependents, id), func(id string) bool { return slices.Contains(request.Keep, id) })
+	if !flags.force && !facts.isRevoked {
+		if err := s.CheckNow("the volumes", func(host *client.Session) error { return checkVolumes(host, out) }); err != nil {
+			return err
+		}
 	}
 
 	client.WarnOfLostProtections(a, status, out...)
-	reply, err := revokeSigned(s, request, cell.Revoked)
+	reply, err := revokeSigned(s, request, out, facts.isRevoked)
 	if err != nil {
 		return err
 	}
-	if !listed {
-		a.Talk("warning: no member has the ID %s; if you meant to expel one, check `colloid cells`", cell.ID)
+	if !facts.isListed {
+		a.Talk("warning: no member has the ID %s; if you meant to expel one, check `colloid cells`", id)
 	}
 
-	dropErr := a.DropCells(status.Cell.Cluster, out, true)
-	reply.Unconfirmed = awaitConfirmations(s, status.Cells, cell.ID, reply.Unconfirmed)
+	dropErr := a.DropCells(cmp.Or(s.Cluster(), status.Cell.Cluster), out, true)
+	reply.Unconfirmed = awaitConfirmations(s, status.Cells, id, reply.Unconfirmed)
 	if flags.format == client.FormatJSON {
 		if err := a.PrintJSON(reply); err != nil {
 			return err
 		}
 	} else {
-		printRevocation(a, status, cell.ID, reply)
+		printRevocation(a, status, id, reply)
 	}
 
 	return cmp.Or(reportUnconfirmed(a, status, out, reply.Unconfirmed), dropErr)

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
+	"sync"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
@@ -64,31 +64,35 @@ and workloads, so review them first. Nothing restarts. This cannot be undone.`,
 }
 
 func initTrust(s *client.Session, rootFile, name string, replace bool) error {
-	view, err := s.TrustView("")
+	isSigned, err := s.RequiresSignatures()
 	switch {
 	case err != nil:
 		return err
-	case !view.Root.IsZero() && !replace:
+	case isSigned && !replace:
 		return exit.Errorf(exit.Failed, "this cell already has a root key: see `colloid trust show`, or use --replace if it is lost")
 	case !workload.ValidName(name):
 		return errOperatorName(name)
 	}
 
-	if view.Controlled() {
-		s.App.Talk("warning: replacing the root key disables the control plane; enable it again with `colloid cluster control init`")
+	var previous *client.Verified
+	if isSigned {
+		previous, err = s.VerifyAll()
 	}
-
-	g, current := &client.Signer{View: view, Session: s, Now: uint64(time.Now().UnixMilli())}, view.Statements()
-	if len(current) == 0 {
-		current, err = unsignedState(g)
-		if err != nil {
-			return err
-		}
-	}
-
-	g.Key, err = EnsureOperatorKey(s.App)
 	if err != nil {
 		return err
+	}
+	if _, err := EnsureOperatorKey(s.App); err != nil {
+		return err
+	}
+
+	g, current, err := prepareFirstRoster(s, previous)
+	if err != nil {
+		return err
+	}
+
+	view := g.Verified
+	if view.Controlled() {
+		s.App.Talk("warning: replacing the root key disables the control plane; enable it again with `colloid cluster control init`")
 	}
 
 	root, err := createRootKey(rootFile)
@@ -117,6 +121,29 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 	return nil
 }
 
+// prepareFirstRoster returns a signer for the first roster of a root key, and what it has to sign: the statements of
+// previous or, if that is nil or has none, the cluster's unsigned state.
+func prepareFirstRoster(s *client.Session, previous *client.Verified) (g *client.Signer, current []*trust.Statement, err error) {
+	if previous == nil {
+		previous, err = s.NoStatements()
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+
+	g, err = previous.Signer(s)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	current = previous.Statements()
+	if len(current) == 0 {
+		ask := func(host *client.Session) ([]*trust.Statement, error) { return unsignedState(g, host) }
+		current, err = client.Agree(s.Distrusting(), "the state of the cluster", ask)
+	}
+	return g, current, err
+}
+
 // createRootKey creates no directories, so that a mistyped path to removable media does not leave the key on a cell.
 func createRootKey(path string) (ed25519.PrivateKey, error) {
 	if _, err := os.Stat(filepath.Dir(path)); err != nil {
@@ -129,7 +156,7 @@ func createRootKey(path string) (ed25519.PrivateKey, error) {
 }
 
 // admittedCells returns the sorted IDs that have an admission and no revocation, whether or not they have joined.
-func admittedCells(v *trust.View) []string {
+func admittedCells(v *trust.Store) []string {
 	ids := []string{}
 	for subject := range v.Heads {
 		if id, ok := strings.CutPrefix(subject, trust.PrefixAdmit); ok && v.Heads[trust.PrefixRevoke+id] == nil {
@@ -145,20 +172,25 @@ func advisePin(a *client.App, file string, root trust.Key) {
 	a.Data("colloid trust pin %v", root)
 }
 
-// unsignedState describes the members, workloads and removed volumes of a cluster before "trust init".
-func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
-	status, err := g.Session.Status(false)
+// unsignedState drafts the members, workloads and removed volumes that a host reports before "trust init".
+func unsignedState(g *client.Signer, host *client.Session) (all []*trust.Statement, err error) {
+	status, err := host.Status(false)
+	if err != nil {
+		return nil, err
+	}
+
+	view, err := host.TrustView("")
 	if err != nil {
 		return nil, err
 	}
 
 	for _, cell := range status.Cells {
-		key, hasKey := g.Keys[trust.ID(volumes.VolumeCellID(cell.ID))]
+		key, hasKey := view.Keys[trust.ID(volumes.VolumeCellID(cell.ID))]
 		switch {
 		case cell.Revoked:
 			all = append(all, g.Draft(trust.PrefixRevoke+cell.ID, []byte("revoked")))
 		case cell.Self:
-			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, g.CellKey[:]))
+			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, view.CellKey[:]))
 		case cell.State == api.MemberGone:
 		case !hasKey:
 			return nil, exit.Errorf(exit.Failed, "the key of cell %s has not arrived: repeat the command, or forget that cell", cell.ID)
@@ -167,7 +199,7 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 		}
 	}
 
-	keys, err := g.Session.List("")
+	keys, err := host.List("")
 	for _, key := range keys {
 		_, _, isWorkload := workload.SplitKey(key)
 		isRemoval := strings.HasPrefix(key, "volume.") && strings.Contains(key, ".rm.")
@@ -176,15 +208,18 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 			continue
 		}
 
-		entries, err := g.Session.Get(key)
-		if err != nil {
-			return nil, err
+		// A cell that has pinned the new root key shows these values without a signature, so Get would not return them.
+		var entries api.Entries
+		if err := host.Call(api.CodeGet, []byte(key), &entries); err != nil && !errors.Is(err, api.ErrNotFound) {
+			return nil, host.Explain(key, err)
 		}
 
 		for _, entry := range entries.Entries {
 			s := g.Draft(key, entry.Value)
 			s.Cell, s.Stamp = trust.ID(volumes.VolumeCellID(entry.Actor)), trust.ID(entry.Sequence)
-			s.Rollback, err = g.LastGood(key)
+			if isWorkload {
+				s.Rollback, err = host.LastGood(key)
+			}
 			if err != nil {
 				return nil, err
 			}
@@ -192,6 +227,7 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 		}
 	}
 
+	slices.SortStableFunc(all, func(a, b *trust.Statement) int { return strings.Compare(a.Subject, b.Subject) })
 	return all, err
 }
 
@@ -248,7 +284,7 @@ func trustShowCommand(a *client.App) *cobra.Command {
 			case format == client.FormatJSON:
 				return a.PrintJSON(map[string]any{
 					"root": v.Root, "pinned": v.Pinned == v.Root, "epoch": v.Epoch, "frozen": v.Frozen(), "operators": v.Operators(),
-					"admitted": admittedCells(v), "cell_key": v.CellKey,
+					"admitted": admittedCells(&v.Store), "cell_key": v.CellKey,
 				})
 			}
 
@@ -268,7 +304,7 @@ func trustShowCommand(a *client.App) *cobra.Command {
 			}
 
 			a.Data("\nAdmitted cells:")
-			for _, line := range describeCells(status.Cells, admittedCells(v)...) {
+			for _, line := range describeCells(status.Cells, admittedCells(&v.Store)...) {
 				a.Data("  %s", output.Printable(line))
 			}
 
@@ -304,14 +340,22 @@ func admit(s *client.Session, text string) error {
 		return exit.Errorf(exit.Usage, "invalid cell key %.80q: use all 64 digits from `colloid trust show` on that machine", text)
 	}
 
-	g, err := client.NewSigner(s, "")
+	id := trust.ID(binary.BigEndian.Uint64(key[:]))
+	g, err := client.NewSigner(s, trust.PrefixAdmit+id.String())
+	if err != nil {
+		return err
+	}
+
+	known, err := client.Agree(s, "the key of cell "+id.String(), func(host *client.Session) (trust.Key, error) {
+		view, err := host.TrustView("")
+		return view.Keys[id], err
+	})
 	if err != nil {
 		return err
 	}
 
 	// A mistyped key would make all records of the real cell count as forged.
-	id := trust.ID(binary.BigEndian.Uint64(key[:]))
-	known, hasJoined := g.Keys[id]
+	hasJoined := !known.IsZero()
 	if hasJoined && known != key {
 		return exit.Errorf(exit.Failed, "cell %v has joined with another key: check yours, or run `colloid cells revoke %[1]v`", id)
 	}
@@ -359,7 +403,7 @@ over and rolling back. Needs "colloid trust init" and an admin's key.`,
 
 // freezeAtIndex freezes a cluster with a control plane at the highest index that this cell or any member knows.
 func freezeAtIndex(g *client.Signer) error {
-	survey, err := surveyControl(g.Session, g.View)
+	survey, err := surveyControl(g.Session, &g.Verified.Store)
 	if err != nil {
 		return err
 	}
@@ -389,7 +433,7 @@ func UnfreezeCommand(a *client.App) *cobra.Command {
 
 // revokeSigned revokes a cell, with a signature if the cluster requires one. If the cell was revoked before, it also
 // replaces that signature, which other cells may have refused.
-func revokeSigned(s *client.Session, request api.RevokeRequest, again bool) (reply api.RevokeReply, err error) {
+func revokeSigned(s *client.Session, request api.RevokeRequest, expelled []string, again bool) (reply api.RevokeReply, err error) {
 	id := request.Cell
 	g, err := client.NewSigner(s, trust.PrefixRevoke+id)
 	if errors.Is(err, client.ErrNoTrust) {
@@ -414,5 +458,24 @@ func revokeSigned(s *client.Session, request api.RevokeRequest, again bool) (rep
 	}
 
 	request.Authorization = statement.Encode()
-	return callRevoke(s, request)
+
+	// Two hosts get the request, because either could drop it. A cell never expels itself, so none that has to go is asked.
+	var mutex sync.Mutex
+	hasReply := false
+	err = s.Deliver("the revocation", func(host *client.Session) error {
+		if host.Path != s.Path && slices.Contains(expelled, host.Cell()) {
+			return errors.New("its cell is to be expelled")
+		}
+
+		received, err := callRevoke(host, request)
+
+		mutex.Lock()
+		defer mutex.Unlock()
+		if err == nil && (!hasReply || host.Path == s.Path) {
+			reply = received
+			hasReply = true
+		}
+		return err
+	})
+	return reply, err
 }

@@ -76,11 +76,11 @@ func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operato
 // removed keys, which are disabled before all else, stay so.
 func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error {
 	before := g.Clone()
-	if err := r.addTo(&g.View.Store); err != nil {
+	if err := r.addTo(&g.Verified.Store); err != nil {
 		return err
 	}
 
-	all := slices.DeleteFunc(rosterOf(&g.View.Store), before.Obsolete)
+	all := slices.DeleteFunc(rosterOf(&g.Verified.Store), before.Obsolete)
 	slices.Reverse(all)
 	if g.Epoch == before.Epoch {
 		return g.Store(all...)
@@ -92,8 +92,15 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 
 	storeDisablings(g.Session, r)
 
-	current = carriedOver(current, &g.View.Store)
-	for _, line := range reviewList(before, &g.View.Store, current) {
+	for _, key := range g.Unsigned() {
+		if g.Controlled() {
+			break // its leader signs them
+		}
+		g.Session.App.Talk("warning: %s has no valid signature, and so gets no new one: apply it from its file", client.NameOf(key))
+	}
+
+	current = carriedOver(current, &g.Verified.Store)
+	for _, line := range reviewList(before, &g.Verified.Store, current) {
 		g.Session.App.Talk("%s", line)
 	}
 
@@ -231,6 +238,49 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 	return printRoster(a, e.operators)
 }
 
+// changeRoster publishes the newest roster that any host has, with a change.
+func changeRoster(s *client.Session, root ed25519.PrivateKey, change func(*rosterEdit) error) error {
+	g, err := client.NewRosterSigner(s)
+	if err != nil {
+		return err
+	}
+
+	former, current := withoutFormerOperators(g)
+	edit := func(e *rosterEdit) error {
+		for _, name := range former {
+			e.remove(name)
+		}
+		return change(e)
+	}
+	return editRoster(s.App, &g.Verified.Store, root, edit, func(r roster) error { return publishRoster(g, r, current) })
+}
+
+// withoutFormerOperators returns the names of the roster's operators whom the cluster file records as removed, and the
+// statements that may be signed again. The roster has such an operator if the hosts that answer have withheld a newer one.
+func withoutFormerOperators(g *client.Signer) (former []string, current []*trust.Statement) {
+	current = g.Statements()
+	f, path := g.Session.App.ClusterFile()
+	if f == nil {
+		return nil, current
+	}
+
+	for _, o := range g.Operators() {
+		if _, wasRemoved := f.Removed[o.Name]; !wasRemoved || f.Operator(o.Key) != nil {
+			continue
+		}
+
+		former = append(former, o.Name)
+		g.Session.App.Talk("warning: the roster has operator %s, whom %s records as removed, so the new one does not", o.Name, path)
+
+		// With that key and an old roster, a single host could have made up any statement.
+		if !g.IsConfirmed {
+			current = slices.DeleteFunc(current, func(s *trust.Statement) bool { return s.Signer == o.Key && !s.NeedsRoot() })
+		}
+	}
+
+	return former, current
+}
+
 // withRoster completes a command that edits the roster, in the cluster or in a file.
 func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []string) error) *cobra.Command {
 	rootFile := command.Flags().String("root-key", client.RootKeyDefault, "file of the root key")
@@ -257,13 +307,7 @@ func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []
 			return editRoster(a, l, root, change, func(r roster) error { return writeDocument(*file, r) })
 		}
 
-		return a.With(func(s *client.Session) error {
-			g, err := client.NewSigner(s, "")
-			if err != nil {
-				return err
-			}
-			return editRoster(a, &g.View.Store, root, change, func(r roster) error { return publishRoster(g, r, g.Statements()) })
-		})
+		return a.With(func(s *client.Session) error { return changeRoster(s, root, change) })
 	}
 
 	return command
@@ -365,11 +409,9 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 		Use: "export FILE", Short: "Save the roster, to edit it where the root key is kept",
 		Example: "  colloid trust export roster.json", Args: cobra.ExactArgs(1),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
-			view, err := s.TrustView(trust.SubjectRoster)
+			view, err := s.VerifyAll()
 			if err != nil {
 				return err
-			} else if view.Root.IsZero() {
-				return exit.Errorf(exit.Failed, "%w", client.ErrNoTrust)
 			}
 			return writeDocument(arguments[0], rosterOf(&view.Store))
 		}),
@@ -378,7 +420,7 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 		Example: "  colloid trust import roster.json", Args: cobra.ExactArgs(1),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			var r roster
-			g, err := client.NewSigner(s, "")
+			g, err := client.NewRosterSigner(s)
 			if err != nil {
 				return err
 			}

@@ -81,7 +81,7 @@ type conversion struct {
 type member struct {
 	key    string
 	spec   *workload.Spec
-	stored *api.Entries
+	stored *client.Stored
 }
 
 func (m member) kind() string {
@@ -165,18 +165,14 @@ func (v *conversion) reconnect() bool {
 
 // readMembers finds the workloads that use the group.
 func (v *conversion) readMembers() error {
-	keys, err := v.session.WorkloadKeys()
+	all, err := v.session.Workloads()
 	if err != nil {
 		return err
 	}
 
 	v.members = nil
-	for _, key := range keys {
-		stored, err := v.session.Get(key)
-		if err != nil {
-			return err
-		}
-
+	for _, stored := range all {
+		key := stored.Key
 		for _, value := range client.LiveValues(stored) {
 			spec, err := workload.Decode(value.Value)
 			if err != nil || len(spec.Volumes) == 0 || spec.GroupName(key) != v.group {
@@ -303,11 +299,7 @@ func (v *conversion) write(kind string, phase workload.Conversion) error {
 				return fmt.Errorf("%s: %w", client.NameOf(m.key), err)
 			}
 
-			expect, err := client.Expectation(m.stored)
-			if err != nil {
-				return err
-			}
-			if err := v.session.Write(api.CodeSet, api.WriteRequest{Expect: expect, Key: m.key, Value: value}); err != nil {
+			if err := v.session.Write(client.Change{Basis: m.stored, Value: value}); err != nil {
 				return v.session.Explain(m.key, err)
 			}
 		}

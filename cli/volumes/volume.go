@@ -44,13 +44,12 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 	command.ValidArgsFunction = a.CompleteFirst(volumeNames)
 	command.RunE = func(command *cobra.Command, arguments []string) error {
 		return a.With(func(s *client.Session) error {
-			c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: arguments[0]}, ctx: command.Context(), app: a, session: s}
+			c := &volumeClient{ctx: command.Context(), app: a, session: s}
 			c.timeout, _ = command.Flags().GetDuration("timeout") // only commands that wait have it
-			err := c.refresh()
-			if err != nil { // the name may be that of a Compose service
+			err := c.find(arguments[0])
+			if err != nil && !errors.Is(err, client.ErrDisagreement) { // the name may be that of a Compose service
 				service, _, _ := strings.Cut(arguments[0], "/")
-				c.Name = s.Qualify(service) + strings.TrimPrefix(arguments[0], service)
-				err = c.refresh()
+				err = c.find(s.Qualify(service) + strings.TrimPrefix(arguments[0], service))
 			}
 			if err != nil {
 				return err

@@ -56,6 +56,27 @@ func (c *volumeClient) refresh() (err error) {
 	return nil
 }
 
+// find selects the volume that the operator's name for it means. The command may go on to delete or overwrite that one.
+func (c *volumeClient) find(name string) (err error) {
+	ask := func(host *client.Session) (*api.Status, error) { return host.Status(false) }
+	c.status, err = client.AgreeOn(c.session, "volume "+name, ask, func(status *api.Status) any {
+		found, _ := findVolume(status, name)
+		conclusions := []string{found.Name}
+		for _, v := range status.Volumes {
+			if v.Name == found.Name {
+				conclusions = append(conclusions, kindOf(&v))
+			}
+		}
+		return conclusions
+	})
+	if err != nil {
+		return err
+	}
+
+	c.VolumeStatus, err = findVolume(c.status, name)
+	return err
+}
+
 // VolumeCellID parses a cell ID as status prints it.
 func VolumeCellID(cell string) uint64 {
 	id, _ := strconv.ParseUint(cell, 16, 64) // the daemon formatted it
@@ -118,24 +139,33 @@ func (c *volumeClient) request(q api.VolumeRequest) error {
 	q.Name = c.Name
 	q.Replication = kindOf(&c.VolumeStatus)
 	payload, _ := json.Marshal(q) // these types always marshal
-	err := c.session.Call(api.CodeVolume, payload, nil)
+	if q.Remove {
+		return c.session.Explain("volume "+c.Name, c.remove(payload))
+	}
+	return c.session.Explain("volume "+c.Name, c.session.Call(api.CodeVolume, payload, nil))
+}
 
-	for last := ""; client.NeedsSignature(err); { // once for each incarnation of the volume
-		subject, _, _ := strings.Cut(err.Error(), ":")
-		if subject == last || !q.Remove || !strings.HasPrefix(subject, "volume."+c.Name+".rm.") {
-			break
+// remove makes a request for removal, and signs the removal of each incarnation of the volume that the hosts name.
+func (c *volumeClient) remove(payload []byte) error {
+	for signed := ""; ; {
+		wanted, err := c.session.SignatureWanted("volume "+c.Name, api.CodeVolume, payload)
+		refusal, isRefused := errors.AsType[*api.ReplyError](err)
+		if signed != "" && isRefused && refusal.Errno == api.ErrorNotFound {
+			return nil
+		}
+		if err != nil || wanted == "" {
+			return err
+		}
+
+		subject, _, _ := strings.Cut(wanted, ":")
+		if subject == signed || !strings.HasPrefix(subject, "volume."+c.Name+".rm.") {
+			return &api.ReplyError{Errno: api.ErrorUnsigned, Text: wanted}
 		}
 		if err := client.Declare(c.session, subject, "removed"); err != nil {
 			return err
 		}
-
-		last, err = subject, c.session.Call(api.CodeVolume, payload, nil)
-		if refusal, ok := errors.AsType[*api.ReplyError](err); ok && refusal.Errno == api.ErrorNotFound {
-			return nil
-		}
+		signed = subject
 	}
-
-	return c.session.Explain("volume "+c.Name, err)
 }
 
 // restoreWindow is how long a signed permission to overwrite volumes lasts. It allows for clock skew.
@@ -143,8 +173,9 @@ const restoreWindow = 5 * time.Minute
 
 // SignRestore signs a permission for the local cell to overwrite volumes and read backups, if the cluster requires one.
 func SignRestore(s *client.Session, status *api.Status) (isSigned bool, err error) {
+	cell := cmp.Or(s.Cell(), status.Cell.ID) // a remote cell must not pass the permission on
 	until := fmt.Sprint(time.Now().Add(restoreWindow).Unix())
-	err = client.Declare(s, trust.PrefixRestore+status.Cell.ID, until)
+	err = client.Declare(s, trust.PrefixRestore+cell, until)
 	if errors.Is(err, client.ErrNoTrust) {
 		return false, nil
 	}

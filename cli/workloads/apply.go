@@ -13,7 +13,6 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
-	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
 
@@ -263,7 +262,7 @@ func warnOfDenials(ctx context.Context, a *client.App, steps []step) {
 
 // applySteps writes and reports the steps in order. It stops at the first error.
 func applySteps(a *client.App, s *client.Session, steps []step, force bool) error {
-	if err := storeEnvironments(a, s, steps); err != nil {
+	if err := storeEnvironments(s, steps); err != nil {
 		return err
 	}
 
@@ -305,34 +304,25 @@ func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResu
 		}
 	}
 
-	request := api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}
-	if !force {
-		expect, err := client.Expectation(st.held)
-		if err != nil {
-			return "", err
-		}
-		request.Expect = expect
-	}
-
 	done := st.applyResult
 	if done == conflicted {
 		done = updated
 	}
 
-	var changed *api.ConflictError
-	err := s.Write(api.CodeSet, request)
+	var changed *client.ChangedError
+	err := s.Write(client.Change{Basis: st.held, Value: st.encoded, IsOriginal: !st.isEdit, Force: force})
 	switch {
 	case err == nil:
 		return done, nil
 	case errors.As(err, &changed):
-		return lostRace(a, st, &changed.Entries), nil
+		return lostRace(a, st, changed.Now), nil
 	}
 
 	return "", s.Explain(st.key, err)
 }
 
 // lostRace handles a key that changed between the read and the write. An identical value is not a conflict.
-func lostRace(a *client.App, st step, now *api.Entries) applyResult {
+func lostRace(a *client.App, st step, now *client.Stored) applyResult {
 	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.encoded) {
 		return unchanged
 	}

@@ -136,34 +136,40 @@ func printNotes(a *client.App, p *compose.Project, failure error) {
 	}
 }
 
+// projectVolumes says where the data of a project's volumes is.
+type projectVolumes struct {
+	groups map[string]string // see volumeGroups
+	unread []string          // see findUnmountedVolumes
+}
+
 // projectBlocks converts a project so that it finds its existing volumes. It also returns the cluster's workloads.
 func projectBlocks(a *client.App, f fileFlags, p *compose.Project) ([]workload.Block, map[string]*workload.Spec, error) {
 	var specs map[string]*workload.Spec
-	var groups map[string]string
-	var unread []string
-
+	var found projectVolumes
 	err := a.With(func(s *client.Session) (err error) {
 		specs, err = storedSpecs(s)
 		if err != nil {
 			return err
 		}
 
-		status, err := s.Status(false)
-		if err != nil {
-			return err
-		}
+		found, err = client.Agree(s, "the volumes of "+p.Name, func(host *client.Session) (projectVolumes, error) {
+			status, err := host.Status(false)
+			if err != nil {
+				return projectVolumes{}, err
+			}
 
-		groups = volumeGroups(status, specs)
-		unread = findUnmountedVolumes(s, status, p, groups)
-		return nil
+			groups := volumeGroups(status, specs)
+			return projectVolumes{groups, findUnmountedVolumes(host, status, p, groups)}, nil
+		})
+		return err
 	})
 	if err != nil {
 		return nil, nil, err
 	}
 
-	blocks, _, err := convertProject(a, f, p, groups)
+	blocks, _, err := convertProject(a, f, p, found.groups)
 	if err == nil && !f.force {
-		err = checkNewGroups(blocks, specs, groups, unread)
+		err = checkNewGroups(blocks, specs, found.groups, found.unread)
 	}
 
 	return blocks, specs, err
@@ -244,16 +250,11 @@ func (d *desired) serviceWithSameImage(specs map[string]*workload.Spec, project 
 // returns any one.
 func storedSpecs(s *client.Session) (map[string]*workload.Spec, error) {
 	specs := map[string]*workload.Spec{}
-	keys, err := s.WorkloadKeys()
-	for _, key := range keys {
-		entries, err := s.Get(key)
-		if err != nil {
-			return nil, err
-		}
-
-		for _, v := range client.LiveValues(entries) {
+	all, err := s.Workloads()
+	for _, held := range all {
+		for _, v := range client.LiveValues(held) {
 			if spec, err := workload.Decode(v.Value); err == nil {
-				specs[key] = spec
+				specs[held.Key] = spec
 			}
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
-	"colloid.net/ipc/api"
 )
 
 // DeleteCommand returns `colloid delete`.
@@ -68,7 +67,7 @@ type deletion struct {
 
 // deleteAll checks every key before it deletes the first.
 func deleteAll(a *client.App, s *client.Session, names []string, options deletion) error {
-	var held []*api.Entries
+	var held []*client.Stored
 	for _, name := range names {
 		key, err := s.FullKey(name)
 		if err != nil {
@@ -118,7 +117,7 @@ const (
 	absent  applyResult = "absent"
 )
 
-func deleteOne(a *client.App, s *client.Session, entries *api.Entries, force bool) (applyResult, error) {
+func deleteOne(a *client.App, s *client.Session, entries *client.Stored, force bool) (applyResult, error) {
 	if len(client.LiveValues(entries)) == 0 {
 		return absent, nil
 	}
@@ -127,16 +126,8 @@ func deleteOne(a *client.App, s *client.Session, entries *api.Entries, force boo
 		return conflicted, nil
 	}
 
-	expect, err := client.Expectation(entries)
-	if err != nil {
-		return "", err
-	}
-	if force {
-		expect = api.ExpectAny
-	}
-
-	var changed *api.ConflictError
-	err = s.Write(api.CodeDelete, api.WriteRequest{Expect: expect, Key: entries.Key})
+	var changed *client.ChangedError
+	err := s.Write(client.Change{Basis: entries, Force: force})
 	if errors.As(err, &changed) {
 		a.Talk("colloid: %s was modified concurrently; review it with `colloid get` and delete again", client.NameOf(entries.Key))
 		return conflicted, nil

@@ -6,7 +6,6 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 // findStep returns the step of the workload with a name, or nil.
@@ -71,7 +70,7 @@ func awaitDependencies(steps []step) {
 }
 
 // keepOutdatedWrites carries over the effect of awaitDependencies, so that applying the same file changes nothing.
-func (d *desired) keepOutdatedWrites(held *api.Entries) {
+func (d *desired) keepOutdatedWrites(held *client.Stored) {
 	outdated := map[string]uint64{}
 	for _, v := range client.LiveValues(held) {
 		if old, err := workload.Decode(v.Value); err == nil {

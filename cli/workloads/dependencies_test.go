@@ -3,8 +3,8 @@ package workloads
 import (
 	"testing"
 
+	"colloid.net/cli/client"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 )
 
 func TestUpdateAwaitsEveryDependencyThatIsWrittenWithIt(t *testing.T) {
@@ -14,8 +14,10 @@ func TestUpdateAwaitsEveryDependencyThatIsWrittenWithIt(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		held := new(client.Stored)
+		held.Digest = "00000000000000aa"
 		steps := []step{
-			{desired: desired{key: "spread.api", spec: blocks[0].Spec}, applyResult: result, held: &api.Entries{Digest: "00000000000000aa"}},
+			{desired: desired{key: "spread.api", spec: blocks[0].Spec}, applyResult: result, held: held},
 			{desired: desired{key: "spread.web", spec: blocks[1].Spec}, applyResult: updated},
 		}
 		awaitDependencies(steps)

@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"path/filepath"
 
@@ -54,7 +55,7 @@ func fetchSources(a *client.App, project *filetree.Project, d *desired, block wo
 	}
 
 	d.environment = plain
-	d.spec.EnvironmentDigest = [32]byte{1} // placeholder; the daemon computes the digest
+	d.spec.EnvironmentDigest = [32]byte{1} // placeholder; see digestEnvironment
 	return nil
 }
 
@@ -101,41 +102,87 @@ func besideFile(configuration, path string) string {
 	return filepath.Join(filepath.Dir(configuration), path)
 }
 
-// seal asks the daemon for the environment's digest. If store is set, the daemon also stores the environment.
-func seal(s *client.Session, d *desired, store bool) error {
+// digestEnvironment puts the digest of the workload's secrets and files into its spec. The operator signs it, so no single
+// host may choose it.
+func (d *desired) digestEnvironment(s *client.Session) (err error) {
 	if d.environment == nil {
 		return nil
 	}
 
-	request := api.EnvironmentRequest{Store: store, Key: d.key, Base: d.base, Plain: d.environment}
-	reply, err := s.Do(api.CodeEnvironment, request.Append(nil))
+	what := "the secrets of " + client.NameOf(d.key)
+	d.spec.EnvironmentDigest, err = client.Agree(s, what, d.askDigest)
 	if err != nil {
 		return s.Explain(d.key, err)
 	}
-	if len(reply) < len(d.spec.EnvironmentDigest) {
-		return exit.Errorf(exit.Failed, "%s: cannot decode the daemon's reply: check that colloid and meshd are the same version",
-			client.NameOf(d.key))
-	}
 
-	d.spec.EnvironmentDigest, d.warning = [32]byte(reply), string(reply[32:])
-	encoded, err := workload.Encode(d.spec)
+	d.encoded, err = workload.Encode(d.spec)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %s: %w", d.place, client.NameOf(d.key), err)
 	}
-
-	d.encoded = encoded
 	return nil
+}
+
+// askDigest computes the digest with a key from one host. A false key yields a digest that matches no content at all.
+func (d *desired) askDigest(host *client.Session) ([32]byte, error) {
+	if d.base != [32]byte{} { // only the hosts have that content
+		digest, _, err := d.sendEnvironment(host, false)
+		return digest, err
+	}
+
+	key, err := host.Do(api.CodeDigestKey, []byte(d.key))
+	if err != nil {
+		return [32]byte{}, err
+	}
+	if len(key) != sha256.Size {
+		return [32]byte{}, errUndecodable
+	}
+	return workload.EnvironmentDigest(key, client.NameOf(d.key), d.environment), nil
+}
+
+var errUndecodable = exit.Errorf(exit.Failed, "cannot decode the daemon's reply: check that colloid and meshd are the same version")
+
+func (d *desired) sendEnvironment(host *client.Session, store bool) (digest [32]byte, warning string, err error) {
+	request := api.EnvironmentRequest{Store: store, Key: d.key, Base: d.base, Plain: d.environment}
+	reply, err := host.Do(api.CodeEnvironment, request.Append(nil))
+	if err != nil {
+		return digest, "", err
+	}
+	if len(reply) < len(digest) {
+		return digest, "", errUndecodable
+	}
+	return [32]byte(reply), string(reply[len(digest):]), nil
+}
+
+// storeEnvironment sends the secrets and files whose digest the spec has.
+func (d *desired) storeEnvironment(s *client.Session) error {
+	if d.environment == nil {
+		return nil
+	}
+
+	var warning string
+	err := s.Deliver("the secrets of "+client.NameOf(d.key), func(host *client.Session) error {
+		digest, text, err := d.sendEnvironment(host, true)
+		if err == nil && digest != d.spec.EnvironmentDigest {
+			return exit.Errorf(exit.Failed, "%s: %s has stored its secrets and files under another digest", client.NameOf(d.key), host.Path)
+		}
+		if host.Path == s.Path {
+			warning = text
+		}
+		return err
+	})
+
+	if warning != "" {
+		s.App.Talk("warning: %s: %s", client.NameOf(d.key), warning)
+	}
+	return s.Explain(d.key, err)
 }
 
 // storeEnvironments runs before any spec is written, so that a full quota or disk leaves nothing half-applied. It
 // includes unchanged workloads, which restores a body that the cluster has lost.
-func storeEnvironments(a *client.App, s *client.Session, steps []step) error {
+func storeEnvironments(s *client.Session, steps []step) error {
 	for _, st := range steps {
-		if err := seal(s, &st.desired, true); err != nil {
+		if err := st.storeEnvironment(s); err != nil {
 			return err
-		}
-		if st.warning != "" {
-			a.Talk("warning: %s: %s", client.NameOf(st.key), st.warning)
 		}
 	}
 

@@ -118,20 +118,21 @@ type desired struct {
 	place   string // file:line
 	note    string // printed once all files are valid
 	// environment holds plaintext secrets and files until the daemon seals them.
-	environment []byte
-	launch      []byte            // settings that workload.Split moved from spec into environment
-	base        [32]byte          // the file's env_digest
-	warning     string            // warning returned when environment was stored
-	basis       string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
-	pull        bool              // resolve the image's tag even if it is already pinned
-	sources     map[string]string // by volume, the local directory that fills it
-	fills       []*volumes.Fill   // those of the sources that no earlier workload shares
-	awaitImport bool              // see fileFlags
-	isPushed    bool              // this command has chosen an image that no registry has
-	isInspected bool              // the image's configuration has been read
-	fromCompose bool              // it is a service of a Compose file
-	mounts      []string          // see mountPaths
-	replaces    string            // the key of the same Compose service, if it had another kind
+	environment  []byte
+	launch       []byte            // settings that workload.Split moved from spec into environment
+	base         [32]byte          // the file's env_digest
+	isEdit       bool              // the spec is derived from the stored one
+	basis        string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
+	pull         bool              // resolve the image's tag even if it is already pinned
+	sources      map[string]string // by volume, the local directory that fills it
+	fills        []*volumes.Fill   // those of the sources that no earlier workload shares
+	awaitImport  bool              // see fileFlags
+	isPinnedAnew bool              // this command has resolved the image
+	isPushed     bool              // this command has chosen an image that no registry has
+	isInspected  bool              // the image's configuration has been read
+	fromCompose  bool              // it is a service of a Compose file
+	mounts       []string          // see mountPaths
+	replaces     string            // the key of the same Compose service, if it had another kind
 }
 
 func (d *desired) addNote(format string, arguments ...any) {
@@ -141,55 +142,112 @@ func (d *desired) addNote(format string, arguments ...any) {
 // complete adds to the workloads what their files leave open: image digests, and the backing and kind of
 // volumes. Earlier choices, which the cluster's workloads record, are kept.
 func complete(a *client.App, all []desired, pull bool) error {
-	var status *api.Status
-	stored := map[string]*workload.Spec{}
-	unsigned := map[string]bool{}
-	err := a.With(func(s *client.Session) (err error) {
-		for i := range all {
-			d := &all[i]
-			d.pull = d.pull || pull
-			if len(d.spec.Volumes) > 0 && status == nil {
-				status, err = s.Status(false)
-				if err != nil {
-					return err
-				}
-			}
+	for i := range all {
+		all[i].pull = all[i].pull || pull
+	}
+
+	return a.With(func(s *client.Session) error {
+		stored, unsigned, err := readRelated(s, all)
+		if err != nil {
+			return err
 		}
 
-		for _, key := range relatedKeys(status, all) {
-			entries, err := s.Get(key)
-			if err != nil {
-				return err
-			}
-
-			for _, v := range client.LiveValues(entries) {
-				if spec, err := workload.Decode(v.Value); err == nil {
-					stored[key] = spec
-					unsigned[key] = s.LacksSignature(key, v.Value)
-				}
-			}
+		tags := newTagResolver(s)
+		if err := inspectPinnedImages(tags, stored, all); err != nil {
+			return err
 		}
-
-		return nil
+		if err := resolveImages(a, tags, stored, unsigned, all); err != nil {
+			return err
+		}
+		return chooseVolumes(s, stored, all)
 	})
+}
+
+func hasVolumes(all []desired) bool {
+	return slices.ContainsFunc(all, func(d desired) bool { return len(d.spec.Volumes) > 0 })
+}
+
+// readRelated returns, by key, the stored specs that can affect complete, and which of them lack a valid signature.
+func readRelated(s *client.Session, all []desired) (stored map[string]*workload.Spec, unsigned map[string]bool, err error) {
+	keys, err := client.Agree(s, "the users of the volumes", func(host *client.Session) ([]string, error) {
+		if !hasVolumes(all) {
+			return relatedKeys(nil, all), nil
+		}
+
+		status, err := host.Status(false)
+		return relatedKeys(status, all), err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+
+	stored = map[string]*workload.Spec{}
+	unsigned = map[string]bool{}
+	for _, key := range keys {
+		held, err := s.Get(key)
+		if err != nil {
+			return nil, nil, err
+		}
+
+		for _, v := range client.LiveValues(held) {
+			if spec, err := workload.Decode(v.Value); err == nil {
+				stored[key] = spec
+				unsigned[key] = held.IsUnsigned
+			}
+		}
+	}
+
+	return stored, unsigned, nil
+}
+
+// chooseVolumes decides on the backing, the awaited data and the kind of each volume.
+func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []desired) (err error) {
+	readStatus := func() (*api.Status, error) {
+		ask := func(host *client.Session) (*api.Status, error) { return host.Status(false) }
+		return client.AgreeOn(s, "the volumes", ask, func(status *api.Status) any { return previewVolumes(status, stored, all) })
+	}
+
+	var status *api.Status
+	if hasVolumes(all) {
+		status, err = readStatus()
+	}
 	if err != nil {
 		return err
 	}
 
-	if err := inspectPinnedImages(a, stored, all); err != nil {
-		return err
-	}
-	if err := resolveImages(a, stored, unsigned, all); err != nil {
-		return err
-	}
 	if err := chooseBackings(status, stored, all); err != nil {
 		return err
 	}
 	if err := chooseAwaitedData(status, stored, all); err != nil {
 		return err
 	}
+	return chooseReplication(readStatus, status, stored, all)
+}
 
-	return chooseReplication(a, status, stored, all)
+// previewVolumes returns everything that chooseVolumes concludes from a status. It changes none of its arguments.
+func previewVolumes(status *api.Status, stored map[string]*workload.Spec, originals []desired) (conclusions []any) {
+	all := slices.Clone(originals)
+	for i := range all {
+		spec := *all[i].spec
+		spec.Volumes = slices.Clone(spec.Volumes)
+		all[i].spec = &spec
+	}
+
+	conclusions = append(conclusions, chooseBackings(status, stored, all) == nil)
+	for _, g := range volumeGroupsOf(all) {
+		kind, _ := g.requestedKind() // the error does not depend on the status
+		kind = cmp.Or(kind, g.existingKind(status, stored))
+		if kind == workload.ReplicationDefault {
+			kind = g.chooseKind(status)
+		}
+
+		conclusions = append(conclusions, kind)
+		for _, d := range g.members {
+			conclusions = append(conclusions, d.spec.Volumes, d.hasGroupIn(status))
+		}
+	}
+
+	return conclusions
 }
 
 // relatedKeys returns the keys whose stored specs can affect complete. status is nil if no workload has volumes.

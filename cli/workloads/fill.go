@@ -47,7 +47,7 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 	}
 
 	group := d.spec.VolumeGroup(d.key, 0)
-	exists := slices.ContainsFunc(c.status.Volumes, func(s api.VolumeStatus) bool { return s.Name == group })
+	exists := d.hasGroupIn(c.status)
 	isMounted := inheritMark(v, c.stored, d.spec.GroupName(d.key))
 	isNew := !exists || !isMounted
 	if d.awaitImport && isNew {
@@ -83,6 +83,12 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 	fill.IsAwaited = fill.IsAwaited || v.AwaitData > 0
 	fill.IsUsed = fill.IsUsed || (d.spec.Replicas > 0 && d.spec.Schedule == "")
 	return nil
+}
+
+// hasGroupIn reports whether the volumes of the workload's first replica exist.
+func (d *desired) hasGroupIn(status *api.Status) bool {
+	group := d.spec.VolumeGroup(d.key, 0)
+	return slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.Name == group })
 }
 
 // inheritMark makes a volume of a group wait for its data if it does so in one of the workloads, and reports whether any

@@ -7,7 +7,6 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
-	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -46,6 +45,9 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 	if len(client.LiveValues(entries)) == 0 {
 		return exit.Errorf(exit.Failed, "%s: not found", client.NameOf(key))
 	}
+	if err := revealForEditing(s, entries); err != nil {
+		return err
+	}
 
 	if format == client.FormatJSON {
 		if err := a.PrintJSON(entries); err != nil {
@@ -63,9 +65,17 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 	return nil
 }
 
+// revealForEditing completes values that are printed, and so may be applied again.
+func revealForEditing(s *client.Session, held *client.Stored) error {
+	if held.IsUnsigned {
+		s.App.Talk("warning: the hosts show no valid signature for %s: review this text before you apply it", client.NameOf(held.Key))
+	}
+	return s.Reveal(held)
+}
+
 // renderEntries formats a key's values. Conflicting values are commented out so that they cannot be applied by
 // accident.
-func renderEntries(entries *api.Entries) string {
+func renderEntries(entries *client.Stored) string {
 	var b strings.Builder
 	several := client.InConflict(entries)
 	for _, v := range entries.Entries {
@@ -106,25 +116,24 @@ printed as comments, and the command then exits with status 5.`,
 }
 
 func exportAll(a *client.App, s *client.Session) error {
+	all, err := s.Workloads()
+	if err != nil {
+		return err
+	}
+
 	code := exit.OK
 	for _, kind := range client.WorkloadKinds {
-		keys, err := s.List(string(kind) + ".")
-		if err != nil {
-			return err
-		}
-
-		for _, key := range keys {
-			entries, err := s.Get(key)
-			if err != nil {
-				return err
-			}
-			if len(client.LiveValues(entries)) == 0 {
+		for _, held := range all {
+			if !strings.HasPrefix(held.Key, string(kind)+".") {
 				continue
 			}
+			if err := revealForEditing(s, held); err != nil {
+				return err
+			}
 
-			fmt.Fprintln(a.Output, renderEntries(entries))
-			if client.InConflict(entries) {
-				adviseConflict(a, entries)
+			fmt.Fprintln(a.Output, renderEntries(held))
+			if client.InConflict(held) {
+				adviseConflict(a, held)
 				code = exit.Conflict
 			}
 		}

@@ -60,6 +60,81 @@ resumes where it stopped. Credentials are read from /etc/colloid/registries.cred
 	return command
 }
 
+// loadArchive loads the images of a file, and prints and records their digests.
+func loadArchive(ctx context.Context, a *client.App, file *os.File, format client.OutputFormat) error {
+	request := operator.Request{Operation: operator.OperationLoad}
+	images, err := collectImages(ctx, a, request, file)
+	if err != nil && len(images) == 0 {
+		return err
+	}
+
+	var named []loadedImage
+	for _, i := range images {
+		for _, name := range i.References {
+			resolved, err := resolvePushed(ctx, a, name, i.Digest)
+			if err != nil {
+				a.PushedImages().Forget(name)
+				a.Talk("warning: name %s with its digest: %v", name, err)
+				continue
+			}
+			named = append(named, loadedImage{name, resolved})
+		}
+	}
+
+	if a.IsRemote() {
+		if err := a.With(func(s *client.Session) error { return confirmLoad(ctx, s, file, images, named) }); err != nil {
+			return err
+		}
+	}
+
+	for _, image := range named {
+		recordPushed(a, image.name, image.resolved)
+	}
+
+	return printImages(a, images, err, format, func(i *operator.Image) {
+		for _, name := range imageNames(i) {
+			a.Data("%s@%s", output.Printable(name), output.Printable(i.Digest))
+		}
+	})
+}
+
+// loadedImage is a name in an archive, and the cell's description of its image.
+type loadedImage struct {
+	name     string
+	resolved *operator.Resolved
+}
+
+// confirmLoad has a second host load a file, because the operator will sign the digests that the first has reported.
+func confirmLoad(ctx context.Context, s *client.Session, file *os.File, images []operator.Image, named []loadedImage) error {
+	isSigned, err := s.RequiresSignatures()
+	if err != nil || !isSigned || !s.HasWitness() {
+		return err
+	}
+
+	isSame := func(a, b operator.Image) bool {
+		return a.Digest == b.Digest && slices.Equal(a.References, b.References)
+	}
+	for host := range s.Witnesses() {
+		var theirs []operator.Image
+		_ = host.Relay.Runnerd(ctx, operator.Request{Operation: operator.OperationLoad}, file, func(r operator.Reply) {
+			if r.Image != nil {
+				theirs = append(theirs, *r.Image)
+			}
+		}) // after an error, too few images are listed
+
+		differs := func(image loadedImage) bool {
+			request := operator.Request{Operation: operator.OperationResolve, Reference: image.name, LoadedOnly: true}
+			other := collectAnswer(func(each func(operator.Reply)) error { return host.Relay.Runnerd(ctx, request, nil, each) })
+			return other.err != nil || !other.confirms(answer{resolved: image.resolved})
+		}
+		if slices.EqualFunc(images, theirs, isSame) && !slices.ContainsFunc(named, differs) {
+			return nil
+		}
+	}
+
+	return exit.Errorf(exit.Failed, "no other host confirms the digests that %s reports: use --ssh to choose a host that you trust", s.Path)
+}
+
 func imageLoad(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
@@ -78,19 +153,7 @@ FILE may be - for standard input.`,
 			}
 			defer closeFile()
 
-			request := operator.Request{Operation: operator.OperationLoad}
-			err = showImages(command.Context(), a, request, file, format, func(i *operator.Image) {
-				for _, name := range imageNames(i) {
-					a.Data("%s@%s", output.Printable(name), output.Printable(i.Digest))
-				}
-
-				for _, name := range i.References {
-					if _, err := recordPushed(command.Context(), a, name, i.Digest); err != nil {
-						a.PushedImages().Forget(name)
-						a.Talk("warning: name %s with its digest: %v", name, err)
-					}
-				}
-			})
+			err = loadArchive(command.Context(), a, file, format)
 
 			var f *exit.Error
 			if errors.As(err, &f) && f.Code != exit.Unreachable {
@@ -235,6 +298,11 @@ func imagePrune(a *client.App) *cobra.Command {
 func showImages(ctx context.Context, a *client.App, request operator.Request, file *os.File, format client.OutputFormat,
 	show func(*operator.Image),
 ) error {
+	images, err := collectImages(ctx, a, request, file)
+	return printImages(a, images, err, format, show)
+}
+
+func collectImages(ctx context.Context, a *client.App, request operator.Request, file *os.File) ([]operator.Image, error) {
 	images := []operator.Image{}
 	line := newProgressLine(a)
 	err := askRunnerd(ctx, a, request, file, func(r operator.Reply) {
@@ -247,6 +315,11 @@ func showImages(ctx context.Context, a *client.App, request operator.Request, fi
 	})
 
 	line.clear()
+	return images, err
+}
+
+// printImages prints the result of a request, and returns its error.
+func printImages(a *client.App, images []operator.Image, err error, format client.OutputFormat, show func(*operator.Image)) error {
 	if err != nil && len(images) == 0 {
 		return err
 	}

@@ -98,11 +98,25 @@ func pushImage(ctx context.Context, a *client.App, candidates []builder.Builder,
 		return nil, err
 	}
 
-	return recordPushed(ctx, a, name, image.Manifest().Digest)
+	pushed, err := resolvePushed(ctx, a, name, image.Manifest().Digest)
+	if err != nil {
+		return nil, err
+	}
+
+	// These enter the signed spec, so they come from the archive and not from the cell.
+	architecture, volumes, err := image.Describe()
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "read %s: %w", name, err)
+	}
+	pushed.Architectures = []string{architecture}
+	pushed.Volumes = volumes
+
+	recordPushed(a, name, pushed)
+	return pushed, nil
 }
 
-// recordPushed remembers the image that this machine has just loaded under a name.
-func recordPushed(ctx context.Context, a *client.App, name, digest string) (*operator.Resolved, error) {
+// resolvePushed returns the cell's description of the image that this machine has just loaded under a name.
+func resolvePushed(ctx context.Context, a *client.App, name, digest string) (*operator.Resolved, error) {
 	loaded, err := resolveLoaded(ctx, a, name)
 	if err != nil {
 		return nil, err
@@ -111,10 +125,14 @@ func recordPushed(ctx context.Context, a *client.App, name, digest string) (*ope
 		return nil, exit.Errorf(exit.Conflict, "another image was pushed as %s at the same time: repeat the command", name)
 	}
 
+	return loaded, nil
+}
+
+// recordPushed remembers the image that this machine has loaded under a name.
+func recordPushed(a *client.App, name string, loaded *operator.Resolved) {
 	if err := a.PushedImages().Save(name, &client.PushedImage{Resolved: *loaded}); err != nil {
 		a.Talk("warning: this machine cannot remember %s, so name it with its digest: %v", name, err)
 	}
-	return loaded, nil
 }
 
 func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, name, path string) (*os.File, error) {
@@ -224,12 +242,15 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 // cellArchitecture returns the architecture of the cell that receives images. It may differ from this machine's.
 func cellArchitecture(a *client.App) (architecture string, err error) {
 	err = a.With(func(s *client.Session) error {
-		status, err := s.Status(false)
-		for _, cell := range status.Cells {
-			if cell.Self {
-				architecture = cell.Arch
+		architecture, err = client.Agree(s, "the architecture of "+s.Path, func(host *client.Session) (string, error) {
+			status, err := host.Status(false)
+			for _, cell := range status.Cells {
+				if cell.ID == s.Cell() || (cell.Self && s.Cell() == "") {
+					return cell.Arch, nil
+				}
 			}
-		}
+			return "", err
+		})
 		return err
 	})
 	if err == nil && !slices.Contains(architectures, architecture) { // the name becomes an argument of the builder

@@ -30,12 +30,11 @@ func (d *desired) needsDigest() bool {
 
 // resolveImages pins each image tag and module URL to a digest, so that all cells run the same image whenever they
 // start it. A single-architecture image restricts the workload to that architecture. stored holds the cluster's
-// workloads by key, and unsigned those of them for which there is only the cell's word.
-func resolveImages(a *client.App, stored map[string]*workload.Spec, unsigned map[string]bool, all []desired) error {
+// workloads by key, and unsigned those of them that lack a valid signature.
+func resolveImages(a *client.App, tags *tagResolver, stored map[string]*workload.Spec, unsigned map[string]bool, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
-	tags := newTagResolver(a)
 	var problems []string
 	code := exit.Usage // unless the error is transient
 	for i := range all {
@@ -46,9 +45,9 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, unsigned map
 
 		basis := cmp.Or(d.basis, d.key)
 		err := d.chooseImage(ctx, a, stored[basis], tags)
-		if unsigned[basis] && d.spec.ImageDigest == stored[basis].ImageDigest {
-			d.addNote("warning: %s keeps the image %s, for which the cell shows no valid signature: "+
-				"if you do not trust it, apply with --pull or --build", client.NameOf(d.key), imageDigest(d.spec))
+		if err == nil && unsigned[basis] && !d.isPinnedAnew {
+			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s: apply with --pull or --build, "+
+				"or write that digest in the file if you trust it", imageDigest(d.spec))
 		}
 		if err != nil {
 			var f *exit.Error
@@ -94,7 +93,7 @@ func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *work
 	}
 
 	switch {
-	case resolved != nil && !resolved.Loaded:
+	case resolved != nil && hasRegistry && !resolved.Loaded:
 		return d.pin(resolved)
 	case isSameLine:
 		d.addNote("warning: %s keeps its image: no registry has supplied %s, and it was not pushed from this machine", name, image)
@@ -102,6 +101,9 @@ func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *work
 	case hasRegistry:
 		return fmt.Errorf("no registry has supplied %s, and the cell's image of that name was not pushed from this machine: "+
 			"push it, or write image %[1]s@%s if you trust that one", image, resolved.Digest)
+	case tags.isStrict():
+		return fmt.Errorf("%s was not pushed from this machine, so only one host vouches for it: push it, or write image "+
+			"%[1]s@%s if you trust that one", image, resolved.Digest)
 	default:
 		err = d.pin(resolved)
 		d.addNote("warning: %s: %s was not pushed from this machine, so that digest is the cell's choice", name, image)
@@ -115,6 +117,7 @@ func (d *desired) choosePushed(record *client.PushedImage, previous *workload.Sp
 	isNewer := !slices.Contains(record.Applied, cmp.Or(d.basis, d.key))
 	switch {
 	case record.Digest == imageDigest(previous):
+		d.isPinnedAnew = true
 	case isNewer && d.pull:
 		return d.pin(&record.Resolved)
 	case isNewer:
@@ -172,6 +175,7 @@ func (d *desired) pin(r *operator.Resolved) error {
 	}
 
 	copy(d.spec.ImageDigest[:], raw)
+	d.isPinnedAnew = true
 	d.note = fmt.Sprintf("%s: %s is sha256:%x", client.NameOf(d.key), d.spec.Image, raw)
 	if r.Loaded {
 		d.isPushed = true

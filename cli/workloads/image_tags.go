@@ -20,13 +20,53 @@ import (
 // remote host must not choose one unnoticed.
 type tagResolver struct {
 	app        *client.App
+	session    *client.Session
 	registries registry.Client
 	known      map[string]*operator.Resolved
-	others     iter.Seq[*client.Session]
 }
 
-func newTagResolver(a *client.App) *tagResolver {
-	return &tagResolver{app: a, known: map[string]*operator.Resolved{}, others: a.OtherCells()}
+func newTagResolver(s *client.Session) *tagResolver {
+	return &tagResolver{app: s.App, session: s, known: map[string]*operator.Resolved{}}
+}
+
+// isStrict reports whether one host's word is not enough, because the digest gets a signature and another host answers.
+func (t *tagResolver) isStrict() bool {
+	isSigned, err := t.session.RequiresSignatures()
+	return (isSigned || err != nil) && t.session.HasWitness()
+}
+
+// askWitnesses yields the answers of the other hosts.
+func (t *tagResolver) askWitnesses(ctx context.Context, request operator.Request) iter.Seq[answer] {
+	return func(yield func(answer) bool) {
+		for s := range t.session.Witnesses() {
+			next := collectAnswer(func(each func(operator.Reply)) error { return s.Relay.Runnerd(ctx, request, nil, each) })
+			next.host = s.Path
+			if !yield(next) {
+				return
+			}
+		}
+	}
+}
+
+// inspect describes an image that is named by its digest. One that was pushed may be on only one host so far, whose word
+// then counts: it cannot change what runs, and the workload must not lose its VOLUMEs.
+func (t *tagResolver) inspect(ctx context.Context, reference string) (*operator.Resolved, error) {
+	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
+	first := collectAnswer(func(each func(operator.Reply)) error { return askRunnerd(ctx, t.app, request, nil, each) })
+	if !t.isStrict() {
+		return first.resolved, first.err
+	}
+
+	seen := []answer{first}
+	for next := range t.askWitnesses(ctx, request) {
+		isSame := func(a answer) bool { return a.err == nil && slices.Equal(a.resolved.Volumes, next.resolved.Volumes) }
+		if next.err == nil && slices.ContainsFunc(seen, isSame) {
+			return next.resolved, nil
+		}
+		seen = append(seen, next)
+	}
+
+	return first.resolved, first.err
 }
 
 // answer is what one host has made of a reference.
@@ -58,12 +98,12 @@ func (t *tagResolver) lookUp(ctx context.Context, reference string) (*operator.R
 
 	// A local runnerd is root or the operator on the machine that has the key, so it is as trustworthy as this process.
 	failure, _ := errors.AsType[*exit.Error](first.err)
-	isInvalid := failure != nil && failure.Code == exit.Usage
+	isInvalid := failure != nil && failure.Code == exit.Usage && !t.isStrict()
 	if !t.app.IsRemote() || isInvalid || strings.HasPrefix(reference, "localhost/") {
 		return first.resolved, first.err
 	}
 
-	first.host = t.app.RemoteHost()
+	first.host = t.session.Path
 	own, ownErr := t.registries.Resolve(ctx, reference)
 	if ownErr == nil {
 		if first.err != nil {
@@ -72,15 +112,7 @@ func (t *tagResolver) lookUp(ctx context.Context, reference string) (*operator.R
 		return own, nil
 	}
 
-	chosen, isConfirmed := agree(first, func(yield func(answer) bool) {
-		for s := range t.others {
-			next := collectAnswer(func(each func(operator.Reply)) error { return s.Relay.Runnerd(ctx, request, nil, each) })
-			next.host = s.Path
-			if !yield(next) {
-				return
-			}
-		}
-	})
+	chosen, isConfirmed := agree(first, t.askWitnesses(ctx, request), t.isStrict())
 	if chosen.isFromRegistry() && !isConfirmed {
 		t.app.Talk("warning: only %s could resolve %s, so nothing confirms its digest; on this machine: %s",
 			chosen.host, reference, output.Printable(ownErr.Error()))
@@ -101,28 +133,40 @@ func collectAnswer(ask func(each func(operator.Reply)) error) answer {
 
 func (a answer) isFromRegistry() bool { return a.err == nil && !a.resolved.Loaded }
 
-// agree reads answers until two have the same digest. If at most one host reaches the registry, it returns that answer,
-// or else the first, unconfirmed.
-func agree(first answer, others iter.Seq[answer]) (chosen answer, isConfirmed bool) {
-	var seen []answer
-	if first.isFromRegistry() {
-		seen = append(seen, first)
+// confirms reports whether two answers from a registry have the same effect on a workload.
+func (a answer) confirms(other answer) bool {
+	x, y := a.resolved, other.resolved
+	return x.Digest == y.Digest && slices.Equal(x.Architectures, y.Architectures) && slices.Equal(x.Volumes, y.Volumes)
+}
+
+// agree reads answers until two confirm each other. If no host reaches the registry, it returns the first answer. If only
+// one does, it returns that one unconfirmed, unless isStrict is set.
+func agree(first answer, others iter.Seq[answer], isStrict bool) (chosen answer, isConfirmed bool) {
+	var seen, failed []answer
+	note := func(a answer) {
+		if a.isFromRegistry() {
+			seen = append(seen, a)
+		} else {
+			failed = append(failed, a)
+		}
 	}
 
+	note(first)
 	for next := range others {
-		if !next.isFromRegistry() {
-			continue
-		}
-		if slices.ContainsFunc(seen, func(a answer) bool { return a.resolved.Digest == next.resolved.Digest }) {
+		if next.isFromRegistry() && slices.ContainsFunc(seen, next.confirms) {
 			return next, true
 		}
-		seen = append(seen, next)
+		note(next)
 	}
 
-	switch len(seen) {
-	case 0:
+	switch {
+	case len(seen) == 0:
 		return first, false
-	case 1:
+	case len(seen) == 1 && isStrict && len(failed) > 1:
+		return failed[0], false
+	case len(seen) == 1 && isStrict:
+		return answer{err: fmt.Errorf("only %s has found it, as %.71s", seen[0].host, output.Printable(seen[0].resolved.Digest))}, false
+	case len(seen) == 1:
 		return seen[0], false
 	}
 

@@ -285,14 +285,14 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 
 	err := a.Change(func(s *client.Session) error {
 		if flags.ownProgram {
-			if err := refuseSecondWriter(s, d); err != nil {
+			if err := s.Check(client.NameOf(d.basis), func(host *client.Session) error { return refuseSecondWriter(host, d) }); err != nil {
 				return err
 			}
 		}
 
 		steps, err := plan(s, all)
 		if err == nil {
-			err = storeEnvironments(a, s, steps)
+			err = storeEnvironments(s, steps)
 		}
 		if err == nil {
 			a.HandlesInterrupt.Store(true)
@@ -314,13 +314,19 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 		result = instances.AttachJob(ctx, a, job, token, flags.input, flags.terminal, exitNotRun)
 	}
 
-	if flags.keep || a.With(func(s *client.Session) error {
-		return s.Write(api.CodeDelete, api.WriteRequest{Expect: api.ExpectAny, Key: d.key})
-	}) != nil {
+	if flags.keep || a.With(func(s *client.Session) error { return deleteJob(s, d.key) }) != nil {
 		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.key))
 	}
 
 	return result
+}
+
+func deleteJob(s *client.Session, key string) error {
+	held, err := s.Get(key)
+	if err != nil {
+		return err
+	}
+	return s.Write(client.Change{Basis: held, Force: true})
 }
 
 // refuseSecondWriter returns an error if the workload on which a job is based is writing to the job's volumes. The lock

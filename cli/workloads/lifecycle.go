@@ -37,7 +37,7 @@ func expandProjects(a *client.App, names []string, include func(*workload.Spec) 
 
 			for _, key := range keys {
 				isNamed := name == key || name == client.NameOf(key)
-				if !slices.Contains(all, key) && (isNamed || accepts(s, key, include)) {
+				if !slices.Contains(all, key) && (isNamed || accepts(s, key, name, include)) {
 					all = append(all, key)
 				}
 			}
@@ -49,19 +49,19 @@ func expandProjects(a *client.App, names []string, include func(*workload.Spec) 
 	return all, err
 }
 
-// accepts applies include to a stored workload. It accepts one that cannot be read, so that the edit reports why.
-func accepts(s *client.Session, key string, include func(*workload.Spec) bool) bool {
-	if include == nil {
-		return true
-	}
-
+// accepts reports whether a stored workload belongs to a project and passes include. It accepts one that cannot be read,
+// so that the edit reports why.
+func accepts(s *client.Session, key, project string, include func(*workload.Spec) bool) bool {
 	held, err := s.Get(key)
 	if err != nil || len(client.LiveValues(held)) != 1 {
 		return true
 	}
 
 	spec, err := workload.Decode(client.LiveValues(held)[0].Value)
-	return err != nil || include(spec)
+	if err != nil {
+		return true
+	}
+	return spec.Project == project && (include == nil || include(spec))
 }
 
 // StopCommand returns `colloid stop`.
@@ -101,7 +101,7 @@ their file starts them too. A Compose service stops once the services that depen
 }
 
 // markStopped is the edit of `colloid stop`.
-func markStopped(_ int, spec *workload.Spec) error {
+func markStopped(_ int, spec *workload.Spec, _ *api.WorkloadStatus) error {
 	if spec.Replicas == 0 {
 		return errNoChange
 	}
@@ -114,7 +114,7 @@ func markStopped(_ int, spec *workload.Spec) error {
 }
 
 // markStarted reverses markStopped.
-func markStarted(_ int, spec *workload.Spec) error {
+func markStarted(_ int, spec *workload.Spec, _ *api.WorkloadStatus) error {
 	if spec.Replicas > 0 {
 		return errNoChange
 	}
@@ -151,25 +151,16 @@ and so does a job that has failed.`,
 				return err
 			}
 
-			var status *api.Status
-			err = a.With(func(s *client.Session) error {
-				status, err = s.Status(false)
-				return err
-			})
-			if err != nil {
-				return err
-			}
-
-			return editWorkloads(command.Context(), a, keys, wait, starting, func(i int, spec *workload.Spec) error {
+			return editWorkloads(command.Context(), a, keys, wait, starting, func(i int, spec *workload.Spec, w *api.WorkloadStatus) error {
 				if !hasReplicas(spec) {
 					return errors.New("it has 0 replicas and was not stopped; use `colloid scale`")
 				}
-				if spec.Replicas > 0 && runsAgainOnStart(spec, client.FindWorkload(status, keys[i])) {
+				if spec.Replicas > 0 && runsAgainOnStart(spec, w) {
 					spec.Generation++
 					return nil
 				}
 
-				return markStarted(i, spec)
+				return markStarted(i, spec, w)
 			})
 		},
 	})
@@ -201,7 +192,7 @@ replacement in the meantime. Host policy must allow that, as for "colloid exec".
 				return err
 			}
 
-			return editWorkloads(command.Context(), a, keys, wait, restarting, func(_ int, spec *workload.Spec) error {
+			return editWorkloads(command.Context(), a, keys, wait, restarting, func(_ int, spec *workload.Spec, _ *api.WorkloadStatus) error {
 				if spec.Schedule != "" {
 					return errors.New("it runs on a schedule; run it now with `colloid run -f FILE NAME`")
 				}

@@ -3,6 +3,7 @@ package workloads
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -29,9 +30,9 @@ const (
 type step struct {
 	desired
 	applyResult applyResult
-	held        *api.Entries
-	replaced    *api.Entries // of desired.replaces, or nil
-	changes     []string     // readable diff from current to desired
+	held        *client.Stored
+	replaced    *client.Stored // of desired.replaces, or nil
+	changes     []string       // readable diff from current to desired
 }
 
 // plan compares the desired workloads with the cluster. It writes nothing.
@@ -63,7 +64,7 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 }
 
 func planStep(s *client.Session, d desired) (step, error) {
-	if err := seal(s, &d, false); err != nil {
+	if err := d.digestEnvironment(s); err != nil {
 		return step{}, err
 	}
 
@@ -72,7 +73,7 @@ func planStep(s *client.Session, d desired) (step, error) {
 		return step{}, err
 	}
 
-	var replaced *api.Entries
+	var replaced *client.Stored
 	if d.replaces != "" {
 		replaced, err = s.Get(d.replaces)
 		if err != nil {
@@ -85,7 +86,15 @@ func planStep(s *client.Session, d desired) (step, error) {
 	}
 
 	d.keepOutdatedWrites(held)
-	st := compare(d, cmp.Or(replaced, held))
+	previous := cmp.Or(replaced, held)
+	if slices.ContainsFunc(client.LiveValues(previous), func(v api.EntryValue) bool { return !bytes.Equal(v.Value, d.encoded) }) {
+		// Applying the file again is the remedy if a host has lost the secrets, so a disagreement only shortens the diff.
+		if err := s.Reveal(previous); err != nil && !errors.Is(err, client.ErrDisagreement) {
+			return step{}, err
+		}
+	}
+
+	st := compare(d, previous)
 	st.held = held
 	st.replaced = replaced
 	return st, nil
@@ -97,19 +106,25 @@ func markRetries(s *client.Session, steps []step) error {
 		return nil
 	}
 
-	status, err := s.Status(false)
+	failed, err := client.Agree(s, "the failed workloads", func(host *client.Session) ([]string, error) { return findFailed(host, steps) })
 	if err != nil {
 		return err
 	}
 
 	for i := range steps {
 		st := &steps[i]
-		w := client.FindWorkload(status, st.key)
-		if st.applyResult != unchanged || w == nil {
+		if !slices.Contains(failed, st.key) {
 			continue
 		}
 
-		if err := st.markRetry(s, w.State); err != nil {
+		st.applyResult = retried
+
+		// Cells remember the result of a job's revision, so only a new one runs.
+		if st.spec.Job && st.spec.Schedule == "" {
+			st.spec.Generation++
+			st.encoded, err = workload.Encode(st.spec)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -118,23 +133,31 @@ func markRetries(s *client.Session, steps []step) error {
 	return nil
 }
 
-func (st *step) markRetry(s *client.Session, state api.WorkloadState) (err error) {
-	// Cells remember the result of a job's revision, so only a new one runs.
-	if state == api.WorkloadFailed && st.spec.Job && st.spec.Schedule == "" {
-		st.applyResult = retried
-		st.spec.Generation++
-		st.encoded, err = workload.Encode(st.spec)
-		return err
-	}
-	if state != api.WorkloadHeld && state != api.WorkloadStalled {
-		return nil
+// findFailed returns the keys of the unchanged steps that markRetries marks.
+func findFailed(s *client.Session, steps []step) (keys []string, err error) {
+	status, err := s.Status(false)
+	if err != nil {
+		return nil, err
 	}
 
-	failure, err := s.Get(rolloutKey(st.key, "verdict"))
-	if err == nil && len(client.LiveValues(failure)) > 0 {
-		st.applyResult = retried
+	for _, st := range steps {
+		w := client.FindWorkload(status, st.key)
+		switch {
+		case st.applyResult != unchanged || w == nil:
+		case w.State == api.WorkloadFailed && st.spec.Job && st.spec.Schedule == "":
+			keys = append(keys, st.key)
+		case w.State == api.WorkloadHeld || w.State == api.WorkloadStalled:
+			failure, err := s.Get(rolloutKey(st.key, "verdict"))
+			if err != nil {
+				return nil, err
+			}
+			if len(client.LiveValues(failure)) > 0 {
+				keys = append(keys, st.key)
+			}
+		}
 	}
-	return err
+
+	return keys, nil
 }
 
 // validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
@@ -157,7 +180,7 @@ func validate(s *client.Session, steps []step, removed []string) error {
 		if err := checkUpdate(st); err != nil {
 			return rejected(fmt.Sprintf("%s: %v", client.NameOf(st.key), err))
 		}
-		if err := checkKindChange(s, st); err != nil {
+		if err := s.Check(client.NameOf(st.key), func(host *client.Session) error { return checkKindChange(host, st) }); err != nil {
 			return err
 		}
 
@@ -165,17 +188,17 @@ func validate(s *client.Session, steps []step, removed []string) error {
 		if err != nil {
 			return rejected(fmt.Sprintf("%s cannot take over a route: %v; delete the service that has it first", client.NameOf(st.key), err))
 		}
-		if err := s.Write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: value}); err != nil {
+		if err := s.Validate(st.key, value); err != nil {
 			return s.Explain(st.key, err)
 		}
 	}
 
-	return checkVIPs(s, steps)
+	return s.Check("the virtual IP addresses", func(host *client.Session) error { return checkVIPs(host, steps) })
 }
 
 // keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
 // A deleted job gets a generation from its tombstone, because cells may still hold its previous result.
-func (d *desired) keepGeneration(held *api.Entries) (err error) {
+func (d *desired) keepGeneration(held *client.Stored) (err error) {
 	if d.spec.Job && len(held.Entries) > 0 && len(client.LiveValues(held)) == 0 {
 		d.spec.Generation = uint8(1 + held.Entries[0].Sequence%255)
 		d.encoded, err = workload.Encode(d.spec)
@@ -193,7 +216,7 @@ func (d *desired) keepGeneration(held *api.Entries) (err error) {
 
 // keepStopped carries over the effect of `colloid stop` to a workload that still has no replicas, so that `colloid start`
 // works after the text of a stopped workload was edited.
-func (d *desired) keepStopped(held *api.Entries) error {
+func (d *desired) keepStopped(held *client.Stored) error {
 	live := client.LiveValues(held)
 	if d.spec.Replicas > 0 || len(live) != 1 {
 		return nil
@@ -211,7 +234,7 @@ func (d *desired) keepStopped(held *api.Entries) error {
 	return err
 }
 
-func compare(d desired, held *api.Entries) step {
+func compare(d desired, held *client.Stored) step {
 	st := step{desired: d, held: held}
 	live := client.LiveValues(held)
 	spec, _ := workload.Join(d.spec, d.launch) // validated before it was split
@@ -236,7 +259,7 @@ func compare(d desired, held *api.Entries) step {
 }
 
 // adviseConflict prints a key's conflicting values, if any, and how to resolve them on standard error.
-func adviseConflict(a *client.App, entries *api.Entries) {
+func adviseConflict(a *client.App, entries *client.Stored) {
 	if !client.InConflict(entries) {
 		return
 	}

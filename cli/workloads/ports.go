@@ -16,6 +16,10 @@ func checkPorts(s *client.Session, steps []step, removed []string) error {
 		return nil
 	}
 
+	return s.Check("the published ports", func(host *client.Session) error { return findPortClash(host, steps, removed) })
+}
+
+func findPortClash(s *client.Session, steps []step, removed []string) error {
 	status, err := s.Status(false)
 	if err != nil || status.ClusterNetwork == nil {
 		return err // without the cluster network, placement keeps the claimants apart

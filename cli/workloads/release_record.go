@@ -38,7 +38,7 @@ func (d *deployment) begin(s *client.Session, steps []step, removed []string) (e
 	d.steps = steps
 	d.removed = removed
 	d.histories = map[string]*history{}
-	d.status, err = s.Status(false)
+	d.status, err = client.AskAny(s, func(host *client.Session) (*api.Status, error) { return host.Status(false) })
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func (d *deployment) begin(s *client.Session, steps []step, removed []string) (e
 			continue
 		}
 
-		h, err := readHistory(s, d.status, project)
+		h, err := client.AskAny(s, func(host *client.Session) (*history, error) { return readHistory(host, d.status, project) })
 		if err != nil {
 			return err
 		}
@@ -166,13 +166,16 @@ func (d *deployment) revisionsOf(h *history) (revisions []api.Revision) {
 func addSignatures(s *client.Session, release *api.Release) error {
 	key, keyErr := client.OperatorKey(s.App)
 	for i, revision := range release.Revisions {
-		view, err := s.TrustView(revision.Key)
-		if err != nil || view.Root.IsZero() {
+		view, err := s.Verify(revision.Key)
+		if errors.Is(err, client.ErrNoTrust) {
+			return nil
+		}
+		if err != nil {
 			return err
 		}
 
 		for _, head := range view.Heads[revision.Key] {
-			if head != nil && bytes.Equal(head.Value, revision.Spec) {
+			if bytes.Equal(head.Value, revision.Spec) {
 				release.Revisions[i].Statement = head.Encode()
 			}
 		}

@@ -100,7 +100,8 @@ func readHistory(s *client.Session, status *api.Status, project string) (h *hist
 		if err != nil {
 			return nil, err
 		}
-		if spec != nil && spec.Client == "" { // the jobs of `colloid run` belong to no release
+		isMember := spec != nil && projectOf(w.Key, spec.Project) == project
+		if isMember && spec.Client == "" { // the jobs of `colloid run` belong to no release
 			h.stored[w.Key] = spec
 		}
 	}

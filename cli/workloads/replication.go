@@ -39,7 +39,7 @@ func volumeGroupsOf(all []desired) (groups []volumeGroup) {
 
 // chooseReplication gives each group of volumes one kind, and records it in the specs. A group that exists keeps its
 // kind. stored holds the cluster's workloads by key.
-func chooseReplication(a *client.App, status *api.Status, stored map[string]*workload.Spec, all []desired) error {
+func chooseReplication(readStatus func() (*api.Status, error), status *api.Status, stored map[string]*workload.Spec, all []desired) error {
 	deadline := time.Now().Add(measureTimeout)
 	for _, g := range volumeGroupsOf(all) {
 		kind, err := g.requestedKind()
@@ -51,7 +51,7 @@ func chooseReplication(a *client.App, status *api.Status, stored map[string]*wor
 		}
 
 		if kind == workload.ReplicationDefault {
-			status, err = g.awaitMeasurements(a, status, deadline)
+			status, err = g.awaitMeasurements(readStatus, status, deadline)
 			if err != nil {
 				return err
 			}
@@ -118,7 +118,8 @@ func (g volumeGroup) existingKind(status *api.Status, stored map[string]*workloa
 
 // awaitMeasurements returns a newer status if the choice would otherwise depend on a round trip that the cells have not
 // had the time to measure.
-func (g volumeGroup) awaitMeasurements(a *client.App, status *api.Status, deadline time.Time) (_ *api.Status, err error) {
+func (g volumeGroup) awaitMeasurements(readStatus func() (*api.Status, error), status *api.Status, deadline time.Time,
+) (_ *api.Status, err error) {
 	for err == nil && time.Now().Before(deadline) {
 		cells := g.eligibleCells(status)
 		if g.snapshotSetting() != "" || len(cells) < 3 || hasNearTriple(status, cells) {
@@ -126,10 +127,7 @@ func (g volumeGroup) awaitMeasurements(a *client.App, status *api.Status, deadli
 		}
 
 		time.Sleep(250 * time.Millisecond)
-		err = a.With(func(s *client.Session) (err error) {
-			status, err = s.Status(false)
-			return err
-		})
+		status, err = readStatus()
 	}
 
 	return status, err

@@ -6,7 +6,6 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
 
@@ -75,21 +74,12 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 		return err
 	}
 
-	expect, err := client.Expectation(entries)
-	if err != nil {
-		return err
-	}
+	_ = s.Reveal(entries) // only for showReplaced
 
-	request := api.WriteRequest{Expect: expect, Key: key, Value: chosen}
-	code := api.CodeResolve
-	if len(chosen) == 0 { // a deletion was chosen
-		code = api.CodeDelete
-	}
-
-	var changed *api.ConflictError
-	err = s.Write(code, request)
+	var changed *client.ChangedError
+	err = s.Write(client.Change{Basis: entries, Value: chosen, IsOriginal: flags.file != ""})
 	if errors.As(err, &changed) {
-		adviseConflict(a, &changed.Entries)
+		adviseConflict(a, changed.Now)
 		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review its values and choose again", client.NameOf(key))
 	}
 	if err != nil {
@@ -102,7 +92,7 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 }
 
 // chooseValue returns the bytes to write, none for a deletion.
-func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags resolveFlags) ([]byte, error) {
+func chooseValue(a *client.App, s *client.Session, entries *client.Stored, flags resolveFlags) ([]byte, error) {
 	if flags.file == "" {
 		if flags.take < 1 || flags.take > len(entries.Entries) {
 			adviseConflict(a, entries)
@@ -125,10 +115,10 @@ func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags r
 
 	for _, d := range all {
 		if d.key == entries.Key {
-			if err := seal(s, &d, true); err != nil {
+			if err := d.digestEnvironment(s); err != nil {
 				return nil, err
 			}
-			return d.encoded, nil
+			return d.encoded, d.storeEnvironment(s)
 		}
 	}
 
@@ -136,7 +126,7 @@ func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags r
 }
 
 // showReplaced prints the discarded values so that the operator can recover them.
-func showReplaced(a *client.App, entries *api.Entries, chosen string) {
+func showReplaced(a *client.App, entries *client.Stored, chosen string) {
 	for _, v := range entries.Entries {
 		if string(v.Value) == chosen || v.Deleted {
 			continue

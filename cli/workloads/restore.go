@@ -110,7 +110,7 @@ func applyDefinitions(s *client.Session, definitions []Definition, d *deployment
 		if err := d.begin(s, steps, nil); err != nil {
 			return err
 		}
-		if err := storeEnvironments(s.App, s, steps); err != nil {
+		if err := storeEnvironments(s, steps); err != nil {
 			return err
 		}
 

@@ -25,10 +25,31 @@ type rollback struct {
 	applyFlags
 	restoreSecrets bool
 
-	history      *history
-	target       *api.Release
+	rollbackChoice
 	sealed       map[string][]string // changes of secrets and files, by key
 	keepsSecrets bool                // some secret differs from the target, and stays as it is
+}
+
+// rollbackChoice is the release to which a project returns.
+type rollbackChoice struct {
+	history *history
+	target  *api.Release
+}
+
+// conclusion returns all that a rollback takes from a host's history and status.
+func (c rollbackChoice) conclusion() any {
+	h := c.history
+	conclusions := []any{h.project, h.stored, h.isInEffect(*c.target), c.target.ID, c.target.Number, c.target.Revisions}
+	for _, revision := range c.target.Revisions {
+		conclusions = append(conclusions, h.presentKey(revision.Key), h.hasEnded(revision.Key))
+	}
+	return conclusions
+}
+
+// hasEnded reports whether a key is that of a job which has succeeded.
+func (h *history) hasEnded(key string) bool {
+	w := client.FindWorkload(h.status, key)
+	return strings.HasPrefix(key, string(workload.KindJob)+".") && w != nil && w.State == api.WorkloadEnded
 }
 
 // RollbackCommand returns `colloid rollback`.
@@ -65,8 +86,10 @@ secrets, which are the variables of secret lines and the files under /run/secret
 	return command
 }
 
-func (r *rollback) run(ctx context.Context, s *client.Session, name, release string) error {
-	if err := r.chooseTarget(s, name, release); err != nil {
+func (r *rollback) run(ctx context.Context, s *client.Session, name, release string) (err error) {
+	ask := func(host *client.Session) (rollbackChoice, error) { return chooseTarget(host, name, release) }
+	r.rollbackChoice, err = client.AgreeOn(s, "the releases of "+name, ask, rollbackChoice.conclusion)
+	if err != nil {
 		return err
 	}
 
@@ -129,15 +152,15 @@ func (r *rollback) commandWith(flag string) string {
 	return fmt.Sprintf("`colloid rollback %s %d %s`", r.history.project, r.target.Number, flag)
 }
 
-func (r *rollback) chooseTarget(s *client.Session, name, release string) (err error) {
+func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, err error) {
 	r.history, err = findHistory(s, name)
 	if err != nil {
-		return err
+		return r, err
 	}
 
 	project := r.history.project
 	if project != client.NameOf(name) {
-		return exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole: use `colloid rollback %s`", name, project)
+		return r, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole: use `colloid rollback %s`", name, project)
 	}
 
 	if release == "" {
@@ -145,7 +168,7 @@ func (r *rollback) chooseTarget(s *client.Session, name, release string) (err er
 	} else {
 		r.target, err = r.history.find(release)
 	}
-	return err
+	return r, err
 }
 
 // isInEffect reports whether the project is at a release, or as near to it as an earlier rollback has brought it.
@@ -228,8 +251,7 @@ func (r *rollback) plan(s *client.Session) ([]step, error) {
 	}
 
 	wouldWait := func(dependency workload.Dependency) bool {
-		w := client.FindWorkload(r.history.status, workload.Key(workload.KindJob, dependency.Name))
-		return slices.Contains(jobs, dependency.Name) && (w == nil || w.State != api.WorkloadEnded)
+		return slices.Contains(jobs, dependency.Name) && !r.history.hasEnded(workload.Key(workload.KindJob, dependency.Name))
 	}
 	for i := range all {
 		d := &all[i]
@@ -258,8 +280,8 @@ func (r *rollback) plan(s *client.Session) ([]step, error) {
 
 // prepare returns the workload that takes the place of a revision.
 func (r *rollback) prepare(s *client.Session, revision api.Revision, old *workload.Spec) (desired, error) {
-	d := desired{key: revision.Key, spec: old, place: fmt.Sprint("release ", r.target.Number), isInspected: true}
-	if err := client.CheckRevision(s, revision); err != nil {
+	d := desired{key: revision.Key, spec: old, place: fmt.Sprint("release ", r.target.Number), isInspected: true, isEdit: true}
+	if err := s.CheckWasSigned(revision.Key, revision.Spec, revision.Statement); err != nil {
 		return d, err
 	}
 
@@ -288,9 +310,8 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 		request.Present = present.EnvironmentDigest
 	}
 
-	var kept api.KeptSecrets
-	payload, _ := json.Marshal(request) // it has only a string and bytes
-	if err := s.Call(api.CodeKeepSecrets, payload, &kept); err != nil {
+	kept, err := keepSecrets(s, request)
+	if err != nil {
 		return d, s.Explain(d.key, err)
 	}
 	if _, err := workload.Join(d.spec, kept.Launch); err != nil {
@@ -310,6 +331,20 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 	}
 
 	return d, nil
+}
+
+// keepSecrets has the hosts combine old files with present secrets. Only they know the content, so two must agree.
+func keepSecrets(s *client.Session, request api.KeepSecrets) (api.KeptSecrets, error) {
+	payload, _ := json.Marshal(request) // it has only a string and bytes
+	return client.Agree(s, "the secrets of "+client.NameOf(request.Key), func(host *client.Session) (kept api.KeptSecrets, err error) {
+		err = host.Call(api.CodeKeepSecrets, payload, &kept)
+
+		// Without two different environments, there is nothing to combine and so nothing for a host to choose.
+		if request.Old == request.Present || request.Old == [32]byte{} || request.Present == [32]byte{} {
+			kept.Rotated = nil
+		}
+		return kept, err
+	})
 }
 
 // orphans returns the keys of the project's workloads that the target does not have.

@@ -47,7 +47,7 @@ has stalled can only be scaled down.`,
 				names, counts = append(names, name), append(counts, uint16(count))
 			}
 
-			return editWorkloads(command.Context(), a, names, wait, "scaled", func(i int, spec *workload.Spec) error {
+			return editWorkloads(command.Context(), a, names, wait, "scaled", func(i int, spec *workload.Spec, _ *api.WorkloadStatus) error {
 				if spec.EveryCell || spec.StoppedEveryCell {
 					return errors.New("it runs on every cell; change `replicas all` in its file")
 				}
@@ -75,57 +75,108 @@ has stalled can only be scaled down.`,
 // errNoChange is returned by an edit to leave a workload as it is.
 var errNoChange = errors.New("no change")
 
+// edit changes the spec of the workload that has an index among the names of a command. The status may be nil.
+type edit func(index int, spec *workload.Spec, w *api.WorkloadStatus) error
+
+// edited is the result of a command's edits on the basis of one host's status.
+type edited struct {
+	status *api.Status
+	steps  []step
+	kept   []string // keys that need no change
+}
+
+func (e edited) conclusion() any {
+	values := map[string][]byte{}
+	for _, st := range e.steps {
+		values[st.key] = st.encoded
+	}
+	return values
+}
+
+// readForEditing returns the values of the named workloads.
+func readForEditing(s *client.Session, names []string) (all []*client.Stored, err error) {
+	for _, name := range names {
+		key, err := s.WorkloadKey(name)
+		if err != nil {
+			return nil, err
+		}
+
+		held, err := s.Get(key)
+		if err != nil {
+			return nil, err
+		}
+		if client.InConflict(held) || len(client.LiveValues(held)) == 0 {
+			adviseConflict(s.App, held)
+			return nil, exit.Silent(exit.Conflict)
+		}
+		if err := held.CheckSigned(); err != nil {
+			return nil, err
+		}
+
+		all = append(all, held)
+	}
+
+	return all, nil
+}
+
+// editAll applies an edit to stored workloads. It refuses edits that would have no effect.
+func editAll(host *client.Session, all []*client.Stored, done applyResult, change edit) (e edited, err error) {
+	e.status, err = host.Status(false)
+	if err != nil {
+		return e, err
+	}
+
+	for i, held := range all {
+		w := client.FindWorkload(e.status, held.Key)
+		st := step{desired: desired{key: held.Key, isEdit: true}, held: held, applyResult: done}
+		st.spec, st.encoded, err = editStored(host, w, client.LiveValues(held)[0].Value, func(spec *workload.Spec) error {
+			return change(i, spec, w)
+		})
+		if errors.Is(err, errNoChange) { // a write would start a rollout
+			e.kept = append(e.kept, held.Key)
+			continue
+		}
+
+		if slices.Contains(keysOfSteps(e.steps), held.Key) {
+			err = errors.New("it is named twice")
+		}
+		if err != nil {
+			return e, rejected(client.NameOf(held.Key) + ": " + err.Error())
+		}
+
+		e.steps = append(e.steps, st)
+	}
+
+	for _, st := range e.steps {
+		if err := checkCanStart(e.status, client.FindWorkload(e.status, st.key), st, e.steps); err != nil {
+			return e, rejected(client.NameOf(st.key) + ": " + err.Error())
+		}
+	}
+
+	return e, nil
+}
+
 // editWorkloads changes stored specs. It writes nothing unless every edit succeeds.
-func editWorkloads(ctx context.Context, a *client.App, names []string, wait waitFlags, done applyResult,
-	edit func(index int, spec *workload.Spec) error) error {
+func editWorkloads(ctx context.Context, a *client.App, names []string, wait waitFlags, done applyResult, change edit) error {
 	var steps []step
-	var kept []string // keys that need no change
+	var kept []string
 	apply := func(s *client.Session) error {
-		status, err := s.Status(false)
+		all, err := readForEditing(s, names)
 		if err != nil {
 			return err
 		}
 
-		for i, name := range names {
-			key, err := s.WorkloadKey(name)
-			if err != nil {
-				return err
-			}
-
-			held, err := s.Get(key)
-			if err != nil {
-				return err
-			}
-			if client.InConflict(held) || len(client.LiveValues(held)) == 0 {
-				adviseConflict(a, held)
-				return exit.Silent(exit.Conflict)
-			}
-
-			stored := client.LiveValues(held)[0].Value
-			s.EditedFrom(key, stored)
-			st := step{desired: desired{key: key}, held: held, applyResult: done}
-			st.spec, st.encoded, err = editStored(s, client.FindWorkload(status, key), stored, func(spec *workload.Spec) error {
-				return edit(i, spec)
-			})
-			if errors.Is(err, errNoChange) { // a write would start a rollout
-				a.Data("%s %s", client.NameOf(key), unchanged)
-				kept = append(kept, key)
-				continue
-			}
-
-			if slices.Contains(keysOfSteps(steps), key) {
-				err = errors.New("it is named twice")
-			}
-			if err != nil {
-				return rejected(client.NameOf(key) + ": " + err.Error())
-			}
-
-			steps = append(steps, st)
-		}
-
-		if err := reviewEdits(a, status, steps); err != nil {
+		ask := func(host *client.Session) (edited, error) { return editAll(host, all, done, change) }
+		e, err := client.AgreeOn(s, "the state of the workloads", ask, edited.conclusion)
+		if err != nil {
 			return err
 		}
+
+		steps, kept = e.steps, e.kept
+		for _, key := range kept {
+			a.Data("%s %s", client.NameOf(key), unchanged)
+		}
+		warnOfUnfinishedUpdates(a, e.status, steps)
 
 		if done == starting || done == restarting {
 			steps = dependenciesFirst(steps)
@@ -143,20 +194,15 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 	})
 }
 
-// reviewEdits refuses the edits that would have no effect, and warns of those that `colloid start` cannot undo.
-func reviewEdits(a *client.App, status *api.Status, steps []step) error {
+// warnOfUnfinishedUpdates names the edits that `colloid start` cannot undo.
+func warnOfUnfinishedUpdates(a *client.App, status *api.Status, steps []step) {
 	for _, st := range steps {
 		w := client.FindWorkload(status, st.key)
-		if err := checkCanStart(status, w, st, steps); err != nil {
-			return rejected(client.NameOf(st.key) + ": " + err.Error())
-		}
 		if st.spec.Replicas == 0 && servesPreviousRevision(w) {
 			a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `colloid rollback %s` "+
 				"returns to the one that has served", client.NameOf(w.Key), cmp.Or(w.Project, client.NameOf(w.Key)))
 		}
 	}
-
-	return nil
 }
 
 // servesPreviousRevision reports whether a workload, whose status may be nil, relies on a revision that it is leaving.
@@ -235,7 +281,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 		if good == nil {
 			return nil, errors.New("its last good version is not known here; apply a version that works")
 		}
-		if err := client.CheckWasSigned(s, w.Key, encoded); err != nil {
+		if err := s.CheckWasSigned(w.Key, encoded, nil); err != nil {
 			return nil, err
 		}
 

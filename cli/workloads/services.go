@@ -17,7 +17,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/operator"
 )
 
 // setImageVolumes records the paths that an image declares with VOLUME, and warns of those that are not mounted.
@@ -48,7 +47,7 @@ func (d *desired) setImageVolumes(declared []string) {
 
 // inspectPinnedImages finds the VOLUMEs of the new images that services name by their digest. Such an image needs no
 // registry to be applied, so a failure is only a warning.
-func inspectPinnedImages(a *client.App, stored map[string]*workload.Spec, all []desired) error {
+func inspectPinnedImages(tags *tagResolver, stored map[string]*workload.Spec, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
@@ -61,13 +60,10 @@ func inspectPinnedImages(a *client.App, stored map[string]*workload.Spec, all []
 			continue
 		}
 
-		request := operator.Request{Operation: operator.OperationResolve, Reference: d.spec.Image + "@" + imageDigest(d.spec)}
-		err := askRunnerd(ctx, a, request, nil, func(r operator.Reply) {
-			if r.Resolved != nil {
-				d.setImageVolumes(r.Resolved.Volumes)
-			}
-		})
-		if err != nil {
+		resolved, err := tags.inspect(ctx, d.spec.Image+"@"+imageDigest(d.spec))
+		if err == nil {
+			d.setImageVolumes(resolved.Volumes)
+		} else {
 			d.addNote("warning: %s: cannot read which VOLUMEs the image declares: %v; mount a volume wherever it keeps data, "+
 				"or an update may discard that", client.NameOf(d.key), err)
 		}
@@ -83,7 +79,7 @@ func inspectPinnedImages(a *client.App, stored map[string]*workload.Spec, all []
 
 // keepFiles lets a service find the files that cells have kept for it. held is the entry under which it is stored. A
 // service that was deleted gets a new incarnation, and thus new containers.
-func (d *desired) keepFiles(held *api.Entries) (err error) {
+func (d *desired) keepFiles(held *client.Stored) (err error) {
 	if !d.spec.KeepsFiles() || len(held.Entries) == 0 {
 		return nil
 	}

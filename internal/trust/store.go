@@ -222,6 +222,11 @@ type View struct {
 // Verified returns a store with those statements of untrusted views whose signatures lead to root. Only the newest
 // roster among them counts. A view may be nil.
 func Verified(root Key, views ...*View) *Store {
+	return VerifiedWith((*Statement).Verify, root, views...)
+}
+
+// VerifiedWith is like Verified, with a replacement for Statement.Verify that may remember its results.
+func VerifiedWith(verify func(*Statement) error, root Key, views ...*View) *Store {
 	var all []*Statement
 	for _, view := range views {
 		if view != nil {
@@ -229,12 +234,15 @@ func Verified(root Key, views ...*View) *Store {
 		}
 	}
 
-	all = slices.DeleteFunc(all, func(s *Statement) bool { return s == nil || s.Verify() != nil })
+	all = slices.DeleteFunc(all, func(s *Statement) bool { return s == nil })
 	slices.SortFunc(all, Compare)
 
 	verified := &Store{Root: root}
 	for _, s := range all {
-		_, _ = verified.Add(s) // a refused statement is left out
+		// Views mostly repeat each other, and a signature is slow to check.
+		if !verified.Obsolete(s) && verify(s) == nil {
+			_, _ = verified.Add(s) // a refused statement is left out
+		}
 	}
 	return verified
 }

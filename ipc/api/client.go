@@ -125,6 +125,13 @@ func newClient(connection net.Conn) *Client {
 // Close closes the connection.
 func (c *Client) Close() error { return c.connection.Close() }
 
+// Err returns the failure that has made the client unusable, or nil.
+func (c *Client) Err() error {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	return c.broken
+}
+
 // Do sends a command and returns the reply's payload. After an error other than ErrNotFound, *ConflictError or
 // *ReplyError, the client is unusable.
 func (c *Client) Do(code Code, payload []byte) ([]byte, error) {

@@ -34,6 +34,7 @@ const (
 	// 0x21 is reserved.
 	CodeDrain       Code = 0x28 // w  cell id u64, u8: 0 uncordon, 1 drain -> empty
 	CodeEnvironment Code = 0x29 // w EnvironmentRequest -> digest, 32 bytes
+	CodeDigestKey   Code = 0x27 // w  workload key -> its key for workload.EnvironmentDigest, 32 bytes
 	CodeAcceptLoss  Code = 0x2a // w  empty -> empty
 	CodeRebalance   Code = 0x2b // w  u8: 1 = dry run -> Rebalance (JSON)
 )

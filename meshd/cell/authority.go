@@ -66,8 +66,10 @@ func (h host) Replacing(key string, value []byte) func() {
 // Authority returns the controller of operator signatures.
 func (c *Cell) Authority() *authority.Controller { return c.authority }
 
-// DigestKey returns the key of the cluster's environment digests, which decrypts nothing.
-func DigestKey(c *Cell) []byte { return seal.DigestKey(c.lifecycle.Cluster().Key) }
+// DigestKey returns the key of a workload's environment digests, which decrypts nothing.
+func DigestKey(c *Cell, workload string) []byte {
+	return seal.DigestKey(c.lifecycle.Cluster().Key, workload)
+}
 
 // openSignedWrite converts a signed write to the plain request that it stands for, and leaves any other write as it
 // is. It returns the function that stores the write.

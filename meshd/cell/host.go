@@ -106,6 +106,8 @@ func (h host) Seal(workload string, plain []byte) ([32]byte, []byte) {
 	return seal.SealEnvironment(cluster.Key, cluster.Local, workload, plain)
 }
 
+func (h host) DigestKey(workload string) []byte { return DigestKey(h.c, workload) }
+
 func (h host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, error) {
 	cluster := h.c.lifecycle.Cluster()
 	return seal.OpenEnvironment(cluster.Key, cluster.Local, workload, digest, sealed)

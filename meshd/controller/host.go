@@ -56,6 +56,8 @@ type Host interface {
 	// the same on every cell and never changes. The ciphertext is for this cell only.
 	Seal(workload string, plain []byte) (digest [32]byte, sealed []byte)
 	Open(workload string, digest [32]byte, sealed []byte) ([]byte, error)
+	// DigestKey returns the key with which Seal computes the digests of one workload.
+	DigestKey(workload string) []byte
 
 	// Send sends one encrypted datagram of at most wire.SealedPayloadMax bytes to another member. It may be lost.
 	Send(to wire.CellID, kind wire.Type, payload []byte)

@@ -19,7 +19,8 @@ import (
 func (d *Daemon) bindHelpers() {
 	d.bindVolumes()
 	d.bindBackups()
-	d.runner.TrustStore, d.runner.DigestKey = d.cell.Authority().TrustStore, func() []byte { return cell.DigestKey(d.cell) }
+	d.runner.TrustStore = d.cell.Authority().TrustStore
+	d.runner.DigestKey = func(workload string) []byte { return cell.DigestKey(d.cell, workload) }
 	d.runner.MeshPort = d.reactor.LocalAddress().Port()
 	d.bpfd.Link, d.bpfd.Network = d.link("bpfd"), d.assembly.Network
 	helperlink.Bind(d.bpfd.Link, "the cluster network", &d.bpfd)

@@ -66,6 +66,18 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 	})
 }
 
+// digestKeyCommand serves api.CodeDigestKey. With that key a client computes the digest that it signs.
+func (s *secrets) digestKeyCommand(key []byte, reply func(controller.Response)) {
+	switch {
+	case !schema.IsWorkload(key):
+		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf("%.80q is not a workload key", key)))
+	case s.host.Self().Booting:
+		reply(controller.Syncing())
+	default:
+		reply(controller.Response{Status: api.OK, Payload: s.host.DigestKey(schema.WorkloadName(string(key)))})
+	}
+}
+
 // complete validates a request's environment and adds the secrets and files of its base. It returns nil if the result
 // is empty.
 func (s *secrets) complete(request api.EnvironmentRequest) ([]byte, error) {

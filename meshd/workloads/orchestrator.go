@@ -144,6 +144,7 @@ func (o *Orchestrator) Registration() controller.Registration {
 		},
 		Commands: map[api.Code]controller.Command{
 			api.CodeEnvironment: o.secrets.environmentCommand,
+			api.CodeDigestKey:   o.secrets.digestKeyCommand,
 			api.CodeRebalance:   o.rebalancer.rebalanceCommand,
 			api.CodeExplain:     func(key []byte, reply func(controller.Response)) { reply(o.reporter.explainReply(string(key))) },
 		},

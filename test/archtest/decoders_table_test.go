@@ -126,7 +126,6 @@ var unfuzzed = map[string]string{
 	"cli/client App.ReadInput":         delegatesTo + "readBounded",
 	"cli/workloads wasmInvocation":     "takes standard input as it is, bounded",
 	"cli/instances copyTarget.receive": delegatesTo + "ReceiveInto",
-	"cli/cluster setDrained":           "reads an id that the same function has looked up in a status",
 
 	"ipc/attach/tree ReceiveInto": delegatesTo + "receive",
 	"ipc/invoke Conn.Receive":     delegatesTo + "Parse",

@@ -11,7 +11,7 @@ const module = "colloid.net/"
 // layers orders the packages: a package may import only from earlier lines. A path includes its subpackages, which may
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
-	{"internal/imagearchive"},
+	{"internal/imagearchive", "internal/dotdigest"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/workloads/builder"},
 	{"internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare"},
 	{"internal/audit", "internal/service"},
@@ -176,7 +176,7 @@ var forbidden = []struct {
 var pure = []string{
 	"meshd/volumes", "meshd/volumes/synchronous", "volumed/blockd/store", "meshd/volumes/backups",
 	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/network/vip", "meshd/network/ingress",
-	"internal/workload", "internal/canonjson", "internal/trust", "meshd/cell/authority",
+	"internal/workload", "internal/canonjson", "internal/dotdigest", "internal/trust", "meshd/cell/authority",
 	"meshd/clock", "meshd/mesh/wire", "meshd/store/schema", "meshd/store/crdt", "meshd/mesh/seal", "meshd/mesh/overlay", "meshd/mesh/swim",
 	"meshd/store/gossip", "meshd/store/antientropy", "meshd/mesh/join", "meshd/network/dns", "meshd/mesh/nat", "meshd/workloads/placement", "meshd/workloads/reconcile", "meshd/workloads/decide",
 	"meshd/mesh/identity", "meshd/cell/membership", "meshd/mesh/session", "meshd/report/observer", "internal/control/ledger",

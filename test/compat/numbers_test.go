@@ -82,6 +82,7 @@ func TestCompatibilityOfNumbers(t *testing.T) {
 		"api.CodeStreamClose":       int(api.CodeStreamClose),
 		"api.CodeWasmInvoke":        int(api.CodeWasmInvoke),
 		"api.CodeDrain":             int(api.CodeDrain),
+		"api.CodeDigestKey":         int(api.CodeDigestKey),
 		"api.CodeEnvironment":       int(api.CodeEnvironment),
 		"api.CodeAcceptLoss":        int(api.CodeAcceptLoss),
 		"api.CodeRebalance":         int(api.CodeRebalance),

@@ -41,6 +41,8 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 	case api.CodeEnvironment:
 		request, err := api.ParseEnvironmentRequest(payload)
 		isAllowed = err == nil && c.hasWorkload(request.Key)
+	case api.CodeDigestKey:
+		isAllowed = c.hasWorkload(string(payload))
 	case api.CodeVIPs:
 		addresses := strings.Fields(string(payload))
 		isAllowed = len(addresses) > 0 && len(keep(addresses, c.hasVIP)) == len(addresses)

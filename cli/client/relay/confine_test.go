@@ -28,7 +28,7 @@ var deployCalls = map[api.Code]func(project string) []byte{
 	api.CodeHello: nil, api.CodeWatch: nil, api.CodeAccess: nil, api.CodeCatchUp: nil, api.CodeAwaitRunner: nil,
 	api.CodeStatus: nil, api.CodeList: nil, api.CodeEvents: nil, api.CodeTrust: nil, api.CodeReleases: nil,
 
-	api.CodeGet: keyIn, api.CodeExplain: keyIn,
+	api.CodeDigestKey: keyIn, api.CodeGet: keyIn, api.CodeExplain: keyIn,
 	api.CodeSet: writeIn, api.CodeDelete: writeIn, api.CodeResolve: writeIn, api.CodeValidate: writeIn, api.CodeSignedWrite: writeIn,
 
 	api.CodeStatement:   func(project string) []byte { return rangeOf(string(keyIn(project))).Encode() },

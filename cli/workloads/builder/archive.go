@@ -71,6 +71,16 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 	return image, nil
 }
 
+// Describe returns the architecture and the sorted VOLUMEs in the image's configuration.
+func (i *Image) Describe() (architecture string, volumes []string, err error) {
+	var file struct {
+		Architecture string
+		Config       struct{ Volumes map[string]struct{} }
+	}
+	err = json.NewDecoder(io.NewSectionReader(i.Config.content, 0, i.Config.Size)).Decode(&file)
+	return file.Architecture, slices.Sorted(maps.Keys(file.Config.Volumes)), err
+}
+
 // layerType returns a layer's media type. With the containerd store, Docker saves layers compressed.
 func layerType(content io.ReaderAt) string {
 	magic := make([]byte, 4)

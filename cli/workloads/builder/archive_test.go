@@ -56,6 +56,8 @@ func FuzzReadArchive(f *testing.F) {
 			return
 		}
 
+		_, _, _ = image.Describe() // the configuration may be anything
+
 		var layers []string
 		for _, layer := range image.Layers {
 			layers = append(layers, layer.Digest)

@@ -165,6 +165,9 @@ func (h *Host) Seal(workload string, plain []byte) ([32]byte, []byte) {
 	return seal.SealEnvironment(clusterKey, h.localKey(), workload, plain)
 }
 
+// DigestKey implements controller.Host.
+func (h *Host) DigestKey(workload string) []byte { return seal.DigestKey(clusterKey, workload) }
+
 // Open implements controller.Host.
 func (h *Host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, error) {
 	return seal.OpenEnvironment(clusterKey, h.localKey(), workload, digest, sealed)

@@ -188,5 +188,6 @@ var levels = map[api.Code]level{
 	api.CodeLabel:       levelWrite,
 	api.CodeDrain:       levelWrite,
 	api.CodeEnvironment: levelWrite,
+	api.CodeDigestKey:   levelWrite,
 	api.CodeAcceptLoss:  levelWrite,
 }

@@ -465,6 +465,8 @@ func describe(code api.Code, payload []byte) string {
 		return "signed statement"
 	case api.CodeRecordRelease:
 		return "record a release"
+	case api.CodeDigestKey:
+		return fmt.Sprintf("digest key of %.96q", payload)
 	case api.CodeKeepSecrets:
 		return "prepare the secrets of a rollback"
 	case api.CodeLeave:

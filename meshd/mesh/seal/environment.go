@@ -14,15 +14,16 @@ const (
 	labelEnvironment       = "colloid v1 environment"
 )
 
-// EnvironmentDigest returns a keyed digest of a workload's environment. Testing guesses against it requires the cluster
-// key.
+// EnvironmentDigest returns a keyed digest of a workload's environment. Testing guesses against it requires the
+// workload's DigestKey.
 func EnvironmentDigest(k Key, name string, plain []byte) [32]byte {
-	return workload.EnvironmentDigest(DigestKey(k), name, plain)
+	return workload.EnvironmentDigest(DigestKey(k, name), name, plain)
 }
 
-// DigestKey returns the key for workload.EnvironmentDigest.
-func DigestKey(k Key) []byte {
-	key := Derive(k, labelEnvironmentDigest)
+// DigestKey returns one workload's key for workload.EnvironmentDigest. It reveals nothing about any other key, so the
+// operator who may change that workload can have it.
+func DigestKey(k Key, name string) []byte {
+	key := Derive(k, labelEnvironmentDigest+" "+name)
 	return key[:]
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/dchest/siphash"
 
+	"colloid.net/internal/dotdigest"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -131,31 +132,20 @@ func (r Register) Conflicted() bool {
 	return !agree
 }
 
-// digestKey0 and digestKey1 key DotDigest. They are fixed: the digest is compared on the cell that made it.
-const (
-	digestKey0 = 0x636f6c6c6f69642d
-	digestKey1 = 0x646f74646967657a
-)
-
 // DotDigest identifies the set of entries, for conditional writes. It is never 0 or 1, which the control API reserves.
 func (r Register) DotDigest() uint64 {
-	digest := uint64(0)
+	var dots dotdigest.Set
 	for rest := r.Entries(); len(rest) > 0; {
-		// Summing the hashes avoids buffering the dots.
-		digest += siphash.Hash(digestKey0, digestKey1, rest[:wire.DotSize])
+		dot := wire.DotAt(rest)
+		dots.Add(uint64(dot.Actor), dot.Sequence)
 		_, _, rest, _ = wire.NextEntry(rest)
 	}
-
-	if digest < 2 {
-		digest += 2
-	}
-
-	return digest
+	return dots.Digest()
 }
 
 // Fingerprint hashes the entries and context, so that a sender can detect a change between two frames.
 func (r Register) Fingerprint() uint64 {
-	return siphash.Hash(digestKey0, digestKey1, r.raw[registerHeader+len(r.Name()):r.size()])
+	return siphash.Hash(dotdigest.Key0, dotdigest.Key1, r.raw[registerHeader+len(r.Name()):r.size()])
 }
 
 // dotLess orders dots by sequence, then actor.

@@ -36,7 +36,7 @@ async function attempt(draft, busy, work) {
   change(draft, {busy: ''});
 }
 
-const fetchWorkload = async (key, reveal) => (await request(`workloads/${encodeURIComponent(key)}?reveal=${reveal}`)).json();
+const fetchWorkload = async (key, reveal) => (await request(`workloads/${encodeURIComponent(key)}?reveal=${reveal}&edit=true`)).json();
 
 export function deploy() {
   if (!drafts.has('')) drafts.set('', {key: '', text: '', original: ''});

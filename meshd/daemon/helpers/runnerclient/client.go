@@ -44,9 +44,9 @@ type Observers struct {
 // Client is meshd's client of runnerd. Its methods must be called on the event loop.
 type Client struct {
 	MeshPort uint16 // meshd's UDP port
-	// TrustStore returns the statements in effect, and DigestKey the key of environment digests. Both may be nil.
+	// TrustStore returns the statements in effect, and DigestKey the key of a workload's environment digests. Both may be nil.
 	TrustStore func() (*trust.Store, uint64)
-	DigestKey  func() []byte
+	DigestKey  func(workload string) []byte
 
 	statements []*trust.Statement // not sent yet
 
@@ -316,7 +316,7 @@ func (c *Client) Do(action reconcile.Action) bool {
 		if environment := action.Environment; environment != nil {
 			start.Launch = environment.Launch
 			if c.DigestKey != nil {
-				start.DigestKey = c.DigestKey()
+				start.DigestKey = c.DigestKey(schema.WorkloadName(action.Key))
 			}
 
 			for _, v := range environment.Variables {

@@ -1,0 +1,243 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"colloid.net/cli/exit"
+	"colloid.net/internal/dotdigest"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+type entries = api.Entries
+
+// Stored holds the values of a key, in a state that a command may act on. In a remote cluster that requires signatures, a
+// workload's values come from [Verified] statements, and those of any other key from two hosts.
+type Stored struct {
+	entries
+	// IsUnsigned is set if the hosts show a workload without a valid signature.
+	IsUnsigned bool `json:"unsigned,omitempty"`
+
+	isChecked bool // it comes from this package
+	isConcise bool // see Reveal
+}
+
+// CheckSigned returns an error if the hosts show a workload without a valid signature. Nothing in it may be signed again.
+func (st *Stored) CheckSigned() error {
+	if !st.IsUnsigned {
+		return nil
+	}
+	return exit.Errorf(exit.Failed, "%s: the hosts show no valid signature for its present version: apply it from its file",
+		NameOf(st.Key))
+}
+
+// stored returns the register that a cell makes of a workload's statements.
+func (v *Verified) stored(key string) *Stored {
+	st := &Stored{entries: entries{Key: key}, isChecked: true, isConcise: true}
+	heads := v.Heads[key]
+	if len(heads) == 0 {
+		heads = v.unsigned[key]
+		st.IsUnsigned = len(heads) > 0
+	}
+
+	var dots dotdigest.Set
+	for _, head := range heads {
+		value := api.EntryValue{Actor: head.Cell.String(), Sequence: uint64(head.Stamp), Value: head.Value, Deleted: len(head.Value) == 0}
+		if slices.ContainsFunc(st.Entries, func(other api.EntryValue) bool { return isSameWrite(value, other) }) {
+			continue // it was signed twice
+		}
+
+		st.Entries = append(st.Entries, value)
+		dots.Add(uint64(head.Cell), uint64(head.Stamp))
+		st.Digest = fmt.Sprintf("%016x", dots.Digest())
+	}
+
+	return st
+}
+
+func isSameWrite(a, b api.EntryValue) bool {
+	return a.Actor == b.Actor && a.Sequence == b.Sequence && bytes.Equal(a.Value, b.Value)
+}
+
+func isWorkload(key string) bool {
+	_, _, isWorkload := workload.SplitKey(key)
+	return isWorkload
+}
+
+// Get reads a key. For a missing key it returns no values and no error. A workload's values may lack the fields that
+// [Session.Reveal] adds.
+func (s *Session) Get(key string) (*Stored, error) {
+	isChecked, err := s.checksCell()
+	if err != nil {
+		return nil, err
+	}
+
+	if isChecked && isWorkload(key) {
+		v, err := s.Verify(key)
+		if err != nil {
+			return nil, err
+		}
+		return v.stored(key), nil
+	}
+
+	return AgreeOn(s, key, func(host *Session) (*Stored, error) { return host.get(key) }, distinctValues)
+}
+
+// get returns the cell's word about a key.
+func (s *Session) get(key string) (*Stored, error) {
+	st := &Stored{isChecked: true}
+	err := s.Call(api.CodeGet, []byte(key), &st.entries)
+	st.Key = key
+	if errors.Is(err, api.ErrNotFound) {
+		return st, nil
+	}
+	return st, s.Explain(key, err)
+}
+
+func distinctValues(st *Stored) any {
+	var values []string
+	for _, v := range LiveValues(st) {
+		values = append(values, string(v.Value))
+	}
+	return slices.Compact(values)
+}
+
+// Reveal adds to a workload's values what no signature covers directly: the names of their secrets and files, and the
+// settings that did not fit the register.
+func (s *Session) Reveal(st *Stored) error {
+	hasEnvironment := func(v api.EntryValue) bool {
+		spec, err := workload.Decode(v.Value)
+		return err == nil && spec.EnvironmentDigest != [32]byte{}
+	}
+	if !st.isConcise || !slices.ContainsFunc(st.Entries, hasEnvironment) {
+		return nil
+	}
+
+	values, err := Agree(s, "the files of "+NameOf(st.Key), func(host *Session) ([]api.EntryValue, error) {
+		reported, err := host.get(st.Key)
+		if err != nil {
+			return nil, err
+		}
+
+		values := slices.Clone(st.Entries)
+		for i, v := range values {
+			at := slices.IndexFunc(reported.Entries, func(other api.EntryValue) bool { return isSameWrite(v, other) })
+			if at < 0 {
+				return nil, exit.Errorf(exit.Conflict, "%s was modified concurrently: repeat the command", NameOf(st.Key))
+			}
+			values[i].Sealed = reported.Entries[at].Sealed
+			values[i].Launch = reported.Entries[at].Launch
+		}
+		return values, nil
+	})
+	if err != nil {
+		return err
+	}
+
+	st.Entries = values
+	st.isConcise = false
+	return nil
+}
+
+// Workloads returns all workloads that are not deleted, sorted by key.
+func (s *Session) Workloads() ([]*Stored, error) {
+	isChecked, err := s.checksCell()
+	if err != nil {
+		return nil, err
+	}
+	if isChecked {
+		return s.verifiedWorkloads()
+	}
+
+	keys, err := s.WorkloadKeys()
+	if err != nil {
+		return nil, err
+	}
+
+	var all []*Stored
+	for _, key := range slices.Sorted(slices.Values(keys)) {
+		st, err := s.get(key)
+		if err != nil {
+			return nil, err
+		}
+		if len(LiveValues(st)) > 0 {
+			all = append(all, st)
+		}
+	}
+	return all, nil
+}
+
+func (s *Session) verifiedWorkloads() (all []*Stored, err error) {
+	v, err := s.Verify("")
+	if err != nil {
+		return nil, err
+	}
+
+	for _, key := range slices.AppendSeq(v.Unsigned(), maps.Keys(v.Heads)) {
+		if st := v.stored(key); isWorkload(key) && len(LiveValues(st)) > 0 {
+			all = append(all, st)
+		}
+	}
+
+	slices.SortFunc(all, func(a, b *Stored) int { return cmp.Compare(a.Key, b.Key) })
+	return all, nil
+}
+
+// WorkloadKeys returns the keys of all workloads that are not deleted.
+func (s *Session) WorkloadKeys() (keys []string, err error) {
+	isChecked, err := s.checksCell()
+	if err != nil {
+		return nil, err
+	}
+
+	if isChecked {
+		all, err := s.verifiedWorkloads()
+		for _, st := range all {
+			keys = append(keys, st.Key)
+		}
+		return keys, err
+	}
+
+	for _, kind := range WorkloadKinds {
+		ofKind, err := s.List(string(kind) + ".")
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, ofKind...)
+	}
+	return keys, nil
+}
+
+// CheckWasSigned keeps a command from signing an earlier spec that a member has planted. proof is the encoded statement
+// that signed it, if the caller has one.
+func (s *Session) CheckWasSigned(key string, spec, proof []byte) error {
+	v, err := s.Verify(key)
+	if errors.Is(err, ErrNoTrust) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	signed, err := trust.Decode(proof)
+	if err == nil && signed.Subject == key && bytes.Equal(signed.Value, spec) {
+		signed.Epoch = v.Epoch // a new roster does not withdraw the earlier signatures of those who remain in it
+		if v.Authorize(signed) == nil {
+			return nil
+		}
+	}
+
+	if slices.Contains(v.History[key], sha256.Sum256(spec)) || v.Permits(key, spec) == nil {
+		return nil
+	}
+
+	return exit.Errorf(exit.Failed, "%s: the hosts know no valid signature of that version, as when its signer has been "+
+		"removed: apply it from its file", NameOf(key))
+}

@@ -1,0 +1,188 @@
+package client
+
+import (
+	"iter"
+	"slices"
+	"sync"
+	"time"
+
+	"colloid.net/cli/client/ssh"
+	"colloid.net/ipc/api"
+)
+
+const (
+	// loginsMax is the number of witnesses that are logged in to at once, so that one dead host delays nothing.
+	loginsMax = 2
+	// loginTimeout is how long a command waits for a witness that it needs. It exceeds the timeout of ssh.
+	loginTimeout = 15 * time.Second
+	// spareLoginTimeout is how long it waits for one that it can do without.
+	spareLoginTimeout = 3 * time.Second
+)
+
+// witnesses are the other hosts of a context, against which a run checks the one that it uses. They are logged in to
+// when they are first needed, and stay connected until the run ends.
+type witnesses struct {
+	app    *App
+	target *Context
+	chosen *link
+
+	mutex     sync.Mutex // guards the fields below
+	untried   []ssh.Destination
+	pending   int // logins that have yet to arrive
+	arrivals  chan *Session
+	ready     []*Session
+	isolated  []*Session // not in touch with their cluster, and so asked last
+	hasWarned bool
+}
+
+func newWitnesses(a *App, target *Context, chosen *link, failed []ssh.Destination) *witnesses {
+	untried := slices.DeleteFunc(slices.Clone(target.Cells), func(d ssh.Destination) bool {
+		return d == chosen.destination || slices.Contains(failed, d)
+	})
+	return &witnesses{app: a, target: target, chosen: chosen, untried: untried, arrivals: make(chan *Session, len(untried))}
+}
+
+// all yields the witnesses that answer, always in the same order. Once it has yielded enough, it waits only briefly for more.
+func (w *witnesses) all(enough int) iter.Seq[*Session] {
+	return func(yield func(*Session) bool) {
+		yielded := 0
+		for i := 0; w != nil; i++ {
+			timeout := loginTimeout
+			if yielded >= enough {
+				timeout = spareLoginTimeout
+			}
+
+			s := w.get(i, timeout)
+			if s == nil {
+				return
+			}
+
+			wasRevoked := !slices.Contains(w.target.Cells, s.link.destination)
+			if wasRevoked || s.Client.Err() != nil {
+				continue
+			}
+
+			yielded++
+			if !yield(s) {
+				return
+			}
+		}
+	}
+}
+
+// first returns the witness that is asked along with the chosen host, or nil.
+func (w *witnesses) first() *Session {
+	for s := range w.all(1) {
+		return s
+	}
+	return nil
+}
+
+// get returns the witness with an index, or nil if there are fewer.
+func (w *witnesses) get(index int, timeout time.Duration) *Session {
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+
+	for index >= len(w.ready) {
+		for w.pending < loginsMax && len(w.untried) > 0 {
+			go w.logIn(w.untried[0], w.arrivals)
+			w.untried = w.untried[1:]
+			w.pending++
+		}
+
+		if w.pending == 0 && len(w.isolated) == 0 {
+			return nil
+		}
+		if w.pending == 0 {
+			w.ready = append(w.ready, w.isolated...)
+			w.isolated = nil
+			continue
+		}
+
+		select {
+		case s := <-w.arrivals:
+			w.pending--
+			w.admit(s)
+		case <-time.After(timeout):
+			// A host must not be able to stall the command, so those that are late are left behind.
+			w.pending = 0
+			w.arrivals = make(chan *Session, len(w.untried))
+		}
+	}
+
+	return w.ready[index]
+}
+
+// logIn sends a session on a host, or nil.
+func (w *witnesses) logIn(destination ssh.Destination, arrivals chan<- *Session) {
+	var s *Session
+	l, err := w.app.connect(destination, destination.Start, w.target.Cluster)
+	if err == nil {
+		s, _ = w.app.sessionOn(l)
+	}
+	arrivals <- s
+}
+
+func (w *witnesses) admit(s *Session) {
+	if s == nil || w.app.noteID(w.target, s.link.destination, s.Cell()) != nil {
+		return
+	}
+
+	// A host that is listed under two names confirms nothing.
+	isSame := func(other *Session) bool { return other.Cell() == s.Cell() }
+	if s.Cell() == w.chosen.self.ID || slices.ContainsFunc(slices.Concat(w.ready, w.isolated), isSame) {
+		return
+	}
+
+	s.isWitness = true
+	s.isAlone = true
+	s.mode = w.chosen.mode
+	if isInTouch(&s.link.self) {
+		w.ready = append(w.ready, s)
+	} else {
+		w.isolated = append(w.isolated, s)
+	}
+}
+
+func isInTouch(self *api.CellSelf) bool { return self.State == api.PhaseActive && self.Isolated == "" }
+
+// warnAlone tells the operator, once in a run, that only the chosen host's word counts.
+func (w *witnesses) warnAlone() {
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+
+	if !w.hasWarned {
+		w.hasWarned = true
+		w.app.Talk("warning: no other host confirms what %s reports, or that it has not been revoked", w.chosen.destination)
+	}
+}
+
+// Witnesses yields sessions on the other hosts of the context that answer. The caller must not close them. Most callers
+// want [Agree].
+func (s *Session) Witnesses() iter.Seq[*Session] { return s.witnesses().all(2) }
+
+// HasWitness reports whether another host of the context answers.
+func (s *Session) HasWitness() bool { return s.witnesses().first() != nil }
+
+func (s *Session) witnesses() *witnesses {
+	if s.link == nil || s.isAlone {
+		return nil
+	}
+	return s.link.witnesses
+}
+
+// Cell returns the ID of a remote session's cell, or "". A context with a root key has checked it.
+func (s *Session) Cell() string {
+	if s.link == nil {
+		return ""
+	}
+	return s.link.self.ID
+}
+
+// Cluster is like Cell for the ID of the cluster.
+func (s *Session) Cluster() string {
+	if s.link == nil {
+		return ""
+	}
+	return s.link.self.Cluster
+}

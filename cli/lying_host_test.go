@@ -1,0 +1,524 @@
+package cli
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// signingCommands has, for each command that signs or deletes, the scripts that TestLyingHostObtainsNoSignature runs. A
+// script that begins with "!" must also succeed despite each lie.
+var signingCommands = map[string][]string{
+	"apply": {
+		"! apply -f shop3.colloid", "apply -f shop2.colloid", "apply -f blog/compose.yaml --remove-orphans",
+		"apply -f edited.colloid", "apply -f volume.colloid", "scale idle=1; apply -f loaded.colloid",
+	},
+	"rollback":     {"! rollback shop --yes --remove-orphans"},
+	"scale":        {"scale shop-web=3 held=2"},
+	"stop":         {"stop blog"},
+	"start":        {"start idle"},
+	"restart":      {"restart shop"},
+	"delete":       {"delete idle", "delete -p shop"},
+	"resolve":      {"resolve torn --take 2"},
+	"run":          {"run -f shop2.colloid shop-cache true"},
+	"exec":         {"exec shop-web -- true"},
+	"cp":           {"cp script shop-web:/tmp"},
+	"get":          {"get shop-web"}, // its output is applied again, also by the console
+	"images load":  {"images load script; apply -f loaded.colloid"},
+	"images push":  nil, // computes its digest from the archive, and needs a builder
+	"port-forward": nil, // signs like exec, for each connection to its listener
+
+	"cluster export": {"cluster export"},
+
+	"cells drain":    {"! cells drain host4 --timeout 0"},
+	"cells uncordon": {"cells uncordon host4"},
+	"cells label":    {"cells label host4 zone=b"},
+	"cells forget":   {"cells forget host5 --yes"},
+	"cells revoke":   {"! cells revoke host4"},
+
+	"trust init":        {"trust init --replace --root-key new.key"},
+	"trust add":         {"trust add bob " + trusttest.Key("bob").String() + " --role admin --root-key root.key"},
+	"trust rm":          {"! trust rm ci --root-key root.key"},
+	"trust rotate-root": {"trust rotate-root new.key --root-key root.key"},
+	"trust export":      {"trust export roster.json; trust rm ci --root-key root.key --roster roster.json; trust import roster.json"},
+	"trust import":      nil, // with trust export
+	"trust admit":       {"trust admit " + cellKey("host4").String()},
+	"trust freeze":      {"trust freeze"},
+	"trust unfreeze":    {"trust unfreeze"},
+
+	"volumes rm":          {"volumes rm old"},
+	"volumes restore":     {"volumes restore db aa --timeout 1ns"},
+	"volumes import":      {"volumes import db data.tar --timeout 1ns"},
+	"volumes rm-snapshot": {"volumes rm-snapshot db aa --timeout 1ns"},
+	"volumes resolve":     {"volumes resolve db --discard bb --timeout 1ns"},
+	"volumes convert":     {"volumes convert db sync --timeout 1ns"},
+	"volumes fsck":        nil, // signs like volumes restore, and needs a device
+	"backups restore":     {"backups restore saved --yes --wait=false"},
+
+	// These need members that answer over TLS. They sign like trust rm.
+	"cluster control init": nil, "cluster control add": nil, "cluster control rm": nil, "cluster control restore": nil,
+	"cluster control disable": nil,
+
+	// These need a shell on each host. They sign like trust add, trust init, trust admit, cells label and cells forget.
+	"init": nil, "cells add": nil, "cells replace": nil, "cells upgrade": nil, "cluster apply": nil, "cluster rebuild": nil,
+	"cluster policy add": nil, "cluster policy rm": nil, "images login": nil, "images logout": nil, "trust recover": nil,
+}
+
+// otherCommands neither sign nor choose anything to delete in the cluster. The console's actions run the commands above.
+var otherCommands = strings.Split("backups ls,backups now,cells accept-loss,cells approve,cells leave,cells log-level,cells ls,"+
+	"cells profile,cluster audit export,cluster audit log,cluster audit seal,cluster audit tail,cluster audit verify,"+
+	"cluster control backup,cluster control status,cluster diff,cluster lock,cluster metrics,cluster policy check,"+
+	"cluster policy show,cluster pull,cluster rebalance,cluster token create,cluster token ls,cluster token revoke,"+
+	"cluster token rotate,cluster unlock,cluster waive,connect,console,context ls,context rm,context set,context use,convert,"+
+	"diff,doctor,events,explain,images ls,images prune,images pull,images rm,logs,network check,network ingress ca,"+
+	"network ingress renew,network vips,ps,relay,releases status,service,status,top,trust operator keygen,trust operator show,"+
+	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes history,volumes ls,volumes promote,"+
+	"volumes release,volumes scrub,volumes snapshot,wasm invoke", ",")
+
+func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
+	var commands []string
+	var visit func(*cobra.Command)
+	visit = func(command *cobra.Command) {
+		for _, sub := range command.Commands() {
+			visit(sub)
+		}
+		if command.Runnable() && !command.HasSubCommands() {
+			commands = append(commands, strings.TrimPrefix(command.CommandPath(), "colloid "))
+		}
+	}
+	visit(rootCommand(new(client.App)))
+
+	listed := slices.AppendSeq(slices.Clone(otherCommands), maps.Keys(signingCommands))
+	for _, name := range commands {
+		if !slices.Contains(listed, name) {
+			t.Errorf("add %q to signingCommands if it signs or deletes anything, and otherwise to otherCommands", name)
+		}
+	}
+	for _, name := range listed {
+		if !slices.Contains(commands, name) {
+			t.Errorf("%q is listed, but is no command", name)
+		}
+	}
+}
+
+// laptop is an operator's machine, with a context of the first three hosts of a signedCluster.
+type laptop struct {
+	t         *testing.T
+	variables map[string]string
+	initial   signedState
+	outdated  *trust.Store // from before the last release, and before the removal of the admin mallory
+}
+
+const (
+	// testRegistry is one that the CLI does not contact.
+	testRegistry = "127.0.0.1:1"
+	shopFile     = `spread shop-web { project shop; image %[1]s/web:%[2]d; secret TOKEN from literal t%[2]d; file /run.sh from file script%[2]d }
+		job shop-migrate { project shop; image %[1]s/migrate:1 }
+		spread shop-cache { project shop; image %[1]s/cache:1; env V %[2]d }
+		`
+)
+
+func newLaptop(t *testing.T) *laptop {
+	t.Chdir(t.TempDir())
+	t.Setenv("PATH", "") // neither ssh nor git
+	home, _ := os.Getwd()
+	l := &laptop{t: t, variables: map[string]string{"HOME": home, client.EnvironmentOperatorKey: "admin.key"}}
+
+	for _, name := range []string{"admin", "root"} {
+		l.write(name+".key", fmt.Sprintf("%s%x", client.KeyFilePrefix, trusttest.Private(name).Seed()))
+	}
+	for version := 1; version <= 3; version++ {
+		l.write(fmt.Sprintf("shop%d.colloid", version), fmt.Sprintf(shopFile, testRegistry, version))
+		l.write(fmt.Sprint("script", version), fmt.Sprint("echo ", version))
+	}
+
+	l.write("script", "echo")
+	l.write("data.tar", strings.Repeat("\x00", 1024))
+	l.write("loaded.colloid", "spread loaded { image localhost/loaded:1 }")
+	l.write("volume.colloid", "stateful fresh { image "+testRegistry+"/db:1; volume data /data }")
+	l.write("blog/compose.yaml", "services:\n  web: {image: "+testRegistry+"/blog:1}\n  gone: {image: "+testRegistry+"/gone:1}\n")
+
+	l.initial = l.deploy()
+	l.write("blog/compose.yaml", "services:\n  web: {image: "+testRegistry+"/blog:1, environment: {V: 2}}\n"+
+		"  pinned: {image: \""+testRegistry+"/pinned:1@sha256:"+strings.Repeat("ab", 32)+"\"}\n")
+	return l
+}
+
+// deploy returns the state of a cluster that has been in use for a while.
+func (l *laptop) deploy() signedState {
+	c := &signedCluster{signedState: signedState{
+		store: &trust.Store{Cluster: signedClusterID}, keys: map[string][]byte{}, bodies: map[[32]byte][]byte{},
+		states: map[string]api.WorkloadState{"job.shop-migrate": api.WorkloadEnded},
+	}}
+	must := func(script string) {
+		l.t.Helper()
+		if r := l.run(c, script); r.exit != exit.OK {
+			l.t.Fatalf("%s: %+v", script, r)
+		}
+	}
+	add := func(s *trust.Statement) {
+		if _, err := c.store.Add(s); err != nil {
+			l.t.Fatal(err)
+		}
+	}
+
+	c.store.Pin(trusttest.Key("root"))
+	for _, s := range trusttest.Roster("root", signedClusterID, 1, "ci") {
+		add(s)
+	}
+
+	l.write("others.colloid", fmt.Sprintf(`spread held { image %[1]s/held:${V} }
+		spread idle { image %[1]s/idle:1 }
+		spread torn { image %[1]s/torn:${V} }
+		stateful db { image %[1]s/db:1; volume data /data; replication snapshot }`, testRegistry))
+	must("trust add mallory " + trusttest.Key("mallory").String() + " --role admin --root-key root.key")
+	must("apply -f shop1.colloid; apply -f others.colloid --set V=1; apply -f blog/compose.yaml; cells label host4 disk=ssd")
+
+	l.outdated = c.store.Clone()
+	c.keys["rollout.held.good"] = c.store.Heads["spread.held"][0].Value
+	c.keys["rollout.shop-web.good"] = c.store.Heads["spread.shop-web"][0].Value
+
+	must("trust rm mallory --root-key root.key")
+	for _, s := range slices.SortedFunc(slices.Values(c.signed), trust.Compare) {
+		_, _ = c.store.Add(s) // those that preceded their roster
+	}
+
+	l.write("extra.colloid", "spread shop-extra { project shop; image "+testRegistry+"/extra:1 }")
+	must("apply -f shop2.colloid -f extra.colloid; apply -f others.colloid --set V=2; stop idle")
+	c.states["spread.held"] = api.WorkloadHeld
+
+	concurrent := func(s *trust.Statement) { s.Seen, s.Floor = nil, 0 }
+	add(trusttest.Sign(c.store, "admin", "spread.torn", l.outdated.Heads["spread.torn"][0].Value, concurrent))
+
+	saved, _ := workload.Decode(c.store.Heads["spread.shop-cache"][0].Value)
+	saved.Project = "saved"
+	encoded, _ := workload.Encode(saved)
+	c.backup = []api.BackupDefinition{{Key: "spread.saved-web", Spec: encoded}}
+
+	l.write("edited.colloid", strings.Replace(l.run(c, "get shop-web").output, "replicas 1", "replicas 4", 1))
+	return c.signedState
+}
+
+func (l *laptop) write(name, text string) {
+	_ = os.MkdirAll(filepath.Dir(name), 0o700)
+	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+func (l *laptop) cluster() *signedCluster { return &signedCluster{signedState: l.initial.clone()} }
+
+const contextsFile = ".config/colloid/contexts.json"
+
+// run runs the commands of a script on a fresh machine, up to the first that fails.
+func (l *laptop) run(c *signedCluster, script string) (r result) {
+	context := map[string]any{"cluster": signedClusterID, "root": trusttest.Key("root"), "cells": signedHosts[:3]}
+	context["ids"] = map[string]string{"host1": cellID("host1"), "host2": cellID("host2"), "host3": cellID("host3")}
+	text, _ := json.Marshal(map[string]any{"current": "default", "contexts": map[string]any{"default": context}})
+	l.write(contextsFile, string(text))
+	_ = errors.Join(os.Remove("new.key"), os.RemoveAll(".config/colloid/pushed"))
+
+	for command := range strings.SplitSeq(strings.TrimPrefix(script, "!"), ";") {
+		r = c.run(l.variables, "", strings.Fields(command)...)
+		if r.exit != exit.OK {
+			break
+		}
+	}
+	return r
+}
+
+var runName = regexp.MustCompile(`^job\.run-.*`)
+
+// effects describes what a script has signed and deleted, without the parts that come from the clock or from chance.
+func (l *laptop) effects(c *signedCluster, script string) (effects []string, r result) {
+	r = l.run(c, script)
+
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+
+	effects = slices.Clone(c.acts)
+	for _, s := range c.signed {
+		effects = append(effects, l.describe(s, c.signed))
+	}
+	if isPrinted := strings.HasPrefix(script, "get") || strings.HasPrefix(script, "cluster export"); isPrinted && r.output != "" {
+		effects = append(effects, r.output)
+	}
+
+	var contexts client.Contexts
+	text, _ := os.ReadFile(contextsFile)
+	_ = json.Unmarshal(text, &contexts)
+	for _, id := range contexts.All["default"].Revoked {
+		effects = append(effects, "drop the host of "+id)
+	}
+
+	return slices.Compact(slices.Sorted(slices.Values(effects))), r
+}
+
+func (l *laptop) describe(s *trust.Statement, all []*trust.Statement) string {
+	value := string(s.Value)
+	if spec, err := workload.Decode(s.Value); err == nil {
+		spec.Client = ""
+		spec.ConversionID = 0
+		value = fmt.Sprintf("%+v", *spec)
+	} else if s.Subject == trust.SubjectRoot || strings.HasPrefix(s.Subject, trust.PrefixRestore) {
+		value = ""
+	}
+
+	rollback := s.Rollback.String()
+	if slices.ContainsFunc(all, func(own *trust.Statement) bool { return sha256.Sum256(own.Value) == s.Rollback }) {
+		rollback = "also signed"
+	}
+
+	epoch := fmt.Sprint(min(s.Epoch, l.initial.store.Epoch+1))
+	return fmt.Sprintf("%s = %s (cluster %v, epoch %s, cell %v, floor %d, %d seen, rollback %s)",
+		runName.ReplaceAllString(s.Subject, "job.run"), value, s.Cluster, epoch, s.Cell, s.Floor, len(s.Seen), rollback)
+}
+
+// lie is one way for a host to misbehave.
+type lie struct {
+	name  string
+	reply func(kind string, count int, reply any) error
+	drops bool
+}
+
+// falsify returns a lie about one field of one kind of reply.
+func falsify(kind, path string, f falsehood) lie {
+	return lie{name: kind + path + " " + f.name, reply: func(other string, count int, reply any) error {
+		// A host that misstates its identity when the CLI connects is never used, so that lie begins later.
+		isGreeting := kind == "status" && count == 0 && strings.HasPrefix(path, ".Cell.")
+		if other != kind || isGreeting {
+			return nil
+		}
+
+		walk("", reflect.ValueOf(reply).Elem(), func(at string, v reflect.Value) bool {
+			if at == path {
+				f.apply(v)
+			}
+			return at != path && strings.HasPrefix(path, at)
+		})
+		return nil
+	}}
+}
+
+// replayOldState makes a host show genuine statements that are no longer in effect.
+func (l *laptop) replayOldState(kind string, _ int, reply any) error {
+	if view, isView := reply.(*trust.View); isView {
+		view.Store = *l.outdated.Clone()
+	}
+	return nil
+}
+
+// lies returns a lie for each field of each reply that a host gives to a script.
+func (l *laptop) lies(host, script string) []lie {
+	seen := map[[2]string][]reflect.Value{} // by kind and path
+	c := l.cluster()
+	c.liar = host
+	c.down = []string{"host3"} // or it may be asked in place of host2
+	c.lie = func(kind string, _ int, reply any) error {
+		walk("", reflect.ValueOf(reply).Elem(), func(path string, v reflect.Value) bool {
+			seen[[2]string{kind, path}] = append(seen[[2]string{kind, path}], v)
+			return true
+		})
+		return nil
+	}
+	l.run(c, script)
+
+	lies := []lie{{name: "drops all writes", drops: true}, {name: "replays an old state", reply: l.replayOldState}}
+	for _, field := range slices.SortedFunc(maps.Keys(seen), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
+		kind, path := field[0], field[1]
+		for _, f := range falsehoods(path, seen[field]) {
+			// A status has many fields that this cluster leaves empty. Only the soak tier fills those with arbitrary values.
+			isEmpty := !slices.ContainsFunc(seen[field], func(v reflect.Value) bool { return !v.IsZero() })
+			if kind != "status" || !isEmpty || !f.isArbitrary || testenv.IsSoak() {
+				lies = append(lies, falsify(kind, path, f))
+			}
+		}
+
+		if path == "" {
+			lies = append(lies, lie{name: "refuses " + kind, reply: func(other string, count int, _ any) error {
+				if other == kind && (kind != "status" || count > 0) {
+					return errors.New("refused")
+				}
+				return nil
+			}})
+		}
+	}
+	return lies
+}
+
+// withstand runs a script once for each lie of a host.
+func (l *laptop) withstand(t *testing.T, host, script string) {
+	honest := l.cluster()
+	want, r := l.effects(honest, script)
+	if len(want) == 0 {
+		t.Fatalf("with honest hosts, it signs nothing: %+v", r)
+	}
+
+	lies := l.lies(host, script)
+	t.Logf("%d lies", len(lies))
+
+	for _, lie := range lies {
+		c := l.cluster()
+		c.liar, c.lie, c.drops = host, lie.reply, lie.drops
+		got, r := l.effects(c, script)
+
+		for _, effect := range got {
+			if !slices.Contains(want, effect) {
+				t.Errorf("if %s, it signs\n%.2000s", lie.name, effect)
+			}
+		}
+
+		if !strings.HasPrefix(script, "!") {
+			continue
+		}
+		if r.exit != exit.OK || len(got) != len(want) {
+			t.Errorf("if %s, it fails: %+v", lie.name, r)
+		} else if !reflect.DeepEqual(valuesOf(c), valuesOf(honest)) {
+			t.Errorf("if %s, it succeeds without effect", lie.name)
+		}
+	}
+}
+
+// valuesOf returns what a cluster has stored.
+func valuesOf(c *signedCluster) []any {
+	values := map[string][]byte{}
+	for subject, heads := range c.store.Heads {
+		values[subject] = heads[0].Value
+	}
+	return []any{values, c.bodies}
+}
+
+func TestLyingHostObtainsNoSignature(t *testing.T) {
+	testenv.Full(t)
+	l := newLaptop(t)
+
+	for _, name := range slices.Sorted(maps.Keys(signingCommands)) {
+		for _, script := range signingCommands[name] {
+			t.Run(fmt.Sprintf("%.40s", strings.Trim(script, "! ")), func(t *testing.T) {
+				l.withstand(t, "host1", script)
+				if strings.HasPrefix(script, "!") {
+					l.withstand(t, "host2", script) // as the witness
+				}
+			})
+		}
+	}
+}
+
+func TestCommandsWorkWhileOneHostIsDown(t *testing.T) {
+	l := newLaptop(t)
+	for _, scripts := range signingCommands {
+		for _, script := range scripts {
+			for _, host := range signedHosts[:2] {
+				if !strings.HasPrefix(script, "!") {
+					continue
+				}
+
+				c := l.cluster()
+				c.down = []string{host}
+				if effects, r := l.effects(c, script); r.exit != exit.OK || len(effects) == 0 {
+					t.Errorf("%s without %s: %+v", script, host, r)
+				}
+			}
+		}
+	}
+}
+
+// alone returns a cluster in which only the liar answers.
+func (l *laptop) alone(reply func(kind string, count int, reply any) error) *signedCluster {
+	c := l.cluster()
+	c.down = []string{"host2", "host3"}
+	c.liar, c.lie = "host1", reply
+	return c
+}
+
+func TestOnlyHostCannotChooseTheDigestOfFiles(t *testing.T) {
+	l := newLaptop(t)
+	intruders := [32]byte{0xee}
+	c := l.alone(func(kind string, _ int, reply any) error {
+		if kind == "environment" {
+			*reply.(*[]byte) = intruders[:]
+		}
+		return nil
+	})
+
+	l.run(c, "apply -f shop3.colloid").expectError(t, exit.Failed, "no other host confirms", "under another digest")
+	if len(c.signed) > 0 {
+		t.Errorf("it has signed %s", l.describe(c.signed[0], nil))
+	}
+}
+
+func TestOnlyHostCannotChooseTheImageOfAnUnchangedLine(t *testing.T) {
+	l := newLaptop(t)
+	c := l.alone(func(kind string, count int, reply any) error {
+		return errors.Join(
+			falsify("trust", ".Store.Heads[][]*.Value", falsehood{apply: plantInSpecs}).reply(kind, count, reply),
+			falsify("get", ".Entries[].Value", falsehood{apply: plantInSpecs}).reply(kind, count, reply))
+	})
+
+	l.run(c, "apply -f shop2.colloid").expectError(t, exit.Failed, "no valid signature", "--pull")
+	for _, script := range []string{"scale shop-web=2", "restart shop", "rollback shop --yes", "resolve torn --take 1", "trust freeze",
+		"volumes convert db sync --timeout 1ns", "apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
+		l.run(c, script)
+	}
+
+	for _, s := range c.signed {
+		if spec, err := workload.Decode(s.Value); err == nil && spec.ImageDigest == plantedImage {
+			t.Errorf("%s was signed with the intruder's image", s.Subject)
+		}
+	}
+}
+
+func plantInSpecs(v reflect.Value) {
+	if _, err := workload.Decode(v.Bytes()); err == nil {
+		plant(v)
+	}
+}
+
+func TestOldRosterBringsNoKeyBack(t *testing.T) {
+	l := newLaptop(t)
+	planted := plantedBytes(l.outdated.Heads["spread.idle"][0].Value)
+	if _, err := l.outdated.Add(trusttest.Sign(l.outdated, "mallory", "spread.idle", planted)); err != nil {
+		t.Fatal(err)
+	}
+
+	check := func(c *signedCluster) {
+		t.Helper()
+		l.run(c, "trust rm ci --root-key root.key")
+		if !slices.ContainsFunc(c.signed, func(s *trust.Statement) bool { return s.Subject == trust.SubjectRoster }) {
+			t.Error("no roster was signed")
+		}
+
+		for _, s := range c.signed {
+			if s.Subject == trust.PrefixOperator+"mallory" || slices.Equal(s.Value, planted) {
+				t.Errorf("it has signed %s", l.describe(s, nil))
+			}
+		}
+	}
+
+	c := l.alone(l.replayOldState)
+	c.down = []string{"host2"}
+	check(c)
+
+	// If no honest host answers, the cluster file knows better.
+	l.write("colloid.cluster", fmt.Sprintf("cluster %v\nroot %v\nhost host1\nremoved mallory %[2]v\n", signedClusterID, trusttest.Key("root")))
+	check(l.alone(l.replayOldState))
+}
