@@ -273,9 +273,14 @@ func withoutFormerOperators(g *client.Signer) (former []string, current []*trust
 		g.Session.App.Talk("warning: the roster has operator %s, whom %s records as removed, so the new one does not", o.Name, path)
 
 		// With that key and an old roster, a single host could have made up any statement.
-		if !g.IsConfirmed {
-			current = slices.DeleteFunc(current, func(s *trust.Statement) bool { return s.Signer == o.Key && !s.NeedsRoot() })
+		isDoubtful := func(s *trust.Statement) bool { return !g.IsConfirmed && s.Signer == o.Key && !s.NeedsRoot() }
+		for _, s := range current {
+			if isDoubtful(s) {
+				g.Session.App.Talk("warning: %s is not signed again, because only %s shows that %s has signed it: repeat that change "+
+					"if it is genuine", s.Subject, g.Session.Path, o.Name)
+			}
 		}
+		current = slices.DeleteFunc(current, isDoubtful)
 	}
 
 	return former, current
