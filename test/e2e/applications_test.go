@@ -91,6 +91,17 @@ func (a *usedApplication) install(image v1.Image) {
 	a.check(tarball.WriteToFile(a.path("image.tar"), tag, image))
 	a.shell("colloid image load image.tar; rm image.tar")
 
+	a.t.Cleanup(func() {
+		if a.t.Failed() {
+			ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+			defer cancel()
+
+			command := a.command(ctx, "colloid ps; colloid logs --tail 30 "+a.name)
+			command.Stdout, command.Stderr = a.t.Output(), a.t.Output()
+			_ = a.cluster.AtOperator(command.Run) // its errors are in the output
+		}
+	})
+
 	a.check(os.CopyFS(a.path(a.name), os.DirFS("testdata/applications/"+a.name)))
 	a.shell(a.inProject("RELEASE=1 colloid apply --wait"), "is synchronous")
 	a.check(a.call(a.hosts.All[0], "setup"))
@@ -179,6 +190,12 @@ func (a *usedApplication) during(event string, happen func(*cluster.Host)) {
 	clients.Go(func() { visits = repeat(stop, func() error { return a.call(edge, "visit") }) })
 	clients.Go(func() { writes = repeat(stop, func() error { return a.write(edge) }) })
 
+	a.t.Cleanup(func() {
+		if a.t.Failed() && len(writes.failures) > 0 {
+			a.t.Logf("%s: the last write that failed: %v", event, writes.failures[len(writes.failures)-1])
+		}
+	})
+
 	func() {
 		defer clients.Wait()
 		defer close(stop)
@@ -222,7 +239,7 @@ func (a *usedApplication) cutPower(h *cluster.Host) {
 	a.check(h.PowerOff())
 	cut := time.Now()
 
-	a.check(cluster.WaitFor(a.t.Context(), 2*waitTimeout, "a write after the power cut", func(context.Context) error {
+	a.check(cluster.WaitFor(a.t.Context(), waitTimeout, "a write after the power cut", func(context.Context) error {
 		a.mutex.Lock()
 		defer a.mutex.Unlock()
 

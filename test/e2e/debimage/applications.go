@@ -22,7 +22,7 @@ if [ ! -s /data/gitea/conf/app.ini ]; then
 	{
 		printf '[server]\nSTART_SSH_SERVER=true\nSSH_PORT=2222\nOFFLINE_MODE=true\n[repository]\nSCRIPT_TYPE=sh\n'
 		printf '[cron.update_checker]\nENABLED=false\n'
-		env | sed -n 's/^GITEA__\(.*\)__\(.*\)/[\1]\n\2/p'
+		env | sed -n 's/_0X2E_/./g; s/^GITEA__\(.*\)__\(.*\)/[\1]\n\2/p'
 	} >/data/gitea/conf/app.ini
 	chown -R app: /data
 fi
