@@ -1,6 +1,8 @@
 package chaos
 
 import (
+	"io"
+	"os"
 	"slices"
 	"time"
 
@@ -56,11 +58,35 @@ func (y *year) badSectors() {
 		y.note("the disk of %s gets a bad sector", h.Name)
 		image, err := h.Path("/var/lib/colloid/blockd/groups/" + volume + "/image")
 		y.must(err)
-		y.must(disks[h].Spoil(image, int64(i)*4096)) // the first blocks of a file system are always written
+		offset, err := usedPage(image, i)
+		y.must(err)
+		y.must(disks[h].Spoil(image, offset))
 	}
 
 	// The second scrub clears the alarms.
 	for range 2 {
 		y.await(func() error { return y.attempt("colloid volume scrub " + volume) })
+	}
+}
+
+// usedPage returns the offset of a file's nth page that has data, counted from 0.
+func usedPage(path string, n int) (offset int64, err error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close()
+
+	for page := make([]byte, 4096); ; offset += int64(len(page)) {
+		if _, err := io.ReadFull(file, page); err != nil {
+			return 0, err
+		}
+		if slices.Max(page) == 0 {
+			continue
+		}
+		if n == 0 {
+			return offset, nil
+		}
+		n--
 	}
 }
