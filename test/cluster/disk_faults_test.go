@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -21,7 +23,9 @@ func TestAHostWithAFaultyDisk(t *testing.T) {
 		}
 	}
 
-	hosts, err := StartHosts(t.Context(), HostsOptions{Name: "colloid-disk", Hosts: 1, Binaries: t.TempDir()})
+	binaries := t.TempDir()
+	must(os.WriteFile(filepath.Join(binaries, "colloid"), nil, 0o755)) // the laptop does not run it
+	hosts, err := StartHosts(t.Context(), HostsOptions{Name: "colloid-disk", Hosts: 1, Binaries: binaries})
 	must(err)
 	defer hosts.Close()
 
