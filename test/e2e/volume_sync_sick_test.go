@@ -86,22 +86,27 @@ func TestSyncVolumeSurvivesDiskErrorsOnAllHosts(t *testing.T) {
 		f.expectMarker(cold)
 	})
 
-	f.withoutRestart(func() {
-		for _, disk := range f.disks {
-			disk.FailWrites(true)
-		}
+	for _, disk := range f.disks {
+		disk.FailWrites(true)
+	}
 
-		written := make(chan error, 1)
-		go func() { written <- shellIn(filepath.Dir(f.markerPath()), "echo late | dd of=late conv=fsync") }()
-		f.awaitOutput(f.owner, "the volume returns by itself", "volumes")
-		for _, disk := range f.disks {
-			disk.FailWrites(false)
-		}
+	written := make(chan error, 1)
+	directory := filepath.Dir(f.markerPath())
+	go func() { written <- shellIn(directory, "echo late | dd of=late conv=fsync") }()
+	f.awaitOutput(f.owner, "the volume returns by itself", "volumes")
+	for _, disk := range f.disks {
+		disk.FailWrites(false)
+	}
 
-		f.must(<-written)
-		f.served(f.Running(), "ok")
-		f.countTo(2)
-	})
+	// If Linux has dropped the pages with that write, it fails and the workload restarts.
+	isAcknowledged := <-written == nil
+	f.served(f.Running(), "ok")
+	f.expectCount(1)
+	f.countTo(2)
+	f.expectMarker(cold)
+	if isAcknowledged {
+		f.inVolume("grep late late")
+	}
 
 	f.awaitOutput(f.owner, "the owner's disk hung or failed", "events")
 	f.awaitVolumeAlarm(api.AlarmVolumeSickDisk, true)
