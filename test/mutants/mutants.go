@@ -49,7 +49,7 @@ var mutants = []mutant{
 		name:  "thin-no-rescue",
 		file:  "volumed/blockd/replica/space.go",
 		edits: []edit{{"missing <= s.reserve", "false"}},
-		suite: suite{"volumed/blockd/replica", "TestVolumesShareDisksThatFillUp"},
+		suite: suite{"volumed/blockd/replica", "TestTheReserveIsLentOnlyOnceTheWorkloadIsGone"},
 	},
 	{
 		name:  "thin-discard-forgets-its-index",

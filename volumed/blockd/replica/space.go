@@ -179,16 +179,18 @@ func (s *Space) Maintain(mayRescue bool) {
 		s.refused = 0
 	}
 
-	if isKnown && (s.refused > 0 || limit.Limit == starvedLimit) {
+	isStarved := isKnown && limit.Limit == starvedLimit
+	if isStarved || (isKnown && s.refused > 0) {
 		s.blocked = cmp.Or(s.blocked, s.now())
 	} else {
 		s.blocked = 0
 	}
 
-	if !mayRescue {
-		s.rescued = 0
-	} else if s.shortage() > 0 {
+	// A mount can finish before starved replicas have used their loans. They grant no credit, so their rescue may go on.
+	if mayRescue && (isStarved || s.shortage() > 0) {
 		s.rescued = s.now() + rescueTime
+	} else if !mayRescue && !isStarved {
+		s.rescued = 0
 	}
 
 	s.ask(SpaceRequest{Allocated: s.Allocated(), IsRescue: s.now() < s.rescued})

@@ -103,6 +103,7 @@ func (c *cell) maintainSpace() {
 	if room, _ := c.space.Room(); room.Blocked > simBlockedMax && c.mount != nil && c.mount.term != 0 {
 		c.counts["aborted mounts"]++
 		c.unmount()
+		c.space.Maintain(true)
 	}
 }
 
@@ -334,6 +335,28 @@ func TestAStarvedFollowerWaitsAndReturnsWithADeletion(t *testing.T) {
 
 	s.deleteEverything(t, w)
 	s.await(t, "the space to return", w.takesNoSpace)
+}
+
+// An outsider takes the space for which the replicas have granted credit.
+func TestTheReserveIsLentOnlyOnceTheWorkloadIsGone(t *testing.T) {
+	s, w := newCalmSite(100, 100, 100)
+	for _, h := range s.hosts {
+		h.fill()
+	}
+
+	owner := w.leader()
+	m := owner.mount
+	m.writes = append(m.writes, write{count: 1})
+	if err := m.device.Write(make([]byte, sectorSize), 0); err != nil {
+		t.Fatal(err)
+	}
+
+	s.runFor(simBlockedMax)
+	if !owner.space.IsStarved() || s.hosts[0].counts["loans"] > 0 {
+		t.Fatalf("the owner is starved: %t; the counts are %v", owner.space.IsStarved(), s.hosts[0].counts)
+	}
+
+	s.await(t, "a new mount", func() bool { return len(w.mounts) > 1 && !owner.space.IsStarved() })
 }
 
 func TestACopyFreesSpaceBeforeItTakesAny(t *testing.T) {
