@@ -1,8 +1,8 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -96,8 +96,9 @@ func flagError(command *cobra.Command, err error) error {
 	}
 
 	var names []string
-	typed, unknown := strings.CutPrefix(err.Error(), "unknown flag: ")
-	if unknown {
+	var typed string
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && unknown.GetSpecifiedShortnames() == "" {
+		typed = "--" + unknown.GetSpecifiedName()
 		command.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, "--"+f.Name) })
 	}
 

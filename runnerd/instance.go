@@ -88,6 +88,7 @@ type instance struct {
 	supplied     *workload.Environment // secrets and files from the last Start command, or nil
 	launchError  string                // error from the last launch, or ""
 	forcedReason string                // why this run is being ended by force, or ""; see forceRestart
+	hasTimedOut  bool                  // that reason is the time limit of a job
 
 	client *jobClient // see Supervisor.clientOf
 

@@ -78,7 +78,7 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 
 	go s.watchShim(ctx, id, epoch, r)
 	i.afterTimeout(ctx, func() {
-		s.report(id, epoch, func(i *instance) { s.forceRestart(i, timeoutReason(i.spec)) })
+		s.report(id, epoch, s.timeOut)
 	})
 }
 
@@ -292,7 +292,8 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 	}
 
 	// A job that has timed out is not retried, because that could hold up the next scheduled run for good.
-	hasTimedOut := isForced && reason == timeoutReason(i.spec)
+	hasTimedOut := i.hasTimedOut
+	i.hasTimedOut = false
 	if hasTimedOut {
 		i.exitCode = workload.ExitTimedOut
 	}

@@ -70,7 +70,7 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 	r := &replacement{history: h, want: want, source: s}
 	r.write = func(tree string) error { return h.unpack(ctx, s, tree, want) }
 	if !q.NoUndo {
-		r.undoReason = "before restore"
+		r.undoReason = volumepb.ReasonBeforeRestore
 	}
 
 	if err := h.verify(ctx, s, want); err != nil {
@@ -99,7 +99,7 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, size i
 	defer h.changed()
 
 	var note string
-	r := &replacement{history: h, want: want, undoReason: "before import", bytes: size}
+	r := &replacement{history: h, want: want, undoReason: volumepb.ReasonBeforeImport, bytes: size}
 	r.write = func(tree string) (err error) {
 		note, err = receiveArchive(conn, tree, 0)
 		if err != nil {

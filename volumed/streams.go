@@ -216,9 +216,9 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 				return errNotOwner
 			}
 
-			reason := "manual"
+			reason := volumepb.ReasonManual
 			if q.Automatic {
-				reason = ""
+				reason = volumepb.ReasonScheduled
 			}
 			if q.Stop {
 				return w.whileStopped(ctx, func() error { return w.snapshot(ctx, nil, reason) })
@@ -298,7 +298,7 @@ func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error 
 	tree := w.replica.TakeStaged()
 	defer func() { _ = disk.RemoveAll(tree) }()
 
-	if err := w.replace(ctx, tree, "restore"); err != nil {
+	if err := w.replace(ctx, tree, volumepb.ReasonBeforeRestore); err != nil {
 		return err
 	}
 
@@ -347,7 +347,7 @@ func (w *worker) whileStopped(ctx context.Context, work func() error) error {
 }
 
 // replace makes tree the live directory.
-func (w *worker) replace(ctx context.Context, tree, operation string) error {
+func (w *worker) replace(ctx context.Context, tree, undoReason string) error {
 	if w.opened {
 		bytes := int64(w.replica.Head().Summary().GetBytes())
 		if err := prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, "") }); err != nil {
@@ -358,7 +358,7 @@ func (w *worker) replace(ctx context.Context, tree, operation string) error {
 	return w.whileStopped(ctx, func() error {
 		w.repaired = time.Time{}
 		w.users.update(func() { w.users.pristine = false })
-		return w.replica.Replace(ctx, tree, operation)
+		return w.replica.Replace(ctx, tree, undoReason)
 	})
 }
 
@@ -385,7 +385,7 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 			}
 		}
 
-		if err := w.replace(ctx, tree, "import"); err != nil {
+		if err := w.replace(ctx, tree, volumepb.ReasonBeforeImport); err != nil {
 			return err
 		}
 

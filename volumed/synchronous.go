@@ -124,7 +124,7 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 		if q.Automatic {
 			return h.snapshot(ctx, q.Stop, "")
 		}
-		return h.snapshot(ctx, q.Stop, "manual")
+		return h.snapshot(ctx, q.Stop, volumepb.ReasonManual)
 	case volumepb.Operation_OPERATION_RESTORE:
 		return h.restore(ctx, q, want)
 	case volumepb.Operation_OPERATION_COPY:

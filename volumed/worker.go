@@ -275,7 +275,7 @@ func (w *worker) own() error {
 		if !exited {
 			return nil
 		}
-		reason = replica.ReasonExit
+		reason = volumepb.ReasonExit
 	}
 
 	w.served = w.want.Request // also after a failure: the final snapshot of a move needs no freeze
@@ -306,7 +306,7 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 		return fmt.Errorf("snapshot: %w", err)
 	}
 
-	if reason != replica.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
+	if reason != volumepb.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
 		w.taken = time.Now()
 	}
 	w.ramp *= 2

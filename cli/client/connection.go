@@ -220,13 +220,9 @@ const KeyLengthMax = 96
 
 // hint returns the remedy for an API error code, unless the daemon's message already includes it.
 func hint(number uint16, text string) string {
-	switch {
-	case number == api.ErrorPermission && !strings.Contains(text, api.GroupWrite):
+	if number == api.ErrorPermission && !strings.Contains(text, api.GroupWrite) {
 		return ": run as root or join group " + api.GroupWrite
-	case number == api.ErrorNoSpace && strings.Contains(text, "disk"):
-		return ": free disk space on this cell"
 	}
-
 	return ""
 }
 

@@ -150,9 +150,8 @@ func (s *service) validate() []workload.Block {
 
 	for i := range blocks {
 		blocks[i].Line = 0 // the generated text is not in any file
-		if err := blocks[i].Spec.CheckSupported(); err != nil {
-			key, _, _ := strings.Cut(err.Error(), " ")
-			s.fail(key, "%v", err)
+		if unsupported, ok := errors.AsType[*workload.UnsupportedError](blocks[i].Spec.CheckSupported()); ok {
+			s.fail(unsupported.Key, "%v", unsupported)
 		}
 	}
 

@@ -353,7 +353,7 @@ func announce(ctx context.Context, a *client.App, socket string, first func(*cli
 		case reply.Joining == "":
 			announceUp(a, reply, socket)
 			return nil
-		case said != reply.Joining && strings.HasPrefix(reply.Joining, "not "):
+		case said != reply.Joining && reply.JoinFailed:
 			said = reply.Joining
 			a.Talk("colloid: cell %s has started but is %s", reply.Cell, output.Printable(said))
 		}

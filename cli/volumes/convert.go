@@ -461,7 +461,7 @@ func (c *volumeClient) hasReplicatedHistory() bool {
 	}
 
 	isMissing := func(s *volumepb.Summary) bool {
-		isCopied := c.isSynchronous() || (s.Reason != "" && s.Reason != "exit")
+		isCopied := c.isSynchronous() || volumepb.IsManual(s.Reason)
 		return isCopied && copies[string(s.Id)] <= c.Factor/2
 	}
 

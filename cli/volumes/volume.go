@@ -255,7 +255,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 
 	c.app.Data("%s %s", c.Name, result)
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
-		if strings.HasPrefix(s.Reason, "before ") && !c.noUndo {
+		if volumepb.IsUndo(s.Reason) && !c.noUndo {
 			c.app.Talk("colloid: to undo, run `colloid volume restore %s %s`", c.Name, shortSnapshot(s))
 			break
 		}

@@ -38,12 +38,20 @@ func anyVIP(match func(*Spec, VIP) bool) func(*Spec) bool {
 	return func(s *Spec) bool { return slices.ContainsFunc(s.VIPs, func(v VIP) bool { return match(s, v) }) }
 }
 
-// CheckSupported returns an error if s has a setting that this version would ignore. It is separate from Validate
+// UnsupportedError names a setting that this version would ignore.
+type UnsupportedError struct {
+	Key    string
+	reason string
+}
+
+func (e *UnsupportedError) Error() string { return fmt.Sprintf("%s %s; remove it", e.Key, e.reason) }
+
+// CheckSupported returns an *UnsupportedError if s has a setting that this version would ignore. It is separate from Validate
 // so that a cell can still store and forward a spec written by a newer version.
 func (s *Spec) CheckSupported() error {
 	for _, u := range unsupported {
 		if u.used(s) {
-			return fmt.Errorf("%s %s; remove it", u.key, u.reason)
+			return &UnsupportedError{u.key, u.reason}
 		}
 	}
 	return nil

@@ -37,6 +37,7 @@ func (c *Cell) Hello() api.HelloReply {
 	return api.HelloReply{
 		Protocol: api.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
 		State: api.CellPhase(c.lifecycle.Phase().String()), Joining: c.joiningText, Member: c.lifecycle.Cluster().Joined,
+		JoinFailed: c.alarms.raised[api.AlarmJoinFailing].Code != "",
 	}
 }
 

@@ -143,7 +143,7 @@ func writeFailure(key string, err error) Response {
 	}
 
 	if isNoSpace(err) {
-		return failure(api.ErrorNoSpace, key+": not stored: the disk of this cell is full")
+		return failure(api.ErrorNoSpace, key+": not stored: the disk of this cell is full: free disk space on this cell")
 	}
 
 	return failure(api.ErrorIO, key+": not stored: "+err.Error())

@@ -14,6 +14,7 @@ import (
 
 	"colloid.net/ipc/packet"
 	"colloid.net/runnerd/image/registry"
+	"colloid.net/runnerd/image/store"
 )
 
 // Fetchers run as the first unassigned ID in this range. The overflow UID is unsuitable because other services share
@@ -208,6 +209,9 @@ func (c *Client) converse(ctx context.Context, conn *packet.Conn, g granter, w *
 		case registry.MessageDone:
 			return m, nil
 		case registry.MessageFailed:
+			if m.NoSpace {
+				return m, store.NoSpace(m.Error)
+			}
 			if m.Refused {
 				return m, &Refusal{m.Error}
 			}

@@ -208,6 +208,8 @@ func replyError(r *store.Reply) error {
 		return nil
 	case r.Absent:
 		return store.ErrAbsent
+	case r.NoSpace:
+		return store.NoSpace(r.Error)
 	case r.Refused:
 		return &Refusal{r.Error}
 	}

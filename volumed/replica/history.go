@@ -79,7 +79,7 @@ func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]
 
 	for _, s := range all {
 		var isRecent bool
-		if isManual(s.Reason) {
+		if volumepb.IsManual(s.Reason) {
 			manual++
 			isRecent = manual <= max(keep, manualMin)
 		} else {
@@ -138,7 +138,7 @@ func (r *Replica) CopyHistory(peer Peer, keep int) (peerLacks bool, err error) {
 	missing, peerLacks, err := r.compare(peer, keep)
 	for _, summary := range missing {
 		id := cas.HashOf(summary.Id)
-		isOptional := !isManual(summary.Reason) && summary.Number < r.Head().Summary().GetNumber()
+		isOptional := !volumepb.IsManual(summary.Reason) && summary.Number < r.Head().Summary().GetNumber()
 		if isOptional && r.IsShort() {
 			r.decline(id)
 			continue

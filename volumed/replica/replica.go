@@ -410,9 +410,9 @@ func (r *Replica) install(tree string) error {
 }
 
 // Replace snapshots the unused live directory, swaps tree in, and snapshots that.
-func (r *Replica) Replace(ctx context.Context, tree, operation string) error {
+func (r *Replica) Replace(ctx context.Context, tree, undoReason string) error {
 	if r.HasLive() {
-		if _, err := r.Snapshot(ctx, nil, reasonBefore+operation); err != nil {
+		if _, err := r.Snapshot(ctx, nil, undoReason); err != nil {
 			return err
 		}
 	}
@@ -425,21 +425,13 @@ func (r *Replica) Replace(ctx context.Context, tree, operation string) error {
 	return err
 }
 
-// ReasonExit marks the automatic snapshot that follows the exit of an instance.
-const ReasonExit = "exit"
-
-// reasonBefore begins the reason of a snapshot that holds the data which a restore or an import replaced.
-const reasonBefore = "before "
-
-func isManual(reason string) bool { return reason != "" && reason != ReasonExit }
-
 // Snapshot captures the live directory. It adds no automatic snapshot if nothing has changed.
 func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) (*snapshot.Capture, error) {
 	c, err := r.scanner.Take(ctx, freeze)
 	if err != nil {
 		return c, r.withShortage(ctx, r.path("live"), err)
 	}
-	if head := r.Head(); !isManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
+	if head := r.Head(); !volumepb.IsManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return c, nil
 	}
 

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/ipc/volumepb"
@@ -16,7 +15,7 @@ import (
 
 const (
 	manualMin = 8 // the least number of manual snapshots that are retained
-	exitsMax  = 2 // the number of snapshots with ReasonExit that are retained
+	exitsMax  = 2 // the number of snapshots with volumepb.ReasonExit that are retained
 )
 
 // diverged reports whether s is not an ancestor of the newest known snapshot.
@@ -79,20 +78,20 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 		}
 
 		// A new owner records its predecessor's last snapshot again.
-		repeated := newer != nil && newer.Reason != ReasonExit && bytes.Equal(newer.Manifest, s.Manifest)
+		repeated := newer != nil && newer.Reason != volumepb.ReasonExit && bytes.Equal(newer.Manifest, s.Manifest)
 		newer = s
 		var surplus bool
 		switch {
-		case strings.HasPrefix(s.Reason, reasonBefore):
+		case volumepb.IsUndo(s.Reason):
 			undos++
 			newestUndo = max(newestUndo, s.Time)
 			surplus = undos > manualMin && time.Duration(newestUndo-s.Time) > day
-		case isManual(s.Reason):
+		case volumepb.IsManual(s.Reason):
 			manual++
 			surplus = manual > max(keep, manualMin)
 		case repeated:
 			surplus = true
-		case s.Reason == ReasonExit:
+		case s.Reason == volumepb.ReasonExit:
 			exits++
 			surplus = exits > exitsMax
 		default:

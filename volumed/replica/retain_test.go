@@ -25,7 +25,7 @@ func TestCrashLoopDoesNotFlushSnapshots(t *testing.T) {
 	commit(t, r, "older", "")
 	commit(t, r, "good", "")
 	for n := range 8 {
-		commit(t, r, fmt.Sprint("crash", n), ReasonExit)
+		commit(t, r, fmt.Sprint("crash", n), volumepb.ReasonExit)
 		must(t, r.Prune(2, cas.Hash{}))
 	}
 	expect(t, r, "live=crash7 crash7 crash6 good older")
@@ -116,9 +116,9 @@ func TestRetiringReplicaKeepsHistoryThatTheOwnerLacks(t *testing.T) {
 func TestRestoresEvictNeitherManualSnapshotsNorTheFirstUndoPoint(t *testing.T) {
 	r := own(t, open(t, t.TempDir()), 1)
 	manual := commit(t, r, "golden", "manual")
-	first := commit(t, r, "newest data", reasonBefore+"restore")
+	first := commit(t, r, "newest data", volumepb.ReasonBeforeRestore)
 	for n := range manualMin + 2 {
-		commit(t, r, fmt.Sprint("attempt", n), reasonBefore+"restore")
+		commit(t, r, fmt.Sprint("attempt", n), volumepb.ReasonBeforeRestore)
 		must(t, r.Prune(2, cas.Hash{}))
 	}
 
@@ -129,7 +129,7 @@ func TestRestoresEvictNeitherManualSnapshotsNorTheFirstUndoPoint(t *testing.T) {
 
 func TestNewReplicaCopiesExitSnapshots(t *testing.T) {
 	r, added := own(t, open(t, t.TempDir()), 1), open(t, t.TempDir())
-	commit(t, r, "exit", ReasonExit)
+	commit(t, r, "exit", volumepb.ReasonExit)
 	commit(t, r, "head", "")
 	follow(t, added, r)
 	expect(t, added, "head exit")

@@ -56,7 +56,7 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	r.mutex.Lock()
 	for i, s := range slices.Backward(r.snapshots) {
 		isNeeded := i == 0 || s.ID == r.Committed || r.pins[s.ID] > 0
-		isOperators := isManual(s.Reason) || r.diverged(s)
+		isOperators := volumepb.IsManual(s.Reason) || r.diverged(s)
 		switch {
 		case isNeeded || isOperators || anchors[s.ID]:
 			kept = append(kept, s)

@@ -195,7 +195,7 @@ func (r *Replica) MissedHistory(peer Peer) (missed []cas.Hash, err error) {
 		wanted := !summary.Branch && (timed[id] || summary.Reason != "")
 		switch {
 		case !wanted || r.find(id) != nil || refuses(own, id):
-		case r.IsShort() && !isManual(summary.Reason):
+		case r.IsShort() && !volumepb.IsManual(summary.Reason):
 			r.decline(id)
 		default:
 			missed = append(missed, id)
@@ -273,7 +273,7 @@ func (r *Replica) historyMissingFrom(theirs []*volumepb.Summary) map[cas.Hash]bo
 	timed, counts := historyOf(all, r.HistoryHours), map[string]int{}
 	for _, s := range all {
 		retained := timed[cas.HashOf(s.Id)]
-		if isManual(s.Reason) && !s.Branch {
+		if volumepb.IsManual(s.Reason) && !s.Branch {
 			counts[s.Reason]++
 			retained = retained || counts[s.Reason] <= manualMin
 		}

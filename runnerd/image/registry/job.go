@@ -82,7 +82,8 @@ type Message struct {
 	From          string          `json:"from,omitempty"` // registry or cell
 	Sources       []string        `json:"sources,omitempty"`
 	Error         string          `json:"error,omitempty"`
-	Refused       bool            `json:"refused,omitempty"` // the error is permanent
+	Refused       bool            `json:"refused,omitempty"`  // the error is permanent
+	NoSpace       bool            `json:"no_space,omitempty"` // the error is a full disk
 }
 
 // Layer of an image.

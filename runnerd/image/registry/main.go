@@ -47,6 +47,7 @@ func Main() int {
 		Sources: outcome.Sources}
 	if err != nil {
 		last = Message{Kind: MessageFailed, Error: shorten(err.Error()), Refused: errors.As(err, new(refusal))}
+		last.NoSpace = errors.Is(err, syscall.ENOSPC)
 	}
 	if conn.Send(last, nil) != nil {
 		return 1

@@ -76,6 +76,7 @@ type Reply struct {
 	Absent    bool             `json:"absent,omitempty"`   // with Error: there is no such image
 	Refused   bool             `json:"refused,omitempty"`  // with Error: permanent
 	Preempted bool             `json:"gave_way,omitempty"` // with Error: the prefetch was preempted
+	NoSpace   bool             `json:"no_space,omitempty"` // with Error: see IsNoSpace
 	Image     *Image           `json:"image,omitempty"`
 	Config    *manifest.Config `json:"config,omitempty"`
 	Missing   []bool           `json:"missing,omitempty"`

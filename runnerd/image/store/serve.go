@@ -110,7 +110,7 @@ func (v *server) answer(request *Request, file *os.File) {
 	if err != nil {
 		var no refusal
 		send(Reply{Done: true, Error: shorten(err.Error()), Absent: errors.Is(err, ErrAbsent), Refused: errors.As(err, &no),
-			Preempted: errors.Is(err, errPreempted)})
+			Preempted: errors.Is(err, errPreempted), NoSpace: IsNoSpace(err)})
 	}
 }
 

@@ -145,12 +145,13 @@ func Floor(directory string) uint64 {
 	return uint64(diskbudget.Images.Of(disk.Total))
 }
 
-const noSpaceRemedy = "free some space, for instance with `colloid image prune`"
+// NoSpace is the error of an operation that has failed for lack of disk space. Unlike ENOSPC, it can come from another process.
+type NoSpace string
 
-// IsNoSpace reports whether an operation failed for lack of disk space. Errors from other processes arrive as text.
-func IsNoSpace(err error) bool {
-	return err != nil && (strings.Contains(err.Error(), noSpaceRemedy) || strings.Contains(err.Error(), unix.ENOSPC.Error()))
-}
+func (e NoSpace) Error() string { return string(e) }
+
+// IsNoSpace reports whether an operation failed for lack of disk space.
+func IsNoSpace(err error) bool { return errors.As(err, new(NoSpace)) || errors.Is(err, unix.ENOSPC) }
 
 // RecordsDirectory returns the directory of a store that has one file for each image.
 func RecordsDirectory(directory string) string { return filepath.Join(directory, imagesName) }
@@ -162,8 +163,8 @@ func CheckSpace(directory string, floor, wanted uint64) error {
 		return err
 	}
 	if free := stat.Bavail * uint64(stat.Bsize); free < floor+wanted {
-		return fmt.Errorf("the disk of %s has %d MiB left; %d MiB are needed and %d MiB are reserved: %s",
-			directory, free>>20, wanted>>20, floor>>20, noSpaceRemedy)
+		return NoSpace(fmt.Sprintf("the disk of %s has %d MiB left; %d MiB are needed and %d MiB are reserved: "+
+			"free some space, for instance with `colloid image prune`", directory, free>>20, wanted>>20, floor>>20))
 	}
 
 	return nil
