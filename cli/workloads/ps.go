@@ -32,7 +32,8 @@ func PsCommand(a *client.App) *cobra.Command {
 		Short: "List instances",
 		Long: `Lists the instances on all cells, by the names that logs, exec and cp accept. A number always means the same
 replica: db/1 has the volume db-1. A replica without an instance is listed as missing. One that is being replaced has
-two rows, and its name means the first.`,
+two rows, and its name means the first. RESTARTS counts the exits of this instance. STOPS counts how often Colloid has
+stopped the replica, as for an update or a move; the cell's log has each reason.`,
 		Example:           "  colloid ps\n  colloid ps shop --cell node2",
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: a.CompleteKeys,
@@ -147,7 +148,7 @@ func hasFixedReplicas(w *api.WorkloadStatus) bool {
 }
 
 func printInstances(w io.Writer, rows []instanceRow) error {
-	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "VERSION", "PORTS").Optional("VERSION")
+	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "STOPS", "VERSION", "PORTS").Optional("VERSION")
 	for _, r := range rows {
 		state, version := string(r.State), output.ShortID(r.Digest)
 		if r.ExitCode != nil && *r.ExitCode > 0 {
@@ -157,7 +158,8 @@ func printInstances(w io.Writer, rows []instanceRow) error {
 			version += " (old)"
 		}
 
-		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), output.OrDash(version), output.OrDash(publishedPorts(r.InstanceInfo)))
+		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), fmt.Sprint(r.Stops), output.OrDash(version),
+			output.OrDash(publishedPorts(r.InstanceInfo)))
 		if r.State != api.InstanceReady && r.State != api.InstanceEnded {
 			t.Note(r.Reason)
 		}

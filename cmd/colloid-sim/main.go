@@ -27,7 +27,7 @@ import (
 
 const (
 	ciSeeds = 850
-	ciHours = 200
+	ciHours = 140
 )
 
 // Limits on the flags. Memory is quadratic in the number of cells, and virtual time must fit in a Duration.

@@ -78,7 +78,7 @@ func (a *arguments) many(ctx context.Context, count int) int {
 					return
 				}
 
-				scenario := sim.ForSeed(seed)
+				scenario := sim.Small(seed)
 				scenario.Prepare = prepare
 				result := scenario.RunUntil(ctx, nil)
 				if sim.RuleOf(result.Failure) == sim.RuleInterrupted {

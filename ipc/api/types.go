@@ -12,6 +12,8 @@ type HelloReply struct {
 	State    CellPhase `json:"state"`
 	// Joining explains why a join requested at startup has not completed. It is otherwise empty.
 	Joining string `json:"joining,omitempty"`
+	// JoinFailed is set with Joining once an attempt has failed. The cell keeps trying.
+	JoinFailed bool `json:"join_failed,omitempty"`
 	// Member is true if the cell has ever shared its current cluster with another cell.
 	Member bool `json:"member,omitempty"`
 }
@@ -187,7 +189,8 @@ type InstanceInfo struct {
 	State    InstanceState `json:"state"`
 	Address  string        `json:"address,omitempty"`
 	Ports    []uint16      `json:"ports,omitempty"`
-	Restarts int           `json:"restarts"`
+	Restarts int           `json:"restarts"`        // of this instance, after it exited or failed its health check
+	Stops    int           `json:"stops,omitempty"` // of its replica by Colloid, as for an update or a move
 	Digest   string        `json:"digest"`
 	ExitCode *int          `json:"exit_code,omitempty"` // set in state ended or failed; -1 = unknown
 	Placed   bool          `json:"placed"`              // false for a surplus instance waiting for its replacement

@@ -52,7 +52,11 @@ func outranksArchived(i *schema.EndpointInstance, other *schema.CellEndpoint) bo
 	}
 
 	known := &other.Instances[0]
-	return cmp.Or(cmp.Compare(i.Generation, known.Generation), cmp.Compare(progress(i), progress(known))) > 0
+	return cmp.Or(
+		cmp.Compare(i.Generation, known.Generation),
+		cmp.Compare(progress(i), progress(known)),
+		cmp.Compare(i.Stops, known.Stops),
+	) > 0
 }
 
 // entry returns the key and value that archive a local instance. The value is nil if the archive has a better one.

@@ -7,6 +7,8 @@ import (
 
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -51,10 +53,11 @@ func (a *denialAge) countSweep(digest uint64) (expired bool) {
 // denials tracks which hosts refuse which revisions.
 type denials struct {
 	*localCell
-	runner  *runnerState
-	views   *views
-	queue   *queue
-	archive *archive
+	runner    *runnerState
+	views     *views
+	queue     *queue
+	archive   *archive
+	ownership *ownership
 }
 
 // viewDenial mirrors a cell's denial after its key has changed, and queues the workloads that it affects.
@@ -143,7 +146,7 @@ func (ds *denials) publishDenial(view *workloadView, d schema.CellDenial) {
 }
 
 // reviewDenial withdraws this cell's denial with exponential backoff so that the workload is retried: a missing image
-// or file may have appeared. A refusal stays while all replicas are placed elsewhere. It runs once per sweep.
+// or file may have appeared. It runs once per sweep.
 func (ds *denials) reviewDenial(view *workloadView) {
 	d, plan := ds.ownDenial(view.name), &view.plan
 	if d == nil || d.KeyHash != view.hash || !ds.runner.listed {
@@ -157,17 +160,32 @@ func (ds *denials) reviewDenial(view *workloadView) {
 	withdraw := false
 
 	switch {
+	case slices.ContainsFunc(plan.Replicas, func(r decide.Replica) bool { return ds.ownership.isMoving(view, r) }):
+		// The refusal may be the reason for the move, which a retry would cancel.
 	case replicaLacksCell && hasRefusal:
 		withdraw = view.retry.countSweep(view.digest)
 	case reportsFailure:
 		// The report ends with its revision, or once the workload has been healthy for long enough.
 		obsolete := d.Digest != view.digest && !ds.archive.names(view, d.Digest)
 		withdraw = obsolete || view.outage.HealthyFor(ds.host.Now()) >= failureMemory
+	case view.spec == nil:
+		// Nothing is known about the revisions of a frozen workload.
+	case !ds.concernsRevisionInUse(view, d):
+		withdraw = true // a rollback must not be judged by what the host lacked long ago
+	case placement.Fetches(view.spec) && !view.spec.Job && view.outage.HealthyFor(ds.host.Now()) >= failureMemory:
+		// The image may have arrived. If this cell is a failover candidate, its prefetch shows whether it still refuses.
+		withdraw = view.retry.countSweep(view.digest)
 	}
 
 	if withdraw {
 		ds.host.Publish(schema.DenyKey(ds.self, view.name), nil)
 	}
+}
+
+// concernsRevisionInUse reports whether a denial names the revision in effect, or one with which a replica may be restored.
+func (ds *denials) concernsRevisionInUse(view *workloadView, d *schema.CellDenial) bool {
+	isInUse := func(digest uint64) bool { return digest == view.digest || ds.archive.names(view, digest) }
+	return isInUse(d.Digest) || slices.ContainsFunc(d.Earlier, isInUse)
 }
 
 // withdrawDenials deletes this cell's denials after host policy may have changed, except those just confirmed.

@@ -10,7 +10,8 @@ import (
 )
 
 // A replica with volumes can reserve only their owner, so no reservation prepares its move. Instead, the destination of
-// the volumes fetches the images while it copies the data, and reports the result under schema.RolloutFetched.
+// the volumes has its host admit and fetch the revision while it copies the data, and reports the result under
+// schema.RolloutFetched. If the replica moves for an update, that is the desired revision, with which it then starts.
 
 // IsPrepared reports whether a cell has the images of all instances that a move of a replica's volumes would stop here.
 func (o *Orchestrator) IsPrepared(key string, slot uint16, to wire.CellID) bool {
@@ -30,16 +31,16 @@ func (o *Orchestrator) IsPrepared(key string, slot uint16, to wire.CellID) bool 
 	return true
 }
 
-// servesFromImage reports whether clients would wait for a fetch if an instance moved.
-func (v *views) servesFromImage(view *workloadView, instance *schema.EndpointInstance) bool {
+// servesClients reports whether clients would suffer if an instance moved to a cell that refuses it or lacks its image.
+func (v *views) servesClients(view *workloadView, instance *schema.EndpointInstance) bool {
 	spec := v.specOf(view, instance.Digest)
-	return instance.State == schema.EndpointReady && spec != nil && !spec.Job && placement.Fetches(spec)
+	return instance.State == schema.EndpointReady && spec != nil && !spec.Job
 }
 
 func (v *views) awaitsFetch(view *workloadView, from wire.CellID, instance *schema.EndpointInstance, to wire.CellID) bool {
 	success := schema.Assignment{Slot: instance.Slot, From: from, To: to, Since: instance.Since}
 	canReport := v.named(view.name) == view // see publishFetched
-	return canReport && v.servesFromImage(view, instance) && !slices.Contains(v.rollout(view).fetched[to], success)
+	return canReport && v.servesClients(view, instance) && !slices.Contains(v.rollout(view).fetched[to], success)
 }
 
 // failsToFetch reports whether a cell cannot fetch an image for the present move of a group's volumes.
@@ -56,13 +57,21 @@ func (ps *prefetches) prefetchForMoves(view *workloadView) []schema.Assignment {
 		return nil
 	}
 
+	// The move stops the instance. What was fetched for its update is still needed when the volumes arrive.
+	for _, p := range view.prefetches {
+		isDesired := p.id.Digest == view.digest && p.id.Slot < view.spec.Replicas
+		if p.updates && isDesired && (ps.ownership.movingTo(view, p.id.Slot) == ps.self || !view.runs(p.id.Slot)) {
+			p.needed = true
+		}
+	}
+
 	var results []schema.Assignment
 	for cell, instance := range view.instances() {
 		if !ps.isExpected(view, cell, instance) {
 			continue
 		}
 
-		p := ps.prefetchForMove(view, instance)
+		p := ps.prefetchForMove(view, cell, instance)
 		result := schema.Assignment{Slot: instance.Slot, From: cell, Since: instance.Since}
 		if p.done != 0 {
 			result.To = ps.self
@@ -129,7 +138,7 @@ func (ps *prefetches) publishFetched(view *workloadView, results []schema.Assign
 
 // isExpected reports whether an instance on another cell may be about to move here with its volumes.
 func (ps *prefetches) isExpected(view *workloadView, on wire.CellID, instance *schema.EndpointInstance) bool {
-	if on == ps.self || !ps.cells.get(on).Live() || !ps.views.servesFromImage(view, instance) {
+	if on == ps.self || !ps.cells.get(on).Live() || !ps.views.servesClients(view, instance) {
 		return false
 	}
 
@@ -139,21 +148,42 @@ func (ps *prefetches) isExpected(view *workloadView, on wire.CellID, instance *s
 }
 
 // prefetchForMove fetches the revision with which an instance's replica would go on here.
-func (ps *prefetches) prefetchForMove(view *workloadView, instance *schema.EndpointInstance) *prefetch {
+func (ps *prefetches) prefetchForMove(view *workloadView, from wire.CellID, instance *schema.EndpointInstance) *prefetch {
+	updates := ps.tenancy.movesForUpdate(view, instance.Slot, from)
 	r, isKnown := view.revision(ps.views.rollout(view), instance.Digest)
 	suits := isKnown && placement.Refusal(&ps.cells.get(ps.self).Cell, r.spec) == placement.Nothing
-	if !suits || ps.denials.hasRefused(view, ps.self, r.digest) {
+	if updates || !suits || ps.denials.hasRefused(view, ps.self, r.digest) {
 		r = revision{view.spec, view.raw, view.digest}
 	}
 
 	p := ps.need(view, instance.Slot, r.digest, forMove)
-	if ps.secrets.available(view.key, r.spec) {
+	p.updates = updates
+	switch {
+	case ps.denials.hasRefused(view, ps.self, r.digest):
+		// The owner turns to another cell once it has heard of that.
+	case ps.secrets.available(view.key, r.spec):
 		ps.request(view, p)
-	} else {
+	default:
 		ps.views.bodiless.set(view, true)
 	}
 
 	return p
+}
+
+// runs reports whether a replica has a running instance on any cell.
+func (v *workloadView) runs(slot uint16) bool {
+	for _, instance := range v.instancesOf(slot) {
+		if instance.IsRunning() {
+			return true
+		}
+	}
+	return false
+}
+
+// hasMovedForUpdate implements decide.Workload.MovedForUpdate.
+func (v *workloadView) hasMovedForUpdate(slot uint16) bool {
+	p := v.findPrefetch(slot, v.digest)
+	return p != nil && p.updates && p.failing == 0
 }
 
 // moveNotes explains which replicas of a workload wait for an image before they move.
@@ -169,6 +199,9 @@ func (r *reporter) moveNotes(view *workloadView) (notes []string) {
 		}
 
 		note := fmt.Sprintf("replica %d moves once cell %s has fetched its image", instance.Slot, to)
+		if !placement.Fetches(view.spec) {
+			note = fmt.Sprintf("replica %d moves once cell %s has admitted it", instance.Slot, to)
+		}
 		if r.views.failsToFetch(view.group, instance.Slot, to) {
 			note += "; a fetch has failed there, and that cell's log has the cause"
 		}

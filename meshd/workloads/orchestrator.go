@@ -84,7 +84,9 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, hasEarlierRun: o.jobs.hasEarlierRun,
 	}
 	o.archive = archive{localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue}
-	o.denials = denials{localCell: local, runner: &o.runner, views: &o.views, queue: &o.queue, archive: &o.archive}
+	o.denials = denials{
+		localCell: local, runner: &o.runner, views: &o.views, queue: &o.queue, archive: &o.archive, ownership: &o.ownership,
+	}
 	o.ownership = ownership{localCell: local, views: &o.views, cells: &o.cells}
 
 	// The parts that act on that state.
@@ -95,7 +97,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	o.jobs = jobs{localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, archive: &o.archive}
 	o.rollouts = rollouts{
 		localCell: local, views: &o.views, cells: &o.cells, specs: &o.specs, denials: &o.denials,
-		rank: o.reconciler.rank,
+		ownership: &o.ownership, rank: o.reconciler.rank,
 	}
 	o.failures = failures{
 		localCell: local, views: &o.views, cells: &o.cells, denials: &o.denials, supervisor: &o.supervisor,
@@ -103,7 +105,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	}
 	o.prefetches = prefetches{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, denials: &o.denials,
-		supervisor: &o.supervisor, rollouts: &o.rollouts, ownership: &o.ownership,
+		supervisor: &o.supervisor, rollouts: &o.rollouts, ownership: &o.ownership, tenancy: &o.tenancy,
 	}
 	o.rebalancer = rebalancer{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, ownership: &o.ownership,

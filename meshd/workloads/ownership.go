@@ -5,6 +5,7 @@ import (
 
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 )
 
@@ -25,6 +26,20 @@ func (p *ownership) dataCell(view *workloadView, slot uint16) wire.CellID {
 
 	owner, _ := p.volumes.Owner(view.key, slot)
 	return owner
+}
+
+// movingTo is Volumes.Destination for any workload.
+func (p *ownership) movingTo(view *workloadView, slot uint16) wire.CellID {
+	if !view.hasVolumes() {
+		return 0
+	}
+	return p.volumes.Destination(view.key, slot)
+}
+
+// isMoving reports whether the volumes of a blocked replica are on their way to a cell that may take its update.
+func (p *ownership) isMoving(view *workloadView, r decide.Replica) bool {
+	to := p.movingTo(view, r.Slot)
+	return r.Blocked && to != 0 && !p.views.failsToFetch(view.group, r.Slot, to)
 }
 
 // storage is Volumes.Storage for any workload.

@@ -57,6 +57,7 @@ type prefetches struct {
 	supervisor *supervisor
 	rollouts   *rollouts
 	ownership  *ownership
+	tenancy    *tenancy
 
 	count       int
 	outstanding map[*prefetch]*workloadView // requests without an answer
@@ -74,6 +75,7 @@ type prefetch struct {
 	id      reconcile.InstanceID
 	purpose purpose
 	needed  bool // by the latest decision
+	updates bool // its replica moves here in order to get this revision
 
 	since       clock.Instant // when it was first needed
 	asked       clock.Instant // time of the outstanding request, or 0

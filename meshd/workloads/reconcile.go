@@ -248,6 +248,7 @@ func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload)
 	if view.group != "" {
 		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.ownership.owner(view, slot) }
 		w.Storage = func(slot uint16, cell wire.CellID) placement.Storage { return rc.ownership.storage(view, slot, cell) }
+		w.MovedForUpdate = view.hasMovedForUpdate
 	}
 
 	// A workload without volumes has the group "", which has no members.
@@ -433,6 +434,7 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			// The plan has only made Since later than the replica's other records. A time before born would make the
 			// instance look like a leftover of a deleted workload with the same name.
 			next.Since = max(next.Since, rc.wallSeconds(), rc.views.rollout(view).born)
+			next.Stops = rc.stopsBefore(view, next.Slot)
 			l.reason = step.Reason
 			rc.noteLeftFiles(view, &next)
 		case decide.Start:
@@ -444,7 +446,7 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			}
 		case decide.Stop:
 			l.starting, l.stopping, l.asked = false, true, 0
-			rc.supervisor.logInstance(controller.LevelInfo, "stopping an instance", view, l, string(step.Reason))
+			rc.noteStop(view, &next, l, step.Reason)
 		}
 
 		if record := r.find(next.Digest); step.Action == decide.Forget {

@@ -21,11 +21,12 @@ var workloadKinds = [...]string{schema.PrefixSpread, schema.PrefixStateful, sche
 // rollouts selects the spec in effect, and judges updates.
 type rollouts struct {
 	*localCell
-	views   *views
-	cells   *cells
-	specs   *specs
-	denials *denials
-	rank    func(*workloadView) []decide.Ranked
+	views     *views
+	cells     *cells
+	specs     *specs
+	denials   *denials
+	ownership *ownership
+	rank      func(*workloadView) []decide.Ranked
 }
 
 // applyRollout selects a workload's effective spec: the desired one or, if its rollout failed, the last good one. It
@@ -255,8 +256,9 @@ func (rs *rollouts) judgePlacement(view *workloadView) {
 	// The wait is as long as that for the alarm about any other shortfall, unless the spec has a shorter deadline.
 	limit := min(summary.OutageAfter, rollout.Deadline(view.spec))
 
-	// Only the cell of the first blocked replica judges. While it is isolated, the partition may be the cause.
-	first := slices.IndexFunc(replicas, func(r decide.Replica) bool { return r.Blocked })
+	// Only the cell of the first blocked replica judges. While it is isolated, the partition may be the cause. Volumes
+	// that are moving to a suitable cell take as long as their copy needs.
+	first := slices.IndexFunc(replicas, func(r decide.Replica) bool { return r.Blocked && !rs.ownership.isMoving(view, r) })
 	isJudge := first >= 0 && replicas[first].Cell == rs.self && !rs.host.Self().Isolated
 	if !isJudge && rs.hasOvercomeFailure(view) {
 		rs.clearFailure(view)

@@ -400,7 +400,7 @@ func (r *reporter) doubt(id wire.CellID) api.InstanceState {
 func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) api.InstanceInfo {
 	info := api.InstanceInfo{
 		Cell: cell.String(), Slot: int(instance.Slot), State: api.InstanceState(instance.State.String()), Ports: instance.Ports,
-		Restarts: int(instance.Restarts), Digest: hex64(instance.Digest), Reason: instance.Reason,
+		Restarts: int(instance.Restarts), Stops: int(instance.Stops), Digest: hex64(instance.Digest), Reason: instance.Reason,
 		Placed: view.placed(cell, instance.Slot),
 	}
 

@@ -236,17 +236,21 @@ func (ty *tenancy) target(key string, slot uint16) wire.CellID {
 // destination returns the cell that should own a replica's volumes. That is the present owner unless there is a reason
 // and a place to move.
 func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellID) wire.CellID {
-	c, current, desired := &ty.cells.get(owner).Cell, ty.tenants(view, slot, false), ty.tenants(view, slot, true)
-	takesDesired := ty.canHost(c, slot, desired)
-	var cells []wire.CellID
-	takesNeither := func() bool { return !takesDesired && !ty.canHost(c, slot, current) }
+	current, desired := ty.tenants(view, slot, false), ty.tenants(view, slot, true)
 
-	switch {
-	case !c.Live() || c.Emptying() || takesNeither():
-		// The replica cannot stay.
+	// A move that has stopped an instance goes on. That stop may have removed its very reason, such as an update that was
+	// blocked, and the instance would be started here only to be stopped again.
+	if to := ty.ownership.movingTo(view, slot); to != 0 && ty.hasStopped(view, slot, owner) {
+		if slices.Contains(ty.hostsFor(view.key, slot), to) || slices.Contains(ty.candidates(view, slot, desired), to) {
+			return to
+		}
+	}
+
+	var cells []wire.CellID
+	switch ty.whyLeave(slot, owner, current, desired) {
+	case cannotStay:
 		cells = ty.hostsFor(view.key, slot)
-	case !takesDesired && slices.ContainsFunc(desired, func(t tenant) bool { return t.view.isBlocked(slot) }):
-		// The replica could stay, but it is its turn for an update that needs another cell.
+	case cannotUpdate:
 		cells = ty.candidates(view, slot, desired)
 	default:
 		requested := ty.requestedOwner(current, slot, owner)
@@ -263,6 +267,50 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 	}
 
 	return cells[0]
+}
+
+// departure is the reason why a replica's volumes have to leave their owner.
+type departure uint8
+
+const (
+	mayStay      departure = iota
+	cannotStay             // the owner is down or emptying, or can run neither revision
+	cannotUpdate           // it is the replica's turn for an update that needs another cell
+)
+
+func (ty *tenancy) whyLeave(slot uint16, owner wire.CellID, current, desired []tenant) departure {
+	c := &ty.cells.get(owner).Cell
+	switch {
+	case !c.Live() || c.Emptying():
+		return cannotStay
+	case ty.canHost(c, slot, desired):
+		return mayStay
+	case !ty.canHost(c, slot, current):
+		return cannotStay
+	case slices.ContainsFunc(desired, func(t tenant) bool { return t.view.isBlocked(slot) }):
+		return cannotUpdate
+	}
+
+	return mayStay
+}
+
+// movesForUpdate reports whether a replica leaves the owner of its volumes in order to get the desired revision.
+func (ty *tenancy) movesForUpdate(view *workloadView, slot uint16, owner wire.CellID) bool {
+	return view.isBlocked(slot) && ty.whyLeave(slot, owner, ty.tenants(view, slot, false), ty.tenants(view, slot, true)) == cannotUpdate
+}
+
+// hasStopped reports whether a member of a group has stopped on a cell, and waits there for the volumes of a slot.
+func (ty *tenancy) hasStopped(view *workloadView, slot uint16, on wire.CellID) bool {
+	for _, member := range ty.views.groups[view.group] {
+		for cell, instance := range member.instancesOf(slot) {
+			isDown := instance.State == schema.EndpointStopping || instance.State == schema.EndpointReserved
+			if cell == on && isDown && instance.Current && !instance.Finished {
+				return ty.cells.get(on).Live()
+			}
+		}
+	}
+
+	return false
 }
 
 // isDoubledUp reports whether a drain or a failover has left a replica on the cell of a lower one, and it may move again.

@@ -251,11 +251,46 @@ var mutants = []mutant{
 		edits: []edit{{"r.has(func(y *member) bool { return y.tentative })", "false"}},
 		suite: suite{"meshd/workloads/decide", "TestPredecessorIsRememberedDuringAProbation"},
 	},
+	{
+		name: "placement-stops-volumes-every-minute",
+		file: "meshd/volumes/controller.go",
+		edits: []edit{
+			{"type Controller struct {", "type Controller struct { stops bool"},
+			{"v, kind := c.volumeOf(key, slot)\n", `v, kind := c.volumeOf(key, slot)
+				if c.stops { return false, true, "" }
+				`},
+			{"c.executeDeferred()\n", `c.executeDeferred()
+				if stops := c.host.Wall().Second() < 5; stops != c.stops {
+					c.stops = stops
+					for key, spec := range c.Specs() { c.Changed(spec.VolumeGroup(key, 0)) }
+				}
+				`},
+		},
+		suite: suite{"test/sim", "TestSimRandomFaults"},
+	},
+	{
+		name:  "placement-stop-cancels-its-move",
+		file:  "meshd/workloads/tenancy.go",
+		edits: []edit{{"ty.hasStopped(view, slot, owner)", "false"}},
+		suite: suite{"test/sim", "TestSimRandomFaults"},
+	},
+	{
+		name:  "placement-restores-before-updating",
+		file:  "meshd/workloads/reconcile.go",
+		edits: []edit{{"w.MovedForUpdate = view.hasMovedForUpdate", ""}},
+		suite: suite{"test/sim", "TestAReplicaMovesAndIsUpdatedInOneStep"},
+	},
+	{
+		name:  "placement-keeps-old-refusals",
+		file:  "meshd/workloads/denial.go",
+		edits: []edit{{"!ds.concernsRevisionInUse(view, d)", "false"}},
+		suite: suite{"test/sim", "TestARefusalIsForgottenWithItsRevision"},
+	},
 
 	// The edge.
 	{
 		name:  "edge-repeats-a-post",
-		file:  "addons/edged/proxy/routes.go",
+		file:  "addons/edged/proxy/attempt.go",
 		edits: []edit{{"== http.MethodOptions", "== http.MethodOptions || true"}},
 		suite: suite{"addons/edged/proxy", "TestOnlySafeOrUnsentRequestsAreRetried"},
 	},

@@ -161,9 +161,7 @@ func TestAlarms_FailingJobHasOneAlarmUntilItSucceeds(t *testing.T) {
 
 func TestAlarms_WorkloadWithoutAMajorityIsPaused(t *testing.T) {
 	s := site{form(t, Options{Seed: 1, Cells: 3, Synchronous: true}), t}
-	if !startSynchronous(s.World) {
-		t.Fatal(s.Failure)
-	}
+	startSynchronous(t, s.World)
 
 	owner := s.hosts(synchronousKey)[0]
 	others := slices.DeleteFunc(slices.Clone(s.nodes), func(n *Node) bool { return n == owner })
@@ -249,9 +247,7 @@ func TestAlarms_ProtectionIsExpectedUntilItIsWaived(t *testing.T) {
 func TestAlarms_NoAllClearWhenAVolumeGetsWorse(t *testing.T) {
 	testenv.Full(t)
 	s := site{form(t, Options{Seed: 1, Cells: 3, Synchronous: true}), t}
-	if !startSynchronous(s.World) {
-		t.Fatal(s.Failure)
-	}
+	startSynchronous(t, s.World)
 	s.pass(time.Minute)
 	hook := startWebhook(s.World)
 

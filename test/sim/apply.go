@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"encoding/binary"
 	"net/netip"
 	"slices"
 	"time"
@@ -57,9 +56,11 @@ func (w *World) Apply(f Fault) {
 	switch f.Verb {
 	case Write, Delete, Resolve, Drain, Uncordon, Backup: // operator commands are not disturbances
 	default:
+		w.noteChange()
 		w.faultsEnd = max(w.faultsEnd, w.now)
 		if f.For != forGood {
 			w.faultsEnd = max(w.faultsEnd, w.now+f.For)
+			w.After(f.For, w.noteChange)
 		}
 	}
 
@@ -78,6 +79,7 @@ func (w *World) Apply(f Fault) {
 	case Equip:
 		w.reequip(n, f.Machine)
 	case Backup:
+		n.saveTrust()
 		n.backup = n.disk.image.clone()
 		n.backupAt = w.now
 	case Jump:
@@ -262,15 +264,14 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 	case Delete:
 		n.Delete(f.Key)
 	case Resolve:
-		if register, found := n.cell.Store().Get([]byte(f.Key)); found && register.Conflicted() {
+		if frozen(n, f.Key) {
 			n.specify(&f, func(value []byte) { n.Resolve(f.Key, value) })
 		}
 	case Forget:
-		id := binary.BigEndian.AppendUint64(nil, uint64(other.ID()))
-		n.Command(cell.Request{Code: api.CodeForget, Payload: id}, func(r cell.Response) {
+		n.forget(other.ID(), func(r cell.Response) {
 			w.Tracef("n%d forget n%d: %d %s", n.Index, other.Index, r.Status, r.Text)
 			if r.Status == api.OK {
-				w.forgot = true
+				w.forgot, w.lostCells = true, true
 				w.watchForgotten(other, other.ID())
 			}
 		})
@@ -346,7 +347,9 @@ func (w *World) rejoin(n *Node) {
 		return
 	}
 
-	n.connect(seeds[w.random.IntN(len(seeds))], true, func(cell.Response) {
+	seed := seeds[w.random.IntN(len(seeds))]
+	seed.admit(n)
+	n.connect(seed, true, func(cell.Response) {
 		if n.run == run {
 			w.After(time.Second, again)
 		}

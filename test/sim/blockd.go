@@ -19,6 +19,8 @@ const (
 	deviceSize  = 4096
 	deviceLog   = 512 << 10
 	diskLatency = 2 * time.Millisecond
+	// writeInterval is the pause between an instance's writes, which are most of the cost of a run.
+	writeInterval = 3 * time.Second
 )
 
 // memoryFile implements store.File. It loses nothing in a power cut; package replica simulates that by itself.
@@ -50,6 +52,7 @@ type blockd struct {
 
 type blockReplica struct {
 	group    string
+	history  *groupHistory
 	files    store.Files
 	identity store.Identity
 	process  *replica.Replica // nil while blockd is down
@@ -64,6 +67,7 @@ type blockMount struct {
 	users   []*instance
 	written uint64 // the counter that is being flushed, or 0
 	ticket  uint64
+	next    time.Duration // of the next write
 }
 
 func newBlockd(n *Node) *blockd {
@@ -100,10 +104,9 @@ func (b *blockd) desire(d *blockpb.Desired) bool {
 		return false
 	}
 
-	i := slices.IndexFunc(b.replicas, func(r *blockReplica) bool { return r.group == d.Group })
-	switch {
-	case i >= 0:
-		b.replicas[i].want = d
+	switch r := b.find(d.Group); {
+	case r != nil:
+		r.want = d
 	case d.Action == blockpb.Action_ACTION_CREATE || d.Action == blockpb.Action_ACTION_JOIN:
 		b.replicas = append(b.replicas, b.create(d))
 	}
@@ -111,9 +114,16 @@ func (b *blockd) desire(d *blockpb.Desired) bool {
 	return true
 }
 
+func (b *blockd) find(group string) *blockReplica {
+	if i := slices.IndexFunc(b.replicas, func(r *blockReplica) bool { return r.group == group }); i >= 0 {
+		return b.replicas[i]
+	}
+	return nil
+}
+
 func (b *blockd) create(d *blockpb.Desired) *blockReplica {
 	w := b.node.world
-	r := &blockReplica{group: d.Group, want: d}
+	r := &blockReplica{group: d.Group, want: d, history: w.volumes.of(d.Group, d.Volume, b.node.cell.ClusterID())}
 	r.files = store.Files{Log: &memoryFile{}, Image: &memoryFile{}, Checksums: &memoryFile{}, Extents: &memoryFile{}, Checkpoint: &memoryFile{}}
 	r.identity = store.Identity{Volume: d.Volume, Generation: d.Generation, Replica: w.random.Uint64()>>2 + 1,
 		LogSize: deviceLog, ExtentSize: deviceSize}
@@ -247,7 +257,12 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 		b.node.world.fail("VOLUME", "the replica of %s on n%d has stopped: %w", r.group, b.node.Index, err)
 	}
 
-	status := r.describe(process.Status())
+	s := process.Status()
+	if s.Leading && s.State.Formatted && r.history.noteOwner(b.node, s.Term) {
+		r.history.members = s.State.Members
+	}
+
+	status := r.describe(s)
 	status.Serving = isServing
 	return status
 }
@@ -287,7 +302,7 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 
 	for _, i := range n.host.sorted() {
 		isNew := i.holds() && !slices.Contains(m.users, i)
-		if isNew && !isClosing && i.runs.VolumeGroup(i.key, i.id.Slot) == r.group {
+		if isNew && !isClosing && i.uses(r.group) {
 			m.users = append(m.users, i)
 		}
 	}
@@ -301,8 +316,7 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 
 // increment lets the instances write, and checks that they find every increment that any cell has acknowledged.
 func (b *blockd) increment(r *blockReplica) {
-	w, m := b.node.world, r.mount
-	history := w.volumes.group(r.group)
+	w, m, history := b.node.world, r.mount, r.history
 	if m.written != 0 && m.device.Flushed(m.ticket) != nil {
 		return
 	}
@@ -311,6 +325,10 @@ func (b *blockd) increment(r *blockReplica) {
 		history.acknowledged = max(history.acknowledged, m.written)
 		history.at = w.now
 		m.written = 0
+		m.next = w.now + writeInterval
+	}
+	if w.now < m.next {
+		return
 	}
 
 	var sector [store.SectorSize]byte

@@ -15,7 +15,7 @@ func checkCapacity() *Checker { return &Checker{Name: "CAPACITY", Action: overco
 
 // frozen reports whether the key is in conflict on n.
 func frozen(n *Node, key string) bool {
-	register, found := n.cell.Store().Get([]byte(key))
+	register, found := n.desired().Get([]byte(key))
 	return found && register.Conflicted()
 }
 
@@ -45,7 +45,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 // checkDrains verifies that a cell starts nothing new once it knows that it is drained.
 func checkDrains() *Checker {
 	return &Checker{Name: "DRAIN", Action: func(w *World, n *Node, action reconcile.Action) error {
-		register, found := n.cell.Store().Get([]byte(schema.DrainKey(n.cell.Self())))
+		register, found := n.desired().Get([]byte(schema.DrainKey(n.cell.Self())))
 		if !found || register.Absent() {
 			return nil
 		}

@@ -105,6 +105,9 @@ func (w *World) acting(n *Node, action reconcile.Action) {
 func (n *Node) stepped(key string, before schema.EndpointState, step decide.Step) {
 	w := n.world
 	w.examined(stepPrefix + string(step.Reason))
+	if step.Action == decide.Reserve {
+		n.reservations[slotName{key, step.Record.Slot}] = w.now
+	}
 	if step.Action != decide.Start { // the host's own line follows
 		w.Tracef("n%d decides: %v %s/%d (%04x, generation %d): %s", n.Index, step.Action, key, step.Record.Slot,
 			step.Record.Digest>>48, step.Record.Generation, step.Reason)
@@ -128,6 +131,10 @@ func (w *World) written(n *Node, raw []byte) {
 
 		raw = rest
 		w.examined("storage")
+		if schema.CategoryOf(record.Name) == schema.Operator || statementIn(&record) != nil {
+			w.noteChange()
+		}
+
 		for _, check := range w.checks {
 			if check.Write != nil {
 				w.note(check, check.Write(w, n, &record))
@@ -138,6 +145,7 @@ func (w *World) written(n *Node, raw []byte) {
 
 // losing notifies the checkers that a machine is about to lose its disk writes after since.
 func (w *World) losing(n *Node, since time.Duration) {
+	w.lostCells = true
 	w.losesNow = n
 	for _, lost := range w.lost {
 		lost(n, since)
@@ -171,7 +179,10 @@ func (w *World) CheckSettled() error {
 }
 
 // disturb records a fault that affects a machine, its process or its links.
-func (w *World) disturb(n *Node) { n.disturbed = w.now }
+func (w *World) disturb(n *Node) {
+	n.disturbed = w.now
+	w.noteChange()
+}
 
 // QuietFor returns the time since the node was last disturbed. It is 0 while the node is down, suspended, outside the
 // cluster or has a cut link.

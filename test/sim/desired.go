@@ -12,7 +12,6 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -33,8 +32,7 @@ type wanted struct {
 
 // wanted lists all workloads in placement order: by descending priority, then ascending key hash.
 func (n *Node) wanted() (list []wanted) {
-	store := n.cell.Store()
-	store.Walk("", func(r crdt.Register) bool {
+	n.desired().Walk("", func(r crdt.Register) bool {
 		if !schema.IsWorkload(r.Name()) || r.Absent() {
 			return true
 		}
@@ -45,7 +43,7 @@ func (n *Node) wanted() (list []wanted) {
 		one.frozen = !single || err != nil
 		if !one.frozen {
 			one.spec, one.applied, one.dots = spec, spec, r.DotDigest()
-			one.readRollout(store)
+			one.readRollout(n)
 		}
 
 		list = append(list, one)
@@ -79,15 +77,18 @@ func isGood(store *crdt.Store, key string, spec *workload.Spec) bool {
 }
 
 // goodOf returns the rollback target of a spec that enables rollback, if there is one.
-func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
-	register, found := store.Get([]byte(schema.RolloutKey(schema.WorkloadName(key), schema.RolloutGood)))
+func (n *Node) goodOf(key string, spec *workload.Spec) *workload.Spec {
+	register, found := n.cell.Store().Get([]byte(schema.RolloutKey(schema.WorkloadName(key), schema.RolloutGood)))
 	if !found || !spec.Update.AutoRollback {
 		return nil
 	}
 
 	_, value, _ := register.Latest()
 	good, err := workload.Decode(value)
-	if err != nil || workload.CheckKey(key, good) != nil || good.InstanceDigest() == spec.InstanceDigest() {
+	if err == nil && n.world.signing.isRequired && good.InstanceDigest() != spec.InstanceDigest() {
+		good = n.signedRollback(key)
+	}
+	if err != nil || good == nil || workload.CheckKey(key, good) != nil || good.InstanceDigest() == spec.InstanceDigest() {
 		return nil
 	}
 
@@ -125,8 +126,8 @@ func (w *World) placed() error {
 }
 
 // readRollout applies the recorded rollout failure and completions.
-func (a *wanted) readRollout(store *crdt.Store) {
-	name := schema.WorkloadName(a.key)
+func (a *wanted) readRollout(n *Node) {
+	store, name := n.cell.Store(), schema.WorkloadName(a.key)
 	if register, found := store.Get([]byte(schema.RolloutKey(name, schema.RolloutFailed))); found {
 		for raw := register.Entries(); len(raw) > 0; {
 			var value []byte
@@ -139,7 +140,7 @@ func (a *wanted) readRollout(store *crdt.Store) {
 		}
 	}
 
-	if good := goodOf(store, a.key, a.spec); a.stalled && good != nil {
+	if good := n.goodOf(a.key, a.spec); a.stalled && good != nil {
 		if !good.EveryCell && !a.spec.EveryCell {
 			good.Replicas = a.spec.Replicas
 		}
@@ -337,10 +338,10 @@ func (n *Node) awaitsVolume(except string) bool {
 			return ok && m != n && available
 		})
 
-		for _, r := range n.Orchestrator().Plan(other.key).Replicas {
-			open, _, _ := n.assembly.Volumes.Gate(other.key, r.Slot)
+		for _, r := range n.announced(other.key)[n.ID()] {
+			waits := r.State == schema.EndpointReserved && !n.servesVolume(other.spec.VolumeGroup(other.key, r.Slot))
 			mayMove := suitsAnother && r.Digest == other.spec.InstanceDigest()
-			if n.world.exempt(r.Cell == n.ID() && !open && !mayMove, "EXEC-1, room is kept for a replica that suits no other cell") {
+			if n.world.exempt(waits && !mayMove, "EXEC-1, room is kept for a replica that suits no other cell") {
 				return true
 			}
 		}
@@ -353,9 +354,29 @@ func (n *Node) takesWork() bool { return n.cell != nil && !slices.Contains(drain
 
 // awaitsCell reports whether a replica is pinned to a cell that is down.
 func (n *Node) awaitsCell(one *wanted) bool {
-	return slices.ContainsFunc(n.Orchestrator().Plan(one.key).Replicas, func(r decide.Replica) bool {
-		return r.Waiting && !slices.ContainsFunc(n.world.nodes, func(other *Node) bool { return other.ID() == r.Cell && other.Up() })
-	})
+	w := n.world
+	isDown := func(id wire.CellID) bool {
+		return !slices.ContainsFunc(w.nodes, func(other *Node) bool { return other.ID() == id && other.Up() })
+	}
+
+	if one.spec.NoFailover && one.spec.Schedule != "" { // a run may be assigned to any cell that is known
+		return w.lostCells || slices.ContainsFunc(w.nodes, func(other *Node) bool { return !other.Up() })
+	}
+
+	for id, records := range n.announced(one.key) {
+		isActive := func(i schema.EndpointInstance) bool { return i.State != schema.EndpointStopped && !i.Finished }
+		if one.spec.NoFailover && isDown(id) && slices.ContainsFunc(records, isActive) {
+			return true
+		}
+	}
+
+	for slot := range one.spec.Replicas {
+		if owner := w.volumeOf(one.key, one.spec, slot).owner; owner != 0 && isDown(owner) {
+			return true
+		}
+	}
+
+	return false
 }
 
 // ownsMissingSlot reports whether an unfinished slot has no instance, and has its data on this machine or nowhere.
@@ -373,17 +394,21 @@ func (n *Node) ownsMissingSlot(one *wanted) bool {
 
 // mayUseVolumes reports whether the data of a slot is available on this machine, or exists nowhere.
 func (n *Node) mayUseVolumes(one *wanted, slot uint16) bool {
-	if owner, found := n.ownerOf(one, slot); found && owner != n.ID() {
+	w, h := n.world, n.world.volumeOf(one.key, one.spec, slot)
+	switch {
+	case h.owner == 0:
+		mayWait := w.mayBeUnavailable(h) || one.spec.Group != ""
+		return !w.exempt(mayWait, "EXEC-1, a new volume needs the other cells, and room for its whole group")
+	case h.owner != n.ID():
 		return false
 	}
 
-	open, _, _ := n.assembly.Volumes.Gate(one.key, slot)
-	return !n.world.exempt(!open, "EXEC-1, the volume is not available")
+	return n.servesVolume(one.spec.VolumeGroup(one.key, slot)) || !w.exempt(w.mayBeUnavailable(h), "EXEC-1, the volume is not available")
 }
 
 // hasReplicaDown reports whether a slot does not serve, although it has used its volumes or is expected to.
 func (n *Node) hasReplicaDown(one *wanted) bool {
-	instances, plan := n.world.instancesOf(one.hash), n.Orchestrator().Plan(one.key)
+	instances := n.world.instancesOf(one.hash)
 	for slot := range one.spec.Replicas {
 		if slices.ContainsFunc(instances, func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
 			continue
@@ -392,18 +417,13 @@ func (n *Node) hasReplicaDown(one *wanted) bool {
 		key := schema.RolloutKey(schema.WorkloadName(one.key), fmt.Sprintf("%s%016x", schema.RolloutDone, slot))
 		archived, found := n.cell.Store().Get([]byte(key))
 		hasRun := found && !archived.Absent()
-		awaitsVolume := slices.ContainsFunc(plan.Replicas, func(r decide.Replica) bool { return r.Slot == slot })
-		if hasRun || awaitsVolume {
+		awaitsVolume := slices.ContainsFunc(n.world.nodes, func(other *Node) bool { return other.Up() && other.reserves(one.key, slot) })
+		if hasRun || awaitsVolume || n.world.volumeOf(one.key, one.spec, slot).owner != 0 {
 			return true
 		}
 	}
 
 	return false
-}
-
-// ownerOf returns the cell that has the volumes of a slot, if they exist.
-func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool) {
-	return n.assembly.Volumes.Owner(one.key, slot)
 }
 
 // room returns an error if spec does not fit beside the counted instances. A machine that has shrunk still has room
@@ -463,7 +483,7 @@ func (w *World) uncordonAll() {
 
 // drains returns the cells that n knows to be drained.
 func drains(n *Node) (ids []wire.CellID) {
-	n.cell.Store().Walk(schema.PrefixCell, func(r crdt.Register) bool {
+	n.desired().Walk(schema.PrefixCell, func(r crdt.Register) bool {
 		if id, ok := schema.SplitDrain(string(r.Name())); ok && !r.Absent() {
 			ids = append(ids, id)
 		}
@@ -481,7 +501,7 @@ func (w *World) uncordon(n *Node, id wire.CellID) {
 		}
 	}
 
-	n.Command(drainRequest(id, 0), func(r cell.Response) {
+	n.setDrain(id, 0, func(r cell.Response) {
 		if r.Status != api.OK {
 			w.Tracef("n%d uncordon %v: %d %s", n.Index, id, r.Status, r.Text)
 		}

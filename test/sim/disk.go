@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/internal/trust"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
@@ -29,6 +30,7 @@ type image struct {
 	writes      []logged
 	appended    uint64 // number of the last log entry
 	joining     []byte
+	trustStore  *trust.Store // never modified
 	bodies      map[blobs.ID][]byte
 	lost        string            // detected corruption
 	predecessor identity.Identity // readable, but replaced at the next start

@@ -16,18 +16,29 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	}
 	s := Scenario{Seed: seed, Cells: cells, Duration: duration}
 	s.Releases = seed%releasesOneIn == 0
+
+	// Most clusters are as "colloid init" sets them up. Of the others, half are signed too.
+	isDefault := seed%variantOneIn != 0
+	s.Signed = isDefault || seed%(2*variantOneIn) != 0
+	s.Synchronous = isDefault && cells >= 3
 	if g.has(NetworkFaults) && g.random.IntN(2) == 0 {
 		s.Network = NetworkOptions{Loss: g.random.Float64() * 0.05, DelayMax: g.milliseconds(1, 40)}
 	}
 
 	// Only a minority may lose state, so that there is always data to preserve.
 	g.fragile = g.random.Perm(cells)[:(cells-1)/2]
-	g.keys = g.someKeys()
+	g.keys = g.someKeys(s.Synchronous)
 	g.shares = g.oneIn(2)
 	g.routes = g.oneIn(3)
 	s.Routing = g.routes
 	if g.has(Equip) {
 		s.Faults = g.machines()
+	}
+
+	if g.has(Write) && slices.Contains(g.keys, databaseKey) { // so that all faults meet a volume
+		g.database = Fault{At: databaseDelay, Verb: Write, Key: databaseKey, Replicas: 1, Image: "/bin/database"}
+		g.database.Shape = Shape{Volume: true, Shared: g.shares}
+		s.Faults = append(s.Faults, g.database)
 	}
 
 	// One fault a minute on average, some seeds with many more.
@@ -41,8 +52,8 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	if g.has(Crash) && cells > 2 && g.oneIn(2) { // a machine that stays down until progress has been checked
 		at := time.Duration(g.random.Int64N(int64(duration))).Round(time.Millisecond)
 		s.Faults = append(s.Faults, Fault{At: at, For: forGood, Verb: Crash, Node: g.random.IntN(cells)})
-		slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
 	}
+	slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
 
 	if g.has(Rebind) || g.has(Reboot) {
 		s.addRouters(verbs)
@@ -50,6 +61,9 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 
 	return s
 }
+
+// One in variantOneIn scenarios has snapshot volumes, although it may have cells enough for synchronous ones.
+const variantOneIn = 5
 
 // forGood is the duration of a fault that only the final repair ends.
 const forGood = 1000 * time.Hour
@@ -152,9 +166,10 @@ type generator struct {
 	fragile  []int // machines that may lose their disk or leave
 	drained  []int
 	keys     []string
-	narrow   bool // machines have little capacity
-	shares   bool // all workloads with a volume use the same one
-	routes   bool // without gateways, a spec with a VIP would be refused
+	database Fault // the last write of databaseKey
+	narrow   bool  // machines have little capacity
+	shares   bool  // all workloads with a volume use the same one
+	routes   bool  // without gateways, a spec with a VIP would be refused
 	arches   []string
 }
 
@@ -212,7 +227,10 @@ func (g *generator) fault() Fault {
 		f.For = g.span(500*time.Millisecond, 4*time.Minute)
 	}
 	if form.key {
-		f.Key = g.keys[g.random.IntN(len(g.keys))]
+		f.Key = pick(g, g.keys)
+		if slices.Contains(g.keys, databaseKey) && g.oneIn(3) {
+			f.Key = databaseKey
+		}
 	}
 	if form.value {
 		g.specify(&f)
@@ -280,5 +298,5 @@ func round(p float64) float64 { return float64(int(p*1000)) / 1000 }
 func Small(seed uint64) Scenario {
 	random := rand.New(rand.NewPCG(seed, 0x736d616c6c))
 	cells := 2 + random.IntN(8)
-	return Generate(seed, cells, time.Duration(5+random.IntN(16))*time.Minute, Verbs())
+	return Generate(seed, cells, time.Duration(4+random.IntN(9))*time.Minute, Verbs())
 }

@@ -3,6 +3,7 @@ package sim
 import (
 	"flag"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/workloads/decide"
 )
 
 var (
@@ -162,4 +164,11 @@ type (
 
 func request(code api.Code, payload string) cell.Request {
 	return cell.Request{Code: code, Payload: []byte(payload)}
+}
+
+// plans reports whether the node's plan has a replica on the node itself.
+func (n *Node) plans(key string, slot uint16) bool {
+	return slices.ContainsFunc(n.Orchestrator().Plan(key).Replicas, func(r decide.Replica) bool {
+		return r.Cell == n.ID() && r.Slot == slot
+	})
 }

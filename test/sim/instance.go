@@ -35,6 +35,11 @@ func (i *instance) holds() bool {
 	return i.state == reconcile.Ready || i.state == reconcile.Unready || i.state == reconcile.Stopping
 }
 
+// uses reports whether the instance mounts the volumes of a group.
+func (i *instance) uses(group string) bool {
+	return len(i.runs.Volumes) > 0 && i.runs.VolumeGroup(i.key, i.id.Slot) == group
+}
+
 // portHolder returns another instance that uses one of this instance's ports, or nil.
 func (h *host) portHolder(i *instance) *instance {
 	for _, other := range h.sorted() {

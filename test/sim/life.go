@@ -62,12 +62,15 @@ func bare(image string) string {
 }
 
 // program returns the program path in a spec.
-func program(spec []byte) string {
-	decoded, err := workload.Decode(spec)
+func program(spec []byte) string { return decoded(spec).Image }
+
+// decoded returns the spec in a value. It is empty for a deletion.
+func decoded(value []byte) *workload.Spec {
+	spec, err := workload.Decode(value)
 	if err != nil {
-		return ""
+		return new(workload.Spec)
 	}
-	return decoded.Image
+	return spec
 }
 
 // RolloutSpec encodes a process workload that is rolled back when an update fails.
@@ -94,7 +97,7 @@ func (n *Node) drain(target *Node, wantDrained, abandon bool, done func(cell.Res
 		flag = 1
 	}
 
-	n.Command(drainRequest(target.ID(), flag), func(r cell.Response) {
+	n.setDrain(target.ID(), flag, func(r cell.Response) {
 		n.world.Tracef("n%d drain n%d %t: %d %s", n.Index, target.Index, wantDrained, r.Status, r.Text)
 		if done != nil {
 			done(r)
@@ -109,6 +112,9 @@ func drainRequest(id wire.CellID, flag byte) cell.Request {
 // specify stores a fault's secrets and then builds its spec, as the CLI does.
 func (n *Node) specify(f *Fault, done func(value []byte)) {
 	spec := f.spec()
+	if f.Shape.Volume && n.world.options.Synchronous {
+		spec.Replication = workload.ReplicationSync
+	}
 	if n.world.options.Releases && spec.Runtime != workload.RuntimeProcess {
 		spec.ImageDigest = sha256.Sum256([]byte(spec.Image))
 		n.copier.push(spec.ImageDigest)
@@ -126,14 +132,9 @@ func (n *Node) specify(f *Fault, done func(value []byte)) {
 		return
 	}
 
-	run := n.run
 	n.Environment(f.Key, f.Shape.environment(), true, func(digest [32]byte) {
 		spec.EnvironmentDigest = digest
-		n.world.After(time.Millisecond, func() {
-			if n.run == run && n.cell != nil && !n.paused {
-				finish()
-			}
-		})
+		n.next(finish)
 	})
 }
 
@@ -194,7 +195,7 @@ func showWorkloads(n *Node) string {
 // encoded returns the encoded spec that a workload status refers to.
 func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
 	for _, key := range []string{w.Key, schema.RolloutKey(schema.WorkloadName(w.Key), schema.RolloutGood)} {
-		register, found := n.cell.Store().Get([]byte(key))
+		register, found := n.desired().Get([]byte(key))
 		if !found {
 			continue
 		}

@@ -455,6 +455,52 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 	})
 }
 
+// restingDatabase runs a workload on a synchronous volume, and calls breaking once that has been at rest for a while.
+func restingDatabase(t *testing.T, check *Checker, breaking func(d database)) string {
+	d := database{World: form(t, Options{Seed: 1, Cells: 3, Synchronous: true}), t: t}
+	d.AddChecker(check)
+	run(t, d.World, 5*time.Second)
+	d.apply("/bin/v1", 90*time.Second)
+
+	d.first = d.runner(t, databaseKey)
+	breaking(d)
+	return RuleOf(d.Failure)
+}
+
+func (d database) stop() {
+	i := d.first.host.sorted()[0]
+	d.first.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
+	_ = d.Run(5 * time.Second) // the caller looks at the failure
+}
+
+// The loss of a follower is no reason to stop the owner's instance.
+func TestCauseCheckerFires(t *testing.T) {
+	t.Parallel()
+	rule := restingDatabase(t, checkCauses(), func(d database) {
+		d.nodes[(d.first.Index+1)%3].PowerOff()
+		run(t, d.World, 30*time.Second)
+		d.stop()
+	})
+	if rule != "CAUSE" {
+		t.Fatalf("rule %q objected", rule)
+	}
+}
+
+func TestStopsCheckerFires(t *testing.T) {
+	t.Parallel()
+	rule := restingDatabase(t, checkStops(), func(d database) {
+		d.apply("/bin/v2", 5*time.Second)
+		d.stop()
+		if d.Failure != nil {
+			t.Fatalf("after the second stop: %v", d.Failure)
+		}
+		d.stop()
+	})
+	if rule != "STOPS" {
+		t.Fatalf("rule %q objected", rule)
+	}
+}
+
 // Every rule must have a mutation test that is listed in docs/testing.md.
 func TestEverySimRuleHasMutation(t *testing.T) {
 	t.Parallel()

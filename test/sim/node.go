@@ -68,6 +68,8 @@ type Node struct {
 	versions  wire.Versions // supported protocol versions
 	emptied   bool          // an operator has drained it at some time
 	forced    bool          // it was told to leave by force
+
+	reservations map[slotName]time.Duration // when its cell last reserved each replica
 }
 
 // Cell returns the running cell, nil while meshd is down.
@@ -126,6 +128,7 @@ func (n *Node) Boot() {
 		config.KeysMax = n.keysMax
 	}
 
+	config.Authority.TrustStore = n.loadTrust()
 	config.JoinToken = &seal.Key{1}
 	config.Wall = func() time.Time { return time.Unix(1e9, 0).Add(w.now + n.WallError) }
 	if w.options.Configure != nil {
@@ -159,6 +162,7 @@ func (n *Node) Kill() {
 	}
 
 	n.world.Tracef("n%d killed", n.Index)
+	n.saveTrust()
 	n.cell = nil
 	n.armed = 0
 	n.tick++
@@ -336,6 +340,10 @@ func (l *nodeLogger) Log(level cell.Level, text string, fields ...any) {
 // Command sends a request to the node's local socket.
 func (n *Node) Command(request cell.Request, reply func(cell.Response)) {
 	n.world.rebalanced = n.world.rebalanced || request.Code == api.CodeRebalance
+	if request.Code == api.CodeRebalance {
+		n.world.noteChange()
+	}
+
 	n.input(func(now clock.Instant) { n.cell.Command(now, request, reply) })
 }
 
@@ -357,7 +365,7 @@ func (n *Node) connect(seed *Node, merge bool, done func(cell.Response)) {
 // Set writes a key; done gets the outcome.
 func (n *Node) Set(key string, value []byte, expect uint64, done func(cell.Response)) {
 	write := api.WriteRequest{Expect: expect, Key: key, Value: value}
-	n.Command(cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}, func(r cell.Response) {
+	n.write(api.CodeSet, write, func(r cell.Response) {
 		n.world.Tracef("n%d set %s: %d %s", n.Index, key, r.Status, r.Text)
 		if done != nil {
 			done(r)
@@ -368,19 +376,19 @@ func (n *Node) Set(key string, value []byte, expect uint64, done func(cell.Respo
 // Delete deletes a key unconditionally.
 func (n *Node) Delete(key string) {
 	write := api.WriteRequest{Expect: api.ExpectAny, Key: key}
-	n.Command(cell.Request{Code: api.CodeDelete, Payload: write.Append(nil)}, func(r cell.Response) {
+	n.write(api.CodeDelete, write, func(r cell.Response) {
 		n.world.Tracef("n%d delete %s: %d %s", n.Index, key, r.Status, r.Text)
 	})
 }
 
 // Resolve supersedes all values of a key that the node holds now.
 func (n *Node) Resolve(key string, value []byte) {
-	register, found := n.cell.Store().Get([]byte(key))
+	register, found := n.desired().Get([]byte(key))
 	if !found {
 		return
 	}
 	write := api.WriteRequest{Expect: register.DotDigest(), Key: key, Value: value}
-	n.Command(cell.Request{Code: api.CodeResolve, Payload: write.Append(nil)}, func(r cell.Response) {
+	n.write(api.CodeResolve, write, func(r cell.Response) {
 		n.world.Tracef("n%d resolve %s: %d %s", n.Index, key, r.Status, r.Text)
 	})
 }

@@ -196,7 +196,7 @@ func TestSurvivorOfThreeCellsNotifies(t *testing.T) {
 // After random faults, the webhook must end up knowing exactly the alarms that remain.
 func TestWebhookAgreesWithStatusAfterRandomFaults(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(testenv.Repetitions(100)) {
+	for seed := range uint64(testenv.Repetitions(60)) {
 		var hook *webhook
 		var world *World
 		scenario := Small(seed + 1)

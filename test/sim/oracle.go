@@ -22,10 +22,13 @@ type write struct {
 	durable bool
 	lost    map[*Node]bool // machines whose disks lost it
 	excused bool           // all copies were lost, so it may vanish and older values may return
+
+	isSigned bool
+	floor    uint64 // see trust.Header.Floor
 }
 
 func (w *write) supersedes(other *write) bool {
-	return w.seen[other.dot.Actor] >= other.dot.Sequence
+	return max(w.seen[other.dot.Actor], w.floor) >= other.dot.Sequence
 }
 
 // oracle records all operator writes and independently computes each register's final value: exactly the durable writes
@@ -55,6 +58,12 @@ func (o *oracle) checker() *Checker {
 
 // note records a write.
 func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
+	if s := statementIn(record); s != nil && n.cell.ClusterID() == o.world.cluster {
+		o.writes[s.Subject] = append(o.writes[s.Subject], &write{
+			key: s.Subject, dot: dotOf(s), seen: o.world.signing.superseded[dotOf(s)], value: s.Value, at: o.world.now,
+			floor: s.Floor, isSigned: true,
+		})
+	}
 	if schema.CategoryOf(record.Name) != schema.Operator || n.cell.ClusterID() != o.world.cluster {
 		return nil
 	}
@@ -111,14 +120,17 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 
 // synced records that a write is durable on the cell that made it.
 func (o *oracle) synced(n *Node, record *wire.Record) {
-	list := o.writes[string(record.Name)]
-	if len(list) == 0 || n.cell == nil {
+	if n.cell == nil {
 		return
 	}
 
-	sequence := wire.ContextLookup(record.Context, n.cell.Self())
-	for _, w := range slices.Backward(list) {
-		if w.dot == (wire.Dot{Actor: n.cell.Self(), Sequence: sequence}) && !w.durable {
+	key, dot := string(record.Name), wire.Dot{Actor: n.cell.Self(), Sequence: wire.ContextLookup(record.Context, n.cell.Self())}
+	if s := statementIn(record); s != nil {
+		key, dot = s.Subject, dotOf(s)
+	}
+
+	for _, w := range slices.Backward(o.writes[key]) {
+		if w.dot == dot && !w.durable {
 			w.durable = true
 			o.accepted++
 			return
@@ -167,6 +179,10 @@ func (o *oracle) survives(w *write) bool {
 }
 
 func (o *oracle) holds(n *Node, w *write) bool {
+	if w.isSigned {
+		held := heldDots(n, w.key)
+		return slices.ContainsFunc(o.writes[w.key], func(other *write) bool { return held[other.dot] && (other == w || other.supersedes(w)) })
+	}
 	if register, found := n.cell.Store().Get([]byte(w.key)); found {
 		return wire.ContextLookup(register.Context(), w.dot.Actor) >= w.dot.Sequence
 	}
@@ -180,7 +196,7 @@ func (o *oracle) plausible(w *World) (problem error) {
 			continue
 		}
 
-		n.cell.Store().Walk("", func(r crdt.Register) bool {
+		n.desired().Walk("", func(r crdt.Register) bool {
 			if r.Category() == schema.Operator {
 				problem = o.plausibleRegister(n, r)
 			}
@@ -206,8 +222,7 @@ func (o *oracle) plausibleRegister(n *Node, r crdt.Register) error {
 
 		for _, other := range list {
 			binding := other.durable && !other.excused
-			if binding && other.supersedes(list[i]) &&
-				wire.ContextLookup(r.Context(), other.dot.Actor) >= other.dot.Sequence {
+			if binding && other.supersedes(list[i]) && o.holds(n, other) {
 				return fmt.Errorf("n%d still has write %v of %s although it has seen %v, which supersedes it",
 					n.Index, dot, r.Name(), other.dot)
 			}
@@ -234,15 +249,21 @@ func (o *oracle) exact(w *World) error {
 	return nil
 }
 
-func (o *oracle) exactKey(n *Node, key string) error {
+// heldDots returns the writes whose values a cell has for a key.
+func heldDots(n *Node, key string) map[wire.Dot]bool {
 	held := make(map[wire.Dot]bool)
-	if register, found := n.cell.Store().Get([]byte(key)); found {
+	if register, found := n.desired().Get([]byte(key)); found {
 		for raw := register.Entries(); len(raw) > 0; {
 			dot, _, rest, _ := wire.NextEntry(raw)
 			held[dot], raw = true, rest
 		}
 	}
 
+	return held
+}
+
+func (o *oracle) exactKey(n *Node, key string) error {
+	held := heldDots(n, key)
 	for _, w := range o.writes[key] {
 		superseded, certainly := false, false
 		for _, other := range o.writes[key] {

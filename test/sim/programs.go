@@ -100,9 +100,9 @@ func (p *probations) hasLasted(i *instance) bool {
 }
 
 func (p *probations) write(w *World, n *Node, record *wire.Record) error {
-	_, value, _, _ := wire.NextEntry(record.Entries)
+	_, value, isWorkload := workloadIn(record)
 	isGood := bytes.HasSuffix(record.Name, []byte("."+schema.RolloutGood))
-	if !isGood && !schema.IsWorkload(record.Name) {
+	if !isGood && !isWorkload {
 		return nil
 	}
 
@@ -175,8 +175,8 @@ func checkAttempts() *Checker {
 }
 
 func (a *attempts) write(w *World, _ *Node, record *wire.Record) error {
-	if schema.IsWorkload(record.Name) {
-		a.written[string(record.Name)] = w.now
+	if key, _, ok := workloadIn(record); ok {
+		a.written[key] = w.now
 	}
 
 	return nil

@@ -138,7 +138,7 @@ func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
 		return nil
 	}
 
-	inPlace := action.Kind == reconcile.Prepare && n.plans(action.Key, action.ID.Slot)
+	inPlace := action.Kind == reconcile.Prepare && n.reserves(action.Key, action.ID.Slot)
 	startsSuccessor := action.Kind == reconcile.Start && (works(spec.Image) || spec.Stateful)
 	if n.world.exempt(inPlace || startsSuccessor, "PROGRESS, a successor may have taken over") {
 		delete(p.served, name)
@@ -158,12 +158,11 @@ func (p *progress) decided(_ *World, _ *Node, key string, _ schema.EndpointState
 
 // write forgets the replicas that an operator removes.
 func (p *progress) write(_ *World, _ *Node, record *wire.Record) error {
-	if !schema.IsWorkload(record.Name) {
+	key, value, ok := workloadIn(record)
+	if !ok {
 		return nil
 	}
 
-	key := string(record.Name)
-	_, value, _, _ := wire.NextEntry(record.Entries)
 	spec, err := workload.Decode(value)
 	if err == nil {
 		p.written[key] = append(p.written[key], spec)
@@ -217,6 +216,9 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	if w.exempt(!hasVolumes && one.spec.NoFailover, "PROGRESS, no_failover") {
 		return nil
 	}
+	if w.exempt(w.firstUp().isRetired(one, spec), "PROGRESS, the revision is no longer signed") {
+		return nil
+	}
 
 	w.examined("PROGRESS")
 	if slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
@@ -252,21 +254,24 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	return nil
 }
 
-// volumeHosts returns the machine that has the volumes of a replica, if it is up. Replicated volumes must have an owner
-// that is up, unless status gives the operator a reason why they cannot.
+// volumeHosts returns the machine that has the volumes of a replica, if it is up. They must have an owner that is up,
+// unless too much is lost or the operator has forbidden a failover, and status says so.
 func (w *World) volumeHosts(one *wanted, slot uint16) ([]*Node, error) {
-	owner, _ := w.firstUp().ownerOf(one, slot)
-	hosts := slices.DeleteFunc(slices.Clone(w.nodes), func(n *Node) bool { return !n.Up() || n.ID() != owner })
+	h, name := w.volumeOf(one.key, one.spec, slot), one.spec.VolumeGroup(one.key, slot)
+	isPinned := slices.ContainsFunc(w.firstUp().wanted(), func(other wanted) bool {
+		return isRelated(one, &other) && (other.frozen || other.spec.NoFailover)
+	})
 
-	name := one.spec.VolumeGroup(one.key, slot)
-	for _, v := range w.firstUp().status().Volumes {
-		if v.Name == name && w.exempt(v.State == "unavailable", "PROGRESS, status reports the volume as unavailable") {
-			return nil, nil
-		}
+	isReported := slices.ContainsFunc(w.firstUp().status().Volumes, func(v api.VolumeStatus) bool {
+		return v.Name == name && v.State == "unavailable"
+	})
+	if w.exempt(isReported && (isPinned || w.mayBeUnavailable(h)), "PROGRESS, the volume is unavailable") {
+		return nil, nil
 	}
 
+	hosts := slices.DeleteFunc(slices.Clone(w.nodes), func(n *Node) bool { return !n.Up() || n.ID() != h.owner })
 	if len(hosts) == 0 {
-		return nil, fmt.Errorf("no machine that is up owns the volume %s, and status does not say why", name)
+		return nil, fmt.Errorf("no machine that is up owns the volume %s (status reports that: %t)", name, isReported)
 	}
 
 	return hosts, nil

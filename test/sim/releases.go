@@ -16,7 +16,7 @@ import (
 
 const (
 	// One in releasesOneIn random scenarios has Options.Releases.
-	releasesOneIn = 8
+	releasesOneIn = 7
 	// copyTime is how long an attempt to copy a pushed image takes.
 	copyTime = 3 * time.Second
 	// copiesWithin is the deadline for the copies of images and releases in a cluster that has recovered.

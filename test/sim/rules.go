@@ -25,7 +25,7 @@ func Checkers() []*Checker {
 		checkVersions(), checkMovement(), checkTransitions(), checkQueue(), checkProgress(), checkRouting(),
 		checkServing(), checkProbation(), checkAttempts(), checkOrder(), checkEnvironments(), checkPrefetch(),
 		checkSuspicions(), checkSpreading(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
-		checkReleases(),
+		checkReleases(), checkVolumes(), checkCauses(), checkStops(),
 	}
 }
 
@@ -54,7 +54,7 @@ func checkConflictFreezes() *Checker {
 	// A successor takes over from a stopped instance when its cell decides to start it, although the command waits until
 	// the revision is stored. From then on the previous revision must not come back, so a conflict cannot call it off.
 	decided := func(_ *World, n *Node, key string, _ schema.EndpointState, step decide.Step) error {
-		register, found := n.cell.Store().Get([]byte(key))
+		register, found := n.desired().Get([]byte(key))
 		if startsInPlace(step) && found && !register.Conflicted() {
 			started[step.Record.Digest] = true
 		}
@@ -66,7 +66,7 @@ func checkConflictFreezes() *Checker {
 			w.examined("SAFE-1")
 		}
 
-		register, found := n.cell.Store().Get([]byte(action.Key))
+		register, found := n.desired().Get([]byte(action.Key))
 		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
 		exclusive := strings.HasPrefix(action.Key, schema.PrefixStateful) || strings.HasPrefix(action.Key, schema.PrefixJob)
 		if action.Kind == reconcile.Stop && found && register.Conflicted() {
@@ -119,24 +119,16 @@ func checkConflictIsSeen() *Checker {
 				continue
 			}
 
-			shown := n.cell.ConflictKeys()
-			count := 0
-			var problem error
-
-			n.cell.Store().Conflicts(func(r crdt.Register) bool {
-				count++
+			shown, conflicts := n.cell.ConflictKeys(), n.conflicts()
+			for _, key := range conflicts {
 				w.examined("SAFE-2")
-				if _, ok := shown[string(r.Name())]; !ok {
-					problem = fmt.Errorf("n%d does not show the conflict of %s", n.Index, r.Name())
+				if _, ok := shown[key]; !ok {
+					return fmt.Errorf("n%d does not show the conflict of %s", n.Index, key)
 				}
-				return problem == nil
-			})
-			if problem == nil && count != len(shown) {
-				problem = fmt.Errorf("n%d reports %d conflicts but has %d", n.Index, len(shown), count)
 			}
 
-			if problem != nil {
-				return problem
+			if len(conflicts) != len(shown) {
+				return fmt.Errorf("n%d reports %d conflicts but has %d", n.Index, len(shown), len(conflicts))
 			}
 		}
 
@@ -392,10 +384,13 @@ func (n *Node) placedReplicas() (count int) {
 	return count
 }
 
-// plans reports whether the node's plan has a replica on the node itself.
-func (n *Node) plans(key string, slot uint16) bool {
-	return slices.ContainsFunc(n.Orchestrator().Plan(key).Replicas, func(r decide.Replica) bool {
-		return r.Cell == n.ID() && r.Slot == slot
+// reserves reports whether the node's cell holds a reservation for a replica, which it may not have published yet.
+func (n *Node) reserves(key string, slot uint16) bool {
+	if at, found := n.reservations[slotName{key, slot}]; found && at == n.world.now {
+		return true
+	}
+	return slices.ContainsFunc(n.announced(key)[n.ID()], func(i schema.EndpointInstance) bool {
+		return i.Slot == slot && i.State == schema.EndpointReserved
 	})
 }
 
@@ -410,6 +405,8 @@ const idleBehind = 10
 const (
 	// perVolumeReplica covers two heartbeats and their answers, and one datagram for snapshots and their reports.
 	perVolumeReplica = 5
+	// perSyncReplica covers the owner's reports. The replicas of synchronous volumes talk over TCP.
+	perSyncReplica = 1
 	// perGatewayPair covers the heartbeats from one gateway to another, however many VIPs they have.
 	perGatewayPair = 5
 )
@@ -420,8 +417,8 @@ func (w *World) heartbeats(status *api.Status) (rate float64) {
 		rate += perGatewayPair * float64(len(w.nodes)*(len(status.Cells)-1))
 	}
 
-	for _, v := range status.Volumes {
-		rate += perVolumeReplica * float64(len(v.Replicas))
+	for _, n := range w.nodes {
+		rate += perVolumeReplica*float64(len(n.volumed.groups)) + perSyncReplica*float64(len(n.blockd.replicas))
 	}
 
 	// Datagrams for a dead cell are relayed too, because it does not answer on the direct path.
@@ -433,12 +430,19 @@ func (w *World) heartbeats(status *api.Status) (rate float64) {
 	return rate
 }
 
+// hasOrphanedCopies reports whether a snapshot volume has lost its owner, and no machine serves it.
+func (w *World) hasOrphanedCopies() bool {
+	isOrphaned := func(c *volumeCopy) bool {
+		return !slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.servesVolume(c.Group) })
+	}
+	return w.lostCells && slices.ContainsFunc(w.nodes, func(n *Node) bool { return slices.ContainsFunc(n.volumed.groups, isOrphaned) })
+}
+
 // checkIdle verifies AVAIL-4: an idle cluster sends only probes, heartbeats and occasional anti-entropy sessions.
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
 		status := w.firstUp().status()
-		unavailable := func(v api.VolumeStatus) bool { return v.State == "unavailable" }
-		if w.exempt(slices.ContainsFunc(status.Volumes, unavailable), "AVAIL-4, an unavailable volume keeps asking for votes") {
+		if w.exempt(w.hasOrphanedCopies(), "AVAIL-4, an unavailable volume keeps asking for votes") {
 			return nil
 		}
 

@@ -20,8 +20,8 @@ type Scenario struct {
 	Routing  bool      // machines run the cluster network, and are gateways
 	Releases bool      // see Options.Releases
 	Faults   []Fault   // sorted by time
-	// Synchronous runs a workload on a synchronous volume.
-	Synchronous bool
+	// Signed requires the operator's signatures, and Synchronous selects that kind for all volumes. "colloid init" does both.
+	Signed, Synchronous bool
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
 	// break rules.
 	Prepare func(w *World)
@@ -96,7 +96,6 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	}()
 
 	checkers := s.Checkers
-	w.exempt(s.Synchronous, "most rules, the scenario tests a synchronous volume")
 	if checkers == nil {
 		checkers = Checkers()
 	}
@@ -119,26 +118,19 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 		w.fail("BOOT-2", "%w", err)
 		return result
 	}
+	if s.Signed && !w.requireSignatures() {
+		return result
+	}
 	if s.Prepare != nil {
 		s.Prepare(w)
-	}
-	if s.Synchronous && !startSynchronous(w) {
-		return result
 	}
 
 	for _, f := range faults {
 		w.After(f.At, func() { w.Apply(f) })
 	}
 
-	progresses := w.awaitProgress
-	if s.Synchronous {
-		progresses = func() bool { return awaitFailover(w, faults) }
-	}
-	if w.Run(s.Duration) == nil && progresses() {
+	if w.Run(s.Duration) == nil && w.awaitProgress() {
 		result.Converged, result.Settled = w.awaitRecovery()
-	}
-	if s.Synchronous && w.Failure == nil {
-		awaitVolume(w, "ok")
 	}
 
 	result.Hash = w.finalHash()
@@ -193,6 +185,7 @@ func (w *World) wait(limit time.Duration, rule string, done func() bool) bool {
 func (w *World) repair() {
 	w.Tracef("* repair everything")
 	w.faultFree = true
+	w.noteChange()
 	w.Heal()
 	w.network.epoch++
 	w.network.networkFault, w.network.parted = w.network.epoch, w.network.epoch
@@ -272,18 +265,25 @@ func (w *World) resolveAll() {
 }
 
 // conflicts lists the operator keys in CONFLICT on the first machine that is up.
-func (w *World) conflicts() (keys []string) {
+func (w *World) conflicts() []string {
 	for _, n := range w.nodes {
 		if n.cell != nil {
-			n.cell.Store().Conflicts(func(r crdt.Register) bool {
-				keys = append(keys, string(r.Name()))
-				return true
-			})
-			return keys
+			return n.conflicts()
 		}
 	}
 
 	return nil
+}
+
+func (n *Node) conflicts() (keys []string) {
+	n.desired().Walk("", func(r crdt.Register) bool {
+		if r.Category() == schema.Operator && r.Conflicted() {
+			keys = append(keys, string(r.Name()))
+		}
+		return true
+	})
+
+	return keys
 }
 
 // sameState reports whether all cells are up, in the cluster, and have equal stores.

@@ -142,8 +142,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	if spec.EveryCell {
 		return n.mayLoseItsOwn(i, spec)
 	}
-	if w.exempt(i.id.Slot >= spec.Replicas && n.Orchestrator().Plan(i.key).Unplaced+n.Orchestrator().Plan(i.key).Blocked > 0,
-		"SERVING, a desired replica needs the cell of a surplus one") {
+	if w.exempt(i.id.Slot >= spec.Replicas && n.couldTakeReplica(&list[at]), "SERVING, a desired replica needs the cell of a surplus one") {
 		return nil
 	}
 
@@ -218,6 +217,27 @@ func (n *Node) couldReplace(i *instance, spec *workload.Spec) bool {
 		spec.CPUMillicores <= max(most.CPUMillicores, i.runs.CPUMillicores)
 }
 
+// couldTakeReplica reports whether the machine suits a workload of which a replica lacks the desired revision.
+func (n *Node) couldTakeReplica(one *wanted) bool {
+	suits, _ := n.offers(one.spec)
+	instances := n.world.instancesOf(one.hash)
+	for slot := range one.spec.Replicas {
+		isPlaced := func(i *instance) bool { return i.id.Slot == slot && i.id.Digest == one.spec.InstanceDigest() }
+		if suits && !slices.ContainsFunc(instances, isPlaced) {
+			return true
+		}
+	}
+
+	return false
+}
+
+// mayLackPeers reports whether a fault or a recent boot may have hidden all other cells from the machine's.
+func (n *Node) mayLackPeers() bool {
+	w := n.world
+	isReachable := func(other *Node) bool { return other != n && other.QuietFor() >= faultFreeFor }
+	return w.now-n.booted < faultFreeFor || w.stormedWithin(faultFreeFor) || !slices.ContainsFunc(w.nodes, isReachable)
+}
+
 // excused reports whether a stop follows from a request or a duplicate stateful replica.
 func excused(w *World, n *Node, i *instance, spec *workload.Spec) bool {
 	surplus := spec.Stateful && i.id.Slot >= spec.Replicas
@@ -230,7 +250,7 @@ func excused(w *World, n *Node, i *instance, spec *workload.Spec) bool {
 	})
 
 	return w.exempt(n.isFenced(i), "SERVING, its volume moves") ||
-		w.exempt(n.cell.Phase() == cell.Leaving && n.Orchestrator().StopsAll(), "SERVING, a leave is forced or finds no peer") ||
+		w.exempt(n.cell.Phase() == cell.Leaving && (n.forced || n.mayLackPeers()), "SERVING, a leave is forced or finds no peer") ||
 		w.exempt(surplus, "SERVING, a stateful workload is scaled down") ||
 		w.exempt(spec.Stateful && duplicate, "SERVING, duplicate of an exclusive replica")
 }
@@ -248,14 +268,6 @@ func (n *Node) mayLoseItsOwn(i *instance, spec *workload.Spec) error {
 	}
 
 	return nil
-}
-
-// isFenced reports whether the volume controller requires an instance to stop.
-func (n *Node) isFenced(i *instance) (fenced bool) {
-	if len(i.runs.Volumes) > 0 {
-		_, fenced, _ = n.assembly.Volumes.Gate(i.key, i.id.Slot)
-	}
-	return fenced
 }
 
 // slotName identifies a replica of a stateful workload.

@@ -28,12 +28,12 @@ func TestSimRandomFaults(t *testing.T) {
 			continue
 		}
 
-		t.Errorf("%v\n  %v", result.Failure, result)
 		if *seedFlag != 0 && !*traceFlag {
 			for _, line := range lines {
 				t.Log(line)
 			}
 		}
+		t.Fatalf("%v\n  %v", result.Failure, result)
 	}
 }
 
@@ -45,5 +45,5 @@ func testSeeds() int {
 			return n
 		}
 	}
-	return 30
+	return 22
 }

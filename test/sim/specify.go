@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
@@ -19,11 +20,22 @@ var (
 	lastNames = []string{"a", "b", "c", "d"}
 )
 
+// databaseKey is a workload that has a volume from the start. Most of its writes are small edits, as in real life.
+const databaseKey = "stateful.d"
+
+// databaseDelay lets the cells learn which of them allow synchronous volumes.
+const databaseDelay = 2 * time.Second
+
 // someKeys picks a scenario's workloads.
-func (g *generator) someKeys() []string {
+func (g *generator) someKeys(needsVolume bool) []string {
 	keys := slices.Clone(keyPool)
 	g.random.Shuffle(len(keys), func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })
-	return keys[:1+g.random.IntN(5)]
+	keys = keys[:1+g.random.IntN(5)]
+	if needsVolume && !slices.Contains(keys, databaseKey) {
+		keys[0] = databaseKey
+	}
+
+	return keys
 }
 
 // machines generates the machine configurations. A third of the scenarios have ample capacity.
@@ -71,15 +83,47 @@ func (g *generator) machine(node int) Machine {
 			schema.FlagProcess | schema.FlagWasm})
 	}
 
-	if g.oneIn(8) {
+	if g.oneIn(2) {
 		m.Deny = "/bin/" + pick(g, lastNames)
 	}
 
 	return m
 }
 
-// specify generates a workload spec. A third have only replicas and a program.
+// specify generates the spec of a write.
 func (g *generator) specify(f *Fault) {
+	if f.Key != databaseKey {
+		g.specifyAnew(f)
+		return
+	}
+
+	if g.database.Shape.Volume && !g.oneIn(4) {
+		g.edit(f)
+	} else {
+		g.specifyAnew(f)
+		f.Shape.Volume = f.Shape.Volume || !g.oneIn(4)
+		f.Shape.Shared = f.Shape.Volume && g.shares
+	}
+	g.database = *f
+}
+
+// edit repeats the last write of the database with one change, which updates, scales or moves it.
+func (g *generator) edit(f *Fault) {
+	f.Replicas, f.Image, f.Rollback, f.Shape = g.database.Replicas, g.database.Image, g.database.Rollback, g.database.Shape
+	switch choice := g.random.IntN(6); {
+	case choice == 0 && f.Image != imageSlow:
+		f.Replicas = g.random.IntN(4)
+	case choice == 1:
+		f.Shape.Where = []workload.Constraint{{Label: "hostname", Value: fmt.Sprint("n", g.random.IntN(g.cells)), Negate: !g.oneIn(4)}}
+	case choice == 2 || !strings.HasPrefix(f.Image, "/"):
+		f.Shape.Variable++
+	default:
+		f.Image = "/bin/" + pick(g, lastNames)
+	}
+}
+
+// specifyAnew generates a workload spec. A third have only replicas and a program.
+func (g *generator) specifyAnew(f *Fault) {
 	f.Replicas, f.Image = 1+g.random.IntN(4), "/bin/"+pick(g, lastNames)
 	if strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(2) {
 		f.Replicas = 1

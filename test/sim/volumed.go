@@ -9,7 +9,9 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/volumes/snapshot"
+	"colloid.net/volumed/blockd/store"
 )
 
 const volumedInterval = 50 * time.Millisecond
@@ -52,7 +54,12 @@ type groupHistory struct {
 	at        time.Duration
 	lossy     int // changes of writer that lost writes
 
-	acknowledged uint64 // the counter of a synchronous volume
+	owner wire.CellID // the cell that has served it last, or 0
+	epoch uint64      // of that owner; a term for a synchronous volume
+
+	// Only synchronous volumes have these.
+	acknowledged uint64 // the counter
+	members      []store.Member
 }
 
 func (h *volumeHistory) snapshot(id [32]byte) volumeSnapshot {
@@ -74,26 +81,38 @@ func (h *volumeHistory) group(name string) *groupHistory {
 
 // of returns the history of the volume that a cell of a cluster has. The volumes that one cluster creates under one name
 // share a history, so that a second creation is caught. A cell that has left may create an unrelated one of that name.
-func (h *volumeHistory) of(d *snapshot.Desired, cluster uint64) *groupHistory {
-	if known := h.byUID[d.UID]; known != nil {
+func (h *volumeHistory) of(name string, uid, cluster uint64) *groupHistory {
+	if known := h.byUID[uid]; known != nil {
 		return known
 	}
-
-	history := h.group(d.Group)
-	if d.UID == 0 {
-		return history
+	if uid == 0 {
+		return h.group(name)
 	}
 
-	history.cluster = cmp.Or(history.cluster, cluster)
-	if history.cluster != cluster {
-		history = h.group(fmt.Sprint(d.Group, " of ", cluster))
-	}
+	history := h.in(name, cluster)
+	history.cluster = cluster
 	if h.byUID == nil {
 		h.byUID = map[uint64]*groupHistory{}
 	}
 
-	h.byUID[d.UID] = history
+	h.byUID[uid] = history
 	return history
+}
+
+// in returns the history of the volume that a cluster has, or will have, under a name.
+func (h *volumeHistory) in(name string, cluster uint64) *groupHistory {
+	if history := h.group(name); history.cluster == 0 || history.cluster == cluster {
+		return history
+	}
+	return h.group(fmt.Sprint(name, " of ", cluster))
+}
+
+// noteOwner records that a machine serves the volume, unless it has been deposed.
+func (h *groupHistory) noteOwner(n *Node, epoch uint64) (isLatest bool) {
+	if epoch >= h.epoch {
+		h.owner, h.epoch = n.ID(), epoch
+	}
+	return epoch == h.epoch
 }
 
 // volumed models the helper and the shims of one machine. Every running instance writes whenever it is not fenced.
@@ -169,7 +188,7 @@ func (v *volumed) find(name string) *volumeCopy {
 
 func (v *volumed) desire(d snapshot.Desired) {
 	history := &v.node.world.volumes
-	h := history.of(&d, v.node.cell.ClusterID())
+	h := history.of(d.Group, d.UID, v.node.cell.ClusterID())
 	if s := history.snapshot(d.Committed); s.Compare(h.committed.Position) > 0 {
 		h.committed = s
 	}
@@ -186,6 +205,9 @@ func (v *volumed) desire(d snapshot.Desired) {
 	}
 
 	c.history = h
+	if d.Role == snapshot.Own {
+		h.noteOwner(v.node, d.Epoch)
+	}
 	if d.Role != c.want.Role || d.Ballot != c.want.Ballot {
 		c.Open, c.Served = 0, 0
 	}
@@ -241,7 +263,7 @@ func (v *volumed) write(c *volumeCopy) {
 	})
 	if c.Open != 0 && leased && !c.Closing {
 		for _, i := range n.host.sorted() {
-			if i.holds() && !slices.Contains(c.users, i) && i.runs.VolumeGroup(i.key, i.id.Slot) == c.Group {
+			if i.holds() && !slices.Contains(c.users, i) && i.uses(c.Group) {
 				c.users, c.Pristine = append(c.users, i), false
 			}
 		}

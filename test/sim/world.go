@@ -33,7 +33,7 @@ type Options struct {
 	Version6 bool
 	// Tracking makes a shared NAT allocate ports as Linux does.
 	Tracking bool
-	// Synchronous gives each machine a blockd.
+	// Synchronous gives each machine a blockd, and makes the volumes of the Write fault synchronous.
 	Synchronous bool
 	Timing      cell.Timing
 	// Trace, if set, receives one line per notable event, for failure reports.
@@ -61,11 +61,14 @@ type World struct {
 	routers map[netip.Addr]*router // by global address
 	network network
 	volumes volumeHistory
+	signing signing
 	Steps   uint64
 	hash    runHash
 	Failure error  // first violation; Run stops there
 	cluster uint64 // ID of the main cluster
 
+	changes    int              // faults, their ends and operator commands so far
+	lostCells  bool             // a machine has lost its state, or has left
 	forgot     bool             // an operator has run forget
 	rebalanced bool             // an operator has run rebalance
 	faultsEnd  time.Duration    // end of the last fault other than an operator command
@@ -110,6 +113,7 @@ func (w *World) AddNode() *Node {
 	index := len(w.nodes)
 	address := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(index >> 16), byte(index >> 8), byte(index)}), wire.Port)
 	n := &Node{world: w, Index: index, Address: address, offset: time.Duration(1 + w.random.Int64N(int64(time.Hour))), versions: wire.Supported}
+	n.reservations = map[slotName]time.Duration{}
 	n.disk = newDisk(w, n)
 	n.host = newHost(n)
 	n.copier = &copier{node: n, images: map[[32]byte]bool{}}

@@ -146,6 +146,7 @@ export function instanceTable(instances) {
     ['Version', i => mono(f.short(i.digest))],
     ['Address', i => mono(address(i))],
     ['Restarts', i => i.restarts, {class: 'number', sort: i => i.restarts}],
+    ['Stops', i => i.stops ?? 0, {class: 'number', sort: i => i.stops ?? 0}],
     ['CPU', i => f.cpu(i.millicores), {class: 'number', sort: i => i.millicores ?? -1}],
     ['Memory', i => f.bytes(i.memory_bytes), {class: 'number', sort: i => i.memory_bytes ?? -1}],
     ['Last contact', i => muted(f.lastContact(i.cell)), {class: 'number'}],

@@ -68,7 +68,8 @@ type EndpointInstance struct {
 	Failed    bool // has ended by itself, or has missed its deadline while its predecessor had to stay stopped
 
 	Restarts uint16
-	ExitCode int32 // of the last exit; -1 = unknown
+	Stops    uint16 // how often Colloid has stopped an instance of the replica; no decision reads it
+	ExitCode int32  // of the last exit; -1 = unknown
 	// Reason optionally explains why the instance exited or is not ready. No decision reads it.
 	Reason string
 	Ports  []uint16 // ports published on the cell's address, in spec order
@@ -113,6 +114,7 @@ const (
 	tagCell      = 4
 	tagWhy       = 5 // index of an instance, and its reason
 	tagMorePorts = 6 // index of an instance, and the continuation of its lists
+	tagStops     = 7 // index of an instance, and its count of stops
 
 	endpointSingle tags = 1<<tagAddress | 1<<tagCell
 
@@ -151,10 +153,18 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		dst = appendTLV64(dst, tagCell, uint64(e.Cell))
 	}
 
-	// No decision reads the reasons, so they do not make the value a large one.
+	// No decision reads the counts and reasons, so they do not make the value a large one.
+	var counts []byte // they have the last tag, but get their room first
+	for i := range instances {
+		const size = 5 // tag, length, index and count
+		if stops := instances[i].Stops; stops != 0 && len(dst)-start+len(counts)+size <= wire.ValueMax {
+			counts = appendTLV(counts, tagStops, binary.BigEndian.AppendUint16([]byte{byte(i)}, stops))
+		}
+	}
+
 	for i := range instances {
 		const overhead = 3 // tag, length and index
-		room := min(EndpointReasonMax, wire.ValueMax-(len(dst)-start)-overhead)
+		room := min(EndpointReasonMax, wire.ValueMax-(len(dst)-start)-len(counts)-overhead)
 		if reason := instances[i].Reason; reason != "" && room > 0 {
 			dst = appendTLV(dst, tagWhy, append([]byte{byte(i)}, Printable(reason, room)...))
 		}
@@ -169,7 +179,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		}
 	}
 
-	return dst
+	return append(dst, counts...)
 }
 
 // appendInstance encodes the fixed fields, followed by three lists that each begin with their size in bytes: the pod
@@ -240,6 +250,11 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 			return err
 		case tagWhy:
 			return e.addReason(field)
+		case tagStops:
+			if len(field) != 3 || int(field[0]) >= len(e.Instances) {
+				return errTLV
+			}
+			e.Instances[field[0]].Stops = binary.BigEndian.Uint16(field[1:])
 		case tagMorePorts:
 			if len(field) == 0 || int(field[0]) >= len(e.Instances) {
 				return errTLV

@@ -117,10 +117,10 @@ func (g *group) hasData(volume uint64) bool {
 // that was there first.
 func (g *group) current() (best identity) {
 	bestStanding := 0
-	for _, cell := range g.holders() {
-		id := identityOf(g.reports[cell].Status)
-		if id.volume == 0 {
-			continue // the report names no volume
+	for cell, report := range g.reports { // every step asks many times, and the order does not matter
+		id := identityOf(report.Status)
+		if id.volume == 0 || g.removed[id.volume] {
+			continue
 		}
 
 		standing := g.standing(cell)
@@ -172,7 +172,15 @@ func (g *group) isBehind(s *blockpb.Status) bool {
 // replicas returns the cells that report a replica with the current identity, in ascending order.
 func (g *group) replicas() []wire.CellID {
 	current := g.current()
-	return slices.DeleteFunc(g.holders(), func(cell wire.CellID) bool { return identityOf(g.reports[cell].Status) != current })
+	cells := make([]wire.CellID, 0, len(g.reports))
+	for cell, report := range g.reports {
+		if identityOf(report.Status) == current && !g.removed[g.removalID(cell)] {
+			cells = append(cells, cell)
+		}
+	}
+
+	slices.Sort(cells)
+	return cells
 }
 
 // owner returns the cell that led last, whether it is alive or not, and its report. Both are zero if there is none.

@@ -107,6 +107,9 @@ type Workload struct {
 	Owner func(slot uint16) (cell wire.CellID, leased bool)
 	// Storage reports whether a cell can keep a copy of a replica's volumes. It may be nil.
 	Storage func(slot uint16, cell wire.CellID) placement.Storage
+	// MovedForUpdate reports whether a replica's volumes have come to this cell because their previous owner could not
+	// run the desired revision, and this host has admitted and fetched it. It may be nil.
+	MovedForUpdate func(slot uint16) bool
 	// Companions lists the revisions of other workloads that share the volumes, and so must fit on the same cell.
 	Companions []*Revision
 	// Rivals lists the cells that run a workload with which this one must not share a cell.

@@ -510,6 +510,12 @@ func (p *pass) hasNothingToRestore(r *replica) bool {
 		return true
 	}
 
+	// Nor need it return on the cell to which it has moved for the update.
+	hasArrived := r.owner == p.Self && r.best(r.current.Digest) == nil
+	if hasArrived && !p.Stalled && p.MovedForUpdate != nil && p.MovedForUpdate(r.slot) {
+		return true
+	}
+
 	// A revision whose spec is lost cannot be restored once its instance is gone.
 	return p.revision(r.current.Digest) == nil && r.best(r.current.Digest) == nil
 }
