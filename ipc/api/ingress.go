@@ -102,6 +102,8 @@ type RouteReport struct {
 	Error   string            `json:"error,omitempty"`  // error from the last attempt to get a certificate
 	// NeedsDNS is set if that attempt failed because the CA found no address for the host.
 	NeedsDNS bool `json:"needs_dns,omitempty"`
+	// Erring is set if the instances have lately answered this edge with nothing but 5xx.
+	Erring bool `json:"erring,omitempty"`
 	// Held is the number of requests that wait for an instance.
 	Held int `json:"held,omitempty"`
 	// Responses counts the status classes 1xx to 5xx since edged started. It is known for the local edge only.

@@ -54,12 +54,16 @@ func startJournalSite(t *testing.T) *journalSite {
 	return s
 }
 
-// release applies a version, and waits for it. Nothing listens on the first port.
+// definition returns a version of the workload. Nothing listens on its first port.
+func (s *journalSite) definition(version int, start time.Duration) string {
+	return fmt.Sprintf(`stateful journal {
+		image %s; args %v; env VERSION %d; port 22; replication sync; failover_after 3s; volume data /data size=64mb
+		update min_ready=1s; ingress journal.test port=8080 tls=none hold=3m }`, s.in("journal:1"), start, version)
+}
+
 func (s *journalSite) release(version int, start time.Duration) {
 	s.t.Helper()
-	s.run(s.Running()[0], 0, "apply", "--wait", "-f", s.file(fmt.Sprintf(`stateful journal {
-		image %s; args %v; env VERSION %d; port 22; replication sync; failover_after 3s; volume data /data size=64mb
-		update min_ready=1s; ingress journal.test port=8080 tls=none hold=3m }`, s.in("journal:1"), start, version)))
+	s.run(s.Running()[0], 0, "apply", "--wait", "-f", s.file(s.definition(version, start)))
 }
 
 // roles waits until the volume has all its replicas, and returns its owner and another cell.
@@ -172,7 +176,20 @@ func TestVisitorsWaitForASlowContainer(t *testing.T) {
 		}
 	}
 
-	during("update", 0, func(_, _ *cluster.Cell) { s.release(2, start) })
+	during("update while meshd restarts", 0, func(_, edge *cluster.Cell) {
+		s.deploy(s.definition(2, start))
+		s.await(edge, "the stop of the old instance", func(status *api.Status) bool {
+			w, _ := workloadOf(status, "stateful.journal")
+			return w.Serving == 0
+		})
+
+		_, err := edge.KillProgram("meshd")
+		s.check(err)
+		s.await(edge, "the new instance", func(status *api.Status) bool {
+			w, _ := workloadOf(status, "stateful.journal")
+			return w.State == api.WorkloadOK
+		})
+	})
 	during("drain", 0, func(owner, edge *cluster.Cell) {
 		s.run(edge, 0, "cells", "drain", owner.Name)
 		s.awaitSuccessor(owner)

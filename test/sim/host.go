@@ -33,6 +33,8 @@ type host struct {
 	Deny func(spec *workload.Spec) string
 	// Broken makes every program fail at startup on this host.
 	Broken bool
+	// ClosedPort is one on which no program listens, so an instance that must listen on it does not become ready.
+	ClosedPort uint16
 	// CannotLaunch makes every start fail before there is a process, as on a host without room for the image.
 	CannotLaunch bool
 	preparing
@@ -54,6 +56,8 @@ type instance struct {
 
 	node *Node
 	conduct
+
+	routePorts []uint16 // on which it must listen to become ready
 }
 
 func newHost(n *Node) *host {
@@ -163,6 +167,9 @@ func (h *host) Do(action reconcile.Action) bool {
 
 func (h *host) start(action reconcile.Action) {
 	if i := h.instances[action.ID]; i != nil && i.state != reconcile.Denied {
+		if i.state == reconcile.Starting {
+			i.routePorts = action.RoutePorts
+		}
 		h.hand(i, action.Environment)
 		h.report(i)
 		return
@@ -175,7 +182,7 @@ func (h *host) start(action reconcile.Action) {
 
 	h.nextPID++
 	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: reconcile.Starting,
-		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil}
+		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil, routePorts: action.RoutePorts}
 	if reason := h.refusal(spec); reason != "" {
 		h.deny(i, reason)
 		return

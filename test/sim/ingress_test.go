@@ -166,3 +166,37 @@ func TestEdgesExpectAnInstanceUnlessItIsStoppedOrKeepsCrashing(t *testing.T) {
 		t.Error("an instance of a crashing workload is expected:", s.describe())
 	}
 }
+
+func TestWrongRouteDelaysAFailoverButDoesNotPreventIt(t *testing.T) {
+	t.Parallel()
+	const open, closed = 8080, 9090
+	s := newSite(t, 3, Machine{})
+	for _, n := range s.nodes {
+		n.host.ClosedPort = closed
+	}
+
+	routeTo := func(port uint16) {
+		s.apply("spread.web", func(spec *workload.Spec) {
+			spec.Ports = []workload.Port{{Host: open, Container: open}, {Host: closed, Container: closed}}
+			spec.Ingress = []workload.Ingress{{Host: "a.test", Port: port}}
+		})
+	}
+	expectReady := func(after time.Duration, want int) {
+		t.Helper()
+		if s.pass(after); len(s.hosts("spread.web")) != want {
+			t.Fatalf("want %d ready instances: %s", want, s.describe())
+		}
+	}
+
+	// A revision that has never been ready waits until its route is corrected.
+	routeTo(closed)
+	expectReady(80*time.Second, 0)
+	routeTo(open)
+	expectReady(20*time.Second, 1)
+
+	routeTo(closed)
+	expectReady(20*time.Second, 1)
+	s.hosts("spread.web")[0].PowerOff()
+	expectReady(30*time.Second, 0)
+	expectReady(50*time.Second, 1)
+}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -155,6 +156,11 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 		}
 		if holder != nil || h.Broken || isProgram(image, imageCrashes) {
 			h.ended(i, 1, pause)
+			return
+		}
+
+		if slices.Contains(i.routePorts, h.ClosedPort) {
+			h.later(i, time.Second, reconcile.Starting, func() { h.attempt(i, pause) })
 			return
 		}
 

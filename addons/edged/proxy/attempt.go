@@ -69,6 +69,7 @@ func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
 
 		response, broken := a.send(e)
 		if response != nil {
+			r.streak.note(response.StatusCode, time.Now())
 			r.setAffinity(request, response, e)
 			return response, nil
 		}

@@ -140,21 +140,21 @@ func (e *endpoint) deriveRank() rank {
 	return routing
 }
 
-// state returns the endpoint's state for status.
-func (e *endpoint) state() string {
+// state returns the endpoint's state for status, and when its rank last changed.
+func (e *endpoint) state() (state string, since time.Time) {
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
 
 	switch rank := e.rank.Load(); {
 	case e.desired.State == api.EndpointDraining:
-		return api.EndpointDraining
+		return api.EndpointDraining, e.ranked
 	case rank == routing:
-		return api.EndpointRouting
+		return api.EndpointRouting, e.ranked
 	case rank == unprobed || rank == unready:
-		return api.EndpointPending
+		return api.EndpointPending, e.ranked
 	}
 
-	return api.EndpointEjected
+	return api.EndpointEjected, e.ranked
 }
 
 // setDesired takes in the cluster's view. An empty State means that the instance is gone.

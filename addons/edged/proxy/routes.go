@@ -30,6 +30,7 @@ type route struct {
 	expected    atomic.Bool               // see api.Route
 	served      atomic.Pointer[time.Time] // when it last had an endpoint that took requests
 	held        atomic.Int32
+	streak      errorStreak
 }
 
 // owner counts the open requests of all routes of a workload.
@@ -119,9 +120,16 @@ func (p *Proxy) Report(name string) (report api.RouteReport, ok bool) {
 
 	report.Held = int(r.held.Load())
 	report.States = map[string]string{}
+	var changed time.Time // errors from before a new instance say nothing about it
 	for _, e := range *r.endpoints.Load() {
-		report.States[e.id] = e.state()
+		state, since := e.state()
+		report.States[e.id] = state
+		if since.After(changed) {
+			changed = since
+		}
 	}
+
+	report.Erring = r.streak.isErring(time.Now(), changed)
 
 	for i := range r.responses {
 		report.Responses[i] = r.responses[i].Load()

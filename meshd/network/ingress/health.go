@@ -67,6 +67,8 @@ func (c *Controller) problemOf(route api.Route, edges []api.Edge) string {
 			id, _ := wire.DecodeCellID(edge.Cell)
 			m, _ := c.host.Member(id)
 			return fmt.Sprintf("%s does not answer edge %s on port %d", route.Name(), cmp.Or(m.Contact.Hostname, edge.Cell), route.Port)
+		case report.Erring:
+			return route.Name() + " answers only with server errors: see `colloid logs " + route.Workload + "`"
 		}
 	}
 

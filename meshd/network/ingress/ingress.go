@@ -39,6 +39,7 @@ const (
 	certificatePrefix = reportPrefix + "-certificate-" // by host: api.RouteReport without States
 	statesPrefix      = reportPrefix + "-states-"      // by route: see endpointTag
 	heldPrefix        = reportPrefix + "-held-"        // by route: the number of held requests, in decimal
+	erringPrefix      = reportPrefix + "-erring-"      // by route: exists while api.RouteReport.Erring is set
 	renewSubject      = "renew"                        // time of the operator's request
 	renewCASubject    = "renew-ca"
 )

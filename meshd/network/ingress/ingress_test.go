@@ -262,6 +262,7 @@ func TestWorkloadShowsWhatTheEdgesObserve(t *testing.T) {
 		{secure, api.RouteReport{States: map[string]string{id: api.EndpointEjected}}, "does not answer edge"},
 		{secure, api.RouteReport{Error: "rate limited"}, "no valid certificate"},
 		{secure, api.RouteReport{Error: "rate limited", Expires: c.Wall().Add(time.Hour)}, ""},
+		{secure, api.RouteReport{Erring: true}, "only with server errors"},
 		{listening, api.RouteReport{}, "no edge serves"},
 	} {
 		c.sync(api.EdgeReport{Edge: test.edge, Routes: map[string]api.RouteReport{"example.com": test.report}})

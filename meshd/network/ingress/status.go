@@ -70,6 +70,9 @@ func (c *Controller) encodeReport() map[string][]byte {
 		}
 
 		values[c.subject(statesPrefix, route.Name())] = states
+		if report.Erring {
+			values[c.subject(erringPrefix, route.Name())] = []byte{1}
+		}
 		if report.Held > 0 {
 			values[c.subject(heldPrefix, route.Name())] = strconv.AppendInt(nil, int64(report.Held), 10)
 		}
@@ -84,7 +87,8 @@ func (c *Controller) encodeReport() map[string][]byte {
 
 // decodeReport returns a cell's published observations of a route; see encodeReport.
 func (c *Controller) decodeReport(cell wire.CellID, route api.Route) (report api.RouteReport) {
-	_ = json.Unmarshal(c.records[cell][c.subject(certificatePrefix, route.Host)], &report)      // absent without TLS
+	_ = json.Unmarshal(c.records[cell][c.subject(certificatePrefix, route.Host)], &report) // absent without TLS
+	report.Erring = c.records[cell][c.subject(erringPrefix, route.Name())] != nil
 	report.Held, _ = strconv.Atoi(string(c.records[cell][c.subject(heldPrefix, route.Name())])) // absent if 0
 	report.States = map[string]string{}
 	states := c.records[cell][c.subject(statesPrefix, route.Name())]
