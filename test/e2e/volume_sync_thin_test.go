@@ -308,12 +308,19 @@ func TestANewSyncVolumeTakesALargeRestore(t *testing.T) {
 		t.Skip("needs PostgreSQL and the memory controller of cgroup v1")
 	}
 
-	options := cluster.Options{MemoryMiB: 1024, PolicyLines: "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"}
+	// A blockd that cannot become an I/O flusher must not share the limit: reclaim would make it wait for its own volume.
+	options := cluster.Options{PolicyLines: "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"}
+	if mayFlush, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); mayFlush == 1 {
+		options.MemoryMiB = 1024
+	} else {
+		t.Log("without CAP_SYS_RESOURCE, only the workload's memory is limited")
+	}
+
 	f := startOnDisks(t, options, "blockd", "8G", "8G", "8G")
 	f.watchdog.Reset(20 * time.Minute)
 	script := fmt.Sprintf("PATH=%s:$PATH; test -e data/pg/PG_VERSION || { initdb -U postgres -D data/pg && "+
 		"echo host all all all trust >>data/pg/pg_hba.conf; } && exec postgres -D data/pg -h 0.0.0.0 -k ''", binaries[0])
-	f.applyText("stateful db { process /usr/bin/dash; args -c %q; port 5432; replication sync; volume data /data }", script)
+	f.applyText("stateful db { process /usr/bin/dash; args -c %q; port 5432; mem 768mb; replication sync; volume data /data }", script)
 	f.served(f.Running(), "ok")
 
 	directory := t.TempDir()
