@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"path/filepath"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/relay"
@@ -25,6 +26,10 @@ func RelayCommand(a *client.App) *cobra.Command {
 				// /tmp is often in memory.
 				UploadDirectory: cmp.Or(a.Variable("TMPDIR"), "/var/tmp"),
 			}
+			if home := a.Variable("HOME"); home != "" {
+				server.LockDirectory = filepath.Join(home, relay.LockDirectoryName)
+			}
+
 			if err := server.Serve(command.Context(), a.Input, a.Out.To); err != nil {
 				return exit.Errorf(exit.Failed, "relay: %w", err)
 			}

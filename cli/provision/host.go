@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/client/relay"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/internal/policyfile/applied"
@@ -189,6 +190,7 @@ func (h *plannedHost) planLogins(operators []clusterfile.Operator) *file {
 const relayUserScript = `
 install -d -m 755 "$2" "$2/.ssh"
 id "$1" >/dev/null 2>&1 || useradd --system --no-create-home --home-dir "$2" --shell /bin/sh --password '*' --groups "$3" "$1"
+install -d -m 700 -o "$1" "$2/` + relay.LockDirectoryName + `"
 `
 
 // resticScript installs restic. A new host may still be installing its own updates, and may have no package lists.

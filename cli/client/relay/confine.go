@@ -27,6 +27,12 @@ func (v *Server) operator() (trust.Operator, error) {
 		return trust.Operator{Role: trust.RoleAdmin}, nil
 	}
 
+	free, err := v.takeSlot("lookup-"+v.Operator.String(), lookupsPerKey)
+	if err != nil {
+		return trust.Operator{}, err
+	}
+	defer free()
+
 	daemon, err := api.Dialer(v.dialAPI).Client()
 	if err != nil {
 		return trust.Operator{}, err
@@ -78,6 +84,13 @@ var deployStreams = []uint8{api.StreamLogs, api.StreamExec}
 
 // serveConfined is like serveService for a deploy key.
 func (v *Server) serveConfined(ctx context.Context, s *stream, q request, o trust.Operator) {
+	free, err := v.takeStreamSlots()
+	if err != nil {
+		_ = writeMessage(s, reply{Error: err.Error()})
+		return
+	}
+	defer free()
+
 	if q.Service == serviceRunnerd && q.Runnerd != nil && slices.Contains(deployOperations, q.Runnerd.Operation) {
 		q.Runnerd.Prefixes = o.Prefixes
 		v.serveRunnerd(ctx, s, q)

@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -304,5 +305,51 @@ func TestShownFieldsExist(t *testing.T) {
 				t.Errorf("%s has no field %s", name, field)
 			}
 		}
+	}
+}
+
+// countedConn is a connection to meshd that counts against the user's limit until it is closed.
+type countedConn struct {
+	net.Conn
+	uncount func()
+}
+
+func (c countedConn) Close() error {
+	c.uncount()
+	return c.Conn.Close()
+}
+
+func TestDeployKeyLeavesConnectionsForAnAdmin(t *testing.T) {
+	testenv.Full(t)
+	var open, refused atomic.Int32
+	dial := func() (net.Conn, error) {
+		if open.Add(1) > api.UserClientsMax {
+			refused.Add(1)
+		}
+		near, far := net.Pipe()
+		go new(openCell).serve(far)
+		return countedConn{near, sync.OnceFunc(func() { open.Add(-1) })}, nil
+	}
+
+	// Each login is a process of its own, and tries to hold as many connections as the user has.
+	directory := t.TempDir()
+	var attempts sync.WaitGroup
+	var held atomic.Int32
+	for range 2 {
+		login := connect(t, &Server{
+			Operator: trusttest.Key("ci"), LockDirectory: directory, FindAPI: func() (api.Dialer, error) { return dial, nil },
+		})
+		for range api.UserClientsMax {
+			attempts.Go(func() {
+				if _, err := login.DialAPI(); err == nil {
+					held.Add(1)
+				}
+			})
+		}
+	}
+
+	attempts.Wait()
+	if refused.Load() > 0 || held.Load() == 0 {
+		t.Errorf("the key has got %d connections, and exceeded the user's limit %d times", held.Load(), refused.Load())
 	}
 }

@@ -31,7 +31,7 @@ var shownFields = map[string]string{
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
 		"Stopped VolumeGroup EveryCell RouteProblem HeldRequests",
-	"api.InstanceInfo":   "Cell Slot State Address Ports Restarts Digest ExitCode Placed PID OOMKills Reason BoundTo",
+	"api.InstanceInfo":   "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo",
 	"api.ConflictInfo":   "Key Digest Values",
 	"api.Explanation":    "Key State Reason Notes Ranking Denials Admission Runs",
 	"api.RankedCell":     "Cell Score Placed Reason Instance",
@@ -40,9 +40,9 @@ var shownFields = map[string]string{
 
 	"api.VolumeStatus": "Name Workloads Replication Capacity FlushSeconds Scrub ScrubBytes HostDirectories OnlyHostDirectories Tied " +
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
-		"Candidates LastBackup Losses",
+		"Candidates LastBackup Losses RoomBytes HistoryBytes",
 	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +
-		"Damaged ReservedBytes RetiredBytes",
+		"Damaged AllocatedBytes RetiredBytes",
 	"api.VolumeSnapshot": "Epoch Number Time",
 	"api.VolumeLoss":     "ID Period Unfenced Acknowledged",
 	"api.Period":         "From To",
@@ -56,7 +56,7 @@ var shownFields = map[string]string{
 	"api.Edge":           "Cell Up Stopping HTTP HTTPS DNS Problem OnlyRecords Addresses Draining Impaired Unstable Suspected",
 	"api.Route":          "Host Path Workload Port TLS TimeoutSeconds HoldSeconds Expected Endpoints Rules Edges",
 	"api.RouteEndpoint":  "ID Cell Address State Replica Restarts Stopping Suspected",
-	"api.RouteReport":    "States Expires Error NeedsDNS Responses Held",
+	"api.RouteReport":    "States Expires Error NeedsDNS Responses Held Erring",
 
 	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions",
 	"api.Revision":    "Key Spec Statement Skipped",

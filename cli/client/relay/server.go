@@ -25,6 +25,8 @@ type Server struct {
 	UploadDirectory string
 	// Operator, if set, limits the client to what the roster allows that key.
 	Operator trust.Key
+	// LockDirectory is shared by the user's servers, to bound their connections to meshd. If it is empty, nothing does.
+	LockDirectory string
 }
 
 // Serve answers requests until the link ends or ctx is done.
