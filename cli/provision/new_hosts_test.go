@@ -1,0 +1,85 @@
+package provision
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/clusterfile"
+)
+
+// recordingHost returns a host with version 0.2.0 whose ssh accepts every script, and what it has received so far.
+func recordingHost(t *testing.T, destination ssh.Destination) (h *plannedHost, received func() string) {
+	directory := t.TempDir()
+	log := filepath.Join(directory, "received")
+	script := fmt.Sprintf("#!/bin/sh\n{ echo \"$@\"; cat; } >>%s\necho %secho colloid 0.2.0\n", log, outputMarker)
+	if err := os.WriteFile(filepath.Join(directory, "ssh"), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", directory+":"+os.Getenv("PATH"))
+
+	variables := map[string]string{"TOKEN": "hunter2"}
+	a := &client.App{Environment: client.Environment{
+		Output: io.Discard, Errors: io.Discard, Variable: func(name string) string { return variables[name] },
+	}}
+	facts := map[string]string{"uid": "0", "installed": "yes", "processor": "x86_64", "format": "deb"}
+	m := &machine{app: a, destination: destination, login: destination.Share(), facts: facts}
+	t.Cleanup(m.login.Close)
+
+	return &plannedHost{machine: m, record: record{file: new(clusterfile.File)}}, func() string {
+		text, _ := os.ReadFile(log)
+		return string(text)
+	}
+}
+
+func TestPlanSendsSecretsOnlyToKnownHostsOfARealChange(t *testing.T) {
+	const text = `cluster 5d0c2b7e91a4f368
+host root@host1 { cell 3f9a6c01d2b47e58 }
+policy runnerd { bind loot /${TOKEN} }
+policy edged { certificate /${TOKEN} /key }`
+
+	for _, test := range []struct{ isKnown, dryRun, isSent bool }{
+		{isKnown: true, isSent: true}, {isKnown: true, dryRun: true}, {}, {dryRun: true},
+	} {
+		f, err := clusterfile.Parse("proposed", text)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		entry, target := f.Hosts[0], new(client.Context)
+		if test.isKnown {
+			target.Follow(f, "")
+		}
+
+		h, received := recordingHost(t, entry.Destination)
+		c := newChange(h.app, options{consent: consent{dryRun: test.dryRun}}, target, f, "")
+		h.entry, c.hosts[entry] = entry, h
+		_ = c.planHost(t.Context(), h) // this host lacks every file that a policy names
+
+		if strings.Contains(received(), "hunter2") != test.isSent {
+			t.Errorf("%+v: the host has received %q", test, received())
+		}
+		if shown := fmt.Sprint(h.differences()); strings.Contains(shown, "hunter2") || (len(c.risks) == 0) != test.isKnown {
+			t.Errorf("%+v: the plan is %s, with the risks %q", test, shown, c.risks)
+		}
+	}
+}
+
+func TestOlderVersionNeedsAFlag(t *testing.T) {
+	h, _ := recordingHost(t, ssh.Destination{Host: "host1"})
+	from := source{location: t.TempDir()}
+	checksums := strings.Repeat("0", 64) + "  colloid_0.1.0_amd64.deb\n"
+	if err := os.WriteFile(filepath.Join(from.location, checksumsName), []byte(checksums), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	err := (&upgrade{force: true}).plan(t.Context(), h, from, "")
+	if !strings.Contains(fmt.Sprint(err), "--allow-downgrade") {
+		t.Errorf("got %v", err)
+	}
+}
