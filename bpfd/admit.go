@@ -178,9 +178,16 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 	return peers
 }
 
-// describeHost copies those addresses of a peer that can be another host's, with their detours.
+// describeHost copies those addresses of a peer that can be another host's, and those of its edge.
 func (a *admission) describeHost(desired, peer *bpfpb.Peer) {
-	peer.Addresses = filter(desired.Addresses, func(text string) bool {
+	// A restart of meshd must not open the other hosts until it has proven their addresses again.
+	kept := filter(desired.Unproven, func(text string) bool {
+		return slices.ContainsFunc(a.previous.GetPeers(), func(old *bpfpb.Peer) bool {
+			return old.Subnet == desired.Subnet && slices.Contains(old.Addresses, text)
+		})
+	})
+
+	peer.Addresses = filter(slices.Concat(desired.Addresses, kept), func(text string) bool {
 		address, _ := netip.ParseAddr(text)
 		isPlain := address.IsGlobalUnicast() && address.Zone() == "" && !address.Is4In6()
 		isOwn := a.underlay.MTU[address] != 0
@@ -192,12 +199,10 @@ func (a *admission) describeHost(desired, peer *bpfpb.Peer) {
 		return true
 	})
 
-	for _, d := range desired.Detours {
-		edge, err := netip.ParseAddrPort(d.Address)
-		if err == nil && edge.Port() != 0 && slices.Contains(peer.Addresses, edge.Addr().String()) {
-			peer.Detours = append(peer.Detours, &bpfpb.Detour{Address: d.Address, Local: d.Local})
-		}
-	}
+	peer.Edge = filter(desired.Edge, func(text string) bool {
+		edge, err := netip.ParseAddrPort(text)
+		return err == nil && edge.Port() != 0 && slices.Contains(peer.Addresses, edge.Addr().String())
+	})
 }
 
 // routed reports whether an address is in this cell's subnet or in that of an admitted peer.

@@ -27,13 +27,10 @@ func (f family) confineToOtherHosts(published []nft.Expr) {
 			}
 		}
 
-		for _, d := range p.Detours {
-			edge, subnet := netip.MustParseAddrPort(d.Address), p.Subnet
-			if d.Local {
-				subnet = f.Subnet
-			}
+		for _, text := range p.Edge {
+			edge := netip.MustParseAddrPort(text)
 			frontend := dnat.Frontend{Address: edge.Addr(), Port: edge.Port()}
-			detours[frontend] = []netip.AddrPort{netip.AddrPortFrom(f.addr(clusternet.Gateway(subnet)), edge.Port())}
+			detours[frontend] = []netip.AddrPort{netip.AddrPortFrom(f.addr(clusternet.Gateway(p.Subnet)), edge.Port())}
 		}
 	}
 

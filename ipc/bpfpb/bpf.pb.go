@@ -273,7 +273,8 @@ type Peer struct {
 	Relay         bool                   `protobuf:"varint,7,opt,name=relay,proto3" json:"relay,omitempty"`      // relayed packets may arrive through this peer
 	Ipv6          bool                   `protobuf:"varint,8,opt,name=ipv6,proto3" json:"ipv6,omitempty"`
 	Addresses     []string               `protobuf:"bytes,9,rep,name=addresses,proto3" json:"addresses,omitempty"` // of its host, which containers may not reach as this host
-	Detours       []*Detour              `protobuf:"bytes,10,rep,name=detours,proto3" json:"detours,omitempty"`
+	Unproven      []string               `protobuf:"bytes,10,rep,name=unproven,proto3" json:"unproven,omitempty"`  // further addresses, which count only if the last configuration had them
+	Edge          []string               `protobuf:"bytes,11,rep,name=edge,proto3" json:"edge,omitempty"`          // ADDRESS:PORT of its edge, to which containers are led through the tunnel
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -364,64 +365,18 @@ func (x *Peer) GetAddresses() []string {
 	return nil
 }
 
-func (x *Peer) GetDetours() []*Detour {
+func (x *Peer) GetUnproven() []string {
 	if x != nil {
-		return x.Detours
+		return x.Unproven
 	}
 	return nil
 }
 
-// Detour leads containers to a peer's edge through the tunnel.
-type Detour struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"` // ADDRESS:PORT, with one of Peer.addresses
-	Local         bool                   `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"`    // this host's edge answers instead
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Detour) Reset() {
-	*x = Detour{}
-	mi := &file_bpf_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Detour) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Detour) ProtoMessage() {}
-
-func (x *Detour) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[4]
+func (x *Peer) GetEdge() []string {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
+		return x.Edge
 	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Detour.ProtoReflect.Descriptor instead.
-func (*Detour) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *Detour) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *Detour) GetLocal() bool {
-	if x != nil {
-		return x.Local
-	}
-	return false
+	return nil
 }
 
 // PeerPort is a port that an instance holds on the host of a peer.
@@ -436,7 +391,7 @@ type PeerPort struct {
 
 func (x *PeerPort) Reset() {
 	*x = PeerPort{}
-	mi := &file_bpf_proto_msgTypes[5]
+	mi := &file_bpf_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -448,7 +403,7 @@ func (x *PeerPort) String() string {
 func (*PeerPort) ProtoMessage() {}
 
 func (x *PeerPort) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[5]
+	mi := &file_bpf_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -461,7 +416,7 @@ func (x *PeerPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerPort.ProtoReflect.Descriptor instead.
 func (*PeerPort) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{5}
+	return file_bpf_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerPort) GetSubnet() uint32 {
@@ -503,7 +458,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_bpf_proto_msgTypes[6]
+	mi := &file_bpf_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -515,7 +470,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[6]
+	mi := &file_bpf_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -528,7 +483,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{6}
+	return file_bpf_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Service) GetAddress() uint32 {
@@ -609,7 +564,7 @@ type PublishedPort struct {
 
 func (x *PublishedPort) Reset() {
 	*x = PublishedPort{}
-	mi := &file_bpf_proto_msgTypes[7]
+	mi := &file_bpf_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +576,7 @@ func (x *PublishedPort) String() string {
 func (*PublishedPort) ProtoMessage() {}
 
 func (x *PublishedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[7]
+	mi := &file_bpf_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +589,7 @@ func (x *PublishedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishedPort.ProtoReflect.Descriptor instead.
 func (*PublishedPort) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{7}
+	return file_bpf_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PublishedPort) GetAddress() []byte {
@@ -689,7 +644,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_bpf_proto_msgTypes[8]
+	mi := &file_bpf_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +656,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[8]
+	mi := &file_bpf_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +669,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{8}
+	return file_bpf_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Port) GetNumber() uint32 {
@@ -747,7 +702,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_bpf_proto_msgTypes[9]
+	mi := &file_bpf_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -759,7 +714,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[9]
+	mi := &file_bpf_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -772,7 +727,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{9}
+	return file_bpf_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Event) GetAcknowledged() uint64 {
@@ -874,7 +829,7 @@ type Host struct {
 
 func (x *Host) Reset() {
 	*x = Host{}
-	mi := &file_bpf_proto_msgTypes[10]
+	mi := &file_bpf_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +841,7 @@ func (x *Host) String() string {
 func (*Host) ProtoMessage() {}
 
 func (x *Host) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[10]
+	mi := &file_bpf_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +854,7 @@ func (x *Host) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Host.ProtoReflect.Descriptor instead.
 func (*Host) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{10}
+	return file_bpf_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Host) GetTunnel() string {
@@ -998,7 +953,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_bpf_proto_msgTypes[11]
+	mi := &file_bpf_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +965,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[11]
+	mi := &file_bpf_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +978,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{11}
+	return file_bpf_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Alarm) GetCritical() bool {
@@ -1064,7 +1019,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_bpf_proto_msgTypes[12]
+	mi := &file_bpf_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1031,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[12]
+	mi := &file_bpf_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1044,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{12}
+	return file_bpf_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Traffic) GetPeers() []*PeerTraffic {
@@ -1111,7 +1066,7 @@ type PeerTraffic struct {
 
 func (x *PeerTraffic) Reset() {
 	*x = PeerTraffic{}
-	mi := &file_bpf_proto_msgTypes[13]
+	mi := &file_bpf_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1123,7 +1078,7 @@ func (x *PeerTraffic) String() string {
 func (*PeerTraffic) ProtoMessage() {}
 
 func (x *PeerTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[13]
+	mi := &file_bpf_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1136,7 +1091,7 @@ func (x *PeerTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerTraffic.ProtoReflect.Descriptor instead.
 func (*PeerTraffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{13}
+	return file_bpf_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PeerTraffic) GetSubnet() uint32 {
@@ -1187,7 +1142,7 @@ type VIP struct {
 
 func (x *VIP) Reset() {
 	*x = VIP{}
-	mi := &file_bpf_proto_msgTypes[14]
+	mi := &file_bpf_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1154,7 @@ func (x *VIP) String() string {
 func (*VIP) ProtoMessage() {}
 
 func (x *VIP) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[14]
+	mi := &file_bpf_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1167,7 @@ func (x *VIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VIP.ProtoReflect.Descriptor instead.
 func (*VIP) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{14}
+	return file_bpf_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VIP) GetAddress() string {
@@ -1303,7 +1258,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_bpf_proto_msgTypes[15]
+	mi := &file_bpf_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1315,7 +1270,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[15]
+	mi := &file_bpf_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1328,7 +1283,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{15}
+	return file_bpf_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Target) GetInstance() uint32 {
@@ -1356,7 +1311,7 @@ type Balancer struct {
 
 func (x *Balancer) Reset() {
 	*x = Balancer{}
-	mi := &file_bpf_proto_msgTypes[16]
+	mi := &file_bpf_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1323,7 @@ func (x *Balancer) String() string {
 func (*Balancer) ProtoMessage() {}
 
 func (x *Balancer) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[16]
+	mi := &file_bpf_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1336,7 @@ func (x *Balancer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Balancer.ProtoReflect.Descriptor instead.
 func (*Balancer) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{16}
+	return file_bpf_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Balancer) GetVips() []*VIPState {
@@ -1410,7 +1365,7 @@ type VIPState struct {
 
 func (x *VIPState) Reset() {
 	*x = VIPState{}
-	mi := &file_bpf_proto_msgTypes[17]
+	mi := &file_bpf_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1422,7 +1377,7 @@ func (x *VIPState) String() string {
 func (*VIPState) ProtoMessage() {}
 
 func (x *VIPState) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[17]
+	mi := &file_bpf_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1435,7 +1390,7 @@ func (x *VIPState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VIPState.ProtoReflect.Descriptor instead.
 func (*VIPState) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{17}
+	return file_bpf_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *VIPState) GetAddress() string {
@@ -1480,7 +1435,7 @@ type PortTraffic struct {
 
 func (x *PortTraffic) Reset() {
 	*x = PortTraffic{}
-	mi := &file_bpf_proto_msgTypes[18]
+	mi := &file_bpf_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1492,7 +1447,7 @@ func (x *PortTraffic) String() string {
 func (*PortTraffic) ProtoMessage() {}
 
 func (x *PortTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[18]
+	mi := &file_bpf_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1505,7 +1460,7 @@ func (x *PortTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortTraffic.ProtoReflect.Descriptor instead.
 func (*PortTraffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{18}
+	return file_bpf_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PortTraffic) GetPort() string {
@@ -1554,7 +1509,7 @@ type CellTraffic struct {
 
 func (x *CellTraffic) Reset() {
 	*x = CellTraffic{}
-	mi := &file_bpf_proto_msgTypes[19]
+	mi := &file_bpf_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1521,7 @@ func (x *CellTraffic) String() string {
 func (*CellTraffic) ProtoMessage() {}
 
 func (x *CellTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_bpf_proto_msgTypes[19]
+	mi := &file_bpf_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1534,7 @@ func (x *CellTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CellTraffic.ProtoReflect.Descriptor instead.
 func (*CellTraffic) Descriptor() ([]byte, []int) {
-	return file_bpf_proto_rawDescGZIP(), []int{19}
+	return file_bpf_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CellTraffic) GetSubnet() uint32 {
@@ -1625,7 +1580,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\x04vips\x18\x0f \x03(\v2\x10.colloid.bpf.VIPR\x04vips\x12\x1d\n" +
 	"\n" +
 	"block_port\x18( \x01(\rR\tblockPort\x12\x12\n" +
-	"\x04edge\x18) \x03(\tR\x04edge\"\xf4\x01\n" +
+	"\x04edge\x18) \x03(\tR\x04edge\"\xf5\x01\n" +
 	"\x04Peer\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x1d\n" +
 	"\n" +
@@ -1635,12 +1590,10 @@ const file_bpf_proto_rawDesc = "" +
 	"\x03mtu\x18\x06 \x01(\rR\x03mtu\x12\x14\n" +
 	"\x05relay\x18\a \x01(\bR\x05relay\x12\x12\n" +
 	"\x04ipv6\x18\b \x01(\bR\x04ipv6\x12\x1c\n" +
-	"\taddresses\x18\t \x03(\tR\taddresses\x12-\n" +
-	"\adetours\x18\n" +
-	" \x03(\v2\x13.colloid.bpf.DetourR\adetours\"8\n" +
-	"\x06Detour\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
-	"\x05local\x18\x02 \x01(\bR\x05local\"L\n" +
+	"\taddresses\x18\t \x03(\tR\taddresses\x12\x1a\n" +
+	"\bunproven\x18\n" +
+	" \x03(\tR\bunproven\x12\x12\n" +
+	"\x04edge\x18\v \x03(\tR\x04edge\"L\n" +
 	"\bPeerPort\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x10\n" +
@@ -1760,56 +1713,54 @@ func file_bpf_proto_rawDescGZIP() []byte {
 	return file_bpf_proto_rawDescData
 }
 
-var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_bpf_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_bpf_proto_goTypes = []any{
 	(*Command)(nil),       // 0: colloid.bpf.Command
 	(*Chunk)(nil),         // 1: colloid.bpf.Chunk
 	(*Network)(nil),       // 2: colloid.bpf.Network
 	(*Peer)(nil),          // 3: colloid.bpf.Peer
-	(*Detour)(nil),        // 4: colloid.bpf.Detour
-	(*PeerPort)(nil),      // 5: colloid.bpf.PeerPort
-	(*Service)(nil),       // 6: colloid.bpf.Service
-	(*PublishedPort)(nil), // 7: colloid.bpf.PublishedPort
-	(*Port)(nil),          // 8: colloid.bpf.Port
-	(*Event)(nil),         // 9: colloid.bpf.Event
-	(*Host)(nil),          // 10: colloid.bpf.Host
-	(*Alarm)(nil),         // 11: colloid.bpf.Alarm
-	(*Traffic)(nil),       // 12: colloid.bpf.Traffic
-	(*PeerTraffic)(nil),   // 13: colloid.bpf.PeerTraffic
-	(*VIP)(nil),           // 14: colloid.bpf.VIP
-	(*Target)(nil),        // 15: colloid.bpf.Target
-	(*Balancer)(nil),      // 16: colloid.bpf.Balancer
-	(*VIPState)(nil),      // 17: colloid.bpf.VIPState
-	(*PortTraffic)(nil),   // 18: colloid.bpf.PortTraffic
-	(*CellTraffic)(nil),   // 19: colloid.bpf.CellTraffic
-	nil,                   // 20: colloid.bpf.VIPState.DropsEntry
+	(*PeerPort)(nil),      // 4: colloid.bpf.PeerPort
+	(*Service)(nil),       // 5: colloid.bpf.Service
+	(*PublishedPort)(nil), // 6: colloid.bpf.PublishedPort
+	(*Port)(nil),          // 7: colloid.bpf.Port
+	(*Event)(nil),         // 8: colloid.bpf.Event
+	(*Host)(nil),          // 9: colloid.bpf.Host
+	(*Alarm)(nil),         // 10: colloid.bpf.Alarm
+	(*Traffic)(nil),       // 11: colloid.bpf.Traffic
+	(*PeerTraffic)(nil),   // 12: colloid.bpf.PeerTraffic
+	(*VIP)(nil),           // 13: colloid.bpf.VIP
+	(*Target)(nil),        // 14: colloid.bpf.Target
+	(*Balancer)(nil),      // 15: colloid.bpf.Balancer
+	(*VIPState)(nil),      // 16: colloid.bpf.VIPState
+	(*PortTraffic)(nil),   // 17: colloid.bpf.PortTraffic
+	(*CellTraffic)(nil),   // 18: colloid.bpf.CellTraffic
+	nil,                   // 19: colloid.bpf.VIPState.DropsEntry
 }
 var file_bpf_proto_depIdxs = []int32{
 	1,  // 0: colloid.bpf.Command.network:type_name -> colloid.bpf.Chunk
 	3,  // 1: colloid.bpf.Network.peers:type_name -> colloid.bpf.Peer
-	6,  // 2: colloid.bpf.Network.services:type_name -> colloid.bpf.Service
-	14, // 3: colloid.bpf.Network.vips:type_name -> colloid.bpf.VIP
-	4,  // 4: colloid.bpf.Peer.detours:type_name -> colloid.bpf.Detour
-	8,  // 5: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
-	8,  // 6: colloid.bpf.Service.open_ports:type_name -> colloid.bpf.Port
-	7,  // 7: colloid.bpf.Service.published:type_name -> colloid.bpf.PublishedPort
-	5,  // 8: colloid.bpf.Service.peer_ports:type_name -> colloid.bpf.PeerPort
-	15, // 9: colloid.bpf.PublishedPort.other_targets:type_name -> colloid.bpf.Target
-	10, // 10: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
-	12, // 11: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
-	18, // 12: colloid.bpf.Event.port:type_name -> colloid.bpf.PortTraffic
-	16, // 13: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
-	11, // 14: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
-	13, // 15: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
-	15, // 16: colloid.bpf.VIP.other_targets:type_name -> colloid.bpf.Target
-	17, // 17: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
-	20, // 18: colloid.bpf.VIPState.drops:type_name -> colloid.bpf.VIPState.DropsEntry
-	19, // 19: colloid.bpf.PortTraffic.cells:type_name -> colloid.bpf.CellTraffic
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	5,  // 2: colloid.bpf.Network.services:type_name -> colloid.bpf.Service
+	13, // 3: colloid.bpf.Network.vips:type_name -> colloid.bpf.VIP
+	7,  // 4: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
+	7,  // 5: colloid.bpf.Service.open_ports:type_name -> colloid.bpf.Port
+	6,  // 6: colloid.bpf.Service.published:type_name -> colloid.bpf.PublishedPort
+	4,  // 7: colloid.bpf.Service.peer_ports:type_name -> colloid.bpf.PeerPort
+	14, // 8: colloid.bpf.PublishedPort.other_targets:type_name -> colloid.bpf.Target
+	9,  // 9: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
+	11, // 10: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
+	17, // 11: colloid.bpf.Event.port:type_name -> colloid.bpf.PortTraffic
+	15, // 12: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
+	10, // 13: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
+	12, // 14: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
+	14, // 15: colloid.bpf.VIP.other_targets:type_name -> colloid.bpf.Target
+	16, // 16: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
+	19, // 17: colloid.bpf.VIPState.drops:type_name -> colloid.bpf.VIPState.DropsEntry
+	18, // 18: colloid.bpf.PortTraffic.cells:type_name -> colloid.bpf.CellTraffic
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_bpf_proto_init() }
@@ -1820,7 +1771,7 @@ func file_bpf_proto_init() {
 	file_bpf_proto_msgTypes[0].OneofWrappers = []any{
 		(*Command_Network)(nil),
 	}
-	file_bpf_proto_msgTypes[9].OneofWrappers = []any{
+	file_bpf_proto_msgTypes[8].OneofWrappers = []any{
 		(*Event_Host)(nil),
 		(*Event_Traffic)(nil),
 		(*Event_Port)(nil),
@@ -1832,7 +1783,7 @@ func file_bpf_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_bpf_proto_rawDesc), len(file_bpf_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

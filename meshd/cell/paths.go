@@ -1,6 +1,8 @@
 package cell
 
 import (
+	"net/netip"
+
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/wire"
@@ -30,3 +32,10 @@ func (p Paths) Use(id wire.CellID) {
 
 // Probe implements controller.Paths.
 func (p Paths) Probe(id wire.CellID) { p.Cell.detector.ProbeNow(p.Cell.now, id) }
+
+// Challenge implements controller.Paths.
+func (p Paths) Challenge(id wire.CellID, address netip.Addr) (token controller.Token) {
+	p.Cell.config.Entropy(token[:])
+	p.Cell.transport.QueryAddress(id, address, token[:])
+	return token
+}

@@ -14,7 +14,12 @@ type Paths interface {
 	Use(wire.CellID)
 	// Probe checks now, ahead of the failure detector's schedule, whether a member is alive.
 	Probe(wire.CellID)
+	// Challenge sends a new token to a member at one address. It may be lost.
+	Challenge(wire.CellID, netip.Addr) Token
 }
+
+// Token is a random value that only the receiver of a challenge learns.
+type Token [16]byte
 
 // Path describes how this cell reaches a member.
 type Path struct {

@@ -7,6 +7,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -28,17 +29,6 @@ func (c *Controller) ownAddresses() (list []netip.Addr) {
 	return list[:min(len(list), schema.NetworkAddressesMax)]
 }
 
-// addressesOf returns the addresses at which this host's containers would reach a peer's host.
-func (c *Controller) addressesOf(p *peer) []netip.Addr {
-	// A peer behind a NAT is in another private network, whose addresses may belong to other machines in this one.
-	isBehindNAT := !p.observed.Direct || !slices.Contains(p.claim.Addresses, p.observed.Address.Addr().Unmap())
-
-	return slices.DeleteFunc(slices.Clone(p.claim.Addresses), func(address netip.Addr) bool {
-		isVIP := slices.ContainsFunc(c.vips, func(v VIP) bool { return v.Address.Addr() == address })
-		return isVIP || (isBehindNAT && !clusternet.IsPublic(address))
-	})
-}
-
 func (c *Controller) edgeOn(cell wire.CellID) Edge {
 	if at := slices.IndexFunc(c.edges, func(e Edge) bool { return e.Cell == cell }); at >= 0 {
 		return c.edges[at]
@@ -46,27 +36,23 @@ func (c *Controller) edgeOn(cell wire.CellID) Edge {
 	return Edge{}
 }
 
-// describeHost adds a peer's addresses to its message, and the detours by which containers reach its edge.
-func (c *Controller) describeHost(self wire.CellID, p *peer, m *bpfpb.Peer) {
-	own := c.edgeOn(self)
-	for _, address := range c.addressesOf(p) {
-		m.Addresses = append(m.Addresses, address.String())
+// describeHost adds the addresses of a peer's host to its message, with those at which its edge listens.
+func (c *Controller) describeHost(p *peer, m *bpfpb.Peer) {
+	for _, address := range p.claim.Addresses {
+		proof := p.proofs[address]
+		isVIP := slices.ContainsFunc(c.vips, func(v VIP) bool { return v.Address.Addr() == address })
+		switch {
+		case isVIP, proof.expires == clock.Never:
+			continue
+		case proof.isProven:
+			m.Addresses = append(m.Addresses, address.String())
+		default:
+			m.Unproven = append(m.Unproven, address.String())
+		}
 
-		// A peer has proven only the address of its path. It must not obtain the traffic to any other by claiming it,
-		// so this host's edge, which has the same routes, takes that. Without one there is no choice.
-		isProven := p.observed.Direct && address == p.observed.Address.Addr().Unmap()
 		for _, listener := range c.edgeOn(p.id).Listeners {
-			if !listener.Addr().IsUnspecified() && listener.Addr() != address {
-				continue
-			}
-
-			detour := &bpfpb.Detour{Address: netip.AddrPortFrom(address, listener.Port()).String()}
-			switch {
-			case isProven || len(own.Ports) == 0:
-				m.Detours = append(m.Detours, detour)
-			case slices.Contains(own.Ports, listener.Port()):
-				detour.Local = true
-				m.Detours = append(m.Detours, detour)
+			if listener.Addr().IsUnspecified() || listener.Addr() == address {
+				m.Edge = append(m.Edge, netip.AddrPortFrom(address, listener.Port()).String())
 			}
 		}
 	}

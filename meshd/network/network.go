@@ -117,6 +117,8 @@ func New(host controller.Host, paths controller.Paths, workloads Workloads, conf
 func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{Controller: c, StatusPage: c.statusPage, Advertise: c.advertise, Families: []schema.FamilyID{
 		schema.FamilyNetwork, schema.FamilyService, schema.FamilyEndpoint, schema.FamilyWorkload, schema.FamilyRollout,
+	}, Datagrams: map[wire.Type]func(wire.CellID, []byte){
+		wire.TypeAddressQuery: c.receiveChallenge, wire.TypeAddressProof: c.receiveProof,
 	}}
 }
 
@@ -246,6 +248,7 @@ func (c *Controller) Tick() {
 	if c.pollDue.Reached(now) {
 		c.pollDue = now.Add(pollInterval)
 		for _, p := range c.peers {
+			c.challenge(p)
 			if c.observe(p.id) != p.observed {
 				c.changed()
 			}
@@ -255,7 +258,8 @@ func (c *Controller) Tick() {
 	if c.due.Reached(now) {
 		c.due, c.pollDue = clock.Never, clock.Never
 		c.update()
-		if len(c.peers) > 0 {
+		for _, p := range c.peers {
+			c.challenge(p) // frequent updates put off the poll
 			c.pollDue = now.Add(pollInterval)
 		}
 	}

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"fmt"
 	"iter"
 	"maps"
 	"net/netip"
@@ -52,6 +53,11 @@ func (c *testCell) Path(id wire.CellID) controller.Path {
 }
 func (c *testCell) Use(wire.CellID)   {}
 func (c *testCell) Probe(wire.CellID) {}
+
+// Challenge returns the address as its token.
+func (c *testCell) Challenge(_ wire.CellID, address netip.Addr) controller.Token {
+	return address.As16()
+}
 
 // subnetOf returns a cell's usual subnet.
 func subnetOf(id wire.CellID) uint32 {
@@ -243,21 +249,31 @@ func TestPeerWithoutADirectPathIsReachedThroughItsHomeRelay(t *testing.T) {
 
 func TestPeerCannotClaimTheTrafficOfOtherMachines(t *testing.T) {
 	c := newCell()
+	own, foreign := netip.MustParseAddr("192.168.1.10"), netip.MustParseAddr("203.0.113.9")
 	c.Publish(schema.NetworkKey(lowPeer), schema.AppendCellNetwork(nil, schema.CellNetwork{
-		Subnet: subnetOf(lowPeer), PublicKey: [32]byte{1}, Range: clusternet.Default, MTU: 1500,
-		Addresses: []netip.Addr{netip.MustParseAddr("192.168.1.10"), netip.MustParseAddr("203.0.113.9")},
+		Subnet: subnetOf(lowPeer), PublicKey: [32]byte{1}, Range: clusternet.Default, MTU: 1500, Addresses: []netip.Addr{own, foreign},
 	}))
-
-	listeners := []netip.AddrPort{netip.MustParseAddrPort("[::]:80"), netip.MustParseAddrPort("[::]:5432")}
-	c.network.SetEdges([]Edge{{Cell: lowPeer, Listeners: listeners}, {Cell: local, Ports: []uint16{80}}})
+	c.network.SetEdges([]Edge{{Cell: lowPeer, Listeners: []netip.AddrPort{netip.MustParseAddrPort("[::]:80")}}})
 	c.Run(time.Second)
 
-	// The path to the peer leads to none of its addresses, so it is in another private network.
-	peer := c.sent.Peers[0]
-	if !slices.Equal(peer.Addresses, []string{"203.0.113.9"}) {
-		t.Errorf("its addresses are %v", peer.Addresses)
+	answer := func(from wire.CellID, token controller.Token) { c.network.receiveProof(from, token[:]) }
+	expect := func(after time.Duration, want string) {
+		t.Helper()
+		c.Run(after)
+		peer := c.sent.Peers[0]
+		if got := fmt.Sprint(peer.Addresses, peer.Unproven); got != want {
+			t.Errorf("proven and unproven addresses: %s, want %s", got, want)
+		}
 	}
-	if len(peer.Detours) != 1 || !peer.Detours[0].Local {
-		t.Errorf("the detours are %v, want one to this host's edge", peer.Detours)
+
+	answer(lowPeer, own.As16())
+	answer(lowPeer, controller.Token{})
+	answer(lowPeer, controller.Token{1})
+	answer(highPeer, foreign.As16())
+	expect(time.Second, "[192.168.1.10] [203.0.113.9]")
+	expect(proofGrace, "[192.168.1.10] []")
+	if edge := c.sent.Peers[0].Edge; !slices.Equal(edge, []string{"192.168.1.10:80"}) {
+		t.Errorf("containers are led to its edge from %v", edge)
 	}
+	expect(proofLifetime, "[] []")
 }

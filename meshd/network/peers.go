@@ -1,6 +1,7 @@
 package network
 
 import (
+	"net/netip"
 	"slices"
 	"time"
 
@@ -38,6 +39,7 @@ type peer struct {
 	observed observation
 	via      *peer // nil on a direct path
 	mtu      int
+	proofs   map[netip.Addr]*proof // for each of claim.Addresses
 
 	since        clock.Instant // when it was last added or seen dead
 	hasHandshake bool          // a handshake has completed
@@ -86,6 +88,7 @@ func (c *Controller) updatePeers(self wire.CellID) {
 		}
 
 		p.claim, p.homes, p.observed = claim, slices.Clone(m.Contact.HomeRelays), c.observe(m.ID)
+		c.updateProofs(p)
 		c.peers, c.bySubnet[claim.Subnet] = append(c.peers, p), p
 	}
 
@@ -160,7 +163,7 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 		}
 
 		m.Mtu = uint32(p.mtu)
-		c.describeHost(self, p, m)
+		c.describeHost(p, m)
 		n.Peers = append(n.Peers, m)
 	}
 }

@@ -47,6 +47,8 @@ func TestCompatibilityOfNumbers(t *testing.T) {
 		"wire.TypeSyncVolume":       int(wire.TypeSyncVolume),
 		"wire.TypeGatewayClaim":     int(wire.TypeGatewayClaim),
 		"wire.TypeGatewayQuery":     int(wire.TypeGatewayQuery),
+		"wire.TypeAddressQuery":     int(wire.TypeAddressQuery),
+		"wire.TypeAddressProof":     int(wire.TypeAddressProof),
 		"wire.TypeGatewayAnswer":    int(wire.TypeGatewayAnswer),
 		"wire.TypeJoin":             int(wire.TypeJoin),
 		"wire.TypeJoinReply":        int(wire.TypeJoinReply),

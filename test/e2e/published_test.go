@@ -185,7 +185,9 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 func TestContainerCannotBorrowItsHostsAddress(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	g := gateways{networked: startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"edged"}, PolicyLines: "allow_host_port 2200"}, nil)}
+	options := cluster.Options{Cells: 2, Helpers: []string{"edged"}, PolicyLines: "allow_host_port 2200"}
+	options.CellArguments = []string{"--bind", "[::]:12421"} // both families, as outside tests
+	g := gateways{networked: startNetworked(t, options, nil)}
 	own, other := g.Cells[0], g.Cells[1]
 	const other6 = "2001:db8:99::2"
 	g.shell(own.Do, "ip address add 2001:db8:99::1/64 dev mesh0 nodad")

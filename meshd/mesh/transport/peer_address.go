@@ -262,6 +262,30 @@ func (t *Transport) Probe(id wire.CellID, address netip.AddrPort) {
 	}
 }
 
+// QueryAddress sends a token to an address that a member claims, and nowhere else. Without a session, it only starts
+// one on the member's usual path, because a handshake with a wrong address would hold up other messages.
+func (t *Transport) QueryAddress(id wire.CellID, address netip.Addr, token []byte) {
+	m, peer := t.members.Get(id), t.connector.sessions.Peer(id)
+	if m == nil {
+		return
+	}
+	if !t.connector.ready(peer) {
+		t.Send(id, wire.TypeAddressQuery, 0, nil)
+		return
+	}
+
+	to := netip.AddrPortFrom(address, m.Address.Port())
+	for _, candidate := range m.Candidates {
+		if candidate.Address.Addr() == address {
+			to = candidate.Address
+		}
+	}
+
+	if t.isPeerAddress(to) {
+		t.connector.sealAndSend(peer, t.compose(id, nextHop{Address: to}, wire.TypeAddressQuery, 0, token))
+	}
+}
+
 // Validated records that a member answered the failure detector at its current address.
 func (t *Transport) Validated(now clock.Instant, m *member) {
 	t.guard.Validate(now, m.Address)

@@ -143,6 +143,11 @@ func (t *Transport) countUnknown(header wire.Header, err error) {
 
 // heard records an authenticated datagram that came directly from its sender.
 func (t *Transport) heard(sender wire.CellID, from netip.AddrPort, kind wire.Type) {
+	// These travel between any two addresses of the hosts, and must not move the path there.
+	if kind == wire.TypeAddressQuery || kind == wire.TypeAddressProof {
+		return
+	}
+
 	member := t.members.Get(sender)
 	if member == nil {
 		t.heardPending(sender, from)

@@ -15,6 +15,7 @@ var typeNames = [256]string{
 	TypeVolumeRequest: "VOL_REPL_REQ", TypeVolumeChunk: "VOL_REPL_CHUNK", TypeVolumeDone: "VOL_REPL_DONE",
 	TypeVolume: "VOLUME", TypeSyncVolume: "SYNC_VOLUME",
 	TypeGatewayQuery: "GW_QUERY", TypeGatewayAnswer: "GW_ANSWER",
+	TypeAddressQuery: "ADDRESS_QUERY", TypeAddressProof: "ADDRESS_PROOF",
 	TypeGatewayClaim: "GW_CLAIM", TypeJoin: "JOIN", TypeJoinReply: "JOIN_REPLY",
 	TypeInitiation: "INITIATION", TypeResponse: "RESPONSE", TypeCookie: "COOKIE", TypeNoSession: "NO_SESSION",
 	TypeIdentify: "IDENTIFY", TypeDialBack: "DIAL_BACK", TypeBriefing: "BRIEFING", TypeBriefingAck: "BRIEFING_ACK",

@@ -73,8 +73,8 @@ func TestTypesOfTheTable(t *testing.T) {
 		}
 	}
 
-	if known != 42 {
-		t.Errorf("%d known types, want 42", known)
+	if known != 44 {
+		t.Errorf("%d known types, want 44", known)
 	}
 }
 

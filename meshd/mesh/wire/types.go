@@ -74,6 +74,8 @@ const (
 	TypeGatewayClaim  Type = 0x30
 	TypeGatewayQuery  Type = 0x31
 	TypeGatewayAnswer Type = 0x32
+	TypeAddressQuery  Type = 0x38 // a token, sent to an address that the receiver claims; see package network
+	TypeAddressProof  Type = 0x39 // that token
 	TypeJoin          Type = 0x40 // Noise handshake, joiner to seed
 	TypeJoinReply     Type = 0x41
 	TypeInitiation    Type = 0x42 // Noise handshake between members; see package session

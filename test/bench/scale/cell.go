@@ -237,23 +237,25 @@ func (c *cell) Path(id wire.CellID) controller.Path {
 	return controller.Path{Address: c.members[id-1].Address, Direct: true}
 }
 
-func (c *cell) Now() clock.Instant                    { return c.now }
-func (c *cell) Wall() time.Time                       { return time.Unix(1e9, int64(c.now)) }
-func (c *cell) Members() iter.Seq[controller.Member]  { return slices.Values(c.members) }
-func (c *cell) Store() controller.Reader              { return c }
-func (c *cell) Walk(string, func(crdt.Register) bool) {}
-func (c *cell) Hash(name []byte) uint64               { return c.hasher.Hash(name) }
-func (c *cell) HashKey() (k0, k1 uint64)              { return 1, 2 }
-func (c *cell) SaveStore()                            {}
-func (c *cell) Readvertise()                          {}
-func (c *cell) UpdateHolds() clock.Instant            { return clock.Never }
-func (c *cell) Helper(string) controller.HelperState  { return controller.HelperState{} }
-func (c *cell) Log(controller.Level, string, ...any)  {}
-func (c *cell) Use(wire.CellID)                       {}
-func (c *cell) Probe(wire.CellID)                     {}
-func (c *cell) Authority() controller.Authority       { return c }
-func (c *cell) Active() bool                          { return false }
-func (c *cell) Permits(string, []byte) bool           { return true }
-func (c *cell) Admitted(wire.CellID) bool             { return true }
-func (c *cell) Stopped() bool                         { return false }
-func (c *cell) Explain(string) []api.AdmissionCheck   { return nil }
+func (c *cell) Now() clock.Instant                                         { return c.now }
+func (c *cell) Wall() time.Time                                            { return time.Unix(1e9, int64(c.now)) }
+func (c *cell) Members() iter.Seq[controller.Member]                       { return slices.Values(c.members) }
+func (c *cell) Store() controller.Reader                                   { return c }
+func (c *cell) Walk(string, func(crdt.Register) bool)                      {}
+func (c *cell) Hash(name []byte) uint64                                    { return c.hasher.Hash(name) }
+func (c *cell) HashKey() (k0, k1 uint64)                                   { return 1, 2 }
+func (c *cell) SaveStore()                                                 {}
+func (c *cell) Readvertise()                                               {}
+func (c *cell) UpdateHolds() clock.Instant                                 { return clock.Never }
+func (c *cell) Helper(string) controller.HelperState                       { return controller.HelperState{} }
+func (c *cell) Log(controller.Level, string, ...any)                       {}
+func (c *cell) Use(wire.CellID)                                            {}
+func (c *cell) Probe(wire.CellID)                                          {}
+func (c *cell) Challenge(wire.CellID, netip.Addr) (token controller.Token) { return token }
+func (c *cell) Authority() controller.Authority                            { return c }
+func (c *cell) Active() bool                                               { return false }
+func (c *cell) Permits(string, []byte) bool                                { return true }
+func (c *cell) QuotaOf(string) func(string) bool                           { return nil }
+func (c *cell) Admitted(wire.CellID) bool                                  { return true }
+func (c *cell) Stopped() bool                                              { return false }
+func (c *cell) Explain(string) []api.AdmissionCheck                        { return nil }
