@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"archive/tar"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -23,17 +24,18 @@ import (
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 )
 
 // signingCommands has, for each command that signs or deletes, the scripts that TestLyingHostObtainsNoSignature runs. A
-// script that begins with "!" must also succeed despite each lie.
+// script that begins with "!" must also succeed despite each lie. One that begins with "@" runs with a control plane.
 var signingCommands = map[string][]string{
 	"apply": {
 		"! apply -f shop3.colloid", "apply -f shop2.colloid", "apply -f blog/compose.yaml --remove-orphans",
 		"apply -f edited.colloid", "apply -f volume.colloid", "scale idle=1; apply -f loaded.colloid",
 	},
 	"rollback":     {"! rollback shop --yes --remove-orphans"},
-	"scale":        {"scale shop-web=3 held=2"},
+	"scale":        {"scale shop-web=3 held=2", "@ scale shop-web=3"},
 	"stop":         {"stop blog"},
 	"start":        {"start idle"},
 	"restart":      {"restart shop"},
@@ -44,8 +46,8 @@ var signingCommands = map[string][]string{
 	"cp":           {"cp script shop-web:/tmp"},
 	"get":          {"get shop-web"}, // its output is applied again, also by the console
 	"images load":  {"images load script; apply -f loaded.colloid"},
-	"images push":  nil, // computes its digest from the archive, and needs a builder
-	"port-forward": nil, // signs like exec, for each connection to its listener
+	"images push":  {"images push localhost/built:1; apply -f built.colloid"},
+	"port-forward": nil, // signs the grant of exec, through the same function, for each connection to its listener
 
 	"cluster export": {"cluster export"},
 
@@ -62,7 +64,7 @@ var signingCommands = map[string][]string{
 	"trust export":      {"trust export roster.json; trust rm ci --root-key root.key --roster roster.json; trust import roster.json"},
 	"trust import":      nil, // with trust export
 	"trust admit":       {"trust admit " + cellKey("host4").String()},
-	"trust freeze":      {"trust freeze"},
+	"trust freeze":      {"trust freeze", "@ trust freeze"},
 	"trust unfreeze":    {"trust unfreeze"},
 
 	"volumes rm":          {"volumes rm old"},
@@ -71,16 +73,24 @@ var signingCommands = map[string][]string{
 	"volumes rm-snapshot": {"volumes rm-snapshot db aa --timeout 1ns"},
 	"volumes resolve":     {"volumes resolve db --discard bb --timeout 1ns"},
 	"volumes convert":     {"volumes convert db sync --timeout 1ns"},
-	"volumes fsck":        nil, // signs like volumes restore, and needs a device
+	"volumes fsck":        {"volumes fsck synced --repair --timeout 1ns"},
 	"backups restore":     {"backups restore saved --yes --wait=false"},
 
-	// These need members that answer over TLS. They sign like trust rm.
-	"cluster control init": nil, "cluster control add": nil, "cluster control rm": nil, "cluster control restore": nil,
-	"cluster control disable": nil,
+	"cluster control init":    {"resolve torn --take 1; cluster control init host4 --root-key root.key"},
+	"cluster control add":     {"@ cluster control add host4 --root-key root.key"},
+	"cluster control rm":      {"@ cluster control rm host2 --root-key root.key"},
+	"cluster control disable": {"@ cluster control disable --root-key root.key"},
+	"cluster control restore": nil, // is init, plus a file whose signature it verifies
 
-	// These need a shell on each host. They sign like trust add, trust init, trust admit, cells label and cells forget.
-	"init": nil, "cells add": nil, "cells replace": nil, "cells upgrade": nil, "cluster apply": nil, "cluster rebuild": nil,
-	"cluster policy add": nil, "cluster policy rm": nil, "images login": nil, "images logout": nil, "trust recover": nil,
+	// These need a shell on each host, and choose the statements from the cluster file. They sign through the functions of
+	// trust add, cells label and cells forget. Besides, they admit a new host with the key that only this host can know,
+	// unless its ID has another key; see provision.seed.admit.
+	"cells add": nil, "cells replace": nil, "cells upgrade": nil, "cluster apply": nil, "cluster policy add": nil,
+	"cluster policy rm": nil, "images login": nil, "images logout": nil,
+
+	// These also sign a first roster, through the function of trust init: for the only host, or from the statements of all
+	// hosts that lead to the old root key. A rebuild then runs backups restore.
+	"init": nil, "cluster rebuild": nil, "trust recover": nil,
 }
 
 // otherCommands neither sign nor choose anything to delete in the cluster. The console's actions run the commands above.
@@ -122,10 +132,11 @@ func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
 
 // laptop is an operator's machine, with a context of the first three hosts of a signedCluster.
 type laptop struct {
-	t         *testing.T
-	variables map[string]string
-	initial   signedState
-	outdated  *trust.Store // from before the last release, and before the removal of the admin mallory
+	t          *testing.T
+	variables  map[string]string
+	initial    signedState
+	controlled *trust.Store // in place of that of initial
+	outdated   *trust.Store // from before the last release, and before the removal of the admin mallory
 }
 
 const (
@@ -139,11 +150,11 @@ const (
 
 func newLaptop(t *testing.T) *laptop {
 	t.Chdir(t.TempDir())
-	t.Setenv("PATH", "") // neither ssh nor git
 	home, _ := os.Getwd()
+	t.Setenv("PATH", home) // it has neither ssh nor git
 	l := &laptop{t: t, variables: map[string]string{"HOME": home, client.EnvironmentOperatorKey: "admin.key"}}
 
-	for _, name := range []string{"admin", "root"} {
+	for _, name := range []string{"admin", "root", "ci"} {
 		l.write(name+".key", fmt.Sprintf("%s%x", client.KeyFilePrefix, trusttest.Private(name).Seed()))
 	}
 	for version := 1; version <= 3; version++ {
@@ -151,6 +162,8 @@ func newLaptop(t *testing.T) *laptop {
 		l.write(fmt.Sprint("script", version), fmt.Sprint("echo ", version))
 	}
 
+	l.installBuilder()
+	l.write("built.colloid", "spread built { image localhost/built:1 }")
 	l.write("script", "echo")
 	l.write("data.tar", strings.Repeat("\x00", 1024))
 	l.write("loaded.colloid", "spread loaded { image localhost/loaded:1 }")
@@ -158,9 +171,50 @@ func newLaptop(t *testing.T) *laptop {
 	l.write("blog/compose.yaml", "services:\n  web: {image: "+testRegistry+"/blog:1}\n  gone: {image: "+testRegistry+"/gone:1}\n")
 
 	l.initial = l.deploy()
+	l.controlled = withControlPlane(l.initial.store)
 	l.write("blog/compose.yaml", "services:\n  web: {image: "+testRegistry+"/blog:1, environment: {V: 2}}\n"+
 		"  pinned: {image: \""+testRegistry+"/pinned:1@sha256:"+strings.Repeat("ab", 32)+"\"}\n")
 	return l
+}
+
+// installBuilder provides a docker command that has one image under every name.
+func (l *laptop) installBuilder() {
+	var saved strings.Builder
+	archive := tar.NewWriter(&saved)
+	for _, file := range [][2]string{
+		{"layer.tar", "layer"}, {"config.json", `{"architecture": "amd64"}`},
+		{"manifest.json", `[{"Config": "config.json", "Layers": ["layer.tar"]}]`},
+	} {
+		_ = archive.WriteHeader(&tar.Header{Name: file[0], Size: int64(len(file[1]))})
+		_, _ = archive.Write([]byte(file[1]))
+	}
+	_ = archive.Close()
+
+	l.write("image.tar", saved.String())
+	l.write("docker", "#!/bin/sh\n[ $1 != save ] || /bin/cp image.tar $3\n")
+	_ = os.Chmod("docker", 0o700)
+}
+
+// withControlPlane returns the same statements in an epoch with a control plane on the first three hosts.
+func withControlPlane(direct *trust.Store) *trust.Store {
+	var members []string
+	for _, host := range signedHosts[:3] {
+		members = append(members, trust.MemberPrefix+cellID(host))
+	}
+
+	store := &trust.Store{Root: direct.Root}
+	for _, s := range trusttest.ControlRoster(signedClusterID, direct.Epoch+1, trust.Digest{1}, members...) {
+		_, _ = store.Add(s)
+	}
+
+	for _, s := range direct.Statements() {
+		if s.IsWorkload() {
+			_, _ = store.Add(trusttest.Sign(store, members[0], s.Subject, s.Value))
+		} else if !s.NeedsRoot() {
+			_, _ = store.Add(trusttest.Sign(store, "admin", s.Subject, s.Value))
+		}
+	}
+	return store
 }
 
 // deploy returns the state of a cluster that has been in use for a while.
@@ -189,9 +243,13 @@ func (l *laptop) deploy() signedState {
 	l.write("others.colloid", fmt.Sprintf(`spread held { image %[1]s/held:${V} }
 		spread idle { image %[1]s/idle:1 }
 		spread torn { image %[1]s/torn:${V} }
-		stateful db { image %[1]s/db:1; volume data /data; replication snapshot }`, testRegistry))
+		stateful db { image %[1]s/db:1; volume data /data; replication snapshot }
+		stateful synced { image %[1]s/db:1; volume data /data; replication sync }`, testRegistry))
 	must("trust add mallory " + trusttest.Key("mallory").String() + " --role admin --root-key root.key")
 	must("apply -f shop1.colloid; apply -f others.colloid --set V=1; apply -f blog/compose.yaml; cells label host4 disk=ssd")
+
+	must("trust admit " + cellKey("host4").String())
+	c.keys[api.ControlOfferKey(cellID("host4"))] = fmt.Appendf(nil, `{"key": "%v", "address": "192.0.2.4:12422"}`, trusttest.Key("member"))
 
 	l.outdated = c.store.Clone()
 	c.keys["rollout.held.good"] = c.store.Heads["spread.held"][0].Value
@@ -237,7 +295,11 @@ func (l *laptop) run(c *signedCluster, script string) (r result) {
 	l.write(contextsFile, string(text))
 	_ = errors.Join(os.Remove("new.key"), os.RemoveAll(".config/colloid/pushed"))
 
-	for command := range strings.SplitSeq(strings.TrimPrefix(script, "!"), ";") {
+	if strings.HasPrefix(script, "@") {
+		c.store = l.controlled.Clone()
+	}
+
+	for command := range strings.SplitSeq(strings.TrimLeft(script, "!@"), ";") {
 		r = c.run(l.variables, "", strings.Fields(command)...)
 		if r.exit != exit.OK {
 			break
@@ -246,7 +308,10 @@ func (l *laptop) run(c *signedCluster, script string) (r result) {
 	return r
 }
 
-var runName = regexp.MustCompile(`^job\.run-.*`)
+var (
+	runName     = regexp.MustCompile(`^job\.run-.*`)
+	planeDigest = regexp.MustCompile(`[0-9a-f]{64}`)
+)
 
 // effects describes what a script has signed and deleted, without the parts that come from the clock or from chance.
 func (l *laptop) effects(c *signedCluster, script string) (effects []string, r result) {
@@ -279,6 +344,8 @@ func (l *laptop) describe(s *trust.Statement, all []*trust.Statement) string {
 		spec.Client = ""
 		spec.ConversionID = 0
 		value = fmt.Sprintf("%+v", *spec)
+	} else if s.Subject == trust.SubjectRoster {
+		value = planeDigest.ReplaceAllString(value, "") // it covers a nonce
 	} else if s.Subject == trust.SubjectRoot || strings.HasPrefix(s.Subject, trust.PrefixRestore) {
 		value = ""
 	}
@@ -288,7 +355,7 @@ func (l *laptop) describe(s *trust.Statement, all []*trust.Statement) string {
 		rollback = "also signed"
 	}
 
-	epoch := fmt.Sprint(min(s.Epoch, l.initial.store.Epoch+1))
+	epoch := fmt.Sprint(min(s.Epoch, l.controlled.Epoch+1))
 	return fmt.Sprintf("%s = %s (cluster %v, epoch %s, cell %v, floor %d, %d seen, rollback %s)",
 		runName.ReplaceAllString(s.Subject, "job.run"), value, s.Cluster, epoch, s.Cell, s.Floor, len(s.Seen), rollback)
 }
@@ -413,7 +480,7 @@ func TestLyingHostObtainsNoSignature(t *testing.T) {
 
 	for _, name := range slices.Sorted(maps.Keys(signingCommands)) {
 		for _, script := range signingCommands[name] {
-			t.Run(fmt.Sprintf("%.40s", strings.Trim(script, "! ")), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%.40s", strings.Trim(script, "!@ ")), func(t *testing.T) {
 				l.withstand(t, "host1", script)
 				if strings.HasPrefix(script, "!") {
 					l.withstand(t, "host2", script) // as the witness
@@ -521,4 +588,60 @@ func TestOldRosterBringsNoKeyBack(t *testing.T) {
 	// If no honest host answers, the cluster file knows better.
 	l.write("colloid.cluster", fmt.Sprintf("cluster %v\nroot %v\nhost host1\nremoved mallory %[2]v\n", signedClusterID, trusttest.Key("root")))
 	check(l.alone(l.replayOldState))
+}
+
+func TestLyingHostCannotFakeAConversion(t *testing.T) {
+	testenv.Full(t)
+	l := newLaptop(t)
+	old := &volumepb.Summary{Id: []byte{1}, Time: 1}
+	fresh := &volumepb.Summary{Id: []byte{2}, Time: 2}
+
+	const none, snapshot, convert = 0, volumepb.Operation_OPERATION_SNAPSHOT, volumepb.Operation_OPERATION_CONVERT
+	for _, dropped := range []volumepb.Operation{none, snapshot, convert} {
+		histories := map[bool][]*volumepb.Summary{false: {old}, true: {{Id: []byte{3}}}} // by whether it is synchronous
+		c := l.cluster()
+		c.volumed = func(host string, q *volumepb.Request) []*volumepb.Summary {
+			switch {
+			case host == "host1" && dropped == convert && q.Synchronous:
+				return histories[false] // as if it had been copied
+			case q.Operation == dropped:
+			case q.Operation == snapshot:
+				histories[false] = []*volumepb.Summary{fresh, old}
+			case q.Operation == convert:
+				histories[true] = histories[false]
+			}
+			return histories[q.Synchronous]
+		}
+
+		r := l.run(c, "volumes convert db sync --timeout 1s")
+		hasSwitched := slices.ContainsFunc(c.signed, func(s *trust.Statement) bool {
+			spec, err := workload.Decode(s.Value)
+			return err == nil && spec.IsSync()
+		})
+		if hasSwitched != (dropped == none) || hasSwitched != (r.exit == exit.OK) {
+			t.Errorf("without %v, switched: %t; %+v", dropped, hasSwitched, r)
+		}
+	}
+}
+
+func TestCommitOfTheControlPlaneNeedsItsSignature(t *testing.T) {
+	l := newLaptop(t)
+	l.run(l.cluster(), "@ scale shop-web=3").expectError(t, exit.Failed, "no host shows it") // these members sign nothing
+}
+
+// The job of the guide has a new machine each time, a confined key, and one command.
+func TestDeployFromCINeedsNoOtherStep(t *testing.T) {
+	l := newLaptop(t)
+	l.variables[client.EnvironmentOperatorKey] = "ci.key"
+	l.write("ci/Dockerfile", "FROM scratch")
+	c := l.cluster()
+	c.operator = trusttest.Key("ci")
+
+	for _, want := range []string{"ci-web created", "ci-web updated"} {
+		l.write("ci/compose.yaml", fmt.Sprintf("services:\n  web: {build: ., environment: {V: %s}}\n  db: {image: %s/db:1}\n", want, testRegistry))
+		r := l.run(c, "apply -f ci/compose.yaml --build")
+		if r.exit != exit.OK || !strings.Contains(r.output, want) || strings.Contains(r.errors, "other host") {
+			t.Errorf("want %q, got %+v", want, r)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -12,7 +13,9 @@ import (
 	"io"
 	"maps"
 	"net"
+	"net/http"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -21,7 +24,9 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/relay"
 	"colloid.net/cli/client/ssh"
+	"colloid.net/internal/control/protocol"
 	"colloid.net/internal/dotdigest"
+	"colloid.net/internal/imagearchive"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -55,6 +60,11 @@ type signedCluster struct {
 	lie func(kind string, count int, reply any) error
 	// drops makes the liar acknowledge writes without making them.
 	drops bool
+
+	operator trust.Key // see relay.Server
+	// volumed, if set, answers requests about the data of volumes, and makes conversions visible in the status.
+	volumed func(host string, q *volumepb.Request) []*volumepb.Summary
+	pushed  string // the digest of the last image that was pushed
 
 	counts      map[string]int
 	stopWaiting func()             // interrupts the command
@@ -104,7 +114,8 @@ func (c *signedCluster) logIn(ctx context.Context, host string) (io.ReadWriteClo
 		return ours, nil
 	}
 	server := &relay.Server{
-		FindAPI: func() (api.Dialer, error) { return dial, nil },
+		Operator: c.operator,
+		FindAPI:  func() (api.Dialer, error) { return dial, nil },
 		Runnerd: func(_ context.Context, q operator.Request, file *os.File, each func(operator.Reply)) error {
 			return c.runnerd(host, q, file, each)
 		},
@@ -155,6 +166,11 @@ func (c *signedCluster) serve(host string, connection net.Conn) {
 			return
 		}
 
+		if api.Code(code) == api.CodeControlDial {
+			c.serveMember(host, connection)
+			return
+		}
+
 		c.mutex.Lock()
 		text, err := c.answer(host, api.Code(code), payload)
 		c.mutex.Unlock()
@@ -181,8 +197,8 @@ func (c *signedCluster) answer(host string, code api.Code, payload []byte) ([]by
 		if isLaterPage := len(payload) > 1; isLaterPage {
 			break
 		}
-		if slices.ContainsFunc(c.signed, beginsConversion) {
-			return nil, errors.New("this cluster copies no data")
+		if c.volumed == nil && slices.ContainsFunc(c.signed, beginsLongWait) {
+			return nil, errors.New("this cluster neither copies data nor elects a leader")
 		}
 		return jsonReply(c, host, "status", c.status(host))
 	case api.CodeTrust:
@@ -226,7 +242,12 @@ func (c *signedCluster) answer(host string, code api.Code, payload []byte) ([]by
 	return []byte("{}"), nil
 }
 
-func beginsConversion(s *trust.Statement) bool {
+// beginsLongWait reports whether a statement begins a conversion, or changes the control plane.
+func beginsLongWait(s *trust.Statement) bool {
+	if s.Subject == trust.SubjectRoster {
+		return len(s.Value) > 0
+	}
+
 	spec, err := workload.Decode(s.Value)
 	return err == nil && spec.Conversion != workload.ConversionNone
 }
@@ -280,12 +301,67 @@ func (c *signedCluster) status(host string) api.Status {
 		if len(spec.Volumes) > 0 {
 			volume.Name = spec.VolumeGroup(key, 0)
 			volume.Workloads = []string{key}
-			status.Volumes = append(status.Volumes, volume)
+			addVolumes(&status, volume, spec)
 		}
 	}
 
 	return status
 }
+
+// addVolumes adds a workload's volume to a status, and the second one that a conversion has.
+func addVolumes(status *api.Status, volume api.VolumeStatus, spec *workload.Spec) {
+	if !spec.IsSync() {
+		status.Volumes = append(status.Volumes, volume)
+	}
+	if spec.IsSync() || spec.Conversion == workload.ConversionCopying {
+		volume.Replication = api.ReplicationSync
+		status.Volumes = append(status.Volumes, volume)
+	}
+	if spec.Conversion == workload.ConversionNone {
+		return
+	}
+
+	confirmed := map[string]string{}
+	for _, host := range signedHosts {
+		confirmed[cellID(host)] = spec.ConversionStep()
+	}
+	status.Conversions = map[string]map[string]string{strings.TrimSuffix(volume.Name, "-0"): confirmed}
+}
+
+// serveMember answers one request to a member of the control plane. The cell passes it on, and so can change the reply.
+func (c *signedCluster) serveMember(host string, connection net.Conn) {
+	_, _ = connection.Write(api.AppendReply(nil, nil))
+	request, err := http.ReadRequest(bufio.NewReader(connection))
+	if err != nil {
+		return
+	}
+	body, _ := io.ReadAll(request.Body)
+
+	c.mutex.Lock()
+	text, err := c.answerAsMember(host, request.URL.Path, body)
+	c.mutex.Unlock()
+
+	status := http.StatusOK
+	if err != nil {
+		status = http.StatusBadRequest
+	}
+	fmt.Fprintf(connection, "HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%s", status, len(text), text)
+}
+
+func (c *signedCluster) answerAsMember(host, path string, body []byte) ([]byte, error) {
+	var signed protocol.Signed
+	_ = json.Unmarshal(body, &signed)
+
+	switch path {
+	case protocol.PathMember:
+		return jsonReply(c, host, "member", protocol.MemberStatus{Plane: c.store.Control().Plane, State: "leader", Index: 5})
+	case protocol.PathPrepare, protocol.PathCommit:
+		c.acts = append(c.acts, path+" "+volatileField.ReplaceAllString(string(signed.Body), ""))
+	}
+	return jsonReply(c, host, "update", protocol.Update{Index: 5})
+}
+
+var volatileField = regexp.MustCompile(`(?i)"(nonce|stamp)":"\w+"`)
 
 func (c *signedCluster) view(host, prefix string) trust.View {
 	return viewOf(c.store, host, prefix)
@@ -445,13 +521,16 @@ func (c *signedCluster) revoke(host string, payload []byte) ([]byte, error) {
 	return text, err
 }
 
-func (c *signedCluster) runnerd(host string, q operator.Request, _ *os.File, each func(operator.Reply)) (err error) {
+func (c *signedCluster) runnerd(host string, q operator.Request, file *os.File, each func(operator.Reply)) (err error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 
 	resolved := operator.Resolved{Reference: q.Reference, Architectures: []string{"amd64", "arm64"}, Volumes: []string{"/cache"}}
 	resolved.Digest = fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(q.Reference)))
 	resolved.Loaded = strings.HasPrefix(q.Reference, "localhost/")
+	if q.LoadedOnly && c.pushed != "" {
+		resolved.Digest = c.pushed
+	}
 
 	switch q.Operation {
 	case operator.OperationResolve:
@@ -460,6 +539,8 @@ func (c *signedCluster) runnerd(host string, q operator.Request, _ *os.File, eac
 	case operator.OperationMissing:
 		each(operator.Reply{Missing: q.Blobs})
 	case operator.OperationLoad:
+		c.pushed = manifestIn(file)
+
 		const name = "localhost/loaded:1"
 		image := operator.Image{Digest: fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(name))), References: []string{name}}
 		image, err = reply(c, host, "load", image)
@@ -468,13 +549,36 @@ func (c *signedCluster) runnerd(host string, q operator.Request, _ *os.File, eac
 	return err
 }
 
+// manifestIn returns the digest of the image in an OCI layout, or "".
+func manifestIn(file *os.File) string {
+	info, _ := file.Stat()
+	var index struct{ Manifests []struct{ Digest string } }
+	if files, err := imagearchive.Read(file, info.Size()); err == nil {
+		_, _ = files.Document("index.json", &index)
+	}
+
+	if len(index.Manifests) == 0 {
+		return ""
+	}
+	return index.Manifests[0].Digest
+}
+
 // serveStream answers the first request of a stream.
 func (c *signedCluster) serveStream(host string, connection net.Conn, payload []byte) {
 	open, _ := api.ParseStreamOpen(payload)
+	request := new(volumepb.Request)
+	for frame := []byte(nil); open.Kind == api.StreamVolume && len(frame) <= 4; {
+		var err error
+		if _, frame, err = api.ReadFrame(connection, api.RequestMax, nil); err != nil {
+			return
+		}
+		_ = volumepb.NewConn(bytes.NewBuffer(frame[4:])).Receive(request)
+	}
+
 	go func() { _, _ = io.Copy(io.Discard, connection) }()
 
 	c.mutex.Lock()
-	data := c.streamReply(host, open)
+	data := c.streamReply(host, open, request)
 	c.mutex.Unlock()
 
 	end := api.StreamClose{Handle: open.Handle, Flag: api.StreamFin}
@@ -483,7 +587,7 @@ func (c *signedCluster) serveStream(host string, connection net.Conn, payload []
 	time.Sleep(time.Millisecond) // the client may still be writing its request
 }
 
-func (c *signedCluster) streamReply(host string, open api.StreamOpen) []byte {
+func (c *signedCluster) streamReply(host string, open api.StreamOpen, request *volumepb.Request) []byte {
 	switch {
 	case len(open.Grant) > 0:
 		g, _ := grant.Parse(open.Grant)
@@ -492,6 +596,9 @@ func (c *signedCluster) streamReply(host string, open api.StreamOpen) []byte {
 	case open.Kind == api.StreamVolume:
 		var data bytes.Buffer
 		snapshots := []*volumepb.Summary{{Id: []byte{0xaa}, Used: true}, {Id: []byte{0xbb}, Used: true, Branch: true}}
+		if c.volumed != nil {
+			snapshots = c.volumed(host, request)
+		}
 		_ = volumepb.NewConn(&data).Send(&volumepb.Reply{Done: true, Snapshots: snapshots})
 		return data.Bytes()
 

@@ -1,12 +1,17 @@
 package console
 
 import (
+	"encoding/json"
 	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
+	"colloid.net/ipc/api"
 )
 
 func mustParse(t testing.TB, text string) *workload.Spec {
@@ -105,4 +110,28 @@ func FuzzDraft(f *testing.F) {
 			t.Errorf("an edit of %s has the plan %+v", d.Key, plan)
 		}
 	})
+}
+
+// The console's own socket leads to one remote cell, which must not choose the text that an action signs.
+func TestRemoteActionsUseOnlyVerifiedValues(t *testing.T) {
+	const key = "job.report"
+	encoded, err := workload.Encode(mustParse(t, "job report { image signed:1; schedule @daily }"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, isUnsigned := range []bool{false, true} {
+		printed, _ := json.Marshal(map[string]any{"digest": "1", "entries": []api.EntryValue{{Value: encoded}}, "unsigned": isUnsigned})
+		cli := filepath.Join(t.TempDir(), "colloid")
+		if err := os.WriteFile(cli, fmt.Appendf(nil, "#!/bin/sh\n[ $2 = get ] && echo '%s'\n", printed), 0o700); err != nil {
+			t.Fatal(err)
+		}
+
+		s := &server{Options: Options{CLI: cli, ClusterFlag: "--context=prod", Socket: "/nonexistent"}}
+		text, runErr := s.jobDefinition(t.Context(), key)
+		_, editErr := s.completeDraft(t.Context(), draft{Key: key, Base: "1", Text: "job report { image signed:1 }"})
+		if (runErr != nil) != isUnsigned || (editErr != nil) != isUnsigned || strings.Contains(text, "signed:1") == isUnsigned {
+			t.Errorf("unsigned %t: got %q, %v and %v", isUnsigned, text, runErr, editErr)
+		}
+	}
 }

@@ -177,6 +177,22 @@ func (t *transaction) commit() error {
 
 	if err := t.deliver(update); err != nil {
 		t.Session.App.Talk("warning: the change is committed at index %d, but is not in effect here: %v", update.Index, err)
+		return nil
+	}
+
+	// A remote cell can make up the reply, but not the signatures of the members.
+	for _, change := range t.changes {
+		heads := t.Heads[change.Key]
+		var now trust.Statement
+		if len(heads) > 0 {
+			now = *heads[0]
+		}
+
+		isMissing := now.Stamp == change.Expect && !bytes.Equal(now.Value, change.Value)
+		if isMissing && t.Session.Relay != nil {
+			return exit.Errorf(exit.Failed, "%s reports a commit, but no host shows it: check %s, and use --ssh to choose another host",
+				t.Session.Path, NameOf(change.Key))
+		}
 	}
 
 	return nil

@@ -89,6 +89,37 @@ func surveyControl(s *client.Session, view *trust.Store) (*controlSurvey, error)
 	return survey, nil
 }
 
+// agreedSurvey is like surveyControl for a command that signs. A cell can forge the replies of the members, because it ends
+// the TLS connections to them.
+func agreedSurvey(s *client.Session, view *trust.Store) (*controlSurvey, error) {
+	ask := func(host *client.Session) (*controlSurvey, error) { return surveyControl(host, view) }
+	return client.AgreeOn(s, "the control plane", ask, func(survey *controlSurvey) any {
+		conclusions := []any{survey.Quorum, survey.Index, survey.reachesMostCells()}
+		for _, m := range survey.Members {
+			conclusions = append(conclusions, m.Error == "", m.Index == 0)
+		}
+		return conclusions
+	})
+}
+
+// isMissing reports whether a cell is a member that does not answer.
+func isMissing(cell api.CellInfo) bool {
+	isAlive := cell.State == api.MemberAlive && !cell.Unreached
+	return !isAlive && cell.State != api.MemberGone && !cell.Revoked
+}
+
+func (c *controlSurvey) reachesMostCells() bool {
+	balance := 0
+	for _, cell := range c.local.Cells {
+		if isMissing(cell) {
+			balance--
+		} else if cell.State == api.MemberAlive && !cell.Unreached {
+			balance++
+		}
+	}
+	return balance > 0
+}
+
 func (c *controlSurvey) print(a *client.App) error {
 	a.Data("Quorum:     %t\nEpoch:      %d", c.Quorum, c.Epoch)
 	if b := c.local.Control; b != nil {

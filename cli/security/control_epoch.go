@@ -170,7 +170,7 @@ func (e *epochChange) post(to trust.Operator, path string, in any) error {
 // adopt reads the workloads that the new epoch begins with. They replace those of every host, so this cell must not
 // be behind.
 func (e *epochChange) adopt() (err error) {
-	survey, err := surveyControl(e.Session, &e.Verified.Store)
+	survey, err := agreedSurvey(e.Session, &e.Verified.Store)
 	if err != nil {
 		return err
 	}
@@ -191,19 +191,15 @@ func (e *epochChange) adopt() (err error) {
 	bundle, epoch := e.Bundle()
 	incomplete := epoch == e.Epoch && bundle.Digest != trust.DigestRevisions(e.Revisions())
 	behind := survey.Index > bundle.Index || incomplete
-	alive, missing := 0, 0
 
 	for _, cell := range survey.local.Cells {
-		if cell.State == api.MemberAlive && !cell.Unreached {
-			alive++
-		} else if cell.State != api.MemberGone && !cell.Revoked {
-			missing++
+		if isMissing(cell) {
 			e.Session.App.Talk("warning: %s is unreachable; changes that only it has received will be lost",
 				client.CellName(survey.local, cell.ID))
 		}
 	}
 
-	if (behind || missing >= alive) && !e.force {
+	if (behind || !survey.reachesMostCells()) && !e.force {
 		return exit.Errorf(exit.Failed, "this cell lacks committed changes or cannot reach most cells, so this command could undo "+
 			"changes: run it on another cell, or review `colloid status` and use --force")
 	}
@@ -230,7 +226,7 @@ func (e *epochChange) restore(arguments []string) error {
 		return exit.Errorf(exit.Usage, "%s: %w", arguments[0], err)
 	}
 
-	survey, err := surveyControl(e.Session, &e.Verified.Store)
+	survey, err := agreedSurvey(e.Session, &e.Verified.Store)
 	if err != nil {
 		return err
 	}
@@ -302,6 +298,19 @@ func (e *epochChange) disable([]string) error {
 	return e.publish(trust.Digest{}, nil)
 }
 
+// catchUpWithQuorum is like CatchUp, but does not take a remote cell's word that the members have a quorum.
+func (e *epochChange) catchUpWithQuorum() error {
+	if err := e.CatchUp(); err != nil || !e.Session.HasWitness() {
+		return err
+	}
+
+	survey, err := agreedSurvey(e.Session, &e.Verified.Store)
+	if err == nil && !survey.Quorum {
+		return protocol.ErrNoQuorum
+	}
+	return err
+}
+
 func (e *epochChange) add(names []string) error {
 	if !e.Controlled() {
 		return exit.Errorf(exit.Failed, "%w", client.ErrNoControl)
@@ -328,7 +337,7 @@ func (e *epochChange) add(names []string) error {
 	case len(members) > controlMembersMax:
 		return exit.Errorf(exit.Usage, "the control plane has at most %d members: remove one first", controlMembersMax)
 	case needsQuorum:
-		if err := e.CatchUp(); err != nil {
+		if err := e.catchUpWithQuorum(); err != nil {
 			return exit.Errorf(exit.Failed, "add a member: %w: see `colloid cluster control status`", err)
 		}
 	}
@@ -340,11 +349,11 @@ func (e *epochChange) remove(names []string) error {
 	if !e.Controlled() {
 		return exit.Errorf(exit.Failed, "%w", client.ErrNoControl)
 	}
-	if err := e.CatchUp(); err != nil {
+	if err := e.catchUpWithQuorum(); err != nil {
 		return exit.Errorf(exit.Failed, "remove a member: %w: see `colloid cluster control status`", err)
 	}
 
-	survey, err := surveyControl(e.Session, &e.Verified.Store)
+	survey, err := agreedSurvey(e.Session, &e.Verified.Store)
 	if err != nil {
 		return err
 	}

@@ -403,13 +403,21 @@ over and rolling back. Needs "colloid trust init" and an admin's key.`,
 
 // freezeAtIndex freezes a cluster with a control plane at the highest index that this cell or any member knows.
 func freezeAtIndex(g *client.Signer) error {
-	survey, err := surveyControl(g.Session, &g.Verified.Store)
-	if err != nil {
+	index, err := client.AgreeNow(g.Session, "the control plane's index", func(host *client.Session) (uint64, error) {
+		survey, err := surveyControl(host, &g.Verified.Store)
+		if err != nil {
+			return 0, err
+		}
+		return survey.Index, nil
+	})
+	if errors.Is(err, client.ErrDisagreement) {
+		index = 0 // one that is too high would void the freeze
+	} else if err != nil {
 		return err
 	}
 
 	bundle, _ := g.Bundle()
-	index := max(survey.Index, bundle.Index)
+	index = max(index, bundle.Index)
 	for _, revision := range g.Revisions() {
 		index = max(index, revision)
 	}

@@ -401,6 +401,11 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 		return err
 	}
 
+	audit, err := v.beginAudit(source, target)
+	if err != nil {
+		return err
+	}
+
 	reply, err := source.call(source.Owner, "snapshotting", &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Stop: true})
 	if err != nil {
 		return err
@@ -408,12 +413,13 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	if len(reply.Snapshots) == 0 {
 		return fmt.Errorf("volume %s: volumed reported no snapshot", source.Name)
 	}
+	last := reply.Snapshots[0]
 	if err := target.authorize(target.Owner); err != nil {
 		return err
 	}
 
 	reply, err = target.call(target.Owner, "copying", &volumepb.Request{Operation: volumepb.Operation_OPERATION_CONVERT,
-		Snapshot: reply.Snapshots[0].Id, Cell: VolumeCellID(source.Owner)})
+		Snapshot: last.Id, Cell: VolumeCellID(source.Owner)})
 	if err != nil {
 		return err
 	}
@@ -427,7 +433,10 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	}
 
 	err = target.await("the replicas to copy the snapshots", func() (bool, error) { return target.hasReplicatedHistory(), nil })
-	if err != nil || target.isSynchronous() {
+	if err != nil {
+		return err
+	}
+	if err := audit.confirm(last); err != nil || target.isSynchronous() {
 		return err
 	}
 
