@@ -32,7 +32,13 @@ func startThreeHosts(t *testing.T) remoteFixture {
 	watch(t, n.Cluster).Reset(3 * syncWatchdogPeriod)
 	l := newLaptop(t, n.Cluster)
 
-	operator := l.shell("colloid trust operator keygen 2>/dev/null")
+	operator := ""
+	if isSigned(t) { // the roster lists the operators
+		l.shell("install -D -m 600 " + filepath.Join(n.Directory, "operator.key") + " ~/.config/colloid/operator.key")
+	} else {
+		operator = l.shell("colloid trust operator keygen 2>/dev/null")
+	}
+
 	for i, cell := range n.Cells {
 		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+operator+"exec *\n"))
 		l.startSSHD(cell, fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(n.Program("colloid")), cell.Socket()))
