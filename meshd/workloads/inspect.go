@@ -80,6 +80,3 @@ func (o *Orchestrator) Occupancies() []controller.Occupancy {
 		{Name: "preparations", Used: o.prefetches.count, Most: failoverImagesMax + instancesMax},
 	}
 }
-
-// StopsAll reports whether the cell is stopping all its instances without waiting for replacements.
-func (o *Orchestrator) StopsAll() bool { return o.cells.currentMode().stopsAll }

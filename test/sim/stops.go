@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -50,10 +51,13 @@ func isRelated(a, b *wanted) bool {
 	return sharesVolumes || slices.Contains(a.spec.Avoid, schema.WorkloadName(b.key)) || slices.Contains(b.spec.Avoid, schema.WorkloadName(a.key))
 }
 
+// hasFixedReplicas reports whether each number stands for one replica that should always run.
+func hasFixedReplicas(spec *workload.Spec) bool { return !spec.Job && !spec.EveryCell }
+
 // rests reports whether each replica of a workload has been serving for a while, alone on a machine that suits it.
 func (w *World) rests(one *wanted) bool {
 	all := w.instancesOf(one.hash)
-	if one.frozen || one.spec.Job || one.spec.EveryCell || len(all) != int(one.spec.Replicas) {
+	if one.frozen || !hasFixedReplicas(one.spec) || len(all) != int(one.spec.Replicas) {
 		return false
 	}
 
@@ -61,7 +65,8 @@ func (w *World) rests(one *wanted) bool {
 		n := i.node
 		suits, _ := n.offers(one.spec)
 		isCrowded := slices.ContainsFunc(all, func(other *instance) bool { return other != i && (other.node == n || other.id.Slot == i.id.Slot) })
-		isWellPlaced := suits && n.takesWork() && !isCrowded && !n.runsRival(one.key, one.spec)
+		isAlone := !isCrowded && !n.runsRival(one.key, one.spec)
+		isWellPlaced := suits && n.takesWork() && isAlone
 
 		isDesired := i.id.Digest == one.spec.InstanceDigest() && i.id.Slot < one.spec.Replicas
 		serves := works(i.runs.Image) && i.state == reconcile.Ready && w.now-i.readySince > noticeWithin
@@ -120,7 +125,8 @@ func (c *causes) judge(w *World, n *Node, action reconcile.Action) error {
 	age := w.now - since
 	disturbed := slices.DeleteFunc(slices.Clone(w.nodes), func(other *Node) bool { return other.QuietFor() >= age })
 	hasFault := slices.Contains(disturbed, n) || len(disturbed) > 1 || w.stormedWithin(age)
-	if isEdited || isSentAway || hasFailed || hasFault {
+	isRequested := isEdited || isSentAway
+	if isRequested || hasFailed || hasFault {
 		return nil
 	}
 
@@ -149,8 +155,8 @@ func checkStops() *Checker {
 		}
 		stopped[i] = true
 
-		// A program that fails is tried on one cell after another, and the number of a replica per cell says nothing.
-		if !works(i.runs.Image) || i.restarts > 0 || i.runs.Job || i.runs.EveryCell {
+		// A program that fails is tried on one cell after another.
+		if !works(i.runs.Image) || i.restarts > 0 || !hasFixedReplicas(i.runs) {
 			return nil
 		}
 		if w.exempt(w.stormedWithin(togetherFor), "STOPS, the network is very bad") {
