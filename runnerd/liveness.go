@@ -47,10 +47,10 @@ func (i *instance) afterTimeout(ctx context.Context, f func()) {
 	context.AfterFunc(ctx, func() { timer.Stop() })
 }
 
-// timeOut stops a job that has reached its time limit, unless it is being stopped for another reason.
-func (s *Supervisor) timeOut(i *instance) {
+// timeOut notes that a job has reached its time limit, unless it is being stopped already. It returns the reason to stop it.
+func (i *instance) timeOut() string {
 	i.hasTimedOut = i.phase == phaseRunning && i.forcedReason == ""
-	s.forceRestart(i, fmt.Sprintf("stopped at its timeout of %v", time.Duration(i.spec.TimeoutSeconds)*time.Second))
+	return fmt.Sprintf("stopped at its timeout of %v", time.Duration(i.spec.TimeoutSeconds)*time.Second)
 }
 
 // forceRestart stops a running instance, whose exit then counts as a failure with this reason.

@@ -78,7 +78,7 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 
 	go s.watchShim(ctx, id, epoch, r)
 	i.afterTimeout(ctx, func() {
-		s.report(id, epoch, s.timeOut)
+		s.report(id, epoch, func(i *instance) { s.forceRestart(i, i.timeOut()) })
 	})
 }
 

@@ -79,7 +79,7 @@ func (w *World) Apply(f Fault) {
 	case Equip:
 		w.reequip(n, f.Machine)
 	case Backup:
-		n.saveTrust()
+		saveTrust(n)
 		n.backup = n.disk.image.clone()
 		n.backupAt = w.now
 	case Jump:
@@ -268,7 +268,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 			n.specify(&f, func(value []byte) { n.Resolve(f.Key, value) })
 		}
 	case Forget:
-		n.forget(other.ID(), func(r cell.Response) {
+		n.terminal().forget(other.ID(), func(r cell.Response) {
 			w.Tracef("n%d forget n%d: %d %s", n.Index, other.Index, r.Status, r.Text)
 			if r.Status == api.OK {
 				w.forgot, w.lostCells = true, true
@@ -348,7 +348,7 @@ func (w *World) rejoin(n *Node) {
 	}
 
 	seed := seeds[w.random.IntN(len(seeds))]
-	seed.admit(n)
+	seed.terminal().admit(n)
 	n.connect(seed, true, func(cell.Response) {
 		if n.run == run {
 			w.After(time.Second, again)

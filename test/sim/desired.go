@@ -86,7 +86,7 @@ func (n *Node) goodOf(key string, spec *workload.Spec) *workload.Spec {
 	_, value, _ := register.Latest()
 	good, err := workload.Decode(value)
 	if err == nil && n.world.signing.isRequired && good.InstanceDigest() != spec.InstanceDigest() {
-		good = n.signedRollback(key)
+		good = n.terminal().signedRollback(key)
 	}
 	if err != nil || good == nil || workload.CheckKey(key, good) != nil || good.InstanceDigest() == spec.InstanceDigest() {
 		return nil
@@ -338,8 +338,8 @@ func (n *Node) awaitsVolume(except string) bool {
 			return ok && m != n && available
 		})
 
-		for _, r := range n.announced(other.key)[n.ID()] {
-			waits := r.State == schema.EndpointReserved && !n.servesVolume(other.spec.VolumeGroup(other.key, r.Slot))
+		for _, r := range announced(n, other.key)[n.ID()] {
+			waits := r.State == schema.EndpointReserved && !servesVolume(n, other.spec.VolumeGroup(other.key, r.Slot))
 			mayMove := suitsAnother && r.Digest == other.spec.InstanceDigest()
 			if n.world.exempt(waits && !mayMove, "EXEC-1, room is kept for a replica that suits no other cell") {
 				return true
@@ -363,7 +363,7 @@ func (n *Node) awaitsCell(one *wanted) bool {
 		return w.lostCells || slices.ContainsFunc(w.nodes, func(other *Node) bool { return !other.Up() })
 	}
 
-	for id, records := range n.announced(one.key) {
+	for id, records := range announced(n, one.key) {
 		isActive := func(i schema.EndpointInstance) bool { return i.State != schema.EndpointStopped && !i.Finished }
 		if one.spec.NoFailover && isDown(id) && slices.ContainsFunc(records, isActive) {
 			return true
@@ -371,7 +371,7 @@ func (n *Node) awaitsCell(one *wanted) bool {
 	}
 
 	for slot := range one.spec.Replicas {
-		if owner := w.volumeOf(one.key, one.spec, slot).owner; owner != 0 && isDown(owner) {
+		if owner := volumeOf(w, one.key, one.spec, slot).owner; owner != 0 && isDown(owner) {
 			return true
 		}
 	}
@@ -394,16 +394,16 @@ func (n *Node) ownsMissingSlot(one *wanted) bool {
 
 // mayUseVolumes reports whether the data of a slot is available on this machine, or exists nowhere.
 func (n *Node) mayUseVolumes(one *wanted, slot uint16) bool {
-	w, h := n.world, n.world.volumeOf(one.key, one.spec, slot)
+	w, h := n.world, volumeOf(n.world, one.key, one.spec, slot)
 	switch {
 	case h.owner == 0:
-		mayWait := w.mayBeUnavailable(h) || one.spec.Group != ""
+		mayWait := mayBeUnavailable(w, h) || one.spec.Group != ""
 		return !w.exempt(mayWait, "EXEC-1, a new volume needs the other cells, and room for its whole group")
 	case h.owner != n.ID():
 		return false
 	}
 
-	return n.servesVolume(one.spec.VolumeGroup(one.key, slot)) || !w.exempt(w.mayBeUnavailable(h), "EXEC-1, the volume is not available")
+	return servesVolume(n, one.spec.VolumeGroup(one.key, slot)) || !w.exempt(mayBeUnavailable(w, h), "EXEC-1, the volume is not available")
 }
 
 // hasReplicaDown reports whether a slot does not serve, although it has used its volumes or is expected to.
@@ -417,8 +417,8 @@ func (n *Node) hasReplicaDown(one *wanted) bool {
 		key := schema.RolloutKey(schema.WorkloadName(one.key), fmt.Sprintf("%s%016x", schema.RolloutDone, slot))
 		archived, found := n.cell.Store().Get([]byte(key))
 		hasRun := found && !archived.Absent()
-		awaitsVolume := slices.ContainsFunc(n.world.nodes, func(other *Node) bool { return other.Up() && other.reserves(one.key, slot) })
-		if hasRun || awaitsVolume || n.world.volumeOf(one.key, one.spec, slot).owner != 0 {
+		awaitsVolume := slices.ContainsFunc(n.world.nodes, func(other *Node) bool { return other.Up() && reserves(other, one.key, slot) })
+		if hasRun || awaitsVolume || volumeOf(n.world, one.key, one.spec, slot).owner != 0 {
 			return true
 		}
 	}
@@ -501,7 +501,7 @@ func (w *World) uncordon(n *Node, id wire.CellID) {
 		}
 	}
 
-	n.setDrain(id, 0, func(r cell.Response) {
+	n.terminal().setDrain(id, 0, func(r cell.Response) {
 		if r.Status != api.OK {
 			w.Tracef("n%d uncordon %v: %d %s", n.Index, id, r.Status, r.Text)
 		}

@@ -97,7 +97,7 @@ func (n *Node) drain(target *Node, wantDrained, abandon bool, done func(cell.Res
 		flag = 1
 	}
 
-	n.setDrain(target.ID(), flag, func(r cell.Response) {
+	n.terminal().setDrain(target.ID(), flag, func(r cell.Response) {
 		n.world.Tracef("n%d drain n%d %t: %d %s", n.Index, target.Index, wantDrained, r.Status, r.Text)
 		if done != nil {
 			done(r)

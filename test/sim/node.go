@@ -128,7 +128,7 @@ func (n *Node) Boot() {
 		config.KeysMax = n.keysMax
 	}
 
-	config.Authority.TrustStore = n.loadTrust()
+	config.Authority.TrustStore = loadTrust(n)
 	config.JoinToken = &seal.Key{1}
 	config.Wall = func() time.Time { return time.Unix(1e9, 0).Add(w.now + n.WallError) }
 	if w.options.Configure != nil {
@@ -162,7 +162,7 @@ func (n *Node) Kill() {
 	}
 
 	n.world.Tracef("n%d killed", n.Index)
-	n.saveTrust()
+	saveTrust(n)
 	n.cell = nil
 	n.armed = 0
 	n.tick++
@@ -365,7 +365,7 @@ func (n *Node) connect(seed *Node, merge bool, done func(cell.Response)) {
 // Set writes a key; done gets the outcome.
 func (n *Node) Set(key string, value []byte, expect uint64, done func(cell.Response)) {
 	write := api.WriteRequest{Expect: expect, Key: key, Value: value}
-	n.write(api.CodeSet, write, func(r cell.Response) {
+	n.terminal().write(api.CodeSet, write, func(r cell.Response) {
 		n.world.Tracef("n%d set %s: %d %s", n.Index, key, r.Status, r.Text)
 		if done != nil {
 			done(r)
@@ -376,7 +376,7 @@ func (n *Node) Set(key string, value []byte, expect uint64, done func(cell.Respo
 // Delete deletes a key unconditionally.
 func (n *Node) Delete(key string) {
 	write := api.WriteRequest{Expect: api.ExpectAny, Key: key}
-	n.write(api.CodeDelete, write, func(r cell.Response) {
+	n.terminal().write(api.CodeDelete, write, func(r cell.Response) {
 		n.world.Tracef("n%d delete %s: %d %s", n.Index, key, r.Status, r.Text)
 	})
 }
@@ -388,7 +388,7 @@ func (n *Node) Resolve(key string, value []byte) {
 		return
 	}
 	write := api.WriteRequest{Expect: register.DotDigest(), Key: key, Value: value}
-	n.write(api.CodeResolve, write, func(r cell.Response) {
+	n.terminal().write(api.CodeResolve, write, func(r cell.Response) {
 		n.world.Tracef("n%d resolve %s: %d %s", n.Index, key, r.Status, r.Text)
 	})
 }

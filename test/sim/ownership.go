@@ -21,12 +21,12 @@ import (
 const volumeWithin = 8 * time.Minute
 
 // volumeOf returns the history of a replica's volumes in the main cluster. It is empty if they have not been created.
-func (w *World) volumeOf(key string, spec *workload.Spec, slot uint16) *groupHistory {
+func volumeOf(w *World, key string, spec *workload.Spec, slot uint16) *groupHistory {
 	return w.volumes.in(spec.VolumeGroup(key, slot), w.cluster)
 }
 
 // isFenced reports whether an instance has lost its volumes, or its machine has begun to hand them over.
-func (n *Node) isFenced(i *instance) bool {
+func isFenced(n *Node, i *instance) bool {
 	if len(i.runs.Volumes) == 0 {
 		return false
 	}
@@ -44,7 +44,7 @@ func (n *Node) isFenced(i *instance) bool {
 }
 
 // servesVolume reports whether an instance on the machine could write to a volume now.
-func (n *Node) servesVolume(name string) bool {
+func servesVolume(n *Node, name string) bool {
 	if r := n.blockd.find(name); r != nil {
 		return r.sent.GetServing()
 	}
@@ -54,24 +54,24 @@ func (n *Node) servesVolume(name string) bool {
 }
 
 // mayBeUnavailable reports whether so much is lost or down that a volume may have to wait for an operator.
-func (w *World) mayBeUnavailable(h *groupHistory) bool {
+func mayBeUnavailable(w *World, h *groupHistory) bool {
 	if h.members == nil { // a snapshot volume, which also waits if a failover would lose too much
 		return w.lostCells || slices.ContainsFunc(w.nodes, func(n *Node) bool { return !n.Up() })
 	}
 
-	voters, present := w.countVoters(h)
+	voters, present := countVoters(w, h)
 	return present <= voters/2 || w.forgot
 }
 
 // countVoters returns the number of voters of a synchronous volume, and how many of them are on cells that are up.
-func (w *World) countVoters(h *groupHistory) (voters, present int) {
+func countVoters(w *World, h *groupHistory) (voters, present int) {
 	for _, m := range h.members {
 		if !m.Voter {
 			continue
 		}
 
 		voters++
-		if slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.hasReplica(m) }) {
+		if slices.ContainsFunc(w.nodes, func(n *Node) bool { return hasReplica(n, m) }) {
 			present++
 		}
 	}
@@ -79,7 +79,7 @@ func (w *World) countVoters(h *groupHistory) (voters, present int) {
 	return voters, present
 }
 
-func (n *Node) hasReplica(m store.Member) bool {
+func hasReplica(n *Node, m store.Member) bool {
 	isMember := n.Up() && n.ID() == wire.CellID(m.Cell) && n.cell.ClusterID() == n.world.cluster
 	return isMember && slices.ContainsFunc(n.blockd.replicas, func(r *blockReplica) bool { return r.identity.Replica == m.Replica })
 }
@@ -89,10 +89,10 @@ func (n *Node) hasReplica(m store.Member) bool {
 func checkVolumes() *Checker {
 	return &Checker{
 		Name:       "VOLUME",
-		Unrepaired: func(w *World) error { return w.volumesWork(0) },
+		Unrepaired: func(w *World) error { return volumesWork(w, 0) },
 		Settled: func(w *World) error {
 			for began := w.now; ; {
-				err := w.volumesWork(min(workload.ReplicationFactorDefault, len(w.nodes)))
+				err := volumesWork(w, min(workload.ReplicationFactorDefault, len(w.nodes)))
 				if err == nil || w.now-began >= volumeWithin || w.Run(time.Second) != nil {
 					return err
 				}
@@ -102,21 +102,21 @@ func checkVolumes() *Checker {
 }
 
 // volumesWork returns an error unless each ready instance writes to its synchronous volume, which has enough voters.
-func (w *World) volumesWork(votersMin int) error {
+func volumesWork(w *World, votersMin int) error {
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
 			if !i.runs.IsSync() || i.state != reconcile.Ready || !works(i.runs.Image) {
 				continue
 			}
 
-			h := w.volumeOf(i.key, i.runs, i.id.Slot)
-			if w.exempt(w.mayBeUnavailable(h), "VOLUME, a majority is lost") {
+			h := volumeOf(w, i.key, i.runs, i.id.Slot)
+			if w.exempt(mayBeUnavailable(w, h), "VOLUME, a majority is lost") {
 				continue
 			}
 			if w.now-h.at > 2*writeInterval {
 				return fmt.Errorf("%s/%d on n%d has not written for %v", i.key, i.id.Slot, n.Index, w.now-h.at)
 			}
-			if _, present := w.countVoters(h); present < votersMin {
+			if _, present := countVoters(w, h); present < votersMin {
 				return fmt.Errorf("the volume of %s/%d has %d voters, want %d", i.key, i.id.Slot, present, votersMin)
 			}
 		}
@@ -126,7 +126,7 @@ func (w *World) volumesWork(votersMin int) error {
 }
 
 // announced returns the instance records that the cells have published for a workload, as the node has them.
-func (n *Node) announced(key string) map[wire.CellID][]schema.EndpointInstance {
+func announced(n *Node, key string) map[wire.CellID][]schema.EndpointInstance {
 	records := map[wire.CellID][]schema.EndpointInstance{}
 	n.cell.Store().Walk(schema.PrefixEndpoint, func(r crdt.Register) bool {
 		if cell, workloadKey, _, ok := schema.SplitEndpoint(string(r.Name())); ok && workloadKey == key {

@@ -138,7 +138,7 @@ func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
 		return nil
 	}
 
-	inPlace := action.Kind == reconcile.Prepare && n.reserves(action.Key, action.ID.Slot)
+	inPlace := action.Kind == reconcile.Prepare && reserves(n, action.Key, action.ID.Slot)
 	startsSuccessor := action.Kind == reconcile.Start && (works(spec.Image) || spec.Stateful)
 	if n.world.exempt(inPlace || startsSuccessor, "PROGRESS, a successor may have taken over") {
 		delete(p.served, name)
@@ -216,7 +216,7 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	if w.exempt(!hasVolumes && one.spec.NoFailover, "PROGRESS, no_failover") {
 		return nil
 	}
-	if w.exempt(w.firstUp().isRetired(one, spec), "PROGRESS, the revision is no longer signed") {
+	if w.exempt(w.firstUp().terminal().isRetired(one, spec), "PROGRESS, the revision is no longer signed") {
 		return nil
 	}
 
@@ -228,7 +228,7 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	machines := w.nodes
 	if hasVolumes {
 		var err error
-		machines, err = w.volumeHosts(one, slot)
+		machines, err = volumeHosts(w, one, slot)
 		if err != nil {
 			return err
 		}
@@ -256,8 +256,8 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 
 // volumeHosts returns the machine that has the volumes of a replica, if it is up. They must have an owner that is up,
 // unless too much is lost or the operator has forbidden a failover, and status says so.
-func (w *World) volumeHosts(one *wanted, slot uint16) ([]*Node, error) {
-	h, name := w.volumeOf(one.key, one.spec, slot), one.spec.VolumeGroup(one.key, slot)
+func volumeHosts(w *World, one *wanted, slot uint16) ([]*Node, error) {
+	h, name := volumeOf(w, one.key, one.spec, slot), one.spec.VolumeGroup(one.key, slot)
 	isPinned := slices.ContainsFunc(w.firstUp().wanted(), func(other wanted) bool {
 		return isRelated(one, &other) && (other.frozen || other.spec.NoFailover)
 	})
@@ -265,7 +265,7 @@ func (w *World) volumeHosts(one *wanted, slot uint16) ([]*Node, error) {
 	isReported := slices.ContainsFunc(w.firstUp().status().Volumes, func(v api.VolumeStatus) bool {
 		return v.Name == name && v.State == "unavailable"
 	})
-	if w.exempt(isReported && (isPinned || w.mayBeUnavailable(h)), "PROGRESS, the volume is unavailable") {
+	if w.exempt(isReported && (isPinned || mayBeUnavailable(w, h)), "PROGRESS, the volume is unavailable") {
 		return nil, nil
 	}
 

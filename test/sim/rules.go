@@ -74,7 +74,7 @@ func checkConflictFreezes() *Checker {
 			forcedLeave := n.forced && n.cell.Phase() == cell.Leaving
 			allowed = i == nil || w.exempt(forcedLeave, "SAFE-1, a leave is forced")
 			if !allowed {
-				allowed = (exclusive && duplicated(w, n, slot)) || w.exempt(n.isFenced(i), "SAFE-1, its volume moves")
+				allowed = (exclusive && duplicated(w, n, slot)) || w.exempt(isFenced(n, i), "SAFE-1, its volume moves")
 			}
 		} else if action.Kind == reconcile.Start {
 			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
@@ -103,7 +103,7 @@ func checkNothingStopsEarly() *Checker {
 		}
 
 		// The replicas of a volume tell a cell directly that it has lost the volume, whatever the state of its store.
-		if i := n.host.instances[action.ID]; i != nil && w.exempt(n.isFenced(i), "BOOT-NO-STOP, its volume has moved") {
+		if i := n.host.instances[action.ID]; i != nil && w.exempt(isFenced(n, i), "BOOT-NO-STOP, its volume has moved") {
 			return nil
 		}
 
@@ -385,11 +385,11 @@ func (n *Node) placedReplicas() (count int) {
 }
 
 // reserves reports whether the node's cell holds a reservation for a replica, which it may not have published yet.
-func (n *Node) reserves(key string, slot uint16) bool {
+func reserves(n *Node, key string, slot uint16) bool {
 	if at, found := n.reservations[slotName{key, slot}]; found && at == n.world.now {
 		return true
 	}
-	return slices.ContainsFunc(n.announced(key)[n.ID()], func(i schema.EndpointInstance) bool {
+	return slices.ContainsFunc(announced(n, key)[n.ID()], func(i schema.EndpointInstance) bool {
 		return i.Slot == slot && i.State == schema.EndpointReserved
 	})
 }
@@ -431,9 +431,9 @@ func (w *World) heartbeats(status *api.Status) (rate float64) {
 }
 
 // hasOrphanedCopies reports whether a snapshot volume has lost its owner, and no machine serves it.
-func (w *World) hasOrphanedCopies() bool {
+func hasOrphanedCopies(w *World) bool {
 	isOrphaned := func(c *volumeCopy) bool {
-		return !slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.servesVolume(c.Group) })
+		return !slices.ContainsFunc(w.nodes, func(n *Node) bool { return servesVolume(n, c.Group) })
 	}
 	return w.lostCells && slices.ContainsFunc(w.nodes, func(n *Node) bool { return slices.ContainsFunc(n.volumed.groups, isOrphaned) })
 }
@@ -442,7 +442,7 @@ func (w *World) hasOrphanedCopies() bool {
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
 		status := w.firstUp().status()
-		if w.exempt(w.hasOrphanedCopies(), "AVAIL-4, an unavailable volume keeps asking for votes") {
+		if w.exempt(hasOrphanedCopies(w), "AVAIL-4, an unavailable volume keeps asking for votes") {
 			return nil
 		}
 

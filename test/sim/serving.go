@@ -142,7 +142,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	if spec.EveryCell {
 		return n.mayLoseItsOwn(i, spec)
 	}
-	if w.exempt(i.id.Slot >= spec.Replicas && n.couldTakeReplica(&list[at]), "SERVING, a desired replica needs the cell of a surplus one") {
+	if w.exempt(i.id.Slot >= spec.Replicas && couldTakeReplica(n, &list[at]), "SERVING, a desired replica needs the cell of a surplus one") {
 		return nil
 	}
 
@@ -218,7 +218,7 @@ func (n *Node) couldReplace(i *instance, spec *workload.Spec) bool {
 }
 
 // couldTakeReplica reports whether the machine suits a workload of which a replica lacks the desired revision.
-func (n *Node) couldTakeReplica(one *wanted) bool {
+func couldTakeReplica(n *Node, one *wanted) bool {
 	suits, _ := n.offers(one.spec)
 	instances := n.world.instancesOf(one.hash)
 	for slot := range one.spec.Replicas {
@@ -232,7 +232,7 @@ func (n *Node) couldTakeReplica(one *wanted) bool {
 }
 
 // mayLackPeers reports whether a fault or a recent boot may have hidden all other cells from the machine's.
-func (n *Node) mayLackPeers() bool {
+func mayLackPeers(n *Node) bool {
 	w := n.world
 	isReachable := func(other *Node) bool { return other != n && other.QuietFor() >= faultFreeFor }
 	return w.now-n.booted < faultFreeFor || w.stormedWithin(faultFreeFor) || !slices.ContainsFunc(w.nodes, isReachable)
@@ -249,8 +249,8 @@ func excused(w *World, n *Node, i *instance, spec *workload.Spec) bool {
 		return other.host.instances[last.id] == last || !w.undisturbed()
 	})
 
-	return w.exempt(n.isFenced(i), "SERVING, its volume moves") ||
-		w.exempt(n.cell.Phase() == cell.Leaving && (n.forced || n.mayLackPeers()), "SERVING, a leave is forced or finds no peer") ||
+	return w.exempt(isFenced(n, i), "SERVING, its volume moves") ||
+		w.exempt(n.cell.Phase() == cell.Leaving && (n.forced || mayLackPeers(n)), "SERVING, a leave is forced or finds no peer") ||
 		w.exempt(surplus, "SERVING, a stateful workload is scaled down") ||
 		w.exempt(spec.Stateful && duplicate, "SERVING, duplicate of an exclusive replica")
 }

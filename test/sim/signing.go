@@ -35,38 +35,43 @@ type signing struct {
 	superseded map[wire.Dot]map[wire.CellID]uint64
 }
 
+// terminal is the operator's CLI, connected to one machine.
+type terminal struct{ *Node }
+
+func (n *Node) terminal() terminal { return terminal{n} }
+
 // requireSignatures pins the root key on all machines of a formed cluster, and waits until every cell is admitted.
-func (w *World) requireSignatures() bool {
+func requireSignatures(w *World) bool {
 	w.signing = signing{true, map[trust.Digest]*workload.Spec{}, map[wire.Dot]map[wire.CellID]uint64{}}
 	for _, n := range w.nodes {
 		n.input(func(now clock.Instant) { n.cell.Do(now, func() { n.cell.Authority().SetPin(rootKey, nil) }) })
 	}
 
 	for _, s := range trusttest.Roster("root", trust.ID(w.cluster), 1) {
-		w.nodes[0].store(s, nil)
+		w.nodes[0].terminal().store(s, nil)
 	}
-	w.After(100*time.Millisecond, w.admitAll)
+	w.After(100*time.Millisecond, func() { admitAll(w) })
 
 	return w.wait(stateWithin, "BOOT-2", func() bool {
-		return w.sameState() && !slices.ContainsFunc(w.nodes, func(n *Node) bool { return !n.hasAdmitted(n) })
+		return w.sameState() && !slices.ContainsFunc(w.nodes, func(n *Node) bool { return !n.terminal().hasAdmitted(n) })
 	})
 }
 
 // admitAll signs the identity of each machine that a random member does not know to be admitted, for the rest of the run.
-func (w *World) admitAll() {
-	w.After(admitInterval, w.admitAll)
+func admitAll(w *World) {
+	w.After(admitInterval, func() { admitAll(w) })
 	if seed := w.nodes[w.random.IntN(len(w.nodes))]; seed.activeInCluster() {
 		for _, n := range w.nodes {
-			seed.admit(n)
+			seed.terminal().admit(n)
 		}
 	}
 }
 
-func (n *Node) hasAdmitted(other *Node) bool {
+func (n terminal) hasAdmitted(other *Node) bool {
 	return len(n.trustStore().Heads[trust.PrefixAdmit+other.ID().String()]) > 0
 }
 
-func (n *Node) admit(other *Node) {
+func (n terminal) admit(other *Node) {
 	if n.world.signing.isRequired && !n.hasAdmitted(other) {
 		key := other.disk.identity.Public()
 		n.store(n.sign(trust.PrefixAdmit+other.ID().String(), key[:]), nil)
@@ -79,14 +84,14 @@ func (n *Node) trustStore() *trust.Store {
 }
 
 // saveTrust stands for meshd's saving of its trust store, which follows each change within a second.
-func (n *Node) saveTrust() {
+func saveTrust(n *Node) {
 	if n.world.signing.isRequired && n.cell != nil && !n.disk.full {
 		n.disk.trustStore = n.trustStore().Clone()
 	}
 }
 
 // loadTrust returns the saved trust store with the host's pin, or nil if the cluster requires no signatures.
-func (n *Node) loadTrust() *trust.Store {
+func loadTrust(n *Node) *trust.Store {
 	if !n.world.signing.isRequired {
 		return nil
 	}
@@ -100,7 +105,7 @@ func (n *Node) loadTrust() *trust.Store {
 }
 
 // sign returns a statement that supersedes those which the node's cell shows, like the CLI.
-func (n *Node) sign(subject string, value []byte) *trust.Statement {
+func (n terminal) sign(subject string, value []byte) *trust.Statement {
 	w, shown := n.world, n.trustStore()
 	s := &trust.Statement{Subject: subject, Value: value, Header: trust.Header{
 		Cluster: shown.Cluster, Epoch: shown.Epoch, Cell: trust.ID(n.ID()), Revision: uint64(w.now.Milliseconds()) + 1,
@@ -141,7 +146,7 @@ func (g *signing) noteSuperseded(s *trust.Statement, heads []*trust.Statement) {
 }
 
 // chooseRollback returns the digest of the current spec or, if that is unproven, of its own rollback revision.
-func (n *Node) chooseRollback(key string) (digest trust.Digest) {
+func (n terminal) chooseRollback(key string) (digest trust.Digest) {
 	var good trust.Digest
 	if register, found := n.cell.Store().Get([]byte(schema.RolloutKey(schema.WorkloadName(key), schema.RolloutGood))); found {
 		_, value, _ := register.Latest()
@@ -162,7 +167,7 @@ func (n *Node) chooseRollback(key string) (digest trust.Digest) {
 	return digest
 }
 
-func (n *Node) store(s *trust.Statement, done func()) {
+func (n terminal) store(s *trust.Statement, done func()) {
 	n.Command(cell.Request{Code: api.CodeStatement, Payload: s.Encode()}, func(r cell.Response) {
 		n.world.Tracef("n%d stores %s: %d %s", n.Index, s.Subject, r.Status, r.Text)
 		if done != nil && r.Status == api.OK {
@@ -182,7 +187,7 @@ func (n *Node) next(step func()) {
 }
 
 // write sends a write, and repeats it with a signature if the cell asks for one.
-func (n *Node) write(code api.Code, request api.WriteRequest, done func(cell.Response)) {
+func (n terminal) write(code api.Code, request api.WriteRequest, done func(cell.Response)) {
 	n.Command(cell.Request{Code: code, Payload: request.Append(nil)}, func(r cell.Response) {
 		if r.Errno != api.ErrorUnsigned || !n.world.signing.isRequired {
 			done(r)
@@ -197,12 +202,12 @@ func (n *Node) write(code api.Code, request api.WriteRequest, done func(cell.Res
 }
 
 // declare signs and stores a value, and then calls done.
-func (n *Node) declare(subject, value string, done func()) {
+func (n terminal) declare(subject, value string, done func()) {
 	n.next(func() { n.store(n.sign(subject, []byte(value)), done) })
 }
 
 // forget removes another cell from the cluster, with a signature if that needs one.
-func (n *Node) forget(id wire.CellID, done func(cell.Response)) {
+func (n terminal) forget(id wire.CellID, done func(cell.Response)) {
 	request := cell.Request{Code: api.CodeForget, Payload: binary.BigEndian.AppendUint64(nil, uint64(id))}
 	n.Command(request, func(r cell.Response) {
 		if r.Errno != api.ErrorUnsigned {
@@ -214,7 +219,7 @@ func (n *Node) forget(id wire.CellID, done func(cell.Response)) {
 }
 
 // setDrain drains a cell or, with the flag 0, uncordons it. It signs that if necessary.
-func (n *Node) setDrain(id wire.CellID, flag byte, done func(cell.Response)) {
+func (n terminal) setDrain(id wire.CellID, flag byte, done func(cell.Response)) {
 	n.Command(drainRequest(id, flag), func(r cell.Response) {
 		if r.Errno != api.ErrorUnsigned || !n.world.signing.isRequired {
 			done(r)
@@ -257,7 +262,7 @@ func workloadIn(record *wire.Record) (key string, value []byte, ok bool) {
 }
 
 // signedRollback returns the revision to which the operator has allowed a workload to return, or nil.
-func (n *Node) signedRollback(key string) *workload.Spec {
+func (n terminal) signedRollback(key string) *workload.Spec {
 	for _, head := range n.trustStore().Heads[key] {
 		if spec := n.world.signing.specs[head.Rollback]; spec != nil {
 			return new(*spec)
@@ -267,7 +272,7 @@ func (n *Node) signedRollback(key string) *workload.Spec {
 }
 
 // isRetired reports whether the operator's signatures no longer let a revision start.
-func (n *Node) isRetired(one *wanted, spec *workload.Spec) bool {
+func (n terminal) isRetired(one *wanted, spec *workload.Spec) bool {
 	if !n.world.signing.isRequired || spec.InstanceDigest() == one.applied.InstanceDigest() {
 		return false
 	}
