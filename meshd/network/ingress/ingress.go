@@ -272,9 +272,8 @@ func (c *Controller) isCutOff() bool {
 // workloads that sort last are then refused.
 func (c *Controller) routes() (routes, refused []api.Route) {
 	taken := map[string]bool{}
-	isCutOff := c.isCutOff()
 	for key, spec := range c.workloads.Exposed() {
-		isExpected := !isCutOff && c.workloads.ExpectsInstance(key)
+		isExpected := c.workloads.ExpectsInstance(key)
 		for _, i := range spec.Ingress {
 			route := api.Route{
 				Host: i.Host, Path: i.Path, Workload: schema.WorkloadName(key), Port: i.Port, TLS: i.TLS.String(),
@@ -295,6 +294,12 @@ func (c *Controller) routes() (routes, refused []api.Route) {
 
 			route.Endpoints = c.network.RouteEndpoints(route.Workload, spec, i)
 			routes, taken[i.Name()] = append(routes, route), true
+		}
+	}
+
+	if len(routes) > 0 && c.isCutOff() { // a cell without routes need not count its peers
+		for i := range routes {
+			routes[i].Expected = false
 		}
 	}
 
