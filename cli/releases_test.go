@@ -361,5 +361,5 @@ func TestOnlyPlainStatusStaysLocal(t *testing.T) {
 func TestCellWithoutPeersAcceptsAChangeWithAWarning(t *testing.T) {
 	d := newFake(t)
 	d.peers = api.CatchUp{Peers: 2, Living: 2}
-	d.run(web2, "apply", "-f", "-").expectError(t, exit.OK, "reached none of its 2 peers")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.OK, "reached no other cell")
 }

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 )
 
@@ -122,8 +121,7 @@ func (s *Session) catchUpOnce(awaitsSync bool) {
 	w.caughtUp[s.Path] = true
 
 	if result.Peers > 0 && result.Answered == 0 {
-		s.App.Talk("warning: this cell reached none of its %s, so it may not know of recent changes",
-			output.Counted(result.Peers, "peer"))
+		s.App.Talk("warning: this cell reached no other cell, so it may not know of recent changes")
 	}
 }
 

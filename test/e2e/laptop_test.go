@@ -153,8 +153,9 @@ func (f remoteFixture) failOver() {
 
 	f.shell("colloid cells", "warning: host1: ", "using host2")
 	f.shell("colloid context ls", "host2, host1")
-	if output := f.shell("colloid exec shop-db/0 -- cat /tmp/runs"); output != "run\n" {
-		f.t.Errorf("got %q, want one run and no warning", output)
+	output := f.shell("colloid exec shop-db/0 -- cat /tmp/runs", "reached no other cell")
+	if strings.Count(output, "run\n") != 1 || strings.Contains(output, "host1") {
+		f.t.Errorf("got %q, want one run and no attempt to reach the dead host", output)
 	}
 
 	f.shell(`sed -i 's/"cluster": "/&other/' .config/colloid/contexts.json`)
