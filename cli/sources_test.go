@@ -95,7 +95,8 @@ func TestProjectUsesOnlyItsOwnFiles(t *testing.T) {
 func TestProjectCannotChooseOtherFilesThroughItsVariables(t *testing.T) {
 	c := newClone(t)
 	c.write("shop/compose.yaml", webService+"environment: [LEAK]")
-	c.link(".env", "other/.env")
+	c.write("other/invalid", "hunter2 $$ {")
+	c.link(".env", "other/invalid")
 	c.apply("").expectError(t, exit.Usage, "--allow-path")
 	c.apply("", "--env-file", "../other/.env").expectError(t, exit.OK)
 

@@ -1,6 +1,9 @@
 package client
 
 import (
+	"errors"
+	"io/fs"
+	"os"
 	"slices"
 	"strings"
 
@@ -16,7 +19,17 @@ func (s *Session) Qualify(name string) string {
 		return name
 	}
 
-	files, err := compose.DefaultFiles(nil)
+	// Only the names of the services are used, so a regular file needs no consent. An error must not quote it, though.
+	sources, usesOutside := s.App.ProjectFiles(".", Consent{}), false
+	sources.Consent = func(path string) error {
+		usesOutside = true
+		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+			return fs.ErrInvalid
+		}
+		return nil
+	}
+
+	files, err := compose.DefaultFiles(nil, sources)
 	if err != nil || len(files) == 0 {
 		return name
 	}
@@ -30,11 +43,10 @@ func (s *Session) Qualify(name string) string {
 		return name // the caller's own request reports a problem with the cell
 	}
 
-	// Only the names of the services are used, so there is nothing to consent to.
-	sources := s.App.ProjectFiles(".", Consent{})
-	sources.Consent = func(string) error { return nil }
-
 	project, err := compose.Open(compose.Options{Files: files, Discovered: true, Sources: sources})
+	if err != nil && usesOutside {
+		err = errors.New("the project cannot be read: see `colloid convert`")
+	}
 	if err != nil {
 		s.App.Talk("warning: cannot tell whether %s is a service: %v", name, err)
 		return name

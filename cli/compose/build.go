@@ -73,6 +73,10 @@ const sshAgent = "ssh-agent"
 
 // admitBuild checks all that the builder would read from this machine.
 func (p *Project) admitBuild(b *types.BuildConfig) error {
+	if strings.HasSuffix(dockerfileOf(b), ".in") {
+		return errors.New("the Dockerfile's name ends in .in, so Buildah and Podman would let it #include any file; rename it")
+	}
+
 	sources := []string{b.Context, dockerfileOf(b)}
 	var fields []string // of arguments that the builder splits at commas
 
@@ -102,7 +106,7 @@ func (p *Project) admitBuild(b *types.BuildConfig) error {
 			return err
 		}
 	}
-	return nil
+	return p.files.CheckLinks(b.Context)
 }
 
 // dockerfileOf returns the value of --file. Compose has made a local context absolute. A Dockerfile is relative to the

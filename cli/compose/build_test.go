@@ -3,8 +3,11 @@ package compose
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+
+	"colloid.net/cli/filetree"
 )
 
 func builds(t *testing.T, services string) (string, error) {
@@ -46,15 +49,38 @@ func TestBuildSettingsAreNeverIgnored(t *testing.T) {
 func TestBuildReadsOnlyTheProjectsFiles(t *testing.T) {
 	const secrets = "}}\nsecrets: {inside: {file: build.go}, outside: {file: ../cli.go}}"
 	for section, want := range map[string]string{
-		"context: ..":                       "outside the project",
-		"context: ., dockerfile: ../cli.go": "outside the project",
-		"context: ., secrets: [outside]":    "outside the project",
-		"context: ., ssh: [id=../cli.go]":   "outside the project",
-		"context: ., ssh: [default]":        "ssh-agent",
+		"context: ., dockerfile: Dockerfile.in":                                "#include",
+		"context: ..":                                                          "outside the project",
+		"context: ., dockerfile: ../cli.go":                                    "outside the project",
+		"context: ., secrets: [outside]":                                       "outside the project",
+		"context: ., ssh: [id=../cli.go]":                                      "outside the project",
+		"context: ., ssh: [default]":                                           "ssh-agent",
 		"context: ., secrets: [{source: inside, target: 'a,src=/etc/passwd'}]": "has a comma",
 	} {
 		if _, err := builds(t, "  web: {build: {"+section+secrets); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %q", section, err, want)
 		}
+	}
+}
+
+func TestBuildContextHasNoLinkToAKey(t *testing.T) {
+	home, context := t.TempDir(), t.TempDir()
+	key := filepath.Join(home, "key")
+	if err := os.WriteFile(key, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(home, filepath.Join(context, "link")); err != nil {
+		t.Fatal(err)
+	}
+
+	p, err := Open(Options{
+		Files: []string{"-"}, Input: []byte("name: shop\nservices: {web: {build: " + context + "}}"), Build: true,
+		Sources: &filetree.Project{Root: context, Private: []string{key}},
+	})
+	if err == nil {
+		_, err = p.Builds("linux/amd64")
+	}
+	if !strings.Contains(fmt.Sprint(err), "never sent") {
+		t.Errorf("got %v", err)
 	}
 }

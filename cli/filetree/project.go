@@ -107,13 +107,8 @@ func (p *Project) Admit(path string) error {
 		return fmt.Errorf("cannot tell where %s leads: %w", path, err)
 	}
 
-	for _, private := range p.Private {
-		switch {
-		case Contains(private, resolved):
-			return fmt.Errorf("%s leads to %s: %w", path, private, ErrPrivate)
-		case Contains(resolved, private):
-			return fmt.Errorf("%s contains %s: %w; move that elsewhere, or name a smaller directory", path, private, ErrPrivate)
-		}
+	if err := p.checkPrivate(path); err != nil {
+		return err
 	}
 
 	// A checkout's .git is not part of what its author has published. In CI, it holds the access token.
@@ -124,6 +119,34 @@ func (p *Project) Admit(path string) error {
 		return nil
 	}
 	return p.Consent(resolved)
+}
+
+func (p *Project) checkPrivate(path string) error {
+	for _, private := range p.Private {
+		switch {
+		case Contains(private, path):
+			return fmt.Errorf("%s leads to %s: %w", path, private, ErrPrivate)
+		case Contains(path, private):
+			return fmt.Errorf("%s contains %s: %w; move that elsewhere, or name a smaller directory", path, private, ErrPrivate)
+		}
+	}
+	return nil
+}
+
+// CheckLinks refuses a directory with a link to a private path. It is for a reader that may follow links, as some
+// versions of Buildah do.
+func (p *Project) CheckLinks(directory string) error {
+	root, err := Resolve(directory)
+	if err != nil {
+		return nil // its reader reports that
+	}
+
+	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.Type() != fs.ModeSymlink {
+			return nil // the reader runs as the same user, and so cannot list that directory either
+		}
+		return p.checkPrivate(path)
+	})
 }
 
 // ReadFile returns the content of a secret or a mounted file.

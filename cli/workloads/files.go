@@ -81,7 +81,7 @@ func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
 		return nil
 	}
 
-	f.files, err = compose.DefaultFiles(f.compose.EnvFiles)
+	f.files, err = compose.DefaultFiles(f.compose.EnvFiles, f.sourcesOf(a, ""))
 	if err != nil {
 		return rejected(err.Error())
 	}

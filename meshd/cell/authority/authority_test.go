@@ -264,3 +264,11 @@ func TestCellThatMissedADeletionRaisesAnAlarm(t *testing.T) {
 	c.receive(c.sign("admin", web, "", func(s *trust.Statement) { s.Revision = 3 }))
 	c.expectSpec(t, web, "")
 }
+
+func TestRevisionThatOutlivesItsKeyIsCritical(t *testing.T) {
+	c := newSignedCell()
+	c.receive(c.sign("shop", "spread.shop-back", "v1"))
+	c.receive(roster("root", 2)...)
+	c.Run(transition + time.Second)
+	c.expectAlarm(t, "critical: spread.shop-back was signed under an earlier roster by a key that has been removed")
+}

@@ -89,6 +89,15 @@ func (c *Controller) Status(status *api.Status) {
 	for _, s := range c.trustStore.Statements() {
 		isSpec := s.IsWorkload() && len(s.Value) > 0
 		if isSpec && s.Epoch < c.trustStore.Epoch && c.transitionEnds == clock.Never {
+			// The admin who removed the key has not seen this revision, so the key may have signed it afterwards.
+			if _, isListed := c.trustStore.Operator(s.Signer); !isListed && !c.bundles.enabled {
+				alarm(api.AlarmTrustOldSignature.Critical(
+					s.Subject+" was signed under an earlier roster by a key that has been removed, and other cells may not know of it",
+					"review it, then restart or delete it from this cell, as with `colloid --ssh HOST delete`").
+					ForWorkload(s.Subject).Everywhere())
+				continue
+			}
+
 			hint := "review it, then restart or delete it from this cell"
 			if status.Control != nil && !status.Control.Trusted {
 				hint = "the control plane signs it again once it has a quorum: see `colloid cluster control status`"
