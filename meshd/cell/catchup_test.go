@@ -126,3 +126,18 @@ func TestCutOffCellSaysThatItReachedNoPeer(t *testing.T) {
 		t.Errorf("the write was refused: %s", r.Text)
 	}
 }
+
+func TestLeavingCellWaitsUntilItsPeersKnow(t *testing.T) {
+	w := cluster(t, sim.Options{Seed: 1, Cells: 3})
+	w.Isolate(w.Node(0))
+	w.After(700*time.Millisecond, w.Heal)
+	if r := ask(t, w, w.Node(0), cell.Request{Code: api.CodeLeave, Payload: []byte{0, 5}}); r.Status != api.OK {
+		t.Fatal(r.Text)
+	}
+
+	w.Node(0).PowerOff()
+	w.Run(time.Minute)
+	if result, _ := catchUp(t, w, w.Node(1)); result.Peers != 1 {
+		t.Errorf("the cell that has left still counts as a member: %+v", result)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"colloid.net/meshd/cell/admission"
 	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/cell/membership"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/seal"
@@ -101,6 +102,10 @@ func (h lifecycleHost) PhaseChanged() {
 	h.c.statusIncarnation++
 	h.c.announceSelf()
 	h.c.controllers.clusterChanged()
+}
+
+func (h lifecycleHost) IsGossiping() bool {
+	return h.c.gossip.Deadline() != clock.Never || h.c.late.deadline() != clock.Never
 }
 
 func (h lifecycleHost) Departed() {

@@ -49,6 +49,8 @@ type Host interface {
 	PhaseChanged()
 	// Departed announces that the cell is gone.
 	Departed()
+	// IsGossiping reports whether some gossip has yet to be sent or acknowledged.
+	IsGossiping() bool
 }
 
 // Persistence is the cell's state directory.

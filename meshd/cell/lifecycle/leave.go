@@ -16,6 +16,7 @@ type leaveAttempt struct {
 	gone    bool
 	left    []api.LeftInstance // instances left running
 	sent    int
+	goneAt  clock.Instant
 	next    clock.Instant
 	reply   func(controller.Response) // nil while a revoked cell waits for the operator
 	revoked bool
@@ -56,8 +57,12 @@ func (l *Lifecycle) Revoked() {
 	l.host.PhaseChanged()
 }
 
-// leaveLinger is how long the cell gossips its GONE status before it discards the cluster.
-const leaveLinger = 500 * time.Millisecond
+const (
+	// leaveLinger is how long the cell gossips its GONE status before it discards the cluster.
+	leaveLinger = 500 * time.Millisecond
+	// leaveLingerMax applies while gossip is unacknowledged. Peers that miss the status would report this cell as dead.
+	leaveLingerMax = 3 * time.Second
+)
 
 // Flags of a LEAVE request.
 const (
@@ -147,6 +152,7 @@ func (l *Lifecycle) TickLeave() {
 		}
 
 		attempt.gone, attempt.left = true, evacuator.Remaining()
+		attempt.goneAt = l.host.Now()
 		attempt.next = l.host.Now().Add(leaveLinger)
 		l.host.Departed()
 
@@ -161,9 +167,17 @@ func (l *Lifecycle) TickLeave() {
 	}
 
 	// A revoked cell has no reply function until an operator runs `colloid cells leave`, and keeps its state until then.
-	if attempt.reply != nil && attempt.next.Reached(l.host.Now()) {
-		l.left()
+	now := l.host.Now()
+	if attempt.reply == nil || !attempt.next.Reached(now) {
+		return
 	}
+
+	if l.host.IsGossiping() && now.Sub(attempt.goneAt) < leaveLingerMax {
+		attempt.next = now.Add(leaveLinger)
+		return
+	}
+
+	l.left()
 }
 
 // bootingRefusal returns the reason it is unsafe to leave before syncing, or "".

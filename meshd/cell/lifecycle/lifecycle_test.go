@@ -47,6 +47,7 @@ func (c *testCell) Restore() bool                        { return true }
 func (c *testCell) Admitted() bool                       { return true }
 func (c *testCell) CanWrite() bool                       { return true }
 func (c *testCell) Departed()                            { c.departed = true }
+func (c *testCell) IsGossiping() bool                    { return false }
 func (c *testCell) StateChanged()                        {}
 func (c *testCell) SaveSnapshot()                        {}
 func (c *testCell) OwnWritesLost()                       {}
