@@ -9,6 +9,10 @@ import (
 	"colloid.net/runnerd/procfs"
 )
 
+// unconfirmedWithdrawal is how long a shutdown lets the edges learn that an instance with routes stops. runnerd cannot
+// ask them, so it covers distant and busy hosts.
+const unconfirmedWithdrawal = 1500 * time.Millisecond
+
 // stopDenied stops an instance that host policy or its backend has refused, and then reports it as denied.
 func stopDenied(s *Supervisor, i *instance, grace time.Duration, refusal error) {
 	s.stop(i, grace, "", refusal.Error())
@@ -45,6 +49,9 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 	var withdrawal time.Duration
 	if s.releasing && i.phase == phaseRunning && i.ready == readinessReady {
 		withdrawal = workload.WithdrawalWait
+		if len(i.spec.Ingress)+len(i.routePorts) > 0 {
+			withdrawal = unconfirmedWithdrawal
+		}
 	}
 
 	s.enter(i, phaseStopping, reason)

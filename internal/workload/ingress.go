@@ -21,8 +21,8 @@ const (
 	IngressHoldSecondsMax = 180
 )
 
-// WithdrawalWait is the time between the announcement that a ready instance with routes stops, and its stop signal. The
-// edges need it to begin holding requests, which an exiting instance would cut off.
+// WithdrawalWait is the least time between the announcement that a ready instance with routes stops, and its stop signal.
+// The edges need it to begin holding requests, which an exiting instance would cut off.
 const WithdrawalWait = 250 * time.Millisecond
 
 // TLSMode selects the source of a route's certificate.

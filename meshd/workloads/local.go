@@ -101,6 +101,8 @@ type supervisor struct {
 	ownership *ownership
 	helper    Helper
 
+	stillRoute func(name string) bool // see SetEdges; may be nil
+
 	actions, actionsDelayed uint64
 }
 

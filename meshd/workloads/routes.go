@@ -43,8 +43,33 @@ func (l *localInstance) isWarmingUp() bool {
 	return l.exists() && l.actual.State == reconcile.Starting && l.actual.PID != 0
 }
 
+// The stop of an instance with routes waits until the edges confirm that they know of it, but at most withdrawalMax.
+const (
+	withdrawalMax  = 3 * time.Second
+	withdrawalPoll = 25 * time.Millisecond
+)
+
+// SetEdges connects the ingress. stillRoute reports whether an edge may still send requests to a local instance of the
+// named workload that is stopping.
+func (o *Orchestrator) SetEdges(stillRoute func(name string) bool) {
+	o.supervisor.stillRoute = stillRoute
+}
+
 // awaitsEdges reports whether the stop of an instance has to wait until the edges know of it.
 func (sv *supervisor) awaitsEdges(view *workloadView, l *localInstance) bool {
 	hasRoutes := len(l.spec.Ingress) > 0 || (view.spec != nil && len(view.spec.Ingress) > 0)
-	return hasRoutes && l.actual.State == reconcile.Ready && !sv.elapsed(view, l.since, workload.WithdrawalWait)
+	if !hasRoutes || l.actual.State != reconcile.Ready {
+		return false
+	}
+	if !sv.elapsed(view, l.since, workload.WithdrawalWait) {
+		return true
+	}
+
+	isConfirmed := sv.stillRoute == nil || !sv.stillRoute(view.name)
+	if isConfirmed || sv.host.Now().Sub(l.since) >= withdrawalMax {
+		return false
+	}
+
+	sv.wakeAt(view, sv.host.Now().Add(withdrawalPoll))
+	return true
 }

@@ -85,3 +85,28 @@ func isUnanswered(route api.Route, report api.RouteReport) bool {
 	mayWork := func(e api.RouteEndpoint) bool { return report.States[e.ID] != api.EndpointEjected }
 	return len(ready) > 0 && !slices.ContainsFunc(ready, mayWork)
 }
+
+// StillRoute reports whether a working edge has yet to confirm that a local instance of a workload is stopping.
+func (c *Controller) StillRoute(name string) bool {
+	self := c.host.Self().ID.String()
+	routes, _ := c.routes()
+	routes = slices.DeleteFunc(routes, func(r api.Route) bool { return r.Workload != name })
+
+	for cell, edge := range c.edges() {
+		if !edge.Up || edge.Suspected {
+			continue
+		}
+
+		for _, route := range routes {
+			states := c.decodeReport(cell, route).States
+			isUnconfirmed := func(e api.RouteEndpoint) bool {
+				return e.Cell == self && e.Stopping && states[e.ID] != api.EndpointDraining
+			}
+			if slices.ContainsFunc(route.Endpoints, isUnconfirmed) {
+				return true
+			}
+		}
+	}
+
+	return false
+}
