@@ -54,6 +54,8 @@ func (c *testCell) Path(id wire.CellID) controller.Path {
 func (c *testCell) Use(wire.CellID)   {}
 func (c *testCell) Probe(wire.CellID) {}
 
+func (c *testCell) Send(wire.CellID, wire.Type, []byte) {}
+
 // Challenge returns the address as its token.
 func (c *testCell) Challenge(_ wire.CellID, address netip.Addr) controller.Token {
 	return address.As16()
@@ -276,4 +278,19 @@ func TestPeerCannotClaimTheTrafficOfOtherMachines(t *testing.T) {
 		t.Errorf("containers are led to its edge from %v", edge)
 	}
 	expect(proofLifetime, "[] []")
+}
+
+func FuzzAddressProof(f *testing.F) {
+	f.Add(make([]byte, len(controller.Token{})))
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		c, address := newCell(), netip.MustParseAddr("203.0.113.9")
+		p, token := c.network.peer(lowPeer), controller.Token{1}
+		p.claim.Addresses, p.proofs = []netip.Addr{address}, map[netip.Addr]*proof{address: {token: token}}
+
+		c.network.receiveChallenge(lowPeer, payload)
+		c.network.receiveProof(lowPeer, payload)
+		if isProven := p.proofs[address].isProven; isProven != slices.Equal(payload, token[:]) {
+			t.Errorf("proven: %t", isProven)
+		}
+	})
 }
