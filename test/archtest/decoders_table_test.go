@@ -11,6 +11,8 @@ var unfuzzed = map[string]string{
 	"cli/filetree Project.ReadFile":            "copies bytes unparsed",
 	"cli/filetree Project.ReadDirectory":       "copies bytes unparsed",
 	"cli/compose references.Load":              "returns an earlier error, and reads nothing",
+	"cli/workloads/builder machinePolicy":      "reads the operator's own file unparsed",
+	"cli/workloads/builder writePolicy":        "passes the operator's own file to encoding/json",
 	"cli/filetree tree.add":                    "copies bytes unparsed",
 	"cli/security RepeatReview":                "prints the lines of its own file",
 	"test/sim memoryFile.Read":                 "copies bytes unparsed",

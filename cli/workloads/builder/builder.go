@@ -80,6 +80,13 @@ func (b Builder) Build(ctx context.Context, arguments []string, log io.Writer) e
 	}
 	if b != "docker" {
 		subcommand = append(subcommand, "--format=docker") // the OCI format drops HEALTHCHECK
+
+		policy, err := writePolicy()
+		if err != nil {
+			return fmt.Errorf("%s build: %w", b, err)
+		}
+		defer os.Remove(policy)
+		subcommand = append(subcommand, "--signature-policy="+policy)
 	}
 
 	command := b.command(ctx, append(subcommand, arguments...)...)
