@@ -31,7 +31,7 @@ import (
 // script that begins with "!" must also succeed despite each lie. One that begins with "@" runs with a control plane.
 var signingCommands = map[string][]string{
 	"apply": {
-		"! apply -f shop3.colloid", "apply -f shop2.colloid", "apply -f blog/compose.yaml --remove-orphans",
+		"! apply -f shop3.colloid", unchangedApply, "apply -f blog/compose.yaml --remove-orphans",
 		"apply -f edited.colloid", "apply -f volume.colloid", "scale idle=1; apply -f loaded.colloid",
 	},
 	"rollback":     {"! rollback shop --yes --remove-orphans"},
@@ -92,6 +92,9 @@ var signingCommands = map[string][]string{
 	// hosts that lead to the old root key. A rebuild then runs backups restore.
 	"init": nil, "cluster rebuild": nil, "trust recover": nil,
 }
+
+// unchangedApply is the one script that signs nothing with honest hosts, and so must sign nothing with a liar either.
+const unchangedApply = "apply -f shop2.colloid"
 
 // otherCommands neither sign nor choose anything to delete in the cluster. The console's actions run the commands above.
 var otherCommands = strings.Split("backups ls,backups now,cells accept-loss,cells approve,cells leave,cells log-level,cells ls,"+
@@ -436,8 +439,8 @@ func (l *laptop) lies(host, script string) []lie {
 func (l *laptop) withstand(t *testing.T, host, script string) {
 	honest := l.cluster()
 	want, r := l.effects(honest, script)
-	if len(want) == 0 {
-		t.Fatalf("with honest hosts, it signs nothing: %+v", r)
+	if (len(want) == 0) != (script == unchangedApply) {
+		t.Fatalf("with honest hosts, it has %d effects: %+v", len(want), r)
 	}
 
 	lies := l.lies(host, script)
