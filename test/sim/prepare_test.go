@@ -228,8 +228,13 @@ func TestDenialMovesFailoverCandidate(t *testing.T) {
 	starts := w.starts()
 	run(t, w, time.Hour)
 	next := w.failoverCandidateOf("spread.web")
-	if next == nil || next == first || next.host.Prepared != 1 || first.host.Prepared != 1 || refused[first.Index] != 1 {
-		t.Errorf("denied by %v; the next candidate is %v", refused, next)
+	if next == nil || next == first || next.host.Prepared == 0 {
+		t.Fatalf("denied by %v, but no other candidate has prefetched", refused)
+	}
+
+	// The cause may have gone, so the host is asked again, with backoff.
+	if asked := refused[first.Index]; asked < 2 || asked > 8 || next.host.Prepared > asked {
+		t.Errorf("in an hour, the first candidate was asked %d times and the next %d times", asked, next.host.Prepared)
 	}
 	if w.starts() != starts || len(first.host.instances) != 0 {
 		t.Error("the denial moved an instance")

@@ -125,7 +125,10 @@ func (c *causes) judge(w *World, n *Node, action reconcile.Action) error {
 	age := w.now - since
 	disturbed := slices.DeleteFunc(slices.Clone(w.nodes), func(other *Node) bool { return other.QuietFor() >= age })
 	hasFault := slices.Contains(disturbed, n) || len(disturbed) > 1 || w.stormedWithin(age)
-	isRequested := isEdited || isSentAway
+
+	// Another replica has taken refuge on its machine, so one of the two moves on when a cell is free.
+	isDoubledUp := slices.ContainsFunc(n.host.sorted(), func(other *instance) bool { return other != i && other.key == i.key })
+	isRequested := isEdited || isSentAway || isDoubledUp
 	if isRequested || hasFailed || hasFault {
 		return nil
 	}
