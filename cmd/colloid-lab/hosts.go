@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
@@ -71,11 +72,14 @@ func (h *hostsLab) with(f func(*cluster.Hosts) error) error {
 	return f(hosts)
 }
 
+var layoutUsage = "where the first three hosts are: " + strings.Join(cluster.LayoutNames(), ", ")
+
 func (h *hostsLab) up() *cobra.Command {
 	var count int
-	var packages string
+	var packages, layoutName string
 	command := &cobra.Command{Use: "up", Short: "Boot the hosts and leave them running", Args: cobra.NoArgs}
 	command.Flags().IntVar(&count, "hosts", 3, "number of hosts")
+	command.Flags().StringVar(&layoutName, "layout", "lan", layoutUsage)
 	command.Flags().StringVar(&packages, "packages", "",
 		`directory with the output of "make packages" (default: package the binaries, which needs the source tree)`)
 
@@ -87,7 +91,12 @@ func (h *hostsLab) up() *cobra.Command {
 			return errors.New(`the hosts already exist; remove them with "colloid-lab hosts down", or use --name`)
 		}
 
-		options := cluster.HostsOptions{Name: h.prefix(), Hosts: count, Binaries: h.binaries, Detached: true}
+		layout, err := cluster.FindLayout(layoutName)
+		if err != nil {
+			return err
+		}
+
+		options := cluster.HostsOptions{Name: h.prefix(), Hosts: count, Layout: layout, Binaries: h.binaries, Detached: true}
 		hosts, err := cluster.StartHosts(command.Context(), options)
 		if err != nil {
 			return err

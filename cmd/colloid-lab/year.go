@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/test/chaos"
+	"colloid.net/test/cluster"
 )
 
 func (l *lab) year() *cobra.Command {
@@ -22,11 +23,13 @@ func (l *lab) year() *cobra.Command {
 	}
 
 	var verbose bool
+	var layoutName string
 	var options chaos.Options
 	year := chaos.YearOptions{Output: os.Stdout}
 	flags := command.Flags()
 	flags.IntVar(&year.Events, "events", 0, "number of events (default: one of each kind)")
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed that selects the events (default: from the clock)")
+	flags.StringVar(&layoutName, "layout", "lan", layoutUsage)
 	flags.StringVar(&year.Packages, "packages", "", `directory with the output of "make packages" (default: package the binaries)`)
 	flags.DurationVar(&options.Timeout, "timeout", 5*time.Minute, "longest wait for each recovery")
 	flags.DurationVar(&year.Interval, "interval", 200*time.Millisecond, "pause between two requests of a client")
@@ -37,7 +40,13 @@ func (l *lab) year() *cobra.Command {
 			return errors.New("--events, --interval and --timeout must be positive")
 		}
 
+		layout, err := cluster.FindLayout(layoutName)
+		if err != nil {
+			return err
+		}
+
 		year.Kinds = kinds
+		year.Layout = layout
 		scenario, err := chaos.Year(year)
 		if err != nil {
 			return err

@@ -22,11 +22,12 @@ import (
 
 // YearOptions configure Year. Interval and Output are required.
 type YearOptions struct {
-	Events   int           // how many to draw; 0 means one of each kind
-	Kinds    []string      // the kinds to draw from; empty means all of YearKinds
-	Packages string        // directory of the release to install; if empty, Options.Binaries are packaged
-	Interval time.Duration // between two requests of a client
-	Output   io.Writer     // receives the timeline and the table of downtime
+	Events   int            // how many to draw; 0 means one of each kind
+	Kinds    []string       // the kinds to draw from; empty means all of YearKinds
+	Packages string         // directory of the release to install; if empty, Options.Binaries are packaged
+	Layout   cluster.Layout // of the cluster's three hosts
+	Interval time.Duration  // between two requests of a client
+	Output   io.Writer      // receives the timeline and the table of downtime
 }
 
 // Year returns a scenario that lives with a cluster as its owner does. It sets up hosts with the README's commands,

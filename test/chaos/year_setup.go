@@ -50,7 +50,8 @@ func (y *year) setUp() {
 }
 
 func (y *year) startMachines() {
-	machines, err := cluster.StartHosts(y.ctx, cluster.HostsOptions{Name: ClusterName, Hosts: 4, Binaries: y.Binaries})
+	options := cluster.HostsOptions{Name: ClusterName, Hosts: 4, Layout: y.options.Layout, Binaries: y.Binaries}
+	machines, err := cluster.StartHosts(y.ctx, options)
 	if err == nil {
 		y.machines = machines
 		y.cleanup = append(y.cleanup, y.stopMachines)

@@ -25,6 +25,7 @@ type Host struct {
 
 	set   *Hosts
 	index int
+	port  hostPort
 }
 
 // hostTimeout limits the wait for a boot, a shutdown or the end of a host's processes.
@@ -189,7 +190,7 @@ func (h *Host) Pause() error {
 
 // Resume undoes Pause and Disconnect.
 func (h *Host) Resume() error {
-	if err := h.onSwitch("set", port(h.index), "master", bridgeName); err != nil {
+	if err := h.onSwitch("set", port(h.index), "master", h.port.bridge); err != nil {
 		return err
 	}
 

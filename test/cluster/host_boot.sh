@@ -12,7 +12,8 @@ nsenter --net="$SWITCH" ip link set "$PORT" master "$BRIDGE" up
 ip link set lo up
 ip link set eth0 up
 ip address add "$ADDRESS" dev eth0
-ip route add default via "$GATEWAY"
+# Most hosts use CUBIC. A route can select it even if this machine's settings forbid it as a namespace's default.
+ip route add default via "$GATEWAY" congctl cubic
 
 # The file stands for the platter: a write that reaches it survives a power cut, so it need not be synced in turn.
 barrier=nobarrier

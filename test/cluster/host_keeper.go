@@ -117,11 +117,11 @@ func (h *Host) bootCommand(powered context.Context) *exec.Cmd {
 		"KEY=" + filepath.Join(h.set.Home(), "id.pub"),
 		"CONTROLLERS=" + strings.Join(hostControllers, "|"),
 		"SWITCH=" + h.set.network.names()[0],
-		"BRIDGE=" + bridgeName,
+		"BRIDGE=" + h.port.bridge,
 		"PORT=" + port(h.index),
 		fmt.Sprintf("MAC=02:00:00:00:01:%02x", h.index+1),
-		fmt.Sprintf("ADDRESS=%s/24", h.Address),
-		fmt.Sprintf("GATEWAY=%s", h.set.Operator()),
+		fmt.Sprintf("ADDRESS=%s", h.port.address),
+		fmt.Sprintf("GATEWAY=%s", h.port.gateway),
 		"SERVICE_VARIABLE=" + launch.GossipDelayVariable + "=" + os.Getenv(launch.GossipDelayVariable),
 	}
 	return boot

@@ -24,12 +24,13 @@ type HostsOptions struct {
 	Name     string // prefix of the directory: "colloid-hosts"
 	Hosts    int    // default 3
 	Binaries string // directory with the laptop's colloid
+	Layout   Layout // default: one LAN
 	// Detached lets the hosts outlive the calling process. Otherwise they lose power when it exits.
 	Detached bool
 }
 
-// Hosts is a set of fresh Debian machines on one LAN, and a laptop that can log in to them as root@host1, admin@host2 and
-// so on. Colloid is not installed on them.
+// Hosts is a set of fresh Debian machines, and a laptop that can log in to them as root@host1, admin@host2 and so on.
+// Colloid is not installed on them.
 type Hosts struct {
 	// Cluster has no cells. It provides the directory and the laptop's place in the network.
 	*Cluster
@@ -96,12 +97,16 @@ func StartHosts(ctx context.Context, options HostsOptions) (*Hosts, error) {
 		return nil, err
 	}
 
+	options.Hosts = cmp.Or(options.Hosts, 3)
+	if err := options.Layout.check(options.Hosts); err != nil {
+		return nil, err
+	}
+
 	directory := filepath.Join(os.TempDir(), fmt.Sprintf("%s-%d-%d", options.Name, os.Getpid(), made.Add(1)))
 	if err := os.Mkdir(directory, 0o755); err != nil {
 		return nil, err
 	}
 
-	options.Hosts = cmp.Or(options.Hosts, 3)
 	s := &Hosts{Cluster: &Cluster{Directory: directory, network: loopback{}}, record: hostsRecord{Options: options}}
 	if err := s.start(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -121,7 +126,7 @@ func (s *Hosts) start(ctx context.Context) error {
 
 	s.network = network
 	s.addHosts()
-	for _, step := range []func() error{s.createGroups, s.save, s.describe, s.createLaptop} {
+	for _, step := range []func() error{s.createGroups, s.save, s.describe, s.createSites, s.createLaptop} {
 		if err := step(); err != nil {
 			return err
 		}
@@ -133,8 +138,9 @@ func (s *Hosts) start(ctx context.Context) error {
 func (s *Hosts) addHosts() {
 	for i := range s.record.Options.Hosts {
 		name := fmt.Sprint("host", i+1)
+		port := s.portOf(i)
 		s.All = append(s.All, &Host{
-			Name: name, Address: s.network.address(i), Directory: filepath.Join(s.Directory, name), set: s, index: i,
+			Name: name, Address: port.address.Addr(), Directory: filepath.Join(s.Directory, name), set: s, index: i, port: port,
 		})
 	}
 }
@@ -207,7 +213,7 @@ func (s *Hosts) Each(f func(*Host) error) error {
 
 // Close cuts the power of all hosts, and removes their disks, the network and the laptop. It may be called twice.
 func (s *Hosts) Close() error {
-	problems := []error{s.Each((*Host).PowerOff)}
+	problems := []error{s.Each((*Host).PowerOff), s.stopLinks()}
 	for _, group := range s.record.Groups {
 		problems = append(problems, removeGroups(groupTree(group)))
 	}

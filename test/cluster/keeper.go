@@ -31,6 +31,8 @@ func RunKeeper() {
 		err = keep(os.Args[1:])
 	case os.Getenv(hostKeeperVariable) != "":
 		err = keepHost(os.Args[1])
+	case os.Getenv(linksVariable) != "":
+		err = serveLinks(os.Args[1])
 	case os.Getenv(slowDiskVariable) != "":
 		err = serveSlowDisk(os.Getenv(slowDiskVariable), os.Args[1], os.Args[2])
 	default:

@@ -78,13 +78,19 @@ type hostsFixture struct {
 
 func startHosts(t *testing.T, count int) hostsFixture {
 	t.Helper()
+	return startHostsIn(t, count, cluster.Layout{})
+}
+
+func startHostsIn(t *testing.T, count int, layout cluster.Layout) hostsFixture {
+	t.Helper()
 	directory := needHosts(t)
 	binaries, err := programs()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	hosts, err := cluster.StartHosts(t.Context(), cluster.HostsOptions{Name: "colloid-e2e", Hosts: count, Binaries: binaries})
+	options := cluster.HostsOptions{Name: "colloid-e2e", Hosts: count, Layout: layout, Binaries: binaries}
+	hosts, err := cluster.StartHosts(t.Context(), options)
 	if err != nil {
 		t.Fatal(err)
 	}
