@@ -167,6 +167,28 @@ func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
 	}
 }
 
+func TestAlarmFromBeforeAJoinIsCleared(t *testing.T) {
+	t.Parallel()
+	w := form(t, Options{Seed: 1, Cells: 2})
+	hook := startWebhook(w)
+	late := w.AddNode()
+	late.outside = true
+	late.Boot()
+	run(t, w, 10*time.Second)
+
+	late.Cell().RaiseAlarm(api.AlarmStateDamaged.Critical("the disk has failed", ""))
+	if run(t, w, time.Minute); hook.count("disk has failed", false) != 1 {
+		t.Fatalf("got %+v", hook.received)
+	}
+
+	late.Connect(w.Node(0))
+	run(t, w, time.Second)
+	late.Cell().ClearAlarm(api.AlarmStateDamaged)
+	if run(t, w, 2*time.Minute); len(hook.open) != 0 {
+		t.Fatalf("the webhook still knows %q", hook.open)
+	}
+}
+
 func TestRefusedNotificationBlocksNoOther(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2})

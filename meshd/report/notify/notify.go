@@ -46,6 +46,11 @@ type Controller struct {
 	queues   map[string]map[wire.CellID]uint64 // positions, by webhook
 	notified map[string]map[string]record      // by webhook and alarm ID
 
+	// hostname names this cell in the records. It is known once notifyd has asked.
+	hostname string
+	// brought holds the records about this cell from the cluster that it was in before, until notifyd next asks.
+	brought map[string]map[string]record
+
 	due     clock.Instant
 	started clock.Instant // of the first check, or 0
 
@@ -68,10 +73,15 @@ func (c *Controller) Registration() controller.Registration {
 	}
 }
 
-// Reset implements controller.Controller.
+// Reset implements controller.Controller. A cell brings the records about itself into its next cluster, where nobody
+// would otherwise know that a webhook still waits for the end of those alarms.
 func (c *Controller) Reset() {
+	for _, told := range c.notified {
+		maps.DeleteFunc(told, func(_ string, r record) bool { return r.host == "" || r.host != c.hostname })
+	}
+
 	*c = Controller{
-		host: c.host, alarms: c.alarms, due: clock.Never,
+		host: c.host, alarms: c.alarms, brought: c.notified, due: clock.Never,
 		queues:    map[string]map[wire.CellID]uint64{},
 		notified:  map[string]map[string]record{},
 		offers:    map[string]clock.Instant{},

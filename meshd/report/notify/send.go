@@ -61,6 +61,8 @@ func (c *Controller) serve(payload []byte, reply func(controller.Response)) {
 		return
 	}
 
+	c.hostname = c.nameOf(c.host.Self().ID)
+	c.publishBrought(request.Webhook)
 	c.renewOffer(request)
 	if request.Delivered != nil {
 		c.recordDelivery(request.Webhook, *request.Delivered)
@@ -72,6 +74,23 @@ func (c *Controller) serve(payload []byte, reply func(controller.Response)) {
 	}
 
 	reply(controller.JSON(answer))
+}
+
+// publishBrought writes the records that this cell has brought from another cluster.
+func (c *Controller) publishBrought(webhook string) {
+	for _, id := range byUrgency(c.brought[webhook]) {
+		c.recordDelivery(webhook, c.notification(id, c.brought[webhook][id]))
+	}
+	delete(c.brought, webhook)
+}
+
+// nameOf returns the name of a cell in notifications, or "" if it is not a member.
+func (c *Controller) nameOf(cell wire.CellID) string {
+	m, known := c.host.Member(cell)
+	if !known {
+		return ""
+	}
+	return cmp.Or(m.Contact.Hostname, cell.String())
 }
 
 // checkRequest returns an error if notifyd's request is malformed, or would add too many webhooks.
@@ -247,12 +266,8 @@ func (c *Controller) allRaised() map[string]record {
 			continue
 		}
 
-		r := record{code: alarm.Code, severity: alarm.Severity, text: alarm.Text, hint: alarm.Hint}
 		reporter, _ := wire.DecodeCellID(alarm.Reporter)
-		if m, known := c.host.Member(reporter); known {
-			r.host = cmp.Or(m.Contact.Hostname, alarm.Reporter)
-		}
-		raised[id] = r
+		raised[id] = record{code: alarm.Code, severity: alarm.Severity, host: c.nameOf(reporter), text: alarm.Text, hint: alarm.Hint}
 	}
 
 	return raised

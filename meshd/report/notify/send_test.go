@@ -21,6 +21,8 @@ func (h *fakeHost) Self() controller.Self             { return controller.Self{I
 func (h *fakeHost) Now() clock.Instant                { return 1 }
 func (h *fakeHost) Publish(name string, value []byte) { h.written[name] = value }
 
+func (h *fakeHost) Member(wire.CellID) (m controller.Member, known bool) { return m, false }
+
 type noAlarms struct{}
 
 func (noAlarms) Raised() map[string]api.Alarm { return nil }
