@@ -347,7 +347,7 @@ func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 			}
 
 			if n.cell.Store().Root() == w.Node(0).cell.Store().Root() {
-				if err := samePlan(w.Node(0), n); err != nil {
+				if err := samePlan(w.Node(0), n, false); err != nil {
 					t.Errorf("seed %d: %v", seed, err)
 				}
 			}

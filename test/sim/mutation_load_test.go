@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -362,6 +363,19 @@ func TestPrefetchCheckerFires(t *testing.T) {
 			broken(t, "PREFETCH", shared, func(w *World) { w.After(60*time.Second, func() { breaking(w) }) })
 		})
 	}
+
+	// The requests bypass the check of the plan, as they would if every cell took itself for the candidate.
+	t.Run("on every machine", func(t *testing.T) {
+		single := slices.Clone(shared)
+		single[0].Replicas = 1
+		brokenIn(t, 3*time.Minute, nil, "PREFETCH", single, func(w *World) {
+			w.After(60*time.Second, func() {
+				for _, n := range w.Nodes() {
+					n.host.held = map[reconcile.InstanceID]string{{}: "spread.web"}
+				}
+			})
+		})
+	})
 }
 
 // The owner's directory is emptied under a running instance.

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -24,9 +25,11 @@ type preparing struct {
 
 	Prepared int             // requests received
 	here     map[string]bool // images and modules on the disk
-	line     []reconcile.Action
-	busy     bool
-	fetched  int // fetch attempts
+	// held maps the requests that have not been withdrawn to their workloads. runnerd keeps their images.
+	held    map[reconcile.InstanceID]string
+	line    []reconcile.Action
+	busy    bool
+	fetched int // fetch attempts
 }
 
 // In random runs, one in fetchFailsOneIn prefetches fails.
@@ -46,6 +49,11 @@ func (h *host) prepare(action reconcile.Action) {
 		h.answer(action, "")
 		return
 	}
+
+	if h.held == nil {
+		h.held = map[reconcile.InstanceID]string{}
+	}
+	h.held[action.ID] = action.Key
 
 	if h.Deny != nil {
 		if reason := h.Deny(spec); reason != "" {
@@ -68,6 +76,7 @@ func (h *host) prepare(action reconcile.Action) {
 
 // withdraw removes a queued request. One in progress still completes.
 func (h *host) withdraw(action reconcile.Action) {
+	delete(h.held, action.ID)
 	h.line = slices.DeleteFunc(h.line, func(a reconcile.Action) bool { return a.ID == action.ID })
 }
 
@@ -122,7 +131,7 @@ func (h *host) answer(action reconcile.Action, failure string) {
 
 // dropPreparing discards all requests when the connection closes.
 func (h *host) dropPreparing() {
-	h.line, h.busy = nil, false
+	h.held, h.line, h.busy = nil, nil, false
 	h.connection++
 }
 
@@ -138,33 +147,78 @@ func (h *host) fetchTime(spec *workload.Spec) time.Duration {
 // checkPrefetch verifies that a cell prefetches only for updates, moves or as a failover candidate, only with authoritative
 // state, and with bounded concurrency.
 func checkPrefetch() *Checker {
-	return &Checker{Name: "PREFETCH", Action: func(w *World, n *Node, action reconcile.Action) error {
-		if action.Kind != reconcile.Prepare {
+	still := stillness{}
+	look := func(w *World) error {
+		isStill := true
+		for _, n := range w.nodes {
+			isStill = n.awake() && still.observe(n) && isStill
+		}
+		if !isStill {
 			return nil
 		}
 
-		w.examined("PREFETCH")
-		spec, err := workload.Decode(action.Spec)
-		plan := n.Orchestrator().Plan(action.Key)
-		planned := slices.ContainsFunc(plan.Steps, func(s decide.Step) bool { return s.Record.Slot == action.ID.Slot })
+		return checkCandidates(w)
+	}
 
-		// An update or a move also prepares a process, so that host policy checks it before anything stops.
-		isMoving := n.assembly.Volumes.Destination(action.Key, action.ID.Slot) != 0
-		isAboutToStart := planned || isMoving
-		justified := err == nil && (placement.Fetches(spec) || isAboutToStart)
-		switch {
-		case !justified:
-			return fmt.Errorf("n%d prefetches %s, which has no image or module", n.Index, action.Key)
-		case n.cell.Phase() == cell.Booting || !n.cell.MayStart():
-			return fmt.Errorf("n%d prefetches %s while the cell is %s and must not start instances", n.Index, action.Key, n.cell.Phase())
-		case len(n.host.line)+1 > reconcile.PreparesMax:
-			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
+	return &Checker{Name: "PREFETCH", Action: checkPrefetchRequest, Every: stillAfter, Periodic: look}
+}
+
+// checkCandidates counts the machines that keep the image of a workload without having a replica of it. In a still cluster,
+// each replica has at most one failover candidate, and one destination for its volumes.
+func checkCandidates(w *World) error {
+	first := w.firstUp()
+	for _, one := range first.wanted() {
+		if one.frozen {
+			continue
 		}
 
-		if plan.Prefetch || planned || isMoving {
-			return nil
+		limit := int(max(one.spec.Replicas, one.applied.Replicas))
+		if len(one.spec.Volumes) > 0 {
+			limit *= 2
 		}
 
-		return fmt.Errorf("n%d prefetches %s but is not a failover candidate", n.Index, action.Key)
-	}}
+		candidates, records := 0, announced(first, one.key)
+		for _, n := range w.nodes {
+			keepsImage := slices.Contains(slices.Collect(maps.Values(n.host.held)), one.key)
+			if keepsImage && len(records[n.ID()]) == 0 {
+				candidates++
+			}
+		}
+		if candidates > limit {
+			return fmt.Errorf("%d machines keep the image of %s for a failover, want at most %d", candidates, one.key, limit)
+		}
+	}
+
+	return nil
+}
+
+// checkPrefetchRequest verifies the form of one request, and that it follows from the cell's own plan.
+func checkPrefetchRequest(w *World, n *Node, action reconcile.Action) error {
+	if action.Kind != reconcile.Prepare {
+		return nil
+	}
+
+	w.examined("PREFETCH")
+	spec, err := workload.Decode(action.Spec)
+	plan := n.Orchestrator().Plan(action.Key)
+	planned := slices.ContainsFunc(plan.Steps, func(s decide.Step) bool { return s.Record.Slot == action.ID.Slot })
+
+	// An update or a move also prepares a process, so that host policy checks it before anything stops.
+	isMoving := n.assembly.Volumes.Destination(action.Key, action.ID.Slot) != 0
+	isAboutToStart := planned || isMoving
+	justified := err == nil && (placement.Fetches(spec) || isAboutToStart)
+	switch {
+	case !justified:
+		return fmt.Errorf("n%d prefetches %s, which has no image or module", n.Index, action.Key)
+	case n.cell.Phase() == cell.Booting || !n.cell.MayStart():
+		return fmt.Errorf("n%d prefetches %s while the cell is %s and must not start instances", n.Index, action.Key, n.cell.Phase())
+	case len(n.host.line)+1 > reconcile.PreparesMax:
+		return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
+	}
+
+	if plan.Prefetch || planned || isMoving {
+		return nil
+	}
+
+	return fmt.Errorf("n%d prefetches %s but is not a failover candidate", n.Index, action.Key)
 }

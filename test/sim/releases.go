@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
@@ -37,6 +38,10 @@ func (n *Node) deploy(key string, value []byte) {
 	}
 
 	id := fmt.Sprintf("%016x", w.random.Uint64())
+	if spec, err := workload.Decode(value); err == nil {
+		w.releasedImages[id] = spec.ImageDigest
+	}
+
 	n.Set(key, value, api.ExpectAny, func(r cell.Response) {
 		w.After(time.Millisecond, func() {
 			if r.Status == api.OK && n.run == run {
@@ -157,10 +162,23 @@ func (c *copier) checkRemoval(digest [32]byte) {
 	w := c.node.world
 	w.examined("RELEASE")
 
-	inUse, _ := c.node.assembly.ImagesInUse()
-	if _, isNamed := inUse[digest]; isNamed && copiesOf(w, digest) == 0 {
+	if slices.Contains(imagesInUse(c.node), digest) && copiesOf(w, digest) == 0 {
 		w.fail("RELEASE", "n%d has removed the last copy of an image that is in use", c.node.Index)
 	}
+}
+
+// imagesInUse returns the images of the workloads in a cell's store, and of the releases that it offers to operators.
+func imagesInUse(n *Node) (digests [][32]byte) {
+	for _, one := range n.wanted() {
+		if !one.frozen {
+			digests = append(digests, one.applied.ImageDigest, one.spec.ImageDigest)
+		}
+		for _, release := range n.releases(schema.WorkloadName(one.key)) {
+			digests = append(digests, n.world.releasedImages[release.ID])
+		}
+	}
+
+	return digests
 }
 
 func copiesOf(w *World, digest [32]byte) (copies int) {
@@ -203,8 +221,7 @@ func compareReleases(w *World) error {
 		}
 	}
 
-	inUse, _ := first.assembly.ImagesInUse()
-	for digest := range inUse {
+	for _, digest := range imagesInUse(first) {
 		copies, want := copiesOf(w, digest), min(pushed.Copies, len(w.nodes))
 		if copies > 0 && copies < want {
 			return fmt.Errorf("a pushed image has %d copies, want %d", copies, want)

@@ -207,7 +207,7 @@ func TestConflictPlanIsOrderIndependent(t *testing.T) {
 		}
 
 		for _, n := range w.Nodes() {
-			if err := samePlan(w.Node(0), n); err != nil {
+			if err := samePlan(w.Node(0), n, false); err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
 		}

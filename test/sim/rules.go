@@ -310,15 +310,42 @@ func difference(a, b *crdt.Store) string {
 	return text
 }
 
+// stillness notices the cells whose state has stopped changing in a world without faults. Such a cell has had time for
+// every decision, and knows nothing that the others do not.
+type stillness map[*Node]observedRoot
+
+type observedRoot struct {
+	root  uint64
+	since time.Duration
+}
+
+// stillAfter is longer than any delay between a change and the decisions that follow from it.
+const stillAfter = 10 * time.Second
+
+// observe notes the state of a cell, and reports whether it is still.
+func (s stillness) observe(n *Node) bool {
+	w, root := n.world, n.cell.Store().Root()
+	if seen, found := s[n]; !found || seen.root != root {
+		s[n] = observedRoot{root, w.now}
+	}
+	return w.now-s[n].since >= stillAfter && w.undisturbed()
+}
+
 // checkSamePlan verifies EXEC-2: equal state gives equal plans, at any time.
+//
+// A cell that is not still may have a reason to differ, and is compared only if it claims to have none. A still cell is
+// compared whatever it claims.
 func checkSamePlan() *Checker {
+	still := stillness{}
 	look := func(w *World) error {
 		plans := make(map[uint64]*Node)
 		for _, n := range w.nodes {
 			if !n.awake() || n.cell.ClusterID() != w.cluster {
 				continue
 			}
-			if w.exempt(!n.Orchestrator().PlanIsShared(), "EXEC-2, the plan depends on local knowledge") {
+
+			isStill := still.observe(n)
+			if w.exempt(!isStill && !n.Orchestrator().PlanIsShared(), "EXEC-2, a fault or a change is recent") {
 				continue
 			}
 
@@ -331,7 +358,7 @@ func checkSamePlan() *Checker {
 			if first.placedReplicas() > 0 {
 				w.examined("EXEC-2")
 			}
-			if err := samePlan(first, n); err != nil {
+			if err := samePlan(first, n, isStill); err != nil {
 				return err
 			}
 		}
@@ -342,10 +369,15 @@ func checkSamePlan() *Checker {
 	return &Checker{Name: "EXEC-2", Every: 10 * time.Second, Periodic: look, Settled: look}
 }
 
-func samePlan(a, b *Node) error {
+func samePlan(a, b *Node, isStill bool) error {
 	for _, one := range a.wanted() {
 		// The replicas of a volume learn of a new owner from its election, before the store has it.
-		if a.world.exempt(a.disagreesOnOwner(b, one.key), "EXEC-2, a volume is changing owners") {
+		if a.world.exempt(!isStill && a.disagreesOnOwner(b, one.key), "EXEC-2, a volume is changing owners") {
+			continue
+		}
+
+		// Each cell times its own wait for the cell of a job.
+		if a.world.exempt(one.spec != nil && one.spec.Job && a.world.lostCells && isStill, "EXEC-2, a job may wait for a lost cell") {
 			continue
 		}
 

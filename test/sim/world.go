@@ -67,6 +67,8 @@ type World struct {
 	Failure error  // first violation; Run stops there
 	cluster uint64 // ID of the main cluster
 
+	releasedImages map[string][32]byte // by the ID of the release
+
 	changes    int              // faults, their ends and operator commands so far
 	lostCells  bool             // a machine has lost its state, or has left
 	forgot     bool             // an operator has run forget
@@ -96,8 +98,9 @@ func New(options Options) *World {
 		routers: make(map[netip.Addr]*router),
 		drained: make(map[int]struct{}),
 
-		examinations: make(map[string]int),
-		started:      make(map[string][]*instance),
+		examinations:   make(map[string]int),
+		started:        make(map[string][]*instance),
+		releasedImages: make(map[string][32]byte),
 	}
 
 	w.network.init(w, options.Network)
