@@ -498,7 +498,7 @@ func (c *signedCluster) removeVolume(host string, payload []byte) error {
 
 	subject := "volume." + request.Name + ".rm.17"
 	if request.Remove && c.store.Heads[subject] == nil {
-		return c.wantSignature(host, "remove volume", subject+": this cluster requires an operator's signature")
+		return c.wantSignature(host, "remove volume", subject)
 	}
 	return nil
 }

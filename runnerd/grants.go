@@ -124,7 +124,7 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 		return "", fmt.Errorf("this grant of operator %s was used before: grants are single-use", who.Name)
 	}
 	if len(g.used) >= grantsMax {
-		return "", fmt.Errorf("%d grants were used within %v: try again in a minute", grantsMax, grantLifetime)
+		return "", fmt.Errorf("this host allows %d grants within %v, and all are used: stop the script that uses them", grantsMax, grantLifetime)
 	}
 
 	g.used[signed.Nonce] = expiry

@@ -123,7 +123,7 @@ func TestUsedGrantsAreBounded(t *testing.T) {
 	}
 
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 9)
-	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now); err == nil || !strings.Contains(err.Error(), "try again") {
+	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now); err == nil || !strings.Contains(err.Error(), "all are used") {
 		t.Fatal(err)
 	}
 

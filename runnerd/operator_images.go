@@ -78,19 +78,43 @@ func (s *Supervisor) instancesOf(digest image.Digest) (keys []string) {
 	return keys
 }
 
-// inUse returns the error for removing an image that has users. It names their workloads, if any are left.
-func (o *operators) inUse(i *image.Image) error {
-	var keys []string
-	o.supervisor.do(func() { keys = slices.Compact(o.supervisor.instancesOf(i.Digest)) })
+// Limits of the wait for the last users of an image, which are stopping.
+const (
+	releaseTimeout  = 10 * time.Second
+	releaseInterval = 100 * time.Millisecond
+)
+
+// awaitUnused waits for instances that are stopping to release an image. If a workload still has it, the error names that.
+func (o *operators) awaitUnused(ctx context.Context, i *image.Image) error {
+	hasUsers := i.Users > 0
+	for began := time.Now(); hasUsers; {
+		var keys []string
+		o.supervisor.do(func() { keys = slices.Compact(o.supervisor.instancesOf(i.Digest)) })
+		if len(keys) > 0 {
+			return errImageInUse(i.Digest, keys)
+		}
+		if time.Since(began) > releaseTimeout {
+			return fmt.Errorf("image %s is in use here, by an instance that has not finished stopping: see `colloid ps`", i.Digest)
+		}
+
+		time.Sleep(releaseInterval)
+		list, err := o.list(ctx)
+		if err != nil {
+			return err
+		}
+		hasUsers = slices.ContainsFunc(list, func(now image.Image) bool { return now.Digest == i.Digest && now.Users > 0 })
+	}
+
+	return nil
+}
+
+func errImageInUse(digest image.Digest, keys []string) error {
 	who := strings.Join(keys[:min(len(keys), 3)], ", ")
 	if len(keys) > 3 {
 		who += fmt.Sprintf(" and %d more", len(keys)-3)
 	}
-	if who == "" {
-		return fmt.Errorf("image %s is in use here, by an instance that is stopping: try again", i.Digest)
-	}
 
-	return fmt.Errorf("image %s is in use here, by %s: delete the workload, or have it run elsewhere", i.Digest, who)
+	return fmt.Errorf("image %s is in use here, by %s: delete the workload, or have it run elsewhere", digest, who)
 }
 
 // prune removes unused images, except prefetched ones, which would be pulled again.
@@ -148,8 +172,8 @@ func (o *operators) remove(ctx context.Context, what string) error {
 		if len(names) > 0 && len(names) < len(found[0].References) {
 			return o.supervisor.images.Remove(ctx, found[0].Digest, names...)
 		}
-		if found[0].Users > 0 {
-			return o.inUse(&found[0])
+		if err := o.awaitUnused(ctx, &found[0]); err != nil {
+			return err
 		}
 
 		err := o.supervisor.images.Remove(ctx, found[0].Digest)

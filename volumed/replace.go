@@ -299,7 +299,7 @@ var errNoFallback = errors.New("nothing was changed, because too few cells can k
 func (r *replacement) secureHead(ctx context.Context) error {
 	// It shares chunks with older snapshots, and those may have decayed.
 	if err := r.verify(ctx, r.replica.Head(), r.want); err != nil {
-		return fmt.Errorf("nothing was changed: %w; try again", err)
+		return fmt.Errorf("nothing was changed: %w; if the snapshot is damaged, bring back a cell that has a copy of it", err)
 	}
 	if err := r.copyHead(ctx); err != nil {
 		return fmt.Errorf("%w (%w): see `colloid volume df`", errNoFallback, err)

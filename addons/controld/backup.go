@@ -41,6 +41,15 @@ func (m *Member) backup(*http.Request, []byte) (any, error) {
 // copyState returns a copy of the state. A member that has had no leader since it started has applied only its
 // snapshot, so the copy then also gets the rest of its log, whose last entries may be uncommitted.
 func (n *node) copyState() (*fsm.State, error) {
+	state, isConsistent, err := n.tryCopyState()
+	if !isConsistent { // a leader was elected meanwhile, so the applied state is now complete
+		state, _, err = n.tryCopyState()
+	}
+	return state, err
+}
+
+// tryCopyState is like copyState, but gives up if the first leader is elected while it reads the log.
+func (n *node) tryCopyState() (state *fsm.State, isConsistent bool, err error) {
 	applied, leaderless := n.raft.AppliedIndex(), n.raft.CommitIndex() == 0
 	var replica node
 	text, err := n.Snapshot()
@@ -57,8 +66,8 @@ func (n *node) copyState() (*fsm.State, error) {
 	}
 
 	if leaderless && (n.raft.CommitIndex() != 0 || n.raft.AppliedIndex() != applied) {
-		err = errors.New("a leader was elected during the backup: try again")
+		return nil, false, errors.New("the state has changed during the backup")
 	}
 
-	return &replica.state, err
+	return &replica.state, true, err
 }

@@ -225,13 +225,13 @@ func (s *Session) Request(what string, code api.Code, payload []byte, sign func(
 	return sign()
 }
 
-// SignatureWanted makes a request that the cells may answer by naming something to sign. It returns the text of that
-// refusal as two hosts give it, or "" if the request has succeeded.
+// SignatureWanted makes a request that the cells may answer by naming something to sign. It returns that as two
+// hosts give it, or "" if the request has succeeded.
 func (s *Session) SignatureWanted(what string, code api.Code, payload []byte) (string, error) {
 	return Agree(s, what, func(host *Session) (string, error) {
 		err := host.Call(code, payload, nil)
-		if NeedsSignature(err) {
-			return err.Error(), nil
+		if refusal, ok := errors.AsType[*api.ReplyError](err); ok && refusal.Errno == api.ErrorUnsigned {
+			return refusal.Text, nil
 		}
 		return "", err
 	})

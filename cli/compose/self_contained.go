@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,9 @@ func (noFiles) Load(context.Context, string) (string, error) {
 	return "", fmt.Errorf("extends: %w", ErrNotSelfContained)
 }
 
+// unnamed is the name that the loader gives a project whose file has none.
+const unnamed = "colloid-unnamed-project"
+
 // openSelfContained returns the project in o.Input. It reads no file and no environment variable.
 func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 	details := types.ConfigDetails{
@@ -35,7 +39,7 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 	}
 
 	confine := func(options *loader.Options) {
-		options.SetProjectName(o.Name, o.Name != "")
+		options.SetProjectName(cmp.Or(o.Name, unnamed), o.Name != "")
 		options.Profiles = o.Profiles
 		options.ResourceLoaders = []loader.ResourceLoader{noFiles{}}
 		options.SkipInclude = true
@@ -45,9 +49,6 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 
 	// A project no longer shows that an include was skipped.
 	document, err := loader.LoadModelWithContext(context.Background(), details, confine)
-	if err != nil && err.Error() == "project name must not be empty" {
-		return nil, errors.New("the project has no name: add a line such as `name: shop`")
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -58,6 +59,10 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 	model, err := loader.LoadWithContext(context.Background(), details, confine, p.recordVariables)
 	if err != nil {
 		return nil, err
+	}
+
+	if model.Name == unnamed {
+		return nil, errors.New("the project has no name: add a line such as `name: shop`")
 	}
 
 	return model, checkSelfContained(model)

@@ -148,18 +148,17 @@ func (c *volumeClient) request(q api.VolumeRequest) error {
 // remove makes a request for removal, and signs the removal of each incarnation of the volume that the hosts name.
 func (c *volumeClient) remove(payload []byte) error {
 	for signed := ""; ; {
-		wanted, err := c.session.SignatureWanted("volume "+c.Name, api.CodeVolume, payload)
+		subject, err := c.session.SignatureWanted("volume "+c.Name, api.CodeVolume, payload)
 		refusal, isRefused := errors.AsType[*api.ReplyError](err)
 		if signed != "" && isRefused && refusal.Errno == api.ErrorNotFound {
 			return nil
 		}
-		if err != nil || wanted == "" {
+		if err != nil || subject == "" {
 			return err
 		}
 
-		subject, _, _ := strings.Cut(wanted, ":")
 		if subject == signed || !strings.HasPrefix(subject, "volume."+c.Name+".rm.") {
-			return &api.ReplyError{Errno: api.ErrorUnsigned, Text: wanted}
+			return &api.ReplyError{Errno: api.ErrorUnsigned, Text: subject}
 		}
 		if err := client.Declare(c.session, subject, "removed"); err != nil {
 			return err

@@ -39,6 +39,9 @@ type ReplyError struct {
 }
 
 func (e *ReplyError) Error() string {
+	if e.Errno == ErrorUnsigned {
+		return e.Text + ": this cluster requires an operator's signature"
+	}
 	if e.Text == "" {
 		return fmt.Sprintf("the daemon rejected the request with error %d", e.Errno)
 	}

@@ -7,8 +7,8 @@ const (
 	CodeSignedWrite Code = 0x62 // w  as CodeSet or CodeDelete, with an encoded statement as the value
 )
 
-// ErrorUnsigned (ENOKEY) refuses an otherwise valid change that needs a signature. The text begins with the subject
-// to sign and a colon.
+// ErrorUnsigned (ENOKEY) refuses an otherwise valid change that needs a signature. It carries no message, but
+// what to sign: the key of a write, or the incarnation of a cell that is to be forgotten.
 const ErrorUnsigned uint16 = 126
 
 // AdmissionCheck is one of the checks that a workload passes before it runs.

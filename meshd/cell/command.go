@@ -137,7 +137,7 @@ func writeFailure(key string, err error) Response {
 	case errPending, errWritesFull, errMoving:
 		return failure(api.ErrorAgain, key+": "+err.Error())
 	case errUnsigned:
-		return failure(api.ErrorUnsigned, key+": "+err.Error())
+		return failure(api.ErrorUnsigned, key)
 	case errLeft:
 		return failure(api.ErrorInvalid, key+": "+err.Error())
 	}

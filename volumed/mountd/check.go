@@ -112,7 +112,7 @@ func (r stepResult) verdict() (v verdict, err error) {
 		return v, r.err
 	}
 	if json.Unmarshal([]byte(r.output), &v) != nil {
-		return v, errors.New("the check was interrupted; try again")
+		return v, errors.New("the check ended without a result: see the log of colloid-mountd")
 	}
 	return v, nil
 }

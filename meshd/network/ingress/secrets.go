@@ -78,7 +78,7 @@ func (c *Controller) share(payload []byte) (any, error) {
 		if id := (blobs.ID{Workload: schema.EdgeSecretOwner, Digest: digest}); !c.bodies.Has(id) {
 			// The rate limit keeps a compromised edged from filling every cell's disk. Sweep lowers the count.
 			if c.recentSecrets == storedBurst {
-				return nil, errors.New("too many new secrets; try again in a minute")
+				return nil, errors.New("edged has shared too many new secrets within a minute")
 			}
 			c.recentSecrets++
 			c.bodies.Keep(id, sealed, func(error) {}) // the store retries a failed write
