@@ -1,5 +1,5 @@
 #!/bin/sh
-# Usage: install.sh [--controld] [--key FILE] DIRECTORY|HTTPS-URL [deb|rpm|tar.gz]
+# Usage: install.sh [--controld] [--key FILE] [DIRECTORY|HTTPS-URL [deb|rpm|tar.gz]]
 #
 # Installs, upgrades or downgrades Colloid, after verifying the signature of SHA256SUMS and the package's checksum.
 # --key names the OpenSSH public key that must have signed the release, in place of the key below.
@@ -8,6 +8,8 @@ set -eu
 
 # packaging/sign fills in the release's public key. Without any key, only the checksums are verified.
 release_key=''
+# It also fills in where the release is published, which is the default source.
+release_url=''
 
 fail() {
 	echo "install.sh: $*" >&2
@@ -16,7 +18,7 @@ fail() {
 
 has() { command -v "$1" >/dev/null; }
 
-usage() { fail "usage: install.sh [--controld] [--key FILE] DIRECTORY|HTTPS-URL [deb|rpm|tar.gz]"; }
+usage() { fail "usage: install.sh [--controld] [--key FILE] [DIRECTORY|HTTPS-URL [deb|rpm|tar.gz]]"; }
 
 # A redirect to HTTP would let the network replace unsigned packages, or serve an older release.
 fetch_https() {
@@ -94,6 +96,7 @@ main() {
 		esac
 		shift
 	done
+	if [ $# = 0 ] && [ -n "$release_url" ]; then set -- "$release_url"; fi
 	[ $# = 1 ] || [ $# = 2 ] || usage
 	source=${1%/}
 	case $source in

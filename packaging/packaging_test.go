@@ -85,6 +85,9 @@ func TestInstallAccepts(t *testing.T) {
 	for _, c := range []struct{ name, script, want string }{
 		{"a directory", `run dist/install.sh dist`, `Good "colloid-release" signature`},
 		{"HTTPS", `run dist/install.sh $HTTPS/dist/`, `Good "colloid-release" signature`},
+		{"a pipe", `printf '#!/bin/sh\n' >bin/apt-get; chmod +x bin/apt-get
+			"$source/sign" release dist $HTTPS/dist >/dev/null; curl -fsSL $HTTPS/dist/install.sh | sh`, `Good "colloid-release" signature`},
+		{"a directory in place of the release's URL", `"$source/sign" release dist $HTTPS/gone; run dist/install.sh dist`, "Installed"},
 		{"the user's key", `run "$source/install.sh" --key release.pub dist`, `Good "colloid-release" signature`},
 		{"controld", `run dist/install.sh --key release.pub --controld dist`, "dpkg installed daemons controld"},
 		{"an unsigned build", `rm dist/*.sig; run "$source/install.sh" dist`, "warning: no signature is verified"},
@@ -115,6 +118,7 @@ func TestInstallRefuses(t *testing.T) {
 		{"an empty key file", `: >empty; run dist/install.sh --key empty dist`, "not an OpenSSH public key"},
 		{"a missing key file", `run dist/install.sh --key missing dist`, "cannot read missing"},
 		{"an option after the source", `sh "$source/install.sh" dist --key=other.pub`, "usage"},
+		{"no source", `sh dist/install.sh`, "usage"},
 		{"an old systemd", `echo installed 249.11 >systemd.status; run dist/install.sh dist`, "needs systemd >= 252"},
 		{"a missing dependency", `rm e2fsprogs.status; run dist/install.sh dist`, "needs e2fsprogs"},
 		{"a removed dependency", `echo config-files 1.47.0 >e2fsprogs.status; run dist/install.sh dist`, "needs e2fsprogs"},
@@ -160,6 +164,26 @@ func TestInterruptedInstallLeavesNothing(t *testing.T) {
 		rmdir tmp`)
 	if err != nil {
 		t.Errorf("want a failure and an empty temporary directory, got %v:\n%s", err, output)
+	}
+}
+
+// The version is invalid, so that a release that passes the checks of Go and the URL builds nothing either.
+func TestReleaseChecksGoAndTheURL(t *testing.T) {
+	const script = `printf '#!/bin/sh\necho "$GO_VERSION"\n' >bin/go; chmod +x bin/go
+		GO_VERSION=${GO_VERSION:-$(sed -n 's/^toolchain //p' "$source/../go.mod")} "$source/release" devel "$WORK/release" "$URL"`
+
+	for _, c := range []struct{ goVersion, url, want string }{
+		{"", "https://example.com/v1/", "not a release version"},
+		{"go1.100.0", "https://[2001:db8::1]:8443/v1", "not a release version"},
+		{"go1.26.9", "https://example.com", "go1.26.9 is not a release of Go"},
+		{"go1.26rc1", "https://example.com", "go1.26rc1 is not a release of Go"},
+		{"", "http://example.com", "not an https:// URL"},
+		{"", "https://example.com/'$(reboot)'", "not an https:// URL"},
+	} {
+		output, err := runScript(t, t.TempDir(), script, "GO_VERSION="+c.goVersion, "URL="+c.url)
+		if err == nil || !strings.Contains(output, c.want) {
+			t.Errorf("%s %s: want %q, got %v:\n%s", c.goVersion, c.url, c.want, err, output)
+		}
 	}
 }
 
