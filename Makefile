@@ -9,13 +9,15 @@ PREFIX   ?= /usr
 DESTDIR  ?=
 T        ?= 60s
 PACKAGES ?= ./...
-LDFLAGS  := -s -w -X colloid.net/internal/version.Stamped=$(VERSION)
+LDFLAGS  := -s -w -checklinkname=0 -X colloid.net/internal/version.Stamped=$(VERSION)
 DAEMONS  := $(filter-out colloid% internal,$(notdir $(wildcard cmd/*)))
 PROGRAMS := ./cmd/colloid $(DAEMONS:%=./cmd/%)
 
 export CGO_ENABLED := 0
-# Builds started by tests use the same flags, and so share the build cache.
-export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
+# Builds started by tests use the same flags, and so share the build cache. The tag gives meshd io_uring through giouring,
+# which links only with -checklinkname=0. An -ldflags argument replaces the one here, so it must repeat that flag.
+BUILD_FLAGS := -trimpath -tags=giouring -ldflags=-checklinkname=0
+export GOFLAGS := $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)) $(BUILD_FLAGS)
 
 .PHONY: help
 help: ## list the targets
@@ -116,7 +118,7 @@ race: ## run the tests that start no cluster with the race detector (needs a C c
 
 .PHONY: bench
 bench: build ## benchmark the core, streams and runtimes
-	cd test/bench && $(GO) run ./core && $(GO) run ./stream && $(GO) run ./runtimes && $(GO) run -ldflags=-checklinkname=0 ./giouring
+	cd test/bench && $(GO) run ./core && $(GO) run ./stream && $(GO) run ./runtimes
 	cd test/bench && $(GO) run ./wasm -bin ../../bin
 	@$(GO) test -run '^$$' -bench '^BenchmarkColdStart$$' -benchtime 200x ./runnerd/wasm | \
 		awk '/ns\/op/ { printf "BENCH wasm_cold_ms %.2f\n", $$3 / 1e6 }'
@@ -208,13 +210,14 @@ lint: ## run gofmt, vet, golangci-lint, a type check for arm64 and the architect
 		if [ -n "$$unformatted" ]; then echo "not formatted with gofmt:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet $(PACKAGES)
 	cd test/bench && $(GO) vet ./...
+	$(GO) test -tags= -ldflags= -run '^TestPlainBuild' ./meshd/daemon/reactor
 	$(GO) -C test/tools build -o ../../bin/ github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	bin/golangci-lint run $(PACKAGES)
 	COLLOID_TIER=full $(GO) test ./test/archtest
 
 .PHONY: vulncheck
 vulncheck: ## report known vulnerabilities that the code can reach (needs the network)
-	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 $(PACKAGES)
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 -tags giouring $(PACKAGES)
 
 .PHONY: docs
 docs: ## regenerate the references of the CLI, metrics, alarms and differences from Docker
@@ -236,8 +239,8 @@ packages: ## build .deb, .rpm and tar.gz in dist/; ARCHES=amd64 selects architec
 	packaging/build $(VERSION) dist $(or $(ARCHES),amd64 arm64)
 
 .PHONY: release
-release: ## build packages, clients, an SBOM and signed checksums in dist/; KEY names the SSH key that signs
-	packaging/release $(VERSION) $(KEY)
+release: ## build packages, clients, an SBOM and signed checksums in dist/; KEY signs them, and URL is where they will be published
+	packaging/release $(VERSION) $(KEY) $(URL)
 
 .PHONY: check-packages
 check-packages: ## check the amd64 packages with lintian and rpm, and that they are reproducible

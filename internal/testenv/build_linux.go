@@ -12,6 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// BuildFlags make `go build` select and link the same code as in a release, however the test itself was built.
+var BuildFlags = []string{"-tags=giouring", "-ldflags=-s -w -checklinkname=0"}
+
 // Build puts static binaries of the main packages into a directory. A relative package is relative to the module's root.
 //
 // The tests of all packages share the binaries in bin/test, which Go links again only if their sources have changed.
@@ -60,8 +63,8 @@ func goBuild(environment []string, output string, arguments ...string) error {
 		return err
 	}
 
-	command := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "-o", output)
-	command.Args = append(command.Args, arguments...)
+	command := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-o", output)
+	command.Args = slices.Concat(command.Args, BuildFlags, arguments)
 	command.Dir = root
 	command.Env = slices.Concat(os.Environ(), []string{"CGO_ENABLED=0"}, environment)
 

@@ -73,7 +73,7 @@ func TestBinariesLinkDocumentedModules(t *testing.T) {
 			listed = append(listed, match[1])
 		}
 
-		command := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", "./cmd/"+line[1])
+		command := exec.Command("go", "list", "-tags=giouring", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", "./cmd/"+line[1])
 		command.Dir = root
 		command.Stderr = os.Stderr
 		output, err := command.Output()

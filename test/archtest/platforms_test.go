@@ -36,7 +36,7 @@ func TestClientTypeChecksForMacOSAndWindows(t *testing.T) {
 
 // typeCheck checks the packages that match pattern for another platform, with all of this module that they import.
 func typeCheck(t *testing.T, system, architecture, pattern string) {
-	list := exec.Command("go", "list", "-deps", "-json=Dir,ImportPath,GoFiles,ImportMap", pattern)
+	list := exec.Command("go", "list", "-tags=giouring", "-deps", "-json=Dir,ImportPath,GoFiles,ImportMap", pattern)
 	list.Dir = "../.."
 	list.Env = append(os.Environ(), "GOOS="+system, "GOARCH="+architecture, "CGO_ENABLED=0")
 	list.Stderr = os.Stderr

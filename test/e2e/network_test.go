@@ -5,13 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strconv"
 	"strings"
 	"testing"
+	"unsafe"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 )
 
 // Covers: F34.
@@ -56,10 +59,29 @@ func TestEpollEndToEnd(t *testing.T) {
 	}
 }
 
-// Status also shows why io_uring is unavailable.
+// kernelAllowsURing reports whether a cell without privileges can have a ring of Linux 6.0.
+func kernelAllowsURing() bool {
+	disabled, err := os.ReadFile("/proc/sys/kernel/io_uring_disabled")
+	if err == nil && strings.TrimSpace(string(disabled)) != "0" {
+		return false
+	}
+
+	const singleIssuer = 1 << 12
+	parameters := [30]uint32{2: singleIssuer} // struct io_uring_params
+	fd, _, errno := unix.Syscall(unix.SYS_IO_URING_SETUP, 1, uintptr(unsafe.Pointer(&parameters)), 0)
+	if errno != 0 {
+		return false
+	}
+
+	unix.Close(int(fd))
+	return true
+}
+
+// Cells use io_uring wherever the kernel allows it, so that the other tests exercise the driver that is shipped.
+// Elsewhere, status shows why it is unavailable.
 // Covers: F124.
 func TestTheDriverIsShown(t *testing.T) {
-	testenv.Full(t)
+	testenv.Gate(t)
 	t.Parallel()
 	f := start(t, 1)
 	status, err := f.Cells[0].Status(t.Context())
@@ -67,9 +89,15 @@ func TestTheDriverIsShown(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// Newer kernels charge rings to a limit on locked memory, which the cells of all running tests share.
 	driver := status.Cell.Driver
-	if !strings.HasPrefix(driver, "io_uring (") && !strings.HasPrefix(driver, "epoll (io_uring refused: ") {
-		t.Errorf("driver %q", driver)
+	want := "epoll (io_uring refused: "
+	if kernelAllowsURing() && !strings.Contains(driver, unix.ENOMEM.Error()) {
+		want = "io_uring ("
+	}
+
+	if !strings.HasPrefix(driver, want) {
+		t.Errorf("driver %q, want %q at its start", driver, want)
 	}
 	if text := f.run(f.Cells[0], 0, "status", "--verbose"); !strings.Contains(text, driver) {
 		t.Errorf("status does not contain %q:\n%s", driver, text)

@@ -100,7 +100,7 @@ func built(file *ast.File) bool {
 func tagsOf(arch string) func(tag string) bool {
 	return func(tag string) bool {
 		switch tag {
-		case arch, "linux", "unix", "gc":
+		case arch, "linux", "unix", "gc", "giouring":
 			return true
 		}
 		return strings.HasPrefix(tag, "go1.")

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/testenv"
 )
 
 // suite is a test binary and the tests to run from it.
@@ -93,14 +95,13 @@ func compile(ctx context.Context, root string, chosen []suite) error {
 		}
 	}
 
-	const strip = "-ldflags=-s -w"
 	for _, s := range chosen {
 		path := filepath.Join(root, testsName, s.name+".test")
 		// The build runs in the package's directory because bench is a module of its own.
-		if err := build("test", "-C", s.packagePath, "-c", strip, "-o", path); err != nil {
+		if err := build(slices.Concat([]string{"test", "-C", s.packagePath, "-c", "-o", path}, testenv.BuildFlags)...); err != nil {
 			return err
 		}
 	}
 
-	return build(append([]string{"build", strip, "-o", filepath.Join(root, programsName) + "/"}, programs...)...)
+	return build(slices.Concat([]string{"build", "-o", filepath.Join(root, programsName) + "/"}, testenv.BuildFlags, programs)...)
 }

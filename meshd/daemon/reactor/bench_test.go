@@ -13,7 +13,7 @@ import (
 // This measures the throughput and per-datagram CPU time of an echoing reactor thread. A separate epoll reactor
 // generates the load.
 func BenchmarkEcho(b *testing.B) {
-	for _, driver := range []string{DriverURing, DriverEpoll} {
+	for _, driver := range drivers {
 		b.Run(driver, func(b *testing.B) { benchmarkEcho(b, driver) })
 	}
 	b.Run("net.UDPConn", benchmarkNet)

@@ -1,10 +1,12 @@
+//go:build giouring
+
 package reactor
 
 import (
 	"fmt"
 	"math/bits"
-	"sync/atomic"
-	"unsafe"
+
+	"github.com/pawelgaczynski/giouring"
 )
 
 // bufferRing provides receive buffers to the kernel. It starts small and doubles when exhausted, so that an idle cell
@@ -15,25 +17,8 @@ type bufferRing struct {
 	stride  int    // bytes of one buffer
 	size    int    // maximum number of buffers; a power of two
 	given   int    // buffers provided so far
-	tail    uint16
-	entries []bufferEntry
-}
-
-// bufferEntry is struct io_uring_buf. The last word of the first entry is the ring's tail.
-type bufferEntry struct {
-	address uint64
-	length  uint32
-	id      uint16
-	_       uint16 // ring tail, in the first entry
-}
-
-// bufferRegistration is struct io_uring_buf_reg.
-type bufferRegistration struct {
-	address uint64
-	entries uint32
-	group   uint16
-	flags   uint16
-	_       [3]uint64
+	pending int    // buffers given since publish
+	entries *giouring.BufAndRing
 }
 
 // Initial buffer counts. Fewer are needed if they are large.
@@ -49,15 +34,17 @@ func newBufferRing(r *ring, count, first, stride int) (*bufferRing, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.ring, err = mapMemory(b.size * int(unsafe.Sizeof(bufferEntry{})))
+
+	// giouring's SetupBufRing would map memory that nothing unmaps.
+	b.ring, err = mapMemory(b.size * int(giouring.RingBufStructSize))
 	if err != nil {
 		b.free()
 		return nil, err
 	}
 
-	b.entries = view[bufferEntry](b.ring, 0, b.size)
-	registration := bufferRegistration{address: address(&b.ring[0]), entries: uint32(b.size)}
-	if err := r.register(registerBufferRing, unsafe.Pointer(&registration), 1); err != nil {
+	b.entries = &view[giouring.BufAndRing](b.ring, 0, b.size)[0]
+	registration := giouring.BufReg{RingAddr: address(&b.ring[0]), RingEntries: uint32(b.size)}
+	if _, err := r.RegisterBufferRing(&registration, 0); err != nil {
 		b.free()
 		return nil, fmt.Errorf("register provided buffer ring (Linux 5.19): %w", err)
 	}
@@ -86,25 +73,14 @@ func (b *bufferRing) buffer(id uint16) []byte {
 
 // give returns a buffer to the kernel, which sees it after publish.
 func (b *bufferRing) give(id uint16) {
-	entry := &b.entries[int(b.tail)&(b.size-1)]
-	entry.address = address(&b.memory[int(id)*b.stride])
-	entry.length = uint32(b.stride)
-	entry.id = id
-	b.tail++
+	b.entries.BufRingAdd(uintptr(address(&b.memory[int(id)*b.stride])), uint32(b.stride), id, b.size-1, b.pending)
+	b.pending++
 }
 
-// publish stores the tail with release semantics. Go has no 16-bit atomics, so it also rewrites the adjacent buffer ID
-// of entry 0, which only this thread writes.
 func (b *bufferRing) publish() {
-	word := (*uint32)(unsafe.Pointer(&b.entries[0].id))
-	value := uint32(b.entries[0].id) | uint32(b.tail)<<16
-	if bigEndian {
-		value = uint32(b.entries[0].id)<<16 | uint32(b.tail)
-	}
-	atomic.StoreUint32(word, value)
+	b.entries.BufRingAdvance(b.pending)
+	b.pending = 0
 }
-
-var bigEndian = func() bool { x := uint16(1); return *(*byte)(unsafe.Pointer(&x)) == 0 }()
 
 func (b *bufferRing) free() {
 	unmapMemory(b.memory)

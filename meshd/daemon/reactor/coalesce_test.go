@@ -20,7 +20,7 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 			options := small(driver, loopback4)
 			options.SendQueue, options.single = 100, single
 			r := open(t, options)
-			if options.SendQueue = 100; !single && !coalesces(r) {
+			if options.SendQueue = 100; !single && !coreOf(r).coalesced {
 				t.Log("this kernel does not support UDP_GRO")
 			}
 
@@ -57,16 +57,6 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 			}
 		}
 	})
-}
-
-func coalesces(r Reactor) bool {
-	switch r := r.(type) {
-	case *uring:
-		return r.coalesced
-	case *epoller:
-		return r.coalesced
-	}
-	return false
 }
 
 // taker records the datagrams it receives.
@@ -128,7 +118,7 @@ func TestCoalescedBatchesAreBounded(t *testing.T) {
 		options := small(driver, loopback4)
 		options.SendQueue = 100
 		r := open(t, options)
-		if !coalesces(r) {
+		if !coreOf(r).coalesced {
 			t.Skip("this kernel does not support UDP_GRO")
 		}
 

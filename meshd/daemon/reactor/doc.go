@@ -2,7 +2,8 @@
 // calls a [Handler], which therefore needs no locks.
 //
 // There are two drivers with the same behavior: io_uring, and epoll with recvmmsg and sendmmsg for kernels where
-// io_uring is disabled or too old.
+// io_uring is disabled or too old. The io_uring driver uses giouring, which reaches into package syscall and so links
+// only with -ldflags=-checklinkname=0. The build tag giouring selects it, so that a plain `go build` still works.
 //
 // Memory that the kernel accesses asynchronously comes from mmap, never from the Go heap or stack. The Handler receives
 // the kernel's buffer itself and may modify it, but must not retain it. Send copies its data.

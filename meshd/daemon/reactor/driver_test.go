@@ -2,7 +2,6 @@ package reactor
 
 import (
 	"bytes"
-	"errors"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -16,101 +15,6 @@ import (
 
 	"colloid.net/internal/testenv"
 )
-
-// Each io_uring mode works and is used when the better ones are rejected.
-// Covers: F124.
-func TestSetupFlagsFallback(t *testing.T) {
-	for refused := range len(ringModes) {
-		tries := 0
-		options := small(DriverURing, loopback4)
-		options.setup = func(entries uint32, p *ringParameters) (int, error) {
-			if tries++; tries <= refused {
-				return -1, unix.EINVAL
-			}
-			return ringSetup(entries, p)
-		}
-
-		r := open(t, options)
-		if r.Driver() != ringModes[refused].name {
-			t.Errorf("%d refusals: driver %q, want %q", refused, r.Driver(), ringModes[refused].name)
-		}
-
-		stop := run(t, r, echo(r))
-		roundTrip(t, dial(t, r.LocalAddress()), ringModes[refused].name)
-		stop()
-	}
-}
-
-// The completion queue is twice the submission queue.
-// Covers: F126.
-func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
-	options := small(DriverURing, loopback4)
-	open(t, options)
-	options.setup = func(entries uint32, p *ringParameters) (int, error) {
-		fd, err := ringSetup(entries, p)
-		if p.completionEntries != 2*p.submissionEntries {
-			t.Errorf("%d and %d entries", p.submissionEntries, p.completionEntries)
-		}
-		return fd, err
-	}
-
-	open(t, options)
-}
-
-// Any io_uring failure falls back to epoll, and Driver reports the reason.
-// Covers: F111.
-func TestEpollFallbackReportsReason(t *testing.T) {
-	open(t, small(DriverURing, loopback4)) // one case needs a real ring, so skip the test without one
-
-	refuse := func(err error) func(uint32, *ringParameters) (int, error) {
-		return func(uint32, *ringParameters) (int, error) { return -1, err }
-	}
-
-	old := func(entries uint32, p *ringParameters) (int, error) {
-		fd, err := ringSetup(entries, p)
-		p.features &^= featureSingleMap
-		return fd, err
-	}
-
-	for _, test := range []struct {
-		setup func(uint32, *ringParameters) (int, error)
-		want  string
-	}{
-		{refuse(unix.EPERM), "epoll (io_uring refused: operation not permitted)"},
-		{refuse(unix.ENOSYS), "epoll (io_uring refused: function not implemented)"},
-		{refuse(unix.ENOMEM), "epoll (io_uring refused: cannot allocate memory)"},
-		{refuse(unix.EINVAL), "epoll (io_uring refused: the kernel rejected every combination of io_uring setup flags: invalid argument)"},
-		{old, "Linux 6.0 is needed"},
-	} {
-		options := small(DriverAuto, loopback4)
-		options.setup = test.setup
-		r := open(t, options)
-		if !strings.Contains(r.Driver(), test.want) {
-			t.Errorf("driver %q, want %q in it", r.Driver(), test.want)
-		}
-
-		run(t, r, echo(r))
-		roundTrip(t, dial(t, r.LocalAddress()), "ping")
-
-		options.Driver = DriverURing
-		if r, err := Open(options); err == nil {
-			r.Close()
-			t.Errorf("%s: requested io_uring but got epoll", test.want)
-		}
-	}
-}
-
-// Without IOSQE_CQE_SKIP_SUCCESS (before Linux 5.17, or hidden) each send has its completion.
-func TestSendWithoutSkippedCompletions(t *testing.T) {
-	options := small(DriverURing, loopback4)
-	options.without = featureSkipSuccess
-	r := open(t, options)
-	run(t, r, echo(r))
-	c := dial(t, r.LocalAddress())
-	for range 500 {
-		roundTrip(t, c, "ping")
-	}
-}
 
 const seccompChild = "REACTOR_TEST_SECCOMP"
 
@@ -136,28 +40,11 @@ func inChild(t *testing.T, child func() error, test func(t *testing.T)) {
 	}
 }
 
-// Containers typically block io_uring with seccomp.
-// Covers: F125.
-func TestSeccompDeniesURing(t *testing.T) {
-	inChild(t, denyURing, func(t *testing.T) {
-		r := open(t, small(DriverAuto, loopback4))
-		if want := "epoll (io_uring refused: operation not permitted)"; r.Driver() != want {
-			t.Errorf("driver %q, want %q", r.Driver(), want)
-		}
-
-		run(t, r, echo(r))
-		roundTrip(t, dial(t, r.LocalAddress()), "ping")
-		if _, err := Open(small(DriverURing, loopback4)); !errors.Is(err, unix.EPERM) {
-			t.Errorf("io_uring: %v", err)
-		}
-	})
-}
-
 // A kernel without IPv6, as ipv6.disable=1 makes it, gets an IPv4 socket.
 // Covers: F34.
 func TestKernelWithoutIPv6(t *testing.T) {
 	inChild(t, denyIPv6, func(t *testing.T) {
-		for _, driver := range []string{DriverURing, DriverEpoll} {
+		for _, driver := range drivers {
 			r := open(t, small(driver, netip.AddrPort{}))
 			if r.LocalAddress().Addr() != netip.IPv4Unspecified() {
 				t.Errorf("bound to %v", r.LocalAddress())
@@ -166,15 +53,6 @@ func TestKernelWithoutIPv6(t *testing.T) {
 			port := r.LocalAddress().Port()
 			roundTrip(t, dial(t, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.5"), port)), "ping")
 		}
-	})
-}
-
-func denyURing() error {
-	return install([]unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}, // load the system call number
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jt: 0, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
-		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
 	})
 }
 

@@ -62,12 +62,17 @@ func small(driver string, bind netip.AddrPort) Options {
 	return Options{Bind: bind, Driver: driver, QueueEntries: 128, ReceiveBuffers: 256, SendQueue: 64}
 }
 
-// onBothDrivers runs a test against io_uring and epoll.
+// onBothDrivers runs a test against io_uring, if this build has it, and epoll.
 func onBothDrivers(t *testing.T, test func(t *testing.T, driver string)) {
-	for _, driver := range []string{DriverURing, DriverEpoll} {
+	for _, driver := range drivers {
 		t.Run(driver, func(t *testing.T) { test(t, driver) })
 	}
 }
+
+func (c *core) self() *core { return c }
+
+// coreOf returns the part that the drivers share.
+func coreOf(r Reactor) *core { return r.(interface{ self() *core }).self() }
 
 func open(t testing.TB, options Options) Reactor {
 	t.Helper()

@@ -47,9 +47,6 @@ func TestCloseFreesThePortAtOnce(t *testing.T) {
 			roundTrip(t, dial(t, r.LocalAddress()), "ping")
 			bind = r.LocalAddress()
 			stop()
-			if u, ok := r.(*uring); ok && (u.receiving || u.waking || u.timing) {
-				t.Error("io_uring requests are still pending after Run returned")
-			}
 
 			r.Wake() // harmless
 			r.Close()

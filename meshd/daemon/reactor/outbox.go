@@ -167,6 +167,9 @@ func (o *outbox) reset() {
 // slotBits leaves room for receiveBuffersMax and as many send slots.
 const slotBits = 16
 
+// kindMask covers the byte that a ticket leaves free for the kind of an io_uring request.
+const kindMask = uint64(0xff) << 56
+
 // ticket returns an identifier for a run in the current epoch.
 func (o *outbox) ticket(run int) uint64 { return o.epoch<<slotBits&^kindMask | uint64(run) }
 

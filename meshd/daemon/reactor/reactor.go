@@ -86,7 +86,8 @@ const (
 	defaultSendQueue      = 1024
 	queueEntriesMin       = 32
 	queueEntriesMax       = 32768
-	receiveBuffersMax     = 32768
+	// receiveBuffersMax is giouring's limit: it computes the offset of a 16-byte entry in 16 bits.
+	receiveBuffersMax = 4096
 	// reservedEntries is the number of submission entries reserved for the timer, receive and watches.
 	reservedEntries = 24
 	// batchMax is the number of events handled between deadline checks.
@@ -110,12 +111,10 @@ type Options struct {
 	// SendQueue is how many datagrams are collected before they are sent, 1024 by default.
 	SendQueue int
 
-	// setup stands in for io_uring_setup in tests.
-	setup func(entries uint32, p *ringParameters) (int, error)
+	// refuseSetup runs before each io_uring_setup. In tests, its error stands in for the kernel's.
+	refuseSetup func() error
 	// single disables GRO in tests.
 	single bool
-	// without hides ring features from the driver in tests.
-	without uint32
 }
 
 func (o *Options) normalise() error {
@@ -148,8 +147,8 @@ func (o *Options) normalise() error {
 	}
 
 	o.SendQueue = min(o.SendQueue, o.QueueEntries-reservedEntries)
-	if o.setup == nil {
-		o.setup = ringSetup
+	if o.refuseSetup == nil {
+		o.refuseSetup = func() error { return nil }
 	}
 
 	return nil
@@ -157,6 +156,9 @@ func (o *Options) normalise() error {
 
 // ErrClosed is returned by Run on a reactor that was closed before.
 var ErrClosed = errors.New("reactor: closed")
+
+// errBuiltWithoutURing is the answer of a build without the tag giouring.
+var errBuiltWithoutURing = errors.New("this build lacks io_uring: use `make build`")
 
 // Open binds the socket and sets up the driver. DriverAuto falls back to epoll if io_uring is unavailable.
 func Open(options Options) (Reactor, error) {
@@ -187,8 +189,14 @@ func Open(options Options) (Reactor, error) {
 		return nil, fmt.Errorf("reactor: io_uring: %w", err)
 	}
 
+	if errors.Is(err, errBuiltWithoutURing) {
+		return openEpoll(shared, fmt.Sprintf("epoll (%v)", err))
+	}
 	return openEpoll(shared, fmt.Sprintf("epoll (io_uring refused: %v)", err))
 }
+
+// outHeaderSize is struct io_uring_recvmsg_out, which precedes name, control and payload.
+const outHeaderSize = 16
 
 // Assert that a buffer holds a full datagram plus its headers.
 const _ = uint(ReceiveBufferSize - outHeaderSize - nameSize - receiveControlSize - wire.DatagramMax - 1)

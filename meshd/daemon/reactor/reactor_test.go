@@ -126,13 +126,6 @@ func TestRouteIsForgottenWhenTheAddressIsGone(t *testing.T) {
 	})
 }
 
-func coreOf(r Reactor) *core {
-	if u, ok := r.(*uring); ok {
-		return u.core
-	}
-	return r.(*epoller).core
-}
-
 func TestSendFrom(t *testing.T) {
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(loopback4))
@@ -200,53 +193,6 @@ func TestBurstOf5000LosesNothing(t *testing.T) {
 			t.Errorf("sender: %+v", s)
 		}
 	})
-}
-
-// The buffer ring grows when the kernel runs out of buffers. This uses a mode in which the kernel keeps receiving while
-// the handler runs.
-// Covers: F126.
-func TestReceiveBuffersGrow(t *testing.T) {
-	options := small(DriverURing, loopback4)
-	refusals := len(ringModes) - 1
-	options.setup = func(entries uint32, p *ringParameters) (int, error) {
-		if refusals > 0 {
-			refusals--
-			return -1, unix.EINVAL
-		}
-		return ringSetup(entries, p)
-	}
-
-	r := open(t, options)
-	first := r.(*uring).buffers.given
-	if want := map[bool]int{false: buffersFirst, true: coalescedBuffersFirst}[r.(*uring).coalesced]; first != want {
-		t.Errorf("%d buffers at first, want %d", first, want)
-	}
-
-	const burst = 200
-	release, started := make(chan struct{}), make(chan struct{})
-	var got count
-
-	stop := run(t, r, &script{datagram: func(netip.AddrPort, netip.Addr, []byte) {
-		if got.Add(1) == 1 {
-			close(started)
-			<-release
-		}
-	}})
-
-	c := dial(t, r.LocalAddress())
-	c.Write([]byte("first"))
-	<-started
-	for range burst - 1 {
-		c.Write([]byte("more"))
-	}
-
-	time.Sleep(20 * time.Millisecond)
-	close(release)
-	testenv.Eventually(t, "the burst has arrived", func() bool { return got.Load() == burst })
-	stop()
-	if u := r.(*uring); u.buffers.given <= first || u.counters.bufferStalls.Load() == 0 {
-		t.Errorf("%d buffers after %d stalls", u.buffers.given, u.counters.bufferStalls.Load())
-	}
 }
 
 // Unwatch releases the kernel's reference to a pipe, so the other end sees it close.

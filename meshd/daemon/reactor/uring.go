@@ -1,3 +1,5 @@
+//go:build giouring
+
 package reactor
 
 import (
@@ -9,6 +11,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"github.com/pawelgaczynski/giouring"
 	"golang.org/x/sys/unix"
 )
 
@@ -18,7 +21,6 @@ type uring struct {
 	ring    *ring
 	buffers *bufferRing
 	scratch []byte // mapped: receive header, timer, wake buffer
-	skip    uint8  // entrySkipSuccess where the kernel has it
 
 	receiving bool // the multishot receive is armed
 	waking    bool // the read of the eventfd is armed
@@ -37,11 +39,7 @@ const (
 	kindTimer
 	kindWatch // index in the low byte, generation above it
 	kindSend  // run of the outbox in the low bits
-	kindMask  = uint64(0xff) << 56
 )
-
-// outHeaderSize is struct io_uring_recvmsg_out, which precedes name, control and payload.
-const outHeaderSize = 16
 
 // Offsets in the scratch page.
 const (
@@ -54,16 +52,15 @@ const (
 // receiveFailuresMax consecutive errors make Run fail, since ICMP reports cannot explain that many.
 const receiveFailuresMax = 1000
 
-func openURing(shared *core) (*uring, error) {
+func openURing(shared *core) (Reactor, error) {
 	u := &uring{core: shared}
 	var err error
-	u.ring, err = openRing(uint32(shared.options.QueueEntries), shared.options.setup)
+	u.ring, err = openRing(&shared.options)
 	if err != nil {
 		return nil, err
 	}
 
-	u.ring.features &^= shared.options.without
-	if !u.ring.supports(opSendZC) {
+	if !u.ring.hasMultishotReceive() {
 		err = errors.New("multishot receive is missing, Linux 6.0 is needed")
 	}
 
@@ -82,16 +79,13 @@ func openURing(shared *core) (*uring, error) {
 		u.freeRing()
 		return nil, err
 	}
-	if u.ring.features&featureSkipSuccess != 0 {
-		u.skip = entrySkipSuccess
-	}
 
 	u.driver = u.ring.mode
 	return u, nil
 }
 
 func (u *uring) freeRing() {
-	u.ring.free()
+	u.ring.QueueExit()
 	if u.buffers != nil {
 		u.buffers.free()
 	}
@@ -120,7 +114,7 @@ func (u *uring) Run(handler Handler) error {
 	defer u.freeRing()
 	defer u.core.free()
 
-	if err := u.ring.register(registerEnableRings, nil, 0); err != nil {
+	if _, err := u.ring.EnableRings(); err != nil {
 		return fmt.Errorf("reactor: enabling the ring: %w", err)
 	}
 
@@ -160,15 +154,14 @@ func (u *uring) loop() error {
 // slots are reusable at once.
 func (u *uring) enter(wait bool) error {
 	u.outbox.close()
-	errno := u.ring.enter(wait)
-	switch errno {
-	case 0, unix.EINTR:
+	switch err := u.ring.enter(wait); err {
+	case nil, unix.EINTR:
 	case unix.EAGAIN, unix.EBUSY: // no memory for requests, or completions must be taken first
 		if !u.ring.ready() {
 			time.Sleep(time.Millisecond)
 		}
 	default:
-		return fmt.Errorf("reactor: io_uring_enter: %w", errno)
+		return fmt.Errorf("reactor: io_uring_enter: %w", err)
 	}
 
 	if u.ring.submitted() {
@@ -194,8 +187,8 @@ func (u *uring) reap() error {
 	return nil
 }
 
-func (u *uring) complete(c completion) error {
-	switch c.userData & kindMask {
+func (u *uring) complete(c giouring.CompletionQueueEvent) error {
+	switch c.UserData & kindMask {
 	case kindReceive:
 		return u.received(c)
 	case kindWake:
@@ -203,14 +196,14 @@ func (u *uring) complete(c completion) error {
 		u.woken()
 	case kindTimer:
 		u.timing = false
-		if unix.Errno(-c.result) == unix.ETIME {
+		if unix.Errno(-c.Res) == unix.ETIME {
 			boot.reached(u.timerAt)
 		}
 	case kindWatch:
-		u.watchReady(int(c.userData&0xff), uint32(c.userData>>8))
+		u.watchReady(int(c.UserData&0xff), uint32(c.UserData>>8))
 	case kindSend:
-		if c.result < 0 {
-			u.sendRefused(c.userData&^kindMask, unix.Errno(-c.result))
+		if c.Res < 0 {
+			u.sendRefused(c.UserData&^kindMask, unix.Errno(-c.Res))
 		}
 	}
 
@@ -230,29 +223,29 @@ func (u *uring) sendRefused(ticket uint64, reason unix.Errno) {
 }
 
 // received handles one completion of the multishot receive.
-func (u *uring) received(c completion) error {
-	if c.flags&completionMore == 0 {
+func (u *uring) received(c giouring.CompletionQueueEvent) error {
+	if c.Flags&giouring.CQEFMore == 0 {
 		u.receiving = false
 	}
 
-	if c.flags&completionBuffer != 0 {
-		id := uint16(c.flags >> bufferShift)
-		if c.result >= 0 {
+	if c.Flags&giouring.CQEFBuffer != 0 {
+		id := uint16(c.Flags >> giouring.CQEBufferShift)
+		if c.Res >= 0 {
 			u.failures = 0
-			u.unpack(u.buffers.buffer(id)[:min(int(c.result), u.buffers.stride)])
+			u.unpack(u.buffers.buffer(id)[:min(int(c.Res), u.buffers.stride)])
 		}
 
 		u.buffers.give(id)
-		if c.result >= 0 {
+		if c.Res >= 0 {
 			return nil
 		}
 	}
 
-	if c.result >= 0 || u.canceling {
+	if c.Res >= 0 || u.canceling {
 		return nil
 	}
 
-	switch errno := unix.Errno(-c.result); errno {
+	switch errno := unix.Errno(-c.Res); errno {
 	case unix.ENOBUFS:
 		u.counters.bufferStalls.Add(1)
 		u.buffers.grow(u.buffers.given)
@@ -312,17 +305,17 @@ func (u *uring) armReceive() {
 	header.Namelen = nameSize
 	header.SetControllen(receiveControlSize)
 	entry := u.ring.next()
-	entry.opcode, entry.flags, entry.priority = opRecvmsg, entryBufferSelect, receiveMultishot
-	entry.fd, entry.address, entry.length = int32(u.socket.fd), address(&u.scratch[scratchReceive]), 1
-	entry.userData = kindReceive
+	entry.OpCode, entry.Flags, entry.IoPrio = giouring.OpRecvmsg, giouring.SqeBufferSelect, giouring.RecvMultishot
+	entry.Fd, entry.Addr, entry.Len = int32(u.socket.fd), address(&u.scratch[scratchReceive]), 1
+	entry.UserData = kindReceive
 	u.receiving = true
 	u.counters.rearms.Add(1)
 }
 
 func (u *uring) armWake() {
 	entry := u.ring.next()
-	entry.opcode, entry.fd = opRead, int32(u.eventfd)
-	entry.address, entry.length, entry.userData = address(&u.scratch[scratchWake]), 8, kindWake
+	entry.OpCode, entry.Fd = giouring.OpRead, int32(u.eventfd)
+	entry.Addr, entry.Len, entry.UserData = address(&u.scratch[scratchWake]), 8, kindWake
 	u.waking = true
 }
 
@@ -330,8 +323,8 @@ func (u *uring) armWake() {
 // descriptor that others share.
 func (u *uring) armWatch(i int) {
 	entry := u.ring.next()
-	entry.opcode, entry.fd, entry.operation = opPollAdd, int32(u.watches[i].fd), unix.POLLIN
-	entry.userData = kindWatch | uint64(u.watches[i].generation)<<8 | uint64(i)
+	entry.OpCode, entry.Fd, entry.OpcodeFlags = giouring.OpPollAdd, int32(u.watches[i].fd), unix.POLLIN
+	entry.UserData = kindWatch | uint64(u.watches[i].generation)<<8 | uint64(i)
 	u.watching[i] = true
 }
 
@@ -356,12 +349,12 @@ func (u *uring) armTimer(deadline clock.Instant) {
 	entry := u.ring.next()
 	if u.timing {
 		// A timeout update keeps the timer's clock.
-		entry.opcode, entry.operation = opTimeoutRemove, timeoutUpdate|timeoutAbsolute
-		entry.address, entry.offset = kindTimer, address(&u.scratch[scratchTimer])
-		entry.flags, entry.userData = u.skip, kindIgnore
+		entry.OpCode, entry.OpcodeFlags = giouring.OpTimeoutRemove, giouring.TimeoutUpdate|giouring.TimeoutAbs
+		entry.Addr, entry.Off = kindTimer, address(&u.scratch[scratchTimer])
+		entry.Flags, entry.UserData = giouring.SqeCQESkipSuccess, kindIgnore
 	} else {
-		entry.opcode, entry.operation = opTimeout, timeoutAbsolute|timeoutBoottime
-		entry.address, entry.length, entry.userData = address(&u.scratch[scratchTimer]), 1, kindTimer
+		entry.OpCode, entry.OpcodeFlags = giouring.OpTimeout, giouring.TimeoutAbs|giouring.TimeoutBoottime
+		entry.Addr, entry.Len, entry.UserData = address(&u.scratch[scratchTimer]), 1, kindTimer
 	}
 
 	u.timing, u.timerAt = true, deadline
@@ -387,10 +380,10 @@ func (u *uring) SendFrom(local netip.Addr, to netip.AddrPort, datagram []byte) {
 	}
 
 	entry := u.ring.next()
-	entry.opcode, entry.flags, entry.fd = opSendmsg, u.skip, int32(u.socket.fd)
-	entry.address, entry.length = u.outbox.headerAddress(run), 1
-	entry.operation = unix.MSG_DONTWAIT
-	entry.userData = kindSend | u.outbox.ticket(run)
+	entry.OpCode, entry.Flags, entry.Fd = giouring.OpSendmsg, giouring.SqeCQESkipSuccess, int32(u.socket.fd)
+	entry.Addr, entry.Len = u.outbox.headerAddress(run), 1
+	entry.OpcodeFlags = unix.MSG_DONTWAIT
+	entry.UserData = kindSend | u.outbox.ticket(run)
 }
 
 // WatchEventfd implements Reactor.
@@ -423,6 +416,6 @@ func (u *uring) cancelWatch(i int) {
 		return // the poll stays until its descriptor is closed, and is ignored when it fires
 	}
 	entry := u.ring.next()
-	entry.opcode, entry.flags, entry.userData = opAsyncCancel, u.skip, kindIgnore
-	entry.address = kindWatch | uint64(u.watches[i].generation)<<8 | uint64(i)
+	entry.OpCode, entry.Flags, entry.UserData = giouring.OpAsyncCancel, giouring.SqeCQESkipSuccess, kindIgnore
+	entry.Addr = kindWatch | uint64(u.watches[i].generation)<<8 | uint64(i)
 }

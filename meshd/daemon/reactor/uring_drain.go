@@ -1,8 +1,11 @@
+//go:build giouring
+
 package reactor
 
 import (
 	"time"
 
+	"github.com/pawelgaczynski/giouring"
 	"golang.org/x/sys/unix"
 )
 
@@ -17,13 +20,14 @@ func (u *uring) drainRing() {
 	}
 
 	cancel := u.ring.next()
-	cancel.opcode, cancel.operation, cancel.userData = opAsyncCancel, cancelAll|cancelAny, kindIgnore
+	cancel.OpCode, cancel.UserData = giouring.OpAsyncCancel, kindIgnore
+	cancel.OpcodeFlags = giouring.AsyncCancelAll | giouring.AsyncCancelAny
 
 	// This timeout is queued after the cancellation, so it survives and bounds the wait.
 	view[unix.Timespec](u.scratch, scratchTimer, 1)[0] = unix.NsecToTimespec(int64(drainLimit))
 	alarm := u.ring.next()
-	alarm.opcode, alarm.address, alarm.length = opTimeout, address(&u.scratch[scratchTimer]), 1
-	alarm.userData = kindIgnore
+	alarm.OpCode, alarm.Addr, alarm.Len = giouring.OpTimeout, address(&u.scratch[scratchTimer]), 1
+	alarm.UserData = kindIgnore
 
 	for limit := time.Now().Add(drainLimit); u.busy() && time.Now().Before(limit); {
 		if u.enter(!u.ring.ready()) != nil || u.reap() != nil {
