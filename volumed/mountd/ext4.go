@@ -37,6 +37,13 @@ const (
 	allowedReadOnly   = 0x1 | 0x2 | 0x8 | 0x20 | 0x40 | 0x400
 )
 
+// mountOptions override the superblock, which replaying the journal can still change.
+//
+// Without delayed allocation, a file's data reaches the device before its size and name do. Otherwise any fsync commits
+// the names of all new files while they are empty, and a power cut ruins the data of programs that rename without
+// syncing, as git does.
+const mountOptions = "errors=remount-ro,noinit_itable,data=ordered,nodelalloc"
+
 // The superblock's place on the device.
 const (
 	superblockOffset = 1024
@@ -183,9 +190,7 @@ func stepMount(directory, _ string) error {
 	target := mountPoint(directory)
 	_ = unix.Unmount(target, unix.MNT_DETACH) // left by a holder that was killed
 
-	// The first option overrides the superblock, which replaying the journal can still change.
-	const options = "errors=remount-ro,noinit_itable"
-	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, options); err != nil {
+	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, mountOptions); err != nil {
 		return markDamage(err)
 	}
 

@@ -7,7 +7,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // superblock returns the superblock of a new file system, after applying debugfs commands to it.
@@ -78,4 +81,31 @@ func FuzzParsePolicy(f *testing.F) {
 			t.Fatal("the policy allows mounts without saying so")
 		}
 	})
+}
+
+// A program renames a file that it has not synced, and a database's commit then takes the rename to the device.
+func TestPowerCutLeavesNoEmptyFileBehindARename(t *testing.T) {
+	testenv.Needs(t, testenv.BlockDevices)
+	mkfs, err := findMkfs()
+	if err != nil {
+		t.Skip("needs the Debian package e2fsprogs")
+	}
+
+	command := exec.Command("sh", "-ec", `
+		"$1" -q -b 4096 -O "$2" device 16M >/dev/null
+		mkdir before after
+		mount -o "loop,$3" device before
+		echo content >before/draft
+		mv before/draft before/file
+		echo commit >before/database
+		sync before/database
+		cp device cut
+		mount -o "loop,$3" cut after
+		cat after/file`, "sh", mkfs, features, mountOptions)
+	command.Dir = t.TempDir()
+	command.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+
+	if output, err := command.CombinedOutput(); err != nil || string(output) != "content\n" {
+		t.Errorf("the file has %q, %v; want its content", output, err)
+	}
 }

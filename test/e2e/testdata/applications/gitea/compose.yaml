@@ -10,8 +10,6 @@ services:
       - GITEA__database__DB_TYPE=sqlite3
       - GITEA__security__INSTALL_LOCK=true
       - GITEA__server__ROOT_URL=http://gitea.test/
-      # By default git does not sync its objects, so a power cut can leave a branch whose commit is missing.
-      - GITEA__git_0X2E_config__core_0X2E_fsync=committed
       - RELEASE
     restart: always
     networks:
