@@ -3,6 +3,7 @@ package runnerd
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -75,6 +76,9 @@ type instance struct {
 	hits           cgroup.Hits // of the current run
 	limitHit       limitHit
 
+	ownPorts    map[uint16]uint16 // for each PORT:auto, the port on which the process listens
+	portFailure string            // why one of those does not lead to it although it is healthy, or ""
+
 	delay time.Duration // last back-off, 0 = none
 	next  time.Duration // boot time of the next launch while waiting
 
@@ -133,6 +137,10 @@ func (i *instance) record() record.Record {
 		r.Add("route_port", strconv.Itoa(int(port)))
 	}
 
+	for _, declared := range slices.Sorted(maps.Keys(i.ownPorts)) {
+		r.Add("own_port", fmt.Sprintf("%d:%d", declared, i.ownPorts[declared]))
+	}
+
 	r.SetUint("oom_kills", uint64(i.oomKills))
 	return r
 }
@@ -162,6 +170,13 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 	for _, text := range r["route_port"] {
 		port, _ := strconv.ParseUint(text, 10, 16) // checked below
 		i.routePorts = append(i.routePorts, uint16(port))
+	}
+
+	i.ownPorts = map[uint16]uint16{}
+	for _, text := range r["own_port"] {
+		var declared, own uint16
+		_, _ = fmt.Sscanf(text, "%d:%d", &declared, &own) // checked below
+		i.ownPorts[declared] = own
 	}
 
 	i.ownAddress, _ = netip.ParseAddr(r.Get("own_address"))
@@ -211,6 +226,10 @@ func (i *instance) makeDirectory(uid, gid uint32, canSwitchUser bool) error {
 func (i *instance) state() runnerpb.InstanceState {
 	switch i.phase {
 	case phaseRunning:
+		if i.portFailure != "" {
+			return runnerpb.InstanceState_INSTANCE_UNREADY
+		}
+
 		switch i.ready {
 		case readinessReady:
 			return runnerpb.InstanceState_INSTANCE_READY
@@ -243,6 +262,10 @@ func (i *instance) message() *runnerpb.Instance {
 	}
 	if i.phase == phaseRunning && i.limitHit.text != "" { // the likely cause of a failing health check comes first
 		m.Reason = shorten(strings.TrimSuffix(i.limitHit.text+"; "+i.reason, "; "))
+	}
+
+	if i.portFailure != "" {
+		m.Reason = shorten(i.portFailure)
 	}
 
 	if i.ownAddress.IsValid() && (i.phase == phaseRunning || i.phase == phaseStopping) {

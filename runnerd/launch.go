@@ -52,6 +52,14 @@ func (s *Supervisor) launchNow(i *instance) {
 		return
 	}
 
+	if i.spec.HasAutoPorts() {
+		if err := chooseOwnPorts(s, i); err != nil {
+			s.ended(i, shim.UnknownCode, err.Error(), 0)
+			return
+		}
+		s.write(i) // a restarted runnerd must know where the process listens
+	}
+
 	groups := s.options.Groups
 	if groups != nil && i.group == "" {
 		// The name is saved before the cgroup is created, so that a restarted runnerd can clean it up.
@@ -158,6 +166,9 @@ func environment(i *instance) []string {
 			break // images often use PORT for something else
 		}
 		value := strconv.Itoa(int(port.Container))
+		if port.Auto {
+			value = strconv.Itoa(int(i.ownPort(port.Host)))
+		}
 		if n == 0 {
 			list = append(list, "PORT="+value)
 		}

@@ -54,6 +54,11 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 		}
 	}
 
+	// A process must have accepted the connections that were relayed to it before it closes its port.
+	if grace > 0 && i.ready == readinessReady && len(i.ownPorts) > 0 {
+		withdrawal = max(withdrawal, workload.WithdrawalWait)
+	}
+
 	s.enter(i, phaseStopping, reason)
 	forceStop := make(chan struct{})
 	i.forceStop = forceStop

@@ -67,6 +67,7 @@ type Supervisor struct {
 	allowed     podnet.Access
 	network     networkState
 	publisher   publisher
+	autoPorts   autoPorts
 	meshPort    uint16
 	releasing   bool // all instances are being stopped before runnerd exits
 }
@@ -134,6 +135,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s.enforcePolicy(func(spec *workload.Spec) (policy.Permit, error) { return permitOf(s.policy, spec) })
 	s.cleaner.start(s)
 	s.copier.start(s)
+	s.autoPorts.update(s)
 	go s.loop()
 	return s, nil
 }
@@ -180,6 +182,7 @@ func (s *Supervisor) loop() {
 			return
 		}
 
+		s.autoPorts.update(s)
 		s.allowPorts()
 		s.prefetch.Poll()
 		s.flush()
@@ -196,6 +199,7 @@ func (s *Supervisor) end() {
 		i.stopTimers()
 	}
 
+	s.autoPorts.close()
 	s.verifier.refresh() // saves the trust store
 	s.prefetch.Close()
 	if s.options.Network != nil {

@@ -166,6 +166,9 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 			s.report(id, epoch, func(i *instance) { s.healthFails(i, reason) })
 		},
 	}
+	if i.spec.HasAutoPorts() {
+		i.checkOwnPorts(&check)
+	}
 	if i.spec.Runtime == workload.RuntimeWasm {
 		check.Loaded = module.Ready(s.options.Directory, id, i.process)
 	}

@@ -37,6 +37,11 @@ func (s *Spec) IsOnEveryCell(port Port) bool {
 	return port.Host != 0 && !port.HostMode && s.Runtime == RuntimeOCI
 }
 
+// HasAutoPorts reports whether the workload has a port of the form PORT:auto.
+func (s *Spec) HasAutoPorts() bool {
+	return slices.ContainsFunc(s.Ports, func(port Port) bool { return port.Auto })
+}
+
 // ClusterPorts returns the single ports for which [Spec.IsOnEveryCell] holds.
 func (s *Spec) ClusterPorts() []Port {
 	return slices.DeleteFunc(s.EachPort(), func(port Port) bool { return !s.IsOnEveryCell(port) })
@@ -72,9 +77,10 @@ func readPort(r *blockReader, s *syntax.Statement) {
 	r.spec.Ports = append(r.spec.Ports, port)
 }
 
-// parsePort reads [[ADDRESS:]HOST:]CONTAINER[/udp].
+// parsePort reads [[ADDRESS:]HOST:]CONTAINER[/udp] or PORT:auto.
 func parsePort(text string) (port Port, ok bool) {
 	text, port.Protocol = cutProtocol(text)
+	text, port.Auto = strings.CutSuffix(text, ":auto")
 	colon := strings.LastIndexByte(text, ':')
 	port.Container, port.Following, ok = parsePortRange(text[colon+1:])
 	if !ok || colon < 0 {
@@ -111,6 +117,9 @@ func parsePortRange(text string) (first, following uint16, ok bool) {
 func (s *Spec) checkPortRanges(l *problems) {
 	ends, total := len(s.Ports), len(s.Ports)
 	for i, port := range s.Ports {
+		if port.Auto {
+			ends++ // an instance's record lists it twice
+		}
 		if port.Following == 0 {
 			continue
 		}
@@ -125,7 +134,7 @@ func (s *Spec) checkPortRanges(l *problems) {
 		}
 	}
 
-	l.need(ends <= PortsMax, "port", "%d ports, expected at most %d, with each range counting as two", ends, PortsMax)
+	l.need(ends <= PortsMax, "port", "%d ports, expected at most %d, with each range and each PORT:auto counting as two", ends, PortsMax)
 	l.need(total <= PublishedPortsMax, "port", "the ranges have %d ports, expected at most %d; use fewer, or network_mode host",
 		total, PublishedPortsMax)
 }
@@ -187,6 +196,10 @@ func (p Port) HostString() string {
 
 // String returns the port in configuration syntax, without its mode.
 func (p Port) String() string {
+	if p.Auto {
+		return p.rangeFrom(p.Container) + ":auto" + p.Protocol.suffix()
+	}
+
 	text := p.rangeFrom(p.Container) + p.Protocol.suffix()
 	if p.Host != 0 || p.Address.IsValid() {
 		text = p.rangeFrom(p.Host) + ":" + text
@@ -233,5 +246,17 @@ func encodeHostModes(w *tlvWriter, kind byte, s *Spec) {
 func decodeHostMode(r *reader, s *Spec) {
 	if i := int(r.byte()); i < len(s.Ports) {
 		s.Ports[i].HostMode = true
+	}
+}
+
+func encodeAutoPorts(w *tlvWriter, kind byte, s *Spec) {
+	for i, port := range s.Ports {
+		w.putIf(port.Auto, kind, byte(i))
+	}
+}
+
+func decodeAutoPort(r *reader, s *Spec) {
+	if i := int(r.byte()); i < len(s.Ports) {
+		s.Ports[i].Auto = true
 	}
 }

@@ -129,6 +129,7 @@ var recordCodecs = []recordCodec{
 	textRecord(0xf1, func(s *Spec) *string { return &s.TimeZone }),
 	{0xf2, encodeRouteRules, decodeRouteRule},
 	{0xf3, encodeHostModes, decodeHostMode},
+	{0xf4, encodeAutoPorts, decodeAutoPort},
 	flagRecord(0xf6, func(s *Spec) *bool { return &s.Update.StopFirst }),
 	{0xf7, encodeOutdatedWrites, decodeOutdatedWrite},
 }

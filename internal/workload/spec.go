@@ -49,6 +49,7 @@ type Port struct {
 	Following       uint16     // number of further ports in a range that begins at Host and at Container
 	HostMode        bool       // mode=host: published only where an instance runs
 	Wildcard        bool       // the operator wrote 0.0.0.0 or [::], and so knows that it is open on every address
+	Auto            bool       // PORT:auto: a process listens on a port of its own, and runnerd relays Host to it
 }
 
 // Modes of announcing a VIP to the external network.

@@ -179,8 +179,11 @@ func (s *Spec) checkPorts(l *problems) {
 				port)
 		}
 		if s.Runtime == RuntimeProcess && port.Host != port.Container {
-			l.add("port", i, "cannot remap port %s, expected a single number: a process shares the host's network",
+			l.add("port", i, "cannot remap port %s, expected a single number or PORT:auto: a process shares the host's network",
 				port)
+		}
+		if port.Auto && (s.Runtime != RuntimeProcess || port.Protocol != TCP) {
+			l.add("port", i, "port %s cannot be relayed: auto is for the TCP ports of a process", port)
 		}
 		if s.Runtime == RuntimeWasm && port.Host == 0 {
 			l.add("port", i, "port %s of a module is not published, expected a host port", port)

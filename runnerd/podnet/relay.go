@@ -24,6 +24,7 @@ const (
 	relayIdleTimeout  = 2 * time.Minute // for UDP; conntrack's default for a flow with replies
 	clientBuffer      = 64 << 10        // each way; the kernel doubles it
 	serverBuffer      = 16 << 10
+	loopbackBuffer    = 64 << 10 // TCP stalls if a buffer cannot hold one segment, and those of loopback are this large
 	// memoryPerConnection is the host memory for which one connection is allowed. It needs at most a sixth of that.
 	memoryPerConnection = 2 << 20
 )
@@ -49,13 +50,14 @@ type relay struct {
 	quotas   relayQuotas
 	tcp, udp fairshare.Pool // by client
 	onLimit  func(container netip.Addr, limit string)
+	isToHost bool // address is the host's own; see Forwarder
 }
 
 // dial connects to a port of the container for a client. It returns nil if that fails or exceeds a limit. Otherwise the
 // caller must call done, which closes the connection and calls onEnd. An eviction does the same.
 func (r *relay) dial(network string, client netip.Addr, port uint16, onEnd func()) (conn net.Conn, done func()) {
 	address := *r.address.Load()
-	if client.Unmap() == address {
+	if client.Unmap() == address && !r.isToHost {
 		return nil, nil // the relay of a cluster port would connect to itself for ever while the rules are missing
 	}
 
@@ -66,7 +68,7 @@ func (r *relay) dial(network string, client netip.Addr, port uint16, onEnd func(
 	}
 
 	dialer := net.Dialer{Timeout: relayDialTimeout}
-	if clusternet.IsPublic(client) {
+	if clusternet.IsPublic(client) && !r.isToHost {
 		dialer.Control = setOption(unix.SO_PRIORITY, clusternet.OutsiderPriority)
 	}
 
@@ -145,7 +147,11 @@ func (r *relay) serveStreams(listener *net.TCPListener, portOf func(*net.TCPConn
 			}
 			defer done()
 
-			for conn, size := range map[*net.TCPConn]int{client: clientBuffer, server.(*net.TCPConn): serverBuffer} {
+			buffers := map[*net.TCPConn]int{client: clientBuffer, server.(*net.TCPConn): serverBuffer}
+			if r.isToHost {
+				buffers[server.(*net.TCPConn)] = loopbackBuffer
+			}
+			for conn, size := range buffers {
 				_ = errors.Join(conn.SetReadBuffer(size), conn.SetWriteBuffer(size)) // a failure shows in the copy
 			}
 

@@ -35,6 +35,13 @@ func (r Resources) On(flags uint32) Resources {
 // network. Its number is a hash of the grant's name, so an update stops the old instance before it starts the new one.
 const ProtocolHostNetwork = 2
 
+// AutoPort returns the entry of Resources.Ports that a port of the form PORT:auto has in addition to its own. It marks
+// the port as runnerd's, which leads it to every instance of the replica that has this entry.
+func AutoPort(port uint32) uint32 {
+	const autoFlag = 0x80 << 16 // in the protocol
+	return port | autoFlag
+}
+
 // ResourcesOf returns the resources that an instance of a spec reserves. Its ports depend on the cell; see [Resources.On].
 func ResourcesOf(s *workload.Spec) Resources {
 	reserved := s.Reserved()
@@ -50,6 +57,9 @@ func ResourcesOf(s *workload.Spec) Resources {
 			if key := uint32(port.Protocol)<<16 | uint32(number); number != 0 && !slices.Contains(*list, key) {
 				*list = append(*list, key)
 			}
+		}
+		if port.Auto {
+			r.Ports = append(r.Ports, AutoPort(uint32(workload.TCP)<<16|uint32(port.Host)))
 		}
 	}
 

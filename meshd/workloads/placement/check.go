@@ -145,10 +145,15 @@ func CheckCapacity(c *Cell, pending Pending, tenants ...Tenant) Obstacle {
 }
 
 func (t *Tenant) lacksPort(c *Cell, pending Pending) bool {
-	for _, port := range t.Needs.On(c.Flags).Ports {
+	needed := t.Needs.On(c.Flags).Ports
+	for _, port := range needed {
+		// Two revisions share a port only if neither binds it itself.
+		auto := schema.AutoPort(port)
+		isShared := slices.Contains(needed, auto) && t.Held.beside.HasPort(auto)
+
 		holders := c.Allocated.ports[port]
-		if t.Held.all.HasPort(port) && (t.InPlace || !t.Held.beside.HasPort(port)) {
-			holders-- // the replica itself holds the port, and no instance that keeps running needs it
+		if t.Held.all.HasPort(port) && (t.InPlace || isShared || !t.Held.beside.HasPort(port)) {
+			holders-- // the replica itself holds the port, and no instance that keeps running is in the way
 		}
 		if holders > 0 || slices.Contains(pending.Ports, port) {
 			return true

@@ -54,3 +54,40 @@ func TestChooseAndRankAgreeOnTheOrder(t *testing.T) {
 		cells = cells[:len(cells)-1]
 	}
 }
+
+func TestOnlyAutoPortsOfOneReplicaFitBesideEachOther(t *testing.T) {
+	process := func(port workload.Port) (*workload.Spec, schema.Resources) {
+		spec := &workload.Spec{Runtime: workload.RuntimeProcess, Ports: []workload.Port{port}}
+		return spec, schema.ResourcesOf(spec)
+	}
+	plain := workload.Port{Host: 8080, Container: 8080}
+	auto := workload.Port{Host: 8080, Container: 8080, Auto: true}
+
+	for _, c := range []struct {
+		running, next       workload.Port
+		isSameReplica, fits bool
+	}{
+		{auto, auto, true, true},
+		{auto, auto, false, false},
+		{auto, plain, true, false},
+		{auto, plain, false, false},
+		{plain, auto, true, false},
+		{plain, auto, false, false},
+	} {
+		_, holds := process(c.running)
+		records := []schema.EndpointInstance{{State: schema.EndpointReady, Holds: holds}}
+		footprint := FootprintOf(records)
+		cell := &Cell{}
+		cell.Allocated.Add(&footprint)
+
+		spec, needs := process(c.next)
+		tenant := Tenant{Spec: spec, Needs: &needs}
+		if c.isSameReplica {
+			tenant.Held.Add(&records[0])
+		}
+
+		if obstacle := CheckCapacity(cell, Pending{}, tenant); obstacle.Exists() == c.fits {
+			t.Errorf("%+v: obstacle %q", c, obstacle.Describe(cell))
+		}
+	}
+}
