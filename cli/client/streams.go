@@ -37,6 +37,9 @@ type Remote struct {
 	err    error // valid once pieces is closed; nil after a clean close
 }
 
+// UsageStreamName replaces the workload key in usage streams, which cover a whole cell.
+const UsageStreamName = "cell.usage"
+
 // DialStreams opens a stream connection to the session's daemon.
 func DialStreams(s *Session) (*Multiplexer, error) {
 	connection, err := s.Dialer.Streams()

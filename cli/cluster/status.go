@@ -13,7 +13,6 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/workloads"
-	"colloid.net/internal/metrics"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
@@ -30,8 +29,8 @@ func StatusCommand(a *client.App) *cobra.Command {
 		Short: "Show alarms, cells and workloads",
 		Long: `Shows the cluster as this cell sees it. Exits with status 3 if something needs an operator's attention.
 With a name, it shows a workload's alarms, instances, volumes and recent events, or the workloads of a project.
---metrics prints Prometheus metrics instead. --watch refreshes every two seconds until interrupted; with -o json
-it prints one document per line.`,
+--metrics prints Prometheus metrics instead, with the CPU time, memory and traffic of the instances on all cells.
+--watch refreshes every two seconds until interrupted; with -o json it prints one document per line.`,
 		Example:           "  colloid status\n  colloid status web\n  colloid status --watch -o json",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
@@ -56,14 +55,6 @@ it prints one document per line.`,
 	command.Flags().BoolVar(&metrics, "metrics", false, "print metrics in Prometheus text format")
 	command.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every two seconds")
 	return command
-}
-
-func printMetrics(a *client.App, s *client.Session) error {
-	status, err := s.Status(true)
-	if err != nil {
-		return err
-	}
-	return metrics.Write(a.Output, status)
 }
 
 // statusView is the part of the status that the operator has asked for, and its format.

@@ -25,8 +25,6 @@ const (
 	topPatience = 5 * time.Second
 	// topCells is the maximum number of cells queried for instance usage.
 	topCells = 60
-	// topName replaces the workload key in usage streams, which cover a whole cell.
-	topName = "cell.usage"
 )
 
 // TopCommand returns `colloid top`.
@@ -225,7 +223,7 @@ func (t *top) ask(status *api.Status) {
 		}
 
 		request := &attach.Request{IntervalMilliseconds: uint32(topFirst.Milliseconds())}
-		stream, err := t.streams.Open(api.StreamMetrics, id, topName, nil, request)
+		stream, err := t.streams.Open(api.StreamMetrics, id, client.UsageStreamName, nil, request)
 		t.mutex.Lock()
 		if err != nil {
 			known.problem = client.DescribeStreamError(err)

@@ -22,10 +22,10 @@ func NewGatherer(read func() (*api.Status, []attach.InstanceUsage)) prometheus.G
 	return registry
 }
 
-// Write prints the metrics of a status in Prometheus text format.
-func Write(w io.Writer, status *api.Status) error {
+// Write prints the metrics of a status and of instances in Prometheus text format.
+func Write(w io.Writer, status *api.Status, usage []attach.InstanceUsage) error {
 	// An error names a series that was left out, such as a duplicate. It must not hide all the others.
-	families, _ := NewGatherer(func() (*api.Status, []attach.InstanceUsage) { return status, nil }).Gather()
+	families, _ := NewGatherer(func() (*api.Status, []attach.InstanceUsage) { return status, usage }).Gather()
 	for _, family := range families {
 		if _, err := expfmt.MetricFamilyToText(w, family); err != nil {
 			return err

@@ -34,7 +34,7 @@ func read(t *testing.T, path string) string {
 
 func export(t *testing.T, status *api.Status) string {
 	var text strings.Builder
-	if err := Write(&text, status); err != nil {
+	if err := Write(&text, status, nil); err != nil {
 		t.Fatal(err)
 	}
 	return text.String()

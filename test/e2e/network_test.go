@@ -229,3 +229,20 @@ func (f *fixture) metrics(cell *cluster.Cell) map[string]float64 {
 
 	return all
 }
+
+func TestMetricsHaveTheUsageOfInstancesOnAllCells(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	f := start(t, 2)
+	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""), "--wait")
+
+	f.wait("the usage of both replicas", func(context.Context) error {
+		text := f.run(f.Cells[0], 0, "status", "--metrics")
+		for _, name := range []string{"colloid_instance_cpu_seconds_total", "colloid_instance_memory_bytes"} {
+			if count := strings.Count(text, "\n"+name+"{"); count != 2 {
+				return fmt.Errorf("%d series of %s", count, name)
+			}
+		}
+		return nil
+	})
+}

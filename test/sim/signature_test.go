@@ -77,7 +77,7 @@ func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
 	}
 
 	// Every session with the hostile cell now carries a forged record and claims all future writes of the victim.
-	key := "metric.x." + victim.ID().String()
+	key := "deny." + victim.ID().String() + ".x"
 	forge(hostile.cell.Store(), key, later, []byte("forged"), nil)
 	hostile.cell.Store().RaiseStable(wire.AppendDot(nil, wire.Dot{Actor: victim.ID(), Sequence: 2<<wire.CounterBits - 1}))
 	w.Isolate(victim)
@@ -96,7 +96,7 @@ func TestReplayFailsAfterTombstonesAreFreed(t *testing.T) {
 	t.Parallel()
 	w := form(t, Options{Seed: 2, Cells: 4})
 	witness, owner, hostile, away := w.Node(0), w.Node(1), w.Node(2), w.Node(3)
-	key := func(i int) string { return fmt.Sprintf("metric.m%d.%v", i, owner.ID()) }
+	key := func(i int) string { return fmt.Sprintf("deny.%v.m%d", owner.ID(), i) }
 	for i := range 20 {
 		publishOn(t, owner, key(i), "old")
 	}

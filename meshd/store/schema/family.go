@@ -19,7 +19,6 @@ const (
 	FamilyTrust
 	FamilyJoin
 	FamilyMember
-	FamilyMetric
 	FamilyVolume
 	FamilyGateway
 	FamilyEdge
@@ -79,7 +78,6 @@ var families = [...]Family{
 	{ID: FamilyKV, Prefix: PrefixKV, Classify: always(KV)},
 	{ID: FamilyJoin, Prefix: PrefixJoin, Classify: always(Derived)},
 	{ID: FamilyMember, Prefix: PrefixMember, Classify: ownedByCell(PrefixMember)},
-	{ID: FamilyMetric, Prefix: PrefixMetric, Classify: classifyMetric, Quiet: func([]byte) bool { return true }},
 	{ID: FamilyVolume, Prefix: PrefixVolume, Classify: classifyVolume, Reclaim: true},
 	perCell(FamilyGateway, PrefixGateway, nil),
 	perCell(FamilyEdge, PrefixEdge, nil),
@@ -233,11 +231,6 @@ func classifyEndpoint(name []byte) (Category, wire.CellID) {
 func classifyRollout(name []byte) (Category, wire.CellID) {
 	_, _, ok := splitRollout(name)
 	return ifWellFormed(ok, Derived, 0)
-}
-
-func classifyMetric(name []byte) (Category, wire.CellID) {
-	workload, cell, ok := cutLastCell(name[len(PrefixMetric):], ".")
-	return ifWellFormed(ok && validWorkloadName(workload), SingleWriter, cell)
 }
 
 // classifyVolume classifies volume.<group>.<kind>.<ID>. For a removal, a loss and its acknowledgment, the ID only has

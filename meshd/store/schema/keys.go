@@ -42,7 +42,6 @@ const (
 	PrefixDeny     = "deny."
 	PrefixVolume   = "volume."
 	PrefixGateway  = "gw."
-	PrefixMetric   = "metric."
 	PrefixTrust    = "trust."
 	PrefixDisabled = PrefixTrust + "disabled." // the statements that disable an operator's key
 	PrefixKV       = "kv."

@@ -150,9 +150,10 @@ func (t *Tenant) lacksPort(c *Cell, pending Pending) bool {
 		// Two revisions share a port only if neither binds it itself.
 		auto := schema.AutoPort(port)
 		isShared := slices.Contains(needed, auto) && t.Held.beside.HasPort(auto)
+		isInTheWay := t.Held.beside.HasPort(port) && !t.InPlace && !isShared
 
 		holders := c.Allocated.ports[port]
-		if t.Held.all.HasPort(port) && (t.InPlace || isShared || !t.Held.beside.HasPort(port)) {
+		if t.Held.all.HasPort(port) && !isInTheWay {
 			holders-- // the replica itself holds the port, and no instance that keeps running is in the way
 		}
 		if holders > 0 || slices.Contains(pending.Ports, port) {

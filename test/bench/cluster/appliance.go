@@ -106,26 +106,17 @@ type observation struct {
 }
 
 func observe(ctx context.Context, c *cluster.Cluster, cell *cluster.Cell) (o observation, err error) {
-	output, err := cell.Command(ctx, "status", "--metrics")
+	status, err := cell.Status(ctx) // unlike `status --metrics`, this causes no traffic of its own
 	if err != nil {
 		return o, err
 	}
 
-	for line := range strings.Lines(output) {
-		fields := strings.Fields(line)
-		if len(fields) != 2 {
-			continue
-		}
-
-		switch fields[0] {
+	for _, metric := range status.Metrics {
+		switch metric.Name {
 		case "colloid_datagrams_sent_total":
-			o.sent, err = strconv.ParseFloat(fields[1], 64)
+			o.sent = metric.Value
 		case "colloid_datagrams_received_total":
-			o.received, err = strconv.ParseFloat(fields[1], 64)
-		}
-
-		if err != nil {
-			return o, fmt.Errorf("metrics: %w", err)
+			o.received = metric.Value
 		}
 	}
 
