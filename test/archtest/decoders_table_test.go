@@ -7,6 +7,7 @@ const delegatesTo = "delegates to "
 var unfuzzed = map[string]string{
 	"test/compat ReadJSON":                     "reads the repository's own fixtures",
 	"internal/helper checkFormat":              "only compares the text with a constant",
+	"cli/cluster readUsage":                    "passes the frames to attach.ParseUsage, which is fuzzed",
 	"cli/filetree read":                        "copies bytes unparsed",
 	"cli/filetree Project.ReadFile":            "copies bytes unparsed",
 	"cli/filetree Project.ReadDirectory":       "copies bytes unparsed",
@@ -59,7 +60,7 @@ var unfuzzed = map[string]string{
 	"addons/controld Member.genesis":               "passes its input to encoding/json",
 	"addons/controld node.Apply":                   "passes its input to encoding/json",
 	"addons/controld node.Restore":                 "passes its input to encoding/json",
-	"addons/controld node.copyState":               "passes its own snapshot to encoding/json",
+	"addons/controld node.tryCopyState":            "passes its own snapshot to encoding/json",
 	"addons/controld open":                         "passes its input to encoding/json",
 	"internal/control/protocol Signed.Open":        "passes its input to encoding/json",
 	"internal/control/protocol Client.Call":        "passes its input to encoding/json",
