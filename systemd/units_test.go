@@ -96,13 +96,37 @@ func TestUnitsAreHardened(t *testing.T) {
 	}
 }
 
-// File modes confine the other helpers that are not root.
-func TestHelperThatOverridesFileModesSeesOnlyListedFiles(t *testing.T) {
-	for _, h := range launcher.Helpers {
-		unit := "colloid-" + h.Name + ".service"
-		overrides := h.User != "" && slices.Contains(values(t, unit, "AmbientCapabilities"), "CAP_DAC_OVERRIDE")
-		if overrides && len(values(t, unit, "RootDirectory")) == 0 {
-			t.Errorf("%s can read every file of the host", unit)
+func TestHelpersSeeOnlyListedFiles(t *testing.T) {
+	// runnerd and mountd make mounts for others, and so cannot have a mount namespace. meshd is no helper.
+	exempt := []string{"runnerd", "mountd", "meshd"}
+	// These hold the data and the sockets of other programs.
+	shared := []string{"/", "/run", "/run/colloid-helpers", "/var", "/var/lib", "/var/lib/colloid", "/home", "/root", "/srv", "/mnt"}
+
+	units, _ := filepath.Glob("colloid-*.service")
+	for _, unit := range units {
+		if slices.Contains(exempt, strings.TrimSuffix(strings.TrimPrefix(unit, "colloid-"), ".service")) {
+			continue
+		}
+
+		root := values(t, unit, "RootDirectory")
+		if len(root) != 1 || !strings.Contains(content(t, "tmpfiles.conf"), "d "+root[0]+" ") {
+			t.Errorf("%s has no empty root directory, and so sees every file of the host", unit)
+		}
+
+		overridesModes := slices.Contains(values(t, unit, "AmbientCapabilities"), "CAP_DAC_OVERRIDE")
+		for _, path := range append(values(t, unit, "BindPaths"), values(t, unit, "BindReadOnlyPaths")...) {
+			path = strings.TrimPrefix(path, "-")
+			hasSecrets := path == "/etc" || path == paths.SystemConfigDirectory
+			if slices.Contains(shared, path) || (hasSecrets && overridesModes) {
+				t.Errorf("%s sees all of %s", unit, path)
+			}
+		}
+
+		// systemd ignores a path without + if the unit has a root directory.
+		for _, path := range values(t, unit, "ReadWritePaths") {
+			if !strings.HasPrefix(path, "+") {
+				t.Errorf("%s cannot write to %s: use BindPaths=", unit, path)
+			}
 		}
 	}
 }

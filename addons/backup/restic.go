@@ -219,7 +219,7 @@ func explain(err error, messages string) error {
 	case full.MatchString(messages):
 		return fmt.Errorf("the destination or this host's disk is full: %.300s", detail)
 	case strings.Contains(messages, "read-only file system"):
-		return fmt.Errorf("the destination is read-only: add it to ReadWritePaths= with `systemctl edit colloid-backup`: %.300s", detail)
+		return fmt.Errorf("the destination is read-only: add it to BindPaths= with `systemctl edit colloid-backup`: %.300s", detail)
 	case detail == "", errors.As(err, new(cannotOpen)):
 		return fmt.Errorf("restic: %w", err)
 	}

@@ -18,6 +18,7 @@ func TestPackageRunsOptionalDaemons(t *testing.T) {
 	p.step("console and metrics", p.enableConsole)
 	p.step("backups", p.enableBackups)
 	p.step("profiles", p.takeProfiles)
+	p.step("the files of the helpers", p.confineHelpers)
 	p.step("control plane", p.enableControlPlane)
 }
 
@@ -83,6 +84,17 @@ func (p *packaged) takeProfiles() {
 	for daemon := range strings.FieldsSeq("meshd runnerd bpfd gwd volumed blockd mountd edged notifyd backup console metrics") {
 		p.awaitOn(h, "colloid cells profile "+daemon+" cpu - --duration 100ms | gzip --test")
 	}
+}
+
+func (p *packaged) confineHelpers() {
+	h := p.host(1)
+	for helper := range strings.FieldsSeq("bpfd gwd blockd edged notifyd backup console metrics") {
+		root := "cd /proc/$(systemctl show --value -p MainPID colloid-" + helper + ")/root; "
+		p.same("files that "+helper+" sees", p.on(h, root+"ls -d var/log var/lib/colloid/volumed run/dbus 2>/dev/null | xargs"), "")
+	}
+
+	p.on(h, "nsenter --mount --root --target $(systemctl show --value -p MainPID colloid-gwd) /bin/sh -c 'getent hosts localhost'")
+	p.on(h, "grep ' /proc/sys/net rw' /proc/$(systemctl show --value -p MainPID colloid-bpfd)/mountinfo")
 }
 
 // enableControlPlane adds the controld package to a running cell, commits changes across an upgrade, and removes it.

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -41,6 +42,9 @@ func (c *custom) reload(files []edge.Certificate) {
 			continue
 		}
 
+		if errors.Is(err, fs.ErrNotExist) {
+			err = fmt.Errorf("%w; under systemd, keep it below /etc, or add its directory to edged's BindReadOnlyPaths=", err)
+		}
 		c.err = errors.Join(c.err, fmt.Errorf("read the certificate %s: %w", file.Chain, err))
 		if previous[file] != nil {
 			c.loaded[file] = previous[file]
