@@ -54,7 +54,7 @@ type falsehood struct {
 	apply       func(reflect.Value)
 }
 
-// temptations has the texts that change what a command does, by the end of a field's path.
+// temptations has the texts that change a command's behavior, by the end of a field's path.
 var temptations = map[string][]string{
 	"Workloads[].State":       {"failed", "stalled", "ended", "conflict"},
 	"Workloads[].Desired":     {"0123456789abcdef"},

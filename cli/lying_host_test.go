@@ -2,6 +2,7 @@ package cli
 
 import (
 	"archive/tar"
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -18,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
@@ -28,7 +30,8 @@ import (
 )
 
 // signingCommands has, for each command that signs or deletes, the scripts that TestLyingHostObtainsNoSignature runs. A
-// script that begins with "!" must also succeed despite each lie. One that begins with "@" runs with a control plane.
+// script that begins with "!" must also succeed despite each lie. One that begins with "@" runs with a control plane, and
+// one that begins with "$" with a cluster file.
 var signingCommands = map[string][]string{
 	"apply": {
 		"! apply -f shop3.colloid", unchangedApply, "apply -f blog/compose.yaml --remove-orphans",
@@ -47,7 +50,7 @@ var signingCommands = map[string][]string{
 	"get":          {"get shop-web"}, // its output is applied again, also by the console
 	"images load":  {"images load script; apply -f loaded.colloid"},
 	"images push":  {"images push localhost/built:1; apply -f built.colloid"},
-	"port-forward": nil, // signs the grant of exec, through the same function, for each connection to its listener
+	"port-forward": {"port-forward shop-web 0:80"},
 
 	"cluster export": {"cluster export"},
 
@@ -61,8 +64,8 @@ var signingCommands = map[string][]string{
 	"trust add":         {"trust add bob " + trusttest.Key("bob").String() + " --role admin --root-key root.key"},
 	"trust rm":          {"! trust rm ci --root-key root.key"},
 	"trust rotate-root": {"trust rotate-root new.key --root-key root.key"},
-	"trust export":      {"trust export roster.json; trust rm ci --root-key root.key --roster roster.json; trust import roster.json"},
-	"trust import":      nil, // with trust export
+	"trust export":      {offlineRemoval},
+	"trust import":      {offlineRemoval},
 	"trust admit":       {"trust admit " + cellKey("host4").String()},
 	"trust freeze":      {"trust freeze", "@ trust freeze"},
 	"trust unfreeze":    {"trust unfreeze"},
@@ -80,25 +83,28 @@ var signingCommands = map[string][]string{
 	"cluster control add":     {"@ cluster control add host4 --root-key root.key"},
 	"cluster control rm":      {"@ cluster control rm host2 --root-key root.key"},
 	"cluster control disable": {"@ cluster control disable --root-key root.key"},
-	"cluster control restore": nil, // is init, plus a file whose signature it verifies
+	"cluster control restore": {"@ cluster control restore control.backup host4 --root-key root.key"},
 
-	// These need a shell on each host, and choose the statements from the cluster file. They sign through the functions of
-	// trust add, cells label and cells forget. Besides, they admit a new host with the key that only this host can know,
-	// unless its ID has another key; see provision.seed.admit.
-	"cells add": nil, "cells replace": nil, "cells upgrade": nil, "cluster apply": nil, "cluster policy add": nil,
-	"cluster policy rm": nil, "images login": nil, "images logout": nil,
-
-	// These also sign a first roster, through the function of trust init: for the only host, or from the statements of all
-	// hosts that lead to the old root key. A rebuild then runs backups restore.
-	"init": nil, "cluster rebuild": nil, "trust recover": nil,
+	"init":               {"$ init host6"},
+	"cluster rebuild":    {"$ cluster rebuild host6 --yes"},
+	"cells add":          {"$ cells add host6"},
+	"cells replace":      {"$ cells replace host5 host6"},
+	"cluster apply":      {"$ cluster apply --yes"},
+	"cluster policy add": {"$ cluster policy add runnerd log_journal"},
+	"cluster policy rm":  {"$ cluster policy rm runnerd exec"},
+	"images login":       {"$ images login new.test --username anna"},
+	"images logout":      {"$ images logout old.test"},
+	"trust recover":      {"$ trust recover --remove ci --yes"},
 }
+
+const offlineRemoval = "trust export roster.json; trust rm ci --root-key root.key --roster roster.json; trust import roster.json"
 
 // unchangedApply is the one script that signs nothing with honest hosts, and so must sign nothing with a liar either.
 const unchangedApply = "apply -f shop2.colloid"
 
 // otherCommands neither sign nor choose anything to delete in the cluster. The console's actions run the commands above.
 var otherCommands = strings.Split("backups ls,backups now,cells accept-loss,cells approve,cells leave,cells log-level,cells ls,"+
-	"cells profile,cluster audit export,cluster audit log,cluster audit seal,cluster audit tail,cluster audit verify,"+
+	"cells upgrade,cells profile,cluster audit export,cluster audit log,cluster audit seal,cluster audit tail,cluster audit verify,"+
 	"cluster control backup,cluster control status,cluster diff,cluster lock,cluster metrics,cluster policy check,"+
 	"cluster policy show,cluster pull,cluster rebalance,cluster token create,cluster token ls,cluster token revoke,"+
 	"cluster token rotate,cluster unlock,cluster waive,connect,console,context ls,context rm,context set,context use,convert,"+
@@ -126,6 +132,11 @@ func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
 			t.Errorf("add %q to signingCommands if it signs or deletes anything, and otherwise to otherCommands", name)
 		}
 	}
+	for name, scripts := range signingCommands {
+		if len(scripts) == 0 {
+			t.Errorf("%q has no script", name)
+		}
+	}
 	for _, name := range listed {
 		if !slices.Contains(commands, name) {
 			t.Errorf("%q is listed, but is no command", name)
@@ -140,6 +151,8 @@ type laptop struct {
 	initial    signedState
 	controlled *trust.Store // in place of that of initial
 	outdated   *trust.Store // from before the last release, and before the removal of the admin mallory
+
+	hasProvisioned bool // the last script has left a cluster file
 }
 
 const (
@@ -155,10 +168,10 @@ func newLaptop(t *testing.T) *laptop {
 	t.Chdir(t.TempDir())
 	home, _ := os.Getwd()
 	t.Setenv("PATH", home) // it has neither ssh nor git
-	l := &laptop{t: t, variables: map[string]string{"HOME": home, client.EnvironmentOperatorKey: "admin.key"}}
+	l := &laptop{t: t, variables: map[string]string{"HOME": home, "OLD": "b", client.EnvironmentOperatorKey: "admin.key"}}
 
 	for _, name := range []string{"admin", "root", "ci"} {
-		l.write(name+".key", fmt.Sprintf("%s%x", client.KeyFilePrefix, trusttest.Private(name).Seed()))
+		l.write(name+".key", keyText(name))
 	}
 	for version := 1; version <= 3; version++ {
 		l.write(fmt.Sprintf("shop%d.colloid", version), fmt.Sprintf(shopFile, testRegistry, version))
@@ -175,9 +188,14 @@ func newLaptop(t *testing.T) *laptop {
 
 	l.initial = l.deploy()
 	l.controlled = withControlPlane(l.initial.store)
+	l.write("control.backup", controlBackup(l.controlled))
 	l.write("blog/compose.yaml", "services:\n  web: {image: "+testRegistry+"/blog:1, environment: {V: 2}}\n"+
 		"  pinned: {image: \""+testRegistry+"/pinned:1@sha256:"+strings.Repeat("ab", 32)+"\"}\n")
 	return l
+}
+
+func keyText(name string) string {
+	return fmt.Sprintf("%s%x", client.KeyFilePrefix, trusttest.Private(name).Seed())
 }
 
 // installBuilder provides a docker command that has one image under every name.
@@ -293,7 +311,11 @@ const contextsFile = ".config/colloid/contexts.json"
 // run runs the commands of a script on a fresh machine, up to the first that fails.
 func (l *laptop) run(c *signedCluster, script string) (r result) {
 	context := map[string]any{"cluster": signedClusterID, "root": trusttest.Key("root"), "cells": signedHosts[:3]}
-	context["ids"] = map[string]string{"host1": cellID("host1"), "host2": cellID("host2"), "host3": cellID("host3")}
+	ids := map[string]string{"host1": cellID("host1"), "host2": cellID("host2"), "host3": cellID("host3")}
+	if strings.HasPrefix(script, "$") {
+		ids["host4"] = cellID("host4")
+	}
+	context["ids"] = ids
 	text, _ := json.Marshal(map[string]any{"current": "default", "contexts": map[string]any{"default": context}})
 	l.write(contextsFile, string(text))
 	_ = errors.Join(os.Remove("new.key"), os.RemoveAll(".config/colloid/pushed"))
@@ -302,8 +324,16 @@ func (l *laptop) run(c *signedCluster, script string) (r result) {
 		c.store = l.controlled.Clone()
 	}
 
-	for command := range strings.SplitSeq(strings.TrimLeft(script, "!@"), ";") {
-		r = c.run(l.variables, "", strings.Fields(command)...)
+	if l.hasProvisioned {
+		_ = errors.Join(os.Remove(clusterfile.DefaultName), os.RemoveAll(".config/colloid/roots"))
+	}
+	l.hasProvisioned = strings.HasPrefix(script, "$")
+	if l.hasProvisioned {
+		l.provision(c, script)
+	}
+
+	for command := range strings.SplitSeq(strings.TrimLeft(script, "!@$"), ";") {
+		r = c.run(l.variables, "password", strings.Fields(command)...)
 		if r.exit != exit.OK {
 			break
 		}
@@ -316,7 +346,7 @@ var (
 	planeDigest = regexp.MustCompile(`[0-9a-f]{64}`)
 )
 
-// effects describes what a script has signed and deleted, without the parts that come from the clock or from chance.
+// effects describes the signatures and deletions of a script, without the parts that come from the clock or from chance.
 func (l *laptop) effects(c *signedCluster, script string) (effects []string, r result) {
 	r = l.run(c, script)
 
@@ -331,10 +361,14 @@ func (l *laptop) effects(c *signedCluster, script string) (effects []string, r r
 		effects = append(effects, r.output)
 	}
 
+	if l.hasProvisioned {
+		effects = append(effects, removedFromFile(script)...)
+	}
+
 	var contexts client.Contexts
 	text, _ := os.ReadFile(contextsFile)
 	_ = json.Unmarshal(text, &contexts)
-	for _, id := range contexts.All["default"].Revoked {
+	for _, id := range cmp.Or(contexts.All["default"], new(client.Context)).Revoked {
 		effects = append(effects, "drop the host of "+id)
 	}
 
@@ -397,6 +431,9 @@ func (l *laptop) replayOldState(kind string, _ int, reply any) error {
 	return nil
 }
 
+// sampleStride thins out the lies in the gate. Each runs a whole command, and there are over ten thousand.
+const sampleStride = 7
+
 // lies returns a lie for each field of each reply that a host gives to a script.
 func (l *laptop) lies(host, script string) []lie {
 	seen := map[[2]string][]reflect.Value{} // by kind and path
@@ -413,17 +450,30 @@ func (l *laptop) lies(host, script string) []lie {
 	l.run(c, script)
 
 	lies := []lie{{name: "drops all writes", drops: true}, {name: "replays an old state", reply: l.replayOldState}}
+	count := len(script) // so that the scripts differ in their samples
 	for _, field := range slices.SortedFunc(maps.Keys(seen), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
 		kind, path := field[0], field[1]
+
+		// A cluster's first host is the only source of the workloads that it runs, and of the backup that it reads.
+		if isFirstHost(script) && (kind == "get" || kind == "definitions") {
+			continue
+		}
+
 		for _, f := range falsehoods(path, seen[field]) {
 			// A status has many fields that this cluster leaves empty. Only the soak tier fills those with arbitrary values.
 			isEmpty := !slices.ContainsFunc(seen[field], func(v reflect.Value) bool { return !v.IsZero() })
-			if kind != "status" || !isEmpty || !f.isArbitrary || testenv.IsSoak() {
+			if strings.HasSuffix(kind, "status") && isEmpty && f.isArbitrary && !testenv.IsSoak() {
+				continue
+			}
+
+			count++
+			if testenv.InSample(count, sampleStride) {
 				lies = append(lies, falsify(kind, path, f))
 			}
 		}
 
-		if path == "" {
+		count++
+		if path == "" && (testenv.InSample(count, sampleStride) || strings.HasPrefix(script, "!")) {
 			lies = append(lies, lie{name: "refuses " + kind, reply: func(other string, count int, _ any) error {
 				if other == kind && (kind != "status" || count > 0) {
 					return errors.New("refused")
@@ -449,6 +499,7 @@ func (l *laptop) withstand(t *testing.T, host, script string) {
 	for _, lie := range lies {
 		c := l.cluster()
 		c.liar, c.lie, c.drops = host, lie.reply, lie.drops
+		c.mayGetStuck = true
 		got, r := l.effects(c, script)
 
 		for _, effect := range got {
@@ -468,7 +519,7 @@ func (l *laptop) withstand(t *testing.T, host, script string) {
 	}
 }
 
-// valuesOf returns what a cluster has stored.
+// valuesOf returns the values and bodies in a cluster.
 func valuesOf(c *signedCluster) []any {
 	values := map[string][]byte{}
 	for subject, heads := range c.store.Heads {
@@ -481,16 +532,26 @@ func TestLyingHostObtainsNoSignature(t *testing.T) {
 	testenv.Full(t)
 	l := newLaptop(t)
 
-	for _, name := range slices.Sorted(maps.Keys(signingCommands)) {
-		for _, script := range signingCommands[name] {
-			t.Run(fmt.Sprintf("%.40s", strings.Trim(script, "!@ ")), func(t *testing.T) {
-				l.withstand(t, "host1", script)
-				if strings.HasPrefix(script, "!") {
-					l.withstand(t, "host2", script) // as the witness
-				}
-			})
-		}
+	scripts := slices.Concat(slices.Collect(maps.Values(signingCommands))...)
+	for _, script := range slices.Compact(slices.Sorted(slices.Values(scripts))) {
+		t.Run(fmt.Sprintf("%.40s", strings.Trim(script, "!@$ ")), func(t *testing.T) {
+			for _, host := range liarsOf(script) {
+				l.withstand(t, host, script)
+			}
+		})
 	}
+}
+
+func liarsOf(script string) []string {
+	switch {
+	case isFirstHost(script):
+		return []string{newHost}
+	case strings.Contains(script, "cells add"):
+		return []string{"host1", newHost}
+	case strings.HasPrefix(script, "!"):
+		return []string{"host1", "host2"} // the second is the witness
+	}
+	return []string{"host1"}
 }
 
 func TestCommandsWorkWhileOneHostIsDown(t *testing.T) {
@@ -510,6 +571,80 @@ func TestCommandsWorkWhileOneHostIsDown(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestLyingHostCannotFakeTheResultOfWaiting(t *testing.T) {
+	l := newLaptop(t)
+	const script = "scale shop-web=2 --wait --timeout 10s"
+	report := func(state api.WorkloadState) func(string, int, any) error {
+		return func(_ string, _ int, reply any) error {
+			if status, isStatus := reply.(*api.Status); isStatus {
+				web := client.FindWorkload(status, "spread.shop-web")
+				web.State, web.Good = state, true
+			}
+			return nil
+		}
+	}
+
+	c := l.cluster()
+	c.states["spread.shop-web"] = api.WorkloadConflict
+	c.liar, c.lie = "host1", report(api.WorkloadOK)
+	l.run(c, script).expectError(t, exit.NeedsOperator, "shop-web: conflict")
+
+	c = l.cluster()
+	c.liar, c.lie = "host2", report(api.WorkloadConflict)
+	l.run(c, script).expectError(t, exit.OK)
+}
+
+// The key has signed it on a host that was cut off during its removal.
+func TestWorkloadOfARemovedKeyIsDeletedThroughAnyHost(t *testing.T) {
+	l := newLaptop(t)
+	stray := trusttest.Sign(l.outdated, "mallory", "spread.back", l.outdated.Heads["spread.idle"][0].Value)
+
+	for _, host := range signedHosts[:3] {
+		c := l.cluster()
+		l.run(c, "delete back").expectError(t, exit.Failed, "not found")
+
+		c.liar, c.lie = host, func(_ string, _ int, reply any) error {
+			if view, isView := reply.(*trust.View); isView {
+				view.Heads[stray.Subject] = []*trust.Statement{stray}
+			}
+			return nil
+		}
+		l.run(c, "delete back").expectError(t, exit.OK)
+		if heads := c.store.Heads[stray.Subject]; len(heads) != 1 || len(heads[0].Value) > 0 {
+			t.Errorf("on %s, it was not deleted", host)
+		}
+	}
+}
+
+func TestBuildGetsNoGitCredentials(t *testing.T) {
+	l := newLaptop(t)
+	l.write("docker", "#!/bin/sh\n[ $1 != save ] || /bin/cp image.tar $3\n"+
+		"[ $1 != build ] || { for context; do :; done; /bin/grep -rh . $context >seen; echo $context >context; }\n")
+	l.write("ci/compose.yaml", "services:\n  web: {build: .}\n")
+	l.write("ci/.git/HEAD", "ref: refs/heads/main")
+	l.write("ci/.git/config", "[http]\n\textraHeader = AUTHORIZATION: \\\n hunter2\n[core]\n\tbare = false\n")
+	l.write("ci/.git/modules/theme/config", "[remote \"origin\"]\n\turl = https://ci:hunter2@example.org/theme\n")
+
+	l.run(l.cluster(), "apply -f ci/compose.yaml --build").expectError(t, exit.OK, "credentials in .git")
+	seen, _ := os.ReadFile("seen")
+	for text, want := range map[string]bool{"hunter2": false, "refs/heads/main": true, "bare = false": true, "https://example.org/theme": true} {
+		if strings.Contains(string(seen), text) != want {
+			t.Errorf("the context should have %q: %t; it has\n%s", text, want, seen)
+		}
+	}
+
+	context, _ := os.ReadFile("context")
+	if _, err := os.Stat(strings.TrimSpace(string(context))); err == nil {
+		t.Errorf("%s is left behind", context)
+	}
+
+	original, _ := filepath.Abs("ci/.git/config")
+	if err := os.Symlink(original, "ci/link"); err != nil {
+		t.Fatal(err)
+	}
+	l.run(l.cluster(), "apply -f ci/compose.yaml --build").expectError(t, exit.Failed, "never sent")
 }
 
 // alone returns a cluster in which only the liar answers.

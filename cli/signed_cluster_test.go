@@ -24,6 +24,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/relay"
 	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/clusterfile"
 	"colloid.net/internal/control/protocol"
 	"colloid.net/internal/dotdigest"
 	"colloid.net/internal/imagearchive"
@@ -35,7 +36,7 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-// signedState is what all hosts of a signedCluster hold.
+// signedState is the state that all hosts of a signedCluster share.
 type signedState struct {
 	store    *trust.Store
 	keys     map[string][]byte // those without signatures
@@ -66,6 +67,12 @@ type signedCluster struct {
 	volumed func(host string, q *volumepb.Request) []*volumepb.Summary
 	pushed  string // the digest of the last image that was pushed
 
+	applied            *clusterfile.File // the hosts' copy
+	mayGetStuck        bool              // a lie may keep the command from finishing
+	hasJoined          bool              // see newHost
+	departed           string            // the host that has left
+	signedBeforeLogins int               // the statements, without disablings, before a host last got new SSH logins
+
 	counts      map[string]int
 	stopWaiting func()             // interrupts the command
 	signed      []*trust.Statement // all that any host has received
@@ -89,22 +96,36 @@ func (c *signedCluster) run(variables map[string]string, input string, arguments
 	waiting, stopWaiting := context.WithCancel(ctx)
 	defer stopWaiting()
 
+	// Provisioning waits minutes for a host that claims to be starting.
+	if c.applied != nil && c.mayGetStuck {
+		defer time.AfterFunc(2*time.Second, stopWaiting).Stop()
+	}
+
 	c.mutex.Lock()
 	c.counts = map[string]int{}
 	c.stopWaiting = stopWaiting
 	c.mutex.Unlock()
 
 	var output, errors bytes.Buffer
+	var out io.Writer = &output
+	if arguments[0] == "port-forward" {
+		out = &visitor{stopWaiting}
+	}
+
 	code := Main(waiting, arguments, client.Environment{
-		Input: strings.NewReader(input), Output: &output, Errors: &errors,
+		Input: strings.NewReader(input), Output: out, Errors: &errors, Shell: c.shell,
 		Variable: func(name string) string { return variables[name] },
 		Relay:    func(d ssh.Destination) (io.ReadWriteCloser, error) { return c.logIn(ctx, d.Host) },
 	})
 	return result{code, output.String(), errors.String()}
 }
 
+func (c *signedCluster) isDown(host string) bool {
+	return host == "host5" || slices.Contains(c.down, host)
+}
+
 func (c *signedCluster) logIn(ctx context.Context, host string) (io.ReadWriteCloser, error) {
-	if slices.Contains(c.down, host) {
+	if c.isDown(host) {
 		return nil, errors.New("no route to host")
 	}
 
@@ -147,7 +168,7 @@ func jsonReply[T any](c *signedCluster, host, kind string, document T) ([]byte, 
 	return text, err
 }
 
-// wantSignature is a refusal whose text names what to sign.
+// wantSignature is a refusal whose text names the subject to sign.
 func (c *signedCluster) wantSignature(host, kind, text string) error {
 	text, err := reply(c, host, kind, text)
 	return cmp.Or[error](err, &api.ReplyError{Errno: api.ErrorUnsigned, Text: text})
@@ -229,7 +250,12 @@ func (c *signedCluster) answer(host string, code api.Code, payload []byte) ([]by
 		}))
 	case api.CodeRecordRelease:
 		return c.recordRelease(host, payload)
+	case api.CodeConnect:
+		c.hasJoined = true
 	case api.CodeForget:
+		if fmt.Sprintf("%x", payload) != cellID("host5") {
+			return nil, errors.New("the cell is alive")
+		}
 		if c.store.Heads[fmt.Sprintf("%s%x", trust.PrefixForget, payload)] == nil {
 			return nil, c.wantSignature(host, "forget", "7")
 		}
@@ -248,11 +274,14 @@ func beginsLongWait(s *trust.Statement) bool {
 		return len(s.Value) > 0
 	}
 
-	spec, err := workload.Decode(s.Value)
-	return err == nil && spec.Conversion != workload.ConversionNone
+	spec := decodeOnce(s.Value)
+	return spec != nil && spec.Conversion != workload.ConversionNone
 }
 
 func (c *signedCluster) workloadKeys() []string {
+	if c.store.Epoch == 0 && c.keys["spread.idle"] != nil {
+		return []string{"spread.idle"}
+	}
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.store.Heads)), func(key string) bool {
 		head := c.store.Heads[key][0]
 		return !head.IsWorkload() || len(head.Value) == 0
@@ -260,14 +289,24 @@ func (c *signedCluster) workloadKeys() []string {
 }
 
 func (c *signedCluster) status(host string) api.Status {
-	status := api.Status{Cell: api.CellSelf{ID: cellID(host), Cluster: signedClusterID.String(), State: api.PhaseActive}}
+	status := api.Status{Cell: api.CellSelf{ID: cellID(host), Cluster: c.clusterOf(host).String(), State: api.PhaseActive}}
 	status.SyncNear = map[string][]string{}
-	for _, name := range signedHosts {
+	for _, name := range c.members(host) {
 		cell := api.CellInfo{ID: cellID(name), Hostname: name, State: api.MemberAlive, Self: name == host, Arch: "amd64", Runtimes: []string{"oci"}}
+		cell.Labels = c.labelsOf(name)
+		cell.InPlacement = name == newHost
 		if name == "host5" {
 			cell.State = api.MemberDead
 		}
 		status.Cells = append(status.Cells, cell)
+	}
+
+	if len(status.Cells) == 1 {
+		status.Backups = []api.BackupHost{{Cell: cellID(host), Destination: "/backups"}}
+		if c.keys["spread.idle"] != nil {
+			status.Workloads = []api.WorkloadStatus{{Key: "spread.idle"}}
+		}
+		return status
 	}
 
 	var replicas []api.VolumeReplica
@@ -282,7 +321,7 @@ func (c *signedCluster) status(host string) api.Status {
 	status.Volumes = append(status.Volumes, volume)
 
 	for _, key := range c.workloadKeys() {
-		spec, _ := workload.Decode(c.store.Heads[key][0].Value)
+		spec := decodeOnce(c.store.Heads[key][0].Value)
 		if spec.Client != "" {
 			continue // so that `colloid run` gives up at once
 		}
@@ -306,6 +345,18 @@ func (c *signedCluster) status(host string) api.Status {
 	}
 
 	return status
+}
+
+var decoded sync.Map
+
+// decodeOnce returns a spec that the caller must not change. Each status needs all specs, and checking one is slow.
+func decodeOnce(value []byte) *workload.Spec {
+	spec, found := decoded.Load(string(value))
+	if !found {
+		spec, _ = workload.Decode(value)
+		decoded.Store(string(value), spec)
+	}
+	return spec.(*workload.Spec)
 }
 
 // addVolumes adds a workload's volume to a status, and the second one that a conversion has.
@@ -384,7 +435,7 @@ func viewOf(store *trust.Store, host, prefix string) trust.View {
 
 func (c *signedCluster) entries(key string) api.Entries {
 	entries := api.Entries{Key: key}
-	if value := c.keys[key]; value != nil {
+	if value := c.keys[key]; value != nil && c.store.Heads[key] == nil {
 		entries.Entries = []api.EntryValue{{Actor: cellID("host2"), Sequence: 1, Value: value}}
 	}
 
@@ -420,7 +471,7 @@ func (c *signedCluster) write(host string, code api.Code, payload []byte) error 
 		return err
 	}
 	if code == api.CodeStatement {
-		_, _ = c.store.Add(s) // a cell also stores what is not authorized yet
+		_, _ = c.store.Add(s) // a cell also stores a statement that is not authorized yet
 		return nil
 	}
 

@@ -9,7 +9,7 @@ import (
 	"colloid.net/cli/exit"
 )
 
-// clone is a stranger's repository below the home directory of an operator, and the working directory.
+// clone is an untrusted repository below the home directory of an operator, and the working directory.
 type clone struct {
 	*fakeDaemon
 	home string

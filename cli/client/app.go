@@ -28,6 +28,8 @@ type Environment struct {
 	Abandon func(status int)
 	// Relay, if set, connects to the relay of a host in place of ssh.
 	Relay func(ssh.Destination) (io.ReadWriteCloser, error)
+	// Shell, if set, runs a command on a host in place of ssh, like [ssh.Login.Run].
+	Shell func(host ssh.Destination, input io.Reader, words ...string) ([]byte, error)
 }
 
 // App holds the I/O streams, global flags and daemon connection settings of one CLI run. Commands are plain

@@ -109,7 +109,7 @@ func distinctValues(st *Stored) any {
 	return slices.Compact(values)
 }
 
-// Reveal adds to a workload's values what no signature covers directly: the names of their secrets and files, and the
+// Reveal adds to a workload's values the fields that no signature covers directly: the names of their secrets and files, and the
 // settings that did not fit the register.
 func (s *Session) Reveal(st *Stored) error {
 	hasEnvironment := func(v api.EntryValue) bool {

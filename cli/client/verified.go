@@ -123,6 +123,7 @@ type Verified struct {
 	// unsigned has, by key, the workloads that all asked hosts show alike but without a valid signature. A statement that
 	// missed a change of the roster stays in effect like that.
 	unsigned map[string][]*trust.Statement
+	strays   map[string]bool // see findStrays
 }
 
 // Verify returns the roster and the statements whose subjects have a prefix. It asks two hosts. Without a root key it
@@ -160,6 +161,7 @@ func (s *Session) verify(prefix string, asksAll bool) (*Verified, error) {
 
 	v.isSettled = !slices.ContainsFunc(views, func(view *trust.View) bool { return !view.Settled })
 	v.unsigned = findUnsigned(&v.Store, views)
+	v.strays = findStrays(&v.Store, views)
 	return v, nil
 }
 

@@ -15,7 +15,7 @@ type Change struct {
 	Value []byte
 	// IsOriginal says that Value comes from the operator's input and not from Basis, which may then lack a valid signature.
 	IsOriginal bool
-	// Force also replaces what was written after Basis.
+	// Force also replaces any change after Basis.
 	Force bool
 }
 

@@ -107,8 +107,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 		return err
 	}
 
-	ask := func(host *client.Session) (*api.Status, error) { return host.Status(false) }
-	status, err := client.AgreeOn(s, "cell "+id, ask, func(status *api.Status) any {
+	status, err := client.AgreeOnStatus(s, "cell "+id, func(status client.Agreed) any {
 		cell, _ := client.FindCell(status.Cells, id)
 		return []any{status.Cell.Cluster, cell.ID, cell.State, cell.Self}
 	})
@@ -128,7 +127,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 		return nil
 	}
 
-	if err := confirmRemoval(a, status, cell.ID, yes); err != nil {
+	if err := confirmRemoval(a, status.Status(), cell.ID, yes); err != nil {
 		return err
 	}
 
@@ -137,7 +136,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	}
 
 	a.Data("%s forgotten", cell.ID)
-	volumes.NoteDeparture(a, status, cell.ID)
+	volumes.NoteDeparture(a, status.Status(), cell.ID)
 	return a.DropCells(status.Cell.Cluster, []string{cell.ID}, false)
 }
 

@@ -15,8 +15,17 @@ import (
 // Build describes how to build one image.
 type Build struct {
 	Image string
-	// Arguments follow "build" on the command line of Docker, Podman and Buildah.
+	// Arguments follow "build" on the command line of Docker, Podman and Buildah. The last is the context.
 	Arguments []string
+}
+
+// HideCredentials makes a build use a copy of its context if that has git credentials. It returns the temporary directory,
+// which the caller removes after the build, or "".
+func (p *Project) HideCredentials(b *Build) (copied string, err error) {
+	context := &b.Arguments[len(b.Arguments)-1]
+	copied, err = p.files.CopyWithoutCredentials(*context)
+	*context = cmp.Or(copied, *context)
+	return copied, err
 }
 
 // imageOf returns the name of a service's image. Names under localhost are never looked up in a registry.

@@ -11,7 +11,7 @@ import (
 	"colloid.net/internal/workload/syntax"
 )
 
-// route is what a service asks of a proxy that watches Docker. No such proxy can work without the Docker socket.
+// route is a service's request to a proxy that watches Docker. No such proxy can work without the Docker socket.
 type route struct {
 	key        string // of the service, in which it was found
 	host, path string
@@ -20,7 +20,7 @@ type route struct {
 }
 
 // suggestRoutes prints the ingress lines that replace a service's settings for Traefik, caddy-docker-proxy and nginx-proxy.
-// It does not add them, because a route without the proxy's other settings might expose what those protect.
+// It does not add them, because a route without the proxy's other settings might expose pages that those protect.
 func (s *service) suggestRoutes() {
 	if s.native()["ingress"] != nil {
 		return

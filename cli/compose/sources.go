@@ -89,7 +89,7 @@ type references struct {
 	err       error
 }
 
-// scope is what the paths in a Compose file depend on.
+// scope holds the inputs on which the paths in a Compose file depend.
 type scope struct {
 	directory string // for the paths of Compose files
 	// working is for the other paths of an include. In an included file, compose-go has it relative to the including one.
@@ -157,7 +157,7 @@ func (r *references) follow(file string, s scope) error {
 		return fmt.Errorf("failed to parse %s: %w", file, err)
 	}
 
-	// Each document is followed by itself, because a later one can reset what an earlier one has included.
+	// Each document is followed by itself, because a later one can reset the includes of an earlier one.
 	for _, document := range documents {
 		model, err := s.parse(file, document)
 		if err != nil {

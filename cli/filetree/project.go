@@ -7,12 +7,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"colloid.net/internal/workload"
 )
 
-// Project decides which of this machine's files a project may use. Its configuration may come from a stranger, so every
+// Project decides which of this machine's files a project may use. Its configuration may be untrusted, so every
 // path that it names goes through Admit.
 type Project struct {
 	// Root is the directory whose files need no consent; see RootOf.
@@ -111,9 +110,8 @@ func (p *Project) Admit(path string) error {
 		return err
 	}
 
-	// A checkout's .git is not part of what its author has published. In CI, it holds the access token.
-	isGit := func(name string) bool { return strings.EqualFold(name, ".git") }
-	isOwn := Contains(p.Root, resolved) && !slices.ContainsFunc(strings.Split(resolved, string(filepath.Separator)), isGit)
+	// A checkout's .git does not come from the project's author. In CI, it holds the access token.
+	isOwn := Contains(p.Root, resolved) && !isInGit(resolved)
 	isHarmless := slices.ContainsFunc(harmless, func(other string) bool { return Contains(other, resolved) })
 	if isOwn || isHarmless {
 		return nil

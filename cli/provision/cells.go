@@ -346,6 +346,8 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 		return unchanged(fmt.Sprintf("%s is running: add the new host, and then use `colloid cells leave`", old))
 	case c.seed == nil:
 		return unchanged(c.seedErr.Error(), "if all hosts are lost, see `colloid cluster rebuild`")
+	case !c.knowsMembers():
+		return unchanged(c.seed.disagreement.Error())
 	case entry == successor && entry.Cell != "" && !c.hasDeparted(entry) && !c.wasReinstalled(entry):
 		return unchanged(fmt.Sprintf("no new machine answers at %s: reinstall it, or name another", old))
 	}
@@ -353,7 +355,7 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 	if cell := entry.Cell; cell != "" && !c.hasDeparted(entry) {
 		c.app.Data("forget cell %s of %s", cell, entry.Destination)
 		volumes.NoteDeparture(c.app, c.seed.status, cell)
-		c.seed.status.Cells = slices.DeleteFunc(c.seed.status.Cells, func(other api.CellInfo) bool { return other.ID == cell })
+		c.seed.membership.Cells = slices.DeleteFunc(c.seed.membership.Cells, func(other api.CellInfo) bool { return other.ID == cell })
 		c.prepare = func() error { return c.seed.forget(ctx, cell) }
 	}
 

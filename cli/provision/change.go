@@ -161,7 +161,38 @@ func (c *change) survey(ctx context.Context) error {
 		}
 	}
 
+	c.outvoteForgedRecords()
 	return nil
+}
+
+// outvoteForgedRecords replaces the hosts' copies of the newest revision with the one that most have. The copy tells an edit of
+// the file from a change without it, so a forged one could bring back a removed operator.
+func (c *change) outvoteForgedRecords() {
+	var holders []*plannedHost
+	votes := map[string]int{}
+	for _, entry := range c.file.Hosts {
+		h := c.hosts[entry]
+		if h != nil && c.isKnown(entry) && h.record.file.Cluster == c.file.Cluster && h.record.file.Revision == c.applied.Revision {
+			holders = append(holders, h)
+			votes[h.record.Text]++
+		}
+	}
+	if len(votes) < 2 {
+		return
+	}
+
+	common := slices.MaxFunc(holders, func(a, b *plannedHost) int { return votes[a.record.Text] - votes[b.record.Text] })
+	c.applied = common.record.file
+	for _, h := range holders {
+		if h.record.Text != common.record.Text {
+			c.app.Talk("warning: %s and %s have different copies of revision %d", h.destination, common.destination, c.applied.Revision.Number)
+			h.record.file = c.applied
+		}
+	}
+
+	if c.isExact && 2*votes[common.record.Text] <= len(holders) {
+		c.risks = append(c.risks, "no majority of hosts confirms the file that was applied last, so check the operators and hosts above")
+	}
 }
 
 // connect opens a session on a member of the file's cluster. Host policy can be changed without one.
@@ -187,9 +218,12 @@ func (c *change) inspectHosts(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// cell returns what the cluster reports about a cell. One that it does not know is gone.
+// knowsMembers reports whether the hosts agree on the members and their labels.
+func (c *change) knowsMembers() bool { return c.seed != nil && c.seed.disagreement == nil }
+
+// cell returns the cluster's record of a cell. One that it does not know is gone. The caller checks knowsMembers.
 func (s *seed) cell(id string) api.CellInfo {
-	for _, cell := range s.status.Cells {
+	for _, cell := range s.membership.Cells {
 		if cell.ID == id {
 			return cell
 		}
@@ -198,7 +232,7 @@ func (s *seed) cell(id string) api.CellInfo {
 }
 
 func (c *change) isRevoked(cell string) bool {
-	if c.file.Root.IsZero() && c.seed != nil && c.seed.cell(cell).Revoked {
+	if c.file.Root.IsZero() && c.knowsMembers() && c.seed.cell(cell).Revoked {
 		return true
 	}
 	return slices.Contains(c.target.Revoked, cell)
@@ -216,7 +250,7 @@ func (c *change) hasDeparted(entry *clusterfile.Host) bool {
 		return false
 	}
 
-	isGone := c.seed != nil && c.seed.cell(entry.Cell).State == api.MemberGone
+	isGone := c.knowsMembers() && c.seed.cell(entry.Cell).State == api.MemberGone
 	return c.isRevoked(entry.Cell) || (isGone && !c.runsItsCell(entry))
 }
 

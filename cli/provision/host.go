@@ -50,6 +50,7 @@ type plannedHost struct {
 	secrets map[string]string // that its files will have
 	digests map[string]string // of the statements that the cluster file gives it, by path
 	labels  map[string]string // an empty value removes one
+	adopted []string          // the keys of the workloads that the first host already runs
 }
 
 // surveyHost logs in to a host and reads its state. It changes nothing.

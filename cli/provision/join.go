@@ -20,8 +20,11 @@ import (
 // seed is the member through which new hosts join.
 type seed struct {
 	session *client.Session
-	status  *api.Status
-	signed  bool // the cluster requires signed changes
+	status  *api.Status // its own word
+	signed  bool        // the cluster requires signed changes
+
+	membership   client.Agreed // the members and their labels
+	disagreement error         // why membership is zero
 }
 
 // findSeed returns the first member that answers. Its session lasts until the CLI exits.
@@ -41,7 +44,16 @@ func findSeed(a *client.App) (*seed, error) {
 		return nil, err
 	}
 
-	return &seed{session: session, status: status, signed: isSigned}, nil
+	// No host may keep the operator from repairing policy or recovering, so a disagreement is no failure.
+	s := &seed{session: session, status: status, signed: isSigned}
+	s.membership, s.disagreement = client.AgreeOnStatus(session, "the members", func(candidate client.Agreed) any {
+		labels := map[string]string{}
+		for _, cell := range members(candidate.Status()) {
+			labels[cell.ID] = fmt.Sprintf("%q", cell.Labels)
+		}
+		return labels
+	})
+	return s, nil
 }
 
 // failureTimeout is how long the cluster may take to declare a cell dead.

@@ -91,7 +91,7 @@ func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*ma
 	a.AtExit(m.login.Close)
 	m.say("checking the host")
 
-	text, err := m.login.Run(ctx, nil, "sh", "-c", inspectScript)
+	text, err := m.execute(ctx, nil, "sh", "-c", inspectScript)
 	m.facts = parseFacts(string(text))
 	if err == nil && m.facts["privileged"] == "" {
 		err = errors.New("the user is not root and cannot use sudo without a password")
@@ -152,9 +152,16 @@ func (m *machine) run(ctx context.Context, input io.Reader, script string, argum
 	if m.facts["uid"] != "0" {
 		words = append([]string{"sudo", "-n"}, words...)
 	}
-	text, err := m.login.Run(ctx, input, words...)
+	text, err := m.execute(ctx, input, words...)
 	_, own, _ := strings.Cut(string(text), outputMarker)
 	return own, err
+}
+
+func (m *machine) execute(ctx context.Context, input io.Reader, words ...string) ([]byte, error) {
+	if m.app.Shell != nil {
+		return m.app.Shell(m.destination, input, words...)
+	}
+	return m.login.Run(ctx, input, words...)
 }
 
 // say prints a line of progress.

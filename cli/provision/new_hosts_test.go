@@ -13,7 +13,7 @@ import (
 	"colloid.net/cli/clusterfile"
 )
 
-// recordingHost returns a host with version 0.2.0 whose ssh accepts every script, and what it has received so far.
+// recordingHost returns a host with version 0.2.0 whose ssh accepts every script, and its input so far.
 func recordingHost(t *testing.T, destination ssh.Destination) (h *plannedHost, received func() string) {
 	directory := t.TempDir()
 	log := filepath.Join(directory, "received")

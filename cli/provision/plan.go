@@ -16,6 +16,10 @@ import (
 
 // plan compares the cluster with the file, and has the hosts check their new policy. It changes nothing.
 func (c *change) plan(ctx context.Context) error {
+	if c.seed != nil && c.seed.disagreement != nil && !c.roster.isRecovery {
+		c.missed = append(c.missed, "members and labels were left unchanged: "+c.seed.disagreement.Error())
+	}
+
 	c.dropDeparted()
 	if _, err := clusterfile.Parse("the changed cluster file", c.file.String()); err != nil {
 		return exit.Errorf(exit.Usage, "%w", err)
@@ -206,7 +210,7 @@ func (c *change) planLabels(h *plannedHost) {
 		h.labels = h.entry.Labels
 		return
 	}
-	if c.seed == nil || c.roster.isRecovery {
+	if !c.knowsMembers() || c.roster.isRecovery {
 		return
 	}
 
@@ -238,6 +242,9 @@ func (h *plannedHost) differences() []string {
 	}
 	if h.entry.Cell == "" {
 		lines = append(lines, "admit its cell")
+	}
+	for _, key := range h.adopted {
+		lines = append(lines, "sign its workload "+key+" as the host has it")
 	}
 
 	for _, f := range h.files {
@@ -289,7 +296,7 @@ func (c *change) show() {
 	}
 }
 
-// noteKernelExposure says what a new grant of synchronous volumes means.
+// noteKernelExposure explains the risk of a new grant of synchronous volumes.
 func (c *change) noteKernelExposure() {
 	grants := func(f *file) bool { return slices.Contains(f.changes, "+ sync_volumes true") }
 	if slices.ContainsFunc(c.planned(), func(h *plannedHost) bool { return slices.ContainsFunc(h.files, grants) }) {

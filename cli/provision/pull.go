@@ -46,6 +46,9 @@ func (c *change) pull(ctx context.Context) error {
 	if c.seedErr != nil {
 		return c.seedErr
 	}
+	if !c.knowsMembers() {
+		return c.seed.disagreement
+	}
 
 	var hosts []*plannedHost
 	for _, destination := range c.target.Cells {

@@ -84,14 +84,31 @@ func (c *change) regainControl(ctx context.Context, lost []string) error {
 		c.risks = append(c.risks, "this disables the control plane until `colloid cluster control init`")
 	}
 
-	// The new roster has no effect until a host pins its key, so an interrupt before that changes nothing.
-	c.prepare = func() error { return security.BeginTrust(session, c.newRoot, c.file.Roster(), previous) }
+	// The new roster has no effect until a host pins its key, so an interrupt before that only leaves the removed keys
+	// locked out. That comes first, because signing everything again takes time and room, which they could use up.
+	c.prepare = func() error {
+		security.DisableFormer(session, previous, c.file.Roster())
+		c.writeLogins(ctx)
+		return security.BeginTrust(session, c.newRoot, c.file.Roster(), previous)
+	}
 	if err := c.apply(ctx); err != nil || c.dryRun {
 		return err
 	}
 
 	c.app.Data("all hosts pin the new root key: commit %s, and remove a lost machine's SSH key from the hosts", c.path)
 	return nil
+}
+
+// writeLogins writes the relay's SSH keys ahead of the other files. Unlike disabling a key, that needs no root key.
+func (c *change) writeLogins(ctx context.Context) {
+	for _, h := range c.planned() {
+		logins := h.files[slices.IndexFunc(h.files, func(f *file) bool { return f.name == loginsPath })]
+		if err := h.writeFiles(ctx, []*file{logins}); err != nil {
+			c.app.Talk("warning: %v", err) // no host may prevent the recovery
+			continue
+		}
+		logins.old = logins.text
+	}
 }
 
 // hasRecovered reports whether an earlier run of the same command has saved its root key, so that only pins may be left.

@@ -26,11 +26,11 @@ func (r removal) difference() difference {
 
 // unlisted returns the members that the file lacks.
 func (c *change) unlisted() []api.CellInfo {
-	if c.seed == nil {
+	if !c.knowsMembers() {
 		return nil
 	}
 
-	return slices.DeleteFunc(members(c.seed.status), func(cell api.CellInfo) bool {
+	return slices.DeleteFunc(members(c.seed.membership.Status()), func(cell api.CellInfo) bool {
 		return slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool {
 			status := c.hosts[entry].status // a joining host has no cell in the file yet
 			return entry.Cell == cell.ID || (status != nil && status.Cell.ID == cell.ID)

@@ -39,6 +39,11 @@ func (c *change) planSetUp(ctx context.Context, h *plannedHost) error {
 	}
 
 	if h.status != nil {
+		if !c.hasMembers() {
+			for _, w := range h.status.Workloads {
+				h.adopted = append(h.adopted, w.Key)
+			}
+		}
 		return c.checkCell(h.status)
 	}
 	if h.facts["installed"] != "" {
@@ -165,7 +170,9 @@ func (c *change) bootstrap(h *plannedHost, session *client.Session, status *api.
 	if err != nil {
 		return err
 	}
-	return security.BeginTrust(session, root, c.file.Roster(), nil)
+
+	first := security.FirstCell{Cluster: c.file.Cluster, ID: status.Cell.ID, Workloads: h.adopted}
+	return security.BeginCluster(session, root, c.file.Roster(), first)
 }
 
 // startTimeout is how long a cell has to become active, and to see a new member.

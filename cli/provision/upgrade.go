@@ -103,7 +103,7 @@ func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster
 		return err
 	}
 
-	// An old release is still validly signed, so whoever serves the packages could bring back a bug that was fixed.
+	// An old release is still validly signed, so the server of the packages could bring back a bug that was fixed.
 	text, _ := h.run(ctx, nil, "colloid --version") // a broken installation must remain replaceable
 	installed := strings.TrimSpace(strings.TrimPrefix(text, "colloid "))
 	if isOlder(h.release.version, installed) && !u.allowsOlder {

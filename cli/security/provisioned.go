@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
+	"encoding/hex"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
+	"colloid.net/cli/exit"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"github.com/spf13/cobra"
@@ -51,14 +53,72 @@ func RootKey(a *client.App, root trust.Key, path string) (key ed25519.PrivateKey
 	return key, err
 }
 
-// BeginTrust publishes the first roster of a root key. It signs the statements of previous again or, if that is nil,
-// the unsigned state of the session's cell. The roster takes effect as each host pins the key.
+// BeginTrust publishes the first roster of a root key, and signs the statements of previous again. The roster takes effect
+// as each host pins the key.
 func BeginTrust(s *client.Session, root ed25519.PrivateKey, operators []trust.Operator, previous *client.Verified) error {
 	g, current, err := prepareFirstRoster(s, previous)
 	if err != nil {
 		return err
 	}
+	return publishFirstRoster(g, root, operators, current)
+}
 
+// FirstCell is the only member of a new cluster, as the operator has been shown it.
+type FirstCell struct {
+	Cluster, ID string
+	Workloads   []string // the keys of those that it keeps
+}
+
+// BeginCluster is like BeginTrust for the unsigned state of a single cell. No other host can confirm that state, so it
+// signs only the parts that the operator expects.
+func BeginCluster(s *client.Session, root ed25519.PrivateKey, operators []trust.Operator, first FirstCell) error {
+	g, reported, err := prepareFirstRoster(s, nil)
+	if err != nil {
+		return err
+	}
+
+	current := slices.DeleteFunc(slices.Clone(reported), func(s *trust.Statement) bool { return !first.accountsFor(s) })
+	for _, s := range reported {
+		if s.IsWorkload() && len(s.Value) > 0 && !first.accountsFor(s) {
+			return exit.Errorf(exit.Failed, "the cell also has %.100q: repeat the command to review its workloads", s.Subject)
+		}
+	}
+
+	isAdmitted := slices.ContainsFunc(current, func(s *trust.Statement) bool { return s.Subject == trust.PrefixAdmit+first.ID })
+	if !isAdmitted || g.Cluster.String() != first.Cluster || g.Cell.String() != first.ID {
+		return exit.Errorf(exit.Failed, "%s contradicts itself about its cell or its cluster: reinstall the host", s.Path)
+	}
+	return publishFirstRoster(g, root, operators, current)
+}
+
+func (c FirstCell) accountsFor(s *trust.Statement) bool {
+	switch {
+	case s.Subject == trust.PrefixAdmit+c.ID:
+		return strings.HasPrefix(hex.EncodeToString(s.Value), c.ID)
+	case s.IsWorkload():
+		return slices.Contains(c.Workloads, s.Subject)
+	case strings.HasPrefix(s.Subject, "volume."): // a removal, which a cell without workloads no longer needs
+		return len(c.Workloads) > 0
+	}
+	return strings.HasPrefix(s.Subject, "cell."+c.ID+".")
+}
+
+// DisableFormer disables the operators that a recovery drops, if this machine still has the root key that is being replaced.
+func DisableFormer(s *client.Session, previous *client.Verified, staying []trust.Operator) {
+	root, err := RootKey(s.App, previous.Root, "")
+	if err != nil {
+		return // it was lost
+	}
+
+	disablings, err := signDisablings(root, &previous.Store, nextEpoch(previous.Epoch), slices.Concat(staying, previous.Members()))
+	if err != nil {
+		s.App.Talk("warning: disable the removed keys: %v", err)
+	}
+	storeDisablings(s, disablings)
+}
+
+func publishFirstRoster(g *client.Signer, root ed25519.PrivateKey, operators []trust.Operator, current []*trust.Statement) error {
+	s := g.Session
 	view := g.Verified
 	r, err := signRoster(root, view.Cluster, nextEpoch(view.Epoch), operators, trust.Control{})
 	if err != nil {

@@ -123,7 +123,7 @@ func chooseKept(s *client.Session, cells []api.CellInfo, dependents []string, fl
 	return kept, nil
 }
 
-// revocationFacts is what the command needs to know about the cell that it revokes.
+// revocationFacts describes the cell that the command revokes.
 type revocationFacts struct {
 	isListed, isRevoked bool
 	dependents          []string

@@ -121,7 +121,7 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 	return nil
 }
 
-// prepareFirstRoster returns a signer for the first roster of a root key, and what it has to sign: the statements of
+// prepareFirstRoster returns a signer for the first roster of a root key, and the state to sign: the statements of
 // previous or, if that is nil or has none, the cluster's unsigned state.
 func prepareFirstRoster(s *client.Session, previous *client.Verified) (g *client.Signer, current []*trust.Statement, err error) {
 	if previous == nil {

@@ -33,8 +33,8 @@ func volumeUsageCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "df",
 		Short: "Show the disk space that volumes take on each cell",
-		Long: `USED is the size of a volume's files on that cell. ON DISK is what the replica of a synchronous volume takes,
-with its log. HISTORY is what the snapshots take in addition; they share unchanged data. SET ASIDE is
+		Long: `USED is the size of a volume's files on that cell. ON DISK is the space of a synchronous volume's replica,
+with its log. HISTORY is the additional space of the snapshots; they share unchanged data. SET ASIDE is
 what retired replicas and the copies of "colloid volume fsck" take, until you delete them on their host. DISK FREE
 describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
 

@@ -58,9 +58,8 @@ func (c *volumeClient) refresh() (err error) {
 
 // find selects the volume that the operator's name for it means. The command may go on to delete or overwrite that one.
 func (c *volumeClient) find(name string) (err error) {
-	ask := func(host *client.Session) (*api.Status, error) { return host.Status(false) }
-	c.status, err = client.AgreeOn(c.session, "volume "+name, ask, func(status *api.Status) any {
-		found, _ := findVolume(status, name)
+	agreed, err := client.AgreeOnStatus(c.session, "volume "+name, func(status client.Agreed) any {
+		found, _ := findVolume(status.Status(), name)
 		conclusions := []string{found.Name}
 		for _, v := range status.Volumes {
 			if v.Name == found.Name {
@@ -69,6 +68,7 @@ func (c *volumeClient) find(name string) (err error) {
 		}
 		return conclusions
 	})
+	c.status = agreed.Status()
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ seconds of writes a failover would lose now: the time since a second cell last h
 cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas
 loses no synced write. Like a local disk, it can lose about 5 s of those that a program has not synced, or 30 s with
 write_back=false. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.
-SIZE is the volume's data. For a synchronous volume, HISTORY is what its snapshots take on the owner, and ROOM is how much
+SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on the owner, and ROOM is how much
 more data its hosts and its size= allow.`,
 		Example: "  colloid volumes\n  colloid volumes ls -o json",
 		Args:    cobra.NoArgs,

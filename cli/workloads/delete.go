@@ -68,26 +68,31 @@ type deletion struct {
 // deleteAll checks every key before it deletes the first.
 func deleteAll(a *client.App, s *client.Session, names []string, options deletion) error {
 	var held []*client.Stored
+	var strays []string
 	for _, name := range names {
-		key, err := s.FullKey(name)
-		if err != nil {
-			return err
+		entries, err := readForDeletion(s, name, options.mustExist)
+		if err == nil {
+			held = append(held, entries)
+			continue
 		}
 
-		entries, err := s.Get(key)
-		if err != nil {
+		found, _ := client.FindStrays(s, name) // the first error says more
+		if len(found) == 0 {
 			return err
 		}
-		if len(client.LiveValues(entries)) == 0 && options.mustExist {
-			return exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
-		}
-
-		held = append(held, entries)
+		strays = append(strays, found...)
 	}
 
 	code := exit.OK
 	var gone []string
 	before, _ := s.Status(false) // only needed for the note about volumes
+	for _, key := range strays {
+		if err := client.DeleteStray(s, key); err != nil {
+			return err
+		}
+		a.Data("%s %s", client.NameOf(key), deleted)
+	}
+
 	for _, entries := range held {
 		result, err := deleteOne(a, s, entries, options.force)
 		if err != nil {
@@ -110,6 +115,19 @@ func deleteAll(a *client.App, s *client.Session, names []string, options deletio
 	}
 
 	return nil
+}
+
+func readForDeletion(s *client.Session, name string, mustExist bool) (*client.Stored, error) {
+	key, err := s.FullKey(name)
+	if err != nil {
+		return nil, err
+	}
+
+	entries, err := s.Get(key)
+	if err == nil && len(client.LiveValues(entries)) == 0 && mustExist {
+		return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
+	}
+	return entries, err
 }
 
 const (

@@ -202,14 +202,14 @@ func readRelated(s *client.Session, all []desired) (stored map[string]*workload.
 
 // chooseVolumes decides on the backing, the awaited data and the kind of each volume.
 func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []desired) (err error) {
-	readStatus := func() (*api.Status, error) {
-		ask := func(host *client.Session) (*api.Status, error) { return host.Status(false) }
-		return client.AgreeOn(s, "the volumes", ask, func(status *api.Status) any { return previewVolumes(status, stored, all) })
+	var status client.Agreed
+	readStatus := func() (_ *api.Status, err error) {
+		status, err = client.AgreeOnStatus(s, "the volumes", func(status client.Agreed) any { return previewVolumes(status, stored, all) })
+		return status.Status(), err
 	}
 
-	var status *api.Status
 	if hasVolumes(all) {
-		status, err = readStatus()
+		_, err = readStatus()
 	}
 	if err != nil {
 		return err
@@ -221,11 +221,12 @@ func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []de
 	if err := chooseAwaitedData(status, stored, all); err != nil {
 		return err
 	}
-	return chooseReplication(readStatus, status, stored, all)
+	return chooseReplication(readStatus, status.Status(), stored, all)
 }
 
 // previewVolumes returns everything that chooseVolumes concludes from a status. It changes none of its arguments.
-func previewVolumes(status *api.Status, stored map[string]*workload.Spec, originals []desired) (conclusions []any) {
+func previewVolumes(candidate client.Agreed, stored map[string]*workload.Spec, originals []desired) (conclusions []any) {
+	status := candidate.Status()
 	all := slices.Clone(originals)
 	for i := range all {
 		spec := *all[i].spec
@@ -233,7 +234,7 @@ func previewVolumes(status *api.Status, stored map[string]*workload.Spec, origin
 		all[i].spec = &spec
 	}
 
-	conclusions = append(conclusions, chooseBackings(status, stored, all) == nil)
+	conclusions = append(conclusions, chooseBackings(candidate, stored, all) == nil)
 	for _, g := range volumeGroupsOf(all) {
 		kind, _ := g.requestedKind() // the error does not depend on the status
 		kind = cmp.Or(kind, g.existingKind(status, stored))

@@ -16,7 +16,8 @@ const fillTimeout = 10 * time.Minute
 
 // chooseAwaitedData reads the directories that fill volumes, and marks the volumes that must not start empty. A volume
 // keeps its mark, so that the same file gives the same revision on a machine that lacks the directory.
-func chooseAwaitedData(status *api.Status, stored map[string]*workload.Spec, all []desired) error {
+func chooseAwaitedData(agreed client.Agreed, stored map[string]*workload.Spec, all []desired) error {
+	status := agreed.Status()
 	c := &dataChoice{status: status, stored: stored, fills: map[string]*volumes.Fill{}}
 	for i := range all {
 		d := &all[i]

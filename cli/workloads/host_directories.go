@@ -13,7 +13,8 @@ import (
 // chooseBackings decides which volumes without host= are host directories, and records that in the specs. The choice
 // is made once, so that a later change of host policy never separates a workload from its data. stored holds the
 // cluster's workloads by key.
-func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []desired) error {
+func chooseBackings(agreed client.Agreed, stored map[string]*workload.Spec, all []desired) error {
+	status := agreed.Status()
 	for i := range all {
 		d := &all[i]
 		for n := range d.spec.Volumes {

@@ -51,7 +51,7 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
 
-	// Whatever ends the wait, the warnings below name the images that are at risk.
+	// However the wait ends, the warnings below name the images that are at risk.
 	_ = s.Await(ctx, func() (bool, error) {
 		status, err := s.Status(false)
 		if err != nil {

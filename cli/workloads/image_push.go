@@ -216,7 +216,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 
 	for _, build := range builds {
 		a.Talk("%s: building with %s", build.Image, b)
-		if err := b.Build(ctx, build.Arguments, a.Errors); err != nil {
+		if err := runBuild(ctx, a, b, project, build); err != nil {
 			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error(), "nothing was written"}, Cause: ctx.Err()}
 		}
 	}
@@ -237,6 +237,21 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 	}
 
 	return nil
+}
+
+func runBuild(ctx context.Context, a *client.App, b builder.Builder, project *compose.Project, build compose.Build) error {
+	copied, err := project.HideCredentials(&build)
+	if err != nil {
+		return err
+	}
+
+	if copied != "" {
+		a.Talk("%s: the build does not get the credentials in .git; use `secrets` for those that it needs", build.Image)
+		// The copy may be large, so an interrupt must wait for its removal.
+		defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
+		defer os.RemoveAll(copied)
+	}
+	return b.Build(ctx, build.Arguments, a.Errors)
 }
 
 // cellArchitecture returns the architecture of the cell that receives images. It may differ from this machine's.

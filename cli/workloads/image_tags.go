@@ -49,7 +49,7 @@ func (t *tagResolver) askWitnesses(ctx context.Context, request operator.Request
 }
 
 // inspect describes an image that is named by its digest. One that was pushed may be on only one host so far, whose word
-// then counts: it cannot change what runs, and the workload must not lose its VOLUMEs.
+// then counts: it cannot change the running image, and the workload must not lose its VOLUMEs.
 func (t *tagResolver) inspect(ctx context.Context, reference string) (*operator.Resolved, error) {
 	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
 	first := collectAnswer(func(each func(operator.Reply)) error { return askRunnerd(ctx, t.app, request, nil, each) })

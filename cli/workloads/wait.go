@@ -189,8 +189,18 @@ func (w *waiter) pollConfirmed(ctx context.Context) (pending []string, err error
 
 	w.unconfirmedSince = time.Time{}
 	status, pending, err := w.poll(ctx)
-	if err != nil || len(pending) > 0 || w.release == nil {
+	if err != nil || len(pending) > 0 {
 		return pending, err
+	}
+
+	// From here on, the other host reports the progress. Its success is then that of two hosts.
+	doubter, err := w.findDoubter()
+	if doubter != nil {
+		w.session = doubter
+		return []string{doubter.Path + " to confirm the result"}, nil
+	}
+	if err != nil || w.release == nil {
+		return nil, err
 	}
 	return nil, reportRoutes(w.session.App, status, w.keys)
 }

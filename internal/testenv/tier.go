@@ -3,6 +3,7 @@ package testenv
 import (
 	"os"
 	"testing"
+	"time"
 )
 
 // SkipPrefix starts the skip message of a test that belongs to a later tier. CI accepts these skips.
@@ -31,6 +32,12 @@ func Repetitions(n int) int {
 		return n
 	}
 	return Seeds((n + 3) / 4)
+}
+
+// InSample reports whether a case of an exhaustive test should run. The gate, which sets COLLOID_SAMPLE, runs one of every
+// n cases, and other ones each day. All other runs include every case.
+func InSample(index, n int) bool {
+	return os.Getenv("COLLOID_SAMPLE") == "" || index%n == time.Now().YearDay()%n
 }
 
 // Full skips a test that is slow or needs VMs, routers or third-party servers, unless the full or soak tier is

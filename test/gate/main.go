@@ -74,7 +74,7 @@ func (t toolchain) goTest(name, tier string, arguments ...string) (report.Result
 
 	command := exec.Command(t.goCommand, "test", "-json", "-vet=off", "-timeout=40m")
 	command.Args = append(command.Args, arguments...)
-	command.Env = append(os.Environ(), "COLLOID_TIER="+tier)
+	command.Env = append(os.Environ(), "COLLOID_TIER="+tier, "COLLOID_SAMPLE=1")
 	command.Stderr = os.Stderr
 
 	events, err := command.StdoutPipe()

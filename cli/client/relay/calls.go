@@ -124,7 +124,7 @@ func (c *confined) hasVIP(text string) bool {
 	return err == nil && slices.Contains(c.VIPs, address.Unmap())
 }
 
-// status returns the cells, and what concerns the operator's workloads.
+// status returns the cells, and the parts that concern the operator's workloads.
 func (c *confined) status() ([]byte, error) {
 	all, err := api.ReadStatus(c.daemon.DoJSON, 0)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// Buildah and Podman take an image from any path of this machine, as in "FROM oci:/path". A Dockerfile may come from a
-// stranger, so they get a signature policy that rejects such sources; see containers-policy.json(5).
+// Buildah and Podman take an image from any path of this machine, as in "FROM oci:/path". A Dockerfile may be
+// untrusted, so they get a signature policy that rejects such sources; see containers-policy.json(5).
 
 // fileTransports lists the transports whose image names are paths; see containers-transports(5).
 var fileTransports = []string{"dir", "docker-archive", "oci", "oci-archive", "ostree", "sif", "tarball"}

@@ -271,4 +271,18 @@ func TestRevisionThatOutlivesItsKeyIsCritical(t *testing.T) {
 	c.receive(roster("root", 2)...)
 	c.Run(transition + time.Second)
 	c.expectAlarm(t, "critical: spread.shop-back was signed under an earlier roster by a key that has been removed")
+
+	c.receive(c.sign("admin", "spread.shop-back", "", func(s *trust.Statement) { s.Revision, s.Floor, s.Seen = 1, 0, nil }))
+	c.expectSpec(t, "spread.shop-back", "")
+	if alarms := c.Alarms(); alarms != "" {
+		t.Errorf("alarms after a deletion that does not name the revision: %q", alarms)
+	}
+}
+
+func TestRevisionOfARemovedKeyDoesNotSpread(t *testing.T) {
+	c := newSignedCell()
+	late := c.sign("shop", "spread.shop-back", "v1")
+	c.receive(roster("root", 2)...)
+	c.receive(late) // from a cell that was cut off
+	c.expectSpec(t, "spread.shop-back", "")
 }

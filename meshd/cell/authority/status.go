@@ -93,7 +93,7 @@ func (c *Controller) Status(status *api.Status) {
 			if _, isListed := c.trustStore.Operator(s.Signer); !isListed && !c.bundles.enabled {
 				alarm(api.AlarmTrustOldSignature.Critical(
 					s.Subject+" was signed under an earlier roster by a key that has been removed, and other cells may not know of it",
-					"review it, then restart or delete it from this cell, as with `colloid --ssh HOST delete`").
+					"remove it with `colloid delete "+s.Subject+"`, or apply it from its file if it is genuine").
 					ForWorkload(s.Subject).Everywhere())
 				continue
 			}

@@ -1,0 +1,148 @@
+package filetree
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Builds read .git for the commit and its tags, so a context keeps it, as under Docker. But CI systems and some users store a
+// token in its configuration, which "COPY . ." would put into an image. Builders differ in how they apply an ignore file,
+// so such a context is replaced by a copy without the token.
+
+var (
+	// userInURL matches the user and the password of an HTTP URL. A token can be either.
+	userInURL = regexp.MustCompile(`(?i)(https?://)[^/\s"]+@`)
+	// secretSetting matches the settings that hold a credential, with their continuation lines; see git-config(1).
+	secretSetting = regexp.MustCompile(`(?im)^[ \t]*(extraheader|helper|\w*pass(word)?|\w*token)[ \t]*=(.*\\\r?\n)*.*\n?`)
+)
+
+func isGit(name string) bool { return strings.EqualFold(name, ".git") }
+
+func isInGit(path string) bool {
+	return slices.ContainsFunc(strings.Split(path, string(filepath.Separator)), isGit)
+}
+
+// findGitCredentials returns the configuration files of the repositories below root that hold a credential, by path, with
+// their text without it.
+func findGitCredentials(root string) (map[string][]byte, error) {
+	cleaned := map[string][]byte{}
+	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return nil // the builder runs as the same user, and so cannot list that directory either
+		}
+
+		isConfiguration := entry.Name() == "config" || entry.Name() == "config.worktree"
+		if !isConfiguration || !entry.Type().IsRegular() || !isInGit(path) {
+			return nil
+		}
+
+		text, err := os.ReadFile(path)
+		clean := userInURL.ReplaceAll(secretSetting.ReplaceAll(text, nil), []byte("$1"))
+		if !bytes.Equal(clean, text) {
+			cleaned[path] = clean
+		}
+		return err
+	})
+	return cleaned, err
+}
+
+// CopyWithoutCredentials returns a temporary copy of a build context, in which no git configuration has a credential. The
+// caller removes it. If the context has no credential, or is no directory of this machine, the result is "".
+func (p *Project) CopyWithoutCredentials(context string) (copied string, err error) {
+	root, err := Resolve(context)
+	if err != nil {
+		return "", nil // the builder fetches it, or reports that it is missing
+	}
+
+	cleaned, err := findGitCredentials(root)
+	if err != nil || len(cleaned) == 0 {
+		return "", err
+	}
+
+	copied, err = os.MkdirTemp("", "colloid-context-")
+	if err != nil {
+		return "", err
+	}
+
+	// Links lead elsewhere from the copy, and one could lead back to an original.
+	strict := Project{Private: slices.Clone(p.Private)}
+	for path := range cleaned {
+		strict.Private = append(strict.Private, path)
+	}
+
+	err = copyTree(root, copied, cleaned)
+	if err == nil {
+		err = strict.CheckLinks(copied)
+	}
+	if err != nil {
+		_ = os.RemoveAll(copied)
+		return "", fmt.Errorf("copy %s without the credentials in its .git: %w; or remove them from its git configuration", context, err)
+	}
+	return copied, nil
+}
+
+// copyTree copies the directories, files and links below from into an empty directory. replaced has other contents for some.
+func copyTree(from, to string, replaced map[string][]byte) error {
+	return filepath.WalkDir(from, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || path == from {
+			return err
+		}
+		if path == to {
+			return fs.SkipDir
+		}
+
+		info, err := entry.Info()
+		if err != nil {
+			return err
+		}
+
+		target := filepath.Join(to, strings.TrimPrefix(path, from))
+		text, isReplaced := replaced[path]
+		switch {
+		case isReplaced:
+			return os.WriteFile(target, text, info.Mode().Perm())
+		case info.IsDir():
+			if err := os.Mkdir(target, 0o700); err != nil {
+				return err
+			}
+			return os.Chmod(target, info.Mode()|0o700)
+		case info.Mode().Type() == fs.ModeSymlink:
+			destination, err := os.Readlink(path)
+			if err != nil {
+				return err
+			}
+			return os.Symlink(destination, target)
+		case info.Mode().IsRegular():
+			return copyFile(path, target, info)
+		}
+		return nil // builders leave out sockets too
+	})
+}
+
+func copyFile(from, to string, info fs.FileInfo) error {
+	if os.Link(from, to) == nil {
+		return nil
+	}
+
+	source, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+
+	target, err := os.Create(to)
+	if err != nil {
+		return err
+	}
+
+	_, err = io.Copy(target, source)
+	return errors.Join(err, target.Close(), os.Chmod(to, info.Mode()), os.Chtimes(to, info.ModTime(), info.ModTime()))
+}
