@@ -153,7 +153,7 @@ func (w *witnesses) warnAlone() {
 
 	if !w.hasWarned {
 		w.hasWarned = true
-		w.app.Talk("warning: no other host confirms what %s reports, or that it has not been revoked", w.chosen.destination)
+		w.app.Talk("warning: no other host confirms the replies of %s, or that it has not been revoked", w.chosen.destination)
 	}
 }
 

@@ -220,6 +220,42 @@ var mutants = []mutant{
 
 	// Trust.
 	{
+		name:  "trust-deploy-key-takes-all-connections",
+		file:  "cli/client/relay/slots.go",
+		edits: []edit{{`v.LockDirectory == ""`, "true"}},
+		suite: suite{"cli/client/relay", "TestDeployKeyLeavesConnectionsForAnAdmin"},
+	},
+	{
+		name:  "trust-control-plane-takes-any-rollback",
+		file:  "addons/controld/api.go",
+		edits: []edit{{"operator.Role == trust.RoleDeploy && !slices", "false && !slices"}},
+		suite: suite{"addons/controld", "TestOnlyAuthorizedRequestsCommit"},
+	},
+	{
+		name:  "trust-dockerfile-is-preprocessed",
+		file:  "cli/compose/build.go",
+		edits: []edit{{`strings.HasSuffix(dockerfileOf(b), ".in")`, "false"}},
+		suite: suite{"cli/compose", "TestBuildReadsOnlyTheProjectsFiles"},
+	},
+	{
+		name:  "trust-context-links-to-a-key",
+		file:  "cli/compose/build.go",
+		edits: []edit{{"p.files.CheckLinks(b.Context)", "nil"}},
+		suite: suite{"cli/compose", "TestBuildContextHasNoLinkToAKey"},
+	},
+	{
+		name:  "trust-image-comes-from-a-path",
+		file:  "cli/workloads/builder/policy.go",
+		edits: []edit{{"range fileTransports", "range fileTransports[:0]"}},
+		suite: suite{"cli/workloads/builder", "TestDockerfileTakesNoImageFromAPath"},
+	},
+	{
+		name:  "trust-dotenv-is-read-unchecked",
+		file:  "cli/compose/discover.go",
+		edits: []edit{{"admit, cli.WithDotEnv,", "cli.WithDotEnv, admit,"}},
+		suite: suite{"cli", "TestProjectCannotChooseOtherFilesThroughItsVariables"},
+	},
+	{
 		name:  "trust-signature-is-not-checked",
 		file:  "internal/trust/statement.go",
 		edits: []edit{{"!ed25519.Verify(s.Signer[:], message, s.Signature)", "len(message) == 0"}},
