@@ -67,7 +67,7 @@ func (c *signedCluster) labelsOf(host string) map[string]string {
 // shell answers the scripts of package provision.
 func (c *signedCluster) shell(destination ssh.Destination, input io.Reader, words ...string) ([]byte, error) {
 	host, script := destination.Host, words[2]
-	if c.isDown(host) {
+	if c.isDown(host) || c.applied == nil {
 		return nil, errors.New("no route to host")
 	}
 

@@ -14,6 +14,7 @@ var unfuzzed = map[string]string{
 	"cli/compose references.Load":              "returns an earlier error, and reads nothing",
 	"cli/workloads/builder machinePolicy":      "reads the operator's own file unparsed",
 	"cli/workloads/builder writePolicy":        "passes the operator's own file to encoding/json",
+	"cli/filetree findGitCredentials":          "applies regular expressions to the operator's own file",
 	"cli/filetree tree.add":                    "copies bytes unparsed",
 	"cli/security RepeatReview":                "prints the lines of its own file",
 	"test/sim memoryFile.Read":                 "copies bytes unparsed",
