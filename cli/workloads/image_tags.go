@@ -174,5 +174,5 @@ func agree(first answer, others iter.Seq[answer], isStrict bool) (chosen answer,
 	for _, a := range seen {
 		claims = append(claims, fmt.Sprintf("%s has %.71s", a.host, output.Printable(a.resolved.Digest)))
 	}
-	return answer{err: fmt.Errorf("the hosts disagree (%s): write the digest that you mean after the tag, as in @sha256:...", strings.Join(claims, ", "))}, false
+	return answer{err: fmt.Errorf("the hosts disagree (%s): write @sha256:DIGEST after the tag to choose one", strings.Join(claims, ", "))}, false
 }
