@@ -19,7 +19,7 @@ func (h *history) scrubBlockCache(ctx context.Context) error {
 	err := h.daemon.withVersions(ctx, h.name, false, func(root string, versions *holder.Versions) error {
 		return errors.Join(h.replica.Blocks.Check(ctx, root, versions), confirmReads(root))
 	})
-	if err == nil {
+	if err == nil || ctx.Err() != nil {
 		return nil
 	}
 

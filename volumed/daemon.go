@@ -40,6 +40,8 @@ type Daemon struct {
 	changed  chan struct{}
 	policy   atomic.Pointer[Policy]
 	streams  atomic.Int32
+	pacer    pacer
+	checking sync.Mutex // held during OPERATION_VERIFY
 
 	// The rest is guarded by process.Do.
 	file      *policyfile.File[Policy]

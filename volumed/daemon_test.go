@@ -230,7 +230,7 @@ func TestLongPausesAreReportedBeforeSnapshotsFail(t *testing.T) {
 		f.must(g.do(t.Context(), func(ctx context.Context, w *worker) error {
 			defer func(want *volumepb.Desired) { w.want = want }(w.want)
 			w.want = &volumepb.Desired{FreezeMilliseconds: uint32(limit.Milliseconds())}
-			return w.snapshot(ctx, freeze, "")
+			return w.snapshot(ctx, freeze, scheduled)
 		}))
 		if status, _ := g.report(); status.Strained != step.strained {
 			t.Errorf("snapshot %d: strained is %v", i, status.Strained)
@@ -275,7 +275,7 @@ func TestNewReplicaReportsItsHeadBeforeItCopiesHistory(t *testing.T) {
 
 	snapshot := func(content string) []byte {
 		owner.must(os.MkdirAll(fence.LiveDirectory(owner.process.Directory, "db-0")+"/data/"+content, 0o755))
-		owner.must(source.do(t.Context(), func(ctx context.Context, w *worker) error { return w.snapshot(ctx, nil, "manual") }))
+		owner.must(source.do(t.Context(), func(ctx context.Context, w *worker) error { return w.snapshot(ctx, nil, replica.Purpose{Reason: volumepb.ReasonManual}) }))
 		return source.replica.Head().ID[:]
 	}
 
@@ -331,7 +331,7 @@ func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 			}
 		}
 		time.Sleep(1200 * time.Millisecond) // until their timestamps can be trusted
-		return w.snapshot(ctx, nil, "")
+		return w.snapshot(ctx, nil, scheduled)
 	}))
 
 	copies := 0
@@ -348,7 +348,7 @@ func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 		f.must(g.do(t.Context(), func(ctx context.Context, w *worker) error {
 			defer func(want *volumepb.Desired) { w.want = want }(w.want)
 			w.want = &volumepb.Desired{FreezeMilliseconds: 20} // no machine lists the files in half of this
-			return w.snapshot(ctx, freeze, "")
+			return w.snapshot(ctx, freeze, scheduled)
 		}))
 	}
 
@@ -362,7 +362,7 @@ func TestVolumeIsAtRestOnlyAfterASnapshotWithoutUsers(t *testing.T) {
 	f.own()
 	g := f.group("db-0")
 	hold, _, err := fence.Open(f.process.Directory, "db-0", 0, 0)
-	f.must(err, g.do(t.Context(), func(ctx context.Context, w *worker) error { return w.snapshot(ctx, nil, "") }))
+	f.must(err, g.do(t.Context(), func(ctx context.Context, w *worker) error { return w.snapshot(ctx, nil, scheduled) }))
 	if status, _ := g.report(); status.AtRest {
 		t.Error("a volume with a user is at rest")
 	}

@@ -94,7 +94,7 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 		}
 
 		noteFill(w.replica, q, note)
-		return w.snapshot(ctx, w.freeze, "")
+		return w.snapshot(ctx, w.freeze, scheduled)
 	})
 }
 

@@ -20,7 +20,7 @@ func (h *history) fsck(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Repl
 	request := holder.Request{Check: true, Stop: q.Operation == volumepb.Operation_OPERATION_REPAIR, NoUndo: q.NoUndo,
 		Revert: q.Revert}
 	reply := &volumepb.Reply{}
-	_, err = operate(h.ctx, conn, h.replica, func(ctx context.Context) error {
+	_, err = operate(h.ctx, conn, h.replica, func(ctx context.Context, _ *volumepb.Reply) error {
 		defer context.AfterFunc(ctx, func() { mount.Close() })()
 		output, grant, err := mount.Access(request)
 		if err != nil {

@@ -173,7 +173,7 @@ func (g *group) flush(ctx context.Context) error {
 	}
 
 	err := g.do(ctx, func(ctx context.Context, w *worker) error {
-		return w.usingReserve(func() error { return w.snapshot(ctx, w.freeze, "") })
+		return w.usingReserve(func() error { return w.snapshot(ctx, w.freeze, scheduled) })
 	})
 	for head := g.replica.Head(); err == nil; time.Sleep(20 * time.Millisecond) {
 		var committed, leased bool

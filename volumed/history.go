@@ -24,9 +24,6 @@ import (
 const (
 	// exchangeInterval is how often a history is compared with the peers', in case an offer was lost.
 	exchangeInterval = 10 * time.Minute
-	// restFactor keeps a volume that is too large for its schedule from being read all the time: a scheduled snapshot
-	// waits for at least this multiple of the time that the previous one took.
-	restFactor = 4
 	// exchangeRest keeps two cells that cannot copy each other's snapshots from trading offers without a pause.
 	exchangeRest = 500 * time.Millisecond
 	// historyRetryMax is the longest delay after a failure. An attempt can read the whole volume.
@@ -51,8 +48,9 @@ type history struct {
 	turn               chan struct{}
 	snapshots, copying task
 	recovery           task      // see finishAbandoned
-	notBefore          time.Time // for the next scheduled snapshot
-	checked            time.Time // when the volume was last found unchanged
+	created            time.Time // zero unless this process has created the history
+	last               lastCapture
+	stretched          time.Duration // the interval of the snapshots, if it is longer than the desired one
 	exchanged          time.Time
 	repaired           time.Time
 	faults             int64 // Store.Faults at the last repair
@@ -67,6 +65,10 @@ type history struct {
 	offers    []uint64 // cells to exchange snapshots with as soon as possible
 	problem   string
 	size      historySize
+	interval  time.Duration     // as stretched
+	releases  int               // that wait for the turn, or whose snapshots are being read
+	pending   *volumepb.Summary // see volumepb.Reply
+	preempt   func()            // cancels the work that a release need not wait for; may be nil
 }
 
 // task is recurring work that is retried with a backoff.
@@ -175,6 +177,10 @@ func (d *Daemon) openHistory(name, directory string, exists bool) (*history, err
 	// No report is equal to this one, so the first clears any problem that meshd has from a failed attempt.
 	h := &history{daemon: d, name: name, directory: directory, replica: r, wake: make(chan struct{}, 1),
 		turn: make(chan struct{}, 1)}
+	if !exists {
+		h.created = time.Now()
+	}
+
 	h.ctx, h.cancel = context.WithCancel(d.ctx)
 	d.histories[name] = h
 	d.workers.Go(r.Tidy)
@@ -212,7 +218,8 @@ func (d *Daemon) flushHistories() {
 	for name, h := range d.histories {
 		h.mutex.Lock()
 		status := &volumepb.HistoryStatus{Group: name, Problem: h.problem,
-			SizeMib: uint32((h.size.total + 1<<20 - 1) >> 20), EvictableMib: uint32(h.size.evictable >> 20)}
+			SizeMib: uint32((h.size.total + 1<<20 - 1) >> 20), EvictableMib: uint32(h.size.evictable >> 20),
+			EverySeconds: uint32(h.interval.Seconds()), Capturing: h.releases > 0}
 		h.mutex.Unlock()
 		if !proto.Equal(status, h.reported) && d.session.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}}) {
 			h.reported = status
@@ -290,7 +297,8 @@ func (h *history) do(ctx context.Context, work func(context.Context, *volumepb.H
 	defer h.mutex.Unlock()
 
 	problem := describe(cmp.Or(h.recovery.problem(), h.damage, h.snapshots.problem(), h.copying.problem()))
-	if problem != h.problem || h.sizer.historySize != h.size {
+	if problem != h.problem || h.sizer.historySize != h.size || h.stretched != h.interval {
+		h.interval = h.stretched
 		h.size = h.sizer.historySize
 		h.problem = problem
 		signal(h.daemon.changed)
@@ -300,6 +308,8 @@ func (h *history) do(ctx context.Context, work func(context.Context, *volumepb.H
 }
 
 func (h *history) run() {
+	defer h.daemon.pacer.forget(h)
+
 	signal(h.daemon.changed)
 	for ticks := time.Tick(time.Second); h.do(h.ctx, h.step) == nil; {
 		select {
@@ -312,13 +322,13 @@ func (h *history) run() {
 
 func (h *history) step(ctx context.Context, want *volumepb.History) error {
 	h.finishAbandoned(ctx, want)
-	if want.Role != volumepb.Role_ROLE_OWN {
-		h.snapshots = task{}
-	} else if h.isSnapshotDue(want) {
-		began := time.Now()
-		err := h.snapshot(ctx, false, "")
-		h.snapshots.finish(err, 0)
-		h.notBefore = time.Now().Add(restFactor * time.Since(began))
+
+	ctx, done := h.yielding(ctx)
+	defer done()
+
+	h.snapshotIfDue(ctx, want)
+	if ctx.Err() != nil {
+		return nil
 	}
 
 	h.exchangeIfDue(ctx, want)
@@ -326,23 +336,6 @@ func (h *history) step(ctx context.Context, want *volumepb.History) error {
 	h.sizer.run(h.replica)
 	h.maintain(ctx, want)
 	return nil
-}
-
-func (h *history) isSnapshotDue(want *volumepb.History) bool {
-	now := time.Now()
-	if want.EverySeconds == 0 || now.Before(h.snapshots.due) || now.Before(h.notBefore) {
-		return false
-	}
-
-	// The schedule continues from the newest snapshot, so that neither restarts nor failovers postpone the next one.
-	last := h.replica.Changed()
-	if head := h.replica.Head(); head != nil {
-		last = time.Unix(0, head.Time)
-	}
-
-	every := time.Duration(want.EverySeconds) * time.Second
-	isRecent := now.Sub(last).Abs() < every // a time far in the future comes from a wrong clock
-	return !isRecent && now.Sub(h.checked) >= every
 }
 
 // changed applies the retention, and schedules the offers to the peers.

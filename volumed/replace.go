@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -89,33 +88,24 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 		return err
 	}
 
+	h.replica.Bookmarks.DropPrepared()
 	h.replica.Note("restored snapshot %.12s", id)
 	h.replica.NoteDropped(s)
 	return nil
 }
 
-// importArchive replaces the files with those of an archive of size bytes, or of unknown size if that is 0.
-func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, size int64, want *volumepb.History) error {
+// importArchive replaces the files with those of an archive.
+func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, want *volumepb.History) error {
 	defer h.changed()
 
 	var note string
-	r := &replacement{history: h, want: want, undoReason: volumepb.ReasonBeforeImport, bytes: size}
+	r := &replacement{history: h, want: want, undoReason: volumepb.ReasonBeforeImport, bytes: int64(min(q.Size, archiveMax))}
 	r.write = func(tree string) (err error) {
 		note, err = receiveArchive(conn, tree, 0)
 		if err != nil {
 			return err
 		}
-
-		imported, err := volumesIn(tree)
-		if err != nil {
-			return err
-		}
-
-		// A volume that the archive lacks would start empty.
-		if slices.ContainsFunc(r.volumes, func(name string) bool { return !slices.Contains(imported, name) }) {
-			return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(r.volumes, ", "))
-		}
-		return nil
+		return arrangeImport(tree, slices.Concat(r.volumes, q.Directories), q.Project)
 	}
 
 	if err := r.run(ctx); err != nil {
@@ -175,7 +165,7 @@ func (r *replacement) prepare(ctx context.Context, view string, withheld uint64)
 		return nil
 	}
 
-	if err := r.replica.Repeat(r.source, "restored"); err != nil {
+	if err := r.replica.Repeat(r.source, r.source.Time, replica.Purpose{Reason: "restored"}); err != nil {
 		return fmt.Errorf("nothing was changed: %w: %s", err, spaceRemedy)
 	}
 	return r.secureHead(ctx)
@@ -196,7 +186,7 @@ func (r *replacement) fitsBeside(volume *unix.Statfs_t) bool {
 
 // prepareUndo stores the bulk of the old files, which take used bytes, wherever they might not fit later.
 func (r *replacement) prepareUndo(ctx context.Context, view string, used int64) error {
-	take := sync.OnceValue(func() error { return r.capture(ctx, view, "") })
+	take := sync.OnceValue(func() error { return r.capture(ctx, view, nil, scheduled) })
 	if err := prepareUndo(r.replica, r.directory, used, take); err != nil || !r.isInPlace {
 		return err
 	}
@@ -208,7 +198,7 @@ func (r *replacement) prepareUndo(ctx context.Context, view string, used int64) 
 
 // saveUndo takes the snapshot of the old files.
 func (r *replacement) saveUndo(ctx context.Context, root string) error {
-	err := r.capture(ctx, root, r.undoReason)
+	err := r.capture(ctx, root, nil, replica.Purpose{Reason: r.undoReason})
 	if disk.IsFull(err) {
 		return errNoRoomForUndo
 	}

@@ -134,6 +134,11 @@ func (s *sizer) run(r *replica.Replica) {
 
 // stage unpacks a snapshot for a restore. It evicts no snapshot for one that would not fit anyway.
 func (w *worker) stage(ctx context.Context, s *snapshot.Snapshot) error {
+	return w.withRoomFor(s, func() error { return w.replica.Stage(ctx, s) })
+}
+
+// withRoomFor runs work if the disk can hold the files of a snapshot.
+func (w *worker) withRoomFor(s *snapshot.Snapshot, work func() error) error {
 	bytes, _, err := s.Footprint(w.replica.Store)
 	if err != nil {
 		return err
@@ -142,7 +147,7 @@ func (w *worker) stage(ctx context.Context, s *snapshot.Snapshot) error {
 	_, evictable := w.replica.Evictable()
 	err = disk.CheckSpace(w.directory, bytes-evictable, w.replica.Store.Reserve)
 	if err == nil {
-		err = w.replica.WithRoom(func() error { return w.replica.Stage(ctx, s) })
+		err = w.replica.WithRoom(work)
 	}
 	if disk.IsFull(err) {
 		return fmt.Errorf("nothing was changed, because the host's disk has no room to unpack %d MiB: %s", bytes>>20+1, spaceRemedy)

@@ -8,10 +8,10 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
@@ -63,7 +63,7 @@ func (d *Daemon) connect(s *helper.Session, c *volumepb.Connect) error {
 		dialer <- ours
 	case c.Dial == 0 && d.streams.Load() < streamsMax:
 		d.streams.Add(1)
-		d.workers.Go(func() { d.serve(ours, source, c.Restricted) })
+		d.workers.Go(func() { d.serve(ours, source, c) })
 	default:
 		ours.Close()
 	}
@@ -111,11 +111,49 @@ func (d *Daemon) withPeer(ctx context.Context, peer replica.Peer, work func(repl
 var destructive = []volumepb.Operation{
 	volumepb.Operation_OPERATION_RESTORE, volumepb.Operation_OPERATION_IMPORT, volumepb.Operation_OPERATION_DISCARD,
 	volumepb.Operation_OPERATION_CONVERT, volumepb.Operation_OPERATION_FILL, volumepb.Operation_OPERATION_DELETE,
-	volumepb.Operation_OPERATION_REPAIR,
+	volumepb.Operation_OPERATION_REPAIR, volumepb.Operation_OPERATION_RECEIVE,
+}
+
+// routine are the operations, besides those of peers, after which a stream stays open and that are not audited.
+var routine = []volumepb.Operation{
+	volumepb.Operation_OPERATION_OFFER, volumepb.Operation_OPERATION_FILES, volumepb.Operation_OPERATION_DIFFERENCE,
+}
+
+func isByOperator(q *volumepb.Request) bool {
+	return q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT && !slices.Contains(routine, q.Operation)
+}
+
+// checkAccess returns the reason why a stream may not make a request.
+func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
+	if access.Restricted && (slices.Contains(destructive, q.Operation) || q.Source != "") {
+		return errors.New("overwriting a volume needs an admin's signature")
+	}
+
+	scope := access.Scope
+	if scope == nil {
+		return nil
+	}
+
+	var isAllowed bool
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_HISTORY:
+		isAllowed = !q.Usage
+	case volumepb.Operation_OPERATION_SNAPSHOT:
+		isAutomatic := q.Automatic && q.Label == nil
+		isOwn := q.Label != nil && !scope.ReadOnly
+		isAllowed = (isAutomatic || isOwn) && q.Destination == 0 && !q.Stop
+	case volumepb.Operation_OPERATION_PREPARE, volumepb.Operation_OPERATION_RESTORE:
+		isAllowed = !scope.ReadOnly && (q.Source == "" || q.Source == scope.Source)
+	}
+
+	if !isAllowed || q.Group != scope.Group {
+		return fmt.Errorf("the stream is only for the snapshots of volume %.80s", scope.Group)
+	}
+	return nil
 }
 
 // serve answers the requests of a peer or an operator.
-func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
+func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Connect) {
 	defer d.streams.Add(-1)
 	defer file.Close()
 	defer context.AfterFunc(d.ctx, func() { file.Close() })()
@@ -129,7 +167,8 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		var reply *volumepb.Reply
 		var err error
 		g := d.group(q.Group)
-		byOperator := q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT && q.Operation != volumepb.Operation_OPERATION_OFFER
+		byOperator := isByOperator(q)
+		refusal := checkAccess(access, q)
 
 		hold := func(release func()) {
 			unpin()
@@ -138,7 +177,10 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		if q.Operation == volumepb.Operation_OPERATION_FILL {
 			stream.timeout = fillTimeout
 		}
-		if byOperator && (g != nil || q.Synchronous) {
+
+		// The backups of every few minutes would push all else out of the journal.
+		isScheduled := q.Operation == volumepb.Operation_OPERATION_SNAPSHOT && q.Since != 0
+		if byOperator && !isScheduled && (g != nil || q.Synchronous) {
 			d.process.Audit.Record(source, fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation), "requested")
 			time.Sleep(d.process.Audit.Delay())
 		}
@@ -146,15 +188,17 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		switch {
 		case g == nil && !q.Synchronous:
 			err = unknownVolume(q.Group)
-		case restricted && slices.Contains(destructive, q.Operation):
-			err = errors.New("overwriting a volume needs an admin's signature")
-			d.process.Audit.Denied(source, fmt.Sprintf("volume %s: %v", q.Group, q.Operation), err.Error())
+		case refusal != nil:
+			err = refusal
+			d.process.Audit.Denied(source, fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation), err.Error())
 		case q.Operation == volumepb.Operation_OPERATION_LIST:
 			reply, err = d.listVolumes(g, q)
 		case q.Synchronous:
 			reply, err = d.serveSynchronous(conn, q, hold)
 		case byOperator && q.Operation != volumepb.Operation_OPERATION_EXPORT:
-			reply, err = operate(d.ctx, conn, g.replica, func(ctx context.Context) error { return g.perform(ctx, conn, q) })
+			reply, err = operate(d.ctx, conn, g.replica, func(ctx context.Context, result *volumepb.Reply) error {
+				return g.perform(ctx, conn, q, result)
+			})
 		default:
 			reply, err = g.replica.Serve(conn, q, hold)
 		}
@@ -167,7 +211,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 			err = nil
 		}
 
-		reply.Restricted = restricted
+		reply.Restricted = access.Restricted
 		reply.Done = true
 		reply.Error = describe(err)
 		reply.Temporary = errors.Is(err, errNotOwner)
@@ -177,14 +221,18 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 	}
 }
 
+// operation executes an operator's request, and sets the fields of the last reply that are particular to it.
+type operation func(ctx context.Context, result *volumepb.Reply) error
+
 // operate executes an operator's request, reports its progress, and cancels it if the operator disconnects.
-func operate(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, perform func(context.Context) error) (*volumepb.Reply, error) {
+func operate(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, perform operation) (*volumepb.Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	began, base := time.Now().UnixNano(), r.Progress.Load()
 	done := make(chan error, 1)
-	go func() { done <- perform(ctx) }()
+	reply := &volumepb.Reply{}
+	go func() { done <- perform(ctx, reply) }()
 	for {
 		select {
 		case <-time.After(progressInterval):
@@ -193,7 +241,7 @@ func operate(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, perfo
 				cancel()
 			}
 		case err := <-done:
-			reply := r.History()
+			proto.Merge(reply, r.History())
 			reply.Notes = slices.DeleteFunc(reply.Notes, func(n *volumepb.Note) bool { return n.Time < began })
 			reply.Progress = r.Progress.Load() - base
 			return reply, err
@@ -207,31 +255,28 @@ var (
 	errLostOwnership = errors.New("the cell lost the volume during the operation: see `colloid volumes`")
 )
 
-func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
+func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
 	id := cas.HashOf(q.Snapshot)
 	switch q.Operation {
 	case volumepb.Operation_OPERATION_SNAPSHOT:
+		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.requestedSnapshot(ctx, q, result) })
+	case volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_VERIFY:
+		return g.daemon.receiveChain(ctx, conn, g.replica, q, result, func(work func() error) error {
+			return g.do(ctx, func(context.Context, *worker) error { return work() })
+		})
+	case volumepb.Operation_OPERATION_PREPARE:
 		return g.do(ctx, func(ctx context.Context, w *worker) error {
-			if !w.opened {
+			if w.want.Role != volumepb.Role_ROLE_OWN {
 				return errNotOwner
 			}
-
-			reason := volumepb.ReasonManual
-			if q.Automatic {
-				reason = volumepb.ReasonScheduled
-			}
-			if q.Stop {
-				return w.whileStopped(ctx, func() error { return w.snapshot(ctx, nil, reason) })
-			}
-
-			return w.snapshot(ctx, w.freeze, reason)
+			return g.daemon.prepare(ctx, g.replica, q, result, w.checkSource)
 		})
 	case volumepb.Operation_OPERATION_RESTORE:
-		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.restore(ctx, id, q.Cell) })
+		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.restore(ctx, q) })
 	case volumepb.Operation_OPERATION_CONVERT:
 		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.convert(ctx, id, q.Cell) })
 	case volumepb.Operation_OPERATION_IMPORT:
-		return g.importArchive(ctx, conn)
+		return g.importArchive(ctx, conn, q)
 	case volumepb.Operation_OPERATION_FILL:
 		return g.fill(ctx, conn, q)
 	case volumepb.Operation_OPERATION_SCRUB:
@@ -275,7 +320,8 @@ func (g *group) do(ctx context.Context, job func(context.Context, *worker) error
 	}
 }
 
-func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error {
+func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
+	id, holder := cas.HashOf(q.Snapshot), q.Cell
 	if w.want.Role != volumepb.Role_ROLE_OWN {
 		return errNotOwner
 	}
@@ -298,10 +344,15 @@ func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error 
 	tree := w.replica.TakeStaged()
 	defer func() { _ = disk.RemoveAll(tree) }()
 
-	if err := w.replace(ctx, tree, volumepb.ReasonBeforeRestore); err != nil {
+	undoReason := volumepb.ReasonBeforeRestore
+	if q.NoUndo {
+		undoReason = volumepb.ReasonScheduled // no live directory is ever replaced without a snapshot
+	}
+	if err := w.replace(ctx, tree, undoReason); err != nil {
 		return err
 	}
 
+	w.replica.Bookmarks.DropPrepared()
 	w.replica.Note("restored snapshot %.12s as %.12s", id, w.replica.Head().ID)
 	w.replica.NoteDropped(s)
 	return nil
@@ -320,7 +371,7 @@ func (w *worker) convert(ctx context.Context, id cas.Hash, holder uint64) error 
 		if err != nil {
 			return err
 		}
-		return w.snapshot(ctx, nil, "")
+		return w.snapshot(ctx, nil, scheduled)
 	})
 	if err == nil {
 		w.replica.Note("converted from a synchronous volume")
@@ -350,7 +401,7 @@ func (w *worker) whileStopped(ctx context.Context, work func() error) error {
 func (w *worker) replace(ctx context.Context, tree, undoReason string) error {
 	if w.opened {
 		bytes := int64(w.replica.Head().Summary().GetBytes())
-		if err := prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, "") }); err != nil {
+		if err := prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, scheduled) }); err != nil {
 			return err
 		}
 	}
@@ -362,7 +413,7 @@ func (w *worker) replace(ctx context.Context, tree, undoReason string) error {
 	})
 }
 
-func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
+func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
 	tree := g.replica.Temporary()
 	defer func() { _ = disk.RemoveAll(tree) }()
 
@@ -372,19 +423,9 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 	}
 
 	return g.do(ctx, func(ctx context.Context, w *worker) error {
-		entries, err := os.ReadDir(tree)
-		if err != nil {
+		if err := arrangeImport(tree, slices.Collect(maps.Keys(w.want.Limits)), q.Project); err != nil {
 			return err
 		}
-
-		// A volume that the archive lacks would start empty.
-		wanted := slices.Sorted(maps.Keys(w.want.Limits))
-		for _, name := range wanted {
-			if !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == name }) {
-				return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(wanted, ", "))
-			}
-		}
-
 		if err := w.replace(ctx, tree, volumepb.ReasonBeforeImport); err != nil {
 			return err
 		}

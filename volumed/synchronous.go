@@ -45,17 +45,44 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold
 		return nil, h.offered(q.Cell)
 	case q.Operation == volumepb.Operation_OPERATION_CHECK || q.Operation == volumepb.Operation_OPERATION_REPAIR:
 		return h.fsck(conn, q)
-	case q.Operation < volumepb.Operation_OPERATION_SNAPSHOT || q.Operation == volumepb.Operation_OPERATION_EXPORT:
-		reply, err := h.replica.Serve(conn, q, hold)
-		if usage := reply.GetUsage(); usage != nil {
-			usage.RepairCopies = uint64(diskbudget.Allocated(filepath.Join(h.mountDirectory(), holder.CopyPattern)))
+	case !isByOperator(q) || q.Operation == volumepb.Operation_OPERATION_EXPORT:
+		return h.serveReads(conn, q, hold)
+	}
+
+	return operate(h.ctx, conn, h.replica, func(ctx context.Context, result *volumepb.Reply) error {
+		switch q.Operation {
+		case volumepb.Operation_OPERATION_SNAPSHOT:
+			return h.requestedSnapshot(ctx, q, result)
+		case volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_VERIFY:
+			return d.receiveChain(ctx, conn, h.replica, q, result, func(work func() error) error {
+				return h.do(ctx, func(context.Context, *volumepb.History) error { return work() })
+			})
 		}
+
+		return h.do(ctx, func(ctx context.Context, want *volumepb.History) error { return h.perform(ctx, conn, q, want, result) })
+	})
+}
+
+// serveReads answers a request that only reads stored snapshots, and so never waits for the turn.
+func (h *history) serveReads(conn *volumepb.Conn, q *volumepb.Request, hold func(release func())) (*volumepb.Reply, error) {
+	pending := h.pendingSnapshot() // first, so that a snapshot that is stored meanwhile is in one of the two
+	began, sent := time.Now(), conn.Sent()
+	reply, err := h.replica.Serve(conn, q, hold)
+	if err != nil {
 		return reply, err
 	}
 
-	return operate(h.ctx, conn, h.replica, func(ctx context.Context) error {
-		return h.do(ctx, func(ctx context.Context, want *volumepb.History) error { return h.perform(ctx, conn, q, want) })
-	})
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_CHUNKS:
+		h.daemon.pacer.noteTransfer(conn.Sent()-sent, time.Since(began))
+	case volumepb.Operation_OPERATION_HISTORY:
+		reply.Pending = pending
+		if reply.Usage != nil {
+			reply.Usage.RepairCopies = uint64(diskbudget.Allocated(filepath.Join(h.mountDirectory(), holder.CopyPattern)))
+		}
+	}
+
+	return reply, nil
 }
 
 // mountDirectory returns the directory in which mountd keeps the volume's mount point.
@@ -117,14 +144,11 @@ func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work 
 // confirmReads fails if the device has failed. ext4 silently skips the blocks of a directory that it cannot read.
 func confirmReads(root string) error { return disk.SyncFS(root) }
 
-func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, want *volumepb.History) error {
+func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, want *volumepb.History, result *volumepb.Reply) error {
 	id := cas.HashOf(q.Snapshot)
 	switch q.Operation {
-	case volumepb.Operation_OPERATION_SNAPSHOT:
-		if q.Automatic {
-			return h.snapshot(ctx, q.Stop, "")
-		}
-		return h.snapshot(ctx, q.Stop, volumepb.ReasonManual)
+	case volumepb.Operation_OPERATION_PREPARE:
+		return h.daemon.prepare(ctx, h.replica, q, result, h.checkSource)
 	case volumepb.Operation_OPERATION_RESTORE:
 		return h.restore(ctx, q, want)
 	case volumepb.Operation_OPERATION_COPY:
@@ -132,7 +156,7 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 	case volumepb.Operation_OPERATION_CONVERT:
 		return h.convert(ctx, id, q.Cell, want)
 	case volumepb.Operation_OPERATION_IMPORT:
-		return h.importArchive(ctx, conn, int64(min(q.Size, archiveMax)), want)
+		return h.importArchive(ctx, conn, q, want)
 	case volumepb.Operation_OPERATION_FILL:
 		return h.fill(ctx, conn, q)
 	case volumepb.Operation_OPERATION_DELETE:
@@ -154,27 +178,9 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 	return fmt.Errorf("unknown operation %d", q.Operation)
 }
 
-func (h *history) snapshot(ctx context.Context, stop bool, reason string) error {
-	defer h.changed() // also gives the space of an unfinished snapshot back
-	began := time.Now()
-	err := h.daemon.withVersions(ctx, h.name, stop, func(root string, versions *holder.Versions) error {
-		return h.captureChanges(ctx, root, versions, reason)
-	})
-	if err != nil {
-		return fmt.Errorf("snapshot: %w", err)
-	}
-	h.checked = began
-	h.snapshots = task{}
-	return nil
-}
-
-func (h *history) capture(ctx context.Context, root, reason string) error {
-	return h.captureChanges(ctx, root, nil, reason)
-}
-
-func (h *history) captureChanges(ctx context.Context, root string, versions *holder.Versions, reason string) error {
+func (h *history) capture(ctx context.Context, root string, versions *holder.Versions, why replica.Purpose) error {
 	err := h.replica.WithRoom(func() error {
-		return h.replica.Capture(ctx, root, versions, reason, func() error { return confirmReads(root) })
+		return h.replica.Capture(ctx, root, versions, why, func() error { return confirmReads(root) })
 	})
 	if disk.IsFull(err) {
 		return disk.ErrFull
@@ -245,12 +251,9 @@ func volumesIn(path string) (names []string, err error) {
 	return names, err
 }
 
-// receiveArchive unpacks the archive that follows an import request to the new directory tree. If some files lost
-// attributes, note says so.
-func receiveArchive(conn *volumepb.Conn, tree string, reserve int64) (note string, err error) {
-	archive, feed := io.Pipe()
-	defer archive.Close()
-
+// upload returns the data that follows a request. The caller must close it.
+func upload(conn *volumepb.Conn) io.ReadCloser {
+	data, feed := io.Pipe()
 	go func() {
 		_, err := conn.Wait(func(piece *volumepb.Reply) error {
 			_, err := feed.Write(piece.Data)
@@ -258,6 +261,15 @@ func receiveArchive(conn *volumepb.Conn, tree string, reserve int64) (note strin
 		})
 		feed.CloseWithError(err)
 	}()
+
+	return data
+}
+
+// receiveArchive unpacks the archive that follows an import request to the new directory tree. If some files lost
+// attributes, note says so.
+func receiveArchive(conn *volumepb.Conn, tree string, reserve int64) (note string, err error) {
+	archive := upload(conn)
+	defer archive.Close()
 
 	dropped := 0
 	err = snapshot.Import(archive, tree, reserve, func(path string) {

@@ -197,7 +197,7 @@ func (w *worker) step() error {
 
 	if !w.sealed && w.replica.HasLive() && !w.replica.Sealed() {
 		// The reserve exists so that this snapshot can get the data off a nearly full disk.
-		if err := w.usingReserve(func() error { return w.snapshot(w.ctx, nil, "") }); err != nil {
+		if err := w.usingReserve(func() error { return w.snapshot(w.ctx, nil, scheduled) }); err != nil {
 			return err
 		}
 		if err := w.replica.Seal(); err != nil {
@@ -279,7 +279,7 @@ func (w *worker) own() error {
 	}
 
 	w.served = w.want.Request // also after a failure: the final snapshot of a move needs no freeze
-	return w.snapshot(w.ctx, w.freeze, reason)
+	return w.snapshot(w.ctx, w.freeze, replica.Purpose{Reason: reason})
 }
 
 func (w *worker) freezeLimit() time.Duration {
@@ -291,11 +291,11 @@ func (w *worker) freeze(ctx context.Context) (context.Context, func() error, err
 	return w.users.freeze(ctx, w.freezeLimit())
 }
 
-func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) error {
+func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, why replica.Purpose) error {
 	w.users.beginCapture()
 	var capture *snapshot.Capture
 	err := w.replica.WithRoom(func() (err error) {
-		capture, err = w.replica.Snapshot(ctx, freeze, reason)
+		capture, err = w.replica.Snapshot(ctx, freeze, why)
 		return err
 	})
 	if err != nil {
@@ -306,7 +306,7 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 		return fmt.Errorf("snapshot: %w", err)
 	}
 
-	if reason != volumepb.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
+	if why.Reason != volumepb.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
 		w.taken = time.Now()
 	}
 	w.ramp *= 2

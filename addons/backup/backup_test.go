@@ -62,18 +62,25 @@ func FuzzParsePolicy(f *testing.F) {
 	})
 }
 
-// snapshotsOf returns what restic lists for a backup.
-func snapshotsOf(b api.Backup) (list []snapshot) {
+// snapshotsOf returns what restic lists for a backup. links are those of its volumes, which are archives by default.
+func snapshotsOf(b api.Backup, links ...link) (list []snapshot) {
 	add := func(file string, tags ...string) {
 		list = append(list, snapshot{ID: b.ID + "/" + file, Time: b.Finished, Paths: []string{"/" + file},
-			Hostname: hostPrefix + b.Cluster, Tags: append(tags, tagBackup+b.ID)})
+			Hostname: hostPrefix + b.Cluster, Tags: tags})
 	}
 
-	for _, v := range b.Volumes {
-		add(volumeFile(v.Name))
+	e := &entry{Backup: b, links: map[string]link{}}
+	for i, v := range b.Volumes {
+		e.links[v.Name] = link{piece: pieceArchive}
+		if i < len(links) {
+			e.links[v.Name] = links[i]
+		} else {
+			add(volumeFile(v.Name), tagBackup+b.ID)
+		}
 	}
 
-	add(api.BackupDefinitions, tagsOf(b)...)
+	add(differencesFile, tagBackup+b.ID)
+	add(e.definitionsFile(), e.tags()...)
 	return list
 }
 
@@ -86,7 +93,8 @@ func catalogOf(snapshots ...[]snapshot) catalog {
 var epoch = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
 func backupAt(at time.Time) api.Backup {
-	return api.Backup{ID: at.Format(time.RFC3339Nano), Cluster: "c", Time: at, Finished: at, Volumes: []api.BackupVolume{{Name: "db-0", Bytes: 7}}}
+	return api.Backup{ID: at.Format(time.RFC3339Nano), Cluster: "c", Time: at, Finished: at, Full: true,
+		Volumes: []api.BackupVolume{{Name: "db-0", Bytes: 7, Time: at, Content: "c0"}}}
 }
 
 func TestOnlyFinishedBackupsAreListed(t *testing.T) {
@@ -100,11 +108,11 @@ func TestOnlyFinishedBackupsAreListed(t *testing.T) {
 	if got, want := fmt.Sprint(c.backups()), fmt.Sprint([]api.Backup{pruned, whole}); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	if c.lastComplete().ID != whole.ID || !c.volumeTimes()["db-0"].Equal(epoch) {
-		t.Errorf("the last backup is %v, and that of the volume %v", c.lastComplete(), c.volumeTimes())
+	if c.lastComplete().ID != whole.ID || !c.states()["db-0"].Time.Equal(epoch) {
+		t.Errorf("the last backup is %v, and that of the volume %v", c.lastComplete(), c.states())
 	}
 
-	for _, request := range [][2]string{{killed.ID, "db-0"}, {whole.ID, "--repo=/x"}, {"x", api.BackupDefinitions}} {
+	for _, request := range [][2]string{{killed.ID, api.BackupDefinitions}, {whole.ID, "--repo=/x"}, {"x", api.BackupDefinitions}} {
 		if _, _, err := c.find(request[0], request[1]); err == nil {
 			t.Errorf("found %q", request)
 		}
@@ -188,16 +196,19 @@ func TestSchedule(t *testing.T) {
 	s.saved(api.Backup{}, errors.New("full"), epoch.Add(time.Hour))
 	expectDue(time.Hour, false, "just after a failure")
 	expectDue(time.Hour+retryDelay, true, "after a failure")
-	_ = s.listed(catalogOf(snapshotsOf(backupAt(epoch.Add(2*time.Hour)))), nil, epoch.Add(3*time.Hour))
-	expectDue(25*time.Hour, false, "another host has succeeded")
-	expectDue(26*time.Hour, true, "a day later")
-	if report := s.report(api.BackupIdle, epoch.Add(3*time.Hour)); report.Problem != "" || !report.Overdue.Equal(epoch.Add(32*time.Hour)) {
+	_ = s.listed(catalogOf(snapshotsOf(backupAt(epoch.Add(121*time.Minute)))), nil, epoch.Add(122*time.Minute))
+	expectDue(124*time.Minute, false, "another host has succeeded")
+	expectDue(125*time.Minute, true, "at the next multiple of the interval")
+	if report := s.report(api.BackupIdle, epoch.Add(122*time.Minute)); report.Problem != "" || !report.Overdue.Equal(epoch.Add(140*time.Minute)) {
 		t.Errorf("got %+v", report)
+	}
+	if s.isFullDue(epoch.Add(25*time.Hour)) || !s.isFullDue(epoch.Add(26*time.Hour)) {
+		t.Error("a full backup is not due exactly once a day")
 	}
 
 	s.saved(backupAt(epoch.Add(26*time.Hour)), nil, epoch.Add(26*time.Hour))
 	s.observe(api.BackupTurn{Cluster: "other", HasWorkloads: true}, epoch.Add(26*time.Hour))
-	expectDue(30*time.Hour, false, "meshd names another cluster")
+	expectDue(26*time.Hour+4*time.Minute, false, "meshd names another cluster")
 	if err := s.listed(nil, errNoRepository, epoch); !errors.Is(err, errRepositoryLost) {
 		t.Errorf("a repository that has gone: got %v", err)
 	}
@@ -213,7 +224,7 @@ func TestAFailingVolumeCostsNoHistory(t *testing.T) {
 
 	expired := Retention{All: time.Hour, Daily: 2}.expired(catalogOf(all...), epoch.AddDate(0, 0, 9))
 	// The complete backup, the first of the last two days and the newest remain.
-	if want := 3 * 2; len(expired) != want || strings.Contains(fmt.Sprint(expired), "01-01T12") {
+	if want := 3 * 3; len(expired) != want || strings.Contains(fmt.Sprint(expired), "01-01T12") {
 		t.Errorf("expired %v, want %d snapshots", expired, want)
 	}
 }

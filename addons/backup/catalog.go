@@ -12,20 +12,49 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// A backup is a set of restic snapshots that have the same tag backup=ID: one for each volume, with the file NAME.tar,
-// one for each pushed image, with the file image.SHA256,
-// and one with the definitions. That one is written last, and its tags describe the backup. Without it, the others are
-// the remains of an interrupted backup. The host name of all of them is hostPrefix and the ID of the cluster.
+// A backup is a set of restic snapshots that have the same tag backup=ID. Each has one file:
+//
+//	NAME.tar          the archive of a volume; a full backup has one for each
+//	differences.tar   for each archive the hashes of its files, and for each other volume that has changed the difference
+//	image.SHA256      a pushed image
+//	definitions.json  the workloads; in a backup that is not full, the file is named workloads.json
+//
+// The last is written last, and its tags describe the backup. Without it, the others are the remains of an interrupted
+// backup. The host name of all of them is hostPrefix and the ID of the cluster.
 const (
-	hostPrefix = "colloid-"
+	hostPrefix      = "colloid-"
+	differencesFile = "differences.tar"
+	// workloadsFile keeps an operator who has only restic from taking a difference for a backup that restic can restore.
+	workloadsFile = "workloads.json"
 
-	tagBackup    = "backup="
-	tagStarted   = "started=" // RFC 3339
-	tagRequested = "requested"
-	tagProject   = "project="
-	tagVolume    = "volume=" // NAME:BYTES
-	tagMissing   = "missing="
+	tagBackup      = "backup="
+	tagStarted     = "started=" // RFC 3339
+	tagRequested   = "requested"
+	tagProject     = "project="
+	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM
+	tagMissing     = "missing="
+	tagDefinitions = "definitions=" // their SHA-256
+	tagImages      = "images="      // an earlier backup that has some of the images
 )
+
+// piece is what a backup stores of a volume.
+type piece string
+
+const (
+	pieceArchive    piece = "archive"
+	pieceDifference piece = "difference"
+	pieceNone       piece = "unchanged"
+)
+
+// link is the place of a volume's state in its chain.
+type link struct {
+	piece piece
+	from  string // the ID of the backup with the previous piece; empty for an archive
+
+	// parseCatalog derives these from the whole chain.
+	archived time.Time // when its archive was made
+	spent    uint64    // the bytes of its differences
+}
 
 // snapshot is an element of the output of "restic snapshots --json".
 type snapshot struct {
@@ -49,8 +78,19 @@ func (s snapshot) values(prefix string) (values []string) {
 // entry is a backup and the snapshots that hold it.
 type entry struct {
 	api.Backup
+	links       map[string]link // by volume
+	definitions string          // see tagDefinitions
+	images      []string        // see tagImages
+
 	snapshots   map[string]string // IDs by file name
 	interrupted bool
+}
+
+func (e *entry) definitionsFile() string {
+	if e.Full {
+		return api.BackupDefinitions
+	}
+	return workloadsFile
 }
 
 func (e *entry) isComplete() bool { return !e.interrupted && len(e.Missing) == 0 }
@@ -60,22 +100,28 @@ type catalog []*entry
 
 func volumeFile(name string) string { return name + ".tar" }
 
-// tagsOf returns the tags of the snapshot that completes a backup.
-func tagsOf(b api.Backup) []string {
-	tags := []string{tagStarted + b.Time.UTC().Format(time.RFC3339Nano)}
-	if b.Requested {
+// tags returns the tags of the snapshot that completes a backup.
+func (e *entry) tags() []string {
+	tags := []string{tagBackup + e.ID, tagStarted + e.Time.UTC().Format(time.RFC3339Nano), tagDefinitions + e.definitions}
+	if e.Requested {
 		tags = append(tags, tagRequested)
 	}
 
-	for _, project := range b.Projects {
+	for _, project := range e.Projects {
 		tags = append(tags, tagProject+project)
 	}
 
-	for _, v := range b.Volumes {
-		tags = append(tags, fmt.Sprintf("%s%s:%d", tagVolume, v.Name, v.Bytes))
+	for _, v := range e.Volumes {
+		l := e.links[v.Name]
+		tags = append(tags, fmt.Sprintf("%s%s:%d:%s:%d:%d:%s:%s", tagVolume, v.Name, v.Bytes, v.Content, v.Time.UnixNano(), v.Added,
+			l.piece, l.from))
 	}
 
-	for _, name := range b.Missing {
+	for _, id := range e.images {
+		tags = append(tags, tagImages+id)
+	}
+
+	for _, name := range e.Missing {
 		tags = append(tags, tagMissing+name)
 	}
 
@@ -107,20 +153,21 @@ func parseCatalog(listing []byte) (catalog, error) {
 
 		file := strings.TrimPrefix(s.Paths[0], "/")
 		e.snapshots[file] = s.ID
-		if file == api.BackupDefinitions {
+		if file == api.BackupDefinitions || file == workloadsFile {
+			e.Full = file == api.BackupDefinitions
 			e.describe(s)
 		}
 	}
 
 	for _, e := range c {
-		e.noteLostVolumes()
+		e.noteLostVolumes(entries)
 	}
 
 	slices.SortFunc(c, func(a, b *entry) int { return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID)) })
 	return c, nil
 }
 
-// describe reverses tagsOf.
+// describe reverses tags.
 func (e *entry) describe(last snapshot) {
 	e.interrupted = false
 	e.Finished = last.Time.UTC()
@@ -134,24 +181,132 @@ func (e *entry) describe(last snapshot) {
 	e.Requested = slices.Contains(last.Tags, tagRequested)
 	e.Projects = last.values(tagProject)
 	e.Missing = last.values(tagMissing)
+	e.definitions = strings.Join(last.values(tagDefinitions), "")
+	e.images = last.values(tagImages)
 	e.Volumes = nil
+	e.links = map[string]link{}
 
 	for _, text := range last.values(tagVolume) {
-		name, size, _ := strings.Cut(text, ":")
-		bytes, _ := strconv.ParseUint(size, 10, 64) // it is only shown
-		e.Volumes = append(e.Volumes, api.BackupVolume{Name: name, Bytes: bytes})
+		// A volume with a malformed tag has no piece, and so counts as lost.
+		fields := append(strings.SplitN(text, ":", 7), make([]string, 6)...)
+		bytes, _ := strconv.ParseUint(fields[1], 10, 64)
+		nanoseconds, _ := strconv.ParseInt(fields[3], 10, 64)
+		added, _ := strconv.ParseUint(fields[4], 10, 64)
+
+		v := api.BackupVolume{Name: fields[0], Bytes: bytes, Content: fields[2], Time: time.Unix(0, nanoseconds).UTC(), Added: added}
+		e.Volumes = append(e.Volumes, v)
+		e.links[v.Name] = link{piece: piece(fields[5]), from: fields[6]}
 	}
 }
 
-// noteLostVolumes moves the volumes whose snapshots have been removed from the repository to Missing.
-func (e *entry) noteLostVolumes() {
-	e.Volumes = slices.DeleteFunc(e.Volumes, func(v api.BackupVolume) bool {
-		isLost := e.snapshots[volumeFile(v.Name)] == ""
-		if isLost {
-			e.Missing = append(e.Missing, v.Name)
+// chain returns the backups that have the pieces of a volume's state, beginning with its archive, or nil if one of the pieces
+// has been removed from the repository.
+func (e *entry) chain(name string, byID map[string]*entry) (pieces []*entry) {
+	for range len(byID) { // tags could form a cycle
+		if e == nil {
+			return nil
 		}
-		return isLost
-	})
+
+		l := e.links[name]
+		hasDifferences := e.snapshots[differencesFile] != ""
+		switch {
+		case l.piece == pieceArchive && hasDifferences && e.snapshots[volumeFile(name)] != "":
+			pieces = append(pieces, e)
+			slices.Reverse(pieces)
+			return pieces
+		case l.piece == pieceDifference && hasDifferences:
+			pieces = append(pieces, e)
+		case l.piece != pieceNone:
+			return nil
+		}
+
+		e = byID[l.from]
+	}
+
+	return nil
+}
+
+// noteLostVolumes moves the volumes whose chains are broken to Missing, and completes the links of the others.
+func (e *entry) noteLostVolumes(byID map[string]*entry) {
+	var intact []api.BackupVolume
+	for _, v := range e.Volumes {
+		pieces := e.chain(v.Name, byID)
+		if pieces == nil {
+			e.Missing = append(e.Missing, v.Name)
+			continue
+		}
+
+		l := e.links[v.Name]
+		l.archived = pieces[0].Time
+		for _, later := range pieces[1:] {
+			difference, _ := later.Volume(v.Name)
+			l.spent += difference.Added
+		}
+
+		e.links[v.Name] = l
+		intact = append(intact, v)
+	}
+
+	e.Volumes = intact
+}
+
+func (c catalog) byID() map[string]*entry {
+	entries := map[string]*entry{}
+	for _, e := range c {
+		entries[e.ID] = e
+	}
+	return entries
+}
+
+// newest returns the newest backup that was finished and meets a condition, or nil.
+func (c catalog) newest(condition func(*entry) bool) *entry {
+	if i := slices.IndexFunc(c, func(e *entry) bool { return !e.interrupted && condition(e) }); i >= 0 {
+		return c[i]
+	}
+	return nil
+}
+
+func isAny(*entry) bool    { return true }
+func isFull(e *entry) bool { return e.Full }
+
+// state is a volume in a backup.
+type state struct {
+	api.BackupVolume
+	link
+	in *entry
+}
+
+// holder returns the ID of the backup that has the state's last piece.
+func (s state) holder() string {
+	if s.piece == pieceNone {
+		return s.from
+	}
+	return s.in.ID
+}
+
+// differencesMin is the least that a day's differences of a volume may take, in bytes. A small database rewrites itself many
+// times a day, and that is no reason to back it up less often.
+const differencesMin = 1 << 30
+
+// notBefore returns the earliest time for the next difference, such that those of a day take at most twice the data. Half of
+// that is available at once, so that a bulk load delays nothing, and the rest is spread over the day.
+func (s state) notBefore() time.Time {
+	half := float64(max(s.Bytes, differencesMin/2))
+	share := min(max(float64(s.spent)/half-1, 0), 1)
+	return s.archived.Add(time.Duration(share * float64(archiveInterval)))
+}
+
+// states returns the newest state of each volume.
+func (c catalog) states() map[string]state {
+	states := map[string]state{}
+	for _, e := range c {
+		for _, v := range e.Volumes {
+			if _, isKnown := states[v.Name]; !isKnown {
+				states[v.Name] = state{v, e.links[v.Name], e}
+			}
+		}
+	}
+	return states
 }
 
 // backups returns the backups that can be restored.
@@ -180,17 +335,6 @@ func (c catalog) lastComplete() api.Backup {
 	return api.Backup{}
 }
 
-// volumeTimes returns the time of each volume's newest backup.
-func (c catalog) volumeTimes() map[string]time.Time {
-	times := map[string]time.Time{}
-	for _, e := range slices.Backward(c) {
-		for _, v := range e.Volumes {
-			times[v.Name] = e.Time
-		}
-	}
-	return times
-}
-
 // requestedSince counts the backups that were made on request after a time.
 func (c catalog) requestedSince(since time.Time) (count int) {
 	for _, e := range c {
@@ -201,20 +345,46 @@ func (c catalog) requestedSince(since time.Time) (count int) {
 	return count
 }
 
-// find returns the snapshot and the file that hold a volume of a backup, or its api.BackupDefinitions.
+// get returns the backup with an ID.
+func (c catalog) get(id string) (*entry, error) {
+	if e := c.newest(func(e *entry) bool { return e.ID == id }); e != nil {
+		return e, nil
+	}
+	return nil, fmt.Errorf("there is no backup %.40q: see `colloid backups ls`", id)
+}
+
+// withImage returns the backup that holds an image of e, or nil.
+func (c catalog) withImage(e *entry, file string) *entry {
+	return c.newest(func(other *entry) bool {
+		return other.snapshots[file] != "" && (other == e || slices.Contains(e.images, other.ID))
+	})
+}
+
+// find returns the snapshot and the file that hold an image of a backup, or its api.BackupDefinitions.
 func (c catalog) find(id, name string) (snapshotID, file string, err error) {
-	i := slices.IndexFunc(c, func(e *entry) bool { return e.ID == id && !e.interrupted })
-	if i < 0 {
-		return "", "", fmt.Errorf("there is no backup %.40q: see `colloid backup list`", id)
+	e, err := c.get(id)
+	if err != nil {
+		return "", "", err
 	}
 
-	file = name
-	isImage := strings.HasPrefix(name, imagePrefix) && c[i].snapshots[name] != ""
-	if _, isVolume := c[i].Volume(name); isVolume {
-		file = volumeFile(name)
-	} else if !isImage && name != api.BackupDefinitions {
-		return "", "", fmt.Errorf("backup %s has no volume %.80q", id, name)
+	switch holder := c.withImage(e, name); {
+	case name == api.BackupDefinitions:
+		return e.snapshots[e.definitionsFile()], e.definitionsFile(), nil
+	case strings.HasPrefix(name, imagePrefix) && holder != nil:
+		return holder.snapshots[name], name, nil
 	}
 
-	return c[i].snapshots[file], file, nil
+	return "", "", fmt.Errorf("backup %s has no file %.80q", id, name)
+}
+
+// findChain is like entry.chain for the backup with an ID.
+func (c catalog) findChain(id, name string) ([]*entry, error) {
+	e, err := c.get(id)
+	if err != nil {
+		return nil, err
+	}
+	if pieces := e.chain(name, c.byID()); pieces != nil {
+		return pieces, nil
+	}
+	return nil, fmt.Errorf("backup %s lacks volume %.80q, or a piece of its chain", id, name)
 }

@@ -42,6 +42,16 @@ func (j *job) saveImage(ctx context.Context, local string, image api.PushedImage
 
 	spec := users[0].spec
 	file := fmt.Sprintf("%s%x", imagePrefix, spec.ImageDigest)
+	if holder := j.earlierImage(file); holder != nil {
+		if !slices.Contains(j.images, holder.ID) {
+			j.images = append(j.images, holder.ID)
+		}
+		for _, d := range users {
+			d.Image = file
+		}
+		return nil
+	}
+
 	failure := errors.New("no live cell has a copy")
 	for _, cell := range image.Cells {
 		export := func(ctx context.Context, to io.Writer) error {
@@ -64,6 +74,15 @@ func (j *job) saveImage(ctx context.Context, local string, image api.PushedImage
 		d.Problem = fmt.Sprintf("its pushed image cannot be read: %v", failure)
 	}
 	return nil
+}
+
+// earlierImage returns the backup whose copy of an image this one can use, or nil.
+func (j *job) earlierImage(file string) *entry {
+	previous := j.catalog.newest(isAny)
+	if j.Full || previous == nil {
+		return nil
+	}
+	return j.catalog.withImage(previous, file)
 }
 
 // openBlob reads a blob from a cell. The content is not verified.

@@ -22,13 +22,13 @@ type Policy struct {
 	SSHKey                      string // path of the private key
 	SSHHostKey                  string // type and base64, as in known_hosts
 
-	Every      time.Duration // from the start of one backup to the next
+	Every      time.Duration // backups begin at the multiples of this on the clock
 	CheckEvery time.Duration
 	Keep       Retention
 }
 
 var defaultPolicy = Policy{
-	Every: 24 * time.Hour, CheckEvery: 7 * 24 * time.Hour,
+	Every: 5 * time.Minute, CheckEvery: 7 * 24 * time.Hour,
 	Keep: Retention{All: 48 * time.Hour, Daily: 7, Weekly: 4, Monthly: 6},
 }
 

@@ -193,8 +193,30 @@ var (
 	noise = regexp.MustCompile(`^(Is there a repository|s3:|sftp:|/|\t|github\.com|main\.|runtime\.|golang\.org|.*signal interrupt received)`)
 )
 
-// explain turns restic's messages into one line. Its exit status tells the causes apart only in recent versions.
+// Exit statuses of restic 0.17.1 and later. Earlier versions exit with 1 for each of these causes.
+const (
+	exitNoRepository  = 10
+	exitLocked        = 11
+	exitWrongPassword = 12
+)
+
+var errWrongPassword = errors.New("wrong password: correct it in backup.policy")
+
+// explain turns a failure of restic into one line. Only the causes that have no exit status of their own, in some or in all
+// supported versions, are recognized by their messages.
 func explain(err error, messages string) error {
+	exit, hasExited := errors.AsType[*exec.ExitError](err)
+	if hasExited {
+		switch exit.ExitCode() {
+		case exitNoRepository:
+			return errNoRepository
+		case exitLocked:
+			return errLocked
+		case exitWrongPassword:
+			return errWrongPassword
+		}
+	}
+
 	messages = withoutJSON(messages)
 	var lines []string
 	for line := range strings.Lines(messages) {
@@ -213,7 +235,7 @@ func explain(err error, messages string) error {
 	case strings.Contains(messages, "repository contains errors"), strings.Contains(messages, "LoadIndex returned errors"):
 		return fmt.Errorf("%w: %.300s", errDamaged, strings.Join(lines[:min(1, len(lines))], ""))
 	case strings.Contains(messages, "wrong password"):
-		return errors.New("wrong password: correct it in backup.policy")
+		return errWrongPassword
 	case strings.Contains(messages, "Host key verification failed"):
 		return errors.New("the SFTP server has another host key: if the change is expected, correct ssh_host_key in backup.policy")
 	case full.MatchString(messages):
@@ -224,7 +246,7 @@ func explain(err error, messages string) error {
 		return fmt.Errorf("restic: %w", err)
 	}
 
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
+	if hasExited && exit.Exited() {
 		return fmt.Errorf("restic: %.400s", detail)
 	}
 

@@ -11,7 +11,7 @@ import (
 // Unlike restic's own rules, it keeps the first backup of a period and not the last, and never counts backups. A new
 // backup therefore cannot displace an older one. That matters because any member of the cluster can request backups and
 // decide what is in them. Only periods that have a backup count, so an outage or a jump of the clock does not
-// expire the history.
+// expire the history. Only full backups stand for a period, and no backup expires before those that build on it.
 type Retention struct {
 	All                    time.Duration // every backup is kept for this long
 	Daily, Weekly, Monthly int           // numbers of periods, in UTC
@@ -44,7 +44,14 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 		if e.interrupted {
 			lifetime = interruptedGrace
 		}
-		if now.Sub(e.Time) > lifetime && !slices.Contains(kept, e) {
+		if now.Sub(e.Time) <= lifetime {
+			kept = append(kept, e)
+		}
+	}
+
+	needed := c.neededBy(kept)
+	for _, e := range c {
+		if !needed[e] {
 			ids = append(ids, slices.Sorted(maps.Values(e.snapshots))...)
 		}
 	}
@@ -52,10 +59,32 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 	return ids
 }
 
-// representatives returns the newest backup, and the first of each period that is kept.
+// neededBy returns some backups, and all that they build on.
+func (c catalog) neededBy(kept catalog) map[*entry]bool {
+	byID, needed := c.byID(), map[*entry]bool{}
+	for ; len(kept) > 0; kept = kept[1:] {
+		e := kept[0]
+		if e == nil || needed[e] {
+			continue
+		}
+
+		needed[e] = true
+		for _, l := range e.links {
+			kept = append(kept, byID[l.from])
+		}
+		for _, id := range e.images {
+			kept = append(kept, byID[id])
+		}
+	}
+
+	return needed
+}
+
+// representatives returns the newest backup, and of the full ones the newest and the first of each period that is kept.
 func (r Retention) representatives(c catalog) catalog {
-	return slices.Concat(c[:min(1, len(c))], firstOfPeriods(c, dayOf, r.Daily), firstOfPeriods(c, weekOf, r.Weekly),
-		firstOfPeriods(c, monthOf, r.Monthly))
+	full := slices.DeleteFunc(slices.Clone(c), func(e *entry) bool { return !e.Full })
+	return slices.Concat(c[:min(1, len(c))], full[:min(1, len(full))], firstOfPeriods(full, dayOf, r.Daily),
+		firstOfPeriods(full, weekOf, r.Weekly), firstOfPeriods(full, monthOf, r.Monthly))
 }
 
 // firstOfPeriods returns the oldest backup in each of the newest periods.

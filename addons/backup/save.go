@@ -1,38 +1,75 @@
 package backup
 
 import (
+	"archive/tar"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 )
 
-// errNothingToSave keeps a cluster that is new, or was emptied by mistake, from making a backup that a restore would choose.
-var errNothingToSave = errors.New("the cluster has no workloads, so there is nothing to back up")
+// capturesMax limits the volumes of a project that take their snapshots at the same time.
+const capturesMax = 16
+
+var (
+	// errNothingToSave keeps a cluster that is new, or was emptied by mistake, from making a backup that a restore would choose.
+	errNothingToSave = errors.New("the cluster has no workloads, so there is nothing to back up")
+	// errUnchanged ends a scheduled backup that would equal the newest one.
+	errUnchanged = errors.New("nothing has changed")
+)
 
 // job is one backup in progress.
+//
+// It first has each volume store a snapshot, and then reads only stored snapshots. So however slow the destination is, the
+// volumes can take further snapshots and be restored.
 type job struct {
-	api.Backup
+	entry
 	source     source
 	repository *repository
-	failures   []error // one for each element of Missing
+	catalog    catalog         // the earlier backups
+	distrusted map[string]bool // see schedule
+	failures   []error         // one for each element of Missing
 }
 
-// save makes a backup. A volume or a workload that cannot be read does not keep the others from being saved: the backup
-// is then incomplete, and there is an error.
-func save(ctx context.Context, from source, to *repository, isRequested bool) (api.Backup, error) {
+// capture is the state of a volume that a job saves.
+type capture struct {
+	api.BackupVolume
+	link
+	volume         *volume // nil for a piece that needs no reading
+	snapshot, base []byte  // as in volumepb.Request
+	err            error
+}
+
+func newJob(from source, to *repository, isRequested bool) *job {
 	id := make([]byte, 6)
 	rand.Read(id)
-	j := &job{source: from, repository: to, Backup: api.Backup{ID: hex.EncodeToString(id), Time: time.Now().UTC(), Requested: isRequested}}
-	if err := j.run(ctx); err != nil {
+
+	j := &job{source: from, repository: to, distrusted: map[string]bool{}}
+	j.Backup = api.Backup{ID: hex.EncodeToString(id), Time: time.Now().UTC(), Requested: isRequested}
+	j.links = map[string]link{}
+	return j
+}
+
+// save makes the backup. A volume or a workload that cannot be read does not keep the others from being saved: the backup
+// is then incomplete, and there is an error. With errUnchanged, the result has the ID of the backup that is still current.
+func (j *job) save(ctx context.Context) (api.Backup, error) {
+	if err := j.run(ctx); errors.Is(err, errUnchanged) {
+		return j.Backup, err
+	} else if err != nil {
 		return api.Backup{}, err
 	}
 
@@ -67,13 +104,10 @@ func (j *job) run(ctx context.Context) error {
 	}
 
 	j.Cluster = status.Cell.Cluster
-	for _, name := range volumeNames(status) {
-		isBeingRestored := func(d definition) bool { return d.spec.IsBeingRestored() && d.spec.IsVolumeGroup(d.Key, name) }
-		if slices.ContainsFunc(definitions, isBeingRestored) {
-			j.noteMissing(name, errors.New("it is being restored"))
-		} else if err := j.saveVolume(ctx, name, awaitedData(definitions, name)); err != nil {
-			return fmt.Errorf("save volume %s: %w", name, err)
-		}
+	j.catalog = j.catalog.of(j.Cluster, j.Time)
+	captures := j.captureAll(ctx, status, definitions)
+	if err := j.saveVolumes(ctx, captures); err != nil {
+		return err
 	}
 
 	for _, image := range status.Images {
@@ -82,12 +116,7 @@ func (j *job) run(ctx context.Context) error {
 		}
 	}
 
-	if err := j.saveDefinitions(ctx, definitions); err != nil {
-		return fmt.Errorf("save the workloads: %w", err)
-	}
-
-	j.Finished = time.Now().UTC()
-	return nil
+	return j.finish(ctx, definitions)
 }
 
 func (j *job) noteMissing(name string, cause error) {
@@ -95,30 +124,184 @@ func (j *job) noteMissing(name string, cause error) {
 	j.failures = append(j.failures, fmt.Errorf("%s: %w", name, cause))
 }
 
-// saveVolume returns only the errors of the destination.
-func (j *job) saveVolume(ctx context.Context, name string, awaited []string) error {
-	v, err := j.source.openVolume(ctx, name)
-	if err != nil {
-		if !errors.Is(err, errVolumeRemoved) {
-			j.noteMissing(name, err)
+// captureAll has the volumes take their snapshots, those of one project at the same time. The result is sorted by name.
+func (j *job) captureAll(ctx context.Context, status *api.Status, definitions []definition) []*capture {
+	var captures []*capture
+	projects := map[string][]*capture{}
+	for _, name := range volumeNames(status) {
+		c := &capture{BackupVolume: api.BackupVolume{Name: name}}
+		project := name
+		for _, d := range definitions {
+			if !d.spec.IsVolumeGroup(d.Key, name) {
+				continue
+			}
+			if d.spec.Project != "" {
+				project = d.spec.Project
+			}
+			if d.spec.IsBeingRestored() {
+				c.err = errors.New("it is being restored")
+			}
 		}
-		return ctx.Err()
-	}
-	defer v.close()
 
-	export := func(ctx context.Context, w io.Writer) error { return v.export(ctx, awaited, w) }
-	size, err := j.repository.save(ctx, j.Cluster, volumeFile(name), []string{tagBackup + j.ID}, export)
-	if failure, ok := errors.AsType[sourceError](err); ok {
-		j.noteMissing(name, failure)
+		captures = append(captures, c)
+		if c.err == nil {
+			projects[project] = append(projects[project], c)
+		}
+	}
+
+	bases, destination := j.bases(), j.destinationID(status.Cell.ID)
+	for _, project := range slices.Sorted(maps.Keys(projects)) {
+		for batch := range slices.Chunk(projects[project], capturesMax) {
+			var group sync.WaitGroup
+			for _, c := range batch {
+				group.Go(func() { c.err = j.capture(ctx, c, bases[c.Name], destination, awaitedData(definitions, c.Name)) })
+			}
+			group.Wait()
+		}
+	}
+
+	return slices.DeleteFunc(captures, func(c *capture) bool { return errors.Is(c.err, errVolumeRemoved) })
+}
+
+// bases returns the states on which this backup may build. A volume that the last full backup lacks gets its archive now.
+func (j *job) bases() map[string]state {
+	full := j.catalog.newest(isFull)
+	if j.Full || full == nil {
 		return nil
 	}
 
-	j.Volumes = append(j.Volumes, api.BackupVolume{Name: name, Bytes: size})
+	bases := j.catalog.states()
+	maps.DeleteFunc(bases, func(name string, s state) bool { return j.distrusted[name] || s.archived.Before(full.Time) })
+	return bases
+}
+
+// destinationID returns volumepb.Request.Destination. The same directory on two hosts is usually two repositories.
+func (j *job) destinationID(cell string) uint64 {
+	name := j.repository.policy.Destination
+	if filepath.IsAbs(name) {
+		name += cell
+	}
+
+	sum := sha256.Sum256([]byte(name))
+	return binary.BigEndian.Uint64(sum[:]) | 1
+}
+
+// capture decides what to store of a volume. base is zero if it needs an archive.
+func (j *job) capture(ctx context.Context, c *capture, base state, destination uint64, awaited []string) error {
+	hasBase := base.in != nil
+	if hasBase && !j.Requested && j.Time.Before(base.notBefore()) {
+		c.BackupVolume, c.link = base.BackupVolume, link{piece: pieceNone, from: base.holder()}
+		c.Added = 0
+		return nil
+	}
+
+	v, err := j.source.openVolume(ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	defer v.close()
+
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Destination: destination}
+	request.Base, _ = hex.DecodeString(base.Content) // volumed does not find an invalid one
+	if !j.Requested {
+		request.Since = j.Time.Truncate(min(j.repository.policy.Every, defaultPolicy.Every)).UnixNano()
+	}
+
+	reply, err := v.call(ctx, request, nil)
+	if err != nil {
+		return err
+	}
+	if len(reply.Result.GetContent()) != sha256.Size {
+		return errors.New("volumed reported no snapshot")
+	}
+
+	c.volume, c.snapshot = v, reply.Result.Id
+	c.Bytes = reply.Result.Bytes
+	c.Content = hex.EncodeToString(reply.Result.Content)
+	c.Time = time.Unix(0, min(reply.Captured, time.Now().UnixNano())).UTC() // the owner's clock may be ahead
+
+	switch {
+	case hasBase && c.Content == base.Content:
+		c.link = link{piece: pieceNone, from: base.holder()}
+		return nil
+	case hasBase && reply.Found:
+		c.link, c.base = link{piece: pieceDifference, from: base.holder()}, request.Base
+	default:
+		c.link = link{piece: pieceArchive}
+	}
+
+	return v.checkFilled(ctx, c.snapshot, awaited)
+}
+
+// saveVolumes returns only the errors of the destination.
+func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
+	for _, c := range captures {
+		if c.err == nil && c.piece == pieceArchive {
+			if err := j.saveArchive(ctx, c); err != nil {
+				return fmt.Errorf("save volume %s: %w", c.Name, err)
+			}
+		}
+	}
+
+	if slices.ContainsFunc(captures, (*capture).hasPiece) {
+		write := func(ctx context.Context, w io.Writer) error { return j.writeDifferences(ctx, w, captures) }
+		if _, err := j.repository.save(ctx, j.Cluster, differencesFile, []string{tagBackup + j.ID}, write); err != nil {
+			return fmt.Errorf("save the differences: %w", err)
+		}
+	}
+
+	for _, c := range captures {
+		if c.err != nil {
+			j.noteMissing(c.Name, c.err)
+			continue
+		}
+		j.Volumes = append(j.Volumes, c.BackupVolume)
+		j.links[c.Name] = c.link
+	}
+
+	return ctx.Err()
+}
+
+func (c *capture) hasPiece() bool { return c.err == nil && c.piece != pieceNone }
+
+func (j *job) saveArchive(ctx context.Context, c *capture) (err error) {
+	export := func(ctx context.Context, w io.Writer) error {
+		return c.volume.download(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Snapshot: c.snapshot}, w)
+	}
+
+	c.Added, err = j.repository.save(ctx, j.Cluster, volumeFile(c.Name), []string{tagBackup + j.ID}, export)
+	if failure, ok := errors.AsType[sourceError](err); ok {
+		c.err = failure
+		return nil
+	}
 	return err
 }
 
-// saveDefinitions completes the backup.
-func (j *job) saveDefinitions(ctx context.Context, definitions []definition) error {
+// writeDifferences writes differencesFile. A volume that fails may leave a part of its members there, which nothing reads.
+func (j *job) writeDifferences(ctx context.Context, w io.Writer, captures []*capture) error {
+	archive := tar.NewWriter(w)
+	for _, c := range captures {
+		if !c.hasPiece() {
+			continue
+		}
+
+		members := &memberWriter{archive: archive, volume: c.Name}
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DIFFERENCE, Snapshot: c.snapshot, Base: c.base}
+		c.err = c.volume.download(ctx, request, members)
+		if members.err != nil {
+			return members.err
+		}
+
+		// The base may be what cannot be read.
+		c.Added += members.bytes
+		j.distrusted[c.Name] = c.err != nil
+	}
+
+	return archive.Close()
+}
+
+// finish completes the backup with its definitions, unless it equals the newest one.
+func (j *job) finish(ctx context.Context, definitions []definition) error {
 	var documents []api.BackupDefinition
 	for _, d := range definitions {
 		documents = append(documents, d.BackupDefinition)
@@ -131,12 +314,34 @@ func (j *job) saveDefinitions(ctx context.Context, definitions []definition) err
 	}
 
 	slices.Sort(j.Projects)
-	encode := func(_ context.Context, w io.Writer) error {
-		encoder := json.NewEncoder(w)
-		encoder.SetIndent("", "  ")
-		return encoder.Encode(documents)
+	text, err := json.MarshalIndent(documents, "", "  ")
+	if err != nil {
+		return err
 	}
 
-	_, err := j.repository.save(ctx, j.Cluster, api.BackupDefinitions, append(tagsOf(j.Backup), tagBackup+j.ID), encode)
-	return err
+	j.definitions = fmt.Sprintf("%x", sha256.Sum256(text))
+	if previous := j.catalog.newest(isAny); previous != nil && j.repeats(previous) {
+		j.ID = previous.ID
+		return errUnchanged
+	}
+
+	write := func(_ context.Context, w io.Writer) error {
+		_, err := w.Write(append(text, '\n'))
+		return err
+	}
+	if _, err := j.repository.save(ctx, j.Cluster, j.definitionsFile(), j.tags(), write); err != nil {
+		return fmt.Errorf("save the workloads: %w", err)
+	}
+
+	j.Finished = time.Now().UTC()
+	return nil
+}
+
+// repeats reports whether a scheduled backup would add nothing to the previous one.
+func (j *job) repeats(previous *entry) bool {
+	isSame := func(a, b api.BackupVolume) bool { return a.Name == b.Name && a.Content == b.Content && a.Added == 0 }
+	if j.Full || j.Requested || len(j.Missing) > 0 || !previous.isComplete() {
+		return false
+	}
+	return j.definitions == previous.definitions && slices.EqualFunc(j.Volumes, previous.Volumes, isSame)
 }

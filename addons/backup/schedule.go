@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -16,8 +17,12 @@ const (
 	retryDelay = time.Minute
 	// listInterval is how often an idle host reads the catalog, which also tests its credentials.
 	listInterval = time.Hour
-	// graceMin is the least time by which a backup may be late before it is overdue.
-	graceMin = time.Minute
+	// A backup may be late by graceIntervals intervals before it is overdue, within these limits, or by a quarter of one.
+	graceIntervals = 3
+	graceMin       = time.Minute
+	graceMax       = 15 * time.Minute
+	// archiveInterval is the time between full backups. The repository is pruned after each.
+	archiveInterval = 24 * time.Hour
 )
 
 // task is recurring work, and its last failure.
@@ -48,6 +53,10 @@ type schedule struct {
 	cluster   string
 	busySince time.Time // since when the cluster has had workloads, or zero
 	catalog   catalog
+	// current is the last backup that this host has found unnecessary, because it would have equalled the newest one.
+	current api.Backup
+	// distrusted has the volumes whose next backup must not build on their chains.
+	distrusted map[string]bool
 
 	listing, saving, maintenance task
 	memory                       memory
@@ -59,7 +68,10 @@ type memory struct {
 	HasRepository bool      `json:"has_repository"`
 	Checked       time.Time `json:"checked,omitzero"`
 	Damage        string    `json:"damage,omitempty"`
-	// NeedsMaintenance is set if this host has made a backup, and has not yet checked and pruned.
+	// These are like Checked and Damage for the restore of a chain.
+	ChainChecked time.Time `json:"chain_checked,omitzero"`
+	ChainDamage  string    `json:"chain_damage,omitempty"`
+	// NeedsMaintenance is set if this host has made a full backup, and has not yet pruned.
 	NeedsMaintenance bool `json:"needs_maintenance,omitempty"`
 	// Cluster is that of this host's last backup. If it has ever changed, Joined is when. meshd names the cluster, and must
 	// not be able to have the earlier backups of another one expired.
@@ -77,7 +89,19 @@ func (s *schedule) observe(turn api.BackupTurn, now time.Time) {
 	}
 }
 
-func (s *schedule) last(now time.Time) api.Backup { return s.catalog.of(s.cluster, now).lastComplete() }
+// last returns the newest complete backup, with the times at which it was last found to be current.
+func (s *schedule) last(now time.Time) api.Backup {
+	last := s.catalog.of(s.cluster, now).lastComplete()
+	if last.ID != "" && last.ID == s.current.ID {
+		return s.current
+	}
+	return last
+}
+
+// after returns when the backup after one that began at a time is due. Volumes take their snapshots at the same instants.
+func (s *schedule) after(began time.Time) time.Time {
+	return began.Truncate(s.policy.Every).Add(s.policy.Every)
+}
 
 // due returns when the next backup should begin, or zero if there is nothing to back up.
 func (s *schedule) due(now time.Time) time.Time {
@@ -88,7 +112,13 @@ func (s *schedule) due(now time.Time) time.Time {
 	case last.ID == "":
 		return s.busySince.Add(min(s.policy.Every, firstDelay))
 	}
-	return last.Time.Add(s.policy.Every)
+	return s.after(last.Time)
+}
+
+// isFullDue allows half an interval, because the backup that is due a day after the last full one may begin a little sooner.
+func (s *schedule) isFullDue(now time.Time) bool {
+	full := s.catalog.of(s.cluster, now).newest(isFull)
+	return full == nil || now.Sub(full.Time) >= archiveInterval-s.policy.Every/2
 }
 
 func (s *schedule) isBackupDue(now time.Time) bool {
@@ -99,8 +129,36 @@ func (s *schedule) isBackupDue(now time.Time) bool {
 	return s.saving.failure != nil || !now.Before(due)
 }
 
+// isMaintenanceDue leaves the checks to the hosts that have made a backup.
 func (s *schedule) isMaintenanceDue(now time.Time) bool {
-	return (s.memory.NeedsMaintenance || s.memory.Damage != "") && !now.Before(s.maintenance.notBefore)
+	if s.memory.Cluster == "" || s.memory.Cluster != s.cluster || now.Before(s.maintenance.notBefore) {
+		return false
+	}
+	return s.memory.NeedsMaintenance || s.isCheckDue(now) || s.isChainCheckDue(now)
+}
+
+// isChainCheckDue waits until there is a chain with a difference, unless an alarm has to be cleared.
+func (s *schedule) isChainCheckDue(now time.Time) bool {
+	age := now.Sub(s.memory.ChainChecked).Abs()
+	if s.memory.ChainDamage != "" {
+		return age >= min(s.policy.CheckEvery, archiveInterval)
+	}
+	return age >= s.policy.CheckEvery && len(s.chains(now)) > 0
+}
+
+// chains returns the states in the newest backup that have differences.
+func (s *schedule) chains(now time.Time) (chains []state) {
+	if e := s.catalog.of(s.cluster, now).newest(isAny); e != nil {
+		chains = slices.Collect(maps.Values(catalog{e}.states()))
+	}
+	return slices.DeleteFunc(chains, func(s state) bool { return s.spent == 0 })
+}
+
+func (s *schedule) distrust(volume string) {
+	if s.distrusted == nil {
+		s.distrusted = map[string]bool{}
+	}
+	s.distrusted[volume] = true
 }
 
 func (s *schedule) isCheckDue(now time.Time) bool {
@@ -148,7 +206,7 @@ func (s *schedule) saved(b api.Backup, err error, now time.Time) {
 			s.memory.Joined = b.Time
 		}
 		s.memory.Cluster = b.Cluster
-		s.memory.NeedsMaintenance = true
+		s.memory.NeedsMaintenance = s.memory.NeedsMaintenance || b.Full
 	}
 
 	if err != nil {
@@ -158,17 +216,51 @@ func (s *schedule) saved(b api.Backup, err error, now time.Time) {
 	}
 
 	// The catalog alone would not do: meshd could name a new cluster after each backup.
-	s.saving.succeed(b.Time.Add(s.policy.Every))
+	s.saving.succeed(s.after(b.Time))
+}
+
+// unchanged records that the newest backup is still current. b has its ID, and the times of this attempt.
+func (s *schedule) unchanged(b api.Backup) {
+	s.current = b
+	s.saving.succeed(s.after(b.Time))
+}
+
+// grace returns by how much a backup may be late. The next one may be full, and take as long as the last full one did.
+func (s *schedule) grace(own catalog) time.Duration {
+	full := own.newest(isFull)
+	if full == nil {
+		return max(s.policy.Every, archiveInterval) / 4
+	}
+	return full.Finished.Sub(full.Time) + max(s.policy.Every/4, min(graceIntervals*s.policy.Every, graceMax), graceMin)
+}
+
+// progress describes the backups of each volume.
+func (s *schedule) progress(own catalog) map[string]api.BackupProgress {
+	all := map[string]api.BackupProgress{}
+	for name, newest := range own.states() {
+		p := api.BackupProgress{Last: newest.Time}
+		if v, exists := s.current.Volume(name); exists && v.Content == newest.Content && v.Time.After(p.Last) {
+			p.Last = v.Time
+		}
+		if interval := newest.notBefore().Sub(p.Last); interval > s.policy.Every {
+			p.EverySeconds = uint32(interval.Seconds())
+		}
+
+		p.Last = p.Last.UTC().Truncate(time.Second)
+		all[name] = p
+	}
+
+	return all
 }
 
 func (s *schedule) report(state string, now time.Time) api.BackupHost {
 	own := s.catalog.of(s.cluster, now)
-	last := own.lastComplete()
 	report := api.BackupHost{
-		Destination: s.policy.Destination, State: state, Last: last.Time, Damage: s.memory.Damage, Volumes: own.volumeTimes(),
+		Destination: s.policy.Destination, State: state, EverySeconds: uint32(s.policy.Every.Seconds()), Last: s.last(now).Time,
+		Damage: cmp.Or(s.memory.Damage, s.memory.ChainDamage), Volumes: s.progress(own),
 	}
 	if due := s.due(now); !due.IsZero() {
-		report.Overdue = due.Add(last.Finished.Sub(last.Time) + max(s.policy.Every/4, graceMin)).UTC()
+		report.Overdue = due.Add(s.grace(own)).UTC()
 	}
 	if err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure); err != nil {
 		report.Problem = err.Error()

@@ -114,23 +114,23 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 		return json.NewEncoder(reply).Encode(c.backups())
 	case api.BackupNow:
 		reply.timer.Stop() // a backup takes as long as it makes progress
-		backup, err := u.request(ctx)
+		backup, err := u.request(ctx, argument == api.BackupFull)
 		if err != nil {
 			return err
 		}
 		return json.NewEncoder(reply).Encode(backup)
-	case api.BackupRead:
-		return u.dump(ctx, argument, reply)
+	case api.BackupRead, api.BackupChain:
+		return u.read(ctx, name, argument, reply)
 	}
 
 	return fmt.Errorf("the request %.40q is unknown", name)
 }
 
 // request has the worker make a backup, which continues if ctx is cancelled.
-func (u *unit) request(ctx context.Context) (api.Backup, error) {
+func (u *unit) request(ctx context.Context, isFull bool) (api.Backup, error) {
 	done := make(chan result, 1)
 	select {
-	case u.requests <- done:
+	case u.requests <- order{isRequested: true, isFull: isFull, done: done}:
 	case <-ctx.Done():
 		return api.Backup{}, ctx.Err()
 	}
@@ -143,8 +143,8 @@ func (u *unit) request(ctx context.Context) (api.Backup, error) {
 	}
 }
 
-// dump serves api.BackupRead. Only the catalog's own names reach restic.
-func (u *unit) dump(ctx context.Context, argument string, to io.Writer) error {
+// read serves api.BackupRead and api.BackupChain. Only the catalog's own names reach restic.
+func (u *unit) read(ctx context.Context, request, argument string, to io.Writer) error {
 	var known catalog
 	u.update(func(s *schedule, _ time.Time) {
 		known = s.catalog
@@ -153,18 +153,24 @@ func (u *unit) dump(ctx context.Context, argument string, to io.Writer) error {
 	defer u.update(func(*schedule, time.Time) { u.readers-- })
 
 	id, name, _ := strings.Cut(argument, "/")
-	snapshotID, file, err := known.find(id, name)
-	if err != nil { // another host may have just made it
-		known, err = u.list(ctx)
-		if err == nil {
-			snapshotID, file, err = known.find(id, name)
+	if _, err := known.get(id); err != nil { // another host may have just made it
+		if known, err = u.list(ctx); err != nil {
+			return err
 		}
 	}
 
+	slog.Info("reading a backup", "id", id, "file", name)
+	if request == api.BackupChain {
+		pieces, err := known.findChain(id, name)
+		if err != nil {
+			return err
+		}
+		return u.repository.dumpChain(ctx, pieces, name, to)
+	}
+
+	snapshotID, file, err := known.find(id, name)
 	if err != nil {
 		return err
 	}
-
-	slog.Info("reading a backup", "id", id, "file", file)
 	return u.repository.dump(ctx, snapshotID, file, to)
 }

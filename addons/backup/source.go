@@ -263,6 +263,7 @@ func (v *volume) refresh(name string) error {
 	return err
 }
 
+// close returns the loan. The volume's stored snapshots can still be read.
 func (v *volume) close() {
 	if v.loan != nil {
 		v.loan.Close()
@@ -274,48 +275,39 @@ func (v *volume) dial() (*api.Stream, error) {
 	return v.dialer.OpenStream(api.StreamOpen{Kind: api.StreamVolume, Cell: owner, Name: api.VolumeStreamRead + v.Name})
 }
 
-// call sends one request to the owner's volumed, and writes the data of its replies.
-func (v *volume) call(ctx context.Context, request *volumepb.Request, to io.Writer) (*volumepb.Reply, error) {
+// exchange runs work with a stream to the owner's volumed, after it has addressed a request to the volume.
+func (v *volume) exchange(ctx context.Context, request *volumepb.Request, work func(*volumepb.Conn) error) error {
 	stream, err := v.dial()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer stream.Close()
 	defer context.AfterFunc(ctx, func() { stream.Close() })()
 
 	request.Group = v.Name
 	request.Synchronous = v.Replication == api.ReplicationSync
-	reply, err := volumepb.NewConn(stream).Call(request, func(piece *volumepb.Reply) error {
-		_, err := to.Write(piece.Data)
-		return err
-	})
+	err = work(volumepb.NewConn(stream))
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		err = errors.New("volumed closed the connection")
 	}
+	return err
+}
 
+// call sends one request, and passes its intermediate replies to each, which may be nil.
+func (v *volume) call(ctx context.Context, request *volumepb.Request, each func(*volumepb.Reply) error) (reply *volumepb.Reply, err error) {
+	err = v.exchange(ctx, request, func(conn *volumepb.Conn) error {
+		reply, err = conn.Call(request, each)
+		return err
+	})
 	return reply, err
 }
 
-// export writes the volume, as it is at one instant, as a tar archive. A synchronous volume is read from a view of its
-// device, so its workloads keep running.
-func (v *volume) export(ctx context.Context, awaited []string, to io.Writer) error {
-	if err := v.checkFilled(ctx, awaited); err != nil {
+// download sends one request, and writes the data of its replies.
+func (v *volume) download(ctx context.Context, request *volumepb.Request, to io.Writer) error {
+	reply, err := v.call(ctx, request, func(piece *volumepb.Reply) error {
+		_, err := to.Write(piece.Data)
 		return err
-	}
-
-	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT}
-	if v.Replication != api.ReplicationSync {
-		reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true}, to)
-		if err != nil {
-			return err
-		}
-		if len(reply.Snapshots) == 0 {
-			return errors.New("volumed reported no snapshot")
-		}
-		request.Snapshot = reply.Snapshots[0].Id
-	}
-
-	reply, err := v.call(ctx, request, to)
+	})
 	for _, note := range reply.GetNotes() {
 		slog.Warn("the backup lacks some attributes", "volume", v.Name, "omitted", note.Text)
 	}
@@ -323,22 +315,22 @@ func (v *volume) export(ctx context.Context, awaited []string, to io.Writer) err
 	return err
 }
 
-// checkFilled keeps a volume that is still waiting for its data from passing for an empty one.
-func (v *volume) checkFilled(ctx context.Context, awaited []string) error {
+// checkFilled keeps the snapshot of a volume that is still waiting for its data from passing for that of an empty one.
+func (v *volume) checkFilled(ctx context.Context, snapshot []byte, awaited []string) error {
 	if len(awaited) == 0 {
 		return nil
 	}
 
-	reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST}, io.Discard)
-	if err != nil {
-		return err
-	}
-
-	for _, name := range awaited {
-		if _, exists := reply.Volumes[name]; !exists {
-			return fmt.Errorf("%s is still waiting for its data", name)
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILES, Snapshot: snapshot, Depth: 1}
+	_, err := v.call(ctx, request, func(reply *volumepb.Reply) error {
+		for _, file := range reply.Files {
+			awaited = slices.DeleteFunc(awaited, func(name string) bool { return name == string(file.Path) })
 		}
+		return nil
+	})
+	if err == nil && len(awaited) > 0 {
+		return fmt.Errorf("%s is still waiting for its data", awaited[0])
 	}
 
-	return nil
+	return err
 }

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"sync"
@@ -75,9 +76,9 @@ func sleep(ctx context.Context, d time.Duration) {
 type unit struct {
 	source      source
 	repository  *repository
-	requests    chan chan<- result // for a backup now
-	acceptMutex sync.Mutex         // see awaitRequest
-	listMutex   sync.Mutex         // allows one listing at a time
+	requests    chan order // for a backup now
+	acceptMutex sync.Mutex // see awaitRequest
+	listMutex   sync.Mutex // allows one listing at a time
 
 	mutex      sync.Mutex // guards the fields below
 	schedule   schedule
@@ -87,6 +88,12 @@ type unit struct {
 	remembered memory
 }
 
+// order asks for a backup. The zero value is one by the schedule.
+type order struct {
+	isRequested, isFull bool
+	done                chan<- result
+}
+
 type result struct {
 	backup api.Backup
 	err    error
@@ -94,7 +101,7 @@ type result struct {
 
 func newUnit(cell source, policy Policy, directory string) *unit {
 	u := &unit{
-		source: cell, repository: &repository{policy: policy, directory: directory}, requests: make(chan chan<- result),
+		source: cell, repository: &repository{policy: policy, directory: directory}, requests: make(chan order),
 		schedule: schedule{policy: policy}, state: api.BackupIdle,
 	}
 
@@ -181,9 +188,9 @@ func (u *unit) work(ctx context.Context) {
 	isReachable := func(s *schedule, _ time.Time) bool { return s.listing.failure == nil }
 	for ctx.Err() == nil {
 		select {
-		case reply := <-u.requests:
-			backup, err := u.backUp(ctx, true)
-			reply <- result{backup, err}
+		case o := <-u.requests:
+			backup, err := u.backUp(ctx, o)
+			o.done <- result{backup, err}
 			continue
 		case <-time.After(reportInterval):
 		case <-ctx.Done():
@@ -195,7 +202,7 @@ func (u *unit) work(ctx context.Context) {
 			_, _ = u.list(ctx) // the schedule records a failure
 		case !u.holds(isReachable): // the next listing finds out when that changes
 		case u.holds((*schedule).isBackupDue):
-			_, _ = u.backUp(ctx, false) // the schedule records a failure
+			_, _ = u.backUp(ctx, order{}) // the schedule records a failure
 		case u.holds((*schedule).isMaintenanceDue):
 			u.maintain(ctx)
 		}
@@ -227,12 +234,12 @@ func (u *unit) setState(state string) {
 	})
 }
 
-// takeTurn waits until no other host is working. It gives up waiting after half a period of the schedule, and
-// sooner for a request, so that neither a host that hangs nor one that lies can stop the backups. The caller must set the
+// takeTurn waits until no other host is working. It gives up waiting after half a day, which a full backup may take,
+// and sooner for a request, so that neither a host that hangs nor one that lies can stop the backups. The caller must set the
 // state to idle afterwards.
 func (u *unit) takeTurn(ctx context.Context, isRequested bool) {
 	u.setState(api.BackupWaiting)
-	deadline := time.Now().Add(max(u.repository.policy.Every/2, turnTimeout))
+	deadline := time.Now().Add(archiveInterval / 2)
 	if isRequested {
 		deadline = time.Now().Add(turnTimeout)
 	}
@@ -245,7 +252,8 @@ func (u *unit) takeTurn(ctx context.Context, isRequested bool) {
 }
 
 // backUp makes a backup. Unless it was requested, it does nothing if another host has made one in the meantime.
-func (u *unit) backUp(ctx context.Context, isRequested bool) (api.Backup, error) {
+func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
+	isRequested := o.isRequested
 	u.takeTurn(ctx, isRequested)
 	defer u.setState(api.BackupIdle)
 
@@ -261,9 +269,13 @@ func (u *unit) backUp(ctx context.Context, isRequested bool) (api.Backup, error)
 	}
 
 	began := time.Now()
-	backup, err := u.save(ctx, isNew, isRequested)
+	backup, err := u.save(ctx, isNew, o)
 	if ctx.Err() != nil {
 		return api.Backup{}, errors.New("the backup was interrupted, because the unit is stopping or its policy has changed")
+	}
+	if errors.Is(err, errUnchanged) {
+		u.update(func(s *schedule, _ time.Time) { s.unchanged(backup) })
+		return backup, nil
 	}
 	if errors.Is(err, errNothingToSave) {
 		u.update(func(s *schedule, now time.Time) { s.saving.succeed(now.Add(retryDelay)) })
@@ -276,26 +288,42 @@ func (u *unit) backUp(ctx context.Context, isRequested bool) (api.Backup, error)
 		return backup, err
 	}
 
-	slog.Info("backup complete", "id", backup.ID, "volumes", len(backup.Volumes), "duration", time.Since(began).Round(time.Second))
+	slog.Info("backup complete", "id", backup.ID, "full", backup.Full, "volumes", len(backup.Volumes),
+		"duration", time.Since(began).Round(time.Second))
 	_, err = u.list(ctx)
 	return backup, err
 }
 
-func (u *unit) save(ctx context.Context, isNew, isRequested bool) (api.Backup, error) {
-	prepare := u.repository.unlock
-	if isNew {
-		prepare = u.repository.create
+func (u *unit) save(ctx context.Context, isNew bool, o order) (api.Backup, error) {
+	j := newJob(u.source, u.repository, o.isRequested)
+	var hasFailed bool
+	u.update(func(s *schedule, now time.Time) {
+		j.Full = o.isFull || s.isFullDue(now)
+		j.catalog = s.catalog
+		maps.Copy(j.distrusted, s.distrusted)
+		hasFailed = s.saving.failure != nil
+	})
+
+	var err error
+	switch {
+	case isNew:
+		err = u.repository.create(ctx)
+	case j.Full || j.Requested || hasFailed: // each run of restic takes a second
+		err = u.repository.unlock(ctx)
 	}
-	if err := prepare(ctx); err != nil {
+	if err != nil {
 		return api.Backup{}, err
 	}
-	return save(ctx, u.source, u.repository, isRequested)
+
+	backup, err := j.save(ctx)
+	u.update(func(s *schedule, _ time.Time) { s.distrusted = j.distrusted })
+	return backup, err
 }
 
-// maintain checks the repository if that is due, and then removes the backups that have expired.
+// maintain makes the checks that are due, and then, after a full backup, removes the backups that have expired.
 func (u *unit) maintain(ctx context.Context) {
 	hasWork := func(s *schedule, now time.Time) bool {
-		return s.isCheckDue(now) || len(s.expired(now)) > 0
+		return s.isCheckDue(now) || s.isChainCheckDue(now) || len(s.expired(now)) > 0
 	}
 	var err error
 	if u.holds(hasWork) {
@@ -312,7 +340,7 @@ func (u *unit) maintain(ctx context.Context) {
 			s.maintenance.notBefore = now.Add(min(lockedDelay, s.policy.Every))
 		case err != nil:
 			slog.Error("maintenance failed", "error", err)
-			s.maintenance.fail(err, now, s.policy.Every)
+			s.maintenance.fail(err, now, min(s.policy.CheckEvery, archiveInterval))
 		default:
 			s.maintenance.succeed(now)
 			s.memory.NeedsMaintenance = false
@@ -335,9 +363,13 @@ func (u *unit) checkAndExpire(ctx context.Context) error {
 		return err
 	}
 
+	if u.holds((*schedule).isChainCheckDue) {
+		u.checkChain(ctx)
+	}
+
 	var expired []string
 	u.update(func(s *schedule, now time.Time) {
-		if u.readers == 0 { // otherwise the next backup catches up
+		if u.readers == 0 && s.memory.NeedsMaintenance { // otherwise the next full backup catches up
 			expired = s.expired(now)
 		}
 	})

@@ -159,10 +159,16 @@ func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cl
 		return "", err
 	}
 
-	for _, b := range backups {
-		if b.Cluster == cluster && len(b.Missing) == 0 && !b.IsFromTheFuture(time.Now()) {
-			return b.ID, nil
+	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.Cluster != cluster || b.IsFromTheFuture(time.Now()) })
+	for i, b := range backups {
+		if len(b.Missing) > 0 {
+			continue
 		}
+		if i > 0 {
+			s.App.Talk("warning: the newest backup, %s from %s, lacks %s; the newest complete one is %s from %s", backups[0].ID,
+				backups[0].Time.Format(time.RFC3339), strings.Join(backups[0].Missing, ", "), b.ID, b.Time.Format(time.RFC3339))
+		}
+		return b.ID, nil
 	}
 	return "", u.explain(errors.New("cluster " + cluster + " has no complete backup: choose one from `colloid backups ls` with --from"))
 }
@@ -172,8 +178,9 @@ func listCommand(a *client.App) *cobra.Command {
 	command := onUnit(a, &cobra.Command{
 		Use:   "ls [VOLUME|PROJECT]",
 		Short: "List the backups at the destination",
-		Long: `Lists the backups, newest first, or only those that have a volume or a project. SIZE is that of the volumes before
-restic removes duplicates and compresses them. An incomplete backup names what it lacks.`,
+		Long: `Lists the backups, newest first, or only those that have a volume or a project. Each can be restored, and restic
+alone can restore the full ones. SIZE is that of the volumes, and ADDED is what the backup has stored of them, before restic
+removes duplicates and compresses. An incomplete backup names what it lacks, including a volume whose chain is broken.`,
 		Example: "  colloid backup ls\n  colloid backup ls shop-db-0 -o json",
 		Args:    cobra.MaximumNArgs(1),
 	}, func(u *unit, arguments []string) error {
@@ -201,41 +208,64 @@ restic removes duplicates and compresses them. An incomplete backup names what i
 }
 
 func printBackups(a *client.App, status *api.Status, backups []api.Backup) error {
-	t := output.NewTable(a.Output, "BACKUP", "TIME", "CLUSTER", "VOLUMES", "SIZE", "PROJECTS", "MISSING")
+	t := output.NewTable(a.Output, "BACKUP", "TIME", "CLUSTER", "KIND", "VOLUMES", "SIZE", "ADDED", "PROJECTS", "MISSING")
 	for _, b := range backups {
 		cluster := b.Cluster
 		if cluster == status.Cell.Cluster {
 			cluster = "this"
 		}
-		t.Row(b.ID, b.Time.Format(time.RFC3339), cluster, strconv.Itoa(len(b.Volumes)), totalSize(b),
+
+		size, added := sizesOf(b)
+		t.Row(b.ID, b.Time.Format(time.RFC3339), cluster, kindOf(b), strconv.Itoa(len(b.Volumes)), size, added,
 			output.OrDash(strings.Join(b.Projects, ", ")), output.OrDash(strings.Join(b.Missing, ", ")))
 	}
 
 	return t.Flush()
 }
 
-func totalSize(b api.Backup) string {
-	var bytes uint64
+// sizesOf returns the data of a backup's volumes, and what the backup has given to restic for them.
+func sizesOf(b api.Backup) (size, added string) {
+	var bytes, addedBytes uint64
 	for _, v := range b.Volumes {
 		bytes += v.Bytes
+		addedBytes += v.Added
 	}
-	return volumes.Size(bytes)
+	return volumes.Size(bytes), volumes.Size(addedBytes)
+}
+
+func kindOf(b api.Backup) string {
+	if b.Full {
+		return "full"
+	}
+	return "difference"
 }
 
 func nowCommand(a *client.App) *cobra.Command {
-	return onUnit(a, &cobra.Command{
+	var isFull bool
+	command := onUnit(a, &cobra.Command{
 		Use:   "now",
 		Short: "Make a backup and wait for it",
 		Long: `Backs up all volumes and workloads, after any backup that is running. The backup has every write that was
-synced before the command began. If the command is interrupted, the backup continues.`,
+synced before the command began. Unless the daily full backup is due, it stores only the differences. If the command is
+interrupted, the backup continues.`,
 		Example: "  colloid backup now",
 		Args:    cobra.NoArgs,
 	}, func(u *unit, _ []string) error {
+		var argument string
+		if isFull {
+			argument = api.BackupFull
+		}
+
 		var b api.Backup
-		if err := u.call(api.BackupNow, "", &b); err != nil {
+		if err := u.call(api.BackupNow, argument, &b); err != nil {
 			return u.explain(err)
 		}
-		a.Data("%s saved to %s: %s, %s", b.ID, u.Destination, output.Counted(len(b.Volumes), "volume"), totalSize(b))
+
+		size, added := sizesOf(b)
+		a.Data("%s saved to %s: %s, %s (%s: %s)", b.ID, u.Destination, output.Counted(len(b.Volumes), "volume"), size, kindOf(b), added)
 		return nil
 	})
+
+	command.Flags().BoolVar(&isFull, "full", false, "store archives of all volumes, which restic alone can restore")
+	return command
 }

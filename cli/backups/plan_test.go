@@ -1,13 +1,8 @@
 package backups
 
 import (
-	"archive/tar"
-	"bytes"
-	"errors"
-	"io"
 	"strings"
 	"testing"
-	"testing/iotest"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -117,22 +112,4 @@ func FuzzDecodeDefinition(f *testing.F) {
 			t.Error("an invalid workload was accepted")
 		}
 	})
-}
-
-func TestCopyArchive(t *testing.T) {
-	var saved, copied bytes.Buffer
-	w := tar.NewWriter(&saved)
-	if err := errors.Join(w.WriteHeader(&tar.Header{Name: "data/", Typeflag: tar.TypeDir}), w.Close()); err != nil {
-		t.Fatal(err)
-	}
-
-	failing := io.MultiReader(bytes.NewReader(saved.Bytes()), iotest.ErrReader(io.ErrClosedPipe))
-	if copyArchive(io.Discard, failing, nil) == nil {
-		t.Error("a failure after the end of the archive is ignored")
-	}
-
-	err := copyArchive(&copied, &saved, []string{"data", "logs"})
-	if err != nil || strings.Count(copied.String(), "data/") != 1 || !strings.Contains(copied.String(), "logs/") {
-		t.Errorf("got %q, %v", strings.ReplaceAll(copied.String(), "\x00", ""), err)
-	}
 }

@@ -1,13 +1,9 @@
 package backups
 
 import (
-	"archive/tar"
-	"bufio"
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"reflect"
 	"slices"
@@ -287,10 +283,9 @@ func (r *restore) execute(p *plan) error {
 
 	var incomplete error
 	for _, v := range p.volumes {
-		err := volumes.Import{
-			Name: v.Name, Bytes: v.Bytes, IsNew: !slices.Contains(p.replaced, v.Name), Timeout: r.timeout,
-			Open: func() (io.ReadCloser, error) { return r.openVolume(v.Name, p.directoriesOf(v.Name)) },
-		}.Run(r.ctx, r.session)
+		target := volumes.Target{Name: v.Name, Directories: p.directoriesOf(v.Name), Timeout: r.timeout,
+			KeepsUndo: slices.Contains(p.replaced, v.Name)}
+		err := target.Restore(r.ctx, r.session, volumes.Source{Volume: v.Name, Backup: r.backup.ID, Cell: r.Cell})
 		if volumes.IsDropped(err) {
 			r.app.Talk("colloid: %v", err)
 			incomplete = exit.Silent(exit.Failed)
@@ -370,74 +365,4 @@ func (r *restore) withdraw(held []workloads.Definition) error {
 	}
 
 	return nil
-}
-
-// openVolume returns the archive of a volume group, with at least the given top-level directories.
-func (r *restore) openVolume(name string, directories []string) (io.ReadCloser, error) {
-	var saved io.ReadCloser
-	var first [1]byte
-	err := r.withSignature(func() (err error) {
-		saved, err = r.open(api.BackupRead, r.backup.ID+"/"+name)
-		if err != nil {
-			return err
-		}
-		// An import stops the workloads of a synchronous volume, so it begins only when data is arriving.
-		_, err = io.ReadFull(saved, first[:])
-		if err != nil {
-			saved.Close()
-		}
-		return err
-	})
-	if err != nil {
-		return nil, r.explain(err)
-	}
-
-	archive, feed := io.Pipe()
-	go func() {
-		defer saved.Close()
-		feed.CloseWithError(copyArchive(feed, io.MultiReader(bytes.NewReader(first[:]), saved), directories))
-	}()
-
-	return archive, nil
-}
-
-// copyArchive copies a tar archive, and adds the top-level directories that it lacks. A volume has none until its workload
-// first starts, but an import requires them all.
-func copyArchive(to io.Writer, from io.Reader, directories []string) error {
-	buffer := bufio.NewWriterSize(to, api.ReplyChunkMax)
-	reader, writer := tar.NewReader(from), tar.NewWriter(buffer)
-	for {
-		header, err := reader.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			return err
-		}
-
-		top, _, _ := strings.Cut(header.Name, "/")
-		directories = slices.DeleteFunc(directories, func(name string) bool { return name == top })
-		header.Format = tar.FormatPAX
-		if err := writer.WriteHeader(header); err != nil {
-			return err
-		}
-		if _, err := io.Copy(writer, reader); err != nil {
-			return err
-		}
-	}
-
-	// The unit confirms only at the very end that restic has succeeded.
-	if _, err := io.Copy(io.Discard, from); err != nil {
-		return err
-	}
-
-	for _, name := range directories {
-		if err := writer.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o755, ModTime: time.Now()}); err != nil {
-			return err
-		}
-	}
-
-	if err := writer.Close(); err != nil {
-		return err
-	}
-	return buffer.Flush()
 }

@@ -19,22 +19,22 @@ import (
 const layoutPeekSize = 64 << 10
 
 // importAnyLayout imports an archive that has either a directory for each volume, or the content of the only volume.
-func (c *volumeClient) importAnyLayout(input io.Reader, size uint64) error {
+func (c *volumeClient) importAnyLayout(input io.Reader, size, needed uint64) error {
 	c.warnOfUnknownSize(size)
 
 	archive := bufio.NewReaderSize(input, layoutPeekSize)
 	start, _ := archive.Peek(layoutPeekSize) // the upload reports an error
 	first, isDot := firstBelowDot(start)
 	if !isDot {
-		return c.importArchive(archive, size, size)
+		return c.importArchive(archive, size, needed)
 	}
 
-	names, err := c.mountedVolumes()
+	names, _, err := c.mountedVolumes()
 	switch {
 	case err != nil:
 		return err
 	case len(names) == 0 || slices.Contains(names, first):
-		return c.importArchive(archive, size, size)
+		return c.importArchive(archive, size, needed)
 	case len(names) > 1:
 		return exit.Errorf(exit.Usage, "the archive needs a top-level directory for each volume: %s", strings.Join(names, ", "))
 	}
@@ -44,7 +44,21 @@ func (c *volumeClient) importAnyLayout(input io.Reader, size uint64) error {
 	defer reader.Close()
 
 	go func() { writer.CloseWithError(moveBelow(writer, archive, names[0])) }()
-	return c.importArchive(reader, size, size)
+	return c.importArchive(reader, size, needed)
+}
+
+// dataIn returns the bytes of an archive, without the runs of zeros that an import leaves as holes.
+func dataIn(archive io.Reader) (size uint64) {
+	block, zeros := make([]byte, 64<<10), make([]byte, 64<<10)
+	for {
+		n, err := io.ReadFull(archive, block)
+		if !bytes.Equal(block[:n], zeros[:n]) {
+			size += uint64(n)
+		}
+		if err != nil { // the upload reports it
+			return size
+		}
+	}
 }
 
 // warnOfUnknownSize tells the operator that a stream skips the check that precedes the stop of the workloads. Those of
@@ -72,20 +86,21 @@ func firstBelowDot(start []byte) (name string, isDot bool) {
 	return path.Clean(next.Name), true
 }
 
-// mountedVolumes returns the names of the replicated volumes that the group's workloads mount.
-func (c *volumeClient) mountedVolumes() (names []string, err error) {
+// mountedVolumes returns the names of the replicated volumes that the group's workloads mount, and their project.
+func (c *volumeClient) mountedVolumes() (names []string, project string, err error) {
 	for _, key := range c.Workloads {
 		entries, err := c.session.Get(key)
 		if err != nil {
-			return nil, err
+			return nil, "", err
 		}
 
 		for _, value := range client.LiveValues(entries) {
 			spec, err := workload.Decode(value.Value)
 			if err != nil {
-				return nil, err
+				return nil, "", err
 			}
 
+			project = spec.Project
 			for _, v := range spec.Volumes {
 				if v.Backing != workload.BackingHost && !slices.Contains(names, v.Name) {
 					names = append(names, v.Name)
@@ -94,7 +109,7 @@ func (c *volumeClient) mountedVolumes() (names []string, err error) {
 		}
 	}
 
-	return names, nil
+	return names, project, nil
 }
 
 // truncated follows an archive, because package tar accepts one without an end marker.

@@ -148,7 +148,7 @@ for that.`,
 }
 
 func (c *volumeClient) deleteSnapshots(prefixes []string) error {
-	var snapshots []*volumeSnapshot
+	var snapshots []*Snapshot
 	for _, prefix := range prefixes {
 		s, err := c.findSnapshot(prefix)
 		if err != nil {
@@ -178,7 +178,7 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 	return nil
 }
 
-func (c *volumeClient) deleteSnapshot(s *volumeSnapshot, cells []string) (result error) {
+func (c *volumeClient) deleteSnapshot(s *Snapshot, cells []string) (result error) {
 	for _, cell := range cells {
 		_, err := c.call(cell, "deleting "+s.ID, &volumepb.Request{Operation: volumepb.Operation_OPERATION_DELETE, Snapshot: s.summary.Id})
 		if err != nil && cell == c.Owner { // it comes first, and knows best whether the snapshot is needed

@@ -3,6 +3,7 @@ package volumes
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -34,7 +35,7 @@ func Command(a *client.App) *cobra.Command {
 	command.AddCommand(listCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
 		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
-		volumeReleaseCommand(a), volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a))
+		volumeReleaseCommand(a), volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a))
 
 	return command
 }
@@ -158,7 +159,7 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 	return command
 }
 
-func (c *volumeClient) printSnapshots(snapshots []*volumeSnapshot) error {
+func (c *volumeClient) printSnapshots(snapshots []*Snapshot) error {
 	t := output.NewTable(c.app.Output, "SNAPSHOT", "TIME", "SIZE", "FILES", "KIND", "CELLS")
 	for _, s := range snapshots {
 		var cells []string
@@ -167,6 +168,9 @@ func (c *volumeClient) printSnapshots(snapshots []*volumeSnapshot) error {
 		}
 
 		kind := s.Reason
+		if s.Reason == volumepb.ReasonBeforeRelease && s.Label.Release != 0 {
+			kind = fmt.Sprint("end of release ", s.Label.Release)
+		}
 		if s.Branch {
 			kind = "branch"
 		}
@@ -225,7 +229,7 @@ func (c *volumeClient) confirmNoUndo(isConfirmed bool) error {
 	return Confirm(c.app)
 }
 
-func (c *volumeClient) restore(s *volumeSnapshot) error {
+func (c *volumeClient) restore(s *Snapshot) error {
 	if err := c.refuseDamaged(); err != nil {
 		return err
 	}
@@ -261,6 +265,11 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 		}
 	}
 
+	return c.checkDropped(reply)
+}
+
+// checkDropped returns an error if a restore or an import has left out attributes of files.
+func (c *volumeClient) checkDropped(reply *volumepb.Reply) error {
 	for _, note := range reply.Notes {
 		if note.Incomplete {
 			return droppedError{exit.Errorf(exit.Failed, "volume %s: %s", c.Name, output.Printable(note.Text))}
@@ -273,6 +282,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 func volumeExportCommand(a *client.App) *cobra.Command {
 	var id string
 	var stop, partial bool
+	var paths []string
 	command := onVolume(a, &cobra.Command{
 		Use:   "export VOLUME FILE",
 		Short: "Write a snapshot as a tar archive",
@@ -280,18 +290,19 @@ func volumeExportCommand(a *client.App) *cobra.Command {
 for each volume of the workload. With --snapshot, an existing snapshot or branch is exported, which also works while
 the owner is down. If the volume is too large or busy to snapshot within its freeze limit, use --stop.
 
-A synchronous volume is exported as it was at one instant, without pausing the workload or storing a snapshot.
+A synchronous volume is exported as it was at one instant, without pausing the workload. That works even if its host has
+no room for a snapshot. With --path, the archive has only some of the files that "colloid volumes files" lists.
 
 Device nodes and file capabilities are left out, because no volume can be restored with them. If there are any, the
-archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are filled with zeros.`,
-		Example: "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c",
+archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are kept.`,
+		Example: "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c --path data/app.conf | tar -x",
 		Args:    cobra.ExactArgs(2),
 	}, func(c *volumeClient, arguments []string) error {
 		if err := c.checkHostDirectories(partial); err != nil {
 			return err
 		}
 		if arguments[0] == "-" {
-			return cmp.Or(c.export(id, stop, a.Output), c.omitted)
+			return cmp.Or(c.export(id, stop, paths, a.Output), c.omitted)
 		}
 
 		// A failed export must not replace the previous backup.
@@ -302,7 +313,7 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
 		if err == nil {
 			defer os.Remove(file.Name())
-			err = cmp.Or(c.export(id, stop, file), file.Sync(), file.Close())
+			err = cmp.Or(c.export(id, stop, paths, file), file.Sync(), file.Close())
 			if err == nil {
 				err = os.Rename(file.Name(), arguments[0])
 			}
@@ -316,46 +327,57 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 	})
 
 	command.Flags().StringVar(&id, "snapshot", "", "export the existing snapshot with this `ID`")
+	command.Flags().StringArrayVar(&paths, "path", nil, "export only the file or directory with this `PATH`; may be repeated")
 	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
 	command.Flags().BoolVar(&partial, "skip-host-directories", false, "export the other volumes of a group with host directories")
 	command.MarkFlagsMutuallyExclusive("snapshot", "stop")
 	return command
 }
 
-func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
-	if c.isSynchronous() && id == "" {
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: true, Stop: stop}
+func (c *volumeClient) export(id string, stop bool, paths []string, to io.Writer) error {
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: c.isSynchronous(),
+		Paths: cleanPaths(paths)}
+
+	// A stored snapshot is preferred, because a slow reader of the view holds up the volume's snapshots and restores.
+	s, err := c.snapshotToExport(id, stop)
+	if errors.As(err, new(refusedSnapshot)) && c.isSynchronous() && len(paths) == 0 {
+		c.app.Talk("warning: no snapshot could be stored, so the volume itself is read; its snapshots and restores wait meanwhile")
+		request.Stop = stop
 		return c.download(c.Owner, request, "exporting", c.Bytes, to)
 	}
-
-	s, err := c.snapshotToExport(id, stop)
 	if err != nil {
 		return err
 	}
 
-	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id,
-		Synchronous: c.isSynchronous()}
+	request.Snapshot = s.summary.Id
 	return c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
 }
 
+// refusedSnapshot is an error that the owner has reported, such as a full disk.
+type refusedSnapshot struct{ error }
+
 // snapshotToExport returns the snapshot with an ID, or a new one for "". The newest one that can be found would not
 // do: if the owner has just failed, that is a replica's, and may be days old.
-func (c *volumeClient) snapshotToExport(id string, stop bool) (*volumeSnapshot, error) {
+func (c *volumeClient) snapshotToExport(id string, stop bool) (*Snapshot, error) {
 	if id != "" {
 		return c.findSnapshot(id)
 	}
 
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
 	reply, err := c.call(c.Owner, "snapshotting", request)
-	if err == nil && len(reply.Snapshots) == 0 {
+	if err == nil && reply.Result == nil {
 		err = errors.New("volumed reported no snapshot")
+	}
+	if reply.GetError() != "" {
+		err = refusedSnapshot{err}
 	}
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
 	}
 
-	s := reply.Snapshots[0]
-	return &volumeSnapshot{ID: shortSnapshot(s), Bytes: s.Bytes, Cells: []string{c.Owner}, summary: s}, nil
+	s := snapshotOf(reply.Result)
+	s.Cells = []string{c.Owner}
+	return s, nil
 }
 
 func (c *volumeClient) download(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
@@ -385,13 +407,14 @@ func volumeImportCommand(a *client.App) *cobra.Command {
 		Short: "Replace a volume's data with a tar archive",
 		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
 each volume of the workload, which must have been applied. The rest works like "colloid volume restore".
-For a workload with one volume, the archive may instead come from "tar -C DIRECTORY -c ." in that volume's data.
+For a workload with one volume, the archive may instead come from "tar -C DIRECTORY -c ." in that volume's data. The
+directories of another project's export are renamed, such as prod-data to staging-data.
 
 A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
 any, or has ACLs but was not made with "tar --xattrs", the files are imported without them, and the exit status is 1.
 
-The workload of a synchronous volume is stopped while the archive is read. A FILE that is larger than that volume can
-become is refused beforehand. If it would fit because it is mostly zeros, pass it on standard input.`,
+The workload of a synchronous volume is stopped while the archive is read. A FILE that has more data than that volume
+can hold is refused beforehand. Holes and runs of zeros do not count.`,
 		Example: "  colloid volume import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
@@ -399,7 +422,7 @@ become is refused beforehand. If it would fit because it is mostly zeros, pass i
 			return err
 		}
 		if arguments[0] == "-" {
-			return c.importAnyLayout(a.Input, 0)
+			return c.importAnyLayout(a.Input, 0, 0)
 		}
 
 		file, err := os.Open(arguments[0])
@@ -413,7 +436,11 @@ become is refused beforehand. If it would fit because it is mostly zeros, pass i
 			return exit.Errorf(exit.Failed, "%w", err)
 		}
 
-		return c.importAnyLayout(file, uint64(info.Size()))
+		var needed uint64
+		if c.isSynchronous() {
+			needed = dataIn(io.NewSectionReader(file, 0, info.Size()))
+		}
+		return c.importAnyLayout(file, uint64(info.Size()), needed)
 	})
 
 	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")
@@ -471,7 +498,13 @@ func (c *volumeClient) importArchive(archive io.Reader, size, needed uint64) err
 		}
 	}
 
-	reply, err := c.upload(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Size: needed}, "importing", archive, size)
+	names, project, err := c.mountedVolumes()
+	if err != nil {
+		return err
+	}
+
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Size: needed, Directories: names, Project: project}
+	reply, err := c.upload(request, "importing", archive, size)
 	if err != nil {
 		return err
 	}
@@ -631,7 +664,7 @@ func (c *volumeClient) listBranches() error {
 		return err
 	}
 
-	branches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !s.Branch })
+	branches := slices.DeleteFunc(h.Snapshots, func(s *Snapshot) bool { return !s.Branch })
 	if len(branches) == 0 {
 		c.app.Data("%s has no branches", c.Name)
 		return nil

@@ -31,9 +31,11 @@ type volumeClient struct {
 	session *client.Session
 	status  *api.Status
 	timeout time.Duration
-	kind    string // selects one of the two volumes that share a name during a conversion; may be empty
-	noUndo  bool   // an import replaces nothing, or the operator has given up the data that a restore replaces
-	omitted error  // set by an export whose archive is valid but incomplete
+	kind    string   // selects one of the two volumes that share a name during a conversion; may be empty
+	noUndo  bool     // the operator has given up the data that a restore replaces
+	stream  string   // the name of the streams, if they are confined; see api.VolumeStreamOwn
+	skipped []string // the cells of which the operator has heard that they are down
+	omitted error    // set by an export whose archive is valid but incomplete
 }
 
 func (c *volumeClient) refresh() (err error) {
@@ -96,7 +98,7 @@ func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) er
 	defer streams.Close()
 	defer context.AfterFunc(c.ctx, streams.Close)()
 
-	stream, err := streams.OpenRaw(api.StreamVolume, VolumeCellID(cell), "volume", nil, nil)
+	stream, err := streams.OpenRaw(api.StreamVolume, VolumeCellID(cell), cmp.Or(c.stream, "volume"), nil, nil)
 	if err == nil {
 		err = work(volumepb.NewConn(stream))
 	}
@@ -236,12 +238,15 @@ func shortSnapshot(s *volumepb.Summary) string { return hex.EncodeToString(s.Id[
 
 // volumeHistory is the output of "colloid volume history -o json".
 type volumeHistory struct {
-	Snapshots []*volumeSnapshot `json:"snapshots"` // newest first
-	Events    []volumeEvent     `json:"events"`    // oldest first
-	Losses    []api.VolumeLoss  `json:"losses,omitempty"`
+	Snapshots []*Snapshot      `json:"snapshots"` // newest first
+	Events    []volumeEvent    `json:"events"`    // oldest first
+	Losses    []api.VolumeLoss `json:"losses,omitempty"`
+
+	pending *Snapshot // may be nil
 }
 
-type volumeSnapshot struct {
+// Snapshot is a state of a volume on its hosts.
+type Snapshot struct {
 	ID     string    `json:"id"`
 	Time   time.Time `json:"time"`
 	Bytes  uint64    `json:"bytes"`
@@ -249,6 +254,9 @@ type volumeSnapshot struct {
 	Reason string    `json:"reason"`
 	Branch bool      `json:"branch,omitempty"`
 	Cells  []string  `json:"cells"` // the owner first
+	Label  Label     `json:"label,omitzero"`
+	// Pending is set while the view of a release's snapshot is being read. It has no ID, size or cells yet.
+	Pending bool `json:"pending,omitempty"`
 
 	summary *volumepb.Summary
 }
@@ -263,7 +271,9 @@ type volumeEvent struct {
 func (c *volumeClient) reachable() (cells []string) {
 	for _, r := range c.Replicas {
 		switch {
+		case !r.Reachable && slices.Contains(c.skipped, r.Cell):
 		case !r.Reachable:
+			c.skipped = append(c.skipped, r.Cell)
 			c.app.Talk("colloid: skipping %s, which is down", client.CellName(c.status, r.Cell))
 		case r.Cell == c.Owner:
 			cells = slices.Insert(cells, 0, r.Cell)
@@ -277,8 +287,8 @@ func (c *volumeClient) reachable() (cells []string) {
 
 // history merges the histories of all reachable replicas.
 func (c *volumeClient) history() (*volumeHistory, error) {
-	h := &volumeHistory{Snapshots: []*volumeSnapshot{}, Events: []volumeEvent{}, Losses: c.Losses}
-	byID := map[string]*volumeSnapshot{}
+	h := &volumeHistory{Snapshots: []*Snapshot{}, Events: []volumeEvent{}, Losses: c.Losses}
+	byID := map[string]*Snapshot{}
 	answered := false
 	for _, cell := range c.reachable() {
 		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
@@ -288,11 +298,15 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 		}
 
 		answered = true
+		if reply.Pending != nil {
+			h.pending = snapshotOf(reply.Pending)
+			h.pending.Pending = true
+		}
+
 		for _, s := range reply.Snapshots {
 			id := shortSnapshot(s)
 			if byID[id] == nil {
-				byID[id] = &volumeSnapshot{ID: id, Time: time.Unix(0, s.Time).UTC(), Bytes: s.Bytes, Files: s.Files,
-					Reason: cmp.Or(s.Reason, "automatic"), summary: s}
+				byID[id] = snapshotOf(s)
 				h.Snapshots = append(h.Snapshots, byID[id])
 			}
 			byID[id].Cells, byID[id].Branch = append(byID[id].Cells, cell), byID[id].Branch || s.Branch
@@ -305,8 +319,8 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 
 	// A conversion fills a new volume with older snapshots. That volume's own first one shows no state of the data.
 	all := slices.Clone(h.Snapshots)
-	h.Snapshots = slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool {
-		hadDataBefore := func(other *volumeSnapshot) bool { return other.summary.Used && other.Time.Before(s.Time) }
+	h.Snapshots = slices.DeleteFunc(h.Snapshots, func(s *Snapshot) bool {
+		hadDataBefore := func(other *Snapshot) bool { return other.summary.Used && other.Time.Before(s.Time) }
 		return !s.summary.Used && slices.ContainsFunc(all, hadDataBefore)
 	})
 
@@ -315,7 +329,7 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 		return nil, exit.Errorf(exit.Failed, "volume %s: no reachable cell has a snapshot", c.Name)
 	}
 
-	slices.SortStableFunc(h.Snapshots, func(a, b *volumeSnapshot) int {
+	slices.SortStableFunc(h.Snapshots, func(a, b *Snapshot) int {
 		return cmp.Or(cmp.Compare(b.summary.Epoch, a.summary.Epoch), cmp.Compare(b.summary.Cell, a.summary.Cell),
 			cmp.Compare(b.summary.Number, a.summary.Number))
 	})
@@ -329,13 +343,13 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 }
 
 // findSnapshot returns the snapshot with a unique ID prefix.
-func (c *volumeClient) findSnapshot(prefix string) (*volumeSnapshot, error) {
+func (c *volumeClient) findSnapshot(prefix string) (*Snapshot, error) {
 	h, err := c.history()
 	if err != nil {
 		return nil, err
 	}
 
-	matches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !strings.HasPrefix(s.ID, prefix) })
+	matches := slices.DeleteFunc(h.Snapshots, func(s *Snapshot) bool { return !strings.HasPrefix(hex.EncodeToString(s.summary.Id), prefix) })
 	if prefix == "" || len(matches) != 1 {
 		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see colloid volume history %s", len(matches), prefix, c.Name)
 	}

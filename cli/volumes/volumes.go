@@ -23,7 +23,8 @@ func listCommand(a *client.App) *cobra.Command {
 seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
 cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas
 loses no synced write. Like a local disk, it can lose about 5 s of those that a program has not synced, or 30 s with
-write_back=false. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.
+write_back=false. EVERY is the real interval of the automatic snapshots, which a busy volume stretches. BACKUP is the age of
+the newest off-site state, and the interval if that is longer than the destination's, or - if no host makes backups.
 SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on the owner, and ROOM is how much
 more data its hosts and its size= allow.`,
 		Example: "  colloid volumes\n  colloid volumes ls -o json",
@@ -47,7 +48,8 @@ more data its hosts and its size= allow.`,
 }
 
 func printVolumes(a *client.App, status *api.Status) error {
-	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "HISTORY", "ROOM", "FAILOVER", "AT RISK", "BACKUP", "REPLICAS")
+	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "HISTORY", "ROOM", "FAILOVER", "AT RISK", "EVERY",
+		"BACKUP", "REPLICAS")
 	for _, v := range status.Volumes {
 		var replicas []string
 		for _, r := range v.Replicas {
@@ -72,6 +74,11 @@ func printVolumes(a *client.App, status *api.Status) error {
 			v.State = "converting" // one of the two volumes is not complete
 		}
 
+		every := "-"
+		if v.SnapshotSeconds > 0 && !v.OnlyHostDirectories {
+			every = output.Duration(int64(v.SnapshotSeconds))
+		}
+
 		kind := kindOf(&v)
 		if v.OnlyHostDirectories {
 			kind = "host"
@@ -82,7 +89,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 		}
 
 		t.Row(v.Name, kind, string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, history, room,
-			output.OrDash(v.Failover), atRisk, backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
+			output.OrDash(v.Failover), atRisk, every, backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
 	}
 
 	if err := t.Flush(); err != nil {
@@ -109,7 +116,13 @@ func backupAge(status *api.Status, v *api.VolumeStatus) string {
 	case v.LastBackup.IsZero():
 		return "never"
 	}
-	return output.Duration(int64(max(0, time.Since(v.LastBackup).Seconds())))
+
+	age := output.Duration(int64(max(0, time.Since(v.LastBackup).Seconds())))
+	isStretched := !slices.ContainsFunc(status.Backups, func(h api.BackupHost) bool { return h.EverySeconds >= v.BackupSeconds })
+	if isStretched {
+		return age + " (every " + output.Duration(int64(v.BackupSeconds)) + ")"
+	}
+	return age
 }
 
 func volumeSize(bytes uint64) string {

@@ -38,7 +38,7 @@ const (
 
 // Defaults and limits of synchronous volumes.
 const (
-	SyncEveryDefault = 3600 // seconds between snapshots
+	SyncEveryDefault = 300 // seconds between snapshots
 	SyncReplicasMax  = 5
 	SyncSizeMinMiB   = 64
 	SyncSizeMaxMiB   = 4 << 20 // for all volumes of a group together

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -20,14 +21,19 @@ const (
 const (
 	// BackupList needs read access. It returns the backups in the repository, newest first (JSON []Backup).
 	BackupList = "list"
-	// BackupNow needs write access. It makes a backup and returns it (JSON Backup). If the client disconnects, the backup
-	// continues.
+	// BackupNow needs write access. It makes a backup and returns it (JSON Backup). The argument BackupFull asks for
+	// archives even if none are due. If the client disconnects, the backup continues.
 	BackupNow = "now"
-	// BackupRead needs write access. Its argument is the ID of a backup, a slash, and the name of a volume or
-	// BackupDefinitions. It returns the volume as a tar archive, or the definitions (JSON []BackupDefinition).
-	// It also returns the file that a BackupDefinition.Image names.
+	// BackupRead needs write access. Its argument is the ID of a backup, a slash, and BackupDefinitions or a
+	// BackupDefinition.Image. It returns the definitions (JSON []BackupDefinition) or that file.
 	BackupRead = "read"
+	// BackupChain is like BackupRead for a volume, but returns the archive and the differences that lead to the volume's state,
+	// as volumepb.Delta records.
+	BackupChain = "chain"
 )
+
+// BackupFull is an argument of BackupNow.
+const BackupFull = "full"
 
 // BackupDefinitions is the name of the file that holds the definitions in a backup.
 const BackupDefinitions = "definitions.json"
@@ -35,9 +41,27 @@ const BackupDefinitions = "definitions.json"
 // A stream of kind StreamVolume may be named by one of these prefixes and a volume. While it is open, the volume's owner
 // serves the volume even if no workload uses it.
 const (
-	VolumeStreamRead  = "read." // the stream cannot overwrite any volume
-	VolumeStreamWrite = "write."
+	VolumeStreamRead = "read." // the stream cannot overwrite any volume
+
+	// These confine the stream to the snapshots of the named volume, so that a deploy key may open it.
+
+	VolumeStreamList = "list." // it can list them and take an automatic one; it does not have the volume served
+	VolumeStreamCopy = "copy." // the same, but it has the volume served
+	// The stream can also take the snapshots of releases, and restore while the volume's workloads are held for that. A dot and
+	// another volume, from which it may copy, can follow.
+	VolumeStreamOwn = "own."
 )
+
+// SplitVolumeStream returns the parts of the name of a volume stream. All are empty if it names no volume.
+func SplitVolumeStream(name string) (prefix, volume, source string) {
+	kind, rest, found := strings.Cut(name, ".")
+	if !found {
+		return "", "", ""
+	}
+
+	volume, source, _ = strings.Cut(rest, ".")
+	return kind + ".", volume, source
+}
 
 // Values of BackupHost.State.
 const (
@@ -52,16 +76,23 @@ type BackupHost struct {
 	Cell        string `json:"cell,omitempty"`
 	Destination string `json:"destination"` // contains no credentials
 	State       string `json:"state"`
-	// Last is the start of this cluster's newest complete backup in the destination, or zero.
+	// EverySeconds is the interval of the backups.
+	EverySeconds uint32 `json:"every_seconds,omitempty"`
+	// Last is when this cluster's newest complete backup in the destination began, or was last found to be current, or zero.
 	Last time.Time `json:"last,omitzero"`
 	// Overdue is when the lack of a newer backup becomes an alarm. It is zero if there is nothing to back up.
 	Overdue time.Time `json:"overdue,omitzero"`
 	// Problem is why the last attempt failed, and Damage why the last check of the repository did.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
-	// Volumes has the time of each volume's newest backup. Only the unit's reports contain it; status has
-	// VolumeStatus.LastBackup instead.
-	Volumes map[string]time.Time `json:"volumes,omitempty"`
+	// Only the unit's reports contain Volumes; status has VolumeStatus.LastBackup and BackupSeconds instead.
+	Volumes map[string]BackupProgress `json:"volumes,omitempty"`
+}
+
+// BackupProgress describes the backups of one volume.
+type BackupProgress struct {
+	Last         time.Time `json:"last"`                    // see VolumeStatus.LastBackup
+	EverySeconds uint32    `json:"every_seconds,omitempty"` // set if the size of its differences has stretched the interval
 }
 
 // BackupTurn answers CodeBackupSync.
@@ -75,8 +106,10 @@ type BackupTurn struct {
 type Backup struct {
 	ID       string    `json:"id"`
 	Cluster  string    `json:"cluster"` // as in CellSelf
-	Time     time.Time `json:"time"`    // when it began; all its data is newer
+	Time     time.Time `json:"time"`    // when it began
 	Finished time.Time `json:"finished"`
+	// Full is set if it has an archive of each volume, which restic alone can restore. Otherwise it builds on earlier backups.
+	Full bool `json:"full,omitempty"`
 	// Requested is set if `colloid backup now` began it, rather than the schedule.
 	Requested bool           `json:"requested,omitempty"`
 	Projects  []string       `json:"projects,omitempty"`
@@ -94,7 +127,13 @@ func (b *Backup) IsFromTheFuture(now time.Time) bool {
 // BackupVolume is one volume group in a backup.
 type BackupVolume struct {
 	Name  string `json:"name"`
-	Bytes uint64 `json:"bytes"` // of its tar archive
+	Bytes uint64 `json:"bytes"` // of its data
+	// Time is when the volume last equalled this state. It can be well before the backup if the volume's interval is longer.
+	Time time.Time `json:"time"`
+	// Content is the hash of the state's list of files, in hexadecimal. A restore verifies all data against it.
+	Content string `json:"content"`
+	// Added is the number of bytes that this backup has given to restic for the volume: an archive, a difference or nothing.
+	Added uint64 `json:"added"`
 }
 
 // Volume returns the backup's copy of a volume group, if it has one.
@@ -167,6 +206,9 @@ func (d Dialer) OpenBackup(cell uint64, request, argument string) (io.ReadCloser
 	return &replyReader{stream: stream}, nil
 }
 
+// ErrNoBackupUnit tells the errors of a stream from those that the backup unit has sent over it.
+var ErrNoBackupUnit = errors.New("no connection to the backup unit, which may have been stopped")
+
 // replyReader reads the payload of a reply while its frames arrive.
 type replyReader struct {
 	stream *Stream
@@ -189,7 +231,7 @@ func (r *replyReader) next() ([]byte, error) {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF): // this must not pass for the end of the reply
 		return nil, errors.New("the backup unit closed the connection")
 	case err != nil:
-		return nil, fmt.Errorf("no connection to the backup unit, which may have been stopped: %w", err)
+		return nil, fmt.Errorf("%w: %w", ErrNoBackupUnit, err)
 	case ReplyStatus(status) != OK:
 		return nil, parseError(payload)
 	case len(payload) == 0:

@@ -10,6 +10,9 @@ const (
 	CodeKeepSecrets   Code = 0x42 // w  KeepSecrets -> KeptSecrets (both JSON)
 )
 
+// ReleasesRetained is how many of a project's newest releases are kept, with their snapshots. The last good one is kept besides.
+const ReleasesRetained = 8
+
 // releaseRequestMax replaces RequestMax for CodeRecordRelease.
 const releaseRequestMax = 2 << 20
 

@@ -88,8 +88,12 @@ type VolumeStatus struct {
 	// Candidates lists the cells that could run the group's workloads, best first. It is set only if the group is
 	// tied or is not being served.
 	Candidates []string `json:"candidates,omitempty"`
-	// LastBackup is the start of the newest backup that has the volume, or zero.
-	LastBackup time.Time `json:"last_backup,omitzero"`
+	// SnapshotSeconds is the real interval of the automatic snapshots, or 0 while none are taken.
+	SnapshotSeconds uint32 `json:"snapshot_seconds,omitempty"`
+	// LastBackup is the latest time at which the volume is known to have equalled a backup, or zero. BackupSeconds is the real
+	// interval of its backups.
+	LastBackup    time.Time `json:"last_backup,omitzero"`
+	BackupSeconds uint32    `json:"backup_seconds,omitempty"`
 	// Losses lists every period whose writes a change of owner has discarded, oldest first.
 	Losses []VolumeLoss `json:"losses,omitempty"`
 }

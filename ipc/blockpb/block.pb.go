@@ -1319,18 +1319,19 @@ func (x *Scrub) GetDamaged() bool {
 // Report is the value of the key volume.<group>.sync.<cell>, in which a cell describes its replica to the cluster.
 type Report struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Status         *Status                `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`                                        // without the group
-	Led            uint64                 `protobuf:"varint,3,opt,name=led,proto3" json:"led,omitempty"`                                             // the last term in which this replica led
-	Invited        []uint64               `protobuf:"fixed64,4,rep,packed,name=invited,proto3" json:"invited,omitempty"`                             // from a leader: the cells that should have a replica
-	MovingTo       uint64                 `protobuf:"fixed64,5,opt,name=moving_to,json=movingTo,proto3" json:"moving_to,omitempty"`                  // from a leader: the cell that will own the volume next
-	Offline        bool                   `protobuf:"varint,6,opt,name=offline,proto3" json:"offline,omitempty"`                                     // blockd is not running, or the replica's files are gone
-	Rival          bool                   `protobuf:"varint,7,opt,name=rival,proto3" json:"rival,omitempty"`                                         // the cluster already had another volume with this name when the replica appeared
-	Scrubbed       int64                  `protobuf:"varint,40,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`                                  // when a scrub last finished here, or else when the replica appeared, in Unix seconds
-	FailedScrub    uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`         // the index of the last scrub that found a replica on this cell damaged
-	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"` // why volumed cannot take, copy or repair snapshots
-	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                               // set until a scrub has shown that the replica's copied data is intact
-	HistoryMib     uint32                 `protobuf:"varint,60,opt,name=history_mib,json=historyMib,proto3" json:"history_mib,omitempty"`            // the disk space of the volume's snapshots on this cell
-	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                       // the last handover that this cell began because of its disk
+	Status         *Status                `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`                                         // without the group
+	Led            uint64                 `protobuf:"varint,3,opt,name=led,proto3" json:"led,omitempty"`                                              // the last term in which this replica led
+	Invited        []uint64               `protobuf:"fixed64,4,rep,packed,name=invited,proto3" json:"invited,omitempty"`                              // from a leader: the cells that should have a replica
+	MovingTo       uint64                 `protobuf:"fixed64,5,opt,name=moving_to,json=movingTo,proto3" json:"moving_to,omitempty"`                   // from a leader: the cell that will own the volume next
+	Offline        bool                   `protobuf:"varint,6,opt,name=offline,proto3" json:"offline,omitempty"`                                      // blockd is not running, or the replica's files are gone
+	Rival          bool                   `protobuf:"varint,7,opt,name=rival,proto3" json:"rival,omitempty"`                                          // the cluster already had another volume with this name when the replica appeared
+	Scrubbed       int64                  `protobuf:"varint,40,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`                                   // when a scrub last finished here, or else when the replica appeared, in Unix seconds
+	FailedScrub    uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`          // the index of the last scrub that found a replica on this cell damaged
+	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"`  // why volumed cannot take, copy or repair snapshots
+	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                                // set until a scrub has shown that the replica's copied data is intact
+	HistoryMib     uint32                 `protobuf:"varint,60,opt,name=history_mib,json=historyMib,proto3" json:"history_mib,omitempty"`             // the disk space of the volume's snapshots on this cell
+	HistorySeconds uint32                 `protobuf:"varint,80,opt,name=history_seconds,json=historySeconds,proto3" json:"history_seconds,omitempty"` // their interval, if their cost has stretched it
+	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                        // the last handover that this cell began because of its disk
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1438,6 +1439,13 @@ func (x *Report) GetUnverified() *Copy {
 func (x *Report) GetHistoryMib() uint32 {
 	if x != nil {
 		return x.HistoryMib
+	}
+	return 0
+}
+
+func (x *Report) GetHistorySeconds() uint32 {
+	if x != nil {
+		return x.HistorySeconds
 	}
 	return 0
 }
@@ -1680,7 +1688,7 @@ const file_block_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
-	"\adamaged\x182 \x01(\bR\adamaged\"\x9d\x03\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\xc6\x03\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
@@ -1695,7 +1703,8 @@ const file_block_proto_rawDesc = "" +
 	"unverified\x18+ \x01(\v2\x13.colloid.block.CopyR\n" +
 	"unverified\x12\x1f\n" +
 	"\vhistory_mib\x18< \x01(\rR\n" +
-	"historyMib\x12-\n" +
+	"historyMib\x12'\n" +
+	"\x0fhistory_seconds\x18P \x01(\rR\x0ehistorySeconds\x12-\n" +
 	"\x06flight\x18, \x01(\v2\x15.colloid.block.FlightR\x06flight\",\n" +
 	"\x06Flight\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\x06R\x02to\x12\x12\n" +

@@ -26,11 +26,13 @@ const (
 type Conn struct {
 	r *bufio.Reader
 	w io.Writer
+
+	sent int64
 }
 
 // NewConn returns a Conn that uses stream.
 func NewConn(stream io.ReadWriter) *Conn {
-	return &Conn{bufio.NewReaderSize(stream, 2*dataMax), stream}
+	return &Conn{r: bufio.NewReaderSize(stream, 2*dataMax), w: stream}
 }
 
 // sendBuffers keeps a transfer from making as much garbage as it sends.
@@ -48,9 +50,13 @@ func (c *Conn) Send(m proto.Message) error {
 	}
 
 	*buffer = encoded
-	_, err = c.w.Write(encoded)
+	n, err := c.w.Write(encoded)
+	c.sent += int64(n)
 	return err
 }
+
+// Sent returns the number of bytes that have been sent. Only the goroutine that sends may call it.
+func (c *Conn) Sent() int64 { return c.sent }
 
 // Receive reads one message. The end of the stream is io.ErrUnexpectedEOF.
 func (c *Conn) Receive(m proto.Message) error {

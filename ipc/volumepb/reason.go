@@ -1,5 +1,7 @@
 package volumepb
 
+import "time"
+
 // The codes in Header.Reason and Summary.Reason. They decide how long a snapshot is kept, and are part of its ID.
 const (
 	ReasonScheduled     = ""
@@ -7,11 +9,18 @@ const (
 	ReasonManual        = "manual"
 	ReasonBeforeRestore = "before restore"
 	ReasonBeforeImport  = "before import"
+	ReasonBeforeRelease = "before release"
 )
 
-// IsManual reports whether a snapshot was taken for an operator's command. An unknown code counts, so that the snapshots
-// of a later version are kept.
-func IsManual(reason string) bool { return reason != ReasonScheduled && reason != ReasonExit }
+// FixTimeout is how long a release waits for a view of a synchronous volume.
+const FixTimeout = 20 * time.Second
+
+// IsAutomatic reports whether a snapshot is taken only if the files have changed.
+func IsAutomatic(reason string) bool { return reason == ReasonScheduled || reason == ReasonExit }
+
+// IsManual reports whether an operator has asked for a snapshot, so that a full disk does not evict it. An unknown code
+// counts, so that the snapshots of a later version are kept.
+func IsManual(reason string) bool { return !IsAutomatic(reason) && reason != ReasonBeforeRelease }
 
 // IsUndo reports whether a snapshot holds the data that a restore or an import has replaced.
 func IsUndo(reason string) bool { return reason == ReasonBeforeRestore || reason == ReasonBeforeImport }

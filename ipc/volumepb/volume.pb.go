@@ -83,26 +83,31 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 type Operation int32
 
 const (
-	Operation_OPERATION_UNKNOWN  Operation = 0
-	Operation_OPERATION_HEADER   Operation = 1 // returns the header of a snapshot and retains it until the stream closes
-	Operation_OPERATION_CHUNKS   Operation = 2 // data holds hashes; returns one reply for each, empty if the chunk is missing
-	Operation_OPERATION_ROOTS    Operation = 3 // returns the 256 bucket roots
-	Operation_OPERATION_BUCKET   Operation = 4 // data holds a bucket's number; returns its hashes
-	Operation_OPERATION_HISTORY  Operation = 5
-	Operation_OPERATION_SNAPSHOT Operation = 6
-	Operation_OPERATION_RESTORE  Operation = 7
-	Operation_OPERATION_EXPORT   Operation = 8
-	Operation_OPERATION_IMPORT   Operation = 9 // followed by Reply messages with a tar archive, and one with done
-	Operation_OPERATION_SCRUB    Operation = 10
-	Operation_OPERATION_DISCARD  Operation = 11 // deletes a branch
-	Operation_OPERATION_CONVERT  Operation = 41 // fills an empty volume with a snapshot, and the history, of its namesake of the other kind
-	Operation_OPERATION_OFFER    Operation = 42 // announces that a cell has snapshots of a synchronous volume to copy
-	Operation_OPERATION_LIST     Operation = 43 // returns the volumes that exist in the group
-	Operation_OPERATION_FILL     Operation = 44 // adds a volume that does not exist; followed by an archive of it, as for IMPORT
-	Operation_OPERATION_DELETE   Operation = 60 // deletes a snapshot
-	Operation_OPERATION_CHECK    Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
-	Operation_OPERATION_REPAIR   Operation = 62 // like CHECK, but stops the instances, saves a copy of the device and repairs it
-	Operation_OPERATION_COPY     Operation = 70 // like OFFER for one snapshot, but answers only once this cell has it intact
+	Operation_OPERATION_UNKNOWN    Operation = 0
+	Operation_OPERATION_HEADER     Operation = 1 // returns the header of a snapshot and retains it until the stream closes
+	Operation_OPERATION_CHUNKS     Operation = 2 // data holds hashes; returns one reply for each, empty if the chunk is missing
+	Operation_OPERATION_ROOTS      Operation = 3 // returns the 256 bucket roots
+	Operation_OPERATION_BUCKET     Operation = 4 // data holds a bucket's number; returns its hashes
+	Operation_OPERATION_HISTORY    Operation = 5
+	Operation_OPERATION_SNAPSHOT   Operation = 6
+	Operation_OPERATION_RESTORE    Operation = 7
+	Operation_OPERATION_EXPORT     Operation = 8
+	Operation_OPERATION_IMPORT     Operation = 9 // followed by Reply messages with a tar archive, and one with done
+	Operation_OPERATION_SCRUB      Operation = 10
+	Operation_OPERATION_DISCARD    Operation = 11 // deletes a branch
+	Operation_OPERATION_CONVERT    Operation = 41 // fills an empty volume with a snapshot, and the history, of its namesake of the other kind
+	Operation_OPERATION_OFFER      Operation = 42 // announces that a cell has snapshots of a synchronous volume to copy
+	Operation_OPERATION_LIST       Operation = 43 // returns the volumes that exist in the group
+	Operation_OPERATION_FILL       Operation = 44 // adds a volume that does not exist; followed by an archive of it, as for IMPORT
+	Operation_OPERATION_DELETE     Operation = 60 // deletes a snapshot
+	Operation_OPERATION_CHECK      Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
+	Operation_OPERATION_REPAIR     Operation = 62 // like CHECK, but stops the instances, saves a copy of the device and repairs it
+	Operation_OPERATION_COPY       Operation = 70 // like OFFER for one snapshot, but answers only once this cell has it intact
+	Operation_OPERATION_FILES      Operation = 80 // returns the files of a snapshot, in several replies
+	Operation_OPERATION_DIFFERENCE Operation = 81 // returns the Delta records that lead from base to a snapshot
+	Operation_OPERATION_RECEIVE    Operation = 82 // rebuilds the snapshot with a content for PREPARE; followed by a chain, sent as for IMPORT
+	Operation_OPERATION_VERIFY     Operation = 83 // like RECEIVE, but keeps nothing
+	Operation_OPERATION_PREPARE    Operation = 84 // fetches and verifies a snapshot for RESTORE, and checks for room
 )
 
 // Enum value maps for Operation.
@@ -128,28 +133,38 @@ var (
 		61: "OPERATION_CHECK",
 		62: "OPERATION_REPAIR",
 		70: "OPERATION_COPY",
+		80: "OPERATION_FILES",
+		81: "OPERATION_DIFFERENCE",
+		82: "OPERATION_RECEIVE",
+		83: "OPERATION_VERIFY",
+		84: "OPERATION_PREPARE",
 	}
 	Operation_value = map[string]int32{
-		"OPERATION_UNKNOWN":  0,
-		"OPERATION_HEADER":   1,
-		"OPERATION_CHUNKS":   2,
-		"OPERATION_ROOTS":    3,
-		"OPERATION_BUCKET":   4,
-		"OPERATION_HISTORY":  5,
-		"OPERATION_SNAPSHOT": 6,
-		"OPERATION_RESTORE":  7,
-		"OPERATION_EXPORT":   8,
-		"OPERATION_IMPORT":   9,
-		"OPERATION_SCRUB":    10,
-		"OPERATION_DISCARD":  11,
-		"OPERATION_CONVERT":  41,
-		"OPERATION_OFFER":    42,
-		"OPERATION_LIST":     43,
-		"OPERATION_FILL":     44,
-		"OPERATION_DELETE":   60,
-		"OPERATION_CHECK":    61,
-		"OPERATION_REPAIR":   62,
-		"OPERATION_COPY":     70,
+		"OPERATION_UNKNOWN":    0,
+		"OPERATION_HEADER":     1,
+		"OPERATION_CHUNKS":     2,
+		"OPERATION_ROOTS":      3,
+		"OPERATION_BUCKET":     4,
+		"OPERATION_HISTORY":    5,
+		"OPERATION_SNAPSHOT":   6,
+		"OPERATION_RESTORE":    7,
+		"OPERATION_EXPORT":     8,
+		"OPERATION_IMPORT":     9,
+		"OPERATION_SCRUB":      10,
+		"OPERATION_DISCARD":    11,
+		"OPERATION_CONVERT":    41,
+		"OPERATION_OFFER":      42,
+		"OPERATION_LIST":       43,
+		"OPERATION_FILL":       44,
+		"OPERATION_DELETE":     60,
+		"OPERATION_CHECK":      61,
+		"OPERATION_REPAIR":     62,
+		"OPERATION_COPY":       70,
+		"OPERATION_FILES":      80,
+		"OPERATION_DIFFERENCE": 81,
+		"OPERATION_RECEIVE":    82,
+		"OPERATION_VERIFY":     83,
+		"OPERATION_PREPARE":    84,
 	}
 )
 
@@ -600,6 +615,8 @@ type HistoryStatus struct {
 	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
 	SizeMib       uint32                 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`                // the disk space of the snapshots
 	EvictableMib  uint32                 `protobuf:"varint,4,opt,name=evictable_mib,json=evictableMib,proto3" json:"evictable_mib,omitempty"` // the part of it that a lack of space would free
+	EverySeconds  uint32                 `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"` // the interval of the owner's snapshots, if their cost has stretched it
+	Capturing     bool                   `protobuf:"varint,6,opt,name=capturing,proto3" json:"capturing,omitempty"`                           // the snapshot of a release is being read from a view, which needs the mount
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -662,12 +679,27 @@ func (x *HistoryStatus) GetEvictableMib() uint32 {
 	return 0
 }
 
+func (x *HistoryStatus) GetEverySeconds() uint32 {
+	if x != nil {
+		return x.EverySeconds
+	}
+	return 0
+}
+
+func (x *HistoryStatus) GetCapturing() bool {
+	if x != nil {
+		return x.Capturing
+	}
+	return false
+}
+
 // Connect asks for a socket, which meshd joins to a stream.
 type Connect struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tag           uint64                 `protobuf:"varint,1,opt,name=tag,proto3" json:"tag,omitempty"`
 	Dial          uint64                 `protobuf:"varint,2,opt,name=dial,proto3" json:"dial,omitempty"`             // the Dial that it answers, or 0 for an incoming stream
 	Restricted    bool                   `protobuf:"varint,3,opt,name=restricted,proto3" json:"restricted,omitempty"` // refuse the operations that overwrite or delete data
+	Scope         *Scope                 `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`            // absent if the stream may concern any group
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -723,6 +755,74 @@ func (x *Connect) GetRestricted() bool {
 	return false
 }
 
+func (x *Connect) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+// Scope confines a stream to the snapshots of one group.
+type Scope struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Source        string                 `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`                      // another group, from which PREPARE may copy
+	ReadOnly      bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // allow only HISTORY and an automatic SNAPSHOT
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Scope) Reset() {
+	*x = Scope{}
+	mi := &file_volume_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Scope) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Scope) ProtoMessage() {}
+
+func (x *Scope) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Scope.ProtoReflect.Descriptor instead.
+func (*Scope) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Scope) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Scope) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *Scope) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
 // Event is a message from volumed to meshd.
 type Event struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -740,7 +840,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_volume_proto_msgTypes[5]
+	mi := &file_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -752,7 +852,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[5]
+	mi := &file_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -765,7 +865,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{5}
+	return file_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Event) GetAcknowledged() uint64 {
@@ -859,7 +959,7 @@ type Host struct {
 
 func (x *Host) Reset() {
 	*x = Host{}
-	mi := &file_volume_proto_msgTypes[6]
+	mi := &file_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +971,7 @@ func (x *Host) String() string {
 func (*Host) ProtoMessage() {}
 
 func (x *Host) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[6]
+	mi := &file_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +984,7 @@ func (x *Host) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Host.ProtoReflect.Descriptor instead.
 func (*Host) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{6}
+	return file_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Host) GetSoftware() string {
@@ -926,7 +1026,7 @@ type Dial struct {
 
 func (x *Dial) Reset() {
 	*x = Dial{}
-	mi := &file_volume_proto_msgTypes[7]
+	mi := &file_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -938,7 +1038,7 @@ func (x *Dial) String() string {
 func (*Dial) ProtoMessage() {}
 
 func (x *Dial) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[7]
+	mi := &file_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -951,7 +1051,7 @@ func (x *Dial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dial.ProtoReflect.Descriptor instead.
 func (*Dial) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{7}
+	return file_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Dial) GetNumber() uint64 {
@@ -995,7 +1095,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_volume_proto_msgTypes[8]
+	mi := &file_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1107,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[8]
+	mi := &file_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1120,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{8}
+	return file_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Status) GetGroup() string {
@@ -1162,13 +1262,15 @@ type Summary struct {
 	Reason        string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
 	Branch        bool                   `protobuf:"varint,9,opt,name=branch,proto3" json:"branch,omitempty"`
 	Used          bool                   `protobuf:"varint,10,opt,name=used,proto3" json:"used,omitempty"`
+	Label         *Label                 `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
+	Content       []byte                 `protobuf:"bytes,12,opt,name=content,proto3" json:"content,omitempty"` // the hash of Header.manifest, which is equal for snapshots with equal files
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Summary) Reset() {
 	*x = Summary{}
-	mi := &file_volume_proto_msgTypes[9]
+	mi := &file_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1282,7 @@ func (x *Summary) String() string {
 func (*Summary) ProtoMessage() {}
 
 func (x *Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[9]
+	mi := &file_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1295,7 @@ func (x *Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Summary.ProtoReflect.Descriptor instead.
 func (*Summary) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{9}
+	return file_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Summary) GetId() []byte {
@@ -1266,6 +1368,81 @@ func (x *Summary) GetUsed() bool {
 	return false
 }
 
+func (x *Summary) GetLabel() *Label {
+	if x != nil {
+		return x.Label
+	}
+	return nil
+}
+
+func (x *Summary) GetContent() []byte {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+// Label ties a snapshot to the release or the restore that it precedes.
+type Label struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`            // of that release or restore; a volume takes one snapshot for each
+	Release       uint32                 `protobuf:"varint,2,opt,name=release,proto3" json:"release,omitempty"` // the number of the release that was running
+	Good          bool                   `protobuf:"varint,3,opt,name=good,proto3" json:"good,omitempty"`       // that release had passed its probation
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Label) Reset() {
+	*x = Label{}
+	mi := &file_volume_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Label) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Label) ProtoMessage() {}
+
+func (x *Label) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Label.ProtoReflect.Descriptor instead.
+func (*Label) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Label) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Label) GetRelease() uint32 {
+	if x != nil {
+		return x.Release
+	}
+	return 0
+}
+
+func (x *Label) GetGood() bool {
+	if x != nil {
+		return x.Good
+	}
+	return false
+}
+
 // Header is the root of a snapshot. Its BLAKE3 hash is the snapshot's ID.
 type Header struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1278,13 +1455,14 @@ type Header struct {
 	Manifest      []byte                 `protobuf:"bytes,7,opt,name=manifest,proto3" json:"manifest,omitempty"` // extents of a sequence of length-prefixed Entry messages
 	Reason        string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`     // empty for an automatic snapshot
 	Used          bool                   `protobuf:"varint,9,opt,name=used,proto3" json:"used,omitempty"`        // this snapshot or an ancestor has files
+	Label         *Label                 `protobuf:"bytes,10,opt,name=label,proto3" json:"label,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_volume_proto_msgTypes[10]
+	mi := &file_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1296,7 +1474,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[10]
+	mi := &file_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1309,7 +1487,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{10}
+	return file_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Header) GetEpoch() uint64 {
@@ -1375,6 +1553,161 @@ func (x *Header) GetUsed() bool {
 	return false
 }
 
+func (x *Header) GetLabel() *Label {
+	if x != nil {
+		return x.Label
+	}
+	return nil
+}
+
+// Delta is one record of a chain, which is an archived snapshot followed by the differences to later ones. Each snapshot
+// is a header, chunks and an end. The first has only the chunks of its manifest, and is followed by the pieces of its
+// archive and another end.
+type Delta struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        []byte                 `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"` // an encoded Header
+	Base          []byte                 `protobuf:"bytes,2,opt,name=base,proto3" json:"base,omitempty"`     // with header: the content of the previous snapshot, or empty for the first
+	Parts         []*Part                `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"`   // one chunk
+	Archive       []byte                 `protobuf:"bytes,4,opt,name=archive,proto3" json:"archive,omitempty"`
+	End           bool                   `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Delta) Reset() {
+	*x = Delta{}
+	mi := &file_volume_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Delta) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Delta) ProtoMessage() {}
+
+func (x *Delta) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Delta.ProtoReflect.Descriptor instead.
+func (*Delta) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Delta) GetHeader() []byte {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *Delta) GetBase() []byte {
+	if x != nil {
+		return x.Base
+	}
+	return nil
+}
+
+func (x *Delta) GetParts() []*Part {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *Delta) GetArchive() []byte {
+	if x != nil {
+		return x.Archive
+	}
+	return nil
+}
+
+func (x *Delta) GetEnd() bool {
+	if x != nil {
+		return x.End
+	}
+	return false
+}
+
+// Part is a part of a chunk: new data, and then a range of a chunk of the previous snapshot. Either may be empty.
+type Part struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Chunk         []byte                 `protobuf:"bytes,2,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	Offset        uint32                 `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
+	Length        uint32                 `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Part) Reset() {
+	*x = Part{}
+	mi := &file_volume_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Part) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Part) ProtoMessage() {}
+
+func (x *Part) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Part.ProtoReflect.Descriptor instead.
+func (*Part) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Part) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Part) GetChunk() []byte {
+	if x != nil {
+		return x.Chunk
+	}
+	return nil
+}
+
+func (x *Part) GetOffset() uint32 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *Part) GetLength() uint32 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
 // Span is a run of consecutive snapshots taken from one live directory.
 type Span struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1386,7 +1719,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_volume_proto_msgTypes[11]
+	mi := &file_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1731,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[11]
+	mi := &file_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1744,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{11}
+	return file_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Span) GetWriter() uint64 {
@@ -1445,7 +1778,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_volume_proto_msgTypes[12]
+	mi := &file_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +1790,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[12]
+	mi := &file_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +1803,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{12}
+	return file_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Entry) GetPath() []byte {
@@ -1539,7 +1872,7 @@ type Xattr struct {
 
 func (x *Xattr) Reset() {
 	*x = Xattr{}
-	mi := &file_volume_proto_msgTypes[13]
+	mi := &file_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +1884,7 @@ func (x *Xattr) String() string {
 func (*Xattr) ProtoMessage() {}
 
 func (x *Xattr) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[13]
+	mi := &file_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +1897,7 @@ func (x *Xattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Xattr.ProtoReflect.Descriptor instead.
 func (*Xattr) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{13}
+	return file_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Xattr) GetName() []byte {
@@ -1594,7 +1927,7 @@ type Live struct {
 
 func (x *Live) Reset() {
 	*x = Live{}
-	mi := &file_volume_proto_msgTypes[14]
+	mi := &file_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1939,7 @@ func (x *Live) String() string {
 func (*Live) ProtoMessage() {}
 
 func (x *Live) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[14]
+	mi := &file_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1952,7 @@ func (x *Live) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Live.ProtoReflect.Descriptor instead.
 func (*Live) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{14}
+	return file_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Live) GetEpoch() uint64 {
@@ -1652,27 +1985,42 @@ func (x *Live) GetSealed() bool {
 
 // Request is sent over a stream by another volumed or by the CLI.
 type Request struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Operation     Operation              `protobuf:"varint,1,opt,name=operation,proto3,enum=colloid.volume.Operation" json:"operation,omitempty"`
-	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	Snapshot      []byte                 `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`                   // RESTORE, CONVERT, OFFER, COPY: the cell that has the snapshot
-	Automatic     bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`          // SNAPSHOT: retain it like a scheduled one
-	Stop          bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                    // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
-	Synchronous   bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"`     // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
-	Volume        string                 `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`                // FILL: its name; data holds a fingerprint of its source, which LIST returns
-	Usage         bool                   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
-	NoUndo        bool                   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
-	Size          uint64                 `protobuf:"varint,70,opt,name=size,proto3" json:"size,omitempty"`                   // IMPORT: the bytes in the archive, or 0 if that is unknown
-	Revert        string                 `protobuf:"bytes,71,opt,name=revert,proto3" json:"revert,omitempty"`                // REPAIR: instead of repairing, write back the copy of the device that has this file name
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Operation   Operation              `protobuf:"varint,1,opt,name=operation,proto3,enum=colloid.volume.Operation" json:"operation,omitempty"`
+	Group       string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	Snapshot    []byte                 `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Data        []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
+	Cell        uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`                   // RESTORE, CONVERT, OFFER, COPY: the cell that has the snapshot
+	Automatic   bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`          // SNAPSHOT: retain it like a scheduled one
+	Stop        bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                    // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
+	Synchronous bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"`     // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
+	Volume      string                 `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`                // FILL: its name; data holds a fingerprint of its source, which LIST returns
+	Usage       bool                   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
+	NoUndo      bool                   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
+	Size        uint64                 `protobuf:"varint,70,opt,name=size,proto3" json:"size,omitempty"`                   // IMPORT: the bytes in the archive, or 0 if that is unknown
+	Revert      string                 `protobuf:"bytes,71,opt,name=revert,proto3" json:"revert,omitempty"`                // REPAIR: instead of repairing, write back the copy of the device that has this file name
+	Reason      string                 `protobuf:"bytes,80,opt,name=reason,proto3" json:"reason,omitempty"`                // SNAPSHOT with a label: ReasonBeforeRelease or ReasonBeforeRestore
+	Label       *Label                 `protobuf:"bytes,81,opt,name=label,proto3" json:"label,omitempty"`
+	// SNAPSHOT: any state from this time on will do, in Unix nanoseconds, and so will an older one if the volume's interval is
+	// longer than the shortest.
+	Since             int64    `protobuf:"varint,82,opt,name=since,proto3" json:"since,omitempty"`
+	Destination       uint64   `protobuf:"fixed64,83,opt,name=destination,proto3" json:"destination,omitempty"` // SNAPSHOT: identifies a backup destination, for which the result and base are kept
+	Base              []byte   `protobuf:"bytes,84,opt,name=base,proto3" json:"base,omitempty"`                 // SNAPSHOT, DIFFERENCE: the content of the destination's last state, or empty
+	Content           []byte   `protobuf:"bytes,85,opt,name=content,proto3" json:"content,omitempty"`           // RECEIVE, VERIFY, and PREPARE without a snapshot: see Summary
+	Paths             [][]byte `protobuf:"bytes,86,rep,name=paths,proto3" json:"paths,omitempty"`               // FILES, EXPORT of a snapshot: only these files and directories
+	Depth             uint32   `protobuf:"varint,87,opt,name=depth,proto3" json:"depth,omitempty"`              // FILES: only paths of at most so many names, unless it is 0
+	Source            string   `protobuf:"bytes,88,opt,name=source,proto3" json:"source,omitempty"`             // PREPARE: the group that has the snapshot on cell, if it is another one
+	SourceSynchronous bool     `protobuf:"varint,89,opt,name=source_synchronous,json=sourceSynchronous,proto3" json:"source_synchronous,omitempty"`
+	Directories       []string `protobuf:"bytes,90,rep,name=directories,proto3" json:"directories,omitempty"`                  // IMPORT, PREPARE: the volumes that the workloads mount
+	Project           string   `protobuf:"bytes,91,opt,name=project,proto3" json:"project,omitempty"`                          // IMPORT, PREPARE: theirs, if directories of another project are to be renamed
+	SkipChecks        bool     `protobuf:"varint,92,opt,name=skip_checks,json=skipChecks,proto3" json:"skip_checks,omitempty"` // PREPARE: a RESTORE follows at once, which makes them itself
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_volume_proto_msgTypes[15]
+	mi := &file_volume_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1684,7 +2032,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[15]
+	mi := &file_volume_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1697,7 +2045,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{15}
+	return file_volume_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Request) GetOperation() Operation {
@@ -1791,6 +2139,97 @@ func (x *Request) GetRevert() string {
 	return ""
 }
 
+func (x *Request) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Request) GetLabel() *Label {
+	if x != nil {
+		return x.Label
+	}
+	return nil
+}
+
+func (x *Request) GetSince() int64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *Request) GetDestination() uint64 {
+	if x != nil {
+		return x.Destination
+	}
+	return 0
+}
+
+func (x *Request) GetBase() []byte {
+	if x != nil {
+		return x.Base
+	}
+	return nil
+}
+
+func (x *Request) GetContent() []byte {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *Request) GetPaths() [][]byte {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+func (x *Request) GetDepth() uint32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
+func (x *Request) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *Request) GetSourceSynchronous() bool {
+	if x != nil {
+		return x.SourceSynchronous
+	}
+	return false
+}
+
+func (x *Request) GetDirectories() []string {
+	if x != nil {
+		return x.Directories
+	}
+	return nil
+}
+
+func (x *Request) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *Request) GetSkipChecks() bool {
+	if x != nil {
+		return x.SkipChecks
+	}
+	return false
+}
+
 // Reply answers a Request. The last reply has done set.
 type Reply struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -1806,18 +2245,26 @@ type Reply struct {
 	Volumes    map[string][]byte      `protobuf:"bytes,41,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // LIST: by name, the fingerprint with which each was filled, if it was
 	// HISTORY: the first 8 bytes of the IDs of the snapshots that an operator has deleted, and of those for which the cell
 	// has no room.
-	Deleted       []byte `protobuf:"bytes,60,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	Evicted       []byte `protobuf:"bytes,61,opt,name=evicted,proto3" json:"evicted,omitempty"`
-	Usage         *Usage `protobuf:"bytes,62,opt,name=usage,proto3" json:"usage,omitempty"`
-	Clean         bool   `protobuf:"varint,63,opt,name=clean,proto3" json:"clean,omitempty"` // CHECK, REPAIR: the file system is consistent
-	Copy          string `protobuf:"bytes,64,opt,name=copy,proto3" json:"copy,omitempty"`    // REPAIR: the path of the device's copy
+	Deleted  []byte   `protobuf:"bytes,60,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Evicted  []byte   `protobuf:"bytes,61,opt,name=evicted,proto3" json:"evicted,omitempty"`
+	Usage    *Usage   `protobuf:"bytes,62,opt,name=usage,proto3" json:"usage,omitempty"`
+	Clean    bool     `protobuf:"varint,63,opt,name=clean,proto3" json:"clean,omitempty"`       // CHECK, REPAIR: the file system is consistent
+	Copy     string   `protobuf:"bytes,64,opt,name=copy,proto3" json:"copy,omitempty"`          // REPAIR: the path of the device's copy
+	Result   *Summary `protobuf:"bytes,80,opt,name=result,proto3" json:"result,omitempty"`      // SNAPSHOT, PREPARE; absent while a view is still being read
+	Captured int64    `protobuf:"varint,81,opt,name=captured,proto3" json:"captured,omitempty"` // SNAPSHOT: when the volume last equalled the result, in Unix nanoseconds
+	// SNAPSHOT: the base is at hand. PREPARE: the snapshot is, so a failure has another cause.
+	Found         bool     `protobuf:"varint,82,opt,name=found,proto3" json:"found,omitempty"`
+	Damaged       bool     `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault
+	Verified      []byte   `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
+	Files         []*File  `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
+	Pending       *Summary `protobuf:"bytes,86,opt,name=pending,proto3" json:"pending,omitempty"` // HISTORY: the time, reason and label of a snapshot whose view is still being read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_volume_proto_msgTypes[16]
+	mi := &file_volume_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1829,7 +2276,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[16]
+	mi := &file_volume_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1842,7 +2289,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{16}
+	return file_volume_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Reply) GetDone() bool {
@@ -1950,6 +2397,132 @@ func (x *Reply) GetCopy() string {
 	return ""
 }
 
+func (x *Reply) GetResult() *Summary {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *Reply) GetCaptured() int64 {
+	if x != nil {
+		return x.Captured
+	}
+	return 0
+}
+
+func (x *Reply) GetFound() bool {
+	if x != nil {
+		return x.Found
+	}
+	return false
+}
+
+func (x *Reply) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
+func (x *Reply) GetVerified() []byte {
+	if x != nil {
+		return x.Verified
+	}
+	return nil
+}
+
+func (x *Reply) GetFiles() []*File {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *Reply) GetPending() *Summary {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+// File describes an Entry.
+type File struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Mode          uint32                 `protobuf:"varint,2,opt,name=mode,proto3" json:"mode,omitempty"`
+	Size          uint64                 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
+	Mtime         int64                  `protobuf:"varint,4,opt,name=mtime,proto3" json:"mtime,omitempty"`
+	Link          []byte                 `protobuf:"bytes,5,opt,name=link,proto3" json:"link,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *File) Reset() {
+	*x = File{}
+	mi := &file_volume_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *File) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*File) ProtoMessage() {}
+
+func (x *File) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use File.ProtoReflect.Descriptor instead.
+func (*File) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *File) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *File) GetMode() uint32 {
+	if x != nil {
+		return x.Mode
+	}
+	return 0
+}
+
+func (x *File) GetSize() uint64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *File) GetMtime() int64 {
+	if x != nil {
+		return x.Mtime
+	}
+	return 0
+}
+
+func (x *File) GetLink() []byte {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
 // Usage is the disk space of a group on one cell, in bytes.
 type Usage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1963,7 +2536,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2548,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2561,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{17}
+	return file_volume_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Usage) GetSnapshots() uint64 {
@@ -2031,7 +2604,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_volume_proto_msgTypes[18]
+	mi := &file_volume_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2616,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[18]
+	mi := &file_volume_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2629,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{18}
+	return file_volume_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Note) GetTime() int64 {
@@ -2126,18 +2699,25 @@ const file_volume_proto_rawDesc = "" +
 	"\x05grows\x18\b \x01(\bR\x05grows\x12\x18\n" +
 	"\aprotect\x18\t \x01(\bR\aprotect\x12\x12\n" +
 	"\x04cell\x18\n" +
-	" \x01(\x06R\x04cell\"\x7f\n" +
+	" \x01(\x06R\x04cell\"\xc2\x01\n" +
 	"\rHistoryStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x19\n" +
 	"\bsize_mib\x18\x03 \x01(\rR\asizeMib\x12#\n" +
-	"\revictable_mib\x18\x04 \x01(\rR\fevictableMib\"O\n" +
+	"\revictable_mib\x18\x04 \x01(\rR\fevictableMib\x12#\n" +
+	"\revery_seconds\x18\x05 \x01(\rR\feverySeconds\x12\x1c\n" +
+	"\tcapturing\x18\x06 \x01(\bR\tcapturing\"|\n" +
 	"\aConnect\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x12\n" +
 	"\x04dial\x18\x02 \x01(\x04R\x04dial\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\x03 \x01(\bR\n" +
-	"restricted\"\xf8\x01\n" +
+	"restricted\x12+\n" +
+	"\x05scope\x18\x04 \x01(\v2\x15.colloid.volume.ScopeR\x05scope\"R\n" +
+	"\x05Scope\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
+	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1b\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\xf8\x01\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x04host\x18\x02 \x01(\v2\x14.colloid.volume.HostH\x00R\x04host\x120\n" +
@@ -2173,7 +2753,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05lease\x18\x0f \x01(\x03R\x05lease\x12\x1a\n" +
 	"\bpristine\x18\x10 \x01(\bR\bpristine\x12\x18\n" +
 	"\aclosing\x18\x11 \x01(\bR\aclosing\x12\x17\n" +
-	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xdf\x01\n" +
+	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xa6\x02\n" +
 	"\aSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -2185,7 +2765,13 @@ const file_volume_proto_rawDesc = "" +
 	"\x06reason\x18\b \x01(\tR\x06reason\x12\x16\n" +
 	"\x06branch\x18\t \x01(\bR\x06branch\x12\x12\n" +
 	"\x04used\x18\n" +
-	" \x01(\bR\x04used\"\xea\x01\n" +
+	" \x01(\bR\x04used\x12+\n" +
+	"\x05label\x18\v \x01(\v2\x15.colloid.volume.LabelR\x05label\x12\x18\n" +
+	"\acontent\x18\f \x01(\fR\acontent\"E\n" +
+	"\x05Label\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\arelease\x18\x02 \x01(\rR\arelease\x12\x12\n" +
+	"\x04good\x18\x03 \x01(\bR\x04good\"\x97\x02\n" +
 	"\x06Header\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12.\n" +
@@ -2195,7 +2781,20 @@ const file_volume_proto_rawDesc = "" +
 	"\x05files\x18\x06 \x01(\x04R\x05files\x12\x1a\n" +
 	"\bmanifest\x18\a \x01(\fR\bmanifest\x12\x16\n" +
 	"\x06reason\x18\b \x01(\tR\x06reason\x12\x12\n" +
-	"\x04used\x18\t \x01(\bR\x04used\"2\n" +
+	"\x04used\x18\t \x01(\bR\x04used\x12+\n" +
+	"\x05label\x18\n" +
+	" \x01(\v2\x15.colloid.volume.LabelR\x05label\"\x8b\x01\n" +
+	"\x05Delta\x12\x16\n" +
+	"\x06header\x18\x01 \x01(\fR\x06header\x12\x12\n" +
+	"\x04base\x18\x02 \x01(\fR\x04base\x12*\n" +
+	"\x05parts\x18\x03 \x03(\v2\x14.colloid.volume.PartR\x05parts\x12\x18\n" +
+	"\aarchive\x18\x04 \x01(\fR\aarchive\x12\x10\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\"`\n" +
+	"\x04Part\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x14\n" +
+	"\x05chunk\x18\x02 \x01(\fR\x05chunk\x12\x16\n" +
+	"\x06offset\x18\x03 \x01(\rR\x06offset\x12\x16\n" +
+	"\x06length\x18\x04 \x01(\rR\x06length\"2\n" +
 	"\x04Span\x12\x16\n" +
 	"\x06writer\x18\x01 \x01(\x06R\x06writer\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x04R\x04last\"\xc6\x01\n" +
@@ -2215,7 +2814,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xe3\x02\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xde\x05\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -2229,7 +2828,21 @@ const file_volume_proto_rawDesc = "" +
 	"\x05usage\x18< \x01(\bR\x05usage\x12\x17\n" +
 	"\ano_undo\x18= \x01(\bR\x06noUndo\x12\x12\n" +
 	"\x04size\x18F \x01(\x04R\x04size\x12\x16\n" +
-	"\x06revert\x18G \x01(\tR\x06revert\"\x9d\x04\n" +
+	"\x06revert\x18G \x01(\tR\x06revert\x12\x16\n" +
+	"\x06reason\x18P \x01(\tR\x06reason\x12+\n" +
+	"\x05label\x18Q \x01(\v2\x15.colloid.volume.LabelR\x05label\x12\x14\n" +
+	"\x05since\x18R \x01(\x03R\x05since\x12 \n" +
+	"\vdestination\x18S \x01(\x06R\vdestination\x12\x12\n" +
+	"\x04base\x18T \x01(\fR\x04base\x12\x18\n" +
+	"\acontent\x18U \x01(\fR\acontent\x12\x14\n" +
+	"\x05paths\x18V \x03(\fR\x05paths\x12\x14\n" +
+	"\x05depth\x18W \x01(\rR\x05depth\x12\x16\n" +
+	"\x06source\x18X \x01(\tR\x06source\x12-\n" +
+	"\x12source_synchronous\x18Y \x01(\bR\x11sourceSynchronous\x12 \n" +
+	"\vdirectories\x18Z \x03(\tR\vdirectories\x12\x18\n" +
+	"\aproject\x18[ \x01(\tR\aproject\x12\x1f\n" +
+	"\vskip_checks\x18\\ \x01(\bR\n" +
+	"skipChecks\"\x95\x06\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -2247,10 +2860,23 @@ const file_volume_proto_rawDesc = "" +
 	"\aevicted\x18= \x01(\fR\aevicted\x12+\n" +
 	"\x05usage\x18> \x01(\v2\x15.colloid.volume.UsageR\x05usage\x12\x14\n" +
 	"\x05clean\x18? \x01(\bR\x05clean\x12\x12\n" +
-	"\x04copy\x18@ \x01(\tR\x04copy\x1a:\n" +
+	"\x04copy\x18@ \x01(\tR\x04copy\x12/\n" +
+	"\x06result\x18P \x01(\v2\x17.colloid.volume.SummaryR\x06result\x12\x1a\n" +
+	"\bcaptured\x18Q \x01(\x03R\bcaptured\x12\x14\n" +
+	"\x05found\x18R \x01(\bR\x05found\x12\x18\n" +
+	"\adamaged\x18S \x01(\bR\adamaged\x12\x1a\n" +
+	"\bverified\x18T \x01(\fR\bverified\x12*\n" +
+	"\x05files\x18U \x03(\v2\x14.colloid.volume.FileR\x05files\x121\n" +
+	"\apending\x18V \x01(\v2\x17.colloid.volume.SummaryR\apending\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x84\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"l\n" +
+	"\x04File\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
+	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x12\n" +
+	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x14\n" +
+	"\x05mtime\x18\x04 \x01(\x03R\x05mtime\x12\x12\n" +
+	"\x04link\x18\x05 \x01(\fR\x04link\"\x84\x01\n" +
 	"\x05Usage\x12\x1c\n" +
 	"\tsnapshots\x18\x01 \x01(\x04R\tsnapshots\x12\x1b\n" +
 	"\tdisk_free\x18\x02 \x01(\x04R\bdiskFree\x12\x1b\n" +
@@ -2268,7 +2894,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\xc0\x03\n" +
+	"\vROLE_DELETE\x10\x05*\xb3\x04\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -2290,7 +2916,12 @@ const file_volume_proto_rawDesc = "" +
 	"\x10OPERATION_DELETE\x10<\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10=\x12\x14\n" +
 	"\x10OPERATION_REPAIR\x10>\x12\x12\n" +
-	"\x0eOPERATION_COPY\x10FB\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
+	"\x0eOPERATION_COPY\x10F\x12\x13\n" +
+	"\x0fOPERATION_FILES\x10P\x12\x18\n" +
+	"\x14OPERATION_DIFFERENCE\x10Q\x12\x15\n" +
+	"\x11OPERATION_RECEIVE\x10R\x12\x14\n" +
+	"\x10OPERATION_VERIFY\x10S\x12\x15\n" +
+	"\x11OPERATION_PREPARE\x10TB\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
 
 var (
 	file_volume_proto_rawDescOnce sync.Once
@@ -2305,7 +2936,7 @@ func file_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_volume_proto_goTypes = []any{
 	(Role)(0),             // 0: colloid.volume.Role
 	(Operation)(0),        // 1: colloid.volume.Operation
@@ -2314,47 +2945,60 @@ var file_volume_proto_goTypes = []any{
 	(*History)(nil),       // 4: colloid.volume.History
 	(*HistoryStatus)(nil), // 5: colloid.volume.HistoryStatus
 	(*Connect)(nil),       // 6: colloid.volume.Connect
-	(*Event)(nil),         // 7: colloid.volume.Event
-	(*Host)(nil),          // 8: colloid.volume.Host
-	(*Dial)(nil),          // 9: colloid.volume.Dial
-	(*Status)(nil),        // 10: colloid.volume.Status
-	(*Summary)(nil),       // 11: colloid.volume.Summary
-	(*Header)(nil),        // 12: colloid.volume.Header
-	(*Span)(nil),          // 13: colloid.volume.Span
-	(*Entry)(nil),         // 14: colloid.volume.Entry
-	(*Xattr)(nil),         // 15: colloid.volume.Xattr
-	(*Live)(nil),          // 16: colloid.volume.Live
-	(*Request)(nil),       // 17: colloid.volume.Request
-	(*Reply)(nil),         // 18: colloid.volume.Reply
-	(*Usage)(nil),         // 19: colloid.volume.Usage
-	(*Note)(nil),          // 20: colloid.volume.Note
-	nil,                   // 21: colloid.volume.Desired.LimitsEntry
-	nil,                   // 22: colloid.volume.Reply.VolumesEntry
+	(*Scope)(nil),         // 7: colloid.volume.Scope
+	(*Event)(nil),         // 8: colloid.volume.Event
+	(*Host)(nil),          // 9: colloid.volume.Host
+	(*Dial)(nil),          // 10: colloid.volume.Dial
+	(*Status)(nil),        // 11: colloid.volume.Status
+	(*Summary)(nil),       // 12: colloid.volume.Summary
+	(*Label)(nil),         // 13: colloid.volume.Label
+	(*Header)(nil),        // 14: colloid.volume.Header
+	(*Delta)(nil),         // 15: colloid.volume.Delta
+	(*Part)(nil),          // 16: colloid.volume.Part
+	(*Span)(nil),          // 17: colloid.volume.Span
+	(*Entry)(nil),         // 18: colloid.volume.Entry
+	(*Xattr)(nil),         // 19: colloid.volume.Xattr
+	(*Live)(nil),          // 20: colloid.volume.Live
+	(*Request)(nil),       // 21: colloid.volume.Request
+	(*Reply)(nil),         // 22: colloid.volume.Reply
+	(*File)(nil),          // 23: colloid.volume.File
+	(*Usage)(nil),         // 24: colloid.volume.Usage
+	(*Note)(nil),          // 25: colloid.volume.Note
+	nil,                   // 26: colloid.volume.Desired.LimitsEntry
+	nil,                   // 27: colloid.volume.Reply.VolumesEntry
 }
 var file_volume_proto_depIdxs = []int32{
 	3,  // 0: colloid.volume.Command.desired:type_name -> colloid.volume.Desired
 	6,  // 1: colloid.volume.Command.connect:type_name -> colloid.volume.Connect
 	4,  // 2: colloid.volume.Command.history:type_name -> colloid.volume.History
 	0,  // 3: colloid.volume.Desired.role:type_name -> colloid.volume.Role
-	21, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
+	26, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
 	0,  // 5: colloid.volume.History.role:type_name -> colloid.volume.Role
-	8,  // 6: colloid.volume.Event.host:type_name -> colloid.volume.Host
-	10, // 7: colloid.volume.Event.status:type_name -> colloid.volume.Status
-	9,  // 8: colloid.volume.Event.dial:type_name -> colloid.volume.Dial
-	5,  // 9: colloid.volume.Event.history:type_name -> colloid.volume.HistoryStatus
-	11, // 10: colloid.volume.Status.head:type_name -> colloid.volume.Summary
-	13, // 11: colloid.volume.Header.lineage:type_name -> colloid.volume.Span
-	15, // 12: colloid.volume.Entry.xattrs:type_name -> colloid.volume.Xattr
-	1,  // 13: colloid.volume.Request.operation:type_name -> colloid.volume.Operation
-	11, // 14: colloid.volume.Reply.snapshots:type_name -> colloid.volume.Summary
-	20, // 15: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
-	22, // 16: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
-	19, // 17: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	7,  // 6: colloid.volume.Connect.scope:type_name -> colloid.volume.Scope
+	9,  // 7: colloid.volume.Event.host:type_name -> colloid.volume.Host
+	11, // 8: colloid.volume.Event.status:type_name -> colloid.volume.Status
+	10, // 9: colloid.volume.Event.dial:type_name -> colloid.volume.Dial
+	5,  // 10: colloid.volume.Event.history:type_name -> colloid.volume.HistoryStatus
+	12, // 11: colloid.volume.Status.head:type_name -> colloid.volume.Summary
+	13, // 12: colloid.volume.Summary.label:type_name -> colloid.volume.Label
+	17, // 13: colloid.volume.Header.lineage:type_name -> colloid.volume.Span
+	13, // 14: colloid.volume.Header.label:type_name -> colloid.volume.Label
+	16, // 15: colloid.volume.Delta.parts:type_name -> colloid.volume.Part
+	19, // 16: colloid.volume.Entry.xattrs:type_name -> colloid.volume.Xattr
+	1,  // 17: colloid.volume.Request.operation:type_name -> colloid.volume.Operation
+	13, // 18: colloid.volume.Request.label:type_name -> colloid.volume.Label
+	12, // 19: colloid.volume.Reply.snapshots:type_name -> colloid.volume.Summary
+	25, // 20: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
+	27, // 21: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
+	24, // 22: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
+	12, // 23: colloid.volume.Reply.result:type_name -> colloid.volume.Summary
+	23, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
+	12, // 25: colloid.volume.Reply.pending:type_name -> colloid.volume.Summary
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_volume_proto_init() }
@@ -2367,20 +3011,20 @@ func file_volume_proto_init() {
 		(*Command_Connect)(nil),
 		(*Command_History)(nil),
 	}
-	file_volume_proto_msgTypes[5].OneofWrappers = []any{
+	file_volume_proto_msgTypes[6].OneofWrappers = []any{
 		(*Event_Host)(nil),
 		(*Event_Status)(nil),
 		(*Event_Dial)(nil),
 		(*Event_History)(nil),
 	}
-	file_volume_proto_msgTypes[6].OneofWrappers = []any{}
+	file_volume_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_volume_proto_rawDesc), len(file_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   21,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -28,7 +28,7 @@ func (b *backupStreams) serve(request *stream.Stream) {
 	b.dropAbandoned()
 	isHarmless := request.Name() == api.BackupList || request.Name() == api.BackupNow
 	switch {
-	case !isHarmless && request.Name() != api.BackupRead:
+	case !isHarmless && request.Name() != api.BackupRead && request.Name() != api.BackupChain:
 		request.Reject(stream.ReasonNotFound)
 	case !isHarmless && !b.mayRestore(request.Peer()): // a backup has the secrets in plaintext
 		request.Reject(stream.ReasonRefused)

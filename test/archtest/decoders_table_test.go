@@ -41,7 +41,6 @@ var unfuzzed = map[string]string{
 	"meshd/volumes/backups Controller.hostOf": "passes its input to encoding/json",
 	"meshd/volumes/backups Controller.sync":   "passes its input to encoding/json",
 	"cli/backups unit.call":                   "passes its input to encoding/json",
-	"cli/backups copyArchive":                 "passes its input to archive/tar, and extracts nothing",
 
 	"meshd/cell/membership Controller.command": "needs a running cell; FuzzMembership in test/sim covers it",
 	"meshd/cell/membership parseRecord":        "needs a running cell; FuzzMembership in test/sim covers it",

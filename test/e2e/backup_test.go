@@ -108,7 +108,7 @@ func (f *backupFixture) backupFails(want string, arguments ...string) {
 
 func (f *backupFixture) now() (id string) {
 	f.t.Helper()
-	return strings.Fields(f.backup(0, "now"))[0]
+	return strings.Fields(f.backup(0, "now", "--full"))[0]
 }
 
 func (f *backupFixture) list() (backups []api.Backup) {
@@ -257,14 +257,14 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 	f.configure(f.destination, backupPassword)
 	f.awaitAlarm("backups", false)
 	f.fill("large", 200)
-	f.backupFails("is full", "now")
+	f.backupFails("is full", "now", "--full")
 	f.awaitAlarm("is full", true)
 	f.must(unix.Mount("", f.destination, "", unix.MS_REMOUNT, "size=1g"))
 
 	for victim, want := range map[string]string{
 		"restic": "killed", "backup": "closed the connection", "volumed": "incomplete",
 	} {
-		now := f.background(f.Cells[0], "backup", "now")
+		now := f.background(f.Cells[0], "backup", "now", "--full")
 		_, restic := f.awaitRestic("db-0.tar")
 		f.must(unix.Kill(restic, unix.SIGSTOP))
 		if victim == "restic" {
@@ -311,8 +311,16 @@ func TestAnotherHostTakesOverBackups(t *testing.T) {
 	const every = 15 * time.Second
 	f.configure(f.destination, backupPassword, "every "+every.String())
 
+	// Only a change leads to a backup.
+	change := func() {
+		for _, cell := range f.Running() {
+			_, _ = cell.Count(t.Context(), "POST", f.port) // only the owner answers
+		}
+	}
+
 	awaitBackups := func(count int) (backups []api.Backup) {
 		f.wait(fmt.Sprintf("%d complete backups", count), func(context.Context) error {
+			change()
 			time.Sleep(time.Second)
 			backups = slices.DeleteFunc(f.list(), func(b api.Backup) bool { return len(b.Missing) > 0 })
 			if len(backups) < count {
@@ -326,12 +334,13 @@ func TestAnotherHostTakesOverBackups(t *testing.T) {
 
 	backups := awaitBackups(3)
 	for i := range backups[1:] {
-		if gap := backups[i].Time.Sub(backups[i+1].Time); gap < every {
-			t.Errorf("two backups began within %v", gap)
+		if backups[i].Time.Truncate(every).Equal(backups[i+1].Time.Truncate(every)) {
+			t.Errorf("two backups began in one interval: %+v", backups)
 		}
 	}
 
-	worker, _ := f.awaitRestic("db-0.tar")
+	change()
+	worker, _ := f.awaitRestic("--stdin-filename=")
 	f.must(worker.PowerOff())
 	f.awaitStatus("the worker to be down", func(s *api.Status) bool {
 		return slices.ContainsFunc(s.Backups, func(h api.BackupHost) bool { return h.State == api.BackupDown })

@@ -45,7 +45,7 @@ func TestSyncVolumeThatIsOverHalfFullIsRestored(t *testing.T) {
 	f.volume(0, "restore", f.awaitSnapshot("before restore", 3))
 	f.expectTable(2)
 
-	f.must(os.Truncate(archive, 80<<20))
+	f.must(shellIn("/", "head -c 50M /dev/urandom >>"+archive))
 	f.withoutRestart(func() { f.expectRefusal("raise its size=", "volume", "import", "db", archive) })
 
 	// The damage shows only after the old files are gone.

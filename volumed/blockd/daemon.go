@@ -236,6 +236,9 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 	if v := d.volume(report.Group); v != nil && report.WantsVersions {
 		v.sendVersions(conn)
 		return
+	} else if v != nil && report.WantsWrites {
+		v.sendWrites(conn)
+		return
 	}
 
 	var link *mountdLink

@@ -49,6 +49,7 @@ type mount struct {
 
 	// changes counts the writes, and flushed those of them that are known to be durable.
 	changes, flushed uint64
+	session          uint64 // see holder.Writes
 }
 
 // serveHolder serves the holder of a volume or a view until its connection closes. It owns the two descriptors.
@@ -88,6 +89,7 @@ func refuse(conn holder.Conn) {
 
 func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
 	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report, isInherited: report.Reconnected && report.Mounted}
+	m.session = rand.Uint64() | 1
 	m.stage = memory[fuse.MemorySize:][:replica.StageSize(logSize)]
 	if !m.begin() {
 		return

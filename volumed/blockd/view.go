@@ -93,6 +93,18 @@ func (v *volume) sendVersions(conn holder.Conn) {
 	_ = conn.Send(holder.Order{}, int(file.Fd()))
 }
 
+// sendWrites tells a holder how often its device has been changed.
+func (v *volume) sendWrites(conn holder.Conn) {
+	var answer holder.Order
+	v.do(func() {
+		if m := v.mount; m != nil && !m.aborted {
+			answer.Writes = holder.Writes{Session: m.session, Count: m.changes}
+		}
+	})
+
+	_ = conn.Send(answer) // without it, a snapshot takes a view
+}
+
 func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
 	for ticks := time.Tick(time.Second); ; {
 		if m.scratch.room() < 0 { // the volumes need the space

@@ -59,6 +59,8 @@ type Store struct {
 	Reserve int64
 	// Faults counts the reads that returned ErrMissing.
 	Faults atomic.Int64
+	// Added counts the bytes of the new chunks that Put has stored. It belongs to the writer.
+	Added int64
 
 	directory string
 	pending   map[Hash]bool
@@ -120,12 +122,28 @@ func (s *Store) Put(data []byte) (Hash, error) {
 		os.Remove(s.incoming(h.String()))
 		return h, err
 	}
+
+	s.Added += int64(len(data))
+	return h, s.addPending(h)
+}
+
+// Take moves a chunk here from a store on the same file system. It is readable and durable after Flush.
+func (s *Store) Take(from *Store, h Hash) error {
+	if s.pending[h] || s.Has(h) {
+		return nil
+	}
+	if err := os.Rename(from.Path(h), s.incoming(h.String())); err != nil {
+		return err
+	}
+	return s.addPending(h)
+}
+
+func (s *Store) addPending(h Hash) error {
 	s.pending[h] = true
 	if len(s.pending) >= pendingMax {
-		return h, s.Flush()
+		return s.Flush()
 	}
-
-	return h, nil
+	return nil
 }
 
 // Flush makes the chunks of earlier calls to Put durable. If it fails, they must be put again.

@@ -96,7 +96,7 @@ func TestASnapshotSurvivesAPowerCut(t *testing.T) {
 	const orders = "the first order"
 	must(os.MkdirAll(before+"/live/data", 0o700))
 	must(os.WriteFile(before+"/live/data/orders", []byte(orders), 0o600))
-	_, err = r.Snapshot(t.Context(), nil, "")
+	_, err = r.Snapshot(t.Context(), nil, replica.Purpose{})
 	must(err)
 	want := r.Head().ID
 

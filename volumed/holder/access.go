@@ -21,6 +21,8 @@ type Request struct {
 	Check, NoUndo bool
 	// Revert turns a repair into writing back the copy that has this file name.
 	Revert string
+	// Count asks only for Grant.Writes, after a sync of the volume. It does not wait for other requests.
+	Count bool
 }
 
 // CopyPattern matches the names of the copies of a device in its group's directory. The star stands for a time.
@@ -37,6 +39,7 @@ type Grant struct {
 	Copy    string // the path of the device's copy
 	// Withheld is the number of blocks that the volume may not use, because of its hosts or its quota. A view does not show it.
 	Withheld uint64
+	Writes   Writes
 	// Versions describes a view, or is nil. It travels as a second descriptor.
 	Versions *Versions `json:"-"`
 }
@@ -60,6 +63,12 @@ func (c Conn) Access(request Request) (*os.File, Grant, error) {
 	}
 
 	return nil, grant, errors.New(grant.Problem)
+}
+
+// CountWrites syncs the holder's volume, and returns the count of the changes to its device, or zero after any failure.
+func (c Conn) CountWrites() Writes {
+	_, grant, _ := c.Access(Request{Count: true}) // the answer has no descriptor, which is an error for other requests
+	return grant.Writes
 }
 
 // Skip waits for a message and discards it. It returns an error once the connection is closed.

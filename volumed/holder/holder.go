@@ -39,6 +39,8 @@ type Report struct {
 	// WantsVersions makes the report a question. blockd answers with an empty Order, which carries the Versions of the
 	// group's open view, and closes the connection.
 	WantsVersions bool
+	// WantsWrites is like WantsVersions, but the answer is an Order with only Writes.
+	WantsWrites bool
 
 	Mount       uint64 // random; identifies the mount
 	Formatted   bool   // this holder has created a file system and flushed it
@@ -78,6 +80,13 @@ type Order struct {
 	WriteBack bool
 	// Discard asks the holder to discard the free blocks in a part of the device, unless it is empty.
 	Discard Range
+	Writes  Writes
+}
+
+// Writes counts the changes to a device. If two counts are equal and not zero, the device has not changed in between.
+type Writes struct {
+	Session uint64 // random; each mount, and each blockd that serves it, counts anew
+	Count   uint64
 }
 
 // Room is the space that a volume may take, in bytes.

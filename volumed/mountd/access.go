@@ -71,6 +71,11 @@ func (a *access) serve(conn holder.Conn) {
 		return
 	}
 
+	if request.Count {
+		_ = conn.Send(holder.Grant{Writes: a.countWrites()}) // the connection closes either way
+		return
+	}
+
 	closed := make(chan struct{})
 	go func() {
 		_ = conn.Skip()
@@ -201,16 +206,34 @@ func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
 // askVersions returns the descriptor of the holder.Versions of the view, or none. The view must be mounted, so that they
 // account for the replay of its journal.
 func (a *access) askVersions() []int {
+	_, descriptors := a.ask(holder.Report{WantsVersions: true}) // without them, a snapshot reads everything
+	return descriptors
+}
+
+// countWrites returns zero after a failure.
+func (a *access) countWrites() holder.Writes {
+	if self("sync", a.directory, "").Run() != nil {
+		return holder.Writes{}
+	}
+
+	answer, descriptors := a.ask(holder.Report{WantsWrites: true})
+	unixsock.Close(descriptors)
+	return answer.Writes
+}
+
+// ask sends blockd a question about the volume. The answer is empty after a failure.
+func (a *access) ask(question holder.Report) (answer holder.Order, descriptors []int) {
 	conn, err := holder.Dial(a.blockd)
 	if err != nil {
-		return nil
+		return answer, nil
 	}
 	defer conn.Close()
 
 	// Receive fails too if one of these does.
+	question.Group = filepath.Base(a.directory)
 	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
-	_ = conn.Send(holder.Report{Group: filepath.Base(a.directory), WantsVersions: true})
+	_ = conn.Send(question)
 
-	descriptors, _ := conn.Receive(&holder.Order{}) // without them, a snapshot reads everything
-	return descriptors
+	descriptors, _ = conn.Receive(&answer)
+	return answer, descriptors
 }

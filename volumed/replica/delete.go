@@ -75,6 +75,8 @@ func (r *Replica) Delete(id cas.Hash) error {
 		return err
 	}
 
+	r.Bookmarks.drop(func(_ string, b bookmark) bool { return b.ID == id })
+
 	// The files go first, because a full disk has no room for the tombstone.
 	err := r.remove(func(s *snapshot.Snapshot) bool { return s.ID == id })
 	if r.find(id) != nil {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"os"
 	"slices"
 	"time"
 
@@ -33,19 +32,10 @@ func OpenHistory(directory string) (*Replica, error) {
 	return r, nil
 }
 
-// Changed returns when this cell last added or deleted a snapshot, or else when it created the replica.
-func (r *Replica) Changed() time.Time {
-	info, err := os.Stat(r.path("snapshots"))
-	if err != nil {
-		return time.Time{}
-	}
-	return info.ModTime()
-}
-
 // Capture adds a snapshot of a tree that nothing writes to, unless it is automatic and nothing has changed. confirm must
 // report whether everything that was read from the tree was correct.
 // With the versions of a view, it reads only what has changed.
-func (r *Replica) Capture(ctx context.Context, tree string, versions *holder.Versions, reason string, confirm func() error) error {
+func (r *Replica) Capture(ctx context.Context, tree string, versions *holder.Versions, why Purpose, confirm func() error) error {
 	scanner := r.Blocks.scannerOf(tree, versions)
 	c, err := scanner.Take(ctx, nil)
 	if err == nil {
@@ -58,16 +48,17 @@ func (r *Replica) Capture(ctx context.Context, tree string, versions *holder.Ver
 	if scanner.Blocks != nil {
 		defer r.Blocks.save(scanner.Blocks) // the snapshot has the first claim to the disk
 	}
-	if head := r.Head(); reason == "" && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
+	if head := r.Head(); volumepb.IsAutomatic(why.Reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return nil
 	}
 
-	return r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest, Reason: reason})
+	return r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
+		Reason: why.Reason, Label: why.Label})
 }
 
-// retained returns the snapshots of a history that are worth keeping: the hourly and daily ones, the newest keep
-// scheduled ones, and the newest manual ones. The result does not depend on the cell, so no cell copies a snapshot that
-// it would delete again. A keep of 0 retains everything.
+// retained returns the snapshots of a history that are worth keeping: the frequent, hourly and daily ones, those of
+// releases, the newest keep scheduled ones, and the newest manual ones. The result does not depend on the cell, so no cell
+// copies a snapshot that it would delete again. A keep of 0 retains everything.
 func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]bool {
 	all := slices.Concat(lists...)
 	slices.SortFunc(all, func(a, b *volumepb.Summary) int {
@@ -75,14 +66,17 @@ func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]
 	})
 	all = slices.CompactFunc(all, func(a, b *volumepb.Summary) bool { return bytes.Equal(a.Id, b.Id) })
 	retained := historyOf(all, r.HistoryHours)
+	maps.Copy(retained, frequentOf(all))
+	maps.Copy(retained, releasesOf(all))
 	var scheduled, manual int
 
 	for _, s := range all {
 		var isRecent bool
-		if volumepb.IsManual(s.Reason) {
+		switch {
+		case volumepb.IsManual(s.Reason):
 			manual++
 			isRecent = manual <= max(keep, manualMin)
-		} else {
+		case volumepb.IsAutomatic(s.Reason):
 			scheduled++
 			isRecent = scheduled <= keep
 		}
@@ -179,9 +173,10 @@ func (r *Replica) CopySnapshot(peer Peer, id cas.Hash) error {
 	return r.add(s)
 }
 
-// Repeat records a snapshot again as the head. With a reason it counts as a manual one, which no cell evicts.
-func (r *Replica) Repeat(s *snapshot.Snapshot, reason string) error {
-	return r.extend(&volumepb.Header{Time: s.Time, Bytes: s.Bytes, Files: s.Files, Manifest: s.Manifest, Reason: reason})
+// Repeat records the files of a snapshot again as the head, and as those of a time in Unix nanoseconds.
+func (r *Replica) Repeat(s *snapshot.Snapshot, time int64, why Purpose) error {
+	return r.extend(&volumepb.Header{Time: time, Bytes: s.Bytes, Files: s.Files, Manifest: s.Manifest, Reason: why.Reason,
+		Label: why.Label})
 }
 
 // ErrNotEmpty is returned for a conversion into a volume that has data.
@@ -209,7 +204,7 @@ func (r *Replica) Adopt(peer Peer, last cas.Hash) error {
 			err = r.checkRestorable(s)
 		}
 		if err == nil {
-			err = r.Repeat(s, s.Reason)
+			err = r.Repeat(s, s.Time, Purpose{s.Reason, s.Label})
 		}
 
 		if err != nil || id == last {

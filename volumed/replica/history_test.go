@@ -18,7 +18,7 @@ func openHistory(t *testing.T) *Replica {
 func capture(t *testing.T, r *Replica, version, reason string) {
 	view := open(t, t.TempDir())
 	write(t, view, version)
-	must(t, r.Capture(t.Context(), view.path("live"), nil, reason, func() error { return nil }))
+	must(t, r.Capture(t.Context(), view.path("live"), nil, Purpose{Reason: reason}, func() error { return nil }))
 }
 
 func TestHistoriesOfSuccessiveOwnersMerge(t *testing.T) {
@@ -67,7 +67,7 @@ func TestAViewThatFailedIsNoSnapshot(t *testing.T) {
 	r, view := openHistory(t), open(t, t.TempDir())
 	write(t, view, "1")
 	failure := errors.New("the device has failed")
-	if err := r.Capture(t.Context(), view.path("live"), nil, "manual", func() error { return failure }); err != failure || r.Head() != nil {
+	if err := r.Capture(t.Context(), view.path("live"), nil, Purpose{Reason: "manual"}, func() error { return failure }); err != failure || r.Head() != nil {
 		t.Fatalf("got %v and the snapshot %v", err, r.Head())
 	}
 }

@@ -2,6 +2,7 @@
 //
 //	live/       one directory for each volume, on the owner only
 //	snapshots/  headers, named by their hash
+//	bookmarks/  headers that are kept apart from the history, named by their purpose
 //	chunks/     the chunk store
 //	tmp/        unfinished work, deleted at startup
 //
@@ -44,6 +45,8 @@ const notesMax = 100
 type Replica struct {
 	Store  *cas.Store
 	Blocks BlockFile
+	// Bookmarks keeps snapshots for restores and backups.
+	Bookmarks Bookmarks
 	// Progress counts the bytes that were chunked, received, verified or unpacked.
 	Progress atomic.Uint64
 	// Protect makes Prune keep earlier heads, which a hostile owner could otherwise push out with new snapshots.
@@ -68,6 +71,7 @@ type Replica struct {
 	snapshots []*snapshot.Snapshot // newest first
 	successor *snapshot.Snapshot   // the owner's head when this replica retired; only its header is here
 	pins      map[cas.Hash]int
+	pinned    map[cas.Hash]*snapshot.Snapshot // those of pins that only a bookmark has kept
 	notes     []*volumepb.Note
 	deleted   tombstones // by an operator
 	evicted   tombstones // for lack of space
@@ -76,6 +80,7 @@ type Replica struct {
 // Open opens or creates a replica.
 func Open(directory string) (_ *Replica, err error) {
 	r := &Replica{directory: directory, writer: rand.Uint64(), pins: map[cas.Hash]int{}}
+	r.pinned = map[cas.Hash]*snapshot.Snapshot{}
 	r.Blocks = BlockFile{replica: r}
 
 	// Host processes reach their volumes through this directory.
@@ -115,6 +120,7 @@ func Open(directory string) (_ *Replica, err error) {
 	r.deleted, _ = disk.ReadRecord(r.path(fileDeleted))
 	r.evicted, _ = disk.ReadRecord(r.path(fileEvicted))
 
+	r.Bookmarks.load(r)
 	return r, r.loadHeaders()
 }
 
@@ -205,7 +211,11 @@ func (r *Replica) Pin(id cas.Hash) (s *snapshot.Snapshot, release func(), err er
 
 	s = r.find(id)
 	if s == nil {
-		return nil, nil, fmt.Errorf("%w: %.12s", ErrNoSnapshot, id)
+		s = r.Bookmarks.find(id)
+		if s == nil {
+			return nil, nil, fmt.Errorf("%w: %.12s", ErrNoSnapshot, id)
+		}
+		r.pinned[id] = s
 	}
 
 	r.pins[id]++
@@ -215,6 +225,7 @@ func (r *Replica) Pin(id cas.Hash) (s *snapshot.Snapshot, release func(), err er
 		r.pins[id]--
 		if r.pins[id] == 0 {
 			delete(r.pins, id)
+			delete(r.pinned, id)
 		}
 	}, nil
 }
@@ -412,7 +423,7 @@ func (r *Replica) install(tree string) error {
 // Replace snapshots the unused live directory, swaps tree in, and snapshots that.
 func (r *Replica) Replace(ctx context.Context, tree, undoReason string) error {
 	if r.HasLive() {
-		if _, err := r.Snapshot(ctx, nil, undoReason); err != nil {
+		if _, err := r.Snapshot(ctx, nil, Purpose{Reason: undoReason}); err != nil {
 			return err
 		}
 	}
@@ -421,22 +432,28 @@ func (r *Replica) Replace(ctx context.Context, tree, undoReason string) error {
 		return err
 	}
 
-	_, err := r.Snapshot(context.WithoutCancel(ctx), nil, "")
+	_, err := r.Snapshot(context.WithoutCancel(ctx), nil, Purpose{})
 	return err
 }
 
+// Purpose is why a snapshot is taken. The zero value is the schedule.
+type Purpose struct {
+	Reason string
+	Label  *volumepb.Label // may be nil
+}
+
 // Snapshot captures the live directory. It adds no automatic snapshot if nothing has changed.
-func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) (*snapshot.Capture, error) {
+func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, why Purpose) (*snapshot.Capture, error) {
 	c, err := r.scanner.Take(ctx, freeze)
 	if err != nil {
 		return c, r.withShortage(ctx, r.path("live"), err)
 	}
-	if head := r.Head(); !volumepb.IsManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
+	if head := r.Head(); volumepb.IsAutomatic(why.Reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return c, nil
 	}
 
 	err = r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
-		Reason: reason})
+		Reason: why.Reason, Label: why.Label})
 	if err != nil {
 		r.scanner.Forget()
 	}
@@ -451,7 +468,7 @@ func (r *Replica) dropLive(ctx context.Context) error {
 	}
 
 	if !r.Sealed() {
-		if _, err := r.Snapshot(ctx, nil, ""); err != nil {
+		if _, err := r.Snapshot(ctx, nil, Purpose{}); err != nil {
 			return err
 		}
 	}

@@ -51,7 +51,7 @@ func write(t *testing.T, r *Replica, version string) {
 
 func commit(t *testing.T, r *Replica, version, reason string) *snapshot.Snapshot {
 	write(t, r, version)
-	_, err := r.Snapshot(t.Context(), nil, reason)
+	_, err := r.Snapshot(t.Context(), nil, Purpose{Reason: reason})
 	must(t, err)
 	return r.Head()
 }
@@ -275,7 +275,7 @@ func TestRepair(t *testing.T) {
 	}
 
 	a.Repair(slices.Values([]Peer{}))
-	_, err := a.Snapshot(t.Context(), nil, "") // the live directory still has the file
+	_, err := a.Snapshot(t.Context(), nil, Purpose{}) // the live directory still has the file
 	must(t, err, b.Repair(peers))
 }
 
@@ -283,7 +283,7 @@ func TestRepair(t *testing.T) {
 func TestFullDiskKeepsTheLastSnapshot(t *testing.T) {
 	a, b := failedOver(t, t.TempDir())
 	a.Store.Reserve = unlimited
-	if _, err := a.Snapshot(t.Context(), nil, ""); !errors.Is(err, disk.ErrFull) {
+	if _, err := a.Snapshot(t.Context(), nil, Purpose{}); !errors.Is(err, disk.ErrFull) {
 		t.Fatal(err)
 	}
 	if err := a.Follow(t.Context(), dial(t, b, unlimited), b.Head().ID); !errors.Is(err, disk.ErrFull) {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -16,6 +18,9 @@ import (
 const (
 	manualMin = 8 // the least number of manual snapshots that are retained
 	exitsMax  = 2 // the number of snapshots with volumepb.ReasonExit that are retained
+
+	frequentFor = 2 * time.Hour
+	releasesFor = 7 * day
 )
 
 // diverged reports whether s is not an ancestor of the newest known snapshot.
@@ -59,15 +64,16 @@ func (r *Replica) History() *volumepb.Reply {
 }
 
 // Prune deletes old snapshots and unreferenced chunks. It retains all branches, the committed snapshot, the hourly and
-// daily history, and the newest few of each kind: keep scheduled ones, manual ones, those that followed an exit and
-// those that undo a restore or an import. A search for the right snapshot takes many restores, so the last kind is also
-// retained for a day before the newest of its kind.
+// daily history, those of releases, and the newest few of each kind: keep scheduled ones, manual ones, those that followed
+// an exit and those that undo a restore or an import. A search for the right snapshot takes many restores, so the last kind
+// is also retained for a day before the newest of its kind.
 // The kinds are counted separately so that a workload that crashes in a loop cannot push out the others.
 func (r *Replica) Prune(keep int, committed cas.Hash) error {
 	var scheduled, manual, exits, undos int
 	var newestUndo int64
 	var newer *snapshot.Snapshot
 	protected, history := r.protected(time.Now()), historyOf(r.History().Snapshots, r.HistoryHours)
+	releases := releasesOf(r.History().Snapshots)
 
 	return r.remove(func(s *snapshot.Snapshot) bool {
 		if protected[s.ID] {
@@ -82,6 +88,8 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 		newer = s
 		var surplus bool
 		switch {
+		case s.Reason == volumepb.ReasonBeforeRelease:
+			surplus = !releases[s.ID]
 		case volumepb.IsUndo(s.Reason):
 			undos++
 			newestUndo = max(newestUndo, s.Time)
@@ -127,6 +135,48 @@ func historyOf(snapshots []*volumepb.Summary, hours int) map[cas.Hash]bool {
 
 	if hours > 24 {
 		pick(day, (hours+23)/24)
+	}
+
+	return selected
+}
+
+// frequentOf selects the last snapshot of each five minutes in the two hours before the newest. The snapshots are given
+// newest first.
+func frequentOf(snapshots []*volumepb.Summary) map[cas.Hash]bool {
+	const period = workload.SyncEveryDefault * time.Second
+
+	selected, seen := map[cas.Hash]bool{}, map[int64]bool{}
+	for _, s := range snapshots {
+		n := s.Time / int64(period)
+		isRecent := time.Duration(snapshots[0].Time-s.Time).Abs() < frequentFor
+		if isRecent && s.Reason == volumepb.ReasonScheduled && !seen[n] {
+			seen[n] = true
+			selected[cas.HashOf(s.Id)] = true
+		}
+	}
+
+	return selected
+}
+
+// releasesOf selects the snapshots of the releases that a project retains, which are the newest few and the last good one.
+// Each lasts for a week, counted up to the newest snapshot. The snapshots are given newest first.
+func releasesOf(snapshots []*volumepb.Summary) map[cas.Hash]bool {
+	selected := map[cas.Hash]bool{}
+	var count int
+	var hasGood bool
+
+	for _, s := range snapshots {
+		if s.Reason != volumepb.ReasonBeforeRelease || s.Branch {
+			continue
+		}
+
+		count++
+		isLastGood := s.Label.GetGood() && !hasGood
+		hasGood = hasGood || isLastGood
+		isRecent := time.Duration(snapshots[0].Time-s.Time) < releasesFor
+		if isRecent && (count <= api.ReleasesRetained || isLastGood) {
+			selected[cas.HashOf(s.Id)] = true
+		}
 	}
 
 	return selected
@@ -235,7 +285,7 @@ func (r *Replica) remove(selected func(*snapshot.Snapshot) bool) error {
 	return r.Store.Sweep(marks)
 }
 
-// mark returns the chunks that some snapshots, the held one or the scanner refer to.
+// mark returns the chunks that some snapshots, the held one, the bookmarks or the scanner refer to.
 func (r *Replica) mark(snapshots []*snapshot.Snapshot) (cas.Marks, error) {
 	if r.held != nil {
 		snapshots = append(slices.Clip(snapshots), r.held)
@@ -243,6 +293,7 @@ func (r *Replica) mark(snapshots []*snapshot.Snapshot) (cas.Marks, error) {
 
 	marks := cas.Marks{}
 	r.scanner.Mark(marks)
+	r.Bookmarks.mark(marks)
 	for _, s := range snapshots {
 		if err := r.chunks(s, func(h cas.Hash, _ []byte) error { marks.Add(h); return nil }); err != nil {
 			return nil, fmt.Errorf("collect garbage: snapshot %.12s: %w", s.ID, err)

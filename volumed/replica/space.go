@@ -24,9 +24,14 @@ func (r *Replica) historyRoom() (room, floor int64) {
 		return 0, 0
 	}
 
-	// The floor keeps its distance from a reserve that host policy sets.
-	floor = diskbudget.History.Of(d.Total) - diskbudget.Snapshots.Of(d.Total) + disk.Reserve(d, r.Store.Reserve)
+	floor = HistoryFloor(d, r.Store.Reserve)
 	return d.Free - floor, floor
+}
+
+// HistoryFloor returns the free bytes below which a disk loses old snapshots. It keeps its distance from a reserve that host
+// policy sets.
+func HistoryFloor(d diskbudget.Disk, reserve int64) int64 {
+	return diskbudget.History.Of(d.Total) - diskbudget.Snapshots.Of(d.Total) + disk.Reserve(d, reserve)
 }
 
 // IsShort reports whether the disk is so full that old automatic snapshots give way.
@@ -42,8 +47,9 @@ func (r *Replica) Hold(s *snapshot.Snapshot) (release func()) {
 }
 
 // Evictable returns the snapshots that may give way on a full disk, in that order, and the bytes that only they take.
-// Those are the automatic ones, except the newest, the committed one, branches, and any that is pinned or an anchor. It
-// returns none if they are too small to matter, so that a large volume does not cost the small ones their history.
+// Those are the automatic ones, then those of releases, and last of all that of the last good release. The newest, the
+// committed one, branches, and any that is pinned or an anchor stay. It returns none if they are too small to matter, so
+// that a large volume does not cost the small ones their history.
 func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	if r.Undeletable {
 		return nil, 0
@@ -51,7 +57,8 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 
 	protected := r.protected(time.Now())
 	anchors := r.latestAt(time.Now(), isAnchor)
-	var lastResort []cas.Hash
+	releases := releasesOf(r.History().Snapshots)
+	var ofReleases, lastResort, lastGood []cas.Hash
 	var kept []*snapshot.Snapshot
 	r.mutex.Lock()
 	for i, s := range slices.Backward(r.snapshots) {
@@ -60,15 +67,19 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 		switch {
 		case isNeeded || isOperators || anchors[s.ID]:
 			kept = append(kept, s)
+		case releases[s.ID] && s.Label.GetGood() && !slices.ContainsFunc(r.snapshots[:i], endsGoodRelease):
+			lastGood = append(lastGood, s.ID)
 		case protected[s.ID]:
 			lastResort = append(lastResort, s.ID)
+		case releases[s.ID]:
+			ofReleases = append(ofReleases, s.ID)
 		default:
 			ids = append(ids, s.ID)
 		}
 	}
 	r.mutex.Unlock()
 
-	ids = append(ids, lastResort...)
+	ids = slices.Concat(ids, ofReleases, lastResort, lastGood)
 	if len(ids) == 0 {
 		return nil, 0
 	}
@@ -95,6 +106,10 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	return ids, bytes
 }
 
+func endsGoodRelease(s *snapshot.Snapshot) bool {
+	return s.Reason == volumepb.ReasonBeforeRelease && s.Label.GetGood()
+}
+
 // chunkSize returns 0 for a chunk that is missing.
 func (r *Replica) chunkSize(h cas.Hash) int64 {
 	info, err := os.Stat(r.Store.Path(h))
@@ -112,8 +127,11 @@ func (r *Replica) evict(ids ...cas.Hash) error {
 	return err
 }
 
-// Trim evicts the oldest snapshots for as long as the disk is short of space.
+// Trim removes expired bookmarks, and evicts the oldest snapshots for as long as the disk is short of space.
 func (r *Replica) Trim() error {
+	if err := r.Bookmarks.expire(); err != nil {
+		return err
+	}
 	if !r.IsShort() {
 		return nil
 	}
@@ -175,7 +193,11 @@ func (r *Replica) WithRoom(work func() error) error {
 			return err
 		}
 
+		// The next backup then needs a new archive, which is better than no new snapshot.
 		ids, bytes := r.Evictable()
+		if len(ids) == 0 && r.Bookmarks.dropBases() {
+			continue
+		}
 		if len(ids) == 0 {
 			return err
 		}

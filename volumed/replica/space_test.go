@@ -41,7 +41,9 @@ func captureBytes(t *testing.T, r *Replica, size int, reason string) error {
 	table := make([]byte, size)
 	rand.Read(table)
 	must(t, os.Mkdir(tree+"/data", 0o755), os.WriteFile(tree+"/data/table", table, 0o644))
-	return r.WithRoom(func() error { return r.Capture(t.Context(), tree, nil, reason, func() error { return nil }) })
+	return r.WithRoom(func() error {
+		return r.Capture(t.Context(), tree, nil, Purpose{Reason: reason}, func() error { return nil })
+	})
 }
 
 func fillDisk(r *Replica) { os.WriteFile(r.path("filler"), make([]byte, 2<<20), 0o600) }

@@ -61,16 +61,14 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 		if q.Usage {
 			reply.Usage, err = r.Usage()
 		}
-	case volumepb.Operation_OPERATION_HEADER, volumepb.Operation_OPERATION_EXPORT:
+	case volumepb.Operation_OPERATION_HEADER, volumepb.Operation_OPERATION_EXPORT, volumepb.Operation_OPERATION_FILES,
+		volumepb.Operation_OPERATION_DIFFERENCE:
 		s, release, err := r.Pin(cas.HashOf(q.Snapshot))
 		if err != nil {
 			return nil, err
 		}
 		hold(release)
-		if q.Operation == volumepb.Operation_OPERATION_EXPORT {
-			return reply, s.Export(r.Store, conn)
-		}
-		reply.Data = s.Raw
+		return reply, r.serveSnapshot(conn, q, s, reply)
 	case volumepb.Operation_OPERATION_CHUNKS:
 		buffer := new(cas.Buffer)
 		for h := range slices.Chunk(q.Data, cas.HashSize) {
@@ -91,6 +89,31 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 	}
 
 	return reply, err
+}
+
+func (r *Replica) serveSnapshot(conn *volumepb.Conn, q *volumepb.Request, s *snapshot.Snapshot, reply *volumepb.Reply) error {
+	switch q.Operation {
+	case volumepb.Operation_OPERATION_EXPORT:
+		return s.Export(r.Store, conn, q.Paths...)
+	case volumepb.Operation_OPERATION_FILES:
+		return s.List(r.Store, q.Paths, int(q.Depth), func(files []*volumepb.File) error {
+			return conn.Send(&volumepb.Reply{Files: files})
+		})
+	case volumepb.Operation_OPERATION_DIFFERENCE:
+		if len(q.Base) == 0 {
+			return s.WriteIndex(r.Store, conn)
+		}
+
+		base, release, err := r.Pin(r.Bookmarks.WithContent(cas.HashOf(q.Base)))
+		if err != nil {
+			return err
+		}
+		defer release()
+		return s.WriteDifference(r.Store, base, conn)
+	}
+
+	reply.Data = s.Raw
+	return nil
 }
 
 // download stores chunks durably and removes them from wanted. Whatever arrived before an error is kept, so the next
@@ -257,8 +280,8 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	return err
 }
 
-// historyMissingFrom returns the manual, hourly and daily snapshots of this replica that a peer would retain if it had
-// them.
+// historyMissingFrom returns the snapshots of this replica, other than recent scheduled ones, that a peer would retain if
+// it had them.
 func (r *Replica) historyMissingFrom(theirs []*volumepb.Summary) map[cas.Hash]bool {
 	missing := map[cas.Hash]bool{}
 	all := slices.Clone(theirs)
@@ -271,6 +294,7 @@ func (r *Replica) historyMissingFrom(theirs []*volumepb.Summary) map[cas.Hash]bo
 	// The sort is stable, so the peer's copy wins if a new owner has recorded a snapshot again.
 	slices.SortStableFunc(all, func(a, b *volumepb.Summary) int { return cmp.Compare(b.Time, a.Time) })
 	timed, counts := historyOf(all, r.HistoryHours), map[string]int{}
+	maps.Copy(timed, releasesOf(all))
 	for _, s := range all {
 		retained := timed[cas.HashOf(s.Id)]
 		if volumepb.IsManual(s.Reason) && !s.Branch {

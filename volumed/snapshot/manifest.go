@@ -36,6 +36,8 @@ const (
 	expansionMax   = 4
 	// LineageMax is the number of owners that a header remembers. Older snapshots count as branches.
 	LineageMax = 256
+	// LabelMax is the length of the longest ID in a label, in bytes.
+	LabelMax = 64
 )
 
 // Snapshot is a decoded header.
@@ -56,7 +58,7 @@ func ParseHeader(raw []byte) (*Snapshot, error) {
 	}
 
 	validLineage := len(s.Lineage) > 0 && len(s.Lineage) <= LineageMax
-	if !validLineage || len(s.Reason) > 64 || !Extents(s.Manifest).valid() {
+	if !validLineage || len(s.Reason) > 64 || len(s.Label.GetId()) > LabelMax || !Extents(s.Manifest).valid() {
 		return nil, errors.New("invalid snapshot header")
 	}
 
@@ -78,9 +80,14 @@ func (s *Snapshot) Summary() *volumepb.Summary {
 	if s == nil {
 		return nil
 	}
+
+	content := s.Content()
 	return &volumepb.Summary{Id: s.ID[:], Epoch: s.Epoch, Cell: s.Cell, Number: s.Span().Last, Time: s.Time,
-		Bytes: s.Bytes, Files: s.Files, Reason: s.Reason, Used: s.Used}
+		Bytes: s.Bytes, Files: s.Files, Reason: s.Reason, Used: s.Used, Label: s.Label, Content: content[:]}
 }
+
+// Content identifies the snapshot's files. Unlike its ID, it does not depend on when, where or why it was taken.
+func (s *Snapshot) Content() cas.Hash { return cas.Sum(s.Manifest) }
 
 // Extents is the encoded content of a file: see volumepb.Entry.
 type Extents []byte
@@ -147,6 +154,16 @@ func (e extent) load(store *cas.Store, buffer *cas.Buffer) ([]byte, error) {
 	return data, err
 }
 
+// regions returns the parts of the file that are not holes.
+func (x Extents) regions() (regions []region) {
+	for e := range x.all {
+		if !e.hole() {
+			regions = append(regions, region{e.offset, e.length})
+		}
+	}
+	return regions
+}
+
 // extentReader reads the content of a file from a store.
 type extentReader struct {
 	store   *cas.Store
@@ -184,6 +201,23 @@ func (r *extentReader) Read(p []byte) (n int, err error) {
 	n = copy(p, r.data)
 	r.data = r.data[n:]
 	return n, nil
+}
+
+// skip passes over bytes. Unlike Read, it takes no time for a hole.
+func (r *extentReader) skip(bytes int64) error {
+	for bytes > 0 {
+		zeros := min(r.zeros, bytes)
+		r.zeros -= zeros
+		bytes -= zeros
+
+		n, err := io.CopyN(io.Discard, r, min(bytes, int64(max(len(r.data), 1))))
+		if err != nil {
+			return err
+		}
+		bytes -= n
+	}
+
+	return nil
 }
 
 // Walk calls visit for each validated entry of the manifest and stops at the first error.

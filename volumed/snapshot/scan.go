@@ -109,11 +109,15 @@ func (s *Scanner) Mark(marks cas.Marks) {
 	}
 }
 
+func newChunker() (*chunkers.Chunker, error) {
+	sizes := &chunkers.ChunkerOpts{MinSize: 16 << 10, NormalSize: 64 << 10, MaxSize: cas.ChunkMax}
+	return chunkers.NewChunker("fastcdc-v1.0.0", nil, sizes)
+}
+
 // Take stores the tree durably. A nil freeze promises that nothing writes to it.
 func (s *Scanner) Take(ctx context.Context, freeze Freezer) (capture *Capture, err error) {
 	s.buffer = make([]byte, 64<<10)
-	s.chunker, err = chunkers.NewChunker("fastcdc-v1.0.0", nil,
-		&chunkers.ChunkerOpts{MinSize: 16 << 10, NormalSize: 64 << 10, MaxSize: cas.ChunkMax})
+	s.chunker, err = newChunker()
 	err = errors.Join(err, disk.RemoveAll(s.scratch))
 	if err != nil {
 		return nil, err

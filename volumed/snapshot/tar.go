@@ -49,37 +49,49 @@ func (o *Omissions) finish(archive *tar.Writer) error {
 	return o
 }
 
-// Export writes a snapshot as a tar archive with one top-level directory for each volume. It may return *Omissions.
-func (s *Snapshot) Export(store *cas.Store, w io.Writer) error {
-	archive, r := tar.NewWriter(w), &extentReader{store: store}
+// Export writes a snapshot as a tar archive with one top-level directory for each volume. With paths, the archive has
+// only those files and directories. It may return *Omissions.
+func (s *Snapshot) Export(store *cas.Store, w io.Writer, paths ...[]byte) error {
+	archive := newArchiveWriter(w)
+	r := &extentReader{store: store}
 	omitted := &Omissions{}
-	err := s.Walk(store, func(e *volumepb.Entry) error {
+
+	err := s.WalkPaths(store, paths, func(e *volumepb.Entry) (err error) {
 		omitted.note(e)
-		if isDevice(e.Mode) {
-			return nil
+		switch h := tarHeader(e); {
+		case isDevice(e.Mode):
+		case h.Typeflag == tar.TypeReg:
+			err = exportFile(archive, h, r, e.Extents)
+		default:
+			err = archive.WriteHeader(h)
 		}
 
-		h := tarHeader(e)
-		if h.Typeflag == tar.TypeReg {
-			r.extents = e.Extents
-			h.Size, _ = r.extents.size()
-		}
-
-		err := archive.WriteHeader(h)
-		if err == nil {
-			_, err = io.Copy(archive, r)
-		}
 		if err != nil {
 			return fmt.Errorf("%q: %w", e.Path, err)
 		}
-
 		return nil
 	})
 	if err != nil {
 		return err
 	}
 
-	return omitted.finish(archive)
+	return omitted.finish(archive.Writer)
+}
+
+func exportFile(archive *archiveWriter, h *tar.Header, r *extentReader, extents Extents) error {
+	r.extents, r.data, r.zeros = extents, nil, 0
+	h.Size, _ = extents.size()
+
+	var position int64
+	return archive.writeFile(h, extents.regions(), func(part region) error {
+		if err := r.skip(part.offset - position); err != nil {
+			return err
+		}
+
+		position = part.end()
+		_, err := io.CopyN(archive, r, part.length)
+		return err
+	})
 }
 
 // tarHeader describes an entry, except for the size of a regular file.

@@ -1,7 +1,6 @@
 package snapshot
 
 import (
-	"archive/tar"
 	"context"
 	"hash/maphash"
 	"io"
@@ -19,7 +18,7 @@ import (
 // It may return *Omissions.
 func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() error) error {
 	const xattrSizeMax = 64 << 10
-	t := &treeExport{archive: tar.NewWriter(w), links: map[uint64]string{}, buffer: make([]byte, xattrSizeMax)}
+	t := &treeExport{archive: newArchiveWriter(w), links: map[uint64]string{}, buffer: make([]byte, xattrSizeMax)}
 	walker := &pass{Scanner: &Scanner{seed: maphash.MakeSeed()}}
 	if err := walker.walkRoot(ctx, root, t.add); err != nil {
 		return err
@@ -28,11 +27,11 @@ func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() er
 		return err
 	}
 
-	return t.omitted.finish(t.archive)
+	return t.omitted.finish(t.archive.Writer)
 }
 
 type treeExport struct {
-	archive *tar.Writer
+	archive *archiveWriter
 	links   map[uint64]string // the first path of each inode with several
 	buffer  []byte
 	omitted Omissions
@@ -78,11 +77,18 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		t.links[stat.Ino] = path
 	}
 
-	header.Size = stat.Size
-	if err := t.archive.WriteHeader(header); err != nil {
+	var regions []region
+	err = dataRanges(file, stat.Size, func(offset, length int64) error {
+		regions = append(regions, region{offset, length})
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 
-	_, err = io.CopyN(t.archive, file, stat.Size)
-	return err
+	header.Size = stat.Size
+	return t.archive.writeFile(header, regions, func(part region) error {
+		_, err := io.CopyN(t.archive, io.NewSectionReader(file, part.offset, part.length), part.length)
+		return err
+	})
 }

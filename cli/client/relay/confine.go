@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"colloid.net/internal/trust"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
@@ -192,5 +193,28 @@ func (c *confined) allowsFrame(code api.Code, payload []byte) bool {
 	}
 
 	open, err := api.ParseStreamOpen(payload)
+	if err == nil && open.Kind == api.StreamVolume {
+		return c.allowsVolumeStream(open.Name)
+	}
 	return err == nil && slices.Contains(deployStreams, open.Kind) && c.hasWorkload(open.Name)
 }
+
+// allowsVolumeStream accepts only the names that make volumed confine a stream to the volumes in them.
+func (c *confined) allowsVolumeStream(name string) bool {
+	switch prefix, volume, source := api.SplitVolumeStream(name); prefix {
+	case api.VolumeStreamList, api.VolumeStreamCopy:
+		return c.mayCopy(volume)
+	case api.VolumeStreamOwn:
+		return c.hasVolume(volume) && (source == "" || c.mayCopy(source))
+	}
+	return false
+}
+
+// hasVolume leaves out the slot, or the project db would own db-0, the volume of any workload of that name.
+func (c *confined) hasVolume(name string) bool {
+	group, _ := workload.SplitVolumeGroup(name)
+	return workload.ValidVolumeGroup(name) && c.Covers(group)
+}
+
+// mayCopy reports whether the operator may read the data of a volume.
+func (c *confined) mayCopy(volume string) bool { return c.hasVolume(volume) }

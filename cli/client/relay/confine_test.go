@@ -353,3 +353,16 @@ func TestDeployKeyLeavesConnectionsForAnAdmin(t *testing.T) {
 		t.Errorf("the key has got %d connections, and exceeded the user's limit %d times", held.Load(), refused.Load())
 	}
 }
+
+func TestDeployKeyOpensOnlyConfinedStreamsOfItsVolumes(t *testing.T) {
+	c := connectAsDeployKey(t, new(openCell))
+	for name, want := range map[string]bool{
+		"own.shop-db-0": true, "list.shop-db-0": true, "copy.shop-db-0": true, "own.shop-db-0.shop-old-0": true,
+		"volume": false, "read.shop-db-0": false, "own.blog-db-0": false, "list.blog-db-0": false, "copy.blog-db-0": false,
+		"own.shop-db-0.blog-db-0": false, "own.shop-0": false, "own.": false,
+	} {
+		if _, err := do(c, api.CodeStreamOpen, (&api.StreamOpen{Kind: api.StreamVolume, Name: name}).Append(nil)); (err == nil) != want {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

@@ -40,7 +40,7 @@ var shownFields = map[string]string{
 
 	"api.VolumeStatus": "Name Workloads Replication Capacity FlushSeconds Scrub ScrubBytes HostDirectories OnlyHostDirectories Tied " +
 		"State Owner Serving MovingTo Epoch Failover Bytes Factor Replicas Committed AtRisk FailoverAfterSeconds MaxLossSeconds " +
-		"Candidates LastBackup Losses RoomBytes HistoryBytes",
+		"Candidates SnapshotSeconds BackupSeconds LastBackup Losses RoomBytes HistoryBytes",
 	"api.VolumeReplica": "Cell Member Reachable Offline Head Voter Current LagBytes Scrub HasData Branches Problem " +
 		"Damaged AllocatedBytes RetiredBytes",
 	"api.VolumeSnapshot": "Epoch Number Time",

@@ -40,7 +40,7 @@ const (
 	hostSubject    = "host"    // api.BackupHost, without the fields below
 	problemSubject = "problem" // text
 	damageSubject  = "damage"  // text
-	volumePrefix   = "v-"      // by volume: the time of its newest backup, in RFC 3339
+	volumePrefix   = "v-"      // by volume: api.BackupProgress
 )
 
 // Bodies opens the secrets and files of workloads.
@@ -181,7 +181,8 @@ func (c *Controller) publish(report api.BackupHost) {
 
 		for _, name := range names[:min(len(names), volumesMax)] {
 			if workload.ValidVolumeGroup(name) {
-				values[volumePrefix+name] = report.Volumes[name].UTC().Format(time.RFC3339)
+				progress, _ := json.Marshal(report.Volumes[name]) // it was decoded from JSON
+				values[volumePrefix+name] = string(progress)
 			}
 		}
 	}
@@ -201,7 +202,8 @@ func (c *Controller) publish(report api.BackupHost) {
 }
 
 func encodeHost(h api.BackupHost) []byte {
-	record := api.BackupHost{Destination: truncate(h.Destination, destinationMax), State: h.State, Last: h.Last, Overdue: h.Overdue}
+	record := api.BackupHost{Destination: truncate(h.Destination, destinationMax), State: h.State, Last: h.Last, Overdue: h.Overdue,
+		EverySeconds: h.EverySeconds}
 	value, err := json.Marshal(record)
 	if err != nil || len(value) > wire.ValueMax {
 		return []byte(`{"destination":"unknown","state":"down"}`)

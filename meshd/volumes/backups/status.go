@@ -1,10 +1,12 @@
 package backups
 
 import (
+	"encoding/json"
 	"maps"
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -28,9 +30,11 @@ func (c *Controller) Status(status *api.Status) {
 		status.Alarms = append(status.Alarms, c.hostAlarms(cell, h)...)
 		for i := range status.Volumes {
 			v := &status.Volumes[i]
-			last, err := time.Parse(time.RFC3339, c.records[cell][volumePrefix+v.Name])
-			if err == nil && last.After(v.LastBackup) {
-				v.LastBackup = last
+			var progress api.BackupProgress
+			err := json.Unmarshal([]byte(c.records[cell][volumePrefix+v.Name]), &progress)
+			if err == nil && progress.Last.After(v.LastBackup) {
+				v.LastBackup = progress.Last
+				v.BackupSeconds = max(h.EverySeconds, progress.EverySeconds, limitOf(v))
 			}
 		}
 	}
@@ -41,6 +45,14 @@ func (c *Controller) Status(status *api.Status) {
 	if len(c.workloads) > 0 { // no backup is scheduled in a cluster without workloads
 		status.Alarms = append(status.Alarms, overdueAlarms(status.Backups, c.host.Wall())...)
 	}
+}
+
+// limitOf returns the interval of a volume's snapshots if its backups cannot be more frequent, or 0.
+func limitOf(v *api.VolumeStatus) uint32 {
+	if v.SnapshotSeconds > workload.SyncEveryDefault {
+		return v.SnapshotSeconds
+	}
+	return 0
 }
 
 // hostAlarms returns the alarms about one host's backups: a damaged repository, and a unit that is down or failing.
@@ -92,7 +104,7 @@ func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 
 		last := "no complete one is known"
 		if !h.Last.IsZero() {
-			last = "the last complete one began at " + h.Last.UTC().Format(time.RFC3339)
+			last = "the last complete one is from " + h.Last.UTC().Format(time.RFC3339)
 		}
 
 		alarms = append(alarms, api.AlarmBackupOverdue.Critical("backups to "+destination+" are overdue: "+last,

@@ -73,6 +73,7 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 	if r.demand != nil {
 		v.Workloads, v.HostDirectories = r.demand.Keys, r.demand.HostDirectories
 		v.OnlyHostDirectories = r.demand.OnlyHostDirectories()
+		v.SnapshotSeconds = r.demand.EverySeconds
 	}
 
 	if c.Owner != 0 {

@@ -377,7 +377,7 @@ func (g *group) shouldMount() bool {
 		return false
 	}
 	if g.demand == nil {
-		return g.borrowers > 0 && g.local.Formatted
+		return (g.borrowers > 0 || g.isCapturing()) && g.local.Formatted
 	}
 	return g.local.Formatted || g.hasEnoughVoters()
 }
@@ -676,6 +676,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	s.Group = ""
 	report.HistoryProblem = g.history.problem
 	report.HistoryMib = g.history.sizeMiB
+	report.HistorySeconds = g.history.everySeconds
 	g.describeScrub(report, old)
 
 	report.Unverified = g.unverifiedCopy(old)

@@ -28,6 +28,13 @@ type history struct {
 	sentAt                clock.Instant
 	problem               string
 	sizeMiB, evictableMiB uint32
+	everySeconds          uint32 // see volumepb.HistoryStatus
+	capturing             bool
+}
+
+// isCapturing reports whether the snapshot of a release is being read, which unmounting the volume would lose.
+func (g *group) isCapturing() bool {
+	return g.history.capturing && g.host.Helper(historyHelper).Working()
 }
 
 // HistoryStatus handles volumed's report on the snapshots of a group.
@@ -36,6 +43,8 @@ func (c *Driver) HistoryStatus(status *volumepb.HistoryStatus) {
 		g.history.problem = strings.ToValidUTF8(status.Problem[:min(len(status.Problem), historyProblemMax)], "")
 		g.history.sizeMiB = status.SizeMib
 		g.history.evictableMiB = status.EvictableMib
+		g.history.everySeconds = status.EverySeconds
+		g.history.capturing = status.Capturing
 		c.wake(0)
 	}
 }
@@ -65,9 +74,7 @@ func (c *Driver) commandHistories() {
 		if want := g.desiredHistory(); want != nil {
 			g.sendHistory(want)
 		} else {
-			g.history.problem = ""
-			g.history.sizeMiB = 0
-			g.history.evictableMiB = 0
+			g.history = history{sent: g.history.sent, sentAt: g.history.sentAt}
 		}
 	}
 }

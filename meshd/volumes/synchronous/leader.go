@@ -123,6 +123,8 @@ func (l *leader) planMove() {
 	case l.destination == 0 || !m.GetVoter() || !m.Responding:
 		l.handingOver = false
 	case l.handingOver:
+	case l.isCapturing() && l.local.Serving && !l.isFleeing:
+		// The view exists only on this cell.
 	case m.Current && l.since(l.chosen) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination):
 		l.handingOver = true
 		l.stopped = l.host.Wall()

@@ -102,7 +102,7 @@ func (c *Controller) retire(added api.Release) {
 
 	lastGood := slices.IndexFunc(older, (*release).isGood)
 	for i, r := range older {
-		if i+1 >= Retained && i != lastGood {
+		if i+1 >= api.ReleasesRetained && i != lastGood {
 			c.host.Publish(r.key(), nil)
 		}
 	}

@@ -23,8 +23,6 @@ import (
 )
 
 const (
-	// Retained is how many of a project's newest releases are kept. The last good one is kept besides.
-	Retained = 8
 	// orphanGrace is how long releases outlive the last workload of their project. Keys arrive in any order.
 	orphanGrace = 10 * time.Minute
 )

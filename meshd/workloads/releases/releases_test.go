@@ -90,7 +90,7 @@ func TestTheLastGoodReleaseOutlivesAnyNumberOfFailures(t *testing.T) {
 
 	images := map[[32]byte]bool{}
 	f.controller.AddImages(images)
-	if len(images) != Retained+1 || !images[[32]byte{1}] || images[[32]byte{5}] {
+	if len(images) != api.ReleasesRetained+1 || !images[[32]byte{1}] || images[[32]byte{5}] {
 		t.Errorf("images %v", images)
 	}
 }

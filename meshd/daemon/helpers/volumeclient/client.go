@@ -4,7 +4,6 @@ package volumeclient
 import (
 	"errors"
 	"math"
-	"strings"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -58,7 +57,7 @@ func (c *Client) Event(event *volumepb.Event) error {
 	case *volumepb.Event_Dial:
 		p := newPipe(c.Link)
 		if s, err := c.Streams().Open(wire.CellID(body.Dial.Cell), wire.StreamVolume, []byte("volume"), nil, p); err == nil {
-			p.connect(s, body.Dial.Number, true)
+			p.connect(s, &volumepb.Connect{Dial: body.Dial.Number, Restricted: true})
 		}
 	}
 
@@ -73,12 +72,22 @@ func (c *Client) Accept(s *stream.Stream) {
 	}
 
 	p := newPipe(c.Link)
-	isReadOnly := strings.HasPrefix(s.Name(), api.VolumeStreamRead)
-	if _, group, found := strings.Cut(s.Name(), "."); found {
+	prefix, group, source := api.SplitVolumeStream(s.Name())
+	if prefix != api.VolumeStreamList {
 		p.release = c.SyncVolumes.Borrow(group)
 	}
 
-	p.connect(s, 0, isReadOnly || !c.Authority.MayRestore(s.Peer()))
+	access := &volumepb.Connect{Restricted: prefix == api.VolumeStreamRead || !c.Authority.MayRestore(s.Peer())}
+	switch prefix {
+	case api.VolumeStreamList, api.VolumeStreamCopy:
+		access.Scope = &volumepb.Scope{Group: group, ReadOnly: true}
+	case api.VolumeStreamOwn:
+		// The hold is in a signed spec, so it is the permission of whoever may change that workload.
+		access.Scope = &volumepb.Scope{Group: group, Source: source}
+		access.Restricted = access.Restricted && !c.SyncVolumes.IsBeingRestored(group)
+	}
+
+	p.connect(s, access)
 	s.Accept(p)
 }
 

@@ -39,10 +39,10 @@ func newPipe(link *helperlink.Link) *pipe {
 		taken: make(chan struct{}, 1), in: make(chan []byte, 1)}
 }
 
-func (p *pipe) connect(s *stream.Stream, dial uint64, restricted bool) {
+func (p *pipe) connect(s *stream.Stream, connect *volumepb.Connect) {
 	p.stream = s
 	p.cancel = p.link.RequestFD(func(tag uint64) proto.Message {
-		connect := &volumepb.Connect{Tag: tag, Dial: dial, Restricted: restricted}
+		connect.Tag = tag
 		return &volumepb.Command{Body: &volumepb.Command_Connect{Connect: connect}}
 	}, func(file *os.File, err error) {
 		if err == nil && !p.over {

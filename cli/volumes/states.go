@@ -1,0 +1,208 @@
+package volumes
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+)
+
+// releaseTimeout is how long a release waits for a snapshot volume, whose snapshot is complete only once it has been read.
+const releaseTimeout = 2 * time.Minute
+
+// Label ties a snapshot to the release or the restore that it precedes.
+type Label struct {
+	ID      string `json:"id"`                // of that release or restore; a volume takes one snapshot for each
+	Release uint32 `json:"release,omitempty"` // the number of the release that was running, and so has written the data
+	Good    bool   `json:"good,omitempty"`    // that release had passed its probation
+}
+
+func (l Label) request(reason string) *volumepb.Request {
+	label := &volumepb.Label{Id: l.ID, Release: l.Release, Good: l.Good}
+	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Reason: reason, Label: label}
+}
+
+func snapshotOf(s *volumepb.Summary) *Snapshot {
+	return &Snapshot{ID: shortSnapshot(s), Time: time.Unix(0, s.Time).UTC(), Bytes: s.Bytes, Files: s.Files,
+		Reason: cmp.Or(s.Reason, "automatic"), Label: Label{s.Label.GetId(), s.Label.GetRelease(), s.Label.GetGood()}, summary: s}
+}
+
+// Source returns the snapshot, which is one of a volume's, as the source of a restore.
+func (s *Snapshot) Source(volume string) Source {
+	return Source{Volume: volume, Snapshot: hex.EncodeToString(s.summary.Id)}
+}
+
+// IsReplicated reports whether two hosts store the snapshot, or one does and its volume has no other replica.
+func (s *Snapshot) IsReplicated(v *api.VolumeStatus) bool {
+	var members int
+	for _, r := range v.Replicas {
+		if r.Member {
+			members++
+		}
+	}
+	return len(s.Cells) >= 2 || (len(s.Cells) == 1 && members <= 1)
+}
+
+// clientOf returns a client for a volume whose streams are confined by a prefix such as api.VolumeStreamOwn.
+func clientOf(ctx context.Context, s *client.Session, prefix, name string, timeout time.Duration) *volumeClient {
+	return &volumeClient{VolumeStatus: api.VolumeStatus{Name: name}, ctx: ctx, app: s.App, session: s, stream: prefix + name,
+		timeout: timeout}
+}
+
+// use selects the volume in a status, and reports whether it exists.
+func (c *volumeClient) use(status *api.Status) bool {
+	i := slices.IndexFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.Name == c.Name })
+	if i >= 0 {
+		c.status, c.VolumeStatus = status, status.Volumes[i]
+	}
+	return i >= 0
+}
+
+// hasData reports whether a workload may have written anything that a snapshot would hold.
+func (c *volumeClient) hasData() bool {
+	isNew := c.State == api.VolumeStarting && c.Bytes == 0 && !c.Serving
+	return !c.OnlyHostDirectories && len(c.Replicas) > 0 && !isNew
+}
+
+// Snapshots returns the snapshots that the reachable replicas of a volume have, newest first.
+func Snapshots(ctx context.Context, s *client.Session, status *api.Status, volume string) ([]*Snapshot, error) {
+	c := clientOf(ctx, s, api.VolumeStreamList, volume, 0)
+	if !c.use(status) {
+		return nil, exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", volume)
+	}
+	return c.snapshots()
+}
+
+func (c *volumeClient) snapshots() ([]*Snapshot, error) {
+	h, err := c.history()
+	if err != nil {
+		return nil, err
+	}
+	if h.pending == nil || labelled(h.Snapshots, h.pending.Reason, h.pending.Label.ID) != nil {
+		return h.Snapshots, nil
+	}
+	return slices.Insert(h.Snapshots, 0, h.pending), nil
+}
+
+// labelled returns the oldest snapshot with a reason and the ID of a label, or nil.
+func labelled(snapshots []*Snapshot, reason, id string) *Snapshot {
+	for _, s := range slices.Backward(snapshots) {
+		if s.Reason == reason && s.Label.ID == id && !s.Branch {
+			return s
+		}
+	}
+	return nil
+}
+
+// AwaitSnapshot waits until the snapshot that preceded the release with an ID is replicated.
+func AwaitSnapshot(ctx context.Context, s *client.Session, volume, id string, timeout time.Duration) (*Snapshot, error) {
+	return clientOf(ctx, s, api.VolumeStreamList, volume, timeout).awaitReplicated(volumepb.ReasonBeforeRelease, id)
+}
+
+func (c *volumeClient) awaitReplicated(reason, id string) (found *Snapshot, err error) {
+	err = c.await("a second cell to copy its snapshot", func() (bool, error) {
+		snapshots, err := c.snapshots()
+		found = labelled(snapshots, reason, id)
+		if err == nil && found == nil {
+			err = exit.Errorf(exit.Failed, "volume %s has lost its snapshot from %s: see colloid volumes history %[1]s", c.Name, reason)
+		}
+		return err == nil && found.IsReplicated(&c.VolumeStatus), err
+	})
+	return found, err
+}
+
+// SnapshotBeforeRelease takes a snapshot of each of some volumes that has data. It returns when their instants are fixed,
+// with an error for each volume that has none.
+func SnapshotBeforeRelease(ctx context.Context, s *client.Session, status *api.Status, volumes []string, l Label) []error {
+	ctx, cancel := context.WithTimeoutCause(ctx, releaseTimeout, fmt.Errorf("it took longer than %v", releaseTimeout))
+	defer cancel()
+
+	_, errs := snapshotAll(ctx, s, status, api.VolumeStreamOwn, volumes, func() *volumepb.Request {
+		return l.request(volumepb.ReasonBeforeRelease)
+	})
+	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+}
+
+// SnapshotForCopy returns an automatic snapshot of the present data of each of some volumes, or nil for one that has none.
+func SnapshotForCopy(ctx context.Context, s *client.Session, status *api.Status, volumes []string) ([]*Snapshot, error) {
+	snapshots, errs := snapshotAll(ctx, s, status, api.VolumeStreamCopy, volumes, func() *volumepb.Request {
+		return &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true}
+	})
+	return snapshots, cmp.Or(errs...)
+}
+
+// snapshotAll sends requests to the owners of some volumes at the same time, so that their instants are close together. The
+// results are in the order of the volumes.
+func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, prefix string, volumes []string,
+	request func() *volumepb.Request) ([]*Snapshot, []error) {
+	snapshots, errs := make([]*Snapshot, len(volumes)), make([]error, len(volumes))
+	served := map[int]*volumeClient{}
+	for i, name := range volumes {
+		c := clientOf(ctx, s, prefix, name, volumepb.FixTimeout)
+		switch {
+		case !c.use(status) || !c.hasData():
+		case c.Serving:
+			served[i] = c
+		case c.State == api.VolumeUnavailable || c.State == api.VolumeDamaged:
+			errs[i] = exit.Errorf(exit.Failed, "volume %s is %s", name, c.State)
+		default: // its workloads are stopped, for example
+			var release func()
+			if release, errs[i] = c.borrow(); errs[i] == nil {
+				defer release()
+				served[i] = c
+			}
+		}
+	}
+
+	if len(served) == 0 {
+		return snapshots, errs
+	}
+
+	streams, err := client.DialStreams(s)
+	if err != nil {
+		return snapshots, append(errs, err)
+	}
+	defer streams.Close()
+	defer context.AfterFunc(ctx, streams.Close)()
+
+	var group sync.WaitGroup
+	for i, c := range served {
+		group.Go(func() { snapshots[i], errs[i] = c.snapshotThrough(streams, request()) })
+	}
+
+	group.Wait()
+	return snapshots, errs
+}
+
+// snapshotThrough may run beside other calls, because it does not use the session. It returns nil while a view is being read.
+func (c *volumeClient) snapshotThrough(streams *client.Multiplexer, request *volumepb.Request) (*Snapshot, error) {
+	request.Group, request.Synchronous = c.Name, c.isSynchronous()
+
+	var reply *volumepb.Reply
+	stream, err := streams.OpenRaw(api.StreamVolume, VolumeCellID(c.Owner), c.stream, nil, nil)
+	if err == nil {
+		defer stream.Close()
+		reply, err = volumepb.NewConn(stream).Call(request, nil)
+	}
+
+	if err != nil {
+		cause := output.Printable(cmp.Or(context.Cause(c.ctx), err).Error())
+		return nil, exit.Errorf(exit.Failed, "volume %s on %s: %s", c.Name, client.CellName(c.status, c.Owner), cause)
+	}
+	if reply.Result == nil {
+		return nil, nil
+	}
+
+	s := snapshotOf(reply.Result)
+	s.Cells = []string{c.Owner}
+	return s, nil
+}

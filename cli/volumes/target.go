@@ -1,0 +1,408 @@
+package volumes
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+)
+
+const (
+	// permissionTimeout is how long a signature or a hold may take to reach a cell.
+	permissionTimeout = 30 * time.Second
+	// catalogMax limits the list of backups, in bytes.
+	catalogMax = 512 << 20
+)
+
+// Source is a state of a volume, in a snapshot on its hosts or in a backup.
+type Source struct {
+	Volume   string `json:"volume"`
+	Snapshot string `json:"snapshot,omitempty"` // its ID in hexadecimal, or a unique prefix
+	Backup   string `json:"backup,omitempty"`   // its ID, instead of Snapshot
+	Cell     string `json:"cell,omitempty"`     // whose backup unit reads Backup
+}
+
+// String returns a phrase such as "snapshot 3f9a1c0b72de".
+func (s Source) String() string {
+	if s.Backup != "" {
+		return "backup " + s.Backup
+	}
+	return fmt.Sprintf("snapshot %.12s", s.Snapshot)
+}
+
+// Target is a volume whose data is to be replaced. Its methods wait until it exists, have it served even if its workloads are
+// stopped, and can be repeated.
+type Target struct {
+	Name string
+	// Directories are the volumes in it that the workloads mount. Those that a source lacks are created empty.
+	Directories []string
+	// Project is set for a copy. The directories of the source's project are then renamed to those of this one.
+	Project string
+	// KeepsUndo makes Restore save the present data itself, and print the result and how to undo it.
+	KeepsUndo bool
+	// Check may be nil. Restore calls it just before it replaces the data, and stops if it fails.
+	Check   func() error
+	Timeout time.Duration // for the volume to be served, and for its replication
+}
+
+// DamagedError reports a backup from which a volume cannot be rebuilt.
+type DamagedError struct {
+	Volume, Backup string
+	Cause          error
+	Newest         api.Backup // the newest earlier backup whose state of the volume has been verified, or zero
+}
+
+// Error implements error.
+func (e *DamagedError) Error() string {
+	text := fmt.Sprintf("backup %s cannot be restored: %v", e.Backup, e.Cause)
+	if e.Newest.ID == "" {
+		return text + "; no earlier state of " + e.Volume + " verifies either"
+	}
+	return fmt.Sprintf("%s; the newest state of %s that verifies is in backup %s, from %s", text, e.Volume, e.Newest.ID,
+		e.Newest.Time.Format(time.RFC3339))
+}
+
+// with calls work once the volume is served.
+func (t Target) with(ctx context.Context, s *client.Session, from Source, work func(*volumeClient) error) error {
+	c := clientOf(ctx, s, api.VolumeStreamOwn, t.Name, t.Timeout)
+	if from.Snapshot != "" && from.Volume != t.Name {
+		c.stream += "." + from.Volume
+	}
+
+	for began := time.Now(); ctx.Err() == nil && time.Since(began) < t.Timeout; time.Sleep(volumePollInterval) {
+		status, err := s.Status(false)
+		if err != nil {
+			return err
+		}
+		if c.use(status) {
+			break
+		}
+	}
+
+	release, err := c.borrow()
+	if err != nil {
+		return err
+	}
+	defer release()
+
+	if err := c.refuseDamaged(); err != nil {
+		return err
+	}
+	return work(c)
+}
+
+// Save stores the present data, unless a replica has a snapshot for the label's ID, and waits until that is replicated.
+func (t Target) Save(ctx context.Context, s *client.Session, l Label) (saved *Snapshot, err error) {
+	err = t.with(ctx, s, Source{}, func(c *volumeClient) error {
+		// An earlier owner may have taken it, and the data may have been replaced since.
+		snapshots, err := c.snapshots()
+		if err == nil && labelled(snapshots, volumepb.ReasonBeforeRestore, l.ID) == nil {
+			_, err = c.call(c.Owner, "saving "+c.Name, l.request(volumepb.ReasonBeforeRestore))
+		}
+		if err != nil {
+			return err
+		}
+
+		saved, err = c.awaitReplicated(volumepb.ReasonBeforeRestore, l.ID)
+		return err
+	})
+	return saved, err
+}
+
+// Prepare brings a source to the volume's owner, verifies it, and checks for room. It changes no data. It returns a
+// *DamagedError for a backup that does not verify.
+func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) error {
+	return t.with(ctx, s, from, func(c *volumeClient) error {
+		_, err := c.prepare(t.request(), from)
+		return err
+	})
+}
+
+// Restore replaces the data with that of a source, and waits until that is replicated. Unless KeepsUndo is set, the caller
+// must have called Save. It prepares the source again, because the owner may have changed.
+func (t Target) Restore(ctx context.Context, s *client.Session, from Source) error {
+	return t.with(ctx, s, from, func(c *volumeClient) error {
+		request := t.request()
+		request.SkipChecks = true
+		prepared, err := c.prepare(request, from)
+		if err != nil {
+			return err
+		}
+
+		if err := c.permit(); err != nil {
+			return err
+		}
+		if t.Check != nil {
+			if err := t.Check(); err != nil {
+				return err
+			}
+		}
+
+		reply, err := c.call(c.Owner, "restoring "+c.Name, &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
+			Snapshot: prepared.GetId(), NoUndo: !t.KeepsUndo})
+		switch {
+		case err != nil:
+			return err
+		case t.KeepsUndo:
+			return c.replaced(reply, "restored from "+from.String())
+		case !c.isSynchronous():
+			_, err = c.awaitCommit(reply)
+		}
+		return cmp.Or(err, c.checkDropped(reply))
+	})
+}
+
+func (t Target) request() *volumepb.Request {
+	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project}
+}
+
+// permit waits until the owner lets the client's streams overwrite the volume. A hold of its workloads is enough for that, so
+// an operator who may not sign a permission fails only if no hold arrives.
+func (c *volumeClient) permit() error {
+	var signErr error
+	for began, isFirst := time.Now(), true; c.ctx.Err() == nil; isFirst = false {
+		reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		if err != nil || !reply.Restricted {
+			return err
+		}
+		if time.Since(began) > permissionTimeout {
+			return cmp.Or(signErr, exit.Errorf(exit.Failed, "volume %s: your signature has not reached its owner", c.Name))
+		}
+
+		if isFirst {
+			_, signErr = SignRestore(c.session, c.status)
+		}
+		time.Sleep(volumePollInterval)
+	}
+
+	return c.ctx.Err()
+}
+
+// prepare completes and sends a request of OPERATION_PREPARE, and returns the snapshot to restore.
+func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
+	if from.Backup != "" {
+		return c.prepareBackup(request, from)
+	}
+
+	source := clientOf(c.ctx, c.session, api.VolumeStreamList, from.Volume, 0)
+	lookupErr := exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", from.Volume)
+	var found *Snapshot
+	if source.use(c.status) {
+		found, lookupErr = source.findSnapshot(from.Snapshot)
+	}
+
+	// The owner keeps a snapshot that it has prepared, even if that has left the history since.
+	if lookupErr != nil {
+		request.Snapshot, _ = hex.DecodeString(from.Snapshot) // a mere prefix matches nothing
+		reply, err := c.call(c.Owner, "preparing "+c.Name, request)
+		if !reply.GetFound() {
+			return nil, lookupErr
+		}
+		return reply.Result, err
+	}
+
+	request.Snapshot = found.summary.Id
+	request.SourceSynchronous = source.isSynchronous()
+	if from.Volume != c.Name {
+		request.Source = from.Volume
+		if err := c.permit(); err != nil {
+			return nil, err
+		}
+	}
+
+	var failure error
+	for _, cell := range found.Cells {
+		request.Cell = VolumeCellID(cell)
+		reply, err := c.call(c.Owner, "preparing "+c.Name, request)
+		if err == nil || reply.GetFound() {
+			return reply.Result, err
+		}
+		failure = cmp.Or(failure, err)
+	}
+
+	return nil, failure
+}
+
+func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
+	chains, err := c.chainsOf(from)
+	if err != nil {
+		return nil, err
+	}
+
+	state, exists := chains.backups[0].Volume(from.Volume)
+	if !exists {
+		return nil, chains.damaged(fmt.Errorf("it lacks volume %s, or a piece of its chain is missing", from.Volume), nil)
+	}
+
+	// The hosts may have the same files already.
+	request.Content, _ = hex.DecodeString(state.Content) // an invalid one matches nothing
+	reply, err := c.call(c.Owner, "preparing "+c.Name, proto.CloneOf(request))
+	if err == nil || reply.GetFound() {
+		return reply.Result, err
+	}
+
+	reply, err = chains.send(chains.backups[0])
+	if reply.GetDamaged() {
+		return nil, chains.damaged(err, reply.Verified)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	reply, err = c.call(c.Owner, "preparing "+c.Name, request)
+	return reply.GetResult(), err
+}
+
+// chains passes the backups of a volume from a backup unit to the owner of a target.
+type chains struct {
+	target  volumeClient
+	from    Source
+	backups []api.Backup // the source, and then the earlier ones of its cluster, newest first
+}
+
+func (c *volumeClient) chainsOf(from Source) (*chains, error) {
+	h := &chains{target: *c, from: from}
+	h.target.stream = "" // only an admin reads backups
+
+	list, err := c.session.Dialer.OpenBackup(VolumeCellID(from.Cell), api.BackupList, "")
+	if err == nil {
+		defer list.Close()
+		defer context.AfterFunc(c.ctx, func() { list.Close() })()
+		err = json.NewDecoder(io.LimitReader(list, catalogMax)).Decode(&h.backups)
+	}
+	if err != nil {
+		return nil, h.explain(err)
+	}
+
+	i := slices.IndexFunc(h.backups, func(b api.Backup) bool { return b.ID == from.Backup })
+	if i < 0 {
+		return nil, h.explain(fmt.Errorf("there is no backup %.40q: see `colloid backups ls`", from.Backup))
+	}
+
+	cluster := h.backups[i].Cluster
+	h.backups = slices.DeleteFunc(h.backups[i:], func(b api.Backup) bool { return b.Cluster != cluster })
+	return h, nil
+}
+
+func (h *chains) explain(err error) error {
+	cell := client.CellName(h.target.status, h.from.Cell)
+	return exit.Errorf(exit.Failed, "read the backups on %s: %s", cell, output.Printable(err.Error()))
+}
+
+// send has the target's owner rebuild the state in a backup.
+func (h *chains) send(b api.Backup) (*volumepb.Reply, error) {
+	chain, err := h.open(b.ID)
+	if err != nil {
+		return nil, err
+	}
+	defer chain.Close()
+	defer context.AfterFunc(h.target.ctx, func() { chain.Close() })()
+
+	state, _ := b.Volume(h.from.Volume)
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_RECEIVE}
+	request.Content, _ = hex.DecodeString(state.Content) // an invalid one matches nothing
+
+	reply, err := h.target.upload(request, "reading the backup of "+h.from.Volume, chain, state.Bytes)
+	if broken := chain.broken.Load(); err != nil && broken != nil {
+		return nil, h.explain(*broken)
+	}
+	return reply, err
+}
+
+// open signs a permission to read backups, if the cluster requires one, and waits until the unit's cell has it.
+func (h *chains) open(id string) (*chainReader, error) {
+	c := &h.target
+	isSigned, err := SignRestore(c.session, c.status)
+	if err != nil {
+		return nil, err
+	}
+
+	for began := time.Now(); ; time.Sleep(volumePollInterval) {
+		reply, err := c.session.Dialer.OpenBackup(VolumeCellID(h.from.Cell), api.BackupChain, id+"/"+h.from.Volume)
+		if err == nil {
+			chain := &chainReader{input: bufio.NewReader(reply), Closer: reply}
+			if _, err = chain.input.Peek(1); err == nil || isUnreadable(err) { // the next read repeats that error
+				return chain, nil
+			}
+			chain.Close()
+		}
+
+		refusal, isRefused := errors.AsType[*api.ReplyError](err)
+		awaitsSignature := isSigned && isRefused && refusal.Errno == api.ErrorPermission
+		if !awaitsSignature || time.Since(began) > permissionTimeout {
+			return nil, h.explain(err)
+		}
+	}
+}
+
+// chainReader is the reply of a backup unit.
+type chainReader struct {
+	io.Closer
+	input  *bufio.Reader
+	broken atomic.Pointer[error] // a failure of the connection, which is no evidence of damage
+}
+
+func (r *chainReader) Read(p []byte) (int, error) {
+	n, err := r.input.Read(p)
+	if err != nil && err != io.EOF && !isUnreadable(err) {
+		r.broken.Store(&err)
+	}
+	return n, err
+}
+
+// isUnreadable reports whether the unit has failed to read its repository.
+func isUnreadable(err error) bool {
+	return errors.As(err, new(*api.ReplyError)) && !errors.Is(err, api.ErrNoBackupUnit)
+}
+
+// damaged returns a *DamagedError with the newest state that verifies. verified is the content of the last intact state in the
+// source's own chain, if there was one.
+func (h *chains) damaged(cause error, verified []byte) error {
+	damage := &DamagedError{Volume: h.from.Volume, Backup: h.from.Backup, Cause: cause}
+	failed, _ := h.backups[0].Volume(h.from.Volume)
+
+	// Nothing that builds on a damaged archive is worth a download.
+	isRuledOut := len(verified) == 0 && failed.Content != "" && !h.backups[0].Full
+	for _, b := range h.backups[1:] {
+		state, exists := b.Volume(h.from.Volume)
+		switch {
+		case exists && state.Content == hex.EncodeToString(verified):
+			damage.Newest = b
+			return damage
+		case isRuledOut:
+			isRuledOut = !b.Full
+			continue
+		case !exists || len(verified) > 0:
+			continue
+		}
+
+		reply, err := h.send(b)
+		if err == nil {
+			damage.Newest = b
+			return damage
+		}
+		if !reply.GetDamaged() {
+			return fmt.Errorf("backup %s cannot be restored: %w; the search for an earlier one failed: %w", h.from.Backup, cause, err)
+		}
+
+		verified = reply.Verified
+		isRuledOut = len(verified) == 0 && !b.Full
+	}
+
+	return damage
+}

@@ -1,0 +1,82 @@
+package volumed
+
+import (
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"colloid.net/ipc/volumepb"
+)
+
+func TestABusyVolumeStretchesOnlyItsOwnInterval(t *testing.T) {
+	const every = 5 * time.Minute
+	idle, quiet, busy := load{0, every}, load{time.Second, every}, load{time.Minute, every}
+	for _, all := range [][]load{{quiet}, {busy}, {busy, busy, quiet, idle}, slices.Repeat([]load{quiet}, 100)} {
+		var share float64
+		for _, l := range all {
+			interval := stretch(l, slices.Clone(all))
+			share += float64(l.cost) / float64(interval)
+			if isSpared := l != busy && len(all) < 10; isSpared != (interval == every) || interval%every != 0 {
+				t.Errorf("%v among %d volumes gets %v", l, len(all), interval)
+			}
+		}
+
+		if share > snapshotShare+1e-9 {
+			t.Errorf("%v take %.2f of the time", all, share)
+		}
+	}
+}
+
+func TestASlowLinkCountsAsCost(t *testing.T) {
+	var p pacer
+	p.noteTransfer(100<<20, time.Second)
+	p.noteTransfer(10<<20, 10*time.Second)
+	p.noteTransfer(1<<10, time.Minute)
+	if got := p.transferTime(60 << 20); got != time.Minute {
+		t.Errorf("got %v", got)
+	}
+}
+
+func TestAConfinedStreamReachesOnlyItsVolumes(t *testing.T) {
+	own := &volumepb.Connect{Scope: &volumepb.Scope{Group: "db-0", Source: "prod-0"}}
+	unheld := &volumepb.Connect{Scope: own.Scope, Restricted: true}
+	list := &volumepb.Connect{Scope: &volumepb.Scope{Group: "db-0", ReadOnly: true}}
+
+	for number := range volumepb.Operation_name {
+		for _, q := range []*volumepb.Request{
+			{Group: "other-0"}, {Group: "db-0"}, {Group: "db-0", Source: "other-0"}, {Group: "db-0", Source: "prod-0"},
+			{Group: "db-0", Label: &volumepb.Label{}}, {Group: "db-0", Automatic: true, Stop: true},
+		} {
+			q.Operation = volumepb.Operation(number)
+			isOwn := q.Group == "db-0"
+			lists := isOwn && q.Operation == volumepb.Operation_OPERATION_HISTORY
+			saves := isOwn && q.Operation == volumepb.Operation_OPERATION_SNAPSHOT && q.Label != nil
+			prepares := isOwn && q.Operation == volumepb.Operation_OPERATION_PREPARE && q.Source != "other-0"
+			restores := isOwn && q.Operation == volumepb.Operation_OPERATION_RESTORE && q.Source != "other-0"
+
+			for access, want := range map[*volumepb.Connect]bool{
+				own: lists || saves || prepares || restores, unheld: (lists || saves || prepares) && q.Source == "", list: lists,
+			} {
+				if err := checkAccess(access, q); (err == nil) != want {
+					t.Errorf("%v on %v: %v", q, access, err)
+				}
+			}
+		}
+	}
+}
+
+func TestAnImportRenamesOrRefusesForeignDirectories(t *testing.T) {
+	tree := t.TempDir()
+	if err := os.Mkdir(tree+"/prod-data", 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if arrangeImport(tree, []string{"staging-uploads"}, "staging") == nil {
+		t.Error("accepted an archive without the volume")
+	}
+
+	err := arrangeImport(tree, []string{"staging-data"}, "staging")
+	if names, _ := volumesIn(tree); err != nil || !slices.Equal(names, []string{"staging-data"}) {
+		t.Errorf("got %v, %v", names, err)
+	}
+}

@@ -1,0 +1,232 @@
+package volumed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/holder"
+	"colloid.net/volumed/replica"
+	"colloid.net/volumed/snapshot"
+)
+
+// A project is restored in two steps, so that whatever can fail does so while it still runs. OPERATION_PREPARE brings the
+// source to the volume's owner as a bookmark, and changes neither the data nor the history. OPERATION_RESTORE applies it.
+
+// directoriesMax bounds the work of matching the names in a request.
+const directoriesMax = 1024
+
+// prepare answers OPERATION_PREPARE. check verifies the snapshot and the room for it. The caller may change the replica.
+func (d *Daemon) prepare(ctx context.Context, r *replica.Replica, q *volumepb.Request, result *volumepb.Reply,
+	check func(context.Context, *snapshot.Snapshot) error) error {
+	source, err := d.fetchSource(ctx, r, q)
+	if disk.IsFull(err) {
+		return errors.New("nothing was changed, because the host's disk has no room for the snapshot: " + spaceRemedy)
+	}
+	if err != nil {
+		return err
+	}
+
+	result.Found = true
+	r.Bookmarks.Set(replica.BookmarkSource, source)
+	prepared, err := arrangeSnapshot(ctx, r.Store, source, q)
+	if err == nil {
+		r.Bookmarks.Set(replica.BookmarkPrepared, prepared)
+	}
+	if err == nil && !q.SkipChecks {
+		err = check(ctx, prepared)
+	}
+
+	if errors.Is(err, cas.ErrMissing) {
+		result.Found = false // a backup can provide the chunks again
+	}
+	if err != nil && !errors.Is(err, errNotOwner) {
+		r.Bookmarks.DropPrepared()
+	}
+
+	result.Result = prepared.Summary()
+	return err
+}
+
+// fetchSource returns the snapshot that a request names, from a peer if this cell lacks it.
+func (d *Daemon) fetchSource(ctx context.Context, r *replica.Replica, q *volumepb.Request) (s *snapshot.Snapshot, err error) {
+	id := cas.HashOf(q.Snapshot)
+	if len(q.Snapshot) == 0 {
+		id = r.Bookmarks.WithContent(cas.HashOf(q.Content))
+	}
+
+	s, release, err := r.Pin(id)
+	if err == nil {
+		release() // only the caller removes snapshots
+		return s, nil
+	}
+	if q.Cell == 0 {
+		return nil, err
+	}
+
+	from := replica.Peer{Group: cmp.Or(q.Source, q.Group), Cell: q.Cell, Synchronous: q.SourceSynchronous}
+	err = r.WithRoom(func() error {
+		return d.withPeer(ctx, from, func(peer replica.Peer) (err error) {
+			s, err = r.Fetch(peer, id)
+			return err
+		})
+	})
+	return s, err
+}
+
+// arrangeSnapshot gives a snapshot the directories that a request asks for.
+func arrangeSnapshot(ctx context.Context, store *cas.Store, s *snapshot.Snapshot, q *volumepb.Request) (*snapshot.Snapshot, error) {
+	present, err := s.Volumes(store)
+	if err != nil {
+		return nil, err
+	}
+
+	renamed, lacking, err := matchDirectories(present, q.Directories, q.Project)
+	if err != nil {
+		return nil, err
+	}
+	if len(renamed)+len(lacking) == 0 {
+		return s, nil
+	}
+	return s.Rearrange(ctx, store, renamed, lacking)
+}
+
+// arrangeImport gives the directories of an unpacked archive the names of a project's volumes. It fails if one is left without
+// a directory, because that volume would start empty, or its workloads would wait for ever.
+func arrangeImport(tree string, wanted []string, project string) error {
+	present, err := volumesIn(tree)
+	if err != nil {
+		return err
+	}
+
+	renamed, lacking, err := matchDirectories(present, wanted, project)
+	if err != nil {
+		return err
+	}
+	if len(lacking) > 0 {
+		return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(sortedSet(wanted), ", "))
+	}
+
+	for old, name := range renamed {
+		if err := disk.Rename(filepath.Join(tree, old), filepath.Join(tree, name), unix.RENAME_NOREPLACE); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// matchDirectories is like snapshot.MatchVolumes, and also returns the wanted names that nothing matches.
+func matchDirectories(present, wanted []string, project string) (renamed map[string]string, lacking []string, err error) {
+	wanted = sortedSet(wanted)
+	if len(wanted) > directoriesMax || slices.ContainsFunc(wanted, func(name string) bool { return !workload.ValidName(name) }) {
+		return nil, nil, errors.New("invalid names of volumes")
+	}
+
+	renamed = snapshot.MatchVolumes(present, wanted, project)
+	provided := slices.AppendSeq(slices.Clip(present), maps.Values(renamed))
+	return renamed, slices.DeleteFunc(wanted, func(name string) bool { return slices.Contains(provided, name) }), nil
+}
+
+func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
+
+// checkSource verifies a snapshot, and fails if the host lacks the room to restore it or to save the present data.
+func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
+	if err := w.withRepair(ctx, func() error { return s.Verify(ctx, w.replica.Store) }); err != nil {
+		return fmt.Errorf("nothing was changed: read the snapshot: %w", err)
+	}
+	if err := w.withRoomFor(s, func() error { return nil }); err != nil || !w.opened {
+		return err
+	}
+
+	bytes := int64(w.replica.Head().Summary().GetBytes())
+	return prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, scheduled) })
+}
+
+// checkSource is like worker.checkSource.
+func (h *history) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
+	want := h.desired()
+	if err := h.verify(ctx, s, want); err != nil {
+		return fmt.Errorf("nothing was changed: read the snapshot: %w", err)
+	}
+
+	bytes, inodes, err := s.Footprint(h.replica.Store)
+	if err != nil {
+		return err
+	}
+
+	return h.daemon.borrowMount(ctx, h.name, false, func(view string, grant holder.Grant) error {
+		volume, empty, err := measureVolume(view, grant.Withheld)
+		if err != nil {
+			return err
+		}
+		if err := checkFit(&empty, bytes, inodes, want.Grows); err != nil || h.fallback() != (cas.Hash{}) {
+			return err
+		}
+
+		used := int64(volume.Blocks-volume.Bfree) * volume.Bsize
+		return prepareUndo(h.replica, h.directory, used, func() error { return h.capture(ctx, view, grant.Versions, scheduled) })
+	})
+}
+
+// receiveChain answers OPERATION_RECEIVE and OPERATION_VERIFY. exclusively runs work that changes the replica.
+//
+// The chain is rebuilt in a store of its own. So a slow download holds up no snapshot, and no chunk that the host happens to
+// have can hide that the backup lacks it.
+func (d *Daemon) receiveChain(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, q *volumepb.Request,
+	result *volumepb.Reply, exclusively func(work func() error) error) error {
+	directory := r.Temporary()
+	defer func() { _ = disk.RemoveAll(directory) }() // repeated at the next start
+
+	store, err := cas.Open(directory)
+	if err != nil {
+		return err
+	}
+	store.Reserve = d.policy.Load().Reserve
+
+	isCheck := q.Operation == volumepb.Operation_OPERATION_VERIFY
+	if isCheck {
+		if !d.checking.TryLock() {
+			return errors.New("the host is verifying another backup")
+		}
+		defer d.checking.Unlock()
+
+		// A check is not worth the eviction of any snapshot.
+		space, err := diskbudget.Measure(directory)
+		if err != nil {
+			return err
+		}
+		store.Reserve = replica.HistoryFloor(space, store.Reserve)
+	}
+
+	chain := upload(conn)
+	defer chain.Close()
+
+	s, err := snapshot.ReadChain(ctx, chain, store, cas.HashOf(q.Content), func(bytes int) { r.Progress.Add(uint64(bytes)) })
+	result.Verified = s.Summary().GetContent()
+	result.Damaged = errors.Is(err, snapshot.ErrDamagedChain)
+	if disk.IsFull(err) {
+		return errors.New("nothing was changed, because the host's disk has no room for the backup: " + spaceRemedy)
+	}
+	if err != nil {
+		return err
+	}
+
+	_, _ = io.Copy(io.Discard, chain) // the hashes have shown that nothing is missing
+	if isCheck {
+		return nil
+	}
+	return exclusively(func() error { return r.Bookmarks.Receive(s, store) })
+}

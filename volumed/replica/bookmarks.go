@@ -1,0 +1,203 @@
+package replica
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/volumed/cas"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/snapshot"
+)
+
+// Names of the bookmarks of a restore.
+const (
+	BookmarkSource   = "source"   // the snapshot as it was fetched or received
+	BookmarkPrepared = "prepared" // the same with the directories that the volume needs
+)
+
+const (
+	bookmarkDirectory = "bookmarks"
+	// Each backup destination has two bookmarks, whose names are one of these and its ID.
+	basePrefix = "base-"
+	nextPrefix = "next-"
+	// bookmarksMax is enough for a restore and four destinations.
+	bookmarksMax = 10
+	// bookmarkLifetime outlasts the longest interval between two backups that are differences.
+	bookmarkLifetime = day + time.Hour
+)
+
+// Bookmarks keeps snapshots, with their chunks, on one cell and outside its history: the source of a restore, which may be
+// another volume's, and the states that a backup compares. Replica.Pin finds them. They are never the head, and losing one
+// only makes a restore or a backup repeat work. Only WithContent may be called from any goroutine.
+type Bookmarks struct {
+	replica *Replica
+	byName  map[string]bookmark // guarded by the replica's mutex
+}
+
+type bookmark struct {
+	*snapshot.Snapshot
+	set time.Time
+}
+
+func (b *Bookmarks) load(r *Replica) {
+	b.replica = r
+	b.byName = map[string]bookmark{}
+
+	entries, _ := os.ReadDir(r.path(bookmarkDirectory)) // absent before the first one
+	for _, entry := range entries {
+		path := r.path(bookmarkDirectory, entry.Name())
+		raw, _ := os.ReadFile(path)
+		s, err := snapshot.ParseHeader(raw)
+		info, statErr := entry.Info()
+		if err != nil || statErr != nil || strings.Contains(entry.Name(), ".") {
+			os.Remove(path)
+			continue
+		}
+		b.byName[entry.Name()] = bookmark{s, info.ModTime()}
+	}
+}
+
+// find needs the replica's mutex.
+func (b *Bookmarks) find(id cas.Hash) *snapshot.Snapshot {
+	for _, mark := range b.byName {
+		if mark.ID == id {
+			return mark.Snapshot
+		}
+	}
+	return nil
+}
+
+// WithContent returns the ID of a snapshot in the history or under a bookmark that has a content, or zero.
+func (b *Bookmarks) WithContent(content cas.Hash) cas.Hash {
+	if s := b.withContent(content); s != nil {
+		return s.ID
+	}
+	return cas.Hash{}
+}
+
+func (b *Bookmarks) withContent(content cas.Hash) *snapshot.Snapshot {
+	b.replica.mutex.Lock()
+	defer b.replica.mutex.Unlock()
+
+	for _, mark := range b.byName {
+		if mark.Content() == content {
+			return mark.Snapshot
+		}
+	}
+	for _, s := range b.replica.snapshots {
+		if s.Content() == content {
+			return s
+		}
+	}
+	return nil
+}
+
+// Set bookmarks a snapshot whose chunks are durable. It works without the file if the disk is full.
+func (b *Bookmarks) Set(name string, s *snapshot.Snapshot) {
+	old, exists := b.byName[name]
+	if !exists && len(b.byName) >= bookmarksMax {
+		oldest := slices.MinFunc(slices.Collect(maps.Values(b.byName)), func(x, y bookmark) int { return x.set.Compare(y.set) })
+		b.drop(func(_ string, mark bookmark) bool { return mark == oldest })
+	}
+
+	now := time.Now()
+	path := b.replica.path(bookmarkDirectory, name)
+	if exists && old.ID == s.ID {
+		_ = os.Chtimes(path, now, now) // at worst it expires early after a restart
+	} else if os.MkdirAll(b.replica.path(bookmarkDirectory), 0o700) != nil || disk.WriteFile(path, s.Raw) != nil {
+		os.Remove(path)
+	}
+
+	b.replica.mutex.Lock()
+	defer b.replica.mutex.Unlock()
+	b.byName[name] = bookmark{s, now}
+}
+
+// SetBackup keeps the snapshot that a destination is about to get, and the one with the content that it got last. It reports
+// whether this cell has that one. Whichever of the two is the destination's last state next time, it is at hand.
+func (b *Bookmarks) SetBackup(destination uint64, next *snapshot.Snapshot, content cas.Hash) (hasBase bool) {
+	base := b.withContent(content)
+	if base != nil {
+		b.Set(fmt.Sprintf("%s%016x", basePrefix, destination), base)
+	}
+
+	b.Set(fmt.Sprintf("%s%016x", nextPrefix, destination), next)
+	return base != nil
+}
+
+// Receive moves the chunks of a snapshot here from a store on the same file system, and makes it BookmarkSource.
+func (b *Bookmarks) Receive(s *snapshot.Snapshot, from *cas.Store) error {
+	store := b.replica.Store
+	if err := from.Each(func(h cas.Hash) error { return store.Take(from, h) }); err != nil {
+		return err
+	}
+	if err := store.Flush(); err != nil {
+		return err
+	}
+
+	b.Set(BookmarkSource, s)
+	return nil
+}
+
+// DropPrepared removes the bookmarks of a restore. The next pruning frees their chunks.
+func (b *Bookmarks) DropPrepared() {
+	b.drop(func(name string, _ bookmark) bool { return name == BookmarkSource || name == BookmarkPrepared })
+}
+
+// dropBases frees the states that backups have kept, and reports whether there were any.
+func (b *Bookmarks) dropBases() bool {
+	isOfBackup := func(name string, _ bookmark) bool { return name != BookmarkSource && name != BookmarkPrepared }
+	return b.drop(isOfBackup) && b.collect() == nil
+}
+
+func (b *Bookmarks) expire() error {
+	if !b.drop(func(_ string, mark bookmark) bool { return time.Since(mark.set).Abs() > bookmarkLifetime }) {
+		return nil
+	}
+	return b.collect()
+}
+
+func (b *Bookmarks) collect() error {
+	return b.replica.remove(func(*snapshot.Snapshot) bool { return false })
+}
+
+// drop reports whether it has removed any bookmark.
+func (b *Bookmarks) drop(selected func(name string, mark bookmark) bool) (dropped bool) {
+	for name, mark := range b.byName {
+		if !selected(name, mark) {
+			continue
+		}
+
+		dropped = true
+		os.Remove(b.replica.path(bookmarkDirectory, name))
+		b.replica.mutex.Lock()
+		delete(b.byName, name)
+		b.replica.mutex.Unlock()
+	}
+
+	// A bookmark must not outlast its chunks.
+	if dropped {
+		_ = disk.Sync(b.replica.path(bookmarkDirectory)) // whoever reads a chunk notices that it is missing
+	}
+	return dropped
+}
+
+// mark adds the chunks of the bookmarks, and of former ones that are still being read.
+func (b *Bookmarks) mark(marks cas.Marks) {
+	r := b.replica
+	r.mutex.Lock()
+	kept := maps.Clone(r.pinned)
+	for _, mark := range b.byName {
+		kept[mark.ID] = mark.Snapshot
+	}
+	r.mutex.Unlock()
+
+	for _, s := range kept {
+		// No repair looks at bookmarks, so a damaged one must not stop the collection of garbage.
+		_ = r.chunks(s, func(h cas.Hash, _ []byte) error { marks.Add(h); return nil })
+	}
+}

@@ -1,0 +1,101 @@
+package replica
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+)
+
+func endOf(release uint32, isGood bool) Purpose {
+	return Purpose{volumepb.ReasonBeforeRelease, &volumepb.Label{Id: fmt.Sprint(release + 1), Release: release, Good: isGood}}
+}
+
+func releasesIn(r *Replica) (releases []uint32) {
+	for _, s := range r.History().Snapshots {
+		if s.Label != nil {
+			releases = append(releases, s.Label.Release)
+		}
+	}
+	return releases
+}
+
+func TestRetainedReleasesKeepTheirSnapshotsForAWeek(t *testing.T) {
+	history, plain := openHistory(t), own(t, open(t, t.TempDir()), 1)
+	for r, prune := range map[*Replica]func() error{
+		history: func() error { return history.PruneHistory(1) },
+		plain:   func() error { return plain.Prune(1, cas.Hash{}) },
+	} {
+		now := time.Now()
+		add := func(after time.Duration, why Purpose) {
+			now = now.Add(after)
+			must(t, r.extend(&volumepb.Header{Time: now.UnixNano(), Files: 1, Reason: why.Reason, Label: why.Label}), prune())
+		}
+
+		for release := range uint32(12) {
+			add(time.Minute, endOf(release+1, release < 2))
+			add(time.Minute, Purpose{})
+		}
+
+		add(6*day, Purpose{})
+		if got, want := releasesIn(r), []uint32{12, 11, 10, 9, 8, 7, 6, 5, 2}; !slices.Equal(got, want) || len(want) != api.ReleasesRetained+1 {
+			t.Errorf("kept the snapshots of the releases %v, want %v", got, want)
+		}
+		if add(day, Purpose{}); len(releasesIn(r)) > 0 {
+			t.Errorf("after a week, kept those of %v", releasesIn(r))
+		}
+	}
+}
+
+func TestFrequentSnapshotsLastTwoHours(t *testing.T) {
+	r := openHistory(t)
+	r.HistoryHours = 24
+	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	for i := range 4 * 12 {
+		must(t, r.extend(&volumepb.Header{Time: start.Add(time.Duration(i) * 5 * time.Minute).UnixNano(), Files: 1}))
+	}
+
+	if must(t, r.PruneHistory(4)); r.Count() != 2*12+2 {
+		t.Errorf("kept %d snapshots, want all of two hours and one of each earlier hour", r.Count())
+	}
+}
+
+func TestTheLastGoodReleaseIsEvictedLast(t *testing.T) {
+	r := smallHistory(t)
+	var ids []cas.Hash
+	for _, why := range []Purpose{endOf(1, true), endOf(2, true), endOf(3, false), {}, {}} {
+		must(t, captureBytes(t, r, 100<<10, ""))
+		if why.Label != nil {
+			plain := r.Head()
+			must(t, r.Repeat(plain, plain.Time, why), r.Delete(plain.ID))
+		}
+		ids = append(ids, r.Head().ID)
+	}
+
+	if got, _ := r.Evictable(); !slices.Equal(got, []cas.Hash{ids[3], ids[0], ids[2], ids[1]}) {
+		t.Errorf("the order of eviction is %.4s, of %.4s", got, ids)
+	}
+}
+
+func TestABackupsBaseOutlivesTheHistory(t *testing.T) {
+	r := own(t, open(t, t.TempDir()), 1)
+	uploaded := commit(t, r, "1", "")
+	r.Bookmarks.SetBackup(1, uploaded, cas.Hash{})
+
+	// Each upload fails, and volumed restarts.
+	for _, version := range []string{"2", "3", "4"} {
+		next := commit(t, r, version, "")
+		must(t, r.Prune(1, cas.Hash{}))
+		r = open(t, r.directory)
+		if !r.Bookmarks.SetBackup(1, next, uploaded.Content()) {
+			t.Fatalf("the base is gone at version %s", version)
+		}
+		must(t, uploaded.Verify(t.Context(), r.Store))
+	}
+
+	expect(t, r, "live=4 4")
+}
