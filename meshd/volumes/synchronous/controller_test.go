@@ -47,8 +47,7 @@ type cell struct {
 	parent     *volumes.Controller
 	snapshots  volumestest.Other
 	changes    uint64 // of the spec
-	volumed    controller.HelperState
-	lacksImage bool // on every other cell
+	lacksImage bool   // on every other cell
 }
 
 type admitAll struct{ controller.Authority }
@@ -73,6 +72,7 @@ func (*cell) SetBlockPort(uint16)                  {}
 func (*cell) HostAddress(wire.CellID) netip.Addr   { return netip.Addr{} }
 func (*cell) Authority() controller.Authority      { return admitAll{} }
 func (*cell) Store() controller.Reader             { return hasher{} }
+func (*cell) Helper(string) controller.HelperState { return controller.HelperState{} }
 func (*cell) Log(controller.Level, string, ...any) {}
 func (c *cell) Generation() uint64                 { return 1 + c.changes }
 func (*cell) VolumeChanged(string)                 {}
@@ -80,13 +80,6 @@ func (c *cell) Target(string, uint16) wire.CellID  { return c.target }
 func (c *cell) Value(name string) ([]byte, bool)   { return c.values[name], len(c.values[name]) > 0 }
 func (c *cell) Workloads() iter.Seq2[string, *workload.Spec] {
 	return maps.All(map[string]*workload.Spec{testKey: c.spec})
-}
-
-func (c *cell) Helper(name string) controller.HelperState {
-	if name == historyHelper {
-		return c.volumed
-	}
-	return controller.HelperState{}
 }
 
 func (c *cell) IsPrepared(string, uint16, wire.CellID) bool { return !c.lacksImage }

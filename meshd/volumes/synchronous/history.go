@@ -34,7 +34,9 @@ type history struct {
 
 // isCapturing reports whether the snapshot of a release is being read, which unmounting the volume would lose.
 func (g *group) isCapturing() bool {
-	return g.history.capturing && g.host.Helper(historyHelper).Working()
+	volumed := g.host.Helper(historyHelper)
+	isDown := volumed.Expected && !volumed.Working()
+	return g.history.capturing && !isDown
 }
 
 // HistoryStatus handles volumed's report on the snapshots of a group.

@@ -8,7 +8,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/volumepb"
-	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -78,7 +77,6 @@ func TestAHandoverWaitsForTheImage(t *testing.T) {
 
 func TestAHandoverWaitsForTheSnapshotOfARelease(t *testing.T) {
 	c := newCell(t, 3)
-	c.volumed = controller.HelperState{Expected: true, Connected: true}
 	c.settle(1)
 	c.members[1].Closed = true
 

@@ -49,6 +49,8 @@ var parts = []part{
 	{name: "sync-pgbench-slow", run: func(b *bench) { b.syncPgbench("slow_disk") }, slowDisks: true},
 	{name: "sync-read", run: (*bench).syncRead, slowDisks: true},
 	{name: "sync-snapshot", run: (*bench).syncSnapshot},
+	{name: "sync-backup", run: (*bench).syncBackup},
+	{name: "sync-backup-pgbench", run: (*bench).syncBackupPgbench},
 	{name: "sync-failover", run: func(b *bench) { b.syncFailover("sync_failover", "failover_after 2s", 0) }},
 	{name: "sync-failover-default", run: func(b *bench) { b.syncFailover("sync_failover_default", "", 0) }},
 	{name: "sync-failover-full", run: func(b *bench) { b.syncFailover("sync_failover_full", "failover_after 2s", *gigabytes) }},
@@ -127,6 +129,9 @@ func measure(ctx context.Context, binaries string, p part, results samples) {
 		Programs: []string{"hello"}, PolicyLines: "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"}
 	if strings.HasPrefix(p.name, "sync") {
 		options.AllowSyncVolumes()
+	}
+	if strings.HasPrefix(p.name, "sync-backup") {
+		options.Helpers = append(options.Helpers, "backup")
 	}
 	if p.slowDisks {
 		options.Prepare = mountSlowDisks

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+var every = flag.Duration("every", 5*time.Minute, "interval of snapshots and backups in sync-backup-pgbench, whose runs take two")
+
+// backUpTo gives the first cell a destination, and makes a full backup.
+func (b *bench) backUpTo(directory string, every time.Duration) {
+	check(os.Chmod(directory, 0o777))
+	policy := fmt.Sprintf("destination %s\npassword bench\nevery %.0fs\n", directory, every.Seconds())
+	check(b.WriteHelperPolicy(0, "backup", policy))
+	b.colloid("backups now --full")
+}
+
+// sizeOf returns the MiB in a repository, once its unit is idle.
+func (b *bench) sizeOf(directory string) float64 {
+	for must(b.Cells[0].Status(b.ctx)).Backups[0].State != api.BackupIdle {
+		time.Sleep(time.Second)
+	}
+	return number(`(\d+)`, b.shell("du -sb --exclude=locks %s", directory)) / (1 << 20)
+}
+
+// syncBackup measures what a backup reads and uploads after 100 pages of 1 GiB have changed.
+func (b *bench) syncBackup() {
+	const size, page, pages = 1 << 30, 8192, 100
+	table := must(os.OpenFile(b.syncTable(1, size), os.O_WRONLY, 0))
+	defer table.Close()
+
+	destination := must(os.MkdirTemp("", "colloid-backups-"))
+	defer os.RemoveAll(destination)
+	b.backUpTo(destination, 24*time.Hour)
+
+	for round := range *rounds {
+		for i := range int64(pages) {
+			content := make([]byte, page)
+			rand.Read(content)
+			must(table.WriteAt(content, (size/page/pages*i+int64(round))*page))
+		}
+		check(table.Sync())
+
+		stored := b.sizeOf(destination)
+		device := b.ioCounter("blockd", "rchar")
+		var read float64
+		b.results.add("sync_backup_s", seconds(func() {
+			b.colloid("backups now")
+			read = b.ioCounter("blockd", "rchar") - device
+		}))
+
+		var backups []api.Backup
+		check(json.Unmarshal([]byte(b.colloid("backups ls -o json")), &backups))
+		b.results.add("sync_backup_blockd_read_mib", read)
+		b.results.add("sync_backup_difference_mib", float64(backups[0].Volumes[0].Added)/(1<<20))
+		b.results.add("sync_backup_uploaded_mib", b.sizeOf(destination)-stored)
+	}
+}
+
+// syncBackupPgbench compares pgbench on 1 GiB, beside nineteen idle databases, with and without snapshots and backups.
+func (b *bench) syncBackupPgbench() {
+	const idle = 19
+	deploy := func(every time.Duration) {
+		var file string
+		for i := range 1 + idle {
+			file += fmt.Sprintf("stateful db%d { %s; replication sync; volume data /data every=%.0fs }\n", i,
+				postgresProcess(5432+i, initDatabase, ""), every.Seconds())
+		}
+		b.apply("%s", file)
+	}
+
+	check(cluster.WaitSyncCells(b.ctx, b.Cells))
+	deploy(time.Hour)
+	for i := idle; i >= 0; i-- {
+		b.awaitPostgres(5432+i, "select 1")
+	}
+
+	b.shell("%s -i -s 68 -q 2>/dev/null", client("pgbench", b.owner, 5432))
+	run := func() float64 {
+		return number(`tps = ([\d.]+)`, b.shell("%s -n -c 8 -T %.0f", client("pgbench", b.owner, 5432), 2*every.Seconds()))
+	}
+	without := run()
+
+	destination := must(os.MkdirTemp("", "colloid-backups-"))
+	defer os.RemoveAll(destination)
+	b.backUpTo(destination, *every)
+
+	// The first snapshot has read everything, which would stretch the interval beyond the run.
+	b.colloid("volumes snapshot db0")
+	deploy(*every)
+
+	var with float64
+	stored := must(os.ReadDir(filepath.Join(destination, "snapshots")))
+	before := number(`(\d+)`, b.shell("du -sb --exclude=locks %s", destination)) / (1 << 20)
+	duration := seconds(func() { with = run() })
+	uploaded := b.sizeOf(destination) - before
+
+	volumes := must(b.Cells[0].Status(b.ctx)).Volumes
+	busy := volumes[slices.IndexFunc(volumes, func(v api.VolumeStatus) bool { return v.Name == "db0-0" })]
+	report("sync_backup_pgbench_ratio", with/without)
+	report("sync_backup_pgbench_snapshot_interval_s", float64(busy.SnapshotSeconds))
+	report("sync_backup_pgbench_backup_interval_s", float64(busy.BackupSeconds))
+	report("sync_backup_pgbench_uploaded_mib_per_hour", uploaded*3600/duration)
+	report("sync_backup_pgbench_restic_snapshots", float64(len(must(os.ReadDir(filepath.Join(destination, "snapshots"))))-len(stored)))
+}
