@@ -124,8 +124,8 @@ func (t Target) Save(ctx context.Context, s *client.Session, l Label) (saved *Sn
 	return saved, err
 }
 
-// Prepare brings a source to the volume's owner, verifies it, and checks for room. It changes no data. It returns a
-// *DamagedError for a backup that does not verify.
+// Prepare brings a source to the volume's owner, verifies it, and checks for room. It changes no data. Its error
+// wraps a *DamagedError for a backup that does not verify.
 func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) error {
 	return t.with(ctx, s, from, func(c *volumeClient) error {
 		_, err := c.prepare(t.request(), from)
@@ -190,7 +190,7 @@ func (c *volumeClient) permit() error {
 		time.Sleep(volumePollInterval)
 	}
 
-	return c.ctx.Err()
+	return exit.Silent(exit.Interrupted)
 }
 
 // prepare completes and sends a request of OPERATION_PREPARE, and returns the snapshot to restore.
@@ -246,7 +246,8 @@ func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*v
 
 	state, exists := chains.backups[0].Volume(from.Volume)
 	if !exists {
-		return nil, chains.damaged(fmt.Errorf("it lacks volume %s, or a piece of its chain is missing", from.Volume), nil)
+		cause := fmt.Errorf("it lacks volume %s, or a piece of its chain is missing", from.Volume)
+		return nil, exit.Errorf(exit.Failed, "%w", chains.damaged(cause, nil))
 	}
 
 	// The hosts may have the same files already.
@@ -258,7 +259,7 @@ func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*v
 
 	reply, err = chains.send(chains.backups[0])
 	if reply.GetDamaged() {
-		return nil, chains.damaged(err, reply.Verified)
+		return nil, exit.Errorf(exit.Failed, "%w", chains.damaged(err, reply.Verified))
 	}
 	if err != nil {
 		return nil, err

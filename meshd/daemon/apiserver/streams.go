@@ -217,7 +217,7 @@ func (c *client) openStream(payload []byte) bool {
 	case c.server.options.OpenStream == nil:
 		s.Closed(api.ErrorInvalid, "this daemon does not support streams")
 	default:
-		if streamLevel(open) == levelWrite && open.Kind != api.StreamBackupAccept {
+		if streamLevel(open) == levelWrite && open.Kind != api.StreamBackupAccept && c.may != levelBackup {
 			c.server.options.Log(fmt.Sprintf("control: uid %d (pid %d): stream of kind %d to %q",
 				c.who.UID, c.who.PID, open.Kind, open.Name))
 		}
