@@ -88,7 +88,9 @@ func (w *worker) requestedSnapshot(ctx context.Context, q *volumepb.Request, res
 	if !w.opened {
 		return errNotOwner
 	}
-	if result.Result = takenFor(w.replica, why); result.Result != nil {
+
+	result.Result = takenFor(w.replica, why)
+	if result.Result != nil {
 		return nil
 	}
 
@@ -212,7 +214,8 @@ func (h *history) requestedSnapshot(ctx context.Context, q *volumepb.Request, re
 	}
 
 	take := func(ctx context.Context, want *volumepb.History) error {
-		if result.Result = takenFor(h.replica, why); result.Result != nil {
+		result.Result = takenFor(h.replica, why)
+		if result.Result != nil {
 			return nil
 		}
 
@@ -327,7 +330,8 @@ func (h *history) snapshot(ctx context.Context, why replica.Purpose, stop bool, 
 	switch {
 	case isUnchanged && volumepb.IsAutomatic(why.Reason):
 	case isUnchanged:
-		if err = fixed(); err == nil {
+		err = fixed()
+		if err == nil {
 			err = h.replica.Repeat(head, now.time.UnixNano(), why)
 			h.changed()
 		}

@@ -154,7 +154,8 @@ func (u *unit) read(ctx context.Context, request, argument string, to io.Writer)
 
 	id, name, _ := strings.Cut(argument, "/")
 	if _, err := known.get(id); err != nil { // another host may have just made it
-		if known, err = u.list(ctx); err != nil {
+		known, err = u.list(ctx)
+		if err != nil {
 			return err
 		}
 	}

@@ -156,7 +156,8 @@ func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, pre
 			errs[i] = exit.Errorf(exit.Failed, "volume %s is %s", name, c.State)
 		default: // its workloads are stopped, for example
 			var release func()
-			if release, errs[i] = c.borrow(); errs[i] == nil {
+			release, errs[i] = c.borrow()
+			if errs[i] == nil {
 				defer release()
 				served[i] = c
 			}

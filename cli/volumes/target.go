@@ -337,7 +337,8 @@ func (h *chains) open(id string) (*chainReader, error) {
 		reply, err := c.session.Dialer.OpenBackup(VolumeCellID(h.from.Cell), api.BackupChain, id+"/"+h.from.Volume)
 		if err == nil {
 			chain := &chainReader{input: bufio.NewReader(reply), Closer: reply}
-			if _, err = chain.input.Peek(1); err == nil || isUnreadable(err) { // the next read repeats that error
+			_, err = chain.input.Peek(1)
+			if err == nil || isUnreadable(err) { // the next read repeats that error
 				return chain, nil
 			}
 			chain.Close()

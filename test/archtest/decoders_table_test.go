@@ -181,6 +181,8 @@ var unfuzzed = map[string]string{
 	"runnerd/backend LoadProcess":                delegatesTo + "parseProcess",
 	"runnerd networkOf":                          delegatesTo + "parseTraffic",
 	"runnerd openGrants":                         delegatesTo + "parse",
+	"cli/volumes volumeClient.chainsOf":          "passes its input to encoding/json",
+	"meshd/volumes/backups Controller.Status":    "passes its input to encoding/json",
 	"cli/volumes scanTree":                       "hashes the operator's own files unparsed",
 	"runnerd/backend ReadExit":                   delegatesTo + "parseExit",
 	"runnerd/backend/module Backend.cacheKey":    "a key of 32 bytes, or another is made",

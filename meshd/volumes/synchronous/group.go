@@ -377,7 +377,7 @@ func (g *group) shouldMount() bool {
 		return false
 	}
 	if g.demand == nil {
-		return (g.borrowers > 0 || g.isCapturing()) && g.local.Formatted
+		return (g.borrowers > 0 || g.history.isCapturing(g.host)) && g.local.Formatted
 	}
 	return g.local.Formatted || g.hasEnoughVoters()
 }

@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -33,10 +34,10 @@ type history struct {
 }
 
 // isCapturing reports whether the snapshot of a release is being read, which unmounting the volume would lose.
-func (g *group) isCapturing() bool {
-	volumed := g.host.Helper(historyHelper)
+func (h history) isCapturing(host controller.Host) bool {
+	volumed := host.Helper(historyHelper)
 	isDown := volumed.Expected && !volumed.Working()
-	return g.history.capturing && !isDown
+	return h.capturing && !isDown
 }
 
 // HistoryStatus handles volumed's report on the snapshots of a group.

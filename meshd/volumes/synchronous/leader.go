@@ -123,7 +123,7 @@ func (l *leader) planMove() {
 	case l.destination == 0 || !m.GetVoter() || !m.Responding:
 		l.handingOver = false
 	case l.handingOver:
-	case l.isCapturing() && l.local.Serving && !l.isFleeing:
+	case l.history.isCapturing(l.host) && l.local.Serving && !l.isFleeing:
 		// The view exists only on this cell.
 	case m.Current && l.since(l.chosen) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination):
 		l.handingOver = true
