@@ -45,8 +45,12 @@ func purposeOf(q *volumepb.Request) (replica.Purpose, error) {
 
 // takenFor returns the snapshot that a replica already has for a labelled purpose, or nil.
 func takenFor(r *replica.Replica, why replica.Purpose) *volumepb.Summary {
+	if why.Label == nil {
+		return nil
+	}
+
 	for _, s := range r.History().Snapshots {
-		if why.Label != nil && s.Reason == why.Reason && s.Label.GetId() == why.Label.Id && !s.Branch {
+		if s.Reason == why.Reason && s.Label.GetId() == why.Label.Id && !s.Branch {
 			return s
 		}
 	}
@@ -174,8 +178,8 @@ func (h *history) snapshotIfDue(ctx context.Context, want *volumepb.History) {
 
 	now := time.Now()
 	every := time.Duration(want.EverySeconds) * time.Second
-	isYoung := now.Sub(h.created) < every
-	if _, isDue := h.pace(every); !isDue || isYoung || now.Before(h.snapshots.due) || ctx.Err() != nil {
+	isEarly := now.Sub(h.created) < every || now.Before(h.snapshots.due)
+	if _, isDue := h.pace(every); !isDue || isEarly || ctx.Err() != nil {
 		return
 	}
 
@@ -323,8 +327,11 @@ func (h *history) snapshot(ctx context.Context, why replica.Purpose, stop bool, 
 	// The count comes first, so that a write during the snapshot makes the next one look again.
 	now := lastCapture{time: time.Now(), writes: h.countWrites(ctx)}
 	head := h.replica.Head()
-	isIntact := head != nil && head.Content() == h.last.content && h.damage == nil && h.replica.Blocks.Exists()
-	isUnchanged := isIntact && !stop && now.writes == h.last.writes && now.writes != holder.Writes{}
+	isHeadLast := head != nil && head.Content() == h.last.content
+	isHeadSound := h.damage == nil && h.replica.Blocks.Exists() // a scrub drops the cache if the head differs from the volume
+	isUnwritten := now.writes == h.last.writes && now.writes != holder.Writes{}
+	isCurrent := isHeadLast && isHeadSound && isUnwritten
+	isUnchanged := isCurrent && !stop // a workload may write when it stops
 
 	var err error
 	switch {

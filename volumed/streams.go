@@ -141,7 +141,8 @@ func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
 	case volumepb.Operation_OPERATION_SNAPSHOT:
 		isAutomatic := q.Automatic && q.Label == nil
 		isOwn := q.Label != nil && !scope.ReadOnly
-		isAllowed = (isAutomatic || isOwn) && q.Destination == 0 && !q.Stop
+		isPlain := q.Destination == 0 && !q.Stop
+		isAllowed = isPlain && (isAutomatic || isOwn)
 	case volumepb.Operation_OPERATION_PREPARE, volumepb.Operation_OPERATION_RESTORE:
 		isAllowed = !scope.ReadOnly && (q.Source == "" || q.Source == scope.Source)
 	}
@@ -180,7 +181,8 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 
 		// The backups of every few minutes would push all else out of the journal.
 		isScheduled := q.Operation == volumepb.Operation_OPERATION_SNAPSHOT && q.Since != 0
-		if byOperator && !isScheduled && (g != nil || q.Synchronous) {
+		mayExist := g != nil || q.Synchronous
+		if byOperator && !isScheduled && mayExist {
 			d.process.Audit.Record(source, fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation), "requested")
 			time.Sleep(d.process.Audit.Delay())
 		}

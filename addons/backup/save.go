@@ -340,7 +340,8 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 // repeats reports whether a scheduled backup would add nothing to the previous one.
 func (j *job) repeats(previous *entry) bool {
 	isSame := func(a, b api.BackupVolume) bool { return a.Name == b.Name && a.Content == b.Content && a.Added == 0 }
-	if j.Full || j.Requested || len(j.Missing) > 0 || !previous.isComplete() {
+	isRequired := j.Full || j.Requested
+	if isRequired || !j.isComplete() || !previous.isComplete() {
 		return false
 	}
 	return j.definitions == previous.definitions && slices.EqualFunc(j.Volumes, previous.Volumes, isSame)

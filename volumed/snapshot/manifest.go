@@ -58,7 +58,8 @@ func ParseHeader(raw []byte) (*Snapshot, error) {
 	}
 
 	validLineage := len(s.Lineage) > 0 && len(s.Lineage) <= LineageMax
-	if !validLineage || len(s.Reason) > 64 || len(s.Label.GetId()) > LabelMax || !Extents(s.Manifest).valid() {
+	validTexts := len(s.Reason) <= 64 && len(s.Label.GetId()) <= LabelMax
+	if !validLineage || !validTexts || !Extents(s.Manifest).valid() {
 		return nil, errors.New("invalid snapshot header")
 	}
 
