@@ -26,9 +26,9 @@ if [ "$1" = --compare-versions ]; then exec test "${2%%.*}" -ge "$4"; fi
 shift 3
 echo dpkg installed $(cat "$@")
 EOF
-printf '#!/bin/sh\necho "systemd (>= 252), e2fsprogs"\n' >bin/dpkg-deb
+printf '#!/bin/sh\necho "systemd (>= 249), e2fsprogs"\n' >bin/dpkg-deb
 printf '#!/bin/sh\ncat "$WORK/$4.status"\n' >bin/dpkg-query
-echo installed 252.38 >systemd.status
+echo installed 249.11 >systemd.status
 echo installed 1.47.0 >e2fsprogs.status
 chmod +x bin/*
 PATH=$WORK/bin:$PATH
@@ -119,7 +119,7 @@ func TestInstallRefuses(t *testing.T) {
 		{"a missing key file", `run dist/install.sh --key missing dist`, "cannot read missing"},
 		{"an option after the source", `sh "$source/install.sh" dist --key=other.pub`, "usage"},
 		{"no source", `sh dist/install.sh`, "usage"},
-		{"an old systemd", `echo installed 249.11 >systemd.status; run dist/install.sh dist`, "needs systemd >= 252"},
+		{"an old systemd", `echo installed 247.3 >systemd.status; run dist/install.sh dist`, "needs systemd >= 249"},
 		{"a missing dependency", `rm e2fsprogs.status; run dist/install.sh dist`, "needs e2fsprogs"},
 		{"a removed dependency", `echo config-files 1.47.0 >e2fsprogs.status; run dist/install.sh dist`, "needs e2fsprogs"},
 		{"HTTP", `run dist/install.sh $HTTP/dist`, "use an https:// URL"},

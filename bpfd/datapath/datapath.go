@@ -88,6 +88,7 @@ type Datapath struct {
 	services map[endpoint]bool    // keys in the map
 	backends map[backendKey]Count // likewise, with the count at the last Collect
 	xdp      map[int]link.Link    // by interface index
+	noXDP    error                // why the kernel has refused the XDP program
 }
 
 // Load loads the programs without attaching them.
@@ -97,12 +98,23 @@ func Load() (*Datapath, error) {
 		return nil, err
 	}
 
-	collection, err := ebpf.NewCollection(spec)
-	if err != nil {
-		return nil, fmt.Errorf("load BPF programs: %w", err)
+	return loadSpec(spec)
+}
+
+// loadSpec goes without the XDP program if it must. That needs helpers of Linux 5.18.
+func loadSpec(spec *ebpf.CollectionSpec) (*Datapath, error) {
+	collection, noXDP := ebpf.NewCollection(spec)
+	if noXDP != nil {
+		delete(spec.Programs, xdpProgram)
+
+		var err error
+		collection, err = ebpf.NewCollection(spec)
+		if err != nil {
+			return nil, fmt.Errorf("load BPF programs: %w", err)
+		}
 	}
 
-	return &Datapath{Collection: collection, xdp: map[int]link.Link{}}, nil
+	return &Datapath{Collection: collection, xdp: map[int]link.Link{}, noXDP: noXDP}, nil
 }
 
 // Update replaces the services, each one atomically. device is the index that EnsureDevice returned.

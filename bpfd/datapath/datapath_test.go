@@ -1,11 +1,14 @@
 package datapath
 
 import (
+	"bytes"
 	"net/netip"
 	"runtime"
 	"slices"
 	"testing"
 
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
@@ -201,6 +204,31 @@ func TestUnknownConnectionsGoToTheNextCell(t *testing.T) {
 		if h.set(Backend{ID: remote.ID, Tunnel: remote.Tunnel, Dead: true}, local); send(2, ack) {
 			t.Errorf("%s passed a connection to a dead cell", program)
 		}
+	}
+}
+
+func TestForwardingNeedsNoXDP(t *testing.T) {
+	testenv.Needs(t, testenv.BPF)
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const unknownHelper = asm.BuiltinFunc(9999)
+	spec.Programs[xdpProgram].Instructions = asm.Instructions{unknownHelper.Call(), asm.Return()}
+	d, err := loadSpec(spec)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+
+	h := harness{t, d}
+	h.set(remote)
+	if !h.tunnels("from_client", ethernet(ip(client4, vip4, 6, tcp(999, 80, ack), nil))) {
+		t.Error("the packet did not enter the tunnel")
+	}
+	if d.AttachXDP(nil) != nil || d.AttachXDP([]string{"lo"}) == nil {
+		t.Error("want an error exactly if an interface asks for XDP")
 	}
 }
 

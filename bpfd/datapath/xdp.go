@@ -9,6 +9,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
+const xdpProgram = "xdp_from_client"
+
 // Route is the first hop toward a cell. XDP needs it because it bypasses the kernel's routing.
 type Route struct {
 	Interface, MTU     uint32
@@ -51,6 +53,10 @@ func Routes(local netip.Addr, cells []netip.Addr) map[netip.Addr]Route {
 // AttachXDP runs the XDP program in the drivers of exactly these interfaces. It never replaces another program, and
 // never uses generic XDP, which is slower than TC. Forwarding works regardless of the result.
 func (d *Datapath) AttachXDP(interfaces []string) (failures error) {
+	if d.noXDP != nil && len(interfaces) > 0 {
+		return fmt.Errorf("load the XDP program, which needs Linux 5.18: %w", d.noXDP)
+	}
+
 	attached := map[int]link.Link{}
 	for _, name := range interfaces {
 		device, err := netlink.LinkByName(name)
@@ -62,7 +68,7 @@ func (d *Datapath) AttachXDP(interfaces []string) (failures error) {
 		l := d.xdp[index]
 		if l == nil {
 			l, err = link.AttachXDP(link.XDPOptions{
-				Program: d.Programs["xdp_from_client"], Interface: index, Flags: link.XDPDriverMode,
+				Program: d.Programs[xdpProgram], Interface: index, Flags: link.XDPDriverMode,
 			})
 		}
 

@@ -118,7 +118,7 @@ func parseFacts(text string) map[string]string {
 }
 
 // systemdMin is the oldest version that understands the units.
-const systemdMin = 252
+const systemdMin = 249
 
 // architecture returns the host's architecture as packages name it, or "" if there are none for it.
 func (m *machine) architecture() string {
@@ -135,7 +135,7 @@ func (m *machine) checkPlatform() error {
 	case !systemdRuns:
 		return errors.New("it does not run systemd: install Colloid by hand, and start `colloid` from its init system")
 	case systemd < systemdMin:
-		return fmt.Errorf("it has systemd %d, and the package needs %d or later, as in Debian 12 and Ubuntu 24.04", systemd, systemdMin)
+		return fmt.Errorf("it has systemd %d, and the package needs %d or later, as in Debian 12 and Ubuntu 22.04", systemd, systemdMin)
 	case m.facts["e2fsprogs"] == "":
 		return errors.New("the package needs e2fsprogs: install it with the host's package manager")
 	}

@@ -61,7 +61,7 @@ func (n *Network) resumeFallback(name string) {
 func (n *Network) reportFallback(err error) {
 	if err != nil {
 		n.options.Notices.Post("IPv6 clients cannot reach servers that listen on IPv4 only: "+err.Error(),
-			"this needs Linux 5.19 with the module nft_socket; or make the servers listen on IPv6 too")
+			"this needs the module nft_socket; or make the servers listen on IPv6 too")
 	}
 }
 
@@ -74,11 +74,15 @@ func (s *sockets) openFallback(own netip.Addr) error {
 
 	s.fallback = append(s.fallback, streams)
 	datagrams, err := s.listen(net.ListenConfig{Control: setOption(unix.SO_RCVMARK, 1)}, "udp", address, originalPort)
-	if err == nil {
-		s.fallback = append(s.fallback, datagrams)
+	if errors.Is(err, unix.ENOPROTOOPT) {
+		return nil // before Linux 5.19, only TCP is relayed; doctor reports that
+	}
+	if err != nil {
+		return err
 	}
 
-	return err
+	s.fallback = append(s.fallback, datagrams)
+	return nil
 }
 
 func (s *sockets) closeFallback() {

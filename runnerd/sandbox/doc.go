@@ -8,5 +8,5 @@
 // Wasm workers have no monitor.
 //
 // Regardless of spec and policy, every sandbox has its own user namespace, no_new_privs, the filter of package
-// seccomp, private mounts, a partly masked /proc and a minimal /dev. It needs Linux 5.19 or newer.
+// seccomp, private mounts, a partly masked /proc and a minimal /dev. It needs mount_setattr (Linux 5.12).
 package sandbox

@@ -54,6 +54,10 @@ func findKernel(ctx context.Context) (kernel, error) {
 		return kernel{}, missing("busybox")
 	}
 
+	if *kernelRoot != "" {
+		return kernelIn(*kernelRoot, busybox, platformAMD64)
+	}
+
 	out, err := exec.CommandContext(ctx, "apt-cache", "depends", metaPackage).Output()
 	match := packagePattern.FindSubmatch(out)
 	if err != nil || match == nil {
@@ -86,6 +90,11 @@ func findARM64Kernel(ctx context.Context, cache string) (kernel, error) {
 		}
 	}
 
+	return kernelIn(root, root+"/bin/busybox", platformARM64)
+}
+
+// kernelIn returns the only kernel below a directory.
+func kernelIn(root, busybox string, p platform) (kernel, error) {
 	images, _ := filepath.Glob(root + "/boot/vmlinuz-*")
 	if len(images) != 1 {
 		return kernel{}, fmt.Errorf("%s has %d kernels instead of one: delete it", root, len(images))
@@ -93,8 +102,7 @@ func findARM64Kernel(ctx context.Context, cache string) (kernel, error) {
 
 	release := strings.TrimPrefix(filepath.Base(images[0]), "vmlinuz-")
 	modules, err := orderModules(filepath.Join(root, "lib", "modules", release))
-	return kernel{release: release, image: images[0], modules: modules, busybox: root + "/bin/busybox",
-		platform: platformARM64}, err
+	return kernel{release: release, image: images[0], modules: modules, busybox: busybox, platform: p}, err
 }
 
 // download unpacks a package into a temporary directory and renames it into place.

@@ -1,4 +1,4 @@
-// Command vm runs test suites in QEMU, without acceleration, on Debian's 6.1 kernel: the oldest that Colloid supports,
+// Command vm runs test suites in QEMU, without acceleration, on Debian's 6.1 kernel, or that of -kernel,
 // with a full cgroup v2 hierarchy. Run it with make vm.
 //
 // The guest has only the kernel, busybox and the test binaries, on ext4 with project quotas. The kernel package is
@@ -41,7 +41,9 @@ var (
 		"-arm64 and -rpm each need their own")
 	slowdown = flag.Int("slowdown", 4, "with -install, run the VMs' clocks this many times slower, "+
 		"so that emulated CPUs keep up with heartbeats")
-	verbose = flag.Bool("v", false, "show the guest's kernel messages")
+	kernelRoot = flag.String("kernel", "", "boot the kernel in this directory, a package that dpkg-deb -x has unpacked")
+	bootFlags  = flag.String("append", "", "add this to the kernel's command line, such as sysctl.kernel.unprivileged_userns_clone=0")
+	verbose    = flag.Bool("v", false, "show the guest's kernel messages")
 )
 
 func main() {

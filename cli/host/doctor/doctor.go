@@ -90,18 +90,15 @@ func (h Host) text(path string) string {
 
 func (h Host) kernel(add report) string {
 	release := h.text("proc/sys/kernel/osrelease")
-	var major, minor int
-	_, _ = fmt.Sscanf(release, "%d.%d", &major, &minor)
-	tested := major > 6 || (major == 6 && minor >= 1)
-	if !tested {
-		add(Warn, "Linux "+release+" is older than the oldest tested kernel", "upgrade to Linux 6.1 or later")
-	}
+	h.checkFeatures(add)
+
 	if limit := h.text("proc/sys/user/max_user_namespaces"); limit == "" || limit == "0" {
 		add(Fail, "user namespaces are disabled, so containers cannot start", "sysctl -w user.max_user_namespaces=15000")
 	}
 
-	if disabled := h.text("proc/sys/kernel/io_uring_disabled"); disabled != "" && disabled != "0" {
-		add(Warn, "io_uring is disabled, so meshd uses epoll", "optional: sysctl -w kernel.io_uring_disabled=0")
+	// The probe cannot see this setting as root.
+	if h.text("proc/sys/kernel/io_uring_disabled") == "1" && unix.Geteuid() == 0 {
+		add(Warn, "io_uring is disabled for unprivileged users, so meshd uses epoll", "optional: sysctl -w kernel.io_uring_disabled=0")
 	}
 	if h.text("proc/sys/net/ipv6/conf/default/disable_ipv6") != "0" {
 		add(Warn, "IPv6 is disabled, so the cluster network is limited to direct IPv4 paths",

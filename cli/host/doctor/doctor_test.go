@@ -38,7 +38,7 @@ func TestUnfitHostGetsFixes(t *testing.T) {
 	defer taken.Close()
 
 	expect(t, Host{Files: files, Directory: "/proc/none", Port: uint16(taken.LocalAddr().(*net.UDPAddr).Port)},
-		"5.10.0", "user namespaces", "overlay", "memory controller", "MTU 1200", "in use", "0 MiB")
+		"user namespaces", "overlay", "memory controller", "MTU 1200", "in use", "0 MiB")
 }
 
 func TestControllerInCgroupV1IsNoFailure(t *testing.T) {

@@ -27,7 +27,7 @@ func (c *Controller) Status(status *api.Status) {
 	}
 	if text := c.bpfd.GetDegraded(); text != "" {
 		raise(api.AlarmVIPNATFallback.Warning("VIPs fall back to NAT on this host ("+text+"): "+natLoses,
-			"path=tunnel and path=dsr need Linux 6.1 with BPF and VXLAN"))
+			"path=tunnel and path=dsr need a kernel with BPF and VXLAN"))
 	}
 
 	for _, s := range c.gwd.GetSessions() {

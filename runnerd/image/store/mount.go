@@ -22,12 +22,16 @@ type mountJob struct {
 	wanted    rootDescription
 	lowers    []string // directories, highest first
 	closers   []*os.File
-	// withoutMapping forces the fallback for kernels without ID-mapped mounts.
-	withoutMapping bool
 }
 
-// withoutMapping makes every Store behave as on a kernel before 5.19, for tests.
-var withoutMapping bool
+// mountOverlay is a variable so that tests can imitate older kernels.
+var mountOverlay = func(target, options string) error {
+	return unix.Mount("colloid", target, "overlay", unix.MS_NODEV, options)
+}
+
+// chownedMark is a file in the work directory of a writable layer that holds the owners of its image's files. Those
+// are unreadable in an overlay without metacopy, so a kept layer stays in that mode after an upgrade of the kernel.
+const chownedMark = "chowned"
 
 // mount mounts a root. The caller runs after, off the critical path, to remove temporary mounts.
 func (s *Store) mount(directory string, r *record, wanted rootDescription) (after func(), err error) {
@@ -39,7 +43,7 @@ func (s *Store) mount(directory string, r *record, wanted rootDescription) (afte
 		return nil, fmt.Errorf("cannot mount more than %d root file systems", len(entries))
 	}
 
-	j := mountJob{directory: directory, wanted: wanted, withoutMapping: withoutMapping}
+	j := mountJob{directory: directory, wanted: wanted}
 	for i := len(r.Chain) - 1; i >= 0; i-- {
 		j.lowers = append(j.lowers, filepath.Join(s.directory, layersName, r.Chain[i], diffName))
 	}
@@ -54,26 +58,52 @@ func (s *Store) mount(directory string, r *record, wanted rootDescription) (afte
 		return nil, err
 	}
 
+	if wanted.IDs.Count == 0 {
+		return func() {}, j.overlay(j.lowers, false)
+	}
+	if _, err := os.Lstat(filepath.Join(j.space(), workName, chownedMark)); err == nil {
+		return func() {}, j.mountChowned()
+	}
+
 	mapped, err := j.mapLowers()
+	if err == nil {
+		err = j.overlay(mapped, false)
+	}
+
+	// From Linux 5.12 to 5.18, the layers can be mapped, and only the overlay refuses them.
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EOPNOTSUPP) {
+		return func() {}, j.mountChowned()
+	}
 	if err != nil {
 		return nil, err
 	}
-	if err := j.overlay(!mapped); err != nil {
-		return nil, err
-	}
-	if !mapped {
-		return func() {}, chownTree(filepath.Join(directory, rootfsName), wanted.IDs)
-	}
-
-	if wanted.IDs.Count == 0 {
-		return func() {}, nil
-	}
 
 	return func() { // the overlay holds its own references
-		for _, target := range j.lowers {
+		for _, target := range mapped {
 			_ = unix.Unmount(target, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // removeRoot cleans up after a failure
 		}
 	}, nil
+}
+
+// mountChowned mounts the root without ID-mapped mounts, and changes the owners of its files instead.
+func (j *mountJob) mountChowned() error {
+	if err := unmountBelow(filepath.Join(j.directory, mappedName)); err != nil {
+		return err
+	}
+
+	// Even a failed volatile mount leaves a mark in the kernel's own directory, which makes it refuse the next one.
+	work := filepath.Join(j.space(), workName)
+	if err := os.RemoveAll(filepath.Join(work, "work")); err != nil {
+		return err
+	}
+
+	if err := j.overlay(j.lowers, true); err != nil {
+		return err
+	}
+	if err := os.WriteFile(filepath.Join(work, chownedMark), nil, 0o600); err != nil {
+		return err
+	}
+	return chownTree(filepath.Join(j.directory, rootfsName), j.wanted.IDs)
 }
 
 // prepare makes the directories and the writable layer.
@@ -178,42 +208,29 @@ func (r IDRange) host(id uint32) uint32 {
 	return r.Base
 }
 
-// mapLowers creates an ID-mapped mount of each layer. It returns false if the kernel or file system does not support
-// them.
-func (j *mountJob) mapLowers() (bool, error) {
-	if j.wanted.IDs.Count == 0 {
-		return true, nil
-	}
-	if j.withoutMapping {
-		return false, nil
-	}
-
+// mapLowers creates an ID-mapped mount of each layer, and returns their directories.
+func (j *mountJob) mapLowers() ([]string, error) {
 	namespace, err := makeNamespace(j.wanted.IDs)
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	defer namespace.Close()
 
 	targets := make([]string, len(j.lowers))
 	for i, lower := range j.lowers {
 		targets[i] = filepath.Join(j.directory, mappedName, strconv.Itoa(i))
-		err := mapMount(lower, targets[i], namespace)
-		if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EOPNOTSUPP) {
-			return false, unmountBelow(filepath.Join(j.directory, mappedName))
-		}
-		if err != nil {
-			return false, fmt.Errorf("create an ID-mapped mount of layer %d: %w", len(j.lowers)-i, err)
+		if err := mapMount(lower, targets[i], namespace); err != nil {
+			return nil, fmt.Errorf("create an ID-mapped mount of layer %d: %w", len(j.lowers)-i, err)
 		}
 	}
 
-	j.lowers = targets
-	return true, nil
+	return targets, nil
 }
 
 // overlay mounts the root. It refers to directories by descriptor, because mount options are limited to one page.
-func (j *mountJob) overlay(metadataOnly bool) error {
-	lowers := make([]string, len(j.lowers))
-	for i, lower := range j.lowers {
+func (j *mountJob) overlay(layers []string, metadataOnly bool) error {
+	lowers := make([]string, len(layers))
+	for i, lower := range layers {
 		path, err := j.open(lower)
 		if err != nil {
 			return err
@@ -241,8 +258,7 @@ func (j *mountJob) overlay(metadataOnly bool) error {
 		data += ",metacopy=on" // chown then copies up only metadata
 	}
 
-	err = unix.Mount("colloid", filepath.Join(j.directory, rootfsName), "overlay", unix.MS_NODEV, data)
-	if err != nil {
+	if err := mountOverlay(filepath.Join(j.directory, rootfsName), data); err != nil {
 		return j.explainOverlay(len(lowers), err)
 	}
 

@@ -148,8 +148,9 @@ func owned(name string, uid, gid int) item {
 func TestOwnersInsideAndOutside(t *testing.T) {
 	for name, fallback := range map[string]bool{"mapped": false, "copied": true} {
 		t.Run(name, func(t *testing.T) {
-			withoutMapping = fallback
-			defer func() { withoutMapping = false }()
+			if fallback {
+				defer refuseMappedLayers()()
+			}
 
 			s := openStore(t)
 			m := memory{}
@@ -194,6 +195,44 @@ func TestOwnersInsideAndOutside(t *testing.T) {
 			}
 		})
 	}
+}
+
+// refuseMappedLayers imitates Linux 5.15, which prepares the work directory before it looks at the lower layers.
+func refuseMappedLayers() (restore func()) {
+	original := mountOverlay
+	mountOverlay = func(target, options string) error {
+		if err := original(target, options); err != nil || strings.Contains(options, "metacopy=on") {
+			return err
+		}
+		return errors.Join(unix.Unmount(target, 0), unix.EINVAL)
+	}
+	return func() { mountOverlay = original }
+}
+
+func TestKeptLayerOutlivesAnUpgradeOfTheKernel(t *testing.T) {
+	s, m := openStore(t), memory{}
+	digest := m.image(t, pack(t, owned("app", 1000, 1001)))
+	s.mustImport(t, m, digest)
+
+	wanted := rootDescription{Digest: digest, IDs: IDRange{5 << 16, 65536}, Kept: t.TempDir()}
+	check := func() {
+		rootfs, err := s.mountRoot("web-0", wanted)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if text, err := os.ReadFile(filepath.Join(rootfs, "app")); string(text) != "of app" {
+			t.Errorf("read %q: %v", text, err)
+		}
+		if err := s.Unmount("web-0"); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	upgrade := refuseMappedLayers()
+	defer upgrade()
+	check()
+	upgrade()
+	check()
 }
 
 // writeInside writes as the root of the container would.
