@@ -168,7 +168,7 @@ e2e: build ## run all end-to-end tests, including the long ones
 .PHONY: vm
 vm: ## run the tests that need Linux 6.1 and cgroup v2 in QEMU
 	@$(GO) build -o bin/ ./test/vm
-	@bin/vm || { test $$? = 77 && test -z "$$CI"; }
+	@bin/vm $(ARGS) || { test $$? = 77 && test -z "$$CI"; }
 
 .PHONY: demo-ten
 demo-ten: lab ## run the demo ten times

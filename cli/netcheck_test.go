@@ -25,7 +25,7 @@ func behindNAT() api.Status {
 		Cells: []api.CellInfo{
 			{ID: ownActor, Hostname: "one", Self: true, State: "alive"},
 			{ID: "00000000000000b2", Hostname: "two", State: "alive", Reach: "public", Path: "direct", Address: "198.51.100.2:12421",
-				RTTMicrosecond: 20345, HeardSeconds: 0.5},
+				RTTMicrosecond: 20345, ReplicaPath: api.ReplicasDirect, HeardSeconds: 0.5},
 			{ID: "00000000000000c3", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 3661, PathAttempts: 1,
 				Address: "198.51.100.3:999", HeardSeconds: 0.5},
 			{ID: "00000000000000c4", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 61, PathAttempts: 1,
@@ -51,12 +51,13 @@ address   192.168.1.10:12421
 relay     00000000000000b2 two, seen 1.2s ago
 relay     00000000000000c3 -, never seen
 
-CELL              HOST        REACH    PATH                  AGE     RTT      ATTEMPTS  ADDRESS
-00000000000000b2  two         public   direct                -       20.35ms  0         198.51.100.2:12421
-00000000000000c3  -           punched  punched               1h1m1s  -        1         198.51.100.3:999
-00000000000000c4  -           punched  punched               1m1s    -        1         198.51.100.8:999
-00000000000000d4  ev?[2Jil    relayed  relayed via 00000000  -       -        3         198.51.100.4:1
-00000000000000f6  lost        -        none                  -       -        0         198.51.100.6:1
+FROM  TO                RTT      ADDRESS             MESH             TUNNEL  REPLICAS
+one   two               20.35ms  198.51.100.2:12421  direct           -       direct
+one   00000000000000c3  -        198.51.100.3:999    punched          -       -
+one   00000000000000c4  -        198.51.100.8:999    punched          -       -
+one   ev?[2Jil          -        198.51.100.4:1      relayed via two  -       -
+one   lost              -        198.51.100.6:1      none             -       -
+not asked for their own paths, because they are down or in no context: two, 00000000000000c3, 00000000000000c4, ev?[2Jil, lost
 
 tunnel    none: this cell has no cluster network, which needs bpfd
 `

@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,6 +21,17 @@ type NetcheckDocument struct {
 	Peers   []api.CellInfo  `json:"peers"`
 
 	ClusterNetwork *api.ClusterNetwork `json:"cluster_network"`
+
+	Pairs []Pair `json:"pairs"`
+	// Unasked lists the IDs of the cells whose own paths are missing from Pairs.
+	Unasked []string `json:"unasked,omitempty"`
+}
+
+// Pair is the path from one cell to another, as the first reports it.
+type Pair struct {
+	From   string          `json:"from"` // cell ID
+	To     api.CellInfo    `json:"to"`
+	Tunnel *api.TunnelInfo `json:"tunnel,omitempty"`
 }
 
 // NetcheckCommand returns `colloid network check`.
@@ -28,8 +41,10 @@ func NetcheckCommand(a *client.App) *cobra.Command {
 		Use:   "check",
 		Short: "Diagnose NAT, firewall and connectivity to other cells",
 		Long: `Shows whether this cell is publicly reachable, how its NAT or firewall behaves, and which cells relay for it.
-For each peer it shows the path, its age and its round-trip time. A path is direct, punched (NAT hole punching)
-or relayed.
+
+For each pair of cells it shows the round-trip time, the address in use, and the paths of the mesh, the tunnel and the
+replicas of synchronous volumes. A path is direct, punched (NAT hole punching) or relayed. Replicas that cannot connect
+directly use the tunnel, and "-" means that they have no connection. It asks each host of the context for its own paths.
 
 For the cluster network it shows each peer's tunnel path, last WireGuard handshake and MTU, and each workload's
 service address.`,
@@ -42,18 +57,17 @@ service address.`,
 					return err
 				}
 
-				document := NetcheckDocument{Network: status.Network, Peers: []api.CellInfo{}, ClusterNetwork: status.ClusterNetwork}
-				for _, cell := range status.Cells {
-					if !cell.Self && cell.State != api.MemberGone {
-						document.Peers = append(document.Peers, cell)
-					}
+				document := NetcheckDocument{
+					Network: status.Network, Peers: peersOf(status), ClusterNetwork: status.ClusterNetwork, Pairs: []Pair{},
 				}
+				document.addPairs(s, status)
 
 				if format == client.FormatJSON {
 					return a.PrintJSON(document)
 				}
 
-				return errors.Join(printNetcheck(a.Output, document), printClusterNetwork(a.Output, document))
+				printNetcheck(a.Output, document)
+				return errors.Join(printPairs(a.Output, document, status), printClusterNetwork(a.Output, document))
 			})
 		},
 	}
@@ -62,7 +76,52 @@ service address.`,
 	return command
 }
 
-func printNetcheck(w io.Writer, d NetcheckDocument) error {
+func peersOf(status *api.Status) []api.CellInfo {
+	peers := []api.CellInfo{}
+	for _, cell := range status.Cells {
+		if !cell.Self && cell.State != api.MemberGone {
+			peers = append(peers, cell)
+		}
+	}
+	return peers
+}
+
+// addPairs adds the paths of the session's cell, and of all other hosts that answer.
+func (d *NetcheckDocument) addPairs(s *client.Session, own *api.Status) {
+	views := []*api.Status{own}
+	for other := range s.Witnesses() {
+		if status, err := other.Status(false); err == nil {
+			views = append(views, status)
+		}
+	}
+
+	for _, view := range views {
+		for _, peer := range peersOf(view) {
+			d.Pairs = append(d.Pairs, Pair{From: view.Cell.ID, To: peer, Tunnel: tunnelTo(view, peer.ID)})
+		}
+	}
+
+	for _, peer := range d.Peers {
+		if !slices.ContainsFunc(views, func(view *api.Status) bool { return view.Cell.ID == peer.ID }) {
+			d.Unasked = append(d.Unasked, peer.ID)
+		}
+	}
+}
+
+func tunnelTo(view *api.Status, cell string) *api.TunnelInfo {
+	if view.ClusterNetwork == nil {
+		return nil
+	}
+
+	for _, tunnel := range view.ClusterNetwork.Peers {
+		if tunnel.Cell == cell {
+			return &tunnel
+		}
+	}
+	return nil
+}
+
+func printNetcheck(w io.Writer, d NetcheckDocument) {
 	n := d.Network
 	fmt.Fprintf(w, "reach     %s (%s): %s\n", output.Printable(n.Reach), output.Printable(n.Scope), reachMeaning(n))
 	fmt.Fprintf(w, "nat       %s\n", routerMeaning(n))
@@ -91,24 +150,50 @@ func printNetcheck(w io.Writer, d NetcheckDocument) error {
 		}
 		fmt.Fprintf(w, "relay     %s %s, %s\n", output.Printable(home.Cell), output.OrDash(home.Hostname), heard)
 	}
+}
 
+func printPairs(w io.Writer, d NetcheckDocument, status *api.Status) error {
 	fmt.Fprintln(w)
 	if len(d.Peers) == 0 {
 		fmt.Fprintln(w, "no other cells yet; join one with `colloid connect HOST`")
 		return nil
 	}
 
-	t := output.NewTable(w, "CELL", "HOST", "REACH", "PATH", "AGE", "RTT", "ATTEMPTS", "ADDRESS").Optional("ATTEMPTS", "AGE")
-	for _, c := range d.Peers {
-		age := "-"
-		if c.PathSeconds > 0 {
-			age = time.Duration(c.PathSeconds * float64(time.Second)).Round(time.Second).String()
-		}
-		t.Row(c.ID, output.OrDash(c.Hostname), output.OrDash(c.Reach), describePath(c), age, describeRTT(c),
-			fmt.Sprint(c.PathAttempts), c.Address)
+	hosts := map[string]string{}
+	for _, cell := range status.Cells {
+		hosts[cell.ID] = cell.Hostname
 	}
 
-	return t.Flush()
+	name := func(id string) string { return output.Printable(cmp.Or(hosts[id], id)) }
+	describe := func(path, relay string) string {
+		if relay != "" {
+			return path + " via " + name(relay)
+		}
+		return output.OrDash(path)
+	}
+
+	t := output.NewTable(w, "FROM", "TO", "RTT", "ADDRESS", "MESH", "TUNNEL", "REPLICAS")
+	for _, p := range d.Pairs {
+		tunnel := cmp.Or(p.Tunnel, new(api.TunnelInfo))
+		replicas := describe(p.To.ReplicaPath, "")
+		if p.To.ReplicaPath == api.ReplicasInTunnel {
+			replicas = "tunnel, " + describe(tunnel.Path, tunnel.Relay)
+		}
+
+		t.Row(name(p.From), name(p.To.ID), describeRTT(p.To), p.To.Address, describe(p.To.Path, p.To.Relay),
+			describe(tunnel.Path, tunnel.Relay), replicas)
+	}
+	if err := t.Flush(); err != nil || len(d.Unasked) == 0 {
+		return err
+	}
+
+	var names []string
+	for _, id := range d.Unasked {
+		names = append(names, name(id))
+	}
+
+	_, err := fmt.Fprintf(w, "not asked for their own paths, because they are down or in no context: %s\n", strings.Join(names, ", "))
+	return err
 }
 
 func printClusterNetwork(w io.Writer, d NetcheckDocument) error {
@@ -165,6 +250,9 @@ func reachMeaning(n api.NetworkInfo) string {
 		return "peers use a relay unless their own NAT has endpoint-independent mapping"
 	}
 
+	if n.Translated {
+		return "not known yet: behind NAT, detection requires two public cells"
+	}
 	return "not known yet: detection requires other cells"
 }
 

@@ -69,6 +69,7 @@ func (c *change) addHost(ctx context.Context, destination ssh.Destination, w wit
 		return err
 	}
 
+	c.hosts[entry].isAdded = true
 	for _, g := range defaultGrants {
 		own := c.hosts[entry].policyFile(g.policy).statements()
 		own = slices.DeleteFunc(own, func(s statement) bool { return !slices.Contains(g.choices, s.words[0]) })

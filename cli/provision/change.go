@@ -334,14 +334,75 @@ func (c *change) execute(ctx context.Context) error {
 		return err
 	}
 
-	for _, h := range c.planned() {
-		if err := c.executeOn(ctx, h); err != nil {
-			return err
+	failures, err := executeOnAll(ctx, c)
+	if err != nil {
+		return err
+	}
+
+	lines, err := failures.withdraw(c)
+	if err == nil {
+		err = c.writeRecords(ctx) // each host that has joined has changed the file again
+	}
+	if len(lines) == 0 {
+		return err
+	}
+	if err != nil {
+		lines = append(lines, err.Error())
+	}
+	return &exit.Error{Code: exit.Failed, Lines: lines}
+}
+
+// joinFailures says why some new hosts could not become members.
+type joinFailures map[*plannedHost]error
+
+// executeOnAll goes on without the new hosts that cannot become members.
+func executeOnAll(ctx context.Context, c *change) (joinFailures, error) {
+	failures := joinFailures{}
+	for queue := c.planned(); len(queue) > 0; queue = queue[1:] {
+		h := queue[0]
+		isJoining := h.entry.Cell == "" && c.hasMembers()
+		err := c.executeOn(ctx, h)
+		staysOutside := isJoining && h.entry.Cell == ""
+		switch {
+		case err != nil && staysOutside && ctx.Err() == nil:
+			failures[h] = err
+		case err != nil:
+			return nil, err
+		case isJoining:
+			// The new member may be the one that the others can reach.
+			for _, other := range c.planned() {
+				if errors.Is(failures[other], errNoPath) {
+					delete(failures, other)
+					queue = append(queue, other)
+				}
+			}
 		}
 	}
 
-	// Each host that has joined has changed the file again.
-	return c.writeRecords(ctx)
+	return failures, nil
+}
+
+// withdraw ends the change for the hosts that have failed, and takes those out of the file that it has put there. It
+// returns the lines of the error.
+func (failures joinFailures) withdraw(c *change) (lines []string, err error) {
+	before := len(c.file.Hosts)
+	for _, h := range c.planned() {
+		if failures[h] == nil {
+			continue
+		}
+
+		lines = append(lines, strings.Split(failures[h].Error(), "\n")...)
+		if h.isAdded && !h.hasEntered {
+			c.file.Hosts = slices.DeleteFunc(c.file.Hosts, func(entry *clusterfile.Host) bool { return entry == h.entry })
+			lines = append(lines, fmt.Sprintf("%s was not added to the cluster", h.destination))
+		}
+		h.entry = nil
+	}
+
+	if len(c.file.Hosts) == before {
+		return lines, nil
+	}
+	return lines, c.save()
 }
 
 func (c *change) writeRecords(ctx context.Context) error {

@@ -62,6 +62,7 @@ type file struct {
 	text       string
 	changes    []string // for display: "+ STATEMENT" or "- STATEMENT"
 	addsSecret bool     // text has one that the host may not have
+	isWritten  bool     // by writeFiles
 }
 
 const credentialsName = "registries.credentials"

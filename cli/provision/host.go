@@ -51,6 +51,9 @@ type plannedHost struct {
 	digests map[string]string // of the statements that the cluster file gives it, by path
 	labels  map[string]string // an empty value removes one
 	adopted []string          // the keys of the workloads that the first host already runs
+
+	isAdded    bool // this command has put it into the file
+	hasEntered bool // its cell is or may be in the cluster, although its setup has not finished
 }
 
 // surveyHost logs in to a host and reads its state. It changes nothing.
@@ -249,9 +252,29 @@ func (h *plannedHost) writeFiles(ctx context.Context, files []*file) error {
 		if err := f.write(ctx); err != nil {
 			return err
 		}
+		f.isWritten = true
 		h.say("wrote %s", f.path())
 	}
 	return nil
+}
+
+// restoreFiles undoes writeFiles, so that a host outside the cluster keeps none of its secrets, keys and grants.
+func (h *plannedHost) restoreFiles(ctx context.Context, files []*file) {
+	for _, f := range files {
+		if !f.isWritten || ctx.Err() != nil {
+			continue
+		}
+
+		undo := *f
+		undo.old, undo.text = f.text, f.old
+		if err := undo.write(ctx); err != nil {
+			h.say("warning: it keeps the cluster's lines in %s: %v", f.path(), err)
+			continue
+		}
+
+		f.isWritten = false
+		h.say("restored %s", f.path())
+	}
 }
 
 // awaitPin waits until the host's cell has applied its pin and, if needsRoster is set, has that key's roster.

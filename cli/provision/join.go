@@ -6,12 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/host"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
@@ -67,23 +67,37 @@ func (s *seed) forget(ctx context.Context, cell string) error {
 // tokenLifetime limits the join token if an interrupt keeps it from being revoked.
 const tokenLifetime = 10 * time.Minute
 
-// join admits a host's cell and connects it, unless it is a member. It waits until the cell has the cluster's state.
-func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, status *api.Status) error {
-	id := status.Cell.ID
-	if s.signed {
-		if err := s.admit(joiner, id); err != nil {
+// errNoPath means that a new host and the members cannot reach each other.
+var errNoPath = errors.New("no datagram passed between it and the members, in either direction")
+
+// newcomer is a host that is being set up, with a session on its cell.
+type newcomer struct {
+	*plannedHost
+	change  *change
+	session *client.Session
+}
+
+// join connects the host's cell and admits it, unless it is a member. It waits until the cell has the cluster's state.
+func (h newcomer) join(ctx context.Context) error {
+	s, id := h.change.seed, h.status.Cell.ID
+	admit, err := s.prepareAdmission(h.session, id)
+	if err != nil {
+		return err
+	}
+
+	if h.status.Cell.Cluster != s.status.Cell.Cluster {
+		if err := h.connectCell(ctx); err != nil {
 			return err
 		}
 	}
 
-	if status.Cell.Cluster != s.status.Cell.Cluster {
-		if err := s.connect(ctx, m, joiner); err != nil {
-			return err
-		}
+	// Only a revocation, which is final, takes an admission back. A cell that could not join therefore gets none.
+	if err := admit(); err != nil {
+		return err
 	}
 
 	return poll(ctx, startTimeout, func() error {
-		hello, err := joiner.Hello()
+		hello, err := h.session.Hello()
 		if err != nil || hello.State != api.PhaseActive {
 			return cmp.Or(err, fmt.Errorf("the cell is %s", hello.State))
 		}
@@ -97,54 +111,133 @@ func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, sta
 	})
 }
 
-// admit signs the full key of a cell, as its own host reports it.
-func (s *seed) admit(joiner *client.Session, id string) error {
+// prepareAdmission checks the full key of a cell, as its own host reports it, and returns the function that signs it.
+func (s *seed) prepareAdmission(joiner *client.Session, id string) (admit func() error, err error) {
+	if !s.signed {
+		return func() error { return nil }, nil
+	}
+
 	view, err := joiner.TrustView(trust.SubjectRoster)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if !strings.HasPrefix(view.CellKey.String(), id) {
-		return errors.New("its cell reports a key that does not match its ID")
+		return nil, errors.New("its cell reports a key that does not match its ID")
 	}
 
 	subject := trust.PrefixAdmit + id
 	g, err := client.NewSigner(s.session, subject)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	// Another key under a member's ID would expel that member.
 	for _, head := range g.Heads[subject] {
 		if len(head.Value) == len(view.CellKey) && trust.Key(head.Value) != view.CellKey {
-			return errors.New("its cell reports the ID of a member that has another key")
+			return nil, errors.New("its cell reports the ID of a member that has another key")
 		}
 	}
-	return g.Store(g.Draft(subject, view.CellKey[:]))
+	return func() error { return g.Store(g.Draft(subject, view.CellKey[:])) }, nil
 }
 
-func (s *seed) connect(ctx context.Context, m *machine, joiner *client.Session) error {
-	issued, err := s.admission(api.AdmissionRequest{Action: api.AdmissionCreateToken, For: tokenLifetime})
+// seedsMax limits the members that take part in a join.
+const seedsMax = 8
+
+// connectCell has the cell try the addresses of the members, while they try its own.
+func (h newcomer) connectCell(ctx context.Context) error {
+	c := h.change
+	issued, err := c.seed.admission(api.AdmissionRequest{Action: api.AdmissionCreateToken, For: tokenLifetime})
 	if err != nil {
 		return err
 	}
 	defer func() {
 		for _, token := range issued.Tokens {
-			_, _ = s.admission(api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: token.ID}) // or it expires
+			_, _ = c.seed.admission(api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: token.ID}) // or it expires
 		}
 	}()
 
-	var failures []string
-	for _, target := range s.addresses(ctx) {
-		m.say("joining through %s", target.Address())
-		target.Key = issued.Token
-		err := joiner.Call(api.CodeConnect, append([]byte{api.ConnectMove}, target.String()...), nil)
-		if _, refused := errors.AsType[*api.ReplyError](err); !refused {
-			return joiner.Explain("connect", err)
+	h.say("joining the cluster")
+	own := h.addresses(ctx)
+	var theirs []string
+	for _, member := range seedsAmong(c.planned()) {
+		theirs = append(theirs, member.addresses(ctx)...)
+		if err := member.invite(own, issued.Token); err != nil {
+			member.say("warning: cannot invite %s: %v", h.destination, err)
 		}
-		failures = append(failures, fmt.Sprintf("%s: %v", target.Address(), err))
 	}
 
-	return fmt.Errorf("%s; check that firewalls between the hosts allow UDP port %d", strings.Join(failures, "; "), host.PortDefault)
+	// Hosts often share an address on an interface that leads nowhere.
+	theirs = slices.DeleteFunc(theirs, func(address string) bool { return slices.Contains(own, address) })
+	if len(theirs) == 0 {
+		return errors.New("no member that has an address of its own can be logged in to")
+	}
+
+	err = h.session.Call(api.CodeConnect, connectRequest(api.ConnectMove, theirs, issued.Token), nil)
+	refusal, isRefused := errors.AsType[*api.ReplyError](err)
+	if isRefused && refusal.Errno == api.ErrorTimeout && !h.mayHaveJoined() {
+		return fmt.Errorf("%w: it has %s, and they have %s; one side must accept UDP from the other, so open or forward "+
+			"that port, or first add a host that both can reach", errNoPath, strings.Join(own, ", "), strings.Join(theirs, ", "))
+	}
+	return h.session.Explain("connect", err)
+}
+
+// mayHaveJoined returns false only if the cell says that it is in another cluster.
+func (h newcomer) mayHaveJoined() bool {
+	status, err := h.session.Status(false)
+	return err != nil || status.Cell.Cluster == h.change.file.Cluster
+}
+
+// seedsAmong returns the members through which a host can join. Those that accept unsolicited traffic come first.
+func seedsAmong(hosts []*plannedHost) []*plannedHost {
+	var open, others []*plannedHost
+	for _, h := range hosts {
+		switch {
+		case h.entry.Cell == "" || h.status == nil:
+		case h.status.Network.Filter == "open":
+			open = append(open, h)
+		default:
+			others = append(others, h)
+		}
+	}
+
+	all := append(open, others...)
+	return all[:min(len(all), seedsMax)]
+}
+
+// addresses returns the candidates for reaching a host's cell: its own, which in many clouds are private, and the address
+// that the operator logs in to.
+func (h *plannedHost) addresses(ctx context.Context) []string {
+	const ownMax = 6 // a cell publishes fewer
+	var all []string
+	port := uint16(host.PortDefault)
+	for _, candidate := range h.status.Network.Candidates {
+		address, err := netip.ParseAddrPort(candidate.Address)
+		if err == nil && len(all) < ownMax {
+			all = append(all, address.String())
+			port = address.Port() // the interfaces' addresses are last
+		}
+	}
+
+	login := netip.AddrPortFrom(h.destination.Address(ctx), port)
+	if login.Addr().IsGlobalUnicast() && !slices.Contains(all, login.String()) {
+		all = append(all, login.String())
+	}
+	return all
+}
+
+// invite has a member open its NAT or firewall to the addresses of a joiner.
+func (m *machine) invite(addresses []string, token string) error {
+	session, err := m.app.DialCell(m.destination)
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+
+	return session.Call(api.CodeConnect, connectRequest(api.ConnectInvite, addresses, token), nil)
+}
+
+func connectRequest(mode byte, addresses []string, token string) []byte {
+	return append([]byte{mode}, strings.Join(addresses, " ")+"#"+token...)
 }
 
 func (s *seed) admission(request api.AdmissionRequest) (reply api.AdmissionReply, err error) {
@@ -153,22 +246,4 @@ func (s *seed) admission(request api.AdmissionRequest) (reply api.AdmissionReply
 		err = s.session.Explain(request.Action, s.session.Call(api.CodeAdmission, payload, &reply))
 	}
 	return reply, err
-}
-
-// addresses returns the candidates for reaching the seed: its own address, which in many clouds is private, and the one
-// that the operator logs in to.
-func (s *seed) addresses(ctx context.Context) []api.Target {
-	var targets []api.Target
-	port := uint16(host.PortDefault)
-	if own, err := api.ParseTarget(s.status.Cell.Address); err == nil {
-		port = cmp.Or(own.Port, port)
-		targets = append(targets, api.Target{Host: own.Host, Port: port})
-	}
-
-	destination, _ := ssh.ParseDestination(s.session.Path) // the session was opened with it
-	if public, err := api.ParseTarget(destination.HostName(ctx)); err == nil {
-		targets = append(targets, api.Target{Host: public.Host, Port: port})
-	}
-
-	return slices.Compact(targets)
 }

@@ -34,10 +34,13 @@ func (c *change) isKnown(entry *clusterfile.Host) bool {
 	return c.wasInContext(entry) || slices.ContainsFunc(c.file.Hosts, vouches)
 }
 
+func isAmong(entry *clusterfile.Host, destinations []ssh.Destination) bool {
+	return slices.ContainsFunc(destinations, func(d ssh.Destination) bool { return isSameHost(d, entry.Destination) })
+}
+
 // noteNewHost asks for confirmation of a host that only the file names.
 func (c *change) noteNewHost(entry *clusterfile.Host) {
-	isNamed := slices.ContainsFunc(c.named, func(d ssh.Destination) bool { return isSameHost(d, entry.Destination) })
-	if !isNamed && !c.isKnown(entry) {
+	if !isAmong(entry, c.named) && !c.isKnown(entry) {
 		c.risks = append(c.risks, fmt.Sprintf("%s is new in the cluster file, and gets the cluster's secrets", entry.Destination))
 	}
 }

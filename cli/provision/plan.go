@@ -75,8 +75,11 @@ func (c *change) dropDeparted() {
 // whyOutOfReach returns the reason why the change goes on without a host, or nil.
 func (c *change) whyOutOfReach(entry *clusterfile.Host) error {
 	h := c.hosts[entry]
+
+	// A command for some hosts must not fail because of another that an earlier one could not set up.
+	isWanted := isAmong(entry, c.named) || !c.toleratesMissed
 	switch {
-	case entry.Cell == "" && c.setsUpHosts:
+	case entry.Cell == "" && c.setsUpHosts && isWanted:
 		return nil
 	case entry.Cell == "":
 		return fmt.Errorf("%s has not been set up", h.destination)

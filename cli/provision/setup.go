@@ -107,6 +107,7 @@ func (c *change) setUp(ctx context.Context, h *plannedHost) error {
 	}
 	defer session.Close()
 
+	h.status = status
 	isFirst := !c.hasMembers()
 	if isFirst {
 		if err := c.bootstrap(h, session, status); err != nil {
@@ -114,27 +115,19 @@ func (c *change) setUp(ctx context.Context, h *plannedHost) error {
 		}
 	}
 
-	if err := h.shareNamedFiles(ctx); err != nil {
-		return err
-	}
-
 	// The pin comes before the cluster's state. The edge comes after it, because it could not serve a client sooner.
 	edge := slices.IndexFunc(h.files, func(f *file) bool { return f.policy() == "edged" })
-	if err := h.writeFiles(ctx, slices.Delete(slices.Clone(h.files), edge, edge+1)); err != nil {
-		return err
+	early := slices.Delete(slices.Clone(h.files), edge, edge+1)
+	n := newcomer{h, c, session}
+	err = n.enter(ctx, early, isFirst)
+	h.hasEntered = isFirst || err == nil || n.mayHaveJoined()
+	if !h.hasEntered {
+		h.restoreFiles(ctx, early)
 	}
-	if err := h.awaitPin(ctx, session, c.file.Root, isFirst); err != nil {
-		return err
-	}
-	if err := h.doctor(ctx); err != nil {
+	if err != nil {
 		return err
 	}
 
-	if !isFirst {
-		if err := c.seed.join(ctx, h.machine, session, status); err != nil {
-			return h.failure("join the cluster", err)
-		}
-	}
 	if err := h.writeFiles(ctx, h.files[edge:edge+1]); err != nil {
 		return err
 	}
@@ -149,6 +142,27 @@ func (c *change) setUp(ctx context.Context, h *plannedHost) error {
 
 	c.connect()
 	return c.seedErr
+}
+
+// enter writes some of the host's files, checks that it can run workloads with them, and joins it unless it is the first.
+func (h newcomer) enter(ctx context.Context, files []*file, isFirst bool) error {
+	if err := h.shareNamedFiles(ctx); err != nil {
+		return err
+	}
+	if err := h.writeFiles(ctx, files); err != nil {
+		return err
+	}
+	if err := h.awaitPin(ctx, h.session, h.change.file.Root, isFirst); err != nil {
+		return err
+	}
+	if err := h.doctor(ctx); err != nil || isFirst {
+		return err
+	}
+
+	if err := h.join(ctx); err != nil {
+		return h.failure("join the cluster", err)
+	}
+	return nil
 }
 
 // bootstrap makes a single cell the file's cluster, and signs its state.
@@ -205,6 +219,8 @@ func (c *change) start(ctx context.Context, h *plannedHost) (*client.Session, *a
 		if err := h.install(ctx, h.release); err != nil {
 			return nil, nil, h.failure("install the package", err)
 		}
+
+		h.release = nil
 
 		// The package has brought its own files, which hold only comments.
 		if err := h.load(ctx); err != nil {

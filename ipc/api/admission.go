@@ -10,6 +10,9 @@ const (
 	ConnectMove    = 0 // move this cell, unless it has configuration
 	ConnectMerge   = 1 // move this cell and import its configuration
 	ConnectStartup = 2 // like --join: never separate this cell from the members of its cluster
+	// ConnectInvite moves nothing. It shows a way to this cell to one that is connecting with the same join token, and so
+	// lets that one through a NAT or firewall. The reply is empty.
+	ConnectInvite = 3
 )
 
 // Actions of an AdmissionRequest.

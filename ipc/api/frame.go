@@ -15,7 +15,7 @@ const (
 	CodeDelete   Code = 0x05 // w  expect u64, key -> dot
 	CodeResolve  Code = 0x06 // w  as Set, expect required
 	CodeList     Code = 0x07 // r  prefix -> KeyList (JSON)
-	CodeConnect  Code = 0x08 // w  mode u8 (ConnectMove...), address text -> ConnectReply (JSON)
+	CodeConnect  Code = 0x08 // w  mode u8 (ConnectMove...), addresses with spaces between -> ConnectReply (JSON)
 	CodeLeave    Code = 0x09 // w  drain limit seconds u16, then, if any, flags u8 (1: force, 2: abandon volumes) -> empty or LeaveReply
 	CodeForget   Code = 0x0A // w  cell id u64 -> empty, or ErrorUnsigned with the value to sign
 	CodePeers    Code = 0x0B // r  -> PeerList (JSON)

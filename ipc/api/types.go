@@ -106,12 +106,13 @@ type CellInfo struct {
 	InPlacement     bool              `json:"in_placement"`
 	HeldSeconds     int               `json:"held_seconds,omitempty"` // remaining flap damping after recovery
 	Revoked         bool              `json:"revoked,omitempty"`
-	Drained         bool              `json:"drained,omitempty"` // drained by an operator
-	Reach           string            `json:"reach"`             // reachability: public, punched, relayed, unknown
-	Path            string            `json:"path,omitempty"`    // direct, punched, relayed, unproven, none: from this cell to it
-	Relay           string            `json:"relay,omitempty"`   // the cell a relayed path goes through
-	PathSeconds     float64           `json:"path_seconds"`      // age of the path, 0 = not known
-	PathAttempts    int               `json:"path_attempts"`     // hole punching attempts by either side
+	Drained         bool              `json:"drained,omitempty"`      // drained by an operator
+	Reach           string            `json:"reach"`                  // reachability: public, punched, relayed, unknown
+	Path            string            `json:"path,omitempty"`         // direct, punched, relayed, unproven, none: from this cell to it
+	Relay           string            `json:"relay,omitempty"`        // the cell a relayed path goes through
+	PathSeconds     float64           `json:"path_seconds"`           // age of the path, 0 = not known
+	PathAttempts    int               `json:"path_attempts"`          // hole punching attempts by either side
+	ReplicaPath     string            `json:"replica_path,omitempty"` // of synchronous volumes; empty without a connection
 	RTTMicrosecond  int64             `json:"rtt_us"`
 	HeardSeconds    float64           `json:"heard_seconds"` // time since the last verified datagram, -1 = never
 	Version         string            `json:"version,omitempty"`
@@ -127,6 +128,12 @@ type CellInfo struct {
 	MemoryPercent   *int              `json:"memory_percent,omitempty"`
 	DiskPercent     *int              `json:"disk_percent,omitempty"`
 }
+
+// Values of CellInfo.ReplicaPath.
+const (
+	ReplicasDirect   = "direct" // TCP between the hosts
+	ReplicasInTunnel = "tunnel" // through the cluster network, which may be relayed
+)
 
 // NetworkInfo describes how peers reach the local cell.
 type NetworkInfo struct {

@@ -762,12 +762,13 @@ type Status struct {
 	Leading           bool                   `protobuf:"varint,7,opt,name=leading,proto3" json:"leading,omitempty"`                      // leads, and has applied the entries of all earlier leaders
 	HasLeader         bool                   `protobuf:"varint,8,opt,name=has_leader,json=hasLeader,proto3" json:"has_leader,omitempty"` // leads, or has heard a leader in the last two seconds
 	Members           []*Member              `protobuf:"bytes,9,rep,name=members,proto3" json:"members,omitempty"`
-	MembersIndex      uint64                 `protobuf:"varint,10,opt,name=members_index,json=membersIndex,proto3" json:"members_index,omitempty"` // the log index of the last change to the members
-	Formatted         bool                   `protobuf:"varint,11,opt,name=formatted,proto3" json:"formatted,omitempty"`                           // the volume holds a file system
-	Complete          bool                   `protobuf:"varint,12,opt,name=complete,proto3" json:"complete,omitempty"`                             // the replica is not in the middle of a copy
-	Attached          bool                   `protobuf:"varint,13,opt,name=attached,proto3" json:"attached,omitempty"`                             // a holder is mounting, serving or unmounting the volume
-	Serving           bool                   `protobuf:"varint,14,opt,name=serving,proto3" json:"serving,omitempty"`                               // the volume is mounted and leased
-	Damaged           bool                   `protobuf:"varint,15,opt,name=damaged,proto3" json:"damaged,omitempty"`                               // the replica has stopped for good
+	Links             map[uint64]bool        `protobuf:"bytes,120,rep,name=links,proto3" json:"links,omitempty" protobuf_key:"fixed64,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // the replicas that it is connected to; true if that is through the cluster network
+	MembersIndex      uint64                 `protobuf:"varint,10,opt,name=members_index,json=membersIndex,proto3" json:"members_index,omitempty"`                                            // the log index of the last change to the members
+	Formatted         bool                   `protobuf:"varint,11,opt,name=formatted,proto3" json:"formatted,omitempty"`                                                                      // the volume holds a file system
+	Complete          bool                   `protobuf:"varint,12,opt,name=complete,proto3" json:"complete,omitempty"`                                                                        // the replica is not in the middle of a copy
+	Attached          bool                   `protobuf:"varint,13,opt,name=attached,proto3" json:"attached,omitempty"`                                                                        // a holder is mounting, serving or unmounting the volume
+	Serving           bool                   `protobuf:"varint,14,opt,name=serving,proto3" json:"serving,omitempty"`                                                                          // the volume is mounted and leased
+	Damaged           bool                   `protobuf:"varint,15,opt,name=damaged,proto3" json:"damaged,omitempty"`                                                                          // the replica has stopped for good
 	Problem           string                 `protobuf:"bytes,16,opt,name=problem,proto3" json:"problem,omitempty"`
 	Size              int64                  `protobuf:"varint,17,opt,name=size,proto3" json:"size,omitempty"`                                                    // bytes
 	Used              int64                  `protobuf:"varint,18,opt,name=used,proto3" json:"used,omitempty"`                                                    // bytes; known only while mounted
@@ -890,6 +891,13 @@ func (x *Status) GetHasLeader() bool {
 func (x *Status) GetMembers() []*Member {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *Status) GetLinks() map[uint64]bool {
+	if x != nil {
+		return x.Links
 	}
 	return nil
 }
@@ -1619,8 +1627,7 @@ const file_block_proto_rawDesc = "" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
 	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x12\n" +
 	"\x04near\x18( \x03(\x06R\x04nearB\v\n" +
-	"\t_room_mib\"\xce\n" +
-	"\n" +
+	"\t_room_mib\"\xc0\v\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1633,7 +1640,8 @@ const file_block_proto_rawDesc = "" +
 	"\aleading\x18\a \x01(\bR\aleading\x12\x1d\n" +
 	"\n" +
 	"has_leader\x18\b \x01(\bR\thasLeader\x12/\n" +
-	"\amembers\x18\t \x03(\v2\x15.colloid.block.MemberR\amembers\x12#\n" +
+	"\amembers\x18\t \x03(\v2\x15.colloid.block.MemberR\amembers\x126\n" +
+	"\x05links\x18x \x03(\v2 .colloid.block.Status.LinksEntryR\x05links\x12#\n" +
 	"\rmembers_index\x18\n" +
 	" \x01(\x04R\fmembersIndex\x12\x1c\n" +
 	"\tformatted\x18\v \x01(\bR\tformatted\x12\x1a\n" +
@@ -1674,7 +1682,11 @@ const file_block_proto_rawDesc = "" +
 	"\x0eblocks_percent\x18@ \x01(\rR\rblocksPercent\x12%\n" +
 	"\x0einodes_percent\x18A \x01(\rR\rinodesPercent\x12:\n" +
 	"\vfile_system\x18B \x01(\x0e2\x19.colloid.block.FileSystemR\n" +
-	"fileSystem\"Y\n" +
+	"fileSystem\x1a8\n" +
+	"\n" +
+	"LinksEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x06R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"Y\n" +
 	"\aLaggard\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\x1f\n" +
 	"\vbacklog_mib\x18\x02 \x01(\rR\n" +
@@ -1745,7 +1757,7 @@ func file_block_proto_rawDescGZIP() []byte {
 }
 
 var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_block_proto_goTypes = []any{
 	(Action)(0),     // 0: colloid.block.Action
 	(PauseCause)(0), // 1: colloid.block.PauseCause
@@ -1763,6 +1775,7 @@ var file_block_proto_goTypes = []any{
 	(*Report)(nil),  // 13: colloid.block.Report
 	(*Flight)(nil),  // 14: colloid.block.Flight
 	(*Copy)(nil),    // 15: colloid.block.Copy
+	nil,             // 16: colloid.block.Status.LinksEntry
 }
 var file_block_proto_depIdxs = []int32{
 	4,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
@@ -1772,19 +1785,20 @@ var file_block_proto_depIdxs = []int32{
 	8,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
 	9,  // 5: colloid.block.Event.status:type_name -> colloid.block.Status
 	6,  // 6: colloid.block.Status.members:type_name -> colloid.block.Member
-	12, // 7: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	10, // 8: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
-	11, // 9: colloid.block.Status.pause:type_name -> colloid.block.Pause
-	2,  // 10: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
-	1,  // 11: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
-	9,  // 12: colloid.block.Report.status:type_name -> colloid.block.Status
-	15, // 13: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	14, // 14: colloid.block.Report.flight:type_name -> colloid.block.Flight
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	16, // 7: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
+	12, // 8: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	10, // 9: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
+	11, // 10: colloid.block.Status.pause:type_name -> colloid.block.Pause
+	2,  // 11: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	1,  // 12: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
+	9,  // 13: colloid.block.Report.status:type_name -> colloid.block.Status
+	15, // 14: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	14, // 15: colloid.block.Report.flight:type_name -> colloid.block.Flight
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -1803,7 +1817,7 @@ func file_block_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

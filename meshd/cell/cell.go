@@ -164,7 +164,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		Direct:     func(now clock.Instant, m *member) bool { return c.transport.NAT().Direct(now, m) },
 		MaySuspect: func(now clock.Instant, m *member) bool { return c.transport.NAT().MaySuspect(now, m) },
 		Muted:      func(now clock.Instant) bool { return c.isolation.muted(c) },
-		Detour:     func(now clock.Instant, m *member) { c.transport.Detour(m) },
+		Detour:     func(_ clock.Instant, m *member, via wire.CellID) { c.transport.Detour(m, via) },
 		Silent:     c.transport.TryOtherAddresses,
 	})
 

@@ -40,6 +40,7 @@ func (c *Cell) command(request Request, reply func(Response)) {
 	case api.CodeConnect:
 		c.lifecycle.Connect(lifecycle.Request{
 			Addresses: request.Addresses, JoinToken: request.JoinToken, Merge: request.Merge, Startup: request.Startup,
+			Invite: request.Invite,
 		}, reply)
 	case api.CodeLeave:
 		c.lifecycle.Leave(request.Payload, reply)

@@ -136,6 +136,7 @@ type Request struct {
 	JoinToken *seal.Key
 	Merge     bool
 	Startup   bool // see api.ConnectStartup
+	Invite    bool // see api.ConnectInvite
 }
 
 // Response is the result of a Request.

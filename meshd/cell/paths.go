@@ -20,6 +20,7 @@ func (p Paths) Path(id wire.CellID) controller.Path {
 	}
 	return controller.Path{
 		Address: m.Address, Direct: c.transport.NAT().Direct(c.now, m), Punched: c.transport.NAT().Report(c.now, m).Kind == nat.KindPunched,
+		Detour: c.transport.NAT().DetourTo(c.now, m),
 	}
 }
 

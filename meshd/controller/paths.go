@@ -26,4 +26,5 @@ type Path struct {
 	Address netip.AddrPort // last known
 	Direct  bool           // Address works without a relay
 	Punched bool
+	Detour  wire.CellID // unless Direct, a cell that has been seen to reach it, or 0
 }

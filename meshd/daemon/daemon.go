@@ -446,7 +446,7 @@ func (d *Daemon) handle(ctx context.Context, request apiserver.Request) apiserve
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{
 		Code: request.Code, Payload: request.Payload, Addresses: request.Addresses, Merge: request.Merge,
-		Startup: request.Startup,
+		Startup: request.Startup, Invite: request.Invite,
 	}
 	if request.JoinToken != "" {
 		key, err := api.ParseToken(request.JoinToken)
@@ -474,7 +474,8 @@ func (d *Daemon) handle(ctx context.Context, request apiserver.Request) apiserve
 
 	select {
 	case r := <-answer:
-		if request.Code == api.CodeConnect && !request.Startup && r.Status == api.OK {
+		isOperatorsJoin := request.Code == api.CodeConnect && !request.Startup && !request.Invite
+		if isOperatorsJoin && r.Status == api.OK {
 			d.overrideSeeds()
 		}
 		if request.Code == api.CodeLeave && r.Status == api.OK {

@@ -146,15 +146,29 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 		}
 	}
 
-	n.Relay = relays[self]
+	// A relay and the far end must prepare for relayed packets, so this cell publishes its other relays too.
+	c.own.Detours = nil
+	detours := map[uint32]bool{}
+	for _, p := range c.peers {
+		p.via = c.chooseRelay(p, ownHomes)
+		if p.via != nil && !relays[p.via.id] && !slices.Contains(c.own.Detours, p.via.claim.Subnet) {
+			c.own.Detours = append(c.own.Detours, p.via.claim.Subnet)
+		}
+
+		for _, subnet := range slices.Concat(p.claim.Detours, c.own.Detours) {
+			detours[subnet] = !c.own.VXLAN
+		}
+	}
+
+	n.Relay = relays[self] || detours[c.own.Subnet]
 	for _, p := range c.peers {
 		m := &bpfpb.Peer{
-			Subnet: p.claim.Subnet, PublicKey: slices.Clone(p.claim.PublicKey[:]), Ipv6: p.claim.IPv6, Relay: relays[p.id],
+			Subnet: p.claim.Subnet, PublicKey: slices.Clone(p.claim.PublicKey[:]), Ipv6: p.claim.IPv6,
+			Relay: relays[p.id] || detours[p.claim.Subnet],
 		}
 		underlay := int(min(c.own.MTU, p.claim.MTU))
 
 		p.mtu = innerMTU(underlay)
-		p.via = c.chooseRelay(p, ownHomes)
 		if p.via != nil {
 			// A relayed path is WireGuard inside WireGuard, so it has the headers twice.
 			m.Via, p.mtu = p.via.claim.Subnet, innerMTU(innerMTU(min(underlay, int(p.via.claim.MTU))))
@@ -179,7 +193,7 @@ func innerMTU(outer int) int {
 
 // chooseRelay returns the healthiest relay for p, or nil if p has a direct path or no relay is usable. Among equally
 // healthy ones, a home relay of both cells comes first, because it reaches both and both choose it; then one of the
-// peer's, then one of this cell's.
+// peer's, then one of this cell's, and then the mesh's detour.
 func (c *Controller) chooseRelay(p *peer, ownHomes []wire.CellID) (best *peer) {
 	canRelay := !c.own.VXLAN && c.own.IPv6 && p.claim.IPv6 // relayed packets go to an IPv6 transit address
 	if p.observed.Direct || !canRelay {
@@ -189,7 +203,7 @@ func (c *Controller) chooseRelay(p *peer, ownHomes []wire.CellID) (best *peer) {
 	shared := slices.DeleteFunc(slices.Sorted(slices.Values(p.homes)), func(id wire.CellID) bool {
 		return !slices.Contains(ownHomes, id)
 	})
-	for _, id := range slices.Concat(shared, p.homes, ownHomes) {
+	for _, id := range slices.Concat(shared, p.homes, ownHomes, []wire.CellID{p.observed.Detour}) {
 		relay := c.peer(id)
 		usable := relay != nil && relay.observed.Direct && relay.claim.IPv6
 		if usable && (best == nil || relay.observed.health < best.observed.health) {

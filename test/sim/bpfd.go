@@ -13,9 +13,10 @@ import (
 
 // bpfd models the network helper and the kernel state that outlives meshd.
 type bpfd struct {
-	node    *Node
-	applied *bpfpb.Network
-	routes  []string
+	node      *Node
+	applied   *bpfpb.Network
+	routes    []string
+	addresses []string
 }
 
 // start returns the controller's configuration for one run of meshd.
@@ -45,6 +46,7 @@ func (b *bpfd) report() {
 	host := &bpfpb.Host{
 		Tunnel: clusternet.WireGuard, PublicKey: fmt.Appendf(nil, "%32d", b.node.Index), Ipv6: true, Mtu: 1500,
 		RangeIpv4: b.node.world.options.NetworkRange, RangeIpv6: clusternet.Default.IPv6.String(), Routes: b.routes,
+		Addresses: b.addresses,
 	}
 	if b.applied != nil {
 		host.Driver, host.Subnet = "kernel", b.applied.Subnet

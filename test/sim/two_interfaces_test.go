@@ -12,7 +12,7 @@ import (
 	"colloid.net/meshd/store/schema"
 )
 
-// twoInterfaces forms a cluster of hosts with a public and a private address, joined over the private ones or not.
+// twoInterfaces forms a cluster of hosts with a public and a private address, which are given both to join or only the public one.
 func twoInterfaces(t *testing.T, seed uint64, private bool) *World {
 	w := world(t, Options{Seed: seed, Cells: 4, NAT: []NATKind{Public, Public, Public, Public}})
 	for i, n := range w.Nodes() {
@@ -22,13 +22,13 @@ func twoInterfaces(t *testing.T, seed uint64, private bool) *World {
 	}
 
 	run(t, w, time.Second)
-	given := w.Node(0).Address
+	given := []netip.AddrPort{w.Node(0).Address}
 	if private {
-		given = w.Node(0).Private
+		given = append(given, w.Node(0).Private)
 	}
 
 	for _, n := range w.Nodes()[1:] {
-		n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{given}}, func(cell.Response) {})
+		n.Command(cell.Request{Code: api.CodeConnect, Addresses: given}, func(cell.Response) {})
 		run(t, w, time.Second)
 	}
 

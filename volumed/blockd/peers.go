@@ -80,6 +80,17 @@ func (v *volume) setPeers(peers []*blockpb.Peer) {
 	}
 }
 
+// describeLinks returns blockpb.Status.Links.
+func (v *volume) describeLinks() map[uint64]bool {
+	links := map[uint64]bool{}
+	for id, l := range v.links {
+		if l.isConnected.Load() {
+			links[id] = l.isDetour.Load()
+		}
+	}
+	return links
+}
+
 // greeting changes if the replica is replaced.
 func (l *link) greeting() hello {
 	greeting := hello{From: l.volume.status.Load().GetReplica(), To: l.peer.Replica}

@@ -34,6 +34,7 @@ type sender struct {
 	cancel      context.CancelFunc // closes the connections in both directions
 	wake        chan struct{}
 	isConnected atomic.Bool
+	isDetour    atomic.Bool  // the connection is to the fallback
 	timedOut    atomic.Int64 // when TCP last gave up on a connection
 
 	mutex    sync.Mutex
@@ -251,6 +252,7 @@ func (s *sender) transmit(conn *tls.Conn, greeting func() hello, isDetour bool) 
 		return nil
 	}
 
+	s.isDetour.Store(isDetour)
 	s.isConnected.Store(true)
 	defer s.isConnected.Store(false)
 

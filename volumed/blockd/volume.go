@@ -467,6 +467,7 @@ func (v *volume) publish(s *replica.Status) {
 	}
 
 	describeSickness(s, status)
+	status.Links = v.describeLinks()
 	status.Pause = v.pauses.last
 	status.DiskFaults = v.faults.recent()
 	status.RetiredMib = v.retired.current(v.directory)

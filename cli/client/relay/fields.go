@@ -24,7 +24,7 @@ var shownFields = map[string]string{
 	"api.CellSelf":   "ID State Version Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
 	"api.HelperInfo": "Name Connected SilentSeconds Version Degradations",
 	"api.CellInfo": "ID Hostname Labels Address State Unreached Self InPlacement HeldSeconds Revoked Drained Reach Path Relay " +
-		"RTTMicrosecond HeardSeconds Version Arch Runtimes HostDirectories Devices CPUMillicores MemoryMiB LimitsEnforced " +
+		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes HostDirectories Devices CPUMillicores MemoryMiB LimitsEnforced " +
 		"Instances CPUPercent MemoryPercent DiskPercent",
 	"api.NetworkInfo": "Reach Scope Translated",
 	"api.PushedImage": "Digest Cells",

@@ -11,6 +11,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/join"
+	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -21,6 +22,8 @@ import (
 const (
 	joinRetry   = 300 * time.Millisecond
 	joinTimeout = 10 * time.Second
+	// privateHeadStart is how long an attempt that has private addresses tries only those.
+	privateHeadStart = 2 * joinRetry
 	// joinBusyWait is the retry delay after the seed reports too many concurrent joins.
 	joinBusyWait = time.Second
 	// joinRefusalWait is how long an attempt continues after an unauthenticated refusal.
@@ -66,6 +69,11 @@ func (j *joinAttempt) committed() bool { return j.ticket != 0 }
 
 // Connect starts a join and reports the result through reply.
 func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
+	if request.Invite {
+		reply(l.invitations.invite(l.host.Now(), request.Addresses, request.JoinToken))
+		return
+	}
+
 	// An operator's request takes precedence over a startup join that has stored nothing yet.
 	interruptible := l.joining != nil && l.joining.startup && !l.joining.committed()
 	if interruptible && !request.Startup {
@@ -170,7 +178,15 @@ func (l *Lifecycle) tickJoin() {
 	}
 
 	j.next = l.host.Now().Add(joinRetry)
+
+	// Cells stay on the network over which they have joined.
+	isPrivate := func(address netip.AddrPort) bool { return nat.Private(address.Addr()) }
+	onlyPrivate := l.host.Now().Sub(j.began) < privateHeadStart && slices.ContainsFunc(j.addresses, isPrivate)
 	for _, address := range j.addresses {
+		if onlyPrivate && !isPrivate(address) {
+			continue
+		}
+
 		// A member of this cell's own cluster identifies itself, even while it boots and without any admission.
 		if l.cluster.Joined {
 			l.transport.Identify(address)

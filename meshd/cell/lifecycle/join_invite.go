@@ -167,9 +167,47 @@ func (l *Lifecycle) tickInvitations() {
 	}
 }
 
+// invite sends invitations that are made with a join token to the addresses of a joiner, for a little longer than its
+// attempt lasts. They open this cell's NAT or firewall, and show the joiner the address to use.
+func (s *invitations) invite(now clock.Instant, addresses []netip.AddrPort, token *seal.Key) controller.Response {
+	switch {
+	case token == nil:
+		return controller.Failure(api.ErrorInvalid, "an invitation needs a join token")
+	case len(s.sent)+len(addresses) > invitationsMax:
+		return controller.Failure(api.ErrorAgain, "too many invitations are being sent")
+	}
+
+	for _, address := range addresses {
+		s.sent = append(s.sent, invitation{wire.Contact{Address: address}, *token, now.Add(2 * joinTimeout)})
+	}
+
+	s.next = now
+	return controller.Response{Status: api.OK}
+}
+
+// joinAddressesMax limits the addresses of an attempt, since anyone who sees an invitation can repeat it from others.
+const joinAddressesMax = 96
+
+// acceptInvitation adds the sender to the current attempt, if the invitation was made with its token.
+func (j *joinAttempt) acceptInvitation(from netip.AddrPort, payload []byte) bool {
+	if j == nil || j.token == nil {
+		return false
+	}
+
+	_, ok := join.ParseInvitation(payload, *j.token)
+	if ok && len(j.addresses) < joinAddressesMax && !slices.Contains(j.addresses, from) {
+		j.addresses = append(slices.Clip(j.addresses), from)
+	}
+	return ok
+}
+
 // receiveInvitation starts a startup join of the sender's cluster, if the invitation was made with the key of this
 // cluster or of one that this cell has recently left.
 func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
+	if l.joining.acceptInvitation(from, payload) {
+		return
+	}
+
 	cluster, ok := join.ParseInvitation(payload, l.admission.Key())
 	// Former keys do not count while the cell boots, so a former peer cannot interrupt its first sync with the new
 	// cluster. The sender repeats the invitation.

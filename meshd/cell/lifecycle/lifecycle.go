@@ -83,6 +83,7 @@ type Request struct {
 	JoinToken *seal.Key        // nil means Config.JoinToken
 	Merge     bool             // see api.ConnectMerge
 	Startup   bool             // see api.ConnectStartup
+	Invite    bool             // see api.ConnectInvite
 }
 
 // Lifecycle is the membership state of one cell.

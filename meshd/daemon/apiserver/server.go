@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,6 +31,7 @@ type Request struct {
 	JoinToken string // text after "#", if any
 	Merge     bool
 	Startup   bool
+	Invite    bool
 }
 
 // Response is the result of a Request: a payload for OK and Conflict, or an error number and message for Error.
@@ -426,21 +429,33 @@ func failure(errno uint16, text string) Response {
 	return Response{Status: api.Error, Errno: errno, Text: text}
 }
 
-// resolve parses and resolves the target of a Connect request.
+// targetsMax limits the targets of a Connect request.
+const targetsMax = 64
+
+// resolve parses and resolves the targets of a Connect request.
 func (s *Server) resolve(request *Request) error {
-	if len(request.Payload) < 1 || request.Payload[0] > api.ConnectStartup {
+	if len(request.Payload) < 1 || request.Payload[0] > api.ConnectInvite {
 		return errors.New("malformed connect request")
 	}
 
-	target, err := ParseTarget(string(request.Payload[1:]))
-	if err != nil {
-		return err
+	for _, text := range strings.SplitN(string(request.Payload[1:]), " ", targetsMax) {
+		target, err := ParseTarget(text)
+		if err != nil {
+			return err
+		}
+
+		addresses, err := Resolve(s.context, s.options.Resolver, target)
+		if err != nil {
+			return err
+		}
+
+		request.Addresses = append(request.Addresses, addresses...)
+		request.JoinToken = cmp.Or(request.JoinToken, target.Key)
 	}
 
-	request.Addresses, err = Resolve(s.context, s.options.Resolver, target)
-	request.JoinToken, request.Merge = target.Key, request.Payload[0] == api.ConnectMerge
-	request.Startup = request.Payload[0] == api.ConnectStartup
-	return err
+	mode := request.Payload[0]
+	request.Merge, request.Startup, request.Invite = mode == api.ConnectMerge, mode == api.ConnectStartup, mode == api.ConnectInvite
+	return nil
 }
 
 // describe summarizes a request for the log, omitting values and secrets.
@@ -454,7 +469,8 @@ func describe(code api.Code, payload []byte) string {
 		return name
 	case api.CodeConnect:
 		if len(payload) > 0 {
-			if target, err := ParseTarget(string(payload[1:])); err == nil {
+			first, _, _ := strings.Cut(string(payload[1:]), " ")
+			if target, err := ParseTarget(first); err == nil {
 				return fmt.Sprintf("connect to %s", net.JoinHostPort(target.Host, fmt.Sprint(target.Port)))
 			}
 		}

@@ -282,7 +282,7 @@ func TestConnectIsResolved(t *testing.T) {
 		t.Errorf("%q, %v", reply, err)
 	}
 
-	for _, payload := range []string{"", "\x03127.0.0.1", "\x00", "\x00a b", "\x00h:0"} {
+	for _, payload := range []string{"", "\x04127.0.0.1", "\x00", "\x00a b", "\x00h:0"} {
 		var reply *api.ReplyError
 		_, err := c.Do(api.CodeConnect, []byte(payload))
 		if !errors.As(err, &reply) || reply.Errno != api.ErrorInvalid {

@@ -225,6 +225,9 @@ func (t *Traversal) privateOnly() bool {
 	})
 }
 
+// Withholds reports whether nothing may be sent directly to a member now; see reserve.
+func (t *Traversal) Withholds(now clock.Instant, id wire.CellID) bool { return t.isReserved(now, id) }
+
 // isReserved reports whether a member is currently reserved.
 func (t *Traversal) isReserved(now clock.Instant, id wire.CellID) bool {
 	if t.reserved != id || id == 0 {

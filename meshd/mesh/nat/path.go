@@ -32,8 +32,6 @@ const (
 	usedFor = 5 * time.Minute
 	// openMax limits the paths that get keepalives. The least recently used ones expire.
 	openMax = 128
-	// blockedFor is how long a public peer is relayed after it answered only indirect probes.
-	blockedFor = time.Minute
 )
 
 // Path is the routing state for a peer that is behind NAT or not directly reachable.
@@ -46,6 +44,8 @@ type Path struct {
 	used    clock.Instant // last message
 	since   clock.Instant // when the path opened
 	blocked clock.Instant // when to retry a peer that only others can reach, or 0
+	checked clock.Instant // start of the check of the direct path, or 0; see tickCheck
+	detour  wire.CellID   // the cell through which the peer has last answered, or 0
 
 	pingNonce uint32 // nonce of the last keepalive; 0 once answered
 
@@ -115,6 +115,9 @@ func (t *Traversal) Route(now clock.Instant, m *overlay.Member) Route {
 		}
 		p.used = now
 		relay := t.relayFor(now, p, m)
+		if relay == 0 {
+			relay = t.takeDetour(now, p, m)
+		}
 		return Route{Direct: relay == 0 || p.blocked <= now, Relay: relay}
 	} else if p == nil {
 		p = t.path(m.ID)
@@ -130,11 +133,15 @@ func (t *Traversal) Route(now clock.Instant, m *overlay.Member) Route {
 	}
 
 	relay := t.relayFor(now, p, m)
-	if !open && relay != 0 {
+	if relay == 0 {
+		// Without a coordinator, only direct datagrams can open the path.
+		return Route{Direct: true, Relay: t.takeDetour(now, p, m)}
+	}
+	if !open {
 		p.wanted = p.again <= now && p.attempt == nil && t.mayPunch(now, p, m)
 	}
 
-	return Route{Direct: open || relay == 0, Relay: relay}
+	return Route{Direct: open, Relay: relay}
 }
 
 func (p *Path) open(now clock.Instant) bool {
@@ -268,12 +275,21 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 		t.recover(m.ID)
 	}
 
-	p.proven, p.asked, p.blocked = now, 0, 0
+	p.proven, p.asked = now, 0
+	if p.checked == 0 {
+		p.blocked = 0
+	}
 }
 
-// HeardRelayed records an authenticated datagram that arrived through a relay.
-func (t *Traversal) HeardRelayed(now clock.Instant, id wire.CellID) {
-	if p := t.paths[id]; p != nil {
+// HeardRelayed records an authenticated datagram from m that arrived through a relay.
+func (t *Traversal) HeardRelayed(now clock.Instant, m *overlay.Member, relay wire.CellID) {
+	// A public peer has found the direct path blocked. In a large cluster, this cell's own probe of it may be far off.
+	arePublic := m.Reach == wire.ReachPublic && !m.NeedsHelp() && !t.Restricted()
+	if arePublic && t.direct(now, m) {
+		t.Detour(now, m, relay)
+	}
+
+	if p := t.paths[m.ID]; p != nil {
 		p.relayHeard, p.relayAsked = now, 0
 	}
 }
@@ -307,6 +323,7 @@ func (t *Traversal) Confirmed(now clock.Instant, m *overlay.Member) {
 
 	p.proven, p.asked, p.blocked, p.tries, p.wanted = now, 0, 0, 0, false
 	p.firstWanted = 0
+	p.endCheck()
 }
 
 // settledFor is how long a new path ignores PUNCH_SYNs from the peer's other addresses.
@@ -323,18 +340,6 @@ func (p *Path) works(now clock.Instant, m *overlay.Member) bool {
 	return p != nil && p.open(now) && !p.doubtful(now, m)
 }
 
-// Detour records that m answered only indirect probes. If this cell is behind a NAT or firewall, traffic to m is
-// relayed for a while.
-func (t *Traversal) Detour(now clock.Instant, m *overlay.Member) {
-	if m.NeedsHelp() || !t.Restricted() {
-		return
-	}
-	if p := t.path(m.ID); p != nil {
-		p.proven, p.asked = 0, 0
-		p.blocked = now.Add(blockedFor)
-	}
-}
-
 // MaySuspect reports whether this cell may suspect m after a failed probe. Only its home relays may suspect a cell
 // behind NAT, unless they are down themselves.
 func (t *Traversal) MaySuspect(now clock.Instant, m *overlay.Member) bool {
@@ -345,7 +350,7 @@ func (t *Traversal) MaySuspect(now clock.Instant, m *overlay.Member) bool {
 	if !m.NeedsHelp() {
 		p := t.paths[m.ID]
 		blocked := p != nil && p.blocked != 0
-		return !blocked && (m.Validated != 0 || !t.Restricted())
+		return !t.Restricted() || (!blocked && m.Validated != 0)
 	}
 
 	if m.HasHomeRelay(t.options.Self) {
@@ -367,7 +372,7 @@ func (t *Traversal) tickPaths(now clock.Instant) {
 	for i := 0; i < len(t.active); i++ {
 		p := t.active[i]
 		m := t.options.Members.Get(p.ID)
-		if m == nil {
+		if m == nil || t.isPastDetour(p, m) {
 			t.drop(p)
 			i--
 			continue
@@ -382,6 +387,11 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 	if p.reach != m.Reach { // earlier failures no longer apply
 		p.reach = m.Reach
 		p.again, p.tries = clock.Earliest(p.again, now), 0
+	}
+
+	if p.checked != 0 {
+		t.tickCheck(now, p, m)
+		return
 	}
 
 	retrying := p.blocked != 0 && p.blocked <= now
@@ -493,14 +503,15 @@ func (t *Traversal) Report(now clock.Instant, m *overlay.Member) Report {
 
 	r := Report{Attempts: p.Attempts}
 	unobstructed := !m.NeedsHelp() && p.blocked == 0
+	open := p.open(now) && p.checked == 0 // a blocked path may still work towards this cell
 	switch {
 	case unobstructed && !p.open(now) && !t.proven(now, m):
 		r.Kind = KindUnproven
 	case unobstructed:
 		r.Kind = KindDirect
-	case p.open(now) && !t.local(m):
+	case open && !t.local(m):
 		r.Kind, r.Age = KindPunched, now.Sub(p.since)
-	case p.open(now):
+	case open:
 		r.Kind, r.Age = KindDirect, now.Sub(p.since)
 	case p.relay != 0:
 		r.Kind, r.Relay = KindRelayed, p.relay

@@ -187,6 +187,7 @@ func (t *Traversal) Pong(now clock.Instant, by *overlay.Member, from netip.AddrP
 	case t.question.answered(now, by.ID, nonce):
 	case p != nil && p.pingNonce == nonce && nonce != 0:
 		p.pingNonce = 0
+		p.endCheck()
 	default:
 		return
 	}

@@ -143,7 +143,7 @@ func (t *Traversal) SetOwn(now clock.Instant, own []schema.Candidate) {
 	t.resetBackoff(now)
 
 	for _, p := range t.active {
-		p.proven, p.asked, p.blocked = 0, 0, 0
+		p.proven, p.asked, p.blocked, p.checked = 0, 0, 0, 0
 	}
 
 	t.announced = 0 // bypass the rate limit

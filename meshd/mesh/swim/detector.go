@@ -46,7 +46,7 @@ type Options struct {
 	Muted func(now clock.Instant) bool
 	// Detour is called for a member that answered only an indirect probe, so that the caller can look for another path
 	// to it. Optional.
-	Detour func(now clock.Instant, member *overlay.Member)
+	Detour func(now clock.Instant, member *overlay.Member, via wire.CellID)
 	// Silent is called for a member that has not answered a full round, and for each probe of a dead one. Optional.
 	Silent func(member *overlay.Member)
 }

@@ -141,7 +141,7 @@ func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce u
 	if target := d.members.Get(ack.Target); target != nil {
 		// The round is still open, so its direct PING is unanswered although the target is alive.
 		if p := d.peers[target.ID]; p != nil && p.phase == phaseRounds && d.options.Detour != nil {
-			d.options.Detour(now, target)
+			d.options.Detour(now, target, helper.ID)
 		}
 		d.cancelSuspicion(now, target)
 	}

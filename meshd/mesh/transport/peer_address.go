@@ -210,9 +210,9 @@ func (t *Transport) chooseAgain() {
 	})
 }
 
-// Detour handles a member that responds only to indirect probes.
-func (t *Transport) Detour(m *member) {
-	t.nat.Detour(t.host.Now(), m)
+// Detour handles a member that responds only to indirect probes, here to that of the cell via.
+func (t *Transport) Detour(m *member, via wire.CellID) {
+	t.nat.Detour(t.host.Now(), m, via)
 	t.finder.Find(t.host.Now(), m)
 	t.TryOtherAddresses(m)
 }
@@ -266,7 +266,9 @@ func (t *Transport) Probe(id wire.CellID, address netip.AddrPort) {
 // one on the member's usual path, because a handshake with a wrong address would hold up other messages.
 func (t *Transport) QueryAddress(id wire.CellID, address netip.Addr, token []byte) {
 	m, peer := t.members.Get(id), t.connector.sessions.Peer(id)
-	if m == nil {
+
+	// A token would open this cell's NAT to a member whose dial-back must be unsolicited. The caller asks again.
+	if m == nil || t.nat.Withholds(t.host.Now(), id) {
 		return
 	}
 	if !t.connector.ready(peer) {

@@ -43,7 +43,7 @@ func (t *Transport) receiveRelayed(via nextHop, header wire.Header, payload []by
 		returned := t.resync.Returned(m)
 		t.detector.Heard(t.host.Now(), m.ID)
 		m.Heard = t.host.Now()
-		t.nat.HeardRelayed(t.host.Now(), m.ID)
+		t.nat.HeardRelayed(t.host.Now(), m, via.Relay)
 		t.creditRelay(via.Address)
 		if returned {
 			t.resync.Want(m.ID)

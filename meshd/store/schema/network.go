@@ -24,6 +24,9 @@ const NetworkRoutesMax = 32
 // NetworkAddressesMax bounds CellNetwork.Addresses.
 const NetworkAddressesMax = 10
 
+// NetworkDetoursMax bounds CellNetwork.Detours.
+const NetworkDetoursMax = 3
+
 // CellNetwork is a cell's claim on a container subnet, with the parameters of its tunnel.
 type CellNetwork struct {
 	Subnet    uint32
@@ -35,6 +38,7 @@ type CellNetwork struct {
 	VXLAN     bool
 	Routes    []netip.Prefix // parts of the IPv4 range that the host uses for something else
 	Addresses []netip.Addr   // of the host, which other cells keep their containers from
+	Detours   []uint32       // subnets of the cells that must relay for this one, although they are no home relays
 }
 
 const (
@@ -43,10 +47,11 @@ const (
 	tagRange6 = 3 // text
 	tagRoute  = 4 // repeated: address 4, length 1
 	tagHost   = 5 // repeated: 4 or 16 bytes
+	tagDetour = 6 // repeated: subnet 4
 	claimSize = 39
 )
 
-// AppendCellNetwork encodes n, without the routes and addresses beyond their limits.
+// AppendCellNetwork encodes n, without the routes, addresses and detours beyond their limits.
 func AppendCellNetwork(dst []byte, n CellNetwork) []byte {
 	var flags byte
 	for bit, set := range [...]bool{n.InUse, n.IPv6, n.VXLAN} {
@@ -66,6 +71,10 @@ func AppendCellNetwork(dst []byte, n CellNetwork) []byte {
 
 	for _, address := range n.Addresses[:min(len(n.Addresses), NetworkAddressesMax)] {
 		dst = appendTLV(dst, tagHost, address.AsSlice())
+	}
+
+	for _, subnet := range n.Detours[:min(len(n.Detours), NetworkDetoursMax)] {
+		dst = appendTLV(dst, tagDetour, binary.BigEndian.AppendUint32(nil, subnet))
 	}
 
 	return dst
@@ -89,7 +98,9 @@ func ParseCellNetwork(value []byte) (CellNetwork, error) {
 			n.Routes = append(n.Routes, netip.PrefixFrom(netip.AddrFrom4([4]byte(field)), int(field[4])))
 		case tag == tagHost && isAddress && len(n.Addresses) < NetworkAddressesMax:
 			n.Addresses = append(n.Addresses, address)
-		case tag == tagClaim, tag == tagRoute, tag == tagHost: // malformed, or one too many
+		case tag == tagDetour && len(field) == 4 && len(n.Detours) < NetworkDetoursMax:
+			n.Detours = append(n.Detours, binary.BigEndian.Uint32(field))
+		case tag == tagClaim, tag == tagRoute, tag == tagHost, tag == tagDetour: // malformed, or one too many
 			return errTLV
 		}
 

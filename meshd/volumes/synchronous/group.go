@@ -674,6 +674,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	report := &blockpb.Report{Status: proto.CloneOf(g.local)}
 	s := report.Status
 	s.Group = ""
+	s.Links = nil
 	report.HistoryProblem = g.history.problem
 	report.HistoryMib = g.history.sizeMiB
 	report.HistorySeconds = g.history.everySeconds

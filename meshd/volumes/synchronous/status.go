@@ -39,6 +39,7 @@ func (c *Driver) Status(s *api.Status) {
 		}
 	}
 
+	c.describeLinks(s)
 	c.describeConversions(s)
 	c.suggestConversions(s)
 	before := len(s.Volumes)
@@ -50,6 +51,25 @@ func (c *Driver) Status(s *api.Status) {
 
 	if len(s.Volumes) > before {
 		slices.SortStableFunc(s.Volumes, func(a, b api.VolumeStatus) int { return cmp.Compare(a.Name, b.Name) })
+	}
+}
+
+// describeLinks adds how this cell's replicas are connected to those of each other cell.
+func (c *Driver) describeLinks(s *api.Status) {
+	paths := map[string]string{}
+	for _, g := range c.sortedGroups() {
+		for cell, report := range g.reports {
+			isDetour, isConnected := g.local.GetLinks()[report.GetStatus().GetReplica()]
+			if isDetour {
+				paths[cell.String()] = api.ReplicasInTunnel
+			} else if isConnected {
+				paths[cell.String()] = cmp.Or(paths[cell.String()], api.ReplicasDirect)
+			}
+		}
+	}
+
+	for i := range s.Cells {
+		s.Cells[i].ReplicaPath = paths[s.Cells[i].ID]
 	}
 }
 
