@@ -74,11 +74,6 @@ func printVolumes(a *client.App, status *api.Status) error {
 			v.State = "converting" // one of the two volumes is not complete
 		}
 
-		every := "-"
-		if v.SnapshotSeconds > 0 && !v.OnlyHostDirectories {
-			every = output.Duration(int64(v.SnapshotSeconds))
-		}
-
 		kind := kindOf(&v)
 		if v.OnlyHostDirectories {
 			kind = "host"
@@ -89,7 +84,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 		}
 
 		t.Row(v.Name, kind, string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, history, room,
-			output.OrDash(v.Failover), atRisk, every, backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
+			output.OrDash(v.Failover), atRisk, snapshotInterval(&v), backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
 	}
 
 	if err := t.Flush(); err != nil {
@@ -107,6 +102,13 @@ func printVolumes(a *client.App, status *api.Status) error {
 	}
 
 	return nil
+}
+
+func snapshotInterval(v *api.VolumeStatus) string {
+	if v.SnapshotSeconds == 0 || v.OnlyHostDirectories {
+		return "-"
+	}
+	return output.Duration(int64(v.SnapshotSeconds))
 }
 
 func backupAge(status *api.Status, v *api.VolumeStatus) string {
