@@ -19,6 +19,8 @@ const (
 	fileVolume = "volume"
 	// fenceInterval bounds how late the shim notices an expired lease after the host was suspended.
 	fenceInterval = 200 * time.Millisecond
+	// backedFenceInterval takes its place while the kernel enforces the lease too. Renewals come more often than that.
+	backedFenceInterval = 600 * time.Millisecond
 )
 
 // UseVolume makes the shims of the instance in directory attach to a volume group. volumed is that helper's state
@@ -110,6 +112,9 @@ func (f *fencer) run() {
 		default:
 			if thaw != nil {
 				thaw()
+			}
+			if f.deadline != nil {
+				wait = backedFenceInterval
 			}
 			thaw, wait = nil, min(wait, time.Duration(f.order.Lease-now))
 		}

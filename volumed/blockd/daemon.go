@@ -52,6 +52,7 @@ type Daemon struct {
 	pulses  pulses
 	// yieldEnd is the time until which background work waits; see yieldToSlowDisk.
 	yieldEnd atomic.Int64
+	roomMiB  atomic.Uint32 // as last advertised; 0 while meshd is not connected
 
 	disk hostDisk
 
@@ -86,6 +87,7 @@ func Open(p *helper.Process) (*Daemon, error) {
 	}
 
 	p.Do(d.Tick)
+	d.workers.Go(d.beat)
 	d.workers.Go(func() {
 		for {
 			select {
@@ -270,7 +272,10 @@ func (d *Daemon) Connected(s *helper.Session) {
 }
 
 // Disconnected implements helper.Handler.
-func (d *Daemon) Disconnected(*helper.Session, error) { d.session = nil }
+func (d *Daemon) Disconnected(*helper.Session, error) {
+	d.session = nil
+	d.roomMiB.Store(0)
+}
 
 // Tick implements helper.Handler.
 func (d *Daemon) Tick() {
@@ -348,7 +353,7 @@ func (d *Daemon) mountRefusal() error {
 	link := d.mountd.Load()
 	switch {
 	case link == nil:
-		return errors.New("mountd is not running; it needs `sync_volumes true` in /etc/colloid/mountd.policy")
+		return errors.New("mountd is not running; run `colloid cluster policy add mountd 'sync_volumes true'`")
 	case link.report.Problem != "":
 		return errors.New(link.report.Problem)
 	}
@@ -405,6 +410,7 @@ func (d *Daemon) flush() {
 	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
 		Refusal: describe(d.refusal()), AtLimit: errors.Is(d.refusal(), errAtLimit), PolicyError: describe(d.file.Err())}
 	host.RoomMib = d.advertisedRoom()
+	d.roomMiB.Store(host.GetRoomMib())
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
 	}

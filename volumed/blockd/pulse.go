@@ -24,6 +24,7 @@ const (
 // would wait behind megabytes of entries, and on a slow link every lease would arrive expired.
 type pulse struct {
 	sender
+	daemon  *Daemon
 	links   int                  // that use it; guarded by pulses.mutex
 	sponsor atomic.Pointer[link] // the last link that wanted it connected
 }
@@ -75,7 +76,7 @@ func (ps *pulses) join(l *link) *pulse {
 
 	p := ps.byHost[l.hostID()]
 	if p == nil {
-		p = &pulse{sender: sender{gather: gatherTime}}
+		p = &pulse{sender: sender{gather: gatherTime}, daemon: l.volume.daemon}
 		p.init(l.volume.daemon, l.peer)
 		ps.byHost[l.hostID()] = p
 		go p.run(p.greeting)
@@ -120,23 +121,49 @@ func (ps *pulses) receive(conn io.ReadWriter, key []byte) {
 			return
 		}
 
+		if m.Heartbeat != nil {
+			ps.hear(remote.key, m.Heartbeat)
+			continue
+		}
+
 		m.From = binary.LittleEndian.Uint64(header[:])
 		m.To = binary.LittleEndian.Uint64(header[8:])
 		remote.replica = m.From
-		ps.deliver(remote, m)
+		if l := ps.find(remote); l != nil {
+			l.deliver(m)
+		}
 	}
 }
 
-// deliver never waits, because a volume that is busy under its mutex must not cost the others their leases.
-func (ps *pulses) deliver(remote remoteID, m *replica.Message) {
+// find returns the link to a replica, or nil.
+func (ps *pulses) find(remote remoteID) *link {
 	ps.mutex.Lock()
 	defer ps.mutex.Unlock()
+	return ps.links[remote]
+}
 
-	l := ps.links[remote]
-	if l == nil {
-		return
+// hear passes the beats from the host with a key to their volumes, and answers for all that are not busy at once.
+func (ps *pulses) hear(key string, h *replica.Heartbeat) {
+	answers := heartbeats{}
+	for _, b := range h.Beats {
+		remote := remoteID{key, b.Leader}
+		if h.IsAnswer {
+			remote.replica = b.Follower
+		}
+
+		l := ps.find(remote)
+		if l != nil && !l.volume.tryHandle(func() { l.hear(h, b, answers) }) {
+			single := *h
+			single.Beats = []replica.Beat{b}
+			l.deliver(&replica.Message{Heartbeat: &single})
+		}
 	}
 
+	answers.answer(h)
+}
+
+// deliver never waits, because a volume that is busy under its mutex must not cost the others their leases.
+func (l *link) deliver(m *replica.Message) {
 	select {
 	case l.heartbeats <- m:
 	default:
@@ -144,13 +171,24 @@ func (ps *pulses) deliver(remote remoteID, m *replica.Message) {
 }
 
 func (l *link) handleHeartbeats() {
-	v := l.volume
 	for {
 		select {
 		case m := <-l.heartbeats:
-			v.handle(func() { v.space.Receive(m) })
+			l.volume.handle(func() { l.handleHeartbeat(m) })
 		case <-l.ctx.Done():
 			return
 		}
 	}
+}
+
+func (l *link) handleHeartbeat(m *replica.Message) {
+	h := m.Heartbeat
+	if h == nil {
+		l.volume.space.Receive(m)
+		return
+	}
+
+	answers := heartbeats{}
+	l.hear(h, h.Beats[0], answers)
+	answers.answer(h)
 }

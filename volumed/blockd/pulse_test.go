@@ -148,9 +148,16 @@ func FuzzPulse(f *testing.F) {
 	}
 	f.Add(append(bytes.Repeat(frame(1), 2*heartbeatsMax), frame(2)...))
 
+	var s sender
+	beats := []replica.Beat{{Leader: 1, Follower: 2}, {Leader: 2, Follower: 2}}
+	s.enqueue(make([]byte, pulseHeaderSize), &replica.Message{Heartbeat: &replica.Heartbeat{Beats: beats}})
+	f.Add(s.queue)
+
 	f.Fuzz(func(t *testing.T, stream []byte) {
-		own := &link{heartbeats: make(chan *replica.Message, heartbeatsMax)}
-		foreign := &link{heartbeats: make(chan *replica.Message, heartbeatsMax)}
+		busy := &volume{}
+		busy.mutex.Lock()
+		own := &link{volume: busy, heartbeats: make(chan *replica.Message, heartbeatsMax)}
+		foreign := &link{volume: busy, heartbeats: make(chan *replica.Message, heartbeatsMax)}
 		ps := pulses{links: map[remoteID]*link{{"key", 1}: own, {"other key", 2}: foreign}}
 		ps.receive(bufio.NewReadWriter(bufio.NewReader(bytes.NewReader(stream)), bufio.NewWriter(io.Discard)), []byte("key"))
 		if len(foreign.heartbeats) > 0 {

@@ -47,6 +47,7 @@ type volume struct {
 	wake             chan struct{}
 	want             atomic.Pointer[blockpb.Desired] // nil until meshd has sent a command
 	status           atomic.Pointer[blockpb.Status]  // nil until the first attempt to open the replica
+	isResting        atomic.Bool                     // Daemon.beat has taken over from its ticks
 
 	// These belong to the goroutine in run.
 	files    *replicaFiles
@@ -77,6 +78,7 @@ type volume struct {
 	retired retiredSpace
 	space   *replica.Space // of the replica
 	room    volumeRoom
+	rest    volumeRest
 }
 
 func newVolume(d *Daemon, group string) *volume {
@@ -95,22 +97,36 @@ func (v *volume) do(f func()) {
 
 // handle is like do for an event of the open replica. A new lease or leader takes effect at once, and not at the next tick.
 func (v *volume) handle(event func()) {
-	v.do(func() {
-		r := v.replica
-		if r == nil {
-			return
-		}
+	v.do(func() { v.handleLocked(event) })
+}
 
-		lease, term := r.Lease(), r.AppliedTerm()
-		event()
-		if r.AppliedTerm() != term {
-			signal(v.wake)
-		}
-		if r.Lease() != lease && v.mount != nil {
-			v.mount.extendLease(r.Lease())
-			v.watchLease(false)
-		}
-	})
+// tryHandle is like handle, but returns false instead of waiting for the mutex.
+func (v *volume) tryHandle(event func()) bool {
+	if !v.mutex.TryLock() {
+		return false
+	}
+	defer v.mutex.Unlock()
+
+	v.handleLocked(event)
+	v.changed.Broadcast()
+	return true
+}
+
+func (v *volume) handleLocked(event func()) {
+	r := v.replica
+	if r == nil {
+		return
+	}
+
+	lease, term := r.Lease(), r.AppliedTerm()
+	event()
+	if r.AppliedTerm() != term {
+		signal(v.wake)
+	}
+	if r.Lease() != lease && v.mount != nil {
+		v.mount.extendLease(r.Lease())
+		v.watchLease(false)
+	}
 }
 
 // untilTick makes all volumes tick at the same instants, so that an idle host wakes once for all of them.
@@ -139,8 +155,13 @@ func (v *volume) run() {
 		}
 
 		v.examineDamage()
-		v.do(func() { v.step(tick) })
-		if tick {
+		v.do(func() {
+			v.step(tick)
+			v.isResting.Store(tick && v.mayRest())
+		})
+		if v.isResting.Load() {
+			timer.Reset(restInterval - now()%restInterval)
+		} else if tick {
 			timer.Reset(v.untilTick())
 		}
 
@@ -153,6 +174,10 @@ func (v *volume) run() {
 			v.close()
 			v.do(func() { v.setPeers(nil) })
 			return
+		}
+
+		if wasResting := v.isResting.Swap(false); wasResting {
+			tick = true // it may miss a beat now
 		}
 	}
 }

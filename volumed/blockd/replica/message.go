@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/gob"
 	"errors"
+	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -29,6 +30,9 @@ type Message struct {
 	// These concern the replica's files, and are for its Space.
 	SpaceRequest *SpaceRequest
 	SpaceOffer   *SpaceOffer
+
+	// Heartbeat is for a host, whose driver passes its beats to the replicas.
+	Heartbeat *Heartbeat
 }
 
 // Reminder tells a member how far a replica that has no leader has applied the log.
@@ -51,7 +55,7 @@ func (m *Message) Deferrable() bool {
 // not queue them behind data.
 func (m *Message) IsHeartbeat() bool {
 	kind := m.Raft.GetType()
-	return kind == pb.MsgHeartbeat || kind == pb.MsgHeartbeatResp
+	return m.Heartbeat != nil || kind == pb.MsgHeartbeat || kind == pb.MsgHeartbeatResp
 }
 
 // An encoded message starts with its format in one byte, and Acknowledged in 64 bits, little-endian.
@@ -63,7 +67,14 @@ const (
 	formatReminder     // the body is a Reminder, little-endian, or is empty
 	formatSpaceRequest // the body is that of the type, little-endian
 	formatSpaceOffer
+	formatHeartbeat // the body is a heartbeatHeader and then the beats, little-endian
 )
+
+type heartbeatHeader struct {
+	Sent     time.Duration
+	IsAnswer bool
+	RoomMiB  uint32
+}
 
 // copyMessage is the body of formatCopy.
 type copyMessage struct {
@@ -87,6 +98,10 @@ func (m *Message) Append(p []byte) ([]byte, error) {
 	}
 	if m.SpaceOffer != nil {
 		return binary.Append(header(formatSpaceOffer), binary.LittleEndian, m.SpaceOffer)
+	}
+	if h := m.Heartbeat; h != nil {
+		encoded, _ := binary.Append(header(formatHeartbeat), binary.LittleEndian, heartbeatHeader{h.Sent, h.IsAnswer, h.RoomMiB})
+		return binary.Append(encoded, binary.LittleEndian, h.Beats)
 	}
 
 	body := copyMessage{m.Request, m.Reply, m.RepairRequest, m.RepairReply}
@@ -129,6 +144,10 @@ func DecodeMessage(p []byte) (*Message, error) {
 		m.SpaceOffer = &SpaceOffer{}
 		_, err := binary.Decode(body, binary.LittleEndian, m.SpaceOffer)
 		return m, err
+	case formatHeartbeat:
+		var err error
+		m.Heartbeat, err = decodeHeartbeat(body)
+		return m, err
 	case formatReminder:
 		if len(body) == 0 {
 			return m, nil
@@ -141,4 +160,17 @@ func DecodeMessage(p []byte) (*Message, error) {
 	}
 
 	return nil, errors.New("malformed message: unknown format")
+}
+
+func decodeHeartbeat(body []byte) (*Heartbeat, error) {
+	var header heartbeatHeader
+	n, err := binary.Decode(body, binary.LittleEndian, &header)
+	if err != nil {
+		return nil, errors.New("malformed message: the heartbeat is too short")
+	}
+
+	h := &Heartbeat{Sent: header.Sent, IsAnswer: header.IsAnswer, RoomMiB: header.RoomMiB}
+	h.Beats = make([]Beat, (len(body)-n)/binary.Size(Beat{}))
+	_, err = binary.Decode(body[n:], binary.LittleEndian, h.Beats)
+	return h, err
 }

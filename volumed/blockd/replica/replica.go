@@ -56,6 +56,8 @@ type Config struct {
 
 // Replica is one member of a volume's Raft group.
 type Replica struct {
+	Rest Rest
+
 	config Config
 	store  *store.Store
 	raft   *raft.RawNode
@@ -122,6 +124,7 @@ func Open(config Config) (r *Replica, err error) {
 	r.members.heard = map[uint64]time.Duration{}
 	r.source = copySource{Replica: r, copiers: map[uint64]copier{}}
 	r.repairs = repairer{Replica: r, damaged: map[int64]*damage{}}
+	r.Rest = Rest{replica: r}
 	r.pacer = pacer{Replica: r}
 	r.disk = diskWatch{Replica: r}
 	_, r.replayed = s.Bounds()
@@ -508,10 +511,7 @@ func (r *Replica) step(m *pb.Message) error {
 
 // follow handles a message from the current leader.
 func (r *Replica) follow(m *pb.Message) error {
-	r.promise(m.GetFrom())
-	if r.device != nil {
-		r.device.deposed = true // that leader may change the volume
-	}
+	acceptLeader(r, m.GetFrom())
 
 	var space int64
 	for _, e := range m.Entries {
@@ -534,6 +534,14 @@ func (r *Replica) follow(m *pb.Message) error {
 	}
 
 	return r.raft.Step(m)
+}
+
+// acceptLeader is called whenever the current leader is heard.
+func acceptLeader(r *Replica, leader uint64) {
+	r.promise(leader)
+	if r.device != nil {
+		r.device.deposed = true // that leader may change the volume
+	}
 }
 
 // promise binds this replica to vote for no other candidate than leader during promiseTime. See mayVoteFor.

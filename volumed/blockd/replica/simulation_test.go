@@ -66,6 +66,7 @@ type world struct {
 	calm         bool
 	noScrubs     bool
 	isIdle       bool // the workload is stopped
+	mayRest      bool // idle replicas exchange beats instead of ticking
 	fixedMembers bool
 	discards     int // one in so many requests discards a large range; 0 for none
 	failure      error
@@ -308,7 +309,11 @@ func (c *cell) send(m *Message) bool {
 		}
 		received.From = m.From
 		received.To = m.To
-		to.space.Receive(received)
+		if received.Heartbeat != nil {
+			to.hear(received)
+		} else {
+			to.space.Receive(received)
+		}
 	})
 
 	return true
@@ -342,6 +347,10 @@ func (c *cell) deliveryTime(m *Message, bytes int) time.Duration {
 // tick also plays the part of meshd.
 func (c *cell) tick() {
 	r := c.replica
+	if c.rest() {
+		return
+	}
+
 	if !c.calm && r.hearsLeader() && c.random.IntN(4) == 0 {
 		c.later(IdleTickInterval, c.tick)
 	} else {
