@@ -142,7 +142,10 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 			s.dropDenial(id)
 			s.forget(denied)
 		}
-		s.prefetch.Add(from.Source(), s.newJob(i, permit))
+
+		job := s.newJob(i, permit)
+		job.StartsSoon = m.StartsSoon
+		s.prefetch.Add(from.Source(), job)
 		return nil
 	}
 

@@ -14,8 +14,10 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"colloid.net/internal/helper"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image/imagetest"
@@ -384,4 +386,39 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 	if p.Alive() || len(c.mounts()) != 0 {
 		t.Errorf("left: alive %v, mounts %v", p.Alive(), c.mounts())
 	}
+}
+
+func TestSlowStartOfAnImageIsReported(t *testing.T) {
+	testenv.Full(t)
+	c := newContainers(t, "allow_unlimited")
+	client := c.connect()
+	check := &v1.HealthConfig{Test: []string{"CMD", "true"}, StartPeriod: 10 * time.Minute, Interval: time.Minute, Retries: 5}
+	id := client.Start("spread.web", 0, c.spec(v1.Config{Cmd: []string{"sleep", "1000"}, Healthcheck: check}))
+	if got := client.Await(id, ready).ImageStartSeconds; got != 15*60 {
+		t.Errorf("got %d s, want the start period and all retries", got)
+	}
+}
+
+func TestShutdownSignalsOnceMeshdConfirms(t *testing.T) {
+	testenv.Full(t)
+	c := newContainers(t, "allow_unlimited")
+	d := c.daemon(0)
+	d.Run(t)
+	client := d.Connect()
+	const script = "trap 'echo signalled' TERM; echo started; while :; do sleep 0.05; done"
+	id := client.Start("spread.web", 0, c.spec(v1.Config{Cmd: []string{"sh", "-c", script}, StopSignal: "SIGTERM"}))
+	client.Await(id, ready)
+	testenv.Eventually(t, "the trap", func() bool { return strings.Contains(c.log(id), "started") })
+
+	if err := unix.Kill(d.PID(), helper.ReleaseSignal); err != nil {
+		t.Fatal(err)
+	}
+	if i := client.Await(id, runnerpb.InstanceState_INSTANCE_STOPPING); !i.AwaitsWithdrawal {
+		t.Fatal("the shutdown does not ask meshd about the edges")
+	}
+
+	client.Stop(id, time.Minute)
+	client.Until("the end of the wait", func() bool { return !client.Locked(id).GetAwaitsWithdrawal() })
+	testenv.Eventually(t, "the signal", func() bool { return strings.Contains(c.log(id), "signalled") })
+	client.Stop(id, 0)
 }

@@ -85,6 +85,7 @@ type instance struct {
 	cancel    context.CancelFunc // ends the watch and the health check
 	timer     *time.Timer
 	forceStop chan struct{} // closed to skip the grace period
+	withdrawn chan struct{} // closed to let a shutdown signal the process; nil unless one waits for that
 	// launchOver is closed when the most recent launch has finished, even if its epoch is stale.
 	launchOver chan struct{}
 	denied     string // reason for a stop by policy; the instance is then reported as denied
@@ -100,6 +101,8 @@ type instance struct {
 
 	dirty      bool // its state has not been sent to the current session
 	awaitsData bool // see backend.ErrAwaitsData
+
+	imageStartTime time.Duration // see oci.ImageStartTime
 }
 
 func (i *instance) path(name string) string { return filepath.Join(i.directory, name) }
@@ -257,8 +260,9 @@ func (i *instance) message() *runnerpb.Instance {
 	m := &runnerpb.Instance{
 		Id: i.id.Message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
 		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
-		AwaitsData: i.awaitsData,
-		OomKills:   i.oomKills + i.hits.OOMKills,
+		AwaitsData: i.awaitsData, AwaitsWithdrawal: i.phase == phaseStopping && i.withdrawn != nil,
+		ImageStartSeconds: uint32(i.imageStartTime / time.Second),
+		OomKills:          i.oomKills + i.hits.OOMKills,
 	}
 	if i.phase == phaseRunning && i.limitHit.text != "" { // the likely cause of a failing health check comes first
 		m.Reason = shorten(strings.TrimSuffix(i.limitHit.text+"; "+i.reason, "; "))

@@ -93,14 +93,23 @@ func (s *Supervisor) checkNetwork() {
 
 	s.checking = true
 	s.network.readEdgePorts(s.options.Process.Policy)
+	var upcoming []string
+	for _, id := range s.prefetch.Desired() {
+		upcoming = append(upcoming, id.String())
+	}
+
 	workloads := map[netip.Addr]string{}
 	for _, i := range s.instances {
 		_, workloads[i.ownAddress], _ = strings.Cut(i.key, ".")
+		if i.phase == phaseLaunching {
+			upcoming = append(upcoming, i.id.String())
+		}
 	}
 
 	s.network.workloads.Store(&workloads)
 	go func() {
 		repaired, err := s.options.Network.Check()
+		err = errors.Join(err, s.options.Network.KeepReserved(upcoming))
 		if repaired {
 			s.network.notices.Post("another program deleted the firewall rules of the container network, and they were restored",
 				`if /etc/nftables.conf has "flush ruleset", make it flush only its own tables`)

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,6 +21,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
+	"colloid.net/runnerd/runnerdtest"
 )
 
 // inOwnNetwork reruns the test in a child with new network and mount namespaces. It returns true in the child.
@@ -164,4 +166,55 @@ func TestContainersHaveANetwork(t *testing.T) {
 		links, _ := netlink.LinkList()
 		return len(links) == 1 && len(c.mounts()) == 0
 	})
+}
+
+// An update's new container gets its network while the old one still runs and holds their published port.
+func TestNetworkIsBuiltBeforeThePredecessorExits(t *testing.T) {
+	testenv.Full(t)
+	if !inOwnNetwork(t) {
+		return
+	}
+
+	c := newContainers(t, "")
+	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\nallow_unlimited\npod_bridge pods0\n", c.registry.Host))
+	client := c.connect()
+	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, "mkdir /www; echo $VERSION > /www/index.html; httpd -f -p 80 -h /www")
+	spec.Ports = []workload.Port{{Host: 8080, Container: 80}}
+	prepare := func(version string) runnerd.InstanceID {
+		spec.Environment = []string{"VERSION=" + version}
+		m := runnerdtest.StartOf(t, "spread.web", 0, spec)
+		m.PrepareOnly, m.StartsSoon = true, true
+		client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
+		client.AwaitPrepared(runnerdtest.IDOf(m.Id), 1)
+		return runnerdtest.IDOf(m.Id)
+	}
+	links := func() (indexes []int) {
+		all, _ := netlink.LinkList()
+		for _, link := range all {
+			if link.Type() == "veth" || link.Type() == "bridge" {
+				indexes = append(indexes, link.Attrs().Index)
+			}
+		}
+		return indexes
+	}
+
+	old := client.Start("spread.web", 0, spec)
+	client.Await(old, ready)
+	prepare("second")
+	before := links()
+
+	client.Stop(old, 0)
+	client.AwaitGone(old)
+	next := client.Start("spread.web", 0, spec)
+	client.Await(next, ready)
+	if after := links(); len(before) != 3 || !slices.Equal(after, []int{before[0], before[2]}) {
+		t.Errorf("the interfaces were %v and are %v; want the same bridge and the prepared port", before, after)
+	}
+	if text, err := answer(netip.MustParseAddrPort("127.0.0.1:8080")); !strings.Contains(text, "second") {
+		t.Errorf("the published port answers %q, %v", text, err)
+	}
+
+	client.Withdraw(prepare("abandoned"))
+	client.Stop(next, 0)
+	testenv.Eventually(t, "no interfaces", func() bool { return len(links()) == 0 })
 }

@@ -33,6 +33,10 @@ func release(s *Supervisor) {
 		})
 	}
 
+	if network := s.options.Network; network != nil {
+		_ = network.KeepReserved(nil) // the next runnerd removes what is left
+	}
+
 	// The published ports close last, when no instance is left.
 	for remaining := true; remaining; time.Sleep(10 * time.Millisecond) {
 		remaining = false

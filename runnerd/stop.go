@@ -9,10 +9,6 @@ import (
 	"colloid.net/runnerd/procfs"
 )
 
-// unconfirmedWithdrawal is how long a shutdown lets the edges learn that an instance with routes stops. runnerd cannot
-// ask them, so it covers distant and busy hosts.
-const unconfirmedWithdrawal = 1500 * time.Millisecond
-
 // stopDenied stops an instance that host policy or its backend has refused, and then reports it as denied.
 func stopDenied(s *Supervisor, i *instance, grace time.Duration, refusal error) {
 	s.stop(i, grace, "", refusal.Error())
@@ -27,6 +23,11 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 		s.forget(i)
 		return
 	case phaseStopping:
+		if i.withdrawn != nil {
+			close(i.withdrawn)
+			i.withdrawn = nil
+			i.dirty = true
+		}
 		if grace == 0 && i.forceStop != nil {
 			close(i.forceStop)
 			i.forceStop = nil
@@ -46,17 +47,16 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 	launching := i.phase == phaseLaunching
 
 	// meshd announces its own stops before it sends them, but learns of a shutdown only from the new phase.
-	var withdrawal time.Duration
-	if s.releasing && i.phase == phaseRunning && i.ready == readinessReady {
-		withdrawal = workload.WithdrawalWait
-		if len(i.spec.Ingress)+len(i.routePorts) > 0 {
-			withdrawal = unconfirmedWithdrawal
-		}
+	var withdrawn chan struct{}
+	if s.releasing && s.session != nil && i.phase == phaseRunning && i.ready == readinessReady {
+		withdrawn = make(chan struct{})
 	}
+	i.withdrawn = withdrawn
 
 	// A process must have accepted the connections that were relayed to it before it closes its port.
+	var relayWait time.Duration
 	if grace > 0 && i.ready == readinessReady && len(i.ownPorts) > 0 {
-		withdrawal = max(withdrawal, workload.WithdrawalWait)
+		relayWait = workload.WithdrawalWait
 	}
 
 	s.enter(i, phaseStopping, reason)
@@ -73,7 +73,14 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 			r.Await()
 		}
 
-		time.Sleep(withdrawal)
+		time.Sleep(relayWait)
+		if withdrawn != nil {
+			select {
+			case <-withdrawn:
+			case <-time.After(workload.WithdrawalMax):
+			}
+		}
+
 		r.End(grace, forceStop)
 		s.report(id, epoch, func(i *instance) { s.stopEnded(i) })
 	}()

@@ -169,6 +169,8 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 	if i.spec.HasAutoPorts() {
 		i.checkOwnPorts(&check)
 	}
+
+	i.imageStartTime = oci.ImageStartTime(i.spec, check.Spec)
 	if i.spec.Runtime == workload.RuntimeWasm {
 		check.Loaded = module.Ready(s.options.Directory, id, i.process)
 	}

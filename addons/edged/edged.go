@@ -119,6 +119,9 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 		d.applyPolicy()
 		d.edge.Stopping = ctx.Err() != nil
 		err := d.sync(ctx, client)
+		for err == nil && d.proxy.Withdraw() { // a stop waits for the report, so that must not wait for the next change
+			err = d.sync(ctx, client)
+		}
 		if err == nil && d.idle() {
 			os.Remove(marker)
 			stop()

@@ -21,9 +21,13 @@ const (
 	IngressHoldSecondsMax = 180
 )
 
-// WithdrawalWait is the least time between the announcement that a ready instance with routes stops, and its stop signal.
-// The edges need it to begin holding requests, which an exiting instance would cut off.
-const WithdrawalWait = 250 * time.Millisecond
+// A ready instance gets its stop signal only after its clients have withdrawn it, because it may cut their requests off.
+const (
+	// WithdrawalWait is how long an edge lets open requests finish, and the time given to clients that confirm nothing.
+	WithdrawalWait = 250 * time.Millisecond
+	// WithdrawalMax limits the wait for the confirmation of the edges.
+	WithdrawalMax = 3 * time.Second
+)
 
 // TLSMode selects the source of a route's certificate.
 type TLSMode uint8

@@ -1,10 +1,12 @@
 package workload
 
 import (
+	"cmp"
 	"encoding/hex"
 	"math"
 	"strconv"
 	"strings"
+	"time"
 
 	"colloid.net/internal/workload/syntax"
 )
@@ -180,4 +182,10 @@ func readExtension(r *blockReader, s *syntax.Statement) {
 	}
 	r.place(s)
 	r.spec.UnknownInformative = append(r.spec.UnknownInformative, record)
+}
+
+// DockerRetryTime returns how long Docker goes on with a check that fails after its start period.
+func (h *Health) DockerRetryTime() time.Duration {
+	const interval, retries = 30 * time.Second, 3 // its defaults
+	return cmp.Or(time.Duration(h.IntervalMillisecond)*time.Millisecond, interval) * time.Duration(cmp.Or(h.FailuresMax, retries))
 }

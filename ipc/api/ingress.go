@@ -21,11 +21,12 @@ const (
 
 // States of an ingress endpoint.
 const (
-	EndpointUnknown  = "unknown"  // the edge has not reported on it
-	EndpointPending  = "pending"  // not ready, or not reached by a probe yet
-	EndpointRouting  = "routing"  // gets new requests
-	EndpointDraining = "draining" // about to stop
-	EndpointEjected  = "ejected"  // unreachable, hung, or on a cell that seems to have failed
+	EndpointUnknown   = "unknown"   // the edge has not reported on it
+	EndpointPending   = "pending"   // not ready, or not reached by a probe yet
+	EndpointRouting   = "routing"   // gets new requests
+	EndpointDraining  = "draining"  // about to stop
+	EndpointWithdrawn = "withdrawn" // stopping, and the edge sends it nothing any more
+	EndpointEjected   = "ejected"   // unreachable, hung, or on a cell that seems to have failed
 )
 
 // Ingress is the state of the HTTP ingress in the whole cluster.

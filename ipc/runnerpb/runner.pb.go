@@ -962,6 +962,8 @@ type Start struct {
 	// Only prefetch and precompile, at low priority, and reply with Prepared.
 	// A policy denial is reported as a DENIED Instance.
 	PrepareOnly bool `protobuf:"varint,180,opt,name=prepare_only,json=prepareOnly,proto3" json:"prepare_only,omitempty"`
+	// With prepare_only: the instance waits only for its predecessor or its volumes, so its network is built too.
+	StartsSoon bool `protobuf:"varint,181,opt,name=starts_soon,json=startsSoon,proto3" json:"starts_soon,omitempty"`
 	// Without a health check, the instance must listen on these to become ready. A repeated Start replaces them until it is.
 	RoutePorts    []uint32 `protobuf:"varint,220,rep,packed,name=route_ports,json=routePorts,proto3" json:"route_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1064,6 +1066,13 @@ func (x *Start) GetDigestKey() []byte {
 func (x *Start) GetPrepareOnly() bool {
 	if x != nil {
 		return x.PrepareOnly
+	}
+	return false
+}
+
+func (x *Start) GetStartsSoon() bool {
+	if x != nil {
+		return x.StartsSoon
 	}
 	return false
 }
@@ -2689,24 +2698,26 @@ func (x *Range) GetBits() uint32 {
 }
 
 type Instance struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Id               *InstanceID            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Key              string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	State            InstanceState          `protobuf:"varint,3,opt,name=state,proto3,enum=colloid.ipc.InstanceState" json:"state,omitempty"`
-	Pid              uint32                 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
-	StartTicks       uint64                 `protobuf:"varint,5,opt,name=start_ticks,json=startTicks,proto3" json:"start_ticks,omitempty"` // /proc/<pid>/stat field 22: with pid, the identity of the process
-	ExitCode         int32                  `protobuf:"zigzag32,6,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`     // of the last run; 128+n for signal n; -1 unknown
-	Restarts         uint32                 `protobuf:"varint,7,opt,name=restarts,proto3" json:"restarts,omitempty"`
-	Reason           string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"` // one line
-	Ports            []uint32               `protobuf:"varint,9,rep,packed,name=ports,proto3" json:"ports,omitempty"`
-	Spec             []byte                 `protobuf:"bytes,10,opt,name=spec,proto3" json:"spec,omitempty"`                                                  // included so that a restarted meshd can adopt it
-	Address          []byte                 `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`                                            // 4 or 16 bytes: its own address in the pod network, empty = the cell's
-	OomKills         uint32                 `protobuf:"varint,12,opt,name=oom_kills,json=oomKills,proto3" json:"oom_kills,omitempty"`                         // since the instance exists
-	AddressIpv6      []byte                 `protobuf:"bytes,70,opt,name=address_ipv6,json=addressIpv6,proto3" json:"address_ipv6,omitempty"`                 // likewise: 16 bytes or empty
-	AwaitsData       bool                   `protobuf:"varint,240,opt,name=awaits_data,json=awaitsData,proto3" json:"awaits_data,omitempty"`                  // it cannot start until one of its volumes is filled or imported
-	NeedsEnvironment bool                   `protobuf:"varint,40,opt,name=needs_environment,json=needsEnvironment,proto3" json:"needs_environment,omitempty"` // it cannot be started again before a Start brings its environment
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Id                *InstanceID            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Key               string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	State             InstanceState          `protobuf:"varint,3,opt,name=state,proto3,enum=colloid.ipc.InstanceState" json:"state,omitempty"`
+	Pid               uint32                 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
+	StartTicks        uint64                 `protobuf:"varint,5,opt,name=start_ticks,json=startTicks,proto3" json:"start_ticks,omitempty"` // /proc/<pid>/stat field 22: with pid, the identity of the process
+	ExitCode          int32                  `protobuf:"zigzag32,6,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`     // of the last run; 128+n for signal n; -1 unknown
+	Restarts          uint32                 `protobuf:"varint,7,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	Reason            string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"` // one line
+	Ports             []uint32               `protobuf:"varint,9,rep,packed,name=ports,proto3" json:"ports,omitempty"`
+	Spec              []byte                 `protobuf:"bytes,10,opt,name=spec,proto3" json:"spec,omitempty"`                                                        // included so that a restarted meshd can adopt it
+	Address           []byte                 `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`                                                  // 4 or 16 bytes: its own address in the pod network, empty = the cell's
+	OomKills          uint32                 `protobuf:"varint,12,opt,name=oom_kills,json=oomKills,proto3" json:"oom_kills,omitempty"`                               // since the instance exists
+	AddressIpv6       []byte                 `protobuf:"bytes,70,opt,name=address_ipv6,json=addressIpv6,proto3" json:"address_ipv6,omitempty"`                       // likewise: 16 bytes or empty
+	AwaitsData        bool                   `protobuf:"varint,240,opt,name=awaits_data,json=awaitsData,proto3" json:"awaits_data,omitempty"`                        // it cannot start until one of its volumes is filled or imported
+	NeedsEnvironment  bool                   `protobuf:"varint,40,opt,name=needs_environment,json=needsEnvironment,proto3" json:"needs_environment,omitempty"`       // it cannot be started again before a Start brings its environment
+	AwaitsWithdrawal  bool                   `protobuf:"varint,241,opt,name=awaits_withdrawal,json=awaitsWithdrawal,proto3" json:"awaits_withdrawal,omitempty"`      // the host is shutting down, and signals it once a Stop says that its clients know
+	ImageStartSeconds uint32                 `protobuf:"varint,242,opt,name=image_start_seconds,json=imageStartSeconds,proto3" json:"image_start_seconds,omitempty"` // how long the image's HEALTHCHECK, if that is in force, lets it take to start
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Instance) Reset() {
@@ -2842,6 +2853,20 @@ func (x *Instance) GetNeedsEnvironment() bool {
 		return x.NeedsEnvironment
 	}
 	return false
+}
+
+func (x *Instance) GetAwaitsWithdrawal() bool {
+	if x != nil {
+		return x.AwaitsWithdrawal
+	}
+	return false
+}
+
+func (x *Instance) GetImageStartSeconds() uint32 {
+	if x != nil {
+		return x.ImageStartSeconds
+	}
+	return 0
 }
 
 // Listing closes the list that follows Hello or List: instances not named do not exist.
@@ -3001,7 +3026,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05alone\x18\x03 \x01(\bR\x05alone\x12\x16\n" +
 	"\x06pushed\x18\x04 \x01(\bR\x06pushed\x12\x12\n" +
-	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xd3\x02\n" +
+	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xf5\x02\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -3014,6 +3039,8 @@ const file_runner_proto_rawDesc = "" +
 	"\n" +
 	"digest_key\x18\xd2\x01 \x01(\fR\tdigestKey\x12\"\n" +
 	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\x12 \n" +
+	"\vstarts_soon\x18\xb5\x01 \x01(\bR\n" +
+	"startsSoon\x12 \n" +
 	"\vroute_ports\x18\xdc\x01 \x03(\rR\n" +
 	"routePorts\"^\n" +
 	"\x04File\x12\x12\n" +
@@ -3133,7 +3160,7 @@ const file_runner_proto_rawDesc = "" +
 	"generation\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xce\x03\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xad\x04\n" +
 	"\bInstance\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x120\n" +
@@ -3152,7 +3179,9 @@ const file_runner_proto_rawDesc = "" +
 	"\faddress_ipv6\x18F \x01(\fR\vaddressIpv6\x12 \n" +
 	"\vawaits_data\x18\xf0\x01 \x01(\bR\n" +
 	"awaitsData\x12+\n" +
-	"\x11needs_environment\x18( \x01(\bR\x10needsEnvironment\"\x1f\n" +
+	"\x11needs_environment\x18( \x01(\bR\x10needsEnvironment\x12,\n" +
+	"\x11awaits_withdrawal\x18\xf1\x01 \x01(\bR\x10awaitsWithdrawal\x12/\n" +
+	"\x13image_start_seconds\x18\xf2\x01 \x01(\rR\x11imageStartSeconds\"\x1f\n" +
 	"\aListing\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +
 	"\rStartFragment\x12\x12\n" +

@@ -79,8 +79,7 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route work
 
 		health := min(c.observe(i.Cell).health, suspected) // a dead cell counts only as suspected
 		e := api.RouteEndpoint{
-			// The port keeps an edge's report from before a change of the route from counting afterwards.
-			ID: fmt.Sprintf("%s-%d-%x-%d", i.Cell, i.Slot, i.Digest, route.Port), Cell: i.Cell.String(),
+			ID: EndpointID(i.Cell, i.Slot, i.Digest, route.Port), Cell: i.Cell.String(),
 			State: endpointStates[rankOf(i.State, health)], Replica: fmt.Sprint(i.Slot), Restarts: i.Restarts,
 			Stopping: i.State == schema.EndpointStopping, Suspected: health == suspected,
 		}
@@ -97,6 +96,12 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route work
 	}
 
 	return list
+}
+
+// EndpointID returns the ID of an api.RouteEndpoint. The route's port keeps an edge's report from before a change of the
+// route from counting afterwards.
+func EndpointID(cell wire.CellID, slot uint16, digest uint64, port uint16) string {
+	return fmt.Sprintf("%s-%d-%x-%d", cell, slot, digest, port)
 }
 
 // routePort returns the port on which a running revision serves a route of the desired one.

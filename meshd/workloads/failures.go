@@ -171,7 +171,7 @@ func failureLimit(view *workloadView, l *localInstance, reports int) (limit time
 	case actual.State == reconcile.Starting && actual.PID != 0:
 		// A move begins the start again, so a program that is only slow must soon get all the time that it needs. The
 		// shorter deadline of a failed update does not apply to its predecessor.
-		timeToStart := max(rollout.TimeToStart(view.spec), rollout.TimeToStart(l.spec)) + failAfter
+		timeToStart := max(rollout.TimeToStart(view.spec, actual), rollout.TimeToStart(l.spec, actual)) + failAfter
 		return timeToStart << min(reports, failDoublingsMax), cmp.Or(actual.Reason, "did not become ready"), true
 	}
 

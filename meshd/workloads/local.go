@@ -101,7 +101,7 @@ type supervisor struct {
 	ownership *ownership
 	helper    Helper
 
-	stillRoute func(name string) bool // see SetEdges; may be nil
+	stillRoute StillRoute // may be nil
 
 	actions, actionsDelayed uint64
 }
@@ -323,7 +323,7 @@ func (sv *supervisor) runTimers(view *workloadView, record *schema.EndpointInsta
 	}
 
 	l.unready = cmp.Or(l.unready, sv.host.Now())
-	record.Overdue = record.Overdue || sv.elapsed(view, l.unready, rollout.TimeToStart(policy))
+	record.Overdue = record.Overdue || sv.elapsed(view, l.unready, rollout.TimeToStart(policy, &l.actual))
 }
 
 // copyReport copies runnerd's report about an instance into its record. flags are those of the local cell.
@@ -416,12 +416,14 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 	// runnerd lists a denied instance until a stop dismisses it. That is safe once the cell can publish the denial.
 	denied := l.reported && l.actual.State == reconcile.Denied
 	dismiss := denied && sv.cells.mode.authoritative && !sv.cells.mode.booting
+	isShuttingDown := l.reported && l.actual.AwaitsWithdrawal
+	mustStop := l.stopping || isShuttingDown
 	switch {
-	case l.reported && l.actual.State == reconcile.Stopping:
+	case l.reported && l.actual.State == reconcile.Stopping && !isShuttingDown:
 		return action, false // runnerd is stopping it already
-	case l.stopping && sv.awaitsEdges(view, l):
+	case mustStop && sv.awaitsClients(view, l):
 		return action, false
-	case l.stopping || dismiss:
+	case mustStop || dismiss:
 		action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
 	case l.starting && (l.unrecorded || !sv.elapsed(view, l.notBefore, 0)):
 		return action, false // the disk and the peers must learn of its revision first; see writeAhead

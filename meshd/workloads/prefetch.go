@@ -223,8 +223,10 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 	}
 
 	action := reconcile.Action{Kind: reconcile.Prepare, ID: p.id, Key: view.key, Spec: ps.views.rawOf(view, p.id.Digest)}
+	action.StartsSoon = p.purpose != forFailover
+
 	// A failover candidate gets no secrets. An update or a move does, so that host policy can check them.
-	if p.purpose != forFailover && !ps.secrets.fillEnvironment(&action) {
+	if action.StartsSoon && !ps.secrets.fillEnvironment(&action) {
 		return
 	}
 	if !ps.supervisor.send(view, action) {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -43,30 +44,26 @@ func (l *localInstance) isWarmingUp() bool {
 	return l.exists() && l.actual.State == reconcile.Starting && l.actual.PID != 0
 }
 
-// The stop of an instance with routes waits until the edges confirm that they know of it, but at most withdrawalMax.
-const (
-	withdrawalMax  = 3 * time.Second
-	withdrawalPoll = 25 * time.Millisecond
-)
+const withdrawalPoll = 10 * time.Millisecond
 
-// SetEdges connects the ingress. stillRoute reports whether an edge may still send requests to a local instance of the
-// named workload that is stopping.
-func (o *Orchestrator) SetEdges(stillRoute func(name string) bool) {
+// StillRoute reports whether an edge may still send requests to a local instance of the named workload.
+type StillRoute func(name string, slot uint16, digest uint64) bool
+
+// SetEdges connects the ingress.
+func (o *Orchestrator) SetEdges(stillRoute StillRoute) {
 	o.supervisor.stillRoute = stillRoute
 }
 
-// awaitsEdges reports whether the stop of an instance has to wait until the edges know of it.
-func (sv *supervisor) awaitsEdges(view *workloadView, l *localInstance) bool {
+// awaitsClients reports whether the stop of an instance has to wait until its clients know of it.
+func (sv *supervisor) awaitsClients(view *workloadView, l *localInstance) bool {
 	hasRoutes := len(l.spec.Ingress) > 0 || (view.spec != nil && len(view.spec.Ingress) > 0)
-	if !hasRoutes || l.actual.State != reconcile.Ready {
-		return false
-	}
-	if !sv.elapsed(view, l.since, workload.WithdrawalWait) {
-		return true
+	if !hasRoutes { // only a shutdown comes without a period of draining
+		return l.actual.AwaitsWithdrawal && !sv.elapsed(view, l.since, workload.WithdrawalWait)
 	}
 
-	isConfirmed := sv.stillRoute == nil || !sv.stillRoute(view.name)
-	if isConfirmed || sv.host.Now().Sub(l.since) >= withdrawalMax {
+	isServing := l.actual.State == reconcile.Ready || l.actual.AwaitsWithdrawal
+	isOverdue := l.state == schema.EndpointStopping && sv.host.Now().Sub(l.since) >= workload.WithdrawalMax
+	if !isServing || isOverdue || sv.stillRoute == nil || !sv.stillRoute(view.name, l.slot, l.digest) {
 		return false
 	}
 

@@ -46,6 +46,8 @@ type Job struct {
 	Config               shim.Config // completed by the backend
 	// Operator is set for an operator's exec, as opposed to a health check.
 	Operator bool
+	// StartsSoon is set for the prefetch of an instance that waits only for its predecessor or its volumes.
+	StartsSoon bool
 }
 
 // Run makes one attempt to launch the instance, and cleans up if it fails.

@@ -68,7 +68,8 @@ type Network struct {
 	installed     nft.Installed
 	ready         bool // bridge, rules and sysctls have been set up by this process
 	host          hostnet.Keeper
-	sockets       map[string]*sockets // by lease
+	sockets       map[string]*sockets  // by lease
+	reserved      map[string]time.Time // when each of the leases expires that no container has yet
 	clusterPorts  map[workload.Port]*clusterPort
 	vacancy       time.Duration // shortened by tests
 	limits        limits
@@ -100,6 +101,7 @@ func Open(options Options) (*Network, error) {
 	return &Network{
 		options: options, pool: p, ipv6: sysctl.HasIPv6(), sockets: map[string]*sockets{}, conntrackSize: conntrackSize,
 		relayed: newRelayQuotas(), clusterPorts: map[workload.Port]*clusterPort{}, vacancy: vacancy,
+		reserved: map[string]time.Time{},
 	}, nil
 }
 
@@ -205,8 +207,10 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (re
 	}
 
 	added, err := n.holdPorts(name)
-	if err == nil {
+	if err == nil && !n.takeReserved(name) {
 		err = n.realize(name, l)
+	} else if err == nil && len(ports) > 0 {
+		err = n.applyRules()
 	}
 	if err == nil {
 		n.startFallback(name, request.Offered)
@@ -359,6 +363,7 @@ func (n *Network) release(name string) error {
 		return err
 	}
 
+	delete(n.reserved, name)
 	n.stopListening(name)
 	defer n.closeSockets(name) // after the rules, so that no other program gets a port that is still translated
 

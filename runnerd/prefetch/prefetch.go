@@ -267,6 +267,9 @@ func (q *Queue) Pinned(digest [32]byte) bool {
 	return false
 }
 
+// Desired returns the instances that meshd has asked for, and that have not started.
+func (q *Queue) Desired() []backend.InstanceID { return slices.Collect(maps.Keys(q.pins)) }
+
 // Unpin allows the image of an instance to be pruned.
 func (q *Queue) Unpin(id backend.InstanceID) { delete(q.pins, id) }
 

@@ -201,6 +201,11 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 
 	b := e.beginSend(probeTarget{transport, request.Host, a.route.path})
 	response, err := transport.RoundTrip(request)
+	if err == nil && response.Body != http.NoBody && response.StatusCode != http.StatusSwitchingProtocols {
+		e.bodies.Add(1)
+		response.Body = &countedBody{response.Body, e}
+	}
+
 	e.endSend(request, err)
 	if err == nil {
 		return response, b
@@ -217,6 +222,20 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 	}
 
 	return nil, b
+}
+
+// countedBody counts among the bodies of an endpoint until it is closed.
+type countedBody struct {
+	io.ReadCloser
+	endpoint *endpoint
+}
+
+func (b *countedBody) Close() error {
+	if b.endpoint != nil {
+		b.endpoint.bodies.Add(-1)
+		b.endpoint = nil
+	}
+	return b.ReadCloser.Close()
 }
 
 func (e *endpoint) beginSend(target probeTarget) breakage {

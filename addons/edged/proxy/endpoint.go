@@ -54,6 +54,7 @@ type endpoint struct {
 	timing       *timing
 	http1, http2 *http.Transport
 	rank, active atomic.Int32
+	bodies       atomic.Int32 // of responses, which are still being passed on
 	wake         chan struct{}
 
 	mutex sync.Mutex
@@ -146,6 +147,8 @@ func (e *endpoint) state() (state string, since time.Time) {
 	defer e.mutex.Unlock()
 
 	switch rank := e.rank.Load(); {
+	case e.desired.Stopping:
+		return api.EndpointWithdrawn, e.ranked
 	case e.desired.State == api.EndpointDraining:
 		return api.EndpointDraining, e.ranked
 	case rank == routing:
@@ -158,11 +161,14 @@ func (e *endpoint) state() (state string, since time.Time) {
 }
 
 // setDesired takes in the cluster's view. An empty State means that the instance is gone.
-func (e *endpoint) setDesired(desired api.RouteEndpoint) {
+// It reports whether the instance has just begun to stop.
+func (e *endpoint) setDesired(desired api.RouteEndpoint) (beginsToStop bool) {
 	e.update(func() {
 		if e.desired == desired {
 			return
 		}
+
+		beginsToStop = desired.Stopping && !e.desired.Stopping
 		if e.isWithdrawn() {
 			e.withdrawn = time.Now()
 		}
@@ -176,6 +182,8 @@ func (e *endpoint) setDesired(desired api.RouteEndpoint) {
 		e.desired = desired
 		e.requestProbe()
 	})
+
+	return beginsToStop
 }
 
 // isWithdrawn reports whether the cluster is stopping the instance, has stopped it, or has lost its cell.

@@ -400,3 +400,37 @@ func TestRouteIsErringWhileItsInstancesAnswerOnlyWithServerErrors(t *testing.T) 
 	e.set(site("a", ready(answering(t, "corrected"))))
 	expectErring(false)
 }
+
+func TestAStopIsConfirmedOnceTheOpenResponsesHaveEnded(t *testing.T) {
+	t.Parallel()
+	began, finish := make(chan struct{}), make(chan struct{})
+	instance := ready(backend(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/slow" {
+			w.(http.Flusher).Flush()
+			close(began)
+			<-finish
+		}
+		fmt.Fprint(w, "whole page")
+	}))
+
+	e := startEdge(t, site("a", instance))
+	e.timing.withdrawal = time.Hour
+	wait := e.begin(t, "GET a /slow", "whole page")
+	<-began
+
+	instance.State, instance.Stopping = api.EndpointDraining, true
+	e.set(site("a", instance))
+	var isFinished atomic.Bool
+	time.AfterFunc(100*time.Millisecond, func() {
+		isFinished.Store(true)
+		close(finish)
+	})
+	if !e.Withdraw() || !isFinished.Load() {
+		t.Error("the edge has not waited for the response")
+	}
+
+	wait()
+	if report, _ := e.Report("a"); report.States[instance.ID] != api.EndpointWithdrawn || e.Withdraw() {
+		t.Errorf("got %v, want one confirmation", report.States)
+	}
+}

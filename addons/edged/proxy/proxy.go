@@ -41,6 +41,7 @@ type Proxy struct {
 	table      atomic.Pointer[table]
 	restricted atomic.Pointer[table] // the routes that limit their clients, by lower-case name
 	endpoints  map[endpointKey]*endpoint
+	stopping   []*endpoint       // see Withdraw
 	owners     map[string]*owner // by workload
 	lobby      lobby
 	timing     timing
@@ -53,6 +54,8 @@ type timing struct {
 	vacancy time.Duration // how long a route may lack an instance before none is expected any more
 	eject   time.Duration // how long an endpoint may leave all requests unanswered
 	answer  time.Duration // the last part of that, which it has to answer a probe
+
+	withdrawal time.Duration // how long open requests may delay the stop of their instance
 }
 
 // Access describes a finished request. It omits the query, which often carries credentials.
@@ -71,7 +74,7 @@ func New() *Proxy {
 	p := &Proxy{endpoints: map[endpointKey]*endpoint{}}
 	p.timing = timing{
 		brief: 3 * time.Second, news: 5 * time.Second, vacancy: workload.IngressHoldSecondsMax * time.Second,
-		eject: 30 * time.Second, answer: 5 * time.Second,
+		eject: 30 * time.Second, answer: 5 * time.Second, withdrawal: workload.WithdrawalWait,
 	}
 	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
 	p.table.Store(new(table))

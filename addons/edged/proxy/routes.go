@@ -48,6 +48,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 	next, endpoints := table{}, map[endpointKey]*endpoint{}
 	restarts := map[[2]string]uint16{} // by workload and ID
 	now := time.Now()
+	p.stopping = nil
 	p.setOwners(routes)
 	for _, config := range routes {
 		r := (*p.table.Load())[config.Name()]
@@ -64,7 +65,9 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 			if p.endpoints[key] == nil {
 				p.endpoints[key] = newEndpoint(key, &p.timing)
 			}
-			p.endpoints[key].setDesired(e)
+			if beginsToStop := p.endpoints[key].setDesired(e); beginsToStop {
+				p.stopping = append(p.stopping, p.endpoints[key])
+			}
 			if p.endpoints[key].rank.Load() < unreachable {
 				r.served.Store(&now)
 			}
@@ -98,6 +101,23 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 	}
 
 	p.endpoints = endpoints
+}
+
+// Withdraw gives the open requests a moment to finish at the instances that SetRoutes has just found to be stopping. It
+// reports whether there are such instances. Their hosts stop them once the next Report has reached them.
+func (p *Proxy) Withdraw() (hasWithdrawn bool) {
+	stopping := p.stopping
+	p.stopping = nil
+
+	isBusy := func(e *endpoint) bool { return e.active.Load() > 0 || e.bodies.Load() > 0 }
+	for began := time.Now(); len(stopping) > 0; {
+		time.Sleep(2 * time.Millisecond) // a request may have chosen its endpoint, and not be counted yet
+		if !slices.ContainsFunc(stopping, isBusy) || time.Since(began) >= p.timing.withdrawal {
+			return true
+		}
+	}
+
+	return false
 }
 
 func (p *Proxy) setOwners(routes []api.Route) {

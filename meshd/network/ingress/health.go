@@ -8,6 +8,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -86,23 +87,19 @@ func isUnanswered(route api.Route, report api.RouteReport) bool {
 	return len(ready) > 0 && !slices.ContainsFunc(ready, mayWork)
 }
 
-// StillRoute reports whether a working edge has yet to confirm that a local instance of a workload is stopping.
-func (c *Controller) StillRoute(name string) bool {
-	self := c.host.Self().ID.String()
+// StillRoute reports whether an edge that stays in service has yet to confirm that it has withdrawn a local instance.
+func (c *Controller) StillRoute(name string, slot uint16, digest uint64) bool {
 	routes, _ := c.routes()
 	routes = slices.DeleteFunc(routes, func(r api.Route) bool { return r.Workload != name })
 
 	for cell, edge := range c.edges() {
-		if !edge.Up || edge.Suspected {
+		if !edge.Up || edge.Suspected || edge.Stopping {
 			continue
 		}
 
 		for _, route := range routes {
-			states := c.decodeReport(cell, route).States
-			isUnconfirmed := func(e api.RouteEndpoint) bool {
-				return e.Cell == self && e.Stopping && states[e.ID] != api.EndpointDraining
-			}
-			if slices.ContainsFunc(route.Endpoints, isUnconfirmed) {
+			id := network.EndpointID(c.host.Self().ID, slot, digest, route.Port)
+			if state, isListed := c.decodeReport(cell, route).States[id]; isListed && state != api.EndpointWithdrawn {
 				return true
 			}
 		}

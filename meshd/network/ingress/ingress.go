@@ -5,6 +5,7 @@
 package ingress
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -27,8 +28,9 @@ import (
 const (
 	// reportTimeout is how long edged may be silent before the edge counts as down.
 	reportTimeout = 4 * api.WatchHeartbeat
-	// publishInterval limits the writes that edged's reports can cause.
+	// publishInterval limits the writes that edged's reports can cause. The few of one update need not wait for it.
 	publishInterval = 200 * time.Millisecond
+	publishBurst    = 4
 )
 
 // Subjects of the keys, besides schema.EdgeSecretPrefix. Those with reportPrefix mirror edged's last report.
@@ -63,7 +65,7 @@ type Controller struct {
 
 	report        *api.EdgeReport // nil until edged reports, and after reportTimeout
 	silentAt      clock.Instant
-	published     clock.Instant
+	nextPublish   clock.Instant
 	due           clock.Instant
 	recentSecrets int // recently stored secrets; see storedBurst
 }
@@ -161,8 +163,9 @@ func (c *Controller) Tick() {
 			c.host.Publish(schema.EdgeKey(self, edgeSubject), encodeTruncating(&edge, &edge.Problem))
 		}
 	} else if c.report != nil {
-		c.published = now
-		c.replaceRecords(reportPrefix, c.encodeReport())
+		if hasChanged := c.replaceRecords(reportPrefix, c.encodeReport()); hasChanged {
+			c.nextPublish = max(c.nextPublish, now.Add(-publishBurst*publishInterval)).Add(publishInterval)
+		}
 	}
 
 	var backends []network.Edge
@@ -202,20 +205,24 @@ func backendOf(cell wire.CellID, edge api.Edge) network.Edge {
 
 func (c *Controller) cells() []wire.CellID { return slices.Sorted(maps.Keys(c.records)) }
 
-// replaceRecords makes values this cell's only records whose subjects start with prefix.
-func (c *Controller) replaceRecords(prefix string, values map[string][]byte) {
+// replaceRecords makes values this cell's only records whose subjects start with prefix, and reports whether any differed.
+func (c *Controller) replaceRecords(prefix string, values map[string][]byte) (hasChanged bool) {
 	self := c.host.Self().ID
 	for _, subject := range slices.Sorted(maps.Keys(values)) {
 		if len(values[subject]) <= wire.ValueMax {
+			hasChanged = hasChanged || !bytes.Equal(values[subject], c.records[self][subject])
 			c.host.Publish(schema.EdgeKey(self, subject), values[subject])
 		}
 	}
 
 	for _, subject := range slices.Sorted(maps.Keys(c.records[self])) {
 		if strings.HasPrefix(subject, prefix) && values[subject] == nil {
+			hasChanged = true
 			c.host.Publish(schema.EdgeKey(self, subject), nil)
 		}
 	}
+
+	return hasChanged
 }
 
 // sync serves api.CodeEdgeSync: it keeps edged's report for Tick to publish, and returns edged's configuration.
@@ -226,7 +233,7 @@ func (c *Controller) sync(payload []byte) (any, error) {
 	}
 
 	c.report, c.silentAt = report, now.Add(reportTimeout)
-	c.due = min(c.due, max(now, c.published.Add(publishInterval)))
+	c.due = min(c.due, max(now, c.nextPublish))
 	config := api.EdgeConfig{
 		Cluster: self.Cluster, Cell: self.ID.String(), Majority: c.hasMajority(), Half: controller.ReachOf(c.host).IsHalf(),
 		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),

@@ -20,15 +20,14 @@ import (
 	"colloid.net/meshd/workloads/blobs"
 )
 
-// specs holds workloads by key. Each has an instance on cell 1.
+// specs holds workloads by key. Each has a ready instance on cell 1.
 type specs struct {
 	network.Workloads
 	byKey map[string]*workload.Spec
-	state *schema.EndpointState
 }
 
-func (s specs) Endpoints(string) []controller.Endpoint {
-	return []controller.Endpoint{{Cell: 1, EndpointInstance: schema.EndpointInstance{State: *s.state}}}
+func (specs) Endpoints(string) []controller.Endpoint {
+	return []controller.Endpoint{{Cell: 1, EndpointInstance: schema.EndpointInstance{State: schema.EndpointReady}}}
 }
 
 func (specs) ExpectsInstance(string) bool { return true }
@@ -61,13 +60,12 @@ type testCell struct {
 	t       *testing.T
 	ingress *Controller
 	specs   map[string]*workload.Spec
-	state   schema.EndpointState // of every instance
 }
 
 func newCell(t *testing.T) *testCell {
-	c := &testCell{Host: controllertest.New(1, 2, 3), t: t, state: schema.EndpointReady}
+	c := &testCell{Host: controllertest.New(1, 2, 3), t: t}
 	c.specs = map[string]*workload.Spec{"spread.web": routed(workload.Ingress{Host: "example.com"})}
-	workloads := specs{byKey: c.specs, state: &c.state}
+	workloads := specs{byKey: c.specs}
 	bodies := blobs.New(c, blobs.Config{Disk: noDisk{}})
 	c.ingress = New(c, workloads, network.New(c, noPaths{}, workloads, network.Config{}), bodies)
 	c.Register(c.ingress.Registration())
@@ -283,11 +281,10 @@ func TestWorkloadShowsWhatTheEdgesObserve(t *testing.T) {
 func TestStopIsConfirmedOnlyByTheEdgesReport(t *testing.T) {
 	c := newCell(t)
 	id := c.sync(api.EdgeReport{}).Routes[0].Endpoints[0].ID
-	c.state = schema.EndpointStopping
-	for state, want := range map[string]bool{api.EndpointRouting: true, api.EndpointDraining: false} {
+	for state, want := range map[string]bool{api.EndpointRouting: true, api.EndpointDraining: true, api.EndpointWithdrawn: false} {
 		routes := map[string]api.RouteReport{"example.com": {States: map[string]string{id: state}}}
 		c.sync(api.EdgeReport{Edge: listening, Routes: routes})
-		if got := c.ingress.StillRoute("web"); got != want {
+		if got := c.ingress.StillRoute("web", 0, 0); got != want {
 			t.Errorf("while the edge reports %s: got %v", state, got)
 		}
 	}

@@ -19,7 +19,7 @@ import (
 // expiryMargin is the remaining lifetime below which a failing renewal is critical.
 const expiryMargin = 7 * 24 * time.Hour
 
-var endpointStates = []string{api.EndpointPending, api.EndpointRouting, api.EndpointDraining, api.EndpointEjected}
+var endpointStates = []string{api.EndpointPending, api.EndpointRouting, api.EndpointDraining, api.EndpointEjected, api.EndpointWithdrawn}
 
 // warningsMax bounds what edged can add to status.
 const warningsMax = 8

@@ -64,6 +64,10 @@ type Actual struct {
 	NeedsEnvironment bool
 	// AwaitsData is set while the instance cannot start until one of its volumes is filled or imported.
 	AwaitsData bool
+	// AwaitsWithdrawal is set while the host is shutting down, and delays the instance's stop signal until it gets a Stop.
+	AwaitsWithdrawal bool
+	// ImageStartTime is how long the image's health check, if that is in force, lets the instance take to start.
+	ImageStartTime time.Duration
 }
 
 // Kind of an action.
@@ -105,6 +109,7 @@ type Action struct {
 	// Environment holds the decrypted secrets and files, or nil.
 	Environment *workload.Environment
 	RoutePorts  []uint16 // for Start; see runnerpb.Start
+	StartsSoon  bool     // for Prepare; likewise
 }
 
 // Timing and limits of the conversation with runnerd.

@@ -20,9 +20,8 @@ import (
 const (
 	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
 	deadlineDefault = 2 * time.Minute
-	// Docker's defaults for a health check.
-	dockerInterval = 30 * time.Second
-	dockerRetries  = 3
+	// deadlineUnchecked takes its place for a Compose service without a health check, which has no limit under Docker.
+	deadlineUnchecked = 5 * time.Minute
 	// restartsMax is how often an instance on probation may fail to launch, or be stopped by Colloid or its host.
 	restartsMax = 3
 	// While a deadline runs, it is checked every checkInterval. A gap of more than suspendedAfter means that the cell did
@@ -36,17 +35,23 @@ func Deadline(spec *workload.Spec) time.Duration {
 	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, deadlineDefault)
 }
 
-// TimeToStart returns how long an instance may take to become ready.
-func TimeToStart(spec *workload.Spec) time.Duration {
+// TimeToStart returns how long an instance may take to become ready. actual is the host's report about it.
+func TimeToStart(spec *workload.Spec, actual *reconcile.Actual) time.Duration {
 	limit := Deadline(spec)
-
-	// Docker gives up on a container only once all retries of its health check have failed, and files rely on that.
-	if h := spec.Health; spec.DockerCompatible && spec.Update.DeadlineSeconds == 0 {
-		interval := cmp.Or(time.Duration(h.IntervalMillisecond)*time.Millisecond, dockerInterval)
-		limit = max(limit, interval*time.Duration(cmp.Or(h.FailuresMax, dockerRetries)))
+	startPeriod := time.Duration(spec.Health.StartPeriodMillisecond) * time.Millisecond
+	if spec.Update.DeadlineSeconds != 0 {
+		return limit + startPeriod
 	}
 
-	return limit + time.Duration(spec.Health.StartPeriodMillisecond)*time.Millisecond
+	// Docker gives up on a container only once all retries of its health check have failed, and files rely on that.
+	if spec.DockerCompatible {
+		limit = max(limit, spec.Health.DockerRetryTime())
+	}
+	if spec.DockerCompatible && spec.Health.Kind == workload.HealthDefault {
+		limit = max(limit, deadlineUnchecked)
+	}
+
+	return max(limit+startPeriod, actual.ImageStartTime)
 }
 
 // Trial holds one cell's timers for the rollout of one write of a workload. Each visit calls Begin, then any of the
@@ -128,7 +133,7 @@ func (t *Trial) Follow(a *Attempt, actual *reconcile.Actual) (isRetried bool) {
 // failed its probation.
 func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *reconcile.Actual, endedEarly bool) string {
 	var reason string
-	switch limit := TimeToStart(spec); {
+	switch limit := TimeToStart(spec, actual); {
 	case endedEarly:
 		reason = fmt.Sprintf("ended before it had been ready for %s", spec.Update.MinReady())
 	case actual.ExitCode == reconcile.ExitUnknown && actual.Restarts >= a.restarts+restartsMax:

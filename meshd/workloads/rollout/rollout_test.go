@@ -94,8 +94,25 @@ func TestComposeServiceHasAsLongAsUnderDocker(t *testing.T) {
 		time.Minute:       {Health: workload.Health{FailuresMax: 60}, Update: workload.Update{DeadlineSeconds: 60}},
 	} {
 		spec.DockerCompatible = true
-		if got := TimeToStart(&spec); got != want {
+		spec.Health.Kind = workload.HealthExec
+		if got := TimeToStart(&spec, &reconcile.Actual{}); got != want {
 			t.Errorf("%+v: got %v, want %v", spec.Health, got, want)
+		}
+	}
+}
+
+func TestSlowStartNeedsNoHealthCheckInTheFile(t *testing.T) {
+	spec := &workload.Spec{DockerCompatible: true}
+	for age, ofImage := range map[time.Duration]time.Duration{140 * time.Second: 0, 15 * time.Minute: 20 * time.Minute} {
+		actual := &reconcile.Actual{State: reconcile.Starting, ImageStartTime: ofImage}
+		var trial Trial
+		var attempt Attempt
+		trial.Begin(1, 1)
+		trial.Follow(&attempt, actual)
+
+		trial.Begin(clock.Instant(1).Add(age), 1)
+		if reason := trial.WhyFailed(spec, attempt, actual, false); reason != "" {
+			t.Errorf("after %v, of which the image allows %v: %s", age, ofImage, reason)
 		}
 	}
 }

@@ -38,6 +38,9 @@ type Images interface {
 type Network interface {
 	// Prepare sets up an instance's network. It is idempotent.
 	Prepare(ctx context.Context, name string, request podnet.Request) (podnet.Lease, error)
+	// Reserve does part of that ahead of time, and KeepReserved undoes it for all instances but the named ones.
+	Reserve(ctx context.Context, name string, request podnet.Request) error
+	KeepReserved(names []string) error
 	// Release removes an instance's network, if any, even one created by a previous runnerd.
 	Release(name string) error
 	// Retain removes the networks of all other instances.
@@ -227,18 +230,14 @@ const hostNamespace = "/proc/self/ns/net"
 
 // join connects a container to the network.
 func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error) {
-	settings := j.Permit.Containers.Network
 	if j.Spec.NetworkMode == workload.NetworkHost {
 		return podnet.Lease{Namespace: hostNamespace}, nil
 	}
-	if settings.None || b.network == nil || j.Spec.NetworkMode == workload.NetworkNone {
+	if !b.needsNetwork(j) {
 		return podnet.Lease{}, nil
 	}
 
-	lease, err := b.network.Prepare(ctx, j.ID.String(), podnet.Request{
-		Settings: settings, Cell: j.Cell, Ports: j.Spec.EachPort(), Internal: j.Spec.NetworkMode == workload.NetworkInternal,
-		Offered: offeredPorts(j.Spec), DockerResolver: j.Spec.DockerCompatible,
-	})
+	lease, err := b.network.Prepare(ctx, j.ID.String(), networkRequest(j))
 
 	var refused *podnet.Refusal
 	if errors.As(err, &refused) {
@@ -253,6 +252,19 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 
 	j.Address, j.AddressIPv6 = lease.IPv4, lease.IPv6
 	return lease, nil
+}
+
+// needsNetwork reports whether a container gets an address on the container network.
+func (b *Backend) needsNetwork(j *backend.Job) bool {
+	mode := j.Spec.NetworkMode
+	return b.network != nil && !j.Permit.Containers.Network.None && mode != workload.NetworkHost && mode != workload.NetworkNone
+}
+
+func networkRequest(j *backend.Job) podnet.Request {
+	return podnet.Request{
+		Settings: j.Permit.Containers.Network, Cell: j.Cell, Ports: j.Spec.EachPort(), Offered: offeredPorts(j.Spec),
+		Internal: j.Spec.NetworkMode == workload.NetworkInternal, DockerResolver: j.Spec.DockerCompatible,
+	}
 }
 
 // offeredPorts returns the container ports of a workload that has clients outside the cluster.
@@ -368,7 +380,8 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	return &j.Config, nil, nil
 }
 
-// Prefetch pulls and unpacks the image at low priority.
+// Prefetch pulls and unpacks the image at low priority, and builds the network of a container that starts soon. The rest
+// of the sandbox has to wait, because its user IDs follow from the volumes.
 func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.InstanceID) (err error) {
 	if b.images == nil {
 		return errors.New("this runnerd cannot run containers: it needs root with CAP_SYS_ADMIN")
@@ -384,8 +397,12 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.Inst
 	}
 
 	if err != nil {
-		err = fmt.Errorf("pull %.200s@sha256:%.6x...: %w", j.Spec.Image, j.Spec.ImageDigest, err)
+		return fmt.Errorf("pull %.200s@sha256:%.6x...: %w", j.Spec.Image, j.Spec.ImageDigest, err)
 	}
 
-	return err
+	if j.StartsSoon && b.needsNetwork(j) {
+		_ = b.network.Reserve(ctx, j.ID.String(), networkRequest(j)) // the launch tries again, and reports a failure
+	}
+
+	return nil
 }

@@ -77,6 +77,15 @@ func WithImageHealth(spec *workload.Spec, directory string) *workload.Spec {
 	return &merged
 }
 
+// ImageStartTime returns how long Docker would wait for the first success of an image's HEALTHCHECK, or 0 if that is not in
+// force. merged is the result of WithImageHealth for spec.
+func ImageStartTime(spec, merged *workload.Spec) time.Duration {
+	if merged.Health.Kind == spec.Health.Kind {
+		return 0
+	}
+	return merged.Health.DockerRetryTime() + time.Duration(merged.Health.StartPeriodMillisecond)*time.Millisecond
+}
+
 // HasExternalRuntime reports whether the container in directory runs under a runtime that host policy names.
 func HasExternalRuntime(directory string) bool {
 	r, _ := record.Load(filepath.Join(directory, fileContainer)) // absent for other instances

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -284,6 +285,7 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 		ID: id, Key: instance.Key, PID: instance.Pid, StartTicks: instance.StartTicks, ExitCode: instance.ExitCode,
 		Restarts: instance.Restarts, OOMKills: instance.OomKills, Reason: instance.Reason, Spec: instance.Spec,
 		State: reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
+		AwaitsWithdrawal: instance.AwaitsWithdrawal, ImageStartTime: time.Duration(instance.ImageStartSeconds) * time.Second,
 	}
 
 	actual.Address, actual.AddressIPv6 = ownAddress(instance.Address), ownAddress(instance.AddressIpv6)
@@ -308,7 +310,7 @@ func (c *Client) Do(action reconcile.Action) bool {
 	switch action.Kind {
 	case reconcile.Start, reconcile.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
-			PrepareOnly: action.Kind == reconcile.Prepare}
+			PrepareOnly: action.Kind == reconcile.Prepare, StartsSoon: action.StartsSoon}
 		for _, port := range action.RoutePorts {
 			start.RoutePorts = append(start.RoutePorts, uint32(port))
 		}
