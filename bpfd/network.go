@@ -304,7 +304,7 @@ func (n *network) describe() *bpfpb.Host {
 	} else if n.failure != nil {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkFailing, api.Critical, n.failure,
 			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
-				"\"tunnel "+clusternet.None+"\" in bpfd.policy turns it off"))
+				"`colloid cluster policy add bpfd 'tunnel "+clusternet.None+"' --replace` turns it off"))
 	}
 
 	for _, r := range n.refusals {
@@ -314,7 +314,8 @@ func (n *network) describe() *bpfpb.Host {
 
 	if err := n.balancer.XDPFailure(); err != nil {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkDegraded, api.Warning, err,
-			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, or set \"xdp off\" in bpfd.policy"))
+			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, "+
+				"or run `colloid cluster policy add bpfd 'xdp off' --replace`"))
 	}
 
 	for _, posted := range n.notices.List() {

@@ -99,7 +99,7 @@ func (d *Daemon) announceHook(now time.Time, address netip.Addr, v *vip, state *
 	h, program := d.hooks[address], d.policy.Policy().Hook
 	if program == "" {
 		h.release()
-		return errors.New(`gwd.policy has no "hook" line`)
+		return errors.New("this host has no \"hook\" line; add one with `colloid cluster policy add gwd`")
 	}
 
 	state.Hook = true

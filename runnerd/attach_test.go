@@ -379,7 +379,7 @@ func TestExecIsOffByDefault(t *testing.T) {
 			Grant: oneGrant(t, grant.Command{Arguments: []string{"true"}})}}},
 		{What: &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{Path: "x", Grant: oneGrant(t, grant.Command{Path: "x"})}}},
 	} {
-		if _, err := c.Attach(id, what); err == nil || !strings.Contains(err.Error(), `add the line "exec spread.box" to its `+h.policy) {
+		if _, err := c.Attach(id, what); err == nil || !strings.Contains(err.Error(), "policy add runnerd 'exec spread.box'") {
 			t.Fatal(err)
 		}
 	}

@@ -143,7 +143,7 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 	}
 
 	operator, err := a.supervisor.grants.use(grant, i.key, r.digest(), a.supervisor.verifier.withAdmins(a.supervisor.policy),
-		a.supervisor.options.PolicyFile, time.Now())
+		time.Now())
 	if err != nil {
 		return nil, "", err
 	}

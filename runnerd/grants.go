@@ -78,10 +78,9 @@ func (r *execRequest) digest() [32]byte {
 }
 
 // use verifies and consumes a grant for a command in a workload. Errors include the remedy.
-func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy, file string,
-	now time.Time) (operator string, err error) {
+func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy, now time.Time) (operator string, err error) {
 	if !p.AllowsExec(key) {
-		return "", fmt.Errorf("exec and cp are disabled for %s on this host: add the line \"exec %s\" to its %s", key, key, file)
+		return "", fmt.Errorf("exec and cp are disabled for %s on this host: %s", key, policy.Advice("exec %s", key))
 	}
 	if len(raw) == 0 {
 		return "", errors.New("the request has no grant: use `colloid exec` or `colloid cp`, which sign one")
@@ -94,8 +93,9 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 
 	who := p.Operator(claimed.KeyID)
 	if who == nil {
-		return "", fmt.Errorf("no operator of this host has the key %x...: add the line that `colloid trust operator show` "+
-			"prints to its %s or, if it pins a root key, become an admin with `colloid trust add`", claimed.KeyID, file)
+		return "", fmt.Errorf("no operator of this host has the key %x...: pass the line that `colloid trust operator show` "+
+			"prints to `colloid cluster policy add runnerd` or, if the host pins a root key, become an admin with `colloid trust add`",
+			claimed.KeyID)
 	}
 
 	signed, err := grant.Verify(raw, who.Key, now)

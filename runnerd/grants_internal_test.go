@@ -50,7 +50,7 @@ func TestGrantsAreRefused(t *testing.T) {
 		want      string // part of the refusal, empty: allowed
 	}{
 		{"good", "spread.web", signed(t, anna, "spread.web", in(time.Minute), 1), ""},
-		{"policy without the workload", "spread.db", signed(t, anna, "spread.db", in(time.Minute), 2), `add the line "exec spread.db" to its /etc/p`},
+		{"policy without the workload", "spread.db", signed(t, anna, "spread.db", in(time.Minute), 2), "policy add runnerd 'exec spread.db'"},
 		{"none", "spread.web", nil, "no grant"},
 		{"noise", "spread.web", []byte("x"), "cannot parse"},
 		{"unknown key", "spread.web", signed(t, bert, "spread.web", in(time.Minute), 3), "colloid trust operator show"},
@@ -65,7 +65,7 @@ func TestGrantsAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		who, err := g.use(c.raw, c.key, [32]byte{}, p, "/etc/p", now)
+		who, err := g.use(c.raw, c.key, [32]byte{}, p, now)
 		if c.want == "" && (err != nil || who != "anna") || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %q %v, expected %q", c.name, who, err, c.want)
 		}
@@ -84,7 +84,7 @@ func TestReplayedGrantsAreRefused(t *testing.T) {
 
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 1)
 	used := func(g *grants, raw []byte, at time.Time) bool {
-		_, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", at)
+		_, err := g.use(raw, "spread.web", [32]byte{}, p, at)
 		return err == nil
 	}
 
@@ -123,12 +123,12 @@ func TestUsedGrantsAreBounded(t *testing.T) {
 	}
 
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 9)
-	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now); err == nil || !strings.Contains(err.Error(), "all are used") {
+	if _, err := g.use(raw, "spread.web", [32]byte{}, p, now); err == nil || !strings.Contains(err.Error(), "all are used") {
 		t.Fatal(err)
 	}
 
 	raw = signed(t, operatorKey(1), "spread.web", now.Add(3*time.Minute), 9)
-	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now.Add(2*time.Minute)); err != nil || len(g.used) != 1 {
+	if _, err := g.use(raw, "spread.web", [32]byte{}, p, now.Add(2*time.Minute)); err != nil || len(g.used) != 1 {
 		t.Fatal(err, len(g.used))
 	}
 }

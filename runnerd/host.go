@@ -95,7 +95,7 @@ func hostAlarms(s *Supervisor) []api.Alarm {
 	}
 	if _, err := os.Stat(shim.JournalSocket); err != nil && s.policy.Journal {
 		alarms = append(alarms, api.AlarmPolicyIneffective.Warning("log_journal has no effect, because journald is not running",
-			"start systemd-journald, or remove that line from runnerd.policy").ForItem("runnerd"))
+			"start systemd-journald, or remove that line with `colloid cluster policy rm runnerd`").ForItem("runnerd"))
 	}
 
 	alarms = append(alarms, s.drift.alarms...)

@@ -200,7 +200,7 @@ const (
 	exitWrongPassword = 12
 )
 
-var errWrongPassword = errors.New("wrong password: correct it in backup.policy")
+var errWrongPassword = errors.New("wrong password: correct it with `colloid cluster policy add backup 'password ...' --replace`")
 
 // explain turns a failure of restic into one line. Only the causes that have no exit status of their own, in some or in all
 // supported versions, are recognized by their messages.
@@ -237,7 +237,8 @@ func explain(err error, messages string) error {
 	case strings.Contains(messages, "wrong password"):
 		return errWrongPassword
 	case strings.Contains(messages, "Host key verification failed"):
-		return errors.New("the SFTP server has another host key: if the change is expected, correct ssh_host_key in backup.policy")
+		return errors.New("the SFTP server has another host key: if the change is expected, " +
+			"run `colloid cluster policy add backup 'ssh_host_key ...' --replace`")
 	case full.MatchString(messages):
 		return fmt.Errorf("the destination or this host's disk is full: %.300s", detail)
 	case strings.Contains(messages, "read-only file system"):

@@ -201,6 +201,21 @@ func TestPathsOutsideTheProjectAreHostDirectories(t *testing.T) {
 	}
 }
 
+func TestAnonymousVolumeIsAnnounced(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "compose.yaml")
+	if err := os.WriteFile(file, []byte(oneService(`volumes: [/cache]`)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	p, err := Open(Options{Files: []string{file}, Sources: &filetree.Project{Root: "/"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := p.Convert(nil); !strings.Contains(strings.Join(p.Notes, "\n"), "`delete` keeps") {
+		t.Error(p.Notes, err)
+	}
+}
+
 func TestAwaitedServiceIsJobAndComesFirst(t *testing.T) {
 	text, _, problems := convert(t, `services:
   app: {image: a, depends_on: {migrate: {condition: service_completed_successfully}}}

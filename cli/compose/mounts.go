@@ -17,7 +17,8 @@ import (
 	"colloid.net/internal/workload"
 )
 
-const useVolume = "use a named volume for data; `bind NAME PATH` in a host's runnerd.policy maps one to a host directory"
+const useVolume = "use a named volume for data; " +
+	"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST` maps one to a host directory"
 
 func absolute(base, path string) string {
 	if filepath.IsAbs(path) {

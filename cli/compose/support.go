@@ -89,7 +89,8 @@ var volumeSupport = support{
 	translated:   "name external driver=local",
 	harmless:     map[string]string{"labels": noLabels},
 	remedies: map[string]string{
-		"driver driver_opts": "remove it for a replicated volume, or use `bind NAME PATH` in a host's runnerd.policy",
+		"driver driver_opts": "remove it for a replicated volume, or run " +
+			"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`",
 	},
 }
 

@@ -148,8 +148,8 @@ func (e *epochChange) probe(name string, member *trust.Operator) error {
 	var offer api.ControlOffer
 	if live := client.LiveValues(entries); len(live) == 0 || json.Unmarshal(live[0].Value, &offer) != nil ||
 		member.Key.UnmarshalText([]byte(offer.Key)) != nil {
-		return exit.Errorf(exit.Failed, `controld is not running on %s: install it and add "listen :12422" to `+
-			"/etc/colloid/controld.policy on that host, then run `colloid cluster policy check` there", name)
+		return exit.Errorf(exit.Failed, "controld is not running on %s: run "+
+			"`colloid cluster policy add controld 'listen :12422' --host HOST`", name)
 	}
 
 	member.Address = offer.Address.String()

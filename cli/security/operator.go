@@ -108,7 +108,8 @@ func makeOperatorKey(a *client.App) error {
 	}
 
 	a.Talk("colloid: key written to %s. To sign changes, have the public key added with `colloid trust add`.", path)
-	a.Talk("For exec and cp on hosts that pin no root key, add this line to /etc/colloid/runnerd.policy, and one like \"exec WORKLOAD\":")
+	a.Talk("For exec and cp on hosts that pin no root key, pass this line and \"exec WORKLOAD\" to " +
+		"`colloid cluster policy add runnerd`:")
 	a.Data("%s", OperatorLine(a, key))
 	return nil
 }

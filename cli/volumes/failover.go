@@ -104,8 +104,8 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 
 	best := c.successor()
 	if c.OnlyHostDirectories && len(c.Candidates) == 0 {
-		return exit.Errorf(exit.Failed, "no reachable cell offers the host directory of volume %s: add a bind line to "+
-			"a host's runnerd.policy", c.Name)
+		return exit.Errorf(exit.Failed, "no reachable cell offers the host directory of volume %s: run "+
+			"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`", c.Name)
 	}
 
 	empty = empty || c.OnlyHostDirectories
@@ -199,8 +199,8 @@ If the cell is down, use "colloid volume promote".`,
 		case !c.Serving:
 			return exit.Errorf(exit.Failed, "volume %s is not being served: see colloid volume promote", c.Name)
 		case !slices.ContainsFunc(c.Candidates, func(cell string) bool { return cell != owner }):
-			return exit.Errorf(exit.Failed, "no other cell can run the workloads of volume %s: add a bind line to "+
-				"another host's runnerd.policy", c.Name)
+			return exit.Errorf(exit.Failed, "no other cell can run the workloads of volume %s: run "+
+				"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST` for another host", c.Name)
 		}
 
 		err := c.await("the volume to move", func() (bool, error) {

@@ -33,3 +33,10 @@ func TestImportOfUnknownSizeWarns(t *testing.T) {
 		}
 	}
 }
+
+func TestAHealthySynchronousVolumeRisksItsUnsyncedWrites(t *testing.T) {
+	voter := api.VolumeReplica{Member: true, Voter: true}
+	if got := syncRisk(&api.VolumeStatus{Replicas: []api.VolumeReplica{voter, voter, voter}}); !strings.Contains(got, "unsynced (~5s)") {
+		t.Errorf("AT RISK is %q", got)
+	}
+}

@@ -104,3 +104,13 @@ func TestAGroupHasOneKind(t *testing.T) {
 		}
 	}
 }
+
+func TestApplyPromisesOnlySyncedWrites(t *testing.T) {
+	for settings, want := range map[string]string{"": "about 5 s", "write_back=false; replication sync": "about 30 s"} {
+		all := desiredOf(t, "stateful db { volume data /data "+settings+" }")
+		volumeGroupsOf(all)[0].chooseKind(threeNearCells())
+		if !strings.Contains(all[0].note, "loses no synced write, and otherwise "+want) {
+			t.Errorf("%q: got %q, want %s of unsynced writes", settings, all[0].note, want)
+		}
+	}
+}

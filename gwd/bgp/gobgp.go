@@ -27,7 +27,7 @@ const (
 // start returns a server without neighbors that imports and exports only its own routes.
 func start(ctx context.Context, c policy.BGP, changed func(*apiutil.WatchEventMessage_PeerEvent, time.Time)) (*server.BgpServer, error) {
 	if !c.RouterID.IsValid() {
-		return nil, errors.New("the interface has no IPv4 address; set router_id in gwd.policy")
+		return nil, errors.New("the interface has no IPv4 address; run `colloid cluster policy add gwd 'router_id ADDRESS' --host HOST`")
 	}
 
 	s := server.NewBgpServer(server.LoggerOption(slog.With("protocol", "BGP"), new(slog.LevelVar)))

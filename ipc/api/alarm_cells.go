@@ -72,7 +72,7 @@ var (
 
 	AlarmNotifySingleSender = defineAlarm("notify-single-sender",
 		"Only one host has a webhook, so that host's failure would not be reported.",
-		"Add the webhook to `notifyd.policy` on another host.")
+		"Add the webhook on another host with `colloid cluster policy add notifyd`.")
 
 	AlarmPolicyDrift = defineAlarm("policy-drift",
 		"A host's policy was edited by hand, or the host has missed a change of the cluster file.",

@@ -16,7 +16,7 @@ var (
 
 	AlarmEdgeMissing = defineAlarm("edge-missing",
 		"There are ingress routes, but no edge serves them.",
-		"Add `listen` lines to `edged.policy` on at least one host.")
+		"Add `listen` lines with `colloid cluster policy add edged`.")
 
 	AlarmEdgeRecords = defineAlarm("edge-records",
 		"The edges cannot keep the DNS records, so clients may be sent to an edge that has failed.",
@@ -48,7 +48,7 @@ var (
 
 	AlarmNetworkMismatch = defineAlarm("network-mismatch",
 		"Hosts have different ranges or tunnels, so their containers are cut off.",
-		"Use the same range and tunnel in every `bpfd.policy`.")
+		"Give all hosts the same range and tunnel with `colloid cluster policy add bpfd --replace`.")
 
 	AlarmNetworkMissing = defineAlarm("network-missing",
 		"A cell has no cluster network, so networks and aliases have no effect there.",
@@ -56,7 +56,7 @@ var (
 
 	AlarmNetworkNoAddress = defineAlarm("network-no-address",
 		"No service address is free.",
-		"Set a larger range in every `bpfd.policy`.")
+		"Set a larger range with `colloid cluster policy add bpfd 'range PREFIX' --replace`.")
 
 	AlarmNetworkNoIPv6 = defineAlarm("network-no-ipv6",
 		"IPv6 is disabled on a host, so its tunnels cannot use relays.",
@@ -68,11 +68,11 @@ var (
 
 	AlarmNetworkNoSubnet = defineAlarm("network-no-subnet",
 		"The range has no free container subnet for a cell.",
-		"Forget dead cells, or set a larger range in every `bpfd.policy`.")
+		"Forget dead cells, or set a larger range with `colloid cluster policy add bpfd 'range PREFIX' --replace`.")
 
 	AlarmNetworkOutsideSubnet = defineAlarm("network-outside-subnet",
 		"Containers are outside their cell's subnet.",
-		"Remove `pod_network` from `runnerd.policy`.")
+		"Run `colloid cluster policy rm runnerd pod_network`.")
 
 	AlarmNetworkSubnetMoved = defineAlarm("network-subnet-moved",
 		"A cell has changed its container subnet.",

@@ -34,7 +34,7 @@ func (c *Controller) Status(status *api.Status) {
 	if c.own.Subnet == 0 && c.own.Range.IPv4.IsValid() {
 		raise(api.AlarmNetworkNoSubnet.Critical(
 			"the range "+c.own.Range.IPv4.String()+" has no free container subnet for this cell",
-			"forget dead cells, or set another range in bpfd.policy on every host"))
+			"forget dead cells, or set another range with `colloid cluster policy add bpfd 'range PREFIX' --replace`"))
 	}
 	if !c.up() {
 		return
@@ -121,12 +121,13 @@ func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus,
 	}
 	if unaddressed != nil {
 		raise(api.AlarmNetworkNoAddress.Critical("no service address is free for "+list(unaddressed),
-			"set a larger range in bpfd.policy on every host").Everywhere())
+			"set a larger range with `colloid cluster policy add bpfd 'range PREFIX' --replace`").Everywhere())
 	}
 	if outside != nil {
 		raise(api.AlarmNetworkOutsideSubnet.Critical(
 			"the containers of "+list(outside)+" are outside this cell's subnet and cannot use the cluster network",
-			"if this persists, remove pod_network from runnerd.policy and set range in bpfd.policy"))
+			"if this persists, run `colloid cluster policy rm runnerd pod_network`, and choose the addresses with "+
+				"`colloid cluster policy add bpfd 'range PREFIX' --replace`"))
 	}
 }
 

@@ -200,7 +200,7 @@ func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
 		host     Host
 		want     string
 	}{
-		"not listed":            {secure, Host{Name: "other"}, "not public: list `registry " + secure.Host + " { private }`"},
+		"not listed":            {secure, Host{Name: "other"}, "policy add runnerd 'registry " + secure.Host + " { private }'"},
 		"other port":            {secure, Host{Name: "127.0.0.1", Private: true}, "not public"},
 		"listed, unknown ca":    {secure, Host{Name: secure.Host, Private: true}, "certificate"},
 		"listed, empty ca":      {secure, Host{Name: secure.Host, Private: true, CA: []byte("none")}, "no certificate"},

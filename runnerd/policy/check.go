@@ -159,7 +159,8 @@ func (p *Policy) checkPorts(process *Process, spec *workload.Spec) error {
 
 		listed := func(r Range) bool { return r.First <= number && number <= r.Last }
 		if !slices.ContainsFunc(process.Ports, listed) {
-			return fmt.Errorf("the host's policy does not let %s publish port %d: add `port %[2]d` to its block", process.Path, number)
+			return fmt.Errorf("the host's policy does not let %s publish port %d: %s", process.Path, number,
+				blockAdvice("process", fmt.Sprint("port ", number)))
 		}
 	}
 
@@ -220,4 +221,9 @@ func (process *Process) Accepts(digest, wanted [32]byte) error {
 func Advice(format string, arguments ...any) string {
 	statement := strings.ReplaceAll(fmt.Sprintf(format, arguments...), "'", `'\''`)
 	return "run `colloid cluster policy add runnerd '" + statement + "'`"
+}
+
+// blockAdvice is like Advice for a statement inside a block, which no command changes by itself.
+func blockAdvice(block, statement string) string {
+	return fmt.Sprintf("add `%s` to its %s block in the cluster file, and run `colloid cluster apply`", statement, block)
 }

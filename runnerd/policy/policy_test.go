@@ -263,3 +263,11 @@ func TestDevicesNeedAGrant(t *testing.T) {
 		}
 	}
 }
+
+func TestALowPortIsRefusedWithTheCommandThatAllowsIt(t *testing.T) {
+	spec := &workload.Spec{Runtime: workload.RuntimeOCI, Image: "example.com/web", ImageDigest: [32]byte{1}}
+	spec.Ports = []workload.Port{{Host: 80, Container: 80}}
+	if _, err := parse(t, "").Check(spec); !strings.Contains(fmt.Sprint(err), "`colloid cluster policy add runnerd 'port_min 80'`") {
+		t.Errorf("got %v", err)
+	}
+}

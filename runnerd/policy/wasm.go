@@ -31,7 +31,7 @@ func WasmMemoryMiB(spec *workload.Spec) uint32 {
 func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	w := p.Wasm
 	if w == nil {
-		return Permit{}, errors.New("the host's policy allows no modules (wasm none)")
+		return Permit{}, errors.New("the host's policy allows no modules (wasm none): run `colloid cluster policy rm runnerd wasm`")
 	}
 
 	module, err := url.Parse(spec.Image)
@@ -44,20 +44,20 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	memory := WasmMemoryMiB(spec)
 	switch {
 	case module.Scheme == "file" && !listed && !w.Addresses:
-		return Permit{}, fmt.Errorf("the host's policy does not list module %s: add `module %[1]s` to its wasm block",
-			syntax.Quote(module.Path))
+		return Permit{}, fmt.Errorf("the host's policy does not list module %s: %s",
+			syntax.Quote(module.Path), blockAdvice("wasm", "module "+syntax.Quote(module.Path)))
 	case module.Scheme != "file" && !w.Addresses:
-		return Permit{}, errors.New("the host's policy allows only local module files (wasm { url any })")
+		return Permit{}, fmt.Errorf("the host's policy allows only local module files: %s", blockAdvice("wasm", "url any"))
 	case spec.ImageDigest == [32]byte{}:
 		return Permit{}, errors.New("a module must be pinned by digest: add sha256 to the workload")
 	case denied != 0:
-		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s: add it to `capabilities` in its wasm block",
-			workload.CapabilityNames(denied))
+		return Permit{}, fmt.Errorf("the host's policy does not let modules have %s: %s",
+			workload.CapabilityNames(denied), blockAdvice("wasm", "capabilities ..."))
 	case memory > w.MemoryMiB:
 		return Permit{}, fmt.Errorf("the host's policy limits a module to %d MiB of memory, but it requests %d: lower mem",
 			w.MemoryMiB, memory)
 	case slices.ContainsFunc(spec.Ports, func(port workload.Port) bool { return port.Host < p.PortMin }):
-		return Permit{}, fmt.Errorf("a port is below port_min %d of the host policy", p.PortMin)
+		return Permit{}, fmt.Errorf("a port is below port_min %d of the host policy: %s", p.PortMin, Advice("port_min PORT"))
 	case len(spec.Command) > 0:
 		return Permit{}, errors.New("command does not apply to a module: use args")
 	case spec.User != "":

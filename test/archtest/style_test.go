@@ -3,6 +3,8 @@ package archtest
 import (
 	"go/ast"
 	"go/token"
+	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -53,6 +55,23 @@ func TestHiddenWorkIsFound(t *testing.T) {
 		f := source(t, "package p; func g() { "+statement+" }", false)
 		if got := len(hiddenWork(f)); got != want {
 			t.Errorf("%s: found %d, want %d", statement, got, want)
+		}
+	}
+}
+
+var handEdit = regexp.MustCompile(`(?i)\b(add|set|raise|remove)\b.*\b(backup|bpfd|controld|edged|gwd|mountd|notifyd|runnerd)\.policy`)
+
+// A policy file that is edited by hand differs from the cluster file, and from the other hosts.
+func TestAdviceNamesThePolicyCommand(t *testing.T) {
+	for _, f := range loadTree(t) {
+		if f.test || f.generated {
+			continue
+		}
+
+		for node := range ast.Preorder(f.syntax) {
+			if literal, ok := node.(*ast.BasicLit); ok && !strings.Contains(literal.Value, "\n") && handEdit.MatchString(literal.Value) {
+				t.Errorf("%s: advise `colloid cluster policy add` instead of editing the file", f.positions.Position(literal.Pos()))
+			}
 		}
 	}
 }

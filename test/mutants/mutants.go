@@ -25,6 +25,30 @@ var mutants = []mutant{
 		edits: []edit{{"r.promise(raft.None)", ""}},
 		suite: suite{"volumed/blockd/replica", "TestAFollowerKeepsItsPromise"},
 	},
+	{
+		name:  "rest-beat-makes-no-promise",
+		file:  "volumed/blockd/replica/rest.go",
+		edits: []edit{{"acceptLeader(r, b.Leader)", ""}},
+		suite: suite{"volumed/blockd/replica", "TestLeasesOfRestingVolumesNeverOverlap"},
+	},
+	{
+		name:  "rest-minority-renews-lease",
+		file:  "volumed/blockd/replica/rest.go",
+		edits: []edit{{"times[(len(times)-1)/2]", "times[len(times)-1]"}},
+		suite: suite{"volumed/blockd/replica", "TestALateAnswerRenewsNoLease"},
+	},
+	{
+		name:  "rest-answer-counts-from-its-arrival",
+		file:  "volumed/blockd/replica/rest.go",
+		edits: []edit{{"[b.Follower], sent)", "[b.Follower], rest.sent)"}},
+		suite: suite{"volumed/blockd/replica", "TestALateAnswerRenewsNoLease"},
+	},
+	{
+		name:  "rest-hides-a-dead-follower",
+		file:  "volumed/blockd/replica/rest.go",
+		edits: []edit{{"now-m.heard[id] < restTimeout", "true"}},
+		suite: suite{"volumed/blockd/replica", "TestRestDelaysNoNewsOfAFailure"},
+	},
 
 	// Thin volumes.
 	{
@@ -321,6 +345,68 @@ var mutants = []mutant{
 		file:  "meshd/workloads/denial.go",
 		edits: []edit{{"!ds.concernsRevisionInUse(view, d)", "false"}},
 		suite: suite{"test/sim", "TestARefusalIsForgottenWithItsRevision"},
+	},
+
+	// One container with files.
+	{
+		name:  "app-name-before-data",
+		file:  "volumed/mountd/ext4.go",
+		edits: []edit{{",nodelalloc\"", "\""}},
+		suite: suite{"volumed/mountd", "TestPowerCutLeavesNoEmptyFileBehindARename"},
+	},
+	{
+		name:  "app-websocket-is-not-held",
+		file:  "addons/edged/proxy/attempt.go",
+		edits: []edit{{"a.startHold(time.Now())\n", "if a.request.Header.Get(\"Upgrade\") != \"\" {\nreturn nil, errNoEndpoint\n}\na.startHold(time.Now())\n"}},
+		suite: suite{"addons/edged/proxy", "TestWebSocketHandshakeWaits"},
+	},
+	{
+		name:  "app-one-client-fills-the-lobby",
+		file:  "addons/edged/proxy/lobby.go",
+		edits: []edit{{"victim == nil {", "true {"}},
+		suite: suite{"addons/edged/proxy", "TestOneClientCannotFillTheLobby"},
+	},
+	{
+		name:  "app-stop-cuts-a-response-off",
+		file:  "addons/edged/proxy/routes.go",
+		edits: []edit{{" || e.bodies.Load() > 0", ""}},
+		suite: suite{"addons/edged/proxy", "TestAStopIsConfirmedOnceTheOpenResponsesHaveEnded"},
+	},
+	{
+		name:  "app-cut-off-edge-holds",
+		file:  "meshd/network/ingress/ingress.go",
+		edits: []edit{{"&& c.isCutOff()", "&& false"}},
+		suite: suite{"meshd/network/ingress", "TestCutOffEdgeExpectsNoInstance"},
+	},
+	{
+		name:  "app-wrong-route-keeps-it-down",
+		file:  "meshd/workloads/routes.go",
+		edits: []edit{{"&& isProven &&", "&& isProven && false &&"}},
+		suite: suite{"meshd/workloads", "TestAWrongRouteCannotKeepAProvenRevisionDown"},
+	},
+	{
+		name:  "app-shutdown-is-never-confirmed",
+		file:  "meshd/workloads/local.go",
+		edits: []edit{{"l.reported && l.actual.AwaitsWithdrawal", "false"}},
+		suite: suite{"meshd/workloads", "TestAStopWaitsForTheEdgesAndNoLonger"},
+	},
+	{
+		name:  "app-slow-start-fails",
+		file:  "meshd/workloads/rollout/rollout.go",
+		edits: []edit{{"max(limit, deadlineUnchecked)", "limit + 0"}},
+		suite: suite{"meshd/workloads/rollout", "TestSlowStartNeedsNoHealthCheckInTheFile"},
+	},
+	{
+		name:  "app-image-start-time-is-ignored",
+		file:  "meshd/workloads/rollout/rollout.go",
+		edits: []edit{{", actual.ImageStartTime)", ")"}},
+		suite: suite{"meshd/workloads/rollout", "TestSlowStartNeedsNoHealthCheckInTheFile"},
+	},
+	{
+		name:  "app-silent-cell-lacks-the-image",
+		file:  "meshd/workloads/blobs.go",
+		edits: []edit{{"m.InService && (m.Suspected || avoid(m.ID))", "false"}},
+		suite: suite{"meshd/daemon", "TestUnavailableBlob"},
 	},
 
 	// The edge.

@@ -114,10 +114,11 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 	case failures != nil:
 		return nil, errors.New(strings.Join(slices.Compact(failures), "; with DNS-01: "))
 	case isWildcard(host):
-		return nil, errors.New("a wildcard needs dns_provider and its dns_zone in edged.policy; add them, or use tls=local")
+		return nil, errors.New("a wildcard needs dns_provider and its dns_zone; add them with `colloid cluster policy add edged`, " +
+			"or use tls=local")
 	}
 
-	return nil, errors.New(`ACME needs a "listen http" or dns_provider line in edged.policy`)
+	return nil, errors.New("ACME needs a dns_provider or plain HTTP; run `colloid cluster policy add edged 'listen http :80'`")
 }
 
 func (i *issuer) order(ctx context.Context, ca *certmagic.ACMEIssuer, host string) (*secret, error) {

@@ -77,7 +77,7 @@ func (c *custom) problem(host string) error {
 	case c.err != nil:
 		return c.err
 	case s == nil:
-		return errors.New(`no "certificate" line of edged.policy covers this host; add one`)
+		return errors.New("no \"certificate\" line covers this host; add one with `colloid cluster policy add edged`")
 	case time.Until(s.expires()) < expiryWarning:
 		return fmt.Errorf("the certificate expires on %s; replace its files", s.expires().Format(time.DateOnly))
 	}

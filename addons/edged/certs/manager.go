@@ -286,7 +286,8 @@ func (m *Manager) Status(host string) (expires time.Time, err error) {
 		err = m.custom.problem(host)
 	}
 	if !m.policy.First(true).IsValid() {
-		err = errors.New(`edged.policy has no "listen https" line; add one, or use tls=none`)
+		err = errors.New("the edge has no \"listen https\" line; run `colloid cluster policy add edged 'listen https :443'`, " +
+			"or use tls=none")
 	}
 
 	return expires, err

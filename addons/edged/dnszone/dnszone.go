@@ -113,7 +113,7 @@ func (c *Client) change(ctx context.Context, verb string, change changeFunc, rec
 	name, kind := records[0].Name, records[0].Type
 	zone := c.config.ZoneOf(name)
 	if zone == "" {
-		return fmt.Errorf("%s is in no dns_zone of edged.policy; add its zone", name)
+		return fmt.Errorf("%s is in no dns_zone; run `colloid cluster policy add edged 'dns_zone ZONE'`", name)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)

@@ -27,7 +27,10 @@ const (
 )
 
 // LimitHint is the remedy for the limits that derive from Options.MaxConnections.
-const LimitHint = "the clients with the most are cut off; unless this is an attack or a hung workload, raise max_connections in edged.policy"
+const LimitHint = "the clients with the most are cut off; unless this is an attack or a hung workload, " + RaiseLimit
+
+// RaiseLimit is the remedy for too few connections.
+const RaiseLimit = "run `colloid cluster policy add edged 'max_connections NUMBER' --replace`"
 
 // Options configures a Server.
 type Options struct {

@@ -140,7 +140,8 @@ func (h Host) cgroups(add report) string {
 			add(Warn, "the "+name+" controller belongs to cgroup v1, so its limits may be weaker", "boot with cgroup_no_v1=all")
 		default:
 			add(Fail, "the "+name+" controller is missing, so containers are refused",
-				"enable it (cgroup_enable="+name+" on the kernel command line), or add allow_unlimited to runnerd.policy")
+				"enable it (cgroup_enable="+name+" on the kernel command line), "+
+					"or run `colloid cluster policy add runnerd allow_unlimited`")
 		}
 	}
 

@@ -16,7 +16,7 @@ const ownerlessGrace = 5 * time.Second
 
 const natLoses = "backends do not see client addresses, and connections end when the VIP moves"
 
-const poolHint = `add "interface NAME" and "pool PREFIX" to gwd.policy and bpfd.policy in /etc/colloid on each gateway`
+const poolHint = "run `colloid cluster policy add gwd 'interface NAME' 'pool PREFIX'`, and the same for bpfd"
 
 // Status implements controller.Controller. It adds this host's BGP sessions, the VIPs, and the alarms of both.
 func (c *Controller) Status(status *api.Status) {

@@ -19,12 +19,12 @@ const (
 type protection struct {
 	name     string
 	severity api.Severity
-	policy   string // the file in which a host provides it
+	policy   string // of the helper that provides it
 }
 
 var protections = []protection{
-	{api.ProtectionBackups, api.Critical, "backup.policy"},
-	{api.ProtectionNotifications, api.Warning, "notifyd.policy"},
+	{api.ProtectionBackups, api.Critical, "backup"},
+	{api.ProtectionNotifications, api.Warning, "notifyd"},
 }
 
 // expect records the protections that this cell provides. The record outlives the cell.
@@ -45,7 +45,8 @@ func (c *Controller) Status(status *api.Status) {
 		}
 
 		text := "the cluster has had " + p.name + ", but no host provides them any more"
-		hint := "set them up in " + p.policy + " on a host, or do without them: `colloid cluster waive " + p.name + "`"
+		hint := "set them up with `colloid cluster policy add " + p.policy + "`, or do without them: " +
+			"`colloid cluster waive " + p.name + "`"
 		status.Raise(api.AlarmProtectionMissing.New(p.severity, text, hint).ForItem(p.name).Everywhere())
 		status.Protections = append(status.Protections, api.Protection{Name: p.name, Cells: []string{}})
 	}
@@ -75,7 +76,7 @@ func (c *Controller) waive(payload []byte, reply func(controller.Response)) {
 	p := protections[at]
 	status := c.config.Status("")
 	if cells := providers(&status, p.name); len(cells) > 0 {
-		text := fmt.Sprintf("cell %s still provides %s: remove them from its %s first", cells[0], p.name, p.policy)
+		text := fmt.Sprintf("cell %s still provides %s: remove them first with `colloid cluster policy rm %s`", cells[0], p.name, p.policy)
 		reply(controller.Failure(api.ErrorExists, text))
 		return
 	}

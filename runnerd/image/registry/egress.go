@@ -87,7 +87,7 @@ func (g *egressFilter) RoundTrip(request *http.Request) (*http.Response, error) 
 	plainPing := request.URL.Scheme == "http" && request.URL.Path == pingPath
 	if name == g.who && plainPing && !g.hosts[name].HTTP {
 		// The library falls back to plain HTTP for local-looking addresses. Reject that without hiding the HTTPS error.
-		return nil, fmt.Errorf("plain HTTP requires `registry %s { http }` in the host's policy", name)
+		return nil, fmt.Errorf("plain HTTP requires `colloid cluster policy add runnerd 'registry %s { http }'`", name)
 	}
 	if err := g.check(request.URL, name); err != nil {
 		return nil, g.note(err)
@@ -153,8 +153,8 @@ func (g *egressFilter) check(target *url.URL, name string) error {
 	case target.User != nil:
 		return refuse("%s refers to a URL with a password in it", g.who)
 	case target.Scheme == "http" && !rule.HTTP:
-		return refuse("%s uses plain HTTP, which is insecure: use HTTPS, or list `registry %s { http }` "+
-			"in the host's policy", name, name)
+		return refuse("%s uses plain HTTP, which is insecure: use HTTPS, or run "+
+			"`colloid cluster policy add runnerd 'registry %s { http }'`", name, name)
 	case target.Scheme != "http" && target.Scheme != "https":
 		return refuse("%s refers to a URL with the unsupported scheme %.20q", g.who, target.Scheme)
 	}
@@ -209,8 +209,8 @@ func (g *egressFilter) dial(ctx context.Context, network, address string) (net.C
 			return err
 		}
 		if !public(pair.Addr()) && !rule.Private {
-			return g.note(refuse("%s has the address %s, which is not public: list `registry %s { private }` in the "+
-				"host's policy to allow it", host, pair.Addr(), hostName(address)))
+			return g.note(refuse("%s has the address %s, which is not public: allow it with "+
+				"`colloid cluster policy add runnerd 'registry %s { private }'`", host, pair.Addr(), hostName(address)))
 		}
 
 		return nil

@@ -129,7 +129,7 @@ volume subpath:
   text: "not supported; use a separate named volume"
 volume driver_opts:
   result: refused
-  text: "not supported; remove it for a replicated volume, or use `bind NAME PATH` in a host's runnerd.policy"
+  text: "not supported; remove it for a replicated volume, or run `colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`"
 replicas that share a volume:
   result: refused
   text: "replicas cannot share the volume data; run one replica, or set replicas under x-colloid to give each its own volume"

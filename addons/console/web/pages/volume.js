@@ -83,7 +83,7 @@ function history(v) {
 function backups(v) {
   const hosts = store.status.backups ?? [];
   if (!hosts.length) {
-    return ui.card('Backups', h('.empty', h('p', ui.prose('No host has a backup destination. Set one in `/etc/colloid/backup.policy`.'))));
+    return ui.card('Backups', h('.empty', h('p', ui.prose('No host has a backup destination. Set one with `colloid cluster policy add backup`.'))));
   }
   const problems = hosts.map(host => {
     const text = host.state === 'down' ? 'its backup unit does not answer' : host.damage || host.problem;
