@@ -34,7 +34,13 @@ type listening struct {
 	*Check
 	ports []uint16
 	owned []uint32 // inodes of the sockets that were the instance's at the last probe
+
+	partlyOpen time.Time // when one of the ports was first seen to listen
 }
+
+// otherRoutesWait is how long the default check waits for the ports of the other routes once one listens. A route may be
+// wrong, and must not keep the others down.
+const otherRoutesWait = 5 * time.Second
 
 // defaultProbe returns the check for the ports of the routes or, without routes, for any declared TCP port. It returns
 // nil if there are neither.
@@ -71,7 +77,12 @@ func (l *listening) probe(ctx context.Context, timeout time.Duration) error {
 	var first error
 	for _, port := range l.ports {
 		err := check(port)
-		if err == nil && len(l.RoutePorts) == 0 {
+		if err == nil && l.partlyOpen.IsZero() {
+			l.partlyOpen = time.Now()
+		}
+
+		isOneEnough := len(l.RoutePorts) == 0 || l.Ready || time.Since(l.partlyOpen) >= otherRoutesWait
+		if err == nil && isOneEnough {
 			return nil
 		}
 		if first == nil {

@@ -77,3 +77,24 @@ func TestSocketForIPv6OnlyDoesNotServeIPv4(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestAWrongRouteDoesNotKeepTheOthersDown(t *testing.T) {
+	const closed = 1
+	listener, web := listen(t, "tcp", ":0")
+	c := &Check{Spec: declaring(), RoutePorts: []uint16{closed, web}, Address: netip.MustParseAddr("127.0.0.1")}
+	c.Sockets.Processes = func() []int { return []int{os.Getpid()} }
+	l := &listening{Check: c, ports: c.RoutePorts}
+	if l.probe(t.Context(), time.Minute) == nil {
+		t.Error("it does not wait for the other port at all")
+	}
+
+	l.partlyOpen = l.partlyOpen.Add(-otherRoutesWait)
+	if err := l.probe(t.Context(), time.Minute); err != nil {
+		t.Error(err)
+	}
+
+	listener.Close()
+	if l.probe(t.Context(), time.Minute) == nil {
+		t.Error("it is ready without any route")
+	}
+}

@@ -385,6 +385,12 @@ var mutants = []mutant{
 		suite: suite{"meshd/workloads", "TestAWrongRouteCannotKeepAProvenRevisionDown"},
 	},
 	{
+		name:  "app-wrong-route-keeps-others-down",
+		file:  "runnerd/health/listening.go",
+		edits: []edit{{" || time.Since(l.partlyOpen) >= otherRoutesWait", ""}},
+		suite: suite{"runnerd/health", "TestAWrongRouteDoesNotKeepTheOthersDown"},
+	},
+	{
 		name:  "app-shutdown-is-never-confirmed",
 		file:  "meshd/workloads/local.go",
 		edits: []edit{{"l.reported && l.actual.AwaitsWithdrawal", "false"}},
