@@ -48,7 +48,8 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 
 	// meshd announces its own stops before it sends them, but learns of a shutdown only from the new phase.
 	var withdrawn chan struct{}
-	if s.releasing && s.session != nil && i.phase == phaseRunning && i.ready == readinessReady {
+	isServing := i.phase == phaseRunning && i.ready == readinessReady
+	if s.releasing && s.session != nil && isServing {
 		withdrawn = make(chan struct{})
 	}
 	i.withdrawn = withdrawn

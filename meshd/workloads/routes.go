@@ -63,7 +63,10 @@ func (sv *supervisor) awaitsClients(view *workloadView, l *localInstance) bool {
 
 	isServing := l.actual.State == reconcile.Ready || l.actual.AwaitsWithdrawal
 	isOverdue := l.state == schema.EndpointStopping && sv.host.Now().Sub(l.since) >= workload.WithdrawalMax
-	if !isServing || isOverdue || sv.stillRoute == nil || !sv.stillRoute(view.name, l.slot, l.digest) {
+	if !isServing || isOverdue {
+		return false
+	}
+	if sv.stillRoute == nil || !sv.stillRoute(view.name, l.slot, l.digest) {
 		return false
 	}
 

@@ -256,8 +256,8 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 
 // needsNetwork reports whether a container gets an address on the container network.
 func (b *Backend) needsNetwork(j *backend.Job) bool {
-	mode := j.Spec.NetworkMode
-	return b.network != nil && !j.Permit.Containers.Network.None && mode != workload.NetworkHost && mode != workload.NetworkNone
+	isAvailable := b.network != nil && !j.Permit.Containers.Network.None
+	return isAvailable && j.Spec.NetworkMode != workload.NetworkHost && j.Spec.NetworkMode != workload.NetworkNone
 }
 
 func networkRequest(j *backend.Job) podnet.Request {

@@ -52,16 +52,19 @@ func (rest *Rest) IsPossible() bool {
 	}
 
 	heard := r.promiseEnd - promiseTime
-	return r.device == nil && !r.isLeader() && r.hearsLeader() && r.config.Now()-heard < restTimeout
+	isFollowing := !r.isLeader() && r.hearsLeader()
+	return isFollowing && r.device == nil && r.config.Now()-heard < restTimeout
 }
 
 // hasLocalWork reports whether the replica is busy with its files.
 func hasLocalWork(r *Replica) bool {
 	_, last := r.store.Bounds()
-	isWriting := r.syncing || r.unsynced || r.writing || r.checkpointing || r.store.Backlog() > 0 || r.starved != nil
+	isSyncing := r.syncing || r.unsynced || r.checkpointing
+	isWriting := r.writing || r.store.Backlog() > 0 || r.starved != nil
+	isBusy := isSyncing || isWriting
 	isBehind := r.store.State.Index < max(last, r.store.MixedUntil) || r.copy != nil
 	isSick := r.verifier.active || len(r.repairs.damaged) > 0 || r.disk.slowSince != 0
-	return isWriting || isBehind || isSick
+	return isBusy || isBehind || isSick
 }
 
 func leaderMayRest(r *Replica) bool {
@@ -93,7 +96,12 @@ func leaderMayRest(r *Replica) bool {
 
 // mayRest reports whether a leader has all the space that it needs. s may be nil.
 func (s *Space) mayRest() bool {
-	return s == nil || (s.refused == 0 && s.blocked == 0 && !s.request.IsRescue && !s.lacksOffers())
+	if s == nil {
+		return true
+	}
+
+	isShort := s.refused > 0 || s.blocked != 0 || s.request.IsRescue
+	return !isShort && !s.lacksOffers()
 }
 
 // Beats returns a leader's beats for its followers. The driver calls it every IdleTickInterval instead of Tick, for as long
@@ -142,7 +150,8 @@ func (rest *Rest) AcceptBeat(b Beat) bool {
 // BeatAccepted handles a follower's answer to a beat that was made at the given time.
 func (rest *Rest) BeatAccepted(b Beat, sent time.Duration) {
 	r := rest.replica
-	if r.err != nil || r.stalled() || !r.leading() || b.Leader != r.id {
+	isWorking := r.err == nil && !r.stalled()
+	if !isWorking || !r.leading() || b.Leader != r.id {
 		return
 	}
 
