@@ -203,7 +203,7 @@ func TestPathsOutsideTheProjectAreHostDirectories(t *testing.T) {
 
 func TestAnonymousVolumeIsAnnounced(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "compose.yaml")
-	if err := os.WriteFile(file, []byte(oneService(`volumes: [/cache]`)), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("services: {web: {image: web, volumes: [/cache]}}"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
