@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -91,63 +92,67 @@ func TestComposeDataDirectory(t *testing.T) {
 
 	// This ssh loses its connection after the laptop has sent 2 MB.
 	hosts.write("lossy/ssh", "#!/bin/sh\nstdbuf -o0 head -c 2000000 | "+hosts.path("bin/ssh")+` "$@"`+"\n")
-	for _, kind := range []string{"sync", "snapshot"} {
-		t.Run(kind, func(t *testing.T) {
-			t.Parallel()
-			f := hosts.within(t)
-			large := make([]byte, 4<<20)
-			rand.Read(large)
-			started := fmt.Sprintf("started with %x", sha256.Sum256(large))
-			f.write(kind+"/data/large", string(large))
-			f.write(kind+"/data/sub/note", "first")
-			f.shell("cd " + kind + "/data; ln -s sub/note link; chown 1234:5678 sub/note; chmod 640 sub/note")
-			f.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, f.n.in("idle:1"), "", kind))
-			apply, app := "colloid apply -f "+kind+"/compose.yaml", kind+"-app"
+	use := func(t *testing.T, kind string) {
+		f := hosts.within(t)
+		large := make([]byte, 4<<20)
+		rand.Read(large)
+		started := fmt.Sprintf("started with %x", sha256.Sum256(large))
+		f.write(kind+"/data/large", string(large))
+		f.write(kind+"/data/sub/note", "first")
+		f.shell("cd " + kind + "/data; ln -s sub/note link; chown 1234:5678 sub/note; chmod 640 sub/note")
+		f.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, f.n.in("idle:1"), "", kind))
+		apply, app := "colloid apply -f "+kind+"/compose.yaml", kind+"-app"
 
-			f.expect(1, "PATH=$PWD/lossy:$PATH "+apply, "./data is the volume "+kind+"-data", "filling volume", "apply again")
-			f.until("colloid status "+app, "waiting for the data of volume "+kind+"-data")
+		f.expect(1, "PATH=$PWD/lossy:$PATH "+apply, "./data is the volume "+kind+"-data", "filling volume", "apply again")
+		f.until("colloid status "+app, "waiting for the data of volume "+kind+"-data")
 
-			f.shell(apply, "filling volume", app+" unchanged")
-			if log := f.until("colloid logs "+app, started); strings.Count(log, "started") != 1 {
-				t.Errorf("the service has started more than once:\n%s", log)
-			}
+		f.shell(apply, "filling volume", app+" unchanged")
+		if log := f.until("colloid logs "+app, started); strings.Count(log, "started") != 1 {
+			t.Errorf("the service has started more than once:\n%s", log)
+		}
 
-			f.shell("colloid exec "+app+" -- sh -c 'stat -L -c %u:%g:%a /data/link; echo -n written >/data/link'", "1234:5678:640")
+		f.shell("colloid exec "+app+" -- sh -c 'stat -L -c %u:%g:%a /data/link; echo -n written >/data/link'", "1234:5678:640")
 
-			// Neither a changed directory nor a machine without it affects the volume or the revision.
-			f.write(kind+"/data/sub/note", "second")
-			f.shell(apply, "has changed since it filled volume", app+" unchanged")
-			f.shell("mv "+kind+"/data "+kind+"/away; "+apply+"; mv "+kind+"/away "+kind+"/data", app+" unchanged")
+		// Neither a changed directory nor a machine without it affects the volume or the revision.
+		f.write(kind+"/data/sub/note", "second")
+		f.shell(apply, "has changed since it filled volume", app+" unchanged")
+		f.shell("mv "+kind+"/data "+kind+"/away; "+apply+"; mv "+kind+"/away "+kind+"/data", app+" unchanged")
 
-			// A second directory joins a group that has data.
-			f.shell("install -d -o 1000 -m 750 " + kind + "/more")
-			f.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, f.n.in("idle:1"), `"./more:/more"`, kind))
-			f.shell(apply, "filling volume "+kind+"-more")
-			f.until("colloid exec "+app+" -- stat -c %u:%a /more", "1000:750")
-			f.shell("colloid exec " + app + " -- sh -c 'echo -n \" and added\" >/more/note'")
+		// A second directory joins a group that has data.
+		f.shell("install -d -o 1000 -m 750 " + kind + "/more")
+		f.write(kind+"/compose.yaml", fmt.Sprintf(dataProject, f.n.in("idle:1"), `"./more:/more"`, kind))
+		f.shell(apply, "filling volume "+kind+"-more")
+		f.until("colloid exec "+app+" -- stat -c %u:%a /more", "1000:750")
+		f.shell("colloid exec " + app + " -- sh -c 'echo -n \" and added\" >/more/note'")
 
-			// A restore, here into another project, starts nothing before the data is in place.
-			f.shell("colloid volume export " + app + " - | tar xC " + kind)
-			restored := kind + "2"
-			f.shell(apply+" --await-import -p "+restored, "does not start until volume")
-			f.until("colloid status "+restored+"-app", "waiting for the data of volume")
-			f.shell(apply+" -p "+restored, "is not filled from")
-			f.shell(fmt.Sprintf("tar cC %s --transform s/^%[1]s/%s/ %[1]s-data %[1]s-more | colloid volume import %[2]s-app -", kind, restored))
-			f.until("colloid exec "+restored+"-app cat /data/link /more/note", "written and added")
-			f.shell(apply+" -p "+restored, restored+"-app unchanged", "is NOT copied")
+		// A restore, here into another project, starts nothing before the data is in place.
+		f.shell("colloid volume export " + app + " - | tar xC " + kind)
+		restored := kind + "2"
+		f.shell(apply+" --await-import -p "+restored, "does not start until volume")
+		f.until("colloid status "+restored+"-app", "waiting for the data of volume")
+		f.shell(apply+" -p "+restored, "is not filled from")
+		f.shell(fmt.Sprintf("tar cC %s --transform s/^%[1]s/%s/ %[1]s-data %[1]s-more | colloid volume import %[2]s-app -", kind, restored))
+		f.until("colloid exec "+restored+"-app cat /data/link /more/note", "written and added")
+		f.shell(apply+" -p "+restored, restored+"-app unchanged", "is NOT copied")
 
-			// The group is named after ./data. A project that comes back without that mount still finds the other volume.
-			f.shell("colloid delete -f " + kind + "/compose.yaml; sed -i 's|\"./data:/data\",||' " + kind + "/compose.yaml")
-			f.until("colloid volumes | grep '^"+kind+"-data-0'", "unused")
-			if kind == "sync" { // it is not mounted, so only the operator knows what it holds
-				f.expect(2, apply, "x-colloid: {group: sync-data}")
-				f.shell("sed -i 's/replication: sync/group: sync-data/' sync/compose.yaml")
-			}
+		// The group is named after ./data. A project that comes back without that mount still finds the other volume.
+		f.shell("colloid delete -f " + kind + "/compose.yaml; sed -i 's|\"./data:/data\",||' " + kind + "/compose.yaml")
+		f.until("colloid volumes | grep '^"+kind+"-data-0'", "unused")
+		if kind == "sync" { // it is not mounted, so only the operator knows what it holds
+			f.expect(2, apply, "x-colloid: {group: sync-data}")
+			f.shell("sed -i 's/replication: sync/group: sync-data/' sync/compose.yaml")
+		}
 
-			f.until(apply, app+" created")
-			f.until("colloid exec "+app+" -- sh -c 'test -e /data || cat /more/note'", "and added")
-		})
+		f.until(apply, app+" created")
+		f.until("colloid exec "+app+" -- sh -c 'test -e /data || cat /more/note'", "and added")
 	}
+
+	// Parallel subtests would queue behind other tests, while the cluster runs and its watchdog counts.
+	var kinds sync.WaitGroup
+	for _, kind := range []string{"sync", "snapshot"} {
+		kinds.Go(func() { t.Run(kind, func(t *testing.T) { use(t, kind) }) })
+	}
+	kinds.Wait()
 }
 
 const fidelityProject = `name: shop
