@@ -25,6 +25,12 @@ func main() {
 
 	// A thread that blocks in fdatasync must not hold up the others until the runtime notices.
 	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), 4))
+
+	// Every write is garbage a moment later, and little else is on the heap. These pages are never touched, so they take no
+	// memory, but they make collections rarer.
+	ballast := make([]byte, 24<<20)
+	defer runtime.KeepAlive(ballast)
+
 	helper.Main("blockd", helper.Commanded, nil, blockd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
 		d, err := blockd.Open(p)
 		if err != nil {

@@ -23,6 +23,14 @@ import (
 	"colloid.net/volumed/blockd/replica"
 )
 
+const (
+	// recordMax is the most data in one TLS record (RFC 8446, section 5.1).
+	recordMax = 16 << 10
+	// A buffer that has grown beyond smallBuffer is freed once no burst has needed it for burstGap.
+	smallBuffer = 1 << 20
+	burstGap    = time.Second
+)
+
 // sender keeps a connection to another blockd, and sends a queue of messages on it.
 type sender struct {
 	ownKey            ed25519.PrivateKey
@@ -269,14 +277,18 @@ func (s *sender) transmit(conn *tls.Conn, greeting func() hello, isDetour bool) 
 		go s.seekDirect(ctx, found)
 	}
 
+	var burst time.Time // when a buffer was last well used
 	for buffer := []byte(nil); greeted.IsPulse || greeting() == greeted; {
 		buffer = s.take(buffer)
-		if _, err := conn.Write(buffer); err != nil {
+		if err := writeRecords(conn, buffer); err != nil {
 			s.noteFailure(err)
 			return nil
 		}
-		if len(buffer) < cap(buffer)/4 && cap(buffer) > 1<<20 {
-			buffer = nil // a burst has ended
+
+		if len(buffer) > smallBuffer/4 {
+			burst = time.Now()
+		} else if cap(buffer) > smallBuffer && time.Since(burst) > burstGap {
+			buffer = nil
 		}
 
 		select {
@@ -291,6 +303,27 @@ func (s *sender) transmit(conn *tls.Conn, greeting func() hello, isDetour bool) 
 	}
 
 	return nil
+}
+
+// writeRecords lets the TLS records of a long write share packets. Each would otherwise pass through both network stacks and
+// wake the receiver by itself.
+func writeRecords(conn *tls.Conn, p []byte) error {
+	if len(p) > recordMax {
+		setCork(conn, 1)
+		defer setCork(conn, 0)
+	}
+
+	_, err := conn.Write(p)
+	return err
+}
+
+// setCork ignores errors, which the next write meets too.
+func setCork(conn *tls.Conn, value int) {
+	raw, err := conn.NetConn().(syscall.Conn).SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_CORK, value) })
 }
 
 func (s *sender) noteFailure(err error) {

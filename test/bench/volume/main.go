@@ -74,13 +74,13 @@ func main() {
 		names = append(names, part.name)
 	}
 
-	only := flag.String("only", "", "run one part: "+strings.Join(names, ", "))
+	only := flag.String("only", "", "run only these parts, with commas between them: "+strings.Join(names, ", "))
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
 	for _, part := range parts {
-		if *only != "" && *only != part.name {
+		if *only != "" && !slices.Contains(strings.Split(*only, ","), part.name) {
 			continue
 		}
 
