@@ -61,6 +61,28 @@ func TestSyncVolumeSitsOutHiccupsButNotAShutdown(t *testing.T) {
 	f.expectMarker(unsynced)
 }
 
+func TestAHostShutsDownWhileItsVolumeHasNoMajority(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startOnDisks(t, cluster.Options{PolicyLines: allowsShell}, "blockd", "600M", "600M", "600M")
+	f.applyText(`stateful db { process /usr/bin/dash; args -c "exec dd if=/dev/zero of=data/marker bs=512 oflag=dsync"
+		stop_grace 1s; replication sync; volume data /data }`)
+	f.served(f.Running(), "ok")
+	f.wait("a write", func(context.Context) error {
+		_, err := os.Stat(f.markerPath())
+		return err
+	})
+
+	for _, cell := range f.others() {
+		f.must(cell.PowerOff())
+	}
+	f.awaitBlocked("dd", 0)
+	f.shutDownHost(f.owner)
+}
+
 // shutDownHost stops a cell's daemons in the order, and with the signals, that systemd uses.
 func (f *fixture) shutDownHost(cell *cluster.Cell) {
 	_, err := cell.SignalProgram("colloid", unix.SIGSTOP) // the launcher would start them again

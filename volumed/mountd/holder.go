@@ -28,7 +28,7 @@ import (
 const (
 	quorumTimeout  = 5 * time.Minute
 	blockdTimeout  = time.Minute      // while blockd is not connected
-	unmountTimeout = 10 * time.Second // while the volume should be unmounted anyway
+	unmountTimeout = 10 * time.Second // while the volume should be unmounted anyway, or its workloads were killed
 )
 
 const (
@@ -238,7 +238,7 @@ func (k *keeper) checkAbort() error {
 		return fmt.Errorf("aborted the mount, because it was still busy %v after a request to stop", releaseTimeout)
 	case k.conn.UnixConn == nil && stalled > blockdTimeout:
 		return fmt.Errorf("aborted the mount, because blockd was away for %v", blockdTimeout)
-	case stalled > quorumTimeout || (k.closing && stalled > unmountTimeout):
+	case stalled > quorumTimeout || (stalled > unmountTimeout && (k.closing || k.users.areDying())):
 		return errors.New("aborted the mount, because a majority of the replicas did not answer")
 	}
 

@@ -1,8 +1,15 @@
 package mountd
 
 import (
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/fence"
 )
@@ -14,12 +21,18 @@ type users struct {
 	mutex    sync.Mutex
 	order    fence.Order
 	admit    bool
-	reserved bool                         // volumed has the volume, or waits for the workloads to stop
-	shims    map[fence.Conn]chan struct{} // each channel signals a new order
+	reserved bool // volumed has the volume, or waits for the workloads to stop
+	shims    map[fence.Conn]user
+}
+
+// user is runnerd, or the shim of a workload.
+type user struct {
+	pid  int64         // of the workload; 0 for runnerd
+	wake chan struct{} // signals a new order
 }
 
 func newUsers(token uint64) *users {
-	return &users{changed: make(chan struct{}, 1), order: fence.Order{Token: token}, shims: map[fence.Conn]chan struct{}{}}
+	return &users{changed: make(chan struct{}, 1), order: fence.Order{Token: token}, shims: map[fence.Conn]user{}}
 }
 
 func notify(c chan struct{}) {
@@ -37,8 +50,8 @@ func (u *users) update(lease int64, admit bool) {
 	u.admit = admit
 	if lease > u.order.Lease {
 		u.order.Lease = lease
-		for _, wake := range u.shims {
-			notify(wake)
+		for _, each := range u.shims {
+			notify(each.wake)
 		}
 	}
 }
@@ -57,6 +70,46 @@ func (u *users) unused() bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
 	return len(u.shims) == 0 && !u.reserved
+}
+
+// areDying reports whether the mount has workloads, and all of them have been killed. A process that waits for the mount
+// cannot finish dying, and would hold up a shutdown.
+func (u *users) areDying() (found bool) {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+
+	for _, each := range u.shims {
+		if each.pid == 0 {
+			continue
+		}
+		if !isDying(each.pid) {
+			return false
+		}
+		found = true
+	}
+	return found
+}
+
+// isDying reports whether a process is gone, has given up its memory, or has a pending SIGKILL. See proc_pid_status(5).
+func isDying(pid int64) bool {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		return errors.Is(err, os.ErrNotExist)
+	}
+
+	hasMemory := false
+	for line := range strings.Lines(string(status)) {
+		switch name, value, _ := strings.Cut(line, ":"); name {
+		case "VmSize":
+			hasMemory = true
+		case "SigPnd", "ShdPnd":
+			pending, _ := strconv.ParseUint(strings.TrimSpace(value), 16, 64)
+			if pending&(1<<(unix.SIGKILL-1)) != 0 {
+				return true
+			}
+		}
+	}
+	return !hasMemory
 }
 
 func (u *users) count() int {
@@ -111,7 +164,7 @@ func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) b
 		admitted = u.admit && !u.reserved && u.order.Lease > fence.Now()
 	}
 	if admitted {
-		u.shims[conn] = wake
+		u.shims[conn] = user{attach.PID, wake}
 	}
 
 	return admitted
