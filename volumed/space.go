@@ -17,7 +17,8 @@ import (
 
 const spaceRemedy = "see `colloid volume df`, and free some space, for instance with `colloid volume rm-snapshot`"
 
-const roomRemedy = "raise its size= if it has one, or free space on its hosts; see `colloid volume df`"
+const roomRemedy = "raise its size= if it has one, or free space on its hosts: " + diskbudget.VolumesRule +
+	"; see `colloid volume df`"
 
 var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has no room to save the present data: " +
 	spaceRemedy)

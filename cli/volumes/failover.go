@@ -28,7 +28,8 @@ Make sure that the missing cells are switched off: nothing stops them from writi
 keeps its later writes as a branch.
 
 For a synchronous volume, the most recent reachable replica becomes the only one. The writes that it lacks are unknown,
-and are lost: there are no branches. A damaged replica is used only if no other is as recent.`,
+and are lost: there are no branches. A damaged replica is used only if no other is as recent, and one that was catching up
+only if there is no other.`,
 		Example: "  colloid volume promote db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error { return c.promote(empty, yes) })
@@ -43,7 +44,7 @@ and are lost: there are no branches. A damaged replica is used only if no other 
 func (c *volumeClient) successor() api.VolumeReplica {
 	preference := func(r api.VolumeReplica) int {
 		switch {
-		case r.Damaged:
+		case r.Damaged || r.Mixed:
 			return -1
 		case r.Cell == c.Owner:
 			return 2
@@ -75,6 +76,9 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	case successor.Damaged:
 		return "this loses any writes that only the missing cells have, and " + successor.Problem +
 			"\nafterwards, run `colloid volume fsck " + c.Name + "` and check the application's data"
+	case successor.Mixed:
+		return "its replica was catching up, so it mixes old and new data, and any file may be damaged" +
+			"\nafterwards, run `colloid volume fsck " + c.Name + " --repair`, and restore a snapshot unless the data proves sound"
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing cells have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:

@@ -32,6 +32,9 @@ var (
 	Writes = Floor{2, 256 << 20}
 )
 
+// VolumesRule explains the floor Volumes to an operator who has to free space.
+const VolumesRule = "volumes get only what is free beyond 6 % of a disk, or beyond 2 GiB if that is less"
+
 // Reserve is the size of the file that a host with synchronous volumes keeps for the time when its disk is full.
 var Reserve = Floor{5, 256 << 20}
 

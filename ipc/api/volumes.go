@@ -153,6 +153,7 @@ type VolumeReplica struct {
 	LagBytes  uint64         `json:"lag_bytes,omitempty"` // synchronous: the writes that it lacks, up to 64 MiB
 	Scrub     string         `json:"scrub,omitempty"`     // synchronous: its result in the last scrub, if it took part
 	Damaged   bool           `json:"damaged,omitempty"`   // synchronous: it has stopped for good; Problem says what it lacks
+	Mixed     bool           `json:"mixed,omitempty"`     // synchronous: it is catching up, and has both old and new data
 	HasData   bool           `json:"has_data"`
 	Branches  int            `json:"branches,omitempty"`
 	Problem   string         `json:"problem,omitempty"`

@@ -50,6 +50,23 @@ func (y *year) slowDisk() {
 	y.note("the disk of %s is fast again", h.Name)
 }
 
+// failedSync lets all writes and flushes of one host fail for a moment. Its file system then aborts its journal and stays
+// read-only, so the operator resets the host.
+func (y *year) failedSync() {
+	disks := y.faultyDisks()
+	h, _ := y.victim()
+	y.note("the disk of %s fails all writes for a moment", h.Name)
+	disks[h].FailWrites(true)
+	defer disks[h].FailWrites(false)
+
+	y.sleep(y.seconds(6, 10))
+	disks[h].FailWrites(false)
+	y.sleep(y.seconds(30, 45))
+
+	y.must(y.powerOff(h))
+	y.must(y.powerOn(h))
+}
+
 // badSectors makes a different sector of the database's volume unreadable on each host.
 func (y *year) badSectors() {
 	const volume = "shop-db-0"

@@ -31,6 +31,7 @@ var yearEvents = []event{
 	{"bad-bits", (*year).damageDisk},
 	{"bad-sectors", (*year).badSectors},
 	{"slow-disk", (*year).slowDisk},
+	{"failed-sync", (*year).failedSync},
 	{"hiccup", alone((*year).hiccup)},
 	{"reboot", alone((*year).reboot)},
 	{"power-cut", alone((*year).powerCut)},

@@ -190,6 +190,25 @@ func legacyMemoryGroup(clusterDirectory, cell string, limitMiB int) (string, err
 	return path, os.WriteFile(filepath.Join(path, "memory.limit_in_bytes"), fmt.Appendf(nil, "%dM", limitMiB), 0)
 }
 
+// LimitProgram takes the running processes of a program out of the limit of Options.MemoryMiB, and gives them their own.
+func (c *Cell) LimitProgram(name string, limitMiB int) error {
+	group, err := legacyMemoryGroup(c.cluster.Directory, c.Name+"-"+name, limitMiB)
+	if err != nil {
+		return err
+	}
+
+	processes := c.Running(name)
+	if len(processes) == 0 {
+		return fmt.Errorf("%s does not run %s", c.Name, name)
+	}
+	for pid := range processes {
+		if err := os.WriteFile(filepath.Join(group, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func groupTree(top string) []string {
 	var found []string
 	_ = filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {

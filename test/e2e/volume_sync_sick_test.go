@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
@@ -168,6 +170,43 @@ func TestSyncVolumeIsRescuedFromDamagedReplicas(t *testing.T) {
 	f.expectRetired(f.others()[0])
 }
 
+func TestSyncVolumeContinuesFromAReplicaThatWasCatchingUp(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := deploySyncCounter(t, "replication sync; volume data /data size=256mb")
+	f.writeMarker("from before")
+	f.inVolume("sync -f .")
+	last, other := f.others()[0], f.others()[1]
+	f.offsetOf(last, "from before")
+
+	f.must(last.PowerOff())
+	f.inVolume(fmt.Sprintf("dd if=/dev/urandom of=ballast bs=1M count=%d conv=fsync", ballastMiB))
+	f.limitUplink(f.owner, "16mbit")
+	before := diskbudget.Allocated(replicaPath(last, "db-0/image"))
+	f.must(last.PowerOn(t.Context()))
+	f.wait("a part of the copy", func(context.Context) error {
+		if diskbudget.Allocated(replicaPath(last, "db-0/image")) < before+4<<20 {
+			return errors.New("it has not begun")
+		}
+		return nil
+	})
+
+	f.must(other.PowerOff(), f.owner.PowerOff())
+	f.awaitOutput(last, "would continue from a mixture of old and new data", "volumes")
+	result, err := last.Run(t.Context(), "volume", "promote", "db", "--yes")
+	if err != nil || result.Exit != 0 || !strings.Contains(result.Errors, "it mixes old and new data") {
+		t.Fatalf("got %+v, %v", result, err)
+	}
+
+	f.served(f.Running(), "ok", "degraded", "damaged")
+	f.volume(0, "fsck", "--repair")
+	f.served(f.Running(), "ok", "degraded")
+	f.expectMarker("from before")
+}
+
 // keepCommitting syncs a file on the owner until the test ends or the result is called. The file is closed in between, so
 // that the volume can be unmounted.
 func (f *syncCounter) keepCommitting() (stop func()) {
@@ -281,14 +320,21 @@ func TestSyncVolumeLeavesASlowFollowerBehind(t *testing.T) {
 	f.served(f.Running(), "ok")
 }
 
-// All hosts come back from images, and so with new machine IDs. The commands are those of the guide.
-func TestSyncVolumeIsRecoveredOnRestoredHosts(t *testing.T) {
+func TestSyncVolumeIsRecoveredOnRestoredHosts(t *testing.T)         { recoverOnRestoredHosts(t, false) }
+func TestSyncVolumeIsRecoveredOnHostsWithNewAddresses(t *testing.T) { recoverOnRestoredHosts(t, true) }
+
+// recoverOnRestoredHosts brings all hosts back from images, and so with new machine IDs. The commands are those of the guide.
+func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 	testenv.Full(t)
 	if _, err := os.Stat("/etc/machine-id"); err != nil {
 		t.Skip(err)
 	}
 	if !inPrivateMounts(t) {
 		return
+	}
+
+	if haveMoved {
+		signChanges(t)
 	}
 
 	f := deploySyncCounter(t, syncSettings)
@@ -306,10 +352,29 @@ func TestSyncVolumeIsRecoveredOnRestoredHosts(t *testing.T) {
 	}
 	f.must(shellIn(f.Directory, "echo 0123456789abcdef0123456789abcdef >machine-id; mount --bind machine-id /etc/machine-id"))
 	for _, cell := range f.Cells {
+		if haveMoved {
+			cell.Join = []string{}
+			f.must(cell.SetAddress(beside(cell.Address)))
+		}
 		f.must(cell.PowerOn(t.Context()))
 	}
 
+	if haveMoved {
+		for _, cell := range f.Cells {
+			f.present(cell, cell.Name+" to answer", time.Minute, func(*api.Status) error { return nil })
+		}
+		for _, cell := range f.Cells[1:] {
+			f.run(cell, 0, "connect", f.Cells[0].Endpoint())
+		}
+		for _, cell := range f.Cells {
+			f.awaitOutput(f.Cells[0], f.id(cell)+" has joined but is not admitted", "status")
+			key := regexp.MustCompile(f.id(cell) + "[0-9a-f]{48}").FindString(f.awaitOutput(cell, f.id(cell), "trust", "show"))
+			f.run(f.Cells[0], 0, "trust", "admit", key)
+		}
+	}
+
 	for _, cell := range f.Cells {
+		f.awaitOutput(cell, "only 0 of its 3 voting replicas", "volumes")
 		f.awaitOutput(cell, "accept a possible loss with `colloid volume promote db-0`", "volumes")
 	}
 

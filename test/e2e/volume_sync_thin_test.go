@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"encoding/binary"
@@ -168,6 +169,28 @@ func TestSyncVolumeLeavesAFullHost(t *testing.T) {
 	}
 }
 
+func TestSyncVolumeDeletesFilesWhenSomethingElseFillsAllHosts(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startOnDisks(t, cluster.Options{}, "blockd", "1G", "1G", "1G")
+	f.applyVolumes("db")
+	f.served(f.Running(), "ok")
+	f.countTo(2)
+	f.inVolume("head -c 60M /dev/urandom >large; fallocate -l 4M accepted; sync -f .")
+
+	f.withoutRestart(func() {
+		for _, cell := range f.Cells {
+			f.must(shellIn(cell.Directory, "! fallocate -l 2G blockd/filler"))
+		}
+		f.awaitOutput(f.owner, "it cannot grow, because the disk of", "volumes")
+		f.inVolume("dd if=/dev/urandom of=accepted bs=1M count=4 conv=notrunc,fsync; rm large; sync -f .")
+		f.awaitReplicasBelow("db", 128)
+	})
+}
+
 // blockWriter fills a file with numbered blocks, and knows how many of them are synced.
 type blockWriter struct {
 	name, file string
@@ -297,6 +320,69 @@ func fillAllHosts(t *testing.T, cutsPower bool) {
 	f.must(last.verify(f.dataOf(last.name, "ok")))
 }
 
+// awaitBlocked returns the ID of a process, other than the one given, once it has run a program for ten seconds.
+func (f *syncCounter) awaitBlocked(program string, except int) (found int) {
+	f.t.Helper()
+	seen := map[int]time.Time{}
+	f.wait("a blocked "+program, func(context.Context) error {
+		for _, cell := range f.Cells {
+			for _, found = range cell.Processes() {
+				if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", found)); string(name) != program+"\n" {
+					continue
+				}
+
+				seen[found] = cmp.Or(seen[found], time.Now())
+				if found != except && time.Since(seen[found]) > 10*time.Second {
+					return nil
+				}
+			}
+		}
+		return fmt.Errorf("it has had the processes %v", seen)
+	})
+	return found
+}
+
+// This workload blocks the volume again after each restart, so that no exec could delete its file.
+func TestAWorkloadThatKeepsFillingItsHostsCanBeStopped(t *testing.T) {
+	testenv.Soak(t) // it waits a minute for space
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	options := cluster.Options{PolicyLines: allowsShell + "exec *\n" + operatorKey(t, "anna")}
+	f := startOnDisks(t, options, "blockd", "700M", "700M", "700M")
+	const script = "while sleep 1; do test -e data/begin && dd if=/dev/zero of=data/promised bs=1M count=300 conv=notrunc,fsync; done"
+	file := filepath.Join(t.TempDir(), "db")
+	f.must(os.WriteFile(file, fmt.Appendf(nil,
+		"stateful db { process /usr/bin/dash; args -c %q; replication sync; volume data /data }", script), 0o644))
+	f.run(f.Cells[0], 0, "apply", "-f", file)
+	f.dataOf("db", "ok")
+	f.served(f.Running(), "ok")
+
+	f.inVolume("echo kept >marker; fallocate -l 300M promised; chmod 666 promised; sync -f .")
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, "! fallocate -l 1G blockd/filler; truncate -s -150M blockd/filler"))
+	}
+	f.inVolume("touch begin; sync begin")
+
+	first := f.awaitBlocked("dd", 0)
+	f.awaitOutput(f.owner, "writes wait for disk space", "volumes")
+	f.awaitBlocked("dd", first)
+	f.watchdog.Reset(syncWatchdogPeriod)
+	f.run(f.Cells[0], 0, "stop", "db", "--wait")
+	f.run(f.Cells[0], 0, "run", "-f", file, "db", "-c", "rm data/begin data/promised")
+
+	f.run(f.Cells[0], 0, "start", "db", "--wait")
+	f.awaitReplicasBelow("db", 128)
+	f.served(f.Running(), "ok")
+	f.expectMarker("kept\n")
+	f.wait("room for further writes", func(context.Context) error {
+		return shellIn(f.dataOf("db", "ok"), "dd if=/dev/zero of=later bs=1M count=20 conv=fsync")
+	})
+}
+
+const allowsShell = "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"
+
 func TestANewSyncVolumeTakesALargeRestore(t *testing.T) {
 	testenv.Soak(t)
 	if !inPrivateMounts(t) {
@@ -308,19 +394,17 @@ func TestANewSyncVolumeTakesALargeRestore(t *testing.T) {
 		t.Skip("needs PostgreSQL and the memory controller of cgroup v1")
 	}
 
-	// A blockd that cannot become an I/O flusher must not share the limit: reclaim would make it wait for its own volume.
-	options := cluster.Options{PolicyLines: "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"}
-	if mayFlush, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); mayFlush == 1 {
-		options.MemoryMiB = 1024
-	} else {
-		t.Log("without CAP_SYS_RESOURCE, only the workload's memory is limited")
+	// Each host has 1 GiB for all its processes and their page cache. As under systemd, blockd has a cgroup of its own.
+	const hostMiB, blockdMiB = 1024, 256
+	f := startOnDisks(t, cluster.Options{PolicyLines: allowsShell, MemoryMiB: hostMiB - blockdMiB}, "blockd", "8G", "8G", "8G")
+	for _, cell := range f.Cells {
+		f.must(cell.LimitProgram("blockd", blockdMiB))
 	}
 
-	f := startOnDisks(t, options, "blockd", "8G", "8G", "8G")
 	f.watchdog.Reset(20 * time.Minute)
 	script := fmt.Sprintf("PATH=%s:$PATH; test -e data/pg/PG_VERSION || { initdb -U postgres -D data/pg && "+
 		"echo host all all all trust >>data/pg/pg_hba.conf; } && exec postgres -D data/pg -h 0.0.0.0 -k ''", binaries[0])
-	f.applyText("stateful db { process /usr/bin/dash; args -c %q; port 5432; mem 768mb; replication sync; volume data /data }", script)
+	f.applyText("stateful db { process /usr/bin/dash; args -c %q; port 5432; replication sync; volume data /data }", script)
 	f.served(f.Running(), "ok")
 
 	directory := t.TempDir()
@@ -348,5 +432,15 @@ func TestANewSyncVolumeTakesALargeRestore(t *testing.T) {
 	// PostgreSQL keeps up to 1 GiB of its log for reuse.
 	f.must(postgres("psql -c 'drop table t' -c checkpoint"))
 	f.served(f.Running(), "ok")
-	f.awaitReplicasBelow("db", 1400)
+
+	var fs unix.Statfs_t
+	f.must(unix.Statfs(f.dataOf("db", "ok"), &fs))
+	usedMiB := int64(fs.Blocks-fs.Bfree) * fs.Bsize >> 20
+	if usedMiB > 1200 {
+		t.Fatalf("the volume still has %d MiB", usedMiB)
+	}
+
+	began := time.Now()
+	f.awaitReplicasBelow("db", usedMiB*12/10+128)
+	t.Logf("the replicas have shrunk to the %d MiB of data after %v", usedMiB, time.Since(began).Round(time.Second))
 }

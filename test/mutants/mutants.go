@@ -100,6 +100,18 @@ var mutants = []mutant{
 		suite: suite{"volumed/blockd/replica", "TestARepairOfTheTableTakesNoSpace"},
 	},
 	{
+		name:  "thin-cushion-is-only-promised",
+		file:  "volumed/blockd/disk.go",
+		edits: []edit{{" && h.spendCushion(disk, bytes)", " && false"}},
+		suite: suite{"volumed/blockd", "TestAFullDiskStillGrants"},
+	},
+	{
+		name:  "thin-full-follower-blocks-failover-silently",
+		file:  "meshd/volumes/synchronous/status.go",
+		edits: []edit{{"case r.starvedVoter() != 0:", "case false:"}},
+		suite: suite{"meshd/volumes/synchronous", "TestAFullFollowerIsNamed"},
+	},
+	{
 		name:  "thin-btrfs-copies-on-write",
 		file:  "volumed/blockd/files.go",
 		edits: []edit{{"disableCopyOnWrite(draft)", ""}},
@@ -216,6 +228,24 @@ var mutants = []mutant{
 		file:  "meshd/volumes/synchronous/group.go",
 		edits: []edit{{"g.local.Damaged && !g.triage.canRebuild()", "false"}},
 		suite: suite{"meshd/volumes/synchronous", "TestADamagedReplicaIsSetAsideOnly"},
+	},
+	{
+		name:  "sick-mixture-replaces-a-majority",
+		file:  "meshd/volumes/synchronous/operator.go",
+		edits: []edit{{" && !g.local.HasLeader && !g.triage.canElect()", ""}},
+		suite: suite{"meshd/volumes/synchronous", "TestAFlawedReplicaIsNotPromoted"},
+	},
+	{
+		name:  "sick-rescue-reuses-the-indexes-of-a-copy",
+		file:  "volumed/blockd/store/store.go",
+		edits: []edit{{"s.extents.newest()", "0"}},
+		suite: suite{"volumed/blockd/replica", "TestOnlyARescueAcceptsAPartialCopy"},
+	},
+	{
+		name:  "sick-cancelled-copy-stays-on-disk",
+		file:  "volumed/blockd/replica/replica.go",
+		edits: []edit{{"r.store.SavedMixedUntil() == mixedUnknown", "false"}},
+		suite: suite{"volumed/blockd/replica", "TestAReplicaThatTurnsOutToNeedNoCopy"},
 	},
 	{
 		name:  "sick-slow-owner-stays",

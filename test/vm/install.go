@@ -130,7 +130,7 @@ func (s *scenario) steps() []step {
 	}
 
 	steps := []step{{"install", s.install}, {"deploy", s.deploy}, {"restart", s.restart}, {"join", s.join}}
-	for name := range strings.FieldsSeq("deploy short_memory grow power_cut hostile_superblock") {
+	for name := range strings.FieldsSeq("deploy power_cut grow short_memory hostile_superblock") {
 		steps = append(steps, step{"sync-" + name, func() { s.syncVolumes(name) }})
 	}
 

@@ -76,11 +76,12 @@ grow() {
 	await find_owner 1 2 3
 }
 
-# The host has almost no memory left, and a process with a memory limit writes more than that.
+# The host has almost no memory left, and processes with and without a memory limit write more than that.
 short_memory() {
 	on "$owner" 'mkdir -p /hog; mount -t tmpfs -o size=100% hog /hog
 		fallocate -l $(awk "/MemAvailable/ { print \$2 - 80000 }" /proc/meminfo)K /hog/file
-		systemd-run -q --scope -p MemoryMax=32M dd if=/dev/zero of='"$live"'/data/ballast bs=1M count=128 conv=fsync; umount /hog'
+		systemd-run -q --scope -p MemoryMax=32M dd if=/dev/zero of='"$live"'/data/ballast bs=1M count=48 conv=fsync
+		dd if=/dev/zero of='"$live"'/data/ballast bs=1M count=96 conv=fsync; umount /hog'
 	on "$owner" "rm $live/data/ballast; ! dmesg | grep -i 'blocked for more\|out of memory'"
 }
 

@@ -27,6 +27,9 @@ const (
 //
 // It keeps a preallocated file, the reserve. A volume on a full disk may need a little space before it can give any back:
 // to apply its log, and to replay its journal. The file is then emptied for one volume at a time.
+//
+// The last quarter of the file is the cushion, which any volume may spend. When something else fills the disk, the writes
+// that the file systems have already accepted thus still finish, and so does a deletion that follows them.
 type hostDisk struct {
 	directory string
 	missing   atomic.Int64           // the bytes that the reserve lacks
@@ -57,7 +60,7 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 	own := h.withoutReserve(disk)
 	space := replica.DiskSpace{Total: disk.Total, Room: own.Room(diskbudget.Volumes), Reserve: min(size, kept+disk.Free)}
 	space.Room -= space.Room / 128 // for the checksums
-	space.Credit = max(0, own.Room(diskbudget.Writes))
+	space.Credit = max(0, own.Room(diskbudget.Writes)) + max(0, kept-cushionStart(disk))*7/8
 	space.Rivals = volumes - 1
 	if h.borrower.Load() == v {
 		space.Credit = space.Reserve - space.Reserve/16
@@ -66,6 +69,9 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 
 	return space
 }
+
+// cushionStart returns the bytes of the reserve that are only ever lent.
+func cushionStart(disk diskbudget.Disk) int64 { return diskbudget.Reserve.Of(disk.Total) / 4 * 3 }
 
 // withoutReserve describes a disk as it would be with a complete reserve.
 func (h *hostDisk) withoutReserve(disk diskbudget.Disk) diskbudget.Disk {
@@ -98,7 +104,10 @@ func (h *hostDisk) resizeReserve(disk diskbudget.Disk) (bytes int64) {
 	reserve := file{opened}
 	present := reserve.allocated()
 	spare := min(spareMax, diskbudget.Writes.Of(disk.Total)/2)
-	wanted := min(diskbudget.Reserve.Of(disk.Total), present+disk.Free-spare)
+	wanted := min(cushionStart(disk), present+disk.Free-spare)
+
+	// The cushion is credit, so filling it from below the floor would let the volumes take the rest of the disk.
+	wanted = max(wanted, min(diskbudget.Reserve.Of(disk.Total), present+disk.Room(diskbudget.Writes)))
 	switch isLent := h.borrower.Load() != nil; {
 	case isLent && present > 0:
 		_ = reserve.Truncate(0)
@@ -124,7 +133,39 @@ func (h *hostDisk) mayAllocate(v *volume, bytes int64) bool {
 	if err != nil || h.borrower.Load() == v {
 		return true // the file system decides
 	}
-	return h.withoutReserve(disk).Free-bytes >= diskbudget.Writes.Of(disk.Total)/2
+
+	own := h.withoutReserve(disk)
+	if own.Room(diskbudget.Writes) < bytes && h.spendCushion(disk, bytes) {
+		return true
+	}
+	return own.Free-bytes >= diskbudget.Writes.Of(disk.Total)/2
+}
+
+// spendCushion frees the space for some bytes of an image and for their checksums. It reports whether it could.
+func (h *hostDisk) spendCushion(disk diskbudget.Disk, bytes int64) bool {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+
+	opened, err := os.OpenFile(filepath.Join(h.directory, fileReserve), os.O_RDWR, 0)
+	if err != nil {
+		return false
+	}
+	defer opened.Close()
+
+	reserve := file{opened}
+	info, err := reserve.Stat()
+	if err != nil {
+		return false
+	}
+
+	freed := bytes + bytes/32
+	if info.Size()-freed < cushionStart(disk) || reserve.Truncate(info.Size()-freed) != nil {
+		return false
+	}
+
+	_ = reserve.Sync() // the allocation reports if the space has not become free
+	h.missing.Add(freed)
+	return true
 }
 
 // holdsHistory reports whether volumed keeps its snapshots on the same file system.

@@ -101,6 +101,28 @@ func TestTheReserveIsLentToOneVolumeAtATime(t *testing.T) {
 	}
 }
 
+func TestAFullDiskStillGrantsAQuarterOfTheReserve(t *testing.T) {
+	h := &hostDisk{directory: mountDisk(t, "ext4", "400M")}
+	v := &volume{}
+	reserve := h.measure(v, 1, false).Reserve
+	created, err := os.Create(filepath.Join(h.directory, "image"))
+	mustSucceed(t, err)
+	defer created.Close()
+
+	fillDisk(t, h.directory)
+	var taken int64
+	for ; h.measure(v, 1, false).Credit >= extentSize; taken += extentSize {
+		if !h.mayAllocate(v, extentSize) {
+			t.Fatalf("the disk refuses its own credit after %d bytes", taken)
+		}
+		mustSucceed(t, file{created}.Allocate(taken, extentSize))
+	}
+
+	if left := h.measure(v, 1, true).Credit; taken < reserve/5 || taken > reserve/4 || left < reserve*2/3 {
+		t.Fatalf("of a reserve of %d bytes, the volume got %d, and a loan has %d", reserve, taken, left)
+	}
+}
+
 func TestADeviceFollowsTheDisksOfItsHosts(t *testing.T) {
 	const gib = 1 << 30
 	room := func(disk, capacity, quota int64) (r volumeRoom) {

@@ -125,18 +125,25 @@ func (w *wreck) describe(status *blockpb.Status) {
 	}
 
 	r := w.remains
-	if r == nil || r.IsMixed || r.State.Size == 0 {
+	if r == nil || r.State.Index == 0 || r.State.Size == 0 {
 		return
 	}
 
 	status.Rescuable = true
 	status.Formatted = true
 	status.Size = r.State.Size
-	status.LastTerm = r.LastTerm
-	status.LastIndex = r.LastIndex
 	if missing := r.Loss.String(); missing != "" {
 		status.Problem += "; it lacks " + missing
 	}
+
+	// Without a position in the log, it ranks below every replica that shows one instant.
+	if r.IsMixed {
+		status.Problem += "; it was catching up, so it mixes old and new data"
+		return
+	}
+
+	status.LastTerm = r.LastTerm
+	status.LastIndex = r.LastIndex
 }
 
 // mayRescue reports whether a command to recover is meant for this host's damaged replica. One without a checkpoint does not

@@ -108,6 +108,9 @@ func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
 	if !s.Leading || !v.room.isKnown {
 		return
 	}
+	if v.room.Blocked > 0 && v.mount != nil && v.mount.report.Mounted {
+		status.Problem = "writes wait for disk space; after a minute the workloads restart, and only then does deleting files help"
+	}
 
 	room := min(v.room.Capacity, cmp.Or(v.room.quota, s.State.Size)) - allocated
 	isShort := v.room.Blocked > 0 || v.lacksRoomToFormat(&s.State)

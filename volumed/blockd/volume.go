@@ -392,7 +392,12 @@ func (v *volume) recover(want *blockpb.Desired) error {
 
 	slog.Warn("recovering the volume from this replica alone", "volume", v.group)
 	v.want.CompareAndSwap(want, nil) // if this fails, the replica must open as it was
-	return replica.Recover(files.store(), store.Member{Replica: newReplicaID(), Cell: want.Cell, Voter: true}, want.Generation)
+	self := store.Member{Replica: newReplicaID(), Cell: want.Cell, Voter: true}
+	err = replica.Recover(files.store(), self, want.Generation)
+	if errors.Is(err, replica.ErrIncomplete) {
+		return replica.Rescue(files.store(), files.guess(), self, want.Generation)
+	}
+	return err
 }
 
 func (v *volume) savePeers(peers []*blockpb.Peer) error {

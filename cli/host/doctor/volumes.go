@@ -1,8 +1,10 @@
 package doctor
 
 import (
+	"fmt"
 	"io/fs"
 	"regexp"
+	"strconv"
 	"strings"
 )
 
@@ -37,5 +39,26 @@ func (h Host) syncVolumes(add report) string {
 			"mount an ext4, XFS or Btrfs file system at "+h.Directory+"/blockd")
 	}
 
+	if h.sharesLegacyMemoryLimit() && h.lacksResourceCapability() {
+		add(Warn, "this container has a memory limit in cgroup v1 and no CAP_SYS_RESOURCE, so a synchronous volume can hang "+
+			"when memory is short", "grant the capability, use cgroup v2, or remove the limit")
+	}
+
 	return "FUSE, loop devices and e2fsprogs are present"
+}
+
+// sharesLegacyMemoryLimit reports whether one limit of cgroup v1 covers blockd and the workloads. Only there does reclaim make
+// any process wait for the writeback of any page. blockd would wait for itself, unless it could set PR_SET_IO_FLUSHER.
+func (h Host) sharesLegacyMemoryLimit() bool {
+	const unlimited = 1 << 62
+	limit, err := strconv.ParseUint(strings.TrimSpace(h.text("sys/fs/cgroup/memory/memory.limit_in_bytes")), 10, 64)
+	return err == nil && limit < unlimited
+}
+
+func (h Host) lacksResourceCapability() bool {
+	const sysResource = 1 << 24
+	var bounding uint64
+	_, rest, _ := strings.Cut(h.text("proc/self/status"), "CapBnd:")
+	_, err := fmt.Sscanf(rest, "%x", &bounding)
+	return err == nil && bounding&sysResource == 0
 }

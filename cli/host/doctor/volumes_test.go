@@ -16,3 +16,23 @@ func TestSyncVolumesAreCheckedOnlyWhereAllowed(t *testing.T) {
 		}
 	}
 }
+
+func TestASharedMemoryLimitNeedsAnIOFlusher(t *testing.T) {
+	const all, most, unlimited = "000001ffffffffff", "000001fffeffffff", "9223372036854771712"
+	for _, test := range []struct {
+		capabilities, limit string
+		warns               bool
+	}{{most, "1073741824", true}, {all, "1073741824", false}, {most, unlimited, false}, {most, "", false}} {
+		files := fstest.MapFS{
+			"mountd.policy":    {Data: []byte("sync_volumes true")},
+			"proc/self/status": {Data: []byte("CapEff:\t0\nCapBnd:\t" + test.capabilities + "\n")},
+			"sys/fs/cgroup/memory/memory.limit_in_bytes": {Data: []byte(test.limit + "\n")},
+		}
+
+		warns := false
+		Host{Files: files, MountPolicy: "/mountd.policy"}.syncVolumes(func(level, _, _ string) { warns = warns || level == Warn })
+		if warns != test.warns {
+			t.Errorf("%+v: got a warning: %v", test, warns)
+		}
+	}
+}

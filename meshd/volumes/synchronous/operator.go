@@ -83,6 +83,8 @@ func (g *group) promote(epoch uint64) error {
 		return fmt.Errorf("this cell's copy of volume %s is damaged, and the others can elect an owner without any loss", g.name)
 	case g.triage.canRescue():
 		g.triage.forceRecovery()
+	case g.hasCurrent() && isMixed(g.reports[g.self]) && !g.local.HasLeader && !g.triage.canElect():
+		g.triage.forceRecovery()
 	case !g.hasCurrent() || !g.local.Complete || g.local.Damaged:
 		return fmt.Errorf("this cell has no complete copy of volume %s", g.name)
 	case g.local.HasLeader:

@@ -40,6 +40,12 @@ func (t triage) canRescue() bool {
 	return t.local.GetRescuable() && identityOf(t.reports[t.self].GetStatus()) == t.current()
 }
 
+// isMixed reports whether a working replica has had the whole volume, and has since copied only a part of a newer state.
+func isMixed(report *blockpb.Report) bool {
+	s := report.GetStatus()
+	return works(report) && s.Formatted && s.Size > 0 && !s.Complete
+}
+
 // canElect reports whether the replicas that are up can have an owner without losing a write.
 func (t triage) canElect() bool {
 	return t.hasMajority() && slices.ContainsFunc(t.members(), t.couldLead)
@@ -47,7 +53,7 @@ func (t triage) canElect() bool {
 
 // recoveryHint says how to get back a volume whose replicas cannot elect an owner. The steps that lose nothing come first.
 func (t triage) recoveryHint() string {
-	var hasFailingDisk, hasMissingCell, canPromote bool
+	var hasFailingDisk, hasMissingCell, canPromote, hasMixture bool
 	for _, cell := range t.replicas() {
 		report := t.reports[cell]
 		switch s := report.Status; {
@@ -55,6 +61,8 @@ func (t triage) recoveryHint() string {
 			hasMissingCell = true
 		case s.Rescuable || (works(report) && s.Complete):
 			canPromote = true
+		case isMixed(report):
+			hasMixture = true
 		case !s.Damaged && s.Problem != "":
 			hasFailingDisk = true
 		}
@@ -69,6 +77,9 @@ func (t triage) recoveryHint() string {
 	}
 	if canPromote {
 		return hint + "accept a possible loss with `colloid volume promote " + t.name + "`"
+	}
+	if hasMixture {
+		return hint + t.salvageHint() + "; `colloid volume promote " + t.name + "` would continue from a mixture of old and new data"
 	}
 	return hint + t.salvageHint()
 }
@@ -86,6 +97,8 @@ func (t triage) failureHint(s *blockpb.Status) string {
 		return "check that host's disk; the replica is rebuilt from the others"
 	case s.Damaged:
 		return "keep its files, which may be the last copy; it is rebuilt once the volume has an owner"
+	case s.Starved:
+		return "free space on that host; the replica then catches up by itself"
 	case s.Closed:
 		return "check that host's disk; the replica resumes by itself once the disk works"
 	}

@@ -151,7 +151,11 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 		hint = "bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"
 	}
 
-	if l := r.leaderReport().GetStatus().GetLaggard(); l != nil {
+	isStarved := func(m *blockpb.Member) bool { return r.isUp(m) && r.reports[wire.CellID(m.Cell)].Status.Starved }
+	if i := slices.IndexFunc(members, isStarved); i >= 0 {
+		text += fmt.Sprintf("; the disk of cell %v is full, and a failover that needs its replica would wait", wire.CellID(members[i].Cell))
+		hint = "free space on that host, or add a cell"
+	} else if l := r.leaderReport().GetStatus().GetLaggard(); l != nil {
 		text += "; " + r.describeLaggard(l)
 		hint = "if it does not catch up, check that host's network link and disk, or drain it"
 	}

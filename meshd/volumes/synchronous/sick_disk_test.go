@@ -131,6 +131,29 @@ func TestStatusNamesAFollowerThatFallsBehind(t *testing.T) {
 	}
 }
 
+func TestAFullFollowerIsNamedBeforeAndDuringAFailover(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(2)
+	leader := c.status(2, 2, 1, 2, 3)
+	leader.Laggard = &blockpb.Laggard{Cell: 3, BacklogMib: 15, RateKib: 2048}
+	c.report(2, leader, 1, 2, 3)
+	full := c.status(3, 2, 1, 2, 3)
+	full.Starved = true
+	c.report(3, full)
+	c.wait(time.Second)
+
+	name := wire.CellID(3).String()
+	if alarm := c.alarm(api.AlarmVolumeDegraded); !strings.Contains(alarm.Text, name+" is full") || strings.Contains(alarm.Text, "take about") {
+		t.Errorf("before the failover, got %+v", alarm)
+	}
+
+	c.kill(2)
+	c.wait(time.Second)
+	if alarm := c.alarm(api.AlarmVolumeUnavailable); !strings.Contains(alarm.Text, name) || !strings.Contains(alarm.Hint, "free space") {
+		t.Errorf("during the failover, got %+v", alarm)
+	}
+}
+
 // damaged describes the stopped replica on a cell.
 func damaged(id wire.CellID, isRescuable bool) *blockpb.Status {
 	return &blockpb.Status{Group: testGroup, Volume: testVolume, Replica: 100 + uint64(id), Damaged: true, Closed: true,
@@ -168,13 +191,16 @@ func (c *cell) promote() (response controller.Response) {
 	return response
 }
 
-func TestADamagedReplicaIsNotPromotedIfTheOthersCanElectAnOwner(t *testing.T) {
-	c := newCell(t, 3)
-	c.settle(1)
-	c.c.HelperStatus(damaged(1, true))
-	c.wait(time.Second)
-	if response := c.promote(); c.command.Action == blockpb.Action_ACTION_RECOVER || response.Text == "" {
-		t.Fatalf("got %+v and %v", response, c.command)
+func TestAFlawedReplicaIsNotPromotedIfTheOthersCanElectAnOwner(t *testing.T) {
+	copying := &blockpb.Status{Group: testGroup, Volume: testVolume, Replica: 101, Formatted: true, Size: 1 << 30}
+	for _, own := range []*blockpb.Status{damaged(1, true), copying} {
+		c := newCell(t, 3)
+		c.settle(2)
+		c.c.HelperStatus(own)
+		c.wait(time.Second)
+		if response := c.promote(); c.command.Action == blockpb.Action_ACTION_RECOVER || response.Text == "" {
+			t.Errorf("%v: got %+v and %v", own, response, c.command)
+		}
 	}
 }
 
@@ -182,7 +208,7 @@ func TestADamagedReplicaIsNotPromotedIfTheOthersCanElectAnOwner(t *testing.T) {
 func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
 	const bringBack, repair, promote, export = "bring the missing", "returns by itself", "volume promote", "blockd export"
 	closed := &blockpb.Status{Group: testGroup, Volume: testVolume, Closed: true, Formatted: true, Problem: "input/output error"}
-	copying := &blockpb.Status{Group: testGroup, Volume: testVolume, Formatted: true}
+	copying := &blockpb.Status{Group: testGroup, Volume: testVolume, Formatted: true, Size: 1 << 30}
 	nameless := &blockpb.Status{Group: testGroup, Damaged: true, Closed: true, Rescuable: true, Problem: "no checkpoint"}
 
 	for name, test := range map[string]struct {
@@ -194,7 +220,8 @@ func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
 		"it has lost its name":      {nameless, damaged(2, false), []string{promote}},
 		"all are beyond rescue":     {damaged(1, false), damaged(2, false), []string{export}},
 		"all disks fail":            {closed, closed, []string{repair, export}},
-		"the last one is in a copy": {copying, nil, []string{bringBack, export}},
+		"the last one is in a copy": {copying, nil, []string{bringBack, export, promote}},
+		"the last one is new":       {&blockpb.Status{Group: testGroup, Volume: testVolume}, nil, []string{bringBack, export}},
 	} {
 		c := newCell(t, 3)
 		c.settle(1)

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
@@ -50,7 +51,7 @@ func (r reporter) reportSpace() {
 
 // reportHosts names the hosts that a volume has outgrown, or soon will. It reports whether there are any.
 func (r reporter) reportHosts(owner *blockpb.Status) (isShort bool) {
-	const hint = "delete files, or free space on that host; `colloid volume df` shows what takes it"
+	const hint = "delete files, or free space on that host: " + diskbudget.VolumesRule + "; `colloid volume df` shows what takes it"
 	if cell := wire.CellID(owner.GetShortCell()); cell != 0 {
 		text := "it cannot grow, because "
 		if !owner.Formatted {
@@ -77,6 +78,30 @@ func (r reporter) reportHosts(owner *blockpb.Status) (isShort bool) {
 	}
 
 	return isShort
+}
+
+// starvedVoter returns a full host that keeps the remaining voters from starting a new owner, or 0. Its replica still votes,
+// but an owner serves only once a majority has stored its first entry.
+func (g *group) starvedVoter() (starved wire.CellID) {
+	voters, able := countVoters(g.members()), 0
+	if g.leaderReport() != nil || g.countVotersUp() == voters {
+		return 0
+	}
+
+	for _, m := range g.members() {
+		switch cell := wire.CellID(m.Cell); {
+		case !m.Voter || !g.isUp(m):
+		case g.reports[cell].Status.Starved:
+			starved = cell
+		default:
+			able++
+		}
+	}
+
+	if able > voters/2 {
+		return 0
+	}
+	return starved
 }
 
 func (g *group) describeShortage(cell wire.CellID) string {

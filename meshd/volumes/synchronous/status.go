@@ -200,9 +200,13 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	}
 
 	replica.Damaged = s.Damaged
-	isLastResort := s.Rescuable && !r.triage.canElect()
+	replica.Mixed = isMixed(r.reports[cell])
+	isLastResort := (s.Rescuable || replica.Mixed) && !r.triage.canElect()
 	replica.HasData = (s.Complete && s.Formatted) || isLastResort
-	if replica.HasData {
+	switch {
+	case replica.HasData && replica.Mixed:
+		replica.Head.Number = 1 // below that of any other replica
+	case replica.HasData:
 		replica.Head = api.VolumeSnapshot{Epoch: s.LastTerm, Number: max(1, s.LastIndex)}
 	}
 
@@ -331,6 +335,9 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", r.triage.recoveryHint()
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
 		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
+	case r.starvedVoter() != 0:
+		return fmt.Sprintf("its failover needs the replica on cell %v, whose disk is full", r.starvedVoter()),
+			"free space on that host, or bring the missing cells back; neither loses any data"
 	}
 
 	return "", ""

@@ -390,10 +390,13 @@ func (r *Replica) write(batch *store.Batch) {
 }
 
 // isCheckpointDue reports whether a checkpoint would free a quarter of the log, save a good part of a copy, or record
-// that damage has appeared or is gone.
+// that a copy has ended, or that damage has appeared or is gone.
 func (r *Replica) isCheckpointDue() bool {
 	logSize := r.store.Identity().LogSize
 	if r.copy != nil && r.copy.unsaved >= logSize/8 {
+		return true
+	}
+	if r.store.MixedUntil != mixedUnknown && r.store.SavedMixedUntil() == mixedUnknown {
 		return true
 	}
 	return r.store.Reclaimable() >= logSize/4 || r.store.Health != r.store.SavedHealth()
@@ -786,8 +789,8 @@ func (r *Replica) Status() Status {
 	return s
 }
 
-// ErrIncomplete is returned by Recover and Rescue for a replica that was in the middle of a copy.
-var ErrIncomplete = errors.New("this replica was still copying the volume, so its data is unusable")
+// ErrIncomplete is returned by Recover for a replica that was in the middle of a copy, and by Rescue if that was its first.
+var ErrIncomplete = errors.New("this replica was still copying the volume")
 
 // Recover makes a closed replica the only member of a new generation of its volume. It keeps all the entries that the
 // replica has, and loses those that only other replicas have.

@@ -179,14 +179,47 @@ func TestACopyEndsAnUnfinishedScrub(t *testing.T) {
 	}
 }
 
-func TestRecoverRefusesAPartialCopy(t *testing.T) {
+func TestOnlyARescueAcceptsAPartialCopy(t *testing.T) {
+	const copiedAt = 90
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	r.store.WriteImage(sectorOf("copied"), 0, copiedAt)
+	r.beginCopy(1, 1, 100)
+	r.Tick()
+	settle()
+
+	self := store.Member{Replica: 7, Voter: true}
+	if err := Recover(disk.Files(), self, 1); err != ErrIncomplete {
+		t.Fatalf("got %v, want %v", err, ErrIncomplete)
+	}
+	if err := Rescue(disk.Files(), Guess{}, self, 1); err != nil {
+		t.Fatal(err)
+	}
+
+	r, settle = openFollower(t, disk)
+	if s := r.Status(); !s.Complete || s.State.Index <= copiedAt {
+		t.Fatalf("complete: %v at index %d; want a complete image beyond index %d", s.Complete, s.State.Index, copiedAt)
+	}
+
+	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
+	settle()
+	data := make([]byte, sectorSize)
+	if err := readDevice(device, data, 0); err != nil || !bytes.Equal(data, sectorOf("copied")) {
+		t.Fatalf("got %.10q, %v", data, err)
+	}
+}
+
+func TestAReplicaThatTurnsOutToNeedNoCopyCanBeRecovered(t *testing.T) {
 	disk := newFollowerDisk(t)
 	r, settle := openFollower(t, disk)
 	r.beginCopy(1, 1, 100)
 	r.Tick()
 	settle()
-	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != ErrIncomplete {
-		t.Fatalf("got %v, want %v", err, ErrIncomplete)
+
+	r.Receive(appendMessage(pb.EntryNormal, nil))
+	settle()
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil || !r.Status().Complete {
+		t.Fatalf("complete: %v; got %v", r.Status().Complete, err)
 	}
 }
 

@@ -60,14 +60,14 @@ func inspect(files store.Files, guess Guess) (s *store.Store, remains Remains, e
 	return s, remains, err
 }
 
-// Rescue is like Recover for a damaged replica. It applies the entries that can be read, so the result may lack writes from
-// before others that it has.
+// Rescue is like Recover for a replica that is damaged or was catching up. It applies the entries that can be read, so the
+// result may lack writes from before others that it has.
 func Rescue(files store.Files, guess Guess, self store.Member, generation uint64) error {
 	s, remains, err := inspect(files, guess)
 	if err != nil {
 		return err
 	}
-	if remains.IsMixed {
+	if remains.State.Index == 0 {
 		return ErrIncomplete
 	}
 	if err := s.AdoptExtents(); err != nil {

@@ -126,6 +126,14 @@ func (t *extentTable) value(extent int64) uint64 {
 func (t *extentTable) get(extent int64) uint64 { return t.value(extent) &^ emptyMark }
 func (t *extentTable) has(extent int64) bool   { return isAllocated(t.value(extent)) }
 
+// newest returns the highest index of any extent.
+func (t *extentTable) newest() (index uint64) {
+	for extent := range t.count {
+		index = max(index, t.get(extent))
+	}
+	return index
+}
+
 // set changes the table in memory.
 func (t *extentTable) set(extent int64, value uint64) {
 	number := extent / extentsPerRegion

@@ -398,6 +398,9 @@ func (s *Store) FinishCheckpoint(c *Checkpoint) {
 // SavedHealth returns the Health in the last completed checkpoint.
 func (s *Store) SavedHealth() Health { return s.durable.Health }
 
+// SavedMixedUntil returns the MixedUntil in the last completed checkpoint.
+func (s *Store) SavedMixedUntil() uint64 { return s.durable.MixedUntil }
+
 // Fork turns the replica into the only member of a new generation of its volume, with the applied state. The store
 // must not be used afterwards.
 func (s *Store) Fork(self Member, generation uint64) error {
@@ -414,7 +417,11 @@ func (s *Store) Fork(self Member, generation uint64) error {
 	content.Copied = CopyProgress{}
 	content.Position = s.log.head
 	content.Oldest = s.log.session
-	content.State.Index++
+	content.MixedUntil = 0
+
+	// A copy, or an entry that is now missing, may have marked extents beyond the end of the log. A later write must still
+	// raise their indexes, or a snapshot would take them for unchanged.
+	content.State.Index = max(content.State.Index, s.extents.newest()) + 1
 	content.State.Term = content.Term
 	content.State.Members = []Member{self}
 	content.State.MembersIndex = content.State.Index
