@@ -6,13 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
 )
 
@@ -67,9 +70,12 @@ func TestAHostShutsDownWhileItsVolumeHasNoMajority(t *testing.T) {
 		return
 	}
 
-	f := startOnDisks(t, cluster.Options{PolicyLines: allowsShell}, "blockd", "600M", "600M", "600M")
-	f.applyText(`stateful db { process /usr/bin/dash; args -c "exec dd if=/dev/zero of=data/marker bs=512 oflag=dsync"
-		stop_grace 1s; replication sync; volume data /data }`)
+	c := startContainersOn(t, nil, nil, syncHelpers...)
+	f := &syncCounter{volumeFixture{fixture: c.fixture}, watch(t, c.Cluster)}
+	f.allow()
+	c.registry.Push(t, "box:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{}))
+	f.applyText(`stateful db { image %s; command sh -c "while :; do date >/data/marker; sync /data/marker; done"
+		stop_grace 1s; replication sync; volume data /data }`, c.in("box:1"))
 	f.served(f.Running(), "ok")
 	f.wait("a write", func(context.Context) error {
 		_, err := os.Stat(f.markerPath())
@@ -79,7 +85,7 @@ func TestAHostShutsDownWhileItsVolumeHasNoMajority(t *testing.T) {
 	for _, cell := range f.others() {
 		f.must(cell.PowerOff())
 	}
-	f.awaitBlocked("dd", 0)
+	f.awaitOutput(f.owner, "paused its workloads", "events")
 	f.shutDownHost(f.owner)
 }
 

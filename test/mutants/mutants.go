@@ -248,6 +248,12 @@ var mutants = []mutant{
 		suite: suite{"volumed/blockd/replica", "TestAReplicaThatTurnsOutToNeedNoCopy"},
 	},
 	{
+		name:  "sick-stalled-mount-holds-up-a-shutdown",
+		file:  "volumed/mountd/holder.go",
+		edits: []edit{{"k.users.areStranded()", "false"}},
+		suite: suite{"volumed/mountd", "TestAStalledMountIsKeptOnly"},
+	},
+	{
 		name:  "sick-slow-owner-stays",
 		file:  "meshd/volumes/synchronous/leader.go",
 		edits: []edit{{"!hasOtherReason && !l.isFleeing", "!hasOtherReason"}},

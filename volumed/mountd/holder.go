@@ -238,7 +238,7 @@ func (k *keeper) checkAbort() error {
 		return fmt.Errorf("aborted the mount, because it was still busy %v after a request to stop", releaseTimeout)
 	case k.conn.UnixConn == nil && stalled > blockdTimeout:
 		return fmt.Errorf("aborted the mount, because blockd was away for %v", blockdTimeout)
-	case stalled > quorumTimeout || (stalled > unmountTimeout && (k.closing || k.users.areDying())):
+	case stalled > quorumTimeout || (stalled > unmountTimeout && (k.closing || k.users.areStranded())):
 		return errors.New("aborted the mount, because a majority of the replicas did not answer")
 	}
 

@@ -72,22 +72,18 @@ func (u *users) unused() bool {
 	return len(u.shims) == 0 && !u.reserved
 }
 
-// areDying reports whether the mount has workloads, and all of them have been killed. A process that waits for the mount
-// cannot finish dying, and would hold up a shutdown.
-func (u *users) areDying() (found bool) {
+// areStranded reports whether the mount has users, but no workload that could continue. A killed process that waits for the
+// mount cannot die, and runnerd cannot end a flush. Either would hold up a shutdown.
+func (u *users) areStranded() bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
 
 	for _, each := range u.shims {
-		if each.pid == 0 {
-			continue
-		}
-		if !isDying(each.pid) {
+		if each.pid != 0 && !isDying(each.pid) {
 			return false
 		}
-		found = true
 	}
-	return found
+	return len(u.shims) > 0
 }
 
 // isDying reports whether a process is gone, has given up its memory, or has a pending SIGKILL. See proc_pid_status(5).
