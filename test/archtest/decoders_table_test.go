@@ -31,6 +31,7 @@ var unfuzzed = map[string]string{
 	"volumed/mountd stepDiscard":               "reads an argument from its own program",
 	"volumed/replica BlockFile.scannerOf":      delegatesTo + "NewBlockCache",
 	"volumed/mountd hasErrors":                 "only compares the text with a constant",
+	"volumed/mountd isDying":                   "reads a number from the kernel",
 	"volumed/mountd keeper.isTrimDue":          "only compares the text with an earlier one",
 	"volumed/mountd trimmer.advance":           "reads the output of its own program",
 	"meshd/volumes/volumestest idle.Receive":   "is a test double that ignores its input",
@@ -85,8 +86,9 @@ var unfuzzed = map[string]string{
 	"cli/client/ssh Destination.UnmarshalText": delegatesTo + "ParseDestination",
 	"cli/client/relay Server.receiveUpload":    "passes its input to compress/flate",
 
-	"cli/host/doctor Readable":     "reads numeric IDs from the user database",
-	"cli/host/doctor unitFindings": "compares columns of systemctl output as text",
+	"cli/host/doctor Readable":                     "reads numeric IDs from the user database",
+	"cli/host/doctor unitFindings":                 "compares columns of systemctl output as text",
+	"cli/host/doctor Host.lacksResourceCapability": "reads a number from the kernel",
 
 	"bpfd Daemon.Handle":                         "decodes protobuf and passes the result to admit, which is fuzzed",
 	"bpfd network.restore":                       "decodes protobuf and passes the result to admit, which is fuzzed",

@@ -82,16 +82,16 @@ func (r reporter) reportHosts(owner *blockpb.Status) (isShort bool) {
 
 // starvedVoter returns a full host that keeps the remaining voters from starting a new owner, or 0. Its replica still votes,
 // but an owner serves only once a majority has stored its first entry.
-func (g *group) starvedVoter() (starved wire.CellID) {
-	voters, able := countVoters(g.members()), 0
-	if g.leaderReport() != nil || g.countVotersUp() == voters {
+func (r reporter) starvedVoter() (starved wire.CellID) {
+	voters, able := countVoters(r.members()), 0
+	if r.leaderReport() != nil || r.countVotersUp() == voters {
 		return 0
 	}
 
-	for _, m := range g.members() {
+	for _, m := range r.members() {
 		switch cell := wire.CellID(m.Cell); {
-		case !m.Voter || !g.isUp(m):
-		case g.reports[cell].Status.Starved:
+		case !m.Voter || !r.isUp(m):
+		case r.reports[cell].Status.Starved:
 			starved = cell
 		default:
 			able++
