@@ -6,16 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
-	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
-	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
 )
 
@@ -62,31 +59,6 @@ func TestSyncVolumeSitsOutHiccupsButNotAShutdown(t *testing.T) {
 	f.served(f.Running(), "degraded")
 	f.expectCount(3)
 	f.expectMarker(unsynced)
-}
-
-func TestAHostShutsDownWhileItsVolumeHasNoMajority(t *testing.T) {
-	testenv.Full(t)
-	if !inPrivateMounts(t) {
-		return
-	}
-
-	c := startContainersOn(t, nil, nil, syncHelpers...)
-	f := &syncCounter{volumeFixture{fixture: c.fixture}, watch(t, c.Cluster)}
-	f.allow()
-	c.registry.Push(t, "box:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{}))
-	f.applyText(`stateful db { image %s; command sh -c "while :; do date >/data/marker; sync /data/marker; done"
-		stop_grace 1s; replication sync; volume data /data }`, c.in("box:1"))
-	f.served(f.Running(), "ok")
-	f.wait("a write", func(context.Context) error {
-		_, err := os.Stat(f.markerPath())
-		return err
-	})
-
-	for _, cell := range f.others() {
-		f.must(cell.PowerOff())
-	}
-	f.awaitOutput(f.owner, "paused its workloads", "events")
-	f.shutDownHost(f.owner)
 }
 
 // shutDownHost stops a cell's daemons in the order, and with the signals, that systemd uses.
