@@ -87,11 +87,12 @@ func addCommands(root *cobra.Command, a *client.App) {
 	)
 
 	addGroup(root, "Deploy",
-		workloads.ApplyCommand(a),
+		workloads.ApplyCommand(a, backups.FindState),
 		workloads.DiffCommand(a),
 		workloads.ConvertCommand(a),
 		workloads.ReleasesCommand(a),
 		workloads.RollbackCommand(a),
+		backups.RestoreCommand(a),
 		workloads.ScaleCommand(a),
 		workloads.StopCommand(a),
 		workloads.StartCommand(a),
@@ -121,7 +122,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 
 	addGroup(root, "Manage",
 		noun(cellsCommand(a)),
-		noun(volumes.Command(a)),
+		noun(backups.ExtendVolumeRestore(a, volumes.Command(a))),
 		noun(imagesCommand(a)),
 		noun(backups.Command(a)),
 		noun(networkCommand(a)),

@@ -38,6 +38,7 @@ var signingCommands = map[string][]string{
 		"apply -f edited.colloid", "apply -f volume.colloid", "scale idle=1; apply -f loaded.colloid",
 	},
 	"rollback":     {"! rollback shop --yes --remove-orphans"},
+	"restore":      {"restore saved --yes --wait=false"},
 	"scale":        {"scale shop-web=3 held=2", "@ scale shop-web=3"},
 	"stop":         {"stop blog"},
 	"start":        {"start idle"},
@@ -77,7 +78,6 @@ var signingCommands = map[string][]string{
 	"volumes resolve":     {"volumes resolve db --discard bb --timeout 1ns"},
 	"volumes convert":     {"volumes convert db sync --timeout 1ns"},
 	"volumes fsck":        {"volumes fsck synced --repair --timeout 1ns"},
-	"backups restore":     {"backups restore saved --yes --wait=false"},
 
 	"cluster control init":    {"resolve torn --take 1; cluster control init host4 --root-key root.key"},
 	"cluster control add":     {"@ cluster control add host4 --root-key root.key"},
@@ -380,6 +380,7 @@ func (l *laptop) describe(s *trust.Statement, all []*trust.Statement) string {
 	if spec, err := workload.Decode(s.Value); err == nil {
 		spec.Client = ""
 		spec.ConversionID = 0
+		spec.RestoreID, spec.Restore.Run, spec.Restore.Plan = 0, 0, [32]byte{}
 		value = fmt.Sprintf("%+v", *spec)
 	} else if s.Subject == trust.SubjectRoster {
 		value = planeDigest.ReplaceAllString(value, "") // it covers a nonce

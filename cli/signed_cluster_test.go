@@ -532,7 +532,7 @@ func (c *signedCluster) keepSecrets(host string, payload []byte) ([]byte, error)
 func (c *signedCluster) recordRelease(host string, payload []byte) ([]byte, error) {
 	var release api.Release
 	_ = json.Unmarshal(payload, &release)
-	if len(release.Revisions) == 0 {
+	if len(release.Revisions) == 0 || len(release.RestorePlan) > 0 {
 		return nil, nil
 	}
 

@@ -98,8 +98,12 @@ func (d *definition) isPartOf(release api.Release) bool {
 // if the later release has taken over everywhere, or if the earlier one might no longer work.
 func planReturn(definitions []*definition, earlier map[string]*workload.Spec) map[string]*workload.Spec {
 	for key := range earlier {
-		if !slices.ContainsFunc(definitions, func(d *definition) bool { return d.Key == key }) {
+		at := slices.IndexFunc(definitions, func(d *definition) bool { return d.Key == key })
+		if at < 0 {
 			return nil // the earlier code may need a service that was removed
+		}
+		if earlier[key].RestoreID < definitions[at].applied.RestoreID {
+			return nil // it belongs to data that has been replaced
 		}
 	}
 

@@ -36,6 +36,7 @@ func TestAPartialReleaseIsSavedAsTheOneBefore(t *testing.T) {
 			extra.status.State = api.WorkloadEnded
 		}, false},
 		"new code has had a volume": {func(web, _, _ *definition) { web.spec.Volumes = []workload.Volume{{Name: "d", MountPath: "/d"}} }, false},
+		"the data was restored":     {func(web, _, _ *definition) { web.applied.RestoreID = 1 }, false},
 		"a service was removed":     {func(web, _, _ *definition) { web.Key = "renamed" }, false},
 	} {
 		define := func(key, serving string) *definition {

@@ -41,6 +41,10 @@ func (d *definition) useServing(client *api.Client, status *api.Status) error {
 
 // isServing reports whether the last good revision serves in place of the applied one.
 func isServing(w *api.WorkloadStatus, good, applied *workload.Spec) bool {
+	if good.RestoreID < applied.RestoreID {
+		return false // it belongs to data that has been replaced
+	}
+
 	version := fmt.Sprintf("%016x", good.InstanceDigest())
 	if w.Digest == version {
 		return w.Desired != "" // it was rolled back

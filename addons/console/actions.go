@@ -28,7 +28,7 @@ type action struct {
 	Replicas *uint16  `json:"replicas"` // scale
 	Take     int      `json:"take"`     // resolve: the value to keep, from 1
 	Digest   string   `json:"digest"`   // resolve: the values that were shown; rollback: the ID of the release
-	Source   string   `json:"source"`   // restore: the ID of the snapshot or backup
+	Source   string   `json:"source"`   // restore: the ID of the snapshot or backup, or the time for a project
 }
 
 func parseAction(body io.Reader) (a action, err error) {
@@ -58,6 +58,14 @@ func (a action) invocation() (invocation, error) {
 		return slow("rollback", "--yes", "--", a.Target, a.Digest)
 	case a.Name == "preview-rollback" && a.Digest != "":
 		return quick("rollback", "--dry-run", "--", a.Target, a.Digest)
+	case a.Name == "rollback-with-data" && a.Digest != "":
+		return slow("rollback", "--with-data", "--yes", "--", a.Target, a.Digest)
+	case a.Name == "preview-rollback-with-data" && a.Digest != "":
+		return slow("rollback", "--with-data", "--dry-run", "--", a.Target, a.Digest)
+	case a.Name == "restore-project":
+		return slow("restore", "--yes", "--wait=false", "--at="+a.Source, "--", a.Target)
+	case a.Name == "preview-restore-project":
+		return slow("restore", "--dry-run", "--at="+a.Source, "--", a.Target)
 	case a.Name == "drain":
 		return quick("cells", "drain", "--timeout=0", "--", a.Target)
 	case a.Name == "approve":
@@ -74,7 +82,7 @@ func (a action) invocation() (invocation, error) {
 	case a.Name == "backup":
 		return slow("backup", "now")
 	case a.Name == "restore-backup":
-		return slow("backup", "restore", "--yes", "--volume", "--from="+a.Source, "--", a.Target)
+		return slow("volume", "restore", "--yes", "--from="+a.Source, "--", a.Target)
 	}
 
 	return invocation{}, fmt.Errorf("action %.40q is unknown or incomplete", a.Name)
@@ -116,7 +124,7 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 	// Closing the page must not interrupt a change.
 	output, notes, err := s.run(context.WithoutCancel(r.Context()), command)
 	slog.Info("action", "command", strings.Join(command.arguments, " "), "client", r.RemoteAddr, "ok", err == nil)
-	if command.arguments[0] == "rollback" { // it prints a diff
+	if command.arguments[0] == "rollback" || command.arguments[0] == "restore" { // they print a diff
 		output = maskDefinition(output)
 	}
 	if err != nil {

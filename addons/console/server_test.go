@@ -107,13 +107,14 @@ func TestReadOnlySessionCannotDeploy(t *testing.T) {
 // A request must not be able to add flags such as --from-file, which would read the user's files.
 func FuzzActionArguments(f *testing.F) {
 	for _, name := range strings.Fields(`scale restart rollback preview-rollback drain uncordon approve resolve stop start delete run
-		snapshot restore-snapshot backup restore-backup`) {
+		snapshot restore-snapshot backup restore-backup rollback-with-data preview-rollback-with-data restore-project preview-restore-project`) {
 		f.Add([]byte(`{"name":"` + name + `","target":"--socket=x","digest":"--from-file=x","replicas":1,` +
 			`"targets":["--file=x"],"source":"--file=x","replica":"--socket=x","command":["--user=0"]}`))
 	}
 
 	allowed := strings.Fields(`scale restart rollback --dry-run drain uncordon cells approve resolve stop start delete run volume
-		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --framed --yes --from --volume`)
+		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --framed --yes --from
+		--with-data --at --wait`)
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, _ := parseAction(strings.NewReader(string(body)))
 		command, _ := a.invocation()

@@ -26,23 +26,22 @@ const (
 	// signatureTimeout is how long an operator's signature may take to reach the unit's cell.
 	signatureTimeout = 30 * time.Second
 	// startTimeout is how long a unit may take to start and report after its policy was written.
-	startTimeout    = 5 * time.Second
-	withdrawTimeout = 10 * time.Second
-	pollInterval    = 200 * time.Millisecond
+	startTimeout = 5 * time.Second
+	pollInterval = 200 * time.Millisecond
 )
 
 // Command returns `colloid backup`.
 func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "backups",
-		Short: "List, make and restore off-site backups",
+		Short: "List and make off-site backups",
 		Long: `A host that has a destination in /etc/colloid/backup.policy backs up all volumes and workloads, including their
-secrets, on a schedule. These commands work through any cell.`,
-		Example: "  colloid backup ls\n  colloid backup restore shop",
+secrets, on a schedule. These commands work through any cell. To use a backup, see "colloid restore".`,
+		Example: "  colloid backup ls\n  colloid backup now",
 		Args:    cobra.NoArgs,
 	}
 
-	command.AddCommand(listCommand(a), nowCommand(a), restoreCommand(a))
+	command.AddCommand(listCommand(a), nowCommand(a))
 	return command
 }
 
@@ -59,15 +58,10 @@ type unit struct {
 func onUnit(a *client.App, command *cobra.Command, run func(u *unit, arguments []string) error) *cobra.Command {
 	cell := command.Flags().String("cell", "", "use the destination of this `CELL` (default: the local one, if it has any)")
 	command.RunE = func(command *cobra.Command, arguments []string) error {
-		return a.With(func(s *client.Session) (err error) {
-			u := &unit{ctx: command.Context(), session: s, isNamed: *cell != ""}
-			u.status, err = awaitUnits(u.ctx, s)
+		return a.With(func(s *client.Session) error {
+			u, err := findUnit(command.Context(), s, *cell)
 			if err != nil {
 				return err
-			}
-			u.BackupHost, err = chooseHost(u.status, *cell)
-			if err != nil {
-				return exit.Errorf(exit.Failed, "%w", err)
 			}
 			return run(u, arguments)
 		})

@@ -14,7 +14,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// target is what to restore. The zero value selects everything.
+// target is the part of a backup that a name selects.
 type target struct{ project, volume string }
 
 // targetIn interprets a name as a project, a volume such as db-0, or a group with one volume. It returns the zero value
@@ -102,106 +102,124 @@ func decodeDefinition(saved api.BackupDefinition) (d workloads.Definition, err e
 
 // cluster is the present state that a restore depends on.
 type cluster struct {
-	volumes map[string]bool
-	// workloads holds the keys, by name, of those that exist. Workloads that an interrupted restore has left do not count.
-	workloads map[string]string
-	// interrupted has the volume groups, without their slots, of those that it has left.
-	interrupted map[string]bool
+	volumes   map[string]bool
+	workloads map[string]*workload.Spec // by key
 }
 
-// plan lists the changes of one restore.
+// keyOf returns the key of the workload with a name, or "".
+func (c cluster) keyOf(name string) string {
+	for key := range c.workloads {
+		if client.NameOf(key) == name {
+			return key
+		}
+	}
+	return ""
+}
+
+func (c cluster) keysOf(project string) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.workloads)), func(key string) bool {
+		spec := c.workloads[key]
+		return spec.ProjectName(key) != project || spec.Client != ""
+	})
+}
+
+func (c cluster) hasProject(project string) bool { return len(c.keysOf(project)) > 0 }
+
+// plan divides a restore among the projects.
 type plan struct {
-	create  []workloads.Definition
-	kept    []string // keys of workloads that exist, and keep their present definitions
-	volumes []api.BackupVolume
-	// replaced names the elements of volumes that exist, and skipped those of the backup that no workload would use.
-	replaced, skipped []string
+	restorations []workloads.Restoration
+	warnings     []string
 	// images has a workload for each file of the backup that holds a pushed image.
 	images map[string]*workload.Spec
-	// behind names, by project, the elements of create that are from an earlier release than the others.
-	behind map[string][]string
 }
 
-// makePlan decides how to restore a target. Workloads that exist are never changed. Volumes are replaced only if they
-// belong to the target; others are added if a workload that is created needs them.
-func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster) (*plan, error) {
-	p := &plan{images: map[string]*workload.Spec{}, behind: map[string][]string{}}
-	groups := map[string]bool{} // of the target's workloads
+// makePlan decides what one project, or each for "", gets from a backup that the unit of a cell reads.
+func makePlan(b api.Backup, cell string, saved []api.BackupDefinition, only string, now cluster) (*plan, error) {
+	p := &plan{images: map[string]*workload.Spec{}}
+	projects := map[string]*workloads.Restoration{}
+	users := map[string]*workload.Spec{} // of volumes
+	maps.Copy(users, now.workloads)
+
+	include := func(project string) *workloads.Restoration {
+		if projects[project] == nil {
+			state := stateOf(b, cell)
+			state.Volumes = map[string]workloads.VolumeState{}
+			projects[project] = &workloads.Restoration{Project: project, Summary: summaryOf(b.ID), State: state}
+		}
+		return projects[project]
+	}
+
+	behind := map[string][]string{} // by project, the workloads that are from an earlier release than the others
 	for _, s := range saved {
 		d, err := decodeDefinition(s)
 		if err != nil {
 			return nil, fmt.Errorf("the backup's definition of %.100q is invalid: %w", s.Key, err)
 		}
-		if !t.includes(d, now) {
+
+		project, name := d.Spec.ProjectName(d.Key), client.NameOf(d.Key)
+		if only != "" && project != only {
 			continue
 		}
-		if len(d.Spec.Volumes) > 0 {
-			groups[d.Spec.GroupName(d.Key)] = true
+
+		q := include(project)
+		q.State.Definitions = append(q.State.Definitions, s)
+		if s.Image != "" {
+			p.images[s.Image] = d.Spec
 		}
-
-		p.addImage(s.Image, d.Spec)
-
-		_, name, _ := workload.SplitKey(d.Key)
-		if key, exists := now.workloads[name]; exists {
-			p.kept = append(p.kept, key)
+		if users[d.Key] == nil || len(users[d.Key].Volumes) == 0 {
+			users[d.Key] = d.Spec
+		}
+		if now.keyOf(name) != "" {
 			continue
 		}
+
 		if err := checkRestorable(b, s, d, now); err != nil {
-			return nil, fmt.Errorf("%s cannot be restored from backup %s, because %w", client.NameOf(d.Key), b.ID, err)
+			return nil, fmt.Errorf("%s cannot be restored from backup %s, because %w", name, b.ID, err)
 		}
-
-		p.addWorkload(s, d)
-	}
-
-	for _, v := range b.Volumes {
-		group, _ := workload.SplitVolumeGroup(v.Name)
-		isInProject := t.project != "" && groups[group]
-		isTarget := t == target{} || t.volume == v.Name || isInProject
-		isCreated := len(p.usersOf(v.Name)) > 0
-
-		exists := now.volumes[v.Name]
-		switch {
-		case !workload.ValidVolumeGroup(v.Name):
-		case isTarget && exists:
-			p.replaced = append(p.replaced, v.Name)
-			p.volumes = append(p.volumes, v)
-		case isCreated && (!exists || now.interrupted[group]):
-			if exists {
-				p.replaced = append(p.replaced, v.Name)
-			}
-			p.volumes = append(p.volumes, v)
-		case isTarget:
-			p.skipped = append(p.skipped, v.Name)
+		q.Create = append(q.Create, d)
+		if s.Behind {
+			behind[project] = append(behind[project], name)
 		}
 	}
 
-	if t.volume != "" && len(p.skipped) > 0 {
-		return nil, fmt.Errorf("no workload uses volume %s: apply one with --await-import, and restore the volume then", t.volume)
+	// A volume that several projects share is replaced once.
+	all := stateOf(b, cell).Volumes
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		switch project := firstUser(users, name, only); {
+		case project != "":
+			include(project).State.Volumes[name] = all[name]
+		case only == "" && workload.ValidVolumeGroup(name):
+			p.warnings = append(p.warnings, "SKIP volume "+name+", which no workload uses; apply one with --await-import, "+
+				"and run `colloid volume restore` then")
+		}
+	}
+
+	if len(projects) == 0 && only != "" {
+		return nil, fmt.Errorf("backup %s has no project %.80q; for a single volume, use `colloid volume restore`", b.ID, only)
+	}
+
+	for _, project := range slices.Sorted(maps.Keys(projects)) {
+		p.restorations = append(p.restorations, *projects[project])
+		if names := behind[project]; len(names) > 0 {
+			p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, because its last one "+
+				"had not taken over %s; apply a version that works afterwards, or choose another backup with --from", project,
+				strings.Join(names, ", ")))
+		}
 	}
 
 	return p, nil
 }
 
-func (p *plan) addWorkload(saved api.BackupDefinition, d workloads.Definition) {
-	p.create = append(p.create, d)
-	if saved.Behind {
-		p.behind[d.Spec.Project] = append(p.behind[d.Spec.Project], client.NameOf(d.Key))
+// firstUser returns the first project that mounts a volume, or "". If only is not empty, it ignores all others.
+func firstUser(specs map[string]*workload.Spec, volume, only string) string {
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		project := specs[key].ProjectName(key)
+		isIncluded := only == "" || project == only
+		if isIncluded && workload.ValidVolumeGroup(volume) && specs[key].IsVolumeGroup(key, volume) {
+			return project
+		}
 	}
-}
-
-func (p *plan) addImage(file string, spec *workload.Spec) {
-	if file != "" {
-		p.images[file] = spec
-	}
-}
-
-// includes reports whether a workload belongs to the target. A volume needs its workloads only to come into being.
-func (t target) includes(d workloads.Definition, now cluster) bool {
-	if t.volume != "" {
-		group, _ := workload.SplitVolumeGroup(t.volume)
-		return d.Spec.IsVolumeGroup(d.Key, t.volume) && (!now.volumes[t.volume] || now.interrupted[group])
-	}
-	return t.project == "" || d.Spec.Project == t.project
+	return ""
 }
 
 // checkRestorable keeps a workload from starting without its secrets or its data.
@@ -215,103 +233,9 @@ func checkRestorable(b api.Backup, saved api.BackupDefinition, d workloads.Defin
 
 	for _, name := range b.Missing {
 		if d.Spec.IsVolumeGroup(d.Key, name) && !now.volumes[name] {
-			return fmt.Errorf("that lacks volume %s; restore that volume from an older backup first", name)
+			return fmt.Errorf("that lacks volume %s; restore the project from an older backup first", name)
 		}
 	}
 
 	return nil
-}
-
-// usersOf returns the workloads to create that mount a volume group.
-func (p *plan) usersOf(volume string) []workloads.Definition {
-	return slices.DeleteFunc(slices.Clone(p.create), func(d workloads.Definition) bool { return !d.Spec.IsVolumeGroup(d.Key, volume) })
-}
-
-// held returns versions of the workloads with volumes that make the cluster create those volumes, but do not start.
-func (p *plan) held() (held []workloads.Definition) {
-	for _, d := range p.create {
-		var slots uint16
-		for _, v := range p.volumes {
-			if _, slot := workload.SplitVolumeGroup(v.Name); d.Spec.IsVolumeGroup(d.Key, v.Name) {
-				slots = max(slots, slot+1)
-			}
-		}
-
-		if slots == 0 {
-			continue
-		}
-
-		// Stopped workloads and scheduled jobs would not ask for their volumes.
-		spec := *d.Spec
-		spec.Replicas = slots
-		spec.StoppedReplicas = 0
-		spec.Schedule = ""
-		spec.TimeZone = ""
-		spec.DependsOn = []workload.Dependency{{Name: workload.RestoreDependency}}
-
-		// This mark outlasts an apply that follows an interrupted restore.
-		spec.Volumes = slices.Clone(spec.Volumes)
-		for i := range spec.Volumes {
-			if v := &spec.Volumes[i]; v.Backing != workload.BackingHost {
-				v.AwaitData = slots
-				v.OnlyImport = true
-			}
-		}
-
-		d.Spec = &spec
-		held = append(held, d)
-	}
-
-	return held
-}
-
-// directoriesOf returns the volumes in a group that the workloads to create mount.
-func (p *plan) directoriesOf(group string) []string {
-	names := map[string]bool{}
-	for _, d := range p.usersOf(group) {
-		for _, v := range d.Spec.Volumes {
-			if v.Backing != workload.BackingHost {
-				names[v.Name] = true
-			}
-		}
-	}
-
-	return slices.Sorted(maps.Keys(names))
-}
-
-// describe returns one line for each change, and then the warnings.
-func (p *plan) describe() (lines []string) {
-	for _, v := range p.volumes {
-		if slices.Contains(p.replaced, v.Name) {
-			lines = append(lines, "REPLACE the data of volume "+v.Name+"; the present data is kept as a snapshot")
-		} else {
-			lines = append(lines, "create volume "+v.Name)
-		}
-	}
-
-	for _, d := range p.create {
-		line := "create " + client.NameOf(d.Key) + ", " + workload.Summary(d.Spec)
-		if d.Spec.Job && d.Spec.Schedule == "" && d.Spec.Replicas > 0 {
-			line += "; it runs again"
-		}
-		if names := d.Spec.HostDirectories(); len(names) > 0 {
-			line += "; no backup has its host directory " + strings.Join(names, ", ")
-		}
-		lines = append(lines, line)
-	}
-
-	for _, key := range p.kept {
-		lines = append(lines, "keep the present definition of "+client.NameOf(key))
-	}
-
-	for _, name := range p.skipped {
-		lines = append(lines, "SKIP volume "+name+", which no workload uses; apply one with --await-import, and restore the volume then")
-	}
-
-	for _, project := range slices.Sorted(maps.Keys(p.behind)) {
-		lines = append(lines, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, because its last one had not taken over %s; "+
-			"apply a version that works afterwards, or choose another backup with --from", project, strings.Join(p.behind[project], ", ")))
-	}
-
-	return lines
 }

@@ -1,10 +1,14 @@
 package backups
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -31,41 +35,68 @@ func TestPlan(t *testing.T) {
 	whole := api.Backup{ID: "b", Projects: []string{"shop"},
 		Volumes: []api.BackupVolume{{Name: "db-0"}, {Name: "db-1"}, {Name: "old-0"}, {Name: "wiki-0"}}}
 	partial := api.Backup{ID: "b", Projects: whole.Projects, Volumes: whole.Volumes[1:], Missing: []string{"db-0"}}
-	running := cluster{volumes: map[string]bool{"db-0": true, "db-1": true, "wiki-0": true},
-		workloads: map[string]string{"db": "stateful.db", "wiki": "stateful.wiki"}}
+	running := cluster{volumes: map[string]bool{"db-0": true}, workloads: map[string]*workload.Spec{"stateful.db": {Project: "shop"}}}
 
 	for _, c := range []struct {
-		backup api.Backup
-		name   string
-		now    cluster
-		want   string
+		backup  api.Backup
+		project string
+		now     cluster
+		want    string
 	}{
-		{whole, "", cluster{}, "create volume db-0, create volume db-1, create volume wiki-0, create db, create web, " +
-			"create wiki, SKIP volume old-0"},
-		{whole, "shop", running, "REPLACE the data of volume db-0, REPLACE the data of volume db-1, create web, " +
-			"keep the present definition of db"},
-		{whole, "wiki", running, "REPLACE the data of volume wiki-0"},
-		// The other replica must not start empty, and must not be replaced if it exists.
-		{whole, "db-1", cluster{}, "create volume db-0, create volume db-1, create db"},
-		{whole, "db-1", cluster{volumes: map[string]bool{"db-0": true}}, "create volume db-1, create db"},
-		{whole, "old-0", cluster{}, "no workload uses volume old-0"},
+		{whole, "", cluster{}, "shop gets [db-0 db-1] and [stateful.db spread.web], wiki gets [wiki-0] and [stateful.wiki], SKIP volume old-0"},
+		{whole, "shop", running, "shop gets [db-0 db-1] and [spread.web]"},
+		{whole, "wiki", running, "wiki gets [wiki-0] and [stateful.wiki]"},
+		{whole, "old-0", cluster{}, `backup b has no project "old-0"`},
 		{partial, "shop", cluster{}, "db cannot be restored from backup b"},
 	} {
-		p, err := makePlan(c.backup, definitionsOf(t, shop), targetIn(c.backup, c.name), c.now)
+		p, err := makePlan(c.backup, "", definitionsOf(t, shop), c.project, c.now)
 		if err != nil {
 			if !strings.HasPrefix(err.Error(), c.want) {
-				t.Errorf("%q: %v, want %s", c.name, err, c.want)
+				t.Errorf("%q: %v, want %s", c.project, err, c.want)
 			}
 			continue
 		}
 
 		var changes []string
-		for _, line := range p.describe() {
-			changes = append(changes, line[:strings.IndexAny(line+";", ";,")])
+		for _, q := range p.restorations {
+			var created []string
+			for _, d := range q.Create {
+				created = append(created, d.Key)
+			}
+			changes = append(changes, fmt.Sprint(q.Project, " gets ", slices.Sorted(maps.Keys(q.State.Volumes)), " and ", created))
+		}
+		for _, line := range p.warnings {
+			changes = append(changes, line[:strings.Index(line, ",")])
 		}
 
 		if got := strings.Join(changes, ", "); got != c.want {
-			t.Errorf("%q: got %s, want %s", c.name, got, c.want)
+			t.Errorf("%q: got %s, want %s", c.project, got, c.want)
+		}
+	}
+}
+
+func TestTheNewerStateIsChosen(t *testing.T) {
+	state := func(seconds ...int64) workloads.State {
+		st := workloads.State{Backup: &api.Backup{Cluster: "this"}, Volumes: map[string]workloads.VolumeState{}}
+		for i, second := range seconds {
+			st.Volumes[fmt.Sprint("db-", i)] = workloads.VolumeState{Time: time.Unix(second, 0)}
+		}
+		return st
+	}
+
+	for _, c := range []struct {
+		saved, onHosts workloads.State
+		wantsBackup    bool
+	}{
+		{state(5, 5), state(5, 5), false},
+		{state(5, 5), state(9, 9), false},
+		{state(9, 5), state(5, 5), true},
+		{state(5, 5), state(9), true},
+		{state(9), state(5, 5), false},
+		{state(5), state(), true},
+	} {
+		if got := isBetter(c.saved, c.onHosts, []string{"db-0", "db-1"}, "this"); got != c.wantsBackup {
+			t.Errorf("backup %v, hosts %v: the backup is chosen: %v", c.saved.Volumes, c.onHosts.Volumes, got)
 		}
 	}
 }
@@ -73,12 +104,12 @@ func TestPlan(t *testing.T) {
 func TestPlanWarnsOfAMixtureOfReleases(t *testing.T) {
 	saved := definitionsOf(t, shop)
 	saved[1].Behind = true
-	p, err := makePlan(api.Backup{}, saved, target{}, cluster{})
+	p, err := makePlan(api.Backup{}, "", saved, "", cluster{})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	got := strings.Join(p.describe(), "\n")
+	got := strings.Join(p.warnings, "\n")
 	if !strings.Contains(got, "project shop is restored as a MIXTURE") || !strings.Contains(got, "over web; apply") {
 		t.Errorf("got %s", got)
 	}

@@ -2,6 +2,7 @@ package backups
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -21,154 +22,289 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// restore is one run of "colloid backup restore".
+// restore is one run of "colloid restore".
 type restore struct {
-	*unit
-	app              *client.App
-	from             string
-	isVolume         bool // --volume
-	all, yes, dryRun bool
-	wait             bool
-	timeout          time.Duration
-	backup           api.Backup
-	isSigned         bool // the cluster requires signed changes
+	ctx     context.Context
+	session *client.Session
+	app     *client.App
+	options workloads.RestoreOptions
+
+	project string // "" for all
+	choice
+	yes, dryRun bool
+	// keepsExisting leaves the projects that exist as they are.
+	keepsExisting bool
+
+	unit     *unit
+	backup   api.Backup
+	isSigned bool // the cluster requires signed changes
 }
 
-func restoreCommand(a *client.App) *cobra.Command {
+// RestoreCommand returns `colloid restore`.
+func RestoreCommand(a *client.App) *cobra.Command {
 	r := &restore{app: a}
-	command := onUnit(a, &cobra.Command{
-		Use:   "restore VOLUME|PROJECT|--all",
-		Short: "Restore a volume, a project or everything",
-		Long: `Restores from the newest complete backup. If several clusters have one there, choose with --from. Workloads that
-do not exist are created, and start only when all data is in place. Workloads that exist keep their present definitions;
-to go back to those in the backup, delete them first. A backup has the revisions that were serving, and their pushed images.
+	var all, finish, abort bool
+	command := &cobra.Command{
+		Use:   "restore PROJECT|--all",
+		Short: "Return a project to an earlier time, or bring it back from a backup",
+		Long: `With --at, restores the newest state up to that time, from the hosts' snapshots or else from a backup. Otherwise it
+restores the newest complete backup, or the one that --from names. It shows the time that it has found and what would
+change, and asks for confirmation. A workload outside a project is a project of one. For a single volume, see
+"colloid volume restore".
 
-A volume that exists is replaced after confirmation, as by "colloid volume import": its workloads restart, and the replaced
-data is kept as a snapshot. If the command is interrupted, run it again.
+All services and jobs of the project stop, and none starts before all data is in place. The data that is replaced is
+kept in snapshots. The project returns to the release that wrote the data, if that is still retained. Otherwise its
+workloads keep their present definitions, and those that are missing are created from the backup. Jobs such as
+migrations run again only if they are created.
 
-The data passes through this machine, so run the command on a host if the volumes are large.`,
-		Example: "  colloid backup restore --all\n  colloid backup restore shop\n  colloid backup restore shop-db-0 --from 3f9a1c0b72de",
-		Args:    cobra.MaximumNArgs(1),
-		PreRunE: func(_ *cobra.Command, arguments []string) error {
-			if r.all == (len(arguments) == 1) {
-				return exit.Errorf(exit.Usage, "name a volume or a project, or use --all")
+If a restore, a rollback with data or a copy is interrupted, its project stays stopped and raises an alarm. Any operator
+can then complete it with --finish, or go back to the data and the code from before with --abort.
+
+The data of a backup passes through this machine, so run the command on a host if the volumes are large.`,
+		Example: "  colloid restore shop --at 2h\n  colloid restore shop --from 3f9a1c0b72de\n  colloid restore --all\n" +
+			"  colloid restore shop --finish",
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(command *cobra.Command, arguments []string) error {
+			if all == (len(arguments) == 1) {
+				return exit.Errorf(exit.Usage, "name a project, or use --all")
 			}
-			return nil
-		},
-	}, func(u *unit, arguments []string) error {
-		r.unit = u
-		return r.run(strings.Join(arguments, ""))
-	})
+			if err := r.parse(); err != nil {
+				return err
+			}
 
-	command.Flags().StringVar(&r.from, "from", "", "restore from this `BACKUP` of \"colloid backups ls\"")
-	command.Flags().BoolVar(&r.all, "all", false, "restore all workloads and volumes")
-	command.Flags().BoolVar(&r.isVolume, "volume", false, "restore the volume with this name, even if a project has it too")
-	command.MarkFlagsMutuallyExclusive("volume", "all")
-	command.Flags().BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
-	command.Flags().BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
-	command.Flags().DurationVar(&r.timeout, "timeout", 10*time.Minute, "maximum time to wait for each volume, and for the workloads")
-	command.Flags().BoolVar(&r.wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
+			r.ctx, r.project = command.Context(), strings.Join(arguments, "")
+			return a.With(func(s *client.Session) error {
+				r.session = s
+				if finish || abort {
+					return r.resume(abort)
+				}
+				return r.run()
+			})
+		},
+	}
+
+	r.register(command)
+	flags := command.Flags()
+	flags.BoolVar(&all, "all", false, "restore all projects, from a backup")
+	flags.BoolVar(&finish, "finish", false, "complete an interrupted restore")
+	flags.BoolVar(&abort, "abort", false, "undo an interrupted restore")
+	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
+	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
+	flags.DurationVar(&r.options.Timeout, "timeout", 10*time.Minute, "maximum time to wait for each volume, and for the workloads")
+	flags.BoolVar(&r.options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
+	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")
 	return command
 }
 
-func (r *restore) run(name string) error {
-	if err := r.chooseBackup(name); err != nil {
-		return err
+// RestoreLost restores the projects of a backup that a new cluster lacks. It can be repeated, and never replaces the data of
+// a project that has run.
+func RestoreLost(ctx context.Context, s *client.Session, backup, cell string) error {
+	r := &restore{
+		ctx: ctx, session: s, app: s.App, options: workloads.RestoreOptions{Wait: true, Timeout: 10 * time.Minute},
+		choice: choice{from: backup, cell: cell}, yes: true, keepsExisting: true,
 	}
 
-	t := targetIn(r.backup, name)
-	if r.isVolume {
-		if _, exists := r.backup.Volume(name); !exists {
-			return exit.Errorf(exit.Failed, "backup %s has no volume %.80q: see `colloid backups ls`", r.backup.ID, name)
-		}
-		t = target{volume: name}
-	}
-
-	p, err := r.plan(name, t)
+	interrupted, err := workloads.FindInterrupted(s, "")
 	if err != nil {
 		return err
 	}
-	if err := r.checkAvailable(p.replaced); err != nil {
-		return err
-	}
 
-	for _, line := range p.describe() {
-		r.app.Talk("  %s", line)
-	}
-
-	for _, definitions := range [][]workloads.Definition{p.create, p.held()} {
-		if err := workloads.CheckDefinitions(r.session, definitions); err != nil {
+	for _, i := range interrupted {
+		end := i.Abort
+		if i.Summary() == summaryOf(backup) {
+			end = i.Finish
+		}
+		if err := end(ctx, s, workloads.RestoreOptions{Timeout: r.options.Timeout}); err != nil {
 			return err
 		}
 	}
 
+	return r.run()
+}
+
+func summaryOf(backup string) string { return "restore from backup " + backup }
+
+// resume ends the restores that have been interrupted.
+func (r *restore) resume(abort bool) error {
+	interrupted, err := workloads.FindInterrupted(r.session, r.project)
+	if err != nil {
+		return err
+	}
+	if len(interrupted) == 0 {
+		return exit.Errorf(exit.Failed, "no restore holds %s: it has either ended or not begun; see `colloid releases`",
+			cmp.Or(r.project, "any project"))
+	}
+
+	for _, i := range interrupted {
+		end := i.Finish
+		if abort {
+			end = i.Abort
+		}
+
+		i.Describe(r.app, abort)
+		if r.dryRun {
+			continue
+		}
+		if err := end(r.ctx, r.session, r.options); err != nil {
+			return explainDamage(err, r.project)
+		}
+	}
+
+	return nil
+}
+
+func (r *restore) run() error {
+	now, err := r.readCluster()
+	if err != nil {
+		return err
+	}
+	if spec := now.workloads[now.keyOf(r.project)]; spec != nil && spec.Project != "" && !now.hasProject(r.project) {
+		return exit.Errorf(exit.Usage, "%s belongs to a project, which is restored as a whole: use `colloid restore %s`, or "+
+			"`colloid volume restore` for one volume", r.project, spec.Project)
+	}
+
+	p, err := r.plan(now)
+	if err != nil {
+		return err
+	}
+
+	var restores []*workloads.Restore
+	var unchanged []string          // keys
+	needsConfirmation := r.isSigned // a signature vouches for definitions that a cell has supplied
+	for _, q := range p.restorations {
+		if r.keepsExisting && now.hasProject(q.Project) {
+			r.app.Talk("  keep %s, which exists", q.Project)
+			unchanged = append(unchanged, now.keysOf(q.Project)...)
+			continue
+		}
+
+		planned, err := workloads.PlanRestore(r.session, q)
+		if err != nil {
+			return err
+		}
+		if planned.IsEmpty() {
+			r.app.Talk("  keep %s, which has nothing to restore", q.Project)
+			unchanged = append(unchanged, now.keysOf(q.Project)...)
+			continue
+		}
+
+		for _, line := range planned.Describe() {
+			r.app.Talk("  %s", output.Printable(line))
+		}
+		restores = append(restores, planned)
+		needsConfirmation = needsConfirmation || planned.ReplacesData() || now.hasProject(q.Project)
+	}
+
+	for _, line := range p.warnings {
+		r.app.Talk("  %s", line)
+	}
 	if r.dryRun {
 		return nil
 	}
-
-	// A signature vouches for definitions that a cell has supplied.
-	if (len(p.replaced) > 0 || r.isSigned) && !r.yes {
+	if needsConfirmation && !r.yes {
 		if err := volumes.Confirm(r.app); err != nil {
 			return err
 		}
 	}
 
-	return r.execute(p)
+	return r.execute(p, restores, unchanged)
 }
 
-// checkAvailable refuses to wait for a volume that no cell will serve.
-func (r *restore) checkAvailable(replaced []string) error {
-	for _, v := range r.status.Volumes {
-		if v.State == api.VolumeUnavailable && slices.Contains(replaced, v.Name) {
-			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, or delete its "+
-				"workloads, run `colloid volume rm %[1]s` and restore it then", v.Name)
+func (r *restore) execute(p *plan, restores []*workloads.Restore, unchanged []string) error {
+	if err := r.loadImages(p); err != nil {
+		return err
+	}
+	if len(restores) > 0 {
+		if err := workloads.RunRestores(r.ctx, r.session, restores, r.options); err != nil {
+			return explainDamage(err, r.project)
 		}
 	}
-	return nil
+	if !r.options.Wait || len(unchanged) == 0 {
+		return nil
+	}
+
+	// Otherwise, repeating a restore whose workloads have failed would succeed.
+	return workloads.AwaitServing(r.ctx, r.session, unchanged, r.options.Timeout)
 }
 
-func (r *restore) chooseBackup(name string) error {
-	backups, err := r.list()
+// explainDamage adds the command that restores the newest intact backup to an error that names one.
+func explainDamage(err error, project string) error {
+	damage, isDamaged := errors.AsType[*volumes.DamagedError](err)
+	if !isDamaged || damage.Newest.ID == "" {
+		return err
+	}
+	return exit.WithLine(err, fmt.Sprintf("to restore that state instead, abort this restore if it has begun, and run "+
+		"`colloid restore %s --from %s`", cmp.Or(project, "--all"), damage.Newest.ID))
+}
+
+// plan finds the state to restore, and says which that is.
+func (r *restore) plan(now cluster) (*plan, error) {
+	if r.project == "" || r.at.IsZero() {
+		if err := r.chooseBackup(); err != nil {
+			return nil, err
+		}
+		return r.planBackup(now)
+	}
+
+	names, err := workloads.ProjectVolumes(r.session, r.project)
+	if err != nil {
+		return nil, err
+	}
+
+	found, err := r.findState(r.ctx, r.session, r.project, names)
+	if err != nil {
+		return nil, err
+	}
+	if found.Backup != nil {
+		r.unit, r.backup = found.unit, *found.Backup
+		r.app.Talk("found %s:", r.unit.describe(r.backup))
+		return r.planBackup(now)
+	}
+
+	r.app.Talk("found the hosts' snapshots of %s:", describeTime(found.Time))
+	q := workloads.Restoration{Project: r.project, Summary: "restore to " + found.Time.UTC().Format(time.RFC3339), State: found.State}
+	return &plan{restorations: []workloads.Restoration{q}}, nil
+}
+
+func (r *restore) chooseBackup() (err error) {
+	r.unit, err = findUnit(r.ctx, r.session, r.cell)
+	if err != nil {
+		if r.project != "" && r.from == "" {
+			return exit.WithLine(err, "to restore from the hosts' snapshots, use --at")
+		}
+		return err
+	}
+
+	backups, err := r.unit.list()
 	if err != nil {
 		return err
 	}
-	r.backup, err = chooseBackup(backups, r.from, name, time.Now())
+
+	r.backup, err = r.choose(backups, r.project, r.unit.status.Cell.Cluster)
 	if err != nil {
-		return r.explain(fmt.Errorf("%w: see `colloid backups ls`", err))
+		return r.unit.explain(fmt.Errorf("%w: see `colloid backups ls`", err))
 	}
 
-	origin := "this cluster"
-	if r.backup.Cluster != r.status.Cell.Cluster {
-		origin = "cluster " + r.backup.Cluster
-	}
-
-	age := output.Duration(int64(max(0, time.Since(r.backup.Time).Seconds())))
-	r.app.Talk("backup %s of %s, from %s (%s ago), read by %s:", r.backup.ID, origin, r.backup.Time.Format(time.RFC3339), age,
-		client.CellName(r.status, r.Cell))
-	if newest := backups[0]; r.from == "" && newest.ID != r.backup.ID {
+	r.app.Talk("%s:", r.unit.describe(r.backup))
+	if r.from == "" && r.at.IsZero() && backups[0].ID != r.backup.ID {
 		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backups ls`")
 	}
-
 	return nil
 }
 
-func (r *restore) plan(name string, t target) (*plan, error) {
-	now, err := r.readCluster()
-	if err != nil {
-		return nil, err
-	}
-
+func (r *restore) planBackup(now cluster) (*plan, error) {
 	var saved []api.BackupDefinition
-	err = r.withSignature(func() error { return r.call(api.BackupRead, r.backup.ID+"/"+api.BackupDefinitions, &saved) })
+	err := r.withSignature(func() error { return r.unit.call(api.BackupRead, r.backup.ID+"/"+api.BackupDefinitions, &saved) })
 	if err != nil {
-		return nil, r.explain(err)
+		return nil, r.unit.explain(err)
 	}
 
-	if err := r.confirmDefinitions(name, saved); err != nil {
+	if err := r.confirmDefinitions(saved); err != nil {
 		return nil, err
 	}
 
-	p, err := makePlan(r.backup, saved, t, now)
+	p, err := makePlan(r.backup, r.unit.Cell, saved, r.project, now)
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%s; nothing was changed", output.Printable(err.Error()))
 	}
@@ -177,37 +313,38 @@ func (r *restore) plan(name string, t target) (*plan, error) {
 }
 
 func (r *restore) readCluster() (cluster, error) {
-	now := cluster{workloads: map[string]string{}, interrupted: map[string]bool{}}
+	now := cluster{workloads: map[string]*workload.Spec{}}
 	all, err := r.session.Workloads()
 	if err != nil {
 		return now, err
 	}
 
 	for _, entries := range all {
-		key := entries.Key
 		for _, v := range client.LiveValues(entries) {
-			if spec, err := workload.Decode(v.Value); err == nil && spec.IsBeingRestored() {
-				now.interrupted[spec.GroupName(key)] = true
-			} else {
-				now.workloads[client.NameOf(key)] = key
+			if spec, err := workload.Decode(v.Value); err == nil {
+				now.workloads[entries.Key] = spec
 			}
 		}
 	}
 
 	now.volumes, err = client.Agree(r.session, "the volumes", func(host *client.Session) (map[string]bool, error) {
 		status, err := host.Status(false)
+		if err != nil {
+			return nil, err
+		}
+
 		exists := map[string]bool{}
 		for _, v := range status.Volumes {
 			exists[v.Name] = true
 		}
-		return exists, err
+		return exists, nil
 	})
 	return now, err
 }
 
 // confirmDefinitions has a second host read the backup from its own destination, because the operator signs its definitions.
 // Passing the request on to another host's unit would need a permission that also lets the second host overwrite volumes.
-func (r *restore) confirmDefinitions(name string, saved []api.BackupDefinition) error {
+func (r *restore) confirmDefinitions(saved []api.BackupDefinition) error {
 	if !r.isSigned || !r.session.HasWitness() {
 		return nil
 	}
@@ -215,13 +352,17 @@ func (r *restore) confirmDefinitions(name string, saved []api.BackupDefinition) 
 	var dissenters []string
 	for host := range r.session.Witnesses() {
 		status, err := host.Status(false)
+		if err != nil {
+			continue
+		}
+
 		own := slices.IndexFunc(status.Backups, func(h api.BackupHost) bool { return h.Cell == host.Cell() })
-		if err != nil || own < 0 {
+		if own < 0 {
 			continue
 		}
 
 		u := &unit{ctx: r.ctx, session: host, status: status, BackupHost: status.Backups[own]}
-		if r.isAlsoReadBy(u, name, saved) {
+		if r.isAlsoReadBy(u, saved) {
 			return nil
 		}
 		dissenters = append(dissenters, host.Path)
@@ -237,13 +378,17 @@ func (r *restore) confirmDefinitions(name string, saved []api.BackupDefinition) 
 }
 
 // isAlsoReadBy reports whether a unit leads to the same backup and definitions.
-func (r *restore) isAlsoReadBy(u *unit, name string, saved []api.BackupDefinition) bool {
+func (r *restore) isAlsoReadBy(u *unit, saved []api.BackupDefinition) bool {
 	backups, err := u.list()
 	if err != nil {
 		return false
 	}
 
-	backup, err := chooseBackup(backups, r.from, name, time.Now())
+	// A backup may have finished since the first host listed them.
+	const listingTime = time.Minute
+	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.ID != r.backup.ID && time.Since(b.Finished).Abs() < listingTime })
+
+	backup, err := r.choose(backups, r.project, u.status.Cell.Cluster)
 	if err != nil || !reflect.DeepEqual(backup, r.backup) {
 		return false
 	}
@@ -255,12 +400,13 @@ func (r *restore) isAlsoReadBy(u *unit, name string, saved []api.BackupDefinitio
 
 // withSignature signs a permission to restore, if the cluster requires one, and repeats read until the unit's cell has it.
 func (r *restore) withSignature(read func() error) (err error) {
-	r.isSigned, err = volumes.SignRestore(r.session, r.status)
-	if err != nil {
+	if err := r.unit.checkTrusted(); err != nil {
 		return err
 	}
-	if r.isSigned && !r.isNamed && r.Cell != r.status.Cell.ID {
-		return errors.New("any member can claim to have backups, so name a host that has the destination with --cell")
+
+	r.isSigned, err = volumes.SignRestore(r.session, r.unit.status)
+	if err != nil {
+		return err
 	}
 
 	for began := time.Now(); ; time.Sleep(pollInterval) {
@@ -273,46 +419,6 @@ func (r *restore) withSignature(read func() error) (err error) {
 	}
 }
 
-func (r *restore) execute(p *plan) error {
-	if err := r.loadImages(p); err != nil {
-		return err
-	}
-	if err := workloads.ApplyDefinitions(r.session, p.held()); err != nil {
-		return err
-	}
-
-	var incomplete error
-	for _, v := range p.volumes {
-		target := volumes.Target{Name: v.Name, Directories: p.directoriesOf(v.Name), Timeout: r.timeout,
-			KeepsUndo: slices.Contains(p.replaced, v.Name)}
-		err := target.Restore(r.ctx, r.session, volumes.Source{Volume: v.Name, Backup: r.backup.ID, Cell: r.Cell})
-		if volumes.IsDropped(err) {
-			r.app.Talk("colloid: %v", err)
-			incomplete = exit.Silent(exit.Failed)
-		} else if err != nil {
-			r.app.Talk("colloid: the restore is not finished; run it again with --from %s", r.backup.ID)
-			return err
-		}
-	}
-
-	if err := r.withdraw(p.held()); err != nil {
-		return err
-	}
-	if err := workloads.ReleaseDefinitions(r.ctx, r.session, p.create, "restore from backup "+r.backup.ID); err != nil {
-		return err
-	}
-	if !r.wait {
-		return incomplete
-	}
-
-	// The workloads that were kept count too, or repeating a restore that has failed would succeed.
-	keys := slices.Clone(p.kept)
-	for _, d := range p.create {
-		keys = append(keys, d.Key)
-	}
-	return cmp.Or(workloads.AwaitServing(r.ctx, r.session, keys, r.timeout), incomplete)
-}
-
 // loadImages loads the pushed images of which no live cell has a copy.
 func (r *restore) loadImages(p *plan) error {
 	for _, file := range slices.Sorted(maps.Keys(p.images)) {
@@ -320,13 +426,13 @@ func (r *restore) loadImages(p *plan) error {
 		isKept := func(i api.PushedImage) bool {
 			return i.Digest == fmt.Sprintf("sha256:%x", spec.ImageDigest) && len(i.Cells) > 0
 		}
-		if slices.ContainsFunc(r.status.Images, isKept) {
+		if slices.ContainsFunc(r.unit.status.Images, isKept) {
 			continue
 		}
 
 		r.app.Talk("restoring image %s", spec.Image)
 		err := r.withSignature(func() error {
-			saved, err := r.open(api.BackupRead, r.backup.ID+"/"+file)
+			saved, err := r.unit.open(api.BackupRead, r.backup.ID+"/"+file)
 			if err != nil {
 				return err
 			}
@@ -335,32 +441,7 @@ func (r *restore) loadImages(p *plan) error {
 			return workloads.LoadImage(r.ctx, r.app, spec, saved)
 		})
 		if err != nil {
-			return r.explain(err)
-		}
-	}
-
-	return nil
-}
-
-// withdraw removes the waiting instances of held workloads. A workload that has an instance does not wait for its
-// dependencies. If some remain, those workloads merely start too early, as after a reboot.
-func (r *restore) withdraw(held []workloads.Definition) error {
-	for _, d := range held {
-		d.Spec.Replicas = 0
-	}
-
-	if err := workloads.ApplyDefinitions(r.session, held); err != nil {
-		return err
-	}
-
-	for began := time.Now(); time.Since(began) < withdrawTimeout; time.Sleep(pollInterval) {
-		status, err := r.session.Status(false)
-		hasInstances := func(d workloads.Definition) bool {
-			w := client.FindWorkload(status, d.Key)
-			return w != nil && len(w.Instances) > 0
-		}
-		if err != nil || !slices.ContainsFunc(held, hasInstances) {
-			return err
+			return r.unit.explain(err)
 		}
 	}
 

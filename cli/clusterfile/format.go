@@ -151,6 +151,7 @@ func (p *printer) operator(o Operator) {
 	printEach(p, "host", o.Hosts)
 	printEach(p, "port", o.Ports)
 	printEach(p, "vip", o.VIPs)
+	printEach(p, "copy", o.Copies)
 	p.optional("ssh_key", o.SSHKey)
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"colloid.net/cli/output"
@@ -52,6 +53,15 @@ func (f *Error) Unwrap() error { return f.Cause }
 func Errorf(code int, format string, arguments ...any) error {
 	err := fmt.Errorf(format, arguments...)
 	return &Error{Code: code, Lines: []string{output.Printable(err.Error())}, Cause: err}
+}
+
+// WithLine adds a line to the message of an error, and keeps its exit status.
+func WithLine(err error, line string) error {
+	failure, hasStatus := errors.AsType[*Error](err)
+	if !hasStatus {
+		failure = &Error{Code: Failed, Lines: []string{err.Error()}}
+	}
+	return &Error{Code: failure.Code, Lines: append(slices.Clone(failure.Lines), line), Cause: err}
 }
 
 // ErrNotLinux is the failure of a command that acts on the local host, on a system that cannot run a cell.

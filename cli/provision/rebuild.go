@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
@@ -79,8 +80,11 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 	failure, hasStatus := errors.AsType[*exit.Error](outcome)
 	needsDNS := hasStatus && failure.Code == exit.NeedsDNS
 	if outcome != nil && !needsDNS {
-		a.Talk("colloid: the new cluster runs, but the restore is not finished: repeat the command")
-		return outcome
+		remedy := "repeat the command"
+		if damage, isDamaged := errors.AsType[*volumes.DamagedError](outcome); isDamaged && damage.Newest.ID != "" {
+			remedy += " with --from " + damage.Newest.ID
+		}
+		return exit.WithLine(outcome, "the new cluster runs, but is not rebuilt yet: "+remedy)
 	}
 
 	c.file.Restoring = ""
@@ -254,16 +258,7 @@ func (c *change) restore(ctx context.Context, backup string) error {
 		return err
 	}
 
-	// After an earlier run, workloads may have written new data. Replacing that needs its own confirmation.
-	isServing := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Serving > 0 })
-	if isServing {
-		c.app.Talk("warning: workloads already serve; to keep their data, decline and delete the line \"restoring\" from %s", c.path)
-	}
-
-	command := backups.Command(c.app)
-	command.SilenceErrors, command.SilenceUsage = true, true
-	command.SetArgs([]string{"restore", "--all", "--from", backup, "--cell", cell, fmt.Sprint("--yes=", !isServing)})
-	return command.ExecuteContext(ctx)
+	return c.app.With(func(s *client.Session) error { return backups.RestoreLost(ctx, s, backup, cell) })
 }
 
 // checkRestorable returns nil once a cell offers its backups, and every cell takes work.

@@ -373,6 +373,7 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload")
+	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose data a deploy key may copy; it may then also delete its volumes")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
 	return add

@@ -47,12 +47,7 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 		return a.With(func(s *client.Session) error {
 			c := &volumeClient{ctx: command.Context(), app: a, session: s}
 			c.timeout, _ = command.Flags().GetDuration("timeout") // only commands that wait have it
-			err := c.find(arguments[0])
-			if err != nil && !errors.Is(err, client.ErrDisagreement) { // the name may be that of a Compose service
-				service, _, _ := strings.Cut(arguments[0], "/")
-				err = c.find(s.Qualify(service) + strings.TrimPrefix(arguments[0], service))
-			}
-			if err != nil {
+			if err := c.findQualified(arguments[0]); err != nil {
 				return err
 			}
 

@@ -17,11 +17,11 @@ import (
 )
 
 // ApplyCommand returns `colloid apply`.
-func ApplyCommand(a *client.App) *cobra.Command {
+func ApplyCommand(a *client.App, findState StateFinder) *cobra.Command {
 	var files fileFlags
-	var flags applyFlags
 	var build bool
-	var builderName string
+	var builderName, at string
+	flags := applyFlags{copy: copyFlags{findState: findState}}
 
 	command := &cobra.Command{
 		Use:   "apply [-f FILE] [SERVICE...]",
@@ -34,7 +34,7 @@ if any block is invalid. The result for each workload is printed on standard out
 A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
 unless --force is given. Applying the same file again changes nothing, except that a failed rollout or job is retried.
 An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
-Each apply that changes a project records a release; see "colloid releases" and "colloid rollback".
+Each apply that changes a project snapshots its volumes and records a release; see "colloid rollback".
 
 An image changes only with its image line, with --build or with --pull. Use --pull to follow a tag that has moved in
 the registry, or that you have pushed again from this machine.
@@ -46,9 +46,13 @@ With SERVICE, it applies only those services of the project and their dependenci
 To apply exactly the changes that you have reviewed, pass the digest from --dry-run -o json to --seen.
 
 A new volume with from=, or for a writable Compose mount such as ./data, is filled from that local directory before its
-workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.`,
-		Example: "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
-		Args:    cobra.ArbitraryArgs,
+workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.
+
+With --data-from, a new project starts on a copy of another's volumes, as they are now or were at a time. The hosts copy
+the data among themselves. Secrets and routes come only from your files. A project that exists keeps its data.`,
+		Example: "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run\n" +
+			"  colloid apply -p staging --data-from shop --wait",
+		Args: cobra.ArbitraryArgs,
 		RunE: func(command *cobra.Command, services []string) error {
 			files.compose.Services = services
 			if build {
@@ -63,6 +67,10 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 				return exit.Errorf(exit.Usage, "-o json requires --dry-run")
 			}
 
+			if err := flags.copy.complete(at); err != nil {
+				return err
+			}
+
 			files.force = flags.force
 			all, orphans, err := loadFiles(a, files)
 			if err != nil {
@@ -75,6 +83,9 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 				flags.file = files.files[0]
 			}
 
+			if flags.copy.from != "" {
+				return flags.applyCopy(command.Context(), a, all, orphans)
+			}
 			return flags.apply(command.Context(), a, all, orphans)
 		},
 	}
@@ -90,6 +101,9 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
 		`start no workload on a new volume until "colloid volume import" has provided its data`)
 	command.Flags().BoolVarP(&flags.yes, "yes", "y", false, "do not ask before turning off the failover of a synchronous volume")
+	command.Flags().StringVar(&flags.copy.from, "data-from", "", "start a new project on a copy of the volumes of this `PROJECT`")
+	command.Flags().StringVar(&at, "at", "", "with --data-from, "+AtUsage)
+	command.MarkFlagsMutuallyExclusive("data-from", "await-import")
 	flags.wait.registerForRelease(command)
 	command.Flags().BoolVar(&build, "build", false, "build the images of a Compose file on this machine, and push them")
 	registerBuilder(command, &builderName)
@@ -107,6 +121,7 @@ type applyFlags struct {
 	wait                         waitFlags
 	dryRun, force, removeOrphans bool
 	yes                          bool
+	copy                         copyFlags
 	seen                         string              // see checkSeen
 	file                         string              // see deployment
 	format                       client.OutputFormat // of a dry run
@@ -148,7 +163,7 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 			return err
 		}
 
-		if err := deployed.begin(s, steps, orphans); err != nil {
+		if err := deployed.begin(ctx, s, steps, orphans); err != nil {
 			return err
 		}
 		return f.writeAll(a, s, steps, orphans)

@@ -324,7 +324,7 @@ func keysOfProject(specs map[string]*workload.Spec, project string) []string {
 }
 
 // deleteProject deletes all workloads of a project, including those that its file no longer has.
-func deleteProject(ctx context.Context, a *client.App, project string, force bool) error {
+func deleteProject(ctx context.Context, a *client.App, project string, options deletion) error {
 	specs, err := fetchSpecs(a)
 	if err != nil {
 		return err
@@ -345,5 +345,5 @@ func deleteProject(ctx context.Context, a *client.App, project string, force boo
 		a.Talk("warning: the services could not be stopped in the order of their dependencies")
 	}
 
-	return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, deletion{force: force}) })
+	return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, options) })
 }

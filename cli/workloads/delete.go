@@ -1,30 +1,46 @@
 package workloads
 
 import (
+	"context"
 	"errors"
+	"os"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/trust"
 )
 
 // DeleteCommand returns `colloid delete`.
 func DeleteCommand(a *client.App) *cobra.Command {
 	var files fileFlags
-	var force bool
+	var force, withVolumes, yes bool
 	command := &cobra.Command{
 		Use:   "delete NAME... | -f FILE | -p PROJECT",
 		Short: "Delete workloads",
 		Long: `Deletes the named workloads, or all workloads in a file, and stops their instances. A workload named on the
 command line must exist. Missing workloads in a file are ignored. A Compose file, or -p alone, selects a
-whole project, whose services stop before those on which they depend.`,
-		Example:           "  colloid delete web\n  colloid delete -f web.colloid",
+whole project, whose services stop before those on which they depend.
+
+Volumes are kept. With --volumes, those of a project are deleted with all their snapshots, which cannot be undone.`,
+		Example:           "  colloid delete web\n  colloid delete -f web.colloid\n  colloid delete -p staging --volumes",
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, keys []string) error {
+			deleteWhole := func(project string) error {
+				if withVolumes {
+					return deleteWithVolumes(command.Context(), a, project, force, yes)
+				}
+				return deleteProject(command.Context(), a, project, deletion{force: force})
+			}
+
 			if project := files.compose.Name; project != "" && len(keys)+len(files.files) == 0 {
-				return deleteProject(command.Context(), a, project, force)
+				return deleteWhole(project)
 			}
 			if (len(keys) > 0) == (len(files.files) > 0) {
 				return exit.Errorf(exit.Usage, "specify either workloads, -f FILE or -p PROJECT")
@@ -33,7 +49,10 @@ whole project, whose services stop before those on which they depend.`,
 			if project, err := files.openProject(a); err != nil {
 				return err
 			} else if project != nil {
-				return deleteProject(command.Context(), a, project.Name, force)
+				return deleteWhole(project.Name)
+			}
+			if withVolumes {
+				return exit.Errorf(exit.Usage, "--volumes needs a whole project: use -p PROJECT, or `colloid volume rm` afterwards")
 			}
 
 			mustExist := len(keys) > 0
@@ -54,8 +73,114 @@ whole project, whose services stop before those on which they depend.`,
 	}
 
 	files.register(command)
-	command.Flags().BoolVar(&force, "force", false, "delete even if the key is in conflict")
+	command.Flags().BoolVar(&force, "force", false, "delete even if the key is in conflict or is being restored")
+	command.Flags().BoolVar(&withVolumes, "volumes", false, "also delete the project's volumes")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation on a terminal")
 	return command
+}
+
+// deleteWithVolumes deletes a project and the volumes that no other uses. Its releases outlive it for some minutes, so a
+// repeated command still finds those volumes.
+func deleteWithVolumes(ctx context.Context, a *client.App, project string, force, yes bool) error {
+	var names []string
+	err := a.With(func(s *client.Session) (err error) {
+		names, err = client.Agree(s, "the volumes of "+project, func(host *client.Session) ([]string, error) {
+			return exclusiveVolumes(host, project)
+		})
+		if err != nil {
+			return err
+		}
+		return checkMayRemove(s, names)
+	})
+	if err != nil {
+		return err
+	}
+
+	input, isFile := a.Input.(*os.File)
+	isInteractive := isFile && output.IsTerminal(input)
+	if len(names) > 0 && !yes && isInteractive {
+		a.Talk("This deletes %s, and all data and snapshots of %s. It cannot be undone.", project, strings.Join(names, ", "))
+		if err := volumes.Confirm(a); err != nil {
+			return err
+		}
+	}
+
+	// Nothing is left that an interrupted restore could save.
+	if err := deleteProject(ctx, a, project, deletion{force: force, removesVolumes: true}); err != nil {
+		return err
+	}
+
+	return a.With(func(s *client.Session) error {
+		for _, name := range names {
+			if err := volumes.Remove(ctx, s, name); err != nil {
+				return exit.WithLine(err, "the workloads are deleted; for the remaining volumes, repeat the command or use `colloid volume rm`")
+			}
+			a.Data("%s removed", name)
+		}
+
+		awaitRemoval(ctx, s, names)
+		return nil
+	})
+}
+
+// awaitRemoval gives the cells a moment to drop volumes, because a new copy is refused while they are listed.
+func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+
+	_ = s.Await(ctx, func() (bool, error) { // the removal has been stored in any case
+		status, err := s.Status(false)
+		if err != nil {
+			return false, err
+		}
+		return !slices.ContainsFunc(names, func(name string) bool { return findVolume(status, name) != nil }), nil
+	})
+}
+
+// exclusiveVolumes returns the volumes of a project that no other project uses.
+func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
+	status, err := s.Status(false)
+	if err != nil {
+		return nil, err
+	}
+
+	h, err := readHistory(s, status, project)
+	if err != nil {
+		return nil, err
+	}
+
+	// A volume that an earlier release had under another name may belong to anyone by now.
+	isOwn := func(name string) bool {
+		isNamed := slices.Contains(h.volumesOf(h.stored), name) || strings.HasPrefix(name, project+"-")
+		return isNamed && !isUsedOutside(status, findVolume(status, name), project)
+	}
+	return slices.DeleteFunc(h.allVolumes(), func(name string) bool { return !isOwn(name) }), nil
+}
+
+// checkMayRemove keeps a deploy key from deleting the workloads of volumes that it then has to leave.
+func checkMayRemove(s *client.Session, names []string) error {
+	roster, err := s.Verify(trust.SubjectRoster)
+	if errors.Is(err, client.ErrNoTrust) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	key, err := client.OperatorKey(s.App)
+	if err != nil {
+		return err
+	}
+
+	o, _ := roster.Operator(trust.PublicKey(key))
+	for _, name := range names {
+		if o.Role == trust.RoleDeploy && !o.OwnsCopy(name) {
+			return exit.Errorf(exit.Failed, "operator %s may not delete volume %s, so nothing was deleted: a deploy key needs `colloid "+
+				"trust add --copy`, and a prefix for its copies that does not cover the original", o.Name, name)
+		}
+	}
+
+	return nil
 }
 
 // deletion holds the options of deleteAll.
@@ -63,6 +188,8 @@ type deletion struct {
 	mustExist bool
 	force     bool
 	isRename  bool // the volumes pass to successors, so the operator must not be told how to delete them
+
+	removesVolumes bool // the command goes on to delete them
 }
 
 // deleteAll checks every key before it deletes the first.
@@ -72,6 +199,10 @@ func deleteAll(a *client.App, s *client.Session, names []string, options deletio
 	for _, name := range names {
 		entries, err := readForDeletion(s, name, options.mustExist)
 		if err == nil {
+			if project := heldProject(entries); project != "" && !options.force && !options.removesVolumes {
+				return errBeingRestored(project)
+			}
+
 			held = append(held, entries)
 			continue
 		}
@@ -107,7 +238,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, options deletio
 		}
 	}
 
-	if !options.isRename {
+	if !options.isRename && !options.removesVolumes {
 		volumes.NoteKeptVolumes(a, before, gone)
 	}
 	if code != exit.OK {
@@ -128,6 +259,14 @@ func readForDeletion(s *client.Session, name string, mustExist bool) (*client.St
 		return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
 	}
 	return entries, err
+}
+
+// heldProject returns the project of a workload that a restore holds, or "". The job of `colloid run` ends in any case.
+func heldProject(stored *client.Stored) string {
+	if spec := heldSpec(stored); spec != nil && spec.Client == "" {
+		return spec.ProjectName(stored.Key)
+	}
+	return ""
 }
 
 const (

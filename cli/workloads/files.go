@@ -121,6 +121,7 @@ type desired struct {
 	environment  []byte
 	launch       []byte            // settings that workload.Split moved from spec into environment
 	base         [32]byte          // the file's env_digest
+	isRestored   bool              // it returns together with its data
 	isEdit       bool              // the spec is derived from the stored one
 	basis        string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
 	pull         bool              // resolve the image's tag even if it is already pinned

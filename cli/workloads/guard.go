@@ -14,6 +14,10 @@ import (
 // checkUpdate rejects changes that are valid but probably typos, and whose damage no health check would notice: the new
 // instances become ready without their data, or a VIP no longer reaches them. --force skips it.
 func checkUpdate(st step) error {
+	if st.isRestored {
+		return nil
+	}
+
 	var previous []*workload.Spec
 	for _, v := range client.LiveValues(cmp.Or(st.replaced, st.held)) {
 		if old, err := workload.Decode(v.Value); err == nil {

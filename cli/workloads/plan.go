@@ -196,7 +196,7 @@ func validate(s *client.Session, steps []step, removed []string) error {
 	return s.Check("the virtual IP addresses", func(host *client.Session) error { return checkVIPs(host, steps) })
 }
 
-// keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
+// keepGeneration carries over the effects of `colloid restart` and of a restore, so that applying the same file restarts nothing.
 // A deleted job gets a generation from its tombstone, because cells may still hold its previous result.
 func (d *desired) keepGeneration(held *client.Stored) (err error) {
 	if d.spec.Job && len(held.Entries) > 0 && len(client.LiveValues(held)) == 0 {
@@ -205,8 +205,9 @@ func (d *desired) keepGeneration(held *client.Stored) (err error) {
 	}
 
 	for _, v := range client.LiveValues(held) {
-		if old, invalid := workload.Decode(v.Value); invalid == nil && old.Generation != 0 {
+		if old, invalid := workload.Decode(v.Value); invalid == nil && (old.Generation != 0 || old.RestoreID != 0) {
 			d.spec.Generation = old.Generation
+			d.spec.RestoreID = max(d.spec.RestoreID, old.RestoreID)
 			d.encoded, err = workload.Encode(d.spec)
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -31,13 +33,16 @@ type deployment struct {
 	removed   []string // keys that the command deletes
 	status    *api.Status
 	histories map[string]*history // by project; like status, from before the writes
+	ids       map[string]string   // by project, of the releases for which snapshots were taken
+	unsaved   []string            // the projects of which some volume got no snapshot
 }
 
-// begin stores how the current releases have fared, which the writes will hide.
-func (d *deployment) begin(s *client.Session, steps []step, removed []string) (err error) {
+// begin stores how the current releases have fared and snapshots their data, both of which the writes will hide.
+func (d *deployment) begin(ctx context.Context, s *client.Session, steps []step, removed []string) (err error) {
 	d.steps = steps
 	d.removed = removed
 	d.histories = map[string]*history{}
+	d.ids = map[string]string{}
 	d.status, err = client.AskAny(s, func(host *client.Session) (*api.Status, error) { return host.Status(false) })
 	if err != nil {
 		return err
@@ -55,20 +60,57 @@ func (d *deployment) begin(s *client.Session, steps []step, removed []string) (e
 		}
 
 		d.histories[project] = h
-		if h.current == nil || len(d.changesOf(h)) == 0 {
+		if len(d.changesOf(h)) == 0 {
 			continue
 		}
+		if err := h.storeOutcome(s); err != nil {
+			return err
+		}
+		d.snapshot(ctx, s, h)
+	}
 
-		// A refusal must not block the command, and record reports its cause.
-		payload, _ := json.Marshal(api.Release{Project: project, ID: h.current.ID, Outcome: h.current.Outcome})
-		err = s.Call(api.CodeRecordRelease, payload, nil)
-		if err != nil && !errors.As(err, new(*api.ReplyError)) {
-			return s.Explain("record the release of "+project, err)
+	return ctx.Err()
+}
+
+// storeOutcome records how the current release has fared, if there is one.
+func (h *history) storeOutcome(s *client.Session) error {
+	if h.current == nil {
+		return nil
+	}
+
+	// A refusal must not block the command, and record reports its cause.
+	payload, _ := json.Marshal(api.Release{Project: h.project, ID: h.current.ID, Outcome: h.current.Outcome})
+	err := s.Call(api.CodeRecordRelease, payload, nil)
+	if err != nil && !errors.As(err, new(*api.ReplyError)) {
+		return s.Explain("record the release of "+h.project, err)
+	}
+	return nil
+}
+
+// snapshot saves the data of a project whose release is about to end. A failure only warns, because the release may be
+// needed to repair the project.
+func (d *deployment) snapshot(ctx context.Context, s *client.Session, h *history) {
+	arriving := map[string]*workload.Spec{}
+	for _, st := range d.steps {
+		if st.spec.ProjectName(st.key) == h.project {
+			arriving[st.key] = st.spec
 		}
 	}
 
-	return nil
+	names := slices.Concat(h.volumesOf(h.stored), h.volumesOf(arriving))
+	slices.Sort(names)
+	if len(names) == 0 {
+		return
+	}
+
+	d.ids[h.project] = newReleaseID()
+	for _, err := range volumes.SnapshotBeforeRelease(ctx, s, d.status, slices.Compact(names), h.endingLabel(d.ids[h.project])) {
+		s.App.Talk("warning: `colloid rollback --with-data` may be unable to undo this release: %v", err)
+		d.unsaved = append(d.unsaved, h.project)
+	}
 }
+
+func newReleaseID() string { return fmt.Sprintf("%016x", rand.Uint64()) }
 
 // record stores a release for each project that has changed. One without a current release gets one too, because an
 // earlier command may have been interrupted here.
@@ -82,7 +124,7 @@ func (d *deployment) record(s *client.Session) error {
 			continue
 		}
 
-		err := d.recordProject(s, h, changes)
+		_, err := d.recordProject(s, h, changes)
 
 		// A store that is full must still let an operator scale down.
 		if refusal, isRefused := errors.AsType[*api.ReplyError](err); isRefused {
@@ -110,7 +152,7 @@ func (d *deployment) changesOf(h *history) (changes []string) {
 	return changes
 }
 
-func (d *deployment) recordProject(s *client.Session, h *history, changes []string) error {
+func (d *deployment) recordProject(s *client.Session, h *history, changes []string) (recorded api.Release, err error) {
 	if d.file != "" {
 		d.commit = gitCommit(filepath.Dir(d.file))
 		d.file = ""
@@ -118,8 +160,8 @@ func (d *deployment) recordProject(s *client.Session, h *history, changes []stri
 
 	request := api.Release{
 		Project:    h.project,
-		ID:         fmt.Sprintf("%016x", rand.Uint64()),
-		Time:       time.Now().UTC().Truncate(time.Second),
+		ID:         cmp.Or(d.ids[h.project], newReleaseID()),
+		Time:       time.Now().UTC().Truncate(time.Millisecond),
 		Operator:   cmp.Or(s.App.Variable("SUDO_USER"), s.App.Variable("USER"), s.App.Variable("USERNAME")),
 		Commit:     d.commit,
 		Summary:    cmp.Or(d.summary, strings.TrimSpace("apply "+strings.Join(changes, ", "))),
@@ -127,21 +169,20 @@ func (d *deployment) recordProject(s *client.Session, h *history, changes []stri
 		RollbackTo: d.rollbackTo,
 	}
 	if err := addSignatures(s, &request); err != nil {
-		return err
+		return recorded, err
 	}
 
 	payload, err := json.Marshal(request)
 	if err != nil {
-		return err
+		return recorded, err
 	}
 
-	var recorded api.Release
 	if err := s.Call(api.CodeRecordRelease, payload, &recorded); err != nil {
-		return err
+		return recorded, err
 	}
 
 	s.App.Talk("%s: release %d", h.project, recorded.Number)
-	return nil
+	return recorded, nil
 }
 
 // revisionsOf returns all workloads that a project has after the writes.
@@ -198,5 +239,40 @@ func (d *deployment) finish(ctx context.Context, s *client.Session, flags waitFl
 		w.release[st.key] = st.spec
 	}
 
-	return w.run(ctx)
+	err := w.run(ctx)
+	if failure, isFailure := errors.AsType[*exit.Error](err); isFailure && failure.Code == exit.NeedsOperator {
+		failure.Lines = append(failure.Lines, d.waysBack(w.session)...)
+	}
+	return err
+}
+
+// waysBack returns the commands that undo a failed release together with its changes to the data.
+func (d *deployment) waysBack(s *client.Session) (lines []string) {
+	status, err := s.Status(false)
+	if err != nil {
+		return nil
+	}
+
+	for _, project := range slices.Sorted(maps.Keys(d.ids)) {
+		ended := d.histories[project].current
+		h, err := readHistory(s, status, project)
+		if err != nil || h.current == nil || h.current.ID != d.ids[project] {
+			continue
+		}
+
+		command := "colloid rollback " + project
+		target, err := h.lastGood()
+		if err != nil && ended != nil {
+			target = ended
+			command += fmt.Sprint(" ", ended.Number)
+		}
+
+		hasJustEnded := target != nil && ended != nil && target.ID == ended.ID
+		isUnsaved := hasJustEnded && slices.Contains(d.unsaved, project)
+		if target != nil && !isUnsaved {
+			lines = append(lines, fmt.Sprintf("to return to release %d with the data that it last had, run `%s --with-data`", target.Number, command))
+		}
+	}
+
+	return lines
 }

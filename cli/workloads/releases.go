@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -25,7 +26,10 @@ func ReleasesCommand(a *client.App) *cobra.Command {
 of one. The cluster keeps the last eight releases and the last good one, with their secrets, files and pushed images.
 
 A release is good once it has passed its probation and its routes work. It is unproven if it is still in progress, or was
-replaced before it had a result.`,
+replaced before it had a result.
+
+DATA is the time of the snapshots with which "colloid rollback --with-data" can return to a release. They are taken when
+the next release begins, and kept for seven days if there is room.`,
 		Example:           "  colloid releases shop\n  colloid releases status shop --wait",
 		ValidArgsFunction: a.CompleteKeys,
 		Args: func(_ *cobra.Command, arguments []string) error {
@@ -34,13 +38,18 @@ replaced before it had a result.`,
 			}
 			return nil
 		},
-		RunE: func(_ *cobra.Command, arguments []string) error {
+		RunE: func(command *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
 				h, err := findHistory(s, arguments[0])
 				if err != nil {
 					return err
 				}
-				return h.print(a, format)
+
+				snapshots, err := readSnapshots(command.Context(), s, h.status, h.allVolumes(), false)
+				if err != nil {
+					a.Talk("warning: some releases may have data that is not shown: %v", err)
+				}
+				return h.print(a, format, snapshots)
 			})
 		},
 	}
@@ -106,7 +115,7 @@ func readHistory(s *client.Session, status *api.Status, project string) (h *hist
 		}
 	}
 
-	if at := slices.IndexFunc(h.releases, h.matches); at >= 0 {
+	if at := slices.IndexFunc(h.releases, h.isCurrent); at >= 0 {
 		h.current = &h.releases[at]
 		h.current.Outcome = outcomeOf(status, h.current)
 	}
@@ -156,6 +165,16 @@ func (h *history) matches(release api.Release) bool {
 	return matched
 }
 
+// isCurrent is like matches, but a release from before a restore has ended even if its code runs again.
+func (h *history) isCurrent(release api.Release) bool {
+	for key, spec := range specsOf(release) {
+		if stored := h.stored[key]; stored != nil && stored.RestoreID > spec.RestoreID {
+			return false
+		}
+	}
+	return h.matches(release)
+}
+
 // outcomeOf judges the release that is current. An outage after its probation does not count against it.
 func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
 	outcome := api.ReleaseGood
@@ -187,14 +206,17 @@ func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
 type releaseRow struct {
 	api.Release
 	Current bool `json:"current"`
+	// Data is the time of the snapshots with which a rollback can return to the release, or zero.
+	Data time.Time `json:"data,omitzero"`
 	// Versions has the version of each workload, as status shows it, by name.
 	Versions map[string]string `json:"versions"`
 }
 
-func (h *history) print(a *client.App, format client.OutputFormat) error {
+func (h *history) print(a *client.App, format client.OutputFormat, snapshots Snapshots) error {
 	rows := []releaseRow{}
 	for i, release := range h.releases {
 		row := releaseRow{Release: release, Current: h.current == &h.releases[i], Versions: map[string]string{}}
+		row.Data = h.dataOf(release, snapshots)
 		row.Revisions = nil // specs contain variables
 		for _, revision := range release.Revisions {
 			if spec, err := workload.Decode(revision.Spec); err == nil {
@@ -207,14 +229,19 @@ func (h *history) print(a *client.App, format client.OutputFormat) error {
 		return a.PrintJSON(rows)
 	}
 
-	t := output.NewTable(a.Output, "RELEASE", "ID", "TIME", "OPERATOR", "COMMIT", "RESULT", "SUMMARY")
+	const minutes = "2006-01-02 15:04"
+	t := output.NewTable(a.Output, "RELEASE", "ID", "TIME", "OPERATOR", "COMMIT", "DATA", "RESULT", "SUMMARY")
 	for _, row := range rows {
 		result := string(row.Outcome)
 		if row.Current {
 			result = "current, " + result
 		}
-		t.Row(fmt.Sprint(row.Number), fmt.Sprintf("%.8s", row.ID), row.Time.Local().Format("2006-01-02 15:04"),
-			output.OrDash(row.Operator), output.OrDash(row.Commit), result, row.Summary)
+		data := "-"
+		if !row.Data.IsZero() {
+			data = row.Data.Local().Format(minutes)
+		}
+		t.Row(fmt.Sprint(row.Number), fmt.Sprintf("%.8s", row.ID), row.Time.Local().Format(minutes),
+			output.OrDash(row.Operator), output.OrDash(row.Commit), data, result, row.Summary)
 	}
 
 	return t.Flush()

@@ -15,6 +15,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -24,6 +25,7 @@ import (
 type rollback struct {
 	applyFlags
 	restoreSecrets bool
+	withData       bool
 
 	rollbackChoice
 	sealed       map[string][]string // changes of secrets and files, by key
@@ -62,10 +64,14 @@ func RollbackCommand(a *client.App) *cobra.Command {
 one. RELEASE is a number or an ID from "colloid releases". The default is the last good release before the current one,
 and each further rollback goes further back.
 
-A rollback never restores or deletes data, so the old code must be able to use the data as it is now. Jobs such as
-migrations do not run again, and nothing waits for them. The numbers of replicas stay as they are. So do the values of
-secrets, which are the variables of secret lines and the files under /run/secrets.`,
-		Example:           "  colloid rollback shop --wait\n  colloid rollback shop 12 --yes",
+Without --with-data, the old code must be able to use the data as it is now. With it, the whole project stops, and its
+volumes return to how they were when that release ended. The writes since then are kept in a snapshot, so that another
+rollback can undo this one. Services that the release did not have are deleted. If the command is interrupted, see
+"colloid restore --help".
+
+Jobs such as migrations do not run again, and nothing waits for them. The numbers of replicas stay as they are. So do the
+values of secrets, which are the variables of secret lines and the files under /run/secrets.`,
+		Example:           "  colloid rollback shop --wait\n  colloid rollback shop 12 --with-data --yes",
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -78,7 +84,8 @@ secrets, which are the variables of secret lines and the files under /run/secret
 	flags := command.Flags()
 	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
-	flags.BoolVar(&r.force, "force", false, "roll back despite a conflict or a changed volume mount")
+	flags.BoolVar(&r.force, "force", false, "roll back despite a conflict, a changed volume mount or a missing snapshot")
+	flags.BoolVar(&r.withData, "with-data", false, "also bring back the data that the release last had")
 	flags.BoolVar(&r.removeOrphans, "remove-orphans", false, "delete the services that the release did not have")
 	flags.BoolVar(&r.restoreSecrets, "restore-secrets", false, "also bring back the old values of secrets")
 	r.wait.registerForRelease(command)
@@ -91,6 +98,10 @@ func (r *rollback) run(ctx context.Context, s *client.Session, name, release str
 	r.rollbackChoice, err = client.AgreeOn(s, "the releases of "+name, ask, rollbackChoice.conclusion)
 	if err != nil {
 		return err
+	}
+
+	if r.withData {
+		return r.runWithData(ctx, s)
 	}
 
 	steps, err := r.plan(s)
@@ -120,7 +131,7 @@ func (r *rollback) run(ctx context.Context, s *client.Session, name, release str
 	}
 
 	d := &deployment{summary: fmt.Sprint("rollback to ", r.target.Number), rollbackTo: r.target.Number, commit: r.target.Commit}
-	if err := d.begin(s, steps, orphans); err != nil {
+	if err := d.begin(ctx, s, steps, orphans); err != nil {
 		return err
 	}
 
@@ -133,6 +144,48 @@ func (r *rollback) run(ctx context.Context, s *client.Session, name, release str
 	}
 
 	return d.finish(ctx, s, r.wait)
+}
+
+// runWithData returns the project to the target and to the data with which that ended.
+func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
+	h, number := r.history, r.target.Number
+	names := h.volumesOf(specsOf(*r.target))
+	if len(names) == 0 {
+		return exit.Errorf(exit.Failed, "release %d of %s has no replicated volumes: roll back without --with-data", number, h.project)
+	}
+
+	snapshots, err := AwaitSnapshots(ctx, s, h.status, names)
+	if err != nil {
+		return err
+	}
+
+	st := snapshots.endOf(*r.target)
+	if len(st.Volumes) == 0 {
+		return exit.Errorf(exit.Failed, "the hosts have no snapshots from the end of release %d: choose one with DATA from `colloid "+
+			"releases %s`, or a time with `colloid restore %[2]s --at TIME`", number, h.project)
+	}
+
+	restore, err := PlanRestore(s, Restoration{
+		Project: h.project, Summary: fmt.Sprint("rollback to ", number, " with data"), State: st,
+		release: r.target.ID, isRollback: true, restoreSecrets: r.restoreSecrets, allowsGaps: r.force,
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, line := range restore.Describe() {
+		s.App.Data("%s", output.Printable(line))
+	}
+	if r.dryRun {
+		return nil
+	}
+	if !r.yes {
+		if err := volumes.Confirm(s.App); err != nil {
+			return err
+		}
+	}
+
+	return RunRestores(ctx, s, []*Restore{restore}, RestoreOptions{r.wait.enabled, r.wait.timeout})
 }
 
 // explainNoEffect returns the error for a target that differs only in what a rollback leaves alone.
@@ -149,6 +202,9 @@ func (r *rollback) explainNoEffect(orphans []string) error {
 
 // commandWith returns this command with a flag. It names the release, because a second rollback would go further back.
 func (r *rollback) commandWith(flag string) string {
+	if r.withData {
+		flag = "--with-data " + flag
+	}
 	return fmt.Sprintf("`colloid rollback %s %d %s`", r.history.project, r.target.Number, flag)
 }
 
@@ -159,6 +215,9 @@ func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, er
 	}
 
 	project := r.history.project
+	if r.history.isBeingRestored() {
+		return r, errBeingRestored(project)
+	}
 	if project != client.NameOf(name) {
 		return r, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole: use `colloid rollback %s`", name, project)
 	}
@@ -169,6 +228,10 @@ func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, er
 		r.target, err = r.history.find(release)
 	}
 	return r, err
+}
+
+func (h *history) isBeingRestored() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(h.stored)), (*workload.Spec).IsBeingRestored)
 }
 
 // isInEffect reports whether the project is at a release, or as near to it as an earlier rollback has brought it.
@@ -238,7 +301,8 @@ func (r *rollback) plan(s *client.Session) ([]step, error) {
 		}
 
 		// In a project, a job is a step of the deployment. One on its own is what the operator has named.
-		if old.Job && old.Schedule == "" && old.Project != "" {
+		runsOnce := old.Job && old.Schedule == ""
+		if runsOnce && old.Project != "" && !r.withData {
 			jobs = append(jobs, client.NameOf(revision.Key))
 			continue
 		}
@@ -246,6 +310,11 @@ func (r *rollback) plan(s *client.Session) ([]step, error) {
 		d, err := r.prepare(s, revision, old)
 		if err != nil {
 			return nil, err
+		}
+
+		// The data has the results of the release's jobs, and must not get those of later ones.
+		if runsOnce && r.withData {
+			d.spec = withoutRun(d.spec)
 		}
 		all = append(all, d)
 	}

@@ -31,6 +31,7 @@ type Operator struct {
 	Hosts    []string     `json:"hosts,omitempty"`   // ingress hosts that a deploy key may route
 	Ports    []uint16     `json:"ports,omitempty"`   // host ports that a deploy key may publish
 	VIPs     []netip.Addr `json:"vips,omitempty"`    // virtual IP addresses that it may use
+	Copies   []string     `json:"copies,omitempty"`  // projects whose data it may copy into its own
 	Address  string       `json:"address,omitempty"` // of a control plane member
 }
 
@@ -45,6 +46,8 @@ func (o Operator) Check() error {
 		return errors.New("use either the role admin, or the role deploy with a prefix")
 	case slices.ContainsFunc(o.Prefixes, func(p string) bool { return !workload.ValidName(p + "x") }):
 		return errors.New("invalid prefix: use the beginning of a workload name, such as shop-")
+	case slices.ContainsFunc(o.Copies, func(project string) bool { return !workload.ValidName(project) }):
+		return errors.New("invalid project to copy: use its name, such as shop")
 	}
 	return nil
 }
@@ -68,7 +71,7 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 		return nil
 	case o.Role == RoleDeploy && s.Revision > deployRevisionMax:
 		return fmt.Errorf("operator %s may not sign revision %d: an admin must change this workload", o.Name, s.Revision)
-	case o.OwnsRange(s):
+	case o.OwnsRange(s), o.MayRemove(s.Subject) && s.Freeze == 0:
 		return nil
 	case o.Role != RoleDeploy || !isWorkload || s.Freeze != 0:
 		return fmt.Errorf("operator %s is not an admin", o.Name)
@@ -82,6 +85,33 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 	}
 
 	return cmp.Or(o.mayName(spec), o.mayExpose(spec))
+}
+
+// MayDeploy returns the reason why the operator may not sign an encoded spec, or a deletion, for a key.
+func (o Operator) MayDeploy(key string, spec []byte) error {
+	if _, _, isWorkload := workload.SplitKey(key); !isWorkload {
+		return fmt.Errorf("%.100q is not a workload", key)
+	}
+	return o.maySign(&Statement{Subject: key, Value: spec}, false)
+}
+
+// MayCopy reports whether a deploy key may read a project's data into its own.
+func (o Operator) MayCopy(project string) bool { return slices.Contains(o.Copies, project) }
+
+// OwnsCopy reports whether a deploy key may delete a volume, with its snapshots. That is only for getting rid of copies, so
+// the key needs the right to make some, and a prefix does not count if it also covers an original.
+func (o Operator) OwnsCopy(volume string) bool {
+	group, _ := workload.SplitVolumeGroup(volume)
+	return len(o.Copies) > 0 && slices.ContainsFunc(o.Prefixes, func(prefix string) bool {
+		coversOriginal := slices.ContainsFunc(o.Copies, func(project string) bool { return strings.HasPrefix(project+"-", prefix) })
+		return strings.HasPrefix(group, prefix) && !coversOriginal
+	})
+}
+
+// MayRemove reports whether a subject is the removal of a volume that OwnsCopy accepts.
+func (o Operator) MayRemove(subject string) bool {
+	parts := strings.Split(subject, ".")
+	return len(parts) == 4 && parts[0] == "volume" && parts[2] == "rm" && o.OwnsCopy(parts[1])
 }
 
 // Owns reports whether a network or a project belongs to the operator. The prefix "shop-" covers the name "shop".
@@ -135,6 +165,10 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		return refuse("project", spec.Project)
 	}
 
+	if from := spec.Restore.From; from != "" && !o.MayCopy(from) {
+		return fmt.Errorf("operator %s may not copy the data of %s: allow it with `colloid trust add --copy`", o.Name, from)
+	}
+
 	// A module without a project can call all others that have none.
 	if spec.Project == "" && spec.Capabilities&workload.CapabilityStreams != 0 {
 		return fmt.Errorf("operator %s may use the capability streams only within a project: add a `project` line", o.Name)
@@ -174,7 +208,7 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 	return nil
 }
 
-// Grants lists the hosts, ports and addresses that a deploy key may claim.
+// Grants lists the hosts, ports and addresses that a deploy key may claim, and the projects that it may copy.
 func (o Operator) Grants() []string {
 	grants := slices.Clone(o.Hosts)
 	for _, port := range o.Ports {
@@ -182,6 +216,9 @@ func (o Operator) Grants() []string {
 	}
 	for _, address := range o.VIPs {
 		grants = append(grants, address.String())
+	}
+	for _, project := range o.Copies {
+		grants = append(grants, "copy:"+project)
 	}
 	return grants
 }

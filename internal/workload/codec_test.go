@@ -98,7 +98,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
 		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" || strings.HasPrefix(name, "Conversion") ||
-			name == "Replication" || name == "Client" || strings.HasPrefix(name, "Stopped") {
+			name == "Replication" || name == "Client" || strings.HasPrefix(name, "Stopped") || strings.HasPrefix(name, "Restore") {
 			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() && reflect.ValueOf(*fullService()).Field(i).IsZero() {
@@ -307,6 +307,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.NetworkMode, s.HostNetwork = NetworkHost, "a"
 		s.StoppedReplicas, s.StoppedEveryCell = 1, true
 		s.DockerCompatible, s.Incarnation = true, 1
+		s.RestoreID, s.Restore.Phase = 1, RestoreDone
 		s.Reserve.MemoryMiB, s.ImageVolumes = 1, []string{"/data"}
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()
@@ -400,6 +401,8 @@ func FuzzDecode(f *testing.F) {
 		s.StoppedEveryCell = false
 		s.Conversion = ConversionNone
 		s.ConversionID = 0
+		s.RestoreID = 0
+		s.Restore = Restore{}
 
 		blocks, err := Parse("f", []byte(Format(key, s)))
 		if err != nil || !reflect.DeepEqual(blocks[0].Spec, s) {

@@ -95,6 +95,8 @@ func recordSpecs(t *testing.T, path string) {
 		DependsOn: []Dependency{{Name: "migrate", Outdated: 4}}}).Text = ""
 	add("stateful.converted", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}, Conversion: ConversionCopying, ConversionID: 5}).Text = ""
+	add("spread.restored", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, RestoreID: 6,
+		Restore: Restore{Phase: RestoreDone, Run: 7, Plan: [32]byte{8}, From: "shop"}}).Text = ""
 
 	random := rapid.Custom(func(t *rapid.T) Block {
 		key, spec := drawSpec(t)

@@ -38,10 +38,11 @@ func (s *Spec) FilesDigest(key string) [32]byte {
 	return sha256.Sum256(fmt.Appendf(nil, "colloid v1 kept files %s %d", name, s.Incarnation))
 }
 
-// LayerDigest is like InstanceDigest, but `colloid restart` does not change it.
+// LayerDigest is like InstanceDigest, but neither `colloid restart` nor a restore changes it.
 func (s *Spec) LayerDigest() uint64 {
 	container := *s
 	container.Generation = 0
+	container.RestoreID = 0
 	return container.InstanceDigest()
 }
 

@@ -18,6 +18,8 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 	written := *s
 	written.ImageVolumes = nil
 	written.LastCells = nil
+	written.RestoreID = 0
+	written.Restore = Restore{}
 	if pinnedSize(&written) <= splitSize {
 		return head, nil
 	}

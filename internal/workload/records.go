@@ -117,6 +117,8 @@ var recordCodecs = []recordCodec{
 	numberRecord(0xd8, func(s *Spec) *uint8 { return (*uint8)(&s.Replication) }),
 	numberRecord(0xd9, func(s *Spec) *uint8 { return (*uint8)(&s.Conversion) }),
 	numberRecord(0xda, func(s *Spec) *uint32 { return &s.ConversionID }),
+	numberRecord(0xdb, func(s *Spec) *uint64 { return &s.RestoreID }),
+	{0xdc, encodeRestore, decodeRestore},
 	numberRecord(0xe0, func(s *Spec) *uint8 { return (*uint8)(&s.NetworkMode) }),
 	textRecord(0xe1, func(s *Spec) *string { return &s.HostNetwork }),
 	{0xe2, encodePortRanges, decodePortRange},
@@ -150,7 +152,7 @@ func numbers[N uint8 | uint16 | uint32 | uint64](values ...N) (encoded []byte) {
 	return encoded
 }
 
-func numberRecord[N uint8 | uint16 | uint32](kind byte, field func(*Spec) *N) recordCodec {
+func numberRecord[N uint8 | uint16 | uint32 | uint64](kind byte, field func(*Spec) *N) recordCodec {
 	return recordCodec{kind,
 		func(w *tlvWriter, kind byte, s *Spec) { w.putIf(*field(s) != 0, kind, numbers(*field(s))...) },
 		func(r *reader, s *Spec) { *field(s) = N(r.uvarint()) }}

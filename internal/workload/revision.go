@@ -2,8 +2,8 @@ package workload
 
 import "slices"
 
-// RolledBack returns the spec that a rollback from current to old applies. It undoes no scaling, restart or conversion of
-// the volumes.
+// RolledBack returns the spec that a rollback from current to old applies. It undoes no scaling, restart, restore or
+// conversion of the volumes.
 func RolledBack(old, current *Spec) *Spec {
 	spec := new(*old)
 	if len(current.Volumes) > 0 && len(spec.Volumes) > 0 {
@@ -13,6 +13,7 @@ func RolledBack(old, current *Spec) *Spec {
 	}
 
 	spec.Generation = current.Generation
+	spec.RestoreID = current.RestoreID
 	spec.Incarnation = current.Incarnation
 	spec.LastCells = current.LastCells
 	spec.Replicas = current.Replicas
@@ -22,8 +23,8 @@ func RolledBack(old, current *Spec) *Spec {
 	return spec
 }
 
-// SameRevision reports whether two specs differ only by what scaling, stopping, restarting, converting volumes or the
-// order of an update leave behind. A nil spec matches none.
+// SameRevision reports whether two specs differ only by what scaling, stopping, restarting, restoring, converting volumes
+// or the order of an update leave behind. A nil spec matches none.
 func SameRevision(a, b *Spec) bool {
 	if a == nil || b == nil {
 		return false

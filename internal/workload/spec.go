@@ -233,4 +233,9 @@ type Spec struct {
 	// LastCells holds the ID of the cell on which each replica ran before it was last stopped, or 0. That cell has its
 	// files, so it starts there if it can. It is not part of the configuration text.
 	LastCells []uint64
+
+	// RestoreID identifies the last restore of the project, or is 0. A later one has a higher ID, and ends all revisions with
+	// a lower one for good. Neither it nor Restore is part of the configuration text.
+	RestoreID uint64
+	Restore   Restore
 }

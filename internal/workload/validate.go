@@ -84,6 +84,7 @@ func (s *Spec) check() problems {
 	s.checkLimits(&l)
 	s.checkContainer(&l)
 	s.checkScheduling(&l)
+	s.checkRestore(&l)
 	s.checkDockerCompatible(&l)
 	s.checkReservation(&l)
 	s.checkUnknown(&l)

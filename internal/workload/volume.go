@@ -20,7 +20,7 @@ type Volume struct {
 	// AwaitData is the number of replicas, counting from the first, whose volume is never created empty. Their instances
 	// wait until "colloid apply" has filled it or "colloid volume import" has replaced it.
 	AwaitData uint16
-	// OnlyImport keeps "colloid apply" from filling a volume that awaits data, because it is being restored from a backup.
+	// OnlyImport keeps "colloid apply" from filling a volume that awaits data, because an import is to provide it.
 	OnlyImport bool
 }
 
@@ -92,6 +92,12 @@ func (s *Spec) GroupName(key string) string {
 	return cmp.Or(s.Group, name)
 }
 
+// ProjectName returns the project of the workload stored under key. One without Project is a project of one.
+func (s *Spec) ProjectName(key string) string {
+	_, name, _ := strings.Cut(key, ".")
+	return cmp.Or(s.Project, name)
+}
+
 // VolumeGroup names the volumes of one replica, for example "db-0". They have one owner and are snapshotted together.
 func (s *Spec) VolumeGroup(key string, slot uint16) string {
 	return s.GroupName(key) + "-" + strconv.Itoa(int(slot))
@@ -108,15 +114,6 @@ func SplitVolumeGroup(name string) (group string, slot uint16) {
 	dash := strings.LastIndexByte(name, '-')
 	number, _ := strconv.ParseUint(name[dash+1:], 10, 16)
 	return name[:max(dash, 0)], uint16(number)
-}
-
-// RestoreDependency is a dependency that is never met. "colloid backup restore" gives it to workloads until their data is in
-// place. Unlike other dependencies, it lets a workload be placed and get its volumes.
-const RestoreDependency = "colloid-restore"
-
-// IsBeingRestored reports whether the workload depends on RestoreDependency.
-func (s *Spec) IsBeingRestored() bool {
-	return slices.ContainsFunc(s.DependsOn, func(d Dependency) bool { return d.Name == RestoreDependency })
 }
 
 // ValidVolumeGroup reports whether name could have come from VolumeGroup. Such a name is safe as a file name.

@@ -10,6 +10,10 @@ var (
 		"A scheduled job has missed a run.",
 		"See its runs with `colloid explain`. Set `timeout` if a run hangs.")
 
+	AlarmRestoreInterrupted = defineAlarm("restore-interrupted",
+		"A project is stopped for a restore on which no command works any more.",
+		"Finish it with `colloid restore PROJECT --finish`, or go back to the saved data with `--abort`.")
+
 	AlarmWorkloadFailed = defineAlarm("workload-failed",
 		"A workload or a job's run has failed, and is not restarted.",
 		"Read its log, and change or delete the workload.")

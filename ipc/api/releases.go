@@ -8,10 +8,22 @@ const (
 	CodeReleases      Code = 0x40 // r  project -> []Release (JSON), newest first
 	CodeRecordRelease Code = 0x41 // w  Release -> Release without its revisions (both JSON)
 	CodeKeepSecrets   Code = 0x42 // w  KeepSecrets -> KeptSecrets (both JSON)
+	// CodeAttendRestore needs write access. It takes a project, and tells the cluster that a command is working on its restore.
+	CodeAttendRestore Code = 0x43
+	// CodeRestorePlan needs read access. It takes a project, a dot and an ID, and returns a Release with a RestorePlan (JSON).
+	CodeRestorePlan Code = 0x44
 )
 
 // ReleasesRetained is how many of a project's newest releases are kept, with their snapshots. The last good one is kept besides.
 const ReleasesRetained = 8
+
+// RestoreHeartbeat is how often a command that restores a project sends CodeAttendRestore.
+const RestoreHeartbeat = 10 * time.Second
+
+// RestoreRemedy names the commands that end an interrupted restore.
+func RestoreRemedy(project string) string {
+	return "finish it with `colloid restore " + project + " --finish`, or go back with `colloid restore " + project + " --abort`"
+}
 
 // releaseRequestMax replaces RequestMax for CodeRecordRelease.
 const releaseRequestMax = 2 << 20
@@ -42,6 +54,9 @@ type Release struct {
 	// Outcome is stored before a command replaces this release. While it is current, clients derive it from the status.
 	Outcome   ReleaseOutcome `json:"outcome"`
 	Revisions []Revision     `json:"revisions,omitempty"`
+	// RestorePlan is set if this is not a release yet, but what the CLI needs to continue a restore. It has no number, is not
+	// listed, and is removed some minutes after the restore has ended.
+	RestorePlan []byte `json:"restore_plan,omitempty"`
 }
 
 // Revision is one workload of a release.

@@ -178,6 +178,8 @@ type WorkloadStatus struct {
 	Desired   string         `json:"wanted,omitempty"`  // the applied digest, while rolled back
 	Good      bool           `json:"good,omitempty"`    // this version was ready everywhere
 	Stopped   bool           `json:"stopped,omitempty"` // by `colloid stop`
+	// Restoring is set while a restore of its project keeps it from running.
+	Restoring bool `json:"restoring,omitempty"`
 	// RouteProblem explains why visitors cannot reach a workload that is otherwise ok. It affects no decision.
 	RouteProblem string `json:"route_problem,omitempty"`
 	// HeldRequests is the number of its requests that wait for an instance, on all edges.

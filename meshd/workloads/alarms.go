@@ -20,7 +20,11 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 		Schedule:      r.jobs.scheduleOf(view),
 		NextRun:       view.nextRun,
 	}
-	history.Alarms(w, add)
+	if view.restoring != nil {
+		r.restoreAlarm(view, add)
+	} else {
+		history.Alarms(w, add)
+	}
 	summary.ExposedPorts(w.Key, view.spec, add)
 
 	for _, kind := range workloadKinds {

@@ -96,7 +96,7 @@ func (sp *specs) resolveConflict(view *workloadView) (replicas int) {
 	return replicas
 }
 
-// sweep deletes a workload's retained specs that no record names, and its moves once they are finished.
+// sweep deletes a workload's retained specs that no record names, and the keys of moves and restores that have ended.
 func (h *history) sweep(view *workloadView) {
 	rollout := h.views.rollout(view)
 	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) {
@@ -107,6 +107,9 @@ func (h *history) sweep(view *workloadView) {
 
 	if len(rollout.moves) > 0 && !h.isMoving(view) {
 		h.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), nil)
+	}
+	if _, isAttended := rollout.fields[schema.RolloutAttended]; isAttended && view.restoring == nil {
+		h.host.Publish(schema.RolloutKey(view.name, schema.RolloutAttended), nil)
 	}
 }
 
@@ -125,7 +128,7 @@ func (o *Orchestrator) sweepOrphans() {
 			if isResult && !o.host.Self().Authoritative {
 				continue
 			}
-			if isResult || strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutMoves {
+			if isResult || strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutMoves || field == schema.RolloutAttended {
 				orphans = append(orphans, schema.RolloutKey(name, field))
 			}
 		}

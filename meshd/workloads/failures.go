@@ -186,7 +186,8 @@ func (fs *failures) observeOutage(view *workloadView) {
 // survey returns the availability of a workload on the cells whose records can be trusted.
 func (fs *failures) survey(view *workloadView) summary.Availability {
 	seen := summary.Availability{
-		Digest: view.digest, Wanted: view.plan.Desired - view.plan.Finished(), Blocked: fs.jobs.blocker(view) != nil,
+		Digest: view.digest, Wanted: view.plan.Desired - view.plan.Finished(),
+		Blocked: fs.jobs.blocker(view) != nil || view.restoring != nil,
 	}
 
 	for cell, instance := range view.instances() {

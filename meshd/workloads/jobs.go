@@ -32,8 +32,8 @@ func (j *jobs) blocker(view *workloadView) *workload.Dependency {
 	if view.held || j.archive.names(view, view.digest) {
 		return nil
 	}
-	if view.hasVolumes() && view.spec.IsBeingRestored() {
-		return nil // its volumes are created only once it is placed, so ownership.gate holds it instead
+	if view.spec.IsBeingRestored() {
+		return nil // it does not start anyway, and its volumes are created only once it is placed
 	}
 
 	for i, d := range view.spec.DependsOn {

@@ -50,13 +50,10 @@ func (p *ownership) storage(view *workloadView, slot uint16, cell wire.CellID) p
 	return p.volumes.Storage(view.key, slot, cell)
 }
 
-// gate is Volumes.Gate for any workload. It also keeps a workload down while its backup is being restored.
+// gate is Volumes.Gate for any workload.
 func (p *ownership) gate(view *workloadView, slot uint16) (start, stop bool, why string) {
 	if !view.hasVolumes() {
 		return true, false, ""
-	}
-	if view.spec.IsBeingRestored() {
-		return false, true, "waiting for its data; if the restore was interrupted, run `colloid backup restore` again"
 	}
 	return p.volumes.Gate(view.key, slot)
 }

@@ -291,7 +291,8 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 		}
 
 		seen = append(seen, record.Digest)
-		if r, known := view.revision(rollout, record.Digest); known {
+		// A replica whose current revision is not listed goes straight to the desired one.
+		if r, known := view.revision(rollout, record.Digest); known && !view.predatesRestore(r.spec) {
 			w.Revisions = append(w.Revisions, rc.describeRevision(view, r))
 		}
 	}
@@ -336,6 +337,10 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 		_, x.Fenced, _ = rc.ownership.gate(view, record.Slot)
 	}
 
+	if l.exists() && view.predatesRestore(l.spec) && !mode.booting {
+		x.Fenced = true
+	}
+
 	// Key hashes differ between clusters. An instance from before a join has data of its own, so it must not be stopped
 	// as the duplicate of another cell's instance.
 	fromBeforeJoin := l.exists() && l.actual.ID.KeyHash != view.hash
@@ -357,6 +362,8 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 	if spec == nil {
 		return
 	}
+
+	x.Gated = x.Gated || spec.IsBeingRestored() || view.predatesRestore(spec)
 
 	leased := false
 	if len(spec.Volumes) > 0 {

@@ -68,6 +68,9 @@ func (o *Orchestrator) viewRollout(key string) {
 	// A deleted workload is included, because its remaining records are read against these keys too; see isStale.
 	for _, kind := range workloadKinds {
 		if w := o.views.all[kind+name]; w != nil {
+			if field == schema.RolloutAttended {
+				w.attended = o.host.Now()
+			}
 			o.rollouts.applyRollout(w)
 		}
 	}
@@ -100,6 +103,7 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 			born, _ := strconv.ParseUint(string(value), 10, 63)
 			v.born = max(v.born, born)
 		}
+	case field == schema.RolloutAttended:
 	case field == schema.RolloutMoves:
 		v.moves = assignmentsOf(values)
 	case kind+"-" == schema.RolloutFetched:

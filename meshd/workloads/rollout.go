@@ -45,7 +45,8 @@ func (rs *rollouts) applyRollout(view *workloadView) {
 	if view.rolloutFailure != nil && view.wanted.Update.AutoRollback {
 		good, ok := decodeRevision(view.rollbackSpec(stored))
 		// The record may belong to another workload kind with the same name.
-		if ok && workload.CheckKey(view.key, good.spec) == nil && good.digest != view.wantedDigest {
+		mayReturn := ok && workload.CheckKey(view.key, good.spec) == nil && !view.predatesRestore(good.spec)
+		if mayReturn && good.digest != view.wantedDigest {
 			r, view.held = good, true
 			if !r.spec.EveryCell && !view.wanted.EveryCell {
 				r.spec.Replicas = view.wanted.Replicas // a rollback changes the revision, not the scale
@@ -81,7 +82,7 @@ func (v *workloadView) stalled() bool {
 // onTrial reports whether the desired spec is unproven and has a good predecessor.
 func (rs *rollouts) onTrial(view *workloadView) bool {
 	good, ok := rs.views.rollout(view).revisions[schema.RolloutGood]
-	hasPredecessor := ok && good.digest != view.digest
+	hasPredecessor := ok && good.digest != view.digest && !view.predatesRestore(good.spec)
 	return hasPredecessor && !view.held && workload.CheckKey(view.key, good.spec) == nil
 }
 
@@ -94,7 +95,7 @@ func (rs *rollouts) watchRollout(view *workloadView) (changed bool) {
 
 	// A job is judged by its exit code instead; see jobOutcome.
 	hasRollout := view.spec != nil && !view.spec.Job
-	if !hasRollout || view.frozen || view.held {
+	if !hasRollout || view.frozen || view.held || view.restoring != nil {
 		return false
 	}
 

@@ -36,7 +36,7 @@ func (v *workloadView) isScheduled() bool {
 // triggerRun starts a scheduled run if one is due. A run waits for the previous one to complete.
 func (j *jobs) triggerRun(view *workloadView) {
 	schedule := j.scheduleOf(view)
-	if schedule == nil || j.cells.mode.booting {
+	if schedule == nil || j.cells.mode.booting || view.restoring != nil {
 		return
 	}
 

@@ -18,6 +18,9 @@ func (rc *reconciler) noteStop(view *workloadView, record *schema.EndpointInstan
 	if _, isFenced, cause := rc.ownership.gate(view, record.Slot); reason == decide.Fenced && isFenced {
 		why = cause
 	}
+	if view.predatesRestore(l.spec) {
+		why = textRestoring
+	}
 	rc.supervisor.logInstance(controller.LevelInfo, "stopping an instance", view, l, why)
 
 	if record.Finished {

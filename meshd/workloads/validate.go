@@ -19,6 +19,9 @@ func (o *Orchestrator) validate(key string, value []byte) error {
 	if err != nil || !schema.IsWorkload([]byte(key)) {
 		return nil // a deletion, or a value that the cell has checked already
 	}
+	if err := o.validateRestore(key, spec); err != nil {
+		return err
+	}
 	if err := o.jobs.validateDependencies(key, spec); err != nil {
 		return err
 	}

@@ -59,6 +59,7 @@ type views struct {
 	seeking   viewSet                    // need a cell, or otherwise depend on the whole cluster
 	bodiless  viewSet                    // wait for secrets and files
 	crowded   viewSet                    // wait for finished instances to be removed
+	restoring viewSet                    // are held by a restore
 }
 
 func (v *views) reset() {
@@ -76,6 +77,7 @@ func (v *views) reset() {
 		seeking:   viewSet{},
 		bodiless:  viewSet{},
 		crowded:   viewSet{},
+		restoring: viewSet{},
 	}
 }
 
@@ -104,6 +106,10 @@ type workloadView struct {
 	siblings       []revision             // the readable specs of a conflict
 	firstEdit      clock.Instant          // of the current series of edits
 	settled        clock.Instant          // when that series counts as over
+
+	restoreID uint64         // the highest workload.Spec.RestoreID that is stored
+	restoring *workload.Spec // the stored spec by which a restore holds the workload, or nil
+	attended  clock.Instant  // when this cell last saw a sign of the command that restores it
 
 	records    []*record        // sorted by replica number and cell
 	local      []*localInstance // sorted by replica number and digest
@@ -167,6 +173,7 @@ func (o *Orchestrator) viewWorkload(key string) {
 	}
 
 	if dots != view.dots {
+		view.attended = o.host.Now()
 		view.progress = job.Progress{}
 		o.queue.enqueueAll(o.views.referrers[view.name]) // see workload.Dependency.Outdated
 	}
@@ -180,6 +187,8 @@ func (o *Orchestrator) viewWorkload(key string) {
 		delete(o.views.workloads, key)
 	}
 
+	view.readRestore()
+	o.views.restoring.set(view, view.restoring != nil)
 	o.rollouts.applyRollout(view)
 }
 

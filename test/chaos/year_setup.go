@@ -171,10 +171,14 @@ func (y *year) deploy(v shopVersion, flags ...string) {
 
 // deployVersion builds and applies a version of the shop.
 func (y *year) deployVersion(v shopVersion, flags ...string) error {
-	y.write("app/release", fmt.Sprint(v.release, " ", v.flaw))
-	y.write("wiki/release", fmt.Sprint(v.release))
-	y.write("key.txt", fmt.Sprint(v.secret))
+	y.writeSources(v)
 	return y.changeVersion(v, "colloid apply -f compose.yaml --build --wait "+strings.Join(flags, " "))
+}
+
+func (y *year) writeSources(v shopVersion) {
+	y.write("app/release", fmt.Sprint(v.release, " ", v.flaw))
+	y.write("wiki/release", fmt.Sprint(v.release, " ", v.flaw))
+	y.write("key.txt", fmt.Sprint(v.secret))
 }
 
 // changeVersion runs a command whose success means that a version, and no other, serves.

@@ -37,7 +37,8 @@ func (y *year) addTeam() {
 	key := y.generateKey(pipeline)
 	y.prepare(pipelineSSHScript)
 	y.operate(fmt.Sprintf("colloid trust add %s %s --prefix shop- --host shop.example.com --host files.example.com "+
-		"--host wiki.example.com --ssh-key ci/id.pub", pipeline, key))
+		"--host wiki.example.com --prefix preview- --copy shop --host shop.preview.test --host files.preview.test "+
+		"--host wiki.preview.test --ssh-key ci/id.pub", pipeline, key))
 
 	y.shareClusterFile()
 }

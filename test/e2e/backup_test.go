@@ -83,15 +83,19 @@ func (f *backupFixture) awaitAlarm(text string, isRaised bool) {
 	})
 }
 
-// backup runs a subcommand of "colloid backup" that may take minutes, and returns all its output.
+// backup runs a restore or a subcommand of "colloid backup", which may take minutes, and returns all its output.
 func (f *backupFixture) backup(exit int, arguments ...string) string {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), 5*time.Minute)
 	defer cancel()
 
-	command := f.Running()[0].CLI(ctx, append([]string{"backup"}, arguments...)...)
+	if !slices.Contains(arguments[:min(2, len(arguments))], "restore") {
+		arguments = append([]string{"backup"}, arguments...)
+	}
+
+	command := f.Running()[0].CLI(ctx, arguments...)
 	output, err := command.CombinedOutput()
-	f.t.Logf("colloid backup %s\n%s", strings.Join(arguments, " "), output)
+	f.t.Logf("colloid %s\n%s", strings.Join(arguments, " "), output)
 	if command.ProcessState.ExitCode() != exit {
 		f.t.Fatalf("%v, want exit status %d", err, exit)
 	}
@@ -156,7 +160,8 @@ func TestRestoreReplacesNothingSilently(t *testing.T) {
 
 	f.backupFails("nothing was changed", "restore", "shop")
 	f.expectCount(3)
-	undo := regexp.MustCompile("colloid volume restore db-0 ([0-9a-f]+)").FindStringSubmatch(f.backup(0, "restore", "db", "--yes"))
+	restored := f.backup(0, "volume", "restore", "db", "--from", "latest", "--yes")
+	undo := regexp.MustCompile("colloid volume restore db-0 ([0-9a-f]+)").FindStringSubmatch(restored)
 	f.expectServed(2)
 	f.volume(0, "restore", undo[1])
 	f.expectServed(3)
@@ -191,7 +196,7 @@ func TestBackupOfStoppedWorkloads(t *testing.T) {
 			f.countTo(3)
 			f.run(f.Cells[0], 0, "stop", "db")
 			f.awaitStatus("the volume to be unused", func(s *api.Status) bool { return s.Volumes[0].State == "unused" })
-			f.backup(0, "restore", "db-0", "--yes")
+			f.backup(0, "restore", "shop", "--yes")
 			f.run(f.Cells[0], 0, "start", "db")
 			f.expectServed(2)
 
@@ -298,7 +303,7 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 	// A backup that cannot be read replaces nothing, and the periodic check finds the damage.
 	f.countTo(4)
 	f.inRepository(`for pack in $RESTIC_REPOSITORY/data/*/*; do printf x | dd of=$pack bs=1 seek=20 conv=notrunc; truncate -s -1 $pack; done`)
-	f.backup(1, "restore", "db-0", "--yes", "--from", first)
+	f.backup(1, "restore", "shop", "--yes", "--from", first)
 	f.expectServed(4)
 	f.configure(f.destination, backupPassword, "check_every 1s", "every 5s")
 	f.awaitAlarm("failed their check", true)
@@ -472,20 +477,20 @@ func TestInterruptedRestoreStartsNothing(t *testing.T) {
 	f.now()
 	f.deleteAll()
 
-	restore := f.background(f.Cells[0], "backup", "restore", "--all")
+	restore := f.background(f.Cells[0], "restore", "--all")
 	_, restic := f.awaitRestic("/db-0.tar")
 	f.must(unix.Kill(restic, unix.SIGKILL))
 	if err := <-restore.done; err == nil {
 		t.Fatalf("the restore succeeded: %s", restore.seen())
 	}
 
-	f.awaitOutput(f.Cells[0], "waiting for its data", "status", "db")
+	f.awaitOutput(f.Cells[0], "is being restored", "status", "db")
 	f.backupFails("incomplete", "now")
 	if len(f.Cells[0].Running("hello")) > 0 {
 		t.Error("the workload runs without its data")
 	}
 
-	f.backup(0, "restore", "--all", "--yes")
+	f.backup(0, "restore", "--all", "--finish")
 	f.expectServed(2)
 }
 

@@ -234,7 +234,6 @@ func (c consoleFixture) restoreBackup() {
 		c.t.Fatalf("after the restore, the volume holds %q", got)
 	}
 
-	c.tab.shows("[aria-label=snapshots]", "before import")
 	c.tab.capture("backups")
 }
 

@@ -74,7 +74,7 @@ func (p *packaged) enableBackups() {
 		echo 'spread saved { image localhost/box:1; command sleep 1d; replicas 0; project kept }' | colloid apply -f -
 		printf 'destination /var/backups/colloid\npassword test\n' >>/etc/colloid/backup.policy; colloid cluster policy check`)
 	p.awaitOn(h, "colloid backup list")
-	p.on(h, "colloid backup now; colloid delete saved; colloid backup restore kept; colloid delete saved")
+	p.on(h, "colloid backup now; colloid delete saved; colloid restore kept; colloid delete saved")
 }
 
 // takeProfiles checks that no unit forbids the timers and signals that a CPU profile needs.

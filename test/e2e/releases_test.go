@@ -224,7 +224,7 @@ func (s site) restoreElsewhere(destination, want string) site {
 
 	next := startSite(s.t, 1, "backup")
 	next.backUpTo(destination)
-	next.as("admin", next.Cells[0], 0, "", "backup", "restore", "--all", "--yes")
+	next.as("admin", next.Cells[0], 0, "", "restore", "--all", "--yes")
 	next.serves(want)
 	next.as("admin", next.Cells[0], 0, "current, good +restore from backup", "releases", "shop")
 	return next
@@ -397,7 +397,7 @@ func TestReleasesInBrowser(t *testing.T) {
 	tab.until(`$('[name=until]').value = $('[name=since]').value, $('[name=until]').dispatchEvent(new Event('change'))`)
 	tab.shows("main", "End of log", "No output")
 
-	tab.visit("workloads/shop-web/releases", "Releases of project shop", "current", "good")
+	tab.visit("workloads/shop-web/releases", "Releases and snapshots of shop", "current", "good")
 	tab.click("td [data-action=rollback]")
 	tab.shows("dialog", "TOKEN keeps its present value", "env KEY ••••")
 	tab.capture("rollback")

@@ -12,6 +12,22 @@ import (
 // TestYear plays a few events of `make year`.
 func TestYear(t *testing.T) {
 	testenv.Full(t)
+
+	// With this seed, the database's host loses power for long enough to cause a failover.
+	playYear(t, 27, "release", "rollback", "power-cut")
+}
+
+func TestBadMigrationOfRealDatabasesIsUndone(t *testing.T) {
+	testenv.Soak(t)
+	playYear(t, 1, "bad-migration")
+}
+
+func TestTeamRestoresAndCopies(t *testing.T) {
+	testenv.Soak(t)
+	playYear(t, 1, "interrupted-restore", "restore-to-time", "preview")
+}
+
+func playYear(t *testing.T, seed uint64, kinds ...string) {
 	packages := filepath.Join(needHosts(t), "v1")
 	binaries, err := programs()
 	if err != nil {
@@ -19,7 +35,7 @@ func TestYear(t *testing.T) {
 	}
 
 	scenario, err := chaos.Year(chaos.YearOptions{
-		Kinds:    []string{"release", "rollback", "power-cut"},
+		Kinds:    kinds,
 		Packages: packages,
 		Interval: 200 * time.Millisecond,
 		Output:   t.Output(),
@@ -28,8 +44,7 @@ func TestYear(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// With this seed, the database's host loses power for long enough to cause a failover.
-	result := scenario.Run(t.Context(), chaos.Options{Binaries: binaries, Timeout: 5 * time.Minute, Seed: 27, Log: t.Logf})
+	result := scenario.Run(t.Context(), chaos.Options{Binaries: binaries, Timeout: 5 * time.Minute, Seed: seed, Log: t.Logf})
 	switch result.Verdict {
 	case chaos.Skip:
 		t.Skip(result.Reason)

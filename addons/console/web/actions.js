@@ -103,6 +103,27 @@ export const rollBack = ({project, id, number}) => ({
   },
 });
 
+/** Returns a project's code and data together. body names the command, which also has a preview. */
+const goBack = (project, body, goal) => ({
+  verb: 'Go back', subject: project, body: {...body, target: project}, danger: true, confirmation: project,
+  text: `Stops the whole project, and returns its code and data to ${goal}.`,
+  result: `${project} is starting on the restored data`,
+  afterFailure: 'If the project stays stopped, its alarm names the commands that finish or undo this.',
+  async consequences() {
+    const {output, notes} = await post('actions', {...body, name: `preview-${body.name}`, target: project});
+    return {
+      changes: [notes, output].filter(Boolean).join('\n'),
+      lost: ['The later writes to its volumes, as listed above', 'Open connections of all its services'],
+      kept: ['The replaced data, as snapshots with which you can go back to the present release'],
+    };
+  },
+});
+
+export const rollBackWithData = ({project, id, number}) =>
+  goBack(project, {name: 'rollback-with-data', digest: id}, `the end of release ${number}`);
+
+export const restoreProject = (project, time) => goBack(project, {name: 'restore-project', source: time}, f.dateTime(time));
+
 export const drainOrUncordon = c => c.drained ? {
   verb: 'Uncordon', subject: f.cellName(c.id), body: {name: 'uncordon', target: c.id},
   text: 'Lets the cell take new work again. Running instances stay where they are.',

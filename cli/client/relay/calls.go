@@ -37,7 +37,8 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 		isAllowed = err == nil && c.hasWorkload(request.Key)
 	case api.CodeStatement:
 		s, err := trust.Decode(payload)
-		isAllowed = err == nil && s.Signer == c.Key && c.OwnsRange(s)
+		isOwn := err == nil && s.Signer == c.Key
+		isAllowed = isOwn && (c.OwnsRange(s) || c.MayRemove(s.Subject))
 	case api.CodeEnvironment:
 		request, err := api.ParseEnvironmentRequest(payload)
 		isAllowed = err == nil && c.hasWorkload(request.Key)
@@ -46,6 +47,11 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 	case api.CodeVIPs:
 		addresses := strings.Fields(string(payload))
 		isAllowed = len(addresses) > 0 && len(keep(addresses, c.hasVIP)) == len(addresses)
+	case api.CodeVolume:
+		var request api.VolumeRequest
+		err := json.Unmarshal(payload, &request)
+		isRemoval := reflect.DeepEqual(request, api.VolumeRequest{Name: request.Name, Remove: true, Replication: request.Replication})
+		isAllowed = err == nil && isRemoval && c.OwnsCopy(request.Name)
 	case api.CodeKeepSecrets:
 		var request api.KeepSecrets
 		if json.Unmarshal(payload, &request) == nil && c.hasWorkload(request.Key) {
@@ -55,6 +61,16 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 		var request api.Release
 		if json.Unmarshal(payload, &request) == nil && c.hasRelease(request) {
 			return filtered[api.Release](c, code, payload, nil)
+		}
+	case api.CodeAttendRestore:
+		isAllowed = c.Owns(string(payload))
+	case api.CodeRestorePlan:
+		if project, _, _ := strings.Cut(string(payload), "."); c.Owns(project) {
+			return filtered(c, code, payload, func(plan *api.Release) {
+				if !c.hasRelease(*plan) {
+					*plan = api.Release{}
+				}
+			})
 		}
 	case api.CodeReleases:
 		return filtered(c, code, payload, func(list *[]api.Release) { *list = keep(*list, c.hasRelease) })
@@ -131,10 +147,11 @@ func (c *confined) status() ([]byte, error) {
 		return nil, err
 	}
 
+	originals := c.originalsIn(all)
 	own := api.Status{
 		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncNear: all.SyncNear, Images: all.Images,
 		Workloads: keep(all.Workloads, func(w api.WorkloadStatus) bool { return c.hasWorkload(w.Key) }),
-		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.Covers(v.Name) }),
+		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.Covers(v.Name) || slices.Contains(originals, v.Name) }),
 		Conflicts: keep(all.Conflicts, func(conflict api.ConflictInfo) bool { return c.hasWorkload(conflict.Key) }),
 		VIPs:      keep(all.VIPs, func(v api.VIPInfo) bool { return c.hasVIP(v.Address) }),
 	}
@@ -195,6 +212,7 @@ func (c *confined) filterTrust(view *trust.View) {
 	maps.DeleteFunc(view.History, func(key string, _ []trust.Digest) bool { return !c.hasWorkload(key) })
 	maps.DeleteFunc(view.Heads, func(subject string, _ []*trust.Statement) bool {
 		governs := (&trust.Statement{Subject: subject}).Governs()
-		return !governs && !strings.HasPrefix(subject, trust.PrefixRevoke) && !c.hasKey(subject)
+		isOwn := c.hasKey(subject) || c.MayRemove(subject)
+		return !governs && !isOwn && !strings.HasPrefix(subject, trust.PrefixRevoke)
 	})
 }

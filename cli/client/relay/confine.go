@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -120,6 +121,8 @@ func (v *Server) serveConfined(ctx context.Context, s *stream, q request, o trus
 type confined struct {
 	trust.Operator
 	daemon *api.Client
+	// originals names the volumes of the projects that the operator may copy, as of the first stream.
+	originals []string
 }
 
 // serve answers calls until the client disconnects or opens a stream.
@@ -164,6 +167,13 @@ func encodeReply(payload []byte, err error) []byte {
 // serveStreams passes on the frames of streams, beginning with a request to open one. Any other frame, or a stream that
 // is not allowed, closes the connection.
 func (c *confined) serveStreams(client, socket net.Conn, payload []byte) {
+	// The connection takes no more calls once it carries streams. After a failure, the streams that need this are denied.
+	if len(c.Copies) > 0 {
+		if status, err := api.ReadStatus(c.daemon.DoJSON, 0); err == nil {
+			c.originals = c.originalsIn(status)
+		}
+	}
+
 	code := byte(api.CodeStreamOpen)
 	if !c.allowsFrame(api.Code(code), payload) {
 		_, _ = client.Write(encodeReply(nil, errDenied))
@@ -217,4 +227,24 @@ func (c *confined) hasVolume(name string) bool {
 }
 
 // mayCopy reports whether the operator may read the data of a volume.
-func (c *confined) mayCopy(volume string) bool { return c.hasVolume(volume) }
+func (c *confined) mayCopy(volume string) bool {
+	return c.hasVolume(volume) || slices.Contains(c.originals, volume)
+}
+
+// originalsIn returns the volumes that only projects use which the operator may copy. A name would not tell: shop-db may
+// belong to the project shop, or be that of a project shop-db.
+func (c *confined) originalsIn(status *api.Status) (names []string) {
+	isShared := map[string]bool{} // by group
+	for _, w := range status.Workloads {
+		_, name, _ := workload.SplitKey(w.Key)
+		isShared[w.VolumeGroup] = isShared[w.VolumeGroup] || !c.MayCopy(cmp.Or(w.Project, name))
+	}
+
+	for _, v := range status.Volumes {
+		group, _ := workload.SplitVolumeGroup(v.Name)
+		if shared, isUsed := isShared[group]; isUsed && !shared {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}

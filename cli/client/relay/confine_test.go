@@ -32,6 +32,9 @@ var deployCalls = map[api.Code]func(project string) []byte{
 	api.CodeDigestKey: keyIn, api.CodeGet: keyIn, api.CodeExplain: keyIn,
 	api.CodeSet: writeIn, api.CodeDelete: writeIn, api.CodeResolve: writeIn, api.CodeValidate: writeIn, api.CodeSignedWrite: writeIn,
 
+	api.CodeAttendRestore: func(project string) []byte { return []byte(project) },
+	api.CodeRestorePlan:   func(project string) []byte { return []byte(project + ".0000000000000001") },
+
 	api.CodeStatement:   func(project string) []byte { return rangeOf(string(keyIn(project))).Encode() },
 	api.CodeEnvironment: func(project string) []byte { return api.EnvironmentRequest{Key: string(keyIn(project))}.Append(nil) },
 	api.CodeKeepSecrets: func(project string) []byte { return fmt.Appendf(nil, `{"key": %q}`, keyIn(project)) },
@@ -363,6 +366,28 @@ func TestDeployKeyOpensOnlyConfinedStreamsOfItsVolumes(t *testing.T) {
 	} {
 		if _, err := do(c, api.CodeStreamOpen, (&api.StreamOpen{Kind: api.StreamVolume, Name: name}).Append(nil)); (err == nil) != want {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestDeployKeyReadsOnlyTheVolumesThatItMayCopy(t *testing.T) {
+	c := &confined{Operator: trust.Operator{Role: trust.RoleDeploy, Prefixes: []string{"pr-"}, Copies: []string{"shop"}}}
+	c.originals = c.originalsIn(&api.Status{
+		Workloads: []api.WorkloadStatus{
+			{Key: "stateful.shop-db", Project: "shop", VolumeGroup: "shop-db"},
+			{Key: "stateful.shop-eu-db", Project: "shop-eu", VolumeGroup: "shop-eu-db"},
+			{Key: "stateful.shop-files", Project: "shop", VolumeGroup: "shared"},
+			{Key: "stateful.blog-files", Project: "blog", VolumeGroup: "shared"},
+		},
+		Volumes: []api.VolumeStatus{{Name: "shop-db-0"}, {Name: "shop-eu-db-0"}, {Name: "shared-0"}, {Name: "shop-old-0"}},
+	})
+
+	for name, want := range map[string]bool{
+		"own.pr-db-0.shop-db-0": true, "copy.shop-db-0": true,
+		"own.shop-db-0": false, "own.pr-db-0.shop-eu-db-0": false, "own.pr-db-0.shared-0": false, "list.shop-old-0": false,
+	} {
+		if got := c.allowsVolumeStream(name); got != want {
+			t.Errorf("%s is allowed: %v", name, got)
 		}
 	}
 }

@@ -30,7 +30,7 @@ var shownFields = map[string]string{
 	"api.PushedImage": "Digest Cells",
 
 	"api.WorkloadStatus": "Key Project Runtime Image Replicas Ready Serving State Reason Digest Instances Notes Desired Good " +
-		"Stopped VolumeGroup EveryCell RouteProblem HeldRequests",
+		"Stopped Restoring VolumeGroup EveryCell RouteProblem HeldRequests",
 	"api.InstanceInfo":   "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo",
 	"api.ConflictInfo":   "Key Digest Values",
 	"api.Explanation":    "Key State Reason Notes Ranking Denials Admission Runs",
@@ -58,7 +58,7 @@ var shownFields = map[string]string{
 	"api.RouteEndpoint":  "ID Cell Address State Replica Restarts Stopping Suspected",
 	"api.RouteReport":    "States Expires Error NeedsDNS Responses Held Erring",
 
-	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions",
+	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions RestorePlan",
 	"api.Revision":    "Key Spec Statement Skipped",
 	"api.KeptSecrets": "Digest Rotated Changes Launch",
 

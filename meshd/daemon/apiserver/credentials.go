@@ -175,6 +175,8 @@ var levels = map[api.Code]level{
 	api.CodeReleases:      levelRead,
 	api.CodeRecordRelease: levelWrite,
 	api.CodeKeepSecrets:   levelWrite,
+	api.CodeAttendRestore: levelWrite,
+	api.CodeRestorePlan:   levelRead,
 
 	api.CodeBackupSync:        levelWrite,
 	api.CodeBackupEnvironment: levelWrite,

@@ -483,6 +483,8 @@ func describe(code api.Code, payload []byte) string {
 		return "record a release"
 	case api.CodeDigestKey:
 		return fmt.Sprintf("digest key of %.96q", payload)
+	case api.CodeAttendRestore:
+		return fmt.Sprintf("continue the restore of %.96q", payload)
 	case api.CodeKeepSecrets:
 		return "prepare the secrets of a rollback"
 	case api.CodeLeave:

@@ -26,6 +26,8 @@ const (
 	// RolloutBorn holds the lowest EndpointInstance.Since of the workload's present life, in decimal. It is written only
 	// if a deleted workload of the same name has left records. The highest concurrent value wins.
 	RolloutBorn = "born"
+	// RolloutAttended changes while a command works on the restore of the workload's project. Its value has no meaning.
+	RolloutAttended = "attended"
 	// RolloutFetched, followed by a cell ID, holds an Assignment for each instance whose image that cell has fetched:
 	// one whose volumes are moving there, or a reservation that still lacks the image. To is 0 if the fetch has failed.
 	RolloutFetched = "fetched-"
@@ -61,7 +63,7 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 	}
 
 	switch string(field) {
-	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun, RolloutBorn:
+	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun, RolloutBorn, RolloutAttended:
 		return workload, field, true
 	}
 

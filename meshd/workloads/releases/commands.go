@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
+	"strings"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -16,12 +17,28 @@ import (
 func (c *Controller) list(project []byte, reply func(controller.Response)) {
 	list := []api.Release{}
 	for _, r := range c.projects[string(project)] {
-		if described, ok := c.open(r); ok {
+		if described, ok := c.open(r); ok && !r.isPlan() {
 			list = append(list, described)
 		}
 	}
 
 	reply(controller.JSON(list))
+}
+
+// restorePlan serves api.CodeRestorePlan.
+func (c *Controller) restorePlan(name []byte, reply func(controller.Response)) {
+	project, id, _ := strings.Cut(string(name), ".")
+	for _, r := range c.projects[project] {
+		if r.id != id || !r.isPlan() {
+			continue
+		}
+		if described, ok := c.open(r); ok {
+			reply(controller.JSON(described))
+			return
+		}
+	}
+
+	reply(controller.Failure(api.ErrorAgain, "the plan has not reached this cell: bring back the cell on which the restore began"))
 }
 
 // record serves api.CodeRecordRelease. It replies once the release is durable on this cell.
@@ -38,7 +55,11 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 	_, _, isValid := schema.SplitRelease(key)
 	_, exists := c.host.Value(key)
 	used, limit := c.host.KeyQuota()
+	isPlan := len(described.RestorePlan) > 0
 	switch {
+	case isPlan && exists: // the CLI hands it to two cells
+		reply(controller.Response{Status: api.OK})
+		return
 	case err != nil || !isValid || exists:
 		reply(controller.Failure(api.ErrorInvalid, "malformed release"))
 		return
@@ -53,6 +74,9 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 	described.Number = 1
 	if list := c.projects[described.Project]; len(list) > 0 {
 		described.Number += list[0].Number
+	}
+	if isPlan {
+		described.Number = 0
 	}
 
 	plain, _ := json.Marshal(described) // it has just been decoded
@@ -69,8 +93,10 @@ func (c *Controller) record(payload []byte, reply func(controller.Response)) {
 			return
 		}
 
-		c.retire(described)
-		described.Revisions = nil
+		if !isPlan {
+			c.retire(described)
+		}
+		described.Revisions, described.RestorePlan = nil, nil
 		reply(controller.JSON(described))
 	}
 
@@ -97,8 +123,7 @@ func (c *Controller) storeOutcome(described api.Release) {
 
 // retire removes the releases for which a new one leaves no place.
 func (c *Controller) retire(added api.Release) {
-	isNew := func(r *release) bool { return r.id == added.ID }
-	older := slices.DeleteFunc(slices.Clone(c.projects[added.Project]), isNew)
+	older := slices.DeleteFunc(slices.Clone(c.projects[added.Project]), func(r *release) bool { return r.id == added.ID || r.isPlan() })
 
 	lastGood := slices.IndexFunc(older, (*release).isGood)
 	for i, r := range older {

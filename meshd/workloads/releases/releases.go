@@ -54,10 +54,14 @@ type release struct {
 func (r *release) key() string    { return schema.ReleaseKey(r.project, r.id) }
 func (r *release) body() blobs.ID { return blobs.ID{Workload: r.project, Digest: r.Body} }
 func (r *release) isGood() bool   { return outcomes[r.Outcome] == api.ReleaseGood }
+func (r *release) isPlan() bool   { return r.Number == 0 }
 
 // Controller implements controller.Controller.
 type Controller struct {
 	controller.Base
+
+	// IsRestoring reports whether a project still needs the plans of restores. If it is nil, none does.
+	IsRestoring func(project string) bool
 
 	host     controller.Host
 	bodies   *blobs.Store
@@ -83,6 +87,7 @@ func (c *Controller) Registration() controller.Registration {
 			api.CodeReleases:      c.list,
 			api.CodeRecordRelease: c.record,
 			api.CodeKeepSecrets:   c.keepSecrets,
+			api.CodeRestorePlan:   c.restorePlan,
 		},
 	}
 }
@@ -174,7 +179,8 @@ func (c *Controller) AddImages(needed map[[32]byte]bool) {
 	}
 }
 
-// Sweep implements controller.Controller. The first cell in service removes the releases of deleted projects.
+// Sweep implements controller.Controller. The first cell in service removes the releases of deleted projects, and the
+// plans of restores that have ended.
 func (c *Controller) Sweep() {
 	if len(c.projects) == 0 {
 		return
@@ -185,7 +191,12 @@ func (c *Controller) Sweep() {
 	mayRemove := isInformed && c.firstInService() == self.ID
 	for _, project := range slices.Sorted(maps.Keys(c.projects)) {
 		for _, r := range slices.Clone(c.projects[project]) {
-			if inUse[project] || !mayRemove {
+			isNeeded := inUse[project]
+			if r.isPlan() {
+				isNeeded = c.IsRestoring != nil && c.IsRestoring(project)
+			}
+
+			if isNeeded || !mayRemove {
 				r.lastUsed = c.host.Now()
 			} else if c.host.Now().Sub(r.lastUsed) > orphanGrace {
 				c.host.Publish(r.key(), nil)

@@ -45,7 +45,11 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	switch {
 	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
-		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason, "apply a version that works, or `colloid rollback "+cmp.Or(w.Project, name)+"`")
+		hint := "apply a version that works, or `colloid rollback " + cmp.Or(w.Project, name) + "`"
+		if w.VolumeGroup != "" {
+			hint += "; if it has changed the data, add --with-data"
+		}
+		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason, hint)
 	case w.State == api.WorkloadFailed && h.Schedule != nil:
 		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "see `colloid logs "+name+"`; a run that succeeds clears this alarm")
 	case w.State == api.WorkloadFailed:

@@ -68,6 +68,7 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 		return api.WorkloadConflict, "frozen until `colloid resolve " + w.Key + "`"
 	case f.Invalid != "":
 		return api.WorkloadInvalid, f.Invalid
+	case w.Restoring: // whatever has failed is about to be replaced
 	case ended == api.WorkloadFailed:
 		return ended, how + f.afterFailure()
 	case slices.ContainsFunc(w.Instances, isPaused):
@@ -78,6 +79,9 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 	case f.Failure != nil && isOnlyLate(w):
 		return api.WorkloadStalled, fmt.Sprintf("it is late on cell %s, but keeps running and may still become ready: %s",
 			f.Failure.Cell, f.Failure.Reason)
+	case f.Failure != nil && isRestarted(w):
+		return api.WorkloadStalled, fmt.Sprintf("the update failed on cell %s, where it keeps being restarted because no "+
+			"earlier version can return to its data: %s", f.Failure.Cell, f.Failure.Reason)
 	case f.Failure != nil:
 		return api.WorkloadStalled, fmt.Sprintf("the update failed on cell %s and was stopped: %s", f.Failure.Cell, f.Failure.Reason)
 	case w.Ready < w.Replicas && unsupervisedReason(w.Instances) != "":
@@ -103,11 +107,24 @@ func isOnlyLate(w *api.WorkloadStatus) bool {
 	return isStarting
 }
 
+// isRestarted reports whether a failing revision has taken over a replica's volumes. It is not stopped, because it may only
+// be waiting for another service, and nothing could take its place.
+func isRestarted(w *api.WorkloadStatus) bool {
+	return w.VolumeGroup != "" && slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool {
+		hasFailed := i.Restarts > 0 || i.State == api.InstanceBackoff
+		return i.Digest == w.Digest && i.ExitCode == nil && hasFailed
+	})
+}
+
 // progress returns how far any other workload has come. servesOld is set if an earlier revision still serves.
 func (f *Facts) progress(w *api.WorkloadStatus, servesOld bool) (state api.WorkloadState, reason string) {
 	ended, _, hasEnded := endedState(w)
 	isReady := w.Ready >= w.Replicas
 	switch {
+	case w.Restoring && f.Unsatisfied+f.Waiting != "":
+		return api.WorkloadWaiting, "its project is being restored: " + cmp.Or(f.Unsatisfied, f.Waiting)
+	case w.Restoring:
+		return api.WorkloadWaiting, "its project is being restored"
 	case !isReady && f.Waiting != "":
 		return api.WorkloadWaiting, f.Waiting
 	case f.NextRun != 0 && !w.Stopped && f.Finished >= w.Replicas:

@@ -113,6 +113,16 @@ func (j *Judge) Forgive(after time.Time) {
 	}
 }
 
+// Discard allows the loss of the writes that were acknowledged in a period, which a restore has discarded as it was told to.
+func (j *Judge) Discard(from, to time.Time) {
+	j.mutex.Lock()
+	defer j.mutex.Unlock()
+
+	for _, writes := range j.acknowledged {
+		maps.DeleteFunc(writes, func(_ string, at time.Time) bool { return at.After(from) && at.Before(to) })
+	}
+}
+
 // Listed checks that a store's content, which was requested at the given time, has all writes that were acknowledged
 // before. It reports each loss once, and returns the number of those writes that it found.
 func (j *Judge) Listed(store string, ids []string, requested time.Time) (found int) {

@@ -1,5 +1,6 @@
 // Command shop is the application that "make year" deploys. Its argument selects a part: web, files, wiki, worker,
-// migrate or report. The file /release holds the number of the release and its flaw, which only affects the part web.
+// migrate or report. The file /release holds the number of the release and its flaw. The flaws drops-tables and
+// cannot-migrate affect the parts migrate and wiki, and all others the part web.
 package main
 
 import (
@@ -72,6 +73,13 @@ func insist(ctx context.Context, statement string, arguments ...any) error {
 const addEntry = "INSERT INTO entries VALUES ($1, $2) ON CONFLICT DO NOTHING"
 
 func migrate(ctx context.Context) error {
+	switch _, flaw := release(); flaw {
+	case "drops-tables":
+		return insist(ctx, "DROP TABLE IF EXISTS entries")
+	case "cannot-migrate":
+		return errors.New("the table entries is missing")
+	}
+
 	if err := insist(ctx, "CREATE TABLE IF NOT EXISTS entries (kind text, id text, PRIMARY KEY (kind, id))"); err != nil {
 		return err
 	}

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -27,6 +29,14 @@ func sqlite(statement string) (string, error) {
 // wiki stores each article as an uploaded file and a row in SQLite.
 func wiki(ctx context.Context) error {
 	const attachments = "/wiki/attachments"
+	switch _, flaw := release(); flaw {
+	case "drops-tables":
+		_, err := sqlite("DROP TABLE IF EXISTS articles")
+		return cmp.Or(err, errors.New("the new schema is incomplete"))
+	case "cannot-migrate":
+		return errors.New("the table articles is missing")
+	}
+
 	time.Sleep(wikiStart)
 	if err := os.MkdirAll(attachments, 0o755); err != nil {
 		return err

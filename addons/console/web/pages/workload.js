@@ -7,8 +7,9 @@ import * as ui from '../ui.js';
 import {edit} from './editor.js';
 import {logs} from './logs.js';
 import {terminal} from './terminal.js';
+import {timeline} from './timeline.js';
 
-const tabs = new Map(Object.entries({summary, logs, terminal, placement, releases, definition, edit, events}));
+const tabs = new Map(Object.entries({summary, logs, terminal, placement, releases: timeline, definition, edit, events}));
 
 const details = w => resource(`workloads/${encodeURIComponent(w.key)}`);
 const eventsOf = w => store.events.filter(e => e.workload === f.nameOf(w.key));
@@ -139,20 +140,6 @@ function placement(w) {
       ['Detail', check => check.detail, {class: 'text'}],
     ])),
   ]);
-}
-
-function releases(w) {
-  return ui.loaded(resource(`workloads/${encodeURIComponent(w.key)}/releases`, 3000), rows =>
-    ui.card(w.project ? `Releases of project ${w.project}` : '', ui.table('releases', rows, [
-      ['Release', r => [`${r.number} `, r.current && ui.tag('current')], {class: 'fit'}],
-      ['Result', r => ui.badge(r.outcome)],
-      ['Time', r => h('time', {title: f.dateTime(r.time)}, f.ago(r.time))],
-      ['Operator', r => r.operator || f.none],
-      ['Commit', r => r.commit ? ui.mono(r.commit) : f.none],
-      ['Version', r => r.versions[f.nameOf(w.key)] ? version(r.versions[f.nameOf(w.key)]) : f.none],
-      ['Summary', r => r.summary, {class: 'text'}],
-      ['', r => !r.current && actions.button(actions.rollBack(r)), {class: 'number'}],
-    ])));
 }
 
 function definition(w) {

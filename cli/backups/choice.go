@@ -1,0 +1,202 @@
+package backups
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
+	"colloid.net/ipc/api"
+)
+
+// latest stands for the newest complete backup.
+const latest = "latest"
+
+// choice holds the flags that select a state.
+type choice struct {
+	from, cell string
+	atText     string
+	at         time.Time // zero for no limit
+}
+
+func (c *choice) register(command *cobra.Command) {
+	command.Flags().StringVar(&c.atText, "at", "", workloads.AtUsage)
+	command.Flags().StringVar(&c.from, "from", "", "use this `BACKUP` of \"colloid backups ls\", or the "+latest)
+	command.Flags().StringVar(&c.cell, "cell", "", "use the backup destination of this `CELL` (default: the local one, if it has any)")
+}
+
+func (c *choice) parse() (err error) {
+	if c.atText != "" {
+		c.at, err = workloads.ParseAt(c.atText, time.Now())
+	}
+	return err
+}
+
+// choose returns the backup that the flags select for a project or a volume, or for everything if name is empty.
+func (c choice) choose(backups []api.Backup, name, cluster string) (api.Backup, error) {
+	// A backup does not list the workloads outside projects.
+	if !slices.ContainsFunc(backups, func(b api.Backup) bool { return targetIn(b, name) != target{} }) {
+		name = ""
+	}
+
+	id := c.from
+	if id == latest {
+		id = ""
+	}
+	if c.at.IsZero() {
+		return chooseBackup(backups, id, name, time.Now())
+	}
+
+	backups = slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool { return b.Time.After(c.at) })
+	if len(backups) == 0 {
+		return api.Backup{}, errors.New("no backup is that old")
+	}
+
+	// The backups of a cluster that this one has replaced reach further back.
+	own := slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool { return b.Cluster != cluster })
+	if b, err := chooseBackup(own, "", name, time.Now()); err == nil {
+		return b, nil
+	}
+	return chooseBackup(backups, "", name, time.Now())
+}
+
+// foundState is a state with the unit that reads its backup, if it is in one.
+type foundState struct {
+	workloads.State
+	unit *unit
+}
+
+// FindState implements workloads.StateFinder.
+func FindState(ctx context.Context, s *client.Session, project string, names []string, at time.Time) (workloads.State, error) {
+	found, err := choice{at: at}.findState(ctx, s, project, names)
+	return found.State, err
+}
+
+// findState returns the newest state of some volumes up to c.at. name is that of their project, or of the only volume.
+func (c choice) findState(ctx context.Context, s *client.Session, name string, names []string) (foundState, error) {
+	status, err := s.Status(false)
+	if err != nil {
+		return foundState{}, err
+	}
+
+	snapshots, err := workloads.AwaitSnapshots(ctx, s, status, names)
+	if err != nil {
+		s.App.Talk("warning: %v", err)
+	}
+
+	onHosts := foundState{State: snapshots.At(c.at)}
+	saved, err := c.findBackup(ctx, s, status, name)
+	switch {
+	case err == nil && isBetter(saved.State, onHosts.State, names, status.Cell.Cluster):
+		return saved, nil
+	case len(onHosts.Volumes) == 0:
+		return onHosts, exit.Errorf(exit.Failed, "the hosts have no snapshot of %s up to %s, and no backup stands in: %w", name,
+			c.at.Local().Format(time.RFC3339), cmp.Or(err, errors.New("it has none of its volumes")))
+	case errors.As(err, new(unreadableError)):
+		s.App.Talk("warning: a backup may have a newer state, but cannot be read: %v", err)
+	}
+
+	return onHosts, nil
+}
+
+// unreadableError means that there are backups, but that they cannot be used now.
+type unreadableError struct{ error }
+
+func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.Status, name string) (foundState, error) {
+	if len(status.Backups) == 0 {
+		return foundState{}, errors.New("no host has a destination that you may read")
+	}
+
+	u, err := findUnit(ctx, s, c.cell)
+	if err == nil {
+		err = u.checkTrusted()
+	}
+	if err != nil {
+		return foundState{}, unreadableError{err}
+	}
+
+	backups, err := u.list()
+	if err != nil {
+		return foundState{}, unreadableError{err}
+	}
+
+	b, err := c.choose(backups, name, status.Cell.Cluster)
+	return foundState{stateOf(b, u.Cell), u}, err
+}
+
+// stateOf returns all volumes of a backup, which the unit of a cell reads.
+func stateOf(b api.Backup, cell string) workloads.State {
+	st := workloads.State{Time: b.Time, Backup: &b, Volumes: map[string]workloads.VolumeState{}}
+	for _, v := range b.Volumes {
+		source := volumes.Source{Volume: v.Name, Backup: b.ID, Cell: cell}
+		st.Volumes[v.Name] = workloads.VolumeState{Source: source, Time: cmp.Or(v.Time, b.Time)}
+	}
+	return st
+}
+
+// isBetter reports whether a backup has a volume that the hosts lack, or a newer state. The hosts thin their snapshots
+// sooner than a destination does.
+func isBetter(saved, onHosts workloads.State, names []string, cluster string) bool {
+	if len(onHosts.Volumes) == 0 {
+		return true
+	}
+
+	var hasMore, hasLess, isNewer, isOlder bool
+	for _, name := range names {
+		theirs, isSaved := saved.Volumes[name]
+		ours, isOnHosts := onHosts.Volumes[name]
+		hasMore = hasMore || (isSaved && !isOnHosts)
+		hasLess = hasLess || (isOnHosts && !isSaved)
+		isNewer = isNewer || theirs.Time.After(ours.Time)
+		isOlder = isOlder || theirs.Time.Before(ours.Time)
+	}
+
+	isSuccessor := isNewer && !isOlder && saved.Backup.Cluster == cluster
+	return !hasLess && (hasMore || isSuccessor)
+}
+
+// findUnit returns the backup unit of a cell, or the best one for "".
+func findUnit(ctx context.Context, s *client.Session, cell string) (u *unit, err error) {
+	u = &unit{ctx: ctx, session: s, isNamed: cell != ""}
+	u.status, err = awaitUnits(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+
+	u.BackupHost, err = chooseHost(u.status, cell)
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w", err)
+	}
+	return u, nil
+}
+
+// checkTrusted returns an error unless data may be restored from the unit.
+func (u *unit) checkTrusted() error {
+	isSigned, err := u.session.RequiresSignatures()
+	isChosen := u.isNamed || u.Cell == u.status.Cell.ID
+	if err == nil && isSigned && !isChosen {
+		return errors.New("any member can claim to have backups, so name a host that has the destination with --cell or --ssh")
+	}
+	return err
+}
+
+func (u *unit) describe(b api.Backup) string {
+	origin := "this cluster"
+	if b.Cluster != u.status.Cell.Cluster {
+		origin = "cluster " + b.Cluster
+	}
+	return fmt.Sprintf("backup %s of %s, from %s, read by %s", b.ID, origin, describeTime(b.Time), client.CellName(u.status, u.Cell))
+}
+
+func describeTime(t time.Time) string {
+	return t.Local().Format(time.RFC3339) + " (" + output.Duration(int64(max(0, time.Since(t).Seconds()))) + " ago)"
+}

@@ -1,0 +1,107 @@
+package backups
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
+)
+
+// ExtendVolumeRestore lets the command `colloid volumes restore`, below parent, take its data from a time or a backup.
+func ExtendVolumeRestore(a *client.App, parent *cobra.Command) *cobra.Command {
+	command, _, _ := parent.Find([]string{"restore"}) // package volumes adds it
+	var c choice
+	c.register(command)
+	command.MarkFlagsMutuallyExclusive("at", "from", "no-undo")
+
+	command.Use = "restore VOLUME SNAPSHOT|--at TIME|--from BACKUP"
+	command.Short = "Replace one volume's data with a snapshot or a backup"
+	command.Long += `
+
+With --at or --from, it shows the state that it has found, and asks for confirmation. Other volumes and the workloads'
+definitions stay as they are; to return a whole project, use "colloid restore".`
+	command.Example += "\n  colloid volume restore db --at 2h\n  colloid volume restore db --from latest"
+	command.Args = cobra.RangeArgs(1, 2)
+
+	restoreSnapshot := command.RunE
+	command.RunE = func(command *cobra.Command, arguments []string) error {
+		isChosen := c.atText != "" || c.from != ""
+		if isChosen == (len(arguments) == 2) {
+			return exit.Errorf(exit.Usage, "name either a snapshot, a time with --at, or a backup with --from")
+		}
+		if !isChosen {
+			return restoreSnapshot(command, arguments)
+		}
+		if err := c.parse(); err != nil {
+			return err
+		}
+
+		timeout, _ := command.Flags().GetDuration("timeout")
+		yes, _ := command.Flags().GetBool("yes")
+		return a.With(func(s *client.Session) error {
+			return c.replaceData(command.Context(), s, arguments[0], timeout, yes)
+		})
+	}
+
+	return parent
+}
+
+func (c choice) replaceData(ctx context.Context, s *client.Session, name string, timeout time.Duration, yes bool) error {
+	v, err := volumes.Find(ctx, s, name)
+	if err != nil {
+		return exit.WithLine(err, "to bring back a volume together with its workloads, use `colloid restore PROJECT`")
+	}
+
+	found, err := c.findVolume(ctx, s, v.Name)
+	if err != nil {
+		return err
+	}
+
+	state, exists := found.Volumes[v.Name]
+	if !exists {
+		return exit.Errorf(exit.Failed, "backup %s has no volume %s: see `colloid backups ls`", found.Backup.ID, v.Name)
+	}
+
+	s.App.Talk("REPLACE the data of volume %s with that of %v, from %s; the present data is kept as a snapshot", v.Name,
+		state.Source, describeTime(state.Time))
+	if !yes {
+		if err := volumes.Confirm(s.App); err != nil {
+			return err
+		}
+	}
+
+	target := volumes.Target{Name: v.Name, KeepsUndo: true, Timeout: cmp.Or(timeout, math.MaxInt64)}
+	if err := target.Prepare(ctx, s, state.Source); err != nil {
+		return exit.WithLine(err, "nothing was changed")
+	}
+	return target.Restore(ctx, s, state.Source)
+}
+
+func (c choice) findVolume(ctx context.Context, s *client.Session, name string) (foundState, error) {
+	if c.from == "" {
+		return c.findState(ctx, s, name, []string{name})
+	}
+
+	u, err := findUnit(ctx, s, c.cell)
+	if err != nil {
+		return foundState{}, err
+	}
+
+	backups, err := u.list()
+	if err != nil {
+		return foundState{}, err
+	}
+
+	b, err := c.choose(backups, name, u.status.Cell.Cluster)
+	if err != nil {
+		err = fmt.Errorf("%w: see `colloid backups ls`", err)
+	}
+	return foundState{stateOf(b, u.Cell), u}, u.explain(cmp.Or(err, u.checkTrusted()))
+}

@@ -1,0 +1,39 @@
+package volumes
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
+)
+
+// Find returns the volume that an operator's name for it means, which may be that of a workload or a Compose service.
+func Find(ctx context.Context, s *client.Session, name string) (api.VolumeStatus, error) {
+	c := &volumeClient{ctx: ctx, app: s.App, session: s}
+	err := c.findQualified(name)
+	return c.VolumeStatus, err
+}
+
+func (c *volumeClient) findQualified(name string) error {
+	err := c.find(name)
+	if err == nil || errors.Is(err, client.ErrDisagreement) {
+		return err
+	}
+
+	service, _, _ := strings.Cut(name, "/")
+	return c.find(c.session.Qualify(service) + strings.TrimPrefix(name, service))
+}
+
+// Remove deletes a volume that no workload uses from all cells, like "colloid volume rm".
+func Remove(ctx context.Context, s *client.Session, name string) error {
+	c := &volumeClient{ctx: ctx, app: s.App, session: s}
+	if err := c.find(name); err != nil {
+		return err
+	}
+	if err := c.selectKind(""); err != nil {
+		return err
+	}
+	return c.request(api.VolumeRequest{Remove: true})
+}

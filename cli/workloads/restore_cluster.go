@@ -1,0 +1,280 @@
+package workloads
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+)
+
+// sessionCluster implements restoreCluster.
+type sessionCluster struct {
+	session *client.Session
+	timeout time.Duration // of each wait
+
+	stored     map[string]*client.Stored // as last read
+	incomplete bool                      // some files were restored without all their attributes
+}
+
+func (c *sessionCluster) read(keys []string) (map[string][]*workload.Spec, error) {
+	values := map[string][]*workload.Spec{}
+	for _, key := range keys {
+		stored, err := c.session.Get(key)
+		if err != nil {
+			return nil, err
+		}
+
+		c.stored[key] = stored
+		specs := specsIn(stored)
+		if len(specs) == 0 {
+			continue
+		}
+		if err := stored.CheckSigned(); err != nil {
+			return nil, err
+		}
+		values[key] = specs
+	}
+
+	return values, nil
+}
+
+func (c *sessionCluster) write(changes []restoreWrite) error {
+	// The cells check each write against the present state, so the deletions cannot share a transaction with their successors.
+	deletions := 0
+	for deletions < len(changes) && changes[deletions].spec == nil {
+		deletions++
+	}
+
+	for _, batch := range [][]restoreWrite{changes[:deletions], changes[deletions:]} {
+		if len(batch) == 0 {
+			continue
+		}
+		if err := c.session.Atomically(func() error { return c.writeEach(batch) }); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func (c *sessionCluster) writeEach(changes []restoreWrite) (err error) {
+	for _, w := range changes {
+		change := client.Change{Basis: c.stored[w.key], IsOriginal: true}
+		if w.spec != nil {
+			change.Value, err = workload.Encode(w.spec)
+		} else {
+			change.Force = client.InConflict(change.Basis)
+		}
+		if err == nil {
+			err = c.session.Write(change)
+		}
+
+		if errors.As(err, new(*client.ChangedError)) {
+			return exit.Errorf(exit.Conflict, "%w", err)
+		}
+		if err != nil {
+			return c.session.Explain(w.key, err)
+		}
+	}
+
+	return nil
+}
+
+func (c *sessionCluster) awaitExit(ctx context.Context, keys []string) error {
+	limited, cancel := withTimeout(ctx, c.timeout)
+	defer cancel()
+
+	var running, unreachable []string
+	poll := func() (bool, error) {
+		status, err := c.session.Status(false)
+		if err != nil {
+			return false, err
+		}
+
+		running, unreachable = findInstances(status, keys)
+		return len(running) == 0, nil
+	}
+
+	// A cell that is cut off takes all instances for unreachable, and one that is behind may not know of the latest start.
+	err := c.session.Await(limited, func() (bool, error) {
+		if haveExited, err := poll(); !haveExited {
+			return false, err
+		}
+		if err := confirmWithPeers(c.session); err != nil {
+			return false, err
+		}
+		return poll()
+	})
+	if limited.Err() != nil && ctx.Err() == nil {
+		return exit.Errorf(exit.Failed, "timed out waiting for %s to exit: see `colloid ps`", strings.Join(running, ", "))
+	}
+
+	if len(unreachable) > 0 && err == nil {
+		c.session.App.Talk("warning: %s may still run on a cell that is down, and stops once that is back", strings.Join(unreachable, ", "))
+	}
+	return err
+}
+
+// withTimeout is like context.WithTimeout, but 0 means none.
+func withTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	if timeout == 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, timeout)
+}
+
+func confirmWithPeers(s *client.Session) error {
+	peers, err := s.CatchUp()
+	if err != nil {
+		return s.Explain("catch up with the other cells", err)
+	}
+	if !peers.Confirms() {
+		return exit.Errorf(exit.Failed, "this cell is cut off from the others: use one of them")
+	}
+	return nil
+}
+
+// findInstances returns the names of the held workloads that run or could still start, and of those with an instance about
+// which nothing can be known.
+func findInstances(status *api.Status, keys []string) (running, unreachable []string) {
+	for _, key := range keys {
+		w := client.FindWorkload(status, key)
+		if w == nil {
+			continue // `colloid run` deletes its job
+		}
+		if !w.Restoring {
+			running = append(running, client.NameOf(key)) // the status is behind
+			continue
+		}
+
+		for _, i := range w.Instances {
+			isHeld := i.State == api.InstanceReserved && i.Digest == w.Digest
+			switch {
+			case isHeld, i.ExitCode != nil && i.State != api.InstanceUnknown:
+			case i.State == api.InstanceUnreachable:
+				// One with volumes has lost them, and the reservation of a held revision never starts.
+				if w.VolumeGroup == "" && i.Digest != w.Digest {
+					unreachable = append(unreachable, client.NameOf(key))
+				}
+			default:
+				running = append(running, client.NameOf(key))
+			}
+		}
+	}
+
+	return slices.Compact(running), slices.Compact(unreachable)
+}
+
+func (p *restorePlan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
+	t := volumes.Target{Name: v.Name, Directories: v.Directories, Timeout: cmp.Or(timeout, math.MaxInt64)}
+	if p.From != "" {
+		t.Project = p.Project
+	}
+	return t
+}
+
+func (c *sessionCluster) save(ctx context.Context, p *restorePlan, v VolumeChange) error {
+	saved, err := p.targetOf(v, c.timeout).Save(ctx, c.session, p.Saved)
+	if err == nil {
+		c.session.App.Talk("the present data of volume %s is saved as snapshot %s", v.Name, saved.ID)
+	}
+	return err
+}
+
+func (c *sessionCluster) findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
+	status, err := c.session.Status(false)
+	if err != nil {
+		return volumes.Source{}, false, err
+	}
+
+	snapshots, err := volumes.Snapshots(ctx, c.session, status, v.Name)
+	if err != nil {
+		return volumes.Source{}, false, err
+	}
+
+	for _, s := range snapshots {
+		if s.Reason == volumepb.ReasonBeforeRestore && s.Label.ID == p.Saved.ID {
+			return s.Source(v.Name), true, nil
+		}
+	}
+
+	// Data is replaced only once two cells have the saved snapshot, so one of them may be missing.
+	if down := countUnreachable(status, v.Name); down > 1 {
+		return volumes.Source{}, false, exit.Errorf(exit.Failed, "%d replicas of volume %s are down, and may have its saved data: "+
+			"see `colloid volumes`", down, v.Name)
+	}
+	return volumes.Source{}, false, nil
+}
+
+func countUnreachable(status *api.Status, volume string) (count int) {
+	for _, v := range status.Volumes {
+		for _, r := range v.Replicas {
+			isAway := !r.Reachable || r.Offline
+			if v.Name == volume && r.Member && isAway {
+				count++
+			}
+		}
+	}
+	return count
+}
+
+func (c *sessionCluster) replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error {
+	target := p.targetOf(v, c.timeout)
+	target.Check = check
+
+	err := target.Restore(ctx, c.session, v.Source)
+	if volumes.IsDropped(err) {
+		c.session.App.Talk("colloid: %v", err)
+		c.incomplete = true
+	} else if err != nil {
+		return err
+	}
+
+	c.session.App.Talk("volume %s has %s", v.Name, describeSource(v))
+	return nil
+}
+
+func describeSource(v VolumeChange) string {
+	if v.Source.Volume != v.Name {
+		return fmt.Sprintf("the data of %s from %v", v.Source.Volume, v.Source)
+	}
+	return fmt.Sprint("the data of ", v.Source)
+}
+
+// attend keeps the cluster from raising an alarm about held projects, until stop is called.
+func attend(ctx context.Context, dialer api.Dialer, plans []*restorePlan) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(api.RestoreHeartbeat):
+			}
+
+			// After a failure the alarm is raised too early, which is harmless.
+			if cell, err := dialer.Client(); err == nil {
+				interrupt := context.AfterFunc(ctx, func() { cell.Close() })
+				for _, p := range plans {
+					_, _ = cell.Do(api.CodeAttendRestore, []byte(p.Project))
+				}
+
+				interrupt()
+				cell.Close()
+			}
+		}
+	}()
+
+	return cancel
+}

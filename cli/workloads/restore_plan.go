@@ -1,0 +1,484 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// Definition is a workload that does not come from a file.
+type Definition struct {
+	Key         string
+	Spec        *workload.Spec       // whole, as workload.Join returns it
+	Environment workload.Environment // its secrets and files
+}
+
+func (d Definition) desired() (desired, error) {
+	result := desired{key: d.Key, place: "the backup"}
+	result.spec, result.launch = workload.Split(d.Spec)
+	result.spec.EnvironmentDigest = [32]byte{}
+	environment := d.Environment
+	environment.Launch = result.launch
+	var err error
+	if !environment.IsEmpty() {
+		result.environment, err = workload.EncodeEnvironment(&environment)
+		if err != nil {
+			return result, err
+		}
+	}
+
+	result.encoded, err = workload.Encode(result.spec)
+	return result, err
+}
+
+// Restoration asks for a project to return to a state.
+type Restoration struct {
+	Project string
+	Summary string // of the release that it becomes
+	State   State
+	// Create has the workloads that the state had and the project lacks. It is not used if the state's release is known.
+	Create []Definition
+
+	release        string // the ID of the release to return to; by default the state decides
+	isRollback     bool
+	restoreSecrets bool
+	allowsGaps     bool // volumes that the state lacks may stay as they are
+}
+
+// Restore is the plan for one project, which the cluster would accept.
+type Restore struct {
+	plan    *restorePlan
+	history *history
+	steps   []step // of the workloads whose definitions come from elsewhere
+
+	state   State
+	changes []string // to the workloads
+}
+
+// PlanRestore works out how to restore a project. It writes nothing.
+func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
+	ask := func(host *client.Session) (rollbackChoice, error) { return q.choose(host) }
+	choice, err := client.AgreeOn(s, "the state of "+q.Project, ask, rollbackChoice.conclusionWithData)
+	if err != nil {
+		return nil, err
+	}
+
+	r, err := newRestore(s, choice.history, q.Summary)
+	if err != nil {
+		return nil, err
+	}
+
+	r.state = q.State
+	if choice.target != nil {
+		err = r.returnTo(s, choice, q)
+	} else {
+		err = r.keepAndCreate(s, q.Create)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	if err := r.chooseVolumes(q.allowsGaps); err != nil {
+		return nil, err
+	}
+	return r, r.validate(s)
+}
+
+// choose returns the release whose code belongs to the state. There is none if the present definitions stay.
+func (q Restoration) choose(host *client.Session) (c rollbackChoice, err error) {
+	status, err := host.Status(false)
+	if err != nil {
+		return c, err
+	}
+
+	c.history, err = readHistory(host, status, q.Project)
+	switch {
+	case err != nil:
+	case q.release != "":
+		c.target, err = c.history.find(q.release)
+	case len(c.history.stored) > 0 || len(q.Create) == 0:
+		c.target = q.State.releaseIn(c.history)
+	}
+	return c, err
+}
+
+// conclusionWithData returns all that a restore takes from a host's history and status.
+func (c rollbackChoice) conclusionWithData() any {
+	h := c.history
+	conclusions := []any{h.stored, h.oneOffJobs()}
+	if c.target != nil {
+		conclusions = append(conclusions, c.conclusion())
+	}
+	if h.current != nil {
+		conclusions = append(conclusions, h.current.ID, h.current.Number)
+	}
+
+	for _, w := range h.status.Workloads {
+		if projectOf(w.Key, w.Project) == h.project {
+			conclusions = append(conclusions, w.State == api.WorkloadConflict, w.Restoring, hasFinished(&w), servesAnother(&w))
+		}
+	}
+	for _, v := range h.status.Volumes {
+		conclusions = append(conclusions, v.Name)
+	}
+
+	return conclusions
+}
+
+// oneOffJobs returns the keys of the project's jobs that `colloid run` has started.
+func (h *history) oneOffJobs() (keys []string) {
+	for _, w := range h.status.Workloads {
+		if projectOf(w.Key, w.Project) == h.project && h.stored[w.Key] == nil {
+			keys = append(keys, w.Key)
+		}
+	}
+	return keys
+}
+
+func hasFinished(w *api.WorkloadStatus) bool {
+	isJob := w != nil && strings.HasPrefix(w.Key, string(workload.KindJob)+".")
+	return isJob && (w.State == api.WorkloadEnded || w.State == api.WorkloadFailed)
+}
+
+// servesAnother reports whether a workload runs its last good revision instead of the one that was applied.
+func servesAnother(w *api.WorkloadStatus) bool {
+	return w != nil && (w.Desired != "" || servesPreviousRevision(w))
+}
+
+// newRestore returns a restore that knows how to go back to the present state.
+func newRestore(s *client.Session, h *history, summary string) (*Restore, error) {
+	for _, w := range h.status.Workloads {
+		switch {
+		case projectOf(w.Key, w.Project) != h.project:
+		case w.Restoring:
+			return nil, errBeingRestored(h.project)
+		case w.State == api.WorkloadConflict:
+			return nil, exit.Errorf(exit.Conflict, "%s is in conflict: run `colloid resolve %[1]s` first", client.NameOf(w.Key))
+		}
+	}
+
+	p := &restorePlan{
+		Project: h.project, Summary: summary, OneOff: h.oneOffJobs(), Previous: map[string][]byte{}, Target: map[string][]byte{},
+	}
+	for key := range h.stored {
+		spec, err := h.running(s, key)
+		if err != nil {
+			return nil, err
+		}
+		if err := addRevision(p.Previous, key, spec); err != nil {
+			return nil, err
+		}
+	}
+
+	return &Restore{plan: p, history: h}, nil
+}
+
+func errBeingRestored(project string) error {
+	return exit.Errorf(exit.Failed, "%s is being restored: wait, or if that was interrupted, %s", project, api.RestoreRemedy(project))
+}
+
+// running returns the spec that would continue what a workload does now. After a restore no earlier revision can stand in,
+// and no result of a job counts.
+func (h *history) running(s *client.Session, key string) (*workload.Spec, error) {
+	held, err := s.Get(key)
+	if err != nil {
+		return nil, err
+	}
+	if err := held.CheckSigned(); err != nil {
+		return nil, err
+	}
+
+	spec, w := h.stored[key], client.FindWorkload(h.status, key)
+	if hasFinished(w) && spec.Schedule == "" {
+		return withoutRun(spec), nil
+	}
+	if !servesAnother(w) {
+		return spec, nil
+	}
+
+	good, encoded, err := storedSpec(s, rolloutKey(key, "good"))
+	if err != nil {
+		return nil, err
+	}
+
+	mayReturn := good != nil && good.RestoreID >= spec.RestoreID && s.CheckWasSigned(key, encoded, nil) == nil
+	if !mayReturn {
+		return spec, nil
+	}
+	return workload.RolledBack(good, spec), nil
+}
+
+// withoutRun returns a job that does not run, and for which nothing waits, until its file is applied again.
+func withoutRun(job *workload.Spec) *workload.Spec {
+	spec := *job
+	spec.Replicas = 0
+	spec.EveryCell = false
+	spec.StoppedReplicas = 0
+	spec.StoppedEveryCell = false
+	return &spec
+}
+
+// addRevision adds a spec to those of a plan. All workloads start anew, so each waits for its dependencies anyway.
+func addRevision(revisions map[string][]byte, key string, spec *workload.Spec) error {
+	d := desired{spec: spec}
+	d.setOutdatedWrites(func(string) uint64 { return 0 })
+
+	encoded, err := workload.Encode(d.spec)
+	if err != nil {
+		return rejected(client.NameOf(key) + ": " + err.Error())
+	}
+
+	revisions[key] = encoded
+	return nil
+}
+
+// returnTo chooses the revisions of a release. The workloads that it did not have are deleted, because they belong to
+// later data.
+func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restoration) (err error) {
+	back := &rollback{rollbackChoice: choice, withData: true, restoreSecrets: q.restoreSecrets, sealed: map[string][]string{}}
+	r.steps, err = back.plan(s)
+	if err != nil {
+		return err
+	}
+
+	r.plan.Commit = choice.target.Commit
+	if q.isRollback || !choice.history.isInEffect(*choice.target) {
+		r.plan.RollbackTo = choice.target.Number
+		r.note("%s returns to release %d of %s (%s)", r.plan.Project, choice.target.Number, formatTime(choice.target.Time), choice.target.Outcome)
+	}
+
+	for _, st := range r.steps {
+		changes := slices.Concat(st.changes, back.sealed[st.key])
+		if st.spec.Job && st.spec.Schedule == "" {
+			changes = []string{"does not run again"}
+		}
+		if len(changes) > 0 {
+			r.note("%s", client.NameOf(st.key))
+		}
+		for _, change := range changes {
+			r.note("  %s", change)
+		}
+	}
+	for _, key := range back.orphans() {
+		r.note("%s is deleted, because the release did not have it; its volumes are kept", client.NameOf(key))
+	}
+
+	return r.addSteps()
+}
+
+// keepAndCreate chooses the present revisions, and adds new workloads.
+func (r *Restore) keepAndCreate(s *client.Session, definitions []Definition) (err error) {
+	for _, key := range slices.Sorted(maps.Keys(r.plan.Previous)) {
+		spec, _ := workload.Decode(r.plan.Previous[key]) // addRevision has encoded it
+		if spec.Job && spec.Schedule == "" {
+			spec = withoutRun(spec)
+		}
+		if err := addRevision(r.plan.Target, key, spec); err != nil {
+			return err
+		}
+		r.note("keep the present definition of %s, which must be able to use that data", client.NameOf(key))
+	}
+
+	var all []desired
+	for _, definition := range definitions {
+		d, err := definition.desired()
+		if err != nil {
+			return rejected(fmt.Sprintf("%s: %v", client.NameOf(definition.Key), err))
+		}
+
+		all = append(all, d)
+		r.note("%s", describeCreation(definition))
+	}
+
+	r.steps, err = plan(s, all)
+	if err != nil {
+		return err
+	}
+	return r.addSteps()
+}
+
+func describeCreation(d Definition) string {
+	line := "create " + client.NameOf(d.Key) + ", " + workload.Summary(d.Spec)
+	if d.Spec.Job && d.Spec.Schedule == "" && d.Spec.Replicas > 0 {
+		line += "; it runs again"
+	}
+	if names := d.Spec.HostDirectories(); len(names) > 0 {
+		line += "; no backup has its host directory " + strings.Join(names, ", ")
+	}
+	return line
+}
+
+func (r *Restore) addSteps() error {
+	for i, st := range r.steps {
+		r.steps[i].isRestored = true
+		if err := addRevision(r.plan.Target, st.key, st.spec); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *Restore) note(format string, arguments ...any) {
+	r.changes = append(r.changes, fmt.Sprintf(format, arguments...))
+}
+
+// chooseVolumes selects the volumes of the state that the revisions which are to run use.
+func (r *Restore) chooseVolumes(allowsGaps bool) error {
+	specs, err := r.plan.revisions(workload.RestoreDone)
+	if err != nil {
+		return err
+	}
+
+	status := r.history.status
+	for _, name := range slices.Sorted(maps.Keys(r.state.Volumes)) {
+		directories := directoriesOf(specs, name)
+		if len(directories) == 0 {
+			continue
+		}
+
+		v := VolumeChange{Name: name, Source: r.state.Volumes[name].Source, IsNew: findVolume(status, name) == nil}
+		if v.Source.Backup != "" && r.plan.From == "" {
+			v.Directories = directories
+		}
+		if !v.IsNew && findVolume(status, name).State == api.VolumeUnavailable {
+			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, or delete its "+
+				"workloads, run `colloid volume rm %[1]s` and restore it from a backup", name)
+		}
+		r.plan.Volumes = append(r.plan.Volumes, v)
+	}
+
+	for _, v := range status.Volumes {
+		_, isCovered := r.state.Volumes[v.Name]
+		_, slot := workload.SplitVolumeGroup(v.Name)
+		switch {
+		case len(directoriesOf(specs, v.Name)) == 0:
+		case isCovered:
+			r.noteOtherUsers(v)
+		case slot == 0 && !allowsGaps && r.state.Backup == nil:
+			return exit.Errorf(exit.Failed, "volume %s has no snapshot of that state, so nothing was changed: see `colloid volume "+
+				"history %[1]s`; `colloid rollback --with-data --force` leaves such a volume as it is", v.Name)
+		default:
+			r.note("warning: volume %s has no data from then, and stays as it is", v.Name)
+		}
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		if names := specs[key].HostDirectories(); len(names) > 0 && r.plan.Previous[key] != nil {
+			r.note("warning: the host directory %s of %s stays as it is", strings.Join(names, ", "), client.NameOf(key))
+		}
+	}
+	return nil
+}
+
+func (r *Restore) noteOtherUsers(v api.VolumeStatus) {
+	for _, key := range v.Workloads {
+		if !slices.Contains(r.plan.keys(), key) {
+			r.note("warning: %s is not in the project, but uses volume %s too", client.NameOf(key), v.Name)
+		}
+	}
+}
+
+func findVolume(status *api.Status, name string) *api.VolumeStatus {
+	if at := slices.IndexFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.Name == name }); at >= 0 {
+		return &status.Volumes[at]
+	}
+	return nil
+}
+
+// directoriesOf returns the replicated volumes of a group that the workloads mount.
+func directoriesOf(specs map[string]*workload.Spec, group string) []string {
+	names := map[string]bool{}
+	for key, spec := range specs {
+		for _, v := range spec.Volumes {
+			if v.Backing != workload.BackingHost && spec.IsVolumeGroup(key, group) {
+				names[v.Name] = true
+			}
+		}
+	}
+
+	return slices.Sorted(maps.Keys(names))
+}
+
+// validate asks the cells whether they would accept the holds and the revisions, so that no restore stops a project and
+// then cannot finish.
+func (r *Restore) validate(s *client.Session) error {
+	removed := slices.DeleteFunc(r.plan.keys(), func(key string) bool {
+		return r.plan.Target[key] != nil || findStep(r.steps, client.NameOf(key)) != nil
+	})
+	if err := cmp.Or(validate(s, r.steps, removed), checkPorts(s, r.steps, removed)); err != nil {
+		return err
+	}
+
+	specs := maps.Clone(r.history.stored)
+	for _, st := range r.steps {
+		if r.plan.From != "" { // the right to copy shows only in a held spec
+			specs[st.key] = st.spec
+		}
+	}
+
+	trial := &restorePlan{ID: newRestoreID([]*Restore{r}), From: r.plan.From}
+	holder := &procedure{run: math.MaxUint32}
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		encoded, err := workload.Encode(holder.held(trial, specs[key], workload.RestoreReplacing))
+		if err != nil {
+			return rejected(client.NameOf(key) + ": " + err.Error())
+		}
+		if err := s.Validate(key, encoded); err != nil {
+			return s.Explain(key, err)
+		}
+	}
+
+	return nil
+}
+
+// IsEmpty reports whether the restore would do nothing but restart the project.
+func (r *Restore) IsEmpty() bool {
+	isCreated := func(st step) bool { return st.applyResult == created }
+	return len(r.plan.Volumes) == 0 && r.plan.RollbackTo == 0 && !slices.ContainsFunc(r.steps, isCreated)
+}
+
+// ReplacesData reports whether a volume that exists gets other data.
+func (r *Restore) ReplacesData() bool {
+	return slices.ContainsFunc(r.plan.Volumes, func(v VolumeChange) bool { return !v.IsNew })
+}
+
+// Describe returns one line for each change.
+func (r *Restore) Describe() (lines []string) {
+	lines = slices.Clone(r.changes)
+	for _, key := range r.plan.OneOff {
+		lines = append(lines, "end the one-off job "+client.NameOf(key))
+	}
+
+	for _, v := range r.plan.Volumes {
+		at := r.state.Volumes[v.Name].Time
+		if v.IsNew {
+			lines = append(lines, fmt.Sprintf("create volume %s with %s of %s", v.Name, describeSource(v), formatTime(at)))
+			continue
+		}
+		lines = append(lines, fmt.Sprintf("REPLACE the data of volume %s with %v; its writes since %s (%s ago) are discarded, "+
+			"but kept in a snapshot", v.Name, v.Source, formatTime(at), output.Duration(int64(max(0, time.Since(at).Seconds())))))
+	}
+
+	return lines
+}
+
+func formatTime(t time.Time) string { return t.Local().Format(time.RFC3339) }
+
+// endingLabel returns the label for the data of the current release, which the release or restore with an ID ends.
+func (h *history) endingLabel(id string) volumes.Label {
+	if h.current == nil {
+		return volumes.Label{ID: id}
+	}
+	return volumes.Label{ID: id, Release: h.current.Number, Good: h.current.Outcome == api.ReleaseGood}
+}

@@ -1,0 +1,232 @@
+package workloads
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// clockSkewMax is how far the clock of the operator's machine may be from those of the hosts.
+const clockSkewMax = 5 * time.Minute
+
+// State is the data that some volumes had at one time.
+type State struct {
+	Time    time.Time              // of its newest part
+	Volumes map[string]VolumeState // by name; it may lack some
+	// Backup is the one that has the data, or nil if the hosts have it. Definitions are those of the project in that backup.
+	Backup      *api.Backup
+	Definitions []api.BackupDefinition
+
+	release uint32 // the one that ended with this state, or 0
+}
+
+// VolumeState is one volume's part of a State.
+type VolumeState struct {
+	Source volumes.Source
+	Time   time.Time
+}
+
+// AtUsage describes the flag that ParseAt reads.
+const AtUsage = "use the newest state up to this `TIME`, such as 2h (ago), \"2026-03-01 14:30\" or 2026-03-01T13:30:00Z"
+
+// ParseAt returns the latest instant that the value of --at allows. A time without a zone is local.
+func ParseAt(text string, now time.Time) (time.Time, error) {
+	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
+		return now.Add(-ago), nil
+	}
+
+	for _, layout := range []string{time.RFC3339, time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"} {
+		at, err := time.ParseInLocation(layout, text, now.Location())
+		switch {
+		case err != nil:
+			continue
+		case at.After(now.Add(clockSkewMax)):
+			return at, exit.Errorf(exit.Usage, "--at %s is in the future: it is now %s", at.Format(time.RFC3339), now.Format(time.RFC3339))
+		case at.Nanosecond() == 0:
+			return at.Add(time.Second - 1), nil // listings cut the fraction off, and their times must select their own rows
+		}
+		return at, nil
+	}
+
+	return time.Time{}, exit.Errorf(exit.Usage, "--at is %.60q, expected a duration as in 2h or a time as in %s", text,
+		now.Format(time.RFC3339))
+}
+
+// releaseIn returns the release that was running in the state, or nil if that is unknown or no longer retained.
+func (st State) releaseIn(h *history) *api.Release {
+	for i, release := range h.releases {
+		var wasRunning bool
+		switch {
+		case st.Backup != nil:
+			wasRunning = st.hasDefinitionsOf(release)
+		case st.release != 0:
+			wasRunning = release.Number == st.release
+		case !release.Time.After(st.Time):
+			// The last good release outlasts those that followed it, and one of those may have been running.
+			if i > 0 && h.releases[i-1].Number > release.Number+1 {
+				return nil
+			}
+			wasRunning = true
+		}
+
+		if wasRunning {
+			return &h.releases[i]
+		}
+	}
+
+	return nil
+}
+
+func (st State) hasDefinitionsOf(release api.Release) bool {
+	isInRelease := func(d api.BackupDefinition) bool {
+		saved, _ := workload.Decode(d.Spec)
+		return slices.ContainsFunc(release.Revisions, func(r api.Revision) bool {
+			spec, _ := workload.Decode(r.Spec)
+			return r.Key == d.Key && workload.SameRevision(spec, saved)
+		})
+	}
+
+	isForeign := func(d api.BackupDefinition) bool { return !isInRelease(d) }
+	return len(st.Definitions) == len(release.Revisions) && !slices.ContainsFunc(st.Definitions, isForeign)
+}
+
+// Snapshots holds the snapshots of some volumes, by name and newest first.
+type Snapshots map[string][]*volumes.Snapshot
+
+// pendingTimeout is how long a restore waits for a snapshot that a release has begun.
+const pendingTimeout = 10 * time.Minute
+
+// AwaitSnapshots returns the snapshots of volumes, once those that are still being stored are complete. It returns the
+// first error, but reads all that it can.
+func AwaitSnapshots(ctx context.Context, s *client.Session, status *api.Status, names []string) (Snapshots, error) {
+	return readSnapshots(ctx, s, status, names, true)
+}
+
+func readSnapshots(ctx context.Context, s *client.Session, status *api.Status, names []string, waits bool) (all Snapshots, failure error) {
+	all = Snapshots{}
+	for _, name := range names {
+		list, err := volumes.Snapshots(ctx, s, status, name)
+		if len(list) > 0 && list[0].Pending && waits {
+			s.App.Talk("waiting for volume %s to store the snapshot of its last release", name)
+			list[0], err = volumes.AwaitSnapshot(ctx, s, name, list[0].Label.ID, pendingTimeout)
+		}
+		if failure == nil {
+			failure = err
+		}
+
+		// The writes of a branch have never been part of the volume's history.
+		list = slices.DeleteFunc(list, func(s *volumes.Snapshot) bool { return s == nil || s.Pending || s.Branch })
+		slices.SortStableFunc(list, func(a, b *volumes.Snapshot) int { return b.Time.Compare(a.Time) })
+		all[name] = list
+	}
+
+	return all, failure
+}
+
+// newest returns the state that consists of each volume's newest acceptable snapshot.
+func (all Snapshots) newest(accepts func(volume string, s *volumes.Snapshot) bool) State {
+	st := State{Volumes: map[string]VolumeState{}}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		at := slices.IndexFunc(all[name], func(s *volumes.Snapshot) bool { return accepts(name, s) })
+		if at < 0 {
+			continue
+		}
+
+		s := all[name][at]
+		st.Volumes[name] = VolumeState{s.Source(name), s.Time}
+		if s.Time.After(st.Time) {
+			st.Time = s.Time
+			st.release = s.Label.Release
+		}
+	}
+
+	return st
+}
+
+// At returns the newest state up to a time.
+func (all Snapshots) At(limit time.Time) State {
+	return all.newest(func(_ string, s *volumes.Snapshot) bool { return !s.Time.After(limit) })
+}
+
+// isEndOf reports whether a snapshot has the data with which a release ended.
+func isEndOf(release api.Release, s *volumes.Snapshot) bool {
+	// The numbers start again some minutes after a project has been deleted, but its volumes may remain.
+	return s.Label.Release == release.Number && release.Time.Sub(s.Time) < clockSkewMax
+}
+
+// endOf returns the state in which a release ended.
+func (all Snapshots) endOf(release api.Release) State {
+	return all.newest(func(_ string, s *volumes.Snapshot) bool { return isEndOf(release, s) })
+}
+
+// ProjectVolumes returns the names of the volumes that a project uses, or has used in a retained release. Host directories
+// are left out.
+func ProjectVolumes(s *client.Session, project string) (names []string, err error) {
+	return client.Agree(s, "the volumes of "+project, func(host *client.Session) ([]string, error) {
+		status, err := host.Status(false)
+		if err != nil {
+			return nil, err
+		}
+
+		h, err := readHistory(host, status, project)
+		if err != nil {
+			return nil, err
+		}
+		return h.allVolumes(), nil
+	})
+}
+
+func (h *history) allVolumes() []string {
+	names := h.volumesOf(h.stored)
+	for _, release := range h.releases {
+		names = append(names, h.volumesOf(specsOf(release))...)
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// volumesOf returns the names of the replicated volumes of some workloads, as far as they exist.
+func (h *history) volumesOf(specs map[string]*workload.Spec) (names []string) {
+	for _, v := range h.status.Volumes {
+		if len(directoriesOf(specs, v.Name)) > 0 && !slices.Contains(names, v.Name) {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+func specsOf(release api.Release) map[string]*workload.Spec {
+	specs := map[string]*workload.Spec{}
+	for _, revision := range release.Revisions {
+		if spec, err := workload.Decode(revision.Spec); err == nil && spec.ProjectName(revision.Key) == release.Project {
+			specs[revision.Key] = spec
+		}
+	}
+	return specs
+}
+
+// dataOf returns the time of the data with which a release can return, or zero. Two hosts must store all of it.
+func (h *history) dataOf(release api.Release, snapshots Snapshots) time.Time {
+	st := snapshots.newest(func(volume string, s *volumes.Snapshot) bool {
+		return isEndOf(release, s) && s.IsReplicated(findVolume(h.status, volume))
+	})
+
+	names := h.volumesOf(specsOf(release))
+	isMissing := func(name string) bool {
+		_, slot := workload.SplitVolumeGroup(name)
+		_, isCovered := st.Volumes[name]
+		return slot == 0 && !isCovered
+	}
+	if len(names) == 0 || slices.ContainsFunc(names, isMissing) {
+		return time.Time{}
+	}
+	return st.Time
+}

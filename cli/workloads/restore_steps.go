@@ -1,0 +1,392 @@
+package workloads
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+)
+
+// Rollbacks with data, restores and copies share one procedure:
+//
+//  1. Choose the sources, verify them and check for room, while the project still runs. Store the plan in the cluster.
+//  2. Hold every workload of the project, in the phase RestoreReplacing, and wait until all have exited.
+//  3. Save the present data, once for each restore, and replace the data of each volume.
+//  4. Write the revisions that are to run, still held, in the phase RestoreDone.
+//  5. Release them.
+//
+// Going back is the same from step 2 on, with the saved data, the previous revisions and the phase RestoreUndone. All state
+// is in the plan and in the specs, so any operator can continue in either direction. Data changes only while every workload
+// is in RestoreReplacing, and never once one has been released.
+
+// restorePlan is all that is needed to finish the restore of one project, or to go back.
+type restorePlan struct {
+	Project string `json:"project"`
+	ID      uint64 `json:"id"`
+	From    string `json:"from,omitempty"` // see workload.Restore
+
+	// These describe the release that the restore becomes.
+	Summary    string `json:"summary"`
+	RollbackTo uint32 `json:"rollback_to,omitempty"`
+	Commit     string `json:"commit,omitempty"`
+
+	Saved    volumes.Label     `json:"saved"`    // of the snapshots of the present data
+	Previous map[string][]byte `json:"previous"` // encoded specs, by key
+	Target   map[string][]byte `json:"target"`
+	OneOff   []string          `json:"one_off,omitempty"` // the keys of the jobs of `colloid run`, which end in either case
+	Volumes  []VolumeChange    `json:"volumes"`
+
+	digest [32]byte // of the stored form
+}
+
+// VolumeChange is a volume group that gets other data.
+type VolumeChange struct {
+	Name   string         `json:"name"`
+	Source volumes.Source `json:"source"`
+	// IsNew is set if the volume does not exist yet, and so has no data to save.
+	IsNew bool `json:"new,omitempty"`
+	// Directories names the volumes that the group must have afterwards, even if the source lacks them.
+	Directories []string `json:"directories,omitempty"`
+}
+
+// keys returns those of all workloads that the restore may write.
+func (p *restorePlan) keys() []string {
+	keys := slices.Concat(slices.Collect(maps.Keys(p.Previous)), slices.Collect(maps.Keys(p.Target)), p.OneOff)
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+// revisions returns the specs that are to run once the data is in a phase.
+func (p *restorePlan) revisions(outcome workload.RestorePhase) (map[string]*workload.Spec, error) {
+	encoded := p.Target
+	if outcome == workload.RestoreUndone {
+		encoded = p.Previous
+	}
+
+	specs := map[string]*workload.Spec{}
+	for key, value := range encoded {
+		spec, err := workload.Decode(value)
+		if err != nil {
+			return nil, fmt.Errorf("the plan has an invalid definition of %.100q: %w", key, err)
+		}
+
+		spec.RestoreID = p.ID
+		specs[key] = spec
+	}
+
+	return specs, nil
+}
+
+// restoreCluster is what the procedure needs from a cluster.
+type restoreCluster interface {
+	// read returns the values of each key that has any.
+	read(keys []string) (map[string][]*workload.Spec, error)
+	// write makes changes in order. It fails if a key has changed since it was last read.
+	write(changes []restoreWrite) error
+	awaitExit(ctx context.Context, keys []string) error
+
+	save(ctx context.Context, p *restorePlan, v VolumeChange) error
+	// findSaved returns false if save has not succeeded for the volume, whose data has then not been replaced.
+	findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error)
+	// replace calls check at the last moment before the data changes.
+	replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error
+}
+
+// restoreWrite sets a workload, or deletes it if spec is nil.
+type restoreWrite struct {
+	key  string
+	spec *workload.Spec
+}
+
+var (
+	errTakenOver = errors.New("another command has taken over this restore")
+	errReleased  = errors.New("some workloads have been started already, so their data must not change again")
+)
+
+// procedure is one command's work on the plans that share an ID.
+type procedure struct {
+	cluster restoreCluster
+	plans   []*restorePlan
+	outcome workload.RestorePhase // RestoreDone or RestoreUndone
+	run     uint32
+}
+
+// execute takes the plans from wherever they are to the outcome.
+func (r *procedure) execute(ctx context.Context) error {
+	var undecided []*restorePlan
+	for _, p := range r.plans {
+		specs, err := r.read(p)
+		if err != nil {
+			return err
+		}
+
+		hasData, err := r.hasData(p, specs)
+		if err != nil {
+			return err
+		}
+		if !hasData {
+			undecided = append(undecided, p)
+		}
+	}
+
+	// Projects may share volumes or call each other, so none of them takes a step before all have taken the previous one.
+	steps := []struct {
+		plans []*restorePlan
+		take  func(context.Context, *restorePlan) error
+	}{
+		{undecided, r.hold}, {undecided, r.awaitExit}, {undecided, r.save}, {undecided, r.replace},
+		{r.plans, r.writeRevisions}, {r.plans, r.release},
+	}
+	for _, step := range steps {
+		for _, p := range step.plans {
+			if err := step.take(ctx, p); err != nil {
+				return err
+			}
+		}
+	}
+
+	return nil
+}
+
+// read returns the spec of each of a plan's workloads that exists. Of conflicting values it returns the one that the
+// restore has taken furthest, because the others come from cells that had missed its later steps.
+func (r *procedure) read(p *restorePlan) (map[string]*workload.Spec, error) {
+	stored, err := r.cluster.read(p.keys())
+	if err != nil {
+		return nil, err
+	}
+
+	progress := func(spec *workload.Spec) int {
+		switch {
+		case spec.RestoreID < p.ID:
+			return 0
+		case spec.Restore.Phase == workload.RestoreReplacing:
+			return 2 // a change of direction may have begun, so the other phases prove nothing
+		case spec.IsBeingRestored():
+			return 1
+		}
+		return 3
+	}
+
+	specs := map[string]*workload.Spec{}
+	for key, values := range stored {
+		specs[key] = slices.MaxFunc(values, func(a, b *workload.Spec) int { return progress(a) - progress(b) })
+		if specs[key].RestoreID > p.ID {
+			return nil, errTakenOver
+		}
+	}
+
+	return specs, nil
+}
+
+func (p *restorePlan) isReleased(spec *workload.Spec) bool {
+	return spec.RestoreID == p.ID && !spec.IsBeingRestored()
+}
+
+// hasData reports whether an earlier run has completed step 3 for the outcome.
+func (r *procedure) hasData(p *restorePlan, specs map[string]*workload.Spec) (bool, error) {
+	var isReached, isOpposed, hasReleased bool
+	for _, spec := range specs {
+		phase := spec.Restore.Phase
+		isDecided := spec.IsBeingRestored() && phase != workload.RestoreReplacing
+		isReached = isReached || phase == r.outcome
+		isOpposed = isOpposed || (isDecided && phase != r.outcome)
+		hasReleased = hasReleased || p.isReleased(spec)
+	}
+
+	switch {
+	case hasReleased && isOpposed:
+		return false, errReleased
+	case hasReleased && !isReached:
+		return false, errTakenOver
+	}
+	return isReached && !isOpposed, nil
+}
+
+// held returns a spec as this run holds it in a phase.
+func (r *procedure) held(p *restorePlan, spec *workload.Spec, phase workload.RestorePhase) *workload.Spec {
+	held := *spec
+	held.RestoreID = p.ID
+	held.Restore = workload.Restore{Phase: phase, Run: r.run, Plan: p.digest, From: p.From}
+	return &held
+}
+
+// hold stops the project, and takes it over from any other run.
+func (r *procedure) hold(_ context.Context, p *restorePlan) error {
+	specs, err := r.read(p)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(slices.Collect(maps.Values(specs)), p.isReleased) {
+		return errReleased
+	}
+
+	if r.outcome == workload.RestoreDone {
+		creators, err := p.volumeCreators()
+		if err != nil {
+			return err
+		}
+		maps.Copy(specs, creators)
+	}
+
+	var changes []restoreWrite
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		changes = append(changes, restoreWrite{key, r.held(p, specs[key], workload.RestoreReplacing)})
+	}
+	return r.cluster.write(changes)
+}
+
+// volumeCreators returns versions of the workloads with new volumes that make the cluster create those volumes.
+func (p *restorePlan) volumeCreators() (map[string]*workload.Spec, error) {
+	specs, err := p.revisions(workload.RestoreDone)
+	for key, spec := range specs {
+		var slots uint16
+		for _, v := range p.Volumes {
+			if _, slot := workload.SplitVolumeGroup(v.Name); v.IsNew && spec.IsVolumeGroup(key, v.Name) {
+				slots = max(slots, slot+1)
+			}
+		}
+
+		if slots == 0 {
+			delete(specs, key)
+			continue
+		}
+
+		// Stopped workloads and scheduled jobs would not ask for their volumes.
+		spec.Replicas = max(spec.Replicas, slots)
+		spec.StoppedReplicas = 0
+		spec.Schedule = ""
+		spec.TimeZone = ""
+	}
+
+	return specs, err
+}
+
+// checkInCharge returns the project's specs, unless another run has taken over or released any of them.
+func (r *procedure) checkInCharge(p *restorePlan) (map[string]*workload.Spec, error) {
+	specs, err := r.read(p)
+	if err == nil && !r.holdsAll(specs) {
+		err = errTakenOver
+	}
+	return specs, err
+}
+
+func (r *procedure) holdsAll(specs map[string]*workload.Spec) bool {
+	for _, spec := range specs {
+		if !spec.IsBeingRestored() || spec.Restore.Run != r.run {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *procedure) awaitExit(ctx context.Context, p *restorePlan) error {
+	specs, err := r.checkInCharge(p)
+	if err != nil {
+		return err
+	}
+	return r.cluster.awaitExit(ctx, slices.Sorted(maps.Keys(specs)))
+}
+
+// save precedes the first replacement for all volumes, so that a lack of room shows while nothing has changed.
+func (r *procedure) save(ctx context.Context, p *restorePlan) error {
+	for _, v := range p.Volumes {
+		if v.IsNew || r.outcome == workload.RestoreUndone {
+			continue
+		}
+		if err := r.cluster.save(ctx, p, v); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
+	check := func() error {
+		_, err := r.checkInCharge(p)
+		return err
+	}
+
+	for _, v := range p.Volumes {
+		if r.outcome == workload.RestoreUndone {
+			if v.IsNew {
+				continue
+			}
+
+			saved, isSaved, err := r.cluster.findSaved(ctx, p, v)
+			if err != nil {
+				return err
+			}
+			if !isSaved {
+				continue
+			}
+			v = VolumeChange{Name: v.Name, Source: saved}
+		}
+
+		if err := r.cluster.replace(ctx, p, v, check); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func (r *procedure) writeRevisions(_ context.Context, p *restorePlan) error {
+	stored, err := r.read(p)
+	if err != nil {
+		return err
+	}
+
+	// Unless some workload shows that the data is in place, only the run that has put it there knows.
+	hasData, err := r.hasData(p, stored)
+	if err != nil {
+		return err
+	}
+	if !hasData && !r.holdsAll(stored) {
+		return errTakenOver
+	}
+
+	wanted, err := p.revisions(r.outcome)
+	if err != nil {
+		return err
+	}
+
+	var changes, deletions []restoreWrite
+	for _, key := range p.keys() {
+		switch old := stored[key]; {
+		case old != nil && p.isReleased(old):
+		case wanted[key] != nil:
+			changes = append(changes, restoreWrite{key, r.held(p, wanted[key], r.outcome)})
+		case old != nil:
+			deletions = append(deletions, restoreWrite{key, nil})
+		}
+	}
+
+	// A deleted workload may hand its name, its routes or its ports on.
+	return r.cluster.write(append(deletions, changes...))
+}
+
+func (r *procedure) release(_ context.Context, p *restorePlan) error {
+	specs, err := r.read(p)
+	if err != nil {
+		return err
+	}
+
+	var changes []restoreWrite
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		switch spec := specs[key]; {
+		case p.isReleased(spec):
+		case spec.Restore.Phase != r.outcome:
+			return errTakenOver
+		default:
+			changes = append(changes, restoreWrite{key, spec.Released()})
+		}
+	}
+
+	return r.cluster.write(changes)
+}

@@ -1,0 +1,76 @@
+package workload
+
+// RestorePhase says what is known about the data of a workload that a restore holds.
+type RestorePhase uint8
+
+// Phases of a restore.
+const (
+	RestoreNone RestorePhase = iota
+	// RestoreReplacing is the only phase in which data changes. Each volume may have its old data or the new.
+	RestoreReplacing
+	// RestoreDone means that all volumes of the project have the restored data.
+	RestoreDone
+	// RestoreUndone means that all of them have the data from before the restore.
+	RestoreUndone
+)
+
+// Restore keeps a workload from running while its project is restored, and lets any operator continue that restore.
+// The zero value holds nothing.
+type Restore struct {
+	Phase RestorePhase
+	// Run is random, and identifies the command that is in charge.
+	Run uint32
+	// Plan is the SHA-256 of the restore's plan, which the release with the restore's ID contains. A release has no
+	// signature of its own.
+	Plan [32]byte
+	// From is the project whose data is copied, or "" if the workload's own project is restored.
+	From string
+}
+
+// IsBeingRestored reports whether a restore holds the workload.
+func (s *Spec) IsBeingRestored() bool { return s.Restore.Phase != RestoreNone }
+
+// Released returns a copy of the spec that no restore holds.
+func (s *Spec) Released() *Spec {
+	released := *s
+	released.Restore = Restore{}
+	return &released
+}
+
+// HeldBy returns the one among a workload's concurrent specs by which a restore holds it, or nil. A cell that has died with
+// a write of a restore can bring it back after that restore has ended, so the end outranks the earlier phases.
+func HeldBy(specs []*Spec) *Spec {
+	var latest *Spec
+	for _, s := range specs {
+		isLater := latest == nil || s.RestoreID > latest.RestoreID
+		if isLater || (s.RestoreID == latest.RestoreID && !s.IsBeingRestored()) {
+			latest = s
+		}
+	}
+
+	if latest == nil || !latest.IsBeingRestored() {
+		return nil
+	}
+	return latest
+}
+
+func encodeRestore(w *tlvWriter, kind byte, s *Spec) {
+	if r := s.Restore; r != (Restore{}) {
+		value := append(numbers(uint32(r.Phase), r.Run), r.Plan[:]...)
+		w.put(kind, append(value, r.From...))
+	}
+}
+
+func decodeRestore(r *reader, s *Spec) {
+	s.Restore = Restore{Phase: RestorePhase(r.uvarint()), Run: uint32(r.uvarint()), Plan: [32]byte(r.take(32)), From: r.remainder()}
+}
+
+func (s *Spec) checkRestore(l *problems) {
+	if s.Restore == (Restore{}) {
+		return
+	}
+
+	isKnown := s.IsBeingRestored() && s.Restore.Phase <= RestoreUndone
+	l.need(isKnown && s.RestoreID != 0, "", "invalid restore, expected an ID and a known phase")
+	l.need(s.Restore.From == "" || ValidName(s.Restore.From), "", "invalid project %.80q to copy from", s.Restore.From)
+}

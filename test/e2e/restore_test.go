@@ -1,0 +1,241 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+// shopFixture runs two counters in a project, one on each kind of volume.
+type shopFixture struct{ *backupFixture }
+
+// file returns the definition of a project. A copy has ports of its own.
+func (f shopFixture) file(project, settings string) string {
+	const service = "stateful %[1]s-%[2]s { process %[3]s; port %[4]d; project %[1]s; replication %[5]s; volume data /data; " +
+		"update min_ready=1s; %[6]s }\n"
+	ports := f.ports(project)
+	text := fmt.Sprintf(service, project, "db", f.Program("hello"), ports[0], "sync", settings) +
+		fmt.Sprintf(service, project, "files", f.Program("hello"), ports[1], "snapshot", "failover_after 5s; "+settings)
+
+	path := filepath.Join(f.t.TempDir(), "shop.colloid")
+	f.must(os.WriteFile(path, []byte(text), 0o600))
+	return path
+}
+
+func (f shopFixture) ports(project string) [2]int {
+	if project == "shop" {
+		return [2]int{f.port, f.port + 1}
+	}
+	return [2]int{f.port + 2, f.port + 3}
+}
+
+// colloid runs a command on the first cell that is up, and checks its exit status and its output.
+func (f shopFixture) colloid(exit int, pattern string, arguments ...string) {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), 5*time.Minute)
+	defer cancel()
+
+	began := time.Now()
+	command := f.Running()[0].CLI(ctx, arguments...)
+	output, err := command.CombinedOutput()
+	f.t.Logf("colloid %s (%v)\n%s", strings.Join(arguments, " "), time.Since(began).Round(time.Millisecond), output)
+	if command.ProcessState.ExitCode() != exit || !regexp.MustCompile("(?s)"+pattern).Match(output) {
+		f.t.Fatalf("%v, want exit status %d and %q", err, exit, pattern)
+	}
+}
+
+func (f shopFixture) apply(exit int, pattern, project, settings string, flags ...string) {
+	f.t.Helper()
+	f.colloid(exit, pattern, append([]string{"apply", "--wait", allowTemporary, "-f", f.file(project, settings)}, flags...)...)
+}
+
+// ask returns a counter, or -1 if no cell answers.
+func (f shopFixture) ask(method string, port int) int {
+	for _, cell := range f.Running() {
+		if count, err := cell.Count(f.t.Context(), method, port); err == nil {
+			return count
+		}
+	}
+	return -1
+}
+
+func (f shopFixture) expect(method, project string, want int) {
+	f.t.Helper()
+	for _, port := range f.ports(project) {
+		if got := f.ask(method, port); got != want {
+			f.t.Fatalf("the counter of %s on port %d is %d, want %d", project, port, got, want)
+		}
+	}
+}
+
+// interrupt kills a command once it has printed a text.
+func (f shopFixture) interrupt(text string, arguments ...string) {
+	f.t.Helper()
+	command := f.Running()[0].CLI(f.t.Context(), arguments...)
+	output, err := command.StderrPipe()
+	f.must(err, command.Start())
+
+	var seen []byte
+	for piece := make([]byte, 1); err == nil && !strings.Contains(string(seen), text); seen = append(seen, piece...) {
+		_, err = output.Read(piece)
+	}
+
+	_ = command.Process.Kill()
+	_ = command.Wait() // it was killed
+	if err != nil {
+		f.t.Fatalf("the command has ended with:\n%s", seen)
+	}
+}
+
+// expectNoMixture fails if, until stop is called, one service answers with restored data and the other then with later data.
+func (f shopFixture) expectNoMixture(restored int) (stop func()) {
+	ctx, cancel := context.WithCancel(f.t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for hasSwitched := false; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
+			for _, port := range f.ports("shop") {
+				count := f.ask(http.MethodGet, port)
+				if count > restored && hasSwitched {
+					f.t.Errorf("port %d serves the later data after the other has switched", port)
+					return
+				}
+				hasSwitched = hasSwitched || count == restored
+			}
+		}
+	}()
+
+	return func() {
+		cancel()
+		<-done
+	}
+}
+
+func TestProjectGoesBackWithItsData(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := shopFixture{startBackups(t, 3, syncHelpers...)}
+	f.apply(0, "release 1", "shop", "")
+	f.expect(http.MethodPost, "shop", 1)
+	f.apply(0, "release 2", "shop", "env RELEASE 2")
+	f.expect(http.MethodPost, "shop", 2)
+	f.apply(3, "run `colloid rollback shop --with-data`\n$", "shop", "args -unknown")
+
+	f.colloid(0, "returns to release 2.*writes since.*to undo, run `colloid rollback shop 3", "rollback", "shop", "--with-data", "--yes", "--wait")
+	f.expect(http.MethodPost, "shop", 3)
+	f.colloid(0, `\n4 [^\n]* - +current, good +rollback to 2 with data\n3 [^\n]*:\d\d +failed`, "releases", "shop")
+	f.apply(0, "unchanged.*unchanged", "shop", "env RELEASE 2")
+
+	// Both services switch together.
+	stop := f.expectNoMixture(1)
+	f.colloid(0, "", "rollback", "shop", "1", "--with-data", "--yes", "--wait")
+	stop()
+	f.expect(http.MethodGet, "shop", 1)
+
+	// One volume has other data already when the command is killed.
+	f.interrupt("volume shop-db-0 has", "rollback", "shop", "4", "--with-data", "--yes")
+	f.apply(1, "is being restored.*--finish.*--abort", "shop", "")
+	f.colloid(1, "is being restored", "delete", "shop-db")
+	f.expect(http.MethodGet, "shop", -1)
+	f.colloid(0, "as it was before", "restore", "shop", "--abort")
+	f.expect(http.MethodGet, "shop", 1)
+
+	// The host of the database dies too.
+	f.interrupt("is saved", "rollback", "shop", "4", "--with-data", "--yes")
+	owner, err := cluster.WaitVolume(t.Context(), f.Running(), "shop-db-0", "ok")
+	f.must(err)
+	f.must(owner.PowerOff())
+	f.colloid(0, "shop restored", "restore", "shop", "--finish")
+	f.expect(http.MethodPost, "shop", 4)
+	f.colloid(1, "no restore holds", "restore", "shop", "--finish")
+
+	f.must(owner.PowerOn(t.Context()))
+	f.apply(0, "staging created", "staging", "", "--data-from", "shop")
+	f.expect(http.MethodPost, "staging", 5)
+	f.expect(http.MethodGet, "shop", 4)
+	f.colloid(0, "staging-db-0 removed.*staging-files-0 removed", "delete", "-p", "staging", "--volumes")
+	f.awaitStatus("the copy to go", func(s *api.Status) bool { return len(s.Workloads) == 2 })
+
+	// The copy has left the newest snapshots.
+	copied := time.Now().Format(time.RFC3339Nano)
+	f.expect(http.MethodPost, "shop", 5)
+	f.apply(0, "release 8", "shop", "env RELEASE 8")
+	f.colloid(0, "found the hosts' snapshots.*returns to release 7", "restore", "shop", "--yes", "--at", copied)
+	f.expect(http.MethodGet, "shop", 4)
+}
+
+func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
+	testenv.Soak(t)
+	testenv.Guards(t, testenv.Security)
+	signChanges(t)
+	needSSH(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := shopFixture{startBackups(t, 3, syncHelpers...)}
+	f.apply(0, "", "shop", "")
+	f.expect(http.MethodPost, "shop", 1)
+
+	l := newLaptop(t, f.Cluster)
+	l.startSSHD(f.Cells[0], fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(f.Program("colloid")), f.Cells[0].Socket()))
+	l.environment = []string{"COLLOID_OPERATOR_KEY=" + l.path("ci.key")}
+	key := strings.Fields(l.shell("colloid trust operator keygen 2>/dev/null"))[2]
+	l.shell(fmt.Sprintf("sed -i 's/colloid relay/& --operator %s/' authorized_keys", key))
+
+	grant := []string{"trust", "add", "ci", key, "--prefix", "pr-", "--root-key", f.RootKey()}
+	f.colloid(0, "", grant...)
+	preview := fmt.Sprintf("colloid apply --wait %s -f %s --data-from shop", allowTemporary, f.file("pr-1", ""))
+	l.shell("colloid context set prod ci1")
+	l.expect(1, preview, "--copy shop")
+
+	f.colloid(0, "", append(grant, "--copy", "shop")...)
+	l.shell(preview, "pr-1 created")
+	f.expect(http.MethodPost, "pr-1", 2)
+	f.expect(http.MethodGet, "shop", 1)
+
+	l.expect(1, "colloid delete -p shop --volumes")
+	l.shell("colloid delete -p pr-1 --volumes", "pr-1-db-0 removed", "pr-1-files-0 removed")
+	f.expect(http.MethodGet, "shop", 1)
+}
+
+// TestCostOfGoingBack logs how long a release, a rollback and a copy take with 1 GiB of data.
+func TestCostOfGoingBack(t *testing.T) {
+	testenv.Soak(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := shopFixture{startBackups(t, 3, syncHelpers...)}
+	f.apply(0, "", "shop", "")
+	f.expect(http.MethodPost, "shop", 1)
+	owner, err := cluster.WaitVolume(t.Context(), f.Running(), "shop-db-0", "ok")
+	f.must(err)
+	f.must(shellIn(owner.Directory, "cd mountd/groups/shop-db-0/live/data; head -c 1G /dev/urandom >large; sync -f ."))
+	f.colloid(0, "", "volume", "snapshot", "shop-db")
+
+	// Without --wait, the command does little else than wait for the snapshots.
+	f.colloid(0, "release 2", "apply", allowTemporary, "-f", f.file("shop", "env RELEASE 2"))
+	f.apply(0, "", "shop", "env RELEASE 2")
+	f.expect(http.MethodPost, "shop", 2)
+
+	f.colloid(0, "", "rollback", "shop", "1", "--with-data", "--yes", "--wait")
+	f.expect(http.MethodGet, "shop", 1)
+	f.apply(0, "", "staging", "", "--data-from", "shop")
+	f.expect(http.MethodGet, "staging", 1)
+}
