@@ -275,7 +275,9 @@ func TestNewReplicaReportsItsHeadBeforeItCopiesHistory(t *testing.T) {
 
 	snapshot := func(content string) []byte {
 		owner.must(os.MkdirAll(fence.LiveDirectory(owner.process.Directory, "db-0")+"/data/"+content, 0o755))
-		owner.must(source.do(t.Context(), func(ctx context.Context, w *worker) error { return w.snapshot(ctx, nil, replica.Purpose{Reason: volumepb.ReasonManual}) }))
+		owner.must(source.do(t.Context(), func(ctx context.Context, w *worker) error {
+			return w.snapshot(ctx, nil, replica.Purpose{Reason: volumepb.ReasonManual})
+		}))
 		return source.replica.Head().ID[:]
 	}
 
