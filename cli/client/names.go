@@ -24,7 +24,12 @@ func Suggest(typed string, candidates []string) string {
 		matcher.AddCommand(candidate)
 	}
 
-	return DidYouMean(matcher.SuggestionsFor(typed))
+	// Swapped letters are the commonest typo, and leave the length as it is.
+	names := matcher.SuggestionsFor(typed)
+	lengthGap := func(name string) int { return max(len(name)-len(typed), len(typed)-len(name)) }
+	slices.SortStableFunc(names, func(a, b string) int { return lengthGap(a) - lengthGap(b) })
+
+	return DidYouMean(names)
 }
 
 // DidYouMean formats suggested names as a hint to append to an error.
