@@ -290,7 +290,7 @@ func (c *signedCluster) workloadKeys() []string {
 
 func (c *signedCluster) status(host string) api.Status {
 	status := api.Status{Cell: api.CellSelf{ID: cellID(host), Cluster: c.clusterOf(host).String(), State: api.PhaseActive}}
-	status.SyncNear = map[string][]string{}
+	status.SyncRoundTrips = map[string]map[string]int{}
 	for _, name := range c.members(host) {
 		cell := api.CellInfo{ID: cellID(name), Hostname: name, State: api.MemberAlive, Self: name == host, Arch: "amd64", Runtimes: []string{"oci"}}
 		cell.Labels = c.labelsOf(name)
@@ -312,7 +312,7 @@ func (c *signedCluster) status(host string) api.Status {
 	var replicas []api.VolumeReplica
 	for _, name := range signedHosts[:3] {
 		status.SyncCells = append(status.SyncCells, cellID(name))
-		status.SyncNear[cellID(name)] = []string{cellID("host1"), cellID("host2"), cellID("host3")}
+		status.SyncRoundTrips[cellID(name)] = map[string]int{cellID("host1"): 1, cellID("host2"): 1, cellID("host3"): 1}
 		status.Backups = append(status.Backups, api.BackupHost{Cell: cellID(name), Destination: "/backups"})
 		replicas = append(replicas, api.VolumeReplica{Cell: cellID(name), Member: true, Reachable: true})
 	}

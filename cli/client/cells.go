@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -127,4 +128,20 @@ func (s *Session) Forget(cell string) error {
 	}
 
 	return s.Explain(what, s.Deliver(what, func(host *Session) error { return host.Call(api.CodeForget, request, nil) }))
+}
+
+// SyncShortage explains why fewer than three cells accept synchronous volumes, and gives the remedy.
+func SyncShortage(status *api.Status) string {
+	hosts := 0
+	for _, cell := range status.Cells {
+		if !cell.Revoked && cell.State != api.MemberLeaving && cell.State != api.MemberGone {
+			hosts++
+		}
+	}
+
+	if hosts < 3 {
+		return fmt.Sprintf("that kind needs three hosts, and the cluster has %d: add more with `colloid cells add HOST`; "+
+			"the third may be small and far away", hosts)
+	}
+	return "fewer than three hosts accept synchronous volumes: see `sync_volumes` in /etc/colloid/mountd.policy, and `colloid doctor`"
 }

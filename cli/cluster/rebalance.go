@@ -20,7 +20,8 @@ func RebalanceCommand(a *client.App) *cobra.Command {
 them if they were started now. It lists the moves and returns; "colloid status" shows their progress.
 
 A stateless instance stops once its replacement is ready. A stateful one stops first, and its volumes move with
-it. Jobs, and workloads that are unhealthy, set no_failover or share a group do not move.`,
+it. Jobs, and workloads that are unhealthy or set no_failover do not move. Workloads that share volumes move only
+to a cell that is nearer to the other replicas of those volumes.`,
 		Example: "  colloid cluster rebalance --dry-run",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

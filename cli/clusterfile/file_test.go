@@ -48,6 +48,16 @@ policy registries {
 # the end
 `
 
+func TestOneLineKeepsWorkloadsOffAHost(t *testing.T) {
+	f, err := Parse("test", "host root@host3 {\n  policy runnerd { instances 0 }\n}\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := f.Statements(f.Hosts[0], "runnerd"); len(got) != 1 || got[0] != "instances 0" {
+		t.Errorf("the host's policy is %q", got)
+	}
+}
+
 func TestFileKeepsItsTextAndComments(t *testing.T) {
 	f, err := Parse("", strings.Replace(sample, "# behind a NAT\n  without edged listen", "without  edged listen # behind a NAT", 1))
 	if err != nil || f.String() != sample {

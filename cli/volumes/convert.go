@@ -251,8 +251,7 @@ func (v *conversion) check(kind string) error {
 		case len(c.Workloads) == 0:
 			return fmt.Errorf("no replica uses volume %s: scale the workload up, or remove that volume", c.Name)
 		case kind == api.ReplicationSync && len(v.status.SyncCells) < min(c.Factor, 3):
-			return fmt.Errorf("volume %s has %d replicas, but only %d cells accept synchronous volumes: write `sync_volumes true` "+
-				"to /etc/colloid/mountd.policy on more hosts", c.Name, c.Factor, len(v.status.SyncCells))
+			return fmt.Errorf("volume %s has %d replicas, but %s", c.Name, c.Factor, client.SyncShortage(v.status))
 		case !c.Serving:
 			return fmt.Errorf("volume %s is %s: see colloid volumes", c.Name, c.State)
 		case slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):

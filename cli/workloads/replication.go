@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -46,16 +47,22 @@ func chooseReplication(readStatus func() (*api.Status, error), status *api.Statu
 		if err != nil {
 			return err
 		}
-		if kind == workload.ReplicationDefault {
-			kind = g.existingKind(status, stored)
-		}
 
-		if kind == workload.ReplicationDefault {
+		existing := g.existingKind(status, stored)
+		switch {
+		case existing != workload.ReplicationDefault:
+			kind = cmp.Or(kind, existing)
+		case kind == workload.ReplicationDefault:
 			status, err = g.awaitMeasurements(readStatus, status, deadline)
 			if err != nil {
 				return err
 			}
 			kind = g.chooseKind(status)
+		case kind == workload.ReplicationSync:
+			if p, isKnown := g.price(status); isKnown && !p.isNear() {
+				d := g.members[0]
+				d.addNote("%s: in the new volume %s, %v", client.NameOf(d.key), g.name, p)
+			}
 		}
 
 		if kind == workload.ReplicationSync {
@@ -121,8 +128,12 @@ func (g volumeGroup) existingKind(status *api.Status, stored map[string]*workloa
 func (g volumeGroup) awaitMeasurements(readStatus func() (*api.Status, error), status *api.Status, deadline time.Time,
 ) (_ *api.Status, err error) {
 	for err == nil && time.Now().Before(deadline) {
-		cells := g.eligibleCells(status)
-		if g.snapshotSetting() != "" || len(cells) < 3 || hasNearTriple(status, cells) {
+		if g.snapshotSetting() != "" || len(replicaCells(status)) < 3 || len(g.ownerCells(status)) == 0 {
+			break
+		}
+
+		// A first measurement is often too long, so only an acceptable one is final.
+		if p, isKnown := g.price(status); isKnown && p.isAffordable() && isMeasured(status) {
 			break
 		}
 
@@ -136,25 +147,30 @@ func (g volumeGroup) awaitMeasurements(readStatus func() (*api.Status, error), s
 // chooseKind chooses the kind of a new group, and tells the operator.
 func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 	d := g.members[0]
+	p, isKnown := g.price(status)
 	var reason string
-	switch cells := g.eligibleCells(status); {
+	switch replicas, owners := replicaCells(status), g.ownerCells(status); {
 	case len(d.spec.HostDirectories()) == len(d.spec.Volumes) && len(g.members) == 1:
 		return workload.ReplicationSnapshot // nothing is replicated, as chooseBackings has noted
 	case g.snapshotSetting() != "":
 		reason = g.snapshotSetting()
-	case len(status.SyncCells) < 3:
-		reason = "fewer than three hosts accept that kind (see `sync_volumes` in /etc/colloid/mountd.policy, and `colloid doctor`)"
-	case len(cells) < 3:
-		reason = "fewer than three of the cells that allow synchronous volumes can run it"
-	case !hasNearTriple(status, cells):
-		reason = fmt.Sprintf("no three cells have measured a round trip of at most %v to each other", workload.SyncRoundTripMax)
-	case countInService(status, cells) < 3:
-		d.addNote("%s: the new volume %s is synchronous, but cannot fail over until three of its cells are up and uncordoned",
-			client.NameOf(d.key), g.name)
-		return workload.ReplicationSync
+	case len(replicas) < 3:
+		reason = client.SyncShortage(status)
+	case len(owners) == 0:
+		reason = "none of the cells that allow synchronous volumes can run it"
+	case !isKnown:
+		reason = "the cells have not measured their round trips to each other; see `colloid network check`"
+	case !p.isAffordable():
+		reason = fmt.Sprintf("each commit would wait for a round trip of %d ms; say `replication sync` to accept that", p.usual.Milliseconds())
 	default:
-		d.addNote("%s: the new volume %s is synchronous, so a failover loses no synced write, and otherwise about %s, "+
-			"like a local disk", client.NameOf(d.key), g.name, g.unsyncedPeriod())
+		promise := "so a failover loses no synced write, and otherwise about " + g.unsyncedPeriod() + ", like a local disk"
+		if countInService(replicas) < 3 {
+			promise = "but cannot fail over until three of its cells are up and uncordoned"
+		} else if len(owners) == 1 {
+			promise = "but cannot fail over while only one cell can run it"
+		}
+
+		d.addNote("%s: the new volume %s is synchronous, %s; %v", client.NameOf(d.key), g.name, promise, p)
 		return workload.ReplicationSync
 	}
 
@@ -217,27 +233,33 @@ func (g volumeGroup) makeSynchronous() error {
 }
 
 // countInService returns how many of the cells could take a new replica now.
-func countInService(status *api.Status, cells []string) (count int) {
-	for _, cell := range status.Cells {
-		isOpen := cell.State == api.MemberAlive && !cell.Drained
-		if isOpen && slices.Contains(cells, cell.ID) {
+func countInService(cells []*api.CellInfo) (count int) {
+	for _, cell := range cells {
+		if cell.State == api.MemberAlive && !cell.Drained {
 			count++
 		}
 	}
 	return count
 }
 
-// eligibleCells returns the cells that allow synchronous volumes and could run the group. Those that are down or drained
-// count, because a volume keeps its kind long after a host's maintenance.
-func (g volumeGroup) eligibleCells(status *api.Status) (cells []string) {
-	for _, cell := range status.Cells {
+// replicaCells returns the cells that allow synchronous volumes. Those that are down or drained count, because a volume
+// keeps its kind long after a host's maintenance.
+func replicaCells(status *api.Status) (cells []*api.CellInfo) {
+	for i := range status.Cells {
+		cell := &status.Cells[i]
 		isRetiring := cell.Revoked || cell.State == api.MemberLeaving
-		cannotRun := func(d *desired) bool { return !couldRun(&cell, d.spec) }
-		if !isRetiring && slices.Contains(status.SyncCells, cell.ID) && !slices.ContainsFunc(g.members, cannotRun) {
-			cells = append(cells, cell.ID)
+		if !isRetiring && slices.Contains(status.SyncCells, cell.ID) {
+			cells = append(cells, cell)
 		}
 	}
 	return cells
+}
+
+// ownerCells returns those of replicaCells that could run the group.
+func (g volumeGroup) ownerCells(status *api.Status) []*api.CellInfo {
+	return slices.DeleteFunc(replicaCells(status), func(cell *api.CellInfo) bool {
+		return slices.ContainsFunc(g.members, func(d *desired) bool { return !couldRun(cell, d.spec) })
+	})
 }
 
 // couldRun applies the conditions of placement that are properties of the host, and ignores its present state.
@@ -255,22 +277,6 @@ func couldRun(cell *api.CellInfo, spec *workload.Spec) bool {
 
 	// A cell lists no runtime while its runnerd is down.
 	hasRuntime := len(cell.Runtimes) == 0 || slices.Contains(cell.Runtimes, spec.Runtime.String())
-	return hasRuntime && (spec.Architecture == "" || spec.Architecture == cell.Arch)
-}
-
-// hasNearTriple reports whether three of the cells are all near each other.
-func hasNearTriple(status *api.Status, cells []string) bool {
-	areNear := func(a, b string) bool {
-		return slices.Contains(status.SyncNear[a], b) || slices.Contains(status.SyncNear[b], a)
-	}
-	for i, a := range cells {
-		near := slices.DeleteFunc(slices.Clone(cells[i+1:]), func(b string) bool { return !areNear(a, b) })
-		for _, b := range near {
-			if slices.ContainsFunc(near, func(c string) bool { return areNear(b, c) }) {
-				return true
-			}
-		}
-	}
-
-	return false
+	isForbidden := slices.Contains(cell.Forbidden, spec.Runtime.String())
+	return hasRuntime && !isForbidden && (spec.Architecture == "" || spec.Architecture == cell.Arch)
 }

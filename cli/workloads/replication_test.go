@@ -9,11 +9,17 @@ import (
 )
 
 func threeNearCells() *api.Status {
-	status := &api.Status{SyncCells: []string{"a", "b", "c"}, SyncNear: map[string][]string{"a": {"b", "c"}, "c": {"b"}}}
+	status := &api.Status{SyncCells: []string{"a", "b", "c"}}
+	setRoundTrips(status, 1, 1)
 	for _, id := range status.SyncCells {
 		status.Cells = append(status.Cells, api.CellInfo{ID: id, Hostname: id, State: "alive", Runtimes: []string{"oci"}})
 	}
 	return status
+}
+
+// setRoundTrips sets the milliseconds between the cells a and b, and those from either to c.
+func setRoundTrips(s *api.Status, pair, third int) {
+	s.SyncRoundTrips = map[string]map[string]int{"a": {"b": pair, "c": third}, "b": {"a": pair, "c": third}, "c": {"a": third, "b": third}}
 }
 
 func desiredOf(t *testing.T, text string) (all []desired) {
@@ -41,10 +47,13 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync + ", but cannot fail over"},
 		{"", func(s *api.Status) { s.SyncCells = s.SyncCells[:2] }, "fewer than three hosts"},
 		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync + ", but cannot fail over"},
-		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, "can run it"},
-		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, "can run it"},
-		{"", func(s *api.Status) { delete(s.SyncNear, "c") }, "round trip"},
-		{"constraint hostname!=b", func(*api.Status) {}, "can run it"},
+		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, "the cluster has 2: add more with `colloid cells add"},
+		{"", func(s *api.Status) { s.Cells = s.Cells[:2] }, "the cluster has 2: add more with `colloid cells add"},
+		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, isSync + ", so"},
+		{"", func(s *api.Status) { s.SyncRoundTrips = nil }, "not measured"},
+		{"constraint hostname!=b", func(*api.Status) {}, isSync + ", so"},
+		{"constraint hostname=b", func(*api.Status) {}, isSync + ", but cannot fail over while only one"},
+		{"constraint hostname=d", func(*api.Status) {}, "can run it"},
 		{"failover_after 10s", func(*api.Status) {}, isSync},
 		{"replication_factor 1", func(*api.Status) {}, "has replication_factor 1"},
 		{"volume logs /logs size=1gb", func(*api.Status) {}, "only some"},
@@ -56,6 +65,62 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		if !strings.Contains(all[0].note, test.want) || (kind == workload.ReplicationSync) != strings.HasPrefix(test.want, isSync) {
 			t.Errorf("%q: got %v and %q, want %q", test.settings, kind, all[0].note, test.want)
 		}
+	}
+}
+
+func TestDistanceSetsThePriceOfAVolume(t *testing.T) {
+	runNothing := func(s *api.Status) {
+		for i := range s.Cells[:2] {
+			s.Cells[i].Runtimes, s.Cells[i].Forbidden = nil, []string{"oci", "process", "wasm"}
+		}
+	}
+
+	// The followers of either near cell would be in the two other zones.
+	addZones := func(s *api.Status) {
+		s.Cells[0].Labels = map[string]string{"zone": "home"}
+		s.Cells[1].Labels = s.Cells[0].Labels
+		s.Cells = append(s.Cells, api.CellInfo{ID: "d", State: api.MemberAlive})
+		s.SyncCells = append(s.SyncCells, "d")
+		s.SyncRoundTrips["d"] = map[string]int{"a": 20, "b": 20, "c": 20}
+	}
+
+	for _, test := range []struct {
+		pair, third int
+		settings    string
+		change      func(*api.Status)
+		isSync      bool
+		want        string
+	}{
+		{1, 1, "", nil, true, "about 1 ms"},
+		{25, 25, "", nil, true, "about 25 ms (`replication snapshot`"},
+		{35, 35, "", nil, true, "about 35 ms"},
+		{36, 36, "", nil, false, "36 ms; say `replication sync`"},
+		{1, 100, "", nil, true, "about 1 ms, or 100 ms while"},
+		{1, 100, "constraint hostname!=c", nil, true, "about 1 ms, or 100 ms while"},
+		{1, 100, "constraint hostname=c", nil, false, "100 ms"},
+		{1, 100, "", runNothing, false, "100 ms"},
+		{1, 30, "", addZones, true, "about 20 ms"},
+	} {
+		status := threeNearCells()
+		setRoundTrips(status, test.pair, test.third)
+		if test.change != nil {
+			test.change(status)
+		}
+
+		all := desiredOf(t, "stateful db { volume data /data; "+test.settings+" }")
+		kind := volumeGroupsOf(all)[0].chooseKind(status)
+		if !strings.Contains(all[0].note, test.want) || (kind == workload.ReplicationSync) != test.isSync {
+			t.Errorf("%d and %d ms: got %v and %q, want %q", test.pair, test.third, kind, all[0].note, test.want)
+		}
+	}
+}
+
+func TestAnExplicitSynchronousVolumeHasAPriceToo(t *testing.T) {
+	status := threeNearCells()
+	setRoundTrips(status, 80, 80)
+	all := desiredOf(t, "stateful db { replication sync; volume data /data }")
+	if err := chooseReplication(nil, status, nil, all); err != nil || !strings.Contains(all[0].note, "about 80 ms") {
+		t.Errorf("got %q, %v", all[0].note, err)
 	}
 }
 

@@ -44,8 +44,13 @@ const (
 	SyncSizeMaxMiB   = 4 << 20 // for all volumes of a group together
 )
 
-// SyncRoundTripMax is the longest round trip between cells at which a new volume is synchronous by default.
-const SyncRoundTripMax = 5 * time.Millisecond
+// Round trips for which the commits of a synchronous volume wait.
+const (
+	// NearRoundTrip is the longest that counts as no distance.
+	NearRoundTrip = 5 * time.Millisecond
+	// SyncRoundTripMax is the longest at which a new volume is synchronous by default.
+	SyncRoundTripMax = 35 * time.Millisecond
+)
 
 // String returns the keyword used in configuration files.
 func (r Replication) String() string { return nameOf(int(r), "default", "sync", "snapshot") }

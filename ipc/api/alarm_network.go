@@ -51,7 +51,7 @@ var (
 		"Give all hosts the same range and tunnel with `colloid cluster policy add bpfd --replace`.")
 
 	AlarmNetworkMissing = defineAlarm("network-missing",
-		"A cell has no cluster network, so networks and aliases have no effect there.",
+		"A cell has no cluster network, so its instances cannot be reached by name, and networks and aliases have no effect there.",
 		"Run bpfd on that host, with a tunnel.")
 
 	AlarmNetworkNoAddress = defineAlarm("network-no-address",

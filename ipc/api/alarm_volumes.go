@@ -26,6 +26,10 @@ var (
 		"A volume would lose its latest writes in a failover, although the cluster could now make it synchronous.",
 		"Run `colloid volume convert`, or say `replication snapshot` to keep it as it is.")
 
+	AlarmVolumeDistantOwner = defineAlarm("volume-distant-owner",
+		"The owner of a synchronous volume is far from its other replicas, so commits are much slower than they could be.",
+		"Run `colloid cluster rebalance`.")
+
 	AlarmVolumeDamaged = defineAlarm("volume-damaged",
 		"The file system of a synchronous volume has errors, and may be read-only.",
 		"Run `colloid volume fsck`.")
@@ -44,7 +48,7 @@ var (
 
 	AlarmVolumeNoFailover = defineAlarm("volume-no-failover",
 		"A synchronous volume has fewer than three voters, so it cannot fail over.",
-		"Allow synchronous volumes on three hosts, or lower `replication_factor`.")
+		"Add a third host and allow synchronous volumes on it, or lower `replication_factor`.")
 
 	AlarmVolumeOwnerDown = defineAlarm("volume-owner-down",
 		"A volume's owner is down, and another cell is about to take over.",

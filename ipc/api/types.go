@@ -27,8 +27,8 @@ type Status struct {
 	Volumes   []VolumeStatus   `json:"volumes,omitempty"`
 	// SyncCells lists the cells, alive or not, that accept replicas of synchronous volumes.
 	SyncCells []string `json:"sync_cells,omitempty"`
-	// SyncNear lists, for each of those cells, the others to which it has measured a round trip of at most 5 ms.
-	SyncNear map[string][]string `json:"sync_near,omitempty"`
+	// SyncRoundTrips has, for each of those cells, the milliseconds that it has measured to its nearest peers.
+	SyncRoundTrips map[string]map[string]int `json:"sync_round_trips_ms,omitempty"`
 	// Conversions has, by group and then by cell, the step of a conversion that the cell has confirmed. Such a cell
 	// starts no instance of the group.
 	Conversions map[string]map[string]string `json:"conversions,omitempty"`
@@ -118,8 +118,9 @@ type CellInfo struct {
 	Version         string            `json:"version,omitempty"`
 	Arch            string            `json:"arch,omitempty"`
 	Runtimes        []string          `json:"runtimes"`
-	HostDirectories []string          `json:"host_directories,omitempty"` // volume names that host policy backs with a directory
-	Devices         []string          `json:"devices,omitempty"`          // devices that the host has and its policy grants
+	Forbidden       []string          `json:"forbidden_runtimes,omitempty"` // runtimes that host policy disables
+	HostDirectories []string          `json:"host_directories,omitempty"`   // volume names that host policy backs with a directory
+	Devices         []string          `json:"devices,omitempty"`            // devices that the host has and its policy grants
 	CPUMillicores   uint32            `json:"cpu_millicores"`
 	MemoryMiB       uint32            `json:"memory_mib"`
 	LimitsEnforced  bool              `json:"limits_enforced"`

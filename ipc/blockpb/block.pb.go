@@ -657,9 +657,9 @@ type Host struct {
 	Port          uint32                 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`      // 0 while blockd does not listen
 	Refusal       string                 `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"` // why the host accepts no new replica
 	PolicyError   string                 `protobuf:"bytes,5,opt,name=policy_error,json=policyError,proto3" json:"policy_error,omitempty"`
-	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"`       // the only reason for the refusal is the number of volumes
-	RoomMib       *uint32                `protobuf:"varint,7,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"` // roughly what the disk's budget leaves for replicas; absent if unknown
-	Near          []uint64               `protobuf:"fixed64,40,rep,packed,name=near,proto3" json:"near,omitempty"`                   // set by meshd: other cells that accept replicas, and are near enough for a default
+	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"`          // the only reason for the refusal is the number of volumes
+	RoomMib       *uint32                `protobuf:"varint,7,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"`    // roughly what the disk's budget leaves for replicas; absent if unknown
+	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"` // set by meshd: to the nearest other cells with a blockd, shortest first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -743,11 +743,64 @@ func (x *Host) GetRoomMib() uint32 {
 	return 0
 }
 
-func (x *Host) GetNear() []uint64 {
+func (x *Host) GetRoundTrips() []*RoundTrip {
 	if x != nil {
-		return x.Near
+		return x.RoundTrips
 	}
 	return nil
+}
+
+// RoundTrip is the distance to another cell.
+type RoundTrip struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cell          uint64                 `protobuf:"fixed64,1,opt,name=cell,proto3" json:"cell,omitempty"`
+	Milliseconds  uint32                 `protobuf:"varint,2,opt,name=milliseconds,proto3" json:"milliseconds,omitempty"` // at least 1
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoundTrip) Reset() {
+	*x = RoundTrip{}
+	mi := &file_block_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoundTrip) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoundTrip) ProtoMessage() {}
+
+func (x *RoundTrip) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
+func (*RoundTrip) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RoundTrip) GetCell() uint64 {
+	if x != nil {
+		return x.Cell
+	}
+	return 0
+}
+
+func (x *RoundTrip) GetMilliseconds() uint32 {
+	if x != nil {
+		return x.Milliseconds
+	}
+	return 0
 }
 
 // Status is the state of one replica.
@@ -804,7 +857,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_block_proto_msgTypes[6]
+	mi := &file_block_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +869,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[6]
+	mi := &file_block_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +882,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{6}
+	return file_block_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Status) GetGroup() string {
@@ -1145,7 +1198,7 @@ type Laggard struct {
 
 func (x *Laggard) Reset() {
 	*x = Laggard{}
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1210,7 @@ func (x *Laggard) String() string {
 func (*Laggard) ProtoMessage() {}
 
 func (x *Laggard) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[7]
+	mi := &file_block_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1223,7 @@ func (x *Laggard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Laggard.ProtoReflect.Descriptor instead.
 func (*Laggard) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{7}
+	return file_block_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Laggard) GetCell() uint64 {
@@ -1206,7 +1259,7 @@ type Pause struct {
 
 func (x *Pause) Reset() {
 	*x = Pause{}
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1271,7 @@ func (x *Pause) String() string {
 func (*Pause) ProtoMessage() {}
 
 func (x *Pause) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1284,7 @@ func (x *Pause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pause.ProtoReflect.Descriptor instead.
 func (*Pause) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{8}
+	return file_block_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Pause) GetNumber() uint32 {
@@ -1268,7 +1321,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1333,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1346,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{9}
+	return file_block_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Scrub) GetIndex() uint64 {
@@ -1346,7 +1399,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1358,7 +1411,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1371,7 +1424,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{10}
+	return file_block_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Report) GetStatus() *Status {
@@ -1476,7 +1529,7 @@ type Flight struct {
 
 func (x *Flight) Reset() {
 	*x = Flight{}
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1541,7 @@ func (x *Flight) String() string {
 func (*Flight) ProtoMessage() {}
 
 func (x *Flight) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1554,7 @@ func (x *Flight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flight.ProtoReflect.Descriptor instead.
 func (*Flight) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{11}
+	return file_block_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Flight) GetTo() uint64 {
@@ -1529,7 +1582,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1594,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1607,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{12}
+	return file_block_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Copy) GetSource() uint64 {
@@ -1617,7 +1670,7 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\xe1\x01\n" +
+	"\x04body\"\x88\x02\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
@@ -1625,9 +1678,13 @@ const file_block_proto_rawDesc = "" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
 	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x19\n" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
-	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x12\n" +
-	"\x04near\x18( \x03(\x06R\x04nearB\v\n" +
-	"\t_room_mib\"\xc0\v\n" +
+	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x129\n" +
+	"\vround_trips\x18) \x03(\v2\x18.colloid.block.RoundTripR\n" +
+	"roundTripsB\v\n" +
+	"\t_room_mib\"C\n" +
+	"\tRoundTrip\x12\x12\n" +
+	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\"\n" +
+	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\xc0\v\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1757,25 +1814,26 @@ func file_block_proto_rawDescGZIP() []byte {
 }
 
 var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_block_proto_goTypes = []any{
-	(Action)(0),     // 0: colloid.block.Action
-	(PauseCause)(0), // 1: colloid.block.PauseCause
-	(FileSystem)(0), // 2: colloid.block.FileSystem
-	(*Command)(nil), // 3: colloid.block.Command
-	(*Desired)(nil), // 4: colloid.block.Desired
-	(*Peer)(nil),    // 5: colloid.block.Peer
-	(*Member)(nil),  // 6: colloid.block.Member
-	(*Event)(nil),   // 7: colloid.block.Event
-	(*Host)(nil),    // 8: colloid.block.Host
-	(*Status)(nil),  // 9: colloid.block.Status
-	(*Laggard)(nil), // 10: colloid.block.Laggard
-	(*Pause)(nil),   // 11: colloid.block.Pause
-	(*Scrub)(nil),   // 12: colloid.block.Scrub
-	(*Report)(nil),  // 13: colloid.block.Report
-	(*Flight)(nil),  // 14: colloid.block.Flight
-	(*Copy)(nil),    // 15: colloid.block.Copy
-	nil,             // 16: colloid.block.Status.LinksEntry
+	(Action)(0),       // 0: colloid.block.Action
+	(PauseCause)(0),   // 1: colloid.block.PauseCause
+	(FileSystem)(0),   // 2: colloid.block.FileSystem
+	(*Command)(nil),   // 3: colloid.block.Command
+	(*Desired)(nil),   // 4: colloid.block.Desired
+	(*Peer)(nil),      // 5: colloid.block.Peer
+	(*Member)(nil),    // 6: colloid.block.Member
+	(*Event)(nil),     // 7: colloid.block.Event
+	(*Host)(nil),      // 8: colloid.block.Host
+	(*RoundTrip)(nil), // 9: colloid.block.RoundTrip
+	(*Status)(nil),    // 10: colloid.block.Status
+	(*Laggard)(nil),   // 11: colloid.block.Laggard
+	(*Pause)(nil),     // 12: colloid.block.Pause
+	(*Scrub)(nil),     // 13: colloid.block.Scrub
+	(*Report)(nil),    // 14: colloid.block.Report
+	(*Flight)(nil),    // 15: colloid.block.Flight
+	(*Copy)(nil),      // 16: colloid.block.Copy
+	nil,               // 17: colloid.block.Status.LinksEntry
 }
 var file_block_proto_depIdxs = []int32{
 	4,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
@@ -1783,22 +1841,23 @@ var file_block_proto_depIdxs = []int32{
 	5,  // 2: colloid.block.Desired.peers:type_name -> colloid.block.Peer
 	6,  // 3: colloid.block.Desired.members:type_name -> colloid.block.Member
 	8,  // 4: colloid.block.Event.host:type_name -> colloid.block.Host
-	9,  // 5: colloid.block.Event.status:type_name -> colloid.block.Status
-	6,  // 6: colloid.block.Status.members:type_name -> colloid.block.Member
-	16, // 7: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
-	12, // 8: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	10, // 9: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
-	11, // 10: colloid.block.Status.pause:type_name -> colloid.block.Pause
-	2,  // 11: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
-	1,  // 12: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
-	9,  // 13: colloid.block.Report.status:type_name -> colloid.block.Status
-	15, // 14: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	14, // 15: colloid.block.Report.flight:type_name -> colloid.block.Flight
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	10, // 5: colloid.block.Event.status:type_name -> colloid.block.Status
+	9,  // 6: colloid.block.Host.round_trips:type_name -> colloid.block.RoundTrip
+	6,  // 7: colloid.block.Status.members:type_name -> colloid.block.Member
+	17, // 8: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
+	13, // 9: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	11, // 10: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
+	12, // 11: colloid.block.Status.pause:type_name -> colloid.block.Pause
+	2,  // 12: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	1,  // 13: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
+	10, // 14: colloid.block.Report.status:type_name -> colloid.block.Status
+	16, // 15: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	15, // 16: colloid.block.Report.flight:type_name -> colloid.block.Flight
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -1817,7 +1876,7 @@ func file_block_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

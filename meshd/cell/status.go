@@ -119,7 +119,9 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			Labels: labelMap(view.contact.Labels),
 			ID:     id.String(), Hostname: view.contact.Hostname, State: "unknown", Self: id == c.config.Self,
 			InPlacement: c.healthOf(view) == healthFull, Drained: c.isDrained(id), Reach: view.contact.Reach.String(), HeardSeconds: -1,
-			Version: view.contact.Software, Arch: view.contact.Arch, Runtimes: runtimesOf(view.contact.Flags),
+			Version: view.contact.Software, Arch: view.contact.Arch,
+			Runtimes:      runtimesOf(view.contact.Flags, schema.FlagOCI, schema.FlagProcess, schema.FlagWasm),
+			Forbidden:     runtimesOf(view.contact.Flags, schema.FlagForbidsOCI, schema.FlagForbidsProcess, schema.FlagForbidsWasm),
 			CPUMillicores: view.capacity.CPUMillicores, MemoryMiB: view.capacity.MemoryMiB,
 			LimitsEnforced: view.capacity.LimitsEnforced, HostDirectories: strings.Fields(view.capacity.HostDirectories),
 			Devices: strings.Fields(view.capacity.Devices),
@@ -189,15 +191,16 @@ func (c *Cell) loadOf(id wire.CellID, field string) *int {
 	return &metric
 }
 
-func runtimesOf(flags uint32) []string {
+// runtimesOf returns the names of the runtimes whose flags are among those of a cell.
+func runtimesOf(flags, oci, process, wasm uint32) []string {
 	names := []string{}
-	if flags&schema.FlagOCI != 0 {
+	if flags&oci != 0 {
 		names = append(names, "oci")
 	}
-	if flags&schema.FlagProcess != 0 {
+	if flags&process != 0 {
 		names = append(names, "process")
 	}
-	if flags&schema.FlagWasm != 0 {
+	if flags&wasm != 0 {
 		names = append(names, "wasm")
 	}
 

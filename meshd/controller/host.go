@@ -100,7 +100,7 @@ type Member struct {
 	Contact     *schema.CellContact
 	Capacity    *schema.CellCapacity
 	Address     netip.AddrPort // where this cell sends datagrams for the member
-	RoundTrip   time.Duration  // the shortest that this process has measured, or 0
+	RoundTrip   time.Duration  // the shortest that this process has measured recently, or 0
 	InService   bool           // keeps its work: not dead, departed or degraded
 	Eligible    bool           // accepts new work: in service, and not drained, leaving or flapping
 	Closed      bool           // in service, but drained, cordoned or leaving

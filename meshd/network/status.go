@@ -59,9 +59,10 @@ func (c *Controller) Status(status *api.Status) {
 func (c *Controller) statusPage(status *api.Status, after string) {
 	c.workloadAlarms(c.host.Self().ID, status.Workloads, status.Raise)
 
-	// A clash of published ports concerns the whole cluster, unlike the alarms above.
+	// These concern the whole cluster, unlike the alarms above.
 	first := len(status.Alarms)
 	c.ports.alarms(status.Workloads, status.Raise)
+	unreachableAlarms(c.host, c.workloads, status.Workloads, status.Raise)
 	api.MarkClusterWide(status.Alarms[first:])
 	if !c.up() {
 		return
@@ -128,6 +129,50 @@ func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus,
 			"the containers of "+list(outside)+" are outside this cell's subnet and cannot use the cluster network",
 			"if this persists, run `colloid cluster policy rm runnerd pod_network`, and choose the addresses with "+
 				"`colloid cluster policy add bpfd 'range PREFIX' --replace`"))
+	}
+}
+
+// unreachableAlarms reports the instances that have ports, but run on a cell that lacks the network which others have.
+func unreachableAlarms(cell controller.Host, workloads Workloads, page []api.WorkloadStatus, raise func(api.Alarm)) {
+	// A cell without bpfd keeps no claims or endpoints of its own, so this reads the store.
+	outside := map[wire.CellID]string{}
+	hasNetwork := false
+	for m := range cell.Members() {
+		value, _ := cell.Value(schema.NetworkKey(m.ID))
+		claim, err := schema.ParseCellNetwork(value)
+		switch {
+		case !m.InService:
+		case err == nil && claim.Subnet != 0:
+			hasNetwork = true
+		default:
+			outside[m.ID] = cmp.Or(m.Contact.Hostname, m.ID.String())
+		}
+	}
+	if !hasNetwork || len(outside) == 0 {
+		return
+	}
+
+	for i := range page {
+		name := schema.WorkloadName(page[i].Key)
+		key, spec := workloads.Named(name)
+		if key != page[i].Key || len(spec.Ports) == 0 {
+			continue
+		}
+
+		var hosts []string
+		for _, e := range workloads.Endpoints(name) {
+			if host, isOutside := outside[e.Cell]; isOutside && e.State == schema.EndpointReady {
+				hosts = append(hosts, host)
+			}
+		}
+		if hosts == nil {
+			continue
+		}
+
+		slices.Sort(hosts)
+		text := fmt.Sprintf("%s cannot be reached by its name on %s, where there is no cluster network", name, list(slices.Compact(hosts)))
+		raise(api.AlarmNetworkMissing.Warning(text, "run Colloid there as root and with bpfd, or keep the workload away with "+
+			"`constraint hostname!="+hosts[0]+"`").ForWorkload(key))
 	}
 }
 

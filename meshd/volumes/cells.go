@@ -42,8 +42,8 @@ type Search struct {
 	Name string
 	// Usable reports whether a cell may receive the volume now.
 	Usable func(wire.CellID) bool
-	// IsNear, if set, reports whether a cell is near enough to the other replicas not to slow writes down.
-	IsNear func(wire.CellID) bool
+	// Distance, if set, ranks the cells by how much a copy there would slow writes down. 0 is best.
+	Distance func(wire.CellID) int
 	// Failed lists the cells that have failed to take a copy, least recent first.
 	Failed []wire.CellID
 }
@@ -83,8 +83,8 @@ func (c *Controller) request(s Search, preferred []wire.CellID) *placement.Reque
 		if place < 0 {
 			place = len(preferred)
 		}
-		if s.IsNear != nil && !s.IsNear(cell.ID) {
-			place += len(preferred) + 1
+		if s.Distance != nil {
+			place += s.Distance(cell.ID) * (len(preferred) + 1)
 		}
 		return place
 	}

@@ -96,6 +96,8 @@ type Volume interface {
 	Paused() bool
 	// Storage reports whether a cell has a copy, or could get one within its disk's budget.
 	Storage(wire.CellID) placement.Storage
+	// Distance ranks a cell as the owner by the time for which its writes would wait for the network. 0 is best.
+	Distance(owner wire.CellID) int
 	// Execute carries out an operator's request that the controller has admitted. It calls reply exactly once.
 	Execute(q api.VolumeRequest, reply func(controller.Response))
 }
@@ -308,4 +310,13 @@ func (c *Controller) Storage(key string, slot uint16, cell wire.CellID) placemen
 		return placement.StorageFits
 	}
 	return v.Storage(cell)
+}
+
+// Distance ranks a cell as the owner of a replica's volumes; see [Volume].
+func (c *Controller) Distance(key string, slot uint16, cell wire.CellID) int {
+	v, _ := c.volumeOf(key, slot)
+	if v == nil {
+		return 0
+	}
+	return v.Distance(cell)
 }

@@ -50,6 +50,14 @@ func (p *ownership) storage(view *workloadView, slot uint16, cell wire.CellID) p
 	return p.volumes.Storage(view.key, slot, cell)
 }
 
+// distance is Volumes.Distance for any workload.
+func (p *ownership) distance(view *workloadView, slot uint16, cell wire.CellID) int {
+	if !view.hasVolumes() {
+		return 0
+	}
+	return p.volumes.Distance(view.key, slot, cell)
+}
+
 // gate is Volumes.Gate for any workload.
 func (p *ownership) gate(view *workloadView, slot uint16) (start, stop bool, why string) {
 	if !view.hasVolumes() {

@@ -29,6 +29,7 @@ type rebalancer struct {
 	ownership *ownership
 	describe  func(*workloadView) *decide.Workload
 	target    func(key string, slot uint16) wire.CellID
+	hostsFor  func(key string, slot uint16) []wire.CellID
 
 	requests []*rebalance // in progress, oldest first
 }
@@ -103,24 +104,24 @@ func (rb *rebalancer) continueRebalance() {
 // rebalanceWorkload moves the replicas of one workload if it is healthy. It returns the work done.
 func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	rb.queue.refresh(view)
-	if view.frozen || view.rolloutFailure != nil || view.spec.NoFailover {
+	if !view.mayRebalance() {
 		return 0
 	}
-	if view.spec.Job || view.spec.Restart == workload.RestartNever { // a move would run it again
-		return 0
-	}
-
-	// Only existing volumes can move, and moving shared ones would stop the other workloads of the group too.
-	if view.hasVolumes() && (rb.ownership.dataCell(view, 0) == 0 || len(rb.views.groups[view.group]) > 1) {
+	if view.hasVolumes() && rb.ownership.dataCell(view, 0) == 0 { // only existing volumes can move
 		return 0
 	}
 
-	relocations, work := decide.Rebalance(&rb.cells.cluster, rb.describe(view))
 	var moves []schema.Assignment
-	for _, m := range relocations[:min(len(relocations), schema.AssignmentsMax)] {
-		x := m.Instance
-		moves = append(moves, schema.Assignment{Slot: x.Slot, From: x.Cell, To: m.To, Since: x.Since})
-		r.result.Moves = append(r.result.Moves, api.Move{Key: view.key, Slot: int(x.Slot), From: x.Cell.String(), To: m.To.String()})
+	var work int
+	if view.hasVolumes() && len(rb.views.groups[view.group]) > 1 {
+		moves, work = rb.groupMoves(view)
+	} else {
+		moves, work = rb.workloadMoves(view)
+	}
+
+	moves = moves[:min(len(moves), schema.AssignmentsMax)]
+	for _, m := range moves {
+		r.result.Moves = append(r.result.Moves, api.Move{Key: view.key, Slot: int(m.Slot), From: m.From.String(), To: m.To.String()})
 	}
 
 	if len(moves) > 0 && !r.dryRun {
@@ -128,4 +129,49 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	}
 
 	return work
+}
+
+// mayRebalance reports whether a workload is healthy, and could be stopped and started elsewhere.
+func (v *workloadView) mayRebalance() bool {
+	if v.frozen || v.rolloutFailure != nil || v.spec.NoFailover {
+		return false
+	}
+	return !v.spec.Job && v.spec.Restart != workload.RestartNever // a move would run it again
+}
+
+// workloadMoves returns the moves of a workload that shares no volumes, and the work done.
+func (rb *rebalancer) workloadMoves(view *workloadView) (moves []schema.Assignment, work int) {
+	relocations, work := decide.Rebalance(&rb.cells.cluster, rb.describe(view))
+	for _, m := range relocations {
+		x := m.Instance
+		moves = append(moves, schema.Assignment{Slot: x.Slot, From: x.Cell, To: m.To, Since: x.Since})
+	}
+	return moves, work
+}
+
+// groupMoves is like workloadMoves for a member of a group. Moving shared volumes stops all members, which is worth it
+// only if their writes become faster.
+func (rb *rebalancer) groupMoves(view *workloadView) (moves []schema.Assignment, work int) {
+	for _, member := range rb.views.groups[view.group] {
+		for _, instance := range member.instances() {
+			if instance.Exists() && !instance.Finished && !member.mayRebalance() {
+				return nil, 0
+			}
+		}
+	}
+
+	for cell, instance := range view.instances() {
+		slot := instance.Slot
+		distance := rb.ownership.distance(view, slot, cell)
+		if distance == 0 || instance.State != schema.EndpointReady || cell != rb.ownership.dataCell(view, slot) {
+			continue
+		}
+
+		work += len(rb.cells.cluster.Live)
+		if hosts := rb.hostsFor(view.key, slot); len(hosts) > 0 && rb.ownership.distance(view, slot, hosts[0]) < distance {
+			moves = append(moves, schema.Assignment{Slot: slot, From: cell, To: hosts[0], Since: instance.Since})
+		}
+	}
+
+	return moves, work
 }

@@ -248,6 +248,7 @@ func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload)
 	if view.group != "" {
 		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.ownership.owner(view, slot) }
 		w.Storage = func(slot uint16, cell wire.CellID) placement.Storage { return rc.ownership.storage(view, slot, cell) }
+		w.Distance = func(slot uint16, cell wire.CellID) int { return rc.ownership.distance(view, slot, cell) }
 		w.MovedForUpdate = view.hasMovedForUpdate
 	}
 

@@ -182,6 +182,7 @@ func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *p
 		return penalty
 	}
 
+	request.Distance = func(c *placement.Cell) int { return ty.ownership.distance(view, slot, c.ID) }
 	request.Preference = func(c *placement.Cell) (worst int) {
 		for i := range tenants {
 			worst = max(worst, placement.LimitPreference(tenants[i].spec, c, false))

@@ -21,6 +21,8 @@ type Volumes interface {
 	Paused(key string, slot uint16) bool
 	// Storage reports whether a cell has, or could get, a copy of the volumes.
 	Storage(key string, slot uint16, cell wire.CellID) placement.Storage
+	// Distance ranks a cell as the owner by the time for which writes would wait for the network. 0 is best.
+	Distance(key string, slot uint16, cell wire.CellID) int
 	// Destination returns the cell to which the owner is moving the volumes, or 0.
 	Destination(key string, slot uint16) wire.CellID
 }

@@ -244,7 +244,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.countTo(1)
 	f.volume(0, "snapshot")
 	f.countTo(2)
-	f.expectRefusal("only 0 cells accept synchronous volumes", "volume", "convert", "db", "sync")
+	f.expectRefusal("fewer than three hosts accept synchronous volumes", "volume", "convert", "db", "sync")
 	f.allow()
 
 	// Data that does not fit stays where it is.

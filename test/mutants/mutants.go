@@ -49,6 +49,12 @@ var mutants = []mutant{
 		edits: []edit{{"now-m.heard[id] < restTimeout", "true"}},
 		suite: suite{"volumed/blockd/replica", "TestRestDelaysNoNewsOfAFailure"},
 	},
+	{
+		name:  "owners-ignore-distance",
+		file:  "meshd/volumes/synchronous/distance.go",
+		edits: []edit{{"distanceClass(g.distances.commitTime(owner))", "0"}},
+		suite: suite{"test/sim", "TestOwnersStayBesideTheirNearestFollower"},
+	},
 
 	// Thin volumes.
 	{

@@ -182,7 +182,8 @@ func (b *blockd) send(from *blockReplica, m *replica.Message) bool {
 				continue
 			}
 
-			w.After(w.network.options.DelayMin, func() {
+			delay := w.network.options.DelayMin + w.network.distance(b.node.Index) + w.network.distance(n.Index)
+			w.After(delay, func() {
 				if received, err := replica.DecodeMessage(raw); err == nil && to.process != nil && to.hasPeer(m.From) {
 					received.From = m.From
 					received.To = m.To

@@ -17,12 +17,14 @@ type bpfd struct {
 	applied   *bpfpb.Network
 	routes    []string
 	addresses []string
+
+	isAbsent bool // from the next start of meshd, as on a host without root
 }
 
 // start returns the controller's configuration for one run of meshd.
 func (b *bpfd) start(n *Node) clusternetwork.Config {
 	b.node = n
-	if n.world.options.NetworkRange == "" {
+	if n.world.options.NetworkRange == "" || b.isAbsent {
 		return clusternetwork.Config{}
 	}
 	n.world.After(time.Millisecond, b.report)

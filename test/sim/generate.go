@@ -58,8 +58,31 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	if g.has(Rebind) || g.has(Reboot) {
 		s.addRouters(verbs)
 	}
+	if g.has(NetworkFaults) {
+		s.addDistances()
+	}
 
 	return s
+}
+
+// One in distancesOneIn clusters is not on one LAN.
+const distancesOneIn = 3
+
+// addDistances moves about half of the machines to other cities, and sometimes one overseas. Like addRouters, it has its
+// own random source.
+func (s *Scenario) addDistances() {
+	random := rand.New(rand.NewPCG(s.Seed, 0x64697374616e6365))
+	if random.IntN(distancesOneIn) != 0 {
+		return
+	}
+
+	choices := []time.Duration{0, 0, 6 * time.Millisecond, 15 * time.Millisecond}
+	for range s.Cells {
+		s.Distances = append(s.Distances, choices[random.IntN(len(choices))])
+	}
+	if random.IntN(2) == 0 {
+		s.Distances[random.IntN(s.Cells)] = 50 * time.Millisecond
+	}
 }
 
 // One in variantOneIn scenarios has snapshot volumes, although it may have cells enough for synchronous ones.

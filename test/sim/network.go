@@ -68,7 +68,12 @@ func (w *World) SetNetwork(options NetworkOptions) {
 func (w *World) Storm() time.Duration {
 	options := w.network.options
 	reordersFar := options.Reorder > 0 && options.ReorderBy > stormDelay
-	if options.Loss > stormLoss || options.DelayMax > stormDelay || reordersFar {
+	var farthest time.Duration
+	for _, distance := range w.options.Distances {
+		farthest = max(farthest, distance)
+	}
+
+	if options.Loss > stormLoss || options.DelayMax+2*farthest > stormDelay || reordersFar {
 		w.network.stormy = w.now
 	}
 	return w.network.stormy
@@ -232,8 +237,16 @@ func (w *World) Inject(source netip.AddrPort, target *Node, datagram []byte) {
 	w.network.schedule(-1, source, target, datagram)
 }
 
+// distance returns a machine's part of the delay. A spoofed sender has the index -1.
+func (n *network) distance(index int) time.Duration {
+	if distances := n.world.options.Distances; index >= 0 && index < len(distances) {
+		return distances[index]
+	}
+	return 0
+}
+
 func (n *network) schedule(from int, source netip.AddrPort, target *Node, datagram []byte) {
-	delay := n.options.DelayMin
+	delay := n.options.DelayMin + n.distance(from) + n.distance(target.Index)
 	if spread := n.options.DelayMax - n.options.DelayMin; spread > 0 {
 		delay += time.Duration(n.world.random.Int64N(int64(spread)))
 	}

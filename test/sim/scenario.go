@@ -12,14 +12,15 @@ import (
 
 // Scenario is a reproducible run: a random seed and a schedule of faults.
 type Scenario struct {
-	Seed     uint64
-	Cells    int
-	Duration time.Duration // length of the fault phase
-	Network  NetworkOptions
-	NAT      []NATKind // see Options.NAT
-	Routing  bool      // machines run the cluster network, and are gateways
-	Releases bool      // see Options.Releases
-	Faults   []Fault   // sorted by time
+	Seed      uint64
+	Cells     int
+	Duration  time.Duration // length of the fault phase
+	Network   NetworkOptions
+	NAT       []NATKind       // see Options.NAT
+	Distances []time.Duration // see Options.Distances
+	Routing   bool            // machines run the cluster network, and are gateways
+	Releases  bool            // see Options.Releases
+	Faults    []Fault         // sorted by time
 	// Signed requires the operator's signatures, and Synchronous selects that kind for all volumes. "colloid init" does both.
 	Signed, Synchronous bool
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
@@ -68,6 +69,7 @@ func (r Result) String() string {
 func (s Scenario) options(trace func(line string)) Options {
 	options := Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Trace: trace}
 	options.Synchronous = s.Synchronous
+	options.Distances = s.Distances
 	options.Releases = s.Releases
 	if s.Routing {
 		options.NetworkRange, options.Pools = "10.64.0.0/12", []string{"192.0.2.0/24"}

@@ -29,6 +29,8 @@ type Options struct {
 	Cells   int
 	Network NetworkOptions
 	NAT     []NATKind // per machine; the default is Public
+	// Distances has each machine's delay to the middle of the network, one way. The default is 0.
+	Distances []time.Duration
 	// Version6 gives machines IPv6 addresses. Use it with kinds that do not translate.
 	Version6 bool
 	// Tracking makes a shared NAT allocate ports as Linux does.

@@ -149,7 +149,8 @@ func (c *confined) status() ([]byte, error) {
 
 	originals := c.originalsIn(all)
 	own := api.Status{
-		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncNear: all.SyncNear, Images: all.Images,
+		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncRoundTrips: all.SyncRoundTrips,
+		Images:    all.Images,
 		Workloads: keep(all.Workloads, func(w api.WorkloadStatus) bool { return c.hasWorkload(w.Key) }),
 		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.Covers(v.Name) || slices.Contains(originals, v.Name) }),
 		Conflicts: keep(all.Conflicts, func(conflict api.ConflictInfo) bool { return c.hasWorkload(conflict.Key) }),

@@ -19,13 +19,13 @@ var shownFields = map[string]string{
 	"api.Event":        "Sequence Time Workload Cell Text Alarm Cleared",
 	"api.Alarm":        "Code Severity Text Hint Cell Workload Volume Route Item Affects ClusterWide Reporter",
 
-	"api.Status": "Cell Cells Network Workloads Volumes SyncCells SyncNear Conflicts Alarms NeedsHuman ClusterNetwork VIPs " +
+	"api.Status": "Cell Cells Network Workloads Volumes SyncCells SyncRoundTrips Conflicts Alarms NeedsHuman ClusterNetwork VIPs " +
 		"Ingress Images",
 	"api.CellSelf":   "ID State Version Cluster Join Address Isolated Driver Incarnation UptimeSeconds Authoritative Helpers",
 	"api.HelperInfo": "Name Connected SilentSeconds Version Degradations",
 	"api.CellInfo": "ID Hostname Labels Address State Unreached Self InPlacement HeldSeconds Revoked Drained Reach Path Relay " +
 		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes HostDirectories Devices CPUMillicores MemoryMiB LimitsEnforced " +
-		"Instances CPUPercent MemoryPercent DiskPercent",
+		"Forbidden Instances CPUPercent MemoryPercent DiskPercent",
 	"api.NetworkInfo": "Reach Scope Translated",
 	"api.PushedImage": "Digest Cells",
 

@@ -36,7 +36,7 @@ type Member struct {
 	StatusIncarnation uint32
 
 	RTT       time.Duration // round trip, EWMA with weight 0.25; 0 until the first PONG
-	RTTMin    time.Duration // the shortest round trip, which a busy host does not inflate
+	RTTMin    time.Duration // the shortest recent round trip, which a busy host does not inflate
 	Heard     clock.Instant // last verified datagram of any kind
 	Validated clock.Instant // last PONG to an outstanding nonce: proof of contact both ways
 	Answered  clock.Instant // last response to any request, by any route
@@ -49,7 +49,13 @@ type Member struct {
 	Failures int // consecutive failed probes
 
 	RestartUntil clock.Instant // it announced a restart, and is not reported as suspect before then
+
+	windowMin     time.Duration // the shortest of the last windowSamples round trips
+	windowSamples int
 }
+
+// rttWindow is the number of samples after which RTTMin forgets the older ones, because paths change and hosts move.
+const rttWindow = 64
 
 // NeedsHelp reports whether unsolicited datagrams may not reach the member.
 func (m *Member) NeedsHelp() bool { return m.Reach >= wire.ReachPunched || len(m.HomeRelays) > 0 }
@@ -70,14 +76,24 @@ func (m *Member) Dialable() bool { return m.Addressable() && !m.NeedsHelp() }
 
 // ObserveRTT adds a sample to the moving average with weight 0.25. It ignores samples that are not positive.
 func (m *Member) ObserveRTT(sample time.Duration) {
-	switch {
-	case sample <= 0:
-	case m.RTT == 0:
+	if sample <= 0 {
+		return
+	}
+	if m.RTT == 0 {
 		m.RTT = sample
 		m.RTTMin = sample
-	default:
-		m.RTTMin = min(m.RTTMin, sample)
-		m.RTT += (sample - m.RTT) / 4
+	}
+
+	m.RTT += (sample - m.RTT) / 4
+	m.RTTMin = min(m.RTTMin, sample)
+
+	if m.windowSamples == 0 || sample < m.windowMin {
+		m.windowMin = sample
+	}
+	m.windowSamples++
+	if m.windowSamples == rttWindow {
+		m.RTTMin = m.windowMin
+		m.windowSamples = 0
 	}
 }
 

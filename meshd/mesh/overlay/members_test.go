@@ -188,6 +188,17 @@ func TestMembersAllocateNothing(t *testing.T) {
 	}
 }
 
+func TestTheShortestRoundTripFollowsAHostThatMoves(t *testing.T) {
+	var m Member
+	m.ObserveRTT(time.Millisecond)
+	for range 2 * rttWindow {
+		m.ObserveRTT(80 * time.Millisecond)
+	}
+	if m.RTTMin != 80*time.Millisecond {
+		t.Errorf("the shortest round trip is %v, want 80 ms", m.RTTMin)
+	}
+}
+
 func TestObserveRTT(t *testing.T) {
 	m := Member{}
 	m.ObserveRTT(100 * time.Millisecond)

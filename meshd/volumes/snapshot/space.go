@@ -44,6 +44,9 @@ func (c *Driver) roomChanged(cell wire.CellID) {
 	c.rooms[cell] = mib << 20
 }
 
+// Distance implements volumes.Volume. No write waits for another cell.
+func (volume) Distance(wire.CellID) int { return 0 }
+
 // Storage implements volumes.Volume. A copy can be much smaller than its files, and redundancy must not be given up on
 // a guess. So only a disk that has reached its floor is excluded, and one that looks too small comes last.
 func (g volume) Storage(cell wire.CellID) placement.Storage {

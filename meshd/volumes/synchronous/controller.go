@@ -67,6 +67,8 @@ type Driver struct {
 	hosts  map[wire.CellID]*blockpb.Host
 	next   clock.Instant
 
+	measurements uint64 // counts the changes of hosts that affect distances
+
 	blockd *blockpb.Host // nil until blockd has reported all its replicas
 	lost   clock.Instant // when blockd disconnected
 
@@ -142,7 +144,12 @@ func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 	value, exists := c.host.Value(string(key))
 	switch {
 	case name == hostName && kind == "sync":
-		c.hosts[cell] = decodeHost(value)
+		host := decodeHost(value)
+		if affectsDistances(c.hosts[cell], host) {
+			c.measurements++
+		}
+
+		c.hosts[cell] = host
 		if !exists {
 			delete(c.hosts, cell)
 		}
@@ -209,7 +216,7 @@ func (c *Driver) Tick() {
 		var value []byte
 		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
 			value = encode(&blockpb.Host{
-				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, Near: c.measureNear(),
+				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, RoundTrips: c.measure(),
 			})
 		}
 		c.publish(hostName, value)

@@ -24,7 +24,7 @@ const (
 	stepInterval = time.Second
 	// silenceMax is how long a volume may lack a leader while the owner's cell is alive. It lets blockd restart there.
 	silenceMax = 6 * time.Second
-	// stagger separates the campaigns of the replicas, so that the preferred one usually wins.
+	// stagger separates the campaigns of the replicas, so that the preferred one usually wins. See campaignTurn.
 	stagger = 500 * time.Millisecond
 	// retireDelay is how long a replica that was removed must have heard no leader before it is deleted.
 	retireDelay = 10 * time.Second
@@ -59,6 +59,7 @@ type group struct {
 	sent        *blockpb.Desired
 	published   clock.Instant
 	answered    volumes.Answer
+	distances   distances
 	creating    uint64 // the ID of the volume that this cell is creating
 	isCreating  bool   // blockd has not answered the command to create it
 	recoverTo   uint64 // the generation that an operator has asked this cell to begin
@@ -75,6 +76,7 @@ func newGroup(c *Driver, name string) *group {
 	g := &group{Driver: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
 		held: map[wire.CellID]string{}, history: history{sent: map[uint64]*volumepb.History{}}}
 	g.triage = triage{g}
+	g.distances.group = g
 	return g
 }
 
@@ -243,7 +245,8 @@ func (g *group) step() {
 	}
 
 	a := volumes.AnswerOf(g)
-	if a != g.answered {
+	hasNewDistances := g.distances.hasChanged()
+	if a != g.answered || hasNewDistances {
 		g.answered = a
 		g.volumes.Changed(g.name)
 	}
@@ -481,7 +484,7 @@ func (g *group) shouldCreate() bool {
 		return false
 	}
 
-	search := volumes.Search{Kind: volumes.Synchronous, Name: g.name, Usable: g.usable, IsNear: g.hasNearMajority}
+	search := volumes.Search{Kind: volumes.Synchronous, Name: g.name, Usable: g.usable}
 	return g.seesMajority() && g.volumes.FirstOwner(search) == g.self
 }
 
@@ -524,25 +527,26 @@ func (g *group) shouldCampaign() bool {
 	}
 
 	// The replicas take turns.
-	return g.since(g.hadLeader) >= g.ownersGrace()+time.Duration(g.rank(owner))*stagger
+	turn := time.Duration(g.triage.rank(owner)) * g.distances.campaignTurn()
+	return g.since(g.hadLeader) >= g.triage.ownersGrace()+turn
 }
 
 // ownersGrace returns how long the owner may take to lead again, after the local replica has reported it as silent.
-func (g *group) ownersGrace() time.Duration {
-	owner, report := g.owner()
-	if g.departed(owner) || report.Status.Damaged {
+func (t triage) ownersGrace() time.Duration {
+	owner, report := t.owner()
+	if t.departed(owner) || report.Status.Damaged {
 		return 0 // it will never lead again
 	}
-	if owner == g.self {
+	if owner == t.self {
 		return silenceMax // its handover has failed, and the workload is already stopped
 	}
 
 	// failover_after counts from the owner's last message, and blockd has taken a part of it to notice the silence.
-	grace := time.Duration(g.failoverAfter()-workload.SyncFailoverAfterMin) * time.Second
+	grace := time.Duration(t.failoverAfter()-workload.SyncFailoverAfterMin) * time.Second
 
 	// However short that is, an owner that seems to work, or has announced a restart, gets the time to start blockd.
-	m := g.member(owner)
-	hasFailed := !g.alive(owner) || m.Suspected || !works(report)
+	m := t.member(owner)
+	hasFailed := !t.alive(owner) || m.Suspected || !works(report)
 	if !hasFailed || m.Restarting {
 		return max(grace, silenceMax)
 	}
@@ -563,13 +567,13 @@ func (g *group) waitsForOwner() bool {
 }
 
 // rank returns the number of live voters that are better placed than this cell to succeed the owner.
-func (g *group) rank(owner wire.CellID) (better int) {
-	candidates := g.triage.heirs()
+func (t triage) rank(owner wire.CellID) (better int) {
+	candidates := t.heirs()
 	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
-	for _, m := range g.local.Members {
+	for _, m := range t.local.Members {
 		id := wire.CellID(m.Cell)
-		isBetter := cmp.Or(cmp.Compare(place(id), place(g.self)), cmp.Compare(id, g.self)) < 0
-		isRival := m.Voter && id != owner && g.alive(id)
+		isBetter := cmp.Or(cmp.Compare(place(id), place(t.self)), cmp.Compare(id, t.self)) < 0
+		isRival := m.Voter && id != owner && t.alive(id)
 		if isRival && isBetter {
 			better++
 		}

@@ -245,7 +245,7 @@ func (l *leader) chooseReplicas() {
 }
 
 // presentReplicas returns the members and the invited cells, except those that are leaving or have left. Voters come
-// first, so that a surplus costs a learner its place.
+// first, so that a surplus costs a learner its place, or else the most distant voter.
 func (l *leader) presentReplicas() []wire.CellID {
 	var voters, learners []wire.CellID
 	for _, m := range l.local.Members {
@@ -256,18 +256,21 @@ func (l *leader) presentReplicas() []wire.CellID {
 		}
 	}
 
+	slices.SortStableFunc(voters, func(a, b wire.CellID) int { return cmp.Compare(l.distanceTo(a), l.distanceTo(b)) })
 	return slices.DeleteFunc(slices.Concat(voters, learners, l.invited), func(cell wire.CellID) bool {
 		return l.departed(cell) || l.member(cell).State == schema.Leaving
 	})
 }
 
+func (l *leader) distanceTo(cell wire.CellID) int { return distanceClass(l.roundTrip(l.self, cell)) }
+
 // spare returns the best cell for a replica beside the given ones, or 0.
 func (l *leader) spare(members []wire.CellID) wire.CellID {
 	search := volumes.Search{
-		Kind:   volumes.Synchronous,
-		Name:   l.name,
-		Usable: func(cell wire.CellID) bool { return l.usable(cell) && !l.failing(cell) },
-		IsNear: func(cell wire.CellID) bool { return l.areNear(l.self, cell) },
+		Kind:     volumes.Synchronous,
+		Name:     l.name,
+		Usable:   func(cell wire.CellID) bool { return l.usable(cell) && !l.failing(cell) },
+		Distance: l.distanceTo,
 	}
 	return l.volumes.Spare(search, members)
 }

@@ -2,6 +2,7 @@ package synchronous
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -155,5 +156,31 @@ func TestAVolumeDoesNotReturnToAFullDisk(t *testing.T) {
 	var status api.Status
 	if c.c.Status(&status); !status.HasAlarm(api.AlarmVolumeCannotGrow) {
 		t.Errorf("the alarms %v do not name the full disk", status.Alarms)
+	}
+}
+
+func TestOnlyARealChangeOfARoundTripIsPublished(t *testing.T) {
+	c := newCell(t, 2)
+	for _, step := range []struct{ measured, want time.Duration }{
+		{40 * time.Millisecond, 40 * time.Millisecond},
+		{38 * time.Millisecond, 40 * time.Millisecond},
+		{0, 40 * time.Millisecond}, // meshd has restarted, and the cell is down
+		{200 * time.Microsecond, time.Millisecond},
+		{1900 * time.Microsecond, time.Millisecond},
+		{80 * time.Millisecond, 80 * time.Millisecond},
+	} {
+		c.members[2].RoundTrip = step.measured
+		c.wait(remeasureInterval + time.Second)
+		if got := c.c.roundTrip(2, 1); got != step.want {
+			t.Errorf("after a measurement of %v, the round trip is %v, want %v", step.measured, got, step.want)
+		}
+	}
+}
+
+func TestTwoHostsAreToldToAddAThird(t *testing.T) {
+	for cells, want := range map[wire.CellID]string{2: "colloid cells add", 3: "sync_volumes"} {
+		if hint := newCell(t, cells).c.thirdReplicaHint(); !strings.Contains(hint, want) {
+			t.Errorf("with %d cells, the hint is %q", cells, hint)
+		}
 	}
 }

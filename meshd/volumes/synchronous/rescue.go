@@ -8,7 +8,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
-// triage is the part of a group that deals with sick and damaged replicas.
+// triage is the part of a group that deals with sick, damaged and failed replicas.
 type triage struct{ *group }
 
 // canRebuild reports whether a live majority could rebuild this cell's replica. Until then even a damaged one stays in place,

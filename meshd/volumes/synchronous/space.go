@@ -141,7 +141,7 @@ func (c *Driver) suggestConversions(s *api.Status) {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(isChosen)) {
-		if isChosen[name] || !c.volumes.BelongsTo(volumes.Snapshot, name) || !c.hasThreeCells(name) {
+		if isChosen[name] || !c.volumes.BelongsTo(volumes.Snapshot, name) || !c.couldBeSync(name) {
 			continue
 		}
 
@@ -151,23 +151,17 @@ func (c *Driver) suggestConversions(s *api.Status) {
 	}
 }
 
-// hasThreeCells reports whether three cells could both run a group's workloads and keep it synchronous.
-func (c *Driver) hasThreeCells(name string) bool {
+// couldBeSync reports whether three cells could keep a group synchronous, at a price that is acceptable by default.
+func (c *Driver) couldBeSync(name string) bool {
 	if c.countAllowing() < 3 {
 		return false
 	}
 
-	suitable := 0
-	for _, cell := range c.volumes.Candidates(c.volumes.Declared(name)) {
-		if c.allows(cell) && c.hasNearMajority(cell) {
-			suitable++
-		}
-		if suitable == 3 {
-			return true
-		}
-	}
-
-	return false
+	demand := c.volumes.Declared(name)
+	factor := max(demand.Factor, workload.ReplicationFactorDefault)
+	return slices.ContainsFunc(c.volumes.Candidates(demand), func(cell wire.CellID) bool {
+		return c.allows(cell) && c.commitTimeAmongAll(cell, factor) <= workload.SyncRoundTripMax
+	})
 }
 
 // Amounts of disk space, in MiB.

@@ -44,16 +44,18 @@ func TestAGrownClusterSuggestsAConversion(t *testing.T) {
 		c.spec = specOf(t, "volume data /data"+settings)
 		isSuggested := func() bool {
 			var status api.Status
-			c.wait(time.Second)
+			c.wait(2 * time.Second)
 			c.c.Status(&status)
 			return status.HasAlarm(api.AlarmVolumeCouldBeSync)
 		}
+
+		c.members[2].RoundTrip = 40 * time.Millisecond
+		c.members[3].RoundTrip = 100 * time.Millisecond
 		if isSuggested() {
 			t.Errorf("%q: suggested for distant cells", settings)
 		}
 
-		c.Publish(keyOf(hostName, "sync", 2), encode(&blockpb.Host{Port: 1, Near: []uint64{1, 3}}))
-		c.Publish(keyOf(hostName, "sync", 3), encode(&blockpb.Host{Port: 1, Near: []uint64{1, 2}}))
+		c.members[2].RoundTrip = 30 * time.Millisecond
 		if isSuggested() != want {
 			t.Errorf("%q: suggested is %t", settings, !want)
 		}

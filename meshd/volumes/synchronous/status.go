@@ -30,15 +30,7 @@ func (c *Driver) Status(s *api.Status) {
 			"repair or restore the file; existing volumes keep replicating").ForItem("blockd"))
 	}
 
-	s.SyncNear = map[string][]string{}
-	for _, cell := range c.allowing() {
-		name := cell.String()
-		s.SyncCells = append(s.SyncCells, name)
-		for _, other := range c.hosts[cell].Near {
-			s.SyncNear[name] = append(s.SyncNear[name], wire.CellID(other).String())
-		}
-	}
-
+	c.describeDistances(s)
 	c.describeLinks(s)
 	c.describeConversions(s)
 	c.suggestConversions(s)
@@ -289,7 +281,9 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
 		r.raise(api.AlarmVolumeNoFailover.Warning(
 			"writes are acknowledged by one cell alone, and there is no automatic failover",
-			allowHint+" for three hosts, or set replication_factor to accept this"))
+			r.thirdReplicaHint()+", or set replication_factor to accept this"))
+	default:
+		r.reportDistantOwner()
 	}
 
 	return "ok"

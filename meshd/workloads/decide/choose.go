@@ -131,6 +131,10 @@ func (p *pass) request(r *replica, revision *Revision) placement.Request {
 		request.Penalty = func(c *placement.Cell) int { return p.failurePenalty(revision, c.ID) }
 	}
 
+	if p.Distance != nil {
+		request.Distance = func(c *placement.Cell) int { return p.Distance(r.slot, c.ID) }
+	}
+
 	// The search visits every cell, so it skips this for the usual limit, which is reserved.
 	if revision.Spec.MemoryMiB > revision.Spec.Reserved().MemoryMiB {
 		request.Preference = func(c *placement.Cell) int { return placement.LimitPreference(revision.Spec, c, r.isOn(c)) }

@@ -107,6 +107,8 @@ type Workload struct {
 	Owner func(slot uint16) (cell wire.CellID, leased bool)
 	// Storage reports whether a cell can keep a copy of a replica's volumes. It may be nil.
 	Storage func(slot uint16, cell wire.CellID) placement.Storage
+	// Distance ranks a cell as the owner of a replica's volumes; see placement.Request. It may be nil.
+	Distance func(slot uint16, cell wire.CellID) int
 	// MovedForUpdate reports whether a replica's volumes have come to this cell because their previous owner could not
 	// run the desired revision, and this host has admitted and fetched it. It may be nil.
 	MovedForUpdate func(slot uint16) bool

@@ -12,6 +12,7 @@ import (
 type Spread struct {
 	cells map[wire.CellID]int
 	zones map[string]int
+	total int
 }
 
 // Add counts n more replicas on a cell. n may be negative.
@@ -20,6 +21,7 @@ func (s *Spread) Add(c *Cell, n int) {
 		s.cells = make(map[wire.CellID]int)
 	}
 	s.cells[c.ID] += n
+	s.total += n
 
 	if c.Zone == "" {
 		return
@@ -43,7 +45,10 @@ func (s *Spread) InZone(c *Cell) int {
 
 // Request asks for the cell of one replica of a workload or a volume. Of the cells that it accepts, the best one has,
 // in this order: the lowest penalty, no flap damping, the fewest replicas in its zone, the fewest replicas itself, the
-// lowest preference, and the highest rendezvous score.
+// lowest preference, the lowest distance, and the highest rendezvous score.
+//
+// If there is no other replica to keep away from, the distance comes right after the penalty. A replica stays where it
+// lands, so it would pay for the distance long after the damping of a near cell has ended.
 type Request struct {
 	Ranking Ranking
 	Slot    uint16
@@ -53,6 +58,8 @@ type Request struct {
 	Accepts func(*Cell) bool
 	// Penalty and Preference may be nil.
 	Penalty, Preference func(*Cell) int
+	// Distance ranks a cell by how slow the writes to the replica's volumes would be there. It may be nil.
+	Distance func(*Cell) int
 }
 
 // Choose returns the best cell, or nil if the request accepts none.
@@ -112,8 +119,8 @@ func (r *Request) Rank(cells []*Cell) []wire.CellID {
 
 // cost holds the criteria of [Request] for one cell.
 type cost struct {
-	penalty, damped, inZone, here, preference int
-	score                                     uint64
+	penalty, distanceAlone, damped, inZone, here, preference, distance int
+	score                                                              uint64
 }
 
 func (r *Request) costOf(c *Cell) cost {
@@ -127,6 +134,12 @@ func (r *Request) costOf(c *Cell) cost {
 	if r.Preference != nil {
 		k.preference = r.Preference(c)
 	}
+	if r.Distance != nil {
+		k.distance = r.Distance(c)
+	}
+	if r.Spread.total == 0 {
+		k.distanceAlone = k.distance
+	}
 
 	return k
 }
@@ -135,6 +148,8 @@ func (a *cost) compare(b *cost) int {
 	switch {
 	case a.penalty != b.penalty:
 		return a.penalty - b.penalty
+	case a.distanceAlone != b.distanceAlone:
+		return a.distanceAlone - b.distanceAlone
 	case a.damped != b.damped:
 		return a.damped - b.damped
 	case a.inZone != b.inZone:
@@ -143,6 +158,8 @@ func (a *cost) compare(b *cost) int {
 		return a.here - b.here
 	case a.preference != b.preference:
 		return a.preference - b.preference
+	case a.distance != b.distance:
+		return a.distance - b.distance
 	}
 
 	return cmp.Compare(b.score, a.score)
