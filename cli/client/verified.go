@@ -147,6 +147,7 @@ func (s *Session) verify(prefix string, asksAll bool) (*Verified, error) {
 		return &Verified{Store: views[0].Store, localCell: views[0].Cell, IsConfirmed: true, isChecked: true, isSettled: views[0].Settled}, nil
 	}
 
+	// The root comes from this machine, because a host could offer one of its own with a roster to match.
 	v := VerifyViews(anchor.Root, views)
 	isOurs := anchor.Cluster == "" || v.Cluster.String() == anchor.Cluster
 	if v.Root != anchor.Root || v.Epoch == 0 || !isOurs {
@@ -230,6 +231,8 @@ func (s *Session) collectViews(prefix string, asksAll bool) ([]*trust.View, erro
 	return views, nil
 }
 
+// findUnsigned returns the workloads that lack a valid signature. It takes only those that all views show alike, because
+// one host could make up a workload to have it signed.
 func findUnsigned(verified *trust.Store, views []*trust.View) map[string][]*trust.Statement {
 	unsigned := map[string][]*trust.Statement{}
 	for key, heads := range views[0].Heads {

@@ -96,6 +96,8 @@ func (c *change) planRoster() error {
 		}
 	}
 
+	// The root key is needed only to sign a new roster. Asking for it here fails the command before any host has
+	// changed.
 	if len(c.roster.differences()) == 0 || c.dryRun {
 		return nil
 	}

@@ -16,6 +16,7 @@ import (
 
 // plan compares the cluster with the file, and has the hosts check their new policy. It changes nothing.
 func (c *change) plan(ctx context.Context) error {
+	// Members and labels are signed, so they do not follow the word of hosts that disagree.
 	if c.seed != nil && c.seed.disagreement != nil && !c.roster.isRecovery {
 		c.missed = append(c.missed, "members and labels were left unchanged: "+c.seed.disagreement.Error())
 	}
@@ -37,6 +38,7 @@ func (c *change) plan(ctx context.Context) error {
 
 	var problems []string
 	for _, entry := range c.file.Hosts {
+		// A host that is down must not keep a change from the others. The command reports it at the end.
 		reason := c.whyOutOfReach(entry)
 		if reason != nil {
 			c.missed = append(c.missed, reason.Error())
@@ -54,6 +56,7 @@ func (c *change) plan(ctx context.Context) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case len(problems) > 0:
+		// One host's refusal stops the change on all of them, so that bad input leaves nothing half-applied.
 		return unchanged(problems...)
 	case len(c.planned()) == 0:
 		return unchanged(append(c.missed, "if all hosts are lost, see `colloid cluster rebuild`")...)
@@ -177,6 +180,7 @@ func (c *change) planPolicy(h *plannedHost, policy string) (*file, error) {
 		case policy == "trust" && s.startsWith("root"):
 			return c.replacesPin(h)
 		case isRequested || slices.Contains(managed, s.text):
+			// The file once had this statement, or the command names it. Any other was written by hand on the host.
 			return true
 		case c.isExact:
 			c.risks = append(c.risks, fmt.Sprintf("this removes %q, which was written by hand on %s", f.withoutSecrets(s), h.destination))

@@ -75,6 +75,8 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 	if fill.Directory != directory {
 		return fmt.Errorf("volume %s cannot be filled from both %s and %s", v.Name, fill.Directory, directory)
 	}
+
+	// The mark holds the workload back until the copy is complete, also if this command is interrupted.
 	if isNew && !fill.IsMissing() {
 		v.AwaitData = max(v.AwaitData, 1)
 	}

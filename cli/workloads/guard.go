@@ -173,6 +173,7 @@ func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
 			}
 		}
 
+		// A target that was in use before is no typo, even if it is undeclared.
 		mustDeclare := !v.Edges && (existed || len(spec.Ports) > 0)
 		if mustDeclare && !declared && !unchanged {
 			return fmt.Errorf("vip %s targets port %d, which the workload does not declare: "+

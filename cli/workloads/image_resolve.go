@@ -72,6 +72,8 @@ func resolveImages(a *client.App, tags *tagResolver, stored map[string]*workload
 func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *workload.Spec, tags *tagResolver) (err error) {
 	name, image := client.NameOf(d.key), d.spec.Image
 	isSameLine := d.hasImageLineOf(previous)
+
+	// This machine's own record of a push is the only source that needs no host's word.
 	if record := a.PushedImages().Find(image); record != nil {
 		if !isSameLine {
 			return d.pin(&record.Resolved)
@@ -102,6 +104,7 @@ func (d *desired) chooseImage(ctx context.Context, a *client.App, previous *work
 		return fmt.Errorf("no registry has supplied %s, and the cell's image of that name was not pushed from this machine: "+
 			"push it, or write image %[1]s@%s if you trust that one", image, resolved.Digest)
 	case tags.isStrict():
+		// A compromised host could name an image of its own, and honest hosts would run it once it is signed.
 		return fmt.Errorf("%s was not pushed from this machine, so only one host vouches for it: push it, or write image "+
 			"%[1]s@%s if you trust that one", image, resolved.Digest)
 	default:

@@ -151,6 +151,8 @@ func agree(first answer, others iter.Seq[answer], isStrict bool) (chosen answer,
 		}
 	}
 
+	// The digest will be signed, and a compromised host can report any. So two hosts must agree, and a third settles a
+	// difference.
 	note(first)
 	for next := range others {
 		if next.isFromRegistry() && slices.ContainsFunc(seen, next.confirms) {

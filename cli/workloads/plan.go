@@ -44,6 +44,7 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 	}
 
 	for _, d := range all {
+		// The kind is a part of the key, so writing the new key would leave two workloads with one name.
 		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.key) })
 		if other >= 0 && !slices.Contains(existing, d.key) && existing[other] != d.replaces {
 			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind: "+
@@ -81,6 +82,8 @@ func planStep(s *client.Session, d desired) (step, error) {
 		}
 	}
 
+	// A file does not describe everything that commands have stored in a spec. Without those parts, an unchanged file
+	// would differ from the cluster, and applying it would restart the workload.
 	if err := cmp.Or(d.keepGeneration(held), d.keepStopped(held), d.keepFiles(cmp.Or(replaced, held))); err != nil {
 		return step{}, rejected(client.NameOf(d.key) + ": " + err.Error())
 	}
@@ -106,6 +109,7 @@ func markRetries(s *client.Session, steps []step) error {
 		return nil
 	}
 
+	// A retry is signed, and runs a job again, so one host's word is not enough.
 	failed, err := client.Agree(s, "the failed workloads", func(host *client.Session) ([]string, error) { return findFailed(host, steps) })
 	if err != nil {
 		return err
@@ -145,8 +149,10 @@ func findFailed(s *client.Session, steps []step) (keys []string, err error) {
 		switch {
 		case st.applyResult != unchanged || w == nil:
 		case w.State == api.WorkloadFailed && st.spec.Job && st.spec.Schedule == "":
+			// A scheduled job needs no retry, since it has a next run.
 			keys = append(keys, st.key)
 		case w.State == api.WorkloadHeld || w.State == api.WorkloadStalled:
+			// Cells do not try a revision again while its rollout has a recorded failure.
 			failure, err := s.Get(rolloutKey(st.key, "verdict"))
 			if err != nil {
 				return nil, err
@@ -241,6 +247,7 @@ func compare(d desired, held *client.Stored) step {
 	spec, _ := workload.Join(d.spec, d.launch) // validated before it was split
 	switch {
 	case client.InConflict(held):
+		// Choosing among concurrent values would silently discard someone's edit.
 		st.applyResult = conflicted
 	case len(live) == 0:
 		st.applyResult = created

@@ -36,10 +36,13 @@ func (l *Store) noteClaim(s *Statement) {
 		return slices.ContainsFunc(heads, func(head *Statement) bool { return head.Rollback == d })
 	}
 
+	// A revision that has become a head has passed the role check of its own signer, and needs no claim.
 	claims := slices.DeleteFunc(slices.Clone(l.Claims[s.Subject]), func(c Claim) bool {
 		return isCurrent(c.Rollback) || !isNamed(c.Rollback)
 	})
 
+	// A digest that a head already has or names keeps its standing, so a deploy key can roll back to an admin's
+	// revision.
 	signer, _ := l.Entry(s.Signer)
 	isNew := !s.Rollback.IsZero() && !isCurrent(s.Rollback) && !isNamed(s.Rollback)
 	if isNew && signer.Role == RoleDeploy {

@@ -200,6 +200,7 @@ func (s *Statement) Slot() string {
 	return fmt.Sprintf("%x", sum[:16])
 }
 
+// supersedes reports whether s replaces old. If neither replaces the other, they are a conflict.
 func (s *Statement) supersedes(old *Statement) bool {
 	if s.Subject == SubjectDeleted {
 		return s.extent().retires(s.Epoch, old)
@@ -209,6 +210,9 @@ func (s *Statement) supersedes(old *Statement) bool {
 	if old.Revision >= s.Revision {
 		return false
 	}
+
+	// A writer's later revision follows its earlier ones. Another writer's is replaced only if the signer of s has seen
+	// it.
 	if old.Revision <= s.Floor || writer == s.writer() {
 		return true
 	}
@@ -219,23 +223,40 @@ func (s *Statement) supersedes(old *Statement) bool {
 }
 
 // Supersede makes s replace heads and everything that they replaced. It raises Revision if necessary.
+//
+// A higher revision alone replaces nothing, because its signer may not have seen a concurrent edit, and such an edit must
+// become a conflict instead of being lost. So s lists the revisions that it replaces, as a version vector does.
 func (s *Statement) Supersede(heads []*Statement) {
-	var all []Seen
+	var replaced []Seen
 	s.Floor, s.Seen = 0, nil
 	for _, head := range heads {
-		if head.Epoch == s.Epoch {
-			s.Revision, s.Floor = max(s.Revision, head.Revision+1), max(s.Floor, head.Floor)
-			all = append(append(all, Seen{head.writer(), head.Revision}), head.Seen...)
+		// A new epoch invalidates all earlier statements, so their revisions need no mention.
+		if head.Epoch != s.Epoch {
+			continue
 		}
+
+		// Statements arrive in any order. A cell may get s without ever getting head, and must still drop the statements
+		// that head has replaced, so s inherits them.
+		s.Revision = max(s.Revision, head.Revision+1)
+		s.Floor = max(s.Floor, head.Floor)
+		replaced = append(replaced, Seen{head.writer(), head.Revision})
+		replaced = append(replaced, head.Seen...)
 	}
 
-	slices.SortStableFunc(all, func(a, b Seen) int { return cmp.Compare(b.Revision, a.Revision) })
-	for _, seen := range all {
+	slices.SortStableFunc(replaced, func(a, b Seen) int { return cmp.Compare(b.Revision, a.Revision) })
+	for _, seen := range replaced {
+		isListed := slices.ContainsFunc(s.Seen, func(other Seen) bool { return other.Writer == seen.Writer })
 		switch {
-		case seen.Revision >= s.Revision || slices.ContainsFunc(s.Seen, func(o Seen) bool { return o.Writer == seen.Writer }):
+		case seen.Revision >= s.Revision:
+			// A statement replaces only lower revisions, so this entry of a head is false. It must not reach Floor, since
+			// a statement whose floor is not below its revision cannot be signed.
+		case isListed:
+			// The revisions of one writer are totally ordered, so its latest one, which came first, covers this one.
 		case len(s.Seen) < seenMax:
 			s.Seen = append(s.Seen, seen)
 		default:
+			// A proof has a fixed size. The floor covers the writers that do not fit, but it also hides any concurrent
+			// edit up to that revision. Listing the newest writers keeps it as low as possible.
 			s.Floor = max(s.Floor, seen.Revision)
 		}
 	}

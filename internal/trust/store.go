@@ -66,14 +66,17 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 	_, name, isWorkload := workload.SplitKey(s.Subject)
 	switch {
 	case ordered && o.Role != RoleControl:
+		// Not even an admin may bypass the control plane, which must order every change of a workload.
 		return errors.New("it was not committed by the control plane")
 	case ordered, o.Role == RoleAdmin:
 		return nil
 	case o.Role == RoleDeploy && s.Revision > deployRevisionMax:
+		// A leaked key could otherwise sign the highest revision, and no admin could then stop its workload.
 		return fmt.Errorf("operator %s may not sign revision %d: an admin must change this workload", o.Name, s.Revision)
 	case o.OwnsRange(s), o.MayRemove(s.Subject) && s.Freeze == 0:
 		return nil
 	case o.Role != RoleDeploy || !isWorkload || s.Freeze != 0:
+		// A statement that names a freeze is exempt from it, so a deploy key could use one to deploy while frozen.
 		return fmt.Errorf("operator %s is not an admin", o.Name)
 	case !o.Covers(name):
 		return fmt.Errorf("operator %s may only deploy names that begin with %s", o.Name, strings.Join(o.Prefixes, " or "))
@@ -393,6 +396,9 @@ func (l *Store) checks(s *Statement, ordered bool) (checks []Check) {
 
 	o, listed := l.Entry(s.Signer)
 	refusal, unfrozen := o.maySign(s, ordered), "not frozen"
+
+	// The revisions from before a freeze must keep running and failing over, also on a host that first sees them during
+	// it. Such a revision names the freeze, or has an index up to the one at which the control plane was frozen.
 	exempt := slices.ContainsFunc(l.Heads[SubjectFreeze], func(f *Statement) bool {
 		if ordered {
 			return s.Revision <= f.frozenAt()
@@ -408,6 +414,7 @@ func (l *Store) checks(s *Statement, ordered bool) (checks []Check) {
 		return checks
 	}
 
+	// Removing a key begins a new epoch. Accepting earlier epochs would let that key keep signing for them.
 	currentRoster := s.Cluster == l.Cluster && s.Epoch == l.Epoch
 	if !check("roster", currentRoster, fmt.Sprint("epoch ", l.Epoch), "it was not signed under the current roster") {
 		return checks
@@ -427,6 +434,7 @@ func (l *Store) checks(s *Statement, ordered bool) (checks []Check) {
 // Authorize returns the reason why Add would refuse s, or nil.
 func (l *Store) Authorize(s *Statement) error {
 	if s.Subject == SubjectBundle {
+		// Any member can replay an old bundle, and it must not pass for the state of the control plane.
 		newest, epoch := l.Bundle()
 		regresses := s.Epoch == epoch && s.bundle().Index < newest.Index
 		if s.bundle().Index == 0 || regresses {
@@ -442,6 +450,8 @@ func (l *Store) Authorize(s *Statement) error {
 		return firstFailure(l.Checks(s))
 	}
 
+	// Cells keep the statements of past rotations. If a key could become the root again, the statement by which it
+	// named its successor would be valid again too.
 	retired := func(old *Statement) bool { return bytes.Equal(old.Signer[:], s.Value) }
 	switch {
 	case s.Signer != l.Root || l.Root.IsZero():
@@ -454,10 +464,14 @@ func (l *Store) Authorize(s *Statement) error {
 			return errors.New("the next root key is malformed or was used before")
 		}
 	case s.Disables():
+		// A disabling lasts only until the epoch that it announces. A replay after that would lock out a key that has
+		// been added again.
 		if s.Epoch <= l.Epoch {
 			return errors.New("a later roster has replaced it")
 		}
 	case s.Epoch < max(l.Epoch, 1), s.level() == levelOperator && s.Epoch != l.Epoch:
+		// An earlier roster would bring removed operators back. An operator of a later one waits for that roster, whose
+		// arrival discards all entries.
 		return errors.New("it does not belong to the current roster")
 	}
 
@@ -507,6 +521,8 @@ func (l *Store) Add(s *Statement) (changed bool, err error) {
 		l.remember(s)
 	}
 
+	// A head that s does not supersede stays beside it as a conflict. The slice is copied because Clone shares it, and
+	// sorted so that the order of arrival does not show.
 	heads := append(slices.DeleteFunc(slices.Clone(l.Heads[s.Subject]), func(old *Statement) bool {
 		return old.Epoch != s.Epoch || s.supersedes(old)
 	}), s)
@@ -515,11 +531,13 @@ func (l *Store) Add(s *Statement) (changed bool, err error) {
 	return true, nil
 }
 
+// remember adds s to the history by which Permits tells a retired revision from an unsigned one.
 func (l *Store) remember(s *Statement) {
 	if l.History == nil {
 		l.History = map[string][]Digest{}
 	}
 
+	// A rollback revision for which only a deploy key vouches does not count as signed; see Claim.
 	earlier := l.History[s.Subject]
 	if _, isClaimed := l.claim(s.Subject, s.Rollback); !isClaimed {
 		earlier = append([]Digest{s.Rollback}, earlier...)
@@ -545,15 +563,20 @@ func (l *Store) Permits(key string, raw []byte) error {
 		if bytes.Equal(head.Value, raw) {
 			return nil
 		}
+
+		// Cells start scheduled runs while no operator is present to sign them.
 		if spec, err := workload.Decode(head.Value); err == nil && isRun(spec, raw) {
 			return nil
 		}
 	}
 
+	// Cells also roll a failed update back by themselves, so the signer names that revision in advance.
 	if slices.ContainsFunc(heads, func(head *Statement) bool { return head.Rollback == digest }) {
 		return l.checkClaim(key, raw)
 	}
 
+	// The history only chooses the message. A revision that was once signed is refused like any other, or a compromised
+	// meshd could start an old release.
 	historyUnknown := len(heads) > 0 && len(l.History[key]) == 0
 	if slices.Contains(l.History[key], digest) || historyUnknown {
 		return errors.New("a newer signed revision has retired this one")

@@ -60,10 +60,14 @@ func (c *Controller) execute(kind Kind, q api.VolumeRequest, reply func(controll
 		text := fmt.Sprintf("volume %s is used by %s: delete the workload first", q.Name, strings.Join(demand.Keys, ", "))
 		reply(controller.Failure(api.ErrorInvalid, text))
 	case q.Remove && stoppedUser != "":
+		// A stopped workload makes no demand, but expects its data when it starts again.
 		text := fmt.Sprintf("volume %s belongs to %s, which is only stopped: delete the workload first", q.Name, stoppedUser)
 		reply(controller.Failure(api.ErrorInvalid, text))
 	case q.Remove && !c.removableAt[q.Name].Reached(c.host.Now()):
 		c.deferred = append(c.deferred, deferredCommand{kind, q, c.removableAt[q.Name], reply})
+	case q.Remove:
+		c.host.Log(controller.LevelInfo, "removing a volume", "volume", q.Name, "reason", "an operator has asked for it")
+		v.Execute(q, reply)
 	default:
 		v.Execute(q, reply)
 	}

@@ -283,6 +283,9 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 				reply(controller.Failure(api.ErrorIO, "not stored: "+err.Error()))
 				return
 			}
+
+			// The answer stays out of the log, because it may have a join token.
+			c.host.Log(controller.LevelInfo, "changing who may join", "command", request.Action)
 			reply(controller.JSON(answer))
 		})
 	}

@@ -305,8 +305,27 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	if c.accepted != nil {
 		c.accepted(s)
 	}
+	if !c.deferred && !c.syncing() { // the statements of a sync are no news
+		c.logAccepted(s)
+	}
 
 	return true
+}
+
+// logAccepted logs a statement that changes who may deploy.
+func (c *Controller) logAccepted(s *trust.Statement) {
+	signer, _ := c.trustStore.Entry(s.Signer)
+	switch {
+	case s.Subject == trust.SubjectRoot:
+		c.host.Log(controller.LevelWarning, "following a new root key", "root", c.trustStore.Root, "reason", "the previous root has signed it")
+	case s.Subject == trust.SubjectRoster:
+		c.host.Log(controller.LevelInfo, "following a new roster", "epoch", s.Epoch)
+	case s.Disables():
+		c.host.Log(controller.LevelWarning, "refusing the commands of a key", "key", strings.TrimPrefix(s.Subject, trust.PrefixDisabled),
+			"reason", "the root is removing it")
+	case s.Subject == trust.SubjectFreeze:
+		c.host.Log(controller.LevelInfo, "changing the freeze", "frozen", c.trustStore.Frozen(), "operator", signer.Name)
+	}
 }
 
 // admittedMembers returns the members that count as admitted now.

@@ -225,6 +225,8 @@ func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generati
 		}
 
 		seen[cell] = true
+
+		// A compromised cell can make up identities and admit them, so none of its admissions counts.
 		if revocations := revoked[cell.ID()]; revocations != nil {
 			if inherits != nil {
 				queue = append(queue, slices.DeleteFunc(g.heirs(revocations), func(heir key) bool { return !inherits(heir) })...)

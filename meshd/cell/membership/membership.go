@@ -323,11 +323,19 @@ func (c *Controller) report(before map[wire.CellID]Standing) {
 		if before[id] == c.standings[id] {
 			continue
 		}
-		if revocations := c.revoked[id]; revocations != nil && before[id] == Member && !c.host.Self().Booting {
-			c.host.Log(controller.LevelWarning, fmt.Sprintf("cell %v was revoked by cell %v", id, revocations[0].author.ID()))
+		if before[id] == Member && c.standings[id] == Expelled && !c.host.Self().Booting {
+			c.logExpulsion(id)
 		}
 		c.host.StandingChanged(id)
 	}
+}
+
+func (c *Controller) logExpulsion(id wire.CellID) {
+	reason := "a revocation has voided its admission"
+	if revocations := c.revoked[id]; revocations != nil {
+		reason = fmt.Sprintf("cell %v has revoked it", revocations[0].author.ID())
+	}
+	c.host.Log(controller.LevelWarning, "expelling a cell", "cell", id, "reason", reason)
 }
 
 // Allowed reports whether a key is on the allow list. It does not allocate.

@@ -45,6 +45,8 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	case c.revoking:
 		refuse(api.ErrorAgain, "this cell is storing another revocation")
 	case self.Leaving || !c.members[c.host.Public()]:
+		// A revocation by a cell that was never admitted has no effect, and a keep counts only while its author is a
+		// member.
 		refuse(api.ErrorInvalid, "this cell is leaving or is not a member: run the command on another member")
 	case target == self.ID:
 		refuse(api.ErrorInvalid, "a cell cannot revoke itself: run the command on another member")

@@ -149,6 +149,8 @@ func (g *group) fitToTakeOver() bool {
 		return g.connected() && (hasCommitted || g.since(g.heard) > c.delay()+betterReplicaWait)
 	}
 
+	// A committed snapshot must survive, and a majority of more than four replicas may include neither cell that has it.
+	// So the candidate itself waits for every commit that it has heard of.
 	return hasCommitted && g.withinMaxLoss()
 }
 
@@ -264,6 +266,7 @@ func (g *group) carried() bool {
 		return c.count(blocks) == 0
 	}
 
+	// Any two majorities share a replica. It votes once per epoch, and not while its promise to the owner lasts.
 	return c.count(func(id wire.CellID) bool { return replies[id] }) >= c.majority()
 }
 
@@ -288,6 +291,8 @@ func (g *group) vote(from wire.CellID, m *message) {
 		reply.Floor = g.nextEpoch()
 	}
 
+	// Only consecutive replica sets overlap, so a candidate with another config could win beside a second owner. The
+	// promise outlasts the owner's lease, which keeps two leases from overlapping.
 	isCurrent := reply.Floor == 0 && *c == m.Config
 	isWorkingOwner := c.Owner == g.self && !g.unfit()
 	mayVote := !isWorkingOwner && g.mayVoteFor(from)
@@ -455,6 +460,9 @@ func (g *group) witness(from wire.CellID, m *message) {
 // to witnessTimeout for one that is silent.
 func (g *group) confirmClaim() {
 	c := &g.want.Config
+
+	// Any other record of the volume means that it may have data on a cell that is down. A workload that started on an
+	// empty directory would then serve wrong answers.
 	hasSavedClaim := c.Owner == g.self && g.want.Fresh && g.synced()
 	if !hasSavedClaim || !g.uncontested(c) {
 		g.election = nil
@@ -464,6 +472,8 @@ func (g *group) confirmClaim() {
 		g.beginPhase(kindClaim, 0, 0)
 	}
 
+	// This cell's store may be behind. A majority keeps two sides of a partition from both creating the volume, but a
+	// single live witness may know of data that the majority has not heard of.
 	cells, needed := g.witnesses()
 	waiting := false
 	for _, id := range cells {

@@ -194,6 +194,9 @@ func (l *leader) chooseMoveTarget() {
 		return
 	}
 
+	if cannotStage {
+		l.log(controller.LevelWarning, "giving up the move of a volume", "cell", m.to, "reason", "that cell cannot unpack its snapshot")
+	}
 	*m = move{to: to, since: now}
 }
 

@@ -195,6 +195,7 @@ func (l *leader) reconfigure() {
 		l.log(controller.LevelInfo, "changing the replicas of a volume", "cells", c.members())
 	}
 
+	// Each version makes one change, so that the old and the new replica set cannot elect different owners.
 	c.Version++
 	c.Sole = c.Sole && c.needsOwnerVote() // the change may have made a takeover possible
 	l.want.Config = c

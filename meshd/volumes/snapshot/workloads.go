@@ -59,6 +59,7 @@ func (g *group) Gate() (start, stop bool, why string) {
 	case owner != 0 && owner != g.self:
 		return false, true, "another cell owns its volume"
 	case !g.listed:
+		// volumed may merely be restarting, and the shim enforces the lease without it.
 		return false, false, "waiting for volumed"
 	case g.local == nil && g.refusal != "":
 		return false, false, "cannot create its volume: " + g.refusal
@@ -68,10 +69,13 @@ func (g *group) Gate() (start, stop bool, why string) {
 		// There are reports, but best accepts none of their configs.
 		return false, false, "its volume belongs to another cluster: see `colloid volumes`"
 	case l == nil && g.best().Epoch == 0:
+		// Finding no data does not make a volume new: its replicas may be down.
 		return false, false, "checking with the other cells that its volume is new"
 	case l == nil || !l.mayStart():
+		// Without a lease from a majority, another cell may be taking over.
 		return false, false, "waiting for a majority of its volume's replicas"
 	case l.move.sealing:
+		// A planned move loses no write, so the instances exit before its final snapshot.
 		return false, true, "its volume is moving"
 	case g.local.Replacing:
 		return false, true, "its volume is being restored or copied"

@@ -90,12 +90,14 @@ func (g *group) creationObstacle() string {
 	switch {
 	case g.Exists() || g.demand == nil || g.host.Self().Booting:
 	case g.volumes.BelongsTo(volumes.Snapshot, g.name):
+		// Existing data decides the kind, or the workload would start on an empty volume beside it.
 		return "its data is in the snapshot volume " + g.name + ": apply it with `replication snapshot`"
 	case g.local.GetProblem() != "":
 		return "cannot create its volume: " + g.local.Problem
 	case g.countAllowing() == 0 || (len(g.candidates()) > 0 && g.firstUsable(g.candidates()) == 0):
 		return "no cell that can run it allows synchronous volumes: " + allowHint
 	case !g.seesMajority():
+		// Finding no data does not make a volume new, and two sides of a partition must not both create it.
 		return "its volume may already exist on a cell that is down"
 	}
 
