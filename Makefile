@@ -220,7 +220,7 @@ vulncheck: ## report known vulnerabilities that the code can reach (needs the ne
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 -tags giouring $(PACKAGES)
 
 .PHONY: docs
-docs: ## regenerate the references of the CLI, metrics, alarms and differences from Docker
+docs: ## regenerate the references of the CLI and its JSON, metrics, alarms and differences from Docker
 	$(GO) test -count=1 ./cli ./internal/metrics ./ipc/api ./test/differential -run '^TestReferenceIsCurrent$$' -rewrite
 
 .PHONY: install

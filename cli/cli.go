@@ -73,6 +73,7 @@ Other machines join it with "colloid connect HOST".`,
 	root.MarkFlagsMutuallyExclusive("socket", "context", "ssh")
 	host.RegisterCellFlags(&a.Cell, root.Flags())
 	addCommands(root, a)
+	addResults(a, root)
 	addVerbAliases(root)
 	addUsageToArgErrors(root)
 	host.SplitHelp(root)

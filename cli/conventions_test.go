@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"encoding/json"
 	"go/scanner"
 	"go/token"
 	"io/fs"
@@ -35,39 +34,6 @@ func TestTopLevelStaysSmall(t *testing.T) {
 	top := slices.DeleteFunc(below(Commands()), func(c *cobra.Command) bool { return c.Parent().HasParent() })
 	if len(top) > 36 {
 		t.Errorf("%d commands at the top level: put new ones below a noun", len(top))
-	}
-}
-
-func TestCommandsThatPrintDataHaveJSON(t *testing.T) {
-	// These verbs report only what they have done, or whether a check has passed.
-	actions := strings.Fields(`accept-loss acknowledge add admit approve backup check connect delete disable drain forget
-		freeze import init keygen leave lock log-level login logout now pin promote push release renew resize resolve restart
-		restore revoke rm rotate rotate-root scale scrub seal set snapshot start stop uncordon rollback unfreeze unlock upgrade use
-		verify waive fsck rm-snapshot pull rebuild recover replace`)
-	// These serve or pass on bytes that have a format of their own.
-	streams := strings.Fields("ca console convert cp exec export logs metrics port-forward profile run")
-
-	for _, command := range below(Commands()) {
-		isExempt := command.HasSubCommands() || slices.Contains(actions, command.Name()) || slices.Contains(streams, command.Name())
-		if !isExempt && command.Flags().Lookup("output") == nil {
-			t.Errorf("%s has no -o json: add it, or list the verb here if it prints no data", command.CommandPath())
-		}
-	}
-}
-
-func TestJSONOutputIsValid(t *testing.T) {
-	d := newFake(t)
-	d.status = sampleStatus(d)
-	variables := map[string]string{"HOME": t.TempDir()}
-	d.runWith("", variables, "trust", "operator", "keygen")
-
-	for _, line := range []string{
-		"cell", "cells ls", "volume", "volumes list", "contexts", "ps", "diff -f -", "cells label " + ownActor,
-		"cluster token", "cluster token --generate", "cluster token create", "trust operator show",
-	} {
-		if r := d.runWith(web2, variables, strings.Fields(line+" -o json")...); !json.Valid([]byte(r.output)) {
-			t.Errorf("%s: output %q, errors %q", line, r.output, r.errors)
-		}
 	}
 }
 

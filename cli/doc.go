@@ -7,8 +7,8 @@
 // # Output
 //
 // Results go to standard output and diagnostics to standard error. An error is one line that starts with "colloid:" and
-// includes the remedy. With -o json, commands print the documents of package ipc/api unchanged. Exit statuses are part
-// of the interface; see `colloid help exit-codes`.
+// includes the remedy. The documents of -o json are the public API: each command declares its types, from which
+// docs/reference/json.md is generated. Exit statuses are part of the interface too; see `colloid help exit-codes`.
 //
 // # Writes
 //

@@ -13,22 +13,29 @@ import (
 
 var rewriteReference = flag.Bool("rewrite", false, "regenerate the CLI reference")
 
-const referencePath = "../docs/reference/cli.md"
+const referenceDirectory = "../docs/reference/"
 
 func TestReferenceIsCurrent(t *testing.T) {
-	want := renderReference(Commands())
-	if *rewriteReference {
-		if err := os.WriteFile(referencePath, []byte(want), 0o644); err != nil {
+	described := describeJSON(t, Commands())
+	for name, want := range map[string]string{
+		"cli.md":          renderReference(Commands()),
+		"json.md":         described.page(),
+		"cli.schema.json": described.schemaText(t),
+	} {
+		path := referenceDirectory + name
+		if *rewriteReference {
+			if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		got, err := os.ReadFile(path)
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-
-	got, err := os.ReadFile(referencePath)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if string(got) != want {
-		t.Errorf("%s differs from the command help; run make docs", referencePath)
+		if string(got) != want {
+			t.Errorf("%s differs from the commands; run make docs", path)
+		}
 	}
 }
 

@@ -197,7 +197,7 @@ removes duplicates and compresses. An incomplete backup names what it lacks, inc
 		return printBackups(a, u.status, backups)
 	})
 
-	format.Register(command)
+	format.Register(command, []api.Backup{})
 	return command
 }
 
@@ -257,6 +257,7 @@ interrupted, the backup continues.`,
 
 		size, added := sizesOf(b)
 		a.Data("%s saved to %s: %s, %s (%s: %s)", b.ID, u.Destination, output.Counted(len(b.Volumes), "volume"), size, kindOf(b), added)
+		a.Result.Add(client.KindBackup, b.ID, "created")
 		return nil
 	})
 

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"reflect"
 	"sync/atomic"
 	"syscall"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
@@ -53,7 +55,10 @@ type App struct {
 	HandlesInterrupt atomic.Bool
 	// Watches is set by commands that run until interrupted, for which an interrupt is not a failure.
 	Watches atomic.Bool
+	// Result collects the command's changes; see WantResult.
+	Result Result
 
+	wantsResult bool
 	remote      remote
 	localMode   trustMode
 	pushed      PushedImages
@@ -100,16 +105,48 @@ func (f *OutputFormat) Set(text string) error {
 	return nil
 }
 
-// Register adds the -o flag to command.
-func (f *OutputFormat) Register(command *cobra.Command) {
+// Register adds the -o flag to command. The other arguments are as for DeclareJSON.
+func (f *OutputFormat) Register(command *cobra.Command, document any, alternatives ...any) {
 	command.Flags().VarP(f, "output", "o", "output format: text or json")
+	DeclareJSON(command, document, alternatives...)
 	_ = command.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(
 		[]cobra.Completion{"text", "json"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// PrintJSON prints document as indented JSON.
-func (a *App) PrintJSON(document any) error {
-	encoder := json.NewEncoder(a.Output)
+// declaredFormat is the value of an -o flag, with the documents that it selects.
+type declaredFormat struct {
+	pflag.Value
+	documents []any
+}
+
+// DeclareJSON names the JSON documents of a command with an -o flag, for the reference and the schema. Only the types of the
+// arguments matter. A pointer means that the output can be null.
+func DeclareJSON(command *cobra.Command, document any, alternatives ...any) {
+	flag := command.Flags().Lookup("output")
+	flag.Value = &declaredFormat{flag.Value, append([]any{document}, alternatives...)}
+}
+
+// DeclaredJSON returns the documents of DeclareJSON, or nil.
+func DeclaredJSON(command *cobra.Command) []any {
+	flag := command.Flags().Lookup("output")
+	if flag == nil {
+		return nil
+	}
+	if format, isDeclared := flag.Value.(*declaredFormat); isDeclared {
+		return format.documents
+	}
+	return nil
+}
+
+// PrintJSON prints document as indented JSON. A nil slice becomes an empty list.
+func (a *App) PrintJSON(document any) error { return writeJSON(a.Output, document) }
+
+func writeJSON(w io.Writer, document any) error {
+	if value := reflect.ValueOf(document); value.Kind() == reflect.Slice && value.IsNil() {
+		document = []any{}
+	}
+
+	encoder := json.NewEncoder(w)
 	encoder.SetIndent("", "  ")
 	encoder.SetEscapeHTML(false)
 	return encoder.Encode(document)

@@ -22,7 +22,9 @@ func (a *App) Execute(ctx context.Context, command func(context.Context) error) 
 		go a.abandonAfter(ctx, done)
 	}
 
-	err := CheckOutput(a.Out, command(ctx))
+	err := command(ctx)
+	a.printResult(ctx, err)
+	err = CheckOutput(a.Out, err)
 	close(done)
 	a.disconnect()
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {

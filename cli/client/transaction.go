@@ -68,6 +68,7 @@ func (s *Session) transact(f func() error) error {
 		return exit.Errorf(exit.Failed, "nothing was written: %w: see `colloid cluster control status`", err)
 	}
 
+	committed := slices.Clone(s.App.Result.Objects)
 	t, output, buffer := &transaction{Signer: g}, s.App.Output, new(bytes.Buffer)
 	s.transaction, s.App.Output = t, buffer
 	err = f()
@@ -75,11 +76,13 @@ func (s *Session) transact(f func() error) error {
 	if err == nil && len(t.changes) > 0 {
 		err = t.commit()
 	}
-	if err == nil {
-		_, _ = buffer.WriteTo(output) // the writer records its error
+	if err != nil {
+		s.App.Result.Objects = committed // none of the writes of f has happened
+		return err
 	}
 
-	return err
+	_, _ = buffer.WriteTo(output) // the writer records its error
+	return nil
 }
 
 // CatchUp brings the local cell and the signer's view up to the committed state.

@@ -48,7 +48,7 @@ func listCellsCommand(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []api.CellInfo{})
 	return command
 }
 
@@ -124,6 +124,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	}
 	if cell.State == "gone" {
 		a.Data("%s has already left or been forgotten", cell.ID)
+		a.Result.Add(client.KindCell, cell.ID, "unchanged")
 		return nil
 	}
 
@@ -136,6 +137,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	}
 
 	a.Data("%s forgotten", cell.ID)
+	a.Result.Add(client.KindCell, cell.ID, "forgotten")
 	volumes.NoteDeparture(a, status.Status(), cell.ID)
 	return a.DropCells(status.Cell.Cluster, []string{cell.ID}, false)
 }

@@ -61,11 +61,12 @@ func UncordonCommand(a *client.App) *cobra.Command {
 		Args:              cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
-				_, host, err := setDrained(s, arguments[0], drainNo)
+				id, host, err := setDrained(s, arguments[0], drainNo)
 				if err != nil {
 					return err
 				}
 				a.Data("%s uncordoned", host)
+				a.Result.Add(client.KindCell, id, "uncordoned")
 				return nil
 			})
 		},
@@ -123,6 +124,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 	}
 	if timeout == 0 {
 		a.Data("%s accepts no new workloads", host)
+		a.Result.Add(client.KindCell, id, "cordoned")
 		return nil
 	}
 
@@ -148,6 +150,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 
 		if len(left) == 0 && ranPlan(status, id) {
 			a.Data("%s is empty and accepts no new workloads", client.WithHostNames(status, id))
+			a.Result.Add(client.KindCell, id, "drained")
 			return nil
 		}
 		if line := strings.Join(left, ", "); line != last {

@@ -175,7 +175,7 @@ in --join-token-file admit each other, until the first cell is revoked.`,
 
 	command.Flags().BoolVar(&generate, "generate", false, "print a new token for --join-token-file")
 	command.AddCommand(tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a), tokenRotateCommand(a))
-	format.Register(command)
+	format.Register(command, tokenDocument{})
 	return command
 }
 

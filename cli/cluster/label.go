@@ -39,14 +39,14 @@ across restarts, and takes effect at once, or when the cell is back. Instances w
 			}
 
 			if format == client.FormatJSON && len(changes) > 0 {
-				return exit.Errorf(exit.Usage, "-o json shows labels, and cannot be combined with changes")
+				a.WantResult()
 			}
 
 			return a.With(func(s *client.Session) error { return label(a, s, arguments[0], changes, format) })
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, map[string]string{}, client.Result{})
 	return command
 }
 
@@ -91,6 +91,7 @@ func changeLabels(a *client.App, s *client.Session, name string, changes map[str
 
 	status, _ := s.Status(false) // only for the name
 	a.Data("%s labelled", client.WithHostNames(status, id))
+	a.Result.Add(client.KindCell, id, "labelled")
 	return recordLabels(a, id, changes)
 }
 

@@ -72,7 +72,7 @@ service address.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, NetcheckDocument{})
 	return command
 }
 

@@ -45,7 +45,7 @@ to a cell that is nearer to the other replicas of those volumes.`,
 	}
 
 	command.Flags().BoolVar(&dryRun, "dry-run", false, "list the moves without making them")
-	format.Register(command)
+	format.Register(command, api.Rebalance{})
 	return command
 }
 

@@ -50,7 +50,7 @@ With a name, it shows a workload's alarms, instances, volumes and recent events,
 		},
 	}
 
-	view.format.Register(command)
+	view.format.Register(command, api.Status{}, []workloadWithAlarms{})
 	command.Flags().BoolVarP(&view.verbose, "verbose", "v", false, "add the details of this cell's daemons")
 	command.Flags().BoolVar(&metrics, "metrics", false, "print metrics in Prometheus text format")
 	command.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every two seconds")
@@ -108,21 +108,22 @@ func (v statusView) show(a *client.App, s *client.Session) error {
 	return err
 }
 
+// workloadWithAlarms is one element of `colloid status NAME -o json`.
+type workloadWithAlarms struct {
+	api.WorkloadStatus
+	Alarms []api.Alarm `json:"alarms,omitempty"`
+}
+
 // document returns the JSON output: the whole status, or the list of the selected workloads with their alarms.
 func (v statusView) document(status *api.Status) any {
 	if len(v.names) == 0 {
 		return status
 	}
 
-	type entry struct {
-		api.WorkloadStatus
-		Alarms []api.Alarm `json:"alarms,omitempty"`
-	}
-
-	var entries []entry
+	entries := []workloadWithAlarms{}
 	for _, w := range status.Workloads {
 		alarms := slices.DeleteFunc(slices.Clone(status.Alarms), func(alarm api.Alarm) bool { return !alarm.Concerns(w.Key) })
-		entries = append(entries, entry{w, alarms})
+		entries = append(entries, workloadWithAlarms{w, alarms})
 	}
 	return entries
 }

@@ -17,9 +17,14 @@ func describeExpiry(token api.JoinToken) string {
 	return token.Expires.Format(time.RFC3339)
 }
 
+// tokenDocument holds a join token.
+type tokenDocument struct {
+	Token string `json:"token"`
+}
+
 func printToken(a *client.App, format client.OutputFormat, token string) {
 	if format == client.FormatJSON {
-		_ = a.PrintJSON(map[string]string{"token": token}) // a failed write is reported when the command ends
+		_ = a.PrintJSON(tokenDocument{token}) // a failed write is reported when the command ends
 		return
 	}
 	a.Data("%s", token)
@@ -46,7 +51,7 @@ until it expires, it is revoked, or a cell is revoked.`,
 	}
 
 	command.Flags().DurationVar(&request.For, "ttl", 24*time.Hour, "how long the token is valid; 0 for no limit")
-	format.Register(command)
+	format.Register(command, tokenDocument{})
 	return command
 }
 
@@ -77,7 +82,7 @@ func tokenListCommand(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []api.JoinToken{})
 	return command
 }
 
@@ -93,7 +98,10 @@ func tokenRevokeCommand(a *client.App) *cobra.Command {
 				return exit.Errorf(exit.Usage, "that is a token, not its ID: see `colloid cluster token ls`")
 			}
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: arguments[0]},
-				func(api.AdmissionReply) { a.Data("token %s revoked", arguments[0]) })
+				func(api.AdmissionReply) {
+					a.Data("token %s revoked", arguments[0])
+					a.Result.Add(client.KindToken, arguments[0], "revoked")
+				})
 		},
 	}
 }

@@ -86,6 +86,7 @@ func setContext(a *client.App, name string, fill func(*client.Context) error) er
 	})
 	if err == nil {
 		a.Data("the current context is %s", name)
+		a.Result.Add(client.KindContext, name, "selected")
 	}
 	return err
 }
@@ -190,6 +191,7 @@ func useCommand(a *client.App) *cobra.Command {
 			})
 			if err == nil {
 				a.Data("the current context is %s", name)
+				a.Result.Add(client.KindContext, name, "selected")
 			}
 
 			return err
@@ -252,7 +254,7 @@ func listCommand(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []contextRow{})
 	return command
 }
 

@@ -82,6 +82,6 @@ the firewall. The exit status is 3 if a check fails; warnings do not affect it.`
 	}
 
 	command.Flags().StringVar(&a.Cell.Config, "config-dir", paths.SystemConfigDirectory, "configuration directory")
-	format.Register(command)
+	format.Register(command, doctorDocument)
 	return command
 }

@@ -27,6 +27,8 @@ func ServiceCommand(*client.App) *cobra.Command {
 
 func checkPolicy(context.Context, *client.App, string, string) error { return exit.ErrNotLinux }
 
+var doctorDocument []struct{}
+
 func runDoctor(context.Context, *client.App, *pflag.FlagSet, client.OutputFormat) error {
 	return exit.ErrNotLinux
 }

@@ -63,6 +63,6 @@ func VersionCommand(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, versionDocument{})
 	return command
 }

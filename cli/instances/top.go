@@ -60,7 +60,7 @@ or -o json, the command samples for one second and prints the result.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, topSnapshot{})
 	command.Flags().BoolVar(&once, "once", false, "print one sample and exit")
 	return command
 }

@@ -35,7 +35,7 @@ difference, or if a host cannot be checked. It sends no secret, so a policy that
 		},
 	}
 
-	o.format.Register(command)
+	o.format.Register(command, []difference{})
 	o.packageFlags.register(command)
 	return command
 }
@@ -62,7 +62,7 @@ If a host is down, the command changes the others and fails. It is safe to inter
 		},
 	}
 
-	o.format.Register(command)
+	o.format.Register(command, []difference{})
 	o.registerSetUp(command)
 	return command
 }

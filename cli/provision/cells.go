@@ -255,6 +255,7 @@ func (c *change) applyAndAnnounce(ctx context.Context, destinations ...ssh.Desti
 
 	for _, destination := range destinations {
 		c.app.Data("%s is a member of the cluster", destination)
+		c.app.Result.Add(client.KindHost, destination.String(), "added")
 	}
 	return nil
 }

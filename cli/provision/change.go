@@ -361,7 +361,12 @@ func executeOnAll(ctx context.Context, c *change) (joinFailures, error) {
 	for queue := c.planned(); len(queue) > 0; queue = queue[1:] {
 		h := queue[0]
 		isJoining := h.entry.Cell == "" && c.hasMembers()
+		isChanged := len(h.differences()) > 0
 		err := c.executeOn(ctx, h)
+		if err == nil && isChanged {
+			c.app.Result.Add(client.KindHost, h.destination.String(), "updated")
+		}
+
 		staysOutside := isJoining && h.entry.Cell == ""
 		switch {
 		case err != nil && staysOutside && ctx.Err() == nil:

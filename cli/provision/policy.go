@@ -58,7 +58,7 @@ func policyShow(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, map[string][]string{})
 	return command
 }
 

@@ -88,6 +88,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 			return &exit.Error{Code: exit.NeedsOperator, Lines: lines, Cause: err}
 		}
 		a.Data("%s runs %s and is healthy", h.destination, h.release.version)
+		a.Result.Add(client.KindHost, h.destination.String(), "upgraded")
 	}
 
 	return updateContext(a, target, from.remember)

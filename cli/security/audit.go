@@ -50,7 +50,7 @@ directly, so they need root and no running daemon.`,
 		RunE: on(func(j journals) error { return tailJournals(a, j, int(count), format) }),
 	}
 
-	format.Register(tail)
+	format.Register(tail, []journalRow{})
 	tail.Flags().Uint16VarP(&count, "lines", "n", 20, "number of entries")
 	verify := &cobra.Command{
 		Use: "verify [HELPER...]", Short: "Verify the journals or an exported ledger, and name the first broken entry",
@@ -93,14 +93,15 @@ takes an earlier export.`,
 	return command
 }
 
-func tailJournals(a *client.App, all journals, count int, format client.OutputFormat) error {
-	type row struct {
-		Helper string `json:"helper"`
-		Number uint64 `json:"number"`
-		Text   string `json:"text"`
-	}
+// journalRow is one entry of a helper's audit journal.
+type journalRow struct {
+	Helper string `json:"helper"`
+	Number uint64 `json:"number"`
+	Text   string `json:"text"`
+}
 
-	rows := []row{}
+func tailJournals(a *client.App, all journals, count int, format client.OutputFormat) error {
+	rows := []journalRow{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		entries, err := audit.Tail(all[name], count)
 		if err != nil {
@@ -111,12 +112,12 @@ func tailJournals(a *client.App, all journals, count int, format client.OutputFo
 		}
 
 		for _, e := range entries {
-			rows = append(rows, row{name, e.Number, e.Text})
+			rows = append(rows, journalRow{name, e.Number, e.Text})
 		}
 	}
 
-	stamp := func(r row) string { return r.Text[:min(len(r.Text), len(audit.TimeLayout))] }
-	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(stamp(a), stamp(b)) })
+	stamp := func(r journalRow) string { return r.Text[:min(len(r.Text), len(audit.TimeLayout))] }
+	slices.SortStableFunc(rows, func(a, b journalRow) int { return cmp.Compare(stamp(a), stamp(b)) })
 	rows = rows[max(0, len(rows)-count):]
 	if format == client.FormatJSON {
 		return a.PrintJSON(rows)

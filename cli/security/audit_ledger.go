@@ -50,7 +50,7 @@ func auditLogCommand(a *client.App) *cobra.Command {
 		}),
 	}
 
-	format.Register(command)
+	format.Register(command, []ledger.Entry{})
 	command.Flags().Uint16VarP(&query.Limit, "lines", "n", 50, "number of entries; 0 shows all")
 	command.Flags().BoolVar(&query.Observations, "observations", false, "show the hosts' observations instead of changes")
 	return command

@@ -182,7 +182,7 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 		}),
 	}
 
-	format.Register(command)
+	format.Register(command, api.ControlStatus{})
 	return command
 }
 

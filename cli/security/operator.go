@@ -47,6 +47,12 @@ private: anyone who can read it can act as you.`,
 	return command
 }
 
+// operatorDocument describes the operator's own key.
+type operatorDocument struct {
+	Key       string `json:"key"`       // the public key, in hexadecimal
+	Statement string `json:"statement"` // for runnerd.policy
+}
+
 func operatorShowCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
@@ -62,7 +68,7 @@ func operatorShowCommand(a *client.App) *cobra.Command {
 
 			line := OperatorLine(a, key)
 			if format == client.FormatJSON {
-				return a.PrintJSON(map[string]string{"key": fmt.Sprintf("%x", key.Public()), "statement": line})
+				return a.PrintJSON(operatorDocument{fmt.Sprintf("%x", key.Public()), line})
 			}
 
 			a.Data("%s", line)
@@ -70,7 +76,7 @@ func operatorShowCommand(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, operatorDocument{})
 	return command
 }
 

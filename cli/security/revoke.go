@@ -64,7 +64,7 @@ it. Repeat it with the cell ID to see the lists again.`,
 		},
 	}
 
-	flags.format.Register(command)
+	flags.format.Register(command, api.RevokeReply{})
 	command.Flags().BoolVar(&flags.force, "force", false, "revoke the cell even if a volume cannot fail over without it")
 	command.Flags().StringSliceVar(&flags.keep, "keep", nil, "CELL that stays although it joined through or after the revoked cell; may be repeated")
 	command.Flags().StringSliceVar(&flags.expel, "expel", nil, "CELL that is expelled with the revoked cell; may be repeated")

@@ -270,6 +270,17 @@ func parsePublicKey(text string) (key trust.Key, err error) {
 	return key, nil
 }
 
+// trustDocument is the output of `colloid trust show -o json`. Keys are hexadecimal.
+type trustDocument struct {
+	Root      trust.Key        `json:"root"`
+	IsPinned  bool             `json:"pinned"` // the host policy of the cell that has answered names the root
+	Epoch     uint64           `json:"epoch"`  // of the roster
+	IsFrozen  bool             `json:"frozen"`
+	Operators []trust.Operator `json:"operators"`
+	Admitted  []string         `json:"admitted"` // cell IDs
+	CellKey   trust.Key        `json:"cell_key"` // of the cell that has answered
+}
+
 func trustShowCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
@@ -282,9 +293,9 @@ func trustShowCommand(a *client.App) *cobra.Command {
 			case v.Root.IsZero():
 				return exit.Errorf(exit.Failed, "%w", client.ErrNoTrust)
 			case format == client.FormatJSON:
-				return a.PrintJSON(map[string]any{
-					"root": v.Root, "pinned": v.Pinned == v.Root, "epoch": v.Epoch, "frozen": v.Frozen(), "operators": v.Operators(),
-					"admitted": admittedCells(&v.Store), "cell_key": v.CellKey,
+				return a.PrintJSON(trustDocument{
+					Root: v.Root, IsPinned: v.Pinned == v.Root, Epoch: v.Epoch, IsFrozen: v.Frozen(), Operators: v.Operators(),
+					Admitted: admittedCells(&v.Store), CellKey: v.CellKey,
 				})
 			}
 
@@ -312,7 +323,7 @@ func trustShowCommand(a *client.App) *cobra.Command {
 		}),
 	}
 
-	format.Register(command)
+	format.Register(command, trustDocument{})
 	return command
 }
 
@@ -368,6 +379,7 @@ func admit(s *client.Session, text string) error {
 	}
 
 	s.App.Data("%v admitted", id)
+	s.App.Result.Add(client.KindCell, id.String(), "admitted")
 	return nil
 }
 

@@ -106,6 +106,7 @@ func (v *conversion) run(kind string) error {
 
 	if v.kindWithData() == kind {
 		v.app.Data("%s has replication %s", v.group, kind)
+		v.app.Result.Add(client.KindVolume, v.group, "unchanged")
 		return nil
 	}
 	if err := v.refreshStatus(); err != nil {
@@ -143,6 +144,7 @@ func (v *conversion) run(kind string) error {
 	}
 
 	v.app.Data("%s converted to replication %s", v.group, kind)
+	v.app.Result.Add(client.KindVolume, v.group, "converted")
 	return nil
 }
 

@@ -145,6 +145,7 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 	})
 	if err == nil {
 		c.app.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))
+		c.app.Result.Add(client.KindVolume, c.Name, "moved")
 	}
 
 	return err
@@ -215,6 +216,7 @@ If the cell is down, use "colloid volume promote".`,
 		})
 		if err == nil {
 			a.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))
+			a.Result.Add(client.KindVolume, c.Name, "moved")
 		}
 
 		return err

@@ -51,7 +51,7 @@ name of one of the workload's volumes. To fetch files, pass their paths to "coll
 		return t.Flush()
 	})
 
-	format.Register(command)
+	format.Register(command, []snapshotFile{})
 	return command
 }
 

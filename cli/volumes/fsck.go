@@ -122,6 +122,7 @@ func (c *volumeClient) revertFileSystem(name string, noUndo bool) error {
 	}
 
 	c.app.Data("%s reverted to %s", c.Name, name)
+	c.app.Result.Add(client.KindVolume, c.Name, "reverted")
 	if !reply.Clean {
 		c.app.Talk("warning: the file system has the errors of that copy again")
 	}
@@ -141,6 +142,7 @@ func (c *volumeClient) repairFileSystem(noUndo bool) error {
 	err = c.await("it to be mounted again", func() (bool, error) { return c.Serving && c.State != api.VolumeDamaged, nil })
 	if err == nil {
 		c.app.Data("%s repaired", c.Name)
+		c.app.Result.Add(client.KindVolume, c.Name, "repaired")
 	}
 	return err
 }

@@ -46,7 +46,7 @@ The exit status is 1 if a cell that is up does not answer.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []replicaUsage{})
 	return command
 }
 
@@ -173,6 +173,7 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 			return err
 		}
 		c.app.Data("%s deleted", s.ID)
+		c.app.Result.Add(client.KindSnapshot, s.ID, "deleted")
 	}
 
 	return nil

@@ -87,6 +87,7 @@ is larger.`,
 		id, err := c.awaitCommit(reply)
 		if err == nil {
 			a.Data("%s committed", id)
+			a.Result.Add(client.KindSnapshot, id, "created")
 		}
 
 		return err
@@ -150,7 +151,7 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 		return t.Flush()
 	})
 
-	format.Register(command)
+	format.Register(command, volumeHistory{})
 	return command
 }
 
@@ -253,6 +254,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 	}
 
 	c.app.Data("%s %s", c.Name, result)
+	c.app.Result.Add(client.KindVolume, c.Name, result)
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
 		if volumepb.IsUndo(s.Reason) && !c.noUndo {
 			c.app.Talk("colloid: to undo, run `colloid volume restore %s %s`", c.Name, shortSnapshot(s))
@@ -529,6 +531,7 @@ mounted, and not only the one after which it is named.`,
 		err := c.request(api.VolumeRequest{Remove: true})
 		if err == nil {
 			a.Data("%s removed", c.Name)
+			a.Result.Add(client.KindVolume, c.Name, "deleted")
 		}
 		return err
 	})
@@ -693,6 +696,7 @@ func (c *volumeClient) resolveBranch(id string, keep bool) error {
 
 	if !keep {
 		c.app.Data("branch %s discarded", s.ID)
+		c.app.Result.Add(client.KindSnapshot, s.ID, "deleted")
 	}
 
 	return nil

@@ -43,7 +43,7 @@ more data its hosts and its size= allow.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []api.VolumeStatus{})
 	return command
 }
 

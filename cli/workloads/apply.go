@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
 
@@ -44,6 +45,7 @@ Without -f, it reads the Compose file of the working directory and its override 
 With SERVICE, it applies only those services of the project and their dependencies.
 
 To apply exactly the changes that you have reviewed, pass the digest from --dry-run -o json to --seen.
+Without --dry-run, -o json prints the result for each workload, the release and its URLs.
 
 A new volume with from=, or for a writable Compose mount such as ./data, is filled from that local directory before its
 workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.
@@ -64,7 +66,7 @@ the data among themselves. Secrets and routes come only from your files. A proje
 			}
 
 			if flags.format == client.FormatJSON && !flags.dryRun {
-				return exit.Errorf(exit.Usage, "-o json requires --dry-run")
+				a.WantResult()
 			}
 
 			if err := flags.copy.complete(at); err != nil {
@@ -93,7 +95,7 @@ the data among themselves. Secrets and routes come only from your files. A proje
 	files.register(command)
 	files.registerPull(command)
 	files.registerSelfContained(command)
-	flags.format.Register(command)
+	flags.format.Register(command, client.Result{}, api.Plan{})
 	command.Flags().StringVar(&flags.seen, "seen", "", "write nothing unless the changes are those of the dry run with this `DIGEST`")
 	command.Flags().BoolVar(&flags.dryRun, "dry-run", false, "print the changes without applying them")
 	command.Flags().BoolVar(&flags.force, "force", false, "apply despite a conflict, a changed volume mount or a suspicious VIP")
@@ -122,9 +124,9 @@ type applyFlags struct {
 	dryRun, force, removeOrphans bool
 	yes                          bool
 	copy                         copyFlags
-	seen                         string              // see checkSeen
-	file                         string              // see deployment
-	format                       client.OutputFormat // of a dry run
+	seen                         string // see checkSeen
+	file                         string // see deployment
+	format                       client.OutputFormat
 }
 
 func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orphans []string) error {
@@ -151,7 +153,7 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 			warnOfOrphans(a, orphans)
 			orphans = nil
 		}
-		if f.format == client.FormatJSON {
+		if f.dryRun && f.format == client.FormatJSON {
 			return printPlanJSON(a, steps, f.force)
 		}
 		if f.dryRun {
@@ -287,7 +289,7 @@ func applySteps(a *client.App, s *client.Session, steps []step, force bool) erro
 		if err != nil {
 			return err
 		}
-		a.Data("%s %s", client.NameOf(st.key), result)
+		reportWorkload(a, st.key, result)
 		if result == conflicted {
 			code = exit.Conflict
 		}
@@ -298,6 +300,12 @@ func applySteps(a *client.App, s *client.Session, steps []step, force bool) erro
 	}
 
 	return nil
+}
+
+// reportWorkload prints and records a workload's result.
+func reportWorkload(a *client.App, key string, result applyResult) {
+	a.Data("%s %s", client.NameOf(key), result)
+	a.Result.Add(client.KindWorkload, client.NameOf(key), string(result))
 }
 
 // writeStep applies one step and returns its outcome.
@@ -406,7 +414,7 @@ func DiffCommand(a *client.App) *cobra.Command {
 
 	files.register(command)
 	files.registerPull(command)
-	format.Register(command)
+	format.Register(command, api.Plan{})
 	return command
 }
 

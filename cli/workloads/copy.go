@@ -134,7 +134,7 @@ func (f applyFlags) createCopy(ctx context.Context, s *client.Session, project s
 
 	warnOfDenials(ctx, s.App, r.steps)
 	announcePorts(s.App, r.steps)
-	if f.format == client.FormatJSON {
+	if f.dryRun && f.format == client.FormatJSON {
 		return printPlanJSON(s.App, r.steps, f.force)
 	}
 	if f.dryRun {

@@ -116,6 +116,7 @@ func deleteWithVolumes(ctx context.Context, a *client.App, project string, force
 				return exit.WithLine(err, "the workloads are deleted; for the remaining volumes, repeat the command or use `colloid volume rm`")
 			}
 			a.Data("%s removed", name)
+			a.Result.Add(client.KindVolume, name, "deleted")
 		}
 
 		awaitRemoval(ctx, s, names)
@@ -221,7 +222,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, options deletio
 		if err := client.DeleteStray(s, key); err != nil {
 			return err
 		}
-		a.Data("%s %s", client.NameOf(key), deleted)
+		reportWorkload(a, key, deleted)
 	}
 
 	for _, entries := range held {
@@ -230,7 +231,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, options deletio
 			return err
 		}
 
-		a.Data("%s %s", client.NameOf(entries.Key), result)
+		reportWorkload(a, entries.Key, result)
 		if result == conflicted {
 			code = exit.Conflict
 		} else {

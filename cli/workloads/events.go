@@ -54,7 +54,7 @@ object per line.`,
 		},
 	}
 
-	p.format.Register(command)
+	p.format.Register(command, api.Event{})
 	command.Flags().BoolVarP(&p.follow, "follow", "f", false, "stream new events")
 	command.Flags().StringVar(&since, "since", "", "show events since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
 	return command

@@ -27,7 +27,7 @@ func ExplainCommand(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, api.Explanation{})
 	return command
 }
 

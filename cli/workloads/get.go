@@ -28,7 +28,7 @@ prints all its values and exits with status 5.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, client.Stored{})
 	return command
 }
 

@@ -56,7 +56,7 @@ resumes where it stopped. Credentials are read from /etc/colloid/registries.cred
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []operator.Image{})
 	return command
 }
 
@@ -164,7 +164,7 @@ FILE may be - for standard input.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []operator.Image{})
 	return command
 }
 
@@ -252,7 +252,7 @@ func imageList(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []operator.Image{})
 	return command
 }
 
@@ -269,6 +269,7 @@ removing the last name, or the digest, deletes it. Images in use and layers shar
 			err := askRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
 			if err == nil {
 				a.PushedImages().Forget(arguments[0])
+				a.Result.Add(client.KindImage, arguments[0], "deleted")
 			}
 			return err
 		},
@@ -290,7 +291,7 @@ func imagePrune(a *client.App) *cobra.Command {
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []operator.Image{})
 	return command
 }
 

@@ -60,6 +60,7 @@ The image must be built for the cell's architecture.`,
 					return err
 				}
 				a.Data("%s@%s", name, pushed.Digest)
+				a.Result.Add(client.KindImage, name+"@"+pushed.Digest, "pushed")
 			}
 
 			return nil

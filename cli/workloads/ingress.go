@@ -35,7 +35,7 @@ and the CA's last error. An endpoint is pending, routing, draining or ejected.`,
 		}),
 	}
 
-	format.Register(command)
+	format.Register(command, &api.Ingress{})
 	command.AddCommand(ingressRenewCommand(a), &cobra.Command{
 		Use:     "ca",
 		Short:   "Print the certificate of the cluster's local CA",

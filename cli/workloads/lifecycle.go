@@ -210,6 +210,7 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait waitFl
 	}
 
 	a.Data("%s restarting", before.Name())
+	a.Result.Add(client.KindWorkload, before.Name(), "restarting")
 	if !wait.enabled {
 		return nil
 	}

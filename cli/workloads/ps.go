@@ -72,7 +72,7 @@ stopped the replica, as for an update or a move; the cell's log has each reason.
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []instanceRow{})
 	command.Flags().StringVar(&cell, "cell", "", "list only the instances on this cell (host name or ID)")
 	return command
 }

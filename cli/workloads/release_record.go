@@ -121,20 +121,36 @@ func (d *deployment) record(s *client.Session) error {
 		h := d.histories[project]
 		changes := d.changesOf(h)
 		if len(changes) == 0 && h.current != nil {
+			noteRelease(s.App, project, *h.current, false)
 			continue
 		}
 
-		_, err := d.recordProject(s, h, changes)
+		recorded, err := d.recordProject(s, h, changes)
+		if err == nil {
+			noteRelease(s.App, project, recorded, true)
+			continue
+		}
 
 		// A store that is full must still let an operator scale down.
-		if refusal, isRefused := errors.AsType[*api.ReplyError](err); isRefused {
-			s.App.Talk("warning: %s is applied, but a rollback cannot return to this release: %s", project, refusal.Text)
-		} else if err != nil {
+		refusal, isRefused := errors.AsType[*api.ReplyError](err)
+		if !isRefused {
 			return s.Explain("record the release of "+project, err)
 		}
+		s.App.Talk("warning: %s is applied, but a rollback cannot return to this release: %s", project, refusal.Text)
 	}
 
 	return nil
+}
+
+// noteRelease adds a project's release to the command's result. One command can record two, if it first finishes a copy.
+func noteRelease(a *client.App, project string, release api.Release, isNew bool) {
+	isOfProject := func(r client.ProjectRelease) bool { return r.Project == project }
+	if !isNew && slices.ContainsFunc(a.Result.Releases, isOfProject) {
+		return
+	}
+
+	noted := client.ProjectRelease{Project: project, Number: release.Number, ID: release.ID, IsNew: isNew}
+	a.Result.Releases = append(slices.DeleteFunc(a.Result.Releases, isOfProject), noted)
 }
 
 func (d *deployment) changesOf(h *history) (changes []string) {
@@ -232,6 +248,7 @@ func addSignatures(s *client.Session, release *api.Release) error {
 
 // finish waits for copies of the pushed images and, if asked to, for the release to serve.
 func (d *deployment) finish(ctx context.Context, s *client.Session, flags waitFlags) error {
+	s.App.Result.Routes = declaredURLs(d.status, d.steps)
 	awaitCopies(ctx, s, d.status, d.steps)
 
 	w := &waiter{waitFlags: flags, session: s, keys: keysOfSteps(d.steps), release: map[string]*workload.Spec{}}

@@ -54,7 +54,7 @@ the next release begins, and kept for seven days if there is room.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, []releaseRow{})
 	command.AddCommand(rolloutStatusCommand(a))
 	return command
 }

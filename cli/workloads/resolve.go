@@ -87,7 +87,7 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 	}
 
 	showReplaced(a, entries, string(chosen))
-	a.Data("%s resolved", client.NameOf(key))
+	reportWorkload(a, key, "resolved")
 	return nil
 }
 

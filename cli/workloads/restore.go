@@ -224,6 +224,7 @@ func (p *restorePlan) record(s *client.Session, outcome workload.RestorePhase) (
 func (p *restorePlan) report(a *client.App, outcome workload.RestorePhase) {
 	if outcome == workload.RestoreUndone {
 		a.Data("%s is as it was before the restore", p.Project)
+		a.Result.Add(client.KindProject, p.Project, "aborted")
 		for _, v := range p.Volumes {
 			if v.IsNew {
 				a.Talk("colloid: volume %s may have been created, and can be incomplete: `colloid volume rm %[1]s` deletes it", v.Name)
@@ -234,10 +235,12 @@ func (p *restorePlan) report(a *client.App, outcome workload.RestorePhase) {
 
 	if p.From != "" {
 		a.Data("%s created with the data of %s", p.Project, p.From)
+		a.Result.Add(client.KindProject, p.Project, "created")
 		return
 	}
 
 	a.Data("%s restored", p.Project)
+	a.Result.Add(client.KindProject, p.Project, "restored")
 	if p.Saved.Release != 0 && slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return !v.IsNew }) {
 		a.Talk("colloid: to undo, run `colloid rollback %s %d --with-data`", p.Project, p.Saved.Release)
 	}

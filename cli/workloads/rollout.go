@@ -60,7 +60,7 @@ the rollout fails or all replicas have completed or been ready for min_ready.`,
 		},
 	}
 
-	format.Register(command)
+	format.Register(command, api.WorkloadStatus{})
 	command.Flags().BoolVar(&wait, "wait", false, "wait until the update is complete or has failed")
 	command.Flags().BoolVarP(&wait, "watch", "w", false, "kubectl's name for --wait")
 	command.Flag("watch").Hidden = true

@@ -174,7 +174,7 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 
 		steps, kept = e.steps, e.kept
 		for _, key := range kept {
-			a.Data("%s %s", client.NameOf(key), unchanged)
+			reportWorkload(a, key, unchanged)
 		}
 		warnOfUnfinishedUpdates(a, e.status, steps)
 

@@ -61,7 +61,7 @@ packets for each address.`,
 	}
 
 	command.Flags().BoolVar(&cells, "cells", false, "show the traffic to the backends on each cell")
-	format.Register(command)
+	format.Register(command, vipsDocument{})
 	return command
 }
 

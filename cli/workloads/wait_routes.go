@@ -143,14 +143,21 @@ func lacksDNS(route api.Route, edges []api.Edge) bool {
 
 // reportRoutes prints the URLs of the workloads. Its error lists the DNS records that are missing.
 func reportRoutes(a *client.App, status *api.Status, keys []string) error {
+	// The edges know better than the specs from which declaredURLs took these.
+	a.Result.Routes = slices.DeleteFunc(a.Result.Routes, func(r client.RouteURL) bool {
+		return slices.ContainsFunc(keys, func(key string) bool { return client.NameOf(key) == r.Workload })
+	})
+
 	var records []string
 	for _, key := range keys {
 		for _, route := range routesOf(status, client.FindWorkload(status, key)) {
 			edges := edgesOf(status, route)
-			if lacksDNS(route, edges) {
-				records = append(records, recordsOf(status, route.Host, edges)...)
+			found := client.RouteURL{Workload: client.NameOf(key), URL: urlOf(route, edges), IsServing: !lacksDNS(route, edges)}
+			a.Result.Routes = append(a.Result.Routes, found)
+			if found.IsServing {
+				a.Data("%s serves %s", found.Workload, found.URL)
 			} else {
-				a.Data("%s serves %s", client.NameOf(key), urlOf(route, edges[0]))
+				records = append(records, recordsOf(status, route.Host, edges)...)
 			}
 		}
 	}
@@ -166,13 +173,35 @@ func reportRoutes(a *client.App, status *api.Status, keys []string) error {
 	return &exit.Error{Code: exit.NeedsDNS, Lines: lines}
 }
 
-func urlOf(route api.Route, edge api.Edge) string {
+// declaredURLs returns the URLs that the steps ask for. Nothing has shown yet that they work.
+func declaredURLs(status *api.Status, steps []step) (urls []client.RouteURL) {
+	for _, st := range steps {
+		for _, ingress := range st.spec.Ingress {
+			route := api.Route{Host: ingress.Host, Path: ingress.Path, TLS: ingress.TLS.String()}
+
+			var edges []api.Edge
+			if status.Ingress != nil {
+				edges = edgesOf(status, route)
+			}
+			urls = append(urls, client.RouteURL{Workload: client.NameOf(st.key), URL: urlOf(route, edges)})
+		}
+	}
+
+	return urls
+}
+
+// urlOf returns the URL of a route at the first of its edges. Without any, it assumes the usual port.
+func urlOf(route api.Route, edges []api.Edge) string {
 	scheme, usualPort := "http", uint16(80)
 	if hasTLS(route) {
 		scheme, usualPort = "https", 443
 	}
 
-	listener := listenersOf(edge, route)[0]
+	if len(edges) == 0 {
+		return scheme + "://" + route.Host + route.Path
+	}
+
+	listener := listenersOf(edges[0], route)[0]
 	port := listener[max(0, strings.LastIndexByte(listener, ':')):]
 	if port == fmt.Sprint(":", usualPort) {
 		port = ""

@@ -76,6 +76,7 @@ numbers. The function is stopped after --timeout.`,
 		"how long the function may run")
 	flags.Uint64Var(&c.clock, "clock", 0, "logical clock value for a deterministic module (0 uses the next value)")
 	flags.StringVarP(&c.format, "output", "o", wasmRaw, "output format: raw, hex or json")
+	client.DeclareJSON(command, wasmOutcome{})
 	flags.BoolVar(&c.standard, "stdin", false, "pass standard input as the last argument")
 	flags.SetInterspersed(false) // everything after NAME is passed to the function
 

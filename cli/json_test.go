@@ -1,0 +1,130 @@
+package cli
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/invopop/jsonschema"
+	validator "github.com/santhosh-tekuri/jsonschema/v6"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+)
+
+// newOutputCheck returns a function that validates the output of a command line. Unlike the published schema, it rejects
+// fields that are not described.
+func newOutputCheck(t *testing.T) func(line string, r result) {
+	root := Commands()
+	described := describeJSON(t, root)
+	for _, s := range described.definitions {
+		if s.Properties != nil {
+			s.AdditionalProperties = jsonschema.FalseSchema
+		}
+	}
+
+	const location = "file:///cli.schema.json"
+	compiler := validator.NewCompiler()
+	schema, err := validator.UnmarshalJSON(strings.NewReader(described.schemaText(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := compiler.AddResource(location, schema); err != nil {
+		t.Fatal(err)
+	}
+
+	return func(line string, r result) {
+		t.Helper()
+		command, _, err := root.Find(strings.Fields(line))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		compiled, err := compiler.Compile(location + definitionPrefix + definitionOf(command))
+		if err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+
+		printed, err := validator.UnmarshalJSON(strings.NewReader(r.output))
+		if err == nil {
+			err = compiled.Validate(printed)
+		}
+		if err != nil {
+			t.Errorf("%s: %v\noutput %q, errors %q", line, err, r.output, r.errors)
+		}
+	}
+}
+
+func TestJSONIsDeclaredByEveryCommand(t *testing.T) {
+	var without []string
+	for _, command := range below(Commands()) {
+		if !command.HasSubCommands() && client.DeclaredJSON(command) == nil {
+			without = append(without, command.CommandPath())
+		}
+	}
+
+	slices.Sort(without)
+	if want := slices.Sorted(slices.Values(streamingCommands)); !slices.Equal(without, want) {
+		t.Errorf("these commands declare no JSON: %q\nwant only %q", without, want)
+	}
+}
+
+func TestJSONMatchesTheSchema(t *testing.T) {
+	check := newOutputCheck(t)
+	d := newFake(t)
+	d.status = sampleStatus(d)
+	variables := map[string]string{"HOME": t.TempDir()}
+
+	for _, line := range []string{
+		"trust operator keygen", "trust operator show", "version", "contexts", "status", "status api", "ps", "events",
+		"explain spread.api", "get web", "releases status spread.api", "cell", "cells ls", "cells label " + ownActor, "volume", "volumes list",
+		"volumes df", "images ls", "network check", "network ingress", "network vips", "cluster token", "cluster token --generate",
+		"cluster token create", "cluster token ls", "diff -f -", "apply -f - --dry-run",
+
+		"apply -f - --force", "releases web", "scale web=3", "stop web", "start web", "restart web", "delete web", "delete missing",
+		"cells label " + ownActor + " zone=a", "cells uncordon " + ownActor, "cluster lock", "cluster token rotate",
+	} {
+		check(line, d.runWith(web2, variables, strings.Fields(line+" -o json")...))
+	}
+}
+
+func resultOf(t *testing.T, r result) (printed client.Result) {
+	t.Helper()
+	if err := json.Unmarshal([]byte(r.output), &printed); err != nil || printed.ExitStatus != r.exit {
+		t.Fatalf("exit %d, output %q, errors %q: %v", r.exit, r.output, r.errors, err)
+	}
+	return printed
+}
+
+func TestJSONOfApplyHasTheReleaseAndItsURLs(t *testing.T) {
+	const text = "spread web {\n  image example.org/web:1\n  ingress shop.example.com port=80\n}\n"
+	d := newFake(t)
+	d.status.Ingress = &api.Ingress{Edges: []api.Edge{{Cell: ownActor, Up: true, HTTPS: []string{":8443"}}}}
+	wantRoutes := []client.RouteURL{{Workload: "web", URL: "https://shop.example.com:8443"}}
+
+	for _, want := range []string{"created", "unchanged"} {
+		got := resultOf(t, d.run(text, "apply", "-f", "-", "-o", "json"))
+		if !slices.Equal(got.Objects, []client.Object{{Kind: client.KindWorkload, Name: "web", Result: want}}) {
+			t.Fatalf("want web %s, got %+v", want, got)
+		}
+
+		release := client.ProjectRelease{Project: "web", Number: 1, ID: d.releases[0].ID, IsNew: want == "created"}
+		if !slices.Equal(got.Releases, []client.ProjectRelease{release}) || !slices.Equal(got.Routes, wantRoutes) {
+			t.Errorf("want %+v and %+v, got %+v", release, wantRoutes, got)
+		}
+
+		d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Replicas: 1}} // as a cell would now report
+	}
+}
+
+func TestJSONOfAFailureClaimsNoChange(t *testing.T) {
+	d := newFake(t)
+	d.refuse[api.CodeSet] = refusal{api.ErrorInvalid, "no room"}
+
+	got := resultOf(t, d.run(web2, "apply", "-f", "-", "-o", "json"))
+	if got.ExitStatus == exit.OK || !strings.Contains(got.Error, "no room") || len(got.Objects)+len(got.Releases) > 0 {
+		t.Errorf("got %+v", got)
+	}
+}
