@@ -183,7 +183,7 @@ func (o Operator) mayName(spec *workload.Spec) error {
 // mayExpose checks the hosts, ports and addresses that a deploy key's spec claims. The roster lists them.
 func (o Operator) mayExpose(spec *workload.Spec) error {
 	for _, route := range spec.Ingress {
-		if !slices.Contains(o.Hosts, route.Host) {
+		if !o.mayRoute(route.Host) {
 			return fmt.Errorf("operator %s may not route the host %s: allow it with `colloid trust add --host`", o.Name, route.Host)
 		}
 	}
@@ -209,6 +209,12 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 	}
 
 	return nil
+}
+
+// mayRoute reports whether the roster lists a host, or the wildcard that matches it. As in a route, that stands for one label.
+func (o Operator) mayRoute(host string) bool {
+	_, domain, _ := strings.Cut(host, ".")
+	return slices.Contains(o.Hosts, host) || slices.Contains(o.Hosts, "*."+domain)
 }
 
 // Grants lists the hosts, ports and addresses that a deploy key may claim, and the projects that it may copy.
