@@ -135,7 +135,7 @@ func TestInstallRefuses(t *testing.T) {
 	}
 }
 
-// verifyByHand holds the commands of docs/guides/install.md.
+// verifyByHand holds the commands of docs/guides/setup.md.
 const verifyByHand = `
 echo "colloid $(cat release.pub)" >signers
 cd dist

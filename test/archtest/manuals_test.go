@@ -298,18 +298,19 @@ func anchorOf(heading string) string {
 }
 
 var (
-	requirementID = regexp.MustCompile(`\b([DF]|[A-Z]+-)[0-9]{1,3}\b`)
-	coversLine    = regexp.MustCompile(`(?m)^// Covers: .*`)
-	testName      = regexp.MustCompile(`\b(?:Test|Fuzz|Benchmark)[A-Z][A-Za-z0-9_]*\b`)
+	invariantID = regexp.MustCompile(`\b[A-Z]+-[0-9]{1,3}\b`)
+	coversLine  = regexp.MustCompile(`(?m)^// Covers: .*`)
+	testName    = regexp.MustCompile(`\b(?:Test|Fuzz|Benchmark)[A-Z][A-Za-z0-9_]*\b`)
 )
 
-func TestCitedRequirementsAreDocumented(t *testing.T) {
-	requirements := readText(t, "docs/requirements.md")
+// test/invariants checks the numbered requirements against its own list.
+func TestCitedInvariantsAreDocumented(t *testing.T) {
+	invariants := readText(t, "docs/design/invariants.md")
 	for _, f := range loadTree(t) {
 		cited := strings.Join(coversLine.FindAllString(readText(t, f.path), -1), " ")
-		for _, id := range requirementID.FindAllString(cited, -1) {
-			if !strings.Contains(requirements, "\n| "+id+" |") {
-				t.Errorf("%s cites %s, which docs/requirements.md does not list", f.path, id)
+		for _, id := range invariantID.FindAllString(cited, -1) {
+			if !strings.Contains(invariants, "\n| "+id+" |") {
+				t.Errorf("%s cites %s, which docs/design/invariants.md does not list", f.path, id)
 			}
 		}
 	}

@@ -26,7 +26,7 @@ import (
 	"colloid.net/test/e2e/debimage"
 )
 
-// TestStack follows docs/tutorial.md, on hosts with firewalls.
+// TestStack deploys, updates and breaks examples/stack, on hosts with firewalls.
 func TestStack(t *testing.T) {
 	testenv.Soak(t)
 	if !inPrivateMounts(t) {

@@ -40,7 +40,7 @@ type entry struct {
 	reason string // why it is not implemented yet
 }
 
-var idForm = regexp.MustCompile(`^((SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT)-[0-9]+|F[0-9]+)$`)
+var idForm = regexp.MustCompile(`^((SAFE|AVAIL|CONV|EXEC|STREAM|RES|BOOT)-[0-9]+|[DF][0-9]+)$`)
 
 func parse(text string) ([]entry, error) {
 	var entries []entry
@@ -77,8 +77,8 @@ func parse(text string) ([]entry, error) {
 func ids(form *regexp.Regexp, text string) []string {
 	var list []string
 	for _, m := range form.FindAllStringSubmatch(text, -1) {
-		if m[1] == "F" {
-			list = append(list, "F"+m[2])
+		if m[1] == "D" || m[1] == "F" {
+			list = append(list, m[1]+m[2])
 		} else {
 			list = append(list, m[1]+"-"+m[2])
 		}
