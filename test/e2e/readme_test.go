@@ -1,16 +1,14 @@
 package e2e
 
 import (
-	"context"
-	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
 	"colloid.net/internal/testenv"
-	"colloid.net/test/cluster"
 	"colloid.net/test/e2e/debimage"
 )
 
@@ -64,31 +62,30 @@ func TestProcessGuideWorks(t *testing.T) {
 	runSession(f, session, func() { f.answers(f.Cells[0], 2) })
 }
 
-// Images of Debian's nginx and Redis replace the public ones.
+// nginx stands in for Gitea, which TestApplicationsUnderFaults runs. There is no CA, so the route uses plain HTTP.
 func TestReadmeExampleWorks(t *testing.T) {
 	testenv.Full(t)
-	t.Parallel()
-	n := startNetworked(t, cluster.Options{Cells: 3, Named: true}, nil)
-	n.registry.Push(t, "nginx:1.27", debimage.Nginx(t, "server { listen 80; return 200 hello; }"))
-	n.registry.Push(t, "redis:7", debimage.Redis(t))
-	file := n.file(strings.ReplaceAll(documentedBlock(t, "../../README.md", "spread web"), "docker.io/library/", n.in("")))
-	session := strings.ReplaceAll(documentedBlock(t, "../../README.md", "$ colloid apply"), "site.colloid", file)
+	if !inPrivateMounts(t) {
+		return
+	}
 
-	runSession(n.fixture, session, func() {
-		n.answersOf(web, 2)
-		n.run(n.Cells[0], 0, "releases", "status", "db", "--wait")
-		n.run(n.Cells[0], 0, "volume", "snapshot", "db")
-	})
-}
+	s := startJournalSite(t)
+	s.registry.Push(t, "gitea:1.22", debimage.Nginx(t, "server { listen 3000; return 200 hello; }"))
 
-// answersOf waits for the given number of replicas to respond on their published ports and returns the responses.
-func (c *containers) answersOf(key string, replicas int) (answers []string) {
-	c.t.Helper()
-	c.waitLong(fmt.Sprintf("%d answers of %s", replicas, key), func(ctx context.Context) (err error) {
-		if answers, err = c.Ask(ctx, c.Cells[1], key); err == nil && len(answers) != replicas {
-			err = fmt.Errorf("%d answer: %q", len(answers), answers)
-		}
-		return err
-	})
-	return answers
+	local := strings.NewReplacer("docker.io/gitea/", s.in(""), "port=3000", "port=3000 tls=none")
+	project := local.Replace(documentedBlock(t, "../../README.md", "name: git"))
+	file := filepath.Join(t.TempDir(), "compose.yaml")
+	s.check(os.WriteFile(file, []byte(project), 0o600))
+
+	s.run(s.Cells[0], 0, "apply", "-f", file, "--wait")
+	if volumes := s.run(s.Cells[0], 0, "volumes"); !strings.Contains(volumes, " sync ") {
+		t.Errorf("the volume is not synchronous:\n%s", volumes)
+	}
+
+	for _, edge := range s.Cells {
+		s.eventually("the page", func() error {
+			_, err := fetchPage(s.edgeClient(edge.Address.String(), nil), "http://git.example.com/")
+			return err
+		})
+	}
 }
