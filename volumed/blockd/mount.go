@@ -27,10 +27,19 @@ const (
 
 // mountHistory is what a volume remembers between mounts.
 type mountHistory struct {
-	requested   time.Time // when mountd was last asked for a holder
-	transferred time.Time
-	problem     error
-	successor   uint64 // the replica that takes over when blockd exits; set if mountd has released the last mount
+	requested time.Time // when mountd was last asked for a holder
+	problem   error
+	successor uint64 // the replica that takes over when blockd exits; set if mountd has released the last mount
+
+	// When, and in which term, this replica last tried to hand over.
+	transferred  time.Time
+	transferTerm uint64
+}
+
+// mayStillTransfer reports whether a handover could yet depose the leader of a term. Its successor stands for the next
+// term without regard to the lease, so it can win only against the term in which the handover was tried.
+func (h *mountHistory) mayStillTransfer(term uint64) bool {
+	return term == h.transferTerm && time.Since(h.transferred) < transferQuiet
 }
 
 // mount serves the FUSE connection of one holder. It implements fuse.Device. The volume's mutex guards its fields.
@@ -221,7 +230,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 		}
 
 		v.grow(status.State.Size, nil)
-		if status.State.Size > 0 {
+		if status.State.Size > 0 && !v.mounts.mayStillTransfer(status.Term) {
 			v.requestHolder()
 		}
 		return
@@ -282,7 +291,7 @@ func signalAfterCommit(wake chan struct{}) {
 
 func (v *volume) requestHolder() {
 	h := &v.mounts
-	if time.Since(h.requested) < holderInterval || time.Since(h.transferred) < transferQuiet {
+	if time.Since(h.requested) < holderInterval {
 		return
 	}
 

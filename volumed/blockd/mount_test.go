@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/blockpb"
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
@@ -175,4 +176,19 @@ func TestAServerThatIsLastInItsMountNamespaceCanBeKilled(t *testing.T) {
 		t.Error("the process exited only after its connection was aborted")
 	}
 	mustSucceed(t, err)
+}
+
+func TestOnlyAnUnfinishedHandoverDelaysAMount(t *testing.T) {
+	const triedIn = 7
+	for term, mayMount := range map[uint64]bool{triedIn: false, triedIn + 2: true} {
+		v := &volume{daemon: &Daemon{}}
+		v.room.isKnown = true
+		v.mounts = mountHistory{transferred: time.Now(), transferTerm: triedIn}
+
+		status := &replica.Status{Leading: true, Term: term, State: store.State{Formatted: true, Size: 1 << 30}}
+		v.driveMount(&blockpb.Desired{Mount: true}, status)
+		if asked := !v.mounts.requested.IsZero(); asked != mayMount {
+			t.Errorf("the leader of term %d asks for a holder after a handover in term %d: %t, want %t", term, triedIn, asked, mayMount)
+		}
+	}
 }

@@ -461,6 +461,7 @@ func (v *volume) tick(want *blockpb.Desired) {
 	if to := want.GetTransfer(); to != 0 && v.mount == nil {
 		v.replica.Transfer(to)
 		v.mounts.transferred = time.Now()
+		v.mounts.transferTerm = v.replica.Status().Term
 	}
 }
 
