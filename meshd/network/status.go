@@ -134,6 +134,10 @@ func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus,
 
 // unreachableAlarms reports the instances that have ports, but run on a cell that lacks the network which others have.
 func unreachableAlarms(cell controller.Host, workloads Workloads, page []api.WorkloadStatus, raise func(api.Alarm)) {
+	if len(page) == 0 {
+		return
+	}
+
 	// A cell without bpfd keeps no claims or endpoints of its own, so this reads the store.
 	outside := map[wire.CellID]string{}
 	hasNetwork := false
