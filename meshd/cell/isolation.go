@@ -1,6 +1,7 @@
 package cell
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 // on the cells that it can reach (AVAIL-1).
 type isolationState struct {
 	since      clock.Instant // 0 = most members are reachable
+	doubted    clock.Instant // the first probe that counts as evidence of it
 	until      clock.Instant // end of the hold
 	alone      bool          // the hold has expired; placement excludes unreachable cells
 	checked    clock.Instant
@@ -45,7 +47,7 @@ const silentMin = 5
 // of those probed since the first failure are unresponsive. Large clusters need the second test, because a cell probes
 // one peer per second and must decide within five seconds. It is also true whenever the detector reports isolation.
 func (c *Cell) minority() bool {
-	since := c.detector.Doubted()
+	since := c.doubtedSince()
 	// No suspicion is open, so there are no probes to count.
 	if since == 0 {
 		return c.detector.Isolated(c.now)
@@ -77,6 +79,13 @@ func (c *Cell) minority() bool {
 	return mostMembersLost || mostProbesFailed || c.detector.Isolated(c.now)
 }
 
+// doubtedSince returns the time from which probes count for or against isolation, or 0. Once the cell is isolated, that
+// time stays. The detector drops a suspicion that it may not publish, and the isolation must not end with it although no
+// peer has answered.
+func (c *Cell) doubtedSince() clock.Instant {
+	return cmp.Or(c.isolation.doubted, c.detector.Doubted())
+}
+
 // unreached reports whether m is currently unreachable from this cell.
 func (c *Cell) unreached(m *member) bool {
 	if c.detector.Suspected(m.ID) || !m.InService() {
@@ -84,7 +93,7 @@ func (c *Cell) unreached(m *member) bool {
 	}
 
 	// An isolated cell has not had time to suspect every peer, so an overdue response counts too.
-	since := c.detector.Doubted()
+	since := c.doubtedSince()
 	if c.isolation.since == 0 || since == 0 {
 		return false
 	}
@@ -125,6 +134,7 @@ func (s *isolationState) muted(c *Cell) bool {
 
 func (s *isolationState) begin(c *Cell) {
 	s.since, s.alone = c.now, false
+	s.doubted = c.detector.Doubted()
 	s.until = c.now.Add(c.timing.IsolationHold)
 	c.log(LevelWarning, "isolated: more than half of the cells do not answer")
 	c.controllers.clusterChanged()
