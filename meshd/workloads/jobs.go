@@ -90,13 +90,15 @@ func (j *jobs) progressOf(view *workloadView) job.Progress {
 	completion := job.Completion(&view.plan)
 	good, hasGood := j.views.rollout(view).revisions[schema.RolloutGood]
 	isEmpty := view.spec != nil && view.spec.Replicas == 0
+	// Its dependants wait for what it depends on, as they would if it ran. A restore empties the job between a service and its database.
+	isPassedOver := isEmpty && view.spec.StoppedReplicas == 0 && !view.spec.IsBeingRestored() && j.blocker(view) == nil
 	cannotRun := view.invalid != "" || view.rolloutFailure != nil || view.plan.Unplaced > 0
 
 	p := job.Progress{
 		Reached:       completion,
 		HasPassed:     view.isJob() || completion.Has(workload.ConditionCompleted) || (hasGood && good.digest == view.digest),
 		HasFailed:     isEmpty || cannotRun || completion != 0,
-		HasNoReplicas: isEmpty && view.spec.StoppedReplicas == 0,
+		HasNoReplicas: isPassedOver,
 	}
 
 	for cell, instance := range view.instances() {

@@ -38,6 +38,20 @@ func TestDependencies_UpdateWaitsUntilTheOneAppliedWithItHasPassed(t *testing.T)
 	}
 }
 
+// A restore does not run the migration again, but the application still needs its database.
+func TestDependencies_AnEmptyOnePassesItsOwnOn(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	s.release("spread.db", imageHangs, 0)
+	s.release("spread.migrate", "/bin/a", 0, dependingOn(workload.Dependency{Name: "db", Condition: workload.ConditionHealthy}),
+		func(w *workload.Spec) { w.Replicas = 0 })
+	s.release("spread.app", "/bin/a", 10*time.Second, dependingOn(workload.Dependency{Name: "migrate", Condition: workload.ConditionCompleted}))
+	s.expectState("spread.app", "waiting")
+
+	s.release("spread.db", "/bin/a", time.Minute)
+	s.expectImages("spread.app", "/bin/a")
+}
+
 func TestDependencies_OptionalOrEmptyOnesDoNotBlockForEver(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -59,7 +59,7 @@ type Progress struct {
 
 	HasPassed     bool // that revision is good, or has no probation
 	HasFailed     bool // it is stopped, unhealthy, late, crashing or without a cell, or it has exited
-	HasNoReplicas bool // and is not merely stopped
+	HasNoReplicas bool // and is not merely stopped, and its own dependencies are met
 }
 
 // Meets reports whether the workload satisfies a dependency on it. isUpdate is set if the dependant would replace a
