@@ -66,6 +66,33 @@ func TestAConfinedStreamReachesOnlyItsVolumes(t *testing.T) {
 	}
 }
 
+func TestAHoldPermitsOneSnapshot(t *testing.T) {
+	named, other := []byte{1}, []byte{2}
+	scope := &volumepb.Scope{Group: "db-0", Source: "prod-0", Snapshot: named, Project: "staging"}
+	held := &volumepb.Connect{Scope: scope, Restricted: true}
+
+	for number := range volumepb.Operation_name {
+		for q, isNamed := range map[*volumepb.Request]bool{
+			{Snapshot: named, Project: "staging"}:                                           true,
+			{Snapshot: other, Project: "staging"}:                                           false,
+			{Content: named, Project: "staging"}:                                            false,
+			{Snapshot: named, Project: "other"}:                                             false,
+			{Snapshot: named, Project: "staging", Directories: []string{"staging-uploads"}}: false,
+		} {
+			q.Operation = volumepb.Operation(number)
+			q.Group = scope.Group
+			q.Source = scope.Source
+
+			isStep := slices.Contains([]volumepb.Operation{
+				volumepb.Operation_OPERATION_HISTORY, volumepb.Operation_OPERATION_PREPARE, volumepb.Operation_OPERATION_RESTORE,
+			}, q.Operation)
+			if err := checkAccess(held, q); (err == nil) != (isNamed && isStep) {
+				t.Errorf("%v: %v", q, err)
+			}
+		}
+	}
+}
+
 func TestAnImportRenamesOrRefusesForeignDirectories(t *testing.T) {
 	tree := t.TempDir()
 	if err := os.Mkdir(tree+"/prod-data", 0o755); err != nil {

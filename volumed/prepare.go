@@ -42,12 +42,8 @@ func (d *Daemon) prepare(ctx context.Context, r *replica.Replica, q *volumepb.Re
 
 	result.Found = true
 	r.Bookmarks.Set(replica.BookmarkSource, source)
-	prepared, err := arrangeSnapshot(ctx, r.Store, source, q)
-	if err == nil {
-		r.Bookmarks.Set(replica.BookmarkPrepared, prepared)
-	}
-	if err == nil && !q.SkipChecks {
-		err = check(ctx, prepared)
+	if !q.SkipChecks {
+		err = check(ctx, source)
 	}
 
 	if errors.Is(err, cas.ErrMissing) {
@@ -57,7 +53,7 @@ func (d *Daemon) prepare(ctx context.Context, r *replica.Replica, q *volumepb.Re
 		r.Bookmarks.DropPrepared()
 	}
 
-	result.Result = prepared.Summary()
+	result.Result = source.Summary()
 	return err
 }
 
@@ -87,9 +83,13 @@ func (d *Daemon) fetchSource(ctx context.Context, r *replica.Replica, q *volumep
 	return s, err
 }
 
-// arrangeSnapshot gives a snapshot the directories that a request asks for.
-func arrangeSnapshot(ctx context.Context, store *cas.Store, s *snapshot.Snapshot, q *volumepb.Request) (*snapshot.Snapshot, error) {
-	present, err := s.Volumes(store)
+// arrangeSnapshot gives a snapshot the directories that a request of OPERATION_RESTORE asks for.
+func arrangeSnapshot(ctx context.Context, r *replica.Replica, s *snapshot.Snapshot, q *volumepb.Request) (*snapshot.Snapshot, error) {
+	if q.Project == "" && len(q.Directories) == 0 {
+		return s, nil
+	}
+
+	present, err := s.Volumes(r.Store)
 	if err != nil {
 		return nil, err
 	}
@@ -98,10 +98,24 @@ func arrangeSnapshot(ctx context.Context, store *cas.Store, s *snapshot.Snapshot
 	if err != nil {
 		return nil, err
 	}
+
+	// What a copy lacks may still be filled from a local directory. If it lacks all, its workloads would start without the data.
+	if q.Project != "" {
+		if len(present) > 0 && len(lacking) == len(sortedSet(q.Directories)) {
+			return nil, fmt.Errorf("the original has the volumes %.200s, and none corresponds to one of the copy's, %.200s",
+				strings.Join(present, ", "), strings.Join(lacking, ", "))
+		}
+		lacking = nil
+	}
 	if len(renamed)+len(lacking) == 0 {
 		return s, nil
 	}
-	return s.Rearrange(ctx, store, renamed, lacking)
+
+	arranged, err := s.Rearrange(ctx, r.Store, renamed, lacking)
+	if err == nil {
+		r.Bookmarks.Set(replica.BookmarkPrepared, arranged)
+	}
+	return arranged, err
 }
 
 // arrangeImport gives the directories of an unpacked archive the names of a project's volumes. It fails if one is left without

@@ -66,15 +66,20 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 	}
 	defer release()
 
+	if err := h.verify(ctx, s, want); err != nil {
+		return fmt.Errorf("nothing was changed: read the snapshot: %w", err)
+	}
+	s, err = arrangeSnapshot(ctx, h.replica, s, q)
+	if err != nil {
+		return err
+	}
+
 	r := &replacement{history: h, want: want, source: s}
 	r.write = func(tree string) error { return h.unpack(ctx, s, tree, want) }
 	if !q.NoUndo {
 		r.undoReason = volumepb.ReasonBeforeRestore
 	}
 
-	if err := h.verify(ctx, s, want); err != nil {
-		return fmt.Errorf("nothing was changed: read the snapshot: %w", err)
-	}
 	r.bytes, r.inodes, err = s.Footprint(h.replica.Store)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package volumed
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -123,9 +124,17 @@ func isByOperator(q *volumepb.Request) bool {
 	return q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT && !slices.Contains(routine, q.Operation)
 }
 
+// isRestricted reports whether a stream may not overwrite a volume with the snapshot of a request.
+func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
+	permitted := access.Scope.GetSnapshot()
+	namesPermitted := len(permitted) > 0 && bytes.Equal(q.Snapshot, permitted)
+	isUnaltered := q.Project == access.Scope.GetProject() && slices.Equal(q.Directories, access.Scope.GetDirectories())
+	return access.Restricted && (!namesPermitted || !isUnaltered)
+}
+
 // checkAccess returns the reason why a stream may not make a request.
 func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
-	if access.Restricted && (slices.Contains(destructive, q.Operation) || q.Source != "") {
+	if isRestricted(access, q) && (slices.Contains(destructive, q.Operation) || q.Source != "") {
 		return errors.New("overwriting a volume needs an admin's signature")
 	}
 
@@ -213,7 +222,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 			err = nil
 		}
 
-		reply.Restricted = access.Restricted
+		reply.Restricted = isRestricted(access, q)
 		reply.Done = true
 		reply.Error = describe(err)
 		reply.Temporary = errors.Is(err, errNotOwner)
@@ -337,7 +346,13 @@ func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
 
 	if err == nil {
 		defer w.replica.Hold(s)()
-		err = w.withRepair(ctx, func() error { return w.stage(ctx, s) })
+		err = w.withRepair(ctx, func() error {
+			arranged, err := arrangeSnapshot(ctx, w.replica, s, q)
+			if err != nil {
+				return err
+			}
+			return w.stage(ctx, arranged)
+		})
 	}
 	if err != nil {
 		return err

@@ -51,7 +51,7 @@ type Target struct {
 	Name string
 	// Directories are the volumes in it that the workloads mount. Those that a source lacks are created empty.
 	Directories []string
-	// Project is set for a copy. The directories of the source's project are then renamed to those of this one.
+	// Project is set for a copy. The directories of the source's project are then renamed to Directories, and none is created.
 	Project string
 	// KeepsUndo makes Restore save the present data itself, and print the result and how to undo it.
 	KeepsUndo bool
@@ -144,7 +144,11 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 			return err
 		}
 
-		if err := c.permit(); err != nil {
+		request = t.request()
+		request.Operation = volumepb.Operation_OPERATION_RESTORE
+		request.Snapshot = prepared.GetId()
+		request.NoUndo = !t.KeepsUndo
+		if err := c.permit(request); err != nil {
 			return err
 		}
 		if t.Check != nil {
@@ -153,8 +157,7 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 			}
 		}
 
-		reply, err := c.call(c.Owner, "restoring "+c.Name, &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
-			Snapshot: prepared.GetId(), NoUndo: !t.KeepsUndo})
+		reply, err := c.call(c.Owner, "restoring "+c.Name, request)
 		switch {
 		case err != nil:
 			return err
@@ -171,12 +174,16 @@ func (t Target) request() *volumepb.Request {
 	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project}
 }
 
-// permit waits until the owner lets the client's streams overwrite the volume. A hold of its workloads is enough for that, so
-// an operator who may not sign a permission fails only if no hold arrives.
-func (c *volumeClient) permit() error {
+// permit waits until the owner would accept a request that overwrites the volume. A hold that names the request's snapshot
+// is enough for that, so an operator who may not sign a permission fails only if no such hold arrives.
+func (c *volumeClient) permit(request *volumepb.Request) error {
+	trial := proto.CloneOf(request)
+	trial.Operation = volumepb.Operation_OPERATION_HISTORY
+	trial.Source = ""
+
 	var signErr error
 	for began, isFirst := time.Now(), true; c.ctx.Err() == nil; isFirst = false {
-		reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		reply, err := c.call(c.Owner, "", trial)
 		if err != nil || !reply.Restricted {
 			return err
 		}
@@ -220,7 +227,7 @@ func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumep
 	request.SourceSynchronous = source.isSynchronous()
 	if from.Volume != c.Name {
 		request.Source = from.Volume
-		if err := c.permit(); err != nil {
+		if err := c.permit(request); err != nil {
 			return nil, err
 		}
 	}

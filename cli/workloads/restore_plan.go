@@ -348,7 +348,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		}
 
 		v := VolumeChange{Name: name, Source: r.state.Volumes[name].Source, IsNew: findVolume(status, name) == nil}
-		if v.Source.Backup != "" && r.plan.From == "" {
+		if v.Source.Backup != "" || r.plan.From != "" {
 			v.Directories = directories
 		}
 		if !v.IsNew && findVolume(status, name).State == api.VolumeUnavailable {

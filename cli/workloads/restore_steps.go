@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,7 +16,7 @@ import (
 //
 //  1. Choose the sources, verify them and check for room, while the project still runs. Store the plan in the cluster.
 //  2. Hold every workload of the project, in the phase RestoreReplacing, and wait until all have exited.
-//  3. Save the present data, once for each restore, and replace the data of each volume.
+//  3. Save the present data, once for each restore, and replace the data of each volume with the snapshot that its holds name.
 //  4. Write the revisions that are to run, still held, in the phase RestoreDone.
 //  5. Release them.
 //
@@ -49,7 +50,7 @@ type VolumeChange struct {
 	Source volumes.Source `json:"source"`
 	// IsNew is set if the volume does not exist yet, and so has no data to save.
 	IsNew bool `json:"new,omitempty"`
-	// Directories names the volumes that the group must have afterwards, even if the source lacks them.
+	// Directories is set for a backup and for a copy; see volumes.Target.
 	Directories []string `json:"directories,omitempty"`
 }
 
@@ -240,13 +241,20 @@ func (r *procedure) hold(_ context.Context, p *restorePlan) error {
 	return r.cluster.write(changes)
 }
 
-// volumeCreators returns versions of the workloads with new volumes that make the cluster create those volumes.
+// volumeCreators returns versions of the workloads that make the cluster create their new volumes, and that hold those which
+// no present workload uses.
 func (p *restorePlan) volumeCreators() (map[string]*workload.Spec, error) {
+	present, err := p.revisions(workload.RestoreUndone)
+	if err != nil {
+		return nil, err
+	}
+
 	specs, err := p.revisions(workload.RestoreDone)
 	for key, spec := range specs {
 		var slots uint16
 		for _, v := range p.Volumes {
-			if _, slot := workload.SplitVolumeGroup(v.Name); v.IsNew && spec.IsVolumeGroup(key, v.Name) {
+			lacksUser := v.IsNew || len(directoriesOf(present, v.Name)) == 0
+			if _, slot := workload.SplitVolumeGroup(v.Name); lacksUser && spec.IsVolumeGroup(key, v.Name) {
 				slots = max(slots, slot+1)
 			}
 		}
@@ -328,12 +336,37 @@ func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
 			v = VolumeChange{Name: v.Name, Source: saved}
 		}
 
+		if err := r.nameSource(p, v); err != nil {
+			return err
+		}
 		if err := r.cluster.replace(ctx, p, v, check); err != nil {
 			return err
 		}
 	}
 
 	return nil
+}
+
+// nameSource writes a volume's source into the holds of its workloads. A hold permits no other change of data, and it
+// permits this one only now that the present data is saved. A backup needs an admin's signature anyway.
+func (r *procedure) nameSource(p *restorePlan, v VolumeChange) error {
+	specs, err := r.checkInCharge(p)
+	if err != nil || v.Source.Snapshot == "" {
+		return err
+	}
+
+	id, _ := hex.DecodeString(v.Source.Snapshot) // an invalid one matches nothing
+	var changes []restoreWrite
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		if specs[key].IsVolumeGroup(key, v.Name) {
+			held := r.held(p, specs[key], workload.RestoreReplacing)
+			copy(held.Restore.Snapshot[:], id)
+			_, held.Restore.Slot = workload.SplitVolumeGroup(v.Name)
+			changes = append(changes, restoreWrite{key, held})
+		}
+	}
+
+	return r.cluster.write(changes)
 }
 
 func (r *procedure) writeRevisions(_ context.Context, p *restorePlan) error {

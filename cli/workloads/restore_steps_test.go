@@ -183,7 +183,7 @@ func (c *modelCluster) expect(outcome workload.RestorePhase) {
 // The first command and a second are each killed at every step. A third then finishes or goes back.
 func TestRestoreCanBeKilledAtEveryStep(t *testing.T) {
 	outcomes := []workload.RestorePhase{workload.RestoreDone, workload.RestoreUndone}
-	const stepsMax = 25
+	const stepsMax = 28
 	for i := range stepsMax * stepsMax * 4 {
 		first, second, tried, wanted := i/4%stepsMax, i/4/stepsMax, outcomes[i%2], outcomes[i/2%2]
 		c, p := newModel(t)

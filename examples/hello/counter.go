@@ -7,11 +7,24 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 )
+
+// dataDirectory returns the path of the volume "data", or else of one whose name ends in "-data", as in a project.
+func dataDirectory() string {
+	path := os.Getenv("COLLOID_VOLUME_DATA")
+	for _, variable := range os.Environ() {
+		name, value, _ := strings.Cut(variable, "=")
+		if path == "" && strings.HasPrefix(name, "COLLOID_VOLUME_") && strings.HasSuffix(name, "_DATA") {
+			path = value
+		}
+	}
+	return path
+}
 
 // count serves a counter that is stored in the volume "data", one byte for each POST.
 func count(w http.ResponseWriter, r *http.Request) {
-	file, err := os.OpenFile(filepath.Join(os.Getenv("COLLOID_VOLUME_DATA"), "count"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	file, err := os.OpenFile(filepath.Join(dataDirectory(), "count"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
@@ -32,7 +45,7 @@ func count(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, total)
 }
 
-func journalPath() string { return filepath.Join(os.Getenv("COLLOID_VOLUME_DATA"), "journal") }
+func journalPath() string { return filepath.Join(dataDirectory(), "journal") }
 
 // appendToJournal adds a line to a file in the volume "data", and answers once it is on disk.
 func appendToJournal(w http.ResponseWriter, r *http.Request) {

@@ -169,7 +169,7 @@ func (o Operator) mayName(spec *workload.Spec) error {
 	}
 
 	if from := spec.Restore.From; from != "" && !o.MayCopy(from) {
-		return fmt.Errorf("operator %s may not copy the data of %s: allow it with `colloid trust add --copy`", o.Name, from)
+		return fmt.Errorf("operator %s may not copy the data of %s: allow it with `colloid trust add --copy %[2]s`", o.Name, from)
 	}
 
 	// A module without a project can call all others that have none.

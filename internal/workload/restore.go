@@ -1,5 +1,7 @@
 package workload
 
+import "slices"
+
 // RestorePhase says what is known about the data of a workload that a restore holds.
 type RestorePhase uint8
 
@@ -25,6 +27,11 @@ type Restore struct {
 	Plan [32]byte
 	// From is the project whose data is copied, or "" if the workload's own project is restored.
 	From string
+
+	// Snapshot, unless it is zero, is the ID of the snapshot that is to replace the data of the replica in Slot. While the
+	// spec says so, anybody may have that done without an admin's signature.
+	Snapshot [32]byte
+	Slot     uint16
 }
 
 // IsBeingRestored reports whether a restore holds the workload.
@@ -56,13 +63,16 @@ func HeldBy(specs []*Spec) *Spec {
 
 func encodeRestore(w *tlvWriter, kind byte, s *Spec) {
 	if r := s.Restore; r != (Restore{}) {
-		value := append(numbers(uint32(r.Phase), r.Run), r.Plan[:]...)
-		w.put(kind, append(value, r.From...))
+		value := numbers(uint32(r.Phase), r.Run, uint32(r.Slot))
+		w.put(kind, slices.Concat(value, r.Plan[:], r.Snapshot[:], []byte(r.From)))
 	}
 }
 
 func decodeRestore(r *reader, s *Spec) {
-	s.Restore = Restore{Phase: RestorePhase(r.uvarint()), Run: uint32(r.uvarint()), Plan: [32]byte(r.take(32)), From: r.remainder()}
+	s.Restore = Restore{
+		Phase: RestorePhase(r.uvarint()), Run: uint32(r.uvarint()), Slot: uint16(r.uvarint()),
+		Plan: [32]byte(r.take(32)), Snapshot: [32]byte(r.take(32)), From: r.remainder(),
+	}
 }
 
 func (s *Spec) checkRestore(l *problems) {

@@ -47,7 +47,7 @@ const (
 
 	VolumeStreamList = "list." // it can list them and take an automatic one; it does not have the volume served
 	VolumeStreamCopy = "copy." // the same, but it has the volume served
-	// The stream can also take the snapshots of releases, and restore while the volume's workloads are held for that. A dot and
+	// The stream can also take the snapshots of releases, and restore the one that the holds of its workloads name. A dot and
 	// another volume, from which it may copy, can follow.
 	VolumeStreamOwn = "own."
 )

@@ -764,10 +764,14 @@ func (x *Connect) GetScope() *Scope {
 
 // Scope confines a stream to the snapshots of one group.
 type Scope struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Source        string                 `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`                      // another group, from which PREPARE may copy
-	ReadOnly      bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // allow only HISTORY and an automatic SNAPSHOT
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Group    string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Source   string                 `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`                      // another group, from which PREPARE may copy
+	ReadOnly bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // allow only HISTORY and an automatic SNAPSHOT
+	// Even a restricted stream may PREPARE and RESTORE this snapshot, with this project and these directories.
+	Snapshot      []byte   `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Project       string   `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
+	Directories   []string `protobuf:"bytes,6,rep,name=directories,proto3" json:"directories,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -821,6 +825,27 @@ func (x *Scope) GetReadOnly() bool {
 		return x.ReadOnly
 	}
 	return false
+}
+
+func (x *Scope) GetSnapshot() []byte {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
+}
+
+func (x *Scope) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *Scope) GetDirectories() []string {
+	if x != nil {
+		return x.Directories
+	}
+	return nil
 }
 
 // Event is a message from volumed to meshd.
@@ -2011,8 +2036,8 @@ type Request struct {
 	Depth             uint32   `protobuf:"varint,87,opt,name=depth,proto3" json:"depth,omitempty"`              // FILES: only paths of at most so many names, unless it is 0
 	Source            string   `protobuf:"bytes,88,opt,name=source,proto3" json:"source,omitempty"`             // PREPARE: the group that has the snapshot on cell, if it is another one
 	SourceSynchronous bool     `protobuf:"varint,89,opt,name=source_synchronous,json=sourceSynchronous,proto3" json:"source_synchronous,omitempty"`
-	Directories       []string `protobuf:"bytes,90,rep,name=directories,proto3" json:"directories,omitempty"`                  // IMPORT, PREPARE: the volumes that the workloads mount
-	Project           string   `protobuf:"bytes,91,opt,name=project,proto3" json:"project,omitempty"`                          // IMPORT, PREPARE: theirs, if directories of another project are to be renamed
+	Directories       []string `protobuf:"bytes,90,rep,name=directories,proto3" json:"directories,omitempty"`                  // IMPORT, RESTORE: the volumes that the workloads mount
+	Project           string   `protobuf:"bytes,91,opt,name=project,proto3" json:"project,omitempty"`                          // IMPORT, RESTORE: theirs, if directories of another project are to be renamed
 	SkipChecks        bool     `protobuf:"varint,92,opt,name=skip_checks,json=skipChecks,proto3" json:"skip_checks,omitempty"` // PREPARE: a RESTORE follows at once, which makes them itself
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -2241,7 +2266,7 @@ type Reply struct {
 	Total      uint64                 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	Snapshots  []*Summary             `protobuf:"bytes,6,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	Notes      []*Note                `protobuf:"bytes,7,rep,name=notes,proto3" json:"notes,omitempty"`
-	Restricted bool                   `protobuf:"varint,20,opt,name=restricted,proto3" json:"restricted,omitempty"`                                                                    // see Connect
+	Restricted bool                   `protobuf:"varint,20,opt,name=restricted,proto3" json:"restricted,omitempty"`                                                                    // the stream may not restore the snapshot in the request; see Connect
 	Volumes    map[string][]byte      `protobuf:"bytes,41,rep,name=volumes,proto3" json:"volumes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // LIST: by name, the fingerprint with which each was filled, if it was
 	// HISTORY: the first 8 bytes of the IDs of the snapshots that an operator has deleted, and of those for which the cell
 	// has no room.
@@ -2713,11 +2738,14 @@ const file_volume_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18\x03 \x01(\bR\n" +
 	"restricted\x12+\n" +
-	"\x05scope\x18\x04 \x01(\v2\x15.colloid.volume.ScopeR\x05scope\"R\n" +
+	"\x05scope\x18\x04 \x01(\v2\x15.colloid.volume.ScopeR\x05scope\"\xaa\x01\n" +
 	"\x05Scope\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\xf8\x01\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1a\n" +
+	"\bsnapshot\x18\x04 \x01(\fR\bsnapshot\x12\x18\n" +
+	"\aproject\x18\x05 \x01(\tR\aproject\x12 \n" +
+	"\vdirectories\x18\x06 \x03(\tR\vdirectories\"\xf8\x01\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x04host\x18\x02 \x01(\v2\x14.colloid.volume.HostH\x00R\x04host\x120\n" +

@@ -13,7 +13,8 @@ import (
 
 func (d *Daemon) bindVolumes() {
 	d.volumes = volumeclient.Client{Link: d.link(snapshot.HelperName), Controller: d.assembly.SnapshotVolumes, Streams: d.cell.Streams,
-		Authority: d.cell.Authority(), SyncVolumes: d.assembly.SyncVolumes}
+		Authority: d.cell.Authority(), SyncVolumes: d.assembly.SyncVolumes, Workloads: d.assembly.Orchestrator}
+	d.assembly.Orchestrator.WatchSpecs(d.volumes.SpecChanged)
 	helperlink.Bind(d.volumes.Link, "volumes", &d.volumes)
 	d.Serve(wire.StreamVolume, d.volumes.Accept)
 	d.blockd = blockclient.Client{Link: d.link(synchronous.HelperName), Controller: d.assembly.SyncVolumes}

@@ -131,5 +131,45 @@ func (r *reporter) restoreAlarm(view *workloadView, add func(api.Alarm)) {
 	}
 }
 
+// RestorePermit is the one replacement of a volume's data that its signed specs ask for.
+type RestorePermit struct {
+	Snapshot [32]byte
+	Run      uint32 // see workload.Restore
+
+	// These are set for a copy, whose snapshot has the directories of another project.
+	Project     string
+	Directories []string // sorted
+}
+
+// PermitOf returns what the holds of all workloads that use a volume agree on, or nil.
+func (o *Orchestrator) PermitOf(volume string) (permit *RestorePermit) {
+	group, slot := workload.SplitVolumeGroup(volume)
+	for _, view := range o.views.groups[group] {
+		if view.restoring == nil {
+			return nil
+		}
+
+		hold := view.restoring.Restore
+		if permit == nil {
+			permit = &RestorePermit{Snapshot: hold.Snapshot, Run: hold.Run}
+		}
+
+		namesVolume := hold.Phase == workload.RestoreReplacing && hold.Slot == slot && hold.Snapshot != [32]byte{}
+		if !namesVolume || hold.Snapshot != permit.Snapshot || hold.Run != permit.Run {
+			return nil
+		}
+
+		if hold.From != "" {
+			permit.Project = view.restoring.ProjectName(view.key)
+			for _, v := range view.restoring.Volumes {
+				permit.Directories = append(permit.Directories, v.Name)
+			}
+			permit.Directories = slices.Compact(slices.Sorted(slices.Values(permit.Directories)))
+		}
+	}
+
+	return permit
+}
+
 // IsRestoring reports whether a restore holds any workload of a project.
 func (o *Orchestrator) IsRestoring(project string) bool { return len(o.views.restoringIn(project)) > 0 }

@@ -1,28 +1,36 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 	"colloid.net/test/cluster"
 )
 
 // shopFixture runs two counters in a project, one on each kind of volume.
 type shopFixture struct{ *backupFixture }
 
-// file returns the definition of a project. A copy has ports of its own.
+// file returns the definition of a project. A copy has ports of its own. The volumes are named as Compose names them.
 func (f shopFixture) file(project, settings string) string {
-	const service = "stateful %[1]s-%[2]s { process %[3]s; port %[4]d; project %[1]s; replication %[5]s; volume data /data; " +
-		"update min_ready=1s; %[6]s }\n"
+	const service = "stateful %[1]s-%[2]s { process %[3]s; port %[4]d; project %[1]s; replication %[5]s; " +
+		"volume %[1]s-%[2]s-data /data; update min_ready=1s; %[6]s }\n"
 	ports := f.ports(project)
 	text := fmt.Sprintf(service, project, "db", f.Program("hello"), ports[0], "sync", settings) +
 		fmt.Sprintf(service, project, "files", f.Program("hello"), ports[1], "snapshot", "failover_after 5s; "+settings)
@@ -97,6 +105,129 @@ func (f shopFixture) interrupt(text string, arguments ...string) {
 	}
 }
 
+// frameFilter selects frames that a command sends to its cell.
+type frameFilter func(code api.Code, payload []byte) bool
+
+func isRequest(operations ...volumepb.Operation) frameFilter {
+	return func(code api.Code, payload []byte) bool {
+		if code != api.CodeStreamData {
+			return false
+		}
+
+		const handleSize = 4
+		q := new(volumepb.Request)
+		err := volumepb.NewConn(bytes.NewBuffer(payload[handleSize:])).Receive(q)
+		return err == nil && slices.Contains(operations, q.Operation)
+	}
+}
+
+// isStep selects the nth frame that changes a workload or a volume.
+func isStep(n int) frameFilter {
+	changesVolume := isRequest(volumepb.Operation_OPERATION_SNAPSHOT, volumepb.Operation_OPERATION_RESTORE)
+	var count atomic.Int64
+	return func(code api.Code, payload []byte) bool {
+		return (code == api.CodeSignedWrite || changesVolume(code, payload)) && count.Add(1) == int64(n)
+	}
+}
+
+// killAfter kills a command as soon as it has sent a certain frame. It reports false if the command has succeeded without one.
+func (f shopFixture) killAfter(isLast frameFilter, arguments ...string) bool {
+	f.t.Helper()
+	path := filepath.Join(f.Directory, "proxy.sock")
+	listener, err := net.Listen("unix", path)
+	f.must(err)
+	defer listener.Close()
+
+	ctx, kill := context.WithCancel(f.t.Context())
+	defer kill()
+
+	cell := f.Running()[0]
+	go func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go forwardUntil(ctx, client, cell.Socket(), isLast, kill)
+		}
+	}()
+
+	output, err := cell.CLI(ctx, append([]string{"--socket", path}, arguments...)...).CombinedOutput()
+	f.t.Logf("colloid %s: %v\n%s", strings.Join(arguments, " "), err, output)
+	if ctx.Err() == nil {
+		f.must(err)
+	}
+	return ctx.Err() != nil
+}
+
+func forwardUntil(ctx context.Context, client net.Conn, socket string, isLast frameFilter, kill func()) {
+	defer client.Close()
+	cell, err := net.Dial("unix", socket)
+	if err != nil {
+		return
+	}
+	defer cell.Close()
+
+	go func() {
+		_, _ = io.Copy(client, cell)
+		client.Close()
+	}()
+
+	for {
+		code, payload, err := api.ReadFrame(client, api.RequestMax, nil)
+		if err != nil || ctx.Err() != nil {
+			return
+		}
+
+		if isLast(api.Code(code), payload) {
+			kill()
+		}
+		if api.WriteFrame(cell, code, payload) != nil {
+			return
+		}
+	}
+}
+
+// expectOneSnapshotPermitted has a cell without a signature try to restore each snapshot of a held volume, of which only one
+// may succeed. It returns an open stream, and the request for that one.
+func (f shopFixture) expectOneSnapshotPermitted(volume string) (kept *volumepb.Conn, named *volumepb.Request) {
+	f.t.Helper()
+	owner, err := cluster.WaitVolume(f.t.Context(), f.Running(), volume, "ok")
+	f.must(err)
+	id, err := strconv.ParseUint(f.id(owner), 16, 64)
+	f.must(err)
+
+	open := func() *volumepb.Conn {
+		name := api.VolumeStreamOwn + volume
+		stream, err := api.SocketDialer(f.Cells[1].Socket()).OpenStream(api.StreamOpen{Kind: api.StreamVolume, Cell: id, Name: name})
+		f.must(err)
+		f.t.Cleanup(func() { stream.Close() })
+		return volumepb.NewConn(stream)
+	}
+
+	history, err := open().Call(&volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY, Group: volume, Synchronous: true}, nil)
+	f.must(err)
+
+	var accepted []*volumepb.Request
+	f.wait("the hold to reach the owner", func(context.Context) (err error) {
+		for _, s := range history.Snapshots {
+			q := &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE, Group: volume, Synchronous: true, Snapshot: s.Id, NoUndo: true}
+			if _, err = open().Call(q, nil); err == nil {
+				accepted = append(accepted, q)
+			}
+		}
+		if len(accepted) > 0 {
+			return nil
+		}
+		return err
+	})
+
+	if len(accepted) != 1 {
+		f.t.Fatalf("a member has restored %d of %d snapshots, want only the one that the hold names", len(accepted), len(history.Snapshots))
+	}
+	return open(), accepted[0]
+}
+
 // expectNoMixture fails if, until stop is called, one service answers with restored data and the other then with later data.
 func (f shopFixture) expectNoMixture(restored int) (stop func()) {
 	ctx, cancel := context.WithCancel(f.t.Context())
@@ -155,6 +286,15 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.colloid(0, "as it was before", "restore", "shop", "--abort")
 	f.expect(http.MethodGet, "shop", 1)
 
+	// A member can neither choose the data of a held project, nor keep its chance until the project runs again.
+	f.killAfter(isRequest(volumepb.Operation_OPERATION_RESTORE), "rollback", "shop", "4", "--with-data", "--yes")
+	kept, named := f.expectOneSnapshotPermitted("shop-db-0")
+	f.colloid(0, "as it was before", "restore", "shop", "--abort")
+	if _, err := kept.Call(named, nil); err == nil {
+		t.Error("a stream that was opened during the restore has overwritten the volume after it")
+	}
+	f.expect(http.MethodGet, "shop", 1)
+
 	// The host of the database dies too.
 	f.interrupt("is saved", "rollback", "shop", "4", "--with-data", "--yes")
 	owner, err := cluster.WaitVolume(t.Context(), f.Running(), "shop-db-0", "ok")
@@ -174,9 +314,84 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	// The copy has left the newest snapshots.
 	copied := time.Now().Format(time.RFC3339Nano)
 	f.expect(http.MethodPost, "shop", 5)
-	f.apply(0, "release 8", "shop", "env RELEASE 8")
-	f.colloid(0, "found the hosts' snapshots.*returns to release 7", "restore", "shop", "--yes", "--at", copied)
+	f.apply(0, "release 9", "shop", "env RELEASE 9")
+	f.colloid(0, "found the hosts' snapshots.*returns to release 8", "restore", "shop", "--yes", "--at", copied)
 	f.expect(http.MethodGet, "shop", 4)
+}
+
+// After each write and each request of a rollback, the command is killed, and perhaps a host dies. Another cell goes on.
+func TestRestoreSurvivesAFailureAtEachStep(t *testing.T) {
+	testenv.Soak(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	for _, name := range []string{"finish", "abort", "host-finish", "host-abort"} {
+		t.Run(name, func(t *testing.T) {
+			f := shopFixture{startBackups(t, 3, syncHelpers...)}
+			f.apply(0, "", "shop", "")
+
+			count := 0
+			for step, isKilled := 1, true; isKilled; step++ {
+				t.Logf("step %d", step)
+				count, isKilled = f.failAt(step, count, strings.HasPrefix(name, "host"), strings.HasSuffix(name, "abort"))
+			}
+		})
+	}
+}
+
+// failAt makes a release and interrupts its rollback. It takes the present value of the counters, and returns the next.
+func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int, isKilled bool) {
+	f.apply(0, "", "shop", fmt.Sprint("env RELEASE ", step))
+	f.expect(http.MethodPost, "shop", count+1)
+	victim, err := cluster.WaitVolume(f.t.Context(), f.Running(), []string{"shop-db-0", "shop-files-0"}[step%2], "ok")
+	f.must(err)
+
+	// Only a synchronous volume promises that a dead host takes no write with it.
+	f.colloid(0, "", "volume", "snapshot", "shop-files")
+	isKilled = f.killAfter(isStep(step), "rollback", "shop", "--with-data", "--yes", "--wait")
+	if losesHost {
+		f.must(victim.PowerOff())
+		defer func() { f.must(victim.PowerOn(f.t.Context()), cluster.WaitSyncCells(f.t.Context(), f.Cells)) }()
+	}
+
+	other := f.Running()[1]
+	end := func(flag string) (succeeds bool, text string) {
+		output, err := other.CLI(f.t.Context(), "restore", "shop", flag).CombinedOutput()
+		f.t.Logf("colloid restore shop %s: %v\n%s", flag, err, output)
+		return err == nil, string(output)
+	}
+
+	hasGoneBack := false
+	if goesBack {
+		hasGoneBack, _ = end("--abort")
+	}
+	if !hasGoneBack {
+		succeeds, text := end("--finish")
+		if !succeeds && !strings.Contains(text, "no restore holds") {
+			f.t.Fatal("the restore can be neither finished nor aborted")
+		}
+
+		// The only step may have died with its host.
+		hasGoneBack = !succeeds && step == 1
+	}
+
+	if hasGoneBack {
+		count++
+	}
+	for _, port := range f.ports("shop") {
+		f.wait("the shop", func(context.Context) error {
+			if f.ask(http.MethodGet, port) < 0 {
+				return errors.New("it does not answer")
+			}
+			return nil
+		})
+	}
+
+	f.expect(http.MethodPost, "shop", count+1)
+	return count + 1, isKilled
 }
 
 func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
@@ -198,7 +413,7 @@ func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 	key := strings.Fields(l.shell("colloid trust operator keygen 2>/dev/null"))[2]
 	l.shell(fmt.Sprintf("sed -i 's/colloid relay/& --operator %s/' authorized_keys", key))
 
-	grant := []string{"trust", "add", "ci", key, "--prefix", "pr-", "--root-key", f.RootKey()}
+	grant := []string{"trust", "add", "ci", key, "--prefix", "pr-", "--port", strconv.Itoa(f.port + 2), "--port", strconv.Itoa(f.port + 3), "--root-key", f.RootKey()}
 	f.colloid(0, "", grant...)
 	preview := fmt.Sprintf("colloid apply --wait %s -f %s --data-from shop", allowTemporary, f.file("pr-1", ""))
 	l.shell("colloid context set prod ci1")
@@ -209,7 +424,15 @@ func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 	f.expect(http.MethodPost, "pr-1", 2)
 	f.expect(http.MethodGet, "shop", 1)
 
-	l.expect(1, "colloid delete -p shop --volumes")
+	// The key can also go back with the data, even that of a service which has been deleted since.
+	l.shell(fmt.Sprintf("colloid apply --wait %s -f %s", allowTemporary, f.file("pr-1", "env RELEASE 2")))
+	f.expect(http.MethodPost, "pr-1", 3)
+	for _, service := range []string{"db", "files"} {
+		l.shell("colloid delete pr-1-"+service+"; colloid rollback pr-1 1 --with-data --yes --wait", "pr-1 restored")
+		f.expect(http.MethodPost, "pr-1", 3)
+	}
+
+	l.expect(1, "colloid delete -p shop --volumes", "may not delete")
 	l.shell("colloid delete -p pr-1 --volumes", "pr-1-db-0 removed", "pr-1-files-0 removed")
 	f.expect(http.MethodGet, "shop", 1)
 }
@@ -226,7 +449,7 @@ func TestCostOfGoingBack(t *testing.T) {
 	f.expect(http.MethodPost, "shop", 1)
 	owner, err := cluster.WaitVolume(t.Context(), f.Running(), "shop-db-0", "ok")
 	f.must(err)
-	f.must(shellIn(owner.Directory, "cd mountd/groups/shop-db-0/live/data; head -c 1G /dev/urandom >large; sync -f ."))
+	f.must(shellIn(owner.Directory, "cd mountd/groups/shop-db-0/live/shop-db-data; head -c 1G /dev/urandom >large; sync -f ."))
 	f.colloid(0, "", "volume", "snapshot", "shop-db")
 
 	// Without --wait, the command does little else than wait for the snapshots.

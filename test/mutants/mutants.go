@@ -286,6 +286,18 @@ var mutants = []mutant{
 
 	// Trust.
 	{
+		name:  "trust-hold-permits-any-snapshot",
+		file:  "volumed/streams.go",
+		edits: []edit{{"bytes.Equal(q.Snapshot, permitted)", "!bytes.Equal(nil, permitted)"}},
+		suite: suite{"volumed", "TestAHoldPermitsOneSnapshot"},
+	},
+	{
+		name:  "trust-hold-permits-any-volume",
+		file:  "meshd/workloads/restore.go",
+		edits: []edit{{"hold.Slot == slot", "hold.Slot >= slot"}},
+		suite: suite{"test/sim", "TestOnlyAHoldThatNamesASnapshotPermitsARestore"},
+	},
+	{
 		name:  "trust-deploy-key-takes-all-connections",
 		file:  "cli/client/relay/slots.go",
 		edits: []edit{{`v.LockDirectory == ""`, "true"}},

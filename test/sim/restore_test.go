@@ -214,6 +214,30 @@ func TestHeldProjectRefusesChangesAndRaisesAnAlarm(t *testing.T) {
 	}
 }
 
+func TestOnlyAHoldThatNamesASnapshotPermitsARestore(t *testing.T) {
+	t.Parallel()
+	w := newRestoreWorld(t, 1)
+	named := [32]byte{1}
+	for run, step := range []struct {
+		hold workload.Restore
+		want bool
+	}{
+		{hold: workload.Restore{Phase: workload.RestoreReplacing}},
+		{hold: workload.Restore{Phase: workload.RestoreReplacing, Snapshot: named, Slot: 1}},
+		{hold: workload.Restore{Phase: workload.RestoreReplacing, Snapshot: named}, want: true},
+		{hold: workload.Restore{Phase: workload.RestoreDone, Snapshot: named}},
+	} {
+		spec := w.spec("stateful.db", imageBefore, 1, step.hold.Phase)
+		spec.Restore = step.hold
+		spec.Restore.Run = uint32(run)
+		w.write("stateful.db", spec)
+
+		if got := w.nodes[0].assembly.Orchestrator.PermitOf("db-0"); (got != nil) != step.want {
+			t.Errorf("%+v permits %+v", step.hold, got)
+		}
+	}
+}
+
 // A failed update of a workload with volumes cannot make way for its predecessor, and so goes on being restarted.
 func TestFailedUpdateWithVolumesIsNotCalledStopped(t *testing.T) {
 	t.Parallel()

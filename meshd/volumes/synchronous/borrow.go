@@ -16,20 +16,6 @@ func (c *Driver) Borrow(name string) (release func()) {
 	}
 }
 
-// IsBeingRestored reports whether a volume of either kind has workloads, and all of them are held for a restore.
-func (c *Driver) IsBeingRestored(name string) (isHeld bool) {
-	for key, spec := range c.volumes.Specs() {
-		if !spec.IsVolumeGroup(key, name) {
-			continue
-		}
-		if !spec.IsBeingRestored() {
-			return false
-		}
-		isHeld = true
-	}
-	return isHeld
-}
-
 // quota returns the most bytes that the group may take, or 0 if it has no limit.
 func (g *group) quota() int64 {
 	if g.demand != nil {

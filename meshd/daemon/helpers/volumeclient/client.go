@@ -15,6 +15,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/volumes/snapshot"
 	"colloid.net/meshd/volumes/synchronous"
+	"colloid.net/meshd/workloads"
 )
 
 // Client implements helperlink.Client. It belongs to meshd's event loop.
@@ -25,6 +26,15 @@ type Client struct {
 	Streams    func() *stream.Mux
 	// SyncVolumes decides about the snapshots of synchronous volumes.
 	SyncVolumes *synchronous.Driver
+	Workloads   *workloads.Orchestrator
+
+	permitted map[*pipe]permit // the streams that may overwrite a volume only because its workloads are held
+}
+
+// permit is what the specs of a volume's workloads allowed when a stream was opened.
+type permit struct {
+	*workloads.RestorePermit
+	volume string
 }
 
 // Connected implements helperlink.Client.
@@ -82,13 +92,48 @@ func (c *Client) Accept(s *stream.Stream) {
 	case api.VolumeStreamList, api.VolumeStreamCopy:
 		access.Scope = &volumepb.Scope{Group: group, ReadOnly: true}
 	case api.VolumeStreamOwn:
-		// The hold is in a signed spec, so it is the permission of whoever may change that workload.
 		access.Scope = &volumepb.Scope{Group: group, Source: source}
-		access.Restricted = access.Restricted && !c.SyncVolumes.IsBeingRestored(group)
+		if access.Restricted {
+			c.grantPermit(p, access.Scope)
+		}
 	}
 
 	p.connect(s, access)
 	s.Accept(p)
+}
+
+// grantPermit lets a stream restore the snapshot that a hold names. The hold is in a signed spec, so that is the wish of
+// someone who may change the workload, whoever has opened the stream.
+func (c *Client) grantPermit(p *pipe, scope *volumepb.Scope) {
+	granted := c.Workloads.PermitOf(scope.Group)
+	if granted == nil {
+		return
+	}
+
+	scope.Snapshot = granted.Snapshot[:]
+	scope.Project = granted.Project
+	scope.Directories = granted.Directories
+	if c.permitted == nil {
+		c.permitted = map[*pipe]permit{}
+	}
+	c.permitted[p] = permit{granted, scope.Group}
+
+	returnVolume := p.release
+	p.release = func() {
+		returnVolume()
+		delete(c.permitted, p)
+	}
+}
+
+// SpecChanged ends the streams whose permits have ended, which cancels their requests. Otherwise a stream could be kept
+// until the workloads have written again.
+func (c *Client) SpecChanged(string) {
+	for p, granted := range c.permitted {
+		present := c.Workloads.PermitOf(granted.volume)
+		if present == nil || present.Run != granted.Run || present.Snapshot != granted.Snapshot {
+			p.reset()
+		}
+	}
 }
 
 func localOf(s *volumepb.Status) snapshot.Local {
