@@ -332,6 +332,9 @@ func deleteProject(ctx context.Context, a *client.App, project string, options d
 
 	keys := keysOfProject(specs, project)
 	if len(keys) == 0 {
+		if err := a.With(func(s *client.Session) error { return checkOwns(s, project) }); err != nil {
+			return err
+		}
 		a.Talk("project %s has no workloads", project)
 	}
 

@@ -158,22 +158,42 @@ func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
 	return slices.DeleteFunc(h.allVolumes(), func(name string) bool { return !isOwn(name) }), nil
 }
 
-// checkMayRemove keeps a deploy key from deleting the workloads of volumes that it then has to leave.
-func checkMayRemove(s *client.Session, names []string) error {
+// ownEntry returns the operator's entry in the roster. It is zero if the cluster requires no signatures.
+func ownEntry(s *client.Session) (trust.Operator, error) {
 	roster, err := s.Verify(trust.SubjectRoster)
 	if errors.Is(err, client.ErrNoTrust) {
-		return nil
+		return trust.Operator{}, nil
 	}
 	if err != nil {
-		return err
+		return trust.Operator{}, err
 	}
 
 	key, err := client.OperatorKey(s.App)
 	if err != nil {
-		return err
+		return trust.Operator{}, err
 	}
 
 	o, _ := roster.Operator(trust.PublicKey(key))
+	return o, nil
+}
+
+// checkOwns fails for a deploy key that would see no workloads of a project even if it had some.
+func checkOwns(s *client.Session, project string) error {
+	o, err := ownEntry(s)
+	if err == nil && o.Role == trust.RoleDeploy && !o.Owns(project) {
+		return exit.Errorf(exit.Failed, "operator %s may not delete the project %s: its names must begin with %s", o.Name, project,
+			strings.Join(o.Prefixes, " or "))
+	}
+	return err
+}
+
+// checkMayRemove keeps a deploy key from deleting the workloads of volumes that it then has to leave.
+func checkMayRemove(s *client.Session, names []string) error {
+	o, err := ownEntry(s)
+	if err != nil {
+		return err
+	}
+
 	for _, name := range names {
 		if o.Role == trust.RoleDeploy && !o.OwnsCopy(name) {
 			return exit.Errorf(exit.Failed, "operator %s may not delete volume %s, so nothing was deleted: a deploy key needs `colloid "+
