@@ -24,7 +24,7 @@ export PATH="$WORK/bin:$PATH" TMPDIR="$WORK/tmp" GITHUB_OUTPUT=output GITHUB_STE
 export GITHUB_REPOSITORY=anna/shop GITHUB_EVENT_NAME=pull_request GITHUB_REF=refs/heads/main DEFAULT_BRANCH=main APPLY_FLAGS=
 export PULL_REPOSITORY=anna/shop PULL_NUMBER=12 PULL_ACTION=opened
 export COLLOID_DEPLOY_KEY=secret COLLOID_SSH_KEY=secret COLLOID_KNOWN_HOSTS=host
-export COLLOID_PREVIEW_DOMAIN=preview.test COLLOID_DATA_FROM=staging
+export COLLOID_PREVIEW_DOMAIN=example.test COLLOID_DATA_FROM=staging
 status=0
 env $SETTINGS "$action" || status=$?
 echo "status $status, $(wc -l <calls) calls, left [$(ls tmp)]"
@@ -43,7 +43,7 @@ func TestActionChoosesWhatToDeploy(t *testing.T) {
 		"GITHUB_EVENT_NAME=push APPLY_FLAGS=--pull": {
 			"status 0, 2 calls, left []", "apply --build --wait -o json --pull host= keys= file=secret", "url=https://serves.test\n",
 		},
-		"PULL_ACTION=opened": {"status 0", "--data-from staging --remove-orphans -p preview-12 host=12.preview.test keys= "},
+		"PULL_ACTION=opened": {"status 0", "--data-from staging --remove-orphans -p preview-12 host=preview-12.example.test keys= "},
 		"PULL_ACTION=closed": {"status 0", "delete -p preview-12 --volumes --yes"},
 		"APPLY_STATUS=3":     {"status 3, 2 calls, left []"},
 

@@ -360,7 +360,8 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 
 			for _, host := range o.Hosts {
 				if domain, isWildcard := strings.CutPrefix(host, "*."); isWildcard {
-					a.Talk("warning: %s may route every name directly below %s, even paths of those that others use", o.Name, domain)
+					a.Talk("warning: %s may take all requests below %s that no other route matches; for previews, allow only 'preview-%s'",
+						o.Name, domain, host)
 				}
 			}
 
@@ -380,7 +381,7 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 	add.Flags().StringVar(&sshKeyFile, "ssh-key", "", "`FILE` with the operator's public SSH key")
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
-	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route; *.DOMAIN allows every name directly below DOMAIN")
+	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload or as PREFIX*.DOMAIN")
 	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose data a deploy key may copy; it may then also delete its volumes")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")

@@ -7,10 +7,18 @@ import (
 )
 
 func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {
-	o := Operator{Role: RoleDeploy, Prefixes: []string{"shop-"}, Ports: []uint16{80}, Hosts: []string{"shop.test", "*.preview.test"}}
+	o := Operator{Role: RoleDeploy, Prefixes: []string{"shop-"}, Ports: []uint16{80}, Hosts: []string{
+		"shop.test", "*.tenants.test", "preview-*.example.test",
+	}}
 	for host, allowed := range map[string]bool{
 		"shop.test": true, "web.test": false, "a.shop.test": false, "*.shop.test": false, "*.test": false,
-		"12.preview.test": true, "*.preview.test": true, "preview.test": false, "a.12.preview.test": false, "*.12.preview.test": false,
+
+		// An exact route beats a wildcard, so it could take a path of another project's host.
+		"*.tenants.test": true, "www.tenants.test": false, "tenants.test": false,
+
+		"preview-12.example.test": true, "www.example.test": false, "example.test": false, "*.example.test": false,
+		"preview.example.test": false, "preview-12.www.example.test": false, "a.preview-12.example.test": false,
+		"*.preview-12.example.test": false, "preview-12.example.test.evil.test": false,
 	} {
 		value, err := workload.Encode(&workload.Spec{
 			Runtime: workload.RuntimeOCI, Image: "registry.example/a", Ports: []workload.Port{{Host: 80, Container: 80, Protocol: workload.TCP}},
@@ -21,6 +29,19 @@ func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {
 		}
 		if err := o.maySign(&Statement{Subject: "spread.shop-a", Value: value}, false); (err == nil) != allowed {
 			t.Errorf("%s: %v", host, err)
+		}
+	}
+}
+
+func TestDeployKeyIsRefusedHostsThatMatchNoRoute(t *testing.T) {
+	for host, isValid := range map[string]bool{
+		"shop.test": true, "localhost": true, "*.shop.test": true, "preview-*.test": true,
+		"Shop.test": false, "https://shop.test": false, "shop.test/api": false, "shop.test.": false, "": false,
+		"*": false, "*.": false, "preview-*": false, "*-preview.test": false, "a.*.test": false, "a.b-*.test": false, "a-*.*.test": false,
+	} {
+		o := Operator{Name: "ci", Role: RoleDeploy, Prefixes: []string{"shop-"}, Hosts: []string{host}}
+		if err := o.Check(); (err == nil) != isValid {
+			t.Errorf("%q: %v", host, err)
 		}
 	}
 }

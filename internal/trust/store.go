@@ -28,7 +28,7 @@ type Operator struct {
 	Key      Key          `json:"key"`
 	Role     string       `json:"role"`
 	Prefixes []string     `json:"prefixes,omitempty"`
-	Hosts    []string     `json:"hosts,omitempty"`   // ingress hosts that a deploy key may route
+	Hosts    []string     `json:"hosts,omitempty"`   // ingress hosts that a deploy key may route, or PREFIX*.DOMAIN
 	Ports    []uint16     `json:"ports,omitempty"`   // host ports that a deploy key may publish
 	VIPs     []netip.Addr `json:"vips,omitempty"`    // virtual IP addresses that it may use
 	Copies   []string     `json:"copies,omitempty"`  // projects whose data it may copy into its own
@@ -46,6 +46,8 @@ func (o Operator) Check() error {
 		return errors.New("use either the role admin, or the role deploy with a prefix")
 	case slices.ContainsFunc(o.Prefixes, func(p string) bool { return !workload.ValidName(p + "x") }):
 		return errors.New("invalid prefix: use the beginning of a workload name, such as shop-")
+	case slices.ContainsFunc(o.Hosts, matchesNoRoute):
+		return errors.New("invalid host: use a lowercase name such as shop.example.com, *.example.com or preview-*.example.com")
 	case slices.ContainsFunc(o.Copies, func(project string) bool { return !workload.ValidName(project) }):
 		return errors.New("invalid project to copy: use its name, such as shop")
 	}
@@ -211,10 +213,33 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 	return nil
 }
 
-// mayRoute reports whether the roster lists a host, or the wildcard that matches it. As in a route, that stands for one label.
+// mayRoute reports whether the roster lists a host, or a pattern such as "preview-*.example.com" that matches it.
+//
+// "*.example.com" allows only the route of that name. If it allowed the names below it, the key could add a path to
+// another project's host, or take a name such as www before that project does.
 func (o Operator) mayRoute(host string) bool {
-	_, domain, _ := strings.Cut(host, ".")
-	return slices.Contains(o.Hosts, host) || slices.Contains(o.Hosts, "*."+domain)
+	label, domain, _ := strings.Cut(host, ".")
+	return slices.ContainsFunc(o.Hosts, func(granted string) bool {
+		prefix, parent, isPattern := cutHostPattern(granted)
+		if !isPattern {
+			return granted == host
+		}
+		return parent == domain && strings.HasPrefix(label, prefix)
+	})
+}
+
+// cutHostPattern splits "PREFIX*.DOMAIN". The prefix may not be empty.
+func cutHostPattern(granted string) (prefix, domain string, isPattern bool) {
+	prefix, domain, hasWildcard := strings.Cut(granted, "*.")
+	return prefix, domain, hasWildcard && workload.ValidName(prefix)
+}
+
+// matchesNoRoute reports whether an entry of Operator.Hosts is malformed.
+func matchesNoRoute(granted string) bool {
+	if prefix, domain, isPattern := cutHostPattern(granted); isPattern {
+		return !workload.ValidIngressHost(prefix + "x." + domain)
+	}
+	return !workload.ValidIngressHost(granted)
 }
 
 // Grants lists the hosts, ports and addresses that a deploy key may claim, and the projects that it may copy.

@@ -146,7 +146,8 @@ func (i Ingress) words() []string {
 	return words
 }
 
-func validIngressHost(host string) bool {
+// ValidIngressHost reports whether a route may have a host, such as "example.com" or "*.example.com".
+func ValidIngressHost(host string) bool {
 	labels := strings.Split(strings.TrimPrefix(host, "*."), ".")
 	invalidLabel := func(l string) bool { return !ValidName(l) || strings.Trim(l, "-") != l }
 	endsInNumber := strings.Trim(labels[len(labels)-1], "0123456789") == "" // as an IPv4 address does
@@ -173,7 +174,7 @@ func (s *Spec) checkIngress(l *problems) {
 	for i, route := range s.Ingress {
 		route.checkRules(l, i)
 		switch {
-		case !validIngressHost(route.Host):
+		case !ValidIngressHost(route.Host):
 			l.add("ingress", i, "invalid host %q, expected a DNS name such as example.com or *.example.com, "+
 				"without scheme or port", route.Host)
 		case !validIngressPath(route.Path):

@@ -24,7 +24,7 @@ inputs:
     description: A preview is the project with this prefix and the number of its pull request.
     default: preview-
   preview-domain:
-    description: The files get NUMBER.DOMAIN as the variable PREVIEW_HOST.
+    description: The files get PROJECT.DOMAIN, such as preview-12.example.net, as the variable PREVIEW_HOST.
   data-from:
     description: The project whose data a new preview copies.
 

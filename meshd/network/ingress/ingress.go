@@ -276,18 +276,24 @@ func (c *Controller) isCutOff() bool {
 }
 
 // routes returns the routes in order of name. Concurrent applies can claim a route twice or exceed the limit; the
-// workloads that sort last are then refused.
+// workloads that sort last are then refused. A deploy key could cause that on purpose, so it then keeps only its quota.
 func (c *Controller) routes() (routes, refused []api.Route) {
+	wanted := 0
+	for _, spec := range c.workloads.Exposed() {
+		wanted += len(spec.Ingress)
+	}
+
 	taken := map[string]bool{}
 	for key, spec := range c.workloads.Exposed() {
 		isExpected := c.workloads.ExpectsInstance(key)
+		isOverQuota := wanted > api.RoutesMax && c.exceedsQuota(routes, key, spec)
 		for _, i := range spec.Ingress {
 			route := api.Route{
 				Host: i.Host, Path: i.Path, Workload: schema.WorkloadName(key), Port: i.Port, TLS: i.TLS.String(),
 				TimeoutSeconds: cmp.Or(i.TimeoutSeconds, workload.IngressTimeoutSecondsDefault),
 				HoldSeconds:    cmp.Or(i.HoldSeconds, workload.IngressHoldSecondsDefault), Expected: isExpected,
 			}
-			if taken[i.Name()] || len(routes) == api.RoutesMax {
+			if taken[i.Name()] || len(routes) == api.RoutesMax || isOverQuota {
 				refused = append(refused, route)
 				continue
 			}
@@ -314,6 +320,22 @@ func (c *Controller) routes() (routes, refused []api.Route) {
 	return routes, refused
 }
 
+// exceedsQuota reports whether adding a workload's routes to others gives the names of a deploy key more than half of the limit.
+func (c *Controller) exceedsQuota(others []api.Route, key string, spec *workload.Spec) bool {
+	counts := c.host.Authority().QuotaOf(schema.WorkloadName(key))
+	if counts == nil {
+		return false
+	}
+
+	used := len(spec.Ingress)
+	for _, route := range others {
+		if counts(route.Workload) {
+			used++
+		}
+	}
+	return used > api.RoutesMax/2
+}
+
 // validate rejects a workload that has the reserved name, or whose routes exceed the limit, belong to another workload
 // or need a second certificate for a host.
 func (c *Controller) validate(key string, value []byte) error {
@@ -333,6 +355,11 @@ func (c *Controller) validate(key string, value []byte) error {
 	others := slices.DeleteFunc(slices.Clone(all), func(r api.Route) bool { return r.Workload == schema.WorkloadName(key) })
 	if len(others)+len(spec.Ingress) > api.RoutesMax {
 		return fmt.Errorf("a cluster can have at most %d ingress lines; remove some or use a wildcard", api.RoutesMax)
+	}
+
+	addsRoutes := len(others)+len(spec.Ingress) > len(all)
+	if addsRoutes && c.exceedsQuota(others, key, spec) {
+		return fmt.Errorf("the workloads of a deploy key can have at most %d ingress lines; remove some", api.RoutesMax/2)
 	}
 
 	for _, other := range others {

@@ -140,6 +140,49 @@ func TestRouteClaimedConcurrentlyIsServedOnce(t *testing.T) {
 	c.expectAlarm("critical: ingress example.com of www is not served")
 }
 
+// previewKey is the authority of a cluster in which a deploy key has the prefix preview-.
+type previewKey struct{ controller.Authority }
+
+func (previewKey) QuotaOf(name string) func(string) bool {
+	isPreview := func(name string) bool { return strings.HasPrefix(name, "preview-") }
+	if !isPreview(name) {
+		return nil
+	}
+	return isPreview
+}
+
+type cellWithPreviewKey struct{ *testCell }
+
+func (c cellWithPreviewKey) Authority() controller.Authority { return previewKey{c.Host.Authority()} }
+
+func TestDeployKeyCannotCrowdOutRoutes(t *testing.T) {
+	c := newCell(t)
+	c.ingress.host = cellWithPreviewKey{c}
+
+	// The workloads are stored even if they are refused, as if several cells had each accepted some.
+	accepted := 0
+	for i := range api.RoutesMax {
+		key, spec := fmt.Sprint("spread.preview-", i), routed(workload.Ingress{Host: fmt.Sprintf("preview-%d.example.com", i)})
+		encoded, err := workload.Encode(spec)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if c.ingress.validate(key, encoded) == nil {
+			accepted++
+		}
+		c.specs[key] = spec
+	}
+
+	if accepted != api.RoutesMax/2 {
+		t.Errorf("%d routes were accepted, want half of %d", accepted, api.RoutesMax)
+	}
+
+	routes := c.sync(api.EdgeReport{Edge: listening}).Routes
+	if !slices.ContainsFunc(routes, func(r api.Route) bool { return r.Workload == "web" }) {
+		t.Error("the previews have displaced the route of web")
+	}
+}
+
 // An empty configuration would make edged drop its routes while meshd restarts.
 func TestBootingCellSendsNoRoutes(t *testing.T) {
 	c := newCell(t)
