@@ -189,6 +189,8 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 	request.URL.Scheme, request.URL.Host = "http", e.address
 	if server.IsGRPC(request) {
 		transport = e.http2
+	} else if !a.isSafe {
+		transport = e.http1Unsafe
 	}
 
 	// The transport itself repeats a safe request whose reused connection broke. If the request has crashed the

@@ -20,6 +20,12 @@ const (
 	dialTimeout = 2 * time.Second
 	// earlyResponseWait is how long a response may still be read after the request could not be written.
 	earlyResponseWait = 10 * time.Second
+
+	// idleTimeout is shorter than the keep-alive of common servers, so that no request is sent on a connection that is being closed.
+	idleTimeout = 1500 * time.Millisecond
+	// unsafeIdleTimeout applies to the requests that cannot be sent again. A connection to a host that has lost power looks
+	// healthy, and such a request would be lost in it. On a new connection only the handshake fails, and the request is held.
+	unsafeIdleTimeout = 50 * time.Millisecond
 )
 
 var (
@@ -53,6 +59,7 @@ type endpoint struct {
 	endpointKey
 	timing       *timing
 	http1, http2 *http.Transport
+	http1Unsafe  *http.Transport // see unsafeIdleTimeout
 	rank, active atomic.Int32
 	bodies       atomic.Int32 // of responses, which are still being passed on
 	wake         chan struct{}
@@ -77,7 +84,8 @@ type endpoint struct {
 
 func newEndpoint(key endpointKey, timing *timing) *endpoint {
 	e := &endpoint{endpointKey: key, timing: timing, wake: make(chan struct{}, 1), conns: map[*backendConn]bool{}}
-	e.http1, e.http2 = e.newTransport(), e.newTransport()
+	e.http1, e.http2 = e.newTransport(idleTimeout), e.newTransport(idleTimeout)
+	e.http1Unsafe = e.newTransport(unsafeIdleTimeout)
 	e.http2.Protocols = new(http.Protocols)
 	e.http2.Protocols.SetUnencryptedHTTP2(true)
 	e.setDesired(api.RouteEndpoint{State: api.EndpointPending})
@@ -85,12 +93,11 @@ func newEndpoint(key endpointKey, timing *timing) *endpoint {
 	return e
 }
 
-func (e *endpoint) newTransport() *http.Transport {
+func (e *endpoint) newTransport(idle time.Duration) *http.Transport {
 	return &http.Transport{
 		DialContext: e.dial, DisableCompression: true, ResponseHeaderTimeout: e.timeout,
 		MaxIdleConnsPerHost: 256, MaxResponseHeaderBytes: 128 << 10,
-		// Shorter than the keep-alive of common servers, so that a POST is not sent on a connection that is being closed.
-		IdleConnTimeout: 1500 * time.Millisecond,
+		IdleConnTimeout: idle,
 		HTTP2:           &http.HTTP2Config{MaxReceiveBufferPerStream: 512 << 10},
 	}
 }

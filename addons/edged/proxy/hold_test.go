@@ -191,6 +191,30 @@ func TestBrokenRequestIsSentAgainOnlyIfItIsInnocent(t *testing.T) {
 	}
 }
 
+func TestPostAfterAPowerCutWaitsForTheSuccessor(t *testing.T) {
+	t.Parallel()
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/after" {
+			panic(http.ErrAbortHandler) // a dead host never answers
+		}
+	})}
+	go server.Serve(listener)
+	defer server.Close()
+
+	e := startEdge(t, site("a", ready(listener.Addr().String())))
+	e.expect(t, "GET a /", " 200 ")
+	e.expect(t, "POST a /", " 200 ")
+
+	// The connections stay open, but no new one succeeds.
+	listener.Close()
+	time.Sleep(300 * time.Millisecond)
+	defer e.begin(t, "POST a /after", "successor")()
+
+	e.awaitHeld(t, "a", 1)
+	e.set(site("a", ready(answering(t, "successor"))))
+}
+
 func TestAbandonedPostIsNeverDelivered(t *testing.T) {
 	t.Parallel()
 	// The larger body does not fit in the edge's receive buffer, so the client's close waits behind it.
