@@ -148,11 +148,13 @@ func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
 	case volumepb.Operation_OPERATION_HISTORY:
 		isAllowed = !q.Usage
 	case volumepb.Operation_OPERATION_SNAPSHOT:
+		// One who may only copy a volume can ask for a fresh snapshot, but cannot label it, move the volume or stop its users.
 		isAutomatic := q.Automatic && q.Label == nil
 		isOwn := q.Label != nil && !scope.ReadOnly
 		isPlain := q.Destination == 0 && !q.Stop
 		isAllowed = isPlain && (isAutomatic || isOwn)
 	case volumepb.Operation_OPERATION_PREPARE, volumepb.Operation_OPERATION_RESTORE:
+		// With any other source, the holder could read that volume by restoring it into its own.
 		isAllowed = !scope.ReadOnly && (q.Source == "" || q.Source == scope.Source)
 	}
 

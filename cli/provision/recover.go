@@ -119,6 +119,7 @@ func (c *change) hasRecovered(lost []string) bool {
 		return false
 	}
 
+	// A removed operator knows the root key of that time, so the removal is complete only under another one.
 	if len(lost) > 0 {
 		return !slices.ContainsFunc(lost, func(name string) bool {
 			knownRoot, wasRemoved := c.file.Removed[name]

@@ -190,6 +190,7 @@ func outcomeOf(status *api.Status, release *api.Release) api.ReleaseOutcome {
 		hasPassed := isComplete(w) || wasReady
 		switch {
 		case hasPassed && isUnanswered(status, w):
+			// Its instances are ready but serve no visitor, so a rollback must not choose it.
 			return api.ReleaseFailed
 		case hasPassed:
 		case rolloutExit(w, true) == exit.NeedsOperator || w.State == api.WorkloadCrashLoop:

@@ -351,6 +351,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		if v.Source.Backup != "" || r.plan.From != "" {
 			v.Directories = directories
 		}
+		// Its present data could not be saved, so the restore would stop the project and then be stuck.
 		if !v.IsNew && findVolume(status, name).State == api.VolumeUnavailable {
 			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, or delete its "+
 				"workloads, run `colloid volume rm %[1]s` and restore it from a backup", name)
@@ -366,6 +367,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		case isCovered:
 			r.noteOtherUsers(v)
 		case slot == 0 && !allowsGaps && r.state.Backup == nil:
+			// Old code and old volumes beside one with new data would be a state that never existed.
 			return exit.Errorf(exit.Failed, "volume %s has no snapshot of that state, so nothing was changed: see `colloid volume "+
 				"history %[1]s`; `colloid rollback --with-data --force` leaves such a volume as it is", v.Name)
 		default:

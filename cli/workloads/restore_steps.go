@@ -201,10 +201,13 @@ func (r *procedure) hasData(p *restorePlan, specs map[string]*workload.Spec) (bo
 
 	switch {
 	case hasReleased && isOpposed:
+		// A released workload may have written since, and changing direction would discard that unsaved.
 		return false, errReleased
 	case hasReleased && !isReached:
+		// No held spec is left to show which way the other run has gone.
 		return false, errTakenOver
 	}
+	// Step 4 begins only when all data is in place, so one spec in the phase proves it, unless a run has since gone the other way.
 	return isReached && !isOpposed, nil
 }
 

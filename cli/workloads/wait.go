@@ -265,6 +265,7 @@ func (w *waiter) check(ctx context.Context, status *api.Status, key string, earl
 	if w.release != nil && isComplete(now) {
 		blocker = findObstacle(status, now)
 	}
+	// While another workload of the command starts, this one may only be waiting for it.
 	if isUnhealthy(now) && !isAnyStarting(status, w.keys) {
 		blocker = obstacle{"it is unhealthy", Tolerance[stateUnhealthy]}
 	}

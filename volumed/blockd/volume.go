@@ -335,6 +335,7 @@ func (v *volume) obey(want *blockpb.Desired) error {
 	switch action := want.GetAction(); {
 	case want == nil:
 	case action == blockpb.Action_ACTION_DELETE && sameVolume:
+		// The files are renamed first, so that a crash leaves a draft and never half a replica.
 		if err := v.daemon.mayDelete(); err != nil {
 			return err
 		}
@@ -346,6 +347,7 @@ func (v *volume) obey(want *blockpb.Desired) error {
 		}
 		return os.RemoveAll(v.directory + draftSuffix)
 	case action == blockpb.Action_ACTION_JOIN && (superseded || v.damage != nil):
+		// The files cannot take part in the group any more, but may be the only copy of some writes, so they are set aside.
 		return v.retire()
 	case action == blockpb.Action_ACTION_RECOVER && superseded && v.damage == nil:
 		return v.recover(want)
