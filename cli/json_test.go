@@ -81,13 +81,38 @@ func TestJSONMatchesTheSchema(t *testing.T) {
 		"trust operator keygen", "trust operator show", "version", "contexts", "status", "status api", "ps", "events",
 		"explain spread.api", "get web", "releases status spread.api", "cell", "cells ls", "cells label " + ownActor, "volume", "volumes list",
 		"volumes df", "images ls", "network check", "network ingress", "network vips", "cluster token", "cluster token --generate",
-		"cluster token create", "cluster token ls", "diff -f -", "apply -f - --dry-run",
-
-		"apply -f - --force", "releases web", "scale web=3", "stop web", "start web", "restart web", "delete web", "delete missing",
-		"cells label " + ownActor + " zone=a", "cells uncordon " + ownActor, "cluster lock", "cluster token rotate",
+		"cluster token create", "cluster token ls", "diff -f -", "apply -f - --dry-run", "delete missing",
 	} {
 		check(line, d.runWith(web2, variables, strings.Fields(line+" -o json")...))
 	}
+
+	for _, line := range []string{
+		"apply -f - --force", "scale web=3", "stop web", "start web", "restart web", "delete web",
+		"cells label " + ownActor + " zone=a", "cells uncordon " + ownActor, "cluster lock", "cluster token rotate",
+	} {
+		printed := d.runWith(web2, variables, strings.Fields(line+" -o json")...)
+		check(line, printed)
+		if got := resultOf(t, printed); got.ExitStatus == exit.OK && len(got.Objects) == 0 {
+			t.Errorf("%s lists no object", line)
+		}
+	}
+}
+
+func TestJSONOfEachEffectHasACommand(t *testing.T) {
+	root := Commands()
+	for path, effect := range effects {
+		command, _, err := root.Find(strings.Fields(path))
+		if err != nil || command.CommandPath() != "colloid "+path || !slices.ContainsFunc(client.DeclaredJSON(command), isResult) {
+			t.Errorf("%s is no command with a result: %v", path, err)
+		} else if effect.Name == firstArgument && command.ValidateArgs(nil) == nil {
+			t.Errorf("%s need not have the argument that names its object", path)
+		}
+	}
+}
+
+func isResult(document any) bool {
+	_, is := document.(client.Result)
+	return is
 }
 
 func resultOf(t *testing.T, r result) (printed client.Result) {

@@ -14,8 +14,8 @@ import (
 type Result struct {
 	ExitStatus int    `json:"exit_status"`     // of the command; 0 is success
 	Error      string `json:"error,omitempty"` // for operators; standard error may have more
-	// Objects are in the order in which the command has acted on them. The list is empty after a dry run, and for a command
-	// that acts on none of their kinds.
+	// Objects are in the order in which the command has acted on them. The list is empty after a dry run, and may be so if
+	// there was nothing to change.
 	Objects []Object `json:"objects"`
 	// Releases has the release that each project of an apply, a rollback or a restore is now at.
 	Releases []ProjectRelease `json:"releases,omitempty"`
@@ -25,9 +25,10 @@ type Result struct {
 
 // Object is something that a command has acted on.
 type Object struct {
-	// Kind is workload, project, volume, snapshot, backup, image, cell, host, token or context.
+	// Kind is workload, project, volume, snapshot, backup, image, registry, cell, host, daemon, token, operator, context, file
+	// or setting.
 	Kind ObjectKind `json:"kind"`
-	// Name is the ID of a snapshot, backup, cell or token, the SSH destination of a host, or else the name.
+	// Name is the ID of a snapshot, backup, cell or token, the SSH destination of a host, the path of a file, or else the name.
 	Name string `json:"name"`
 	// Result is the last thing that has happened to it, such as created, updated, unchanged, conflict or deleted.
 	Result string `json:"result"`
@@ -48,6 +49,11 @@ const (
 	KindHost     ObjectKind = "host"
 	KindToken    ObjectKind = "token"
 	KindContext  ObjectKind = "context"
+	KindRegistry ObjectKind = "registry"
+	KindDaemon   ObjectKind = "daemon"
+	KindOperator ObjectKind = "operator"
+	KindFile     ObjectKind = "file"
+	KindSetting  ObjectKind = "setting" // something of which the cluster or the cell has one, such as the join window
 )
 
 // ProjectRelease names a release, as `colloid rollback` accepts it.

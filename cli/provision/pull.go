@@ -212,5 +212,6 @@ func (c *change) writePulled() error {
 
 	// The context gets the file's hosts only when the operator uses the file.
 	c.app.Data("wrote %s: review it, and then run `colloid cluster diff`", c.path)
+	c.app.Result.Add(client.KindFile, c.path, "written")
 	return updateContext(c.app, c.target, func(saved *client.Context) { saved.File = c.path })
 }

@@ -96,6 +96,7 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 	}
 
 	a.Data("the cluster is rebuilt: commit %s, and have the other operators run `colloid context set` again", c.path)
+	a.Result.Add(client.KindFile, c.path, "written")
 	return outcome
 }
 

@@ -185,6 +185,7 @@ func sealJournals(a *client.App, all journals, reason string) error {
 		}
 
 		a.Data("%s: sealed; the old journal is kept as %s.sealed-*", name, path)
+		a.Result.Add(client.KindFile, path, "sealed")
 	}
 
 	return nil

@@ -117,6 +117,7 @@ func makeOperatorKey(a *client.App) error {
 	a.Talk("For exec and cp on hosts that pin no root key, pass this line and \"exec WORKLOAD\" to " +
 		"`colloid cluster policy add runnerd`:")
 	a.Data("%s", OperatorLine(a, key))
+	a.Result.Add(client.KindFile, path, "created")
 	return nil
 }
 

@@ -181,6 +181,7 @@ func volumeAcknowledgeCommand(a *client.App) *cobra.Command {
 				return err
 			}
 			a.Data("%s: acknowledged the loss of any writes %v", c.Name, loss)
+			a.Result.Add(client.KindVolume, c.Name, "acknowledged")
 		}
 
 		return nil

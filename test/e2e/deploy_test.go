@@ -25,12 +25,13 @@ func TestDeployOnPush(t *testing.T) {
 	p.step("a pull request", p.openPullRequest)
 	p.step("the limits of the preview key", p.misusePreviewKey)
 	p.step("a closed pull request", p.closePullRequest)
+	p.step("JSON for scripts", p.checkJSON)
 }
 
 // job returns a script that calls colloid-deploy in the repository with the keys of an operator.
 func (p pipeline) job(operator, arguments string) string {
 	return fmt.Sprintf(`export COLLOID_DEPLOY_KEY="$(cat %[1]s.key)" COLLOID_SSH_KEY="$(cat %[1]s.ssh)"
-		export COLLOID_KNOWN_HOSTS="$(cat known_hosts)" COLLOID_PREVIEW_DOMAIN=preview.example.com COLLOID_DATA_FROM=staging
+		export COLLOID_KNOWN_HOSTS="$(cat known_hosts)" COLLOID_PREVIEW_DOMAIN=example.com COLLOID_DATA_FROM=staging
 		cd repository; ../colloid-deploy %s`, operator, arguments)
 }
 
@@ -54,7 +55,7 @@ func (p pipeline) setUpRepository() {
 	p.shell("colloid init root@host1; colloid cells add root@host2 root@host3")
 	for name, rights := range map[string]string{
 		"ci":       "--prefix shop- --host shop.example.com",
-		"previews": "--prefix preview- --host '*.preview.example.com' --copy staging",
+		"previews": "--prefix preview- --host 'preview-*.example.com' --copy staging",
 	} {
 		key := strings.Fields(p.shell("COLLOID_OPERATOR_KEY=" + name + ".key colloid trust operator keygen 2>/dev/null"))[2]
 		p.shell(fmt.Sprintf("ssh-keygen -q -t ed25519 -N '' -f %[1]s.ssh; colloid trust add %[1]s %s %s --ssh-key %[1]s.ssh.pub", name, key, rights))
@@ -78,17 +79,18 @@ func (p pipeline) pushToMain() {
 
 	urls := p.shell(p.job("ci", "deploy 2>/dev/null"))
 	p.same("the output", strings.TrimSpace(urls), "https://shop.example.com")
+	p.await(`colloid status --metrics | grep '^colloid_instance_received_bytes_total{.*shop-web.*} [1-9]'`)
 }
 
 func (p pipeline) openPullRequest() {
-	p.shell(p.job("previews", "preview 12"), "created with the data of staging", "https://12.preview.example.com")
-	p.awaitText("12.preview.example.com", "staged")
+	p.shell(p.job("previews", "preview 12"), "created with the data of staging", "https://preview-12.example.com")
+	p.awaitText("preview-12.example.com", "staged")
 
 	// A further push keeps the reviewers' data, and none of that reaches the original.
 	p.writePage("preview-12-web", "reviewed")
 	p.shell("echo 'ENV PUSH=2' >>repository/app/Dockerfile")
 	p.shell(p.job("previews", "preview 12"), "preview-12-web updated")
-	p.awaitText("12.preview.example.com", "reviewed")
+	p.awaitText("preview-12.example.com", "reviewed")
 	p.awaitText("staging.example.com", "staged")
 }
 
@@ -97,9 +99,13 @@ func (p pipeline) misusePreviewKey() {
 	for _, script := range []string{
 		p.job("previews", "deploy"),
 		strings.Replace(p.job("previews", "preview 13"), "COLLOID_DATA_FROM=staging", "COLLOID_DATA_FROM=shop", 1),
-		strings.Replace(p.job("previews", "preview www"), "DOMAIN=preview.example.com", "DOMAIN=example.com", 1),
 	} {
-		p.shell("if (\n" + script + "\n); then exit 1; fi")
+		p.t.Log(p.shell("if (\n" + script + "\n); then exit 1; fi"))
+	}
+
+	for _, route := range []string{"shop.example.com/data", "www.example.com", "example.com", "*.example.com"} {
+		apply := p.job("previews", "deploy -p preview-www")
+		p.shell(fmt.Sprintf("export PREVIEW_HOST='%s'\nif (\n%s\n); then exit 1; fi", route, apply), "may not route the host")
 	}
 
 	// These name shop and staging. A project that the key cannot see may look absent to it, so only the effect counts.
