@@ -1,14 +1,20 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
+	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
 )
 
 func TestProcessWithAnAutoPortIsUpdatedWithoutRefusals(t *testing.T) {
@@ -48,4 +54,68 @@ func TestProcessWithAnAutoPortIsUpdatedWithoutRefusals(t *testing.T) {
 
 	apply(fmt.Sprint(f.port), 4)
 	f.answers(f.Cells[0], 2)
+}
+
+// One cell has no instance, so its clients cross the cluster network.
+func TestAutoPortIsUpdatedBehindARouteAVIPAndAServiceAddress(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	g := gateways{networked: startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"gwd", "edged"}}, nil)}
+	front, vip := g.Cells[0], g.VIP(0).String()
+	g.check(g.MakeGateway(0, vipPools, ""))
+	g.check(g.ForwardVIPs(1, vipPools))
+	g.check(g.WriteHelperPolicy(0, "edged", edgePolicy))
+
+	hello := func(revision int) string {
+		const text = "spread hello { process %s; constraint number=1; port 8080:auto; env REVISION=%d\n" +
+			"ingress hello.test tls=none; vip %s:81 target=8080; %s }"
+		return fmt.Sprintf(text, g.Program("hello"), revision, vip, shortProbation)
+	}
+	g.deploy(hello(0), g.idle("spread client", 0))
+	container, service := g.enter("spread.client", 0), g.service(front, "hello", 1)[0]
+
+	inContainer := &http.Client{Timeout: time.Minute, Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(context.Context, string, string) (net.Conn, error) {
+			return dialFrom(container.do, "tcp", service, "8080", time.Minute)
+		},
+	}}
+
+	ctx, stop := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+
+	for url, client := range map[string]*http.Client{
+		"http://hello.test/count":     g.edgeClient(front.Address.String(), nil),
+		"http://" + vip + ":81/count": g.edgeClient(vip, nil),
+		"http://hello:8080/count":     inContainer,
+	} {
+		g.eventually(url, func() error { return postTo(client, url) })
+		clients.Go(func() {
+			for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
+				if err := postTo(client, url); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+
+	for revision := 1; revision <= 3; revision++ {
+		g.run(front, 0, "apply", "-f", g.file(hello(revision)), "--wait")
+	}
+}
+
+// postTo makes a request that neither the client nor an edge repeats.
+func postTo(client *http.Client, url string) error {
+	response, err := client.Post(url, "text/plain", strings.NewReader("body"))
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s: %s", url, response.Status)
+	}
+	return nil
 }
