@@ -223,6 +223,12 @@ vulncheck: ## report known vulnerabilities that the code can reach (needs the ne
 docs: ## regenerate the references of the CLI and its JSON, metrics, alarms and differences from Docker
 	$(GO) test -count=1 ./cli ./internal/metrics ./ipc/api ./test/differential -run '^TestReferenceIsCurrent$$' -rewrite
 
+.PHONY: pictures
+pictures: ## take the pictures in docs/images from real runs; needs root, and an idle machine
+	@.ci/install .ci/packages .ci/packages-full
+	COLLOID_TIER=full COLLOID_E2E_PICTURES=$(CURDIR)/docs/images \
+		$(GO) test -count=1 -parallel 1 -timeout 30m ./test/e2e -run '^(TestTutorialWorks|TestConsoleInBrowser)$$'
+
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)
 	install -D -m 0755 bin/colloid $(DESTDIR)$(PREFIX)/bin/colloid

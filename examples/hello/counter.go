@@ -31,11 +31,12 @@ func count(w http.ResponseWriter, r *http.Request) {
 	}
 	defer file.Close()
 
+	total, err := file.Seek(0, io.SeekEnd)
 	if r.Method == http.MethodPost {
 		_, err = file.WriteString(".")
+		total, _ = file.Seek(0, io.SeekCurrent) // the end may already include the byte of another request
 	}
 
-	total, _ := file.Seek(0, io.SeekEnd)
 	err = errors.Join(err, file.Sync())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)

@@ -176,6 +176,23 @@ func (b *browser) capture(name string) {
 	b.saveThemes(name)
 }
 
+// illustrate saves the visible part of the page as a picture of the documentation, if `make pictures` has asked for that.
+func (b *browser) illustrate(name string) {
+	b.t.Helper()
+	if pictures == "" {
+		return
+	}
+
+	b.until(`document.querySelectorAll('.toast').forEach(toast => toast.remove()), document.documentElement.dataset.theme = 'dark'`)
+	picture, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
+	if err == nil {
+		err = os.WriteFile(filepath.Join(pictures, name), picture, 0o644)
+	}
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
 func (b *browser) saveThemes(name string) {
 	b.t.Helper()
 	for _, theme := range []string{"dark", "light"} {

@@ -123,6 +123,7 @@ func (c consoleFixture) editWorkload() {
 	c.tab.click("[data-action=reveal]")
 	c.tab.until(`$('.diff').innerText === '- env MODE old\n+ env MODE new'`)
 	c.tab.capture("edit-review")
+	c.tab.illustrate("console-review.png")
 	c.tab.click("[data-action=apply]")
 	c.tab.shows("main", "Desired")
 	if got := c.inShop(`test $MODE = new && echo "$PASSWORD" && cat /key`); got != shopPassword+"\nsealed-key" {
