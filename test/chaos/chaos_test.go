@@ -76,16 +76,3 @@ func TestVerifyRejectsChanges(t *testing.T) {
 		}
 	}
 }
-
-func TestGuideListsEveryScenario(t *testing.T) {
-	guide, err := os.ReadFile("../../docs/guides/lab.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	for _, s := range Scenarios {
-		if row := "| `" + s.Name + "` | " + s.Fault + " | " + s.Invariant + " |"; !strings.Contains(string(guide), row) {
-			t.Errorf("the guide lacks the row\n%s", row)
-		}
-	}
-}

@@ -397,7 +397,18 @@ var searchTime = flag.Duration("search-time", 30*time.Minute, "time for all sear
 
 // TestSearch runs Decide over every order of deliveries and host events. One command or fault may happen at any time,
 // in a steady cluster or during a bad update. During an update, a cell's records reach both peers at once. The soak tier
-// adds a good update and a second event, as far as half an hour and statesMax reach.
+// adds a good update and a second event, as far as half an hour and statesMax reach. A search that ends early reports
+// INCOMPLETE, which fails in the full tier and is a skip in the soak tier.
+//
+// The model simplifies as follows:
+//   - Gossip reaches every connected cell before an announced stop or start happens.
+//   - Only a tentative instance passes its probation in a move of its own, and only it exits early.
+//   - Workloads with volumes, failing jobs and schedules are not scaled up, and schedules get no apply.
+//   - The volume controller and the other user of a shared volume are stand-ins.
+//
+// It leaves out durations, failover_after, automatic rollback, dependencies, host policy, suspicion, restored disks,
+// archived records and `replicas all`.
+//
 // Covers: SAFE-1, SAFE-5, EXEC-1.
 func TestSearch(t *testing.T) {
 	events, limit := uint8(1), 10*time.Minute
