@@ -123,7 +123,6 @@ func (c consoleFixture) editWorkload() {
 	c.tab.click("[data-action=reveal]")
 	c.tab.until(`$('.diff').innerText === '- env MODE old\n+ env MODE new'`)
 	c.tab.capture("edit-review")
-	c.tab.illustrate("console-review.png")
 	c.tab.click("[data-action=apply]")
 	c.tab.shows("main", "Desired")
 	if got := c.inShop(`test $MODE = new && echo "$PASSWORD" && cat /key`); got != shopPassword+"\nsealed-key" {
@@ -195,6 +194,7 @@ func (c consoleFixture) useTerminal() {
 	c.tab.typeLine("trap '' HUP TERM; echo $$ > /data/shell")
 	c.inShop("test -s /data/shell")
 	c.tab.visit("workloads/shop-db")
+	c.tab.illustrate("console-workload.png")
 	c.inShop("! kill -0 $(cat /data/shell)")
 }
 

@@ -172,7 +172,6 @@ func (c consoleFixture) awaitWorkload(cell *cluster.Cell, key string, check func
 func (c consoleFixture) workloadActions() {
 	var first string
 	c.awaitWorkload(c.local, "spread.hello", func(w api.WorkloadStatus) bool { first = w.Digest; return w.Good })
-	c.tab.illustrate("console-workload.png")
 	c.tab.click("[data-action=restart]")
 	c.tab.confirm("")
 	c.awaitWorkload(c.local, "spread.hello", func(w api.WorkloadStatus) bool { return w.Digest != first })
