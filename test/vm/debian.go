@@ -162,6 +162,9 @@ func (m machine) run(ctx context.Context, script string) (string, error) {
 	fmt.Fprintf(conn, "(set -e\n%s\n) </dev/null 2>&1; echo exit $?; exit\n", script)
 	raw, _ := io.ReadAll(conn)
 	output, ok := strings.CutSuffix(string(raw), "exit 0\n")
+	if !ok && ctx.Err() != nil {
+		return output, fmt.Errorf("node%d: %w during: %s\n%s", m, context.Cause(ctx), script, output)
+	}
 	if !ok {
 		return output, fmt.Errorf("node%d: %s\n%s", m, script, output)
 	}

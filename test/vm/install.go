@@ -148,11 +148,18 @@ func (s step) selected() bool {
 }
 
 func (s *scenario) diagnose(running context.Context) {
-	ctx, cancel := context.WithTimeout(running, time.Minute)
-	defer cancel()
+	if running.Err() != nil {
+		return // the interruption has ended the machines
+	}
 
 	for _, m := range s.machines {
-		output, _ := m.run(ctx, "journalctl -q -n 50 -u 'colloid*'; colloid status")
+		ctx, cancel := context.WithTimeout(running, time.Minute)
+		output, err := m.run(ctx, "set +e; journalctl -q -n 100 -u 'colloid*'; dmesg | tail; colloid status; true")
+		cancel()
+		if err != nil {
+			output = err.Error()
+		}
+
 		console, _ := os.ReadFile(fmt.Sprint(s.work, "/console", int(m)))
 		fmt.Printf("vm: node%d:\n%s\n%s\n", m, console[max(0, len(console)-1000):], output)
 	}
@@ -206,15 +213,20 @@ func (s *scenario) same(what, got, want string) {
 	}
 }
 
+// eventually pauses for as long as each attempt took, so that polling does not starve an emulated CPU.
 func (s *scenario) eventually(try func() (string, error)) string {
-	for deadline := time.Now().Add(*timeout / 3); s.err == nil; time.Sleep(3 * time.Second) {
+	for deadline := time.Now().Add(*timeout / 3); s.err == nil; {
+		began := time.Now()
 		output, err := try()
 		if err == nil {
 			return output
 		}
 		if s.ctx.Err() != nil || time.Now().After(deadline) {
 			s.err = err
+			break
 		}
+
+		time.Sleep(min(time.Since(began), 15*time.Second) + 3*time.Second)
 	}
 
 	return ""
@@ -254,9 +266,11 @@ const (
 		tc filter show dev eth0 ingress; tc filter show dev eth0 egress
 		bpftool prog | sed -n '/^[0-9]/{/cgroup_\|lsm/!p}'; sed -n /colloid/p /proc/mounts
 		ps -eo comm | sed -n '/meshd\|runnerd\|bpfd\|volumed\|^blockd\|mountd\|gwd\|httpd/p'`
-	pids      = `ps -C httpd -o pid=,ppid= | awk '{ parent[$1] = $2 } END { for (p in parent) if (!(parent[p] in parent)) print p }' | sort`
-	booted    = "systemctl is-system-running --wait"
-	configure = `printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
+	pids   = `ps -C httpd -o pid=,ppid= | awk '{ parent[$1] = $2 } END { for (p in parent) if (!(parent[p] in parent)) print p }' | sort`
+	booted = "systemctl is-system-running --wait"
+	// usesIOUring fails if the package was built without io_uring, or if its unit forbids it.
+	usesIOUring = "colloid status --verbose | grep 'io_uring ('"
+	configure   = `printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
 		colloid cluster policy check; colloid image load /root/box.tar`
 )
 
@@ -275,6 +289,7 @@ func (s *scenario) install() {
 		systemctl restart colloid-meshd`)
 	s.on(2, "colloid connect "+machine(1).address()+"#"+s.token)
 	s.await(s.healthy())
+	s.on(1, usesIOUring)
 	fmt.Println(s.on(1, `ps -o rss= -p "$(cat /sys/fs/cgroup/system.slice/colloid-*.service/cgroup.procs | xargs)" |
 		awk '{ sum += $1 } END { printf "BENCH idle_cell_rss_mb %.0f", sum / 1024 }'`))
 	s.all(configure)

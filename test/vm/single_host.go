@@ -62,7 +62,7 @@ func (s *scenario) runContainer() {
 	s.await("colloid apply -f - <<'EOF'\n" + notes + "\nEOF")
 	s.page = s.fetch(notesURL)
 	s.same("page at the VIP", s.fetch(siteURL), s.page)
-	s.on(1, `grep '^Seccomp:.2' /proc/$(pgrep -ox httpd)/status; colloid status --verbose | grep 'io_uring ('`)
+	s.on(1, `grep '^Seccomp:.2' /proc/$(pgrep -ox httpd)/status; `+usesIOUring)
 	s.await("colloid doctor")
 }
 
