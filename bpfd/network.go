@@ -52,6 +52,7 @@ type network struct {
 	balancer balancer.Balancer
 	host     hostnet.Keeper
 	notices  notice.Board
+	saver    saver
 
 	desired  *bpfpb.Network // untrusted
 	source   audit.Source   // sender of desired
@@ -119,9 +120,7 @@ func (n *network) reconcile() {
 	}
 
 	if !proto.Equal(next.Network, n.admitted.Network) {
-		if err := n.save(next.Network); err != nil {
-			slog.Warn("cannot save the network configuration", "error", err)
-		}
+		n.save(next.Network)
 	}
 
 	n.admitted, n.refusals = next, a.refusals
@@ -134,13 +133,17 @@ func (n *network) reconcile() {
 	n.failure = err
 }
 
-func (n *network) save(config *bpfpb.Network) error {
+func (n *network) save(config *bpfpb.Network) {
 	path := filepath.Join(n.process.Directory, savedFile)
 	raw, err := proto.Marshal(config)
-	if err != nil {
-		return err
-	}
-	return safepath.WriteFileUnsynced(path, raw, 0o600)
+	n.saver.save(func() {
+		if err == nil {
+			err = safepath.WriteFileUnsynced(path, raw, 0o600)
+		}
+		if err != nil {
+			slog.Warn("cannot save the network configuration", "error", err)
+		}
+	})
 }
 
 func (n *network) apply() error {
