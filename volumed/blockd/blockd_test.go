@@ -2,6 +2,8 @@ package blockd
 
 import (
 	"bytes"
+	"encoding/binary"
+	"errors"
 	"testing"
 
 	"colloid.net/volumed/blockd/fuse"
@@ -29,9 +31,9 @@ func FuzzReadMessage(f *testing.F) {
 	f.Add([]byte{1, 0, 0, 0, 1})
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, stream []byte) {
-		var buffer []byte
-		if readMessage(bytes.NewReader(stream), &buffer); len(buffer) > frameMax {
-			t.Fatalf("allocated %d bytes", len(buffer))
+		_, err := readMessage(bytes.NewReader(stream))
+		if len(stream) >= 4 && binary.LittleEndian.Uint32(stream) > frameMax && !errors.Is(err, errTooLarge) {
+			t.Fatalf("began to read an oversized message: %v", err)
 		}
 	})
 }

@@ -197,9 +197,8 @@ func (d *Daemon) authenticate(conn *tls.Conn) (v *volume, l *link, greeting hell
 }
 
 func (v *volume) receive(stream io.Reader, greeting hello) {
-	var buffer []byte
 	for {
-		m, err := readMessage(stream, &buffer)
+		m, err := readMessage(stream)
 		if err != nil {
 			return
 		}
@@ -210,7 +209,9 @@ func (v *volume) receive(stream io.Reader, greeting hello) {
 	}
 }
 
-func readMessage(stream io.Reader, buffer *[]byte) (*replica.Message, error) {
+var errTooLarge = errors.New("the message is too large")
+
+func readMessage(stream io.Reader) (*replica.Message, error) {
 	var prefix [4]byte
 	if _, err := io.ReadFull(stream, prefix[:]); err != nil {
 		return nil, err
@@ -218,13 +219,14 @@ func readMessage(stream io.Reader, buffer *[]byte) (*replica.Message, error) {
 
 	length := int(binary.LittleEndian.Uint32(prefix[:]))
 	if length > frameMax {
-		return nil, errors.New("the message is too large")
+		return nil, errTooLarge
 	}
 
-	*buffer = slices.Grow((*buffer)[:0], length)[:length]
-	if _, err := io.ReadFull(stream, *buffer); err != nil {
+	buffer := slices.Grow(takeBuffer(), length)[:length]
+	defer releaseBuffer(buffer)
+	if _, err := io.ReadFull(stream, buffer); err != nil {
 		return nil, err
 	}
 
-	return replica.DecodeMessage(*buffer)
+	return replica.DecodeMessage(buffer)
 }

@@ -110,13 +110,12 @@ func (ps *pulses) receive(conn io.ReadWriter, key []byte) {
 
 	stream := bufio.NewReader(conn)
 	remote := remoteID{key: string(key)}
-	var buffer []byte
 	for {
 		var header [pulseHeaderSize]byte
 		if _, err := io.ReadFull(stream, header[:]); err != nil {
 			return
 		}
-		m, err := readMessage(stream, &buffer)
+		m, err := readMessage(stream)
 		if err != nil || !m.IsHeartbeat() {
 			return
 		}

@@ -107,11 +107,10 @@ func TestHeartbeatsShareOneConnectionAndPassTheData(t *testing.T) {
 		}
 	}()
 
-	var buffer []byte
 	for heard := map[uint64]bool{}; len(heard) < count; {
 		var ids [2]uint64
 		mustSucceed(t, binary.Read(stream, binary.LittleEndian, &ids))
-		_, err := readMessage(stream, &buffer)
+		_, err := readMessage(stream)
 		mustSucceed(t, err)
 		heard[ids[1]] = true
 	}
@@ -134,8 +133,7 @@ func TestALinkReturnsToTheDirectPath(t *testing.T) {
 
 	conn := awaitConn(t, listenAsPeer(t, address).links, send)
 	send()
-	var buffer []byte
-	_, err := readMessage(conn, &buffer)
+	_, err := readMessage(conn)
 	mustSucceed(t, err)
 }
 

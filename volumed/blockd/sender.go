@@ -23,13 +23,8 @@ import (
 	"colloid.net/volumed/blockd/replica"
 )
 
-const (
-	// recordMax is the most data in one TLS record (RFC 8446, section 5.1).
-	recordMax = 16 << 10
-	// A buffer that has grown beyond smallBuffer is freed once no burst has needed it for burstGap.
-	smallBuffer = 1 << 20
-	burstGap    = time.Second
-)
+// recordMax is the most data in one TLS record (RFC 8446, section 5.1).
+const recordMax = 16 << 10
 
 // sender keeps a connection to another blockd, and sends a queue of messages on it.
 type sender struct {
@@ -46,7 +41,7 @@ type sender struct {
 	timedOut    atomic.Int64 // when TCP last gave up on a connection
 
 	mutex    sync.Mutex
-	queue    []byte
+	queue    []byte   // from takeBuffer; nil while nothing waits
 	incoming net.Conn // the peer's connection for the opposite direction
 }
 
@@ -66,6 +61,10 @@ func (s *sender) enqueue(header []byte, m *replica.Message) bool {
 
 	if len(s.queue) > queueMax {
 		return false
+	}
+
+	if s.queue == nil {
+		s.queue = takeBuffer()
 	}
 
 	queue := append(s.queue, header...)
@@ -89,12 +88,12 @@ func (s *sender) flush() {
 	}
 }
 
-// take returns the queued bytes, and makes spare the new queue.
-func (s *sender) take(spare []byte) []byte {
+// take empties the queue. The caller passes the result to releaseBuffer.
+func (s *sender) take() []byte {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	queue := s.queue
-	s.queue = spare[:0]
+	s.queue = nil
 	return queue
 }
 
@@ -122,7 +121,7 @@ func (s *sender) run(greeting func() hello) {
 
 		conn, isDirect := s.dial()
 		if conn == nil {
-			s.take(nil) // Raft repeats the messages that matter
+			releaseBuffer(s.take()) // Raft repeats the messages that matter
 			time.Sleep(redialDelay)
 			continue
 		}
@@ -277,18 +276,13 @@ func (s *sender) transmit(conn *tls.Conn, greeting func() hello, isDetour bool) 
 		go s.seekDirect(ctx, found)
 	}
 
-	var burst time.Time // when a buffer was last well used
-	for buffer := []byte(nil); greeted.IsPulse || greeting() == greeted; {
-		buffer = s.take(buffer)
-		if err := writeRecords(conn, buffer); err != nil {
+	for greeted.IsPulse || greeting() == greeted {
+		buffer := s.take()
+		err := writeRecords(conn, buffer)
+		releaseBuffer(buffer)
+		if err != nil {
 			s.noteFailure(err)
 			return nil
-		}
-
-		if len(buffer) > smallBuffer/4 {
-			burst = time.Now()
-		} else if cap(buffer) > smallBuffer && time.Since(burst) > burstGap {
-			buffer = nil
 		}
 
 		select {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"sync"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -63,7 +64,6 @@ type ring struct {
 	head, tail int64
 	synced     int64 // the position up to which the log is known to be durable
 	session    uint32
-	buffer     []byte
 	blank      []byte // the data of all stubs
 
 	term, vote, commit  uint64
@@ -250,6 +250,9 @@ func (r *ring) forgetFirst() {
 	r.entries = r.entries[1:]
 }
 
+// recordBuffers is shared by all logs, so that an idle one keeps no memory for its largest record.
+var recordBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
 // append completes h and writes a record.
 func (r *ring) append(h header, data []byte, cached *pb.Entry) error {
 	size := RecordSize(len(data))
@@ -268,15 +271,18 @@ func (r *ring) append(h header, data []byte, cached *pb.Entry) error {
 	h.Term = r.term
 	h.Vote = r.vote
 
-	record, err := binary.Append(r.buffer[:0], binary.LittleEndian, &h)
+	buffer := recordBuffers.Get().(*[]byte)
+	defer recordBuffers.Put(buffer)
+
+	record, err := binary.Append((*buffer)[:0], binary.LittleEndian, &h)
 	if err != nil {
 		return err
 	}
 
 	record = append(record, data...)
 	binary.LittleEndian.PutUint32(record, crc32.Update(r.seed, castagnoli, record[4:]))
-	r.buffer = append(record, make([]byte, int(size)-len(record))...)
-	if err := r.transfer(r.file.Write, r.buffer, r.head); err != nil {
+	*buffer = append(record, make([]byte, int(size)-len(record))...)
+	if err := r.transfer(r.file.Write, *buffer, r.head); err != nil {
 		return fmt.Errorf("write log: %w", err)
 	}
 
