@@ -55,6 +55,8 @@ var parts = []part{
 	{name: "sync-failover-default", run: func(b *bench) { b.syncFailover("sync_failover_default", "", 0) }},
 	{name: "sync-failover-full", run: func(b *bench) { b.syncFailover("sync_failover_full", "failover_after 2s", *gigabytes) }},
 	{name: "sync-failover-busy", run: (*bench).syncBusyFailover},
+	{name: "sync-slow-owner", run: (*bench).syncSlowOwner},
+	{name: "sync-slow-link", run: (*bench).syncSlowLink},
 	{name: "sync-local", run: (*bench).syncBesideLocal},
 	{name: "sync-space", run: (*bench).syncSpace},
 	{name: "sync-idle", run: (*bench).syncIdle},
