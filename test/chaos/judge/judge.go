@@ -45,6 +45,9 @@ type Judge struct {
 	retired      map[string]time.Time            // by requested version; zero while it may serve
 	failingSince map[string]time.Time            // by service, for those whose last request failed
 	outages      map[string]Outage               // by service, since the last call of TakeOutages
+	lastSent     map[string]time.Time            // by service, of the last request that was answered or delayed
+	showsTrouble bool                            // the last status did
+	troubleEnd   time.Time                       // of the first status after that
 	disturbed    bool
 	alarmedSince time.Time // zero unless there is a critical alarm while nothing is wrong
 }
@@ -58,6 +61,7 @@ func New(report func(broken Promise, detail string)) *Judge {
 		retired:      map[string]time.Time{},
 		failingSince: map[string]time.Time{},
 		outages:      map[string]Outage{},
+		lastSent:     map[string]time.Time{},
 	}
 }
 
@@ -202,6 +206,7 @@ func (j *Judge) Delayed(service string, sent time.Time) {
 	j.mutex.Lock()
 	defer j.mutex.Unlock()
 
+	j.lastSent[service] = sent
 	if _, failing := j.failingSince[service]; !failing {
 		j.failingSince[service] = sent
 	}
@@ -213,6 +218,7 @@ func (j *Judge) Answered(service string, sent, ended time.Time, ok bool) (change
 	j.mutex.Lock()
 	defer j.mutex.Unlock()
 
+	j.lastSent[service] = sent
 	outage := j.outages[service]
 	outage.LongestWait = max(outage.LongestWait, ended.Sub(sent))
 	since, failing := j.failingSince[service]
@@ -278,8 +284,16 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 		patience = PendingMax
 	}
 
+	showsTrouble := status.NeedsHuman || patience == PendingMax
+	if j.showsTrouble && !showsTrouble {
+		j.troubleEnd = requested
+	}
+	j.showsTrouble = showsTrouble
+
 	for service, since := range j.failingSince {
-		if !status.NeedsHuman && requested.Sub(since) >= patience {
+		// A request from an outage that status has shown can hang beyond its end, and says nothing about the present.
+		isLeftOver := !showsTrouble && j.lastSent[service].Before(j.troubleEnd)
+		if !status.NeedsHuman && !isLeftOver && requested.Sub(since) >= patience {
 			j.violate(Truthful, "requests for %s have failed since %s, but status asks for no attention", service, clock(since))
 		}
 	}

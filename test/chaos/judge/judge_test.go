@@ -75,6 +75,20 @@ func TestHistories(t *testing.T) {
 			j.Answered("pages", at(201), at(201), true)
 			j.Reported(allWell, at(202))
 		}},
+		{"a request hangs beyond the end of a reported outage", nil, func(j *Judge) {
+			j.Answered("pages", at(0), at(0), false)
+			j.Reported(alarmed, at(50))
+			j.Delayed("pages", at(51))
+			j.Reported(allWell, at(55))
+			j.Reported(allWell, at(60))
+		}},
+		{"status ends its alarm too early", []Promise{Truthful}, func(j *Judge) {
+			j.Answered("pages", at(0), at(0), false)
+			j.Reported(alarmed, at(50))
+			j.Reported(allWell, at(55))
+			j.Answered("pages", at(56), at(56), false)
+			j.Reported(allWell, at(57))
+		}},
 		{"status shows a service as down, and then raises an alarm", nil, func(j *Judge) {
 			j.Answered("pages", at(0), at(0), false)
 			j.Reported(pending, at(89))
