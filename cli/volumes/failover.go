@@ -29,7 +29,7 @@ keeps its later writes as a branch.
 
 For a synchronous volume, the most recent reachable replica becomes the only one. The writes that it lacks are unknown,
 and are lost: there are no branches. A damaged replica is used only if no other is as recent, and one that was catching up
-only if there is no other.`,
+only if there is no other. One that has not finished its first copy has no usable data.`,
 		Example: "  colloid volume promote db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error { return c.promote(empty, yes) })
@@ -100,6 +100,16 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	return loss
 }
 
+// wayOut returns the advice for a volume that is unavailable.
+func (c *volumeClient) wayOut() string {
+	for _, alarm := range c.status.Alarms {
+		if alarm.Code == api.AlarmVolumeUnavailable && alarm.Volume == c.Name && alarm.Hint != "" {
+			return alarm.Hint
+		}
+	}
+	return "bring the missing cells back, or look for a backup with `colloid backups ls " + c.Name + "`"
+}
+
 func (c *volumeClient) promote(empty, confirmed bool) error {
 	if c.Serving {
 		return exit.Errorf(exit.Failed, "volume %s is being served by %s; to move it, drain that cell", c.Name,
@@ -116,8 +126,8 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 	ownsSnapshot := best.Cell == c.Owner && best.Head.Number != 0
 	hasData := best.HasData || ownsSnapshot
 	if !hasData && c.isSynchronous() {
-		return exit.Errorf(exit.Failed, "no reachable cell has a replica of volume %s that it can continue from: "+
-			"`colloid volumes` says how to get the data back", c.Name)
+		return exit.Errorf(exit.Failed, "no reachable cell has a replica of volume %s that it can continue from: %s",
+			c.Name, c.wayOut())
 	}
 	if !hasData && !empty {
 		return exit.Errorf(exit.Failed, "no reachable cell has data of volume %s; add --empty to start without it", c.Name)

@@ -41,8 +41,8 @@ var Reserve = Floor{5, 256 << 20}
 // Of returns the floor in bytes for a disk of total bytes.
 func (f Floor) Of(total int64) int64 { return min(total/100*f.percent, f.limit) }
 
-// Disk describes a file system in bytes. Free excludes the blocks that only root may use.
-type Disk struct{ Free, Total int64 }
+// Disk describes a file system in bytes. Free excludes FreeForRoot, the unused blocks that only root may use.
+type Disk struct{ Free, FreeForRoot, Total int64 }
 
 // Measure describes the file system that holds path.
 func Measure(path string) (Disk, error) {
@@ -52,7 +52,8 @@ func Measure(path string) (Disk, error) {
 	}
 
 	blockSize := int64(stat.Bsize)
-	return Disk{Free: int64(stat.Bavail) * blockSize, Total: int64(stat.Blocks) * blockSize}, nil
+	free := int64(stat.Bavail) * blockSize
+	return Disk{Free: free, FreeForRoot: max(0, int64(stat.Bfree)*blockSize-free), Total: int64(stat.Blocks) * blockSize}, nil
 }
 
 // Room returns the free bytes above a floor. It is negative below the floor.

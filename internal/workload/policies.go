@@ -189,3 +189,6 @@ func (h *Health) DockerRetryTime() time.Duration {
 	const interval, retries = 30 * time.Second, 3 // its defaults
 	return cmp.Or(time.Duration(h.IntervalMillisecond)*time.Millisecond, interval) * time.Duration(cmp.Or(h.FailuresMax, retries))
 }
+
+// StopGraceSecondsDefault is the stop_grace of a workload that sets none.
+const StopGraceSecondsDefault = 10

@@ -189,7 +189,7 @@ type Spec struct {
 	FailoverAfterSeconds uint32 // wait before a takeover of the volumes; 0 = FailoverAfterDefault
 	MaxLossSeconds       uint32 // most writes that an automatic takeover may lose; 0 = MaxLossDefault
 	Architecture         string // "amd64", "arm64", "" = any
-	StopGraceSeconds     uint16 // 0 = default 10
+	StopGraceSeconds     uint16 // 0 = StopGraceSecondsDefault
 	User                 string
 	Priority             int8
 	Constraints          []Constraint

@@ -251,6 +251,7 @@ type Desired struct {
 	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                    // mount the volume once this replica leads; if unset, unmount it once it is unused
 	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                            // the replica that should lead after the unmount
 	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                   // the most bytes that the volume may take; 0 for no limit
+	Abort         bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                   // with mount unset, end the mount as a power cut would, and kill its workloads
 	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                   // as the leader, begin a scrub unless one has begun at or after this log index
 	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`    // stop the replica as damaged, if its last scrub began at this log index
 	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                          // the replica that should lead if this host shuts down
@@ -365,6 +366,13 @@ func (x *Desired) GetQuota() int64 {
 		return x.Quota
 	}
 	return 0
+}
+
+func (x *Desired) GetAbort() bool {
+	if x != nil {
+		return x.Abort
+	}
+	return false
 }
 
 func (x *Desired) GetScrub() uint64 {
@@ -659,6 +667,7 @@ type Host struct {
 	PolicyError   string                 `protobuf:"bytes,5,opt,name=policy_error,json=policyError,proto3" json:"policy_error,omitempty"`
 	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"`          // the only reason for the refusal is the number of volumes
 	RoomMib       *uint32                `protobuf:"varint,7,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"`    // roughly what the disk's budget leaves for replicas; absent if unknown
+	DeficitMib    uint32                 `protobuf:"varint,8,opt,name=deficit_mib,json=deficitMib,proto3" json:"deficit_mib,omitempty"` // roughly what must be freed before there is any such room
 	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"` // set by meshd: to the nearest other cells with a blockd, shortest first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -739,6 +748,13 @@ func (x *Host) GetAtLimit() bool {
 func (x *Host) GetRoomMib() uint32 {
 	if x != nil && x.RoomMib != nil {
 		return *x.RoomMib
+	}
+	return 0
+}
+
+func (x *Host) GetDeficitMib() uint32 {
+	if x != nil {
+		return x.DeficitMib
 	}
 	return 0
 }
@@ -1631,7 +1647,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xfa\x03\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\x90\x04\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -1647,6 +1663,7 @@ const file_block_proto_rawDesc = "" +
 	"\btransfer\x18\n" +
 	" \x01(\x06R\btransfer\x12\x14\n" +
 	"\x05quota\x18\v \x01(\x03R\x05quota\x12\x14\n" +
+	"\x05abort\x18\f \x01(\bR\x05abort\x12\x14\n" +
 	"\x05scrub\x18( \x01(\x04R\x05scrub\x12!\n" +
 	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x1c\n" +
 	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
@@ -1670,7 +1687,7 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\x88\x02\n" +
+	"\x04body\"\xa9\x02\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
@@ -1678,7 +1695,9 @@ const file_block_proto_rawDesc = "" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
 	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x19\n" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
-	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x129\n" +
+	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x1f\n" +
+	"\vdeficit_mib\x18\b \x01(\rR\n" +
+	"deficitMib\x129\n" +
 	"\vround_trips\x18) \x03(\v2\x18.colloid.block.RoundTripR\n" +
 	"roundTripsB\v\n" +
 	"\t_room_mib\"C\n" +

@@ -207,6 +207,47 @@ func TestSyncVolumeContinuesFromAReplicaThatWasCatchingUp(t *testing.T) {
 	f.expectMarker("from before")
 }
 
+func TestSyncVolumeReturnsFromABackupIfOnlyAFirstCopyIsLeft(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startBackups(t, 3, syncHelpers...)
+	f.deploy("replication sync; volume data /data size=256mb")
+	f.configure(f.destination, "secret")
+	f.countTo(2)
+	f.now()
+
+	last, other := f.others()[0], f.others()[1]
+	f.must(last.PowerOff(), os.RemoveAll(replicaPath(last, "db-0")))
+	f.inVolume(fmt.Sprintf("dd if=/dev/urandom of=ballast bs=1M count=%d conv=fsync", ballastMiB))
+	f.limitUplink(f.owner, "16mbit")
+	f.must(last.PowerOn(t.Context()))
+	f.wait("a part of the copy", func(context.Context) error {
+		if diskbudget.Allocated(replicaPath(last, "db-0/image")) < 4<<20 {
+			return errors.New("it has not begun")
+		}
+		return nil
+	})
+
+	f.must(other.PowerOff(), f.owner.PowerOff())
+	const advice = "run `colloid restore PROJECT`"
+	f.awaitOutput(last, advice, "volumes")
+	result, err := last.Run(t.Context(), "volume", "promote", "db", "--yes")
+	if err != nil || result.Exit == 0 || !strings.Contains(result.Errors, advice) {
+		t.Fatalf("got %+v, %v", result, err)
+	}
+
+	// A new volume waits for three replicas for as long as the cluster has three cells.
+	f.run(last, 0, "cells", "forget", other.Name)
+	f.run(last, 0, "cells", "forget", f.owner.Name)
+	f.backup(0, "ls", "db-0")
+	f.deleteAll()
+	f.backup(0, "restore", "shop", "--yes")
+	f.expectServed(2)
+}
+
 // keepCommitting syncs a file on the owner until the test ends or the result is called. The file is closed in between, so
 // that the volume can be unmounted.
 func (f *syncCounter) keepCommitting() (stop func()) {
@@ -249,7 +290,7 @@ func TestSyncVolumeLeavesASlowOwner(t *testing.T) {
 }
 
 // limitUplink lets a cell send at the given rate, or without a limit if that is "".
-func (f *syncCounter) limitUplink(cell *cluster.Cell, rate string) {
+func (f *volumeFixture) limitUplink(cell *cluster.Cell, rate string) {
 	f.t.Helper()
 	arguments := "qdisc replace dev mesh0 root tbf burst 64kb latency 100ms rate " + rate
 	if rate == "" {

@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -189,6 +190,34 @@ func TestSyncVolumeDeletesFilesWhenSomethingElseFillsAllHosts(t *testing.T) {
 		f.inVolume("dd if=/dev/urandom of=accepted bs=1M count=4 conv=notrunc,fsync; rm large; sync -f .")
 		f.awaitReplicasBelow("db", 128)
 	})
+}
+
+func TestFreeingWhatStatusAsksForEndsTheShortage(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startOnDisks(t, cluster.Options{}, "blockd", "1G", "1G", "1G")
+	f.applyVolumes("db")
+	f.served(f.Running(), "ok")
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, "! fallocate -l 2G blockd/filler"))
+	}
+
+	for _, cell := range f.Cells {
+		f.awaitOutput(f.owner, " MiB on cell "+cell.Name, "volumes")
+	}
+	result, err := f.owner.Run(t.Context(), "volumes")
+	f.must(err)
+	t.Log(result.Errors)
+
+	for _, cell := range f.Cells {
+		amount := regexp.MustCompile(`(\d+) MiB on cell ` + cell.Name).FindStringSubmatch(result.Errors)[1]
+		f.must(shellIn(cell.Directory, "truncate -s -"+amount+"M blockd/filler; sync -f blockd"))
+	}
+	f.awaitVolumeAlarm(api.AlarmVolumeCannotGrow, false)
+	f.inVolume("head -c 60M /dev/urandom >large; sync large")
 }
 
 // blockWriter fills a file with numbered blocks, and knows how many of them are synced.

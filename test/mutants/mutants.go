@@ -58,6 +58,18 @@ var mutants = []mutant{
 
 	// Thin volumes.
 	{
+		name:  "thin-new-volume-looks-full",
+		file:  "volumed/blockd/space.go",
+		edits: []edit{{"min(room.DiskSize, firstSizeMax)", "512 << 20"}},
+		suite: suite{"volumed/blockd", "TestADeviceFollowsTheDisksOfItsHosts"},
+	},
+	{
+		name:  "thin-deficit-ignores-root",
+		file:  "volumed/blockd/disk.go",
+		edits: []edit{{"h.forRoot.Store(disk.FreeForRoot)", ""}},
+		suite: suite{"volumed/blockd", "TestTheDeficitIncludes"},
+	},
+	{
 		name:  "thin-credit-of-any-replica",
 		file:  "volumed/blockd/replica/space.go",
 		edits: []edit{{"voters[max(leader, majority-1)]", "voters[0]"}},
@@ -236,6 +248,12 @@ var mutants = []mutant{
 		suite: suite{"meshd/volumes/synchronous", "TestADamagedReplicaIsSetAsideOnly"},
 	},
 	{
+		name:  "sick-advice-deletes-remains",
+		file:  "meshd/volumes/synchronous/rescue.go",
+		edits: []edit{{"case !isInFirstCopy(report):", "case false:"}},
+		suite: suite{"meshd/volumes/synchronous", "TestEveryStoppedVolumeHasAWayOut"},
+	},
+	{
 		name:  "sick-mixture-replaces-a-majority",
 		file:  "meshd/volumes/synchronous/operator.go",
 		edits: []edit{{" && !g.local.HasLeader && !g.triage.canElect()", ""}},
@@ -264,6 +282,18 @@ var mutants = []mutant{
 		file:  "meshd/volumes/synchronous/leader.go",
 		edits: []edit{{"!hasOtherReason && !l.isFleeing", "!hasOtherReason"}},
 		suite: suite{"meshd/volumes/synchronous", "TestASlowOwnerHandsOver"},
+	},
+	{
+		name:  "sick-flight-waits-for-the-disk",
+		file:  "meshd/volumes/synchronous/leader.go",
+		edits: []edit{{"l.isFlightOverdue()", "false"}},
+		suite: suite{"meshd/volumes/synchronous", "TestAFlightDoesNotDependOnTheSickDisk"},
+	},
+	{
+		name:  "sick-stall-restarts-the-wait",
+		file:  "meshd/volumes/synchronous/sick_disk.go",
+		edits: []edit{{"!l.isMajority(l.hasBetterDisk)", "!l.isMajority(l.isBetter)"}},
+		suite: suite{"meshd/volumes/synchronous", "TestAFlightDoesNotDependOnTheSickDisk"},
 	},
 	{
 		name:  "sick-load-moves-in-circles",

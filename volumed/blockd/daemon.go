@@ -88,6 +88,7 @@ func Open(p *helper.Process) (*Daemon, error) {
 
 	p.Do(d.Tick)
 	d.workers.Go(d.beat)
+	d.workers.Go(func() { returnMemory(d.ctx) })
 	d.workers.Go(func() {
 		for {
 			select {
@@ -409,7 +410,7 @@ func (d *Daemon) flush() {
 
 	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
 		Refusal: describe(d.refusal()), AtLimit: errors.Is(d.refusal(), errAtLimit), PolicyError: describe(d.file.Err())}
-	host.RoomMib = d.advertisedRoom()
+	d.advertiseRoom(host)
 	d.roomMiB.Store(host.GetRoomMib())
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
@@ -419,17 +420,19 @@ func (d *Daemon) flush() {
 	}
 }
 
-// advertisedRoom returns the value of blockpb.Host.RoomMib.
-func (d *Daemon) advertisedRoom() *uint32 {
+// advertiseRoom adds the room of the disk to a report, or its deficit.
+func (d *Daemon) advertiseRoom(host *blockpb.Host) {
 	space, err := diskbudget.Measure(d.directoryOf(""))
 	if err != nil { // the directory may not exist before the first replica
 		space, err = diskbudget.Measure(d.process.Directory)
 	}
 	if err != nil {
-		return nil
+		return
 	}
 
-	return new(diskbudget.Advertise(d.disk.withoutReserve(space).Room(diskbudget.Volumes), d.sentHost.GetRoomMib()))
+	room := d.disk.room(space)
+	host.RoomMib = new(diskbudget.Advertise(room, d.sentHost.GetRoomMib()))
+	host.DeficitMib = diskbudget.Advertise(-room, d.sentHost.GetDeficitMib())
 }
 
 // forget drops a volume that has no replica any more, and tells meshd.

@@ -33,6 +33,7 @@ const (
 type hostDisk struct {
 	directory string
 	missing   atomic.Int64           // the bytes that the reserve lacks
+	forRoot   atomic.Int64           // the bytes that the file system keeps for root; 0 until it has shown them all
 	borrower  atomic.Pointer[volume] // nil if the reserve is not lent
 
 	mutex        sync.Mutex // held during I/O
@@ -77,6 +78,17 @@ func cushionStart(disk diskbudget.Disk) int64 { return diskbudget.Reserve.Of(dis
 func (h *hostDisk) withoutReserve(disk diskbudget.Disk) diskbudget.Disk {
 	disk.Free -= h.missing.Load()
 	return disk
+}
+
+// room returns the bytes that the volumes may still take. If it is negative, so much must be freed before they get any.
+func (h *hostDisk) room(disk diskbudget.Disk) int64 {
+	// A process of root can go on writing to a full disk. What is freed then first refills root's blocks.
+	if disk.Free > 0 {
+		h.forRoot.Store(disk.FreeForRoot)
+	}
+	takenByRoot := max(0, h.forRoot.Load()-disk.FreeForRoot)
+
+	return h.withoutReserve(disk).Room(diskbudget.Volumes) - takenByRoot
 }
 
 func (h *hostDisk) lend(v *volume, borrow bool) {

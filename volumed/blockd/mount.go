@@ -236,7 +236,8 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 		return
 	}
 
-	if m.aborted || m.device.Deposed() {
+	mustAbort := want.GetAbort() && !want.GetMount()
+	if m.aborted || m.device.Deposed() || mustAbort {
 		v.abortMount()
 		return
 	}

@@ -216,7 +216,8 @@ func (c *Driver) Tick() {
 		var value []byte
 		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
 			value = encode(&blockpb.Host{
-				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, RoundTrips: c.measure(),
+				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, DeficitMib: b.DeficitMib,
+				RoundTrips: c.measure(),
 			})
 		}
 		c.publish(hostName, value)

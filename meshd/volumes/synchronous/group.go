@@ -733,7 +733,11 @@ func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report.Status.ChecksumErrors = min(report.Status.ChecksumErrors, 1)
 	report.Status.LostSectors = min(report.Status.LostSectors, 1)
 	report.Status.FlushMicroseconds = 0
-	report.Status.SyncMicroseconds = min(report.Status.SyncMicroseconds, 1)
+	if isUnusable(report.Status) {
+		report.Status.SyncMicroseconds = uint32(unusableSync.Microseconds())
+	} else {
+		report.Status.SyncMicroseconds = min(report.Status.SyncMicroseconds, 1)
+	}
 	if scrub := report.Status.Scrub; scrub != nil {
 		scrub.Offset = 0
 	}

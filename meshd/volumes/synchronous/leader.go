@@ -41,8 +41,9 @@ type leader struct {
 
 	destination wire.CellID // the cell that should own the volume instead, or 0
 	chosen      clock.Instant
-	handingOver bool      // the destination is ready, so the workload must stop
-	stopped     time.Time // when that began
+	handingOver bool          // the destination is ready, so the workload must stop
+	stopped     time.Time     // when that began
+	stopping    clock.Instant // the same on the monotonic clock
 
 	fastAt    clock.Instant // when its disk was last no reason to leave
 	isFleeing bool          // see watchDisk
@@ -120,7 +121,11 @@ func (l *leader) planMove() {
 
 	m := l.memberOn(l.destination)
 	switch {
-	case l.destination == 0 || !m.GetVoter() || !m.Responding:
+	case l.destination == 0 || !m.GetVoter():
+		l.handingOver = false
+	case l.handingOver && l.isFleeing && l.isUp(m):
+		// An owner that has just been stalled by its disk has heard nobody.
+	case !m.Responding:
 		l.handingOver = false
 	case l.handingOver:
 	case l.history.isCapturing(l.host) && l.local.Serving && !l.isFleeing:
@@ -128,6 +133,7 @@ func (l *leader) planMove() {
 	case m.Current && l.since(l.chosen) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination):
 		l.handingOver = true
 		l.stopped = l.host.Wall()
+		l.stopping = l.host.Now()
 		reason := "its workload has to move"
 		if l.isFleeing {
 			reason = "this host's disk is sick"
@@ -150,8 +156,8 @@ func (l *leader) chooseDestination() wire.CellID {
 
 	runner := l.host.Helper("runnerd")
 	runnerIsDown := runner.Expected && !runner.Working()
-	if runnerIsDown && !l.handingOver && l.local.Attached {
-		return 0 // no handover begins, because the instances could not be stopped; one that has begun continues
+	if runnerIsDown && !l.handingOver && l.local.Attached && !l.isFleeing {
+		return 0 // only a flight, which aborts the mount, can begin without stopping the instances
 	}
 
 	choices := l.refuges()
@@ -318,6 +324,7 @@ func (l *leader) command(d *blockpb.Desired) {
 	d.Scrub = l.scrub
 	if l.handingOver {
 		d.Transfer = l.memberOn(l.destination).GetReplica()
+		d.Abort = l.isFlightOverdue()
 	}
 }
 

@@ -85,6 +85,8 @@ func (g *group) promote(epoch uint64) error {
 		g.triage.forceRecovery()
 	case g.hasCurrent() && isMixed(g.reports[g.self]) && !g.local.HasLeader && !g.triage.canElect():
 		g.triage.forceRecovery()
+	case g.hasCurrent() && isInFirstCopy(g.reports[g.self]) && !g.triage.canElect():
+		return fmt.Errorf("this cell has no usable data of volume %s: %s", g.name, g.triage.recoveryHint())
 	case !g.hasCurrent() || !g.local.Complete || g.local.Damaged:
 		return fmt.Errorf("this cell has no complete copy of volume %s", g.name)
 	case g.local.HasLeader:

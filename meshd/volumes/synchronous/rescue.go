@@ -46,6 +46,13 @@ func isMixed(report *blockpb.Report) bool {
 	return works(report) && s.Formatted && s.Size > 0 && !s.Complete
 }
 
+// isInFirstCopy reports whether a working replica has never had the whole volume. It has only the first part of the device,
+// from no single instant, so no file system can be made of it.
+func isInFirstCopy(report *blockpb.Report) bool {
+	s := report.GetStatus()
+	return works(report) && s.Size == 0 && !s.Complete
+}
+
 // canElect reports whether the replicas that are up can have an owner without losing a write.
 func (t triage) canElect() bool {
 	return t.hasMajority() && slices.ContainsFunc(t.members(), t.couldLead)
@@ -53,7 +60,7 @@ func (t triage) canElect() bool {
 
 // recoveryHint says how to get back a volume whose replicas cannot elect an owner. The steps that lose nothing come first.
 func (t triage) recoveryHint() string {
-	var hasFailingDisk, hasMissingCell, canPromote, hasMixture bool
+	var hasFailingDisk, hasMissingCell, canPromote, hasMixture, hasRemains bool
 	for _, cell := range t.replicas() {
 		report := t.reports[cell]
 		switch s := report.Status; {
@@ -65,7 +72,15 @@ func (t triage) recoveryHint() string {
 			hasMixture = true
 		case !s.Damaged && s.Problem != "":
 			hasFailingDisk = true
+		case !isInFirstCopy(report):
+			hasRemains = true
 		}
+	}
+
+	hasData := canPromote || hasMixture || hasFailingDisk || hasRemains
+	if hasMissingCell && !hasData {
+		return "bring the missing cells back, because no other has finished its first copy, so there is nothing to promote; " +
+			t.backupHint()
 	}
 
 	var hint string
@@ -90,15 +105,23 @@ func (t triage) salvageHint() string {
 		"and import it into a volume with another name", t.name)
 }
 
-// failureHint says what becomes of a replica that reports a problem.
-func (t triage) failureHint(s *blockpb.Status) string {
-	switch {
+// backupHint says how to get a volume back from a backup. Only a volume whose reachable replicas have no data may get this
+// advice, because it deletes them.
+func (t triage) backupHint() string {
+	return fmt.Sprintf("if they are lost for good, export any snapshot that you need from `colloid volume history %[1]s`, and "+
+		"check that `colloid backups ls %[1]s` lists a backup; then forget those cells, delete the workloads, "+
+		"run `colloid volume rm %[1]s`, which discards the lost cells' copies too, and run `colloid restore PROJECT`", t.name)
+}
+
+// failureHint says what becomes of the replica on a cell, which reports a problem.
+func (t triage) failureHint(cell wire.CellID) string {
+	switch s := t.reports[cell].Status; {
 	case s.Damaged && t.canElect():
 		return "check that host's disk; the replica is rebuilt from the others"
 	case s.Damaged:
 		return "keep its files, which may be the last copy; it is rebuilt once the volume has an owner"
 	case s.Starved:
-		return "free space on that host; the replica then catches up by itself"
+		return t.freeHint(cell) + "; the replica then catches up by itself"
 	case s.Closed:
 		return "check that host's disk; the replica resumes by itself once the disk works"
 	}

@@ -1,10 +1,12 @@
 package synchronous
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/mesh/wire"
@@ -22,29 +24,58 @@ const (
 	faultsMax = 3
 	// flightPause is how long a cell that has taken over from a sick owner keeps the volume, even if it is slow too.
 	flightPause = 24 * time.Hour
+	// unmountGrace is how long a fleeing owner waits for a clean unmount, beyond the stop_grace of its workloads.
+	unmountGrace = 5 * time.Second
+	// unusableSync is the time for a sync of the owner at which requests begin to time out.
+	unusableSync = 2 * time.Second
 )
 
 func isSick(s *blockpb.Status) bool { return s.GetSlow() || s.GetDiskFaults() >= faultsMax }
 
+func isUnusable(s *blockpb.Status) bool {
+	return time.Duration(s.SyncMicroseconds)*time.Microsecond >= unusableSync
+}
+
 // watchDisk decides whether the owner should leave because of its disk.
 func (l *leader) watchDisk() {
-	if l.handingOver {
+	if l.handingOver && l.isFleeing {
 		return // the workload has stopped, so the disk's times say nothing any more
 	}
 
-	if !l.local.Slow || !l.hasBetterMajority() {
+	// A very slow disk stalls the owner's replica now and then, after which no member seems current for a moment. That must
+	// not restart the wait.
+	if !l.local.Slow || !l.isMajority(l.hasBetterDisk) {
 		l.fastAt = l.host.Now()
 	}
 
 	staysSlow := l.since(l.fastAt) >= slowTimeout && !l.triage.hasJustTakenOver()
-	keepsFailing := l.local.DiskFaults >= faultsMax && l.hasBetterMajority()
-	mayMove := l.demand != nil && !l.waitsForOwner()
+	keepsFailing := l.local.DiskFaults >= faultsMax
+	mayMove := l.demand != nil && !l.waitsForOwner() && l.isMajority(l.isBetter)
 	l.isFleeing = (staysSlow || keepsFailing) && mayMove
 }
 
-// isBetter reports whether a member is a current voter whose disk is clearly better than the owner's.
-func (l *leader) isBetter(m *blockpb.Member) bool {
-	if !m.GetVoter() || !l.isCurrent(m) || wire.CellID(m.Cell) == l.self {
+// isFlightOverdue reports whether a fleeing owner should abort its mount. Stopping and unmounting need the sick disk, also for
+// runnerd's own files, and can take minutes. An abort costs what the host's death would: the writes that were not synced.
+func (l *leader) isFlightOverdue() bool {
+	if !l.isFleeing || !l.handingOver || l.demand == nil {
+		return false
+	}
+
+	var seconds uint16
+	for key, spec := range l.volumes.Specs() {
+		if slices.Contains(l.demand.Keys, key) {
+			seconds = max(seconds, cmp.Or(spec.StopGraceSeconds, workload.StopGraceSecondsDefault))
+		}
+	}
+	return l.since(l.stopping) >= time.Duration(seconds)*time.Second+unmountGrace
+}
+
+// isBetter reports whether a member could take over from a sick owner now.
+func (l *leader) isBetter(m *blockpb.Member) bool { return l.hasBetterDisk(m) && l.isCurrent(m) }
+
+// hasBetterDisk reports whether a member is a voter whose disk is clearly better than the owner's.
+func (l *leader) hasBetterDisk(m *blockpb.Member) bool {
+	if !m.GetVoter() || !l.isUp(m) || wire.CellID(m.Cell) == l.self {
 		return false
 	}
 
@@ -53,10 +84,10 @@ func (l *leader) isBetter(m *blockpb.Member) bool {
 	return !isSick(s) && (isFaster || !l.local.Slow)
 }
 
-// hasBetterMajority reports whether commits could do without this cell's disk.
-func (l *leader) hasBetterMajority() bool {
-	better := slices.DeleteFunc(slices.Clone(l.local.Members), func(m *blockpb.Member) bool { return !l.isBetter(m) })
-	return len(better) > countVoters(l.local.Members)/2
+// isMajority reports whether a condition holds for as many members as a commit needs.
+func (l *leader) isMajority(holds func(*blockpb.Member) bool) bool {
+	members := slices.DeleteFunc(slices.Clone(l.local.Members), func(m *blockpb.Member) bool { return !holds(m) })
+	return len(members) > countVoters(l.local.Members)/2
 }
 
 // hasJustTakenOver reports whether the volume has recently fled to this cell.
@@ -117,11 +148,15 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 		return
 	}
 
+	severity := api.Warning
 	hint := "check that disk, and its other users; the volume does not need it while the other replicas are healthy"
 	if owner, _ := r.owner(); owner == cell {
 		hint = "every commit waits for that disk: check it, and its other users, or drain the host"
+		if isUnusable(s) && r.demand != nil {
+			severity = api.Critical
+		}
 	}
-	r.raise(api.AlarmVolumeSickDisk.Warning(text, hint).ForCell(cell))
+	r.raise(api.AlarmVolumeSickDisk.New(severity, text, hint).ForCell(cell))
 }
 
 func syncTime(s *blockpb.Status) time.Duration {
@@ -154,7 +189,7 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 	isStarved := func(m *blockpb.Member) bool { return r.isUp(m) && r.reports[wire.CellID(m.Cell)].Status.Starved }
 	if i := slices.IndexFunc(members, isStarved); i >= 0 {
 		text += fmt.Sprintf("; the disk of cell %v is full, and a failover that needs its replica would wait", wire.CellID(members[i].Cell))
-		hint = "free space on that host, or add a cell"
+		hint = r.triage.freeHint(wire.CellID(members[i].Cell)) + ", or add a cell"
 	} else if l := r.leaderReport().GetStatus().GetLaggard(); l != nil {
 		text += "; " + r.describeLaggard(l)
 		hint = "if it does not catch up, check that host's network link and disk, or drain it"

@@ -56,6 +56,48 @@ func TestASlowOwnerHandsOver(t *testing.T) {
 	}
 }
 
+// stall lets the owner's replica hang on its disk, and then return without having heard the others.
+func (c *cell) stall() {
+	s := c.status(1, 1, 1, 2, 3)
+	s.SyncMicroseconds, s.Slow = uint32(slowDisk.Microseconds()), true
+	for _, m := range s.Members[1:] {
+		m.Responding, m.Current = false, false
+	}
+
+	c.c.HelperStatus(s)
+	c.wait(time.Second)
+	c.setDisks(slowDisk)
+}
+
+func TestAFlightDoesNotDependOnTheSickDisk(t *testing.T) {
+	c := newCell(t, 3)
+	c.spec = specOf(t, "replication sync; stop_grace 20s; volume data /data")
+	c.settle(1)
+	c.setDisks(slowDisk, fastDisk, fastDisk)
+	c.wait(slowTimeout / 2)
+	if alarm := c.alarm(api.AlarmVolumeSickDisk); alarm.Severity != api.Critical {
+		t.Errorf("while every commit takes seconds, the alarm is %+v", alarm)
+	}
+
+	c.stall()
+	c.wait(slowTimeout/2 + 3*time.Second)
+	if c.command.Transfer == 0 {
+		t.Fatalf("a stall has delayed the handover: %v", c.command)
+	}
+
+	c.wait(10 * time.Second)
+	c.stall()
+	c.wait(5 * time.Second)
+	if c.command.Abort {
+		t.Fatal("the mount is aborted within stop_grace")
+	}
+
+	c.wait(5*time.Second + unmountGrace)
+	if !c.command.Abort || c.command.Mount {
+		t.Fatalf("the owner still waits for its workload to stop: %v", c.command)
+	}
+}
+
 func TestASlowOwnerStaysIfMovingWouldNotHelp(t *testing.T) {
 	for name, arrange := range map[string]func(*cell){
 		"all disks are busy":     func(c *cell) { c.setDisks(slowDisk, 400*time.Millisecond, 400*time.Millisecond) },
@@ -149,7 +191,7 @@ func TestAFullFollowerIsNamedBeforeAndDuringAFailover(t *testing.T) {
 
 	c.kill(2)
 	c.wait(time.Second)
-	if alarm := c.alarm(api.AlarmVolumeUnavailable); !strings.Contains(alarm.Text, name) || !strings.Contains(alarm.Hint, "free space") {
+	if alarm := c.alarm(api.AlarmVolumeUnavailable); !strings.Contains(alarm.Text, name) || !strings.Contains(alarm.Hint, "free ") {
 		t.Errorf("during the failover, got %+v", alarm)
 	}
 }
@@ -204,9 +246,10 @@ func TestAFlawedReplicaIsNotPromotedIfTheOthersCanElectAnOwner(t *testing.T) {
 	}
 }
 
-// Whatever has stopped a volume, its alarm names a step that is possible, and none that deletes data.
+// Whatever has stopped a volume, its alarm names a step that is possible, and none that deletes reachable data.
 func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
 	const bringBack, repair, promote, export = "bring the missing", "returns by itself", "volume promote", "blockd export"
+	const remove, restore = "volume rm", "colloid restore"
 	closed := &blockpb.Status{Group: testGroup, Volume: testVolume, Closed: true, Formatted: true, Problem: "input/output error"}
 	copying := &blockpb.Status{Group: testGroup, Volume: testVolume, Formatted: true, Size: 1 << 30}
 	nameless := &blockpb.Status{Group: testGroup, Damaged: true, Closed: true, Rescuable: true, Problem: "no checkpoint"}
@@ -215,13 +258,14 @@ func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
 		own, others *blockpb.Status // the others are down if nil
 		want        []string
 	}{
-		"all are damaged":           {damaged(1, true), damaged(2, true), []string{promote}},
-		"the last one is damaged":   {damaged(1, true), nil, []string{bringBack, promote}},
-		"it has lost its name":      {nameless, damaged(2, false), []string{promote}},
-		"all are beyond rescue":     {damaged(1, false), damaged(2, false), []string{export}},
-		"all disks fail":            {closed, closed, []string{repair, export}},
-		"the last one is in a copy": {copying, nil, []string{bringBack, export, promote}},
-		"the last one is new":       {&blockpb.Status{Group: testGroup, Volume: testVolume}, nil, []string{bringBack, export}},
+		"all are damaged":               {damaged(1, true), damaged(2, true), []string{promote}},
+		"the last one is damaged":       {damaged(1, true), nil, []string{bringBack, promote}},
+		"it has lost its name":          {nameless, damaged(2, false), []string{promote}},
+		"all are beyond rescue":         {damaged(1, false), damaged(2, false), []string{export}},
+		"all disks fail":                {closed, closed, []string{repair, export}},
+		"the last one is in a copy":     {copying, nil, []string{bringBack, export, promote}},
+		"the last one is new":           {&blockpb.Status{Group: testGroup, Volume: testVolume}, nil, []string{bringBack, remove, restore}},
+		"the last one is beyond rescue": {damaged(1, false), nil, []string{bringBack, export}},
 	} {
 		c := newCell(t, 3)
 		c.settle(1)
@@ -236,7 +280,7 @@ func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
 
 		c.wait(time.Minute)
 		hint := c.alarm(api.AlarmVolumeUnavailable).Hint
-		for _, step := range []string{bringBack, repair, promote, export, "volume rm"} {
+		for _, step := range []string{bringBack, repair, promote, export, remove, restore} {
 			if strings.Contains(hint, step) != slices.Contains(test.want, step) {
 				t.Errorf("%s: the hint is %q, want %q", name, hint, test.want)
 			}

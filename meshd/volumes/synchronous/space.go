@@ -5,8 +5,8 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 
-	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
@@ -51,33 +51,69 @@ func (r reporter) reportSpace() {
 
 // reportHosts names the hosts that a volume has outgrown, or soon will. It reports whether there are any.
 func (r reporter) reportHosts(owner *blockpb.Status) (isShort bool) {
-	const hint = "delete files, or free space on that host: " + diskbudget.VolumesRule + "; `colloid volume df` shows what takes it"
+	// The room that the volume shows says nothing about the hosts outside the majority.
+	var short []wire.CellID
+	for _, m := range owner.GetMembers() {
+		if cell := wire.CellID(m.Cell); m.Voter && r.alive(cell) && r.roomOf(cell) < r.triage.wantedRoom() {
+			short = append(short, cell)
+		}
+	}
+
 	if cell := wire.CellID(owner.GetShortCell()); cell != 0 {
 		text := "it cannot grow, because "
 		if !owner.Formatted {
 			text = "it cannot be created, because "
 		}
-		r.raise(api.AlarmVolumeCannotGrow.Critical(text+r.describeShortage(cell), hint).ForCell(cell))
+		r.raise(api.AlarmVolumeCannotGrow.Critical(text+r.describeShortage(cell), r.triage.roomHint(short...)).ForCell(cell))
 		return true
 	}
 
-	// The room that the volume shows says nothing about the hosts outside the majority.
-	used := owner.GetUsed() >> 20
+	for _, cell := range short {
+		text := fmt.Sprintf("cell %v has room for only %d MiB more of it", cell, r.roomOf(cell))
+		r.raise(api.AlarmVolumeCannotGrow.Warning(text, r.triage.roomHint(cell)).ForCell(cell))
+	}
+	return len(short) > 0
+}
+
+// wantedRoom returns the MiB by which each replica should be able to grow.
+func (t triage) wantedRoom() int64 {
+	_, owner := t.owner()
+	used := owner.GetStatus().GetUsed() >> 20
 	wanted := max(used/10, ampleMiB)
-	if quota := r.quota() >> 20; quota > 0 {
+	if quota := t.quota() >> 20; quota > 0 {
 		wanted = min(wanted, quota-used)
 	}
+	return wanted
+}
 
-	for _, m := range owner.GetMembers() {
-		cell := wire.CellID(m.Cell)
-		if room := r.roomOf(cell); m.Voter && r.alive(cell) && room < wanted {
-			text := fmt.Sprintf("cell %v has room for only %d MiB more of it", cell, room)
-			r.raise(api.AlarmVolumeCannotGrow.Warning(text, hint).ForCell(cell))
-			isShort = true
+// mibToFree returns how much a cell must free for its replica to catch up and have the wanted room. It errs on the high
+// side, because hosts report their space only roughly.
+func (t triage) mibToFree(cell wire.CellID) int64 {
+	lacking := int64(t.hosts[cell].GetDeficitMib()) + t.wantedRoom() - t.roomOf(cell)
+	if own := t.reports[cell].GetStatus(); own.GetStarved() {
+		_, owner := t.owner()
+		lacking += max(0, int64(owner.GetStatus().GetAllocatedMib())-int64(own.AllocatedMib))
+	}
+	return lacking + lacking/16
+}
+
+// freeHint says how much to free on each of some cells.
+func (t triage) freeHint(cells ...wire.CellID) string {
+	var amounts []string
+	for _, cell := range cells {
+		if mib := t.mibToFree(cell); mib > 0 {
+			amounts = append(amounts, fmt.Sprintf("%d MiB on cell %v", mib, cell))
 		}
 	}
 
-	return isShort
+	if len(amounts) == 0 { // the cell is down, or its report has not arrived yet
+		return "free space on that host"
+	}
+	return "free " + strings.Join(amounts, ", ")
+}
+
+func (t triage) roomHint(cells ...wire.CellID) string {
+	return t.freeHint(cells...) + "; deleting files in the volume counts, and `colloid volume df` shows what takes the space"
 }
 
 // starvedVoter returns a full host that keeps the remaining voters from starting a new owner, or 0. Its replica still votes,

@@ -1,6 +1,8 @@
 package synchronous
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -8,6 +10,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/mesh/wire"
 )
 
 func TestTheOwnersFileSystemRaisesAlarms(t *testing.T) {
@@ -59,5 +62,23 @@ func TestAGrownClusterSuggestsAConversion(t *testing.T) {
 		if isSuggested() != want {
 			t.Errorf("%q: suggested is %t", settings, !want)
 		}
+	}
+}
+
+func TestStatusSaysHowMuchToFreeOnEachHost(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	c.setRoom(1, 5000)
+	c.Publish(keyOf(hostName, "sync", 2), encode(&blockpb.Host{Port: 1, RoomMib: new(uint32(0)), DeficitMib: 1472}))
+	c.setRoom(3, 96)
+
+	owner := c.status(1, 1, 1, 2, 3)
+	owner.ShortCell = 3
+	c.c.HelperStatus(owner)
+	c.wait(time.Second)
+
+	want := fmt.Sprintf("free 1700 MiB on cell %v, 34 MiB on cell %v;", wire.CellID(2), wire.CellID(3))
+	if hint := c.alarm(api.AlarmVolumeCannotGrow).Hint; !strings.HasPrefix(hint, want) {
+		t.Errorf("the hint is %q, want %q", hint, want)
 	}
 }

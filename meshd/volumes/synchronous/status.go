@@ -226,7 +226,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 			severity = api.Critical
 		}
 		r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", cell, s.Problem),
-			r.triage.failureHint(s)).ForCell(cell))
+			r.triage.failureHint(cell)).ForCell(cell))
 	}
 
 	return replica
@@ -331,7 +331,7 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
 	case r.starvedVoter() != 0:
 		return fmt.Sprintf("its failover needs the replica on cell %v, whose disk is full", r.starvedVoter()),
-			"free space on that host, or bring the missing cells back; neither loses any data"
+			r.triage.freeHint(r.starvedVoter()) + ", or bring the missing cells back; neither loses any data"
 	}
 
 	return "", ""

@@ -117,7 +117,7 @@ const (
 	// RepeatInterval is the time between two requests for the same action.
 	RepeatInterval = 2 * time.Second
 	// GraceDefault is the default stop grace period.
-	GraceDefault = 10 * time.Second
+	GraceDefault = workload.StopGraceSecondsDefault * time.Second
 	// PreparesMax limits outstanding prefetch requests.
 	PreparesMax = 16
 )
