@@ -100,7 +100,7 @@ func (p pipeline) misusePreviewKey() {
 		p.job("previews", "deploy"),
 		strings.Replace(p.job("previews", "preview 13"), "COLLOID_DATA_FROM=staging", "COLLOID_DATA_FROM=shop", 1),
 	} {
-		p.t.Log(p.shell("if (\n" + script + "\n); then exit 1; fi"))
+		p.shell("if (\n"+script+"\n); then exit 1; fi", "may not")
 	}
 
 	for _, route := range []string{"shop.example.com/data", "www.example.com", "example.com", "*.example.com"} {
