@@ -47,7 +47,7 @@ const silentMin = 5
 // of those probed since the first failure are unresponsive. Large clusters need the second test, because a cell probes
 // one peer per second and must decide within five seconds. It is also true whenever the detector reports isolation.
 func (c *Cell) minority() bool {
-	since := c.doubtedSince()
+	since := c.isolation.doubtedSince(c)
 	// No suspicion is open, so there are no probes to count.
 	if since == 0 {
 		return c.detector.Isolated(c.now)
@@ -82,8 +82,8 @@ func (c *Cell) minority() bool {
 // doubtedSince returns the time from which probes count for or against isolation, or 0. Once the cell is isolated, that
 // time stays. The detector drops a suspicion that it may not publish, and the isolation must not end with it although no
 // peer has answered.
-func (c *Cell) doubtedSince() clock.Instant {
-	return cmp.Or(c.isolation.doubted, c.detector.Doubted())
+func (s *isolationState) doubtedSince(c *Cell) clock.Instant {
+	return cmp.Or(s.doubted, c.detector.Doubted())
 }
 
 // unreached reports whether m is currently unreachable from this cell.
@@ -93,7 +93,7 @@ func (c *Cell) unreached(m *member) bool {
 	}
 
 	// An isolated cell has not had time to suspect every peer, so an overdue response counts too.
-	since := c.doubtedSince()
+	since := c.isolation.doubtedSince(c)
 	if c.isolation.since == 0 || since == 0 {
 		return false
 	}
