@@ -104,7 +104,7 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 func (c *volumeClient) wayOut() string {
 	for _, alarm := range c.status.Alarms {
 		if alarm.Code == api.AlarmVolumeUnavailable && alarm.Volume == c.Name && alarm.Hint != "" {
-			return alarm.Hint
+			return client.WithHostNames(c.status, alarm.Hint)
 		}
 	}
 	return "bring the missing cells back, or look for a backup with `colloid backups ls " + c.Name + "`"

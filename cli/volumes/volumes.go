@@ -96,7 +96,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 		if alarm.Volume != "" || aboutBackups {
 			a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text))
 			if alarm.Hint != "" {
-				a.Talk("  %s", alarm.Hint)
+				a.Talk("  %s", client.WithHostNames(status, alarm.Hint))
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -213,13 +214,16 @@ func TestSyncVolumeReturnsFromABackupIfOnlyAFirstCopyIsLeft(t *testing.T) {
 		return
 	}
 
-	f := startBackups(t, 3, syncHelpers...)
+	f := startBackups(t, 5, syncHelpers...) // two take the place of the lost ones
 	f.deploy("replication sync; volume data /data size=256mb")
 	f.configure(f.destination, "secret")
 	f.countTo(2)
 	f.now()
 
-	last, other := f.others()[0], f.others()[1]
+	followers := slices.DeleteFunc(f.others(), func(cell *cluster.Cell) bool {
+		return diskbudget.Allocated(replicaPath(cell, "db-0/log")) == 0
+	})
+	last, other := followers[0], followers[1]
 	f.must(last.PowerOff(), os.RemoveAll(replicaPath(last, "db-0")))
 	f.inVolume(fmt.Sprintf("dd if=/dev/urandom of=ballast bs=1M count=%d conv=fsync", ballastMiB))
 	f.limitUplink(f.owner, "16mbit")
@@ -239,9 +243,6 @@ func TestSyncVolumeReturnsFromABackupIfOnlyAFirstCopyIsLeft(t *testing.T) {
 		t.Fatalf("got %+v, %v", result, err)
 	}
 
-	// A new volume waits for three replicas for as long as the cluster has three cells.
-	f.run(last, 0, "cells", "forget", other.Name)
-	f.run(last, 0, "cells", "forget", f.owner.Name)
 	f.backup(0, "ls", "db-0")
 	f.deleteAll()
 	f.backup(0, "restore", "shop", "--yes")

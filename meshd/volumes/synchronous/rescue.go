@@ -109,7 +109,7 @@ func (t triage) salvageHint() string {
 // advice, because it deletes them.
 func (t triage) backupHint() string {
 	return fmt.Sprintf("if they are lost for good, export any snapshot that you need from `colloid volume history %[1]s`, and "+
-		"check that `colloid backups ls %[1]s` lists a backup; then forget those cells, delete the workloads, "+
+		"check that `colloid backups ls %[1]s` lists a backup; then add hosts in their place, delete the workloads, "+
 		"run `colloid volume rm %[1]s`, which discards the lost cells' copies too, and run `colloid restore PROJECT`", t.name)
 }
 
