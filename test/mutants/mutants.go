@@ -250,7 +250,7 @@ var mutants = []mutant{
 	{
 		name:  "sick-advice-deletes-remains",
 		file:  "meshd/volumes/synchronous/rescue.go",
-		edits: []edit{{"case !isInFirstCopy(report):", "case false:"}},
+		edits: []edit{{"t.alive(cell) && !isInFirstCopy(report)", "canPromote || hasMixture"}},
 		suite: suite{"meshd/volumes/synchronous", "TestEveryStoppedVolumeHasAWayOut"},
 	},
 	{

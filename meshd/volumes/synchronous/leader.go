@@ -156,8 +156,9 @@ func (l *leader) chooseDestination() wire.CellID {
 
 	runner := l.host.Helper("runnerd")
 	runnerIsDown := runner.Expected && !runner.Working()
-	if runnerIsDown && !l.handingOver && l.local.Attached && !l.isFleeing {
-		return 0 // only a flight, which aborts the mount, can begin without stopping the instances
+	needsRunner := l.local.Attached && !l.isFleeing // a flight can abort the mount instead
+	if runnerIsDown && needsRunner && !l.handingOver {
+		return 0 // no handover begins, because the instances could not be stopped; one that has begun continues
 	}
 
 	choices := l.refuges()

@@ -60,7 +60,7 @@ func (t triage) canElect() bool {
 
 // recoveryHint says how to get back a volume whose replicas cannot elect an owner. The steps that lose nothing come first.
 func (t triage) recoveryHint() string {
-	var hasFailingDisk, hasMissingCell, canPromote, hasMixture, hasRemains bool
+	var hasFailingDisk, hasMissingCell, canPromote, hasMixture, hasData bool
 	for _, cell := range t.replicas() {
 		report := t.reports[cell]
 		switch s := report.Status; {
@@ -72,12 +72,13 @@ func (t triage) recoveryHint() string {
 			hasMixture = true
 		case !s.Damaged && s.Problem != "":
 			hasFailingDisk = true
-		case !isInFirstCopy(report):
-			hasRemains = true
+		}
+
+		if t.alive(cell) && !isInFirstCopy(report) {
+			hasData = true
 		}
 	}
 
-	hasData := canPromote || hasMixture || hasFailingDisk || hasRemains
 	if hasMissingCell && !hasData {
 		return "bring the missing cells back, because no other has finished its first copy, so there is nothing to promote; " +
 			t.backupHint()
