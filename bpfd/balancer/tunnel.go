@@ -46,7 +46,10 @@ func (b *Balancer) prepareTunnel(p *plan) {
 			b.datapath.AddFlows(saved)
 		}
 
-		p.device, b.degraded = datapath.EnsureDevice()
+		b.degraded = b.datapath.CheckSource(p.local, p.members)
+		if b.degraded == nil {
+			p.device, b.degraded = datapath.EnsureDevice()
+		}
 		if b.degraded != nil {
 			p.device, b.failed = 0, time.Now()
 		}

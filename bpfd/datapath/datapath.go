@@ -18,6 +18,7 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
+	"github.com/vishvananda/netlink"
 
 	"colloid.net/ipc/clusternet"
 )
@@ -89,6 +90,8 @@ type Datapath struct {
 	backends map[backendKey]Count // likewise, with the count at the last Collect
 	xdp      map[int]link.Link    // by interface index
 	noXDP    error                // why the kernel has refused the XDP program
+	// setsSource is false on a kernel that lets the routes choose the source address of tunneled packets.
+	setsSource bool
 }
 
 // Load loads the programs without attaching them.
@@ -114,7 +117,32 @@ func loadSpec(spec *ebpf.CollectionSpec) (*Datapath, error) {
 		}
 	}
 
-	return &Datapath{Collection: collection, xdp: map[int]link.Link{}, noXDP: noXDP}, nil
+	const frameSize = 64
+	answer, _, err := collection.Programs["sets_source"].Test(make([]byte, frameSize))
+	if err != nil {
+		collection.Close()
+		return nil, fmt.Errorf("probe the kernel's tunnel keys: %w", err)
+	}
+
+	return &Datapath{Collection: collection, xdp: map[int]link.Link{}, noXDP: noXDP, setsSource: answer == 1}, nil
+}
+
+// CheckSource returns an error if tunneled packets would reach one of the cells from another address than local. That
+// cell would drop them.
+func (d *Datapath) CheckSource(local netip.Addr, cells []netip.Addr) error {
+	if d.setsSource {
+		return nil
+	}
+
+	for _, cell := range cells {
+		routes, _ := netlink.RouteGet(cell.AsSlice()) // without a route, no packet leaves at all
+		if len(routes) > 0 && !routes[0].Src.Equal(local.AsSlice()) {
+			return fmt.Errorf("the route to %v has the source %v instead of the cell's address %v: change it, or use Linux 5.19 or later",
+				cell, routes[0].Src, local)
+		}
+	}
+
+	return nil
 }
 
 // Update replaces the services, each one atomically. device is the index that EnsureDevice returned.

@@ -232,6 +232,19 @@ func TestForwardingNeedsNoXDP(t *testing.T) {
 	}
 }
 
+func TestAnOldKernelNeedsARouteWithTheCellsAddress(t *testing.T) {
+	h := load(t)
+	t.Log("this kernel sets the source address:", h.setsSource)
+
+	loopback := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
+	if err := h.CheckSource(self, loopback); (err == nil) != h.setsSource {
+		t.Errorf("a route with another source: %v", err)
+	}
+	if err := h.CheckSource(loopback[0], loopback); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestXDPEncapsulatesAndCounts(t *testing.T) {
 	h, frame := load(t, remote), ethernet(ip(client4, vip4, 6, tcp(999, 80, ack), make([]byte, 1410)))
 	_, out, err := h.Programs["xdp_from_client"].Test(frame)

@@ -21,6 +21,7 @@
 #define VXLAN_PORT 12424
 #define EXTENSION_HEADERS_MAX 4
 #define PASS TC_ACT_UNSPEC // on to other filters and the network stack
+#define SHORT_KEY __builtin_offsetof(struct bpf_tunnel_key, local_ipv6) // a tunnel key without the source address
 #define TCP_SYN 0x02
 #define TCP_ACK 0x10
 
@@ -260,8 +261,10 @@ static __always_inline int encapsulate(struct __sk_buff *skb, struct packet *p, 
 	} else {
 		p->key.remote_ipv4 = bpf_ntohl(remote[3]), p->key.local_ipv4 = bpf_ntohl(service->local[3]);
 	}
-	if (bpf_skb_store_bytes(skb, 0, p->mac, sizeof(p->mac), 0) ||
-	    bpf_skb_set_tunnel_key(skb, &p->key, sizeof(p->key), flags))
+	if (bpf_skb_store_bytes(skb, 0, p->mac, sizeof(p->mac), 0))
+		return TC_ACT_SHOT;
+	// Before Linux 5.19, the routes choose the source address. See CheckSource in ../datapath.go.
+	if (bpf_skb_set_tunnel_key(skb, &p->key, sizeof(p->key), flags) && bpf_skb_set_tunnel_key(skb, &p->key, SHORT_KEY, flags))
 		return TC_ACT_SHOT;
 	return bpf_redirect(service->device, 0);
 }
@@ -365,7 +368,7 @@ int from_tunnel(struct __sk_buff *skb)
 	if (!service)
 		return PASS;
 	// A failure zeroes the key.
-	bpf_skb_get_tunnel_key(skb, &p->key, sizeof(p->key), is_ipv6(service->local) ? BPF_F_TUNINFO_IPV6 : 0);
+	bpf_skb_get_tunnel_key(skb, &p->key, SHORT_KEY, is_ipv6(service->local) ? BPF_F_TUNINFO_IPV6 : 0);
 	return deliver(skb, p, service, p->key.tunnel_id);
 }
 
@@ -380,6 +383,17 @@ int to_client(struct __sk_buff *skb)
 	if (!service || !is_set(service->gateway) || skb->ingress_ifindex == service->device)
 		return PASS;
 	return encapsulate(skb, p, service, service->gateway, 0);
+}
+
+// sets_source is never attached. It returns 1 if a tunnel key can have a source address.
+SEC("tc")
+int sets_source(struct __sk_buff *skb)
+{
+	struct packet *p = begin();
+	if (!p)
+		return 0;
+	p->key = (struct bpf_tunnel_key){};
+	return bpf_skb_set_tunnel_key(skb, &p->key, sizeof(p->key), 0) == 0;
 }
 
 #define STORE(offset, from) (bpf_xdp_store_bytes(context, offset, &(from), sizeof(from)) == 0)
