@@ -88,6 +88,8 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 			[]string{"NAT with endpoint-independent mapping, blocks unsolicited traffic"}},
 		{api.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
 			[]string{"endpoint-dependent mapping, filtering not known yet", "relay     none: no public cell is available"}},
+		{api.NetworkInfo{Reach: "unknown", Translated: true, Mapping: "unknown", Filter: "unknown"},
+			[]string{"behind NAT, and treated as punched", "NAT of an unknown kind"}},
 		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
 			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cells yet"}},
 	} {

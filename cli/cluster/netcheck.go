@@ -43,8 +43,9 @@ func NetcheckCommand(a *client.App) *cobra.Command {
 		Long: `Shows whether this cell is publicly reachable, how its NAT or firewall behaves, and which cells relay for it.
 
 For each pair of cells it shows the round-trip time, the address in use, and the paths of the mesh, the tunnel and the
-replicas of synchronous volumes. A path is direct, punched (NAT hole punching) or relayed. Replicas that cannot connect
-directly use the tunnel, and "-" means that they have no connection. It asks each host of the context for its own paths.
+replicas of synchronous volumes. A path is direct, punched (NAT hole punching) or relayed, and none to a cell that does
+not answer. Replicas that cannot connect directly use the tunnel, and "-" means that they have no connection. It asks each
+host of the context for its own paths.
 
 For the cluster network it shows each peer's tunnel path, last WireGuard handshake and MTU, and each workload's
 service address.`,
@@ -251,7 +252,7 @@ func reachMeaning(n api.NetworkInfo) string {
 	}
 
 	if n.Translated {
-		return "not known yet: behind NAT, detection requires two public cells"
+		return "behind NAT, and treated as punched, which needs no action; detection requires two public cells"
 	}
 	return "not known yet: detection requires other cells"
 }
@@ -261,6 +262,9 @@ func routerMeaning(n api.NetworkInfo) string {
 		"none": "no NAT", "one-port": "NAT with endpoint-independent mapping",
 		"per-destination": "NAT with endpoint-dependent mapping",
 	}[n.Mapping]
+	if mapping == "" && n.Translated {
+		mapping = "NAT of an unknown kind"
+	}
 	if mapping == "" && n.Filter != "open" && n.Filter != "closed" {
 		return "not known yet"
 	}

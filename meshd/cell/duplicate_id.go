@@ -2,11 +2,13 @@ package cell
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Two machines with the same ID, typically from a cloned disk, keep overwriting each other's contact, each time with a
@@ -19,19 +21,27 @@ const (
 
 // duplicateIDWatch tracks one cell's address changes.
 type duplicateIDWatch struct {
-	address     netip.AddrPort // current address
-	earlier     netip.AddrPort // previous address
-	incarnation uint32         // incarnation that wrote the contact
-	returns     int            // switches back to the previous address within the window
-	since       clock.Instant  // time of the first switch
+	address     netip.AddrPort     // current address
+	all         []schema.Candidate // of the current contact
+	earlier     netip.AddrPort     // previous address
+	incarnation uint32             // incarnation that wrote the contact
+	returns     int                // switches back to the previous address within the window
+	since       clock.Instant      // time of the first switch
 	last        clock.Instant
 }
 
-// saw records a new contact for the cell.
-func (t *duplicateIDWatch) saw(now clock.Instant, address netip.AddrPort, incarnation uint32) {
-	// The address has not switched, or the contact is an outdated one.
-	if address == t.address || incarnation < t.incarnation {
-		t.incarnation = max(t.incarnation, incarnation)
+// saw records a new contact for the cell. It has at least one candidate.
+func (t *duplicateIDWatch) saw(now clock.Instant, candidates []schema.Candidate, incarnation uint32) {
+	if incarnation < t.incarnation { // the contact is outdated
+		return
+	}
+
+	// One machine has several addresses. After each boot behind a NAT, it names its own first, and then the NAT's.
+	address := candidates[0].Address
+	isSameMachine := hasCandidate(t.all, address) || hasCandidate(candidates, t.address)
+	t.all = slices.Clone(candidates)
+	if isSameMachine {
+		t.address, t.incarnation = address, incarnation
 		return
 	}
 
@@ -45,6 +55,10 @@ func (t *duplicateIDWatch) saw(now clock.Instant, address netip.AddrPort, incarn
 	}
 
 	t.earlier, t.address, t.incarnation = t.address, address, incarnation
+}
+
+func hasCandidate(candidates []schema.Candidate, address netip.AddrPort) bool {
+	return slices.ContainsFunc(candidates, func(c schema.Candidate) bool { return c.Address == address })
 }
 
 // duplicated reports whether two machines appeared to use the ID within the last duplicateIDWindow.
@@ -64,7 +78,7 @@ func (c *Cell) watchDuplicateID(view *cellView, key string) {
 		return
 	}
 
-	view.duplicated.saw(c.now, view.contact.Candidates[0].Address, dot.Incarnation())
+	view.duplicated.saw(c.now, view.contact.Candidates, dot.Incarnation())
 }
 
 // alarm returns the duplicate ID alarm.

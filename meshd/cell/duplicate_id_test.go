@@ -6,7 +6,23 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/store/schema"
 )
+
+func TestBootsBehindANATAreNoDuplicateID(t *testing.T) {
+	own := schema.Candidate{Address: netip.MustParseAddrPort("192.168.0.2:1")}
+	translated := schema.Candidate{Address: netip.MustParseAddrPort("203.0.113.30:1")}
+
+	var w duplicateIDWatch
+	for boot := range uint32(10) {
+		now := clock.Instant(0).Add(time.Duration(boot+1) * time.Second)
+		w.saw(now, []schema.Candidate{own}, boot)
+		w.saw(now, []schema.Candidate{translated, own}, boot)
+		if w.duplicated(now) {
+			t.Fatalf("after %d boots: %+v", boot+1, w)
+		}
+	}
+}
 
 // Two machines overwriting one contact are a duplicate ID. A machine that roams, restarts elsewhere, or moves and
 // returns is not.
@@ -17,7 +33,7 @@ func TestDuplicateIDIsDistinguishedFromRoaming(t *testing.T) {
 	run := func(pause time.Duration, raise uint32, addresses ...netip.AddrPort) (w duplicateIDWatch, end clock.Instant) {
 		for i, address := range addresses {
 			end = at(time.Duration(i+1) * pause)
-			w.saw(end, address, 1+uint32(i)*raise)
+			w.saw(end, []schema.Candidate{{Address: address}}, 1+uint32(i)*raise)
 		}
 		return w, end
 	}

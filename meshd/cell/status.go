@@ -170,6 +170,10 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	c.transport.DescribePath(info, m)
 	info.Unreached = info.State != api.MemberDead && c.unreached(m)
 	info.RTTMicrosecond = int64(m.RTT / time.Microsecond)
+	if c.unreached(m) { // the last path and its round trip are history
+		info.Path, info.Relay = "none", ""
+		info.PathSeconds, info.RTTMicrosecond = 0, 0
+	}
 	if m.Heard != 0 {
 		info.HeardSeconds = float64(c.now.Sub(m.Heard)/time.Millisecond) / 1000
 	}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
@@ -31,6 +32,44 @@ func relayedThrough(w *World, from, to *Node) bool {
 		forwards := relay.cell != nil && relay.bpfd.applied.GetRelay() && tunnelPeer(from, relay).Relay && tunnelPeer(to, relay).Relay
 		return forwards && tunnelPeer(from, to).Via == relay.bpfd.applied.Subnet
 	})
+}
+
+func TestADeadCellHasNoPath(t *testing.T) {
+	t.Parallel()
+	w := form(t, Options{Seed: 1, Cells: 3})
+	run(t, w, 10*time.Second)
+	dead := w.Node(2).ID().String()
+	w.Node(2).PowerOff()
+	run(t, w, 30*time.Second)
+
+	for _, c := range w.Node(0).status().Cells {
+		hasPath := c.Path != "none" || c.Relay != "" || c.RTTMicrosecond != 0
+		if !c.Self && hasPath == (c.ID == dead) {
+			t.Errorf("a cell that is %s has the path %q and a round trip of %d µs", c.State, c.Path, c.RTTMicrosecond)
+		}
+	}
+}
+
+// The power of one of two hosts behind a NAT flickers, and the third host is the only public one.
+func TestRepeatedPowerCutsBehindANAT(t *testing.T) {
+	t.Parallel()
+	w := form(t, Options{Seed: 1, Cells: 3, NAT: []NATKind{Public, NoHairpin, NoHairpin}})
+	victim := w.Node(2)
+	id := victim.ID().String()
+	isDead := func(c api.CellInfo) bool { return c.ID == id && c.State == api.MemberDead }
+
+	for cut := range 5 {
+		run(t, w, 30*time.Second)
+		victim.PowerOff()
+		until(t, w, 20*time.Second, fmt.Sprint("death number ", cut+1), func() bool {
+			return slices.ContainsFunc(w.Node(1).status().Cells, isDead)
+		})
+		victim.Boot()
+	}
+
+	if status := w.Node(0).status(); status.HasAlarm(api.AlarmCellDuplicateID) {
+		t.Errorf("the host's two addresses count as two machines: %v", status.Alarms)
+	}
 }
 
 func TestPublicCellsWithoutAPathUseARelay(t *testing.T) {

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"os"
 	"runtime"
 	"strings"
 	"testing"
@@ -8,6 +9,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // refuse makes a system call fail on the calling thread, which ends with the test.
@@ -54,4 +57,17 @@ func TestOldVersionIsNoFinding(t *testing.T) {
 			t.Error(text)
 		}
 	})
+}
+
+// The probes meet a kernel that really lacks the features only in the VM.
+func TestFeaturesOfLinux510AreMissing(t *testing.T) {
+	if release, _ := os.ReadFile("/proc/sys/kernel/osrelease"); !strings.HasPrefix(string(release), "5.10.") {
+		testenv.SkipToVM(t, "Linux 5.10")
+	}
+
+	for _, f := range features {
+		if f.probe(Host{Directory: t.TempDir()}) == nil {
+			t.Errorf("doctor takes %s to be present", f.name)
+		}
+	}
 }

@@ -2,6 +2,7 @@ package swim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"colloid.net/meshd/clock"
@@ -308,7 +309,21 @@ func (d *Detector) mayDeclareDead(now clock.Instant, p *peer) bool {
 		return false
 	}
 	frequent := p.deaths[1] != 0 && now.Sub(p.deaths[1]) < deathsWindow
-	return !frequent || p.reporters > 0 || d.others(2) < 2
+	return !frequent || p.reporters > 0 || !d.hasSecondReporter(p)
+}
+
+// hasSecondReporter reports whether another cell could suspect p too. While a cell behind NAT has a home relay that works,
+// only its home relays can.
+func (d *Detector) hasSecondReporter(p *peer) bool {
+	m := d.members.Get(p.id)
+	if m == nil || !m.HasHomeRelay(d.options.Self) {
+		return d.others(2) >= 2
+	}
+
+	return slices.ContainsFunc(m.HomeRelays, func(id wire.CellID) bool {
+		other := d.members.Get(id)
+		return id != d.options.Self && other != nil && other.InService()
+	})
 }
 
 // timeout returns the probe timeout for m.
