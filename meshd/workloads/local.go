@@ -346,8 +346,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 		record.Ports = nil
 	}
 
-	// Before there is a process, runnerd reports its progress as the reason.
-	record.Fetching = actual.State == reconcile.Starting && actual.PID == 0 && actual.Reason != ""
+	record.Fetching = actual.IsFetching()
 	switch {
 	case l.awaitsData():
 		record.Reason = actual.Reason

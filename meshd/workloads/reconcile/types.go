@@ -70,6 +70,10 @@ type Actual struct {
 	ImageStartTime time.Duration
 }
 
+// IsFetching reports whether the instance waits for its image. Before there is a process, runnerd reports its progress as
+// the reason.
+func (a *Actual) IsFetching() bool { return a.State == Starting && a.PID == 0 && a.Reason != "" }
+
 // Kind of an action.
 type Kind uint8
 

@@ -114,6 +114,8 @@ type Attempt struct {
 	dots     uint64 // of the write that it was started for
 	restarts uint32 // restart count when first seen
 	since    clock.Instant
+
+	wasFetching, hasFetched bool
 }
 
 // Follow takes in the host's report about an instance. Each write of the workload is judged afresh, and the time spent
@@ -125,6 +127,13 @@ func (t *Trial) Follow(a *Attempt, actual *reconcile.Actual) (isRetried bool) {
 	if a.dots != t.dots || awaitsData {
 		*a = Attempt{dots: t.dots, restarts: actual.Restarts, since: t.now}
 	}
+
+	// The image must arrive within the deadline too, but a slow link must not use up the time that the program has.
+	if a.wasFetching && !actual.IsFetching() && !a.hasFetched {
+		a.hasFetched = true
+		a.since = t.now
+	}
+	a.wasFetching = actual.IsFetching()
 
 	return isRetried
 }

@@ -42,6 +42,7 @@ func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
 		{"the host was suspended", starting, 100, 1, 130},
 		{"applied again", starting, 21, 2, 51},
 		{"waited for data", reconcile.Actual{State: reconcile.Starting, AwaitsData: true}, 21, 1, 50},
+		{"fetched its image", reconcile.Actual{State: reconcile.Starting, Reason: "pulling"}, 21, 1, 51},
 	} {
 		var trial Trial
 		var attempt Attempt
