@@ -166,7 +166,7 @@ e2e: build ## run all end-to-end tests, including the long ones
 	COLLOID_TIER=soak $(GO) test -count=1 -v -timeout 60m ./test/e2e/...
 
 .PHONY: vm
-vm: ## run the tests that need Linux 6.1 and cgroup v2 in QEMU
+vm: ## run the tests that need Linux 6.1 and cgroup v2, or Linux 5.10, in QEMU
 	@$(GO) build -o bin/ ./test/vm
 	@bin/vm $(ARGS) || { test $$? = 77 && test -z "$$CI"; }
 

@@ -42,7 +42,7 @@ var (
 	errLocked       = errors.New("another restic process has locked the repository")
 )
 
-// repository runs restic, version 0.14 or later, on the destination of a policy.
+// repository runs restic, version 0.11 or later, on the destination of a policy.
 type repository struct {
 	policy    Policy
 	directory string // the unit's state directory
@@ -236,6 +236,9 @@ func explain(err error, messages string) error {
 		return fmt.Errorf("%w: %.300s", errDamaged, strings.Join(lines[:min(1, len(lines))], ""))
 	case strings.Contains(messages, "wrong password"):
 		return errWrongPassword
+	case strings.Contains(messages, "unsupported repository version"):
+		return errors.New("this host's restic is older than the one that created the repository: " +
+			"put version 0.14 or later in /usr/local/bin")
 	case strings.Contains(messages, "Host key verification failed"):
 		return errors.New("the SFTP server has another host key: if the change is expected, " +
 			"run `colloid cluster policy add backup 'ssh_host_key ...' --replace`")

@@ -157,3 +157,11 @@ func TestNewerResticIsUnderstood(t *testing.T) {
 		t.Errorf("explained as %v", err)
 	}
 }
+
+// The message is that of restic 0.11, for a repository that 0.14 has created.
+func TestTooOldResticIsNamed(t *testing.T) {
+	err := explain(io.EOF, "Fatal: Fatal: config cannot be loaded: unsupported repository version\n")
+	if !strings.Contains(err.Error(), "0.14 or later") {
+		t.Errorf("explained as %v", err)
+	}
+}

@@ -199,8 +199,18 @@ func TestIPv6ClientsReachAnIPv4Server(t *testing.T) {
 	s.serve(a.Namespace, "tcp", at(a.IPv4, 80))
 	s.serve(a.Namespace, "udp", at(a.IPv4, 80))
 
+	protocols := []string{"tcp", "udp"}
+	probe, err := (&net.ListenConfig{Control: setOption(unix.SO_RCVMARK, 1)}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
+	if errors.Is(err, unix.ENOPROTOOPT) {
+		t.Log("this kernel lacks SO_RCVMARK, so only TCP is relayed")
+		protocols = protocols[:1]
+	} else {
+		s.must(err)
+		probe.Close()
+	}
+
 	for range 2 {
-		for _, protocol := range []string{"tcp", "udp"} {
+		for _, protocol := range protocols {
 			// The server must not take the client for a local one.
 			s.want(s.outside, protocol, at(hostOutside6, 8080), addressOf(s.n.pool.ipv4, 1))
 			s.want("", protocol, at(netip.IPv6Loopback(), 8080), netip.Addr{})

@@ -78,6 +78,8 @@ func TestLayouts(t *testing.T) {
 			expectNear(owner)
 			s.measureCommits()
 
+			// The benchmark has left a distant replica behind.
+			owner = s.settle()
 			s.cutPower(owner)
 			s.check(owner.PowerOn(t.Context()))
 			expectNear(s.settle())

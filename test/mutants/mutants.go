@@ -49,11 +49,49 @@ var mutants = []mutant{
 		edits: []edit{{"now-m.heard[id] < restTimeout", "true"}},
 		suite: suite{"volumed/blockd/replica", "TestRestDelaysNoNewsOfAFailure"},
 	},
+
+	// Distance and addresses.
 	{
-		name:  "owners-ignore-distance",
+		name:  "distance-does-not-rank-owners",
 		file:  "meshd/volumes/synchronous/distance.go",
 		edits: []edit{{"distanceClass(g.distances.commitTime(owner))", "0"}},
 		suite: suite{"test/sim", "TestOwnersStayBesideTheirNearestFollower"},
+	},
+	{
+		name:  "distance-means-snapshots",
+		file:  "cli/workloads/commit_price.go",
+		edits: []edit{{"p.usual <= workload.SyncRoundTripMax", "p.usual <= workload.NearRoundTrip"}},
+		suite: suite{"cli/workloads", "TestDistanceSetsThePriceOfAVolume"},
+	},
+	{
+		name:  "distance-replicas-must-run-the-workload",
+		file:  "cli/workloads/replication.go",
+		edits: []edit{{"replicas, owners := replicaCells(status),", "replicas, owners := g.ownerCells(status),"}},
+		suite: suite{"cli/workloads", "TestDistanceSetsThePriceOfAVolume"},
+	},
+	{
+		name:  "distance-two-hosts-are-told-to-edit-policy",
+		file:  "cli/client/cells.go",
+		edits: []edit{{"if hosts < 3 {", "if hosts < 0 {"}},
+		suite: suite{"cli/workloads", "TestTheKindOfANewVolume"},
+	},
+	{
+		name:  "distance-join-prefers-no-private-address",
+		file:  "meshd/cell/lifecycle/join.go",
+		edits: []edit{{"privateHeadStart = 2 * joinRetry", "privateHeadStart = 0"}},
+		suite: suite{"test/sim", "TestPrivateNetworkIsPreferredIfJoinedOverIt"},
+	},
+	{
+		name:  "distance-death-needs-a-reporter-that-cannot-exist",
+		file:  "meshd/mesh/swim/peer.go",
+		edits: []edit{{"m == nil || !m.HasHomeRelay(d.options.Self)", "true"}},
+		suite: suite{"test/sim", "TestRepeatedPowerCutsBehindANAT"},
+	},
+	{
+		name:  "distance-unreachable-instance-is-silent",
+		file:  "meshd/network/status.go",
+		edits: []edit{{"unreachableAlarms(c.host, c.workloads, status.Workloads, status.Raise)", ""}},
+		suite: suite{"test/sim", "TestStatusNamesAnInstanceOutsideTheClusterNetwork"},
 	},
 
 	// Thin volumes.

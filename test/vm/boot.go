@@ -51,7 +51,8 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 		"-kernel", g.kernel, "-initrd", g.initial,
 		// Without no_timer_check, the kernel considers its timer broken on a busy host. With softlockup_panic, a
 		// stuck kernel prints its stack and ends the run.
-		"-append", "console=ttyS0 "+quiet+" panic=1 softlockup_panic=1 mitigations=off nokaslr no_timer_check "+*bootFlags,
+		"-append", "console=ttyS0 "+quiet+" panic=1 softlockup_panic=1 mitigations=off nokaslr no_timer_check "+
+			"sysctl.kernel.unprivileged_userns_clone=0",
 		"-drive", "file="+g.disk+",format=raw,if=virtio,cache=unsafe",
 		"-serial", "stdio", "-serial", "file:"+g.result)...)
 

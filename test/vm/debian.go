@@ -24,6 +24,9 @@ var debianScript string
 //go:embed arm64.sh
 var arm64Script string
 
+//go:embed old_kernel.sh
+var oldKernelScript string
+
 //go:embed sync.sh
 var syncScript string
 

@@ -137,6 +137,10 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 		}
 	}
 
+	if err := shell(ctx, copyMke2fsScript, tool, root); err != nil {
+		return fmt.Errorf("copy mke2fs: %w", err)
+	}
+
 	program, err := os.ReadFile(busybox)
 	if err != nil {
 		return err
@@ -145,6 +149,9 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 	var tests strings.Builder
 	if chosen[0].counted {
 		tests.WriteString("export COLLOID_VM_COUNTED=1\n")
+	}
+	if chosen[0].old {
+		tests.WriteString("ulimit -l unlimited\n") // before Linux 5.11, BPF maps count as locked memory
 	}
 
 	for _, s := range chosen {
@@ -183,6 +190,10 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 	return nil
 }
 
+// copyMke2fsScript copies the program $1 with its libraries and settings into the tree $2.
+const copyMke2fsScript = `cp "$1" "$2/sbin/mkfs.ext4"
+cp --parents $(ldd "$1" | grep -o '/[^ ]*') /etc/mke2fs.conf "$2"`
+
 // initScript mounts the guest's disk and switches root to it.
 const initScript = `#!/bin/sh
 /bin/busybox --install -s /bin
@@ -209,8 +220,10 @@ mount -t devtmpfs devtmpfs /dev
 mkdir -p /dev/shm /dev/pts /dev/mqueue
 mount -t tmpfs tmpfs /dev/shm
 mount -t devpts devpts /dev/pts
+ln -s /proc/self/fd /dev/fd
 chmod 1777 /tmp
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
+grep -qx 0 /proc/sys/kernel/unprivileged_userns_clone || echo "vm: this kernel cannot forbid unprivileged user namespaces"
 ip link set lo up
 hostname guest
 code=0

@@ -28,8 +28,8 @@ type kernel struct {
 // bootModules lists the kernel modules to load at boot, because the guest cannot load them on demand. A trailing *
 // matches a prefix.
 var bootModules = []string{
-	"virtio_pci", "virtio_blk", "quota_v2",
-	"overlay", "veth", "bridge", "tun", "dummy", "sch_netem",
+	"virtio_pci", "virtio_blk", "quota_v2", "fuse", "loop", "crc32c_generic",
+	"overlay", "veth", "bridge", "tun", "dummy", "vxlan", "sch_netem",
 	"nf_tables", "nf_conntrack", "nf_nat", "nft_*", "nf_conntrack_netlink", "wireguard",
 }
 
@@ -37,14 +37,22 @@ const metaPackage = "linux-image-cloud-amd64"
 
 var packagePattern = regexp.MustCompile(`linux-image-(6\.1\.[0-9a-z.+-]+)`)
 
-// findKernel returns the cached kernel, downloading its package if necessary.
-func findKernel(ctx context.Context) (kernel, error) {
+func cacheDirectory() (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
-		return kernel{}, fmt.Errorf("no cache directory: %w", err)
+		return "", fmt.Errorf("no cache directory: %w", err)
 	}
 
 	cache = filepath.Join(cache, "colloid-vm")
+	return cache, os.MkdirAll(cache, 0o755)
+}
+
+// findKernel returns the cached kernel, downloading its package if necessary.
+func findKernel(ctx context.Context) (kernel, error) {
+	cache, err := cacheDirectory()
+	if err != nil {
+		return kernel{}, err
+	}
 	if *arm64 {
 		return findARM64Kernel(ctx, cache)
 	}
@@ -77,6 +85,23 @@ func findKernel(ctx context.Context) (kernel, error) {
 	return k, err
 }
 
+// findOldKernel returns Debian's 5.10, downloading it if necessary. Debian has no 5.15, the oldest that Colloid supports.
+func findOldKernel(ctx context.Context, busybox string) (kernel, error) {
+	cache, err := cacheDirectory()
+	if err != nil {
+		return kernel{}, err
+	}
+
+	root := filepath.Join(cache, "5.10")
+	if _, err := os.Stat(root); err != nil {
+		if err := shell(ctx, oldKernelScript, root); err != nil {
+			return kernel{}, cannot{fmt.Errorf("download the kernel of Debian 11: %w", err)}
+		}
+	}
+
+	return kernelIn(root, busybox, platformAMD64)
+}
+
 // findARM64Kernel returns the kernel of the cached arm64 system, downloading the system if necessary.
 func findARM64Kernel(ctx context.Context, cache string) (kernel, error) {
 	if _, err := exec.LookPath(platformARM64.qemu); err != nil {
@@ -107,10 +132,6 @@ func kernelIn(root, busybox string, p platform) (kernel, error) {
 
 // download unpacks a package into a temporary directory and renames it into place.
 func download(ctx context.Context, cache, name, root string) error {
-	if err := os.MkdirAll(cache, 0o755); err != nil {
-		return err
-	}
-
 	work, err := os.MkdirTemp(cache, "download-")
 	if err != nil {
 		return err

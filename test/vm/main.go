@@ -1,9 +1,9 @@
 // Command vm runs test suites in QEMU, without acceleration, on Debian's 6.1 kernel, or that of -kernel,
-// with a full cgroup v2 hierarchy. Run it with make vm.
+// with a full cgroup v2 hierarchy. Some suites run again on Debian's 5.10. Run it with make vm.
 //
-// The guest has only the kernel, busybox and the test binaries, on ext4 with project quotas. The kernel package is
-// cached in the user's cache directory. The exit code is that of the suites, 1 after an unexpected skip, or 77 if this
-// machine cannot run the VM.
+// The guest has only the kernel, busybox, mke2fs and the test binaries, on ext4 with project quotas. It forbids
+// unprivileged user namespaces. The kernel packages are cached in the user's cache directory. The exit code is that of the
+// suites, 1 after an unexpected skip, or 77 if this machine cannot run the VM.
 package main
 
 import (
@@ -42,7 +42,6 @@ var (
 	slowdown = flag.Int("slowdown", 4, "with -install, run the VMs' clocks this many times slower, "+
 		"so that emulated CPUs keep up with heartbeats")
 	kernelRoot = flag.String("kernel", "", "boot the kernel in this directory, a package that dpkg-deb -x has unpacked")
-	bootFlags  = flag.String("append", "", "add this to the kernel's command line, such as sysctl.kernel.unprivileged_userns_clone=0")
 	verbose    = flag.Bool("v", false, "show the guest's kernel messages")
 )
 
@@ -110,16 +109,13 @@ func run(ctx context.Context) (int, error) {
 	}
 
 	code := 0
-	for _, counted := range []bool{false, true} {
-		var group []suite
-		for _, s := range chosen {
-			if s.counted == counted {
-				group = append(group, s)
+	for _, group := range byGuest(chosen) {
+		kernel := kernel
+		if group[0].old {
+			kernel, err = findOldKernel(ctx, kernel.busybox)
+			if err != nil {
+				return 0, err
 			}
-		}
-
-		if len(group) == 0 {
-			continue
 		}
 
 		one, err := runGuest(ctx, work, kernel, group)

@@ -17,6 +17,7 @@ type suite struct {
 	name, packagePath, run string
 	leave                  string // tests to skip because they are slow under emulation and run elsewhere
 	counted                bool   // a benchmark; its guest's clock advances by instruction count
+	old                    bool   // it runs on Linux 5.10
 	onRequest              bool   // it runs only if -only names it
 	// skips lists the tests that may skip, with the reason. Any other skip is a failure.
 	skips map[string]string
@@ -39,6 +40,34 @@ var suites = []suite{
 	{name: "podnet", packagePath: "./runnerd/podnet", run: "^TestPublishedPort|IPv6Clients|UDPFlow"},
 	{name: "wireguard", packagePath: "./bpfd", run: "^TestKernelThroughput", counted: true, onRequest: true},
 	{name: "netem", packagePath: "./test/bench/netem", run: "CUBIC/1pct", counted: true},
+
+	// Linux 5.10 lacks all that 5.15 lacks. It also lacks mount_setattr, so it cannot start a container.
+	{name: "old-doctor", packagePath: "./cli/host/doctor", run: "Features", old: true},
+	{name: "old-reactor", packagePath: "./meshd/daemon/reactor", run: "(DefaultDriver|Echo|Coalesced|Runs|Watch|Wake)/epoll", old: true},
+	{name: "old-store", packagePath: "./runnerd/image/store", run: "Owners|WhiteoutsStay|Idempotent", old: true},
+	{name: "old-datapath", packagePath: "./bpfd/datapath", run: "./^from", leave: "XDPEncapsulates|Maglev", old: true},
+	{name: "old-balancer", packagePath: "./bpfd/balancer", run: ".", old: true},
+	{name: "old-firewall", packagePath: "./bpfd/firewall", run: ".", leave: "DockersChain|FirewallThatDrops", old: true},
+	{name: "old-cgroup", packagePath: "./runnerd/cgroup", run: "Deadline|RealGroups", old: true},
+	{name: "old-guest", packagePath: "./runnerd/guest", run: ".", leave: "Containers|SurviveTheDaemon", old: true},
+	{name: "old-bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths|VIP", old: true},
+	{name: "old-podnet", packagePath: "./runnerd/podnet", run: "^TestPublishedPort|IPv6Clients|UDPFlow", old: true},
+	{name: "old-blockd", packagePath: "./volumed/blockd", run: "LastInItsMountNamespace", old: true},
+	{name: "old-mountd", packagePath: "./volumed/mountd", run: "PowerCut|Room", old: true},
+}
+
+// byGuest groups the suites that can share a guest.
+func byGuest(chosen []suite) (groups [][]suite) {
+	for _, s := range chosen {
+		i := slices.IndexFunc(groups, func(group []suite) bool { return group[0].old == s.old && group[0].counted == s.counted })
+		if i < 0 {
+			i = len(groups)
+			groups = append(groups, nil)
+		}
+		groups[i] = append(groups[i], s)
+	}
+
+	return groups
 }
 
 // programs are the binaries that the suites run.

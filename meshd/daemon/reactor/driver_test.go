@@ -243,3 +243,12 @@ func TestRunsArriveAsDatagrams(t *testing.T) {
 		}
 	})
 }
+
+// The VM runs this on Linux 5.10, whose io_uring is too old.
+func TestDefaultDriverWorksOnThisKernel(t *testing.T) {
+	r := open(t, small(DriverAuto, loopback4))
+	t.Log(r.Driver())
+
+	run(t, r, echo(r))
+	roundTrip(t, dial(t, r.LocalAddress()), "ping")
+}
