@@ -170,10 +170,14 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	c.transport.DescribePath(info, m)
 	info.Unreached = info.State != api.MemberDead && c.unreached(m)
 	info.RTTMicrosecond = int64(m.RTT / time.Microsecond)
-	if c.unreached(m) { // the last path and its round trip are history
+
+	// A lost probe does not end a path. An isolated cell declares no peer dead, so there the silence has to do.
+	isCutOff := info.Unreached && c.isolation.since != 0
+	if !m.InService() || isCutOff {
 		info.Path, info.Relay = "none", ""
 		info.PathSeconds, info.RTTMicrosecond = 0, 0
 	}
+
 	if m.Heard != 0 {
 		info.HeardSeconds = float64(c.now.Sub(m.Heard)/time.Millisecond) / 1000
 	}
