@@ -76,9 +76,12 @@ var mutants = []mutant{
 		suite: suite{"cli/workloads", "TestTheKindOfANewVolume"},
 	},
 	{
-		name:  "distance-join-prefers-no-private-address",
-		file:  "meshd/cell/lifecycle/join.go",
-		edits: []edit{{"privateHeadStart = 2 * joinRetry", "privateHeadStart = 0"}},
+		name: "distance-join-uses-only-the-first-address",
+		file: "meshd/cell/lifecycle/join.go",
+		edits: []edit{
+			{"privateHeadStart = 2 * joinRetry", "privateHeadStart = 0"},
+			{"range j.addresses {\n\t\tif onlyPrivate", "range j.addresses[:1] {\n\t\tif onlyPrivate"},
+		},
 		suite: suite{"test/sim", "TestPrivateNetworkIsPreferredIfJoinedOverIt"},
 	},
 	{
