@@ -282,6 +282,9 @@ func (c *Controller) routes() (routes, refused []api.Route) {
 	for _, spec := range c.workloads.Exposed() {
 		wanted += len(spec.Ingress)
 	}
+	if wanted == 0 {
+		return nil, nil
+	}
 
 	taken := map[string]bool{}
 	for key, spec := range c.workloads.Exposed() {
