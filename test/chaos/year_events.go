@@ -259,26 +259,3 @@ func (y *year) reinstall(h *cluster.Host) {
 	y.must(h.Replace(y.ctx))
 	y.installBackupKey(h)
 }
-
-// loseAllHosts follows the guide to backups. Only the writes since the last backup began may be lost.
-func (y *year) loseAllHosts() {
-	began := time.Now()
-	y.backUp()
-	y.powerOffAll()
-	for _, h := range y.hosts {
-		y.reinstall(h)
-	}
-	y.judge.Forgive(began)
-
-	// A new cluster cannot know that it should serve the shop.
-	y.clients.ignoreStatus.Store(true)
-	defer y.clients.ignoreStatus.Store(false)
-
-	y.operate("colloid cluster rebuild --yes")
-	y.shareClusterFile()
-	y.trustCluster()
-	y.judge.Check(judge.Effective, y.poll(func() error {
-		failing := y.judge.Failing()
-		return expect(len(failing) == 0, "the backup was restored, but requests for %v fail", failing)
-	}))
-}

@@ -27,6 +27,12 @@ func TestTeamRestoresAndCopies(t *testing.T) {
 	playYear(t, 1, "interrupted-restore", "restore-to-time", "preview")
 }
 
+// With this seed, one chain is complete and the other lacks a piece.
+func TestLostClusterIsRebuiltFromDifferences(t *testing.T) {
+	testenv.Soak(t)
+	playYear(t, 1, "lost-cluster", "lost-cluster")
+}
+
 func playYear(t *testing.T, seed uint64, kinds ...string) {
 	packages := filepath.Join(needHosts(t), "v1")
 	binaries, err := programs()
