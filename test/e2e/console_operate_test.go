@@ -22,6 +22,7 @@ func (c consoleFixture) operate() {
 	c.editWorkload()
 	c.editConcurrently()
 	c.useTerminal()
+	c.goBackOnTimeline()
 	c.restoreSnapshot()
 	c.restoreBackup()
 	c.stopAndStart()
@@ -196,6 +197,25 @@ func (c consoleFixture) useTerminal() {
 	c.tab.visit("workloads/shop-db")
 	c.tab.illustrate("console-workload.png")
 	c.inShop("! kill -0 $(cat /data/shell)")
+}
+
+// goBackOnTimeline returns the project to the end of a release, and undoes that with a snapshot.
+func (c consoleFixture) goBackOnTimeline() {
+	goBack := func(row, action string, texts ...string) {
+		c.tab.visit("workloads/shop-db/releases", "Releases and snapshots of shop", row)
+		c.tab.until(`[...$('[aria-label=releases]').rows].find(r => r.innerText.includes(%q))
+			.querySelector('[data-action=%s]:enabled').click(), true`, row, action)
+		c.tab.shows("dialog", append(texts, "REPLACE the data of volume shop-data-0")...)
+		c.tab.capture(action)
+		c.tab.confirm("shop")
+	}
+
+	c.inShop("echo later > /data/note")
+	goBack("Release 1", "rollback-with-data", "returns to release 1")
+	c.inShop("test $MODE = old && ! test -e /data/note")
+
+	goBack("before restore", "restore-project", "returns to release 2")
+	c.inShop("test $MODE = new && grep later /data/note")
 }
 
 func (c consoleFixture) restoreSnapshot() {

@@ -105,7 +105,7 @@ export const rollBack = ({project, id, number}) => ({
 
 /** Returns a project's code and data together. body names the command, which also has a preview. */
 const goBack = (project, body, goal) => ({
-  verb: 'Go back', subject: project, body: {...body, target: project}, danger: true, confirmation: project,
+  verb: 'Restore', subject: project, body: {...body, target: project}, danger: true, confirmation: project,
   text: `Stops the whole project, and returns its code and data to ${goal}.`,
   result: `${project} is starting on the restored data`,
   afterFailure: 'If the project stays stopped, its alarm names the commands that finish or undo this.',

@@ -14,14 +14,14 @@ const projectOf = w => w.project ?? f.nameOf(w.key);
 /** Returns one entry for the snapshots that one command has taken, or else for each snapshot. */
 function snapshotEntries(histories) {
   const all = histories.flatMap(({volume, data}) => (data?.snapshots ?? []).filter(s => !s.branch).map(s => ({...s, volume})));
-  return [...Map.groupBy(all, s => s.label?.id || `${s.volume} ${s.id}`).values()].map(snapshots => ({
+  return [...Map.groupBy(all, s => s.label?.id ? `${s.reason} ${s.label.id}` : `${s.volume} ${s.id}`).values()].map(snapshots => ({
     snapshots, time: snapshots.reduce((a, b) => Date.parse(b.time) > Date.parse(a.time) ? b : a).time,
   }));
 }
 
 function describeSnapshots(snapshots) {
   const [{reason, label}] = snapshots;
-  const kind = label?.release ? `${reason}, end of release ${label.release}` : reason;
+  const kind = label?.release ? `${reason}, data of release ${label.release}` : reason;
   return `${snapshots.map(s => s.volume).join(', ')} (${kind})`;
 }
 
