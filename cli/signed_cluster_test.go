@@ -658,6 +658,11 @@ func (c *signedCluster) streamReply(host string, open api.StreamOpen, request *v
 		text, _ := jsonReply(c, host, "backups", []api.Backup{backup})
 		return api.AppendReply(nil, text)
 
+	case open.Kind == api.StreamBackup && open.Name == api.BackupDigest:
+		definitions, _ := json.Marshal(c.backup)
+		text, _ := jsonReply(c, host, "digest", fmt.Sprintf("%x", sha256.Sum256(definitions)))
+		return api.AppendReply(nil, text)
+
 	case open.Kind == api.StreamBackup:
 		text, _ := jsonReply(c, host, "definitions", c.backup)
 		return api.AppendReply(nil, text)

@@ -28,19 +28,27 @@ var scheduled replica.Purpose
 
 // purposeOf returns why a client asks for a snapshot.
 func purposeOf(q *volumepb.Request) (replica.Purpose, error) {
-	id := q.Label.GetId()
+	label := labelOf(q)
 	isKnown := q.Reason == volumepb.ReasonBeforeRelease || q.Reason == volumepb.ReasonBeforeRestore
 	switch {
 	case q.Label == nil && q.Automatic:
 		return scheduled, nil
 	case q.Label == nil:
 		return replica.Purpose{Reason: volumepb.ReasonManual}, nil
-	case !isKnown || id == "" || len(id) > snapshot.LabelMax:
+	case !isKnown || label == nil:
 		return scheduled, errors.New("invalid reason or label")
 	}
 
-	label := &volumepb.Label{Id: id, Release: q.Label.Release, Good: q.Label.Good} // without unknown fields
 	return replica.Purpose{Reason: q.Reason, Label: label}, nil
+}
+
+// labelOf returns the label of a request without unknown fields, or nil if it has no valid one.
+func labelOf(q *volumepb.Request) *volumepb.Label {
+	id := q.Label.GetId()
+	if id == "" || len(id) > snapshot.LabelMax {
+		return nil
+	}
+	return &volumepb.Label{Id: id, Release: q.Label.Release, Good: q.Label.Good}
 }
 
 // takenFor returns the snapshot that a replica already has for a labelled purpose, or nil.

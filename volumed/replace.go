@@ -54,6 +54,8 @@ type replacement struct {
 	// prepare sets these.
 	volumes   []string // the names of those that exist
 	isInPlace bool
+
+	finished time.Time // when the workloads could start again
 }
 
 func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volumepb.History) error {
@@ -91,6 +93,12 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 	}
 	if err != nil {
 		return err
+	}
+
+	// Until the next snapshot, the history would otherwise end with the data that has been discarded.
+	after := replica.Purpose{Reason: volumepb.ReasonAfterRestore, Label: labelOf(q)}
+	if err := h.replica.Repeat(s, r.finished.UnixNano(), after); err != nil {
+		h.replica.Note("the restored data has no snapshot yet: %v", err)
 	}
 
 	h.replica.Bookmarks.DropPrepared()
@@ -134,6 +142,8 @@ func (r *replacement) run(ctx context.Context) error {
 	}
 
 	return r.daemon.borrowMount(ctx, r.name, true, func(root string, _ holder.Grant) error {
+		defer func() { r.finished = time.Now() }()
+
 		fallback, err := fence.Fallback(root)
 		switch {
 		case err != nil:

@@ -367,7 +367,7 @@ func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
 	if q.NoUndo {
 		undoReason = volumepb.ReasonScheduled // no live directory is ever replaced without a snapshot
 	}
-	if err := w.replace(ctx, tree, undoReason); err != nil {
+	if err := w.replace(ctx, tree, undoReason, labelOf(q)); err != nil {
 		return err
 	}
 
@@ -417,7 +417,7 @@ func (w *worker) whileStopped(ctx context.Context, work func() error) error {
 }
 
 // replace makes tree the live directory.
-func (w *worker) replace(ctx context.Context, tree, undoReason string) error {
+func (w *worker) replace(ctx context.Context, tree, undoReason string, label *volumepb.Label) error {
 	if w.opened {
 		bytes := int64(w.replica.Head().Summary().GetBytes())
 		if err := prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, scheduled) }); err != nil {
@@ -428,7 +428,7 @@ func (w *worker) replace(ctx context.Context, tree, undoReason string) error {
 	return w.whileStopped(ctx, func() error {
 		w.repaired = time.Time{}
 		w.users.update(func() { w.users.pristine = false })
-		return w.replica.Replace(ctx, tree, undoReason)
+		return w.replica.Replace(ctx, tree, undoReason, label)
 	})
 }
 
@@ -445,7 +445,7 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volum
 		if err := arrangeImport(tree, slices.Collect(maps.Keys(w.want.Limits)), q.Project); err != nil {
 			return err
 		}
-		if err := w.replace(ctx, tree, volumepb.ReasonBeforeImport); err != nil {
+		if err := w.replace(ctx, tree, volumepb.ReasonBeforeImport, nil); err != nil {
 			return err
 		}
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,6 +34,7 @@ const (
 	tagProject     = "project="
 	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM
 	tagMissing     = "missing="
+	tagNeeds       = "needs="       // PROJECT:NAME, where NAME is one of its volumes or missing workloads, or empty
 	tagDefinitions = "definitions=" // their SHA-256
 	tagImages      = "images="      // an earlier backup that has some of the images
 )
@@ -81,6 +83,7 @@ type entry struct {
 	links       map[string]link // by volume
 	definitions string          // see tagDefinitions
 	images      []string        // see tagImages
+	needs       []string        // see tagNeeds
 
 	snapshots   map[string]string // IDs by file name
 	interrupted bool
@@ -125,6 +128,10 @@ func (e *entry) tags() []string {
 		tags = append(tags, tagMissing+name)
 	}
 
+	for _, need := range e.needs {
+		tags = append(tags, tagNeeds+need)
+	}
+
 	return tags
 }
 
@@ -161,6 +168,7 @@ func parseCatalog(listing []byte) (catalog, error) {
 
 	for _, e := range c {
 		e.noteLostVolumes(entries)
+		e.Intact = e.intactProjects()
 	}
 
 	slices.SortFunc(c, func(a, b *entry) int { return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID)) })
@@ -183,6 +191,7 @@ func (e *entry) describe(last snapshot) {
 	e.Missing = last.values(tagMissing)
 	e.definitions = strings.Join(last.values(tagDefinitions), "")
 	e.images = last.values(tagImages)
+	e.needs = last.values(tagNeeds)
 	e.Volumes = nil
 	e.links = map[string]link{}
 
@@ -248,6 +257,21 @@ func (e *entry) noteLostVolumes(byID map[string]*entry) {
 	}
 
 	e.Volumes = intact
+}
+
+// intactProjects returns api.Backup.Intact, so that one broken volume does not set all projects back.
+func (e *entry) intactProjects() (projects []string) {
+	if len(e.Missing) == 0 {
+		return nil
+	}
+
+	lacksSome := map[string]bool{}
+	for _, need := range e.needs {
+		project, name, _ := strings.Cut(need, ":")
+		lacksSome[project] = lacksSome[project] || slices.Contains(e.Missing, name)
+	}
+
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(lacksSome)), func(project string) bool { return lacksSome[project] })
 }
 
 func (c catalog) byID() map[string]*entry {

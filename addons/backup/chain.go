@@ -75,37 +75,78 @@ func (w archiveWriter) Write(p []byte) (int, error) {
 
 // dumpChain writes the pieces of a volume's state as volumepb.Delta records.
 func (r *repository) dumpChain(ctx context.Context, pieces []*entry, volume string, to io.Writer) error {
-	for i, e := range pieces {
-		err := r.dumpPiece(ctx, e, volume, to)
-		if err == nil && i == 0 {
-			err = r.dump(ctx, e.snapshots[volumeFile(volume)], volumeFile(volume), archiveWriter{to})
+	describe := func(e *entry, err error) error {
+		return fmt.Errorf("read the %s of %s in backup %s: %w", e.links[volume].piece, volume, e.ID, err)
+	}
+
+	if err := r.dumpArchive(ctx, pieces[0], volume, to); err != nil {
+		return describe(pieces[0], err)
+	}
+
+	// restic reads one snapshot in each run, and a small difference takes much less time than restic needs to derive its key
+	// and to connect. So the next runs begin early, and wait until their output is read.
+	differences := pieces[1:]
+	var started []*differencesReader
+	defer func() {
+		for _, d := range started {
+			d.close()
 		}
-		if err == nil && i == 0 {
-			_, err = protodelim.MarshalTo(to, &volumepb.Delta{End: true})
+	}()
+
+	for i, e := range differences {
+		for len(started) < min(i+dumpsMax, len(differences)) {
+			started = append(started, r.openDifferences(ctx, differences[len(started)]))
 		}
 
-		if err != nil {
-			return fmt.Errorf("read the %s of %s in backup %s: %w", e.links[volume].piece, volume, e.ID, err)
+		if err := copyMembers(to, started[i], volume); err != nil {
+			return describe(e, err)
 		}
+		started[i].close()
 	}
 
 	return nil
 }
 
-func (r *repository) dumpPiece(ctx context.Context, e *entry, volume string, to io.Writer) error {
+// dumpsMax limits the runs of restic for one chain. Each takes about 100 MiB of memory.
+const dumpsMax = 4
+
+// dumpArchive writes the first piece of a chain.
+func (r *repository) dumpArchive(ctx context.Context, e *entry, volume string, to io.Writer) error {
+	differences := r.openDifferences(ctx, e)
+	err := copyMembers(to, differences, volume)
+	differences.close()
+	if err != nil {
+		return err
+	}
+
+	if err := r.dump(ctx, e.snapshots[volumeFile(volume)], volumeFile(volume), archiveWriter{to}); err != nil {
+		return err
+	}
+
+	_, err = protodelim.MarshalTo(to, &volumepb.Delta{End: true})
+	return err
+}
+
+// differencesReader is the differencesFile of a backup.
+type differencesReader struct {
+	io.Reader
+	close func() // returns once restic has exited; it may be called again
+}
+
+func (r *repository) openDifferences(ctx context.Context, e *entry) *differencesReader {
 	ctx, cancel := context.WithCancel(ctx)
-	differences, feed := io.Pipe()
+	output, feed := io.Pipe()
 	exited := make(chan struct{})
 	go func() {
 		defer close(exited)
 		feed.CloseWithError(r.dump(ctx, e.snapshots[differencesFile], differencesFile, feed))
 	}()
 
-	err := copyMembers(to, differences, volume)
-	cancel()
-	differences.Close()
-	<-exited
-	return err
+	return &differencesReader{output, func() {
+		cancel()
+		output.Close()
+		<-exited
+	}}
 }
 
 // checkChain has a volume's owner rebuild one chain of the newest backup, and compare it with its hashes. If it is damaged,

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -39,6 +40,31 @@ func TestAMissingPieceLosesTheStatesThatBuildOnIt(t *testing.T) {
 		if base := c.states()["db-0"]; base.in.ID != c.lastComplete().ID {
 			t.Errorf("the next difference would build on %s", base.in.ID)
 		}
+	}
+}
+
+func TestABrokenVolumeSpoilsOnlyItsOwnProject(t *testing.T) {
+	j := newJob(source{}, nil, false)
+	j.Backup = backupAt(epoch)
+	j.links["db-0"] = link{piece: pieceArchive}
+	j.Missing = []string{"wiki-0"}
+
+	blocks, err := workload.Parse("test", []byte(`stateful db { process /a; project shop; volume a /a }
+		stateful wiki { process /a; project notes; volume a /a }; spread web { process /a; project notes }; spread lone { process /a }`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, b := range blocks {
+		j.noteNeeds(definition{BackupDefinition: api.BackupDefinition{Key: b.Key()}, spec: b.Spec})
+	}
+
+	snapshots := snapshotsOf(j.Backup)
+	snapshots[len(snapshots)-1].Tags = j.tags()
+	if got := catalogOf(snapshots)[0].Intact; !slices.Equal(got, []string{"lone", "shop"}) {
+		t.Errorf("the intact projects are %v", got)
+	}
+	if got := catalogOf(snapshots[1:])[0].Intact; !slices.Equal(got, []string{"lone"}) {
+		t.Errorf("without the archive of db-0, the intact projects are %v", got)
 	}
 }
 

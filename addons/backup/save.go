@@ -84,7 +84,7 @@ func (j *job) save(ctx context.Context) (api.Backup, error) {
 }
 
 func (j *job) run(ctx context.Context) error {
-	status, err := j.source.status()
+	status, err := j.awaitRestores(ctx)
 	if err != nil {
 		return fmt.Errorf("read the status: %w", err)
 	}
@@ -117,6 +117,25 @@ func (j *job) run(ctx context.Context) error {
 	}
 
 	return j.finish(ctx, definitions)
+}
+
+// restorePatience is how long a scheduled backup waits for a restore or a copy, whose project it would have to leave out.
+const restorePatience = 2 * time.Minute
+
+// awaitRestores returns the status once no project is held, or after restorePatience.
+func (j *job) awaitRestores(ctx context.Context) (*api.Status, error) {
+	for {
+		status, err := j.source.status()
+		if err != nil {
+			return nil, err
+		}
+
+		isHeld := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Restoring })
+		if !isHeld || j.Requested || time.Since(j.Time) > restorePatience || ctx.Err() != nil {
+			return status, ctx.Err()
+		}
+		sleep(ctx, time.Second)
+	}
 }
 
 func (j *job) noteMissing(name string, cause error) {
@@ -311,8 +330,10 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 		if workload.ValidName(d.spec.Project) && !slices.Contains(j.Projects, d.spec.Project) {
 			j.Projects = append(j.Projects, d.spec.Project)
 		}
+		j.noteNeeds(d)
 	}
 
+	j.needs = slices.Compact(slices.Sorted(slices.Values(j.needs)))
 	slices.Sort(j.Projects)
 	text, err := json.MarshalIndent(documents, "", "  ")
 	if err != nil {
@@ -335,6 +356,28 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 
 	j.Finished = time.Now().UTC()
 	return nil
+}
+
+// noteNeeds records what a workload's project needs of the backup. Only what is or can go missing is worth a tag.
+func (j *job) noteNeeds(d definition) {
+	project := d.spec.ProjectName(d.Key)
+	if !workload.ValidName(project) {
+		return
+	}
+
+	names := []string{""} // so that a project without volumes is known
+	if d.Problem != "" {
+		names = []string{d.Key}
+	}
+	for _, name := range slices.Concat(slices.Collect(maps.Keys(j.links)), j.Missing) {
+		if workload.ValidVolumeGroup(name) && d.spec.IsVolumeGroup(d.Key, name) {
+			names = append(names, name)
+		}
+	}
+
+	for _, name := range names {
+		j.needs = append(j.needs, project+":"+name)
+	}
 }
 
 // repeats reports whether a scheduled backup would add nothing to the previous one.

@@ -119,6 +119,14 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 			return err
 		}
 		return json.NewEncoder(reply).Encode(backup)
+	case api.BackupDigest:
+		var known catalog
+		u.update(func(s *schedule, _ time.Time) { known = s.catalog }) // the client has just listed it
+		e, err := known.get(argument)
+		if err != nil {
+			return err
+		}
+		return json.NewEncoder(reply).Encode(e.definitions)
 	case api.BackupRead, api.BackupChain:
 		return u.read(ctx, name, argument, reply)
 	}

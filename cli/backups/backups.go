@@ -210,7 +210,7 @@ func printBackups(a *client.App, status *api.Status, backups []api.Backup) error
 		}
 
 		size, added := sizesOf(b)
-		t.Row(b.ID, b.Time.Format(time.RFC3339), cluster, kindOf(b), strconv.Itoa(len(b.Volumes)), size, added,
+		t.Row(b.ID, b.Time.Local().Format(time.RFC3339), cluster, kindOf(b), strconv.Itoa(len(b.Volumes)), size, added,
 			output.OrDash(strings.Join(b.Projects, ", ")), output.OrDash(strings.Join(b.Missing, ", ")))
 	}
 

@@ -45,6 +45,12 @@ func (c *choice) parse() (err error) {
 func (c choice) choose(backups []api.Backup, name, cluster string) (api.Backup, error) {
 	// A backup does not list the workloads outside projects.
 	if !slices.ContainsFunc(backups, func(b api.Backup) bool { return targetIn(b, name) != target{} }) {
+		backups = slices.Clone(backups)
+		for i, b := range backups {
+			if slices.Contains(b.Intact, name) {
+				backups[i].Missing = nil // it needs none of them
+			}
+		}
 		name = ""
 	}
 
@@ -56,7 +62,11 @@ func (c choice) choose(backups []api.Backup, name, cluster string) (api.Backup, 
 		return chooseBackup(backups, id, name, time.Now())
 	}
 
-	backups = slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool { return b.Time.After(c.at) })
+	// A backup takes its snapshots some time after it has begun.
+	isLater := func(v api.BackupVolume) bool { return v.Time.After(c.at) }
+	backups = slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool {
+		return b.Time.After(c.at) || slices.ContainsFunc(b.Volumes, isLater)
+	})
 	if len(backups) == 0 {
 		return api.Backup{}, errors.New("no backup is that old")
 	}
@@ -130,6 +140,12 @@ func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.S
 	}
 
 	b, err := c.choose(backups, name, status.Cell.Cluster)
+	isPassedOver := func(newer api.Backup) bool {
+		return newer.Time.After(b.Time) && !newer.Time.After(c.at) && len(newer.Missing) > 0
+	}
+	if err == nil && slices.ContainsFunc(backups, isPassedOver) {
+		s.App.Talk("warning: some backups up to that time are incomplete, and are passed over: see `colloid backups ls`")
+	}
 	return foundState{stateOf(b, u.Cell), u}, err
 }
 

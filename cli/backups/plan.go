@@ -53,7 +53,8 @@ func chooseBackup(backups []api.Backup, id, name string, now time.Time) (api.Bac
 	fitting := slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool {
 		t := targetIn(b, name)
 		isAbsent := name != "" && t == target{}
-		isIncomplete := t.volume == "" && len(b.Missing) > 0 // a single volume does not need the others
+		needsNothingElse := t.volume != "" || slices.Contains(b.Intact, name)
+		isIncomplete := len(b.Missing) > 0 && !needsNothingElse
 		return isAbsent || isIncomplete || b.IsFromTheFuture(now)
 	})
 

@@ -130,8 +130,25 @@ func TestChooseBackup(t *testing.T) {
 		}
 	}
 
+	spared := api.Backup{ID: "spared", Cluster: "old", Projects: []string{"shop"}, Missing: []string{"wiki-0"}, Intact: []string{"shop"}}
+	if got, err := chooseBackup([]api.Backup{spared, backups[2]}, "", "shop", now); got.ID != spared.ID {
+		t.Errorf("the volume of another project sets this one back to %q, %v", got.ID, err)
+	}
+
 	if _, err := chooseBackup(backups, "whole", "typo", now); err == nil {
 		t.Error("an unknown name selects everything")
+	}
+}
+
+func TestNoChosenBackupHasDataFromAfterTheTime(t *testing.T) {
+	at := time.Unix(1e9, 0)
+	taken := func(id string, after time.Duration) api.Backup {
+		return api.Backup{ID: id, Time: at.Add(after - time.Minute), Volumes: []api.BackupVolume{{Name: "db-0", Time: at.Add(after)}}}
+	}
+
+	got, err := choice{at: at}.choose([]api.Backup{taken("late", time.Second), taken("early", -time.Hour)}, "db", "")
+	if got.ID != "early" {
+		t.Errorf("got %q, %v", got.ID, err)
 	}
 }
 

@@ -3,6 +3,8 @@ package backups
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -31,7 +33,7 @@ type restore struct {
 
 	project string // "" for all
 	choice
-	yes, dryRun bool
+	yes, dryRun, force bool
 	// keepsExisting leaves the projects that exist as they are.
 	keepsExisting bool
 
@@ -91,6 +93,7 @@ The data of a backup passes through this machine, so run the command on a host i
 	flags.BoolVar(&abort, "abort", false, "undo an interrupted restore")
 	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
+	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if it has no snapshot from that time")
 	flags.DurationVar(&r.options.Timeout, "timeout", 10*time.Minute, "maximum time to wait for each volume, and for the workloads")
 	flags.BoolVar(&r.options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
 	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")
@@ -264,6 +267,7 @@ func (r *restore) plan(now cluster) (*plan, error) {
 
 	r.app.Talk("found the hosts' snapshots of %s:", describeTime(found.Time))
 	q := workloads.Restoration{Project: r.project, Summary: "restore to " + found.Time.UTC().Format(time.RFC3339), State: found.State}
+	q.AllowsGaps = r.force
 	return &plan{restorations: []workloads.Restoration{q}}, nil
 }
 
@@ -294,13 +298,20 @@ func (r *restore) chooseBackup() (err error) {
 }
 
 func (r *restore) planBackup(now cluster) (*plan, error) {
+	text, err := r.readDefinitions(r.backup)
+	if isUnreadable(err) {
+		return nil, explainDamage(r.offerEarlier(err), r.project)
+	}
+
 	var saved []api.BackupDefinition
-	err := r.withSignature(func() error { return r.unit.call(api.BackupRead, r.backup.ID+"/"+api.BackupDefinitions, &saved) })
+	if err == nil {
+		err = json.Unmarshal(text, &saved)
+	}
 	if err != nil {
 		return nil, r.unit.explain(err)
 	}
 
-	if err := r.confirmDefinitions(saved); err != nil {
+	if err := r.confirmDefinitions(text); err != nil {
 		return nil, err
 	}
 
@@ -310,6 +321,44 @@ func (r *restore) planBackup(now cluster) (*plan, error) {
 	}
 
 	return p, nil
+}
+
+func (r *restore) readDefinitions(b api.Backup) (text json.RawMessage, err error) {
+	err = r.withSignature(func() error { return r.unit.call(api.BackupRead, b.ID+"/"+api.BackupDefinitions, &text) })
+	return text, err
+}
+
+// isUnreadable reports whether a unit has failed to read its repository.
+func isUnreadable(err error) bool {
+	refusal, isRefused := errors.AsType[*api.ReplyError](err)
+	return isRefused && refusal.Errno == api.ErrorIO
+}
+
+// offerEarlier returns the error for a backup whose definitions cannot be read. It names the newest one whose can.
+func (r *restore) offerEarlier(cause error) error {
+	backups, err := r.unit.list()
+	if err != nil {
+		return err
+	}
+
+	damage := &volumes.DamagedError{Volume: "the workloads", Backup: r.backup.ID, Cause: r.unit.explain(cause)}
+	for _, b := range backups {
+		isEarlier := b.Cluster == r.backup.Cluster && b.Time.Before(r.backup.Time)
+		if !isEarlier || len(b.Missing) > 0 {
+			continue
+		}
+
+		_, err := r.readDefinitions(b)
+		if err == nil {
+			damage.Newest = b
+			break
+		}
+		if !isUnreadable(err) {
+			return r.unit.explain(cmp.Or(r.ctx.Err(), cause))
+		}
+	}
+
+	return exit.Errorf(exit.Failed, "%w", damage)
 }
 
 func (r *restore) readCluster() (cluster, error) {
@@ -342,9 +391,9 @@ func (r *restore) readCluster() (cluster, error) {
 	return now, err
 }
 
-// confirmDefinitions has a second host read the backup from its own destination, because the operator signs its definitions.
-// Passing the request on to another host's unit would need a permission that also lets the second host overwrite volumes.
-func (r *restore) confirmDefinitions(saved []api.BackupDefinition) error {
+// confirmDefinitions has a second host look the backup up in its own destination, because the operator signs its definitions.
+// That host gives only their digest: to read them it would need a permission that also lets it overwrite volumes.
+func (r *restore) confirmDefinitions(text []byte) error {
 	if !r.isSigned || !r.session.HasWitness() {
 		return nil
 	}
@@ -362,10 +411,11 @@ func (r *restore) confirmDefinitions(saved []api.BackupDefinition) error {
 		}
 
 		u := &unit{ctx: r.ctx, session: host, status: status, BackupHost: status.Backups[own]}
-		if r.isAlsoReadBy(u, saved) {
+		err = r.compareWith(u, text)
+		if err == nil {
 			return nil
 		}
-		dissenters = append(dissenters, host.Path)
+		dissenters = append(dissenters, fmt.Sprintf("%s (%s)", host.Path, output.Printable(err.Error())))
 	}
 
 	if len(dissenters) > 0 {
@@ -377,11 +427,11 @@ func (r *restore) confirmDefinitions(saved []api.BackupDefinition) error {
 	return nil
 }
 
-// isAlsoReadBy reports whether a unit leads to the same backup and definitions.
-func (r *restore) isAlsoReadBy(u *unit, saved []api.BackupDefinition) bool {
+// compareWith returns an error unless a unit leads to the same backup and definitions.
+func (r *restore) compareWith(u *unit, definitions []byte) error {
 	backups, err := u.list()
 	if err != nil {
-		return false
+		return err
 	}
 
 	// A backup may have finished since the first host listed them.
@@ -389,13 +439,21 @@ func (r *restore) isAlsoReadBy(u *unit, saved []api.BackupDefinition) bool {
 	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.ID != r.backup.ID && time.Since(b.Finished).Abs() < listingTime })
 
 	backup, err := r.choose(backups, r.project, u.status.Cell.Cluster)
-	if err != nil || !reflect.DeepEqual(backup, r.backup) {
-		return false
+	if err != nil {
+		return err
+	}
+	if !reflect.DeepEqual(backup, r.backup) {
+		return fmt.Errorf("it finds backup %.40s, which differs", backup.ID)
 	}
 
-	var theirs []api.BackupDefinition
-	err = u.call(api.BackupRead, backup.ID+"/"+api.BackupDefinitions, &theirs)
-	return err == nil && reflect.DeepEqual(theirs, saved)
+	var digest string
+	if err := u.call(api.BackupDigest, backup.ID, &digest); err != nil {
+		return err
+	}
+	if digest != fmt.Sprintf("%x", sha256.Sum256(definitions)) {
+		return errors.New("it has other definitions")
+	}
+	return nil
 }
 
 // withSignature signs a permission to restore, if the cluster requires one, and repeats read until the unit's cell has it.

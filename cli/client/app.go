@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"reflect"
+	"sync"
 	"sync/atomic"
 	"syscall"
 
@@ -65,6 +66,7 @@ type App struct {
 	waiting     waiting
 	consents    map[string][]string // see consentsName; nil until it is needed
 	hasDeclined bool                // see askOnce
+	said        sync.Map            // see TalkOnce
 }
 
 // TakesWords annotates a command that passes all arguments after the first to a workload. They may be empty.
@@ -73,6 +75,13 @@ const TakesWords = "takes-words"
 // Talk prints a diagnostic line on standard error.
 func (a *App) Talk(format string, arguments ...any) {
 	fmt.Fprintln(a.Errors, output.SafeSprintf(format, arguments...))
+}
+
+// TalkOnce is like Talk, but leaves out a line that it has printed before.
+func (a *App) TalkOnce(format string, arguments ...any) {
+	if _, isRepeated := a.said.LoadOrStore(fmt.Sprintf(format, arguments...), true); !isRepeated {
+		a.Talk(format, arguments...)
+	}
 }
 
 // Data prints a line of the result on standard output.

@@ -1,9 +1,13 @@
 package volumes
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
@@ -45,6 +49,19 @@ func (c *volumeClient) borrow() (release func(), err error) {
 	}
 
 	return release, err
+}
+
+// refuseHeld keeps a command from changing a volume that the restore of its project has saved or filled.
+func (c *volumeClient) refuseHeld() error {
+	group, _ := workload.SplitVolumeGroup(c.Name)
+	for _, w := range c.status.Workloads {
+		if w.Restoring && w.VolumeGroup == group {
+			project := cmp.Or(w.Project, client.NameOf(w.Key))
+			return exit.Errorf(exit.Failed, "volume %s belongs to %s, which is being restored: wait, or if that was interrupted, %s",
+				c.Name, project, api.RestoreRemedy(project))
+		}
+	}
+	return nil
 }
 
 // Size formats a number of bytes.

@@ -157,6 +157,9 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 		if s.Branch {
 			return exit.Errorf(exit.Failed, "%s is a branch: see colloid volume resolve %s", s.ID, c.Name)
 		}
+		if err := c.refuseHeld(); err != nil && s.Reason == volumepb.ReasonBeforeRestore {
+			return err // others may have to make room for that restore
+		}
 		snapshots = append(snapshots, s)
 	}
 

@@ -26,9 +26,12 @@ type Label struct {
 	Good    bool   `json:"good,omitempty"`    // that release had passed its probation
 }
 
+func (l Label) encode() *volumepb.Label {
+	return &volumepb.Label{Id: l.ID, Release: l.Release, Good: l.Good}
+}
+
 func (l Label) request(reason string) *volumepb.Request {
-	label := &volumepb.Label{Id: l.ID, Release: l.Release, Good: l.Good}
-	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Reason: reason, Label: label}
+	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Reason: reason, Label: l.encode()}
 }
 
 func snapshotOf(s *volumepb.Summary) *Snapshot {
@@ -71,6 +74,12 @@ func (c *volumeClient) use(status *api.Status) bool {
 func (c *volumeClient) hasData() bool {
 	isNew := c.State == api.VolumeStarting && c.Bytes == 0 && !c.Serving
 	return !c.OnlyHostDirectories && len(c.Replicas) > 0 && !isNew
+}
+
+// CanSave reports whether a volume has data, and a cell that could take a snapshot of it.
+func CanSave(v api.VolumeStatus) bool {
+	c := volumeClient{VolumeStatus: v}
+	return c.hasData() && v.State != api.VolumeUnavailable && v.State != api.VolumeDamaged
 }
 
 // Snapshots returns the snapshots that the reachable replicas of a volume have, newest first.

@@ -53,6 +53,8 @@ type Target struct {
 	Directories []string
 	// Project is set for a copy. The directories of the source's project are then renamed to Directories, and none is created.
 	Project string
+	// Label is for the snapshot that Restore leaves of the new data. Its release is the one to which that data belongs.
+	Label Label
 	// KeepsUndo makes Restore save the present data itself, and print the result and how to undo it.
 	KeepsUndo bool
 	// Check may be nil. Restore calls it just before it replaces the data, and stops if it fails.
@@ -103,6 +105,11 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 	if err := c.refuseDamaged(); err != nil {
 		return err
 	}
+	if t.KeepsUndo { // it is no step of a project's restore
+		if err := c.refuseHeld(); err != nil {
+			return err
+		}
+	}
 	return work(c)
 }
 
@@ -148,6 +155,7 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 		request.Operation = volumepb.Operation_OPERATION_RESTORE
 		request.Snapshot = prepared.GetId()
 		request.NoUndo = !t.KeepsUndo
+		request.Label = t.Label.encode()
 		if err := c.permit(request); err != nil {
 			return err
 		}

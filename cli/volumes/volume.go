@@ -145,7 +145,7 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 		a.Data("")
 		t := output.NewTable(a.Output, "TIME", "CELL", "EVENT")
 		for _, e := range h.Events {
-			t.Row(e.Time.Format(time.RFC3339), output.OrDash(client.CellName(c.status, e.Cell)), client.WithHostNames(c.status, e.Text))
+			t.Row(e.Time.Local().Format(time.RFC3339), output.OrDash(client.CellName(c.status, e.Cell)), client.WithHostNames(c.status, e.Text))
 		}
 
 		return t.Flush()
@@ -171,7 +171,7 @@ func (c *volumeClient) printSnapshots(snapshots []*Snapshot) error {
 			kind = "branch"
 		}
 
-		t.Row(s.ID, s.Time.Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), kind,
+		t.Row(s.ID, s.Time.Local().Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), kind,
 			strings.Join(cells, ", "))
 	}
 
@@ -226,7 +226,7 @@ func (c *volumeClient) confirmNoUndo(isConfirmed bool) error {
 }
 
 func (c *volumeClient) restore(s *Snapshot) error {
-	if err := c.refuseDamaged(); err != nil {
+	if err := cmp.Or(c.refuseDamaged(), c.refuseHeld()); err != nil {
 		return err
 	}
 	if err := c.checkHostDirectories(true); err != nil {
@@ -486,7 +486,7 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 
 // importArchive sends an archive of about size bytes. A synchronous volume first checks that it can hold needed bytes.
 func (c *volumeClient) importArchive(archive io.Reader, size, needed uint64) error {
-	if err := c.refuseDamaged(); err != nil {
+	if err := cmp.Or(c.refuseDamaged(), c.refuseHeld()); err != nil {
 		return err
 	}
 	if c.State == "starting" { // its workload was just applied

@@ -31,11 +31,10 @@ type volumeClient struct {
 	session *client.Session
 	status  *api.Status
 	timeout time.Duration
-	kind    string   // selects one of the two volumes that share a name during a conversion; may be empty
-	noUndo  bool     // the operator has given up the data that a restore replaces
-	stream  string   // the name of the streams, if they are confined; see api.VolumeStreamOwn
-	skipped []string // the cells of which the operator has heard that they are down
-	omitted error    // set by an export whose archive is valid but incomplete
+	kind    string // selects one of the two volumes that share a name during a conversion; may be empty
+	noUndo  bool   // the operator has given up the data that a restore replaces
+	stream  string // the name of the streams, if they are confined; see api.VolumeStreamOwn
+	omitted error  // set by an export whose archive is valid but incomplete
 }
 
 func (c *volumeClient) refresh() (err error) {
@@ -271,10 +270,8 @@ type volumeEvent struct {
 func (c *volumeClient) reachable() (cells []string) {
 	for _, r := range c.Replicas {
 		switch {
-		case !r.Reachable && slices.Contains(c.skipped, r.Cell):
 		case !r.Reachable:
-			c.skipped = append(c.skipped, r.Cell)
-			c.app.Talk("colloid: skipping %s, which is down", client.CellName(c.status, r.Cell))
+			c.app.TalkOnce("colloid: skipping %s, which is down", client.CellName(c.status, r.Cell))
 		case r.Cell == c.Owner:
 			cells = slices.Insert(cells, 0, r.Cell)
 		default:
@@ -292,6 +289,9 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 	answered := false
 	for _, cell := range c.reachable() {
 		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		if c.ctx.Err() != nil {
+			return nil, exit.Errorf(exit.Interrupted, "volume %s: %w", c.Name, context.Cause(c.ctx))
+		}
 		if err != nil {
 			c.app.Talk("colloid: %v", err)
 			continue

@@ -190,9 +190,12 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 			}
 
 			name := st.spec.VolumeGroup(st.key, slot)
-			if findVolume(status, name) != nil {
+			if v := findVolume(status, name); v != nil && isUsedOutside(status, v, project) {
+				return nil, rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own: " +
+					"remove its `name:`, or make that depend on the project")
+			} else if v != nil {
 				return nil, rejected("volume " + name + " exists, and a copy never overwrites one: if an earlier copy has left it, " +
-					"run `colloid volume rm " + name + "`; if its `name:` is the same in both projects, remove that")
+					"run `colloid volume rm " + name + "`")
 			}
 
 			groups = append(groups, name)

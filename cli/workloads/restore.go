@@ -380,6 +380,12 @@ func (p *restorePlan) checkOperator(o trust.Operator, outcome workload.RestorePh
 		}
 	}
 
+	for _, name := range p.Others {
+		if group, _ := workload.SplitVolumeGroup(name); !o.Covers(group) {
+			return fmt.Errorf("operator %s may not take a snapshot of volume %.80s", o.Name, name)
+		}
+	}
+
 	for _, v := range p.Volumes {
 		isOwn := v.Source.Volume == v.Name || outcome == workload.RestoreUndone
 		isCopy := o.MayCopy(p.From) && strings.HasPrefix(v.Source.Volume, p.From+"-")

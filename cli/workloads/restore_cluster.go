@@ -178,6 +178,10 @@ func findInstances(status *api.Status, keys []string) (running, unreachable []st
 
 func (p *restorePlan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
 	t := volumes.Target{Name: v.Name, Directories: v.Directories, Timeout: cmp.Or(timeout, math.MaxInt64)}
+	t.Label = volumes.Label{ID: p.Saved.ID, Release: p.Release}
+	if v.isUndo {
+		t.Label.Release = p.Saved.Release
+	}
 	if p.From != "" {
 		t.Project = p.Project
 	}
@@ -190,6 +194,18 @@ func (c *sessionCluster) save(ctx context.Context, p *restorePlan, v VolumeChang
 		c.session.App.Talk("the present data of volume %s is saved as snapshot %s", v.Name, saved.ID)
 	}
 	return err
+}
+
+// othersTimeout limits the waits for a volume that a restore does not need. It may be the reason why a release has failed.
+const othersTimeout = time.Minute
+
+func (c *sessionCluster) saveOthers(ctx context.Context, p *restorePlan) {
+	for _, name := range p.Others {
+		target := volumes.Target{Name: name, Timeout: othersTimeout}
+		if _, err := target.Save(ctx, c.session, p.Saved); err != nil {
+			c.session.App.Talk("warning: volume %s stays as it is, but has no snapshot from now, so undoing this needs --force: %v", name, err)
+		}
+	}
 }
 
 func (c *sessionCluster) findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
@@ -207,6 +223,14 @@ func (c *sessionCluster) findSaved(ctx context.Context, p *restorePlan, v Volume
 		if s.Reason == volumepb.ReasonBeforeRestore && s.Label.ID == p.Saved.ID {
 			return s.Source(v.Name), true, nil
 		}
+	}
+
+	isResult := func(s *volumes.Snapshot) bool {
+		return s.Reason == volumepb.ReasonAfterRestore && s.Label.ID == p.Saved.ID
+	}
+	if slices.ContainsFunc(snapshots, isResult) {
+		return volumes.Source{}, false, exit.Errorf(exit.Failed, "volume %s has been replaced, and no reachable cell has the snapshot "+
+			"of its earlier data: bring back the cells that are down, or finish the restore", v.Name)
 	}
 
 	// Data is replaced only once two cells have the saved snapshot, so one of them may be missing.

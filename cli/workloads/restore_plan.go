@@ -49,11 +49,12 @@ type Restoration struct {
 	State   State
 	// Create has the workloads that the state had and the project lacks. It is not used if the state's release is known.
 	Create []Definition
+	// AllowsGaps lets the volumes that the state lacks stay as they are.
+	AllowsGaps bool
 
 	release        string // the ID of the release to return to; by default the state decides
 	isRollback     bool
 	restoreSecrets bool
-	allowsGaps     bool // volumes that the state lacks may stay as they are
 }
 
 // Restore is the plan for one project, which the cluster would accept.
@@ -89,7 +90,7 @@ func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
 		return nil, err
 	}
 
-	if err := r.chooseVolumes(q.allowsGaps); err != nil {
+	if err := r.chooseVolumes(q.AllowsGaps); err != nil {
 		return nil, err
 	}
 	return r, r.validate(s)
@@ -253,6 +254,7 @@ func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restorati
 	}
 
 	r.plan.Commit = choice.target.Commit
+	r.plan.Release = choice.target.Number
 	if q.isRollback || !choice.history.isInEffect(*choice.target) {
 		r.plan.RollbackTo = choice.target.Number
 		r.note("%s returns to release %d of %s (%s)", r.plan.Project, choice.target.Number, formatTime(choice.target.Time), choice.target.Outcome)
@@ -369,9 +371,16 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		case slot == 0 && !allowsGaps && r.state.Backup == nil:
 			// Old code and old volumes beside one with new data would be a state that never existed.
 			return exit.Errorf(exit.Failed, "volume %s has no snapshot of that state, so nothing was changed: see `colloid volume "+
-				"history %[1]s`; `colloid rollback --with-data --force` leaves such a volume as it is", v.Name)
+				"history %[1]s`; --force leaves such a volume as it is", v.Name)
 		default:
 			r.note("warning: volume %s has no data from then, and stays as it is", v.Name)
+		}
+	}
+
+	for _, name := range r.history.volumesOf(r.history.stored) {
+		isReplaced := slices.ContainsFunc(r.plan.Volumes, func(v VolumeChange) bool { return v.Name == name })
+		if !isReplaced && volumes.CanSave(*findVolume(status, name)) {
+			r.plan.Others = append(r.plan.Others, name)
 		}
 	}
 

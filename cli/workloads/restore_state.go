@@ -4,6 +4,8 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"colloid.net/cli/client"
@@ -11,6 +13,7 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 )
 
 // clockSkewMax is how far the clock of the operator's machine may be from those of the hosts.
@@ -24,7 +27,7 @@ type State struct {
 	Backup      *api.Backup
 	Definitions []api.BackupDefinition
 
-	release uint32 // the one that ended with this state, or 0
+	release uint32 // the one to which this state belongs, or 0
 }
 
 // VolumeState is one volume's part of a State.
@@ -34,16 +37,30 @@ type VolumeState struct {
 }
 
 // AtUsage describes the flag that ParseAt reads.
-const AtUsage = "use the newest state up to this `TIME`, such as 2h (ago), \"2026-03-01 14:30\" or 2026-03-01T13:30:00Z"
+const AtUsage = "use the newest state up to this `TIME`, such as 2h or 3d (ago), \"2026-03-01 14:30\" or 2026-03-01T13:30:00Z"
 
-// ParseAt returns the latest instant that the value of --at allows. A time without a zone is local.
+// atLayouts are those of RFC 3339 and of PostgreSQL's timestamps, and their beginnings.
+var atLayouts = []string{time.DateTime + "Z07:00", time.DateTime + "Z07", time.DateTime, "2006-01-02 15:04", time.DateOnly}
+
+// ParseAt returns the latest instant that the value of --at allows. A time without a zone is local, one without a date is
+// today's, and a date alone means its beginning.
 func ParseAt(text string, now time.Time) (time.Time, error) {
 	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
 		return now.Add(-ago), nil
 	}
 
-	for _, layout := range []string{time.RFC3339, time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"} {
-		at, err := time.ParseInLocation(layout, text, now.Location())
+	count, isDays := strings.CutSuffix(text, "d")
+	if days, err := strconv.ParseUint(count, 10, 16); isDays && err == nil {
+		return now.Add(-time.Duration(days) * 24 * time.Hour), nil
+	}
+
+	dated := strings.Replace(text, "T", " ", 1)
+	if strings.Index(text, ":") == len("15") {
+		dated = now.Format(time.DateOnly) + " " + text
+	}
+
+	for _, layout := range atLayouts {
+		at, err := time.ParseInLocation(layout, dated, now.Location())
 		switch {
 		case err != nil:
 			continue
@@ -150,15 +167,28 @@ func (all Snapshots) newest(accepts func(volume string, s *volumes.Snapshot) boo
 	return st
 }
 
-// At returns the newest state up to a time.
+// At returns the newest state up to a time. A project's restore counts only once it has replaced its last volume.
 func (all Snapshots) At(limit time.Time) State {
-	return all.newest(func(_ string, s *volumes.Snapshot) bool { return !s.Time.After(limit) })
+	isUnfinished := map[string]bool{} // by the ID of a restore
+	for _, list := range all {
+		for _, s := range list {
+			if s.Reason == volumepb.ReasonAfterRestore && s.Label.ID != "" && s.Time.After(limit) {
+				isUnfinished[s.Label.ID] = true
+			}
+		}
+	}
+
+	return all.newest(func(_ string, s *volumes.Snapshot) bool {
+		isPartOfMixture := s.Reason == volumepb.ReasonAfterRestore && isUnfinished[s.Label.ID]
+		return !s.Time.After(limit) && !isPartOfMixture
+	})
 }
 
 // isEndOf reports whether a snapshot has the data with which a release ended.
 func isEndOf(release api.Release, s *volumes.Snapshot) bool {
 	// The numbers start again some minutes after a project has been deleted, but its volumes may remain.
-	return s.Label.Release == release.Number && release.Time.Sub(s.Time) < clockSkewMax
+	isEnd := s.Label.Release == release.Number && s.Reason != volumepb.ReasonAfterRestore
+	return isEnd && release.Time.Sub(s.Time) < clockSkewMax
 }
 
 // endOf returns the state in which a release ended.

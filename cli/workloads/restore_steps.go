@@ -40,6 +40,11 @@ type restorePlan struct {
 	Target   map[string][]byte `json:"target"`
 	OneOff   []string          `json:"one_off,omitempty"` // the keys of the jobs of `colloid run`, which end in either case
 	Volumes  []VolumeChange    `json:"volumes"`
+	// Others are the volumes of the present workloads that stay as they are. They are saved too, because the data with which
+	// the present release has ended must be complete.
+	Others []string `json:"others,omitempty"`
+	// Release is the number of the release to which the restored data belongs, or 0.
+	Release uint32 `json:"release,omitempty"`
 
 	digest [32]byte // of the stored form
 }
@@ -52,6 +57,8 @@ type VolumeChange struct {
 	IsNew bool `json:"new,omitempty"`
 	// Directories is set for a backup and for a copy; see volumes.Target.
 	Directories []string `json:"directories,omitempty"`
+
+	isUndo bool // Source is the saved data
 }
 
 // keys returns those of all workloads that the restore may write.
@@ -91,6 +98,8 @@ type restoreCluster interface {
 	awaitExit(ctx context.Context, keys []string) error
 
 	save(ctx context.Context, p *restorePlan, v VolumeChange) error
+	// saveOthers only warns if it fails.
+	saveOthers(ctx context.Context, p *restorePlan)
 	// findSaved returns false if save has not succeeded for the volume, whose data has then not been replaced.
 	findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error)
 	// replace calls check at the last moment before the data changes.
@@ -305,8 +314,12 @@ func (r *procedure) awaitExit(ctx context.Context, p *restorePlan) error {
 
 // save precedes the first replacement for all volumes, so that a lack of room shows while nothing has changed.
 func (r *procedure) save(ctx context.Context, p *restorePlan) error {
+	if r.outcome == workload.RestoreUndone {
+		return nil
+	}
+
 	for _, v := range p.Volumes {
-		if v.IsNew || r.outcome == workload.RestoreUndone {
+		if v.IsNew {
 			continue
 		}
 		if err := r.cluster.save(ctx, p, v); err != nil {
@@ -314,6 +327,7 @@ func (r *procedure) save(ctx context.Context, p *restorePlan) error {
 		}
 	}
 
+	r.cluster.saveOthers(ctx, p)
 	return nil
 }
 
@@ -336,7 +350,7 @@ func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
 			if !isSaved {
 				continue
 			}
-			v = VolumeChange{Name: v.Name, Source: saved}
+			v = VolumeChange{Name: v.Name, Source: saved, isUndo: true}
 		}
 
 		if err := r.nameSource(p, v); err != nil {

@@ -134,6 +134,8 @@ func (c *modelCluster) save(_ context.Context, _ *restorePlan, v VolumeChange) e
 	return nil
 }
 
+func (c *modelCluster) saveOthers(context.Context, *restorePlan) {}
+
 func (c *modelCluster) findSaved(_ context.Context, _ *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
 	return volumes.Source{Snapshot: c.saved[v.Name]}, c.saved[v.Name] != "", nil
 }

@@ -167,7 +167,7 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 
 	restore, err := PlanRestore(s, Restoration{
 		Project: h.project, Summary: fmt.Sprint("rollback to ", number, " with data"), State: st,
-		release: r.target.ID, isRollback: true, restoreSecrets: r.restoreSecrets, allowsGaps: r.force,
+		release: r.target.ID, isRollback: true, restoreSecrets: r.restoreSecrets, AllowsGaps: r.force,
 	})
 	if err != nil {
 		return err

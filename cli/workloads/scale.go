@@ -105,6 +105,9 @@ func readForEditing(s *client.Session, names []string) (all []*client.Stored, er
 		if err != nil {
 			return nil, err
 		}
+		if project := heldProject(held); project != "" {
+			return nil, errBeingRestored(project)
+		}
 		if client.InConflict(held) || len(client.LiveValues(held)) == 0 {
 			adviseConflict(s.App, held)
 			return nil, exit.Silent(exit.Conflict)

@@ -30,6 +30,9 @@ const (
 	// BackupChain is like BackupRead for a volume, but returns the archive and the differences that lead to the volume's state,
 	// as volumepb.Delta records.
 	BackupChain = "chain"
+	// BackupDigest needs write access, but no admin's signature. Its argument is the ID of a backup. It returns the SHA-256 of
+	// the definitions without their final newline (a JSON string, in hexadecimal).
+	BackupDigest = "digest"
 )
 
 // BackupFull is an argument of BackupNow.
@@ -116,6 +119,8 @@ type Backup struct {
 	Volumes   []BackupVolume `json:"volumes,omitempty"`
 	// Missing names the volumes and workloads that could not be saved. A backup is complete if there are none.
 	Missing []string `json:"missing,omitempty"`
+	// Intact names the projects of an incomplete backup that need none of those.
+	Intact []string `json:"intact,omitempty"`
 }
 
 // IsFromTheFuture reports whether the backup was made by a host whose clock was ahead. It must not count as the newest.

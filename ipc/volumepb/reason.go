@@ -8,6 +8,7 @@ const (
 	ReasonExit          = "exit" // automatic, after the exit of an instance
 	ReasonManual        = "manual"
 	ReasonBeforeRestore = "before restore"
+	ReasonAfterRestore  = "after restore" // also after an import into a snapshot volume
 	ReasonBeforeImport  = "before import"
 	ReasonBeforeRelease = "before release"
 )
@@ -16,7 +17,9 @@ const (
 const FixTimeout = 20 * time.Second
 
 // IsAutomatic reports whether a snapshot is taken only if the files have changed.
-func IsAutomatic(reason string) bool { return reason == ReasonScheduled || reason == ReasonExit }
+func IsAutomatic(reason string) bool {
+	return reason == ReasonScheduled || reason == ReasonExit || reason == ReasonAfterRestore
+}
 
 // IsManual reports whether an operator has asked for a snapshot, so that a full disk does not evict it. An unknown code
 // counts, so that the snapshots of a later version are kept.

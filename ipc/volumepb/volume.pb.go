@@ -2025,7 +2025,7 @@ type Request struct {
 	Size        uint64                 `protobuf:"varint,70,opt,name=size,proto3" json:"size,omitempty"`                   // IMPORT: the bytes in the archive, or 0 if that is unknown
 	Revert      string                 `protobuf:"bytes,71,opt,name=revert,proto3" json:"revert,omitempty"`                // REPAIR: instead of repairing, write back the copy of the device that has this file name
 	Reason      string                 `protobuf:"bytes,80,opt,name=reason,proto3" json:"reason,omitempty"`                // SNAPSHOT with a label: ReasonBeforeRelease or ReasonBeforeRestore
-	Label       *Label                 `protobuf:"bytes,81,opt,name=label,proto3" json:"label,omitempty"`
+	Label       *Label                 `protobuf:"bytes,81,opt,name=label,proto3" json:"label,omitempty"`                  // SNAPSHOT; RESTORE: for the snapshot of the restored data
 	// SNAPSHOT: any state from this time on will do, in Unix nanoseconds, and so will an older one if the volume's interval is
 	// longer than the shortest.
 	Since             int64    `protobuf:"varint,82,opt,name=since,proto3" json:"since,omitempty"`

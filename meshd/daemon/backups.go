@@ -26,7 +26,7 @@ func (d *Daemon) bindBackups() {
 
 func (b *backupStreams) serve(request *stream.Stream) {
 	b.dropAbandoned()
-	isHarmless := request.Name() == api.BackupList || request.Name() == api.BackupNow
+	isHarmless := request.Name() == api.BackupList || request.Name() == api.BackupNow || request.Name() == api.BackupDigest
 	switch {
 	case !isHarmless && request.Name() != api.BackupRead && request.Name() != api.BackupChain:
 		request.Reject(stream.ReasonNotFound)

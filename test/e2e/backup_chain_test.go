@@ -96,9 +96,20 @@ func TestBackupsOfDifferences(t *testing.T) {
 			t.Error("the workload runs without its data")
 		}
 
+		f.backup(0, "restore", "shop", "--abort")
 		f.backup(0, "restore", "--all", "--yes", "--from", intact.ID)
 		f.expectServed(2)
 		f.inVolume("cksum large | cmp - sum")
+
+		// All that the newest backup has added is gone, including its definitions.
+		before, _ := filepath.Glob(f.destination + "/data/*/*")
+		f.applyText("spread other { process %s; replicas 0 }", f.Program("hello"))
+		f.now()
+		after, _ := filepath.Glob(f.destination + "/data/*/*")
+		for _, pack := range slices.DeleteFunc(after, func(path string) bool { return slices.Contains(before, path) }) {
+			f.must(os.Remove(pack))
+		}
+		f.backupFails("--from "+newest.ID, "restore", "shop", "--yes")
 	})
 }
 

@@ -272,6 +272,9 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.colloid(0, `\n4 [^\n]* - +current, good +rollback to 2 with data\n3 [^\n]*:\d\d +failed`, "releases", "shop")
 	f.apply(0, "unchanged.*unchanged", "shop", "env RELEASE 2")
 
+	// The newest state is the restored one, and not what the failed release has left.
+	f.colloid(0, "^found the hosts' snapshots[^\n]*\n(  REPLACE[^\n]*\n)+$", "restore", "shop", "--at", "0s", "--dry-run")
+
 	// Both services switch together.
 	stop := f.expectNoMixture(1)
 	f.colloid(0, "", "rollback", "shop", "1", "--with-data", "--yes", "--wait")
@@ -282,6 +285,11 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.interrupt("volume shop-db-0 has", "rollback", "shop", "4", "--with-data", "--yes")
 	f.apply(1, "is being restored.*--finish.*--abort", "shop", "")
 	f.colloid(1, "is being restored", "delete", "shop-db")
+	f.colloid(1, "is being restored", "start", "shop-db")
+	f.colloid(1, "is being restored", "volume", "restore", "shop-db", "--at", "0s", "--yes")
+	saved := regexp.MustCompile(`(\w+) [^\n]*before restore`).FindStringSubmatch(f.run(f.Cells[0], 0, "volume", "history", "shop-db"))[1]
+	f.colloid(1, "is being restored", "volume", "restore", "shop-db", saved)
+	f.colloid(1, "is being restored", "volume", "rm-snapshot", "shop-db", saved)
 	f.expect(http.MethodGet, "shop", -1)
 	f.colloid(0, "as it was before", "restore", "shop", "--abort")
 	f.expect(http.MethodGet, "shop", 1)
@@ -304,7 +312,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.expect(http.MethodPost, "shop", 4)
 	f.colloid(1, "no restore holds", "restore", "shop", "--finish")
 
-	f.must(owner.PowerOn(t.Context()))
+	f.must(owner.PowerOn(t.Context()), cluster.WaitSyncCells(t.Context(), f.Cells))
 	f.apply(0, "staging created", "staging", "", "--data-from", "shop")
 	f.expect(http.MethodPost, "staging", 5)
 	f.expect(http.MethodGet, "shop", 4)
@@ -317,6 +325,27 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.apply(0, "release 9", "shop", "env RELEASE 9")
 	f.colloid(0, "found the hosts' snapshots.*returns to release 8", "restore", "shop", "--yes", "--at", copied)
 	f.expect(http.MethodGet, "shop", 4)
+
+	// The way back from a release that has added a volume can be undone too.
+	f.applyText("stateful shop-extra { process %s; project shop; volume data /data; update min_ready=1s }", f.Program("hello"))
+	_, err = cluster.WaitVolume(t.Context(), f.Running(), "shop-extra-0", "ok")
+	f.must(err)
+	f.colloid(0, "shop-extra is deleted.*to undo, run `colloid rollback shop 11", "rollback", "shop", "10", "--with-data", "--yes", "--wait")
+	f.colloid(0, "REPLACE the data of volume shop-extra-0", "rollback", "shop", "11", "--with-data", "--yes", "--wait")
+
+	// Going back is impossible once the saved data has expired.
+	f.interrupt("volume shop-db-0 has", "rollback", "shop", "8", "--with-data", "--yes")
+	for range 8 {
+		f.colloid(0, "", "volume", "snapshot", "shop-db")
+	}
+	f.wait("the saved data to expire", func(context.Context) error {
+		if history := f.run(f.Cells[0], 0, "volume", "history", "shop-db"); strings.Contains(history, "before restore") {
+			return errors.New(history)
+		}
+		return nil
+	})
+	f.colloid(1, "has been replaced", "restore", "shop", "--abort")
+	f.colloid(0, "shop restored", "restore", "shop", "--finish")
 }
 
 // After each write and each request of a rollback, the command is killed, and perhaps a host dies. Another cell goes on.
@@ -346,7 +375,7 @@ func TestRestoreSurvivesAFailureAtEachStep(t *testing.T) {
 func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int, isKilled bool) {
 	f.apply(0, "", "shop", fmt.Sprint("env RELEASE ", step))
 	f.expect(http.MethodPost, "shop", count+1)
-	victim, err := cluster.WaitVolume(f.t.Context(), f.Running(), []string{"shop-db-0", "shop-files-0"}[step%2], "ok")
+	victim, err := cluster.WaitVolume(f.t.Context(), f.Running(), []string{"shop-db-0", "shop-files-0"}[step%2], "ok", "conflict")
 	f.must(err)
 
 	// Only a synchronous volume promises that a dead host takes no write with it.

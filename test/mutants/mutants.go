@@ -355,6 +355,32 @@ var mutants = []mutant{
 		suite: suite{"test/sim", "TestRestoredHostsFindEachOther"},
 	},
 
+	// Restores.
+	{
+		name:  "restore-calls-a-restarting-update-stopped",
+		file:  "meshd/workloads/summary/summary.go",
+		edits: []edit{{"f.Failure != nil && isRestarted(w)", "false && isRestarted(w)"}},
+		suite: suite{"test/sim", "TestFailedUpdateWithVolumesIsNotCalledStopped"},
+	},
+	{
+		name:  "restore-replaces-data-of-a-running-project",
+		file:  "cli/workloads/restore_steps.go",
+		edits: []edit{{"{undecided, r.awaitExit}, ", ""}},
+		suite: suite{"cli/workloads", "TestRestoreCanBeKilledAtEveryStep"},
+	},
+	{
+		name:  "restore-starts-a-service-before-its-database",
+		file:  "meshd/workloads/jobs.go",
+		edits: []edit{{" && j.blocker(view) == nil", ""}},
+		suite: suite{"test/sim", "TestDependencies_AnEmptyOnePassesItsOwnOn"},
+	},
+	{
+		name:  "restore-ends-the-history-with-discarded-data",
+		file:  "volumed/replica/retain.go",
+		edits: []edit{{"selected[cas.HashOf(result.Id)] = true", ""}},
+		suite: suite{"volumed/replica", "TestRestoredDataIsKeptAsLongAsTheDataThatItReplaced"},
+	},
+
 	// Trust.
 	{
 		name:  "trust-hold-permits-any-snapshot",

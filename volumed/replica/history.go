@@ -86,6 +86,8 @@ func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]
 		}
 	}
 
+	isExpiredUndo := func(s *volumepb.Summary) bool { return volumepb.IsUndo(s.Reason) && !retained[cas.HashOf(s.Id)] }
+	maps.Copy(retained, resultsOf(slices.DeleteFunc(all, isExpiredUndo)))
 	return retained
 }
 

@@ -51,6 +51,24 @@ func TestRetainedReleasesKeepTheirSnapshotsForAWeek(t *testing.T) {
 	}
 }
 
+// Otherwise a restore to a time shortly after another restore would bring back the data that it had discarded.
+func TestRestoredDataIsKeptAsLongAsTheDataThatItReplaced(t *testing.T) {
+	history, plain := openHistory(t), own(t, open(t, t.TempDir()), 1)
+	for r, prune := range map[*Replica]func() error{
+		history: func() error { return history.PruneHistory(1) },
+		plain:   func() error { return plain.Prune(1, cas.Hash{}) },
+	} {
+		for _, reason := range []string{volumepb.ReasonBeforeRestore, volumepb.ReasonAfterRestore, "", ""} {
+			must(t, r.extend(&volumepb.Header{Time: time.Now().UnixNano(), Files: 1, Reason: reason}), prune())
+		}
+
+		isResult := func(s *volumepb.Summary) bool { return s.Reason == volumepb.ReasonAfterRestore }
+		if snapshots := r.History().Snapshots; !slices.ContainsFunc(snapshots, isResult) {
+			t.Errorf("kept only %v", snapshots)
+		}
+	}
+}
+
 func TestFrequentSnapshotsLastTwoHours(t *testing.T) {
 	r := openHistory(t)
 	r.HistoryHours = 24

@@ -421,7 +421,7 @@ func (r *Replica) install(tree string) error {
 }
 
 // Replace snapshots the unused live directory, swaps tree in, and snapshots that.
-func (r *Replica) Replace(ctx context.Context, tree, undoReason string) error {
+func (r *Replica) Replace(ctx context.Context, tree, undoReason string, label *volumepb.Label) error {
 	if r.HasLive() {
 		if _, err := r.Snapshot(ctx, nil, Purpose{Reason: undoReason}); err != nil {
 			return err
@@ -432,7 +432,7 @@ func (r *Replica) Replace(ctx context.Context, tree, undoReason string) error {
 		return err
 	}
 
-	_, err := r.Snapshot(context.WithoutCancel(ctx), nil, Purpose{})
+	_, err := r.Snapshot(context.WithoutCancel(ctx), nil, Purpose{Reason: volumepb.ReasonAfterRestore, Label: label})
 	return err
 }
 

@@ -147,7 +147,7 @@ var crashes = map[string]struct {
 	"receive":  {"a", follow, []string{"live=x 1", "live=x x 1", "x 1", "2 branch=x 1"}},
 	"takeover": {"c", func(t *testing.T, a, _ *Replica) { own(t, open(t, a.path("../c")), 3) }, []string{"2", "live=2 2"}},
 	"restore": {"a", func(t *testing.T, a, _ *Replica) {
-		must(t, a.Stage(t.Context(), a.snapshots[len(a.snapshots)-2]), a.Replace(t.Context(), a.TakeStaged(), volumepb.ReasonBeforeRestore))
+		must(t, a.Stage(t.Context(), a.snapshots[len(a.snapshots)-2]), a.Replace(t.Context(), a.TakeStaged(), volumepb.ReasonBeforeRestore, nil))
 	}, []string{"live=x 1", "live=x x 1", "live=1 x 1", "live=1 1 x 1"}},
 	"gc": {"b", func(t *testing.T, _, b *Replica) { must(t, b.Prune(1, cas.Hash{})) }, []string{"live=2 2 1", "live=2 2"}},
 }

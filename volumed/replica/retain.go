@@ -3,6 +3,7 @@ package replica
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"time"
@@ -74,6 +75,7 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 	var newer *snapshot.Snapshot
 	protected, history := r.protected(time.Now()), historyOf(r.History().Snapshots, r.HistoryHours)
 	releases := releasesOf(r.History().Snapshots)
+	maps.Copy(history, resultsOf(r.History().Snapshots))
 
 	return r.remove(func(s *snapshot.Snapshot) bool {
 		if protected[s.ID] {
@@ -176,6 +178,24 @@ func releasesOf(snapshots []*volumepb.Summary) map[cas.Hash]bool {
 		isRecent := time.Duration(snapshots[0].Time-s.Time) < releasesFor
 		if isRecent && (count <= api.ReleasesRetained || isLastGood) {
 			selected[cas.HashOf(s.Id)] = true
+		}
+	}
+
+	return selected
+}
+
+// resultsOf selects, for each snapshot of replaced data, that of the data which has replaced it. Without that one, the
+// discarded data would pass for the state of the time that followed. The snapshots are given newest first.
+func resultsOf(snapshots []*volumepb.Summary) map[cas.Hash]bool {
+	selected := map[cas.Hash]bool{}
+	var result *volumepb.Summary
+	for _, s := range snapshots {
+		switch {
+		case s.Reason == volumepb.ReasonAfterRestore && result == nil:
+			result = s
+		case volumepb.IsUndo(s.Reason) && result != nil:
+			selected[cas.HashOf(result.Id)] = true
+			result = nil
 		}
 	}
 
