@@ -2,6 +2,7 @@ package runnerd
 
 import (
 	"cmp"
+	"sync"
 	"time"
 
 	"colloid.net/internal/diskbudget"
@@ -13,6 +14,9 @@ import (
 type recorder struct {
 	last   time.Time
 	isBusy bool
+
+	// running lets Supervisor.Close wait for the files that are being written.
+	running sync.WaitGroup
 }
 
 // check starts the work that is due.
@@ -34,7 +38,7 @@ func (r *recorder) check(s *Supervisor) {
 	}
 
 	state, retention := s.options.Directory, cmp.Or(s.policy.LogRetention, logs.RetentionDefault)
-	go func() {
+	r.running.Go(func() {
 		defer s.post(func() { r.isBusy = false })
 
 		isTight := func() bool {
@@ -45,5 +49,5 @@ func (r *recorder) check(s *Supervisor) {
 		logs.PruneSamples(state, time.Now(), isTight)
 
 		logs.AppendSample(state, s.attachments.usage())
-	}()
+	})
 }

@@ -147,7 +147,10 @@ func (s *Supervisor) Close() {
 		close(s.quit)
 	})
 	<-s.stopped
-	s.prefetch.Wait() // outside the loop, because prefetches call into it
+
+	// These call into the loop, so it cannot wait for them.
+	s.prefetch.Wait()
+	s.recorder.running.Wait()
 }
 
 // loop is the supervisor goroutine. After each call or periodic check, it passes the changes on to the firewall, the

@@ -26,6 +26,7 @@ const (
 	queuedText    = "waiting for two other pulls"
 	jitterMax     = 2 * time.Second
 	idleDefault   = time.Minute
+	closeWait     = 5 * time.Second
 	ModuleSizeMax = 256 << 20
 	blobAgeMax    = 24 * time.Hour // for blobs of abandoned pulls
 )
@@ -164,21 +165,34 @@ func Open(options Options) (*Client, error) {
 	return c, nil
 }
 
-// Close stops the child processes. Mounts remain.
+// Close stops the pulls and the child processes, and waits up to five seconds until they have stopped writing to the
+// directory. A store that is still unpacking then finishes on its own, and the next one waits for its lock. Mounts remain.
 func (c *Client) Close() {
+	var writers []chan struct{}
+
 	c.mutex.Lock()
 	c.closed = true
 	for _, p := range c.pulls {
 		p.cancel()
+		writers = append(writers, p.over)
 	}
-
 	c.mutex.Unlock()
+
 	c.storeMutex.Lock()
 	if c.process != nil {
 		c.process.conn.Close()
+		writers = append(writers, c.process.exited)
 	}
-
 	c.storeMutex.Unlock()
+
+	timeout := time.After(closeWait)
+	for _, done := range writers {
+		select {
+		case <-done:
+		case <-timeout:
+			return
+		}
+	}
 }
 
 // Ensure pulls an image unless it is already stored, and returns its configuration. Concurrent callers share one pull,

@@ -25,6 +25,9 @@ type process struct {
 	waiting map[uint64]chan store.Reply
 	over    error // valid once ended is closed
 	ended   chan struct{}
+
+	// exited is closed when the process is gone, which is after its connection has ended.
+	exited chan struct{}
 }
 
 // repliesQueued is the number of replies buffered per request before the store blocks.
@@ -107,12 +110,16 @@ func (c *Client) start() (*process, error) {
 		return nil, err
 	}
 
-	p := &process{conn: conn, pid: command.Process.Pid, waiting: map[uint64]chan store.Reply{}, ended: make(chan struct{})}
+	p := &process{
+		conn: conn, pid: command.Process.Pid, waiting: map[uint64]chan store.Reply{},
+		ended: make(chan struct{}), exited: make(chan struct{}),
+	}
 	go func() {
 		p.over = p.read()
 		close(p.ended) // a new store may start now; it waits for this one's lock
 		conn.Close()
 		_ = command.Wait() // it logs its own errors
+		close(p.exited)
 	}()
 
 	return p, nil

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -171,6 +172,22 @@ func TestFetcherIsUnprivileged(t *testing.T) {
 	close(goOn)
 	if err := <-done; err != nil {
 		t.Error(err)
+	}
+}
+
+// A store that has only just been started is about to create its directories. Whoever removes them after Close, or opens
+// them again, must not meet it.
+func TestCloseWaitsForTheStore(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	c := newClient(t, nil)
+	p, err := c.connect()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	c.Close()
+	if slices.Contains(childrenOf(t, "images"), p.pid) {
+		t.Error("the store still runs")
 	}
 }
 
