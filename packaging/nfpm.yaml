@@ -16,9 +16,9 @@ description: |-
 recommends: [ca-certificates, restic]
 overrides:
   deb:
-    depends: ["systemd (>= 249)", e2fsprogs]
+    depends: ["systemd (>= 249.8)", e2fsprogs]
   rpm:
-    depends: ["systemd >= 249", e2fsprogs]
+    depends: ["systemd >= 249.8", e2fsprogs]
 rpm:
   buildhost: localhost
 contents:

@@ -30,7 +30,7 @@ const (
 	suspendedAfter = 3 * time.Second
 )
 
-// Deadline returns how long a step of a rollout may take, such as fetching the image.
+// Deadline returns how long a step of a rollout may take, such as finding a cell with room.
 func Deadline(spec *workload.Spec) time.Duration {
 	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, deadlineDefault)
 }
@@ -115,7 +115,8 @@ type Attempt struct {
 	restarts uint32 // restart count when first seen
 	since    clock.Instant
 
-	wasFetching, hasFetched bool
+	progress   string // the host's last report about the first fetch of the image
+	hasFetched bool
 }
 
 // Follow takes in the host's report about an instance. Each write of the workload is judged afresh, and the time spent
@@ -128,12 +129,17 @@ func (t *Trial) Follow(a *Attempt, actual *reconcile.Actual) (isRetried bool) {
 		*a = Attempt{dots: t.dots, restarts: actual.Restarts, since: t.now}
 	}
 
-	// The image must arrive within the deadline too, but a slow link must not use up the time that the program has.
-	if a.wasFetching && !actual.IsFetching() && !a.hasFetched {
-		a.hasFetched = true
+	// A slow link is not the revision's fault either, so each step of the fetch starts the deadline again, and so does its
+	// end. Later fetches do not, or an instance that is launched again and again would never be late.
+	var progress string
+	if actual.IsFetching() {
+		progress = actual.Reason
+	}
+	if progress != a.progress && !a.hasFetched {
+		a.progress = progress
+		a.hasFetched = progress == ""
 		a.since = t.now
 	}
-	a.wasFetching = actual.IsFetching()
 
 	return isRetried
 }

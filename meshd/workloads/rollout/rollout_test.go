@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -54,6 +55,24 @@ func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
 		if got := firstFailure(&trial, &attempt, c.dots, starting, c.resume, 200); got != c.want {
 			t.Errorf("%s: failed in second %d, want %d", c.name, got, c.want)
 		}
+	}
+}
+
+// A large image takes many minutes over a slow link, and Docker waits for it.
+func TestFetchFailsOnlyOnceItStopsAdvancing(t *testing.T) {
+	var trial Trial
+	var attempt Attempt
+	fetching := reconcile.Actual{State: reconcile.Starting}
+
+	for percent := range 10 {
+		fetching.Reason = fmt.Sprintf("pulling %d %%", percent)
+		if second := firstFailure(&trial, &attempt, 1, fetching, 20*percent, 20*percent+19); second >= 0 {
+			t.Fatalf("failed in second %d, while the fetch advanced", second)
+		}
+	}
+
+	if got := firstFailure(&trial, &attempt, 1, fetching, 200, 400); got != 210 {
+		t.Errorf("failed in second %d, want 30 s after the last progress in second 180", got)
 	}
 }
 
