@@ -125,6 +125,14 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, q *vol
 		return err
 	}
 
+	// As after a restore, the history must not end with the data that has been discarded.
+	err := h.daemon.borrowMount(ctx, h.name, false, func(view string, _ holder.Grant) error {
+		return h.capture(ctx, view, nil, replica.Purpose{Reason: volumepb.ReasonAfterRestore})
+	})
+	if err != nil {
+		h.replica.Note("the imported data has no snapshot yet: %v", err)
+	}
+
 	h.replica.Note("imported an archive")
 	if note != "" {
 		h.replica.NoteIncomplete(note)

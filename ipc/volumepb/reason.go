@@ -8,7 +8,7 @@ const (
 	ReasonExit          = "exit" // automatic, after the exit of an instance
 	ReasonManual        = "manual"
 	ReasonBeforeRestore = "before restore"
-	ReasonAfterRestore  = "after restore" // also after an import into a snapshot volume
+	ReasonAfterRestore  = "after restore" // also after an import
 	ReasonBeforeImport  = "before import"
 	ReasonBeforeRelease = "before release"
 )

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/volumepb"
 	"colloid.net/test/cluster"
 )
 
@@ -93,6 +94,9 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.countTo(4)
 	f.volume(0, "import", archive)
 	f.expectCount(3)
+	if newest := f.snapshots()[0]; newest.Reason != volumepb.ReasonAfterRestore {
+		t.Errorf("a restore to the present would choose %+v, from before the import", newest)
+	}
 
 	// A damaged replica is set aside and rebuilt.
 	damaged := f.others()[0]
