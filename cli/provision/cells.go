@@ -341,7 +341,7 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 	case entry == nil && successor == nil:
 		return exit.Errorf(exit.Usage, "%s has no host %s: add the new one with `colloid cells add`", c.path, old)
 	case entry == nil, entry == successor && c.runsItsCell(entry): // an earlier run has come this far
-		return c.applyAndAnnounce(ctx, successor.Destination)
+		return c.finishReplacement(ctx, successor.Destination)
 	case successor != nil && successor != entry:
 		return exit.Errorf(exit.Usage, "%s is already in the cluster file", next)
 	case c.runsItsCell(entry):
@@ -363,5 +363,16 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 
 	next.User = cmp.Or(next.User, entry.Destination.User)
 	c.moveEntry(ctx, entry, next)
-	return c.applyAndAnnounce(ctx, next)
+	return c.finishReplacement(ctx, next)
+}
+
+// finishReplacement sets up the new host. The contexts of other operators refuse a cell that they do not know, so they
+// would lose one host with each replacement, and notice it only once the last is down.
+func (c *change) finishReplacement(ctx context.Context, next ssh.Destination) error {
+	if err := c.applyAndAnnounce(ctx, next); err != nil || c.dryRun {
+		return err
+	}
+
+	c.app.Talk("commit %s, and have the other operators run `colloid context set` again: they cannot use %s until then", c.path, next)
+	return nil
 }

@@ -244,6 +244,7 @@ func (y *year) replaceDeadHost() {
 
 	y.reinstall(h)
 	y.operate("colloid cells replace " + h.Name)
+	y.shareClusterFile()
 }
 
 func (y *year) replaceStolenHost() {
@@ -252,6 +253,7 @@ func (y *year) replaceStolenHost() {
 
 	y.reinstall(h)
 	y.operate("colloid cells replace " + h.Name)
+	y.shareClusterFile()
 }
 
 func (y *year) reinstall(h *cluster.Host) {

@@ -251,7 +251,7 @@ func (p team) stolenHost() {
 	p.expect(1, as("bob", "colloid cells add root@host1"), "revoked")
 
 	p.check(p.host(1).Replace(p.t.Context()))
-	p.shell(as("bob", "colloid cells replace host1; colloid cells replace host1"), "root@host1 is a member")
+	p.shell(as("bob", "colloid cells replace host1; colloid cells replace host1"), "root@host1 is a member", "colloid context set")
 	p.on(p.host(1), "cd /etc/colloid; for f in edged.policy notifyd.policy registries.credentials; do grep hunter2 $f; done")
 	p.await(as("bob", "colloid cells label host1 | grep zone=a"))
 }
