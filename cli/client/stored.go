@@ -59,6 +59,8 @@ func (v *Verified) stored(key string) *Stored {
 		st.Digest = fmt.Sprintf("%016x", dots.Digest())
 	}
 
+	// The digest covers all values, so that the next write also replaces those that do not count.
+	st.Entries = workload.Contenders(st.Entries, func(v api.EntryValue) []byte { return v.Value })
 	return st
 }
 
@@ -128,7 +130,7 @@ func (s *Session) Reveal(st *Stored) error {
 
 		values := slices.Clone(st.Entries)
 		for i, v := range values {
-			at := slices.IndexFunc(reported.Entries, func(other api.EntryValue) bool { return isSameWrite(v, other) })
+			at := slices.IndexFunc(reported.Entries, func(other api.EntryValue) bool { return bytes.Equal(v.Value, other.Value) })
 			if at < 0 {
 				return nil, exit.Errorf(exit.Conflict, "%s was modified concurrently: repeat the command", NameOf(st.Key))
 			}

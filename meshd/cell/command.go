@@ -299,7 +299,12 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 		})
 	}
 
-	if len(values) > 1 && schema.IsWorkload([]byte(key)) {
+	if !schema.IsWorkload([]byte(key)) {
+		return values
+	}
+
+	values = workload.Contenders(values, func(v api.EntryValue) []byte { return v.Value })
+	if len(values) > 1 {
 		annotateDifferences(values)
 	}
 

@@ -1,10 +1,12 @@
 package cell
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
@@ -177,7 +179,7 @@ func (c *Cell) newest(name []byte) (value []byte, ok bool) {
 
 func (c *Cell) viewConflict(key string) {
 	register, found := reader{c}.Get([]byte(key))
-	if found && register.Conflicted() {
+	if found && register.Conflicted() && len(workload.Contenders(register.Values(), bytes.Clone)) > 1 {
 		c.views.conflicts[key] = struct{}{}
 	} else {
 		delete(c.views.conflicts, key)

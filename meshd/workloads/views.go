@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"bytes"
 	"cmp"
 	"iter"
 	"maps"
@@ -202,11 +203,12 @@ func (v *workloadView) forgetWanted() {
 
 // decodeWanted decodes the spec that the operator applied. A conflicting or unusable spec freezes the workload.
 func (v *workloadView) decodeWanted(register crdt.Register) {
-	value, single := register.Live()
+	contenders := workload.Contenders(register.Values(), bytes.Clone)
+	value, single := contenders[0], len(contenders) == 1
 	if !single {
 		v.frozen = true
 		_, value, _ = register.Latest() // stands in until resolveConflict has chosen
-		for _, sibling := range siblingsOf(register, true) {
+		for _, sibling := range contenders {
 			if r, ok := decodeRevision(sibling); ok {
 				v.siblings = append(v.siblings, r)
 			}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/test/cluster"
@@ -383,7 +384,6 @@ func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int
 	isKilled = f.killAfter(isStep(step), "rollback", "shop", "--with-data", "--yes", "--wait")
 	if losesHost {
 		f.must(victim.PowerOff())
-		defer func() { f.must(victim.PowerOn(f.t.Context()), cluster.WaitSyncCells(f.t.Context(), f.Cells)) }()
 	}
 
 	other := f.Running()[1]
@@ -420,7 +420,40 @@ func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int
 	}
 
 	f.expect(http.MethodPost, "shop", count+1)
+
+	if losesHost {
+		f.must(victim.PowerOn(f.t.Context()), cluster.WaitSyncCells(f.t.Context(), f.Cells))
+	}
+	if losesHost && hasGoneBack {
+		f.chooseRelease(step)
+	}
+	f.expect(http.MethodGet, "shop", count+1)
+
 	return count + 1, isKilled
+}
+
+// chooseRelease resolves the one conflict that a restore can leave: a host has died as the only one that knew of the first
+// released workload, and the restore was then aborted.
+func (f shopFixture) chooseRelease(number int) {
+	f.colloid(0, "", "releases", "shop") // catches up with the host that has returned
+	status, err := f.Running()[0].Status(f.t.Context())
+	f.must(err)
+
+	for _, conflict := range status.Conflicts {
+		chosen := -1
+		for i, v := range conflict.Values {
+			spec, err := workload.Decode(v.Value)
+			f.must(err)
+			if spec.IsBeingRestored() {
+				f.t.Fatalf("%s is in conflict with its own hold", conflict.Key)
+			}
+			if slices.Contains(spec.Environment, fmt.Sprint("RELEASE=", number)) {
+				chosen = i
+			}
+		}
+
+		f.colloid(0, "resolved", "resolve", conflict.Key, "--take", fmt.Sprint(chosen+1))
+	}
 }
 
 func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {

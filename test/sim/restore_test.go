@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -143,20 +144,49 @@ func TestRestoreUnderFaults(t *testing.T) {
 				}
 			})
 
-			// A step that was repeated on another cell may have left a conflict, which the operator resolves.
 			run(t, w.World, 2*time.Minute)
-			for _, key := range restoredKeys {
-				if n := w.nodes[0]; n.Workload(key).State == api.WorkloadConflict {
-					raw, _ := workload.Encode(w.spec(key, imageAfter, 1, workload.RestoreNone))
-					n.Resolve(key, raw)
-				}
-			}
-
 			until(t, w.World, 5*time.Minute, "the restored release", func() bool { return readyNow(w.World, imageAfter) == 3 })
 			if w.runs(imageBefore) {
 				t.Error("the earlier release still runs")
 			}
 		})
+	}
+}
+
+// A host dies with a step that only it has stored, and returns after the restore has been finished elsewhere.
+func TestStepOfAnEndedRestoreIsNoConflict(t *testing.T) {
+	t.Parallel()
+	const key = "spread.web"
+	for name, phase := range map[string]workload.RestorePhase{"hold": workload.RestoreDone, "release": workload.RestoreNone} {
+		for seed := range uint64(2) { // the second requires signatures
+			t.Run(fmt.Sprint(name, seed), func(t *testing.T) {
+				w := newRestoreWorld(t, seed)
+				n, other := w.nodes[0], w.nodes[1]
+				w.write(key, w.spec(key, imageAfter, 1, workload.RestoreDone))
+
+				late := w.spec(key, imageAfter, 1, phase)
+				late.Restore.Run = uint32(phase)
+				sides := make([]int, len(w.nodes))
+				sides[0] = 1
+				w.Apply(Fault{Verb: Partition, Groups: sides, For: 10 * time.Second})
+				w.try(n, key, late)
+				w.try(other, key, w.spec(key, imageAfter, 1, workload.RestoreNone))
+				run(t, w.World, time.Minute)
+
+				if register, _ := n.desired().Get([]byte(key)); register.EntryCount() != 2 {
+					t.Fatalf("the register has %d entries, want two concurrent ones", register.EntryCount())
+				}
+				if status := n.status(); len(status.Conflicts) > 0 || n.Workload(key).State != api.WorkloadOK {
+					t.Errorf("the workload is %s, and the conflicts are %+v", n.Workload(key).State, status.Conflicts)
+				}
+
+				var shown api.Entries
+				n.Command(cell.Request{Code: api.CodeGet, Payload: []byte(key)}, func(r cell.Response) { _ = json.Unmarshal(r.Payload, &shown) })
+				if len(shown.Entries) != 1 || decoded(shown.Entries[0].Value).IsBeingRestored() {
+					t.Errorf("a client gets %d values, want the released one", len(shown.Entries))
+				}
+			})
+		}
 	}
 }
 

@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
@@ -279,7 +281,7 @@ func (w *World) conflicts() []string {
 
 func (n *Node) conflicts() (keys []string) {
 	n.desired().Walk("", func(r crdt.Register) bool {
-		if r.Category() == schema.Operator && r.Conflicted() {
+		if r.Category() == schema.Operator && r.Conflicted() && len(workload.Contenders(r.Values(), bytes.Clone)) > 1 {
 			keys = append(keys, string(r.Name()))
 		}
 		return true

@@ -94,6 +94,16 @@ func (r Register) Live() (value []byte, ok bool) {
 	return value, ok && len(value) > 0
 }
 
+// Values returns the value of each entry. That of a tombstone is empty. They are valid for as long as the register is.
+func (r Register) Values() (values [][]byte) {
+	for rest := r.Entries(); len(rest) > 0; {
+		var value []byte
+		_, value, rest, _ = wire.NextEntry(rest)
+		values = append(values, value)
+	}
+	return values
+}
+
 // Latest returns the entry with the highest dot, ordered by sequence and then actor. ok is false if there is none.
 func (r Register) Latest() (dot wire.Dot, value []byte, ok bool) {
 	for rest := r.Entries(); len(rest) > 0; {
