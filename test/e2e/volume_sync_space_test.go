@@ -85,9 +85,9 @@ func TestSyncVolumeHistoryOnAFullDisk(t *testing.T) {
 	f.expectCount(1)
 	undo := f.awaitSnapshot("before restore", 2)
 
-	// Something else takes the rest of every disk.
+	// Something else takes the rest of every disk, and no snapshot is left whose eviction would make room.
 	for _, s := range f.snapshots() {
-		if s.Reason == "automatic" {
+		if s.ID != first && s.ID != undo {
 			f.owner.Run(t.Context(), "volume", "rm-snapshot", "db", s.ID) // it may just have been evicted
 		}
 	}

@@ -48,6 +48,7 @@ type Judge struct {
 	lastSent     map[string]time.Time            // by service, of the last request that was answered or delayed
 	showsTrouble bool                            // the last status did
 	troubleEnd   time.Time                       // of the first status after that
+	lastHeld     time.Time                       // of the last status that showed a restore during an event
 	disturbed    bool
 	alarmedSince time.Time // zero unless there is a critical alarm while nothing is wrong
 }
@@ -290,10 +291,16 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 	}
 	j.showsTrouble = showsTrouble
 
+	// The operator has asked for the downtime of a restore, which takes as long as the data needs to cross the links.
+	if j.disturbed && slices.ContainsFunc(status.Workloads, isHeld) {
+		j.lastHeld = requested
+	}
+
 	for service, since := range j.failingSince {
 		// A request from an outage that status has shown can hang beyond its end, and says nothing about the present.
 		isLeftOver := !showsTrouble && j.lastSent[service].Before(j.troubleEnd)
-		if !status.NeedsHuman && !isLeftOver && requested.Sub(since) >= patience {
+		isOverdue := requested.Sub(since) >= patience && requested.Sub(j.lastHeld) >= patience
+		if !status.NeedsHuman && !isLeftOver && isOverdue {
 			j.violate(Truthful, "requests for %s have failed since %s, but status asks for no attention", service, clock(since))
 		}
 	}
@@ -310,6 +317,8 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 }
 
 func isDown(w api.WorkloadStatus) bool { return !isJob(w) && w.Ready == 0 && w.State != api.WorkloadOK }
+
+func isHeld(w api.WorkloadStatus) bool { return w.Restoring }
 
 func isJob(w api.WorkloadStatus) bool { return strings.HasPrefix(w.Key, "job.") }
 

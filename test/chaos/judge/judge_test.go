@@ -82,6 +82,18 @@ func TestHistories(t *testing.T) {
 			j.Reported(allWell, at(55))
 			j.Reported(allWell, at(60))
 		}},
+		{"a restore takes minutes", nil, func(j *Judge) {
+			j.Disturb(true)
+			j.Answered("pages", at(0), at(0), false)
+			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Restoring: true}}}, at(200))
+			j.Reported(pending, at(205))
+		}},
+		{"the site stays down after a restore", []Promise{Truthful}, func(j *Judge) {
+			j.Disturb(true)
+			j.Answered("pages", at(0), at(0), false)
+			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Restoring: true}}}, at(200))
+			j.Reported(allWell, at(230))
+		}},
 		{"status ends its alarm too early", []Promise{Truthful}, func(j *Judge) {
 			j.Answered("pages", at(0), at(0), false)
 			j.Reported(alarmed, at(50))
