@@ -119,10 +119,10 @@ func (j *job) run(ctx context.Context) error {
 	return j.finish(ctx, definitions)
 }
 
-// restorePatience is how long a scheduled backup waits for a restore or a copy, whose project it would have to leave out.
-const restorePatience = 2 * time.Minute
+// restoreWait is how long a scheduled backup waits for a restore or a copy, whose project it would have to leave out.
+const restoreWait = 2 * time.Minute
 
-// awaitRestores returns the status once no project is held, or after restorePatience.
+// awaitRestores returns the status once no project is held, or after restoreWait.
 func (j *job) awaitRestores(ctx context.Context) (*api.Status, error) {
 	for {
 		status, err := j.source.status()
@@ -131,7 +131,7 @@ func (j *job) awaitRestores(ctx context.Context) (*api.Status, error) {
 		}
 
 		isHeld := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Restoring })
-		if !isHeld || j.Requested || time.Since(j.Time) > restorePatience || ctx.Err() != nil {
+		if !isHeld || j.Requested || time.Since(j.Time) > restoreWait || ctx.Err() != nil {
 			return status, ctx.Err()
 		}
 		sleep(ctx, time.Second)
@@ -358,7 +358,7 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 	return nil
 }
 
-// noteNeeds records what a workload's project needs of the backup. Only what is or can go missing is worth a tag.
+// noteNeeds records the parts of the backup that a workload's project needs. Only parts that can go missing get a tag.
 func (j *job) noteNeeds(d definition) {
 	project := d.spec.ProjectName(d.Key)
 	if !workload.ValidName(project) {

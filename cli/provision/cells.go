@@ -327,7 +327,15 @@ If the old machine or its disk may be in other hands, run "colloid cells revoke"
 			if err != nil {
 				return err
 			}
-			return c.replaceHost(command.Context(), destinations[0], destinations[len(destinations)-1])
+
+			next := destinations[len(destinations)-1]
+			if err := c.replaceHost(command.Context(), destinations[0], next); err != nil || c.dryRun {
+				return err
+			}
+
+			// A context refuses a cell that it does not know, so other operators would lose one host with each replacement.
+			a.Talk("commit %s, and have the other operators run `colloid context set` again: they cannot use %s until then", c.path, next)
+			return nil
 		},
 	}
 
@@ -341,7 +349,7 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 	case entry == nil && successor == nil:
 		return exit.Errorf(exit.Usage, "%s has no host %s: add the new one with `colloid cells add`", c.path, old)
 	case entry == nil, entry == successor && c.runsItsCell(entry): // an earlier run has come this far
-		return c.finishReplacement(ctx, successor.Destination)
+		return c.applyAndAnnounce(ctx, successor.Destination)
 	case successor != nil && successor != entry:
 		return exit.Errorf(exit.Usage, "%s is already in the cluster file", next)
 	case c.runsItsCell(entry):
@@ -363,16 +371,5 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 
 	next.User = cmp.Or(next.User, entry.Destination.User)
 	c.moveEntry(ctx, entry, next)
-	return c.finishReplacement(ctx, next)
-}
-
-// finishReplacement sets up the new host. The contexts of other operators refuse a cell that they do not know, so they
-// would lose one host with each replacement, and notice it only once the last is down.
-func (c *change) finishReplacement(ctx context.Context, next ssh.Destination) error {
-	if err := c.applyAndAnnounce(ctx, next); err != nil || c.dryRun {
-		return err
-	}
-
-	c.app.Talk("commit %s, and have the other operators run `colloid context set` again: they cannot use %s until then", c.path, next)
-	return nil
+	return c.applyAndAnnounce(ctx, next)
 }

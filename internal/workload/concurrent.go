@@ -8,7 +8,7 @@ import (
 // Contenders returns those of a key's concurrent values between which an operator must choose, in their order. There is a
 // conflict only if more than one remains. encoded returns a value's bytes, which are empty for a deletion.
 //
-// Equal values count once. The hold of a restore that has ended does not count at all: it is nobody's edit, but comes from a
+// Equal values count once. The hold of a restore that has ended does not count at all: it is no operator's edit, but comes from a
 // cell that has died with one step of the restore, which was then repeated elsewhere.
 func Contenders[V any](values []V, encoded func(V) []byte) []V {
 	if len(values) < 2 {

@@ -175,7 +175,7 @@ func TestFetcherIsUnprivileged(t *testing.T) {
 	}
 }
 
-// A store that has only just been started is about to create its directories. Whoever removes them after Close, or opens
+// A store that has only just been started is about to create its directories. A caller that removes them after Close, or opens
 // them again, must not meet it.
 func TestCloseWaitsForTheStore(t *testing.T) {
 	testenv.Needs(t, testenv.Containers)
