@@ -92,6 +92,8 @@ func TestHistories(t *testing.T) {
 			j.Disturb(true)
 			j.Answered("pages", at(0), at(0), false)
 			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Restoring: true}}}, at(200))
+			j.Reported(allWell, at(201))
+			j.Answered("pages", at(220), at(220), false)
 			j.Reported(allWell, at(230))
 		}},
 		{"status ends its alarm too early", []Promise{Truthful}, func(j *Judge) {
