@@ -1,8 +1,10 @@
 package firewall
 
 import (
+	"errors"
 	"testing"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/bpfd/tunnel"
@@ -119,5 +121,24 @@ func TestServiceAddressFollowsTheBackends(t *testing.T) {
 	c.update(func(s []*bpfpb.Service) { s[1].Instances, s[1].Fallbacks = nil, nil })
 	if netnstest.Echoes(conn) {
 		t.Error("a connection still reaches the address of a removed instance")
+	}
+}
+
+// A client whose request has been acknowledged sends nothing more, so it cannot find out that its server's host has died.
+func TestWaitingClientOfARemovedInstanceIsReset(t *testing.T) {
+	for name, remaining := range map[string][]uint32{"no backend": nil, "another backend": numbers(remoteApp)} {
+		t.Run(name, func(t *testing.T) {
+			c := newCell(t)
+			conn := c.app.Expect(localApp, serviceIP(1)+":80", localDB+" from "+localApp)
+			other := c.app.Expect(localApp, serviceIP(0)+":80", remoteApp+" from "+localApp)
+
+			c.update(func(s []*bpfpb.Service) { s[1].Instances, s[1].Backends = remaining, remaining })
+			if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNRESET) {
+				t.Errorf("got %v, want a reset", err)
+			}
+			if !netnstest.Echoes(other) {
+				t.Error("a connection to another service has ended")
+			}
+		})
 	}
 }

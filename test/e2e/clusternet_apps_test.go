@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -133,9 +134,17 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 	server := func(cell int) string { return n.idle("spread server", cell, "stop_signal SIGTERM", "stop_grace 600s") }
 	n.deploy(n.idle("spread client", 0), server(1))
 	client, old := n.enter("spread.client", 0), n.enter("spread.server", 1)
-	address := n.service(client.cell, "server", 1)[0]
-	n.reaches(client.do, address)
+	addresses := n.service(client.cell, "server", 1)
+	address := addresses[0]
+	n.reaches(client.do, addresses...)
 	tcp := n.connect(client, address)
+
+	// These only read, like a client that waits for the result of a query.
+	var waiting []net.Conn
+	for _, address := range addresses {
+		waiting = append(waiting, n.connect(client, address))
+	}
+
 	udp, err := dialFrom(client.do, "udp", address, echoPort, time.Second)
 	n.check(err)
 	defer udp.Close()
@@ -156,6 +165,13 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 	n.eventually("the UDP flow to move", func() error { return echoOn(udp, 8, 200*time.Millisecond) })
 	if err := echoOn(tcp, 8, time.Minute); !errors.Is(err, unix.ECONNRESET) {
 		t.Errorf("a connection to a dead cell: got %v, want a reset", err)
+	}
+
+	for _, conn := range waiting {
+		n.check(conn.SetDeadline(time.Now().Add(time.Minute)))
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNRESET) {
+			t.Errorf("a client that waits for a dead cell: got %v, want a reset", err)
+		}
 	}
 
 	n.check(errors.Join(old.cell.Heal(), old.cell.Start(t.Context())))

@@ -51,6 +51,7 @@ var Helpers = []HelperSpec{
 		LeaveSignal: unix.SIGUSR1, // helper.ReleaseSignal
 		Capabilities: []uintptr{
 			unix.CAP_NET_ADMIN, // the tunnel interface, its routes, nftables and conntrack
+			unix.CAP_NET_RAW,   // reset the connections to instances that are gone
 			unix.CAP_BPF,       // the programs that tunnel VIP traffic
 		},
 	},

@@ -1,11 +1,15 @@
 package dnat
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net"
 	"net/netip"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -18,11 +22,9 @@ type Translation struct {
 // Translations is a set.
 type Translations map[Translation]bool
 
-// MatchConntrackFlow implements netlink.CustomConntrackFilter. Only the zero Frontend may lack an address.
-func (t Translations) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
-	address, _ := netip.AddrFromSlice(flow.Forward.DstIP)
-	backend, _ := netip.AddrFromSlice(flow.Reverse.SrcIP)
-	address, backend = address.Unmap(), backend.Unmap()
+// match reports whether a flow belongs to one of the translations. Only the zero Frontend may lack an address.
+func (t Translations) match(flow *netlink.ConntrackFlow) bool {
+	address, backend := addr(flow.Forward.DstIP), addr(flow.Reverse.SrcIP)
 	if address == backend {
 		return false // not translated
 	}
@@ -30,15 +32,54 @@ func (t Translations) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 	return t[Translation{exact, backend}] || t[Translation{Frontend{Address: address}, backend}] || t[Translation{Backend: backend}]
 }
 
+func addr(ip net.IP) netip.Addr {
+	address, _ := netip.AddrFromSlice(ip)
+	return address.Unmap()
+}
+
+// filter selects the flows of translations, and notes the established TCP connections among them.
+type filter struct {
+	Translations
+	established []connection
+}
+
+// MatchConntrackFlow implements netlink.CustomConntrackFilter.
+func (f *filter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
+	if !f.match(flow) {
+		return false
+	}
+
+	if tcp, ok := flow.ProtoInfo.(*netlink.ProtoInfoTCP); ok && tcp.State == nl.TCP_CONNTRACK_ESTABLISHED {
+		f.established = append(f.established, connection{
+			client:   netip.AddrPortFrom(addr(flow.Forward.SrcIP), flow.Forward.SrcPort),
+			frontend: netip.AddrPortFrom(addr(flow.Forward.DstIP), flow.Forward.DstPort),
+		})
+	}
+
+	return true
+}
+
 // Forget deletes the tracked connections of the translations, which retransmissions would otherwise keep alive. Their
-// next packet goes to another backend, which resets a TCP connection and continues a UDP flow.
+// next packet goes to another backend, which resets a TCP connection and continues a UDP flow. A TCP client that is
+// waiting for an answer would never send that packet, so Forget provokes one.
 func Forget(gone Translations) error {
 	if len(gone) == 0 {
 		return nil
 	}
 
-	_, four := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V4, gone)
-	_, six := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V6, gone)
+	f := &filter{Translations: gone}
+	_, four := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V4, f)
+	_, six := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V6, f)
+
+	// A client may be gone too. That is no error of Forget, and another call would not find the connection again.
+	var failure error
+	for _, c := range f.established {
+		failure = cmp.Or(failure, c.tickle())
+	}
+	if failure != nil {
+		slog.Info("cannot tell a client that its server is gone", "error", failure)
+	}
+
 	if err := errors.Join(four, six); err != nil {
 		return fmt.Errorf("delete conntrack entries: %w", err)
 	}
