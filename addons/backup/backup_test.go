@@ -214,6 +214,21 @@ func TestSchedule(t *testing.T) {
 	}
 }
 
+func TestSlowBackupsLeaveTimeForMaintenance(t *testing.T) {
+	s := &schedule{policy: defaultPolicy, memory: memory{Cluster: "c"}}
+	s.observe(api.BackupTurn{Cluster: "c", HasWorkloads: true}, epoch)
+	began := epoch.Add(time.Hour)
+	if !s.isMaintenanceDue(began) || s.isMaintenanceNext(began) {
+		t.Error("a check delays the first backup after a start")
+	}
+
+	ended := began.Add(2 * s.policy.Every)
+	s.saved(backupAt(began), nil, ended)
+	if !s.isBackupDue(ended) || !s.isMaintenanceNext(ended) {
+		t.Error("the next backup goes before maintenance")
+	}
+}
+
 func TestAFailingVolumeCostsNoHistory(t *testing.T) {
 	all := [][]snapshot{snapshotsOf(backupAt(epoch))}
 	for halfDay := 1; halfDay <= 6; halfDay++ {

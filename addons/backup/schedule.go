@@ -59,6 +59,7 @@ type schedule struct {
 	distrusted map[string]bool
 
 	listing, saving, maintenance task
+	hasSavedLast                 bool // the last work was an attempt at a backup, and not maintenance
 	memory                       memory
 }
 
@@ -137,6 +138,12 @@ func (s *schedule) isMaintenanceDue(now time.Time) bool {
 	return s.memory.NeedsMaintenance || s.isCheckDue(now) || s.isChainCheckDue(now)
 }
 
+// isMaintenanceNext lets maintenance take turns with backups. If each of those takes longer than the interval, one is always
+// due, and the repository would never be checked or pruned. A unit that has only just started backs up first.
+func (s *schedule) isMaintenanceNext(now time.Time) bool {
+	return s.isMaintenanceDue(now) && (s.hasSavedLast || !s.isBackupDue(now))
+}
+
 // isChainCheckDue waits until there is a chain with a difference, unless an alarm has to be cleared.
 func (s *schedule) isChainCheckDue(now time.Time) bool {
 	age := now.Sub(s.memory.ChainChecked).Abs()
@@ -201,6 +208,7 @@ func (s *schedule) expired(now time.Time) []string {
 
 // saved records the result of an attempt. b is incomplete or zero if there is an error.
 func (s *schedule) saved(b api.Backup, err error, now time.Time) {
+	s.hasSavedLast = true
 	if b.ID != "" {
 		if s.memory.Cluster != "" && s.memory.Cluster != b.Cluster {
 			s.memory.Joined = b.Time
@@ -221,6 +229,7 @@ func (s *schedule) saved(b api.Backup, err error, now time.Time) {
 
 // unchanged records that the newest backup is still current. b has its ID, and the times of this attempt.
 func (s *schedule) unchanged(b api.Backup) {
+	s.hasSavedLast = true
 	s.current = b
 	s.saving.succeed(s.after(b.Time))
 }

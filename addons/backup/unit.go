@@ -201,10 +201,10 @@ func (u *unit) work(ctx context.Context) {
 		case u.holds(isListingDue):
 			_, _ = u.list(ctx) // the schedule records a failure
 		case !u.holds(isReachable): // the next listing finds out when that changes
+		case u.holds((*schedule).isMaintenanceNext):
+			u.maintain(ctx)
 		case u.holds((*schedule).isBackupDue):
 			_, _ = u.backUp(ctx, order{}) // the schedule records a failure
-		case u.holds((*schedule).isMaintenanceDue):
-			u.maintain(ctx)
 		}
 	}
 }
@@ -333,6 +333,7 @@ func (u *unit) maintain(ctx context.Context) {
 	}
 
 	u.update(func(s *schedule, now time.Time) {
+		s.hasSavedLast = false
 		switch {
 		case ctx.Err() != nil:
 		case errors.Is(err, errLocked):
