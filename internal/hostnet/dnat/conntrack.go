@@ -37,7 +37,7 @@ func addr(ip net.IP) netip.Addr {
 	return address.Unmap()
 }
 
-// filter selects the flows of translations, and notes the established TCP connections among them.
+// filter selects the open flows of translations, and notes the established TCP connections among them.
 type filter struct {
 	Translations
 	established []connection
@@ -49,7 +49,17 @@ func (f *filter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 		return false
 	}
 
-	if tcp, ok := flow.ProtoInfo.(*netlink.ProtoInfoTCP); ok && tcp.State == nl.TCP_CONNTRACK_ESTABLISHED {
+	tcp, isTCP := flow.ProtoInfo.(*netlink.ProtoInfoTCP)
+	if !isTCP {
+		return true
+	}
+
+	switch tcp.State {
+	case nl.TCP_CONNTRACK_TIME_WAIT, nl.TCP_CONNTRACK_CLOSE:
+		// Flows are listed first, and then deleted by the client's addresses and ports. A busy client can reuse those of a
+		// closed connection in between, and the deletion would hit its new connection to another backend.
+		return false
+	case nl.TCP_CONNTRACK_ESTABLISHED:
 		f.established = append(f.established, connection{
 			client:   netip.AddrPortFrom(addr(flow.Forward.SrcIP), flow.Forward.SrcPort),
 			frontend: netip.AddrPortFrom(addr(flow.Forward.DstIP), flow.Forward.DstPort),
