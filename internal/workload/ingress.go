@@ -25,6 +25,9 @@ const (
 const (
 	// WithdrawalWait is how long an edge lets open requests finish, and the time given to clients that confirm nothing.
 	WithdrawalWait = 250 * time.Millisecond
+	// WithdrawalWaitUnsafe is how long an edge waits for the answer to a request that it could not send again, such as a
+	// POST. Other visitors are held meanwhile, which is better than an error. The rest of WithdrawalMax is for its report.
+	WithdrawalWaitUnsafe = 2 * time.Second
 	// WithdrawalMax limits the wait for the confirmation of the edges.
 	WithdrawalMax = 3 * time.Second
 )

@@ -201,6 +201,11 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 		request = request.WithContext(httptrace.WithClientTrace(request.Context(), trace))
 	}
 
+	if !a.isSafe {
+		e.activeUnsafe.Add(1)
+		defer e.activeUnsafe.Add(-1)
+	}
+
 	b := e.beginSend(probeTarget{transport, request.Host, a.route.path})
 	response, err := transport.RoundTrip(request)
 	if err == nil && response.Body != http.NoBody && response.StatusCode != http.StatusSwitchingProtocols {

@@ -61,6 +61,7 @@ type endpoint struct {
 	http1, http2 *http.Transport
 	http1Unsafe  *http.Transport // see unsafeIdleTimeout
 	rank, active atomic.Int32
+	activeUnsafe atomic.Int32 // of the active requests, those that cannot be sent again
 	bodies       atomic.Int32 // of responses, which are still being passed on
 	wake         chan struct{}
 
@@ -154,9 +155,9 @@ func (e *endpoint) state() (state string, since time.Time) {
 	defer e.mutex.Unlock()
 
 	switch rank := e.rank.Load(); {
-	case e.desired.Stopping:
+	case e.desired.Stopping && !e.delaysStop():
 		return api.EndpointWithdrawn, e.ranked
-	case e.desired.State == api.EndpointDraining:
+	case e.desired.Stopping || e.desired.State == api.EndpointDraining:
 		return api.EndpointDraining, e.ranked
 	case rank == routing:
 		return api.EndpointRouting, e.ranked
@@ -167,15 +168,22 @@ func (e *endpoint) state() (state string, since time.Time) {
 	return api.EndpointEjected, e.ranked
 }
 
+// delaysStop reports whether a stopping instance must first answer a request. Many servers exit at once on their stop
+// signal. The caller holds the mutex.
+func (e *endpoint) delaysStop() bool {
+	return e.desired.Stopping && e.activeUnsafe.Load() > 0 && time.Since(e.ranked) < e.timing.withdrawalUnsafe
+}
+
 // setDesired takes in the cluster's view. An empty State means that the instance is gone.
-// It reports whether the instance has just begun to stop.
-func (e *endpoint) setDesired(desired api.RouteEndpoint) (beginsToStop bool) {
+// It reports whether the instance's stop is waiting for this edge.
+func (e *endpoint) setDesired(desired api.RouteEndpoint) (isAwaited bool) {
 	e.update(func() {
 		if e.desired == desired {
+			isAwaited = e.delaysStop()
 			return
 		}
 
-		beginsToStop = desired.Stopping && !e.desired.Stopping
+		isAwaited = desired.Stopping && !e.desired.Stopping
 		if e.isWithdrawn() {
 			e.withdrawn = time.Now()
 		}
@@ -190,7 +198,7 @@ func (e *endpoint) setDesired(desired api.RouteEndpoint) (beginsToStop bool) {
 		e.requestProbe()
 	})
 
-	return beginsToStop
+	return isAwaited
 }
 
 // isWithdrawn reports whether the cluster is stopping the instance, has stopped it, or has lost its cell.

@@ -458,3 +458,50 @@ func TestAStopIsConfirmedOnceTheOpenResponsesHaveEnded(t *testing.T) {
 		t.Errorf("got %v, want one confirmation", report.States)
 	}
 }
+
+func TestAStopWaitsLongerForARequestThatCannotBeSentAgain(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		request string
+		limit   time.Duration
+		want    string
+	}{
+		"a write":               {"POST a /", time.Hour, api.EndpointDraining},
+		"a write that is stuck": {"POST a /", 0, api.EndpointWithdrawn},
+		"a read":                {"GET a /", time.Hour, api.EndpointWithdrawn},
+	} {
+		t.Run(name, func(t *testing.T) {
+			began, finish := make(chan struct{}), make(chan struct{})
+			instance := ready(backend(t, func(w http.ResponseWriter, _ *http.Request) {
+				close(began)
+				<-finish
+				fmt.Fprint(w, "done")
+			}))
+
+			e := startEdge(t, site("a", instance))
+			e.timing.withdrawal, e.timing.withdrawalUnsafe = 0, c.limit
+			wait := e.begin(t, c.request, "done")
+			<-began
+
+			instance.State, instance.Stopping = api.EndpointDraining, true
+			expectAfterARound := func(want string) {
+				t.Helper()
+				e.set(site("a", instance))
+				e.Withdraw()
+				if report, _ := e.Report("a"); report.States[instance.ID] != want {
+					t.Errorf("got %v, want %s", report.States, want)
+				}
+			}
+
+			expectAfterARound(c.want)
+			e.set(site("a", instance))
+			if goesOn := e.Withdraw(); goesOn != (c.want == api.EndpointDraining) {
+				t.Errorf("the edge reports again without a change: %v", goesOn)
+			}
+
+			close(finish)
+			wait()
+			expectAfterARound(api.EndpointWithdrawn)
+		})
+	}
+}

@@ -55,7 +55,8 @@ type timing struct {
 	eject   time.Duration // how long an endpoint may leave all requests unanswered
 	answer  time.Duration // the last part of that, which it has to answer a probe
 
-	withdrawal time.Duration // how long open requests may delay the stop of their instance
+	withdrawal       time.Duration // how long open requests may delay the stop of their instance
+	withdrawalUnsafe time.Duration // the same for those that have no answer yet, and cannot be sent again
 }
 
 // Access describes a finished request. It omits the query, which often carries credentials.
@@ -74,7 +75,8 @@ func New() *Proxy {
 	p := &Proxy{endpoints: map[endpointKey]*endpoint{}}
 	p.timing = timing{
 		brief: 3 * time.Second, news: 5 * time.Second, vacancy: workload.IngressHoldSecondsMax * time.Second,
-		eject: 30 * time.Second, answer: 5 * time.Second, withdrawal: workload.WithdrawalWait,
+		eject: 30 * time.Second, answer: 5 * time.Second,
+		withdrawal: workload.WithdrawalWait, withdrawalUnsafe: workload.WithdrawalWaitUnsafe,
 	}
 	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
 	p.table.Store(new(table))

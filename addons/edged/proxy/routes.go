@@ -65,7 +65,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 			if p.endpoints[key] == nil {
 				p.endpoints[key] = newEndpoint(key, &p.timing)
 			}
-			if beginsToStop := p.endpoints[key].setDesired(e); beginsToStop {
+			if isAwaited := p.endpoints[key].setDesired(e); isAwaited {
 				p.stopping = append(p.stopping, p.endpoints[key])
 			}
 			if p.endpoints[key].rank.Load() < unreachable {
@@ -103,8 +103,9 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 	p.endpoints = endpoints
 }
 
-// Withdraw gives the open requests a moment to finish at the instances that SetRoutes has just found to be stopping. It
-// reports whether there are such instances. Their hosts stop them once the next Report has reached them.
+// Withdraw gives the open requests a moment to finish at the instances whose stop is waiting for this edge. It reports
+// whether the last SetRoutes has found any. Their hosts stop them once a Report calls them withdrawn, which takes several
+// rounds if a request that cannot be sent again is still open.
 func (p *Proxy) Withdraw() (hasWithdrawn bool) {
 	stopping := p.stopping
 	p.stopping = nil
