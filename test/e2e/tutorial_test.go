@@ -58,13 +58,14 @@ func (s tutorial) owner() (number int) {
 	return number
 }
 
-// count makes one request with the command of the tutorial's visitor.
-func (s tutorial) count() (v countedVisit) {
-	_, loop, _ := strings.Cut(s.block("colloid network ingress ca"), "echo $(")
-	curl, _, _ := strings.Cut(loop, ")\n")
+// count makes one request with the command of the tutorial's visitor, which tries the host with the given number first.
+func (s tutorial) count(first int) (v countedVisit) {
+	_, body, _ := strings.Cut(s.block("colloid network ingress ca"), "visit() {\n")
+	body, _, _ = strings.Cut(body, "\n}\n")
+	body = strings.Replace(body, "for host in", fmt.Sprintf("for host in 10.77.77.%d", first), 1)
 
 	var output strings.Builder
-	command := s.command(s.t.Context(), curl)
+	command := s.command(s.t.Context(), body)
 	command.Stdout = &output
 	command.Stderr = &output
 
@@ -82,7 +83,7 @@ func (s tutorial) count() (v countedVisit) {
 }
 
 // sendVisitors starts a request every visitInterval, whether or not the earlier ones have been answered, until stop is called.
-func (s tutorial) sendVisitors() (stop func() []countedVisit) {
+func (s tutorial) sendVisitors(first int) (stop func() []countedVisit) {
 	var visits []*countedVisit
 	var group sync.WaitGroup
 	done := make(chan struct{})
@@ -94,7 +95,7 @@ func (s tutorial) sendVisitors() (stop func() []countedVisit) {
 			case <-ticks:
 				v := new(countedVisit)
 				visits = append(visits, v)
-				group.Go(func() { *v = s.count() })
+				group.Go(func() { *v = s.count(first) })
 			}
 		}
 	})
@@ -112,8 +113,8 @@ func (s tutorial) sendVisitors() (stop func() []countedVisit) {
 func (s tutorial) visitDuringFaults() {
 	const calm = 5 * time.Second // shows ordinary visits around each event
 	s.shell("colloid network ingress ca > ~/ca.pem")
-	s.owner()
-	stop := s.sendVisitors()
+	owner := s.owner()
+	stop := s.sendVisitors(owner) // the worst case: the visitors' first address is the one that dies
 	defer stop()
 
 	time.Sleep(calm)
@@ -126,7 +127,7 @@ func (s tutorial) visitDuringFaults() {
 	s.check(victim.PowerOff())
 	cutEnd := time.Now()
 
-	probe := s.count() // waits for the failover
+	probe := s.count(owner) // waits for the failover
 	s.check(probe.err)
 	time.Sleep(calm)
 
@@ -151,13 +152,13 @@ func (s tutorial) visitDuringFaults() {
 
 func (s tutorial) undoBadRelease() {
 	s.owner()
-	before := s.count()
+	before := s.count(1)
 	s.check(before.err)
 
 	s.t.Log(s.shell("cd counter; if (set -e\n" + s.block("echo 'services:") + "); then exit 1; fi"))
 	s.follow(0, "colloid releases counter")
 
-	if after := s.count(); after.err != nil || after.count != before.count+1 {
+	if after := s.count(1); after.err != nil || after.count != before.count+1 {
 		s.t.Errorf("the count is %d after the rollback, and was %d: %v", after.count, before.count, after.err)
 	}
 }
