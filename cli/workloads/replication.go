@@ -164,8 +164,8 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 		reason = fmt.Sprintf("each commit would wait for a round trip of %d ms; say `replication sync` to accept that", p.usual.Milliseconds())
 	default:
 		promise := "so a failover loses no synced write, and otherwise about " + g.unsyncedPeriod() + ", like a local disk"
-		if countInService(replicas) < 3 {
-			promise = "but cannot fail over until three of its cells are up and uncordoned"
+		if absent := outOfService(status, replicas); len(replicas)-len(absent) < 3 {
+			promise = "but cannot start until three of its cells are up and uncordoned (waiting for " + strings.Join(absent, ", ") + ")"
 		} else if len(owners) == 1 {
 			promise = "but cannot fail over while only one cell can run it"
 		}
@@ -232,14 +232,14 @@ func (g volumeGroup) makeSynchronous() error {
 	return nil
 }
 
-// countInService returns how many of the cells could take a new replica now.
-func countInService(cells []*api.CellInfo) (count int) {
+// outOfService returns the names of those cells that are down or drained.
+func outOfService(status *api.Status, cells []*api.CellInfo) (names []string) {
 	for _, cell := range cells {
-		if cell.State == api.MemberAlive && !cell.Drained {
-			count++
+		if cell.State != api.MemberAlive || cell.Drained {
+			names = append(names, client.CellName(status, cell.ID))
 		}
 	}
-	return count
+	return names
 }
 
 // replicaCells returns the cells that allow synchronous volumes. Those that are down or drained count, because a volume
