@@ -34,8 +34,8 @@ func Repetitions(n int) int {
 	return Seeds((n + 3) / 4)
 }
 
-// InSample reports whether a case of an exhaustive test should run. The gate, which sets COLLOID_SAMPLE, runs one of every
-// n cases, and other ones each day. All other runs include every case.
+// InSample reports whether a case of an exhaustive test should run. The gate and make race, which set COLLOID_SAMPLE,
+// run one of every n cases, and other ones each day. All other runs include every case.
 func InSample(index, n int) bool {
 	return os.Getenv("COLLOID_SAMPLE") == "" || index%n == time.Now().YearDay()%n
 }

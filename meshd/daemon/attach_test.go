@@ -294,10 +294,10 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 
 	// A client disconnect must reach a blocked descriptor.
 	other := dialStreams(t, a)
-	file = attached(1, other)
+	blocked := attached(1, other)
 	go func() {
 		for {
-			if _, err := file.Write(data); err != nil {
+			if _, err := blocked.Write(data); err != nil {
 				return
 			}
 		}
@@ -305,8 +305,8 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 
 	next(t, other)
 	other.Close()
-	_ = file.SetReadDeadline(time.Now().Add(20 * time.Second))
-	if _, err := file.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
+	_ = blocked.SetReadDeadline(time.Now().Add(20 * time.Second))
+	if _, err := blocked.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
 		t.Fatalf("the client has gone: %v", err)
 	}
 
