@@ -106,7 +106,7 @@ func (c *signedCluster) run(variables map[string]string, input string, arguments
 	c.stopWaiting = stopWaiting
 	c.mutex.Unlock()
 
-	var output, errors bytes.Buffer
+	var output, errors sharedBuffer
 	var out io.Writer = &output
 	if arguments[0] == "port-forward" {
 		out = &visitor{stopWaiting}
