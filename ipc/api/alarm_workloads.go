@@ -38,6 +38,10 @@ var (
 		"A service runs on one cell, and no other cell could take it over.",
 		"Free memory, CPU or ports on another cell, add a cell, or set `no_failover true`.")
 
+	AlarmWorkloadSlowFailover = defineAlarm("workload-slow-failover",
+		"A service runs on one cell, and the cell that would take it over does not have its image or module yet.",
+		"Wait for the fetch to end before you stop a host. If it fails, check the registry and that host's disk space.")
+
 	AlarmWorkloadUnavailable = defineAlarm("workload-unavailable",
 		"A workload has fewer serving replicas than it should, or an instance keeps crashing.",
 		"See the cause with `colloid explain`.")

@@ -23,18 +23,24 @@ func newForecast(ty *tenancy) *forecast {
 	return &forecast{tenancy: ty, survivors: map[wire.CellID]map[*workloadView]bool{}}
 }
 
+// dependsOnOneCell reports whether the workload is a ready service that could move, and has all its replicas on one cell.
+func (v *workloadView) dependsOnOneCell() bool {
+	if !v.isMovableService() || len(v.plan.Replicas) == 0 {
+		return false
+	}
+
+	first := v.plan.Replicas[0]
+	isSpread := slices.ContainsFunc(v.plan.Replicas, func(r decide.Replica) bool { return r.Cell != first.Cell })
+	return first.Updated && !isSpread
+}
+
 // alarm warns if a service runs on a single cell, and would not survive its loss.
 func (f *forecast) alarm(view *workloadView, add func(api.Alarm)) {
-	if !view.isMovableService() || len(view.plan.Replicas) == 0 {
+	if !view.dependsOnOneCell() {
 		return
 	}
 
 	first := view.plan.Replicas[0]
-	isSpread := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return r.Cell != first.Cell })
-	if isSpread || !first.Updated {
-		return
-	}
-
 	lost := f.cells.get(first.Cell)
 	suits := func(c *placement.Cell) bool {
 		return c.ID != lost.ID && !c.Closed && placement.Refusal(c, view.spec) == placement.Nothing

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
@@ -27,6 +28,9 @@ const (
 	// failoverPrefetchDelay is how long a failover candidate waits for the replicas to become ready before prefetching
 	// anyway. It gives their pulls priority.
 	failoverPrefetchDelay = 10 * time.Second
+	// slowFailoverAfter is how long a failover candidate may lack an image before it raises an alarm. An ordinary deploy
+	// ends sooner.
+	slowFailoverAfter = 30 * time.Second
 	// failoverPrefetchesMax limits the outstanding requests for failover, so that updates do not queue behind them.
 	failoverPrefetchesMax = 4
 	// failoverImagesMax limits the images that a cell keeps for failover.
@@ -77,7 +81,7 @@ type prefetch struct {
 	needed  bool // by the latest decision
 	updates bool // its replica moves here in order to get this revision
 
-	since       clock.Instant // when it was first needed
+	since       clock.Instant // when it was first needed, or its result was last forgotten
 	asked       clock.Instant // time of the outstanding request, or 0
 	done        clock.Instant // time of success, or 0
 	again       clock.Instant // earliest retry
@@ -292,6 +296,10 @@ func (ps *prefetches) invalidatePrefetches(isNewConnection bool) {
 				p.again = 0 // it may be retried at once
 			}
 
+			if p.done != 0 {
+				p.since = ps.host.Now() // the image is probably still there, so it is too early for an alarm
+			}
+
 			ps.endRequest(p)
 			p.done = 0
 			p.clearFailure()
@@ -401,6 +409,30 @@ func (r *reporter) waitsForPreparation(view *workloadView) string {
 	}
 
 	return ""
+}
+
+// slowFailoverAlarm reports that this cell would take a service over, but would first have to fetch its image. A fetch
+// in progress needs no action, so only one that fails is a warning.
+func (r *reporter) slowFailoverAlarm(view *workloadView, add func(api.Alarm)) {
+	if !view.plan.Prefetch || !view.dependsOnOneCell() {
+		return
+	}
+
+	p := view.findPrefetch(view.plan.PrefetchSlot, view.digest)
+	if p == nil || p.done != 0 || !p.since.Add(slowFailoverAfter).Reached(r.host.Now()) {
+		return
+	}
+
+	severity := api.Info
+	text := fmt.Sprintf("%s: a failover would wait for cell %s, which is still fetching its image", view.name, r.self)
+	hint := "wait for that before you stop a host"
+	if p.failure != "" {
+		severity = api.Warning
+		text = fmt.Sprintf("%s: cell %s would take it over, but does not have its image: %s", view.name, r.self, p.failure)
+		hint = "check the registry and that host's disk space; the cell keeps trying"
+	}
+
+	add(api.AlarmWorkloadSlowFailover.New(severity, text, hint).ForWorkload(view.key))
 }
 
 // failoverReason returns the placement reason for a failover candidate. Prefetch progress is known only for this cell.

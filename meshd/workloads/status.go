@@ -95,10 +95,12 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 
 	failovers := newForecast(r.tenancy)
 	for i := range status.Workloads {
-		failovers.alarm(r.views.workloads[status.Workloads[i].Key], status.Raise)
+		view := r.views.workloads[status.Workloads[i].Key]
+		failovers.alarm(view, status.Raise)
+		r.slowFailoverAlarm(view, status.Raise)
 		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })
-		r.leftFilesAlarms(r.views.workloads[status.Workloads[i].Key], status.Raise)
-		r.crashAlarm(r.views.workloads[status.Workloads[i].Key], status.Raise)
+		r.leftFilesAlarms(view, status.Raise)
+		r.crashAlarm(view, status.Raise)
 	}
 }
 

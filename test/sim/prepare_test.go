@@ -145,6 +145,38 @@ func TestFailoverNeedsNoPull(t *testing.T) {
 	}
 }
 
+// Every cell's status says when a failover would have to wait for an image, and stops saying so once it would not.
+func TestStatusReportsACandidateWithoutTheImage(t *testing.T) {
+	t.Parallel()
+	w := standing(t, Options{Seed: 2, Cells: 3}, slowFetch)
+	s := container("a", nil)
+	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
+	run(t, w, 5*time.Second)
+
+	owner := w.runner(t, "spread.web")
+	severityOn := func(n *Node) api.Severity {
+		for _, alarm := range statusOf(t, n).Alarms {
+			if alarm.Code == api.AlarmWorkloadSlowFailover {
+				return alarm.Severity
+			}
+		}
+		return ""
+	}
+
+	candidate := w.failoverCandidateOf("spread.web")
+	candidate.host.Fetch = time.Minute
+	candidate.host.Missing = func(*workload.Spec) string { return "the registry does not answer" }
+	until(t, w, time.Minute, "the replica", func() bool { return serves(w, s.Image) == 1 })
+	until(t, w, 5*time.Second, "advice to wait", func() bool { return severityOn(candidate) == api.Info })
+	until(t, w, time.Minute, "a warning on another cell", func() bool { return severityOn(owner) == api.Warning })
+
+	candidate.host.Missing = nil
+	until(t, w, 10*time.Minute, "the end of the alarm", func() bool { return severityOn(owner) == "" })
+	if reason := placementReason(t, candidate, candidate); !strings.HasSuffix(reason, "prepared") {
+		t.Errorf("the alarm has ended, but the candidate says %q", reason)
+	}
+}
+
 // Exactly one candidate prefetches, once. Explain names it everywhere and shows progress locally. A restart repeats the
 // request.
 func TestExplainShowsFailoverCandidate(t *testing.T) {
