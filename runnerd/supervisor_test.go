@@ -93,7 +93,10 @@ func (h *host) open() *runnerd.Supervisor {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	h.t.Cleanup(s.Close)
+	h.t.Cleanup(func() {
+		s.Close()
+		s.AwaitStarts() // or killAll would miss a shim that has yet to take its lock
+	})
 	return s
 }
 
