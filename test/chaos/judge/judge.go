@@ -45,9 +45,6 @@ type Judge struct {
 	retired      map[string]time.Time            // by requested version; zero while it may serve
 	failingSince map[string]time.Time            // by service, for those whose last request failed
 	outages      map[string]Outage               // by service, since the last call of TakeOutages
-	lastSent     map[string]time.Time            // by service, of the last request that was answered or delayed
-	showsTrouble bool                            // the last status did
-	troubleEnd   time.Time                       // of the first status after that
 	lastHeld     time.Time                       // of the last status that showed a restore during an event
 	disturbed    bool
 	alarmedSince time.Time // zero unless there is a critical alarm while nothing is wrong
@@ -62,7 +59,6 @@ func New(report func(broken Promise, detail string)) *Judge {
 		retired:      map[string]time.Time{},
 		failingSince: map[string]time.Time{},
 		outages:      map[string]Outage{},
-		lastSent:     map[string]time.Time{},
 	}
 }
 
@@ -207,7 +203,6 @@ func (j *Judge) Delayed(service string, sent time.Time) {
 	j.mutex.Lock()
 	defer j.mutex.Unlock()
 
-	j.lastSent[service] = sent
 	if _, failing := j.failingSince[service]; !failing {
 		j.failingSince[service] = sent
 	}
@@ -219,7 +214,6 @@ func (j *Judge) Answered(service string, sent, ended time.Time, ok bool) (change
 	j.mutex.Lock()
 	defer j.mutex.Unlock()
 
-	j.lastSent[service] = sent
 	outage := j.outages[service]
 	outage.LongestWait = max(outage.LongestWait, ended.Sub(sent))
 	since, failing := j.failingSince[service]
@@ -285,22 +279,14 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 		patience = PendingMax
 	}
 
-	showsTrouble := status.NeedsHuman || patience == PendingMax
-	if j.showsTrouble && !showsTrouble {
-		j.troubleEnd = requested
-	}
-	j.showsTrouble = showsTrouble
-
 	// The operator has asked for the downtime of a restore, which takes as long as the data needs to cross the links.
 	if j.disturbed && slices.ContainsFunc(status.Workloads, isHeld) {
 		j.lastHeld = requested
 	}
 
 	for service, since := range j.failingSince {
-		// A request from an outage that status has shown can hang beyond its end, and says nothing about the present.
-		isLeftOver := !showsTrouble && j.lastSent[service].Before(j.troubleEnd)
 		isOverdue := requested.Sub(since) >= patience && requested.Sub(j.lastHeld) >= patience
-		if !status.NeedsHuman && !isLeftOver && isOverdue {
+		if !status.NeedsHuman && isOverdue {
 			j.violate(Truthful, "requests for %s have failed since %s, but status asks for no attention", service, clock(since))
 		}
 	}

@@ -75,13 +75,6 @@ func TestHistories(t *testing.T) {
 			j.Answered("pages", at(201), at(201), true)
 			j.Reported(allWell, at(202))
 		}},
-		{"a request hangs beyond the end of a reported outage", nil, func(j *Judge) {
-			j.Answered("pages", at(0), at(0), false)
-			j.Reported(alarmed, at(50))
-			j.Delayed("pages", at(51))
-			j.Reported(allWell, at(55))
-			j.Reported(allWell, at(60))
-		}},
 		{"a restore takes minutes", nil, func(j *Judge) {
 			j.Disturb(true)
 			j.Answered("pages", at(0), at(0), false)
