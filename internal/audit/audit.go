@@ -41,7 +41,8 @@ type Source struct {
 type Log struct {
 	path   string
 	key    ed25519.PrivateKey
-	saving sync.Mutex // orders checkpoints; taken after mutex
+	sync   func(*os.File) error // replaced by tests
+	saving sync.Mutex           // orders checkpoints; taken after mutex
 
 	mutex           sync.Mutex
 	file            *os.File

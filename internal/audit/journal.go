@@ -15,7 +15,7 @@ import (
 	"colloid.net/internal/safepath"
 )
 
-// checkpointDelay bounds how long an entry stays unsigned.
+// checkpointDelay is how long an entry stays unsigned, besides the time that the disk takes.
 const checkpointDelay = 2 * time.Second
 
 // Open opens or creates the journal at path, verifies it and discards a torn tail. Neither corruption nor a full disk
@@ -27,7 +27,7 @@ func Open(path string) (*Log, error) {
 		_, _ = rand.Read(seed) // never fails
 	}
 
-	l := &Log{path: path, key: ed25519.NewKeyFromSeed(seed)}
+	l := &Log{path: path, key: ed25519.NewKeyFromSeed(seed), sync: (*os.File).Sync}
 	if err := l.load(); err != nil {
 		return nil, fmt.Errorf("open audit log: %w", err)
 	}
@@ -172,7 +172,7 @@ func (l *Log) begin(start Link) error {
 
 // save syncs the journal first, so that a checkpoint never covers an entry that a power loss could tear.
 func (l *Log) save(file *os.File, c Checkpoint) error {
-	if err := file.Sync(); err != nil {
+	if err := l.sync(file); err != nil {
 		return err
 	}
 	c.Signer = l.signer()
@@ -181,11 +181,11 @@ func (l *Log) save(file *os.File, c Checkpoint) error {
 	return safepath.WriteFile(l.path+suffixCheckpoint, append(text, '\n'), 0o640)
 }
 
-// flush signs the new entries without making writers wait for the disk.
+// flush signs the new entries without making writers wait for the disk. The timer stays set until the save has ended,
+// because a second flush would wait for the first while it holds the writers' mutex.
 func (l *Log) flush() {
 	l.mutex.Lock()
 	file, c, due := l.file, Checkpoint{Start: l.start, Head: l.head}, l.timer != nil && l.corrupt == nil
-	l.timer = nil
 	l.saving.Lock()
 	l.mutex.Unlock()
 	var err error
@@ -196,6 +196,14 @@ func (l *Log) flush() {
 	l.saving.Unlock()
 	if err != nil {
 		slog.Warn("cannot save an audit checkpoint", "error", err)
+	}
+
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if l.head == c.Head {
+		l.timer = nil
+	} else if l.timer != nil {
+		l.timer.Reset(checkpointDelay)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func must(t *testing.T, err error) {
@@ -161,4 +162,38 @@ func FuzzUnsignedTail(f *testing.F) {
 		_, err = Tail(l.path, 3)
 		must(t, err)
 	})
+}
+
+// A helper's main loop writes entries, and has to stop instances while its disk is slow.
+func TestSlowDiskHoldsUpNoWriter(t *testing.T) {
+	l, _ := filled(t)
+	syncing, fast := make(chan struct{}, 10), make(chan struct{})
+	l.mutex.Lock()
+	l.sync = func(*os.File) error {
+		syncing <- struct{}{}
+		<-fast
+		return nil
+	}
+	l.timer.Reset(0)
+	l.mutex.Unlock()
+	<-syncing
+
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		l.Record(Source{}, "stop 1", "allowed")
+		time.Sleep(checkpointDelay + 200*time.Millisecond)
+		l.Record(Source{}, "stop 2", "allowed")
+	}()
+
+	select {
+	case <-written:
+	case <-time.After(10 * checkpointDelay):
+		t.Error("a writer waits for the disk")
+	}
+
+	close(fast)
+	<-written
+	<-syncing // the next checkpoint follows without another entry
+	intact(t, l)
 }
