@@ -28,3 +28,17 @@ func TestWaitFailsForAnUnhealthyServiceOnceNothingElseIsStarting(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitIgnoresTheRunsOfAScheduledJob(t *testing.T) {
+	for state, want := range map[api.WorkloadState]int{
+		api.WorkloadOK: exit.OK, api.WorkloadStarting: exit.OK, api.WorkloadFailed: exit.OK, api.WorkloadConflict: exit.NeedsOperator,
+	} {
+		d := newFake(t)
+		d.status.Workloads = []api.WorkloadStatus{{Key: "job.report", State: state, Replicas: 1}}
+
+		r := d.run(`job report { image a; schedule "0 3 * * *" }`, "apply", "-f", "-", "--wait", "--timeout", "1ms")
+		if r.exit != want {
+			t.Errorf("with a run that is %s: %+v", state, r)
+		}
+	}
+}

@@ -25,8 +25,8 @@ type waitFlags struct {
 	timeout time.Duration
 }
 
-const waitHelp = `--wait prints progress until all replicas have been ready for min_ready and all jobs have completed. It exits
-with status 3 if a workload fails, is rolled back or cannot be placed, and with status 1 at the timeout.`
+const waitHelp = `--wait prints progress until all replicas have been ready for min_ready and all unscheduled jobs have completed.
+It exits with status 3 if a workload fails, is rolled back or cannot be placed, and with status 1 at the timeout.`
 
 func (f *waitFlags) register(command *cobra.Command) {
 	command.Long += "\n\n" + waitHelp
@@ -256,8 +256,8 @@ func (w *waiter) check(ctx context.Context, status *api.Status, key string, earl
 	}
 	line += reason(client.WithHostNames(status, now.Reason))
 
-	p := w.progress[key]
-	if p.failed(now) {
+	p, isAwaited := w.progress[key], w.awaits(now)
+	if isAwaited && p.failed(now) {
 		return false, w.failure(ctx, now, line)
 	}
 
@@ -281,7 +281,15 @@ func (w *waiter) check(ctx context.Context, status *api.Status, key string, earl
 		p.line = line
 		w.session.App.Talk("%5s  %s", output.Duration(int64(time.Since(w.start).Seconds())), line)
 	}
-	return isComplete(now) && blocker.text == "", nil
+	return !isAwaited || (isComplete(now) && blocker.text == ""), nil
+}
+
+// awaits reports whether the result depends on a workload's instances. A release starts no run of a scheduled job, so a run
+// that is active or has failed says nothing about it.
+func (w *waiter) awaits(now *api.WorkloadStatus) bool {
+	own := w.release[now.Key]
+	isAccepted := now.State != api.WorkloadConflict && now.State != api.WorkloadInvalid
+	return own == nil || own.Schedule == "" || !isAccepted
 }
 
 // checkSuperseded fails if a workload no longer has the release's revision. It reads the key after the status, so a

@@ -38,7 +38,12 @@ func (w *waiter) servesAccordingTo(host *client.Session) (serves, canTell bool) 
 
 	for _, key := range w.keys {
 		now := client.FindWorkload(status, key)
-		if now == nil || !isComplete(now) || isUnhealthy(now) {
+		if now == nil {
+			return false, true
+		}
+
+		serves := isComplete(now) && !isUnhealthy(now)
+		if w.awaits(now) && !serves {
 			return false, true
 		}
 
