@@ -111,7 +111,7 @@ func runLaunch(ctx context.Context, s *Supervisor, job *backend.Job, epoch int, 
 	}
 
 	if err != nil {
-		s.report(id, epoch, func(i *instance) { s.launched(i, job, shim.Started{}, err) })
+		s.report(id, epoch, func(i *instance) { s.launched(i, shim.Started{}, err) })
 		return
 	}
 
@@ -129,7 +129,7 @@ func runLaunch(ctx context.Context, s *Supervisor, job *backend.Job, epoch int, 
 	}
 
 	started, err := job.Run(ctx)
-	s.report(id, epoch, func(i *instance) { s.launched(i, job, started, err) })
+	s.report(id, epoch, func(i *instance) { s.launched(i, started, err) })
 }
 
 // progressReporter returns a function that shows fetch progress as the instance's reason in status.
@@ -223,7 +223,7 @@ func journalFields(p *policy.Policy, i *instance) []string {
 
 // launched handles the result of a launch. A denial is final. Any other error counts as an exit, to which the restart
 // policy applies.
-func (s *Supervisor) launched(i *instance, job *backend.Job, started shim.Started, err error) {
+func (s *Supervisor) launched(i *instance, started shim.Started, err error) {
 	if err != nil {
 		var refused backend.Denial
 		if errors.As(err, &refused) {
@@ -240,8 +240,6 @@ func (s *Supervisor) launched(i *instance, job *backend.Job, started shim.Starte
 
 	i.process = started.Workload
 	i.shim = started.Shim
-	i.ownAddress = job.Address
-	i.ownAddressIPv6 = job.AddressIPv6
 	s.running(i)
 }
 

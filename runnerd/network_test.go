@@ -21,6 +21,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
+	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/runnerdtest"
 )
 
@@ -148,6 +149,20 @@ func TestContainersHaveANetwork(t *testing.T) {
 
 	d.Kill()
 	reachable()
+
+	// This is the state of a runnerd that dies before it has heard that the container runs.
+	state, err := record.Load(c.instanceFile(id, "state"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	state.Set("phase", "launching")
+	state.SetInt("ready", 0)
+	delete(state, "own_address")
+	delete(state, "own_address_ipv6")
+	if err := record.Keep(c.instanceFile(id, "state"), state); err != nil {
+		t.Fatal(err)
+	}
+
 	d.Run(t)
 	client = d.Connect()
 

@@ -210,6 +210,7 @@ func (s *Supervisor) end() {
 	}
 
 	s.images.Close()
+	s.containers.Wait()
 	s.options.Process.Close()
 }
 

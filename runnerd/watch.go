@@ -35,6 +35,9 @@ func (s *Supervisor) running(i *instance) {
 	if !wasReady {
 		i.ready = readinessUnknown
 	}
+	if ipv4, ipv6, ok := oci.Addresses(i.directory); ok {
+		i.ownAddress, i.ownAddressIPv6 = ipv4, ipv6
+	}
 
 	s.write(i)
 	ctx, cancel := context.WithCancel(context.Background())

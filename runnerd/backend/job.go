@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -41,9 +40,7 @@ type Job struct {
 	// VolumeRoot has one directory for each volume. HoldVolumes sets it. volumed can redirect that path at any time, so
 	// privileged code uses PinnedRoot, which leads to the same directory while the volumes are held.
 	VolumeRoot, PinnedRoot string
-	// The instance's addresses, set by Prepare. They are invalid if it uses the host's network.
-	Address, AddressIPv6 netip.Addr
-	Config               shim.Config // completed by the backend
+	Config                 shim.Config // completed by the backend
 	// Operator is set for an operator's exec, as opposed to a health check.
 	Operator bool
 	// StartsSoon is set for the prefetch of an instance that waits only for its predecessor or its volumes.

@@ -24,7 +24,10 @@ const (
 // Released ranges are reused as late as possible, so leftover files do not soon belong to another instance. It is safe
 // for concurrent use.
 type Allocator struct {
-	path  string
+	path    string
+	saving  sync.Mutex     // held while waiting for the disk; taken before mutex
+	returns sync.WaitGroup // the saves that Return has begun
+
 	mutex sync.Mutex
 	next  int
 	taken map[string]int // range index by instance name
@@ -72,31 +75,23 @@ func (a *Allocator) parse(r record.Record) error {
 	return nil
 }
 
-// Take returns the first ID of an instance's range, assigning one if necessary.
+// Take returns the first ID of an instance's range, assigning one if necessary. It waits for the disk.
 func (a *Allocator) Take(name string) (uint32, error) {
-	a.mutex.Lock()
-	defer a.mutex.Unlock()
+	a.saving.Lock()
+	defer a.saving.Unlock()
 
-	if n, taken := a.taken[name]; taken {
+	before := a.next // changes only under both locks
+	n, isNew, err := a.assign(name)
+	if err != nil {
+		return 0, err
+	}
+	if !isNew {
 		return baseOf(n), nil
 	}
-	if len(a.taken) >= rangesMax {
-		return 0, fmt.Errorf("all %d id ranges of this host are in use", rangesMax)
-	}
 
-	used := make(map[int]bool, len(a.taken))
-	for _, n := range a.taken {
-		used[n] = true
-	}
-
-	n := a.next
-	for used[n] {
-		n = (n + 1) % rangesMax
-	}
-
-	before := a.next
-	a.taken[name], a.next = n, (n+1)%rangesMax
 	if err := a.save(); err != nil {
+		a.mutex.Lock()
+		defer a.mutex.Unlock()
 		delete(a.taken, name)
 		a.next = before
 		return 0, err
@@ -105,26 +100,54 @@ func (a *Allocator) Take(name string) (uint32, error) {
 	return baseOf(n), nil
 }
 
-func baseOf(n int) uint32 { return idFirst + uint32(n)*IDCount }
-
-// Return releases an instance's range. Its processes and files must be gone.
-func (a *Allocator) Return(name string) error {
+// assign returns the index of a name's range. If the name has none, it gets the next free one.
+func (a *Allocator) assign(name string) (n int, isNew bool, err error) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
 
-	n, taken := a.taken[name]
-	if !taken {
-		return nil
+	if n, taken := a.taken[name]; taken {
+		return n, false, nil
+	}
+	if len(a.taken) >= rangesMax {
+		return 0, false, fmt.Errorf("all %d id ranges of this host are in use", rangesMax)
+	}
+
+	used := make(map[int]bool, len(a.taken))
+	for _, n := range a.taken {
+		used[n] = true
+	}
+
+	n = a.next
+	for used[n] {
+		n = (n + 1) % rangesMax
+	}
+
+	a.taken[name], a.next = n, (n+1)%rangesMax
+	return n, true, nil
+}
+
+func baseOf(n int) uint32 { return idFirst + uint32(n)*IDCount }
+
+// Return releases an instance's range. Its processes and files must be gone. Return does not wait for the disk, because a
+// host must be able to stop its instances when that is slow. A crash before the save only leaves the range unused.
+func (a *Allocator) Return(name string) {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+
+	if _, taken := a.taken[name]; !taken {
+		return
 	}
 
 	delete(a.taken, name)
-	if err := a.save(); err != nil {
-		a.taken[name] = n
-		return err
-	}
-
-	return nil
+	a.returns.Go(func() {
+		a.saving.Lock()
+		defer a.saving.Unlock()
+		_ = a.save() // on failure, the next save includes the change
+	})
 }
+
+// Wait waits for the saves that Return has begun.
+func (a *Allocator) Wait() { a.returns.Wait() }
 
 // Names returns the names that have a range.
 func (a *Allocator) Names() []string {
@@ -141,6 +164,9 @@ func (a *Allocator) save() error {
 }
 
 func (a *Allocator) record() record.Record {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+
 	r := record.Record{}
 	r.SetUint("next", uint64(a.next))
 	r["range"] = []string{}

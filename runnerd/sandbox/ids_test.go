@@ -25,6 +25,8 @@ func TestRangesAreNeverShared(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		defer func() { a.Wait() }()
+
 		owners := map[string]uint32{}
 		for range rapid.IntRange(1, 12).Draw(t, "steps") {
 			name := fmt.Sprintf("i%d", rapid.IntRange(0, 5).Draw(t, "name"))
@@ -50,11 +52,10 @@ func TestRangesAreNeverShared(t *testing.T) {
 
 				owners[name] = base
 			case 2:
-				if err := a.Return(name); err != nil {
-					t.Fatal(err)
-				}
+				a.Return(name)
 				delete(owners, name)
 			case 3:
+				a.Wait()
 				if a, err = OpenAllocator(path); err != nil {
 					t.Fatal(err)
 				}
@@ -82,9 +83,12 @@ func TestRangeExhaustionAndReuse(t *testing.T) {
 	if _, err := a.Take("more"); err == nil {
 		t.Fatal("allocated a range although none was free")
 	}
-	if err := a.Return("x7"); err != nil {
-		t.Fatal(err)
-	}
+
+	// Return does not wait for a save that a slow disk holds up.
+	a.saving.Lock()
+	a.Return("x7")
+	a.saving.Unlock()
+	defer a.Wait()
 
 	if base, err := a.Take("more"); err != nil || base != baseOf(7) {
 		t.Fatal(base, err)
@@ -92,7 +96,8 @@ func TestRangeExhaustionAndReuse(t *testing.T) {
 
 	b := &Allocator{path: filepath.Join(t.TempDir(), "ids"), taken: map[string]int{}}
 	first, _ := b.Take("a")
-	_ = b.Return("a")
+	b.Return("a")
+	defer b.Wait()
 	if second, _ := b.Take("a"); second == first {
 		t.Error("a released range was reused immediately")
 	}

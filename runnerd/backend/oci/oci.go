@@ -91,6 +91,15 @@ func StopSignal(directory string) unix.Signal {
 	return unix.SIGTERM
 }
 
+// Addresses returns the addresses of the container in directory, which are invalid if it has no network of its own.
+// ok is false if the directory has no record of them.
+func Addresses(directory string) (ipv4, ipv6 netip.Addr, ok bool) {
+	r, _ := record.Load(filepath.Join(directory, fileContainer))
+	ipv4, _ = netip.ParseAddr(r.Get("ipv4"))
+	ipv6, _ = netip.ParseAddr(r.Get("ipv6"))
+	return ipv4, ipv6, r.Get("ipv4") != ""
+}
+
 // fileContainer records the resources to release for an instance.
 const fileContainer = "container"
 
@@ -175,6 +184,13 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		return nil, err
 	}
 
+	// The addresses are recorded before the container starts, because runnerd may be gone by the time it has.
+	r.Set("ipv4", lease.IPv4.String())
+	r.Set("ipv6", lease.IPv6.String())
+	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
+		return nil, err
+	}
+
 	mounts, err := b.volumes(j, rootfs, base, isNew)
 	if err != nil {
 		return nil, err
@@ -250,7 +266,6 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 		return lease, fmt.Errorf("prepare the network: %w", err)
 	}
 
-	j.Address, j.AddressIPv6 = lease.IPv4, lease.IPv6
 	return lease, nil
 }
 
@@ -355,11 +370,19 @@ func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 			continue
 		}
 		if _, err := os.Lstat(name); errors.Is(err, fs.ErrNotExist) {
-			_ = b.ids.Return(name) // its volumes have left this host; the next call tries again
+			b.ids.Return(name) // its volumes have left this host
 		}
 	}
 
-	return b.ids.Return(id.String())
+	b.ids.Return(id.String())
+	return nil
+}
+
+// Wait waits until the ID ranges that Forget has released are saved.
+func (b *Backend) Wait() {
+	if b.ids != nil {
+		b.ids.Wait()
+	}
 }
 
 // Exec configures an exec process. The sandbox's monitor looks up the executable and starts it.
