@@ -286,13 +286,14 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 		_, err = client.Do(api.CodeEdgeShare, held)
 	}
 
+	// The local certificates come before the first listener, because clients may already be waiting in its queue.
+	d.certs.Maintain(ctx)
 	if !d.started {
 		d.started = true
 		d.applyPolicy()
 		d.inherited.close()
 	}
 
-	d.certs.Maintain(ctx)
 	d.shared = err == nil
 	if d.shared {
 		d.lost = ""
