@@ -272,6 +272,9 @@ func (r *replacement) writeInPlace(ctx context.Context, root string) error {
 	if r.fallBack(r.history.ctx, fallback, root, r.want) != nil {
 		return fmt.Errorf("%w; the workloads wait until the volume's owner has restored snapshot %.12s", err, fallback.ID)
 	}
+	if r.undoReason == "" {
+		return nil // the fallback holds the very files that were asked for
+	}
 	return fmt.Errorf("%w; the volume has the data of snapshot %.12s (%s)", err, fallback.ID, fallback.Reason)
 }
 
