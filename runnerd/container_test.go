@@ -170,10 +170,10 @@ func TestContainerLifecycle(t *testing.T) {
 		t.Errorf("left: alive %v, mounts %v", p.Alive(), c.mounts())
 	}
 
-	text, _ := os.ReadFile(filepath.Join(c.directory, "ids"))
-	if strings.Contains(string(text), "range") {
-		t.Errorf("the ID range was not released: %s", text)
-	}
+	testenv.Eventually(t, "the release of the ID range to be saved", func() bool {
+		text, err := os.ReadFile(filepath.Join(c.directory, "ids"))
+		return err == nil && !strings.Contains(string(text), "range")
+	})
 }
 
 func TestImageThatWasForbiddenWhileRunnerdWasDownStops(t *testing.T) {
