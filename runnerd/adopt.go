@@ -94,7 +94,7 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 			return
 		}
 
-		settle(s, id, epoch, r, 0)
+		s.settle(id, epoch, r, 0)
 	}()
 }
 

@@ -47,7 +47,7 @@ func (a *autoPorts) update(s *Supervisor) {
 	}
 
 	for number, port := range a.open {
-		isOwner := func(i *instance) bool { return i.key == port.key && listenAddress(s, i, number) == port.listensOn }
+		isOwner := func(i *instance) bool { return i.key == port.key && s.listenAddress(i, number) == port.listensOn }
 		if !slices.ContainsFunc(claimants[number], isOwner) {
 			port.Close()
 			delete(a.open, number)
@@ -82,7 +82,7 @@ func (a *autoPorts) update(s *Supervisor) {
 func (a *autoPorts) serve(s *Supervisor, number uint16, claimants []*instance) error {
 	port := a.open[number]
 	if port == nil {
-		port = &autoPort{listensOn: listenAddress(s, claimants[0], number), key: claimants[0].key}
+		port = &autoPort{listensOn: s.listenAddress(claimants[0], number), key: claimants[0].key}
 	}
 
 	var address netip.Addr
@@ -122,7 +122,7 @@ func (a *autoPorts) serve(s *Supervisor, number uint16, claimants []*instance) e
 
 // listenAddress returns where a port is opened: on every address, like a container's. The exception is a cell that is
 // reachable only at a loopback address, because several of them can share a host.
-func listenAddress(s *Supervisor, i *instance, number uint16) string {
+func (s *Supervisor) listenAddress(i *instance, number uint16) string {
 	if i.address.IsLoopback() && s.options.Network == nil {
 		return netip.AddrPortFrom(i.address, number).String()
 	}
@@ -137,7 +137,7 @@ func (a *autoPorts) close() {
 
 // chooseOwnPorts finds a free port for each PORT:auto of an instance. Another program may take one before the process
 // does, so every launch chooses again.
-func chooseOwnPorts(s *Supervisor, i *instance) error {
+func (s *Supervisor) chooseOwnPorts(i *instance) error {
 	// The kernel does not know the ports of processes that have yet to listen.
 	isPromised := map[uint16]bool{}
 	for _, other := range s.instances {

@@ -116,7 +116,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 			return nil
 		}
 		i.dirty = true // reply to a repeated command by resending the state
-		followRoutes(s, i, routePortsOf(m))
+		s.followRoutes(i, routePortsOf(m))
 		return s.supplyAgain(from, i, m)
 	}
 

@@ -32,7 +32,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: forbids,
 		HostDirectories: s.policy.Containers.BindNames(),
 		Devices:         s.resources.devices.names, Addresses: s.resources.addresses.names,
-		ClusterPorts: s.publisher.applied.IsEnabled, Alarms: alarmMessages(hostAlarms(s)),
+		ClusterPorts: s.publisher.applied.IsEnabled, Alarms: alarmMessages(s.hostAlarms()),
 	}
 }
 
@@ -84,7 +84,7 @@ func (s *Supervisor) degradations() []string {
 }
 
 // hostAlarms returns the problems of this host.
-func hostAlarms(s *Supervisor) []api.Alarm {
+func (s *Supervisor) hostAlarms() []api.Alarm {
 	var alarms []api.Alarm
 	if s.cleaner.diskFull {
 		alarms = append(alarms, api.AlarmDiskFull.Critical("the disk of "+s.options.Directory+" is nearly out of space or inodes",

@@ -83,7 +83,7 @@ func (c *jobClient) forgotten() {
 }
 
 // killJobsOfClients kills the running jobs of "colloid run". Their pipes close when runnerd exits.
-func killJobsOfClients(s *Supervisor) {
+func (s *Supervisor) killJobsOfClients() {
 	for _, i := range s.instances {
 		if i.client != nil && i.phase == phaseRunning {
 			run := s.runOf(i)

@@ -44,7 +44,7 @@ func (s *Supervisor) beginLaunch(i *instance, reason string) {
 func (s *Supervisor) launchNow(i *instance) {
 	permit, err := s.check(i.spec)
 	if err != nil {
-		stopDenied(s, i, 0, err)
+		s.stopDenied(i, 0, err)
 		return
 	}
 	if i.awaitsEnvironment() {
@@ -53,7 +53,7 @@ func (s *Supervisor) launchNow(i *instance) {
 	}
 
 	if i.spec.HasAutoPorts() {
-		if err := chooseOwnPorts(s, i); err != nil {
+		if err := s.chooseOwnPorts(i); err != nil {
 			s.ended(i, shim.UnknownCode, err.Error(), 0)
 			return
 		}
@@ -81,7 +81,7 @@ func (s *Supervisor) launchNow(i *instance) {
 	client := s.clientOf(i)
 	go func() {
 		defer close(over)
-		runLaunch(ctx, s, job, epoch, client)
+		s.runLaunch(ctx, job, epoch, client)
 	}()
 }
 
@@ -89,7 +89,7 @@ func (s *Supervisor) launchNow(i *instance) {
 // job comes from "colloid run". runLaunch blocks, so it must not run on the supervisor goroutine.
 //
 // ctx is cancelled only when the instance's epoch ends. No result is needed then, and s.report discards any.
-func runLaunch(ctx context.Context, s *Supervisor, job *backend.Job, epoch int, client *jobClient) {
+func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int, client *jobClient) {
 	id := job.ID
 	err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
 	if err == nil {
@@ -229,7 +229,7 @@ func (s *Supervisor) launched(i *instance, started shim.Started, err error) {
 		if errors.As(err, &refused) {
 			slog.Warn("instance denied", "instance", i.id, "workload", i.key, "error", err)
 			s.audit.Denied(audit.Source{}, "launch "+i.id.String()+" "+quoteKey(i.key), err.Error())
-			stopDenied(s, i, 0, err)
+			s.stopDenied(i, 0, err)
 			return
 		}
 

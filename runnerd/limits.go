@@ -32,7 +32,7 @@ func (i *instance) noteLimit(text string) {
 }
 
 // limitTotal limits all instances together, so that the system and the daemons keep some memory and process IDs.
-func limitTotal(s *Supervisor) {
+func (s *Supervisor) limitTotal() {
 	groups := s.options.Groups
 	before, wasEnforced := s.total, s.totalErr == nil
 	s.total = cgroup.Total{
@@ -48,7 +48,7 @@ func limitTotal(s *Supervisor) {
 
 // findLimitHits finds the limits that running instances have hit since the last check.
 func (s *Supervisor) findLimitHits() {
-	limitTotal(s) // memory can be added to a running host
+	s.limitTotal() // memory can be added to a running host
 	for _, i := range s.instances {
 		if i.limitHit.text != "" && procfs.BootTime()-i.limitHit.at > limitShown {
 			i.limitHit = limitHit{}

@@ -21,7 +21,7 @@ func (s *Supervisor) checkPolicy() {
 	}
 
 	s.policy = s.policyFile.Policy()
-	limitTotal(s)
+	s.limitTotal()
 	s.resources.check(&s.policy.Containers)
 	s.relist()
 	s.enforcePolicy(s.check)
@@ -48,7 +48,7 @@ func (s *Supervisor) enforcePolicy(check func(*workload.Spec) (policy.Permit, er
 	for _, i := range s.instances {
 		if _, err := check(i.spec); err != nil && i.phase != phaseStopping {
 			s.audit.Record(audit.Source{}, "policy "+i.id.String()+" "+quoteKey(i.key), "denied: "+err.Error())
-			stopDenied(s, i, graceOf(i), err)
+			s.stopDenied(i, graceOf(i), err)
 		}
 	}
 }

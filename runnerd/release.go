@@ -7,9 +7,9 @@ import (
 	"colloid.net/internal/audit"
 )
 
-// release stops all instances gracefully and waits for them. meshd stays connected meanwhile, so it withdraws their
+// releaseHost stops all instances gracefully and waits for them. meshd stays connected meanwhile, so it withdraws their
 // endpoints. Its start commands are ignored and not denied, because the host accepts them again after its restart.
-func release(s *Supervisor) {
+func (s *Supervisor) releaseHost() {
 	for remaining := true; remaining; time.Sleep(50 * time.Millisecond) {
 		remaining = false
 		s.do(func() {

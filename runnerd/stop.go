@@ -10,7 +10,7 @@ import (
 )
 
 // stopDenied stops an instance that host policy or its backend has refused, and then reports it as denied.
-func stopDenied(s *Supervisor, i *instance, grace time.Duration, refusal error) {
+func (s *Supervisor) stopDenied(i *instance, grace time.Duration, refusal error) {
 	s.stop(i, grace, "", refusal.Error())
 }
 

@@ -99,10 +99,10 @@ func Open(options Options) (_ *Supervisor, err error) {
 	}
 
 	s.audit, options.Process.Loop = options.Process.Audit, s.do
-	options.Process.Release = func() { release(s) }
+	options.Process.Release = s.releaseHost
 	s.policyFile = policyfile.Open(options.Process.Policy, policy.Parse)
 	s.policy = s.policyFile.Policy()
-	limitTotal(s)
+	s.limitTotal()
 	s.verifier.open(s)
 	if err := s.openImages(); err != nil {
 		s.options.Process.Close()
@@ -143,7 +143,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 // Close stops the supervisor and closes the session. Instances keep running.
 func (s *Supervisor) Close() {
 	s.once.Do(func() {
-		s.do(func() { killJobsOfClients(s) })
+		s.do(func() { s.killJobsOfClients() })
 		close(s.quit)
 	})
 	<-s.stopped

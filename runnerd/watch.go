@@ -76,7 +76,7 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 		if !r.Process.Wait(-1, ctx.Done()) {
 			return
 		}
-		settle(s, id, epoch, r, r.Process.Age())
+		s.settle(id, epoch, r, r.Process.Age())
 	}()
 
 	go s.watchShim(ctx, id, epoch, r)
@@ -86,7 +86,7 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 }
 
 // settle waits for the end of a run that lasted for age, and passes the result to the supervisor goroutine.
-func settle(s *Supervisor, id InstanceID, epoch int, r backend.Run, age time.Duration) {
+func (s *Supervisor) settle(id InstanceID, epoch int, r backend.Run, age time.Duration) {
 	code, reason := r.Settle()
 	isInterrupted := r.WasInterrupted()
 
@@ -210,7 +210,7 @@ func routePortsOf(m *runnerpb.Start) (ports []uint16) {
 
 // followRoutes changes the ports that a starting instance must listen on. One that has been ready keeps its ports, so
 // that a wrong route cannot take it out of service.
-func followRoutes(s *Supervisor, i *instance, ports []uint16) {
+func (s *Supervisor) followRoutes(i *instance, ports []uint16) {
 	isStarting := i.phase == phaseRunning && i.ready == readinessUnknown
 	if isStarting && !slices.Equal(i.routePorts, ports) {
 		i.routePorts = ports

@@ -51,20 +51,6 @@ func labelOf(q *volumepb.Request) *volumepb.Label {
 	return &volumepb.Label{Id: id, Release: q.Label.Release, Good: q.Label.Good}
 }
 
-// takenFor returns the snapshot that a replica already has for a labelled purpose, or nil.
-func takenFor(r *replica.Replica, why replica.Purpose) *volumepb.Summary {
-	if why.Label == nil {
-		return nil
-	}
-
-	for _, s := range r.History().Snapshots {
-		if s.Reason == why.Reason && s.Label.GetId() == why.Label.Id && !s.Branch {
-			return s
-		}
-	}
-	return nil
-}
-
 // answerWithHead completes the reply to OPERATION_SNAPSHOT. The volume last equalled the head at captured, if that is known.
 func answerWithHead(r *replica.Replica, q *volumepb.Request, captured time.Time, result *volumepb.Reply) error {
 	head := r.Head()
@@ -87,7 +73,7 @@ func answerWithHead(r *replica.Replica, q *volumepb.Request, captured time.Time,
 // allowUndo lets the snapshot before a restore use a part of the disk's reserve.
 func allowUndo(r *replica.Replica, directory string, why replica.Purpose) {
 	if d, err := diskbudget.Measure(directory); err == nil && volumepb.IsUndo(why.Reason) {
-		lowerReserve(r, d)
+		r.LowerReserve(d)
 	}
 }
 
@@ -101,7 +87,7 @@ func (w *worker) requestedSnapshot(ctx context.Context, q *volumepb.Request, res
 		return errNotOwner
 	}
 
-	result.Result = takenFor(w.replica, why)
+	result.Result = w.replica.TakenFor(why)
 	if result.Result != nil {
 		return nil
 	}
@@ -226,7 +212,7 @@ func (h *history) requestedSnapshot(ctx context.Context, q *volumepb.Request, re
 	}
 
 	take := func(ctx context.Context, want *volumepb.History) error {
-		result.Result = takenFor(h.replica, why)
+		result.Result = h.replica.TakenFor(why)
 		if result.Result != nil {
 			return nil
 		}
@@ -298,7 +284,7 @@ func (h *history) snapshotForRelease(ctx context.Context, why replica.Purpose) e
 		defer h.countRelease(-1)
 
 		answer <- h.do(job, func(ctx context.Context, _ *volumepb.History) error {
-			if takenFor(h.replica, why) != nil {
+			if h.replica.TakenFor(why) != nil {
 				return nil
 			}
 

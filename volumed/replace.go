@@ -364,7 +364,7 @@ func (h *history) copyFallback(ctx context.Context, id cas.Hash, owner uint64, w
 	if err != nil {
 		return err
 	}
-	lowerReserve(h.replica, d)
+	h.replica.LowerReserve(d)
 
 	err = h.replica.WithRoom(func() error {
 		return h.withPeer(ctx, owner, func(peer replica.Peer) error { return h.replica.CopySnapshot(peer, id) })

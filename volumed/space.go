@@ -57,13 +57,8 @@ func prepareUndo(r *replica.Replica, directory string, bytes int64, take func() 
 		return errNoRoomForUndo
 	}
 
-	lowerReserve(r, d)
+	r.LowerReserve(d)
 	return nil
-}
-
-// lowerReserve lets snapshots use a part of the reserve of their disk until the next turn.
-func lowerReserve(r *replica.Replica, d diskbudget.Disk) {
-	r.Store.Reserve = min(disk.Reserve(d, r.Store.Reserve), diskbudget.Images.Of(d.Total))
 }
 
 // shortfall returns by how many bytes a file system must grow to take further bytes and inodes. Growth adds both.

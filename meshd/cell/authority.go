@@ -73,7 +73,7 @@ func DigestKey(c *Cell, workload string) []byte {
 
 // openSignedWrite converts a signed write to the plain request that it stands for, and leaves any other write as it
 // is. It returns the function that stores the write.
-func openSignedWrite(c *Cell, code *api.Code, write *api.WriteRequest) (store func(done func(error)), err error) {
+func (c *Cell) openSignedWrite(code *api.Code, write *api.WriteRequest) (store func(done func(error)), err error) {
 	if *code != api.CodeSignedWrite {
 		return func(done func(error)) { c.operatorWrite(write.Key, slices.Clone(write.Value), done) }, nil
 	}

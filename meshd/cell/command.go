@@ -53,7 +53,7 @@ func (c *Cell) command(request Request, reply func(Response)) {
 		}
 		c.catchUps.begin(c.now, c.config.Random, reply)
 	case api.CodePeers:
-		reply(document(api.PeerList{Peers: overview(c, 0).Cells}))
+		reply(document(api.PeerList{Peers: c.overview(0).Cells}))
 	case api.CodeAcceptLoss:
 		c.lifecycle.AcceptLoss(reply)
 	case api.CodeDrain:
@@ -79,7 +79,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		return
 	}
 
-	store, err := openSignedWrite(c, &request.Code, &write)
+	store, err := c.openSignedWrite(&request.Code, &write)
 	if err != nil {
 		reply(failure(api.ErrorInvalid, write.Key+": "+err.Error()))
 		return

@@ -27,7 +27,7 @@ func (c *Cell) status(payload []byte) api.Status {
 
 	var status api.Status
 	if after == "" {
-		status = overview(c, flags)
+		status = c.overview(flags)
 	}
 
 	for _, r := range c.controllers {
@@ -52,7 +52,7 @@ func StatusPages(c *Cell) func(after string) api.Status {
 }
 
 // overview returns the part of the status that only the first page has.
-func overview(c *Cell, flags byte) api.Status {
+func (c *Cell) overview(flags byte) api.Status {
 	status := api.Status{
 		Cell:      c.selfStatus(),
 		Workloads: []api.WorkloadStatus{},
@@ -258,7 +258,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 			"make one cell of the cluster reachable: see `colloid network check`"))
 	}
 
-	versionAlarms(c, add)
+	c.versionAlarms(add)
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
 			add(api.AlarmCellDead.Warning("cell "+id.String()+" is dead",
@@ -288,7 +288,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 }
 
 // versionAlarms adds an alarm for each incompatible cell.
-func versionAlarms(c *Cell, add func(api.Alarm)) {
+func (c *Cell) versionAlarms(add func(api.Alarm)) {
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
 		if id == c.config.Self || view.gone() {

@@ -122,7 +122,7 @@ func (c *Cell) tickSchedule() {
 		c.saveSnapshot()
 	}
 	if c.due(&s.garbage, c.timing.GarbageInterval) {
-		sweep(c)
+		c.sweep()
 	}
 
 	if !c.persist.peersDirty {
@@ -138,7 +138,7 @@ func (c *Cell) tickSchedule() {
 }
 
 // sweep frees the tombstones and lets every component drop what has expired. It runs once per Timing.GarbageInterval.
-func sweep(c *Cell) {
+func (c *Cell) sweep() {
 	c.collectGarbage()
 	c.signatures.sweep()
 	c.expireDuplicateIDAlarm()

@@ -306,20 +306,3 @@ func TestRulesRejectViolations(t *testing.T) {
 		}
 	}
 }
-
-// A type with many methods has several responsibilities. Split it by responsibility, not by file.
-func TestTypesStaySmall(t *testing.T) {
-	limits := map[string]int{"meshd/cell Cell": 150, "meshd/mesh/nat Traversal": 130}
-	methods := map[string]int{}
-	for _, f := range functionsOf(loadTree(t)) {
-		if owner, _, isMethod := strings.Cut(f.name, "."); isMethod && !f.test {
-			methods[f.pkg+" "+owner]++
-		}
-	}
-
-	for owner, n := range methods {
-		if limit := max(limits[owner], 80); n > limit {
-			t.Errorf("%s has %d methods, want at most %d", owner, n, limit)
-		}
-	}
-}

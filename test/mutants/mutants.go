@@ -28,7 +28,7 @@ var mutants = []mutant{
 	{
 		name:  "rest-beat-makes-no-promise",
 		file:  "volumed/blockd/replica/rest.go",
-		edits: []edit{{"acceptLeader(r, b.Leader)", ""}},
+		edits: []edit{{"r.acceptLeader(b.Leader)", ""}},
 		suite: suite{"volumed/blockd/replica", "TestLeasesOfRestingVolumesNeverOverlap"},
 	},
 	{

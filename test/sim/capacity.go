@@ -11,7 +11,7 @@ import (
 )
 
 // checkCapacity verifies that a cell starts only what its machine is suited to and has room for.
-func checkCapacity() *Checker { return &Checker{Name: "CAPACITY", Action: overcommits} }
+func checkCapacity() *Checker { return &Checker{Name: "CAPACITY", Action: (*World).overcommits} }
 
 // frozen reports whether the key is in conflict on n.
 func frozen(n *Node, key string) bool {
@@ -20,7 +20,7 @@ func frozen(n *Node, key string) bool {
 }
 
 // overcommits checks a start against the host's running instances.
-func overcommits(w *World, n *Node, action reconcile.Action) error {
+func (w *World) overcommits(n *Node, action reconcile.Action) error {
 	spec, err := workload.Decode(action.Spec)
 	if action.Kind != reconcile.Start || err != nil || n.host.instances[action.ID] != nil {
 		return nil

@@ -371,7 +371,7 @@ func (n *Node) awaitsCell(one *wanted) bool {
 	}
 
 	for slot := range one.spec.Replicas {
-		if owner := volumeOf(w, one.key, one.spec, slot).owner; owner != 0 && isDown(owner) {
+		if owner := w.volumeOf(one.key, one.spec, slot).owner; owner != 0 && isDown(owner) {
 			return true
 		}
 	}
@@ -394,16 +394,16 @@ func (n *Node) ownsMissingSlot(one *wanted) bool {
 
 // mayUseVolumes reports whether the data of a slot is available on this machine, or exists nowhere.
 func (n *Node) mayUseVolumes(one *wanted, slot uint16) bool {
-	w, h := n.world, volumeOf(n.world, one.key, one.spec, slot)
+	w, h := n.world, n.world.volumeOf(one.key, one.spec, slot)
 	switch {
 	case h.owner == 0:
-		mayWait := mayBeUnavailable(w, h) || one.spec.Group != ""
+		mayWait := w.mayBeUnavailable(h) || one.spec.Group != ""
 		return !w.exempt(mayWait, "EXEC-1, a new volume needs the other cells, and room for its whole group")
 	case h.owner != n.ID():
 		return false
 	}
 
-	return servesVolume(n, one.spec.VolumeGroup(one.key, slot)) || !w.exempt(mayBeUnavailable(w, h), "EXEC-1, the volume is not available")
+	return servesVolume(n, one.spec.VolumeGroup(one.key, slot)) || !w.exempt(w.mayBeUnavailable(h), "EXEC-1, the volume is not available")
 }
 
 // hasReplicaDown reports whether a slot does not serve, although it has used its volumes or is expected to.
@@ -418,7 +418,7 @@ func (n *Node) hasReplicaDown(one *wanted) bool {
 		archived, found := n.cell.Store().Get([]byte(key))
 		hasRun := found && !archived.Absent()
 		awaitsVolume := slices.ContainsFunc(n.world.nodes, func(other *Node) bool { return other.Up() && reserves(other, one.key, slot) })
-		if hasRun || awaitsVolume || volumeOf(n.world, one.key, one.spec, slot).owner != 0 {
+		if hasRun || awaitsVolume || n.world.volumeOf(one.key, one.spec, slot).owner != 0 {
 			return true
 		}
 	}

@@ -192,12 +192,12 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 		n.host.instances[id] = &instance{id: id, key: "stateful.db", started: w.now}
 	}
 
-	if err := oneOwner(w); err != nil {
+	if err := w.oneOwner(); err != nil {
 		t.Fatalf("too early: %v", err)
 	}
 
 	w.now += oneOwnerWithin // skip ahead without running the cells
-	if err := oneOwner(w); err == nil {
+	if err := w.oneOwner(); err == nil {
 		t.Fatal("the checker missed a second owner")
 	}
 }

@@ -21,7 +21,7 @@ import (
 const volumeWithin = 8 * time.Minute
 
 // volumeOf returns the history of a replica's volumes in the main cluster. It is empty if they have not been created.
-func volumeOf(w *World, key string, spec *workload.Spec, slot uint16) *groupHistory {
+func (w *World) volumeOf(key string, spec *workload.Spec, slot uint16) *groupHistory {
 	return w.volumes.in(spec.VolumeGroup(key, slot), w.cluster)
 }
 
@@ -54,17 +54,17 @@ func servesVolume(n *Node, name string) bool {
 }
 
 // mayBeUnavailable reports whether so much is lost or down that a volume may have to wait for an operator.
-func mayBeUnavailable(w *World, h *groupHistory) bool {
+func (w *World) mayBeUnavailable(h *groupHistory) bool {
 	if h.members == nil { // a snapshot volume, which also waits if a failover would lose too much
 		return w.lostCells || slices.ContainsFunc(w.nodes, func(n *Node) bool { return !n.Up() })
 	}
 
-	voters, present := countVoters(w, h)
+	voters, present := w.countVoters(h)
 	return present <= voters/2 || w.forgot
 }
 
 // countVoters returns the number of voters of a synchronous volume, and how many of them are on cells that are up.
-func countVoters(w *World, h *groupHistory) (voters, present int) {
+func (w *World) countVoters(h *groupHistory) (voters, present int) {
 	for _, m := range h.members {
 		if !m.Voter {
 			continue
@@ -89,10 +89,10 @@ func hasReplica(n *Node, m store.Member) bool {
 func checkVolumes() *Checker {
 	return &Checker{
 		Name:       "VOLUME",
-		Unrepaired: func(w *World) error { return volumesWork(w, 0) },
+		Unrepaired: func(w *World) error { return w.volumesWork(0) },
 		Settled: func(w *World) error {
 			for began := w.now; ; {
-				err := volumesWork(w, min(workload.ReplicationFactorDefault, len(w.nodes)))
+				err := w.volumesWork(min(workload.ReplicationFactorDefault, len(w.nodes)))
 				if err == nil || w.now-began >= volumeWithin || w.Run(time.Second) != nil {
 					return err
 				}
@@ -102,21 +102,21 @@ func checkVolumes() *Checker {
 }
 
 // volumesWork returns an error unless each ready instance writes to its synchronous volume, which has enough voters.
-func volumesWork(w *World, votersMin int) error {
+func (w *World) volumesWork(votersMin int) error {
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
 			if !i.runs.IsSync() || i.state != reconcile.Ready || !works(i.runs.Image) {
 				continue
 			}
 
-			h := volumeOf(w, i.key, i.runs, i.id.Slot)
-			if w.exempt(mayBeUnavailable(w, h), "VOLUME, a majority is lost") {
+			h := w.volumeOf(i.key, i.runs, i.id.Slot)
+			if w.exempt(w.mayBeUnavailable(h), "VOLUME, a majority is lost") {
 				continue
 			}
 			if w.now-h.at > 2*writeInterval {
 				return fmt.Errorf("%s/%d on n%d has not written for %v", i.key, i.id.Slot, n.Index, w.now-h.at)
 			}
-			if _, present := countVoters(w, h); present < votersMin {
+			if _, present := w.countVoters(h); present < votersMin {
 				return fmt.Errorf("the volume of %s/%d has %d voters, want %d", i.key, i.id.Slot, present, votersMin)
 			}
 		}

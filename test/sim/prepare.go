@@ -157,15 +157,15 @@ func checkPrefetch() *Checker {
 			return nil
 		}
 
-		return checkCandidates(w)
+		return w.checkCandidates()
 	}
 
-	return &Checker{Name: "PREFETCH", Action: checkPrefetchRequest, Every: stillAfter, Periodic: look}
+	return &Checker{Name: "PREFETCH", Action: (*World).checkPrefetchRequest, Every: stillAfter, Periodic: look}
 }
 
 // checkCandidates counts the machines that keep the image of a workload without having a replica of it. In a still cluster,
 // each replica has at most one failover candidate, and one destination for its volumes.
-func checkCandidates(w *World) error {
+func (w *World) checkCandidates() error {
 	first := w.firstUp()
 	for _, one := range first.wanted() {
 		if one.frozen {
@@ -193,7 +193,7 @@ func checkCandidates(w *World) error {
 }
 
 // checkPrefetchRequest verifies the form of one request, and that it follows from the cell's own plan.
-func checkPrefetchRequest(w *World, n *Node, action reconcile.Action) error {
+func (w *World) checkPrefetchRequest(n *Node, action reconcile.Action) error {
 	if action.Kind != reconcile.Prepare {
 		return nil
 	}

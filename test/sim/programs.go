@@ -165,7 +165,7 @@ type attempts struct {
 func checkAttempts() *Checker {
 	a := &attempts{final: map[reconcile.InstanceID]*instance{}, written: map[string]time.Duration{}}
 	return &Checker{
-		Name: "ATTEMPT", Every: 5 * time.Second, Periodic: a.observe, Write: a.write, Action: a.act, Decided: sparesScheduledRun,
+		Name: "ATTEMPT", Every: 5 * time.Second, Periodic: a.observe, Write: a.write, Action: a.act, Decided: (*World).sparesScheduledRun,
 		Lost: func(w *World, _ *Node) {
 			if w.exempt(len(a.final) > 0, "ATTEMPT, a lost disk takes records with it") {
 				clear(a.final)
@@ -251,7 +251,7 @@ func (a *attempts) act(w *World, n *Node, action reconcile.Action) error {
 }
 
 // sparesScheduledRun checks the stop of a scheduled run that is still at work.
-func sparesScheduledRun(w *World, n *Node, key string, _ schema.EndpointState, step decide.Step) error {
+func (w *World) sparesScheduledRun(n *Node, key string, _ schema.EndpointState, step decide.Step) error {
 	id := reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte(key)), Slot: step.Record.Slot, Digest: step.Record.Digest}
 	i := n.host.instances[id]
 	isAtWork := i != nil && i.runs.Run != 0 && i.state == reconcile.Ready

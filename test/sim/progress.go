@@ -228,7 +228,7 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	machines := w.nodes
 	if hasVolumes {
 		var err error
-		machines, err = volumeHosts(w, one, slot)
+		machines, err = w.volumeHosts(one, slot)
 		if err != nil {
 			return err
 		}
@@ -256,8 +256,8 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 
 // volumeHosts returns the machine that has the volumes of a replica, if it is up. They must have an owner that is up,
 // unless too much is lost or the operator has forbidden a failover, and status says so.
-func volumeHosts(w *World, one *wanted, slot uint16) ([]*Node, error) {
-	h, name := volumeOf(w, one.key, one.spec, slot), one.spec.VolumeGroup(one.key, slot)
+func (w *World) volumeHosts(one *wanted, slot uint16) ([]*Node, error) {
+	h, name := w.volumeOf(one.key, one.spec, slot), one.spec.VolumeGroup(one.key, slot)
 	isPinned := slices.ContainsFunc(w.firstUp().wanted(), func(other wanted) bool {
 		return isRelated(one, &other) && (other.frozen || other.spec.NoFailover)
 	})
@@ -265,7 +265,7 @@ func volumeHosts(w *World, one *wanted, slot uint16) ([]*Node, error) {
 	isReported := slices.ContainsFunc(w.firstUp().status().Volumes, func(v api.VolumeStatus) bool {
 		return v.Name == name && v.State == "unavailable"
 	})
-	if w.exempt(isReported && (isPinned || mayBeUnavailable(w, h)), "PROGRESS, the volume is unavailable") {
+	if w.exempt(isReported && (isPinned || w.mayBeUnavailable(h)), "PROGRESS, the volume is unavailable") {
 		return nil, nil
 	}
 
@@ -298,12 +298,12 @@ func checkRouting() *Checker {
 		return nil
 	}
 
-	return &Checker{Name: "ROUTING", Unrepaired: look, Settled: servicesAreCurrent}
+	return &Checker{Name: "ROUTING", Unrepaired: look, Settled: (*World).servicesAreCurrent}
 }
 
 // servicesAreCurrent verifies that the network controllers have missed no change: all machines use the same service
 // addresses and publish the same ports, every ready container is a backend, and no address belongs to a container that is gone.
-func servicesAreCurrent(w *World) error {
+func (w *World) servicesAreCurrent() error {
 	containers := map[uint32]bool{} // whether one with that address is ready
 	for _, host := range w.nodes {
 		for _, i := range host.host.sorted() {

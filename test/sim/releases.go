@@ -162,7 +162,7 @@ func (c *copier) checkRemoval(digest [32]byte) {
 	w := c.node.world
 	w.examined("RELEASE")
 
-	if slices.Contains(imagesInUse(c.node), digest) && copiesOf(w, digest) == 0 {
+	if slices.Contains(imagesInUse(c.node), digest) && w.copiesOf(digest) == 0 {
 		w.fail("RELEASE", "n%d has removed the last copy of an image that is in use", c.node.Index)
 	}
 }
@@ -181,7 +181,7 @@ func imagesInUse(n *Node) (digests [][32]byte) {
 	return digests
 }
 
-func copiesOf(w *World, digest [32]byte) (copies int) {
+func (w *World) copiesOf(digest [32]byte) (copies int) {
 	for _, n := range w.nodes {
 		if _, isHere := n.copier.images[digest]; isHere {
 			copies++
@@ -199,7 +199,7 @@ func checkReleases() *Checker {
 		}
 
 		for began := w.now; ; {
-			err := compareReleases(w)
+			err := w.compareReleases()
 			if err == nil || w.now-began >= copiesWithin || w.Run(time.Second) != nil {
 				return err
 			}
@@ -207,7 +207,7 @@ func checkReleases() *Checker {
 	}}
 }
 
-func compareReleases(w *World) error {
+func (w *World) compareReleases() error {
 	first := w.firstUp()
 	isSame := func(a, b api.Release) bool { return a.ID == b.ID && a.Outcome == b.Outcome }
 	for _, wanted := range first.wanted() {
@@ -222,7 +222,7 @@ func compareReleases(w *World) error {
 	}
 
 	for _, digest := range imagesInUse(first) {
-		copies, want := copiesOf(w, digest), min(pushed.Copies, len(w.nodes))
+		copies, want := w.copiesOf(digest), min(pushed.Copies, len(w.nodes))
 		if copies > 0 && copies < want {
 			return fmt.Errorf("a pushed image has %d copies, want %d", copies, want)
 		}

@@ -148,7 +148,7 @@ const oneOwnerWithin = 6 * time.Minute
 // cell runs it, and duplicates are eventually resolved. A suspended or isolated owner may still overlap with its
 // replacement.
 func checkStatefulOnce() *Checker {
-	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: oneOwner, Action: func(w *World, n *Node, action reconcile.Action) error {
+	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: (*World).oneOwner, Action: func(w *World, n *Node, action reconcile.Action) error {
 		startsStateful := action.Kind == reconcile.Start && strings.HasPrefix(action.Key, schema.PrefixStateful)
 		repeated := n.host.instances[action.ID] != nil // a repeated start only resends secrets
 		if !startsStateful || repeated {
@@ -185,7 +185,7 @@ func checkStatefulOnce() *Checker {
 }
 
 // oneOwner checks that no stateful slot runs on two cells that have been connected for long enough to resolve it.
-func oneOwner(w *World) error {
+func (w *World) oneOwner() error {
 	type slot struct {
 		key    string
 		number uint16
@@ -463,7 +463,7 @@ func (w *World) heartbeats(status *api.Status) (rate float64) {
 }
 
 // hasOrphanedCopies reports whether a snapshot volume has lost its owner, and no machine serves it.
-func hasOrphanedCopies(w *World) bool {
+func (w *World) hasOrphanedCopies() bool {
 	isOrphaned := func(c *volumeCopy) bool {
 		return !slices.ContainsFunc(w.nodes, func(n *Node) bool { return servesVolume(n, c.Group) })
 	}
@@ -474,7 +474,7 @@ func hasOrphanedCopies(w *World) bool {
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
 		status := w.firstUp().status()
-		if w.exempt(hasOrphanedCopies(w), "AVAIL-4, an unavailable volume keeps asking for votes") {
+		if w.exempt(w.hasOrphanedCopies(), "AVAIL-4, an unavailable volume keeps asking for votes") {
 			return nil
 		}
 

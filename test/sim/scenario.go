@@ -122,7 +122,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 		w.fail("BOOT-2", "%w", err)
 		return result
 	}
-	if s.Signed && !requireSignatures(w) {
+	if s.Signed && !w.requireSignatures() {
 		return result
 	}
 	if s.Prepare != nil {

@@ -125,7 +125,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	list := n.wanted()
 
 	at := slices.IndexFunc(list, func(x wanted) bool { return x.hash == i.id.KeyHash })
-	if at < 0 || w.exempt(list[at].frozen, "SERVING, the workload is frozen (see SAFE-1)") || excused(w, n, i, list[at].spec) {
+	if at < 0 || w.exempt(list[at].frozen, "SERVING, the workload is frozen (see SAFE-1)") || w.excused(n, i, list[at].spec) {
 		one.level = left
 		return nil
 	}
@@ -239,7 +239,7 @@ func mayLackPeers(n *Node) bool {
 }
 
 // excused reports whether a stop follows from a request or a duplicate stateful replica.
-func excused(w *World, n *Node, i *instance, spec *workload.Spec) bool {
+func (w *World) excused(n *Node, i *instance, spec *workload.Spec) bool {
 	surplus := spec.Stateful && i.id.Slot >= spec.Replicas
 	duplicate := slices.ContainsFunc(w.nodes, func(other *Node) bool {
 		last, ran := other.host.slots[slotName{i.key, i.id.Slot}]

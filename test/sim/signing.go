@@ -41,7 +41,7 @@ type terminal struct{ *Node }
 func (n *Node) terminal() terminal { return terminal{n} }
 
 // requireSignatures pins the root key on all machines of a formed cluster, and waits until every cell is admitted.
-func requireSignatures(w *World) bool {
+func (w *World) requireSignatures() bool {
 	w.signing = signing{true, map[trust.Digest]*workload.Spec{}, map[wire.Dot]map[wire.CellID]uint64{}}
 	for _, n := range w.nodes {
 		n.input(func(now clock.Instant) { n.cell.Do(now, func() { n.cell.Authority().SetPin(rootKey, nil) }) })
@@ -50,7 +50,7 @@ func requireSignatures(w *World) bool {
 	for _, s := range trusttest.Roster("root", trust.ID(w.cluster), 1) {
 		w.nodes[0].terminal().store(s, nil)
 	}
-	w.After(100*time.Millisecond, func() { admitAll(w) })
+	w.After(100*time.Millisecond, func() { w.admitAll() })
 
 	return w.wait(stateWithin, "BOOT-2", func() bool {
 		return w.sameState() && !slices.ContainsFunc(w.nodes, func(n *Node) bool { return !n.terminal().hasAdmitted(n) })
@@ -58,8 +58,8 @@ func requireSignatures(w *World) bool {
 }
 
 // admitAll signs the identity of each machine that a random member does not know to be admitted, for the rest of the run.
-func admitAll(w *World) {
-	w.After(admitInterval, func() { admitAll(w) })
+func (w *World) admitAll() {
+	w.After(admitInterval, func() { w.admitAll() })
 	if seed := w.nodes[w.random.IntN(len(w.nodes))]; seed.activeInCluster() {
 		for _, n := range w.nodes {
 			seed.terminal().admit(n)

@@ -25,14 +25,14 @@ const (
 func (w *World) noteChange() { w.changes++ }
 
 // resting returns the instances that no past event gives a reason to stop.
-func resting(w *World) (instances []*instance) {
+func (w *World) resting() (instances []*instance) {
 	if !w.undisturbed() || !w.sameState() {
 		return nil
 	}
 
 	list := w.nodes[0].wanted()
 	for _, one := range list {
-		isRestless := func(other wanted) bool { return isRelated(&one, &other) && !rests(w, &other) }
+		isRestless := func(other wanted) bool { return isRelated(&one, &other) && !w.rests(&other) }
 		if !slices.ContainsFunc(list, isRestless) {
 			instances = append(instances, w.instancesOf(one.hash)...)
 		}
@@ -55,7 +55,7 @@ func isRelated(a, b *wanted) bool {
 func hasFixedReplicas(spec *workload.Spec) bool { return !spec.Job && !spec.EveryCell }
 
 // rests reports whether each replica of a workload has been serving for a while, alone on a machine that suits it.
-func rests(w *World, one *wanted) bool {
+func (w *World) rests(one *wanted) bool {
 	all := w.instancesOf(one.hash)
 	if one.frozen || !hasFixedReplicas(one.spec) || len(all) != int(one.spec.Replicas) {
 		return false
@@ -89,7 +89,7 @@ func checkCauses() *Checker {
 }
 
 func (c *causes) observe(w *World) error {
-	for _, i := range resting(w) {
+	for _, i := range w.resting() {
 		if len(i.runs.Volumes) > 0 {
 			w.examined("CAUSE")
 			c.rested[i] = w.now
@@ -145,7 +145,7 @@ func checkStops() *Checker {
 	stopped := map[*instance]bool{}
 
 	observe := func(w *World) error {
-		for _, i := range resting(w) {
+		for _, i := range w.resting() {
 			allowances[slotName{i.key, i.id.Slot}] = allowance{seen: w.changes}
 		}
 		return nil

@@ -485,3 +485,17 @@ func (r *Replica) dropLive(ctx context.Context) error {
 	discard(trash)
 	return nil
 }
+
+// TakenFor returns the snapshot that the replica already has for a labelled purpose, or nil.
+func (r *Replica) TakenFor(why Purpose) *volumepb.Summary {
+	if why.Label == nil {
+		return nil
+	}
+
+	for _, s := range r.History().Snapshots {
+		if s.Reason == why.Reason && s.Label.GetId() == why.Label.Id && !s.Branch {
+			return s
+		}
+	}
+	return nil
+}

@@ -234,3 +234,8 @@ func (r *Replica) Usage() (*volumepb.Usage, error) {
 	})
 	return usage, err
 }
+
+// LowerReserve lets snapshots use a part of the reserve of their disk until the next turn.
+func (r *Replica) LowerReserve(d diskbudget.Disk) {
+	r.Store.Reserve = min(disk.Reserve(d, r.Store.Reserve), diskbudget.Images.Of(d.Total))
+}

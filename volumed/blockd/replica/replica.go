@@ -514,7 +514,7 @@ func (r *Replica) step(m *pb.Message) error {
 
 // follow handles a message from the current leader.
 func (r *Replica) follow(m *pb.Message) error {
-	acceptLeader(r, m.GetFrom())
+	r.acceptLeader(m.GetFrom())
 
 	var space int64
 	for _, e := range m.Entries {
@@ -540,7 +540,7 @@ func (r *Replica) follow(m *pb.Message) error {
 }
 
 // acceptLeader is called whenever the current leader is heard.
-func acceptLeader(r *Replica, leader uint64) {
+func (r *Replica) acceptLeader(leader uint64) {
 	r.promise(leader)
 	if r.device != nil {
 		r.device.deposed = true // that leader may change the volume

@@ -44,11 +44,11 @@ type Rest struct {
 // IsPossible reports whether a tick would do nothing but exchange heartbeats, and the last exchange has succeeded.
 func (rest *Rest) IsPossible() bool {
 	r := rest.replica
-	if r.err != nil || hasLocalWork(r) {
+	if r.err != nil || r.hasLocalWork() {
 		return false
 	}
 	if r.leading() {
-		return leaderMayRest(r)
+		return r.leaderMayRest()
 	}
 
 	heard := r.promiseEnd - promiseTime
@@ -57,7 +57,7 @@ func (rest *Rest) IsPossible() bool {
 }
 
 // hasLocalWork reports whether the replica is busy with its files.
-func hasLocalWork(r *Replica) bool {
+func (r *Replica) hasLocalWork() bool {
 	_, last := r.store.Bounds()
 	isSyncing := r.syncing || r.unsynced || r.checkpointing
 	isWriting := r.writing || r.store.Backlog() > 0 || r.starved != nil
@@ -67,7 +67,7 @@ func hasLocalWork(r *Replica) bool {
 	return isBusy || isBehind || isSick
 }
 
-func leaderMayRest(r *Replica) bool {
+func (r *Replica) leaderMayRest() bool {
 	now := r.config.Now()
 	if r.lease-leaseTime <= now-restTimeout || !r.space.mayRest() {
 		return false
@@ -143,7 +143,7 @@ func (rest *Rest) AcceptBeat(b Beat) bool {
 		return false
 	}
 
-	acceptLeader(r, b.Leader)
+	r.acceptLeader(b.Leader)
 	return true
 }
 
