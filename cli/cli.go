@@ -20,6 +20,7 @@ import (
 	"colloid.net/cli/instances"
 	"colloid.net/cli/output"
 	"colloid.net/cli/provision"
+	"colloid.net/cli/restore"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/version"
@@ -88,12 +89,12 @@ func addCommands(root *cobra.Command, a *client.App) {
 	)
 
 	addGroup(root, "Deploy",
-		workloads.ApplyCommand(a, backups.FindState),
+		workloads.ApplyCommand(a, new(restore.Copier)),
 		workloads.DiffCommand(a),
 		workloads.ConvertCommand(a),
-		workloads.ReleasesCommand(a),
-		workloads.RollbackCommand(a),
-		backups.RestoreCommand(a),
+		restore.ReleasesCommand(a),
+		restore.RollbackCommand(a),
+		restore.Command(a),
 		workloads.ScaleCommand(a),
 		workloads.StopCommand(a),
 		workloads.StartCommand(a),
@@ -123,7 +124,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 
 	addGroup(root, "Manage",
 		noun(cellsCommand(a)),
-		noun(backups.ExtendVolumeRestore(a, volumes.Command(a))),
+		noun(restore.ExtendVolumeRestore(a, volumes.Command(a))),
 		noun(imagesCommand(a)),
 		noun(backups.Command(a)),
 		noun(networkCommand(a)),

@@ -3,13 +3,16 @@ package cli
 import (
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/cluster"
 	"colloid.net/cli/host"
+	"colloid.net/cli/images"
+	"colloid.net/cli/network"
 	"colloid.net/cli/provision"
 	"colloid.net/cli/security"
 	"colloid.net/cli/workloads"
-	"github.com/spf13/cobra"
 )
 
 // noun completes a command that groups the verbs for one kind of object. Its singular and its plural both work, and if
@@ -57,7 +60,7 @@ func cellsCommand(a *client.App) *cobra.Command {
 }
 
 func imagesCommand(a *client.App) *cobra.Command {
-	command := workloads.ImageCommand(a)
+	command := images.Command(a)
 	command.AddCommand(provision.RegistryCommands(a)...)
 	return command
 }
@@ -69,7 +72,7 @@ func networkCommand(a *client.App) *cobra.Command {
 		Example: "  colloid network ingress\n  colloid network check",
 	}
 
-	command.AddCommand(workloads.IngressCommand(a), noun(workloads.VipsCommand(a)), cluster.NetcheckCommand(a))
+	command.AddCommand(network.IngressCommand(a), noun(network.VipsCommand(a)), cluster.NetcheckCommand(a))
 	return defaultTo("ingress", command)
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strconv"
@@ -23,8 +24,6 @@ import (
 const (
 	// documentMax limits the list of backups and the definitions, in bytes. Secrets and files appear twice, in base64.
 	documentMax = 512 << 20
-	// signatureTimeout is how long an operator's signature may take to reach the unit's cell.
-	signatureTimeout = 30 * time.Second
 	// startTimeout is how long a unit may take to start and report after its policy was written.
 	startTimeout = 5 * time.Second
 	pollInterval = 200 * time.Millisecond
@@ -45,21 +44,26 @@ secrets, on a schedule. These commands work through any cell. To use a backup, s
 	return command
 }
 
-// unit sends requests to the backup unit of one host.
-type unit struct {
+// Unit sends requests to the backup unit of one host.
+type Unit struct {
 	api.BackupHost
 	ctx     context.Context
 	session *client.Session
-	status  *api.Status
+	Status  *api.Status
 	isNamed bool // the operator has chosen the host
 }
 
+// NewUnit returns the unit of a host that the status lists.
+func NewUnit(ctx context.Context, s *client.Session, status *api.Status, host api.BackupHost) *Unit {
+	return &Unit{BackupHost: host, ctx: ctx, session: s, Status: status}
+}
+
 // onUnit completes a command that talks to a backup unit.
-func onUnit(a *client.App, command *cobra.Command, run func(u *unit, arguments []string) error) *cobra.Command {
+func onUnit(a *client.App, command *cobra.Command, run func(u *Unit, arguments []string) error) *cobra.Command {
 	cell := command.Flags().String("cell", "", "use the destination of this `CELL` (default: the local one, if it has any)")
 	command.RunE = func(command *cobra.Command, arguments []string) error {
 		return a.With(func(s *client.Session) error {
-			u, err := findUnit(command.Context(), s, *cell)
+			u, err := FindUnit(command.Context(), s, *cell)
 			if err != nil {
 				return err
 			}
@@ -101,8 +105,8 @@ func chooseHost(status *api.Status, cell string) (api.BackupHost, error) {
 	return api.BackupHost{}, errors.New("no cell of that name is up and has a backup destination: see `colloid status`")
 }
 
-// open sends a request. Cancelling the command closes the reply.
-func (u *unit) open(request, argument string) (io.ReadCloser, error) {
+// Open sends a request. Cancelling the command closes the reply.
+func (u *Unit) Open(request, argument string) (io.ReadCloser, error) {
 	reply, err := u.session.Dialer.OpenBackup(volumes.VolumeCellID(u.Cell), request, argument)
 	if err == nil {
 		context.AfterFunc(u.ctx, func() { reply.Close() })
@@ -110,9 +114,9 @@ func (u *unit) open(request, argument string) (io.ReadCloser, error) {
 	return reply, err
 }
 
-// call sends a request whose reply is a JSON document.
-func (u *unit) call(request, argument string, document any) error {
-	reply, err := u.open(request, argument)
+// Call sends a request whose reply is a JSON document.
+func (u *Unit) Call(request, argument string, document any) error {
+	reply, err := u.Open(request, argument)
 	if err != nil {
 		return err
 	}
@@ -126,18 +130,19 @@ func (u *unit) call(request, argument string, document any) error {
 	return json.Unmarshal(text, document)
 }
 
-// explain adds the destination and the host to an error.
-func (u *unit) explain(err error) error {
+// Explain adds the destination and the host to an error.
+func (u *Unit) Explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	text := u.Destination + " on " + client.CellName(u.status, u.Cell) + ": " + client.WithHostNames(u.status, err.Error())
+	text := u.Destination + " on " + client.CellName(u.Status, u.Cell) + ": " + client.WithHostNames(u.Status, err.Error())
 	return exit.Errorf(exit.Failed, "%s", output.Printable(text))
 }
 
-func (u *unit) list() (backups []api.Backup, err error) {
-	err = u.call(api.BackupList, "", &backups)
-	return backups, u.explain(err)
+// List returns the backups at the destination, newest first.
+func (u *Unit) List() (backups []api.Backup, err error) {
+	err = u.Call(api.BackupList, "", &backups)
+	return backups, u.Explain(err)
 }
 
 // Newest returns the ID of a cluster's newest complete backup in the destination of a cell.
@@ -147,8 +152,8 @@ func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cl
 		return "", exit.Errorf(exit.Failed, "%w", err)
 	}
 
-	u := &unit{BackupHost: host, ctx: ctx, session: s, status: status}
-	backups, err := u.list()
+	u := NewUnit(ctx, s, status, host)
+	backups, err := u.List()
 	if err != nil {
 		return "", err
 	}
@@ -164,7 +169,7 @@ func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cl
 		}
 		return b.ID, nil
 	}
-	return "", u.explain(errors.New("cluster " + cluster + " has no complete backup: choose one from `colloid backups ls` with --from"))
+	return "", u.Explain(errors.New("cluster " + cluster + " has no complete backup: choose one from `colloid backups ls` with --from"))
 }
 
 func listCommand(a *client.App) *cobra.Command {
@@ -177,14 +182,14 @@ alone can restore the full ones. SIZE is that of the volumes, and ADDED is what 
 removes duplicates and compresses. An incomplete backup names what it lacks, including a volume whose chain is broken.`,
 		Example: "  colloid backup ls\n  colloid backup ls shop-db-0 -o json",
 		Args:    cobra.MaximumNArgs(1),
-	}, func(u *unit, arguments []string) error {
-		backups, err := u.list()
+	}, func(u *Unit, arguments []string) error {
+		backups, err := u.List()
 		if err != nil {
 			return err
 		}
 
 		for _, name := range arguments {
-			backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return targetIn(b, name) == target{} })
+			backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return TargetIn(b, name) == Target{} })
 		}
 
 		if format == client.FormatJSON {
@@ -194,7 +199,7 @@ removes duplicates and compresses. An incomplete backup names what it lacks, inc
 			defer a.Talk("colloid: found no backup in %s", u.Destination)
 		}
 
-		return printBackups(a, u.status, backups)
+		return printBackups(a, u.Status, backups)
 	})
 
 	format.Register(command, []api.Backup{})
@@ -244,15 +249,15 @@ synced before the command began. Unless the daily full backup is due, it stores 
 interrupted, the backup continues.`,
 		Example: "  colloid backup now",
 		Args:    cobra.NoArgs,
-	}, func(u *unit, _ []string) error {
+	}, func(u *Unit, _ []string) error {
 		var argument string
 		if isFull {
 			argument = api.BackupFull
 		}
 
 		var b api.Backup
-		if err := u.call(api.BackupNow, argument, &b); err != nil {
-			return u.explain(err)
+		if err := u.Call(api.BackupNow, argument, &b); err != nil {
+			return u.Explain(err)
 		}
 
 		size, added := sizesOf(b)
@@ -263,4 +268,65 @@ interrupted, the backup continues.`,
 
 	command.Flags().BoolVar(&isFull, "full", false, "store archives of all volumes, which restic alone can restore")
 	return command
+}
+
+// FindUnit returns the backup unit of a cell, or the best one for "".
+func FindUnit(ctx context.Context, s *client.Session, cell string) (u *Unit, err error) {
+	u = &Unit{ctx: ctx, session: s, isNamed: cell != ""}
+	u.Status, err = awaitUnits(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+
+	u.BackupHost, err = chooseHost(u.Status, cell)
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w", err)
+	}
+	return u, nil
+}
+
+// CheckTrusted returns an error unless data may be restored from the unit.
+func (u *Unit) CheckTrusted() error {
+	isSigned, err := u.session.RequiresSignatures()
+	isChosen := u.isNamed || u.Cell == u.Status.Cell.ID
+	if err == nil && isSigned && !isChosen {
+		return errors.New("any member can claim to have backups, so name a host that has the destination with --cell or --ssh")
+	}
+	return err
+}
+
+// Describe names a backup for the operator.
+func (u *Unit) Describe(b api.Backup) string {
+	origin := "this cluster"
+	if b.Cluster != u.Status.Cell.Cluster {
+		origin = "cluster " + b.Cluster
+	}
+	return fmt.Sprintf("backup %s of %s, from %s, read by %s", b.ID, origin, DescribeTime(b.Time), client.CellName(u.Status, u.Cell))
+}
+
+// DescribeTime formats a time together with its age.
+func DescribeTime(t time.Time) string {
+	return t.Local().Format(time.RFC3339) + " (" + output.Duration(int64(max(0, time.Since(t).Seconds()))) + " ago)"
+}
+
+// Target is the part of a backup that a name selects.
+type Target struct{ project, Volume string }
+
+// TargetIn interprets a name as a project, a volume such as db-0, or a group with one volume. It returns the zero value
+// if the backup has none of them.
+func TargetIn(b api.Backup, name string) Target {
+	if slices.Contains(b.Projects, name) {
+		return Target{project: name}
+	}
+	if _, exists := b.Volume(name); exists {
+		return Target{Volume: name}
+	}
+
+	_, hasFirst := b.Volume(name + "-0")
+	_, hasSecond := b.Volume(name + "-1")
+	if hasFirst && !hasSecond {
+		return Target{Volume: name + "-0"}
+	}
+
+	return Target{}
 }

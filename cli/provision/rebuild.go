@@ -9,15 +9,17 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/cli/restore"
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // rebuild holds the flags of `colloid cluster rebuild`.
@@ -259,7 +261,7 @@ func (c *change) restore(ctx context.Context, backup string) error {
 		return err
 	}
 
-	return c.app.With(func(s *client.Session) error { return backups.RestoreLost(ctx, s, backup, cell) })
+	return c.app.With(func(s *client.Session) error { return restore.Lost(ctx, s, backup, cell) })
 }
 
 // checkRestorable returns nil once a cell offers its backups, and every cell takes work.

@@ -12,17 +12,27 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 )
 
+// A Copier lets `colloid apply` start a project on another's data.
+type Copier interface {
+	// Register adds the flags that ask for a copy, and Parse checks them.
+	Register(command *cobra.Command)
+	Parse() error
+	// Apply takes the place of ApplyFlags.Apply.
+	Apply(ctx context.Context, a *client.App, flags ApplyFlags, all []Desired, orphans []string) error
+}
+
 // ApplyCommand returns `colloid apply`.
-func ApplyCommand(a *client.App, findState StateFinder) *cobra.Command {
+func ApplyCommand(a *client.App, copier Copier) *cobra.Command {
 	var files fileFlags
 	var build bool
-	var builderName, at string
-	flags := applyFlags{copy: copyFlags{findState: findState}}
+	var builderName string
+	var flags ApplyFlags
 
 	command := &cobra.Command{
 		Use:   "apply [-f FILE] [SERVICE...]",
@@ -58,57 +68,52 @@ the data among themselves. Secrets and routes come only from your files. A proje
 		RunE: func(command *cobra.Command, services []string) error {
 			files.compose.Services = services
 			if build {
-				files.build = func(project *compose.Project, all []desired) error {
+				files.build = func(project *compose.Project, all []Desired) error {
 					return buildImages(command.Context(), a, builderName, project, all)
 				}
 			} else if builderName != "" {
 				return exit.Errorf(exit.Usage, "--builder requires --build")
 			}
 
-			if flags.format == client.FormatJSON && !flags.dryRun {
+			if flags.Format == client.FormatJSON && !flags.DryRun {
 				a.WantResult()
 			}
 
-			if err := flags.copy.complete(at); err != nil {
+			if err := copier.Parse(); err != nil {
 				return err
 			}
 
-			files.force = flags.force
+			files.force = flags.Force
 			all, orphans, err := loadFiles(a, files)
 			if err != nil {
 				return err
 			}
 
 			if len(files.files) == 0 {
-				flags.file = "." // the default files are in the working directory
+				flags.File = "." // the default files are in the working directory
 			} else if files.files[0] != "-" {
-				flags.file = files.files[0]
+				flags.File = files.files[0]
 			}
 
-			if flags.copy.from != "" {
-				return flags.applyCopy(command.Context(), a, all, orphans)
-			}
-			return flags.apply(command.Context(), a, all, orphans)
+			return copier.Apply(command.Context(), a, flags, all, orphans)
 		},
 	}
 
 	files.register(command)
 	files.registerPull(command)
 	files.registerSelfContained(command)
-	flags.format.Register(command, client.Result{}, api.Plan{})
-	command.Flags().StringVar(&flags.seen, "seen", "", "write nothing unless the changes are those of the dry run with this `DIGEST`")
-	command.Flags().BoolVar(&flags.dryRun, "dry-run", false, "print the changes without applying them")
-	command.Flags().BoolVar(&flags.force, "force", false, "apply despite a conflict, a changed volume mount or a suspicious VIP")
-	command.Flags().BoolVar(&flags.removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
+	flags.Format.Register(command, client.Result{}, api.Plan{})
+	command.Flags().StringVar(&flags.Seen, "seen", "", "write nothing unless the changes are those of the dry run with this `DIGEST`")
+	command.Flags().BoolVar(&flags.DryRun, "dry-run", false, "print the changes without applying them")
+	command.Flags().BoolVar(&flags.Force, "force", false, "apply despite a conflict, a changed volume mount or a suspicious VIP")
+	command.Flags().BoolVar(&flags.RemoveOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
 		`start no workload on a new volume until "colloid volume import" has provided its data`)
-	command.Flags().BoolVarP(&flags.yes, "yes", "y", false, "do not ask before turning off the failover of a synchronous volume")
-	command.Flags().StringVar(&flags.copy.from, "data-from", "", "start a new project on a copy of the volumes of this `PROJECT`")
-	command.Flags().StringVar(&at, "at", "", "with --data-from, "+AtUsage)
-	command.MarkFlagsMutuallyExclusive("data-from", "await-import")
-	flags.wait.registerForRelease(command)
+	command.Flags().BoolVarP(&flags.Yes, "yes", "y", false, "do not ask before turning off the failover of a synchronous volume")
+	copier.Register(command)
+	flags.Wait.RegisterForRelease(command)
 	command.Flags().BoolVar(&build, "build", false, "build the images of a Compose file on this machine, and push them")
-	registerBuilder(command, &builderName)
+	images.RegisterBuilder(command, &builderName)
 	command.MarkFlagsMutuallyExclusive("self-contained", "build")
 	command.MarkFlagsMutuallyExclusive("seen", "force")
 	command.MarkFlagsMutuallyExclusive("seen", "remove-orphans")
@@ -118,27 +123,27 @@ the data among themselves. Secrets and routes come only from your files. A proje
 	return command
 }
 
-// applyFlags are the flags of `colloid apply` that matter once the files are loaded.
-type applyFlags struct {
-	wait                         waitFlags
-	dryRun, force, removeOrphans bool
-	yes                          bool
-	copy                         copyFlags
-	seen                         string // see checkSeen
-	file                         string // see deployment
-	format                       client.OutputFormat
+// ApplyFlags are the flags of `colloid apply` that matter once the files are loaded.
+type ApplyFlags struct {
+	Wait                         WaitFlags
+	DryRun, Force, RemoveOrphans bool
+	Yes                          bool
+	Seen                         string // see checkSeen
+	File                         string // see deployment
+	Format                       client.OutputFormat
 }
 
-func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orphans []string) error {
-	var steps []step
-	deployed := &deployment{file: f.file}
-	filler := newFiller(a, all, f.wait.timeout)
+// Apply writes the workloads that differ from the cluster, and records their release.
+func (f ApplyFlags) Apply(ctx context.Context, a *client.App, all []Desired, orphans []string) error {
+	var steps []Step
+	deployed := &Deployment{file: f.File}
+	filler := NewFiller(a, all, f.Wait.Timeout)
 	write := func(s *client.Session) (err error) {
-		steps, err = plan(s, all)
+		steps, err = Plan(s, all)
 		if err != nil {
 			return err
 		}
-		if err := f.checkPlan(s, steps, orphans); err != nil {
+		if err := f.CheckPlan(s, steps, orphans); err != nil {
 			return err
 		}
 
@@ -146,18 +151,18 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 			return err
 		}
 
-		warnOfDenials(ctx, a, steps)
-		warnOfRemovedVolumes(a, steps)
-		announcePorts(a, steps)
-		if f.dryRun || !f.removeOrphans {
+		WarnOfDenials(ctx, a, steps)
+		WarnOfRemovedVolumes(a, steps)
+		AnnouncePorts(a, steps)
+		if f.DryRun || !f.RemoveOrphans {
 			warnOfOrphans(a, orphans)
 			orphans = nil
 		}
-		if f.dryRun && f.format == client.FormatJSON {
-			return printPlanJSON(a, steps, f.force)
+		if f.DryRun && f.Format == client.FormatJSON {
+			return PrintPlanJSON(a, steps, f.Force)
 		}
-		if f.dryRun {
-			return printPlan(a, steps, f.force)
+		if f.DryRun {
+			return PrintPlan(a, steps, f.Force)
 		}
 
 		// A workload that gains a volume stays at its old revision until that volume is complete.
@@ -165,12 +170,12 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 			return err
 		}
 
-		if err := deployed.begin(ctx, s, steps, orphans); err != nil {
+		if err := deployed.Begin(ctx, s, steps, orphans); err != nil {
 			return err
 		}
-		return f.writeAll(a, s, steps, orphans)
+		return f.WriteAll(a, s, steps, orphans)
 	}
-	if f.dryRun {
+	if f.DryRun {
 		return a.With(write)
 	}
 
@@ -178,19 +183,19 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		if err := s.Atomically(func() error { return write(s) }); err != nil {
 			return err
 		}
-		if err := deployed.record(s); err != nil {
+		if err := deployed.Record(s); err != nil {
 			return err
 		}
 		if err := filler.FillRemaining(ctx, s); err != nil {
 			return err
 		}
-		return deployed.finish(ctx, s, f.wait)
+		return deployed.Finish(ctx, s, f.Wait)
 	})
 }
 
-// writeAll writes the steps and deletes the orphans. One that hands its volume on goes first, so that the cells know to
+// WriteAll writes the steps and deletes the orphans. One that hands its volume on goes first, so that the cells know to
 // wait for its exit. So does one that hands a route on, because a route has one owner.
-func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orphans []string) error {
+func (f ApplyFlags) WriteAll(a *client.App, s *client.Session, steps []Step, orphans []string) error {
 	renamed, err := findRenamed(s, steps, orphans)
 	if err != nil {
 		return err
@@ -201,25 +206,25 @@ func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orp
 		return err
 	}
 	for _, st := range steps {
-		for _, route := range st.spec.Ingress {
+		for _, route := range st.Spec.Ingress {
 			if owner := owners[route.Name()]; owner != "" && !slices.Contains(renamed, owner) {
 				renamed = append(renamed, owner)
 			}
 		}
 	}
 
-	addsService := slices.ContainsFunc(steps, func(st step) bool { return st.applyResult == created && !st.spec.Job })
+	addsService := slices.ContainsFunc(steps, func(st Step) bool { return st.ApplyResult == Created && !st.Spec.Job })
 	if addsService && len(orphans) > 0 {
 		a.Talk("warning: removed services stop at once, so a renamed one is down until it is ready under its new name")
 	}
 
 	if len(renamed) > 0 {
-		if err := deleteAll(a, s, renamed, deletion{force: f.force, isRename: true}); err != nil {
+		if err := deleteAll(a, s, renamed, deletion{force: f.Force, isRename: true}); err != nil {
 			return err
 		}
 	}
 
-	if err := applySteps(a, s, steps, f.force); err != nil {
+	if err := applySteps(a, s, steps, f.Force); err != nil {
 		return err
 	}
 
@@ -228,19 +233,19 @@ func (f applyFlags) writeAll(a *client.App, s *client.Session, steps []step, orp
 		return nil
 	}
 
-	return deleteAll(a, s, others, deletion{force: f.force})
+	return deleteAll(a, s, others, deletion{force: f.Force})
 }
 
-// checkPlan returns the reason why the steps must not be written, if there is one.
-func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string) error {
+// CheckPlan returns the reason why the steps must not be written, if there is one.
+func (f ApplyFlags) CheckPlan(s *client.Session, steps []Step, orphans []string) error {
 	var removed []string
-	if f.removeOrphans {
+	if f.RemoveOrphans {
 		removed = orphans
 	} else if err := checkRenames(s, steps, orphans); err != nil {
 		return err
 	}
 
-	if err := validate(s, steps, removed); err != nil && !f.force {
+	if err := Validate(s, steps, removed); err != nil && !f.Force {
 		return err
 	}
 
@@ -248,11 +253,11 @@ func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string)
 		return err
 	}
 
-	if err := checkSeen(steps, f.seen); err != nil {
+	if err := CheckSeen(steps, f.Seen); err != nil {
 		return err
 	}
 
-	return checkPorts(s, steps, removed)
+	return CheckPorts(s, steps, removed)
 }
 
 func warnOfOrphans(a *client.App, keys []string) {
@@ -261,25 +266,25 @@ func warnOfOrphans(a *client.App, keys []string) {
 	}
 }
 
-// warnOfDenials reports the workloads that the local host's policy denies. That is not an error, because other hosts
+// WarnOfDenials reports the workloads that the local host's policy denies. That is not an error, because other hosts
 // may have another policy.
-func warnOfDenials(ctx context.Context, a *client.App, steps []step) {
+func WarnOfDenials(ctx context.Context, a *client.App, steps []Step) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 
 	for _, st := range steps {
-		request := operator.Request{Operation: operator.OperationCheck, Spec: st.encoded, Launch: st.launch}
-		_ = askRunnerd(ctx, a, request, nil, func(r operator.Reply) { // apply also works without a local runnerd
+		request := operator.Request{Operation: operator.OperationCheck, Spec: st.Encoded, Launch: st.Launch}
+		_ = images.AskRunnerd(ctx, a, request, nil, func(r operator.Reply) { // apply also works without a local runnerd
 			if r.Denial != "" {
-				a.Talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", client.NameOf(st.key), r.Denial)
+				a.Talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", client.NameOf(st.Key), r.Denial)
 			}
 		})
 	}
 }
 
 // applySteps writes and reports the steps in order. It stops at the first error.
-func applySteps(a *client.App, s *client.Session, steps []step, force bool) error {
-	if err := storeEnvironments(s, steps); err != nil {
+func applySteps(a *client.App, s *client.Session, steps []Step, force bool) error {
+	if err := StoreEnvironments(s, steps); err != nil {
 		return err
 	}
 
@@ -289,7 +294,7 @@ func applySteps(a *client.App, s *client.Session, steps []step, force bool) erro
 		if err != nil {
 			return err
 		}
-		reportWorkload(a, st.key, result)
+		reportWorkload(a, st.Key, result)
 		if result == conflicted {
 			code = exit.Conflict
 		}
@@ -309,12 +314,12 @@ func reportWorkload(a *client.App, key string, result applyResult) {
 }
 
 // writeStep applies one step and returns its outcome.
-func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResult, error) {
-	if st.applyResult == unchanged {
-		return unchanged, nil
+func writeStep(a *client.App, s *client.Session, st Step, force bool) (applyResult, error) {
+	if st.ApplyResult == Unchanged {
+		return Unchanged, nil
 	}
 
-	if st.applyResult == conflicted && !force {
+	if st.ApplyResult == conflicted && !force {
 		adviseConflict(a, st.held)
 		return conflicted, nil
 	}
@@ -327,13 +332,13 @@ func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResu
 		}
 	}
 
-	done := st.applyResult
+	done := st.ApplyResult
 	if done == conflicted {
-		done = updated
+		done = Updated
 	}
 
 	var changed *client.ChangedError
-	err := s.Write(client.Change{Basis: st.held, Value: st.encoded, IsOriginal: !st.isEdit, Force: force})
+	err := s.Write(client.Change{Basis: st.held, Value: st.Encoded, IsOriginal: !st.IsEdit, Force: force})
 	switch {
 	case err == nil:
 		return done, nil
@@ -341,29 +346,30 @@ func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResu
 		return lostRace(a, st, changed.Now), nil
 	}
 
-	return "", s.Explain(st.key, err)
+	return "", s.Explain(st.Key, err)
 }
 
 // lostRace handles a key that changed between the read and the write. An identical value is not a conflict.
-func lostRace(a *client.App, st step, now *client.Stored) applyResult {
-	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.encoded) {
-		return unchanged
+func lostRace(a *client.App, st Step, now *client.Stored) applyResult {
+	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.Encoded) {
+		return Unchanged
 	}
 	if client.InConflict(now) {
 		adviseConflict(a, now)
 		return conflicted
 	}
 
-	a.Talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", client.NameOf(st.key))
+	a.Talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", client.NameOf(st.Key))
 	return conflicted
 }
 
-func printPlan(a *client.App, steps []step, force bool) error {
+// PrintPlan prints the result of a dry run.
+func PrintPlan(a *client.App, steps []Step, force bool) error {
 	code := exit.OK
 	for _, st := range steps {
-		a.Data("%s %s (dry run)", client.NameOf(st.key), st.applyResult)
-		printChanges(a, st)
-		if st.applyResult == conflicted && !force {
+		a.Data("%s %s (dry run)", client.NameOf(st.Key), st.ApplyResult)
+		PrintChanges(a, st)
+		if st.ApplyResult == conflicted && !force {
 			adviseConflict(a, st.held)
 			code = exit.Conflict
 		}
@@ -376,8 +382,9 @@ func printPlan(a *client.App, steps []step, force bool) error {
 	return nil
 }
 
-func printChanges(a *client.App, st step) {
-	for _, change := range st.changes {
+// PrintChanges prints the differences of one workload.
+func PrintChanges(a *client.App, st Step) {
+	for _, change := range st.Changes {
 		a.Data("  %s", output.Printable(change))
 	}
 }
@@ -399,13 +406,13 @@ func DiffCommand(a *client.App) *cobra.Command {
 			}
 
 			return a.With(func(s *client.Session) error {
-				steps, err := plan(s, all)
+				steps, err := Plan(s, all)
 				if err != nil {
 					return err
 				}
 				warnOfOrphans(a, orphans)
 				if format == client.FormatJSON {
-					return printPlanJSON(a, steps, false)
+					return PrintPlanJSON(a, steps, false)
 				}
 				return printDifferences(a, steps)
 			})
@@ -418,20 +425,20 @@ func DiffCommand(a *client.App) *cobra.Command {
 	return command
 }
 
-func printDifferences(a *client.App, steps []step) error {
+func printDifferences(a *client.App, steps []Step) error {
 	code := exit.OK
 	for _, st := range steps {
-		switch st.applyResult {
-		case unchanged:
+		switch st.ApplyResult {
+		case Unchanged:
 			continue
 		case conflicted:
 			adviseConflict(a, st.held)
 			code = exit.Conflict
 		}
 
-		a.Data("%s %s", client.NameOf(st.key), map[applyResult]string{
-			created: "is new", updated: "differs", conflicted: "is in conflict"}[st.applyResult])
-		printChanges(a, st)
+		a.Data("%s %s", client.NameOf(st.Key), map[applyResult]string{
+			Created: "is new", Updated: "differs", conflicted: "is in conflict"}[st.ApplyResult])
+		PrintChanges(a, st)
 	}
 
 	if code != exit.OK {

@@ -8,26 +8,26 @@ import (
 	"colloid.net/ipc/clusternet"
 )
 
-// announcePorts names the ports that new and changed workloads open to everyone who can reach the hosts.
-func announcePorts(a *client.App, steps []step) {
+// AnnouncePorts names the ports that new and changed workloads open to everyone who can reach the hosts.
+func AnnouncePorts(a *client.App, steps []Step) {
 	for _, st := range steps {
-		if st.applyResult == unchanged {
+		if st.ApplyResult == Unchanged {
 			continue
 		}
 
 		var open []string
-		for _, port := range st.spec.Ports {
+		for _, port := range st.Spec.Ports {
 			isPublic := port.Host != 0 && (!port.Address.IsValid() || clusternet.IsPublic(port.Address))
-			if database := st.spec.ExposedDatabase(port); database != "" {
+			if database := st.Spec.ExposedDatabase(port); database != "" {
 				a.Talk("warning: %s opens the port of %s on public addresses; remove it or write 127.0.0.1:%s, or 0.0.0.0:%[3]s to keep it open",
-					client.NameOf(st.key), database, port)
-			} else if isPublic && st.spec.Runtime != workload.RuntimeProcess {
+					client.NameOf(st.Key), database, port)
+			} else if isPublic && st.Spec.Runtime != workload.RuntimeProcess {
 				open = append(open, port.String())
 			}
 		}
 
 		if len(open) > 0 {
-			a.Talk("%s opens %s on public addresses", client.NameOf(st.key), strings.Join(open, ", "))
+			a.Talk("%s opens %s on public addresses", client.NameOf(st.Key), strings.Join(open, ", "))
 		}
 	}
 }

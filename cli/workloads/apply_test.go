@@ -19,9 +19,9 @@ func TestBinaryIsHashedOnce(t *testing.T) {
 
 	a, want := &client.App{Local: true}, sha256.Sum256([]byte("first"))
 	for range 2 {
-		d := desired{key: "spread.web", spec: &workload.Spec{Runtime: workload.RuntimeProcess, Image: program}}
-		if err := fillDigest(a, &d, true); err != nil || d.spec.ImageDigest != want {
-			t.Fatalf("%v, digest %x", err, d.spec.ImageDigest)
+		d := Desired{Key: "spread.web", Spec: &workload.Spec{Runtime: workload.RuntimeProcess, Image: program}}
+		if err := fillDigest(a, &d, true); err != nil || d.Spec.ImageDigest != want {
+			t.Fatalf("%v, digest %x", err, d.Spec.ImageDigest)
 		}
 		if err := os.WriteFile(program, []byte("second"), 0o755); err != nil {
 			t.Fatal(err)

@@ -19,8 +19,8 @@ import (
 
 var commitID = regexp.MustCompile(`^([0-9a-f]{40}|[0-9a-f]{64})$`)
 
-// gitCommit returns the commit that a directory has checked out, or "". It ends in -dirty if tracked files differ.
-func gitCommit(directory string) string {
+// GitCommit returns the commit that a directory has checked out, or "". It ends in -dirty if tracked files differ.
+func GitCommit(directory string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 

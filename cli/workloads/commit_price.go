@@ -37,7 +37,7 @@ func (p commitPrice) String() string {
 func (g volumeGroup) price(status *api.Status) (best commitPrice, isKnown bool) {
 	factor := 0
 	for _, d := range g.members {
-		factor = max(factor, int(d.spec.ReplicationFactor))
+		factor = max(factor, int(d.Spec.ReplicationFactor))
 	}
 
 	cells := replicaCells(status)

@@ -28,7 +28,7 @@ func TestReadingTheCommitRunsNothingOfTheProject(t *testing.T) {
 
 	for _, want := range []string{`^[0-9a-f]{7}$`, `^[0-9a-f]{7}-dirty$`} {
 		for _, directory := range []string{".", "bare"} {
-			if got := gitCommit(directory); !regexp.MustCompile(want).MatchString(got) {
+			if got := GitCommit(directory); !regexp.MustCompile(want).MatchString(got) {
 				t.Errorf("the commit of %s is %q, want %s", directory, got, want)
 			}
 		}

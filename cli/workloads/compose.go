@@ -94,14 +94,14 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 
 	project, err := compose.Open(options)
 	if err != nil {
-		return nil, rejected(err.Error())
+		return nil, Rejected(err.Error())
 	}
 
 	return project, nil
 }
 
-// rejected returns the failure for invalid input that was found before any write.
-func rejected(problems ...string) error {
+// Rejected returns the failure for invalid input that was found before any write.
+func Rejected(problems ...string) error {
 	return &exit.Error{Code: exit.Usage, Lines: append(problems, "nothing was written")}
 }
 
@@ -117,10 +117,10 @@ func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[s
 	}
 
 	if err != nil {
-		return nil, "", rejected(err.Error())
+		return nil, "", Rejected(err.Error())
 	}
 	if problems := unusedVariables(variables, p.Used, f.files); len(problems) > 0 {
-		return nil, "", rejected(problems...)
+		return nil, "", Rejected(problems...)
 	}
 
 	return blocks, text, nil
@@ -147,7 +147,7 @@ func projectBlocks(a *client.App, f fileFlags, p *compose.Project) ([]workload.B
 	var specs map[string]*workload.Spec
 	var found projectVolumes
 	err := a.With(func(s *client.Session) (err error) {
-		specs, err = storedSpecs(s)
+		specs, err = StoredSpecs(s)
 		if err != nil {
 			return err
 		}
@@ -185,7 +185,7 @@ func checkNewGroups(blocks []workload.Block, specs map[string]*workload.Spec, gr
 	for _, block := range blocks {
 		isNew := len(block.Spec.Volumes) > 0 && !slices.Contains(known, block.Spec.Group)
 		if isNew && len(unread) > 0 {
-			return rejected(fmt.Sprintf("%s would start on a new volume, but its data may be in an unused group of the project: %s; "+
+			return Rejected(fmt.Sprintf("%s would start on a new volume, but its data may be in an unused group of the project: %s; "+
 				"to continue with that data, add `x-colloid: {group: %s}` to the service; if the volume is new, use `apply --force`",
 				client.NameOf(block.Key()), strings.Join(unread, ", "), unread[0]))
 		}
@@ -195,7 +195,7 @@ func checkNewGroups(blocks []workload.Block, specs map[string]*workload.Spec, gr
 }
 
 // prepareProject returns a project's workloads, and the keys of those whose service was removed from it.
-func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desired, orphans []string, err error) {
+func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []Desired, orphans []string, err error) {
 	blocks, specs, err := projectBlocks(a, f, p)
 	printNotes(a, p, err)
 	if err != nil {
@@ -209,22 +209,22 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 
 	for _, block := range blocks {
 		if old := specs[block.Key()]; old != nil && old.Project != p.Name {
-			return nil, nil, rejected(client.NameOf(block.Key()) + " exists outside this project; delete it, or use another --project-name")
+			return nil, nil, Rejected(client.NameOf(block.Key()) + " exists outside this project; delete it, or use another --project-name")
 		}
 
 		d, err := f.prepareBlock(a, block)
 		if err != nil {
-			return nil, nil, rejected(err.Error())
+			return nil, nil, Rejected(err.Error())
 		}
 
-		if old := storedKey(specs, block.Name); old != "" && specs[d.key] == nil && specs[old].Project == p.Name {
-			d.replaces = old
+		if old := storedKey(specs, block.Name); old != "" && specs[d.Key] == nil && specs[old].Project == p.Name {
+			d.Replaces = old
 			d.basis = old
-		} else if specs[d.key] == nil && d.needsDigest() {
+		} else if specs[d.Key] == nil && d.needsDigest() {
 			d.basis = d.serviceWithSameImage(specs, p.Name)
 		}
 
-		d.fromCompose = true
+		d.FromCompose = true
 		d.pull = p.AlwaysPulls(block.Name)
 		all = append(all, d)
 	}
@@ -234,7 +234,7 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 
 // serviceWithSameImage returns the key of a stored service from which a new or renamed one takes its image, or "". As on a
 // Docker host, a name then means one image throughout the project.
-func (d *desired) serviceWithSameImage(specs map[string]*workload.Spec, project string) string {
+func (d *Desired) serviceWithSameImage(specs map[string]*workload.Spec, project string) string {
 	for _, key := range keysOfProject(specs, project) {
 		// A deploy key is confined by the names of workloads, and only a spec that keeps files lists the image's VOLUMEs.
 		isOwn := strings.HasPrefix(client.NameOf(key), project+"-")
@@ -246,9 +246,9 @@ func (d *desired) serviceWithSameImage(specs map[string]*workload.Spec, project 
 	return ""
 }
 
-// storedSpecs returns all workloads by key, without the settings that workload.Split moves. Of conflicting values it
+// StoredSpecs returns all workloads by key, without the settings that workload.Split moves. Of conflicting values it
 // returns any one.
-func storedSpecs(s *client.Session) (map[string]*workload.Spec, error) {
+func StoredSpecs(s *client.Session) (map[string]*workload.Spec, error) {
 	specs := map[string]*workload.Spec{}
 	all, err := s.Workloads()
 	for _, held := range all {

@@ -62,7 +62,7 @@ Volumes are kept. With --volumes, those of a project are deleted with all their 
 					return err
 				}
 				for _, d := range all {
-					keys = append(keys, d.key)
+					keys = append(keys, d.Key)
 				}
 			}
 
@@ -134,7 +134,7 @@ func awaitRemoval(ctx context.Context, s *client.Session, names []string) {
 		if err != nil {
 			return false, err
 		}
-		return !slices.ContainsFunc(names, func(name string) bool { return findVolume(status, name) != nil }), nil
+		return !slices.ContainsFunc(names, func(name string) bool { return FindVolume(status, name) != nil }), nil
 	})
 }
 
@@ -145,17 +145,17 @@ func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
 		return nil, err
 	}
 
-	h, err := readHistory(s, status, project)
+	h, err := ReadHistory(s, status, project)
 	if err != nil {
 		return nil, err
 	}
 
 	// A volume that an earlier release had under another name may belong to anyone by now.
 	isOwn := func(name string) bool {
-		isNamed := slices.Contains(h.volumesOf(h.stored), name) || strings.HasPrefix(name, project+"-")
-		return isNamed && !isUsedOutside(status, findVolume(status, name), project)
+		isNamed := slices.Contains(h.VolumesOf(h.Stored), name) || strings.HasPrefix(name, project+"-")
+		return isNamed && !IsUsedOutside(status, FindVolume(status, name), project)
 	}
-	return slices.DeleteFunc(h.allVolumes(), func(name string) bool { return !isOwn(name) }), nil
+	return slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) }), nil
 }
 
 // ownEntry returns the operator's entry in the roster. It is zero if the cluster requires no signatures.
@@ -221,7 +221,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, options deletio
 		entries, err := readForDeletion(s, name, options.mustExist)
 		if err == nil {
 			if project := heldProject(entries); project != "" && !options.force && !options.removesVolumes {
-				return errBeingRestored(project)
+				return BeingRestoredError(project)
 			}
 
 			held = append(held, entries)
@@ -284,7 +284,7 @@ func readForDeletion(s *client.Session, name string, mustExist bool) (*client.St
 
 // heldProject returns the project of a workload that a restore holds, or "". The job of `colloid run` ends in any case.
 func heldProject(stored *client.Stored) string {
-	if spec := heldSpec(stored); spec != nil && spec.Client == "" {
+	if spec := HeldSpec(stored); spec != nil && spec.Client == "" {
 		return spec.ProjectName(stored.Key)
 	}
 	return ""

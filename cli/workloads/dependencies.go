@@ -8,10 +8,10 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// findStep returns the step of the workload with a name, or nil.
-func findStep(steps []step, name string) *step {
+// FindStep returns the step of the workload with a name, or nil.
+func FindStep(steps []Step, name string) *Step {
 	for i := range steps {
-		if client.NameOf(steps[i].key) == name {
+		if client.NameOf(steps[i].Key) == name {
 			return &steps[i]
 		}
 	}
@@ -20,19 +20,19 @@ func findStep(steps []step, name string) *step {
 }
 
 // dependenciesFirst moves each step behind those of its dependencies, and otherwise keeps the order.
-func dependenciesFirst(steps []step) []step {
-	ordered := make([]step, 0, len(steps))
-	seen := map[*step]bool{}
+func dependenciesFirst(steps []Step) []Step {
+	ordered := make([]Step, 0, len(steps))
+	seen := map[*Step]bool{}
 
-	var visit func(st *step)
-	visit = func(st *step) {
+	var visit func(st *Step)
+	visit = func(st *Step) {
 		if st == nil || seen[st] {
 			return
 		}
 
 		seen[st] = true
-		for _, d := range st.spec.DependsOn {
-			visit(findStep(steps, d.Name))
+		for _, d := range st.Spec.DependsOn {
+			visit(FindStep(steps, d.Name))
 		}
 		ordered = append(ordered, *st)
 	}
@@ -46,20 +46,20 @@ func dependenciesFirst(steps []step) []step {
 
 // awaitDependencies makes each changed workload wait for the dependencies that change with it. Gossip may deliver the
 // writes in any order, and a cell must not take the previous migration for the new one.
-func awaitDependencies(steps []step) {
+func awaitDependencies(steps []Step) {
 	for i := range steps {
-		if steps[i].applyResult == unchanged {
+		if steps[i].ApplyResult == Unchanged {
 			continue
 		}
 
-		steps[i].setOutdatedWrites(func(name string) uint64 {
-			other := findStep(steps, name)
+		steps[i].SetOutdatedWrites(func(name string) uint64 {
+			other := FindStep(steps, name)
 			switch {
 			case other == nil:
 				return 0
-			case other.applyResult == created && steps[i].applyResult == updated:
+			case other.ApplyResult == Created && steps[i].ApplyResult == Updated:
 				return workload.NoEarlierWrite
-			case !slices.Contains([]applyResult{updated, retried, starting, restarting}, other.applyResult):
+			case !slices.Contains([]applyResult{Updated, retried, starting, restarting}, other.ApplyResult):
 				return 0
 			}
 
@@ -70,7 +70,7 @@ func awaitDependencies(steps []step) {
 }
 
 // keepOutdatedWrites carries over the effect of awaitDependencies, so that applying the same file changes nothing.
-func (d *desired) keepOutdatedWrites(held *client.Stored) {
+func (d *Desired) keepOutdatedWrites(held *client.Stored) {
 	outdated := map[string]uint64{}
 	for _, v := range client.LiveValues(held) {
 		if old, err := workload.Decode(v.Value); err == nil {
@@ -80,13 +80,13 @@ func (d *desired) keepOutdatedWrites(held *client.Stored) {
 		}
 	}
 
-	d.setOutdatedWrites(func(name string) uint64 { return outdated[name] })
+	d.SetOutdatedWrites(func(name string) uint64 { return outdated[name] })
 }
 
-// setOutdatedWrites sets workload.Dependency.Outdated for each dependency. A spec without room for that stays as it is,
+// SetOutdatedWrites sets workload.Dependency.Outdated for each dependency. A spec without room for that stays as it is,
 // and relies on the order of the writes.
-func (d *desired) setOutdatedWrites(of func(name string) uint64) {
-	spec := *d.spec
+func (d *Desired) SetOutdatedWrites(of func(name string) uint64) {
+	spec := *d.Spec
 	spec.DependsOn = slices.Clone(spec.DependsOn)
 	for i := range spec.DependsOn {
 		spec.DependsOn[i].Outdated = of(spec.DependsOn[i].Name)
@@ -95,7 +95,7 @@ func (d *desired) setOutdatedWrites(of func(name string) uint64) {
 	const laterEdits = 16 // bytes that restart and stop may add
 	encoded, err := workload.Encode(&spec)
 	if err == nil && len(encoded)+laterEdits <= workload.RegisterSizeMax {
-		d.spec = &spec
-		d.encoded = encoded
+		d.Spec = &spec
+		d.Encoded = encoded
 	}
 }

@@ -8,7 +8,7 @@ import (
 )
 
 func TestUpdateAwaitsEveryDependencyThatIsWrittenWithIt(t *testing.T) {
-	for result, isAwaited := range map[applyResult]bool{created: true, updated: true, retried: true, unchanged: false} {
+	for result, isAwaited := range map[applyResult]bool{Created: true, Updated: true, retried: true, Unchanged: false} {
 		blocks, err := workload.Parse("test", []byte("spread api { process /a }\nspread web { process /a; depends_on api }"))
 		if err != nil {
 			t.Fatal(err)
@@ -16,13 +16,13 @@ func TestUpdateAwaitsEveryDependencyThatIsWrittenWithIt(t *testing.T) {
 
 		held := new(client.Stored)
 		held.Digest = "00000000000000aa"
-		steps := []step{
-			{desired: desired{key: "spread.api", spec: blocks[0].Spec}, applyResult: result, held: held},
-			{desired: desired{key: "spread.web", spec: blocks[1].Spec}, applyResult: updated},
+		steps := []Step{
+			{Desired: Desired{Key: "spread.api", Spec: blocks[0].Spec}, ApplyResult: result, held: held},
+			{Desired: Desired{Key: "spread.web", Spec: blocks[1].Spec}, ApplyResult: Updated},
 		}
 		awaitDependencies(steps)
 
-		if d := steps[1].spec.DependsOn[0]; (d.Outdated != 0) != isAwaited {
+		if d := steps[1].Spec.DependsOn[0]; (d.Outdated != 0) != isAwaited {
 			t.Errorf("%s: got %+v", result, d)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
+	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/workload"
@@ -38,7 +39,7 @@ type fileFlags struct {
 	// selfContained keeps the configuration from reading this machine's files and variables.
 	selfContained bool
 	// build, if not nil, builds and pins the images of a Compose project once it is known to be valid.
-	build func(*compose.Project, []desired) error
+	build func(*compose.Project, []Desired) error
 }
 
 func (f *fileFlags) register(command *cobra.Command) {
@@ -83,7 +84,7 @@ func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
 
 	f.files, err = compose.DefaultFiles(f.compose.EnvFiles, f.sourcesOf(a, ""))
 	if err != nil {
-		return rejected(err.Error())
+		return Rejected(err.Error())
 	}
 
 	f.compose.Discovered = os.Getenv("COMPOSE_FILE") == ""
@@ -110,19 +111,19 @@ func registerVariables(command *cobra.Command, variables *[]string) {
 	command.Flags().StringArrayVar(variables, "set", nil, "NAME=VALUE for ${NAME} in the file; may be repeated")
 }
 
-// desired is a workload as defined in a file.
-type desired struct {
-	key     string
-	spec    *workload.Spec
-	encoded []byte
-	place   string // file:line
+// Desired is a workload as defined in a file.
+type Desired struct {
+	Key     string
+	Spec    *workload.Spec
+	Encoded []byte
+	Place   string // file:line
 	note    string // printed once all files are valid
-	// environment holds plaintext secrets and files until the daemon seals them.
-	environment  []byte
-	launch       []byte            // settings that workload.Split moved from spec into environment
-	base         [32]byte          // the file's env_digest
-	isRestored   bool              // it returns together with its data
-	isEdit       bool              // the spec is derived from the stored one
+	// Environment holds plaintext secrets and files until the daemon seals them.
+	Environment  []byte
+	Launch       []byte            // settings that workload.Split moved from spec into environment
+	Base         [32]byte          // the file's env_digest
+	IsRestored   bool              // it returns together with its data
+	IsEdit       bool              // the spec is derived from the stored one
 	basis        string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
 	pull         bool              // resolve the image's tag even if it is already pinned
 	sources      map[string]string // by volume, the local directory that fills it
@@ -130,19 +131,19 @@ type desired struct {
 	awaitImport  bool              // see fileFlags
 	isPinnedAnew bool              // this command has resolved the image
 	isPushed     bool              // this command has chosen an image that no registry has
-	isInspected  bool              // the image's configuration has been read
-	fromCompose  bool              // it is a service of a Compose file
+	IsInspected  bool              // the image's configuration has been read
+	FromCompose  bool              // it is a service of a Compose file
 	mounts       []string          // see mountPaths
-	replaces     string            // the key of the same Compose service, if it had another kind
+	Replaces     string            // the key of the same Compose service, if it had another kind
 }
 
-func (d *desired) addNote(format string, arguments ...any) {
+func (d *Desired) addNote(format string, arguments ...any) {
 	d.note = strings.TrimPrefix(d.note+"\n"+fmt.Sprintf(format, arguments...), "\n")
 }
 
 // complete adds to the workloads what their files leave open: image digests, and the backing and kind of
 // volumes. Earlier choices, which the cluster's workloads record, are kept.
-func complete(a *client.App, all []desired, pull bool) error {
+func complete(a *client.App, all []Desired, pull bool) error {
 	for i := range all {
 		all[i].pull = all[i].pull || pull
 	}
@@ -153,7 +154,7 @@ func complete(a *client.App, all []desired, pull bool) error {
 			return err
 		}
 
-		tags := newTagResolver(s)
+		tags := images.NewTagResolver(s)
 		if err := inspectPinnedImages(tags, stored, all); err != nil {
 			return err
 		}
@@ -164,12 +165,12 @@ func complete(a *client.App, all []desired, pull bool) error {
 	})
 }
 
-func hasVolumes(all []desired) bool {
-	return slices.ContainsFunc(all, func(d desired) bool { return len(d.spec.Volumes) > 0 })
+func hasVolumes(all []Desired) bool {
+	return slices.ContainsFunc(all, func(d Desired) bool { return len(d.Spec.Volumes) > 0 })
 }
 
 // readRelated returns, by key, the stored specs that can affect complete, and which of them lack a valid signature.
-func readRelated(s *client.Session, all []desired) (stored map[string]*workload.Spec, unsigned map[string]bool, err error) {
+func readRelated(s *client.Session, all []Desired) (stored map[string]*workload.Spec, unsigned map[string]bool, err error) {
 	keys, err := client.Agree(s, "the users of the volumes", func(host *client.Session) ([]string, error) {
 		if !hasVolumes(all) {
 			return relatedKeys(nil, all), nil
@@ -202,7 +203,7 @@ func readRelated(s *client.Session, all []desired) (stored map[string]*workload.
 }
 
 // chooseVolumes decides on the backing, the awaited data and the kind of each volume.
-func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []desired) (err error) {
+func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []Desired) (err error) {
 	var status client.Agreed
 	readStatus := func() (_ *api.Status, err error) {
 		status, err = client.AgreeOnStatus(s, "the volumes", func(status client.Agreed) any { return previewVolumes(status, stored, all) })
@@ -226,13 +227,13 @@ func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []de
 }
 
 // previewVolumes returns everything that chooseVolumes concludes from a status. It changes none of its arguments.
-func previewVolumes(candidate client.Agreed, stored map[string]*workload.Spec, originals []desired) (conclusions []any) {
+func previewVolumes(candidate client.Agreed, stored map[string]*workload.Spec, originals []Desired) (conclusions []any) {
 	status := candidate.Status()
 	all := slices.Clone(originals)
 	for i := range all {
-		spec := *all[i].spec
+		spec := *all[i].Spec
 		spec.Volumes = slices.Clone(spec.Volumes)
-		all[i].spec = &spec
+		all[i].Spec = &spec
 	}
 
 	conclusions = append(conclusions, chooseBackings(candidate, stored, all) == nil)
@@ -245,7 +246,7 @@ func previewVolumes(candidate client.Agreed, stored map[string]*workload.Spec, o
 
 		conclusions = append(conclusions, kind)
 		for _, d := range g.members {
-			conclusions = append(conclusions, d.spec.Volumes, d.hasGroupIn(status))
+			conclusions = append(conclusions, d.Spec.Volumes, d.hasGroupIn(status))
 		}
 	}
 
@@ -253,18 +254,18 @@ func previewVolumes(candidate client.Agreed, stored map[string]*workload.Spec, o
 }
 
 // relatedKeys returns the keys whose stored specs can affect complete. status is nil if no workload has volumes.
-func relatedKeys(status *api.Status, all []desired) (keys []string) {
+func relatedKeys(status *api.Status, all []Desired) (keys []string) {
 	for _, d := range all {
-		if d.needsDigest() || d.spec.KeepsFiles() {
-			keys = append(keys, cmp.Or(d.basis, d.key))
+		if d.needsDigest() || d.Spec.KeepsFiles() {
+			keys = append(keys, cmp.Or(d.basis, d.Key))
 		}
-		if len(d.spec.Volumes) == 0 {
+		if len(d.Spec.Volumes) == 0 {
 			continue
 		}
 
-		keys = append(keys, d.key)
+		keys = append(keys, d.Key)
 		for _, v := range status.Volumes {
-			if v.Name == d.spec.VolumeGroup(d.key, 0) {
+			if v.Name == d.Spec.VolumeGroup(d.Key, 0) {
 				keys = append(keys, v.Workloads...)
 			}
 		}
@@ -276,7 +277,7 @@ func relatedKeys(status *api.Status, all []desired) (keys []string) {
 
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
 // orphans lists the workloads of a Compose project that its files no longer define.
-func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string, err error) {
+func loadFiles(a *client.App, flags fileFlags) (all []Desired, orphans []string, err error) {
 	if err := flags.useDefaultFiles(a); err != nil {
 		return nil, nil, err
 	}
@@ -291,7 +292,7 @@ func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string,
 		err = exit.Errorf(exit.Usage, "unexpected argument %.80q: only services of a Compose file can be named, and a file is given with -f",
 			flags.compose.Services[0])
 	} else if err == nil {
-		all, err = loadKeys(a, flags, func(block workload.Block) (desired, error) { return flags.prepareBlock(a, block) })
+		all, err = loadKeys(a, flags, func(block workload.Block) (Desired, error) { return flags.prepareBlock(a, block) })
 	}
 
 	for i := range all {
@@ -318,15 +319,15 @@ func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string,
 }
 
 // named prepares a block for commands that need only its key.
-func named(block workload.Block) (desired, error) {
-	return desired{key: block.Key(), place: placeOf(block)}, nil
+func named(block workload.Block) (Desired, error) {
+	return Desired{Key: block.Key(), Place: placeOf(block)}, nil
 }
 
 func placeOf(block workload.Block) string {
 	return strings.TrimSuffix(fmt.Sprintf("%s:%d", block.File, block.Line), ":0") // generated blocks have no line
 }
 
-func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
+func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desired, error)) ([]Desired, error) {
 	if len(flags.files) == 0 {
 		return nil, exit.Errorf(exit.Usage, "this directory has no compose.yaml: specify a configuration file with -f FILE, or -f - for standard input")
 	}
@@ -336,7 +337,7 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desi
 		return nil, err
 	}
 
-	var all []desired
+	var all []Desired
 	var problems []string
 	places, used := map[string]string{}, map[string]bool{}
 	options := workload.ParseOptions{Variables: variables, Used: func(name string) { used[name] = true }}
@@ -355,15 +356,15 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desi
 
 		for _, block := range blocks {
 			d, err := prepare(block)
-			if err == nil && places[d.key] != "" {
-				err = fmt.Errorf("%s: %s is already defined at %s", d.place, client.NameOf(d.key), places[d.key])
+			if err == nil && places[d.Key] != "" {
+				err = fmt.Errorf("%s: %s is already defined at %s", d.Place, client.NameOf(d.Key), places[d.Key])
 			}
 			if err != nil {
 				problems = append(problems, err.Error())
 				continue
 			}
 
-			places[d.key] = d.place
+			places[d.Key] = d.Place
 			all = append(all, d)
 		}
 	}
@@ -372,7 +373,7 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desi
 		problems = unusedVariables(variables, used, flags.files)
 	}
 	if len(problems) > 0 {
-		return nil, rejected(problems...)
+		return nil, Rejected(problems...)
 	}
 
 	return all, nil
@@ -389,15 +390,15 @@ func unusedVariables(variables map[string]string, used map[string]bool, files []
 	return problems
 }
 
-func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, error) {
-	d := desired{key: block.Key(), spec: block.Spec, place: placeOf(block)}
-	if err := d.spec.CheckSupported(); err != nil {
-		return d, fmt.Errorf("%s: %s: %w", d.place, client.NameOf(d.key), err)
+func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (Desired, error) {
+	d := Desired{Key: block.Key(), Spec: block.Spec, Place: placeOf(block)}
+	if err := d.Spec.CheckSupported(); err != nil {
+		return d, fmt.Errorf("%s: %s: %w", d.Place, client.NameOf(d.Key), err)
 	}
 
 	if f.selfContained {
 		if err := checkSelfContained(block); err != nil {
-			return d, fmt.Errorf("%s: %s: %w", d.place, client.NameOf(d.key), err)
+			return d, fmt.Errorf("%s: %s: %w", d.Place, client.NameOf(d.Key), err)
 		}
 	}
 
@@ -406,26 +407,26 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, e
 	for _, fill := range block.Fills {
 		d.sources[fill.Volume] = besideFile(block.File, fill.Directory)
 		if err := files.Admit(d.sources[fill.Volume]); err != nil {
-			return d, fmt.Errorf("%s: volume %s: %w", d.place, fill.Volume, err)
+			return d, fmt.Errorf("%s: volume %s: %w", d.Place, fill.Volume, err)
 		}
 	}
 
 	if err := fillDigest(a, &d, !a.IsRemote() && !f.selfContained); err != nil {
-		return d, fmt.Errorf("%s: %w", d.place, err)
+		return d, fmt.Errorf("%s: %w", d.Place, err)
 	}
 	if err := fetchSources(a, files, &d, block); err != nil {
 		return d, err
 	}
-	if err := workload.CheckKey(d.key, d.spec); err != nil {
-		return d, fmt.Errorf("%s: %w", d.place, err)
+	if err := workload.CheckKey(d.Key, d.Spec); err != nil {
+		return d, fmt.Errorf("%s: %w", d.Place, err)
 	}
 
-	encoded, err := workload.Encode(d.spec)
+	encoded, err := workload.Encode(d.Spec)
 	if err != nil {
-		return d, fmt.Errorf("%s: %s: %w", d.place, client.NameOf(d.key), err)
+		return d, fmt.Errorf("%s: %s: %w", d.Place, client.NameOf(d.Key), err)
 	}
 
-	d.encoded = encoded
+	d.Encoded = encoded
 	return d, nil
 }
 
@@ -447,17 +448,17 @@ func checkSelfContained(block workload.Block) error {
 // fillDigest pins a process or file:// module that has no digest to the local file, so that every cell runs the same
 // code or reports a mismatch. A process whose binary does not exist locally stays unpinned. useLocal is false if
 // this machine's files are off limits, or are unrelated to those of the cells.
-func fillDigest(a *client.App, d *desired, useLocal bool) error {
-	path, isModule := strings.CutPrefix(d.spec.Image, "file://")
-	runsLocalFile := d.spec.Runtime == workload.RuntimeProcess || isModule
-	pinned := d.spec.ImageDigest != [32]byte{}
+func fillDigest(a *client.App, d *Desired, useLocal bool) error {
+	path, isModule := strings.CutPrefix(d.Spec.Image, "file://")
+	runsLocalFile := d.Spec.Runtime == workload.RuntimeProcess || isModule
+	pinned := d.Spec.ImageDigest != [32]byte{}
 	if !runsLocalFile || pinned {
 		return nil
 	}
 
 	if !useLocal {
 		if isModule {
-			return fmt.Errorf("%s has no sha256, and its module is on the cells: add the digest to the workload", client.NameOf(d.key))
+			return fmt.Errorf("%s has no sha256, and its module is on the cells: add the digest to the workload", client.NameOf(d.Key))
 		}
 		return nil
 	}
@@ -470,7 +471,7 @@ func fillDigest(a *client.App, d *desired, useLocal bool) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("%s has no sha256 and %w", client.NameOf(d.key), err)
+			return fmt.Errorf("%s has no sha256 and %w", client.NameOf(d.Key), err)
 		}
 		if a.Digests == nil {
 			a.Digests = map[string][sha256.Size]byte{}
@@ -479,8 +480,8 @@ func fillDigest(a *client.App, d *desired, useLocal bool) error {
 		a.Digests[path] = digest
 	}
 
-	d.spec.ImageDigest = digest
-	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", client.NameOf(d.key), d.spec.ImageDigest)
+	d.Spec.ImageDigest = digest
+	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", client.NameOf(d.Key), d.Spec.ImageDigest)
 	return nil
 }
 

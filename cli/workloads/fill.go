@@ -16,14 +16,14 @@ const fillTimeout = 10 * time.Minute
 
 // chooseAwaitedData reads the directories that fill volumes, and marks the volumes that must not start empty. A volume
 // keeps its mark, so that the same file gives the same revision on a machine that lacks the directory.
-func chooseAwaitedData(agreed client.Agreed, stored map[string]*workload.Spec, all []desired) error {
+func chooseAwaitedData(agreed client.Agreed, stored map[string]*workload.Spec, all []Desired) error {
 	status := agreed.Status()
 	c := &dataChoice{status: status, stored: stored, fills: map[string]*volumes.Fill{}}
 	for i := range all {
 		d := &all[i]
-		for n := range d.spec.Volumes {
-			if err := c.choose(d, &d.spec.Volumes[n]); err != nil {
-				return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
+		for n := range d.Spec.Volumes {
+			if err := c.choose(d, &d.Spec.Volumes[n]); err != nil {
+				return Rejected(fmt.Sprintf("%s: %s: %v", d.Place, client.NameOf(d.Key), err))
 			}
 		}
 	}
@@ -38,23 +38,23 @@ type dataChoice struct {
 	fills  map[string]*volumes.Fill // by group and volume
 }
 
-func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
+func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 	directory, hasSource := d.sources[v.Name]
 	if v.Backing == workload.BackingHost {
 		if hasSource {
-			d.addNote("%s: %s is not copied to the host directory %s", client.NameOf(d.key), directory, v.Name)
+			d.addNote("%s: %s is not copied to the host directory %s", client.NameOf(d.Key), directory, v.Name)
 		}
 		return nil
 	}
 
-	group := d.spec.VolumeGroup(d.key, 0)
+	group := d.Spec.VolumeGroup(d.Key, 0)
 	exists := d.hasGroupIn(c.status)
-	isMounted := inheritMark(v, c.stored, d.spec.GroupName(d.key))
+	isMounted := inheritMark(v, c.stored, d.Spec.GroupName(d.Key))
 	isNew := !exists || !isMounted
 	if d.awaitImport && isNew {
-		v.AwaitData = max(v.AwaitData, d.spec.Replicas, 1)
+		v.AwaitData = max(v.AwaitData, d.Spec.Replicas, 1)
 		v.OnlyImport = true
-		d.addNote("%s: does not start until volume %s has data: run `colloid volume import %s FILE`", client.NameOf(d.key), v.Name, group)
+		d.addNote("%s: does not start until volume %s has data: run `colloid volume import %s FILE`", client.NameOf(d.Key), v.Name, group)
 	}
 
 	if !hasSource || d.awaitImport {
@@ -81,16 +81,16 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 		v.AwaitData = max(v.AwaitData, 1)
 	}
 
-	fill.Workloads = append(fill.Workloads, d.key)
+	fill.Workloads = append(fill.Workloads, d.Key)
 	fill.IsRestore = fill.IsRestore || v.OnlyImport
 	fill.IsAwaited = fill.IsAwaited || v.AwaitData > 0
-	fill.IsUsed = fill.IsUsed || (d.spec.Replicas > 0 && d.spec.Schedule == "")
+	fill.IsUsed = fill.IsUsed || (d.Spec.Replicas > 0 && d.Spec.Schedule == "")
 	return nil
 }
 
 // hasGroupIn reports whether the volumes of the workload's first replica exist.
-func (d *desired) hasGroupIn(status *api.Status) bool {
-	group := d.spec.VolumeGroup(d.key, 0)
+func (d *Desired) hasGroupIn(status *api.Status) bool {
+	group := d.Spec.VolumeGroup(d.Key, 0)
 	return slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.Name == group })
 }
 
@@ -111,28 +111,29 @@ func inheritMark(v *workload.Volume, workloads map[string]*workload.Spec, group 
 }
 
 // markSharers gives every workload that mounts a volume the volume's mark, because any of them would create it.
-func markSharers(all []desired) error {
+func markSharers(all []Desired) error {
 	applied := map[string]*workload.Spec{}
 	for _, d := range all {
-		applied[d.key] = d.spec
+		applied[d.Key] = d.Spec
 	}
 
 	for i := range all {
 		d := &all[i]
-		for n := range d.spec.Volumes {
-			inheritMark(&d.spec.Volumes[n], applied, d.spec.GroupName(d.key))
+		for n := range d.Spec.Volumes {
+			inheritMark(&d.Spec.Volumes[n], applied, d.Spec.GroupName(d.Key))
 		}
 		var err error
-		d.encoded, err = workload.Encode(d.spec)
+		d.Encoded, err = workload.Encode(d.Spec)
 		if err != nil {
-			return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
+			return Rejected(fmt.Sprintf("%s: %s: %v", d.Place, client.NameOf(d.Key), err))
 		}
 	}
 
 	return nil
 }
 
-func newFiller(a *client.App, all []desired, timeout time.Duration) *volumes.Filler {
+// NewFiller returns the filler for the volumes that get their first data from local directories.
+func NewFiller(a *client.App, all []Desired, timeout time.Duration) *volumes.Filler {
 	filler := &volumes.Filler{App: a, Timeout: timeout}
 	for _, d := range all {
 		filler.Pending = append(filler.Pending, d.fills...)

@@ -13,8 +13,8 @@ import (
 
 // checkUpdate rejects changes that are valid but probably typos, and whose damage no health check would notice: the new
 // instances become ready without their data, or a VIP no longer reaches them. --force skips it.
-func checkUpdate(st step) error {
-	if st.isRestored {
+func checkUpdate(st Step) error {
+	if st.IsRestored {
 		return nil
 	}
 
@@ -30,22 +30,22 @@ func checkUpdate(st step) error {
 
 	for _, old := range previous {
 		for _, path := range old.AnonymousVolumes() {
-			if slices.ContainsFunc(st.spec.Volumes, func(v workload.Volume) bool { return strings.HasPrefix(path+"/", v.MountPath+"/") }) {
+			if slices.ContainsFunc(st.Spec.Volumes, func(v workload.Volume) bool { return strings.HasPrefix(path+"/", v.MountPath+"/") }) {
 				return fmt.Errorf("the new volume would not have the data that is in %.200q now: save what you need with "+
 					"`colloid cp`, and then use --force", path)
 			}
 		}
 
-		if err := checkMounts(old, st.spec, st.removedVolumes(old)); err != nil {
+		if err := checkMounts(old, st.Spec, st.removedVolumes(old)); err != nil {
 			return err
 		}
 	}
 
-	return checkTargets(previous, st.spec)
+	return checkTargets(previous, st.Spec)
 }
 
 // checkKindChange refuses to place a service anew if that could take it away from the data in its image's VOLUMEs.
-func checkKindChange(s *client.Session, st step) error {
+func checkKindChange(s *client.Session, st Step) error {
 	if st.replaced == nil {
 		return nil
 	}
@@ -65,14 +65,14 @@ func checkKindChange(s *client.Session, st step) error {
 		return err
 	}
 
-	return rejected(fmt.Sprintf("%s: adding its first volume or removing its last may move it to another cell, without its data in %q: "+
-		"save that with `colloid cp` and mount a volume there, or use --force", client.NameOf(st.key), paths))
+	return Rejected(fmt.Sprintf("%s: adding its first volume or removing its last may move it to another cell, without its data in %q: "+
+		"save that with `colloid cp` and mount a volume there, or use --force", client.NameOf(st.Key), paths))
 }
 
 // checkFiles keeps a directory from taking the place of a file, which sealed describes. That happens if the source of a
 // bind mount is missing on this machine.
-func checkFiles(sealed []string, st step) error {
-	spec, _ := workload.Join(st.spec, st.launch) // validated before it was split
+func checkFiles(sealed []string, st Step) error {
+	spec, _ := workload.Join(st.Spec, st.Launch) // validated before it was split
 	for _, v := range spec.Volumes {
 		isFile := func(name string) bool { return strings.HasPrefix(name, "file "+v.MountPath+" mode=") }
 		if source := st.sources[v.Name]; source != "" && slices.ContainsFunc(sealed, isFile) {
@@ -86,18 +86,18 @@ func checkFiles(sealed []string, st step) error {
 
 // removedVolumes returns the volumes whose line was deleted from a Compose service. A typo cannot do that: it would
 // leave either the name or the path.
-func (st step) removedVolumes(old *workload.Spec) []workload.Volume {
-	if !st.fromCompose {
+func (st Step) removedVolumes(old *workload.Spec) []workload.Volume {
+	if !st.FromCompose {
 		return nil
 	}
 
 	isNew := func(v workload.Volume) bool { return !hasVolume(old, v.Name) }
-	if slices.ContainsFunc(st.spec.Volumes, isNew) {
+	if slices.ContainsFunc(st.Spec.Volumes, isNew) {
 		return nil // the name of an anonymous volume changes with its path
 	}
 
 	return slices.DeleteFunc(slices.Clone(old.Volumes), func(v workload.Volume) bool {
-		return hasVolume(st.spec, v.Name) || slices.Contains(st.mounts, v.MountPath)
+		return hasVolume(st.Spec, v.Name) || slices.Contains(st.mounts, v.MountPath)
 	})
 }
 
@@ -105,8 +105,8 @@ func hasVolume(spec *workload.Spec, name string) bool {
 	return slices.ContainsFunc(spec.Volumes, func(v workload.Volume) bool { return v.Name == name })
 }
 
-// warnOfRemovedVolumes names the data that services will run without.
-func warnOfRemovedVolumes(a *client.App, steps []step) {
+// WarnOfRemovedVolumes names the data that services will run without.
+func WarnOfRemovedVolumes(a *client.App, steps []Step) {
 	for _, st := range steps {
 		for _, value := range client.LiveValues(cmp.Or(st.replaced, st.held)) {
 			old, err := workload.Decode(value.Value)
@@ -116,7 +116,7 @@ func warnOfRemovedVolumes(a *client.App, steps []step) {
 
 			for _, v := range st.removedVolumes(old) {
 				a.Talk("warning: %s no longer mounts the volume %s at %s; it keeps its data, and can be mounted again",
-					client.NameOf(st.key), v.Name, v.MountPath)
+					client.NameOf(st.Key), v.Name, v.MountPath)
 			}
 		}
 	}
@@ -186,18 +186,18 @@ func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
 }
 
 // checkRenames refuses to start a new workload on a volume to which an orphan still writes.
-func checkRenames(s *client.Session, steps []step, orphans []string) error {
+func checkRenames(s *client.Session, steps []Step, orphans []string) error {
 	renamed, err := findRenamed(s, steps, orphans)
 	if err != nil || len(renamed) == 0 {
 		return err
 	}
 
-	return rejected(client.NameOf(renamed[0]) + " is no longer in the project, but writes to a volume that a new service mounts: " +
+	return Rejected(client.NameOf(renamed[0]) + " is no longer in the project, but writes to a volume that a new service mounts: " +
 		"use --remove-orphans to stop it first; nothing was written")
 }
 
 // findRenamed returns the orphans that write to the same volume as a new workload, as when a service has been renamed.
-func findRenamed(s *client.Session, steps []step, orphans []string) (renamed []string, err error) {
+func findRenamed(s *client.Session, steps []Step, orphans []string) (renamed []string, err error) {
 	for _, key := range orphans {
 		held, err := s.Get(key)
 		if err != nil {
@@ -206,7 +206,7 @@ func findRenamed(s *client.Session, steps []step, orphans []string) (renamed []s
 
 		for _, v := range client.LiveValues(held) {
 			old, err := workload.Decode(v.Value)
-			if err == nil && slices.ContainsFunc(steps, func(st step) bool { return st.inheritsVolume(key, old) }) {
+			if err == nil && slices.ContainsFunc(steps, func(st Step) bool { return st.inheritsVolume(key, old) }) {
 				renamed = append(renamed, key)
 				break
 			}
@@ -217,12 +217,12 @@ func findRenamed(s *client.Session, steps []step, orphans []string) (renamed []s
 }
 
 // inheritsVolume reports whether the step creates a workload that writes to a volume to which another one writes too.
-func (st step) inheritsVolume(key string, other *workload.Spec) bool {
-	if st.applyResult != created || other.Replicas == 0 || st.spec.GroupName(st.key) != other.GroupName(key) {
+func (st Step) inheritsVolume(key string, other *workload.Spec) bool {
+	if st.ApplyResult != Created || other.Replicas == 0 || st.Spec.GroupName(st.Key) != other.GroupName(key) {
 		return false
 	}
 
-	for _, v := range st.spec.Volumes {
+	for _, v := range st.Spec.Volumes {
 		isWritten := func(o workload.Volume) bool { return o.Name == v.Name && !o.ReadOnly }
 		if !v.ReadOnly && slices.ContainsFunc(other.Volumes, isWritten) {
 			return true

@@ -13,16 +13,16 @@ import (
 // chooseBackings decides which volumes without host= are host directories, and records that in the specs. The choice
 // is made once, so that a later change of host policy never separates a workload from its data. stored holds the
 // cluster's workloads by key.
-func chooseBackings(agreed client.Agreed, stored map[string]*workload.Spec, all []desired) error {
+func chooseBackings(agreed client.Agreed, stored map[string]*workload.Spec, all []Desired) error {
 	status := agreed.Status()
 	for i := range all {
 		d := &all[i]
-		for n := range d.spec.Volumes {
-			v := &d.spec.Volumes[n]
+		for n := range d.Spec.Volumes {
+			v := &d.Spec.Volumes[n]
 			if v.Backing == workload.BackingUnset {
 				isHost, err := isHostDirectory(status, stored, d, v.Name)
 				if err != nil {
-					return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
+					return Rejected(fmt.Sprintf("%s: %s: %v", d.Place, client.NameOf(d.Key), err))
 				}
 				if isHost {
 					v.Backing = workload.BackingHost
@@ -31,28 +31,28 @@ func chooseBackings(agreed client.Agreed, stored map[string]*workload.Spec, all 
 
 			if v.Backing == workload.BackingHost {
 				d.addNote("%s: volume %s is a host directory (offered by %s); it is neither replicated nor backed up",
-					client.NameOf(d.key), v.Name, strings.Join(orNoCell(cellsOffering(status, v.Name)), ", "))
+					client.NameOf(d.Key), v.Name, strings.Join(orNoCell(cellsOffering(status, v.Name)), ", "))
 			}
 		}
 
 		var err error
-		d.encoded, err = workload.Encode(d.spec)
+		d.Encoded, err = workload.Encode(d.Spec)
 		if err != nil {
-			return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
+			return Rejected(fmt.Sprintf("%s: %s: %v", d.Place, client.NameOf(d.Key), err))
 		}
 	}
 
 	return nil
 }
 
-func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *desired, name string) (bool, error) {
-	if d.spec.Runtime != workload.RuntimeOCI || d.spec.Replication == workload.ReplicationSync {
+func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *Desired, name string) (bool, error) {
+	if d.Spec.Runtime != workload.RuntimeOCI || d.Spec.Replication == workload.ReplicationSync {
 		return false, nil
 	}
 
 	mounted := false
 	for key, other := range stored {
-		if other.GroupName(key) != d.spec.GroupName(d.key) {
+		if other.GroupName(key) != d.Spec.GroupName(d.Key) {
 			continue
 		}
 		if slices.Contains(other.HostDirectories(), name) {
@@ -67,7 +67,7 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 
 	offered := len(cellsOffering(status, name)) > 0
 	for _, v := range status.Volumes {
-		if v.Name != d.spec.VolumeGroup(d.key, 0) {
+		if v.Name != d.Spec.VolumeGroup(d.Key, 0) {
 			continue
 		}
 
@@ -82,7 +82,7 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 		}
 		if offered {
 			d.addNote("%s: volume %s is replicated like the rest of %s; for the host directory, add host=true",
-				client.NameOf(d.key), name, v.Name)
+				client.NameOf(d.Key), name, v.Name)
 		}
 
 		return false, nil

@@ -81,12 +81,12 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 				flags.input = flags.terminal || !instances.HasTerminalInput(a)
 			}
 			if err := block.Spec.Validate(); err != nil {
-				return rejected(err.Error())
+				return Rejected(err.Error())
 			}
 
 			d, err := flags.files.prepareBlock(a, block)
 			if err != nil {
-				return rejected(err.Error())
+				return Rejected(err.Error())
 			}
 
 			warnOfDataDirectories(a, d)
@@ -165,7 +165,7 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 			f.findDependencies(slices.DeleteFunc(needed, func(b workload.Block) bool { return b.Name == name }), specs)
 		}
 	case len(f.files.files) > 0:
-		_, err = loadKeys(a, f.files, func(block workload.Block) (desired, error) {
+		_, err = loadKeys(a, f.files, func(block workload.Block) (Desired, error) {
 			blocks = append(blocks, block)
 			return named(block)
 		})
@@ -268,17 +268,17 @@ func requiredOf(job *workload.Spec, dependencies []workload.Block) []workload.Bl
 }
 
 // warnOfDataDirectories names the local directories in which the operator may look in vain for a job's results.
-func warnOfDataDirectories(a *client.App, job desired) {
-	for _, v := range job.spec.Volumes {
+func warnOfDataDirectories(a *client.App, job Desired) {
+	for _, v := range job.Spec.Volumes {
 		if directory := job.sources[v.Name]; directory != "" && !v.ReadOnly {
 			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s; to get them, run "+
-				"`colloid volume export %s FILE.tar`, or write to standard output", v.MountPath, directory, job.spec.VolumeGroup(job.key, 0))
+				"`colloid volume export %s FILE.tar`, or write to standard output", v.MountPath, directory, job.Spec.VolumeGroup(job.Key, 0))
 		}
 	}
 }
 
-func runJob(ctx context.Context, a *client.App, d desired, token string, flags *jobFlags) error {
-	all := []desired{d}
+func runJob(ctx context.Context, a *client.App, d Desired, token string, flags *jobFlags) error {
+	all := []Desired{d}
 	if err := complete(a, all, false); err != nil {
 		return err
 	}
@@ -290,9 +290,9 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 			}
 		}
 
-		steps, err := plan(s, all)
+		steps, err := Plan(s, all)
 		if err == nil {
-			err = storeEnvironments(s, steps)
+			err = StoreEnvironments(s, steps)
 		}
 		if err == nil {
 			a.HandlesInterrupt.Store(true)
@@ -306,16 +306,16 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 	}
 
 	var job *client.Replica
-	result := a.With(func(s *client.Session) error { return newFiller(a, all, fillTimeout).FillRemaining(ctx, s) })
+	result := a.With(func(s *client.Session) error { return NewFiller(a, all, fillTimeout).FillRemaining(ctx, s) })
 	if result == nil {
-		job, result = awaitJob(ctx, a, d.key, flags.awaited)
+		job, result = awaitJob(ctx, a, d.Key, flags.awaited)
 	}
 	if result == nil {
 		result = instances.AttachJob(ctx, a, job, token, flags.input, flags.terminal, exitNotRun)
 	}
 
-	if flags.keep || a.With(func(s *client.Session) error { return deleteJob(s, d.key) }) != nil {
-		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.key))
+	if flags.keep || a.With(func(s *client.Session) error { return deleteJob(s, d.Key) }) != nil {
+		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.Key))
 	}
 
 	return result
@@ -331,8 +331,8 @@ func deleteJob(s *client.Session, key string) error {
 
 // refuseSecondWriter returns an error if the workload on which a job is based is writing to the job's volumes. The lock
 // files of databases do not keep a second copy out, because both have the same process ID in their containers.
-func refuseSecondWriter(s *client.Session, job desired) error {
-	writable := slices.IndexFunc(job.spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly })
+func refuseSecondWriter(s *client.Session, job Desired) error {
+	writable := slices.IndexFunc(job.Spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly })
 	if writable < 0 {
 		return nil
 	}
@@ -346,7 +346,7 @@ func refuseSecondWriter(s *client.Session, job desired) error {
 	}
 
 	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt volume %s: give the command to run, "+
-		"or stop it with `colloid scale %[1]s=0 --wait`", client.NameOf(job.basis), job.spec.Volumes[writable].Name)
+		"or stop it with `colloid scale %[1]s=0 --wait`", client.NameOf(job.basis), job.Spec.Volumes[writable].Name)
 }
 
 // jobPollInterval is how often "colloid run" checks whether its job has reached a cell.

@@ -17,7 +17,7 @@ import (
 )
 
 // lifecycleCommand completes a command whose arguments name workloads and projects.
-func lifecycleCommand(a *client.App, wait *waitFlags, command *cobra.Command) *cobra.Command {
+func lifecycleCommand(a *client.App, wait *WaitFlags, command *cobra.Command) *cobra.Command {
 	command.Args = cobra.MinimumNArgs(1)
 	command.ValidArgsFunction = a.CompleteKeys
 	wait.register(command)
@@ -66,7 +66,7 @@ func accepts(s *client.Session, key, project string, include func(*workload.Spec
 
 // StopCommand returns `colloid stop`.
 func StopCommand(a *client.App) *cobra.Command {
-	var wait waitFlags
+	var wait WaitFlags
 	command := lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "stop NAME|PROJECT...",
 		Short: "Stop workloads and keep their configuration and volumes",
@@ -88,7 +88,7 @@ their file starts them too. A Compose service stops once the services that depen
 			if err != nil {
 				return err
 			}
-			if err := editWorkloads(command.Context(), a, rest, waitFlags{}, "stopping", markStopped); err != nil || !wait.enabled {
+			if err := editWorkloads(command.Context(), a, rest, WaitFlags{}, "stopping", markStopped); err != nil || !wait.Enabled {
 				return err
 			}
 
@@ -137,7 +137,7 @@ func runsAgainOnStart(spec *workload.Spec, w *api.WorkloadStatus) bool {
 
 // StartCommand returns `colloid start`.
 func StartCommand(a *client.App) *cobra.Command {
-	var wait waitFlags
+	var wait WaitFlags
 	return lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "start NAME|PROJECT...",
 		Short: "Start workloads that were stopped",
@@ -168,7 +168,7 @@ and so does a job that has failed.`,
 
 // RestartCommand returns `colloid restart`.
 func RestartCommand(a *client.App) *cobra.Command {
-	var wait waitFlags
+	var wait WaitFlags
 	return lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "restart NAME|PROJECT... | WORKLOAD/INDEX",
 		Short: "Replace the instances of workloads, or run a job again",
@@ -203,7 +203,7 @@ replacement in the meantime. Host policy must allow that, as for "colloid exec".
 	})
 }
 
-func restartReplica(ctx context.Context, a *client.App, name string, wait waitFlags) error {
+func restartReplica(ctx context.Context, a *client.App, name string, wait WaitFlags) error {
 	before, err := instances.Restart(ctx, a, name)
 	if err != nil {
 		return err
@@ -211,7 +211,7 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait waitFl
 
 	a.Data("%s restarting", before.Name())
 	a.Result.Add(client.KindWorkload, before.Name(), "restarting")
-	if !wait.enabled {
+	if !wait.Enabled {
 		return nil
 	}
 
@@ -221,7 +221,7 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait waitFl
 	}
 
 	return a.With(func(s *client.Session) error {
-		for start := time.Now(); wait.timeout == 0 || time.Since(start) < wait.timeout; {
+		for start := time.Now(); wait.Timeout == 0 || time.Since(start) < wait.Timeout; {
 			w, err := workloadStatus(s, before.Key)
 			if err != nil || slices.ContainsFunc(w.Instances, isBack) {
 				return err

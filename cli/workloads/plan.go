@@ -16,28 +16,29 @@ import (
 // applyResult is the effect that applying a workload has on its key.
 type applyResult string
 
+// The results, as apply prints them.
 const (
-	created    applyResult = "created"
-	updated    applyResult = "updated"
-	unchanged  applyResult = "unchanged"
+	Created    applyResult = "created"
+	Updated    applyResult = "updated"
+	Unchanged  applyResult = "unchanged"
 	retried    applyResult = "retried" // unchanged, but its update or its run had failed
 	starting   applyResult = "starting"
 	restarting applyResult = "restarting"
 	conflicted applyResult = "conflict"
 )
 
-// step compares one workload in a file with its value in the cluster.
-type step struct {
-	desired
-	applyResult applyResult
+// Step compares one workload in a file with its value in the cluster.
+type Step struct {
+	Desired
+	ApplyResult applyResult
 	held        *client.Stored
 	replaced    *client.Stored // of desired.replaces, or nil
-	changes     []string       // readable diff from current to desired
+	Changes     []string       // readable diff from current to desired
 }
 
-// plan compares the desired workloads with the cluster. It writes nothing.
-func plan(s *client.Session, all []desired) ([]step, error) {
-	steps := make([]step, 0, len(all))
+// Plan compares the desired workloads with the cluster. It writes nothing.
+func Plan(s *client.Session, all []Desired) ([]Step, error) {
+	steps := make([]Step, 0, len(all))
 	existing, err := s.WorkloadKeys()
 	if err != nil {
 		return nil, err
@@ -45,10 +46,10 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 
 	for _, d := range all {
 		// The kind is a part of the key, so writing the new key would leave two workloads with one name.
-		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.key) })
-		if other >= 0 && !slices.Contains(existing, d.key) && existing[other] != d.replaces {
+		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.Key) })
+		if other >= 0 && !slices.Contains(existing, d.Key) && existing[other] != d.Replaces {
 			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind: "+
-				"run `colloid delete %[2]s` first; nothing was written", d.key, existing[other])
+				"run `colloid delete %[2]s` first; nothing was written", d.Key, existing[other])
 		}
 
 		st, err := planStep(s, d)
@@ -64,36 +65,36 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 	return steps, nil
 }
 
-func planStep(s *client.Session, d desired) (step, error) {
+func planStep(s *client.Session, d Desired) (Step, error) {
 	if err := d.digestEnvironment(s); err != nil {
-		return step{}, err
+		return Step{}, err
 	}
 
-	held, err := s.Get(d.key)
+	held, err := s.Get(d.Key)
 	if err != nil {
-		return step{}, err
+		return Step{}, err
 	}
 
 	var replaced *client.Stored
-	if d.replaces != "" {
-		replaced, err = s.Get(d.replaces)
+	if d.Replaces != "" {
+		replaced, err = s.Get(d.Replaces)
 		if err != nil {
-			return step{}, err
+			return Step{}, err
 		}
 	}
 
 	// A file does not describe everything that commands have stored in a spec. Without those parts, an unchanged file
 	// would differ from the cluster, and applying it would restart the workload.
 	if err := cmp.Or(d.keepGeneration(held), d.keepStopped(held), d.keepFiles(cmp.Or(replaced, held))); err != nil {
-		return step{}, rejected(client.NameOf(d.key) + ": " + err.Error())
+		return Step{}, Rejected(client.NameOf(d.Key) + ": " + err.Error())
 	}
 
 	d.keepOutdatedWrites(held)
 	previous := cmp.Or(replaced, held)
-	if slices.ContainsFunc(client.LiveValues(previous), func(v api.EntryValue) bool { return !bytes.Equal(v.Value, d.encoded) }) {
+	if slices.ContainsFunc(client.LiveValues(previous), func(v api.EntryValue) bool { return !bytes.Equal(v.Value, d.Encoded) }) {
 		// Applying the file again is the remedy if a host has lost the secrets, so a disagreement only shortens the diff.
 		if err := s.Reveal(previous); err != nil && !errors.Is(err, client.ErrDisagreement) {
-			return step{}, err
+			return Step{}, err
 		}
 	}
 
@@ -104,8 +105,8 @@ func planStep(s *client.Session, d desired) (step, error) {
 }
 
 // markRetries has the unchanged workloads written again whose rollout has failed, and the jobs that have failed.
-func markRetries(s *client.Session, steps []step) error {
-	if !slices.ContainsFunc(steps, func(st step) bool { return st.applyResult == unchanged }) {
+func markRetries(s *client.Session, steps []Step) error {
+	if !slices.ContainsFunc(steps, func(st Step) bool { return st.ApplyResult == Unchanged }) {
 		return nil
 	}
 
@@ -117,16 +118,16 @@ func markRetries(s *client.Session, steps []step) error {
 
 	for i := range steps {
 		st := &steps[i]
-		if !slices.Contains(failed, st.key) {
+		if !slices.Contains(failed, st.Key) {
 			continue
 		}
 
-		st.applyResult = retried
+		st.ApplyResult = retried
 
 		// Cells remember the result of a job's revision, so only a new one runs.
-		if st.spec.Job && st.spec.Schedule == "" {
-			st.spec.Generation++
-			st.encoded, err = workload.Encode(st.spec)
+		if st.Spec.Job && st.Spec.Schedule == "" {
+			st.Spec.Generation++
+			st.Encoded, err = workload.Encode(st.Spec)
 		}
 		if err != nil {
 			return err
@@ -138,27 +139,27 @@ func markRetries(s *client.Session, steps []step) error {
 }
 
 // findFailed returns the keys of the unchanged steps that markRetries marks.
-func findFailed(s *client.Session, steps []step) (keys []string, err error) {
+func findFailed(s *client.Session, steps []Step) (keys []string, err error) {
 	status, err := s.Status(false)
 	if err != nil {
 		return nil, err
 	}
 
 	for _, st := range steps {
-		w := client.FindWorkload(status, st.key)
+		w := client.FindWorkload(status, st.Key)
 		switch {
-		case st.applyResult != unchanged || w == nil:
-		case w.State == api.WorkloadFailed && st.spec.Job && st.spec.Schedule == "":
+		case st.ApplyResult != Unchanged || w == nil:
+		case w.State == api.WorkloadFailed && st.Spec.Job && st.Spec.Schedule == "":
 			// A scheduled job needs no retry, since it has a next run.
-			keys = append(keys, st.key)
+			keys = append(keys, st.Key)
 		case w.State == api.WorkloadHeld || w.State == api.WorkloadStalled:
 			// Cells do not try a revision again while its rollout has a recorded failure.
-			failure, err := s.Get(rolloutKey(st.key, "verdict"))
+			failure, err := s.Get(RolloutKey(st.Key, "verdict"))
 			if err != nil {
 				return nil, err
 			}
 			if len(client.LiveValues(failure)) > 0 {
-				keys = append(keys, st.key)
+				keys = append(keys, st.Key)
 			}
 		}
 	}
@@ -166,10 +167,10 @@ func findFailed(s *client.Session, steps []step) (keys []string, err error) {
 	return keys, nil
 }
 
-// validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
+// Validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
 // The daemon checks each against the current state, not against the other steps. It is therefore not asked about the
 // routes that the steps take over from the workloads in removed.
-func validate(s *client.Session, steps []step, removed []string) error {
+func Validate(s *client.Session, steps []Step, removed []string) error {
 	if err := checkRoutes(steps); err != nil {
 		return err
 	}
@@ -180,22 +181,22 @@ func validate(s *client.Session, steps []step, removed []string) error {
 	}
 
 	for _, st := range steps {
-		if st.applyResult == unchanged {
+		if st.ApplyResult == Unchanged {
 			continue
 		}
 		if err := checkUpdate(st); err != nil {
-			return rejected(fmt.Sprintf("%s: %v", client.NameOf(st.key), err))
+			return Rejected(fmt.Sprintf("%s: %v", client.NameOf(st.Key), err))
 		}
-		if err := s.Check(client.NameOf(st.key), func(host *client.Session) error { return checkKindChange(host, st) }); err != nil {
+		if err := s.Check(client.NameOf(st.Key), func(host *client.Session) error { return checkKindChange(host, st) }); err != nil {
 			return err
 		}
 
 		value, err := st.encodeWithout(released)
 		if err != nil {
-			return rejected(fmt.Sprintf("%s cannot take over a route: %v; delete the service that has it first", client.NameOf(st.key), err))
+			return Rejected(fmt.Sprintf("%s cannot take over a route: %v; delete the service that has it first", client.NameOf(st.Key), err))
 		}
-		if err := s.Validate(st.key, value); err != nil {
-			return s.Explain(st.key, err)
+		if err := s.Validate(st.Key, value); err != nil {
+			return s.Explain(st.Key, err)
 		}
 	}
 
@@ -204,17 +205,17 @@ func validate(s *client.Session, steps []step, removed []string) error {
 
 // keepGeneration carries over the effects of `colloid restart` and of a restore, so that applying the same file restarts nothing.
 // A deleted job gets a generation from its tombstone, because cells may still hold its previous result.
-func (d *desired) keepGeneration(held *client.Stored) (err error) {
-	if d.spec.Job && len(held.Entries) > 0 && len(client.LiveValues(held)) == 0 {
-		d.spec.Generation = uint8(1 + held.Entries[0].Sequence%255)
-		d.encoded, err = workload.Encode(d.spec)
+func (d *Desired) keepGeneration(held *client.Stored) (err error) {
+	if d.Spec.Job && len(held.Entries) > 0 && len(client.LiveValues(held)) == 0 {
+		d.Spec.Generation = uint8(1 + held.Entries[0].Sequence%255)
+		d.Encoded, err = workload.Encode(d.Spec)
 	}
 
 	for _, v := range client.LiveValues(held) {
 		if old, invalid := workload.Decode(v.Value); invalid == nil && (old.Generation != 0 || old.RestoreID != 0) {
-			d.spec.Generation = old.Generation
-			d.spec.RestoreID = max(d.spec.RestoreID, old.RestoreID)
-			d.encoded, err = workload.Encode(d.spec)
+			d.Spec.Generation = old.Generation
+			d.Spec.RestoreID = max(d.Spec.RestoreID, old.RestoreID)
+			d.Encoded, err = workload.Encode(d.Spec)
 		}
 	}
 
@@ -223,9 +224,9 @@ func (d *desired) keepGeneration(held *client.Stored) (err error) {
 
 // keepStopped carries over the effect of `colloid stop` to a workload that still has no replicas, so that `colloid start`
 // works after the text of a stopped workload was edited.
-func (d *desired) keepStopped(held *client.Stored) error {
+func (d *Desired) keepStopped(held *client.Stored) error {
 	live := client.LiveValues(held)
-	if d.spec.Replicas > 0 || len(live) != 1 {
+	if d.Spec.Replicas > 0 || len(live) != 1 {
 		return nil
 	}
 
@@ -234,32 +235,32 @@ func (d *desired) keepStopped(held *client.Stored) error {
 		return nil
 	}
 
-	d.spec.StoppedReplicas = old.StoppedReplicas
-	d.spec.StoppedEveryCell = old.StoppedEveryCell
+	d.Spec.StoppedReplicas = old.StoppedReplicas
+	d.Spec.StoppedEveryCell = old.StoppedEveryCell
 	var err error
-	d.encoded, err = workload.Encode(d.spec)
+	d.Encoded, err = workload.Encode(d.Spec)
 	return err
 }
 
-func compare(d desired, held *client.Stored) step {
-	st := step{desired: d, held: held}
+func compare(d Desired, held *client.Stored) Step {
+	st := Step{Desired: d, held: held}
 	live := client.LiveValues(held)
-	spec, _ := workload.Join(d.spec, d.launch) // validated before it was split
+	spec, _ := workload.Join(d.Spec, d.Launch) // validated before it was split
 	switch {
 	case client.InConflict(held):
 		// Choosing among concurrent values would silently discard someone's edit.
-		st.applyResult = conflicted
+		st.ApplyResult = conflicted
 	case len(live) == 0:
-		st.applyResult = created
-		st.changes = workload.Diff(nil, spec)
-	case bytes.Equal(live[0].Value, d.encoded):
-		st.applyResult = unchanged
+		st.ApplyResult = Created
+		st.Changes = workload.Diff(nil, spec)
+	case bytes.Equal(live[0].Value, d.Encoded):
+		st.ApplyResult = Unchanged
 	default:
-		st.applyResult = updated
+		st.ApplyResult = Updated
 		if old, err := client.FullSpec(live[0]); err == nil {
-			st.changes = append(workload.Diff(old, spec), droppedSecrets(old, live[0].Sealed, d)...)
+			st.Changes = append(workload.Diff(old, spec), droppedSecrets(old, live[0].Sealed, d)...)
 		} else {
-			st.changes = []string{"replaces an invalid specification"}
+			st.Changes = []string{"replaces an invalid specification"}
 		}
 	}
 

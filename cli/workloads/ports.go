@@ -9,26 +9,26 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// checkPorts rejects a published port that two workloads would claim once the steps are applied and the removed keys
+// CheckPorts rejects a published port that two workloads would claim once the steps are applied and the removed keys
 // deleted. The daemon cannot check that, because one apply may move a port from one workload to another.
-func checkPorts(s *client.Session, steps []step, removed []string) error {
-	if !slices.ContainsFunc(steps, step.addsPort) {
+func CheckPorts(s *client.Session, steps []Step, removed []string) error {
+	if !slices.ContainsFunc(steps, Step.addsPort) {
 		return nil
 	}
 
 	return s.Check("the published ports", func(host *client.Session) error { return findPortClash(host, steps, removed) })
 }
 
-func findPortClash(s *client.Session, steps []step, removed []string) error {
+func findPortClash(s *client.Session, steps []Step, removed []string) error {
 	status, err := s.Status(false)
 	if err != nil || status.ClusterNetwork == nil {
 		return err // without the cluster network, placement keeps the claimants apart
 	}
 
-	var others []desired
+	var others []Desired
 	for _, service := range status.ClusterNetwork.Services {
 		isNamed := func(key string) bool { return client.NameOf(key) == service.Name }
-		isReplaced := slices.ContainsFunc(steps, func(st step) bool { return isNamed(st.key) })
+		isReplaced := slices.ContainsFunc(steps, func(st Step) bool { return isNamed(st.Key) })
 		if len(service.Published) == 0 || isReplaced || slices.ContainsFunc(removed, isNamed) {
 			continue
 		}
@@ -45,31 +45,31 @@ func findPortClash(s *client.Session, steps []step, removed []string) error {
 
 		for _, v := range client.LiveValues(held) {
 			if spec, err := workload.Decode(v.Value); err == nil {
-				others = append(others, desired{key: held.Key, spec: spec})
+				others = append(others, Desired{Key: held.Key, Spec: spec})
 			}
 		}
 	}
 
 	for _, st := range steps {
 		for _, other := range others {
-			if port, clashes := st.spec.PortClash(other.spec); clashes {
-				return rejected(fmt.Sprintf("%s: port %s is already claimed by %s; remove it there, choose another port, "+
-					"or give both mode=host", client.NameOf(st.key), port, client.NameOf(other.key)))
+			if port, clashes := st.Spec.PortClash(other.Spec); clashes {
+				return Rejected(fmt.Sprintf("%s: port %s is already claimed by %s; remove it there, choose another port, "+
+					"or give both mode=host", client.NameOf(st.Key), port, client.NameOf(other.Key)))
 			}
 		}
-		others = append(others, st.desired)
+		others = append(others, st.Desired)
 	}
 
 	return nil
 }
 
 // addsPort reports whether a step publishes a port that its workload does not have yet.
-func (st step) addsPort() bool {
+func (st Step) addsPort() bool {
 	var current []workload.Port
 	for _, v := range client.LiveValues(st.held) {
 		if old, err := workload.Decode(v.Value); err == nil {
 			current = append(current, old.Ports...)
 		}
 	}
-	return slices.ContainsFunc(st.spec.Ports, func(p workload.Port) bool { return p.Host != 0 && !slices.Contains(current, p) })
+	return slices.ContainsFunc(st.Spec.Ports, func(p workload.Port) bool { return p.Host != 0 && !slices.Contains(current, p) })
 }

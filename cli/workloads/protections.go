@@ -11,7 +11,7 @@ import (
 )
 
 // confirmLostFailover asks before the steps turn off the automatic failover of a synchronous volume.
-func (f applyFlags) confirmLostFailover(a *client.App, steps []step) error {
+func (f ApplyFlags) confirmLostFailover(a *client.App, steps []Step) error {
 	weakens := false
 	for _, st := range steps {
 		had := slices.ContainsFunc(client.LiveValues(st.held), func(v api.EntryValue) bool {
@@ -20,15 +20,15 @@ func (f applyFlags) confirmLostFailover(a *client.App, steps []step) error {
 		})
 
 		// A change of the volume's kind is refused elsewhere.
-		if had && st.spec.IsSync() && !failsOverWithoutLoss(st.spec) {
+		if had && st.Spec.IsSync() && !failsOverWithoutLoss(st.Spec) {
 			a.Talk("warning: %s will no longer fail over by itself; that needs a replication_factor of at least 3, "+
-				"and no `failover none`", client.NameOf(st.key))
+				"and no `failover none`", client.NameOf(st.Key))
 			weakens = true
 		}
 	}
 
 	// With --seen, the operator has reviewed a dry run that had the warning.
-	if !weakens || f.yes || f.dryRun || f.seen != "" {
+	if !weakens || f.Yes || f.DryRun || f.Seen != "" {
 		return nil
 	}
 	return volumes.Confirm(a)

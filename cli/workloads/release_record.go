@@ -22,48 +22,48 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// deployment follows one apply, rollback or restore from its writes to its result.
-type deployment struct {
-	summary    string // replaces the list of changes
-	rollbackTo uint32 // see api.Release
-	commit     string
+// Deployment follows one apply, rollback or restore from its writes to its result.
+type Deployment struct {
+	Summary    string // replaces the list of changes
+	RollbackTo uint32 // see api.Release
+	Commit     string
 	file       string // a file whose git repository has the commit, or ""
 
-	steps     []step
+	Steps     []Step
 	removed   []string // keys that the command deletes
-	status    *api.Status
-	histories map[string]*history // by project; like status, from before the writes
+	Status    *api.Status
+	Histories map[string]*History // by project; like status, from before the writes
 	ids       map[string]string   // by project, of the releases for which snapshots were taken
 	unsaved   []string            // the projects of which some volume got no snapshot
 }
 
-// begin stores how the current releases have fared and snapshots their data, both of which the writes will hide.
-func (d *deployment) begin(ctx context.Context, s *client.Session, steps []step, removed []string) (err error) {
-	d.steps = steps
+// Begin stores how the current releases have fared and snapshots their data, both of which the writes will hide.
+func (d *Deployment) Begin(ctx context.Context, s *client.Session, steps []Step, removed []string) (err error) {
+	d.Steps = steps
 	d.removed = removed
-	d.histories = map[string]*history{}
+	d.Histories = map[string]*History{}
 	d.ids = map[string]string{}
-	d.status, err = client.AskAny(s, func(host *client.Session) (*api.Status, error) { return host.Status(false) })
+	d.Status, err = client.AskAny(s, func(host *client.Session) (*api.Status, error) { return host.Status(false) })
 	if err != nil {
 		return err
 	}
 
 	for _, st := range steps {
-		project := projectOf(st.key, st.spec.Project)
-		if d.histories[project] != nil {
+		project := ProjectOf(st.Key, st.Spec.Project)
+		if d.Histories[project] != nil {
 			continue
 		}
 
-		h, err := client.AskAny(s, func(host *client.Session) (*history, error) { return readHistory(host, d.status, project) })
+		h, err := client.AskAny(s, func(host *client.Session) (*History, error) { return ReadHistory(host, d.Status, project) })
 		if err != nil {
 			return err
 		}
 
-		d.histories[project] = h
+		d.Histories[project] = h
 		if len(d.changesOf(h)) == 0 {
 			continue
 		}
-		if err := h.storeOutcome(s); err != nil {
+		if err := h.StoreOutcome(s); err != nil {
 			return err
 		}
 		d.snapshot(ctx, s, h)
@@ -72,60 +72,60 @@ func (d *deployment) begin(ctx context.Context, s *client.Session, steps []step,
 	return ctx.Err()
 }
 
-// storeOutcome records how the current release has fared, if there is one.
-func (h *history) storeOutcome(s *client.Session) error {
-	if h.current == nil {
+// StoreOutcome records how the current release has fared, if there is one.
+func (h *History) StoreOutcome(s *client.Session) error {
+	if h.Current == nil {
 		return nil
 	}
 
 	// A refusal must not block the command, and record reports its cause.
-	payload, _ := json.Marshal(api.Release{Project: h.project, ID: h.current.ID, Outcome: h.current.Outcome})
+	payload, _ := json.Marshal(api.Release{Project: h.Project, ID: h.Current.ID, Outcome: h.Current.Outcome})
 	err := s.Call(api.CodeRecordRelease, payload, nil)
 	if err != nil && !errors.As(err, new(*api.ReplyError)) {
-		return s.Explain("record the release of "+h.project, err)
+		return s.Explain("record the release of "+h.Project, err)
 	}
 	return nil
 }
 
 // snapshot saves the data of a project whose release is about to end. A failure only warns, because the release may be
 // needed to repair the project.
-func (d *deployment) snapshot(ctx context.Context, s *client.Session, h *history) {
+func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History) {
 	arriving := map[string]*workload.Spec{}
-	for _, st := range d.steps {
-		if st.spec.ProjectName(st.key) == h.project {
-			arriving[st.key] = st.spec
+	for _, st := range d.Steps {
+		if st.Spec.ProjectName(st.Key) == h.Project {
+			arriving[st.Key] = st.Spec
 		}
 	}
 
-	names := slices.Concat(h.volumesOf(h.stored), h.volumesOf(arriving))
+	names := slices.Concat(h.VolumesOf(h.Stored), h.VolumesOf(arriving))
 	slices.Sort(names)
 	if len(names) == 0 {
 		return
 	}
 
-	d.ids[h.project] = newReleaseID()
-	for _, err := range volumes.SnapshotBeforeRelease(ctx, s, d.status, slices.Compact(names), h.endingLabel(d.ids[h.project])) {
+	d.ids[h.Project] = newReleaseID()
+	for _, err := range volumes.SnapshotBeforeRelease(ctx, s, d.Status, slices.Compact(names), h.EndingLabel(d.ids[h.Project])) {
 		s.App.Talk("warning: `colloid rollback --with-data` may be unable to undo this release: %v", err)
-		d.unsaved = append(d.unsaved, h.project)
+		d.unsaved = append(d.unsaved, h.Project)
 	}
 }
 
 func newReleaseID() string { return fmt.Sprintf("%016x", rand.Uint64()) }
 
-// record stores a release for each project that has changed. One without a current release gets one too, because an
+// Record stores a release for each project that has changed. One without a current release gets one too, because an
 // earlier command may have been interrupted here.
-func (d *deployment) record(s *client.Session) error {
-	noteApplied(s.App, d.steps)
+func (d *Deployment) Record(s *client.Session) error {
+	noteApplied(s.App, d.Steps)
 
-	for _, project := range slices.Sorted(maps.Keys(d.histories)) {
-		h := d.histories[project]
+	for _, project := range slices.Sorted(maps.Keys(d.Histories)) {
+		h := d.Histories[project]
 		changes := d.changesOf(h)
-		if len(changes) == 0 && h.current != nil {
-			noteRelease(s.App, project, *h.current, false)
+		if len(changes) == 0 && h.Current != nil {
+			noteRelease(s.App, project, *h.Current, false)
 			continue
 		}
 
-		recorded, err := d.recordProject(s, h, changes)
+		recorded, err := d.RecordProject(s, h, changes)
 		if err == nil {
 			noteRelease(s.App, project, recorded, true)
 			continue
@@ -153,12 +153,12 @@ func noteRelease(a *client.App, project string, release api.Release, isNew bool)
 	a.Result.Releases = append(slices.DeleteFunc(a.Result.Releases, isOfProject), noted)
 }
 
-func (d *deployment) changesOf(h *history) (changes []string) {
-	nameOf := func(key string) string { return strings.TrimPrefix(client.NameOf(key), h.project+"-") }
-	for _, st := range d.steps {
-		isChanged := st.applyResult != unchanged && st.applyResult != retried
-		if isChanged && projectOf(st.key, st.spec.Project) == h.project {
-			changes = append(changes, nameOf(st.key))
+func (d *Deployment) changesOf(h *History) (changes []string) {
+	nameOf := func(key string) string { return strings.TrimPrefix(client.NameOf(key), h.Project+"-") }
+	for _, st := range d.Steps {
+		isChanged := st.ApplyResult != Unchanged && st.ApplyResult != retried
+		if isChanged && ProjectOf(st.Key, st.Spec.Project) == h.Project {
+			changes = append(changes, nameOf(st.Key))
 		}
 	}
 	for _, key := range d.removed {
@@ -168,21 +168,22 @@ func (d *deployment) changesOf(h *history) (changes []string) {
 	return changes
 }
 
-func (d *deployment) recordProject(s *client.Session, h *history, changes []string) (recorded api.Release, err error) {
+// RecordProject records the release of one project.
+func (d *Deployment) RecordProject(s *client.Session, h *History, changes []string) (recorded api.Release, err error) {
 	if d.file != "" {
-		d.commit = gitCommit(filepath.Dir(d.file))
+		d.Commit = GitCommit(filepath.Dir(d.file))
 		d.file = ""
 	}
 
 	request := api.Release{
-		Project:    h.project,
-		ID:         cmp.Or(d.ids[h.project], newReleaseID()),
+		Project:    h.Project,
+		ID:         cmp.Or(d.ids[h.Project], newReleaseID()),
 		Time:       time.Now().UTC().Truncate(time.Millisecond),
 		Operator:   cmp.Or(s.App.Variable("SUDO_USER"), s.App.Variable("USER"), s.App.Variable("USERNAME")),
-		Commit:     d.commit,
-		Summary:    cmp.Or(d.summary, strings.TrimSpace("apply "+strings.Join(changes, ", "))),
+		Commit:     d.Commit,
+		Summary:    cmp.Or(d.Summary, strings.TrimSpace("apply "+strings.Join(changes, ", "))),
 		Revisions:  d.revisionsOf(h),
-		RollbackTo: d.rollbackTo,
+		RollbackTo: d.RollbackTo,
 	}
 	if err := addSignatures(s, &request); err != nil {
 		return recorded, err
@@ -197,22 +198,22 @@ func (d *deployment) recordProject(s *client.Session, h *history, changes []stri
 		return recorded, err
 	}
 
-	s.App.Talk("%s: release %d", h.project, recorded.Number)
+	s.App.Talk("%s: release %d", h.Project, recorded.Number)
 	return recorded, nil
 }
 
 // revisionsOf returns all workloads that a project has after the writes.
-func (d *deployment) revisionsOf(h *history) (revisions []api.Revision) {
-	for _, st := range d.steps {
-		if projectOf(st.key, st.spec.Project) == h.project {
-			revisions = append(revisions, api.Revision{Key: st.key, Spec: st.encoded})
+func (d *Deployment) revisionsOf(h *History) (revisions []api.Revision) {
+	for _, st := range d.Steps {
+		if ProjectOf(st.Key, st.Spec.Project) == h.Project {
+			revisions = append(revisions, api.Revision{Key: st.Key, Spec: st.Encoded})
 		}
 	}
 
-	for _, key := range slices.Sorted(maps.Keys(h.stored)) {
-		encoded, err := workload.Encode(h.stored[key])
-		if err == nil && findStep(d.steps, client.NameOf(key)) == nil && !slices.Contains(d.removed, key) {
-			revisions = append(revisions, api.Revision{Key: key, Spec: encoded, Skipped: h.stored[key].Job})
+	for _, key := range slices.Sorted(maps.Keys(h.Stored)) {
+		encoded, err := workload.Encode(h.Stored[key])
+		if err == nil && FindStep(d.Steps, client.NameOf(key)) == nil && !slices.Contains(d.removed, key) {
+			revisions = append(revisions, api.Revision{Key: key, Spec: encoded, Skipped: h.Stored[key].Job})
 		}
 	}
 
@@ -246,14 +247,14 @@ func addSignatures(s *client.Session, release *api.Release) error {
 	return nil
 }
 
-// finish waits for copies of the pushed images and, if asked to, for the release to serve.
-func (d *deployment) finish(ctx context.Context, s *client.Session, flags waitFlags) error {
-	s.App.Result.Routes = declaredURLs(d.status, d.steps)
-	awaitCopies(ctx, s, d.status, d.steps)
+// Finish waits for copies of the pushed images and, if asked to, for the release to serve.
+func (d *Deployment) Finish(ctx context.Context, s *client.Session, flags WaitFlags) error {
+	s.App.Result.Routes = declaredURLs(d.Status, d.Steps)
+	awaitCopies(ctx, s, d.Status, d.Steps)
 
-	w := &waiter{waitFlags: flags, session: s, keys: keysOfSteps(d.steps), release: map[string]*workload.Spec{}}
-	for _, st := range d.steps {
-		w.release[st.key] = st.spec
+	w := &waiter{WaitFlags: flags, session: s, keys: keysOfSteps(d.Steps), release: map[string]*workload.Spec{}}
+	for _, st := range d.Steps {
+		w.release[st.Key] = st.Spec
 	}
 
 	err := w.run(ctx)
@@ -264,21 +265,21 @@ func (d *deployment) finish(ctx context.Context, s *client.Session, flags waitFl
 }
 
 // waysBack returns the commands that undo a failed release together with its changes to the data.
-func (d *deployment) waysBack(s *client.Session) (lines []string) {
+func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 	status, err := s.Status(false)
 	if err != nil {
 		return nil
 	}
 
 	for _, project := range slices.Sorted(maps.Keys(d.ids)) {
-		ended := d.histories[project].current
-		h, err := readHistory(s, status, project)
-		if err != nil || h.current == nil || h.current.ID != d.ids[project] {
+		ended := d.Histories[project].Current
+		h, err := ReadHistory(s, status, project)
+		if err != nil || h.Current == nil || h.Current.ID != d.ids[project] {
 			continue
 		}
 
 		command := "colloid rollback " + project
-		target, err := h.lastGood()
+		target, err := h.LastGood()
 		if err != nil && ended != nil {
 			target = ended
 			command += fmt.Sprint(" ", ended.Number)

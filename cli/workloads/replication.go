@@ -19,14 +19,14 @@ const measureTimeout = 5 * time.Second
 // volumeGroup is the workloads of one apply that share volumes.
 type volumeGroup struct {
 	name    string
-	members []*desired
+	members []*Desired
 }
 
-func volumeGroupsOf(all []desired) (groups []volumeGroup) {
-	members := map[string][]*desired{}
+func volumeGroupsOf(all []Desired) (groups []volumeGroup) {
+	members := map[string][]*Desired{}
 	for i := range all {
-		if d := &all[i]; len(d.spec.Volumes) > 0 {
-			name := d.spec.GroupName(d.key)
+		if d := &all[i]; len(d.Spec.Volumes) > 0 {
+			name := d.Spec.GroupName(d.Key)
 			members[name] = append(members[name], d)
 		}
 	}
@@ -40,7 +40,7 @@ func volumeGroupsOf(all []desired) (groups []volumeGroup) {
 
 // chooseReplication gives each group of volumes one kind, and records it in the specs. A group that exists keeps its
 // kind. stored holds the cluster's workloads by key.
-func chooseReplication(readStatus func() (*api.Status, error), status *api.Status, stored map[string]*workload.Spec, all []desired) error {
+func chooseReplication(readStatus func() (*api.Status, error), status *api.Status, stored map[string]*workload.Spec, all []Desired) error {
 	deadline := time.Now().Add(measureTimeout)
 	for _, g := range volumeGroupsOf(all) {
 		kind, err := g.requestedKind()
@@ -61,7 +61,7 @@ func chooseReplication(readStatus func() (*api.Status, error), status *api.Statu
 		case kind == workload.ReplicationSync:
 			if p, isKnown := g.price(status); isKnown && !p.isNear() {
 				d := g.members[0]
-				d.addNote("%s: in the new volume %s, %v", client.NameOf(d.key), g.name, p)
+				d.addNote("%s: in the new volume %s, %v", client.NameOf(d.Key), g.name, p)
 			}
 		}
 
@@ -77,16 +77,16 @@ func chooseReplication(readStatus func() (*api.Status, error), status *api.Statu
 
 // requestedKind returns the kind that the files name, if they do.
 func (g volumeGroup) requestedKind() (kind workload.Replication, err error) {
-	var first *desired
+	var first *Desired
 	for _, d := range g.members {
 		switch {
-		case d.spec.Replication == workload.ReplicationDefault:
+		case d.Spec.Replication == workload.ReplicationDefault:
 		case first == nil:
 			first = d
-			kind = d.spec.Replication
-		case d.spec.Replication != kind:
-			return kind, rejected(fmt.Sprintf("%s: %s says `replication %v`, but shares volumes with %s, which says "+
-				"`replication %v`: a group has one kind", d.place, client.NameOf(d.key), d.spec.Replication, client.NameOf(first.key), kind))
+			kind = d.Spec.Replication
+		case d.Spec.Replication != kind:
+			return kind, Rejected(fmt.Sprintf("%s: %s says `replication %v`, but shares volumes with %s, which says "+
+				"`replication %v`: a group has one kind", d.Place, client.NameOf(d.Key), d.Spec.Replication, client.NameOf(first.Key), kind))
 		}
 	}
 
@@ -150,7 +150,7 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 	p, isKnown := g.price(status)
 	var reason string
 	switch replicas, owners := replicaCells(status), g.ownerCells(status); {
-	case len(d.spec.HostDirectories()) == len(d.spec.Volumes) && len(g.members) == 1:
+	case len(d.Spec.HostDirectories()) == len(d.Spec.Volumes) && len(g.members) == 1:
 		return workload.ReplicationSnapshot // nothing is replicated, as chooseBackings has noted
 	case g.snapshotSetting() != "":
 		reason = g.snapshotSetting()
@@ -170,19 +170,19 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 			promise = "but cannot fail over while only one cell can run it"
 		}
 
-		d.addNote("%s: the new volume %s is synchronous, %s; %v", client.NameOf(d.key), g.name, promise, p)
+		d.addNote("%s: the new volume %s is synchronous, %s; %v", client.NameOf(d.Key), g.name, promise, p)
 		return workload.ReplicationSync
 	}
 
 	d.addNote("%s: the new volume %s is replicated by snapshots, so a failover loses the latest writes; it is not "+
-		"synchronous because %s", client.NameOf(d.key), g.name, reason)
+		"synchronous because %s", client.NameOf(d.Key), g.name, reason)
 	return workload.ReplicationSnapshot
 }
 
 // unsyncedPeriod returns for how long a synchronous volume may leave data in its owner's memory alone.
 func (g volumeGroup) unsyncedPeriod() string {
 	for _, d := range g.members {
-		if slices.ContainsFunc(d.spec.Volumes, func(v workload.Volume) bool { return !v.NoWriteBack }) {
+		if slices.ContainsFunc(d.Spec.Volumes, func(v workload.Volume) bool { return !v.NoWriteBack }) {
 			return "5 s"
 		}
 	}
@@ -192,8 +192,8 @@ func (g volumeGroup) unsyncedPeriod() string {
 // snapshotSetting describes a setting that rules out a synchronous volume, or returns "".
 func (g volumeGroup) snapshotSetting() string {
 	for _, d := range g.members {
-		if setting := d.spec.SnapshotSetting(); setting != "" {
-			return client.NameOf(d.key) + " has " + setting
+		if setting := d.Spec.SnapshotSetting(); setting != "" {
+			return client.NameOf(d.Key) + " has " + setting
 		}
 	}
 
@@ -207,7 +207,7 @@ func (g volumeGroup) snapshotSetting() string {
 func (g volumeGroup) isPartlySized() bool {
 	sizes := map[string]uint32{}
 	for _, d := range g.members {
-		for _, v := range d.spec.Volumes {
+		for _, v := range d.Spec.Volumes {
 			sizes[v.Name] = max(sizes[v.Name], v.SizeMiB)
 		}
 	}
@@ -218,14 +218,14 @@ func (g volumeGroup) isPartlySized() bool {
 func (g volumeGroup) makeSynchronous() error {
 	for _, d := range g.members {
 		if g.isPartlySized() {
-			return rejected(fmt.Sprintf("%s: the volumes of %s share one device: give size= to all of them or to none",
-				d.place, client.NameOf(d.key)))
+			return Rejected(fmt.Sprintf("%s: the volumes of %s share one device: give size= to all of them or to none",
+				d.Place, client.NameOf(d.Key)))
 		}
 		var err error
-		d.spec.Replication = workload.ReplicationSync
-		d.encoded, err = workload.Encode(d.spec)
+		d.Spec.Replication = workload.ReplicationSync
+		d.Encoded, err = workload.Encode(d.Spec)
 		if err != nil {
-			return rejected(fmt.Sprintf("%s: %s has the synchronous volume %s: %v", d.place, client.NameOf(d.key), g.name, err))
+			return Rejected(fmt.Sprintf("%s: %s has the synchronous volume %s: %v", d.Place, client.NameOf(d.Key), g.name, err))
 		}
 	}
 
@@ -258,7 +258,7 @@ func replicaCells(status *api.Status) (cells []*api.CellInfo) {
 // ownerCells returns those of replicaCells that could run the group.
 func (g volumeGroup) ownerCells(status *api.Status) []*api.CellInfo {
 	return slices.DeleteFunc(replicaCells(status), func(cell *api.CellInfo) bool {
-		return slices.ContainsFunc(g.members, func(d *desired) bool { return !couldRun(cell, d.spec) })
+		return slices.ContainsFunc(g.members, func(d *Desired) bool { return !couldRun(cell, d.Spec) })
 	})
 }
 

@@ -22,7 +22,7 @@ func setRoundTrips(s *api.Status, pair, third int) {
 	s.SyncRoundTrips = map[string]map[string]int{"a": {"b": pair, "c": third}, "b": {"a": pair, "c": third}, "c": {"a": third, "b": third}}
 }
 
-func desiredOf(t *testing.T, text string) (all []desired) {
+func desiredOf(t *testing.T, text string) (all []Desired) {
 	t.Helper()
 	blocks, err := workload.Parse("test", []byte(strings.ReplaceAll(text, "{", "{ image example.com/db@sha256:"+strings.Repeat("1", 64)+";")))
 	if err != nil {
@@ -30,7 +30,7 @@ func desiredOf(t *testing.T, text string) (all []desired) {
 	}
 
 	for _, block := range blocks {
-		all = append(all, desired{key: block.Key(), spec: block.Spec})
+		all = append(all, Desired{Key: block.Key(), Spec: block.Spec})
 	}
 
 	return all
@@ -128,7 +128,7 @@ func TestAGroupKeepsItsKind(t *testing.T) {
 	const plain = "stateful db { volume data /data }"
 	stored := func(text string) map[string]*workload.Spec {
 		d := desiredOf(t, text)[0]
-		return map[string]*workload.Spec{d.key: d.spec}
+		return map[string]*workload.Spec{d.Key: d.Spec}
 	}
 
 	withVolume := func(replication string) *api.Status {
@@ -149,8 +149,8 @@ func TestAGroupKeepsItsKind(t *testing.T) {
 	} {
 		all := desiredOf(t, plain)
 		err := chooseReplication(nil, test.status, test.stored, all)
-		if err != nil || (all[0].spec.Replication == workload.ReplicationSync) != test.isSync || all[0].note != "" {
-			t.Errorf("%s: got %v, %q, %v", name, all[0].spec.Replication, all[0].note, err)
+		if err != nil || (all[0].Spec.Replication == workload.ReplicationSync) != test.isSync || all[0].note != "" {
+			t.Errorf("%s: got %v, %q, %v", name, all[0].Spec.Replication, all[0].note, err)
 		}
 	}
 }
@@ -158,8 +158,8 @@ func TestAGroupKeepsItsKind(t *testing.T) {
 func TestAGroupHasOneKind(t *testing.T) {
 	const first = "stateful db { replication sync; volume data /data }\n"
 	all := desiredOf(t, first+"stateful backup { group db; volume data /data }")
-	if err := chooseReplication(nil, &api.Status{}, nil, all); err != nil || all[1].spec.Replication != workload.ReplicationSync {
-		t.Errorf("a member without the setting got %v, %v", all[1].spec.Replication, err)
+	if err := chooseReplication(nil, &api.Status{}, nil, all); err != nil || all[1].Spec.Replication != workload.ReplicationSync {
+		t.Errorf("a member without the setting got %v, %v", all[1].Spec.Replication, err)
 	}
 
 	for _, settings := range []string{"replication snapshot", "max_loss 1h"} {

@@ -114,11 +114,11 @@ func chooseValue(a *client.App, s *client.Session, entries *client.Stored, flags
 	}
 
 	for _, d := range all {
-		if d.key == entries.Key {
+		if d.Key == entries.Key {
 			if err := d.digestEnvironment(s); err != nil {
 				return nil, err
 			}
-			return d.encoded, d.storeEnvironment(s)
+			return d.Encoded, d.storeEnvironment(s)
 		}
 	}
 

@@ -14,14 +14,14 @@ import (
 )
 
 // describePlan returns the output of `colloid apply --dry-run -o json`.
-func describePlan(steps []step) api.Plan {
+func describePlan(steps []Step) api.Plan {
 	p := api.Plan{Digest: planDigest(steps), Steps: []api.PlanStep{}}
 	for _, st := range steps {
 		p.Steps = append(p.Steps, api.PlanStep{
-			Key:     st.key,
-			Result:  string(st.applyResult),
+			Key:     st.Key,
+			Result:  string(st.ApplyResult),
 			Current: st.held.Digest,
-			Changes: st.changes,
+			Changes: st.Changes,
 		})
 	}
 
@@ -29,16 +29,16 @@ func describePlan(steps []step) api.Plan {
 }
 
 // planDigest identifies both the values that the steps replace and those that they write.
-func planDigest(steps []step) string {
+func planDigest(steps []Step) string {
 	hash := sha256.New()
 	for _, st := range steps {
-		fmt.Fprintf(hash, "%s %s %s %x\n", st.key, st.applyResult, st.held.Digest, st.encoded)
+		fmt.Fprintf(hash, "%s %s %s %x\n", st.Key, st.ApplyResult, st.held.Digest, st.Encoded)
 	}
 	return hex.EncodeToString(hash.Sum(nil)[:16])
 }
 
-// checkSeen implements --seen. A change after this check fails the compare-and-swap of writeStep.
-func checkSeen(steps []step, seen string) error {
+// CheckSeen implements --seen. A change after this check fails the compare-and-swap of writeStep.
+func CheckSeen(steps []Step, seen string) error {
 	if seen == "" || seen == planDigest(steps) {
 		return nil
 	}
@@ -47,18 +47,18 @@ func checkSeen(steps []step, seen string) error {
 }
 
 // droppedSecrets returns a line of a diff for each of the sealed secrets and files of old that d no longer has.
-func droppedSecrets(old *workload.Spec, sealed []string, d desired) (changes []string) {
-	if d.base == old.EnvironmentDigest { // env_digest keeps them
+func droppedSecrets(old *workload.Spec, sealed []string, d Desired) (changes []string) {
+	if d.Base == old.EnvironmentDigest { // env_digest keeps them
 		return nil
 	}
 
 	suffix := ""
-	if d.base != [32]byte{} { // its content is unknown here
+	if d.Base != [32]byte{} { // its content is unknown here
 		suffix = " (unless the new env_digest has it)"
 	}
 
 	var kept []string
-	if environment, err := workload.DecodeEnvironment(d.environment); err == nil {
+	if environment, err := workload.DecodeEnvironment(d.Environment); err == nil {
 		kept = environment.Names()
 	}
 
@@ -77,14 +77,14 @@ func droppedSecrets(old *workload.Spec, sealed []string, d desired) (changes []s
 	return changes
 }
 
-// printPlanJSON is like printPlan for -o json.
-func printPlanJSON(a *client.App, steps []step, force bool) error {
+// PrintPlanJSON is like printPlan for -o json.
+func PrintPlanJSON(a *client.App, steps []Step, force bool) error {
 	if err := a.PrintJSON(describePlan(steps)); err != nil {
 		return err
 	}
 
 	for _, st := range steps {
-		if st.applyResult == conflicted && !force {
+		if st.ApplyResult == conflicted && !force {
 			adviseConflict(a, st.held)
 			return exit.Silent(exit.Conflict)
 		}

@@ -17,13 +17,14 @@ import (
 // rolloutInterval is how often `releases status --wait` polls.
 const rolloutInterval = 500 * time.Millisecond
 
-// rolloutKey returns the key of one field of a workload's rollout state.
-func rolloutKey(key, field string) string {
+// RolloutKey returns the key of one field of a workload's rollout state.
+func RolloutKey(key, field string) string {
 	_, name, _ := workload.SplitKey(key)
 	return "rollout." + name + "." + field
 }
 
-func rolloutStatusCommand(a *client.App) *cobra.Command {
+// RolloutStatusCommand returns `colloid releases status`.
+func RolloutStatusCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	var wait bool
 	var timeout time.Duration

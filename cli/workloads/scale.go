@@ -19,7 +19,7 @@ import (
 
 // ScaleCommand returns `colloid scale`.
 func ScaleCommand(a *client.App) *cobra.Command {
-	var wait waitFlags
+	var wait WaitFlags
 	command := &cobra.Command{
 		Use:   "scale NAME=REPLICAS...",
 		Short: "Change the number of replicas of workloads",
@@ -81,14 +81,14 @@ type edit func(index int, spec *workload.Spec, w *api.WorkloadStatus) error
 // edited is the result of a command's edits on the basis of one host's status.
 type edited struct {
 	status *api.Status
-	steps  []step
+	steps  []Step
 	kept   []string // keys that need no change
 }
 
 func (e edited) conclusion() any {
 	values := map[string][]byte{}
 	for _, st := range e.steps {
-		values[st.key] = st.encoded
+		values[st.Key] = st.Encoded
 	}
 	return values
 }
@@ -106,7 +106,7 @@ func readForEditing(s *client.Session, names []string) (all []*client.Stored, er
 			return nil, err
 		}
 		if project := heldProject(held); project != "" {
-			return nil, errBeingRestored(project)
+			return nil, BeingRestoredError(project)
 		}
 		if client.InConflict(held) || len(client.LiveValues(held)) == 0 {
 			adviseConflict(s.App, held)
@@ -131,8 +131,8 @@ func editAll(host *client.Session, all []*client.Stored, done applyResult, chang
 
 	for i, held := range all {
 		w := client.FindWorkload(e.status, held.Key)
-		st := step{desired: desired{key: held.Key, isEdit: true}, held: held, applyResult: done}
-		st.spec, st.encoded, err = editStored(host, w, client.LiveValues(held)[0].Value, func(spec *workload.Spec) error {
+		st := Step{Desired: Desired{Key: held.Key, IsEdit: true}, held: held, ApplyResult: done}
+		st.Spec, st.Encoded, err = editStored(host, w, client.LiveValues(held)[0].Value, func(spec *workload.Spec) error {
 			return change(i, spec, w)
 		})
 		if errors.Is(err, errNoChange) { // a write would start a rollout
@@ -144,15 +144,15 @@ func editAll(host *client.Session, all []*client.Stored, done applyResult, chang
 			err = errors.New("it is named twice")
 		}
 		if err != nil {
-			return e, rejected(client.NameOf(held.Key) + ": " + err.Error())
+			return e, Rejected(client.NameOf(held.Key) + ": " + err.Error())
 		}
 
 		e.steps = append(e.steps, st)
 	}
 
 	for _, st := range e.steps {
-		if err := checkCanStart(e.status, client.FindWorkload(e.status, st.key), st, e.steps); err != nil {
-			return e, rejected(client.NameOf(st.key) + ": " + err.Error())
+		if err := checkCanStart(e.status, client.FindWorkload(e.status, st.Key), st, e.steps); err != nil {
+			return e, Rejected(client.NameOf(st.Key) + ": " + err.Error())
 		}
 	}
 
@@ -160,8 +160,8 @@ func editAll(host *client.Session, all []*client.Stored, done applyResult, chang
 }
 
 // editWorkloads changes stored specs. It writes nothing unless every edit succeeds.
-func editWorkloads(ctx context.Context, a *client.App, names []string, wait waitFlags, done applyResult, change edit) error {
-	var steps []step
+func editWorkloads(ctx context.Context, a *client.App, names []string, wait WaitFlags, done applyResult, change edit) error {
+	var steps []Step
 	var kept []string
 	apply := func(s *client.Session) error {
 		all, err := readForEditing(s, names)
@@ -177,7 +177,7 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 
 		steps, kept = e.steps, e.kept
 		for _, key := range kept {
-			reportWorkload(a, key, unchanged)
+			reportWorkload(a, key, Unchanged)
 		}
 		warnOfUnfinishedUpdates(a, e.status, steps)
 
@@ -198,31 +198,31 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 }
 
 // warnOfUnfinishedUpdates names the edits that `colloid start` cannot undo.
-func warnOfUnfinishedUpdates(a *client.App, status *api.Status, steps []step) {
+func warnOfUnfinishedUpdates(a *client.App, status *api.Status, steps []Step) {
 	for _, st := range steps {
-		w := client.FindWorkload(status, st.key)
-		if st.spec.Replicas == 0 && servesPreviousRevision(w) {
+		w := client.FindWorkload(status, st.Key)
+		if st.Spec.Replicas == 0 && ServesPreviousRevision(w) {
 			a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `colloid rollback %s` "+
 				"returns to the one that has served", client.NameOf(w.Key), cmp.Or(w.Project, client.NameOf(w.Key)))
 		}
 	}
 }
 
-// servesPreviousRevision reports whether a workload, whose status may be nil, relies on a revision that it is leaving.
-func servesPreviousRevision(w *api.WorkloadStatus) bool {
+// ServesPreviousRevision reports whether a workload, whose status may be nil, relies on a revision that it is leaving.
+func ServesPreviousRevision(w *api.WorkloadStatus) bool {
 	isPrevious := func(i api.InstanceInfo) bool { return i.State == api.InstanceReady && i.Digest != w.Digest }
 	return w != nil && !w.Good && slices.ContainsFunc(w.Instances, isPrevious)
 }
 
 // checkCanStart returns an error if an edit would have no effect, because the instances that it asks for would wait
 // for a dependency that needs an operator. steps holds all edits of the command, and w may be nil.
-func checkCanStart(status *api.Status, w *api.WorkloadStatus, st step, steps []step) error {
+func checkCanStart(status *api.Status, w *api.WorkloadStatus, st Step, steps []Step) error {
 	if w == nil || !needsFirstStart(w, st) {
 		return nil
 	}
 
-	for _, d := range st.spec.DependsOn {
-		if edited := findStep(steps, d.Name); d.Optional || (edited != nil && edited.spec.Replicas > 0) {
+	for _, d := range st.Spec.DependsOn {
+		if edited := FindStep(steps, d.Name); d.Optional || (edited != nil && edited.Spec.Replicas > 0) {
 			continue
 		}
 
@@ -242,18 +242,18 @@ func checkCanStart(status *api.Status, w *api.WorkloadStatus, st step, steps []s
 
 // needsFirstStart reports whether an edit asks for an instance of a revision that has none. Only that waits for
 // dependencies.
-func needsFirstStart(w *api.WorkloadStatus, st step) bool {
-	if st.spec.Replicas == 0 || st.spec.Schedule != "" {
+func needsFirstStart(w *api.WorkloadStatus, st Step) bool {
+	if st.Spec.Replicas == 0 || st.Spec.Schedule != "" {
 		return false
 	}
 
-	digest := fmt.Sprintf("%016x", st.spec.InstanceDigest())
+	digest := fmt.Sprintf("%016x", st.Spec.InstanceDigest())
 	if digest != w.Digest {
 		return true
 	}
 
 	hasStarted := slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Digest == digest })
-	return !hasStarted && int(st.spec.Replicas) > w.Replicas
+	return !hasStarted && int(st.Spec.Replicas) > w.Replicas
 }
 
 // editStored edits a spec in its stored form, and returns the result both decoded and encoded.
@@ -277,7 +277,7 @@ func editStored(s *client.Session, w *api.WorkloadStatus, stored []byte, edit fu
 func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spec, edit func(*workload.Spec) error) (*workload.Spec, error) {
 	spec, replicas := applied, applied.Replicas
 	if w != nil && w.Desired != "" { // rolled back
-		good, encoded, err := storedSpec(s, rolloutKey(w.Key, "good"))
+		good, encoded, err := StoredSpec(s, RolloutKey(w.Key, "good"))
 		if err != nil {
 			return nil, err
 		}
@@ -322,9 +322,9 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 	return spec, nil
 }
 
-func keysOfSteps(steps []step) (keys []string) {
+func keysOfSteps(steps []Step) (keys []string) {
 	for _, st := range steps {
-		keys = append(keys, st.key)
+		keys = append(keys, st.Key)
 	}
 	return keys
 }

@@ -32,15 +32,15 @@ func TestEditThatWouldWaitForeverIsRefused(t *testing.T) {
 		"shrink":                      {dependency: failed, edit: shrink},
 	} {
 		all := desiredOf(t, "spread web { replicas 2; depends_on migrate }\njob migrate { replicas 1 }")
-		web := api.WorkloadStatus{Key: all[0].key, Replicas: 2, Digest: fmt.Sprintf("%016x", all[0].spec.InstanceDigest())}
+		web := api.WorkloadStatus{Key: all[0].Key, Replicas: 2, Digest: fmt.Sprintf("%016x", all[0].Spec.InstanceDigest())}
 		if test.hasStarted {
 			web.Instances = []api.InstanceInfo{{Digest: web.Digest}}
 		}
 
-		test.edit(all[0].spec)
-		steps := []step{{desired: all[0]}}
+		test.edit(all[0].Spec)
+		steps := []Step{{Desired: all[0]}}
 		if test.editsBoth {
-			steps = append(steps, step{desired: all[1]})
+			steps = append(steps, Step{Desired: all[1]})
 		}
 
 		status := &api.Status{Workloads: []api.WorkloadStatus{web, test.dependency}}

@@ -15,62 +15,63 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/images"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
 // setImageVolumes records the paths that an image declares with VOLUME, and warns of those that are not mounted.
-func (d *desired) setImageVolumes(declared []string) {
-	d.isInspected = true
+func (d *Desired) setImageVolumes(declared []string) {
+	d.IsInspected = true
 	for _, volume := range slices.Sorted(slices.Values(declared)) {
 		volume = path.Join("/", volume)
 		isAbove := func(mount string) bool { return mount != "" && strings.HasPrefix(volume+"/", mount+"/") }
 		isMounted := slices.ContainsFunc(d.mounts, isAbove)
 
 		// A path that has a volume is recorded too, in case that is removed. One that has a copy of local files is not.
-		isKept := d.spec.KeepsFiles() && workload.ValidFilePath(volume) && (!isMounted || d.spec.Mounts(volume))
-		if isKept && !slices.Contains(d.spec.ImageVolumes, volume) {
-			d.spec.ImageVolumes = append(d.spec.ImageVolumes, volume)
+		isKept := d.Spec.KeepsFiles() && workload.ValidFilePath(volume) && (!isMounted || d.Spec.Mounts(volume))
+		if isKept && !slices.Contains(d.Spec.ImageVolumes, volume) {
+			d.Spec.ImageVolumes = append(d.Spec.ImageVolumes, volume)
 		}
 
 		switch {
-		case isMounted || (d.spec.DockerCompatible && d.spec.Job):
+		case isMounted || (d.Spec.DockerCompatible && d.Spec.Job):
 		case isKept:
 			d.addNote("warning: %s: the image keeps data in %.200q, which stays on one cell and is lost in a failover, drain or host reboot: "+
-				"before it holds data, add `volumes: [%.200q]` to the service", client.NameOf(d.key), volume, volume)
+				"before it holds data, add `volumes: [%.200q]` to the service", client.NameOf(d.Key), volume, volume)
 		default:
 			d.addNote("warning: %s: the image keeps data in %.200q, which is lost at every restart: "+
-				"add a volume there in a stateful block, or a tmpfs if that is intended", client.NameOf(d.key), volume)
+				"add a volume there in a stateful block, or a tmpfs if that is intended", client.NameOf(d.Key), volume)
 		}
 	}
 }
 
 // inspectPinnedImages finds the VOLUMEs of the new images that services name by their digest. Such an image needs no
 // registry to be applied, so a failure is only a warning.
-func inspectPinnedImages(tags *tagResolver, stored map[string]*workload.Spec, all []desired) error {
+func inspectPinnedImages(tags *images.TagResolver, stored map[string]*workload.Spec, all []Desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 
 	for i := range all {
 		d := &all[i]
-		previous := stored[cmp.Or(d.basis, d.key)]
-		isSameImage := previous != nil && previous.KeepsFiles() && previous.ImageDigest == d.spec.ImageDigest
-		isKnown := isSameImage || d.isInspected || len(d.spec.ImageVolumes) > 0
-		if d.needsDigest() || !d.spec.KeepsFiles() || isKnown {
+		previous := stored[cmp.Or(d.basis, d.Key)]
+		isSameImage := previous != nil && previous.KeepsFiles() && previous.ImageDigest == d.Spec.ImageDigest
+		isKnown := isSameImage || d.IsInspected || len(d.Spec.ImageVolumes) > 0
+		if d.needsDigest() || !d.Spec.KeepsFiles() || isKnown {
 			continue
 		}
 
-		resolved, err := tags.inspect(ctx, d.spec.Image+"@"+imageDigest(d.spec))
+		resolved, err := tags.Inspect(ctx, d.Spec.Image+"@"+images.Digest(d.Spec))
 		if err == nil {
 			d.setImageVolumes(resolved.Volumes)
 		} else {
 			d.addNote("warning: %s: cannot read which VOLUMEs the image declares: %v; mount a volume wherever it keeps data, "+
-				"or an update may discard that", client.NameOf(d.key), err)
+				"or an update may discard that", client.NameOf(d.Key), err)
 		}
 
-		d.encoded, err = workload.Encode(d.spec)
+		d.Encoded, err = workload.Encode(d.Spec)
 		if err != nil {
-			return rejected(client.NameOf(d.key) + ": " + err.Error())
+			return Rejected(client.NameOf(d.Key) + ": " + err.Error())
 		}
 	}
 
@@ -79,27 +80,27 @@ func inspectPinnedImages(tags *tagResolver, stored map[string]*workload.Spec, al
 
 // keepFiles lets a service find the files that cells have kept for it. held is the entry under which it is stored. A
 // service that was deleted gets a new incarnation, and thus new containers.
-func (d *desired) keepFiles(held *client.Stored) (err error) {
-	if !d.spec.KeepsFiles() || len(held.Entries) == 0 {
+func (d *Desired) keepFiles(held *client.Stored) (err error) {
+	if !d.Spec.KeepsFiles() || len(held.Entries) == 0 {
 		return nil
 	}
 
-	d.spec.Incarnation = uint16(1 + held.Entries[0].Sequence%math.MaxUint16)
+	d.Spec.Incarnation = uint16(1 + held.Entries[0].Sequence%math.MaxUint16)
 	for _, v := range client.LiveValues(held) {
 		old, invalid := workload.Decode(v.Value)
 		if invalid != nil {
 			continue
 		}
 
-		d.spec.Incarnation = old.Incarnation
-		d.spec.LastCells = old.LastCells
+		d.Spec.Incarnation = old.Incarnation
+		d.Spec.LastCells = old.LastCells
 		// An image that was not inspected is the previous one, or is taken for a version of it.
-		if !d.isInspected && len(d.spec.ImageVolumes) == 0 {
-			d.spec.ImageVolumes = old.ImageVolumes
+		if !d.IsInspected && len(d.Spec.ImageVolumes) == 0 {
+			d.Spec.ImageVolumes = old.ImageVolumes
 		}
 	}
 
-	d.encoded, err = workload.Encode(d.spec)
+	d.Encoded, err = workload.Encode(d.Spec)
 	return err
 }
 
@@ -182,7 +183,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, a *client.App) error {
 	defer redirectOutput(a, a.Errors)() // standard output belongs to the job
 
 	if len(f.stopped) > 0 {
-		if err := editWorkloads(ctx, a, f.stopped, waitFlags{}, starting, markStarted); err != nil {
+		if err := editWorkloads(ctx, a, f.stopped, WaitFlags{}, starting, markStarted); err != nil {
 			return err
 		}
 	}
@@ -190,11 +191,11 @@ func (f *jobFlags) startDependencies(ctx context.Context, a *client.App) error {
 		return nil
 	}
 
-	var all []desired
+	var all []Desired
 	for _, block := range f.missing {
 		d, err := f.files.prepareBlock(a, block)
 		if err != nil {
-			return rejected(err.Error())
+			return Rejected(err.Error())
 		}
 		all = append(all, d)
 	}
@@ -208,7 +209,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, a *client.App) error {
 		}
 	}
 
-	return applyFlags{wait: waitFlags{timeout: fillTimeout}}.apply(ctx, a, all, nil)
+	return ApplyFlags{Wait: WaitFlags{Timeout: fillTimeout}}.Apply(ctx, a, all, nil)
 }
 
 func redirectOutput(a *client.App, to io.Writer) (restore func()) {
@@ -248,7 +249,7 @@ const exitMargin = 30 * time.Second
 func stopDependants(ctx context.Context, a *client.App, specs map[string]*workload.Spec, keys []string) ([]string, error) {
 	groups := stopOrder(specs, keys)
 	for ; len(groups) > 1; groups = groups[1:] {
-		if err := editWorkloads(ctx, a, groups[0], waitFlags{}, "stopping", markStopped); err != nil {
+		if err := editWorkloads(ctx, a, groups[0], WaitFlags{}, "stopping", markStopped); err != nil {
 			return nil, err
 		}
 
@@ -295,7 +296,7 @@ func awaitExit(ctx context.Context, s *client.Session, key string, deadline time
 // fetchSpecs is like storedSpecs, with a session of its own.
 func fetchSpecs(a *client.App) (specs map[string]*workload.Spec, err error) {
 	err = a.With(func(s *client.Session) error {
-		specs, err = storedSpecs(s)
+		specs, err = StoredSpecs(s)
 		return err
 	})
 

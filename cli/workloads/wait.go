@@ -19,31 +19,31 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// waitFlags are the flags of the commands that can wait for a rollout.
-type waitFlags struct {
-	enabled bool
-	timeout time.Duration
+// WaitFlags are the flags of the commands that can wait for a rollout.
+type WaitFlags struct {
+	Enabled bool
+	Timeout time.Duration
 }
 
 const waitHelp = `--wait prints progress until all replicas have been ready for min_ready and all unscheduled jobs have completed.
 It exits with status 3 if a workload fails, is rolled back or cannot be placed, and with status 1 at the timeout.`
 
-func (f *waitFlags) register(command *cobra.Command) {
+func (f *WaitFlags) register(command *cobra.Command) {
 	command.Long += "\n\n" + waitHelp
-	command.Flags().BoolVar(&f.enabled, "wait", false, "wait until the workloads are ready or have failed")
-	command.Flags().DurationVar(&f.timeout, "timeout", 10*time.Minute, "longest time for --wait (0 waits forever)")
+	command.Flags().BoolVar(&f.Enabled, "wait", false, "wait until the workloads are ready or have failed")
+	command.Flags().DurationVar(&f.Timeout, "timeout", 10*time.Minute, "longest time for --wait (0 waits forever)")
 
 	command.PreRunE = func(command *cobra.Command, _ []string) error {
-		withoutWait := command.Flags().Changed("timeout") && !f.enabled
-		if f.timeout < 0 || withoutWait {
+		withoutWait := command.Flags().Changed("timeout") && !f.Enabled
+		if f.Timeout < 0 || withoutWait {
 			return exit.Errorf(exit.Usage, "--timeout requires --wait and a duration of 0 or more")
 		}
 		return nil
 	}
 }
 
-// registerForRelease is like register, for the commands that record a release.
-func (f *waitFlags) registerForRelease(command *cobra.Command) {
+// RegisterForRelease is like register, for the commands that record a release.
+func (f *WaitFlags) RegisterForRelease(command *cobra.Command) {
 	f.register(command)
 	command.Long += `
 It also waits until the routes work at the edges, and prints their URLs. The status is 3 if they do not or if another
@@ -92,8 +92,8 @@ func isComplete(w *api.WorkloadStatus) bool {
 }
 
 // wait implements --wait for the given workloads, whichever revisions they have.
-func (f waitFlags) wait(ctx context.Context, _ *client.App, s *client.Session, keys []string) error {
-	return (&waiter{waitFlags: f, session: s, keys: keys}).run(ctx)
+func (f WaitFlags) wait(ctx context.Context, _ *client.App, s *client.Session, keys []string) error {
+	return (&waiter{WaitFlags: f, session: s, keys: keys}).run(ctx)
 }
 
 const (
@@ -108,7 +108,7 @@ const (
 
 // waiter is one run of --wait.
 type waiter struct {
-	waitFlags
+	WaitFlags
 	session *client.Session
 	keys    []string
 	// release holds the revisions to wait for, by key. If it is nil, any will do, and routes are not checked.
@@ -128,7 +128,7 @@ type obstacle struct {
 }
 
 func (w *waiter) run(ctx context.Context) error {
-	if !w.enabled {
+	if !w.Enabled {
 		return nil
 	}
 
@@ -151,7 +151,7 @@ func (w *waiter) run(ctx context.Context) error {
 			answered = time.Now()
 		}
 
-		if w.timeout > 0 && time.Since(w.start) >= w.timeout {
+		if w.Timeout > 0 && time.Since(w.start) >= w.Timeout {
 			return exit.Errorf(exit.Failed, "timed out waiting for %s; the rollout continues", strings.Join(pending, ", "))
 		}
 		if err := w.session.AwaitChange(ctx); err != nil {
@@ -300,7 +300,7 @@ func (w *waiter) checkSuperseded(status *api.Status, now *api.WorkloadStatus) er
 		return nil
 	}
 
-	stored, _, err := storedSpec(w.session, now.Key)
+	stored, _, err := StoredSpec(w.session, now.Key)
 	if err != nil {
 		return err
 	}
@@ -313,9 +313,9 @@ func (w *waiter) checkSuperseded(status *api.Status, now *api.WorkloadStatus) er
 		return nil
 	}
 
-	project, by := projectOf(now.Key, own.Project), "another change"
-	if h, err := readHistory(w.session, status, project); err == nil && h.current != nil {
-		by = fmt.Sprintf("release %d (%s)", h.current.Number, h.current.Summary)
+	project, by := ProjectOf(now.Key, own.Project), "another change"
+	if h, err := ReadHistory(w.session, status, project); err == nil && h.Current != nil {
+		by = fmt.Sprintf("release %d (%s)", h.Current.Number, h.Current.Summary)
 	}
 	return exit.Errorf(exit.NeedsOperator, "%s: this release was superseded by %s: see `colloid releases %s`", name, by, project)
 }
@@ -339,4 +339,17 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 		lines = append(lines, "if it only needs longer, set `start_period` in its health check")
 	}
 	return &exit.Error{Code: exit.NeedsOperator, Lines: lines}
+}
+
+// AwaitServing waits like "colloid apply --wait" for the revisions that the workloads have now.
+func AwaitServing(ctx context.Context, s *client.Session, keys []string, timeout time.Duration) (err error) {
+	w := &waiter{WaitFlags: WaitFlags{Enabled: true, Timeout: timeout}, session: s, keys: keys, release: map[string]*workload.Spec{}}
+	for _, key := range keys {
+		w.release[key], _, err = StoredSpec(s, key)
+		if err != nil {
+			return err
+		}
+	}
+
+	return w.run(ctx)
 }

@@ -174,16 +174,16 @@ func reportRoutes(a *client.App, status *api.Status, keys []string) error {
 }
 
 // declaredURLs returns the URLs that the steps ask for. Nothing has shown yet that they work.
-func declaredURLs(status *api.Status, steps []step) (urls []client.RouteURL) {
+func declaredURLs(status *api.Status, steps []Step) (urls []client.RouteURL) {
 	for _, st := range steps {
-		for _, ingress := range st.spec.Ingress {
+		for _, ingress := range st.Spec.Ingress {
 			route := api.Route{Host: ingress.Host, Path: ingress.Path, TLS: ingress.TLS.String()}
 
 			var edges []api.Edge
 			if status.Ingress != nil {
 				edges = edgesOf(status, route)
 			}
-			urls = append(urls, client.RouteURL{Workload: client.NameOf(st.key), URL: urlOf(route, edges)})
+			urls = append(urls, client.RouteURL{Workload: client.NameOf(st.Key), URL: urlOf(route, edges)})
 		}
 	}
 

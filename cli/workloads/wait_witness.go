@@ -52,7 +52,7 @@ func (w *waiter) servesAccordingTo(host *client.Session) (serves, canTell bool) 
 			continue
 		}
 
-		stored, _, err := storedSpec(host, key)
+		stored, _, err := StoredSpec(host, key)
 		if err != nil || !workload.SameRevision(own, stored) || findObstacle(status, now).text != "" {
 			return false, true
 		}

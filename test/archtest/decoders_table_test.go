@@ -12,8 +12,8 @@ var unfuzzed = map[string]string{
 	"cli/filetree Project.ReadFile":            "copies bytes unparsed",
 	"cli/filetree Project.ReadDirectory":       "copies bytes unparsed",
 	"cli/compose references.Load":              "returns an earlier error, and reads nothing",
-	"cli/workloads/builder machinePolicy":      "reads the operator's own file unparsed",
-	"cli/workloads/builder writePolicy":        "passes the operator's own file to encoding/json",
+	"cli/images/builder machinePolicy":         "reads the operator's own file unparsed",
+	"cli/images/builder writePolicy":           "passes the operator's own file to encoding/json",
 	"cli/filetree findGitCredentials":          "applies regular expressions to the operator's own file",
 	"cli/filetree tree.add":                    "copies bytes unparsed",
 	"cli/security RepeatReview":                "prints the lines of its own file",
@@ -41,8 +41,8 @@ var unfuzzed = map[string]string{
 
 	"meshd/volumes/backups Controller.hostOf": "passes its input to encoding/json",
 	"meshd/volumes/backups Controller.sync":   "passes its input to encoding/json",
-	"cli/backups restore.planBackup":          "passes its input to encoding/json",
-	"cli/backups unit.call":                   "passes its input to encoding/json",
+	"cli/restore restoreRun.planBackup":       "passes its input to encoding/json",
+	"cli/backups Unit.Call":                   "passes its input to encoding/json",
 
 	"meshd/cell/membership Controller.command": "needs a running cell; FuzzMembership in test/sim covers it",
 	"meshd/cell/membership parseRecord":        "needs a running cell; FuzzMembership in test/sim covers it",
@@ -52,9 +52,10 @@ var unfuzzed = map[string]string{
 	"internal/debugsock Call":  "passes its input to encoding/json",
 	"internal/debugsock serve": "passes root's input to encoding/json",
 
-	"cli/client PushedImages.Find": "passes its input to encoding/json",
-	"cli/workloads LoadImage":      "copies bytes unparsed",
-	"cli/workloads readHistory":    "passes its input to encoding/json",
+	"cli/client PushedImages.Find":  "passes its input to encoding/json",
+	"cli/images Load":               "copies bytes unparsed",
+	"cli/workloads readForDeletion": "passes its input to workload.Decode",
+	"cli/workloads ReadHistory":     "passes its input to encoding/json",
 
 	"cli/compose noFiles.Load": "refuses every path",
 

@@ -12,7 +12,8 @@ const module = "colloid.net/"
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
 	{"internal/imagearchive", "internal/dotdigest"},
-	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/workloads/builder"},
+	{"internal/cmdline"},
+	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/images/builder"},
 	{"internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare"},
 	{"internal/audit", "internal/service"},
 	{"internal/policyfile"},
@@ -80,9 +81,11 @@ var layers = [][]string{
 	{"cli/exit"},
 	{"cli/clusterfile", "cli/client/relay"},
 	{"cli/client"},
-	{"cli/contexts", "cli/host", "cli/instances", "cli/volumes"},
+	{"cli/contexts", "cli/host", "cli/instances", "cli/network", "cli/volumes"},
+	{"cli/images"},
 	{"cli/workloads", "cli/security"},
 	{"cli/backups", "cli/cluster"},
+	{"cli/restore"},
 	{"cli/provision"},
 	{"cli"},
 	{"cmd", "packaging", "systemd", "examples", "test/testreport", "test/invariants", "test/mutants", "test/archtest"},
@@ -215,7 +218,7 @@ var noNetwork = []string{"cli", "internal/workload"}
 
 // mayImportNet lists the exceptions to noNetwork: the path to a remote cell over SSH, the checks of a host's ports, and
 // the lookup of image tags.
-var mayImportNet = []string{"cli/client/relay", "cli/client/ssh", "cli/host/doctor", "cli/workloads/registry"}
+var mayImportNet = []string{"cli/client/relay", "cli/client/ssh", "cli/host/doctor", "cli/images/registry"}
 
 // below reports whether a package path is path itself or below it.
 func below(pkg, path string) bool { return pkg == path || strings.HasPrefix(pkg, path+"/") }

@@ -364,9 +364,9 @@ var mutants = []mutant{
 	},
 	{
 		name:  "restore-replaces-data-of-a-running-project",
-		file:  "cli/workloads/restore_steps.go",
+		file:  "cli/restore/steps.go",
 		edits: []edit{{"{undecided, r.awaitExit}, ", ""}},
-		suite: suite{"cli/workloads", "TestRestoreCanBeKilledAtEveryStep"},
+		suite: suite{"cli/restore", "TestRestoreCanBeKilledAtEveryStep"},
 	},
 	{
 		name:  "restore-starts-a-service-before-its-database",
@@ -420,9 +420,9 @@ var mutants = []mutant{
 	},
 	{
 		name:  "trust-image-comes-from-a-path",
-		file:  "cli/workloads/builder/policy.go",
+		file:  "cli/images/builder/policy.go",
 		edits: []edit{{"range fileTransports", "range fileTransports[:0]"}},
-		suite: suite{"cli/workloads/builder", "TestDockerfileTakesNoImageFromAPath"},
+		suite: suite{"cli/images/builder", "TestDockerfileTakesNoImageFromAPath"},
 	},
 	{
 		name:  "trust-dotenv-is-read-unchecked",

@@ -1,4 +1,4 @@
-package workloads
+package restore
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 )
 
@@ -24,8 +25,8 @@ import (
 // is in the plan and in the specs, so any operator can continue in either direction. Data changes only while every workload
 // is in RestoreReplacing, and never once one has been released.
 
-// restorePlan is all that is needed to finish the restore of one project, or to go back.
-type restorePlan struct {
+// plan is all that is needed to finish the restore of one project, or to go back.
+type plan struct {
 	Project string `json:"project"`
 	ID      uint64 `json:"id"`
 	From    string `json:"from,omitempty"` // see workload.Restore
@@ -62,14 +63,14 @@ type VolumeChange struct {
 }
 
 // keys returns those of all workloads that the restore may write.
-func (p *restorePlan) keys() []string {
+func (p *plan) keys() []string {
 	keys := slices.Concat(slices.Collect(maps.Keys(p.Previous)), slices.Collect(maps.Keys(p.Target)), p.OneOff)
 	slices.Sort(keys)
 	return slices.Compact(keys)
 }
 
 // revisions returns the specs that are to run once the data is in a phase.
-func (p *restorePlan) revisions(outcome workload.RestorePhase) (map[string]*workload.Spec, error) {
+func (p *plan) revisions(outcome workload.RestorePhase) (map[string]*workload.Spec, error) {
 	encoded := p.Target
 	if outcome == workload.RestoreUndone {
 		encoded = p.Previous
@@ -94,20 +95,20 @@ type restoreCluster interface {
 	// read returns the values of each key that has any.
 	read(keys []string) (map[string][]*workload.Spec, error)
 	// write makes changes in order. It fails if a key has changed since it was last read.
-	write(changes []restoreWrite) error
+	write(changes []write) error
 	awaitExit(ctx context.Context, keys []string) error
 
-	save(ctx context.Context, p *restorePlan, v VolumeChange) error
+	save(ctx context.Context, p *plan, v VolumeChange) error
 	// saveOthers only warns if it fails.
-	saveOthers(ctx context.Context, p *restorePlan)
+	saveOthers(ctx context.Context, p *plan)
 	// findSaved returns false if save has not succeeded for the volume, whose data has then not been replaced.
-	findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error)
+	findSaved(ctx context.Context, p *plan, v VolumeChange) (volumes.Source, bool, error)
 	// replace calls check at the last moment before the data changes.
-	replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error
+	replace(ctx context.Context, p *plan, v VolumeChange, check func() error) error
 }
 
-// restoreWrite sets a workload, or deletes it if spec is nil.
-type restoreWrite struct {
+// write sets a workload, or deletes it if spec is nil.
+type write struct {
 	key  string
 	spec *workload.Spec
 }
@@ -120,14 +121,14 @@ var (
 // procedure is one command's work on the plans that share an ID.
 type procedure struct {
 	cluster restoreCluster
-	plans   []*restorePlan
+	plans   []*plan
 	outcome workload.RestorePhase // RestoreDone or RestoreUndone
 	run     uint32
 }
 
 // execute takes the plans from wherever they are to the outcome.
 func (r *procedure) execute(ctx context.Context) error {
-	var undecided []*restorePlan
+	var undecided []*plan
 	for _, p := range r.plans {
 		specs, err := r.read(p)
 		if err != nil {
@@ -145,8 +146,8 @@ func (r *procedure) execute(ctx context.Context) error {
 
 	// Projects may share volumes or call each other, so none of them takes a step before all have taken the previous one.
 	steps := []struct {
-		plans []*restorePlan
-		take  func(context.Context, *restorePlan) error
+		plans []*plan
+		take  func(context.Context, *plan) error
 	}{
 		{undecided, r.hold}, {undecided, r.awaitExit}, {undecided, r.save}, {undecided, r.replace},
 		{r.plans, r.writeRevisions}, {r.plans, r.release},
@@ -164,7 +165,7 @@ func (r *procedure) execute(ctx context.Context) error {
 
 // read returns the spec of each of a plan's workloads that exists. Of conflicting values it returns the one that the
 // restore has taken furthest, because the others come from cells that had missed its later steps.
-func (r *procedure) read(p *restorePlan) (map[string]*workload.Spec, error) {
+func (r *procedure) read(p *plan) (map[string]*workload.Spec, error) {
 	stored, err := r.cluster.read(p.keys())
 	if err != nil {
 		return nil, err
@@ -193,12 +194,12 @@ func (r *procedure) read(p *restorePlan) (map[string]*workload.Spec, error) {
 	return specs, nil
 }
 
-func (p *restorePlan) isReleased(spec *workload.Spec) bool {
+func (p *plan) isReleased(spec *workload.Spec) bool {
 	return spec.RestoreID == p.ID && !spec.IsBeingRestored()
 }
 
 // hasData reports whether an earlier run has completed step 3 for the outcome.
-func (r *procedure) hasData(p *restorePlan, specs map[string]*workload.Spec) (bool, error) {
+func (r *procedure) hasData(p *plan, specs map[string]*workload.Spec) (bool, error) {
 	var isReached, isOpposed, hasReleased bool
 	for _, spec := range specs {
 		phase := spec.Restore.Phase
@@ -221,7 +222,7 @@ func (r *procedure) hasData(p *restorePlan, specs map[string]*workload.Spec) (bo
 }
 
 // held returns a spec as this run holds it in a phase.
-func (r *procedure) held(p *restorePlan, spec *workload.Spec, phase workload.RestorePhase) *workload.Spec {
+func (r *procedure) held(p *plan, spec *workload.Spec, phase workload.RestorePhase) *workload.Spec {
 	held := *spec
 	held.RestoreID = p.ID
 	held.Restore = workload.Restore{Phase: phase, Run: r.run, Plan: p.digest, From: p.From}
@@ -229,7 +230,7 @@ func (r *procedure) held(p *restorePlan, spec *workload.Spec, phase workload.Res
 }
 
 // hold stops the project, and takes it over from any other run.
-func (r *procedure) hold(_ context.Context, p *restorePlan) error {
+func (r *procedure) hold(_ context.Context, p *plan) error {
 	specs, err := r.read(p)
 	if err != nil {
 		return err
@@ -246,16 +247,16 @@ func (r *procedure) hold(_ context.Context, p *restorePlan) error {
 		maps.Copy(specs, creators)
 	}
 
-	var changes []restoreWrite
+	var changes []write
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
-		changes = append(changes, restoreWrite{key, r.held(p, specs[key], workload.RestoreReplacing)})
+		changes = append(changes, write{key, r.held(p, specs[key], workload.RestoreReplacing)})
 	}
 	return r.cluster.write(changes)
 }
 
 // volumeCreators returns versions of the workloads that make the cluster create their new volumes, and that hold those which
 // no present workload uses.
-func (p *restorePlan) volumeCreators() (map[string]*workload.Spec, error) {
+func (p *plan) volumeCreators() (map[string]*workload.Spec, error) {
 	present, err := p.revisions(workload.RestoreUndone)
 	if err != nil {
 		return nil, err
@@ -265,7 +266,7 @@ func (p *restorePlan) volumeCreators() (map[string]*workload.Spec, error) {
 	for key, spec := range specs {
 		var slots uint16
 		for _, v := range p.Volumes {
-			lacksUser := v.IsNew || len(directoriesOf(present, v.Name)) == 0
+			lacksUser := v.IsNew || len(workloads.DirectoriesOf(present, v.Name)) == 0
 			if _, slot := workload.SplitVolumeGroup(v.Name); lacksUser && spec.IsVolumeGroup(key, v.Name) {
 				slots = max(slots, slot+1)
 			}
@@ -287,7 +288,7 @@ func (p *restorePlan) volumeCreators() (map[string]*workload.Spec, error) {
 }
 
 // checkInCharge returns the project's specs, unless another run has taken over or released any of them.
-func (r *procedure) checkInCharge(p *restorePlan) (map[string]*workload.Spec, error) {
+func (r *procedure) checkInCharge(p *plan) (map[string]*workload.Spec, error) {
 	specs, err := r.read(p)
 	if err == nil && !r.holdsAll(specs) {
 		err = errTakenOver
@@ -304,7 +305,7 @@ func (r *procedure) holdsAll(specs map[string]*workload.Spec) bool {
 	return true
 }
 
-func (r *procedure) awaitExit(ctx context.Context, p *restorePlan) error {
+func (r *procedure) awaitExit(ctx context.Context, p *plan) error {
 	specs, err := r.checkInCharge(p)
 	if err != nil {
 		return err
@@ -313,7 +314,7 @@ func (r *procedure) awaitExit(ctx context.Context, p *restorePlan) error {
 }
 
 // save precedes the first replacement for all volumes, so that a lack of room shows while nothing has changed.
-func (r *procedure) save(ctx context.Context, p *restorePlan) error {
+func (r *procedure) save(ctx context.Context, p *plan) error {
 	if r.outcome == workload.RestoreUndone {
 		return nil
 	}
@@ -331,7 +332,7 @@ func (r *procedure) save(ctx context.Context, p *restorePlan) error {
 	return nil
 }
 
-func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
+func (r *procedure) replace(ctx context.Context, p *plan) error {
 	check := func() error {
 		_, err := r.checkInCharge(p)
 		return err
@@ -366,27 +367,27 @@ func (r *procedure) replace(ctx context.Context, p *restorePlan) error {
 
 // nameSource writes a volume's source into the holds of its workloads. A hold permits no other change of data, and it
 // permits this one only now that the present data is saved. A backup needs an admin's signature anyway.
-func (r *procedure) nameSource(p *restorePlan, v VolumeChange) error {
+func (r *procedure) nameSource(p *plan, v VolumeChange) error {
 	specs, err := r.checkInCharge(p)
 	if err != nil || v.Source.Snapshot == "" {
 		return err
 	}
 
 	id, _ := hex.DecodeString(v.Source.Snapshot) // an invalid one matches nothing
-	var changes []restoreWrite
+	var changes []write
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		if specs[key].IsVolumeGroup(key, v.Name) {
 			held := r.held(p, specs[key], workload.RestoreReplacing)
 			copy(held.Restore.Snapshot[:], id)
 			_, held.Restore.Slot = workload.SplitVolumeGroup(v.Name)
-			changes = append(changes, restoreWrite{key, held})
+			changes = append(changes, write{key, held})
 		}
 	}
 
 	return r.cluster.write(changes)
 }
 
-func (r *procedure) writeRevisions(_ context.Context, p *restorePlan) error {
+func (r *procedure) writeRevisions(_ context.Context, p *plan) error {
 	stored, err := r.read(p)
 	if err != nil {
 		return err
@@ -406,14 +407,14 @@ func (r *procedure) writeRevisions(_ context.Context, p *restorePlan) error {
 		return err
 	}
 
-	var changes, deletions []restoreWrite
+	var changes, deletions []write
 	for _, key := range p.keys() {
 		switch old := stored[key]; {
 		case old != nil && p.isReleased(old):
 		case wanted[key] != nil:
-			changes = append(changes, restoreWrite{key, r.held(p, wanted[key], r.outcome)})
+			changes = append(changes, write{key, r.held(p, wanted[key], r.outcome)})
 		case old != nil:
-			deletions = append(deletions, restoreWrite{key, nil})
+			deletions = append(deletions, write{key, nil})
 		}
 	}
 
@@ -421,20 +422,20 @@ func (r *procedure) writeRevisions(_ context.Context, p *restorePlan) error {
 	return r.cluster.write(append(deletions, changes...))
 }
 
-func (r *procedure) release(_ context.Context, p *restorePlan) error {
+func (r *procedure) release(_ context.Context, p *plan) error {
 	specs, err := r.read(p)
 	if err != nil {
 		return err
 	}
 
-	var changes []restoreWrite
+	var changes []write
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		switch spec := specs[key]; {
 		case p.isReleased(spec):
 		case spec.Restore.Phase != r.outcome:
 			return errTakenOver
 		default:
-			changes = append(changes, restoreWrite{key, spec.Released()})
+			changes = append(changes, write{key, spec.Released()})
 		}
 	}
 

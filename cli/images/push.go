@@ -1,4 +1,4 @@
-package workloads
+package images
 
 import (
 	"cmp"
@@ -13,21 +13,22 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/images/builder"
 	"colloid.net/cli/output"
-	"colloid.net/cli/workloads/builder"
 	"colloid.net/ipc/operator"
 )
 
 // environmentBuilder is the environment variable that holds the default of --builder.
 const environmentBuilder = "COLLOID_BUILDER"
 
-func registerBuilder(command *cobra.Command, name *string) {
+// RegisterBuilder adds the flag --builder.
+func RegisterBuilder(command *cobra.Command, name *string) {
 	command.Flags().StringVar(name, "builder", "", "docker, podman or buildah (default $COLLOID_BUILDER, or the first that works)")
 }
 
-func builders(a *client.App, name string) ([]builder.Builder, error) {
+// Builders returns the builders to try, given the value of --builder.
+func Builders(a *client.App, name string) ([]builder.Builder, error) {
 	candidates, err := builder.Candidates(cmp.Or(name, a.Variable(environmentBuilder)))
 	if err != nil {
 		return nil, exit.Errorf(exit.Usage, "%w", err)
@@ -49,13 +50,13 @@ The image must be built for the cell's architecture.`,
 		Example: "  colloid image push web:1.4",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, names []string) error {
-			candidates, err := builders(a, builderName)
+			candidates, err := Builders(a, builderName)
 			if err != nil {
 				return err
 			}
 
 			for _, name := range names {
-				pushed, err := pushImage(command.Context(), a, candidates, name)
+				pushed, err := Push(command.Context(), a, candidates, name)
 				if err != nil {
 					return err
 				}
@@ -67,12 +68,12 @@ The image must be built for the cell's architecture.`,
 		},
 	}
 
-	registerBuilder(command, &builderName)
+	RegisterBuilder(command, &builderName)
 	return command
 }
 
-// pushImage sends an image from the first builder that has it to the selected cell.
-func pushImage(ctx context.Context, a *client.App, candidates []builder.Builder, name string) (*operator.Resolved, error) {
+// Push sends an image from the first builder that has it to the selected cell.
+func Push(ctx context.Context, a *client.App, candidates []builder.Builder, name string) (*operator.Resolved, error) {
 	if strings.Contains(name, "@") {
 		return nil, exit.Errorf(exit.Usage, "%s: name the image by a tag, because its digest in the cluster will differ", name)
 	}
@@ -163,7 +164,7 @@ func sendImage(ctx context.Context, a *client.App, name string, image *builder.I
 	}
 
 	var missing []string
-	if err := askRunnerd(ctx, a, question, nil, func(r operator.Reply) { missing = r.Missing }); err != nil {
+	if err := AskRunnerd(ctx, a, question, nil, func(r operator.Reply) { missing = r.Missing }); err != nil {
 		return err
 	}
 
@@ -182,96 +183,4 @@ func sendImage(ctx context.Context, a *client.App, name string, image *builder.I
 	defer remove()
 
 	return showImages(ctx, a, operator.Request{Operation: operator.OperationLoad}, layout, "", func(*operator.Image) {})
-}
-
-// buildImages builds and pushes the images of a project's services that have a build section, and pins their workloads.
-func buildImages(ctx context.Context, a *client.App, builderName string, project *compose.Project, all []desired) error {
-	architecture, err := cellArchitecture(a)
-	if err != nil {
-		return err
-	}
-
-	builds, err := project.Builds("linux/" + architecture)
-	if err != nil {
-		return rejected(err.Error())
-	}
-
-	// Only some of the services may have been selected.
-	builds = slices.DeleteFunc(builds, func(build compose.Build) bool {
-		return !slices.ContainsFunc(all, func(d desired) bool { return d.spec.Image == build.Image })
-	})
-	if len(builds) == 0 {
-		a.Talk("no service has a build section")
-		return nil
-	}
-
-	candidates, err := builders(a, builderName)
-	if err != nil {
-		return err
-	}
-
-	b, err := builder.FirstWorking(ctx, candidates)
-	if err != nil {
-		return rejected(err.Error())
-	}
-
-	for _, build := range builds {
-		a.Talk("%s: building with %s", build.Image, b)
-		if err := runBuild(ctx, a, b, project, build); err != nil {
-			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error(), "nothing was written"}, Cause: ctx.Err()}
-		}
-	}
-
-	for _, build := range builds {
-		pushed, err := pushImage(ctx, a, []builder.Builder{b}, build.Image)
-		if err != nil {
-			return err
-		}
-
-		for i := range all {
-			if d := &all[i]; d.spec.Image == build.Image {
-				if err := d.pin(pushed); err != nil {
-					return rejected(client.NameOf(d.key) + ": " + err.Error())
-				}
-			}
-		}
-	}
-
-	return nil
-}
-
-func runBuild(ctx context.Context, a *client.App, b builder.Builder, project *compose.Project, build compose.Build) error {
-	copied, err := project.HideCredentials(&build)
-	if err != nil {
-		return err
-	}
-
-	if copied != "" {
-		a.Talk("%s: the build does not get the credentials in .git; use `secrets` for those that it needs", build.Image)
-		// The copy may be large, so an interrupt must wait for its removal.
-		defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
-		defer os.RemoveAll(copied)
-	}
-	return b.Build(ctx, build.Arguments, a.Errors)
-}
-
-// cellArchitecture returns the architecture of the cell that receives images. It may differ from this machine's.
-func cellArchitecture(a *client.App) (architecture string, err error) {
-	err = a.With(func(s *client.Session) error {
-		architecture, err = client.Agree(s, "the architecture of "+s.Path, func(host *client.Session) (string, error) {
-			status, err := host.Status(false)
-			for _, cell := range status.Cells {
-				if cell.ID == s.Cell() || (cell.Self && s.Cell() == "") {
-					return cell.Arch, nil
-				}
-			}
-			return "", err
-		})
-		return err
-	})
-	if err == nil && !slices.Contains(architectures, architecture) { // the name becomes an argument of the builder
-		err = exit.Errorf(exit.Failed, "the cell reports the architecture %.20q: check runnerd in `colloid status`", architecture)
-	}
-
-	return architecture, err
 }

@@ -20,14 +20,14 @@ func TestRollbackOfARenameSkipsNoRelease(t *testing.T) {
 		return api.Release{Number: number, Outcome: api.ReleaseGood, Revisions: revisions}
 	}
 
-	h := &history{
-		status:   new(api.Status),
-		stored:   map[string]*workload.Spec{"spread.db": spec, "spread.front": spec},
-		releases: []api.Release{release(2, "spread.front"), release(1, "spread.web")},
+	h := &History{
+		Status:   new(api.Status),
+		Stored:   map[string]*workload.Spec{"spread.db": spec, "spread.front": spec},
+		Releases: []api.Release{release(2, "spread.front"), release(1, "spread.web")},
 	}
-	h.current = &h.releases[0]
+	h.Current = &h.Releases[0]
 
-	if target, err := h.lastGood(); err != nil || target.Number != 1 {
+	if target, err := h.LastGood(); err != nil || target.Number != 1 {
 		t.Errorf("the target is %+v: %v", target, err)
 	}
 }

@@ -1,4 +1,4 @@
-package workloads
+package images
 
 import (
 	"cmp"
@@ -11,32 +11,33 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/images/registry"
 	"colloid.net/cli/output"
-	"colloid.net/cli/workloads/registry"
 	"colloid.net/ipc/operator"
 )
 
-// tagResolver finds the digests of image tags and module URLs for one command. The operator signs them, so a single
+// TagResolver finds the digests of image tags and module URLs for one command. The operator signs them, so a single
 // remote host must not choose one unnoticed.
-type tagResolver struct {
+type TagResolver struct {
 	app        *client.App
 	session    *client.Session
 	registries registry.Client
 	known      map[string]*operator.Resolved
 }
 
-func newTagResolver(s *client.Session) *tagResolver {
-	return &tagResolver{app: s.App, session: s, known: map[string]*operator.Resolved{}}
+// NewTagResolver returns a resolver that asks the hosts of a session.
+func NewTagResolver(s *client.Session) *TagResolver {
+	return &TagResolver{app: s.App, session: s, known: map[string]*operator.Resolved{}}
 }
 
-// isStrict reports whether one host's word is not enough, because the digest gets a signature and another host answers.
-func (t *tagResolver) isStrict() bool {
+// IsStrict reports whether one host's word is not enough, because the digest gets a signature and another host answers.
+func (t *TagResolver) IsStrict() bool {
 	isSigned, err := t.session.RequiresSignatures()
 	return (isSigned || err != nil) && t.session.HasWitness()
 }
 
 // askWitnesses yields the answers of the other hosts.
-func (t *tagResolver) askWitnesses(ctx context.Context, request operator.Request) iter.Seq[answer] {
+func (t *TagResolver) askWitnesses(ctx context.Context, request operator.Request) iter.Seq[answer] {
 	return func(yield func(answer) bool) {
 		for s := range t.session.Witnesses() {
 			next := collectAnswer(func(each func(operator.Reply)) error { return s.Relay.Runnerd(ctx, request, nil, each) })
@@ -48,12 +49,12 @@ func (t *tagResolver) askWitnesses(ctx context.Context, request operator.Request
 	}
 }
 
-// inspect describes an image that is named by its digest. One that was pushed may be on only one host so far, whose word
+// Inspect describes an image that is named by its digest. One that was pushed may be on only one host so far, whose word
 // then counts: it cannot change the running image, and the workload must not lose its VOLUMEs.
-func (t *tagResolver) inspect(ctx context.Context, reference string) (*operator.Resolved, error) {
+func (t *TagResolver) Inspect(ctx context.Context, reference string) (*operator.Resolved, error) {
 	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
-	first := collectAnswer(func(each func(operator.Reply)) error { return askRunnerd(ctx, t.app, request, nil, each) })
-	if !t.isStrict() {
+	first := collectAnswer(func(each func(operator.Reply)) error { return AskRunnerd(ctx, t.app, request, nil, each) })
+	if !t.IsStrict() {
 		return first.resolved, first.err
 	}
 
@@ -76,8 +77,8 @@ type answer struct {
 	err      error
 }
 
-// resolve returns the same digest for each use of a reference.
-func (t *tagResolver) resolve(ctx context.Context, reference string) (_ *operator.Resolved, err error) {
+// Resolve returns the same digest for each use of a reference.
+func (t *TagResolver) Resolve(ctx context.Context, reference string) (_ *operator.Resolved, err error) {
 	if t.known[reference] == nil {
 		t.known[reference], err = t.lookUp(ctx, reference)
 	}
@@ -92,13 +93,13 @@ func (t *tagResolver) resolve(ctx context.Context, reference string) (_ *operato
 	return t.known[reference], nil
 }
 
-func (t *tagResolver) lookUp(ctx context.Context, reference string) (*operator.Resolved, error) {
+func (t *TagResolver) lookUp(ctx context.Context, reference string) (*operator.Resolved, error) {
 	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
-	first := collectAnswer(func(each func(operator.Reply)) error { return askRunnerd(ctx, t.app, request, nil, each) })
+	first := collectAnswer(func(each func(operator.Reply)) error { return AskRunnerd(ctx, t.app, request, nil, each) })
 
 	// A local runnerd is root or the operator on the machine that has the key, so it is as trustworthy as this process.
 	failure, _ := errors.AsType[*exit.Error](first.err)
-	isInvalid := failure != nil && failure.Code == exit.Usage && !t.isStrict()
+	isInvalid := failure != nil && failure.Code == exit.Usage && !t.IsStrict()
 	if !t.app.IsRemote() || isInvalid || strings.HasPrefix(reference, "localhost/") {
 		return first.resolved, first.err
 	}
@@ -112,7 +113,7 @@ func (t *tagResolver) lookUp(ctx context.Context, reference string) (*operator.R
 		return own, nil
 	}
 
-	chosen, isConfirmed := agree(first, t.askWitnesses(ctx, request), t.isStrict())
+	chosen, isConfirmed := agree(first, t.askWitnesses(ctx, request), t.IsStrict())
 	if chosen.isFromRegistry() && !isConfirmed {
 		t.app.Talk("warning: only %s could resolve %s, so nothing confirms its digest; on this machine: %s",
 			chosen.host, reference, output.Printable(ownErr.Error()))

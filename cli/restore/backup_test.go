@@ -1,4 +1,4 @@
-package backups
+package restore
 
 import (
 	"fmt"
@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -76,16 +75,16 @@ func TestPlan(t *testing.T) {
 }
 
 func TestTheNewerStateIsChosen(t *testing.T) {
-	state := func(seconds ...int64) workloads.State {
-		st := workloads.State{Backup: &api.Backup{Cluster: "this"}, Volumes: map[string]workloads.VolumeState{}}
+	state := func(seconds ...int64) State {
+		st := State{Backup: &api.Backup{Cluster: "this"}, Volumes: map[string]VolumeState{}}
 		for i, second := range seconds {
-			st.Volumes[fmt.Sprint("db-", i)] = workloads.VolumeState{Time: time.Unix(second, 0)}
+			st.Volumes[fmt.Sprint("db-", i)] = VolumeState{Time: time.Unix(second, 0)}
 		}
 		return st
 	}
 
 	for _, c := range []struct {
-		saved, onHosts workloads.State
+		saved, onHosts State
 		wantsBackup    bool
 	}{
 		{state(5, 5), state(5, 5), false},
@@ -118,24 +117,24 @@ func TestPlanWarnsOfAMixtureOfReleases(t *testing.T) {
 func TestChooseBackup(t *testing.T) {
 	db := []api.BackupVolume{{Name: "db-0"}}
 	now := time.Unix(1e9, 0)
-	backups := []api.Backup{
+	listed := []api.Backup{
 		{ID: "future", Cluster: "old", Volumes: db, Projects: []string{"shop"}, Time: now.Add(time.Hour)},
 		{ID: "partial", Cluster: "new", Volumes: db, Missing: []string{"wiki-0"}},
 		{ID: "whole", Cluster: "old", Volumes: db, Projects: []string{"shop"}},
 	}
 
 	for name, want := range map[string]string{"": "whole", "shop": "whole", "db": "", "typo": ""} {
-		if got, _ := chooseBackup(backups, "", name, now); got.ID != want {
+		if got, _ := chooseBackup(listed, "", name, now); got.ID != want {
 			t.Errorf("%q: got %q, want %q", name, got.ID, want)
 		}
 	}
 
 	spared := api.Backup{ID: "spared", Cluster: "old", Projects: []string{"shop"}, Missing: []string{"wiki-0"}, Intact: []string{"shop"}}
-	if got, err := chooseBackup([]api.Backup{spared, backups[2]}, "", "shop", now); got.ID != spared.ID {
+	if got, err := chooseBackup([]api.Backup{spared, listed[2]}, "", "shop", now); got.ID != spared.ID {
 		t.Errorf("the volume of another project sets this one back to %q, %v", got.ID, err)
 	}
 
-	if _, err := chooseBackup(backups, "whole", "typo", now); err == nil {
+	if _, err := chooseBackup(listed, "whole", "typo", now); err == nil {
 		t.Error("an unknown name selects everything")
 	}
 }

@@ -1,4 +1,4 @@
-package workloads
+package restore
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
@@ -77,8 +78,8 @@ func ParseAt(text string, now time.Time) (time.Time, error) {
 }
 
 // releaseIn returns the release that was running in the state, or nil if that is unknown or no longer retained.
-func (st State) releaseIn(h *history) *api.Release {
-	for i, release := range h.releases {
+func (st State) releaseIn(h *workloads.History) *api.Release {
+	for i, release := range h.Releases {
 		var wasRunning bool
 		switch {
 		case st.Backup != nil:
@@ -87,14 +88,14 @@ func (st State) releaseIn(h *history) *api.Release {
 			wasRunning = release.Number == st.release
 		case !release.Time.After(st.Time):
 			// The last good release outlasts those that followed it, and one of those may have been running.
-			if i > 0 && h.releases[i-1].Number > release.Number+1 {
+			if i > 0 && h.Releases[i-1].Number > release.Number+1 {
 				return nil
 			}
 			wasRunning = true
 		}
 
 		if wasRunning {
-			return &h.releases[i]
+			return &h.Releases[i]
 		}
 	}
 
@@ -205,51 +206,21 @@ func ProjectVolumes(s *client.Session, project string) (names []string, err erro
 			return nil, err
 		}
 
-		h, err := readHistory(host, status, project)
+		h, err := workloads.ReadHistory(host, status, project)
 		if err != nil {
 			return nil, err
 		}
-		return h.allVolumes(), nil
+		return h.AllVolumes(), nil
 	})
-}
-
-func (h *history) allVolumes() []string {
-	names := h.volumesOf(h.stored)
-	for _, release := range h.releases {
-		names = append(names, h.volumesOf(specsOf(release))...)
-	}
-
-	slices.Sort(names)
-	return slices.Compact(names)
-}
-
-// volumesOf returns the names of the replicated volumes of some workloads, as far as they exist.
-func (h *history) volumesOf(specs map[string]*workload.Spec) (names []string) {
-	for _, v := range h.status.Volumes {
-		if len(directoriesOf(specs, v.Name)) > 0 && !slices.Contains(names, v.Name) {
-			names = append(names, v.Name)
-		}
-	}
-	return names
-}
-
-func specsOf(release api.Release) map[string]*workload.Spec {
-	specs := map[string]*workload.Spec{}
-	for _, revision := range release.Revisions {
-		if spec, err := workload.Decode(revision.Spec); err == nil && spec.ProjectName(revision.Key) == release.Project {
-			specs[revision.Key] = spec
-		}
-	}
-	return specs
 }
 
 // dataOf returns the time of the data with which a release can return, or zero. Two hosts must store all of it.
-func (h *history) dataOf(release api.Release, snapshots Snapshots) time.Time {
-	st := snapshots.newest(func(volume string, s *volumes.Snapshot) bool {
-		return isEndOf(release, s) && s.IsReplicated(findVolume(h.status, volume))
+func (all Snapshots) dataOf(h *workloads.History, release api.Release) time.Time {
+	st := all.newest(func(volume string, s *volumes.Snapshot) bool {
+		return isEndOf(release, s) && s.IsReplicated(workloads.FindVolume(h.Status, volume))
 	})
 
-	names := h.volumesOf(specsOf(release))
+	names := h.VolumesOf(workloads.SpecsOf(release))
 	isMissing := func(name string) bool {
 		_, slot := workload.SplitVolumeGroup(name)
 		_, isCovered := st.Volumes[name]

@@ -1,4 +1,4 @@
-package backups
+package restore
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
@@ -70,7 +71,7 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 	}
 
 	s.App.Talk("REPLACE the data of volume %s with that of %v, from %s; the present data is kept as a snapshot", v.Name,
-		state.Source, describeTime(state.Time))
+		state.Source, backups.DescribeTime(state.Time))
 	if !yes {
 		if err := volumes.Confirm(s.App); err != nil {
 			return err
@@ -89,19 +90,19 @@ func (c choice) findVolume(ctx context.Context, s *client.Session, name string) 
 		return c.findState(ctx, s, name, []string{name})
 	}
 
-	u, err := findUnit(ctx, s, c.cell)
+	u, err := backups.FindUnit(ctx, s, c.cell)
 	if err != nil {
 		return foundState{}, err
 	}
 
-	backups, err := u.list()
+	listed, err := u.List()
 	if err != nil {
 		return foundState{}, err
 	}
 
-	b, err := c.choose(backups, name, u.status.Cell.Cluster)
+	b, err := c.choose(listed, name, u.Status.Cell.Cluster)
 	if err != nil {
 		err = fmt.Errorf("%w: see `colloid backups ls`", err)
 	}
-	return foundState{stateOf(b, u.Cell), u}, u.explain(cmp.Or(err, u.checkTrusted()))
+	return foundState{stateOf(b, u.Cell), u}, u.Explain(cmp.Or(err, u.CheckTrusted()))
 }

@@ -1,4 +1,4 @@
-package workloads
+package restore
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
@@ -36,7 +37,7 @@ func (c *sessionCluster) read(keys []string) (map[string][]*workload.Spec, error
 		}
 
 		c.stored[key] = stored
-		specs := specsIn(stored)
+		specs := workloads.SpecsIn(stored)
 		if len(specs) == 0 {
 			continue
 		}
@@ -49,14 +50,14 @@ func (c *sessionCluster) read(keys []string) (map[string][]*workload.Spec, error
 	return values, nil
 }
 
-func (c *sessionCluster) write(changes []restoreWrite) error {
+func (c *sessionCluster) write(changes []write) error {
 	// The cells check each write against the present state, so the deletions cannot share a transaction with their successors.
 	deletions := 0
 	for deletions < len(changes) && changes[deletions].spec == nil {
 		deletions++
 	}
 
-	for _, batch := range [][]restoreWrite{changes[:deletions], changes[deletions:]} {
+	for _, batch := range [][]write{changes[:deletions], changes[deletions:]} {
 		if len(batch) == 0 {
 			continue
 		}
@@ -68,7 +69,7 @@ func (c *sessionCluster) write(changes []restoreWrite) error {
 	return nil
 }
 
-func (c *sessionCluster) writeEach(changes []restoreWrite) (err error) {
+func (c *sessionCluster) writeEach(changes []write) (err error) {
 	for _, w := range changes {
 		change := client.Change{Basis: c.stored[w.key], IsOriginal: true}
 		if w.spec != nil {
@@ -176,7 +177,7 @@ func findInstances(status *api.Status, keys []string) (running, unreachable []st
 	return slices.Compact(running), slices.Compact(unreachable)
 }
 
-func (p *restorePlan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
+func (p *plan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
 	t := volumes.Target{Name: v.Name, Directories: v.Directories, Timeout: cmp.Or(timeout, math.MaxInt64)}
 	t.Label = volumes.Label{ID: p.Saved.ID, Release: p.Release}
 	if v.isUndo {
@@ -188,7 +189,7 @@ func (p *restorePlan) targetOf(v VolumeChange, timeout time.Duration) volumes.Ta
 	return t
 }
 
-func (c *sessionCluster) save(ctx context.Context, p *restorePlan, v VolumeChange) error {
+func (c *sessionCluster) save(ctx context.Context, p *plan, v VolumeChange) error {
 	saved, err := p.targetOf(v, c.timeout).Save(ctx, c.session, p.Saved)
 	if err == nil {
 		c.session.App.Talk("the present data of volume %s is saved as snapshot %s", v.Name, saved.ID)
@@ -199,7 +200,7 @@ func (c *sessionCluster) save(ctx context.Context, p *restorePlan, v VolumeChang
 // othersTimeout limits the waits for a volume that a restore does not need. It may be the reason why a release has failed.
 const othersTimeout = time.Minute
 
-func (c *sessionCluster) saveOthers(ctx context.Context, p *restorePlan) {
+func (c *sessionCluster) saveOthers(ctx context.Context, p *plan) {
 	for _, name := range p.Others {
 		target := volumes.Target{Name: name, Timeout: othersTimeout}
 		if _, err := target.Save(ctx, c.session, p.Saved); err != nil {
@@ -208,7 +209,7 @@ func (c *sessionCluster) saveOthers(ctx context.Context, p *restorePlan) {
 	}
 }
 
-func (c *sessionCluster) findSaved(ctx context.Context, p *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
+func (c *sessionCluster) findSaved(ctx context.Context, p *plan, v VolumeChange) (volumes.Source, bool, error) {
 	status, err := c.session.Status(false)
 	if err != nil {
 		return volumes.Source{}, false, err
@@ -253,7 +254,7 @@ func countUnreachable(status *api.Status, volume string) (count int) {
 	return count
 }
 
-func (c *sessionCluster) replace(ctx context.Context, p *restorePlan, v VolumeChange, check func() error) error {
+func (c *sessionCluster) replace(ctx context.Context, p *plan, v VolumeChange, check func() error) error {
 	target := p.targetOf(v, c.timeout)
 	target.Check = check
 
@@ -277,7 +278,7 @@ func describeSource(v VolumeChange) string {
 }
 
 // attend keeps the cluster from raising an alarm about held projects, until stop is called.
-func attend(ctx context.Context, dialer api.Dialer, plans []*restorePlan) (stop func()) {
+func attend(ctx context.Context, dialer api.Dialer, plans []*plan) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		for {

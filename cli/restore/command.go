@@ -1,4 +1,4 @@
-package backups
+package restore
 
 import (
 	"cmp"
@@ -15,8 +15,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
@@ -24,12 +26,15 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// restore is one run of "colloid restore".
-type restore struct {
+// signatureTimeout is how long an operator's signature may take to reach the unit's cell.
+const signatureTimeout = 30 * time.Second
+
+// restoreRun is one run of "colloid restore".
+type restoreRun struct {
 	ctx     context.Context
 	session *client.Session
 	app     *client.App
-	options workloads.RestoreOptions
+	options Options
 
 	project string // "" for all
 	choice
@@ -37,14 +42,14 @@ type restore struct {
 	// keepsExisting leaves the projects that exist as they are.
 	keepsExisting bool
 
-	unit     *unit
+	unit     *backups.Unit
 	backup   api.Backup
 	isSigned bool // the cluster requires signed changes
 }
 
-// RestoreCommand returns `colloid restore`.
-func RestoreCommand(a *client.App) *cobra.Command {
-	r := &restore{app: a}
+// Command returns `colloid restore`.
+func Command(a *client.App) *cobra.Command {
+	r := &restoreRun{app: a}
 	var all, finish, abort bool
 	command := &cobra.Command{
 		Use:   "restore PROJECT|--all",
@@ -100,15 +105,15 @@ The data of a backup passes through this machine, so run the command on a host i
 	return command
 }
 
-// RestoreLost restores the projects of a backup that a new cluster lacks. It can be repeated, and never replaces the data of
+// Lost restores the projects of a backup that a new cluster lacks. It can be repeated, and never replaces the data of
 // a project that has run.
-func RestoreLost(ctx context.Context, s *client.Session, backup, cell string) error {
-	r := &restore{
-		ctx: ctx, session: s, app: s.App, options: workloads.RestoreOptions{Wait: true, Timeout: 10 * time.Minute},
+func Lost(ctx context.Context, s *client.Session, backup, cell string) error {
+	r := &restoreRun{
+		ctx: ctx, session: s, app: s.App, options: Options{Wait: true, Timeout: 10 * time.Minute},
 		choice: choice{from: backup, cell: cell}, yes: true, keepsExisting: true,
 	}
 
-	interrupted, err := workloads.FindInterrupted(s, "")
+	interrupted, err := FindInterrupted(s, "")
 	if err != nil {
 		return err
 	}
@@ -118,7 +123,7 @@ func RestoreLost(ctx context.Context, s *client.Session, backup, cell string) er
 		if i.Summary() == summaryOf(backup) {
 			end = i.Finish
 		}
-		if err := end(ctx, s, workloads.RestoreOptions{Timeout: r.options.Timeout}); err != nil {
+		if err := end(ctx, s, Options{Timeout: r.options.Timeout}); err != nil {
 			return err
 		}
 	}
@@ -129,8 +134,8 @@ func RestoreLost(ctx context.Context, s *client.Session, backup, cell string) er
 func summaryOf(backup string) string { return "restore from backup " + backup }
 
 // resume ends the restores that have been interrupted.
-func (r *restore) resume(abort bool) error {
-	interrupted, err := workloads.FindInterrupted(r.session, r.project)
+func (r *restoreRun) resume(abort bool) error {
+	interrupted, err := FindInterrupted(r.session, r.project)
 	if err != nil {
 		return err
 	}
@@ -157,7 +162,7 @@ func (r *restore) resume(abort bool) error {
 	return nil
 }
 
-func (r *restore) run() error {
+func (r *restoreRun) run() error {
 	now, err := r.readCluster()
 	if err != nil {
 		return err
@@ -172,7 +177,7 @@ func (r *restore) run() error {
 		return err
 	}
 
-	var restores []*workloads.Restore
+	var restores []*Restore
 	var unchanged []string          // keys
 	needsConfirmation := r.isSigned // a signature vouches for definitions that a cell has supplied
 	for _, q := range p.restorations {
@@ -182,7 +187,7 @@ func (r *restore) run() error {
 			continue
 		}
 
-		planned, err := workloads.PlanRestore(r.session, q)
+		planned, err := PlanRestore(r.session, q)
 		if err != nil {
 			return err
 		}
@@ -214,12 +219,12 @@ func (r *restore) run() error {
 	return r.execute(p, restores, unchanged)
 }
 
-func (r *restore) execute(p *plan, restores []*workloads.Restore, unchanged []string) error {
+func (r *restoreRun) execute(p *selection, restores []*Restore, unchanged []string) error {
 	if err := r.loadImages(p); err != nil {
 		return err
 	}
 	if len(restores) > 0 {
-		if err := workloads.RunRestores(r.ctx, r.session, restores, r.options); err != nil {
+		if err := RunRestores(r.ctx, r.session, restores, r.options); err != nil {
 			return explainDamage(err, r.project)
 		}
 	}
@@ -242,7 +247,7 @@ func explainDamage(err error, project string) error {
 }
 
 // plan finds the state to restore, and says which that is.
-func (r *restore) plan(now cluster) (*plan, error) {
+func (r *restoreRun) plan(now cluster) (*selection, error) {
 	if r.project == "" || r.at.IsZero() {
 		if err := r.chooseBackup(); err != nil {
 			return nil, err
@@ -250,7 +255,7 @@ func (r *restore) plan(now cluster) (*plan, error) {
 		return r.planBackup(now)
 	}
 
-	names, err := workloads.ProjectVolumes(r.session, r.project)
+	names, err := ProjectVolumes(r.session, r.project)
 	if err != nil {
 		return nil, err
 	}
@@ -261,18 +266,18 @@ func (r *restore) plan(now cluster) (*plan, error) {
 	}
 	if found.Backup != nil {
 		r.unit, r.backup = found.unit, *found.Backup
-		r.app.Talk("found %s:", r.unit.describe(r.backup))
+		r.app.Talk("found %s:", r.unit.Describe(r.backup))
 		return r.planBackup(now)
 	}
 
-	r.app.Talk("found the hosts' snapshots of %s:", describeTime(found.Time))
-	q := workloads.Restoration{Project: r.project, Summary: "restore to " + found.Time.UTC().Format(time.RFC3339), State: found.State}
+	r.app.Talk("found the hosts' snapshots of %s:", backups.DescribeTime(found.Time))
+	q := Restoration{Project: r.project, Summary: "restore to " + found.Time.UTC().Format(time.RFC3339), State: found.State}
 	q.AllowsGaps = r.force
-	return &plan{restorations: []workloads.Restoration{q}}, nil
+	return &selection{restorations: []Restoration{q}}, nil
 }
 
-func (r *restore) chooseBackup() (err error) {
-	r.unit, err = findUnit(r.ctx, r.session, r.cell)
+func (r *restoreRun) chooseBackup() (err error) {
+	r.unit, err = backups.FindUnit(r.ctx, r.session, r.cell)
 	if err != nil {
 		if r.project != "" && r.from == "" {
 			return exit.WithLine(err, "to restore from the hosts' snapshots, use --at")
@@ -280,24 +285,24 @@ func (r *restore) chooseBackup() (err error) {
 		return err
 	}
 
-	backups, err := r.unit.list()
+	listed, err := r.unit.List()
 	if err != nil {
 		return err
 	}
 
-	r.backup, err = r.choose(backups, r.project, r.unit.status.Cell.Cluster)
+	r.backup, err = r.choose(listed, r.project, r.unit.Status.Cell.Cluster)
 	if err != nil {
-		return r.unit.explain(fmt.Errorf("%w: see `colloid backups ls`", err))
+		return r.unit.Explain(fmt.Errorf("%w: see `colloid backups ls`", err))
 	}
 
-	r.app.Talk("%s:", r.unit.describe(r.backup))
-	if r.from == "" && r.at.IsZero() && backups[0].ID != r.backup.ID {
+	r.app.Talk("%s:", r.unit.Describe(r.backup))
+	if r.from == "" && r.at.IsZero() && listed[0].ID != r.backup.ID {
 		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backups ls`")
 	}
 	return nil
 }
 
-func (r *restore) planBackup(now cluster) (*plan, error) {
+func (r *restoreRun) planBackup(now cluster) (*selection, error) {
 	text, err := r.readDefinitions(r.backup)
 	if isUnreadable(err) {
 		return nil, explainDamage(r.offerEarlier(err), r.project)
@@ -308,7 +313,7 @@ func (r *restore) planBackup(now cluster) (*plan, error) {
 		err = json.Unmarshal(text, &saved)
 	}
 	if err != nil {
-		return nil, r.unit.explain(err)
+		return nil, r.unit.Explain(err)
 	}
 
 	if err := r.confirmDefinitions(text); err != nil {
@@ -323,8 +328,8 @@ func (r *restore) planBackup(now cluster) (*plan, error) {
 	return p, nil
 }
 
-func (r *restore) readDefinitions(b api.Backup) (text json.RawMessage, err error) {
-	err = r.withSignature(func() error { return r.unit.call(api.BackupRead, b.ID+"/"+api.BackupDefinitions, &text) })
+func (r *restoreRun) readDefinitions(b api.Backup) (text json.RawMessage, err error) {
+	err = r.withSignature(func() error { return r.unit.Call(api.BackupRead, b.ID+"/"+api.BackupDefinitions, &text) })
 	return text, err
 }
 
@@ -335,14 +340,14 @@ func isUnreadable(err error) bool {
 }
 
 // offerEarlier returns the error for a backup whose definitions cannot be read. It names the newest one whose can.
-func (r *restore) offerEarlier(cause error) error {
-	backups, err := r.unit.list()
+func (r *restoreRun) offerEarlier(cause error) error {
+	listed, err := r.unit.List()
 	if err != nil {
 		return err
 	}
 
-	damage := &volumes.DamagedError{Volume: "the workloads", Backup: r.backup.ID, Cause: r.unit.explain(cause)}
-	for _, b := range backups {
+	damage := &volumes.DamagedError{Volume: "the workloads", Backup: r.backup.ID, Cause: r.unit.Explain(cause)}
+	for _, b := range listed {
 		isEarlier := b.Cluster == r.backup.Cluster && b.Time.Before(r.backup.Time)
 		if !isEarlier || len(b.Missing) > 0 {
 			continue
@@ -354,14 +359,14 @@ func (r *restore) offerEarlier(cause error) error {
 			break
 		}
 		if !isUnreadable(err) {
-			return r.unit.explain(cmp.Or(r.ctx.Err(), cause))
+			return r.unit.Explain(cmp.Or(r.ctx.Err(), cause))
 		}
 	}
 
 	return exit.Errorf(exit.Failed, "%w", damage)
 }
 
-func (r *restore) readCluster() (cluster, error) {
+func (r *restoreRun) readCluster() (cluster, error) {
 	now := cluster{workloads: map[string]*workload.Spec{}}
 	all, err := r.session.Workloads()
 	if err != nil {
@@ -393,7 +398,7 @@ func (r *restore) readCluster() (cluster, error) {
 
 // confirmDefinitions has a second host look the backup up in its own destination, because the operator signs its definitions.
 // That host gives only their digest: to read them it would need a permission that also lets it overwrite volumes.
-func (r *restore) confirmDefinitions(text []byte) error {
+func (r *restoreRun) confirmDefinitions(text []byte) error {
 	if !r.isSigned || !r.session.HasWitness() {
 		return nil
 	}
@@ -410,7 +415,7 @@ func (r *restore) confirmDefinitions(text []byte) error {
 			continue
 		}
 
-		u := &unit{ctx: r.ctx, session: host, status: status, BackupHost: status.Backups[own]}
+		u := backups.NewUnit(r.ctx, host, status, status.Backups[own])
 		err = r.compareWith(u, text)
 		if err == nil {
 			return nil
@@ -428,17 +433,17 @@ func (r *restore) confirmDefinitions(text []byte) error {
 }
 
 // compareWith returns an error unless a unit leads to the same backup and definitions.
-func (r *restore) compareWith(u *unit, definitions []byte) error {
-	backups, err := u.list()
+func (r *restoreRun) compareWith(u *backups.Unit, definitions []byte) error {
+	listed, err := u.List()
 	if err != nil {
 		return err
 	}
 
 	// A backup may have finished since the first host listed them.
 	const listingTime = time.Minute
-	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.ID != r.backup.ID && time.Since(b.Finished).Abs() < listingTime })
+	listed = slices.DeleteFunc(listed, func(b api.Backup) bool { return b.ID != r.backup.ID && time.Since(b.Finished).Abs() < listingTime })
 
-	backup, err := r.choose(backups, r.project, u.status.Cell.Cluster)
+	backup, err := r.choose(listed, r.project, u.Status.Cell.Cluster)
 	if err != nil {
 		return err
 	}
@@ -447,7 +452,7 @@ func (r *restore) compareWith(u *unit, definitions []byte) error {
 	}
 
 	var digest string
-	if err := u.call(api.BackupDigest, backup.ID, &digest); err != nil {
+	if err := u.Call(api.BackupDigest, backup.ID, &digest); err != nil {
 		return err
 	}
 	if digest != fmt.Sprintf("%x", sha256.Sum256(definitions)) {
@@ -457,17 +462,17 @@ func (r *restore) compareWith(u *unit, definitions []byte) error {
 }
 
 // withSignature signs a permission to restore, if the cluster requires one, and repeats read until the unit's cell has it.
-func (r *restore) withSignature(read func() error) (err error) {
-	if err := r.unit.checkTrusted(); err != nil {
+func (r *restoreRun) withSignature(read func() error) (err error) {
+	if err := r.unit.CheckTrusted(); err != nil {
 		return err
 	}
 
-	r.isSigned, err = volumes.SignRestore(r.session, r.unit.status)
+	r.isSigned, err = volumes.SignRestore(r.session, r.unit.Status)
 	if err != nil {
 		return err
 	}
 
-	for began := time.Now(); ; time.Sleep(pollInterval) {
+	for began := time.Now(); ; time.Sleep(200 * time.Millisecond) {
 		err := read()
 		refusal, isRefused := errors.AsType[*api.ReplyError](err)
 		awaitsSignature := r.isSigned && isRefused && refusal.Errno == api.ErrorPermission
@@ -478,28 +483,28 @@ func (r *restore) withSignature(read func() error) (err error) {
 }
 
 // loadImages loads the pushed images of which no live cell has a copy.
-func (r *restore) loadImages(p *plan) error {
+func (r *restoreRun) loadImages(p *selection) error {
 	for _, file := range slices.Sorted(maps.Keys(p.images)) {
 		spec := p.images[file]
 		isKept := func(i api.PushedImage) bool {
 			return i.Digest == fmt.Sprintf("sha256:%x", spec.ImageDigest) && len(i.Cells) > 0
 		}
-		if slices.ContainsFunc(r.unit.status.Images, isKept) {
+		if slices.ContainsFunc(r.unit.Status.Images, isKept) {
 			continue
 		}
 
 		r.app.Talk("restoring image %s", spec.Image)
 		err := r.withSignature(func() error {
-			saved, err := r.unit.open(api.BackupRead, r.backup.ID+"/"+file)
+			saved, err := r.unit.Open(api.BackupRead, r.backup.ID+"/"+file)
 			if err != nil {
 				return err
 			}
 			defer saved.Close()
 
-			return workloads.LoadImage(r.ctx, r.app, spec, saved)
+			return images.Load(r.ctx, r.app, spec, saved)
 		})
 		if err != nil {
-			return r.unit.explain(err)
+			return r.unit.Explain(err)
 		}
 	}
 

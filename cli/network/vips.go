@@ -1,19 +1,18 @@
-package workloads
+package network
 
 import (
 	"cmp"
 	"fmt"
 	"io"
 	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/output"
-	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // vipsDocument is the output of `vips -o json`.
@@ -63,32 +62,6 @@ packets for each address.`,
 	command.Flags().BoolVar(&cells, "cells", false, "show the traffic to the backends on each cell")
 	format.Register(command, vipsDocument{})
 	return command
-}
-
-// checkVIPs rejects a port that two of the steps claim, and an address that another machine answers for.
-func checkVIPs(s *client.Session, steps []step) error {
-	claims, edges := map[workload.VIP]string{}, map[workload.VIP]bool{}
-	var addresses []string
-	for _, st := range steps {
-		for _, v := range st.spec.VIPs {
-			address, port := netip.AddrFrom16(v.Address).Unmap(), workload.VIP{Address: v.Address, Port: v.Port, Protocol: v.Protocol}
-			if other := claims[port]; other != "" && !(v.Edges && edges[port]) { // workloads may share a port of the edges
-				return rejected(fmt.Sprintf("%s: vip %s is already claimed by %s; choose another address or port",
-					client.NameOf(st.key), netip.AddrPortFrom(address, v.Port), client.NameOf(other)))
-			}
-
-			claims[port], edges[port] = st.key, v.Edges
-			if st.applyResult != unchanged && !slices.Contains(addresses, address.String()) {
-				addresses = append(addresses, address.String())
-			}
-		}
-	}
-
-	if len(addresses) == 0 {
-		return nil
-	}
-
-	return s.Explain("apply", s.Call(api.CodeVIPs, []byte(strings.Join(addresses, " ")), nil))
 }
 
 func hostnamesByID(status *api.Status) map[string]string {

@@ -1,4 +1,4 @@
-package workloads
+package restore
 
 import (
 	"cmp"
@@ -9,75 +9,88 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
-// StateFinder returns the newest state of a project's volumes up to a time, from the hosts or else from a backup.
-type StateFinder func(ctx context.Context, s *client.Session, project string, names []string, at time.Time) (State, error)
-
-// copyFlags are the flags with which `colloid apply` starts a project on another's data.
-type copyFlags struct {
-	from      string
-	at        time.Time // zero for the present data
-	findState StateFinder
+// Copier implements workloads.Copier.
+type Copier struct {
+	from   string
+	atText string
+	at     time.Time // zero for the present data
+	flags  workloads.ApplyFlags
 }
 
-// complete checks the flags, and adds the value of --at.
-func (c *copyFlags) complete(at string) (err error) {
+// Register adds --data-from and --at.
+func (c *Copier) Register(command *cobra.Command) {
+	command.Flags().StringVar(&c.from, "data-from", "", "start a new project on a copy of the volumes of this `PROJECT`")
+	command.Flags().StringVar(&c.atText, "at", "", "with --data-from, "+AtUsage)
+	command.MarkFlagsMutuallyExclusive("data-from", "await-import")
+}
+
+// Parse checks the flags.
+func (c *Copier) Parse() (err error) {
 	switch {
-	case c.from == "" && at != "":
+	case c.from == "" && c.atText != "":
 		return exit.Errorf(exit.Usage, "--at requires --data-from")
 	case c.from != "" && !workload.ValidName(c.from):
 		return exit.Errorf(exit.Usage, "--data-from is %.80q, expected the name of a project", c.from)
-	case at != "":
-		c.at, err = ParseAt(at, time.Now())
+	case c.atText != "":
+		c.at, err = ParseAt(c.atText, time.Now())
 	}
 	return err
 }
 
-// applyCopy is like apply for a project that does not exist yet.
-func (f applyFlags) applyCopy(ctx context.Context, a *client.App, all []desired, orphans []string) error {
+// Apply creates the project as a copy if the flags ask for one and it does not exist yet. Otherwise it applies it as usual.
+func (c *Copier) Apply(ctx context.Context, a *client.App, flags workloads.ApplyFlags, all []workloads.Desired, orphans []string) error {
+	if c.from == "" {
+		return flags.Apply(ctx, a, all, orphans)
+	}
+
+	c.flags = flags
 	var exists bool
 	err := a.With(func(s *client.Session) error {
-		project, err := f.copy.projectOf(all)
+		project, err := c.projectOf(all)
 		if err != nil {
 			return err
 		}
 
-		exists, err = f.continueCopy(ctx, s, project)
+		exists, err = c.continueCopy(ctx, s, project)
 		if err != nil || exists {
 			return err
 		}
-		return f.createCopy(ctx, s, project, all)
+		return c.createCopy(ctx, s, project, all)
 	})
 	if err != nil || !exists {
 		return err
 	}
 
-	return f.apply(ctx, a, all, orphans)
+	return c.flags.Apply(ctx, a, all, orphans)
 }
 
-func (c copyFlags) projectOf(all []desired) (string, error) {
+func (c *Copier) projectOf(all []workloads.Desired) (string, error) {
 	projects := map[string]bool{}
 	for _, d := range all {
-		projects[d.spec.ProjectName(d.key)] = true
+		projects[d.Spec.ProjectName(d.Key)] = true
 	}
 
 	switch {
 	case len(projects) != 1:
-		return "", rejected("--data-from needs files with exactly one project")
+		return "", workloads.Rejected("--data-from needs files with exactly one project")
 	case projects[c.from]:
-		return "", rejected("the copy of " + c.from + " needs a name of its own: set one with -p")
+		return "", workloads.Rejected("the copy of " + c.from + " needs a name of its own: set one with -p")
 	}
 	return slices.Collect(maps.Keys(projects))[0], nil
 }
 
 // continueCopy reports whether the project exists. A pipeline repeats its command, so that must neither fail nor overwrite.
-func (f applyFlags) continueCopy(ctx context.Context, s *client.Session, project string) (exists bool, err error) {
+func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project string) (exists bool, err error) {
 	interrupted, err := FindInterrupted(s, project)
 	if err != nil {
 		return false, err
@@ -85,15 +98,15 @@ func (f applyFlags) continueCopy(ctx context.Context, s *client.Session, project
 
 	if len(interrupted) > 0 {
 		i := interrupted[0]
-		if i.plans[0].From != f.copy.from || f.dryRun {
-			return false, errBeingRestored(project)
+		if i.plans[0].From != c.from || c.flags.DryRun {
+			return false, workloads.BeingRestoredError(project)
 		}
 
 		s.App.Talk("finishing the interrupted copy")
-		return true, i.Finish(ctx, s, RestoreOptions{Timeout: f.wait.timeout})
+		return true, i.Finish(ctx, s, Options{Timeout: c.flags.Wait.Timeout})
 	}
 
-	specs, err := storedSpecs(s)
+	specs, err := workloads.StoredSpecs(s)
 	for key, spec := range specs {
 		if spec.ProjectName(key) == project {
 			s.App.Talk("warning: %s exists, so it keeps its data; for a new copy, first run `colloid delete -p %[1]s --volumes`", project)
@@ -103,7 +116,7 @@ func (f applyFlags) continueCopy(ctx context.Context, s *client.Session, project
 	return false, err
 }
 
-func (f applyFlags) createCopy(ctx context.Context, s *client.Session, project string, all []desired) error {
+func (c *Copier) createCopy(ctx context.Context, s *client.Session, project string, all []workloads.Desired) error {
 	ask := func(host *client.Session) (rollbackChoice, error) {
 		c, err := Restoration{Project: project}.choose(host)
 		return rollbackChoice{history: c.history}, err
@@ -113,17 +126,17 @@ func (f applyFlags) createCopy(ctx context.Context, s *client.Session, project s
 		return err
 	}
 
-	r, err := newRestore(s, choice.history, "copy of "+f.copy.from)
+	r, err := newRestore(s, choice.history, "copy of "+c.from)
 	if err != nil {
 		return err
 	}
 
-	r.plan.From = f.copy.from
-	r.steps, err = plan(s, all)
+	r.plan.From = c.from
+	r.steps, err = workloads.Plan(s, all)
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(r.addSteps(), r.validate(s), checkSeen(r.steps, f.seen)); err != nil {
+	if err := cmp.Or(r.addSteps(), r.validate(s), workloads.CheckSeen(r.steps, c.flags.Seen)); err != nil {
 		return err
 	}
 
@@ -132,69 +145,69 @@ func (f applyFlags) createCopy(ctx context.Context, s *client.Session, project s
 		return err
 	}
 
-	warnOfDenials(ctx, s.App, r.steps)
-	announcePorts(s.App, r.steps)
-	if f.dryRun && f.format == client.FormatJSON {
-		return printPlanJSON(s.App, r.steps, f.force)
+	workloads.WarnOfDenials(ctx, s.App, r.steps)
+	workloads.AnnouncePorts(s.App, r.steps)
+	if c.flags.DryRun && c.flags.Format == client.FormatJSON {
+		return workloads.PrintPlanJSON(s.App, r.steps, c.flags.Force)
 	}
-	if f.dryRun {
+	if c.flags.DryRun {
 		for _, name := range slices.Sorted(maps.Keys(sources)) {
 			s.App.Talk("volume %s would get the data of %s", name, sources[name])
 		}
-		return printPlan(s.App, r.steps, f.force)
+		return workloads.PrintPlan(s.App, r.steps, c.flags.Force)
 	}
 
-	if err := r.chooseCopiedData(ctx, s, f.copy, sources); err != nil {
+	if err := r.chooseCopiedData(ctx, s, c, sources); err != nil {
 		return err
 	}
-	if f.file != "" {
-		r.plan.Commit = gitCommit(filepath.Dir(f.file))
+	if c.flags.File != "" {
+		r.plan.Commit = workloads.GitCommit(filepath.Dir(c.flags.File))
 	}
 
-	d, incomplete, err := beginRestores(ctx, s, []*Restore{r}, f.wait.timeout)
+	d, incomplete, err := beginRestores(ctx, s, []*Restore{r}, c.flags.Wait.Timeout)
 	if err != nil {
 		return err
 	}
 
 	// Only the volumes that the original is known to lack are filled from local directories.
-	filler := newFiller(s.App, all, f.wait.timeout)
+	filler := workloads.NewFiller(s.App, all, c.flags.Wait.Timeout)
 	filler.Pending = slices.DeleteFunc(filler.Pending, func(fill *volumes.Fill) bool {
 		if _, isCopied := r.state.Volumes[fill.Group]; !isCopied {
 			return false
 		}
 
-		members, err := volumes.Members(ctx, s, d.status, fill.Group)
+		members, err := volumes.Members(ctx, s, d.Status, fill.Group)
 		return err != nil || slices.Contains(members, fill.Volume)
 	})
 	if err := filler.FillRemaining(ctx, s); err != nil {
 		return err
 	}
-	return cmp.Or(d.finish(ctx, s, f.wait), incomplete)
+	return cmp.Or(d.Finish(ctx, s, c.flags.Wait), incomplete)
 }
 
 // matchVolumes returns, for each volume group of the copy, the one whose data it gets. A group is named after one of its
 // volumes, and those begin with the name of their project.
 func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err error) {
-	status, project, from := r.history.status, r.plan.Project, r.plan.From
+	status, project, from := r.history.Status, r.plan.Project, r.plan.From
 	sources = map[string]string{}
 	var groups []string
 	for _, st := range r.steps {
-		if names := st.spec.HostDirectories(); len(names) > 0 {
-			return nil, rejected(client.NameOf(st.key) + " mounts the host directory " + names[0] + ", which cannot be copied: " +
+		if names := st.Spec.HostDirectories(); len(names) > 0 {
+			return nil, workloads.Rejected(client.NameOf(st.Key) + " mounts the host directory " + names[0] + ", which cannot be copied: " +
 				"use a volume of the project in the copy")
 		}
 
-		for slot := range max(st.spec.Replicas, 1) {
-			if len(st.spec.Volumes) == 0 {
+		for slot := range max(st.Spec.Replicas, 1) {
+			if len(st.Spec.Volumes) == 0 {
 				break
 			}
 
-			name := st.spec.VolumeGroup(st.key, slot)
-			if v := findVolume(status, name); v != nil && isUsedOutside(status, v, project) {
-				return nil, rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own: " +
+			name := st.Spec.VolumeGroup(st.Key, slot)
+			if v := workloads.FindVolume(status, name); v != nil && workloads.IsUsedOutside(status, v, project) {
+				return nil, workloads.Rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own: " +
 					"remove its `name:`, or make that depend on the project")
 			} else if v != nil {
-				return nil, rejected("volume " + name + " exists, and a copy never overwrites one: if an earlier copy has left it, " +
+				return nil, workloads.Rejected("volume " + name + " exists, and a copy never overwrites one: if an earlier copy has left it, " +
 					"run `colloid volume rm " + name + "`")
 			}
 
@@ -206,7 +219,7 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 	}
 
 	if len(sources) == 0 {
-		return nil, rejected("project " + from + " has no volume that corresponds to one of " + project + ": see `colloid volumes`; " +
+		return nil, workloads.Rejected("project " + from + " has no volume that corresponds to one of " + project + ": see `colloid volumes`; " +
 			"a deploy key needs `colloid trust add --copy " + from + "`")
 	}
 
@@ -220,9 +233,9 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 }
 
 // findOriginal returns the volume group of another project that corresponds to one of a workload's, or "".
-func findOriginal(status *api.Status, st step, slot uint16, project, from string) string {
-	names := []string{st.spec.GroupName(st.key)}
-	for _, v := range st.spec.Volumes {
+func findOriginal(status *api.Status, st workloads.Step, slot uint16, project, from string) string {
+	names := []string{st.Spec.GroupName(st.Key)}
+	for _, v := range st.Spec.Volumes {
 		names = append(names, v.Name)
 	}
 
@@ -233,7 +246,7 @@ func findOriginal(status *api.Status, st step, slot uint16, project, from string
 		}
 
 		original := (&workload.Spec{Group: from + rest}).VolumeGroup("", slot)
-		if v := findVolume(status, original); v != nil && !isUsedOutside(status, v, from) {
+		if v := workloads.FindVolume(status, original); v != nil && !workloads.IsUsedOutside(status, v, from) {
 			return original
 		}
 	}
@@ -241,18 +254,10 @@ func findOriginal(status *api.Status, st step, slot uint16, project, from string
 	return ""
 }
 
-// isUsedOutside reports whether a workload of any other project uses a volume, even if it is stopped.
-func isUsedOutside(status *api.Status, v *api.VolumeStatus, project string) bool {
-	group, _ := workload.SplitVolumeGroup(v.Name)
-	return slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
-		return w.VolumeGroup == group && projectOf(w.Key, w.Project) != project
-	})
-}
-
 // chooseCopiedData finds or takes the snapshots of the original volumes.
-func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c copyFlags, sources map[string]string) error {
+func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Copier, sources map[string]string) error {
 	originals := slices.Compact(slices.Sorted(maps.Values(sources)))
-	st, err := c.stateOf(ctx, s, r.history.status, originals)
+	st, err := c.stateOf(ctx, s, r.history.Status, originals)
 	if err != nil {
 		return err
 	}
@@ -280,9 +285,9 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c cop
 	return nil
 }
 
-func (c copyFlags) stateOf(ctx context.Context, s *client.Session, status *api.Status, names []string) (State, error) {
+func (c *Copier) stateOf(ctx context.Context, s *client.Session, status *api.Status, names []string) (State, error) {
 	if !c.at.IsZero() {
-		return c.findState(ctx, s, c.from, names, c.at)
+		return FindState(ctx, s, c.from, names, c.at)
 	}
 
 	taken, err := volumes.SnapshotForCopy(ctx, s, status, names)

@@ -1,20 +1,18 @@
-package backups
+package restore
 
 import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
-	"colloid.net/cli/workloads"
 	"colloid.net/ipc/api"
 )
 
@@ -29,26 +27,26 @@ type choice struct {
 }
 
 func (c *choice) register(command *cobra.Command) {
-	command.Flags().StringVar(&c.atText, "at", "", workloads.AtUsage)
+	command.Flags().StringVar(&c.atText, "at", "", AtUsage)
 	command.Flags().StringVar(&c.from, "from", "", "use this `BACKUP` of \"colloid backups ls\", or the "+latest)
 	command.Flags().StringVar(&c.cell, "cell", "", "use the backup destination of this `CELL` (default: the local one, if it has any)")
 }
 
 func (c *choice) parse() (err error) {
 	if c.atText != "" {
-		c.at, err = workloads.ParseAt(c.atText, time.Now())
+		c.at, err = ParseAt(c.atText, time.Now())
 	}
 	return err
 }
 
 // choose returns the backup that the flags select for a project or a volume, or for everything if name is empty.
-func (c choice) choose(backups []api.Backup, name, cluster string) (api.Backup, error) {
+func (c choice) choose(listed []api.Backup, name, cluster string) (api.Backup, error) {
 	// A backup does not list the workloads outside projects.
-	if !slices.ContainsFunc(backups, func(b api.Backup) bool { return targetIn(b, name) != target{} }) {
-		backups = slices.Clone(backups)
-		for i, b := range backups {
+	if !slices.ContainsFunc(listed, func(b api.Backup) bool { return backups.TargetIn(b, name) != backups.Target{} }) {
+		listed = slices.Clone(listed)
+		for i, b := range listed {
 			if slices.Contains(b.Intact, name) {
-				backups[i].Missing = nil // it needs none of them
+				listed[i].Missing = nil // it needs none of them
 			}
 		}
 		name = ""
@@ -59,34 +57,34 @@ func (c choice) choose(backups []api.Backup, name, cluster string) (api.Backup, 
 		id = ""
 	}
 	if c.at.IsZero() {
-		return chooseBackup(backups, id, name, time.Now())
+		return chooseBackup(listed, id, name, time.Now())
 	}
 
 	// A backup takes its snapshots some time after it has begun.
 	isLater := func(v api.BackupVolume) bool { return v.Time.After(c.at) }
-	backups = slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool {
+	listed = slices.DeleteFunc(slices.Clone(listed), func(b api.Backup) bool {
 		return b.Time.After(c.at) || slices.ContainsFunc(b.Volumes, isLater)
 	})
-	if len(backups) == 0 {
+	if len(listed) == 0 {
 		return api.Backup{}, errors.New("no backup is that old")
 	}
 
 	// The backups of a cluster that this one has replaced reach further back.
-	own := slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool { return b.Cluster != cluster })
+	own := slices.DeleteFunc(slices.Clone(listed), func(b api.Backup) bool { return b.Cluster != cluster })
 	if b, err := chooseBackup(own, "", name, time.Now()); err == nil {
 		return b, nil
 	}
-	return chooseBackup(backups, "", name, time.Now())
+	return chooseBackup(listed, "", name, time.Now())
 }
 
 // foundState is a state with the unit that reads its backup, if it is in one.
 type foundState struct {
-	workloads.State
-	unit *unit
+	State
+	unit *backups.Unit
 }
 
-// FindState implements workloads.StateFinder.
-func FindState(ctx context.Context, s *client.Session, project string, names []string, at time.Time) (workloads.State, error) {
+// FindState implements StateFinder.
+func FindState(ctx context.Context, s *client.Session, project string, names []string, at time.Time) (State, error) {
 	found, err := choice{at: at}.findState(ctx, s, project, names)
 	return found.State, err
 }
@@ -98,7 +96,7 @@ func (c choice) findState(ctx context.Context, s *client.Session, name string, n
 		return foundState{}, err
 	}
 
-	snapshots, err := workloads.AwaitSnapshots(ctx, s, status, names)
+	snapshots, err := AwaitSnapshots(ctx, s, status, names)
 	if err != nil {
 		s.App.Talk("warning: %v", err)
 	}
@@ -126,42 +124,42 @@ func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.S
 		return foundState{}, errors.New("no host has a destination that you may read")
 	}
 
-	u, err := findUnit(ctx, s, c.cell)
+	u, err := backups.FindUnit(ctx, s, c.cell)
 	if err == nil {
-		err = u.checkTrusted()
+		err = u.CheckTrusted()
 	}
 	if err != nil {
 		return foundState{}, unreadableError{err}
 	}
 
-	backups, err := u.list()
+	listed, err := u.List()
 	if err != nil {
 		return foundState{}, unreadableError{err}
 	}
 
-	b, err := c.choose(backups, name, status.Cell.Cluster)
+	b, err := c.choose(listed, name, status.Cell.Cluster)
 	isPassedOver := func(newer api.Backup) bool {
 		return newer.Time.After(b.Time) && !newer.Time.After(c.at) && len(newer.Missing) > 0
 	}
-	if err == nil && slices.ContainsFunc(backups, isPassedOver) {
+	if err == nil && slices.ContainsFunc(listed, isPassedOver) {
 		s.App.Talk("warning: some backups up to that time are incomplete, and are passed over: see `colloid backups ls`")
 	}
 	return foundState{stateOf(b, u.Cell), u}, err
 }
 
 // stateOf returns all volumes of a backup, which the unit of a cell reads.
-func stateOf(b api.Backup, cell string) workloads.State {
-	st := workloads.State{Time: b.Time, Backup: &b, Volumes: map[string]workloads.VolumeState{}}
+func stateOf(b api.Backup, cell string) State {
+	st := State{Time: b.Time, Backup: &b, Volumes: map[string]VolumeState{}}
 	for _, v := range b.Volumes {
 		source := volumes.Source{Volume: v.Name, Backup: b.ID, Cell: cell}
-		st.Volumes[v.Name] = workloads.VolumeState{Source: source, Time: cmp.Or(v.Time, b.Time)}
+		st.Volumes[v.Name] = VolumeState{Source: source, Time: cmp.Or(v.Time, b.Time)}
 	}
 	return st
 }
 
 // isBetter reports whether a backup has a volume that the hosts lack, or a newer state. The hosts thin their snapshots
 // sooner than a destination does.
-func isBetter(saved, onHosts workloads.State, names []string, cluster string) bool {
+func isBetter(saved, onHosts State, names []string, cluster string) bool {
 	if len(onHosts.Volumes) == 0 {
 		return true
 	}
@@ -178,41 +176,4 @@ func isBetter(saved, onHosts workloads.State, names []string, cluster string) bo
 
 	isSuccessor := isNewer && !isOlder && saved.Backup.Cluster == cluster
 	return !hasLess && (hasMore || isSuccessor)
-}
-
-// findUnit returns the backup unit of a cell, or the best one for "".
-func findUnit(ctx context.Context, s *client.Session, cell string) (u *unit, err error) {
-	u = &unit{ctx: ctx, session: s, isNamed: cell != ""}
-	u.status, err = awaitUnits(ctx, s)
-	if err != nil {
-		return nil, err
-	}
-
-	u.BackupHost, err = chooseHost(u.status, cell)
-	if err != nil {
-		return nil, exit.Errorf(exit.Failed, "%w", err)
-	}
-	return u, nil
-}
-
-// checkTrusted returns an error unless data may be restored from the unit.
-func (u *unit) checkTrusted() error {
-	isSigned, err := u.session.RequiresSignatures()
-	isChosen := u.isNamed || u.Cell == u.status.Cell.ID
-	if err == nil && isSigned && !isChosen {
-		return errors.New("any member can claim to have backups, so name a host that has the destination with --cell or --ssh")
-	}
-	return err
-}
-
-func (u *unit) describe(b api.Backup) string {
-	origin := "this cluster"
-	if b.Cluster != u.status.Cell.Cluster {
-		origin = "cluster " + b.Cluster
-	}
-	return fmt.Sprintf("backup %s of %s, from %s, read by %s", b.ID, origin, describeTime(b.Time), client.CellName(u.status, u.Cell))
-}
-
-func describeTime(t time.Time) string {
-	return t.Local().Format(time.RFC3339) + " (" + output.Duration(int64(max(0, time.Since(t).Seconds()))) + " ago)"
 }

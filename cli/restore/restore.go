@@ -1,4 +1,4 @@
-package workloads
+package restore
 
 import (
 	"cmp"
@@ -15,31 +15,32 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
-// RestoreOptions are the flags that the commands which restore projects have in common.
-type RestoreOptions struct {
+// Options are the flags that the commands which restore projects have in common.
+type Options struct {
 	Wait    bool          // until the workloads serve
 	Timeout time.Duration // of each wait; 0 means none
 }
 
 // RunRestores carries out plans as one restore. No workload of their projects starts before all data is in place.
-func RunRestores(ctx context.Context, s *client.Session, restores []*Restore, options RestoreOptions) error {
+func RunRestores(ctx context.Context, s *client.Session, restores []*Restore, options Options) error {
 	d, incomplete, err := beginRestores(ctx, s, restores, options.Timeout)
 	if err != nil {
 		return err
 	}
-	return cmp.Or(d.finish(ctx, s, waitFlags{options.Wait, options.Timeout}), incomplete)
+	return cmp.Or(d.Finish(ctx, s, workloads.WaitFlags{Enabled: options.Wait, Timeout: options.Timeout}), incomplete)
 }
 
 // beginRestores is like RunRestores, but returns once the workloads are released. incomplete is the command's error if
 // some files lack attributes.
-func beginRestores(ctx context.Context, s *client.Session, restores []*Restore, timeout time.Duration) (d *deployment, incomplete, err error) {
+func beginRestores(ctx context.Context, s *client.Session, restores []*Restore, timeout time.Duration) (d *workloads.Deployment, incomplete, err error) {
 	id := newRestoreID(restores)
-	var plans []*restorePlan
+	var plans []*plan
 	for _, r := range restores {
 		if err := r.verifySources(ctx, s, timeout); err != nil {
 			return nil, nil, exit.WithLine(err, "nothing was changed")
@@ -65,7 +66,7 @@ func newRestoreID(restores []*Restore) uint64 {
 	const randomBits = 16
 	stamp := uint64(time.Now().UnixMilli())
 	for _, r := range restores {
-		for _, spec := range r.history.stored {
+		for _, spec := range r.history.Stored {
 			stamp = max(stamp, spec.RestoreID>>randomBits+1)
 		}
 	}
@@ -94,24 +95,24 @@ func (r *Restore) store(s *client.Session, id uint64) error {
 	if err := r.checkUnchanged(s); err != nil {
 		return err
 	}
-	if err := storeEnvironments(s, r.steps); err != nil {
+	if err := workloads.StoreEnvironments(s, r.steps); err != nil {
 		return err
 	}
 
 	// The saved data belongs to the release that ends, and a rollback to that one undoes the restore.
-	if h.current == nil && len(h.stored) > 0 {
-		ending, err := new(deployment).recordProject(s, h, nil)
+	if h.Current == nil && len(h.Stored) > 0 {
+		ending, err := new(workloads.Deployment).RecordProject(s, h, nil)
 		if err != nil {
 			return s.Explain("record the release of "+p.Project, err)
 		}
-		h.current = &ending
+		h.Current = &ending
 	}
-	if err := h.storeOutcome(s); err != nil {
+	if err := h.StoreOutcome(s); err != nil {
 		return err
 	}
 
 	p.ID = id
-	p.Saved = h.endingLabel(formatRestoreID(id))
+	p.Saved = h.EndingLabel(formatRestoreID(id))
 	encoded, err := json.Marshal(p)
 	if err != nil {
 		return err
@@ -136,7 +137,7 @@ func (r *Restore) store(s *client.Session, id uint64) error {
 
 // checkUnchanged fails if the project has changed since the plan was shown, which can be long ago.
 func (r *Restore) checkUnchanged(s *client.Session) error {
-	specs, err := storedSpecs(s)
+	specs, err := workloads.StoredSpecs(s)
 	if err != nil {
 		return err
 	}
@@ -144,15 +145,15 @@ func (r *Restore) checkUnchanged(s *client.Session) error {
 	maps.DeleteFunc(specs, func(key string, spec *workload.Spec) bool {
 		return spec.ProjectName(key) != r.plan.Project || slices.Contains(r.plan.OneOff, key)
 	})
-	if !maps.EqualFunc(specs, r.history.stored, func(a, b *workload.Spec) bool { return a.Digest() == b.Digest() }) {
+	if !maps.EqualFunc(specs, r.history.Stored, func(a, b *workload.Spec) bool { return a.Digest() == b.Digest() }) {
 		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review it, and repeat the command", r.plan.Project)
 	}
 	return nil
 }
 
 // executePlans takes steps 2 to 5, and records the releases.
-func executePlans(ctx context.Context, s *client.Session, plans []*restorePlan, outcome workload.RestorePhase,
-	timeout time.Duration) (all *deployment, incomplete, err error) {
+func executePlans(ctx context.Context, s *client.Session, plans []*plan, outcome workload.RestorePhase,
+	timeout time.Duration) (all *workloads.Deployment, incomplete, err error) {
 	c := &sessionCluster{session: s, timeout: timeout, stored: map[string]*client.Stored{}}
 	r := &procedure{cluster: c, plans: plans, outcome: outcome, run: rand.Uint32()}
 
@@ -163,14 +164,14 @@ func executePlans(ctx context.Context, s *client.Session, plans []*restorePlan, 
 		return nil, nil, explainInterruption(err, plans[0].Project, outcome)
 	}
 
-	all = new(deployment)
+	all = new(workloads.Deployment)
 	for _, p := range plans {
 		d, err := p.record(s, outcome)
 		if err != nil {
 			return nil, nil, err
 		}
-		all.status = d.status
-		all.steps = append(all.steps, d.steps...)
+		all.Status = d.Status
+		all.Steps = append(all.Steps, d.Steps...)
 	}
 
 	if c.incomplete {
@@ -192,10 +193,10 @@ func explainInterruption(err error, project string, outcome workload.RestorePhas
 }
 
 // record reports the end of a restore, and records the project's new release.
-func (p *restorePlan) record(s *client.Session, outcome workload.RestorePhase) (*deployment, error) {
-	d := &deployment{summary: p.Summary, rollbackTo: p.RollbackTo, commit: p.Commit}
+func (p *plan) record(s *client.Session, outcome workload.RestorePhase) (*workloads.Deployment, error) {
+	d := &workloads.Deployment{Summary: p.Summary, RollbackTo: p.RollbackTo, Commit: p.Commit}
 	if outcome == workload.RestoreUndone {
-		d = &deployment{summary: "abort " + p.Summary}
+		d = &workloads.Deployment{Summary: "abort " + p.Summary}
 	}
 
 	specs, err := p.revisions(outcome)
@@ -204,10 +205,10 @@ func (p *restorePlan) record(s *client.Session, outcome workload.RestorePhase) (
 	}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		encoded, _ := workload.Encode(specs[key]) // it has been written
-		d.steps = append(d.steps, step{desired: desired{key: key, spec: specs[key], encoded: encoded}, applyResult: updated})
+		d.Steps = append(d.Steps, workloads.Step{Desired: workloads.Desired{Key: key, Spec: specs[key], Encoded: encoded}, ApplyResult: workloads.Updated})
 	}
 
-	d.status, err = s.Status(false)
+	d.Status, err = s.Status(false)
 	if err != nil {
 		return nil, err
 	}
@@ -217,11 +218,11 @@ func (p *restorePlan) record(s *client.Session, outcome workload.RestorePhase) (
 		return d, nil
 	}
 
-	d.histories = map[string]*history{p.Project: {project: p.Project}}
-	return d, d.record(s)
+	d.Histories = map[string]*workloads.History{p.Project: {Project: p.Project}}
+	return d, d.Record(s)
 }
 
-func (p *restorePlan) report(a *client.App, outcome workload.RestorePhase) {
+func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 	if outcome == workload.RestoreUndone {
 		a.Data("%s is as it was before the restore", p.Project)
 		a.Result.Add(client.KindProject, p.Project, "aborted")
@@ -247,7 +248,7 @@ func (p *restorePlan) report(a *client.App, outcome workload.RestorePhase) {
 }
 
 // Interrupted is a restore that has begun, but not ended.
-type Interrupted struct{ plans []*restorePlan }
+type Interrupted struct{ plans []*plan }
 
 // Summary describes the restore as its releases will.
 func (i Interrupted) Summary() string { return i.plans[0].Summary }
@@ -261,7 +262,7 @@ func FindInterrupted(s *client.Session, project string) ([]Interrupted, error) {
 
 	holds := map[string]map[string]*workload.Spec{} // by project and key
 	for _, held := range stored {
-		if spec := heldSpec(held); spec != nil {
+		if spec := workloads.HeldSpec(held); spec != nil {
 			name := spec.ProjectName(held.Key)
 			if holds[name] == nil {
 				holds[name] = map[string]*workload.Spec{}
@@ -276,7 +277,7 @@ func FindInterrupted(s *client.Session, project string) ([]Interrupted, error) {
 		return slices.MaxFunc(slices.Collect(maps.Values(holds[name])), byID)
 	}
 
-	byID := map[uint64][]*restorePlan{}
+	byID := map[uint64][]*plan{}
 	for _, name := range slices.Sorted(maps.Keys(holds)) {
 		hold := latest(name)
 		if project != "" && (holds[project] == nil || hold.RestoreID != latest(project).RestoreID) {
@@ -297,28 +298,15 @@ func FindInterrupted(s *client.Session, project string) ([]Interrupted, error) {
 	return all, nil
 }
 
-// heldSpec returns the spec by which a restore holds a workload, or nil.
-func heldSpec(stored *client.Stored) *workload.Spec { return workload.HeldBy(specsIn(stored)) }
-
-// specsIn returns the readable values of a workload.
-func specsIn(stored *client.Stored) (specs []*workload.Spec) {
-	for _, v := range client.LiveValues(stored) {
-		if spec, err := workload.Decode(v.Value); err == nil {
-			specs = append(specs, spec)
-		}
-	}
-	return specs
-}
-
 // readPlan returns the plan for which a held spec vouches.
-func readPlan(s *client.Session, project string, hold *workload.Spec) (*restorePlan, error) {
-	return client.AskAny(s, func(host *client.Session) (*restorePlan, error) {
+func readPlan(s *client.Session, project string, hold *workload.Spec) (*plan, error) {
+	return client.AskAny(s, func(host *client.Session) (*plan, error) {
 		var record api.Release
 		if err := host.Call(api.CodeRestorePlan, []byte(project+"."+formatRestoreID(hold.RestoreID)), &record); err != nil {
 			return nil, host.Explain("read the plan for "+project, err)
 		}
 
-		p := &restorePlan{digest: sha256.Sum256(record.RestorePlan)}
+		p := &plan{digest: sha256.Sum256(record.RestorePlan)}
 		isGenuine := p.digest == hold.Restore.Plan && json.Unmarshal(record.RestorePlan, p) == nil
 		matchesHold := p.Project == project && p.ID == hold.RestoreID && p.From == hold.Restore.From
 		if !isGenuine || !matchesHold {
@@ -330,7 +318,7 @@ func readPlan(s *client.Session, project string, hold *workload.Spec) (*restoreP
 
 // checkRights keeps a deploy key from having an admin finish, with the admin's rights, a plan that exceeds its own. It also
 // keeps a deploy key from taking over a restore that it could not finish.
-func (p *restorePlan) checkRights(s *client.Session, outcome workload.RestorePhase) error {
+func (p *plan) checkRights(s *client.Session, outcome workload.RestorePhase) error {
 	if isSigned, err := s.RequiresSignatures(); !isSigned {
 		return err
 	}
@@ -365,7 +353,7 @@ func (p *restorePlan) checkRights(s *client.Session, outcome workload.RestorePha
 	return nil
 }
 
-func (p *restorePlan) checkOperator(o trust.Operator, outcome workload.RestorePhase) error {
+func (p *plan) checkOperator(o trust.Operator, outcome workload.RestorePhase) error {
 	if o.Role != trust.RoleDeploy {
 		return nil
 	}
@@ -399,16 +387,16 @@ func (p *restorePlan) checkOperator(o trust.Operator, outcome workload.RestorePh
 }
 
 // Finish completes the restore.
-func (i Interrupted) Finish(ctx context.Context, s *client.Session, options RestoreOptions) error {
+func (i Interrupted) Finish(ctx context.Context, s *client.Session, options Options) error {
 	return i.end(ctx, s, workload.RestoreDone, options)
 }
 
 // Abort returns to the data and the revisions from before the restore.
-func (i Interrupted) Abort(ctx context.Context, s *client.Session, options RestoreOptions) error {
+func (i Interrupted) Abort(ctx context.Context, s *client.Session, options Options) error {
 	return i.end(ctx, s, workload.RestoreUndone, options)
 }
 
-func (i Interrupted) end(ctx context.Context, s *client.Session, outcome workload.RestorePhase, options RestoreOptions) error {
+func (i Interrupted) end(ctx context.Context, s *client.Session, outcome workload.RestorePhase, options Options) error {
 	if err := confirmWithPeers(s); err != nil {
 		return err
 	}
@@ -422,20 +410,7 @@ func (i Interrupted) end(ctx context.Context, s *client.Session, outcome workloa
 	if err != nil {
 		return err
 	}
-	return cmp.Or(d.finish(ctx, s, waitFlags{options.Wait, options.Timeout}), incomplete)
-}
-
-// AwaitServing waits like "colloid apply --wait" for the revisions that the workloads have now.
-func AwaitServing(ctx context.Context, s *client.Session, keys []string, timeout time.Duration) (err error) {
-	w := &waiter{waitFlags: waitFlags{enabled: true, timeout: timeout}, session: s, keys: keys, release: map[string]*workload.Spec{}}
-	for _, key := range keys {
-		w.release[key], _, err = storedSpec(s, key)
-		if err != nil {
-			return err
-		}
-	}
-
-	return w.run(ctx)
+	return cmp.Or(d.Finish(ctx, s, workloads.WaitFlags{Enabled: options.Wait, Timeout: options.Timeout}), incomplete)
 }
 
 // Describe prints what finishing or aborting the restore does.

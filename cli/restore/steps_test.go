@@ -1,4 +1,4 @@
-package workloads
+package restore
 
 import (
 	"context"
@@ -28,7 +28,7 @@ type modelCluster struct {
 	atReplace func() // runs once, before the next replacement is checked
 }
 
-func newModel(t *testing.T) (*modelCluster, *restorePlan) {
+func newModel(t *testing.T) (*modelCluster, *plan) {
 	specs := func(text string) (map[string]*workload.Spec, map[string][]byte) {
 		blocks, err := workload.Parse("test", []byte(text))
 		if err != nil {
@@ -55,7 +55,7 @@ func newModel(t *testing.T) (*modelCluster, *restorePlan) {
 	}
 
 	old := volumes.Source{Snapshot: "/old"}
-	return c, &restorePlan{Project: "shop", ID: 7, Previous: previous, Target: target,
+	return c, &plan{Project: "shop", ID: 7, Previous: previous, Target: target,
 		Volumes: []VolumeChange{{Name: "db-0", Source: old}, {Name: "files-0", Source: old}, {Name: "wiki-0", Source: old, IsNew: true}}}
 }
 
@@ -77,7 +77,7 @@ func (c *modelCluster) read(keys []string) (map[string][]*workload.Spec, error) 
 	return values, nil
 }
 
-func (c *modelCluster) write(changes []restoreWrite) error {
+func (c *modelCluster) write(changes []write) error {
 	for _, w := range changes {
 		if err := c.step(); err != nil {
 			return err
@@ -121,7 +121,7 @@ func (c *modelCluster) awaitExit(_ context.Context, keys []string) error {
 	return nil
 }
 
-func (c *modelCluster) save(_ context.Context, _ *restorePlan, v VolumeChange) error {
+func (c *modelCluster) save(_ context.Context, _ *plan, v VolumeChange) error {
 	if err := c.step(); err != nil {
 		return err
 	}
@@ -134,13 +134,13 @@ func (c *modelCluster) save(_ context.Context, _ *restorePlan, v VolumeChange) e
 	return nil
 }
 
-func (c *modelCluster) saveOthers(context.Context, *restorePlan) {}
+func (c *modelCluster) saveOthers(context.Context, *plan) {}
 
-func (c *modelCluster) findSaved(_ context.Context, _ *restorePlan, v VolumeChange) (volumes.Source, bool, error) {
+func (c *modelCluster) findSaved(_ context.Context, _ *plan, v VolumeChange) (volumes.Source, bool, error) {
 	return volumes.Source{Snapshot: c.saved[v.Name]}, c.saved[v.Name] != "", nil
 }
 
-func (c *modelCluster) replace(_ context.Context, _ *restorePlan, v VolumeChange, check func() error) error {
+func (c *modelCluster) replace(_ context.Context, _ *plan, v VolumeChange, check func() error) error {
 	if interfere := c.atReplace; interfere != nil {
 		c.atReplace = nil
 		interfere()
@@ -157,13 +157,13 @@ func (c *modelCluster) replace(_ context.Context, _ *restorePlan, v VolumeChange
 }
 
 // run plays a command that is killed after some steps, or never if that number is negative.
-func (c *modelCluster) run(p *restorePlan, outcome workload.RestorePhase, steps int) error {
+func (c *modelCluster) run(p *plan, outcome workload.RestorePhase, steps int) error {
 	c.steps = steps
 	var run uint32
 	for _, spec := range c.specs {
 		run = max(run, spec.Restore.Run+1)
 	}
-	return (&procedure{cluster: c, plans: []*restorePlan{p}, outcome: outcome, run: run}).execute(c.t.Context())
+	return (&procedure{cluster: c, plans: []*plan{p}, outcome: outcome, run: run}).execute(c.t.Context())
 }
 
 func (c *modelCluster) isHeld() bool {

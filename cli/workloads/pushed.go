@@ -2,13 +2,12 @@ package workloads
 
 import (
 	"context"
-	"io"
 	"maps"
 	"slices"
 	"time"
 
 	"colloid.net/cli/client"
-	"colloid.net/cli/exit"
+	"colloid.net/cli/images"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
@@ -18,26 +17,26 @@ import (
 const copyTimeout = time.Minute
 
 // noteApplied adds the workloads to this machine's records of the pushed images that they now have.
-func noteApplied(a *client.App, steps []step) {
+func noteApplied(a *client.App, steps []Step) {
 	for _, st := range steps {
-		if st.spec.Runtime != workload.RuntimeOCI {
+		if st.Spec.Runtime != workload.RuntimeOCI {
 			continue
 		}
 
-		record := a.PushedImages().Find(st.spec.Image)
-		if record == nil || record.Digest != imageDigest(st.spec) || slices.Contains(record.Applied, st.key) {
+		record := a.PushedImages().Find(st.Spec.Image)
+		if record == nil || record.Digest != images.Digest(st.Spec) || slices.Contains(record.Applied, st.Key) {
 			continue
 		}
 
-		record.Applied = append(record.Applied, st.key)
-		if err := a.PushedImages().Save(st.spec.Image, record); err != nil {
-			a.Talk("warning: cannot record that %s was applied: %v", st.spec.Image, err)
+		record.Applied = append(record.Applied, st.Key)
+		if err := a.PushedImages().Save(st.Spec.Image, record); err != nil {
+			a.Talk("warning: cannot record that %s was applied: %v", st.Spec.Image, err)
 		}
 	}
 }
 
 // awaitCopies waits until two cells have each pushed image of the changed workloads, and warns if they do not.
-func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, steps []step) {
+func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, steps []Step) {
 	members := slices.DeleteFunc(slices.Clone(status.Cells), func(c api.CellInfo) bool { return c.State == api.MemberGone })
 	if len(members) < 2 {
 		return
@@ -77,18 +76,18 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 }
 
 // pushedImages returns the names of the changed workloads' images that no registry has, by digest.
-func pushedImages(ctx context.Context, a *client.App, status *api.Status, steps []step) map[string]string {
+func pushedImages(ctx context.Context, a *client.App, status *api.Status, steps []Step) map[string]string {
 	pushed, unknown := map[string]string{}, map[string]string{}
 	for _, st := range steps {
-		if st.applyResult == unchanged || st.spec.ImageDigest == [32]byte{} {
+		if st.ApplyResult == Unchanged || st.Spec.ImageDigest == [32]byte{} {
 			continue
 		}
 
-		digest := imageDigest(st.spec)
+		digest := images.Digest(st.Spec)
 		if st.isPushed || slices.ContainsFunc(status.Images, func(i api.PushedImage) bool { return i.Digest == digest }) {
-			pushed[digest] = st.spec.Image
+			pushed[digest] = st.Spec.Image
 		} else {
-			unknown[digest] = st.spec.Image
+			unknown[digest] = st.Spec.Image
 		}
 	}
 	if len(unknown) == 0 {
@@ -100,7 +99,7 @@ func pushedImages(ctx context.Context, a *client.App, status *api.Status, steps 
 	defer cancel()
 
 	question := operator.Request{Operation: operator.OperationMissing, Blobs: slices.Collect(maps.Keys(unknown))}
-	err := askRunnerd(ctx, a, question, nil, func(r operator.Reply) {
+	err := images.AskRunnerd(ctx, a, question, nil, func(r operator.Reply) {
 		for _, digest := range r.Missing {
 			delete(unknown, digest)
 		}
@@ -110,26 +109,4 @@ func pushedImages(ctx context.Context, a *client.App, status *api.Status, steps 
 	}
 
 	return pushed
-}
-
-// LoadImage loads an image or module from a backup into the selected cell, and checks that it has the spec's digest.
-func LoadImage(ctx context.Context, a *client.App, spec *workload.Spec, content io.Reader) error {
-	file, remove, err := spool(func(to io.Writer) error {
-		_, err := io.Copy(to, content)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	defer remove()
-
-	isLoaded := false
-	err = showImages(ctx, a, operator.Request{Operation: operator.OperationLoad}, file, "", func(i *operator.Image) {
-		isLoaded = isLoaded || i.Digest == imageDigest(spec)
-	})
-	if err == nil && !isLoaded {
-		return exit.Errorf(exit.Failed, "the backup has another image in place of %s", spec.Image)
-	}
-
-	return err
 }

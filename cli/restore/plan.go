@@ -1,4 +1,4 @@
-package workloads
+package restore
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -24,21 +25,21 @@ type Definition struct {
 	Environment workload.Environment // its secrets and files
 }
 
-func (d Definition) desired() (desired, error) {
-	result := desired{key: d.Key, place: "the backup"}
-	result.spec, result.launch = workload.Split(d.Spec)
-	result.spec.EnvironmentDigest = [32]byte{}
+func (d Definition) desired() (workloads.Desired, error) {
+	result := workloads.Desired{Key: d.Key, Place: "the backup"}
+	result.Spec, result.Launch = workload.Split(d.Spec)
+	result.Spec.EnvironmentDigest = [32]byte{}
 	environment := d.Environment
-	environment.Launch = result.launch
+	environment.Launch = result.Launch
 	var err error
 	if !environment.IsEmpty() {
-		result.environment, err = workload.EncodeEnvironment(&environment)
+		result.Environment, err = workload.EncodeEnvironment(&environment)
 		if err != nil {
 			return result, err
 		}
 	}
 
-	result.encoded, err = workload.Encode(result.spec)
+	result.Encoded, err = workload.Encode(result.Spec)
 	return result, err
 }
 
@@ -59,9 +60,9 @@ type Restoration struct {
 
 // Restore is the plan for one project, which the cluster would accept.
 type Restore struct {
-	plan    *restorePlan
-	history *history
-	steps   []step // of the workloads whose definitions come from elsewhere
+	plan    *plan
+	history *workloads.History
+	steps   []workloads.Step // of the workloads whose definitions come from elsewhere
 
 	state   State
 	changes []string // to the workloads
@@ -103,12 +104,12 @@ func (q Restoration) choose(host *client.Session) (c rollbackChoice, err error) 
 		return c, err
 	}
 
-	c.history, err = readHistory(host, status, q.Project)
+	c.history, err = workloads.ReadHistory(host, status, q.Project)
 	switch {
 	case err != nil:
 	case q.release != "":
-		c.target, err = c.history.find(q.release)
-	case len(c.history.stored) > 0 || len(q.Create) == 0:
+		c.target, err = c.history.Find(q.release)
+	case len(c.history.Stored) > 0 || len(q.Create) == 0:
 		c.target = q.State.releaseIn(c.history)
 	}
 	return c, err
@@ -117,34 +118,24 @@ func (q Restoration) choose(host *client.Session) (c rollbackChoice, err error) 
 // conclusionWithData returns all that a restore takes from a host's history and status.
 func (c rollbackChoice) conclusionWithData() any {
 	h := c.history
-	conclusions := []any{h.stored, h.oneOffJobs()}
+	conclusions := []any{h.Stored, h.OneOffJobs()}
 	if c.target != nil {
 		conclusions = append(conclusions, c.conclusion())
 	}
-	if h.current != nil {
-		conclusions = append(conclusions, h.current.ID, h.current.Number)
+	if h.Current != nil {
+		conclusions = append(conclusions, h.Current.ID, h.Current.Number)
 	}
 
-	for _, w := range h.status.Workloads {
-		if projectOf(w.Key, w.Project) == h.project {
+	for _, w := range h.Status.Workloads {
+		if workloads.ProjectOf(w.Key, w.Project) == h.Project {
 			conclusions = append(conclusions, w.State == api.WorkloadConflict, w.Restoring, hasFinished(&w), servesAnother(&w))
 		}
 	}
-	for _, v := range h.status.Volumes {
+	for _, v := range h.Status.Volumes {
 		conclusions = append(conclusions, v.Name)
 	}
 
 	return conclusions
-}
-
-// oneOffJobs returns the keys of the project's jobs that `colloid run` has started.
-func (h *history) oneOffJobs() (keys []string) {
-	for _, w := range h.status.Workloads {
-		if projectOf(w.Key, w.Project) == h.project && h.stored[w.Key] == nil {
-			keys = append(keys, w.Key)
-		}
-	}
-	return keys
 }
 
 func hasFinished(w *api.WorkloadStatus) bool {
@@ -154,26 +145,26 @@ func hasFinished(w *api.WorkloadStatus) bool {
 
 // servesAnother reports whether a workload runs its last good revision instead of the one that was applied.
 func servesAnother(w *api.WorkloadStatus) bool {
-	return w != nil && (w.Desired != "" || servesPreviousRevision(w))
+	return w != nil && (w.Desired != "" || workloads.ServesPreviousRevision(w))
 }
 
 // newRestore returns a restore that knows how to go back to the present state.
-func newRestore(s *client.Session, h *history, summary string) (*Restore, error) {
-	for _, w := range h.status.Workloads {
+func newRestore(s *client.Session, h *workloads.History, summary string) (*Restore, error) {
+	for _, w := range h.Status.Workloads {
 		switch {
-		case projectOf(w.Key, w.Project) != h.project:
+		case workloads.ProjectOf(w.Key, w.Project) != h.Project:
 		case w.Restoring:
-			return nil, errBeingRestored(h.project)
+			return nil, workloads.BeingRestoredError(h.Project)
 		case w.State == api.WorkloadConflict:
 			return nil, exit.Errorf(exit.Conflict, "%s is in conflict: run `colloid resolve %[1]s` first", client.NameOf(w.Key))
 		}
 	}
 
-	p := &restorePlan{
-		Project: h.project, Summary: summary, OneOff: h.oneOffJobs(), Previous: map[string][]byte{}, Target: map[string][]byte{},
+	p := &plan{
+		Project: h.Project, Summary: summary, OneOff: h.OneOffJobs(), Previous: map[string][]byte{}, Target: map[string][]byte{},
 	}
-	for key := range h.stored {
-		spec, err := h.running(s, key)
+	for key := range h.Stored {
+		spec, err := runningSpec(s, h, key)
 		if err != nil {
 			return nil, err
 		}
@@ -185,13 +176,9 @@ func newRestore(s *client.Session, h *history, summary string) (*Restore, error)
 	return &Restore{plan: p, history: h}, nil
 }
 
-func errBeingRestored(project string) error {
-	return exit.Errorf(exit.Failed, "%s is being restored: wait, or if that was interrupted, %s", project, api.RestoreRemedy(project))
-}
-
-// running returns the spec that would continue what a workload does now. After a restore no earlier revision can stand in,
+// runningSpec returns the spec that would continue what a workload does now. After a restore no earlier revision can stand in,
 // and no result of a job counts.
-func (h *history) running(s *client.Session, key string) (*workload.Spec, error) {
+func runningSpec(s *client.Session, h *workloads.History, key string) (*workload.Spec, error) {
 	held, err := s.Get(key)
 	if err != nil {
 		return nil, err
@@ -200,7 +187,7 @@ func (h *history) running(s *client.Session, key string) (*workload.Spec, error)
 		return nil, err
 	}
 
-	spec, w := h.stored[key], client.FindWorkload(h.status, key)
+	spec, w := h.Stored[key], client.FindWorkload(h.Status, key)
 	if hasFinished(w) && spec.Schedule == "" {
 		return withoutRun(spec), nil
 	}
@@ -208,7 +195,7 @@ func (h *history) running(s *client.Session, key string) (*workload.Spec, error)
 		return spec, nil
 	}
 
-	good, encoded, err := storedSpec(s, rolloutKey(key, "good"))
+	good, encoded, err := workloads.StoredSpec(s, workloads.RolloutKey(key, "good"))
 	if err != nil {
 		return nil, err
 	}
@@ -232,12 +219,12 @@ func withoutRun(job *workload.Spec) *workload.Spec {
 
 // addRevision adds a spec to those of a plan. All workloads start anew, so each waits for its dependencies anyway.
 func addRevision(revisions map[string][]byte, key string, spec *workload.Spec) error {
-	d := desired{spec: spec}
-	d.setOutdatedWrites(func(string) uint64 { return 0 })
+	d := workloads.Desired{Spec: spec}
+	d.SetOutdatedWrites(func(string) uint64 { return 0 })
 
-	encoded, err := workload.Encode(d.spec)
+	encoded, err := workload.Encode(d.Spec)
 	if err != nil {
-		return rejected(client.NameOf(key) + ": " + err.Error())
+		return workloads.Rejected(client.NameOf(key) + ": " + err.Error())
 	}
 
 	revisions[key] = encoded
@@ -255,18 +242,18 @@ func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restorati
 
 	r.plan.Commit = choice.target.Commit
 	r.plan.Release = choice.target.Number
-	if q.isRollback || !choice.history.isInEffect(*choice.target) {
+	if q.isRollback || !choice.history.IsInEffect(*choice.target) {
 		r.plan.RollbackTo = choice.target.Number
 		r.note("%s returns to release %d of %s (%s)", r.plan.Project, choice.target.Number, formatTime(choice.target.Time), choice.target.Outcome)
 	}
 
 	for _, st := range r.steps {
-		changes := slices.Concat(st.changes, back.sealed[st.key])
-		if st.spec.Job && st.spec.Schedule == "" {
+		changes := slices.Concat(st.Changes, back.sealed[st.Key])
+		if st.Spec.Job && st.Spec.Schedule == "" {
 			changes = []string{"does not run again"}
 		}
 		if len(changes) > 0 {
-			r.note("%s", client.NameOf(st.key))
+			r.note("%s", client.NameOf(st.Key))
 		}
 		for _, change := range changes {
 			r.note("  %s", change)
@@ -292,18 +279,18 @@ func (r *Restore) keepAndCreate(s *client.Session, definitions []Definition) (er
 		r.note("keep the present definition of %s, which must be able to use that data", client.NameOf(key))
 	}
 
-	var all []desired
+	var all []workloads.Desired
 	for _, definition := range definitions {
 		d, err := definition.desired()
 		if err != nil {
-			return rejected(fmt.Sprintf("%s: %v", client.NameOf(definition.Key), err))
+			return workloads.Rejected(fmt.Sprintf("%s: %v", client.NameOf(definition.Key), err))
 		}
 
 		all = append(all, d)
 		r.note("%s", describeCreation(definition))
 	}
 
-	r.steps, err = plan(s, all)
+	r.steps, err = workloads.Plan(s, all)
 	if err != nil {
 		return err
 	}
@@ -323,8 +310,8 @@ func describeCreation(d Definition) string {
 
 func (r *Restore) addSteps() error {
 	for i, st := range r.steps {
-		r.steps[i].isRestored = true
-		if err := addRevision(r.plan.Target, st.key, st.spec); err != nil {
+		r.steps[i].IsRestored = true
+		if err := addRevision(r.plan.Target, st.Key, st.Spec); err != nil {
 			return err
 		}
 	}
@@ -342,19 +329,19 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		return err
 	}
 
-	status := r.history.status
+	status := r.history.Status
 	for _, name := range slices.Sorted(maps.Keys(r.state.Volumes)) {
-		directories := directoriesOf(specs, name)
+		directories := workloads.DirectoriesOf(specs, name)
 		if len(directories) == 0 {
 			continue
 		}
 
-		v := VolumeChange{Name: name, Source: r.state.Volumes[name].Source, IsNew: findVolume(status, name) == nil}
+		v := VolumeChange{Name: name, Source: r.state.Volumes[name].Source, IsNew: workloads.FindVolume(status, name) == nil}
 		if v.Source.Backup != "" || r.plan.From != "" {
 			v.Directories = directories
 		}
 		// Its present data could not be saved, so the restore would stop the project and then be stuck.
-		if !v.IsNew && findVolume(status, name).State == api.VolumeUnavailable {
+		if !v.IsNew && workloads.FindVolume(status, name).State == api.VolumeUnavailable {
 			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, or delete its "+
 				"workloads, run `colloid volume rm %[1]s` and restore it from a backup", name)
 		}
@@ -365,7 +352,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		_, isCovered := r.state.Volumes[v.Name]
 		_, slot := workload.SplitVolumeGroup(v.Name)
 		switch {
-		case len(directoriesOf(specs, v.Name)) == 0:
+		case len(workloads.DirectoriesOf(specs, v.Name)) == 0:
 		case isCovered:
 			r.noteOtherUsers(v)
 		case slot == 0 && !allowsGaps && r.state.Backup == nil:
@@ -377,9 +364,9 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		}
 	}
 
-	for _, name := range r.history.volumesOf(r.history.stored) {
+	for _, name := range r.history.VolumesOf(r.history.Stored) {
 		isReplaced := slices.ContainsFunc(r.plan.Volumes, func(v VolumeChange) bool { return v.Name == name })
-		if !isReplaced && volumes.CanSave(*findVolume(status, name)) {
+		if !isReplaced && volumes.CanSave(*workloads.FindVolume(status, name)) {
 			r.plan.Others = append(r.plan.Others, name)
 		}
 	}
@@ -400,50 +387,29 @@ func (r *Restore) noteOtherUsers(v api.VolumeStatus) {
 	}
 }
 
-func findVolume(status *api.Status, name string) *api.VolumeStatus {
-	if at := slices.IndexFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.Name == name }); at >= 0 {
-		return &status.Volumes[at]
-	}
-	return nil
-}
-
-// directoriesOf returns the replicated volumes of a group that the workloads mount.
-func directoriesOf(specs map[string]*workload.Spec, group string) []string {
-	names := map[string]bool{}
-	for key, spec := range specs {
-		for _, v := range spec.Volumes {
-			if v.Backing != workload.BackingHost && spec.IsVolumeGroup(key, group) {
-				names[v.Name] = true
-			}
-		}
-	}
-
-	return slices.Sorted(maps.Keys(names))
-}
-
 // validate asks the cells whether they would accept the holds and the revisions, so that no restore stops a project and
 // then cannot finish.
 func (r *Restore) validate(s *client.Session) error {
 	removed := slices.DeleteFunc(r.plan.keys(), func(key string) bool {
-		return r.plan.Target[key] != nil || findStep(r.steps, client.NameOf(key)) != nil
+		return r.plan.Target[key] != nil || workloads.FindStep(r.steps, client.NameOf(key)) != nil
 	})
-	if err := cmp.Or(validate(s, r.steps, removed), checkPorts(s, r.steps, removed)); err != nil {
+	if err := cmp.Or(workloads.Validate(s, r.steps, removed), workloads.CheckPorts(s, r.steps, removed)); err != nil {
 		return err
 	}
 
-	specs := maps.Clone(r.history.stored)
+	specs := maps.Clone(r.history.Stored)
 	for _, st := range r.steps {
 		if r.plan.From != "" { // the right to copy shows only in a held spec
-			specs[st.key] = st.spec
+			specs[st.Key] = st.Spec
 		}
 	}
 
-	trial := &restorePlan{ID: newRestoreID([]*Restore{r}), From: r.plan.From}
+	trial := &plan{ID: newRestoreID([]*Restore{r}), From: r.plan.From}
 	holder := &procedure{run: math.MaxUint32}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		encoded, err := workload.Encode(holder.held(trial, specs[key], workload.RestoreReplacing))
 		if err != nil {
-			return rejected(client.NameOf(key) + ": " + err.Error())
+			return workloads.Rejected(client.NameOf(key) + ": " + err.Error())
 		}
 		if err := s.Validate(key, encoded); err != nil {
 			return s.Explain(key, err)
@@ -455,7 +421,7 @@ func (r *Restore) validate(s *client.Session) error {
 
 // IsEmpty reports whether the restore would do nothing but restart the project.
 func (r *Restore) IsEmpty() bool {
-	isCreated := func(st step) bool { return st.applyResult == created }
+	isCreated := func(st workloads.Step) bool { return st.ApplyResult == workloads.Created }
 	return len(r.plan.Volumes) == 0 && r.plan.RollbackTo == 0 && !slices.ContainsFunc(r.steps, isCreated)
 }
 
@@ -485,11 +451,3 @@ func (r *Restore) Describe() (lines []string) {
 }
 
 func formatTime(t time.Time) string { return t.Local().Format(time.RFC3339) }
-
-// endingLabel returns the label for the data of the current release, which the release or restore with an ID ends.
-func (h *history) endingLabel(id string) volumes.Label {
-	if h.current == nil {
-		return volumes.Label{ID: id}
-	}
-	return volumes.Label{ID: id, Release: h.current.Number, Good: h.current.Outcome == api.ReleaseGood}
-}

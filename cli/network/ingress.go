@@ -1,4 +1,4 @@
-package workloads
+package network
 
 import (
 	"cmp"
@@ -9,12 +9,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
-	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // IngressCommand returns `colloid network ingress`.
@@ -194,59 +194,4 @@ func endpointSummary(route api.Route, report api.RouteReport, host func(string) 
 	}
 
 	return text
-}
-
-// checkRoutes rejects workloads whose routes clash with each other.
-func checkRoutes(steps []step) error {
-	for i, st := range steps {
-		for _, route := range st.spec.Ingress {
-			for _, earlier := range steps[:i] {
-				for _, other := range earlier.spec.Ingress {
-					if other.Name() == route.Name() {
-						return rejected(client.NameOf(st.key) + ": ingress " + route.Name() + " is also claimed by " + client.NameOf(earlier.key))
-					} else if other.MixesTLS(route) {
-						return rejected(fmt.Sprintf("%s: ingress %s needs tls=%s, as in %s",
-							client.NameOf(st.key), route.Name(), other.TLS, client.NameOf(earlier.key)))
-					}
-				}
-			}
-		}
-	}
-
-	return nil
-}
-
-// routeOwners returns the keys of stored workloads by the names of their routes.
-func routeOwners(s *client.Session, keys []string) (map[string]string, error) {
-	owners := map[string]string{}
-	for _, key := range keys {
-		held, err := s.Get(key)
-		if err != nil {
-			return nil, err
-		}
-
-		for _, v := range client.LiveValues(held) {
-			spec, err := workload.Decode(v.Value)
-			if err != nil {
-				continue // it has no routes
-			}
-			for _, route := range spec.Ingress {
-				owners[route.Name()] = key
-			}
-		}
-	}
-
-	return owners, nil
-}
-
-// encodeWithout returns the step's spec without the routes that owners names.
-func (st step) encodeWithout(owners map[string]string) ([]byte, error) {
-	isOwned := func(route workload.Ingress) bool { return owners[route.Name()] != "" }
-	if !slices.ContainsFunc(st.spec.Ingress, isOwned) {
-		return st.encoded, nil
-	}
-
-	spec := *st.spec
-	spec.Ingress = slices.DeleteFunc(slices.Clone(spec.Ingress), isOwned)
-	return workload.Encode(&spec)
 }

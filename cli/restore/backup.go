@@ -1,4 +1,4 @@
-package backups
+package restore
 
 import (
 	"errors"
@@ -8,52 +8,30 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/cli/backups"
 	"colloid.net/cli/client"
-	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
 
-// target is the part of a backup that a name selects.
-type target struct{ project, volume string }
-
-// targetIn interprets a name as a project, a volume such as db-0, or a group with one volume. It returns the zero value
-// if the backup has none of them.
-func targetIn(b api.Backup, name string) target {
-	if slices.Contains(b.Projects, name) {
-		return target{project: name}
-	}
-	if _, exists := b.Volume(name); exists {
-		return target{volume: name}
-	}
-
-	_, hasFirst := b.Volume(name + "-0")
-	_, hasSecond := b.Volume(name + "-1")
-	if hasFirst && !hasSecond {
-		return target{volume: name + "-0"}
-	}
-
-	return target{}
-}
-
 // chooseBackup returns the backup with an ID, or else the newest that has all of name, which is empty for everything.
 // It never chooses between clusters, because a cluster that has just replaced another soon has backups without the data.
-func chooseBackup(backups []api.Backup, id, name string, now time.Time) (api.Backup, error) {
+func chooseBackup(listed []api.Backup, id, name string, now time.Time) (api.Backup, error) {
 	if id != "" {
-		i := slices.IndexFunc(backups, func(b api.Backup) bool { return b.ID == id })
+		i := slices.IndexFunc(listed, func(b api.Backup) bool { return b.ID == id })
 		if i < 0 {
 			return api.Backup{}, fmt.Errorf("there is no backup %.40q", id)
 		}
-		if name != "" && targetIn(backups[i], name) == (target{}) {
+		if name != "" && backups.TargetIn(listed[i], name) == (backups.Target{}) {
 			return api.Backup{}, fmt.Errorf("backup %s has no volume or project %.80q", id, name)
 		}
-		return backups[i], nil
+		return listed[i], nil
 	}
 
-	fitting := slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool {
-		t := targetIn(b, name)
-		isAbsent := name != "" && t == target{}
-		needsNothingElse := t.volume != "" || slices.Contains(b.Intact, name)
+	fitting := slices.DeleteFunc(slices.Clone(listed), func(b api.Backup) bool {
+		t := backups.TargetIn(b, name)
+		isAbsent := name != "" && t == backups.Target{}
+		needsNothingElse := t.Volume != "" || slices.Contains(b.Intact, name)
 		isIncomplete := len(b.Missing) > 0 && !needsNothingElse
 		return isAbsent || isIncomplete || b.IsFromTheFuture(now)
 	})
@@ -65,7 +43,7 @@ func chooseBackup(backups []api.Backup, id, name string, now time.Time) (api.Bac
 			fitting[0].ID, fitting[other].ID)
 	case len(fitting) > 0:
 		return fitting[0], nil
-	case len(backups) == 0:
+	case len(listed) == 0:
 		return api.Backup{}, errors.New("the destination has no backups")
 	case name == "":
 		return api.Backup{}, errors.New("no backup is complete, so choose one with --from")
@@ -75,7 +53,7 @@ func chooseBackup(backups []api.Backup, id, name string, now time.Time) (api.Bac
 }
 
 // decodeDefinition returns a workload of a backup, which may come from a hostile cell.
-func decodeDefinition(saved api.BackupDefinition) (d workloads.Definition, err error) {
+func decodeDefinition(saved api.BackupDefinition) (d Definition, err error) {
 	d.Key = saved.Key
 	d.Spec, err = workload.Decode(saved.Spec)
 	if err != nil {
@@ -126,26 +104,26 @@ func (c cluster) keysOf(project string) []string {
 
 func (c cluster) hasProject(project string) bool { return len(c.keysOf(project)) > 0 }
 
-// plan divides a restore among the projects.
-type plan struct {
-	restorations []workloads.Restoration
+// selection divides a restore among the projects.
+type selection struct {
+	restorations []Restoration
 	warnings     []string
 	// images has a workload for each file of the backup that holds a pushed image.
 	images map[string]*workload.Spec
 }
 
 // makePlan decides what one project, or each for "", gets from a backup that the unit of a cell reads.
-func makePlan(b api.Backup, cell string, saved []api.BackupDefinition, only string, now cluster) (*plan, error) {
-	p := &plan{images: map[string]*workload.Spec{}}
-	projects := map[string]*workloads.Restoration{}
+func makePlan(b api.Backup, cell string, saved []api.BackupDefinition, only string, now cluster) (*selection, error) {
+	p := &selection{images: map[string]*workload.Spec{}}
+	projects := map[string]*Restoration{}
 	users := map[string]*workload.Spec{} // of volumes
 	maps.Copy(users, now.workloads)
 
-	include := func(project string) *workloads.Restoration {
+	include := func(project string) *Restoration {
 		if projects[project] == nil {
 			state := stateOf(b, cell)
-			state.Volumes = map[string]workloads.VolumeState{}
-			projects[project] = &workloads.Restoration{Project: project, Summary: summaryOf(b.ID), State: state}
+			state.Volumes = map[string]VolumeState{}
+			projects[project] = &Restoration{Project: project, Summary: summaryOf(b.ID), State: state}
 		}
 		return projects[project]
 	}
@@ -224,7 +202,7 @@ func firstUser(specs map[string]*workload.Spec, volume, only string) string {
 }
 
 // checkRestorable keeps a workload from starting without its secrets or its data.
-func checkRestorable(b api.Backup, saved api.BackupDefinition, d workloads.Definition, now cluster) error {
+func checkRestorable(b api.Backup, saved api.BackupDefinition, d Definition, now cluster) error {
 	if d.Spec.IsBeingRestored() {
 		return errors.New("it was itself being restored at that time")
 	}

@@ -1,10 +1,11 @@
-package workloads
+package restore
 
 import (
 	"testing"
 	"time"
 
 	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -34,7 +35,7 @@ func TestParseAt(t *testing.T) {
 
 func TestStateBelongsToTheReleaseThatWroteIt(t *testing.T) {
 	at := func(second int64) time.Time { return time.Unix(second, 0) }
-	h := &history{releases: []api.Release{{Number: 12, Time: at(120)}, {Number: 11, Time: at(110)}, {Number: 2, Time: at(20)}}}
+	h := &workloads.History{Releases: []api.Release{{Number: 12, Time: at(120)}, {Number: 11, Time: at(110)}, {Number: 2, Time: at(20)}}}
 	for _, c := range []struct {
 		state State
 		want  uint32
@@ -71,12 +72,12 @@ func TestPlanOfADeployKeyStaysWithinItsRights(t *testing.T) {
 		return []VolumeChange{{Name: name, Source: volumes.Source{Volume: source, Snapshot: "aa"}}}
 	}
 
-	copied := restorePlan{From: "shop", Target: map[string][]byte{"spread.pr-web": encode(workload.Spec{})}, Volumes: gets("pr-db-0", "shop-db-0")}
+	copied := plan{From: "shop", Target: map[string][]byte{"spread.pr-web": encode(workload.Spec{})}, Volumes: gets("pr-db-0", "shop-db-0")}
 	if err := copied.checkOperator(ci, workload.RestoreDone); err != nil {
 		t.Error(err)
 	}
 
-	for name, p := range map[string]restorePlan{
+	for name, p := range map[string]plan{
 		"another's workload":  {Target: map[string][]byte{"spread.bank": encode(workload.Spec{})}},
 		"another's deletion":  {OneOff: []string{"spread.bank"}},
 		"another's network":   {Target: map[string][]byte{"spread.pr-web": encode(workload.Spec{Networks: []string{"bank"}})}},

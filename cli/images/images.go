@@ -1,6 +1,7 @@
-package workloads
+package images
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,11 +18,12 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
 	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/operator"
 )
 
-// ImageCommand returns `colloid image`.
-func ImageCommand(a *client.App) *cobra.Command {
+// Command returns `colloid image`.
+func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "images",
 		Short: "Manage container images and Wasm modules, and log in to registries",
@@ -230,7 +232,7 @@ func imageList(a *client.App) *cobra.Command {
 		RunE: func(command *cobra.Command, _ []string) error {
 			images := []operator.Image{}
 			request := operator.Request{Operation: operator.OperationList}
-			err := askRunnerd(command.Context(), a, request, nil, func(r operator.Reply) {
+			err := AskRunnerd(command.Context(), a, request, nil, func(r operator.Reply) {
 				if r.Image != nil {
 					images = append(images, *r.Image)
 				}
@@ -266,7 +268,7 @@ removing the last name, or the digest, deletes it. Images in use and layers shar
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationRemove, Reference: arguments[0]}
-			err := askRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
+			err := AskRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
 			if err == nil {
 				a.PushedImages().Forget(arguments[0])
 				a.Result.Add(client.KindImage, arguments[0], "deleted")
@@ -306,7 +308,7 @@ func showImages(ctx context.Context, a *client.App, request operator.Request, fi
 func collectImages(ctx context.Context, a *client.App, request operator.Request, file *os.File) ([]operator.Image, error) {
 	images := []operator.Image{}
 	line := newProgressLine(a)
-	err := askRunnerd(ctx, a, request, file, func(r operator.Reply) {
+	err := AskRunnerd(ctx, a, request, file, func(r operator.Reply) {
 		if r.Progress != nil {
 			line.show(output.Printable(r.Progress.Text))
 		}
@@ -335,8 +337,8 @@ func printImages(a *client.App, images []operator.Image, err error, format clien
 	return err
 }
 
-// askRunnerd sends a request to the selected cell's runnerd and calls each for every reply.
-func askRunnerd(ctx context.Context, a *client.App, request operator.Request, file *os.File, each func(operator.Reply)) error {
+// AskRunnerd sends a request to the selected cell's runnerd and calls each for every reply.
+func AskRunnerd(ctx context.Context, a *client.App, request operator.Request, file *os.File, each func(operator.Reply)) error {
 	err := a.Runnerd(ctx, request, file, each)
 	var refused *operator.RefusedError
 	var explained *exit.Error
@@ -427,4 +429,40 @@ func day(t time.Time) string {
 		return "-"
 	}
 	return t.UTC().Format(time.DateOnly)
+}
+
+// resolveLoaded returns the image that was loaded or pushed under a name. It contacts no registry.
+func resolveLoaded(ctx context.Context, a *client.App, name string) (*operator.Resolved, error) {
+	var local *operator.Resolved
+	request := operator.Request{Operation: operator.OperationResolve, Reference: name, LoadedOnly: true}
+	err := AskRunnerd(ctx, a, request, nil, func(r operator.Reply) { local = cmp.Or(r.Resolved, local) })
+	if err == nil && (local == nil || !local.Loaded) {
+		err = exit.Errorf(exit.Failed, "no image %s was loaded on the cell", name)
+	}
+	return local, err
+}
+
+// Digest returns the digest of a workload's image, as registries write it.
+func Digest(spec *workload.Spec) string { return fmt.Sprintf("sha256:%x", spec.ImageDigest) }
+
+// Load loads an image or module from a backup into the selected cell, and checks that it has the spec's digest.
+func Load(ctx context.Context, a *client.App, spec *workload.Spec, content io.Reader) error {
+	file, remove, err := spool(func(to io.Writer) error {
+		_, err := io.Copy(to, content)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer remove()
+
+	isLoaded := false
+	err = showImages(ctx, a, operator.Request{Operation: operator.OperationLoad}, file, "", func(i *operator.Image) {
+		isLoaded = isLoaded || i.Digest == Digest(spec)
+	})
+	if err == nil && !isLoaded {
+		return exit.Errorf(exit.Failed, "the backup has another image in place of %s", spec.Image)
+	}
+
+	return err
 }

@@ -1,0 +1,2 @@
+// Package images implements "colloid images", and pushes and resolves images for other commands.
+package images
