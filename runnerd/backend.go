@@ -77,7 +77,7 @@ func permitOf(p *policy.Policy, spec *workload.Spec) (policy.Permit, error) {
 
 // openBackends creates one backend per runtime class. The policy decides which of them may be used.
 func openBackends(o *Options, images oci.Images, modules module.Modules) (map[workload.Runtime]backend.Backend, *oci.Backend) {
-	containers := oci.New(o.Directory, o.Owners, images, o.Network)
+	containers := oci.New(o.Directory, images, o.Network)
 	if replaced, ok := images.(module.Modules); ok { // the image source of a test may supply the modules too
 		modules = replaced
 	}
@@ -101,5 +101,5 @@ func stopSignal(i *instance) unix.Signal {
 	if i.spec != nil && i.spec.Runtime == workload.RuntimeProcess && i.spec.StopSignal != 0 {
 		return unix.Signal(i.spec.StopSignal)
 	}
-	return oci.StopSignal(i.directory)
+	return unix.SIGTERM // a container's monitor translates it into the container's stop signal
 }

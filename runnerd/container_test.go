@@ -3,16 +3,15 @@ package runnerd_test
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/moby/sys/mountinfo"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/helper"
 	"colloid.net/internal/testenv"
@@ -78,10 +77,10 @@ func (c *containers) connect() *runnerdtest.Client {
 // mounts returns the mount points below the host's directory.
 func (c *containers) mounts() []string {
 	var list []string
-	text, _ := os.ReadFile("/proc/self/mountinfo")
-	for line := range strings.Lines(string(text)) {
-		if fields := strings.Fields(line); strings.HasPrefix(fields[4], c.directory+"/") {
-			list = append(list, fields[4])
+	mounts, _ := mountinfo.GetMounts(nil)
+	for _, m := range mounts {
+		if strings.HasPrefix(m.Mountpoint, c.directory+"/") {
+			list = append(list, m.Mountpoint)
 		}
 	}
 	return list
@@ -326,65 +325,6 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 		if strings.HasPrefix(name, fmt.Sprintf("%016x-", id.KeyHash)) {
 			t.Errorf("leaked cgroup %s", name)
 		}
-	}
-}
-
-// TestAnExternalRuntimeRunsTheSame hands the container to runc.
-func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
-	testenv.Full(t)
-	path, err := exec.LookPath("runc")
-	if err != nil {
-		t.Skip("needs runc (Debian: runc)")
-	}
-
-	c := newContainers(t, "allow_unlimited\nruntime "+path)
-	d := c.daemon(0)
-	d.Run(t)
-	client := d.Connect()
-	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}, User: "app", StopSignal: "SIGQUIT"},
-		`trap 'echo quit; exit 7' QUIT; id; hostname; grep -E 'Seccomp:|NoNewPrivs|CapBnd' /proc/self/status;
-		mount -t tmpfs none /tmp; cat /proc/self/uid_map; echo "secret $PASSWORD" | tr 0-9 a-j; echo started
-		while true; do sleep 0.05; done`)
-
-	spec.Health = workload.Health{Kind: workload.HealthExec, Command: []string{"sh", "-c", "test -n \"$PASSWORD\""}}
-	spec.Restart, spec.EnvironmentDigest = workload.RestartNever, [32]byte{1}
-	command := supplied(t, spec, nil)
-	client.Send(command)
-	id := runnerdtest.IDOf(command.GetStart().Id)
-	client.Until("an answer", func() bool {
-		i := client.Locked(id)
-		return i.GetState() == ready || i.GetState() == exited || i.GetState() == denied
-	})
-
-	i := client.Instance(id)
-	if i.State != ready {
-		t.Fatalf("%v: %s", i, c.log(id))
-	}
-
-	p := processOf(i)
-	testenv.Eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
-	for _, want := range []string{"uid=1000(app)", "secret-0-00000000\n", "CapBnd:\t00000000a80405fb", "NoNewPrivs:\t1", "Seccomp:\t2",
-		"ermission denied", "65536\n", "secret geheimnis-ehbb\n"} {
-		if !strings.Contains(c.log(id), want) {
-			t.Errorf("lacks %q: %s", want, c.log(id))
-		}
-	}
-
-	if path := c.onDisk("geheimnis-4711"); path != "" {
-		t.Errorf("%s holds the secret", path)
-	}
-
-	d.Kill()
-	d.Run(t)
-	client = d.Connect()
-	if i := client.Await(id, ready); processOf(i) != p {
-		t.Fatalf("%v became %v", p, i)
-	}
-
-	client.Stop(id, 5*time.Second)
-	client.Until("its end", func() bool { return client.Locked(id) == nil })
-	if p.Alive() || len(c.mounts()) != 0 {
-		t.Errorf("left: alive %v, mounts %v", p.Alive(), c.mounts())
 	}
 }
 

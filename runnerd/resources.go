@@ -41,8 +41,7 @@ func (o *offer) update(found []string) (changed bool) {
 func (r *resources) check(c *policy.Containers) (changed bool) {
 	var devices []string
 	for _, d := range c.Devices {
-		// An external runtime supports no devices.
-		if _, err := oci.DeviceNodes(workload.Device{Path: d.Path}); err == nil && c.Runtime == "" {
+		if _, err := oci.DeviceNodes(workload.Device{Path: d.Path}); err == nil {
 			devices = append(devices, d.Path)
 		}
 	}

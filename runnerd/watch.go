@@ -194,7 +194,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 }
 
 func (i *instance) sockets(r backend.Run) health.Sockets {
-	sockets := health.Sockets{Processes: r.Members, AreHidden: oci.HasExternalRuntime(i.directory)}
+	sockets := health.Sockets{Processes: r.Members}
 	if i.ownAddress.IsValid() {
 		sockets.Namespace = i.process.PID
 	}

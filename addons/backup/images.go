@@ -14,6 +14,9 @@ import (
 	"slices"
 	"strconv"
 
+	digest "github.com/opencontainers/go-digest"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"colloid.net/internal/imagearchive"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -139,17 +142,11 @@ func writeImage(to io.Writer, spec *workload.Spec, open blobOpener) error {
 
 	var described struct{ MediaType string }
 	_ = json.Unmarshal(manifest.Bytes(), &described) // Walk has parsed it
-	index := fmt.Sprintf(`{"schemaVersion":2,"manifests":[{"mediaType":%q,"digest":"sha256:%x","size":%d,`+
-		`"annotations":{"org.opencontainers.image.ref.name":%q}}]}`, described.MediaType, spec.ImageDigest, manifest.Len(), spec.Image)
+	descriptor := ocispec.Descriptor{MediaType: described.MediaType, Digest: digest.FromBytes(manifest.Bytes()), Size: blobs[0].Size}
 
 	archive := tar.NewWriter(to)
-	for _, file := range [][2]string{{"oci-layout", `{"imageLayoutVersion":"1.0.0"}`}, {"index.json", index}} {
-		if err := archive.WriteHeader(&tar.Header{Name: file[0], Size: int64(len(file[1])), Mode: 0o644}); err != nil {
-			return err
-		}
-		if _, err := io.WriteString(archive, file[1]); err != nil {
-			return err
-		}
+	if err := imagearchive.BeginLayout(archive, spec.Image, descriptor); err != nil {
+		return err
 	}
 
 	for _, blob := range blobs {

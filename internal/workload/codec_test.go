@@ -270,8 +270,6 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		"priority":    func(s *Spec) { s.Priority++ },
 		"constraints": func(s *Spec) { s.Constraints = nil },
 		"update":      func(s *Spec) { s.Update = Update{} },
-		"signature":   func(s *Spec) { s.Signature[5]++ },
-		"key":         func(s *Spec) { s.SignatureKeyID[0]++ },
 	} {
 		s := full()
 		change(s)
@@ -290,7 +288,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 	}
 
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
-		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
+		"EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true, "Conversion": true, "ConversionID": true,
 		"StoppedReplicas": true, "StoppedEveryCell": true, "LastCells": true}

@@ -145,8 +145,6 @@ func (s *Spec) decodeTLV(kind byte, value []byte) error {
 		s.Failover = Failover(r.byte())
 	case tlvArchitecture:
 		s.Architecture = r.remainder()
-	case tlvSignature:
-		s.SignatureKeyID, s.Signature = [4]byte(r.take(4)), [64]byte(r.take(64))
 	default:
 		s.decodeExtension(kind, &r)
 	}

@@ -13,8 +13,7 @@ func (s *Spec) Digest() uint64 {
 }
 
 // InstanceDigest is like Digest but ignores the fields that only affect replica count and placement. Instances are
-// replaced when it changes, so scaling or reprioritising a workload restarts nothing. It also ignores the signature,
-// which covers the replica count.
+// replaced when it changes, so scaling or reprioritising a workload restarts nothing.
 func (s *Spec) InstanceDigest() uint64 {
 	instance := *s
 	instance.Replicas = 0
@@ -29,8 +28,6 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.Networks, instance.Aliases = nil, nil // enforced outside the container
 	instance.Ingress = nil
 	instance.Update = Update{}
-	instance.SignatureKeyID = [4]byte{}
-	instance.Signature = [64]byte{}
 	return instance.Digest()
 }
 

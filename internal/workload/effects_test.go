@@ -58,9 +58,6 @@ func TestEveryKeyHasAnObservedEffect(t *testing.T) {
 	}
 
 	covered := map[string]bool{"extension": true} // opaque data of newer versions, which has no effect by definition
-	for _, u := range unsupported {
-		covered[u.key] = covered[u.key] || u.reason == notImplemented
-	}
 
 	for test, names := range effects {
 		if !bytes.Contains(sources, []byte("\nfunc "+test+"(")) {

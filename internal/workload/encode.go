@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
-	"slices"
 )
 
 // Encode validates s and returns its canonical encoding, of at most SpecSizeMax bytes. The layout, with sizes in bytes
@@ -152,15 +151,12 @@ func (w *tlvWriter) informative(s *Spec) {
 
 	w.putIf(s.Failover != FailoverDefault, tlvFailover, byte(s.Failover))
 	w.putIf(s.Architecture != "", tlvArchitecture, []byte(s.Architecture)...)
-	if s.signed() {
-		w.put(tlvSignature, slices.Concat(s.SignatureKeyID[:], s.Signature[:]))
-	}
+	w.putIf(s.CPUMillicores > math.MaxUint16, tlvCPU, u32(nil, s.CPUMillicores)...)
 
 	w.putIf(s.StopGraceSeconds != 0, tlvStopGrace, u16(nil, s.StopGraceSeconds)...)
 	w.putIf(s.User != "", tlvUser, []byte(s.User)...)
 	w.putIf(s.PidsMax != 0 || s.DiskMiB != 0, tlvLimits, u32(u32(nil, s.PidsMax), s.DiskMiB)...)
 	w.putIf(s.Priority != 0, tlvPriority, byte(s.Priority))
-	w.putIf(s.CPUMillicores > math.MaxUint16, tlvCPU, u32(nil, s.CPUMillicores)...)
 }
 
 // critical writes the records that a reader must understand to run the workload correctly.
@@ -191,10 +187,6 @@ func (w *tlvWriter) critical(s *Spec) {
 	for _, codec := range recordCodecs {
 		codec.encode(w, codec.kind, s)
 	}
-}
-
-func (s *Spec) signed() bool {
-	return s.SignatureKeyID != [4]byte{} || s.Signature != [64]byte{}
 }
 
 func (h *Health) isZero() bool {

@@ -97,7 +97,6 @@ func (s *Spec) lines() []line {
 	s.Container.lines(&w)
 	w.putIf(s.DockerCompatible, "docker_compatible", "true")
 	w.putIf(len(s.ImageVolumes) > 0, "image_volumes", quoteAll(s.ImageVolumes)...)
-	w.putIf(s.signed(), "signature", hex.EncodeToString(s.SignatureKeyID[:]), hex.EncodeToString(s.Signature[:]))
 
 	for _, record := range s.UnknownInformative {
 		w.put("extension", hex.EncodeToString(record))

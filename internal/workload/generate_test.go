@@ -29,7 +29,6 @@ func full() *Spec {
 		Architecture: "arm64", StopGraceSeconds: 30, User: "999:999", Priority: -5,
 		Constraints: []Constraint{{"zone", "a", false}, {"disk/kind", "hdd", true}},
 		PidsMax:     100, DiskMiB: 1024, ReadOnlyRoot: true,
-		SignatureKeyID: [4]byte{9}, Signature: [64]byte{8},
 		UnknownInformative: [][]byte{{0x40, 2, 7, 7}},
 	}
 }
@@ -91,9 +90,7 @@ func drawSpec(t *rapid.T) (string, *Spec) {
 		drawBytes(t, "digest", s.ImageDigest[:])
 	}
 
-	if sometimes(t, "signed", rapid.Just(true)) {
-		drawBytes(t, "key", s.SignatureKeyID[:])
-		drawBytes(t, "signature", s.Signature[:])
+	if sometimes(t, "has secrets", rapid.Just(true)) {
 		drawBytes(t, "environment", s.EnvironmentDigest[:])
 	}
 

@@ -68,7 +68,6 @@ func init() {
 		"stop_grace":         {"10s", 1, 1, false, readStopGrace},
 		"user":               {"NAME[:GROUP]", 1, 1, false, readUser},
 		"priority":           {"NUMBER", 1, 1, false, readPriority},
-		"signature":          {"KEY SIGNATURE", 2, 2, false, readSignature},
 		"extension":          {"HEX", 1, 1, true, readExtension},
 		"workdir":            {"/PATH", 1, 1, false, readWorkDir},
 		"hostname":           {"NAME", 1, 1, false, readHostname},

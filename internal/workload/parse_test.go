@@ -148,9 +148,6 @@ func TestKeys(t *testing.T) {
 			s.Architecture, s.StopGraceSeconds, s.User, s.Priority = "arm64", 60, "1000:web", -7
 		}},
 		{"image a; extension 200109", func(s *Spec) { s.UnknownInformative = [][]byte{{0x20, 1, 9}} }},
-		{"image a; signature 01020304 " + hex64 + hex64, func(s *Spec) {
-			s.SignatureKeyID, s.Signature = [4]byte{1, 2, 3, 4}, [64]byte{31: 0xff, 63: 0xff}
-		}},
 	} {
 		want := &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1}
 		test.want(want)

@@ -169,11 +169,6 @@ func readPriority(r *blockReader, s *syntax.Statement) {
 	r.spec.Priority = int8(value)
 }
 
-func readSignature(r *blockReader, s *syntax.Statement) {
-	r.hex(s.Arguments[0], r.spec.SignatureKeyID[:], "8 hexadecimal digits of a key id")
-	r.hex(s.Arguments[1], r.spec.Signature[:], "128 hexadecimal digits of a signature")
-}
-
 func readExtension(r *blockReader, s *syntax.Statement) {
 	record, err := hex.DecodeString(s.Arguments[0].Text)
 	if err != nil || len(record) == 0 {

@@ -196,8 +196,6 @@ type Spec struct {
 	PidsMax              uint32
 	DiskMiB              uint32
 	ReadOnlyRoot         bool
-	SignatureKeyID       [4]byte
-	Signature            [64]byte
 	UnknownInformative   [][]byte // complete non-critical TLV records from a newer version
 
 	Container  Container

@@ -14,12 +14,11 @@ const (
 	tlvUpdate            = 8  // unavailable 1, ready seconds 2, flags 1 (bit 0 rollback), deadline seconds 2 unless 0
 	tlvFailover          = 9  // u8
 	tlvArchitecture      = 10 // text
-	tlvSignature         = 11 // key id 4, Ed25519 signature 64
+	tlvCPU               = 11 // millicores 4, when the fixed field is too small and holds 65535
 	tlvStopGrace         = 12 // seconds 2
 	tlvUser              = 13 // text
 	tlvLimits            = 14 // pids 4, disk MiB 4
 	tlvPriority          = 15 // i8
-	tlvCPU               = 16 // millicores 4, when the fixed field is too small and holds 65535
 
 	tlvCritical = 0x80
 
@@ -36,7 +35,7 @@ const (
 // tlvKnown reports whether this version understands the record type.
 func tlvKnown(kind byte) bool {
 	between := func(first, last byte) bool { return first <= kind && kind <= last }
-	return codecOf(kind) != nil || between(tlvReplicationFactor, tlvCPU) || between(tlvCommand, tlvAlias)
+	return codecOf(kind) != nil || between(tlvReplicationFactor, tlvPriority) || between(tlvCommand, tlvAlias)
 }
 
 // tlvRepeats reports whether a known type may occur more than once.

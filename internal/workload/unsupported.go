@@ -5,8 +5,6 @@ import (
 	"slices"
 )
 
-const notImplemented = "is not implemented in this version"
-
 // unsupported lists the settings that parse and encode but that nothing would act on. Implementing one means
 // deleting its row.
 var unsupported = []struct {
@@ -17,7 +15,6 @@ var unsupported = []struct {
 		isTarget := func(p Port) bool { return p.Host == s.TargetOf(v) && p.Protocol == v.Protocol }
 		return !v.Edges && s.Runtime != RuntimeOCI && !slices.ContainsFunc(s.Ports, isTarget)
 	})},
-	{"signature", notImplemented, (*Spec).signed},
 	{"vip", "with to=edges must be TCP", anyVIP(func(_ *Spec, v VIP) bool { return v.Edges && v.Protocol != TCP })},
 	{"replication_factor", "needs a volume", func(s *Spec) bool { return s.ReplicationFactor > 1 && len(s.Volumes) == 0 }},
 	{"failover", "needs a volume", func(s *Spec) bool { return s.Failover != FailoverDefault && len(s.Volumes) == 0 }},

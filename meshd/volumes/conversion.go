@@ -65,9 +65,7 @@ func isConversionStep(old, spec *workload.Spec) bool {
 	expected := old.WithKind(spec.IsSync())
 	expected.Conversion = spec.Conversion
 	expected.ConversionID = spec.ConversionID
-	expected.SignatureKeyID = spec.SignatureKeyID
 
-	expected.Signature = spec.Signature
 	if expected.Digest() != spec.Digest() {
 		return false
 	}

@@ -18,6 +18,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 // Limits are the resource limits of an instance. Zero means unlimited, except that zero PIDs means PIDsDefault.
@@ -60,7 +62,7 @@ type Manager struct {
 
 // Mount returns the cgroup v2 mount point and this process's cgroup.
 func Mount() (root, own string, err error) {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return "", "", err
 	}
@@ -70,28 +72,20 @@ func Mount() (root, own string, err error) {
 		return "", "", err
 	}
 
-	return find(string(mounts), string(groups))
+	return find(mounts, string(groups))
 }
 
 var errAbsent = errors.New("cgroup v2 is not mounted")
 
-func find(mounts, groups string) (root, own string, err error) {
-	for line := range strings.SplitSeq(mounts, "\n") {
-		before, after, found := strings.Cut(line, " - ")
-		fields := strings.Fields(before)
-		if found && len(fields) >= 5 && strings.HasPrefix(after, "cgroup2 ") {
-			root = fields[4]
-			break
-		}
-	}
-
-	if root == "" || strings.Contains(root, `\`) { // escaped mount points are not supported
+func find(mounts []*mountinfo.Info, groups string) (root, own string, err error) {
+	index := slices.IndexFunc(mounts, func(m *mountinfo.Info) bool { return m.FSType == "cgroup2" })
+	if index < 0 {
 		return "", "", errAbsent
 	}
 
 	for line := range strings.SplitSeq(groups, "\n") {
 		if path, found := strings.CutPrefix(line, "0::"); found && filepath.IsAbs(path) {
-			return root, filepath.Clean(path), nil
+			return mounts[index].Mountpoint, filepath.Clean(path), nil
 		}
 	}
 

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 // fake is a directory that behaves like cgroupfs: a new group has its control files.
@@ -185,7 +187,7 @@ func TestFindReadsMountsAndGroups(t *testing.T) {
 		{"", "0::/\n", "", ""},
 		{"1 2 3 - cgroup2", "0::/\n", "", ""},
 	} {
-		root, own, err := find(c.mounts, c.groups)
+		root, own, err := find(mountsOf(c.mounts), c.groups)
 		if root != c.root || own != c.own || (err != nil) != (c.root == "") {
 			t.Errorf("%q, %q, %v", root, own, err)
 		}
@@ -293,4 +295,10 @@ func TestHitsTellOwnLimitsFromOthers(t *testing.T) {
 			t.Errorf("%q: got %+v, want %+v", c.files, got, c.want)
 		}
 	}
+}
+
+// mountsOf parses the text of a mountinfo file. Invalid text has no mounts.
+func mountsOf(text string) []*mountinfo.Info {
+	mounts, _ := mountinfo.GetMountsFromReader(strings.NewReader(text), nil)
+	return mounts
 }

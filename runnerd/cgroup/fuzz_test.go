@@ -10,12 +10,12 @@ import (
 
 // FuzzFind checks that cgroup paths are absolute and under the mount point, for v1 and v2.
 func FuzzFind(f *testing.F) {
-	f.Add("30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/user.slice\n")
-	f.Add("31 23 0:27 /a /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids\n", "5:pids:/a/b\n0::/../x\n")
-	f.Add("30 23 0:26 / /a\\040b rw - cgroup2 cgroup2 rw\n", "0::/\n")
+	const mounts = "30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n31 23 0:27 /a /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids\n"
+	f.Add("0::/user.slice\n")
+	f.Add("5:pids:/a/b\n0::/../x\n")
 
-	f.Fuzz(func(t *testing.T, mounts, groups string) {
-		if root, own, err := find(mounts, groups); err == nil {
+	f.Fuzz(func(t *testing.T, groups string) {
+		if root, own, err := find(mountsOf(mounts), groups); err == nil {
 			if root == "" || !filepath.IsAbs(own) || filepath.Clean(own) != own || !strings.Contains(mounts, root) {
 				t.Fatalf("%q and %q give %q, %q", mounts, groups, root, own)
 			}
@@ -24,7 +24,7 @@ func FuzzFind(f *testing.F) {
 		}
 
 		for _, controller := range legacyWanted {
-			path, found := findLegacy(mounts, groups, controller)
+			path, found := findLegacy(mountsOf(mounts), groups, controller)
 			if found != (path != "") {
 				t.Fatalf("%q, %t", path, found)
 			}

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 // legacy is a v1 hierarchy for a controller that v2 lacks on this host.
@@ -19,23 +21,15 @@ type legacy struct {
 var legacyWanted = append(slices.Clone(controllersWanted), "freezer")
 
 // findLegacy returns a cgroup v1 controller's mount point and this process's cgroup in it.
-func findLegacy(mounts, groups, controller string) (path string, found bool) {
-	root, inside := "", ""
-	for line := range strings.SplitSeq(mounts, "\n") {
-		before, after, ok := strings.Cut(line, " - ")
-		fields, options := strings.Fields(before), strings.Fields(after)
-		wellFormed := ok && len(fields) >= 5 && len(options) == 3
-		if wellFormed && options[0] == "cgroup" && slices.Contains(strings.Split(options[2], ","), controller) {
-			inside = fields[3]
-			root = fields[4]
-			break
-		}
-	}
-
-	if root == "" || strings.Contains(root, `\`) {
+func findLegacy(mounts []*mountinfo.Info, groups, controller string) (path string, found bool) {
+	index := slices.IndexFunc(mounts, func(m *mountinfo.Info) bool {
+		return m.FSType == "cgroup" && slices.Contains(strings.Split(m.VFSOptions, ","), controller)
+	})
+	if index < 0 {
 		return "", false
 	}
 
+	root, inside := mounts[index].Mountpoint, mounts[index].Root
 	for line := range strings.SplitSeq(groups, "\n") {
 		fields := strings.SplitN(line, ":", 3)
 		if len(fields) == 3 && slices.Contains(strings.Split(fields[1], ","), controller) && filepath.IsAbs(fields[2]) {
@@ -53,7 +47,7 @@ func Detect(pid int) (*Manager, error) { return DetectIn("", pid) }
 
 // DetectIn is like Detect, but uses the v2 cgroup parent, unless it is empty, instead of the process's own.
 func DetectIn(parent string, pid int) (*Manager, error) {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return nil, err
 	}
@@ -66,10 +60,10 @@ func DetectIn(parent string, pid int) (*Manager, error) {
 		groups = append([]byte("0::"+parent+"\n"), groups...)
 	}
 
-	return detect(string(mounts), string(groups), pid, mkdir, os.Remove)
+	return detect(mounts, string(groups), pid, mkdir, os.Remove)
 }
 
-func detect(mounts, groups string, pid int, mkdir, rmdir func(string) error) (*Manager, error) {
+func detect(mounts []*mountinfo.Info, groups string, pid int, mkdir, rmdir func(string) error) (*Manager, error) {
 	root, own, err := find(mounts, groups)
 	m := &Manager{mkdir: mkdir, rmdir: rmdir}
 	if err == nil {

@@ -33,7 +33,7 @@ func TestHybridHostFallsBackToV1(t *testing.T) {
 		return nil
 	}
 
-	m, err := detect(mounts, groups, 4711, mkdir, f.rmdir)
+	m, err := detect(mountsOf(mounts), groups, 4711, mkdir, f.rmdir)
 	if err != nil || !m.Enforced() {
 		t.Fatal(err, m.Missing())
 	}
@@ -66,11 +66,11 @@ func TestHybridHostFallsBackToV1(t *testing.T) {
 	}
 
 	// A missing memory hierarchy is reported.
-	m, err = detect(strings.ReplaceAll(mounts, "rw,memory", "rw,net_cls"), groups, 4711, mkdir, f.rmdir)
+	m, err = detect(mountsOf(strings.ReplaceAll(mounts, "rw,memory", "rw,net_cls")), groups, 4711, mkdir, f.rmdir)
 	if err != nil || m.Enforced() || strings.Join(m.Missing(), ",") != "memory" {
 		t.Error(err, m.Missing())
 	}
-	if m, err = detect("", "", 1, mkdir, f.rmdir); m != nil || err == nil {
+	if m, err = detect(nil, "", 1, mkdir, f.rmdir); m != nil || err == nil {
 		t.Error("opened nothing")
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
@@ -177,10 +178,10 @@ func (p *pods) leavesNothing() {
 		p.t.Errorf("leaked cgroups: %v", names)
 	}
 
-	text, _ := os.ReadFile("/proc/self/mountinfo")
-	for line := range strings.Lines(string(text)) {
-		if fields := strings.Fields(line); strings.HasPrefix(fields[4], p.directory+"/") {
-			p.t.Errorf("left mounted: %s", fields[4])
+	mounts, _ := mountinfo.GetMounts(nil)
+	for _, m := range mounts {
+		if strings.HasPrefix(m.Mountpoint, p.directory+"/") {
+			p.t.Errorf("left mounted: %s", m.Mountpoint)
 		}
 	}
 }

@@ -17,8 +17,6 @@ type Sockets struct {
 	Namespace int
 	// Processes lists the instance's processes. It is needed only in the host's namespace.
 	Processes func() []int
-	// AreHidden is set if the instance may have a network stack of its own, as under gVisor. The check then connects.
-	AreHidden bool
 }
 
 // portError explains why a port does not make the instance ready.
@@ -64,14 +62,13 @@ func (c *Check) defaultProbe() probe {
 
 func (l *listening) probe(ctx context.Context, timeout time.Duration) error {
 	check := func(port uint16) error { return l.connect(ctx, timeout, port) }
-	if !l.Sockets.AreHidden {
-		// A kernel without sock_diag leaves only connecting.
-		if listeners, err := procfs.Listeners(l.Sockets.Namespace); err == nil {
-			l.owned = slices.DeleteFunc(l.owned, func(inode uint32) bool {
-				return !slices.ContainsFunc(listeners, func(s procfs.Listener) bool { return s.Inode == inode })
-			})
-			check = func(port uint16) error { return l.find(listeners, port) }
-		}
+
+	// A kernel without sock_diag leaves only connecting.
+	if listeners, err := procfs.Listeners(l.Sockets.Namespace); err == nil {
+		l.owned = slices.DeleteFunc(l.owned, func(inode uint32) bool {
+			return !slices.ContainsFunc(listeners, func(s procfs.Listener) bool { return s.Inode == inode })
+		})
+		check = func(port uint16) error { return l.find(listeners, port) }
 	}
 
 	var first error

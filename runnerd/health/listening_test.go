@@ -54,7 +54,6 @@ func TestDefaultCheckFollowsTheRoutes(t *testing.T) {
 		"one of two routes listens": {Check{Spec: declaring(), RoutePorts: []uint16{web, closed}}, "port 1: nothing listens"},
 		"any declared port":         {Check{Spec: declaring(closed, ssh)}, "ready"},
 		"another address":           {Check{Spec: declaring(local)}, "open only on 127.0.0.2"},
-		"hidden sockets":            {Check{Spec: declaring(closed, web), Sockets: Sockets{AreHidden: true}}, "ready"},
 	} {
 		if got := probeOnce(t, test.check, os.Getpid()); !strings.Contains(got, test.want) {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)

@@ -16,7 +16,6 @@ import (
 // capabilities and no host paths.
 type Containers struct {
 	Denied       bool
-	Runtime      string // path of an external OCI runtime, "" = runnerd's own
 	Binds        []Bind
 	Devices      []Device
 	HostNetworks []string // the names with which a workload may say network_mode host
@@ -64,10 +63,6 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 		if !workload.NamespacedSysctl(name) || !slices.ContainsFunc(slices.Concat(safeSysctls, c.Sysctls), matches) {
 			return fmt.Errorf("host policy does not allow this kernel parameter: %s", Advice("sysctl %s", name))
 		}
-	}
-
-	if settings.Init && c.Runtime != "" {
-		return errors.New("init is not available with an external runtime: put an init in the image")
 	}
 
 	return nil

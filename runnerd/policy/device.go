@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 
@@ -59,8 +58,6 @@ func (c *Containers) checkDevices(devices []workload.Device) error {
 			return fmt.Errorf("host policy does not allow the device %s: %s", d.Path, Advice("device %s", d.Path))
 		case granted.ReadOnly && !d.ReadOnly:
 			return fmt.Errorf("host policy allows only reading the device %s: add read_only=true to the workload", d.Path)
-		case c.Runtime != "":
-			return errors.New("devices are not available with an external runtime: remove `runtime` from host policy")
 		}
 	}
 

@@ -60,7 +60,6 @@ func (p *parser) keywords() *keyword.Table {
 	p.declare(t, "process", p.process).Repeatable()
 	p.declare(t, "wasm", p.wasm)
 	p.declare(t, "containers", func(s *syntax.Statement) { policy.Containers.Denied = !p.anyOrNone(s) })
-	p.declare(t, "runtime", func(s *syntax.Statement) { policy.Containers.Runtime = p.path(s, "the path of an OCI runtime") })
 	p.declare(t, "bind", p.bind).Repeatable()
 	p.declare(t, "device", p.device).Repeatable()
 	p.declare(t, "capability", p.capability).Repeatable()

@@ -161,10 +161,10 @@ func TestContainerPolicy(t *testing.T) {
 		t.Error("allowed against the policy")
 	}
 
-	p := parse(t, "containers any\nruntime /usr/bin/runc\nbind media /srv/media read_only\nbind data /srv/data\n"+
+	p := parse(t, "containers any\nbind media /srv/media read_only\nbind data /srv/data\n"+
 		"capability NET_RAW CAP_SYS_NICE\nallow_unlimited\n")
 	permit, err = p.Check(spec)
-	if err != nil || permit.Containers.Runtime != "/usr/bin/runc" || len(permit.Containers.Capabilities) != 2 ||
+	if err != nil || len(permit.Containers.Capabilities) != 2 ||
 		!p.AllowUnlimited {
 		t.Errorf("%+v, %v", permit, err)
 	}
@@ -173,7 +173,7 @@ func TestContainerPolicy(t *testing.T) {
 	}
 
 	for _, text := range []string{
-		"containers some", "runtime runc", "bind media", "bind media /etc", "bind media /", "bind media srv",
+		"containers some", "runtime /usr/bin/runc", "bind media", "bind media /etc", "bind media /", "bind media srv",
 		"bind media /srv rw", "bind media /srv/../etc", "capability SYS_ADMIN", "capability ALL", "allow_unlimited yes",
 		"bind a /srv/a\nbind a /srv/b",
 		"device", "device /dev", "device /dev/mem", "device /dev/shm/x", "device /srv/x", "device /dev/a rw",
@@ -254,7 +254,6 @@ func TestDevicesNeedAGrant(t *testing.T) {
 		"device /dev/bus/usb":           true,
 		"device /dev/bus":               false,
 		"device /dev/bus/usb read_only": false,
-		"device /dev/bus/usb\nruntime /usr/bin/runc": false,
 	} {
 		spec := &workload.Spec{Runtime: workload.RuntimeOCI}
 		spec.Container.Devices = []workload.Device{{Path: "/dev/bus/usb"}}

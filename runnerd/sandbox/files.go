@@ -20,9 +20,8 @@ type storedFile struct {
 // fileStore writes Config.Files into an empty directory. It creates entries only inside directories that it has created,
 // so it never follows one of their links.
 type fileStore struct {
-	directory        int      // a descriptor
-	open             openFile // for the image's accounts
-	uidBase, gidBase uint32   // the container's root, as the calling process sees it
+	directory int      // a descriptor
+	open      openFile // for the image's accounts
 
 	directories map[string]string // their names in the store, by their paths in the container
 }
@@ -78,7 +77,7 @@ func (s *fileStore) create(c *Config, name string, f *File) error {
 		return err
 	}
 
-	err = unix.Fchownat(s.directory, name, int(s.uidBase+owner.UID), int(s.gidBase+owner.GID), unix.AT_SYMLINK_NOFOLLOW)
+	err = unix.Fchownat(s.directory, name, int(owner.UID), int(owner.GID), unix.AT_SYMLINK_NOFOLLOW)
 	if err != nil || kind == unix.S_IFLNK {
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 	"os"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // Limits on the size of an image's passwd and group files, and on a user's groups.
@@ -182,4 +184,17 @@ func scanEntries(file io.Reader, fields int, fits func([]string) bool) []string 
 	}
 
 	return nil
+}
+
+// openIn returns a function that opens files under root, with symlinks confined to it.
+func openIn(root int) openFile {
+	return func(name string) (*os.File, error) {
+		how := unix.OpenHow{Flags: unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NONBLOCK | unix.O_NOCTTY,
+			Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+		fd, err := unix.Openat2(root, name[1:], &how)
+		if err != nil {
+			return nil, err
+		}
+		return os.NewFile(uintptr(fd), name), nil
+	}
 }

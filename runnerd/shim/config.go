@@ -43,8 +43,6 @@ type Config struct {
 	// behind Extra, and the caller closes its own copies after Launch.
 	Standard []*os.File
 	attached bool // the last three extra files are Standard
-	// Runtime is the external OCI runtime, or "" for the built-in one. Name is the container's name.
-	Runtime, Name string
 	// binary is set if the executable is passed as a verified descriptor. Otherwise the sandbox looks up argv[0].
 	binary bool
 	// nested marks the stage that a monitor starts inside its namespaces.
@@ -53,7 +51,7 @@ type Config struct {
 
 // configVersion must change whenever an older shim could misread the configuration. Otherwise a partly upgraded host
 // might run an image unsandboxed.
-const configVersion = "5"
+const configVersion = "6"
 
 func (c *Config) record() record.Record {
 	r := record.Record{}
@@ -71,8 +69,6 @@ func (c *Config) record() record.Record {
 	r["variable"] = c.Environment
 	r.SetInt("log_rate", int64(c.LogRate))
 	r.SetInt("nice", int64(c.Nice))
-	r.Set("runtime", c.Runtime)
-	r.Set("name", c.Name)
 	r.Set("binary", strconv.FormatBool(c.binary))
 	r.Set("nested", strconv.FormatBool(c.nested))
 	r.SetInt("extra", int64(c.extra))
@@ -123,8 +119,6 @@ func parseConfig(r record.Record) (*Config, error) {
 		Journal:     r["journal"],
 		Nice:        int(r.Int("nice")),
 		OOMScore:    int(r.Int("oom_score")),
-		Runtime:     r.Get("runtime"),
-		Name:        r.Get("name"),
 		binary:      r.Get("binary") == "true",
 		nested:      r.Get("nested") == "true",
 		extra:       int(r.Int("extra")),

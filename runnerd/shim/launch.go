@@ -194,12 +194,6 @@ const OutputMax = 4096
 // Run executes a health probe as the workload's user and kills it after the timeout. It returns the exit code and the
 // first OutputMax bytes of output.
 func Run(c *Config, binary *os.File, timeout time.Duration) (code int, output string, err error) {
-	var text bytes.Buffer
-	if c.Runtime != "" {
-		code, err = runExternal(c, &text, timeout)
-		return code, text.String(), err
-	}
-
 	read, write, err := os.Pipe()
 	if err != nil {
 		return UnknownCode, "", err
@@ -207,6 +201,7 @@ func Run(c *Config, binary *os.File, timeout time.Duration) (code int, output st
 	defer read.Close()
 
 	_ = write.Chmod(0o666) // lets the probe reopen /dev/stdout
+	var text bytes.Buffer
 	var reader sync.WaitGroup
 	reader.Go(func() { _, _ = io.Copy(&head{&text}, read) })
 	code, err = runProbe(c, binary, write, timeout)
@@ -270,4 +265,12 @@ func runInside(c *Config, null, output *os.File, timeout time.Duration) (int, er
 	}
 	defer process.Close()
 	return process.Wait(timeout)
+}
+
+// head keeps the first 4 KiB written to it.
+type head struct{ to *bytes.Buffer }
+
+func (t *head) Write(text []byte) (int, error) {
+	t.to.Write(text[:min(len(text), max(0, OutputMax-t.to.Len()))])
+	return len(text), nil
 }

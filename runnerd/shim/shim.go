@@ -232,11 +232,6 @@ func (s *shim) start() error {
 	s.config.takeStandard()
 	defer s.config.CloseStandard()
 
-	if s.config.Runtime != "" {
-		unix.Close(descriptorBinary)
-		return s.startExternal()
-	}
-
 	stage, err := s.startStage()
 	if err != nil {
 		return err
@@ -437,9 +432,6 @@ func (s *shim) finish() {
 	}
 
 	tree.Kill()
-	if s.config.Runtime != "" {
-		DeleteExternal(s.config.Runtime, s.config.Directory, s.config.Name)
-	}
 
 	for {
 		pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)

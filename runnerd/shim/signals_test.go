@@ -1,7 +1,6 @@
 package shim
 
 import (
-	"os/exec"
 	"runtime"
 	"testing"
 	"time"
@@ -19,19 +18,12 @@ func TestContainersInheritNoSignalState(t *testing.T) {
 		defer sigaction(number, &original, nil)
 	}
 
-	for _, kind := range []string{"plain", "init", "runc"} {
+	for _, kind := range []string{"plain", "init"} {
 		t.Run(kind, func(t *testing.T) {
 			b := newBox(t)
 			if kind == "init" {
 				needStaticBinary(t)
 				b.config.Sandbox.Init = true
-			}
-			if kind == "runc" {
-				path, err := exec.LookPath("runc")
-				if err != nil {
-					t.Skip("needs runc (Debian: runc)")
-				}
-				b.config.Runtime, b.config.Name = path, "signals"
 			}
 
 			runtime.LockOSThread() // never unlocked: the thread ends with the test
@@ -43,9 +35,6 @@ func TestContainersInheritNoSignalState(t *testing.T) {
 			const none = "SigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n"
 			if got := b.run("grep", "-E", "Sig(Blk|Ign)", "/proc/self/status"); got != none {
 				t.Errorf("the main process has\n%s", got)
-			}
-			if kind == "runc" {
-				return // it does not support exec
 			}
 
 			b.config.Arguments = []string{"sleep", "1000"}

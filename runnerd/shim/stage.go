@@ -64,7 +64,7 @@ func stage() (int, error) {
 	}
 
 	if !config.nested { // a nested stage has inherited it
-		if err := config.setOOMScore("self"); err != nil {
+		if err := config.setOOMScore(); err != nil {
 			return 0, err
 		}
 	}
@@ -76,13 +76,13 @@ func stage() (int, error) {
 	return 0, becomeProcess(config)
 }
 
-// setOOMScore applies the configured score to a process, named as in /proc.
-func (c *Config) setOOMScore(process string) error {
+// setOOMScore applies the configured score to this process.
+func (c *Config) setOOMScore() error {
 	if c.OOMScore == 0 {
 		return nil
 	}
 
-	err := os.WriteFile("/proc/"+process+"/oom_score_adj", []byte(strconv.Itoa(c.OOMScore)), 0)
+	err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(c.OOMScore)), 0)
 	// The kernel refuses a score below the least that runnerd was given, as inside another container.
 	if err != nil && !errors.Is(err, os.ErrPermission) {
 		return fmt.Errorf("set the OOM score: %w", err)

@@ -202,7 +202,6 @@ var unfuzzed = map[string]string{
 	"runnerd/image/store Store.Load":              "archives: runnerd/image/archive FuzzRead",
 	"runnerd/image/store Store.layerSize":         delegatesTo + "parseSize",
 	"runnerd/image/store Store.load":              delegatesTo + "parseRecord",
-	"runnerd/image/store mountPoints":             delegatesTo + "parseMounts",
 	"runnerd/image/store readBlob":                "bounded and compared with its digest; runnerd/image/manifest has the targets of documents",
 	"runnerd/image/store removeRoot":              delegatesTo + "parseRoot",
 	"runnerd/image/store roots.describe":          delegatesTo + "parseRoot",
@@ -227,11 +226,8 @@ var unfuzzed = map[string]string{
 
 	"runnerd/shim Restore":             "writes files",
 	"runnerd/shim openLog":             "one number that is shown",
-	"runnerd/shim shim.callExternal":   "shows the last line of a log of the runtime that the administrator chose",
 	"runnerd/shim shim.inner":          "one number from the init of this release",
-	"runnerd/shim shim.startExternal":  "one number from the runtime that the administrator chose",
 	"runnerd/shim stageProcess.result": "one line from the stage of this release, bounded",
-	"runnerd/shim writeProcess":        delegatesTo + "describeProcess",
 	"runnerd/wasm guardedFS.Readlink":  "asks the file system about a name, see TestEscapes",
 	"runnerd/wasm worker.load":         delegatesTo + "open",
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
@@ -22,7 +23,7 @@ import (
 
 // controlGroupBase returns this process's cgroup v2 directory, or "".
 func controlGroupBase() string {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return ""
 	}
@@ -33,10 +34,9 @@ func controlGroupBase() string {
 	}
 
 	root, own := "", ""
-	for line := range strings.Lines(string(mounts)) {
-		before, after, found := strings.Cut(line, " - ")
-		if fields := strings.Fields(before); found && len(fields) > 4 && strings.HasPrefix(after, "cgroup2 ") {
-			root = fields[4]
+	for _, m := range mounts {
+		if m.FSType == "cgroup2" {
+			root = m.Mountpoint
 		}
 	}
 
@@ -141,12 +141,12 @@ func controlGroups(directory string) (groups []string) {
 
 // legacyBase returns this process's directory in the cgroup v1 hierarchy of a controller, or "".
 func legacyBase(controller string) string {
-	mounts, _ := os.ReadFile("/proc/self/mountinfo")
+	mounts, _ := mountinfo.GetMounts(nil)
 	groups, _ := os.ReadFile("/proc/self/cgroup")
 	for line := range strings.Lines(string(groups)) {
 		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
 		if len(fields) == 3 && slices.Contains(strings.Split(fields[1], ","), controller) {
-			if root := legacyRoot(string(mounts), fields[1]); root != "" {
+			if root := legacyRoot(mounts, fields[1]); root != "" {
 				return filepath.Join(root, fields[2])
 			}
 		}
@@ -223,7 +223,7 @@ func groupTree(top string) []string {
 // legacyGroups returns the v1 instance cgroups that contain any of the processes. Their parent is shared with other
 // cells.
 func legacyGroups(processes []int) []string {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return nil
 	}
@@ -240,7 +240,7 @@ func legacyGroups(processes []int) []string {
 			if len(fields) != 3 || filepath.Base(filepath.Dir(fields[2])) != "colloid" {
 				continue
 			}
-			if root := legacyRoot(string(mounts), fields[1]); root != "" {
+			if root := legacyRoot(mounts, fields[1]); root != "" {
 				found[filepath.Join(root, fields[2])] = true
 			}
 		}
@@ -250,13 +250,10 @@ func legacyGroups(processes []int) []string {
 }
 
 // legacyRoot returns the cgroup v1 mount point of the controllers, or "" if there is none.
-func legacyRoot(mounts, controllers string) string {
-	for line := range strings.Lines(mounts) {
-		before, after, found := strings.Cut(line, " - ")
-		fields, options := strings.Fields(before), strings.Fields(after)
-		if found && len(fields) > 4 && len(options) == 3 && options[0] == "cgroup" && fields[3] == "/" &&
-			strings.HasSuffix(","+options[2], ","+controllers) {
-			return fields[4]
+func legacyRoot(mounts []*mountinfo.Info, controllers string) string {
+	for _, m := range mounts {
+		if m.FSType == "cgroup" && m.Root == "/" && strings.HasSuffix(","+m.VFSOptions, ","+controllers) {
+			return m.Mountpoint
 		}
 	}
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -35,14 +36,14 @@ func Leftovers(directory string) []string {
 
 // MountsBelow lists the mount points under a directory, in mount order.
 func MountsBelow(directory string) (found []string) {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return nil
 	}
 
-	for line := range strings.Lines(string(mounts)) {
-		if fields := strings.Fields(line); len(fields) > 4 && strings.HasPrefix(fields[4], directory+"/") {
-			found = append(found, fields[4])
+	for _, m := range mounts {
+		if strings.HasPrefix(m.Mountpoint, directory+"/") {
+			found = append(found, m.Mountpoint)
 		}
 	}
 

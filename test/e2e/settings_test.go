@@ -15,11 +15,11 @@ import (
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
-	"golang.org/x/sys/unix"
 )
 
 // prints waits until the output of a command matches a regular expression.
@@ -76,9 +76,8 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	testenv.Needs(t, testenv.Containers)
-	runc, err := exec.LookPath("runc")
-	if err != nil || !imagetest.HasShell() {
-		t.Skip("needs the Debian packages runc and busybox-static")
+	if !imagetest.HasShell() {
+		t.Skip("needs the Debian package busybox-static")
 	}
 
 	c := containers{fixture: start(t, 1)}
@@ -96,9 +95,8 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 
 	err = errors.Join(os.WriteFile(c.authority(c.Cluster), c.registry.CA, 0o644),
 		os.Mkdir(expand("DIR/shared"), 0o755), os.WriteFile(expand("DIR/shared/file"), []byte("from the host\n"), 0o644),
-		os.WriteFile(expand("DIR/runtime"), []byte(expand("#!/bin/sh\n: >DIR/used\nexec ")+runc+` "$@"`), 0o755),
 		c.WritePolicy(0, c.basicPolicy(c.Cluster)+expand(`cpu 1500m; memory 3gb; log_rate 1kb
-			image_allow REGISTRY/good; capability IPC_LOCK; bind host DIR/shared read_only; runtime DIR/runtime
+			image_allow REGISTRY/good; capability IPC_LOCK; bind host DIR/shared read_only
 			process HELLO { sha256 any; args none; env none; port 9000 }
 			process DIR/bin/misbehave { sha256 HEX }
 			process /usr/bin/seq { sha256 any; args any }
@@ -134,10 +132,6 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 
 	for n, w := range cases {
 		c.prints(w.want, w.command, fmt.Sprint("w", n))
-	}
-
-	if _, err := os.Stat(expand("DIR/used")); err != nil {
-		t.Errorf("%s did not use the configured runtime: %v", cell.Name, err)
 	}
 }
 

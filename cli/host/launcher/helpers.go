@@ -6,9 +6,10 @@ import (
 	"path/filepath"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/cli/client/paths"
 	"colloid.net/ipc/operator"
-	"golang.org/x/sys/unix"
 )
 
 // HelperSpec describes how to run one helper.
@@ -115,7 +116,7 @@ var runnerdCapabilities = []uintptr{
 	unix.CAP_CHOWN,        // give a workload its scratch directory
 	unix.CAP_DAC_OVERRIDE, // read and remove workloads' files
 	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
-	unix.CAP_SYS_PTRACE,   // an external runtime such as runc opens the namespaces of its container
+	unix.CAP_SYS_PTRACE,   // see which sockets a workload's processes hold
 	unix.CAP_SYS_NICE,     // move a container to a cgroup with another cpuset
 	unix.CAP_SYS_CHROOT,   // images: unpack layers in a chroot
 	unix.CAP_FOWNER,       // images: set modes and times of unpacked files

@@ -11,6 +11,10 @@ import (
 	"slices"
 	"strings"
 
+	digest "github.com/opencontainers/go-digest"
+	specs "github.com/opencontainers/image-spec/specs-go"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"colloid.net/internal/imagearchive"
 )
 
@@ -20,21 +24,18 @@ type Image struct {
 	Layers []Blob // lowest first
 }
 
-// Blob is a file of the archive. It is also its OCI descriptor.
+// Blob is a file of the archive.
 type Blob struct {
-	MediaType string `json:"mediaType"`
-	Digest    string `json:"digest"` // sha256:HEX
-	Size      int64  `json:"size"`
+	MediaType string
+	Digest    string // sha256:HEX
+	Size      int64
 
 	content *io.SectionReader
 }
 
-// Media types of the OCI image specification.
-const (
-	typeManifest = "application/vnd.oci.image.manifest.v1+json"
-	typeConfig   = "application/vnd.oci.image.config.v1+json"
-	typeLayer    = "application/vnd.oci.image.layer.v1.tar"
-)
+func (b Blob) descriptor() ocispec.Descriptor {
+	return ocispec.Descriptor{MediaType: b.MediaType, Digest: digest.Digest(b.Digest), Size: b.Size}
+}
 
 // ReadArchive reads and hashes the only image of an archive. The image keeps reading from it.
 func ReadArchive(archive *io.SectionReader) (*Image, error) {
@@ -67,7 +68,7 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 	}
 
 	image := &Image{Layers: blobs[:len(blobs)-1], Config: blobs[len(blobs)-1]}
-	image.Config.MediaType = typeConfig
+	image.Config.MediaType = ocispec.MediaTypeImageConfig
 	return image, nil
 }
 
@@ -87,12 +88,12 @@ func layerType(content io.ReaderAt) string {
 	_, _ = content.ReadAt(magic, 0) // a shorter file matches neither
 	switch {
 	case bytes.HasPrefix(magic, []byte{0x1f, 0x8b}):
-		return typeLayer + "+gzip"
+		return ocispec.MediaTypeImageLayerGzip
 	case bytes.Equal(magic, []byte{0x28, 0xb5, 0x2f, 0xfd}):
-		return typeLayer + "+zstd"
+		return ocispec.MediaTypeImageLayerZstd
 	}
 
-	return typeLayer
+	return ocispec.MediaTypeImageLayer
 }
 
 func newBlob(mediaType string, content *io.SectionReader) (Blob, error) {
@@ -108,39 +109,37 @@ func (b Blob) writeTo(w io.Writer) error {
 	return err
 }
 
-// document returns a blob with the JSON encoding of a map, which is deterministic.
-func document(mediaType string, fields map[string]any) Blob {
-	text, _ := json.Marshal(fields) // the callers pass only strings, numbers and blobs
-	blob, _ := newBlob(mediaType, io.NewSectionReader(bytes.NewReader(text), 0, int64(len(text))))
-	return blob
-}
-
 // Manifest returns the image's manifest. Its digest identifies the image in the cluster.
 func (i *Image) Manifest() Blob {
-	return document(typeManifest, map[string]any{
-		"schemaVersion": 2, "mediaType": typeManifest, "config": i.Config, "layers": i.Layers,
-	})
+	manifest := ocispec.Manifest{
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: ocispec.MediaTypeImageManifest,
+		Config:    i.Config.descriptor(),
+	}
+	for _, layer := range i.Layers {
+		manifest.Layers = append(manifest.Layers, layer.descriptor())
+	}
+
+	// Neither encoding a manifest nor reading from memory can fail.
+	text, _ := json.Marshal(manifest)
+	blob, _ := newBlob(manifest.MediaType, io.NewSectionReader(bytes.NewReader(text), 0, int64(len(text))))
+	return blob
 }
 
 // WriteLayout writes an OCI layout that names the image, and holds only the layers whose digests are listed.
 func (i *Image) WriteLayout(to io.Writer, name string, layers []string) error {
 	manifest := i.Manifest()
-	entry := map[string]any{
-		"mediaType": manifest.MediaType, "digest": manifest.Digest, "size": manifest.Size,
-		"annotations": map[string]string{"org.opencontainers.image.ref.name": name},
-	}
-
-	files := map[string]Blob{
-		"oci-layout": document("", map[string]any{"imageLayoutVersion": "1.0.0"}),
-		"index.json": document("", map[string]any{"schemaVersion": 2, "manifests": []any{entry}}),
-	}
-
+	files := map[string]Blob{}
 	wanted := slices.DeleteFunc(slices.Clone(i.Layers), func(b Blob) bool { return !slices.Contains(layers, b.Digest) })
 	for _, blob := range append(wanted, manifest, i.Config) {
 		files["blobs/"+strings.Replace(blob.Digest, ":", "/", 1)] = blob
 	}
 
 	archive := tar.NewWriter(to)
+	if err := imagearchive.BeginLayout(archive, name, manifest.descriptor()); err != nil {
+		return err
+	}
+
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		if err := archive.WriteHeader(&tar.Header{Name: name, Size: files[name].Size, Mode: 0o644}); err != nil {
 			return err

@@ -8,6 +8,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
 // saved returns an archive in the shape of "docker save", whose third layer is a link to its first.
@@ -36,7 +38,7 @@ func TestLayoutHoldsOnlyTheListedLayers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if l := image.Layers; len(l) != 3 || l[0].Digest != l[2].Digest || l[1].MediaType != typeLayer+"+gzip" {
+	if l := image.Layers; len(l) != 3 || l[0].Digest != l[2].Digest || l[1].MediaType != ocispec.MediaTypeImageLayer+"+gzip" {
 		t.Fatalf("got layers %+v", l)
 	}
 

@@ -13,12 +13,8 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
-	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
 )
-
-// fileVariables stores a container's environment, without secrets, for exec probes. Only root can read it.
-const fileVariables = "variables"
 
 // describe builds a container's sandbox configuration from the image's defaults and the spec's overrides.
 func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mounts []sandbox.Mount) {
@@ -41,7 +37,6 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 		limits = append(limits, sandbox.Limit{Name: u.Name, Resource: u.Resource(), Soft: u.Soft, Hard: u.Hard})
 	}
 
-	j.Config.Name = j.ID.String()
 	j.Config.Sandbox = &sandbox.Config{
 		Rootfs: rootfs, ReadOnlyRoot: spec.ReadOnlyRoot, UIDBase: base, GIDBase: base, Count: sandbox.IDCount,
 		User: cmp.Or(spec.User, j.Image.User), Hostname: hostname,
@@ -51,10 +46,6 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 		Monitor: true, Init: settings.Init, StopSignal: stopSignal(j),
 		Groups: settings.Groups, DomainName: settings.DomainName,
 	}
-
-	r := record.Record{}
-	r["variable"] = withoutNames(j.Config.Environment, j.Secrets)
-	_ = record.Keep(filepath.Join(j.Config.Directory, fileVariables), r) // on failure, probes run without these variables
 }
 
 // imageVariables returns the variables of the image that the spec does not unset.
@@ -82,12 +73,6 @@ func workingDirectory(image string) string {
 		return "/"
 	}
 	return filepath.Clean(image)
-}
-
-func withoutNames(environment, secrets []string) []string {
-	return slices.DeleteFunc(slices.Clone(environment), func(variable string) bool {
-		return slices.Contains(secrets, variable)
-	})
 }
 
 // sandboxFiles returns the hostname, hosts and resolv.conf files and the workload's own files.

@@ -13,9 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
@@ -67,7 +64,6 @@ type Backend struct {
 	Kept *KeptFiles
 
 	directory string // runnerd's state directory
-	owners    safepath.Users
 	images    Images // nil if this host cannot run containers
 	network   Network
 	ids       *sandbox.Allocator
@@ -75,20 +71,10 @@ type Backend struct {
 }
 
 // New returns a backend that keeps its state in directory. With nil images it denies every container.
-func New(directory string, owners safepath.Users, images Images, network Network) *Backend {
-	b := &Backend{Kept: newKeptFiles(directory), directory: directory, owners: owners, images: images, network: network}
+func New(directory string, images Images, network Network) *Backend {
+	b := &Backend{Kept: newKeptFiles(directory), directory: directory, images: images, network: network}
 	b.ids, b.idsErr = sandbox.OpenAllocator(filepath.Join(directory, "ids"))
 	return b
-}
-
-// StopSignal returns the signal that stops the container in directory. The built-in runtime translates SIGTERM
-// into the container's stop signal; an external runtime does not.
-func StopSignal(directory string) unix.Signal {
-	r, err := record.Load(filepath.Join(directory, fileContainer))
-	if err == nil && r.Get("runtime") != "" && r.Int("stop") > 0 {
-		return unix.Signal(r.Int("stop"))
-	}
-	return unix.SIGTERM
 }
 
 // Addresses returns the addresses of the container in directory, which are invalid if it has no network of its own.
@@ -147,18 +133,12 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		return nil, err
 	}
 
-	runtime, err := b.runtime(j)
-	if err != nil {
-		return nil, err
-	}
 	if err := b.Release(j.Config.Directory); err != nil {
 		return nil, err
 	}
 
 	r := record.Record{}
 	r.Set("id", j.ID.String())
-	r.Set("runtime", runtime)
-	r.SetInt("stop", int64(stopSignal(j)))
 	saveHealth(r, j.Image.Healthcheck)
 	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
@@ -201,7 +181,6 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 
 	describe(j, rootfs, base, lease, mounts)
 	j.Config.Sandbox.Devices = devices
-	j.Config.Runtime = runtime
 	return nil, nil
 }
 
@@ -241,7 +220,7 @@ func ownersOf(base uint32) backend.Owners {
 	return backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}
 }
 
-// hostNamespace is the host's network namespace, for the shim or the external runtime that opens the path.
+// hostNamespace is the host's network namespace, for the shim that opens the path.
 const hostNamespace = "/proc/self/ns/net"
 
 // join connects a container to the network.
@@ -297,22 +276,6 @@ func offeredPorts(spec *workload.Spec) []workload.Port {
 	return ports
 }
 
-// runtime returns the external OCI runtime named in the policy, after the same trust checks as for other host binaries.
-func (b *Backend) runtime(j *backend.Job) (string, error) {
-	path := j.Permit.Containers.Runtime
-	if path == "" {
-		return "", nil
-	}
-
-	file, resolved, err := b.owners.OpenFile(path)
-	if err != nil {
-		return "", backend.Denial{Err: fmt.Errorf("the runtime %s may not run: %w", path, err)}
-	}
-
-	file.Close()
-	return resolved, nil
-}
-
 // Release removes the root file system and network of the instance in directory. It is idempotent.
 func (b *Backend) Release(directory string) error {
 	path := filepath.Join(directory, fileContainer)
@@ -327,9 +290,6 @@ func (b *Backend) Release(directory string) error {
 	}
 	if _, ok := backend.ParseInstanceID(name); !ok {
 		return fmt.Errorf("%s is not a valid container record", path)
-	}
-	if runtime := r.Get("runtime"); runtime != "" {
-		shim.DeleteExternal(runtime, directory, name)
 	}
 
 	var failures []error
@@ -387,18 +347,8 @@ func (b *Backend) Wait() {
 
 // Exec configures an exec process. The sandbox's monitor looks up the executable and starts it.
 func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.File, error) {
-	r, err := record.Load(filepath.Join(j.Config.Directory, fileContainer))
-	if err != nil {
-		return nil, nil, err
-	}
-
-	j.Config.Runtime, j.Config.Name = r.Get("runtime"), j.ID.String()
 	j.Config.Arguments, j.Config.Sandbox = arguments, &sandbox.Config{}
 	j.Config.Environment = nil // the monitor already has the container's environment
-	if j.Config.Runtime != "" {
-		saved, _ := record.Load(filepath.Join(j.Config.Directory, fileVariables))
-		j.Config.Environment = append(saved["variable"], j.Secrets...)
-	}
 
 	return &j.Config, nil, nil
 }

@@ -85,9 +85,3 @@ func ImageStartTime(spec, merged *workload.Spec) time.Duration {
 	}
 	return merged.Health.DockerRetryTime() + time.Duration(merged.Health.StartPeriodMillisecond)*time.Millisecond
 }
-
-// HasExternalRuntime reports whether the container in directory runs under a runtime that host policy names.
-func HasExternalRuntime(directory string) bool {
-	r, _ := record.Load(filepath.Join(directory, fileContainer)) // absent for other instances
-	return r.Get("runtime") != ""
-}

@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"colloid.net/internal/imagearchive"
 	"colloid.net/runnerd/image/manifest"
 )
@@ -121,7 +123,7 @@ func (a *Archive) Open(digest manifest.Digest) (io.ReadCloser, error) {
 }
 
 // Annotations that may hold an image's name, in order of preference.
-var nameAnnotations = []string{"io.containerd.image.name", "org.opencontainers.image.ref.name"}
+var nameAnnotations = []string{"io.containerd.image.name", ocispec.AnnotationRefName}
 
 func (a *Archive) readLayout() error {
 	var index struct {
@@ -130,7 +132,7 @@ func (a *Archive) readLayout() error {
 			Annotations map[string]string `json:"annotations"`
 		} `json:"manifests"`
 	}
-	if _, err := a.files.Document("index.json", &index); err != nil {
+	if _, err := a.files.Document(ocispec.ImageIndexFile, &index); err != nil {
 		return err
 	}
 	if len(index.Manifests) > ImagesMax {

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
 // Limits on documents and the sizes they declare.
@@ -27,10 +29,10 @@ const (
 
 // Media types.
 const (
-	TypeIndex          = "application/vnd.oci.image.index.v1+json"
-	TypeManifest       = "application/vnd.oci.image.manifest.v1+json"
-	TypeConfig         = "application/vnd.oci.image.config.v1+json"
-	TypeLayer          = "application/vnd.oci.image.layer.v1.tar"
+	TypeIndex          = ocispec.MediaTypeImageIndex
+	TypeManifest       = ocispec.MediaTypeImageManifest
+	TypeConfig         = ocispec.MediaTypeImageConfig
+	TypeLayer          = ocispec.MediaTypeImageLayer
 	TypeDockerIndex    = "application/vnd.docker.distribution.manifest.list.v2+json"
 	TypeDockerManifest = "application/vnd.docker.distribution.manifest.v2+json"
 	TypeDockerConfig   = "application/vnd.docker.container.image.v1+json"
@@ -43,23 +45,16 @@ const (
 var Accepted = []string{TypeIndex, TypeManifest, TypeDockerIndex, TypeDockerManifest}
 
 var layerTypes = []string{
-	TypeLayer, TypeLayer + "+gzip", TypeLayer + "+zstd",
+	TypeLayer, ocispec.MediaTypeImageLayerGzip, ocispec.MediaTypeImageLayerZstd,
 	TypeDockerLayer, TypeDockerLayer + ".gzip", TypeDockerLayer + ".zstd",
 }
 
-// Descriptor names a blob.
+// Descriptor names a blob. Unlike ocispec.Descriptor, it can hold only a valid SHA-256 digest, which is safe as a file name.
 type Descriptor struct {
-	MediaType string    `json:"mediaType"`
-	Digest    Digest    `json:"digest"`
-	Size      int64     `json:"size"`
-	Platform  *Platform `json:"platform,omitempty"`
-}
-
-// Platform is an image's OS and architecture.
-type Platform struct {
-	Architecture string `json:"architecture"`
-	OS           string `json:"os"`
-	Variant      string `json:"variant,omitempty"`
+	MediaType string            `json:"mediaType"`
+	Digest    Digest            `json:"digest"`
+	Size      int64             `json:"size"`
+	Platform  *ocispec.Platform `json:"platform,omitempty"`
 }
 
 // Document is an index if Manifests is not empty, and a manifest otherwise.

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
 var zero = Digest{}.String()
@@ -61,14 +63,14 @@ func TestManifestsAreReadStrictly(t *testing.T) {
 }
 
 func entry(architecture, variant string, number byte) Descriptor {
-	return Descriptor{Digest: Digest{number}, Platform: &Platform{Architecture: architecture, OS: "linux", Variant: variant}}
+	return Descriptor{Digest: Digest{number}, Platform: &ocispec.Platform{Architecture: architecture, OS: "linux", Variant: variant}}
 }
 
 // Covers: F77.
 func TestSelectByArchitecture(t *testing.T) {
 	d := &Document{Manifests: []Descriptor{
 		{Digest: Digest{9}}, entry("amd64", "v3", 1), entry("amd64", "", 2), entry("arm64", "v8", 3), entry("arm", "v7", 4),
-		{Digest: Digest{5}, Platform: &Platform{Architecture: "s390x", OS: "windows"}},
+		{Digest: Digest{5}, Platform: &ocispec.Platform{Architecture: "s390x", OS: "windows"}},
 	}}
 
 	for architecture, want := range map[string]byte{"amd64": 2, "arm64": 3, "arm": 0, "s390x": 0, "": 0} {

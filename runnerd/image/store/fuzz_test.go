@@ -84,24 +84,6 @@ func FuzzParseSize(f *testing.F) {
 	})
 }
 
-// FuzzParseMounts checks that only mounts under the directory are returned, at most one per line.
-func FuzzParseMounts(f *testing.F) {
-	f.Add("36 35 98:0 / /s/roots/a/rootfs rw - overlay x rw\n37 35 0:5 / /s/roots/ab rw - tmpfs x rw\n", "/s/roots/a")
-	f.Add("36 35 98:0 / /s/roots/a\\040b rw\n", "/s/roots")
-	f.Fuzz(func(t *testing.T, text, directory string) {
-		points := parseMounts(text, directory)
-		if len(points) > strings.Count(text, "\n")+1 {
-			t.Fatalf("%d mounts in %q", len(points), text)
-		}
-
-		for _, point := range points {
-			if !strings.HasPrefix(point, directory+"/") {
-				t.Fatalf("%q is not below %q", point, directory)
-			}
-		}
-	})
-}
-
 func TestCorruptRecordErrors(t *testing.T) {
 	id := strings.Repeat("0a", 32)
 	for _, text := range []string{`{}`, `{"chain":[]}`, `{"chain":["../x"]}`, `{"chain":["` + strings.ToUpper(id) + `"]}`,

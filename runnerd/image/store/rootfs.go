@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"colloid.net/runnerd/image/manifest"
@@ -239,27 +240,16 @@ const mountsMax = 16 // unmount attempts
 
 // mountPoints lists the mounts under directory in mount order.
 func mountPoints(directory string) (points []string, err error) {
-	text, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return nil, err
 	}
-	return parseMounts(string(text), directory), nil
-}
 
-func parseMounts(text, directory string) (points []string) {
-	for line := range strings.Lines(text) {
-		fields := strings.Fields(line)
-		if len(fields) < 5 {
-			continue
-		}
-		point := unescape.Replace(fields[4])
-		if strings.HasPrefix(point, directory+"/") {
-			points = append(points, point)
+	for _, m := range mounts {
+		if strings.HasPrefix(m.Mountpoint, directory+"/") {
+			points = append(points, m.Mountpoint)
 		}
 	}
 
-	return points
+	return points, nil
 }
-
-// unescape decodes the octal escapes in mountinfo paths.
-var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)

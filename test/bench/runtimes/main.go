@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/sandbox"
+	"colloid.net/runnerd/sandbox/seccomp"
 	"colloid.net/runnerd/shim"
 )
 
@@ -58,7 +60,10 @@ func main() {
 	rootfs := makeRootfs(directory, busybox)
 	bench("container_start_ms", measure(func() time.Duration { return startOwn(directory, rootfs) }))
 	if runc, err := exec.LookPath("runc"); err == nil {
-		bundle := makeBundle(directory, rootfs)
+		bundle, err := makeBundle(runc, directory, rootfs)
+		if err != nil {
+			log.Fatal(err)
+		}
 		bench("runc_start_ms", measure(func() time.Duration { return startRunc(runc, directory, bundle) }))
 	} else {
 		log.Print("runtimes: no runc to compare with")
@@ -126,27 +131,77 @@ func startOwn(directory, rootfs string) time.Duration {
 	return took
 }
 
-// makeBundle writes an equivalent OCI bundle for runc.
-func makeBundle(directory, rootfs string) string {
-	bundle := filepath.Join(directory, "bundle")
-	c := &sandbox.Config{Rootfs: rootfs, UIDBase: base, GIDBase: base, Count: sandbox.IDCount, Hostname: "bench"}
-	err := os.Mkdir(bundle, 0o755)
-	var config []byte
-	if err == nil {
-		config, _, err = sandbox.Bundle(c, sandbox.Program{Arguments: []string{"/bin/true"}}, rootfs, bundle)
+// makeBundle writes an OCI bundle with runc's defaults, and with the user namespace and the seccomp filter of runnerd's sandbox.
+func makeBundle(runc, directory, rootfs string) (bundle string, err error) {
+	bundle = filepath.Join(directory, "bundle")
+	if err := os.Mkdir(bundle, 0o755); err != nil {
+		return "", err
 	}
-	if err == nil && !json.Valid(config) {
-		err = fmt.Errorf("the bundle is not valid")
+	if output, err := exec.Command(runc, "spec", "--bundle", bundle).CombinedOutput(); err != nil {
+		return "", fmt.Errorf("runc spec: %w: %s", err, output)
 	}
 
-	if err == nil {
-		err = os.WriteFile(filepath.Join(bundle, "config.json"), config, 0o644)
-	}
+	path := filepath.Join(bundle, "config.json")
+	text, err := os.ReadFile(path)
 	if err != nil {
-		log.Fatal(err)
+		return "", err
 	}
 
-	return bundle
+	type object = map[string]any
+	var config object
+	if err := json.Unmarshal(text, &config); err != nil {
+		return "", err
+	}
+
+	config["root"] = object{"path": rootfs}
+	config["mounts"] = slices.DeleteFunc(config["mounts"].([]any), func(m any) bool { return m.(object)["type"] == "cgroup" })
+
+	process := config["process"].(object)
+	process["args"] = []string{"/bin/true"}
+	process["terminal"] = false
+
+	ids := []object{{"containerID": 0, "hostID": base, "size": sandbox.IDCount}}
+	linux := config["linux"].(object)
+	linux["namespaces"] = append(linux["namespaces"].([]any), object{"type": "user"})
+	linux["uidMappings"] = ids
+	linux["gidMappings"] = ids
+	linux["seccomp"] = bundleSeccomp()
+
+	text, err = json.Marshal(config)
+	if err != nil {
+		return "", err
+	}
+
+	return bundle, os.WriteFile(path, text, 0o644)
+}
+
+// bundleSeccomp returns the filter of package seccomp in the runtime specification's form.
+func bundleSeccomp() map[string]any {
+	allow := func(name string, value, valueTwo uint64, op string) map[string]any {
+		return map[string]any{"names": []string{name}, "action": "SCMP_ACT_ALLOW", "args": []map[string]any{
+			{"index": 0, "value": value, "valueTwo": valueTwo, "op": op}}}
+	}
+
+	calls := []map[string]any{
+		{"names": seccomp.Allowed, "action": "SCMP_ACT_ALLOW"},
+		{"names": seccomp.Unavailable, "action": "SCMP_ACT_ERRNO", "errnoRet": uint(unix.ENOSYS)},
+		allow("clone", seccomp.NamespaceFlags, 0, "SCMP_CMP_MASKED_EQ"),
+	}
+
+	for _, family := range seccomp.SocketFamilies {
+		calls = append(calls, allow("socket", family, 0, "SCMP_CMP_EQ"))
+	}
+
+	for _, persona := range seccomp.Personalities {
+		calls = append(calls, allow("personality", persona, 0, "SCMP_CMP_EQ"))
+	}
+
+	architecture := "SCMP_ARCH_X86_64"
+	if runtime.GOARCH == "arm64" {
+		architecture = "SCMP_ARCH_AARCH64"
+	}
+
+	return map[string]any{"defaultAction": "SCMP_ACT_ERRNO", "architectures": []string{architecture}, "syscalls": calls}
 }
 
 // startRunc starts the same container with "runc run". The time includes running true, which takes less than a
