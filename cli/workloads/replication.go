@@ -164,8 +164,8 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 		reason = fmt.Sprintf("each commit would wait for a round trip of %d ms; say `replication sync` to accept that", p.usual.Milliseconds())
 	default:
 		promise := "so a failover loses no synced write, and otherwise about " + g.unsyncedPeriod() + ", like a local disk"
-		if absent := outOfService(status, replicas); len(replicas)-len(absent) < 3 {
-			promise = "but cannot start until three of its cells are up and uncordoned (waiting for " + strings.Join(absent, ", ") + ")"
+		if absent := namesOfDownCells(status, replicas); len(replicas)-len(absent) < 3 {
+			promise = "but cannot start until three of its cells are up (waiting for " + strings.Join(absent, ", ") + ")"
 		} else if len(owners) == 1 {
 			promise = "but cannot fail over while only one cell can run it"
 		}
@@ -232,10 +232,10 @@ func (g volumeGroup) makeSynchronous() error {
 	return nil
 }
 
-// outOfService returns the names of those cells that are down or drained.
-func outOfService(status *api.Status, cells []*api.CellInfo) (names []string) {
+// namesOfDownCells returns the names of those cells that are down.
+func namesOfDownCells(status *api.Status, cells []*api.CellInfo) (names []string) {
 	for _, cell := range cells {
-		if cell.State != api.MemberAlive || cell.Drained {
+		if cell.State != api.MemberAlive {
 			names = append(names, client.CellName(status, cell.ID))
 		}
 	}

@@ -44,9 +44,9 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		want     string
 	}{
 		{"", func(*api.Status) {}, isSync},
-		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync + ", but cannot start until three of its cells are up and uncordoned (waiting for c)"},
+		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync + ", but cannot start until three of its cells are up (waiting for c)"},
 		{"", func(s *api.Status) { s.SyncCells = s.SyncCells[:2] }, "fewer than three hosts"},
-		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync + ", but cannot start"},
+		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync + ", so"},
 		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, "the cluster has 2: add more with `colloid cells add"},
 		{"", func(s *api.Status) { s.Cells = s.Cells[:2] }, "the cluster has 2: add more with `colloid cells add"},
 		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, isSync + ", so"},

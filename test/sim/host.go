@@ -180,6 +180,7 @@ func (h *host) start(action reconcile.Action) {
 		panic("sim: " + action.Key + " is told to start with an invalid specification: " + err.Error())
 	}
 
+	delete(h.held, action.ID) // the instance takes over its prefetch
 	h.nextPID++
 	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: reconcile.Starting,
 		node: h.node, pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil, routePorts: action.RoutePorts}
@@ -198,6 +199,7 @@ func (h *host) start(action reconcile.Action) {
 }
 
 func (h *host) deny(i *instance, reason string) {
+	delete(h.held, i.id)
 	i.state = reconcile.Denied
 	actual := h.actual(i)
 	actual.Reason = reason

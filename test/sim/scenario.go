@@ -1,8 +1,8 @@
 package sim
 
 import (
-	"bytes"
 	"fmt"
+	"maps"
 	"strings"
 	"time"
 
@@ -281,13 +281,32 @@ func (w *World) conflicts() []string {
 
 func (n *Node) conflicts() (keys []string) {
 	n.desired().Walk("", func(r crdt.Register) bool {
-		if r.Category() == schema.Operator && r.Conflicted() && len(workload.Contenders(r.Values(), bytes.Clone)) > 1 {
+		if r.Category() == schema.Operator && r.Conflicted() && needsChoice(r.Values()) {
 			keys = append(keys, string(r.Name()))
 		}
 		return true
 	})
 
 	return keys
+}
+
+// needsChoice reports whether the concurrent values of a key are at least two different edits. The hold of a restore is no
+// edit once another value shows that the restore has ended. It does not use meshd's rule, so that SAFE-2 can judge that.
+func needsChoice(values [][]byte) bool {
+	edits := map[string]*workload.Spec{}
+	var lastEnded uint64
+	for _, value := range values {
+		spec := decoded(value)
+		edits[string(value)] = spec
+		if !spec.IsBeingRestored() {
+			lastEnded = max(lastEnded, spec.RestoreID)
+		}
+	}
+
+	maps.DeleteFunc(edits, func(_ string, spec *workload.Spec) bool {
+		return spec.IsBeingRestored() && spec.RestoreID <= lastEnded
+	})
+	return len(edits) > 1
 }
 
 // sameState reports whether all cells are up, in the cluster, and have equal stores.

@@ -320,6 +320,11 @@ func (c *Driver) usable(id wire.CellID) bool {
 	return c.allows(id) && c.alive(id) && takesWork
 }
 
+// canStore reports whether a cell can receive a replica now, even if it is drained.
+func (c *Driver) canStore(id wire.CellID) bool {
+	return c.allows(id) && c.alive(id) && c.member(id).State != schema.Leaving
+}
+
 func (c *Driver) countAllowing() (n int) {
 	for id := range c.hosts {
 		if c.allows(id) {

@@ -198,7 +198,7 @@ func (l *leader) destinations(target wire.CellID, cannotMount bool) []wire.CellI
 
 	if l.demand == nil {
 		// Any cell can keep an unused volume, but one that has a replica saves a full copy.
-		choices = slices.Concat(choices, l.invited, []wire.CellID{l.spare(l.invited)})
+		choices = slices.Concat(choices, l.invited, []wire.CellID{l.spare(l.invited, l.usable)})
 	}
 
 	return append(choices, l.candidates()...)
@@ -237,8 +237,14 @@ func (l *leader) chooseReplicas() {
 	}
 
 	invited = l.volumes.Retain(invited, sound, factor)
-	invited = l.addSpares(invited, factor)
+	invited = l.addSpares(invited, factor, l.usable)
 	invited = l.volumes.Retain(invited, present, factor)
+	if !l.local.Formatted {
+		// A new volume waits for three voters. A drained cell keeps the replicas of older volumes that have nowhere
+		// else to go, so it can take this one on the same terms.
+		invited = l.addSpares(invited, min(factor, 3), l.canStore)
+	}
+
 	for _, cell := range invited {
 		// A cell that never answers counts as silent since its invitation.
 		l.answers[cell] = cmp.Or(l.answers[cell], l.host.Now())
@@ -271,21 +277,21 @@ func (l *leader) presentReplicas() []wire.CellID {
 
 func (l *leader) distanceTo(cell wire.CellID) int { return distanceClass(l.roundTrip(l.self, cell)) }
 
-// spare returns the best cell for a replica beside the given ones, or 0.
-func (l *leader) spare(members []wire.CellID) wire.CellID {
+// spare returns the best usable cell for a replica beside the given ones, or 0.
+func (l *leader) spare(members []wire.CellID, usable func(wire.CellID) bool) wire.CellID {
 	search := volumes.Search{
 		Kind:     volumes.Synchronous,
 		Name:     l.name,
-		Usable:   func(cell wire.CellID) bool { return l.usable(cell) && !l.failing(cell) },
+		Usable:   func(cell wire.CellID) bool { return usable(cell) && !l.failing(cell) },
 		Distance: l.distanceTo,
 	}
 	return l.volumes.Spare(search, members)
 }
 
-// addSpares adds cells to members until there are enough, or none is left.
-func (l *leader) addSpares(members []wire.CellID, enough int) []wire.CellID {
+// addSpares adds usable cells to members until there are enough, or none is left.
+func (l *leader) addSpares(members []wire.CellID, enough int, usable func(wire.CellID) bool) []wire.CellID {
 	for len(members) < enough {
-		cell := l.spare(members)
+		cell := l.spare(members, usable)
 		if cell == 0 {
 			break
 		}

@@ -281,7 +281,7 @@ func (l *leader) isCramped(cell wire.CellID, present []wire.CellID) bool {
 
 	// The spare may already have been invited, beside a replica that still holds its seat.
 	others := slices.DeleteFunc(slices.Clone(present), func(other wire.CellID) bool { return l.Storage(other) != placement.StorageFits })
-	spare := l.spare(present)
+	spare := l.spare(present, l.usable)
 	return len(others) >= l.factor || (spare != 0 && l.Storage(spare) == placement.StorageFits)
 }
 

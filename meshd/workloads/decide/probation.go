@@ -17,7 +17,11 @@ func (p *pass) setTerms(r *replica, successor *Revision, record *schema.Endpoint
 
 	// A cell that returns can bring a current revision from an earlier workload of this name, whose spec is lost.
 	isFallback := func(x *member) bool { return x.serving() && x.Passed && p.revision(x.Digest).startable() }
-	hasFallback := p.revision(r.current.Digest).startable() || r.has(isFallback)
+	canRestart := p.revision(r.current.Digest).startable() || r.has(isFallback)
+
+	// A predecessor that runs on beside its successor needs no new start, so it counts even if its signature is retired.
+	keepsServing := serves && !record.Replaces
+	hasFallback := canRestart || keepsServing
 
 	// Old code must never meet data that new code has written.
 	canReturn := hasFallback && !successor.Spec.WritesData()

@@ -1,0 +1,71 @@
+package sim
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+)
+
+// play runs a scenario with all checkers. The script has one fault on each line, as colloid-sim prints them.
+func play(t *testing.T, scenario Scenario, script string) {
+	t.Helper()
+	for line := range strings.Lines(strings.TrimSpace(script)) {
+		words := strings.Fields(line)
+		fault, err := ParseFault(strings.Join(words[2:], " "))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		fault.At, err = time.ParseDuration(words[1])
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		scenario.Faults = append(scenario.Faults, fault)
+		scenario.Duration = max(scenario.Duration, fault.At+time.Minute)
+	}
+
+	var timeline []string
+	scenario.Seed = seeds(1)[0]
+	result := scenario.Run(func(line string) { timeline = append(timeline, line) })
+	if result.Failure != nil {
+		t.Fatal(strings.Join(timeline, "\n"))
+	}
+}
+
+// The second revision serves in one replica only, so it is never the last good one, and the third write retires its signature.
+func TestUpdate_KeepsAPredecessorThatCannotBeStartedAgain(t *testing.T) {
+	t.Parallel()
+	play(t, Scenario{Cells: 2, Signed: true}, `
+		at 2s write 0 spread.b replicas=2 image=/bin/a
+		at 30s write 0 spread.b replicas=2 image=/bin/b where=hostname=n0
+		at 2m write 0 spread.b replicas=2 image=/bin/c`)
+}
+
+func TestVolume_IsCreatedWhileOneOfThreeHostsIsDrained(t *testing.T) {
+	t.Parallel()
+	w := form(t, Options{Seed: seeds(1)[0], Cells: 3, Synchronous: true})
+	w.Node(0).Drain(w.Node(2), true)
+	startSynchronous(t, w)
+
+	if _, present := w.countVoters(w.volumes.group("sync-0")); present != 3 {
+		t.Errorf("the volume takes writes with %d voters, want 3", present)
+	}
+	if running := w.Node(2).Running(); len(running) > 0 {
+		t.Errorf("the drained host runs %v", running)
+	}
+}
+
+func TestPrefetch_EndsWithTheStartOfItsInstance(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("stateful.db", "/bin/a", 30*time.Second)
+	s.release("stateful.db", "/bin/b", 30*time.Second)
+	s.release("stateful.db", "/bin/b", 30*time.Second, func(w *workload.Spec) { w.Replicas = 0 })
+
+	if held := s.nodes[0].host.held; len(held) > 0 {
+		t.Errorf("the host keeps the images of %v, which has no replicas", held)
+	}
+}
