@@ -20,6 +20,7 @@ import (
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/audit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/hostnet"
 	"colloid.net/internal/hostnet/dnat"
@@ -307,7 +308,7 @@ func (n *network) describe() *bpfpb.Host {
 	} else if n.failure != nil {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkFailing, api.Critical, n.failure,
 			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
-				"`colloid cluster policy add bpfd 'tunnel "+clusternet.None+"' --replace` turns it off"))
+				"`"+cmdline.Format("colloid cluster policy add bpfd %s --replace", "tunnel "+clusternet.None)+"` turns it off"))
 	}
 
 	for _, r := range n.refusals {

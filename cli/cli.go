@@ -57,9 +57,9 @@ Other machines join it with "colloid connect HOST".`,
 		Args:          cobra.NoArgs,
 		SilenceErrors: true,
 		SilenceUsage:  true,
+		Annotations:   client.Properties{Scope: client.ScopeHost}.Annotations(),
 		PersistentPreRunE: func(command *cobra.Command, arguments []string) error {
-			a.CatchesUp = catchesUp(command, arguments)
-			a.AwaitsSync = awaitsSync(command)
+			chooseFreshness(a, command, arguments)
 			return cmp.Or(refuseEmptyFlags(command.Flags()), checkScope(a, command))
 		},
 		Version: version.String(),
@@ -182,7 +182,7 @@ func addUsageToArgErrors(command *cobra.Command) {
 // select the working directory or match everything.
 func refuseEmptyArguments(command *cobra.Command, arguments []string) error {
 	for i, argument := range arguments {
-		if argument == "" && (i == 0 || command.Annotations[client.TakesWords] == "") {
+		if argument == "" && (i == 0 || !client.PropertiesOf(command).TakesWords) {
 			return exit.Errorf(exit.Usage, "%s: argument %d is empty; usage: %s", command.CommandPath(), i+1, command.UseLine())
 		}
 	}

@@ -1,14 +1,8 @@
 package cli
 
 import (
-	"go/scanner"
-	"go/token"
-	"io/fs"
 	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -88,57 +82,6 @@ func unknownWord(root *cobra.Command, words []string) string {
 	}
 
 	return ""
-}
-
-// stringsOf returns the string literals of a Go file, with concatenated ones joined.
-func stringsOf(source []byte) (all []string) {
-	var s scanner.Scanner
-	s.Init(token.NewFileSet().AddFile("", -1, len(source)), source, nil, 0)
-
-	joined := ""
-	for {
-		_, kind, literal := s.Scan()
-		switch {
-		case kind == token.EOF:
-			return all
-		case kind == token.STRING:
-			text, _ := strconv.Unquote(literal)
-			joined += text
-		case kind != token.ADD && joined != "":
-			all = append(all, joined)
-			joined = ""
-		}
-	}
-}
-
-// Hints in errors, alarms and help name only commands and flags that exist.
-func TestQuotedCommandsExist(t *testing.T) {
-	quoted := regexp.MustCompile("(?:[`\"]|see |sudo )colloid((?: [a-z-]+)+)")
-	root := Commands()
-	root.InitDefaultHelpCmd()
-	root.InitDefaultCompletionCmd()
-
-	checked := 0
-	err := filepath.WalkDir("..", func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.IsDir() && slices.Contains([]string{"test", "bin", ".git"}, entry.Name()) {
-			return fs.SkipDir
-		}
-		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
-			return err
-		}
-
-		source, err := os.ReadFile(path)
-		for _, match := range quoted.FindAllStringSubmatch(strings.Join(stringsOf(source), "\n"), -1) {
-			checked++
-			if word := unknownWord(root, strings.Fields(match[1])); word != "" {
-				t.Errorf("%s: colloid%s: %s is unknown", path, match[1], word)
-			}
-		}
-		return err
-	})
-	if err != nil || checked < 100 {
-		t.Errorf("checked %d commands: %v", checked, err)
-	}
 }
 
 func TestBesideAComposeFile(t *testing.T) {

@@ -58,16 +58,11 @@ func newOutputCheck(t *testing.T) func(line string, r result) {
 }
 
 func TestJSONIsDeclaredByEveryCommand(t *testing.T) {
-	var without []string
 	for _, command := range below(Commands()) {
-		if !command.HasSubCommands() && client.DeclaredJSON(command) == nil {
-			without = append(without, command.CommandPath())
+		hasJSON := client.DeclaredJSON(command) != nil
+		if !command.HasSubCommands() && hasJSON == client.PropertiesOf(command).Streams {
+			t.Errorf("%s must either declare JSON or stream", command.CommandPath())
 		}
-	}
-
-	slices.Sort(without)
-	if want := slices.Sorted(slices.Values(streamingCommands)); !slices.Equal(without, want) {
-		t.Errorf("these commands declare no JSON: %q\nwant only %q", without, want)
 	}
 }
 
@@ -99,13 +94,13 @@ func TestJSONMatchesTheSchema(t *testing.T) {
 }
 
 func TestJSONOfEachEffectHasACommand(t *testing.T) {
-	root := Commands()
-	for path, effect := range effects {
-		command, _, err := root.Find(strings.Fields(path))
-		if err != nil || command.CommandPath() != "colloid "+path || !slices.ContainsFunc(client.DeclaredJSON(command), isResult) {
-			t.Errorf("%s is no command with a result: %v", path, err)
-		} else if effect.Name == firstArgument && command.ValidateArgs(nil) == nil {
-			t.Errorf("%s need not have the argument that names its object", path)
+	for _, command := range below(Commands()) {
+		switch effect := client.PropertiesOf(command).Effect; {
+		case effect == nil:
+		case !slices.ContainsFunc(client.DeclaredJSON(command), isResult):
+			t.Errorf("%s has an effect, but prints no result", command.CommandPath())
+		case effect.Name == "" && command.ValidateArgs(nil) == nil:
+			t.Errorf("%s need not have the argument that names its object", command.CommandPath())
 		}
 	}
 }

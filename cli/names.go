@@ -3,12 +3,14 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 )
 
 // noSubcommand is the argument check of a command that has subcommands and takes no arguments itself.
@@ -67,7 +69,7 @@ var synonyms = map[string]string{
 // the nearest commands of that name further down, else similar names.
 func suggestCommands(parent *cobra.Command, word string) []string {
 	if synonym, ok := synonyms[word]; ok && !parent.HasParent() {
-		return []string{"`colloid " + synonym + "`"}
+		return []string{"`" + cmdline.Format("colloid %s", strings.Fields(synonym)) + "`"}
 	}
 
 	for level := parent.Commands(); len(level) > 0; {

@@ -32,6 +32,7 @@ func defaultTo(verb string, command *cobra.Command) *cobra.Command {
 	for _, sub := range command.Commands() {
 		if sub.Name() == verb {
 			command.RunE = sub.RunE
+			command.Annotations = sub.Annotations
 			command.Flags().AddFlagSet(sub.Flags())
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/volumed/holder"
 	"colloid.net/volumed/snapshot"
 )
@@ -29,5 +30,6 @@ func (h *history) scrubBlockCache(ctx context.Context) error {
 	}
 
 	h.replica.Note("%v", err)
-	return errors.Join(fmt.Errorf("%w: check the file, and run `colloid volume snapshot %s`", err, h.name), dropErr)
+	return errors.Join(fmt.Errorf("%w: check the file, and run `%s`",
+		err, cmdline.Format("colloid volume snapshot %s", h.name)), dropErr)
 }

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/diskbudget"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
@@ -89,7 +90,8 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 
 	err = r.run(ctx)
 	if !q.NoUndo && (errors.Is(err, errNoRoomForUndo) || errors.Is(err, errNoFallback)) {
-		return fmt.Errorf("%w; or save the data with `colloid volume export %s FILE`, and restore with --no-undo", err, h.name)
+		return fmt.Errorf("%w; or save the data with `%s`, and restore with --no-undo",
+			err, cmdline.Format("colloid volume export %s FILE", h.name))
 	}
 	if err != nil {
 		return err

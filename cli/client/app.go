@@ -69,9 +69,6 @@ type App struct {
 	said        sync.Map            // see TalkOnce
 }
 
-// TakesWords annotates a command that passes all arguments after the first to a workload. They may be empty.
-const TakesWords = "takes-words"
-
 // Talk prints a diagnostic line on standard error.
 func (a *App) Talk(format string, arguments ...any) {
 	fmt.Fprintln(a.Errors, output.SafeSprintf(format, arguments...))

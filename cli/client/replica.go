@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
@@ -156,7 +157,8 @@ func (r *Reference) Find(status *api.Status, key string) ([]Replica, error) {
 	found := onePerName(slices.DeleteFunc(all, func(one Replica) bool { return one.Info.Slot != r.Index }))
 	switch len(found) {
 	case 0:
-		return nil, exit.Errorf(exit.Failed, "%s/%d has no instance: see `colloid ps %s`", name, r.Index, name)
+		return nil, exit.Errorf(exit.Failed, "%s/%d has no instance: see `%s`", name, r.Index,
+			cmdline.Format("colloid ps %s", name))
 	case 1:
 		return found, nil
 	}
@@ -188,7 +190,8 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	isWhole := r.Index < 0 && r.Cell == ""
 	isStateful := key == workload.Key(workload.KindStateful, NameOf(key))
 	if w := FindWorkload(status, key); isWhole && isStateful && w.Replicas > 1 {
-		return nil, nil, exit.Errorf(exit.Usage, "%s has %d replicas: choose one from `colloid ps %[1]s`", NameOf(key), w.Replicas)
+		return nil, nil, exit.Errorf(exit.Usage, "%s has %d replicas: choose one from `%s`",
+			NameOf(key), w.Replicas, cmdline.Format("colloid ps %s", NameOf(key)))
 	}
 
 	found, err := r.Find(status, key)
@@ -201,8 +204,8 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	case err != nil:
 		return nil, nil, err
 	case len(found) == 0:
-		return nil, nil, exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`",
-			output.Printable(text), output.Printable(NameOf(key)))
+		return nil, nil, exit.Errorf(exit.Failed, "%s has no instances yet: see `%s`",
+			output.Printable(text), cmdline.Format("colloid explain %s", NameOf(key)))
 	case len(found) > 1:
 		return nil, nil, exit.Errorf(exit.Usage, "%s matches %d replicas: choose one from %s to %s", output.Printable(text), len(found),
 			found[0].Name(), found[len(found)-1].Name())

@@ -30,10 +30,11 @@ func CellsCommand(a *client.App) *cobra.Command {
 func listCellsCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
-		Use:     "ls",
-		Short:   "List the cells (machines) in the cluster",
-		Example: "  colloid cells\n  colloid cells ls -o json",
-		Args:    cobra.NoArgs,
+		Use:         "ls",
+		Short:       "List the cells (machines) in the cluster",
+		Example:     "  colloid cells\n  colloid cells ls -o json",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
 				status, err := s.Status(false)

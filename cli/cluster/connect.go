@@ -32,6 +32,11 @@ Volumes move to other cells first, and the leave is cancelled if that takes long
 --abandon-volumes the cell does not wait for them, and their data stays on this machine.`,
 		Example: "  colloid cells leave --drain 2m",
 		Args:    cobra.NoArgs,
+		Annotations: client.Properties{
+			Scope:     client.ScopeCell,
+			Immediate: true,
+			Effect:    &client.Object{Kind: client.KindSetting, Name: "membership", Result: "ended"},
+		}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			seconds := int64((drain + time.Second - 1) / time.Second)
 			if drain < 0 || seconds > 1<<16-1 {

@@ -31,8 +31,9 @@ If no cell is running here, starts one and stays in the foreground. If joining f
 and an existing member keeps running. Connecting to a member of the same cluster updates its address.
 
 A cell with workloads of its own joins only with --merge, which adds them to the other cluster.`,
-		Example: "  colloid connect 192.168.1.10\n  colloid connect node1 --join-token-file /etc/colloid/join-token",
-		Args:    cobra.ExactArgs(1),
+		Example:     "  colloid connect 192.168.1.10\n  colloid connect node1 --join-token-file /etc/colloid/join-token",
+		Args:        cobra.ExactArgs(1),
+		Annotations: client.Properties{Scope: client.ScopeHost, Streams: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			target, err := host.ParseTarget(arguments[0])
 			if err != nil {
@@ -187,6 +188,9 @@ func LockCommand(a *client.App) *cobra.Command {
 		Long:    "Closes the cluster's join window and prints its join token. Joining then needs a token or approval.",
 		Example: "  colloid cluster lock",
 		Args:    cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "join-window", Result: "closed"},
+		}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionLock}, func(r api.AdmissionReply) {
 				a.Talk("joining now needs approval, or `colloid connect HOST#TOKEN` with this token:")
@@ -207,6 +211,9 @@ func UnlockCommand(a *client.App) *cobra.Command {
 reach a cell can join and read secrets until "colloid cluster lock".`,
 		Example: "  colloid cluster unlock --from 192.168.1.0/24 --for 10m",
 		Args:    cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "join-window", Result: "opened"},
+		}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			if command.Flags().Changed("for") && request.For < time.Second {
 				return exit.Errorf(exit.Usage, "--for %v: want at least 1s", request.For)
@@ -239,6 +246,9 @@ func approveCommand(a *client.App) *cobra.Command {
 machine. The approval is valid on every member for 15 minutes.`,
 		Example: "  colloid cells approve mfrggzdf-mztwq2lk-nnwg23tp-obyxe43u",
 		Args:    cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindToken, Result: "approved"},
+		}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionApprove, Code: arguments[0]},
 				func(api.AdmissionReply) { a.Data("approved; the machine joins on its next attempt") })

@@ -17,6 +17,11 @@ the remaining state as complete. Instances whose configuration was lost are then
 first to see which files are affected.`,
 		Example: "  colloid cells accept-loss",
 		Args:    cobra.NoArgs,
+		Annotations: client.Properties{
+			Scope:     client.ScopeCell,
+			Immediate: true,
+			Effect:    &client.Object{Kind: client.KindSetting, Name: "lost-state", Result: "accepted"},
+		}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
 				if err := s.Explain("accept-loss", s.Call(api.CodeAcceptLoss, nil, nil)); err != nil {

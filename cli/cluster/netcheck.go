@@ -49,8 +49,9 @@ host of the context for its own paths.
 
 For the cluster network it shows each peer's tunnel path, last WireGuard handshake and MTU, and each workload's
 service address.`,
-		Example: "  colloid network check",
-		Args:    cobra.NoArgs,
+		Example:     "  colloid network check",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
 				status, err := s.Status(false)

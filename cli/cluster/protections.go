@@ -19,6 +19,9 @@ clears that alarm. Remove them from the hosts' policies first. They are expected
 		Example:   "  colloid cluster waive backups",
 		Args:      cobra.ExactArgs(1),
 		ValidArgs: []string{api.ProtectionBackups, api.ProtectionNotifications},
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Result: "waived"},
+		}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
 				if err := s.Call(api.CodeWaive, []byte(arguments[0]), nil); err != nil {

@@ -9,12 +9,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // watchInterval is the refresh interval of `status --watch`.
@@ -34,6 +36,7 @@ With a name, it shows a workload's alarms, instances, volumes and recent events,
 		Example:           "  colloid status\n  colloid status web\n  colloid status --watch -o json",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
+		Annotations:       client.Properties{Immediate: true, OwnView: true}.Annotations(),
 		RunE: func(command *cobra.Command, names []string) error {
 			view.names = names
 			hasOtherOptions := watch || len(names) > 0 || view.format == client.FormatJSON
@@ -383,12 +386,12 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 	}
 
 	if cell, drain := drainedCell(c.Key); drain {
-		fmt.Fprintf(w, "  the cell accepts no new workloads until this is resolved; decide with `colloid cells drain %s` "+
-			"or `colloid cells uncordon %s`\n", cell, cell)
+		fmt.Fprintf(w, "  the cell accepts no new workloads until this is resolved; decide with `%s` or `%s`\n",
+			cmdline.Format("colloid cells drain %s", cell), cmdline.Format("colloid cells uncordon %s", cell))
 		return
 	}
 
-	fmt.Fprintf(w, "  updates wait until you choose a value with\n"+
-		"    colloid resolve %s --seen %s --take N\n    colloid resolve %s --seen %s --from-file FILE\n",
-		output.Printable(c.Key), c.Digest, output.Printable(c.Key), c.Digest)
+	fmt.Fprintf(w, "  updates wait until you choose a value with\n    %s\n    %s\n",
+		cmdline.Format("colloid resolve %s --seen %s --take N", c.Key, c.Digest),
+		cmdline.Format("colloid resolve %s --seen %s --from-file FILE", c.Key, c.Digest))
 }

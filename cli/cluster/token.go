@@ -114,6 +114,9 @@ func tokenRotateCommand(a *client.App) *cobra.Command {
 Machines that have joined remain members; "colloid cells revoke" expels one.`,
 		Example: "  colloid cluster token rotate",
 		Args:    cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "join-tokens", Result: "replaced"},
+		}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRotateTokens},
 				func(api.AdmissionReply) { a.Data("join tokens replaced; `colloid cluster token` prints the new one") })

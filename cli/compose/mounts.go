@@ -14,7 +14,9 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 const useVolume = "use a named volume for data; " +
@@ -273,9 +275,11 @@ func (s *service) hostDirectory(m types.ServiceVolumeConfig) error {
 	}
 
 	s.project.hostDirectories[name] = path
+
+	// The path passes through two parsers, the shell's and the policy's, and must be one word for both.
+	allow := cmdline.Format("colloid cluster policy add runnerd %s --host HOST", "bind "+name+" "+syntax.Quote(path))
 	s.warn("volumes", "%s is a directory of the host: nothing is copied or replicated, and the service runs only on a host "+
-		"that allows it with `colloid cluster policy add runnerd 'bind %s %[1]s' --host HOST`; for a replicated volume, use a "+
-		"directory inside the project", path, name)
+		"that allows it with `%s`; for a replicated volume, use a directory inside the project", path, allow)
 	if bind := orZero(m.Bind); bind.SELinux != "" {
 		s.warn("volumes.bind.selinux", "has no effect: label %s with chcon on its host", path)
 	}

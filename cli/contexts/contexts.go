@@ -265,6 +265,9 @@ func removeCommand(a *client.App) *cobra.Command {
 		Long:    "The cluster file stays, and so do the keys and secrets on this machine.",
 		Example: "  colloid context rm staging",
 		Args:    cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindContext, Result: "deleted"},
+		}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			name := arguments[0]
 			return a.UpdateContexts(func(contexts *client.Contexts) error {

@@ -21,7 +21,8 @@ func ConsoleCommand(a *client.App) *cobra.Command {
 the console with your access to the cluster. Addresses other than loopback need TLS.
 
 With a remote cluster, the console runs on this machine and signs with your operator key.`,
-		Example: "  colloid console\n  colloid console --read-only --listen :8443 --tls-cert cert.pem --tls-key key.pem",
+		Example:     "  colloid console\n  colloid console --read-only --listen :8443 --tls-cert cert.pem --tls-key key.pem",
+		Annotations: client.Properties{Immediate: true, Streams: true}.Annotations(),
 	})
 
 	command.Flags().Bool("read-only", false, "refuse all changes")
@@ -36,7 +37,8 @@ func MetricsCommand(a *client.App) *cobra.Command {
 		Short: "Serve Prometheus metrics",
 		Long: `Serves metrics at /metrics until interrupted, without authentication. Run it on every cell: each reports the
 state of the whole cluster, but only its own alarms, traffic and instance usage.`,
-		Example: "  colloid cluster metrics --listen :12481",
+		Example:     "  colloid cluster metrics --listen :12481",
+		Annotations: client.Properties{Scope: client.ScopeHost, Streams: true}.Annotations(),
 	})
 }
 

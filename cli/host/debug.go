@@ -24,6 +24,10 @@ func LogLevelCommand(a *client.App) *cobra.Command {
 		Long:    "The level lasts until the daemon restarts.\n\n" + debugHelp,
 		Example: "  sudo colloid cells log-level meshd debug",
 		Args:    cobra.ExactArgs(2),
+		Annotations: client.Properties{
+			Scope:  client.ScopeHost,
+			Effect: &client.Object{Kind: client.KindDaemon, Result: "updated"},
+		}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			daemon := arguments[0]
 			level, known := logLevels[arguments[1]]
@@ -53,8 +57,9 @@ func ProfileCommand(a *client.App) *cobra.Command {
 defaults to a name such as meshd-cpu.pprof. With -, the profile goes to standard output.
 
 ` + debugHelp,
-		Example: "  sudo colloid cells profile meshd cpu --duration 10s\n  sudo colloid cells profile runnerd goroutines -",
-		Args:    cobra.RangeArgs(2, 3),
+		Example:     "  sudo colloid cells profile meshd cpu --duration 10s\n  sudo colloid cells profile runnerd goroutines -",
+		Args:        cobra.RangeArgs(2, 3),
+		Annotations: client.Properties{Scope: client.ScopeHost, Streams: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			daemon := arguments[0]
 			kind := arguments[1]

@@ -20,7 +20,8 @@ func PolicyCommand(a *client.App) *cobra.Command {
 		Short: "Validate host policy files",
 		Long: `Checks the syntax, ownership and permissions of policy files with the helper's own parser. Without FILE, checks the
 installed policies. The start of the file name selects the helper, as in runnerd.policy.new.`,
-		Example: "  colloid cluster policy check\n  colloid cluster policy check --helper runnerd draft",
+		Example:     "  colloid cluster policy check\n  colloid cluster policy check --helper runnerd draft",
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
 		RunE: func(command *cobra.Command, files []string) error {
 			if len(files) == 0 {
 				if _, err := os.Stat(a.Cell.Config); err != nil && command.Flags().Changed("config-dir") {
@@ -74,8 +75,9 @@ func DoctorCommand(a *client.App) *cobra.Command {
 		Long: `Checks kernel features, cgroups, the firewall, the MTU, the mesh port, disk space, the configuration and the policy
 files, and prints a fix for each finding. It changes nothing and needs no running cell. Run it as root to include
 the firewall. The exit status is 3 if a check fails; warnings do not affect it.`,
-		Example: "  sudo colloid doctor",
-		Args:    cobra.NoArgs,
+		Example:     "  sudo colloid doctor",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			return runDoctor(command.Context(), a, command.Root().Flags(), format)
 		},

@@ -19,9 +19,10 @@ func RunCell(*cobra.Command, *client.App, func(*client.Session) error) error { r
 // ServiceCommand returns a hidden command that fails, because cells run only on Linux.
 func ServiceCommand(*client.App) *cobra.Command {
 	return &cobra.Command{
-		Use:    "service",
-		Hidden: true,
-		RunE:   func(*cobra.Command, []string) error { return exit.ErrNotLinux },
+		Use:         "service",
+		Hidden:      true,
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
+		RunE:        func(*cobra.Command, []string) error { return exit.ErrNotLinux },
 	}
 }
 

@@ -15,9 +15,10 @@ import (
 func RelayCommand(a *client.App) *cobra.Command {
 	var key trust.Key
 	command := &cobra.Command{
-		Use:    "relay",
-		Hidden: true,
-		Args:   cobra.NoArgs,
+		Use:         "relay",
+		Hidden:      true,
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			server := &relay.Server{
 				Operator: key,

@@ -8,14 +8,16 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"golang.org/x/sys/unix"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/host/launcher"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/launch"
-	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
-	"golang.org/x/sys/unix"
 )
 
 // ServiceCommand is the ExecStart of colloid-meshd.service. It turns the configuration into meshd's arguments exactly
@@ -23,6 +25,7 @@ import (
 func ServiceCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "service", Hidden: true, Args: cobra.NoArgs,
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			p, err := serviceProgram(a, command.Root().Flags())
 			if err != nil {
@@ -61,7 +64,8 @@ func serviceProgram(a *client.App, flags *pflag.FlagSet) (p launcher.Program, er
 
 	for _, h := range launcher.Helpers {
 		if h.OnDemand && slices.Contains(a.Cell.Disabled, h.Name) && !masked(h.Name) {
-			return p, errors.New("meshd does not start " + h.Name + "; disable it with `systemctl mask colloid-" + h.Name + ".service`")
+			return p, errors.New("meshd does not start " + h.Name + "; disable it with `" +
+				cmdline.Format("systemctl mask colloid-%s.service", h.Name) + "`")
 		}
 	}
 

@@ -264,8 +264,9 @@ func imageRemove(a *client.App) *cobra.Command {
 		Short: "Remove an image",
 		Long: `IMAGE is a name or digest prefix from "colloid image ls". Removing one of several names only untags the image;
 removing the last name, or the digest, deletes it. Images in use and layers shared with other images are kept.`,
-		Example: "  colloid image rm docker.io/library/nginx:1.27",
-		Args:    cobra.ExactArgs(1),
+		Example:     "  colloid image rm docker.io/library/nginx:1.27",
+		Args:        cobra.ExactArgs(1),
+		Annotations: client.Properties{Scope: client.ScopeCell}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationRemove, Reference: arguments[0]}
 			err := AskRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
@@ -281,10 +282,11 @@ removing the last name, or the digest, deletes it. Images in use and layers shar
 func imagePrune(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
-		Use:     "prune",
-		Short:   "Remove all unused images",
-		Example: "  colloid image prune",
-		Args:    cobra.NoArgs,
+		Use:         "prune",
+		Short:       "Remove all unused images",
+		Example:     "  colloid image prune",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Scope: client.ScopeCell}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			request := operator.Request{Operation: operator.OperationPrune}
 			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {

@@ -40,8 +40,9 @@ hard links and links that point outside it. Setuid, setgid and sticky bits, ACLs
 copied, because they could grant privileges on the other side. Holes in files are filled with zeros.
 
 SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "colloid exec".`,
-		Example: "  colloid cp web/0:/etc/nginx nginx-of-web\n  colloid cp fix.conf web/0:/etc/nginx/conf.d",
-		Args:    cobra.ExactArgs(2),
+		Example:     "  colloid cp web/0:/etc/nginx nginx-of-web\n  colloid cp fix.conf web/0:/etc/nginx/conf.d",
+		Args:        cobra.ExactArgs(2),
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			name, inside, fromInstance := instancePath(arguments[0])
 			other, path, intoInstance := instancePath(arguments[1])

@@ -44,7 +44,7 @@ The exit status is the command's, 128+n if signal n killed it, 127 if it could n
 connection was lost.`,
 		Example:     "  colloid exec -it web/0 -- sh",
 		Args:        cobra.MinimumNArgs(2),
-		Annotations: map[string]string{client.TakesWords: "yes"},
+		Annotations: client.Properties{Streams: true, TakesWords: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			words := arguments[1:]
 			if words[0] == "--" { // flag parsing stops at the replica, so "--" is still here

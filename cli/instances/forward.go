@@ -61,8 +61,9 @@ func PortForwardCommand(a *client.App) *cobra.Command {
 port need not be published. LOCAL defaults to PORT, and 0 picks a free one. Every user of this machine can connect.
 
 Host policy must allow access, as for "colloid exec". A cell serves at most 64 such connections and commands at a time.`,
-		Example: "  colloid port-forward shop-db 5432\n  colloid port-forward web/1 8080:80",
-		Args:    cobra.MinimumNArgs(2),
+		Example:     "  colloid port-forward shop-db 5432\n  colloid port-forward web/1 8080:80",
+		Args:        cobra.MinimumNArgs(2),
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			return forwardPorts(command.Context(), a, arguments[0], arguments[1:])
 		},

@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 )
@@ -45,8 +46,9 @@ instances that were replaced or removed. Each cell keeps logs for a week, unless
 
 --follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
 the log of any replica or cell is unavailable, and names it.`,
-		Example: "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
-		Args:    cobra.ExactArgs(1),
+		Example:     "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
+		Args:        cobra.ExactArgs(1),
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			var err error
 			f.Reference, err = client.ParseReference(arguments[0])
@@ -192,7 +194,7 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 		return err
 	}
 	if len(replicas) == 0 && !f.Follow && !f.history {
-		return exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`", f.name, f.name)
+		return exit.Errorf(exit.Failed, "%s has no instances yet: see `%s`", f.name, cmdline.Format("colloid explain %s", f.name))
 	}
 
 	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1 && !f.history

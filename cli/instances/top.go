@@ -38,8 +38,9 @@ func TopCommand(a *client.App) *cobra.Command {
 		Long: `Shows CPU, memory, network traffic and restarts for each cell and replica. Network traffic is available only for
 replicas with their own network. On a terminal the display refreshes until interrupted. Otherwise, or with --once
 or -o json, the command samples for one second and prints the result.`,
-		Example: "  colloid top\n  colloid top web --once",
-		Args:    cobra.MaximumNArgs(1),
+		Example:     "  colloid top\n  colloid top web --once",
+		Args:        cobra.MaximumNArgs(1),
+		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			live := output.IsTerminal(a.Output) && !once && format != client.FormatJSON
 			ctx, stop := a.Out.While(command.Context())

@@ -37,11 +37,12 @@ and the CA's last error. An endpoint is pending, routing, draining or ejected.`,
 
 	format.Register(command, &api.Ingress{})
 	command.AddCommand(ingressRenewCommand(a), &cobra.Command{
-		Use:     "ca",
-		Short:   "Print the certificate of the cluster's local CA",
-		Long:    "Prints the certificate that clients must trust for routes with tls=local, in PEM format.",
-		Example: "  colloid network ingress ca > colloid-ca.crt",
-		Args:    cobra.NoArgs,
+		Use:         "ca",
+		Short:       "Print the certificate of the cluster's local CA",
+		Long:        "Prints the certificate that clients must trust for routes with tls=local, in PEM format.",
+		Example:     "  colloid network ingress ca > colloid-ca.crt",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: withIngress(a, func(_ *client.Session, status *api.Status) error {
 			if status.Ingress.CA == nil {
 				return exit.Errorf(exit.Failed, "there is no local CA yet: an edge creates it for the first route with tls=local")
@@ -62,6 +63,9 @@ func ingressRenewCommand(a *client.App) *cobra.Command {
 The old certificates are served until the new ones arrive, and are not revoked. Mind your CA's rate limits.`,
 		Example: "  colloid network ingress renew\n  colloid network ingress renew --ca",
 		Args:    cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "certificates", Result: "renewing"},
+		}.Annotations(),
 		RunE: withIngress(a, func(s *client.Session, _ *api.Status) error {
 			request := []byte{0}
 			if ca {

@@ -19,6 +19,7 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/security"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 )
 
@@ -82,9 +83,9 @@ func selectedContext(a *client.App) (*client.Context, error) {
 }
 
 func errNoFile(target *client.Context) error {
-	return exit.Errorf(exit.Usage, "this command needs the cluster file, and %s does not exist: name yours with "+
-		"`colloid context set %s --file FILE`, or rebuild it from the hosts with `colloid cluster pull`",
-		target.ClusterFilePath(), target.Name)
+	return exit.Errorf(exit.Usage, "this command needs the cluster file, and %s does not exist: name yours with `%s`, "+
+		"or rebuild it from the hosts with `colloid cluster pull`",
+		target.ClusterFilePath(), cmdline.Format("colloid context set %s --file FILE", target.Name))
 }
 
 // checkWorkingCopy refuses to ignore a differing copy of the context's file in the working directory. It does not use
@@ -99,8 +100,8 @@ func checkWorkingCopy(a *client.App, target *client.Context) error {
 	recorded, _ := os.ReadFile(path) // the caller reports a failure
 	text, _ := os.ReadFile(nearby)   // usually there is none
 	if bytes.Contains(text, []byte(target.Cluster)) && len(text) > 0 && !bytes.Equal(text, recorded) {
-		return exit.Errorf(exit.Usage, "context %s uses %s, and the copy in this directory differs: run the command there, "+
-			"or switch with `colloid context set %[1]s --file %[3]s`", target.Name, path, filepath.Base(path))
+		return exit.Errorf(exit.Usage, "context %s uses %s, and the copy in this directory differs: run the command there, or switch with `%s`",
+			target.Name, path, cmdline.Format("colloid context set %s --file %s", target.Name, filepath.Base(path)))
 	}
 
 	a.Talk("using %s", path)

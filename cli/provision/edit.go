@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload/syntax"
 )
 
@@ -292,8 +293,8 @@ func (f *file) replacementHints() (hints []string) {
 	for _, s := range original {
 		keyword := s.words[0]
 		if before[keyword] == 1 && after[keyword] > 1 {
-			hints = append(hints, fmt.Sprintf("if you mean to replace %q, use --replace, or first run `colloid cluster policy rm %s %s`",
-				f.withoutSecrets(s), helper, keyword))
+			hints = append(hints, fmt.Sprintf("if you mean to replace %q, use --replace, or first run `%s`",
+				f.withoutSecrets(s), cmdline.Format("colloid cluster policy rm %s %s", helper, keyword)))
 		}
 	}
 

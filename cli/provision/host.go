@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/client/relay"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/policyfile/applied"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
@@ -172,7 +173,8 @@ func (h *plannedHost) planLogins(operators []clusterfile.Operator) *file {
 	f.text = ""
 	for _, o := range operators {
 		if o.SSHKey != "" {
-			f.text += fmt.Sprintf("restrict,command=\"colloid relay --operator %v\" %s %s\n", o.Key, o.SSHKey, o.Name)
+			relay := cmdline.Format("colloid relay --operator %v", o.Key)
+			f.text += fmt.Sprintf("restrict,command=\"%s\" %s %s\n", relay, o.SSHKey, o.Name)
 		}
 	}
 

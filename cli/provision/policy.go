@@ -83,6 +83,9 @@ func policyAdd(a *client.App) *cobra.Command {
 		Long:  "Each STATEMENT is one argument, so quote it. ${NAME} in it refers to an environment variable.\n\n" + policyHelp,
 		Example: "  colloid cluster policy add runnerd 'port_min 25' 'bind media /srv/media'\n" +
 			"  colloid cluster policy add edged 'public_address 192.0.2.10' --host host1",
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindDaemon, Result: "configured"},
+		}.Annotations(),
 	}, func(e *policyEdit, statements []statement) {
 		e.added = statements
 		e.removes = func(s statement) bool {
@@ -101,6 +104,9 @@ func policyRemove(a *client.App) *cobra.Command {
 		Long: "Removes the statements that start with the words of a STATEMENT. Instances that are then no longer allowed stop.\n\n" +
 			policyHelp,
 		Example: "  colloid cluster policy rm runnerd port_min 'bind media'",
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindDaemon, Result: "configured"},
+		}.Annotations(),
 	}, func(e *policyEdit, patterns []statement) {
 		e.removes = func(s statement) bool { return slices.ContainsFunc(patterns, s.matches) }
 	})

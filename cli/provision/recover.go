@@ -26,6 +26,9 @@ It signs again only what the old root key has authorized.
 Afterwards, commit the cluster file. The other operators then run "colloid context set" again.`,
 		Example: "  colloid trust recover --remove anna",
 		Args:    cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "root-key", Result: "replaced"},
+		}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {
 			c, err := openChange(command.Context(), a, o)
 			if err != nil {

@@ -36,6 +36,9 @@ This edits /etc/colloid/registries.credentials on every host of the context, or 
 stay out of the cluster's state. The cluster file gets a reference to the password, so that new hosts get it too.`,
 		Example: "  colloid images login ghcr.io --username anna",
 		Args:    cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindRegistry, Result: "added"},
+		}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			registry := registryName(arguments[0])
 			for _, name := range append([]string{registry}, tokenHosts...) {
@@ -78,6 +81,9 @@ func registryLogout(a *client.App) *cobra.Command {
 		Short:   "Remove a registry's credentials from every host",
 		Example: "  colloid images logout ghcr.io",
 		Args:    cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindRegistry, Result: "deleted"},
+		}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			return editRegistry(command.Context(), a, c, registryName(arguments[0]), nil)
 		},

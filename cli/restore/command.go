@@ -22,6 +22,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -168,8 +169,8 @@ func (r *restoreRun) run() error {
 		return err
 	}
 	if spec := now.workloads[now.keyOf(r.project)]; spec != nil && spec.Project != "" && !now.hasProject(r.project) {
-		return exit.Errorf(exit.Usage, "%s belongs to a project, which is restored as a whole: use `colloid restore %s`, or "+
-			"`colloid volume restore` for one volume", r.project, spec.Project)
+		return exit.Errorf(exit.Usage, "%s belongs to a project, which is restored as a whole: use `%s`, "+
+			"or `colloid volume restore` for one volume", r.project, cmdline.Format("colloid restore %s", spec.Project))
 	}
 
 	p, err := r.plan(now)
@@ -242,8 +243,8 @@ func explainDamage(err error, project string) error {
 	if !isDamaged || damage.Newest.ID == "" {
 		return err
 	}
-	return exit.WithLine(err, fmt.Sprintf("to restore that state instead, abort this restore if it has begun, and run "+
-		"`colloid restore %s --from %s`", cmp.Or(project, "--all"), damage.Newest.ID))
+	return exit.WithLine(err, fmt.Sprintf("to restore that state instead, abort this restore if it has begun, and run `%s`",
+		cmdline.Format("colloid restore %s --from %s", cmp.Or(project, "--all"), damage.Newest.ID)))
 }
 
 // plan finds the state to restore, and says which that is.

@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -109,7 +110,8 @@ func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project st
 	specs, err := workloads.StoredSpecs(s)
 	for key, spec := range specs {
 		if spec.ProjectName(key) == project {
-			s.App.Talk("warning: %s exists, so it keeps its data; for a new copy, first run `colloid delete -p %[1]s --volumes`", project)
+			s.App.Talk("warning: %s exists, so it keeps its data; for a new copy, first run `%s`",
+				project, cmdline.Format("colloid delete -p %s --volumes", project))
 			return true, nil
 		}
 	}
@@ -207,8 +209,9 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 				return nil, workloads.Rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own: " +
 					"remove its `name:`, or make that depend on the project")
 			} else if v != nil {
-				return nil, workloads.Rejected("volume " + name + " exists, and a copy never overwrites one: if an earlier copy has left it, " +
-					"run `colloid volume rm " + name + "`")
+				return nil, workloads.Rejected("volume " + name +
+					" exists, and a copy never overwrites one: if an earlier copy has left it, run `" +
+					cmdline.Format("colloid volume rm %s", name) + "`")
 			}
 
 			groups = append(groups, name)
@@ -219,8 +222,8 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 	}
 
 	if len(sources) == 0 {
-		return nil, workloads.Rejected("project " + from + " has no volume that corresponds to one of " + project + ": see `colloid volumes`; " +
-			"a deploy key needs `colloid trust add --copy " + from + "`")
+		return nil, workloads.Rejected("project " + from + " has no volume that corresponds to one of " + project +
+			": see `colloid volumes`; a deploy key needs `" + cmdline.Format("colloid trust add NAME KEY --copy %s", from) + "`")
 	}
 
 	slices.Sort(groups)
@@ -270,8 +273,8 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 			continue
 		}
 		if !isCovered {
-			return exit.Errorf(exit.Failed, "volume %s has no state up to that time, so nothing was written: see `colloid volume "+
-				"history %[1]s`", sources[name])
+			return exit.Errorf(exit.Failed, "volume %s has no state up to that time, so nothing was written: see `%s`",
+				sources[name], cmdline.Format("colloid volume history %s", sources[name]))
 		}
 		r.state.Volumes[name] = original
 	}

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -156,7 +157,8 @@ func newRestore(s *client.Session, h *workloads.History, summary string) (*Resto
 		case w.Restoring:
 			return nil, workloads.BeingRestoredError(h.Project)
 		case w.State == api.WorkloadConflict:
-			return nil, exit.Errorf(exit.Conflict, "%s is in conflict: run `colloid resolve %[1]s` first", client.NameOf(w.Key))
+			return nil, exit.Errorf(exit.Conflict, "%s is in conflict: run `%s` first",
+				client.NameOf(w.Key), cmdline.Format("colloid resolve %s", client.NameOf(w.Key)))
 		}
 	}
 
@@ -342,8 +344,9 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		}
 		// Its present data could not be saved, so the restore would stop the project and then be stuck.
 		if !v.IsNew && workloads.FindVolume(status, name).State == api.VolumeUnavailable {
-			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, or delete its "+
-				"workloads, run `colloid volume rm %[1]s` and restore it from a backup", name)
+			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, "+
+				"or delete its workloads, run `%s` and restore it from a backup", name,
+				cmdline.Format("colloid volume rm %s", name))
 		}
 		r.plan.Volumes = append(r.plan.Volumes, v)
 	}
@@ -357,8 +360,8 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 			r.noteOtherUsers(v)
 		case slot == 0 && !allowsGaps && r.state.Backup == nil:
 			// Old code and old volumes beside one with new data would be a state that never existed.
-			return exit.Errorf(exit.Failed, "volume %s has no snapshot of that state, so nothing was changed: see `colloid volume "+
-				"history %[1]s`; --force leaves such a volume as it is", v.Name)
+			return exit.Errorf(exit.Failed, "volume %s has no snapshot of that state, so nothing was changed: see `%s`; "+
+				"--force leaves such a volume as it is", v.Name, cmdline.Format("colloid volume history %s", v.Name))
 		default:
 			r.note("warning: volume %s has no data from then, and stays as it is", v.Name)
 		}

@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -185,9 +186,10 @@ func explainInterruption(err error, project string, outcome workload.RestorePhas
 	case errors.Is(err, errTakenOver):
 		return exit.Errorf(exit.Conflict, "%s: %w: see `colloid status`", project, errTakenOver)
 	case errors.Is(err, errReleased) && outcome == workload.RestoreUndone:
-		return exit.Errorf(exit.Failed, "%s: %w: run `colloid restore %[1]s --finish`, which says how to undo it", project, err)
+		return exit.Errorf(exit.Failed, "%s: %w: run `%s`, which says how to undo it",
+			project, err, cmdline.Format("colloid restore %s --finish", project))
 	case errors.Is(err, errReleased):
-		return exit.Errorf(exit.Failed, "%s: %w: run `colloid restore %[1]s --abort`", project, err)
+		return exit.Errorf(exit.Failed, "%s: %w: run `%s`", project, err, cmdline.Format("colloid restore %s --abort", project))
 	}
 	return exit.WithLine(err, "the restore is not finished, and "+project+" may be stopped: "+api.RestoreRemedy(project))
 }
@@ -228,7 +230,8 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 		a.Result.Add(client.KindProject, p.Project, "aborted")
 		for _, v := range p.Volumes {
 			if v.IsNew {
-				a.Talk("colloid: volume %s may have been created, and can be incomplete: `colloid volume rm %[1]s` deletes it", v.Name)
+				a.Talk("colloid: volume %s may have been created, and can be incomplete: `%s` deletes it",
+					v.Name, cmdline.Format("colloid volume rm %s", v.Name))
 			}
 		}
 		return
@@ -243,7 +246,7 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 	a.Data("%s restored", p.Project)
 	a.Result.Add(client.KindProject, p.Project, "restored")
 	if p.Saved.Release != 0 && slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return !v.IsNew }) {
-		a.Talk("colloid: to undo, run `colloid rollback %s %d --with-data`", p.Project, p.Saved.Release)
+		a.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid rollback %s %d --with-data", p.Project, p.Saved.Release))
 	}
 }
 
@@ -344,8 +347,9 @@ func (p *plan) checkRights(s *client.Session, outcome workload.RestorePhase) err
 		for _, signer := range signers {
 			o, _ := v.Entry(signer)
 			if err := p.checkOperator(o, outcome); err != nil {
-				return exit.Errorf(exit.Failed, "the plan for %s exceeds the rights of a key that works on it: %w; an admin can try "+
-					"--finish and --abort, or else run `colloid delete -p %[1]s --force`", p.Project, err)
+				return exit.Errorf(exit.Failed, "the plan for %s exceeds the rights of a key that works on it: %w; "+
+					"an admin can try --finish and --abort, or else run `%s`",
+					p.Project, err, cmdline.Format("colloid delete -p %s --force", p.Project))
 			}
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -155,8 +156,9 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 
 	st := snapshots.endOf(*r.target)
 	if len(st.Volumes) == 0 {
-		return exit.Errorf(exit.Failed, "the hosts have no snapshots from the end of release %d: choose one with DATA from `colloid "+
-			"releases %s`, or a time with `colloid restore %[2]s --at TIME`", number, h.Project)
+		return exit.Errorf(exit.Failed, "the hosts have no snapshots from the end of release %d: choose one with DATA from `%s`, "+
+			"or a time with `%s`",
+			number, cmdline.Format("colloid releases %s", h.Project), cmdline.Format("colloid restore %s --at TIME", h.Project))
 	}
 
 	restore, err := PlanRestore(s, Restoration{
@@ -196,10 +198,11 @@ func (r *rollback) explainNoEffect(orphans []string) error {
 
 // commandWith returns this command with a flag. It names the release, because a second rollback would go further back.
 func (r *rollback) commandWith(flag string) string {
+	arguments := []string{r.history.Project, fmt.Sprint(r.target.Number)}
 	if r.withData {
-		flag = "--with-data " + flag
+		arguments = append(arguments, "--with-data")
 	}
-	return fmt.Sprintf("`colloid rollback %s %d %s`", r.history.Project, r.target.Number, flag)
+	return "`" + cmdline.Format("colloid rollback %s", append(arguments, flag)) + "`"
 }
 
 func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, err error) {
@@ -213,7 +216,8 @@ func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, er
 		return r, workloads.BeingRestoredError(project)
 	}
 	if project != client.NameOf(name) {
-		return r, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole: use `colloid rollback %s`", name, project)
+		return r, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole: use `%s`",
+			name, cmdline.Format("colloid rollback %s", project))
 	}
 
 	if release == "" {
@@ -273,8 +277,9 @@ func (r *rollback) plan(s *client.Session) ([]workloads.Step, error) {
 	for _, name := range jobs {
 		w := client.FindWorkload(r.history.Status, workload.Key(workload.KindJob, name))
 		if w != nil && w.State == api.WorkloadFailed {
-			s.App.Talk("warning: %s has failed, and may have done part of its work; status warns of it until you apply a version "+
-				"that works, or run `colloid delete %[1]s`", name)
+			s.App.Talk("warning: %s has failed, and may have done part of its work; "+
+				"status warns of it until you apply a version that works, or run `%s`",
+				name, cmdline.Format("colloid delete %s", name))
 		}
 	}
 

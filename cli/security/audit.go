@@ -9,13 +9,15 @@ import (
 	"slices"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/internal/audit"
 	"colloid.net/internal/canonjson"
-	"github.com/spf13/cobra"
+	"colloid.net/internal/cmdline"
 )
 
 // journals maps the names of helpers to the paths of their audit journals.
@@ -47,7 +49,8 @@ directly, so they need root and no running daemon.`,
 	var format client.OutputFormat
 	tail := &cobra.Command{
 		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid cluster audit tail runnerd -n 50",
-		RunE: on(func(j journals) error { return tailJournals(a, j, int(count), format) }),
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
+		RunE:        on(func(j journals) error { return tailJournals(a, j, int(count), format) }),
 	}
 
 	format.Register(tail, []journalRow{})
@@ -61,6 +64,7 @@ With --ledger, it checks a file from "colloid cluster audit export" instead, and
 takes an earlier export.`,
 		Example: "  colloid cluster audit verify --against monday.json --save tuesday.json\n" +
 			"  colloid cluster audit verify --ledger ledger.jsonl --root 5b1f...",
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
 		RunE: func(command *cobra.Command, helpers []string) error {
 			if !command.Flags().Changed("ledger") && root == "" {
 				return on(func(j journals) error { return verifyJournals(a, j, against, save) })(command, helpers)
@@ -81,7 +85,8 @@ takes an earlier export.`,
 	seal := &cobra.Command{
 		Use: "seal HELPER", Short: "Archive a corrupt journal so that the helper accepts new work",
 		Example: "  colloid cluster audit seal runnerd --reason bad-sector", Args: cobra.ExactArgs(1),
-		RunE: on(func(j journals) error { return sealJournals(a, j, reason) }),
+		Annotations: client.Properties{Scope: client.ScopeHost}.Annotations(),
+		RunE:        on(func(j journals) error { return sealJournals(a, j, reason) }),
 	}
 
 	seal.Flags().StringVar(&reason, "reason", "no reason given", "explanation to record in the new journal")
@@ -152,7 +157,8 @@ func verifyJournals(a *client.App, all journals, against, save string) (result e
 			return exit.Errorf(exit.Failed, "read the journal of %s: permission denied: run as root", name)
 		case err != nil:
 			a.Data("%s: CORRUPT: %v", name, err)
-			result = exit.Errorf(exit.Failed, "%s failed verification: investigate, then run `colloid cluster audit seal %s`", all[name], name)
+			result = exit.Errorf(exit.Failed, "%s failed verification: investigate, then run `%s`",
+				all[name], cmdline.Format("colloid cluster audit seal %s", name))
 		case r.Head.Entry == 0:
 			a.Data("%s: empty", name)
 		default:

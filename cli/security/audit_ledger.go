@@ -84,8 +84,9 @@ func printLedger(s *client.Session, entries []ledger.Entry, observations bool) e
 func auditExportCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "export FILE", Short: "Save the control plane's ledger with a signed checkpoint", Args: cobra.ExactArgs(1),
-		Long:    `The file has one JSON object per line, and contains no specs or secrets. Check it with "colloid cluster audit verify".`,
-		Example: "  colloid cluster audit export ledger.jsonl",
+		Long:        `The file has one JSON object per line, and contains no specs or secrets. Check it with "colloid cluster audit verify".`,
+		Example:     "  colloid cluster audit export ledger.jsonl",
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			// The small query fails quickly if there is no quorum.
 			if err := readLedger(s, protocol.CallTimeout, protocol.PathEntries, ledger.Query{Limit: 1}, nil); err != nil {

@@ -156,6 +156,7 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 		Use: "status", Short: "Show the members, the leader and this cell's bundle",
 		Long:    "Asks every member. Exits with status 3 if the control plane is enabled and has no quorum.",
 		Example: "  colloid cluster control status", Args: cobra.NoArgs,
+		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			view, err := s.TrustView(trust.SubjectRoster)
 			if err != nil {
@@ -195,6 +196,9 @@ func controlBackupCommand(a *client.App) *cobra.Command {
 		Long: `Without a quorum, it saves the newest state among the members that answer. The file has no private keys, secrets
 or volume data, and can restore only this cluster.`,
 		Example: "  colloid cluster control backup control.backup", Args: cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindFile, Result: "written"},
+		}.Annotations(),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			view, err := s.Verify(trust.SubjectRoster)
 			if errors.Is(err, client.ErrNoTrust) || (err == nil && !view.Controlled()) {

@@ -53,17 +53,26 @@ func controlEpochCommands(a *client.App) []*cobra.Command {
 		Long: `Needs "colloid trust init", the root key and an admin's key. On each named host, install controld and add
 "listen :12422" to /etc/colloid/controld.policy first. The current workloads are adopted, and nothing restarts.`,
 		Example: "  colloid cluster control init node1 node2 node3 --root-key colloid-root.key", Args: cobra.MinimumNArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "control-plane", Result: "enabled"},
+		}.Annotations(),
 	}), define(e.restore, &cobra.Command{
 		Use: "restore FILE CELL...", Short: "Start a new control plane from a backup",
 		Long: `Replaces the members with 1, 3 or 5 cells, which may include old members. It needs no quorum. Changes that the
 cells received after the backup are kept, so nothing restarts or rolls back; only their ledger entries are lost.
 Without a backup, use "colloid cluster control disable" and "colloid cluster control init".`,
 		Example: "  colloid cluster control restore control.backup node4 node5 node6", Args: cobra.MinimumNArgs(2),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "control-plane", Result: "restored"},
+		}.Annotations(),
 	}), define(e.disable, &cobra.Command{
 		Use: "disable", Short: "Return to changes that operators sign directly",
 		Long: `Signs the current workloads with your key, so nothing restarts. It needs no quorum. To keep the ledger, run
 "colloid cluster control backup" first.`,
 		Example: "  colloid cluster control disable --root-key colloid-root.key", Args: cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "control-plane", Result: "disabled"},
+		}.Annotations(),
 	})}
 
 	for _, command := range adopting {
@@ -74,10 +83,16 @@ Without a backup, use "colloid cluster control disable" and "colloid cluster con
 		Use: "add CELL...", Short: "Add members, or update a member's key or address",
 		Long:    `Prepare each host as for "colloid cluster control init". Needs a quorum, except to update an address.`,
 		Example: "  colloid cluster control add node4 node5", Args: cobra.MinimumNArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "control-plane", Result: "updated"},
+		}.Annotations(),
 	}), define(e.remove, &cobra.Command{
 		Use: "rm CELL", Short: "Remove a member",
 		Long:    "Hosts stop accepting the member's signature. Needs a quorum, both with and without that member.",
 		Example: "  colloid cluster control rm node2", Args: cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "control-plane", Result: "updated"},
+		}.Annotations(),
 	}))
 }
 

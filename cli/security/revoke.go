@@ -57,7 +57,8 @@ it. Repeat it with the cell ID to see the lists again.`,
 		Example: `  colloid cells revoke node3
   colloid cells revoke node2 --keep others
   colloid cells revoke node1 --keep node2 --keep node3 --expel others`,
-		Args: cobra.ExactArgs(1),
+		Args:        cobra.ExactArgs(1),
+		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			a.Avoid(arguments[0])
 			return a.With(func(s *client.Session) error { return revokeCell(a, s, arguments[0], flags) })

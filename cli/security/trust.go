@@ -10,17 +10,19 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trustfile"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // TrustCommand returns `colloid trust`.
@@ -54,6 +56,9 @@ func trustInitCommand(a *client.App) *cobra.Command {
 		Long: `Creates the root key, and your operator key if you have none. It makes you an admin and signs the current cells
 and workloads, so review them first. Nothing restarts. This cannot be undone.`,
 		Example: "  colloid trust init --root-key /media/usb/colloid-root.key", Args: cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "root-key", Result: "created"},
+		}.Annotations(),
 		RunE: online(a, func(s *client.Session, _ []string) error { return initTrust(s, rootFile, name, replace) }),
 	}
 
@@ -169,7 +174,7 @@ func admittedCells(v *trust.Store) []string {
 
 func advisePin(a *client.App, file string, root trust.Key) {
 	a.Talk("colloid: root key written to %s; move it off the cluster. Now run this as root on every host:", file)
-	a.Data("colloid trust pin %v", root)
+	a.Data("%s", cmdline.Format("colloid trust pin %v", root))
 }
 
 // unsignedState drafts the members, workloads and removed volumes that a host reports before "trust init".
@@ -238,6 +243,10 @@ func trustPinCommand(a *client.App) *cobra.Command {
 		Long: `Writes trust.policy, which the daemons apply within seconds. Take KEY from "colloid trust init" or from a host
 that you trust. Pin a new host before it joins.`,
 		Example: "  colloid trust pin 7c1e...", Args: cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Scope:  client.ScopeHost,
+			Effect: &client.Object{Kind: client.KindSetting, Name: "root-key", Result: "pinned"},
+		}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			root, err := parsePublicKey(arguments[0])
 			if err != nil {
@@ -306,7 +315,8 @@ func trustShowCommand(a *client.App) *cobra.Command {
 			}
 
 			for _, o := range v.Disabled() {
-				a.Talk("warning: %s is disabled, but not yet removed: run `colloid trust rm %[1]s`", output.Printable(o.Name))
+				a.Talk("warning: %s is disabled, but not yet removed: run `%s`",
+					output.Printable(o.Name), cmdline.Format("colloid trust rm %s", o.Name))
 			}
 
 			status, err := s.Status(false)
@@ -368,14 +378,16 @@ func admit(s *client.Session, text string) error {
 	// A mistyped key would make all records of the real cell count as forged.
 	hasJoined := !known.IsZero()
 	if hasJoined && known != key {
-		return exit.Errorf(exit.Failed, "cell %v has joined with another key: check yours, or run `colloid cells revoke %[1]v`", id)
+		return exit.Errorf(exit.Failed, "cell %v has joined with another key: check yours, or run `%s`",
+			id, cmdline.Format("colloid cells revoke %v", id))
 	}
 
 	if err := g.Store(g.Draft(trust.PrefixAdmit+id.String(), key[:])); err != nil {
 		return err
 	}
 	if !hasJoined {
-		s.App.Talk("warning: no cell with this key has joined; if it is mistyped, run `colloid cells revoke %v`", id)
+		s.App.Talk("warning: no cell with this key has joined; if it is mistyped, run `%s`",
+			cmdline.Format("colloid cells revoke %v", id))
 	}
 
 	s.App.Data("%v admitted", id)
@@ -390,6 +402,9 @@ func FreezeCommand(a *client.App) *cobra.Command {
 		Long: `Refuses every apply, scale and delete until "colloid trust unfreeze". The current revisions keep restarting, failing
 over and rolling back. Needs "colloid trust init" and an admin's key.`,
 		Example: "  colloid trust freeze", Args: cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "revisions", Result: "frozen"},
+		}.Annotations(),
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			g, err := client.NewSigner(s, "")
 			if err == nil && !g.Frozen() && g.Controlled() {
@@ -441,6 +456,9 @@ func freezeAtIndex(g *client.Signer) error {
 func UnfreezeCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "unfreeze", Short: "Admit new revisions again", Example: "  colloid trust unfreeze", Args: cobra.NoArgs,
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "revisions", Result: "unfrozen"},
+		}.Annotations(),
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			err := client.Declare(s, trust.SubjectFreeze, "")
 			if err == nil {
@@ -473,8 +491,9 @@ func revokeSigned(s *client.Session, request api.RevokeRequest, expelled []strin
 		return reply, err
 	}
 	if slices.ContainsFunc(g.Members(), func(o trust.Operator) bool { return o.Cell().String() == id }) {
-		s.App.Talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS: run "+
-			"`colloid cluster control rm %s` now, or `colloid cluster control restore` without it if the host was compromised", id)
+		s.App.Talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS: run `%s` now, "+
+			"or `colloid cluster control restore` without it if the host was compromised",
+			cmdline.Format("colloid cluster control rm %s", id))
 	}
 
 	request.Authorization = statement.Encode()

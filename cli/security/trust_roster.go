@@ -368,6 +368,9 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 			o.Ports, o.VIPs, err = parseGrants(ports, vips)
 			return err
 		},
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindOperator, Result: "added"},
+		}.Annotations(),
 	}, func(e *rosterEdit, _ []string) error {
 		if sshKeyFile != "" {
 			return exit.Errorf(exit.Usage, "--ssh-key needs a context with a cluster file: see `colloid cluster pull`")
@@ -394,6 +397,9 @@ func rosterCommands(a *client.App, team Team) []*cobra.Command {
 		Long: `Disables the key at once. It then signs the current state again with your key, so nothing stops, and lists the changes
 that the removed key signed last. If the key was stolen, review them.`,
 		Example: "  colloid trust rm ci", Args: cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindOperator, Result: "deleted"},
+		}.Annotations(),
 	}, func(e *rosterEdit, arguments []string) error {
 		if !e.remove(arguments[0]) {
 			return exit.Errorf(exit.Failed, "operator %.80q not found: see `colloid trust show`", arguments[0])
@@ -408,6 +414,9 @@ that the removed key signed last. If the key was stolen, review them.`,
 		Use: "rotate-root NEW-FILE", Short: "Replace the root key with a new one",
 		Long:    `The old root signs its successor, so hosts follow at once. They warn until they pin the new key.`,
 		Example: "  colloid trust rotate-root new-root.key --root-key colloid-root.key", Args: cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "root-key", Result: "replaced"},
+		}.Annotations(),
 	}, func(e *rosterEdit, arguments []string) error {
 		e.nextRoot, e.newEpoch = arguments[0], true
 		return nil
@@ -423,6 +432,7 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 	return []*cobra.Command{{
 		Use: "export FILE", Short: "Save the roster, to edit it where the root key is kept",
 		Example: "  colloid trust export roster.json", Args: cobra.ExactArgs(1),
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			view, err := s.VerifyAll()
 			if err != nil {
@@ -433,6 +443,9 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 	}, {
 		Use: "import FILE", Short: "Publish a roster that was edited with --roster",
 		Example: "  colloid trust import roster.json", Args: cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindSetting, Name: "roster", Result: "updated"},
+		}.Annotations(),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			var r roster
 			g, err := client.NewRosterSigner(s)

@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
@@ -245,7 +246,8 @@ func (v *conversion) check(kind string) error {
 		return errors.New("a majority of the cells must be up")
 	}
 	if others := v.volumes(kind); len(others) > 0 {
-		return fmt.Errorf("an unused volume is in the way: remove it with `colloid volume rm %s`", others[0].Name)
+		return fmt.Errorf("an unused volume is in the way: remove it with `%s`",
+			cmdline.Format("colloid volume rm %s", others[0].Name))
 	}
 
 	for _, c := range v.volumes(otherKind(kind)) {
@@ -257,7 +259,7 @@ func (v *conversion) check(kind string) error {
 		case !c.Serving:
 			return fmt.Errorf("volume %s is %s: see colloid volumes", c.Name, c.State)
 		case slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
-			return fmt.Errorf("volume %s has a branch: run `colloid volume resolve %[1]s` first", c.Name)
+			return fmt.Errorf("volume %s has a branch: run `%s` first", c.Name, cmdline.Format("colloid volume resolve %s", c.Name))
 		}
 	}
 

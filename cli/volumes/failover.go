@@ -7,10 +7,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // promoteTimeout is how long a cell has to act on a promotion, which involves no election and no copying.
@@ -74,11 +76,11 @@ func (c *volumeClient) successor() api.VolumeReplica {
 func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	switch {
 	case successor.Damaged:
-		return "this loses any writes that only the missing cells have, and " + successor.Problem +
-			"\nafterwards, run `colloid volume fsck " + c.Name + "` and check the application's data"
+		return "this loses any writes that only the missing cells have, and " + successor.Problem + "\nafterwards, run `" +
+			cmdline.Format("colloid volume fsck %s", c.Name) + "` and check the application's data"
 	case successor.Mixed:
-		return "its replica was catching up, so it mixes old and new data, and any file may be damaged" +
-			"\nafterwards, run `colloid volume fsck " + c.Name + " --repair`, and restore a snapshot unless the data proves sound"
+		return "its replica was catching up, so it mixes old and new data, and any file may be damaged\nafterwards, run `" +
+			cmdline.Format("colloid volume fsck %s --repair", c.Name) + "`, and restore a snapshot unless the data proves sound"
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing cells have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
@@ -107,7 +109,7 @@ func (c *volumeClient) wayOut() string {
 			return client.WithHostNames(c.status, alarm.Hint)
 		}
 	}
-	return "bring the missing cells back, or look for a backup with `colloid backups ls " + c.Name + "`"
+	return "bring the missing cells back, or look for a backup with `" + cmdline.Format("colloid backups ls %s", c.Name) + "`"
 }
 
 func (c *volumeClient) promote(empty, confirmed bool) error {

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -124,8 +125,8 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 		case exists:
 			fill.compare(f.App, fingerprint)
 		case fill.IsRestore:
-			f.App.Talk("warning: volume %s is not filled from %s, because it waits for `colloid volume import %s`",
-				fill.Volume, fill.Directory, fill.Group)
+			f.App.Talk("warning: volume %s is not filled from %s, because it waits for `%s`",
+				fill.Volume, fill.Directory, cmdline.Format("colloid volume import %s FILE", fill.Group))
 		default:
 			if c.isSynchronous() && len(existing) > 0 {
 				f.App.Talk("the workloads of the synchronous volume %s are stopped while %s is added to it", c.Name, fill.Volume)
@@ -184,8 +185,8 @@ func (c *volumeClient) fill(f *Fill) error {
 		return f.err
 	}
 	if f.IsMissing() {
-		return fmt.Errorf("the volume waits for data, but the directory does not exist here: create it, use "+
-			"`colloid volume import %s`, or go to a machine that has the files", c.Name)
+		return fmt.Errorf("the volume waits for data, but the directory does not exist here: create it, use `%s`, "+
+			"or go to a machine that has the files", cmdline.Format("colloid volume import %s FILE", c.Name))
 	}
 
 	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, len(f.tree.entries)-1, volumeSize(f.tree.bytes))

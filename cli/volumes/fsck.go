@@ -9,6 +9,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -67,7 +68,8 @@ func (c *volumeClient) refuseDamaged() error {
 	if c.State != api.VolumeDamaged {
 		return nil
 	}
-	return exit.Errorf(exit.Failed, "the file system of volume %s has errors: first run `colloid volume fsck %[1]s --repair`", c.Name)
+	return exit.Errorf(exit.Failed, "the file system of volume %s has errors: first run `%s`",
+		c.Name, cmdline.Format("colloid volume fsck %s --repair", c.Name))
 }
 
 func (c *volumeClient) runCheck(label string, request *volumepb.Request) (*volumepb.Reply, error) {
@@ -88,10 +90,11 @@ func (c *volumeClient) checkFileSystem() error {
 	case err != nil:
 		return err
 	case !reply.Clean:
-		return exit.Errorf(exit.Failed, "volume %s is damaged: repair it with `colloid volume fsck %[1]s --repair`", c.Name)
+		return exit.Errorf(exit.Failed, "volume %s is damaged: repair it with `%s`",
+			c.Name, cmdline.Format("colloid volume fsck %s --repair", c.Name))
 	case c.State == api.VolumeDamaged:
-		return exit.Errorf(exit.Failed, "volume %s is consistent, but has reported errors: clear them with "+
-			"`colloid volume fsck %[1]s --repair`", c.Name)
+		return exit.Errorf(exit.Failed, "volume %s is consistent, but has reported errors: clear them with `%s`",
+			c.Name, cmdline.Format("colloid volume fsck %s --repair", c.Name))
 	}
 
 	c.app.Data("%s is clean", c.Name)
@@ -109,7 +112,7 @@ func (c *volumeClient) changeFileSystem(label string, request *volumepb.Request)
 	if saved := output.Printable(reply.GetCopy()); err == nil && saved != "" {
 		c.app.Talk("colloid: the volume as it was before is in %s on %s; delete that file once you have checked the data",
 			saved, client.CellName(c.status, c.Owner))
-		c.app.Talk("colloid: to undo, run `colloid volume fsck %s --revert %s`", c.Name, path.Base(saved))
+		c.app.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid volume fsck %s --revert %s", c.Name, path.Base(saved)))
 	}
 
 	return reply, err

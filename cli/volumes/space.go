@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/volumepb"
 )
 
@@ -155,7 +156,7 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 			return err
 		}
 		if s.Branch {
-			return exit.Errorf(exit.Failed, "%s is a branch: see colloid volume resolve %s", s.ID, c.Name)
+			return exit.Errorf(exit.Failed, "%s is a branch: see `%s`", s.ID, cmdline.Format("colloid volume resolve %s", c.Name))
 		}
 		if err := c.refuseHeld(); err != nil && s.Reason == volumepb.ReasonBeforeRestore {
 			return err // others may have to make room for that restore

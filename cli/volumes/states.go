@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -122,7 +123,8 @@ func (c *volumeClient) awaitReplicated(reason, id string) (found *Snapshot, err 
 		snapshots, err := c.snapshots()
 		found = labelled(snapshots, reason, id)
 		if err == nil && found == nil {
-			err = exit.Errorf(exit.Failed, "volume %s has lost its snapshot from %s: see colloid volumes history %[1]s", c.Name, reason)
+			err = exit.Errorf(exit.Failed, "volume %s has lost its snapshot from %s: see `%s`",
+				c.Name, reason, cmdline.Format("colloid volumes history %s", c.Name))
 		}
 		return err == nil && found.IsReplicated(&c.VolumeStatus), err
 	})

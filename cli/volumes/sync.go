@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -186,8 +187,8 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 		switch spare, votes := spareVoters(&v, cell); {
 		case !votes:
 		case spare < 0:
-			a.Talk("warning: volume %s accepts no writes without a majority of its replicas: bring the others back, or "+
-				"accept a possible loss with `colloid volume promote %[1]s`", v.Name)
+			a.Talk("warning: volume %s accepts no writes without a majority of its replicas: bring the others back, "+
+				"or accept a possible loss with `%s`", v.Name, cmdline.Format("colloid volume promote %s", v.Name))
 		case spare == 0:
 			a.Talk("warning: until another cell has replaced this replica, volume %s stops if one more fails; without a "+
 				"spare cell, add one or lower replication_factor", v.Name)

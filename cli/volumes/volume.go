@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -135,7 +136,8 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 			return a.PrintJSON(h)
 		}
 		if len(h.Snapshots) == 0 {
-			defer a.Talk("colloid: volume %s has no snapshot yet; take one with `colloid volume snapshot %[1]s`", c.Name)
+			defer a.Talk("colloid: volume %s has no snapshot yet; take one with `%s`",
+				c.Name, cmdline.Format("colloid volume snapshot %s", c.Name))
 		}
 
 		if err := c.printSnapshots(h.Snapshots); err != nil || len(h.Events) == 0 {
@@ -221,7 +223,8 @@ func (c *volumeClient) confirmNoUndo(isConfirmed bool) error {
 		return nil
 	}
 
-	c.app.Talk("This discards the present data of %s for good. To keep it, first run `colloid volume export %[1]s FILE`.", c.Name)
+	c.app.Talk("This discards the present data of %s for good. To keep it, first run `%s`.",
+		c.Name, cmdline.Format("colloid volume export %s FILE", c.Name))
 	return Confirm(c.app)
 }
 
@@ -257,7 +260,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 	c.app.Result.Add(client.KindVolume, c.Name, result)
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
 		if volumepb.IsUndo(s.Reason) && !c.noUndo {
-			c.app.Talk("colloid: to undo, run `colloid volume restore %s %s`", c.Name, shortSnapshot(s))
+			c.app.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid volume restore %s %s", c.Name, shortSnapshot(s)))
 			break
 		}
 	}
@@ -292,8 +295,9 @@ no room for a snapshot. With --path, the archive has only some of the files that
 
 Device nodes and file capabilities are left out, because no volume can be restored with them. If there are any, the
 archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are kept.`,
-		Example: "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c --path data/app.conf | tar -x",
-		Args:    cobra.ExactArgs(2),
+		Example:     "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c --path data/app.conf | tar -x",
+		Args:        cobra.ExactArgs(2),
+		Annotations: client.Properties{Streams: true}.Annotations(),
 	}, func(c *volumeClient, arguments []string) error {
 		if err := c.checkHostDirectories(partial); err != nil {
 			return err
@@ -585,6 +589,9 @@ For a synchronous volume it first verifies and compares the replicas, while the 
 are repaired, and a replica that differs from the majority is set aside and rebuilt.`,
 		Example: "  colloid volume scrub db",
 		Args:    cobra.ExactArgs(1),
+		Annotations: client.Properties{
+			Effect: &client.Object{Kind: client.KindVolume, Result: "scrubbed"},
+		}.Annotations(),
 	}), func(c *volumeClient, _ []string) error {
 		var result error
 		verified := "verified"
@@ -675,7 +682,7 @@ func (c *volumeClient) listBranches() error {
 func (c *volumeClient) resolveBranch(id string, keep bool) error {
 	s, err := c.findSnapshot(id)
 	if err == nil && !s.Branch {
-		err = exit.Errorf(exit.Failed, "%s is not a branch: see colloid volume resolve %s", s.ID, c.Name)
+		err = exit.Errorf(exit.Failed, "%s is not a branch: see `%s`", s.ID, cmdline.Format("colloid volume resolve %s", c.Name))
 	}
 	if err == nil && keep {
 		err = c.restore(s)

@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
@@ -227,7 +228,8 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 
 	return id, c.await("a second cell to copy snapshot "+id, func() (bool, error) {
 		if len(c.Losses) > lost {
-			return false, exit.Errorf(exit.Failed, "volume %s failed over; check colloid volume history for %s", c.Name, id)
+			return false, exit.Errorf(exit.Failed, "volume %s failed over; check `%s` for %s",
+				c.Name, cmdline.Format("colloid volume history %s", c.Name), id)
 		}
 		return cmp.Or(cmp.Compare(c.Committed.Epoch, s.Epoch), cmp.Compare(c.Committed.Number, s.Number)) >= 0, nil
 	})
@@ -351,7 +353,8 @@ func (c *volumeClient) findSnapshot(prefix string) (*Snapshot, error) {
 
 	matches := slices.DeleteFunc(h.Snapshots, func(s *Snapshot) bool { return !strings.HasPrefix(hex.EncodeToString(s.summary.Id), prefix) })
 	if prefix == "" || len(matches) != 1 {
-		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see colloid volume history %s", len(matches), prefix, c.Name)
+		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see `%s`",
+			len(matches), prefix, cmdline.Format("colloid volume history %s", c.Name))
 	}
 
 	return matches[0], nil

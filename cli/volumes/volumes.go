@@ -7,11 +7,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 func listCommand(a *client.App) *cobra.Command {
@@ -27,8 +29,9 @@ write_back=false. EVERY is the real interval of the automatic snapshots, which a
 the newest off-site state, and the interval if that is longer than the destination's, or - if no host makes backups.
 SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on the owner, and ROOM is how much
 more data its hosts and its size= allow.`,
-		Example: "  colloid volumes\n  colloid volumes ls -o json",
-		Args:    cobra.NoArgs,
+		Example:     "  colloid volumes\n  colloid volumes ls -o json",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Immediate: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
 				status, err := s.Status(false)
@@ -210,7 +213,8 @@ func NoteKeptVolumes(a *client.App, status *api.Status, deletedKeys []string) {
 		case len(remaining) > 0:
 			a.Talk("colloid: volume %s is kept, and is still used by %s", v.Name, strings.Join(remaining, ", "))
 		default:
-			a.Talk("colloid: volume %s is kept; `colloid volume rm %[1]s` deletes the data of all mounts of %s", v.Name, strings.Join(deleted, ", "))
+			a.Talk("colloid: volume %s is kept; `%s` deletes the data of all mounts of %s",
+				v.Name, cmdline.Format("colloid volume rm %s", v.Name), strings.Join(deleted, ", "))
 		}
 	}
 }

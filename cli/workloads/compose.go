@@ -28,8 +28,9 @@ func ConvertCommand(a *client.App) *cobra.Command {
 		Short: "Print a Compose project as native configuration",
 		Long: `Prints the workloads that "colloid apply" would create from Compose files. It needs no daemon. The output
 contains the values of variables, including secrets that come from the environment.`,
-		Example: "  colloid convert -f compose.yaml > shop.colloid",
-		Args:    cobra.NoArgs,
+		Example:     "  colloid convert -f compose.yaml > shop.colloid",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			if err := files.useDefaultFiles(a); err != nil {
 				return err

@@ -38,6 +38,7 @@ object per line.`,
 		Example:           "  colloid events --since 10m\n  colloid events web -f",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
+		Annotations:       client.Properties{Immediate: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) (err error) {
 			if len(arguments) > 0 {
 				p.name = arguments[0]

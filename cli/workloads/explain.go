@@ -20,6 +20,7 @@ func ExplainCommand(a *client.App) *cobra.Command {
 		Example:           "  colloid explain web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
+		Annotations:       client.Properties{Immediate: true}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
 				return s.Each(arguments[0], func(key string) error { return explainWorkload(a, s, key, format) })

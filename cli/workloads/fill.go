@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -54,7 +55,8 @@ func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 	if d.awaitImport && isNew {
 		v.AwaitData = max(v.AwaitData, d.Spec.Replicas, 1)
 		v.OnlyImport = true
-		d.addNote("%s: does not start until volume %s has data: run `colloid volume import %s FILE`", client.NameOf(d.Key), v.Name, group)
+		d.addNote("%s: does not start until volume %s has data: run `%s`",
+			client.NameOf(d.Key), v.Name, cmdline.Format("colloid volume import %s FILE", group))
 	}
 
 	if !hasSource || d.awaitImport {

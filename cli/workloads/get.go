@@ -21,6 +21,7 @@ prints all its values and exits with status 5.`,
 		Example:           "  colloid get web",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
+		Annotations:       client.Properties{Immediate: true}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
 				return s.Each(arguments[0], func(key string) error { return printKey(a, s, key, format) })
@@ -107,8 +108,9 @@ func ExportCommand(a *client.App) *cobra.Command {
 		Short: "Print all workloads as configuration text",
 		Long: `Prints all workloads, sorted by key, in the format that "colloid apply -f -" reads. Conflicting values are
 printed as comments, and the command then exits with status 5.`,
-		Example: "  colloid cluster export > backup.colloid",
-		Args:    cobra.NoArgs,
+		Example:     "  colloid cluster export > backup.colloid",
+		Args:        cobra.NoArgs,
+		Annotations: client.Properties{Streams: true}.Annotations(),
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error { return exportAll(a, s) })
 		},

@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -207,7 +208,8 @@ func (h *History) LastGood() (*api.Release, error) {
 		newest = cmp.Or(release.RollbackTo, newest)
 	}
 
-	return nil, exit.Errorf(exit.Failed, "%s has no other release that is known to be good: name one from `colloid releases %[1]s`", h.Project)
+	return nil, exit.Errorf(exit.Failed, "%s has no other release that is known to be good: name one from `%s`",
+		h.Project, cmdline.Format("colloid releases %s", h.Project))
 }
 
 // Find returns the release with a number, or with an ID that begins with at least eight given digits.
@@ -219,12 +221,14 @@ func (h *History) Find(name string) (*api.Release, error) {
 
 	switch len(found) {
 	case 0:
-		return nil, exit.Errorf(exit.Failed, "%s has no release %.20q: see `colloid releases %[1]s`", h.Project, name)
+		return nil, exit.Errorf(exit.Failed, "%s has no release %.20q: see `%s`",
+			h.Project, name, cmdline.Format("colloid releases %s", h.Project))
 	case 1:
 		return &found[0], nil
 	}
 
-	return nil, exit.Errorf(exit.Usage, "%s has several releases %s: use an ID from `colloid releases %[1]s`", h.Project, name)
+	return nil, exit.Errorf(exit.Usage, "%s has several releases %s: use an ID from `%s`",
+		h.Project, name, cmdline.Format("colloid releases %s", h.Project))
 }
 
 // OneOffJobs returns the keys of the project's jobs that `colloid run` has started.

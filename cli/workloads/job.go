@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/api"
@@ -61,7 +62,7 @@ Beside a Compose file, a service needs no -f. To run an image that has the name 
 			"  colloid run -f compose.yaml app ./manage.py clearsessions\n" +
 			"  colloid run -f compose.yaml app pg_dump -h db > backup.sql",
 		Args:        cobra.MinimumNArgs(1),
-		Annotations: map[string]string{client.TakesWords: "true"},
+		Annotations: client.Properties{Streams: true, TakesWords: true}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			flags.files.compose.Services = arguments[:1]
 			block, err := flags.template(a, arguments[0])
@@ -271,8 +272,9 @@ func requiredOf(job *workload.Spec, dependencies []workload.Block) []workload.Bl
 func warnOfDataDirectories(a *client.App, job Desired) {
 	for _, v := range job.Spec.Volumes {
 		if directory := job.sources[v.Name]; directory != "" && !v.ReadOnly {
-			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s; to get them, run "+
-				"`colloid volume export %s FILE.tar`, or write to standard output", v.MountPath, directory, job.Spec.VolumeGroup(job.Key, 0))
+			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s; to get them, run `%s`, "+
+				"or write to standard output",
+				v.MountPath, directory, cmdline.Format("colloid volume export %s FILE.tar", job.Spec.VolumeGroup(job.Key, 0)))
 		}
 	}
 }
@@ -315,7 +317,7 @@ func runJob(ctx context.Context, a *client.App, d Desired, token string, flags *
 	}
 
 	if flags.keep || a.With(func(s *client.Session) error { return deleteJob(s, d.Key) }) != nil {
-		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.Key))
+		a.Talk("colloid: the job was not deleted; use `%s`", cmdline.Format("colloid delete %s", client.NameOf(d.Key)))
 	}
 
 	return result
@@ -346,7 +348,9 @@ func refuseSecondWriter(s *client.Session, job Desired) error {
 	}
 
 	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt volume %s: give the command to run, "+
-		"or stop it with `colloid scale %[1]s=0 --wait`", client.NameOf(job.basis), job.Spec.Volumes[writable].Name)
+		"or stop it with `%s`",
+		client.NameOf(job.basis), job.Spec.Volumes[writable].Name,
+		cmdline.Format("colloid scale %s=0 --wait", client.NameOf(job.basis)))
 }
 
 // jobPollInterval is how often "colloid run" checks whether its job has reached a cell.

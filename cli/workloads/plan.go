@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -48,8 +49,8 @@ func Plan(s *client.Session, all []Desired) ([]Step, error) {
 		// The kind is a part of the key, so writing the new key would leave two workloads with one name.
 		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.Key) })
 		if other >= 0 && !slices.Contains(existing, d.Key) && existing[other] != d.Replaces {
-			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind: "+
-				"run `colloid delete %[2]s` first; nothing was written", d.Key, existing[other])
+			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind: run `%s` first; "+
+				"nothing was written", d.Key, existing[other], cmdline.Format("colloid delete %s", existing[other]))
 		}
 
 		st, err := planStep(s, d)
@@ -279,6 +280,6 @@ func adviseConflict(a *client.App, entries *client.Stored) {
 		a.Talk("  %d  %s  (written by cell %s, sequence %d)", i+1, texts[i], v.Actor, v.Sequence)
 	}
 
-	a.Talk("colloid: choose one with `colloid resolve %s --seen %s --take N`, or write another with --from-file FILE",
-		client.NameOf(entries.Key), entries.Digest)
+	a.Talk("colloid: choose one with `%s`, or write another with --from-file FILE",
+		cmdline.Format("colloid resolve %s --seen %s --take N", client.NameOf(entries.Key), entries.Digest))
 }

@@ -37,6 +37,7 @@ stopped the replica, as for an update or a move; the cell's log has each reason.
 		Example:           "  colloid ps\n  colloid ps shop --cell node2",
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: a.CompleteKeys,
+		Annotations:       client.Properties{Immediate: true}.Annotations(),
 		RunE: func(_ *cobra.Command, names []string) error {
 			return a.With(func(s *client.Session) error {
 				status, err := StatusOf(s, names)

@@ -17,6 +17,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -278,17 +279,17 @@ func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 			continue
 		}
 
-		command := "colloid rollback " + project
+		command := cmdline.Format("colloid rollback %s --with-data", project)
 		target, err := h.LastGood()
 		if err != nil && ended != nil {
 			target = ended
-			command += fmt.Sprint(" ", ended.Number)
+			command = cmdline.Format("colloid rollback %s %d --with-data", project, ended.Number)
 		}
 
 		hasJustEnded := target != nil && ended != nil && target.ID == ended.ID
 		isUnsaved := hasJustEnded && slices.Contains(d.unsaved, project)
 		if target != nil && !isUnsaved {
-			lines = append(lines, fmt.Sprintf("to return to release %d with the data that it last had, run `%s --with-data`", target.Number, command))
+			lines = append(lines, fmt.Sprintf("to return to release %d with the data that it last had, run `%s`", target.Number, command))
 		}
 	}
 

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"strconv"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"github.com/spf13/cobra"
+	"colloid.net/internal/cmdline"
 )
 
 type resolveFlags struct {
@@ -59,7 +61,8 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 
 	if flags.seen != "" && flags.seen != entries.Digest {
 		if !client.InConflict(entries) {
-			return exit.Errorf(exit.Conflict, "%s is no longer in conflict: see colloid get %s", client.NameOf(key), client.NameOf(key))
+			return exit.Errorf(exit.Conflict, "%s is no longer in conflict: see `%s`",
+				client.NameOf(key), cmdline.Format("colloid get %s", client.NameOf(key)))
 		}
 		adviseConflict(a, entries)
 		return exit.Errorf(exit.Conflict, "%s has changed since it was shown (now %s)", client.NameOf(key), entries.Digest)

@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -202,8 +203,8 @@ func warnOfUnfinishedUpdates(a *client.App, status *api.Status, steps []Step) {
 	for _, st := range steps {
 		w := client.FindWorkload(status, st.Key)
 		if st.Spec.Replicas == 0 && ServesPreviousRevision(w) {
-			a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `colloid rollback %s` "+
-				"returns to the one that has served", client.NameOf(w.Key), cmp.Or(w.Project, client.NameOf(w.Key)))
+			a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `%s` returns to the one that has served",
+				client.NameOf(w.Key), cmdline.Format("colloid rollback %s", cmp.Or(w.Project, client.NameOf(w.Key))))
 		}
 	}
 }
@@ -230,10 +231,12 @@ func checkCanStart(status *api.Status, w *api.WorkloadStatus, st Step, steps []S
 		switch {
 		case i < 0: // a deploy key does not see other projects
 		case status.Workloads[i].Stopped:
-			return fmt.Errorf("it would wait for %s, which is stopped; first run `colloid start %[1]s`", d.Name)
+			return fmt.Errorf("it would wait for %s, which is stopped; first run `%s`",
+				d.Name, cmdline.Format("colloid start %s", d.Name))
 		case status.Workloads[i].State == api.WorkloadFailed:
-			return fmt.Errorf("it would wait for %s, which has failed; first run that again with `colloid restart %[1]s`, "+
-				"apply a version that works, or run `colloid rollback %s`", d.Name, cmp.Or(w.Project, d.Name))
+			return fmt.Errorf("it would wait for %s, which has failed; first run that again with `%s`, apply a version that works, or run `%s`",
+				d.Name, cmdline.Format("colloid restart %s", d.Name),
+				cmdline.Format("colloid rollback %s", cmp.Or(w.Project, d.Name)))
 		}
 	}
 
@@ -307,7 +310,8 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 	}
 	if w != nil && w.State == api.WorkloadStalled && spec.Replicas >= replicas {
 		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
-			"first apply a version that works, or run `colloid rollback " + cmp.Or(w.Project, client.NameOf(w.Key)) + "`")
+			"first apply a version that works, or run `" +
+			cmdline.Format("colloid rollback %s", cmp.Or(w.Project, client.NameOf(w.Key))) + "`")
 	}
 
 	if spec.Replicas == 0 {

@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -317,15 +318,16 @@ func (w *waiter) checkSuperseded(status *api.Status, now *api.WorkloadStatus) er
 	if h, err := ReadHistory(w.session, status, project); err == nil && h.Current != nil {
 		by = fmt.Sprintf("release %d (%s)", h.Current.Number, h.Current.Summary)
 	}
-	return exit.Errorf(exit.NeedsOperator, "%s: this release was superseded by %s: see `colloid releases %s`", name, by, project)
+	return exit.Errorf(exit.NeedsOperator, "%s: this release was superseded by %s: see `%s`",
+		name, by, cmdline.Format("colloid releases %s", project))
 }
 
 // failure prints the last log lines of a workload that has failed, and returns the command's error.
 func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line string) error {
 	name := client.NameOf(now.Key)
-	logs := "colloid logs " + name
+	logs := cmdline.Format("colloid logs %s", name)
 	if now.State == api.WorkloadHeld || (now.State == api.WorkloadStalled && !runsDesired(now)) {
-		logs += " --previous"
+		logs = cmdline.Format("colloid logs %s --previous", name)
 	}
 
 	if w.release != nil {
@@ -334,7 +336,7 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 		instances.ShowLastLines(ctx, w.session.App, now.Key, cmp.Or(now.Desired, now.Digest), lastLogLines)
 	}
 
-	lines := []string{line, "see `colloid status " + name + "` and `" + logs + "`"}
+	lines := []string{line, "see `" + cmdline.Format("colloid status %s", name) + "` and `" + logs + "`"}
 	if isLate(now) {
 		lines = append(lines, "if it only needs longer, set `start_period` in its health check")
 	}

@@ -54,9 +54,8 @@ func wasmInvokeCommand(a *client.App) *cobra.Command {
 		Long: `Calls a function and prints its output, preferring an instance on this cell. The default function,
 colloid_invoke, receives the arguments as bytes. For a function with numeric parameters, they are parsed as
 numbers. The function is stopped after --timeout.`,
-		Example:     "  colloid wasm invoke hello world\n  colloid wasm invoke --function add calc 2 3",
-		Args:        cobra.MinimumNArgs(1),
-		Annotations: map[string]string{client.TakesWords: "yes"},
+		Example: "  colloid wasm invoke hello world\n  colloid wasm invoke --function add calc 2 3",
+		Args:    cobra.MinimumNArgs(1),
 		ValidArgsFunction: func(command *cobra.Command, arguments []string, prefix string) (
 			[]cobra.Completion, cobra.ShellCompDirective,
 		) {
@@ -65,6 +64,7 @@ numbers. The function is stopped after --timeout.`,
 			}
 			return a.CompleteKeys(command, arguments, prefix)
 		},
+		Annotations: client.Properties{TakesWords: true}.Annotations(),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return wasmInvoke(a, arguments[0], arguments[1:], &c)
 		},

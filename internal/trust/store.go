@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 )
 
@@ -171,7 +172,8 @@ func (o Operator) mayName(spec *workload.Spec) error {
 	}
 
 	if from := spec.Restore.From; from != "" && !o.MayCopy(from) {
-		return fmt.Errorf("operator %s may not copy the data of %s: allow it with `colloid trust add --copy %[2]s`", o.Name, from)
+		return fmt.Errorf("operator %s may not copy the data of %s: add the operator again, with its other flags and as in `%s`",
+			o.Name, from, cmdline.Format("colloid trust add %s KEY --copy %s", o.Name, from))
 	}
 
 	// A module without a project can call all others that have none.

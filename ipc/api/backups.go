@@ -191,7 +191,7 @@ func BackupHostFor(status *Status) (BackupHost, error) {
 		return BackupHost{}, errors.New("every host that has a backup destination is down: see `colloid status`")
 	}
 
-	return BackupHost{}, errors.New("no host has a backup destination: set one with `colloid cluster policy add backup`")
+	return BackupHost{}, errors.New("no host has a backup destination: set one with `colloid cluster policy add backup 'destination REPOSITORY'`")
 }
 
 // OpenBackup sends a request to the backup unit on a cell, and returns the reply. Reading it ends with io.EOF only if

@@ -1,6 +1,10 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"colloid.net/internal/cmdline"
+)
 
 // Commands for releases. CodeRecordRelease assigns the number. Given a release without revisions, it stores only the
 // outcome of the one that has its ID, and the reply is empty.
@@ -22,7 +26,8 @@ const RestoreHeartbeat = 10 * time.Second
 
 // RestoreRemedy names the commands that end an interrupted restore.
 func RestoreRemedy(project string) string {
-	return "finish it with `colloid restore " + project + " --finish`, or go back with `colloid restore " + project + " --abort`"
+	return "finish it with `" + cmdline.Format("colloid restore %s --finish", project) + "`, or go back with `" +
+		cmdline.Format("colloid restore %s --abort", project) + "`"
 }
 
 // releaseRequestMax replaces RequestMax for CodeRecordRelease.

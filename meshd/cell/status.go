@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/transport"
@@ -262,7 +263,8 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
 			add(api.AlarmCellDead.Warning("cell "+id.String()+" is dead",
-				"repair it, or run `colloid cells replace` or `colloid cells forget "+id.String()+"`").ForCell(id).Everywhere())
+				"repair it, or run `colloid cells replace` or `"+
+					cmdline.Format("colloid cells forget %s", id.String())+"`").ForCell(id).Everywhere())
 		}
 	}
 

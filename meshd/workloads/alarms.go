@@ -3,6 +3,7 @@ package workloads
 import (
 	"fmt"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/workloads/reconcile"
@@ -67,7 +68,7 @@ func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
 
 		text := fmt.Sprintf("%s/%d keeps crashing, and has been restarted %d times: %s", view.name, l.slot, l.actual.Restarts,
 			l.crashes.Reason)
-		add(api.AlarmWorkloadUnavailable.Warning(text, "colloid logs "+view.name).ForWorkload(view.key))
+		add(api.AlarmWorkloadUnavailable.Warning(text, cmdline.Format("colloid logs %s", view.name)).ForWorkload(view.key))
 		return
 	}
 
@@ -75,6 +76,6 @@ func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
 	areRecent := view.crashes.AreFrequent() && !view.crashes.AreOver(now)
 	if areRecent && view.plan.Finished() < view.plan.Desired && r.failures.failedOn(view, r.self, view.digest) {
 		text := view.name + " kept crashing, and is being tried again: " + view.crashes.Reason
-		add(api.AlarmWorkloadUnavailable.Warning(text, "colloid logs "+view.name).ForWorkload(view.key))
+		add(api.AlarmWorkloadUnavailable.Warning(text, cmdline.Format("colloid logs %s", view.name)).ForWorkload(view.key))
 	}
 }

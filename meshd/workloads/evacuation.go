@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -115,7 +116,7 @@ func (e *evacuation) checkStop() error {
 		return e.frozenRefusal(key)
 	}
 	if key := e.stillServing(); key != "" && e.cancelsOnTimeout && e.hasPeers() {
-		return errors.New(key + " has no ready replacement, so this cell stays: see `colloid explain " + key +
+		return errors.New(key + " has no ready replacement, so this cell stays: see `" + cmdline.Format("colloid explain %s", key) +
 			"`, allow more time with --drain, or stop it with `colloid cells leave --force`")
 	}
 	return nil
@@ -159,7 +160,7 @@ func (e *evacuation) frozenHere() (key string, found bool) {
 func (e *evacuation) frozenRefusal(key string) error {
 	way := "apply a specification that every cell's version can decode"
 	if view := e.views.workloads[key]; view != nil && view.conflicted() {
-		way = "`colloid resolve " + key + "`"
+		way = "`" + cmdline.Format("colloid resolve %s", key) + "`"
 	}
 	return errors.New(key + " is frozen and runs here, so no other cell can take it over: " + way +
 		" first, or stop it with `colloid cells leave --force`")

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -55,7 +56,7 @@ func (f *forecast) alarm(view *workloadView, add func(api.Alarm)) {
 	}
 
 	text := fmt.Sprintf("%s: no other cell could take it over if cell %s were lost", view.name, lost.ID)
-	hint := "colloid explain " + view.name
+	hint := cmdline.Format("colloid explain %s", view.name)
 	if fitsAlone {
 		text += ", because the other workloads of that cell need the same capacity"
 		hint = "add a cell, or lower the workloads' reservations"

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
@@ -84,7 +85,8 @@ func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bo
 		case "unreachable":
 			ended = cmp.Or(ended, fmt.Sprintf("cell %s, which has an instance of %s, is unreachable", instance.Cell, view.key))
 		default:
-			ended = cmp.Or(ended, of+" has exited: "+cmp.Or(instance.Reason, "see `colloid explain "+view.key+"`"))
+			ended = cmp.Or(ended, of+" has exited: "+cmp.Or(instance.Reason, "see `"+
+				cmdline.Format("colloid explain %s", view.key)+"`"))
 		}
 	}
 

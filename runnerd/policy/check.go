@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 )
@@ -219,8 +220,7 @@ func (process *Process) Accepts(digest, wanted [32]byte) error {
 
 // Advice returns the remedy for something that host policy lacks a statement for.
 func Advice(format string, arguments ...any) string {
-	statement := strings.ReplaceAll(fmt.Sprintf(format, arguments...), "'", `'\''`)
-	return "run `colloid cluster policy add runnerd '" + statement + "'`"
+	return "run `" + cmdline.Format("colloid cluster policy add runnerd %s", fmt.Sprintf(format, arguments...)) + "`"
 }
 
 // blockAdvice is like Advice for a statement inside a block, which no command changes by itself.

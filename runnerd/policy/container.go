@@ -61,7 +61,7 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 		name, _, _ := strings.Cut(setting, "=")
 		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, name); return ok }
 		if !workload.NamespacedSysctl(name) || !slices.ContainsFunc(slices.Concat(safeSysctls, c.Sysctls), matches) {
-			return fmt.Errorf("host policy does not allow this kernel parameter: %s", Advice("sysctl %s", name))
+			return fmt.Errorf("host policy does not allow this kernel parameter: %s", Advice("sysctl %s", syntax.Quote(name)))
 		}
 	}
 

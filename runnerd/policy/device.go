@@ -55,7 +55,7 @@ func (c *Containers) checkDevices(devices []workload.Device) error {
 		granted, listed := c.device(d.Path)
 		switch {
 		case !listed:
-			return fmt.Errorf("host policy does not allow the device %s: %s", d.Path, Advice("device %s", d.Path))
+			return fmt.Errorf("host policy does not allow the device %s: %s", d.Path, Advice("device %s", syntax.Quote(d.Path)))
 		case granted.ReadOnly && !d.ReadOnly:
 			return fmt.Errorf("host policy allows only reading the device %s: add read_only=true to the workload", d.Path)
 		}

@@ -166,7 +166,7 @@ func checkImport(f file, layer int, path, target string) string {
 // checkHome applies the rule of the source map in docs/design/architecture.md.
 func checkHome(pkg, target string) string {
 	switch {
-	case belowAny(pkg, developerTools), below(target, "ipc"):
+	case belowAny(pkg, developerTools), below(target, "ipc"), target == "internal/cmdline":
 		return ""
 	case below(pkg, "ipc"):
 		return "ipc imports nothing"

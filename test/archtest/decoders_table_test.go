@@ -55,6 +55,7 @@ var unfuzzed = map[string]string{
 	"cli/client PushedImages.Find":  "passes its input to encoding/json",
 	"cli/images Load":               "copies bytes unparsed",
 	"cli/workloads readForDeletion": "passes its input to workload.Decode",
+	"cli/client PropertiesOf":       "reads what the same process has encoded",
 	"cli/workloads ReadHistory":     "passes its input to encoding/json",
 
 	"cli/compose noFiles.Load": "refuses every path",

@@ -8,6 +8,8 @@ import (
 	"os/user"
 	"strings"
 	"syscall"
+
+	"colloid.net/internal/cmdline"
 )
 
 // Readable returns an error if a file exists and the named user cannot read it. It returns nil if it cannot tell,
@@ -53,7 +55,7 @@ func unitFindings(list string) (findings []Finding) {
 	for line := range strings.Lines(list) {
 		var unit, load, active, sub string
 		_, _ = fmt.Sscan(line, &unit, &load, &active, &sub) // a short line matches no case
-		fix := fmt.Sprintf("see `journalctl -e -u %s`, then run `systemctl start colloid.target`", unit)
+		fix := "see `" + cmdline.Format("journalctl -e -u %s", unit) + "`, then run `systemctl start colloid.target`"
 		switch {
 		case load != "loaded":
 		case active == "failed" || strings.HasPrefix(sub, "auto-restart"):

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
@@ -126,7 +127,7 @@ func (c *Controller) memberAlarms(alarm func(api.Alarm)) {
 				"see controld.policy and controld's log on that host").ForCell(id))
 		case offer.Key != member.Key.String() || offer.Address.String() != member.Address:
 			alarm(api.AlarmControlMemberChanged.Warning(name+" has a new key or address",
-				fmt.Sprintf("run `colloid cluster control add %v`", id)).ForCell(id))
+				fmt.Sprintf("run `%s`", cmdline.Format("colloid cluster control add %v", id))).ForCell(id))
 		case offer.Mirror != "":
 			alarm(api.AlarmControlMirrorFailing.Warning(name+" cannot update its PostgreSQL mirror: "+offer.Mirror,
 				"check the database and controld.policy; the mirror catches up by itself").ForCell(id))

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/store/schema"
@@ -93,7 +94,8 @@ func (c *Controller) Status(status *api.Status) {
 			if _, isListed := c.trustStore.Operator(s.Signer); !isListed && !c.bundles.enabled {
 				alarm(api.AlarmTrustOldSignature.Critical(
 					s.Subject+" was signed under an earlier roster by a key that has been removed, and other cells may not know of it",
-					"remove it with `colloid delete "+s.Subject+"`, or apply it from its file if it is genuine").
+					"remove it with `"+cmdline.Format("colloid delete %s", s.Subject)+
+						"`, or apply it from its file if it is genuine").
 					ForWorkload(s.Subject).Everywhere())
 				continue
 			}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -250,7 +251,8 @@ func (l *Lifecycle) awaitApproval(cluster *join.PublicKey) {
 	}
 
 	code := join.CodeFor(l.approval.private, *cluster)
-	j.errno, j.refusal = api.ErrorPending, "waiting for approval: on any member, run `colloid cells approve "+code.String()+"`"
+	j.errno, j.refusal = api.ErrorPending, "waiting for approval: on any member, run `"+
+		cmdline.Format("colloid cells approve %s", code.String())+"`"
 	j.approverKey, j.next, j.until = cluster, l.host.Now(), min(j.until, l.host.Now().Add(2*joinRefusalWait))
 	l.handshake()
 }
@@ -391,7 +393,7 @@ func (l *Lifecycle) admittedElsewhere(welcome join.Welcome) {
 // importRefusal returns the reason this cell's configuration prevents the join, or "".
 func (l *Lifecycle) importRefusal(keys []importedKey) string {
 	if key := l.host.ConflictedKey(); key != "" {
-		return key + " is in conflict on this cell: `colloid resolve " + key + "` first"
+		return key + " is in conflict on this cell: `" + cmdline.Format("colloid resolve %s", key) + "` first"
 	}
 
 	switch {

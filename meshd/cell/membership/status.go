@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -48,8 +49,8 @@ func (c *Controller) Status(status *api.Status) {
 		if c.members[r.author] && !c.Named(r.target) && !c.host.Self().Booting {
 			status.Raise(api.AlarmTrustRevocationUnsigned.Critical(
 				fmt.Sprintf("ignored a revocation of cell %v by cell %v that no current admin has signed", r.target, r.author.ID()),
-				fmt.Sprintf("if an admin made it, run `colloid cells revoke %v` on this cell; otherwise revoke cell %v",
-					r.target, r.author.ID())).ForCell(r.target))
+				fmt.Sprintf("if an admin made it, run `%s` on this cell; otherwise revoke cell %v",
+					cmdline.Format("colloid cells revoke %v", r.target), r.author.ID())).ForCell(r.target))
 			break
 		}
 	}
@@ -71,9 +72,10 @@ func (c *Controller) dissentAlarm(peer, revoked wire.CellID) api.Alarm {
 	alarm := api.AlarmTrustRevocationRefused.Critical(
 		fmt.Sprintf("cell %v refuses the revocation of cell %v, so this cell sends it nothing", peer, revoked),
 		fmt.Sprintf("the two cells follow opposite revocations: on the side that you trust, revoke the other one, "+
-			"and join that machine again; here, that is `colloid cells revoke %v`", peer)).ForCell(peer)
+			"and join that machine again; here, that is `%s`", cmdline.Format("colloid cells revoke %v", peer))).ForCell(peer)
 	if c.host.Authority().Active() {
-		alarm.Hint = fmt.Sprintf("it has another roster or root key: check its pin, and run `colloid cells revoke %v` on it", revoked)
+		alarm.Hint = fmt.Sprintf("it has another roster or root key: check its pin, and run `%s` on it",
+			cmdline.Format("colloid cells revoke %v", revoked))
 	}
 
 	return alarm

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
@@ -69,7 +70,7 @@ func (c *Controller) problemOf(route api.Route, edges []api.Edge) string {
 			m, _ := c.host.Member(id)
 			return fmt.Sprintf("%s does not answer edge %s on port %d", route.Name(), cmp.Or(m.Contact.Hostname, edge.Cell), route.Port)
 		case report.Erring:
-			return route.Name() + " answers only with server errors: see `colloid logs " + route.Workload + "`"
+			return route.Name() + " answers only with server errors: see `" + cmdline.Format("colloid logs %s", route.Workload) + "`"
 		}
 	}
 

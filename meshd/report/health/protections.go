@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
@@ -20,11 +21,13 @@ type protection struct {
 	name     string
 	severity api.Severity
 	policy   string // of the helper that provides it
+	keyword  string // of the statement that turns it on
+	values   string // placeholders for the rest of that statement
 }
 
 var protections = []protection{
-	{api.ProtectionBackups, api.Critical, "backup"},
-	{api.ProtectionNotifications, api.Warning, "notifyd"},
+	{api.ProtectionBackups, api.Critical, "backup", "destination", "REPOSITORY"},
+	{api.ProtectionNotifications, api.Warning, "notifyd", "webhook", "FORMAT URL"},
 }
 
 // expect records the protections that this cell provides. The record outlives the cell.
@@ -45,8 +48,8 @@ func (c *Controller) Status(status *api.Status) {
 		}
 
 		text := "the cluster has had " + p.name + ", but no host provides them any more"
-		hint := "set them up with `colloid cluster policy add " + p.policy + "`, or do without them: " +
-			"`colloid cluster waive " + p.name + "`"
+		setUp := cmdline.Format("colloid cluster policy add %s %s", p.policy, p.keyword+" "+p.values)
+		hint := "set them up with `" + setUp + "`, or do without them: `" + cmdline.Format("colloid cluster waive %s", p.name) + "`"
 		status.Raise(api.AlarmProtectionMissing.New(p.severity, text, hint).ForItem(p.name).Everywhere())
 		status.Protections = append(status.Protections, api.Protection{Name: p.name, Cells: []string{}})
 	}
@@ -76,7 +79,8 @@ func (c *Controller) waive(payload []byte, reply func(controller.Response)) {
 	p := protections[at]
 	status := c.config.Status("")
 	if cells := providers(&status, p.name); len(cells) > 0 {
-		text := fmt.Sprintf("cell %s still provides %s: remove them first with `colloid cluster policy rm %s`", cells[0], p.name, p.policy)
+		text := fmt.Sprintf("cell %s still provides %s: remove them first with `%s`",
+			cells[0], p.name, cmdline.Format("colloid cluster policy rm %s %s", p.policy, p.keyword))
 		reply(controller.Failure(api.ErrorExists, text))
 		return
 	}

@@ -325,7 +325,7 @@ func (c *Controller) Status(status *api.Status) {
 	if c.hasSingleSender() {
 		status.Raise(api.AlarmNotifySingleSender.New(api.Info,
 			"only this host has one of its webhooks, so its own failure would not be reported there",
-			"add the same webhook on another host with `colloid cluster policy add notifyd`"))
+			"add the same webhook on another host with `colloid cluster policy add notifyd 'webhook FORMAT URL'`"))
 	}
 }
 

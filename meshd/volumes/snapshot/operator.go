@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
@@ -66,7 +67,8 @@ func (c *Driver) CheckLeave() error {
 		other := func(id wire.CellID) bool { return id != g.self && g.alive(id) }
 		switch best := g.best(); {
 		case g.reportOf(g.self).Branches > 0:
-			return fmt.Errorf("only this cell has a branch of volume %s: run `colloid volume resolve %[1]s`", g.name)
+			return fmt.Errorf("only this cell has a branch of volume %s: run `%s`",
+				g.name, cmdline.Format("colloid volume resolve %s", g.name))
 		case best.has(g.self) && !slices.ContainsFunc(g.ranked(), other):
 			return fmt.Errorf("no other cell can take volume %s: add a cell", g.name)
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
@@ -104,7 +105,7 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 		if e.Branches > 0 {
 			r.raise(api.AlarmVolumeConflict.Warning(
 				fmt.Sprintf("conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell),
-				"inspect and keep or discard them with `colloid volume resolve "+r.name+"`").ForCell(e.cell))
+				"inspect and keep or discard them with `"+cmdline.Format("colloid volume resolve %s", r.name)+"`").ForCell(e.cell))
 		}
 	}
 
@@ -188,8 +189,8 @@ func (r reporter) addWarnings(v *api.VolumeStatus) {
 	c := &r.cfg
 	for _, l := range unacknowledged(v.Losses) {
 		r.raise(api.AlarmVolumeWritesLost.Critical(fmt.Sprintf("a failover lost any writes %v", l),
-			"if their cell returns, it may still have them; clear this alarm with "+
-				"`colloid volume acknowledge "+r.name+"`").ForItem(l.From.UTC().Format(time.RFC3339Nano)))
+			"if their cell returns, it may still have them; clear this alarm with `"+
+				cmdline.Format("colloid volume acknowledge %s", r.name)+"`").ForItem(l.From.UTC().Format(time.RFC3339Nano)))
 	}
 
 	if r.reportOf(c.Owner).Strained && v.Serving {
@@ -198,8 +199,8 @@ func (r reporter) addWarnings(v *api.VolumeStatus) {
 	}
 	if c.Tied && r.demand != nil && r.member(c.Owner).Closed {
 		r.raise(api.AlarmVolumeTied.Warning(fmt.Sprintf("its host directory keeps it on cell %v", c.Owner),
-			"copy the directory to another host with the same bind, then run `colloid volume release "+
-				r.name+"`"))
+			"copy the directory to another host with the same bind, then run `"+
+				cmdline.Format("colloid volume release %s", r.name)+"`"))
 	}
 }
 
@@ -239,7 +240,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "unused"
 	case obstacle != "":
 		r.raise(api.AlarmVolumeUnavailable.Critical(fmt.Sprintf("unavailable: %s", obstacle),
-			"bring the missing cells back, or accept the loss with `colloid volume promote "+r.name+"`"))
+			"bring the missing cells back, or accept the loss with `"+cmdline.Format("colloid volume promote %s", r.name)+"`"))
 		r.lastAlarm().ClusterWide = obstacle != leaseLost
 		return "unavailable"
 	// Epoch 0 is only a claim, and a booting cell may have an outdated view of the owner.

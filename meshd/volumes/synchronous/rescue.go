@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -92,26 +93,29 @@ func (t triage) recoveryHint() string {
 		hint += "repair the hosts that report an error, after which the volume returns by itself, or "
 	}
 	if canPromote {
-		return hint + "accept a possible loss with `colloid volume promote " + t.name + "`"
+		return hint + "accept a possible loss with `" + cmdline.Format("colloid volume promote %s", t.name) + "`"
 	}
 	if hasMixture {
-		return hint + t.salvageHint() + "; `colloid volume promote " + t.name + "` would continue from a mixture of old and new data"
+		return hint + t.salvageHint() + "; `" + cmdline.Format("colloid volume promote %s", t.name) +
+			"` would continue from a mixture of old and new data"
 	}
 	return hint + t.salvageHint()
 }
 
 // salvageHint says how to get the data of a volume that no replica can continue.
 func (t triage) salvageHint() string {
-	return fmt.Sprintf("copy the data out with `colloid volume export %s FILE --snapshot ID`, or with `blockd export` on a host, "+
-		"and import it into a volume with another name", t.name)
+	return fmt.Sprintf("copy the data out with `%s`, or with `blockd export` on a host, and import it into a volume with another name",
+		cmdline.Format("colloid volume export %s FILE --snapshot ID", t.name))
 }
 
 // backupHint says how to get a volume back from a backup. Only a volume whose reachable replicas have no data may get this
 // advice, because it deletes them.
 func (t triage) backupHint() string {
-	return fmt.Sprintf("if they are lost for good, export any snapshot that you need from `colloid volume history %[1]s`, and "+
-		"check that `colloid backups ls %[1]s` lists a backup; then add hosts in their place, delete the workloads, "+
-		"run `colloid volume rm %[1]s`, which discards the lost cells' copies too, and run `colloid restore PROJECT`", t.name)
+	return fmt.Sprintf("if they are lost for good, export any snapshot that you need from `%s`, and check that `%s` lists a backup; "+
+		"then add hosts in their place, delete the workloads, run `%s`, which discards the lost cells' copies too, "+
+		"and run `colloid restore PROJECT`",
+		cmdline.Format("colloid volume history %s", t.name), cmdline.Format("colloid backups ls %s", t.name),
+		cmdline.Format("colloid volume rm %s", t.name))
 }
 
 // failureHint says what becomes of the replica on a cell, which reports a problem.

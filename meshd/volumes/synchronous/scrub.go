@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/controller"
@@ -229,7 +230,8 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 	if s.LostSectors > 0 {
 		r.raise(api.AlarmVolumeSectorsLost.Critical(
 			fmt.Sprintf("cell %v has found no intact copy of %d sectors, so reading them fails", cell, s.LostSectors),
-			"replace the affected files, or restore a snapshot: see `colloid volume history "+r.name+"`").ForCell(cell))
+			"replace the affected files, or restore a snapshot: see `"+
+				cmdline.Format("colloid volume history %s", r.name)+"`").ForCell(cell))
 	}
 	if s.ChecksumErrors == 0 {
 		return
@@ -241,5 +243,6 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 	}
 	r.raise(api.AlarmVolumeChecksumErrors.Warning(
 		fmt.Sprintf("the disk of cell %v has returned wrong data or errors in %d sectors, %s", cell, s.ChecksumErrors, outcome),
-		"check that disk; `colloid volume scrub "+r.name+"` clears this alarm if it finds no more errors").ForCell(cell))
+		"check that disk; `"+cmdline.Format("colloid volume scrub %s", r.name)+
+			"` clears this alarm if it finds no more errors").ForCell(cell))
 }

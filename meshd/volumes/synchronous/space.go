@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
@@ -163,7 +164,7 @@ func (r reporter) reportFileSystem() bool {
 	}
 
 	r.raise(api.AlarmVolumeDamaged.Critical(text,
-		fmt.Sprintf("`colloid volume fsck %s` shows the details, and repairs it with --repair", r.name)))
+		fmt.Sprintf("`%s` shows the details, and repairs it with --repair", cmdline.Format("colloid volume fsck %s", r.name))))
 	return true
 }
 
@@ -182,7 +183,8 @@ func (c *Driver) suggestConversions(s *api.Status) {
 		}
 
 		alarm := api.AlarmVolumeCouldBeSync.New(api.Info, "a failover would lose its latest writes, but three cells could now keep it synchronous",
-			fmt.Sprintf("run `colloid volume convert %s sync`, or say `replication snapshot` to keep it as it is", name))
+			fmt.Sprintf("run `%s`, or say `replication snapshot` to keep it as it is",
+				cmdline.Format("colloid volume convert %s sync", name)))
 		s.Raise(volumes.Alarm(alarm, name, nil))
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/clusternet"
@@ -318,7 +319,8 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return r.creationObstacle(), ""
 	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):
 		return "the cell that was creating it is down",
-			"bring the cell back, or delete the workload, run `colloid volume rm " + r.name + "` and apply again"
+			"bring the cell back, or delete the workload, run `" + cmdline.Format("colloid volume rm %s", r.name) +
+				"` and apply again"
 	case voters > 0 && !r.hasMajority():
 		return fmt.Sprintf("only %d of its %d voting replicas are reachable and working", r.countVotersUp(), voters), r.triage.recoveryHint()
 	case voters == 0 && r.hasData(r.current().volume) && !slices.ContainsFunc(r.replicas(), r.available):
@@ -328,7 +330,8 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
 		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", r.triage.recoveryHint()
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
-		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
+		return "its owner is down and failover is none", "bring the cell back, or run `" +
+			cmdline.Format("colloid volume promote %s", r.name) + "`"
 	case r.starvedVoter() != 0:
 		return fmt.Sprintf("its failover needs the replica on cell %v, whose disk is full", r.starvedVoter()),
 			r.triage.freeHint(r.starvedVoter()) + ", or bring the missing cells back; neither loses any data"

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
@@ -26,7 +27,8 @@ func (c *Controller) statusPage(status *api.Status, _ string) {
 		alarm.Item = "rolled-back" // gives it another ID, so that webhooks see the critical alarm clear
 		alarm.Severity = api.Warning
 		alarm.Text += "; its release was rolled back, but it may have done part of its work"
-		alarm.Hint = "apply a version that works, or run `colloid delete " + schema.WorkloadName(alarm.Workload) + "`"
+		alarm.Hint = "apply a version that works, or run `" +
+			cmdline.Format("colloid delete %s", schema.WorkloadName(alarm.Workload)) + "`"
 	}
 }
 

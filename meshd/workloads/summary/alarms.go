@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
@@ -37,26 +38,27 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	// A shortfall is only a warning until it becomes an outage. A first deploy that stalls is nothing else than an outage.
 	if h.InOutage {
 		text := fmt.Sprintf("%d of %d replicas are serving: %s", w.Serving, w.Replicas, cmp.Or(w.Reason, string(w.State)))
-		raise(api.AlarmWorkloadUnavailable, api.Critical, text, "colloid explain "+name)
+		raise(api.AlarmWorkloadUnavailable, api.Critical, text, cmdline.Format("colloid explain %s", name))
 	} else if w.State == api.WorkloadUnsatisfied || w.State == api.WorkloadInvalid {
-		raise(api.AlarmWorkloadUnavailable, api.Warning, w.Reason, "colloid explain "+name)
+		raise(api.AlarmWorkloadUnavailable, api.Warning, w.Reason, cmdline.Format("colloid explain %s", name))
 	}
 
 	switch {
 	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
-		hint := "apply a version that works, or `colloid rollback " + cmp.Or(w.Project, name) + "`"
+		hint := "apply a version that works, or `" + cmdline.Format("colloid rollback %s", cmp.Or(w.Project, name)) + "`"
 		if w.VolumeGroup != "" {
 			hint += "; if it has changed the data, add --with-data"
 		}
 		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason, hint)
 	case w.State == api.WorkloadFailed && h.Schedule != nil:
-		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "see `colloid logs "+name+"`; a run that succeeds clears this alarm")
+		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "see `"+cmdline.Format("colloid logs %s", name)+
+			"`; a run that succeeds clears this alarm")
 	case w.State == api.WorkloadFailed:
 		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "read its log, then change the workload or delete it")
 	case h.Schedule != nil && h.Schedule.FollowsFailure():
 		raise(api.AlarmWorkloadFailed, api.Critical, "its last run failed, and the next one has not finished yet",
-			"see its runs with `colloid explain "+name+"`; a run that succeeds clears this alarm")
+			"see its runs with `"+cmdline.Format("colloid explain %s", name)+"`; a run that succeeds clears this alarm")
 	}
 
 	if h.Schedule != nil {
@@ -76,7 +78,7 @@ func (h History) missedRun(key string, add func(api.Alarm)) {
 		text += ", because the previous run has not finished"
 	}
 
-	hint := "see its runs with `colloid explain " + name + "`; the timeout key stops a run that hangs"
+	hint := "see its runs with `" + cmdline.Format("colloid explain %s", name) + "`; the timeout key stops a run that hangs"
 	add(api.AlarmJobMissed.Critical(text, hint).ForWorkload(key))
 }
 

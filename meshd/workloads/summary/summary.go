@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/job"
@@ -65,7 +66,7 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 	ended, how, _ := endedState(w)
 	switch {
 	case f.Conflicted:
-		return api.WorkloadConflict, "frozen until `colloid resolve " + w.Key + "`"
+		return api.WorkloadConflict, "frozen until `" + cmdline.Format("colloid resolve %s", w.Key) + "`"
 	case f.Invalid != "":
 		return api.WorkloadInvalid, f.Invalid
 	case w.Restoring: // whatever has failed is about to be replaced

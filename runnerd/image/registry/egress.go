@@ -12,6 +12,9 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload/syntax"
 )
 
 // egressFilter is the HTTP transport that enforces the rules in the package comment. It records its first refusal,
@@ -87,7 +90,7 @@ func (g *egressFilter) RoundTrip(request *http.Request) (*http.Response, error) 
 	plainPing := request.URL.Scheme == "http" && request.URL.Path == pingPath
 	if name == g.who && plainPing && !g.hosts[name].HTTP {
 		// The library falls back to plain HTTP for local-looking addresses. Reject that without hiding the HTTPS error.
-		return nil, fmt.Errorf("plain HTTP requires `colloid cluster policy add runnerd 'registry %s { http }'`", name)
+		return nil, fmt.Errorf("plain HTTP requires `%s`", allowCommand(name, "http"))
 	}
 	if err := g.check(request.URL, name); err != nil {
 		return nil, g.note(err)
@@ -154,7 +157,7 @@ func (g *egressFilter) check(target *url.URL, name string) error {
 		return refuse("%s refers to a URL with a password in it", g.who)
 	case target.Scheme == "http" && !rule.HTTP:
 		return refuse("%s uses plain HTTP, which is insecure: use HTTPS, or run "+
-			"`colloid cluster policy add runnerd 'registry %s { http }'`", name, name)
+			"`%s`", name, allowCommand(name, "http"))
 	case target.Scheme != "http" && target.Scheme != "https":
 		return refuse("%s refers to a URL with the unsupported scheme %.20q", g.who, target.Scheme)
 	}
@@ -210,7 +213,7 @@ func (g *egressFilter) dial(ctx context.Context, network, address string) (net.C
 		}
 		if !public(pair.Addr()) && !rule.Private {
 			return g.note(refuse("%s has the address %s, which is not public: allow it with "+
-				"`colloid cluster policy add runnerd 'registry %s { private }'`", host, pair.Addr(), hostName(address)))
+				"`%s`", host, pair.Addr(), allowCommand(hostName(address), "private")))
 		}
 
 		return nil
@@ -229,4 +232,9 @@ func (g *egressFilter) redirect(request *http.Request, via []*http.Request) erro
 		return g.note(refuse("%s redirects from HTTPS to %s", g.who, request.URL.Scheme))
 	}
 	return nil
+}
+
+// allowCommand returns the command that sets an option for a registry, whose name may come from a redirect.
+func allowCommand(registry, option string) string {
+	return cmdline.Format("colloid cluster policy add runnerd %s", "registry "+syntax.Quote(registry)+" { "+option+" }")
 }

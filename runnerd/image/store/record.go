@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/image/manifest"
 )
@@ -51,7 +52,8 @@ func (s *Store) load(digest manifest.Digest) (*record, error) {
 
 	r, err := parseRecord(text)
 	if err != nil {
-		return nil, fmt.Errorf("the record of image %s is damaged (%w): remove it with `colloid image rm %s`", digest, err, digest)
+		return nil, fmt.Errorf("the record of image %s is damaged (%w): remove it with `%s`",
+			digest, err, cmdline.Format("colloid image rm %s", digest))
 	}
 
 	return r, nil
