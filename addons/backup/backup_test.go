@@ -79,6 +79,10 @@ func snapshotsOf(b api.Backup, links ...link) (list []snapshot) {
 		}
 	}
 
+	for i, project := range b.Incomplete {
+		e.needs = append(e.needs, project+":"+b.Missing[i])
+	}
+
 	add(differencesFile, tagBackup+b.ID)
 	add(e.definitionsFile(), e.tags()...)
 	return list
@@ -108,8 +112,8 @@ func TestOnlyFinishedBackupsAreListed(t *testing.T) {
 	if got, want := fmt.Sprint(c.backups()), fmt.Sprint([]api.Backup{pruned, whole}); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	if c.lastComplete().ID != whole.ID || !c.states()["db-0"].Time.Equal(epoch) {
-		t.Errorf("the last backup is %v, and that of the volume %v", c.lastComplete(), c.states())
+	if c.newest((*entry).isComplete).ID != whole.ID || !c.states()["db-0"].Time.Equal(epoch) {
+		t.Errorf("the last backup is %v, and that of the volume %v", c.last(), c.states())
 	}
 
 	for _, request := range [][2]string{{killed.ID, api.BackupDefinitions}, {whole.ID, "--repo=/x"}, {"x", api.BackupDefinitions}} {

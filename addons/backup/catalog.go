@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -34,7 +33,7 @@ const (
 	tagProject     = "project="
 	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM
 	tagMissing     = "missing="
-	tagNeeds       = "needs="       // PROJECT:NAME, where NAME is one of its volumes or missing workloads, or empty
+	tagNeeds       = "needs="       // PROJECT:NAME, where NAME is one of its volumes or missing workloads
 	tagDefinitions = "definitions=" // their SHA-256
 	tagImages      = "images="      // an earlier backup that has some of the images
 )
@@ -168,7 +167,7 @@ func parseCatalog(listing []byte) (catalog, error) {
 
 	for _, e := range c {
 		e.noteLostVolumes(entries)
-		e.Intact = e.intactProjects()
+		e.Incomplete = e.incompleteProjects()
 	}
 
 	slices.SortFunc(c, func(a, b *entry) int { return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID)) })
@@ -259,19 +258,17 @@ func (e *entry) noteLostVolumes(byID map[string]*entry) {
 	e.Volumes = intact
 }
 
-// intactProjects returns api.Backup.Intact, so that one broken volume does not set all projects back.
-func (e *entry) intactProjects() (projects []string) {
-	if len(e.Missing) == 0 {
-		return nil
-	}
-
-	lacksSome := map[string]bool{}
+// incompleteProjects returns the projects that need a missing part, in order.
+func (e *entry) incompleteProjects() (projects []string) {
 	for _, need := range e.needs {
 		project, name, _ := strings.Cut(need, ":")
-		lacksSome[project] = lacksSome[project] || slices.Contains(e.Missing, name)
+		if slices.Contains(e.Missing, name) {
+			projects = append(projects, project)
+		}
 	}
 
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(lacksSome)), func(project string) bool { return lacksSome[project] })
+	slices.Sort(projects)
+	return slices.Compact(projects)
 }
 
 func (c catalog) byID() map[string]*entry {
@@ -351,12 +348,28 @@ func (c catalog) of(cluster string, now time.Time) catalog {
 	})
 }
 
-// lastComplete returns the newest complete backup, or the zero value.
-func (c catalog) lastComplete() api.Backup {
-	if i := slices.IndexFunc(c, (*entry).isComplete); i >= 0 {
-		return c[i].Backup
+// last returns the newest backup that was finished, or the zero value.
+func (c catalog) last() api.Backup {
+	if e := c.newest(isAny); e != nil {
+		return e.Backup
 	}
 	return api.Backup{}
+}
+
+// where returns the backups that were finished and meet a condition.
+func (c catalog) where(condition func(*entry) bool) catalog {
+	return slices.DeleteFunc(slices.Clone(c), func(e *entry) bool { return e.interrupted || !condition(e) })
+}
+
+// since returns the time from which every backup has met a condition, or zero if the newest does not.
+func (c catalog) since(condition func(*entry) bool) (began time.Time) {
+	for _, e := range c.where(isAny) {
+		if !condition(e) {
+			break
+		}
+		began = e.Time
+	}
+	return began
 }
 
 // requestedSince counts the backups that were made on request after a time.

@@ -34,10 +34,10 @@ func TestAMissingPieceLosesTheStatesThatBuildOnIt(t *testing.T) {
 		backups[2] = backups[2][lost:]
 
 		c := catalogOf(backups...)
-		if last := c.lastComplete(); !last.Time.Equal(epoch.Add(time.Hour)) || !slices.Equal(c[0].Missing, []string{"db-0"}) {
+		if last := c.newest((*entry).isComplete); !last.Time.Equal(epoch.Add(time.Hour)) || !slices.Equal(c[0].Missing, []string{"db-0"}) {
 			t.Errorf("the last complete backup is from %v, and the newest lacks %v", last.Time, c[0].Missing)
 		}
-		if base := c.states()["db-0"]; base.in.ID != c.lastComplete().ID {
+		if base := c.states()["db-0"]; base.in.ID != c.newest((*entry).isComplete).ID {
 			t.Errorf("the next difference would build on %s", base.in.ID)
 		}
 	}
@@ -60,11 +60,11 @@ func TestABrokenVolumeSpoilsOnlyItsOwnProject(t *testing.T) {
 
 	snapshots := snapshotsOf(j.Backup)
 	snapshots[len(snapshots)-1].Tags = j.tags()
-	if got := catalogOf(snapshots)[0].Intact; !slices.Equal(got, []string{"lone", "shop"}) {
-		t.Errorf("the intact projects are %v", got)
+	if got := catalogOf(snapshots)[0].Incomplete; !slices.Equal(got, []string{"notes"}) {
+		t.Errorf("the incomplete projects are %v", got)
 	}
-	if got := catalogOf(snapshots[1:])[0].Intact; !slices.Equal(got, []string{"lone"}) {
-		t.Errorf("without the archive of db-0, the intact projects are %v", got)
+	if got := catalogOf(snapshots[1:])[0].Incomplete; !slices.Equal(got, []string{"notes", "shop"}) {
+		t.Errorf("without the archive of db-0, the incomplete projects are %v", got)
 	}
 }
 

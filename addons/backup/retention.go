@@ -31,14 +31,13 @@ func monthOf(t time.Time) int { return t.Year()*100 + int(t.Month()) }
 
 // expired returns the IDs of the snapshots to remove from one cluster's backups.
 func (r Retention) expired(c catalog, now time.Time) (ids []string) {
-	finished := slices.DeleteFunc(slices.Clone(c), func(e *entry) bool { return e.interrupted })
-	complete := slices.DeleteFunc(slices.Clone(c), func(e *entry) bool { return !e.isComplete() })
+	finished := c.where(isAny)
 	if len(finished) == 0 {
 		return nil
 	}
 
 	// While one volume keeps failing, the first rule keeps its last copies, and the second the history of the others.
-	kept := slices.Concat(r.representatives(complete), r.representatives(finished))
+	kept := slices.Concat(r.representatives(c.where((*entry).isComplete)), r.representatives(finished))
 	for _, e := range c {
 		lifetime := r.All
 		if e.interrupted {
@@ -47,6 +46,18 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 		if now.Sub(e.Time) <= lifetime {
 			kept = append(kept, e)
 		}
+	}
+
+	// No backup need ever be complete. A project that one of the kept backups lacks therefore has a history of its own.
+	lacking := map[string]bool{}
+	for _, e := range kept {
+		for _, project := range e.Incomplete {
+			lacking[project] = true
+		}
+	}
+	for project := range lacking {
+		intact := c.where(func(e *entry) bool { return e.HasIntact(project) })
+		kept = append(kept, r.representatives(intact)...)
 	}
 
 	needed := c.neededBy(kept)

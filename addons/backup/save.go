@@ -14,6 +14,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -73,14 +74,21 @@ func (j *job) save(ctx context.Context) (api.Backup, error) {
 		return api.Backup{}, err
 	}
 
-	switch len(j.failures) {
-	case 0:
+	if len(j.failures) == 0 {
 		return j.Backup, nil
-	case 1:
-		return j.Backup, fmt.Errorf("the backup is incomplete: %w", j.failures[0])
 	}
 
-	return j.Backup, fmt.Errorf("the backup is incomplete: %w; %d more are missing", j.failures[0], len(j.failures)-1)
+	cause := j.failures[0]
+	if len(j.failures) > 1 {
+		cause = fmt.Errorf("%w; %d more are missing", cause, len(j.failures)-1)
+	}
+
+	j.Incomplete = j.incompleteProjects()
+	if len(j.Incomplete) == 0 {
+		return j.Backup, fmt.Errorf("all projects are saved, but the backup is incomplete: %w", cause)
+	}
+	return j.Backup, fmt.Errorf("%d of %d projects are saved, and the backup is incomplete for %s: %w",
+		len(j.Projects)-len(j.Incomplete), len(j.Projects), strings.Join(j.Incomplete, ", "), cause)
 }
 
 func (j *job) run(ctx context.Context) error {
@@ -122,7 +130,8 @@ func (j *job) run(ctx context.Context) error {
 // restoreWait is how long a scheduled backup waits for a restore or a copy, whose project it would have to leave out.
 const restoreWait = 2 * time.Minute
 
-// awaitRestores returns the status once no project is held, or after restoreWait.
+// awaitRestores returns the status once no project is held, or after restoreWait. It does not wait for a workload that the
+// previous backup lacks too, because an abandoned restore would then delay every backup of the other projects.
 func (j *job) awaitRestores(ctx context.Context) (*api.Status, error) {
 	for {
 		status, err := j.source.status()
@@ -130,7 +139,10 @@ func (j *job) awaitRestores(ctx context.Context) (*api.Status, error) {
 			return nil, err
 		}
 
-		isHeld := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Restoring })
+		missing := j.catalog.of(status.Cell.Cluster, j.Time).last().Missing
+		isHeld := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
+			return w.Restoring && !slices.Contains(missing, w.Key)
+		})
 		if !isHeld || j.Requested || time.Since(j.Time) > restoreWait || ctx.Err() != nil {
 			return status, ctx.Err()
 		}
@@ -214,7 +226,10 @@ func (j *job) capture(ctx context.Context, c *capture, base state, destination u
 		return nil
 	}
 
-	v, err := j.source.openVolume(ctx, c.Name)
+	opening, cancel := context.WithTimeout(ctx, j.servingTimeoutOf(c.Name))
+	defer cancel()
+
+	v, err := j.source.openVolume(opening, c.Name)
 	if err != nil {
 		return err
 	}
@@ -250,6 +265,16 @@ func (j *job) capture(ctx context.Context, c *capture, base state, destination u
 	}
 
 	return v.checkFilled(ctx, c.snapshot, awaited)
+}
+
+// servingTimeoutOf returns how long to wait for a volume to be served. The volumes that the previous backup lacks too share
+// one timeout, so that a project with many broken volumes does not delay the other projects by a minute for each.
+func (j *job) servingTimeoutOf(name string) time.Duration {
+	missing := j.catalog.last().Missing
+	if !slices.Contains(missing, name) {
+		return servingTimeout
+	}
+	return max(servingTimeout/time.Duration(len(missing)), servingTimeoutMin)
 }
 
 // saveVolumes returns only the errors of the destination.
@@ -327,14 +352,11 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 		if d.Problem != "" {
 			j.noteMissing(d.Key, errors.New(d.Problem))
 		}
-		if workload.ValidName(d.spec.Project) && !slices.Contains(j.Projects, d.spec.Project) {
-			j.Projects = append(j.Projects, d.spec.Project)
-		}
 		j.noteNeeds(d)
 	}
 
 	j.needs = slices.Compact(slices.Sorted(slices.Values(j.needs)))
-	slices.Sort(j.Projects)
+	j.Projects = slices.Compact(slices.Sorted(slices.Values(j.Projects)))
 	text, err := json.MarshalIndent(documents, "", "  ")
 	if err != nil {
 		return err
@@ -358,14 +380,16 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 	return nil
 }
 
-// noteNeeds records the parts of the backup that a workload's project needs. Only parts that can go missing get a tag.
+// noteNeeds records a workload's project, and the parts of the backup that it needs. Only parts that can go missing get a tag.
 func (j *job) noteNeeds(d definition) {
 	project := d.spec.ProjectName(d.Key)
 	if !workload.ValidName(project) {
 		return
 	}
 
-	names := []string{""} // so that a project without volumes is known
+	j.Projects = append(j.Projects, project)
+
+	var names []string
 	if d.Problem != "" {
 		names = []string{d.Key}
 	}

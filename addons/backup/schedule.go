@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -58,6 +59,9 @@ type schedule struct {
 	// distrusted has the volumes whose next backup must not build on their chains.
 	distrusted map[string]bool
 
+	// completing fails when this host makes a backup that lacks a part. That backup still counts for all other projects.
+	completing task
+
 	listing, saving, maintenance task
 	hasSavedLast                 bool // the last work was an attempt at a backup, and not maintenance
 	memory                       memory
@@ -90,9 +94,9 @@ func (s *schedule) observe(turn api.BackupTurn, now time.Time) {
 	}
 }
 
-// last returns the newest complete backup, with the times at which it was last found to be current.
+// last returns the newest backup, with the times at which it was last found to be current.
 func (s *schedule) last(now time.Time) api.Backup {
-	last := s.catalog.of(s.cluster, now).lastComplete()
+	last := s.catalog.of(s.cluster, now).last()
 	if last.ID != "" && last.ID == s.current.ID {
 		return s.current
 	}
@@ -127,7 +131,18 @@ func (s *schedule) isBackupDue(now time.Time) bool {
 	if due.IsZero() || now.Before(s.saving.notBefore) {
 		return false
 	}
-	return s.saving.failure != nil || !now.Before(due)
+	return s.saving.failure != nil || !now.Before(due) || s.isRetryDue(now)
+}
+
+// isRetryDue reports whether to try again, before the next interval, for a part that the newest backup lacks. It waits for
+// as long as the part has been missing, so the delays double whichever hosts make the attempts.
+func (s *schedule) isRetryDue(now time.Time) bool {
+	own := s.catalog.of(s.cluster, now)
+	last := own.last()
+	return slices.ContainsFunc(last.Missing, func(name string) bool {
+		since := own.since(func(e *entry) bool { return slices.Contains(e.Missing, name) })
+		return now.Sub(last.Finished) >= max(retryDelay, last.Time.Sub(since))
+	})
 }
 
 // isMaintenanceDue leaves the checks to the hosts that have made a backup.
@@ -192,8 +207,13 @@ func (s *schedule) listed(c catalog, err error, now time.Time) error {
 		s.saving.succeed(time.Time{})
 	}
 
+	isComplete := len(s.last(now).Missing) == 0
+	if isComplete && s.last(now).Time.After(s.completing.failedAt) {
+		s.completing.succeed(time.Time{})
+	}
+
 	s.listing.succeed(now.Add(listInterval))
-	if s.saving.failure != nil {
+	if s.saving.failure != nil || !isComplete {
 		s.listing.notBefore = now.Add(retryDelay)
 	}
 
@@ -217,14 +237,21 @@ func (s *schedule) saved(b api.Backup, err error, now time.Time) {
 		s.memory.NeedsMaintenance = s.memory.NeedsMaintenance || b.Full
 	}
 
-	if err != nil {
-		s.saving.fail(err, now, s.policy.Every)
-		s.listing.notBefore = now // an incomplete backup still has some volumes
+	// The catalog alone would not limit the rate: meshd could name a new cluster after each backup.
+	next := s.after(b.Time)
+	switch {
+	case err == nil:
+		s.completing.succeed(time.Time{})
+		s.saving.succeed(next)
 		return
+	case b.ID == "":
+		s.saving.fail(err, now, s.policy.Every)
+	default:
+		s.completing.fail(err, now, next.Sub(now))
+		s.saving.succeed(s.completing.notBefore)
 	}
 
-	// The catalog alone would not do: meshd could name a new cluster after each backup.
-	s.saving.succeed(s.after(b.Time))
+	s.listing.notBefore = now
 }
 
 // unchanged records that the newest backup is still current. b has its ID, and the times of this attempt.
@@ -262,6 +289,24 @@ func (s *schedule) progress(own catalog) map[string]api.BackupProgress {
 	return all
 }
 
+// overdueProjects returns the projects that every backup has lacked for longer than the grace period, and when the first of
+// them became overdue.
+func (s *schedule) overdueProjects(own catalog, now time.Time) (projects []string, first time.Time) {
+	first = now
+	for _, project := range own.last().Incomplete {
+		since := own.since(func(e *entry) bool { return slices.Contains(e.Incomplete, project) })
+		deadline := since.Add(s.grace(own))
+		if deadline.Before(now) {
+			projects = append(projects, project)
+		}
+		if deadline.Before(first) {
+			first = deadline
+		}
+	}
+
+	return projects, first
+}
+
 func (s *schedule) report(state string, now time.Time) api.BackupHost {
 	own := s.catalog.of(s.cluster, now)
 	report := api.BackupHost{
@@ -271,7 +316,11 @@ func (s *schedule) report(state string, now time.Time) api.BackupHost {
 	if due := s.due(now); !due.IsZero() {
 		report.Overdue = due.Add(s.grace(own)).UTC()
 	}
-	if err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure); err != nil {
+	if projects, since := s.overdueProjects(own, now); len(projects) > 0 && now.Before(report.Overdue) {
+		report.Overdue = since.UTC()
+		report.OverdueProjects = strings.Join(projects, ", ")
+	}
+	if err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure, s.completing.failure); err != nil {
 		report.Problem = err.Error()
 	}
 

@@ -18,8 +18,9 @@ import (
 
 const (
 	// servingTimeout is how long a backup waits for a volume that is being started, mounted or moved.
-	servingTimeout  = time.Minute
-	servingInterval = 250 * time.Millisecond
+	servingTimeout    = time.Minute
+	servingTimeoutMin = 10 * time.Second
+	servingInterval   = 250 * time.Millisecond
 )
 
 // source reads a cluster's definitions and volumes through the local meshd.
@@ -63,7 +64,8 @@ type definition struct {
 	secretsOf      [32]byte            // the environment whose secrets replace those of spec, or zero
 }
 
-// definitions returns the serving revisions of all workloads, except for the jobs of "colloid run".
+// definitions returns the serving revisions of all workloads, except for the jobs of "colloid run". It fails only if meshd
+// cannot list them. Whatever is wrong with a workload becomes its Problem, and costs no other project its backup.
 func (s source) definitions(status *api.Status) (all []definition, err error) {
 	err = s.with(func(client *api.Client) error {
 		for _, kind := range []workload.Kind{workload.KindStateful, workload.KindSpread, workload.KindWasm, workload.KindJob} {
@@ -73,7 +75,7 @@ func (s source) definitions(status *api.Status) (all []definition, err error) {
 			}
 
 			for _, key := range slices.Sorted(slices.Values(list.Keys)) {
-				d, err := fetchDefinition(client, status, key)
+				d, err := fetchDefinition(client, key)
 				if err != nil {
 					return fmt.Errorf("%s: %w", key, err)
 				}
@@ -83,38 +85,57 @@ func (s source) definitions(status *api.Status) (all []definition, err error) {
 			}
 		}
 
-		return completeDefinitions(client, all)
+		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
 
-	return all, err
-}
-
-// completeDefinitions makes the definitions of each project fit together, and adds their environments.
-func completeDefinitions(client *api.Client, all []definition) error {
 	projects := map[string][]*definition{}
 	for i, d := range all {
-		if project := d.applied.Project; project != "" {
-			projects[project] = append(projects[project], &all[i])
+		project := d.spec.ProjectName(d.Key)
+		projects[project] = append(projects[project], &all[i])
+	}
+
+	// Each project has its own connection, because a reply that is too large ends one.
+	for _, definitions := range projects {
+		err := s.with(func(client *api.Client) error {
+			completeProject(client, status, definitions)
+			return nil
+		})
+		if err != nil {
+			return nil, err
 		}
 	}
 
-	for project, definitions := range projects {
-		if err := useServingRelease(client, project, definitions); err != nil {
-			return fmt.Errorf("%s: %w", project, err)
-		}
+	return all, nil
+}
+
+// completeProject makes the definitions of one project fit together, and adds their environments.
+func completeProject(client *api.Client, status *api.Status, definitions []*definition) {
+	for _, d := range definitions {
+		d.noteProblem(d.useServing(client, status))
 	}
 
-	for i := range all {
-		if err := all[i].addEnvironment(client); err != nil {
-			return fmt.Errorf("%s: %w", all[i].Key, err)
-		}
+	members := slices.DeleteFunc(slices.Clone(definitions), func(d *definition) bool { return d.applied.Project == "" })
+	if len(members) > 0 {
+		members[0].noteProblem(useServingRelease(client, members[0].applied.Project, members))
 	}
 
-	return nil
+	for _, d := range definitions {
+		d.noteProblem(d.addEnvironment(client))
+	}
+}
+
+// noteProblem records the first reason why the workload cannot be saved exactly. err may be nil.
+func (d *definition) noteProblem(err error) {
+	if err != nil && d.Problem == "" {
+		d.Problem = err.Error()
+	}
 }
 
 // fetchDefinition returns a definition without a spec if the workload does not exist.
-func fetchDefinition(client *api.Client, status *api.Status, key string) (d definition, err error) {
+func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 	var entries api.Entries
 	if err := client.DoJSON(api.CodeGet, []byte(key), &entries); err != nil && !errors.Is(err, api.ErrNotFound) {
 		return d, err
@@ -135,8 +156,7 @@ func fetchDefinition(client *api.Client, status *api.Status, key string) (d defi
 		d.Problem = "it is being restored"
 	}
 
-	err = d.useServing(client, status)
-	return d, err
+	return d, nil
 }
 
 func (d *definition) addEnvironment(client *api.Client) (err error) {
@@ -146,10 +166,7 @@ func (d *definition) addEnvironment(client *api.Client) (err error) {
 	}
 
 	d.Environment, err = d.readEnvironment(client)
-	if refusal, ok := errors.AsType[*api.ReplyError](err); ok {
-		d.Problem = refusal.Text
-		return nil
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 
@@ -302,12 +319,29 @@ func (v *volume) call(ctx context.Context, request *volumepb.Request, each func(
 	return reply, err
 }
 
+// silenceTimeout is how long a volume may send no data. It is below stallTimeout, so that a volume that hangs fails alone,
+// and not together with the file that it shares with other volumes.
+const silenceTimeout = stallTimeout - time.Minute
+
 // download sends one request, and writes the data of its replies.
 func (v *volume) download(ctx context.Context, request *volumepb.Request, to io.Writer) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	silence := time.AfterFunc(silenceTimeout, func() { cancel(fmt.Errorf("its owner has sent no data for %v", silenceTimeout)) })
+	defer silence.Stop()
+
 	reply, err := v.call(ctx, request, func(piece *volumepb.Reply) error {
+		silence.Stop() // a slow destination is not the volume's fault
+		defer silence.Reset(silenceTimeout)
+
 		_, err := to.Write(piece.Data)
 		return err
 	})
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+
 	for _, note := range reply.GetNotes() {
 		slog.Warn("the backup lacks some attributes", "volume", v.Name, "omitted", note.Text)
 	}

@@ -145,7 +145,7 @@ func (u *Unit) List() (backups []api.Backup, err error) {
 	return backups, u.Explain(err)
 }
 
-// Newest returns the ID of a cluster's newest complete backup in the destination of a cell.
+// Newest returns the ID of a cluster's newest backup in the destination of a cell.
 func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cluster string) (string, error) {
 	host, err := chooseHost(status, cell)
 	if err != nil {
@@ -159,17 +159,10 @@ func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cl
 	}
 
 	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.Cluster != cluster || b.IsFromTheFuture(time.Now()) })
-	for i, b := range backups {
-		if len(b.Missing) > 0 {
-			continue
-		}
-		if i > 0 {
-			s.App.Talk("warning: the newest backup, %s from %s, lacks %s; the newest complete one is %s from %s", backups[0].ID,
-				backups[0].Time.Format(time.RFC3339), strings.Join(backups[0].Missing, ", "), b.ID, b.Time.Format(time.RFC3339))
-		}
-		return b.ID, nil
+	if len(backups) == 0 {
+		return "", u.Explain(errors.New("cluster " + cluster + " has no backup: choose one from `colloid backups ls` with --from"))
 	}
-	return "", u.Explain(errors.New("cluster " + cluster + " has no complete backup: choose one from `colloid backups ls` with --from"))
+	return backups[0].ID, nil
 }
 
 func listCommand(a *client.App) *cobra.Command {

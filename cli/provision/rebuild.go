@@ -34,9 +34,12 @@ func RebuildCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "rebuild [[USER@]HOST[:PORT]...]",
 		Short: "Bring a lost cluster back from the cluster file and a backup",
-		Long: `Sets up a new cluster with the policy, labels and operators of the cluster file, and restores the old cluster's newest
-complete backup. The hosts take the places of those in the file, in order. Without arguments, the file's hosts must have
-been reinstalled. Secrets that were not given on this machine must be in the environment.
+		Long: `Sets up a new cluster with the policy, labels and operators of the cluster file, and restores the projects of the old
+cluster's newest backup. The hosts take the places of those in the file, in order. Without arguments, the file's hosts must
+have been reinstalled. Secrets that were not given on this machine must be in the environment.
+
+A project that is incomplete in that backup comes from an older one, after the command has shown its age and asked. If a
+project cannot be restored, the command restores the others, names that project, and does not exit with 0.
 
 The new cluster takes over the DNS records and the backup destination, so the command needs confirmation, and refuses
 while a member of the old cluster answers. The old backups never expire. It is safe to interrupt and to repeat.`,
@@ -77,11 +80,8 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 		return err
 	}
 
-	// On new addresses, the routes often lack only their DNS records. The restore has printed those, and is complete.
 	outcome := c.restore(ctx, r.from)
-	failure, hasStatus := errors.AsType[*exit.Error](outcome)
-	needsDNS := hasStatus && failure.Code == exit.NeedsDNS
-	if outcome != nil && !needsDNS {
+	if !isFinal(outcome) {
 		remedy := "repeat the command"
 		if damage, isDamaged := errors.AsType[*volumes.DamagedError](outcome); isDamaged && damage.Newest.ID != "" {
 			remedy += " with --from " + damage.Newest.ID
@@ -97,9 +97,26 @@ func (r *rebuild) run(ctx context.Context, a *client.App, destinations []ssh.Des
 		return err
 	}
 
-	a.Data("the cluster is rebuilt: commit %s, and have the other operators run `colloid context set` again", c.path)
+	result := "the cluster is rebuilt"
+	if errors.Is(outcome, restore.ErrPartial) {
+		result += ", EXCEPT for the projects below"
+	}
+
+	a.Data("%s: commit %s, and have the other operators run `colloid context set` again", result, c.path)
 	a.Result.Add(client.KindFile, c.path, "written")
 	return outcome
+}
+
+// isFinal reports whether the result of its restore ends a rebuild. A project that fails beside others that work may do so
+// every time, and is left to `colloid restore`. On new addresses, the routes often lack only their DNS records.
+func isFinal(outcome error) bool {
+	failure, hasStatus := errors.AsType[*exit.Error](outcome)
+	if !hasStatus {
+		return outcome == nil
+	}
+
+	wasInterrupted := failure.Code == exit.Interrupted || failure.Code == exit.Unreachable
+	return failure.Code == exit.NeedsDNS || (errors.Is(outcome, restore.ErrPartial) && !wasInterrupted)
 }
 
 func (r *rebuild) open(a *client.App) (*change, error) {
@@ -242,7 +259,7 @@ func (c *change) resume(ctx context.Context, destinations []ssh.Destination) err
 	return c.survey(ctx)
 }
 
-// restore restores a backup of the lost cluster, by default the newest complete one.
+// restore restores a backup of the lost cluster, by default the newest one.
 func (c *change) restore(ctx context.Context, backup string) error {
 	cell := c.backupHost().Cell
 	var status *api.Status
@@ -261,7 +278,7 @@ func (c *change) restore(ctx context.Context, backup string) error {
 		return err
 	}
 
-	return c.app.With(func(s *client.Session) error { return restore.Lost(ctx, s, backup, cell) })
+	return c.app.With(func(s *client.Session) error { return restore.Lost(ctx, s, backup, cell, c.yes) })
 }
 
 // checkRestorable returns nil once a cell offers its backups, and every cell takes work.

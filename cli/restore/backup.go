@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,7 +15,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// chooseBackup returns the backup with an ID, or else the newest that has all of name, which is empty for everything.
+// chooseBackup returns the backup with an ID, or else the newest that has all of name. With no name, any will do.
 // It never chooses between clusters, because a cluster that has just replaced another soon has backups without the data.
 func chooseBackup(listed []api.Backup, id, name string, now time.Time) (api.Backup, error) {
 	if id != "" {
@@ -28,12 +29,12 @@ func chooseBackup(listed []api.Backup, id, name string, now time.Time) (api.Back
 		return listed[i], nil
 	}
 
+	// The volume of a deleted workload has a name like that of its project, and must not stand in for the project.
+	isProject := slices.ContainsFunc(listed, func(b api.Backup) bool { return slices.Contains(b.Projects, name) })
 	fitting := slices.DeleteFunc(slices.Clone(listed), func(b api.Backup) bool {
-		t := backups.TargetIn(b, name)
-		isAbsent := name != "" && t == backups.Target{}
-		needsNothingElse := t.Volume != "" || slices.Contains(b.Intact, name)
-		isIncomplete := len(b.Missing) > 0 && !needsNothingElse
-		return isAbsent || isIncomplete || b.IsFromTheFuture(now)
+		hasVolume := !isProject && backups.TargetIn(b, name).Volume != ""
+		fits := name == "" || b.HasIntact(name) || hasVolume
+		return !fits || b.IsFromTheFuture(now)
 	})
 
 	other := slices.IndexFunc(fitting, func(b api.Backup) bool { return b.Cluster != fitting[0].Cluster })
@@ -46,10 +47,66 @@ func chooseBackup(listed []api.Backup, id, name string, now time.Time) (api.Back
 	case len(listed) == 0:
 		return api.Backup{}, errors.New("the destination has no backups")
 	case name == "":
-		return api.Backup{}, errors.New("no backup is complete, so choose one with --from")
+		return api.Backup{}, errors.New("all backups are dated in the future, so choose one with --from")
 	}
 
-	return api.Backup{}, fmt.Errorf("no complete backup has a volume or project %.80q", name)
+	return api.Backup{}, fmt.Errorf("no backup has all of a volume or project %.80q", name)
+}
+
+// lacksPartOf reports whether a backup has failed to save a project or a volume.
+func lacksPartOf(b api.Backup, name string) bool {
+	return slices.Contains(b.Incomplete, name) || slices.Contains(b.Missing, name)
+}
+
+// sources is the choice of backups for a restore.
+type sources struct {
+	// newest decides which projects exist, so that an older backup brings back no project that was deleted.
+	newest api.Backup
+	// older has the newest intact backup of each project that is incomplete in newest, or the zero value if there is none.
+	older map[string]api.Backup
+}
+
+// chooseSources returns the backups that the flags select for one project, or for all if project is empty.
+func (c choice) chooseSources(listed []api.Backup, project, cluster string) (s sources, err error) {
+	s.newest, err = c.choose(listed, project, cluster)
+	if err != nil || project != "" {
+		return s, err
+	}
+
+	s.older = map[string]api.Backup{}
+	for _, project := range s.newest.Incomplete {
+		s.older[project] = api.Backup{}
+		at := slices.IndexFunc(listed, func(b api.Backup) bool { return precedes(b, s.newest) && b.HasIntact(project) })
+		if at >= 0 {
+			s.older[project] = listed[at]
+		}
+	}
+
+	return s, nil
+}
+
+func precedes(a, b api.Backup) bool { return a.Cluster == b.Cluster && a.Time.Before(b.Time) }
+
+// of returns the backup from which a project comes, or the zero value.
+func (s sources) of(project string) api.Backup {
+	if b, isOlder := s.older[project]; isOlder {
+		return b
+	}
+	return s.newest
+}
+
+// projects returns all projects to restore. Those of the newest backup come first, so that they win where two projects claim
+// the same volume, route or port.
+func (s sources) projects(now cluster) []string {
+	projects := slices.Clone(s.newest.Projects)
+	for _, v := range s.newest.Volumes {
+		if user := firstUser(now.workloads, v.Name); user != "" {
+			projects = append(projects, user)
+		}
+	}
+
+	slices.SortFunc(projects, func(a, b string) int { return cmp.Or(s.of(b).Time.Compare(s.of(a).Time), cmp.Compare(a, b)) })
+	return slices.Compact(projects)
 }
 
 // decodeDefinition returns a workload of a backup, which may come from a hostile cell.
@@ -104,98 +161,94 @@ func (c cluster) keysOf(project string) []string {
 
 func (c cluster) hasProject(project string) bool { return len(c.keysOf(project)) > 0 }
 
-// selection divides a restore among the projects.
+// savedSpecs returns the workloads of a backup by key, without their launch settings.
+func savedSpecs(saved []api.BackupDefinition) (map[string]*workload.Spec, error) {
+	specs := map[string]*workload.Spec{}
+	for _, s := range saved {
+		// A backup unit saves only specs that it can decode, so no project can cause this error.
+		spec, err := workload.Decode(s.Spec)
+		if err != nil {
+			return nil, fmt.Errorf("the backup's definition of %.100q is invalid: %w", s.Key, err)
+		}
+		specs[s.Key] = spec
+	}
+
+	return specs, nil
+}
+
+// selection is what one project gets from a backup or from the hosts' snapshots.
 type selection struct {
-	restorations []Restoration
-	warnings     []string
+	Restoration
+	warnings []string
 	// images has a workload for each file of the backup that holds a pushed image.
 	images map[string]*workload.Spec
 }
 
-// makePlan decides what one project, or each for "", gets from a backup that the unit of a cell reads.
-func makePlan(b api.Backup, cell string, saved []api.BackupDefinition, only string, now cluster) (*selection, error) {
-	p := &selection{images: map[string]*workload.Spec{}}
-	projects := map[string]*Restoration{}
-	users := map[string]*workload.Spec{} // of volumes
-	maps.Copy(users, now.workloads)
-
-	include := func(project string) *Restoration {
-		if projects[project] == nil {
-			state := stateOf(b, cell)
-			state.Volumes = map[string]VolumeState{}
-			projects[project] = &Restoration{Project: project, Summary: summaryOf(b.ID), State: state}
-		}
-		return projects[project]
+// selectProject decides what a project gets from a backup that the unit of a cell reads.
+func selectProject(b api.Backup, cell string, saved []api.BackupDefinition, project string, now cluster) (*selection, error) {
+	specs, err := savedSpecs(saved)
+	if err != nil {
+		return nil, err
 	}
 
-	behind := map[string][]string{} // by project, the workloads that are from an earlier release than the others
+	p := &selection{images: map[string]*workload.Spec{}}
+	p.Restoration = Restoration{Project: project, Summary: summaryOf(b.ID), State: stateOf(b, cell)}
+	users := map[string]*workload.Spec{} // of volumes
+	for _, key := range now.keysOf(project) {
+		users[key] = now.workloads[key]
+	}
+
+	var behind []string // the workloads that are from an earlier release than the others
 	for _, s := range saved {
+		if specs[s.Key].ProjectName(s.Key) != project {
+			continue
+		}
+
 		d, err := decodeDefinition(s)
 		if err != nil {
 			return nil, fmt.Errorf("the backup's definition of %.100q is invalid: %w", s.Key, err)
 		}
 
-		project, name := d.Spec.ProjectName(d.Key), client.NameOf(d.Key)
-		if only != "" && project != only {
-			continue
-		}
-
-		q := include(project)
-		q.State.Definitions = append(q.State.Definitions, s)
+		p.State.Definitions = append(p.State.Definitions, s)
 		if s.Image != "" {
 			p.images[s.Image] = d.Spec
 		}
-		if users[d.Key] == nil || len(users[d.Key].Volumes) == 0 {
+		if present := now.workloads[d.Key]; present == nil || len(present.Volumes) == 0 {
 			users[d.Key] = d.Spec
 		}
+
+		name := client.NameOf(d.Key)
 		if now.keyOf(name) != "" {
 			continue
 		}
-
 		if err := checkRestorable(b, s, d, now); err != nil {
 			return nil, fmt.Errorf("%s cannot be restored from backup %s, because %w", name, b.ID, err)
 		}
-		q.Create = append(q.Create, d)
+
+		p.Create = append(p.Create, d)
 		if s.Behind {
-			behind[project] = append(behind[project], name)
+			behind = append(behind, name)
 		}
 	}
 
-	// A volume that several projects share is replaced once.
-	all := stateOf(b, cell).Volumes
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		switch project := firstUser(users, name, only); {
-		case project != "":
-			include(project).State.Volumes[name] = all[name]
-		case only == "" && workload.ValidVolumeGroup(name):
-			p.warnings = append(p.warnings, "SKIP volume "+name+", which no workload uses; apply one with --await-import, "+
-				"and run `colloid volume restore` then")
-		}
+	maps.DeleteFunc(p.State.Volumes, func(name string, _ VolumeState) bool { return firstUser(users, name) == "" })
+	if len(p.State.Definitions)+len(p.State.Volumes) == 0 {
+		return nil, fmt.Errorf("backup %s has no project %.80q; for a single volume, use `colloid volumes restore`", b.ID, project)
 	}
 
-	if len(projects) == 0 && only != "" {
-		return nil, fmt.Errorf("backup %s has no project %.80q; for a single volume, use `colloid volume restore`", b.ID, only)
+	if len(behind) > 0 {
+		p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, because its last one "+
+			"had not taken over %s; apply a version that works afterwards, or choose another backup with --from", project,
+			strings.Join(behind, ", ")))
 	}
-
-	for _, project := range slices.Sorted(maps.Keys(projects)) {
-		p.restorations = append(p.restorations, *projects[project])
-		if names := behind[project]; len(names) > 0 {
-			p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, because its last one "+
-				"had not taken over %s; apply a version that works afterwards, or choose another backup with --from", project,
-				strings.Join(names, ", ")))
-		}
-	}
-
 	return p, nil
 }
 
-// firstUser returns the first project that mounts a volume, or "". If only is not empty, it ignores all others.
-func firstUser(specs map[string]*workload.Spec, volume, only string) string {
+// firstUser returns the first project that mounts a volume, or "".
+func firstUser(specs map[string]*workload.Spec, volume string) string {
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
-		project := specs[key].ProjectName(key)
-		isIncluded := only == "" || project == only
-		if isIncluded && workload.ValidVolumeGroup(volume) && specs[key].IsVolumeGroup(key, volume) {
-			return project
+		if workload.ValidVolumeGroup(volume) && specs[key].IsVolumeGroup(key, volume) {
+			return specs[key].ProjectName(key)
 		}
 	}
 	return ""

@@ -42,13 +42,16 @@ func TestPlan(t *testing.T) {
 		now     cluster
 		want    string
 	}{
-		{whole, "", cluster{}, "shop gets [db-0 db-1] and [stateful.db spread.web], wiki gets [wiki-0] and [stateful.wiki], SKIP volume old-0"},
+		{whole, "shop", cluster{}, "shop gets [db-0 db-1] and [stateful.db spread.web]"},
 		{whole, "shop", running, "shop gets [db-0 db-1] and [spread.web]"},
 		{whole, "wiki", running, "wiki gets [wiki-0] and [stateful.wiki]"},
 		{whole, "old-0", cluster{}, `backup b has no project "old-0"`},
 		{partial, "shop", cluster{}, "db cannot be restored from backup b"},
 	} {
-		p, err := makePlan(c.backup, "", definitionsOf(t, shop), c.project, c.now)
+		saved := definitionsOf(t, "spread preview { process /a }; "+shop)
+		saved[0].Environment = []byte("malformed")
+
+		p, err := selectProject(c.backup, "", saved, c.project, c.now)
 		if err != nil {
 			if !strings.HasPrefix(err.Error(), c.want) {
 				t.Errorf("%q: %v, want %s", c.project, err, c.want)
@@ -56,19 +59,12 @@ func TestPlan(t *testing.T) {
 			continue
 		}
 
-		var changes []string
-		for _, q := range p.restorations {
-			var created []string
-			for _, d := range q.Create {
-				created = append(created, d.Key)
-			}
-			changes = append(changes, fmt.Sprint(q.Project, " gets ", slices.Sorted(maps.Keys(q.State.Volumes)), " and ", created))
-		}
-		for _, line := range p.warnings {
-			changes = append(changes, line[:strings.Index(line, ",")])
+		var created []string
+		for _, d := range p.Create {
+			created = append(created, d.Key)
 		}
 
-		if got := strings.Join(changes, ", "); got != c.want {
+		if got := fmt.Sprint(p.Project, " gets ", slices.Sorted(maps.Keys(p.State.Volumes)), " and ", created); got != c.want {
 			t.Errorf("%q: got %s, want %s", c.project, got, c.want)
 		}
 	}
@@ -103,7 +99,7 @@ func TestTheNewerStateIsChosen(t *testing.T) {
 func TestPlanWarnsOfAMixtureOfReleases(t *testing.T) {
 	saved := definitionsOf(t, shop)
 	saved[1].Behind = true
-	p, err := makePlan(api.Backup{}, "", saved, "", cluster{})
+	p, err := selectProject(api.Backup{}, "", saved, "shop", cluster{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,13 +119,13 @@ func TestChooseBackup(t *testing.T) {
 		{ID: "whole", Cluster: "old", Volumes: db, Projects: []string{"shop"}},
 	}
 
-	for name, want := range map[string]string{"": "whole", "shop": "whole", "db": "", "typo": ""} {
+	for name, want := range map[string]string{"": "", "shop": "whole", "db": "", "typo": ""} {
 		if got, _ := chooseBackup(listed, "", name, now); got.ID != want {
 			t.Errorf("%q: got %q, want %q", name, got.ID, want)
 		}
 	}
 
-	spared := api.Backup{ID: "spared", Cluster: "old", Projects: []string{"shop"}, Missing: []string{"wiki-0"}, Intact: []string{"shop"}}
+	spared := api.Backup{ID: "spared", Cluster: "old", Projects: []string{"shop"}, Missing: []string{"wiki-0"}}
 	if got, err := chooseBackup([]api.Backup{spared, listed[2]}, "", "shop", now); got.ID != spared.ID {
 		t.Errorf("the volume of another project sets this one back to %q, %v", got.ID, err)
 	}
@@ -159,4 +155,23 @@ func FuzzDecodeDefinition(f *testing.F) {
 			t.Error("an invalid workload was accepted")
 		}
 	})
+}
+
+func TestEachProjectComesFromItsNewestIntactBackup(t *testing.T) {
+	backup := func(second int64, projects, incomplete string) api.Backup {
+		return api.Backup{ID: fmt.Sprint(second), Time: time.Unix(second, 0), Projects: strings.Fields(projects),
+			Missing: strings.Fields(incomplete), Incomplete: strings.Fields(incomplete)}
+	}
+
+	s, err := choice{}.chooseSources([]api.Backup{
+		backup(3, "blog preview shop", "blog preview"), backup(2, "blog deleted preview shop", "preview"), backup(1, "blog deleted shop", ""),
+	}, "", "")
+
+	var got []string
+	for _, project := range s.projects(cluster{}) {
+		got = append(got, project+"@"+s.of(project).ID)
+	}
+	if want := []string{"shop@3", "blog@2", "preview@"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
+	}
 }

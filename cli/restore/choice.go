@@ -16,7 +16,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// latest stands for the newest complete backup.
+// latest stands for the newest backup that has all of a project or volume.
 const latest = "latest"
 
 // choice holds the flags that select a state.
@@ -39,19 +39,9 @@ func (c *choice) parse() (err error) {
 	return err
 }
 
-// choose returns the backup that the flags select for a project or a volume, or for everything if name is empty.
+// choose returns the backup that the flags select for a project or a volume, or else the one that decides which
+// projects exist.
 func (c choice) choose(listed []api.Backup, name, cluster string) (api.Backup, error) {
-	// A backup does not list the workloads outside projects.
-	if !slices.ContainsFunc(listed, func(b api.Backup) bool { return backups.TargetIn(b, name) != backups.Target{} }) {
-		listed = slices.Clone(listed)
-		for i, b := range listed {
-			if slices.Contains(b.Intact, name) {
-				listed[i].Missing = nil // it needs none of them
-			}
-		}
-		name = ""
-	}
-
 	id := c.from
 	if id == latest {
 		id = ""
@@ -139,10 +129,10 @@ func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.S
 
 	b, err := c.choose(listed, name, status.Cell.Cluster)
 	isPassedOver := func(newer api.Backup) bool {
-		return newer.Time.After(b.Time) && !newer.Time.After(c.at) && len(newer.Missing) > 0
+		return newer.Time.After(b.Time) && !newer.Time.After(c.at) && lacksPartOf(newer, name)
 	}
 	if err == nil && slices.ContainsFunc(listed, isPassedOver) {
-		s.App.Talk("warning: some backups up to that time are incomplete, and are passed over: see `colloid backups ls`")
+		s.App.Talk("warning: some backups up to that time lack a part of %s, and are passed over: see `colloid backups ls`", name)
 	}
 	return foundState{stateOf(b, u.Cell), u}, err
 }

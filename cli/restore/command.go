@@ -32,10 +32,8 @@ const signatureTimeout = 30 * time.Second
 
 // restoreRun is one run of "colloid restore".
 type restoreRun struct {
-	ctx     context.Context
-	session *client.Session
-	app     *client.App
-	options Options
+	*batch
+	app *client.App
 
 	project string // "" for all
 	choice
@@ -43,22 +41,27 @@ type restoreRun struct {
 	// keepsExisting leaves the projects that exist as they are.
 	keepsExisting bool
 
-	unit     *backups.Unit
-	backup   api.Backup
-	isSigned bool // the cluster requires signed changes
+	unit        *backups.Unit
+	sources     sources
+	definitions map[string][]api.BackupDefinition // by the ID of their backup
+	isSigned    bool                              // the cluster requires signed changes
 }
 
 // Command returns `colloid restore`.
 func Command(a *client.App) *cobra.Command {
 	r := &restoreRun{app: a}
+	var options Options
 	var all, finish, abort bool
 	command := &cobra.Command{
 		Use:   "restore PROJECT|--all",
 		Short: "Return a project to an earlier time, or bring it back from a backup",
 		Long: `With --at, restores the newest state up to that time, from the hosts' snapshots or else from a backup. Otherwise it
-restores the newest complete backup, or the one that --from names. It shows the time that it has found and what would
-change, and asks for confirmation. A workload outside a project is a project of one. For a single volume, see
-"colloid volume restore".
+restores the project's newest intact backup, or the one that --from names. It shows the time that it has found and what
+would change, and asks for confirmation. A workload outside a project is a project of one. For a single volume, see
+"colloid volumes restore".
+
+With --all, the chosen backup decides which projects exist. A project that is incomplete in it comes from an older
+backup. If a project fails, the command restores the others, names the one that has failed, and does not exit with 0.
 
 All services and jobs of the project stop, and none starts before all data is in place. The data that is replaced is
 kept in snapshots. The project returns to the release that wrote the data, if that is still retained. Otherwise its
@@ -81,11 +84,11 @@ The data of a backup passes through this machine, so run the command on a host i
 				return err
 			}
 
-			r.ctx, r.project = command.Context(), strings.Join(arguments, "")
+			r.project = strings.Join(arguments, "")
 			return a.With(func(s *client.Session) error {
-				r.session = s
+				r.batch = newBatch(command.Context(), s, options)
 				if finish || abort {
-					return r.resume(abort)
+					return r.endInterrupted(abort)
 				}
 				return r.run()
 			})
@@ -100,67 +103,75 @@ The data of a backup passes through this machine, so run the command on a host i
 	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
 	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if it has no snapshot from that time")
-	flags.DurationVar(&r.options.Timeout, "timeout", 10*time.Minute, "maximum time to wait for each volume, and for the workloads")
-	flags.BoolVar(&r.options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
+	flags.DurationVar(&options.Timeout, "timeout", 10*time.Minute, "maximum time to wait for each volume, and for the workloads")
+	flags.BoolVar(&options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
 	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")
 	return command
 }
 
 // Lost restores the projects of a backup that a new cluster lacks. It can be repeated, and never replaces the data of
-// a project that has run.
-func Lost(ctx context.Context, s *client.Session, backup, cell string) error {
+// a project that has run. Unless yes is set, it asks before it takes a project from an older backup.
+func Lost(ctx context.Context, s *client.Session, backup, cell string, yes bool) error {
 	r := &restoreRun{
-		ctx: ctx, session: s, app: s.App, options: Options{Wait: true, Timeout: 10 * time.Minute},
-		choice: choice{from: backup, cell: cell}, yes: true, keepsExisting: true,
+		batch: newBatch(ctx, s, Options{Wait: true, Timeout: 10 * time.Minute}), app: s.App,
+		choice: choice{from: backup, cell: cell}, yes: yes, keepsExisting: true,
+	}
+	if err := r.chooseBackups(); err != nil {
+		return err
 	}
 
-	interrupted, err := FindInterrupted(s, "")
+	interrupted, err := r.findInterrupted("")
 	if err != nil {
 		return err
 	}
 
+	hasOtherSource := func(p *plan) bool { return p.Summary != summaryOf(r.sources.of(p.Project).ID) }
 	for _, i := range interrupted {
-		end := i.Abort
-		if i.Summary() == summaryOf(backup) {
-			end = i.Finish
+		outcome := workload.RestoreDone
+		if slices.ContainsFunc(i.plans, hasOtherSource) {
+			outcome = workload.RestoreUndone
 		}
-		if err := end(ctx, s, Options{Timeout: r.options.Timeout}); err != nil {
-			return err
-		}
+		r.resume(i, outcome)
 	}
 
+	clear(r.released) // they are awaited like the other projects that exist
 	return r.run()
 }
 
 func summaryOf(backup string) string { return "restore from backup " + backup }
 
-// resume ends the restores that have been interrupted.
-func (r *restoreRun) resume(abort bool) error {
-	interrupted, err := FindInterrupted(r.session, r.project)
+// endInterrupted finishes or aborts the restores that have been interrupted.
+func (r *restoreRun) endInterrupted(abort bool) error {
+	interrupted, err := r.findInterrupted(r.project)
 	if err != nil {
 		return err
 	}
-	if len(interrupted) == 0 {
+	if len(interrupted) == 0 && len(r.results) == 0 {
 		return exit.Errorf(exit.Failed, "no restore holds %s: it has either ended or not begun; see `colloid releases`",
 			cmp.Or(r.project, "any project"))
 	}
 
-	for _, i := range interrupted {
-		end := i.Finish
-		if abort {
-			end = i.Abort
-		}
+	outcome := workload.RestoreDone
+	if abort {
+		outcome = workload.RestoreUndone
+	}
 
+	for _, i := range interrupted {
 		i.Describe(r.app, abort)
-		if r.dryRun {
-			continue
-		}
-		if err := end(r.ctx, r.session, r.options); err != nil {
-			return explainDamage(err, r.project)
+		if !r.dryRun {
+			r.resume(i, outcome)
 		}
 	}
 
-	return nil
+	return r.finish()
+}
+
+// work is what a run has planned for all its projects.
+type work struct {
+	restores          []*Restore
+	selections        []*selection // one for each of restores
+	unchanged         []string     // projects
+	needsConfirmation bool
 }
 
 func (r *restoreRun) run() error {
@@ -169,115 +180,175 @@ func (r *restoreRun) run() error {
 		return err
 	}
 	if spec := now.workloads[now.keyOf(r.project)]; spec != nil && spec.Project != "" && !now.hasProject(r.project) {
-		return exit.Errorf(exit.Usage, "%s belongs to a project, which is restored as a whole: use `%s`, "+
-			"or `colloid volume restore` for one volume", r.project, cmdline.Format("colloid restore %s", spec.Project))
+		return exit.Errorf(exit.Usage, "%s belongs to a project, which is restored as a whole: use `%s`, or "+
+			"`colloid volumes restore` for one volume", r.project, cmdline.Format("colloid restore %s", spec.Project))
 	}
 
-	p, err := r.plan(now)
-	if err != nil {
-		return err
+	var w work
+	if r.project == "" {
+		err = r.planAll(&w, now)
+	} else {
+		err = r.planOne(&w, now)
+	}
+	if err != nil || r.dryRun {
+		return cmp.Or(err, r.results.err())
 	}
 
-	var restores []*Restore
-	var unchanged []string          // keys
-	needsConfirmation := r.isSigned // a signature vouches for definitions that a cell has supplied
-	for _, q := range p.restorations {
-		if r.keepsExisting && now.hasProject(q.Project) {
-			r.app.Talk("  keep %s, which exists", q.Project)
-			unchanged = append(unchanged, now.keysOf(q.Project)...)
-			continue
-		}
-
-		planned, err := PlanRestore(r.session, q)
-		if err != nil {
-			return err
-		}
-		if planned.IsEmpty() {
-			r.app.Talk("  keep %s, which has nothing to restore", q.Project)
-			unchanged = append(unchanged, now.keysOf(q.Project)...)
-			continue
-		}
-
-		for _, line := range planned.Describe() {
-			r.app.Talk("  %s", output.Printable(line))
-		}
-		restores = append(restores, planned)
-		needsConfirmation = needsConfirmation || planned.ReplacesData() || now.hasProject(q.Project)
-	}
-
-	for _, line := range p.warnings {
-		r.app.Talk("  %s", line)
-	}
-	if r.dryRun {
-		return nil
-	}
-	if needsConfirmation && !r.yes {
+	if w.needsConfirmation && !r.yes {
 		if err := volumes.Confirm(r.app); err != nil {
 			return err
 		}
 	}
 
-	return r.execute(p, restores, unchanged)
-}
-
-func (r *restoreRun) execute(p *selection, restores []*Restore, unchanged []string) error {
-	if err := r.loadImages(p); err != nil {
-		return err
+	for _, p := range w.selections {
+		r.results.try(p.Project, func() error { return r.loadImages(p) })
 	}
-	if len(restores) > 0 {
-		if err := RunRestores(r.ctx, r.session, restores, r.options); err != nil {
-			return explainDamage(err, r.project)
-		}
-	}
-	if !r.options.Wait || len(unchanged) == 0 {
-		return nil
-	}
+	r.begin(w.restores...)
 
 	// Otherwise, repeating a restore whose workloads have failed would succeed.
-	return workloads.AwaitServing(r.ctx, r.session, unchanged, r.options.Timeout)
+	for _, project := range w.unchanged {
+		if r.options.Wait {
+			r.results.try(project, func() error { return workloads.AwaitServing(r.ctx, r.session, now.keysOf(project), r.options.Timeout) })
+		}
+	}
+
+	return r.finish()
 }
 
-// explainDamage adds the command that restores the newest intact backup to an error that names one.
-func explainDamage(err error, project string) error {
-	damage, isDamaged := errors.AsType[*volumes.DamagedError](err)
-	if !isDamaged || damage.Newest.ID == "" {
+// planAll plans every project that it can. It fails only if the backup that lists them cannot be read.
+func (r *restoreRun) planAll(w *work, now cluster) error {
+	if err := r.chooseBackups(); err != nil {
 		return err
 	}
-	return exit.WithLine(err, fmt.Sprintf("to restore that state instead, abort this restore if it has begun, and run `%s`",
-		cmdline.Format("colloid restore %s --from %s", cmp.Or(project, "--all"), damage.Newest.ID)))
+
+	saved, err := r.definitionsOf(r.sources.newest)
+	if err != nil {
+		return explainDamage(err, "")
+	}
+	specs, err := savedSpecs(saved)
+	if err != nil {
+		return r.unit.Explain(err)
+	}
+
+	for _, project := range r.sources.projects(now) {
+		r.results.try(project, func() error { return r.planFromBackup(w, project, now) })
+		if err := r.results[project]; err != nil {
+			cause, _, _ := strings.Cut(err.Error(), "\n")
+			r.app.Talk("  SKIP project %s: %s", project, cause)
+		}
+	}
+
+	for _, v := range r.sources.newest.Volumes {
+		isUsed := firstUser(specs, v.Name) != "" || firstUser(now.workloads, v.Name) != ""
+		if !isUsed && workload.ValidVolumeGroup(v.Name) {
+			r.app.Talk("  SKIP volume %s, which no workload uses; apply one with --await-import, and run `colloid volumes restore` then", v.Name)
+		}
+	}
+
+	return nil
 }
 
-// plan finds the state to restore, and says which that is.
-func (r *restoreRun) plan(now cluster) (*selection, error) {
-	if r.project == "" || r.at.IsZero() {
-		if err := r.chooseBackup(); err != nil {
-			return nil, err
+// planOne finds the state to which the named project returns, and says which that is.
+func (r *restoreRun) planOne(w *work, now cluster) error {
+	if r.at.IsZero() {
+		if err := r.chooseBackups(); err != nil {
+			return err
 		}
-		return r.planBackup(now)
+		return explainDamage(r.planFromBackup(w, r.project, now), r.project)
 	}
 
 	names, err := ProjectVolumes(r.session, r.project)
 	if err != nil {
-		return nil, err
+		return err
 	}
 
 	found, err := r.findState(r.ctx, r.session, r.project, names)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if found.Backup != nil {
-		r.unit, r.backup = found.unit, *found.Backup
-		r.app.Talk("found %s:", r.unit.Describe(r.backup))
-		return r.planBackup(now)
+		r.unit, r.sources.newest = found.unit, *found.Backup
+		r.app.Talk("found %s:", r.unit.Describe(*found.Backup))
+		return explainDamage(r.planFromBackup(w, r.project, now), r.project)
 	}
 
 	r.app.Talk("found the hosts' snapshots of %s:", backups.DescribeTime(found.Time))
 	q := Restoration{Project: r.project, Summary: "restore to " + found.Time.UTC().Format(time.RFC3339), State: found.State}
 	q.AllowsGaps = r.force
-	return &selection{restorations: []Restoration{q}}, nil
+	return r.planSelection(w, &selection{Restoration: q}, now)
 }
 
-func (r *restoreRun) chooseBackup() (err error) {
+func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error {
+	if r.keepsExisting && now.hasProject(project) {
+		r.app.Talk("  keep %s, which exists", project)
+		w.unchanged = append(w.unchanged, project)
+		return nil
+	}
+
+	b := r.sources.of(project)
+	if b.ID == "" {
+		return exit.Errorf(exit.Failed, "no backup has all of %s, so it is not restored: apply its files again, or see `%s`", project,
+			cmdline.Format("colloid backups ls %s", project))
+	}
+
+	saved, err := r.definitionsOf(b)
+	if err != nil {
+		return err
+	}
+
+	p, err := selectProject(b, r.unit.Cell, saved, project, now)
+	if err != nil {
+		return exit.Errorf(exit.Failed, "%w; nothing was changed", err)
+	}
+
+	// A volume that several projects share is replaced once, and not at all under a project that is kept.
+	for _, earlier := range w.restores {
+		for _, v := range earlier.plan.Volumes {
+			delete(p.State.Volumes, v.Name)
+		}
+	}
+	if r.keepsExisting {
+		maps.DeleteFunc(p.State.Volumes, func(name string, _ VolumeState) bool { return firstUser(now.workloads, name) != "" })
+	}
+
+	if b.ID != r.sources.newest.ID {
+		w.needsConfirmation = true
+		p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s comes from the OLDER backup %s, of %s, because all later "+
+			"backups lack a part of it", project, b.ID, backups.DescribeTime(b.Time)))
+	}
+	return r.planSelection(w, p, now)
+}
+
+// planSelection adds a project to the work, and prints its changes.
+func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
+	planned, err := PlanRestore(r.session, p.Restoration)
+	if err != nil {
+		return err
+	}
+	if planned.IsEmpty() {
+		r.app.Talk("  keep %s, which has nothing to restore", p.Project)
+		w.unchanged = append(w.unchanged, p.Project)
+		return nil
+	}
+
+	for _, line := range append(planned.Describe(), p.warnings...) {
+		r.app.Talk("  %s", output.Printable(line))
+	}
+	w.restores = append(w.restores, planned)
+	w.selections = append(w.selections, p)
+
+	// A signature vouches for definitions that a cell has supplied. A rebuild has asked about that already.
+	isRisky := r.isSigned || planned.ReplacesData() || now.hasProject(p.Project)
+	w.needsConfirmation = w.needsConfirmation || (isRisky && !r.keepsExisting)
+	return nil
+}
+
+// chooseBackups sets the unit and the sources, unless an earlier call has.
+func (r *restoreRun) chooseBackups() (err error) {
+	if r.unit != nil {
+		return nil
+	}
+
 	r.unit, err = backups.FindUnit(r.ctx, r.session, r.cell)
 	if err != nil {
 		if r.project != "" && r.from == "" {
@@ -291,25 +362,28 @@ func (r *restoreRun) chooseBackup() (err error) {
 		return err
 	}
 
-	r.backup, err = r.choose(listed, r.project, r.unit.Status.Cell.Cluster)
+	r.sources, err = r.chooseSources(listed, r.project, r.unit.Status.Cell.Cluster)
 	if err != nil {
 		return r.unit.Explain(fmt.Errorf("%w: see `colloid backups ls`", err))
 	}
 
-	r.app.Talk("%s:", r.unit.Describe(r.backup))
-	if r.from == "" && r.at.IsZero() && listed[0].ID != r.backup.ID {
+	r.app.Talk("%s:", r.unit.Describe(r.sources.newest))
+	if r.from == "" && r.at.IsZero() && listed[0].ID != r.sources.newest.ID {
 		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backups ls`")
 	}
 	return nil
 }
 
-func (r *restoreRun) planBackup(now cluster) (*selection, error) {
-	text, err := r.readDefinitions(r.backup)
-	if isUnreadable(err) {
-		return nil, explainDamage(r.offerEarlier(err), r.project)
+// definitionsOf returns the workloads of a backup, once a second host has confirmed them.
+func (r *restoreRun) definitionsOf(b api.Backup) (saved []api.BackupDefinition, err error) {
+	if saved, isRead := r.definitions[b.ID]; isRead {
+		return saved, nil
 	}
 
-	var saved []api.BackupDefinition
+	text, err := r.readDefinitions(b)
+	if isUnreadable(err) {
+		return nil, r.offerEarlier(b, err)
+	}
 	if err == nil {
 		err = json.Unmarshal(text, &saved)
 	}
@@ -317,16 +391,15 @@ func (r *restoreRun) planBackup(now cluster) (*selection, error) {
 		return nil, r.unit.Explain(err)
 	}
 
-	if err := r.confirmDefinitions(text); err != nil {
+	if err := r.confirmDefinitions(b, text); err != nil {
 		return nil, err
 	}
 
-	p, err := makePlan(r.backup, r.unit.Cell, saved, r.project, now)
-	if err != nil {
-		return nil, exit.Errorf(exit.Failed, "%s; nothing was changed", output.Printable(err.Error()))
+	if r.definitions == nil {
+		r.definitions = map[string][]api.BackupDefinition{}
 	}
-
-	return p, nil
+	r.definitions[b.ID] = saved
+	return saved, nil
 }
 
 func (r *restoreRun) readDefinitions(b api.Backup) (text json.RawMessage, err error) {
@@ -341,16 +414,15 @@ func isUnreadable(err error) bool {
 }
 
 // offerEarlier returns the error for a backup whose definitions cannot be read. It names the newest one whose can.
-func (r *restoreRun) offerEarlier(cause error) error {
+func (r *restoreRun) offerEarlier(damaged api.Backup, cause error) error {
 	listed, err := r.unit.List()
 	if err != nil {
 		return err
 	}
 
-	damage := &volumes.DamagedError{Volume: "the workloads", Backup: r.backup.ID, Cause: r.unit.Explain(cause)}
+	damage := &volumes.DamagedError{Volume: "the workloads", Backup: damaged.ID, Cause: r.unit.Explain(cause)}
 	for _, b := range listed {
-		isEarlier := b.Cluster == r.backup.Cluster && b.Time.Before(r.backup.Time)
-		if !isEarlier || len(b.Missing) > 0 {
+		if !precedes(b, damaged) || lacksPartOf(b, r.project) {
 			continue
 		}
 
@@ -399,7 +471,7 @@ func (r *restoreRun) readCluster() (cluster, error) {
 
 // confirmDefinitions has a second host look the backup up in its own destination, because the operator signs its definitions.
 // That host gives only their digest: to read them it would need a permission that also lets it overwrite volumes.
-func (r *restoreRun) confirmDefinitions(text []byte) error {
+func (r *restoreRun) confirmDefinitions(b api.Backup, text []byte) error {
 	if !r.isSigned || !r.session.HasWitness() {
 		return nil
 	}
@@ -417,7 +489,7 @@ func (r *restoreRun) confirmDefinitions(text []byte) error {
 		}
 
 		u := backups.NewUnit(r.ctx, host, status, status.Backups[own])
-		err = r.compareWith(u, text)
+		err = r.compareWith(u, b, text)
 		if err == nil {
 			return nil
 		}
@@ -426,15 +498,15 @@ func (r *restoreRun) confirmDefinitions(text []byte) error {
 
 	if len(dissenters) > 0 {
 		return exit.Errorf(exit.Failed, "%s cannot confirm backup %s as %s has read it, so nothing was changed: if the hosts have "+
-			"different destinations, use --ssh to choose the one that you trust", strings.Join(dissenters, " and "), r.backup.ID, r.session.Path)
+			"different destinations, use --ssh to choose the one that you trust", strings.Join(dissenters, " and "), b.ID, r.session.Path)
 	}
 
 	r.app.Talk("warning: no other host has a backup destination, so only %s vouches for these definitions", r.session.Path)
 	return nil
 }
 
-// compareWith returns an error unless a unit leads to the same backup and definitions.
-func (r *restoreRun) compareWith(u *backups.Unit, definitions []byte) error {
+// compareWith returns an error unless a unit leads to the same backups, and to the same definitions in one of them.
+func (r *restoreRun) compareWith(u *backups.Unit, backup api.Backup, definitions []byte) error {
 	listed, err := u.List()
 	if err != nil {
 		return err
@@ -442,14 +514,16 @@ func (r *restoreRun) compareWith(u *backups.Unit, definitions []byte) error {
 
 	// A backup may have finished since the first host listed them.
 	const listingTime = time.Minute
-	listed = slices.DeleteFunc(listed, func(b api.Backup) bool { return b.ID != r.backup.ID && time.Since(b.Finished).Abs() < listingTime })
+	listed = slices.DeleteFunc(listed, func(b api.Backup) bool {
+		return b.Time.After(r.sources.newest.Time) && time.Since(b.Finished).Abs() < listingTime
+	})
 
-	backup, err := r.choose(listed, r.project, u.Status.Cell.Cluster)
+	theirs, err := r.chooseSources(listed, r.project, u.Status.Cell.Cluster)
 	if err != nil {
 		return err
 	}
-	if !reflect.DeepEqual(backup, r.backup) {
-		return fmt.Errorf("it finds backup %.40s, which differs", backup.ID)
+	if !reflect.DeepEqual(theirs, r.sources) {
+		return fmt.Errorf("it finds backup %.40s, which differs or follows other backups", theirs.newest.ID)
 	}
 
 	var digest string
@@ -496,7 +570,7 @@ func (r *restoreRun) loadImages(p *selection) error {
 
 		r.app.Talk("restoring image %s", spec.Image)
 		err := r.withSignature(func() error {
-			saved, err := r.unit.Open(api.BackupRead, r.backup.ID+"/"+file)
+			saved, err := r.unit.Open(api.BackupRead, p.State.Backup.ID+"/"+file)
 			if err != nil {
 				return err
 			}
@@ -505,7 +579,8 @@ func (r *restoreRun) loadImages(p *selection) error {
 			return images.Load(r.ctx, r.app, spec, saved)
 		})
 		if err != nil {
-			return r.unit.Explain(err)
+			again := cmdline.Format("colloid restore %s --from %s", p.Project, p.State.Backup.ID)
+			return exit.WithLine(r.unit.Explain(err), "nothing was changed; after a repair, run `"+again+"`")
 		}
 	}
 

@@ -92,8 +92,9 @@ func (c *Copier) projectOf(all []workloads.Desired) (string, error) {
 
 // continueCopy reports whether the project exists. A pipeline repeats its command, so that must neither fail nor overwrite.
 func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project string) (exists bool, err error) {
-	interrupted, err := FindInterrupted(s, project)
-	if err != nil {
+	b := newBatch(ctx, s, Options{Timeout: c.flags.Wait.Timeout})
+	interrupted, err := b.findInterrupted(project)
+	if err := cmp.Or(err, b.results.err()); err != nil {
 		return false, err
 	}
 
@@ -104,7 +105,8 @@ func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project st
 		}
 
 		s.App.Talk("finishing the interrupted copy")
-		return true, i.Finish(ctx, s, Options{Timeout: c.flags.Wait.Timeout})
+		b.resume(i, workload.RestoreDone)
+		return true, b.finish()
 	}
 
 	specs, err := workloads.StoredSpecs(s)
@@ -166,8 +168,9 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		r.plan.Commit = workloads.GitCommit(filepath.Dir(c.flags.File))
 	}
 
-	d, incomplete, err := beginRestores(ctx, s, []*Restore{r}, c.flags.Wait.Timeout)
-	if err != nil {
+	b := newBatch(ctx, s, Options{c.flags.Wait.Enabled, c.flags.Wait.Timeout})
+	b.begin(r)
+	if err := b.results.err(); err != nil {
 		return err
 	}
 
@@ -178,13 +181,13 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 			return false
 		}
 
-		members, err := volumes.Members(ctx, s, d.Status, fill.Group)
+		members, err := volumes.Members(ctx, s, b.released[project].Status, fill.Group)
 		return err != nil || slices.Contains(members, fill.Volume)
 	})
 	if err := filler.FillRemaining(ctx, s); err != nil {
 		return err
 	}
-	return cmp.Or(d.Finish(ctx, s, c.flags.Wait), incomplete)
+	return b.finish()
 }
 
 // matchVolumes returns, for each volume group of the copy, the one whose data it gets. A group is named after one of its

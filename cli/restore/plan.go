@@ -407,7 +407,7 @@ func (r *Restore) validate(s *client.Session) error {
 		}
 	}
 
-	trial := &plan{ID: newRestoreID([]*Restore{r}), From: r.plan.From}
+	trial := &plan{ID: r.raiseID(newRestoreID()), From: r.plan.From}
 	holder := &procedure{run: math.MaxUint32}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		encoded, err := workload.Encode(holder.held(trial, specs[key], workload.RestoreReplacing))

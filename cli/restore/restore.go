@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"colloid.net/cli/client"
@@ -28,50 +29,81 @@ type Options struct {
 	Timeout time.Duration // of each wait; 0 means none
 }
 
-// RunRestores carries out plans as one restore. No workload of their projects starts before all data is in place.
-func RunRestores(ctx context.Context, s *client.Session, restores []*Restore, options Options) error {
-	d, incomplete, err := beginRestores(ctx, s, restores, options.Timeout)
-	if err != nil {
-		return err
-	}
-	return cmp.Or(d.Finish(ctx, s, workloads.WaitFlags{Enabled: options.Wait, Timeout: options.Timeout}), incomplete)
+// batch restores some projects together. No workload starts before the data of all projects is in place or has failed.
+type batch struct {
+	ctx     context.Context
+	session *client.Session
+	options Options
+
+	results    results
+	released   map[string]*workloads.Deployment // by project
+	incomplete bool                             // some files were restored without all their attributes
 }
 
-// beginRestores is like RunRestores, but returns once the workloads are released. incomplete is the command's error if
-// some files lack attributes.
-func beginRestores(ctx context.Context, s *client.Session, restores []*Restore, timeout time.Duration) (d *workloads.Deployment, incomplete, err error) {
-	id := newRestoreID(restores)
+func newBatch(ctx context.Context, s *client.Session, options Options) *batch {
+	return &batch{ctx: ctx, session: s, options: options, results: results{}, released: map[string]*workloads.Deployment{}}
+}
+
+// begin carries out new plans, and returns once their workloads are released.
+func (b *batch) begin(restores ...*Restore) {
 	var plans []*plan
+	byPlan := map[*plan]*Restore{}
 	for _, r := range restores {
-		if err := r.verifySources(ctx, s, timeout); err != nil {
-			return nil, nil, exit.WithLine(err, "nothing was changed")
-		}
 		plans = append(plans, r.plan)
+		byPlan[r.plan] = r
 	}
 
-	for _, r := range restores {
-		if err := r.store(s, id); err != nil {
-			return nil, nil, exit.WithLine(err, "nothing was changed")
-		}
-	}
-	if err := confirmWithPeers(s); err != nil {
-		return nil, nil, exit.WithLine(err, "nothing was changed")
+	id := newRestoreID()
+	confirm := sync.OnceValue(func() error { return confirmWithPeers(b.session) })
+	for _, step := range []func(*Restore) error{
+		func(r *Restore) error { return r.verifySources(b.ctx, b.session, b.options.Timeout) },
+		func(r *Restore) error { return r.store(b.session, r.raiseID(id)) },
+		func(*Restore) error { return confirm() },
+	} {
+		b.results.each(plans, func(p *plan) error {
+			if err := step(byPlan[p]); err != nil {
+				return exit.WithLine(err, "nothing was changed")
+			}
+			return nil
+		})
 	}
 
-	return executePlans(ctx, s, plans, workload.RestoreDone, timeout)
+	b.execute(plans, workload.RestoreDone)
 }
 
-// newRestoreID returns an ID above those of all earlier restores of the projects, even if their workloads have been deleted
-// since. Its low bits tell concurrent restores apart.
-func newRestoreID(restores []*Restore) uint64 {
-	const randomBits = 16
-	stamp := uint64(time.Now().UnixMilli())
-	for _, r := range restores {
-		for _, spec := range r.history.Stored {
-			stamp = max(stamp, spec.RestoreID>>randomBits+1)
-		}
+// finish waits for the projects that were released, if the options say so, and returns the command's error.
+func (b *batch) finish() error {
+	flags := workloads.WaitFlags{Enabled: b.options.Wait, Timeout: b.options.Timeout}
+	result := &b.session.App.Result
+	for _, project := range slices.Sorted(maps.Keys(b.released)) {
+		routes := result.Routes
+		result.Routes = nil
+		b.results.try(project, func() error { return b.released[project].Finish(b.ctx, b.session, flags) })
+		result.Routes = append(routes, result.Routes...)
 	}
-	return stamp<<randomBits | rand.Uint64N(1<<randomBits)
+
+	err := b.results.err()
+	if err == nil && b.incomplete {
+		return exit.Silent(exit.Failed)
+	}
+	return err
+}
+
+// randomBits is the number of low bits in the ID of a restore that tell concurrent restores apart.
+const randomBits = 16
+
+func newRestoreID() uint64 {
+	return uint64(time.Now().UnixMilli())<<randomBits | rand.Uint64N(1<<randomBits)
+}
+
+// raiseID returns id, or a higher one if an earlier restore of the project had a clock that was ahead. The other projects of a
+// batch keep theirs, because a workload can claim any ID.
+func (r *Restore) raiseID(id uint64) uint64 {
+	stamp := id >> randomBits
+	for _, spec := range r.history.Stored {
+		stamp = max(stamp, spec.RestoreID>>randomBits+1)
+	}
+	return stamp<<randomBits | id%(1<<randomBits)
 }
 
 func formatRestoreID(id uint64) string { return fmt.Sprintf("%016x", id) }
@@ -152,33 +184,29 @@ func (r *Restore) checkUnchanged(s *client.Session) error {
 	return nil
 }
 
-// executePlans takes steps 2 to 5, and records the releases.
-func executePlans(ctx context.Context, s *client.Session, plans []*plan, outcome workload.RestorePhase,
-	timeout time.Duration) (all *workloads.Deployment, incomplete, err error) {
-	c := &sessionCluster{session: s, timeout: timeout, stored: map[string]*client.Stored{}}
-	r := &procedure{cluster: c, plans: plans, outcome: outcome, run: rand.Uint32()}
+// execute takes steps 2 to 5, and records the releases.
+func (b *batch) execute(plans []*plan, outcome workload.RestorePhase) {
+	plans = b.results.remaining(plans)
+	c := &sessionCluster{session: b.session, timeout: b.options.Timeout, stored: map[string]*client.Stored{}}
+	r := &procedure{cluster: c, plans: plans, outcome: outcome, run: rand.Uint32(), results: b.results}
 
-	stop := attend(ctx, s.Dialer, plans)
-	err = r.execute(ctx)
+	stop := attend(b.ctx, b.session.Dialer, plans)
+	r.execute(b.ctx)
 	stop()
-	if err != nil {
-		return nil, nil, explainInterruption(err, plans[0].Project, outcome)
-	}
+	b.incomplete = b.incomplete || c.incomplete
 
-	all = new(workloads.Deployment)
 	for _, p := range plans {
-		d, err := p.record(s, outcome)
-		if err != nil {
-			return nil, nil, err
+		if err := b.results[p.Project]; err != nil {
+			b.results[p.Project] = explainInterruption(err, p.Project, outcome)
+			continue
 		}
-		all.Status = d.Status
-		all.Steps = append(all.Steps, d.Steps...)
-	}
 
-	if c.incomplete {
-		incomplete = exit.Silent(exit.Failed)
+		d, err := p.record(b.session, outcome)
+		b.results[p.Project] = err
+		if err == nil {
+			b.released[p.Project] = d
+		}
 	}
-	return all, incomplete, nil
 }
 
 func explainInterruption(err error, project string, outcome workload.RestorePhase) error {
@@ -253,12 +281,10 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 // Interrupted is a restore that has begun, but not ended.
 type Interrupted struct{ plans []*plan }
 
-// Summary describes the restore as its releases will.
-func (i Interrupted) Summary() string { return i.plans[0].Summary }
-
-// FindInterrupted returns the restore that holds a project, with the other projects that it holds. For "" it returns all.
-func FindInterrupted(s *client.Session, project string) ([]Interrupted, error) {
-	stored, err := s.Workloads()
+// findInterrupted returns the restore that holds a project, with the other projects that it holds. For "" it returns all.
+// A project whose plan cannot be read fails.
+func (b *batch) findInterrupted(project string) ([]Interrupted, error) {
+	stored, err := b.session.Workloads()
 	if err != nil {
 		return nil, err
 	}
@@ -287,9 +313,10 @@ func FindInterrupted(s *client.Session, project string) ([]Interrupted, error) {
 			continue
 		}
 
-		p, err := readPlan(s, name, hold)
+		p, err := readPlan(b.session, name, hold)
 		if err != nil {
-			return nil, err
+			b.results[name] = err
+			continue
 		}
 		byID[p.ID] = append(byID[p.ID], p)
 	}
@@ -390,31 +417,17 @@ func (p *plan) checkOperator(o trust.Operator, outcome workload.RestorePhase) er
 	return nil
 }
 
-// Finish completes the restore.
-func (i Interrupted) Finish(ctx context.Context, s *client.Session, options Options) error {
-	return i.end(ctx, s, workload.RestoreDone, options)
-}
-
-// Abort returns to the data and the revisions from before the restore.
-func (i Interrupted) Abort(ctx context.Context, s *client.Session, options Options) error {
-	return i.end(ctx, s, workload.RestoreUndone, options)
-}
-
-func (i Interrupted) end(ctx context.Context, s *client.Session, outcome workload.RestorePhase, options Options) error {
-	if err := confirmWithPeers(s); err != nil {
-		return err
-	}
-	for _, p := range i.plans {
-		if err := p.checkRights(s, outcome); err != nil {
-			return err
+// resume completes a restore or, with the outcome RestoreUndone, returns to the data and the revisions from before it.
+func (b *batch) resume(i Interrupted, outcome workload.RestorePhase) {
+	unconfirmed := confirmWithPeers(b.session)
+	b.results.each(i.plans, func(p *plan) error {
+		if unconfirmed != nil {
+			return unconfirmed
 		}
-	}
+		return p.checkRights(b.session, outcome)
+	})
 
-	d, incomplete, err := executePlans(ctx, s, i.plans, outcome, options.Timeout)
-	if err != nil {
-		return err
-	}
-	return cmp.Or(d.Finish(ctx, s, workloads.WaitFlags{Enabled: options.Wait, Timeout: options.Timeout}), incomplete)
+	b.execute(i.plans, outcome)
 }
 
 // Describe prints what finishing or aborting the restore does.

@@ -181,7 +181,9 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 		}
 	}
 
-	return RunRestores(ctx, s, []*Restore{restore}, Options{r.Wait.Enabled, r.Wait.Timeout})
+	b := newBatch(ctx, s, Options{r.Wait.Enabled, r.Wait.Timeout})
+	b.begin(restore)
+	return b.finish()
 }
 
 // explainNoEffect returns the error for a target that differs only in what a rollback leaves alone.

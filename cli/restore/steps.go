@@ -124,43 +124,35 @@ type procedure struct {
 	plans   []*plan
 	outcome workload.RestorePhase // RestoreDone or RestoreUndone
 	run     uint32
+	results results
 }
 
-// execute takes the plans from wherever they are to the outcome.
-func (r *procedure) execute(ctx context.Context) error {
-	var undecided []*plan
-	for _, p := range r.plans {
+// execute takes the plans from wherever they are to the outcome. A project that fails stays at that step.
+func (r *procedure) execute(ctx context.Context) {
+	hasData := map[*plan]bool{}
+	r.results.each(r.plans, func(p *plan) error {
 		specs, err := r.read(p)
-		if err != nil {
-			return err
+		if err == nil {
+			hasData[p], err = r.hasData(p, specs)
 		}
+		return err
+	})
 
-		hasData, err := r.hasData(p, specs)
-		if err != nil {
-			return err
-		}
-		if !hasData {
-			undecided = append(undecided, p)
-		}
-	}
-
-	// Projects may share volumes or call each other, so none of them takes a step before all have taken the previous one.
+	// Projects may share volumes or call each other, so none of them takes a step before all have tried the previous one.
 	steps := []struct {
-		plans []*plan
-		take  func(context.Context, *plan) error
+		take      func(context.Context, *plan) error
+		isForData bool
 	}{
-		{undecided, r.hold}, {undecided, r.awaitExit}, {undecided, r.save}, {undecided, r.replace},
-		{r.plans, r.writeRevisions}, {r.plans, r.release},
+		{r.hold, true}, {r.awaitExit, true}, {r.save, true}, {r.replace, true}, {r.writeRevisions, false}, {r.release, false},
 	}
 	for _, step := range steps {
-		for _, p := range step.plans {
-			if err := step.take(ctx, p); err != nil {
+		r.results.each(r.plans, func(p *plan) error {
+			if err := ctx.Err(); err != nil || (step.isForData && hasData[p]) {
 				return err
 			}
-		}
+			return step.take(ctx, p)
+		})
 	}
-
-	return nil
 }
 
 // read returns the spec of each of a plan's workloads that exists. Of conflicting values it returns the one that the

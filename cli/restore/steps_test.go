@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"colloid.net/cli/volumes"
@@ -163,7 +164,10 @@ func (c *modelCluster) run(p *plan, outcome workload.RestorePhase, steps int) er
 	for _, spec := range c.specs {
 		run = max(run, spec.Restore.Run+1)
 	}
-	return (&procedure{cluster: c, plans: []*plan{p}, outcome: outcome, run: run}).execute(c.t.Context())
+
+	r := &procedure{cluster: c, plans: []*plan{p}, outcome: outcome, run: run, results: results{}}
+	r.execute(c.t.Context())
+	return r.results.err()
 }
 
 func (c *modelCluster) isHeld() bool {
@@ -234,5 +238,21 @@ func TestRestoreThatWasTakenOverLeavesTheDataAlone(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		c.expect(outcome)
+	}
+}
+
+func TestAProjectFailsAloneUnlessItRestoresASharedVolume(t *testing.T) {
+	for volume, isShared := range map[string]bool{"preview-0": false, "wiki-0": true} {
+		c, shop := newModel(t)
+		c.steps = -1
+		preview := &plan{Project: "preview", Target: map[string][]byte{"spread.preview": {0}}, Volumes: []VolumeChange{{Name: volume}}}
+
+		r := &procedure{cluster: c, plans: []*plan{preview, shop}, outcome: workload.RestoreDone, results: results{}}
+		r.execute(t.Context())
+
+		err := r.results.err()
+		if !strings.Contains(fmt.Sprint(err), "project preview: ") || errors.Is(err, ErrPartial) == isShared || c.hasRestarted == isShared {
+			t.Errorf("with volume %s, the shop has started: %v, and the error is %v", volume, c.hasRestarted, err)
+		}
 	}
 }

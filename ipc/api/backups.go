@@ -81,10 +81,12 @@ type BackupHost struct {
 	State       string `json:"state"`
 	// EverySeconds is the interval of the backups.
 	EverySeconds uint32 `json:"every_seconds,omitempty"`
-	// Last is when this cluster's newest complete backup in the destination began, or was last found to be current, or zero.
+	// Last is when this cluster's newest backup in the destination began, or was last found to be current, or zero.
 	Last time.Time `json:"last,omitzero"`
 	// Overdue is when the lack of a newer backup becomes an alarm. It is zero if there is nothing to back up.
 	Overdue time.Time `json:"overdue,omitzero"`
+	// OverdueProjects is set if backups are made on time, but have lacked these projects for too long. It is text for display.
+	OverdueProjects string `json:"overdue_projects,omitempty"`
 	// Problem is why the last attempt failed, and Damage why the last check of the repository did.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
@@ -114,13 +116,19 @@ type Backup struct {
 	// Full is set if it has an archive of each volume, which restic alone can restore. Otherwise it builds on earlier backups.
 	Full bool `json:"full,omitempty"`
 	// Requested is set if `colloid backup now` began it, rather than the schedule.
-	Requested bool           `json:"requested,omitempty"`
-	Projects  []string       `json:"projects,omitempty"`
-	Volumes   []BackupVolume `json:"volumes,omitempty"`
+	Requested bool `json:"requested,omitempty"`
+	// Projects names all projects that existed. A workload outside a project is a project of one.
+	Projects []string       `json:"projects,omitempty"`
+	Volumes  []BackupVolume `json:"volumes,omitempty"`
 	// Missing names the volumes and workloads that could not be saved. A backup is complete if there are none.
 	Missing []string `json:"missing,omitempty"`
-	// Intact names the projects of an incomplete backup that need none of those.
-	Intact []string `json:"intact,omitempty"`
+	// Incomplete names the projects that need one of those.
+	Incomplete []string `json:"incomplete,omitempty"`
+}
+
+// HasIntact reports whether the backup has all workloads and volumes of a project.
+func (b *Backup) HasIntact(project string) bool {
+	return slices.Contains(b.Projects, project) && !slices.Contains(b.Incomplete, project)
 }
 
 // IsFromTheFuture reports whether the backup was made by a host whose clock was ahead. It must not count as the newest.

@@ -41,7 +41,7 @@ var unfuzzed = map[string]string{
 
 	"meshd/volumes/backups Controller.hostOf": "passes its input to encoding/json",
 	"meshd/volumes/backups Controller.sync":   "passes its input to encoding/json",
-	"cli/restore restoreRun.planBackup":       "passes its input to encoding/json",
+	"cli/restore restoreRun.definitionsOf":    "passes its input to encoding/json",
 	"cli/backups Unit.Call":                   "passes its input to encoding/json",
 
 	"meshd/cell/membership Controller.command": "needs a running cell; FuzzMembership in test/sim covers it",

@@ -172,6 +172,45 @@ func TestRestoreReplacesNothingSilently(t *testing.T) {
 	f.expectServed(2)
 }
 
+func TestABrokenProjectSetsNoOtherBack(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	signChanges(t)
+	t.Parallel()
+	f := startBackups(t, 1)
+	f.deploy("volume data /data")
+	f.applyText("stateful blog { process %s; replicas 0 }", f.Program("hello"))
+	f.configure(f.destination, backupPassword, "every 24h")
+	f.countTo(1)
+	first := f.now()
+
+	// Both volumes wait for data that never comes, as after a copy that was abandoned.
+	file := filepath.Join(t.TempDir(), "broken.colloid")
+	text := fmt.Sprintf("stateful blog { process %s; volume data /data }\nstateful preview { process %[1]s; volume data /data }", f.Program("hello"))
+	f.must(os.WriteFile(file, []byte(text), 0o600))
+	f.run(f.Cells[0], 0, "apply", "-f", file, "--await-import")
+	f.awaitStatus("three volumes", func(s *api.Status) bool {
+		return len(slices.DeleteFunc(s.Volumes, func(v api.VolumeStatus) bool { return !v.Serving })) == 3
+	})
+
+	f.countTo(3)
+	f.backupFails("1 of 3 projects are saved", "now")
+	second := f.list()[0].ID
+	for _, name := range []string{"blog", "preview"} {
+		f.run(f.Cells[0], 0, "delete", name)
+		f.awaitOutput(f.Cells[0], name+"-0 removed", "volume", "rm", name+"-0")
+	}
+	f.deleteAll()
+
+	output := f.backup(1, "restore", "--all", "--yes", "--from", second)
+	for _, want := range []string{"blog comes from the OLDER backup " + first, "FAILED for preview; this does not affect blog, shop"} {
+		if !strings.Contains(output, want) {
+			t.Errorf("the output lacks %q", want)
+		}
+	}
+	f.expectServed(3)
+}
+
 // The volume of a stopped workload is not mounted, and that of a scheduled job exists only after its first run.
 func TestBackupOfStoppedWorkloads(t *testing.T) {
 	testenv.Soak(t)

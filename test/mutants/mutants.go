@@ -365,7 +365,7 @@ var mutants = []mutant{
 	{
 		name:  "restore-replaces-data-of-a-running-project",
 		file:  "cli/restore/steps.go",
-		edits: []edit{{"{undecided, r.awaitExit}, ", ""}},
+		edits: []edit{{"{r.awaitExit, true}, ", ""}},
 		suite: suite{"cli/restore", "TestRestoreCanBeKilledAtEveryStep"},
 	},
 	{

@@ -33,6 +33,8 @@ const (
 	volumesMax = 2048
 	// destinationMax keeps the host's record within wire.ValueMax, even if JSON escapes every byte.
 	destinationMax = 200
+	// projectsMax does the same for the names of projects, which need no escapes.
+	projectsMax = 100
 )
 
 // Subjects of the keys.
@@ -203,7 +205,7 @@ func (c *Controller) publish(report api.BackupHost) {
 
 func encodeHost(h api.BackupHost) []byte {
 	record := api.BackupHost{Destination: truncate(h.Destination, destinationMax), State: h.State, Last: h.Last, Overdue: h.Overdue,
-		EverySeconds: h.EverySeconds}
+		EverySeconds: h.EverySeconds, OverdueProjects: truncate(h.OverdueProjects, projectsMax)}
 	value, err := json.Marshal(record)
 	if err != nil || len(value) > wire.ValueMax {
 		return []byte(`{"destination":"unknown","state":"down"}`)

@@ -102,9 +102,12 @@ func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 			continue
 		}
 
-		last := "no complete one is known"
-		if !h.Last.IsZero() {
-			last = "the last complete one is from " + h.Last.UTC().Format(time.RFC3339)
+		last := "no backup is known"
+		switch {
+		case h.OverdueProjects != "":
+			last = "the recent backups lack " + h.OverdueProjects
+		case !h.Last.IsZero():
+			last = "the last backup is from " + h.Last.UTC().Format(time.RFC3339)
 		}
 
 		alarms = append(alarms, api.AlarmBackupOverdue.Critical("backups to "+destination+" are overdue: "+last,
