@@ -1,9 +1,11 @@
 package runnerd_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"testing"
@@ -16,6 +18,7 @@ import (
 	"colloid.net/internal/helper"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/fence"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
@@ -250,6 +253,40 @@ func TestVolumesKeepTheirOwners(t *testing.T) {
 
 		client.Stop(id, 0)
 		client.AwaitGone(id)
+	}
+}
+
+func TestAVolumeMovesWithoutAChangeToItsFiles(t *testing.T) {
+	testenv.Full(t)
+	c := newContainers(t, "allow_unlimited")
+	client := c.connect()
+	run := func(key, script string) string {
+		spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, script+"; stat -c '%n %a %u:%g %z' /data/*; echo done; sleep 100")
+		spec.Stateful, spec.ReplicationFactor = true, 1
+		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}}
+
+		id := client.Start(key, 0, spec)
+		client.Await(id, ready)
+		testenv.Eventually(t, "output", func() bool { return strings.Contains(c.log(id), "done") })
+		listing := regexp.MustCompile("/data/.*").FindString(c.log(id))
+
+		client.Stop(id, 0)
+		client.AwaitGone(id)
+		return listing
+	}
+
+	before := run("stateful.first", "touch /data/tool; chown 70:71 /data/tool; chmod 4755 /data/tool")
+
+	// Another group has other user IDs, as the same group has on another host.
+	volumed := filepath.Join(c.directory, "../volumed")
+	from, to := fence.LiveDirectory(volumed, "first-0"), fence.LiveDirectory(volumed, "second-0")
+	if err := errors.Join(os.MkdirAll(to, 0o700), os.Rename(from+"/data", to+"/data")); err != nil {
+		t.Fatal(err)
+	}
+
+	after := run("stateful.second", "true")
+	if after != before || !strings.Contains(after, "4755 70:71") {
+		t.Errorf("the file was %q, and is now %q", before, after)
 	}
 }
 

@@ -62,15 +62,6 @@ func GroupDirectory(directory, group string) string { return filepath.Join(direc
 // LiveDirectory returns the directory that has one subdirectory for each volume of a group.
 func LiveDirectory(directory, group string) string { return GroupDirectory(directory, group) + "/live" }
 
-// InnerID converts the owner of a file to the ID that a container sees. runnerd gives containers aligned ranges of
-// 65536 IDs, starting at 0x70000000.
-func InnerID(id uint32) uint32 {
-	if id >= 0x70000000 {
-		return id & 0xffff
-	}
-	return id
-}
-
 // Conn is a packet socket. It avoids package net to keep the shim small.
 type Conn struct{ *os.File }
 

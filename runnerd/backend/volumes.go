@@ -3,7 +3,6 @@ package backend
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -189,11 +188,8 @@ func (o Owners) MakeDirectory(directory, name string) (string, error) {
 		return "", fmt.Errorf("volume %s is not a directory", name)
 	}
 
-	// shift changes the top directory last, so its owner shows whether the work is done.
-	if uid := info.Sys().(*syscall.Stat_t).Uid; CanSwitchUser() && uid != o.UID+uid%o.Count {
-		if err := o.shift(root, name); err != nil {
-			return "", fmt.Errorf("change the owner of volume %s: %w", name, err)
-		}
+	if err := o.adopt(root, name, info.Sys().(*syscall.Stat_t)); err != nil {
+		return "", fmt.Errorf("change the owner of volume %s: %w", name, err)
 	}
 
 	parent, err := root.Open(".")
@@ -205,14 +201,32 @@ func (o Owners) MakeDirectory(directory, name string) (string, error) {
 	return filepath.Join(directory, name), parent.Sync() // the workload cannot sync its own mount point
 }
 
+// Chown gives a file the user and group in the range that correspond to those in stat. It follows no link.
+func (o Owners) Chown(parent *os.Root, name string, stat *syscall.Stat_t) error {
+	return parent.Lchown(name, int(o.UID+stat.Uid%o.Count), int(o.GID+stat.Gid%o.Count))
+}
+
+// adopt moves the owners of a directory tree into the range, unless the owner of its top shows that they are there.
+func (o Owners) adopt(parent *os.Root, name string, top *syscall.Stat_t) error {
+	if !CanSwitchUser() || top.Uid == o.UID+top.Uid%o.Count {
+		return nil
+	}
+
+	// After an interruption, the next host may want the previous range. The top must not claim that all files are still in it.
+	if err := parent.Lchown(name, int(fence.FirstUnfinishedID+top.Uid%fence.IDCount), -1); err != nil {
+		return err
+	}
+	return o.shift(parent, name)
+}
+
+// shift changes the owners of a tree, each directory after its content.
 func (o Owners) shift(parent *os.Root, name string) error {
 	info, err := parent.Lstat(name)
 	if err == nil && (info.IsDir() || info.Mode().IsRegular()) {
 		err = o.shiftContent(parent, name, info.IsDir())
 	}
 	if err == nil {
-		stat := info.Sys().(*syscall.Stat_t)
-		err = parent.Lchown(name, int(o.UID+stat.Uid%o.Count), int(o.GID+stat.Gid%o.Count))
+		err = o.Chown(parent, name, info.Sys().(*syscall.Stat_t))
 	}
 	if errors.Is(err, fs.ErrNotExist) { // another instance of the group is already running
 		return nil
@@ -228,7 +242,7 @@ func (o Owners) shiftContent(parent *os.Root, name string, isDirectory bool) err
 	}
 	defer file.Close()
 
-	if err := o.shiftACL(file, "system.posix_acl_access"); err != nil || !isDirectory {
+	if err := o.shiftACL(file, fence.AccessACL); err != nil || !isDirectory {
 		return err
 	}
 
@@ -243,23 +257,23 @@ func (o Owners) shiftContent(parent *os.Root, name string, isDirectory bool) err
 		err = o.shift(directory, names[i])
 	}
 
-	return errors.Join(err, o.shiftACL(file, "system.posix_acl_default"))
+	return errors.Join(err, o.shiftACL(file, fence.DefaultACL))
 }
 
-// shiftACL rewrites the named users and groups of an ACL, whose format is in linux/posix_acl_xattr.h.
+// shiftACL rewrites the named users and groups of an ACL.
 func (o Owners) shiftACL(file *os.File, attribute string) error {
-	const header, entrySize, tagUser, tagGroup = 4, 8, 2, 8
 	var acl [4096]byte
 	size, err := unix.Fgetxattr(int(file.Fd()), attribute, acl[:])
-	if err != nil || size < header || o.Count == 1 {
-		return nil
+	if err != nil {
+		return nil // most files have none
 	}
 
-	for entry := acl[header:size]; len(entry) >= entrySize; entry = entry[entrySize:] {
-		if first, named := map[uint16]uint32{tagUser: o.UID, tagGroup: o.GID}[binary.LittleEndian.Uint16(entry)]; named {
-			binary.LittleEndian.PutUint32(entry[4:], first+binary.LittleEndian.Uint32(entry[4:])%o.Count)
+	fence.MapACL(acl[:size], func(id uint32) uint32 {
+		if o.Count == 1 {
+			return fence.InnerID(id) // a process names the host's users
 		}
-	}
+		return o.UID + id%o.Count // a container's users and groups have the same range
+	})
 
 	return unix.Fsetxattr(int(file.Fd()), attribute, acl[:size], 0)
 }

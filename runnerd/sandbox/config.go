@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/record"
 )
 
@@ -20,7 +21,7 @@ const (
 	MountsMax   = 512
 	FilesMax    = 2048 + 64
 	FileSizeMax = 12<<20 + 64<<10 // total for all files
-	IDCount     = 65536           // UIDs and GIDs per instance
+	IDCount     = fence.IDCount   // UIDs and GIDs per instance
 )
 
 // Config describes the sandbox of one instance.
@@ -76,6 +77,7 @@ const (
 	OwnersShifted  Owners = iota // the files already belong to the instance's ID range
 	OwnersSquashed               // as on the host, except that root inside is the host's nobody
 	OwnersHost                   // as on the host, including root
+	OwnersVolume                 // the files belong to the range that begins at fence.FirstVolumeID
 )
 
 // Limit is a resource limit; see setrlimit(2).

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/ipc/fence"
 )
 
 // devices lists the harmless host device nodes that every sandbox gets.
@@ -318,7 +319,8 @@ func inheritHost(c *Config) *Host {
 // Idler starts a process with the given attributes that does nothing until stop is called.
 type Idler func(*syscall.SysProcAttr) (pid int, stop func(), err error)
 
-// mapOwners makes a detached mount ID-mapped. File systems without support for that, such as NFS, stay unmapped.
+// mapOwners makes a detached mount ID-mapped. A host directory stays unmapped if its file system lacks support for that, as
+// NFS does. For a volume that is an error, because the container would own none of its files.
 func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
 	if owners == OwnersShifted {
 		return nil
@@ -326,8 +328,11 @@ func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
 
 	mapping := func(base int) []syscall.SysProcIDMap { // ContainerID is the ID on disk
 		const nobody = 65534
-		if owners == OwnersHost {
+		switch owners {
+		case OwnersHost:
 			return []syscall.SysProcIDMap{{HostID: base, Size: IDCount}}
+		case OwnersVolume:
+			return []syscall.SysProcIDMap{{ContainerID: fence.FirstVolumeID, HostID: base, Size: IDCount}}
 		}
 
 		return []syscall.SysProcIDMap{
@@ -352,11 +357,12 @@ func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
 	defer namespace.Close()
 
 	change := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(namespace.Fd())}
-	if err := unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &change); err != unix.EINVAL {
-		return err
+	err = unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &change)
+	if err == unix.EINVAL && owners != OwnersVolume {
+		return nil
 	}
 
-	return nil
+	return err
 }
 
 // SetSysctls applies c.Sysctls to the namespaces of process pid. It must run as the host's root, which owns the

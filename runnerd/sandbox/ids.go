@@ -10,14 +10,14 @@ import (
 	"strings"
 	"sync"
 
+	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/record"
 )
 
-// Instances use 4096 ID ranges above those of systemd-nspawn and a typical /etc/subuid. They stay below 2^31, because
-// some software mishandles larger IDs.
+// The ID ranges of instances.
 const (
-	idFirst   = 0x70000000
-	rangesMax = 4096
+	idFirst   = fence.FirstInstanceID
+	rangesMax = (fence.FirstUnfinishedID - idFirst) / IDCount
 )
 
 // Allocator assigns each instance a unique range of IDCount UIDs and GIDs. Assignments are persisted before use.

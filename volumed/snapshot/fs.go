@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 )
 
@@ -111,10 +112,19 @@ func readXattrs(file *os.File, buffer []byte) ([]*volumepb.Xattr, error) {
 			return nil, err
 		}
 
-		xattrs = append(xattrs, &volumepb.Xattr{Name: []byte(name), Value: bytes.Clone(buffer[:n])})
+		xattrs = append(xattrs, &volumepb.Xattr{Name: []byte(name), Value: mapXattr(name, buffer[:n], fence.InnerID)})
 	}
 
 	return xattrs, nil
+}
+
+// mapXattr returns a copy of an attribute's value. If that is an ACL, the IDs in it are converted.
+func mapXattr(name string, value []byte, convert func(id uint32) uint32) []byte {
+	value = bytes.Clone(value)
+	if name == fence.AccessACL || name == fence.DefaultACL {
+		fence.MapACL(value, convert)
+	}
+	return value
 }
 
 // From linux/btrfs.h. Neither request needs CAP_SYS_ADMIN, and rmdir removes an empty subvolume.

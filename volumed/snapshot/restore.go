@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -47,7 +48,12 @@ func (t *tree) parent(file []byte) (directory *os.File, name string, err error) 
 	}
 
 	for component := range strings.FieldsFuncSeq(prefix, func(r rune) bool { return r == '/' }) {
-		_ = unix.Mkdirat(fd(directory), component, 0o755) // usually exists
+		// It usually exists, but an archive need not list its directories.
+		if unix.Mkdirat(fd(directory), component, 0o755) == nil {
+			const root = fence.FirstVolumeID
+			_ = unix.Fchownat(fd(directory), component, root, root, unix.AT_SYMLINK_NOFOLLOW) // see setMetadata
+		}
+
 		next, err := openAt(directory, component, unix.O_DIRECTORY)
 		directory.Close()
 		if err != nil {
@@ -142,11 +148,14 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 
 // setMetadata completes an entry. file is nil for a symlink.
 func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *volumepb.Entry) error {
+	uid, gid := int(fence.VolumeID(e.Uid)), int(fence.VolumeID(e.Gid))
+
 	// A cell without root cannot change owners, and runs all workloads as its own user.
-	err := unix.Fchownat(fd(parent), name, int(e.Uid), int(e.Gid), unix.AT_SYMLINK_NOFOLLOW)
+	err := unix.Fchownat(fd(parent), name, uid, gid, unix.AT_SYMLINK_NOFOLLOW)
 	if err != nil && err != unix.EPERM && err != unix.EINVAL {
 		return err
 	}
+	isInVolumeRange := err == nil
 
 	mtime := unix.NsecToTimespec(e.Mtime)
 	err = unix.UtimesNanoAt(fd(parent), name, []unix.Timespec{mtime, mtime}, unix.AT_SYMLINK_NOFOLLOW)
@@ -158,7 +167,12 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 		if !allowedXattr(string(x.Name)) {
 			continue
 		}
-		if err := unix.Fsetxattr(fd(file), string(x.Name), x.Value, 0); err != nil {
+
+		value := x.Value
+		if isInVolumeRange {
+			value = mapXattr(string(x.Name), value, fence.VolumeID)
+		}
+		if err := unix.Fsetxattr(fd(file), string(x.Name), value, 0); err != nil {
 			return fmt.Errorf("set attribute %q: %w", x.Name, err)
 		}
 	}
@@ -168,7 +182,7 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 		// Without CAP_FSETID the bit only sticks while the directory has this process's group.
 		mode |= unix.S_ISGID
 		if file.Chown(-1, os.Getegid()) == nil {
-			defer func() { _ = file.Chown(-1, int(e.Gid)) }()
+			defer func() { _ = file.Chown(-1, gid) }()
 		}
 	}
 

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -120,7 +121,8 @@ func listing(t testing.TB, root string) string {
 		link, _ := os.Readlink(path)
 		xattr := make([]byte, 8)
 		unix.Lgetxattr(path, "user.note", xattr)
-		fmt.Fprintf(&text, "\n%q %v %d:%d %v %q %q", path[len(root):], info.Mode(), stat.Uid, stat.Gid, stat.Mtim, link, xattr)
+		uid, gid := fence.InnerID(stat.Uid), fence.InnerID(stat.Gid)
+		fmt.Fprintf(&text, "\n%q %v %d:%d %v %q %q", path[len(root):], info.Mode(), uid, gid, stat.Mtim, link, xattr)
 		if info.Mode().IsRegular() {
 			data, _ := os.ReadFile(path)
 			fmt.Fprint(&text, cas.Sum(data), stat.Nlink, " sparse=", stat.Blocks*512 < stat.Size/2-1<<20)

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -181,6 +182,7 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 			dropped(h.Name)
 		}
 
+		wrapOwners(e)
 		err = b.add(e, func(parent *os.File, name string) (*os.File, error) {
 			file, err := createAt(parent, name)
 			for offset := int64(0); err == nil && offset < h.Size; offset += int64(len(buffer)) {
@@ -201,6 +203,17 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 		if err != nil {
 			return fmt.Errorf("%q: %w", h.Name, err)
 		}
+	}
+}
+
+// wrapOwners reduces an entry's IDs to those that a container has. It could not even delete a file with another owner.
+func wrapOwners(e *volumepb.Entry) {
+	wrap := func(id uint32) uint32 { return id % fence.IDCount }
+
+	e.Uid = wrap(e.Uid)
+	e.Gid = wrap(e.Gid)
+	for _, x := range e.Xattrs {
+		x.Value = mapXattr(string(x.Name), x.Value, wrap)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/internal/hostnet/resolvconf"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/sandbox"
@@ -151,15 +152,26 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool
 			continue
 		}
 
+		canMap, err := b.mapping.has(j.PinnedRoot)
+		if err != nil {
+			return nil, fmt.Errorf("check whether volume %s can be mounted ID-mapped: %w", v.Name, err)
+		}
+
+		firstID, owners := base, sandbox.OwnersShifted
+		if canMap {
+			firstID, owners = fence.FirstVolumeID, sandbox.OwnersVolume
+		}
+
 		// Docker fills a volume whenever a new container finds it empty. One whose data was supplied is meant to be empty.
 		refill := j.Spec.DockerCompatible && isNew && v.AwaitData == 0
-		mount, err := makeVolume(j.PinnedRoot, v, rootfs, base, refill)
+		mount, err := makeVolume(j.PinnedRoot, v, rootfs, firstID, refill)
 		if err != nil {
 			return nil, err
 		}
 
 		mount.Source = filepath.Join(j.VolumeRoot, v.Name) // another process mounts it
 		mount.NoLinks = true
+		mount.Owners = owners
 		mounts = append(mounts, mount)
 	}
 
@@ -180,9 +192,10 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool
 }
 
 // makeVolume prepares a volume in a directory. A new one gets the files of the image, and with refill so does an empty one.
+// base is the first ID of the range that is to own the files on disk.
 func makeVolume(directory string, v workload.Volume, rootfs string, base uint32, refill bool) (sandbox.Mount, error) {
 	if !v.NoCopy {
-		if err := seedVolume(rootfs, v.MountPath, filepath.Join(directory, v.Name), refill); err != nil {
+		if err := seedVolume(rootfs, v.MountPath, filepath.Join(directory, v.Name), ownersOf(base), refill); err != nil {
 			return sandbox.Mount{}, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
 		}
 	}

@@ -68,6 +68,7 @@ type Backend struct {
 	network   Network
 	ids       *sandbox.Allocator
 	idsErr    error
+	mapping   mappingSupport
 }
 
 // New returns a backend that keeps its state in directory. With nil images it denies every container.

@@ -12,6 +12,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/runnerd/backend"
 )
 
 // seeding serializes seedVolume, because containers that share a volume may start together.
@@ -20,7 +22,7 @@ var seeding sync.Mutex
 // seedVolume creates the volume directory place as a copy of mountPath in the image, with owners and modes. It does
 // nothing if the image has no such directory, or if the volume exists, unless it is empty and refill is set. A new volume
 // appears only once it is complete.
-func seedVolume(rootfs, mountPath, place string, refill bool) error {
+func seedVolume(rootfs, mountPath, place string, owners backend.Owners, refill bool) error {
 	seeding.Lock()
 	defer seeding.Unlock()
 
@@ -65,7 +67,7 @@ func seedVolume(rootfs, mountPath, place string, refill bool) error {
 	}
 	defer target.Close()
 
-	if err := copyTree(source, target, ".", map[[2]uint64]string{}); err != nil {
+	if err := copyTree(source, target, ".", owners, map[[2]uint64]string{}); err != nil {
 		return err
 	}
 
@@ -155,14 +157,14 @@ func openInImage(rootfs, path string) (*os.Root, error) {
 }
 
 // copyTree copies directories, regular files and links. linked maps device and inode to the first copy of a file.
-func copyTree(source, target *os.Root, name string, linked map[[2]uint64]string) error {
+func copyTree(source, target *os.Root, name string, owners backend.Owners, linked map[[2]uint64]string) error {
 	info, err := source.Lstat(name)
 	if err != nil {
 		return err
 	}
 
 	stat := info.Sys().(*syscall.Stat_t)
-	chown := func() error { return target.Lchown(name, int(stat.Uid), int(stat.Gid)) }
+	chown := func() error { return owners.Chown(target, name, stat) }
 	switch inode := [2]uint64{stat.Dev, stat.Ino}; {
 	case info.Mode()&fs.ModeSymlink != 0:
 		to, err := source.Readlink(name)
@@ -180,7 +182,7 @@ func copyTree(source, target *os.Root, name string, linked map[[2]uint64]string)
 			err = target.MkdirAll(name, 0o700)
 		}
 		for i := 0; i < len(entries) && err == nil; i++ {
-			err = copyTree(source, target, filepath.Join(name, entries[i].Name()), linked)
+			err = copyTree(source, target, filepath.Join(name, entries[i].Name()), owners, linked)
 		}
 	case !info.Mode().IsRegular():
 		return nil
