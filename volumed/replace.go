@@ -190,7 +190,7 @@ func (r *replacement) prepare(ctx context.Context, view string, withheld uint64)
 		return nil
 	}
 
-	if err := r.replica.Repeat(r.source, r.source.Time, replica.Purpose{Reason: "restored"}); err != nil {
+	if err := r.replica.Repeat(r.source, r.source.Time, replica.Purpose{Reason: replica.ReasonFallback}); err != nil {
 		return fmt.Errorf("nothing was changed: %w: %s", err, spaceRemedy)
 	}
 	return r.secureHead(ctx)

@@ -22,7 +22,7 @@ var layers = [][]string{
 	{"ipc/unixsock", "internal/testenv", "test/compat"},
 	{"internal/version", "internal/workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"internal/workload", "internal/metrics", "ipc/ring", "ipc/operator", "internal/debugsock", "internal/policyfile/keyword"},
-	{"internal/helper", "internal/trust"},
+	{"internal/helper", "internal/retention", "internal/trust"},
 	{"internal/trust/trustfile", "internal/trust/keytls", "internal/control/ledger"},
 	{"internal/control/protocol"},
 	{"internal/control/fsm"},
@@ -177,7 +177,7 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
-	"meshd/volumes", "meshd/volumes/synchronous", "volumed/blockd/store", "meshd/volumes/backups",
+	"meshd/volumes", "meshd/volumes/synchronous", "volumed/blockd/store", "meshd/volumes/backups", "internal/retention",
 	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/network/vip", "meshd/network/ingress",
 	"internal/workload", "internal/canonjson", "internal/dotdigest", "internal/trust", "meshd/cell/authority",
 	"meshd/clock", "meshd/mesh/wire", "meshd/store/schema", "meshd/store/crdt", "meshd/mesh/seal", "meshd/mesh/overlay", "meshd/mesh/swim",

@@ -334,19 +334,6 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.colloid(0, "shop-extra is deleted.*to undo, run `colloid rollback shop 11", "rollback", "shop", "10", "--with-data", "--yes", "--wait")
 	f.colloid(0, "REPLACE the data of volume shop-extra-0", "rollback", "shop", "11", "--with-data", "--yes", "--wait")
 
-	// Going back is impossible once the saved data has expired.
-	f.interrupt("volume shop-db-0 has", "rollback", "shop", "8", "--with-data", "--yes")
-	for range 8 {
-		f.colloid(0, "", "volume", "snapshot", "shop-db")
-	}
-	f.wait("the saved data to expire", func(context.Context) error {
-		if history := f.run(f.Cells[0], 0, "volume", "history", "shop-db"); strings.Contains(history, "before restore") {
-			return errors.New(history)
-		}
-		return nil
-	})
-	f.colloid(1, "has been replaced", "restore", "shop", "--abort")
-	f.colloid(0, "shop restored", "restore", "shop", "--finish")
 }
 
 // After each write and each request of a rollback, the command is killed, and perhaps a host dies. Another cell goes on.

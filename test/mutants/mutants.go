@@ -376,9 +376,15 @@ var mutants = []mutant{
 	},
 	{
 		name:  "restore-ends-the-history-with-discarded-data",
-		file:  "volumed/replica/retain.go",
-		edits: []edit{{"selected[cas.HashOf(result.Id)] = true", ""}},
+		file:  "internal/retention/retention.go",
+		edits: []edit{{"h.raise(result, Periodic)", ""}},
 		suite: suite{"volumed/replica", "TestRestoredDataIsKeptAsLongAsTheDataThatItReplaced"},
+	},
+	{
+		name:  "restore-expires-the-first-undo-of-a-search",
+		file:  "internal/retention/retention.go",
+		edits: []edit{{"(isFirstOfDay || isLastOfDay)", "(isFirstOfDay && false || isLastOfDay)"}},
+		suite: suite{"internal/retention", "TestTheFirstAndLastRestoreOfADayAreProtectedForAWeek"},
 	},
 
 	// Trust.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/retention"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -56,8 +57,7 @@ func (r *Replica) Capture(ctx context.Context, tree string, versions *holder.Ver
 		Reason: why.Reason, Label: why.Label})
 }
 
-// retained returns the snapshots of a history that are worth keeping: the frequent, hourly and daily ones, those of
-// releases, the newest keep scheduled ones, and the newest manual ones. The result does not depend on the cell, so no cell
+// retained returns the snapshots in some lists that have not expired. The result does not depend on the cell, so no cell
 // copies a snapshot that it would delete again. A keep of 0 retains everything.
 func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]bool {
 	all := slices.Concat(lists...)
@@ -65,29 +65,13 @@ func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]
 		return cmp.Or(cmp.Compare(b.Number, a.Number), bytes.Compare(a.Id, b.Id))
 	})
 	all = slices.CompactFunc(all, func(a, b *volumepb.Summary) bool { return bytes.Equal(a.Id, b.Id) })
-	retained := historyOf(all, r.HistoryHours)
-	maps.Copy(retained, frequentOf(all))
-	maps.Copy(retained, releasesOf(all))
-	var scheduled, manual int
 
-	for _, s := range all {
-		var isRecent bool
-		switch {
-		case volumepb.IsManual(s.Reason):
-			manual++
-			isRecent = manual <= max(keep, manualMin)
-		case volumepb.IsAutomatic(s.Reason):
-			scheduled++
-			isRecent = scheduled <= keep
-		}
-
-		if isRecent || keep == 0 {
-			retained[cas.HashOf(s.Id)] = true
+	retained := map[cas.Hash]bool{}
+	for id, class := range r.classify(keep, all) {
+		if class != retention.Expired || keep == 0 {
+			retained[id] = true
 		}
 	}
-
-	isExpiredUndo := func(s *volumepb.Summary) bool { return volumepb.IsUndo(s.Reason) && !retained[cas.HashOf(s.Id)] }
-	maps.Copy(retained, resultsOf(slices.DeleteFunc(all, isExpiredUndo)))
 	return retained
 }
 

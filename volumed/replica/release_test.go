@@ -82,7 +82,7 @@ func TestFrequentSnapshotsLastTwoHours(t *testing.T) {
 	}
 }
 
-func TestTheLastGoodReleaseIsEvictedLast(t *testing.T) {
+func TestTheLastGoodReleaseIsNeverEvicted(t *testing.T) {
 	r := smallHistory(t)
 	var ids []cas.Hash
 	for _, why := range []Purpose{endOf(1, true), endOf(2, true), endOf(3, false), {}, {}} {
@@ -94,7 +94,7 @@ func TestTheLastGoodReleaseIsEvictedLast(t *testing.T) {
 		ids = append(ids, r.Head().ID)
 	}
 
-	if got, _ := r.Evictable(); !slices.Equal(got, []cas.Hash{ids[3], ids[0], ids[2], ids[1]}) {
+	if got, _ := r.Evictable(); !slices.Equal(got, []cas.Hash{ids[3], ids[0], ids[2]}) {
 		t.Errorf("the order of eviction is %.4s, of %.4s", got, ids)
 	}
 }

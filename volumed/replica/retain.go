@@ -3,26 +3,19 @@ package replica
 import (
 	"bytes"
 	"fmt"
-	"maps"
 	"os"
 	"slices"
 	"time"
 
-	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
+	"colloid.net/internal/retention"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/snapshot"
 )
 
-const (
-	manualMin = 8 // the least number of manual snapshots that are retained
-	exitsMax  = 2 // the number of snapshots with volumepb.ReasonExit that are retained
-
-	frequentFor = 2 * time.Hour
-	releasesFor = 7 * day
-)
+// ReasonFallback marks the copy of its source that a restore without undo records, so that it can finish after a failure.
+const ReasonFallback = "restored"
 
 // diverged reports whether s is not an ancestor of the newest known snapshot.
 func (r *Replica) diverged(s *snapshot.Snapshot) bool {
@@ -64,18 +57,11 @@ func (r *Replica) History() *volumepb.Reply {
 	return history
 }
 
-// Prune deletes old snapshots and unreferenced chunks. It retains all branches, the committed snapshot, the hourly and
-// daily history, those of releases, and the newest few of each kind: keep scheduled ones, manual ones, those that followed
-// an exit and those that undo a restore or an import. A search for the right snapshot takes many restores, so the last kind
-// is also retained for a day before the newest of its kind.
-// The kinds are counted separately so that a workload that crashes in a loop cannot push out the others.
+// Prune deletes the snapshots that have expired, and unreferenced chunks. keep is retention.Policy.Keep. Branches and the
+// committed snapshot always stay.
 func (r *Replica) Prune(keep int, committed cas.Hash) error {
-	var scheduled, manual, exits, undos int
-	var newestUndo int64
-	var newer *snapshot.Snapshot
-	protected, history := r.protected(time.Now()), historyOf(r.History().Snapshots, r.HistoryHours)
-	releases := releasesOf(r.History().Snapshots)
-	maps.Copy(history, resultsOf(r.History().Snapshots))
+	protected := r.protected(time.Now())
+	classes := r.classify(keep, r.History().Snapshots)
 
 	return r.remove(func(s *snapshot.Snapshot) bool {
 		if protected[s.ID] {
@@ -84,122 +70,48 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 		if r.diverged(s) {
 			return r.redundant(s)
 		}
-
-		// A new owner records its predecessor's last snapshot again.
-		repeated := newer != nil && newer.Reason != volumepb.ReasonExit && bytes.Equal(newer.Manifest, s.Manifest)
-		newer = s
-		var surplus bool
-		switch {
-		case s.Reason == volumepb.ReasonBeforeRelease:
-			surplus = !releases[s.ID]
-		case volumepb.IsUndo(s.Reason):
-			undos++
-			newestUndo = max(newestUndo, s.Time)
-			surplus = undos > manualMin && time.Duration(newestUndo-s.Time) > day
-		case volumepb.IsManual(s.Reason):
-			manual++
-			surplus = manual > max(keep, manualMin)
-		case repeated:
-			surplus = true
-		case s.Reason == volumepb.ReasonExit:
-			exits++
-			surplus = exits > exitsMax
-		default:
-			scheduled++
-			surplus = scheduled > max(keep, 1)
-		}
-
-		return surplus && s.ID != committed && !history[s.ID]
+		return classes[s.ID] == retention.Expired && s.ID != committed
 	})
 }
 
-// historyOf selects the last snapshot of each hour for up to a day, and of each day (UTC) if hours is longer than
-// that. The snapshots are given newest first. Only periods that have a snapshot count, so neither an outage nor a
-// clock that jumps ahead can expire the history.
-func historyOf(snapshots []*volumepb.Summary, hours int) map[cas.Hash]bool {
-	selected := map[cas.Hash]bool{}
-	pick := func(period time.Duration, count int) {
-		seen := map[int64]bool{}
-		for _, s := range snapshots {
-			if !s.Used || s.Branch {
-				continue
-			}
-			// The current period is incomplete, so it is in addition to count.
-			if n := s.Time / int64(period); !seen[n] && len(seen) <= count {
-				seen[n] = true
-				selected[cas.HashOf(s.Id)] = true
-			}
+// classify applies the volume's retention to snapshots, which are given newest first. It leaves out branches.
+func (r *Replica) classify(keep int, summaries []*volumepb.Summary) map[cas.Hash]retention.Class {
+	summaries = slices.DeleteFunc(slices.Clone(summaries), (*volumepb.Summary).GetBranch)
+
+	snapshots := make([]retention.Snapshot, len(summaries))
+	for i, s := range summaries {
+		snapshots[i] = retention.Snapshot{Time: time.Unix(0, s.Time), Kind: kindOf(s.Reason), IsGood: s.Label.GetGood(), IsEmpty: !s.Used}
+
+		// The new owner of a snapshot volume records its predecessor's last snapshot again.
+		if i > 0 && !r.isHistory {
+			newer := summaries[i-1]
+			snapshots[i].IsRepeated = newer.Reason != volumepb.ReasonExit && bytes.Equal(newer.Content, s.Content)
 		}
 	}
-	if hours > 0 {
-		pick(time.Hour, min(hours, 24))
-	}
 
-	if hours > 24 {
-		pick(day, (hours+23)/24)
+	policy := retention.Policy{Keep: keep, Hours: r.HistoryHours}
+	classes := map[cas.Hash]retention.Class{}
+	for i, class := range policy.Classify(snapshots) {
+		classes[cas.HashOf(summaries[i].Id)] = class
 	}
-
-	return selected
+	return classes
 }
 
-// frequentOf selects the last snapshot of each five minutes in the two hours before the newest. The snapshots are given
-// newest first.
-func frequentOf(snapshots []*volumepb.Summary) map[cas.Hash]bool {
-	const period = workload.SyncEveryDefault * time.Second
-
-	selected, seen := map[cas.Hash]bool{}, map[int64]bool{}
-	for _, s := range snapshots {
-		n := s.Time / int64(period)
-		isRecent := time.Duration(snapshots[0].Time-s.Time).Abs() < frequentFor
-		if isRecent && s.Reason == volumepb.ReasonScheduled && !seen[n] {
-			seen[n] = true
-			selected[cas.HashOf(s.Id)] = true
-		}
+// kindOf treats an unknown reason as manual, so that the snapshots of a later version are kept.
+func kindOf(reason string) retention.Kind {
+	switch reason {
+	case volumepb.ReasonScheduled, ReasonFallback:
+		return retention.Scheduled
+	case volumepb.ReasonExit:
+		return retention.AfterExit
+	case volumepb.ReasonBeforeRelease:
+		return retention.BeforeRelease
+	case volumepb.ReasonBeforeRestore, volumepb.ReasonBeforeImport:
+		return retention.BeforeRestore
+	case volumepb.ReasonAfterRestore:
+		return retention.AfterRestore
 	}
-
-	return selected
-}
-
-// releasesOf selects the snapshots of the releases that a project retains, which are the newest few and the last good one.
-// Each lasts for a week, counted up to the newest snapshot. The snapshots are given newest first.
-func releasesOf(snapshots []*volumepb.Summary) map[cas.Hash]bool {
-	selected := map[cas.Hash]bool{}
-	var count int
-	var hasGood bool
-
-	for _, s := range snapshots {
-		if s.Reason != volumepb.ReasonBeforeRelease || s.Branch {
-			continue
-		}
-
-		count++
-		isLastGood := s.Label.GetGood() && !hasGood
-		hasGood = hasGood || isLastGood
-		isRecent := time.Duration(snapshots[0].Time-s.Time) < releasesFor
-		if isRecent && (count <= api.ReleasesRetained || isLastGood) {
-			selected[cas.HashOf(s.Id)] = true
-		}
-	}
-
-	return selected
-}
-
-// resultsOf selects, for each snapshot of replaced data, that of the data which has replaced it. Without that one, the
-// discarded data would pass for the state of the time that followed. The snapshots are given newest first.
-func resultsOf(snapshots []*volumepb.Summary) map[cas.Hash]bool {
-	selected := map[cas.Hash]bool{}
-	var result *volumepb.Summary
-	for _, s := range snapshots {
-		switch {
-		case s.Reason == volumepb.ReasonAfterRestore && result == nil:
-			result = s
-		case volumepb.IsUndo(s.Reason) && result != nil:
-			selected[cas.HashOf(result.Id)] = true
-			result = nil
-		}
-	}
-
-	return selected
+	return retention.Manual
 }
 
 // ProtectFor is how far back Protect reaches.

@@ -40,7 +40,7 @@ func TestHistoryIsKeptByTimeAndFollowsTheVolume(t *testing.T) {
 		commitAt(t, r, clock, midnight.Add(offset))
 	}
 
-	expect(t, r, "live=4h3m 4h3m 4h2m 3h50m 2h50m")
+	expect(t, r, "live=4h3m 4h3m 4h2m 3h50m 3h 2h50m")
 
 	added := open(t, t.TempDir())
 	added.HistoryHours = r.HistoryHours
@@ -50,30 +50,6 @@ func TestHistoryIsKeptByTimeAndFollowsTheVolume(t *testing.T) {
 
 	commitAt(t, r, "jump", midnight.AddDate(1, 0, 0))
 	expect(t, r, "live=jump jump 4h3m 3h50m")
-}
-
-func TestDefaultHistoryIsHourlyForADayAndDailyForAWeek(t *testing.T) {
-	var snapshots []*volumepb.Summary
-	end := time.Unix(0, 0).Add(100*day + 12*time.Hour)
-	for age := time.Minute; age < 20*day; age += 10 * time.Minute {
-		id := cas.Sum(fmt.Append(nil, age))
-		snapshots = append(snapshots, &volumepb.Summary{Id: id[:], Time: end.Add(-age).UnixNano(), Used: true})
-	}
-
-	var lastDay int
-	var oldest time.Duration
-	history := historyOf(snapshots, 7*24)
-	for _, s := range snapshots {
-		if age := end.Sub(time.Unix(0, s.Time)); history[cas.HashOf(s.Id)] {
-			if oldest = age; age < day {
-				lastDay++
-			}
-		}
-	}
-
-	if lastDay != 24 || oldest < 6*day || len(history) > 24+8 {
-		t.Errorf("%d snapshots are kept, %d of the last day, and the oldest is %v old", len(history), lastDay, oldest)
-	}
 }
 
 // Databases preallocate their files. Reading such a file makes ext4 and XFS report its unwritten part as data.
@@ -114,16 +90,25 @@ func TestRetiringReplicaKeepsHistoryThatTheOwnerLacks(t *testing.T) {
 }
 
 func TestRestoresEvictNeitherManualSnapshotsNorTheFirstUndoPoint(t *testing.T) {
-	r := own(t, open(t, t.TempDir()), 1)
-	manual := commit(t, r, "golden", "manual")
-	first := commit(t, r, "newest data", volumepb.ReasonBeforeRestore)
-	for n := range manualMin + 2 {
-		commit(t, r, fmt.Sprint("attempt", n), volumepb.ReasonBeforeRestore)
-		must(t, r.Prune(2, cas.Hash{}))
-	}
+	history, plain := openHistory(t), own(t, open(t, t.TempDir()), 1)
+	for r, prune := range map[*Replica]func() error{
+		history: func() error { return history.PruneHistory(2) },
+		plain:   func() error { return plain.Prune(2, cas.Hash{}) },
+	} {
+		add := func(reason string) cas.Hash {
+			must(t, r.extend(&volumepb.Header{Time: time.Now().UnixNano(), Files: 1, Reason: reason}), prune())
+			return r.Head().ID
+		}
 
-	if r.find(manual.ID) == nil || r.find(first.ID) == nil {
-		t.Errorf("only %s are left", state(t, r))
+		manual, first := add(volumepb.ReasonManual), add(volumepb.ReasonBeforeRestore)
+		for range 9 {
+			add(volumepb.ReasonBeforeRestore)
+			add(ReasonFallback)
+		}
+
+		if r.find(manual) == nil || r.find(first) == nil {
+			t.Errorf("kept the manual snapshot: %t; kept the newest real data: %t", r.find(manual) != nil, r.find(first) != nil)
+		}
 	}
 }
 

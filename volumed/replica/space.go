@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/retention"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -47,9 +48,9 @@ func (r *Replica) Hold(s *snapshot.Snapshot) (release func()) {
 }
 
 // Evictable returns the snapshots that may give way on a full disk, in that order, and the bytes that only they take.
-// Those are the automatic ones, then those of releases, and last of all that of the last good release. The newest, the
-// committed one, branches, and any that is pinned or an anchor stay. It returns none if they are too small to matter, so
-// that a large volume does not cost the small ones their history.
+// Those are the automatic ones, and then those of releases. The newest, the committed one, branches, those that undo a
+// restore, and any that is pinned, an anchor or of class retention.Protected stay. It returns none if they are too small to
+// matter, so that a large volume does not cost the small ones their history.
 func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	if r.Undeletable {
 		return nil, 0
@@ -57,21 +58,19 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 
 	protected := r.protected(time.Now())
 	anchors := r.latestAt(time.Now(), isAnchor)
-	releases := releasesOf(r.History().Snapshots)
-	var ofReleases, lastResort, lastGood []cas.Hash
+	classes := r.classify(r.Count(), r.History().Snapshots) // Prune has limited their number
+	var ofReleases, lastResort []cas.Hash
 	var kept []*snapshot.Snapshot
 	r.mutex.Lock()
 	for i, s := range slices.Backward(r.snapshots) {
 		isNeeded := i == 0 || s.ID == r.Committed || r.pins[s.ID] > 0
-		isOperators := volumepb.IsManual(s.Reason) || r.diverged(s)
+		isOperators := classes[s.ID] >= retention.Undo || r.diverged(s)
 		switch {
 		case isNeeded || isOperators || anchors[s.ID]:
 			kept = append(kept, s)
-		case releases[s.ID] && s.Label.GetGood() && !slices.ContainsFunc(r.snapshots[:i], endsGoodRelease):
-			lastGood = append(lastGood, s.ID)
 		case protected[s.ID]:
 			lastResort = append(lastResort, s.ID)
-		case releases[s.ID]:
+		case classes[s.ID] == retention.Release:
 			ofReleases = append(ofReleases, s.ID)
 		default:
 			ids = append(ids, s.ID)
@@ -79,7 +78,7 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 	}
 	r.mutex.Unlock()
 
-	ids = slices.Concat(ids, ofReleases, lastResort, lastGood)
+	ids = slices.Concat(ids, ofReleases, lastResort)
 	if len(ids) == 0 {
 		return nil, 0
 	}
@@ -104,10 +103,6 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 		return nil, 0
 	}
 	return ids, bytes
-}
-
-func endsGoodRelease(s *snapshot.Snapshot) bool {
-	return s.Reason == volumepb.ReasonBeforeRelease && s.Label.GetGood()
 }
 
 // chunkSize returns 0 for a chunk that is missing.

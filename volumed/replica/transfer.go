@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/internal/retention"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -212,10 +213,10 @@ func (r *Replica) MissedHistory(peer Peer) (missed []cas.Hash, err error) {
 
 	r.followDeletions(history)
 	own := r.History()
-	timed := historyOf(history.Snapshots, r.HistoryHours)
+	classes := r.classify(0, history.Snapshots)
 	for _, summary := range history.Snapshots {
 		id := cas.HashOf(summary.Id)
-		wanted := !summary.Branch && (timed[id] || summary.Reason != "")
+		wanted := !summary.Branch && (classes[id] > retention.Recent || summary.Reason != "")
 		switch {
 		case !wanted || r.find(id) != nil || refuses(own, id):
 		case r.IsShort() && !volumepb.IsManual(summary.Reason):
@@ -293,15 +294,9 @@ func (r *Replica) historyMissingFrom(theirs []*volumepb.Summary) map[cas.Hash]bo
 
 	// The sort is stable, so the peer's copy wins if a new owner has recorded a snapshot again.
 	slices.SortStableFunc(all, func(a, b *volumepb.Summary) int { return cmp.Compare(b.Time, a.Time) })
-	timed, counts := historyOf(all, r.HistoryHours), map[string]int{}
-	maps.Copy(timed, releasesOf(all))
+	classes := r.classify(0, all)
 	for _, s := range all {
-		retained := timed[cas.HashOf(s.Id)]
-		if volumepb.IsManual(s.Reason) && !s.Branch {
-			counts[s.Reason]++
-			retained = retained || counts[s.Reason] <= manualMin
-		}
-		if retained && !slices.Contains(theirs, s) {
+		if classes[cas.HashOf(s.Id)] > retention.Recent && !slices.Contains(theirs, s) {
 			missing[cas.HashOf(s.Id)] = true
 		}
 	}
