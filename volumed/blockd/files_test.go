@@ -154,6 +154,9 @@ func TestADeviceFollowsTheDisksOfItsHosts(t *testing.T) {
 		"but as large as the disk": {40, room(40, 38, 0), &holder.Report{Used: 30 * gib}, 40},
 		"short of inodes":          {40, room(40, 38, 0), &holder.Report{InodesPercent: 80}, 80},
 	} {
+		if test.report != nil {
+			test.report.Size = test.size * gib
+		}
 		if got := deviceSize(test.size*gib, test.room, test.report); got != test.want*gib {
 			t.Errorf("%s: got %d GiB, want %d", name, got/gib, test.want)
 		}

@@ -86,12 +86,7 @@ func deviceSize(size int64, room volumeRoom, report *holder.Report) int64 {
 		return wholeMiB(room.quota)
 	case size == 0:
 		return wholeMiB(min(room.DiskSize, firstSizeMax))
-	case report == nil:
-		return size
-	}
-
-	lacksBlocks := report.Used > size/2 && room.Capacity > size
-	if lacksBlocks || report.InodesPercent > 75 {
+	case report != nil && report.NeedsGrowth(holder.Room{Capacity: room.Capacity}):
 		return min(2*size, store.SizeMax)
 	}
 	return size

@@ -99,6 +99,16 @@ type Room struct {
 // Range is a part of a device, in bytes.
 type Range struct{ Offset, Length int64 }
 
+// NeedsGrowth reports whether a mounted file system should be larger than it is.
+func (r *Report) NeedsGrowth(room Room) bool {
+	if room.Quota > 0 {
+		return room.Quota > r.Size
+	}
+
+	lacksBlocks := r.Used > r.Size/2 && room.Capacity > r.Size
+	return lacksBlocks || r.InodesPercent > 75
+}
+
 // Goal is the state that a holder should reach.
 type Goal uint8
 

@@ -51,7 +51,7 @@ type keeper struct {
 	lease    time.Time // when the lease expires, or else when the holder started
 	closing  bool
 	deadline time.Time // for closing; zero if there is none
-	grown    time.Time
+	growth   failedGrowth
 
 	onlyCheck   bool       // the holder checks its view instead of mounting it
 	unmountable time.Time  // when damage made the mount fail; zero otherwise
@@ -270,7 +270,23 @@ func (k *keeper) measure() {
 // coarse rounds all but small sizes down to whole MiB, so that few writes change the report.
 func coarse(bytes int64) int64 { return cmp.Or(bytes&^(1<<20-1), bytes) }
 
+// failedGrowth is the last failure to grow the file system.
+type failedGrowth struct {
+	time    time.Time
+	problem string
+}
+
+// shouldGrow reports whether the file system should be extended to its device. A device never shrinks, so its size alone
+// does not show that the space is still wanted.
+func (k *keeper) shouldGrow() bool {
+	return k.order.Size > k.report.Size && k.report.NeedsGrowth(k.limiter.room)
+}
+
 func (k *keeper) startStep() {
+	if k.report.Problem == k.growth.problem && !k.shouldGrow() {
+		k.report.Problem = ""
+	}
+
 	argument := k.loop
 	switch {
 	case k.running != "":
@@ -295,7 +311,7 @@ func (k *keeper) startStep() {
 		k.running = "mount"
 	case k.report.FileSystem != holder.FileSystemOK:
 		return // with a wrong bitmap, a trim would erase files
-	case k.order.Size > k.report.Size && time.Since(k.grown) > growRetry:
+	case k.shouldGrow() && time.Since(k.growth.time) > growRetry:
 		k.running = "grow"
 	case k.order.Discard.Length > 0 && time.Since(k.discarded) > discardInterval:
 		k.running = "discard"
@@ -337,8 +353,8 @@ func (k *keeper) finishStep(result stepResult) error {
 			fmt.Fprintln(os.Stderr, result.err) // the volume works as well without it
 		}
 	case step == "grow" && result.err != nil:
-		k.grown = time.Now()
 		k.report.Problem = holder.Describe(result.err)
+		k.growth = failedGrowth{time.Now(), k.report.Problem}
 	case result.err != nil:
 		return result.err
 	case step == "check":

@@ -28,3 +28,20 @@ func TestAFileSystemShowsTheRoomOfItsHosts(t *testing.T) {
 		}
 	}
 }
+
+func TestAFailureToGrowEndsWhenTheSizeIsTakenBack(t *testing.T) {
+	const size, raised = 40 << 30, 400 << 30
+	for quota, isProblem := range map[int64]bool{raised: true, 2 * size: true, size: false, size / 2: false, 0: false} {
+		k := &keeper{running: "grow"}
+		k.report = holder.Report{Mounted: true, Size: size}
+		k.order = holder.Order{Goal: holder.Mount, Size: raised}
+		k.finishStep(stepResult{err: unix.EPERM})
+
+		k.limiter.room.Quota = quota
+		k.running = "trim" // so that the test starts no process
+		k.startStep()
+		if (k.report.Problem != "") != isProblem || k.shouldGrow() != isProblem {
+			t.Errorf("with a quota of %d GiB, the problem is %q, and it tries again: %t", quota>>30, k.report.Problem, k.shouldGrow())
+		}
+	}
+}
