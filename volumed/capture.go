@@ -217,7 +217,7 @@ func (h *history) requestedSnapshot(ctx context.Context, q *volumepb.Request, re
 			return nil
 		}
 
-		if !h.isRecent(q.Since, want) {
+		if !h.isRecent(ctx, q.Since, want) {
 			allowUndo(h.replica, h.directory, why)
 			if err := h.snapshot(ctx, why, q.Stop, nil); err != nil {
 				return err
@@ -243,7 +243,7 @@ func (h *history) requestedSnapshot(ctx context.Context, q *volumepb.Request, re
 }
 
 // isRecent reports whether the head will do for a request with volumepb.Request.Since.
-func (h *history) isRecent(since int64, want *volumepb.History) bool {
+func (h *history) isRecent(ctx context.Context, since int64, want *volumepb.History) bool {
 	head := h.replica.Head()
 	if since == 0 || head == nil || head.Content() != h.last.content {
 		return false
@@ -256,7 +256,13 @@ func (h *history) isRecent(since int64, want *volumepb.History) bool {
 	}
 
 	interval, isDue := h.pace(time.Duration(want.EverySeconds) * time.Second)
-	return interval > frequentInterval && !isDue
+	if interval <= frequentInterval || isDue {
+		return false
+	}
+
+	// Confirming that a volume is unchanged costs nothing, and keeps its backup from looking old.
+	writes := h.countWrites(ctx)
+	return writes != h.last.writes || writes == holder.Writes{}
 }
 
 // snapshotForRelease returns once the instant of the snapshot is fixed. The view is then read in the background. If ctx ends

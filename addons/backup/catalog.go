@@ -305,16 +305,11 @@ func (s state) holder() string {
 	return s.in.ID
 }
 
-// differencesMin is the least that a day's differences of a volume may take, in bytes. A small database rewrites itself many
-// times a day, and that is no reason to back it up less often.
-const differencesMin = 1 << 30
-
-// notBefore returns the earliest time for the next difference, such that those of a day take at most twice the data. Half of
-// that is available at once, so that a bulk load delays nothing, and the rest is spread over the day.
-func (s state) notBefore() time.Time {
-	half := float64(max(s.Bytes, differencesMin/2))
-	share := min(max(float64(s.spent)/half-1, 0), 1)
-	return s.archived.Add(time.Duration(share * float64(archiveInterval)))
+// isChainLong reports whether the volume needs a new archive. A restore downloads every difference since the last archive,
+// so those may take about twice the data. The chain of a small volume is quick to read anyway.
+func (s state) isChainLong() bool {
+	const differencesMin = 1 << 30
+	return s.spent > max(2*s.Bytes, differencesMin)
 }
 
 // states returns the newest state of each volume.

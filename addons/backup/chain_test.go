@@ -85,21 +85,12 @@ func TestNoBackupExpiresBeforeThoseThatBuildOnIt(t *testing.T) {
 	}
 }
 
-func TestDifferencesTakeAtMostTwiceTheDataInADay(t *testing.T) {
-	const data = 4 << 30
-	s := state{BackupVolume: api.BackupVolume{Bytes: data}, link: link{archived: epoch}}
-	for now := epoch; now.Before(epoch.Add(archiveInterval)); now = now.Add(defaultPolicy.Every) {
-		if !now.Before(s.notBefore()) {
-			s.spent += data / 10
-		}
-	}
-	if s.spent < 19*data/10 || s.spent > 21*data/10 {
-		t.Errorf("a day's differences took %.1f times the data", float64(s.spent)/data)
-	}
-
-	small := state{BackupVolume: api.BackupVolume{Bytes: 1 << 20}, link: link{archived: epoch, spent: 288 << 20}}
-	if small.notBefore().After(epoch) {
-		t.Error("the backups of a small database are stretched")
+func TestABusyVolumeIsReadForEveryBackup(t *testing.T) {
+	// No meshd listens there, so an attempt to read the volume fails.
+	j := newJob(source{api.SocketDialer(t.TempDir() + "/absent")}, nil, false)
+	base := state{BackupVolume: api.BackupVolume{Bytes: 160 << 20}, link: link{archived: j.Time, spent: 640 << 20}, in: new(entry)}
+	if err := j.capture(t.Context(), new(capture), base, 1, nil); err == nil {
+		t.Error("the backup has reused the volume's old state without asking for the present one")
 	}
 }
 

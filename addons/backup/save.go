@@ -23,8 +23,9 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-// capturesMax limits the volumes of a project that take their snapshots at the same time.
-const capturesMax = 16
+// capturesMax limits the volumes of a project that take their snapshots at the same time. Each needs two of the
+// streaming connections that meshd allows this user. Half of those are left for restores, and for connections that are closing.
+const capturesMax = api.StreamingUserMax / 4
 
 var (
 	// errNothingToSave keeps a cluster that is new, or was emptied by mistake, from making a backup that a restore would choose.
@@ -219,13 +220,6 @@ func (j *job) destinationID(cell string) uint64 {
 
 // capture decides what to store of a volume. base is zero if it needs an archive.
 func (j *job) capture(ctx context.Context, c *capture, base state, destination uint64, awaited []string) error {
-	hasBase := base.in != nil
-	if hasBase && !j.Requested && j.Time.Before(base.notBefore()) {
-		c.BackupVolume, c.link = base.BackupVolume, link{piece: pieceNone, from: base.holder()}
-		c.Added = 0
-		return nil
-	}
-
 	opening, cancel := context.WithTimeout(ctx, j.servingTimeoutOf(c.Name))
 	defer cancel()
 
@@ -254,11 +248,12 @@ func (j *job) capture(ctx context.Context, c *capture, base state, destination u
 	c.Content = hex.EncodeToString(reply.Result.Content)
 	c.Time = time.Unix(0, min(reply.Captured, time.Now().UnixNano())).UTC() // the owner's clock may be ahead
 
+	hasBase := base.in != nil
 	switch {
 	case hasBase && c.Content == base.Content:
 		c.link = link{piece: pieceNone, from: base.holder()}
 		return nil
-	case hasBase && reply.Found:
+	case hasBase && reply.Found && !base.isChainLong():
 		c.link, c.base = link{piece: pieceDifference, from: base.holder()}, request.Base
 	default:
 		c.link = link{piece: pieceArchive}

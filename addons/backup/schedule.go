@@ -278,9 +278,6 @@ func (s *schedule) progress(own catalog) map[string]api.BackupProgress {
 		if v, exists := s.current.Volume(name); exists && v.Content == newest.Content && v.Time.After(p.Last) {
 			p.Last = v.Time
 		}
-		if interval := newest.notBefore().Sub(p.Last); interval > s.policy.Every {
-			p.EverySeconds = uint32(interval.Seconds())
-		}
 
 		p.Last = p.Last.UTC().Truncate(time.Second)
 		all[name] = p

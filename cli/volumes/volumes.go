@@ -219,4 +219,4 @@ func NoteKeptVolumes(a *client.App, status *api.Status, deletedKeys []string) {
 	}
 }
 
-var backupAlarms = []api.AlarmCode{api.AlarmBackupDamaged, api.AlarmBackupFailing, api.AlarmBackupOverdue}
+var backupAlarms = []api.AlarmCode{api.AlarmBackupDamaged, api.AlarmBackupFailing, api.AlarmBackupOverdue, api.AlarmBackupStale}

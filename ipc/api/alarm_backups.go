@@ -13,4 +13,8 @@ var (
 	AlarmBackupOverdue = defineAlarm("backup-overdue",
 		"A destination has no recent complete backup.",
 		"Run `colloid backup now` to see the cause.")
+
+	AlarmBackupStale = defineAlarm("backup-stale",
+		"A volume's newest state in any backup is older than three backup intervals, and than 30 minutes.",
+		"Run `colloid backups now`. If backups cannot keep up with the volume, choose a longer interval with `every` in backup.policy.")
 )

@@ -96,8 +96,7 @@ type BackupHost struct {
 
 // BackupProgress describes the backups of one volume.
 type BackupProgress struct {
-	Last         time.Time `json:"last"`                    // see VolumeStatus.LastBackup
-	EverySeconds uint32    `json:"every_seconds,omitempty"` // set if the size of its differences has stretched the interval
+	Last time.Time `json:"last"` // see VolumeStatus.LastBackup
 }
 
 // BackupTurn answers CodeBackupSync.

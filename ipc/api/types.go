@@ -128,6 +128,8 @@ type CellInfo struct {
 	CPUPercent      *int              `json:"cpu_percent,omitempty"` // smoothed host CPU usage, or nil if unknown
 	MemoryPercent   *int              `json:"memory_percent,omitempty"`
 	DiskPercent     *int              `json:"disk_percent,omitempty"`
+	// VolumeSpaceMiB is roughly the free disk space that volumes may use, or nil if that is unknown.
+	VolumeSpaceMiB *uint32 `json:"volume_space_mib,omitempty"`
 }
 
 // Values of CellInfo.ReplicaPath.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/workloads/placement"
 )
@@ -50,7 +51,8 @@ type Search struct {
 
 // Penalties of a cell for a copy of a volume, from the least to the most serious.
 const (
-	penaltyNoSuccessor = 1 << iota // no replica but the owner could run the workloads
+	penaltySmall       = 1 << iota // its disk has much less space than others
+	penaltyNoSuccessor             // no replica but the owner could run the workloads
 	penaltyTight                   // its disk may be too small
 	penaltyFailed                  // multiplied by its place in Search.Failed
 )
@@ -72,7 +74,10 @@ func (c *Controller) request(s Search, preferred []wire.CellID) *placement.Reque
 
 	request.Penalty = func(cell *placement.Cell) int {
 		penalty := penaltyFailed * (slices.Index(s.Failed, cell.ID) + 1)
-		if storage(cell) == placement.StorageTight {
+		switch storage(cell) {
+		case placement.StorageSmall:
+			penalty += penaltySmall
+		case placement.StorageTight:
 			penalty += penaltyTight
 		}
 		return penalty
@@ -222,4 +227,36 @@ func idOf(cell *placement.Cell) wire.CellID {
 		return 0
 	}
 	return cell.ID
+}
+
+// IsMuchSmaller reports whether a cell with some MiB of free space is a poor choice for a volume that may grow. roomOf returns
+// the free MiB of any cell, or 0 if that is unknown or the cell cannot keep the volume.
+//
+// The measure is the second largest disk, because replicated data cannot use the space of a single large one. Among disks that
+// are all roomy, distance and zones matter more than size.
+func (c *Controller) IsMuchSmaller(mib int64, roomOf func(wire.CellID) int64) bool {
+	const roomyMiB, ratio = 8 << 10, 4
+	if mib >= roomyMiB {
+		return false
+	}
+
+	larger := 0
+	for m := range c.host.Members() {
+		if m.InService && !m.Closed && roomOf(m.ID) > ratio*mib {
+			larger++
+		}
+	}
+	return larger >= 2
+}
+
+// DescribeSpace adds to a status the MiB that each cell, by ID, has free for one kind of volume. The lower figure of the two
+// kinds counts.
+func DescribeSpace(s *api.Status, rooms map[string]uint32) {
+	for i := range s.Cells {
+		cell := &s.Cells[i]
+		mib, isKnown := rooms[cell.ID]
+		if isKnown && (cell.VolumeSpaceMiB == nil || mib < *cell.VolumeSpaceMiB) {
+			cell.VolumeSpaceMiB = &mib
+		}
+	}
 }

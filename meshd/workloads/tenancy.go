@@ -173,7 +173,7 @@ func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *p
 		if isShared(c) {
 			penalty += penaltyShared
 		}
-		if ty.ownership.storage(view, slot, c.ID) == placement.StorageTight {
+		if ty.ownership.storage(view, slot, c.ID) != placement.StorageFits {
 			penalty += penaltyTight
 		}
 		if ty.views.failsToFetch(view.group, slot, c.ID) {

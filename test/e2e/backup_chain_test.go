@@ -187,3 +187,25 @@ func TestASlowBackupHoldsNothingUp(t *testing.T) {
 		})
 	})
 }
+
+// meshd limits the streaming connections of the backup unit's user.
+func TestAProjectWithManyVolumesIsBackedUpCompletely(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	f := startBackups(t, 1)
+
+	const count = 20
+	var text string
+	for i := range count {
+		text += fmt.Sprintf("stateful db%d { process %s; port %d; project shop; volume data /data }\n", i, f.Program("hello"), f.port+i)
+	}
+	f.applyText("%s", text)
+	f.awaitStatus("all volumes", func(s *api.Status) bool {
+		return len(s.Volumes) == count && !slices.ContainsFunc(s.Volumes, func(v api.VolumeStatus) bool { return !v.Serving })
+	})
+
+	f.configure(f.destination, "secret")
+	for range 3 {
+		f.backup(0, "now")
+	}
+}

@@ -25,7 +25,7 @@ var shownFields = map[string]string{
 	"api.HelperInfo": "Name Connected SilentSeconds Version Degradations",
 	"api.CellInfo": "ID Hostname Labels Address State Unreached Self InPlacement HeldSeconds Revoked Drained Reach Path Relay " +
 		"ReplicaPath RTTMicrosecond HeardSeconds Version Arch Runtimes HostDirectories Devices CPUMillicores MemoryMiB LimitsEnforced " +
-		"Forbidden Instances CPUPercent MemoryPercent DiskPercent",
+		"Forbidden Instances CPUPercent MemoryPercent DiskPercent VolumeSpaceMiB",
 	"api.NetworkInfo": "Reach Scope Translated",
 	"api.PushedImage": "Digest Cells",
 

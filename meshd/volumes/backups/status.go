@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/volumes"
 )
 
 // Status implements controller.Controller. It lists the hosts that make backups, and adds to each volume the newest
@@ -34,7 +36,7 @@ func (c *Controller) Status(status *api.Status) {
 			err := json.Unmarshal([]byte(c.records[cell][volumePrefix+v.Name]), &progress)
 			if err == nil && progress.Last.After(v.LastBackup) {
 				v.LastBackup = progress.Last
-				v.BackupSeconds = max(h.EverySeconds, progress.EverySeconds, limitOf(v))
+				v.BackupSeconds = max(h.EverySeconds, limitOf(v))
 			}
 		}
 	}
@@ -42,9 +44,71 @@ func (c *Controller) Status(status *api.Status) {
 	if len(providers) > 0 {
 		status.Protections = append(status.Protections, api.Protection{Name: api.ProtectionBackups, Cells: providers})
 	}
-	if len(c.workloads) > 0 { // no backup is scheduled in a cluster without workloads
-		status.Alarms = append(status.Alarms, overdueAlarms(status.Backups, c.host.Wall())...)
+	if len(c.workloads) == 0 || len(status.Backups) == 0 {
+		return // no backup is scheduled
 	}
+
+	overdue := overdueAlarms(status.Backups, c.host.Wall())
+	status.Alarms = append(status.Alarms, overdue...)
+
+	// If backups have stopped altogether, one alarm is enough.
+	stale := c.staleAlarms(status)
+	if len(overdue) == 0 || len(stale) < len(status.Volumes) {
+		status.Alarms = append(status.Alarms, stale...)
+	}
+}
+
+// A volume's backup is stale once it is older than both staleIntervals intervals and staleMin.
+const (
+	staleIntervals = 3
+	staleMin       = 30 * time.Minute
+)
+
+// staleAlarms returns an alarm for each volume that the backups have fallen behind. A backup that finds a volume unchanged
+// advances its LastBackup, so idle volumes raise none. Only intervals that the operator has chosen excuse an old backup.
+func (c *Controller) staleAlarms(status *api.Status) (alarms []api.Alarm) {
+	mostFrequent := slices.MinFunc(status.Backups, func(a, b api.BackupHost) int { return cmp.Compare(a.EverySeconds, b.EverySeconds) })
+
+	for _, v := range status.Volumes {
+		age := c.host.Wall().Sub(v.LastBackup)
+		if v.LastBackup.IsZero() || v.OnlyHostDirectories || age <= staleMin {
+			continue
+		}
+
+		seconds := max(mostFrequent.EverySeconds, c.snapshotSetting(v.Workloads))
+		if age <= staleIntervals*time.Duration(seconds)*time.Second {
+			continue
+		}
+
+		text := "no backup has the data written since " + v.LastBackup.UTC().Format(time.RFC3339)
+		if limitOf(&v) > seconds {
+			text += ", because snapshots of this volume take too long to keep up"
+		}
+
+		hint := "run `colloid backups now`; to accept older backups, run `colloid cluster policy add backup 'every DURATION' --replace`"
+		alarms = append(alarms, volumes.Alarm(api.AlarmBackupStale.Warning(text, hint), v.Name, v.Workloads))
+	}
+
+	return alarms
+}
+
+// snapshotSetting returns the shortest every= of the volumes of some workloads in seconds, or 0 if none has that setting.
+func (c *Controller) snapshotSetting(keys []string) (seconds uint32) {
+	for _, key := range keys {
+		value, _ := c.host.Value(key)
+		spec, err := workload.Decode(value)
+		if err != nil {
+			continue
+		}
+
+		for _, v := range spec.Volumes {
+			if every := uint32(v.EverySeconds); every != 0 {
+				seconds = min(every, cmp.Or(seconds, every))
+			}
+		}
+	}
+
+	return seconds
 }
 
 // limitOf returns the interval of a volume's snapshots if its backups cannot be more frequent, or 0.

@@ -4,7 +4,9 @@ import (
 	"slices"
 	"strconv"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/volumes"
 	"colloid.net/meshd/workloads/placement"
 )
 
@@ -44,6 +46,15 @@ func (c *Driver) roomChanged(cell wire.CellID) {
 	c.rooms[cell] = mib << 20
 }
 
+// describeSpace adds each cell's free space to a status.
+func (c *Driver) describeSpace(s *api.Status) {
+	rooms := map[string]uint32{}
+	for cell, bytes := range c.rooms {
+		rooms[cell.String()] = uint32(bytes >> 20)
+	}
+	volumes.DescribeSpace(s, rooms)
+}
+
 // Distance implements volumes.Volume. No write waits for another cell.
 func (volume) Distance(wire.CellID) int { return 0 }
 
@@ -55,6 +66,7 @@ func (g volume) Storage(cell wire.CellID) placement.Storage {
 		room, isKnown = uint64(*g.room)<<20, true
 	}
 
+	roomMiB := func(other wire.CellID) int64 { return int64(g.rooms[other] >> 20) }
 	best := g.best()
 	isCopying := g.reportOf(cell).cell != 0 // the copy itself takes from the room
 	switch {
@@ -64,6 +76,8 @@ func (g volume) Storage(cell wire.CellID) placement.Storage {
 		return placement.StorageFull
 	case room == 0, !isCopying && room < g.reportOf(best.Owner).Head.Bytes:
 		return placement.StorageTight
+	case !isCopying && g.volumes.IsMuchSmaller(int64(room>>20), roomMiB):
+		return placement.StorageSmall
 	}
 
 	return placement.StorageFits

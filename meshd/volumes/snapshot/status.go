@@ -27,6 +27,8 @@ func (c *Driver) Status(s *api.Status) {
 			"repair or restore the file; existing volumes keep replicating").ForItem("volumed"))
 	}
 
+	c.describeSpace(s)
+
 	cells := 0
 	for m := range c.host.Members() {
 		if m.State != schema.Gone {

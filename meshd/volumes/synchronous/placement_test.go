@@ -184,3 +184,27 @@ func TestTwoHostsAreToldToAddAThird(t *testing.T) {
 		}
 	}
 }
+
+func TestANewVolumePrefersHostsWithComparableSpace(t *testing.T) {
+	for name, test := range map[string]struct {
+		rooms         []uint32
+		size          string
+		isCreatedHere bool
+	}{
+		"a much smaller disk":    {[]uint32{250, 36000, 36000, 36000}, "", false},
+		"enough for its size":    {[]uint32{2000, 36000, 36000, 36000}, " size=1gb", true},
+		"a smaller, ample disk":  {[]uint32{36000, 900000, 900000, 900000}, "", true},
+		"only one disk is large": {[]uint32{2000, 2000, 2000, 36000}, "", true},
+	} {
+		c := newCell(t, 4)
+		c.spec = specOf(t, "replication sync; volume data /data"+test.size)
+		for i, room := range test.rooms {
+			c.setRoom(wire.CellID(i+1), room)
+		}
+
+		c.wait(2 * time.Second)
+		if (c.command != nil) != test.isCreatedHere {
+			t.Errorf("%s: the first cell got the command %v", name, c.command)
+		}
+	}
+}

@@ -218,6 +218,17 @@ func (c *Driver) roomOf(cell wire.CellID) int64 {
 	return math.MaxUint32
 }
 
+// describeSpace adds each cell's free space to a status.
+func (c *Driver) describeSpace(s *api.Status) {
+	rooms := map[string]uint32{}
+	for cell, host := range c.hosts {
+		if host != nil && host.RoomMib != nil {
+			rooms[cell.String()] = *host.RoomMib
+		}
+	}
+	volumes.DescribeSpace(s, rooms)
+}
+
 // evictableMiB returns the space of the snapshots that this host would give up for its volumes.
 func (c *Driver) evictableMiB() (sum uint32) {
 	for _, g := range c.groups {
@@ -226,8 +237,32 @@ func (c *Driver) evictableMiB() (sum uint32) {
 	return sum
 }
 
-// Storage implements volumes.Volume. A new replica takes as much as the owner's.
+// Storage implements volumes.Volume.
 func (g *group) Storage(cell wire.CellID) placement.Storage {
+	storage := g.fit(cell)
+	if storage == placement.StorageFits && g.reports[cell] == nil && g.wouldLimitGrowth(cell) {
+		return placement.StorageSmall
+	}
+	return storage
+}
+
+// wouldLimitGrowth reports whether a new replica would have much less space on a cell than on others, and could need more.
+func (g *group) wouldLimitGrowth(cell wire.CellID) bool {
+	room := g.roomOf(cell)
+	if quota := g.quota() >> 20; quota > 0 && room >= quota+logMiB+ampleMiB {
+		return false
+	}
+
+	return g.volumes.IsMuchSmaller(room, func(other wire.CellID) int64 {
+		if !g.allows(other) {
+			return 0
+		}
+		return int64(g.hosts[other].GetRoomMib())
+	})
+}
+
+// fit reports whether a cell has space for the present data. A new replica takes as much as the owner's.
+func (g *group) fit(cell wire.CellID) placement.Storage {
 	if g.reports[cell] != nil {
 		if !g.hasRoom(cell) {
 			return placement.StorageTight
@@ -276,15 +311,15 @@ func (l *leader) shouldLeaveFullDisk() bool {
 // isCramped reports whether a replica should make way for one on a cell with more room. Until the volume has data, that
 // costs nothing. Later, a replica keeps its place for as long as it works.
 func (l *leader) isCramped(cell wire.CellID, present []wire.CellID) bool {
-	isAtRisk := !l.local.Formatted && l.Storage(cell) != placement.StorageFits
+	isAtRisk := !l.local.Formatted && l.fit(cell) != placement.StorageFits
 	if !isAtRisk && !l.reports[cell].GetStatus().GetStarved() {
 		return false
 	}
 
 	// The spare may already have been invited, beside a replica that still holds its seat.
-	others := slices.DeleteFunc(slices.Clone(present), func(other wire.CellID) bool { return l.Storage(other) != placement.StorageFits })
+	others := slices.DeleteFunc(slices.Clone(present), func(other wire.CellID) bool { return l.fit(other) != placement.StorageFits })
 	spare := l.spare(present, l.usable)
-	return len(others) >= l.factor || (spare != 0 && l.Storage(spare) == placement.StorageFits)
+	return len(others) >= l.factor || (spare != 0 && l.fit(spare) == placement.StorageFits)
 }
 
 // canReceive reports whether a cell can take over the volume, or get a replica of it, now.

@@ -33,6 +33,7 @@ func (c *Driver) Status(s *api.Status) {
 
 	c.describeDistances(s)
 	c.describeLinks(s)
+	c.describeSpace(s)
 	c.describeConversions(s)
 	c.suggestConversions(s)
 	before := len(s.Volumes)

@@ -13,6 +13,7 @@ type Storage uint8
 // The values of Storage, from best to worst.
 const (
 	StorageFits      Storage = iota // also if the free space is unknown
+	StorageSmall                    // the copy fits, but other cells leave it much more space to grow
 	StorageTight                    // the copy may not fit, so any other cell is better
 	StorageFull                     // the copy would exceed the disk's budget
 	StorageForbidden                // the host accepts no new volume of this kind
