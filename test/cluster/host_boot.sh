@@ -30,6 +30,13 @@ if [ ! -s etc/machine-id ]; then
 	echo "nameserver $GATEWAY" >etc/resolv.conf
 	cp "$KEY" etc/ssh/laptop.pub
 	tr -d - </proc/sys/kernel/random/uuid >etc/machine-id
+
+	# systemd gives these services a new /proc, which would show this machine's boot ID, and so hide every reboot.
+	for service in meshd volumed; do
+		overrides=usr/local/lib/systemd/system/colloid-$service.service.d
+		mkdir -p $overrides
+		printf '[Service]\nBindReadOnlyPaths=/dev/.boot_id:/proc/sys/kernel/random/boot_id\n' >$overrides/boot-id.conf
+	done
 	sync -f .
 fi
 

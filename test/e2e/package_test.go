@@ -267,6 +267,12 @@ func (p *packaged) rebootOwner() {
 	p.same("volume after the reboot", p.fetch(packagedSiteURL), p.page)
 	p.fetch(packagedSiteURL + "/stops")
 	p.awaitHealthy()
+
+	// A daemon that saw this machine's boot ID instead would take every reboot for a restart.
+	p.onAll(`id=/proc/sys/kernel/random/boot_id
+		for daemon in meshd runnerd volumed; do
+			test "$(cat /proc/$(systemctl show --value -p MainPID colloid-$daemon)/root$id)" = "$(cat $id)"
+		done`)
 }
 
 // hostRunning returns the host with a process whose command line contains text.
