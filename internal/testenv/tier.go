@@ -2,8 +2,8 @@ package testenv
 
 import (
 	"os"
+	"strconv"
 	"testing"
-	"time"
 )
 
 // SkipPrefix starts the skip message of a test that belongs to a later tier. CI accepts these skips.
@@ -34,10 +34,11 @@ func Repetitions(n int) int {
 	return Seeds((n + 3) / 4)
 }
 
-// InSample reports whether a case of an exhaustive test should run. The gate and make race, which set COLLOID_SAMPLE,
-// run one of every n cases, and other ones each day. All other runs include every case.
+// InSample reports whether a case of an exhaustive test should run. If COLLOID_SAMPLE is a number, as in the gate and
+// make race, it selects one of every n cases. All other runs include every case.
 func InSample(index, n int) bool {
-	return os.Getenv("COLLOID_SAMPLE") == "" || index%n == time.Now().YearDay()%n
+	sample, err := strconv.ParseUint(os.Getenv("COLLOID_SAMPLE"), 10, 31)
+	return err != nil || index%n == int(sample)%n
 }
 
 // Full skips a test that is slow or needs VMs, routers or third-party servers, unless the full or soak tier is

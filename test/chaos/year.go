@@ -75,6 +75,11 @@ type year struct {
 
 func (y *year) play(events []drawnEvent) {
 	y.judge = judge.New(func(_ judge.Promise, detail string) { y.note("VIOLATION: %s", detail) })
+	y.judge.Needs(pages, "shop-web")
+	y.judge.Needs(orders, "shop-web", "shop-db")
+	y.judge.Needs(uploads, "shop-files")
+	y.judge.Needs(articles, "shop-wiki")
+
 	y.note("seed %d, %d events", y.Seed, len(events))
 	y.setUp()
 

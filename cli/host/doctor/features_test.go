@@ -50,13 +50,16 @@ func TestMissingFeaturesAreNamedWhateverTheVersion(t *testing.T) {
 }
 
 func TestOldVersionIsNoFinding(t *testing.T) {
-	host := Host{Files: fstest.MapFS{"proc/sys/kernel/osrelease": {Data: []byte("4.18.0")}}, Directory: t.TempDir()}
-	host.kernel(func(level, text, _ string) {
-		t.Log(level, text)
-		if strings.Contains(text, "4.18") {
-			t.Error(text)
-		}
-	})
+	findings := func(release string) (all string) {
+		host := Host{Files: fstest.MapFS{"proc/sys/kernel/osrelease": {Data: []byte(release)}}, Directory: t.TempDir()}
+		host.kernel(func(level, text, _ string) { all += level + " " + text + "\n" })
+		return all
+	}
+
+	old, recent := findings("4.18.0"), findings("9.0.0")
+	if old != recent {
+		t.Errorf("with the same features, Linux 4.18 gets\n%s\nbut Linux 9.0 gets\n%s", old, recent)
+	}
 }
 
 // The probes meet a kernel that really lacks the features only in the VM.

@@ -45,7 +45,8 @@ type Judge struct {
 	retired      map[string]time.Time            // by requested version; zero while it may serve
 	failingSince map[string]time.Time            // by service, for those whose last request failed
 	outages      map[string]Outage               // by service, since the last call of TakeOutages
-	lastHeld     time.Time                       // of the last status that showed a restore during an event
+	needs        map[string][]string             // by service, the names of the workloads without which it fails
+	lastRestore  map[string]time.Time            // by service, of the last status that showed one of them in a restore
 	disturbed    bool
 	alarmedSince time.Time // zero unless there is a critical alarm while nothing is wrong
 }
@@ -59,7 +60,17 @@ func New(report func(broken Promise, detail string)) *Judge {
 		retired:      map[string]time.Time{},
 		failingSince: map[string]time.Time{},
 		outages:      map[string]Outage{},
+		needs:        map[string][]string{},
+		lastRestore:  map[string]time.Time{},
 	}
+}
+
+// Needs records the workloads without which a service fails. Only their restore excuses its downtime.
+func (j *Judge) Needs(service string, workloads ...string) {
+	j.mutex.Lock()
+	defer j.mutex.Unlock()
+
+	j.needs[service] = workloads
 }
 
 func (j *Judge) violate(broken Promise, format string, arguments ...any) {
@@ -280,12 +291,14 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 	}
 
 	// The operator has asked for the downtime of a restore, which takes as long as the data needs to cross the links.
-	if j.disturbed && slices.ContainsFunc(status.Workloads, isHeld) {
-		j.lastHeld = requested
+	for service, workloads := range j.needs {
+		if j.disturbed && isRestoring(status, workloads) {
+			j.lastRestore[service] = requested
+		}
 	}
 
 	for service, since := range j.failingSince {
-		isOverdue := requested.Sub(since) >= patience && requested.Sub(j.lastHeld) >= patience
+		isOverdue := requested.Sub(since) >= patience && requested.Sub(j.lastRestore[service]) >= patience
 		if !status.NeedsHuman && isOverdue {
 			j.violate(Truthful, "requests for %s have failed since %s, but status asks for no attention", service, clock(since))
 		}
@@ -304,7 +317,12 @@ func (j *Judge) Reported(status *api.Status, requested time.Time) {
 
 func isDown(w api.WorkloadStatus) bool { return !isJob(w) && w.Ready == 0 && w.State != api.WorkloadOK }
 
-func isHeld(w api.WorkloadStatus) bool { return w.Restoring }
+func isRestoring(status *api.Status, names []string) bool {
+	return slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
+		_, name, _ := strings.Cut(w.Key, ".")
+		return w.Restoring && slices.Contains(names, name)
+	})
+}
 
 func isJob(w api.WorkloadStatus) bool { return strings.HasPrefix(w.Key, "job.") }
 

@@ -78,13 +78,18 @@ func TestHistories(t *testing.T) {
 		{"a restore takes minutes", nil, func(j *Judge) {
 			j.Disturb(true)
 			j.Answered("pages", at(0), at(0), false)
-			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Restoring: true}}}, at(200))
+			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.web", Restoring: true}}}, at(200))
 			j.Reported(pending, at(205))
+		}},
+		{"a service fails during the restore of another", []Promise{Truthful}, func(j *Judge) {
+			j.Disturb(true)
+			j.Answered("pages", at(0), at(0), false)
+			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Key: "stateful.files", Restoring: true}}}, at(200))
 		}},
 		{"the site stays down after a restore", []Promise{Truthful}, func(j *Judge) {
 			j.Disturb(true)
 			j.Answered("pages", at(0), at(0), false)
-			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Restoring: true}}}, at(200))
+			j.Reported(&api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.web", Restoring: true}}}, at(200))
 			j.Reported(allWell, at(201))
 			j.Answered("pages", at(220), at(220), false)
 			j.Reported(allWell, at(230))
@@ -124,6 +129,7 @@ func TestHistories(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			var reported []Promise
 			j := New(func(broken Promise, _ string) { reported = append(reported, broken) })
+			j.Needs("pages", "web")
 			test.play(j)
 
 			if !slices.Equal(reported, test.broken) {

@@ -1,7 +1,7 @@
 # Each option of depends_on with each state of the dependency. A case says whether the dependant starts.
 declare -A states=(
 	[healthy]='healthcheck: {test: "true", interval: 3s}'
-	[unhealthy]='healthcheck: {test: "false", interval: 3s, retries: 1}, x-colloid: {update: deadline=10s}'
+	[unhealthy]='healthcheck: {test: "false", interval: 3s, retries: 1}'
 	[unchecked]='init: false'
 	[finished]='command: "true", restart: "no"'
 	[failed]='command: "false", restart: "no"'
@@ -29,7 +29,8 @@ report() { can "service_$2 of a service that is $1, with required $3" "execute $
 { echo services:; each pair; } | compose
 attempt $(each dependant)
 
-# These are the last to start.
-await 'execute on-unhealthy-healthy-false true && execute on-failed-complet-false true && execute on-finished-complet-true true'
+# These are the last to start. Colloid gives a service two minutes to become healthy, and each await lasts at least one.
+for _ in 1 2 3; do await 'execute on-unhealthy-healthy-false true' && break; done
+await 'execute on-failed-complet-false true && execute on-finished-complet-true true'
 sleep 10
 each report
