@@ -2,8 +2,24 @@
 .DEFAULT_GOAL := help
 SHELL := /bin/sh
 
-# sudo removes the directory of go.dev's installation from PATH.
-GO       ?= $(if $(shell command -v go),go,/usr/local/go/bin/go)
+SYSTEM := $(shell uname -s)
+EVERYDAY := demo build packages test lint clean
+PORTABLE := build packages clients clean help
+
+# Check the system and Go before anything runs.
+ifneq ($(SYSTEM),Linux)
+$(foreach goal,$(filter-out $(PORTABLE),$(MAKECMDGOALS)),\
+	$(error make $(goal) needs Linux: use a Linux VM. On $(SYSTEM), "make build packages" builds the CLI and the packages for your hosts))
+endif
+
+ifneq ($(filter-out clean help,$(MAKECMDGOALS)),)
+override GO := $(shell .ci/find-go $(GO))
+$(if $(filter /%,$(firstword $(GO))),,$(error $(GO)))
+USER_FLAGS := $(shell $(GO) env GOFLAGS)
+# Scripts and tests run go too.
+export PATH := $(GO:/go=):$(PATH)
+endif
+
 VERSION  ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 PREFIX   ?= /usr
 DESTDIR  ?=
@@ -16,22 +32,32 @@ PROGRAMS := ./cmd/colloid $(DAEMONS:%=./cmd/%)
 export CGO_ENABLED := 0
 # Builds started by tests use the same flags, and so share the build cache. The tag gives meshd io_uring through giouring,
 # which links only with -checklinkname=0. An -ldflags argument replaces the one here, so it must repeat that flag.
-BUILD_FLAGS := -trimpath -tags=giouring -ldflags=-checklinkname=0
-export GOFLAGS := $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)) $(BUILD_FLAGS)
+# Go's own version stamp fails in a checkout that belongs to another user.
+BUILD_FLAGS := -trimpath -buildvcs=false -tags=giouring -ldflags=-checklinkname=0
+export GOFLAGS := $(filter-out $(BUILD_FLAGS),$(USER_FLAGS)) $(BUILD_FLAGS)
+
+DESCRIBE = awk -F ':.*\#\# ' 'NF == 2 && $$1 ~ /^[a-z0-9-]+$$/ { printf "  %-16s%s\n", $$1, $$2 }' Makefile
 
 .PHONY: help
 help: ## list the targets
-	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 16
+	@echo "Everyday targets:"
+	@for target in $(EVERYDAY); do $(DESCRIBE) | grep "^  $$target "; done
+	@printf '\nOther targets:\n'
+	@$(DESCRIBE) | grep -v $(EVERYDAY:%=-e '^  % ') | sort
 
 # Compiles the packages of one program after the other, and names each, so that a long first build is not silent.
 COMPILE_IN_TURN = set -e; done=0; for program in $(1); do done=$$((done + 1)); \
 	echo "  [$$done/$(words $(1))] $${program\#\#*/}"; GOGC=400 $(GO) list -export -deps $$program >/dev/null; done
 
 .PHONY: build
-build: ## build static binaries and the examples into bin/
+build: ## build the CLI into bin/, and on Linux the daemons and the examples
+ifeq ($(SYSTEM),Linux)
 	$(if $(PROGRESS),@$(call COMPILE_IN_TURN,$(PROGRAMS)))
 	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ $(PROGRAMS) ./examples/hello
 	GOOS=wasip1 GOARCH=wasm $(GO) build -trimpath -ldflags "-s -w" -buildmode=c-shared -o bin/hello.wasm ./examples/hello-wasm
+else
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid
+endif
 
 .PHONY: clients
 clients: CLIENTS ?= linux-amd64 linux-arm64 darwin-amd64 darwin-arm64 windows-amd64 windows-arm64
@@ -43,13 +69,13 @@ clients: ## build the CLI for Linux, macOS and Windows into bin/SYSTEM-ARCH/; CL
 
 .PHONY: lab
 lab: build ## build bin/colloid-lab, which runs a disposable cluster on this machine
-	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./test/e2e/misbehave
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./test/e2e/misbehave ./examples/bakery
 
 .PHONY: demo
-demo: ## start three cells, kill one and watch the failover; KEEP=1 leaves them running
+demo: ## take a shop through an update, a power cut and a rollback; KEEP=1 leaves it running
 	@echo "Compiling Colloid. The first time, this downloads its libraries and takes about five minutes on two cores."
 	@$(MAKE) --no-print-directory --silent lab PROGRESS=1
-	@bin/colloid-lab demo $(if $(KEEP),--keep)
+	@bin/colloid-lab demo $(if $(filter-out 0,$(KEEP)),--keep) $(if $(filter-out 0,$(TOUR)),--tour)
 
 .PHONY: chaos
 chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root; ARGS=partition selects one
@@ -172,10 +198,10 @@ vm: ## run the tests that need Linux 6.1 and cgroup v2, or Linux 5.10, in QEMU
 	@bin/vm $(ARGS) || { test $$? = 77 && test -z "$$CI"; }
 
 .PHONY: demo-ten
-demo-ten: lab ## run the demo ten times
+demo-ten: lab ## run the demo ten times; needs root
 	@for round in 1 2 3 4 5 6 7 8 9 10; do \
 		bin/colloid-lab demo > bin/demo.log 2>&1 || { cat bin/demo.log; echo "demo $$round of 10 failed"; exit 1; }; \
-		sed -n "s/.*answer again, after the failure: \(.*\)/demo $$round of 10 passed, failover: \1/p" bin/demo.log; \
+		grep 'Power cut  ' bin/demo.log || { cat bin/demo.log; echo "demo $$round of 10 fell back to the tour"; exit 1; }; \
 	done
 
 .PHONY: fixtures
@@ -242,7 +268,7 @@ install: build ## install binaries and shell completions under $(DESTDIR)$(PREFI
 	install -D -m 0644 bin/colloid.fish $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/colloid.fish
 
 .PHONY: packages
-packages: ## build .deb, .rpm and tar.gz in dist/; ARCHES=amd64 selects architectures
+packages: ## build the Linux packages (.deb, .rpm and tar.gz) in dist/; ARCHES=amd64 selects architectures
 	packaging/build $(VERSION) dist $(or $(ARCHES),amd64 arm64)
 
 .PHONY: release

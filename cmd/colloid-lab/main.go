@@ -58,20 +58,29 @@ func main() {
 }
 
 func (l *lab) demo() *cobra.Command {
-	var keep bool
+	var options demo.Options
 	command := &cobra.Command{
-		Use: "demo", Short: "Deploy the examples on three cells, kill one and watch the failover", Args: cobra.NoArgs,
+		Use: "demo", Short: "Take a Compose project through an update, a power cut and a rollback", Args: cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
-			options := l.options()
-			if !keep {
-				options.Name = demoName
-			} else if len(cluster.Find(labName)) > 0 {
+			if options.Keep && len(cluster.Find(labName)) > 0 {
 				return errExists
 			}
-			return demo.Run(command.Context(), options, keep)
+
+			// The cluster's options depend on the programs that are installed.
+			if !options.Tour {
+				demo.InstallPackages()
+			}
+
+			options.Cluster = l.options()
+			if !options.Keep {
+				options.Cluster.Name = demoName
+			}
+
+			return demo.Run(command.Context(), options)
 		},
 	}
 
-	command.Flags().BoolVar(&keep, "keep", false, "leave the cluster running as the lab")
+	command.Flags().BoolVar(&options.Keep, "keep", false, "leave the cluster running as the lab")
+	command.Flags().BoolVar(&options.Tour, "tour", false, "show the failover of processes, modules and a VIP instead")
 	return command
 }

@@ -53,6 +53,9 @@ func newFeature(name string, probes ...func() error) Feature {
 // Has reports whether this process can use a feature.
 func Has(feature Feature) bool { return feature.probe() == nil }
 
+// Probe returns the reason why this process cannot use a feature, or nil if it can.
+func Probe(feature Feature) error { return feature.probe() }
+
 // Needs skips the test unless this process can use all of the features.
 func Needs(t testing.TB, features ...Feature) {
 	t.Helper()

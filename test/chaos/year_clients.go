@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"slices"
@@ -18,9 +17,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/test/chaos/judge"
+	"colloid.net/test/cluster"
 )
 
 // What the shop offers to its clients.
@@ -44,9 +42,8 @@ var storeURLs = map[string]string{orders: shopURL + orders, uploads: filesURL + 
 
 // The habits of the clients.
 const (
-	slowAnswer     = 3 * time.Second        // a slower answer counts as downtime
-	requestTimeout = 70 * time.Second       // outlasts the hold of an edge
-	connectTimeout = 300 * time.Millisecond // for one address, before the next is tried
+	slowAnswer     = 3 * time.Second  // a slower answer counts as downtime
+	requestTimeout = 70 * time.Second // outlasts the hold of an edge
 	statusInterval = 5 * time.Second
 )
 
@@ -116,36 +113,12 @@ func (y *year) trustCluster() {
 }
 
 // dialAnyHost connects as a browser does to a name that has the addresses of all hosts.
-func (y *year) dialAnyHost(ctx context.Context, network, _ string) (conn net.Conn, err error) {
-	for _, i := range rand.Perm(len(y.hosts)) {
-		attempt, cancel := context.WithTimeout(ctx, connectTimeout)
-		conn, err = y.machines.Dial(attempt, network, net.JoinHostPort(y.hosts[i].Address.String(), "443"))
-		cancel()
-		if err == nil {
-			return conn, closeIfSilent(conn)
-		}
+func (y *year) dialAnyHost(ctx context.Context, _, _ string) (net.Conn, error) {
+	var addresses []string
+	for _, h := range y.hosts {
+		addresses = append(addresses, net.JoinHostPort(h.Address.String(), "443"))
 	}
-
-	return nil, err
-}
-
-// closeIfSilent makes a connection fail soon after its edge has lost power, although the client waits long for an answer.
-func closeIfSilent(conn net.Conn) error {
-	tcp := conn.(*net.TCPConn)
-	if err := tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second}); err != nil {
-		return err
-	}
-
-	raw, err := tcp.SyscallConn()
-	if err != nil {
-		return err
-	}
-
-	var optionErr error
-	err = raw.Control(func(fd uintptr) {
-		optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(slowAnswer.Milliseconds()))
-	})
-	return errors.Join(err, optionErr)
+	return cluster.DialAny(ctx, y.machines.Dial, addresses)
 }
 
 func (y *year) startClients() {

@@ -1,13 +1,23 @@
-# Builds the disk image $1, from which every test host starts: a minimal Debian with systemd and sshd, in this machine's
-# release and from its apt sources. It runs in a mount namespace of its own.
+# Builds the disk image $1, from which every test host starts: a minimal Debian with systemd and sshd. On Debian, it has this
+# machine's release and uses its apt sources. It runs in a mount namespace of its own.
 image=$1 root=$1.root
 umask 022
 
 . /etc/os-release
-sources=$(apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) main' \
-	'Created-By: Packages' "Codename: $VERSION_CODENAME" 'Origin: Debian' | sort -u)
+keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+if [ "$ID" = debian ]; then
+	release=$VERSION_CODENAME
+	sources=$(apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) main' \
+		'Created-By: Packages' "Codename: $release" 'Origin: Debian' | sort -u)
+elif [ -e $keyring ]; then
+	release=bookworm
+	sources="deb [signed-by=$keyring] http://deb.debian.org/debian $release main"
+else
+	echo "the hosts run Debian, whose keys are missing: run apt-get install debian-archive-keyring" >&2
+	exit 1
+fi
 if [ -z "$sources" ]; then
-	echo "apt knows no source of Debian $VERSION_CODENAME: run apt-get update" >&2
+	echo "apt knows no source of Debian $release: run apt-get update" >&2
 	exit 1
 fi
 
@@ -17,7 +27,7 @@ mount -t tmpfs -o mode=755 tmpfs "$root"
 echo "$sources" | mmdebstrap --mode=root --variant=apt \
 	--aptopt='Acquire::Retries "3"' --aptopt="// $(apt-config dump --format '%n%f "%v";' Acquire::http Acquire::https)" \
 	--include=systemd,systemd-sysv,dbus,openssh-server,sudo,e2fsprogs,iproute2,procps,nftables,curl,restic \
-	"$VERSION_CODENAME" "$root" -
+	"$release" "$root" -
 rm -rf "$root"/usr/share/doc/* "$root"/usr/share/locale/* "$root"/usr/share/man/* "$root/etc/apt/apt.conf.d/99mmdebstrap"
 
 chroot "$root" useradd --create-home --password '*' admin

@@ -59,7 +59,7 @@ func CheckHosts() error {
 
 	for _, program := range []string{"mmdebstrap", "mke2fs", "ip", "ssh"} {
 		if _, err := exec.LookPath(program); err != nil {
-			return errors.New("needs Debian with the packages mmdebstrap, e2fsprogs, iproute2 and openssh-client")
+			return errors.New("needs Debian or Ubuntu with the packages mmdebstrap, e2fsprogs, iproute2 and openssh-client")
 		}
 	}
 

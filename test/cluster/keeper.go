@@ -33,6 +33,8 @@ func RunKeeper() {
 		err = keepHost(os.Args[1])
 	case os.Getenv(linksVariable) != "":
 		err = serveLinks(os.Args[1])
+	case os.Getenv(forwarderVariable) != "":
+		err = forward(os.Args[1:])
 	case os.Getenv(slowDiskVariable) != "":
 		err = serveSlowDisk(os.Getenv(slowDiskVariable), os.Args[1], os.Args[2])
 	default:

@@ -7,18 +7,19 @@ package debimage
 
 import (
 	"archive/tar"
-	"bytes"
-	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 )
 
@@ -200,41 +201,14 @@ func base(t testing.TB) []byte {
 func Layer(t testing.TB, paths ...string) []byte {
 	t.Helper()
 	return cached(strings.Join(paths, " "), func() []byte {
-		content := map[string]string{}
-		var entries []tar.Header
-		add := func(path string) (isELF bool) {
-			if _, done := content[path[1:]]; done {
-				return false
-			}
-
-			data, err := os.ReadFile(path)
-			if err != nil {
-				return false // a directory or a dangling link
-			}
-
-			content[path[1:]] = string(data)
-			entries = append(entries, tar.Header{Name: path[1:], Mode: 0o755})
-			return bytes.HasPrefix(data, []byte("\x7fELF"))
+		content, err := testenv.ReadWithLibraries(paths...)
+		if err != nil {
+			t.Skipf("needs a Debian package: %v", err)
 		}
 
-		for _, root := range paths {
-			err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
-				if err != nil || !add(path) {
-					return err
-				}
-
-				libraries, _ := exec.Command("ldd", path).Output() // fails for static binaries
-				for word := range strings.FieldsSeq(string(libraries)) {
-					if strings.HasPrefix(word, "/") {
-						add(filepath.Clean(word))
-					}
-				}
-
-				return nil
-			})
-			if err != nil {
-				t.Skipf("needs the Debian package that contains %s: %v", root, err)
-			}
+		var entries []tar.Header
+		for _, name := range slices.Sorted(maps.Keys(content)) {
+			entries = append(entries, tar.Header{Name: name, Mode: 0o755})
 		}
 
 		return imagetest.TarWith(t, content, entries...)

@@ -17,7 +17,7 @@ import (
 	"colloid.net/test/cluster"
 )
 
-// part is one of the demo's workloads. There is one per runtime, and all return the same greeting.
+// part is one of the tour's workloads. There is one per runtime, and all return the same greeting.
 type part struct {
 	key  string // workload key, such as spread.hello
 	name string // without its kind
@@ -45,41 +45,45 @@ const (
 )
 
 // parts returns the workloads that this user can run on this machine.
-func (d *demo) parts(ctx context.Context) ([]*part, error) {
-	port, err := d.cluster.FreePort(processPort)
+func (t *tour) parts(ctx context.Context) ([]*part, error) {
+	port, err := t.cluster.FreePort(processPort)
 	if err != nil {
 		return nil, err
 	}
 
-	d.port = port
+	t.port = port
 	process := &part{
 		key: "spread.hello", name: "hello", file: "hello.colloid",
-		settings: []string{"BINARY=" + d.cluster.Program(program), "PORT=" + strconv.Itoa(port)},
+		settings: []string{"BINARY=" + t.cluster.Program(program), "PORT=" + strconv.Itoa(port)},
 	}
 
-	binary, err := os.ReadFile(d.cluster.Program(module))
+	binary, err := os.ReadFile(t.cluster.Program(module))
 	if err != nil {
 		return nil, err
 	}
 
 	wasm := &part{
 		key: "wasm.hello-wasm", name: "hello-wasm", file: "hello-wasm.colloid",
-		settings: []string{"FILE=" + d.cluster.Program(module), fmt.Sprintf("SHA256=%x", sha256.Sum256(binary))},
+		settings: []string{"FILE=" + t.cluster.Program(module), fmt.Sprintf("SHA256=%x", sha256.Sum256(binary))},
 	}
 
-	d.overHTTP(process)
+	t.overHTTP(process)
+	if t.basic {
+		t.say("skipping the module and the container")
+		return []*part{process}, nil
+	}
 	if !testenv.Has(testenv.Modules) {
-		d.say("skipping the module and the container: their sandbox needs CAP_SYS_ADMIN")
+		t.say("skipping the module and the container: their sandbox needs CAP_SYS_ADMIN")
 		return []*part{process}, nil
 	}
 
-	d.overInvocations(wasm)
-	if !d.cluster.Namespaced() {
-		d.say("skipping the container: it needs root and network namespaces")
+	t.overInvocations(wasm)
+	if !t.cluster.Namespaced() {
+		t.say("skipping the container: it needs root and network namespaces")
 		return []*part{process, wasm}, nil
 	}
 
-	reference, err := d.loadImage(ctx)
+	reference, err := t.loadImage(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -89,22 +93,22 @@ func (d *demo) parts(ctx context.Context) ([]*part, error) {
 		settings: []string{"IMAGE=" + reference, "PORT=" + strconv.Itoa(containerPort)},
 	}
 
-	d.overHTTP(container)
+	t.overHTTP(container)
 	return []*part{process, wasm, container}, nil
 }
 
 // loadImage builds the image and loads it on every cell, since no registry has it.
-func (d *demo) loadImage(ctx context.Context) (reference string, err error) {
-	archive := filepath.Join(d.cluster.Directory, "hello.tar")
-	if err := writeImage(d.cluster.Program(program), archive); err != nil {
+func (t *tour) loadImage(ctx context.Context) (reference string, err error) {
+	archive := filepath.Join(t.cluster.Directory, "hello.tar")
+	if err := writeHelloImage(t.cluster.Program(program), archive); err != nil {
 		return "", err
 	}
 
-	d.say("$ colloid image load %s    # on each cell", archive)
-	outputs, problems := make([]string, len(d.cluster.Cells)), make([]error, len(d.cluster.Cells))
+	t.say("$ colloid images load %s    # on each cell", archive)
+	outputs, problems := make([]string, len(t.cluster.Cells)), make([]error, len(t.cluster.Cells))
 	var group sync.WaitGroup
-	for n, cell := range d.cluster.Cells {
-		group.Go(func() { outputs[n], problems[n] = cell.Command(ctx, "image", "load", archive) })
+	for n, cell := range t.cluster.Cells {
+		group.Go(func() { outputs[n], problems[n] = cell.Command(ctx, "images", "load", archive) })
 	}
 
 	group.Wait()
@@ -116,7 +120,7 @@ func (d *demo) loadImage(ctx context.Context) (reference string, err error) {
 	return strings.TrimSpace(outputs[0]), nil
 }
 
-func (d *demo) apply(ctx context.Context, cell *cluster.Cell, p *part) error {
+func (t *tour) apply(ctx context.Context, cell *cluster.Cell, p *part) error {
 	root, err := testenv.ModuleRoot()
 	if err != nil {
 		return err
@@ -127,7 +131,7 @@ func (d *demo) apply(ctx context.Context, cell *cluster.Cell, p *part) error {
 		arguments = append(arguments, "--set", setting)
 	}
 
-	d.say("$ colloid %s", strings.Join(arguments, " "))
+	t.say("$ colloid %s", strings.Join(arguments, " "))
 	result, err := cell.Run(ctx, arguments...)
 	if err != nil {
 		return err
@@ -142,9 +146,9 @@ func (d *demo) apply(ctx context.Context, cell *cluster.Cell, p *part) error {
 }
 
 // overHTTP asks each replica at the address that the cell reports.
-func (d *demo) overHTTP(p *part) {
+func (t *tour) overHTTP(p *part) {
 	p.answers = func(ctx context.Context, from *cluster.Cell) ([]string, error) {
-		return d.cluster.Ask(ctx, from, p.key)
+		return t.cluster.Ask(ctx, from, p.key)
 	}
 	p.ready = func(ctx context.Context, from *cluster.Cell) (int, error) {
 		answers, err := p.answers(ctx, from)
@@ -154,9 +158,9 @@ func (d *demo) overHTTP(p *part) {
 
 // overInvocations probes a module by invoking it on each cell with a replica. The readiness probe calls a nonexistent
 // function, so that it does not count as a greeting.
-func (d *demo) overInvocations(p *part) {
+func (t *tour) overInvocations(p *part) {
 	p.answers = func(ctx context.Context, from *cluster.Cell) (answers []string, err error) {
-		err = d.eachHolder(ctx, from, p, func(cell *cluster.Cell) error {
+		err = t.eachHolder(ctx, from, p, func(cell *cluster.Cell) error {
 			answer, err := cell.Command(ctx, "wasm", "invoke", p.name, "demo")
 			answers = append(answers, strings.TrimSpace(answer))
 			return err
@@ -165,7 +169,7 @@ func (d *demo) overInvocations(p *part) {
 	}
 
 	p.ready = func(ctx context.Context, from *cluster.Cell) (count int, err error) {
-		err = d.eachHolder(ctx, from, p, func(cell *cluster.Cell) error {
+		err = t.eachHolder(ctx, from, p, func(cell *cluster.Cell) error {
 			result, err := cell.Run(ctx, "wasm", "invoke", "--function", "none", p.name)
 			if strings.Contains(result.Errors, "has no function") {
 				count++
@@ -177,15 +181,15 @@ func (d *demo) overInvocations(p *part) {
 }
 
 // eachHolder calls a function for each cell that has a ready replica of a workload.
-func (d *demo) eachHolder(ctx context.Context, from *cluster.Cell, p *part, do func(*cluster.Cell) error) error {
+func (t *tour) eachHolder(ctx context.Context, from *cluster.Cell, p *part, do func(*cluster.Cell) error) error {
 	status, err := from.Status(ctx)
 	if err != nil {
 		return err
 	}
 
 	holders := holdersOf(status, p.key)
-	for _, cell := range d.cluster.Running() {
-		id, err := d.idOf(ctx, cell)
+	for _, cell := range t.cluster.Running() {
+		id, err := t.idOf(ctx, cell)
 		if err == nil && holders[id] {
 			err = do(cell)
 		}
@@ -198,8 +202,8 @@ func (d *demo) eachHolder(ctx context.Context, from *cluster.Cell, p *part, do f
 }
 
 // idOf returns a cell's ID.
-func (d *demo) idOf(ctx context.Context, cell *cluster.Cell) (string, error) {
-	if id, known := d.ids[cell]; known {
+func (t *tour) idOf(ctx context.Context, cell *cluster.Cell) (string, error) {
+	if id, known := t.ids[cell]; known {
 		return id, nil
 	}
 
@@ -208,7 +212,7 @@ func (d *demo) idOf(ctx context.Context, cell *cluster.Cell) (string, error) {
 		return "", err
 	}
 
-	d.ids[cell] = status.Cell.ID
+	t.ids[cell] = status.Cell.ID
 	return status.Cell.ID, nil
 }
 
@@ -230,11 +234,11 @@ func holdersOf(status *api.Status, key string) map[string]bool {
 	return holders
 }
 
-// failoverLimit is generous, because the demo only reports the time.
+// failoverLimit is generous, because the tour only reports the time.
 const failoverLimit = 2 * time.Minute
 
 // waitAnswers waits until two replicas of each workload respond, and reports how long each took.
-func (d *demo) waitAnswers(ctx context.Context, from *cluster.Cell, parts []*part, since time.Time) (string, error) {
+func (t *tour) waitAnswers(ctx context.Context, from *cluster.Cell, parts []*part, since time.Time) (string, error) {
 	took := make([]string, len(parts))
 	err := cluster.WaitFor(ctx, failoverLimit, "two replicas of each workload to respond", func(ctx context.Context) error {
 		var first error

@@ -7,14 +7,15 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
 // startVIP makes the victim the owner of a VIP and sends requests to it. Call report after the failure.
-func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func() error, err error) {
-	c := d.cluster
-	if !c.Namespaced() {
-		d.say("skipping the VIP, which needs network namespaces")
+func (t *tour) startVIP(ctx context.Context, victim *cluster.Cell) (report func() error, err error) {
+	c := t.cluster
+	if t.basic || !c.Namespaced() || !testenv.Has(testenv.BPF) {
+		t.say("skipping the VIP, which needs network namespaces, nftables and BPF")
 		return func() error { return nil }, nil
 	}
 
@@ -25,7 +26,7 @@ func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func(
 
 	err = cluster.WaitFor(ctx, failoverLimit, "the pool", func(ctx context.Context) error {
 		time.Sleep(1500 * time.Millisecond) // policy files are read every second
-		return d.apply(ctx, victim, &part{file: "vip.colloid", settings: []string{"BINARY=" + c.Program(program), "VIP=" + vip.String()}})
+		return t.apply(ctx, victim, &part{file: "vip.colloid", settings: []string{"BINARY=" + c.Program(program), "VIP=" + vip.String()}})
 	})
 	if err == nil {
 		_, err = c.WaitVIP(ctx, vip, 1)
@@ -45,7 +46,7 @@ func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func(
 	}
 
 	time.Sleep(time.Second) // a new gateway listens before it may take over
-	d.say("vip: %s owns %s; sending it 100 requests per second", owner.Name, vip)
+	t.say("vip: %s owns %s; sending it 100 requests per second", owner.Name, vip)
 	stop := c.MeasureGap(ctx, "http://"+vip.String())
 
 	return func() error {
@@ -57,8 +58,8 @@ func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func(
 			return err
 		}
 
-		d.say("vip: now on %s; the longest gap between answers was %.2fs", owner.Name, gap.Seconds())
-		d.say("$ colloid network vips")
+		t.say("vip: now on %s; the longest gap between answers was %.2fs", owner.Name, gap.Seconds())
+		t.say("$ colloid network vips")
 		output, err := owner.Command(ctx, "network", "vips")
 		fmt.Print(indent(output))
 		return err

@@ -17,9 +17,9 @@ const (
 	counterVolume = "counter-0"
 )
 
-// counter is the stateful workload of the demo.
+// counter is the stateful workload of the tour.
 type counter struct {
-	*demo
+	*tour
 	port, value int
 	owner       *cluster.Cell
 	// acknowledged delivers the last value that the owner answered before it died. It is nil for a snapshot volume.
@@ -28,23 +28,26 @@ type counter struct {
 
 // startCounter applies the counter and increments it. On a synchronous volume it keeps incrementing until the owner dies,
 // and otherwise it commits a snapshot.
-func (d *demo) startCounter(ctx context.Context, from *cluster.Cell) (c *counter, err error) {
-	c = &counter{demo: d}
-	c.port, err = d.cluster.FreePort(counterPort)
+func (t *tour) startCounter(ctx context.Context, from *cluster.Cell) (c *counter, err error) {
+	c = &counter{tour: t}
+	c.port, err = t.cluster.FreePort(counterPort)
 	if err != nil {
 		return nil, err
 	}
 
 	file := "counter.colloid"
-	if d.synchronous {
+	changes := "failover_after 5s (default 2m), max_loss 1m and a snapshot every 10s"
+	if t.synchronous {
 		file = "counter-sync.colloid"
-		if err := cluster.WaitSyncCells(ctx, d.cluster.Cells); err != nil {
+		changes = "failover_after 2s (default 10s) and a volume of 64mb"
+		if err := cluster.WaitSyncCells(ctx, t.cluster.Cells); err != nil {
 			return nil, err
 		}
 	}
 
-	settings := []string{"BINARY=" + d.cluster.Program(program), "PORT=" + strconv.Itoa(c.port)}
-	err = d.apply(ctx, from, &part{file: file, settings: settings})
+	t.say("counter: to keep the tour short, it sets %s", changes)
+	settings := []string{"BINARY=" + t.cluster.Program(program), "PORT=" + strconv.Itoa(c.port)}
+	err = t.apply(ctx, from, &part{file: file, settings: settings})
 	for err == nil && c.value < 3 {
 		c.value, err = c.ask(ctx, http.MethodPost, "ok")
 	}
@@ -53,12 +56,12 @@ func (d *demo) startCounter(ctx context.Context, from *cluster.Cell) (c *counter
 		return nil, err
 	}
 
-	d.say("counter: counted to %d on %s", c.value, c.owner.Name)
-	if !d.synchronous {
-		return c, c.command(ctx, "volume", "snapshot", "counter")
+	t.say("counter: counted to %d on %s", c.value, c.owner.Name)
+	if !t.synchronous {
+		return c, c.command(ctx, "volumes", "snapshot", "counter")
 	}
 
-	d.say("counter: its volume is synchronous, and a client keeps incrementing it")
+	t.say("counter: its volume is synchronous, and a client keeps incrementing it")
 	c.acknowledged = make(chan int, 1)
 	go c.keepCounting(ctx, c.owner, c.value)
 	time.Sleep(time.Second)

@@ -1,0 +1,6 @@
+FROM scratch
+COPY bakery /
+ARG VERSION=1
+ENV VERSION=$VERSION
+USER 65534
+ENTRYPOINT ["/bakery"]
