@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,7 +19,7 @@ func main() {
 		os.Exit(export(os.Args[2:]))
 	}
 
-	if err := becomeFlusher(); err != nil {
+	if err := configureThreads(); err != nil {
 		fmt.Fprintln(os.Stderr, "blockd:", err)
 		os.Exit(1)
 	}
@@ -54,21 +55,19 @@ func export(arguments []string) int {
 	return 0
 }
 
-// becomeFlusher tells the kernel that this process is part of the I/O path, so that reclaiming memory for it never
-// waits for the writeback that it has to serve. The flag belongs to a thread, and reaches all of them only through exec.
-// The exec also drops CAP_SYS_RESOURCE, which is why the new process does not repeat this.
-func becomeFlusher() error {
+// configureThreads applies the settings that belong to a thread. They reach all threads only through exec, so it starts the
+// program again if it has changed any. The new process finds nothing left to change.
+func configureThreads() error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
-	if isSet, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0); err != nil || isSet == 1 {
+	hasNewSlack := relaxTimers()
+	isNewFlusher, err := becomeFlusher()
+	if err != nil {
+		return err
+	}
+	if !hasNewSlack && !isNewFlusher {
 		return nil
-	}
-	if err := unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("set PR_SET_IO_FLUSHER: %w", err)
-	}
-	if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
-		return fmt.Errorf("drop capabilities: %w", err)
 	}
 
 	path, err := os.Executable() // the process keeps its name, which it would lose with /proc/self/exe
@@ -77,4 +76,39 @@ func becomeFlusher() error {
 	}
 
 	return fmt.Errorf("start %s again: %w", path, unix.Exec(path, os.Args, os.Environ()))
+}
+
+// timerSlack is how late the kernel may end a sleep. With the default of 50 µs, the Go runtime's monitor thread wakes so often
+// that it causes about half of the context switches of a busy volume. No commit waits for a timer.
+const timerSlack = time.Millisecond
+
+// relaxTimers sets the thread's timer slack. If that fails, blockd only takes more CPU time.
+func relaxTimers() (hasChanged bool) {
+	isRelaxed := func() bool {
+		slack, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
+		return err == nil && time.Duration(slack) >= timerSlack
+	}
+	if isRelaxed() {
+		return false
+	}
+
+	// For a real-time thread, the call succeeds without any effect.
+	err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(timerSlack), 0, 0, 0)
+	return err == nil && isRelaxed()
+}
+
+// becomeFlusher tells the kernel that the thread is part of the I/O path, so that reclaiming memory for it never waits for the
+// writeback that it has to serve. That needs CAP_SYS_RESOURCE, which the next exec then drops.
+func becomeFlusher() (hasChanged bool, err error) {
+	if isSet, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0); err != nil || isSet == 1 {
+		return false, nil
+	}
+	if err := unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0); err != nil {
+		return false, fmt.Errorf("set PR_SET_IO_FLUSHER: %w", err)
+	}
+	if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
+		return false, fmt.Errorf("drop capabilities: %w", err)
+	}
+
+	return true, nil
 }

@@ -9,7 +9,7 @@ var mutants = []mutant{
 		file: "volumed/blockd/replica/replica.go",
 		edits: []edit{{
 			"r.raft.Tick()\n",
-			"r.raft.Tick()\nr.lease = r.config.Now() + leaseTime\n",
+			"r.raft.Tick()\nr.lease = r.now() + leaseTime\n",
 		}},
 		suite: suite{"volumed/blockd/replica", "TestACutOffLeaderLosesItsLease"},
 	},

@@ -42,6 +42,7 @@ type sender struct {
 
 	mutex    sync.Mutex
 	queue    []byte   // from takeBuffer; nil while nothing waits
+	deferred int      // the bytes of a deferrable message at the end of the queue, or 0
 	incoming net.Conn // the peer's connection for the opposite direction
 }
 
@@ -67,6 +68,12 @@ func (s *sender) enqueue(header []byte, m *replica.Message) bool {
 		s.queue = takeBuffer()
 	}
 
+	// The follower would answer a needless message with a packet of its own.
+	if m.Supersedes() {
+		s.queue = s.queue[:len(s.queue)-s.deferred]
+	}
+	s.deferred = 0
+
 	queue := append(s.queue, header...)
 	start := len(queue)
 	queue, err := m.Append(append(queue, 0, 0, 0, 0))
@@ -75,6 +82,10 @@ func (s *sender) enqueue(header []byte, m *replica.Message) bool {
 	}
 
 	binary.LittleEndian.PutUint32(queue[start:], uint32(len(queue)-start-4))
+	if m.Deferrable() {
+		s.deferred = len(queue) - len(s.queue)
+	}
+
 	s.queue = queue
 	return true
 }
@@ -94,6 +105,7 @@ func (s *sender) take() []byte {
 	defer s.mutex.Unlock()
 	queue := s.queue
 	s.queue = nil
+	s.deferred = 0
 	return queue
 }
 

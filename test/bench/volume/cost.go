@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"syscall"
 	"time"
 
 	"colloid.net/test/cluster"
@@ -58,6 +59,33 @@ func (b *bench) syncTable(factor int, size int64) string {
 	table := filepath.Join(b.owner.Directory, "mountd/groups/db-0/live/data/table")
 	writeRandom(table, size, 0)
 	return table
+}
+
+// syncCommit counts what a small commit costs the blockd processes of all cells. Other load disturbs that less than a rate.
+func (b *bench) syncCommit() {
+	const commits = 500
+	table := must(os.OpenFile(b.syncTable(3, 1<<20), os.O_WRONLY|syscall.O_DSYNC, 0))
+	defer table.Close()
+
+	for range *rounds {
+		before := b.contextSwitches("blockd")
+		for range commits {
+			must(table.WriteAt(make([]byte, 8192), 0))
+		}
+		b.results.add("sync_commit_context_switches", (b.contextSwitches("blockd")-before)/commits)
+	}
+}
+
+// contextSwitches returns how often the threads of a daemon have gone to sleep, on all cells together.
+func (b *bench) contextSwitches(daemon string) (count float64) {
+	for _, cell := range b.Cells {
+		for pid := range cell.Running(daemon) {
+			for _, thread := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))) {
+				count += number(`\nvoluntary_ctxt_switches:\s*(\d+)`, string(must(os.ReadFile(thread))))
+			}
+		}
+	}
+	return count
 }
 
 // syncRead compares random reads from a volume with those from a plain file on the same disk.

@@ -47,6 +47,7 @@ var parts = []part{
 	{name: "large", run: (*bench).large},
 	{name: "sync-pgbench", run: func(b *bench) { b.syncPgbench("shared_disk") }},
 	{name: "sync-pgbench-slow", run: func(b *bench) { b.syncPgbench("slow_disk") }, slowDisks: true},
+	{name: "sync-commit", run: (*bench).syncCommit},
 	{name: "sync-read", run: (*bench).syncRead, slowDisks: true},
 	{name: "sync-snapshot", run: (*bench).syncSnapshot},
 	{name: "sync-backup", run: (*bench).syncBackup},

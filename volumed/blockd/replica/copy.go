@@ -143,7 +143,7 @@ func (r *Replica) beginCopy(leader, term, applied uint64) error {
 	progress.Index = max(since, min(progress.Index, applied))
 
 	r.copy = &imageCopy{leader: leader, oldMixedUntil: r.store.MixedUntil}
-	r.copy.request = CopyRequest{Term: term, Began: r.config.Now(), Plan: true, Index: progress.Index, Cursor: progress.Cursor, Since: since}
+	r.copy.request = CopyRequest{Term: term, Began: r.now(), Plan: true, Index: progress.Index, Cursor: progress.Cursor, Since: since}
 	r.store.MixedUntil = mixedUnknown // the real bound is known only when the copy ends
 
 	// The previous process may have applied more of the log than it recorded, and so have put old data into extents that
@@ -172,7 +172,7 @@ func (r *Replica) cancelCopy() {
 
 // requestExtents sends the present request, or repeats it.
 func (r *Replica) requestExtents() {
-	r.copy.sent = r.config.Now()
+	r.copy.sent = r.now()
 	r.copy.asked = cmp.Or(r.copy.asked, r.copy.sent)
 	r.config.Send(&Message{From: r.id, To: r.copy.leader, Request: new(r.copy.request)})
 }
@@ -183,7 +183,7 @@ func (r *Replica) retryCopy() {
 	case c == nil:
 	case c.request.Term != r.raft.BasicStatus().GetTerm():
 		r.cancelCopy()
-	case c.phase == receiving && r.config.Now()-c.sent >= max(copyRetry, min(2*c.roundTrip, copyRetryMax)):
+	case c.phase == receiving && r.now()-c.sent >= max(copyRetry, min(2*c.roundTrip, copyRetryMax)):
 		r.requestExtents()
 	}
 }
@@ -200,7 +200,7 @@ func (r *Replica) askForBound() {
 
 	status := r.raft.BasicStatus()
 	if r.boundRequest.Term != status.GetTerm() {
-		r.boundRequest = CopyRequest{Term: status.GetTerm(), Began: r.config.Now(), Plan: true, Since: math.MaxUint64}
+		r.boundRequest = CopyRequest{Term: status.GetTerm(), Began: r.now(), Plan: true, Since: math.MaxUint64}
 	}
 	r.config.Send(&Message{From: r.id, To: status.Lead, Request: new(r.boundRequest)})
 }
@@ -269,7 +269,7 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 // acceptReply writes a reply to the image, and then asks for more or finishes the copy.
 func (r *Replica) acceptReply(reply *CopyReply) error {
 	c := r.copy
-	c.roundTrip = r.config.Now() - c.asked
+	c.roundTrip = r.now() - c.asked
 	c.asked = 0
 	c.newest = max(c.newest, reply.Newest)
 	if reply.IsPlan {

@@ -44,7 +44,7 @@ func (s *copySource) serveCopy(to uint64, request *CopyRequest) {
 
 	stubs, bytes := s.entriesAfter(request.Index)
 	reading := s.store.BeginLogRead(stubs)
-	s.copiers[to] = copier{index: request.Index, missing: request.Missing, asked: s.config.Now(), reading: true}
+	s.copiers[to] = copier{index: request.Index, missing: request.Missing, asked: s.now(), reading: true}
 	s.inBackground(reading.Run, func() error {
 		entries, err := reading.Finish()
 		if err != nil && err != raft.ErrCompacted { // without the entries, the member's next request gets a plan
@@ -72,7 +72,7 @@ func (s *copySource) serveExtents(to uint64, reply *CopyReply, wanted []int64) {
 	}
 
 	s.readInBackground(readings, (*store.Reading).Run, func() error {
-		s.copiers[to] = copier{index: reply.Index, missing: reply.Missing, asked: s.config.Now()}
+		s.copiers[to] = copier{index: reply.Index, missing: reply.Missing, asked: s.now()}
 		if !s.mayServe(&reply.CopyRequest) {
 			return nil
 		}

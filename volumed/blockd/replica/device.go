@@ -124,6 +124,8 @@ func (d *Device) Ready() error {
 
 // logBatch moves the staged operations to the log.
 func (d *Device) logBatch() error {
+	defer d.replica.beginEvent().end()
+
 	r := d.replica
 	if !r.hasRoom() || r.pacer.holdsWriter() {
 		return ErrWait
@@ -146,6 +148,8 @@ func (d *Device) logBatch() error {
 
 // add stages an operation. It first moves a full batch to the log.
 func (d *Device) add(o operation) error {
+	defer d.replica.beginEvent().end()
+
 	if err := d.Ready(); err != nil {
 		return err
 	}
@@ -255,6 +259,8 @@ func (d *Device) Size() (int64, error) {
 
 // Flush starts to make all earlier writes durable, and returns the argument for Flushed.
 func (d *Device) Flush() (ticket uint64, err error) {
+	defer d.replica.beginEvent().end()
+
 	err = d.Ready()
 	if err == nil && len(d.staged()) > 0 {
 		err = d.logBatch()

@@ -56,7 +56,7 @@ func (w *diskWatch) tick() error {
 		w.verifier.request(-1)
 	}
 
-	isStale := !w.syncing && !w.unsynced && w.config.Now()-w.ended >= probeInterval
+	isStale := !w.syncing && !w.unsynced && w.now()-w.ended >= probeInterval
 	if w.slowSince == 0 || !isStale || w.store.Free() <= w.limits.margin+store.RecordSize(0) {
 		return nil
 	}

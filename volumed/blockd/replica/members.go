@@ -45,7 +45,7 @@ func (r *Replica) progress() []Progress {
 	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		heard, ever := r.members.heard[id]
 		p := &all[indexOf(members, id)]
-		p.Responding = id == r.id || (ever && r.config.Now()-heard < promiseTime)
+		p.Responding = id == r.id || (ever && r.now()-heard < promiseTime)
 		p.Current = p.Responding && progress.Match > 0 && progress.Match >= r.members.commits[0]
 		p.Lag = r.store.BytesAfter(progress.Match)
 	})

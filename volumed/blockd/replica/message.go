@@ -51,6 +51,9 @@ func (m *Message) Deferrable() bool {
 	return isNotice && !m.isUrgent
 }
 
+// Supersedes reports whether the message makes an earlier deferrable one needless. Every append carries the commit index.
+func (m *Message) Supersedes() bool { return m.Raft.GetType() == pb.MsgApp }
+
 // IsHeartbeat reports whether the message is a heartbeat or the answer to one. A lease depends on those, so the driver must
 // not queue them behind data.
 func (m *Message) IsHeartbeat() bool {

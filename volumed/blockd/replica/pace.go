@@ -62,7 +62,7 @@ func (p *pacer) noteSent(to uint64, bytes int) {
 
 // measure is called on each tick of a leader.
 func (p *pacer) measure() {
-	now := p.config.Now()
+	now := p.now()
 	if term := p.store.State.Term; term != p.term {
 		*p = pacer{Replica: p.Replica, term: term, lags: map[uint64]*lag{}, period: now}
 	}
@@ -99,7 +99,7 @@ func perSecond(bytes int64, elapsed time.Duration) int64 {
 
 func (p *pacer) backlogOf(member uint64, progress Progress) int64 {
 	c, hasCopied := p.source.copiers[member]
-	if !hasCopied || p.config.Now()-c.asked > pacePeriod {
+	if !hasCopied || p.now()-c.asked > pacePeriod {
 		return progress.Lag
 	}
 
@@ -125,7 +125,7 @@ func (l *lag) decide(now time.Duration, written int64) {
 func (p *pacer) holdsWriter() bool {
 	for _, l := range p.lags {
 		if l.deadline != 0 {
-			return p.config.Now()/TickInterval%2 == 0
+			return p.now()/TickInterval%2 == 0
 		}
 	}
 	return false

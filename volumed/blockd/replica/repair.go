@@ -170,11 +170,11 @@ func (p *repairer) noteWrites(operations []byte) error {
 
 // retry schedules the extents that are still damaged. Lost sectors can only be cured by a write.
 func (p *repairer) retry() {
-	if len(p.damaged) == 0 || !p.isIdle() || p.config.Now()-p.retried < repairRetry {
+	if len(p.damaged) == 0 || !p.isIdle() || p.now()-p.retried < repairRetry {
 		return
 	}
 
-	p.retried = p.config.Now()
+	p.retried = p.now()
 	for _, extent := range slices.Sorted(maps.Keys(p.damaged)) {
 		if d := p.damaged[extent]; len(d.lost) == 0 || p.store.Changed(extent) > d.lostAt {
 			p.schedule(extent)
@@ -237,7 +237,7 @@ func (p *repairer) begin(extent int64, reading *store.Reading) {
 		}
 	}
 
-	attempt := &repair{bad: reading.Bad, began: p.config.Now(), replies: map[uint64]*RepairReply{}, zeros: map[int64]int{}}
+	attempt := &repair{bad: reading.Bad, began: p.now(), replies: map[uint64]*RepairReply{}, zeros: map[int64]int{}}
 	attempt.countZeros(reading.Checksums)
 	attempt.RepairRequest = RepairRequest{Extent: extent, Index: p.store.State.Index}
 	p.damaged[extent].replies = attempt.replies
@@ -246,7 +246,7 @@ func (p *repairer) begin(extent int64, reading *store.Reading) {
 }
 
 func (p *repairer) ask(attempt *repair) {
-	attempt.sent = p.config.Now()
+	attempt.sent = p.now()
 	for _, m := range p.store.State.Members {
 		if m.Replica != p.id && attempt.replies[m.Replica] == nil {
 			p.config.Send(&Message{From: p.id, To: m.Replica, RepairRequest: new(attempt.RepairRequest)})
@@ -271,7 +271,7 @@ func (p *repairer) proceed(attempt *repair) {
 	}
 
 	d := p.damaged[attempt.Extent]
-	switch now := p.config.Now(); {
+	switch now := p.now(); {
 	case len(attempt.bad) == 0:
 		// Verifying the extent once more ends its repair, or finds damage that has appeared meanwhile.
 		d.lost = nil
@@ -427,8 +427,8 @@ func (p *repairer) withholds(extent Extent, to uint64) (bool, error) {
 		return false, err
 	}
 
-	p.withheld = cmp.Or(p.withheld, p.config.Now())
-	return p.config.Now()-p.withheld < RepairWait, nil
+	p.withheld = cmp.Or(p.withheld, p.now())
+	return p.now()-p.withheld < RepairWait, nil
 }
 
 // isMissingOn reports whether a member has answered that it has none of the sectors.

@@ -59,6 +59,7 @@ type Replica struct {
 	Rest Rest
 
 	config Config
+	clock  eventClock
 	store  *store.Store
 	raft   *raft.RawNode
 	id     uint64
@@ -169,6 +170,8 @@ func (r *Replica) Err() error { return r.err }
 
 // run performs an action and all the work that follows from it.
 func (r *Replica) run(action func() error) {
+	defer r.beginEvent().end()
+
 	if r.err != nil {
 		return
 	}
@@ -331,7 +334,7 @@ func (r *Replica) startSync() {
 	responses := r.takeResponses()
 	head := r.store.Head()
 	r.syncing = true
-	r.syncBegan = r.config.Now()
+	r.syncBegan = r.now()
 	r.unsynced = false
 
 	r.config.Background(r.store.SyncLog, func(err error) {
@@ -341,7 +344,7 @@ func (r *Replica) startSync() {
 			}
 
 			r.syncing = false
-			r.disk.record(r.syncBegan, r.config.Now())
+			r.disk.record(r.syncBegan, r.now())
 			r.store.Synced(head)
 			r.respond(responses)
 			if !r.unsynced { // responses that were queued during the sync depend on no later record
@@ -369,13 +372,13 @@ func (r *Replica) startWriting() {
 // write runs a batch. One that finds the disk full stays at the head of the queue, and each tick tries it again.
 func (r *Replica) write(batch *store.Batch) {
 	r.writing = true
-	r.writeBegan = r.config.Now()
+	r.writeBegan = r.now()
 	r.config.Background(batch.Run, func(err error) {
 		r.run(func() error {
 			if store.IsFull(err) {
 				r.writing = false
 				r.starved = batch
-				r.checkpointBegan = r.config.Now() // a checkpoint that waits for the queue does not hang
+				r.checkpointBegan = r.now() // a checkpoint that waits for the queue does not hang
 				return nil
 			}
 
@@ -417,7 +420,7 @@ func (r *Replica) startCheckpoint() {
 	}
 
 	r.checkpointing = true
-	r.checkpointBegan = r.config.Now()
+	r.checkpointBegan = r.now()
 	checkpoint := r.store.BeginCheckpoint()
 	r.store.AfterWrites(func() { r.runCheckpoint(checkpoint, waiting) })
 }
@@ -444,7 +447,7 @@ func (r *Replica) runCheckpoint(checkpoint *store.Checkpoint, waiting *imageCopy
 // stalled reports whether the disk hangs. Heartbeats need no disk, so they would keep a lease alive under which no flush
 // can finish. A stalled replica therefore falls silent, and the others treat it as failed.
 func (r *Replica) stalled() bool {
-	now := r.config.Now()
+	now := r.now()
 	if r.syncing && now-r.syncBegan > syncTimeout {
 		return true
 	}
@@ -456,6 +459,8 @@ func (r *Replica) stalled() bool {
 
 // Receive handles a message whose sender the driver has authenticated.
 func (r *Replica) Receive(m *Message) {
+	defer r.beginEvent().end()
+
 	// A message with another ID is meant for an earlier replica on this cell.
 	if m.To != r.id || r.stalled() {
 		return
@@ -501,7 +506,7 @@ func (r *Replica) step(m *pb.Message) error {
 		// Raft ignores candidates for as long as it remembers a leader, and only ticks would make it forget.
 		_ = r.raft.ForgetLeader() // cannot fail
 	case pb.MsgAppResp, pb.MsgHeartbeatResp:
-		r.members.heard[m.GetFrom()] = r.config.Now()
+		r.members.heard[m.GetFrom()] = r.now()
 	case pb.MsgPreVoteResp, pb.MsgVoteResp, pb.MsgTimeoutNow:
 		// These go to Raft as they are. Peers have no reason to send any other type.
 	default:
@@ -550,19 +555,19 @@ func (r *Replica) acceptLeader(leader uint64) {
 // promise binds this replica to vote for no other candidate than leader during promiseTime. See mayVoteFor.
 func (r *Replica) promise(leader uint64) {
 	r.promisee = leader
-	r.promiseEnd = r.config.Now() + promiseTime
+	r.promiseEnd = r.now() + promiseTime
 }
 
 // mayVoteFor reports whether this replica's promise allows a vote for candidate. The promise protects a leader's lease:
 // for promiseTime after hearing from a leader, a replica votes for no other.
 func (r *Replica) mayVoteFor(candidate uint64) bool {
-	return candidate == r.promisee || r.config.Now() >= r.promiseEnd
+	return candidate == r.promisee || r.now() >= r.promiseEnd
 }
 
 func (r *Replica) isLeader() bool { return r.raft.BasicStatus().RaftState == raft.StateLeader }
 
 func (r *Replica) hearsLeader() bool {
-	return r.raft.BasicStatus().Lead != raft.None && r.config.Now() < r.promiseEnd
+	return r.raft.BasicStatus().Lead != raft.None && r.now() < r.promiseEnd
 }
 
 // leading reports whether this replica leads and has applied an entry of its own term. Its image then holds everything
@@ -574,6 +579,8 @@ func (r *Replica) leading() bool {
 
 // Tick does the periodic work.
 func (r *Replica) Tick() {
+	defer r.beginEvent().end()
+
 	if r.stalled() {
 		return
 	}
@@ -615,7 +622,7 @@ func (r *Replica) Tick() {
 		})
 		if r.leading() {
 			// This sends a heartbeat, and process renews the lease when a majority has answered it.
-			r.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, uint64(r.config.Now())))
+			r.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, uint64(r.now())))
 			r.recordCommit()
 			r.pacer.measure()
 			r.reconfigure()
@@ -644,7 +651,7 @@ func (r *Replica) Campaign() {
 // campaign starts an election, unless this replica leads, is still waiting for votes, or is bound by a promise.
 func (r *Replica) campaign() {
 	status := r.raft.BasicStatus()
-	now := r.config.Now()
+	now := r.now()
 
 	// The delay differs between replicas and terms, so that a split vote does not repeat.
 	ticks := rand.NewPCG(r.id, status.GetTerm()).Uint64() % 4
@@ -761,6 +768,8 @@ type Status struct {
 
 // Status returns the replica's status.
 func (r *Replica) Status() Status {
+	defer r.beginEvent().end()
+
 	basic := r.raft.BasicStatus()
 	s := Status{Identity: r.store.Identity(), State: r.store.State.Clone(), Term: basic.GetTerm(), Lease: r.lease}
 	s.PromiseEnd = r.promiseEnd
@@ -773,7 +782,7 @@ func (r *Replica) Status() Status {
 
 	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
 	s.SyncTime = r.disk.median()
-	s.SlowFor = r.disk.slowFor(r.config.Now())
+	s.SlowFor = r.disk.slowFor(r.now())
 	s.Stalled = r.stalled()
 	if r.err != nil || s.Stalled {
 		return s

@@ -43,6 +43,8 @@ type Rest struct {
 
 // IsPossible reports whether a tick would do nothing but exchange heartbeats, and the last exchange has succeeded.
 func (rest *Rest) IsPossible() bool {
+	defer rest.replica.beginEvent().end()
+
 	r := rest.replica
 	if r.err != nil || r.hasLocalWork() {
 		return false
@@ -53,7 +55,7 @@ func (rest *Rest) IsPossible() bool {
 
 	heard := r.promiseEnd - promiseTime
 	isFollowing := !r.isLeader() && r.hearsLeader()
-	return isFollowing && r.device == nil && r.config.Now()-heard < restTimeout
+	return isFollowing && r.device == nil && r.now()-heard < restTimeout
 }
 
 // hasLocalWork reports whether the replica is busy with its files.
@@ -68,7 +70,7 @@ func (r *Replica) hasLocalWork() bool {
 }
 
 func (r *Replica) leaderMayRest() bool {
-	now := r.config.Now()
+	now := r.now()
 	if r.lease-leaseTime <= now-restTimeout || !r.space.mayRest() {
 		return false
 	}
@@ -132,6 +134,8 @@ func (rest *Rest) Beats(sent time.Duration) (list []Beat) {
 
 // AcceptBeat reports whether this replica is level with the beat's leader. It has then renewed its promise to it.
 func (rest *Rest) AcceptBeat(b Beat) bool {
+	defer rest.replica.beginEvent().end()
+
 	r := rest.replica
 	if r.err != nil || r.stalled() || b.Follower != r.id {
 		return false
@@ -149,6 +153,8 @@ func (rest *Rest) AcceptBeat(b Beat) bool {
 
 // BeatAccepted handles a follower's answer to a beat that was made at the given time.
 func (rest *Rest) BeatAccepted(b Beat, sent time.Duration) {
+	defer rest.replica.beginEvent().end()
+
 	r := rest.replica
 	isWorking := r.err == nil && !r.stalled()
 	if !isWorking || !r.leading() || b.Leader != r.id {
@@ -162,7 +168,7 @@ func (rest *Rest) BeatAccepted(b Beat, sent time.Duration) {
 		return
 	}
 
-	r.members.heard[b.Follower] = r.config.Now()
+	r.members.heard[b.Follower] = r.now()
 	rest.promised[b.Follower] = max(rest.promised[b.Follower], sent)
 	rest.countPromises()
 }

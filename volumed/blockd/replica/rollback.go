@@ -26,7 +26,7 @@ const recordInterval = time.Second
 // recordAcknowledged proposes the positions of the members that have acknowledged further writes. It counts only writes,
 // so that the records themselves do not keep an idle volume busy.
 func (r *Replica) recordAcknowledged() {
-	if r.config.Now()-r.members.recorded < recordInterval || !r.hasRoom() {
+	if r.now()-r.members.recorded < recordInterval || !r.hasRoom() {
 		return
 	}
 
@@ -38,7 +38,7 @@ func (r *Replica) recordAcknowledged() {
 		}
 	})
 	if len(operations) > 0 && r.raft.Propose(newBatch(0, 0, operations)) == nil {
-		r.members.recorded = r.config.Now()
+		r.members.recorded = r.now()
 	}
 }
 

@@ -84,7 +84,7 @@ func NewSpace(r *Replica, disk Disk, wake func()) *Space {
 	return r.space
 }
 
-func (s *Space) now() time.Duration { return s.replica.config.Now() }
+func (s *Space) now() time.Duration { return s.replica.now() }
 
 // Allocated returns the bytes of disk space that the image needs.
 func (s *Space) Allocated() int64 { return s.replica.store.Allocated() }
@@ -166,6 +166,8 @@ func (s *Space) accept(from uint64, offer SpaceOffer) {
 // Maintain does a leader's periodic work. The driver calls it at least on each tick. mayRescue is set while no workload
 // can write to the volume, and so none could use up the hosts' reserves.
 func (s *Space) Maintain(mayRescue bool) {
+	defer s.replica.beginEvent().end()
+
 	r := s.replica
 	if r.err != nil || !r.isLeader() {
 		clear(s.offers)
@@ -336,6 +338,8 @@ type Room struct {
 
 // Room returns the present room. It is unknown unless this replica leads, and a majority has answered.
 func (s *Space) Room() (room Room, isKnown bool) {
+	defer s.replica.beginEvent().end()
+
 	capacity, isKnown := s.bottleneck(capacityOf)
 	if !isKnown || !s.replica.isLeader() {
 		return Room{}, false
