@@ -8,10 +8,15 @@ linters:
   default: none
   enable:
     - errcheck
+    - forbidigo
     - gocognit
     - staticcheck
     - unused
   settings:
+    forbidigo:
+      forbid:
+        - pattern: ^time\.(Sleep|After|Tick|NewTicker|NewTimer)$
+          msg: wait with client.Session.Await, or with client.Poll if no session can watch the condition
     gocognit:
       min-complexity: 30
     staticcheck:
@@ -21,6 +26,11 @@ linters:
     presets:
       - std-error-handling
     rules:
+      # The CLI's commands have one way to wait.
+      - path-except: ^cli/
+        linters: [forbidigo]
+      - path: ^cli/(client|host)/|_test\.go
+        linters: [forbidigo]
       # A test is a list of cases and checks, which gocognit counts as branches. Its assertions catch a failed set-up.
       - path: _test\.go
         linters: [errcheck, gocognit]

@@ -60,6 +60,9 @@ Other machines join it with "colloid connect HOST".`,
 		Annotations:   client.Properties{Scope: client.ScopeHost}.Annotations(),
 		PersistentPreRunE: func(command *cobra.Command, arguments []string) error {
 			chooseFreshness(a, command, arguments)
+			if command.Flags().Changed("timeout") {
+				a.Timeout, _ = command.Flags().GetDuration("timeout") // every flag of that name is a duration
+			}
 			return cmp.Or(refuseEmptyFlags(command.Flags()), checkScope(a, command))
 		},
 		Version: version.String(),

@@ -42,3 +42,20 @@ func TestWaitIgnoresTheRunsOfAScheduledJob(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitSaysWhatItWaitsFor(t *testing.T) {
+	unhealthy := api.InstanceInfo{State: api.InstanceStarting, Deadline: time.Now().Add(time.Hour)}
+	retried := api.InstanceInfo{State: api.InstanceReady, Restarts: 3}
+	for want, w := range map[string]api.WorkloadStatus{
+		"left to become ready":                {Key: "spread.a", State: api.WorkloadStarting, Instances: []api.InstanceInfo{unhealthy}},
+		"a: failed, and is being tried again": {Key: "job.a", State: api.WorkloadOK, Instances: []api.InstanceInfo{retried}},
+		"a: running":                          {Key: "job.a", State: api.WorkloadOK},
+	} {
+		d := newFake(t)
+		w.Replicas = 1
+		d.status.Workloads = []api.WorkloadStatus{w}
+
+		file := strings.Replace(w.Key, ".", " ", 1) + " { image a }"
+		d.run(file, "apply", "-f", "-", "--wait", "--timeout", "1ms").expectError(t, exit.Failed, want)
+	}
+}

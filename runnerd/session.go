@@ -17,6 +17,8 @@ type session struct {
 	network   bool // Network is to be sent
 	listing   bool // Listing is to be sent, once nothing is dirty
 	attaching int  // attach requests being set up
+
+	fetches fetchReport
 }
 
 // Serve serves meshd until ctx is cancelled or the launcher exits. It needs Options.Process.
@@ -116,4 +118,6 @@ func (s *Supervisor) flush() {
 		}
 		current.listing = false
 	}
+
+	s.sendFetches()
 }

@@ -30,7 +30,7 @@ import (
 type Supervisor struct {
 	options Options
 	audit   *audit.Log
-	images  *image.Client // its methods may be called from any goroutine but the loop's
+	images  *image.Client // the loop may call only Downloads
 	calls   chan func()
 	quit    chan struct{}
 	stopped chan struct{}

@@ -26,7 +26,6 @@ const (
 	documentMax = 512 << 20
 	// startTimeout is how long a unit may take to start and report after its policy was written.
 	startTimeout = 5 * time.Second
-	pollInterval = 200 * time.Millisecond
 )
 
 // Command returns `colloid backup`.
@@ -76,18 +75,16 @@ func onUnit(a *client.App, command *cobra.Command, run func(u *Unit, arguments [
 
 // awaitUnits returns the status once it lists a backup unit, or after startTimeout. Setting a destination and making
 // the first backup are usually consecutive commands.
-func awaitUnits(ctx context.Context, s *client.Session) (*api.Status, error) {
-	deadline := time.Now().Add(startTimeout)
-	for ctx.Err() == nil {
-		status, err := s.Status(false)
-		if err != nil || len(status.Backups) > 0 || time.Now().After(deadline) {
-			return status, err
+func awaitUnits(ctx context.Context, s *client.Session) (status *api.Status, err error) {
+	began := time.Now()
+	err = s.Await(ctx, func() (_ bool, err error) {
+		status, err = s.Status(false)
+		if err != nil {
+			return false, err
 		}
-
-		time.Sleep(pollInterval)
-	}
-
-	return nil, ctx.Err()
+		return len(status.Backups) > 0 || time.Since(began) > startTimeout, nil
+	})
+	return status, err
 }
 
 func chooseHost(status *api.Status, cell string) (api.BackupHost, error) {

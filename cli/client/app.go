@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -49,7 +50,9 @@ type App struct {
 	CatchesUp bool
 	// AwaitsSync makes With wait for a cell that has just started.
 	AwaitsSync bool
-	Cell       CellFlags
+	// Timeout is the value of --timeout if the user has set it, and otherwise 0.
+	Timeout time.Duration
+	Cell    CellFlags
 	// Digests caches the hashes of binaries by path.
 	Digests map[string][sha256.Size]byte
 	// HandlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.
@@ -59,18 +62,20 @@ type App struct {
 	// Result collects the command's changes; see WantResult.
 	Result Result
 
-	wantsResult bool
-	remote      remote
-	localMode   trustMode
-	pushed      PushedImages
-	waiting     waiting
-	consents    map[string][]string // see consentsName; nil until it is needed
-	hasDeclined bool                // see askOnce
-	said        sync.Map            // see TalkOnce
+	wantsResult   bool
+	remote        remote
+	localMode     trustMode
+	pushed        PushedImages
+	waiting       waiting
+	consents      map[string][]string // see consentsName; nil until it is needed
+	hasDeclined   bool                // see askOnce
+	said          sync.Map            // see TalkOnce
+	showsProgress atomic.Bool         // the last line of the terminal is that of a Progress
 }
 
 // Talk prints a diagnostic line on standard error.
 func (a *App) Talk(format string, arguments ...any) {
+	a.clearProgress()
 	fmt.Fprintln(a.Errors, output.SafeSprintf(format, arguments...))
 }
 
@@ -83,6 +88,7 @@ func (a *App) TalkOnce(format string, arguments ...any) {
 
 // Data prints a line of the result on standard output.
 func (a *App) Data(format string, arguments ...any) {
+	a.clearProgress()
 	fmt.Fprintln(a.Output, output.SafeSprintf(format, arguments...))
 }
 

@@ -20,6 +20,9 @@ const (
 	// changeInterval is the shortest time between two checks of a condition, which keeps a busy cluster from occupying
 	// its cell with status requests.
 	changeInterval = 100 * time.Millisecond
+	// eagerPeriod is how long a wait checks its condition without waiting for a change. Most waits are shorter, and some
+	// things change without notice.
+	eagerPeriod = 3 * time.Second
 )
 
 // waiting is the state of one CLI run's waits.
@@ -136,29 +139,79 @@ func (a *App) awaitRunnerd() {
 	_, _ = s.Do(api.CodeAwaitRunner, nil)
 }
 
-// Await calls isDone until it returns true or an error, or until ctx ends. Between two calls it waits for a change; see
-// [Session.AwaitChange]. Commands wait through this function, and not in loops of their own.
+// ErrTimeout is the error of a wait that has given up.
+var ErrTimeout = errors.New("timed out")
+
+// Await calls isDone until it returns true or an error, or until ctx ends. Between two calls it waits for a change of the
+// cell's state. Commands wait for a cell through this function, and not in loops of their own. To set a limit, use [Within]
+// or [Progress.Err].
 func (s *Session) Await(ctx context.Context, isDone func() (bool, error)) error {
+	return Await(ctx, func() *Session { return s }, isDone)
+}
+
+// Await is like [Session.Await], for a wait whose isDone may move to another session.
+func Await(ctx context.Context, session func() *Session, isDone func() (bool, error)) error {
+	began := time.Now()
+	return Poll(ctx, changeInterval, func() (bool, error) {
+		if s := session(); time.Since(began) > eagerPeriod {
+			// Watch returns after a second at the latest, and isDone reports a broken connection.
+			s.changeIndex, _ = s.Client.Watch(s.changeIndex)
+		}
+		return isDone()
+	})
+}
+
+// Poll is like [Session.Await], but pauses for an interval between two calls. It is for displays that refresh, and for what
+// no single session can watch, such as a file, several hosts, or a daemon that restarts.
+func Poll(ctx context.Context, interval time.Duration, isDone func() (bool, error)) error {
 	for {
 		if done, err := isDone(); done || err != nil {
 			return err
 		}
-		if err := s.AwaitChange(ctx); err != nil {
-			return err
+
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(interval):
 		}
 	}
 }
 
-// AwaitChange returns when the cell's state has changed since the session's last wait, and after a second at the latest,
-// because alarms and measurements change without notice. Use it in place of [Session.Await] only if the session may be
-// replaced during the wait. Its only error is that of ctx: the next request reports a broken connection.
-func (s *Session) AwaitChange(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(changeInterval):
+// Within makes a condition fail with ErrTimeout if it is still unmet after a time. It suits steps whose duration does not
+// depend on the amount of data.
+func Within(timeout time.Duration, isDone func() (bool, error)) func() (bool, error) {
+	began := time.Now()
+	return func() (bool, error) {
+		done, err := isDone()
+		if !done && err == nil && time.Since(began) >= timeout {
+			return false, ErrTimeout
+		}
+		return done, err
 	}
+}
 
-	s.changeIndex, _ = s.Client.Watch(s.changeIndex)
-	return ctx.Err()
+// Retry calls try until it succeeds, and returns its last error at the timeout.
+func Retry(ctx context.Context, interval, timeout time.Duration, try func() error) error {
+	var last error
+	err := Poll(ctx, interval, Within(timeout, func() (bool, error) {
+		last = try()
+		return last == nil, nil
+	}))
+	if errors.Is(err, ErrTimeout) {
+		return last
+	}
+	return err
+}
+
+// AwaitPermission repeats a request while it is refused because a signature has yet to reach the cell that serves it.
+func (s *Session) AwaitPermission(ctx context.Context, request func() error) error {
+	began := time.Now()
+	return s.Await(ctx, func() (bool, error) {
+		err := request()
+		refusal, isRefused := errors.AsType[*api.ReplyError](err)
+		if isRefused && refusal.Errno == api.ErrorPermission && time.Since(began) < repeatTimeout {
+			return false, nil
+		}
+		return true, err
+	})
 }

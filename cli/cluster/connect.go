@@ -3,14 +3,16 @@ package cluster
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // LeaveCommand returns `colloid cells leave`.
@@ -107,17 +109,15 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 	limit := time.Now().Add(drain + leaveSlack)
 
 	said, accepted := false, false
-	for {
+	err := client.Poll(ctx, 200*time.Millisecond, func() (bool, error) {
 		last.look()
 		select {
 		case err := <-answer:
 			if err != nil && !(said && daemonGone(a)) {
-				return s.Explain("leave", err)
+				return false, s.Explain("leave", err)
 			}
 			accepted, answer = true, nil
-		case <-ctx.Done():
-			return exit.Errorf(exit.Failed, "interrupted; the cell is still leaving")
-		case <-time.After(200 * time.Millisecond):
+		default:
 		}
 
 		state, err := daemonState(a)
@@ -127,10 +127,10 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 
 		if accepted && (err != nil || state == "gone") {
 			if len(left.Left) > 0 {
-				return leftRunning(left.Left)
+				return false, leftRunning(left.Left)
 			}
 			a.Data("left the cluster")
-			return nil
+			return true, nil
 		}
 
 		if !said && state == "leaving" {
@@ -138,9 +138,14 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 			said = true
 		}
 		if time.Now().After(limit) {
-			return exit.Errorf(exit.Failed, "this cell is still %s: see colloid status", output.Printable(state))
+			return false, exit.Errorf(exit.Failed, "this cell is still %s: see colloid status", output.Printable(state))
 		}
+		return false, nil
+	})
+	if errors.Is(err, context.Canceled) {
+		return exit.Errorf(exit.Failed, "interrupted; the cell is still leaving")
 	}
+	return err
 }
 
 // lastCell warns that the configuration will be lost because this is the only cell or all others are leaving too.

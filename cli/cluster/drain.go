@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,9 +17,6 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/ipc/api"
 )
-
-// drainInterval is how often drain polls the status.
-const drainInterval = 500 * time.Millisecond
 
 // DrainCommand returns `colloid cells drain`.
 func DrainCommand(a *client.App) *cobra.Command {
@@ -46,7 +44,8 @@ take its place. The command also waits while a synchronous volume would lose its
 		},
 	}
 
-	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "maximum time to wait (0 returns immediately)")
+	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute,
+		"give up after this long, or do not wait if 0; unless you set it, only time without progress counts")
 	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other cells")
 	return command
 }
@@ -128,86 +127,109 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+	d := &drainWait{session: s, cell: id, abandon: abandon, progress: a.NewProgress("moving the work of "+host, timeout)}
+	defer d.progress.Clear()
 
-	last := ""
-	var left []string
-	for {
-		status, again, err := statusAgain(ctx, a, s)
-		if err != nil {
-			return exit.Errorf(exit.Unreachable, "%s accepts no new workloads, but the drain cannot be monitored because the "+
-				"local daemon is down: %w", host, err)
-		}
-		if again != s { // the caller closes the original session
-			defer again.Close()
-			s = again
-		}
-		left = leftOn(status, id)
-		if !abandon {
-			left = append(left, volumes.VolumesOn(status, id)...)
-		}
-
-		if len(left) == 0 && ranPlan(status, id) {
-			a.Data("%s is empty and accepts no new workloads", client.WithHostNames(status, id))
-			a.Result.Add(client.KindCell, id, "drained")
-			return nil
-		}
-		if line := strings.Join(left, ", "); line != last {
-			a.Talk("colloid: still on %s: %s", client.CellName(status, id), output.OrDash(line))
-			last = line
-		}
-
-		select {
-		case <-ctx.Done():
-			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return exit.Errorf(exit.Failed, "interrupted; %s is still draining, remaining: %s",
-					id, strings.Join(left, ", "))
-			}
-			return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s", id, timeout, strings.Join(left, ", "))
-		case <-time.After(drainInterval):
-		}
+	began := time.Now()
+	err = client.Await(ctx, func() *client.Session { return d.session }, func() (bool, error) { return d.isEmpty(ctx) })
+	switch {
+	case err == nil:
+		return nil
+	case d.lost != nil:
+		return exit.Errorf(exit.Unreachable, "%s accepts no new workloads, but the drain cannot be monitored because the "+
+			"local daemon is down: %w", host, d.lost)
+	case errors.Is(err, client.ErrTimeout):
+		waited := max(timeout, time.Since(began).Truncate(time.Minute))
+		return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s", id, waited, d.left)
 	}
+	return exit.Errorf(exit.Failed, "interrupted; %s is still draining, remaining: %s", id, d.left)
 }
 
-// statusAgain fetches the status, reconnecting to a restarted daemon until ctx is done.
-func statusAgain(ctx context.Context, a *client.App, s *client.Session) (*api.Status, *client.Session, error) {
-	first := s
-	said := false
-	for {
-		var status *api.Status
-		var err error
-		if s == nil {
-			s, err = a.Dial()
-		}
+// drainWait follows a drain.
+type drainWait struct {
+	session  *client.Session
+	cell     string
+	abandon  bool
+	progress *client.Progress
+	meter    volumes.Meter
 
-		if err == nil {
-			status, err = s.Status(false)
-			if err == nil {
-				if said {
-					a.Talk("colloid: reconnected to the daemon")
-				}
-				return status, s, nil
-			}
+	left string // what was last reported to be on the cell
+	lost error  // why the daemon does not answer, or nil
+}
 
-			if s != first {
-				s.Close()
-			}
+func (d *drainWait) isEmpty(ctx context.Context) (bool, error) {
+	a := d.session.App
+	status := d.readStatus()
+	if status == nil {
+		return false, d.progress.Err()
+	}
 
-			s = nil
-		}
+	left := leftOn(status, d.cell)
+	if !d.abandon {
+		left = append(left, volumes.VolumesOn(status, d.cell)...)
+	}
+	if len(left) == 0 && ranPlan(status, d.cell) {
+		a.Data("%s is empty and accepts no new workloads", client.WithHostNames(status, d.cell))
+		a.Result.Add(client.KindCell, d.cell, "drained")
+		return true, nil
+	}
 
-		if !said {
-			a.Talk("colloid: lost the connection to the local daemon; reconnecting")
-			said = true
-		}
+	if line := strings.Join(left, ", "); line != d.left {
+		a.Talk("colloid: still on %s: %s", client.CellName(status, d.cell), output.OrDash(line))
+		d.left = line
+	}
 
-		select {
-		case <-ctx.Done():
-			return nil, first, err
-		case <-time.After(drainInterval):
+	d.measure(ctx, status)
+	return false, d.progress.Err()
+}
+
+// measure follows the volumes and images that other cells need before they can take over.
+func (d *drainWait) measure(ctx context.Context, status *api.Status) {
+	moving := slices.DeleteFunc(slices.Clone(status.Volumes), func(v api.VolumeStatus) bool {
+		return !slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == d.cell })
+	})
+	bytes := d.meter.Read(ctx, d.session, status, moving)
+
+	work := bytes
+	for _, w := range status.Workloads {
+		if slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Cell == d.cell }) {
+			fetch := client.FetchOf(&w)
+			bytes += fetch.Bytes
+			work += fetch.Work + 1 // a workload that leaves is progress too
 		}
 	}
+
+	d.progress.Advance(work)
+	d.progress.Show(bytes, 0)
+}
+
+// readStatus returns nil while the daemon does not answer, and connects to it again once it has restarted.
+func (d *drainWait) readStatus() *api.Status {
+	a := d.session.App
+	if d.lost != nil {
+		s, err := a.Dial()
+		if err != nil {
+			d.lost = err
+			return nil
+		}
+		a.AtExit(s.Close)
+		d.session = s
+	}
+
+	status, err := d.session.Status(false)
+	wasLost := d.lost != nil
+	d.lost = err
+	if err != nil {
+		if !wasLost {
+			a.Talk("colloid: lost the connection to the local daemon; reconnecting")
+		}
+		return nil
+	}
+
+	if wasLost {
+		a.Talk("colloid: reconnected to the daemon")
+	}
+	return status
 }
 
 // ranPlan reports whether status reflects the drain request.

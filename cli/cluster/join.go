@@ -99,17 +99,17 @@ func (c connection) startup(ctx context.Context, s *client.Session) error {
 // connect repeats the request while it waits for approval or, at startup, for clusters to merge.
 func (c connection) connect(ctx context.Context, s *client.Session) error {
 	deadline, shown := time.Now().Add(c.wait), ""
-	for {
+	err := client.Poll(ctx, host.ConnectInterval, func() (bool, error) {
 		var reply api.ConnectReply
 		err := s.Call(api.CodeConnect, append([]byte{c.mode}, c.target.String()...), &reply)
 		if err == nil {
 			c.a.Data("joined cluster %s, %s", output.Printable(reply.Cluster), output.Counted(reply.Members, "member"))
-			return nil
+			return true, nil
 		}
 
 		var refused *api.ReplyError
 		if !errors.As(err, &refused) {
-			return s.Explain("connect "+c.target.Address(), err)
+			return false, s.Explain("connect "+c.target.Address(), err)
 		}
 
 		text := output.Printable(refused.Error())
@@ -117,19 +117,19 @@ func (c connection) connect(ctx context.Context, s *client.Session) error {
 		merging := isTemporary && c.mode == api.ConnectStartup
 		waiting := refused.Errno == api.ErrorPending || merging
 		if !waiting || time.Now().After(deadline) {
-			return exit.Errorf(exit.Failed, "connect %s: %s", c.target.Address(), text)
+			return false, exit.Errorf(exit.Failed, "connect %s: %s", c.target.Address(), text)
 		}
 		if text != shown {
 			shown = text
 			c.a.Talk("colloid: %s", text)
 		}
 
-		select {
-		case <-ctx.Done():
-			return exit.Errorf(exit.Failed, "connect %s: interrupted", c.target.Address())
-		case <-time.After(host.ConnectInterval):
-		}
+		return false, nil
+	})
+	if errors.Is(err, context.Canceled) {
+		return exit.Errorf(exit.Failed, "connect %s: interrupted", c.target.Address())
 	}
+	return err
 }
 
 // admissionCall sends a request and passes the reply to show.

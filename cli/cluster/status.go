@@ -202,7 +202,7 @@ func (v statusView) watch(ctx context.Context, a *client.App) error {
 
 	a.Watches.Store(true)
 	screen := output.IsTerminal(a.Output)
-	for {
+	_ = client.Poll(ctx, watchInterval, func() (bool, error) {
 		var picture strings.Builder
 		err := a.With(func(s *client.Session) error {
 			status, err := v.read(s)
@@ -223,12 +223,9 @@ func (v statusView) watch(ctx context.Context, a *client.App) error {
 			fmt.Fprint(a.Output, picture.String())
 		}
 
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(watchInterval):
-		}
-	}
+		return false, nil
+	})
+	return nil // an interrupt is the normal end
 }
 
 // printCluster prints the cells, workloads and conflicts.

@@ -309,17 +309,18 @@ func showImages(ctx context.Context, a *client.App, request operator.Request, fi
 
 func collectImages(ctx context.Context, a *client.App, request operator.Request, file *os.File) ([]operator.Image, error) {
 	images := []operator.Image{}
-	line := newProgressLine(a)
+	progress := a.NewProgress("", 0)
 	err := AskRunnerd(ctx, a, request, file, func(r operator.Reply) {
 		if r.Progress != nil {
-			line.show(output.Printable(r.Progress.Text))
+			progress.Label = r.Progress.Text
+			progress.Show(uint64(max(r.Progress.Bytes, 0)), uint64(max(r.Progress.Total, 0)))
 		}
 		if r.Image != nil {
 			images = append(images, *r.Image)
 		}
 	})
 
-	line.clear()
+	progress.Clear()
 	return images, err
 }
 
@@ -356,32 +357,6 @@ func AskRunnerd(ctx context.Context, a *client.App, request operator.Request, fi
 	}
 
 	return exit.Errorf(exit.Unreachable, "%w", err)
-}
-
-// progressLine updates one terminal line in place. It prints nothing if the output is not a terminal.
-type progressLine struct {
-	a     *client.App
-	width int
-}
-
-func newProgressLine(a *client.App) *progressLine {
-	if !output.IsTerminal(a.Errors) {
-		return nil
-	}
-	return &progressLine{a: a}
-}
-
-func (l *progressLine) show(text string) {
-	if l != nil {
-		fmt.Fprintf(l.a.Errors, "\r%-*s", l.width, text)
-		l.width = len(text)
-	}
-}
-
-func (l *progressLine) clear() {
-	if l != nil && l.width > 0 {
-		fmt.Fprintf(l.a.Errors, "\r%*s\r", l.width, "")
-	}
 }
 
 func cutDigest(reference string) string {

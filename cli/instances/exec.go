@@ -533,7 +533,7 @@ type attachFrame struct {
 func (x *execution) forceExit(stop <-chan struct{}, status int) {
 	select {
 	case <-stop:
-	case <-time.After(abandonGrace):
+	case <-time.After(abandonGrace): //nolint:forbidigo // it waits for this process
 		if x.local != nil {
 			x.local.restore()
 		}

@@ -283,10 +283,10 @@ func (f *Follower) disconnect() {
 
 // run prints lines until all streams close or ctx is done.
 func (f *Follower) run(ctx context.Context) error {
-	gather := time.NewTimer(logsGather)
+	gather := time.NewTimer(logsGather) //nolint:forbidigo // it batches the lines of open streams
 	defer gather.Stop()
 
-	look := time.NewTicker(logsPollInterval)
+	look := time.NewTicker(logsPollInterval) //nolint:forbidigo // the same loop serves the open streams
 	defer look.Stop()
 
 	for {

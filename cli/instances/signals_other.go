@@ -30,7 +30,7 @@ func watchSize(received chan<- os.Signal, local *localTerminal, stop <-chan stru
 		select {
 		case <-stop:
 			return
-		case <-time.After(resizeInterval):
+		case <-time.After(resizeInterval): //nolint:forbidigo // it watches the local terminal
 		}
 
 		columns, rows, err := local.size()

@@ -129,45 +129,40 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 	t.ask(status)
 	t.awaitRates(ctx)
 
-	for ctx.Err() == nil {
+	if ctx.Err() != nil && !live {
+		return ctx.Err() // nothing was shown
+	}
+
+	err = client.Poll(ctx, topInterval, func() (bool, error) {
 		err := t.app.With(func(s *client.Session) (err error) {
 			status, err = s.Status(false)
 			return err
 		})
 		if err != nil {
-			return err
+			return false, err
 		}
 
 		t.ask(status)
 		picture := t.picture(status)
 		if format == client.FormatJSON {
-			return t.app.PrintJSON(picture)
+			return true, t.app.PrintJSON(picture)
 		}
 
 		var text strings.Builder
 		if err := picture.print(&text); err != nil {
-			return err
+			return false, err
 		}
 		if live {
 			fmt.Fprint(t.app.Output, "\x1b[H\x1b[2J") // clear the screen
 		}
 
 		fmt.Fprint(t.app.Output, text.String())
-		if !live {
-			return nil
-		}
-
-		select {
-		case <-ctx.Done():
-		case <-time.After(topInterval):
-		}
+		return !live, nil
+	})
+	if live && ctx.Err() != nil {
+		return nil // an interrupt is the normal end
 	}
-
-	if !live {
-		return ctx.Err() // nothing was shown
-	}
-
-	return nil
+	return err
 }
 
 // awaitRates waits up to topPatience until each open stream has delivered the two samples that a rate needs.

@@ -63,7 +63,7 @@ func (o *Writer) write(p []byte) (int, error) {
 func (o *Writer) While(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		tick := time.NewTicker(ReaderPollInterval)
+		tick := time.NewTicker(ReaderPollInterval) //nolint:forbidigo // it watches a local pipe
 		defer tick.Stop()
 
 		for {

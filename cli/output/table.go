@@ -226,3 +226,15 @@ func Counted(n int, what string) string {
 	}
 	return strconv.Itoa(n) + " " + what + "s"
 }
+
+// Size formats a number of bytes.
+func Size(bytes uint64) string {
+	if bytes < 1024 {
+		return strconv.FormatUint(bytes, 10) + "B"
+	}
+	size, unit := float64(bytes)/1024, 0
+	for ; size >= 1024; size /= 1024 {
+		unit++
+	}
+	return fmt.Sprintf("%.1f%ciB", size, "KMGTPE"[unit])
+}

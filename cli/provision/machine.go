@@ -267,17 +267,5 @@ const pollInterval = time.Second
 
 // poll calls check until it succeeds or the timeout expires, and returns its last error.
 func poll(ctx context.Context, timeout time.Duration, check func() error) error {
-	deadline := time.Now().Add(timeout)
-	for {
-		err := check()
-		if err == nil || time.Now().After(deadline) {
-			return err
-		}
-
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(pollInterval):
-		}
-	}
+	return client.Retry(ctx, pollInterval, timeout, check)
 }

@@ -1,11 +1,9 @@
 package restore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -178,7 +176,7 @@ func findInstances(status *api.Status, keys []string) (running, unreachable []st
 }
 
 func (p *plan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
-	t := volumes.Target{Name: v.Name, Directories: v.Directories, Timeout: cmp.Or(timeout, math.MaxInt64)}
+	t := volumes.Target{Name: v.Name, Directories: v.Directories, Timeout: timeout}
 	t.Label = volumes.Label{ID: p.Saved.ID, Release: p.Release}
 	if v.isUndo {
 		t.Label.Release = p.Saved.Release
@@ -280,26 +278,22 @@ func describeSource(v VolumeChange) string {
 // attend keeps the cluster from raising an alarm about held projects, until stop is called.
 func attend(ctx context.Context, dialer api.Dialer, plans []*plan) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	go func() {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(api.RestoreHeartbeat):
-			}
-
-			// After a failure the alarm is raised too early, which is harmless.
-			if cell, err := dialer.Client(); err == nil {
-				interrupt := context.AfterFunc(ctx, func() { cell.Close() })
-				for _, p := range plans {
-					_, _ = cell.Do(api.CodeAttendRestore, []byte(p.Project))
-				}
-
-				interrupt()
-				cell.Close()
-			}
+	beat := func() (bool, error) {
+		cell, err := dialer.Client()
+		if err != nil {
+			return false, nil // the alarm is raised too early, which is harmless
 		}
-	}()
+		defer cell.Close()
+		defer context.AfterFunc(ctx, func() { cell.Close() })()
+
+		for _, p := range plans {
+			_, _ = cell.Do(api.CodeAttendRestore, []byte(p.Project))
+		}
+		return false, nil
+	}
+
+	first := time.AfterFunc(api.RestoreHeartbeat, func() { _ = client.Poll(ctx, api.RestoreHeartbeat, beat) })
+	context.AfterFunc(ctx, func() { first.Stop() })
 
 	return cancel
 }

@@ -27,9 +27,6 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// signatureTimeout is how long an operator's signature may take to reach the unit's cell.
-const signatureTimeout = 30 * time.Second
-
 // restoreRun is one run of "colloid restore".
 type restoreRun struct {
 	*batch
@@ -103,7 +100,7 @@ The data of a backup passes through this machine, so run the command on a host i
 	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
 	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if it has no snapshot from that time")
-	flags.DurationVar(&options.Timeout, "timeout", 10*time.Minute, "maximum time to wait for each volume, and for the workloads")
+	flags.DurationVar(&options.Timeout, "timeout", client.Patience, client.TimeoutUsage)
 	flags.BoolVar(&options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
 	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")
 	return command
@@ -547,14 +544,10 @@ func (r *restoreRun) withSignature(read func() error) (err error) {
 		return err
 	}
 
-	for began := time.Now(); ; time.Sleep(200 * time.Millisecond) {
-		err := read()
-		refusal, isRefused := errors.AsType[*api.ReplyError](err)
-		awaitsSignature := r.isSigned && isRefused && refusal.Errno == api.ErrorPermission
-		if !awaitsSignature || time.Since(began) > signatureTimeout {
-			return err
-		}
+	if !r.isSigned {
+		return read()
 	}
+	return r.session.AwaitPermission(r.ctx, read)
 }
 
 // loadImages loads the pushed images of which no live cell has a copy.

@@ -2,6 +2,7 @@ package security
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -184,10 +185,9 @@ func sealJournals(a *client.App, all journals, reason string) error {
 			return exit.Errorf(exit.Failed, "seal the journal of %s: %w", name, err)
 		}
 
-		for deadline := time.Now().Add(15 * time.Second); !done(); time.Sleep(50 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				return exit.Errorf(exit.Failed, "%s has not responded; it will seal the journal when it next runs", name)
-			}
+		isSealed := client.Within(15*time.Second, func() (bool, error) { return done(), nil })
+		if client.Poll(context.Background(), 50*time.Millisecond, isSealed) != nil {
+			return exit.Errorf(exit.Failed, "%s has not responded; it will seal the journal when it next runs", name)
 		}
 
 		a.Data("%s: sealed; the old journal is kept as %s.sealed-*", name, path)

@@ -5,10 +5,13 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"os"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
@@ -16,7 +19,6 @@ import (
 	"colloid.net/internal/control/protocol"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 const (
@@ -139,12 +141,9 @@ func (e *epochChange) candidates(names []string) (members []trust.Operator, err 
 			return nil, exit.Errorf(exit.Usage, "cell %s is named twice", name)
 		}
 
-		for deadline := time.Now().Add(offerWait); ; time.Sleep(200 * time.Millisecond) {
-			if err := e.probe(name, &member); err == nil {
-				break
-			} else if time.Now().After(deadline) {
-				return nil, err
-			}
+		err = client.Retry(context.Background(), 200*time.Millisecond, offerWait, func() error { return e.probe(name, &member) })
+		if err != nil {
+			return nil, err
 		}
 
 		members = append(members, member)
@@ -425,10 +424,10 @@ func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) erro
 
 // await waits until the voters match the roster and this cell has the workloads of the new epoch.
 func (e *epochChange) await() error {
-	for deadline := time.Now().Add(epochWait); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+	err := e.Session.Await(context.Background(), client.Within(epochWait, func() (bool, error) {
 		survey, err := surveyControl(e.Session, &e.Verified.Store)
 		if err != nil {
-			return err
+			return false, err
 		}
 
 		pending := func(m api.ControlMember) bool {
@@ -440,10 +439,14 @@ func (e *epochChange) await() error {
 		if survey.Quorum && votersMatch && e.CatchUp() == nil {
 			survey.local, err = e.Session.Status(false)
 			if err != nil {
-				return err
+				return false, err
 			}
-			return survey.print(e.Session.App)
+			return true, survey.print(e.Session.App)
 		}
+		return false, nil
+	}))
+	if !errors.Is(err, client.ErrTimeout) {
+		return err
 	}
 
 	return exit.Errorf(exit.NeedsOperator, "the new roster is in effect, but the members have not all followed it: check that they "+

@@ -2,17 +2,19 @@ package security
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 func callRevoke(s *client.Session, request api.RevokeRequest) (reply api.RevokeReply, err error) {
@@ -238,14 +240,20 @@ const confirmationTimeout = 5 * time.Second
 // awaitConfirmations waits for the cells that are not known to be dead, and returns all that have not confirmed.
 func awaitConfirmations(s *client.Session, cells []api.CellInfo, target string, unconfirmed []string) []string {
 	awaited := func(c api.CellInfo) bool { return c.State != api.MemberDead && slices.Contains(unconfirmed, c.ID) }
-	for begin := time.Now(); slices.ContainsFunc(cells, awaited) && time.Since(begin) < confirmationTimeout; {
-		time.Sleep(100 * time.Millisecond)
+	if !slices.ContainsFunc(cells, awaited) {
+		return unconfirmed
+	}
+
+	// However the wait ends, the revocation is stored, so its lists must still be printed.
+	_ = s.Await(context.Background(), client.Within(confirmationTimeout, func() (bool, error) {
 		reply, err := callRevoke(s, api.RevokeRequest{Cell: target, Preview: true})
 		if err != nil {
-			break // the revocation is stored, so its lists must still be printed
+			return false, err
 		}
+
 		unconfirmed = reply.Unconfirmed
-	}
+		return !slices.ContainsFunc(cells, awaited), nil
+	}))
 
 	return unconfirmed
 }

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -428,14 +429,14 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	}
 
 	// Until a new snapshot volume has found its replicas, it commits on one cell.
-	if err := target.await("the replicas of the new volume", func() (bool, error) { return target.State == api.VolumeOK, nil }); err != nil {
+	if err := target.awaitCopying("the replicas of the new volume", func() (bool, error) { return target.State == api.VolumeOK, nil }); err != nil {
 		return err
 	}
 	if _, err := target.awaitCommit(reply); err != nil {
 		return err
 	}
 
-	err = target.await("the replicas to copy the snapshots", func() (bool, error) { return target.hasReplicatedHistory(), nil })
+	err = target.awaitCopying("the replicas to copy the snapshots", func() (bool, error) { return target.hasReplicatedHistory(), nil })
 	if err != nil {
 		return err
 	}
@@ -445,7 +446,7 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 
 	// A new owner may have started from the empty snapshot that preceded the copy.
 	s := reply.Snapshots[0]
-	return target.await("the replicas of the new volume", func() (bool, error) {
+	return target.awaitCopying("the replicas of the new volume", func() (bool, error) {
 		if target.Epoch != s.Epoch {
 			return false, fmt.Errorf("the new volume %s has changed its owner", target.Name)
 		}
@@ -510,22 +511,22 @@ func (v *conversion) trySettle(kind string) error {
 
 	// A cell's report of a volume can arrive a moment after its confirmation.
 	quiet := time.Now()
-	for time.Since(quiet) < settleTime {
-		if err := v.refreshStatus(); err != nil {
-			return err
-		}
+	err := v.awaitStep(func() (bool, error) {
 		if !v.hasConfirmed(v.status, v.status.Cell.ID) {
-			return errSuperseded
+			return false, errSuperseded
 		}
 
 		for _, c := range v.volumes(otherKind(kind)) {
 			if err := c.request(api.VolumeRequest{Remove: true}); err != nil {
-				return err
+				return false, err
 			}
 			quiet = time.Now()
 		}
 
-		time.Sleep(volumePollInterval)
+		return time.Since(quiet) >= settleTime, nil
+	})
+	if err != nil {
+		return err
 	}
 
 	step := v.members[0].spec.ConversionStep()
@@ -545,18 +546,20 @@ func (v *conversion) trySettle(kind string) error {
 // awaitWithdrawals waits until no living cell confirms the last step any more. On a cell that still did, the next command
 // would take this conversion for an interrupted one, and its clean-up would conflict with the write that ended it.
 func (v *conversion) awaitWithdrawals(step string) error {
-	for began := time.Now(); time.Since(began) < promoteTimeout; time.Sleep(volumePollInterval) {
-		if err := v.refreshStatus(); err != nil {
-			return err
-		}
-
+	return v.awaitStep(client.Within(promoteTimeout, func() (bool, error) {
 		confirmed := slices.Collect(maps.Values(v.status.Conversions[v.group]))
-		if !slices.Contains(confirmed, step) {
-			return nil
-		}
-	}
+		return !slices.Contains(confirmed, step), nil
+	}))
+}
 
-	return fmt.Errorf("no answer within %v", promoteTimeout)
+// awaitStep refreshes the status until isDone reports true. It ignores an interrupt, whose clean-up takes the same steps.
+func (v *conversion) awaitStep(isDone func() (bool, error)) error {
+	return v.session.Await(context.WithoutCancel(v.ctx), func() (bool, error) {
+		if err := v.refreshStatus(); err != nil {
+			return false, err
+		}
+		return isDone()
+	})
 }
 
 // awaitConfirmations waits until a majority has confirmed the last step. It also gives the other living cells some time,
@@ -564,18 +567,16 @@ func (v *conversion) awaitWithdrawals(step string) error {
 func (v *conversion) awaitConfirmations() error {
 	hasConfirmed := func(cell api.CellInfo) bool { return v.hasConfirmed(v.status, cell.ID) }
 	isAwaited := func(cell api.CellInfo) bool { return cell.State == api.MemberAlive && !hasConfirmed(cell) }
-	for began := time.Now(); ; time.Sleep(volumePollInterval) {
-		if err := v.refreshStatus(); err != nil {
-			return err
-		}
-
+	began := time.Now()
+	return v.awaitStep(func() (bool, error) {
 		hasMajority := v.isMajority(hasConfirmed)
 		isOverdue := time.Since(began) > promoteTimeout
 		switch {
 		case hasMajority && (isOverdue || !slices.ContainsFunc(v.status.Cells, isAwaited)):
-			return nil
+			return true, nil
 		case isOverdue:
-			return errors.New("a majority of the cells has not confirmed the change: see colloid status")
+			return false, errors.New("a majority of the cells has not confirmed the change: see colloid status")
 		}
-	}
+		return false, nil
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -77,24 +76,32 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 		return !fill.IsUsed || !fill.IsAwaited
 	})
 
-	since, reported := time.Now(), ""
-	for ; len(f.Pending) > 0; time.Sleep(volumePollInterval) {
+	if len(f.Pending) == 0 {
+		return nil
+	}
+
+	since := time.Now()
+	var obstacle, reported string
+	err := s.Await(ctx, func() (_ bool, err error) {
 		before := len(f.Pending)
-		obstacle, err := f.fillAvailable(ctx, s)
+		obstacle, err = f.fillAvailable(ctx, s)
 		switch {
 		case err != nil:
-			return err
+			return false, err
 		case len(f.Pending) < before:
 			since = time.Now()
-		case ctx.Err() != nil || (f.Timeout > 0 && time.Since(since) > f.Timeout):
-			return exit.Errorf(exit.Failed, "%s; its workloads do not start until you apply again", obstacle)
+		case f.Timeout > 0 && time.Since(since) > f.Timeout:
+			return false, client.ErrTimeout
 		case obstacle != reported && time.Since(since) > 2*time.Second:
 			reported = obstacle
 			f.App.Talk("%s", obstacle)
 		}
+		return len(f.Pending) == 0, nil
+	})
+	if err != nil && obstacle != "" {
+		return exit.Errorf(exit.Failed, "%s; its workloads do not start until you apply again", obstacle)
 	}
-
-	return nil
+	return err
 }
 
 // fillAvailable handles the pending volumes that it can reach now. obstacle says why another one has to wait.
@@ -106,7 +113,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 
 	var waiting []*Fill
 	for _, fill := range f.Pending {
-		c := &volumeClient{ctx: ctx, app: f.App, session: s, status: status, timeout: cmp.Or(f.Timeout, math.MaxInt64)}
+		c := &volumeClient{ctx: ctx, app: f.App, session: s, status: status, timeout: f.Timeout}
 		if fill.IsMissing() && !fill.IsAwaited {
 			if fill.IsNew {
 				waiting = append(waiting, fill) // FillRemaining reports it

@@ -119,7 +119,7 @@ func AwaitSnapshot(ctx context.Context, s *client.Session, volume, id string, ti
 }
 
 func (c *volumeClient) awaitReplicated(reason, id string) (found *Snapshot, err error) {
-	err = c.await("a second cell to copy its snapshot", func() (bool, error) {
+	err = c.awaitCopying("a second cell to copy its snapshot", func() (bool, error) {
 		snapshots, err := c.snapshots()
 		found = labelled(snapshots, reason, id)
 		if err == nil && found == nil {

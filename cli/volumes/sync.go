@@ -28,7 +28,7 @@ func kindOf(v *api.VolumeStatus) string {
 // awaitCopy waits until a second cell has a snapshot of a synchronous volume, if the volume has a second replica.
 func (c *volumeClient) awaitCopy(s *volumepb.Summary) error {
 	origin := c.Owner
-	return c.await("a second cell to copy snapshot "+shortSnapshot(s), func() (bool, error) {
+	return c.awaitCopying("a second cell to copy snapshot "+shortSnapshot(s), func() (bool, error) {
 		isAlone := c.Serving && c.Owner == origin
 		for _, r := range c.Replicas {
 			if r.Cell == origin || !r.Member {
@@ -56,40 +56,37 @@ func (c *volumeClient) hasScrubResult(results ...string) bool {
 
 // awaitScrub begins a scrub of a synchronous volume's device, and waits until the replicas have finished it.
 func (c *volumeClient) awaitScrub() error {
-	bar := newProgressBar(c.app, "comparing the replicas")
-	defer bar.clear()
+	progress := c.app.NewProgress("comparing the replicas", 0)
+	defer progress.Clear()
 
 	least := c.Scrub + 1
+	active := time.Now()
 	var requested time.Time
-	for active := time.Now(); c.ctx.Err() == nil; time.Sleep(volumePollInterval) {
+	return c.session.Await(c.ctx, func() (bool, error) {
+		if err := c.refresh(); err != nil {
+			return false, err
+		}
+
 		isRunning := c.Scrub >= least && c.hasScrubResult(api.ScrubRunning)
 		hasFinished := c.Scrub >= least && !isRunning
 		switch {
-		case isRunning && c.State != "unavailable":
+		case isRunning && c.State != api.VolumeUnavailable:
 			active = time.Now()
+			progress.Show(c.ScrubBytes, c.Capacity)
 		case hasFinished && (!c.hasScrubResult("") || time.Since(active) > scrubGrace):
-			return nil
+			return true, nil
 		case time.Since(active) > promoteTimeout:
-			return exit.Errorf(exit.Failed, "volume %s has no working owner: see colloid volumes", c.Name)
+			return false, exit.Errorf(exit.Failed, "volume %s has no working owner: see colloid volumes", c.Name)
 		}
 
 		// A new owner that has missed a part of the scrub begins again.
 		ownerTakesPart := slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == c.Owner && r.Scrub != "" })
 		if (c.Scrub < least || !ownerTakesPart) && time.Since(requested) > time.Second {
 			requested = time.Now()
-			if err := c.request(api.VolumeRequest{Scrub: least}); err != nil {
-				return err
-			}
+			return false, c.request(api.VolumeRequest{Scrub: least})
 		}
-
-		if err := c.refresh(); err != nil {
-			return err
-		}
-
-		bar.show(c.ScrubBytes, c.Capacity)
-	}
-
-	return exit.Silent(exit.Interrupted)
+		return false, nil
+	})
 }
 
 // scrubDevice compares the replicas of a synchronous volume, and waits until a damaged one has been rebuilt.

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -59,7 +60,7 @@ type Target struct {
 	KeepsUndo bool
 	// Check may be nil. Restore calls it just before it replaces the data, and stops if it fails.
 	Check   func() error
-	Timeout time.Duration // for the volume to be served, and for its replication
+	Timeout time.Duration // how long a wait may make no progress; 0 means no limit
 }
 
 // DamagedError reports a backup from which a volume cannot be rebuilt.
@@ -86,14 +87,16 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 		c.stream += "." + from.Volume
 	}
 
-	for began := time.Now(); ctx.Err() == nil && time.Since(began) < t.Timeout; time.Sleep(volumePollInterval) {
+	progress := s.App.NewProgress("", t.Timeout)
+	err := s.Await(ctx, func() (bool, error) {
 		status, err := s.Status(false)
-		if err != nil {
-			return err
+		if err != nil || c.use(status) {
+			return true, err
 		}
-		if c.use(status) {
-			break
-		}
+		return false, progress.Err()
+	})
+	if err != nil && !errors.Is(err, client.ErrTimeout) { // borrow reports a volume that is still missing
+		return err
 	}
 
 	release, err := c.borrow()
@@ -189,23 +192,21 @@ func (c *volumeClient) permit(request *volumepb.Request) error {
 	trial.Operation = volumepb.Operation_OPERATION_HISTORY
 	trial.Source = ""
 
+	sign := sync.OnceValues(func() (bool, error) { return SignRestore(c.session, c.status) })
 	var signErr error
-	for began, isFirst := time.Now(), true; c.ctx.Err() == nil; isFirst = false {
+	err := c.session.Await(c.ctx, client.Within(permissionTimeout, func() (bool, error) {
 		reply, err := c.call(c.Owner, "", trial)
 		if err != nil || !reply.Restricted {
-			return err
-		}
-		if time.Since(began) > permissionTimeout {
-			return cmp.Or(signErr, exit.Errorf(exit.Failed, "volume %s: your signature has not reached its owner", c.Name))
+			return true, err
 		}
 
-		if isFirst {
-			_, signErr = SignRestore(c.session, c.status)
-		}
-		time.Sleep(volumePollInterval)
+		_, signErr = sign()
+		return false, nil
+	}))
+	if errors.Is(err, client.ErrTimeout) {
+		return cmp.Or(signErr, exit.Errorf(exit.Failed, "volume %s: your signature has not reached its owner", c.Name))
 	}
-
-	return exit.Silent(exit.Interrupted)
+	return err
 }
 
 // prepare completes and sends a request of OPERATION_PREPARE, and returns the snapshot to restore.
@@ -348,23 +349,31 @@ func (h *chains) open(id string) (*chainReader, error) {
 		return nil, err
 	}
 
-	for began := time.Now(); ; time.Sleep(volumePollInterval) {
+	var chain *chainReader
+	open := func() error {
 		reply, err := c.session.Dialer.OpenBackup(VolumeCellID(h.from.Cell), api.BackupChain, id+"/"+h.from.Volume)
-		if err == nil {
-			chain := &chainReader{input: bufio.NewReader(reply), Closer: reply}
-			_, err = chain.input.Peek(1)
-			if err == nil || isUnreadable(err) { // the next read repeats that error
-				return chain, nil
-			}
-			chain.Close()
+		if err != nil {
+			return err
 		}
 
-		refusal, isRefused := errors.AsType[*api.ReplyError](err)
-		awaitsSignature := isSigned && isRefused && refusal.Errno == api.ErrorPermission
-		if !awaitsSignature || time.Since(began) > permissionTimeout {
-			return nil, h.explain(err)
+		chain = &chainReader{input: bufio.NewReader(reply), Closer: reply}
+		_, err = chain.input.Peek(1)
+		if err == nil || isUnreadable(err) { // the next read repeats that error
+			return nil
 		}
+		chain.Close()
+		return err
 	}
+
+	if isSigned {
+		err = c.session.AwaitPermission(c.ctx, open)
+	} else {
+		err = open()
+	}
+	if err != nil {
+		return nil, h.explain(err)
+	}
+	return chain, nil
 }
 
 // chainReader is the reply of a backup unit.

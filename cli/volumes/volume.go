@@ -47,7 +47,11 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 	command.RunE = func(command *cobra.Command, arguments []string) error {
 		return a.With(func(s *client.Session) error {
 			c := &volumeClient{ctx: command.Context(), app: a, session: s}
-			c.timeout, _ = command.Flags().GetDuration("timeout") // only commands that wait have it
+			c.timeout = client.Patience
+			if timeout, err := command.Flags().GetDuration("timeout"); err == nil { // only some commands have it
+				c.timeout = timeout
+			}
+
 			if err := c.findQualified(arguments[0]); err != nil {
 				return err
 			}
@@ -60,7 +64,7 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 }
 
 func waitsForCommit(command *cobra.Command) *cobra.Command {
-	command.Flags().Duration("timeout", 10*time.Minute, "maximum time to wait for replication")
+	command.Flags().Duration("timeout", client.Patience, client.TimeoutUsage)
 	return command
 }
 
@@ -382,14 +386,14 @@ func (c *volumeClient) snapshotToExport(id string, stop bool) (*Snapshot, error)
 }
 
 func (c *volumeClient) download(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
-	bar, written := newProgressBar(c.app, label), uint64(0)
-	defer bar.clear()
+	progress, written := c.app.NewProgress(label, 0), uint64(0)
+	defer progress.Clear()
 
 	return c.withCell(cell, func(conn *volumepb.Conn) error {
 		reply, err := conn.Call(request, func(piece *volumepb.Reply) error {
 			n, err := to.Write(piece.Data)
 			written += uint64(n)
-			bar.show(written, size)
+			progress.Show(written, size)
 			return err
 		})
 
@@ -465,8 +469,8 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
 	var sent byteCounter
-	bar := newProgressBar(c.app, label)
-	defer bar.clear()
+	progress := c.app.NewProgress(label, 0)
+	defer progress.Clear()
 
 	err = c.withCell(c.Owner, func(conn *volumepb.Conn) (err error) {
 		if err := conn.Send(request); err != nil {
@@ -481,7 +485,7 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 			_ = conn.Send(last) // Wait reports a broken stream
 		}()
 
-		reply, err = conn.Wait(func(*volumepb.Reply) error { bar.show(sent.Load(), size); return nil })
+		reply, err = conn.Wait(func(*volumepb.Reply) error { progress.Show(sent.Load(), size); return nil })
 		return err
 	})
 

@@ -15,14 +15,11 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
-
-const volumePollInterval = 100 * time.Millisecond
 
 // volumeClient operates on one volume group through the volumed of its replicas.
 type volumeClient struct {
@@ -114,14 +111,14 @@ func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) er
 
 // call sends one request and shows its progress under label.
 func (c *volumeClient) call(cell, label string, request *volumepb.Request) (reply *volumepb.Reply, err error) {
-	bar := newProgressBar(c.app, label)
-	defer bar.clear()
+	progress := c.app.NewProgress(label, 0)
+	defer progress.Clear()
 
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
 	err = c.app.Repeat(func() error {
 		return c.withCell(cell, func(conn *volumepb.Conn) (err error) {
-			reply, err = conn.Call(request, func(r *volumepb.Reply) error { bar.show(r.Progress, r.Total); return nil })
+			reply, err = conn.Call(request, func(r *volumepb.Reply) error { progress.Show(r.Progress, r.Total); return nil })
 			if reply.GetTemporary() && c.isStillOwner(cell) {
 				return &api.ReplyError{Errno: api.ErrorAgain, Text: reply.Error}
 			}
@@ -195,23 +192,37 @@ func (c *volumeClient) authorize(cell string) error {
 	})
 }
 
-// await polls the status until done reports true.
+// await refreshes the status until done reports true. It goes on for as long as a replica that lacks data is getting it.
 func (c *volumeClient) await(what string, done func() (bool, error)) error {
-	bar := newProgressBar(c.app, "waiting for "+what)
-	defer bar.clear()
+	return c.awaitWith(new(Meter), what, done)
+}
 
-	for began := time.Now(); ; time.Sleep(volumePollInterval) {
+// awaitCopying is like await, for a snapshot that the other replicas have to copy.
+func (c *volumeClient) awaitCopying(what string, done func() (bool, error)) error {
+	return c.awaitWith(&Meter{countsCopies: true}, what, done)
+}
+
+func (c *volumeClient) awaitWith(meter *Meter, what string, done func() (bool, error)) error {
+	progress := c.app.NewProgress("waiting for "+what, c.timeout)
+	defer progress.Clear()
+
+	err := c.session.Await(c.ctx, func() (bool, error) {
 		if err := c.refresh(); err != nil {
-			return err
+			return false, err
 		}
 		if finished, err := done(); finished || err != nil {
-			return err
+			return finished, err
 		}
-		bar.show(0, 0)
-		if c.ctx.Err() != nil || time.Since(began) > c.timeout {
-			return exit.Errorf(exit.Failed, "volume %s: gave up waiting for %s: see colloid volumes", c.Name, what)
-		}
+
+		bytes := meter.Read(c.ctx, c.session, c.status, []api.VolumeStatus{c.VolumeStatus})
+		progress.Advance(bytes)
+		progress.Show(bytes, 0)
+		return false, progress.Err()
+	})
+	if errors.Is(err, client.ErrTimeout) {
+		return exit.Errorf(exit.Failed, "volume %s: gave up waiting for %s: see colloid volumes", c.Name, what)
 	}
+	return err
 }
 
 // awaitCommit waits until the newest snapshot in the owner's reply is committed, and returns its short ID.
@@ -226,7 +237,7 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 		return id, c.awaitCopy(s)
 	}
 
-	return id, c.await("a second cell to copy snapshot "+id, func() (bool, error) {
+	return id, c.awaitCopying("a second cell to copy snapshot "+id, func() (bool, error) {
 		if len(c.Losses) > lost {
 			return false, exit.Errorf(exit.Failed, "volume %s failed over; check `%s` for %s",
 				c.Name, cmdline.Format("colloid volume history %s", c.Name), id)
@@ -358,43 +369,4 @@ func (c *volumeClient) findSnapshot(prefix string) (*Snapshot, error) {
 	}
 
 	return matches[0], nil
-}
-
-// progressBar redraws one line of standard error, if that is a terminal.
-type progressBar struct {
-	to    io.Writer
-	label string
-	drawn time.Time
-}
-
-func newProgressBar(a *client.App, label string) *progressBar {
-	if output.IsTerminal(a.Errors) {
-		return &progressBar{to: a.Errors, label: label}
-	}
-	return &progressBar{to: io.Discard}
-}
-
-// show draws a number of bytes. The total is an estimate, or 0 if there is none.
-func (b *progressBar) show(done, total uint64) {
-	if time.Since(b.drawn) < volumePollInterval {
-		return
-	}
-
-	const width = 30
-	line := b.label
-	if total > 0 {
-		line += fmt.Sprintf(" [%-*s]", width, strings.Repeat("=", int(min(done, total)*width/total)))
-	}
-	if done > 0 {
-		line += " " + volumeSize(done)
-	}
-
-	b.drawn = time.Now()
-	fmt.Fprint(b.to, "\r\x1b[K", output.Printable(line))
-}
-
-func (b *progressBar) clear() {
-	if !b.drawn.IsZero() {
-		fmt.Fprint(b.to, "\r\x1b[K")
-	}
 }

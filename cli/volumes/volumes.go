@@ -3,7 +3,6 @@ package volumes
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -130,16 +129,7 @@ func backupAge(status *api.Status, v *api.VolumeStatus) string {
 	return age
 }
 
-func volumeSize(bytes uint64) string {
-	if bytes < 1024 {
-		return strconv.FormatUint(bytes, 10) + "B"
-	}
-	size, unit := float64(bytes)/1024, 0
-	for ; size >= 1024; size /= 1024 {
-		unit++
-	}
-	return fmt.Sprintf("%.1f%ciB", size, "KMGTPE"[unit])
-}
+func volumeSize(bytes uint64) string { return output.Size(bytes) }
 
 func volumeNames(status *api.Status) (names []string) {
 	for _, v := range status.Volumes {

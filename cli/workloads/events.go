@@ -72,19 +72,16 @@ func (p *eventPrinter) run(ctx context.Context, a *client.App) error {
 		return err
 	}
 
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(rolloutInterval):
-		}
-
+	const interval = 500 * time.Millisecond
+	_ = client.Poll(ctx, interval, func() (bool, error) {
 		connected := err == nil
 		err = poll()
 		if err != nil && connected {
 			a.Talk("colloid: %v; retrying", err)
 		}
-	}
+		return false, nil
+	})
+	return nil // an interrupt is the normal end
 }
 
 func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {

@@ -3,10 +3,10 @@ package workloads
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -353,45 +353,44 @@ func refuseSecondWriter(s *client.Session, job Desired) error {
 		cmdline.Format("colloid scale %s=0 --wait", client.NameOf(job.basis)))
 }
 
-// jobPollInterval is how often "colloid run" checks whether its job has reached a cell.
-const jobPollInterval = 50 * time.Millisecond
-
 // awaitJob waits until a cell has accepted a job, and returns that instance. It fails if one of the dependencies does.
 func awaitJob(ctx context.Context, a *client.App, key string, dependencies []workload.Block) (job *client.Replica, err error) {
 	var p progress
 	awaited := make([]progress, len(dependencies))
 	err = a.With(func(s *client.Session) error {
-		for ; ctx.Err() == nil; time.Sleep(jobPollInterval) {
+		return s.Await(ctx, func() (bool, error) {
 			status, err := s.Status(false)
 			if err != nil {
-				return err
+				return false, err
 			}
 
 			w := client.FindWorkload(status, key)
 			if w == nil {
-				return exit.Errorf(exitNotRun, "%s was deleted", client.NameOf(key))
+				return false, exit.Errorf(exitNotRun, "%s was deleted", client.NameOf(key))
 			}
 			if p.failed(w) {
-				return exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
+				return false, exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
 			}
 
 			at := slices.IndexFunc(w.Instances, func(i api.InstanceInfo) bool { return i.State == api.InstanceStarting })
 			if at >= 0 {
 				job = &client.Replica{Key: key, Info: w.Instances[at]}
-				return nil
+				return true, nil
 			}
 			if err := checkDependencies(status, dependencies, awaited); err != nil {
-				return err
+				return false, err
 			}
 
 			if w.State == api.WorkloadWaiting && w.Reason != p.line {
 				p.line = w.Reason
 				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
 			}
-		}
-
-		return exit.Silent(exit.Interrupted)
+			return false, nil
+		})
 	})
+	if errors.Is(err, context.Canceled) {
+		return nil, exit.Silent(exit.Interrupted)
+	}
 
 	return job, err
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -221,17 +220,18 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait WaitFl
 	}
 
 	return a.With(func(s *client.Session) error {
-		for start := time.Now(); wait.Timeout == 0 || time.Since(start) < wait.Timeout; {
+		progress := a.NewProgress("", wait.Timeout)
+		err := s.Await(ctx, func() (bool, error) {
 			w, err := workloadStatus(s, before.Key)
 			if err != nil || slices.ContainsFunc(w.Instances, isBack) {
-				return err
+				return true, err
 			}
 
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-time.After(rolloutInterval):
-			}
+			progress.Advance(client.FetchOf(w).Work)
+			return false, progress.Err()
+		})
+		if !errors.Is(err, client.ErrTimeout) {
+			return err
 		}
 
 		return exit.Errorf(exit.Failed, "timed out waiting for %s: see `colloid ps`", before.Name())

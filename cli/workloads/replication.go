@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -127,19 +128,24 @@ func (g volumeGroup) existingKind(status *api.Status, stored map[string]*workloa
 // had the time to measure.
 func (g volumeGroup) awaitMeasurements(readStatus func() (*api.Status, error), status *api.Status, deadline time.Time,
 ) (_ *api.Status, err error) {
-	for err == nil && time.Now().Before(deadline) {
-		if g.snapshotSetting() != "" || len(replicaCells(status)) < 3 || len(g.ownerCells(status)) == 0 {
-			break
+	isSettled := func() bool {
+		hasNoChoice := g.snapshotSetting() != "" || len(replicaCells(status)) < 3 || len(g.ownerCells(status)) == 0
+		if hasNoChoice || !time.Now().Before(deadline) {
+			return true
 		}
 
 		// A first measurement is often too long, so only an acceptable one is final.
-		if p, isKnown := g.price(status); isKnown && p.isAffordable() && isMeasured(status) {
-			break
-		}
-
-		time.Sleep(250 * time.Millisecond)
-		status, err = readStatus()
+		p, isKnown := g.price(status)
+		return isKnown && p.isAffordable() && isMeasured(status)
 	}
+	if isSettled() {
+		return status, nil
+	}
+
+	err = client.Poll(context.Background(), 250*time.Millisecond, func() (_ bool, err error) {
+		status, err = readStatus() // from several hosts
+		return err == nil && isSettled(), err
+	})
 
 	return status, err
 }

@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -13,9 +14,6 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
-
-// rolloutInterval is how often `releases status --wait` polls.
-const rolloutInterval = 500 * time.Millisecond
 
 // RolloutKey returns the key of one field of a workload's rollout state.
 func RolloutKey(key, field string) string {
@@ -77,13 +75,14 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 
 	last := ""
 	isConfirmed := false // by a peer, since the rollout was last seen in progress
-	for {
+	var w *api.WorkloadStatus
+	err = s.Await(ctx, func() (bool, error) {
 		status, err := StatusOf(s, []string{key})
 		if err != nil {
-			return err
+			return false, err
 		}
 
-		w := &status.Workloads[0]
+		w = &status.Workloads[0]
 		if format != client.FormatJSON {
 			w.Reason = client.WithHostNames(status, w.Reason)
 			for i := range w.Instances {
@@ -100,7 +99,7 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 		needsConfirmation := wait && code == exit.OK && !isConfirmed
 		isOver := !wait || code != exit.Failed
 		if isOver && !needsConfirmation {
-			return printRollout(a, w, format, code)
+			return true, printRollout(a, w, format, code)
 		}
 
 		// A peer may know a later revision, so the status is read again after it has answered.
@@ -109,14 +108,12 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 			peers, err := s.CatchUp()
 			isConfirmed = err == nil && peers.Confirms()
 		}
-		if isConfirmed {
-			continue
-		}
-
-		if s.AwaitChange(ctx) != nil {
-			return printRollout(a, w, format, exit.Failed)
-		}
+		return false, nil
+	})
+	if w != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+		return printRollout(a, w, format, exit.Failed)
 	}
+	return err
 }
 
 // workloadStatus returns the status of one workload.

@@ -3,6 +3,7 @@ package workloads
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -271,22 +272,17 @@ func stopDependants(ctx context.Context, a *client.App, specs map[string]*worklo
 
 // awaitExit waits until a workload has no instances on live cells. It gives up at the deadline.
 func awaitExit(ctx context.Context, s *client.Session, key string, deadline time.Time) error {
-	for time.Now().Before(deadline) {
+	err := s.Await(ctx, client.Within(time.Until(deadline), func() (bool, error) {
 		w, err := workloadStatus(s, key)
 		if err != nil {
-			return fmt.Errorf("wait for %s to exit: %w", client.NameOf(key), err)
+			return false, fmt.Errorf("wait for %s to exit: %w", client.NameOf(key), err)
 		}
 
 		isReachable := func(i api.InstanceInfo) bool { return i.State != api.InstanceUnreachable }
-		if !slices.ContainsFunc(w.Instances, isReachable) {
-			return nil
-		}
-
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(rolloutInterval):
-		}
+		return !slices.ContainsFunc(w.Instances, isReachable), nil
+	}))
+	if !errors.Is(err, client.ErrTimeout) {
+		return err
 	}
 
 	s.App.Talk("warning: %s has not exited yet; stopping its dependencies anyway", client.NameOf(key))

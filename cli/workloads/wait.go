@@ -13,8 +13,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/instances"
-	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -32,7 +31,7 @@ It exits with status 3 if a workload fails, is rolled back or cannot be placed, 
 func (f *WaitFlags) register(command *cobra.Command) {
 	command.Long += "\n\n" + waitHelp
 	command.Flags().BoolVar(&f.Enabled, "wait", false, "wait until the workloads are ready or have failed")
-	command.Flags().DurationVar(&f.Timeout, "timeout", 10*time.Minute, "longest time for --wait (0 waits forever)")
+	command.Flags().DurationVar(&f.Timeout, "timeout", client.Patience, client.TimeoutUsage)
 
 	command.PreRunE = func(command *cobra.Command, _ []string) error {
 		withoutWait := command.Flags().Changed("timeout") && !f.Enabled
@@ -64,6 +63,9 @@ type progress struct {
 	line  string
 	state api.WorkloadState
 	since time.Time
+
+	hasCountdown bool // line was printed with one
+	retries      retries
 }
 
 // failed records the workload's state and reports whether it has exceeded its tolerance.
@@ -118,6 +120,8 @@ type waiter struct {
 	start     time.Time
 	progress  map[string]*progress
 	obstacles map[obstacle]time.Time // those of the last poll, with the time at which each appeared
+	transfers *client.Progress
+	meter     volumes.Meter
 
 	unconfirmedSince time.Time // zero unless the workloads serve here and no peer answers
 }
@@ -139,7 +143,11 @@ func (w *waiter) run(ctx context.Context) error {
 		w.progress[key] = new(progress)
 	}
 
-	for answered := time.Now(); ; {
+	w.transfers = w.session.App.NewProgress("", w.Timeout)
+	defer w.transfers.Clear()
+
+	answered := time.Now()
+	return client.Await(ctx, func() *client.Session { return w.session }, func() (bool, error) {
 		pending, err := w.pollConfirmed(ctx)
 		failure, _ := errors.AsType[*exit.Error](err)
 		switch {
@@ -147,18 +155,16 @@ func (w *waiter) run(ctx context.Context) error {
 			pending = []string{"a cell that answers"}
 			w.reconnect()
 		case err != nil || len(pending) == 0:
-			return err
+			return true, err
 		default:
 			answered = time.Now()
 		}
 
-		if w.Timeout > 0 && time.Since(w.start) >= w.Timeout {
-			return exit.Errorf(exit.Failed, "timed out waiting for %s; the rollout continues", strings.Join(pending, ", "))
+		if w.transfers.Err() != nil {
+			return false, exit.Errorf(exit.Failed, "timed out waiting for %s; the rollout continues", strings.Join(pending, ", "))
 		}
-		if err := w.session.AwaitChange(ctx); err != nil {
-			return err
-		}
-	}
+		return false, nil
+	})
 }
 
 // reconnect moves to any cell that answers, because a rollout does not depend on the one that received it.
@@ -238,6 +244,7 @@ func (w *waiter) poll(ctx context.Context) (status *api.Status, pending []string
 		}
 	}
 
+	w.measure(ctx, status, pending)
 	return status, pending, nil
 }
 
@@ -251,13 +258,11 @@ func (w *waiter) check(ctx context.Context, status *api.Status, key string, earl
 		return false, err
 	}
 
-	line := name + ": " + string(now.State)
-	if ready := client.Readiness(now); ready != "-" {
-		line += ", ready " + ready
-	}
-	line += reason(client.WithHostNames(status, now.Reason))
-
+	line := describeState(status, now)
 	p, isAwaited := w.progress[key], w.awaits(now)
+	if isAwaited && p.retries.follow(now) {
+		return false, w.reportRetries(ctx, now, p)
+	}
 	if isAwaited && p.failed(now) {
 		return false, w.failure(ctx, now, line)
 	}
@@ -278,10 +283,7 @@ func (w *waiter) check(ctx context.Context, status *api.Status, key string, earl
 		}
 	}
 
-	if line != p.line {
-		p.line = line
-		w.session.App.Talk("%5s  %s", output.Duration(int64(time.Since(w.start).Seconds())), line)
-	}
+	w.report(p, line, timeLeft(now))
 	return !isAwaited || (isComplete(now) && blocker.text == ""), nil
 }
 
@@ -331,9 +333,7 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 	}
 
 	if w.release != nil {
-		ctx, cancel := context.WithTimeout(ctx, lastLogTimeout)
-		defer cancel()
-		instances.ShowLastLines(ctx, w.session.App, now.Key, cmp.Or(now.Desired, now.Digest), lastLogLines)
+		w.showLog(ctx, now)
 	}
 
 	lines := []string{line, "see `" + cmdline.Format("colloid status %s", name) + "` and `" + logs + "`"}

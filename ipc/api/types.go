@@ -1,5 +1,7 @@
 package api
 
+import "time"
+
 // The types below are the JSON documents of replies and, unchanged, the output of `-o json`: a field
 // once published keeps its name and meaning. Cell ids are 16 hexadecimal digits, 64-bit hashes and
 // digests too; times are RFC 3339, durations seconds.
@@ -211,6 +213,18 @@ type InstanceInfo struct {
 	Reason   string        `json:"reason,omitempty"`
 	// BoundTo has an entry for each of Ports if any is published on one address only: that address, or "" for Address.
 	BoundTo []string `json:"bound_to,omitempty"`
+	// Fetch is set while its image or module is being fetched.
+	Fetch Fetch `json:"fetch,omitzero"`
+	// Deadline is when its rollout fails unless it is ready. It is set while a new instance fails its health check.
+	Deadline time.Time `json:"deadline,omitzero"`
+}
+
+// Fetch is the progress of an image or module.
+type Fetch struct {
+	Bytes uint64 `json:"bytes"`           // downloaded so far
+	Total uint64 `json:"total,omitempty"` // the size of the download, once it is known
+	// Work changes whenever the host downloads or unpacks any image, and so also while this one waits its turn.
+	Work uint64 `json:"work"`
 }
 
 // ConflictInfo describes a key with concurrent values.

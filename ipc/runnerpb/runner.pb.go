@@ -1950,6 +1950,7 @@ type Event struct {
 	//	*Event_Network
 	//	*Event_BlobRequest
 	//	*Event_Prepared
+	//	*Event_Fetches
 	//	*Event_ImageQuery
 	//	*Event_KeptImages
 	Body          isEvent_Body `protobuf_oneof:"body"`
@@ -2064,6 +2065,15 @@ func (x *Event) GetPrepared() *Prepared {
 	return nil
 }
 
+func (x *Event) GetFetches() *Fetches {
+	if x != nil {
+		if x, ok := x.Body.(*Event_Fetches); ok {
+			return x.Fetches
+		}
+	}
+	return nil
+}
+
 func (x *Event) GetImageQuery() *ImageQuery {
 	if x != nil {
 		if x, ok := x.Body.(*Event_ImageQuery); ok {
@@ -2114,6 +2124,10 @@ type Event_Prepared struct {
 	Prepared *Prepared `protobuf:"bytes,180,opt,name=prepared,proto3,oneof"`
 }
 
+type Event_Fetches struct {
+	Fetches *Fetches `protobuf:"bytes,181,opt,name=fetches,proto3,oneof"`
+}
+
 type Event_ImageQuery struct {
 	ImageQuery *ImageQuery `protobuf:"bytes,220,opt,name=image_query,json=imageQuery,proto3,oneof"`
 }
@@ -2135,6 +2149,8 @@ func (*Event_Network) isEvent_Body() {}
 func (*Event_BlobRequest) isEvent_Body() {}
 
 func (*Event_Prepared) isEvent_Body() {}
+
+func (*Event_Fetches) isEvent_Body() {}
 
 func (*Event_ImageQuery) isEvent_Body() {}
 
@@ -2193,6 +2209,120 @@ func (x *Prepared) GetError() string {
 	return ""
 }
 
+// Fetches lists the images and modules that the host is fetching. It replaces the last list.
+type Fetches struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The bytes that all fetches have downloaded or unpacked since runnerd started. A fetch may wait for any other.
+	Work          uint64   `protobuf:"varint,1,opt,name=work,proto3" json:"work,omitempty"`
+	Fetches       []*Fetch `protobuf:"bytes,2,rep,name=fetches,proto3" json:"fetches,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Fetches) Reset() {
+	*x = Fetches{}
+	mi := &file_runner_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Fetches) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Fetches) ProtoMessage() {}
+
+func (x *Fetches) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Fetches.ProtoReflect.Descriptor instead.
+func (*Fetches) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Fetches) GetWork() uint64 {
+	if x != nil {
+		return x.Work
+	}
+	return 0
+}
+
+func (x *Fetches) GetFetches() []*Fetch {
+	if x != nil {
+		return x.Fetches
+	}
+	return nil
+}
+
+type Fetch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Digest        []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"` // downloaded
+	Total         uint64                 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"` // 0 until it is known
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Fetch) Reset() {
+	*x = Fetch{}
+	mi := &file_runner_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Fetch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Fetch) ProtoMessage() {}
+
+func (x *Fetch) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Fetch.ProtoReflect.Descriptor instead.
+func (*Fetch) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Fetch) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *Fetch) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Fetch) GetTotal() uint64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
 // BlobRequest asks meshd for a blob that other cells may have. The answer is an Attach with BlobSink, or NoBlob.
 type BlobRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2207,7 +2337,7 @@ type BlobRequest struct {
 
 func (x *BlobRequest) Reset() {
 	*x = BlobRequest{}
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2219,7 +2349,7 @@ func (x *BlobRequest) String() string {
 func (*BlobRequest) ProtoMessage() {}
 
 func (x *BlobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2232,7 +2362,7 @@ func (x *BlobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobRequest.ProtoReflect.Descriptor instead.
 func (*BlobRequest) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{26}
+	return file_runner_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BlobRequest) GetNumber() uint64 {
@@ -2281,7 +2411,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2423,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2436,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{27}
+	return file_runner_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Attached) GetChannel() uint64 {
@@ -2351,7 +2481,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2493,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2506,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{28}
+	return file_runner_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Hello) GetProtocol() uint32 {
@@ -2520,7 +2650,7 @@ type Alarm struct {
 
 func (x *Alarm) Reset() {
 	*x = Alarm{}
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2532,7 +2662,7 @@ func (x *Alarm) String() string {
 func (*Alarm) ProtoMessage() {}
 
 func (x *Alarm) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2545,7 +2675,7 @@ func (x *Alarm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
 func (*Alarm) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{29}
+	return file_runner_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Alarm) GetCode() string {
@@ -2602,7 +2732,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2744,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2757,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{30}
+	return file_runner_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Network) GetRanges() []*Range {
@@ -2655,7 +2785,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_runner_proto_msgTypes[31]
+	mi := &file_runner_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2797,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[31]
+	mi := &file_runner_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2810,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{31}
+	return file_runner_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Range) GetAddress() []byte {
@@ -2722,7 +2852,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_runner_proto_msgTypes[32]
+	mi := &file_runner_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2864,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[32]
+	mi := &file_runner_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2877,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{32}
+	return file_runner_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Instance) GetId() *InstanceID {
@@ -2879,7 +3009,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_runner_proto_msgTypes[33]
+	mi := &file_runner_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2891,7 +3021,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[33]
+	mi := &file_runner_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2904,7 +3034,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{33}
+	return file_runner_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Listing) GetCount() uint32 {
@@ -2925,7 +3055,7 @@ type StartFragment struct {
 
 func (x *StartFragment) Reset() {
 	*x = StartFragment{}
-	mi := &file_runner_proto_msgTypes[34]
+	mi := &file_runner_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3067,7 @@ func (x *StartFragment) String() string {
 func (*StartFragment) ProtoMessage() {}
 
 func (x *StartFragment) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[34]
+	mi := &file_runner_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3080,7 @@ func (x *StartFragment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFragment.ProtoReflect.Descriptor instead.
 func (*StartFragment) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{34}
+	return file_runner_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StartFragment) GetData() []byte {
@@ -3098,7 +3228,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12-\n" +
 	"\x12grace_milliseconds\x18\x02 \x01(\rR\x11graceMilliseconds\x12$\n" +
 	"\rprepared_only\x18\xb4\x01 \x01(\bR\fpreparedOnly\"\x06\n" +
-	"\x04List\"\x9c\x04\n" +
+	"\x04List\"\xcf\x04\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x05hello\x18\x02 \x01(\v2\x12.colloid.ipc.HelloH\x00R\x05hello\x123\n" +
@@ -3107,7 +3237,8 @@ const file_runner_proto_rawDesc = "" +
 	"\battached\x18\x05 \x01(\v2\x15.colloid.ipc.AttachedH\x00R\battached\x120\n" +
 	"\anetwork\x18F \x01(\v2\x14.colloid.ipc.NetworkH\x00R\anetwork\x12=\n" +
 	"\fblob_request\x18P \x01(\v2\x18.colloid.ipc.BlobRequestH\x00R\vblobRequest\x124\n" +
-	"\bprepared\x18\xb4\x01 \x01(\v2\x15.colloid.ipc.PreparedH\x00R\bprepared\x12;\n" +
+	"\bprepared\x18\xb4\x01 \x01(\v2\x15.colloid.ipc.PreparedH\x00R\bprepared\x121\n" +
+	"\afetches\x18\xb5\x01 \x01(\v2\x14.colloid.ipc.FetchesH\x00R\afetches\x12;\n" +
 	"\vimage_query\x18\xdc\x01 \x01(\v2\x17.colloid.ipc.ImageQueryH\x00R\n" +
 	"imageQuery\x12;\n" +
 	"\vkept_images\x18\xf0\x01 \x01(\v2\x17.colloid.ipc.KeptImagesH\x00R\n" +
@@ -3115,7 +3246,14 @@ const file_runner_proto_rawDesc = "" +
 	"\x04body\"I\n" +
 	"\bPrepared\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\x81\x01\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"K\n" +
+	"\aFetches\x12\x12\n" +
+	"\x04work\x18\x01 \x01(\x04R\x04work\x12,\n" +
+	"\afetches\x18\x02 \x03(\v2\x12.colloid.ipc.FetchR\afetches\"K\n" +
+	"\x05Fetch\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05total\x18\x03 \x01(\x04R\x05total\"\x81\x01\n" +
 	"\vBlobRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\fR\x05image\x12\x16\n" +
@@ -3215,7 +3353,7 @@ func file_runner_proto_rawDescGZIP() []byte {
 }
 
 var file_runner_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_runner_proto_goTypes = []any{
 	(ImageUse)(0),         // 0: colloid.ipc.ImageUse
 	(InstanceState)(0),    // 1: colloid.ipc.InstanceState
@@ -3245,22 +3383,24 @@ var file_runner_proto_goTypes = []any{
 	(*List)(nil),          // 25: colloid.ipc.List
 	(*Event)(nil),         // 26: colloid.ipc.Event
 	(*Prepared)(nil),      // 27: colloid.ipc.Prepared
-	(*BlobRequest)(nil),   // 28: colloid.ipc.BlobRequest
-	(*Attached)(nil),      // 29: colloid.ipc.Attached
-	(*Hello)(nil),         // 30: colloid.ipc.Hello
-	(*Alarm)(nil),         // 31: colloid.ipc.Alarm
-	(*Network)(nil),       // 32: colloid.ipc.Network
-	(*Range)(nil),         // 33: colloid.ipc.Range
-	(*Instance)(nil),      // 34: colloid.ipc.Instance
-	(*Listing)(nil),       // 35: colloid.ipc.Listing
-	(*StartFragment)(nil), // 36: colloid.ipc.StartFragment
+	(*Fetches)(nil),       // 28: colloid.ipc.Fetches
+	(*Fetch)(nil),         // 29: colloid.ipc.Fetch
+	(*BlobRequest)(nil),   // 30: colloid.ipc.BlobRequest
+	(*Attached)(nil),      // 31: colloid.ipc.Attached
+	(*Hello)(nil),         // 32: colloid.ipc.Hello
+	(*Alarm)(nil),         // 33: colloid.ipc.Alarm
+	(*Network)(nil),       // 34: colloid.ipc.Network
+	(*Range)(nil),         // 35: colloid.ipc.Range
+	(*Instance)(nil),      // 36: colloid.ipc.Instance
+	(*Listing)(nil),       // 37: colloid.ipc.Listing
+	(*StartFragment)(nil), // 38: colloid.ipc.StartFragment
 }
 var file_runner_proto_depIdxs = []int32{
 	13, // 0: colloid.ipc.Command.start:type_name -> colloid.ipc.Start
 	24, // 1: colloid.ipc.Command.stop:type_name -> colloid.ipc.Stop
 	25, // 2: colloid.ipc.Command.list:type_name -> colloid.ipc.List
 	15, // 3: colloid.ipc.Command.attach:type_name -> colloid.ipc.Attach
-	36, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
+	38, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
 	12, // 5: colloid.ipc.Command.no_blob:type_name -> colloid.ipc.NoBlob
 	11, // 6: colloid.ipc.Command.host:type_name -> colloid.ipc.Host
 	10, // 7: colloid.ipc.Command.image_uses:type_name -> colloid.ipc.ImageUses
@@ -3281,25 +3421,27 @@ var file_runner_proto_depIdxs = []int32{
 	16, // 22: colloid.ipc.Attach.blob:type_name -> colloid.ipc.Blob
 	17, // 23: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
 	2,  // 24: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
-	30, // 25: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
-	34, // 26: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
-	35, // 27: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
-	29, // 28: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
-	32, // 29: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
-	28, // 30: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
+	32, // 25: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
+	36, // 26: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
+	37, // 27: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
+	31, // 28: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
+	34, // 29: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
+	30, // 30: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
 	27, // 31: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
-	6,  // 32: colloid.ipc.Event.image_query:type_name -> colloid.ipc.ImageQuery
-	9,  // 33: colloid.ipc.Event.kept_images:type_name -> colloid.ipc.KeptImages
-	2,  // 34: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
-	31, // 35: colloid.ipc.Hello.alarms:type_name -> colloid.ipc.Alarm
-	33, // 36: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
-	2,  // 37: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
-	1,  // 38: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	28, // 32: colloid.ipc.Event.fetches:type_name -> colloid.ipc.Fetches
+	6,  // 33: colloid.ipc.Event.image_query:type_name -> colloid.ipc.ImageQuery
+	9,  // 34: colloid.ipc.Event.kept_images:type_name -> colloid.ipc.KeptImages
+	2,  // 35: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
+	29, // 36: colloid.ipc.Fetches.fetches:type_name -> colloid.ipc.Fetch
+	33, // 37: colloid.ipc.Hello.alarms:type_name -> colloid.ipc.Alarm
+	35, // 38: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
+	2,  // 39: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
+	1,  // 40: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_runner_proto_init() }
@@ -3338,6 +3480,7 @@ func file_runner_proto_init() {
 		(*Event_Network)(nil),
 		(*Event_BlobRequest)(nil),
 		(*Event_Prepared)(nil),
+		(*Event_Fetches)(nil),
 		(*Event_ImageQuery)(nil),
 		(*Event_KeptImages)(nil),
 	}
@@ -3347,7 +3490,7 @@ func file_runner_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_runner_proto_rawDesc), len(file_runner_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   35,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -81,6 +81,8 @@ func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (
 	// It stands for no process, so it holds nothing.
 	copied.State = schema.EndpointStopped
 	copied.Pod, copied.Ports, copied.Holds = netip.Addr{}, nil, schema.Resources{}
+	copied.Fetch = schema.Fetch{}
+	copied.Deadline = 0
 
 	// If the instance was adopted from a deleted workload of this name, the copy must not count as stale.
 	copied.Since = max(copied.Since, a.views.rollout(view).born)

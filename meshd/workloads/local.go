@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// reasonFetching replaces pull progress in instance records, because the progress changes too often to replicate.
+	// reasonFetching replaces runnerd's text about a pull, which changes too often to replicate; see followFetch.
 	reasonFetching = "fetching the image"
 	// busyRetry is the wait after runnerd could not accept a command.
 	busyRetry = 50 * time.Millisecond
@@ -54,6 +54,9 @@ type localInstance struct {
 	unready clock.Instant        // since when it has not served, or 0
 	streak  streak
 	attempt rollout.Attempt
+
+	fetch          schema.Fetch // as last seen
+	fetchPublished clock.Instant
 
 	probation  probation.Timer
 	justPassed bool // the rollout has yet to take note of it
@@ -274,10 +277,12 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 	}
 
 	if record.State != l.state {
+		record.Deadline = 0
 		l.state = record.State
 		l.since = sv.host.Now()
 	}
 
+	sv.followFetch(view, record, l)
 	sv.runTimers(view, record, l)
 }
 

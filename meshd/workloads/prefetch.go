@@ -44,7 +44,7 @@ const (
 	interruptionsMax = 2
 	// prepareAgain is how often a failover candidate repeats its prefetch, in case the image was evicted.
 	prepareAgain = 6 * time.Hour
-	// prepareTimeout is how long to wait for a result before treating the request as failed.
+	// prepareTimeout is how long to wait without progress before treating the request as failed.
 	prepareTimeout = time.Hour
 	// prepareFailureMax limits a stored prefetch error, in bytes.
 	prepareFailureMax = 200
@@ -82,7 +82,7 @@ type prefetch struct {
 	updates bool // its replica moves here in order to get this revision
 
 	since       clock.Instant // when it was first needed, or its result was last forgotten
-	asked       clock.Instant // time of the outstanding request, or 0
+	asked       clock.Instant // time of the outstanding request or of its last progress, or 0
 	done        clock.Instant // time of success, or 0
 	again       clock.Instant // earliest retry
 	failure     string        // last error, or ""

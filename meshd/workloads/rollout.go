@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/controller"
@@ -162,6 +163,7 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 
 	reason := view.trial.WhyFailed(view.spec, l.attempt, actual, record.Failed)
 	if reason == "" {
+		rs.noteDeadline(view, record, l)
 		return
 	}
 
@@ -176,6 +178,20 @@ func (rs *rollouts) judgeInstance(view *workloadView, record *schema.EndpointIns
 	}
 
 	rs.publishFailure(view, schema.FailedToRun, reason)
+}
+
+// noteDeadline tells an operator who waits how long an instance that fails its health check has left.
+func (rs *rollouts) noteDeadline(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
+	if l.actual.State != reconcile.Starting || l.actual.PID == 0 || record.Reason == "" {
+		return
+	}
+
+	// Rounding must not change the record on every visit.
+	const slack = 2 * time.Second
+	deadline := rs.host.Wall().Add(view.trial.TimeLeft(view.spec, l.attempt, &l.actual))
+	if deadline.Sub(time.Unix(int64(record.Deadline), 0)).Abs() > slack {
+		record.Deadline = uint64(max(1, deadline.Unix()))
+	}
 }
 
 // judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a

@@ -32,6 +32,9 @@ type runnerState struct {
 	marked    bool                                      // the contact reports runnerd as down
 	ranBefore bool                                      // the restored state lists local instances
 	rebooted  bool                                      // see Config.Rebooted
+
+	fetches map[[32]byte]schema.Fetch // by the digest of the image or module
+	work    uint64                    // of the fetches; 0 if there are none
 }
 
 // runnerFlagsMask selects the contact flags that runnerd controls.
@@ -40,6 +43,11 @@ const runnerFlagsMask = schema.FlagProcess | schema.FlagOCI | schema.FlagWasm | 
 
 // HelperHello begins a full instance listing from runnerd. Instances not reported before HelperListing are dropped.
 func (o *Orchestrator) HelperHello(hello HelperHello) {
+	if !o.runner.connected {
+		o.runner.fetches = nil
+		o.runner.work = 0
+	}
+
 	o.prefetches.invalidatePrefetches(!o.runner.connected)
 	o.runner.connected, o.runner.known, o.runner.listed, o.runner.marked = true, true, false, false
 	o.runner.silent = false

@@ -3,6 +3,7 @@ package workloads
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -404,7 +405,12 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 	info := api.InstanceInfo{
 		Cell: cell.String(), Slot: int(instance.Slot), State: api.InstanceState(instance.State.String()), Ports: instance.Ports,
 		Restarts: int(instance.Restarts), Stops: int(instance.Stops), Digest: hex64(instance.Digest), Reason: instance.Reason,
-		Placed: view.placed(cell, instance.Slot),
+		Placed: view.placed(cell, instance.Slot), Fetch: api.Fetch(instance.Fetch),
+	}
+
+	// JSON cannot hold every time that a peer may send.
+	if instance.Deadline != 0 && instance.Deadline <= math.MaxUint32 {
+		info.Deadline = time.Unix(int64(instance.Deadline), 0).UTC()
 	}
 
 	if instance.State == schema.EndpointExited || instance.Finished {

@@ -120,7 +120,7 @@ func (c *Check) Run(ctx context.Context) {
 
 	var tell reasonLimiter
 	began := time.Now()
-	tell.begin(began.Add(duration(c.Spec.Health.StartPeriodMillisecond, 0)), "")
+	tell.begin(began, "") // even in the start period, an operator who waits wants to know what for
 	for {
 		err := c.probeUnpaused(ctx, probe, timeout)
 		if ctx.Err() != nil {

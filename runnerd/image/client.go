@@ -103,6 +103,7 @@ type Client struct {
 	options Options
 	floor   uint64
 	missed  atomic.Pointer[Shortage] // see TakeShortage
+	meter   meter
 
 	storeMutex sync.Mutex
 	process    *process // `runnerd images`, nil while none runs

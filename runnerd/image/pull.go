@@ -29,6 +29,8 @@ type pull struct {
 	turn context.Context
 	// wanted is closed once a start or an operator waits for the pull. Until then it is a prefetch.
 	wanted chan struct{}
+	// measure gets every report. It may be nil.
+	measure func(Progress)
 
 	mutex        sync.Mutex
 	waiters      map[int]func(Progress)
@@ -41,7 +43,11 @@ type pull struct {
 func (p *pull) report(progress Progress) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
+
 	p.last = progress
+	if p.measure != nil {
+		p.measure(progress)
+	}
 	for _, f := range p.waiters {
 		if f != nil {
 			f(progress)
@@ -133,7 +139,7 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &pull{cancel: cancel, over: make(chan struct{}), waiters: map[int]func(Progress){}, turn: ctx,
-		wanted: make(chan struct{})}
+		wanted: make(chan struct{}), measure: c.meter.begin(digest)}
 	id, _ := p.join(progress)
 
 	c.pulls[digest] = p
@@ -158,6 +164,7 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 		}
 
 		delete(c.pulls, digest)
+		c.meter.end(digest)
 		c.unwant(p)
 		c.mutex.Unlock()
 		close(p.over)

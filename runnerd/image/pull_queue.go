@@ -12,7 +12,7 @@ import (
 // Two very slow registries could otherwise block all pulls for an hour. While another pull is queued, one that averages
 // less than slowRate over SlowAfter moves to the back of the queue and resumes later.
 const (
-	// slowRate is in bytes per second. At this rate, the one-hour pull timeout allows only 112 MiB.
+	// slowRate is in bytes per second. That is 112 MiB in an hour.
 	slowRate  = 32 << 10
 	slowAfter = 30 * time.Second
 )
@@ -47,7 +47,8 @@ func (c *Client) turns(ctx context.Context, p *pull, work func(context.Context, 
 		if !slow && !errors.Is(err, errYield) {
 			return err
 		}
-		spent += time.Since(start)
+
+		spent += min(time.Since(start), c.options.SlowAfter) // the turn may have been fast until then
 		if spent > whole {
 			return fmt.Errorf("the pull took more than %v, at less than %d KiB/s", whole, slowRate>>10)
 		}

@@ -59,6 +59,7 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 	switch q.Operation {
 	case volumepb.Operation_OPERATION_HISTORY:
 		reply = r.History()
+		reply.Progress = r.Progress.Load() // for an operator who waits for a copy
 		if q.Usage {
 			reply.Usage, err = r.Usage()
 		}

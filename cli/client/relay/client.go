@@ -165,8 +165,7 @@ func upload(to io.Writer, file *os.File, each func(operator.Reply)) error {
 
 	total := info.Size()
 	for sent := int64(0); sent < total; sent += uploadStep {
-		text := fmt.Sprintf("sending: %.1f of %.1f MiB", float64(sent)/(1<<20), float64(total)/(1<<20))
-		each(operator.Reply{Progress: &operator.Progress{Text: text, Bytes: sent, Total: total}})
+		each(operator.Reply{Progress: &operator.Progress{Text: "sending", Bytes: sent, Total: total}})
 		size := min(uploadStep, total-sent)
 		if _, err := io.CopyN(compressor, io.NewSectionReader(file, sent, size), size); err != nil {
 			return err

@@ -75,6 +75,17 @@ type EndpointInstance struct {
 	Ports  []uint16 // ports published on the cell's address, in spec order
 	// Pod is the instance's address on the container network, if it has one.
 	Pod netip.Addr
+
+	// These are for an operator who waits. No decision reads them.
+	Fetch    Fetch  // zero unless its image or module is being fetched
+	Deadline uint64 // when its rollout fails unless it is ready, in Unix seconds; 0 unless its health check fails
+}
+
+// Fetch is the progress of an image or module, in bytes.
+type Fetch struct {
+	Bytes, Total uint64 // of the download; Total is 0 until it is known
+	// Work counts what the host has downloaded or unpacked for any image, so it also advances while this one is queued.
+	Work uint64
 }
 
 // Exists reports whether the host has the instance.
@@ -115,10 +126,12 @@ const (
 	tagWhy       = 5 // index of an instance, and its reason
 	tagMorePorts = 6 // index of an instance, and the continuation of its lists
 	tagStops     = 7 // index of an instance, and its count of stops
+	tagWait      = 8 // index of an instance, its Fetch and its Deadline
 
 	endpointSingle tags = 1<<tagAddress | 1<<tagCell
 
 	instanceHeadSize = 43
+	waitSize         = 1 + 4*8
 	// listMax is the number of items in each list of one field.
 	listMax = 16
 )
@@ -154,7 +167,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 	}
 
 	// No decision reads the counts and reasons, so they do not make the value a large one.
-	var counts []byte // they have the last tag, but get their room first
+	var counts []byte // they have a later tag, but get their room first
 	for i := range instances {
 		const size = 5 // tag, length, index and count
 		if stops := instances[i].Stops; stops != 0 && len(dst)-start+len(counts)+size <= wire.ValueMax {
@@ -179,7 +192,30 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		}
 	}
 
-	return append(dst, counts...)
+	dst = append(dst, counts...)
+	for n := range instances {
+		const overhead = 2 // tag and length
+		if len(dst)-start+overhead+waitSize <= wire.ValueMax {
+			dst = instances[n].appendWait(dst, n)
+		}
+	}
+	return dst
+}
+
+func (i *EndpointInstance) waitFields() [4]*uint64 {
+	return [...]*uint64{&i.Fetch.Bytes, &i.Fetch.Total, &i.Fetch.Work, &i.Deadline}
+}
+
+func (i *EndpointInstance) appendWait(dst []byte, index int) []byte {
+	if i.Fetch == (Fetch{}) && i.Deadline == 0 {
+		return dst
+	}
+
+	field := []byte{byte(index)}
+	for _, value := range i.waitFields() {
+		field = binary.BigEndian.AppendUint64(field, *value)
+	}
+	return appendTLV(dst, tagWait, field)
 }
 
 // appendInstance encodes the fixed fields, followed by three lists that each begin with their size in bytes: the pod
@@ -255,6 +291,8 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 				return errTLV
 			}
 			e.Instances[field[0]].Stops = binary.BigEndian.Uint16(field[1:])
+		case tagWait:
+			return e.addWait(field)
 		case tagMorePorts:
 			if len(field) == 0 || int(field[0]) >= len(e.Instances) {
 				return errTLV
@@ -351,4 +389,16 @@ func (e *CellEndpoint) addReason(field []byte) (err error) {
 	}
 	e.Instances[field[0]].Reason, err = textOf(field[1:])
 	return err
+}
+
+// addWait decodes the output of appendWait.
+func (e *CellEndpoint) addWait(field []byte) error {
+	if len(field) != waitSize || int(field[0]) >= len(e.Instances) {
+		return errTLV
+	}
+
+	for n, value := range e.Instances[field[0]].waitFields() {
+		*value = binary.BigEndian.Uint64(field[1+8*n:])
+	}
+	return nil
 }

@@ -115,9 +115,12 @@ type Attempt struct {
 	restarts uint32 // restart count when first seen
 	since    clock.Instant
 
-	progress   string // the host's last report about the first fetch of the image
-	hasFetched bool
+	// These describe the first launch.
+	isFetching, hasFetched bool
 }
+
+// Postpone starts the deadline again, because the fetch of the instance's image has advanced.
+func (a *Attempt) Postpone(now clock.Instant) { a.since = now }
 
 // Follow takes in the host's report about an instance. Each write of the workload is judged afresh, and the time spent
 // waiting for data is not the revision's fault. Follow reports whether a new write has given the instance another chance.
@@ -129,19 +132,20 @@ func (t *Trial) Follow(a *Attempt, actual *reconcile.Actual) (isRetried bool) {
 		*a = Attempt{dots: t.dots, restarts: actual.Restarts, since: t.now}
 	}
 
-	// A slow link is not the revision's fault either, so each step of the fetch starts the deadline again, and so does its
-	// end. Later fetches do not, or an instance that is launched again and again would never be late.
-	var progress string
-	if actual.IsFetching() {
-		progress = actual.Reason
-	}
-	if progress != a.progress && !a.hasFetched {
-		a.progress = progress
-		a.hasFetched = progress == ""
+	// The program's own time begins when its image is there. Later launches get no such allowance, or an instance that is
+	// launched again and again would never be late.
+	if actual.IsFetching() != a.isFetching && !a.hasFetched {
+		a.hasFetched = a.isFetching
+		a.isFetching = !a.isFetching
 		a.since = t.now
 	}
 
 	return isRetried
+}
+
+// TimeLeft returns how much longer an instance may take to become ready.
+func (t *Trial) TimeLeft(spec *workload.Spec, a Attempt, actual *reconcile.Actual) time.Duration {
+	return max(a.since, t.resumed).Add(TimeToStart(spec, actual)).Sub(t.now)
 }
 
 // WhyFailed returns the way in which an instance has failed the rollout of spec, or "". endedEarly is set if it has
@@ -155,6 +159,9 @@ func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *reconcile.Actu
 		reason = fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
 	case actual.State != reconcile.Ready && t.Misses(a.since, limit):
 		reason = fmt.Sprintf("not ready within %s of its start", limit)
+		if actual.IsFetching() {
+			reason = fmt.Sprintf("its start made no progress for %s", limit)
+		}
 	default:
 		return ""
 	}

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -62,15 +61,16 @@ func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
 func TestFetchFailsOnlyOnceItStopsAdvancing(t *testing.T) {
 	var trial Trial
 	var attempt Attempt
-	fetching := reconcile.Actual{State: reconcile.Starting}
+	fetching := reconcile.Actual{State: reconcile.Starting, Reason: "queued"}
 
 	for percent := range 10 {
-		fetching.Reason = fmt.Sprintf("pulling %d %%", percent)
+		attempt.Postpone(at(20 * percent))
 		if second := firstFailure(&trial, &attempt, 1, fetching, 20*percent, 20*percent+19); second >= 0 {
 			t.Fatalf("failed in second %d, while the fetch advanced", second)
 		}
 	}
 
+	fetching.Reason = "another text, which is no progress"
 	if got := firstFailure(&trial, &attempt, 1, fetching, 200, 400); got != 210 {
 		t.Errorf("failed in second %d, want 30 s after the last progress in second 180", got)
 	}

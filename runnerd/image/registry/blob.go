@@ -316,6 +316,11 @@ func continues(response *http.Response, offset int64) bool {
 const progressEvery = 200 * time.Millisecond
 
 func (f *fetcher) progress(written int64) {
+	if reached := (f.done + written) >> 20; reached > f.mebibytes {
+		f.mebibytes = reached
+		f.limit.Reset(f.job.Timing.Whole)
+	}
+
 	if now := time.Now(); now.Sub(f.last) >= progressEvery {
 		f.last = now
 		f.peer.Progress(Message{Kind: MessageProgress, Bytes: f.done + written, Total: f.total, Layer: f.layer,

@@ -55,7 +55,9 @@ type fetcher struct {
 	total        int64
 	layer        int
 	layers       int
-	last         time.Time // time of the last progress report
+	last         time.Time   // time of the last progress report
+	limit        *time.Timer // ends the job; each further MiB resets it
+	mebibytes    int64       // the most that the download has reached
 
 	reference name.Tag
 	connected bool // authentication has been negotiated
@@ -66,11 +68,15 @@ type fetcher struct {
 func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 	job.Timing.complete()
 	logs.Warn, logs.Progress = log.New(io.Discard, "", 0), log.New(io.Discard, "", 0)
-	ctx, cancel := context.WithTimeoutCause(ctx, job.Timing.Whole,
-		fmt.Errorf("the download took more than %v", job.Timing.Whole))
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 
 	f := &fetcher{job: job, peer: runnerd}
+	f.limit = time.AfterFunc(job.Timing.Whole, func() {
+		cancel(fmt.Errorf("one MiB of the download took more than %v", job.Timing.Whole))
+	})
+	defer f.limit.Stop()
+
 	outcome, err := f.run(ctx)
 	if err != nil && f.egressFilter != nil {
 		err = f.egressFilter.explain(err)

@@ -47,7 +47,7 @@ type Host struct {
 
 // Timing bounds a Job. Zero fields mean the defaults; tests shorten them.
 type Timing struct {
-	Whole time.Duration `json:"whole,omitempty"` // total timeout; default 1 hour
+	Whole time.Duration `json:"whole,omitempty"` // for each MiB, with all retries; default 1 hour
 	Stall time.Duration `json:"stall,omitempty"` // idle timeout; default 30 s
 	Retry time.Duration `json:"retry,omitempty"` // initial backoff; default 1 s
 	// A peer may stall for PeerStall (10 s), and take PeerWhole (30 s) plus the blob's transfer time at peerRate.
@@ -107,7 +107,7 @@ type Grant struct {
 	Alone   bool   `json:"alone,omitempty"` // no cell is known to have the image: do not ask again
 }
 
-// Whole returns how long a job may take.
+// Whole returns how long a job may take for one MiB.
 func Whole(t Timing) time.Duration { t.complete(); return t.Whole }
 
 func (t *Timing) complete() {

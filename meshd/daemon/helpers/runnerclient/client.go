@@ -158,6 +158,8 @@ func (c *Client) Event(event *runnerpb.Event) error {
 			return err
 		}
 		c.orchestrator.HelperPrepared(id, body.Prepared.Error)
+	case *runnerpb.Event_Fetches:
+		c.orchestrator.HelperFetches(fetchesOf(body.Fetches))
 	case *runnerpb.Event_BlobRequest:
 		return c.observers.BlobRequest(body.BlobRequest)
 	case *runnerpb.Event_Network:
@@ -379,4 +381,14 @@ func (c *Client) sendFragments() {
 	}
 
 	c.unsent = nil
+}
+
+func fetchesOf(m *runnerpb.Fetches) map[[32]byte]schema.Fetch {
+	fetches := map[[32]byte]schema.Fetch{}
+	for _, f := range m.GetFetches() {
+		var digest [32]byte
+		copy(digest[:], f.Digest) // an invalid one matches no image
+		fetches[digest] = schema.Fetch{Bytes: f.Bytes, Total: f.Total, Work: m.Work}
+	}
+	return fetches
 }

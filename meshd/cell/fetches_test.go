@@ -1,0 +1,96 @@
+package cell_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads"
+	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/test/sim"
+)
+
+// slowUpdate is an update whose new instance never becomes ready by itself.
+type slowUpdate struct {
+	*sim.World
+	host, observer *sim.Node
+	actual         reconcile.Actual
+}
+
+var newImage = [32]byte{2}
+
+func beginSlowUpdate(t *testing.T) *slowUpdate {
+	u := &slowUpdate{World: cluster(t, sim.Options{Seed: 1, Cells: 2})}
+	u.Run(15 * time.Second)
+	deploy := func(image [32]byte) {
+		raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "example.org/a", ImageDigest: image})
+		if err != nil {
+			t.Fatal(err)
+		}
+		u.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
+		u.Run(30 * time.Second)
+	}
+
+	deploy([32]byte{1})
+	for i := range 2 {
+		u.Node(i).Host().StartDelay = time.Hour
+	}
+	deploy(newImage)
+
+	for i := range 2 {
+		for _, actual := range u.Node(i).Orchestrator().Instances("spread.web") {
+			if actual.State == reconcile.Starting {
+				u.host, u.observer, u.actual = u.Node(i), u.Node(1-i), actual
+				return u
+			}
+		}
+	}
+	t.Fatal("no instance is starting")
+	return nil
+}
+
+// report speaks for runnerd, and returns what the other cell shows ten seconds later.
+func (u *slowUpdate) report(speak func(*workloads.Orchestrator)) (api.WorkloadState, api.InstanceInfo) {
+	u.host.Input(func(now clock.Instant) { u.host.Cell().Do(now, func() { speak(u.host.Orchestrator()) }) })
+	u.Run(10 * time.Second)
+
+	w := u.observer.Workload("spread.web")
+	for _, i := range w.Instances {
+		if i.State == api.InstanceStarting {
+			return w.State, i
+		}
+	}
+	return w.State, api.InstanceInfo{}
+}
+
+func TestUpdateWaitsForAQueuedPullWhileOthersAdvance(t *testing.T) {
+	u := beginSlowUpdate(t)
+	u.actual.PID = 0
+	u.actual.Reason = "queued"
+	u.report(func(o *workloads.Orchestrator) { o.HelperInstance(u.actual) })
+
+	for work := uint64(1); work <= 30; work++ {
+		state, instance := u.report(func(o *workloads.Orchestrator) { o.HelperFetches(map[[32]byte]schema.Fetch{newImage: {Work: work}}) })
+		if state != api.WorkloadUpdating || instance.Fetch.Work != work {
+			t.Fatalf("after %d s it is %s: %+v", 10*work, state, instance)
+		}
+	}
+
+	u.Run(3 * time.Minute)
+	if w := u.observer.Workload("spread.web"); !strings.Contains(w.Reason, "no progress for 2m") {
+		t.Errorf("after the work has stood still: %+v", w)
+	}
+}
+
+func TestFailingHealthCheckShowsItsDeadline(t *testing.T) {
+	u := beginSlowUpdate(t)
+	u.actual.Reason = "the health check fails"
+	_, instance := u.report(func(o *workloads.Orchestrator) { o.HelperInstance(u.actual) })
+	if instance.Deadline.IsZero() || instance.Reason != u.actual.Reason {
+		t.Errorf("got %+v", instance)
+	}
+}
