@@ -49,6 +49,7 @@ func New(p *helper.Process, tun *os.File) (*Daemon, error) {
 	d := &Daemon{policy: policyfile.Open(p.Policy, policy.Parse)}
 	d.network = &network{process: p, policy: d.policy, tunnel: t}
 	d.network.balancer.Directory = p.Directory
+	d.network.balancer.Writer = &p.Writer
 	d.network.restore()
 	return d, nil
 }

@@ -53,7 +53,6 @@ type network struct {
 	balancer balancer.Balancer
 	host     hostnet.Keeper
 	notices  notice.Board
-	saver    saver
 
 	desired  *bpfpb.Network // untrusted
 	source   audit.Source   // sender of desired
@@ -70,6 +69,8 @@ type network struct {
 	failure     error
 	unforgotten dnat.Translations
 	blocked     *bpfpb.Alarm
+
+	isPartlyRemoved bool // remove has failed
 }
 
 // restore applies the saved configuration, so that runnerd finds the same subnet after a reboot and a dead worker is
@@ -123,6 +124,9 @@ func (n *network) reconcile() {
 	if !proto.Equal(next.Network, n.admitted.Network) {
 		n.save(next.Network)
 	}
+	if len(a.added) > 0 {
+		n.awaitAudit()
+	}
 
 	n.admitted, n.refusals = next, a.refusals
 	err := n.apply()
@@ -137,14 +141,28 @@ func (n *network) reconcile() {
 func (n *network) save(config *bpfpb.Network) {
 	path := filepath.Join(n.process.Directory, savedFile)
 	raw, err := proto.Marshal(config)
-	n.saver.save(func() {
-		if err == nil {
-			err = safepath.WriteFileUnsynced(path, raw, 0o600)
-		}
+	n.process.Writer.Put(path, func() error {
 		if err != nil {
-			slog.Warn("cannot save the network configuration", "error", err)
+			return err
 		}
+		return safepath.WriteFileUnsynced(path, raw, 0o600)
 	})
+}
+
+// auditWait is how long new peers and VIPs wait for their audit entries.
+const auditWait = 250 * time.Millisecond
+
+// awaitAudit gives the audit entries a head start, unless the disk is known to be slow. It cannot wait for longer, because
+// a configuration is applied as a whole, and workloads would keep calling instances that have moved away.
+func (n *network) awaitAudit() {
+	if n.process.Writer.Stalled(auditWait) != nil {
+		return
+	}
+
+	select {
+	case <-n.process.Writer.Flushed():
+	case <-time.After(auditWait):
+	}
 }
 
 func (n *network) apply() error {
@@ -200,12 +218,15 @@ func (n *network) ensureHost() error {
 
 func (n *network) remove() error {
 	found, err := n.tunnel.Find()
-	installed := found || n.rules != nil
+	installed := found || n.rules != nil || n.isPartlyRemoved
 	if err != nil || !installed {
 		return nil // this cell has no interface or rules to remove
 	}
+
 	n.rules, n.blocked = nil, nil
-	return errors.Join(n.balancer.Remove(), n.tunnel.Remove(), firewall.Remove(), n.host.Release())
+	err = errors.Join(n.balancer.Remove(), n.tunnel.Remove(), firewall.Remove(), n.host.Release())
+	n.isPartlyRemoved = err != nil
+	return err
 }
 
 // tick repairs the configuration and returns the peers to report to meshd.

@@ -24,6 +24,7 @@ import (
 	"colloid.net/gwd/neighbor"
 	"colloid.net/gwd/policy"
 	"colloid.net/internal/audit"
+	"colloid.net/internal/background"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/safepath"
@@ -44,11 +45,22 @@ var errReserved = errors.New("it is already in use as this host's own, network o
 type vip struct {
 	request *gwpb.VIP // untrusted
 	state   *gwpb.State
-	verdict string // last decision written to the audit log
+	verdict string          // last decision written to the audit log
+	audited <-chan struct{} // closed once the present claim is in that log
 
 	claim  *neighbor.Claim
 	socket *neighbor.Socket // the socket that claim uses
 	group  *os.File
+}
+
+// mayClaim reports whether meshd asks for the address, and that request is in the audit log.
+func (v *vip) mayClaim() bool {
+	select {
+	case <-v.audited:
+		return v.request.Claim
+	default:
+		return false
+	}
 }
 
 // Daemon implements helper.Handler.
@@ -164,10 +176,9 @@ func (d *Daemon) renew(lease *gwpb.Lease) error {
 func (d *Daemon) save(admitted []string) {
 	d.admitted = admitted
 	path := filepath.Join(d.process.Directory, admittedFile)
-	err := safepath.WriteFileUnsynced(path, []byte(strings.Join(admitted, "\n")), 0o600)
-	if err != nil {
-		slog.Warn("cannot save the admitted VIPs", "error", err)
-	}
+	d.process.Writer.Put(path, func() error {
+		return safepath.WriteFileUnsynced(path, []byte(strings.Join(admitted, "\n")), 0o600)
+	})
 }
 
 // admit is the trust boundary: nothing is sent for an address that it refuses.
@@ -244,6 +255,8 @@ func (d *Daemon) audit(address netip.Addr, v *vip, refusal error) {
 		d.process.Audit.Denied(d.source, "claim "+address.String(), refusal.Error())
 	} else if v.request.Claim {
 		d.process.Audit.Record(d.source, "claim "+address.String(), "allowed")
+		v.audited = d.process.Writer.Flushed()
+		d.process.Writer.Add(func() { d.timer.Reset(0) })
 	}
 }
 
@@ -267,6 +280,11 @@ func (d *Daemon) check(now time.Time, address netip.Addr, v *vip, state *gwpb.St
 }
 
 func (d *Daemon) announce(now time.Time, address netip.Addr, v *vip, state *gwpb.State, routes bgp.Routes) (err error) {
+	// A host that cannot record a claim keeps the addresses that it has, and leaves the others to another gateway.
+	if err := d.process.Writer.Stalled(background.AlarmAfter); err != nil && !v.mayClaim() {
+		return err
+	}
+
 	if v.request.L2 {
 		err = d.announceL2(now, address, v, state)
 	}
@@ -283,7 +301,7 @@ func (d *Daemon) announce(now time.Time, address netip.Addr, v *vip, state *gwpb
 func (d *Daemon) announceL2(now time.Time, address netip.Addr, v *vip, state *gwpb.State) error {
 	socket, source, err := d.segment(address)
 	state.L2 = err == nil
-	if err != nil || !v.request.Claim {
+	if err != nil || !v.mayClaim() {
 		return err
 	}
 

@@ -37,6 +37,8 @@ func TestHostileMeshdClaimsOnlyAdmittedAddresses(t *testing.T) {
 
 		p.Do(func() {
 			d.renew(lease)
+			<-p.Writer.Flushed()
+			d.update()
 			d.timer.Stop()
 			d.uplinks["eth0"].socket.Close()
 			for address, v := range d.vips {

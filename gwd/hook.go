@@ -103,7 +103,7 @@ func (d *Daemon) announceHook(now time.Time, address netip.Addr, v *vip, state *
 	}
 
 	state.Hook = true
-	if !v.request.Claim {
+	if !v.mayClaim() {
 		h.release()
 		if now.Sub(h.finished) > failureMemory {
 			h.err = nil

@@ -20,7 +20,7 @@ func (d *Daemon) announceL3(address netip.Addr, v *vip, state *gwpb.State, route
 		return errors.New("no BGP session of its address family is established on an interface in gwd.policy")
 	}
 
-	if v.request.Claim && (state.Held || !state.L2) {
+	if v.mayClaim() && (state.Held || !state.L2) {
 		// A later term has a lower MED, so a successor wins even while the router still has its predecessor's route.
 		const band = 1 << 30
 		routes[address] = band - v.request.Term%band

@@ -1,6 +1,7 @@
 package runnerd
 
 import (
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -8,17 +9,22 @@ import (
 
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
-	"colloid.net/runnerd/logs"
 	"colloid.net/runnerd/shim"
 )
 
 // adoptAll adopts the instances of the previous runnerd.
-func (s *Supervisor) adoptAll() {
+func (s *Supervisor) adoptAll() error {
 	root := filepath.Join(s.options.Directory, instancesDirName)
 	entries, err := os.ReadDir(root)
 	if err != nil {
-		slog.Error("cannot list instances", "error", err)
-		return
+		return fmt.Errorf("runnerd: list instances: %w", err)
+	}
+
+	// A crash may have come between the removal of a directory and the release of its IDs.
+	for _, id := range s.containers.InstancesWithIDs() {
+		if !exists(filepath.Join(root, id.String())) {
+			s.containers.Forget(id)
+		}
 	}
 
 	for _, entry := range entries {
@@ -30,6 +36,8 @@ func (s *Supervisor) adoptAll() {
 		}
 		s.adopt(id, directory)
 	}
+
+	return nil
 }
 
 // adopt resumes the supervision of one instance from its saved phase. It discards one from before a reboot, or whose
@@ -40,7 +48,7 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 	if err != nil || !isThisBoot {
 		// Only the reboot has stopped it, so it may start again; see admittedDirName.
 		if err == nil && i.phase != phaseStopping {
-			err = rememberAdmitted(s.options.Directory, i)
+			err = rememberAdmitted(s.options.Directory, id, i.key)
 		}
 		if err != nil {
 			slog.Error("cannot adopt instance; removing it", "instance", id, "error", err)
@@ -50,7 +58,7 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 	}
 
 	s.instances[id] = i
-	i.dirty = true
+	i.dirty, i.ownsDirectory = true, true
 	i.process = backend.LoadProcess(i.path(shim.FileRun))
 	i.shim = backend.LoadProcess(i.path(shim.FileShim))
 
@@ -60,6 +68,8 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 		denied := i.denied
 		i.phase = phaseLaunching // it may have been stopped while it was launched
 		s.stop(i, graceOf(i), i.reason, denied)
+	case shim.IsStopping(directory):
+		s.resumeStop(i)
 	case i.process.Alive():
 		slog.Info("adopted instance", "instance", i.id, "workload", i.key, "pid", i.process.PID)
 		i.phase = phaseRunning
@@ -102,7 +112,7 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 // record could not be read at all.
 func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	r := backend.Run{Directory: directory, Process: backend.LoadProcess(filepath.Join(directory, shim.FileRun)),
-		Shim: backend.LoadProcess(filepath.Join(directory, shim.FileShim)), Groups: s.options.Groups, Release: s.release}
+		Shim: backend.LoadProcess(filepath.Join(directory, shim.FileShim)), Groups: s.options.Groups}
 	gone := &runnerpb.Instance{Id: id.Message(), State: runnerpb.InstanceState_INSTANCE_GONE,
 		ExitCode: shim.UnknownCode, Reason: "the host was restarted"}
 	if i != nil {
@@ -112,13 +122,10 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	if r.Process.Alive() { // the record is corrupt, but the workload still runs
 		gone.Reason = "stopped because its record on this host was corrupt"
 		r.Kill()
-		r.Settle()
-	} else {
-		r.Release(directory) // its mounts and network
 	}
 
-	logs.Retain(s.options.Directory, gone.Key, id.Digest, directory)
-	s.dispose(id, directory)
+	_, done := s.dispose(id, gone.Key, r)
+	s.awaitCleanup(done)
 	s.announceGone(gone)
 }
 

@@ -307,11 +307,8 @@ func TestExecInAProcess(t *testing.T) {
 	checkPrograms(t, c, id)
 	checkCopies(t, c, id, "")
 
-	audit, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	for _, line := range []string{`allowed: grant of operator anna`, `ended: exit 3`, `copy into "x"`} {
-		if !strings.Contains(string(audit), line) {
-			t.Errorf("the audit log does not contain %q", line)
-		}
+		awaitText(t, filepath.Join(h.directory, "audit.log"), line)
 	}
 }
 

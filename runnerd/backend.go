@@ -2,7 +2,6 @@ package runnerd
 
 import (
 	"fmt"
-	"log/slog"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -76,8 +75,9 @@ func permitOf(p *policy.Policy, spec *workload.Spec) (policy.Permit, error) {
 }
 
 // openBackends creates one backend per runtime class. The policy decides which of them may be used.
-func openBackends(o *Options, images oci.Images, modules module.Modules) (map[workload.Runtime]backend.Backend, *oci.Backend) {
-	containers := oci.New(o.Directory, images, o.Network)
+func openBackends(o *Options, images oci.Images, modules module.Modules, trash backend.Trash,
+) (map[workload.Runtime]backend.Backend, *oci.Backend) {
+	containers := oci.New(o.Directory, images, o.Network, trash)
 	if replaced, ok := images.(module.Modules); ok { // the image source of a test may supply the modules too
 		modules = replaced
 	}
@@ -87,14 +87,6 @@ func openBackends(o *Options, images oci.Images, modules module.Modules) (map[wo
 		workload.RuntimeWasm:    module.New(o.Directory, o.Owners, modules, o.Worker, o.Timing.PrefetchBoostAfter),
 		workload.RuntimeOCI:     containers,
 	}, containers
-}
-
-// release removes the mounts and network of an instance. It does not need the instance's record, so it also cleans
-// up directories whose record is corrupt.
-func (s *Supervisor) release(directory string) {
-	if err := s.containers.Release(directory); err != nil {
-		slog.Warn("cannot clean up", "directory", directory, "error", err)
-	}
 }
 
 func stopSignal(i *instance) unix.Signal {

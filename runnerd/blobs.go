@@ -172,6 +172,10 @@ func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob
 
 	digest := image.Digest(m.Digest)
 	a.pass(from, channel, func() (*os.File, error) {
+		if err := a.supervisor.writer.Admit(); err != nil {
+			return nil, err
+		}
+
 		file, err := a.supervisor.images.Shared(digest, int64(m.Offset))
 		a.supervisor.post(func() { from.Audit("serve blob "+digest.String(), err) })
 		return file, err

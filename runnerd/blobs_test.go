@@ -4,14 +4,12 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"io"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/runnerpb"
@@ -73,16 +71,8 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 		}
 	}
 
-	text, err = os.ReadFile(filepath.Join(c.directory, "audit.log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	audit := string(text)
 	for _, want := range []string{"serve blob sha256:", ": allowed", "denied: this cell does not have the blob"} {
-		if !strings.Contains(audit, want) {
-			t.Errorf("the audit log does not contain %q", want)
-		}
+		awaitText(t, filepath.Join(c.directory, "audit.log"), want)
 	}
 
 	if _, err := client.Attach(runnerd.InstanceID{}, &runnerpb.Attach{What: &runnerpb.Attach_BlobSink{

@@ -86,7 +86,7 @@ func (c *cleaner) check() {
 	c.collected = time.Now()
 	c.changed = changed
 
-	go func() {
+	c.s.work.Go(func() {
 		c.s.images.RemoveOldBlobs()
 		c.collectFiles(space)
 		removed, err := 0, error(nil)
@@ -106,7 +106,7 @@ func (c *cleaner) check() {
 				c.s.relist()
 			}
 		})
-	}()
+	})
 }
 
 // errNoAnswer is the usual result of a query while the cell boots.

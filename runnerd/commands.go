@@ -9,7 +9,6 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 )
@@ -123,6 +122,9 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, routePorts: routePortsOf(m)}
 	permit, err := s.admit(i, m)
 	if err == nil {
+		err = s.options.Process.Admit()
+	}
+	if err == nil {
 		if m.PrepareOnly {
 			_, err = s.check(i.spec) // includes the image, which a real start checks at launch
 		} else {
@@ -152,10 +154,6 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	s.dropDenial(id)
 	i.directory = filepath.Join(s.options.Directory, instancesDirName, id.String())
 	i.phase = phaseLaunching
-	if err := i.makeDirectory(permit.User.UID, permit.User.GID, backend.CanSwitchUser()); err != nil {
-		s.deny(i, fmt.Errorf("cannot create the instance directory: %w", err))
-		return nil
-	}
 
 	s.instances[id] = i
 	s.prefetch.Started(id)
@@ -294,7 +292,6 @@ func (s *Supervisor) deny(i *instance, reason error) {
 	s.dropDenial(i.id)
 	s.prefetch.Unpin(i.id)
 	s.instances[i.id] = i
-	s.dispose(i.id, i.directory)
 	i.directory = ""
 	s.enter(i, phaseDenied, reason.Error())
 

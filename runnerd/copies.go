@@ -32,7 +32,7 @@ func (c *copier) start(s *Supervisor) {
 	c.changed = make(chan struct{}, 1)
 
 	ctx, cancel := context.WithCancel(context.Background())
-	go c.run(ctx)
+	s.work.Go(func() { c.run(ctx) })
 	go func() {
 		<-s.quit
 		cancel()

@@ -12,8 +12,9 @@
 //	  ▼           ▼            ▼
 //	denied      denied      stopping ──▶ gone
 //
-// Workloads survive a runnerd crash: the next runnerd adopts them by PID and start time. Phase changes are persisted
-// before they take effect, but not synced, because instances do not survive a reboot.
+// Workloads survive a runnerd crash: the next runnerd adopts them by PID and start time. Phase changes are saved in
+// the background, and are not synced, because instances do not survive a reboot. A launch waits for its record, but a stop
+// does not. An instance's files and mounts are removed by a clean-up that is repeated until it succeeds.
 //
 // A Start can also request only a low-priority prefetch, which creates no instance; see package prefetch.
 //

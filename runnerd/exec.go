@@ -1,6 +1,7 @@
 package runnerd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -11,9 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/background"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 )
@@ -87,16 +90,24 @@ func (a *attachments) attachExec(from *session, channel uint64, i *instance, gra
 	}
 
 	a.supervisor.audit.Record(from.Source(), what, "allowed: grant of operator "+operator)
-	if r.is(attach.CommandRestart) { // execute then runs no command, and only sends the client an exit status
-		a.supervisor.forceRestart(i, "restarted by operator "+operator)
-	}
+	a.supervisor.grants.save(a.supervisor.writer)
+	process := i.process
 
 	a.execs++
 	a.pass(from, channel, func() (*os.File, error) {
-		ours, theirs, err := socketPair()
+		var ours, theirs *os.File
+		err := a.supervisor.awaitGrant(i, process)
+		if err == nil {
+			ours, theirs, err = socketPair()
+		}
 		if err != nil {
+			a.supervisor.audit.Record(audit.Source{}, what, "ended: "+err.Error())
 			a.supervisor.post(func() { a.execs-- })
 			return nil, err
+		}
+
+		if r.is(attach.CommandRestart) { // execute then runs no command, and only sends the client an exit status
+			a.supervisor.do(func() { a.supervisor.forceRestart(i, "restarted by operator "+operator) })
 		}
 
 		go func() {
@@ -109,6 +120,28 @@ func (a *attachments) attachExec(from *session, channel uint64, i *instance, gra
 
 		return theirs, nil
 	})
+}
+
+// awaitGrant waits until the use of a grant and its audit entry are written, and checks that the instance still has the same
+// process. It gives up early, because a command must not run long after its operator has left.
+func (s *Supervisor) awaitGrant(i *instance, process procfs.Process) error {
+	err := background.ErrStalled
+	select {
+	case <-s.writer.Flushed():
+		err = s.writer.Failure(s.grants.path)
+	case <-time.After(background.AlarmAfter):
+	}
+	if err != nil {
+		return fmt.Errorf("cannot record the use of the grant: %w", err)
+	}
+
+	var isRunning bool
+	s.do(func() { isRunning = i.phase == phaseRunning && i.process == process })
+	if !isRunning {
+		return errors.New("the instance is not running")
+	}
+
+	return nil
 }
 
 // permitExec checks a request against the instance and the current host policy, and consumes its grant. It returns the
@@ -125,7 +158,7 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 		return nil, "", fmt.Errorf("%d exec sessions are already open on this host: close one", execsMax)
 	}
 
-	if err := r.validate(); err != nil {
+	if err := cmp.Or(r.validate(), a.supervisor.writer.Admit()); err != nil {
 		return nil, "", err
 	}
 

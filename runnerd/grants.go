@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"colloid.net/internal/background"
 	"colloid.net/internal/safepath"
 	"colloid.net/ipc/grant"
 	"colloid.net/runnerd/policy"
@@ -77,7 +78,8 @@ func (r *execRequest) digest() [32]byte {
 	}.Digest()
 }
 
-// use verifies and consumes a grant for a command in a workload. Errors include the remedy.
+// use verifies and consumes a grant for a command in a workload. Errors include the remedy. The command must
+// wait for save.
 func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy, now time.Time) (operator string, err error) {
 	if !p.AllowsExec(key) {
 		return "", fmt.Errorf("exec and cp are disabled for %s on this host: %s", key, policy.Advice("exec %s", key))
@@ -128,15 +130,15 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 	}
 
 	g.used[signed.Nonce] = expiry
-	if err := g.save(); err != nil {
-		delete(g.used, signed.Nonce)
-		return "", fmt.Errorf("cannot record the use of the grant: %w", err)
-	}
 
 	return who.Name, nil
 }
 
-func (g *grants) save() error { return safepath.WriteFile(g.path, g.encode(), 0o600) }
+// save stores the used grants in the background.
+func (g *grants) save(w *background.Writer) {
+	text := g.encode()
+	w.Put(g.path, func() error { return safepath.WriteFile(g.path, text, 0o600) })
+}
 
 func (g *grants) encode() []byte {
 	text := binary.BigEndian.AppendUint64(nil, uint64(g.floor))

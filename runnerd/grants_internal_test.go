@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/background"
 	"colloid.net/ipc/grant"
 	"colloid.net/runnerd/policy"
 )
@@ -85,6 +86,9 @@ func TestReplayedGrantsAreRefused(t *testing.T) {
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 1)
 	used := func(g *grants, raw []byte, at time.Time) bool {
 		_, err := g.use(raw, "spread.web", [32]byte{}, p, at)
+		var w background.Writer
+		g.save(&w)
+		w.Close()
 		return err == nil
 	}
 

@@ -99,7 +99,7 @@ func (s *Supervisor) hostAlarms() []api.Alarm {
 	}
 
 	alarms = append(alarms, s.drift.alarms...)
-	return slices.Concat(alarms, s.unwritten.alarms(s.options.Directory), s.network.alarms, s.publisher.alarms(), s.alarms)
+	return slices.Concat(alarms, s.trouble, s.network.alarms, s.publisher.alarms(), s.alarms)
 }
 
 func alarmMessages(alarms []api.Alarm) (messages []*runnerpb.Alarm) {

@@ -51,9 +51,6 @@ func TestLaunchAfterAddressChangeUsesNewAddress(t *testing.T) {
 		i := &instance{id: id, key: "spread.a", phase: phaseLaunching, address: netip.MustParseAddr("192.0.2.1"),
 			directory: filepath.Join(directory, "state", "instances", id.String()),
 			spec:      &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/true", ImageDigest: [32]byte{31: 1}}}
-		if err := i.makeDirectory(0, 0, false); err != nil {
-			t.Error(err)
-		}
 
 		s.instances[id] = i
 		if err := s.host(&session{}, &runnerpb.Host{Address: []byte{192, 0, 2, 7}}); err != nil || !i.moved {

@@ -60,6 +60,10 @@ type instance struct {
 	directory   string
 	group       string // cgroup name; "" = none
 
+	// ownsDirectory is set from the instance's first launch until its stop. Before and after, the directory belongs to a
+	// clean-up, and the instance writes nothing to it.
+	ownsDirectory bool
+
 	phase    phase
 	ready    readiness
 	epoch    int
@@ -109,9 +113,6 @@ func (i *instance) path(name string) string { return filepath.Join(i.directory, 
 
 // fileState is the name of the instance's state file.
 const fileState = "state"
-
-// save persists the state across runnerd restarts, but not reboots.
-func (i *instance) save() error { return record.Keep(i.path(fileState), i.record()) }
 
 // record returns the contents of the state file, which parseInstance reads. It omits the secrets.
 func (i *instance) record() record.Record {
@@ -209,16 +210,16 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 }
 
 // makeDirectory creates the instance directory, with a scratch directory owned by the workload's user.
-func (i *instance) makeDirectory(uid, gid uint32, canSwitchUser bool) error {
-	if err := os.MkdirAll(i.directory, backend.DirectoryMode); err != nil {
+func makeDirectory(directory string, uid, gid uint32) error {
+	if err := os.MkdirAll(directory, backend.DirectoryMode); err != nil {
 		return err
 	}
 
-	scratch := i.path("scratch")
+	scratch := filepath.Join(directory, "scratch")
 	if err := os.Mkdir(scratch, scratchMode); err != nil && !os.IsExist(err) {
 		return err
 	}
-	if canSwitchUser {
+	if backend.CanSwitchUser() {
 		return os.Lchown(scratch, int(uid), int(gid))
 	}
 

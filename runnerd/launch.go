@@ -26,8 +26,14 @@ import (
 // beginLaunch starts one launch attempt as soon as the rate limit allows.
 func (s *Supervisor) beginLaunch(i *instance, reason string) {
 	// Remove the previous run's files, which a restarted runnerd would mistake for this run's.
-	_ = os.Remove(i.path(shim.FileRun))
-	_ = os.Remove(i.path(shim.FileExit))
+	if i.ownsDirectory {
+		run, exit := i.path(shim.FileRun), i.path(shim.FileExit)
+		s.writer.Add(func() {
+			_ = os.Remove(run) // if this fails, the new shim replaces them
+			_ = os.Remove(exit)
+		})
+	}
+
 	s.enter(i, phaseLaunching, reason)
 	now := procfs.BootTime()
 
@@ -69,6 +75,7 @@ func (s *Supervisor) launchNow(i *instance) {
 
 	job := s.newJob(i, permit)
 	job.Config.Journal = journalFields(s.policy, i)
+	job.Slots = s.launch
 	i.moved = false // it gets the current address
 	job.Limits = cgroup.Limits{
 		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: i.spec.MemoryMiB, PIDs: i.spec.PidsMax,
@@ -79,10 +86,10 @@ func (s *Supervisor) launchNow(i *instance) {
 	over := make(chan struct{})
 	i.launchOver = over // stop waits for it, so that no process starts after the stop
 	client := s.clientOf(i)
-	go func() {
+	s.work.Go(func() {
 		defer close(over)
 		s.runLaunch(ctx, job, epoch, client)
-	}()
+	})
 }
 
 // runLaunch fetches a job's image, waits for its client and its volumes, and starts its process. client is nil unless the
@@ -91,7 +98,10 @@ func (s *Supervisor) launchNow(i *instance) {
 // ctx is cancelled only when the instance's epoch ends. No result is needed then, and s.report discards any.
 func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int, client *jobClient) {
 	id := job.ID
-	err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
+	err := s.awaitRecord(ctx, job, epoch)
+	if err == nil {
+		err = job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
+	}
 	if err == nil {
 		job.Config.Standard, err = client.await(ctx)
 		defer job.Config.CloseStandard()
@@ -114,15 +124,6 @@ func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int,
 		s.report(id, epoch, func(i *instance) { s.launched(i, shim.Started{}, err) })
 		return
 	}
-
-	// Only the start itself counts against launchesAtOnce, so that a slow pull holds up no other instance.
-	select {
-	case s.launch <- struct{}{}:
-	case <-ctx.Done():
-		return
-	}
-
-	defer func() { <-s.launch }()
 
 	if ctx.Err() != nil {
 		return
@@ -192,7 +193,7 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	return &backend.Job{
 		Files: files, Secrets: secretsOf(i.supplied), Backend: s.backends[i.spec.Runtime], Release: s.release,
 		ID: i.id, Key: i.key, Spec: i.spec, Permit: permit,
-		Groups: s.options.Groups, Group: i.group, Cell: i.cell,
+		Groups: s.options.Groups, Group: i.group, Cell: i.cell, CheckCleanup: s.checkCleanup,
 		Config: shim.Config{
 			Directory: i.directory, LogRate: s.policy.LogRate, Environment: environment(i),
 			OOMScore: oomScore(i.spec, s.total.MemoryMiB),

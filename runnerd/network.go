@@ -78,9 +78,7 @@ func (s *Supervisor) retainNetworks() {
 	}
 
 	if err := s.options.Network.Retain(names); err != nil {
-		slog.Error("cannot restore the container network", "error", err)
-		s.alarms = append(s.alarms, api.AlarmNetworkFailing.Warning("cannot restore the container network: "+err.Error(),
-			"remove the cause, then restart runnerd"))
+		slog.Error("cannot restore the container network", "error", err) // checkNetwork tries again, and raises the alarm
 	}
 }
 
@@ -107,7 +105,7 @@ func (s *Supervisor) checkNetwork() {
 	}
 
 	s.network.workloads.Store(&workloads)
-	go func() {
+	s.work.Go(func() {
 		repaired, err := s.options.Network.Check()
 		err = errors.Join(err, s.options.Network.KeepReserved(upcoming))
 		if repaired {
@@ -131,7 +129,7 @@ func (s *Supervisor) checkNetwork() {
 				}
 			}
 		})
-	}()
+	})
 }
 
 // updateAlarms lists the notices and the results of a check, and reports whether they have changed.
@@ -248,10 +246,10 @@ func (s *Supervisor) allowPorts() {
 
 	s.allowed = access
 	s.allowing = true
-	go func() {
+	s.work.Go(func() {
 		defer s.post(func() { s.allowing = false })
 		if err := s.options.Network.Allow(access); err != nil {
 			slog.Error("cannot open process ports to containers", "error", err)
 		}
-	}()
+	})
 }

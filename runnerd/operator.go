@@ -95,13 +95,13 @@ func (o *operators) protect(path string) error {
 func (o *operators) serve() {
 	for {
 		socket, err := o.listener.Accept()
-		if err != nil {
-			select {
-			case <-o.supervisor.quit:
-			default:
-				slog.Error("the operator socket failed", "error", err)
-			}
+		if errors.Is(err, net.ErrClosed) {
 			return
+		}
+		if err != nil { // runnerd may be out of descriptors
+			slog.Error("cannot accept a connection on the operator socket", "error", err)
+			time.Sleep(time.Second)
+			continue
 		}
 
 		select {
@@ -202,6 +202,7 @@ func (o *operators) note(who audit.Source, request *operator.Request, err error)
 	}
 
 	o.supervisor.audit.Record(who, "image "+request.Operation+" "+quoteKey(request.Reference), decision)
+	o.supervisor.audit.Flush()
 }
 
 // carryOut performs a request, and sends its progress and results. file is the archive or module to load, or nil.

@@ -3,6 +3,7 @@ package runnerd
 import (
 	"time"
 
+	"colloid.net/internal/background"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/backend/oci"
@@ -38,6 +39,8 @@ type Timing struct {
 	PolicyCheck        time.Duration // default 5 s
 	Liveness           time.Duration // 60 s of a failing health check restart an instance
 	PrefetchBoostAfter time.Duration // 30 s at the lowest priority before a prefetch is raised
+	AlarmAfter         time.Duration // 10 s of a failing clean-up raise an alarm
+	DenyAfter          time.Duration // after 1 min, a stuck disk or clean-up denies the starts that wait for it
 }
 
 const (
@@ -91,4 +94,6 @@ func (t *Timing) complete() {
 	set(&t.PolicyCheck, policyCheck)
 	set(&t.Liveness, liveness)
 	set(&t.PrefetchBoostAfter, aheadLeast)
+	set(&t.AlarmAfter, background.AlarmAfter)
+	set(&t.DenyAfter, time.Minute)
 }

@@ -12,6 +12,7 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/ipc/api"
 	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/shim"
 )
 
@@ -88,33 +89,74 @@ func (s *Supervisor) tellOrphan(text string) {
 
 // keepRecords rewrites deleted records, so that the next runnerd can adopt running instances.
 func (s *Supervisor) keepRecords() {
+	if s.verifying {
+		return
+	}
+
+	var all []instanceFiles
+	for _, i := range s.instances {
+		if i.phase == phaseRunning && shim.IsStopping(i.directory) { // on a slow disk, that record may come after the adoption
+			s.resumeStop(i)
+		}
+		if i.ownsDirectory {
+			all = append(all, instanceFiles{id: i.id, run: s.runOf(i), state: i.record(), isRunning: i.phase == phaseRunning})
+		}
+	}
+
+	s.verifying = true
+	s.writer.Add(func() {
+		restored := s.restoreRecords(all)
+		s.post(func() { s.recordsRestored(restored) })
+	})
+	s.options.Process.Repair()
+}
+
+// instanceFiles is the content that an instance's directory should hold.
+type instanceFiles struct {
+	id        InstanceID
+	run       backend.Run
+	state     record.Record
+	isRunning bool
+}
+
+// restoreRecords runs on the writer, and returns the instances whose files were missing. The next call retries a failure.
+func (s *Supervisor) restoreRecords(all []instanceFiles) (restored []InstanceID) {
 	for _, name := range []string{instancesDirName, trashDirName} {
 		_ = os.MkdirAll(filepath.Join(s.options.Directory, name), backend.DirectoryMode)
 	}
 
-	s.options.Process.Repair()
-	lost := 0
-	for _, i := range s.instances {
-		if i.directory == "" || i.phase == phaseDenied || i.recorded() {
+	for _, files := range all {
+		if files.areComplete() {
 			continue
 		}
-		if _, failed := s.unwritten.instances[i.id]; failed && exists(i.directory) {
-			continue // a full disk prevented the first write, which writeAgain retries
+		if s.writer.Failure(files.path(fileState)) != nil && exists(files.run.Directory) {
+			continue // a full disk prevented the first write, which the writer retries
 		}
-		if err := i.recordAgain(); err != nil {
-			slog.Error("cannot restore the instance record", "instance", i.id, "workload", i.key, "error", err)
+		if err := files.restore(); err != nil {
+			slog.Error("cannot restore the instance record", "instance", files.id, "error", err)
 			continue
 		}
 
-		lost++
+		restored = append(restored, files.id)
 	}
 
-	if lost == 0 {
+	return restored
+}
+
+func (s *Supervisor) recordsRestored(restored []InstanceID) {
+	s.verifying = false
+	if len(restored) == 0 {
 		return
 	}
 
+	for _, id := range restored {
+		if i := s.instances[id]; i != nil {
+			s.write(i) // it may have changed meanwhile
+		}
+	}
+
 	text := fmt.Sprintf("instance records were deleted from %s while runnerd was running; restored %d",
-		s.options.Directory, lost)
+		s.options.Directory, len(restored))
 	slog.Warn(text)
 	s.audit.Record(audit.Source{}, "records", text)
 	if len(s.alarms) < alarmsMax {
@@ -124,12 +166,14 @@ func (s *Supervisor) keepRecords() {
 	s.relist()
 }
 
-func (i *instance) recorded() bool {
+func (f instanceFiles) path(name string) string { return filepath.Join(f.run.Directory, name) }
+
+func (f instanceFiles) areComplete() bool {
 	names := []string{fileState}
-	if i.phase == phaseRunning {
+	if f.isRunning {
 		names = append(names, shim.FileRun, shim.FileShim)
 	}
-	return !slices.ContainsFunc(names, func(name string) bool { return !exists(i.path(name)) })
+	return !slices.ContainsFunc(names, func(name string) bool { return !exists(f.path(name)) })
 }
 
 // exists returns false only if path is certainly absent.
@@ -138,15 +182,15 @@ func exists(path string) bool {
 	return !os.IsNotExist(err)
 }
 
-func (i *instance) recordAgain() error {
-	if err := os.MkdirAll(i.directory, backend.DirectoryMode); err != nil {
+func (f instanceFiles) restore() error {
+	if err := os.MkdirAll(f.run.Directory, backend.DirectoryMode); err != nil {
 		return err
 	}
-	if err := i.save(); err != nil {
+	if err := record.Keep(f.path(fileState), f.state); err != nil {
 		return err
 	}
-	if i.phase == phaseRunning {
-		return shim.Restore(i.directory, i.process, i.shim)
+	if f.isRunning {
+		return shim.Restore(f.run.Directory, f.run.Process, f.run.Shim)
 	}
 
 	return nil

@@ -69,6 +69,7 @@ func TestRestoredStateDirectoryAdoptsInstance(t *testing.T) {
 	client := d.Connect()
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
 	first := processOf(client.Await(id, ready))
+	awaitText(t, h.instanceFile(id, "state"), `ready "1"`)
 	copyTree(t, h.directory, h.directory+".backup")
 	_ = first.Signal(unix.SIGKILL)
 	client.Until("a second run", func() bool {
@@ -106,6 +107,7 @@ func TestDeletedRecordsAreWrittenAgain(t *testing.T) {
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
 
 	p := processOf(client.Await(id, ready))
+	awaitText(t, h.instanceFile(id, "state"), `ready "1"`)
 	if err := os.RemoveAll(filepath.Join(h.directory, "instances")); err != nil {
 		t.Log(err) // the shim may be writing its log concurrently
 	}

@@ -1,95 +1,141 @@
 package runnerd
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
-	"log/slog"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/background"
 	"colloid.net/ipc/api"
-	"golang.org/x/sys/unix"
+	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/record"
 )
 
-// unwritten tracks state that could not be saved, usually because the disk is full. Instances keep running, but a
-// restarted runnerd would have stale state, so it raises an alarm. Only the supervisor goroutine accesses it.
-type unwritten struct {
-	instances map[InstanceID]struct{} // their last state is not on the disk
-	reason    error                   // last write error
-	audit     bool                    // audit log writes are failing
-	told      bool                    // the alarm is raised
-}
-
-// write saves an instance's state, or records the failure for a retry.
+// write saves an instance's state in the background. The state survives a restart of runnerd, but not a reboot.
 func (s *Supervisor) write(i *instance) {
-	err := i.save()
-	if err == nil {
-		delete(s.unwritten.instances, i.id)
+	if !i.ownsDirectory {
 		return
 	}
-	if _, known := s.unwritten.instances[i.id]; !known {
-		slog.Error("cannot save the instance record", "instance", i.id, "workload", i.key, "error", err)
-	}
-	if s.unwritten.instances == nil {
-		s.unwritten.instances = make(map[InstanceID]struct{})
-	}
 
-	s.unwritten.instances[i.id], s.unwritten.reason = struct{}{}, err
-	s.tellUnwritten()
+	path, state := i.path(fileState), i.record()
+	s.writer.Put(path, func() error { return record.Keep(path, state) })
 }
 
-// writeAgain retries failed writes and clears the alarm once all succeed.
-func (s *Supervisor) writeAgain() {
-	for id := range s.unwritten.instances {
-		i := s.instances[id]
-		if i == nil || i.directory == "" || i.save() == nil {
-			delete(s.unwritten.instances, id)
+// awaitRecord waits until a launch may change the host: the previous run is cleaned up, and the instance's record and audit
+// entry are written. A write that fails raises an alarm, but stops no launch.
+func (s *Supervisor) awaitRecord(ctx context.Context, job *backend.Job, epoch int) error {
+	directory, progress := job.Config.Directory, s.progressReporter(job.ID, epoch)
+	err := awaitHost(ctx, s.cleanups.Done(directory), func() error {
+		progress("waiting for the clean-up of its previous run")
+		return s.checkCleanup(directory)
+	})
+	if err != nil {
+		return err
+	}
+
+	var failure error
+	isOpen := s.do(func() {
+		i := s.instances[job.ID]
+		if ctx.Err() != nil || i.ownsDirectory {
+			return
+		}
+
+		i.ownsDirectory = true
+		s.writer.Add(func() { failure = makeDirectory(directory, job.Permit.User.UID, job.Permit.User.GID) })
+		s.write(i)
+	})
+	if !isOpen {
+		return context.Canceled
+	}
+
+	err = awaitHost(ctx, s.writer.Flushed(), func() error {
+		progress("waiting for the host's disk")
+		return denyFor(s.writer.Stalled(s.options.Timing.DenyAfter))
+	})
+	if err != nil {
+		return err
+	}
+	if failure != nil {
+		return backend.Denial{Err: fmt.Errorf("cannot create the instance directory: %w", failure)}
+	}
+
+	return nil
+}
+
+// awaitHost waits until done is closed. Meanwhile it calls check every second, and gives up if that fails.
+func awaitHost(ctx context.Context, done <-chan struct{}, check func() error) error {
+	for {
+		select {
+		case <-done:
+			return ctx.Err()
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second):
+		}
+
+		if err := check(); err != nil {
+			return err
 		}
 	}
-
-	// This entry both marks the gap in the audit log and tests whether the log is writable again.
-	if s.audit.Err() != nil {
-		s.audit.Record(audit.Source{}, "audit", "lines before this one may be missing: "+s.audit.Err().Error())
-	}
-
-	s.unwritten.audit = s.audit.Err() != nil
-	if s.unwritten.audit {
-		s.unwritten.reason = s.audit.Err()
-	}
-
-	s.tellUnwritten()
 }
 
-// tellUnwritten sends a new Hello when the alarm is raised or cleared.
-func (s *Supervisor) tellUnwritten() {
-	failing := len(s.unwritten.instances) > 0 || s.unwritten.audit
-	if failing == s.unwritten.told {
+// checkCleanup returns a denial if a launch should no longer wait for the clean-up of an instance's directory.
+func (s *Supervisor) checkCleanup(directory string) error {
+	return denyFor(s.cleanups.Overdue(directory, s.options.Timing.DenyAfter))
+}
+
+// denyFor turns an obstacle on this host into a denial, so that another host can run the workload. obstacle may be nil.
+func denyFor(obstacle error) error {
+	if obstacle == nil {
+		return nil
+	}
+	return backend.Denial{Err: obstacle}
+}
+
+// checkTrouble updates the alarms about the background work. When one of them ends, meshd asks again for the instances
+// that were denied.
+func (s *Supervisor) checkTrouble() {
+	// This entry both marks the gap in the audit log and tests whether the log is writable again.
+	auditErr := s.audit.Err()
+	if auditErr != nil && s.writer.Admit() == nil {
+		s.audit.Record(audit.Source{}, "audit", "lines before this one may be missing: "+auditErr.Error())
+	}
+
+	var alarms []api.Alarm
+	if err := cmp.Or(s.writer.Err(), auditErr); err != nil {
+		alarms = append(alarms, unwritableAlarm(s.options.Directory, err))
+	}
+	if err := s.cleanups.Err(s.options.Timing.AlarmAfter); err != nil {
+		alarms = append(alarms, api.AlarmCleanupFailing.Warning(err.Error(), "remove the cause; runnerd keeps trying").ForItem("runnerd"))
+	}
+	if sameAlarms(alarms, s.trouble) {
 		return
 	}
 
-	s.unwritten.told = failing
-	if !failing {
-		slog.Info("the state directory is writable again")
+	if len(alarms) < len(s.trouble) {
+		s.forgetDenials()
 	}
-	if s.session != nil {
-		s.session.hello = true
-		s.relist()
-	}
+	s.trouble = alarms
+	s.relist()
 }
 
-// alarms returns the alarm about the failed writes, if there is one.
-func (u *unwritten) alarms(directory string) []api.Alarm {
-	if !u.told {
-		return nil
-	}
-
+func unwritableAlarm(directory string, reason error) api.Alarm {
 	// A common cause is shown without the name of the file that happened to fail last.
-	reason := u.reason
 	for _, cause := range []error{unix.ENOSPC, unix.EDQUOT, unix.EROFS} {
 		if errors.Is(reason, cause) {
 			reason = cause
 		}
 	}
 
-	return []api.Alarm{api.AlarmStateUnwritable.Critical(fmt.Sprintf("cannot write to %s: %v", directory, reason),
-		"instances keep running, but runnerd would lose track of them after a restart: free disk space")}
+	hint := "instances keep running, but runnerd would lose track of them after a restart: free disk space"
+	if errors.Is(reason, background.ErrStalled) {
+		hint = "instances keep running and can be stopped, but none can start on this host: check the disk"
+	}
+
+	return api.AlarmStateUnwritable.Critical(fmt.Sprintf("cannot write to %s: %v", directory, reason), hint)
 }

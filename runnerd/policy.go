@@ -37,7 +37,8 @@ func (s *Supervisor) enforcePolicy(check func(*workload.Spec) (policy.Permit, er
 	// The list of instances that ran before a reboot lets them start while the policy file or the root key's pin file
 	// is unusable. Once both can be read, the list is dropped.
 	if s.verifier.err == nil {
-		_ = os.RemoveAll(filepath.Join(s.options.Directory, admittedDirName))
+		admitted := filepath.Join(s.options.Directory, admittedDirName)
+		s.writer.Put(admitted, func() error { return os.RemoveAll(admitted) })
 	}
 
 	s.forgetDenials()
@@ -66,12 +67,12 @@ func (s *Supervisor) forgetDenials() {
 // policy file is unusable.
 const admittedDirName = "admitted"
 
-func rememberAdmitted(directory string, i *instance) error {
+func rememberAdmitted(directory string, id InstanceID, key string) error {
 	directory = filepath.Join(directory, admittedDirName)
 	if err := os.MkdirAll(directory, 0o700); err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(directory, i.id.String()), []byte(i.key), 0o600)
+	return os.WriteFile(filepath.Join(directory, id.String()), []byte(key), 0o600)
 }
 
 func admittedBeforeReboot(directory string, i *instance) bool {

@@ -107,11 +107,15 @@ func (p *publisher) update() {
 		return
 	}
 
-	p.audit(next)
+	opensPorts := p.audit(next)
 	p.isApplying = true
 	settings := s.policy.Containers.Network
 
-	go func() {
+	s.work.Go(func() {
+		if opensPorts {
+			s.audit.Flush()
+		}
+
 		err := s.options.Network.Publish(next, settings)
 		s.post(func() {
 			// The Hello carries both IsEnabled and the failure.
@@ -127,11 +131,11 @@ func (p *publisher) update() {
 
 			p.update() // the requests may have changed meanwhile
 		})
-	}()
+	})
 }
 
-// audit logs the ports that next adds, with one entry for each workload.
-func (p *publisher) audit(next podnet.Publication) {
+// audit logs the ports that next adds, with one entry for each workload, and reports whether there are any.
+func (p *publisher) audit(next podnet.Publication) bool {
 	added := map[string]int{}
 	for port, key := range next.Ports {
 		if p.applied.Ports[port] != key {
@@ -142,6 +146,8 @@ func (p *publisher) audit(next podnet.Publication) {
 	for _, key := range slices.Sorted(maps.Keys(added)) {
 		p.s.audit.Record(audit.Source{}, fmt.Sprintf("publish %d ports of %s", added[key], quoteKey(key)), "allowed")
 	}
+
+	return len(added) > 0
 }
 
 // admit returns the ports that this host publishes, and warnings about the others.

@@ -2,7 +2,6 @@ package runnerd
 
 import (
 	"cmp"
-	"sync"
 	"time"
 
 	"colloid.net/internal/diskbudget"
@@ -14,9 +13,6 @@ import (
 type recorder struct {
 	last   time.Time
 	isBusy bool
-
-	// running lets Supervisor.Close wait for the files that are being written.
-	running sync.WaitGroup
 }
 
 // check starts the work that is due.
@@ -38,7 +34,7 @@ func (r *recorder) check(s *Supervisor) {
 	}
 
 	state, retention := s.options.Directory, cmp.Or(s.policy.LogRetention, logs.RetentionDefault)
-	r.running.Go(func() {
+	s.work.Go(func() {
 		defer s.post(func() { r.isBusy = false })
 
 		isTight := func() bool {

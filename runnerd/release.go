@@ -1,7 +1,7 @@
 package runnerd
 
 import (
-	"log/slog"
+	"path/filepath"
 	"time"
 
 	"colloid.net/internal/audit"
@@ -21,9 +21,10 @@ func (s *Supervisor) releaseHost() {
 				case phaseStopping:
 					// It only has to be waited for.
 				default:
-					if err := rememberAdmitted(s.options.Directory, i); err != nil {
-						slog.Warn("cannot record an admitted instance", "instance", i.id, "error", err)
-					}
+					id, key := i.id, i.key
+					s.writer.Put(filepath.Join(admittedDirName, id.String()), func() error {
+						return rememberAdmitted(s.options.Directory, id, key)
+					})
 					s.audit.Record(audit.Source{}, "stop "+i.id.String()+" "+quoteKey(i.key), "the service is stopping")
 					s.stop(i, graceOf(i), "the host is shutting down", "")
 				}

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
-	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/procfs"
+	"colloid.net/runnerd/shim"
 )
 
 // stopDenied stops an instance that host policy or its backend has refused, and then reports it as denied.
@@ -60,12 +60,22 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 		relayWait = workload.WithdrawalWait
 	}
 
+	_ = i.shim.Signal(shim.SignalStopping) // an instance that is not running has none
 	s.enter(i, phaseStopping, reason)
 	forceStop := make(chan struct{})
 	i.forceStop = forceStop
 	id, epoch, r, over := i.id, i.epoch, s.runOf(i), i.launchOver
 
+	// The directory passes to the clean-up. An instance that never had it has never started anything.
+	key, hasFiles := i.key, i.ownsDirectory
+	i.ownsDirectory = false
+
 	go func() {
+		if !hasFiles {
+			s.report(id, epoch, func(i *instance) { s.stopEnded(i, nil) })
+			return
+		}
+
 		// A launch in progress may still start a process, which would otherwise escape the stop.
 		if launching {
 			if over != nil {
@@ -83,15 +93,25 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 		}
 
 		r.End(grace, forceStop)
-		s.report(id, epoch, func(i *instance) { s.stopEnded(i) })
+		exitCode, done := s.dispose(id, key, r)
+		s.awaitCleanup(done)
+		s.report(id, epoch, func(i *instance) { s.stopEnded(i, exitCode) })
 	}()
 }
 
+// resumeStop continues a stop that a previous runnerd began, and that only the shim has recorded.
+func (s *Supervisor) resumeStop(i *instance) { s.stop(i, graceOf(i), "stopped on request", "") }
+
 // stopEnded completes a stop. The instance is removed, or stays as a denial if host policy has stopped it.
-func (s *Supervisor) stopEnded(i *instance) {
-	if code, _ := backend.ReadExit(i.directory, i.process); i.process.PID > 0 {
-		i.exitCode = code
+func (s *Supervisor) stopEnded(i *instance, exitCode <-chan int) {
+	select {
+	case i.exitCode = <-exitCode:
+	default:
+		if i.process.PID > 0 {
+			i.exitCode = shim.UnknownCode
+		}
 	}
+
 	if i.denied == "" {
 		s.forget(i)
 		return

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/background"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/workload"
@@ -19,11 +20,9 @@ import (
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"
-	"colloid.net/runnerd/logs"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/prefetch"
-	"colloid.net/runnerd/procfs"
 )
 
 // Supervisor runs the instances of one directory. Its methods may be called from any goroutine.
@@ -40,6 +39,10 @@ type Supervisor struct {
 	backends   map[workload.Runtime]backend.Backend
 	containers *oci.Backend
 
+	writer   *background.Writer
+	cleanups *background.Cleanups
+	work     sync.WaitGroup // the other goroutines that change the host or its files
+
 	// Only the supervisor goroutine accesses the fields below.
 	resources   resources
 	total       cgroup.Total // the limits of all instances together
@@ -53,7 +56,7 @@ type Supervisor struct {
 	denials     []InstanceID // denied instances in the order they were denied
 	gone        []*runnerpb.Instance
 	alarms      []api.Alarm // raised since runnerd started
-	unwritten   unwritten
+	trouble     []api.Alarm // about the background work
 	verifier    verifier
 	drift       driftWatch
 	session     *session
@@ -62,6 +65,7 @@ type Supervisor struct {
 	blobs       blobRequests
 	grants      *grants
 	prefetch    *prefetch.Queue
+	verifying   bool // keepRecords is in progress
 	checking    bool // a network check is in progress
 	allowing    bool // an update of allowed is in progress
 	allowed     podnet.Access
@@ -99,6 +103,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	}
 
 	s.audit, options.Process.Loop = options.Process.Audit, s.do
+	s.writer, s.cleanups = &options.Process.Writer, &options.Process.Cleanups
 	options.Process.Release = s.releaseHost
 	s.policyFile = policyfile.Open(options.Process.Policy, policy.Parse)
 	s.policy = s.policyFile.Policy()
@@ -114,7 +119,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 		return nil, err
 	}
 
-	s.backends, s.containers = openBackends(&s.options, s.containerImages(), s.images)
+	s.backends, s.containers = openBackends(&s.options, s.containerImages(), s.images, s.trash())
 	s.attachments.supervisor = s
 	s.prefetch = prefetch.New(prefetchHost{s}, s.audit)
 	s.grants, err = openGrants(filepath.Join(directory, "grants"), time.Now())
@@ -123,12 +128,15 @@ func Open(options Options) (_ *Supervisor, err error) {
 	}
 
 	// Orphans get their records back before adoptAll reads them.
-	s.emptyTrash()
+	s.trash().Empty()
 	s.reclaimOrphans()
 	module.Sweep(directory, options.Groups)
 	s.publisher.open(s)
 	s.retainNetworks()
-	s.adoptAll()
+	if err := s.adoptAll(); err != nil {
+		s.closeResources()
+		return nil, err
+	}
 
 	// The policy may have changed while no runnerd was running. Unlike s.check, permitOf does not require that the host
 	// can enforce a spec's limits, so a missing cgroup controller stops no adopted instance.
@@ -140,17 +148,29 @@ func Open(options Options) (_ *Supervisor, err error) {
 	return s, nil
 }
 
-// Close stops the supervisor and closes the session. Instances keep running.
+// Close stops the supervisor, closes the session and waits for the background work. Instances keep running.
 func (s *Supervisor) Close() {
 	s.once.Do(func() {
 		s.do(func() { s.killJobsOfClients() })
 		close(s.quit)
+		<-s.stopped
+		s.closeResources()
 	})
-	<-s.stopped
+}
 
-	// These call into the loop, so it cannot wait for them.
+// closeResources waits for the background work, and unlocks the state directory. That work calls into the loop, so the
+// loop cannot wait for it.
+func (s *Supervisor) closeResources() {
+	s.cleanups.Close() // they need the images and the network
+	s.images.Close()
 	s.prefetch.Wait()
-	s.recorder.running.Wait()
+	s.work.Wait()
+	if s.options.Network != nil {
+		s.options.Network.Close()
+	}
+
+	s.containers.Wait()
+	s.options.Process.Close()
 }
 
 // loop is the supervisor goroutine. After each call or periodic check, it passes the changes on to the firewall, the
@@ -174,7 +194,7 @@ func (s *Supervisor) loop() {
 			}
 
 			s.keepRecords()
-			s.writeAgain()
+			s.checkTrouble()
 			s.findLimitHits()
 			s.cleaner.check()
 			s.recorder.check(s)
@@ -192,7 +212,7 @@ func (s *Supervisor) loop() {
 	}
 }
 
-// end releases the supervisor's resources when the loop exits.
+// end cancels the supervisor's work when the loop exits.
 func (s *Supervisor) end() {
 	if s.session != nil {
 		s.session.Close()
@@ -205,13 +225,6 @@ func (s *Supervisor) end() {
 	s.autoPorts.close()
 	s.verifier.refresh() // saves the trust store
 	s.prefetch.Close()
-	if s.options.Network != nil {
-		s.options.Network.Close()
-	}
-
-	s.images.Close()
-	s.containers.Wait()
-	s.options.Process.Close()
 }
 
 // post queues a function for the supervisor goroutine. It returns false if the supervisor has stopped.
@@ -256,39 +269,19 @@ func (s *Supervisor) enter(i *instance, next phase, reason string) {
 	if next != phaseRunning {
 		i.ready = readinessUnknown
 	}
-	if next == phaseDenied {
-		return // a denial has no directory
-	}
 
 	s.write(i)
 }
 
-// forget removes an instance and its directory and tells meshd that it is gone.
+// forget removes a stopped or denied instance, and tells meshd that it is gone.
 func (s *Supervisor) forget(i *instance) {
 	i.client.forgotten()
 	i.stopTimers()
 	delete(s.instances, i.id)
-	if i.directory != "" {
-		logs.Retain(s.options.Directory, i.key, i.id.Digest, i.directory)
-	}
-
-	s.dispose(i.id, i.directory)
 	s.announceGone(&runnerpb.Instance{
 		Id: i.id.Message(), Key: i.key, State: runnerpb.InstanceState_INSTANCE_GONE,
 		ExitCode: int32(i.exitCode), Restarts: i.restarts, Reason: shorten(i.reason),
 	})
-}
-
-// dispose releases a removed instance's resources. On failure it keeps the directory, so that the next runnerd retries.
-func (s *Supervisor) dispose(id InstanceID, directory string) {
-	if directory == "" {
-		return
-	}
-	if err := s.containers.Forget(id, directory); err != nil {
-		slog.Warn("cannot clean up", "directory", directory, "error", err)
-		return
-	}
-	s.removeDirectory(directory)
 }
 
 // announceGone queues a GONE event. If the queue overflows, a full listing replaces it.
@@ -299,36 +292,4 @@ func (s *Supervisor) announceGone(m *runnerpb.Instance) {
 		return
 	}
 	s.gone = append(s.gone, m)
-}
-
-// removeDirectory renames the directory and deletes it in the background.
-func (s *Supervisor) removeDirectory(directory string) {
-	if directory == "" {
-		return
-	}
-
-	name := fmt.Sprintf("%s-%d", filepath.Base(directory), procfs.BootTime())
-	trash := filepath.Join(s.options.Directory, trashDirName, name)
-	if err := os.Rename(directory, trash); err != nil {
-		if !os.IsNotExist(err) {
-			slog.Warn("cannot clean up", "directory", directory, "error", err)
-		}
-		return
-	}
-
-	go os.RemoveAll(trash)
-}
-
-func (s *Supervisor) emptyTrash() {
-	trash := filepath.Join(s.options.Directory, trashDirName)
-	entries, err := os.ReadDir(trash)
-	if err != nil || len(entries) == 0 {
-		return
-	}
-
-	go func() {
-		for _, entry := range entries {
-			_ = os.RemoveAll(filepath.Join(trash, entry.Name()))
-		}
-	}()
 }

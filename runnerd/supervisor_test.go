@@ -93,10 +93,7 @@ func (h *host) open() *runnerd.Supervisor {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	h.t.Cleanup(func() {
-		s.Close()
-		s.AwaitStarts() // or killAll would miss a shim that has yet to take its lock
-	})
+	h.t.Cleanup(s.Close)
 	return s
 }
 

@@ -76,6 +76,10 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 		if !r.Process.Wait(-1, ctx.Done()) {
 			return
 		}
+
+		// The exit code comes through the disk. Clients must not be sent to a dead process while that is slow.
+		late := time.AfterFunc(exitReportDelay, func() { s.report(id, epoch, s.withdrawExited) })
+		defer late.Stop()
 		s.settle(id, epoch, r, r.Process.Age())
 	}()
 
@@ -85,10 +89,19 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 	})
 }
 
+// exitReportDelay is how long an instance whose process has exited can still count as ready.
+const exitReportDelay = 2 * time.Second
+
+func (s *Supervisor) withdrawExited(i *instance) {
+	if i.ready == readinessReady && !i.spec.Job {
+		i.ready, i.reason, i.dirty = readinessFailed, "has exited, and its host is still cleaning up", true
+	}
+}
+
 // settle waits for the end of a run that lasted for age, and passes the result to the supervisor goroutine.
 func (s *Supervisor) settle(id InstanceID, epoch int, r backend.Run, age time.Duration) {
 	code, reason := r.Settle()
-	isInterrupted := r.WasInterrupted()
+	isInterrupted, isStopped := r.WasInterrupted(), shim.IsStopping(r.Directory)
 
 	// The cluster remembers for good that a run has finished, so its output must not be lost with this host.
 	if code == 0 && r.SyncVolume != "" {
@@ -98,6 +111,11 @@ func (s *Supervisor) settle(id InstanceID, epoch int, r backend.Run, age time.Du
 	}
 
 	s.report(id, epoch, func(i *instance) {
+		if isStopped {
+			s.resumeStop(i)
+			return
+		}
+
 		// A run that the host has interrupted has not finished, even if it exited with code 0; see isFinal.
 		if isInterrupted && i.forcedReason == "" {
 			i.forcedReason = "stopped by its host (" + reason + ")"

@@ -7,6 +7,7 @@
 package volumed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/background"
 	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
@@ -48,6 +50,7 @@ type Daemon struct {
 	session   *helper.Session
 	groups    map[string]*group
 	histories map[string]*history // by group
+	openings  map[subject]*opening
 	sent      map[string]*volumepb.Status
 	sentHost  *volumepb.Host
 	dials     map[uint64]chan *os.File
@@ -58,6 +61,7 @@ type Daemon struct {
 func Open(p *helper.Process) (*Daemon, error) {
 	d := &Daemon{process: p, changed: make(chan struct{}, 1), file: policyfile.Open(p.Policy, ParsePolicy),
 		groups: map[string]*group{}, histories: map[string]*history{}, dials: map[uint64]chan *os.File{}}
+	d.openings = map[subject]*opening{}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.Tick()
 
@@ -99,12 +103,30 @@ func (d *Daemon) load() error {
 				return fmt.Errorf("open volume %s: %w", name, err)
 			}
 		} else if filepath.Ext(name) == deletedSuffix {
-			d.workers.Go(func() { _ = disk.RemoveAll(filepath.Join(groups, name)) }) // retried at the next start
+			d.emptyTrash(filepath.Join(groups, name))
 		}
 	}
 
 	d.tidyHistories()
 	d.listener, err = fence.Listen(root, d.serveUser)
+	return err
+}
+
+// emptyTrash deletes a directory that has been renamed for deletion, in the background.
+func (d *Daemon) emptyTrash(path string) {
+	d.process.Cleanups.Go(path, func() error { return disk.RemoveAll(path) })
+}
+
+// discard deletes a directory, if it exists. A rename comes first, so that a crash cannot leave a part of it.
+func (d *Daemon) discard(directory string) error {
+	if _, err := os.Lstat(directory); errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+
+	d.process.Audit.Flush()
+	trash := fmt.Sprintf("%s.%d%s", directory, time.Now().UnixNano(), deletedSuffix)
+	err := disk.Rename(directory, trash, 0)
+	d.emptyTrash(trash) // even after an error, which may be that of the sync
 	return err
 }
 
@@ -150,6 +172,7 @@ func (d *Daemon) wait(c chan struct{}, timeout time.Duration) bool {
 }
 
 func (d *Daemon) group(name string) (g *group) {
+	d.awaitOpening(subject{group: name})
 	d.process.Do(func() { g = d.groups[name] })
 	return g
 }
@@ -211,26 +234,20 @@ func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
 		return errors.New("invalid command")
 	}
 
+	d.desireGroup(s, want)
+	return nil
+}
+
+// desireGroup handles a valid command of meshd.
+func (d *Daemon) desireGroup(s *helper.Session, want *volumepb.Desired) {
 	g := d.groups[want.Group]
 	if g == nil {
-		// Until meshd has heard that a group is gone, its commands still describe the old one.
-		if len(want.State) == 0 || want.Role != volumepb.Role_ROLE_HOLD {
-			return nil
-		}
-
-		err := d.refusal()
-		if err == nil {
-			g, err = openGroup(d, want.Group)
-		}
-		s.Audit("create volume "+want.Group, err)
-		if err != nil {
-			return nil
-		}
-
-		d.groups[want.Group] = g
+		d.createGroup(s, want)
+		return
 	}
 
-	if g.desire(want) {
+	// The entry is queued first, because the worker waits for the audit log before it acts on the role.
+	if g.isNewRole(want) {
 		var refusal error
 		if want.Role == volumepb.Role_ROLE_DELETE || want.Role == volumepb.Role_ROLE_RETIRE {
 			refusal = d.mayDelete()
@@ -238,7 +255,48 @@ func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
 		s.Audit(fmt.Sprintf("volume %s: %v in epoch %d", want.Group, want.Role, want.Epoch), refusal)
 	}
 
-	return nil
+	g.desire(want)
+}
+
+// createGroup creates a group in the background, and then applies the command.
+func (d *Daemon) createGroup(s *helper.Session, want *volumepb.Desired) {
+	if o := d.openings[subject{group: want.Group}]; o != nil {
+		// The command replaces the one that waits, except for the parts that it leaves unchanged.
+		if len(want.State) == 0 {
+			want.State = o.group.State
+		}
+		if want.Lease < 0 {
+			want.Lease = o.group.Lease
+		}
+		o.group = want
+		return
+	}
+
+	// Until meshd has heard that a group is gone, its commands still describe the old one.
+	if len(want.State) == 0 || want.Role != volumepb.Role_ROLE_HOLD {
+		return
+	}
+
+	refusal := d.refusal()
+	s.Audit("create volume "+want.Group, refusal)
+	if refusal != nil {
+		return
+	}
+
+	var g *group
+	o := &opening{group: want}
+	d.open(subject{group: want.Group}, o, func() (err error) {
+		g, err = openGroup(d, want.Group)
+		return err
+	}, func(err error) {
+		if err != nil {
+			s.Audit("create volume "+want.Group, err) // meshd repeats its command
+			return
+		}
+
+		d.groups[want.Group] = g
+		d.desireGroup(s, o.group)
+	})
 }
 
 // refusal returns the reason why the host accepts no new group.
@@ -247,10 +305,10 @@ func (d *Daemon) refusal() error {
 	if d.file.Err() != nil {
 		return errors.New("volumed's policy file or audit journal is unusable")
 	}
-	if len(d.groups) >= policy.Groups {
+	if len(d.groups)+d.countOpenings(false) >= policy.Groups {
 		return fmt.Errorf("the host policy allows %d volumes", policy.Groups)
 	}
-	return disk.CheckSpace(d.process.Directory, 0, policy.Reserve)
+	return cmp.Or(d.process.Admit(), disk.CheckSpace(d.process.Directory, 0, policy.Reserve))
 }
 
 func (d *Daemon) mayDelete() error {
@@ -278,7 +336,7 @@ func (d *Daemon) flush() {
 	}
 
 	d.flushHistories()
-	listed := true
+	listed := d.sentHost != nil || len(d.openings) == 0 // a new meshd must not take a group that is being created for missing
 	for name, g := range d.groups {
 		status, settled := g.report()
 		if d.sentHost == nil && !settled {
@@ -297,7 +355,8 @@ func (d *Daemon) flush() {
 	}
 
 	host := &volumepb.Host{Software: version.String(), Refusal: describe(d.refusal()),
-		PolicyError: describe(d.file.Err()), RoomMib: d.advertisedRoom()}
+		PolicyError: describe(d.file.Err()), RoomMib: d.advertisedRoom(),
+		CleanupError: describe(d.process.Cleanups.Err(background.AlarmAfter))}
 	if listed && !proto.Equal(host, d.sentHost) && d.session.Send(&volumepb.Event{Body: &volumepb.Event_Host{Host: host}}) {
 		d.sentHost = host
 	}

@@ -372,3 +372,26 @@ func TestVolumeIsAtRestOnlyAfterASnapshotWithoutUsers(t *testing.T) {
 	hold.Close()
 	f.become(volumepb.Role_ROLE_SEAL, func(s *volumepb.Status) bool { return s.AtRest })
 }
+
+func TestEachStepOfADeletionMayFail(t *testing.T) {
+	testenv.Full(t)
+	directory := t.TempDir()
+	testenv.MountDisk(t, directory)
+	f := start(t, directory)
+	f.own()
+
+	groups := fence.GroupDirectory(f.process.Directory, "")
+	allowRename := testenv.Obstruct(t, groups)
+	allowRemoval := testenv.Obstruct(t, groups+"/db-0/snapshots")
+	f.become(volumepb.Role_ROLE_DELETE, func(s *volumepb.Status) bool { return s.Problem != "" })
+
+	allowRename()
+	testenv.Eventually(t, "a failed removal", func() bool { return f.process.Cleanups.Err(0) != nil && f.group("db-0") == nil })
+	f.own()
+
+	allowRemoval()
+	testenv.Eventually(t, "the removal", func() bool {
+		entries, _ := os.ReadDir(groups)
+		return len(entries) == 1
+	})
+}

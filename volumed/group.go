@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -75,12 +74,17 @@ func openGroup(d *Daemon, name string) (_ *group, err error) {
 	return g, nil
 }
 
-// desire applies a command and reports whether it begins a new role. The lease takes effect before the state is saved.
-func (g *group) desire(want *volumepb.Desired) (changed bool) {
+// isNewRole reports whether a command begins a new role. The caller is in process.Do, outside which g.want never changes.
+func (g *group) isNewRole(want *volumepb.Desired) bool {
+	return want.Role != g.want.Role || want.Epoch != g.want.Epoch || want.Owner != g.want.Owner
+}
+
+// desire applies a command. The lease takes effect before the state is saved.
+func (g *group) desire(want *volumepb.Desired) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 
-	changed = want.Role != g.want.Role || want.Epoch != g.want.Epoch || want.Owner != g.want.Owner
+	changed := g.isNewRole(want)
 	if changed {
 		g.cancel()
 		g.role, g.cancel = context.WithCancel(g.daemon.ctx)
@@ -105,8 +109,6 @@ func (g *group) desire(want *volumepb.Desired) (changed bool) {
 		signal(g.wake)
 		signal(g.unsaved)
 	}
-
-	return changed
 }
 
 // update changes the status under the lock.
@@ -212,16 +214,15 @@ func (g *group) handOver(ctx context.Context) {
 	}
 }
 
-// remove deletes the whole group. A rename comes first, so that a crash cannot leave a part of it.
+// remove deletes the whole group.
 func (g *group) remove() error {
 	g.saving.Lock()
 	defer g.saving.Unlock()
-	trash := fmt.Sprintf("%s.%d%s", g.directory, time.Now().UnixNano(), deletedSuffix)
-	if err := disk.Rename(g.directory, trash, 0); err != nil {
+	if err := g.daemon.discard(g.directory); err != nil {
 		return err
 	}
 	g.update(func(status *volumepb.Status) { status.Absent = true })
-	return disk.RemoveAll(trash)
+	return nil
 }
 
 // describe returns an error as one bounded line of valid UTF-8, or "" for nil.

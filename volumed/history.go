@@ -104,11 +104,12 @@ func (d *Daemon) historyDirectory(name string) string {
 func (d *Daemon) tidyHistories() {
 	trash, _ := filepath.Glob(d.historyDirectory("*" + deletedSuffix)) // fails only for a bad pattern
 	for _, path := range trash {
-		d.workers.Go(func() { _ = disk.RemoveAll(path) }) // retried at the next start
+		d.emptyTrash(path)
 	}
 }
 
 func (d *Daemon) history(name string) (h *history) {
+	d.awaitOpening(subject{group: name, isHistory: true})
 	d.process.Do(func() { h = d.histories[name] })
 	return h
 }
@@ -119,9 +120,14 @@ func (d *Daemon) desireHistory(s *helper.Session, want *volumepb.History) error 
 		return errors.New("invalid command")
 	}
 
+	if o := d.openings[subject{group: want.Group, isHistory: true}]; o != nil {
+		o.history = want
+		return nil
+	}
+
 	directory := d.historyDirectory(fmt.Sprintf("%s.%016x", want.Group, want.Volume))
 	_, err := os.Stat(directory)
-	exists := err == nil
+	exists := err == nil && !d.process.Cleanups.IsPending(directory)
 	h := d.histories[want.Group]
 
 	isOpen := h != nil && h.directory == directory
@@ -138,38 +144,63 @@ func (d *Daemon) desireHistory(s *helper.Session, want *volumepb.History) error 
 		if isOpen {
 			d.deleteHistory(h)
 		} else {
-			d.workers.Go(func() { removeHistory(directory) })
+			d.process.Cleanups.Go(directory, func() error { return d.discard(directory) })
 		}
 
 		return nil
 	case !isOpen:
-		h, err = d.openHistory(want.Group, directory, exists)
-		if err != nil {
-			s.Audit("keep snapshots of volume "+want.Group, err)
-			status := &volumepb.HistoryStatus{Group: want.Group, Problem: describe(err)}
-			s.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}}) // meshd then repeats its command
-			return nil
-		}
-		defer d.workers.Go(h.run)
+		d.openHistory(s, want, directory, exists)
+		return nil
 	}
 
 	h.desire(want)
 	return nil
 }
 
-func (d *Daemon) openHistory(name, directory string, exists bool) (*history, error) {
-	siblings, _ := os.ReadDir(filepath.Dir(directory)) // absent before the first history
-	if limit := d.file.Policy().Groups; !exists && len(siblings) >= limit {
-		return nil, fmt.Errorf("the host policy allows %d volumes", limit)
+// openHistory opens or creates a history in the background, and then applies the command.
+func (d *Daemon) openHistory(s *helper.Session, want *volumepb.History, directory string, exists bool) {
+	refuse := func(err error) {
+		s.Audit("keep snapshots of volume "+want.Group, err)
+		status := &volumepb.HistoryStatus{Group: want.Group, Problem: describe(err)}
+		d.session.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}}) // meshd then repeats its command
 	}
 
-	r, err := replica.OpenHistory(directory)
-	if err == nil {
-		err = errors.Join(disk.Sync(directory), disk.Sync(filepath.Dir(directory)), disk.Sync(d.process.Directory))
+	siblings, _ := os.ReadDir(filepath.Dir(directory)) // absent before the first history
+	if limit := d.file.Policy().Groups; !exists && len(siblings)+d.countOpenings(true) >= limit {
+		refuse(fmt.Errorf("the host policy allows %d volumes", limit))
+		return
 	}
-	if err != nil {
-		return nil, err
-	}
+
+	var r *replica.Replica
+	o := &opening{history: want}
+	d.open(subject{group: want.Group, isHistory: true}, o, func() (err error) {
+		select {
+		case <-d.process.Cleanups.Done(directory):
+		case <-d.ctx.Done():
+			return d.ctx.Err()
+		}
+
+		r, err = replica.OpenHistory(directory)
+		if err != nil {
+			return err
+		}
+		return errors.Join(disk.Sync(directory), disk.Sync(filepath.Dir(directory)), disk.Sync(d.process.Directory))
+	}, func(err error) {
+		if err != nil {
+			refuse(err)
+			return
+		}
+
+		h := d.addHistory(want.Group, directory, r, exists)
+		h.desire(want)
+		if o.history != want {
+			_ = d.desireHistory(s, o.history) // it has been validated
+		}
+		d.workers.Go(h.run)
+	})
+}
+
+func (d *Daemon) addHistory(name, directory string, r *replica.Replica, exists bool) *history {
 	if previous := d.histories[name]; previous != nil {
 		previous.cancel() // another volume had this name
 	}
@@ -184,7 +215,7 @@ func (d *Daemon) openHistory(name, directory string, exists bool) (*history, err
 	h.ctx, h.cancel = context.WithCancel(d.ctx)
 	d.histories[name] = h
 	d.workers.Go(r.Tidy)
-	return h, nil
+	return h
 }
 
 // deleteHistory closes a history, and deletes it once its present work has stopped. The caller is in process.Do.
@@ -194,23 +225,11 @@ func (d *Daemon) deleteHistory(h *history) {
 		delete(d.histories, h.name)
 	}
 
-	d.workers.Go(func() {
+	d.process.Cleanups.Go(h.directory, func() error {
 		h.turn <- struct{}{}
-		removeHistory(h.directory)
-		<-h.turn
+		defer func() { <-h.turn }()
+		return d.discard(h.directory)
 	})
-}
-
-// removeHistory renames the directory first, so that a crash cannot leave a part of it.
-func removeHistory(directory string) {
-	trash := fmt.Sprintf("%s.%d%s", directory, time.Now().UnixNano(), deletedSuffix)
-	err := disk.Rename(directory, trash, 0)
-	if err == nil {
-		err = disk.RemoveAll(trash)
-	}
-	if err != nil {
-		slog.Warn("cannot delete snapshots", "directory", directory, "error", err)
-	}
 }
 
 // flushHistories sends meshd the problems that have changed.

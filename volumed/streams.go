@@ -195,7 +195,8 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		mayExist := g != nil || q.Synchronous
 		if byOperator && !isScheduled && mayExist {
 			d.process.Audit.Record(source, fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation), "requested")
-			time.Sleep(d.process.Audit.Delay())
+			d.process.Audit.Flush()
+			d.process.Pace()
 		}
 
 		switch {

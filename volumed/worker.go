@@ -224,6 +224,8 @@ func (w *worker) usingReserve(work func() error) error {
 
 // open provides the live directory.
 func (w *worker) open() error {
+	w.daemon.process.Audit.Flush()
+
 	unpacks := !w.replica.HasLive()
 	err := w.usingReserve(func() error {
 		return w.withRepair(w.ctx, func() error {

@@ -21,6 +21,7 @@ import (
 
 	"colloid.net/bpfd/datapath"
 	"colloid.net/bpfd/tunnel"
+	"colloid.net/internal/background"
 	"colloid.net/internal/hostnet/dnat"
 	"colloid.net/internal/hostnet/nft"
 	"colloid.net/ipc/bpfpb"
@@ -69,6 +70,9 @@ type Host struct {
 // Balancer programs the kernel.
 type Balancer struct {
 	Directory string // where the flow table is saved
+	Writer    *background.Writer
+
+	unforgotten dnat.Translations // removed backends whose connections are still to be deleted
 
 	plan    plan
 	applied bool
@@ -182,9 +186,10 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 			b.applied = false
 			return err
 		}
-		defer forget(b.plan, next)
+		b.noteRemoved(b.plan, next)
 		b.plan, b.applied = next, true
 	}
+	defer b.forget()
 
 	b.xdpFailure = nil
 	if next.device != 0 {
@@ -253,13 +258,21 @@ func (p plan) translations() dnat.Translations {
 	return all
 }
 
-// forget deletes the connections to removed backends.
-func forget(before, after plan) {
+// noteRemoved updates the backends that forget has to deal with.
+func (b *Balancer) noteRemoved(before, after plan) {
 	gone := before.translations()
+	maps.Copy(gone, b.unforgotten)
 	for t := range after.translations() {
 		delete(gone, t)
 	}
-	if err := dnat.Forget(gone); err != nil {
+	b.unforgotten = gone
+}
+
+// forget deletes the connections to removed backends. After a failure, the next Apply tries again.
+func (b *Balancer) forget() {
+	if err := dnat.Forget(b.unforgotten); err != nil {
 		slog.Warn("cannot delete the connections of removed backends", "error", err)
+		return
 	}
+	b.unforgotten = nil
 }

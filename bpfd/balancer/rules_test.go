@@ -8,6 +8,7 @@ import (
 	"github.com/google/nftables"
 
 	"colloid.net/bpfd/tunnel"
+	"colloid.net/internal/background"
 	"colloid.net/internal/hostnet/nft"
 	"colloid.net/internal/testenv/netnstest"
 	"colloid.net/ipc/bpfpb"
@@ -41,6 +42,8 @@ func newGateway(t *testing.T) *testGateway {
 
 	host.Attach("other", vipAddress) // a machine that has the address by mistake
 	g.balancer.Directory = t.TempDir()
+	g.balancer.Writer = new(background.Writer)
+	t.Cleanup(g.balancer.Writer.Close)
 	g.apply()
 	return g
 }

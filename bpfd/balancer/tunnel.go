@@ -90,21 +90,21 @@ func (b *Balancer) removeTunnel() error {
 	if b.datapath != nil {
 		b.datapath.Close()
 		b.datapath = nil
-		os.Remove(filepath.Join(b.Directory, flowsFile))
+		path := filepath.Join(b.Directory, flowsFile)
+		b.Writer.Put(path, func() error { return os.RemoveAll(path) })
 	}
 	return datapath.Remove()
 }
 
-// SaveFlows stores the flow table for the next bpfd.
+// SaveFlows stores the flow table for the next bpfd, in the background.
 func (b *Balancer) SaveFlows() {
 	b.saved = time.Now()
 	if b.datapath == nil {
 		return
 	}
 	path := filepath.Join(b.Directory, flowsFile)
-	if err := safepath.WriteFileUnsynced(path, b.datapath.Flows(), 0o600); err != nil {
-		slog.Warn("cannot save the flow table", "error", err)
-	}
+	flows := b.datapath.Flows()
+	b.Writer.Put(path, func() error { return safepath.WriteFileUnsynced(path, flows, 0o600) })
 }
 
 // Tunnel returns the address at which this host accepts a VIP's tunneled packets, or the reason why it does not.

@@ -6,11 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/background"
 )
 
 func TestAllowedActionsAreKeptAndSlowTheSender(t *testing.T) {
 	path := filepath.Join(t.TempDir(), FileName)
-	l, err := Open(path)
+	l, err := Open(path, new(background.Writer))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,6 +29,7 @@ func TestAllowedActionsAreKeptAndSlowTheSender(t *testing.T) {
 
 	for range count {
 		l.Record(Source{UID: 1}, "start\nforged", "allowed")
+		l.Flush()
 	}
 
 	raw, _ := os.ReadFile(path)
@@ -40,6 +43,7 @@ func TestAllowedActionsAreKeptAndSlowTheSender(t *testing.T) {
 
 	l.size = fileMax + 1
 	l.Record(Source{}, "stop", "allowed")
+	l.Flush()
 	if raw, _ := os.ReadFile(path); bytes.Count(raw, []byte("\n")) != 1 {
 		t.Error("the log was not rotated")
 	}

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"colloid.net/internal/background"
 	"colloid.net/internal/canonjson"
 	"colloid.net/internal/safepath"
 )
@@ -20,18 +21,19 @@ const checkpointDelay = 2 * time.Second
 
 // Open opens or creates the journal at path, verifies it and discards a torn tail. Neither corruption nor a full disk
 // is an error: see Corrupt and Err.
-func Open(path string) (*Log, error) {
+func Open(path string, writer *background.Writer) (*Log, error) {
 	seed, _ := readFile(path + suffixKey)
 	if len(seed) != ed25519.SeedSize {
 		seed = make([]byte, ed25519.SeedSize)
 		_, _ = rand.Read(seed) // never fails
 	}
 
-	l := &Log{path: path, key: ed25519.NewKeyFromSeed(seed), sync: (*os.File).Sync}
+	l := &Log{path: path, writer: writer, key: ed25519.NewKeyFromSeed(seed), sync: (*os.File).Sync}
 	if err := l.load(); err != nil {
 		return nil, fmt.Errorf("open audit log: %w", err)
 	}
 
+	l.publish()
 	return l, nil
 }
 
@@ -72,7 +74,7 @@ func (l *Log) load() error {
 		l.head, l.corrupt = r.Checkpoint.Head, err
 	} else if r.Torn > 0 {
 		l.size, l.torn = l.size-int64(r.Torn), true
-		l.write(Source{}, "audit", fmt.Sprintf("discarded %d bytes of an interrupted write", r.Torn))
+		l.note("audit", fmt.Sprintf("discarded %d bytes of an interrupted write", r.Torn))
 	}
 
 	return nil
@@ -83,9 +85,9 @@ func (l *Log) Corrupt() error {
 	if l == nil {
 		return nil
 	}
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	return l.corrupt
+	l.front.Lock()
+	defer l.front.Unlock()
+	return l.front.corrupt
 }
 
 func (l *Log) append(text string) error {
@@ -102,7 +104,7 @@ func (l *Log) append(text string) error {
 	l.head = next
 	l.noteFile()
 	if l.timer == nil {
-		l.timer = time.AfterFunc(checkpointDelay, l.flush)
+		l.timer = time.AfterFunc(checkpointDelay, l.checkpoint)
 	}
 
 	return nil
@@ -181,9 +183,9 @@ func (l *Log) save(file *os.File, c Checkpoint) error {
 	return safepath.WriteFile(l.path+suffixCheckpoint, append(text, '\n'), 0o640)
 }
 
-// flush signs the new entries without making writers wait for the disk. The timer stays set until the save has ended,
-// because a second flush would wait for the first while it holds the writers' mutex.
-func (l *Log) flush() {
+// checkpoint signs the new entries without making writers wait for the disk. The timer stays set until the save has ended,
+// because a second call would wait for the first while it holds the writers' mutex.
+func (l *Log) checkpoint() {
 	l.mutex.Lock()
 	file, c, due := l.file, Checkpoint{Start: l.start, Head: l.head}, l.timer != nil && l.corrupt == nil
 	l.saving.Lock()
@@ -194,13 +196,16 @@ func (l *Log) flush() {
 	}
 
 	l.saving.Unlock()
-	if err != nil {
-		slog.Warn("cannot save an audit checkpoint", "error", err)
-	}
 
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	if l.head == c.Head {
+
+	if err != nil && !l.unsigned {
+		slog.Warn("cannot save an audit checkpoint, and will try again", "error", err)
+	}
+	l.unsigned = err != nil
+
+	if l.head == c.Head && err == nil {
 		l.timer = nil
 	} else if l.timer != nil {
 		l.timer.Reset(checkpointDelay)
@@ -212,6 +217,7 @@ func (l *Log) flush() {
 func (l *Log) Repair() {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+	defer l.publish()
 
 	if reason, _ := readFile(l.path + suffixSeal); len(reason) > 0 {
 		l.err = l.seal(string(reason))
@@ -235,7 +241,7 @@ func (l *Log) restore() error {
 		return err
 	}
 
-	l.write(Source{}, "audit", "the journal was deleted and has been restored")
+	l.note("audit", "the journal was deleted and has been restored")
 	return l.begin(l.fileStart)
 }
 
@@ -258,7 +264,7 @@ func (l *Log) seal(reason string) error {
 	}
 
 	l.start, l.fileStart, l.begun, l.corrupt, l.modified = l.head, l.head, false, nil, false
-	l.write(Source{}, fmt.Sprintf("seal %s (%s)", filepath.Base(archive), state), reason)
+	l.note(fmt.Sprintf("seal %s (%s)", filepath.Base(archive), state), reason)
 	return errors.Join(l.err, os.Remove(l.path+suffixSeal))
 }
 
@@ -272,7 +278,8 @@ func RequestSeal(path, reason string) (done func() bool, err error) {
 
 // Close signs the remaining entries and closes the file.
 func (l *Log) Close() {
-	l.flush()
+	l.Flush()
+	l.checkpoint()
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	l.timer = nil

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"colloid.net/internal/background"
 )
 
 func must(t *testing.T, err error) {
@@ -19,7 +21,7 @@ func must(t *testing.T, err error) {
 }
 
 func reopen(t *testing.T, path string) *Log {
-	l, err := Open(path)
+	l, err := Open(path, new(background.Writer))
 	must(t, err)
 	t.Cleanup(l.Close)
 	return l
@@ -30,6 +32,7 @@ func filled(t *testing.T) (*Log, [][]byte) {
 	l := reopen(t, filepath.Join(t.TempDir(), FileName))
 	for i := range 5 {
 		l.Record(Source{}, fmt.Sprint("start ", i), "allowed")
+		l.Flush()
 	}
 	text, _ := os.ReadFile(l.path)
 	return l, slices.Collect(bytes.Lines(text))
@@ -39,6 +42,7 @@ func filled(t *testing.T) (*Log, [][]byte) {
 func intact(t *testing.T, l *Log) Report {
 	t.Helper()
 	l.Record(Source{}, "stop", "allowed")
+	l.Flush()
 	must(t, l.Err())
 	must(t, l.Corrupt())
 	l.Close()
@@ -73,6 +77,7 @@ func TestTamperingIsReportedUntilSealed(t *testing.T) {
 				t.Errorf("got %s, want %s", got, want)
 			}
 			l.Record(Source{}, "stop", "allowed")
+			l.Flush()
 			l.Close()
 			l = reopen(t, l.path)
 		}
@@ -101,7 +106,7 @@ func TestTornTailIsNotCorruption(t *testing.T) {
 
 func TestJournalRecoversFromAFullDisk(t *testing.T) {
 	l, _ := filled(t)
-	l.flush()
+	l.checkpoint()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	must(t, err)
 	defer full.Close()
@@ -109,6 +114,7 @@ func TestJournalRecoversFromAFullDisk(t *testing.T) {
 	file := l.file
 	l.file = full
 	l.Record(Source{}, "start", "allowed")
+	l.Flush()
 	_, err = file.WriteString("the part that fitted")
 	must(t, err)
 	if l.Repair(); l.Err() == nil || l.Corrupt() != nil {
@@ -182,8 +188,10 @@ func TestSlowDiskHoldsUpNoWriter(t *testing.T) {
 	go func() {
 		defer close(written)
 		l.Record(Source{}, "stop 1", "allowed")
+		l.Flush()
 		time.Sleep(checkpointDelay + 200*time.Millisecond)
 		l.Record(Source{}, "stop 2", "allowed")
+		l.Flush()
 	}()
 
 	select {

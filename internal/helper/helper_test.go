@@ -153,6 +153,7 @@ func TestCommandsRunInOrderAndRefusalsAreLogged(t *testing.T) {
 	h.expect("connected", "handled first", "handled forbidden")
 	h.awaitAcknowledgement(link, 3)
 
+	h.process.Audit.Flush()
 	log, err := os.ReadFile(filepath.Join(h.process.Directory, audit.FileName))
 	check(t, err)
 	if !strings.Contains(string(log), "outside the pools") {

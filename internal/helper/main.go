@@ -14,6 +14,7 @@
 package helper
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -31,6 +32,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/background"
 	"colloid.net/internal/debugsock"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/service"
@@ -70,6 +72,11 @@ type Process struct {
 	// then returns. The helper must ignore commands that would undo it.
 	Release func()
 
+	// Writer makes all changes to Directory that the event loop asks for, including the entries of Audit.
+	Writer background.Writer
+	// Cleanups removes the files and resources that the helper no longer needs.
+	Cleanups background.Cleanups
+
 	launcherFD, listenFD int
 	meshdUID             uint32
 	lock                 *os.File
@@ -88,6 +95,15 @@ func (p *Process) Do(f func()) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	f()
+}
+
+// Admit returns an error if so much background work is waiting that the helper must start nothing new.
+func (p *Process) Admit() error { return cmp.Or(p.Writer.Admit(), p.Cleanups.Admit()) }
+
+// Pace slows down a sender of requests to the rate that the audit log can take. Call it between two requests, off the event loop.
+func (p *Process) Pace() {
+	time.Sleep(p.Audit.Delay())
+	p.Writer.AwaitSpace()
 }
 
 // Main is the main function of the helper called name. It sets up the default slog logger, parses the common flags
@@ -260,24 +276,34 @@ func (p *Process) Open() (err error) {
 		p.lock.Close()
 		return err
 	}
-	p.Audit, err = audit.Open(filepath.Join(p.Directory, audit.FileName))
+	p.Audit, err = audit.Open(filepath.Join(p.Directory, audit.FileName), &p.Writer)
 	if err != nil {
 		p.lock.Close()
 		return err
 	}
 
 	p.Policy.Directory, p.Policy.Audit = p.Directory, p.Audit
+	p.Policy.Writer = &p.Writer
 	return nil
 }
 
-// Close closes the audit log and unlocks Directory.
+// Close waits for the background work, closes the audit log and unlocks Directory.
 func (p *Process) Close() {
+	p.Cleanups.Close()
+	p.Writer.Close()
 	p.Audit.Close()
 	p.lock.Close()
 }
 
-// Repair creates the lock and the audit log again if they were deleted. Serve calls it before each Tick.
+// Repair creates the lock and the audit log again if they were deleted, in the background. Serve calls it before each Tick.
 func (p *Process) Repair() {
+	p.Writer.Put(p.Directory, func() error {
+		p.repair()
+		return nil // the next call tries again
+	})
+}
+
+func (p *Process) repair() {
 	if _, err := os.Lstat(p.lock.Name()); os.IsNotExist(err) {
 		if file, err := lock(p.Directory); err == nil {
 			p.lock.Close()

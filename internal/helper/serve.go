@@ -23,7 +23,8 @@ type Command interface {
 }
 
 // Handler is the helper's own logic. Calls are serialized (see Process.Do), and there is at most one session at a
-// time. Move slow work to goroutines: meshd reports a helper that blocks for 10 s as unresponsive.
+// time. Leave writes to Process.Writer, and other slow work to goroutines:
+// meshd reports a helper that blocks for 10 s as unresponsive.
 type Handler[C Command] interface {
 	// Connected starts a session. Send a hello and the full state.
 	Connected(*Session)
@@ -69,7 +70,7 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 				slog.Warn("connection refused", "error", err)
 			}
 
-			time.Sleep(p.Audit.Delay())
+			p.Pace()
 		}
 	}()
 

@@ -151,7 +151,7 @@ func receive[C Command](s *Session, h Handler[C]) error {
 		}
 
 		unacknowledged++
-		time.Sleep(s.process.Audit.Delay())
+		s.process.Pace()
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/background"
 	"colloid.net/internal/safepath"
 )
 
@@ -41,6 +42,20 @@ type Options struct {
 	Owners    safepath.Users // who may own the file; nil means root and the current user
 	Audit     *audit.Log
 	SavedName string // of the copy in Directory; set it for a daemon's second policy file
+
+	Writer *background.Writer // if set, files are saved in the background
+}
+
+// Save durably replaces a file in o.Directory. With a Writer it returns nil at once, and the Writer retries a failure.
+func (o Options) Save(name string, content []byte) error {
+	path := filepath.Join(o.Directory, name)
+	save := func() error { return safepath.WriteFile(path, content, 0o600) }
+	if o.Writer == nil {
+		return save()
+	}
+
+	o.Writer.Put(path, save)
+	return nil
 }
 
 // Parser parses the text of a policy file. name is for error messages. Empty text must yield the defaults.
@@ -128,7 +143,7 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 	changed = changed || !f.seen || fmt.Sprint(err) != fmt.Sprint(f.err)
 	f.seen, f.err = true, err
 	if _, lost := os.Lstat(filepath.Join(f.options.Directory, f.options.SavedName)); !f.saved || lost != nil {
-		failure := safepath.WriteFile(filepath.Join(f.options.Directory, f.options.SavedName), f.text, 0o600)
+		failure := f.options.Save(f.options.SavedName, f.text)
 		f.saved = failure == nil
 		if !f.saved && changed {
 			slog.Warn("cannot save a copy of the policy", "error", failure)

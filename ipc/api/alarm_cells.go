@@ -130,6 +130,10 @@ var (
 		"The file of the API socket was removed.",
 		"Find the program that removed it.")
 
+	AlarmCleanupFailing = defineAlarm("cleanup-failing",
+		"A host cannot remove the files, mounts or network of a stopped instance, or the files of a deleted volume.",
+		"Remove the cause that the alarm names. The host keeps trying.")
+
 	AlarmStateUnwritable = defineAlarm("state-unwritable",
 		"A daemon cannot write to its state directory.",
 		"Free space, or repair the disk.")

@@ -665,10 +665,11 @@ type Host struct {
 	Port          uint32                 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`      // 0 while blockd does not listen
 	Refusal       string                 `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"` // why the host accepts no new replica
 	PolicyError   string                 `protobuf:"bytes,5,opt,name=policy_error,json=policyError,proto3" json:"policy_error,omitempty"`
-	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"`          // the only reason for the refusal is the number of volumes
-	RoomMib       *uint32                `protobuf:"varint,7,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"`    // roughly what the disk's budget leaves for replicas; absent if unknown
-	DeficitMib    uint32                 `protobuf:"varint,8,opt,name=deficit_mib,json=deficitMib,proto3" json:"deficit_mib,omitempty"` // roughly what must be freed before there is any such room
-	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"` // set by meshd: to the nearest other cells with a blockd, shortest first
+	CleanupError  string                 `protobuf:"bytes,15,opt,name=cleanup_error,json=cleanupError,proto3" json:"cleanup_error,omitempty"` // why the files of a deleted volume cannot be removed
+	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"`                // the only reason for the refusal is the number of volumes
+	RoomMib       *uint32                `protobuf:"varint,7,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"`          // roughly what the disk's budget leaves for replicas; absent if unknown
+	DeficitMib    uint32                 `protobuf:"varint,8,opt,name=deficit_mib,json=deficitMib,proto3" json:"deficit_mib,omitempty"`       // roughly what must be freed before there is any such room
+	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`       // set by meshd: to the nearest other cells with a blockd, shortest first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -734,6 +735,13 @@ func (x *Host) GetRefusal() string {
 func (x *Host) GetPolicyError() string {
 	if x != nil {
 		return x.PolicyError
+	}
+	return ""
+}
+
+func (x *Host) GetCleanupError() string {
+	if x != nil {
+		return x.CleanupError
 	}
 	return ""
 }
@@ -1687,13 +1695,14 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\xa9\x02\n" +
+	"\x04body\"\xce\x02\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x18\n" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
-	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12\x19\n" +
+	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\x12#\n" +
+	"\rcleanup_error\x18\x0f \x01(\tR\fcleanupError\x12\x19\n" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
 	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x1f\n" +
 	"\vdeficit_mib\x18\b \x01(\rR\n" +

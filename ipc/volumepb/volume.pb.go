@@ -977,7 +977,8 @@ type Host struct {
 	Software      string                 `protobuf:"bytes,1,opt,name=software,proto3" json:"software,omitempty"`
 	Refusal       string                 `protobuf:"bytes,2,opt,name=refusal,proto3" json:"refusal,omitempty"` // why the host accepts no new group
 	PolicyError   string                 `protobuf:"bytes,3,opt,name=policy_error,json=policyError,proto3" json:"policy_error,omitempty"`
-	RoomMib       *uint32                `protobuf:"varint,4,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"` // roughly what the disk's budget leaves for snapshots; absent if unknown
+	CleanupError  string                 `protobuf:"bytes,15,opt,name=cleanup_error,json=cleanupError,proto3" json:"cleanup_error,omitempty"` // why the files of a deleted volume cannot be removed
+	RoomMib       *uint32                `protobuf:"varint,4,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"`          // roughly what the disk's budget leaves for snapshots; absent if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1029,6 +1030,13 @@ func (x *Host) GetRefusal() string {
 func (x *Host) GetPolicyError() string {
 	if x != nil {
 		return x.PolicyError
+	}
+	return ""
+}
+
+func (x *Host) GetCleanupError() string {
+	if x != nil {
+		return x.CleanupError
 	}
 	return ""
 }
@@ -2752,11 +2760,12 @@ const file_volume_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x16.colloid.volume.StatusH\x00R\x06status\x12*\n" +
 	"\x04dial\x18\x04 \x01(\v2\x14.colloid.volume.DialH\x00R\x04dial\x129\n" +
 	"\ahistory\x18) \x01(\v2\x1d.colloid.volume.HistoryStatusH\x00R\ahistoryB\x06\n" +
-	"\x04body\"\x8c\x01\n" +
+	"\x04body\"\xb1\x01\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x18\n" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12!\n" +
-	"\fpolicy_error\x18\x03 \x01(\tR\vpolicyError\x12\x1e\n" +
+	"\fpolicy_error\x18\x03 \x01(\tR\vpolicyError\x12#\n" +
+	"\rcleanup_error\x18\x0f \x01(\tR\fcleanupError\x12\x1e\n" +
 	"\broom_mib\x18\x04 \x01(\rH\x00R\aroomMib\x88\x01\x01B\v\n" +
 	"\t_room_mib\"2\n" +
 	"\x04Dial\x12\x16\n" +

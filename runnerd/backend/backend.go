@@ -12,7 +12,7 @@ import (
 
 // Backend prepares the program that a shim executes. Its methods are called concurrently for different instances.
 type Backend interface {
-	// Fetch downloads the job's image or module. It may take minutes, so it does not occupy a launch slot.
+	// Fetch downloads the job's image or module. It may take minutes.
 	Fetch(ctx context.Context, job *Job, progress func(string)) error
 	// Prefetch downloads and compiles at low priority. It must not evict anything that the instances here use.
 	Prefetch(ctx context.Context, job *Job, here []InstanceID) error

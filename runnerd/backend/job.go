@@ -25,7 +25,7 @@ import (
 // Job is one launch or exec, run on its own goroutine. It shares only immutable data with the supervisor.
 type Job struct {
 	Backend Backend
-	Release func(directory string)
+	Release func(Run) // see Run.Release
 	ID      InstanceID
 	Key     string
 	Spec    *workload.Spec
@@ -45,6 +45,11 @@ type Job struct {
 	Operator bool
 	// StartsSoon is set for the prefetch of an instance that waits only for its predecessor or its volumes.
 	StartsSoon bool
+	// CheckCleanup returns a Denial if the job should no longer wait for the clean-up of an instance's directory.
+	CheckCleanup func(directory string) error
+	// Slots, if set, limits the shims that start at the same time. A job takes no slot while it is being prepared, so that
+	// its slow work holds up no other.
+	Slots chan struct{}
 }
 
 // Run makes one attempt to launch the instance, and cleans up if it fails.
@@ -64,7 +69,7 @@ func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 		}
 	}
 
-	started, err := shim.Launch(&j.Config, binary)
+	started, err := j.launch(ctx, binary)
 	j.closeExtra()
 	if err != nil {
 		j.abandon(started.Shim)
@@ -73,10 +78,25 @@ func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 	return started, err
 }
 
+func (j *Job) launch(ctx context.Context, binary *os.File) (shim.Started, error) {
+	if j.Slots != nil {
+		select {
+		case j.Slots <- struct{}{}:
+			defer func() { <-j.Slots }()
+		case <-ctx.Done():
+		}
+	}
+	if err := ctx.Err(); err != nil {
+		return shim.Started{}, err
+	}
+
+	return shim.Launch(&j.Config, binary)
+}
+
 // giveUp cleans up after a launch that failed before starting its shim.
 func (j *Job) giveUp(err error) error {
 	j.closeExtra()
-	j.Release(j.Config.Directory)
+	j.Release(Run{Directory: j.Config.Directory, Groups: j.Groups, Group: j.Group})
 	return err
 }
 

@@ -26,10 +26,10 @@ type Run struct {
 	Shim       procfs.Process
 	Groups     *cgroup.Manager
 	Group      string
-	Release    func(directory string) // releases the backend's host resources
-	StopSignal unix.Signal            // asks the workload to exit
-	Hits       cgroup.Hits            // the cgroup's final counters
-	SyncVolume string                 // the synchronous volume to flush before the run counts as finished, or ""
+	Release    func(Run)   // removes the cgroup and the backend's host resources
+	StopSignal unix.Signal // asks the workload to exit
+	Hits       cgroup.Hits // the cgroup's final counters
+	SyncVolume string      // the synchronous volume to flush before the run counts as finished, or ""
 }
 
 // GroupPath returns the cgroup of the run, or nil.
@@ -54,12 +54,16 @@ func (r *Run) Members() (pids []int) {
 }
 
 // Settle waits for the shim to clean up after the workload exits, and reads the exit status. It also kills any
-// remaining processes, removes the cgroup and calls Release.
+// remaining processes, and calls Release.
 func (r *Run) Settle() (code int, reason string) {
 	for deadline := time.Now().Add(shimTimeout); shim.Locked(r.Directory); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			if now := LoadProcess(filepath.Join(r.Directory, shim.FileShim)); now.PID != 0 {
 				_ = now.Signal(unix.SIGKILL)
+				go func() { // it may be stuck on the disk
+					now.Wait(-1, nil)
+					ReapShim(now)
+				}()
 			}
 			break
 		}
@@ -70,7 +74,7 @@ func (r *Run) Settle() (code int, reason string) {
 	return ReadExit(r.Directory, r.Process)
 }
 
-// clean kills any remaining processes and removes the cgroup.
+// clean kills any remaining processes, and calls Release.
 func (r *Run) clean() {
 	if group := r.GroupPath(); len(group) > 0 {
 		KillGroup(group)
@@ -84,10 +88,9 @@ func (r *Run) clean() {
 		if hits := r.GroupPath().Hits(); hits != (cgroup.Hits{}) { // an earlier call may have removed the cgroup
 			r.Hits = hits
 		}
-		_ = r.Groups.Remove(r.Group)
 	}
 
-	r.Release(r.Directory)
+	r.Release(*r)
 }
 
 // KillGroup kills all processes in a cgroup.
@@ -176,21 +179,21 @@ func (r *Run) Await() bool {
 	}
 }
 
-// End sends the stop signal, kills the workload after the grace period, and cleans up.
+// End stops the workload for good: it sends the stop signal, and kills all processes after the grace period. It does not use
+// the disk. Call Settle next.
 func (r *Run) End(grace time.Duration, forceStop <-chan struct{}) {
+	if r.Process.PID == 0 {
+		_ = r.Shim.Signal(unix.SIGKILL) // if there is one, it is stuck in its start
+		return
+	}
+
 	if r.Process.Alive() && grace > 0 {
 		_ = r.Process.Signal(r.StopSignal)
 		r.Process.Wait(grace, forceStop)
 	}
-	if r.Process.Alive() {
-		r.Kill()
-	}
-	if r.Process.PID > 0 || shim.Locked(r.Directory) {
-		r.Settle()
-		return
-	}
 
-	r.clean()
+	r.Kill()
+	r.Process.Wait(shimTimeout, nil)
 }
 
 // Kill kills all of the workload's processes. The shim survives to log the remaining output.

@@ -242,8 +242,19 @@ type Refusal struct{ Text string }
 
 func (r *Refusal) Error() string { return r.Text }
 
+// findTimeout is how long the store may take to look up an image. A host whose store hangs must let another run the container.
+const findTimeout = time.Minute
+
+var errStoreHangs = &Refusal{"the host's image store does not respond: check the host's disk"}
+
 func (c *Client) find(ctx context.Context, digest Digest) (Image, Config, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, findTimeout, errStoreHangs)
+	defer cancel()
+
 	reply, err := c.request(ctx, store.Request{Operation: store.OperationFind, Digest: digest}, nil, nil)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = context.Cause(ctx)
+	}
 	if err != nil || reply.Image == nil || reply.Config == nil {
 		return Image{}, Config{}, err
 	}

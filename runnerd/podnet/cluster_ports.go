@@ -85,7 +85,7 @@ func (n *Network) Publish(p Publication, settings policy.Network) error {
 		err = n.up()
 	}
 
-	return errors.Join(err, forgetFlows(changed), saveErr)
+	return errors.Join(err, n.forgetFlows(changed), saveErr)
 }
 
 // SkippedPorts returns the ports of the publication that could not be bound.

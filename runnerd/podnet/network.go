@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -77,6 +79,12 @@ type Network struct {
 	relayed       relayQuotas
 	conntrackSize func() int // replaced by tests, because all namespaces share the size of the conntrack table
 
+	// Check repeats the steps that have failed.
+	unreleased  map[string]bool // leases
+	unforgotten []workload.Port // see forgetFlows
+	isUnswept   bool
+	isClosed    bool
+
 	resolverMutex sync.Mutex // never held for long
 	resolver      resolver
 }
@@ -101,7 +109,7 @@ func Open(options Options) (*Network, error) {
 	return &Network{
 		options: options, pool: p, ipv6: sysctl.HasIPv6(), sockets: map[string]*sockets{}, conntrackSize: conntrackSize,
 		relayed: newRelayQuotas(), clusterPorts: map[workload.Port]*clusterPort{}, vacancy: vacancy,
-		reserved: map[string]time.Time{},
+		reserved: map[string]time.Time{}, unreleased: map[string]bool{},
 	}, nil
 }
 
@@ -122,7 +130,7 @@ func (n *Network) Retain(names []string) error {
 		}
 	}
 
-	failures = append(failures, n.sweep(known))
+	failures = append(failures, n.sweep())
 	n.syncPorts()
 	for name := range n.pool.leases {
 		n.resumeFallback(name)
@@ -136,7 +144,9 @@ func (n *Network) Retain(names []string) error {
 }
 
 // sweep removes pinned namespaces and ports that have no lease.
-func (n *Network) sweep(known map[string]bool) error {
+func (n *Network) sweep() (err error) {
+	defer func() { n.isUnswept = err != nil }()
+
 	var failures []error
 	entries, err := os.ReadDir(filepath.Join(n.options.Directory, directoryNamespaces))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -206,6 +216,7 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (re
 		return result, "", errors.Join(err, n.downIfIdle())
 	}
 
+	delete(n.unreleased, name)
 	added, err := n.holdPorts(name)
 	if err == nil && !n.takeReserved(name) {
 		err = n.realize(name, l)
@@ -329,7 +340,10 @@ func (n *Network) up() error {
 	}
 
 	n.checkLimits()
-	n.openResolver()
+	if err := n.openResolver(); err != nil {
+		slog.Error("DNS for containers is unavailable", "error", err) // Check tries again
+	}
+
 	n.ready = true
 	n.options.Changed()
 	return nil
@@ -346,7 +360,7 @@ func (n *Network) Release(name string) error {
 	err := n.release(name)
 	// The container may have had a port with mode=host that now belongs to its workload.
 	if added := n.holdClusterPorts(); len(added) > 0 && n.ready {
-		err = errors.Join(err, n.applyRules(), forgetFlows(added))
+		err = errors.Join(err, n.applyRules(), n.forgetFlows(added))
 	}
 	return err
 }
@@ -356,6 +370,9 @@ func (n *Network) release(name string) error {
 	if !known {
 		return nil
 	}
+
+	delete(n.reserved, name)
+	n.unreleased[name] = true
 	if err := errors.Join(unplug(n.pool.bridge, name), n.removeNamespace(name)); err != nil {
 		return err
 	}
@@ -363,7 +380,7 @@ func (n *Network) release(name string) error {
 		return err
 	}
 
-	delete(n.reserved, name)
+	delete(n.unreleased, name)
 	n.stopListening(name)
 	defer n.closeSockets(name) // after the rules, so that no other program gets a port that is still translated
 
@@ -374,7 +391,41 @@ func (n *Network) release(name string) error {
 		err = n.applyRules()
 	}
 
-	return errors.Join(err, forgetFlows(n.pool.ownPorts(l.ports)))
+	return errors.Join(err, n.forgetFlows(n.pool.ownPorts(l.ports)))
+}
+
+// forgetFlows deletes the flows to some ports, and those that an earlier call could not delete.
+func (n *Network) forgetFlows(ports []workload.Port) error {
+	n.unforgotten = append(n.unforgotten, ports...)
+	if err := forgetFlows(n.unforgotten); err != nil {
+		return err
+	}
+
+	n.unforgotten = nil
+	return nil
+}
+
+// retry repeats the steps of setting up and removing networks that have failed.
+func (n *Network) retry() error {
+	failures := []error{n.forgetFlows(nil)}
+	for name := range maps.Clone(n.unreleased) {
+		failures = append(failures, n.release(name))
+	}
+	if n.isUnswept {
+		failures = append(failures, n.sweep())
+	}
+
+	switch {
+	case n.pool.bridge == "":
+	case n.pool.isIdle():
+		failures = append(failures, n.down())
+	case !n.ready:
+		failures = append(failures, n.up())
+	case len(n.resolver.sockets) == 0 && n.openResolver() == nil:
+		n.options.Changed()
+	}
+
+	return errors.Join(failures...)
 }
 
 func (n *Network) downIfIdle() error {
@@ -438,8 +489,13 @@ func (n *Network) Check() (repaired bool, err error) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 
-	if !n.ready {
+	if n.isClosed {
 		return false, nil
+	}
+
+	unfinished := n.retry()
+	if !n.ready {
+		return false, unfinished
 	}
 	if err := n.renumber(); err != nil {
 		return false, err
@@ -455,7 +511,7 @@ func (n *Network) Check() (repaired bool, err error) {
 
 	n.checkLimits()
 	n.reportBlockedPorts()
-	return lost, errors.Join(err, sysctl.Set(ofBridge(n.pool.bridge)...), n.ensureHost(), n.holdMissingPorts())
+	return lost, errors.Join(unfinished, err, sysctl.Set(ofBridge(n.pool.bridge)...), n.ensureHost(), n.holdMissingPorts())
 }
 
 // Close closes all sockets and leaves the network in place.
@@ -472,7 +528,7 @@ func (n *Network) Close() {
 		c.close()
 	}
 
-	n.ready = false
+	n.ready, n.isClosed = false, true
 }
 
 // prefixes returns the subnets in use.

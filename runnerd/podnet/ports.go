@@ -95,13 +95,13 @@ func (n *Network) holdMissingPorts() error {
 		}
 		added, err := n.holdPorts(name)
 		if len(added) > 0 {
-			err = errors.Join(err, n.applyRules(), forgetFlows(added))
+			err = errors.Join(err, n.applyRules(), n.forgetFlows(added))
 		}
 		failures = append(failures, err)
 	}
 
 	if added := n.holdClusterPorts(); len(added) > 0 {
-		failures = append(failures, n.applyRules(), forgetFlows(added))
+		failures = append(failures, n.applyRules(), n.forgetFlows(added))
 	}
 
 	return errors.Join(failures...)

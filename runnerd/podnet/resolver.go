@@ -3,7 +3,6 @@ package podnet
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"os"
 	"slices"
@@ -63,11 +62,11 @@ func (n *Network) ResolverSocket(ipv6, stream bool) (*os.File, error) {
 }
 
 // openResolver binds the sockets. Without them containers ask the host's resolvers themselves.
-func (n *Network) openResolver() {
+func (n *Network) openResolver() error {
 	n.setResolver(resolver{})
 	bridge, err := netlink.LinkByName(n.pool.bridge)
 	if err != nil {
-		return
+		return err
 	}
 
 	fresh := resolver{ranges: n.prefixes(), generation: uint64(bridge.Attrs().Index)}
@@ -76,15 +75,15 @@ func (n *Network) openResolver() {
 			address := addressOf(prefix, 1)
 			file, err := bindResolver(n.pool.bridge, address, stream)
 			if err != nil {
-				slog.Error("DNS for containers is unavailable", "error", err)
 				fresh.close()
-				return
+				return err
 			}
 			fresh.sockets = append(fresh.sockets, socket{address.Is6(), stream, file})
 		}
 	}
 
 	n.setResolver(fresh)
+	return nil
 }
 
 // setResolver replaces the sockets and closes the previous ones.

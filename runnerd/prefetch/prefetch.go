@@ -136,6 +136,7 @@ func (q *Queue) advance(class workload.Runtime) {
 				time.Sleep(yieldInterval)
 			}
 
+			q.audit.Flush()
 			err := ctx.Err()
 			if err == nil {
 				err = r.job.Backend.Prefetch(ctx, r.job, here)

@@ -129,7 +129,7 @@ func (a *Allocator) assign(name string) (n int, isNew bool, err error) {
 func baseOf(n int) uint32 { return idFirst + uint32(n)*IDCount }
 
 // Return releases an instance's range. Its processes and files must be gone. Return does not wait for the disk, because a
-// host must be able to stop its instances when that is slow. A crash before the save only leaves the range unused.
+// host must be able to stop its instances when that is slow. After a crash before the save, the next runnerd returns it again.
 func (a *Allocator) Return(name string) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()

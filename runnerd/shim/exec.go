@@ -31,7 +31,6 @@ type Inside struct {
 // Start starts an exec process. The caller closes the standard files. If terminal is set, the first becomes the
 // controlling terminal. binary is the verified executable, or nil in a sandbox.
 func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*Inside, error) {
-
 	if c.Sandbox != nil {
 		exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment, User: c.Sandbox.User, Terminal: terminal}
 		process, err := exec.Start(c.Directory, standard)

@@ -60,15 +60,31 @@ func Main() int {
 	return 0
 }
 
+// SignalStopping tells a shim that runnerd is stopping its workload for good. The shim records that too, because
+// runnerd does not wait for its own record, and may die before that is written.
+const SignalStopping = unix.SIGUSR1
+
+const fileStopping = "stopping"
+
+// IsStopping reports whether the shim of the instance in directory has received SignalStopping.
+func IsStopping(directory string) bool {
+	_, err := os.Lstat(filepath.Join(directory, fileStopping))
+	return err == nil
+}
+
 // watchShutdown takes SIGTERM as a sign that the host is shutting down, and so is signalling the workload too. When
 // stop returns, every signal that has arrived is accounted for.
 func (s *shim) watchShutdown() (stop func()) {
-	signals, done := make(chan os.Signal, 1), make(chan struct{})
-	signal.Notify(signals, unix.SIGTERM)
+	signals, done := make(chan os.Signal, 2), make(chan struct{})
+	signal.Notify(signals, unix.SIGTERM, SignalStopping)
 	go func() {
 		defer close(done)
-		for range signals {
-			s.interrupt()
+		for received := range signals {
+			if received == SignalStopping {
+				_ = os.WriteFile(s.path(fileStopping), nil, 0o600) // runnerd's own record says the same
+			} else {
+				s.interrupt()
+			}
 		}
 	}()
 
@@ -420,6 +436,7 @@ func (s *shim) recordExit(code int, reason string) {
 	if int64(procfs.BootTime()) < s.interruptedUntil.Load() {
 		r.Set("interrupted", "true")
 	}
+
 	_ = record.Keep(s.path(FileExit), r) // on failure, runnerd reports an unknown exit code
 }
 

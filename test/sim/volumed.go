@@ -250,7 +250,7 @@ func (v *volumed) step() {
 
 	v.groups = slices.DeleteFunc(v.groups, func(c *volumeCopy) bool { return c.Absent })
 	if connecting {
-		v.tell(func(controller *snapshot.Driver) { controller.HelperListed("", "") })
+		v.tell(func(controller *snapshot.Driver) { controller.HelperListed("", "", "") })
 	}
 }
 

@@ -24,6 +24,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/background"
 	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
@@ -132,7 +133,7 @@ func (d *Daemon) load() (err error) {
 		if name := entry.Name(); workload.ValidVolumeGroup(name) {
 			d.add(name)
 		} else if strings.HasSuffix(name, draftSuffix) {
-			_ = os.RemoveAll(d.directoryOf(name)) // retried at the next start
+			d.removeDraft(d.directoryOf(name))
 		}
 	}
 
@@ -151,6 +152,15 @@ func (d *Daemon) load() (err error) {
 	})
 
 	return nil
+}
+
+// removeDraft deletes a draft. If that fails, it goes on trying in the background.
+func (d *Daemon) removeDraft(path string) {
+	if os.RemoveAll(path) == nil {
+		return
+	}
+
+	d.process.Cleanups.Go(path, func() error { return os.RemoveAll(path) })
 }
 
 // loadKey returns the key with which this blockd authenticates itself to its peers.
@@ -338,7 +348,8 @@ func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
 		v = d.add(want.Group)
 	}
 
-	if previous := v.want.Swap(want); want.Action != previous.GetAction() && want.Action != blockpb.Action_ACTION_KEEP {
+	// The entry is queued first, because the volume waits for the audit log before it acts on the command.
+	if previous := v.want.Load(); want.Action != previous.GetAction() && want.Action != blockpb.Action_ACTION_KEEP {
 		var refusal error
 		if want.Action == blockpb.Action_ACTION_DELETE {
 			refusal = d.mayDelete()
@@ -346,6 +357,7 @@ func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
 		s.Audit(fmt.Sprintf("volume %s: %v", want.Group, want.Action), refusal)
 	}
 
+	v.want.Store(want)
 	signal(v.wake)
 	return nil
 }
@@ -376,7 +388,7 @@ func (d *Daemon) refusal() error {
 		return fmt.Errorf("%w: the host policy allows %d synchronous volumes", errAtLimit, limit)
 	}
 
-	return nil
+	return d.process.Admit()
 }
 
 func (d *Daemon) mayDelete() error {
@@ -410,6 +422,7 @@ func (d *Daemon) flush() {
 
 	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
 		Refusal: describe(d.refusal()), AtLimit: errors.Is(d.refusal(), errAtLimit), PolicyError: describe(d.file.Err())}
+	host.CleanupError = describe(d.process.Cleanups.Err(background.AlarmAfter))
 	d.advertiseRoom(host)
 	d.roomMiB.Store(host.GetRoomMib())
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {

@@ -219,10 +219,7 @@ func (v *volume) maintainFiles() (gone bool) {
 	case action == blockpb.Action_ACTION_CREATE || action == blockpb.Action_ACTION_JOIN:
 		v.damage = nil
 		v.saved = nil
-		err = createReplica(v.directory, want.Volume, want.Generation, want.Cell, action == blockpb.Action_ACTION_CREATE)
-		if err == nil {
-			err = v.open()
-		}
+		err = v.create(want)
 	default:
 		return want != nil || v.status.Load() != nil
 	}
@@ -232,6 +229,21 @@ func (v *volume) maintainFiles() (gone bool) {
 	}
 
 	return false
+}
+
+func (v *volume) create(want *blockpb.Desired) error {
+	// A deleted replica of the same name may still occupy the name of the draft.
+	if err := v.daemon.process.Cleanups.Overdue(v.directory+draftSuffix, 0); err != nil {
+		return err
+	}
+
+	v.daemon.process.Audit.Flush()
+	isFirst := want.Action == blockpb.Action_ACTION_CREATE
+	if err := createReplica(v.directory, want.Volume, want.Generation, want.Cell, isFirst); err != nil {
+		return err
+	}
+
+	return v.open()
 }
 
 // fail stops a damaged replica for good, and schedules another attempt after any other error, such as a failed sync.
@@ -345,13 +357,16 @@ func (v *volume) obey(want *blockpb.Desired) error {
 		if err := v.moveTo(v.directory + draftSuffix); err != nil {
 			return err
 		}
-		return os.RemoveAll(v.directory + draftSuffix)
+		v.daemon.removeDraft(v.directory + draftSuffix)
+		return nil
 	case action == blockpb.Action_ACTION_JOIN && (superseded || v.damage != nil):
 		// The files cannot take part in the group any more, but may be the only copy of some writes, so they are set aside.
 		return v.retire()
 	case action == blockpb.Action_ACTION_RECOVER && superseded && v.damage == nil:
+		v.daemon.process.Audit.Flush()
 		return v.recover(want)
 	case action == blockpb.Action_ACTION_RECOVER && v.mayRescue(want):
+		v.daemon.process.Audit.Flush()
 		return v.rescue(want)
 	case v.isCurrent(want) && v.damage == nil:
 		return v.savePeers(want.Peers)
@@ -380,6 +395,7 @@ func (v *volume) moveTo(path string) error {
 	v.close()
 	slog.Info("removing the replica", "volume", v.group, "to", path)
 	signal(v.wake)
+	v.daemon.process.Audit.Flush()
 	return rename(v.directory, path)
 }
 

@@ -11,6 +11,7 @@
 package mountd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"time"
 
@@ -52,6 +54,8 @@ func ParsePolicy(name string, text []byte) (policy Policy, err error) {
 type daemon struct {
 	process *helper.Process
 	file    *policyfile.File[Policy]
+
+	starting sync.Map // the groups whose holders wait for the writer
 }
 
 // Run serves the blockd whose state directory is the sibling of p.Directory. It returns when ctx is cancelled, or when
@@ -74,11 +78,12 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 		select {
 		case conn = <-connections:
 		case order := <-orders:
-			d.start(order.Group)
+			d.start(ctx, order.Group)
 		case <-ticks:
 			p.Repair()
 			d.file.Refresh()
 		case <-release:
+			cancel() // no further holder starts
 			d.release()
 			return nil
 		case <-ctx.Done():
@@ -144,10 +149,11 @@ func (d *daemon) refusal() error {
 	return err
 }
 
-// start starts a holder, unless the group has one.
-func (d *daemon) start(group string) {
+// start starts a holder in the background, unless the group has one. blockd repeats its order until a holder reports.
+func (d *daemon) start(ctx context.Context, group string) {
 	directory := fence.GroupDirectory(d.process.Directory, group)
-	if !workload.ValidVolumeGroup(group) || holderOf(directory) != 0 {
+	_, isStarting := d.starting.Load(group)
+	if !workload.ValidVolumeGroup(group) || isStarting || holderOf(directory) != 0 {
 		return
 	}
 
@@ -160,18 +166,23 @@ func (d *daemon) start(group string) {
 	}
 
 	action := "mount volume " + group
+	refusal = cmp.Or(refusal, d.process.Admit())
 	if refusal != nil {
 		d.process.Audit.Denied(audit.Source{}, action, refusal.Error())
 		return
 	}
 
 	d.process.Audit.Record(audit.Source{}, action, "allowed")
-	if err := d.spawn(directory); err != nil {
-		slog.Error("cannot start a holder", "volume", group, "error", err)
-	}
+	d.starting.Store(group, true)
+	d.process.Writer.Add(func() {
+		defer d.starting.Delete(group)
+		if err := d.spawn(ctx, directory); err != nil {
+			slog.Error("cannot start a holder", "volume", group, "error", err)
+		}
+	})
 }
 
-func (d *daemon) spawn(directory string) error {
+func (d *daemon) spawn(ctx context.Context, directory string) error {
 	// Host processes reach their volumes through these directories.
 	if err := os.MkdirAll(directory, 0o711); err != nil {
 		return err
@@ -191,6 +202,10 @@ func (d *daemon) spawn(directory string) error {
 		return err
 	}
 	defer output.Close()
+
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 
 	command := self("hold", directory, d.blockd())
 	command.Stderr = output

@@ -11,7 +11,6 @@ import (
 
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/policyfile/keyword"
-	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload/syntax"
 )
@@ -106,11 +105,11 @@ func (f *Files) Limits() trust.Limits {
 	return f.policy.Policy().Limits
 }
 
-// Save stores the trust store durably.
+// Save stores the trust store durably; see policyfile.Options.Save.
 func (f *Files) Save(trustStore *trust.Store) error {
 	text, err := json.Marshal(trustStore)
 	if err != nil {
 		return err
 	}
-	return safepath.WriteFile(filepath.Join(f.options.Directory, trustStoreName), text, 0o600)
+	return f.options.Save(trustStoreName, text)
 }

@@ -63,6 +63,7 @@ type Driver struct {
 	listed               bool          // volumed has reported all its groups
 	lost                 clock.Instant // when volumed disconnected
 	refusal, policyError string
+	cleanupError         string
 
 	room  *uint32                // see volumepb.Host
 	rooms map[wire.CellID]uint64 // the same in bytes, as each cell has published it

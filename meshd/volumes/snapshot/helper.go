@@ -69,8 +69,9 @@ func (c *Driver) HelperDisconnected() {
 }
 
 // HelperListed reports that volumed has sent all its groups. refusal is the reason why it accepts no new ones.
-func (c *Driver) HelperListed(refusal, policyError string) {
+func (c *Driver) HelperListed(refusal, policyError, cleanupError string) {
 	c.listed, c.refusal, c.policyError = true, refusal, policyError
+	c.cleanupError = cleanupError
 	c.ClusterChanged()
 }
 

@@ -26,6 +26,9 @@ func (c *Driver) Status(s *api.Status) {
 		s.Raise(api.AlarmPolicyInvalid.Critical("volumed: "+c.policyError,
 			"repair or restore the file; existing volumes keep replicating").ForItem("volumed"))
 	}
+	if c.listed && c.cleanupError != "" {
+		s.Raise(api.AlarmCleanupFailing.Warning(c.cleanupError, "remove the cause; volumed keeps trying").ForItem("volumed"))
+	}
 
 	c.describeSpace(s)
 

@@ -226,7 +226,7 @@ func (c *testCell) startMeshd() {
 		c.volumes.HelperStatus(*c.local)
 	}
 
-	c.volumes.HelperListed("", "")
+	c.volumes.HelperListed("", "", "")
 }
 
 func (c *testCell) powerOff() {

@@ -30,6 +30,9 @@ func (c *Driver) Status(s *api.Status) {
 		s.Raise(api.AlarmPolicyInvalid.Critical("synchronous volumes: "+text,
 			"repair or restore the file; existing volumes keep replicating").ForItem("blockd"))
 	}
+	if text := c.blockd.GetCleanupError(); text != "" {
+		s.Raise(api.AlarmCleanupFailing.Warning(text, "remove the cause; blockd keeps trying").ForItem("blockd"))
+	}
 
 	c.describeDistances(s)
 	c.describeLinks(s)

@@ -108,7 +108,7 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 	}
 
 	job := *j
-	job.Backend, job.Release = compiler, func(string) {}
+	job.Backend = compiler
 	var err error
 	job.Config.Directory, job.Group, err = b.makePreparation(j)
 	if err != nil {

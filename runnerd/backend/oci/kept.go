@@ -28,21 +28,20 @@ import (
 // KeptFiles is safe for concurrent use.
 type KeptFiles struct {
 	directory string
-	trash     string // runnerd empties it when it starts
+	trash     backend.Trash
 
-	mutex    sync.Mutex
-	discards map[string]string // layers to remove once they are unmounted, by the directory of their instance
+	mutex    sync.Mutex // held during I/O
+	discards sync.Map   // layers to remove once they are unmounted, by the directory of their instance
 }
 
 const userName = "user"
 
 var errFilesInUse = errors.New("waiting for the previous container, which still uses its files")
 
-func newKeptFiles(state string) *KeptFiles {
+func newKeptFiles(state string, trash backend.Trash) *KeptFiles {
 	return &KeptFiles{
 		directory: filepath.Join(state, "kept"),
-		trash:     filepath.Join(state, "trash"),
-		discards:  map[string]string{},
+		trash:     trash,
 	}
 }
 
@@ -90,13 +89,19 @@ func (k *KeptFiles) isTaken(j *backend.Job) bool {
 	})
 }
 
-// await waits until a job's files are free.
+// await waits until a job's files are free. It gives up if the clean-up of their previous user is stuck.
 func (k *KeptFiles) await(ctx context.Context, j *backend.Job, progress func(string)) error {
 	if k.isTaken(j) {
 		progress(errFilesInUse.Error())
 	}
 
 	for k.isTaken(j) {
+		for _, part := range k.parts(j) {
+			if err := j.CheckCleanup(userOf(part)); err != nil {
+				return err
+			}
+		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -159,25 +164,23 @@ func (k *KeptFiles) pruneLayers(replica string) {
 	}
 }
 
-// Discard makes the instance in a directory lose its layer when its run ends.
+// Discard makes the instance in a directory lose its layer when its run ends. It does not wait for the disk.
 func (k *KeptFiles) Discard(instance, layer string) {
-	k.mutex.Lock()
-	defer k.mutex.Unlock()
-	k.discards[instance] = layer
+	k.discards.Store(instance, layer)
 }
 
 // released is called when the root of the instance in a directory has been unmounted.
 func (k *KeptFiles) released(instance string) error {
-	k.mutex.Lock()
-	layer := k.discards[instance]
-	delete(k.discards, instance)
-	k.mutex.Unlock()
-
-	if layer == "" {
+	layer, isDiscarded := k.discards.Load(instance)
+	if !isDiscarded {
 		return nil
 	}
+	if err := os.RemoveAll(layer.(string)); err != nil {
+		return err
+	}
 
-	return os.RemoveAll(layer)
+	k.discards.Delete(instance)
+	return nil
 }
 
 // Prune removes the layers that later revisions have replaced, and returns the workload.Spec.FilesDigest of each
@@ -218,15 +221,11 @@ func (k *KeptFiles) Expire(owner [32]byte, isDeleted bool, grace time.Duration) 
 	}
 }
 
-// remove deletes a directory in the background.
+// remove deletes a directory in the background. If the directory cannot be moved, the next collection finds it again.
 func (k *KeptFiles) remove(directory string) {
-	trash := filepath.Join(k.trash, backend.Nonce())
-	if err := os.Rename(directory, trash); err != nil {
+	if err := k.trash.Remove(directory); err != nil {
 		slog.Warn("cannot clean up", "directory", directory, "error", err)
-		return
 	}
-
-	go func() { _ = os.RemoveAll(trash) }() // the next runnerd tries again
 }
 
 func userOf(part string) string {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/background"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
@@ -22,8 +23,9 @@ func TestKeptFiles(t *testing.T) {
 		}
 	}
 
-	k := newKeptFiles(t.TempDir())
-	must(os.Mkdir(k.trash, 0o700))
+	trash := backend.Trash{Directory: t.TempDir(), Cleanups: new(background.Cleanups)}
+	defer trash.Cleanups.Close()
+	k := newKeptFiles(t.TempDir(), trash)
 	launch := func(image string) (*backend.Job, string) {
 		j := &backend.Job{Key: "spread.db", Spec: &workload.Spec{Image: image, DockerCompatible: true, ImageVolumes: []string{"/data"}}}
 		j.Config.Directory = t.TempDir()

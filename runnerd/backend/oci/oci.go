@@ -72,8 +72,8 @@ type Backend struct {
 }
 
 // New returns a backend that keeps its state in directory. With nil images it denies every container.
-func New(directory string, images Images, network Network) *Backend {
-	b := &Backend{Kept: newKeptFiles(directory), directory: directory, images: images, network: network}
+func New(directory string, images Images, network Network, trash backend.Trash) *Backend {
+	b := &Backend{Kept: newKeptFiles(directory, trash), directory: directory, images: images, network: network}
 	b.ids, b.idsErr = sandbox.OpenAllocator(filepath.Join(directory, "ids"))
 	return b
 }
@@ -139,7 +139,6 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	}
 
 	r := record.Record{}
-	r.Set("id", j.ID.String())
 	saveHealth(r, j.Image.Healthcheck)
 	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
@@ -280,19 +279,11 @@ func offeredPorts(spec *workload.Spec) []workload.Port {
 // Release removes the root file system and network of the instance in directory. It is idempotent.
 func (b *Backend) Release(directory string) error {
 	path := filepath.Join(directory, fileContainer)
-	r, err := record.Load(path)
-	if errors.Is(err, fs.ErrNotExist) {
+	if !exists(path) {
 		return nil
 	}
 
 	name := filepath.Base(directory)
-	if err == nil && r.Get("id") != "" {
-		name = r.Get("id")
-	}
-	if _, ok := backend.ParseInstanceID(name); !ok {
-		return fmt.Errorf("%s is not a valid container record", path)
-	}
-
 	var failures []error
 	if b.network != nil {
 		failures = append(failures, b.network.Release(name))
@@ -301,7 +292,12 @@ func (b *Backend) Release(directory string) error {
 	if b.images != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), unmountTimeout)
 		defer cancel()
-		failures = append(failures, b.images.Unmount(ctx, name))
+
+		err := b.images.Unmount(ctx, name)
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("the image store has not removed the container's root file system within %v", unmountTimeout)
+		}
+		failures = append(failures, err)
 	}
 
 	if err := errors.Join(failures...); err != nil {
@@ -317,13 +313,24 @@ func (b *Backend) Release(directory string) error {
 	return nil
 }
 
-// Forget releases a removed instance's ID range, unless its files remain.
-func (b *Backend) Forget(id backend.InstanceID, directory string) error {
+// InstancesWithIDs returns the instances that have an ID range of their own.
+func (b *Backend) InstancesWithIDs() (instances []backend.InstanceID) {
 	if b.ids == nil {
 		return nil
 	}
-	if _, err := os.Stat(filepath.Join(directory, fileContainer)); err == nil {
-		return errors.New("cannot remove the container's root file system")
+
+	for _, name := range b.ids.Names() {
+		if id, ok := backend.ParseInstanceID(name); ok {
+			instances = append(instances, id)
+		}
+	}
+	return instances
+}
+
+// Forget releases the ID range of an instance for which Release has succeeded.
+func (b *Backend) Forget(id backend.InstanceID) {
+	if b.ids == nil {
+		return
 	}
 
 	for _, name := range b.ids.Names() {
@@ -336,7 +343,6 @@ func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 	}
 
 	b.ids.Return(id.String())
-	return nil
 }
 
 // Wait waits until the ID ranges that Forget has released are saved.

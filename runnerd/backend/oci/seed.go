@@ -16,22 +16,49 @@ import (
 	"colloid.net/runnerd/backend"
 )
 
-// seeding serializes seedVolume, because containers that share a volume may start together.
-var seeding sync.Mutex
+// seeding has a channel for each volume that is being seeded, which is closed at the end.
+var seeding sync.Map
+
+// lockVolume waits until no other container seeds the volume at place. Containers that share a volume may start together,
+// and each has another path to it.
+func lockVolume(place string) (unlock func(), err error) {
+	var parent unix.Stat_t
+	if err := unix.Stat(filepath.Dir(place), &parent); err != nil {
+		return nil, err
+	}
+
+	volume := fmt.Sprintf("%d:%d/%s", parent.Dev, parent.Ino, filepath.Base(place))
+	done := make(chan struct{})
+	for {
+		other, isLocked := seeding.LoadOrStore(volume, done)
+		if !isLocked {
+			break
+		}
+		<-other.(chan struct{})
+	}
+
+	return func() {
+		seeding.Delete(volume)
+		close(done)
+	}, nil
+}
 
 // seedVolume creates the volume directory place as a copy of mountPath in the image, with owners and modes. It does
 // nothing if the image has no such directory, or if the volume exists, unless it is empty and refill is set. A new volume
 // appears only once it is complete.
 func seedVolume(rootfs, mountPath, place string, owners backend.Owners, refill bool) error {
-	seeding.Lock()
-	defer seeding.Unlock()
+	unlock, err := lockVolume(place)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 
 	complete := place + ".seeded"
 	if exists(complete) { // an earlier call was interrupted
 		return moveEntries(complete, place)
 	}
 
-	_, err := os.Lstat(place)
+	_, err = os.Lstat(place)
 	isMissing := errors.Is(err, fs.ErrNotExist)
 	needsFiles := isMissing || (refill && isEmpty(place))
 	if !needsFiles {
@@ -69,6 +96,14 @@ func seedVolume(rootfs, mountPath, place string, owners backend.Owners, refill b
 
 	if err := copyTree(source, target, ".", owners, map[[2]uint64]string{}); err != nil {
 		return err
+	}
+
+	// The files must be durable before the volume appears. One flush is far faster than one for each file, but it also waits
+	// for the other users of the file system, so an empty volume does without.
+	if !isEmpty(staging) {
+		if err := unix.Syncfs(int(directory.Fd())); err != nil {
+			return fmt.Errorf("sync the copy: %w", err)
+		}
 	}
 
 	if isMissing {
@@ -218,5 +253,5 @@ func copyFile(source, target *os.Root, name string) error {
 	}
 
 	_, err = io.Copy(out, in)
-	return errors.Join(err, out.Sync(), out.Close())
+	return errors.Join(err, out.Close())
 }

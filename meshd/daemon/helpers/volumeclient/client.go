@@ -55,7 +55,7 @@ func (c *Client) Event(event *volumepb.Event) error {
 			degradations = []string{"no new volumes: " + body.Host.Refusal}
 		}
 		c.Controller.HelperRoom(body.Host.RoomMib)
-		c.Controller.HelperListed(body.Host.Refusal, body.Host.PolicyError)
+		c.Controller.HelperListed(body.Host.Refusal, body.Host.PolicyError, body.Host.CleanupError)
 		c.Link.Describe(body.Host.Software, degradations)
 	case *volumepb.Event_Status:
 		if !workload.ValidVolumeGroup(body.Status.Group) {
