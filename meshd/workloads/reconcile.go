@@ -335,7 +335,12 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 
 	// The volume controller stops an instance that must no longer use its volumes.
 	if spec := cmp.Or(rc.views.specOf(view, record.Digest), l.spec); len(spec.Volumes) > 0 {
-		_, x.Fenced, _ = rc.ownership.gate(view, record.Slot)
+		_, mustStop, _ := rc.ownership.gate(view, record.Slot)
+
+		// A booting cell knows the owner only from its saved state, which may be older than the instance. If the
+		// volumes have really moved, the instance has no lease meanwhile.
+		mayBeOutdated := mode.booting && rc.ownership.dataCell(view, record.Slot) != rc.self
+		x.Fenced = mustStop && !mayBeOutdated
 	}
 
 	if l.exists() && view.predatesRestore(l.spec) && !mode.booting {

@@ -306,6 +306,10 @@ func (p *pass) isExcused(r *replica) bool {
 	if r.finished != nil && len(r.live) == 0 {
 		return true // it is not meant to serve again
 	}
+	if r.current == nil && r.waitsFor != 0 {
+		return true // its cell died before its first start, so no client or quorum has ever counted on it
+	}
+
 	// One that has served with its volumes may be a member of a quorum, which the next stop would break.
 	hasData := r.owner != 0 && r.proven
 	hasNoCell := r.unplaced && r.waitsFor == 0

@@ -1,0 +1,38 @@
+package sim
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+)
+
+func TestUpdate_DoesNotWaitForAReplicaThatHasNeverStarted(t *testing.T) {
+	t.Parallel()
+	s := newSiteWith(t, Options{Cells: 3, Synchronous: true}, Machine{})
+	s.pass(5 * time.Second)
+	synchronous := func(w *workload.Spec) { w.Replication = workload.ReplicationSync }
+	two := func(w *workload.Spec) { w.Replicas = 2 }
+	s.release("stateful.db", "/bin/a", 30*time.Second, withVolume, synchronous)
+
+	s.release("stateful.db", "/bin/a", 0, withVolume, synchronous, two)
+	creates := func(n *Node) bool {
+		owner, _ := s.hosts("stateful.db")[0].assembly.Volumes.Owner("stateful.db", 1)
+		return owner == n.ID()
+	}
+	until(t, s.World, time.Minute, "the second volume", func() bool { return slices.ContainsFunc(s.nodes, creates) })
+	s.nodes[slices.IndexFunc(s.nodes, creates)].PowerOff()
+
+	s.release("stateful.db", "/bin/b", time.Minute, withVolume, synchronous, two)
+	s.expectImages("stateful.db", "/bin/b")
+}
+
+func TestBoot_OutdatedOwnerOfAVolumeStopsNothing(t *testing.T) {
+	t.Parallel()
+	play(t, Scenario{Cells: 2}, `
+		at 2s write 0 stateful.d replicas=1 image=/bin/a volume=true where=hostname=n1
+		at 1m backup 0
+		at 70s write 0 stateful.d replicas=1 image=/bin/a volume=true where=hostname=n0
+		at 2m restore 0 for 5s`)
+}
