@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
@@ -478,10 +479,12 @@ func checkIdle() *Checker {
 			return nil
 		}
 
-		crashes := func(n *Node) bool {
-			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return isProgram(i.runs.Image, imageCrashes, imageFades) })
+		keepsExiting := func(i *instance) bool {
+			quitsAndReturns := isProgram(i.runs.Image, imageQuits) && i.runs.Restart == workload.RestartAlways
+			return quitsAndReturns || isProgram(i.runs.Image, imageCrashes, imageFades)
 		}
-		if w.exempt(slices.ContainsFunc(w.nodes, crashes), "AVAIL-4, an instance keeps crashing") {
+		crashes := func(n *Node) bool { return slices.ContainsFunc(n.host.sorted(), keepsExiting) }
+		if w.exempt(slices.ContainsFunc(w.nodes, crashes), "AVAIL-4, an instance keeps exiting") {
 			return nil
 		}
 
