@@ -152,7 +152,7 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 		}
 
 		peer := &bpfpb.Peer{
-			Subnet: p.Subnet, PublicKey: p.PublicKey, Via: p.Via, Relay: p.Relay, Ipv6: p.Ipv6,
+			Subnet: p.Subnet, PublicKey: p.PublicKey, Via: p.Via, Relay: p.Relay, Ipv6: p.Ipv6, Dead: p.Dead,
 			Mtu: min(max(p.Mtu, clusternet.MTUMin), clusternet.MTUMax),
 		}
 		if endpoint, err := netip.ParseAddrPort(p.Endpoint); err == nil && endpoint.Addr().Zone() == "" {

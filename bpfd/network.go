@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -246,7 +247,7 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 		return nil
 	}
 
-	n.balancer.ProbeDeadCells()
+	n.probeDeadCells()
 	n.blocked = n.monitor.Check(n.admitted)
 	counters, err := n.tunnel.SyncPeers(n.admitted)
 	err = errors.Join(err, n.ensureHost())
@@ -274,6 +275,27 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 
 	n.traffic = traffic
 	return reports
+}
+
+// probeDeadCells sends a packet through the tunnel to each dead cell that still has instances. meshd removes those only
+// after traffic has gone unanswered, and a server that waits for a dead client sends none.
+func (n *network) probeDeadCells() {
+	const discardPort = 9 // a live host rejects it
+	for _, p := range n.admitted.GetPeers() {
+		isThere := func(instance uint32) bool { return clusternet.SubnetOf(instance) == p.Subnet }
+		runsThere := func(s *bpfpb.Service) bool { return slices.ContainsFunc(s.Instances, isThere) }
+		if !p.Dead || !slices.ContainsFunc(n.admitted.Services, runsThere) {
+			continue
+		}
+
+		// A probe that cannot be sent is repeated with the next poll.
+		gateway := clusternet.Addr(clusternet.Gateway(p.Subnet))
+		conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: gateway.AsSlice(), Port: discardPort})
+		if err == nil {
+			_, _ = conn.Write([]byte{0})
+			conn.Close()
+		}
+	}
 }
 
 type peerTraffic struct {

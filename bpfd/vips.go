@@ -49,7 +49,7 @@ func (a *admission) vips(desired []*bpfpb.VIP) (admitted []*bpfpb.VIP) {
 			admitted = append(admitted, &bpfpb.VIP{
 				Address: address.String(), Port: v.Port, Udp: v.Udp, Target: v.Target, Service: v.Service, Active: v.Active,
 				Tunneled: v.Tunneled, TunnelPeers: filter(v.TunnelPeers, a.routed), Gateway: v.Gateway,
-				DeadPeers: filter(v.DeadPeers, a.routed), OtherTargets: validTargets(v.OtherTargets),
+				OtherTargets: validTargets(v.OtherTargets),
 			})
 		}
 	}

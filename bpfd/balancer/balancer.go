@@ -116,7 +116,7 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP, own []netip.Addr, routes map[net
 		b.ID, b.Ready = instance, slices.Contains(service.Backends, instance)
 		b.Tunnel = tunnelAddress(c, v, clusternet.SubnetOf(instance))
 		peer := find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == clusternet.SubnetOf(instance) })
-		b.Route, b.Dead = routes[b.Tunnel], slices.Contains(v.DeadPeers, peer.GetSubnet())
+		b.Route, b.Dead = routes[b.Tunnel], peer.GetDead()
 
 		// A process listens on the cell's address. For the other family, it must listen on all addresses.
 		i := slices.IndexFunc(own, func(a netip.Addr) bool { return a.BitLen() == vip.BitLen() })

@@ -3,7 +3,6 @@ package balancer
 import (
 	"errors"
 	"log/slog"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -16,7 +15,6 @@ import (
 	"colloid.net/bpfd/datapath"
 	"colloid.net/internal/hostnet/nft"
 	"colloid.net/internal/safepath"
-	"colloid.net/ipc/clusternet"
 )
 
 const (
@@ -121,28 +119,6 @@ func (b *Balancer) Tunnel(vip netip.Addr) (netip.Addr, error) {
 
 // XDPFailure returns why XDP is not used although the policy asks for it.
 func (b *Balancer) XDPFailure() error { return b.xdpFailure }
-
-// ProbeDeadCells sends a packet through the cluster network to each dead cell with a backend behind the tunnel.
-// meshd removes a dead cell's backends only after such traffic went unanswered, because only its meshd may be down.
-func (b *Balancer) ProbeDeadCells() {
-	dead := map[uint32]bool{}
-	for _, f := range b.plan.frontends {
-		for _, backend := range f.backends {
-			if backend.Dead {
-				dead[clusternet.Gateway(clusternet.SubnetOf(backend.ID))] = true
-			}
-		}
-	}
-
-	const discardPort = 9 // a live host rejects it
-	for gateway := range dead {
-		conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: clusternet.Addr(gateway).AsSlice(), Port: discardPort})
-		if err == nil {
-			_, _ = conn.Write([]byte{0})
-			conn.Close()
-		}
-	}
-}
 
 var decapsulated = nft.Input(datapath.Device)
 

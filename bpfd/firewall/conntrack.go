@@ -27,6 +27,8 @@ func RemovedInstances(before, after tunnel.Config) dnat.Translations {
 				t := dnat.Translation{Backend: f.target(instance)}
 				if instance == clusternet.Gateway(clusternet.SubnetOf(instance)) {
 					t.Address = f.addr(s.Address)
+				} else {
+					t.IsRemote = !f.isLocal(instance)
 				}
 				gone[t] = true
 			}

@@ -2,7 +2,9 @@ package firewall
 
 import (
 	"errors"
+	"net"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -140,5 +142,52 @@ func TestWaitingClientOfARemovedInstanceIsReset(t *testing.T) {
 				t.Error("a connection to another service has ended")
 			}
 		})
+	}
+}
+
+// A database keeps the locks of a transaction for as long as the connection of its client seems open.
+func TestSurvivorOfADeadPeersConnectionIsReset(t *testing.T) {
+	c := newCell(t)
+	accept := func(server *netnstest.Namespace, address, from string) net.Conn {
+		var listener net.Listener
+		server.Do(func() (err error) {
+			listener, err = net.Listen("tcp4", address+":0")
+			return err
+		})
+		defer listener.Close()
+
+		c.peers.Do(func() error {
+			dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
+			client, err := dialer.Dial("tcp4", listener.Addr().String())
+			if err == nil {
+				t.Cleanup(func() { client.Close() })
+			}
+			return err
+		})
+
+		conn, err := listener.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		conn.SetDeadline(time.Now().Add(10 * time.Second))
+		return conn
+	}
+
+	survivors := map[string]net.Conn{
+		"a server":                           accept(c.app, localApp, remoteApp),
+		"a client of the instance's address": c.app.Expect(localApp, remoteApp+":80", remoteApp+" from "+localApp),
+		"a client on the host":               c.host.Expect(netnstest.Gateway, remoteApp+":80", remoteApp+" from "+netnstest.Gateway),
+	}
+	other := c.peers.Expect(remoteBlog, localBlog+":80", localBlog+" from "+remoteBlog)
+
+	c.update(func(s []*bpfpb.Service) { s[0].Instances, s[0].Backends = numbers(localApp), nil })
+	for name, conn := range survivors {
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNRESET) {
+			t.Errorf("%s got %v, want a reset", name, err)
+		}
+	}
+	if !netnstest.Echoes(other) {
+		t.Error("the connection of another instance has ended")
 	}
 }

@@ -35,9 +35,17 @@ const (
 	afterFirewalls  = 300
 )
 
+// The offset of the flags in a TCP header, and one of those flags.
+const (
+	tcpFlags = 13
+	tcpSYN   = 0x02
+)
+
 var (
 	fromTunnel = nft.Input(clusternet.Device)
 	toTunnel   = nft.Output(clusternet.Device)
+	// forgotten matches a TCP segment from the middle of a connection that conntrack no longer knows.
+	forgotten = slices.Concat(nft.New, nft.TCP, nft.Load(nft.Transport, 1, tcpFlags, 1), nft.Mask(tcpSYN), nft.Equal(0))
 	// reversePath matches packets that arrive on the interface that their source is routed to.
 	reversePath = slices.Concat(nft.Expr{&expr.Fib{Register: 1, FlagSADDR: true, FlagIIF: true, ResultOIF: true}},
 		nft.Not(nft.Equal(0, 0, 0, 0)))
@@ -162,8 +170,8 @@ func (r *rules) protectHost() {
 
 // clampMSS fits TCP segments to the MTU of the route to each peer.
 func (r *rules) clampMSS() {
-	const syn, optionMSS = 0x02, 2
-	r.Rule(r.postrouting, toTunnel, nft.TCP, nft.Load(nft.Transport, 1, 13, 1), nft.Mask(syn), nft.Equal(syn), nft.Expr{
+	const optionMSS = 2
+	r.Rule(r.postrouting, toTunnel, nft.TCP, nft.Load(nft.Transport, 1, tcpFlags, 1), nft.Mask(tcpSYN), nft.Equal(tcpSYN), nft.Expr{
 		&expr.Rt{Register: 1, Key: expr.RtTCPMSS},
 		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 2, Size: 2},
 		&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2},
@@ -297,6 +305,10 @@ func (f family) isolate() {
 			f.Rule(f.forward, fromTunnel, source, f.in("hosts_"+name, f.hostsIn(name, members[name])), destination, member, nft.Accept)
 		}
 	}
+
+	// The other end is no longer listed, and may have died with its host; see dnat.Forget.
+	f.Rule(f.forward, toTunnel, nft.From(local), forgotten, nft.Reset)
+	f.Rule(f.output, toTunnel, nft.Family(f.ipv6), forgotten, nft.Reset)
 
 	// Dropping rather than rejecting lets TCP retry while a new container is not listed yet.
 	f.Rule(f.forward, nft.Family(f.ipv6), nft.Drop)

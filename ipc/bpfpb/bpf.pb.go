@@ -275,6 +275,7 @@ type Peer struct {
 	Addresses     []string               `protobuf:"bytes,9,rep,name=addresses,proto3" json:"addresses,omitempty"` // of its host, which containers may not reach as this host
 	Unproven      []string               `protobuf:"bytes,10,rep,name=unproven,proto3" json:"unproven,omitempty"`  // further addresses, which count only if the last configuration had them
 	Edge          []string               `protobuf:"bytes,11,rep,name=edge,proto3" json:"edge,omitempty"`          // ADDRESS:PORT of its edge, to which containers are led through the tunnel
+	Dead          bool                   `protobuf:"varint,12,opt,name=dead,proto3" json:"dead,omitempty"`         // it has been declared dead, although only its meshd may be down
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -377,6 +378,13 @@ func (x *Peer) GetEdge() []string {
 		return x.Edge
 	}
 	return nil
+}
+
+func (x *Peer) GetDead() bool {
+	if x != nil {
+		return x.Dead
+	}
+	return false
 }
 
 // PeerPort is a port that an instance holds on the host of a peer.
@@ -1134,7 +1142,6 @@ type VIP struct {
 	Tunneled      bool                   `protobuf:"varint,7,opt,name=tunneled,proto3" json:"tunneled,omitempty"`                                  // path=tunnel or path=dsr
 	TunnelPeers   []uint32               `protobuf:"fixed32,8,rep,packed,name=tunnel_peers,json=tunnelPeers,proto3" json:"tunnel_peers,omitempty"` // subnets of the peers that accept its packets in VXLAN
 	Gateway       uint32                 `protobuf:"fixed32,9,opt,name=gateway,proto3" json:"gateway,omitempty"`                                   // subnet of the peer that carries the replies, or 0
-	DeadPeers     []uint32               `protobuf:"fixed32,10,rep,packed,name=dead_peers,json=deadPeers,proto3" json:"dead_peers,omitempty"`      // the tunnel_peers that have been declared dead
 	OtherTargets  []*Target              `protobuf:"bytes,11,rep,name=other_targets,json=otherTargets,proto3" json:"other_targets,omitempty"`      // the instances that listen on another port than target, during an update
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1231,13 +1238,6 @@ func (x *VIP) GetGateway() uint32 {
 		return x.Gateway
 	}
 	return 0
-}
-
-func (x *VIP) GetDeadPeers() []uint32 {
-	if x != nil {
-		return x.DeadPeers
-	}
-	return nil
 }
 
 func (x *VIP) GetOtherTargets() []*Target {
@@ -1580,7 +1580,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\x04vips\x18\x0f \x03(\v2\x10.colloid.bpf.VIPR\x04vips\x12\x1d\n" +
 	"\n" +
 	"block_port\x18( \x01(\rR\tblockPort\x12\x12\n" +
-	"\x04edge\x18) \x03(\tR\x04edge\"\xf5\x01\n" +
+	"\x04edge\x18) \x03(\tR\x04edge\"\x89\x02\n" +
 	"\x04Peer\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x1d\n" +
 	"\n" +
@@ -1593,7 +1593,8 @@ const file_bpf_proto_rawDesc = "" +
 	"\taddresses\x18\t \x03(\tR\taddresses\x12\x1a\n" +
 	"\bunproven\x18\n" +
 	" \x03(\tR\bunproven\x12\x12\n" +
-	"\x04edge\x18\v \x03(\tR\x04edge\"L\n" +
+	"\x04edge\x18\v \x03(\tR\x04edge\x12\x12\n" +
+	"\x04dead\x18\f \x01(\bR\x04dead\"L\n" +
 	"\bPeerPort\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x10\n" +
@@ -1659,7 +1660,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x03 \x01(\bR\x06active\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\x04 \x01(\rR\n" +
-	"unanswered\"\xc1\x02\n" +
+	"unanswered\"\xa2\x02\n" +
 	"\x03VIP\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x10\n" +
@@ -1669,10 +1670,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x06 \x01(\bR\x06active\x12\x1a\n" +
 	"\btunneled\x18\a \x01(\bR\btunneled\x12!\n" +
 	"\ftunnel_peers\x18\b \x03(\aR\vtunnelPeers\x12\x18\n" +
-	"\agateway\x18\t \x01(\aR\agateway\x12\x1d\n" +
-	"\n" +
-	"dead_peers\x18\n" +
-	" \x03(\aR\tdeadPeers\x128\n" +
+	"\agateway\x18\t \x01(\aR\agateway\x128\n" +
 	"\rother_targets\x18\v \x03(\v2\x13.colloid.bpf.TargetR\fotherTargets\"8\n" +
 	"\x06Target\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\aR\binstance\x12\x12\n" +

@@ -193,6 +193,9 @@ func TestDeadCellKeepsItsConnectionsUntilItsTunnelIsSilent(t *testing.T) {
 	c.Run(time.Second)
 	expectCells(t, "backends", c.sent.Services[0].Backends, local)
 	expectCells(t, "instances", c.sent.Services[0].Instances, local, highPeer)
+	if !slices.ContainsFunc(c.sent.Peers, (*bpfpb.Peer).GetDead) {
+		t.Error("bpfd is not told to probe the tunnel, which would stay idle and never count as silent")
+	}
 
 	c.network.TrafficChanged(&bpfpb.Traffic{Peers: []*bpfpb.PeerTraffic{{Subnet: subnetOf(highPeer), Unanswered: silentAfter}}})
 	c.Run(time.Second)

@@ -164,7 +164,7 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 	for _, p := range c.peers {
 		m := &bpfpb.Peer{
 			Subnet: p.claim.Subnet, PublicKey: slices.Clone(p.claim.PublicKey[:]), Ipv6: p.claim.IPv6,
-			Relay: relays[p.id] || detours[p.claim.Subnet],
+			Relay: relays[p.id] || detours[p.claim.Subnet], Dead: p.observed.health == dead,
 		}
 		underlay := int(min(c.own.MTU, p.claim.MTU))
 

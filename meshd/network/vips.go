@@ -119,9 +119,6 @@ func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
 		for _, p := range c.peers {
 			if v.Tunneled && c.tunnels(v, p) {
 				m.TunnelPeers = append(m.TunnelPeers, p.claim.Subnet)
-				if p.observed.health == dead {
-					m.DeadPeers = append(m.DeadPeers, p.claim.Subnet)
-				}
 			}
 		}
 

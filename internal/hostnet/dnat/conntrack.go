@@ -17,6 +17,9 @@ import (
 type Translation struct {
 	Frontend
 	Backend netip.Addr
+	// IsRemote, with the zero Frontend, adds the TCP connections that the backend has opened, and those that were not
+	// translated. It is for a backend on another host, which may have died without closing them.
+	IsRemote bool
 }
 
 // Translations is a set.
@@ -29,7 +32,12 @@ func (t Translations) match(flow *netlink.ConntrackFlow) bool {
 		return false // not translated
 	}
 	exact := Frontend{Address: address, Port: flow.Forward.DstPort, UDP: flow.Forward.Protocol == unix.IPPROTO_UDP}
-	return t[Translation{exact, backend}] || t[Translation{Frontend{Address: address}, backend}] || t[Translation{Backend: backend}]
+	has := func(frontend Frontend) bool { return t[Translation{Frontend: frontend, Backend: backend}] }
+	return has(exact) || has(Frontend{Address: address}) || has(Frontend{}) || t.hasRemote(flow.Reverse.SrcIP)
+}
+
+func (t Translations) hasRemote(ip net.IP) bool {
+	return t[Translation{Backend: addr(ip), IsRemote: true}]
 }
 
 func addr(ip net.IP) netip.Addr {
@@ -45,13 +53,9 @@ type filter struct {
 
 // MatchConntrackFlow implements netlink.CustomConntrackFilter.
 func (f *filter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
-	if !f.match(flow) {
-		return false
-	}
-
 	tcp, isTCP := flow.ProtoInfo.(*netlink.ProtoInfoTCP)
 	if !isTCP {
-		return true
+		return f.match(flow)
 	}
 
 	switch tcp.State {
@@ -60,18 +64,35 @@ func (f *filter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 		// closed connection in between, and the deletion would hit its new connection to another backend.
 		return false
 	case nl.TCP_CONNTRACK_ESTABLISHED:
-		f.established = append(f.established, connection{
-			client:   netip.AddrPortFrom(addr(flow.Forward.SrcIP), flow.Forward.SrcPort),
-			frontend: netip.AddrPortFrom(addr(flow.Forward.DstIP), flow.Forward.DstPort),
-		})
+		return f.noteSurvivor(flow)
 	}
 
+	return f.match(flow)
+}
+
+// noteSurvivor reports whether one end of an established connection is gone, and notes the other end.
+func (f *filter) noteSurvivor(flow *netlink.ConntrackFlow) bool {
+	var sent netlink.IPTuple // by the survivor
+	switch {
+	case f.match(flow) || f.hasRemote(flow.Reverse.SrcIP):
+		sent = flow.Forward
+	case f.hasRemote(flow.Forward.SrcIP):
+		sent = flow.Reverse
+	default:
+		return false
+	}
+
+	f.established = append(f.established, connection{
+		survivor: netip.AddrPortFrom(addr(sent.SrcIP), sent.SrcPort),
+		peer:     netip.AddrPortFrom(addr(sent.DstIP), sent.DstPort),
+	})
 	return true
 }
 
 // Forget deletes the tracked connections of the translations, which retransmissions would otherwise keep alive. Their
 // next packet goes to another backend, which resets a TCP connection and continues a UDP flow. A TCP client that is
-// waiting for an answer would never send that packet, so Forget provokes one.
+// waiting for an answer would never send that packet, so Forget provokes one. It does the same to the server of a
+// remote client, and the firewall must answer that packet with a reset.
 func Forget(gone Translations) error {
 	if len(gone) == 0 {
 		return nil
@@ -81,13 +102,13 @@ func Forget(gone Translations) error {
 	_, four := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V4, f)
 	_, six := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V6, f)
 
-	// A client may be gone too. That is no error of Forget, and another call would not find the connection again.
+	// The other end may be gone too. That is no error of Forget, and another call would not find the connection again.
 	var failure error
 	for _, c := range f.established {
 		failure = cmp.Or(failure, c.tickle())
 	}
 	if failure != nil {
-		slog.Info("cannot tell a client that its server is gone", "error", failure)
+		slog.Info("cannot reset a connection of an instance that is gone", "error", failure)
 	}
 
 	if err := errors.Join(four, six); err != nil {

@@ -28,7 +28,7 @@ func TestOnlyOpenConnectionsAreDeleted(t *testing.T) {
 		}
 	}
 
-	want := connection{client: netip.MustParseAddrPort("10.64.1.2:40000"), frontend: netip.MustParseAddrPort("10.127.0.1:80")}
+	want := connection{survivor: netip.MustParseAddrPort("10.64.1.2:40000"), peer: netip.MustParseAddrPort("10.127.0.1:80")}
 	if len(f.established) != 1 || f.established[0] != want {
 		t.Errorf("the connections to reset are %v, want %v", f.established, want)
 	}

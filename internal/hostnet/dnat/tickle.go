@@ -9,22 +9,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// connection is a TCP connection as its client sees it.
+// connection is a TCP connection as its surviving end sees it.
 type connection struct {
-	client, frontend netip.AddrPort
+	survivor, peer netip.AddrPort
 }
 
-// tickle makes the client of a connection send a packet, although it has nothing to say. It needs CAP_NET_RAW.
+// tickle makes the survivor of a connection send a packet, although it has nothing to say. It needs CAP_NET_RAW.
 //
-// A client accepts a reset only with the right sequence number, which conntrack does not reveal. But it answers any SYN
+// TCP accepts a reset only with the right sequence number, which conntrack does not reveal. But it answers any SYN
 // with an acknowledgement that has this number (RFC 5961, section 4.2), and the host that receives it can reset the
-// connection. A connection that still has a server is unharmed.
+// connection. A connection that still has both ends is unharmed.
 func (c connection) tickle() error {
 	family := unix.AF_INET6
-	var client unix.Sockaddr = &unix.SockaddrInet6{Addr: c.client.Addr().As16()}
-	if c.client.Addr().Is4() {
+	var survivor unix.Sockaddr = &unix.SockaddrInet6{Addr: c.survivor.Addr().As16()}
+	if c.survivor.Addr().Is4() {
 		family = unix.AF_INET
-		client = &unix.SockaddrInet4{Addr: c.client.Addr().As4()}
+		survivor = &unix.SockaddrInet4{Addr: c.survivor.Addr().As4()}
 	}
 
 	// A socket of this protocol sends whole IP packets, and receives nothing.
@@ -34,15 +34,15 @@ func (c connection) tickle() error {
 	}
 	defer unix.Close(fd)
 
-	if err := unix.Sendto(fd, c.synAck(), 0, client); err != nil {
-		return fmt.Errorf("send to %s: %w", c.client, err)
+	if err := unix.Sendto(fd, c.synAck(), 0, survivor); err != nil {
+		return fmt.Errorf("send to %s: %w", c.survivor, err)
 	}
 
 	return nil
 }
 
-// synAck returns an IP packet from the frontend to the client. A bare SYN would not do: conntrack would take it for a new
-// connection, and the client's answer for a reply, which it does not translate.
+// synAck returns an IP packet from the peer to the survivor. A bare SYN would not do: conntrack would take it for a new
+// connection, and the survivor's answer for a reply, which it does not translate.
 func (c connection) synAck() []byte {
 	const (
 		size       = 20 // of a TCP header
@@ -50,11 +50,11 @@ func (c connection) synAck() []byte {
 		hopLimit   = 64
 		checksumAt = 16
 	)
-	addresses := slices.Concat(c.frontend.Addr().AsSlice(), c.client.Addr().AsSlice())
+	addresses := slices.Concat(c.peer.Addr().AsSlice(), c.survivor.Addr().AsSlice())
 
 	segment := make([]byte, size)
-	binary.BigEndian.PutUint16(segment[0:], c.frontend.Port())
-	binary.BigEndian.PutUint16(segment[2:], c.client.Port())
+	binary.BigEndian.PutUint16(segment[0:], c.peer.Port())
+	binary.BigEndian.PutUint16(segment[2:], c.survivor.Port())
 	segment[12] = size / 4 << 4
 	segment[13] = synAck
 
@@ -63,7 +63,7 @@ func (c connection) synAck() []byte {
 	binary.BigEndian.PutUint16(segment[checksumAt:], checksum(slices.Concat(pseudoHeader, segment)))
 
 	header := []byte{0: 0x60, 5: size, 6: unix.IPPROTO_TCP, 7: hopLimit}
-	if c.client.Addr().Is4() {
+	if c.survivor.Addr().Is4() {
 		header = []byte{0: 0x45, 8: hopLimit, 9: unix.IPPROTO_TCP, 11: 0} // the kernel adds the length and the checksum
 	}
 
