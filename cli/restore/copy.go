@@ -149,6 +149,10 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		return err
 	}
 
+	if err := c.flags.ConfirmSourceNetworks(s, r.steps, c.from); err != nil {
+		return err
+	}
+
 	workloads.WarnOfDenials(ctx, s.App, r.steps)
 	workloads.AnnouncePorts(s.App, r.steps)
 	if c.flags.DryRun && c.flags.Format == client.FormatJSON {

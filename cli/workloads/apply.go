@@ -109,7 +109,7 @@ the data among themselves. Secrets and routes come only from your files. A proje
 	command.Flags().BoolVar(&flags.RemoveOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
 		`start no workload on a new volume until "colloid volume import" has provided its data`)
-	command.Flags().BoolVarP(&flags.Yes, "yes", "y", false, "do not ask before turning off the failover of a synchronous volume")
+	command.Flags().BoolVarP(&flags.Yes, "yes", "y", false, "do not ask before turning off a volume's failover, or before a copy joins a network of its source")
 	copier.Register(command)
 	flags.Wait.RegisterForRelease(command)
 	command.Flags().BoolVar(&build, "build", false, "build the images of a Compose file on this machine, and push them")
@@ -148,6 +148,10 @@ func (f ApplyFlags) Apply(ctx context.Context, a *client.App, all []Desired, orp
 		}
 
 		if err := f.confirmLostFailover(a, steps); err != nil {
+			return err
+		}
+
+		if err := warnOfSharedNames(s, steps); err != nil {
 			return err
 		}
 

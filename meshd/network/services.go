@@ -336,7 +336,7 @@ func (c *Controller) Names() *dns.Table {
 func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 	hasIPv6 := s.spec.Runtime == workload.RuntimeOCI // other instances listen on their cell's IPv4 gateway address
 	entry := &dns.Service{
-		Name: s.name, Networks: s.spec.JoinedNetworks(), Aliases: s.spec.Aliases,
+		Name: s.name, Project: s.spec.Project, Networks: s.spec.JoinedNetworks(), Aliases: s.spec.Aliases,
 		Addresses: c.addresses(s.address, hasIPv6), Replicas: map[string][]netip.Addr{},
 	}
 	if s.spec.DockerCompatible {

@@ -13,6 +13,7 @@ import (
 // Service holds the records of one workload.
 type Service struct {
 	Name       string
+	Project    string // or ""
 	Networks   []string
 	Aliases    []workload.Alias
 	Addresses  []netip.Addr
@@ -86,7 +87,7 @@ func (t *Table) addContainers(s *Service) {
 
 		for _, network := range s.Networks {
 			if t.services[name][network] == nil {
-				t.services[name][network] = []*Service{{Name: name, Addresses: addresses}}
+				t.services[name][network] = []*Service{{Name: name, Project: s.Project, Addresses: addresses}}
 			}
 		}
 	}
@@ -123,8 +124,16 @@ func (t *Table) For(client netip.Addr) *Table {
 
 // lookup searches the client's networks in order. Several workloads may share an alias.
 func (t *Table) lookup(name string) []*Service {
+	// A name that the client's project uses means only that project, even in a network that the client has not joined.
+	// Otherwise an application could write to the database of its own copy.
+	isOwnName := false
+	for _, list := range t.services[name] {
+		isOwnName = isOwnName || slices.ContainsFunc(list, t.isOwn)
+	}
+
 	for _, network := range t.networks {
-		if list := t.services[name][network]; list != nil {
+		list := t.preferOwn(t.services[name][network])
+		if list != nil && t.isOwn(list[0]) == isOwnName {
 			return list
 		}
 	}
@@ -133,10 +142,23 @@ func (t *Table) lookup(name string) []*Service {
 	stem, suffix, _ := strings.Cut(name, ".")
 	network := strings.ReplaceAll(suffix, "_", "-")
 	if network != suffix && slices.Contains(t.networks, network) {
-		return t.services[stem][network]
+		return t.preferOwn(t.services[stem][network])
 	}
 
 	return nil
+}
+
+// isOwn reports whether a service belongs to the client's project.
+func (t *Table) isOwn(s *Service) bool {
+	return s.Project != "" && t.client.service != nil && s.Project == t.client.service.Project
+}
+
+// preferOwn returns those of the services that belong to the client's project, or all if none does.
+func (t *Table) preferOwn(list []*Service) []*Service {
+	if len(list) == 1 || !slices.ContainsFunc(list, t.isOwn) {
+		return list
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(s *Service) bool { return !t.isOwn(s) })
 }
 
 // answers returns the records of a name without its zone. found is false if the name does not exist.
