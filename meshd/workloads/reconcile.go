@@ -408,14 +408,18 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 func (rc *reconciler) awaitsFormerUser(view *workloadView, slot uint16) bool {
 	for other := range rc.cells.get(rc.self).workloads {
 		isDeleted := rc.views.workloads[other.key] == nil
-		if other == view || (!isDeleted && !view.settling(rc.host.Now())) {
+		if other == view {
 			continue
 		}
 
 		for _, l := range other.local {
 			runs := l.exists() && l.actual.State != reconcile.Exited
 			shares := l.slot == slot && len(l.spec.Volumes) > 0 && l.spec.GroupName(other.key) == view.group
-			if runs && shares {
+
+			// The name of a deleted workload may have been applied again, without these volumes.
+			isLeaving := isDeleted || (l.actual.State == reconcile.Stopping && other.group != view.group)
+			mayBeFormer := isLeaving || view.settling(rc.host.Now())
+			if runs && shares && mayBeFormer {
 				return true
 			}
 		}

@@ -172,6 +172,9 @@ func (o *Orchestrator) viewWorkload(key string) {
 	if exists != existed {
 		o.views.keys = nil // workloadKeys rebuilds the list
 	}
+	if exists && !existed && len(view.local) > 0 {
+		o.queue.enqueueLocal() // see awaitsFormerUser
+	}
 
 	if dots != view.dots {
 		view.attended = o.host.Now()

@@ -36,3 +36,12 @@ func TestBoot_OutdatedOwnerOfAVolumeStopsNothing(t *testing.T) {
 		at 70s write 0 stateful.d replicas=1 image=/bin/a volume=true where=hostname=n0
 		at 2m restore 0 for 5s`)
 }
+
+func TestOrder_FormerUserOfAVolumeIsAwaitedAlthoughItsNameReturns(t *testing.T) {
+	t.Parallel()
+	play(t, Scenario{Cells: 1}, `
+		at 2s write 0 stateful.e replicas=1 image=/bin/lingers grace=100 volume=true shared=true
+		at 20s delete 0 stateful.e
+		at 25s write 0 stateful.d replicas=1 image=/bin/a volume=true shared=true
+		at 30s write 0 stateful.e replicas=1 image=/bin/b where=disk=ssd`)
+}

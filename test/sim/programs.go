@@ -139,6 +139,9 @@ func (p *probations) decided(w *World, n *Node, key string, _ schema.EndpointSta
 	for _, i := range w.instancesOf(n.cell.Store().Hash([]byte(key))) {
 		isMove := i.id.Digest == old.Digest
 		isAnother := i.id.Slot == old.Slot && (i.node != n || !isMove)
+		if spec := n.specInEffect(key); spec != nil && spec.EveryCell { // the machine identifies the replica
+			isAnother = i.node == n && (i.id.Slot != old.Slot || !isMove)
+		}
 		if isAnother && (isMove || p.hasLasted(i)) {
 			return nil
 		}
