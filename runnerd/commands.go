@@ -116,7 +116,13 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		}
 		i.dirty = true // reply to a repeated command by resending the state
 		s.followRoutes(i, routePortsOf(m))
+		if m.ResetBackoff {
+			s.resetBackoff(i)
+		}
 		return s.supplyAgain(from, i, m)
+	}
+	if m.ResetBackoff {
+		return nil // the instance has been removed meanwhile
 	}
 
 	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId, routePorts: routePortsOf(m)}

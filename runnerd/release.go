@@ -2,14 +2,17 @@ package runnerd
 
 import (
 	"path/filepath"
+	"slices"
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/workload"
 )
 
 // releaseHost stops all instances gracefully and waits for them. meshd stays connected meanwhile, so it withdraws their
 // endpoints. Its start commands are ignored and not denied, because the host accepts them again after its restart.
 func (s *Supervisor) releaseHost() {
+	began := time.Now()
 	for remaining := true; remaining; time.Sleep(50 * time.Millisecond) {
 		remaining = false
 		s.do(func() {
@@ -21,6 +24,10 @@ func (s *Supervisor) releaseHost() {
 				case phaseStopping:
 					// It only has to be waited for.
 				default:
+					if time.Since(began) < workload.DependantsWait && s.servesDependants(i) {
+						break
+					}
+
 					id, key := i.id, i.key
 					s.writer.Put(filepath.Join(admittedDirName, id.String()), func() error {
 						return rememberAdmitted(s.options.Directory, id, key)
@@ -43,4 +50,28 @@ func (s *Supervisor) releaseHost() {
 		remaining = false
 		s.do(func() { remaining = !s.publisher.withdraw() })
 	}
+}
+
+// servesDependants reports whether a ready instance is required by another that still has a process on this host, directly or
+// indirectly. A worker needs its queue to hand its jobs back, so the queue stops last.
+func (s *Supervisor) servesDependants(i *instance) bool {
+	if i.phase != phaseRunning || i.ready != readinessReady {
+		return false
+	}
+
+	needed := []*instance{i}
+	for n := 0; n < len(needed); n++ {
+		_, name, _ := workload.SplitKey(needed[n].key)
+		isRequired := func(d workload.Dependency) bool { return d.Name == name && !d.Optional }
+
+		for _, other := range s.instances {
+			isDependant := other.spec != nil && other.spec.Project == i.spec.Project && slices.ContainsFunc(other.spec.DependsOn, isRequired)
+			if isDependant && !slices.Contains(needed, other) {
+				needed = append(needed, other)
+			}
+		}
+	}
+
+	hasProcess := func(other *instance) bool { return other.phase == phaseRunning || other.phase == phaseStopping }
+	return slices.ContainsFunc(needed[1:], hasProcess)
 }

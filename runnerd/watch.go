@@ -377,3 +377,12 @@ func (s *Supervisor) waitForNext(i *instance, reason string) {
 		s.report(id, epoch, func(i *instance) { s.beginLaunch(i, reason) })
 	})
 }
+
+// resetBackoff launches a waiting instance now, and gives its next exit the shortest delay.
+func (s *Supervisor) resetBackoff(i *instance) {
+	i.delay = 0
+	if i.phase == phaseWaiting {
+		i.next = procfs.BootTime()
+		s.waitForNext(i, i.reason)
+	}
+}

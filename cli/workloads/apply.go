@@ -158,6 +158,9 @@ func (f ApplyFlags) Apply(ctx context.Context, a *client.App, all []Desired, orp
 		WarnOfDenials(ctx, a, steps)
 		WarnOfRemovedVolumes(a, steps)
 		AnnouncePorts(a, steps)
+		for _, line := range databaseAdvice(steps) {
+			a.Talk("%s", line)
+		}
 		if f.DryRun || !f.RemoveOrphans {
 			warnOfOrphans(a, orphans)
 			orphans = nil

@@ -32,9 +32,9 @@ func EventsCommand(a *client.App) *cobra.Command {
 	var since string
 	command := &cobra.Command{
 		Use:   "events [WORKLOAD|PROJECT|CELL]",
-		Short: "Show recent changes of cells, workloads, instances and alarms",
-		Long: `Prints the changes that this cell has observed since it started, up to the last 1000. With -o json it prints one
-object per line.`,
+		Short: "Show outages, and recent changes of cells, workloads and alarms",
+		Long: `Prints the changes that this cell has observed lately, up to 1000. It also prints each project's last 100 outages
+of the past 30 days, and the periods in which this cell was not watching. With -o json it prints one object per line.`,
 		Example:           "  colloid events --since 10m\n  colloid events web -f",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
@@ -118,10 +118,12 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 	p.newest = events[len(events)-1].Time
 	events = slices.DeleteFunc(events, func(e api.Event) bool {
 		aboutCell := isCell && e.Cell == cell.ID
-		return p.name != "" && !isAbout(e, names...) && !aboutCell
+		isAlwaysShown := p.name == "" || e.Unwatched != nil
+		return !isAlwaysShown && !isAbout(e, names...) && !aboutCell
 	})
 
-	matchesNothing := len(events) == 0 && len(names) == 1 && !isCell
+	isMatch := func(e api.Event) bool { return p.name == "" || e.Unwatched == nil }
+	matchesNothing := !slices.ContainsFunc(events, isMatch) && len(names) == 1 && !isCell
 	if matchesNothing && !p.follow {
 		return s.UnknownWorkload(p.name)
 	}
@@ -144,10 +146,19 @@ func events(s *client.Session, after uint64) (events []api.Event, err error) {
 	return events, s.Explain("events", err)
 }
 
-// isAbout reports whether an event concerns one of the named workloads.
+// isAbout reports whether an event concerns one of the named workloads or projects.
 func isAbout(e api.Event, names ...string) bool {
-	isNamed := func(key string) bool { return slices.Contains(names, client.NameOf(key)) }
-	return slices.Contains(names, e.Workload) || (e.Alarm != nil && slices.ContainsFunc(e.Alarm.Affects, isNamed))
+	subjects := append([]string{e.Workload}, e.Hosted...)
+	if e.Outage != nil {
+		subjects = append(subjects, e.Outage.Project)
+	}
+	if e.Alarm != nil {
+		for _, key := range e.Alarm.Affects {
+			subjects = append(subjects, client.NameOf(key))
+		}
+	}
+
+	return slices.ContainsFunc(subjects, func(subject string) bool { return slices.Contains(names, subject) })
 }
 
 func printEvent(w io.Writer, status *api.Status, e api.Event) {

@@ -46,8 +46,9 @@ func (f *WaitFlags) register(command *cobra.Command) {
 func (f *WaitFlags) RegisterForRelease(command *cobra.Command) {
 	f.register(command)
 	command.Long += `
-It also waits until the routes work at the edges, and prints their URLs. The status is 3 if they do not or if another
-release replaces this one, and 6 if they lack only DNS records.`
+It also waits until each route of the project answers without a server error, and prints the URLs. The status is 3 if
+a route does not answer within the update's deadline, if no host publishes a port, or if another release replaces this
+one. The status is 6 if the routes lack only DNS records.`
 }
 
 // Tolerance is how long a workload may be in a bad state before waiting for it fails. Some bad states are temporary: an
@@ -123,6 +124,7 @@ type waiter struct {
 	transfers *client.Progress
 	meter     volumes.Meter
 
+	answers          answers
 	unconfirmedSince time.Time // zero unless the workloads serve here and no peer answers
 }
 
@@ -245,7 +247,13 @@ func (w *waiter) poll(ctx context.Context) (status *api.Status, pending []string
 	}
 
 	w.measure(ctx, status, pending)
-	return status, pending, nil
+	if len(pending) > 0 || w.release == nil {
+		w.answers = answers{}
+		return status, pending, nil
+	}
+
+	pending, err = w.checkAnswers(ctx, status)
+	return status, pending, err
 }
 
 // check reports the progress of one workload, and whether it serves.

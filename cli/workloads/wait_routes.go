@@ -96,9 +96,14 @@ func endpointObstacle(status *api.Status, route api.Route, edges []api.Edge) obs
 	return obstacle{}
 }
 
-// isUnanswered reports whether a workload has a route on which its ready instances answer no edge.
+// isUnanswered reports whether a workload has a route that fails, and has not worked since the latest rollout. Without
+// probes, it is only known whether the ready instances answer an edge now.
 func isUnanswered(status *api.Status, w *api.WorkloadStatus) bool {
-	return w.State == api.WorkloadOK && slices.ContainsFunc(routesOf(status, w), func(route api.Route) bool {
+	return slices.ContainsFunc(routesOf(status, w), func(route api.Route) bool {
+		if route.Probe != nil {
+			return route.Probe.IsFailing() && !route.Probe.Answered
+		}
+
 		isEjected := false
 		for _, report := range route.Edges {
 			if hasEndpoint(report, api.EndpointRouting) {
@@ -108,7 +113,7 @@ func isUnanswered(status *api.Status, w *api.WorkloadStatus) bool {
 		}
 
 		isReady := func(e api.RouteEndpoint) bool { return e.State == api.EndpointRouting }
-		return isEjected && slices.ContainsFunc(route.Endpoints, isReady)
+		return w.State == api.WorkloadOK && isEjected && slices.ContainsFunc(route.Endpoints, isReady)
 	})
 }
 

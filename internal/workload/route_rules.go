@@ -20,8 +20,12 @@ const (
 	RuleAuth        = "auth"        // USER:HASH with bcrypt hashes, separated by commas
 	RuleAffinity    = "affinity"    // "cookie"
 	RuleMaintenance = "maintenance" // a message, shown in place of every page
+	RuleProbe       = "probe"       // the path at which the edges check that the route answers, or ProbeNone
 	RuleHeader      = "header."     // prefix of the name of a response header; an empty value removes the header
 )
+
+// ProbeNone is the value of RuleProbe that turns the probes off.
+const ProbeNone = "none"
 
 const (
 	routeRulesMax = 24
@@ -29,7 +33,7 @@ const (
 )
 
 var (
-	ruleNames  = []string{RuleRedirect, RuleStrip, RuleAllow, RuleAuth, RuleAffinity, RuleMaintenance}
+	ruleNames  = []string{RuleRedirect, RuleStrip, RuleAllow, RuleAuth, RuleAffinity, RuleMaintenance, RuleProbe}
 	headerName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9-]{0,63}$`)
 	// The cost is at most 12, because any client can make an edge compute a hash.
 	credential = regexp.MustCompile(`^[^:,\s]{1,64}:\$2[aby]\$(0[4-9]|1[0-2])\$[./A-Za-z0-9]{53}$`)
@@ -66,6 +70,8 @@ func (r RouteRule) Check() error {
 			"USER:HASH as printed by `htpasswd -nB USER`, with a cost of at most 12; separate users by commas")
 	case RuleAffinity:
 		return expectRule(r.Value == "cookie", "cookie")
+	case RuleProbe:
+		return expectRule(r.Value == ProbeNone || isProbePath(r.Value), "a path such as /health, or none")
 	case RuleMaintenance:
 		return expectRule(r.Value != "", "a message for visitors")
 	}
@@ -78,6 +84,11 @@ func expectRule(isValid bool, expected string) error {
 		return nil
 	}
 	return errors.New("expected " + expected)
+}
+
+func isProbePath(text string) bool {
+	_, err := url.ParseRequestURI(text)
+	return err == nil && strings.HasPrefix(text, "/") && !strings.ContainsAny(text, "# ")
 }
 
 func isRedirectTarget(text string) bool {
@@ -118,7 +129,20 @@ func (i Ingress) checkRules(l *problems, index int) {
 			l.add("ingress", index, "option %s is given twice; remove one", rule.Name)
 		} else if rule.Name == RuleRedirect && i.redirectsToItself(rule.Value) {
 			l.add("ingress", index, "%s redirects to itself, expected another host or path; HTTP is redirected to HTTPS anyway", i.Name())
+		} else if rule.Name == RuleProbe && rule.Value != ProbeNone {
+			i.checkProbe(l, index, rule.Value)
 		}
+	}
+}
+
+func (i Ingress) checkProbe(l *problems, index int, target string) {
+	path, _, _ := strings.Cut(target, "?")
+	isRedirect := slices.ContainsFunc(i.Rules, func(r RouteRule) bool { return r.Name == RuleRedirect })
+
+	if isRedirect || strings.HasPrefix(i.Host, "*.") {
+		l.add("ingress", index, "a wildcard or redirect route is never probed; remove probe=")
+	} else if !strings.HasPrefix(path+"/", i.Path+"/") {
+		l.add("ingress", index, "probe=%s is outside the route, expected a path that begins with %s", target, i.Path)
 	}
 }
 

@@ -126,6 +126,9 @@ const (
 	FailoverAP      Failover = 3
 )
 
+// UpdateDeadlineDefault applies if Update.DeadlineSeconds is 0.
+const UpdateDeadlineDefault = 2 * time.Minute
+
 // Update is the rolling update policy.
 type Update struct {
 	UnavailableMax  uint8  // 0 = default 1

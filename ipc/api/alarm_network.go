@@ -94,6 +94,10 @@ var (
 		"An edge cannot get a certificate for a host name.",
 		"See the cause in `colloid network ingress`.")
 
+	AlarmRouteFailing = defineAlarm("route-failing",
+		"A route's page has returned a server error, or no response, for a minute.",
+		"Read the project's logs, or roll it back. If that page is meant to fail, name another with `probe=`.")
+
 	AlarmRouteMixedTLS = defineAlarm("route-mixed-tls",
 		"The routes of one host name have different `tls=` modes.",
 		"Use one mode for all of them.")

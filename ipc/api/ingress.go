@@ -66,6 +66,7 @@ type Route struct {
 	Host           string          `json:"host"`
 	Path           string          `json:"path,omitempty"`
 	Workload       string          `json:"workload"` // name
+	Project        string          `json:"project,omitempty"`
 	Port           uint16          `json:"port"`
 	TLS            string          `json:"tls"` // acme, local, custom or none
 	TimeoutSeconds uint16          `json:"timeout_seconds"`
@@ -78,7 +79,62 @@ type Route struct {
 	Rules map[string]string `json:"rules,omitempty"`
 	// Edges holds the observations of each edge that is up, by cell ID. It is absent in EdgeConfig.
 	Edges map[string]RouteReport `json:"edges,omitempty"`
+	// Probe tells whether the route answers. It is absent if the route is not probed, and in EdgeConfig.
+	Probe *RouteProbe `json:"probe,omitempty"`
+
+	// Gaps is present only in EdgeConfig.
+	Gaps RouteGaps `json:"gaps,omitzero"`
+	// Stops names the stopping instances of the project's other services. An edge reports each as withdrawn once the route has
+	// no request in flight that cannot be sent again. It is present only in EdgeConfig.
+	Stops []string `json:"stops,omitempty"`
+	// ProbeOrder is present only in EdgeConfig.
+	ProbeOrder ProbeOrder `json:"probe_order,omitzero"`
 }
+
+// RouteGaps describes the gaps of a route's project, in which a service is between two instances. Each field is the
+// longest time for which its condition will still hold, in nanoseconds.
+type RouteGaps struct {
+	Open      time.Duration `json:"open,omitempty"`      // any service has a gap
+	Required  time.Duration `json:"required,omitempty"`  // a service that the route's workload requires has a gap
+	Unsettled time.Duration `json:"unsettled,omitempty"` // any service has a gap, or has just returned or been replaced
+	Excused   time.Duration `json:"excused,omitempty"`   // the same, for the services other than the route's workload
+}
+
+// ProbeOrder tells an edge when and how to probe a route.
+type ProbeOrder struct {
+	Path      string `json:"path"`              // empty if the route is not probed
+	Rollout   uint64 `json:"rollout"`           // changes with each step of a rollout in the project
+	Instances uint64 `json:"instances"`         // changes with the project's ready instances
+	IsDoubted bool   `json:"doubted,omitempty"` // the probe fails at another edge
+}
+
+// ProbeResult is the result of an edge's latest probe of a route.
+type ProbeResult struct {
+	Rollout uint64 `json:"rollout"`           // of the ProbeOrder
+	Failure string `json:"failure,omitempty"` // empty after a success
+}
+
+// ProbeState is the summary of a route's probes at all edges.
+type ProbeState string
+
+// Values of ProbeState.
+const (
+	ProbePending ProbeState = "pending" // there is no result since the latest step of a rollout
+	ProbeOK      ProbeState = "ok"
+	ProbeFailing ProbeState = "failing" // at every edge that has tried
+)
+
+// RouteProbe is the result of the edges' latest requests for a route's page.
+type RouteProbe struct {
+	State   ProbeState `json:"state"`
+	Failure string     `json:"failure,omitempty"` // why the probe fails
+	Since   time.Time  `json:"since,omitzero"`    // when it began to fail
+	// Answered is set if a probe has succeeded since the project's latest rollout, even if later probes have failed.
+	Answered bool `json:"answered,omitempty"`
+}
+
+// IsFailing reports whether the state is ProbeFailing. p may be nil.
+func (p *RouteProbe) IsFailing() bool { return p != nil && p.State == ProbeFailing }
 
 // Name returns the host and path, which identify the route.
 func (r Route) Name() string { return r.Host + r.Path }
@@ -103,8 +159,8 @@ type RouteReport struct {
 	Error   string            `json:"error,omitempty"`  // error from the last attempt to get a certificate
 	// NeedsDNS is set if that attempt failed because the CA found no address for the host.
 	NeedsDNS bool `json:"needs_dns,omitempty"`
-	// Erring is set if the instances have lately answered this edge with nothing but 5xx.
-	Erring bool `json:"erring,omitempty"`
+	// Probe is present only in EdgeReport, once the edge has probed the route.
+	Probe *ProbeResult `json:"probe,omitempty"`
 	// Held is the number of requests that wait for an instance.
 	Held int `json:"held,omitempty"`
 	// Responses counts the status classes 1xx to 5xx since edged started. It is known for the local edge only.

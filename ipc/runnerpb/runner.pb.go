@@ -965,7 +965,9 @@ type Start struct {
 	// With prepare_only: the instance waits only for its predecessor or its volumes, so its network is built too.
 	StartsSoon bool `protobuf:"varint,181,opt,name=starts_soon,json=startsSoon,proto3" json:"starts_soon,omitempty"`
 	// Without a health check, the instance must listen on these to become ready. A repeated Start replaces them until it is.
-	RoutePorts    []uint32 `protobuf:"varint,220,rep,packed,name=route_ports,json=routePorts,proto3" json:"route_ports,omitempty"`
+	RoutePorts []uint32 `protobuf:"varint,220,rep,packed,name=route_ports,json=routePorts,proto3" json:"route_ports,omitempty"`
+	// For an instance that exists: the cause of its exits may be gone, so it restarts now, and its backoff starts over.
+	ResetBackoff  bool `protobuf:"varint,221,opt,name=reset_backoff,json=resetBackoff,proto3" json:"reset_backoff,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1082,6 +1084,13 @@ func (x *Start) GetRoutePorts() []uint32 {
 		return x.RoutePorts
 	}
 	return nil
+}
+
+func (x *Start) GetResetBackoff() bool {
+	if x != nil {
+		return x.ResetBackoff
+	}
+	return false
 }
 
 // File is a file provided to an instance.
@@ -3156,7 +3165,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05alone\x18\x03 \x01(\bR\x05alone\x12\x16\n" +
 	"\x06pushed\x18\x04 \x01(\bR\x06pushed\x12\x12\n" +
-	"\x04busy\x18\x05 \x01(\bR\x04busy\"\xf5\x02\n" +
+	"\x04busy\x18\x05 \x01(\bR\x04busy\"\x9b\x03\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -3172,7 +3181,8 @@ const file_runner_proto_rawDesc = "" +
 	"\vstarts_soon\x18\xb5\x01 \x01(\bR\n" +
 	"startsSoon\x12 \n" +
 	"\vroute_ports\x18\xdc\x01 \x03(\rR\n" +
-	"routePorts\"^\n" +
+	"routePorts\x12$\n" +
+	"\rreset_backoff\x18\xdd\x01 \x01(\bR\fresetBackoff\"^\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +

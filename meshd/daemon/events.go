@@ -16,6 +16,9 @@ import (
 // eventSaveInterval bounds the events that a power failure loses.
 const eventSaveInterval = time.Second
 
+// eventTouchInterval is the precision with which the next run knows when this one stopped watching for outages.
+const eventTouchInterval = time.Minute
+
 // eventFile keeps the cell's events across restarts, as one JSON object per line.
 type eventFile struct {
 	path string
@@ -24,22 +27,27 @@ type eventFile struct {
 	last  uint64 // the sequence of the newest event in the file
 	// room is the number of events that may still be appended. At 0 the file is written anew, because it has grown too
 	// long, or may be missing or end in a partial line.
-	room int
+	room    int
+	touched time.Time
 }
 
 // open returns the saved events. It skips damaged lines.
-func (f *eventFile) open(path string) (entries []events.Entry) {
+func (f *eventFile) open(path string) (saved events.Saved) {
 	f.path = path
+	if info, err := os.Stat(path); err == nil {
+		saved.Until = info.ModTime().UTC()
+	}
+
 	text, _ := os.ReadFile(path) // the history is not worth refusing to start
 	for line := range bytes.Lines(text) {
 		var entry events.Entry
 		if json.Unmarshal(line, &entry) == nil && entry.Sequence > f.last {
-			entries = append(entries, entry)
+			saved.Entries = append(saved.Entries, entry)
 			f.last = entry.Sequence
 		}
 	}
 
-	return entries
+	return saved
 }
 
 // run saves new events until ctx is cancelled.
@@ -66,6 +74,7 @@ func (f *eventFile) save(since func(after uint64) []events.Entry) {
 
 	entries := since(f.last)
 	if len(entries) == 0 {
+		f.touch()
 		return
 	}
 
@@ -80,6 +89,14 @@ func (f *eventFile) save(since func(after uint64) []events.Entry) {
 	if len(entries) > 0 && safepath.WriteFile(f.path, eventLines(entries), 0o600) == nil {
 		f.room = events.Retained
 		f.last = entries[len(entries)-1].Sequence
+	}
+}
+
+// touch keeps the modification time of the file recent while there are no events.
+func (f *eventFile) touch() {
+	if time.Since(f.touched) >= eventTouchInterval {
+		f.touched = time.Now()
+		_ = os.Chtimes(f.path, f.touched, f.touched) // the next run then reports a longer absence
 	}
 }
 

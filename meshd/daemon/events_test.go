@@ -19,7 +19,7 @@ func TestEventFileIsBoundedAndSurvivesATornLine(t *testing.T) {
 			sequence++
 			entries = append(entries, events.Entry{Event: api.Event{Sequence: sequence, Text: "ready"}})
 		}
-		f.save(events.New(nil, entries).Since)
+		f.save(events.New(nil, events.Saved{Entries: entries}, nil).Since)
 	}
 
 	first := new(eventFile)
@@ -37,12 +37,12 @@ func TestEventFileIsBoundedAndSurvivesATornLine(t *testing.T) {
 	}
 
 	second := new(eventFile)
-	if saved := len(second.open(path)); saved < events.Retained || saved > 2*events.Retained {
+	if saved := len(second.open(path).Entries); saved < events.Retained || saved > 2*events.Retained {
 		t.Errorf("the file has %d events", saved)
 	}
 
 	add(second, 1)
-	if saved := new(eventFile).open(path); saved[len(saved)-1].Sequence != sequence {
+	if saved := new(eventFile).open(path).Entries; saved[len(saved)-1].Sequence != sequence {
 		t.Errorf("the event after the torn line is lost")
 	}
 }

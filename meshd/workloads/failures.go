@@ -126,6 +126,13 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 		return
 	}
 
+	// Another cell would lack the missing service just as much.
+	if fs.views.isExcused(view) {
+		l.streak.failing = 0
+		fs.wakeAt(view, fs.views.excuse(view))
+		return
+	}
+
 	// The reports about a revision are numbered across the cells.
 	lastReport := uint32(0)
 	for _, other := range fs.denials.failuresOf(view, l.digest) {
@@ -244,11 +251,17 @@ func (o *Orchestrator) ExpectsInstance(key string) bool {
 		return false
 	}
 
-	// The plan is empty until the first decision, so only the spec tells that the workload is stopped.
-	isStopped := view.spec.Replicas == 0 && !view.spec.EveryCell
-	hasFinished := view.plan.Desired > 0 && view.plan.Finished() >= view.plan.Desired
-	keepsCrashing := o.reporter.crashLoops(view) || o.failures.hasNeverWorked(view)
-	return !isStopped && !hasFinished && !keepsCrashing
+	keepsCrashing := o.reporter.crashLoops(view) || (o.failures.hasNeverWorked(view) && !o.views.isExcused(view))
+	return view.shouldRun() && !keepsCrashing
+}
+
+// isStopped reports whether a workload's spec asks for no instance. Its plan is empty until the first decision.
+func (v *workloadView) isStopped() bool { return v.spec.Replicas == 0 && !v.spec.EveryCell }
+
+// shouldRun reports whether a workload exists, and is neither stopped nor finished.
+func (v *workloadView) shouldRun() bool {
+	hasFinished := v.plan.Desired > 0 && v.plan.Finished() >= v.plan.Desired
+	return v.spec != nil && !v.isStopped() && !hasFinished
 }
 
 // hasNeverWorked reports whether all instances have crashed repeatedly without passing their probation. A failed update

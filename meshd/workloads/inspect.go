@@ -8,6 +8,7 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/gap"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -18,6 +19,9 @@ func (o *Orchestrator) Plan(key string) decide.Plan {
 	}
 	return decide.Plan{}
 }
+
+// Gap returns what the cell knows about the gaps of a workload that exists, for tests.
+func (o *Orchestrator) Gap(key string) gap.Tracker { return o.views.workloads[key].service.Tracker }
 
 // Idle reports whether the cell has decided about every change that it knows of.
 func (o *Orchestrator) Idle() bool {

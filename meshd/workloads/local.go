@@ -49,6 +49,9 @@ type localInstance struct {
 	evicted  bool          // finished, and in the way of a start
 	asked    clock.Instant // when the outstanding command was last sent, or 0
 
+	resetsBackoff    bool          // runnerd has yet to be told; see endBackoffs
+	awaitsDependants clock.Instant // since when services that depend on it have been stopping, or 0
+
 	state   schema.EndpointState // of its record
 	since   clock.Instant        // when that state began
 	unready clock.Instant        // since when it has not served, or 0
@@ -178,6 +181,7 @@ func (l *localInstance) setReport(actual reconcile.Actual) {
 		// A later instance with the same identity begins afresh.
 		l.stopping = false
 		l.evicted = false
+		l.resetsBackoff = false
 		l.streak = streak{}
 		l.attempt = rollout.Attempt{}
 		l.probation = probation.Timer{}
@@ -290,6 +294,13 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 func (sv *supervisor) followProbation(view *workloadView, record *schema.EndpointInstance, l *localInstance, restarted bool) {
 	if record.Passed || l.spec.Job || record.State == schema.EndpointStopping {
 		return
+	}
+
+	// An exit that another service's gap explains says nothing about the revision, so the probation starts over.
+	if restarted && sv.views.isExcused(view) {
+		l.probation = probation.Timer{}
+		l.attempt = rollout.Attempt{}
+		restarted = false
 	}
 
 	spec := view.routedSpec(l)
@@ -405,6 +416,7 @@ func (sv *supervisor) command(view *workloadView) {
 		}
 		if sv.send(view, action) {
 			l.asked, l.routePorts = sv.host.Now(), action.RoutePorts
+			l.resetsBackoff = false
 			sv.wakeAt(view, l.asked.Add(reconcile.RepeatInterval))
 		}
 	}
@@ -439,12 +451,15 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 		action.Kind, action.Spec = reconcile.Start, l.actual.Spec
 	case l.isWarmingUp() && view.spec != nil && !slices.Equal(l.routePorts, sv.routePorts(view, l)):
 		action.Kind, action.Spec = reconcile.Start, l.actual.Spec // a corrected route must not need a new instance
+	case l.resetsBackoff && view.spec != nil:
+		action.Kind, action.Spec = reconcile.Start, l.actual.Spec
 	default:
 		return action, false
 	}
 
 	if action.Kind == reconcile.Start {
 		action.RoutePorts = sv.routePorts(view, l)
+		action.ResetBackoff = l.resetsBackoff
 	}
 
 	return action, true

@@ -50,6 +50,7 @@ type Orchestrator struct {
 	rollouts   rollouts
 	denials    denials
 	failures   failures
+	gaps       gaps
 	jobs       jobs
 	tenancy    tenancy
 	archive    archive
@@ -87,6 +88,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	o.denials = denials{
 		localCell: local, runner: &o.runner, views: &o.views, queue: &o.queue, archive: &o.archive, ownership: &o.ownership,
 	}
+	o.gaps = gaps{localCell: local, views: &o.views, queue: &o.queue, failedOn: o.failures.failedOn}
 	o.ownership = ownership{localCell: local, views: &o.views, cells: &o.cells}
 
 	// The parts that act on that state.
@@ -125,7 +127,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets, specs: &o.specs,
 		archive: &o.archive, denials: &o.denials, ownership: &o.ownership, supervisor: &o.supervisor, jobs: &o.jobs,
 		rollouts: &o.rollouts, failures: &o.failures, prefetches: &o.prefetches, rebalancer: &o.rebalancer,
-		tenancy: &o.tenancy, history: &o.history, trace: config.Trace,
+		tenancy: &o.tenancy, history: &o.history, gaps: &o.gaps, trace: config.Trace,
 	}
 	o.reporter = reporter{
 		localCell: local, runner: &o.runner, views: &o.views, cells: &o.cells, queue: &o.queue, secrets: &o.secrets,

@@ -44,6 +44,7 @@ type reconciler struct {
 	jobs       *jobs
 	rollouts   *rollouts
 	failures   *failures
+	gaps       *gaps
 	prefetches *prefetches
 	rebalancer *rebalancer
 	tenancy    *tenancy
@@ -71,6 +72,7 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 		stable = !rc.cells.mode.acts || !rc.takeSteps(view)
 	}
 
+	rc.gaps.observe(view)
 	if rc.cells.mode.acts {
 		rc.supervisor.command(view)
 		rc.prefetches.prefetch(view)
@@ -357,6 +359,12 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 	removable := mode.authoritative && !mode.booting && !rc.views.isFrozen(view.key)
 	mustGo := removable && (fromBeforeJoin || l.evicted)
 	x.Fenced = x.Fenced || mode.stopsAll || mustGo
+
+	// A planned move of its volumes is the only reason for fencing that can wait.
+	isHandover := rc.ownership.dataCell(view, record.Slot) == rc.self && rc.ownership.movingTo(view, record.Slot) != 0
+	isUrgent := mode.stopsAll || view.predatesRestore(l.spec)
+	mayWait := !x.Fenced || (isHandover && !isUrgent)
+	x.Needed = rc.gaps.servesDependants(view, l) && mayWait
 }
 
 // describeReservation adds whether a local reservation must wait (Gated), and whether peers have had time to see it

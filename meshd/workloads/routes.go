@@ -46,8 +46,9 @@ func (l *localInstance) isWarmingUp() bool {
 
 const withdrawalPoll = 10 * time.Millisecond
 
-// StillRoute reports whether an edge may still send requests to a local instance of the named workload.
-type StillRoute func(name string, slot uint16, digest uint64) bool
+// StillRoute reports whether an edge may still send requests to a local instance of the named workload, or
+// requests that may need the instance to the routes of project. That is "" if they do not matter.
+type StillRoute func(name, project string, slot uint16, digest uint64) bool
 
 // SetEdges connects the ingress.
 func (o *Orchestrator) SetEdges(stillRoute StillRoute) {
@@ -57,8 +58,18 @@ func (o *Orchestrator) SetEdges(stillRoute StillRoute) {
 // awaitsClients reports whether the stop of an instance has to wait until its clients know of it.
 func (sv *supervisor) awaitsClients(view *workloadView, l *localInstance) bool {
 	hasRoutes := len(l.spec.Ingress) > 0 || (view.spec != nil && len(view.spec.Ingress) > 0)
-	if !hasRoutes { // only a shutdown comes without a period of draining
-		return l.actual.AwaitsWithdrawal && !sv.elapsed(view, l.since, workload.WithdrawalWait)
+
+	// Only a shutdown comes without a period of draining.
+	if !hasRoutes && l.actual.AwaitsWithdrawal && !sv.elapsed(view, l.since, workload.WithdrawalWait) {
+		return true
+	}
+
+	var project string
+	if opensGap := view.shouldRun() && view.service.Absence() != 0; opensGap {
+		project = view.spec.Project
+	}
+	if !hasRoutes && project == "" {
+		return false
 	}
 
 	isServing := l.actual.State == reconcile.Ready || l.actual.AwaitsWithdrawal
@@ -66,7 +77,7 @@ func (sv *supervisor) awaitsClients(view *workloadView, l *localInstance) bool {
 	if !isServing || isOverdue {
 		return false
 	}
-	if sv.stillRoute == nil || !sv.stillRoute(view.name, l.slot, l.digest) {
+	if sv.stillRoute == nil || !sv.stillRoute(view.name, project, l.slot, l.digest) {
 		return false
 	}
 

@@ -46,7 +46,7 @@ func TestAStopWaitsForTheEdgesAndNoLonger(t *testing.T) {
 		l.stopping, l.state = !actual.AwaitsWithdrawal, schema.EndpointStopping
 		stopsAfter := func(d time.Duration, isConfirmed bool) bool {
 			host.Instant = l.since.Add(d)
-			sv.stillRoute = func(string, uint16, uint64) bool { return !isConfirmed }
+			sv.stillRoute = func(string, string, uint16, uint64) bool { return !isConfirmed }
 			action, isDue := sv.actionFor(view, l)
 			return isDue && action.Kind == reconcile.Stop
 		}

@@ -92,6 +92,7 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 	}
 
 	o.supervisor.followHost(view)
+	o.gaps.observe(view) // the next report may be about an exit that this one has caused
 }
 
 // HelperListing ends the list of instances that follows a Hello.

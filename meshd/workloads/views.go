@@ -55,6 +55,7 @@ type views struct {
 
 	// Indexes that tell which workloads a change affects.
 	groups    map[string][]*workloadView // with volumes, by group name, sorted by key
+	projects  map[string][]*workloadView // by name, sorted by key
 	referrers map[string]viewSet         // by the name of a workload that they depend on or avoid
 	exposed   viewSet                    // have a VIP or an ingress route
 	seeking   viewSet                    // need a cell, or otherwise depend on the whole cluster
@@ -73,6 +74,7 @@ func (v *views) reset() {
 		denials:   make(map[string][]denial),
 		rollouts:  make(map[string]*rolloutView),
 		groups:    make(map[string][]*workloadView),
+		projects:  make(map[string][]*workloadView),
 		referrers: make(map[string]viewSet),
 		exposed:   viewSet{},
 		seeking:   viewSet{},
@@ -122,6 +124,7 @@ type workloadView struct {
 	plan     decide.Plan
 	progress job.Progress
 	outage   summary.Outage
+	service  service
 	trial    rollout.Trial
 	retry    denialAge
 	nextRun  int64 // next run of a scheduled job, in Unix seconds
@@ -287,6 +290,7 @@ func (sp *specs) index(view *workloadView, present bool) {
 		return
 	}
 
+	sp.views.indexProject(view, present)
 	sp.views.exposed.set(view, present && len(view.spec.VIPs)+len(view.spec.Ingress) > 0)
 	names := slices.Clone(view.spec.Avoid)
 	for _, d := range view.spec.DependsOn {

@@ -36,7 +36,7 @@ var layers = [][]string{
 	{"meshd/mesh/overlay", "meshd/mesh/session"},
 	{"test/sim/identitytest"},
 	{"meshd/network/dns", "meshd/mesh/swim", "meshd/store/gossip", "meshd/store/antientropy", "meshd/mesh/join", "meshd/workloads/placement", "meshd/mesh/nat", "meshd/mesh/stream"},
-	{"meshd/workloads/reconcile", "meshd/workloads/decide"},
+	{"meshd/workloads/reconcile", "meshd/workloads/decide", "meshd/workloads/gap"},
 	{"meshd/controller"},
 	{"meshd/network", "meshd/report/health"},
 	{"meshd/network/vip"},

@@ -149,6 +149,36 @@ func (s *journalSite) write(client *http.Client) error {
 	return nil
 }
 
+// during checks that visitors notice nothing of an event but a delay.
+func (s *journalSite) during(name string, writesInFlight int, event func(owner, edge *cluster.Cell)) {
+	owner, edge := s.roles()
+	v := s.visit(edge, func() { event(owner, edge) })
+	s.t.Logf("%s: the longest wait was %.1f s", name, v.longestWait.Seconds())
+	if len(v.failedReads) > 0 || len(v.failedWrites) > writesInFlight {
+		s.t.Fatalf("%s: failed reads %v, failed writes %v", name, v.failedReads, v.failedWrites)
+	}
+
+	journal, err := fetchPage(s.edgeClient(edge.Address.String(), nil), "http://journal.test/")
+	s.check(err)
+	for _, entry := range s.acknowledged {
+		if n := strings.Count(journal, entry); n != 1 {
+			s.t.Fatalf("%s: the acknowledged entry %s was written %d times", name, entry, n)
+		}
+	}
+}
+
+func (s *journalSite) drain(owner, edge *cluster.Cell) {
+	s.run(edge, 0, "cells", "drain", owner.Name)
+	s.awaitSuccessor(owner)
+	s.run(edge, 0, "cells", "uncordon", owner.Name)
+}
+
+func (s *journalSite) reboot(owner, _ *cluster.Cell) {
+	s.shutDownHost(owner)
+	s.awaitSuccessor(owner)
+	s.check(owner.PowerOn(s.t.Context()))
+}
+
 func TestVisitorsWaitForASlowContainer(t *testing.T) {
 	testenv.Full(t)
 	if !inPrivateMounts(t) {
@@ -159,24 +189,7 @@ func TestVisitorsWaitForASlowContainer(t *testing.T) {
 	s := startJournalSite(t)
 	s.release(1, start)
 
-	during := func(name string, writesInFlight int, event func(owner, edge *cluster.Cell)) {
-		owner, edge := s.roles()
-		v := s.visit(edge, func() { event(owner, edge) })
-		t.Logf("%s: the longest wait was %.1f s", name, v.longestWait.Seconds())
-		if len(v.failedReads) > 0 || len(v.failedWrites) > writesInFlight {
-			t.Fatalf("%s: failed reads %v, failed writes %v", name, v.failedReads, v.failedWrites)
-		}
-
-		journal, err := fetchPage(s.edgeClient(edge.Address.String(), nil), "http://journal.test/")
-		s.check(err)
-		for _, entry := range s.acknowledged {
-			if n := strings.Count(journal, entry); n != 1 {
-				t.Fatalf("%s: the acknowledged entry %s was written %d times", name, entry, n)
-			}
-		}
-	}
-
-	during("update while meshd restarts", 0, func(_, edge *cluster.Cell) {
+	s.during("update while meshd restarts", 0, func(_, edge *cluster.Cell) {
 		s.deploy(s.definition(2, start))
 		s.await(edge, "the stop of the old instance", func(status *api.Status) bool {
 			w, _ := workloadOf(status, "stateful.journal")
@@ -190,19 +203,11 @@ func TestVisitorsWaitForASlowContainer(t *testing.T) {
 			return w.State == api.WorkloadOK
 		})
 	})
-	during("drain", 0, func(owner, edge *cluster.Cell) {
-		s.run(edge, 0, "cells", "drain", owner.Name)
-		s.awaitSuccessor(owner)
-		s.run(edge, 0, "cells", "uncordon", owner.Name)
-	})
-	during("shutdown", 0, func(owner, _ *cluster.Cell) {
-		s.shutDownHost(owner)
-		s.awaitSuccessor(owner)
-		s.check(owner.PowerOn(t.Context()))
-	})
+	s.during("drain", 0, s.drain)
+	s.during("shutdown", 0, s.reboot)
 
 	var lost *cluster.Cell
-	during("power cut", 1, func(owner, edge *cluster.Cell) {
+	s.during("power cut", 1, func(owner, edge *cluster.Cell) {
 		lost = owner
 		s.check(owner.PowerOff())
 		s.shows(edge, "status", "waiting for an instance", 1)

@@ -171,7 +171,14 @@ func (h *host) start(action reconcile.Action) {
 			i.routePorts = action.RoutePorts
 		}
 		h.hand(i, action.Environment)
+		if action.ResetBackoff && i.state == reconcile.Backoff {
+			i.state = reconcile.Starting
+			h.attempt(i, time.Second)
+		}
 		h.report(i)
+		return
+	}
+	if action.ResetBackoff {
 		return
 	}
 

@@ -154,7 +154,8 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 		if holder != nil {
 			h.node.world.Tracef("n%d: %s cannot open its port because %s is using it", h.node.Index, i.key, holder.key)
 		}
-		if holder != nil || h.Broken || isProgram(image, imageCrashes) {
+		exitsAtOnce := isProgram(image, imageCrashes) || i.lacksDependency()
+		if holder != nil || h.Broken || exitsAtOnce {
 			h.ended(i, 1, pause)
 			return
 		}
@@ -168,6 +169,8 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 		h.report(i)
 
 		switch {
+		case isProgram(image, imageNeeds):
+			h.watchDependencies(i)
 		case isProgram(image, imageFades):
 			h.later(i, fadesAfter, reconcile.Ready, func() { h.ended(i, 1, pause) })
 		case isProgram(image, imageQuits):

@@ -29,6 +29,7 @@ const (
 	imageSlow    = "/bin/slow"    // works, but needs slowStart to become ready
 	imageWarms   = "/bin/warms"   // works, but needs warmStart to become ready
 	imageBatch   = "/bin/batch"   // like imageQuits, but runs for batchTime
+	imageNeeds   = "/bin/needs"   // works, but exits while one of its dependencies has no ready instance
 )
 
 const (

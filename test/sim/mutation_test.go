@@ -12,6 +12,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
@@ -57,6 +58,29 @@ func conflict() []Fault {
 		Fault{At: 20 * time.Second, For: time.Second, Verb: Partition, Groups: []int{0, 1, 0, 1}},
 		Fault{At: 20200 * time.Millisecond, Verb: Write, Node: 0, Key: "spread.web", Replicas: 3, Image: "/bin/a"},
 		Fault{At: 20200 * time.Millisecond, Verb: Write, Node: 1, Key: "spread.web", Replicas: 4, Image: "/bin/b"})
+}
+
+func TestGapCheckerFires(t *testing.T) {
+	t.Parallel()
+	s := newSiteWithDatabase(t, "/bin/a")
+	s.release("spread.db", imageHangs, 10*time.Second, asShopDatabase)
+
+	db := s.started["spread.db"][1] // becomes ready, and no cell notices
+	db.state, db.readySince = reconcile.Ready, s.now
+	s.expectViolation(time.Minute, "GAP", "which is ready")
+}
+
+func TestBlameCheckerFires(t *testing.T) {
+	t.Parallel()
+	s := newSiteWithDatabase(t, imageNeeds)
+	s.release("spread.db", imageHangs, 20*time.Second, asShopDatabase)
+
+	n := s.first()
+	report := schema.AppendCellDenial(nil, schema.CellDenial{Digest: 1, Failure: 1, Reason: "exited"})
+	n.input(func(now clock.Instant) {
+		n.cell.Do(now, func() { n.cell.Host().Publish(schema.DenyKey(n.ID(), "app"), report) })
+	})
+	s.expectViolation(time.Minute, "BLAME", "was stopped")
 }
 
 // Covers: SAFE-1.

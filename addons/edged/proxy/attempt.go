@@ -24,11 +24,18 @@ type attempt struct {
 	route   *route
 	request *http.Request
 	isSafe  bool // it may be sent again (RFC 9110 section 9.2.1)
+	arrived time.Time
 
 	breakages []breakage
 	deadline  time.Time   // end of the hold; zero until the request has met an obstacle
 	hopeful   time.Time   // when an instance was last expected for it
 	isSending atomic.Bool // the lobby has released it, and no response has come
+
+	// What the gaps of its project have done to it.
+	answer      *http.Response // the latest server error, or nil
+	repeats     int            // since the latest gap
+	notBefore   time.Time      // of the next repeat; zero if there has been none
+	ignoresGaps bool           // the lobby had no space for it
 }
 
 // breakage is a send that got no response.
@@ -38,6 +45,8 @@ type breakage struct {
 	restarts uint16 // of the instance at that time
 	// isEarly is set if it failed soon. A request that failed late is probably slow, and would multiply the load.
 	isEarly bool
+	// isInGap is set if a gap explains it, unless the instance turns out to have crashed.
+	isInGap bool
 	err     error
 }
 
@@ -56,11 +65,24 @@ func (b breakage) cause() (hasCrashed, wasWithdrawn bool) {
 // RoundTrip sends a request to an instance, holds it while there is none, and repeats it if that is safe.
 func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
 	safeMethod := request.Method == http.MethodGet || request.Method == http.MethodHead || request.Method == http.MethodOptions
-	a := &attempt{route: r, request: request, isSafe: safeMethod && request.Body == nil}
+	a := &attempt{route: r, request: request, isSafe: safeMethod && request.Body == nil, arrived: time.Now()}
 	if request.Body != nil {
 		request.Body = io.NopCloser(request.Body) // the transport closes it after a failed dial
 	}
 
+	defer time.AfterFunc(r.lobby.timing.slow, r.prober.doubt).Stop()
+
+	response, err := a.run()
+	if err != nil && a.answer != nil && request.Context().Err() == nil {
+		return a.answer, nil
+	}
+
+	a.discardAnswer()
+	return response, err
+}
+
+// run sends the request until it has a response that the visitor should get, or must not be sent again.
+func (a *attempt) run() (*http.Response, error) {
 	for {
 		e, err := a.choose()
 		if err != nil {
@@ -68,27 +90,38 @@ func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
 		}
 
 		response, broken := a.send(e)
-		if response != nil {
-			r.streak.note(response.StatusCode, time.Now())
-			r.setAffinity(request, response, e)
+		switch {
+		case response == nil:
+			if err := a.noteFailure(broken); err != nil {
+				return nil, err
+			}
+		case response.StatusCode >= http.StatusInternalServerError && a.planRepeat(broken.sent):
+			a.keep(response)
+		default:
+			a.route.setAffinity(a.request, response, e)
 			return response, nil
 		}
-		if err := a.noteFailure(broken); err != nil {
-			return nil, err
-		}
 
-		a.request = a.request.Clone(request.Context()) // the failed transport may still be using it
+		a.request = a.request.Clone(a.request.Context()) // the transport may still be using it
 	}
 }
 
 // choose returns the endpoint for the next send, and waits for one if necessary.
 func (a *attempt) choose() (*endpoint, error) {
-	if e := a.pick(); e != nil {
+	// A repeat always passes through the lobby, which limits the load on a service that has just returned.
+	if e := a.pick(); e != nil && !a.isRepeat() && !a.isDelayed(time.Now()) {
 		return e, nil
 	}
 
 	a.startHold(time.Now())
 	e, err := a.route.lobby.hold(a)
+	if errors.Is(err, errLobbyFull) && !a.isSafe {
+		a.ignoresGaps = true
+		if ready := a.pick(); ready != nil {
+			e, err = ready, nil
+		}
+	}
+
 	if errors.Is(err, errNoEndpoint) && len(a.breakages) > 0 {
 		last := a.breakages[len(a.breakages)-1]
 		if _, wasWithdrawn := last.cause(); !wasWithdrawn {
@@ -124,13 +157,29 @@ func (a *attempt) noteFailure(b breakage) error {
 		return nil
 	}
 
-	a.breakages = append(a.breakages, b)
 	hasTimedOut := isTimeout(b.err) && !errors.Is(b.err, errDial)
-	if !a.isSafe || hasTimedOut || len(a.breakages) == sendsMax {
+	if !a.isSafe || hasTimedOut {
+		return b.err
+	}
+
+	b.isInGap = a.planRepeat(b.sent)
+	a.breakages = append(a.breakages, b)
+	if !b.isInGap && (len(a.breakages) >= sendsMax || a.isRepeat()) {
 		return b.err
 	}
 
 	return nil
+}
+
+// isExcused reports whether a gap, and not the request, has probably caused a breakage.
+func (a *attempt) isExcused(b breakage) bool {
+	hasCrashed, _ := b.cause()
+	if !hasCrashed {
+		return b.isInGap
+	}
+
+	// The news of the other service's gap may have come after the crash.
+	return b.sent.Before(a.route.gaps.Load().excused) && time.Since(a.arrived) < a.route.hold()
 }
 
 // pick returns the admitted endpoint of the best rank that has the fewest unanswered requests, or nil.
@@ -162,7 +211,8 @@ func (a *attempt) pick() (best *endpoint) {
 func (a *attempt) admits(e *endpoint) bool {
 	for _, b := range a.breakages {
 		_, wasWithdrawn := b.cause()
-		mayBeToBlame := !wasWithdrawn && (e.replica == b.endpoint.replica || !b.isEarly)
+		isInnocent := wasWithdrawn || a.isExcused(b)
+		mayBeToBlame := !isInnocent && (e.replica == b.endpoint.replica || !b.isEarly)
 		isStillWithdrawn := e == b.endpoint && e.rank.Load() > unprobed
 		if mayBeToBlame || isStillWithdrawn {
 			return false
@@ -177,7 +227,7 @@ func (a *attempt) hasProspect() bool {
 	return !slices.ContainsFunc(a.breakages, func(b breakage) bool {
 		hasCrashed, wasWithdrawn := b.cause()
 		awaitsNews := !hasCrashed && b.endpoint.rank.Load() == unreachable
-		return !wasWithdrawn && !awaitsNews
+		return !wasWithdrawn && !awaitsNews && !a.isExcused(b)
 	})
 }
 
@@ -204,6 +254,8 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 	if !a.isSafe {
 		e.activeUnsafe.Add(1)
 		defer e.activeUnsafe.Add(-1)
+		a.route.activeUnsafe.Add(1)
+		defer a.route.activeUnsafe.Add(-1)
 	}
 
 	b := e.beginSend(probeTarget{transport, request.Host, a.route.path})

@@ -149,23 +149,23 @@ func (e *endpoint) deriveRank() rank {
 	return routing
 }
 
-// state returns the endpoint's state for status, and when its rank last changed.
-func (e *endpoint) state() (state string, since time.Time) {
+// state returns the endpoint's state for status.
+func (e *endpoint) state() string {
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
 
 	switch rank := e.rank.Load(); {
 	case e.desired.Stopping && !e.delaysStop():
-		return api.EndpointWithdrawn, e.ranked
+		return api.EndpointWithdrawn
 	case e.desired.Stopping || e.desired.State == api.EndpointDraining:
-		return api.EndpointDraining, e.ranked
+		return api.EndpointDraining
 	case rank == routing:
-		return api.EndpointRouting, e.ranked
+		return api.EndpointRouting
 	case rank == unprobed || rank == unready:
-		return api.EndpointPending, e.ranked
+		return api.EndpointPending
 	}
 
-	return api.EndpointEjected, e.ranked
+	return api.EndpointEjected
 }
 
 // delaysStop reports whether a stopping instance must first answer a request. Many servers exit at once on their stop

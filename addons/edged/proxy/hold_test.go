@@ -393,38 +393,6 @@ func TestPortThatDoesNotSpeakHTTPIsEjected(t *testing.T) {
 	}
 }
 
-func TestRouteIsErringWhileItsInstancesAnswerOnlyWithServerErrors(t *testing.T) {
-	t.Parallel()
-	app := backend(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/" {
-			w.WriteHeader(http.StatusBadGateway)
-		}
-	})
-
-	e := startEdge(t, site("a", ready(app)))
-	expectErring := func(want bool) {
-		t.Helper()
-		if report, _ := e.Report("a"); report.Erring != want {
-			t.Errorf("erring is %v, want %v", report.Erring, want)
-		}
-	}
-	errForLong := func() {
-		(*e.table.Load())["a"].streak.note(http.StatusBadGateway, time.Now().Add(-streakSpan))
-		expectErring(false)
-		e.expect(t, "GET a /", " 502 ")
-		e.expect(t, "GET a /", " 502 ")
-		expectErring(true)
-	}
-
-	errForLong()
-	e.expect(t, "GET a /works", " 200 ")
-	expectErring(false)
-
-	errForLong()
-	e.set(site("a", ready(answering(t, "corrected"))))
-	expectErring(false)
-}
-
 func TestAStopIsConfirmedOnceTheOpenResponsesHaveEnded(t *testing.T) {
 	t.Parallel()
 	began, finish := make(chan struct{}), make(chan struct{})

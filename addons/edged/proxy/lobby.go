@@ -29,7 +29,7 @@ var (
 	errAbandoned = errors.New("the client has closed its connection")
 )
 
-// lobby holds the requests that have no endpoint yet. Their bodies stay unread.
+// lobby holds the requests that have no endpoint yet, or wait for the end of a gap. Their bodies stay unread.
 type lobby struct {
 	limit   *atomic.Int64 // 0 means none
 	timing  *timing
@@ -109,7 +109,7 @@ func (l *lobby) enter(w *waiter) bool {
 
 	if limit := int(l.limit.Load()); limit > 0 && l.size >= limit {
 		l.notices.Post(fmt.Sprintf("the limit of %d held requests was reached", limit),
-			"further ones get 503; unless this is an attack, "+server.RaiseLimit)
+			"further ones do not wait, and may fail; unless this is an attack, "+server.RaiseLimit)
 
 		victim := l.victimFor(w)
 		if victim == nil {
@@ -227,7 +227,9 @@ func (l *lobby) review(q *queue, now time.Time) {
 		}
 
 		switch {
-		case e != nil && len(q.released) < releaseWindow:
+		case w.isRepeat() && now.After(w.deadline):
+			l.finish(w, nil, errNoEndpoint)
+		case e != nil && !w.isDelayed(now) && len(q.released) < releaseWindow:
 			w.isSending.Store(true)
 			q.released = append(q.released, w)
 			l.finish(w, e, nil)

@@ -54,6 +54,9 @@ type timing struct {
 	vacancy time.Duration // how long a route may lack an instance before none is expected any more
 	eject   time.Duration // how long an endpoint may leave all requests unanswered
 	answer  time.Duration // the last part of that, which it has to answer a probe
+	repeat  time.Duration // the first pause between the repeats of a request after a gap
+	probe   time.Duration // the least time between two probes of a route, outside a rollout
+	slow    time.Duration // how long a visitor may wait before the route is probed, and a probe before it fails
 
 	withdrawal       time.Duration // how long open requests may delay the stop of their instance
 	withdrawalUnsafe time.Duration // the same for those that have no answer yet, and cannot be sent again
@@ -76,6 +79,7 @@ func New() *Proxy {
 	p.timing = timing{
 		brief: 3 * time.Second, news: 5 * time.Second, vacancy: workload.IngressHoldSecondsMax * time.Second,
 		eject: 30 * time.Second, answer: 5 * time.Second,
+		repeat: time.Second, probe: 10 * time.Second, slow: 30 * time.Second,
 		withdrawal: workload.WithdrawalWait, withdrawalUnsafe: workload.WithdrawalWaitUnsafe,
 	}
 	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
@@ -145,6 +149,9 @@ func (p *Proxy) record(w *recorder, r *http.Request, route *route, start time.Ti
 	status := cmp.Or(w.status, http.StatusSwitchingProtocols) // which is written to the hijacked connection
 	if route != nil {
 		route.responses[min(status/100, 5)-1].Add(1)
+	}
+	if route != nil && status >= http.StatusInternalServerError {
+		route.prober.doubt()
 	}
 
 	if log := p.AccessLog.Load(); log != nil {

@@ -30,7 +30,11 @@ type route struct {
 	expected    atomic.Bool               // see api.Route
 	served      atomic.Pointer[time.Time] // when it last had an endpoint that took requests
 	held        atomic.Int32
-	streak      errorStreak
+
+	gaps         atomic.Pointer[gaps]
+	activeUnsafe atomic.Int32     // requests in flight that cannot be sent again
+	stops        map[string]*stop // by ID; belongs to the caller of SetRoutes
+	prober       prober
 }
 
 // owner counts the open requests of all routes of a workload.
@@ -56,7 +60,13 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 			r = &route{name: config.Name(), path: config.Path, notices: &p.Notices, lobby: &p.lobby}
 			r.reverse = newReverseProxy(r)
 			r.served.Store(&now)
+			r.gaps.Store(new(gaps))
+			r.prober.route = r
 		}
+
+		// The gaps come first, because the lobby releases requests as soon as an endpoint is ready.
+		hasGapEnded := now.Before(r.gaps.Load().open) && config.Gaps.Open == 0
+		r.gaps.Store(r.gaps.Load().updated(now, config.Gaps))
 
 		var list []*endpoint
 		for _, e := range config.Endpoints {
@@ -83,6 +93,8 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 		r.holdSeconds.Store(int32(config.HoldSeconds))
 		r.expected.Store(config.Expected)
 		r.endpoints.Store(&list)
+		r.setStops(config.Stops, now)
+		r.prober.configure(config.ProbeOrder, hasGapEnded)
 		next[config.Name()] = r
 	}
 
@@ -90,6 +102,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 	for name, r := range *p.table.Swap(&next) {
 		if next[name] == nil {
 			r.expected.Store(false) // its held requests fail
+			r.prober.configure(api.ProbeOrder{}, false)
 		}
 	}
 
@@ -111,9 +124,14 @@ func (p *Proxy) Withdraw() (hasWithdrawn bool) {
 	p.stopping = nil
 
 	isBusy := func(e *endpoint) bool { return e.active.Load() > 0 || e.bodies.Load() > 0 }
-	for began := time.Now(); len(stopping) > 0; {
+	for began := time.Now(); len(stopping) > 0 || p.table.Load().delaysStops(); {
 		time.Sleep(2 * time.Millisecond) // a request may have chosen its endpoint, and not be counted yet
-		if !slices.ContainsFunc(stopping, isBusy) || time.Since(began) >= p.timing.withdrawal {
+		for _, r := range *p.table.Load() {
+			r.confirmStops()
+		}
+
+		isQuiet := !slices.ContainsFunc(stopping, isBusy) && !p.table.Load().delaysStops()
+		if isQuiet || time.Since(began) >= p.timing.withdrawal {
 			return true
 		}
 	}
@@ -132,7 +150,8 @@ func (p *Proxy) setOwners(routes []api.Route) {
 	p.owners = owners
 }
 
-// Report returns the endpoint states and counters of a route, and whether it exists.
+// Report returns the endpoint states and counters of a route, and whether it exists. It must not be called concurrently
+// with SetRoutes or Withdraw.
 func (p *Proxy) Report(name string) (report api.RouteReport, ok bool) {
 	r := (*p.table.Load())[name]
 	if r == nil {
@@ -141,17 +160,16 @@ func (p *Proxy) Report(name string) (report api.RouteReport, ok bool) {
 
 	report.Held = int(r.held.Load())
 	report.States = map[string]string{}
-	var changed time.Time // errors from before a new instance say nothing about it
 	for _, e := range *r.endpoints.Load() {
-		state, since := e.state()
-		report.States[e.id] = state
-		if since.After(changed) {
-			changed = since
+		report.States[e.id] = e.state()
+	}
+	for id, s := range r.stops {
+		if s.isConfirmed {
+			report.States[id] = api.EndpointWithdrawn
 		}
 	}
 
-	report.Erring = r.streak.isErring(time.Now(), changed)
-
+	report.Probe = r.prober.latest()
 	for i := range r.responses {
 		report.Responses[i] = r.responses[i].Load()
 	}

@@ -58,6 +58,7 @@ func parseRules(source map[string]string) *rules {
 			r.affinity = true
 		case workload.RuleMaintenance:
 			r.maintenance = value
+		case workload.RuleProbe: // meshd puts it into the api.ProbeOrder
 		default:
 			r.headers[http.CanonicalHeaderKey(strings.TrimPrefix(name, workload.RuleHeader))] = value
 		}

@@ -198,7 +198,7 @@ func (c *confined) filterEvents(events *[]api.Event) {
 		if e.Alarm != nil {
 			return c.filterAlarm(e.Alarm)
 		}
-		return c.Covers(e.Workload)
+		return c.Covers(e.Workload) || e.Unwatched != nil
 	})
 }
 

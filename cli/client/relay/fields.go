@@ -16,7 +16,8 @@ var shownFields = map[string]string{
 	"api.Entries":      "Key Digest Entries Context",
 	"api.EntryValue":   "Actor Sequence Value Text Deleted Sealed Launch",
 	"api.ContextEntry": "Actor Sequence",
-	"api.Event":        "Sequence Time Workload Cell Text Alarm Cleared",
+	"api.Event":        "Sequence Time Workload Cell Text Alarm Cleared Outage Unwatched",
+	"api.Outage":       "Project Route Start End Cause",
 	"api.Alarm":        "Code Severity Text Hint Cell Workload Volume Route Item Affects ClusterWide Reporter",
 
 	"api.Status": "Cell Cells Network Workloads Volumes SyncCells SyncRoundTrips Conflicts Alarms NeedsHuman ClusterNetwork VIPs " +
@@ -54,9 +55,10 @@ var shownFields = map[string]string{
 	"api.VIPPort":        "Address Workload Target Backends Path Translated",
 	"api.Ingress":        "Edges Routes CA",
 	"api.Edge":           "Cell Up Stopping HTTP HTTPS DNS Problem OnlyRecords Addresses Draining Impaired Unstable Suspected",
-	"api.Route":          "Host Path Workload Port TLS TimeoutSeconds HoldSeconds Expected Endpoints Rules Edges",
+	"api.Route":          "Host Path Workload Project Port TLS TimeoutSeconds HoldSeconds Expected Endpoints Rules Edges Probe",
+	"api.RouteProbe":     "State Failure Since Answered",
 	"api.RouteEndpoint":  "ID Cell Address State Replica Restarts Stopping Suspected",
-	"api.RouteReport":    "States Expires Error NeedsDNS Responses Held Erring",
+	"api.RouteReport":    "States Expires Error NeedsDNS Responses Held",
 
 	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions RestorePlan",
 	"api.Revision":    "Key Spec Statement Skipped",

@@ -39,7 +39,7 @@ type Config struct {
 	VIPs         vip.Config
 	Images       pushed.Config
 	Outbox       observer.Outbox
-	Events       []events.Entry // saved by an earlier run
+	Events       events.Saved
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
@@ -96,7 +96,7 @@ func New(config Config) *Assembly {
 	a.Cell.Register(backups.New(a.Cell.Host(), a.Bodies).Registration())
 	a.registerReleases(config.Images)
 	a.Cell.Register(labels.New(a.Cell.Host()).Registration())
-	a.Events = events.New(a.Cell.Host(), config.Events)
+	a.Events = events.New(a.Cell.Host(), config.Events, edges.Sites)
 	a.Cell.Register(a.Events.Registration())
 
 	alarms := health.New(a.Cell.Host(), health.Config{Status: cell.StatusPages(a.Cell), Changed: a.Events.AlarmChanged})

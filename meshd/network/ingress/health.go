@@ -5,11 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -32,6 +30,7 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 	}
 
 	for _, route := range overview.Ingress.Routes {
+		c.checkProbe(status, route)
 		problems[route.Workload] = cmp.Or(problems[route.Workload], c.problemOf(route, overview.Ingress.Edges))
 		for _, report := range route.Edges {
 			held[route.Workload] += report.Held
@@ -69,13 +68,14 @@ func (c *Controller) problemOf(route api.Route, edges []api.Edge) string {
 			id, _ := wire.DecodeCellID(edge.Cell)
 			m, _ := c.host.Member(id)
 			return fmt.Sprintf("%s does not answer edge %s on port %d", route.Name(), cmp.Or(m.Contact.Hostname, edge.Cell), route.Port)
-		case report.Erring:
-			return route.Name() + " answers only with server errors: see `" + cmdline.Format("colloid logs %s", route.Workload) + "`"
 		}
 	}
 
 	if !isServed {
 		return "no edge serves " + route.Name() + ": see `colloid network ingress`"
+	}
+	if c.hasFailedFor(route, problemAfter) {
+		return route.Name() + " is down: " + route.Probe.Failure
 	}
 
 	return ""
@@ -86,25 +86,4 @@ func isUnanswered(route api.Route, report api.RouteReport) bool {
 	ready := slices.DeleteFunc(slices.Clone(route.Endpoints), func(e api.RouteEndpoint) bool { return e.State != api.EndpointRouting })
 	mayWork := func(e api.RouteEndpoint) bool { return report.States[e.ID] != api.EndpointEjected }
 	return len(ready) > 0 && !slices.ContainsFunc(ready, mayWork)
-}
-
-// StillRoute reports whether an edge that stays in service has yet to confirm that it has withdrawn a local instance.
-func (c *Controller) StillRoute(name string, slot uint16, digest uint64) bool {
-	routes, _ := c.routes()
-	routes = slices.DeleteFunc(routes, func(r api.Route) bool { return r.Workload != name })
-
-	for cell, edge := range c.edges() {
-		if !edge.Up || edge.Suspected || edge.Stopping {
-			continue
-		}
-
-		for _, route := range routes {
-			id := network.EndpointID(c.host.Self().ID, slot, digest, route.Port)
-			if state, isListed := c.decodeReport(cell, route).States[id]; isListed && state != api.EndpointWithdrawn {
-				return true
-			}
-		}
-	}
-
-	return false
 }

@@ -23,6 +23,7 @@ import (
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
+	"colloid.net/meshd/workloads/gap"
 )
 
 const (
@@ -41,7 +42,7 @@ const (
 	certificatePrefix = reportPrefix + "-certificate-" // by host: api.RouteReport without States
 	statesPrefix      = reportPrefix + "-states-"      // by route: see endpointTag
 	heldPrefix        = reportPrefix + "-held-"        // by route: the number of held requests, in decimal
-	erringPrefix      = reportPrefix + "-erring-"      // by route: exists while api.RouteReport.Erring is set
+	probePrefix       = reportPrefix + "-probe-"       // by route: probeRecord
 	renewSubject      = "renew"                        // time of the operator's request
 	renewCASubject    = "renew-ca"
 )
@@ -51,6 +52,8 @@ type Workloads interface {
 	network.Workloads
 	// ExpectsInstance reports whether a workload, if it lacks a ready instance, should get one without an operator's help.
 	ExpectsInstance(key string) bool
+	// Project returns the services and unscheduled jobs of a workload's project, itself included.
+	Project(key string) []gap.Member
 }
 
 // Controller implements controller.Controller.
@@ -239,13 +242,30 @@ func (c *Controller) sync(payload []byte) (any, error) {
 		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),
 	}
 
-	config.Routes, _ = c.routes()
+	config.Routes = c.routesForEdge()
 	for _, edge := range c.edges() {
 		config.Edges = append(config.Edges, edge)
 	}
 
 	config.Secrets, config.Incomplete = c.secretsVersion()
 	return config, nil
+}
+
+// routesForEdge returns the routes with what the local edge has to know about their projects.
+func (c *Controller) routesForEdge() []api.Route {
+	routes, _ := c.routes()
+	up, isCutOff := c.reportingEdges(), c.isCutOff()
+
+	for i, route := range routes {
+		project := c.projectOf(route)
+		routes[i].Stops = c.stopsOf(route, project)
+		routes[i].ProbeOrder = c.probeOrder(route, project, up)
+		if !isCutOff {
+			routes[i].Gaps = c.gapsOf(route, project)
+		}
+	}
+
+	return routes
 }
 
 // hasMajority reports whether more than half of the cells answer this one, and have done so since each suspected edge
@@ -292,7 +312,8 @@ func (c *Controller) routes() (routes, refused []api.Route) {
 		isOverQuota := wanted > api.RoutesMax && c.exceedsQuota(routes, key, spec)
 		for _, i := range spec.Ingress {
 			route := api.Route{
-				Host: i.Host, Path: i.Path, Workload: schema.WorkloadName(key), Port: i.Port, TLS: i.TLS.String(),
+				Host: i.Host, Path: i.Path, Workload: schema.WorkloadName(key), Project: spec.Project,
+				Port: i.Port, TLS: i.TLS.String(),
 				TimeoutSeconds: cmp.Or(i.TimeoutSeconds, workload.IngressTimeoutSecondsDefault),
 				HoldSeconds:    cmp.Or(i.HoldSeconds, workload.IngressHoldSecondsDefault), Expected: isExpected,
 			}

@@ -18,6 +18,7 @@ import (
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/blobs"
+	"colloid.net/meshd/workloads/gap"
 )
 
 // specs holds workloads by key. Each has a ready instance on cell 1.
@@ -31,6 +32,10 @@ func (specs) Endpoints(string) []controller.Endpoint {
 }
 
 func (specs) ExpectsInstance(string) bool { return true }
+
+func (s specs) Project(key string) []gap.Member {
+	return []gap.Member{{Key: key, Rollout: gap.Rollout{Digest: s.byKey[key].InstanceDigest()}}}
+}
 
 func (s specs) Named(name string) (string, *workload.Spec) {
 	return "spread." + name, s.byKey["spread."+name]
@@ -305,7 +310,7 @@ func TestWorkloadShowsWhatTheEdgesObserve(t *testing.T) {
 		{secure, api.RouteReport{States: map[string]string{id: api.EndpointEjected}}, "does not answer edge"},
 		{secure, api.RouteReport{Error: "rate limited"}, "no valid certificate"},
 		{secure, api.RouteReport{Error: "rate limited", Expires: c.Wall().Add(time.Hour)}, ""},
-		{secure, api.RouteReport{Erring: true}, "only with server errors"},
+
 		{listening, api.RouteReport{}, "no edge serves"},
 	} {
 		c.sync(api.EdgeReport{Edge: test.edge, Routes: map[string]api.RouteReport{"example.com": test.report}})
@@ -327,7 +332,7 @@ func TestStopIsConfirmedOnlyByTheEdgesReport(t *testing.T) {
 	for state, want := range map[string]bool{api.EndpointRouting: true, api.EndpointDraining: true, api.EndpointWithdrawn: false} {
 		routes := map[string]api.RouteReport{"example.com": {States: map[string]string{id: state}}}
 		c.sync(api.EdgeReport{Edge: listening, Routes: routes})
-		if got := c.ingress.StillRoute("web", 0, 0); got != want {
+		if got := c.ingress.StillRoute("web", "", 0, 0); got != want {
 			t.Errorf("while the edge reports %s: got %v", state, got)
 		}
 	}

@@ -62,17 +62,20 @@ func (c *Controller) encodeReport() map[string][]byte {
 	routes, _ := c.routes()
 	for _, route := range routes {
 		report := c.report.Routes[route.Name()]
-		var states []byte
+		ids := c.stopsOf(route, c.projectOf(route))
 		for _, e := range route.Endpoints {
-			if i := slices.Index(endpointStates, report.States[e.ID]); i >= 0 && len(states)+tagSize < wire.ValueMax {
-				states = append(append(states, c.endpointTag(e.ID)...), byte(i))
+			ids = append(ids, e.ID)
+		}
+
+		var states []byte
+		for _, id := range ids {
+			if i := slices.Index(endpointStates, report.States[id]); i >= 0 && len(states)+tagSize < wire.ValueMax {
+				states = append(append(states, c.endpointTag(id)...), byte(i))
 			}
 		}
 
 		values[c.subject(statesPrefix, route.Name())] = states
-		if report.Erring {
-			values[c.subject(erringPrefix, route.Name())] = []byte{1}
-		}
+		values[c.subject(probePrefix, route.Name())] = c.encodeProbe(route, report.Probe)
 		if report.Held > 0 {
 			values[c.subject(heldPrefix, route.Name())] = strconv.AppendInt(nil, int64(report.Held), 10)
 		}
@@ -87,19 +90,11 @@ func (c *Controller) encodeReport() map[string][]byte {
 
 // decodeReport returns a cell's published observations of a route; see encodeReport.
 func (c *Controller) decodeReport(cell wire.CellID, route api.Route) (report api.RouteReport) {
-	_ = json.Unmarshal(c.records[cell][c.subject(certificatePrefix, route.Host)], &report) // absent without TLS
-	report.Erring = c.records[cell][c.subject(erringPrefix, route.Name())] != nil
+	_ = json.Unmarshal(c.records[cell][c.subject(certificatePrefix, route.Host)], &report)      // absent without TLS
 	report.Held, _ = strconv.Atoi(string(c.records[cell][c.subject(heldPrefix, route.Name())])) // absent if 0
 	report.States = map[string]string{}
-	states := c.records[cell][c.subject(statesPrefix, route.Name())]
 	for _, e := range route.Endpoints {
-		report.States[e.ID] = api.EndpointUnknown
-		tag := c.endpointTag(e.ID)
-		for entry := range slices.Chunk(states, tagSize+1) {
-			if index, ok := bytes.CutPrefix(entry, tag); ok && len(index) == 1 && int(index[0]) < len(endpointStates) {
-				report.States[e.ID] = endpointStates[index[0]]
-			}
-		}
+		report.States[e.ID] = c.stateOf(cell, route, e.ID)
 	}
 
 	// Response counts are not published, so only the local edge's are known.
@@ -108,6 +103,17 @@ func (c *Controller) decodeReport(cell wire.CellID, route api.Route) (report api
 	}
 
 	return report
+}
+
+// stateOf returns the state that a cell has published for an endpoint or a stop of a route.
+func (c *Controller) stateOf(cell wire.CellID, route api.Route, id string) string {
+	tag := c.endpointTag(id)
+	for entry := range slices.Chunk(c.records[cell][c.subject(statesPrefix, route.Name())], tagSize+1) {
+		if index, ok := bytes.CutPrefix(entry, tag); ok && len(index) == 1 && int(index[0]) < len(endpointStates) {
+			return endpointStates[index[0]]
+		}
+	}
+	return api.EndpointUnknown
 }
 
 func (c *Controller) edge(cell wire.CellID) (edge api.Edge, ok bool) {
@@ -157,6 +163,7 @@ func (c *Controller) Status(status *api.Status) {
 	routes, refused := c.routes()
 	ingress := &api.Ingress{Edges: []api.Edge{}, Routes: []api.Route{}}
 	up := c.describeEdges(ingress, raise)
+	reporting := c.reportingEdges()
 	if len(routes) > 0 && len(up) == 0 {
 		raise(api.AlarmEdgeMissing.Critical("no edge serves the ingress routes",
 			"run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`"))
@@ -169,6 +176,7 @@ func (c *Controller) Status(status *api.Status) {
 				"use one mode for all routes of a host").ForRoute(route.Host).Affecting(c.keyOf(route)))
 		}
 
+		route.Probe = c.probeOf(route, c.projectOf(route), reporting)
 		route.Rules = nil // they may include password hashes
 		route.Edges = map[string]api.RouteReport{}
 		for _, cell := range up {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -18,7 +19,7 @@ import (
 	"colloid.net/meshd/store/schema"
 )
 
-// Retained is the number of events in the log.
+// Retained is the number of events in the log, besides the record of outages.
 const Retained = 1000
 
 // Entry is an event with the cluster in which it happened.
@@ -32,10 +33,14 @@ type Log struct {
 	controller.Base
 	host     controller.Host
 	entries  []Entry // oldest first
+	lasting  []Entry // likewise, for the record of outages
 	sequence uint64
 	facts    map[string][]fact // by key
 	members  map[wire.CellID]membership
 	stale    bool // members may have changed
+
+	sites   func() ([]Site, bool)
+	outages outages
 }
 
 // fact is one observation derived from a key. It causes an event when it appears or its text changes.
@@ -51,22 +56,35 @@ type membership struct {
 	drained bool
 }
 
-// New returns a log that continues the saved entries, which are in order of sequence.
-func New(host controller.Host, saved []Entry) *Log {
-	l := &Log{host: host, entries: slices.Clone(saved[max(0, len(saved)-Retained):])}
-	if len(saved) > 0 {
-		l.sequence = saved[len(saved)-1].Sequence
+// Saved is the log of an earlier run.
+type Saved struct {
+	Entries []Entry   // in order of sequence
+	Until   time.Time // when that run was last known to be alive; zero if there was none
+}
+
+// New returns a log that continues a saved one. sites returns the routes whose outages are recorded, and whether this
+// cell knows their state. It may be nil.
+func New(host controller.Host, saved Saved, sites func() ([]Site, bool)) *Log {
+	l := &Log{host: host, sites: sites, outages: outages{watched: saved.Until}}
+	for _, entry := range saved.Entries {
+		l.keep(entry)
+		l.sequence = entry.Sequence
 	}
 	return l
 }
 
-// Since returns a copy of the entries whose sequence is above after.
-func (l *Log) Since(after uint64) []Entry {
-	first := len(l.entries)
-	for first > 0 && l.entries[first-1].Sequence > after {
-		first--
+// Since returns a copy of the entries whose sequence is above after, in order.
+func (l *Log) Since(after uint64) (entries []Entry) {
+	for _, list := range [][]Entry{l.lasting, l.entries} {
+		first := len(list)
+		for first > 0 && list[first-1].Sequence > after {
+			first--
+		}
+		entries = append(entries, list[first:]...)
 	}
-	return slices.Clone(l.entries[first:])
+
+	slices.SortFunc(entries, func(a, b Entry) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	return entries
 }
 
 // Registration describes the controller to the cell.
@@ -82,6 +100,7 @@ func (l *Log) Registration() controller.Registration {
 func (l *Log) Reset() {
 	l.facts = map[string][]fact{}
 	l.members = map[wire.CellID]membership{}
+	l.resumeOutages()
 }
 
 // KeyChanged implements controller.Controller. It records an event for each fact of the key that has disappeared,
@@ -179,6 +198,7 @@ func (l *Log) Tick() {
 		l.stale = false
 		l.compareMembers()
 	}
+	l.checkSites()
 }
 
 // compareMembers records an event for each cell whose state or drain flag has changed. A state of 0 means that the cell
@@ -203,6 +223,7 @@ func (l *Log) compareMembers() {
 
 // Sweep implements controller.Controller.
 func (l *Log) Sweep() {
+	l.pruneOutages()
 	for id := range l.members {
 		if _, known := l.host.Member(id); !known {
 			delete(l.members, id)
@@ -220,7 +241,7 @@ func (l *Log) AlarmChanged(alarm api.Alarm, cleared bool) {
 
 	if alarm.Workload != "" {
 		event.Workload = schema.WorkloadName(alarm.Workload)
-	} else if len(alarm.Affects) > 0 {
+	} else if len(alarm.Affects) > 0 && (alarm.Volume != "" || alarm.Route != "") { // a host belongs to no workload
 		event.Workload = schema.WorkloadName(alarm.Affects[0])
 	}
 
@@ -232,7 +253,22 @@ func (l *Log) add(name string, cell wire.CellID, text string) {
 	if cell != 0 {
 		event.Cell = cell.String()
 	}
+	if name == "" {
+		event.Hosted = l.hostedBy(cell)
+	}
 	l.record(event)
+}
+
+// hostedBy returns the names of the workloads that have instances on a cell, sorted.
+func (l *Log) hostedBy(cell wire.CellID) (names []string) {
+	for key := range l.facts {
+		if on, workloadKey, _, ok := schema.SplitEndpoint(key); ok && on == cell {
+			names = append(names, schema.WorkloadName(workloadKey))
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // record adds an event, except while the cell loads state whose age it does not know.
@@ -247,7 +283,15 @@ func (l *Log) record(event api.Event) {
 	l.sequence = max(l.sequence+1, uint64(max(0, now.UnixMicro())))
 	event.Sequence, event.Time = l.sequence, now
 
-	l.entries = append(l.entries[max(0, len(l.entries)+1-Retained):], Entry{Event: event, Cluster: l.host.Self().Cluster})
+	l.keep(Entry{Event: event, Cluster: l.host.Self().Cluster})
+}
+
+func (l *Log) keep(entry Entry) {
+	if entry.isLasting() {
+		l.lasting = append(l.lasting, entry) // until Sweep prunes them
+		return
+	}
+	l.entries = append(l.entries[max(0, len(l.entries)+1-Retained):], entry)
 }
 
 // list replies with the current cluster's events after the sequence number in the payload.

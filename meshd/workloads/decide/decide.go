@@ -81,6 +81,7 @@ type Instance struct {
 	Fenced    bool // must stop now
 	Protected bool // has data from before a join, so it is not a duplicate of another cell's instance
 	Attends   bool // runs on every cell, and other workloads have yet to leave this one
+	Needed    bool // by services that are stopping, so a planned stop has to wait
 }
 
 // Workload is the desired state and the records of one workload.

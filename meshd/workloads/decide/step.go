@@ -51,10 +51,16 @@ func (p *pass) addSteps(r *replica) {
 		}
 		if record, reason, changed := p.renumbered(r, x); changed {
 			p.plan.Steps = append(p.plan.Steps, Step{Renumber, reason, record})
-		} else if action, reason := p.next(r, x); action != 0 {
+		} else if action, reason := p.next(r, x); action != 0 && !x.postpones(action, reason) {
 			p.plan.Steps = append(p.plan.Steps, stepOf(action, reason, x.EndpointInstance))
 		}
 	}
+}
+
+// postpones reports whether a step is a planned stop of an instance that stopping services still need.
+func (x *member) postpones(action Action, reason Reason) bool {
+	isPlannedStop := action == Stop && reason != Duplicate
+	return isPlannedStop && x.Needed && x.serving()
 }
 
 var stateAfter = [...]schema.EndpointState{

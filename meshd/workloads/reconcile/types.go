@@ -111,9 +111,10 @@ type Action struct {
 	Spec  []byte        // encoded spec; unset for Stop
 	Grace time.Duration // grace period for Stop
 	// Environment holds the decrypted secrets and files, or nil.
-	Environment *workload.Environment
-	RoutePorts  []uint16 // for Start; see runnerpb.Start
-	StartsSoon  bool     // for Prepare; likewise
+	Environment  *workload.Environment
+	RoutePorts   []uint16 // for Start; see runnerpb.Start
+	ResetBackoff bool     // likewise
+	StartsSoon   bool     // for Prepare; likewise
 }
 
 // Timing and limits of the conversation with runnerd.

@@ -18,9 +18,7 @@ import (
 
 // Thresholds for rollout success and failure.
 const (
-	// deadlineDefault is how long an instance of an unproven spec may take to become ready.
-	deadlineDefault = 2 * time.Minute
-	// deadlineUnchecked takes its place for a Compose service without a health check, which has no limit under Docker.
+	// deadlineUnchecked is the deadline of a Compose service without a health check, which has no limit under Docker.
 	deadlineUnchecked = 5 * time.Minute
 	// restartsMax is how often an instance on probation may fail to launch, or be stopped by Colloid or its host.
 	restartsMax = 3
@@ -32,7 +30,7 @@ const (
 
 // Deadline returns how long a step of a rollout may take, such as finding a cell with room.
 func Deadline(spec *workload.Spec) time.Duration {
-	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, deadlineDefault)
+	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, workload.UpdateDeadlineDefault)
 }
 
 // TimeToStart returns how long an instance may take to become ready. actual is the host's report about it.

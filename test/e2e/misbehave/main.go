@@ -2,6 +2,7 @@
 //
 //	crash    exit with code 7
 //	echo     echo TCP and UDP on port 7, and upgraded HTTP connections on port 8080, over IPv4 only
+//	front    serve port 8080 from the journal that the second argument names
 //	journal  store and serve /data/journal on port 8080, after the delay in the second argument
 //	nosync   execute the remaining arguments, with an fdatasync that does nothing
 //	say      print the second argument and wait
@@ -46,6 +47,9 @@ func main() {
 			os.Exit(1)
 		}
 		<-terminated().Done()
+	case "front":
+		fmt.Fprintln(os.Stderr, "misbehave:", front(os.Args[2]))
+		os.Exit(1)
 	case "journal":
 		fmt.Fprintln(os.Stderr, "misbehave:", journal(os.Args[2]))
 		os.Exit(1)

@@ -312,7 +312,7 @@ func (c *Client) Do(action reconcile.Action) bool {
 	switch action.Kind {
 	case reconcile.Start, reconcile.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
-			PrepareOnly: action.Kind == reconcile.Prepare, StartsSoon: action.StartsSoon}
+			PrepareOnly: action.Kind == reconcile.Prepare, StartsSoon: action.StartsSoon, ResetBackoff: action.ResetBackoff}
 		for _, port := range action.RoutePorts {
 			start.RoutePorts = append(start.RoutePorts, uint32(port))
 		}

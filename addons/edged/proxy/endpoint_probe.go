@@ -146,7 +146,7 @@ func (e *endpoint) askForAnswer(target probeTarget) {
 	defer cancel()
 
 	request := &http.Request{
-		Method: http.MethodHead, Host: target.host, Header: http.Header{"User-Agent": {"colloid-edge-probe"}},
+		Method: http.MethodHead, Host: target.host, Header: http.Header{"User-Agent": {probeAgent}},
 		URL: &url.URL{Scheme: "http", Host: e.address, Path: target.routePath + "/" + probePath},
 	}
 	response, err := target.transport.RoundTrip(request.WithContext(ctx))

@@ -1,0 +1,60 @@
+package workloads
+
+import (
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/internal/workload"
+)
+
+// databaseChecks has a health check for each database image that accepts connections before it answers queries.
+var databaseChecks = map[string]string{
+	"postgres":    "pg_isready -h 127.0.0.1",
+	"postgresql":  "pg_isready -h 127.0.0.1",
+	"postgis":     "pg_isready -h 127.0.0.1",
+	"pgvector":    "pg_isready -h 127.0.0.1",
+	"timescaledb": "pg_isready -h 127.0.0.1",
+	"mariadb":     "mariadb-admin ping -h 127.0.0.1",
+	"mysql":       "mysqladmin ping -h 127.0.0.1",
+	"mongo":       "mongosh --quiet --eval 1",
+}
+
+// databaseAdvice suggests the Compose settings with which the edges know when a site's new or changed database works.
+func databaseAdvice(steps []Step) (lines []string) {
+	for _, database := range steps {
+		repository, _, _ := strings.Cut(path.Base(database.Spec.Image), "@")
+		repository, _, _ = strings.Cut(repository, ":")
+		check, project := databaseChecks[repository], database.Spec.Project
+		isServer := check != "" && !database.Spec.Job && database.Spec.WritesData()
+		if !isServer || !database.Spec.DockerCompatible || database.ApplyResult == Unchanged {
+			continue
+		}
+
+		name := client.NameOf(database.Key)
+		isRouted := func(st Step) bool { return st.Spec.Project == project && len(st.Spec.Ingress) > 0 }
+		isDependant := func(st Step) bool {
+			return slices.ContainsFunc(st.Spec.DependsOn, func(d workload.Dependency) bool { return d.Name == name })
+		}
+		if !slices.ContainsFunc(steps, isRouted) {
+			continue
+		}
+
+		var remedies []string
+		service := strings.TrimPrefix(name, project+"-")
+		if database.Spec.Health.Kind == workload.HealthDefault {
+			remedies = append(remedies, fmt.Sprintf("  add to %s: healthcheck: {test: %s, interval: 2s, start_period: 2m}", service, check))
+		}
+		if !slices.ContainsFunc(steps, isDependant) {
+			remedies = append(remedies, fmt.Sprintf("  add to the services that use it: depends_on: {%s: {condition: service_healthy}}", service))
+		}
+		if len(remedies) > 0 {
+			lines = append(lines, "note: to make sure that POST requests wait while the database "+name+" restarts,")
+			lines = append(lines, remedies...)
+		}
+	}
+
+	return lines
+}

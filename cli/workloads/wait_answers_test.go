@@ -1,0 +1,47 @@
+package workloads
+
+import (
+	"strings"
+	"testing"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+func TestOnlyAFailureSinceTheRolloutCountsAgainstARelease(t *testing.T) {
+	web := &api.WorkloadStatus{Key: "spread.web", Replicas: 1, State: api.WorkloadOK}
+	for probe, want := range map[api.RouteProbe]bool{
+		{State: api.ProbeFailing}:                 true,
+		{State: api.ProbeFailing, Answered: true}: false,
+		{State: api.ProbePending}:                 false,
+	} {
+		status := &api.Status{Ingress: &api.Ingress{Routes: []api.Route{{Workload: "web", Probe: &probe}}}}
+		if got := isUnanswered(status, web); got != want {
+			t.Errorf("%+v: got %v", probe, got)
+		}
+	}
+}
+
+func TestAdviceForTheDatabaseOfASite(t *testing.T) {
+	database := &workload.Spec{
+		Project: "shop", Image: "docker.io/library/postgres:17@sha256:00", DockerCompatible: true, Volumes: []workload.Volume{{Name: "data"}},
+	}
+	web := &workload.Spec{Project: "shop"}
+	steps := []Step{{Desired: Desired{Key: "stateful.shop-db", Spec: database}}, {Desired: Desired{Key: "spread.shop-web", Spec: web}}}
+
+	expect := func(wantsCheck, wantsDependency bool) {
+		t.Helper()
+		got := strings.Join(databaseAdvice(steps), "\n")
+		if strings.Contains(got, "pg_isready") != wantsCheck || strings.Contains(got, "depends_on: {db:") != wantsDependency {
+			t.Errorf("got %q", got)
+		}
+	}
+
+	expect(false, false)
+	web.Ingress = []workload.Ingress{{Host: "shop.test"}}
+	expect(true, true)
+	web.DependsOn = []workload.Dependency{{Name: "shop-db"}}
+	expect(true, false)
+	database.Health.Kind = workload.HealthExec
+	expect(false, false)
+}

@@ -1,0 +1,271 @@
+package workloads
+
+import (
+	"cmp"
+	"slices"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/gap"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// gaps watches the services of each project come and go. Package gap has the rules.
+type gaps struct {
+	*localCell
+	views    *views
+	queue    *queue
+	failedOn func(view *workloadView, cell wire.CellID, digest uint64) bool
+}
+
+// service is a cell's record of the presence of a workload.
+type service struct {
+	gap.Tracker
+	last       servingInstance // the youngest that was ready when the workload last served
+	youngest   uint64          // the highest schema.EndpointInstance.Since of an instance that has been ready
+	isStopping bool            // one of its instances is on its way out
+}
+
+// servingInstance identifies one run of an instance.
+type servingInstance struct {
+	cell           wire.CellID
+	digest, since  uint64
+	slot, restarts uint16
+}
+
+// isReachable reports whether the instances on a cell can be assumed to run as its records say.
+func (g *gaps) isReachable(cell wire.CellID) bool {
+	m := g.member(cell)
+	return cell == g.self || (m.InService && (m.State != schema.Suspect || m.Restarting))
+}
+
+// observe updates the gap of a workload from its records, and tells the rest of its project about a change.
+func (g *gaps) observe(view *workloadView) {
+	s, now := &view.service, g.host.Now()
+	if view.spec == nil || view.isJob() {
+		*s = service{}
+		return
+	}
+
+	ready, readyCount, isStopping := g.survey(view)
+	if isStopping != s.isStopping {
+		s.isStopping = isStopping
+		g.enqueueOthers(view) // see servesDependants
+	}
+
+	// Gossip can skip the states between two runs of the only instance.
+	isSameInstance := ready.cell == s.last.cell && ready.slot == s.last.slot && ready.since == s.last.since
+	hasRestarted := readyCount == 1 && isSameInstance && ready.restarts > s.last.restarts
+	switch {
+	case s.Serves() && (readyCount == 0 || hasRestarted):
+		s.Lose(now, g.causeOfLoss(view))
+	case s.Serves() && (isStopping || ready.since > s.youngest):
+		s.Replace(now)
+	case s.IsNew() && readyCount == 0 && view.isComingBack():
+		s.Lose(now, gap.Stopped) // before meshd started
+	}
+
+	if readyCount == 0 {
+		return
+	}
+
+	s.last = ready
+	s.youngest = max(s.youngest, ready.since)
+	if hasReturned := s.Serve(now); hasReturned {
+		g.endBackoffs(view)
+	}
+}
+
+// survey returns the youngest of a workload's ready instances, their number, and whether any instance is stopping.
+func (g *gaps) survey(view *workloadView) (youngest servingInstance, count int, isStopping bool) {
+	for cell, i := range view.instances() {
+		if !i.Exists() || !g.isReachable(cell) {
+			continue
+		}
+
+		// When a whole project is stopped, its services are decided in any order.
+		if i.State == schema.EndpointStopping || (view.isStopped() && i.IsRunning()) {
+			isStopping = true
+		}
+		if i.State != schema.EndpointReady && i.State != schema.EndpointDraining {
+			continue
+		}
+
+		count++
+		if i.Since >= youngest.since {
+			youngest = servingInstance{cell: cell, digest: i.Digest, since: i.Since, slot: i.Slot, restarts: i.Restarts}
+		}
+	}
+
+	return youngest, count, isStopping
+}
+
+// causeOfLoss returns the fate of the instance that served last.
+func (g *gaps) causeOfLoss(view *workloadView) gap.Cause {
+	last := view.service.last
+	if !g.isReachable(last.cell) {
+		return gap.Lost
+	}
+
+	// An instance that is moved because it keeps crashing may be ready at that moment. That is part of its crash loop.
+	if g.failedOn(view, last.cell, last.digest) {
+		return gap.Crashed
+	}
+
+	for cell, i := range view.instancesOf(last.slot) {
+		if cell != last.cell || i.Digest != last.digest {
+			continue
+		}
+
+		hasExited := i.Restarts > last.restarts || i.State == schema.EndpointExited
+		switch {
+		case hasExited && i.ExitCode == 0:
+			return gap.Quit
+		case hasExited && i.ExitCode != reconcile.ExitUnknown:
+			return gap.Crashed
+		case i.State == schema.EndpointUnready:
+			return gap.Unhealthy
+		}
+	}
+
+	return gap.Stopped
+}
+
+// isComingBack reports whether a revision that has worked before is on its first attempt to start again.
+func (v *workloadView) isComingBack() bool {
+	for _, i := range v.instances() {
+		isStarting := !i.Exists() || i.State == schema.EndpointStarting
+		if i.Passed && isStarting && i.Restarts == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+func (g *gaps) enqueueOthers(view *workloadView) {
+	for _, other := range g.views.members(view) {
+		if other != view && len(other.local) > 0 {
+			g.queue.enqueue(other)
+		}
+	}
+}
+
+// endBackoffs lets the local instances of a project try again at once, because one of its services has returned.
+func (g *gaps) endBackoffs(returned *workloadView) {
+	for _, other := range g.views.members(returned) {
+		for _, l := range other.local {
+			if other != returned && l.exists() && l.actual.Restarts > 0 {
+				l.resetsBackoff = true
+			}
+		}
+	}
+
+	g.enqueueOthers(returned)
+}
+
+// excuse returns until when the gaps of other services excuse the exits of a workload. That time may have passed.
+func (v *views) excuse(view *workloadView) (end clock.Instant) {
+	if view.isJob() {
+		return 0
+	}
+
+	for _, other := range v.members(view) {
+		if other != view && other.shouldRun() {
+			end = max(end, other.service.Excuse(&view.service.Tracker))
+		}
+	}
+	return end
+}
+
+// isExcused reports whether an exit of a workload's instance would not count as a failure now.
+func (v *views) isExcused(view *workloadView) bool { return v.excuse(view) > v.host.Now() }
+
+// dependencies returns the workloads that a workload requires through depends_on, directly or indirectly.
+func (v *views) dependencies(view *workloadView) []*workloadView {
+	found := []*workloadView{view}
+	for i := 0; i < len(found); i++ {
+		for _, d := range found[i].spec.DependsOn {
+			other := v.named(d.Name)
+			exists := other != nil && other.spec != nil
+			if exists && !d.Optional && !slices.Contains(found, other) {
+				found = append(found, other)
+			}
+		}
+	}
+
+	return found[1:]
+}
+
+// servesDependants reports whether a planned stop of a local instance has to wait for services that depend on it and are
+// stopping themselves. A worker needs its queue to hand its jobs back.
+func (g *gaps) servesDependants(view *workloadView, l *localInstance) bool {
+	isStoppingDependant := func(other *workloadView) bool {
+		return other.service.isStopping && slices.Contains(g.views.dependencies(other), view)
+	}
+
+	if view.isJob() || !slices.ContainsFunc(g.views.members(view), isStoppingDependant) {
+		l.awaitsDependants = 0
+		return false
+	}
+
+	l.awaitsDependants = cmp.Or(l.awaitsDependants, g.host.Now())
+	return !g.elapsed(view, l.awaitsDependants, workload.DependantsWait)
+}
+
+// Project returns the services and unscheduled jobs of a workload's project, itself included, in key order. A workload
+// outside a project is a project of one.
+func (o *Orchestrator) Project(key string) (list []gap.Member) {
+	routed := o.views.workloads[key]
+	if routed == nil || routed.spec == nil {
+		return nil
+	}
+
+	members := o.views.members(routed)
+	if members == nil {
+		members = []*workloadView{routed}
+	}
+
+	dependencies := o.views.dependencies(routed)
+	for _, view := range members {
+		if view.spec.Schedule != "" || view.spec.Run != 0 {
+			continue
+		}
+
+		// An edge may ask before the decision that follows a change, and would not ask again for a second.
+		o.gaps.observe(view)
+
+		// Many files have no depends_on. Their databases can be told by their volumes.
+		seemsRequired := len(routed.spec.DependsOn) == 0 && view != routed && view.hasVolumes()
+		list = append(list, gap.Member{
+			Tracker: view.service.Tracker, Key: view.key, IsJob: view.isJob(),
+			IsRequired: seemsRequired || slices.Contains(dependencies, view),
+			IsExpected: o.ExpectsInstance(view.key),
+			Rollout:    o.rolloutOf(view),
+		})
+	}
+
+	return list
+}
+
+func (o *Orchestrator) rolloutOf(view *workloadView) gap.Rollout {
+	r := gap.Rollout{Digest: view.digest, RestoreID: view.restoreID}
+	if view.isJob() {
+		r.IsComplete = !view.shouldRun()
+		return r
+	}
+
+	r.IsComplete = o.rollouts.isGood(view)
+	r.HasBeenReady = r.IsComplete
+	for cell, i := range view.instances() {
+		switch {
+		case i.Digest == view.digest:
+			r.HasBeenReady = r.HasBeenReady || i.Proven
+		case i.State == schema.EndpointReady && o.gaps.isReachable(cell) && !view.standsBy(cell, i):
+			r.HasPredecessor = true
+		}
+	}
+
+	return r
+}

@@ -1,0 +1,112 @@
+package e2e
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+// shopRelease describes a project whose front end keeps its data in a journal. Like many Compose files, it has neither
+// a health check nor depends_on.
+type shopRelease struct {
+	version  int           // of the database
+	start    time.Duration // that the database needs
+	database string        // the name under which the front end looks for it
+	web      string        // more statements for the front end
+}
+
+func (s *journalSite) shopFile(r shopRelease) string {
+	return s.file(fmt.Sprintf(`stateful journal {
+			project shop; image %[1]s; args %[2]v; env VERSION %[3]d; port 8080; update min_ready=1s
+			replication sync; failover_after 3s; volume data /data size=64mb
+		}
+		spread web {
+			project shop; image %[1]s; command /app front %[4]s; update min_ready=1s deadline=20s
+			ingress journal.test port=8080 tls=none hold=3m; %[5]s
+		}`, s.in("journal:1"), r.start, r.version, r.database, r.web))
+}
+
+func TestVisitorsWaitForTheDatabase(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	s := startJournalSite(t)
+	r := shopRelease{start: 4 * time.Second, database: "journal"}
+	update := func(_, edge *cluster.Cell) {
+		r.version++
+		s.run(edge, 0, "apply", "--wait", "-f", s.shopFile(r))
+	}
+	update(nil, s.Cells[0])
+
+	s.during("update", 0, update)
+	s.during("drain", 0, s.drain)
+	s.during("shutdown", 0, s.reboot)
+
+	r.web = "env FRAGILE 1"
+	s.run(s.Cells[0], 0, "apply", "--wait", "-f", s.shopFile(r))
+	r.start = 20 * time.Second
+	s.during("update under a front end that exits", 0, update)
+	s.shows(s.Cells[0], "events shop", "cannot run", 0)
+
+	s.during("power cut", 1, func(owner, _ *cluster.Cell) {
+		s.check(owner.PowerOff())
+		s.awaitSuccessor(owner)
+	})
+}
+
+func TestASiteIsJudgedByItsAnswers(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	s := startJournalSite(t)
+	cell := s.Cells[0]
+	s.run(cell, 0, "apply", "--wait", "-f", s.shopFile(shopRelease{database: "journal"}))
+
+	_, err := cell.Command(t.Context(), "apply", "--wait", "-f", s.shopFile(shopRelease{database: "no..such"}))
+	for _, want := range []string{"journal.test still does not work", "GET / returns 500", "database error"} {
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Fatalf("apply --wait of a release that serves only errors: got %v, want %q", err, want)
+		}
+	}
+
+	s.watchdog.Reset(syncWatchdogPeriod)
+	s.shows(cell, "releases shop", "failed", 1)
+	s.await(s.Cells[1], "the alarm", func(status *api.Status) bool { return status.HasAlarm(api.AlarmRouteFailing) })
+
+	s.run(cell, 0, "rollback", "shop", "--wait", "--yes")
+	s.await(s.Cells[1], "the alarm to clear", func(status *api.Status) bool { return !status.HasAlarm(api.AlarmRouteFailing) })
+	s.shows(s.Cells[2], "events shop", "journal.test answers again after an outage of 1m", 1)
+}
+
+func TestWaitingFailsIfNoHostPublishesAPort(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
+	takePort := func(cell *cluster.Cell) {
+		n.check(cell.Do(func() error {
+			listener, err := net.Listen("tcp", ":8080")
+			if err == nil {
+				t.Cleanup(func() { listener.Close() })
+			}
+			return err
+		}))
+	}
+	takePort(n.Cells[0])
+	takePort(n.Cells[1])
+
+	file := n.file(n.idle("spread web", 0, "port 8080:80", "command httpd -f"))
+	_, err := n.Cells[0].Command(t.Context(), "apply", "--wait", "-f", file)
+	if !strings.Contains(fmt.Sprint(err), "no host publishes") {
+		t.Errorf("got %v", err)
+	}
+}
