@@ -11,18 +11,20 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/paths"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/host/launcher"
 	"colloid.net/cli/output"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/service"
 	"colloid.net/internal/trust/trustfile"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
-	"github.com/spf13/cobra"
 )
 
 // environmentJoinToken passes the join token to meshd. A flag would be visible to every user of the host.
@@ -361,11 +363,13 @@ func announce(ctx context.Context, a *client.App, socket string, first func(*cli
 }
 
 func announceUp(a *client.App, reply *api.HelloReply, socket string) {
-	use := ""
+	status, apply, leave := "colloid status", "colloid apply -f FILE", "colloid cells leave"
 	if a.Variable(paths.EnvironmentDirectory) == "" && a.Cell.Directory != "" {
-		use = fmt.Sprintf(" --socket %s", socket)
+		status = cmdline.Format("colloid --socket %s status", socket)
+		apply = cmdline.Format("colloid --socket %s apply -f FILE", socket)
+		leave = cmdline.Format("colloid --socket %s cells leave", socket)
 	}
-	a.Talk("colloid: cell %s is up. Check it with `colloid%s status`; deploy with `colloid%s apply -f FILE`.\n"+
-		"colloid: Ctrl-C stops the daemons and leaves workloads running; `colloid%s cells leave` stops both",
-		reply.Cell, use, use, use)
+
+	a.Talk("colloid: cell %s is up. Check it with `%s`; deploy with `%s`.\n"+
+		"colloid: Ctrl-C stops the daemons and leaves workloads running; `%s` stops both", reply.Cell, status, apply, leave)
 }

@@ -13,7 +13,7 @@ import (
 	"colloid.net/ipc/operator"
 )
 
-// copyTimeout is how long a command waits for the second copy of a pushed image.
+// copyTimeout is how long a command waits for the second copy of a pushed image while no copy advances.
 const copyTimeout = time.Minute
 
 // noteApplied adds the workloads to this machine's records of the pushed images that they now have.
@@ -47,8 +47,8 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
-	defer cancel()
+	progress := s.App.NewProgress("copying images to a second host", copyTimeout)
+	defer progress.Clear()
 
 	// However the wait ends, the warnings below name the images that are at risk.
 	_ = s.Await(ctx, func() (bool, error) {
@@ -57,17 +57,26 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 			return false, err
 		}
 
+		var sum api.Fetch
 		for _, image := range status.Images {
 			if len(image.Cells) >= 2 {
 				delete(pending, image.Digest)
 			}
+
+			sum.Work += image.Copying.Work // a cell copies one image at a time
+			if pending[image.Digest] != "" {
+				sum.Bytes += image.Copying.Bytes
+				sum.Total += image.Copying.Total
+			}
 		}
+		progress.Advance(sum.Work)
+		progress.Show(sum.Bytes, sum.Total)
 
 		canCopy := slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool {
 			takesWork := c.State == api.MemberAlive && !c.Drained
 			return !c.Self && takesWork && len(c.Runtimes) > 0
 		})
-		return len(pending) == 0 || !canCopy, nil
+		return len(pending) == 0 || !canCopy, progress.Err()
 	})
 
 	for _, name := range slices.Sorted(maps.Values(pending)) {

@@ -94,4 +94,6 @@ type KeptSecrets struct {
 type PushedImage struct {
 	Digest string   `json:"digest"` // sha256:HEX
 	Cells  []string `json:"cells"`  // the live cells that have a complete copy
+	// Copying is the progress of the second copy, while that is being made.
+	Copying Fetch `json:"copying,omitzero"`
 }

@@ -118,6 +118,7 @@ func (d *Daemon) bindRunner() {
 		BeginListing: d.wasm.BeginListing, Instance: d.wasm.Observe, EndListing: d.wasm.EndListing,
 		BlobRequest: d.blobs.wanted, Network: d.names.network,
 		Hello: d.assembly.Images.HelperHello, KeptImages: d.assembly.Images.HelperKept, ImagesInUse: d.assembly.ImagesInUse,
+		Fetches: d.assembly.Images.HelperFetches,
 		Disconnected: func() {
 			d.blobs.helperGone()
 			d.names.detached()

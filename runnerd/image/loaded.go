@@ -70,7 +70,9 @@ func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Dige
 	defer os.Remove(stage.Name())
 	defer stage.Close()
 
-	if err := c.receive(ctx, socket, stage, executableSizeMax); err != nil {
+	counter := c.meter.begin(digest)
+	defer counter.end()
+	if err := c.receive(ctx, socket, io.MultiWriter(stage, counter), executableSizeMax); err != nil {
 		return err
 	}
 
@@ -79,7 +81,7 @@ func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Dige
 }
 
 // receive copies at most limit bytes from another cell to a file, and closes the socket.
-func (c *Client) receive(ctx context.Context, socket, to *os.File, limit int64) error {
+func (c *Client) receive(ctx context.Context, socket *os.File, to io.Writer, limit int64) error {
 	conn, err := net.FileConn(socket)
 	socket.Close()
 	if err != nil {

@@ -1,67 +1,94 @@
 package image
 
-import (
-	"maps"
-	"sync"
-)
+import "sync"
 
 // Download is how much of an image or module has arrived, in bytes. Total is 0 until it is known.
 type Download struct{ Bytes, Total int64 }
 
-// meter measures all pulls. Its lock is never held during I/O.
+// meter measures all pulls and copies. Its lock is never held during I/O.
 type meter struct {
 	mutex     sync.Mutex
 	work      uint64
-	downloads map[Digest]Download
+	transfers map[*transfer]bool
 }
 
-// Downloads returns the pulls that are running or queued, and the bytes that all pulls have downloaded or unpacked so far.
+// transfer is one pull or copy.
+type transfer struct {
+	meter    *meter
+	digest   Digest
+	download Download
+	last     Progress
+}
+
+// Downloads returns the pulls and copies that are running or queued, and the bytes that all have downloaded or unpacked so far.
 // A pull can wait for another's slot, for a shared layer or for the store, so it is stuck only if work stands still.
 // Downloads never waits for a disk.
 func (c *Client) Downloads() (downloads map[Digest]Download, work uint64) {
 	c.meter.mutex.Lock()
 	defer c.meter.mutex.Unlock()
-	return maps.Clone(c.meter.downloads), c.meter.work
+
+	downloads = map[Digest]Download{}
+	for t := range c.meter.transfers {
+		sum := downloads[t.digest] // a pushed image may be pulled and copied at once
+		downloads[t.digest] = Download{sum.Bytes + t.download.Bytes, sum.Total + t.download.Total}
+	}
+	return downloads, c.meter.work
 }
 
-// begin adds a pull, and returns the function that takes its reports.
-func (m *meter) begin(digest Digest) func(Progress) {
+// begin adds a transfer, which the caller must end.
+func (m *meter) begin(digest Digest) *transfer {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
 
-	if m.downloads == nil {
-		m.downloads = map[Digest]Download{}
+	if m.transfers == nil {
+		m.transfers = map[*transfer]bool{}
 	}
-	m.downloads[digest] = Download{}
+	t := &transfer{meter: m, digest: digest}
+	m.transfers[t] = true
+	return t
+}
 
-	var last Progress
-	return func(p Progress) {
-		m.mutex.Lock()
-		defer m.mutex.Unlock()
+// report takes in the state of a pull.
+func (t *transfer) report(p Progress) {
+	t.meter.mutex.Lock()
+	defer t.meter.mutex.Unlock()
+	if p.Bytes <= 0 {
+		return
+	}
 
-		download, isActive := m.downloads[digest]
-		if !isActive || p.Bytes <= 0 {
-			return
-		}
+	// The count begins again for each layer that is unpacked, and for a download that cannot be resumed.
+	if p.Bytes < t.last.Bytes || p.Unpacking != t.last.Unpacking {
+		t.last.Bytes = 0
+	}
+	t.meter.work += uint64(p.Bytes - t.last.Bytes)
+	t.last = p
 
-		// The count begins again for each layer that is unpacked, and for a download that cannot be resumed.
-		if p.Bytes < last.Bytes || p.Unpacking != last.Unpacking {
-			last.Bytes = 0
-		}
-		m.work += uint64(p.Bytes - last.Bytes)
-		last = p
-
-		if p.Unpacking {
-			download.Bytes = max(download.Bytes, download.Total)
-		} else {
-			download = Download{p.Bytes, max(p.Total, 0)}
-		}
-		m.downloads[digest] = download
+	if p.Unpacking {
+		t.download.Bytes = max(t.download.Bytes, t.download.Total)
+	} else {
+		t.download = Download{p.Bytes, max(p.Total, 0)}
 	}
 }
 
-func (m *meter) end(digest Digest) {
-	m.mutex.Lock()
-	defer m.mutex.Unlock()
-	delete(m.downloads, digest)
+// Write counts bytes that have arrived from another cell.
+func (t *transfer) Write(p []byte) (int, error) {
+	t.meter.mutex.Lock()
+	defer t.meter.mutex.Unlock()
+
+	t.download.Bytes += int64(len(p))
+	t.meter.work += uint64(len(p))
+	return len(p), nil
+}
+
+// expect sets how many more bytes will be written.
+func (t *transfer) expect(bytes int64) {
+	t.meter.mutex.Lock()
+	defer t.meter.mutex.Unlock()
+	t.download.Total = t.download.Bytes + bytes
+}
+
+func (t *transfer) end() {
+	t.meter.mutex.Lock()
+	defer t.meter.mutex.Unlock()
+	delete(t.meter.transfers, t)
 }

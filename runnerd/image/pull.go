@@ -29,8 +29,8 @@ type pull struct {
 	turn context.Context
 	// wanted is closed once a start or an operator waits for the pull. Until then it is a prefetch.
 	wanted chan struct{}
-	// measure gets every report. It may be nil.
-	measure func(Progress)
+	// transfer is nil for a job that downloads no blobs.
+	transfer *transfer
 
 	mutex        sync.Mutex
 	waiters      map[int]func(Progress)
@@ -45,8 +45,8 @@ func (p *pull) report(progress Progress) {
 	defer p.mutex.Unlock()
 
 	p.last = progress
-	if p.measure != nil {
-		p.measure(progress)
+	if p.transfer != nil {
+		p.transfer.report(progress)
 	}
 	for _, f := range p.waiters {
 		if f != nil {
@@ -139,7 +139,7 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &pull{cancel: cancel, over: make(chan struct{}), waiters: map[int]func(Progress){}, turn: ctx,
-		wanted: make(chan struct{}), measure: c.meter.begin(digest)}
+		wanted: make(chan struct{}), transfer: c.meter.begin(digest)}
 	id, _ := p.join(progress)
 
 	c.pulls[digest] = p
@@ -164,7 +164,7 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 		}
 
 		delete(c.pulls, digest)
-		c.meter.end(digest)
+		p.transfer.end()
 		c.unwant(p)
 		c.mutex.Unlock()
 		close(p.over)

@@ -46,6 +46,9 @@ func (c *Client) pushedPath(digest Digest) string {
 // Keep completes the copy of an image or module from what was loaded on this host and, with fetch, from other cells. It
 // replaces damaged blobs. After an error, the next call resumes the transfer.
 func (c *Copies) Keep(ctx context.Context, image Digest, fetch bool) error {
+	counter := c.client.meter.begin(image)
+	defer counter.end()
+
 	ensure := func(blob imagearchive.Blob) error {
 		switch {
 		case c.isIntact(blob.Digest) || c.adopt(blob.Digest):
@@ -53,7 +56,7 @@ func (c *Copies) Keep(ctx context.Context, image Digest, fetch bool) error {
 		case !fetch:
 			return ErrAbsent
 		}
-		return c.fetch(ctx, image, blob)
+		return c.fetch(ctx, image, blob, counter)
 	}
 
 	blobs, err := imagearchive.Walk(image, func(blob imagearchive.Blob) (io.ReadCloser, error) {
@@ -65,6 +68,14 @@ func (c *Copies) Keep(ctx context.Context, image Digest, fetch bool) error {
 	if err != nil {
 		return err
 	}
+
+	var missing int64
+	for _, blob := range blobs {
+		if fetch && !c.isIntact(blob.Digest) {
+			missing += blob.Size
+		}
+	}
+	counter.expect(missing)
 
 	for _, blob := range blobs {
 		if err := ensure(blob); err != nil {
@@ -132,7 +143,7 @@ func (c *Copies) adopt(digest Digest) bool {
 }
 
 // fetch gets a blob from other cells. It keeps what a cell has sent before it stalled.
-func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob) error {
+func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob, counter io.Writer) error {
 	if c.client.options.Peers == nil {
 		return ErrAlone
 	}
@@ -155,7 +166,7 @@ func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob
 		}
 		failed = append(failed, cell)
 
-		err = c.client.receive(ctx, socket, partial, limit-offset)
+		err = c.client.receive(ctx, socket, io.MultiWriter(partial, counter), limit-offset)
 		size, _ := partial.Seek(0, io.SeekEnd)
 		if err != nil || size < blob.Size {
 			err = fmt.Errorf("transfer from cell %s: %w", cellName(cell), cmp.Or(err, io.ErrUnexpectedEOF))

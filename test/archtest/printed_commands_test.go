@@ -18,7 +18,7 @@ import (
 
 var (
 	// printedCommand matches a command in backquotes, in double quotes, or after a word that introduces one.
-	printedCommand = regexp.MustCompile("`(?:sudo )?(colloid\\s[^`]*)`|\"(?:sudo )?(colloid\\s[^\"$]*)\"|\\b(?:see|check|sudo) (colloid [^\n,;:)\\]`\"|]*)")
+	printedCommand = regexp.MustCompile("`(?:sudo )?(colloid[\\s%][^`]*)`|\"(?:sudo )?(colloid\\s[^\"$]*)\"|\\b(?:see|check|sudo) (colloid [^\n,;:)\\]`\"|]*)")
 	// bareCommand matches a line that begins with a command and has a variable part.
 	bareCommand = regexp.MustCompile(`(?m)^ *colloid [a-z-]+ .*%`)
 	// otherCommand matches the command of another program in backquotes, if it has a variable part.

@@ -283,7 +283,7 @@ func TestStalledTransferOfAPushedImageResumes(t *testing.T) {
 	time.Sleep(25 * time.Second)
 	source.Resume()
 
-	expect(0, "")
+	expect(0, "copying images to a second host: ")
 	s.eventually("the site", func() error { return s.page(target, "one secret") })
 	s.awaitCopies(target, 1, 2)
 }

@@ -58,6 +58,12 @@ var mutants = []mutant{
 		suite: suite{"test/sim", "TestOwnersStayBesideTheirNearestFollower"},
 	},
 	{
+		name:  "queued-pull-fails-the-update",
+		file:  "meshd/workloads/fetches.go",
+		edits: []edit{{"l.attempt.Postpone(now)", ""}},
+		suite: suite{"meshd/cell", "TestUpdateWaitsForAQueuedPullWhileOthersAdvance"},
+	},
+	{
 		name:  "distance-means-snapshots",
 		file:  "cli/workloads/commit_price.go",
 		edits: []edit{{"p.usual <= workload.SyncRoundTripMax", "p.usual <= workload.NearRoundTrip"}},

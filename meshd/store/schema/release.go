@@ -9,7 +9,8 @@ import (
 const (
 	// PrefixRelease begins release.<project>.<ID>, which names the body that describes a release.
 	PrefixRelease = "release."
-	// PrefixImage begins image.<cell>.<SHA-256>, which exists while the cell has a complete copy of a pushed image.
+	// PrefixImage begins image.<cell>.<SHA-256>, which says that the cell has a complete copy of a pushed image, or how far
+	// it has got with one.
 	PrefixImage = "image."
 )
 

@@ -36,6 +36,10 @@ const (
 	settleTime = 200 * time.Millisecond
 	// alarmAfter is how long the repair of missing copies may take before status reports it.
 	alarmAfter = 5 * time.Minute
+
+	// A cell's key for an image has one of these values. The numbers are those of schema.Fetch.
+	valueKept    = "kept"
+	valueCopying = "copying %d %d %d"
 )
 
 // Config connects the controller to the workloads and to runnerd.
@@ -50,6 +54,7 @@ type Config struct {
 // image is what the cluster knows about one pushed image.
 type image struct {
 	holders    map[wire.CellID]bool // including cells that are down
+	copying    map[wire.CellID]api.Fetch
 	isNamed    bool
 	isNeeded   bool
 	shortSince clock.Instant // since when it lacks copies, or 0
@@ -59,12 +64,13 @@ type image struct {
 type Controller struct {
 	controller.Base
 
-	host   controller.Host
-	config Config
-	images map[[32]byte]*image
-	kept   map[[32]byte]bool    // as runnerd last reported; nil before that
-	sent   *runnerpb.KeepImages // nil if runnerd has no list
-	due    clock.Instant
+	host    controller.Host
+	config  Config
+	images  map[[32]byte]*image
+	kept    map[[32]byte]bool         // as runnerd last reported; nil before that
+	fetches map[[32]byte]schema.Fetch // likewise
+	sent    *runnerpb.KeepImages      // nil if runnerd has no list
+	due     clock.Instant
 }
 
 // New returns a controller.
@@ -98,15 +104,21 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 		return
 	}
 
-	i := cmp.Or(c.images[digest], &image{holders: map[wire.CellID]bool{}, isNamed: true})
+	i := cmp.Or(c.images[digest], &image{holders: map[wire.CellID]bool{}, copying: map[wire.CellID]api.Fetch{}, isNamed: true})
 	c.images[digest] = i
-	i.holders[cell] = true
-	if _, exists := c.host.Value(string(name)); !exists {
-		delete(i.holders, cell)
+	delete(i.holders, cell)
+	delete(i.copying, cell)
+
+	var f api.Fetch
+	value, _ := c.host.Value(string(name))
+	if string(value) == valueKept {
+		i.holders[cell] = true
+	} else if _, err := fmt.Sscanf(string(value), valueCopying, &f.Bytes, &f.Total, &f.Work); err == nil {
+		i.copying[cell] = f
 	}
 
 	// An image that has lost its last copy is remembered for the alarm, until nothing needs it.
-	if len(i.holders) == 0 && !i.isNeeded {
+	if len(i.holders)+len(i.copying) == 0 && !i.isNeeded {
 		delete(c.images, digest)
 	}
 }
@@ -132,6 +144,7 @@ func (c *Controller) Deadline() clock.Instant { return c.due }
 // HelperHello makes the controller send its list again, because runnerd may have restarted.
 func (c *Controller) HelperHello() {
 	c.sent = nil
+	c.fetches = nil
 	c.schedule()
 }
 
@@ -148,6 +161,28 @@ func (c *Controller) HelperKept(report *runnerpb.KeptImages) error {
 	c.kept = kept
 	c.schedule()
 	return nil
+}
+
+// HelperFetches takes in the progress of runnerd's transfers.
+func (c *Controller) HelperFetches(fetches map[[32]byte]schema.Fetch) {
+	c.fetches = fetches
+	if len(c.images) > 0 {
+		c.schedule()
+	}
+}
+
+// progressOf returns the value that shows how far this cell's copy of an image has got, or nil. A deploy waits only for the
+// second copy, so the progress of later ones is not published.
+func (c *Controller) progressOf(digest [32]byte) []byte {
+	isChosen := slices.ContainsFunc(c.sent.GetImages(), func(i *runnerpb.KeepImage) bool {
+		return i.Fetch && bytes.Equal(i.Digest, digest[:])
+	})
+
+	f := c.fetches[digest]
+	if !isChosen || f.Bytes == 0 || len(c.Holders(digest)) > 1 {
+		return nil
+	}
+	return fmt.Appendf(nil, valueCopying, f.Bytes, f.Total, f.Work)
 }
 
 // Tick implements controller.Controller.
@@ -186,11 +221,11 @@ func (c *Controller) publish() {
 	self := c.host.Self().ID
 	for _, digest := range sortedDigests(c.images) {
 		if !c.kept[digest] {
-			c.host.Publish(schema.ImageKey(self, digest), nil)
+			c.host.Publish(schema.ImageKey(self, digest), c.progressOf(digest))
 		}
 	}
 	for _, digest := range sortedDigests(c.kept) {
-		c.host.Publish(schema.ImageKey(self, digest), []byte("kept"))
+		c.host.Publish(schema.ImageKey(self, digest), []byte(valueKept))
 	}
 }
 
@@ -198,7 +233,7 @@ func (c *Controller) publish() {
 func (c *Controller) review(needed map[[32]byte]bool) {
 	for digest, i := range c.images {
 		i.isNeeded, i.isNamed = needed[digest]
-		if len(i.holders) == 0 && !i.isNeeded {
+		if len(i.holders)+len(i.copying) == 0 && !i.isNeeded {
 			delete(c.images, digest)
 		}
 
@@ -282,6 +317,11 @@ func (c *Controller) Status(status *api.Status) {
 		described := api.PushedImage{Digest: fmt.Sprintf("sha256:%x", digest), Cells: []string{}}
 		for _, id := range c.Holders(digest) {
 			described.Cells = append(described.Cells, id.String())
+		}
+		for _, f := range i.copying {
+			described.Copying.Bytes = max(described.Copying.Bytes, f.Bytes)
+			described.Copying.Total = max(described.Copying.Total, f.Total)
+			described.Copying.Work += f.Work
 		}
 		status.Images = append(status.Images, described)
 

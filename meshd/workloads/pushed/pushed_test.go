@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/controller/controllertest"
 	"colloid.net/meshd/mesh/wire"
@@ -17,6 +18,7 @@ var digest = [32]byte{1}
 // fixture is one of five cells, in a cluster that needs one image.
 type fixture struct {
 	*controllertest.Host
+	controller     *Controller
 	keeps, fetches bool
 }
 
@@ -29,14 +31,15 @@ func newFixture(self wire.CellID, holders []wire.CellID, dead wire.CellID) *fixt
 		}
 	}
 
-	f.Register(New(f, Config{
+	f.controller = New(f, Config{
 		InUse: func() (map[[32]byte]bool, bool) { return map[[32]byte]bool{digest: true}, true },
 		Keep: func(list *runnerpb.KeepImages) bool {
 			f.keeps = len(list.Images) > 0
 			f.fetches = f.keeps && list.Images[0].Fetch
 			return true
 		},
-	}).Registration())
+	})
+	f.Register(f.controller.Registration())
 
 	for _, id := range holders {
 		f.Publish(schema.ImageKey(id, digest), []byte("kept"))
@@ -81,4 +84,36 @@ func TestMissingCopiesRaiseAnAlarm(t *testing.T) {
 			t.Errorf("got %q and then %q, want %q", early, f.Alarms(), want)
 		}
 	}
+}
+
+func TestUnfinishedCopyShowsItsProgressButDoesNotCount(t *testing.T) {
+	for _, id := range []wire.CellID{2, 3, 4, 5} {
+		f := newFixture(id, []wire.CellID{1}, 0)
+		f.controller.HelperKept(&runnerpb.KeptImages{})
+
+		for _, bytes := range []uint64{5, 0} { // and then the transfer fails
+			f.controller.HelperFetches(map[[32]byte]schema.Fetch{digest: {Bytes: bytes, Total: 9, Work: 7}})
+			f.Run(time.Second)
+
+			var status api.Status
+			f.controller.Status(&status)
+			if got := status.Images[0]; len(got.Cells) != 1 || (got.Copying.Bytes == 5) != (f.fetches && bytes > 0) {
+				t.Errorf("cell %d with %d bytes: %+v", id, bytes, got)
+			}
+		}
+	}
+}
+
+func FuzzCopyRecord(f *testing.F) {
+	f.Add("copying 1 2 3")
+	f.Fuzz(func(t *testing.T, value string) {
+		cell := newFixture(1, nil, 0)
+		key := schema.ImageKey(2, digest)
+		cell.Publish(key, []byte(value[:min(len(value), wire.ValueMax)]))
+		cell.controller.KeyChanged(schema.FamilyImage, []byte(key))
+
+		if isHolder := len(cell.controller.Holders(digest)) > 0; isHolder != (value == valueKept) {
+			t.Errorf("%q counts as a copy: %t", value, isHolder)
+		}
+	})
 }

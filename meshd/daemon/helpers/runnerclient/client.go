@@ -39,6 +39,7 @@ type Observers struct {
 
 	Hello       func()
 	KeptImages  func(*runnerpb.KeptImages) error
+	Fetches     func(map[[32]byte]schema.Fetch)
 	ImagesInUse func() (needed map[[32]byte]bool, known bool)
 }
 
@@ -159,7 +160,9 @@ func (c *Client) Event(event *runnerpb.Event) error {
 		}
 		c.orchestrator.HelperPrepared(id, body.Prepared.Error)
 	case *runnerpb.Event_Fetches:
-		c.orchestrator.HelperFetches(fetchesOf(body.Fetches))
+		fetches := fetchesOf(body.Fetches)
+		c.orchestrator.HelperFetches(fetches)
+		c.observers.Fetches(fetches)
 	case *runnerpb.Event_BlobRequest:
 		return c.observers.BlobRequest(body.BlobRequest)
 	case *runnerpb.Event_Network:
