@@ -21,6 +21,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
@@ -195,7 +196,7 @@ func newLaptop(t *testing.T) *laptop {
 }
 
 func keyText(name string) string {
-	return fmt.Sprintf("%s%x", client.KeyFilePrefix, trusttest.Private(name).Seed())
+	return fmt.Sprintf("%s%x", filetree.KeyFilePrefix, trusttest.Private(name).Seed())
 }
 
 // installBuilder provides a docker command that has one image under every name.

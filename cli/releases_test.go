@@ -13,6 +13,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
 )
@@ -189,7 +190,7 @@ func TestRollbackSignsNoPlantedRevision(t *testing.T) {
 	d.refuse[api.CodeValidate] = refusal{api.ErrorUnsigned, "unsigned"}
 
 	key := filepath.Join(t.TempDir(), "key")
-	if err := os.WriteFile(key, fmt.Appendf(nil, "%s%x", client.KeyFilePrefix, trusttest.Private("admin").Seed()), 0o600); err != nil {
+	if err := os.WriteFile(key, fmt.Appendf(nil, "%s%x", filetree.KeyFilePrefix, trusttest.Private("admin").Seed()), 0o600); err != nil {
 		t.Fatal(err)
 	}
 

@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 )
 
 // clone is an untrusted repository below the home directory of an operator, and the working directory.
@@ -127,4 +130,43 @@ func TestDirectoryWithTheOperatorsKeyIsNotSent(t *testing.T) {
 	c.write("shop/ci.key", "")
 	c.write("shop/compose.yaml", webService+"volumes: ['.:/app:ro']")
 	c.runWith("", map[string]string{"COLLOID_OPERATOR_KEY": "ci.key"}, "apply").expectError(t, exit.Usage, "contains ci.key")
+}
+
+func TestNoMountHasAKey(t *testing.T) {
+	for _, mount := range []string{".:/app:ro", "./keys/ci:/key:ro", "./keys:/data"} {
+		c := newClone(t)
+		c.write("shop/keys/ci", fmt.Sprintf("%s%064x\n", filetree.KeyFilePrefix, 1))
+		c.write("shop/compose.yaml", webService+"volumes: ['"+mount+"']")
+		c.apply("").expectError(t, exit.Usage, "is a Colloid key")
+	}
+}
+
+func TestNoKeyIsCreatedInACheckout(t *testing.T) {
+	c := newClone(t)
+	for path, want := range map[string]int{
+		"ci.key": exit.Usage, "new/ci.key": exit.Usage, "../ci.key": exit.OK, "settings/colloid/keys/ci.key": exit.OK,
+	} {
+		variables := map[string]string{"COLLOID_OPERATOR_KEY": path, "HOME": c.home, "XDG_CONFIG_HOME": c.home + "/shop/settings"}
+		r := c.runWith("", variables, "trust", "operator", "keygen")
+		if _, err := os.Stat(path); r.exit != want || (err == nil) != (want == exit.OK) {
+			t.Errorf("%s: %+v, %v", path, r, err)
+		}
+	}
+}
+
+func TestNamedFileIsNoWayOutOfTheProject(t *testing.T) {
+	c := newClone(t)
+	c.write("other/token", "hunter2")
+	c.link("app.colloid", "other/token")
+	c.link("colloid.cluster", "other/token")
+	c.link("deploy", "other")
+
+	for _, file := range []string{"app.colloid", "deploy/token", "deploy/base.yaml"} {
+		c.apply("", "-f", file).expectError(t, exit.Usage, "--allow-path")
+	}
+
+	_, readErr := clusterfile.Read("colloid.cluster")
+	if writeErr := new(clusterfile.File).Write("colloid.cluster"); writeErr == nil || strings.Contains(fmt.Sprint(readErr), "hunter2") {
+		t.Errorf("reading the cluster file gives %v, and writing it %v", readErr, writeErr)
+	}
 }

@@ -10,6 +10,8 @@ set -eu
 release_key=''
 # It also fills in where the release is published, which is the default source.
 release_url=''
+# And its version. An older release has a valid signature too, so without this a mirror could serve one with known flaws.
+release_version=''
 
 fail() {
 	echo "install.sh: $*" >&2
@@ -124,6 +126,9 @@ main() {
 		line=$(grep -E "^[0-9a-f]{64}  ${name}_[0-9A-Za-z.+~]+_$arch\.$format\$" "$work/SHA256SUMS") ||
 			fail "$source has no $format package of $name for $arch"
 		package=${line##* }
+		[ -z "$release_version" ] || [ "$package" = "${name}_${release_version}_$arch.$format" ] ||
+			fail "this script installs Colloid $release_version, but $source has $package; nothing was installed.
+To install that version on purpose, use the install.sh of its own release."
 		fetch "$package" || fail "cannot fetch $source/$package"
 		(cd "$work" && echo "$line" | sha256sum -c) >/dev/null 2>&1 ||
 			fail "checksum mismatch for $package; nothing was installed"

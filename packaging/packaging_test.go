@@ -109,6 +109,8 @@ func TestInstallRefuses(t *testing.T) {
 		{"a changed package", `echo evil >$package; run dist/install.sh dist`, "checksum mismatch"},
 		{"a changed unsigned package", `echo evil >$package; run "$source/install.sh" dist`, "checksum mismatch"},
 		{"changed checksums", `echo evil >$package; rehash; run dist/install.sh dist`, "no valid signature"},
+		{"an older signed release", `mkdir old; echo flawed >old/colloid_0.9.0_$ARCH.deb; "$source/sign" release old
+			run dist/install.sh $HTTPS/old`, "installs Colloid 1.0.0"},
 		{"another signer", `cp dist/install.sh .; "$source/sign" other dist; run install.sh dist`, "no valid signature"},
 		{"a signer other than the user's", `run dist/install.sh --key other.pub dist`, "no valid signature"},
 		{"a signature for another purpose",

@@ -109,16 +109,12 @@ func (i *instance) processShortage(hits cgroup.Hits) string {
 // oomScore returns a workload's oom_score_adj. The kernel kills the process with the highest sum of this score and its
 // share of the memory in thousandths (proc_pid_oom_score_adj(5)).
 //
-// Workloads without a reservation score about 900. The others score about 100 less their reserved share, so that they
-// are not chosen for using what they were promised. Within each class, a lower priority scores higher. The result is
+// Every workload scores about 900, less the share of the memory that it has reserved. The kernel thus picks the one that is
+// furthest above its reservation, and a token reservation protects nothing. A lower priority scores higher. The result is
 // positive, so no workload outranks the host's own services.
 func oomScore(spec *workload.Spec, totalMiB uint32) int {
-	const unreserved, reserved, prioritySign = 900, 100, 50
+	const unreserved, prioritySign = 900, 50
 	advantage := prioritySign*cmp.Compare(spec.Priority, 0) + int(spec.Priority)/3
-	mebibytes := spec.Reserved().MemoryMiB
-	if mebibytes == 0 {
-		return unreserved - advantage
-	}
-	share := uint64(mebibytes) * 1000 / uint64(max(totalMiB, 1))
-	return max(reserved-advantage-int(share), 1)
+	share := uint64(spec.Reserved().MemoryMiB) * 1000 / uint64(max(totalMiB, 1))
+	return max(unreserved-advantage-int(share), 1)
 }

@@ -66,6 +66,19 @@ func TestAConfinedStreamReachesOnlyItsVolumes(t *testing.T) {
 	}
 }
 
+func TestACopyGetsOnlyThePresentData(t *testing.T) {
+	access := &volumepb.Connect{Scope: &volumepb.Scope{Group: "db-0", ReadOnly: true, PresentOnly: true}}
+	for number := range volumepb.Operation_name {
+		for _, since := range []int64{0, 1} {
+			q := &volumepb.Request{Operation: volumepb.Operation(number), Group: "db-0", Automatic: true, Since: since}
+			isFresh := q.Operation == volumepb.Operation_OPERATION_SNAPSHOT && since == 0
+			if err := checkAccess(access, q); (err == nil) != isFresh {
+				t.Errorf("%v: %v", q, err)
+			}
+		}
+	}
+}
+
 func TestAHoldPermitsOneSnapshot(t *testing.T) {
 	named, other := []byte{1}, []byte{2}
 	scope := &volumepb.Scope{Group: "db-0", Source: "prod-0", Snapshot: named, Project: "staging"}

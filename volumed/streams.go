@@ -146,13 +146,14 @@ func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
 	var isAllowed bool
 	switch q.Operation {
 	case volumepb.Operation_OPERATION_HISTORY:
-		isAllowed = !q.Usage
+		isAllowed = !q.Usage && !scope.PresentOnly
 	case volumepb.Operation_OPERATION_SNAPSHOT:
 		// One who may only copy a volume can ask for a fresh snapshot, but cannot label it, move the volume or stop its users.
 		isAutomatic := q.Automatic && q.Label == nil
 		isOwn := q.Label != nil && !scope.ReadOnly
 		isPlain := q.Destination == 0 && !q.Stop
-		isAllowed = isPlain && (isAutomatic || isOwn)
+		mayBeEarlier := q.Since != 0 && scope.PresentOnly
+		isAllowed = isPlain && !mayBeEarlier && (isAutomatic || isOwn)
 	case volumepb.Operation_OPERATION_PREPARE, volumepb.Operation_OPERATION_RESTORE:
 		// With any other source, the holder could read that volume by restoring it into its own.
 		isAllowed = !scope.ReadOnly && (q.Source == "" || q.Source == scope.Source)
@@ -223,6 +224,10 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		if omitted, ok := errors.AsType[*snapshot.Omissions](err); ok { // the archive is still worth keeping
 			reply.Notes = append(reply.Notes, &volumepb.Note{Text: omitted.Error()})
 			err = nil
+		}
+
+		if access.Scope.GetPresentOnly() {
+			reply = &volumepb.Reply{Result: reply.Result}
 		}
 
 		reply.Restricted = isRestricted(access, q)

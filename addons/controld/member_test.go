@@ -22,7 +22,7 @@ import (
 
 func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
 	p := newTestPlane(t, "a")
-	spec, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/true"})
+	spec, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "example.com/a:1", ImageDigest: [32]byte{1}})
 	p.must(err)
 	web, db := protocol.Change{Key: "spread.web", Value: spec}, protocol.Change{Key: "spread.db", Value: spec}
 	newer := protocol.Change{Key: web.Key, Value: append(slices.Clone(spec), 0xff, 0)} // has an unknown critical record

@@ -29,6 +29,7 @@ import (
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/policyfile/edge"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/clusternet"
 )
 
 const (
@@ -230,7 +231,9 @@ func (d *daemon) listen(l listening) error {
 	d.listeners[l.Address] = listener
 	options := server.Options{MaxConnections: l.maxConnections, ClientTimeout: l.clientTimeout, Notices: &d.proxy.Notices}
 	options.ProxyProtocol = l.ProxyProtocol
-	options.TrustedProxies = func() []netip.Prefix { return *d.trustedProxies.Load() }
+	options.IsTrustedProxy = func(sender netip.Addr) bool {
+		return d.proxy.Containers.Load().Admits(*d.trustedProxies.Load(), sender)
+	}
 	if l.TLS {
 		options.Certificate = d.certs.Certificate
 	}
@@ -274,6 +277,7 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 	}
 
 	d.routes = config.Routes
+	d.proxy.Containers.Store(&clusternet.Range{IPv4: config.RangeIPv4, IPv6: config.RangeIPv6})
 	d.proxy.SetRoutes(config.Routes)
 	d.followEdges(ctx, config)
 	var err error

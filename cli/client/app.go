@@ -18,6 +18,7 @@ import (
 
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
 )
 
@@ -164,13 +165,21 @@ func writeJSON(w io.Writer, document any) error {
 	return encoder.Encode(document)
 }
 
-// ReadInput reads a file of at most inputSizeMax bytes. The name "-" selects standard input.
-func (a *App) ReadInput(name string) ([]byte, error) {
+// ReadInput reads a file of at most inputSizeMax bytes. The name "-" selects standard input. It follows any link, so it is
+// not for the files of a project.
+func (a *App) ReadInput(name string) ([]byte, error) { return a.readInput(name, os.Open) }
+
+// ReadProjectInput is like ReadInput for a file that may have come with a project.
+func (a *App) ReadProjectInput(project *filetree.Project, name string) ([]byte, error) {
+	return a.readInput(name, project.OpenNamed)
+}
+
+func (a *App) readInput(name string, open func(string) (*os.File, error)) ([]byte, error) {
 	if name == "-" {
 		return readBounded(a.Input, "standard input")
 	}
 
-	file, err := os.Open(name)
+	file, err := open(name)
 	if err != nil {
 		return nil, exit.Errorf(exit.Usage, "%w", err)
 	}

@@ -28,8 +28,8 @@ type Consent struct {
 
 // ProjectFiles returns the access to this machine's files for the configuration in a directory.
 func (a *App) ProjectFiles(directory string, consent Consent) *filetree.Project {
-	home := cmp.Or(a.Variable("HOME"), a.Variable("USERPROFILE"))
-	p := &filetree.Project{Root: filetree.RootOf(directory, home)}
+	home := a.home()
+	p := &filetree.Project{Root: filetree.RootOf(directory, home), Home: home}
 
 	p.Private = []string{RootKeyDefault, filepath.Join(p.Root, RootKeyDefault)}
 	if key, err := OperatorKeyFile(a); err == nil {
@@ -45,6 +45,8 @@ func (a *App) ProjectFiles(directory string, consent Consent) *filetree.Project 
 	p.Consent = func(path string) error { return a.obtainConsent(p.Root, path, consent) }
 	return p
 }
+
+func (a *App) home() string { return cmp.Or(a.Variable("HOME"), a.Variable("USERPROFILE")) }
 
 func (a *App) obtainConsent(root, path string, consent Consent) error {
 	covers := func(allowed string) bool { return allowed == path || filetree.Contains(allowed, path) }

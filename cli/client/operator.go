@@ -1,19 +1,19 @@
 package client
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"syscall"
 	"time"
 
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/grant"
 )
@@ -23,8 +23,6 @@ const (
 	EnvironmentOperatorKey = "COLLOID_OPERATOR_KEY"
 	// grantLifetime is how long a grant is valid.
 	grantLifetime = time.Minute
-	// KeyFilePrefix precedes the key in the key file.
-	KeyFilePrefix = "colloid-operator-key-1 "
 )
 
 // OperatorKeyFile returns the path of the operator's private key.
@@ -37,6 +35,25 @@ func OperatorKeyFile(a *App) (string, error) {
 		return "", exit.Errorf(exit.Usage, "cannot locate your operator key: set %s or HOME", EnvironmentOperatorKey)
 	}
 	return filepath.Join(directory, "operator.key"), nil
+}
+
+// CheckNewKeyPath refuses to create a key inside a git work tree, from where a commit, a build or a mount would carry it off.
+// The CLI's own directory is exempt, because no project can read that.
+func (a *App) CheckNewKeyPath(path string) error {
+	directory := filetree.ResolveNew(filepath.Dir(path))
+	tree := filetree.Checkout(directory, a.home())
+	if tree == "" {
+		return nil
+	}
+
+	own := a.configDirectory()
+	if relative, _ := filepath.Rel(filetree.ResolveNew(own), directory); own != "" && filepath.IsLocal(relative) {
+		return nil
+	}
+
+	err := exit.Errorf(exit.Usage, "cannot create the key %s: it would be inside the git work tree %s, where a commit or a build "+
+		"could include it", path, tree)
+	return exit.WithLine(err, "name a file outside that tree, such as "+filepath.Join(cmp.Or(own, "~"), filepath.Base(path)))
 }
 
 // OperatorKey reads the key file. It fails if other users can read the file.
@@ -72,15 +89,14 @@ func ReadKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 		return nil, exit.Errorf(exit.Usage, "%s is accessible to other users: restrict it with chmod 600", path)
 	}
 
-	text := make([]byte, 256)
+	text := make([]byte, filetree.KeyFileSizeMax)
 	n, _ := file.Read(text)
-	digits, found := strings.CutPrefix(strings.TrimSpace(string(text[:n])), KeyFilePrefix)
-	seed, err := hex.DecodeString(digits)
-	if !found || err != nil || len(seed) != ed25519.SeedSize {
+	key := filetree.ParseKey(text[:n])
+	if key == nil {
 		return nil, exit.Errorf(exit.Usage, "%s is not a valid %s: %s", path, kind, remedy)
 	}
 
-	return ed25519.NewKeyFromSeed(seed), nil
+	return key, nil
 }
 
 // SignGrant signs a grant for one exec or copy in a workload.

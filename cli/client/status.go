@@ -92,3 +92,6 @@ func WarnOfLostProtections(a *App, status *api.Status, removed ...string) (found
 
 	return found
 }
+
+// LeftOnDisk describes what a host keeps when it stops being a member.
+const LeftOnDisk = "its unencrypted copies of volumes, images, logs, secrets and TLS keys in /var/lib/colloid"

@@ -130,6 +130,7 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 				return false, leftRunning(left.Left)
 			}
 			a.Data("left the cluster")
+			a.Talk("the host may keep %s, and keeps the credentials in /etc/colloid: erase its disk before you give it away", client.LeftOnDisk)
 			return true, nil
 		}
 

@@ -5,16 +5,14 @@
 package clusterfile
 
 import (
-	"cmp"
 	"crypto/rand"
 	"errors"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
 	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 )
@@ -199,7 +197,7 @@ func (f *File) Statements(h *Host, policy string) []string {
 
 // Read parses the file at a path. If there is none, the error matches fs.ErrNotExist.
 func Read(path string) (*File, error) {
-	text, err := os.ReadFile(path)
+	text, err := filetree.ReadAlike(path)
 	if err != nil {
 		return nil, err
 	}
@@ -208,6 +206,9 @@ func Read(path string) (*File, error) {
 
 // Write replaces the file at a path atomically. If the path is a symbolic link, it replaces the link's target.
 func (f *File) Write(path string) error {
-	target, _ := filepath.EvalSymlinks(path) // fails for a new file
-	return safepath.WriteFile(cmp.Or(target, path), []byte(f.String()), 0o644)
+	target, err := filetree.FollowAlike(path)
+	if err != nil {
+		return err
+	}
+	return safepath.WriteFile(target, []byte(f.String()), 0o644)
 }

@@ -152,6 +152,8 @@ func (p *printer) operator(o Operator) {
 	printEach(p, "port", o.Ports)
 	printEach(p, "vip", o.VIPs)
 	printEach(p, "copy", o.Copies)
+	p.optional("max_memory", o.MaxMemory.String())
+	p.optional("max_volume_size", o.MaxVolumeSize.String())
 	p.optional("ssh_key", o.SSHKey)
 }
 

@@ -194,6 +194,10 @@ func (o *Operator) parseSetting(s syntax.Statement, words []string) error {
 	case isLine(s, "copy", 1):
 		o.Copies = append(o.Copies, words[0])
 		return checkWord(words[0])
+	case isLine(s, "max_memory", 1):
+		return o.MaxMemory.Set(words[0])
+	case isLine(s, "max_volume_size", 1):
+		return o.MaxVolumeSize.Set(words[0])
 	case isLine(s, "port", 1):
 		port, err := strconv.ParseUint(words[0], 10, 16)
 		o.Ports = append(o.Ports, uint16(port))
@@ -208,7 +212,7 @@ func (o *Operator) parseSetting(s syntax.Statement, words []string) error {
 		return err
 	}
 
-	return errors.New("expected role, prefix, host, port, vip or copy with one value, or ssh_key TYPE KEY")
+	return errors.New("expected role, prefix, host, port, vip, copy, max_memory or max_volume_size with one value, or ssh_key TYPE KEY")
 }
 
 func checkPolicyName(name string) error {

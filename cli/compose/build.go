@@ -2,10 +2,13 @@ package compose
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -14,7 +17,12 @@ import (
 
 // Build describes how to build one image.
 type Build struct {
-	Image string
+	Image string // its name in the cluster
+	// LocalName is the generated name under which the builder stores the image. Buildah and Podman read a name such as
+	// oci-archive:latest as a path, so the project must not choose this one.
+	LocalName string
+	// Tags are the names that the project gives the image on this machine, so that other builds can start from it.
+	Tags []string
 	// Arguments follow "build" on the command line of Docker, Podman and Buildah. The last is the context.
 	Arguments []string
 }
@@ -31,6 +39,15 @@ func (p *Project) HideCredentials(b *Build) (copied string, err error) {
 // imageOf returns the name of a service's image. Names under localhost are never looked up in a registry.
 func (p *Project) imageOf(s types.ServiceConfig) string {
 	return cmp.Or(s.Image, "localhost/"+strings.Trim(p.WorkloadName(s.Name), "-"))
+}
+
+// localNameOf returns Build.LocalName. It is the same for each build of an image, so that old builds do not pile up.
+func (p *Project) localNameOf(s types.ServiceConfig) string {
+	return fmt.Sprintf("localhost/colloid-build:%.8x", sha256.Sum256([]byte(p.Name+" "+p.imageOf(s))))
+}
+
+func (p *Project) tagsOf(s types.ServiceConfig) []string {
+	return append([]string{p.imageOf(s)}, s.Build.Tags...)
 }
 
 // buildKeys lists the keys of a build section that become arguments.
@@ -56,16 +73,16 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 		if slices.ContainsFunc(s.Build.Secrets, hasOwnerOrMode) {
 			p.fail("service "+name, "build.secrets", "uid, gid and mode are not supported; set them in the Dockerfile's RUN --mount")
 		}
-		if err := p.admitBuild(s.Build); err != nil {
+		if err := p.admitBuild(s); err != nil {
 			p.fail("service "+name, "build", err.Error())
 		}
 
-		build := Build{Image: p.imageOf(s), Arguments: p.buildArguments(s, platform)}
+		build := Build{Image: p.imageOf(s), LocalName: p.localNameOf(s), Tags: p.tagsOf(s), Arguments: p.buildArguments(s, platform)}
 		earlier := slices.IndexFunc(builds, func(b Build) bool { return b.Image == build.Image })
 		switch {
 		case earlier < 0:
 			builds = append(builds, build)
-		case !slices.Equal(builds[earlier].Arguments, build.Arguments):
+		case !reflect.DeepEqual(builds[earlier], build):
 			p.fail("service "+name, "build", "another service builds a different image with the name "+build.Image)
 		}
 	}
@@ -80,17 +97,83 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 // sshAgent stands for the operator's SSH agent in a question of consent, because its socket changes with each login.
 const sshAgent = "ssh-agent"
 
+// imagePattern matches a subset of the names of images in which no part can be an absolute path or lead upwards.
+const imagePattern = `\w[\w.-]*(:\d+)?(/\w[\w.-]*)*(:\w[\w.-]*)?`
+
+// The forms that a project's strings may have in the arguments of a builder. Each flag has further forms that name a file, a
+// socket or a namespace of this machine, as in --cache-from=type=local,src=PATH and --network=ns:PATH.
+var (
+	imageForm    = regexp.MustCompile(`^` + imagePattern + `$`)
+	cacheForm    = regexp.MustCompile(`^((type=registry,ref=)?` + imagePattern + `(@sha256:\w+)?|type=gha(,scope=[\w.-]+)?)$`)
+	networkForm  = regexp.MustCompile(`^(default|host|none)$`)
+	platformForm = regexp.MustCompile(`^\w+(/\w+){0,2}$`)
+	wordForm     = regexp.MustCompile(`^\w[\w.-]*$`)
+)
+
+// checkForms refuses the strings of a build that a builder could take for a path or a transport.
+func (p *Project) checkForms(s types.ServiceConfig) error {
+	var problems []error
+	check := func(key string, form *regexp.Regexp, expected string, values ...string) {
+		for _, value := range values {
+			if value != "" && !form.MatchString(value) {
+				problems = append(problems, fmt.Errorf("%s is %.100q, expected %s", key, value, expected))
+			}
+		}
+	}
+
+	const word = "letters, digits, _, . and -"
+	b := s.Build
+	check("image or tags", imageForm, "a name such as web:1", p.tagsOf(s)...)
+	check("cache_from", cacheForm, "the name of an image in a registry, or type=gha", b.CacheFrom...)
+	check("network", networkForm, "default, host or none", b.Network)
+	check("platform", platformForm, "one such as linux/amd64", s.Platform)
+	check("target", wordForm, word, b.Target)
+
+	for _, key := range b.SSH {
+		check("the ID of an SSH key", wordForm, word, key.ID)
+	}
+	for _, use := range b.Secrets {
+		check("the ID of a secret", wordForm, word, cmp.Or(use.Target, use.Source))
+
+		// Without a source, a builder reads the file that has the secret's ID as its name.
+		if secret := p.model.Secrets[use.Source]; secret.File == "" && secret.Environment == "" {
+			problems = append(problems, fmt.Errorf("the secret %s needs a file or an environment variable", use.Source))
+		}
+	}
+
+	return cmp.Or(problems...)
+}
+
 // admitBuild checks all that the builder would read from this machine.
-func (p *Project) admitBuild(b *types.BuildConfig) error {
+func (p *Project) admitBuild(s types.ServiceConfig) error {
+	if err := p.checkForms(s); err != nil {
+		return err
+	}
+
+	// The builder would fetch it with the operator's logins, and nothing here could check its links.
+	b := s.Build
+	if !filepath.IsAbs(b.Context) {
+		if err := p.files.Consent(b.Context); err != nil {
+			return err
+		}
+	}
+
+	if info, err := os.Stat(dockerfileOf(b)); err == nil && info.IsDir() {
+		return fmt.Errorf("the Dockerfile %s is a directory", b.Dockerfile)
+	}
 	if strings.HasSuffix(dockerfileOf(b), ".in") {
 		return errors.New("the Dockerfile's name ends in .in, so Buildah and Podman would let it #include any file; rename it")
 	}
 
 	sources := []string{b.Context, dockerfileOf(b)}
+	for _, name := range []string{".dockerignore", ".containerignore"} {
+		sources = append(sources, filepath.Join(b.Context, name), dockerfileOf(b)+name)
+	}
+
 	var fields []string // of arguments that the builder splits at commas
 
 	for _, key := range b.SSH {
-		sources, fields = append(sources, key.Path), append(fields, key.ID, key.Path)
+		sources, fields = append(sources, key.Path), append(fields, key.Path)
 		if key.Path != "" {
 			continue
 		}
@@ -101,7 +184,7 @@ func (p *Project) admitBuild(b *types.BuildConfig) error {
 
 	for _, use := range b.Secrets {
 		secret := p.model.Secrets[use.Source]
-		sources, fields = append(sources, secret.File), append(fields, use.Target, use.Source, secret.File, secret.Environment)
+		sources, fields = append(sources, secret.File), append(fields, secret.File, secret.Environment)
 	}
 
 	for _, field := range fields {
@@ -115,7 +198,7 @@ func (p *Project) admitBuild(b *types.BuildConfig) error {
 			return err
 		}
 	}
-	return p.files.CheckLinks(b.Context)
+	return p.files.CheckContext(b.Context)
 }
 
 // dockerfileOf returns the value of --file. Compose has made a local context absolute. A Dockerfile is relative to the
@@ -150,8 +233,7 @@ func (p *Project) buildArguments(s types.ServiceConfig, platform string) []strin
 		}
 	}
 
-	add("tag", p.imageOf(s))
-	add("tag", b.Tags...)
+	add("tag", p.localNameOf(s))
 	add("platform", cmp.Or(s.Platform, platform))
 	add("target", b.Target)
 	add("network", b.Network)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -17,7 +18,8 @@ func builds(t *testing.T, services string) (string, error) {
 	}
 	all, err := p.Builds("linux/arm64")
 	directory, _ := os.Getwd()
-	return strings.ReplaceAll(fmt.Sprint(all), directory, "."), err
+	text := regexp.MustCompile(`localhost/colloid-build:[0-9a-f]{16}`).ReplaceAllString(fmt.Sprint(all), "LOCAL")
+	return strings.ReplaceAll(text, directory, "."), err
 }
 
 func TestBuildSectionsBecomeArguments(t *testing.T) {
@@ -27,9 +29,9 @@ func TestBuildSectionsBecomeArguments(t *testing.T) {
   worker: {image: "jobs:1", platform: linux/amd64, build: .}
   worker2: {image: "jobs:1", platform: linux/amd64, build: .}`)
 
-	want := "[{localhost/shop-web [--tag=localhost/shop-web --platform=linux/arm64 --target=prod --file=./app/ci/Dockerfile " +
+	want := "[{localhost/shop-web LOCAL [localhost/shop-web] [--tag=LOCAL --platform=linux/arm64 --target=prod --file=./app/ci/Dockerfile " +
 		"--build-arg=A=1 --build-arg=B=2 --no-cache -- ./app]} " +
-		"{jobs:1 [--tag=jobs:1 --platform=linux/amd64 --file=./Dockerfile -- .]}]"
+		"{jobs:1 LOCAL [jobs:1] [--tag=LOCAL --platform=linux/amd64 --file=./Dockerfile -- .]}]"
 	if got != want || err != nil {
 		t.Errorf("got %s, %v\nwant %s", got, err, want)
 	}
@@ -55,7 +57,13 @@ func TestBuildReadsOnlyTheProjectsFiles(t *testing.T) {
 		"context: ., secrets: [outside]":                                       "outside the project",
 		"context: ., ssh: [id=../cli.go]":                                      "outside the project",
 		"context: ., ssh: [default]":                                           "ssh-agent",
-		"context: ., secrets: [{source: inside, target: 'a,src=/etc/passwd'}]": "has a comma",
+		"context: ., secrets: [{source: inside, target: 'a,src=/etc/passwd'}]": "the ID of a secret",
+		"context: ., secrets: [{source: inside, target: ../../a}]":             "the ID of a secret",
+		"context: ., tags: ['dir:/home']":                                      "image or tags",
+		"context: ., cache_from: ['type=local,src=/home']":                     "cache_from",
+		"context: ., network: 'pasta:--log-file,a'":                            "network",
+		"context: ., dockerfile: .":                                            "is a directory",
+		"context: 'ssh://git@example.com/a.git'":                               "outside the project",
 	} {
 		if _, err := builds(t, "  web: {build: {"+section+secrets); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %q", section, err, want)
@@ -81,6 +89,16 @@ func TestBuildContextHasNoLinkToAKey(t *testing.T) {
 		_, err = p.Builds("linux/amd64")
 	}
 	if !strings.Contains(fmt.Sprint(err), "never sent") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestBuildContextHasNoKey(t *testing.T) {
+	t.Chdir(t.TempDir())
+	os.WriteFile(".dockerignore", []byte("production"), 0o600)
+	os.WriteFile("production", fmt.Appendf(nil, "%s%064x\n", filetree.KeyFilePrefix, 1), 0o600)
+
+	if _, err := builds(t, "  web: {build: .}"); !strings.Contains(fmt.Sprint(err), "production is a Colloid key") {
 		t.Errorf("got %v", err)
 	}
 }

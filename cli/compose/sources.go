@@ -33,16 +33,20 @@ func admitAll(files *filetree.Project, key string, paths ...string) error {
 	return nil
 }
 
-// admitNamed returns the step that admits the Compose files and the files of variables. One that the operator has named
-// outside the project needs no consent. One inside does if it is a link that leads out.
+// admitNamed returns the step that admits the Compose files and the files of variables.
 func (p *Project) admitNamed(o Options) cli.ProjectOptionsFn {
 	return func(options *cli.ProjectOptions) error {
 		for _, path := range slices.Concat(options.ConfigPaths, options.EnvFiles) {
 			isNamed := slices.Contains(o.EnvFiles, path) || (!o.Discovered && slices.Contains(o.Files, path))
-			if path == "-" || (isNamed && !filetree.Contains(p.files.Root, filepath.Dir(path))) {
+			admit := p.files.Admit
+			if isNamed {
+				admit = p.files.AdmitNamed
+			}
+
+			if path == "-" {
 				continue
 			}
-			if err := p.files.Admit(path); err != nil {
+			if err := admit(path); err != nil {
 				return err
 			}
 		}
@@ -148,9 +152,9 @@ func (r *references) follow(file string, s scope) error {
 	}
 	s.parents = append(slices.Clone(s.parents), identity)
 
-	text := r.input
-	if file != "-" {
-		text, _ = os.ReadFile(file) // compose-go reports a missing file, if it needs it
+	text, err := r.read(file)
+	if err != nil {
+		return err
 	}
 	documents, err := splitDocuments(text)
 	if err != nil {
@@ -171,6 +175,24 @@ func (r *references) follow(file string, s scope) error {
 		}
 	}
 	return nil
+}
+
+// read returns the text of a file that has been admitted. compose-go reports a missing file, if it needs it.
+func (r *references) read(name string) ([]byte, error) {
+	if name == "-" {
+		return r.input, nil
+	}
+	if !isFile(name) {
+		return nil, nil
+	}
+
+	file, err := r.files.OpenNamed(name)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	return io.ReadAll(file)
 }
 
 // splitDocuments returns the YAML documents of a file.

@@ -80,7 +80,7 @@ func (p *Project) CopyWithoutCredentials(context string) (copied string, err err
 
 	err = copyTree(root, copied, cleaned)
 	if err == nil {
-		err = strict.CheckLinks(copied)
+		err = strict.CheckContext(copied)
 	}
 	if err != nil {
 		_ = os.RemoveAll(copied)

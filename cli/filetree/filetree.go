@@ -2,6 +2,7 @@
 package filetree
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"os"
@@ -49,7 +50,7 @@ type tree struct {
 }
 
 func (t *tree) add(source, target string, info fs.FileInfo) error {
-	err := Check(source, info, len(t.files), t.bytes)
+	err := cmp.Or(Check(source, info, len(t.files), t.bytes), refuseKey(source, info))
 	if err != nil {
 		return err
 	}
@@ -86,7 +87,7 @@ func (t *tree) addEntries(source, target string) error {
 
 	for _, entry := range entries {
 		inside := path.Join(target, entry.Name())
-		if entry.Name() == ".git" || slices.Contains(t.hidden, inside) {
+		if isGit(entry.Name()) || slices.Contains(t.hidden, inside) {
 			continue
 		}
 

@@ -1,12 +1,14 @@
 package filetree
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 
 	"colloid.net/internal/workload"
 )
@@ -16,6 +18,8 @@ import (
 type Project struct {
 	// Root is the directory whose files need no consent; see RootOf.
 	Root string
+	// Home is the operator's home directory, or empty; see Checkout.
+	Home string
 	// Private lists the files and directories that are never used, with or without consent.
 	Private []string
 	// Consent returns nil if the operator lets the project use a path outside Root. The path has no links.
@@ -28,18 +32,49 @@ var ErrPrivate = errors.New("keys and logins of this machine are never sent")
 // harmless lists the sources outside a project that need no consent.
 var harmless = []string{os.DevNull, "/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo"}
 
-// RootOf returns the git work tree that encloses a directory, or else the directory. A work tree at or above home does
-// not count: it holds the operator's settings, and would make every download a part of them.
+// RootOf returns the checkout to which a directory belongs, or else the directory.
 func RootOf(directory, home string) string {
-	if resolved, err := Resolve(directory); err == nil {
-		directory = resolved
-	}
+	directory = resolveOutsideCheckouts(directory, home)
+	return cmp.Or(Checkout(directory, home), directory)
+}
 
+// Checkout returns the git work tree that encloses an absolute directory, or "". A work tree at or above home does not
+// count: it holds the operator's settings, and would make every download a part of them.
+func Checkout(directory, home string) string {
 	tree := WorkTree(directory)
-	if tree == "" || (home != "" && Contains(tree, home)) {
-		return directory
+	if home != "" && Contains(tree, home) {
+		return ""
 	}
 	return tree
+}
+
+// resolveOutsideCheckouts is like Resolve, but stops at the directory of the first link that lies in a checkout. The author of
+// the checkout has chosen where that link leads, so it must not decide which project a file belongs to.
+func resolveOutsideCheckouts(directory, home string) string {
+	for _, path := range slices.Backward(ancestors(directory)) {
+		info, err := os.Lstat(path)
+		if err != nil || info.Mode().Type() != fs.ModeSymlink {
+			continue
+		}
+		if parent := ResolveNew(filepath.Dir(path)); Checkout(parent, home) != "" {
+			return parent
+		}
+	}
+
+	return ResolveNew(directory)
+}
+
+// ResolveNew is like Resolve for a path whose last elements need not exist.
+func ResolveNew(path string) string {
+	resolved, err := Resolve(path)
+	switch parent := filepath.Dir(path); {
+	case err == nil:
+		return resolved
+	case parent == path:
+		return path
+	default:
+		return filepath.Join(ResolveNew(parent), filepath.Base(path))
+	}
 }
 
 // WorkTree returns the nearest directory at or above an absolute one that has an entry .git, or "".
@@ -98,7 +133,8 @@ func Contains(outer, inner string) bool {
 // Admit returns nil if the project may use a file, or a directory with all that is below it. The reader of a directory
 // must not follow the links in it. A path that does not exist is admitted, and left for its reader to report.
 func (p *Project) Admit(path string) error {
-	if _, err := os.Stat(path); err != nil {
+	info, err := os.Stat(path)
+	if err != nil {
 		return nil
 	}
 	resolved, err := Resolve(path)
@@ -106,7 +142,7 @@ func (p *Project) Admit(path string) error {
 		return fmt.Errorf("cannot tell where %s leads: %w", path, err)
 	}
 
-	if err := p.checkPrivate(path); err != nil {
+	if err := cmp.Or(p.checkPrivate(path), refuseKey(path, info)); err != nil {
 		return err
 	}
 
@@ -117,6 +153,56 @@ func (p *Project) Admit(path string) error {
 		return nil
 	}
 	return p.Consent(resolved)
+}
+
+// AdmitNamed is like Admit for a file that the operator has named. A file outside the project, or a pipe from the shell, needs
+// no consent. A file inside the project does if a link leads out.
+func (p *Project) AdmitNamed(path string) error {
+	isFromShell := path == "/dev/stdin" || slices.Contains([]string{"/dev/fd", "/proc/self/fd"}, filepath.Dir(path))
+	if isFromShell || !Contains(p.Root, resolveOutsideCheckouts(filepath.Dir(path), p.Home)) {
+		return nil
+	}
+	return p.Admit(path)
+}
+
+// OpenNamed opens a file that AdmitNamed accepts.
+func (p *Project) OpenNamed(path string) (*os.File, error) {
+	if err := p.AdmitNamed(path); err != nil {
+		return nil, err
+	}
+	return os.Open(path)
+}
+
+// OpenProgram opens a binary of this host, of which the caller uses only the digest. That needs no consent.
+func (p *Project) OpenProgram(path string) (*os.File, error) {
+	if err := p.checkPrivate(path); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // it could be a pipe or a device
+}
+
+// FollowAlike returns the file that a path stands for. It follows a link only to a file with the same extension, so that a link
+// in a checkout cannot have a key or a script read, or replaced, as a configuration file.
+func FollowAlike(path string) (string, error) {
+	target, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return path, nil // a new file
+	}
+
+	isAlike := filepath.Ext(path) != "" && filepath.Ext(target) == filepath.Ext(path)
+	if !isAlike && filepath.Base(target) != filepath.Base(path) {
+		return "", fmt.Errorf("%s is a link to %s, which is another kind of file: remove the link", path, target)
+	}
+	return target, nil
+}
+
+// ReadAlike reads the file that FollowAlike returns.
+func ReadAlike(path string) ([]byte, error) {
+	target, err := FollowAlike(path)
+	if err != nil {
+		return nil, err
+	}
+	return os.ReadFile(target)
 }
 
 func (p *Project) checkPrivate(path string) error {
@@ -131,19 +217,27 @@ func (p *Project) checkPrivate(path string) error {
 	return nil
 }
 
-// CheckLinks refuses a directory with a link to a private path. It is for a reader that may follow links, as some
-// versions of Buildah do.
-func (p *Project) CheckLinks(directory string) error {
+// CheckContext refuses a build context that has a key, whatever its ignore files say, because builders differ in how they
+// apply those. It also refuses a link to a key or a private path, because some versions of Buildah follow links.
+func (p *Project) CheckContext(directory string) error {
 	root, err := Resolve(directory)
 	if err != nil {
 		return nil // its reader reports that
 	}
 
 	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.Type() != fs.ModeSymlink {
+		if err != nil || entry.IsDir() {
 			return nil // the reader runs as the same user, and so cannot list that directory either
 		}
-		return p.checkPrivate(path)
+
+		info, err := os.Stat(path)
+		switch {
+		case err != nil:
+			return nil // a link to nothing
+		case entry.Type() == fs.ModeSymlink:
+			return cmp.Or(p.checkPrivate(path), refuseKey(path, info))
+		}
+		return refuseKey(path, info)
 	})
 }
 

@@ -126,6 +126,7 @@ func confirmLoad(ctx context.Context, s *client.Session, file *os.File, images [
 
 		differs := func(image loadedImage) bool {
 			request := operator.Request{Operation: operator.OperationResolve, Reference: image.name, LoadedOnly: true}
+			request.Blobs = []string{image.resolved.Digest}
 			other := collectAnswer(func(each func(operator.Reply)) error { return host.Relay.Runnerd(ctx, request, nil, each) })
 			return other.err != nil || !other.confirms(answer{resolved: image.resolved})
 		}
@@ -409,9 +410,9 @@ func day(t time.Time) string {
 }
 
 // resolveLoaded returns the image that was loaded or pushed under a name. It contacts no registry.
-func resolveLoaded(ctx context.Context, a *client.App, name string) (*operator.Resolved, error) {
+func resolveLoaded(ctx context.Context, a *client.App, name, expected string) (*operator.Resolved, error) {
 	var local *operator.Resolved
-	request := operator.Request{Operation: operator.OperationResolve, Reference: name, LoadedOnly: true}
+	request := operator.Request{Operation: operator.OperationResolve, Reference: name, LoadedOnly: true, Blobs: []string{expected}}
 	err := AskRunnerd(ctx, a, request, nil, func(r operator.Reply) { local = cmp.Or(r.Resolved, local) })
 	if err == nil && (local == nil || !local.Loaded) {
 		err = exit.Errorf(exit.Failed, "no image %s was loaded on the cell", name)

@@ -56,7 +56,7 @@ The image must be built for the cell's architecture.`,
 			}
 
 			for _, name := range names {
-				pushed, err := Push(command.Context(), a, candidates, name)
+				pushed, err := Push(command.Context(), a, candidates, name, name)
 				if err != nil {
 					return err
 				}
@@ -72,8 +72,8 @@ The image must be built for the cell's architecture.`,
 	return command
 }
 
-// Push sends an image from the first builder that has it to the selected cell.
-func Push(ctx context.Context, a *client.App, candidates []builder.Builder, name string) (*operator.Resolved, error) {
+// Push sends an image from the first builder that has it as localName to the selected cell, where it gets name.
+func Push(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name string) (*operator.Resolved, error) {
 	if strings.Contains(name, "@") {
 		return nil, exit.Errorf(exit.Usage, "%s: name the image by a tag, because its digest in the cluster will differ", name)
 	}
@@ -86,7 +86,7 @@ func Push(ctx context.Context, a *client.App, candidates []builder.Builder, name
 	// The directory is large, so an interrupt must wait for its removal.
 	defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
 
-	saved, err := saveImage(ctx, a, candidates, name, filepath.Join(directory, "image.tar"))
+	saved, err := saveImage(ctx, a, candidates, localName, name, filepath.Join(directory, "image.tar"))
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +119,7 @@ func Push(ctx context.Context, a *client.App, candidates []builder.Builder, name
 
 // resolvePushed returns the cell's description of the image that this machine has just loaded under a name.
 func resolvePushed(ctx context.Context, a *client.App, name, digest string) (*operator.Resolved, error) {
-	loaded, err := resolveLoaded(ctx, a, name)
+	loaded, err := resolveLoaded(ctx, a, name, digest)
 	if err != nil {
 		return nil, err
 	}
@@ -137,11 +137,11 @@ func recordPushed(a *client.App, name string, loaded *operator.Resolved) {
 	}
 }
 
-func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, name, path string) (*os.File, error) {
+func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, localName, name, path string) (*os.File, error) {
 	var failures []string
 	for _, b := range candidates {
-		_ = os.Remove(path)                            // a failed attempt may have left a part
-		err := b.Save(ctx, client.WithTag(name), path) // without a tag, Docker saves the whole repository
+		_ = os.Remove(path)                                 // a failed attempt may have left a part
+		err := b.Save(ctx, client.WithTag(localName), path) // without a tag, Docker saves the whole repository
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}

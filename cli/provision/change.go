@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/security"
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
@@ -97,8 +97,8 @@ func checkWorkingCopy(a *client.App, target *client.Context) error {
 		return nil
 	}
 
-	recorded, _ := os.ReadFile(path) // the caller reports a failure
-	text, _ := os.ReadFile(nearby)   // usually there is none
+	recorded, _ := filetree.ReadAlike(path) // the caller reports a failure
+	text, _ := filetree.ReadAlike(nearby)   // usually there is none
 	if bytes.Contains(text, []byte(target.Cluster)) && len(text) > 0 && !bytes.Equal(text, recorded) {
 		return exit.Errorf(exit.Usage, "context %s uses %s, and the copy in this directory differs: run the command there, or switch with `%s`",
 			target.Name, path, cmdline.Format("colloid context set %s --file %s", target.Name, filepath.Base(path)))

@@ -51,6 +51,7 @@ type plannedHost struct {
 	secrets map[string]string // that its files will have
 	digests map[string]string // of the statements that the cluster file gives it, by path
 	labels  map[string]string // an empty value removes one
+	exposed []string          // see change.exposure
 	adopted []string          // the keys of the workloads that the first host already runs
 
 	isAdded    bool // this command has put it into the file

@@ -152,7 +152,8 @@ func (m *machine) findRelease(ctx context.Context, from source) (*release, error
 
 // installScript installs from the URL $1 or, if that is empty, from the archive on standard input. install.sh verifies
 // the checksums, so an interrupted upload installs nothing, and also their signature if it is from a signed release.
-// If $2 is a public key, install.sh runs only if that key has signed it.
+// If $2 is a public key, install.sh runs only if that key has signed it. $3 is the package that the operator was shown, which a
+// mirror must not replace with that of an older release.
 //
 // Once the package manager has started, it must finish even if the connection is lost. It therefore writes to a file,
 // and a repeated command waits for the lock. The daemons must not inherit the lock. A new host often installs its own
@@ -173,6 +174,7 @@ if [ -n "$2" ]; then
 		grep -qxF "$(sha256sum install.sh)" SHA256SUMS) ||
 		{ echo "the packages are not signed by the key of --packages-key; nothing was installed" >&2; exit 1; }
 fi
+cut -c 67- "$work/SHA256SUMS" | grep -qxF "$3" || { echo "the source no longer has $3; nothing was installed" >&2; exit 1; }
 tries=0
 until LC_ALL=C flock -o /run/colloid-install.lock sh "$work/install.sh" ${2:+--key "$work/key"} "${1:-$work}" </dev/null >"$work/log" 2>&1; do
 	tries=$((tries + 1))
@@ -188,7 +190,7 @@ done
 func (m *machine) install(ctx context.Context, r *release) error {
 	m.say("installing Colloid %s", r.version)
 	if r.source.isURL() {
-		_, err := m.run(ctx, nil, installScript, r.source.location, r.source.key)
+		_, err := m.run(ctx, nil, installScript, r.source.location, r.source.key, r.files[0])
 		return err
 	}
 
@@ -200,7 +202,7 @@ func (m *machine) install(ctx context.Context, r *release) error {
 		packed <- err
 	}()
 
-	_, err := m.run(ctx, reader, installScript, "", r.source.key)
+	_, err := m.run(ctx, reader, installScript, "", r.source.key, r.files[0])
 	reader.Close()
 
 	// A local failure is the cause of the host's, and a closed pipe its consequence.

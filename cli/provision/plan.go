@@ -115,6 +115,12 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 		if err := c.planSetUp(ctx, h); err != nil {
 			return h.failure("cannot set up the host", err)
 		}
+
+		var err error
+		h.exposed, err = c.exposure()
+		if err != nil {
+			return h.failure("list the ports that it would open", err)
+		}
 	}
 
 	c.noteNewHost(h.entry)
@@ -249,6 +255,7 @@ func (h *plannedHost) differences() []string {
 	}
 	if h.entry.Cell == "" {
 		lines = append(lines, "admit its cell")
+		lines = append(lines, h.exposed...)
 	}
 	for _, key := range h.adopted {
 		lines = append(lines, "sign its workload "+key+" as the host has it")

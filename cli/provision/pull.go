@@ -5,12 +5,12 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/internal/safepath"
 	"github.com/spf13/cobra"
 )
@@ -199,7 +199,7 @@ func (c *change) writePulled() error {
 	}
 
 	var err error
-	old, _ := os.ReadFile(c.path) // there may be none
+	old, _ := filetree.ReadAlike(c.path) // there may be none
 	if len(old) > 0 && string(old) != text {
 		err = safepath.WriteFile(c.path+".old", old, 0o644)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
@@ -19,9 +20,14 @@ type removal struct {
 
 func (r removal) difference() difference {
 	if r.host == nil {
-		return difference{r.cell.Hostname, []string{"- forget its dead cell " + r.cell.ID}}
+		return difference{r.cell.Hostname, []string{"- forget its dead cell " + r.cell.ID, "its disk keeps " + client.LeftOnDisk +
+			", and the credentials in its policy"}}
 	}
-	return difference{r.host.destination.String(), []string{"- move its work away, and remove its cell " + r.cell.ID}}
+
+	return difference{r.host.destination.String(), []string{
+		"- move its work away, and remove its cell " + r.cell.ID,
+		"- delete its credentials: " + strings.Join(r.host.credentialFiles(), ", "),
+	}}
 }
 
 // unlisted returns the members that the file lacks.
@@ -92,11 +98,19 @@ func (c *change) planRemoval(ctx context.Context, cell api.CellInfo) (removal, e
 }
 
 // leaveScript waits for the leave that an interrupted run has begun, or else begins one. The cell stays if its work
-// cannot move.
+// cannot move. The script then deletes the files in its other arguments. It goes on if the connection is lost, because
+// a repeated command would no longer find the host.
 const leaveScript = `
+trap '' HUP PIPE
 is_leaving() { colloid --context local cells 2>/dev/null | grep -q "^$1.* leaving"; }
-is_leaving "$1" || exec colloid --context local cells leave --yes --drain 5m
+is_leaving "$1" || log=$(colloid --context local cells leave --yes --drain 5m 2>&1) || { echo "$log" >&2; exit 1; }
 while is_leaving "$1"; do sleep 1; done
+if colloid --context local cells 2>/dev/null | grep -q "^$1.* alive"; then
+	echo "the cell has cancelled its leave" >&2
+	exit 1
+fi
+shift
+for path; do [ ! -e "$path" ] || shred -u "$path"; done
 `
 
 // remove takes a member out of the cluster.
@@ -106,7 +120,8 @@ func (c *change) remove(ctx context.Context, r removal) error {
 	}
 
 	r.host.say("moving its work away, for up to 5 minutes")
-	if _, err := r.host.run(ctx, nil, leaveScript, r.cell.ID); err != nil {
+	arguments := append([]string{r.cell.ID}, r.host.credentialFiles()...)
+	if _, err := r.host.run(ctx, nil, leaveScript, arguments...); err != nil {
 		return r.host.failure("leave the cluster", err)
 	}
 
@@ -121,6 +136,8 @@ func (c *change) remove(ctx context.Context, r removal) error {
 		return r.host.failure("leave the cluster", err)
 	}
 
-	r.host.say("has left; erase its disk, which still holds the secrets of its policy")
+	r.host.say("has left, and the credentials in its policy are deleted")
+	r.host.say("its disk still has %s", strings.Join(append([]string{client.LeftOnDisk}, r.host.keyFiles()...), ", and "))
+	r.host.say("erase the disk before you give the host away; if you cannot, change the secrets and credentials that it had")
 	return nil
 }

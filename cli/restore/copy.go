@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/trust"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -272,7 +273,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 		return err
 	}
 
-	r.state = State{Time: st.Time, Volumes: map[string]VolumeState{}}
+	r.state = State{Time: st.Time, Volumes: map[string]VolumeState{}, isPresent: c.at.IsZero()}
 	for _, name := range slices.Sorted(maps.Keys(sources)) {
 		original, isCovered := st.Volumes[sources[name]]
 		if !isCovered && c.at.IsZero() {
@@ -297,6 +298,15 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 
 func (c *Copier) stateOf(ctx context.Context, s *client.Session, status *api.Status, names []string) (State, error) {
 	if !c.at.IsZero() {
+		o, err := workloads.OwnEntry(s)
+		if err != nil {
+			return State{}, err
+		}
+		if o.Role == trust.RoleDeploy && !o.Owns(c.from) {
+			return State{}, exit.Errorf(exit.Failed, "operator %s may copy only the present data of %s, so nothing was written: "+
+				"leave out --at, or have an admin make the copy", o.Name, c.from)
+		}
+
 		return FindState(ctx, s, c.from, names, c.at)
 	}
 

@@ -450,6 +450,9 @@ func (r *Restore) Describe() (lines []string) {
 			"but kept in a snapshot", v.Name, v.Source, formatTime(at), output.Duration(int64(max(0, time.Since(at).Seconds())))))
 	}
 
+	if warning := volumes.RevocationWarning(r.history.Status); warning != "" && len(r.plan.Volumes) > 0 && !r.state.isPresent {
+		lines = append(lines, warning)
+	}
 	return lines
 }
 

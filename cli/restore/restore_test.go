@@ -1,6 +1,8 @@
 package restore
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -99,4 +101,14 @@ func FuzzParseAt(f *testing.F) {
 			t.Errorf("%q is %v", text, at)
 		}
 	})
+}
+
+func TestRestoreWarnsOfARevokedHost(t *testing.T) {
+	for _, isRevoked := range []bool{false, true} {
+		status := &api.Status{Cells: []api.CellInfo{{ID: "0000000000000002", Hostname: "host2", Revoked: isRevoked}}}
+		r := &Restore{plan: &plan{Volumes: []VolumeChange{{Name: "db-0"}}}, history: &workloads.History{Status: status}}
+		if text := fmt.Sprint(r.Describe()); strings.Contains(text, "a revoked host (host2)") != isRevoked {
+			t.Errorf("got %s", text)
+		}
+	}
 }

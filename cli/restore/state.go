@@ -28,7 +28,8 @@ type State struct {
 	Backup      *api.Backup
 	Definitions []api.BackupDefinition
 
-	release uint32 // the one to which this state belongs, or 0
+	isPresent bool   // its snapshots were taken by this command
+	release   uint32 // the one to which this state belongs, or 0
 }
 
 // VolumeState is one volume's part of a State.

@@ -72,6 +72,15 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 
 	s.App.Talk("REPLACE the data of volume %s with that of %v, from %s; the present data is kept as a snapshot", v.Name,
 		state.Source, backups.DescribeTime(state.Time))
+
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	if warning := volumes.RevocationWarning(status); warning != "" {
+		s.App.Talk("%s", warning)
+	}
+
 	if !yes {
 		if err := volumes.Confirm(s.App); err != nil {
 			return err

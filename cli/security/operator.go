@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"github.com/spf13/cobra"
 )
 
@@ -36,7 +37,7 @@ or from colloid/operator.key in your configuration directory. A host that pins a
 			Use:   "keygen",
 			Short: "Generate an operator key",
 			Long: `Creates the key file, which must not exist, and prints the line to add to each host's policy. Keep the file
-private: anyone who can read it can act as you.`,
+private: anyone who can read it can act as you. No key is created inside a git work tree.`,
 			Example: "  colloid trust operator keygen",
 			Args:    cobra.NoArgs,
 			RunE:    func(*cobra.Command, []string) error { return makeOperatorKey(a) },
@@ -108,7 +109,7 @@ func makeOperatorKey(a *client.App) error {
 		return exit.Errorf(exit.Failed, "%s already exists: print its policy line with `colloid trust operator show`, or remove it first", path)
 	}
 
-	key, err := createKey(path)
+	key, err := createKey(a, path)
 	if err != nil {
 		return err
 	}
@@ -122,7 +123,11 @@ func makeOperatorKey(a *client.App) error {
 }
 
 // createKey writes a new private key to a file that must not exist.
-func createKey(path string) (ed25519.PrivateKey, error) {
+func createKey(a *client.App, path string) (ed25519.PrivateKey, error) {
+	if err := a.CheckNewKeyPath(path); err != nil {
+		return nil, err
+	}
+
 	key := NewKey()
 	return key, writeKey(path, key)
 }
@@ -141,7 +146,7 @@ func writeKey(path string, key ed25519.PrivateKey) error {
 
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL does not follow a symlink
 	if err == nil {
-		_, err = fmt.Fprintf(file, "%s%x\n", client.KeyFilePrefix, key.Seed())
+		_, err = fmt.Fprintf(file, "%s%x\n", filetree.KeyFilePrefix, key.Seed())
 		err = errors.Join(err, file.Sync(), file.Close())
 	}
 	if err != nil {
@@ -156,7 +161,7 @@ func EnsureOperatorKey(a *client.App) (ed25519.PrivateKey, error) {
 	path, err := client.OperatorKeyFile(a)
 	if _, absent := os.Lstat(path); err == nil && errors.Is(absent, fs.ErrNotExist) {
 		a.Talk("colloid: creating your operator key in %s", path)
-		return createKey(path)
+		return createKey(a, path)
 	}
 	return client.OperatorKey(a)
 }

@@ -1,9 +1,11 @@
 package security
 
 import (
+	"os"
 	"path/filepath"
 	"testing"
 
+	"colloid.net/cli/client"
 	"colloid.net/ipc/api"
 )
 
@@ -21,7 +23,7 @@ func TestRevokeProtectsTheMajorityOfAVolume(t *testing.T) {
 func TestRootKeyNeedsANewFileInAnExistingDirectory(t *testing.T) {
 	directory := t.TempDir()
 	for i, name := range []string{"key", "key", "missing/key"} {
-		if _, err := createRootKey(filepath.Join(directory, name)); (err == nil) != (i == 0) {
+		if _, err := createRootKey(&client.App{Environment: client.Environment{Variable: os.Getenv}}, filepath.Join(directory, name)); (err == nil) != (i == 0) {
 			t.Errorf("step %d, %s: %v", i, name, err)
 		}
 	}

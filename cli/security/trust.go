@@ -100,7 +100,7 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 		s.App.Talk("warning: replacing the root key disables the control plane; enable it again with `colloid cluster control init`")
 	}
 
-	root, err := createRootKey(rootFile)
+	root, err := createRootKey(s.App, rootFile)
 	if err != nil {
 		return err
 	}
@@ -150,14 +150,14 @@ func prepareFirstRoster(s *client.Session, previous *client.Verified) (g *client
 }
 
 // createRootKey creates no directories, so that a mistyped path to removable media does not leave the key on a cell.
-func createRootKey(path string) (ed25519.PrivateKey, error) {
+func createRootKey(a *client.App, path string) (ed25519.PrivateKey, error) {
 	if _, err := os.Stat(filepath.Dir(path)); err != nil {
 		return nil, exit.Errorf(exit.Failed, "create the root key: %w: mount or create the directory first", err)
 	}
 	if _, err := os.Lstat(path); err == nil {
 		return nil, exit.Errorf(exit.Failed, "create the root key: %s already exists: move it away, or name a new file", path)
 	}
-	return createKey(path)
+	return createKey(a, path)
 }
 
 // admittedCells returns the sorted IDs that have an admission and no revocation, whether or not they have joined.

@@ -214,7 +214,7 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 	}
 
 	if previous := root; e.nextRoot != "" {
-		root, err = createRootKey(e.nextRoot)
+		root, err = createRootKey(a, e.nextRoot)
 		if err != nil {
 			return err
 		}
@@ -385,7 +385,9 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload or as PREFIX*.DOMAIN")
-	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose data a deploy key may copy; it may then also delete its volumes")
+	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose present data a deploy key may copy; it may then also delete its volumes")
+	add.Flags().Var(&o.MaxMemory, "max-memory", "largest memory limit of a deploy key's workloads, and the default one, as in 1gb")
+	add.Flags().Var(&o.MaxVolumeSize, "max-volume-size", "largest size of a deploy key's volumes, and the default one; they must be synchronous")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
 	return add

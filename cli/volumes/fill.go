@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
@@ -35,8 +36,8 @@ type Fill struct {
 }
 
 // Scan reads the directory, which need not exist.
-func (f *Fill) Scan() error {
-	f.tree, f.err = scanTree(f.Directory)
+func (f *Fill) Scan(project *filetree.Project) error {
+	f.tree, f.err = scanTree(project, f.Directory)
 	if f.err != nil {
 		f.err = fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, f.err)
 	}

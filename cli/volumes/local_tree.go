@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+
+	"colloid.net/cli/filetree"
 )
 
 // hashedSizeMax is the size up to which a file's content is part of a fingerprint, so that a fresh checkout has the same
@@ -21,50 +23,44 @@ const hashedSizeMax = 1 << 20
 
 // localTree is a listing of a local directory.
 type localTree struct {
-	root        string
-	entries     []localEntry // the root first; none if the directory does not exist
+	data        *filetree.Data
+	entries     []filetree.Entry // the root first; none if the directory does not exist
 	bytes       uint64
 	fingerprint []byte
 }
 
-type localEntry struct {
-	name string // relative to the root, with slashes
-	info fs.FileInfo
-	link string // the target of a symbolic link
-}
-
 // scanTree lists a directory, checks that every file can be read, and computes the fingerprint.
-func scanTree(directory string) (*localTree, error) {
+func scanTree(project *filetree.Project, directory string) (*localTree, error) {
 	if _, err := os.Lstat(directory); errors.Is(err, fs.ErrNotExist) {
 		return &localTree{}, nil
 	}
 
-	root, err := filepath.EvalSymlinks(directory)
+	data, err := project.OpenData(directory)
 	if err != nil {
 		return nil, err
 	}
 
-	t := &localTree{root: root}
-	t.entries, err = t.list()
+	t := &localTree{data: data}
+	t.entries, err = t.data.List()
 	if err != nil {
 		return nil, err
 	}
-	if !t.entries[0].info.IsDir() {
+	if !t.entries[0].Info.IsDir() {
 		return nil, errors.New("it is not a directory")
 	}
 
 	hash := sha256.New()
 	for _, e := range t.entries {
-		fmt.Fprintf(hash, "%q %v %q\n", e.name, e.info.Mode().Type(), e.link)
-		if !e.info.Mode().IsRegular() {
+		fmt.Fprintf(hash, "%q %v %q\n", e.Name, e.Info.Mode().Type(), e.Link)
+		if !e.Info.Mode().IsRegular() {
 			continue
 		}
 
-		size := e.info.Size()
+		size := e.Info.Size()
 		t.bytes += uint64(size)
 		fmt.Fprintln(hash, size)
 		if size > hashedSizeMax {
-			fmt.Fprintln(hash, e.info.ModTime().Unix())
+			fmt.Fprintln(hash, e.Info.ModTime().Unix())
 			size = 0
 		}
 		if err := t.copyFile(hash, e, size); err != nil {
@@ -76,32 +72,8 @@ func scanTree(directory string) (*localTree, error) {
 	return t, nil
 }
 
-// list returns the entries in lexical order. Sockets are left out, because they mean nothing without their process.
-func (t *localTree) list() (entries []localEntry, err error) {
-	err = filepath.WalkDir(t.root, func(file string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.Type() == fs.ModeSocket {
-			return err
-		}
-		if entry.Type()&fs.ModeDevice != 0 {
-			return fmt.Errorf("%s is a device node, which a volume cannot hold", file)
-		}
-
-		relative, _ := filepath.Rel(t.root, file) // the walk began at the root
-		e := localEntry{name: filepath.ToSlash(relative)}
-		e.info, err = entry.Info()
-		if err == nil && entry.Type() == fs.ModeSymlink {
-			e.link, err = os.Readlink(file)
-		}
-
-		entries = append(entries, e)
-		return err
-	})
-
-	return entries, err
-}
-
-func (t *localTree) copyFile(to io.Writer, e localEntry, size int64) error {
-	file, err := os.Open(filepath.Join(t.root, filepath.FromSlash(e.name)))
+func (t *localTree) copyFile(to io.Writer, e filetree.Entry, size int64) error {
+	file, err := t.data.Open(e)
 	if err != nil {
 		return err
 	}
@@ -118,9 +90,9 @@ func (t *localTree) copyFile(to io.Writer, e localEntry, size int64) error {
 // foreignOwner returns a file whose user or group does not exist in a container, as after rootless Docker, or "".
 func (t *localTree) foreignOwner() string {
 	for _, e := range t.entries {
-		header, err := tar.FileInfoHeader(e.info, e.link)
+		header, err := tar.FileInfoHeader(e.Info, e.Link)
 		if err == nil && runtime.GOOS == "linux" && max(header.Uid, header.Gid) > math.MaxUint16 {
-			return filepath.Join(t.root, e.name)
+			return filepath.Join(t.data.Root, e.Name)
 		}
 	}
 	return ""
@@ -133,12 +105,12 @@ var errChanged = errors.New("the directory changed while it was copied: stop the
 func (t *localTree) writeArchive(to io.Writer, top string) error {
 	archive := tar.NewWriter(to)
 	for _, e := range t.entries {
-		header, err := tar.FileInfoHeader(e.info, filepath.ToSlash(e.link))
+		header, err := tar.FileInfoHeader(e.Info, filepath.ToSlash(e.Link))
 		if err != nil {
 			return err
 		}
 
-		header.Name = path.Join(top, e.name)
+		header.Name = path.Join(top, e.Name)
 		header.Format = tar.FormatPAX // keeps fractions of a second
 
 		// On Linux, Docker shows a container the files' own owners. Elsewhere it lets every user of the container use them.
@@ -159,11 +131,11 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 		}
 	}
 
-	isSame := func(a, b localEntry) bool {
-		isUnmodified := a.info.Size() == b.info.Size() && a.info.ModTime().Equal(b.info.ModTime())
-		return a.name == b.name && a.link == b.link && isUnmodified
+	isSame := func(a, b filetree.Entry) bool {
+		isUnmodified := a.Info.Size() == b.Info.Size() && a.Info.ModTime().Equal(b.Info.ModTime())
+		return a.Name == b.Name && a.Link == b.Link && isUnmodified
 	}
-	if now, err := t.list(); err != nil || !slices.EqualFunc(now, t.entries, isSame) {
+	if now, err := t.data.List(); err != nil || !slices.EqualFunc(now, t.entries, isSame) {
 		return errChanged
 	}
 

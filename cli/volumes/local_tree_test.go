@@ -6,8 +6,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
+
+	"colloid.net/cli/filetree"
 )
 
 func mustScan(t *testing.T, directory string, files map[string]string) *localTree {
@@ -18,7 +21,7 @@ func mustScan(t *testing.T, directory string, files map[string]string) *localTre
 		}
 	}
 
-	tree, err := scanTree(directory)
+	tree, err := scanTree(&filetree.Project{Root: directory}, directory)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,5 +57,31 @@ func TestFingerprintFollowsContentNotCheckout(t *testing.T) {
 	}
 	if bytes.Equal(original, fingerprint("two")) {
 		t.Error("a changed file leaves the fingerprint as it is")
+	}
+}
+
+func TestDataHasNoCredentialsOfTheCheckout(t *testing.T) {
+	root := t.TempDir()
+	project := (&filetree.Project{Root: root}).WithoutConsent()
+	os.Symlink(".", root+"/data")
+	addRepository := func(directory, configuration string) {
+		os.MkdirAll(filepath.Join(root, directory, ".git"), 0o700)
+		os.WriteFile(filepath.Join(root, directory, ".git/config"), []byte(configuration), 0o600)
+	}
+
+	addRepository(".", "extraheader = hunter2")
+	addRepository("wiki", "bare = false")
+	var archive strings.Builder
+	tree, err := scanTree(project, root+"/data")
+	if err == nil {
+		err = tree.writeArchive(&archive, "data")
+	}
+	if err != nil || strings.Contains(archive.String(), "hunter2") || !strings.Contains(archive.String(), "bare = false") {
+		t.Errorf("want only the wiki's repository in the archive: %v", err)
+	}
+
+	addRepository("library", "extraheader = hunter2")
+	if _, err := scanTree(project, root+"/data"); err == nil {
+		t.Error("a second checkout's token needs no consent")
 	}
 }

@@ -218,8 +218,18 @@ func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumep
 	source := clientOf(c.ctx, c.session, api.VolumeStreamList, from.Volume, 0)
 	lookupErr := exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", from.Volume)
 	var found *Snapshot
-	if source.use(c.status) {
+	switch {
+	case !source.use(c.status):
+	case from.Volume == c.Name:
 		found, lookupErr = source.findSnapshot(from.Snapshot)
+	default:
+		// A deploy key may not list the snapshots of the volume that it copies, so each replica is asked for this one.
+		id, _ := hex.DecodeString(from.Snapshot) // an invalid one matches nothing
+		found = &Snapshot{Cells: source.reachable(), summary: &volumepb.Summary{Id: id}}
+		lookupErr = nil
+		if len(found.Cells) == 0 {
+			lookupErr = exit.Errorf(exit.Failed, "volume %s: no reachable cell has a snapshot", from.Volume)
+		}
 	}
 
 	// The owner keeps a snapshot that it has prepared, even if that has left the history since.

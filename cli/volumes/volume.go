@@ -203,6 +203,9 @@ command exits with status 1 after the restore.`,
 		if err != nil {
 			return err
 		}
+		if warning := RevocationWarning(c.status); warning != "" {
+			a.Talk("%s", warning)
+		}
 		if noUndo {
 			if err := c.confirmNoUndo(yes); err != nil {
 				return err

@@ -51,7 +51,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 	}
 
 	for _, build := range builds {
-		pushed, err := images.Push(ctx, a, []builder.Builder{b}, build.Image)
+		pushed, err := images.Push(ctx, a, []builder.Builder{b}, build.LocalName, build.Image)
 		if err != nil {
 			return err
 		}
@@ -80,7 +80,16 @@ func runBuild(ctx context.Context, a *client.App, b builder.Builder, project *co
 		defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
 		defer os.RemoveAll(copied)
 	}
-	return b.Build(ctx, build.Arguments, a.Errors)
+	if err := b.Build(ctx, build.Arguments, a.Errors); err != nil {
+		return err
+	}
+
+	for _, name := range build.Tags {
+		if err := b.Tag(ctx, build.LocalName, name); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // cellArchitecture returns the architecture of the cell that receives images. It may differ from this machine's.

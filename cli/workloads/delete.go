@@ -158,8 +158,8 @@ func exclusiveVolumes(s *client.Session, project string) ([]string, error) {
 	return slices.DeleteFunc(h.AllVolumes(), func(name string) bool { return !isOwn(name) }), nil
 }
 
-// ownEntry returns the operator's entry in the roster. It is zero if the cluster requires no signatures.
-func ownEntry(s *client.Session) (trust.Operator, error) {
+// OwnEntry returns the operator's entry in the roster. It is zero if the cluster requires no signatures.
+func OwnEntry(s *client.Session) (trust.Operator, error) {
 	roster, err := s.Verify(trust.SubjectRoster)
 	if errors.Is(err, client.ErrNoTrust) {
 		return trust.Operator{}, nil
@@ -179,7 +179,7 @@ func ownEntry(s *client.Session) (trust.Operator, error) {
 
 // checkOwns fails for a deploy key that would see no workloads of a project even if it had some.
 func checkOwns(s *client.Session, project string) error {
-	o, err := ownEntry(s)
+	o, err := OwnEntry(s)
 	if err == nil && o.Role == trust.RoleDeploy && !o.Owns(project) {
 		return exit.Errorf(exit.Failed, "operator %s may not delete the project %s: its names must begin with %s", o.Name, project,
 			strings.Join(o.Prefixes, " or "))
@@ -189,7 +189,7 @@ func checkOwns(s *client.Session, project string) error {
 
 // checkMayRemove keeps a deploy key from deleting the workloads of volumes that it then has to leave.
 func checkMayRemove(s *client.Session, names []string) error {
-	o, err := ownEntry(s)
+	o, err := OwnEntry(s)
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -126,6 +125,7 @@ type Desired struct {
 	IsEdit       bool              // the spec is derived from the stored one
 	basis        string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
 	pull         bool              // resolve the image's tag even if it is already pinned
+	files        *filetree.Project // reads the sources
 	sources      map[string]string // by volume, the local directory that fills it
 	fills        []*volumes.Fill   // those of the sources that no earlier workload shares
 	awaitImport  bool              // see fileFlags
@@ -220,10 +220,42 @@ func chooseVolumes(s *client.Session, stored map[string]*workload.Spec, all []De
 	if err := chooseBackings(status, stored, all); err != nil {
 		return err
 	}
+	if err := applyLimits(s, all); err != nil {
+		return err
+	}
 	if err := chooseAwaitedData(status, stored, all); err != nil {
 		return err
 	}
 	return chooseReplication(readStatus, status.Status(), stored, all)
+}
+
+// applyLimits gives workloads the limits of the operator's deploy key where their files have none. Hosts refuse them otherwise.
+func applyLimits(s *client.Session, all []Desired) error {
+	if _, err := client.OperatorKey(s.App); err != nil {
+		return nil // a comparison needs no key, and a write reports that it is missing
+	}
+
+	o, err := OwnEntry(s)
+	if err != nil {
+		return err
+	}
+
+	for i := range all {
+		d := &all[i]
+		changes := o.ApplyLimits(d.Spec)
+		if len(changes) == 0 {
+			continue
+		}
+
+		limited := fmt.Sprintf("%s: the deploy key %s limits %s", client.NameOf(d.Key), o.Name, strings.Join(changes, ", and "))
+		d.addNote("%s", limited)
+		d.Encoded, err = workload.Encode(d.Spec)
+		if err != nil {
+			return Rejected(limited + ": " + err.Error())
+		}
+	}
+
+	return nil
 }
 
 // previewVolumes returns everything that chooseVolumes concludes from a status. It changes none of its arguments.
@@ -343,7 +375,7 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desi
 	options := workload.ParseOptions{Variables: variables, Used: func(name string) { used[name] = true }}
 
 	for _, name := range flags.files {
-		text, err := a.ReadInput(name)
+		text, err := a.ReadProjectInput(flags.sourcesOf(a, name), name)
 		if err != nil {
 			return nil, err
 		}
@@ -403,6 +435,7 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (Desired, e
 	}
 
 	files := f.sourcesOf(a, block.File)
+	d.files = files
 	d.sources = map[string]string{}
 	for _, fill := range block.Fills {
 		d.sources[fill.Volume] = besideFile(block.File, fill.Directory)
@@ -466,7 +499,7 @@ func fillDigest(a *client.App, d *Desired, useLocal bool) error {
 	digest, known := a.Digests[path] // many blocks may use one binary
 	if !known {
 		var err error
-		digest, err = digestOf(path)
+		digest, err = digestOf(d.files, path)
 		if errors.Is(err, os.ErrNotExist) && !isModule {
 			return nil
 		}
@@ -486,9 +519,8 @@ func fillDigest(a *client.App, d *Desired, useLocal bool) error {
 }
 
 // digestOf hashes a local binary.
-func digestOf(path string) (digest [sha256.Size]byte, err error) {
-	// O_NONBLOCK avoids hanging if the path is a pipe or a device.
-	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+func digestOf(files *filetree.Project, path string) (digest [sha256.Size]byte, err error) {
+	file, err := files.OpenProgram(path)
 	if err != nil {
 		return digest, fmt.Errorf("its file cannot be read: %w", err)
 	}

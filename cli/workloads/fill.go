@@ -1,11 +1,13 @@
 package workloads
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/filetree"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -67,7 +69,7 @@ func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 	if fill == nil {
 		fill = &volumes.Fill{Group: group, Volume: v.Name, Directory: directory, IsNew: isNew}
 		// A volume that exists may have been filled already, and then needs nothing from the directory.
-		if err := fill.Scan(); err != nil && !exists {
+		if err := fill.Scan(d.files); err != nil && (!exists || errors.Is(err, filetree.ErrPrivate)) {
 			return err
 		}
 		c.fills[group+"/"+v.Name] = fill

@@ -47,3 +47,31 @@ func TestDeployKeyClaimsNothingOutsideItsPrefix(t *testing.T) {
 		}
 	}
 }
+
+func TestDeployKeyTakesNoMoreThanItsShare(t *testing.T) {
+	ci := Operator{Name: "ci", Role: RoleDeploy, Prefixes: []string{"ci-"}, MaxMemory: 512, MaxVolumeSize: 1024}
+	for settings, want := range map[string]struct{ asWritten, withLimits bool }{
+		"image a; mem 512mb; priority -1": {true, true},
+		"image a; mem 512mb; priority 1":  {},
+		"process /a; mem 512mb":           {},
+		"image a; mem 513mb":              {},
+		"image a":                         {false, true},
+		"image a; mem 64mb; replication sync; volume a /a size=1gb":     {true, true},
+		"image a; mem 64mb; replication sync; volume a /a size=2gb":     {},
+		"image a; mem 64mb; replication sync; volume a /a":              {false, true},
+		"image a; mem 64mb; replication snapshot; volume a /a size=1gb": {},
+	} {
+		blocks, err := workload.Parse("test", []byte("stateful ci-app { "+settings+" }"))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for _, isAllowed := range []bool{want.asWritten, want.withLimits} {
+			value, invalid := workload.Encode(blocks[0].Spec)
+			if err := ci.MayDeploy(blocks[0].Key(), value); invalid != nil || (err == nil) != isAllowed {
+				t.Errorf("%s: got %v and %v, want %+v", settings, invalid, err, want)
+			}
+			ci.ApplyLimits(blocks[0].Spec)
+		}
+	}
+}

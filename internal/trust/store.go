@@ -34,6 +34,10 @@ type Operator struct {
 	VIPs     []netip.Addr `json:"vips,omitempty"`    // virtual IP addresses that it may use
 	Copies   []string     `json:"copies,omitempty"`  // projects whose data it may copy into its own
 	Address  string       `json:"address,omitempty"` // of a control plane member
+
+	// These are the largest memory limit and volume size of a deploy key's workloads, or 0 for any.
+	MaxMemory     workload.Mebibytes `json:"max_memory_mib,omitempty"`
+	MaxVolumeSize workload.Mebibytes `json:"max_volume_size_mib,omitempty"`
 }
 
 // Check returns an error unless o is a valid admin or deploy key.
@@ -90,7 +94,7 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 		return nil // a deletion, or a spec that no cell runs
 	}
 
-	return cmp.Or(o.mayName(spec), o.mayExpose(spec))
+	return cmp.Or(o.mayName(spec), o.mayExpose(spec), o.mayConsume(spec))
 }
 
 // MayDeploy returns the reason why the operator may not sign an encoded spec, or a deletion, for a key.
@@ -215,6 +219,63 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 	return nil
 }
 
+// mayConsume keeps a deploy key's spec from taking the resources of other projects. A spec without a limit exceeds any
+// maximum, so the CLI fills those in with ApplyLimits.
+func (o Operator) mayConsume(spec *workload.Spec) error {
+	exceeds := func(limit uint32, most workload.Mebibytes) bool {
+		return most != 0 && (limit == 0 || limit > uint32(most))
+	}
+	switch {
+	case spec.Runtime == workload.RuntimeProcess:
+		return fmt.Errorf("operator %s may not run a host process: use a container, or have an admin apply this workload", o.Name)
+	case spec.Priority > 0:
+		return fmt.Errorf("operator %s may not set a priority above 0: remove it, or have an admin apply this workload", o.Name)
+	case exceeds(spec.MemoryMiB, o.MaxMemory), exceeds(max(spec.MemoryMiB, spec.Reserve.MemoryMiB), o.MaxMemory):
+		return fmt.Errorf("operator %s must limit a workload's memory to %v or less: lower the limit and apply again, or have an "+
+			"admin raise the key's --max-memory", o.Name, o.MaxMemory)
+	}
+
+	for _, v := range spec.Volumes {
+		switch {
+		case o.MaxVolumeSize == 0 || v.Backing == workload.BackingHost:
+		case !spec.IsSync():
+			return fmt.Errorf("operator %s may use only synchronous volumes, because hosts cannot limit the size of others, and %s "+
+				"is not synchronous: set `replication sync`, or have an admin add the key without --max-volume-size", o.Name, v.Name)
+		case exceeds(v.SizeMiB, o.MaxVolumeSize):
+			return fmt.Errorf("operator %s must limit volume %s to %v or less: lower its size and apply again, or have an admin "+
+				"raise the key's --max-volume-size", o.Name, v.Name, o.MaxVolumeSize)
+		}
+	}
+
+	return nil
+}
+
+// ApplyLimits gives a spec the operator's largest memory limit and volume size where it has none, and describes each change.
+func (o Operator) ApplyLimits(spec *workload.Spec) (changes []string) {
+	if spec.MemoryMiB == 0 && o.MaxMemory != 0 {
+		reserved := spec.Reserved().MemoryMiB
+		spec.MemoryMiB = uint32(o.MaxMemory)
+		if spec.Runtime == workload.RuntimeWasm {
+			spec.MemoryMiB = min(spec.MemoryMiB, workload.WasmMemoryDefault)
+		}
+
+		// In a workload file a limit is also a reservation, which this one must not become. 0 would mean the limit.
+		if spec.Reserved().MemoryMiB != reserved {
+			spec.Reserve.MemoryMiB = 1
+		}
+		changes = append(changes, fmt.Sprint("its memory to ", workload.Mebibytes(spec.MemoryMiB)))
+	}
+
+	for i := range spec.Volumes {
+		if v := &spec.Volumes[i]; v.SizeMiB == 0 && o.MaxVolumeSize != 0 && v.Backing != workload.BackingHost {
+			v.SizeMiB = uint32(o.MaxVolumeSize)
+			changes = append(changes, fmt.Sprintf("volume %s to %v", v.Name, o.MaxVolumeSize))
+		}
+	}
+
+	return changes
+}
+
 // mayRoute reports whether the roster lists a host, or a pattern such as "preview-*.example.com" that matches it.
 //
 // "*.example.com" allows only the route of that name. If it allowed the names below it, the key could add a path to
@@ -244,7 +305,7 @@ func matchesNoRoute(granted string) bool {
 	return !workload.ValidIngressHost(granted)
 }
 
-// Grants lists the hosts, ports and addresses that a deploy key may claim, and the projects that it may copy.
+// Grants lists the hosts, ports and addresses that a deploy key may claim, the projects that it may copy, and its limits.
 func (o Operator) Grants() []string {
 	grants := slices.Clone(o.Hosts)
 	for _, port := range o.Ports {
@@ -255,6 +316,13 @@ func (o Operator) Grants() []string {
 	}
 	for _, project := range o.Copies {
 		grants = append(grants, "copy:"+project)
+	}
+
+	if o.MaxMemory != 0 {
+		grants = append(grants, fmt.Sprint("memory:", o.MaxMemory))
+	}
+	if o.MaxVolumeSize != 0 {
+		grants = append(grants, fmt.Sprint("volume-size:", o.MaxVolumeSize))
 	}
 	return grants
 }

@@ -33,7 +33,7 @@ func newStore(t *testing.T) *trust.Store {
 }
 
 func encode(t *testing.T, s workload.Spec) []byte {
-	s.Runtime, s.Image, s.Replicas = workload.RuntimeProcess, "/bin/a", 1
+	s.Runtime, s.Image, s.Replicas = workload.RuntimeOCI, "example.com/a:1", 1
 	raw, err := workload.Encode(&s)
 	if err != nil {
 		t.Fatal(err)

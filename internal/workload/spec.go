@@ -154,6 +154,9 @@ type Constraint struct {
 	Negate       bool
 }
 
+// WasmMemoryDefault is the memory limit of a module that sets none, in MiB.
+const WasmMemoryDefault = 256
+
 // Spec describes one workload. A zero field selects the default. Validate checks the limits.
 type Spec struct {
 	Runtime       Runtime

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"fmt"
 	"math"
 	"regexp"
 	"strconv"
@@ -87,3 +88,28 @@ func formatCPU(millicores uint32) string {
 	}
 	return strconv.FormatUint(uint64(millicores), 10) + "m"
 }
+
+// Mebibytes is a size that is written as in a workload file, such as 512mb or 2gb. It can be the value of a flag.
+type Mebibytes uint32
+
+// String returns the size in the largest unit that represents it exactly, or "" for 0.
+func (m Mebibytes) String() string {
+	if m == 0 {
+		return ""
+	}
+	return formatUnits(uint32(m), memoryUnits)
+}
+
+// Set parses a size above 0.
+func (m *Mebibytes) Set(text string) error {
+	value, ok := parseSize(text)
+	if !ok || value == 0 {
+		return fmt.Errorf("invalid size %.40q, expected one such as 512mb or 2gb", text)
+	}
+
+	*m = Mebibytes(value)
+	return nil
+}
+
+// Type names the kind of value in the help of a flag.
+func (Mebibytes) Type() string { return "SIZE" }

@@ -49,7 +49,7 @@ const (
 	// These confine the stream to the snapshots of the named volume, so that a deploy key may open it.
 
 	VolumeStreamList = "list." // it can list them and take an automatic one; it does not have the volume served
-	VolumeStreamCopy = "copy." // the same, but it has the volume served
+	VolumeStreamCopy = "copy." // it can only take an automatic one, and learns of no other
 	// The stream can also take the snapshots of releases, and restore the one that the holds of its workloads name. A dot and
 	// another volume, from which it may copy, can follow.
 	VolumeStreamOwn = "own."

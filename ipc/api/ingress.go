@@ -1,6 +1,9 @@
 package api
 
-import "time"
+import (
+	"net/netip"
+	"time"
+)
 
 // Commands of the HTTP ingress. They need write access, except that edged's user may use the CodeEdge commands and
 // CodeWatch, and nothing else.
@@ -182,6 +185,9 @@ type EdgeConfig struct {
 	Cell    string  `json:"cell"`
 	Routes  []Route `json:"routes"`
 	Edges   []Edge  `json:"edges"`
+	// These are the ranges of the cluster network, from which containers get their addresses.
+	RangeIPv4 netip.Prefix `json:"range_ipv4"`
+	RangeIPv6 netip.Prefix `json:"range_ipv6"`
 	// Majority is set if this cell reaches more than half of the cells, itself included. While an edge is suspected,
 	// only the cells that have answered since it fell silent count.
 	Majority bool `json:"majority"`

@@ -94,6 +94,20 @@ func NewRange(ipv4, ipv6 string) (Range, error) {
 // String returns the range as a policy file states it.
 func (r Range) String() string { return r.IPv4.String() + " " + r.IPv6.String() }
 
+// Admits reports whether a list of trusted prefixes covers a client. A container counts only for a prefix within the range:
+// 10.0.0.0/8 means an office or a VPN to whoever writes it, and not the containers of every project.
+func (r Range) Admits(trusted []netip.Prefix, client netip.Addr) bool {
+	containers := r.IPv6
+	if client.Is4() {
+		containers = r.IPv4
+	}
+
+	isContainer := containers.Contains(client)
+	return slices.ContainsFunc(trusted, func(p netip.Prefix) bool {
+		return p.Contains(client) && (!isContainer || p.Bits() >= containers.Bits())
+	})
+}
+
 // Addr converts a number to an IPv4 address.
 func Addr(n uint32) netip.Addr {
 	return netip.AddrFrom4([4]byte{byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n)})

@@ -38,7 +38,7 @@ type Request struct {
 	Spec      []byte `json:"spec,omitempty"`
 	Launch    []byte `json:"launch,omitempty"` // see workload.Split
 	// Blobs lists digests (sha256:...) for OperationMissing. An archive for OperationLoad may omit the blobs that are
-	// not missing.
+	// not missing. For OperationResolve, a deploy key lists the digest that it expects of a name outside its prefixes.
 	Blobs []string `json:"blobs,omitempty"`
 	// LoadedOnly makes OperationResolve consider only the images that were loaded on this host, and no registry.
 	LoadedOnly bool `json:"loaded_only,omitempty"`

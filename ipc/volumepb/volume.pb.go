@@ -769,9 +769,11 @@ type Scope struct {
 	Source   string                 `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`                      // another group, from which PREPARE may copy
 	ReadOnly bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // allow only HISTORY and an automatic SNAPSHOT
 	// Even a restricted stream may PREPARE and RESTORE this snapshot, with this project and these directories.
-	Snapshot      []byte   `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Project       string   `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
-	Directories   []string `protobuf:"bytes,6,rep,name=directories,proto3" json:"directories,omitempty"`
+	Snapshot    []byte   `protobuf:"bytes,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Project     string   `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
+	Directories []string `protobuf:"bytes,6,rep,name=directories,proto3" json:"directories,omitempty"`
+	// Allow only a SNAPSHOT of the present data, and reveal no other. Whoever knows the ID of a snapshot can copy it.
+	PresentOnly   bool `protobuf:"varint,7,opt,name=present_only,json=presentOnly,proto3" json:"present_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -846,6 +848,13 @@ func (x *Scope) GetDirectories() []string {
 		return x.Directories
 	}
 	return nil
+}
+
+func (x *Scope) GetPresentOnly() bool {
+	if x != nil {
+		return x.PresentOnly
+	}
+	return false
 }
 
 // Event is a message from volumed to meshd.
@@ -2746,14 +2755,15 @@ const file_volume_proto_rawDesc = "" +
 	"\n" +
 	"restricted\x18\x03 \x01(\bR\n" +
 	"restricted\x12+\n" +
-	"\x05scope\x18\x04 \x01(\v2\x15.colloid.volume.ScopeR\x05scope\"\xaa\x01\n" +
+	"\x05scope\x18\x04 \x01(\v2\x15.colloid.volume.ScopeR\x05scope\"\xcd\x01\n" +
 	"\x05Scope\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1a\n" +
 	"\bsnapshot\x18\x04 \x01(\fR\bsnapshot\x12\x18\n" +
 	"\aproject\x18\x05 \x01(\tR\aproject\x12 \n" +
-	"\vdirectories\x18\x06 \x03(\tR\vdirectories\"\xf8\x01\n" +
+	"\vdirectories\x18\x06 \x03(\tR\vdirectories\x12!\n" +
+	"\fpresent_only\x18\a \x01(\bR\vpresentOnly\"\xf8\x01\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x04host\x18\x02 \x01(\v2\x14.colloid.volume.HostH\x00R\x04host\x120\n" +

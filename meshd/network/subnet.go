@@ -1,6 +1,7 @@
 package network
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"maps"
@@ -163,3 +164,6 @@ func (c *Controller) describeMove() string {
 	return fmt.Sprintf("another cell also claimed the container subnet %s, so this cell gave it up and restarted "+
 		"its containers", clusternet.Prefix(c.movedFrom))
 }
+
+// Range returns the address space of the cluster network. It is the default one until bpfd has reported this host's.
+func (c *Controller) Range() clusternet.Range { return cmp.Or(c.own.Range, clusternet.Default) }

@@ -15,7 +15,7 @@ import (
 
 // Default and maximum module memory, in MiB.
 const (
-	WasmMemoryDefault = 256
+	WasmMemoryDefault = workload.WasmMemoryDefault
 	wasmMemoryMost    = 4096
 	modulesMax        = 1024
 )

@@ -82,7 +82,6 @@ var unfuzzed = map[string]string{
 	"cli/client App.Contexts":                  "passes the operator's own file to encoding/json",
 	"cli/provision machine.doctor":             "passes its input to encoding/json",
 	"cli/provision machine.statusAsRoot":       "passes its input to encoding/json",
-	"cli/provision change.writePulled":         "copies the operator's own file unparsed",
 	"cli/provision parseFacts":                 "only splits lines at an equals sign",
 	"cli/instances parsePorts":                 "passes an argument to strconv",
 	"cli/client/ssh Login.Run":                 "returns bounded output unparsed",
@@ -130,7 +129,9 @@ var unfuzzed = map[string]string{
 	"internal/policyfile Open":     "passes the text to the parser of the helper",
 
 	"cli/workloads readSource":         "takes a file of the operator as it is",
-	"cli/client App.ReadInput":         delegatesTo + "readBounded",
+	"cli/client App.ReadInput":         delegatesTo + "readInput",
+	"cli/client App.ReadProjectInput":  delegatesTo + "readInput",
+	"cli/client App.readInput":         delegatesTo + "readBounded",
 	"cli/workloads wasmInvocation":     "takes standard input as it is, bounded",
 	"cli/instances copyTarget.receive": delegatesTo + "ReceiveInto",
 

@@ -48,6 +48,7 @@ var yearEvents = []event{
 	{"replaced-host", (*year).replaceDeadHost},
 	{"revoked-host", (*year).replaceStolenHost},
 	{"lost-cluster", (*year).loseAllHosts},
+	{"bad-neighbour", (*year).badNeighbour},
 }
 
 // YearKinds returns the names of the kinds of event.

@@ -36,16 +36,9 @@ func (y *year) loseAllHosts() {
 
 	y.sleep(time.Duration(y.random.Int64N(int64(backupInterval))))
 	y.note("the newest backup that is known to be complete began %.0f s ago", time.Since(newest.Time).Seconds())
-	y.powerOffAll()
-	for _, h := range y.hosts {
-		y.reinstall(h)
-	}
-
-	// A new cluster cannot know that it should serve the shop.
-	y.clients.ignoreStatus.Store(true)
+	y.reinstallAll()
 	defer y.clients.ignoreStatus.Store(false)
 
-	y.prepare(`sed -i '/^[[:space:]]*every /d' colloid.cluster`)
 	command := "colloid cluster rebuild --yes"
 	if y.random.IntN(2) == 0 {
 		y.label += ", missing piece"
@@ -56,6 +49,23 @@ func (y *year) loseAllHosts() {
 
 	y.judge.Forgive(newest.Time.Truncate(backupInterval))
 	y.operate(command)
+	y.useNewCluster()
+}
+
+// reinstallAll loses all hosts, and returns the cluster file to the default interval of backups. A new cluster cannot know that
+// it should serve the shop, so the judge ignores the status until the caller resets ignoreStatus.
+func (y *year) reinstallAll() {
+	y.powerOffAll()
+	for _, h := range y.hosts {
+		y.reinstall(h)
+	}
+
+	y.clients.ignoreStatus.Store(true)
+	y.prepare(`sed -i '/^[[:space:]]*every /d' colloid.cluster`)
+}
+
+// useNewCluster points the operators and the clients at a rebuilt cluster, which must serve the shop.
+func (y *year) useNewCluster() {
 	y.shareClusterFile()
 	y.trustCluster()
 	y.judge.Check(judge.Effective, y.poll(func() error {
@@ -94,7 +104,7 @@ func (y *year) awaitDifference() (newest api.Backup) {
 		}
 
 		newest = y.listBackups()[0]
-		isDifference := !newest.Full && !newest.Requested && len(newest.Missing) == 0
+		isDifference := !newest.Full && !newest.Requested && newest.HasIntact("shop")
 		return expect(isDifference && newest.Time.After(began), "the newest backup is %+v", newest)
 	})
 

@@ -24,18 +24,18 @@ func (o operator) runs(command string) string {
 	return fmt.Sprintf(". %s/profile; %s", o, command)
 }
 
-// pipelineSSHScript gives the pipeline an SSH key of its own, and an ssh that uses no other.
-const pipelineSSHScript = `ssh-keygen -q -t ed25519 -N '' -f ci/id
-sed 's|/id$|/ci/id|' ssh_config >ci/ssh_config
-sed 's|/ssh_config|/ci/ssh_config|' bin/ssh >ci/bin/ssh
-chmod +x ci/bin/ssh`
+// ownSSHScript gives the operator $1 an SSH key of its own, and an ssh that uses no other.
+const ownSSHScript = `ssh-keygen -q -t ed25519 -N '' -f "$1/id"
+sed "s|/id$|/$1/id|" ssh_config >"$1/ssh_config"
+sed "s|/ssh_config|/$1/ssh_config|" bin/ssh >"$1/bin/ssh"
+chmod +x "$1/bin/ssh"`
 
 // addTeam follows the guide to running a cluster as a team.
 func (y *year) addTeam() {
 	y.operate(fmt.Sprintf("colloid trust add %s %s --role admin", colleague, y.generateKey(colleague)))
 
 	key := y.generateKey(pipeline)
-	y.prepare(pipelineSSHScript)
+	y.prepare(ownSSHScript, string(pipeline))
 	y.operate(fmt.Sprintf("colloid trust add %s %s --prefix shop- --host shop.example.com --host files.example.com "+
 		"--host wiki.example.com --prefix preview- --copy shop --host shop.preview.test --host files.preview.test "+
 		"--host wiki.preview.test --ssh-key ci/id.pub", pipeline, key))

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 
 	"colloid.net/internal/testenv"
+	"golang.org/x/crypto/bcrypt"
 )
 
 // pipeline is a repository that colloid-deploy deploys. Anna's home directory has the keys, as a CI system's secrets.
@@ -30,8 +32,9 @@ func TestDeployOnPush(t *testing.T) {
 
 // job returns a script that calls colloid-deploy in the repository with the keys of an operator.
 func (p pipeline) job(operator, arguments string) string {
-	return fmt.Sprintf(`export COLLOID_DEPLOY_KEY="$(cat %[1]s.key)" COLLOID_SSH_KEY="$(cat %[1]s.ssh)"
-		export COLLOID_KNOWN_HOSTS="$(cat known_hosts)" COLLOID_PREVIEW_DOMAIN=example.com COLLOID_DATA_FROM=staging
+	return fmt.Sprintf(`keys=~/.config/colloid/ci
+		export COLLOID_DEPLOY_KEY="$(cat $keys/%[1]s.key)" COLLOID_SSH_KEY="$(cat $keys/%[1]s)" PREVIEW_AUTH="$(cat $keys/auth)"
+		export COLLOID_KNOWN_HOSTS="$(cat known_hosts)" COLLOID_PREVIEW_DOMAIN=example.net COLLOID_DATA_FROM=staging
 		cd repository; ../colloid-deploy %s`, operator, arguments)
 }
 
@@ -39,7 +42,7 @@ func (p pipeline) job(operator, arguments string) string {
 func (p pipeline) awaitText(host, text string) {
 	p.t.Helper()
 	p.await(fmt.Sprintf("colloid network ingress ca >ca.pem; "+
-		"curl -fsS -m 5 --cacert ca.pem --resolve %[1]s:443:%s https://%[1]s/data/page | grep -x %[3]s", host, p.host(1).Address, text))
+		"curl -fsS -m 5 -u team:secret --cacert ca.pem --resolve %[1]s:443:%s https://%[1]s/data/page | grep -x %[3]s", host, p.host(1).Address, text))
 }
 
 func (p pipeline) writePage(workload, text string) {
@@ -47,28 +50,39 @@ func (p pipeline) writePage(workload, text string) {
 	p.shell(fmt.Sprintf("colloid exec %s/0 -- busybox sh -c 'echo %s >/data/page; busybox sync'", workload, text))
 }
 
+// guideBlocks returns the code blocks of the guide that are in a language.
+func (p pipeline) guideBlocks(language string) (blocks []string) {
+	guide, err := os.ReadFile("../../docs/guides/deploy-on-push.md")
+	p.check(err)
+	for _, match := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(string(guide), -1) {
+		blocks = append(blocks, match[1])
+	}
+	return blocks
+}
+
+// setUpRepository runs the guide's commands on the guide's project, in a checkout whose Dockerfile copies everything. It differs
+// from the guide only in the local CA, and in an htpasswd that asks no question.
 func (p pipeline) setUpRepository() {
 	script, err := os.ReadFile("../../packaging/deploy/colloid-deploy")
 	p.check(err)
 	p.write("colloid-deploy", string(script))
 
-	p.shell("colloid init root@host1; colloid cells add root@host2 root@host3")
-	for name, rights := range map[string]string{
-		"ci":       "--prefix shop- --host shop.example.com",
-		"previews": "--prefix preview- --host 'preview-*.example.com' --copy staging",
-	} {
-		key := strings.Fields(p.shell("COLLOID_OPERATOR_KEY=" + name + ".key colloid trust operator keygen 2>/dev/null"))[2]
-		p.shell(fmt.Sprintf("ssh-keygen -q -t ed25519 -N '' -f %[1]s.ssh; colloid trust add %[1]s %s %s --ssh-key %[1]s.ssh.pub", name, key, rights))
-	}
+	p.write("repository/compose.yaml", strings.Replace(p.guideBlocks("yaml")[0], "port=80", "port=80 tls=local", 1))
+	p.write("repository/Dockerfile", `FROM scratch
+COPY busybox /bin/
+COPY . /app
+STOPSIGNAL SIGKILL
+CMD ["busybox", "httpd", "-f", "-h", "/"]
+`)
+	p.shell(`cd repository; git init -q; cp "$(command -v busybox)" .; colloid init root@host1; colloid cells add root@host2 root@host3`)
 
-	p.writeProject("repository", "shop", `    volumes: ["data:/data"]
-    x-colloid:
-      ingress: ${PREVIEW_HOST:-shop.example.com} port=80 tls=local
-volumes:
-  data:`)
-	p.shell("cp colloid.cluster repository")
+	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), 5)
+	p.check(err)
+	commands := p.guideBlocks("sh")
+	p.shell(fmt.Sprintf("htpasswd() { echo \"$2\":'%s'; echo; }\ncd repository\n%s%s", hash, commands[0], commands[1]))
 
-	p.shell("PREVIEW_HOST=staging.example.com colloid apply -f repository/compose.yaml -p staging --build --wait")
+	keys := p.shell("colloid exec staging-web/0 -- busybox grep -rlE 'colloid-operator-key|OPENSSH PRIVATE|^COPY' /app")
+	p.same("the files of the image that have a key or the word COPY", strings.TrimSpace(keys), "/app/Dockerfile")
 	p.writePage("staging-web", "staged")
 }
 
@@ -83,14 +97,19 @@ func (p pipeline) pushToMain() {
 }
 
 func (p pipeline) openPullRequest() {
-	p.shell(p.job("previews", "preview 12"), "created with the data of staging", "https://preview-12.example.com")
-	p.awaitText("preview-12.example.com", "staged")
+	p.shell(p.job("previews", "preview 12"), "created with the data of staging", "https://preview-12.example.net")
+	p.awaitText("preview-12.example.net", "staged")
+
+	p.shell("colloid get preview-12-web", "mem 512mb", "size=2gb")
+	for host, status := range map[string]string{"preview-12.example.net": "401", "staging.example.com": "401", "shop.example.com": "200"} {
+		p.shell(fmt.Sprintf("curl -sk -w 'status %%{http_code}' --resolve %s:443:%s https://%[1]s/data/page", host, p.host(1).Address), "status "+status)
+	}
 
 	// A further push keeps the reviewers' data, and none of that reaches the original.
 	p.writePage("preview-12-web", "reviewed")
-	p.shell("echo 'ENV PUSH=2' >>repository/app/Dockerfile")
+	p.shell("echo 'ENV PUSH=2' >>repository/Dockerfile")
 	p.shell(p.job("previews", "preview 12"), "preview-12-web updated")
-	p.awaitText("preview-12.example.com", "reviewed")
+	p.awaitText("preview-12.example.net", "reviewed")
 	p.awaitText("staging.example.com", "staged")
 }
 
@@ -108,6 +127,11 @@ func (p pipeline) misusePreviewKey() {
 		p.shell(fmt.Sprintf("export PREVIEW_HOST='%s'\nif (\n%s\n); then exit 1; fi", route, apply), "may not route the host")
 	}
 
+	p.expect(1, p.job("previews", "preview 13 --at 1s"), "only the present data")
+	p.write("repository/greedy.yaml", "services: {web: {mem_limit: 1g}}")
+	p.shell("if (\n"+p.job("previews", "preview 13 -f compose.yaml -f greedy.yaml")+"\n); then exit 1; fi", "512mb or less")
+	p.spyWithPreviewKey()
+
 	// These name shop and staging. A project that the key cannot see may look absent to it, so only the effect counts.
 	for _, id := range []string{"hop", "taging"} {
 		p.shell("export COLLOID_PREVIEW_PREFIX=s\n" + p.job("previews", "remove "+id+" || true"))
@@ -116,6 +140,23 @@ func (p pipeline) misusePreviewKey() {
 	p.shell("if colloid status | grep -E 'preview-(13|www)'; then exit 1; fi")
 	p.awaitText("shop.example.com", "live")
 	p.awaitText("staging.example.com", "staged")
+}
+
+// spyWithPreviewKey changes the script of the job, so that it prints all that the key can learn of the cluster.
+func (p pipeline) spyWithPreviewKey() {
+	p.write("repository/spy.colloid", "spread preview-spy { image localhost/staging-web }")
+	p.shell(`sed '/^case ${1:-} in/,$d' colloid-deploy >colloid-deploy-spy; chmod +x colloid-deploy-spy
+		echo 'connect; for command in status ps events volumes "images ls" "network ingress" "trust show" "diff -f spy.colloid"; do
+			colloid $command -o json || true
+		done' >>colloid-deploy-spy`)
+	seen := p.shell(strings.TrimSpace(p.job("previews", ""))+"-spy", "preview-12-web", "can look up only")
+
+	digests := p.shell(`for name in shop-web staging-web; do colloid get $name | awk '$1 == "sha256" { print $2 }'; done`)
+	for _, mark := range append(strings.Fields(digests), "shop") {
+		if strings.Contains(seen, mark) {
+			p.t.Errorf("the key sees %s in:\n%s", mark, seen)
+		}
+	}
 }
 
 func (p pipeline) closePullRequest() {

@@ -195,8 +195,8 @@ func TestContainerCannotBorrowItsHostsAddress(t *testing.T) {
 	g.check(other.Do(func() error { return errors.Join(serveEchoAt(t, ":22"), serveEchoAt(t, ":2200")) }))
 	g.check(g.WriteHelperPolicy(1, "edged", "listen http :80\n"))
 
-	// The route for the LAN admits the container's host.
-	routes := fmt.Sprintf("ingress shop.test tls=none; ingress shop.test/lan tls=none allow=%s,2001:db8:99::1", own.Address)
+	// The route for the LAN admits the container's host, and prefixes that contain the cluster's range.
+	routes := fmt.Sprintf("ingress shop.test tls=none; ingress shop.test/lan tls=none allow=%s,2001:db8:99::1,10.0.0.0/8,fd00::/8", own.Address)
 	g.deploy(g.hello(routes), g.idle("spread client", 0), g.idle("spread server", 1, "health none; port 7000:7; port 7100:7 mode=host"))
 	client := g.enter("spread.client", 0)
 	g.enter("spread.server", 1)

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"archive/tar"
 	"bytes"
 	"context"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,7 +24,9 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
 // shopFixture runs two counters in a project, one on each kind of volume.
@@ -443,6 +447,30 @@ func (f shopFixture) chooseRelease(number int) {
 	}
 }
 
+// containerFile is like file for a deploy key, which may run no process. It gives all cells the program as an image.
+func (f shopFixture) containerFile(project, settings string) string {
+	binary, err := os.ReadFile(f.Program("hello"))
+	f.must(err)
+	layer := imagetest.TarWith(f.t, map[string]string{"hello": string(binary)}, tar.Header{Name: "hello", Mode: 0o755})
+	image := imagetest.Image(f.t, runtime.GOARCH, v1.Config{Entrypoint: []string{"/hello", "--all"}}, layer)
+
+	archive := filepath.Join(f.t.TempDir(), "image.tar")
+	writeLayout(f.t, archive, "localhost/hello:1", image)
+	for _, cell := range f.Cells {
+		f.run(cell, 0, "images", "load", archive)
+	}
+
+	digest, err := image.Digest()
+	f.must(err)
+	path := f.file(project, "env PORT 8080; env COLLOID_VOLUME_DATA /data; "+settings)
+	text, err := os.ReadFile(path)
+	f.must(err)
+
+	text = regexp.MustCompile(`process \S+; port (\d+)`).ReplaceAll(text, fmt.Appendf(nil, "image localhost/hello:1@%v; port $1:8080", digest))
+	f.must(os.WriteFile(path, text, 0o600))
+	return path
+}
+
 func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 	testenv.Soak(t)
 	testenv.Guards(t, testenv.Security)
@@ -464,7 +492,7 @@ func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 
 	grant := []string{"trust", "add", "ci", key, "--prefix", "pr-", "--port", strconv.Itoa(f.port + 2), "--port", strconv.Itoa(f.port + 3), "--root-key", f.RootKey()}
 	f.colloid(0, "", grant...)
-	preview := fmt.Sprintf("colloid apply --wait %s -f %s --data-from shop", allowTemporary, f.file("pr-1", ""))
+	preview := fmt.Sprintf("colloid apply --wait %s -f %s --data-from shop", allowTemporary, f.containerFile("pr-1", ""))
 	l.shell("colloid context set prod ci1")
 	l.expect(1, preview, "--copy shop")
 
@@ -474,7 +502,7 @@ func TestDeployKeyStartsAndDeletesAPreview(t *testing.T) {
 	f.expect(http.MethodGet, "shop", 1)
 
 	// The key can also go back with the data, even that of a service which has been deleted since.
-	l.shell(fmt.Sprintf("colloid apply --wait %s -f %s", allowTemporary, f.file("pr-1", "env RELEASE 2")))
+	l.shell(fmt.Sprintf("colloid apply --wait %s -f %s", allowTemporary, f.containerFile("pr-1", "env RELEASE 2")))
 	f.expect(http.MethodPost, "pr-1", 3)
 	for _, service := range []string{"db", "files"} {
 		l.shell("colloid delete pr-1-"+service+"; colloid rollback pr-1 1 --with-data --yes --wait", "pr-1 restored")

@@ -426,6 +426,23 @@ func (p team) removeHosts() {
 	p.shell("colloid cluster apply --yes; colloid cluster diff; ! colloid cells | grep dead", "forget its dead cell")
 }
 
+func TestAddingAndRemovingAHostSayWhatTheyExpose(t *testing.T) {
+	testenv.Full(t)
+	p := startTeam(t, 2)
+	p.writeProject("home", "home", `    ports: ["1880:80"]`)
+	p.shell(`colloid init root@host1
+		colloid cluster policy add notifyd 'webhook json http://127.0.0.1:1/hunter2'
+		echo hunter2 | colloid images login a.example -u anna
+		colloid apply -f home/compose.yaml --build --wait`)
+
+	const search = "ssh root@host2 grep -rlI hunter2 /etc/colloid /var/lib/colloid"
+	p.shell("colloid cells add root@host2", "OPEN port 1880:80 of home-web")
+	p.shell(search, "notifyd.policy")
+
+	p.shell("sed -i '/^host root@host2/,/^}/d' colloid.cluster; colloid cluster apply --yes", "its disk still has")
+	p.expect(1, search)
+}
+
 // The fourth host keeps the backups.
 func TestTeamSurvivesTheLossOfHosts(t *testing.T) {
 	testenv.Soak(t)
@@ -521,6 +538,7 @@ func (p team) rebuild() {
 
 	p.expect(1, "colloid cluster rebuild --yes", "is not lost")
 	p.shell("colloid cluster diff; sed -i '/^host root@host1/,/^}/d' colloid.cluster; colloid cluster apply --yes", "has left")
+	p.shell("ssh root@host1 '! grep -rs ^password /etc/colloid'")
 	p.await(fmt.Sprintf("curl -fs -m 5 http://%s:8080/third", p.host(2).Address))
 	p.shell("colloid --ssh root@host3 cells leave --abandon-volumes --force --yes; ! colloid context ls | grep host3")
 }

@@ -3,6 +3,74 @@ package main
 // mutants lists the bugs by area. A good one compiles, looks like a plausible mistake and breaks a promise to users.
 // Keep its old text short, and name only the tests that catch it, because each costs a build and a run.
 var mutants = []mutant{
+	// One project harms another.
+	{
+		name:  "neighbour-restore-skips-incomplete-backups",
+		file:  "cli/restore/backup.go",
+		edits: []edit{{"fits := name == \"\" ||", "fits := len(b.Missing) == 0 ||"}},
+		suite: suite{"cli/restore", "TestEachProjectComesFromItsNewestIntactBackup"},
+	},
+	{
+		name:  "neighbour-workload-fails-the-whole-backup",
+		file:  "addons/backup/source.go",
+		edits: []edit{{"completeProject(client, status, definitions)\n", "completeProject(client, status, definitions)\nif p := definitions[0].Problem; p != \"\" { return errors.New(p) }\n"}},
+		suite: suite{"addons/backup", "TestAMalformedWorkloadSpoilsOnlyItsOwnProject"},
+	},
+	{
+		name:  "neighbour-last-intact-backup-expires",
+		file:  "addons/backup/retention.go",
+		edits: []edit{{"lacking[project] = true", "_ = project"}},
+		suite: suite{"addons/backup", "TestEachProjectKeepsItsNewestIntactBackup"},
+	},
+	{
+		name:  "neighbour-key-sees-all-digests",
+		file:  "cli/client/relay/calls.go",
+		edits: []edit{{"return isNamed[i.Digest]", "return true"}},
+		suite: suite{"cli/client/relay", "TestDeployKeySeesNoRowOfAnotherProject"},
+	},
+	{
+		name:  "neighbour-key-enters-a-build",
+		file:  "cli/filetree/keys.go",
+		edits: []edit{{"ParseKey(text) == nil", "text != nil"}},
+		suite: suite{"cli/compose", "TestBuildContextHasNoKey"},
+	},
+	{
+		name:  "neighbour-project-names-the-build",
+		file:  "cli/compose/build.go",
+		edits: []edit{{"add(\"tag\", p.localNameOf(s))", "add(\"tag\", p.imageOf(s))"}},
+		suite: suite{"cli/compose", "TestBuildSectionsBecomeArguments"},
+	},
+	{
+		name:  "neighbour-volume-gets-the-checkouts-token",
+		file:  "cli/filetree/data.go",
+		edits: []edit{{"return fs.SkipDir", "return nil"}},
+		suite: suite{"cli/volumes", "TestDataHasNoCredentialsOfTheCheckout"},
+	},
+	{
+		name:  "neighbour-key-lists-an-originals-history",
+		file:  "cli/client/relay/confine.go",
+		edits: []edit{{"return c.hasVolume(volume) //", "return c.mayCopy(volume) //"}},
+		suite: suite{"cli/client/relay", "TestDeployKeyReadsOnlyTheVolumesThatItMayCopy"},
+	},
+	{
+		name:  "neighbour-key-has-no-limits",
+		file:  "internal/trust/store.go",
+		edits: []edit{{", o.mayConsume(spec)", ""}},
+		suite: suite{"internal/trust", "TestDeployKeyTakesNoMoreThanItsShare"},
+	},
+	{
+		name:  "neighbour-allow-admits-containers",
+		file:  "addons/edged/proxy/rules.go",
+		edits: []edit{{"containers.Admits(", "clusternet.Range{}.Admits("}},
+		suite: suite{"addons/edged/proxy", "TestAllowAdmitsContainersOnlyByTheirOwnRange"},
+	},
+	{
+		name:  "neighbour-restore-trusts-a-revoked-host",
+		file:  "cli/restore/plan.go",
+		edits: []edit{{"lines = append(lines, warning)", ""}},
+		suite: suite{"cli/restore", "TestRestoreWarnsOfARevokedHost"},
+	},
+
 	// Replication of synchronous volumes.
 	{
 		name: "blockd-cut-off-leader-renews-lease",
@@ -427,7 +495,7 @@ var mutants = []mutant{
 	{
 		name:  "trust-context-links-to-a-key",
 		file:  "cli/compose/build.go",
-		edits: []edit{{"p.files.CheckLinks(b.Context)", "nil"}},
+		edits: []edit{{"p.files.CheckContext(b.Context)", "nil"}},
 		suite: suite{"cli/compose", "TestBuildContextHasNoLinkToAKey"},
 	},
 	{
@@ -594,7 +662,7 @@ var mutants = []mutant{
 	{
 		name:  "edge-ignores-the-allow-list",
 		file:  "addons/edged/proxy/rules.go",
-		edits: []edit{{"!r.allows(request.RemoteAddr)", "false"}},
+		edits: []edit{{"!r.allows(request.RemoteAddr, containers)", "false"}},
 		suite: suite{"addons/edged/proxy", "TestRouteRules"},
 	},
 }

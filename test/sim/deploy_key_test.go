@@ -9,6 +9,7 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
@@ -51,21 +52,21 @@ func TestDeployKeyCannotFillTheStore(t *testing.T) {
 	t.Parallel()
 	w := newSmallTrustWorld(t)
 	n := w.nodes[0]
-	if refusal := w.deploy(n, "spread.web-large", Spec(600, "/bin/v1")); !strings.Contains(refusal, "quota") {
+	if refusal := w.deploy(n, "spread.web-large", deployedSpec(600)); !strings.Contains(refusal, "quota") {
 		t.Errorf("replicas for most of the store: %q", refusal)
 	}
 
 	// Each cell that a statement names gives it another place in the store.
 	refusal := ""
 	for i := 1; refusal == "" && i < 100; i++ {
-		refusal = w.deploy(n, "spread.web", Spec(0, "/bin/v1"), func(s *trust.Statement) { s.Cell = trust.ID(i) })
+		refusal = w.deploy(n, "spread.web", deployedSpec(0), func(s *trust.Statement) { s.Cell = trust.ID(i) })
 	}
 	if !strings.Contains(refusal, "quota") {
 		t.Errorf("many statements about one workload: %q", refusal)
 	}
 
 	w.reboot(w.nodes[1])
-	if refusal := w.deploy(w.nodes[1], "spread.web-2", Spec(0, "/bin/v1")); !strings.Contains(refusal, "quota") {
+	if refusal := w.deploy(w.nodes[1], "spread.web-2", deployedSpec(0)); !strings.Contains(refusal, "quota") {
 		t.Errorf("another workload, through another cell: %q", refusal)
 	}
 	if refusal := w.deploy(n, "spread.web", nil, func(s *trust.Statement) { s.Cell = 1000 }); refusal != "" {
@@ -77,7 +78,7 @@ func TestKeyIsRemovedFromAFullStore(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	w := newSmallTrustWorld(t)
-	n, spec := w.nodes[0], Spec(4, "/bin/v1")
+	n, spec := w.nodes[0], deployedSpec(4)
 	w.deploy(n, "spread.web", spec)
 	w.runs(spec, w.nodes...)
 
@@ -114,4 +115,10 @@ func TestKeyIsRemovedFromAFullStore(t *testing.T) {
 		t.Error("a reboot enables the key")
 	}
 	w.runs(spec, w.nodes...)
+}
+
+// deployedSpec is like Spec for a deploy key, which may run no process.
+func deployedSpec(replicas uint16) []byte {
+	raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Replicas: replicas, Image: "registry.example/a"})
+	return raw
 }

@@ -244,7 +244,7 @@ func TestOnlyAdmittedCellsGetWorkAndAFreezeStopsOnlyNewRevisions(t *testing.T) {
 	w := newTrustWorld(t)
 	v1 := w.declare("spread.web", Spec(5, "/bin/v1"), func(s *trust.Statement) { s.Freeze = 1 }).Value
 	w.declare(trust.SubjectFreeze, []byte("frozen"))
-	v2 := trusttest.Sign(trustStoreOf(w.hostile), "web", "spread.web", Spec(5, "/bin/v2"))
+	v2 := trusttest.Sign(trustStoreOf(w.hostile), "web", "spread.web", deployedSpec(5))
 	joiner := w.AddNode()
 	joiner.Boot()
 	w.pass(5 * time.Second)

@@ -22,6 +22,7 @@ import (
 	"colloid.net/addons/edged/server"
 	"colloid.net/internal/notice"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/clusternet"
 )
 
 // Proxy is the http.Handler for all routes.
@@ -35,6 +36,8 @@ type Proxy struct {
 	WorkloadShare atomic.Int64
 	// HeldMax limits the requests that wait for an instance. 0 means no limit.
 	HeldMax atomic.Int64
+	// Containers is the range of the cluster network, which a route's allow list must name to admit it. It is never nil.
+	Containers atomic.Pointer[clusternet.Range]
 	// Notices receives the limits that were hit.
 	Notices notice.Board
 
@@ -82,6 +85,7 @@ func New() *Proxy {
 		repeat: time.Second, probe: 10 * time.Second, slow: 30 * time.Second,
 		withdrawal: workload.WithdrawalWait, withdrawalUnsafe: workload.WithdrawalWaitUnsafe,
 	}
+	p.Containers.Store(&clusternet.Default)
 	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
 	p.table.Store(new(table))
 	p.restricted.Store(new(table))
@@ -112,7 +116,7 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 		}
 		w.Header().Set("Location", "https://"+host+r.URL.RequestURI())
 		w.WriteHeader(http.StatusPermanentRedirect)
-	case w.rules.answer(w, r, route.path):
+	case w.rules.answer(w, r, route.path, p.Containers.Load()):
 	default:
 		// An h2c tunnel would carry requests past the routes and the forwarded headers.
 		if strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "h2") {

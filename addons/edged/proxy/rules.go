@@ -14,6 +14,7 @@ import (
 
 	"colloid.net/addons/edged/server"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/clusternet"
 )
 
 // rules are a route's options, parsed. They are immutable, except for the cache of credentials.
@@ -74,11 +75,11 @@ const maintenancePage = `<!doctype html>
 `
 
 // answer writes the response if the rules keep a request from the backends, and reports whether it did.
-func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath string) bool {
+func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath string, containers *clusternet.Range) bool {
 	switch {
 	case r.invalid:
 		server.Unavailable(w, request, http.StatusServiceUnavailable, "this edge does not support an option of the route")
-	case !r.allows(request.RemoteAddr):
+	case !r.allows(request.RemoteAddr, containers):
 		http.Error(w, "forbidden", http.StatusForbidden)
 	case !r.authenticates(request):
 		w.Header().Set("WWW-Authenticate", `Basic realm="restricted", charset="UTF-8"`)
@@ -105,12 +106,12 @@ func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath s
 	return true
 }
 
-func (r *rules) allows(remote string) bool {
+func (r *rules) allows(remote string, containers *clusternet.Range) bool {
 	if r.allowed == nil {
 		return true
 	}
 	client, _ := netip.ParseAddrPort(remote)
-	return slices.ContainsFunc(r.allowed, func(p netip.Prefix) bool { return p.Contains(client.Addr().Unmap()) })
+	return containers.Admits(r.allowed, client.Addr().Unmap())
 }
 
 // stripPath removes as many segments from a URL's path as the route's path has. The route has matched the clean path, so

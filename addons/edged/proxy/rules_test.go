@@ -13,6 +13,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/clusternet"
 )
 
 func withRules(route api.Route, rules ...string) api.Route {
@@ -162,5 +163,20 @@ func TestUnknownUserWaitsForAHashLikeAKnownOne(t *testing.T) {
 
 	if login(ctx, site, "192.0.2.1", "bob", "right") || ctx.Err() == nil {
 		t.Error("the speed of the answer reveals that the user does not exist")
+	}
+}
+
+func TestAllowAdmitsContainersOnlyByTheirOwnRange(t *testing.T) {
+	for test, want := range map[[2]string]bool{
+		{"10.0.0.0/8", "10.1.2.3:1"}:                       true,
+		{"10.0.0.0/8", "10.64.2.3:1"}:                      false,
+		{"10.0.0.0/8,10.64.0.0/10", "10.64.2.3:1"}:         true,
+		{"10.100.0.0/24", "10.100.0.3:1"}:                  true,
+		{"fd00::/8", "[fd63:6f6c:6c6f:1::2]:1"}:            false,
+		{"fd63:6f6c:6c6f::/48", "[fd63:6f6c:6c6f:1::2]:1"}: true,
+	} {
+		if got := parseRules(map[string]string{"allow": test[0]}).allows(test[1], &clusternet.Default); got != want {
+			t.Errorf("allow=%s admits %s: %v", test[0], test[1], got)
+		}
 	}
 }

@@ -15,11 +15,7 @@ import (
 
 // isTrusted reports whether an address belongs to a load balancer or CDN in front of the edge.
 func (s *Server) isTrusted(address netip.Addr) bool {
-	if s.options.TrustedProxies == nil {
-		return false
-	}
-	address = address.Unmap().WithZone("")
-	return slices.ContainsFunc(s.options.TrustedProxies(), func(p netip.Prefix) bool { return p.Contains(address) })
+	return s.options.IsTrustedProxy != nil && s.options.IsTrustedProxy(address.Unmap().WithZone(""))
 }
 
 func addressOf(remote string) netip.Addr {

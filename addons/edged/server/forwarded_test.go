@@ -35,7 +35,7 @@ func TestOnlyTrustedProxiesStateTheClient(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			address := start(t, Options{
 				MaxConnections: 8, ClientTimeout: time.Minute, ProxyProtocol: c.proxyProtocol,
-				TrustedProxies: func() []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(c.trusted)} },
+				IsTrustedProxy: netip.MustParsePrefix(c.trusted).Contains,
 			}, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, addressOf(r.RemoteAddr), r.TLS != nil) })
 			response, _ := io.ReadAll(send(t, address, c.request))
 			if !strings.HasSuffix(string(response), c.want) || (c.want == "" && len(response) > 0) {

@@ -42,8 +42,8 @@ type Options struct {
 	ClientTimeout time.Duration
 	// Notices, if not nil, receives the limits that were hit.
 	Notices *notice.Board
-	// TrustedProxies, if not nil, returns the senders that may state the client's address.
-	TrustedProxies func() []netip.Prefix
+	// IsTrustedProxy, if not nil, reports whether a sender may state the client's address.
+	IsTrustedProxy func(netip.Addr) bool
 	// ProxyProtocol makes their connections begin with a PROXY header.
 	ProxyProtocol bool
 	// Certificate enables TLS.

@@ -2,6 +2,8 @@ package relay
 
 import (
 	"encoding/json"
+	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"reflect"
@@ -150,13 +152,17 @@ func (c *confined) status() ([]byte, error) {
 	originals := c.originalsIn(all)
 	own := api.Status{
 		Cell: all.Cell, Cells: all.Cells, Network: all.Network, SyncCells: all.SyncCells, SyncRoundTrips: all.SyncRoundTrips,
-		Images:    all.Images,
 		Workloads: keep(all.Workloads, func(w api.WorkloadStatus) bool { return c.hasWorkload(w.Key) }),
-		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.Covers(v.Name) || slices.Contains(originals, v.Name) }),
+		Volumes:   keep(all.Volumes, func(v api.VolumeStatus) bool { return c.hasVolume(v.Name) || slices.Contains(originals, v.Name) }),
 		Conflicts: keep(all.Conflicts, func(conflict api.ConflictInfo) bool { return c.hasWorkload(conflict.Key) }),
 		VIPs:      keep(all.VIPs, func(v api.VIPInfo) bool { return c.hasVIP(v.Address) }),
 	}
 	own.NeedsHuman = len(own.Conflicts) > 0
+
+	own.Images, err = c.imagesOf(own.Workloads, all.Images)
+	if err != nil {
+		return nil, err
+	}
 
 	for _, alarm := range all.Alarms {
 		if c.filterAlarm(&alarm) {
@@ -168,6 +174,11 @@ func (c *confined) status() ([]byte, error) {
 	if ingress := all.Ingress; ingress != nil {
 		routes := keep(ingress.Routes, func(r api.Route) bool { return c.Covers(r.Workload) })
 		own.Ingress = &api.Ingress{Edges: ingress.Edges, Routes: routes, CA: ingress.CA}
+		for i := range ingress.Edges {
+			if e := &ingress.Edges[i]; e.Problem != "" { // it may name any site
+				e.Problem = "it has a problem; " + askAnAdmin
+			}
+		}
 	}
 	if network := all.ClusterNetwork; network != nil {
 		network.Services = keep(network.Services, func(s api.ServiceInfo) bool { return c.Covers(s.Name) })
@@ -177,6 +188,9 @@ func (c *confined) status() ([]byte, error) {
 	for i := range own.Cells {
 		own.Cells[i].HostDirectories = keep(own.Cells[i].HostDirectories, c.Covers)
 	}
+	for i := range own.Volumes {
+		own.Volumes[i].Workloads = keep(own.Volumes[i].Workloads, c.hasWorkload)
+	}
 	for i := range own.VIPs {
 		own.VIPs[i].Ports = keep(own.VIPs[i].Ports, func(p api.VIPPort) bool { return c.Covers(p.Workload) })
 	}
@@ -184,25 +198,91 @@ func (c *confined) status() ([]byte, error) {
 	return encodeShown(&own)
 }
 
-// filterAlarm removes the other workloads that an alarm affects, and reports whether it concerns the operator.
+// imagesOf returns those of the pushed images that some workloads name.
+func (c *confined) imagesOf(workloads []api.WorkloadStatus, all []api.PushedImage) ([]api.PushedImage, error) {
+	if len(all) == 0 {
+		return nil, nil
+	}
+
+	isNamed := map[string]bool{}
+	for _, w := range workloads {
+		var stored api.Entries
+		if err := c.daemon.DoJSON(api.CodeGet, []byte(w.Key), &stored); err != nil && !errors.Is(err, api.ErrNotFound) {
+			return nil, err
+		}
+
+		for _, v := range stored.Entries {
+			if spec, err := workload.Decode(v.Value); err == nil {
+				isNamed[fmt.Sprintf("sha256:%x", spec.ImageDigest)] = true
+			}
+		}
+	}
+
+	return keep(all, func(i api.PushedImage) bool { return isNamed[i.Digest] }), nil
+}
+
+// askAnAdmin replaces a text that may name other projects.
+const askAnAdmin = "an admin sees the details in `colloid status`"
+
+// filterAlarm removes the other projects from an alarm, and reports whether it concerns the operator.
 func (c *confined) filterAlarm(alarm *api.Alarm) bool {
+	affected := len(alarm.Affects)
 	alarm.Affects = keep(alarm.Affects, c.hasWorkload)
 	if alarm.Workload != "" {
 		return c.hasWorkload(alarm.Workload)
 	}
+
+	// The text of a dead cell's alarm lists its volumes, including those that no workload uses.
+	if len(alarm.Affects) < affected || alarm.Code == api.AlarmCellDead {
+		alarm.Text = fmt.Sprintf("the alarm %s affects %s", alarm.Code, strings.Join(alarm.Affects, ", "))
+		alarm.Hint = askAnAdmin
+		alarm.Volume, alarm.Route, alarm.Item = "", "", ""
+	}
 	return len(alarm.Affects) > 0
 }
 
-func (c *confined) filterEvents(events *[]api.Event) {
-	*events = keep(*events, func(e api.Event) bool {
-		if e.Alarm != nil {
-			return c.filterAlarm(e.Alarm)
-		}
-		return c.Covers(e.Workload) || e.Unwatched != nil
-	})
+// filterAlarmEvent is like filterAlarm. An event repeats its alarm's text, and is filed under the first affected workload.
+func (c *confined) filterAlarmEvent(e *api.Event) bool {
+	original := e.Alarm.Text
+	if !c.filterAlarm(e.Alarm) {
+		return false
+	}
+	if e.Alarm.Text == original {
+		return true
+	}
+
+	_, e.Workload, _ = workload.SplitKey(e.Alarm.Affects[0])
+	e.Text = e.Alarm.Text
+	if e.Cleared {
+		e.Text = "cleared: " + e.Text
+	}
+	return true
 }
 
-// filterTrust leaves the roster, the revocations and the operator's own workloads.
+func (c *confined) filterEvents(events *[]api.Event) {
+	own := []api.Event{}
+	for _, e := range *events {
+		isOwn := c.Covers(e.Workload) || e.Unwatched != nil
+		if e.Alarm != nil {
+			isOwn = c.filterAlarmEvent(&e)
+		}
+		if isOwn {
+			own = append(own, e)
+		}
+	}
+	*events = own
+}
+
+// mayMeet reports whether an operator of the roster can sign any of this one's workloads, so that the CLI needs its entry.
+func (c *confined) mayMeet(entry *trust.Statement) bool {
+	var other trust.Operator
+	if json.Unmarshal(entry.Value, &other) != nil || other.Role != trust.RoleDeploy {
+		return true
+	}
+	return slices.ContainsFunc(other.Prefixes, c.Covers) || slices.ContainsFunc(c.Prefixes, other.Covers)
+}
+
+// filterTrust leaves the revocations, the operator's own workloads, and the roster without the deploy keys of other projects.
 func (c *confined) filterTrust(view *trust.View) {
 	ranges := keep(view.Heads[trust.SubjectDeleted], c.OwnsRange)
 	delete(view.Heads, trust.SubjectDeleted)
@@ -211,7 +291,11 @@ func (c *confined) filterTrust(view *trust.View) {
 	}
 
 	maps.DeleteFunc(view.History, func(key string, _ []trust.Digest) bool { return !c.hasWorkload(key) })
-	maps.DeleteFunc(view.Heads, func(subject string, _ []*trust.Statement) bool {
+	maps.DeleteFunc(view.Heads, func(subject string, heads []*trust.Statement) bool {
+		if strings.HasPrefix(subject, trust.PrefixOperator) {
+			return !slices.ContainsFunc(heads, c.mayMeet)
+		}
+
 		governs := (&trust.Statement{Subject: subject}).Governs()
 		isOwn := c.hasKey(subject) || c.MayRemove(subject)
 		return !governs && !isOwn && !strings.HasPrefix(subject, trust.PrefixRevoke)

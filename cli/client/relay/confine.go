@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/internal/trust"
@@ -95,7 +97,9 @@ func (v *Server) serveConfined(ctx context.Context, s *stream, q request, o trus
 
 	if q.Service == serviceRunnerd && q.Runnerd != nil && slices.Contains(deployOperations, q.Runnerd.Operation) {
 		q.Runnerd.Prefixes = o.Prefixes
-		v.serveRunnerd(ctx, s, q)
+		narrowed := *v
+		narrowed.Runnerd = v.runnerdFor(o)
+		narrowed.serveRunnerd(ctx, s, q)
 		return
 	}
 	if q.Service != serviceAPI {
@@ -115,6 +119,36 @@ func (v *Server) serveConfined(ctx context.Context, s *stream, q request, o trus
 	if writeMessage(s, reply{}) == nil {
 		c.serve(s, socket)
 	}
+}
+
+// runnerdFor returns a Server.Runnerd whose replies have no name or digest of another project's pushed image. Such an image
+// often holds source code or secrets, and whoever knows its digest can run it.
+func (v *Server) runnerdFor(o trust.Operator) func(context.Context, operator.Request, *os.File, func(operator.Reply)) error {
+	return func(ctx context.Context, q operator.Request, file *os.File, each func(operator.Reply)) error {
+		var refusal error
+		err := v.Runnerd(ctx, q, file, func(r operator.Reply) {
+			if i := r.Resolved; i != nil && i.Loaded && !ownsImage(o, i.Reference) && !slices.Contains(q.Blobs, i.Digest) {
+				refusal = fmt.Errorf("a deploy key can look up only the pushed images whose names begin with localhost/%s: "+
+					"push this image, or name it by its digest", strings.Join(o.Prefixes, " or localhost/"))
+				return
+			}
+
+			// Another project may have pushed the same image.
+			if i := r.Image; i != nil {
+				i.Instances = 0
+				i.References = keep(i.References, func(name string) bool { return ownsImage(o, name) || !strings.HasPrefix(name, "localhost/") })
+			}
+			each(r)
+		})
+		return cmp.Or(refusal, err)
+	}
+}
+
+// ownsImage reports whether only this operator, and admins, can push an image under a fully qualified name.
+func ownsImage(o trust.Operator, reference string) bool {
+	rest, isLocal := strings.CutPrefix(reference, "localhost/")
+	name := rest[:strings.IndexAny(rest+"/", "/:@")]
+	return isLocal && o.Covers(name+"-")
 }
 
 // confined is a deploy key's connection to meshd.
@@ -212,7 +246,9 @@ func (c *confined) allowsFrame(code api.Code, payload []byte) bool {
 // allowsVolumeStream accepts only the names that make volumed confine a stream to the volumes in them.
 func (c *confined) allowsVolumeStream(name string) bool {
 	switch prefix, volume, source := api.SplitVolumeStream(name); prefix {
-	case api.VolumeStreamList, api.VolumeStreamCopy:
+	case api.VolumeStreamList:
+		return c.hasVolume(volume) // the earlier states of an original may have data that was removed on purpose
+	case api.VolumeStreamCopy:
 		return c.mayCopy(volume)
 	case api.VolumeStreamOwn:
 		return c.hasVolume(volume) && (source == "" || c.mayCopy(source))
@@ -226,7 +262,7 @@ func (c *confined) hasVolume(name string) bool {
 	return workload.ValidVolumeGroup(name) && c.Covers(group)
 }
 
-// mayCopy reports whether the operator may read the data of a volume.
+// mayCopy reports whether the operator may read the present data of a volume.
 func (c *confined) mayCopy(volume string) bool {
 	return c.hasVolume(volume) || slices.Contains(c.originals, volume)
 }

@@ -60,7 +60,13 @@ type openCell struct {
 	isRemoved bool // the roster lacks the deploy key
 }
 
-func (d *openCell) serve(socket net.Conn) {
+var shopKey = trust.Operator{
+	Key: trusttest.Key("ci"), Role: trust.RoleDeploy, Prefixes: []string{"shop-"}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+}
+
+func (d *openCell) serve(socket net.Conn) { serveDocuments(socket, d.document) }
+
+func serveDocuments(socket net.Conn, document func(api.Code) any) {
 	defer socket.Close()
 	for {
 		code, _, err := api.ReadFrame(socket, api.RequestMax, nil)
@@ -68,7 +74,7 @@ func (d *openCell) serve(socket net.Conn) {
 			return
 		}
 
-		text, _ := json.Marshal(d.document(api.Code(code)))
+		text, _ := json.Marshal(document(api.Code(code)))
 		socket.Write(api.AppendReply(nil, text))
 	}
 }
@@ -100,9 +106,7 @@ func (d *openCell) document(code api.Code) any {
 	}
 
 	if !d.isRemoved {
-		entry, _ := json.Marshal(trust.Operator{
-			Key: trusttest.Key("ci"), Role: trust.RoleDeploy, Prefixes: []string{"shop-"}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
-		})
+		entry, _ := json.Marshal(shopKey)
 		view.Heads["operator.ci"] = []*trust.Statement{{Value: entry}}
 	}
 
@@ -121,7 +125,12 @@ func connectAsDeployKey(t *testing.T, d *openCell) *Client {
 	return connect(t, &Server{
 		Operator: trusttest.Key("ci"),
 		FindAPI:  func() (api.Dialer, error) { return dial, nil },
-		Runnerd:  func(context.Context, operator.Request, *os.File, func(operator.Reply)) error { return nil },
+		Runnerd: func(_ context.Context, q operator.Request, _ *os.File, each func(operator.Reply)) error {
+			if q.Reference != "" {
+				each(operator.Reply{Resolved: &operator.Resolved{Reference: q.Reference, Digest: mark, Loaded: true}})
+			}
+			return nil
+		},
 	})
 }
 
@@ -383,7 +392,7 @@ func TestDeployKeyReadsOnlyTheVolumesThatItMayCopy(t *testing.T) {
 	})
 
 	for name, want := range map[string]bool{
-		"own.pr-db-0.shop-db-0": true, "copy.shop-db-0": true,
+		"own.pr-db-0.shop-db-0": true, "copy.shop-db-0": true, "list.shop-db-0": false,
 		"own.shop-db-0": false, "own.pr-db-0.shop-eu-db-0": false, "own.pr-db-0.shared-0": false, "list.shop-old-0": false,
 	} {
 		if got := c.allowsVolumeStream(name); got != want {

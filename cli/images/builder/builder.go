@@ -99,6 +99,11 @@ func (b Builder) Build(ctx context.Context, arguments []string, log io.Writer) e
 	return nil
 }
 
+// Tag gives a stored image another name. Unlike the other subcommands, tag never takes the new name for a transport.
+func (b Builder) Tag(ctx context.Context, image, name string) error {
+	return b.run(ctx, "tag", "--", image, name)
+}
+
 // Save writes an image to a file in the format of "docker save".
 func (b Builder) Save(ctx context.Context, image, path string) error {
 	if strings.HasPrefix(image, "-") {

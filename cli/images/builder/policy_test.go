@@ -59,4 +59,11 @@ func TestDockerfileTakesNoImageFromAPath(t *testing.T) {
 			}
 		}
 	}
+
+	// Nor is a tag a path to write to.
+	t.Chdir(context)
+	err = b.Tag(t.Context(), "localhost/base", "oci-archive:latest")
+	if _, absent := os.Lstat("latest"); err != nil || absent == nil {
+		t.Errorf("tagging gives %v, and has written a file: %v", err, absent == nil)
+	}
 }

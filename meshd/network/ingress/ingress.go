@@ -240,6 +240,7 @@ func (c *Controller) sync(payload []byte) (any, error) {
 	config := api.EdgeConfig{
 		Cluster: self.Cluster, Cell: self.ID.String(), Majority: c.hasMajority(), Half: controller.ReachOf(c.host).IsHalf(),
 		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),
+		RangeIPv4: c.network.Range().IPv4, RangeIPv6: c.network.Range().IPv6,
 	}
 
 	config.Routes = c.routesForEdge()

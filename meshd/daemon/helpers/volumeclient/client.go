@@ -90,7 +90,7 @@ func (c *Client) Accept(s *stream.Stream) {
 	access := &volumepb.Connect{Restricted: prefix == api.VolumeStreamRead || !c.Authority.MayRestore(s.Peer())}
 	switch prefix {
 	case api.VolumeStreamList, api.VolumeStreamCopy:
-		access.Scope = &volumepb.Scope{Group: group, ReadOnly: true}
+		access.Scope = &volumepb.Scope{Group: group, ReadOnly: true, PresentOnly: prefix == api.VolumeStreamCopy}
 	case api.VolumeStreamOwn:
 		access.Scope = &volumepb.Scope{Group: group, Source: source}
 		if access.Restricted {

@@ -1,0 +1,59 @@
+package archtest
+
+import (
+	"go/ast"
+	"go/types"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// fileReaders matches the functions that open or list a file and follow any link. Standard input is no file.
+var fileReaders = regexp.MustCompile(`^os\.(Open\w*|ReadFile|ReadDir|Readlink|DirFS|CopyFS)$|^filepath\.(Walk\w*|Glob)$|\.ReadInput$`)
+
+// otherFiles lists the parts of the CLI that read files by themselves, and why no project can choose those files.
+var otherFiles = map[string]string{
+	"cli/filetree/":                "it is the one reader of a project's files",
+	"cli/host/":                    "the state and the settings of the local cell",
+	"cli/security/":                "keys, rosters and journals that the operator names",
+	"cli/instances/copy":           "the arguments of cp",
+	"cli/client/app.go":            "it defines ReadInput",
+	"cli/client/consent.go":        "the CLI's own directory",
+	"cli/client/contexts.go":       "the CLI's own directory",
+	"cli/client/pushed.go":         "the CLI's own directory",
+	"cli/client/operator.go":       "the operator's key",
+	"cli/client/relay/slots.go":    "locks on a host",
+	"cli/images/images.go":         "the argument of load",
+	"cli/images/push.go":           "a temporary file",
+	"cli/images/builder/policy.go": "the builder's settings",
+	"cli/provision/operators.go":   "a public key that the operator names",
+	"cli/provision/packages.go":    "the packages that the operator names",
+	"cli/provision/secrets.go":     "the CLI's own directory",
+	"cli/volumes/volume.go":        "the argument of import",
+}
+
+// A project may come from a stranger, and any of its files may be a link to one of the operator's.
+func TestProjectFilesAreReadThroughFiletree(t *testing.T) {
+	exempt := slices.Collect(maps.Keys(otherFiles))
+	for _, f := range loadTree(t) {
+		isExempt := slices.ContainsFunc(exempt, func(prefix string) bool { return strings.HasPrefix(f.path, prefix) })
+		if f.test || !strings.HasPrefix(f.path, "cli/") || isExempt {
+			continue
+		}
+
+		ast.Inspect(f.syntax, func(node ast.Node) bool {
+			switch n := node.(type) {
+			case *ast.CallExpr:
+				return !strings.HasSuffix(types.ExprString(n), `.ReadInput("-")`)
+			case *ast.SelectorExpr:
+				if name := types.ExprString(n); fileReaders.MatchString(name) {
+					t.Errorf("%s: use cli/filetree instead of %s, or say in otherFiles why no project can choose the file",
+						f.positions.Position(n.Pos()), name)
+				}
+			}
+			return true
+		})
+	}
+}
