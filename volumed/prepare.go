@@ -169,8 +169,8 @@ func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
 	return prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, scheduled) })
 }
 
-// checkSource is like worker.checkSource.
-func (h *history) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
+// checkSource is like worker.checkSource. With noUndo, the present data needs no room.
+func (h *history) checkSource(ctx context.Context, s *snapshot.Snapshot, noUndo bool) error {
 	want := h.desired()
 	if err := h.verify(ctx, s, want); err != nil {
 		return fmt.Errorf("nothing was changed: read the snapshot: %w", err)
@@ -186,12 +186,19 @@ func (h *history) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
 		if err != nil {
 			return err
 		}
-		if err := checkFit(&empty, bytes, inodes, want.Grows); err != nil || h.fallback() != (cas.Hash{}) {
+		if err := checkFit(&empty, bytes, inodes, want.Grows); err != nil {
 			return err
+		}
+		if noUndo || h.fallback() != (cas.Hash{}) {
+			return nil
 		}
 
 		used := int64(volume.Blocks-volume.Bfree) * volume.Bsize
-		return prepareUndo(h.replica, h.directory, used, func() error { return h.capture(ctx, view, grant.Versions, scheduled) })
+		err = prepareUndo(h.replica, h.directory, used, func() error { return h.capture(ctx, view, grant.Versions, scheduled) })
+		if errors.Is(err, errNoRoomForUndo) {
+			return h.suggestNoUndo(err)
+		}
+		return err
 	})
 }
 

@@ -90,8 +90,7 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 
 	err = r.run(ctx)
 	if !q.NoUndo && (errors.Is(err, errNoRoomForUndo) || errors.Is(err, errNoFallback)) {
-		return fmt.Errorf("%w; or save the data with `%s`, and restore with --no-undo",
-			err, cmdline.Format("colloid volume export %s FILE", h.name))
+		return h.suggestNoUndo(err)
 	}
 	if err != nil {
 		return err
@@ -107,6 +106,12 @@ func (h *history) restore(ctx context.Context, q *volumepb.Request, want *volume
 	h.replica.Note("restored snapshot %.12s", id)
 	h.replica.NoteDropped(s)
 	return nil
+}
+
+// suggestNoUndo adds a remedy to the error of a restore that cannot save the present data.
+func (h *history) suggestNoUndo(err error) error {
+	return fmt.Errorf("%w; or save the data with `%s`, and repeat the command with --no-undo",
+		err, cmdline.Format("colloid volumes export %s FILE", h.name))
 }
 
 // importArchive replaces the files with those of an archive.

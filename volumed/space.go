@@ -20,8 +20,9 @@ const spaceRemedy = "see `colloid volume df`, and free some space, for instance 
 const roomRemedy = "raise its size= if it has one, or free space on its hosts: " + diskbudget.VolumesRule +
 	"; see `colloid volume df`"
 
+// errNoRoomForUndo does not advise deleting snapshots, because the largest is usually the one that is to be restored.
 var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has no room to save the present data: " +
-	spaceRemedy)
+	"see `colloid volumes df`, and free some space")
 
 // trimmer keeps a replica's snapshots within the disk's budget.
 type trimmer struct{ due time.Time }

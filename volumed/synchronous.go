@@ -148,7 +148,8 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 	id := cas.HashOf(q.Snapshot)
 	switch q.Operation {
 	case volumepb.Operation_OPERATION_PREPARE:
-		return h.daemon.prepare(ctx, h.replica, q, result, h.checkSource)
+		check := func(ctx context.Context, s *snapshot.Snapshot) error { return h.checkSource(ctx, s, q.NoUndo) }
+		return h.daemon.prepare(ctx, h.replica, q, result, check)
 	case volumepb.Operation_OPERATION_RESTORE:
 		return h.restore(ctx, q, want)
 	case volumepb.Operation_OPERATION_COPY:

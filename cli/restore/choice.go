@@ -142,7 +142,7 @@ func stateOf(b api.Backup, cell string) State {
 	st := State{Time: b.Time, Backup: &b, Volumes: map[string]VolumeState{}}
 	for _, v := range b.Volumes {
 		source := volumes.Source{Volume: v.Name, Backup: b.ID, Cell: cell}
-		st.Volumes[v.Name] = VolumeState{Source: source, Time: cmp.Or(v.Time, b.Time)}
+		st.Volumes[v.Name] = VolumeState{Source: source, Time: cmp.Or(v.Time, b.Time), Bytes: v.Bytes}
 	}
 	return st
 }

@@ -176,7 +176,7 @@ func findInstances(status *api.Status, keys []string) (running, unreachable []st
 }
 
 func (p *plan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
-	t := volumes.Target{Name: v.Name, Directories: v.Directories, Timeout: timeout}
+	t := volumes.Target{Name: v.Name, Directories: v.Directories, NoUndo: v.NoUndo, Timeout: timeout}
 	t.Label = volumes.Label{ID: p.Saved.ID, Release: p.Release}
 	if v.isUndo {
 		t.Label.Release = p.Saved.Release
@@ -227,7 +227,12 @@ func (c *sessionCluster) findSaved(ctx context.Context, p *plan, v VolumeChange)
 	isResult := func(s *volumes.Snapshot) bool {
 		return s.Reason == volumepb.ReasonAfterRestore && s.Label.ID == p.Saved.ID
 	}
-	if slices.ContainsFunc(snapshots, isResult) {
+	isReplaced := slices.ContainsFunc(snapshots, isResult)
+	if isReplaced && v.NoUndo {
+		return volumes.Source{}, false, exit.Errorf(exit.Failed, "volume %s has been replaced with --no-undo, so the restore can only be "+
+			"finished", v.Name)
+	}
+	if isReplaced {
 		return volumes.Source{}, false, exit.Errorf(exit.Failed, "volume %s has been replaced, and no reachable cell has the snapshot "+
 			"of its earlier data: bring back the cells that are down, or finish the restore", v.Name)
 	}

@@ -34,6 +34,7 @@ type restoreRun struct {
 
 	project string // "" for all
 	choice
+	dataFlags
 	yes, dryRun, force bool
 	// keepsExisting leaves the projects that exist as they are.
 	keepsExisting bool
@@ -65,6 +66,9 @@ kept in snapshots. The project returns to the release that wrote the data, if th
 workloads keep their present definitions, and those that are missing are created from the backup. Jobs such as
 migrations run again only if they are created.
 
+If secrets have changed since that release, the command asks whether to bring back their old values. A script must then
+pass --restore-secrets or --keep-secrets. If the hosts have no space to save the present data, --no-undo discards it.
+
 If a restore, a rollback with data or a copy is interrupted, its project stays stopped and raises an alarm. Any operator
 can then complete it with --finish, or go back to the data and the code from before with --abort.
 
@@ -93,6 +97,7 @@ The data of a backup passes through this machine, so run the command on a host i
 	}
 
 	r.register(command)
+	r.dataFlags.addTo(command)
 	flags := command.Flags()
 	flags.BoolVar(&all, "all", false, "restore all projects, from a backup")
 	flags.BoolVar(&finish, "finish", false, "complete an interrupted restore")
@@ -103,6 +108,9 @@ The data of a backup passes through this machine, so run the command on a host i
 	flags.DurationVar(&options.Timeout, "timeout", client.Patience, client.TimeoutUsage)
 	flags.BoolVar(&options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
 	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")
+	for _, flag := range []string{"restore-secrets", "keep-secrets", "no-undo"} {
+		command.MarkFlagsMutuallyExclusive(flag, "finish", "abort") // the stored plan has decided
+	}
 	return command
 }
 
@@ -318,7 +326,8 @@ func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error 
 
 // planSelection adds a project to the work, and prints its changes.
 func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
-	planned, err := PlanRestore(r.session, p.Restoration)
+	p.dataFlags = r.dataFlags
+	planned, err := planWithSecrets(r.session, p.Restoration, r.yes, r.dryRun)
 	if err != nil {
 		return err
 	}
@@ -336,7 +345,7 @@ func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
 
 	// A signature vouches for definitions that a cell has supplied. A rebuild has asked about that already.
 	isRisky := r.isSigned || planned.ReplacesData() || now.hasProject(p.Project)
-	w.needsConfirmation = w.needsConfirmation || (isRisky && !r.keepsExisting)
+	w.needsConfirmation = w.needsConfirmation || (isRisky && !r.keepsExisting) || planned.mixesTimes
 	return nil
 }
 

@@ -154,6 +154,16 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		return err
 	}
 
+	if c.flags.DryRun && c.at.IsZero() {
+		sizes := map[string]uint64{}
+		for _, name := range sources {
+			sizes[name] = workloads.FindVolume(r.history.Status, name).Bytes
+		}
+		if err := checkSpace(s.App, r.history.Status, sizes, c.flags.Force); err != nil {
+			return err
+		}
+	}
+
 	workloads.WarnOfDenials(ctx, s.App, r.steps)
 	workloads.AnnouncePorts(s.App, r.steps)
 	if c.flags.DryRun && c.flags.Format == client.FormatJSON {
@@ -273,6 +283,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 		return err
 	}
 
+	sizes := map[string]uint64{}
 	r.state = State{Time: st.Time, Volumes: map[string]VolumeState{}, isPresent: c.at.IsZero()}
 	for _, name := range slices.Sorted(maps.Keys(sources)) {
 		original, isCovered := st.Volumes[sources[name]]
@@ -285,6 +296,16 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 				sources[name], cmdline.Format("colloid volume history %s", sources[name]))
 		}
 		r.state.Volumes[name] = original
+		sizes[sources[name]] = original.Bytes
+	}
+
+	// The snapshots that were just taken have used some space.
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	if err := checkSpace(s.App, status, sizes, c.flags.Force); err != nil {
+		return err
 	}
 
 	if err := r.chooseVolumes(false); err != nil {

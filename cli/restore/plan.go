@@ -54,9 +54,9 @@ type Restoration struct {
 	// AllowsGaps lets the volumes that the state lacks stay as they are.
 	AllowsGaps bool
 
-	release        string // the ID of the release to return to; by default the state decides
-	isRollback     bool
-	restoreSecrets bool
+	release    string // the ID of the release to return to; by default the state decides
+	isRollback bool
+	dataFlags
 }
 
 // Restore is the plan for one project, which the cluster would accept.
@@ -65,8 +65,10 @@ type Restore struct {
 	history *workloads.History
 	steps   []workloads.Step // of the workloads whose definitions come from elsewhere
 
-	state   State
-	changes []string // to the workloads
+	state       State
+	changes     []string // to the workloads
+	keptSecrets []string // names of those that have changed since the state, and keep their present values
+	mixesTimes  bool     // the volumes' sources were not taken together
 }
 
 // PlanRestore works out how to restore a project. It writes nothing.
@@ -86,7 +88,7 @@ func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
 	if choice.target != nil {
 		err = r.returnTo(s, choice, q)
 	} else {
-		err = r.keepAndCreate(s, q.Create)
+		err = r.keepAndCreate(s, q)
 	}
 	if err != nil {
 		return nil, err
@@ -95,7 +97,45 @@ func PlanRestore(s *client.Session, q Restoration) (*Restore, error) {
 	if err := r.chooseVolumes(q.AllowsGaps); err != nil {
 		return nil, err
 	}
+	if q.noUndo {
+		r.forgoUndo()
+	}
+	if !q.isRollback { // the snapshots of a release are taken together
+		r.compareTimes()
+	}
+
 	return r, r.validate(s)
+}
+
+// forgoUndo marks the volumes whose present data is not saved.
+func (r *Restore) forgoUndo() {
+	for i, v := range r.plan.Volumes {
+		switch {
+		case v.IsNew:
+		case workloads.FindVolume(r.history.Status, v.Name).Replication == api.ReplicationSync:
+			r.plan.Volumes[i].NoUndo = true
+		default:
+			r.note("volume %s is saved despite --no-undo, because it is replicated by snapshots", v.Name)
+		}
+	}
+}
+
+// compareTimes warns if the sources of the volumes were not taken together. A database may then refer to files that do not exist.
+func (r *Restore) compareTimes() {
+	const togetherWithin = time.Minute
+	if len(r.plan.Volumes) == 0 {
+		return
+	}
+
+	timeOf := func(v VolumeChange) time.Time { return r.state.Volumes[v.Name].Time }
+	newest := slices.MaxFunc(r.plan.Volumes, func(a, b VolumeChange) int { return timeOf(a).Compare(timeOf(b)) })
+	for _, v := range r.plan.Volumes {
+		if gap := timeOf(newest).Sub(timeOf(v)); gap > togetherWithin {
+			r.mixesTimes = true
+			r.note("warning: the data for volume %s is %s older than the data for %s; they match only if %[1]s did not change in between",
+				v.Name, output.Duration(int64(gap.Seconds())), newest.Name)
+		}
+	}
 }
 
 // choose returns the release whose code belongs to the state. There is none if the present definitions stay.
@@ -236,12 +276,13 @@ func addRevision(revisions map[string][]byte, key string, spec *workload.Spec) e
 // returnTo chooses the revisions of a release. The workloads that it did not have are deleted, because they belong to
 // later data.
 func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restoration) (err error) {
-	back := &rollback{rollbackChoice: choice, withData: true, restoreSecrets: q.restoreSecrets, sealed: map[string][]string{}}
+	back := &rollback{rollbackChoice: choice, withData: true, dataFlags: q.dataFlags, sealed: map[string][]string{}}
 	r.steps, err = back.plan(s)
 	if err != nil {
 		return err
 	}
 
+	r.keptSecrets = slices.Compact(slices.Sorted(slices.Values(back.keptSecrets)))
 	r.plan.Commit = choice.target.Commit
 	r.plan.Release = choice.target.Number
 	if q.isRollback || !choice.history.IsInEffect(*choice.target) {
@@ -269,7 +310,12 @@ func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restorati
 }
 
 // keepAndCreate chooses the present revisions, and adds new workloads.
-func (r *Restore) keepAndCreate(s *client.Session, definitions []Definition) (err error) {
+func (r *Restore) keepAndCreate(s *client.Session, q Restoration) (err error) {
+	if len(r.plan.Previous) > 0 && q.restoreSecrets {
+		err := exit.Errorf(exit.Failed, "cannot bring back the secrets of %s, because no retained release matches that state", q.Project)
+		return exit.WithLine(err, "restore without --restore-secrets, and then apply your files with the old values")
+	}
+
 	for _, key := range slices.Sorted(maps.Keys(r.plan.Previous)) {
 		spec, _ := workload.Decode(r.plan.Previous[key]) // addRevision has encoded it
 		if spec.Job && spec.Schedule == "" {
@@ -279,10 +325,13 @@ func (r *Restore) keepAndCreate(s *client.Session, definitions []Definition) (er
 			return err
 		}
 		r.note("keep the present definition of %s, which must be able to use that data", client.NameOf(key))
+		if len(spec.Volumes) > 0 && spec.EnvironmentDigest != [32]byte{} {
+			r.note("  its secrets keep their present values too; if a password has changed since then, apply the old one afterwards")
+		}
 	}
 
 	var all []workloads.Desired
-	for _, definition := range definitions {
+	for _, definition := range q.Create {
 		d, err := definition.desired()
 		if err != nil {
 			return workloads.Rejected(fmt.Sprintf("%s: %v", client.NameOf(definition.Key), err))
@@ -446,8 +495,13 @@ func (r *Restore) Describe() (lines []string) {
 			lines = append(lines, fmt.Sprintf("create volume %s with %s of %s", v.Name, describeSource(v), formatTime(at)))
 			continue
 		}
-		lines = append(lines, fmt.Sprintf("REPLACE the data of volume %s with %v; its writes since %s (%s ago) are discarded, "+
-			"but kept in a snapshot", v.Name, v.Source, formatTime(at), output.Duration(int64(max(0, time.Since(at).Seconds())))))
+
+		fate := "discarded, but kept in a snapshot"
+		if v.NoUndo {
+			fate = "discarded WITHOUT a snapshot, so this cannot be undone"
+		}
+		lines = append(lines, fmt.Sprintf("REPLACE the data of volume %s with %v; its writes since %s (%s ago) are %s",
+			v.Name, v.Source, formatTime(at), output.Duration(int64(max(0, time.Since(at).Seconds()))), fate))
 	}
 
 	if warning := volumes.RevocationWarning(r.history.Status); warning != "" && len(r.plan.Volumes) > 0 && !r.state.isPresent {

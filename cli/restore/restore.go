@@ -253,8 +253,15 @@ func (p *plan) record(s *client.Session, outcome workload.RestorePhase) (*worklo
 }
 
 func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
+	isSaved := !slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return v.NoUndo })
 	if outcome == workload.RestoreUndone {
-		a.Data("%s is as it was before the restore", p.Project)
+		if isSaved {
+			a.Data("%s is as it was before the restore", p.Project)
+		} else {
+			a.Data("%s has its definitions from before the restore", p.Project)
+			a.Talk("warning: because of --no-undo, a volume that was just being replaced may have the restored data: check it")
+		}
+
 		a.Result.Add(client.KindProject, p.Project, "aborted")
 		for _, v := range p.Volumes {
 			if v.IsNew {
@@ -273,7 +280,7 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 
 	a.Data("%s restored", p.Project)
 	a.Result.Add(client.KindProject, p.Project, "restored")
-	if p.Saved.Release != 0 && slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return !v.IsNew }) {
+	if isSaved && p.Saved.Release != 0 && slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return !v.IsNew }) {
 		a.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid rollback %s %d --with-data", p.Project, p.Saved.Release))
 	}
 }

@@ -112,3 +112,17 @@ func TestRestoreWarnsOfARevokedHost(t *testing.T) {
 		}
 	}
 }
+
+func TestSourcesFromDifferentTimesAreReported(t *testing.T) {
+	now := time.Now()
+	for gap, want := range map[time.Duration]bool{5 * time.Second: false, 6 * time.Hour: true} {
+		r := &Restore{plan: &plan{Volumes: []VolumeChange{{Name: "db-0"}, {Name: "uploads-0"}}}}
+		r.state.Volumes = map[string]VolumeState{"db-0": {Time: now.Add(-gap)}, "uploads-0": {Time: now}}
+
+		r.compareTimes()
+		isNamed := strings.Contains(fmt.Sprint(r.changes), "db-0 is 6h")
+		if r.mixesTimes != want || isNamed != want {
+			t.Errorf("%v apart: the plan is %q", gap, r.changes)
+		}
+	}
+}

@@ -25,12 +25,12 @@ import (
 // rollback is one run of `colloid rollback`.
 type rollback struct {
 	workloads.ApplyFlags
-	restoreSecrets bool
-	withData       bool
+	dataFlags
+	withData bool
 
 	rollbackChoice
-	sealed       map[string][]string // changes of secrets and files, by key
-	keepsSecrets bool                // some secret differs from the target, and stays as it is
+	sealed      map[string][]string // changes of secrets and files, by key
+	keptSecrets []string            // the secrets that differ from the target, and stay as they are
 }
 
 // rollbackChoice is the release to which a project returns.
@@ -65,11 +65,16 @@ rollback can undo this one. Services that the release did not have are deleted. 
 "colloid restore --help".
 
 Jobs such as migrations do not run again, and nothing waits for them. The numbers of replicas stay as they are. So do the
-values of secrets, which are the variables of secret lines and the files under /run/secrets.`,
+values of secrets, which are the variables of secret lines and the files under /run/secrets. With --with-data, the
+command asks about secrets that have changed; a script must then pass --restore-secrets or --keep-secrets.`,
 		Example:           "  colloid rollback shop --wait\n  colloid rollback shop 12 --with-data --yes",
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, arguments []string) error {
+			if r.noUndo && !r.withData {
+				return exit.Errorf(exit.Usage, "--no-undo needs --with-data")
+			}
+
 			return a.With(func(s *client.Session) error {
 				return r.run(command.Context(), s, arguments[0], strings.Join(arguments[1:], ""))
 			})
@@ -82,7 +87,7 @@ values of secrets, which are the variables of secret lines and the files under /
 	flags.BoolVar(&r.Force, "force", false, "roll back despite a conflict, a changed volume mount or a missing snapshot")
 	flags.BoolVar(&r.withData, "with-data", false, "also bring back the data that the release last had")
 	flags.BoolVar(&r.RemoveOrphans, "remove-orphans", false, "delete the services that the release did not have")
-	flags.BoolVar(&r.restoreSecrets, "restore-secrets", false, "also bring back the old values of secrets")
+	r.dataFlags.addTo(command)
 	r.Wait.RegisterForRelease(command)
 	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
 	return command
@@ -161,10 +166,10 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 			number, cmdline.Format("colloid releases %s", h.Project), cmdline.Format("colloid restore %s --at TIME", h.Project))
 	}
 
-	restore, err := PlanRestore(s, Restoration{
+	restore, err := planWithSecrets(s, Restoration{
 		Project: h.Project, Summary: fmt.Sprint("rollback to ", number, " with data"), State: st,
-		release: r.target.ID, isRollback: true, restoreSecrets: r.restoreSecrets, AllowsGaps: r.Force,
-	})
+		release: r.target.ID, isRollback: true, dataFlags: r.dataFlags, AllowsGaps: r.Force,
+	}, r.Yes, r.DryRun)
 	if err != nil {
 		return err
 	}
@@ -189,7 +194,7 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 // explainNoEffect returns the error for a target that differs only in what a rollback leaves alone.
 func (r *rollback) explainNoEffect(orphans []string) error {
 	remedy := "it differs only in jobs, which a rollback does not run; apply its file instead"
-	if r.keepsSecrets {
+	if len(r.keptSecrets) > 0 {
 		remedy = "to bring back its secrets, run " + r.commandWith("--restore-secrets")
 	} else if len(orphans) > 0 {
 		remedy = "to delete the services that it did not have, run " + r.commandWith("--remove-orphans")
@@ -200,11 +205,7 @@ func (r *rollback) explainNoEffect(orphans []string) error {
 
 // commandWith returns this command with a flag. It names the release, because a second rollback would go further back.
 func (r *rollback) commandWith(flag string) string {
-	arguments := []string{r.history.Project, fmt.Sprint(r.target.Number)}
-	if r.withData {
-		arguments = append(arguments, "--with-data")
-	}
-	return "`" + cmdline.Format("colloid rollback %s", append(arguments, flag)) + "`"
+	return "`" + cmdline.Format("colloid rollback %s %d", r.history.Project, r.target.Number) + " " + flag + "`"
 }
 
 func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, err error) {
@@ -333,8 +334,11 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 	for _, name := range kept.Rotated {
 		line := "secret " + name + " returns to its OLD value"
 		if !r.restoreSecrets {
-			line = "secret " + name + " keeps its present value; " + r.commandWith("--restore-secrets") + " brings back the old one"
-			r.keepsSecrets = true
+			line = "secret " + name + " keeps its present value"
+			if !r.withData {
+				line += "; " + r.commandWith("--restore-secrets") + " brings back the old one"
+			}
+			r.keptSecrets = append(r.keptSecrets, name)
 			d.Spec.EnvironmentDigest = kept.Digest
 		}
 		r.sealed[d.Key] = append(r.sealed[d.Key], line)

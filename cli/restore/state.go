@@ -36,6 +36,7 @@ type State struct {
 type VolumeState struct {
 	Source volumes.Source
 	Time   time.Time
+	Bytes  uint64 // of its files
 }
 
 // AtUsage describes the flag that ParseAt reads.
@@ -159,7 +160,7 @@ func (all Snapshots) newest(accepts func(volume string, s *volumes.Snapshot) boo
 		}
 
 		s := all[name][at]
-		st.Volumes[name] = VolumeState{s.Source(name), s.Time}
+		st.Volumes[name] = VolumeState{s.Source(name), s.Time, s.Bytes}
 		if s.Time.After(st.Time) {
 			st.Time = s.Time
 			st.release = s.Label.Release

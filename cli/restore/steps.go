@@ -56,6 +56,8 @@ type VolumeChange struct {
 	Source volumes.Source `json:"source"`
 	// IsNew is set if the volume does not exist yet, and so has no data to save.
 	IsNew bool `json:"new,omitempty"`
+	// NoUndo is set if the operator has chosen not to save the present data.
+	NoUndo bool `json:"no_undo,omitempty"`
 	// Directories is set for a backup and for a copy; see volumes.Target.
 	Directories []string `json:"directories,omitempty"`
 
@@ -312,7 +314,7 @@ func (r *procedure) save(ctx context.Context, p *plan) error {
 	}
 
 	for _, v := range p.Volumes {
-		if v.IsNew {
+		if v.IsNew || v.NoUndo {
 			continue
 		}
 		if err := r.cluster.save(ctx, p, v); err != nil {

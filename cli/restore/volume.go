@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
+	"colloid.net/ipc/api"
 )
 
 // ExtendVolumeRestore lets the command `colloid volumes restore`, below parent, take its data from a time or a backup.
@@ -20,7 +21,7 @@ func ExtendVolumeRestore(a *client.App, parent *cobra.Command) *cobra.Command {
 	command, _, _ := parent.Find([]string{"restore"}) // package volumes adds it
 	var c choice
 	c.register(command)
-	command.MarkFlagsMutuallyExclusive("at", "from", "no-undo")
+	command.MarkFlagsMutuallyExclusive("at", "from")
 
 	command.Use = "restore VOLUME SNAPSHOT|--at TIME|--from BACKUP"
 	command.Short = "Replace one volume's data with a snapshot or a backup"
@@ -46,18 +47,27 @@ definitions stay as they are; to return a whole project, use "colloid restore".`
 
 		timeout, _ := command.Flags().GetDuration("timeout")
 		yes, _ := command.Flags().GetBool("yes")
+		noUndo, _ := command.Flags().GetBool("no-undo")
 		return a.With(func(s *client.Session) error {
-			return c.replaceData(command.Context(), s, arguments[0], timeout, yes)
+			return c.replaceData(command.Context(), s, arguments[0], timeout, yes, noUndo)
 		})
 	}
 
 	return parent
 }
 
-func (c choice) replaceData(ctx context.Context, s *client.Session, name string, timeout time.Duration, yes bool) error {
+func (c choice) replaceData(ctx context.Context, s *client.Session, name string, timeout time.Duration, yes, noUndo bool) error {
 	v, err := volumes.Find(ctx, s, name)
 	if err != nil {
 		return exit.WithLine(err, "to bring back a volume together with its workloads, use `colloid restore PROJECT`")
+	}
+
+	fate := "kept as a snapshot"
+	if noUndo {
+		if v.Replication != api.ReplicationSync {
+			return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes; to free some space, see `colloid volumes df`")
+		}
+		fate = "discarded WITHOUT a snapshot"
 	}
 
 	found, err := c.findVolume(ctx, s, v.Name)
@@ -70,8 +80,8 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 		return exit.Errorf(exit.Failed, "backup %s has no volume %s: see `colloid backups ls`", found.Backup.ID, v.Name)
 	}
 
-	s.App.Talk("REPLACE the data of volume %s with that of %v, from %s; the present data is kept as a snapshot", v.Name,
-		state.Source, backups.DescribeTime(state.Time))
+	s.App.Talk("REPLACE the data of volume %s with that of %v, from %s; the present data is %s", v.Name,
+		state.Source, backups.DescribeTime(state.Time), fate)
 
 	status, err := s.Status(false)
 	if err != nil {
@@ -87,7 +97,7 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 		}
 	}
 
-	target := volumes.Target{Name: v.Name, KeepsUndo: true, Timeout: cmp.Or(timeout, math.MaxInt64)}
+	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: cmp.Or(timeout, math.MaxInt64)}
 	if err := target.Prepare(ctx, s, state.Source); err != nil {
 		return exit.WithLine(err, "nothing was changed")
 	}

@@ -56,8 +56,10 @@ type Target struct {
 	Project string
 	// Label is for the snapshot that Restore leaves of the new data. Its release is the one to which that data belongs.
 	Label Label
-	// KeepsUndo makes Restore save the present data itself, and print the result and how to undo it.
-	KeepsUndo bool
+	// IsAlone is set if this is no step of a project's restore. Restore then saves the present data itself, and prints the result.
+	IsAlone bool
+	// NoUndo is set if the present data of a synchronous volume is not to be saved, and so needs no space.
+	NoUndo bool
 	// Check may be nil. Restore calls it just before it replaces the data, and stops if it fails.
 	Check   func() error
 	Timeout time.Duration // how long a wait may make no progress; 0 means no limit
@@ -108,7 +110,7 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 	if err := c.refuseDamaged(); err != nil {
 		return err
 	}
-	if t.KeepsUndo { // it is no step of a project's restore
+	if t.IsAlone {
 		if err := c.refuseHeld(); err != nil {
 			return err
 		}
@@ -143,8 +145,8 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 	})
 }
 
-// Restore replaces the data with that of a source, and waits until that is replicated. Unless KeepsUndo is set, the caller
-// must have called Save. It prepares the source again, because the owner may have changed.
+// Restore replaces the data with that of a source, and waits until that is replicated. Unless IsAlone or NoUndo is set,
+// the caller must have called Save. It prepares the source again, because the owner may have changed.
 func (t Target) Restore(ctx context.Context, s *client.Session, from Source) error {
 	return t.with(ctx, s, from, func(c *volumeClient) error {
 		request := t.request()
@@ -157,7 +159,7 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 		request = t.request()
 		request.Operation = volumepb.Operation_OPERATION_RESTORE
 		request.Snapshot = prepared.GetId()
-		request.NoUndo = !t.KeepsUndo
+		request.NoUndo = t.NoUndo || !t.IsAlone
 		request.Label = t.Label.encode()
 		if err := c.permit(request); err != nil {
 			return err
@@ -172,7 +174,8 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 		switch {
 		case err != nil:
 			return err
-		case t.KeepsUndo:
+		case t.IsAlone:
+			c.noUndo = t.NoUndo
 			return c.replaced(reply, "restored from "+from.String())
 		case !c.isSynchronous():
 			_, err = c.awaitCommit(reply)
@@ -182,7 +185,7 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 }
 
 func (t Target) request() *volumepb.Request {
-	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project}
+	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project, NoUndo: t.NoUndo}
 }
 
 // permit waits until the owner would accept a request that overwrites the volume. A hold that names the request's snapshot

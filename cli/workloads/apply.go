@@ -105,7 +105,7 @@ the data among themselves. Secrets and routes come only from your files. A proje
 	flags.Format.Register(command, client.Result{}, api.Plan{})
 	command.Flags().StringVar(&flags.Seen, "seen", "", "write nothing unless the changes are those of the dry run with this `DIGEST`")
 	command.Flags().BoolVar(&flags.DryRun, "dry-run", false, "print the changes without applying them")
-	command.Flags().BoolVar(&flags.Force, "force", false, "apply despite a conflict, a changed volume mount or a suspicious VIP")
+	command.Flags().BoolVar(&flags.Force, "force", false, "apply despite a conflict, a changed volume mount, a suspicious VIP or too little space for a copy")
 	command.Flags().BoolVar(&flags.RemoveOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
 		`start no workload on a new volume until "colloid volume import" has provided its data`)

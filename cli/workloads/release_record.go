@@ -279,16 +279,16 @@ func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 			continue
 		}
 
-		command := cmdline.Format("colloid rollback %s --with-data", project)
 		target, err := h.LastGood()
 		if err != nil && ended != nil {
 			target = ended
-			command = cmdline.Format("colloid rollback %s %d --with-data", project, ended.Number)
 		}
 
 		hasJustEnded := target != nil && ended != nil && target.ID == ended.ID
 		isUnsaved := hasJustEnded && slices.Contains(d.unsaved, project)
 		if target != nil && !isUnsaved {
+			// Without the number, the command would go further back after any other rollback.
+			command := cmdline.Format("colloid rollback %s %d --with-data", project, target.Number)
 			lines = append(lines, fmt.Sprintf("to return to release %d with the data that it last had, run `%s`", target.Number, command))
 		}
 	}

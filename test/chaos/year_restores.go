@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -25,18 +26,18 @@ func (y *year) badMigration() {
 	for _, flaw := range []string{"drops-tables", "cannot-migrate", "cannot-migrate"} {
 		bad = append(bad, y.nextRelease(flaw))
 		err := y.deployVersion(bad[len(bad)-1], "--timeout 2m")
-		namesWayBack := err != nil && strings.Contains(err.Error(), "`colloid rollback shop --with-data`")
+		namesWayBack := err != nil && regexp.MustCompile("`colloid rollback shop [0-9]+ --with-data`").MatchString(err.Error())
 		y.judge.Check(judge.Effective, expect(namesWayBack, "the failed release does not end with the way back: %v", err))
 	}
 
 	broken, marker := y.currentRelease(), y.uploadMarker()
-	y.goBack(good, began, "colloid rollback shop --with-data --yes")
+	y.goBack(good, began, "colloid rollback shop --with-data --keep-secrets --yes")
 	y.expectMarker(marker, false)
 	y.awaitRecovery()
 
 	mended := y.currentRelease()
 	y.judge.Requested(bad[len(bad)-1].String())
-	y.operate(y.anyOperator().runs(fmt.Sprint("colloid rollback shop ", broken, " --with-data --yes")))
+	y.operate(y.anyOperator().runs(fmt.Sprint("colloid rollback shop ", broken, " --with-data --keep-secrets --yes")))
 	undone := time.Now() // all earlier writes are in the saved data
 	y.expectMarker(marker, true)
 	y.judge.Check(judge.Effective, y.poll(func() error {
@@ -44,7 +45,7 @@ func (y *year) badMigration() {
 		return expect(err != nil && strings.Contains(err.Error(), "does not exist"), "after the undo, the orders give %v", err)
 	}))
 
-	y.goBack(good, undone, fmt.Sprint("colloid rollback shop ", mended, " --with-data --yes"))
+	y.goBack(good, undone, fmt.Sprint("colloid rollback shop ", mended, " --with-data --keep-secrets --yes"))
 	y.expectMarker(marker, false)
 }
 
@@ -81,7 +82,8 @@ func (y *year) expectMarker(id string, isWanted bool) {
 }
 
 // killScript kills a rollback some seconds after it has stopped the shop.
-const killScript = `colloid rollback shop --with-data --yes & until colloid status -o json | grep -q '"restoring"' || ! kill -0 $!; ` +
+const killScript = `colloid rollback shop --with-data --keep-secrets --yes & ` +
+	`until colloid status -o json | grep -q '"restoring"' || ! kill -0 $!; ` +
 	`do sleep 0.1; done; sleep %.1f; kill -KILL $!; wait $!`
 
 // interruptRestore kills a rollback with data, and perhaps a host. Another operator then finishes it or goes back.
@@ -128,7 +130,7 @@ func (y *year) interruptRestore() {
 
 // restoreToTime returns the shop, and then its uploads alone, to a time just after a backup.
 func (y *year) restoreToTime() {
-	for _, command := range []string{"colloid restore shop --wait=false", "colloid volume restore shop-uploads"} {
+	for _, command := range []string{"colloid restore shop --keep-secrets --wait=false", "colloid volume restore shop-uploads"} {
 		began := time.Now()
 		y.backUp()
 		at := time.Now().Format(time.RFC3339Nano)

@@ -270,7 +270,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.expect(http.MethodPost, "shop", 1)
 	f.apply(0, "release 2", "shop", "env RELEASE 2")
 	f.expect(http.MethodPost, "shop", 2)
-	f.apply(3, "run `colloid rollback shop --with-data`\n$", "shop", "args -unknown")
+	f.apply(3, "run `colloid rollback shop 2 --with-data`\n$", "shop", "args -unknown")
 
 	f.colloid(0, "returns to release 2.*writes since.*to undo, run `colloid rollback shop 3", "rollback", "shop", "--with-data", "--yes", "--wait")
 	f.expect(http.MethodPost, "shop", 3)
@@ -278,7 +278,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.apply(0, "unchanged.*unchanged", "shop", "env RELEASE 2")
 
 	// The newest state is the restored one, and not what the failed release has left.
-	f.colloid(0, "^found the hosts' snapshots[^\n]*\n(  REPLACE[^\n]*\n)+$", "restore", "shop", "--at", "0s", "--dry-run")
+	f.colloid(0, "^found the hosts' snapshots[^\n]*\n(  (REPLACE|warning: the data)[^\n]*\n)+$", "restore", "shop", "--at", "0s", "--dry-run")
 
 	// Both services switch together.
 	stop := f.expectNoMixture(1)
@@ -337,6 +337,11 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.must(err)
 	f.colloid(0, "shop-extra is deleted.*to undo, run `colloid rollback shop 11", "rollback", "shop", "10", "--with-data", "--yes", "--wait")
 	f.colloid(0, "REPLACE the data of volume shop-extra-0", "rollback", "shop", "11", "--with-data", "--yes", "--wait")
+
+	// Going back is impossible without saved data.
+	f.interrupt("volume shop-db-0 has", "rollback", "shop", "8", "--with-data", "--no-undo", "--yes")
+	f.colloid(1, "has been replaced", "restore", "shop", "--abort")
+	f.colloid(0, "shop restored", "restore", "shop", "--finish")
 
 }
 
@@ -538,4 +543,50 @@ func TestCostOfGoingBack(t *testing.T) {
 	f.expect(http.MethodGet, "shop", 1)
 	f.apply(0, "", "staging", "", "--data-from", "shop")
 	f.expect(http.MethodGet, "staging", 1)
+}
+
+func TestAProjectGoesBackOnFullDisksAndWithItsSecrets(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	disks := startOnDisks(t, cluster.Options{}, ".", "400M", "400M", "400M")
+	f := shopFixture{&backupFixture{volumeFixture: disks.volumeFixture}}
+	file := func(name, password string) string {
+		path := filepath.Join(t.TempDir(), "db.colloid")
+		text := fmt.Sprintf("stateful %s { process %s; port %d; %s; update min_ready=1s; secret PASSWORD from literal %s }",
+			name, f.Program("hello"), f.port+len(name)-len("db"), syncSettings, password)
+		f.must(os.WriteFile(path, []byte(text), 0o600))
+		return path
+	}
+
+	var beforeRotation string
+	for i, password := range []string{"old", "new"} {
+		f.colloid(0, "", "apply", "--wait", allowTemporary, "-f", file("db", password))
+		disks.served(f.Running(), "ok")
+		disks.countTo(i + 1)
+		disks.writeTable()
+
+		if i == 0 {
+			f.colloid(1, "the copy needs about.*--force", "apply", allowTemporary, "-f", file("copy", password), "--data-from", "db")
+			beforeRotation = time.Now().Format(time.RFC3339Nano)
+		}
+	}
+
+	testenv.Eventually(t, "all cells to have the last snapshot", func() bool { return len(disks.snapshots()[0].Cells) == 3 })
+	disks.fillDiskUpTo(roomForTheVolume+16, f.Cells...)
+
+	// Each refusal names the flag that the next attempt adds.
+	rollback := []string{"rollback", "db", "1", "--with-data", "--yes", "--wait"}
+	disks.withoutRestart(func() {
+		f.colloid(1, `PASSWORD.*\[y/n\].*--restore-secrets`, "restore", "db", "--at", beforeRotation)
+		f.colloid(0, "PASSWORD returns to its OLD value", "restore", "db", "--at", beforeRotation, "--restore-secrets", "--dry-run")
+		f.colloid(1, "PASSWORD.*--restore-secrets", rollback...)
+		f.colloid(1, "repeat the command with --no-undo", append(rollback, "--restore-secrets")...)
+	})
+
+	f.colloid(0, "OLD value.*cannot be undone.*db restored", append(rollback, "--restore-secrets", "--no-undo")...)
+	disks.served(f.Running(), "ok")
+	disks.expectTable(1)
 }

@@ -1,0 +1,62 @@
+package restore
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+)
+
+// dataFlags are the choices that `colloid restore` and `colloid rollback` share.
+type dataFlags struct {
+	restoreSecrets, keepSecrets bool
+	noUndo                      bool
+}
+
+func (f *dataFlags) addTo(command *cobra.Command) {
+	flags := command.Flags()
+	flags.BoolVar(&f.restoreSecrets, "restore-secrets", false, "also bring back the old values of secrets")
+	flags.BoolVar(&f.keepSecrets, "keep-secrets", false, "keep the present values of secrets, even with old data")
+	flags.BoolVar(&f.noUndo, "no-undo", false, "discard the present data of synchronous volumes instead of saving it")
+	command.MarkFlagsMutuallyExclusive("restore-secrets", "keep-secrets")
+}
+
+// planWithSecrets is like PlanRestore, but has the operator decide about secrets that have changed since the data was written.
+// Neither answer is safe to assume: a database expects the password that is in its data, but an old key may have leaked.
+func planWithSecrets(s *client.Session, q Restoration, yes, dryRun bool) (*Restore, error) {
+	r, err := PlanRestore(s, q)
+	if err != nil {
+		return nil, err
+	}
+	if len(r.keptSecrets) == 0 || len(r.plan.Volumes) == 0 || q.keepSecrets {
+		return r, nil
+	}
+
+	const remedy = "add --restore-secrets if the data needs the old values, as a database needs its password; otherwise add --keep-secrets"
+	problem := fmt.Sprintf("these secrets of %s have changed since that data was written: %s", q.Project,
+		output.Printable(strings.Join(r.keptSecrets, ", ")))
+	if dryRun {
+		r.note("warning: %s; %s", problem, remedy)
+		return r, nil
+	}
+
+	var answer string
+	if !yes {
+		s.App.Talk("warning: %s", problem)
+		s.App.Talk("A restored database expects its old password. Bring back the old values too? [y/n]")
+		_, _ = fmt.Fscanln(s.App.Input, &answer) // unbuffered, because another question follows; no input is no answer
+	}
+
+	switch strings.ToLower(answer) {
+	case "y", "yes":
+		q.restoreSecrets = true
+		return PlanRestore(s, q)
+	case "n", "no":
+		return r, nil
+	}
+	return nil, exit.WithLine(exit.Errorf(exit.Failed, "nothing was changed, because %s", problem), remedy)
+}

@@ -1,0 +1,66 @@
+package restore
+
+import (
+	"fmt"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/workloads"
+	"colloid.net/ipc/api"
+)
+
+// checkSpace refuses a copy that would leave the hosts' other volumes no space to grow, unless force is set. sizes has the
+// bytes to copy from each original volume.
+func checkSpace(a *client.App, status *api.Status, sizes map[string]uint64, force bool) error {
+	problem, fitsElsewhere := findShortage(status, sizes)
+	switch {
+	case problem == "":
+		return nil
+	case fitsElsewhere || force:
+		a.Talk("warning: %s", problem)
+		return nil
+	}
+
+	err := exit.Errorf(exit.Failed, "nothing was written, because %s", problem)
+	return exit.WithLine(err, "see `colloid volumes df` and free some space, or add --force to risk filling the disks that the original uses")
+}
+
+// findShortage describes the hosts that lack the space for a copy, or returns "". fitsElsewhere reports whether the other hosts
+// are enough for as many replicas as the originals have.
+func findShortage(status *api.Status, sizes map[string]uint64) (problem string, fitsElsewhere bool) {
+	const (
+		overheadMiB  = 96 // the log and the journal of a synchronous volume
+		marginMinMiB = 256
+	)
+
+	var neededMiB uint64
+	replicas := 1
+	for name, bytes := range sizes {
+		neededMiB += 2*(bytes>>20) + overheadMiB // a host stores both the files and their snapshot
+		if original := workloads.FindVolume(status, name); original != nil {
+			replicas = max(replicas, original.Factor)
+		}
+	}
+	neededMiB += max(neededMiB/8, marginMinMiB)
+
+	var short []string
+	var roomy int
+	for _, cell := range status.Cells {
+		switch {
+		case !cell.InPlacement || cell.VolumeSpaceMiB == nil:
+		case uint64(*cell.VolumeSpaceMiB) >= neededMiB:
+			roomy++
+		default:
+			short = append(short, fmt.Sprintf("%s has %d MiB", client.CellName(status, cell.ID), *cell.VolumeSpaceMiB))
+		}
+	}
+
+	if len(short) == 0 {
+		return "", true
+	}
+
+	problem = fmt.Sprintf("the copy needs about %d MiB of free space on each of its hosts, including its snapshots and a margin "+
+		"for other volumes, but %s", neededMiB, strings.Join(short, ", "))
+	return problem, roomy >= replicas
+}
