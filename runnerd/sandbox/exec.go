@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -260,10 +261,7 @@ func receive(conn *net.UnixConn) (*request, error) {
 
 // exec starts the process of a request. It runs on the monitor's confined thread.
 func (p *monitor) exec(r *request) {
-	p.mutex.Lock()
-	running := p.execs
-	p.mutex.Unlock()
-	if running >= ExecsMax {
+	if running := p.execs.Load(); running >= ExecsMax {
 		r.refuse(fmt.Errorf("%d exec processes are already running in the container; the limit is %d", running, ExecsMax))
 		return
 	}
@@ -287,60 +285,67 @@ func (p *monitor) exec(r *request) {
 		return
 	}
 
-	ended := make(chan syscall.WaitStatus, 1)
-	p.mutex.Lock()
-	pid, err := p.fork(path, program, id, workingDirectory(&config), r.standard, r.exec.Terminal)
-	if err == nil {
-		p.children[pid] = ended
-		p.execs++
-	}
-
-	p.mutex.Unlock()
+	reaper, err := forkReaper(reaperEnvironment(path, program, r.exec.Terminal), id, workingDirectory(&config), r.standard)
 	if err != nil {
-		r.refuse(err)
+		r.refuse(fmt.Errorf("execute %s in %s: %w", path, workingDirectory(&config), err))
 		return
 	}
 
 	r.close()
-	_, _ = r.conn.Write([]byte("ok"))
-	go p.attend(r.conn, pid, ended)
-	go p.converse(r.conn, pid)
+	p.execs.Add(1)
+	go p.relay(r.conn, reaper)
 }
 
-// attend reports a process's exit to the client.
-func (p *monitor) attend(conn *net.UnixConn, pid int, ended chan syscall.WaitStatus) {
-	status := <-ended
-	_ = syscall.Kill(-pid, syscall.SIGKILL) // kill any remaining children
-	p.mutex.Lock()
-	p.execs--
-	p.mutex.Unlock()
-	_, _ = fmt.Fprintf(conn, "exit %d", exitCode(status))
-	conn.Close()
-}
-
-// converse forwards signals to a process and kills it when the connection closes.
-func (p *monitor) converse(conn *net.UnixConn, pid int) {
-	buffer := make([]byte, 64)
-	for {
-		n, err := conn.Read(buffer)
-		p.mutex.Lock()
-		_, runs := p.children[pid]
-		if !runs { // the PID may have been reused
-			p.mutex.Unlock()
-			return
-		}
-
-		if err != nil || n == 0 {
-			_ = syscall.Kill(-pid, syscall.SIGKILL)
-			_ = syscall.Kill(pid, syscall.SIGKILL)
-			p.mutex.Unlock()
-			return
-		}
-
-		if signal := parseSignal(string(buffer[:n])); signal != 0 {
-			_ = syscall.Kill(pid, signal)
-		}
-
-		p.mutex.Unlock()
+// forkReaper starts a reaper in the container, and returns the connection to it.
+func forkReaper(environment []string, id Identity, directory string, standard [3]int) (*os.File, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
 	}
+	defer unix.Close(pair[1])
+
+	_, err = syscall.ForkExec("/proc/self/exe", []string{"colloid-exec", ArgumentReaper}, &syscall.ProcAttr{
+		Dir: directory, Env: environment,
+		Files: []uintptr{uintptr(standard[0]), uintptr(standard[1]), uintptr(standard[2]), descriptorMonitor: uintptr(pair[1])},
+		Sys:   &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: id.UID, Gid: id.GID, Groups: id.Groups}},
+	})
+	if err != nil {
+		unix.Close(pair[0])
+		return nil, err
+	}
+
+	_ = unix.SetNonblock(pair[0], true) // so that a read takes no thread; it cannot fail for an open descriptor
+	return os.NewFile(uintptr(pair[0]), "reaper"), nil
+}
+
+// relay passes a client's signals to its reaper, and the reaper's two messages back. If either hangs up, so does the other.
+func (p *monitor) relay(client *net.UnixConn, reaper *os.File) {
+	defer client.Close()
+	defer reaper.Close()
+
+	go func() {
+		defer reaper.Close()
+		for {
+			signal := nextMessage(client)
+			if signal == "" {
+				return
+			}
+			fmt.Fprint(reaper, signal)
+		}
+	}()
+
+	const notStarted = "error cannot start a process in the container, which may have reached its limit of processes or memory"
+	fmt.Fprint(client, cmp.Or(nextMessage(reaper), notStarted))
+
+	const killed = "exit 137" // as when the container has exited
+	exit := cmp.Or(nextMessage(reaper), killed)
+	p.execs.Add(-1)
+	fmt.Fprint(client, exit)
+}
+
+// nextMessage returns the next message of a connection, or "" at its end.
+func nextMessage(conn io.Reader) string {
+	message := make([]byte, 1024)
+	n, _ := conn.Read(message)
+	return string(message[:n])
 }

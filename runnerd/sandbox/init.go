@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"syscall"
 	"unsafe"
 
@@ -31,18 +31,16 @@ type Program struct {
 	Descriptor int
 }
 
-// monitor is the parent of a container's PID 1 and of the processes that Exec starts. It shares all namespaces with
+// monitor is the parent of a container's PID 1 and of the reapers that Exec starts. It shares all namespaces with
 // them except the PID namespace, so they can neither see nor signal it. It exists because a multithreaded program
 // cannot join a user namespace later.
 type monitor struct {
 	config      *Config
 	environment []string
 
-	mutex    sync.Mutex
-	main     int
-	children map[int]chan syscall.WaitStatus // started by Exec
-	execs    int
-	ended    chan syscall.WaitStatus
+	main  int
+	execs atomic.Int32
+	ended chan syscall.WaitStatus
 }
 
 // Become replaces this process with the program. Enter must have run on this locked thread. It returns only on error.
@@ -222,7 +220,7 @@ func Monitor(c *Config, environment []string, start func(*Host) (int, error), st
 	}
 
 	p := &monitor{
-		config: c, environment: environment, main: main, children: map[int]chan syscall.WaitStatus{},
+		config: c, environment: environment, main: main,
 		ended: make(chan syscall.WaitStatus, 1),
 	}
 
@@ -249,25 +247,6 @@ func (p *monitor) wait(requests <-chan *request) syscall.WaitStatus {
 	}
 }
 
-// fork starts a process in the container. The caller holds the mutex, so the child is registered before it can be
-// reaped.
-func (p *monitor) fork(path string, program Program, id Identity, directory string, standard [3]int,
-	terminal bool) (int, error) {
-	pid, err := syscall.ForkExec(path, program.Arguments, &syscall.ProcAttr{
-		Dir: directory, Env: program.Environment,
-		Files: []uintptr{uintptr(standard[0]), uintptr(standard[1]), uintptr(standard[2])},
-		Sys: &syscall.SysProcAttr{
-			Setsid: true, Setctty: terminal,
-			Credential: &syscall.Credential{Uid: id.UID, Gid: id.GID, Groups: id.Groups},
-		},
-	})
-	if err != nil {
-		return 0, fmt.Errorf("execute %s in %s: %w", path, directory, err)
-	}
-
-	return pid, nil
-}
-
 // reap reaps all children and orphans.
 func (p *monitor) reap() {
 	for {
@@ -280,15 +259,9 @@ func (p *monitor) reap() {
 			return
 		}
 
-		p.mutex.Lock()
 		if pid == p.main {
 			p.ended <- status
-		} else if waiting := p.children[pid]; waiting != nil {
-			delete(p.children, pid)
-			waiting <- status
 		}
-
-		p.mutex.Unlock()
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"colloid.net/runnerd/sandbox"
 )
 
-// Children runs the shim, stage, copy, connect or hold program if this process was started as one, and returns its exit
+// Children runs the shim, stage, copy, connect, reaper or hold program if this process was started as one, and returns its exit
 // status. Call it first in main.
 func Children() (exit int, is bool) {
 	if len(os.Args) > 2 && os.Args[1] == ArgumentCopy {
@@ -25,6 +25,8 @@ func Children() (exit int, is bool) {
 	switch os.Args[1] {
 	case ArgumentShim:
 		return Main(), true
+	case sandbox.ArgumentReaper:
+		return sandbox.ReaperMain(), true
 	case ArgumentHold:
 		return holdMain(), true
 	case ArgumentStage:

@@ -62,6 +62,7 @@ type box struct {
 func newBox(t testing.TB) *box {
 	t.Helper()
 	testenv.Needs(t, testenv.Containers)
+	needStaticBinary(t)
 
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {

@@ -79,8 +79,8 @@ func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
 	}
 }
 
-// needStaticBinary skips a test of the init, which is this program run inside an image without a dynamic linker.
-func needStaticBinary(t *testing.T) {
+// needStaticBinary skips a test unless this program can run, as the init or a reaper, inside an image without a dynamic linker.
+func needStaticBinary(t testing.TB) {
 	t.Helper()
 	self, err := elf.Open("/proc/self/exe")
 	if err != nil {
@@ -97,7 +97,6 @@ func needStaticBinary(t *testing.T) {
 func TestSandboxZombiesAreReaped(t *testing.T) {
 	t.Parallel()
 	b := newBox(t)
-	needStaticBinary(t)
 
 	b.config.Sandbox.Init = true
 	output := b.run("/escape", "zombies")

@@ -22,7 +22,6 @@ func TestContainersInheritNoSignalState(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			b := newBox(t)
 			if kind == "init" {
-				needStaticBinary(t)
 				b.config.Sandbox.Init = true
 			}
 
