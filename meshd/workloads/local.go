@@ -513,7 +513,7 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 			l.evicted = true
 			sv.queue.enqueue(other)
 			// If other is view itself, it leaves the queue when this decision ends, and needs a timer instead.
-			sv.wakeAt(view, sv.host.Now().Add(batchDelay))
+			sv.wakeAt(view, sv.host.Now())
 		}
 	}
 

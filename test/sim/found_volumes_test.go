@@ -45,3 +45,32 @@ func TestOrder_FormerUserOfAVolumeIsAwaitedAlthoughItsNameReturns(t *testing.T) 
 		at 25s write 0 stateful.d replicas=1 image=/bin/a volume=true shared=true
 		at 30s write 0 stateful.e replicas=1 image=/bin/b where=disk=ssd`)
 }
+
+func TestUpdate_GoesOnAfterAReplicaThatHasPassedHasEnded(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2, Machine{})
+	everywhere := func(w *workload.Spec) { w.EveryCell = true }
+	s.release("spread.agent", "/bin/a", time.Minute, everywhere)
+	s.nodes[1].PowerOff()
+	s.release("spread.agent", "/bin/b", time.Minute, everywhere, func(w *workload.Spec) { w.Restart = workload.RestartNever })
+	s.finish("spread.agent", 1)
+
+	s.nodes[1].Boot()
+	s.pass(2 * time.Minute)
+	s.expectImages("spread.agent", "/bin/b")
+}
+
+func TestQueue_IsNotIdleWhileAFinishedInstanceHasToMakeWay(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	once := func(w *workload.Spec) {
+		w.Restart = workload.RestartNever
+		w.Ports = []workload.Port{{Host: 443, Container: 443}}
+	}
+	s.release("spread.web", imageQuits, 20*time.Second, once)
+
+	eager := checkQueue()
+	eager.Every = time.Millisecond
+	s.AddChecker(eager)
+	s.release("spread.web", "/bin/b", 3*time.Second, once)
+}

@@ -65,7 +65,9 @@ func (p *pass) isUpdated(r *replica) bool {
 // isDone reports whether a replica has no more use for a turn.
 func (p *pass) isDone(r *replica) bool {
 	if r.finished != nil && p.isDesired(r.finished.Digest) {
-		return r.finished.ExitCode == 0 && !r.finished.Failed // a failure keeps its turn, so that the revision does not spread
+		// A failure keeps its turn, so that the revision does not spread, unless the revision had passed its probation.
+		hasSucceeded := r.finished.ExitCode == 0 && !r.finished.Failed
+		return hasSucceeded || r.passed
 	}
 
 	return r.isCurrent(p.Desired.Digest) && p.isUpdated(r) && r.passed
