@@ -65,6 +65,7 @@ func UncordonCommand(a *client.App) *cobra.Command {
 					return err
 				}
 				a.Data("%s uncordoned", host)
+				a.Talk("Running workloads stay where they are. To move some to this host, run `colloid cluster rebalance`.")
 				a.Result.Add(client.KindCell, id, "uncordoned")
 				return nil
 			})

@@ -16,12 +16,13 @@ func RebalanceCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "rebalance",
 		Short: "Spread running workloads over all cells",
-		Long: `Instances stay where they are when a cell joins or recovers. This command moves them to the cells that would get
-them if they were started now. It lists the moves and returns; "colloid status" shows their progress.
+		Long: `Instances stay where they are when a cell joins or recovers. This command reunites projects that are split, and
+moves whole projects from the fullest to the emptiest host. Other workloads move to the cells that would get them
+if they were started now. The command lists the moves and returns; "colloid status" shows their progress.
 
 A stateless instance stops once its replacement is ready. A stateful one stops first, and its volumes move with
-it. Jobs, and workloads that are unhealthy or set no_failover do not move. Workloads that share volumes move only
-to a cell that is nearer to the other replicas of those volumes.`,
+it. Jobs, and workloads that are unhealthy or set no_failover do not move. Outside a project, workloads that
+share volumes move only to a cell that is nearer to the other replicas of those volumes.`,
 		Example: "  colloid cluster rebalance --dry-run",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

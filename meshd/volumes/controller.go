@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -98,6 +99,8 @@ type Volume interface {
 	Storage(wire.CellID) placement.Storage
 	// Distance ranks a cell as the owner by the time for which its writes would wait for the network. 0 is best.
 	Distance(owner wire.CellID) int
+	// IsInSync reports whether a cell receives every write, and so could take over without a copy being made first.
+	IsInSync(wire.CellID) bool
 	// Execute carries out an operator's request that the controller has admitted. It calls reply exactly once.
 	Execute(q api.VolumeRequest, reply func(controller.Response))
 }
@@ -319,4 +322,25 @@ func (c *Controller) Distance(key string, slot uint16, cell wire.CellID) int {
 		return 0
 	}
 	return v.Distance(cell)
+}
+
+// IsInSync reports whether a cell could take over a replica's volumes at once; see [Volume].
+func (c *Controller) IsInSync(key string, slot uint16, cell wire.CellID) bool {
+	v, _ := c.volumeOf(key, slot)
+	return v != nil && v.IsInSync(cell)
+}
+
+// FailoverAfter returns how long a replica's volumes wait for an owner that has failed, or 0 if no workload needs them.
+func (c *Controller) FailoverAfter(key string, slot uint16) time.Duration {
+	volume, kind := c.volumeOf(key, slot)
+	if volume == nil {
+		return 0
+	}
+
+	d := c.demands[kind][c.specs[key].VolumeGroup(key, slot)]
+	if d == nil {
+		return 0
+	}
+
+	return time.Duration(d.FailoverAfter) * time.Second
 }

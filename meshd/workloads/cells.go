@@ -137,8 +137,9 @@ func (cs *cells) refreshCells() {
 			if view.isQueued() {
 				continue
 			}
-			// Less room matters only to a workload that was counting on it.
-			if cs.freed || slices.ContainsFunc(view.plan.Claims, cs.isVoid) {
+			// Less room matters only to a workload that was counting on it, or that ranks the cells for a whole project.
+			mayChooseAnother := len(view.plan.Claims) > 0 && cs.views.homeProject(view) != ""
+			if cs.freed || mayChooseAnother || slices.ContainsFunc(view.plan.Claims, cs.isVoid) {
 				cs.queue.enqueue(view)
 			}
 		}
@@ -241,6 +242,7 @@ func (cs *cells) updateCell(c *cellView, offer placement.Offer, labels [][2]stri
 	c.Offer, c.Labels = offer, slices.Clone(labels)
 	for view := range c.workloads {
 		cs.queue.enqueue(view)
+		cs.queue.enqueueProject(view)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 )
@@ -63,14 +62,6 @@ func (f *forecast) alarm(view *workloadView, add func(api.Alarm)) {
 	}
 
 	add(api.AlarmWorkloadNoFailover.Warning(text, hint).ForWorkload(view.key).Everywhere())
-}
-
-// services returns a replica and the services that move with it. Jobs keep no service from failing over.
-func (f *forecast) services(view *workloadView, slot uint16) []tenant {
-	if view.group != "" {
-		return withoutJobs(f.tenants(view, slot, false))
-	}
-	return []tenant{{view: view, digest: view.digest, spec: view.spec, needs: schema.ResourcesOf(view.spec)}}
 }
 
 // estimate reports whether another cell could take a replica now, and whether one could wherever the rest of the lost

@@ -13,7 +13,8 @@ import (
 // the volumes has its host admit and fetch the revision while it copies the data, and reports the result under
 // schema.RolloutFetched. If the replica moves for an update, that is the desired revision, with which it then starts.
 
-// IsPrepared reports whether a cell has the images of all instances that a move of a replica's volumes would stop here.
+// IsPrepared reports whether a cell has the images of all instances that a move of a replica's volumes would stop here. If
+// the move is for a service that cannot run here, that host must also have admitted this service.
 func (o *Orchestrator) IsPrepared(key string, slot uint16, to wire.CellID) bool {
 	view := o.views.workloads[key]
 	if view == nil {
@@ -26,9 +27,32 @@ func (o *Orchestrator) IsPrepared(key string, slot uint16, to wire.CellID) bool 
 				return false
 			}
 		}
+
+		if missing := o.tenancy.missingInstance(member, slot, o.self); missing != nil && o.views.lacksFetch(member, o.self, missing, to) {
+			return false
+		}
 	}
 
 	return true
+}
+
+// missingInstance returns a stand-in for the instance of a service that the owner of its volumes cannot run, while another
+// user of those volumes serves there. Otherwise it returns nil. A move would stop the service that works, which is worth
+// it only if the destination can run both. A host forgets its refusals in order to try again, so their absence proves nothing.
+func (ty *tenancy) missingInstance(view *workloadView, slot uint16, owner wire.CellID) *schema.EndpointInstance {
+	cell := &ty.cells.get(owner).Cell
+	if view.spec.Job || cell.Emptying() || ty.serves(view, slot, owner) {
+		return nil
+	}
+
+	tenants := ty.tenants(view, slot, false)
+	own := slices.IndexFunc(tenants, func(t tenant) bool { return t.view == view })
+	serves := func(t tenant) bool { return !t.spec.Job && ty.serves(t.view, slot, owner) }
+	if own < 0 || !slices.ContainsFunc(tenants, serves) || ty.canHost(cell, slot, tenants[own:own+1]) {
+		return nil
+	}
+
+	return &schema.EndpointInstance{Slot: slot, Digest: tenants[own].digest}
 }
 
 // servesClients reports whether clients would suffer if an instance moved to a cell that refuses it or lacks its image.
@@ -38,9 +62,14 @@ func (v *views) servesClients(view *workloadView, instance *schema.EndpointInsta
 }
 
 func (v *views) awaitsFetch(view *workloadView, from wire.CellID, instance *schema.EndpointInstance, to wire.CellID) bool {
+	return v.servesClients(view, instance) && v.lacksFetch(view, from, instance, to)
+}
+
+// lacksFetch reports whether a cell has yet to report that it has admitted and fetched the revision of an instance.
+func (v *views) lacksFetch(view *workloadView, from wire.CellID, instance *schema.EndpointInstance, to wire.CellID) bool {
 	success := schema.Assignment{Slot: instance.Slot, From: from, To: to, Since: instance.Since}
 	canReport := v.named(view.name) == view // see publishFetched
-	return canReport && v.servesClients(view, instance) && !slices.Contains(v.rollout(view).fetched[to], success)
+	return canReport && !slices.Contains(v.rollout(view).fetched[to], success)
 }
 
 // failsToFetch reports whether a cell cannot fetch an image for the present move of a group's volumes.
@@ -66,11 +95,7 @@ func (ps *prefetches) prefetchForMoves(view *workloadView) []schema.Assignment {
 	}
 
 	var results []schema.Assignment
-	for cell, instance := range view.instances() {
-		if !ps.isExpected(view, cell, instance) {
-			continue
-		}
-
+	prepare := func(cell wire.CellID, instance *schema.EndpointInstance) {
 		p := ps.prefetchForMove(view, cell, instance)
 		result := schema.Assignment{Slot: instance.Slot, From: cell, Since: instance.Since}
 		if p.done != 0 {
@@ -78,6 +103,25 @@ func (ps *prefetches) prefetchForMoves(view *workloadView) []schema.Assignment {
 		}
 		if p.done != 0 || p.failing != 0 {
 			results = append(results, result)
+		}
+	}
+
+	for cell, instance := range view.instances() {
+		if ps.views.servesClients(view, instance) && ps.isExpected(view, cell, instance.Slot) {
+			prepare(cell, instance)
+		}
+	}
+	if len(ps.views.groups[view.group]) == 1 {
+		return results
+	}
+
+	for slot := range view.volumeDemand().Replicas {
+		owner := ps.ownership.dataCell(view, slot)
+		if owner == 0 || !ps.isExpected(view, owner, slot) {
+			continue
+		}
+		if missing := ps.tenancy.missingInstance(view, slot, owner); missing != nil {
+			prepare(owner, missing)
 		}
 	}
 
@@ -136,15 +180,15 @@ func (ps *prefetches) publishFetched(view *workloadView, results []schema.Assign
 	ps.host.Publish(schema.RolloutKey(view.name, schema.RolloutFetched+hex64(uint64(ps.self))), value)
 }
 
-// isExpected reports whether an instance on another cell may be about to move here with its volumes.
-func (ps *prefetches) isExpected(view *workloadView, on wire.CellID, instance *schema.EndpointInstance) bool {
-	if on == ps.self || !ps.cells.get(on).Live() || !ps.views.servesClients(view, instance) {
+// isExpected reports whether a replica on another cell may be about to move here with its volumes.
+func (ps *prefetches) isExpected(view *workloadView, on wire.CellID, slot uint16) bool {
+	if on == ps.self || !ps.cells.get(on).Live() {
 		return false
 	}
 
 	// After a failure the move turns to another cell. This one keeps trying, in case that fails too.
-	destination := ps.ownership.volumes.Destination(view.key, instance.Slot)
-	return destination == ps.self || (destination != 0 && ps.views.failsToFetch(view.group, instance.Slot, ps.self))
+	destination := ps.ownership.volumes.Destination(view.key, slot)
+	return destination == ps.self || (destination != 0 && ps.views.failsToFetch(view.group, slot, ps.self))
 }
 
 // prefetchForMove fetches the revision with which an instance's replica would go on here.

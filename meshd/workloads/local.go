@@ -12,6 +12,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
@@ -40,6 +41,7 @@ type localInstance struct {
 	starting   bool          // a start has been decided, and runnerd has not answered it
 	raw        []byte        // the spec to start
 	reason     decide.Reason // for the reservation, which the start logs
+	previous   wire.CellID   // the cell from which the replica is coming here; 0 once it has started
 	routePorts []uint16      // of the last start that was sent
 	// A start waits while the archive is being written, and until peers have had time to learn of it.
 	unrecorded bool

@@ -111,7 +111,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	}
 	o.rebalancer = rebalancer{
 		localCell: local, views: &o.views, cells: &o.cells, queue: &o.queue, ownership: &o.ownership,
-		describe: o.reconciler.describe, target: o.tenancy.target, hostsFor: o.tenancy.hostsFor,
+		describe: o.reconciler.describe, tenancy: &o.tenancy,
 	}
 	o.tenancy = tenancy{
 		localCell: local, views: &o.views, cells: &o.cells, denials: &o.denials, ownership: &o.ownership,

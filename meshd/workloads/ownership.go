@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"math"
+	"time"
 
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -56,6 +57,14 @@ func (p *ownership) distance(view *workloadView, slot uint16, cell wire.CellID) 
 		return 0
 	}
 	return p.volumes.Distance(view.key, slot, cell)
+}
+
+// failoverAfter is Volumes.FailoverAfter for the first replica of any workload.
+func (p *ownership) failoverAfter(view *workloadView) time.Duration {
+	if !view.hasVolumes() {
+		return 0
+	}
+	return p.volumes.FailoverAfter(view.key, 0)
 }
 
 // gate is Volumes.Gate for any workload.

@@ -152,6 +152,16 @@ func (q *queue) enqueueNeighbours(view *workloadView) {
 			q.enqueue(other)
 		}
 	}
+	q.enqueueProject(view)
+}
+
+// enqueueProject schedules the other workloads of a workload's project, which may follow it.
+func (q *queue) enqueueProject(view *workloadView) {
+	for _, other := range q.views.members(view) {
+		if other != view {
+			q.enqueue(other)
+		}
+	}
 }
 
 func (q *queue) wakeSoon() { q.due = min(q.due, q.host.Now().Add(batchDelay)) }

@@ -1,6 +1,9 @@
 package workloads
 
 import (
+	"maps"
+	"slices"
+
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
@@ -15,6 +18,7 @@ const rebalancesMax = 4
 // rebalance is a "colloid cluster rebalance" request. It is answered over several ticks.
 type rebalance struct {
 	keys   []string // workloads that remain to be examined
+	layout *layout  // of the projects, which is planned after the other workloads
 	dryRun bool
 	result api.Rebalance
 	reply  func(controller.Response)
@@ -28,8 +32,7 @@ type rebalancer struct {
 	queue     *queue
 	ownership *ownership
 	describe  func(*workloadView) *decide.Workload
-	target    func(key string, slot uint16) wire.CellID
-	hostsFor  func(key string, slot uint16) []wire.CellID
+	tenancy   *tenancy
 
 	requests []*rebalance // in progress, oldest first
 }
@@ -58,7 +61,7 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 		}
 
 		// The volumes move first, and the plan follows them.
-		if view.hasVolumes() && rb.target(view.key, instance.Slot) != cell {
+		if view.hasVolumes() && rb.tenancy.target(view.key, instance.Slot) != cell {
 			return true
 		}
 	}
@@ -81,6 +84,7 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 	default:
 		rb.requests = append(rb.requests, &rebalance{
 			keys: rb.views.workloadKeys(), dryRun: payload[0] == 1, result: api.Rebalance{Moves: []api.Move{}}, reply: reply,
+			layout: newLayout(rb.tenancy),
 		})
 		rb.continueRebalance()
 	}
@@ -89,22 +93,35 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 // continueRebalance does one tick's share of the oldest request.
 func (rb *rebalancer) continueRebalance() {
 	r := rb.requests[0]
-	for left := workPerTick; left > 0 && len(r.keys) > 0; r.keys = r.keys[1:] {
+	left := workPerTick
+	for ; left > 0 && len(r.keys) > 0; r.keys = r.keys[1:] {
 		if view := rb.views.workloads[r.keys[0]]; view != nil {
 			left -= workPerWorkload + rb.rebalanceWorkload(view, r)
 		}
 	}
 
-	if len(r.keys) == 0 {
-		rb.requests = rb.requests[1:]
-		r.reply(controller.JSON(r.result))
+	for left > 0 && !r.layout.isComplete() {
+		left -= workPerWorkload + r.layout.advance()
 	}
+	if !r.layout.isComplete() {
+		return
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(r.layout.cellOf)) {
+		if view := rb.views.workloads[key]; view != nil {
+			rb.request(view, r.layout.movesOf(view), r)
+		}
+	}
+
+	rb.requests = rb.requests[1:]
+	r.reply(controller.JSON(r.result))
 }
 
-// rebalanceWorkload moves the replicas of one workload if it is healthy. It returns the work done.
+// rebalanceWorkload moves the replicas of one workload if it is healthy and does not move with a project. It returns the
+// work done.
 func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	rb.queue.refresh(view)
-	if !view.mayRebalance() {
+	if !view.mayRebalance() || rb.views.homeProject(view) != "" {
 		return 0
 	}
 	if view.hasVolumes() && rb.ownership.dataCell(view, 0) == 0 { // only existing volumes can move
@@ -121,14 +138,22 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 
 	moves = moves[:min(len(moves), schema.AssignmentsMax)]
 	for _, m := range moves {
+		r.layout.account(schema.ResourcesOf(view.spec), m.From, m.To)
+	}
+
+	rb.request(view, moves, r)
+	return work
+}
+
+// request adds the moves of a workload to the result and, except in a dry run, has them carried out.
+func (rb *rebalancer) request(view *workloadView, moves []schema.Assignment, r *rebalance) {
+	for _, m := range moves {
 		r.result.Moves = append(r.result.Moves, api.Move{Key: view.key, Slot: int(m.Slot), From: m.From.String(), To: m.To.String()})
 	}
 
 	if len(moves) > 0 && !r.dryRun {
 		rb.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), schema.AppendAssignments(nil, moves))
 	}
-
-	return work
 }
 
 // mayRebalance reports whether a workload is healthy, and could be stopped and started elsewhere.
@@ -152,12 +177,8 @@ func (rb *rebalancer) workloadMoves(view *workloadView) (moves []schema.Assignme
 // groupMoves is like workloadMoves for a member of a group. Moving shared volumes stops all members, which is worth it
 // only if their writes become faster.
 func (rb *rebalancer) groupMoves(view *workloadView) (moves []schema.Assignment, work int) {
-	for _, member := range rb.views.groups[view.group] {
-		for _, instance := range member.instances() {
-			if instance.Exists() && !instance.Finished && !member.mayRebalance() {
-				return nil, 0
-			}
-		}
+	if !rb.views.mayStopGroup(view.group) {
+		return nil, 0
 	}
 
 	for cell, instance := range view.instances() {
@@ -168,10 +189,23 @@ func (rb *rebalancer) groupMoves(view *workloadView) (moves []schema.Assignment,
 		}
 
 		work += len(rb.cells.cluster.Live)
-		if hosts := rb.hostsFor(view.key, slot); len(hosts) > 0 && rb.ownership.distance(view, slot, hosts[0]) < distance {
+		if hosts := rb.tenancy.hostsFor(view.key, slot); len(hosts) > 0 && rb.ownership.distance(view, slot, hosts[0]) < distance {
 			moves = append(moves, schema.Assignment{Slot: slot, From: cell, To: hosts[0], Since: instance.Since})
 		}
 	}
 
 	return moves, work
+}
+
+// mayStopGroup reports whether a rebalance may stop everything that runs on the volumes of a group.
+func (v *views) mayStopGroup(group string) bool {
+	for _, member := range v.groups[group] {
+		for _, instance := range member.instances() {
+			if instance.Exists() && !instance.Finished && !member.mayRebalance() {
+				return false
+			}
+		}
+	}
+
+	return true
 }

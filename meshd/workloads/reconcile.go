@@ -247,6 +247,7 @@ func (rc *reconciler) describeRevision(view *workloadView, r revision) *decide.R
 
 // describeNeighbours adds the constraints that come from the workload's volumes and from other workloads.
 func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload) {
+	w.Affinity = rc.tenancy.affinity(view)
 	if view.group != "" {
 		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.ownership.owner(view, slot) }
 		w.Storage = func(slot uint16, cell wire.CellID) placement.Storage { return rc.ownership.storage(view, slot, cell) }
@@ -390,6 +391,9 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 		}
 	}
 
+	x.Follows = l.previous != 0
+	x.Gated = x.Gated || rc.tenancy.awaitsProject(view, l)
+
 	if !rc.secrets.available(view.key, spec) {
 		x.Gated = true
 		rc.views.bodiless.set(view, true)
@@ -461,8 +465,10 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			next.Since = max(next.Since, rc.wallSeconds(), rc.views.rollout(view).born)
 			next.Stops = rc.stopsBefore(view, next.Slot)
 			l.reason = step.Reason
+			l.previous = rc.previousCell(view, step.Reason)
 			rc.noteLeftFiles(view, &next)
 		case decide.Start:
+			l.previous = 0
 			l.starting, l.raw, l.asked, l.unready = true, rc.views.rawOf(view, next.Digest), 0, 0
 			rc.supervisor.logInstance(controller.LevelInfo, "starting an instance", view, l, string(cmp.Or(l.reason, step.Reason)))
 			// A new revision is about to use the data of the old one.
@@ -489,6 +495,14 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 	}
 
 	return changed
+}
+
+// previousCell returns the cell from which a new reservation takes over the only replica of a workload, or 0.
+func (rc *reconciler) previousCell(view *workloadView, reason decide.Reason) wire.CellID {
+	if reason != decide.Restore && reason != decide.Move {
+		return 0
+	}
+	return view.newestCell(func(cell wire.CellID) bool { return cell != rc.self })
 }
 
 // rawOf returns the encoded spec of a revision that a decision has used.

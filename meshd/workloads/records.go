@@ -71,6 +71,9 @@ func (o *Orchestrator) viewRollout(key string) {
 			if field == schema.RolloutAttended {
 				w.attended = o.host.Now()
 			}
+			if field == schema.RolloutMoves {
+				o.queue.enqueueProject(w)
+			}
 			o.rollouts.applyRollout(w)
 		}
 	}

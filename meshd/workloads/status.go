@@ -120,7 +120,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 			status.Replicas = int(view.spec.Replicas)
 		}
 
-		status.Notes = append(summary.Notes(view.spec), r.moveNotes(view)...)
+		status.Notes = slices.Concat(summary.Notes(view.spec), r.moveNotes(view), r.tenancy.splitNotes(view))
 		if len(view.spec.Volumes) > 0 {
 			status.VolumeGroup = view.spec.GroupName(view.key)
 		}

@@ -24,6 +24,9 @@ type tenancy struct {
 // Candidates returns the cells that could restore a replica and the rest of its group, best first. Cells that accept no
 // new work are left out.
 func (o *Orchestrator) Candidates(key string, slot uint16) []wire.CellID {
+	if view := o.views.workloads[key]; view != nil && o.tenancy.awaitsFirstCell(view) {
+		return nil
+	}
 	return o.tenancy.hostsFor(key, slot)
 }
 
@@ -92,6 +95,19 @@ func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list 
 	return list
 }
 
+// services returns a replica and the services that move with it. Jobs keep no service from failing over.
+func (ty *tenancy) services(view *workloadView, slot uint16) []tenant {
+	if view.group != "" {
+		return withoutJobs(ty.tenants(view, slot, false))
+	}
+	return []tenant{view.asTenant()}
+}
+
+// asTenant describes the revision in effect.
+func (v *workloadView) asTenant() tenant {
+	return tenant{view: v, digest: v.digest, spec: v.spec, needs: schema.ResourcesOf(v.spec)}
+}
+
 // finishedSlots returns the replicas that have run to their end.
 func (v *workloadView) finishedSlots() (slots []uint16) {
 	for _, r := range v.plan.Replicas {
@@ -136,11 +152,16 @@ func (ty *tenancy) describe(t *tenant, slot uint16, on wire.CellID) placement.Te
 
 // canHost reports whether a cell runs, or could start, all tenants of a slot.
 func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) bool {
+	return !ty.obstacle(c, placement.Pending{}, slot, tenants).Exists()
+}
+
+// obstacle returns what keeps a cell from running all tenants of a slot.
+func (ty *tenancy) obstacle(c *placement.Cell, pending placement.Pending, slot uint16, tenants []tenant) placement.Obstacle {
 	described := make([]placement.Tenant, 0, 2)
 	for i := range tenants {
 		described = append(described, ty.describe(&tenants[i], slot, c.ID))
 	}
-	return !placement.Check(c, placement.Pending{}, described...).Exists()
+	return placement.Check(c, pending, described...)
 }
 
 // Penalties of a cell as the owner of volumes, from the least to the most serious.
@@ -153,8 +174,9 @@ const (
 // request asks for a cell that can take over the tenants of a slot.
 func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *placement.Request {
 	request := &placement.Request{
-		Ranking: placement.NewRanking(ty.cells.cluster.K0, ty.cells.cluster.K1, ty.rankingHash(view)),
-		Slot:    decide.RankingSlot(view.spec, slot),
+		Ranking:  placement.NewRanking(ty.cells.cluster.K0, ty.cells.cluster.K1, ty.rankingHash(view)),
+		Slot:     decide.RankingSlot(view.spec, slot),
+		Affinity: ty.affinity(view),
 	}
 	for _, replica := range view.plan.Replicas {
 		if replica.Slot != slot {
@@ -198,8 +220,11 @@ func (ty *tenancy) candidates(view *workloadView, slot uint16, tenants []tenant)
 	return ty.request(view, slot, tenants).Rank(ty.cells.cluster.Live)
 }
 
-// rankingHash returns the hash by which a workload ranks the cells. The members of a group share one.
+// rankingHash returns the hash by which a workload ranks the cells. The members of a group or a project share one.
 func (ty *tenancy) rankingHash(view *workloadView) uint64 {
+	if project := ty.views.homeProject(view); project != "" {
+		return ty.host.Store().Hash([]byte("project." + project))
+	}
 	if view.group == "" {
 		return view.hash
 	}
@@ -257,6 +282,9 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 		requested := ty.requestedOwner(current, slot, owner)
 		if requested != 0 && slices.Contains(ty.hostsFor(view.key, slot), requested) {
 			return requested
+		}
+		if home := ty.cellToJoin(view); home != 0 {
+			return home
 		}
 		if ty.isDoubledUp(view, slot, owner) {
 			cells = slices.DeleteFunc(ty.candidates(view, slot, current), func(id wire.CellID) bool { return !ty.isVacant(view, slot, id) })

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
@@ -25,6 +26,10 @@ type Volumes interface {
 	Distance(key string, slot uint16, cell wire.CellID) int
 	// Destination returns the cell to which the owner is moving the volumes, or 0.
 	Destination(key string, slot uint16) wire.CellID
+	// IsInSync reports whether a cell could take the volumes over without a copy being made first.
+	IsInSync(key string, slot uint16, cell wire.CellID) bool
+	// FailoverAfter returns how long the volumes wait for an owner that has failed.
+	FailoverAfter(key string, slot uint16) time.Duration
 }
 
 // SetVolumes connects the volume controller. It must be called before the cell starts.
@@ -35,6 +40,7 @@ func (o *Orchestrator) VolumeChanged(name string) {
 	group := name[:max(0, strings.LastIndexByte(name, '-'))]
 	for _, view := range o.views.groups[group] {
 		o.queue.enqueue(view)
+		o.queue.enqueueProject(view)
 	}
 }
 

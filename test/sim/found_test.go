@@ -60,12 +60,16 @@ func TestVolume_IsCreatedWhileOneOfThreeHostsIsDrained(t *testing.T) {
 
 func TestPrefetch_EndsWithTheStartOfItsInstance(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 1, Machine{})
-	s.release("stateful.db", "/bin/a", 30*time.Second)
-	s.release("stateful.db", "/bin/b", 30*time.Second)
-	s.release("stateful.db", "/bin/b", 30*time.Second, func(w *workload.Spec) { w.Replicas = 0 })
+	s := newSiteWith(t, Options{Cells: 3, Synchronous: true}, Machine{})
+	s.pass(5 * time.Second)
+	for _, host := range []string{"n0", "n1"} {
+		s.addService("p", "stateful", "db", onHost(host), func(w *workload.Spec) { w.Image += host })
+		s.pass(30 * time.Second)
+	}
 
-	if held := s.nodes[0].host.held; len(held) > 0 {
+	s.addService("p", "stateful", "db", func(w *workload.Spec) { w.Replicas = 0 })
+	s.pass(30 * time.Second)
+	if held := s.nodes[1].host.held; len(held) > 0 {
 		t.Errorf("the host keeps the images of %v, which has no replicas", held)
 	}
 }

@@ -67,10 +67,10 @@ func TestQueue_IsNotIdleWhileAFinishedInstanceHasToMakeWay(t *testing.T) {
 		w.Restart = workload.RestartNever
 		w.Ports = []workload.Port{{Host: 443, Container: 443}}
 	}
-	s.release("spread.web", imageQuits, 20*time.Second, once)
+	s.release("stateful.db", imageQuits, 20*time.Second, once, withVolume)
 
 	eager := checkQueue()
 	eager.Every = time.Millisecond
 	s.AddChecker(eager)
-	s.release("spread.web", "/bin/b", 3*time.Second, once)
+	s.release("stateful.db", "/bin/b", 3*time.Second, once, withVolume)
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"colloid.net/meshd/store/schema"
 )
 
 // Generate deterministically creates a scenario of random faults with the given verbs, mixed with operator commands.
@@ -61,8 +63,63 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	if g.has(NetworkFaults) {
 		s.addDistances()
 	}
+	s.addProjects()
+	if g.has(Cut) {
+		s.addLaggingFollowers()
+	}
 
 	return s
+}
+
+// addProjects puts the workloads of two in three scenarios into projects, where most of them have one replica. Like
+// addRouters, it has its own random source.
+func (s *Scenario) addProjects() {
+	random := rand.New(rand.NewPCG(s.Seed, 0x70726f6a65637473))
+	projects := []string{"p", "q"}[:random.IntN(3)]
+	if len(projects) == 0 {
+		return
+	}
+
+	// Workloads that may share volumes belong to one project.
+	projectOf := map[string]string{}
+	isSingle := map[string]bool{}
+	for _, key := range keyPool {
+		projectOf[key] = projects[0]
+		if strings.HasPrefix(key, schema.PrefixSpread) {
+			projectOf[key] = projects[random.IntN(len(projects))]
+		}
+		isSingle[key] = random.IntN(4) != 0
+	}
+
+	for i := range s.Faults {
+		f := &s.Faults[i]
+		if !verbForms[f.Verb].value {
+			continue
+		}
+
+		f.Shape.Project = projectOf[f.Key]
+		if isSingle[f.Key] {
+			f.Replicas = min(f.Replicas, 1)
+		}
+	}
+}
+
+// followerLag is long enough for a follower to miss a write, and too short for a failover.
+const followerLag = 3100 * time.Millisecond
+
+// addLaggingFollowers cuts a link of some machines just before they crash. The follower at its other end then cannot win
+// the elections of their volumes, whatever its rank.
+func (s *Scenario) addLaggingFollowers() {
+	random := rand.New(rand.NewPCG(s.Seed, 0x6c616767696e67))
+	for _, f := range s.Faults {
+		follower := random.IntN(s.Cells)
+		canLag := f.Verb == Crash && f.At > followerLag && follower != f.Node
+		if canLag && random.IntN(2) == 0 {
+			s.Faults = append(s.Faults, Fault{At: f.At - followerLag, For: followerLag, Verb: Cut, Node: f.Node, Other: follower})
+		}
+	}
+
+	slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
 }
 
 // One in distancesOneIn clusters is not on one LAN.

@@ -13,6 +13,7 @@ import (
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/volumes"
 	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -479,4 +480,32 @@ func TestReleaseCheckerFires(t *testing.T) {
 			t.Errorf("got %v, want rule %q", failure, want)
 		}
 	}
+}
+
+// misinformed is a volume controller that takes one cell's disk for too small for one workload.
+type misinformed struct {
+	*volumes.Controller
+	key  string
+	cell wire.CellID
+}
+
+func (m misinformed) Storage(key string, _ uint16, cell wire.CellID) placement.Storage {
+	if key == m.key && cell == m.cell {
+		return placement.StorageTight
+	}
+	return placement.StorageFits
+}
+
+func TestTogetherCheckerFires(t *testing.T) {
+	eachSite(t, 3, Machine{}, func(s site) {
+		keys := s.addShop("p")
+		host := s.hostOf(keys...)
+		s.pass(2 * faultFreeFor)
+		for _, n := range s.nodes {
+			n.Orchestrator().SetVolumes(misinformed{n.assembly.Volumes, keys[1], s.heirOf(keys[0]).ID()})
+		}
+
+		host.PowerOff()
+		s.expectViolation(time.Minute, "TOGETHER", "is now split")
+	})
 }

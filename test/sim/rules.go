@@ -27,7 +27,7 @@ func Checkers() []*Checker {
 		checkVersions(), checkMovement(), checkTransitions(), checkQueue(), checkProgress(), checkRouting(),
 		checkServing(), checkProbation(), checkAttempts(), checkOrder(), checkEnvironments(), checkPrefetch(),
 		checkSuspicions(), checkSpreading(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
-		checkReleases(), checkVolumes(), checkCauses(), checkStops(),
+		checkReleases(), checkVolumes(), checkTogether(), checkCauses(), checkStops(),
 	}
 }
 

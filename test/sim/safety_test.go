@@ -23,7 +23,10 @@ func newSite(t *testing.T, cells int, machine Machine) site {
 }
 
 func newSiteWith(t *testing.T, options Options, machine Machine) site {
-	options.Seed = seeds(1)[0]
+	if options.Seed == 0 {
+		options.Seed = seeds(1)[0]
+	}
+
 	w := world(t, options)
 	for _, n := range w.nodes {
 		n.equip(machine)

@@ -27,9 +27,10 @@ type Shape struct {
 	Volume            bool
 	Shared            bool // the volume belongs to a group
 	StopFirst         bool
-	Every             uint8  // minutes between the runs of a job
-	Everywhere        bool   // replicas all
-	Pinned            bool   // no_failover
+	Every             uint8 // minutes between the runs of a job
+	Everywhere        bool  // replicas all
+	Pinned            bool  // no_failover
+	Project           string
 	Avoid             string // name of a workload
 	After             string // name of a workload that must have started
 	Route             uint16 // port to which an ingress route and a VIP lead
@@ -58,6 +59,7 @@ func (f *Fault) spec() *workload.Spec {
 		Update: workload.Update{UnavailableMax: s.Unavailable, MinReadySeconds: s.MinReady,
 			DeadlineSeconds: s.Deadline, AutoRollback: f.Rollback, StopFirst: s.StopFirst},
 		StopGraceSeconds: s.Grace, Restart: s.Restart, Oversubscribe: s.Pile, EveryCell: s.Everywhere, NoFailover: s.Pinned,
+		Project: s.Project,
 	}
 
 	switch {
@@ -165,6 +167,9 @@ func (s *Shape) String() string {
 		}
 	}
 
+	if s.Project != "" {
+		b.WriteString(" project=" + s.Project)
+	}
 	if s.Avoid != "" {
 		b.WriteString(" avoid=" + s.Avoid)
 	}
@@ -229,6 +234,8 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 		s.Everywhere, err = strconv.ParseBool(value)
 	case "pinned":
 		s.Pinned, err = strconv.ParseBool(value)
+	case "project":
+		s.Project = value
 	case "avoid":
 		s.Avoid = value
 	case "after":

@@ -33,7 +33,8 @@ func (t Translations) match(flow *netlink.ConntrackFlow) bool {
 	}
 	exact := Frontend{Address: address, Port: flow.Forward.DstPort, UDP: flow.Forward.Protocol == unix.IPPROTO_UDP}
 	has := func(frontend Frontend) bool { return t[Translation{Frontend: frontend, Backend: backend}] }
-	return has(exact) || has(Frontend{Address: address}) || has(Frontend{}) || t.hasRemote(flow.Reverse.SrcIP)
+	hasAllFrontends := has(Frontend{}) || t.hasRemote(flow.Reverse.SrcIP)
+	return has(exact) || has(Frontend{Address: address}) || hasAllFrontends
 }
 
 func (t Translations) hasRemote(ip net.IP) bool {

@@ -366,3 +366,6 @@ func (g volume) Paused() bool {
 	r := reporter{group: g.group, cfg: g.best()}
 	return r.cfg.Epoch > 0 && r.available(r.cfg.Owner) && r.obstacle() != ""
 }
+
+// IsInSync implements volumes.Volume. A replica has only the latest snapshot.
+func (volume) IsInSync(wire.CellID) bool { return false }

@@ -144,6 +144,12 @@ func (l *leader) planMove() {
 
 // chooseDestination returns the cell that should own the volume instead of this one, or 0.
 func (l *leader) chooseDestination() wire.CellID {
+	// Until this cell has reported its election, the orchestrator's target is an heir of the previous owner. The rest of
+	// the project would follow such a destination.
+	if owner, _ := l.owner(); owner != l.self {
+		return 0
+	}
+
 	target := l.target()
 	isMisplaced := target != 0 && target != l.self
 	isFull := l.shouldLeaveFullDisk()

@@ -358,3 +358,8 @@ func (g *group) Paused() bool {
 	obstacle, _ := r.obstacle()
 	return r.Exists() && obstacle != ""
 }
+
+// IsInSync implements volumes.Volume.
+func (g *group) IsInSync(cell wire.CellID) bool {
+	return slices.ContainsFunc(g.members(), func(m *blockpb.Member) bool { return m.Voter && wire.CellID(m.Cell) == cell })
+}

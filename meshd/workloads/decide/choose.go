@@ -126,7 +126,7 @@ func (s *spread) pending(c *placement.Cell) (pending placement.Pending) {
 
 // request returns the order of the cells for an instance of a replica. The caller sets Accepts.
 func (p *pass) request(r *replica, revision *Revision) placement.Request {
-	request := placement.Request{Ranking: p.ranking, Slot: RankingSlot(p.Policy, r.slot), Spread: p.spread.counts}
+	request := placement.Request{Ranking: p.ranking, Slot: RankingSlot(p.Policy, r.slot), Spread: p.spread.counts, Affinity: p.Affinity}
 	if len(revision.Failed) > 0 {
 		request.Penalty = func(c *placement.Cell) int { return p.failurePenalty(revision, c.ID) }
 	}
@@ -304,6 +304,29 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 	}
 
 	return chosen
+}
+
+// belongsWithProject reports whether the replica would get the cell of its project if the reservation x were released.
+func (p *pass) belongsWithProject(r *replica, x *member, revision *Revision) bool {
+	if !x.Follows || len(p.Affinity.Homes) == 0 || p.pin(r, revision) != 0 {
+		return false
+	}
+
+	// In these cases choose would return to the cell of x.
+	hasFilesHere := slices.Contains(p.Policy.LastCells, uint64(x.Cell))
+	isTied := r.has(func(y *member) bool { return y != x && (y.MoveTo != 0 || y.penalty < mustLeave) })
+	if hasFilesHere || isTied {
+		return false
+	}
+
+	request := p.request(r, revision)
+	request.Accepts = func(c *placement.Cell) bool {
+		_, obstacle := p.check(r, revision, c)
+		return c == x.cell || (p.Affinity.MayFollow(c) && !obstacle.Exists())
+	}
+
+	p.plan.Seeks = true
+	return request.Choose([]*placement.Cell{x.cell, p.Cell(p.Affinity.Homes[0])}) != x.cell
 }
 
 // noteFailedSearch keeps later replicas from repeating a search that has found no cell, and explains the shortfall in

@@ -82,6 +82,7 @@ type Instance struct {
 	Protected bool // has data from before a join, so it is not a duplicate of another cell's instance
 	Attends   bool // runs on every cell, and other workloads have yet to leave this one
 	Needed    bool // by services that are stopping, so a planned stop has to wait
+	Follows   bool // takes the place of an instance on another cell, so it has nothing to lose by joining its project
 }
 
 // Workload is the desired state and the records of one workload.
@@ -117,6 +118,8 @@ type Workload struct {
 	Companions []*Revision
 	// Rivals lists the cells that run a workload with which this one must not share a cell.
 	Rivals map[wire.CellID]bool
+	// Affinity ranks the cells by the rest of the project.
+	Affinity placement.Affinity
 }
 
 // Action is the kind of a step.
@@ -160,13 +163,14 @@ const (
 	CellLeaves  Reason = "the cell is leaving"
 	StillNeeded Reason = "the reason to stop it has gone"
 	Desired     Reason = "its revision is desired again"
+	Reunites    Reason = "its project has gone to another cell"
 	Outlasts    Reason = "a later attempt has ended, but this one still runs"
 )
 
 // Reasons lists all reasons.
 var Reasons = []Reason{
 	NewReplica, Restore, Move, Update, Unblocked, Replaced, MakesWay, ScaledDown, Obsolete, Duplicate, Fenced, Unfit,
-	OverBudget, CellLeaves, StillNeeded, Desired, Outlasts,
+	OverBudget, CellLeaves, StillNeeded, Desired, Reunites, Outlasts,
 }
 
 // Step is a change to one instance of the deciding cell.

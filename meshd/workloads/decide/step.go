@@ -380,6 +380,8 @@ func (p *pass) whyRelease(r *replica, x *member) Reason {
 		return Replaced
 	case p.overBudget(r, x):
 		return OverBudget
+	case p.belongsWithProject(r, x, revision):
+		return Reunites
 	case x.Lapsed:
 		return "" // it needs no room until its volumes are available
 	}

@@ -49,6 +49,8 @@ func (s *Spread) InZone(c *Cell) int {
 //
 // If there is no other replica to keep away from, the distance comes right after the penalty. A replica stays where it
 // lands, so it would pay for the distance long after the damping of a near cell has ended.
+//
+// Only the penalty counts for more than keeping a project together; see [Affinity].
 type Request struct {
 	Ranking Ranking
 	Slot    uint16
@@ -60,6 +62,7 @@ type Request struct {
 	Penalty, Preference func(*Cell) int
 	// Distance ranks a cell by how slow the writes to the replica's volumes would be there. It may be nil.
 	Distance func(*Cell) int
+	Affinity Affinity
 }
 
 // Choose returns the best cell, or nil if the request accepts none.
@@ -120,6 +123,8 @@ func (r *Request) Rank(cells []*Cell) []wire.CellID {
 // cost holds the criteria of [Request] for one cell.
 type cost struct {
 	penalty, distanceAlone, damped, inZone, here, preference, distance int
+	home, leadPenalty, splits, load                                    int
+	fit                                                                Fit
 	score                                                              uint64
 }
 
@@ -141,6 +146,19 @@ func (r *Request) costOf(c *Cell) cost {
 		k.distanceAlone = k.distance
 	}
 
+	if r.Affinity.Lead != nil {
+		return r.Affinity.follow(c, k)
+	}
+	if r.Affinity.Fit != nil {
+		k.fit = r.Affinity.Fit(c)
+	}
+	if k.fit == FitsSome {
+		k.splits = 1
+	}
+	if r.Affinity.Load != nil {
+		k.load = r.Affinity.Load(c)
+	}
+
 	return k
 }
 
@@ -148,6 +166,12 @@ func (a *cost) compare(b *cost) int {
 	switch {
 	case a.penalty != b.penalty:
 		return a.penalty - b.penalty
+	case a.home != b.home:
+		return a.home - b.home
+	case a.leadPenalty != b.leadPenalty:
+		return a.leadPenalty - b.leadPenalty
+	case a.splits != b.splits:
+		return a.splits - b.splits
 	case a.distanceAlone != b.distanceAlone:
 		return a.distanceAlone - b.distanceAlone
 	case a.damped != b.damped:
@@ -156,10 +180,14 @@ func (a *cost) compare(b *cost) int {
 		return a.inZone - b.inZone
 	case a.here != b.here:
 		return a.here - b.here
+	case a.fit != b.fit:
+		return cmp.Compare(a.fit, b.fit)
 	case a.preference != b.preference:
 		return a.preference - b.preference
 	case a.distance != b.distance:
 		return a.distance - b.distance
+	case a.load != b.load:
+		return a.load - b.load
 	}
 
 	return cmp.Compare(b.score, a.score)

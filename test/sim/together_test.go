@@ -1,0 +1,260 @@
+package sim
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// eachSite runs a test on clusters with synchronous volumes, whose cells rank differently.
+func eachSite(t *testing.T, cells int, machine Machine, test func(s site)) {
+	t.Parallel()
+	for _, seed := range seeds(3) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			s := newSiteWith(t, Options{Seed: seed, Cells: cells, Synchronous: true}, machine)
+			s.pass(5 * time.Second) // until the cells know of each other's blockd
+			test(s)
+		})
+	}
+}
+
+// addService writes a service of a project without waiting, and returns its key. A stateful one has a synchronous volume.
+func (s site) addService(project, kind, name string, edits ...func(*workload.Spec)) string {
+	key := kind + "." + project + "-" + name
+	s.applyAt(s.first(), key, func(w *workload.Spec) {
+		w.Project = project
+		w.Image = "/bin/" + name
+		if w.Stateful {
+			w.Volumes = []workload.Volume{{Name: name, MountPath: "/data"}}
+			w.Replication = workload.ReplicationSync
+		}
+		for _, edit := range edits {
+			edit(w)
+		}
+	})
+	return key
+}
+
+// addShop writes a project with two volumes, and returns its keys. The first is its lead.
+func (s site) addShop(project string) []string {
+	web := s.addService(project, "spread", "web")
+	return []string{s.addService(project, "stateful", "db"), s.addService(project, "stateful", "files"), web}
+}
+
+// hostOf waits until the services are ready, and returns the machine that they must share.
+func (s site) hostOf(keys ...string) *Node {
+	s.t.Helper()
+	for _, key := range keys {
+		s.await(key, 1, time.Minute)
+	}
+
+	host := s.hosts(keys[0])[0]
+	for _, key := range keys {
+		if other := s.hosts(key)[0]; other != host {
+			s.t.Fatalf("%s runs on n%d, but %s on n%d", keys[0], host.Index, key, other.Index)
+		}
+	}
+
+	return host
+}
+
+// rebalance returns the number of moves, once they have been made.
+func (s site) rebalance() int {
+	var result api.Rebalance
+	s.first().Command(request(api.CodeRebalance, "\x00"), func(r response) {
+		if err := json.Unmarshal(r.Payload, &result); err != nil {
+			s.t.Error(err, r.Text)
+		}
+	})
+	s.pass(30 * time.Second)
+	return len(result.Moves)
+}
+
+func (s site) expectEvenSpread(projects [][]string) {
+	s.t.Helper()
+	counts := make([]int, len(s.nodes))
+	for _, keys := range projects {
+		counts[s.hostOf(keys...).Index]++
+	}
+	if slices.Max(counts)-slices.Min(counts) > 1 {
+		s.t.Fatalf("the machines have %v projects", counts)
+	}
+}
+
+func TestProject_ThoseAppliedTogetherSpreadAndStayWhole(t *testing.T) {
+	testenv.Full(t)
+	eachSite(t, 3, Machine{}, func(s site) {
+		var projects [][]string
+		for i := range 6 {
+			projects = append(projects, s.addShop(fmt.Sprint("p", i)))
+		}
+		s.expectEvenSpread(projects)
+
+		for _, n := range s.nodes {
+			s.first().Drain(n, true)
+			s.pass(15 * time.Second)
+			s.first().Drain(n, false)
+			s.pass(5 * time.Second)
+			for _, keys := range projects {
+				s.hostOf(keys...)
+			}
+		}
+
+		surplus := 0
+		for _, n := range s.nodes {
+			surplus += max(0, len(n.Running())-6)
+		}
+		if moves := s.rebalance(); moves != surplus {
+			s.t.Errorf("%d services have moved, want %d", moves, surplus)
+		}
+		s.expectEvenSpread(projects)
+		if moves := s.rebalance(); moves != 0 {
+			s.t.Errorf("a second rebalance moves %d services", moves)
+		}
+	})
+}
+
+func TestProject_NewServicesJoinIt(t *testing.T) {
+	eachSite(t, 5, Machine{}, func(s site) {
+		keys := []string{s.addService("p", "spread", "web")}
+		for _, name := range []string{"db", "cache"} {
+			s.hostOf(keys...)
+			keys = append(keys, s.addService("p", "stateful", name), s.addService("p", "spread", name+"-admin"))
+		}
+
+		host := s.hostOf(keys...)
+		s.pass(time.Minute)
+		host.PowerOff()
+		s.hostOf(keys...)
+		s.expectTotals(2*len(keys), 0)
+	})
+}
+
+// heirOf returns the machine to which the volumes of a service should fail over.
+func (s site) heirOf(key string) *Node {
+	host := s.hostOf(key)
+	heirs := slices.DeleteFunc(host.Orchestrator().Candidates(key, 0), func(id wire.CellID) bool { return id == host.ID() })
+	return s.nodes[slices.IndexFunc(s.nodes, func(n *Node) bool { return n.ID() == heirs[0] })]
+}
+
+// failWithLaggingHeir starts a project with two volumes, and cuts its host's power while the best other host has missed a
+// write to one of them. It returns the project's keys.
+func (s site) failWithLaggingHeir(volume string) []string {
+	keys := []string{s.addService("p", "stateful", "db"), s.addService("p", "spread", "web")}
+	s.pass(writeInterval / 2)
+	keys = append(keys, s.addService("p", "stateful", "files"))
+	host := s.hostOf(keys...)
+	s.pass(20 * time.Second)
+
+	heir := s.heirOf(keys[0])
+	behind := s.volumes.group(volume)
+	awaitWrite := func() {
+		before := behind.acknowledged
+		until(s.t, s.World, time.Minute, "a write", func() bool { return behind.acknowledged > before })
+	}
+
+	awaitWrite()
+	s.pass(writeInterval * 9 / 10)
+	s.Cut(host, heir)
+	awaitWrite()
+	host.PowerOff()
+	return keys
+}
+
+func TestProject_FailsOverAsOneWhenAFollowerLags(t *testing.T) {
+	for _, volume := range []string{"p-db-0", "p-files-0"} {
+		t.Run(volume, func(t *testing.T) {
+			eachSite(t, 3, Machine{}, func(s site) {
+				keys := s.failWithLaggingHeir(volume)
+				s.hostOf(keys...)
+				s.expectTotals(2*len(keys), 0)
+			})
+		})
+	}
+}
+
+func TestProject_LeadChoosesAHostThatAcceptsAll(t *testing.T) {
+	eachSite(t, 4, Machine{}, func(s site) {
+		web := s.addService("p", "spread", "web", onHost("n2"))
+		s.hostOf(s.addService("p", "stateful", "db"), web)
+	})
+}
+
+func onHost(name string) func(*workload.Spec) {
+	return func(w *workload.Spec) { w.Constraints = []workload.Constraint{{Label: "hostname", Value: name}} }
+}
+
+func TestProject_KeepsNoMemberDown(t *testing.T) {
+	tests := map[string]struct {
+		lead   func(*workload.Spec)
+		within time.Duration
+	}{
+		"the lead does not fail over": {func(w *workload.Spec) { w.NoFailover = true }, 8 * time.Second},
+		"the lead fails over late":    {func(w *workload.Spec) { w.FailoverAfterSeconds = 60 }, 8 * time.Second},
+		"the lead has no majority":    {func(w *workload.Spec) { w.ReplicationFactor = 2 }, 22 * time.Second},
+		"the lead suits no other":     {onHost("n1"), 22 * time.Second},
+	}
+
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			eachSite(t, 3, Machine{}, func(s site) {
+				db, web := s.addService("p", "stateful", "db", test.lead), s.addService("p", "spread", "web")
+				host := s.hostOf(db, web)
+				s.pass(20 * time.Second)
+				host.PowerOff()
+				s.await(web, 1, test.within)
+			})
+		})
+	}
+}
+
+func TestProject_SplitIsExplainedAndEndsOnlyByRebalance(t *testing.T) {
+	eachSite(t, 3, Machine{Memory: 1024}, func(s site) {
+		large := func(w *workload.Spec) { w.MemoryMiB = 600 }
+		db, web := s.addService("p", "stateful", "db", large), s.addService("p", "spread", "web", large)
+		expectNote := func(want string) {
+			s.pass(40 * time.Second)
+			if notes := strings.Join(s.first().Workload(web).Notes, "; "); !strings.Contains(notes, want) {
+				s.t.Fatalf("the notes are %q, want %q", notes, want)
+			}
+		}
+		expectNote("memory")
+
+		s.addService("p", "spread", "web")
+		expectNote("colloid cluster rebalance")
+
+		if moves := s.rebalance(); moves != 1 {
+			s.t.Errorf("%d services have moved, want only the stateless one", moves)
+		}
+		s.hostOf(db, web)
+	})
+}
+
+func TestGroup_DoesNotMoveForAMemberThatEveryHostRefuses(t *testing.T) {
+	eachSite(t, 3, Machine{}, func(s site) {
+		shared := func(w *workload.Spec) { w.Group = "p" }
+		db, files := s.addService("p", "stateful", "db", shared), s.addService("p", "stateful", "files", shared)
+		host := s.hostOf(db, files)
+		for _, n := range s.allBut(host) {
+			n.equip(Machine{Deny: "/bin/files"})
+		}
+
+		s.pass(20 * time.Second)
+		host.PowerOff()
+		s.await(db, 1, time.Minute)
+		if down := s.downtime(db, 5*time.Minute); down > 0 {
+			s.t.Fatalf("the healthy service was down for %v", down)
+		}
+
+		s.allBut(host)[0].equip(Machine{})
+		s.await(files, 1, 10*time.Minute)
+	})
+}
