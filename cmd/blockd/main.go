@@ -15,8 +15,8 @@ import (
 )
 
 func main() {
-	if len(os.Args) > 1 && os.Args[1] == "export" {
-		os.Exit(export(os.Args[2:]))
+	if len(os.Args) > 1 && tools[os.Args[1]] != nil {
+		os.Exit(runTool(tools[os.Args[1]], os.Args[2:]))
 	}
 
 	if err := configureThreads(); err != nil {
@@ -40,19 +40,6 @@ func main() {
 		defer d.Close()
 		return helper.Serve(ctx, p, d)
 	})
-}
-
-// export runs "blockd export", and returns its exit status.
-func export(arguments []string) int {
-	if len(arguments) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: blockd export /var/lib/colloid/blockd/groups/VOLUME FILE")
-		return 2
-	}
-	if err := blockd.Export(arguments[0], arguments[1]); err != nil {
-		fmt.Fprintln(os.Stderr, "blockd:", err)
-		return 1
-	}
-	return 0
 }
 
 // configureThreads applies the settings that belong to a thread. They reach all threads only through exec, so it starts the

@@ -41,7 +41,7 @@ const (
 	SyncEveryDefault = 300 // seconds between snapshots
 	SyncReplicasMax  = 5
 	SyncSizeMinMiB   = 64
-	SyncSizeMaxMiB   = 4 << 20 // for all volumes of a group together
+	SyncSizeMaxMiB   = 2 << 20 // for all volumes of a group together
 )
 
 // Round trips for which the commits of a synchronous volume wait.
@@ -82,7 +82,7 @@ func (s *Spec) checkReplication(l *problems) {
 		case v.FreezeMilliseconds != 0:
 			l.add("volume", i, "volume %s is synchronous, so a snapshot never pauses the workload; remove freeze=", v.Name)
 		case v.SizeMiB != 0 && (v.SizeMiB < SyncSizeMinMiB || v.SizeMiB > SyncSizeMaxMiB):
-			l.add("volume", i, "the size of volume %s is out of range, expected 64mb to 4096gb", v.Name)
+			l.add("volume", i, "the size of volume %s is out of range, expected 64mb to 2048gb", v.Name)
 		}
 	}
 }

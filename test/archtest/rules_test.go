@@ -48,7 +48,8 @@ var layers = [][]string{
 	{"meshd/cell/lifecycle", "meshd/cell/membership"},
 	{"meshd/cell", "meshd/workloads"},
 	{"meshd/daemon/assembly"},
-	{"volumed/blockd/store", "volumed/blockd/fuse"},
+	{"volumed/blockd/store", "volumed/blockd/fuse", "volumed/blockd/undo"},
+	{"volumed/blockd/undo/undotest"},
 	{"volumed/blockd/replica"},
 	{"test/sim"},
 	{"meshd/daemon/reactor", "meshd/daemon/resolver", "meshd/daemon/storage", "meshd/daemon/apiserver", "meshd/daemon/portmap"},
@@ -177,7 +178,7 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
-	"meshd/volumes", "meshd/volumes/synchronous", "volumed/blockd/store", "meshd/volumes/backups", "internal/retention",
+	"meshd/volumes", "meshd/volumes/synchronous", "volumed/blockd/store", "volumed/blockd/undo", "meshd/volumes/backups", "internal/retention",
 	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/network/vip", "meshd/network/ingress",
 	"internal/workload", "internal/canonjson", "internal/dotdigest", "internal/trust", "meshd/cell/authority",
 	"meshd/clock", "meshd/mesh/wire", "meshd/store/schema", "meshd/store/crdt", "meshd/mesh/seal", "meshd/mesh/overlay", "meshd/mesh/swim",

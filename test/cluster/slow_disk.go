@@ -26,7 +26,11 @@ const (
 )
 
 // Latency is how long a simulated disk takes for a request. It serves many at a time, and caches writes.
-type Latency struct{ Read, Flush time.Duration }
+type Latency struct {
+	Read, Flush time.Duration
+	// These limit reads and writes together, unless they are 0.
+	BytesPerSecond, OperationsPerSecond int64
+}
 
 // MountSlowDisk gives a directory of the cell an ext4 on a disk of its own, which is kept in memory until the cell is
 // killed. It needs root.
@@ -79,7 +83,8 @@ func startSlowDisk(path string, latency Latency) error {
 // killed. The data is in the file platter, or in memory if that is "".
 func startDiskServer(connection *os.File, path, platter string, latency Latency) error {
 	server := exec.Command("/proc/self/exe", path+faultsSuffix, platter)
-	server.Env = []string{fmt.Sprintf("%s=%d %d", slowDiskVariable, latency.Read, latency.Flush), "GOMAXPROCS=32"}
+	setting := fmt.Sprintf("%d %d %d %d", latency.Read, latency.Flush, latency.BytesPerSecond, latency.OperationsPerSecond)
+	server.Env = []string{slowDiskVariable + "=" + setting, "GOMAXPROCS=32"}
 	server.ExtraFiles = []*os.File{connection}
 	if _, err := server.StdinPipe(); err != nil {
 		return err
@@ -94,8 +99,8 @@ func startDiskServer(connection *os.File, path, platter string, latency Latency)
 
 // serveSlowDisk returns when the disk is unmounted. It exits together with its parent.
 func serveSlowDisk(setting, faults, platter string) (err error) {
-	var disk slowDisk
-	if _, err := fmt.Sscan(setting, &disk.latency.Read, &disk.latency.Flush); err != nil {
+	disk := slowDisk{bytes: new(throttle), operations: new(throttle)}
+	if _, err := fmt.Sscan(setting, &disk.latency.Read, &disk.latency.Flush, &disk.bytes.rate, &disk.operations.rate); err != nil {
 		return err
 	}
 	if err := holder.PinMounts(); err != nil {
@@ -154,6 +159,39 @@ type slowDisk struct {
 	data    []byte
 	latency Latency
 	faults  *DiskFaults
+
+	bytes, operations *throttle
+}
+
+// throttle is a token bucket.
+type throttle struct {
+	rate int64 // per second; 0 for no limit
+
+	mutex sync.Mutex
+	paid  time.Time // when the requests so far are paid for
+}
+
+// reserve returns how long a request of the given cost has to wait.
+func (t *throttle) reserve(cost int64) time.Duration {
+	const burst = 100 * time.Millisecond
+	if t.rate == 0 {
+		return 0
+	}
+
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+
+	now := time.Now()
+	wait := max(t.paid.Sub(now), -burst) + time.Duration(cost)*time.Second/time.Duration(t.rate)
+	t.paid = now.Add(wait)
+	return wait
+}
+
+// admit waits until the disk's limits allow a request.
+func (d slowDisk) admit(bytes int) {
+	if wait := max(d.bytes.reserve(int64(bytes)), d.operations.reserve(1)); wait > 0 {
+		sleepExactly(wait)
+	}
 }
 
 // sleepExactly avoids time.Sleep, which rounds up to a millisecond.
@@ -164,6 +202,7 @@ func sleepExactly(duration time.Duration) {
 }
 
 func (d slowDisk) Read(p []byte, offset int64) error {
+	d.admit(len(p))
 	sleepExactly(d.latency.Read)
 	if len(d.faults.badIn(offset, int64(len(p)))) > 0 {
 		return unix.EIO
@@ -174,6 +213,7 @@ func (d slowDisk) Read(p []byte, offset int64) error {
 }
 
 func (d slowDisk) Write(p []byte, offset int64) error {
+	d.admit(len(p))
 	if err := d.faults.write(offset, int64(len(p))); err != nil {
 		return err
 	}
@@ -183,6 +223,7 @@ func (d slowDisk) Write(p []byte, offset int64) error {
 }
 
 func (d slowDisk) Zero(offset, length int64) error {
+	d.admit(0)
 	if err := d.faults.write(offset, length); err != nil {
 		return err
 	}

@@ -246,6 +246,11 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 		return
 	}
 
+	if report.Snapshots.Action != "" {
+		_ = conn.SendSnapshots(d.answerSnapshots(report.Group, report.Snapshots)) // the client reports a missing answer
+		return
+	}
+
 	if v := d.volume(report.Group); v != nil && report.WantsVersions {
 		v.sendVersions(conn)
 		return

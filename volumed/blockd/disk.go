@@ -189,7 +189,7 @@ func (h *hostDisk) holdsHistory() bool {
 
 // imageFile is an image that stays within its host's budget.
 type imageFile struct {
-	file
+	joinedFile
 	volume *volume
 }
 
@@ -198,7 +198,7 @@ func (f imageFile) Allocate(offset, length int64) error {
 	if !f.volume.daemon.disk.mayAllocate(f.volume, length) {
 		return unix.ENOSPC
 	}
-	return f.file.Allocate(offset, length)
+	return f.joinedFile.Allocate(offset, length)
 }
 
 // replicaDisk implements replica.Disk.

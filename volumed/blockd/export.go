@@ -13,10 +13,11 @@ import (
 )
 
 // Export writes the device of the replica in a directory to a new file, which then holds an ext4 file system as a power cut
-// would leave it. It needs no other host and no daemon, and only reads the directory.
+// would leave it. It needs no other host and no daemon, and only reads the directory. snapshot is 0 for the present data, or
+// the ID of a snapshot in the volume's undo log.
 //
 // If the replica is known to lack anything, it keeps the file and returns an error that says what.
-func Export(directory, path string) error {
+func Export(directory, path string, snapshot uint64) error {
 	files, err := openRemains(directory)
 	if err != nil {
 		return fmt.Errorf("open the replica: %w", err)
@@ -29,7 +30,7 @@ func Export(directory, path string) error {
 	}
 	defer output.Close()
 
-	flaws, err := exportTo(files, output)
+	flaws, err := exportTo(files, snapshot, output)
 	if err != nil {
 		return errors.Join(fmt.Errorf("export %s: %w", directory, err), os.Remove(path))
 	}
@@ -46,8 +47,8 @@ func Export(directory, path string) error {
 }
 
 // exportTo returns a phrase for each way in which the result may differ from the volume.
-func exportTo(files *replicaFiles, output *os.File) (flaws []string, err error) {
-	remains, bad, err := replica.Export(files.store(), files.guess(), file{File: output})
+func exportTo(files *replicaFiles, snapshot uint64, output *os.File) (flaws []string, err error) {
+	remains, err := replica.Export(files.store(), files.guess(), snapshot, file{File: output})
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +59,7 @@ func exportTo(files *replicaFiles, output *os.File) (flaws []string, err error) 
 		return nil, err
 	}
 
-	if len(bad) > 0 {
+	if bad := remains.Bad; len(bad) > 0 {
 		flaws = append(flaws, fmt.Sprintf("%d of its sectors are damaged, the first at byte %d", len(bad), bad[0]))
 	}
 	if missing := remains.Loss.String(); missing != "" {
@@ -66,6 +67,9 @@ func exportTo(files *replicaFiles, output *os.File) (flaws []string, err error) 
 	}
 	if remains.IsMixed {
 		flaws = append(flaws, "the replica was catching up, so it mixes old and new data")
+	}
+	if remains.IsUntrusted {
+		flaws = append(flaws, "the volume's undo log may be incomplete, so some blocks may be from another time")
 	}
 
 	return flaws, output.Sync()

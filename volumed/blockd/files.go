@@ -141,15 +141,28 @@ func disableCopyOnWrite(directory string) {
 }
 
 // replicaFiles are the open files of a replica.
-type replicaFiles struct{ log, image, checksums, extents, checkpoint file }
+type replicaFiles struct {
+	log, image, checksums, extents, checkpoint file
+	history, historyChecksums                  file // empty unless the volume has an undo log
+}
 
 func (f *replicaFiles) store() store.Files {
-	return store.Files{Log: f.log, Image: f.image, Checksums: f.checksums, Extents: f.extents, Checkpoint: f.checkpoint,
+	checksums := joinedFile{f.checksums, f.historyChecksums, store.ChecksumBytes(dataSizeMax)}
+	return store.Files{Log: f.log, Image: f.wholeImage(), Checksums: checksums, Extents: f.extents, Checkpoint: f.checkpoint,
 		Probe: f.probe}
 }
 
+func (f *replicaFiles) wholeImage() joinedFile { return joinedFile{f.image, f.history, dataSizeMax} }
+
+// The files of a replica's history.
+const (
+	fileHistory          = "history"
+	fileHistoryChecksums = "history-checksums"
+)
+
 func (f *replicaFiles) byName() map[string]*file {
-	return map[string]*file{"log": &f.log, "image": &f.image, "checksums": &f.checksums, "extents": &f.extents, "checkpoint": &f.checkpoint}
+	return map[string]*file{"log": &f.log, "image": &f.image, "checksums": &f.checksums, "extents": &f.extents, "checkpoint": &f.checkpoint,
+		fileHistory: &f.history, fileHistoryChecksums: &f.historyChecksums}
 }
 
 // extend gives the image and its checksums the lengths for a device of the given size.
@@ -158,13 +171,17 @@ func (f *replicaFiles) extend(size int64) {
 	f.checksums.extend(store.ChecksumBytes(size))
 }
 
-// isShort reports whether the image or its checksums end before a device of the given size does.
-func (f *replicaFiles) isShort(size int64) bool {
+// isShort reports whether the image or its checksums end before the data does, or whether the history is missing.
+func (f *replicaFiles) isShort(state store.State) bool {
+	if state.HasHistory() && (f.history.isEmpty() || f.historyChecksums.isEmpty()) {
+		return true
+	}
+
 	isBelow := func(f file, length int64) bool {
 		info, err := f.Stat()
 		return err != nil || info.Size() < length
 	}
-	return isBelow(f.image, size) || isBelow(f.checksums, store.ChecksumBytes(size))
+	return isBelow(f.image, state.Size) || isBelow(f.checksums, store.ChecksumBytes(state.Size))
 }
 
 func (f *replicaFiles) close() {
@@ -177,7 +194,7 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 	f := &replicaFiles{}
 	for name, each := range f.byName() {
 		var err error
-		each.File, err = os.OpenFile(filepath.Join(directory, name), flags, 0o600)
+		each.File, err = openFile(directory, name, flags)
 		if err != nil {
 			f.close()
 			if errors.Is(err, os.ErrNotExist) {
@@ -193,6 +210,20 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 	}
 
 	return f, nil
+}
+
+// openFile creates a missing file of the history. If the volume has used that file, its sectors then fail verification and are repaired.
+func openFile(directory, name string, flags int) (*os.File, error) {
+	path := filepath.Join(directory, name)
+	opened, err := os.OpenFile(path, flags, 0o600)
+	if !errors.Is(err, os.ErrNotExist) || (name != fileHistory && name != fileHistoryChecksums) {
+		return opened, err
+	}
+
+	if err := safepath.WriteFile(path, nil, 0o600); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(path, flags, 0o600)
 }
 
 // createReplica creates a replica in one atomic step. With first set, it is the only member of a new volume.

@@ -1,11 +1,13 @@
 package blockd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
 
@@ -50,6 +53,8 @@ type mount struct {
 	report holder.Report
 	stage  []byte
 	device *replica.Device // of the volume's current replica
+
+	history *history // nil until the device is ready, and for a device without an undo log
 
 	isInherited bool // an earlier process has served it, and no pause says so yet
 	closing     bool // the holder was told to unmount
@@ -125,6 +130,7 @@ func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *
 	// The holder has exited. Closing the last descriptor aborts the connection.
 	connection.Close()
 	v.do(func() { m.aborted = true })
+	m.history.close()
 	<-served
 	v.do(m.end)
 }
@@ -216,6 +222,22 @@ func (v *volume) abortMount() {
 	m.send(holder.Order{Goal: holder.Abort})
 }
 
+// abort aborts the mount, unless it has already ended.
+func (m *mount) abort() {
+	v := m.volume
+	v.do(func() {
+		if v.mount == m {
+			v.abortMount()
+		}
+	})
+}
+
+func (m *mount) id() uint64 {
+	m.volume.mutex.Lock()
+	defer m.volume.mutex.Unlock()
+	return m.report.Mount
+}
+
 // driveMount takes the next step towards mounting or unmounting. want is nil if meshd has sent no command.
 func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	m := v.mount
@@ -229,7 +251,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 			return
 		}
 
-		v.grow(status.State.Size, nil)
+		v.grow(&status.State, nil)
 		if status.State.Size > 0 && !v.mounts.mayStillTransfer(status.Term) {
 			v.requestHolder()
 		}
@@ -246,9 +268,11 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	order := holder.Order{Goal: holder.Wait, Size: status.State.Size, WriteBack: !want.GetNoWriteBack()}
 	if m.device.Ready() == nil {
 		order.Lease = int64(status.Lease)
-		order.Goal = v.goal(want, status)
 		order.Room = v.holderRoom()
 		order.Discard = nextDiscard(status.LostExtents)
+		if m.driveHistory(&status.State) {
+			order.Goal = v.goal(want, status)
+		}
 	}
 
 	if m.closing {
@@ -260,10 +284,11 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 
 // nextDiscard picks one of the extents with lost sectors. Only a write cures those, and none may ever come to free space.
 func nextDiscard(lost []int64) holder.Range {
-	if len(lost) == 0 {
+	inData, _ := slices.BinarySearch(lost, dataSizeMax/extentSize)
+	if inData == 0 {
 		return holder.Range{}
 	}
-	return holder.Range{Offset: lost[rand.IntN(len(lost))] * extentSize, Length: extentSize}
+	return holder.Range{Offset: lost[rand.IntN(inData)] * extentSize, Length: extentSize}
 }
 
 // goal returns the order for the holder of a device that is ready.
@@ -279,7 +304,7 @@ func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal
 		signalAfterCommit(v.wake)
 		return holder.Wait
 	case want.GetMount() && report.Mounted && report.Size == size:
-		v.grow(size, report)
+		v.grow(&status.State, report)
 	}
 
 	return holder.Mount
@@ -329,12 +354,28 @@ func (m *mount) do(request func(*replica.Device) error) error {
 	return m.await(request)
 }
 
-// change is like do, for a request that the next flush must cover.
-func (m *mount) change(request func(*replica.Device) error) error {
+// writer is a replica.Device, or the undo.Log above it.
+type writer interface {
+	Write(p []byte, offset int64) error
+	Zero(offset, length int64) error
+}
+
+// change executes a request that the next flush must cover.
+func (m *mount) change(request func(writer) error) error {
+	h, err := m.awaitHistory()
+	if err != nil {
+		return err
+	}
+	if h != nil {
+		err = h.serve(func(log *undo.Log) error { return request(log) })
+	}
+
 	m.volume.mutex.Lock()
 	defer m.volume.mutex.Unlock()
+	if h == nil {
+		err = m.await(func(d *replica.Device) error { return request(d) })
+	}
 
-	err := m.await(request)
 	m.changes++
 	return err
 }
@@ -347,7 +388,32 @@ func (v *volume) runUnlocked(reading *store.Reading) {
 }
 
 func (m *mount) Read(p []byte, offset int64) error {
-	start := time.Now()
+	h, err := m.awaitHistory()
+	if err != nil {
+		return err
+	}
+
+	for start := time.Now(); time.Since(start) < replica.RepairWait; {
+		if h == nil {
+			err = m.fetch(p, offset, replica.RepairWait)
+		} else {
+			err = h.serve(func(log *undo.Log) error { return log.Read(p, offset) })
+		}
+
+		if damage, isDamaged := errors.AsType[*undo.DamageError](err); !isDamaged || damage.IsPermanent {
+			return err
+		}
+	}
+
+	// A process that waits for this read cannot be killed.
+	m.volume.do(func() { m.volume.mounts.problem = replica.ErrRepairing })
+	m.abort()
+	return errAborted
+}
+
+// fetch reads from the replicated device. It returns an *undo.DamageError if a sector is lost, or is not repaired in time.
+func (m *mount) fetch(p []byte, offset int64, timeout time.Duration) error {
+	var noticed time.Time // a wait for an election does not count as one for the repair
 	return m.do(func(d *replica.Device) error {
 		reading, err := d.BeginRead(p, offset)
 		if err != nil {
@@ -364,25 +430,24 @@ func (m *mount) Read(p []byte, offset int64) error {
 		}
 
 		err = d.FinishRead(reading)
-		if err != replica.ErrRepairing {
+		if err != replica.ErrRepairing && err != replica.ErrLost {
 			return err
 		}
-		if time.Since(start) > replica.RepairWait { // a process that waits for this read cannot be killed
-			m.volume.mounts.problem = err
-			m.volume.abortMount()
-			return errAborted
-		}
 
-		return replica.ErrWait
+		noticed = cmp.Or(noticed, time.Now())
+		if err == replica.ErrRepairing && time.Since(noticed) < timeout {
+			return replica.ErrWait
+		}
+		return &undo.DamageError{Sectors: reading.Bad, IsPermanent: err == replica.ErrLost}
 	})
 }
 
 func (m *mount) Write(p []byte, offset int64) error {
-	return m.change(func(d *replica.Device) error { return d.Write(p, offset) })
+	return m.change(func(w writer) error { return w.Write(p, offset) })
 }
 
 func (m *mount) Zero(offset, length int64) error {
-	return m.change(func(d *replica.Device) error { return d.Zero(offset, length) })
+	return m.change(func(w writer) error { return w.Zero(offset, length) })
 }
 
 func (m *mount) NextData(offset int64) (next int64, err error) {
@@ -390,6 +455,14 @@ func (m *mount) NextData(offset int64) (next int64, err error) {
 		return 0, err
 	}
 
+	next, err = m.nextAllocated(offset)
+	if next >= dataSizeMax {
+		return -1, err
+	}
+	return next, err
+}
+
+func (m *mount) nextAllocated(offset int64) (next int64, err error) {
 	err = m.do(func(d *replica.Device) (err error) {
 		next, err = d.NextData(offset)
 		return err
@@ -417,18 +490,24 @@ func (m *mount) Flush() error {
 		return nil
 	}
 
-	var ticket uint64
-	err := m.await(func(d *replica.Device) (err error) {
-		ticket, err = d.Flush()
-		return err
-	})
-	if err == nil {
-		err = m.await(func(d *replica.Device) error { return d.Flushed(ticket) })
-	}
+	err := m.flushDevice()
 	if err == nil {
 		m.flushed = max(m.flushed, changes)
 	}
 
 	m.flushTime += (time.Since(start) - m.flushTime) / 16
 	return err
+}
+
+// flushDevice waits until all that is staged is durable. The caller holds the mutex.
+func (m *mount) flushDevice() error {
+	var ticket uint64
+	err := m.await(func(d *replica.Device) (err error) {
+		ticket, err = d.Flush()
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return m.await(func(d *replica.Device) error { return d.Flushed(ticket) })
 }

@@ -58,10 +58,10 @@ func emptyFile() (*os.File, error) {
 	return os.NewFile(uintptr(fd), "missing"), nil
 }
 
-// guess describes a replica from its image alone.
+// guess describes a replica without its checkpoint.
 func (f *replicaFiles) guess() replica.Guess {
 	identity := store.Identity{LogSize: logSize, ExtentSize: extentSize}
-	return replica.Guess{Identity: identity, Size: fileSystemSize(f.image)}
+	return replica.Guess{Identity: identity, Size: fileSystemSize(f.image), Layout: historyLayout, HasHistory: !f.history.isEmpty()}
 }
 
 // fileSystemSize returns the bytes that the ext4 in an image spans, or 0 if its superblock does not tell. The offsets are
@@ -81,7 +81,7 @@ func fileSystemSize(image store.File) int64 {
 	// The largest device needs no more than the low 32 bits of the count.
 	blocks := int64(binary.LittleEndian.Uint32(super[blocksAt:]))
 	shift := binary.LittleEndian.Uint32(super[blockShiftAt:])
-	if shift > blockShiftMax || blocks<<(10+shift) > store.SizeMax {
+	if shift > blockShiftMax || blocks<<(10+shift) > dataSizeMax {
 		return 0
 	}
 	return blocks << (10 + shift)

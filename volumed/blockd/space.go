@@ -72,8 +72,14 @@ func (v *volume) lacksRoomToFormat(state *store.State) bool {
 }
 
 // grow enlarges the device if it should be larger, which takes no disk space. report is nil unless it is mounted.
-func (v *volume) grow(size int64, report *holder.Report) {
-	if wanted := deviceSize(size, v.room, report); wanted > size {
+func (v *volume) grow(state *store.State, report *holder.Report) {
+	if state.Size == 0 && !state.HasHistory() && v.daemon.policy.Load().UndoLog {
+		v.replica.AddHistory(historyLayout.HistoryEnd)
+		signalAfterCommit(v.wake)
+		return
+	}
+
+	if wanted := deviceSize(state.Size, v.room, report); wanted > state.Size {
 		v.replica.Grow(wanted)
 		signalAfterCommit(v.wake)
 	}
@@ -83,11 +89,11 @@ func (v *volume) grow(size int64, report *holder.Report) {
 func deviceSize(size int64, room volumeRoom, report *holder.Report) int64 {
 	switch {
 	case room.quota > 0:
-		return wholeMiB(room.quota)
+		return wholeMiB(min(room.quota, dataSizeMax))
 	case size == 0:
 		return wholeMiB(min(room.DiskSize, firstSizeMax))
 	case report != nil && report.NeedsGrowth(holder.Room{Capacity: room.Capacity}):
-		return min(2*size, store.SizeMax)
+		return min(2*size, dataSizeMax)
 	}
 	return size
 }

@@ -59,19 +59,48 @@ func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *o
 	<-served
 }
 
+var errNoView = errors.New("blockd has restarted, or no longer owns the volume")
+
 func (m *viewMount) open(scratch scratchFile, report holder.Report) error {
-	v := m.volume
-	v.do(func() {
-		m.replica = v.replica
-		if m.replica != nil && !report.Reconnected {
-			m.view = m.replica.OpenView(scratch)
-			m.scratch = scratch
-		}
-	})
-	if m.view == nil {
-		return errors.New("blockd has restarted, or no longer owns the volume")
+	if report.Reconnected {
+		return errNoView
 	}
 
+	m.scratch = scratch
+	h, err := m.volume.daemon.historyOf(m.volume.group)
+	if err != nil {
+		return m.capture(nil)
+	}
+
+	// The view shows the applied writes, which must be exactly those that the bitmap describes.
+	return h.log.Freeze(func(isUsed func(int64) bool) error {
+		if err := (historyDevice{h.mount}).Flush(); err != nil {
+			return err
+		}
+		return m.capture(isUsed)
+	})
+}
+
+// capture opens the view. isUsed is the used bitmap of the volume's undo log, or nil if none is open.
+func (m *viewMount) capture(isUsed func(extent int64) bool) error {
+	v := m.volume
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	m.replica = v.replica
+	if m.replica == nil {
+		return errNoView
+	}
+	if state := m.replica.Status().State; state.HasHistory() && isUsed == nil {
+		return errNoView
+	}
+
+	m.view = m.replica.OpenView(m.scratch)
+	if m.view == nil {
+		return errNoView
+	}
+
+	m.view.Mask(isUsed)
 	return nil
 }
 

@@ -290,7 +290,7 @@ func (v *volume) open() error {
 	}
 
 	stored := files.store()
-	stored.Image = imageFile{files.image, v}
+	stored.Image = imageFile{files.wholeImage(), v}
 	v.measureDisk(v.isFull) // a replay that has found the disk full gets the reserve
 	defer v.measureDisk(false)
 
@@ -301,7 +301,7 @@ func (v *volume) open() error {
 			return
 		}
 
-		if files.isShort(r.Status().State.Size) {
+		if files.isShort(r.Status().State) {
 			r.Verify() // nothing else may read the missing part before it is needed
 		}
 
@@ -525,7 +525,8 @@ func (v *volume) publish(s *replica.Status) {
 	}
 	if scrub := s.Scrub; scrub.Index != 0 {
 		// Rounding keeps meshd from hearing of every range.
-		status.Scrub = &blockpb.Scrub{Index: scrub.Index, Offset: scrub.Offset &^ (64<<20 - 1), Sum: scrub.Sum, Damaged: scrub.Damaged}
+		offset := min(scrub.Offset, s.State.Size) &^ (64<<20 - 1)
+		status.Scrub = &blockpb.Scrub{Index: scrub.Index, Offset: offset, Sum: scrub.Sum, Damaged: scrub.Damaged}
 	}
 	if s.Stalled && status.Problem == "" {
 		status.Problem = "its disk does not finish writing"
@@ -547,6 +548,10 @@ func (v *volume) publish(s *replica.Status) {
 	}
 
 	if m := v.mount; m != nil {
+		if m.history != nil && m.history.problem != nil {
+			status.Problem = describe(m.history.problem)
+		}
+
 		status.Attached = true
 		status.Serving = m.report.Mounted && !m.closing && s.Lease > now()
 		status.Reserved = m.report.Reserved

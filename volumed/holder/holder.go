@@ -41,6 +41,8 @@ type Report struct {
 	WantsVersions bool
 	// WantsWrites is like WantsVersions, but the answer is an Order with only Writes.
 	WantsWrites bool
+	// Snapshots makes the report a request if it has an action; see RequestSnapshots.
+	Snapshots SnapshotRequest `json:",omitzero"`
 
 	Mount       uint64 // random; identifies the mount
 	Formatted   bool   // this holder has created a file system and flushed it

@@ -131,7 +131,7 @@ func (c *Driver) CheckSettings(key string, spec *workload.Spec, merged *volumes.
 	case int(withSize) < len(merged.Limits):
 		return fmt.Errorf("the volumes of %s share one device: give size= to all of them or to none", key)
 	case sum > workload.SyncSizeMaxMiB<<20:
-		return fmt.Errorf("the volumes of %s are too large together, expected at most 4096gb", key)
+		return fmt.Errorf("the volumes of %s are too large together, expected at most 2048gb", key)
 	}
 
 	for slot := range max(spec.Replicas, 1) { // a stopped workload has no replicas, but keeps its volume

@@ -37,6 +37,10 @@ type part struct {
 	run       func(*bench)
 	slowDisks bool
 	repeated  bool // each round needs a new cluster
+
+	configure func(*cluster.Options) // may be nil
+	// compare takes the place of run for a part that starts its own clusters. That takes long, so it runs only if -only names it.
+	compare func(ctx context.Context, binaries string, results samples)
 }
 
 var parts = []part{
@@ -61,6 +65,7 @@ var parts = []part{
 	{name: "sync-local", run: (*bench).syncBesideLocal},
 	{name: "sync-space", run: (*bench).syncSpace},
 	{name: "sync-idle", run: (*bench).syncIdle},
+	{name: "sync-undo", compare: compareMechanisms},
 }
 
 var (
@@ -83,12 +88,17 @@ func main() {
 	defer stop()
 
 	for _, part := range parts {
-		if *only != "" && !slices.Contains(strings.Split(*only, ","), part.name) {
+		isDefault := *only == "" && part.compare == nil
+		if !isDefault && !slices.Contains(strings.Split(*only, ","), part.name) {
 			continue
 		}
 
 		results := samples{}
-		measure(ctx, *binaries, part, results)
+		if part.compare != nil {
+			part.compare(ctx, *binaries, results)
+		} else {
+			measure(ctx, *binaries, part, results)
+		}
 		for round := 1; part.repeated && round < *rounds; round++ {
 			measure(ctx, *binaries, part, results)
 		}
@@ -138,6 +148,9 @@ func measure(ctx context.Context, binaries string, p part, results samples) {
 	}
 	if p.slowDisks {
 		options.Prepare = mountSlowDisks
+	}
+	if p.configure != nil {
+		p.configure(&options)
 	}
 
 	c := must(cluster.Start(ctx, options))

@@ -24,7 +24,8 @@ const (
 	opZero
 	opGrow // to length bytes
 	opMarkFormatted
-	opScrub // changes nothing; see Scrub
+	opScrub      // changes nothing; see Scrub
+	opAddHistory // which ends at length bytes
 )
 
 // opAcknowledge has a replica ID and an index as its data. See recordAcknowledged.
@@ -110,14 +111,18 @@ func applyBatch(s *store.Store, e *pb.Entry) error {
 		switch {
 		case o.kind == opGrow:
 			s.State.Size = max(s.State.Size, o.length)
+		case o.kind == opAddHistory:
+			if s.State.Size == 0 { // otherwise a mount may already be writing without an undo log
+				s.State.HistoryEnd = o.length
+			}
 		case o.kind == opMarkFormatted:
 			s.State.Formatted = true
 		case o.kind == opAcknowledge:
 			return applyAcknowledgement(&s.State, o.data)
-		case o.kind == opScrub && o.within(s.State.Size):
+		case o.kind == opScrub && o.within(s.State.End()):
 			// applyScrub reads the range.
 		case o.changesImage():
-			return o.applyTo(s, s.State.Size, e.GetIndex())
+			return o.applyTo(s, s.State.End(), e.GetIndex())
 		default:
 			return errMalformed
 		}
@@ -209,6 +214,10 @@ func (r *Replica) proposeOwn(o operation) {
 
 // Grow asks a leader to enlarge the device to size bytes. The caller repeats the call until Status shows the size.
 func (r *Replica) Grow(size int64) { r.proposeOwn(operation{kind: opGrow, length: size}) }
+
+// AddHistory asks the leader of a device that has never grown to set store.State.HistoryEnd. The caller repeats the call until Status
+// shows that.
+func (r *Replica) AddHistory(end int64) { r.proposeOwn(operation{kind: opAddHistory, length: end}) }
 
 // MarkFormatted asks a leader to record that the device holds a file system. The caller has flushed that file system,
 // and repeats the call until Status shows the mark.

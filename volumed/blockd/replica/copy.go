@@ -3,7 +3,6 @@ package replica
 import (
 	"cmp"
 	"encoding/json"
-	"iter"
 	"math"
 	"slices"
 	"time"
@@ -63,29 +62,6 @@ type Extent struct {
 	Bad         []int64 // the offsets in the device of the sectors that the sender does not have intact
 	// Checksums holds the checksums that the sender has stored for those sectors, by offset.
 	Checksums map[int64]uint32
-}
-
-// extentSet is a bitmap of extents. That of the largest device has 2 MiB.
-type extentSet []byte
-
-func (s *extentSet) add(extent int64) {
-	if missing := int(extent/8) + 1 - len(*s); missing > 0 {
-		*s = append(*s, make([]byte, missing)...)
-	}
-	(*s)[extent/8] |= 1 << (extent % 8)
-}
-
-func (s *extentSet) remove(extent int64) { (*s)[extent/8] &^= 1 << (extent % 8) }
-
-// from returns the extents at or after first, in ascending order.
-func (s *extentSet) from(first int64) iter.Seq[int64] {
-	return func(yield func(int64) bool) {
-		for extent := first; extent < int64(len(*s))*8; extent++ {
-			if (*s)[extent/8]&(1<<(extent%8)) != 0 && !yield(extent) {
-				return
-			}
-		}
-	}
 }
 
 // mixedUnknown is the store's MixedUntil during a copy, and after a restart has interrupted one. No applied index
@@ -251,6 +227,11 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 		return err
 	}
 
+	extentsMax := store.SizeMax / r.store.Identity().ExtentSize
+	if int64(len(reply.Changed)) > extentsMax/extentsPerSetPage {
+		return errMalformed
+	}
+
 	for i, extent := range reply.Extents {
 		if i >= extentsPerReply || extent.Number < 0 || extent.Number != reply.Wanted[i] {
 			return errMalformed
@@ -339,7 +320,7 @@ func (c *imageCopy) chooseExtents() (done bool) {
 	}
 
 	if count == 0 {
-		request.Cursor = int64(len(c.missing)) * 8
+		request.Cursor = c.missing.end()
 		return true
 	}
 
@@ -361,7 +342,7 @@ func (r *Replica) writeReply(reply *CopyReply) error {
 			if !o.changesImage() {
 				return nil // the snapshot brings the rest of the state
 			}
-			return o.applyTo(r.store, reply.State.Size, c.request.Index)
+			return o.applyTo(r.store, reply.State.End(), c.request.Index)
 		})
 		if err != nil {
 			return err
@@ -369,7 +350,7 @@ func (r *Replica) writeReply(reply *CopyReply) error {
 	}
 
 	for _, extent := range reply.Extents {
-		if err := r.writeExtent(extent, reply.State.Size); err != nil {
+		if err := r.writeExtent(extent, reply.State.End()); err != nil {
 			return err
 		}
 		c.missing.remove(extent.Number)

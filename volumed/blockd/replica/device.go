@@ -7,6 +7,7 @@ import (
 	"unsafe"
 
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
 )
 
 // Errors of a Device.
@@ -155,7 +156,7 @@ func (d *Device) add(o operation) error {
 	}
 
 	r := d.replica
-	if !o.fits(r.store.State.Size) || len(o.data) > r.limits.batch {
+	if !o.fits(r.store.State.End()) || len(o.data) > r.limits.batch {
 		return ErrRange
 	}
 
@@ -166,8 +167,8 @@ func (d *Device) add(o operation) error {
 			return err
 		}
 	}
-	if !r.space.admit(d, o) {
-		return ErrWait
+	if err := r.space.admit(d, o); err != nil {
+		return err
 	}
 
 	staged := o.appendTo(d.staged())
@@ -201,6 +202,16 @@ func (d *Device) NextData(offset int64) (int64, error) {
 
 // Write writes at most 1/256 of the log's size. The data is durable only after a flush.
 func (d *Device) Write(p []byte, offset int64) error {
+	err := d.TryWrite(p, offset)
+	if err == undo.ErrNoSpace {
+		return ErrWait
+	}
+	return err
+}
+
+// TryWrite is like Write, but returns undo.ErrNoSpace instead of ErrWait if the disks are known to lack the space. A caller that
+// then does without the write calls Space.Withdraw.
+func (d *Device) TryWrite(p []byte, offset int64) error {
 	return d.add(operation{kind: opWrite, offset: offset, length: int64(len(p)), data: p})
 }
 
@@ -217,7 +228,7 @@ func (d *Device) BeginRead(p []byte, offset int64) (*store.Reading, error) {
 	}
 
 	s := d.replica.store
-	if !(operation{offset: offset, length: int64(len(p))}).fits(s.State.Size) {
+	if !(operation{offset: offset, length: int64(len(p))}).fits(s.State.End()) {
 		return nil, ErrRange
 	}
 	return s.BeginRead(p, offset), nil
@@ -251,7 +262,16 @@ func (d *Device) addLaterWrites(reading *store.Reading) error {
 	return decodeOperations(d.staged(), overlay)
 }
 
-// Size returns the size of the device in bytes.
+// HasHistory reports whether the data must be read and written through an undo log.
+func (d *Device) HasHistory() (bool, error) {
+	state := &d.replica.store.State
+	if state.Size > 0 { // the answer is final
+		return state.HasHistory(), nil
+	}
+	return state.HasHistory(), d.Ready()
+}
+
+// Size returns the size of the data in bytes.
 func (d *Device) Size() (int64, error) {
 	err := d.Ready()
 	return d.replica.store.State.Size, err

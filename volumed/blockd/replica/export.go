@@ -1,61 +1,129 @@
 package replica
 
 import (
-	"slices"
+	"cmp"
+	"errors"
 
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
 )
 
-// Export writes the device of a closed replica to an empty file, and changes none of the replica's files. Like Rescue, it
-// includes every entry of the log that can be read. It also returns the offsets of the sectors that have failed
-// verification, which it exports as the disk returned them.
-func Export(files store.Files, guess Guess, to store.File) (remains Remains, bad []int64, err error) {
-	s, remains, err := inspect(files, guess)
-	if err == nil && (remains.IsMixed || remains.Loss != store.Loss{}) {
-		err = s.AdoptExtents()
-	}
-	if err != nil {
-		return remains, nil, err
-	}
+// ErrNoHistory means that a request for snapshots concerns a device without a history.
+var ErrNoHistory = errors.New("the volume was created without an undo log")
 
-	bad, err = exportImage(s, to)
-	if err != nil {
-		return remains, nil, err
-	}
-
-	err = visitUnapplied(s, func(o operation) error {
-		bad = slices.DeleteFunc(bad, o.overwrites)
-		switch o.kind {
-		case opWrite:
-			return to.Write(o.data, o.offset)
-		case opZero:
-			return store.Punch(to, o.offset, o.length)
-		}
-		return nil
-	})
-
-	return remains, bad, err
+// Exported describes the result of an export.
+type Exported struct {
+	Remains
+	// Bad holds the offsets of the sectors that have failed verification. They are exported as the disk returned them.
+	Bad []int64
+	// IsUntrusted is set if damage to the undo log may have put wrong data into other sectors.
+	IsUntrusted bool
 }
 
-// exportImage copies the written extents, and returns the offsets of their bad sectors.
-func exportImage(s *store.Store, to store.File) (bad []int64, err error) {
-	for extent := s.NextAllocated(0); extent >= 0; extent = s.NextAllocated(extent + 1) {
-		reading := s.BeginReadExtent(extent)
-		reading.Run()
-		if err := reading.Finish(); err != nil {
+// Export writes the data of a closed replica to an empty file, and changes none of the replica's files. Like Rescue, it includes
+// every entry of the log that can be read. snapshot is the ID of a snapshot in the undo log, or 0 for what the next mount would find.
+func Export(files store.Files, guess Guess, snapshot uint64, to store.File) (Exported, error) {
+	device, remains, err := openClosed(files, guess)
+	result := Exported{Remains: remains}
+	if err != nil {
+		return result, err
+	}
+
+	from := exportSource{read: device.Read, size: remains.State.Size, extents: device.allocated}
+	if remains.State.HasHistory() || snapshot != 0 {
+		log, recovery, err := device.openLog(&remains, guess.Layout)
+		if err != nil {
+			return result, err
+		}
+
+		from.read = log.Read
+		result.IsUntrusted = recovery.RebuiltBitmap
+		if id := cmp.Or(snapshot, log.State().Intent.Target); id != 0 {
+			reader, err := log.OpenReader(id)
+			if err != nil {
+				return result, err
+			}
+			defer reader.Close()
+
+			from = exportSource{read: reader.Read, size: reader.Snapshot().Size, extents: reader.Extents()}
+			result.IsUntrusted = reader.Snapshot().IsUntrusted
+		}
+	}
+
+	result.Bad, err = from.copyTo(to, device.extentSize)
+	return result, err
+}
+
+// Snapshots lists the snapshots in the undo log of a closed replica.
+func Snapshots(files store.Files, guess Guess) ([]undo.Snapshot, error) {
+	device, remains, err := openClosed(files, guess)
+	if err != nil {
+		return nil, err
+	}
+
+	log, recovery, err := device.openLog(&remains, guess.Layout)
+	if err != nil {
+		return nil, err
+	}
+	if recovery.LostRoot {
+		return nil, errors.New("this replica's list of snapshots is damaged")
+	}
+	return log.State().Snapshots, nil
+}
+
+// exportSource is the data of a device at one instant.
+type exportSource struct {
+	read    func(p []byte, offset int64) error
+	size    int64
+	extents []int64 // in ascending order; all others hold zeros
+}
+
+// copyTo returns the offsets of the bad sectors.
+func (s exportSource) copyTo(to store.File, extentSize int64) (bad []int64, err error) {
+	for _, extent := range s.extents {
+		offset := extent * extentSize
+		if offset >= s.size {
+			break
+		}
+
+		data := make([]byte, min(extentSize, s.size-offset))
+		found, err := s.fill(data, offset)
+		if err != nil {
 			return nil, err
 		}
 
-		bad = append(bad, reading.Bad...)
-		if store.IsZero(reading.Data) {
+		bad = append(bad, found...)
+		if store.IsZero(data) {
 			continue
 		}
-		if err := to.Write(reading.Data, reading.Offset); err != nil {
+		if err := to.Write(data, offset); err != nil {
 			return nil, err
 		}
 	}
 
 	return bad, nil
+}
+
+// fill reads all that is readable of a range, and returns the offsets of the other sectors.
+func (s exportSource) fill(p []byte, offset int64) (bad []int64, err error) {
+	if err := s.read(p, offset); !isDamage(err) {
+		return nil, err
+	}
+
+	for start := int64(0); start < int64(len(p)); start += store.SectorSize {
+		err := s.read(p[start:][:store.SectorSize], offset+start)
+		if isDamage(err) {
+			bad = append(bad, offset+start)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return bad, nil
+}
+
+func isDamage(err error) bool {
+	_, hasBadSectors := errors.AsType[*undo.DamageError](err)
+	return hasBadSectors || errors.Is(err, undo.ErrLostBlock)
 }
 
 // isRecoverable reports whether the image shows one instant once the whole log is applied. A copy can leave it mixed with

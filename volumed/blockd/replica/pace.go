@@ -3,7 +3,6 @@ package replica
 import (
 	"maps"
 	"math"
-	"math/bits"
 	"slices"
 	"time"
 
@@ -140,13 +139,6 @@ func (p *pacer) worst() (worst Laggard) {
 		}
 	}
 	return worst
-}
-
-func (s *extentSet) count() (count int64) {
-	for _, b := range *s {
-		count += int64(bits.OnesCount8(b))
-	}
-	return count
 }
 
 // size returns the bytes of data in a reply.

@@ -371,7 +371,8 @@ func TestAnExportIncludesTheLogAndNamesBadSectors(t *testing.T) {
 	owner.disk.blown = true // any change would fail
 
 	out := newSimDisk(false).image()
-	remains, bad, err := Export(owner.disk.Files(), Guess{}, out)
+	remains, err := Export(owner.disk.Files(), Guess{}, 0, out)
+	bad := remains.Bad
 	if size := remains.State.Size; err != nil || size != 2*quietOffset || !slices.Equal(bad, []int64{quietOffset}) {
 		t.Fatalf("got %d bytes, the bad sectors %v and %v", size, bad, err)
 	}

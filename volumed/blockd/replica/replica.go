@@ -725,6 +725,9 @@ func (r *Replica) FinishViewRead(view *store.View, reading *store.Reading) error
 	return view.Err()
 }
 
+// Prefetch hints that a range of the device will soon be read. It may run concurrently with the replica, and may wait for the disk.
+func (r *Replica) Prefetch(offset, length int64) { r.store.Prefetch(offset, length) }
+
 // Lease returns Status.Lease.
 func (r *Replica) Lease() time.Duration { return r.lease }
 

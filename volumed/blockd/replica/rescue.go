@@ -1,6 +1,9 @@
 package replica
 
-import "colloid.net/volumed/blockd/store"
+import (
+	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
+)
 
 // A damaged replica must not vote, because it may lack entries that it has acknowledged. It still has most of the volume,
 // and an operator can take that if no better copy is left.
@@ -8,13 +11,16 @@ import "colloid.net/volumed/blockd/store"
 // Guess stands in for the checkpoint of a damaged replica.
 type Guess struct {
 	store.Identity
-	Size int64 // the device has at least this many bytes
+	Size int64 // the data has at least this many bytes
+	// Layout says where a history would be, and HasHistory is set if the files show that there is one.
+	Layout     undo.Layout
+	HasHistory bool
 }
 
 // Remains describes the readable part of a closed replica.
 type Remains struct {
 	store.Identity // zero if Loss.Checkpoint is set
-	// State is that of the last checkpoint, except that Size covers every write of the log.
+	// State is that of the last checkpoint, except that Size and HistoryEnd cover every write of the log.
 	State store.State
 	Loss  store.Loss
 	// LastTerm and LastIndex identify the entry up to which the log has no gap.
@@ -22,6 +28,9 @@ type Remains struct {
 	// IsMixed is set if a copy has left the image as a mixture of several instants.
 	IsMixed bool
 }
+
+// isPrefix reports whether the remains are the result of all writes up to some point.
+func (r *Remains) isPrefix() bool { return !r.IsMixed && r.Loss == store.Loss{} }
 
 // Examine describes a closed replica, which may be damaged. It changes no file.
 func Examine(files store.Files, guess Guess) (Remains, error) {
@@ -46,18 +55,32 @@ func inspect(files store.Files, guess Guess) (s *store.Store, remains Remains, e
 	}
 	remains.LastTerm, _ = s.Term(remains.LastIndex) // cannot fail within the log
 
-	// A missing entry may have enlarged the device.
-	size := max(s.State.Size, guess.Size)
-	err = visitUnapplied(s, func(o operation) error {
-		if o.changesImage() || o.kind == opGrow {
-			size = max(size, o.offset+o.length)
+	err = guess.complete(s)
+	remains.State = s.State.Clone()
+	return s, remains, err
+}
+
+// complete makes the device as large as its files and its log show it to be. A missing entry may have enlarged it, or have added
+// its history.
+func (g *Guess) complete(s *store.Store) error {
+	state := &s.State
+	state.Size = max(state.Size, g.Size)
+	if g.HasHistory {
+		state.HistoryEnd = g.Layout.HistoryEnd
+	}
+
+	return visitUnapplied(s, func(o operation) error {
+		isInHistory := g.Layout.HistoryStart > 0 && o.offset >= g.Layout.HistoryStart
+		switch {
+		case o.changesImage() && isInHistory:
+			state.HistoryEnd = g.Layout.HistoryEnd
+		case o.kind == opZero && state.HasHistory():
+			// An undo log frees whole runs of extents, which may reach beyond the data.
+		case o.changesImage() || o.kind == opGrow:
+			state.Size = max(state.Size, o.offset+o.length)
 		}
 		return nil
 	})
-
-	s.State.Size = size
-	remains.State = s.State.Clone()
-	return s, remains, err
 }
 
 // Rescue is like Recover for a replica that is damaged or was catching up. It applies the entries that can be read, so the
@@ -75,6 +98,7 @@ func Rescue(files store.Files, guess Guess, self store.Member, generation uint64
 	}
 
 	s.State.Formatted = true // a missing entry may have said so
+	s.State.Rescued = generation
 	s.Health.Suspect = true
 	return fork(s, self, generation)
 }

@@ -80,12 +80,12 @@ func (r *Replica) scrubEnd(offset int64) int64 {
 	for range extentsPerScrub {
 		extent := r.store.NextAllocated(next)
 		if extent < 0 {
-			return r.store.State.Size
+			return r.store.State.End()
 		}
 		next = extent + 1
 	}
 
-	return min(next*size, r.store.State.Size)
+	return min(next*size, r.store.State.End())
 }
 
 // applyScrub adds the range that an entry names, if any, to this replica's checksum. applyBatch has validated the entry.
@@ -130,7 +130,7 @@ func (r *Replica) applyScrub(e *pb.Entry) error {
 		})
 
 		s.Offset += o.length
-		s.hashed = s.Offset >= r.store.State.Size
+		s.hashed = s.Offset >= r.store.State.End()
 		return nil
 	})
 }

@@ -221,7 +221,8 @@ func TestADamagedReplicaGivesWhatItHasLeft(t *testing.T) {
 			}
 
 			out := newSimDisk(false).image()
-			remains, bad, err := Export(disk.Files(), guess, out)
+			remains, err := Export(disk.Files(), guess, 0, out)
+			bad := remains.Bad
 			if err != nil || len(bad) > 0 || remains.Loss != test.loss || remains.LastIndex != test.last {
 				t.Fatalf("got %+v, the bad sectors %v and %v", remains, bad, err)
 			}

@@ -79,6 +79,7 @@ type world struct {
 	mounts   []*mount // those that have read the volume, in the order of their terms
 	stamp    uint64
 	sums     map[uint64]uint64 // by the index of a scrub
+	undo     *undoWorld        // nil unless the volume has an undo log
 	versions map[extentVersion][]uint64
 }
 
@@ -377,6 +378,8 @@ func (c *cell) tick() {
 	case !status.HasLeader && c.random.IntN(3) == 0:
 		r.Campaign()
 	case !status.Leading:
+	case c.undo != nil && !status.State.HasHistory():
+		r.AddHistory(simLayout.HistoryEnd)
 	case status.State.Size < simSectors*sectorSize:
 		r.Grow(simSectors * sectorSize)
 	case !isWanted:
@@ -403,7 +406,9 @@ func (c *cell) work() {
 
 	c.later(c.upTo(20*time.Millisecond), c.work)
 	var err error
-	if m.term == 0 {
+	if c.undo != nil {
+		err = c.undo.serve(c, m)
+	} else if m.term == 0 {
 		err = c.firstRead(m)
 	} else {
 		err = c.request(m)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
 )
 
 // A volume reserves nothing. The leader asks the members how large an image their disks could hold, and admits a write to
@@ -284,10 +285,10 @@ func (s *Space) promised() int64 {
 	return s.Allocated() + int64(len(s.admitted))*s.replica.store.Identity().ExtentSize
 }
 
-// admit reports whether a device may stage an operation. s may be nil.
-func (s *Space) admit(d *Device, o operation) bool {
+// admit returns nil if a device may stage an operation. s may be nil.
+func (s *Space) admit(d *Device, o operation) error {
 	if s == nil || o.kind != opWrite {
-		return true
+		return nil
 	}
 
 	var fresh []int64
@@ -298,13 +299,16 @@ func (s *Space) admit(d *Device, o operation) bool {
 		}
 	}
 	if len(fresh) == 0 {
-		return true
+		return nil
 	}
 
 	needed := int64(len(fresh)) * size
 	if limit, isKnown := s.bottleneck(limitOf); !isKnown || s.promised()+needed > limit.Limit {
 		s.refused = needed
-		return false
+		if !isKnown { // as after every election
+			return ErrWait
+		}
+		return undo.ErrNoSpace
 	}
 
 	s.refused = 0
@@ -312,7 +316,15 @@ func (s *Space) admit(d *Device, o operation) bool {
 	for _, extent := range fresh {
 		s.admitted[extent] = d.sequence() + 1
 	}
-	return true
+	return nil
+}
+
+// Withdraw says that no write waits for space any more. The volume would otherwise count as blocked until the space appears.
+func (s *Space) Withdraw() {
+	if s.refused > 0 {
+		s.refused = 0
+		s.blocked = 0
+	}
 }
 
 // forgetWrites is called when a device is attached or detached. s may be nil.

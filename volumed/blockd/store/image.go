@@ -46,8 +46,16 @@ func (s *Store) BeginRead(p []byte, offset int64) *Reading { return s.beginRead(
 // BeginReadExtent is like BeginRead for the part of an extent that lies within the device.
 func (s *Store) BeginReadExtent(extent int64) *Reading {
 	offset := extent * s.extents.size
-	length := max(0, min(s.extents.size, s.State.Size-offset))
+	length := max(0, min(s.extents.size, s.State.End()-offset))
 	return s.BeginRead(make([]byte, length), offset)
+}
+
+// Prefetch starts to bring a range of the image into the cache. It may run concurrently with the store's methods.
+func (s *Store) Prefetch(offset, length int64) {
+	s.image.loadChecksums(span{offset, length})
+	if file, ok := s.image.data.(cachedFile); ok {
+		file.Load(offset, length)
+	}
 }
 
 func (s *Store) beginRead(p []byte, offset int64, view *View) *Reading {
@@ -73,7 +81,7 @@ func (r *Reading) sourceOf(extent int64) *sectorFile {
 	switch {
 	case r.view != nil && r.view.saved[extent]:
 		return &r.view.file
-	case !r.store.extents.has(extent):
+	case !r.store.extents.has(extent) || r.view.hides(extent):
 		return nil
 	}
 	return &r.store.image

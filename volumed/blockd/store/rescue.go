@@ -122,11 +122,13 @@ func (r *ring) skipTo(next *header, loss *Loss) bool {
 // AdoptExtents makes the extents count as written that have checksums, although the table says otherwise. Only a missing entry or
 // checkpoint knew of them.
 func (s *Store) AdoptExtents() error {
-	for extent, part := range s.extents.split(0, s.State.Size) {
+	device := span{0, s.State.End()}
+	for extent := s.nextWithChecksums(0); device.contains(extent * s.extents.size); extent = s.nextWithChecksums(extent + 1) {
 		if s.extents.has(extent) {
 			continue
 		}
 
+		part := s.extents.spanOf(extent).intersect(device)
 		sums, err := s.image.readChecksums(part.offset, part.length)
 		if err != nil {
 			return fmt.Errorf("read checksums: %w", err)
@@ -137,4 +139,25 @@ func (s *Store) AdoptExtents() error {
 	}
 
 	return nil
+}
+
+// holeSkipper is a File that knows where it was never written.
+type holeSkipper interface {
+	// SkipHoles returns the first offset, at or after the given one, that may hold other bytes than zeros, or -1.
+	SkipHoles(offset int64) int64
+}
+
+// nextWithChecksums returns the first extent at or after from that may have checksums, or -1.
+func (s *Store) nextWithChecksums(from int64) int64 {
+	file, ok := s.files.Checksums.(holeSkipper)
+	if !ok {
+		return from
+	}
+
+	perExtent := ChecksumBytes(s.extents.size)
+	offset := file.SkipHoles(from * perExtent)
+	if offset < 0 {
+		return -1
+	}
+	return offset / perExtent
 }

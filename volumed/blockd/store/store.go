@@ -86,16 +86,27 @@ type State struct {
 	Index, Term  uint64
 	Members      []Member
 	MembersIndex uint64 // the index of the last change to Members
-	Size         int64  // of the device, in bytes
+	Size         int64  // of the data, which starts at offset 0, in bytes
 	Formatted    bool   // the device holds a file system, and must never be formatted again
 	Writer       uint64 // the mount that wrote last
 	Sequence     uint64 // the number of that mount's last batch
+
+	// HistoryEnd is the end of the device if that continues above the data, with the history of an undo log. Otherwise it is 0.
+	HistoryEnd int64 `json:",omitzero"`
+	// Rescued is the last generation that may have begun with something else than a prefix of the writes, or 0.
+	Rescued uint64 `json:",omitzero"`
 }
+
+// HasHistory reports whether the data must be read and written through an undo log.
+func (s *State) HasHistory() bool { return s.HistoryEnd > 0 }
+
+// End returns the size of the whole device in bytes.
+func (s *State) End() int64 { return max(s.Size, s.HistoryEnd) }
 
 // Validate checks a state that comes from a peer or from the disk.
 func (s *State) Validate() error {
-	if s.Size < 0 || s.Size > SizeMax || len(s.Members) > MembersMax {
-		return fmt.Errorf("a device of %d bytes with %d members is out of range", s.Size, len(s.Members))
+	if s.Size < 0 || s.End() > SizeMax || len(s.Members) > MembersMax {
+		return fmt.Errorf("a device of %d bytes with %d members is out of range", s.End(), len(s.Members))
 	}
 
 	seen := map[uint64]bool{0: true}

@@ -16,6 +16,8 @@ type View struct {
 	saved map[int64]bool // the extents that file holds
 	err   error
 
+	isUsed func(extent int64) bool // see Mask; may be nil
+
 	index uint64 // the applied index when the view was opened
 	// changed has the indexes of the extent table at that index, and a later one for each extent that the view itself has
 	// written. It has them only for the saved extents, because the others have not changed in the image.
@@ -36,6 +38,20 @@ func (s *Store) OpenView(file File) *View {
 	return s.view
 }
 
+// Mask makes a new view show zeros in the extents that are not used, although the image keeps old data there for an undo log.
+func (v *View) Mask(isUsed func(extent int64) bool) { v.isUsed = isUsed }
+
+// hides reports whether Mask applies to an extent. v may be nil.
+func (v *View) hides(extent int64) bool { return v != nil && v.isUsed != nil && !v.isUsed(extent) }
+
+// version returns the version of an extent that is not saved. At the index 0, the device had only zeros.
+func (v *View) version(extent int64) uint64 {
+	if v.hides(extent) {
+		return 0
+	}
+	return v.store.extents.get(extent)
+}
+
 // ViewVersions returns, for each extent of the open view, a log index at which the device had the same data there, or
 // unknown. It returns nil if no view is open.
 func (s *Store) ViewVersions(unknown uint64) []uint64 {
@@ -45,7 +61,7 @@ func (s *Store) ViewVersions(unknown uint64) []uint64 {
 
 	versions := make([]uint64, (s.view.Size+s.extents.size-1)/s.extents.size)
 	for extent := range int64(len(versions)) {
-		index := s.extents.get(extent)
+		index := s.view.version(extent)
 		if s.view.saved[extent] {
 			index = s.view.changed[extent]
 		}
@@ -79,9 +95,9 @@ func (v *View) save(extent int64) {
 	}
 
 	v.saved[extent] = true
-	v.changed[extent] = v.store.extents.get(extent)
+	v.changed[extent] = v.version(extent)
 	whole := v.store.extents.spanOf(extent)
-	if !v.store.extents.has(extent) {
+	if !v.store.extents.has(extent) || v.hides(extent) {
 		v.enqueue(initializeTask(&v.file, whole))
 		return
 	}

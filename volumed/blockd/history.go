@@ -1,0 +1,326 @@
+package blockd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/blockd/undo"
+	"colloid.net/volumed/holder"
+)
+
+// dataSizeMax is the size of the largest file system, in bytes. The rest of a device is for its history.
+const dataSizeMax = store.SizeMax / 2
+
+// historyLayout is a part of the stored format.
+var historyLayout = undo.Layout{
+	BlockSize: 4096, ExtentSize: extentSize, HistoryStart: dataSizeMax, HistoryEnd: store.SizeMax, SnapshotsMax: holder.SnapshotsMax,
+}
+
+const (
+	// spacePollInterval is the time between the attempts of a write that lacks space.
+	spacePollInterval = 50 * time.Millisecond
+	// protectionTime is how long writes wait for space before even protected snapshots give way. It is well below noSpaceTimeout.
+	protectionTime = 20 * time.Second
+
+	// The collector waits collectStepDelay after each step, and copies at most collectRate bytes per second.
+	collectStepDelay = time.Millisecond
+	collectRate      = 8 << 20
+	// collectRetry is the time before a collection that has failed is repeated.
+	collectRetry = time.Minute
+)
+
+// history runs the undo log beneath one mount, for as long as this process serves that mount. It outlasts elections and the reopening
+// of the replica, because a mount continues only if the device has kept all its writes.
+type history struct {
+	mount   *mount
+	ctx     context.Context
+	cancel  context.CancelFunc
+	workers sync.WaitGroup
+
+	garbage  chan struct{} // signalled when the collector has work
+	shortage chan struct{} // signalled while writes wait for space
+	rollback sync.Mutex    // held to begin or finish a rollback
+
+	collections, moved atomic.Int64 // see holder.SnapshotReply
+	isFull             atomic.Bool  // a write has found the history at its largest size since the last collection
+
+	// The volume's mutex guards the rest.
+	log     *undo.Log // nil until it is open, and constant from then on
+	isLive  bool      // no rollback was left to finish, so the kernel's requests are served
+	problem error     // why it is not live yet
+	waiters int       // the operations that wait for space
+}
+
+// driveHistory starts the undo log of a ready device that has a history. It reports whether the mount can serve requests. The caller
+// holds the mutex.
+func (m *mount) driveHistory(state *store.State) bool {
+	if !state.HasHistory() {
+		return true
+	}
+
+	if m.history == nil {
+		h := &history{mount: m, garbage: make(chan struct{}, 1), shortage: make(chan struct{}, 1)}
+		h.ctx, h.cancel = context.WithCancel(context.Background())
+		config := undo.Config{Device: historyDevice{m}, Layout: historyLayout, Rescue: state.Rescued}
+		h.workers.Go(func() { h.start(config) })
+		m.history = h
+	}
+
+	if m.volume.room.Blocked > 0 {
+		signal(m.history.shortage)
+	}
+	return m.history.isLive
+}
+
+// awaitHistory waits until the mount can serve requests. It returns nil for a device without a history.
+func (m *mount) awaitHistory() (h *history, err error) {
+	err = m.do(func(d *replica.Device) error {
+		hasHistory, err := d.HasHistory()
+		if err != nil || !hasHistory {
+			return err
+		}
+		if m.history == nil || !m.history.isLive {
+			return replica.ErrWait
+		}
+
+		h = m.history
+		return nil
+	})
+	return h, err
+}
+
+// close waits for the background work of a mount that is aborted. h may be nil.
+func (h *history) close() {
+	if h != nil {
+		h.cancel()
+		h.workers.Wait()
+	}
+}
+
+func (h *history) sleep(duration time.Duration) {
+	select {
+	case <-time.After(duration):
+	case <-h.ctx.Done():
+	}
+}
+
+// endsMount reports whether an error means that the mount will never work again.
+func endsMount(err error) bool {
+	return errors.Is(err, errAborted) || errors.Is(err, replica.ErrDeposed)
+}
+
+func (h *history) start(config undo.Config) {
+	if !h.insist(func() error { return h.open(config) }) {
+		return
+	}
+
+	// A rollback may need the space of deleted snapshots, and leaves more to free.
+	h.workers.Go(h.maintain)
+	signal(h.garbage)
+	hasIntent := h.log.State().Intent.IsPending()
+	if !h.insist(h.finishRollback) {
+		return
+	}
+	if hasIntent {
+		signal(h.garbage)
+	}
+
+	v := h.mount.volume
+	v.do(func() { h.isLive = true })
+	signal(v.wake)
+}
+
+// insist repeats a step until it succeeds or the mount ends, and shows its error in the volume's status meanwhile.
+func (h *history) insist(step func() error) (hasSucceeded bool) {
+	for delay := retryDelay; h.ctx.Err() == nil; delay = min(2*delay, time.Minute) {
+		err := h.withSpace(step)
+		if endsMount(err) {
+			return false
+		}
+
+		v := h.mount.volume
+		v.do(func() { h.problem = err })
+		if err == nil {
+			return true
+		}
+
+		slog.Error("the volume cannot be used yet", "volume", v.group, "error", err)
+		h.sleep(delay)
+	}
+
+	return false
+}
+
+func (h *history) open(config undo.Config) error {
+	log, recovery, err := undo.Open(config)
+	if err != nil {
+		return err
+	}
+
+	v := h.mount.volume
+	if recovery.LostRoot {
+		slog.Error("the list of snapshots was damaged on all replicas, so the snapshots are lost", "volume", v.group)
+	}
+	if recovery.RebuiltBitmap {
+		slog.Warn("the record of discarded space was rebuilt, so zeroed data may have reappeared", "volume", v.group)
+	}
+
+	v.do(func() { h.log = log })
+	return nil
+}
+
+func (h *history) finishRollback() error {
+	h.rollback.Lock()
+	defer h.rollback.Unlock()
+
+	intent := h.log.State().Intent
+	if !intent.IsPending() {
+		return nil
+	}
+
+	// The previous process died before it could end the mount, whose kernel still caches the old data.
+	if intent.Mount == h.mount.id() {
+		h.mount.abort()
+		return errAborted
+	}
+
+	if err := h.log.FinishRollback(); err != nil {
+		return fmt.Errorf("roll back to snapshot %d: %w", intent.Target, err)
+	}
+
+	slog.Info("the volume is rolled back", "volume", h.mount.volume.group, "snapshot", intent.Target)
+	return nil
+}
+
+// serve executes a request of the kernel.
+func (h *history) serve(request func(*undo.Log) error) error {
+	err := h.withSpace(func() error { return request(h.log) })
+	if errors.Is(err, undo.ErrRollingBack) {
+		// The mount is about to be aborted. An error before that would count as damage to the file system.
+		return h.mount.do(func(*replica.Device) error { return replica.ErrWait })
+	}
+	return err
+}
+
+// withSpace repeats an operation while it lacks space. It holds no lock in between, so that snapshots can be deleted and other writes
+// proceed. The wait ends at the latest when maintainSpace aborts the mount.
+func (h *history) withSpace(operation func() error) error {
+	err := operation()
+	if !errors.Is(err, undo.ErrNoSpace) {
+		return err
+	}
+
+	h.addWaiters(1)
+	defer h.addWaiters(-1)
+
+	for errors.Is(err, undo.ErrNoSpace) {
+		// The disks know nothing of this shortage, and no operator can end it by freeing space on them.
+		if errors.Is(err, undo.ErrHistoryFull) {
+			h.isFull.Store(true)
+			signal(h.shortage)
+		}
+
+		h.sleep(spacePollInterval)
+		if h.ctx.Err() != nil {
+			return errAborted
+		}
+		err = operation()
+	}
+	return err
+}
+
+// giveUpSpace follows an operation that does not wait for space.
+func (h *history) giveUpSpace() { h.addWaiters(0) }
+
+// addWaiters ends the volume's shortage once nothing waits. A write can succeed without the space that it has asked for, because the
+// snapshot is gone for which it had to save a block.
+func (h *history) addWaiters(count int) {
+	v := h.mount.volume
+	v.do(func() {
+		h.waiters += count
+		if h.waiters == 0 && v.mount == h.mount {
+			v.space.Withdraw()
+		}
+	})
+}
+
+// blocked returns how long the volume has been out of space, or 0.
+func (h *history) blocked() time.Duration {
+	v := h.mount.volume
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	if v.replica == nil {
+		return 0
+	}
+	room, _ := v.space.Room()
+	return room.Blocked
+}
+
+// maintain runs the collector, and makes snapshots give way to writes.
+func (h *history) maintain() {
+	var retry <-chan time.Time
+	for {
+		select {
+		case <-h.ctx.Done():
+			return
+		case <-h.garbage:
+		case <-retry:
+		case <-h.shortage:
+			if len(h.garbage) > 0 || !h.evict() { // no snapshot gives way while garbage is left
+				continue
+			}
+		}
+
+		retry = nil
+		if err := h.collect(); err != nil && !endsMount(err) {
+			slog.Warn("cannot free all the space of deleted snapshots yet", "volume", h.mount.volume.group, "error", err)
+			retry = time.After(collectRetry)
+		}
+
+		// The waiting writes get to try the space before another snapshot gives way.
+		h.sleep(replica.TickInterval)
+	}
+}
+
+func (h *history) collect() error {
+	defer h.giveUpSpace()
+	defer h.isFull.Store(false)
+
+	err := h.log.Collect(func(copied int64) {
+		h.moved.Add(copied)
+		if h.blocked() == 0 {
+			h.sleep(collectStepDelay + time.Duration(copied)*time.Second/collectRate)
+		}
+	})
+	if err == nil {
+		h.collections.Add(1)
+	}
+	return err
+}
+
+// evict deletes one snapshot if writes have waited long enough for space, and reports whether it has.
+func (h *history) evict() bool {
+	waited := h.blocked()
+	snapshot, exists := h.log.State().Evictable()
+	isDue := waited > protectionTime || (waited > 0 && !snapshot.IsProtected)
+	if !exists || (!isDue && !h.isFull.Load()) {
+		return false
+	}
+
+	// A failure means that the snapshot or the mount is gone, or that a rollback now needs the snapshot.
+	if h.log.Delete(snapshot.ID) != nil {
+		return false
+	}
+
+	slog.Error("deleted a snapshot, because writes were waiting for disk space", "volume", h.mount.volume.group,
+		"snapshot", snapshot.ID, "protected", snapshot.IsProtected, "waited", waited)
+	return true
+}

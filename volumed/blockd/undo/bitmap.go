@@ -1,0 +1,96 @@
+package undo
+
+import (
+	"bytes"
+	"iter"
+	"maps"
+	"math/bits"
+	"slices"
+)
+
+const bitsPerPage = 8 * sectorSize
+
+// page is one sector of a bitmap, as it is stored: the lowest bit of each byte comes first.
+type page [sectorSize]byte
+
+// These methods take a number of the whole bitmap.
+func (p *page) has(n int64) bool { return p[n%bitsPerPage/8]&(1<<(n%8)) != 0 }
+func (p *page) add(n int64)      { p[n%bitsPerPage/8] |= 1 << (n % 8) }
+func (p *page) remove(n int64)   { p[n%bitsPerPage/8] &^= 1 << (n % 8) }
+
+// bitmap is a sparse set of numbers that are not negative. It maps the number of a page to its content.
+type bitmap map[int64]*page
+
+func (b bitmap) has(n int64) bool {
+	p := b[n/bitsPerPage]
+	return p != nil && p.has(n)
+}
+
+func (b bitmap) add(n int64) {
+	number := n / bitsPerPage
+	if b[number] == nil {
+		b[number] = new(page)
+	}
+	b[number].add(n)
+}
+
+func (b bitmap) remove(n int64) {
+	if p := b[n/bitsPerPage]; p != nil {
+		p.remove(n)
+	}
+}
+
+// page returns a copy of a page.
+func (b bitmap) page(number int64) page {
+	if p := b[number]; p != nil {
+		return *p
+	}
+	return page{}
+}
+
+func (b bitmap) setPage(number int64, content page) {
+	if content == (page{}) {
+		delete(b, number)
+	} else {
+		b[number] = new(content)
+	}
+}
+
+// pages returns the numbers of the pages that may have members, in ascending order.
+func (b bitmap) pages() []int64 { return slices.Sorted(maps.Keys(b)) }
+
+// all returns the members in ascending order.
+func (b bitmap) all() iter.Seq[int64] {
+	return func(yield func(int64) bool) {
+		for _, number := range b.pages() {
+			for i, rest := range b.page(number) {
+				for ; rest != 0; rest &= rest - 1 {
+					if !yield(number*bitsPerPage + int64(8*i+bits.TrailingZeros8(rest))) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// union returns a new bitmap with the members of all the given ones.
+func union(bitmaps ...bitmap) bitmap {
+	result := bitmap{}
+	for _, b := range bitmaps {
+		for number, p := range b {
+			if sum := result[number]; sum == nil {
+				result[number] = new(*p)
+			} else if *sum != *p {
+				for i := range sum {
+					sum[i] |= p[i]
+				}
+			}
+		}
+	}
+	return result
+}
+
+func (b bitmap) clone() bitmap { return union(b) }
+
+func isZero(p []byte) bool { return bytes.Count(p, []byte{0}) == len(p) }

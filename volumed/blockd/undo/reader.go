@@ -1,0 +1,258 @@
+package undo
+
+import (
+	"errors"
+	"slices"
+)
+
+// index finds the earliest record of each block since one epoch. Log.changing guards it.
+type index struct {
+	records map[uint32]location // by block
+	freed   bitmap              // the packs that the collector has freed since the index was built
+}
+
+// noteSaved adds a record, unless the block has an earlier one.
+func (x *index) noteSaved(block int64, at location) {
+	if _, exists := x.records[uint32(block)]; !exists {
+		x.records[uint32(block)] = at
+	}
+}
+
+func newIndex() *index { return &index{records: map[uint32]location{}, freed: bitmap{}} }
+
+// openIndex builds an index, which follows all later saves until closeIndex. The caller holds collecting.
+func (l *Log) openIndex(epoch uint64) (*index, error) {
+	// Writes continue while the headers are read.
+	x := newIndex()
+	l.changing.Lock()
+	l.indexes = append(l.indexes, x)
+	l.changing.Unlock()
+
+	stored := newIndex()
+	err := l.visitRecords(since(epoch), stored.noteSaved)
+
+	l.changing.Lock()
+	defer l.changing.Unlock()
+	if err != nil {
+		l.closeIndex(x)
+		return nil, err
+	}
+
+	for block, at := range x.records {
+		stored.noteSaved(int64(block), at)
+	}
+	x.records = stored.records
+	return x, nil
+}
+
+// closeIndex stops maintaining an index. The caller holds changing.
+func (l *Log) closeIndex(x *index) {
+	l.indexes = slices.DeleteFunc(l.indexes, func(other *index) bool { return other == x })
+}
+
+// Reader reads one snapshot while the data goes on changing. It takes memory for each block that has changed since the snapshot.
+type Reader struct {
+	log   *Log
+	entry entry
+	index *index // replaced under both collecting and changing
+}
+
+// OpenReader reads the headers of all records since a snapshot. It also opens an untrusted snapshot, so the caller has to check
+// Reader.Snapshot. The caller closes the result.
+func (l *Log) OpenReader(id uint64) (*Reader, error) {
+	l.collecting.Lock()
+	defer l.collecting.Unlock()
+
+	e, err := l.currentRoot().find(id)
+	if err != nil {
+		return nil, err
+	}
+
+	r := &Reader{log: l}
+	r.index, err = l.openIndex(e.Epoch)
+	if err != nil {
+		return nil, err
+	}
+
+	// A header may have turned out to be lost.
+	r.entry, err = l.currentRoot().find(id)
+	if err != nil {
+		r.Close()
+		return nil, err
+	}
+	return r, nil
+}
+
+// Snapshot describes the snapshot as it was when the Reader was opened.
+func (r *Reader) Snapshot() Snapshot { return r.entry.describe() }
+
+// Extents returns the extents, in ascending order, outside which the snapshot has only zeros.
+func (r *Reader) Extents() []int64 { return slices.Collect(r.entry.used.all()) }
+
+// Close releases the Reader, once its last Read has returned.
+func (r *Reader) Close() {
+	r.log.changing.Lock()
+	defer r.log.changing.Unlock()
+	r.log.closeIndex(r.index)
+}
+
+// Read fills p with whole sectors of the snapshot. It may be called concurrently. It returns ErrNotFound once the snapshot has been
+// deleted, ErrUntrusted if it has become untrusted since OpenReader, and ErrLostBlock or a *DamageError for data that is missing.
+func (r *Reader) Read(p []byte, offset int64) error {
+	whole := Range{offset, int64(len(p))}
+	if !whole.fits(r.entry.Size) {
+		return ErrRange
+	}
+
+	for extent, part := range whole.split(r.log.layout.ExtentSize) {
+		if !r.entry.used.has(extent) {
+			clear(part.in(p, offset))
+		} else if err := r.fill(part.in(p, offset), part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// errMoved means that the collector has moved a record, so the index must be built again.
+var errMoved = errors.New("the record has moved")
+
+// fill reads a part of one used extent.
+func (r *Reader) fill(p []byte, part Range) error {
+	for {
+		sources, x, err := r.locate(part)
+		if err == errMoved {
+			if err := r.reindex(x); err != nil {
+				return err
+			}
+			continue
+		}
+		if err != nil {
+			return err
+		}
+
+		failure := r.gather(p, sources)
+
+		// During the read, a block may have been saved and overwritten, or its pack freed and used again.
+		sourcesNow, indexNow, err := r.locate(part)
+		if err == nil && indexNow == x && slices.Equal(sources, sourcesNow) {
+			return failure
+		}
+	}
+}
+
+// locate returns the ranges of the device that make up a part of the snapshot, and the index that says so. A block without a
+// record has not changed since the snapshot.
+func (r *Reader) locate(part Range) (sources []Range, x *index, err error) {
+	l := r.log
+	l.changing.Lock()
+	defer l.changing.Unlock()
+
+	current, err := l.root.find(r.entry.ID)
+	if err != nil {
+		return nil, nil, err
+	}
+	if current.IsUntrusted && !r.Snapshot().IsUntrusted {
+		return nil, nil, ErrUntrusted
+	}
+
+	for block, source := range part.split(l.layout.BlockSize) {
+		at, isSaved := r.index.records[uint32(block)]
+		switch {
+		case !isSaved:
+		case at.isLost:
+			return nil, nil, ErrLostBlock
+		case r.index.freed.has(int64(at.pack)):
+			return nil, r.index, errMoved
+		default:
+			source.Offset = l.layout.recordOffset(int64(at.pack), int(at.position)) + source.Offset%l.layout.BlockSize
+		}
+		sources = appendRange(sources, source)
+	}
+
+	return sources, r.index, nil
+}
+
+// gather fills p with ranges of the device, one after the other.
+func (r *Reader) gather(p []byte, sources []Range) error {
+	for _, source := range sources {
+		for _, part := range source.split(r.log.layout.ExtentSize) {
+			if err := r.log.device.Read(p[:part.Length], part.Offset); err != nil {
+				return err
+			}
+			p = p[part.Length:]
+		}
+	}
+	return nil
+}
+
+// reindex replaces a stale index. It waits for the collector, so that happens at most once for each run of Collect.
+func (r *Reader) reindex(stale *index) error {
+	l := r.log
+	l.collecting.Lock()
+	defer l.collecting.Unlock()
+
+	if r.index != stale {
+		return nil // a concurrent read has done it
+	}
+
+	fresh, err := l.openIndex(r.entry.Epoch)
+	if err != nil {
+		return err
+	}
+
+	l.changing.Lock()
+	defer l.changing.Unlock()
+	l.closeIndex(stale)
+	r.index = fresh
+	return nil
+}
+
+// Difference returns ranges, in ascending order, outside which two trusted snapshots are equal. A snapshot counts as zeros beyond its
+// size. Difference reads only the headers between the two.
+func (l *Log) Difference(first, second uint64) ([]Range, error) {
+	l.collecting.Lock()
+	defer l.collecting.Unlock()
+
+	a, b, err := l.currentRoot().findPair(first, second)
+	if err != nil {
+		return nil, err
+	}
+
+	blocks := bitmap{}
+	err = l.visitRecords(span{min(a.Epoch, b.Epoch), max(a.Epoch, b.Epoch)}, func(block int64, _ location) { blocks.add(block) })
+	if err != nil {
+		return nil, err
+	}
+
+	// A header may have turned out to be lost.
+	if _, _, err := l.currentRoot().findPair(first, second); err != nil {
+		return nil, err
+	}
+
+	// Discarding an extent leaves no record, and neither does filling one that no snapshot uses.
+	for extent := range union(a.used, b.used).all() {
+		if a.used.has(extent) != b.used.has(extent) {
+			for block := range l.layout.extent(extent).split(l.layout.BlockSize) {
+				blocks.add(block)
+			}
+		}
+	}
+
+	return l.rangesOf(blocks), nil
+}
+
+func (l *Log) rangesOf(blocks bitmap) (ranges []Range) {
+	for block := range blocks.all() {
+		ranges = appendRange(ranges, l.layout.block(block))
+	}
+	return ranges
+}
+
+func (r *root) findPair(first, second uint64) (a, b entry, err error) {
+	a, err = r.findTrusted(first)
+	if err == nil {
+		b, err = r.findTrusted(second)
+	}
+	return a, b, err
+}

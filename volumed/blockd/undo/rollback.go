@@ -1,0 +1,169 @@
+package undo
+
+import (
+	"bytes"
+	"slices"
+)
+
+// Intent is the record of a rollback that has begun. Any Log that finds it finishes the rollback, so a crash leaves either the old data
+// or the target's.
+type Intent struct {
+	// Target is the ID of the snapshot, or 0 if no rollback is pending.
+	Target uint64
+	// Mount identifies the mount that has cached the old data, if any. The Log only stores it. The caller must end that mount
+	// before it calls FinishRollback.
+	Mount uint64 `json:",omitzero"`
+}
+
+// IsPending reports whether there is a rollback to finish.
+func (i Intent) IsPending() bool { return i.Target != 0 }
+
+// Verify reads every record that a rollback to a snapshot needs, and returns the bytes that they hold. With an undo snapshot, the
+// rollback takes up to that much space. The data may be in use meanwhile.
+func (l *Log) Verify(id uint64) (size int64, err error) {
+	err = l.visitChanges(id, func(part Range, _ []byte) error {
+		size += part.Length
+		return nil
+	})
+	return size, err
+}
+
+// visitChanges calls visit with the content that a trusted snapshot has in each range that has been saved since. A range lies within
+// one extent.
+func (l *Log) visitChanges(id uint64, visit func(part Range, content []byte) error) error {
+	r, err := l.OpenReader(id)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+
+	if r.Snapshot().IsUntrusted {
+		return ErrUntrusted
+	}
+
+	buffer := make([]byte, l.layout.ExtentSize)
+	for _, changed := range l.rangesOf(r.savedBlocks()) {
+		for _, part := range changed.split(l.layout.ExtentSize) {
+			content := buffer[:part.Length]
+			if err := r.fill(content, part); err != nil {
+				return err
+			}
+			if err := visit(part, content); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// savedBlocks returns the blocks that the snapshot takes from records.
+func (r *Reader) savedBlocks() bitmap {
+	r.log.changing.Lock()
+	defer r.log.changing.Unlock()
+
+	blocks := bitmap{}
+	for block := range r.index.records {
+		if r.entry.used.has(r.log.layout.extentOf(int64(block))) {
+			blocks.add(int64(block))
+		}
+	}
+	return blocks
+}
+
+// BeginRollback durably records an intent. From then on, the data can be neither read nor written until FinishRollback has succeeded.
+// The caller should have called Verify.
+//
+// The same write keeps the present data as the snapshot undo. If undo is nil, that write deletes all snapshots after the target
+// instead, and the rollback then saves nothing.
+//
+// A new intent replaces one that could not be finished. The data is then a mixture, of which no snapshot is taken. BeginRollback
+// must not run concurrently with FinishRollback.
+func (l *Log) BeginRollback(intent Intent, undo *Snapshot) error {
+	return l.update(func(next *root) error {
+		if _, err := next.findTrusted(intent.Target); err != nil {
+			return err
+		}
+
+		isMixture := next.Intent.IsPending()
+		next.Intent = intent
+		switch {
+		case undo == nil:
+			next.Snapshots = next.Snapshots[:next.position(intent.Target)+1]
+		case !isMixture:
+			return l.addSnapshot(next, *undo)
+		}
+		return nil
+	})
+}
+
+// FinishRollback gives the data the content of the intent's target, durably. It does nothing without an intent. After an error the
+// intent remains, and another call skips the blocks that are already restored. Deleting the snapshots after the target cures
+// ErrNoSpace. Only one call may run at a time.
+func (l *Log) FinishRollback() error {
+	intent := l.currentRoot().Intent
+	if !intent.IsPending() {
+		return nil
+	}
+
+	if err := l.visitChanges(intent.Target, l.putBack); err != nil {
+		return err
+	}
+
+	return l.update(func(next *root) error {
+		target, err := next.find(intent.Target)
+		if err != nil {
+			return err
+		}
+
+		// The extents that were discarded since the target return with their bits.
+		for _, number := range union(l.used, target.used).pages() {
+			if content := target.used.page(number); content != l.used.page(number) {
+				if err := l.storeUsed(number, content); err != nil {
+					return err
+				}
+			}
+		}
+
+		// Blocks may have changed without a record in this epoch, which voids the old content that a waiting write has read.
+		next.Epoch++
+		next.Intent = Intent{}
+		return nil
+	})
+}
+
+// putBack writes the target's content to the blocks of a range that differ from it.
+func (l *Log) putBack(part Range, content []byte) error {
+	present, damage, err := l.fetch(part.Offset, part.Length)
+	if err != nil {
+		return err
+	}
+
+	var old []savedBlock
+	var differing []Range
+	for block, place := range part.split(l.layout.BlockSize) {
+		b := savedBlock{record{block, damage.touches(place.Offset, place.Length)}, place.in(present, part.Offset)}
+		if b.isLost || !bytes.Equal(b.content, place.in(content, part.Offset)) {
+			old = append(old, b)
+			differing = appendRange(differing, place)
+		}
+	}
+
+	// The intent keeps all other writes out, so the blocks are still as they were read.
+	return l.locked(func() error {
+		// The target and the snapshots before it already have records of these blocks.
+		hasLaterSnapshots := l.root.position(l.root.Intent.Target) < len(l.root.Snapshots)-1
+		if hasLaterSnapshots {
+			unsaved := slices.DeleteFunc(old, func(b savedBlock) bool { return l.saved.has(b.block) })
+			if err := l.save(unsaved); err != nil {
+				return err
+			}
+		}
+
+		for _, place := range differing {
+			if err := l.write(place.in(content, part.Offset), place.Offset); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}

@@ -1,0 +1,233 @@
+package undo
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"unicode/utf8"
+)
+
+// LabelMax is the length of the longest label, in bytes.
+const LabelMax = 128
+
+// Snapshot describes the data as it was at one instant, as a power cut would have left it.
+type Snapshot struct {
+	// ID is not 0. It should be random, so that it never stands for other data, even on a device that has gone back in time.
+	ID    uint64
+	Label string `json:",omitzero"` // UTF-8
+	Time  int64  `json:",omitzero"` // in Unix seconds; the Log only stores it
+	// IsProtected makes the snapshot the last to give way on a full disk; see State.Evictable.
+	IsProtected bool `json:",omitzero"`
+
+	// The Log sets the other fields.
+
+	Size int64 // of the data, in bytes
+	// IsUntrusted is set if records may be missing, after a rescue or damage to the history. The snapshot can still be read, but
+	// may then return newer data without any error.
+	IsUntrusted bool `json:",omitzero"`
+	// MayLackBlocks is set if a block in one of its extents could not be saved. Verify tells whether the snapshot needs that block.
+	MayLackBlocks bool `json:",omitzero"`
+}
+
+func (s *Snapshot) validate() error {
+	if s.ID == 0 {
+		return errors.New("a snapshot needs an ID")
+	}
+	if len(s.Label) > LabelMax || !utf8.ValidString(s.Label) {
+		return fmt.Errorf("a snapshot's label must be UTF-8 text of at most %d bytes", LabelMax)
+	}
+	return nil
+}
+
+// State describes a Log.
+type State struct {
+	Snapshots []Snapshot // oldest first
+	Intent    Intent
+}
+
+// State never waits for the device. The result is durable only after the device's next flush.
+func (l *Log) State() State {
+	current := l.currentRoot()
+	state := State{Intent: current.Intent}
+	for _, e := range current.Snapshots {
+		state.Snapshots = append(state.Snapshots, e.describe())
+	}
+	return state
+}
+
+// Evictable returns the snapshot that should give way first to a write that lacks space: the oldest unprotected one, or else the
+// oldest protected one. The target of a rollback never gives way. Once no other snapshot is left, nothing has to be saved.
+func (s State) Evictable() (snapshot Snapshot, exists bool) {
+	for _, isProtected := range []bool{false, true} {
+		for _, snapshot := range s.Snapshots {
+			if snapshot.IsProtected == isProtected && snapshot.ID != s.Intent.Target {
+				return snapshot, true
+			}
+		}
+	}
+	return Snapshot{}, false
+}
+
+// Take adds a snapshot with all writes that have completed, and returns once it is durable.
+func (l *Log) Take(s Snapshot) error {
+	return l.update(func(next *root) error {
+		if next.Intent.IsPending() {
+			return ErrRollingBack
+		}
+		return l.addSnapshot(next, s)
+	})
+}
+
+// addSnapshot stores a copy of the used bitmap, and adds its snapshot to a root that the caller then commits.
+func (l *Log) addSnapshot(next *root, s Snapshot) (err error) {
+	if err := s.validate(); err != nil {
+		return err
+	}
+	if next.position(s.ID) >= 0 {
+		return fmt.Errorf("snapshot %016x already exists", s.ID)
+	}
+	if len(next.Snapshots) >= l.layout.SnapshotsMax {
+		return ErrTooMany
+	}
+
+	s.Size, err = l.device.Size()
+	if err != nil {
+		return err
+	}
+
+	slot := 0
+	for next.usesSlot(slot) {
+		slot++
+	}
+	if err := l.copyUsed(l.layout.slot(slot)); err != nil {
+		return err
+	}
+
+	next.Epoch++
+	next.Snapshots = append(next.Snapshots, entry{Snapshot: s, Epoch: next.Epoch, Slot: slot, used: l.used.clone()})
+	return nil
+}
+
+func (r *root) usesSlot(slot int) bool {
+	return slices.ContainsFunc(r.Snapshots, func(e entry) bool { return e.Slot == slot })
+}
+
+func (l *Log) copyUsed(slot Range) error {
+	// The slot may still have the bitmap of a deleted snapshot.
+	if err := l.zero(slot); err != nil {
+		return err
+	}
+
+	for _, number := range l.used.pages() {
+		if err := l.write(l.used[number][:], slot.Offset+number*sectorSize); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Delete removes a snapshot durably, and makes its readers fail. It needs no space, and frees none before the next Collect. It
+// returns ErrRollingBack for the target of a rollback.
+func (l *Log) Delete(id uint64) error {
+	return l.update(func(next *root) error {
+		i := next.position(id)
+		if i < 0 {
+			return ErrNotFound
+		}
+		if id == next.Intent.Target {
+			return ErrRollingBack
+		}
+
+		// The collector leaves the current epoch alone, and the newest snapshot may have been the only reason for its records.
+		if i == len(next.Snapshots)-1 {
+			next.Epoch++
+		}
+
+		next.Snapshots = slices.Delete(next.Snapshots, i, i+1)
+		return nil
+	})
+}
+
+// update edits the root, and returns once the result is durable.
+func (l *Log) update(edit func(next *root) error) error {
+	err := l.locked(func() error {
+		next := l.root.clone()
+		if err := edit(&next); err != nil {
+			return err
+		}
+		return l.commit(next)
+	})
+	if err != nil {
+		return err
+	}
+
+	return l.device.Flush()
+}
+
+// commit replaces the root. Only a device's first root needs space. The caller holds changing.
+func (l *Log) commit(next root) error {
+	raw := next.encode()
+	if int64(len(raw)) > l.layout.ExtentSize {
+		return ErrTooMany
+	}
+
+	for number := range copies {
+		if err := l.write(raw, l.layout.rootOffset(number)); err != nil {
+			l.failure = err // even for lack of space, because the copies may differ
+			return err
+		}
+	}
+
+	if next.Epoch != l.root.Epoch {
+		l.saved = bitmap{}
+		l.open = openPack{epoch: next.Epoch}
+	}
+
+	l.pinned = usedByAny(next.Snapshots)
+
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	l.root = next
+	return nil
+}
+
+func usedByAny(snapshots []entry) bitmap {
+	var bitmaps []bitmap
+	for _, e := range snapshots {
+		bitmaps = append(bitmaps, e.used)
+	}
+	return union(bitmaps...)
+}
+
+// distrust marks the snapshots that may need a record of the given epoch.
+func (r *root) distrust(epoch uint64) {
+	for i, e := range r.Snapshots {
+		if e.Epoch <= epoch {
+			r.Snapshots[i].IsUntrusted = true
+		}
+	}
+}
+
+func (r *root) find(id uint64) (entry, error) {
+	i := r.position(id)
+	if i < 0 {
+		return entry{}, ErrNotFound
+	}
+	return r.Snapshots[i], nil
+}
+
+// findTrusted is like find, but fails for an untrusted snapshot.
+func (r *root) findTrusted(id uint64) (entry, error) {
+	e, err := r.find(id)
+	if e.describe().IsUntrusted {
+		return entry{}, ErrUntrusted
+	}
+	return e, err
+}
+
+// currentRoot returns the root to a caller that does not hold changing. The result must not be modified.
+func (l *Log) currentRoot() *root {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	return new(l.root)
+}
