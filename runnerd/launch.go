@@ -98,9 +98,11 @@ func (s *Supervisor) launchNow(i *instance) {
 // ctx is cancelled only when the instance's epoch ends. No result is needed then, and s.report discards any.
 func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int, client *jobClient) {
 	id := job.ID
-	err := s.awaitRecord(ctx, job, epoch)
+	job.Progress = s.progressReporter(id, epoch)
+
+	err := s.awaitRecord(ctx, job)
 	if err == nil {
-		err = job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
+		err = job.Backend.Fetch(ctx, job, job.Progress)
 	}
 	if err == nil {
 		job.Config.Standard, err = client.await(ctx)

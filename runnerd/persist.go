@@ -28,8 +28,8 @@ func (s *Supervisor) write(i *instance) {
 
 // awaitRecord waits until a launch may change the host: the previous run is cleaned up, and the instance's record and audit
 // entry are written. A write that fails raises an alarm, but stops no launch.
-func (s *Supervisor) awaitRecord(ctx context.Context, job *backend.Job, epoch int) error {
-	directory, progress := job.Config.Directory, s.progressReporter(job.ID, epoch)
+func (s *Supervisor) awaitRecord(ctx context.Context, job *backend.Job) error {
+	directory, progress := job.Config.Directory, job.Progress
 	err := awaitHost(ctx, s.cleanups.Done(directory), func() error {
 		progress("waiting for the clean-up of its previous run")
 		return s.checkCleanup(directory)

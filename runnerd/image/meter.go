@@ -35,6 +35,17 @@ func (c *Client) Downloads() (downloads map[Digest]Download, work uint64) {
 	return downloads, c.meter.work
 }
 
+// BeginCopy lists an image in Downloads until end is called, because a container waits for its files to be copied to a volume.
+// The copied bytes count as work, but not as a download.
+func (c *Client) BeginCopy(digest [32]byte) (copied func(bytes int64), end func()) {
+	copied = func(bytes int64) {
+		c.meter.mutex.Lock()
+		defer c.meter.mutex.Unlock()
+		c.meter.work += uint64(bytes)
+	}
+	return copied, c.meter.begin(digest).end
+}
+
 // begin adds a transfer, which the caller must end.
 func (m *meter) begin(digest Digest) *transfer {
 	m.mutex.Lock()

@@ -2,12 +2,14 @@ package oci
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/internal/hostnet/resolvconf"
 	"colloid.net/internal/workload"
@@ -142,7 +144,10 @@ func resolvers(settings *workload.Container, lease podnet.Lease) string {
 
 // volumes returns a container's mounts: host directories, which the policy check has found, and managed directories.
 // isNew is false if the container has run before with the same layer.
-func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool) ([]sandbox.Mount, error) {
+func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, base uint32, isNew bool) ([]sandbox.Mount, error) {
+	advance, end := b.followCopies(ctx, j)
+	defer end()
+
 	var mounts []sandbox.Mount
 	for _, v := range j.Spec.Volumes {
 		if v.Backing == workload.BackingHost {
@@ -164,7 +169,7 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool
 
 		// Docker fills a volume whenever a new container finds it empty. One whose data was supplied is meant to be empty.
 		refill := j.Spec.DockerCompatible && isNew && v.AwaitData == 0
-		mount, err := makeVolume(j.PinnedRoot, v, rootfs, firstID, refill)
+		mount, err := makeVolume(j.PinnedRoot, v, rootfs, firstID, refill, advance)
 		if err != nil {
 			return nil, err
 		}
@@ -181,7 +186,7 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool
 		}
 
 		v := workload.Volume{Name: fmt.Sprintf("%.8x", sha256.Sum256([]byte(path))), MountPath: path}
-		mount, err := makeVolume(b.Kept.volumes(j), v, rootfs, base, isNew)
+		mount, err := makeVolume(b.Kept.volumes(j), v, rootfs, base, isNew, advance)
 		if err != nil {
 			return nil, err
 		}
@@ -191,11 +196,39 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32, isNew bool
 	return mounts, nil
 }
 
+// slowCopyAfter is how long the filling of a container's volumes goes unreported.
+const slowCopyAfter = time.Second
+
+// followCopies lets a stop interrupt the filling of a job's volumes, and reports a slow one as progress, so that it does not
+// use up the container's time to start.
+func (b *Backend) followCopies(ctx context.Context, j *backend.Job) (advance advanceFunc, end func()) {
+	began := time.Now()
+	var copied func(int64) // nil until the copy is reported
+	var endCopy func()
+
+	advance = func(bytes int64) error {
+		if copied == nil && time.Since(began) >= slowCopyAfter {
+			copied, endCopy = b.images.BeginCopy(j.Spec.ImageDigest)
+			j.Progress("filling its volumes from the image")
+		}
+		if copied != nil {
+			copied(bytes)
+		}
+		return ctx.Err()
+	}
+
+	return advance, func() {
+		if copied != nil {
+			endCopy()
+		}
+	}
+}
+
 // makeVolume prepares a volume in a directory. A new one gets the files of the image, and with refill so does an empty one.
 // base is the first ID of the range that is to own the files on disk.
-func makeVolume(directory string, v workload.Volume, rootfs string, base uint32, refill bool) (sandbox.Mount, error) {
+func makeVolume(directory string, v workload.Volume, rootfs string, base uint32, refill bool, advance advanceFunc) (sandbox.Mount, error) {
 	if !v.NoCopy {
-		if err := seedVolume(rootfs, v.MountPath, filepath.Join(directory, v.Name), ownersOf(base), refill); err != nil {
+		if err := seedVolume(rootfs, v.MountPath, filepath.Join(directory, v.Name), ownersOf(base), refill, advance); err != nil {
 			return sandbox.Mount{}, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
 		}
 	}

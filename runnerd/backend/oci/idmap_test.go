@@ -11,6 +11,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/backend"
+	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/sandbox"
 )
 
@@ -36,7 +37,8 @@ func TestOwnersChangeWhereMappingIsUnsupported(t *testing.T) {
 	}
 
 	job := &backend.Job{Spec: &workload.Spec{Volumes: []workload.Volume{{Name: "data", MountPath: "/data"}}}, PinnedRoot: root}
-	mounts, err := new(Backend).volumes(job, t.TempDir(), fence.FirstInstanceID, true)
+	job.Progress = func(string) {}
+	mounts, err := (&Backend{images: new(image.Client)}).volumes(t.Context(), job, t.TempDir(), fence.FirstInstanceID, true)
 	check(err)
 
 	for _, path := range []string{"/data", "/data/inner"} {

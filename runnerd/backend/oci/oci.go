@@ -29,6 +29,7 @@ type Images interface {
 	Mount(ctx context.Context, name string, digest [32]byte, ids image.IDRange, diskMiB uint32) (string, error)
 	MountKept(ctx context.Context, name string, digest [32]byte, ids image.IDRange, directory string) (string, error)
 	Unmount(ctx context.Context, name string) error
+	BeginCopy(digest [32]byte) (copied func(bytes int64), end func())
 }
 
 // Network provides container networking; *podnet.Network implements it. It must be safe for concurrent use.
@@ -171,7 +172,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		return nil, err
 	}
 
-	mounts, err := b.volumes(j, rootfs, base, isNew)
+	mounts, err := b.volumes(ctx, j, rootfs, base, isNew)
 	if err != nil {
 		return nil, err
 	}

@@ -10,18 +10,31 @@ import (
 	"path/filepath"
 	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/runnerd/backend"
 )
 
+const (
+	// copyChunk is how many bytes of a file are copied between two reports.
+	copyChunk = 1 << 20
+	// entryCost is the number of bytes that creating an entry counts for.
+	entryCost = 4 << 10
+	// flushAfter limits the bytes that wait in memory. A flush reports no progress, so it must be short even on a slow link.
+	flushAfter = 64 << 20
+)
+
+// advanceFunc is told how many more bytes have been copied, or 0 during a wait. Its error ends the copy.
+type advanceFunc func(bytes int64) error
+
 // seeding has a channel for each volume that is being seeded, which is closed at the end.
 var seeding sync.Map
 
 // lockVolume waits until no other container seeds the volume at place. Containers that share a volume may start together,
 // and each has another path to it.
-func lockVolume(place string) (unlock func(), err error) {
+func lockVolume(place string, advance advanceFunc) (unlock func(), err error) {
 	var parent unix.Stat_t
 	if err := unix.Stat(filepath.Dir(place), &parent); err != nil {
 		return nil, err
@@ -34,7 +47,14 @@ func lockVolume(place string) (unlock func(), err error) {
 		if !isLocked {
 			break
 		}
-		<-other.(chan struct{})
+
+		select {
+		case <-other.(chan struct{}):
+		case <-time.After(time.Second):
+		}
+		if err := advance(0); err != nil {
+			return nil, err
+		}
 	}
 
 	return func() {
@@ -46,8 +66,8 @@ func lockVolume(place string) (unlock func(), err error) {
 // seedVolume creates the volume directory place as a copy of mountPath in the image, with owners and modes. It does
 // nothing if the image has no such directory, or if the volume exists, unless it is empty and refill is set. A new volume
 // appears only once it is complete.
-func seedVolume(rootfs, mountPath, place string, owners backend.Owners, refill bool) error {
-	unlock, err := lockVolume(place)
+func seedVolume(rootfs, mountPath, place string, owners backend.Owners, refill bool, advance advanceFunc) error {
+	unlock, err := lockVolume(place, advance)
 	if err != nil {
 		return err
 	}
@@ -94,15 +114,16 @@ func seedVolume(rootfs, mountPath, place string, owners backend.Owners, refill b
 	}
 	defer target.Close()
 
-	if err := copyTree(source, target, ".", owners, map[[2]uint64]string{}); err != nil {
+	c := &copier{source: source, target: target, disk: directory, owners: owners, advance: advance, linked: map[[2]uint64]string{}}
+	if err := c.copyTree("."); err != nil {
 		return err
 	}
 
 	// The files must be durable before the volume appears. One flush is far faster than one for each file, but it also waits
 	// for the other users of the file system, so an empty volume does without.
 	if !isEmpty(staging) {
-		if err := unix.Syncfs(int(directory.Fd())); err != nil {
-			return fmt.Errorf("sync the copy: %w", err)
+		if err := c.flush(); err != nil {
+			return err
 		}
 	}
 
@@ -191,15 +212,52 @@ func openInImage(rootfs, path string) (*os.Root, error) {
 	return os.OpenRoot(fmt.Sprint("/proc/self/fd/", fd))
 }
 
-// copyTree copies directories, regular files and links. linked maps device and inode to the first copy of a file.
-func copyTree(source, target *os.Root, name string, owners backend.Owners, linked map[[2]uint64]string) error {
+// copier copies one directory of an image.
+type copier struct {
+	source, target *os.Root
+	disk           *os.File // any file on the target's file system
+	owners         backend.Owners
+	advance        advanceFunc
+
+	linked    map[[2]uint64]string // the first copy of a file, by device and inode
+	unflushed int64                // in bytes
+}
+
+// count reports copied bytes, and flushes once there are enough.
+func (c *copier) count(bytes int64) error {
+	if err := c.advance(bytes); err != nil {
+		return err
+	}
+
+	c.unflushed += bytes
+	if c.unflushed < flushAfter {
+		return nil
+	}
+	return c.flush()
+}
+
+func (c *copier) flush() error {
+	c.unflushed = 0
+	if err := unix.Syncfs(int(c.disk.Fd())); err != nil {
+		return fmt.Errorf("sync the copy: %w", err)
+	}
+	return nil
+}
+
+// copyTree copies directories, regular files and links.
+func (c *copier) copyTree(name string) error {
+	if err := c.count(entryCost); err != nil {
+		return err
+	}
+
+	source, target := c.source, c.target
 	info, err := source.Lstat(name)
 	if err != nil {
 		return err
 	}
 
 	stat := info.Sys().(*syscall.Stat_t)
-	chown := func() error { return owners.Chown(target, name, stat) }
+	chown := func() error { return c.owners.Chown(target, name, stat) }
 	switch inode := [2]uint64{stat.Dev, stat.Ino}; {
 	case info.Mode()&fs.ModeSymlink != 0:
 		to, err := source.Readlink(name)
@@ -211,23 +269,16 @@ func copyTree(source, target *os.Root, name string, owners backend.Owners, linke
 		}
 		return chown()
 	case info.IsDir():
-		var entries []fs.DirEntry
-		entries, err = fs.ReadDir(source.FS(), name)
-		if err == nil {
-			err = target.MkdirAll(name, 0o700)
-		}
-		for i := 0; i < len(entries) && err == nil; i++ {
-			err = copyTree(source, target, filepath.Join(name, entries[i].Name()), owners, linked)
-		}
+		err = c.copyDirectory(name)
 	case !info.Mode().IsRegular():
 		return nil
-	case linked[inode] != "":
-		return target.Link(linked[inode], name)
+	case c.linked[inode] != "":
+		return target.Link(c.linked[inode], name)
 	default:
 		if stat.Nlink > 1 {
-			linked[inode] = name
+			c.linked[inode] = name
 		}
-		err = copyFile(source, target, name)
+		err = c.copyFile(name)
 	}
 
 	if err != nil {
@@ -240,18 +291,48 @@ func copyTree(source, target *os.Root, name string, owners backend.Owners, linke
 	return cmp.Or(target.Chmod(name, info.Mode()), target.Chtimes(name, info.ModTime(), info.ModTime()))
 }
 
-func copyFile(source, target *os.Root, name string) error {
-	in, err := source.Open(name)
+func (c *copier) copyDirectory(name string) error {
+	directory, err := c.source.Open(name) // fs.ReadDir would refuse a name that is not UTF-8
+	if err != nil {
+		return err
+	}
+
+	entries, err := directory.Readdirnames(0)
+	directory.Close()
+	if err != nil {
+		return err
+	}
+	if err := c.target.MkdirAll(name, 0o700); err != nil {
+		return err
+	}
+
+	for _, entry := range entries {
+		if err := c.copyTree(filepath.Join(name, entry)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *copier) copyFile(name string) error {
+	in, err := c.source.Open(name)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
 
-	out, err := target.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	out, err := c.target.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 
-	_, err = io.Copy(out, in)
-	return errors.Join(err, out.Close())
+	for {
+		n, err := io.Copy(out, io.LimitReader(in, copyChunk))
+		if err == nil {
+			err = c.count(n)
+		}
+		if err != nil || n < copyChunk {
+			return errors.Join(err, out.Close())
+		}
+	}
 }

@@ -14,7 +14,7 @@ func TestSeedingWaitsOnlyForTheSameVolume(t *testing.T) {
 
 	synctest.Test(t, func(t *testing.T) {
 		lock := func(place string) func() {
-			unlock, err := lockVolume(place)
+			unlock, err := lockVolume(place, ignoreProgress)
 			if err != nil {
 				panic(err)
 			}
