@@ -132,6 +132,30 @@ func TestLeakedIDRangeIsReturned(t *testing.T) {
 	}
 }
 
+func TestJobKeepsItsExitCodeOnAFrozenDisk(t *testing.T) {
+	testenv.Full(t)
+	h := newHost(t)
+	testenv.MountDisk(t, h.directory)
+	t.Cleanup(h.killAll)
+	d := h.daemon(0)
+	d.Run(t)
+
+	client, spec := d.Connect(), runnerdtest.Spec(h.binary, "sleep")
+	spec.Job = true
+	spec.Restart = workload.RestartNever
+	id := client.Start("job.migrate", 0, spec)
+	job := processOf(client.Await(id, ready))
+
+	thaw := testenv.Freeze(t, h.directory)
+	job.Signal(unix.SIGKILL)
+	time.Sleep(12 * time.Second) // longer than a shim may take to exit
+	thaw()
+
+	if i := client.Await(id, exited); i.ExitCode != 128+9 {
+		t.Errorf("the job ended as %v", i)
+	}
+}
+
 func TestFrozenDiskDelaysOnlyStarts(t *testing.T) {
 	testenv.Full(t)
 	h := newHost(t)

@@ -72,6 +72,7 @@ func (s *Supervisor) runOf(i *instance) backend.Run {
 // watch follows the exit of the process, its shim and a job's time limit, until ctx is cancelled.
 func (s *Supervisor) watch(ctx context.Context, i *instance) {
 	id, epoch, r := i.id, i.epoch, s.runOf(i)
+	isJob := i.spec.Job
 	go func() {
 		if !r.Process.Wait(-1, ctx.Done()) {
 			return
@@ -80,7 +81,17 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 		// The exit code comes through the disk. Clients must not be sent to a dead process while that is slow.
 		late := time.AfterFunc(exitReportDelay, func() { s.report(id, epoch, s.withdrawExited) })
 		defer late.Stop()
-		s.settle(id, epoch, r, r.Process.Age())
+		age := r.Process.Age()
+
+		// A service can move to another host without its exit code. A job that has succeeded would fail, or run again.
+		if isJob {
+			r.AwaitDisk()
+			if ctx.Err() != nil {
+				return
+			}
+		}
+
+		s.settle(id, epoch, r, age)
 	}()
 
 	go s.watchShim(ctx, id, epoch, r)

@@ -53,6 +53,18 @@ func (r *Run) Members() (pids []int) {
 	return pids
 }
 
+// AwaitDisk waits for as long as the disk keeps the shim from recording the workload's exit. Settle would give up on it.
+func (r *Run) AwaitDisk() {
+	if r.Shim.Wait(time.Second, nil) {
+		return
+	}
+
+	// Only the duration of this write matters.
+	probe := filepath.Join(r.Directory, "probe")
+	_ = record.Keep(probe, record.Record{})
+	_ = os.Remove(probe)
+}
+
 // Settle waits for the shim to clean up after the workload exits, and reads the exit status. It also kills any
 // remaining processes, and calls Release.
 func (r *Run) Settle() (code int, reason string) {
