@@ -306,6 +306,46 @@ func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 	}
 }
 
+func TestUpdateDoesNotWaitForAnotherWorkloadsImage(t *testing.T) {
+	testenv.Full(t)
+	c := newContainers(t, "allow_unlimited")
+	spec := c.spec(v1.Config{}, "true")
+	stalled := *spec
+	stalled.Image = c.registry.Host + "/test/stalled:1"
+	stalled.ImageDigest[0]++
+	held := make(chan struct{}, 100)
+
+	c.registry.Wrap(func(inner http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+			if strings.Contains(q.URL.Path, "/test/stalled/") {
+				held <- struct{}{}
+				<-q.Context().Done()
+				return
+			}
+			inner.ServeHTTP(w, q)
+		})
+	})
+
+	d := c.daemon(0)
+	d.Run(t)
+	client := d.Connect()
+	standby := client.Prepare("spread.standby", 0, &stalled)
+	<-held
+	starting := client.Start("spread.starting", 0, &stalled)
+
+	id := client.Prepare("spread.web", 0, spec) // at first only for a failover
+	m := runnerdtest.StartOf(t, "spread.web", 0, spec)
+	m.PrepareOnly, m.StartsSoon = true, true
+	client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
+
+	if reason := client.AwaitPrepared(id, 1); reason != "" || client.Prepared(standby) > 0 {
+		t.Errorf("the update has waited for the stalled pull, or failed: %q", reason)
+	}
+
+	client.Stop(starting, 0)
+	client.AwaitGone(starting)
+}
+
 // This holds for queued prefetches too. Running instances are unaffected.
 func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 	testenv.Full(t)

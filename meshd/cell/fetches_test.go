@@ -1,6 +1,7 @@
 package cell_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -23,11 +24,14 @@ type slowUpdate struct {
 
 var newImage = [32]byte{2}
 
-func beginSlowUpdate(t *testing.T) *slowUpdate {
+// beginUpdate deploys a service, slows every host down, and changes the image.
+func beginUpdate(t *testing.T, stopsFirst bool, slowDown func(*sim.Node)) *slowUpdate {
 	u := &slowUpdate{World: cluster(t, sim.Options{Seed: 1, Cells: 2})}
 	u.Run(15 * time.Second)
 	deploy := func(image [32]byte) {
-		raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "example.org/a", ImageDigest: image})
+		raw, err := workload.Encode(&workload.Spec{
+			Runtime: workload.RuntimeOCI, Replicas: 1, Image: "example.org/a", ImageDigest: image, Update: workload.Update{StopFirst: stopsFirst},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -37,10 +41,14 @@ func beginSlowUpdate(t *testing.T) *slowUpdate {
 
 	deploy([32]byte{1})
 	for i := range 2 {
-		u.Node(i).Host().StartDelay = time.Hour
+		slowDown(u.Node(i))
 	}
 	deploy(newImage)
+	return u
+}
 
+func beginSlowUpdate(t *testing.T) *slowUpdate {
+	u := beginUpdate(t, false, func(n *sim.Node) { n.Host().StartDelay = time.Hour })
 	for i := range 2 {
 		for _, actual := range u.Node(i).Orchestrator().Instances("spread.web") {
 			if actual.State == reconcile.Starting {
@@ -83,6 +91,29 @@ func TestUpdateWaitsForAQueuedPullWhileOthersAdvance(t *testing.T) {
 	u.Run(3 * time.Minute)
 	if w := u.observer.Workload("spread.web"); !strings.Contains(w.Reason, "no progress for 2m") {
 		t.Errorf("after the work has stood still: %+v", w)
+	}
+}
+
+func TestUpdateShowsItsFetchWhileTheOldVersionRuns(t *testing.T) {
+	u := beginUpdate(t, true, func(n *sim.Node) { n.Host().Mute = true })
+	fetches := map[[32]byte]schema.Fetch{newImage: {Bytes: 3, Total: 9, Work: 3}}
+	for i := range 2 {
+		u.host, u.observer = u.Node(i), u.Node(1-i)
+		u.report(func(o *workloads.Orchestrator) { o.HelperFetches(fetches) })
+	}
+
+	w := u.observer.Workload("spread.web")
+	if !slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Fetch.Bytes == 3 }) {
+		t.Errorf("no progress in %+v", w)
+	}
+}
+
+func TestStartThatFetchesNothingSaysWhatItWaitsFor(t *testing.T) {
+	u := beginSlowUpdate(t)
+	u.actual.PID = 0
+	u.actual.Reason = "waiting for the host's disk"
+	if _, instance := u.report(func(o *workloads.Orchestrator) { o.HelperInstance(u.actual) }); instance.Reason != u.actual.Reason {
+		t.Errorf("another cell shows %q", instance.Reason)
 	}
 }
 

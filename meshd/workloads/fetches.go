@@ -16,6 +16,9 @@ const (
 	fetchIntervalMax        = time.Minute
 )
 
+// otherWaitAfter is how long a start may download nothing before its record says what it waits for.
+const otherWaitAfter = 5 * time.Second
+
 // HelperFetches reports the progress of all images and modules that runnerd is fetching, by digest.
 func (o *Orchestrator) HelperFetches(fetches map[[32]byte]schema.Fetch) {
 	var work uint64
@@ -70,6 +73,11 @@ func (sv *supervisor) followFetch(view *workloadView, record *schema.EndpointIns
 		l.attempt.Postpone(now)
 	}
 	l.fetch = fetch
+
+	// A start also waits for its disk, its volumes or a clean-up. Unlike those about a download, these texts seldom change.
+	if record.Fetching && l.exists() && fetch.Bytes == 0 && sv.elapsed(view, l.since, otherWaitAfter) {
+		record.Reason = l.actual.Reason
+	}
 
 	interval := min(max(fetchIntervalMin, time.Duration(view.plan.Desired)*fetchIntervalPerReplica), fetchIntervalMax)
 	switch {

@@ -305,8 +305,9 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 				continue
 			}
 
-			// A reservation is listed only while nothing else stands for its replica.
-			if !instance.Exists() && r.runsReplica(view, instance.Slot) {
+			// A reservation is listed only while nothing else stands for its replica, or while it has progress to show.
+			isFetching := instance.Fetch != schema.Fetch{}
+			if !instance.Exists() && !isFetching && r.runsReplica(view, instance.Slot) {
 				continue
 			}
 			if r.archive.isStale(view, record.cell, instance) {

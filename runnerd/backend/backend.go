@@ -14,7 +14,7 @@ import (
 type Backend interface {
 	// Fetch downloads the job's image or module. It may take minutes.
 	Fetch(ctx context.Context, job *Job, progress func(string)) error
-	// Prefetch downloads and compiles at low priority. It must not evict anything that the instances here use.
+	// Prefetch downloads and compiles ahead of a start. It must not evict anything that the instances here use.
 	Prefetch(ctx context.Context, job *Job, here []InstanceID) error
 	// Prepare completes job.Config and returns the binary to execute, or nil if the sandbox looks it up. It records
 	// host resources in the instance's directory before it creates them.

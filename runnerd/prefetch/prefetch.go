@@ -1,5 +1,5 @@
 // Package prefetch pulls images and compiles modules before they are needed, so that a failover or update starts
-// quickly. One request per runtime class runs at a time, and launches go first.
+// quickly. One request per lane runs at a time, and launches go first.
 //
 // Requests belong to the current meshd connection. When it closes, queued requests are dropped and running ones
 // finish without an answer.
@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	queuedMax     = 64   // per runtime class
+	queuedMax     = 64   // per lane
 	answersMax    = 1024 // unsent answers
 	pinsMax       = 1024
 	pinLifetime   = 7 * time.Hour    // meshd repeats its requests every 6 hours
@@ -51,12 +51,24 @@ type Queue struct {
 	audit     *audit.Log
 	connected bool
 	requests  map[backend.InstanceID]*request
-	queued    map[workload.Runtime][]*request
-	running   map[workload.Runtime]*request
+	queued    map[lane][]*request
+	running   map[lane]*request
 	following map[backend.InstanceID]bool // instances whose launch result is the answer
 	answers   []answer
 	pins      map[backend.InstanceID]pin
 	work      sync.WaitGroup
+}
+
+// lane is a class of requests that wait for each other.
+type lane struct {
+	runtime  workload.Runtime
+	isUrgent bool
+}
+
+// laneOf keeps an update or a move from waiting for the images that other workloads might need after a failover. Modules
+// share one lane, because compiling takes much memory.
+func laneOf(job *backend.Job) lane {
+	return lane{runtime: job.Spec.Runtime, isUrgent: job.StartsSoon && job.Spec.Runtime == workload.RuntimeOCI}
 }
 
 type request struct {
@@ -81,15 +93,19 @@ type pin struct {
 // New returns an empty queue.
 func New(host Host, log *audit.Log) *Queue {
 	return &Queue{
-		host: host, audit: log, requests: map[backend.InstanceID]*request{}, queued: map[workload.Runtime][]*request{},
-		running: map[workload.Runtime]*request{}, following: map[backend.InstanceID]bool{},
+		host: host, audit: log, requests: map[backend.InstanceID]*request{}, queued: map[lane][]*request{},
+		running: map[lane]*request{}, following: map[backend.InstanceID]bool{},
 		pins: map[backend.InstanceID]pin{},
 	}
 }
 
 // Add queues a job that the policy allows.
 func (q *Queue) Add(from audit.Source, job *backend.Job) {
-	now, class := time.Now(), job.Spec.Runtime
+	now, class := time.Now(), laneOf(job)
+	if r := q.requests[job.ID]; r != nil && class.isUrgent && !laneOf(r.job).isUrgent {
+		q.remove(job.ID) // the new request shares any download in progress
+	}
+
 	maps.DeleteFunc(q.pins, func(_ backend.InstanceID, p pin) bool { return now.After(p.until) })
 	if _, known := q.pins[job.ID]; known || len(q.pins) < pinsMax {
 		q.pins[job.ID] = pin{job.Spec.ImageDigest, now.Add(pinLifetime)}
@@ -114,7 +130,7 @@ func (q *Queue) Add(from audit.Source, job *backend.Job) {
 }
 
 // advance starts the next request. It may have waited for hours, so the policy is checked again.
-func (q *Queue) advance(class workload.Runtime) {
+func (q *Queue) advance(class lane) {
 	for q.running[class] == nil && len(q.queued[class]) > 0 {
 		r := q.queued[class][0]
 		q.queued[class] = slices.Delete(q.queued[class], 0, 1)
@@ -148,7 +164,7 @@ func (q *Queue) advance(class workload.Runtime) {
 }
 
 func (q *Queue) finished(r *request, err error) {
-	delete(q.running, r.job.Spec.Runtime)
+	delete(q.running, laneOf(r.job))
 	if q.requests[r.job.ID] == r {
 		delete(q.requests, r.job.ID)
 		outcome := "done"
@@ -163,7 +179,7 @@ func (q *Queue) finished(r *request, err error) {
 		}
 	}
 
-	q.advance(r.job.Spec.Runtime)
+	q.advance(laneOf(r.job))
 }
 
 // remove forgets a request without cancelling its work, and reports whether an answer was expected.
@@ -175,7 +191,7 @@ func (q *Queue) remove(id backend.InstanceID) bool {
 	}
 
 	delete(q.requests, id)
-	class := r.job.Spec.Runtime
+	class := laneOf(r.job)
 	q.queued[class] = slices.DeleteFunc(q.queued[class], func(o *request) bool { return o == r })
 	return r.awaited
 }

@@ -361,7 +361,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	return &j.Config, nil, nil
 }
 
-// Prefetch pulls and unpacks the image at low priority, and builds the network of a container that starts soon. The rest
+// Prefetch pulls and unpacks the image, and builds the network of a container that starts soon. The rest
 // of the sandbox has to wait, because its user IDs follow from the volumes.
 func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.InstanceID) (err error) {
 	if b.images == nil {
@@ -371,7 +371,7 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.Inst
 	images, can := b.images.(interface {
 		Prefetch(ctx context.Context, reference string, digest [32]byte) error
 	})
-	if can {
+	if can && !j.StartsSoon { // a prefetch waits until the host pulls nothing else, which an update cannot afford
 		err = images.Prefetch(ctx, j.Spec.Image, j.Spec.ImageDigest)
 	} else {
 		_, err = b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, nil)
