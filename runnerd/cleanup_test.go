@@ -156,6 +156,29 @@ func TestJobKeepsItsExitCodeOnAFrozenDisk(t *testing.T) {
 	}
 }
 
+func TestCrashOnAFrozenDiskReleasesTheVolume(t *testing.T) {
+	testenv.Full(t)
+	c := newContainers(t, "allow_unlimited")
+	testenv.MountDisk(t, c.directory)
+	t.Cleanup(c.endContainers)
+	d := c.daemon(0)
+	d.Run(t)
+
+	client, spec := d.Connect(), c.service()
+	spec.Stateful, spec.ReplicationFactor = true, 1
+	spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}}
+	id := client.Start("stateful.db", 0, spec)
+	victim := processOf(client.Await(id, ready))
+
+	thaw := testenv.Freeze(t, c.directory)
+	victim.Signal(unix.SIGKILL)
+	testenv.Eventually(t, "the release of the volume", func() bool { return c.volumeUsers.Load() == 0 })
+	thaw()
+
+	client.Stop(id, 0)
+	client.AwaitGone(id)
+}
+
 func TestFrozenDiskDelaysOnlyStarts(t *testing.T) {
 	testenv.Full(t)
 	h := newHost(t)

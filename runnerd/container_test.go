@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,7 +30,8 @@ import (
 // containers is a test host with a registry.
 type containers struct {
 	*host
-	registry *imagetest.Registry
+	volumeUsers *atomic.Int32
+	registry    *imagetest.Registry
 }
 
 func newContainers(t *testing.T, policy string) *containers {
@@ -41,7 +43,7 @@ func newContainers(t *testing.T, policy string) *containers {
 
 	c := &containers{host: newHost(t), registry: imagetest.NewPlainRegistry(t)}
 	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\npod_network none\n%s\n", c.registry.Host, policy))
-	runnerdtest.ServeVolumes(t, c.directory)
+	c.volumeUsers = runnerdtest.ServeVolumes(t, c.directory)
 	t.Cleanup(c.endContainers)
 	return c
 }

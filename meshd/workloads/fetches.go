@@ -16,7 +16,7 @@ const (
 	fetchIntervalMax        = time.Minute
 )
 
-// otherWaitAfter is how long a start may download nothing before its record says what it waits for.
+// otherWaitAfter is how long a start may download nothing before its record gives the reason from runnerd.
 const otherWaitAfter = 5 * time.Second
 
 // HelperFetches reports the progress of all images and modules that runnerd is fetching, by digest.

@@ -47,7 +47,7 @@ type Job struct {
 	StartsSoon bool
 	// CheckCleanup returns a Denial if the job should no longer wait for the clean-up of an instance's directory.
 	CheckCleanup func(directory string) error
-	// Progress shows in status what a launch is doing.
+	// Progress sets the reason that status shows during a launch.
 	Progress func(text string)
 	// Slots, if set, limits the shims that start at the same time. A job takes no slot while it is being prepared, so that
 	// its slow work holds up no other.

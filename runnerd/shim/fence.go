@@ -86,6 +86,16 @@ func (f *fencer) run() {
 	diedFrozen := func() bool { return thaw != nil && !f.workload.Alive() }
 
 	for {
+		// A shim that waits for a hung disk cannot exit, and its connection would keep the volumes on this host.
+		if f.isLate.Load() {
+			f.config.Cgroup.Kill()
+			if len(tree.Members()) == 0 && len(f.config.Cgroup.Members()) == 0 {
+				f.conn.Close()
+				return
+			}
+			tree.Signal(unix.SIGKILL)
+		}
+
 		now, wait := fence.Now(), fenceInterval
 		switch {
 		case f.order.Kill || diedFrozen():

@@ -25,6 +25,8 @@ const (
 	lockTimeout = 2 * time.Second
 	// drainTimeout is how long output is read after the last process is killed.
 	drainTimeout = 2 * time.Second
+	// lateAfter is how long a shim keeps the volumes of a workload that has exited.
+	lateAfter = 2 * time.Second
 	// shutdownTimeout is how long a host lets processes run after SIGTERM. It is systemd's default.
 	shutdownTimeout = 90 * time.Second
 )
@@ -54,6 +56,7 @@ func Main() int {
 	s.tell(ready)
 	ready.Close()
 	code, reason := s.wait()
+	time.AfterFunc(lateAfter, func() { s.isLate.Store(true) })
 	stopWatching()
 	s.recordExit(code, reason)
 	s.finish()
@@ -112,6 +115,8 @@ type shim struct {
 	status   *os.File // pipe for the workload's wait status; nil without a sandbox monitor
 	// interruptedUntil is the boot time, in nanoseconds, until which an exit is not the workload's own decision.
 	interruptedUntil atomic.Int64
+	// isLate is set if the shim has outlived its workload by lateAfter.
+	isLate atomic.Bool
 }
 
 // interrupt notes that the host or Colloid is ending the workload.
