@@ -26,9 +26,9 @@ type shop struct {
 }
 
 type order struct {
-	Number   int64  `json:"number"`
-	Customer string `json:"customer"`
-	Product  string `json:"product"`
+	Placed   time.Time `json:"placed"`
+	Customer string    `json:"customer"`
+	Product  string    `json:"product"`
 }
 
 // serve answers requests until ctx ends, and then finishes those in flight.
@@ -110,6 +110,6 @@ func (s shop) placeOrder(w http.ResponseWriter, r *http.Request) error {
 
 // orders returns all orders, newest first.
 func (s shop) orders(ctx context.Context) ([]order, error) {
-	rows, _ := s.db.Query(ctx, "SELECT number, customer, product FROM orders ORDER BY number DESC") // CollectRows returns the error
+	rows, _ := s.db.Query(ctx, "SELECT placed, customer, product FROM orders ORDER BY placed DESC") // CollectRows returns the error
 	return pgx.CollectRows(rows, pgx.RowToStructByPos[order])
 }
