@@ -60,6 +60,8 @@ func New(options Options) http.Handler {
 	data := http.NewServeMux()
 	data.HandleFunc("GET /api/state", s.state)
 	data.HandleFunc("GET /api/usage/{subject}", s.usage)
+	data.HandleFunc("GET /api/projects/{name}/outages", s.outages)
+	data.Handle("GET /api/projects/{name}/traffic", limit(commandsMax, s.traffic))
 	data.HandleFunc("GET /api/workloads/{key}", s.workload)
 	data.Handle("GET /api/workloads/{key}/releases", limit(commandsMax, s.releases))
 	data.Handle("GET /api/workloads/{key}/logs", limit(logStreamsMax, s.logs))

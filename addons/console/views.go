@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"colloid.net/addons/console/feed"
+	"colloid.net/internal/projects"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -24,15 +25,16 @@ import (
 const pollTimeout = 2 * time.Second
 
 type stateView struct {
-	Version   uint64         `json:"version"`
-	Now       int64          `json:"now"`  // Unix milliseconds; the browser's clock may be wrong
-	Time      int64          `json:"time"` // when Status was read
-	Problem   string         `json:"problem,omitempty"`
-	ReadOnly  string         `json:"read_only,omitempty"` // the reason
-	Status    *api.Status    `json:"status"`
-	Events    []api.Event    `json:"events"`
-	Usage     []feed.Usage   `json:"usage"`
-	Conflicts []conflictView `json:"conflicts"`
+	Version   uint64             `json:"version"`
+	Now       int64              `json:"now"`  // Unix milliseconds; the browser's clock may be wrong
+	Time      int64              `json:"time"` // when Status was read
+	Problem   string             `json:"problem,omitempty"`
+	ReadOnly  string             `json:"read_only,omitempty"` // the reason
+	Status    *api.Status        `json:"status"`
+	Projects  []projects.Project `json:"projects"`
+	Events    []api.Event        `json:"events"`
+	Usage     []feed.Usage       `json:"usage"`
+	Conflicts []conflictView     `json:"conflicts"`
 }
 
 type conflictView struct {
@@ -48,9 +50,10 @@ type valueView struct {
 	Text       string   `json:"text"`
 	Schedule   string   `json:"schedule,omitempty"`
 	TimeZone   string   `json:"time_zone,omitempty"`
-	NextRun    int64    `json:"next_run,omitempty"`  // Unix seconds
-	Sealed     []string `json:"sealed,omitempty"`    // names of secrets and files
-	Variables  int      `json:"variables,omitempty"` // how many
+	NextRun    int64    `json:"next_run,omitempty"`   // Unix seconds
+	Sealed     []string `json:"sealed,omitempty"`     // names of secrets and files
+	Variables  int      `json:"variables,omitempty"`  // how many
+	DependsOn  []string `json:"depends_on,omitempty"` // names of workloads
 	Replicas   uint16   `json:"replicas"`
 	EveryCell  bool     `json:"every_cell,omitempty"`
 	Millicores uint32   `json:"millicores,omitempty"`
@@ -72,6 +75,7 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 	}
 	if snapshot.Status != nil {
 		view.ReadOnly = s.readOnly(snapshot)
+		view.Projects = projects.List(snapshot.Status)
 		for _, c := range snapshot.Status.Conflicts {
 			view.Conflicts = append(view.Conflicts, conflictView{c.Key, c.Digest, valueViews(c.Key, c.Values, false)})
 		}
@@ -180,6 +184,10 @@ func (view *valueView) describe(key string, spec *workload.Spec, sealed []string
 	view.Text = workload.Format(key, spec)
 	for _, name := range sealed {
 		view.Text += fmt.Sprintf("# sealed: %s\n", strings.ReplaceAll(name, "\n", " "))
+	}
+
+	for _, dependency := range spec.DependsOn {
+		view.DependsOn = append(view.DependsOn, dependency.Name)
 	}
 
 	view.Sealed = sealed

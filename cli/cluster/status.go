@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/projects"
 	"colloid.net/ipc/api"
 )
 
@@ -28,12 +29,14 @@ func StatusCommand(a *client.App) *cobra.Command {
 	var metrics, watch bool
 	command := &cobra.Command{
 		Use:   "status [WORKLOAD|PROJECT]",
-		Short: "Show alarms, cells and workloads",
+		Short: "Show projects, alarms, cells and workloads",
 		Long: `Shows the cluster as this cell sees it. Exits with status 3 if something needs an operator's attention.
-With a name, it shows a workload's alarms, instances, volumes and recent events, or the workloads of a project.
+It begins with a line for each project: its URL, state, host, latest release and the age of its volumes' backup.
+With a project's name, it adds that project's alarms, services, volumes and recent outages.
+With a workload's name, it shows that workload's alarms, instances, volumes and recent events.
 --metrics prints Prometheus metrics instead, with the CPU time, memory and traffic of the instances on all cells.
 --watch refreshes every two seconds until interrupted; with -o json it prints one document per line.`,
-		Example:           "  colloid status\n  colloid status web\n  colloid status --watch -o json",
+		Example:           "  colloid status\n  colloid status shop\n  colloid status shop-web\n  colloid status --watch -o json",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
 		Annotations:       client.Properties{Immediate: true, OwnView: true}.Annotations(),
@@ -136,6 +139,14 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 		nameReporter(status)
 	}
 
+	list := projects.List(status)
+	if len(v.names) > 0 {
+		list = slices.DeleteFunc(list, func(p projects.Project) bool { return p.Name != v.names[0] })
+	}
+	if err := printProjects(w, status, list); err != nil {
+		return err
+	}
+
 	if len(v.names) == 0 || len(status.Alarms) > 0 {
 		fmt.Fprintln(w, verdict(status))
 		client.PrintAlarms(w, status)
@@ -146,6 +157,8 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 	case len(v.names) == 0:
 		printSelf(w, status.Cell, v.verbose)
 		return printCluster(w, status)
+	case len(list) == 1:
+		return printProject(w, s, status, list[0])
 	case len(status.Workloads) == 1:
 		return workloads.PrintDetails(w, s, status, &status.Workloads[0])
 	}

@@ -95,7 +95,7 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 	}
 
 	p.source = s.Path
-	events, err := events(s, p.after)
+	events, err := Events(s, p.after)
 	if err != nil || len(events) == 0 {
 		return err
 	}
@@ -141,7 +141,8 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 	return err
 }
 
-func events(s *client.Session, after uint64) (events []api.Event, err error) {
+// Events returns the events of the cell whose sequence is above after.
+func Events(s *client.Session, after uint64) (events []api.Event, err error) {
 	err = s.Call(api.CodeEvents, binary.BigEndian.AppendUint64(nil, after), &events)
 	return events, s.Explain("events", err)
 }

@@ -239,7 +239,7 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 		return err
 	}
 
-	events, err := events(s, 0)
+	events, err := Events(s, 0)
 	events = slices.DeleteFunc(events, func(e api.Event) bool { return !isAbout(e, client.NameOf(w.Key)) })
 	if len(events) > 0 {
 		fmt.Fprintln(out, "\nEVENTS")

@@ -195,6 +195,25 @@ func declaredURLs(status *api.Status, steps []Step) (urls []client.RouteURL) {
 	return urls
 }
 
+// Addresses returns where clients reach some workloads: the URLs of their routes, and then their published ports.
+func Addresses(status *api.Status, list []api.WorkloadStatus) []string {
+	var urls, ports []string
+	for _, w := range list {
+		for _, route := range routesOf(status, &w) {
+			urls = append(urls, urlOf(route, edgesOf(status, route)))
+		}
+		for _, i := range w.Instances {
+			if i.State == api.InstanceReady {
+				ports = append(ports, strings.Fields(publishedPorts(i))...)
+			}
+		}
+	}
+
+	// The shortest URL is usually the front page.
+	slices.SortStableFunc(urls, func(a, b string) int { return len(a) - len(b) })
+	return append(urls, ports...)
+}
+
 // urlOf returns the URL of a route at the first of its edges. Without any, it assumes the usual port.
 func urlOf(route api.Route, edges []api.Edge) string {
 	scheme, usualPort := "http", uint16(80)

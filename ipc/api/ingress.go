@@ -168,6 +168,8 @@ type RouteReport struct {
 	Held int `json:"held,omitempty"`
 	// Responses counts the status classes 1xx to 5xx since edged started. It is known for the local edge only.
 	Responses [5]uint64 `json:"responses,omitzero"`
+	// ResponseSeconds is the total time for which those requests waited for their headers. It is present only in EdgeReport.
+	ResponseSeconds float64 `json:"response_seconds,omitempty"`
 }
 
 // EdgeReport is edged's state. Without listeners and a problem, it means that the cell is no longer an edge.

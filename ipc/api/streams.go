@@ -26,6 +26,7 @@ const (
 	StreamCopy    uint8 = 6
 	StreamBlob    uint8 = 7
 	StreamBackup  uint8 = 12
+	StreamTraffic uint8 = 13
 )
 
 // StreamBackupAccept is the kind with which the backup unit waits for the next incoming stream of kind StreamBackup. The

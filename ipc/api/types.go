@@ -183,6 +183,8 @@ type WorkloadStatus struct {
 	Desired   string         `json:"wanted,omitempty"`  // the applied digest, while rolled back
 	Good      bool           `json:"good,omitempty"`    // this version was ready everywhere
 	Stopped   bool           `json:"stopped,omitempty"` // by `colloid stop`
+	// Release is the number of its project's latest release, whatever its outcome.
+	Release uint32 `json:"release,omitempty"`
 	// Restoring is set while a restore of its project keeps it from running.
 	Restoring bool `json:"restoring,omitempty"`
 	// RouteProblem explains why visitors cannot reach a workload that is otherwise ok. It affects no decision.

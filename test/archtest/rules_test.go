@@ -22,7 +22,7 @@ var layers = [][]string{
 	{"ipc/unixsock", "internal/testenv", "test/compat"},
 	{"internal/version", "internal/workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"internal/workload", "internal/metrics", "ipc/ring", "ipc/operator", "internal/debugsock", "internal/policyfile/keyword"},
-	{"internal/helper", "internal/retention", "internal/trust"},
+	{"internal/helper", "internal/projects", "internal/retention", "internal/trust"},
 	{"internal/trust/trustfile", "internal/trust/keytls", "internal/control/ledger"},
 	{"internal/control/protocol"},
 	{"internal/control/fsm"},

@@ -70,7 +70,8 @@ services:
     image: %[1]s
     stop_grace_period: 1s
     ports: ["18080:8080"]
-    x-colloid: {ingress: store.test port=8080 tls=none, health: none}
+    depends_on: {db: {condition: service_started, required: false}}
+    x-colloid: {ingress: store.test port=8080 tls=none hold=1s, health: none}
   db:
     image: %[1]s
     stop_grace_period: 1s
@@ -90,7 +91,30 @@ configs: {key: {content: sealed-key}}
 	c.tab.shows("[data-project=shop]", "2 workloads", "shop-data-0", "http://store.test", ":18080")
 	c.tab.until(`$('[data-project=shop] a[href="http://store.test"]')`)
 	c.inShop("true")
-	c.tab.capture("projects")
+	c.tab.capture("workloads-by-project")
+	c.projectPages()
+}
+
+// projectPages visits the shop, in which nothing listens on the route's port.
+func (c consoleFixture) projectPages() {
+	c.eventually("an error from the edge", func() error {
+		response, err := c.edgeClient(c.local.Address.String(), nil).Get("http://store.test/")
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+
+		if response.StatusCode < 500 {
+			return fmt.Errorf("got %s", response.Status)
+		}
+		return nil
+	})
+
+	c.tab.visit("projects", "shop", "http://store.test", "Outside any project")
+	c.tab.visit("projects/shop/releases", "Releases and snapshots of shop")
+	c.tab.visit("projects/shop/logs", "Following")
+	c.tab.visit("projects/shop", "Release 1", "1 of 1 db", "shop-data-0", "Outages")
+	c.tab.until(`$('.requests .line') && $('.errors .line') && $('.latency .line')`)
 }
 
 func (c consoleFixture) maskValues() {

@@ -74,6 +74,8 @@ func (c consoleFixture) serve(arguments ...string) string {
 }
 
 func (c consoleFixture) emptyPages() {
+	c.tab.shows("main", "No projects yet")
+	c.tab.visit("projects/"+hostileMarkup, "not found")
 	c.tab.visit("overview", "No instances")
 	c.tab.visit("workloads", "No workloads")
 	c.tab.visit("workloads/"+hostileMarkup, "not found")

@@ -14,6 +14,9 @@ import (
 
 const (
 	eventsMax = 1000
+	// Snapshot.Outages is limited in number and in age.
+	outageEventsMax = 50_000
+	outageAgeMax    = 30 * 24 * time.Hour
 	// staleAfter is how long an update may be overdue before a snapshot is stale.
 	staleAfter = 4 * api.WatchHeartbeat
 )
@@ -32,6 +35,7 @@ type Snapshot struct {
 	Time     time.Time   // when Status was read
 	Status   *api.Status // nil until the first update
 	Events   []api.Event // oldest first
+	Outages  []api.Event // the events of outages and unwatched periods, which are kept for longer
 	MayWrite bool        // meshd accepts changes from this process's user
 	Problem  string      // why the snapshot is stale; empty if it is current
 }
@@ -127,9 +131,18 @@ func (f *Feed) read(client *api.Client, _ bool) error {
 
 	s.Events = append(slices.Clip(s.Events), events...)
 	s.Events = s.Events[max(0, len(s.Events)-eventsMax):]
+	s.Outages = keepOutages(slices.Concat(f.Latest().Outages, events))
 	markUnknown(s.Status)
 	f.publish(s)
 	return nil
+}
+
+func keepOutages(events []api.Event) []api.Event {
+	events = slices.DeleteFunc(events, func(e api.Event) bool {
+		isOther := e.Outage == nil && e.Unwatched == nil
+		return isOther || time.Since(e.Time) > outageAgeMax
+	})
+	return events[max(0, len(events)-outageEventsMax):]
 }
 
 // Responding reports whether a cell is a member that answers the local cell.

@@ -1,17 +1,32 @@
-// Charts of CPU and memory usage.
+// Charts of requests, and of CPU and memory usage.
 
 import {h} from './dom.js';
 import * as f from './format.js';
 import {resource, setView, store} from './store.js';
-import {card, muted} from './ui.js';
+import {card, muted, note} from './ui.js';
 
 const gapMin = 90000; // milliseconds without a sample that break the line; older samples are a minute apart
 const spanMin = 60000;
 
+const decimal = n => [1, 2, 4, 10].map(step => step * 10 ** Math.floor(Math.log10(n))).find(top => top >= n);
+
+/** Charts a project's requests at all edges. */
+export function trafficCharts(project) {
+  const {data, error} = resource(`projects/${encodeURIComponent(project)}/traffic`, 5000);
+  const {points = [], incomplete} = data ?? {};
+  const rate = {format: f.number, roundUp: decimal};
+  return h('.stack',
+    h('.columns',
+      chart(points, {title: 'Requests', field: 'requests', caption: 'per minute', ...rate}),
+      chart(points, {title: 'Errors', field: 'errors', caption: '5xx per minute', ...rate}),
+      chart(points, {title: 'Latency', field: 'latency', caption: 'average', format: f.milliseconds, roundUp: decimal})),
+    error && note(`The requests could not be read: ${error}`),
+    incomplete && note(`Requests through ${incomplete.join(', ')} may be missing. A host loses its counts when it restarts or is down.`));
+}
+
 /** Charts the totals for a workload key or a cell ID. The captions state limits or capacity. */
 export function usageCharts(subject, cpuCaption, memoryCaption) {
   const points = resource(`usage/${encodeURIComponent(subject)}`, 2500).data ?? [];
-  const decimal = n => [1, 2, 4, 10].map(step => step * 10 ** Math.floor(Math.log10(n))).find(top => top >= n);
   return h('.columns',
     chart(points, {title: 'CPU', field: 'millicores', format: f.cpu, caption: cpuCaption, roundUp: decimal}),
     chart(points, {
@@ -35,7 +50,7 @@ function chart(points, {title, field, format, caption, roundUp}) {
   const runs = runsOf(points, field);
   if (!runs.length) return card(title, h('.chart.empty', 'No measurements yet'), muted(caption));
   const end = points.at(-1).time;
-  const start = Math.min(runs[0][0].time, end - spanMin);
+  const start = Math.min(points[0].time, end - spanMin);
   const top = roundUp(Math.max(10, ...points.map(p => 1.1 * p[field])));
   const x = p => 100 * (p.time - start) / (end - start);
   const line = run => 'M' + run.map(p => `${x(p)} ${100 - 100 * p[field] / top}`).join('L') + 'h0';

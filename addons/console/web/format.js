@@ -8,7 +8,8 @@ export const none = '–';
 const tones = {
   good: ['ok', 'ready', 'alive', 'good', 'connected', 'established', 'announced', 'placed', 'routing', 'valid', 'passed',
     'succeeded'],
-  busy: ['starting', 'updating', 'pending', 'reserved', 'requested', 'draining', 'stopping', 'moving', 'leaving', 'info', 'active'],
+  busy: ['starting', 'updating', 'pending', 'reserved', 'requested', 'draining', 'stopping', 'moving', 'leaving', 'info', 'active',
+    'restoring'],
   warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'failover', 'drained', 'warning', 'expiring', 'unstable'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
     'damaged', 'down', 'paused', 'denied', 'ejected', 'expired', 'revoked', 'route-failed'],
@@ -37,7 +38,8 @@ export const cellState = c => c.revoked ? 'revoked'
   : c.state !== 'alive' || !c.drained ? c.state : c.instances ? 'draining' : 'drained';
 
 export const nameOf = key => key.slice(key.indexOf('.') + 1);
-export const typeOf = w => [...new Set([w.key.split('.')[0], w.runtime === 'oci' ? 'container' : w.runtime])].join(' ');
+export const projectOf = w => w.project ?? nameOf(w.key);
+export const typeOf = w => (w.runtime === 'oci' ? 'container' : w.runtime) + (w.key.startsWith('job.') ? ' job' : '');
 export const short = digest => digest.slice(0, 8);
 export const shortImage = image => image.replace(/@sha256:\w+$/, '').split('/').at(-1);
 export const compare = new Intl.Collator('en', {numeric: true}).compare;
@@ -75,7 +77,11 @@ export function bytes(n) {
   return `${rounded(n / 1024 ** power)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
 }
 
-export const cpu = n => n == null ? none : n < 1000 ? `${rounded(n)}m` : count(rounded(n / 1000), 'core');
+/** Formats millicores as `docker stats` does: 100% is one core. */
+export const cpu = n => n == null ? none : `${rounded(n / 10)}%`;
+export const cores = millicores => millicores == null ? none : count(millicores / 1000, 'core');
+export const number = n => n == null ? none : n < 10000 ? String(rounded(n)) : `${rounded(n / 1000)}k`;
+export const milliseconds = n => n == null ? none : n < 1000 ? `${rounded(n)} ms` : `${rounded(n / 1000)} s`;
 
 export function duration(seconds) {
   const [size, unit] = [[86400, 'd'], [3600, 'h'], [60, 'min']].find(([size]) => seconds >= 2 * size) ?? [1, 's'];

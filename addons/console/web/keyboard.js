@@ -25,6 +25,7 @@ function commands() {
   ];
   return [
     ...pages.map(page => link('Page', page.title, page.name)),
+    ...store.projects.map(p => link('Project', p.name, 'projects', p.name)),
     ...workloads.map(w => link('Workload', f.nameOf(w.key), 'workloads', w.key)),
     ...(store.status.volumes ?? []).map(v => link('Volume', `Volume ${v.name}`, 'volumes', v.name)),
     ...f.members().map(c => link('Cell', f.cellName(c.id), 'cells', c.id)),

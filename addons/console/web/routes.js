@@ -9,6 +9,8 @@ import {events} from './pages/events.js';
 import {ingress} from './pages/ingress.js';
 import {network} from './pages/network.js';
 import {overview} from './pages/overview.js';
+import {project} from './pages/project.js';
+import {projects} from './pages/projects.js';
 import {volume} from './pages/volume.js';
 import {volumes} from './pages/volumes.js';
 import {workload} from './pages/workload.js';
@@ -16,6 +18,7 @@ import {workloads} from './pages/workloads.js';
 import {store} from './store.js';
 
 export const pages = [
+  {name: 'projects', title: 'Projects', key: 'p', list: projects, detail: project, count: () => store.projects.length},
   {name: 'overview', title: 'Overview', key: 'o', list: overview},
   {name: 'workloads', title: 'Workloads', key: 'w', list: workloads, detail: workload, count: s => s.workloads.length},
   {name: 'deploy', title: 'Deploy', key: 'd', list: deploy},
@@ -28,7 +31,7 @@ export const pages = [
   {name: 'conflicts', title: 'Conflicts', key: 'x', list: conflicts, count: () => store.conflicts.length, urgent: true},
 ];
 
-/** Returns the page in the address bar and the rest of its path. A malformed address selects the overview. */
+/** Returns the page in the address bar and the rest of its path. A malformed address selects the projects. */
 export function route() {
   try {
     const [name, ...path] = location.hash.slice(2).split('/').map(decodeURIComponent);

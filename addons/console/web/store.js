@@ -7,6 +7,7 @@ const eventsMax = 1000;
 
 export const store = {
   status: null, // api.Status
+  projects: [],
   events: [],
   usage: [],
   conflicts: [],
@@ -70,7 +71,7 @@ export async function follow() {
       clockOffset = state.now - Date.now();
       Object.assign(store, {
         status: state.status, time: state.time, problem: state.problem ?? '', readOnly: state.read_only ?? '',
-        usage: state.usage ?? [], conflicts: state.conflicts ?? [],
+        projects: state.projects ?? [], usage: state.usage ?? [], conflicts: state.conflicts ?? [],
         events: known.concat(state.events ?? []).slice(-eventsMax),
       });
       store.changed();

@@ -7,6 +7,7 @@ import {setView, store} from './store.js';
 const addressesShown = 3;
 
 const icons = {
+  projects: 'M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5',
   overview: 'M4 4h6v8H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 16h6v4H4z',
   workloads: 'M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9',
   cells: 'M4 4h16v6H4zM4 14h16v6H4zM7 7h1M7 17h1',
@@ -60,6 +61,10 @@ export const revealButton = () => h('button.button', {'data-action': 'reveal', o
 
 export const heading = (title, subtitle, ...actions) =>
   h('.heading', h('div', h('h1', title), h('p.muted', subtitle)), h('.buttons', actions));
+
+/** Renders links to the tabs of the page at a path. */
+export const tabs = (label, path, names, current) => h('nav.tabs', {'aria-label': label},
+  [...names].map(name => h('a', {href: href(...path, name), 'aria-current': name === current ? 'page' : null}, name)));
 
 export const card = (title, body, aside) => h('section.card', title && h('header', h('h2', title), aside), body);
 

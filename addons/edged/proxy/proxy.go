@@ -154,6 +154,9 @@ func (p *Proxy) record(w *recorder, r *http.Request, route *route, start time.Ti
 	if route != nil {
 		route.responses[min(status/100, 5)-1].Add(1)
 	}
+	if route != nil && !w.answered.IsZero() {
+		route.waited.Add(w.answered.Sub(start).Microseconds())
+	}
 	if route != nil && status >= http.StatusInternalServerError {
 		route.prober.doubt()
 	}
@@ -261,10 +264,11 @@ func fail(w http.ResponseWriter, r *http.Request, err error) {
 
 type recorder struct {
 	http.ResponseWriter
-	rules  *rules // nil without a route
-	status int
-	bytes  int64
-	err    error
+	rules    *rules // nil without a route
+	status   int
+	answered time.Time // when the status was written
+	bytes    int64
+	err      error
 }
 
 func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
@@ -278,6 +282,7 @@ func (r *recorder) WriteHeader(status int) {
 	}
 	r.ResponseWriter.WriteHeader(status)
 	r.status = status
+	r.answered = time.Now()
 }
 
 func (r *recorder) Write(p []byte) (int, error) {

@@ -24,6 +24,7 @@ type route struct {
 	rules      atomic.Pointer[rules]
 	owner      atomic.Pointer[owner]
 	responses  [5]atomic.Uint64
+	waited     atomic.Int64 // for the headers of those responses, in microseconds
 
 	lobby       *lobby
 	holdSeconds atomic.Int32
@@ -170,6 +171,7 @@ func (p *Proxy) Report(name string) (report api.RouteReport, ok bool) {
 	}
 
 	report.Probe = r.prober.latest()
+	report.ResponseSeconds = float64(r.waited.Load()) / 1e6
 	for i := range r.responses {
 		report.Responses[i] = r.responses[i].Load()
 	}

@@ -123,7 +123,8 @@ func (l level) mayOpen(open api.StreamOpen) bool {
 
 func streamLevel(open api.StreamOpen) level {
 	listsBackups := open.Kind == api.StreamBackup && open.Name == api.BackupList
-	if open.Kind == api.StreamLogs || open.Kind == api.StreamMetrics || listsBackups {
+	observes := open.Kind == api.StreamLogs || open.Kind == api.StreamMetrics || open.Kind == api.StreamTraffic
+	if observes || listsBackups {
 		return levelRead
 	}
 	return levelWrite

@@ -89,6 +89,7 @@ func New(config Config) *Assembly {
 	edges := ingress.New(a.Cell.Host(), a.Orchestrator, a.Network, a.Bodies)
 	a.Orchestrator.SetEdges(edges.StillRoute)
 	a.Cell.Register(edges.Registration())
+	a.Cell.Serve(wire.StreamTraffic, edges.ServeTraffic)
 	a.Cell.Register(a.VIPs.Registration())
 	a.Cell.Register(a.Network.Registration())
 	a.Observer = observer.New(a.Cell.Host(), config.Outbox)

@@ -16,6 +16,7 @@ const (
 	StreamBlob    StreamType = 7  // an image blob fetched from a peer
 	StreamBody    StreamType = 11 // a workload's encrypted secrets and files
 	StreamBackup  StreamType = 12 // a request to the backup unit
+	StreamTraffic StreamType = 13 // an edge's counts of a project's requests
 )
 
 // Sizes of the stream messages. StreamDataMax is the largest chunk that leaves space for the authentication trailer.

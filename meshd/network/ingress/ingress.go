@@ -71,6 +71,9 @@ type Controller struct {
 	nextPublish   clock.Instant
 	due           clock.Instant
 	recentSecrets int // recently stored secrets; see storedBurst
+
+	traffic        traffic
+	trafficStreams int // that are open
 }
 
 // New returns a controller. Register it after the provider of workloads and before the network controller.
@@ -111,6 +114,7 @@ func (c *Controller) command(serve func([]byte) (any, error)) controller.Command
 func (c *Controller) Reset() {
 	c.records, c.report = map[wire.CellID]map[string][]byte{}, nil
 	c.due, c.silentAt = clock.Never, c.host.Now().Add(reportTimeout)
+	c.traffic = traffic{}
 	c.network.SetEdges(nil)
 }
 
@@ -244,6 +248,7 @@ func (c *Controller) sync(payload []byte) (any, error) {
 	}
 
 	config.Routes = c.routesForEdge()
+	c.traffic.record(c.host.Wall(), config.Routes, report)
 	for _, edge := range c.edges() {
 		config.Edges = append(config.Edges, edge)
 	}

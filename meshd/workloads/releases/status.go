@@ -1,6 +1,7 @@
 package releases
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -10,9 +11,19 @@ import (
 	"colloid.net/meshd/store/schema"
 )
 
-// statusPage replaces the critical alarm of a failed job by a warning once its project has been rolled back. The
-// operator has then dealt with the failure, and nothing waits for the job.
 func (c *Controller) statusPage(status *api.Status, _ string) {
+	for i, w := range status.Workloads {
+		if list := c.projects[cmp.Or(w.Project, schema.WorkloadName(w.Key))]; len(list) > 0 {
+			status.Workloads[i].Release = list[0].Number
+		}
+	}
+
+	c.lowerAlarms(status)
+}
+
+// lowerAlarms replaces the critical alarm of a failed job by a warning once its project has been rolled back. The
+// operator has then dealt with the failure, and nothing waits for the job.
+func (c *Controller) lowerAlarms(status *api.Status) {
 	for i := range status.Alarms {
 		alarm := &status.Alarms[i]
 		if alarm.Code != api.AlarmWorkloadFailed {

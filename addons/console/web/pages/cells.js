@@ -39,7 +39,7 @@ export function cell(id) {
       actions.button(actions.drainOrUncordon(c))),
     h('.columns',
       panel('Host', {
-        Capacity: `${f.cpu(c.cpu_millicores)}, ${f.bytes(c.memory_mib * 2 ** 20)}`,
+        Capacity: `${f.cores(c.cpu_millicores)}, ${f.bytes(c.memory_mib * 2 ** 20)}`,
         Runtimes: c.runtimes.join(', ') || 'none', Version: [c.version, c.arch].join(' · '),
       }),
       panel('Connection', {Address: ui.mono(c.address), Path: path(c), 'Last contact': f.lastContact(id)}),

@@ -7,9 +7,10 @@ const linesMax = 2000;
 const lineLengthMax = 4096;
 const linePattern = /^(\S+) (.*?) \| (-|\d{4}-[\d-]+T[\d:.]+Z) (.*)$/s; // of `colloid logs --timestamps`
 
-export function logs(w) {
+/** Shows the logs of a workload's key, or of a project. */
+export function logs(subject, isProject) {
   const {view} = store;
-  view.stream ??= open(w.key, view);
+  view.stream ??= open(subject, isProject, view);
   const {stream, paused, mode = 'running'} = view;
   const lines = (paused ?? stream.lines).filter(line => f.matches(view.query, line.text));
   const pause = on => setView({paused: on ? paused ?? stream.lines : null});
@@ -50,8 +51,8 @@ function queryOf({mode, since, until}) {
 }
 
 /** Starts a stream. It closes while the tab is hidden, because browsers allow only six connections to a server. */
-function open(key, view) {
-  const stream = {lines: [], state: 'Connecting…'};
+function open(key, isProject, view) {
+  const stream = {lines: [], isProject, state: 'Connecting…'};
   const controller = new AbortController();
   const {signal} = controller;
   const follows = (view.mode ?? 'running') === 'running';
@@ -80,21 +81,22 @@ async function read(stream, response) {
   for (let lines = [], rest = '', chunk; !(chunk = await reader.read()).done;) {
     const texts = (rest + chunk.value).split('\n');
     rest = texts.pop();
-    stream.lines = lines = lines.concat(texts.slice(-linesMax).map(parse)).slice(-linesMax);
+    stream.lines = lines = lines.concat(texts.slice(-linesMax).map(text => parse(text, stream.isProject))).slice(-linesMax);
     store.changed();
     await sleep(100); // backpressure keeps the page responsive during a flood
   }
 }
 
-function parse(raw) {
+function parse(raw, isProject) {
   const text = (raw.length > lineLengthMax ? raw.slice(0, lineLengthMax) + '…' : raw)
     .replace(/\x1b(\[[0-?]*[ -/]*[@-~]|[ -/]+[0-~])|\r$/g, '').replaceAll('\r', ' ')
     .replace(/[\x00-\x08\x0b-\x1f\u202a-\u202e\u2066-\u2069]/g, '\ufffd');
   const [, replica, host, time, message] = text.match(linePattern) ?? [];
   if (!replica) return {text, row: h('.message', text)};
-  // Replica numbers shift during a rollout, so the cell identifies a line.
-  const hue = [...host].reduce((sum, c) => (sum + c.codePointAt(0)) * 67 % 360, 0);
+  // Replica numbers shift during a rollout, so the service or the cell identifies a line.
+  const source = isProject ? replica.split(/[/@]/)[0] : host;
+  const hue = [...source].reduce((sum, c) => (sum + c.codePointAt(0)) * 67 % 360, 0);
   return {text, row: h('.entry',
     h('time', {title: time}, Date.parse(time) ? f.clock(time) : f.none),
-    h('b', {title: replica, style: `color: hsl(${hue} 70% 72%)`}, host), h('span', message))};
+    h('b', {title: `${replica} on ${host}`, style: `color: hsl(${hue} 70% 72%)`}, source), h('span', message))};
 }

@@ -31,7 +31,7 @@ function tile(title, page, states) {
     h('.note', groups.map(([state, list]) => `${list.length}\u00a0${state}`).join(' · ') || 'None yet'));
 }
 
-function alarms() {
+export function alarms() {
   const hint = a => a.code === 'state-conflict' ? 'choose a value on the Conflicts page' : a.hint;
   const all = [...store.status.alarms ?? []].sort((a, b) => f.severity(a.severity) - f.severity(b.severity));
   const {expanded} = store.view;

@@ -1,4 +1,4 @@
-// The releases and the snapshots of a workload's project, in one table.
+// The releases and the snapshots of a project, in one table.
 
 import * as actions from '../actions.js';
 import {h} from '../dom.js';
@@ -8,8 +8,6 @@ import * as ui from '../ui.js';
 
 const releasesInterval = 5000; // milliseconds
 const historyInterval = 10000;
-
-const projectOf = w => w.project ?? f.nameOf(w.key);
 
 /** Returns one entry for the snapshots that one command has taken, or else for each snapshot. */
 function snapshotEntries(histories) {
@@ -32,12 +30,12 @@ function buttons(project, {release, time}) {
     release.data && actions.button(actions.rollBackWithData(release), 'With data'));
 }
 
-export function timeline(w) {
-  const project = projectOf(w);
-  const volumes = f.volumesOf(store.status.workloads.filter(other => projectOf(other) === project)).filter(v => !v.only_host_directories);
+/** Given one of the project's workloads, the table also has its version in each release. */
+export function timeline(project, w) {
+  const volumes = f.volumesOf(store.status.workloads.filter(other => f.projectOf(other) === project)).filter(v => !v.only_host_directories);
   const histories = volumes.map(v => ({volume: v.name, ...resource(`volumes/${encodeURIComponent(v.name)}/history`, historyInterval)}));
 
-  return ui.loaded(resource(`workloads/${encodeURIComponent(w.key)}/releases`, releasesInterval), releases => {
+  return ui.loaded(resource(`workloads/${encodeURIComponent(w?.key ?? project)}/releases`, releasesInterval), releases => {
     const entries = [...releases.map(release => ({release, time: release.time})), ...snapshotEntries(histories)]
       .sort((a, b) => Date.parse(b.time) - Date.parse(a.time));
     const version = release => release.versions[f.nameOf(w.key)];
@@ -51,10 +49,10 @@ export function timeline(w) {
         ['Result', ({release}) => release ? ui.badge(release.outcome) : f.none],
         ['Operator', e => e.release?.operator || f.none],
         ['Commit', e => e.release?.commit ? ui.mono(e.release.commit) : f.none],
-        ['Version', ({release}) => release && version(release) ? ui.mono(f.short(version(release))) : f.none],
+        w && ['Version', ({release}) => release && version(release) ? ui.mono(f.short(version(release))) : f.none],
         ['Summary', e => e.release ? e.release.summary : describeSnapshots(e.snapshots), {class: 'text'}],
         ['', e => buttons(project, e), {class: 'number'}],
-      ], h('.empty', 'No releases or snapshots yet'))),
+      ].filter(Boolean), h('.empty', 'No releases or snapshots yet'))),
     ];
   });
 }

@@ -9,7 +9,9 @@ import {logs} from './logs.js';
 import {terminal} from './terminal.js';
 import {timeline} from './timeline.js';
 
-const tabs = new Map(Object.entries({summary, logs, terminal, placement, releases: timeline, definition, edit, events}));
+const tabs = new Map(Object.entries({
+  summary, logs: w => logs(w.key), terminal, placement, releases: w => timeline(f.projectOf(w), w), definition, edit, events,
+}));
 
 const details = w => resource(`workloads/${encodeURIComponent(w.key)}`);
 const eventsOf = w => store.events.filter(e => e.workload === f.nameOf(w.key));
@@ -22,10 +24,9 @@ export function workload(key, tab = 'summary') {
   if (!w) return ui.card('', ui.empty('workloads', 'Workload not found', `${key} does not exist, or was deleted.`));
   return [
     ui.heading([f.nameOf(w.key), ui.badge(f.workloadState(w))],
-      [ui.tag(f.typeOf(w)), ui.tag(w.project), ui.mono(w.image.replace(/(@sha256:\w{12})\w+/, '$1'))],
+      [ui.tag(f.typeOf(w)), w.project && h('a.tag', {href: ui.href('projects', w.project)}, w.project), ui.mono(w.image.replace(/(@sha256:\w{12})\w+/, '$1'))],
       actions.forWorkload(w).map(action => actions.button(action))),
-    h('nav.tabs', {'aria-label': 'Workload'}, [...tabs.keys()].map(name =>
-      h('a', {href: ui.href('workloads', w.key, name), 'aria-current': name === tab ? 'page' : null}, name))),
+    ui.tabs('Workload', ['workloads', w.key], tabs.keys(), tab),
     h('.stack', w.reason && ui.notice(f.tone(w.state), w.reason),
       f.alarmsOf(w).map(a => ui.notice(f.tone(a.severity), a.text, a.hint))),
     (tabs.get(tab) ?? summary)(w),
@@ -37,10 +38,10 @@ function summary(w) {
     const measured = `Total of ${f.count(store.usage.filter(u => u.key === w.key).length, 'instance')}`;
     const caption = (limit, format) => limit ? `${measured} · limit ${format(limit)} each` : measured;
     return [
-      h('.columns', desired(w, values), admitted(w, denials), observed(w)),
+      h('.columns', desired(w, values), accepted(w, denials), observed(w)),
       w.key.startsWith('job.') ? runs(w, values[0], history) : rollout(w),
       connections(w),
-      usageCharts(w.key, caption(values[0].millicores, f.cpu), caption(values[0].memory_mib * 2 ** 20, f.bytes)),
+      usageCharts(w.key, caption(values[0].millicores, f.cores), caption(values[0].memory_mib * 2 ** 20, f.bytes)),
       ui.card('Instances', ui.instanceTable(f.instancesOf([w]))),
       h('.stack', w.notes?.map(text => ui.notice('idle', text))),
     ];
@@ -70,11 +71,11 @@ function desired(w, values) {
 }
 
 /** The replicas of the effective version that their assigned hosts have accepted, whether or not they are ready. */
-function admitted(w, denials) {
-  const accepted = w.instances.filter(i => i.placed && i.digest === w.digest && i.state !== 'pending');
+function accepted(w, denials) {
+  const placed = w.instances.filter(i => i.placed && i.digest === w.digest && i.state !== 'pending');
   const refusing = Object.keys(denials);
-  const hosts = [...new Set([...cellsOf(accepted), ...refusing])];
-  return ui.tile('Admitted', accepted.length, `of ${w.replicas} accepted by a host`, {
+  const hosts = [...new Set([...cellsOf(placed), ...refusing])];
+  return ui.tile('Accepted', placed.length, `of ${w.replicas} accepted by a host`, {
     Version: [version(w.digest), w.wanted && ' (rolled back)'],
     Source: hosts.length ? `host policy on ${cellList(hosts)}` : `placement on ${f.cellName(store.status.cell.id)}`,
     'Last contact': f.lastContact(...hosts),

@@ -39,7 +39,8 @@ export function workloads() {
 
 /** Renders the workloads of a project that match the filter. Its actions apply to all its members. */
 function project(name, shown, members, total) {
-  const title = name ? [name, ui.tag(f.count(members.length, 'workload'))] : members.length < total && 'No project';
+  const title = name ? [h('a', {href: ui.href('projects', name)}, name), ui.tag(f.count(members.length, 'workload'))]
+    : members.length < total && 'No project';
   const buttons = name && h('.buttons', actions.forProject(name, members).map(action => actions.button(action)));
   return h('.project', {'data-project': name}, ui.card(title, ui.table(`workloads ${name}`.trim(), shown, columns), buttons));
 }
