@@ -64,16 +64,20 @@ func (c *Cluster) Addresses(port string) []string {
 	return addresses
 }
 
-// Forward opens a free port on the caller's loopback interface, and passes its connections to a TCP port of any cell that
-// answers. The forwarder outlives the caller, and Stop ends it. It needs root.
+// Forward listens on the caller's loopback interface, and passes the connections to a TCP port of any cell that answers. It
+// takes the same port if that is free, so that the URLs that the cluster prints work. The forwarder outlives the caller, and
+// Stop ends it. It needs root.
 func (c *Cluster) Forward(port string) (local int, err error) {
-	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	listener, err := net.Listen("tcp", "127.0.0.1:"+port)
+	if err != nil {
+		listener, err = net.Listen("tcp", "127.0.0.1:0")
+	}
 	if err != nil {
 		return 0, err
 	}
 	defer listener.Close()
 
-	socket, err := listener.File()
+	socket, err := listener.(*net.TCPListener).File()
 	if err != nil {
 		return 0, err
 	}
