@@ -192,6 +192,7 @@ func (c consoleFixture) drainAndUncordon() {
 	c.tab.click("[data-action=uncordon]")
 	c.tab.confirm("")
 	c.tab.shows("h1", "alive")
+	c.tab.until(`$('.toast:has(pre) button')?.click(), true`) // the advice to rebalance stays until it is dismissed
 }
 
 func (c consoleFixture) resolveConflict() {
