@@ -66,8 +66,9 @@ stateful box {
 }
 `
 	// releasedFiles creates the kinds of file that a snapshot has to keep, and describeFiles lists them.
-	releasedFiles = `mkdir tree; cd tree; seq 1000 >text; chmod 640 text; chown 12:34 text; ln text hard; ln -s text soft
-		truncate -s 1M sparse; echo end >>sparse; touch -h -d @1000000000 *`
+	// They belong to the user of the process, as all its files do after a restore.
+	releasedFiles = `mkdir tree; cd tree; seq 1000 >text; chmod 640 text; ln text hard; ln -s text soft
+		truncate -s 1M sparse; echo end >>sparse; chown -hR --reference=.. .; touch -h -d @1000000000 *`
 	describeFiles = `cd tree; stat -c '%n %F %a %u:%g %h %s %Y' *; readlink soft; sha256sum text sparse`
 )
 
