@@ -83,10 +83,14 @@ func (c colocation) movesWithLead(view *workloadView) bool {
 // leadOf returns the lead that a workload follows, or nil if it follows none.
 func (ty *tenancy) leadOf(view *workloadView) *workloadView {
 	c := ty.colocationOf(ty.views.homeProject(view))
-	if c.lead == nil || c.movesWithLead(view) {
+	if c.lead == nil || c.movesWithLead(view) || ty.avoidsLead(c, view) {
 		return nil
 	}
 	return c.lead
+}
+
+func (ty *tenancy) avoidsLead(c colocation, view *workloadView) bool {
+	return slices.ContainsFunc(ty.views.rivals(view), c.movesWithLead)
 }
 
 // The reasons why a service is hard to move, from the least to the most serious.
@@ -147,12 +151,17 @@ func (ty *tenancy) affinity(view *workloadView) placement.Affinity {
 		return placement.Affinity{}
 	case c.movesWithLead(view):
 		return placement.Affinity{Fit: ty.fit(c), Load: ty.load(c)}
+	case ty.avoidsLead(c, view):
+		return placement.Affinity{}
 	}
 
+	lead := ty.services(c.lead, 0)
+	both := append(slices.Clip(lead), view.asTenant())
 	return placement.Affinity{
-		Homes:    ty.homes(c.lead),
-		Lead:     ty.request(c.lead, 0, ty.services(c.lead, 0)),
-		LimitMiB: view.spec.MemoryMiB,
+		Homes:      ty.homes(c.lead),
+		Lead:       ty.request(c.lead, 0, lead),
+		CrowdsLead: func(cell *placement.Cell) bool { return !ty.canHost(cell, 0, both) && ty.canHost(cell, 0, lead) },
+		LimitMiB:   view.spec.MemoryMiB,
 	}
 }
 
@@ -311,7 +320,7 @@ func (ty *tenancy) cellToJoin(view *workloadView) wire.CellID {
 
 // splitNotes explains why a service runs on another cell than the lead of its project.
 func (ty *tenancy) splitNotes(view *workloadView) []string {
-	lead := ty.leadOf(view)
+	lead := ty.colocationOf(ty.views.homeProject(view)).lead
 	if lead == nil || view.spec.Job {
 		return nil
 	}

@@ -85,6 +85,10 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 		}
 	}
 
+	if view.followed && len(view.plan.Replicas) > 0 {
+		view.followed = !rc.tenancy.serves(view, 0, view.plan.Replicas[0].Cell) || view.plan.Seeks
+	}
+
 	view.plan.Steps = nil
 	rc.archive.keepRemovals(view)
 	rc.supervisor.publishRecords(view)
@@ -391,7 +395,7 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 		}
 	}
 
-	x.Follows = l.previous != 0
+	x.Follows = l.previous != 0 && !view.followed
 	x.Gated = x.Gated || rc.tenancy.awaitsProject(view, l)
 
 	if !rc.secrets.available(view.key, spec) {
@@ -454,6 +458,7 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 		}
 
 		changed = true
+		view.followed = view.followed || step.Reason == decide.Reunites
 		if rc.trace != nil {
 			rc.trace(view.key, cmp.Or(r.find(next.Digest), &schema.EndpointInstance{}).State, step)
 		}

@@ -120,6 +120,10 @@ type workloadView struct {
 	crashes    summary.Crashes      // of the last local instance that kept exiting, even if it has been removed
 	leftFiles  map[uint16]leftFiles // by replica number
 
+	// followed is set once a local reservation has been given up for the project's cell, until the replica serves again. A
+	// reservation can itself change where the lead goes, so following more than once might never end.
+	followed bool
+
 	// Results of the last decision.
 	plan     decide.Plan
 	progress job.Progress

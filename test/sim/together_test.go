@@ -258,3 +258,38 @@ func TestGroup_DoesNotMoveForAMemberThatEveryHostRefuses(t *testing.T) {
 		s.await(files, 1, 10*time.Minute)
 	})
 }
+
+func TestProject_MemberLeavesTheLeadItsOnlyHost(t *testing.T) {
+	eachSite(t, 3, Machine{Memory: 2048}, func(s site) {
+		db := s.addService("p", "stateful", "db", func(w *workload.Spec) { w.MemoryMiB = 800 })
+		web := s.addService("p", "spread", "web", func(w *workload.Spec) { w.MemoryMiB = 400 })
+		host := s.hostOf(db, web)
+		for i, n := range s.allBut(host) {
+			n.equip(Machine{Memory: 512 << i})
+			n.host.greet()
+			s.pass(30 * time.Second)
+		}
+
+		host.PowerOff()
+		s.await(db, 1, 30*time.Second)
+		s.await(web, 1, 30*time.Second)
+	})
+}
+
+// The member's reservation changes the lead's destination, which must not make the member chase it.
+func TestProject_MemberThatTheLeadAvoidsComesToRest(t *testing.T) {
+	eachSite(t, 4, Machine{}, func(s site) {
+		db := s.addService("p", "stateful", "db")
+		s.hostOf(db)
+		web := s.addService("p", "spread", "web")
+		host := s.hostOf(db, web)
+		s.pass(20 * time.Second)
+
+		s.addService("p", "stateful", "db", func(w *workload.Spec) { w.Avoid = []string{"p-web"} })
+		s.first().Drain(host, true)
+		s.pass(30 * time.Second)
+		if s.hostOf(db) == s.hostOf(web) {
+			s.t.Error("the two still share a machine")
+		}
+	})
+}

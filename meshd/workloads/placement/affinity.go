@@ -27,6 +27,8 @@ type Affinity struct {
 	// Every other member prefers Homes, in their order, and then the cells that the request of the Lead would choose.
 	Homes []wire.CellID
 	Lead  *Request
+	// CrowdsLead reports whether a cell could take the lead, but not together with that member. Such a cell comes last.
+	CrowdsLead func(*Cell) bool
 	// LimitMiB is that member's memory limit, or 0. It does not follow its lead to a cell with less memory.
 	LimitMiB uint32
 }
@@ -46,6 +48,8 @@ func (a *Affinity) follow(c *Cell, own cost) cost {
 	mayFollow := a.MayFollow(c)
 	home := slices.Index(a.Homes, c.ID)
 	switch {
+	case a.CrowdsLead(c):
+		own.home = len(a.Homes) + 2
 	case mayFollow && home >= 0:
 		own.home = home
 	case mayFollow && a.Lead.Accepts(c):
