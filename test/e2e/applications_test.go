@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"archive/tar"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,9 +20,57 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
+	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
 	"colloid.net/test/e2e/debimage"
 )
+
+// testedProject is a Compose project in testdata/applications.
+type testedProject struct {
+	name   string
+	images projectImages
+	// services are updated one by one, through $RELEASE_service. A project with one service uses $RELEASE instead.
+	services []string
+	// isUnchecked is set if its database has no health check, so that writes may fail while that starts.
+	isUnchecked bool
+	// isApart keeps the service db away from the service web.
+	isApart bool
+}
+
+type projectImages map[string]func(testing.TB) v1.Image
+
+func testedProjects() []testedProject {
+	blog := projectImages{"nginx": debimage.OfficialNginx, "wordpress": debimage.OfficialWordPressFPM, "mariadb": debimage.OfficialMariaDB}
+	forge := projectImages{"gitea": debimage.Gitea, "postgres": debimage.PostgreSQL}
+	orders := projectImages{"orders": ordersImage, "redis": debimage.Redis, "postgres": debimage.PostgreSQL}
+
+	return []testedProject{
+		{name: "mosquitto", images: projectImages{"mosquitto": debimage.Mosquitto}},
+		{name: "syncthing", images: projectImages{"syncthing": debimage.Syncthing}},
+		{name: "radicale", images: projectImages{"radicale": debimage.Radicale}},
+		{name: "gitea", images: projectImages{"gitea": debimage.Gitea}},
+		{name: "node-red", images: projectImages{"node-red": debimage.NodeRED}},
+		{name: "blog", images: blog, services: []string{"web", "wordpress", "db"}, isUnchecked: true},
+		{name: "forge", images: forge, services: []string{"server", "db"}},
+		{name: "orders", images: orders, services: []string{"web", "worker", "redis", "db"}},
+		{name: "orders-apart", images: orders, isApart: true},
+	}
+}
+
+func ordersImage(t testing.TB) v1.Image {
+	directory := t.TempDir()
+	if err := testenv.Build(directory, "colloid.net/test/e2e/orders"); err != nil {
+		t.Fatal(err)
+	}
+
+	binary, err := os.ReadFile(directory + "/orders")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	layer := imagetest.TarWith(t, map[string]string{"orders": string(binary)}, tar.Header{Name: "orders", Mode: 0o755})
+	return debimage.Image(t, v1.Config{Entrypoint: []string{"/orders"}}, layer)
+}
 
 // TestApplicationsUnderFaults uses projects of testdata/applications on three provisioned hosts while they are updated,
 // drained, rebooted and lose power. A project's client.sh defines these shell functions:
@@ -37,25 +86,16 @@ func TestApplicationsUnderFaults(t *testing.T) {
 	f.shell("colloid init root@host1 --packages v1")
 	f.shell("colloid cells add root@host2 root@host3")
 
-	for _, project := range []struct {
-		name  string
-		image func(testing.TB) v1.Image
-	}{
-		{"mosquitto", debimage.Mosquitto}, {"syncthing", debimage.Syncthing}, {"radicale", debimage.Radicale},
-		{"gitea", debimage.Gitea}, {"node-red", debimage.NodeRED},
-	} {
+	for _, project := range testedProjects() {
 		var isInterrupted bool
 		t.Run(project.name, func(t *testing.T) {
 			laptop := *f.laptop
 			laptop.t = t
-			a := &usedApplication{hostsFixture: hostsFixture{&laptop, f.hosts}, name: project.name}
-			a.install(project.image(t))
+			a := &usedApplication{hostsFixture: hostsFixture{&laptop, f.hosts}, testedProject: project}
+			a.install()
 
 			isInterrupted = true
-			a.during("update", func(*cluster.Host) { a.shell(a.inProject("RELEASE=2 colloid apply --wait")) })
-			a.during("drain", func(h *cluster.Host) { a.shell("colloid cells drain " + h.Name + "; colloid cells uncordon " + h.Name) })
-			a.during("reboot", func(h *cluster.Host) { a.check(h.Reboot(t.Context())) })
-			a.during("power cut", a.cutPower)
+			a.playEvents()
 			a.shell(a.inProject("colloid delete -f compose.yaml"))
 			isInterrupted = false
 		})
@@ -68,7 +108,7 @@ func TestApplicationsUnderFaults(t *testing.T) {
 // usedApplication is a project with its clients.
 type usedApplication struct {
 	hostsFixture
-	name string
+	testedProject
 
 	mutex        sync.Mutex
 	attempts     int
@@ -85,11 +125,39 @@ const unsyncedPeriod = 15 * time.Second
 
 func (a *usedApplication) inProject(script string) string { return "cd " + a.name + "; " + script }
 
-func (a *usedApplication) install(image v1.Image) {
-	tag, err := name.NewTag("localhost/" + a.name)
-	a.check(err)
-	a.check(tarball.WriteToFile(a.path("image.tar"), tag, image))
-	a.shell("colloid image load image.tar; rm image.tar")
+const powerCut = "power cut"
+
+func (a *usedApplication) playEvents() {
+	if a.isApart {
+		for _, h := range a.hosts.All {
+			a.settle()
+			a.during(powerCut, h, a.cutPower)
+		}
+		return
+	}
+
+	update := func(variable string) func(*cluster.Host) {
+		return func(*cluster.Host) { a.shell(a.inProject("echo " + variable + "=2 >>.env; colloid apply --wait")) }
+	}
+	if len(a.services) == 0 {
+		a.during("update", a.settle(), update("RELEASE"))
+	}
+	for _, service := range a.services {
+		a.during("update of "+service, a.settle(), update("RELEASE_"+service))
+	}
+
+	a.during("drain", a.settle(), func(h *cluster.Host) { a.shell("colloid cells drain " + h.Name + "; colloid cells uncordon " + h.Name) })
+	a.during("reboot", a.settle(), func(h *cluster.Host) { a.check(h.Reboot(a.t.Context())) })
+	a.during(powerCut, a.settle(), a.cutPower)
+}
+
+func (a *usedApplication) install() {
+	for repository, image := range a.images {
+		tag, err := name.NewTag("localhost/" + repository)
+		a.check(err)
+		a.check(tarball.WriteToFile(a.path("image.tar"), tag, image(a.t)))
+		a.shell("colloid image load image.tar; rm image.tar")
+	}
 
 	a.t.Cleanup(func() {
 		if a.t.Failed() {
@@ -102,8 +170,12 @@ func (a *usedApplication) install(image v1.Image) {
 		}
 	})
 
-	a.check(os.CopyFS(a.path(a.name), os.DirFS("testdata/applications/"+a.name)))
-	a.shell(a.inProject("RELEASE=1 colloid apply --wait"), "is synchronous")
+	a.check(os.CopyFS(a.path(a.name), os.DirFS("testdata/applications/"+strings.TrimSuffix(a.name, "-apart"))))
+	if a.isApart {
+		a.shell(a.inProject("echo 'services: {db: {x-colloid: {avoid: web}}}' >compose.override.yaml"))
+	}
+
+	a.shell(a.inProject("colloid apply --wait"), "synchronous")
 	a.check(a.call(a.hosts.All[0], "setup"))
 }
 
@@ -115,6 +187,7 @@ func (a *usedApplication) call(edge *cluster.Host, function string) error {
 	command := a.command(ctx, a.inProject(fmt.Sprintf(`set +e; site=http://%s.test edge=%s
 		web() { curl -sSfL -m 120 --connect-to "::$edge:" "$@"; }
 		lost() { echo "write $1 is lost"; false; }
+		once() { [ "$(grep -cF "$1" "$2")" = 1 ] || { echo "$1 is lost, or was stored twice"; false; }; }
 		. ./client.sh; %s`, a.name, edge.Address, function)))
 
 	var output strings.Builder
@@ -125,7 +198,8 @@ func (a *usedApplication) call(edge *cluster.Host, function string) error {
 	return nil
 }
 
-// settle waits until the application is ready and its volume has all its replicas, and returns the host that runs it.
+// settle waits until the application is ready and its volumes have all their replicas. It returns the host of its
+// first service with a volume, which is the database.
 func (a *usedApplication) settle() (owner *cluster.Host) {
 	ctx := a.t.Context()
 	a.check(cluster.WaitFor(ctx, 3*waitTimeout, a.name+" to be healthy", func(context.Context) error {
@@ -135,15 +209,17 @@ func (a *usedApplication) settle() (owner *cluster.Host) {
 			return err
 		}
 
-		w := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Project == a.name })
-		if w < 0 || status.Workloads[w].State != api.WorkloadOK {
+		w := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Project == a.name && w.VolumeGroup != "" })
+		isUnready := func(w api.WorkloadStatus) bool { return w.State != api.WorkloadOK }
+		if w < 0 || slices.ContainsFunc(status.Workloads, isUnready) {
 			return fmt.Errorf("got %+v", status.Workloads)
 		}
 
 		group := status.Workloads[w].VolumeGroup + "-0"
 		v := slices.IndexFunc(status.Volumes, func(v api.VolumeStatus) bool { return v.Name == group })
 		isAway := func(c api.CellInfo) bool { return c.State != api.MemberAlive || !c.InPlacement }
-		if v < 0 || status.Volumes[v].State != "ok" || slices.ContainsFunc(status.Cells, isAway) {
+		isDegraded := func(v api.VolumeStatus) bool { return v.State != api.VolumeOK && len(v.Workloads) > 0 }
+		if v < 0 || slices.ContainsFunc(status.Volumes, isDegraded) || slices.ContainsFunc(status.Cells, isAway) {
 			return fmt.Errorf("got %+v and %+v", status.Volumes, status.Cells)
 		}
 
@@ -178,16 +254,42 @@ func repeat(stop <-chan struct{}, f func() error) (r clientResult) {
 	}
 }
 
-// during lets an event happen to the application's host, while a visitor and a writer use another one.
-func (a *usedApplication) during(event string, happen func(*cluster.Host)) {
-	owner := a.settle()
-	edge := a.hosts.All[(slices.Index(a.hosts.All, owner)+1)%len(a.hosts.All)]
+// overlap starts a function every 200 ms until stop is closed, even while earlier calls wait, so that it misses no outage.
+func overlap(stop <-chan struct{}, f func() error) (r clientResult) {
+	var mutex sync.Mutex
+	var calls sync.WaitGroup
+
+	for ticks := time.Tick(200 * time.Millisecond); ; {
+		calls.Go(func() {
+			start := time.Now()
+			err := f()
+
+			mutex.Lock()
+			defer mutex.Unlock()
+			r.longest = max(r.longest, time.Since(start))
+			if err != nil {
+				r.failures = append(r.failures, err)
+			}
+		})
+
+		select {
+		case <-stop:
+			calls.Wait()
+			return r
+		case <-ticks:
+		}
+	}
+}
+
+// during lets an event happen to a host, while visitors and a writer use another one.
+func (a *usedApplication) during(event string, host *cluster.Host, happen func(*cluster.Host)) {
+	edge := a.hosts.All[(slices.Index(a.hosts.All, host)+1)%len(a.hosts.All)]
 	a.check(a.write(edge))
 
 	var visits, writes clientResult
 	var clients sync.WaitGroup
 	stop := make(chan struct{})
-	clients.Go(func() { visits = repeat(stop, func() error { return a.call(edge, "visit") }) })
+	clients.Go(func() { visits = overlap(stop, func() error { return a.call(edge, "visit") }) })
 	clients.Go(func() { writes = repeat(stop, func() error { return a.write(edge) }) })
 
 	a.t.Cleanup(func() {
@@ -199,7 +301,7 @@ func (a *usedApplication) during(event string, happen func(*cluster.Host)) {
 	func() {
 		defer clients.Wait()
 		defer close(stop)
-		happen(owner)
+		happen(host)
 		a.settle()
 	}()
 
@@ -207,7 +309,11 @@ func (a *usedApplication) during(event string, happen func(*cluster.Host)) {
 		max(visits.longest, writes.longest).Seconds())
 
 	// A write that has reached the instance when that stops is not safe to repeat.
-	if len(visits.failures) > 0 || len(writes.failures) > 1 {
+	inFlight := 1
+	if len(a.services) > 0 && event != powerCut {
+		inFlight = 0 // the writes of these projects are single short requests, for which a planned stop waits
+	}
+	if len(visits.failures) > 0 || (len(writes.failures) > inFlight && !a.isUnchecked) {
 		a.t.Errorf("%s: visitors saw errors: %v, writers saw %v", event, visits.failures, writes.failures)
 	}
 

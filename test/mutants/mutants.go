@@ -646,6 +646,32 @@ var mutants = []mutant{
 		suite: suite{"meshd/daemon", "TestUnavailableBlob"},
 	},
 
+	// Gaps.
+	{
+		name:  "gap-repeats-a-post",
+		file:  "addons/edged/proxy/gaps.go",
+		edits: []edit{{"!a.isSafe || !sent", "!sent"}},
+		suite: suite{"addons/edged/proxy", "TestRepeatsAfterAGap"},
+	},
+	{
+		name:  "gap-shows-the-error-page",
+		file:  "addons/edged/proxy/gaps.go",
+		edits: []edit{{"!sent.Before(gaps.unsettled)", "true"}},
+		suite: suite{"addons/edged/proxy", "TestRepeatsAfterAGap"},
+	},
+	{
+		name:  "gap-excuses-no-exit",
+		file:  "meshd/workloads/gaps.go",
+		edits: []edit{{"v.excuse(view) > v.host.Now()", "false"}},
+		suite: suite{"test/sim", "TestGaps_AnApplicationReturnsWithItsDatabase"},
+	},
+	{
+		name:  "gap-leaves-the-backoff",
+		file:  "meshd/workloads/gaps.go",
+		edits: []edit{{"l.resetsBackoff = true", "l.resetsBackoff = false"}},
+		suite: suite{"test/sim", "TestGaps_AnApplicationReturnsWithItsDatabase"},
+	},
+
 	// The edge.
 	{
 		name:  "edge-repeats-a-post",

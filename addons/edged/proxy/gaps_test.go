@@ -80,6 +80,7 @@ func TestRepeatsAfterAGap(t *testing.T) {
 		"hangs up before it works": {api.RouteGaps{Unsettled: time.Hour}, sendsMax, "GET a /exit", "welcome"},
 		"stays broken":             {justReturned, 100, "GET a /", "database error 6"},
 		"POST":                     {justReturned, 1, "POST a /", "database error 1"},
+		"DELETE without a body":    {justReturned, 1, "DELETE a /", "database error 1"},
 		"no gap":                   {api.RouteGaps{}, 1, "GET a /", "database error 1"},
 	} {
 		t.Run(name, func(t *testing.T) {

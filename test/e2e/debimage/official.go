@@ -36,15 +36,32 @@ exec mariadbd`
 	return withEntrypoint(t, MariaDB(t), "/var/lib/mysql", script, tools)
 }
 
-// OfficialWordPress returns an image like WordPress that copies itself to /var/www/html at its first start.
-func OfficialWordPress(t testing.TB) v1.Image {
-	script := `if [ ! -e /var/www/html/wp-config.php ]; then
+const copyWordPress = `if [ ! -e /var/www/html/wp-config.php ]; then
 	cp -r /usr/share/wordpress/. /var/www/html
 	chown -R www-data: /var/www/html
 fi
-exec su -p www-data -c 'exec php -n -S 0.0.0.0:80 -t /var/www/html` + phpOptions("mysqlnd mysqli ctype") + "'"
+`
+
+// OfficialWordPress returns an image like WordPress that copies itself to /var/www/html at its first start.
+func OfficialWordPress(t testing.TB) v1.Image {
+	script := copyWordPress + `exec su -p www-data -c 'exec php -n -S 0.0.0.0:80 -t /var/www/html` + phpOptions("mysqlnd mysqli ctype") + "'"
 
 	return withEntrypoint(t, WordPress(t), "/var/www/html", script)
+}
+
+// OfficialWordPressFPM is like OfficialWordPress, but serves FastCGI on port 9000.
+func OfficialWordPressFPM(t testing.TB) v1.Image {
+	servers, _ := filepath.Glob("/usr/sbin/php-fpm*")
+	caches, _ := filepath.Glob("/usr/lib/php/*/opcache.so")
+	if len(servers) == 0 || len(caches) == 0 {
+		t.Skip("needs the Debian package php-fpm")
+	}
+
+	script := copyWordPress + `printf '%s\n' '[global]' error_log=/tmp/fpm.log '[www]' user=www-data listen=9000 pm=static \
+	pm.max_children=5 clear_env=no >/etc/fpm.conf
+exec ` + servers[0] + " -n -F -O -y /etc/fpm.conf -d display_errors=0 -d zend_extension=opcache" + phpOptions("mysqlnd mysqli ctype")
+
+	return withEntrypoint(t, WordPress(t), "/var/www/html", script, Layer(t, servers[0], caches[0]))
 }
 
 // OfficialPostgreSQL returns an image that reads POSTGRES_PASSWORD_FILE, and runs /docker-entrypoint-initdb.d/*.sql once.
