@@ -3,6 +3,7 @@ package snapshot
 import (
 	"archive/tar"
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -178,16 +179,16 @@ func (c *chainReader) Read(p []byte) (int, error) {
 
 // readArchive cuts the files of a snapshot's archive into the chunks that its manifest lists.
 func (c *chainReader) readArchive(s *Snapshot) error {
-	archive := tar.NewReader(c)
 	data := make([]byte, cas.ChunkMax)
 	err := s.Walk(c.store, func(e *volumepb.Entry) error {
 		if isDevice(e.Mode) {
 			return nil
 		}
 
-		_, err := archive.Next()
+		// Package tar reads only the header and the map of holes. It would return every hole as zeros, which can take hours.
+		_, err := tar.NewReader(c).Next()
 		if err == nil && kind(e) == unix.S_IFREG {
-			err = c.readFile(archive, e.Extents, data)
+			err = c.readFile(e.Extents, data)
 		}
 		if err != nil {
 			return fmt.Errorf("%.200q in the archive: %w", e.Path, err)
@@ -204,26 +205,40 @@ func (c *chainReader) readArchive(s *Snapshot) error {
 	return c.store.Flush()
 }
 
-func (c *chainReader) readFile(file io.Reader, extents Extents, buffer []byte) error {
-	for e := range extents.all {
-		for rest := e.length; rest > 0; rest -= int64(len(buffer)) { // only a hole takes several rounds
-			if _, err := io.ReadFull(file, buffer[:min(rest, int64(len(buffer)))]); err != nil {
-				return err
-			}
-			if err := c.ctx.Err(); err != nil {
-				return err
-			}
-		}
+// readFile reads the stored regions of a file, and the padding that follows them.
+func (c *chainReader) readFile(extents Extents, buffer []byte) error {
+	size, _ := extents.size()
+	regions := storedRegions(extents.regions(), size)
+	stored := lengthOf(regions)
 
+	var before, passed int64 // the bytes of the archive that precede regions[0], and those that have been read
+	for e := range extents.all {
 		if e.hole() {
 			continue
 		}
-		if err := c.put(buffer[:e.length]); err != nil {
+
+		for len(regions) > 1 && regions[0].end() <= e.offset {
+			before += regions[0].length
+			regions = regions[1:]
+		}
+
+		position := before + e.offset - regions[0].offset
+		if _, err := io.CopyN(io.Discard, c, position-passed); err != nil {
+			return err
+		}
+		if _, err := io.ReadFull(c, buffer[:e.length]); err != nil {
+			return err
+		}
+		passed = position + e.length
+
+		if err := cmp.Or(c.put(buffer[:e.length]), c.ctx.Err()); err != nil {
 			return err
 		}
 	}
 
-	return nil
+	padding := -stored & (tarBlock - 1)
+	_, err := io.CopyN(io.Discard, c, stored+padding-passed)
+	return err
 }
 
 // keepOnly fails unless all chunks of a snapshot have arrived, and deletes the others. The store names each chunk by the

@@ -1,9 +1,11 @@
 package snapshot
 
 import (
+	"archive/tar"
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -89,6 +91,35 @@ func TestAChainRebuildsEachState(t *testing.T) {
 		other, got, err := rebuild(t, want.Content(), pieces[:i+1]...)
 		if must(t, err); !maps.Equal(other.contents(got), f.contents(want)) {
 			t.Errorf("state %d differs", i)
+		}
+	}
+}
+
+// Reading these holes would outlast the test's timeout.
+func TestHolesDelayNoRestore(t *testing.T) {
+	f := newFixture(t, t.TempDir())
+	for i := range int64(40) {
+		for _, offset := range []int64{i << 12, i<<12 + 20_000, 1 << 30, 1<<40 + i} {
+			f.writeAt(fmt.Sprint(i), fmt.Append(nil, "at ", offset), offset)
+		}
+		must(t, os.Truncate(f.file(fmt.Sprint(i)), 1<<40+100+i*i*99))
+	}
+
+	s := f.stored()
+	_, _, err := rebuild(t, s.Content(), f.piece(nil, s))
+	must(t, err)
+}
+
+func TestScatteredDataCannotInflateAnArchive(t *testing.T) {
+	for distance, isArchived := range map[int64]bool{128 << 10: true, 512 << 20: false} {
+		var data []region
+		for i := range int64(regionsMax + 1) {
+			data = append(data, region{i * distance, 4096})
+		}
+
+		h := &tar.Header{Name: "a", Size: data[regionsMax].end(), PAXRecords: map[string]string{}}
+		if err := newArchiveWriter(io.Discard).writeFile(h, data, func(region) error { return nil }); (err == nil) != isArchived {
+			t.Errorf("%d bytes apart: %v", distance, err)
 		}
 	}
 }

@@ -16,6 +16,9 @@ const (
 	holeMin = 64 << 10
 	// regionsMax keeps the map of a file's data within the megabyte that package tar reads.
 	regionsMax = 20_000
+	// inflationMax limits the size in an archive of a file with more regions, as a multiple of its data. Otherwise a hundred
+	// megabytes in one volume could become terabytes of zeros, for which the backups of all projects would wait.
+	inflationMax = 64
 
 	sparsePrefix = "GNU.sparse."
 )
@@ -45,9 +48,9 @@ func newArchiveWriter(w io.Writer) *archiveWriter {
 // writeFile adds a regular file that has data only in some ascending regions. write must pass the bytes of a region to Write.
 // Its regions are ascending, and may include small holes.
 func (a *archiveWriter) writeFile(h *tar.Header, data []region, write func(region) error) error {
-	regions := coalesce(data, h.Size, holeMin)
-	for least := int64(holeMin); len(regions) > regionsMax; least *= 2 {
-		regions = coalesce(regions, h.Size, least)
+	regions := storedRegions(data, h.Size)
+	if len(data) >= regionsMax && lengthOf(regions)/inflationMax > lengthOf(data) {
+		return fmt.Errorf("its %d pieces of data lie too far apart for an archive: delete the file, or fill its holes", len(data))
 	}
 
 	var err error
@@ -61,6 +64,22 @@ func (a *archiveWriter) writeFile(h *tar.Header, data []region, write func(regio
 		err = write(regions[i])
 	}
 	return err
+}
+
+// storedRegions returns the parts of a file that an archive holds. Chains are read by the same rule, so it is a part of their format.
+func storedRegions(data []region, size int64) []region {
+	regions := coalesce(data, size, holeMin)
+	for least := int64(holeMin); len(regions) > regionsMax; least *= 2 {
+		regions = coalesce(regions, size, least)
+	}
+	return regions
+}
+
+func lengthOf(regions []region) (total int64) {
+	for _, r := range regions {
+		total += r.length
+	}
+	return total
 }
 
 // coalesce widens regions to whole blocks of an archive, and joins those that are less than least bytes apart. The last
