@@ -217,6 +217,11 @@ func (cs *cells) updateOffers(self controller.Self) {
 		}
 	}
 
+	// Without peers, a reservation need not wait to be seen.
+	if len(cs.cluster.Live) == 1 && len(before) > 1 {
+		cs.queue.enqueueLocal()
+	}
+
 	// A cell that is no longer a member is down.
 	for _, cell := range before {
 		if _, known := cs.host.Member(cell.ID); !known {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -71,5 +72,19 @@ func TestPrefetch_EndsWithTheStartOfItsInstance(t *testing.T) {
 	s.pass(30 * time.Second)
 	if held := s.nodes[1].host.held; len(held) > 0 {
 		t.Errorf("the host keeps the images of %v, which has no replicas", held)
+	}
+}
+
+// A reservation waits for peers to see it, but only for as long as there are any.
+func TestQueue_NoticesThatTheLastPeerHasDied(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2, Machine{})
+	eager := checkQueue()
+	eager.Every = 50 * time.Millisecond
+	s.AddChecker(eager)
+
+	s.nodes[1].PowerOff()
+	for i := range 20 {
+		s.release(fmt.Sprint("stateful.db", i), "/bin/a", 500*time.Millisecond, onHost("n0"))
 	}
 }
