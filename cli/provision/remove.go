@@ -100,6 +100,8 @@ func (c *change) planRemoval(ctx context.Context, cell api.CellInfo) (removal, e
 // leaveScript waits for the leave that an interrupted run has begun, or else begins one. The cell stays if its work
 // cannot move. The script then deletes the files in its other arguments. It goes on if the connection is lost, because
 // a repeated command would no longer find the host.
+//
+// A policy is emptied instead, because a helper whose file is missing goes on with its own copy of the last one.
 const leaveScript = `
 trap '' HUP PIPE
 is_leaving() { colloid --context local cells 2>/dev/null | grep -q "^$1.* leaving"; }
@@ -110,7 +112,15 @@ if colloid --context local cells 2>/dev/null | grep -q "^$1.* alive"; then
 	exit 1
 fi
 shift
-for path; do [ ! -e "$path" ] || shred -u "$path"; done
+for path; do
+	case $path in
+	*.policy)
+		: >"$path"
+		rm -f "/var/lib/colloid/$(basename "$path" .policy)/policy.last"
+		;;
+	*) rm -f "$path" ;;
+	esac
+done
 `
 
 // remove takes a member out of the cluster.
