@@ -170,3 +170,17 @@ func TestNamedFileIsNoWayOutOfTheProject(t *testing.T) {
 		t.Errorf("reading the cluster file gives %v, and writing it %v", readErr, writeErr)
 	}
 }
+
+func TestNamedFileIsNoWayOutOfAnArchive(t *testing.T) {
+	c := newClone(t)
+	if err := os.RemoveAll(".git"); err != nil {
+		t.Fatal(err)
+	}
+	c.write("shop/compose.yaml", webService+"command: [$LEAK]")
+	c.link("conf", "other")
+	c.link("keys", ".ssh")
+
+	c.apply("", "--env-file", "conf/.env").expectError(t, exit.Usage, "--allow-path")
+	c.apply("", "-f", "compose.yaml", "-f", "conf/base.yaml").expectError(t, exit.Usage, "--allow-path")
+	c.apply("", "--env-file", "keys/.env").expectError(t, exit.Usage, "never sent")
+}

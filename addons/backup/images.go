@@ -13,6 +13,7 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"strings"
 
 	digest "github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
@@ -43,7 +44,7 @@ func (j *job) saveImage(ctx context.Context, local string, image api.PushedImage
 		image.Cells[0], image.Cells[at] = local, image.Cells[0]
 	}
 
-	spec := users[0].spec
+	spec := withoutContestedName(users[0], definitions)
 	file := fmt.Sprintf("%s%x", imagePrefix, spec.ImageDigest)
 	if holder := j.earlierImage(file); holder != nil {
 		if !slices.Contains(j.images, holder.ID) {
@@ -77,6 +78,20 @@ func (j *job) saveImage(ctx context.Context, local string, image api.PushedImage
 		d.Problem = fmt.Sprintf("its pushed image cannot be read: %v", failure)
 	}
 	return nil
+}
+
+// withoutContestedName returns a workload's spec, without the name of its image if another project uses that name for another
+// image. A spec can put any name before a digest, and a restore loads the image with an admin's rights. It would otherwise
+// move the other project's tag. Restored workloads need only the digest.
+func withoutContestedName(d *definition, all []definition) *workload.Spec {
+	spec := *d.spec
+	for _, other := range all {
+		isRival := other.spec.ProjectName(other.Key) != spec.ProjectName(d.Key) && other.spec.ImageDigest != spec.ImageDigest
+		if isRival && strings.TrimSuffix(other.spec.Image, ":latest") == strings.TrimSuffix(spec.Image, ":latest") {
+			spec.Image = ""
+		}
+	}
+	return &spec
 }
 
 // earlierImage returns the backup whose copy of an image this one can use, or nil.

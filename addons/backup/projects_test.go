@@ -73,7 +73,7 @@ func twoProjects(spoiledCode api.Code, spoiled []byte) source {
 			return spoiled
 		case code == api.CodeList && request == "spread.":
 			document = api.KeyList{Keys: []string{"spread.preview", "spread.shop"}}
-		case code == api.CodeGet:
+		case code == api.CodeGet && strings.HasPrefix(request, "spread."):
 			blocks, _ := workload.Parse("test", []byte("spread a { process /a; project "+strings.TrimPrefix(request, "spread.")+" }"))
 			blocks[0].Spec.EnvironmentDigest[0] = 1
 			value, _ := workload.Encode(blocks[0].Spec)
@@ -116,6 +116,50 @@ func TestAMalformedWorkloadSpoilsOnlyItsOwnProject(t *testing.T) {
 		all, err := cell.definitions(new(api.Status))
 		if err != nil || len(all) != 2 || all[0].Problem == "" || all[1].Problem != "" || all[1].Text == "" {
 			t.Errorf("%s: got %+v, %v", name, all, err)
+		}
+	}
+}
+
+func TestAnImageIsNotSavedUnderTheNameOfAnotherProjects(t *testing.T) {
+	shop := definition{spec: &workload.Spec{Project: "shop", Image: "localhost/shop-web", ImageDigest: [32]byte{1}}}
+	for name, want := range map[string]string{"localhost/shop-web": "", "localhost/shop-web:latest": "", "localhost/own": "localhost/own"} {
+		preview := definition{spec: &workload.Spec{Project: "preview", Image: name, ImageDigest: [32]byte{2}}}
+		if got := withoutContestedName(&preview, []definition{preview, shop}).Image; got != want {
+			t.Errorf("%s is saved as %q, want %q", name, got, want)
+		}
+	}
+}
+
+// measuredBuffer records the size of its largest write.
+type measuredBuffer struct {
+	text    []byte
+	largest int
+}
+
+func (b *measuredBuffer) Write(p []byte) (int, error) {
+	b.text = append(b.text, p...)
+	b.largest = max(b.largest, len(p))
+	return len(p), nil
+}
+
+func TestDefinitionsAreEncodedOneAtATime(t *testing.T) {
+	d := definition{BackupDefinition: api.BackupDefinition{Text: strings.Repeat("<", 1000)}}
+	var file measuredBuffer
+	if err := writeDefinitions(&file, []definition{d, d, d}); err != nil || file.largest > 2*len(d.Text) {
+		t.Errorf("the largest write has %d bytes, and the error is %v", file.largest, err)
+	}
+
+	var saved []api.BackupDefinition
+	if err := json.Unmarshal(file.text, &saved); err != nil || len(saved) != 3 || saved[2].Text != d.Text {
+		t.Errorf("read %d definitions, %v", len(saved), err)
+	}
+}
+
+func TestBackupNotesWhichWorkloadsLackedRoom(t *testing.T) {
+	for state, want := range map[api.WorkloadState]bool{api.WorkloadUnsatisfied: true, api.WorkloadOK: false} {
+		all, err := twoProjects(0, nil).definitions(&api.Status{Workloads: []api.WorkloadStatus{{Key: "spread.preview", State: state}}})
+		if err != nil || all[0].Unsatisfied != want || all[1].Unsatisfied {
+			t.Errorf("%s: got %+v, %v", state, all, err)
 		}
 	}
 }

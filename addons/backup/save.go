@@ -341,9 +341,7 @@ func (j *job) writeDifferences(ctx context.Context, w io.Writer, captures []*cap
 
 // finish completes the backup with its definitions, unless it equals the newest one.
 func (j *job) finish(ctx context.Context, definitions []definition) error {
-	var documents []api.BackupDefinition
 	for _, d := range definitions {
-		documents = append(documents, d.BackupDefinition)
 		if d.Problem != "" {
 			j.noteMissing(d.Key, errors.New(d.Problem))
 		}
@@ -352,27 +350,48 @@ func (j *job) finish(ctx context.Context, definitions []definition) error {
 
 	j.needs = slices.Compact(slices.Sorted(slices.Values(j.needs)))
 	j.Projects = slices.Compact(slices.Sorted(slices.Values(j.Projects)))
-	text, err := json.MarshalIndent(documents, "", "  ")
-	if err != nil {
+
+	hash := sha256.New()
+	if err := writeDefinitions(hash, definitions); err != nil {
 		return err
 	}
 
-	j.definitions = fmt.Sprintf("%x", sha256.Sum256(text))
+	j.definitions = hex.EncodeToString(hash.Sum(nil))
 	if previous := j.catalog.newest(isAny); previous != nil && j.repeats(previous) {
 		j.ID = previous.ID
 		return errUnchanged
 	}
 
-	write := func(_ context.Context, w io.Writer) error {
-		_, err := w.Write(append(text, '\n'))
-		return err
-	}
+	write := func(_ context.Context, w io.Writer) error { return writeDefinitions(w, definitions) }
 	if _, err := j.repository.save(ctx, j.Cluster, j.definitionsFile(), j.tags(), write); err != nil {
 		return fmt.Errorf("save the workloads: %w", err)
 	}
 
 	j.Finished = time.Now().UTC()
 	return nil
+}
+
+// writeDefinitions writes one or more definitions as a JSON array, one at a time. Encoding all at once takes many times the
+// size of all secrets and files, so the files of one project could use up the memory of a small host.
+func writeDefinitions(w io.Writer, definitions []definition) error {
+	encoder := json.NewEncoder(w)
+	encoder.SetIndent("", "  ")
+	encoder.SetEscapeHTML(false) // that would take six bytes for each "<", and a restore limits the size of the file
+
+	separator := "["
+	for _, d := range definitions {
+		if _, err := io.WriteString(w, separator); err != nil {
+			return err
+		}
+		if err := encoder.Encode(d.BackupDefinition); err != nil {
+			return err
+		}
+		separator = ","
+	}
+
+	// No newline follows, because a restore compares the digest of the file with that of the JSON value.
+	_, err := io.WriteString(w, "]")
+	return err
 }
 
 // noteNeeds records a workload's project, and the parts of the backup that it needs. Only parts that can go missing get a tag.

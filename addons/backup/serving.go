@@ -20,6 +20,7 @@ func (d *definition) useServing(client *api.Client, status *api.Status) error {
 
 	w := &status.Workloads[at]
 	d.status = w
+	d.Unsatisfied = w.State == api.WorkloadUnsatisfied
 	if d.spec.Job {
 		return d.useCompleted(client, w)
 	}

@@ -204,10 +204,20 @@ func (p *Project) admitBuild(s types.ServiceConfig) error {
 // dockerfileOf returns the value of --file. Compose has made a local context absolute. A Dockerfile is relative to the
 // context, but --file is not.
 func dockerfileOf(b *types.BuildConfig) string {
-	if filepath.IsAbs(b.Context) && !filepath.IsAbs(b.Dockerfile) {
-		return filepath.Join(b.Context, b.Dockerfile)
+	if !filepath.IsAbs(b.Context) {
+		return b.Dockerfile
 	}
-	return b.Dockerfile
+
+	// If the file is missing, Buildah looks for its whole path below the context, and Docker tries the name in lower case.
+	// The file that a builder would find is the one that has to be admitted.
+	named := filepath.Clean(beside(b.Context, b.Dockerfile))
+	lowerCase := filepath.Join(filepath.Dir(named), strings.ToLower(filepath.Base(named)))
+	for _, path := range []string{named, filepath.Join(b.Context, named), lowerCase} {
+		if _, err := os.Stat(path); err == nil {
+			return path
+		}
+	}
+	return named
 }
 
 // keysOf returns the keys that are set in a build section.

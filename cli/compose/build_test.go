@@ -102,3 +102,18 @@ func TestBuildContextHasNoKey(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestSubstituteForAMissingDockerfileIsAdmitted(t *testing.T) {
+	outside, _ := filepath.Abs("build.go")
+	for link, dockerfile := range map[string]string{"missing": "/missing", "dockerfile": "Dockerfile"} {
+		t.Chdir(t.TempDir())
+		if err := os.Symlink(outside, link); err != nil {
+			t.Fatal(err)
+		}
+
+		_, err := builds(t, "  web: {build: {context: ., dockerfile: "+dockerfile+"}}")
+		if !strings.Contains(fmt.Sprint(err), "outside the project") {
+			t.Errorf("%s: got %v", dockerfile, err)
+		}
+	}
+}

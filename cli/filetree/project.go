@@ -159,10 +159,20 @@ func (p *Project) Admit(path string) error {
 // no consent. A file inside the project does if a link leads out.
 func (p *Project) AdmitNamed(path string) error {
 	isFromShell := path == "/dev/stdin" || slices.Contains([]string{"/dev/fd", "/proc/self/fd"}, filepath.Dir(path))
-	if isFromShell || !Contains(p.Root, resolveOutsideCheckouts(filepath.Dir(path), p.Home)) {
+	if isFromShell || !p.isReachedThroughProject(path) {
 		return nil
 	}
 	return p.Admit(path)
+}
+
+// isReachedThroughProject reports whether a file, or a link on the way to it, lies in the project. The project need not be
+// a checkout, because an archive can have links too.
+func (p *Project) isReachedThroughProject(path string) bool {
+	return slices.ContainsFunc(ancestors(path), func(step string) bool {
+		info, err := os.Lstat(step)
+		isLink := err == nil && info.Mode().Type() == fs.ModeSymlink
+		return (isLink || step == path) && Contains(p.Root, filepath.Dir(step))
+	})
 }
 
 // OpenNamed opens a file that AdmitNamed accepts.

@@ -125,6 +125,23 @@ func (c *sessionCluster) awaitExit(ctx context.Context, keys []string) error {
 	return err
 }
 
+// placementTimeout limits how long projects that cannot start delay those that start last.
+const placementTimeout = 2 * time.Minute
+
+func (c *sessionCluster) awaitPlacement(ctx context.Context, keys []string) {
+	isPending := func(w api.WorkloadStatus) bool {
+		isSettled := w.State == api.WorkloadScheduled || w.State == api.WorkloadEnded || w.State == api.WorkloadUnsatisfied
+		return slices.Contains(keys, w.Key) && (w.Restoring || (!isSettled && len(w.Instances) < w.Replicas))
+	}
+
+	// The remaining projects start in any case, and their release reports a lost connection.
+	c.session.App.Talk("projects that lacked room at the time of the backup start after the others")
+	_ = c.session.Await(ctx, client.Within(placementTimeout, func() (bool, error) {
+		status, err := c.session.Status(false)
+		return err == nil && !slices.ContainsFunc(status.Workloads, isPending), err
+	}))
+}
+
 // withTimeout is like context.WithTimeout, but 0 means none.
 func withTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if timeout == 0 {

@@ -340,6 +340,8 @@ func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
 	for _, line := range append(planned.Describe(), p.warnings...) {
 		r.app.Talk("  %s", output.Printable(line))
 	}
+
+	planned.plan.StartsLast = slices.ContainsFunc(p.State.Definitions, func(d api.BackupDefinition) bool { return d.Unsatisfied })
 	w.restores = append(w.restores, planned)
 	w.selections = append(w.selections, p)
 

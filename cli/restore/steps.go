@@ -46,6 +46,8 @@ type plan struct {
 	Others []string `json:"others,omitempty"`
 	// Release is the number of the release to which the restored data belongs, or 0.
 	Release uint32 `json:"release,omitempty"`
+	// StartsLast is set if the project wanted more room than it had when its backup was made.
+	StartsLast bool `json:"starts_last,omitempty"`
 
 	digest [32]byte // of the stored form
 }
@@ -99,6 +101,8 @@ type restoreCluster interface {
 	// write makes changes in order. It fails if a key has changed since it was last read.
 	write(changes []write) error
 	awaitExit(ctx context.Context, keys []string) error
+	// awaitPlacement waits for a limited time until the workloads have the room that they reserve.
+	awaitPlacement(ctx context.Context, keys []string)
 
 	save(ctx context.Context, p *plan, v VolumeChange) error
 	// saveOthers only warns if it fails.
@@ -140,19 +144,35 @@ func (r *procedure) execute(ctx context.Context) {
 		return err
 	})
 
-	// Projects may share volumes or call each other, so none of them takes a step before all have tried the previous one.
-	steps := []struct {
-		take      func(context.Context, *plan) error
-		isForData bool
-	}{
-		{r.hold, true}, {r.awaitExit, true}, {r.save, true}, {r.replace, true}, {r.writeRevisions, false}, {r.release, false},
+	r.takeSteps(ctx, func(p *plan) bool { return !hasData[p] }, r.hold, r.awaitExit, r.save, r.replace)
+	r.takeSteps(ctx, func(p *plan) bool { return !p.StartsLast }, r.writeRevisions, r.release)
+
+	// A revision reserves its room as soon as it is written, and is never stopped to make room for another. A project that had
+	// been waiting for room could therefore keep one that had been running from coming back.
+	startsLast := func(p *plan) bool { return p.StartsLast }
+	var started []string
+	for _, p := range slices.DeleteFunc(r.results.remaining(r.plans), startsLast) {
+		started = append(started, p.keys()...)
 	}
+	if len(started) > 0 && slices.ContainsFunc(r.results.remaining(r.plans), startsLast) {
+		r.cluster.awaitPlacement(ctx, started)
+	}
+
+	r.takeSteps(ctx, startsLast, r.writeRevisions, r.release)
+}
+
+// takeSteps takes steps for the selected plans. Projects may share volumes or call each other, so none of them takes a step
+// before all have tried the previous one.
+func (r *procedure) takeSteps(ctx context.Context, isSelected func(*plan) bool, steps ...func(context.Context, *plan) error) {
 	for _, step := range steps {
 		r.results.each(r.plans, func(p *plan) error {
-			if err := ctx.Err(); err != nil || (step.isForData && hasData[p]) {
+			if !isSelected(p) {
+				return nil
+			}
+			if err := ctx.Err(); err != nil {
 				return err
 			}
-			return step.take(ctx, p)
+			return step(ctx, p)
 		})
 	}
 }

@@ -24,6 +24,7 @@ type modelCluster struct {
 
 	running      map[string]bool // by key; a held workload exits only when it is awaited
 	hasRestarted bool
+	placedFirst  []string // the keys that ran when a placement was awaited
 
 	steps     int    // that a command may still take
 	atReplace func() // runs once, before the next replacement is checked
@@ -120,6 +121,10 @@ func (c *modelCluster) awaitExit(_ context.Context, keys []string) error {
 		}
 	}
 	return nil
+}
+
+func (c *modelCluster) awaitPlacement(context.Context, []string) {
+	c.placedFirst = slices.Sorted(maps.Keys(c.running))
 }
 
 func (c *modelCluster) save(_ context.Context, _ *plan, v VolumeChange) error {
@@ -254,5 +259,19 @@ func TestAProjectFailsAloneUnlessItRestoresASharedVolume(t *testing.T) {
 		if !strings.Contains(fmt.Sprint(err), "project preview: ") || errors.Is(err, ErrPartial) == isShared || c.hasRestarted == isShared {
 			t.Errorf("with volume %s, the shop has started: %v, and the error is %v", volume, c.hasRestarted, err)
 		}
+	}
+}
+
+func TestAProjectThatLackedRoomStartsLast(t *testing.T) {
+	c, shop := newModel(t)
+	c.steps = -1
+	preview := &plan{Project: "preview", ID: shop.ID, StartsLast: true, Target: map[string][]byte{"spread.preview": shop.Target["spread.web"]}}
+
+	r := &procedure{cluster: c, plans: []*plan{preview, shop}, outcome: workload.RestoreDone, results: results{}}
+	r.execute(t.Context())
+
+	want := slices.Sorted(maps.Keys(shop.Target))
+	if err := r.results.err(); err != nil || !slices.Equal(c.placedFirst, want) || !c.running["spread.preview"] {
+		t.Errorf("%v got their room first, %v run, and the error is %v", c.placedFirst, c.running, err)
 	}
 }

@@ -173,6 +173,8 @@ type BackupDefinition struct {
 	// Behind is set if an earlier revision is saved because the applied one had not taken over, and no release had that
 	// revision together with those of the project's other workloads.
 	Behind bool `json:"behind,omitempty"`
+	// Unsatisfied is set if a replica had found no cell. A restore starts its project after the others.
+	Unsatisfied bool `json:"unsatisfied,omitempty"`
 	// Problem is why the workload is not saved exactly, such as a conflict.
 	Problem string `json:"problem,omitempty"`
 }

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -209,6 +210,31 @@ func TestABrokenProjectSetsNoOtherBack(t *testing.T) {
 		}
 	}
 	f.expectServed(3)
+}
+
+func TestAWaitingProjectTakesNoRoomInARestore(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	t.Parallel()
+	f := startBackups(t, 1)
+	f.configure(f.destination, backupPassword, "every 24h")
+
+	// Each project reserves more than half of the host.
+	deploy := func(name string, want api.WorkloadState) {
+		f.applyText("spread %s { process %s; cpu %.1f }", name, f.Program("hello"), 0.6*float64(runtime.NumCPU()))
+		f.awaitStatus(name+" to be "+string(want), func(s *api.Status) bool {
+			return slices.ContainsFunc(s.Workloads, func(w api.WorkloadStatus) bool { return w.Key == "spread."+name && w.State == want })
+		})
+	}
+	deploy("shop", api.WorkloadOK)
+	deploy("preview", api.WorkloadUnsatisfied)
+	f.now()
+
+	f.run(f.Cells[0], 0, "delete", "preview", "shop")
+	f.awaitStatus("no workloads", func(s *api.Status) bool { return len(s.Workloads) == 0 })
+	if output := f.backup(3, "restore", "--all", "--yes"); !strings.Contains(output, "FAILED for preview; this does not affect shop") {
+		t.Error("the shop has not got its room back")
+	}
 }
 
 // The volume of a stopped workload is not mounted, and that of a scheduled job exists only after its first run.

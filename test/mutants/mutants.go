@@ -439,7 +439,7 @@ var mutants = []mutant{
 	{
 		name:  "restore-replaces-data-of-a-running-project",
 		file:  "cli/restore/steps.go",
-		edits: []edit{{"{r.awaitExit, true}, ", ""}},
+		edits: []edit{{"r.awaitExit, ", ""}},
 		suite: suite{"cli/restore", "TestRestoreCanBeKilledAtEveryStep"},
 	},
 	{
