@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
@@ -57,5 +58,17 @@ func TestWaitSaysWhatItWaitsFor(t *testing.T) {
 
 		file := strings.Replace(w.Key, ".", " ", 1) + " { image a }"
 		d.run(file, "apply", "-f", "-", "--wait", "--timeout", "1ms").expectError(t, exit.Failed, want)
+	}
+}
+
+func TestReleaseStatusShowsTheProgressOfAFetch(t *testing.T) {
+	testenv.Full(t) // a log gets its first line of progress after ten seconds
+	d := newFake(t)
+	d.run("spread web { image a }", "apply", "-f", "-")
+
+	fetching := api.InstanceInfo{State: api.InstanceStarting, Fetch: api.Fetch{Bytes: 1 << 20, Total: 4 << 20, Work: 1}}
+	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", State: api.WorkloadStarting, Instances: []api.InstanceInfo{fetching}}}
+	if r := d.run("", "releases", "status", "web", "--wait", "--timeout", "15s"); !strings.Contains(r.errors, "fetching web") {
+		t.Errorf("got %+v", r)
 	}
 }

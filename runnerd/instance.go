@@ -104,6 +104,7 @@ type instance struct {
 	moved bool // the host's address changed before the process was ready; see Supervisor.running
 
 	dirty      bool // its state has not been sent to the current session
+	hasWaited  bool // the current launch has reported a fetch or another wait
 	awaitsData bool // see backend.ErrAwaitsData
 
 	imageStartTime time.Duration // see oci.ImageStartTime
@@ -262,6 +263,7 @@ func (i *instance) message() *runnerpb.Instance {
 		Id: i.id.Message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
 		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
 		AwaitsData: i.awaitsData, AwaitsWithdrawal: i.phase == phaseStopping && i.withdrawn != nil,
+		Fetching:          i.phase == phaseLaunching && i.hasWaited,
 		ImageStartSeconds: uint32(i.imageStartTime / time.Second),
 		OomKills:          i.oomKills + i.hits.OOMKills,
 	}

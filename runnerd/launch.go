@@ -115,6 +115,7 @@ func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int,
 		release, err = job.HoldVolumes(ctx, filepath.Join(s.options.Directory, "../volumed"), func(cause error) {
 			s.report(id, epoch, func(i *instance) {
 				i.reason, i.dirty = cause.Error(), true
+				i.hasWaited = true
 				i.awaitsData = errors.Is(cause, backend.ErrAwaitsData)
 			})
 		})
@@ -138,7 +139,10 @@ func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int,
 // progressReporter returns a function that shows fetch progress as the instance's reason in status.
 func (s *Supervisor) progressReporter(id InstanceID, epoch int) func(text string) {
 	return func(text string) {
-		s.report(id, epoch, func(i *instance) { i.reason, i.dirty = text, true })
+		s.report(id, epoch, func(i *instance) {
+			i.reason, i.dirty = text, true
+			i.hasWaited = true
+		})
 	}
 }
 

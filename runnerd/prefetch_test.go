@@ -422,3 +422,24 @@ func TestWithdrawCancelsActivePrefetch(t *testing.T) {
 		t.Error(reason)
 	}
 }
+
+func TestFrozenDiskDoesNotKeepApplyFromResolvingImages(t *testing.T) {
+	testenv.Full(t)
+	c := newContainers(t, "allow_unlimited")
+	testenv.MountDisk(t, c.directory)
+	spec := c.spec(v1.Config{}, "true")
+	c.images = []string{runnerdtest.Static(t)}
+	h := &operatorHost{host: c.host, socket: filepath.Join(filepath.Dir(c.policy), operator.SocketName)}
+	if err := c.open().ServeOperators(h.socket); err != nil {
+		t.Fatal(err)
+	}
+
+	thaw := testenv.Freeze(t, c.directory)
+	defer thaw()
+
+	for _, reference := range []string{spec.Image, fmt.Sprintf("%s@sha256:%x", spec.Image, spec.ImageDigest)} {
+		if _, err := h.do(operator.OperationResolve, reference, nil); err != nil {
+			t.Errorf("%s: %v", reference, err)
+		}
+	}
+}

@@ -25,9 +25,10 @@ func TestPullProgressIsTheReason(t *testing.T) {
 	say(image.Progress{Bytes: 35, Total: 100, Layer: 2, Layers: 5}) // less than a second after the previous report
 
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {
-		reason, dirty := "", false
+		reason, dirty, isFetching := "", false, false
 		s.do(func() { reason, dirty = s.instances[id].message().Reason, s.instances[id].dirty })
-		if reason == "pulling 34 %, layer 2 of 5" && dirty {
+		s.do(func() { isFetching = s.instances[id].message().Fetching })
+		if reason == "pulling 34 %, layer 2 of 5" && dirty && isFetching {
 			return
 		}
 		if reason != "" || time.Now().After(deadline) {

@@ -265,6 +265,7 @@ func (s *Supervisor) report(id InstanceID, epoch int, call func(*instance)) {
 func (s *Supervisor) enter(i *instance, next phase, reason string) {
 	i.stopTimers()
 	i.phase, i.reason, i.dirty = next, reason, true
+	i.hasWaited = false
 	i.client.phaseChanged()
 	if next != phaseRunning {
 		i.ready = readinessUnknown

@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -45,7 +46,16 @@ var (
 // repository runs restic, version 0.11 or later, on the destination of a policy.
 type repository struct {
 	policy    Policy
-	directory string // the unit's state directory
+	directory string      // the unit's state directory
+	saved     byteCounter // bytes passed to restic by all backups
+}
+
+// byteCounter counts the bytes that are written to it.
+type byteCounter struct{ atomic.Uint64 }
+
+func (c *byteCounter) Write(p []byte) (int, error) {
+	c.Add(uint64(len(p)))
+	return len(p), nil
 }
 
 // findProgram also searches the usual directories, because a service may have no PATH.
@@ -321,7 +331,7 @@ func (r *repository) save(ctx context.Context, cluster, file string, tags []stri
 		input.Close()
 	}()
 
-	w := watchProgress(feed, cancel)
+	w := watchProgress(io.MultiWriter(feed, &r.saved), cancel)
 	defer w.timer.Stop()
 
 	if err := produce(ctx, w); err != nil {

@@ -114,7 +114,7 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 		return json.NewEncoder(reply).Encode(c.backups())
 	case api.BackupNow:
 		reply.timer.Stop() // a backup takes as long as it makes progress
-		backup, err := u.request(ctx, argument == api.BackupFull)
+		backup, err := u.request(ctx, argument == api.BackupFull, reply.to)
 		if err != nil {
 			return err
 		}
@@ -134,20 +134,30 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 	return fmt.Errorf("the request %.40q is unknown", name)
 }
 
-// request has the worker make a backup, which continues if ctx is cancelled.
-func (u *unit) request(ctx context.Context, isFull bool) (api.Backup, error) {
-	done := make(chan result, 1)
-	select {
-	case u.requests <- order{isRequested: true, isFull: isFull, done: done}:
-	case <-ctx.Done():
-		return api.Backup{}, ctx.Err()
-	}
+// request has the worker make a backup, which continues if ctx is cancelled. Each second in which that backup or the one
+// ahead of it advances, request writes a line with the bytes saved so far.
+func (u *unit) request(ctx context.Context, isFull bool, progress io.Writer) (api.Backup, error) {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
 
-	select {
-	case r := <-done:
-		return r.backup, r.err
-	case <-ctx.Done():
-		return api.Backup{}, ctx.Err()
+	before := u.repository.saved.Load()
+	reported := before
+	requests := u.requests
+	done := make(chan result, 1)
+	for {
+		select {
+		case requests <- order{isRequested: true, isFull: isFull, done: done}:
+			requests = nil
+		case <-ticker.C:
+			if saved := u.repository.saved.Load(); saved != reported {
+				reported = saved
+				_, _ = fmt.Fprintln(progress, saved-before) // a broken stream cancels ctx
+			}
+		case r := <-done:
+			return r.backup, r.err
+		case <-ctx.Done():
+			return api.Backup{}, ctx.Err()
+		}
 	}
 }
 

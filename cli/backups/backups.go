@@ -245,8 +245,14 @@ interrupted, the backup continues.`,
 			argument = api.BackupFull
 		}
 
-		var b api.Backup
-		if err := u.Call(api.BackupNow, argument, &b); err != nil {
+		reply, err := u.Open(api.BackupNow, argument)
+		if err != nil {
+			return u.Explain(err)
+		}
+		defer reply.Close()
+
+		b, err := followBackup(a, reply)
+		if err != nil {
 			return u.Explain(err)
 		}
 
@@ -258,6 +264,27 @@ interrupted, the backup continues.`,
 
 	command.Flags().BoolVar(&isFull, "full", false, "store archives of all volumes, which restic alone can restore")
 	return command
+}
+
+// followBackup reads the reply to api.BackupNow, and shows its progress.
+func followBackup(a *client.App, reply io.Reader) (backup api.Backup, err error) {
+	progress := a.NewProgress("backing up", 0)
+	defer progress.Clear()
+
+	values := json.NewDecoder(io.LimitReader(reply, documentMax))
+	for {
+		var value json.RawMessage
+		if err := values.Decode(&value); err != nil {
+			return backup, err
+		}
+
+		var saved uint64
+		if json.Unmarshal(value, &saved) != nil {
+			err = json.Unmarshal(value, &backup)
+			return backup, err
+		}
+		progress.Show(saved, 0)
+	}
 }
 
 // FindUnit returns the backup unit of a cell, or the best one for "".

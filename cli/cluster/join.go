@@ -99,7 +99,13 @@ func (c connection) startup(ctx context.Context, s *client.Session) error {
 // connect repeats the request while it waits for approval or, at startup, for clusters to merge.
 func (c connection) connect(ctx context.Context, s *client.Session) error {
 	deadline, shown := time.Now().Add(c.wait), ""
-	err := client.Poll(ctx, host.ConnectInterval, func() (bool, error) {
+	var asked time.Time
+	err := s.Await(ctx, func() (bool, error) {
+		if time.Since(asked) < host.ConnectInterval { // each request makes the cell contact the other cluster
+			return false, nil
+		}
+		defer func() { asked = time.Now() }()
+
 		var reply api.ConnectReply
 		err := s.Call(api.CodeConnect, append([]byte{c.mode}, c.target.String()...), &reply)
 		if err == nil {

@@ -171,8 +171,12 @@ func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token st
 			return s.Explain(job.Name(), err)
 		}
 
-		s.Close()
+		fetch := newJobFetch(a, job.Key)
+		defer fetch.end()
+		go fetch.follow(ctx, s)
+
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: client.NameOf(job.Key), request: request}
+		x.fetch = fetch
 		x.local = local
 		err = x.run(ctx)
 		if failure, ok := errors.AsType[*exit.Error](err); ok && len(failure.Lines) > 0 {
@@ -228,6 +232,7 @@ type execution struct {
 	begin   sync.Once
 
 	inputWindow *inputWindow
+	fetch       *jobFetch // nil unless the command is a job
 
 	// The cp command sets these to replace the standard streams.
 	output      io.Writer
@@ -262,6 +267,10 @@ func (x *execution) exchange(ctx context.Context) error {
 	accepted := false
 	for {
 		kind, payload, err := client.Next(reader)
+		if x.fetch != nil && kind != attach.KindAccepted {
+			x.fetch.end()
+		}
+
 		var no *client.Refused
 		switch {
 		case errors.As(err, &no):

@@ -355,6 +355,14 @@ func refuseSecondWriter(s *client.Session, job Desired) error {
 
 // awaitJob waits until a cell has accepted a job, and returns that instance. It fails if one of the dependencies does.
 func awaitJob(ctx context.Context, a *client.App, key string, dependencies []workload.Block) (job *client.Replica, err error) {
+	names := []string{client.NameOf(key)}
+	for _, block := range dependencies {
+		names = append(names, block.Name)
+	}
+
+	transfers := newTransfers(a, 0)
+	defer transfers.Clear()
+
 	var p progress
 	awaited := make([]progress, len(dependencies))
 	err = a.With(func(s *client.Session) error {
@@ -385,6 +393,8 @@ func awaitJob(ctx context.Context, a *client.App, key string, dependencies []wor
 				p.line = w.Reason
 				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
 			}
+
+			transfers.follow(ctx, s, status, names)
 			return false, nil
 		})
 	})

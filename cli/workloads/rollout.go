@@ -73,6 +73,9 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 		return err
 	}
 
+	transfers := newTransfers(a, 0)
+	defer transfers.Clear()
+
 	last := ""
 	isConfirmed := false // by a peer, since the rollout was last seen in progress
 	var w *api.WorkloadStatus
@@ -99,7 +102,11 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 		needsConfirmation := wait && code == exit.OK && !isConfirmed
 		isOver := !wait || code != exit.Failed
 		if isOver && !needsConfirmation {
+			transfers.Clear()
 			return true, printRollout(a, w, format, code)
+		}
+		if format != client.FormatJSON {
+			transfers.follow(ctx, s, status, []string{client.NameOf(key)})
 		}
 
 		// A peer may know a later revision, so the status is read again after it has answered.
@@ -111,6 +118,7 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 		return false, nil
 	})
 	if w != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+		transfers.Clear()
 		return printRollout(a, w, format, exit.Failed)
 	}
 	return err

@@ -13,7 +13,6 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -121,8 +120,7 @@ type waiter struct {
 	start     time.Time
 	progress  map[string]*progress
 	obstacles map[obstacle]time.Time // those of the last poll, with the time at which each appeared
-	transfers *client.Progress
-	meter     volumes.Meter
+	transfers *transfers
 
 	answers          answers
 	unconfirmedSince time.Time // zero unless the workloads serve here and no peer answers
@@ -145,7 +143,7 @@ func (w *waiter) run(ctx context.Context) error {
 		w.progress[key] = new(progress)
 	}
 
-	w.transfers = w.session.App.NewProgress("", w.Timeout)
+	w.transfers = newTransfers(w.session.App, w.Timeout)
 	defer w.transfers.Clear()
 
 	answered := time.Now()
@@ -246,7 +244,7 @@ func (w *waiter) poll(ctx context.Context) (status *api.Status, pending []string
 		}
 	}
 
-	w.measure(ctx, status, pending)
+	w.transfers.follow(ctx, w.session, status, pending)
 	if len(pending) > 0 || w.release == nil {
 		w.answers = answers{}
 		return status, pending, nil

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/cli/client"
@@ -29,7 +28,7 @@ func describeState(status *api.Status, w *api.WorkloadStatus) string {
 
 	isOnItsWay := w.State == api.WorkloadStarting || w.State == api.WorkloadUpdating
 	if isOnItsWay && client.FetchOf(w).Bytes > 0 {
-		return line + reason("fetching the image") // measure shows the numbers
+		return line + reason("fetching the image") // transfers.follow shows the numbers
 	}
 	return line + reason(client.WithHostNames(status, w.Reason))
 }
@@ -63,38 +62,6 @@ func (w *waiter) report(p *progress, line, countdown string) {
 	p.line = line
 	p.hasCountdown = countdown != ""
 	w.session.App.Talk("%5s  %s%s", output.Duration(int64(time.Since(w.start).Seconds())), line, countdown)
-}
-
-// measure follows the images and volumes that the named workloads wait for.
-func (w *waiter) measure(ctx context.Context, status *api.Status, pending []string) {
-	isPending := func(key string) bool { return slices.Contains(pending, client.NameOf(key)) }
-
-	var sum api.Fetch
-	var fetching []string
-	for _, now := range status.Workloads {
-		if fetch := client.FetchOf(&now); isPending(now.Key) && fetch != (api.Fetch{}) {
-			sum = api.Fetch{Bytes: sum.Bytes + fetch.Bytes, Total: sum.Total + fetch.Total, Work: sum.Work + fetch.Work}
-			fetching = append(fetching, client.NameOf(now.Key))
-		}
-	}
-
-	awaited := slices.DeleteFunc(slices.Clone(status.Volumes), func(v api.VolumeStatus) bool {
-		isInPlace := v.Serving && v.MovingTo == ""
-		return isInPlace || !slices.ContainsFunc(v.Workloads, isPending)
-	})
-	copied := w.meter.Read(ctx, w.session, status, awaited)
-	w.transfers.Advance(sum.Work + copied)
-
-	switch {
-	case len(fetching) > 0:
-		w.transfers.Label = "fetching " + strings.Join(fetching, ", ")
-		w.transfers.Show(sum.Bytes, sum.Total)
-	case len(awaited) > 0 && copied > 0:
-		w.transfers.Label = "copying volumes"
-		w.transfers.Show(copied, 0)
-	default:
-		w.transfers.Clear()
-	}
 }
 
 // retries follows a job whose restart policy starts it again after each failure. While it runs, its state shows none of that.

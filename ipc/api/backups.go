@@ -21,8 +21,8 @@ const (
 const (
 	// BackupList needs read access. It returns the backups in the repository, newest first (JSON []Backup).
 	BackupList = "list"
-	// BackupNow needs write access. It makes a backup and returns it (JSON Backup). The argument BackupFull asks for
-	// archives even if none are due. If the client disconnects, the backup continues.
+	// BackupNow needs write access. It makes a backup, and returns JSON numbers (the bytes saved so far) and then the Backup.
+	// The argument BackupFull asks for archives even if none are due. If the client disconnects, the backup continues.
 	BackupNow = "now"
 	// BackupRead needs write access. Its argument is the ID of a backup, a slash, and BackupDefinitions or a
 	// BackupDefinition.Image. It returns the definitions (JSON []BackupDefinition) or that file.

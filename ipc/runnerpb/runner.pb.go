@@ -2855,6 +2855,7 @@ type Instance struct {
 	NeedsEnvironment  bool                   `protobuf:"varint,40,opt,name=needs_environment,json=needsEnvironment,proto3" json:"needs_environment,omitempty"`       // it cannot be started again before a Start brings its environment
 	AwaitsWithdrawal  bool                   `protobuf:"varint,241,opt,name=awaits_withdrawal,json=awaitsWithdrawal,proto3" json:"awaits_withdrawal,omitempty"`      // the host is shutting down, and signals it once a Stop says that its clients know
 	ImageStartSeconds uint32                 `protobuf:"varint,242,opt,name=image_start_seconds,json=imageStartSeconds,proto3" json:"image_start_seconds,omitempty"` // how long the image's HEALTHCHECK, if that is in force, lets it take to start
+	Fetching          bool                   `protobuf:"varint,243,opt,name=fetching,proto3" json:"fetching,omitempty"`                                              // its launch has had to wait for its image, its volumes or its host
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3006,6 +3007,13 @@ func (x *Instance) GetImageStartSeconds() uint32 {
 		return x.ImageStartSeconds
 	}
 	return 0
+}
+
+func (x *Instance) GetFetching() bool {
+	if x != nil {
+		return x.Fetching
+	}
+	return false
 }
 
 // Listing closes the list that follows Hello or List: instances not named do not exist.
@@ -3308,7 +3316,7 @@ const file_runner_proto_rawDesc = "" +
 	"generation\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xad\x04\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xca\x04\n" +
 	"\bInstance\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x120\n" +
@@ -3329,7 +3337,8 @@ const file_runner_proto_rawDesc = "" +
 	"awaitsData\x12+\n" +
 	"\x11needs_environment\x18( \x01(\bR\x10needsEnvironment\x12,\n" +
 	"\x11awaits_withdrawal\x18\xf1\x01 \x01(\bR\x10awaitsWithdrawal\x12/\n" +
-	"\x13image_start_seconds\x18\xf2\x01 \x01(\rR\x11imageStartSeconds\"\x1f\n" +
+	"\x13image_start_seconds\x18\xf2\x01 \x01(\rR\x11imageStartSeconds\x12\x1b\n" +
+	"\bfetching\x18\xf3\x01 \x01(\bR\bfetching\"\x1f\n" +
 	"\aListing\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +
 	"\rStartFragment\x12\x12\n" +

@@ -78,6 +78,7 @@ func (u *slowUpdate) report(speak func(*workloads.Orchestrator)) (api.WorkloadSt
 func TestUpdateWaitsForAQueuedPullWhileOthersAdvance(t *testing.T) {
 	u := beginSlowUpdate(t)
 	u.actual.PID = 0
+	u.actual.Fetching = true
 	u.actual.Reason = "queued"
 	u.report(func(o *workloads.Orchestrator) { o.HelperInstance(u.actual) })
 
@@ -111,6 +112,7 @@ func TestUpdateShowsItsFetchWhileTheOldVersionRuns(t *testing.T) {
 func TestStartThatFetchesNothingSaysWhatItWaitsFor(t *testing.T) {
 	u := beginSlowUpdate(t)
 	u.actual.PID = 0
+	u.actual.Fetching = true
 	u.actual.Reason = "waiting for the host's disk"
 	if _, instance := u.report(func(o *workloads.Orchestrator) { o.HelperInstance(u.actual) }); instance.Reason != u.actual.Reason {
 		t.Errorf("another cell shows %q", instance.Reason)

@@ -80,7 +80,10 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 		}
 	}
 
-	report(func(a *reconcile.Actual) { a.State, a.Reason, a.PID = reconcile.Starting, "pulls: 7 of 90 MiB", 0 })
+	report(func(a *reconcile.Actual) {
+		a.State, a.Reason, a.PID = reconcile.Starting, "pulls: 7 of 90 MiB", 0
+		a.Fetching = true
+	})
 	if _, text := says(host); !strings.Contains(text, "7 of 90 MiB") {
 		t.Error(text)
 	}

@@ -10,14 +10,20 @@ type meter struct {
 	mutex     sync.Mutex
 	work      uint64
 	transfers map[*transfer]bool
+	// failed holds how far the pulls that failed had got, because the next attempt may download the same bytes again.
+	failed map[Digest]int64
 }
+
+// failedMax limits how many failed pulls a meter remembers.
+const failedMax = 256
 
 // transfer is one pull or copy.
 type transfer struct {
 	meter    *meter
 	digest   Digest
 	download Download
-	last     Progress
+	reached  int64 // the furthest that any attempt has downloaded
+	unpacked int64 // of the current layer
 }
 
 // Downloads returns the pulls and copies that are running or queued, and the bytes that all have downloaded or unpacked so far.
@@ -54,7 +60,7 @@ func (m *meter) begin(digest Digest) *transfer {
 	if m.transfers == nil {
 		m.transfers = map[*transfer]bool{}
 	}
-	t := &transfer{meter: m, digest: digest}
+	t := &transfer{meter: m, digest: digest, reached: m.failed[digest]}
 	m.transfers[t] = true
 	return t
 }
@@ -67,18 +73,37 @@ func (t *transfer) report(p Progress) {
 		return
 	}
 
-	// The count begins again for each layer that is unpacked, and for a download that cannot be resumed.
-	if p.Bytes < t.last.Bytes || p.Unpacking != t.last.Unpacking {
-		t.last.Bytes = 0
+	if !p.Unpacking {
+		// A download that cannot be resumed begins again, and advances only once it gets further than before.
+		t.meter.work += uint64(max(p.Bytes-t.reached, 0))
+		t.reached = max(t.reached, p.Bytes)
+		t.download = Download{max(t.download.Bytes, p.Bytes), max(p.Total, 0)}
+		return
 	}
-	t.meter.work += uint64(p.Bytes - t.last.Bytes)
-	t.last = p
 
-	if p.Unpacking {
-		t.download.Bytes = max(t.download.Bytes, t.download.Total)
-	} else {
-		t.download = Download{p.Bytes, max(p.Total, 0)}
+	if p.Bytes < t.unpacked { // the count begins again for each layer
+		t.unpacked = 0
 	}
+	t.meter.work += uint64(p.Bytes - t.unpacked)
+	t.unpacked = p.Bytes
+	t.download.Bytes = max(t.download.Bytes, t.download.Total)
+}
+
+// noteResult remembers how far a pull got if its download has failed, and otherwise forgets the earlier attempts.
+func (t *transfer) noteResult(hasFailed bool) {
+	m := t.meter
+	m.mutex.Lock()
+	defer m.mutex.Unlock()
+
+	if !hasFailed || t.unpacked > 0 {
+		delete(m.failed, t.digest)
+		return
+	}
+
+	if m.failed == nil || len(m.failed) >= failedMax {
+		m.failed = map[Digest]int64{}
+	}
+	m.failed[t.digest] = t.reached
 }
 
 // Write counts bytes that have arrived from another cell.

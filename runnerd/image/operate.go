@@ -2,9 +2,11 @@ package image
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"colloid.net/runnerd/image/registry"
 	"colloid.net/runnerd/image/store"
@@ -48,13 +50,20 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	return r, nil
 }
 
-// resolvePinned describes the image with a digest. It asks the registry only if this host lacks the image.
+// storeHeadStart is how long the store alone may try to describe an image, before the registry is asked.
+const storeHeadStart = 3 * time.Second
+
+// resolvePinned describes the image with a digest. It asks the registry if this host lacks the image, or its disk is slow.
 func (c *Client) resolvePinned(ctx context.Context, r Resolved, digest string) (Resolved, error) {
 	if err := r.Digest.UnmarshalText([]byte(digest)); err != nil {
 		return r, &Refusal{err.Error()}
 	}
 
-	stored, config, err := c.find(ctx, r.Digest)
+	brief, cancel := context.WithTimeoutCause(ctx, storeHeadStart, errStoreHangs)
+	defer cancel()
+
+	stored, config, err := c.find(brief, r.Digest)
+	isStoreSlow := errors.Is(err, errStoreHangs)
 	if err == nil && stored.Digest != (Digest{}) {
 		r.Volumes = config.Volumes
 		return r, nil
@@ -63,7 +72,18 @@ func (c *Client) resolvePinned(ctx context.Context, r Resolved, digest string) (
 	job := &registry.Job{Kind: registry.JobResolve, Reference: r.Reference, Digest: r.Digest, Architecture: architecture}
 	outcome, err := c.fetch(job, noBlobs{}, &pull{turn: ctx})
 	r.Volumes = outcome.Volumes
-	return r, err
+	if err == nil || !isStoreSlow {
+		return r, err
+	}
+
+	// No registry has an image that was pushed, so the store gets its full time.
+	_, config, storeErr := c.find(ctx, r.Digest)
+	if errors.Is(storeErr, store.ErrAbsent) {
+		return r, err
+	}
+
+	r.Volumes = config.Volumes
+	return r, storeErr
 }
 
 // ResolveModule returns the digest of the module at an http, https or oci URL. It stores nothing.
@@ -88,7 +108,13 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 		return r, otherwise
 	}
 
-	images, err := c.List(ctx)
+	limited, cancel := context.WithTimeout(ctx, findTimeout)
+	defer cancel()
+
+	images, err := c.List(limited)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return r, errStoreHangs
+	}
 	if err != nil {
 		return r, otherwise
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // A prefetch pulls an image or module before it is needed, without delaying other work. It runs only while no other
-// pull is active, uses no pull slot, and runs at the lowest CPU priority. When preempted it keeps its partial download.
+// pull advances, uses no pull slot, and runs at the lowest CPU priority. When preempted it keeps its partial download.
 // If a start needs the same image, the prefetch is promoted to a normal pull; one that is already running continues
 // without a slot.
 
@@ -110,22 +110,29 @@ func (c *Client) runPrefetch(ctx context.Context, p *pull, work func(context.Con
 	turn, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
+	// Pulls that have stalled leave the link free, and must not cost other workloads their quick failover.
+	areStalled := false
 	for {
 		c.mutex.Lock()
 		pullsIdle := c.pullsIdle
-		if pullsIdle == nil {
+		mayRun := pullsIdle == nil || areStalled
+		if mayRun {
 			p.mutex.Lock()
 			p.yield, p.promoteHooks = cancel, nil
 			p.mutex.Unlock()
 		}
 
 		c.mutex.Unlock()
-		if pullsIdle == nil {
+		if mayRun {
 			break
 		}
 
+		_, before := c.Downloads()
 		select {
 		case <-pullsIdle:
+		case <-time.After(c.options.SlowAfter):
+			_, after := c.Downloads()
+			areStalled = float64(after-before) < c.options.SlowAfter.Seconds()*slowRate
 		case <-p.wanted:
 			return errYield
 		case <-ctx.Done():

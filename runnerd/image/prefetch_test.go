@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -277,5 +278,28 @@ func TestPrefetchLeaksNoLowPriorityThreads(t *testing.T) {
 			}
 		}
 		return true
+	})
+}
+
+func TestPrefetchOvertakesOnlyAStalledPull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &Client{options: Options{SlowAfter: slowAfter}, pullsIdle: make(chan struct{})}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+
+		const advancesFor = 300 // seconds
+		go func() {
+			other := c.meter.begin(Digest{1})
+			for second := range int64(advancesFor) {
+				other.report(Progress{Bytes: second << 20})
+				time.Sleep(time.Second)
+			}
+		}()
+
+		began := time.Now()
+		err := c.runPrefetch(ctx, &pull{}, func(context.Context, *pull) error { return nil })
+		if err != nil || time.Since(began) < advancesFor*time.Second {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
 	})
 }

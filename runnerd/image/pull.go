@@ -164,6 +164,7 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 		}
 
 		delete(c.pulls, digest)
+		p.transfer.noteResult(p.err != nil && ctx.Err() == nil)
 		p.transfer.end()
 		c.unwant(p)
 		c.mutex.Unlock()

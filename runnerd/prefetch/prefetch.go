@@ -1,5 +1,5 @@
 // Package prefetch pulls images and compiles modules before they are needed, so that a failover or update starts
-// quickly. One request per lane runs at a time, and launches go first.
+// quickly. The requests of a lane take turns, and launches go first.
 //
 // Requests belong to the current meshd connection. When it closes, queued requests are dropped and running ones
 // finish without an answer.
@@ -28,6 +28,11 @@ const (
 	pinGrace      = 15 * time.Minute // for a reconnected meshd to repeat its requests
 	yieldTimeout  = 10 * time.Second // longest wait for launches
 	yieldInterval = 100 * time.Millisecond
+
+	// An image's turn ends after turnLength, because its registry may have stalled. It then continues beside the next request,
+	// with at most runningMax in a lane.
+	turnLength = 30 * time.Second
+	runningMax = 4
 )
 
 // Results of Host.LaunchResult that produce no answer.
@@ -52,7 +57,7 @@ type Queue struct {
 	connected bool
 	requests  map[backend.InstanceID]*request
 	queued    map[lane][]*request
-	running   map[lane]*request
+	running   map[*request]bool           // true during its turn
 	following map[backend.InstanceID]bool // instances whose launch result is the answer
 	answers   []answer
 	pins      map[backend.InstanceID]pin
@@ -94,7 +99,7 @@ type pin struct {
 func New(host Host, log *audit.Log) *Queue {
 	return &Queue{
 		host: host, audit: log, requests: map[backend.InstanceID]*request{}, queued: map[lane][]*request{},
-		running: map[lane]*request{}, following: map[backend.InstanceID]bool{},
+		running: map[*request]bool{}, following: map[backend.InstanceID]bool{},
 		pins: map[backend.InstanceID]pin{},
 	}
 }
@@ -131,7 +136,7 @@ func (q *Queue) Add(from audit.Source, job *backend.Job) {
 
 // advance starts the next request. It may have waited for hours, so the policy is checked again.
 func (q *Queue) advance(class lane) {
-	for q.running[class] == nil && len(q.queued[class]) > 0 {
+	for q.hasRoom(class) && len(q.queued[class]) > 0 {
 		r := q.queued[class][0]
 		q.queued[class] = slices.Delete(q.queued[class], 0, 1)
 		if err := q.host.Check(r.job.Spec); err != nil {
@@ -142,11 +147,16 @@ func (q *Queue) advance(class lane) {
 		}
 
 		ctx, cancel := context.WithCancel(context.Background())
-		q.running[class], r.cancel = r, cancel
+		q.running[r], r.cancel = true, cancel
 		here := q.host.Instances()
 
 		q.work.Go(func() {
 			defer cancel()
+
+			if class.runtime == workload.RuntimeOCI {
+				turn := time.AfterFunc(turnLength, func() { q.host.Post(func() { q.endTurn(r) }) })
+				defer turn.Stop()
+			}
 
 			for end := time.Now().Add(yieldTimeout); q.host.Busy() && ctx.Err() == nil && time.Now().Before(end); {
 				time.Sleep(yieldInterval)
@@ -163,8 +173,30 @@ func (q *Queue) advance(class lane) {
 	}
 }
 
+// hasRoom reports whether a lane may start another request.
+func (q *Queue) hasRoom(class lane) bool {
+	count := 0
+	for r, hasTurn := range q.running {
+		if laneOf(r.job) != class {
+			continue
+		}
+		if hasTurn {
+			return false
+		}
+		count++
+	}
+	return count < runningMax
+}
+
+func (q *Queue) endTurn(r *request) {
+	if q.running[r] {
+		q.running[r] = false
+		q.advance(laneOf(r.job))
+	}
+}
+
 func (q *Queue) finished(r *request, err error) {
-	delete(q.running, laneOf(r.job))
+	delete(q.running, r)
 	if q.requests[r.job.ID] == r {
 		delete(q.requests, r.job.ID)
 		outcome := "done"
@@ -217,7 +249,7 @@ func (q *Queue) Cancel(id backend.InstanceID) {
 	benefits := func(other backend.InstanceID) bool {
 		return other != id && other.KeyHash == id.KeyHash && q.host.LaunchResult(other) == ErrLaunching
 	}
-	for _, r := range q.running {
+	for r := range q.running {
 		if r.job.ID == id && !slices.ContainsFunc(q.host.Instances(), benefits) {
 			r.cancel()
 		}
@@ -304,7 +336,7 @@ func (q *Queue) Removed(digest [32]byte) {
 
 // Close cancels all work.
 func (q *Queue) Close() {
-	for _, r := range q.running {
+	for r := range q.running {
 		r.cancel()
 	}
 }

@@ -47,7 +47,7 @@ func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 	destination += "/colloid"
 	s.setDestination(old, destination)
 	acknowledged := s.history()
-	id, _, _ := strings.Cut(s.colloid(0, "backup", "now", "--full"), " ")
+	id := savedID(s.colloid(0, "backup", "now", "--full"))
 
 	s.eventually("the age of the backup", func() error {
 		if text := s.colloid(0, "volumes"); strings.Contains(text, "never") {

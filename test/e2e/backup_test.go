@@ -113,7 +113,13 @@ func (f *backupFixture) backupFails(want string, arguments ...string) {
 
 func (f *backupFixture) now() (id string) {
 	f.t.Helper()
-	return strings.Fields(f.backup(0, "now", "--full"))[0]
+	return savedID(f.backup(0, "now", "--full"))
+}
+
+// savedID returns the ID in the output of `backup now`, which may begin with lines of progress.
+func savedID(output string) string {
+	before, _, _ := strings.Cut(output, " saved to ")
+	return before[strings.LastIndex(before, "\n")+1:]
 }
 
 func (f *backupFixture) list() (backups []api.Backup) {

@@ -9,7 +9,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
@@ -176,14 +175,19 @@ func instanceFact(i schema.EndpointInstance) fact {
 		f.subject += fmt.Sprintf("(replica %d) ", i.Slot)
 	}
 
-	// A reason that begins with "exited" describes the exit itself, and replaces the name of the state below.
-	if i.State == schema.EndpointExited && !strings.HasPrefix(i.Reason, "exited") {
+	hasExited := i.State == schema.EndpointExited
+	switch {
+	case hasExited && i.Reason == "":
 		f.text += fmt.Sprintf(" with code %d", i.ExitCode)
-	} else if i.Restarts > 0 {
+	case hasExited:
+		f.text = "ended" // the reason says how
+	case i.Restarts > 0:
 		f.text += fmt.Sprintf(" after restart %d", i.Restarts)
 	}
 
-	f.text = strings.TrimPrefix(strings.TrimSuffix(f.text+": "+i.Reason, ": "), "exited: ")
+	if i.Reason != "" {
+		f.text += ": " + i.Reason
+	}
 	return f
 }
 

@@ -62,6 +62,8 @@ type Actual struct {
 	Grace time.Duration
 	// NeedsEnvironment is set if runnerd needs the secrets and files resent before it can restart the instance.
 	NeedsEnvironment bool
+	// Fetching is set once a launch has had to wait for its image, its volumes or its host.
+	Fetching bool
 	// AwaitsData is set while the instance cannot start until one of its volumes is filled or imported.
 	AwaitsData bool
 	// AwaitsWithdrawal is set while the host is shutting down, and delays the instance's stop signal until it gets a Stop.
@@ -70,9 +72,8 @@ type Actual struct {
 	ImageStartTime time.Duration
 }
 
-// IsFetching reports whether the instance waits for its image. Before there is a process, runnerd reports its progress as
-// the reason.
-func (a *Actual) IsFetching() bool { return a.State == Starting && a.PID == 0 && a.Reason != "" }
+// IsFetching reports whether the instance waits for its image, or for something else that its process needs.
+func (a *Actual) IsFetching() bool { return a.State == Starting && a.PID == 0 && a.Fetching }
 
 // Kind of an action.
 type Kind uint8

@@ -42,7 +42,7 @@ func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
 		{"the host was suspended", starting, 100, 1, 130},
 		{"applied again", starting, 21, 2, 51},
 		{"waited for data", reconcile.Actual{State: reconcile.Starting, AwaitsData: true}, 21, 1, 50},
-		{"fetched its image", reconcile.Actual{State: reconcile.Starting, Reason: "pulling"}, 21, 1, 51},
+		{"fetched its image", reconcile.Actual{State: reconcile.Starting, Fetching: true}, 21, 1, 51},
 	} {
 		var trial Trial
 		var attempt Attempt
@@ -61,7 +61,7 @@ func TestDeadlineCountsOnlyTheRevisionsOwnTime(t *testing.T) {
 func TestFetchFailsOnlyOnceItStopsAdvancing(t *testing.T) {
 	var trial Trial
 	var attempt Attempt
-	fetching := reconcile.Actual{State: reconcile.Starting, Reason: "queued"}
+	fetching := reconcile.Actual{State: reconcile.Starting, Fetching: true, Reason: "queued"}
 
 	for percent := range 10 {
 		attempt.Postpone(at(20 * percent))

@@ -148,6 +148,8 @@ func (f *fetcher) fetchLayers(ctx context.Context, d *manifest.Document, diffs [
 
 // blob is a download in progress, with its running hash.
 type blob struct {
+	isRestarted bool // the server has ignored a request for the rest
+
 	file    *os.File
 	digest  manifest.Digest
 	size    int64 // expected size, or an upper bound if exact is false
@@ -251,6 +253,9 @@ func (f *fetcher) download(ctx context.Context, address string, b *blob) error {
 			if err == nil {
 				err = fmt.Errorf("%s ended after %d of %d bytes", f.who, b.written, b.size)
 			}
+			if b.isRestarted && !errors.As(err, new(refusal)) {
+				err = fmt.Errorf("%w; it cannot resume a download, so each attempt starts over", err)
+			}
 			return err
 		}
 	}
@@ -273,6 +278,7 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 	defer body.Close()
 
 	if b.written > 0 && !continues(response, b.written) { // also applies to a resumed module download
+		b.isRestarted = true
 		if err := b.rewind(0); err != nil { // the server ignored the range
 			return err
 		}

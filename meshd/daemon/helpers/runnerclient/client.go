@@ -291,6 +291,7 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 		Restarts: instance.Restarts, OOMKills: instance.OomKills, Reason: instance.Reason, Spec: instance.Spec,
 		State: reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
 		AwaitsWithdrawal: instance.AwaitsWithdrawal, ImageStartTime: time.Duration(instance.ImageStartSeconds) * time.Second,
+		Fetching: instance.Fetching,
 	}
 
 	actual.Address, actual.AddressIPv6 = ownAddress(instance.Address), ownAddress(instance.AddressIpv6)

@@ -1,0 +1,40 @@
+package backups
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"colloid.net/cli/client"
+)
+
+func TestBackupShowsItsProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reply, unit := io.Pipe()
+		go func() {
+			time.Sleep(time.Minute)
+			fmt.Fprintln(unit, `1048576 {"id": "b1"}`)
+		}()
+
+		var log strings.Builder
+		backup, err := followBackup(&client.App{Environment: client.Environment{Errors: &log}}, reply)
+		if err != nil || backup.ID != "b1" || !strings.Contains(log.String(), "MiB") {
+			t.Errorf("got %+v, %v; printed %q", backup, err, log.String())
+		}
+	})
+}
+
+func FuzzFollowBackup(f *testing.F) {
+	f.Add(`1 2 {"id": "b1"}`)
+	f.Fuzz(func(t *testing.T, reply string) {
+		a := &client.App{Environment: client.Environment{Errors: io.Discard}}
+		want, wantErr := followBackup(a, strings.NewReader(reply))
+		got, err := followBackup(a, strings.NewReader("7\n"+reply))
+		if got.ID != want.ID || (err == nil) != (wantErr == nil) {
+			t.Errorf("after a line of progress, got %q, %v; want %q, %v", got.ID, err, want.ID, wantErr)
+		}
+	})
+}
