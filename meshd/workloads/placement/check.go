@@ -41,14 +41,15 @@ type Tenant struct {
 
 // Holdings is what a tenant's replica has in a cell's allocation already. The zero value is nothing.
 type Holdings struct {
-	all    Footprint
+	// bySlot is how the allocation counts it. After a switch to "replicas all", one replica can have several numbers.
+	bySlot map[uint16]Footprint
 	others Footprint // without the tenant's own record
 	beside Footprint // also without the instances that take another's place
 }
 
 // Add includes another instance of the replica.
 func (h *Holdings) Add(record *schema.EndpointInstance) {
-	h.all.Add(record)
+	h.AddOwn(record)
 	h.others.Add(record)
 	if !record.Replaces {
 		h.beside.Add(record)
@@ -56,13 +57,26 @@ func (h *Holdings) Add(record *schema.EndpointInstance) {
 }
 
 // AddOwn includes the tenant's own reservation.
-func (h *Holdings) AddOwn(record *schema.EndpointInstance) { h.all.Add(record) }
+func (h *Holdings) AddOwn(record *schema.EndpointInstance) {
+	if h.bySlot == nil {
+		h.bySlot = map[uint16]Footprint{}
+	}
+
+	footprint := h.bySlot[record.Slot]
+	footprint.Add(record)
+	h.bySlot[record.Slot] = footprint
+}
 
 // Adds returns the amount by which the tenant would raise the cell's allocation.
 func (t *Tenant) Adds() Amount {
 	after := t.Held.others
 	after.Reserve(t.Needs, t.InPlace)
-	return after.Amount().Minus(t.Held.all.Amount())
+
+	added := after.Amount()
+	for _, footprint := range t.Held.bySlot {
+		added = added.Minus(footprint.Amount())
+	}
+	return added
 }
 
 // Pending is what a cell is expected to allocate before the tenants.
@@ -154,8 +168,10 @@ func (t *Tenant) lacksPort(c *Cell, pending Pending) bool {
 		isInTheWay := t.Held.beside.HasPort(port) && !t.InPlace && !isShared
 
 		holders := c.Allocated.ports[port]
-		if t.Held.all.HasPort(port) && !isInTheWay {
-			holders-- // the replica itself holds the port, and no instance that keeps running is in the way
+		for _, footprint := range t.Held.bySlot {
+			if footprint.HasPort(port) && !isInTheWay {
+				holders-- // the replica itself holds the port, and no instance that keeps running is in the way
+			}
 		}
 		if holders > 0 || slices.Contains(pending.Ports, port) {
 			return true

@@ -91,3 +91,23 @@ func TestOnlyAutoPortsOfOneReplicaFitBesideEachOther(t *testing.T) {
 		}
 	}
 }
+
+// After a switch to "replicas all", the instances of several numbers on one cell are one replica.
+func TestReservationStillFitsInThePlaceOfAnotherNumber(t *testing.T) {
+	needs := schema.Resources{MemoryMiB: 600, Ports: []uint32{443}}
+	old := schema.EndpointInstance{Slot: 3, State: schema.EndpointReady, Holds: needs}
+	reservation := schema.EndpointInstance{Slot: 1, State: schema.EndpointReserved, Holds: needs, Replaces: true}
+
+	var c Cell
+	c.Capacity.MemoryMiB = 1024
+	for _, record := range []schema.EndpointInstance{old, reservation} {
+		c.Allocated.Add(new(FootprintOf([]schema.EndpointInstance{record})))
+	}
+
+	tenant := Tenant{Needs: &needs, InPlace: true}
+	tenant.Held.Add(&old)
+	tenant.Held.AddOwn(&reservation)
+	if obstacle := CheckCapacity(&c, Pending{}, tenant); obstacle.Exists() {
+		t.Errorf("the reservation would be released and made again: %v", obstacle.Blocker)
+	}
+}
