@@ -156,11 +156,20 @@ func (d *Daemon) load() (err error) {
 
 // removeDraft deletes a draft. If that fails, it goes on trying in the background.
 func (d *Daemon) removeDraft(path string) {
-	if os.RemoveAll(path) == nil {
+	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
 		return
 	}
 
-	d.process.Cleanups.Go(path, func() error { return os.RemoveAll(path) })
+	remove := func() error {
+		// Until its name is durable, a power cut could turn the draft back into a replica.
+		if err := safepath.SyncDirectory(filepath.Dir(path)); err != nil {
+			return err
+		}
+		return os.RemoveAll(path)
+	}
+	if remove() != nil {
+		d.process.Cleanups.Go(path, remove)
+	}
 }
 
 // loadKey returns the key with which this blockd authenticates itself to its peers.

@@ -354,11 +354,11 @@ func (v *volume) obey(want *blockpb.Desired) error {
 		if err := os.RemoveAll(v.directory + draftSuffix); err != nil {
 			return err
 		}
-		if err := v.moveTo(v.directory + draftSuffix); err != nil {
-			return err
-		}
+
+		// The move can fail after the rename, and the next attempt would then find no replica to delete.
+		err := v.moveTo(v.directory + draftSuffix)
 		v.daemon.removeDraft(v.directory + draftSuffix)
-		return nil
+		return err
 	case action == blockpb.Action_ACTION_JOIN && (superseded || v.damage != nil):
 		// The files cannot take part in the group any more, but may be the only copy of some writes, so they are set aside.
 		return v.retire()

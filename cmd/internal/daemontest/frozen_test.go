@@ -6,12 +6,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
@@ -43,6 +45,11 @@ func startOnDisk(t *testing.T, base, name, policy string, listener *os.File) (st
 	must(t, os.WriteFile(directory+".policy", []byte(policy), 0o644))
 
 	command := exec.Command(filepath.Join(programs, name), "--directory", directory, "--policy", directory+".policy")
+	if name == "blockd" { // file modes bind it, as they do on a host
+		const dropped = "-dac_override,-dac_read_search"
+		command = exec.Command("setpriv", append([]string{"--bounding-set", dropped, "--inh-caps", dropped}, command.Args...)...)
+	}
+
 	command.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 	command.Stderr = t.Output()
 	if listener != nil {
@@ -56,7 +63,45 @@ func startOnDisk(t *testing.T, base, name, policy string, listener *os.File) (st
 		command.Wait()
 	})
 	t.Cleanup(stop)
+
+	openMeshPort(t, command.Process.Pid)
 	return stop
+}
+
+const meshPort = 12421
+
+// openMeshPort opens meshd's UDP port in the network namespace of a process. Without it, bpfd refuses every configuration.
+func openMeshPort(t *testing.T, pid int) {
+	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
+	must(t, err)
+	defer namespace.Close()
+
+	var socket *net.UDPConn
+	result := make(chan error)
+	go func() {
+		runtime.LockOSThread() // the thread ends with the goroutine
+		err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET)
+		if err == nil {
+			socket, err = net.ListenUDP("udp4", &net.UDPAddr{Port: meshPort})
+		}
+		result <- err
+	}()
+
+	must(t, <-result)
+	t.Cleanup(func() { socket.Close() })
+}
+
+// listen returns the socket on which a helper accepts meshd.
+func listen(t *testing.T) (*net.UnixAddr, *os.File) {
+	address := &net.UnixAddr{Name: fmt.Sprintf("@colloid-%d-%s", os.Getpid(), t.Name())}
+	listener, err := net.ListenUnix("unix", address)
+	must(t, err)
+	defer listener.Close()
+
+	file, err := listener.File()
+	must(t, err)
+	t.Cleanup(func() { file.Close() })
+	return address, file
 }
 
 // meshd is a session with a helper.
@@ -97,7 +142,7 @@ func TestHelpersAnswerWhileTheirDiskIsFrozen(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 
-	network, _ := proto.Marshal(&bpfpb.Network{Address: "192.0.2.1", Subnet: 1})
+	network, _ := proto.Marshal(&bpfpb.Network{Address: "192.0.2.1", Port: meshPort, Subnet: 10<<24 | 64<<16 | 1<<8})
 	group := &volumepb.Desired{Group: "db-0", Role: volumepb.Role_ROLE_HOLD, State: []byte("vote")}
 	history := &volumepb.History{Group: "db-1", Role: volumepb.Role_ROLE_FOLLOW}
 
@@ -109,7 +154,7 @@ func TestHelpersAnswerWhileTheirDiskIsFrozen(t *testing.T) {
 			&gwpb.Command{Lease: &gwpb.Lease{Vips: []*gwpb.VIP{{Address: "10.9.0.1", L2: true, Claim: true}}}},
 			&gwpb.Command{Lease: &gwpb.Lease{}},
 		}},
-		{"bpfd", "", "sequence=1", []proto.Message{
+		{"bpfd", "tunnel vxlan", "subnet 10.64.1.0/24: allowed", []proto.Message{
 			&bpfpb.Command{Body: &bpfpb.Command_Network{Network: &bpfpb.Chunk{Data: network, Last: true}}},
 		}},
 		{"volumed", "", "create volume db-0", []proto.Message{
@@ -122,14 +167,7 @@ func TestHelpersAnswerWhileTheirDiskIsFrozen(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			address := &net.UnixAddr{Name: fmt.Sprintf("@colloid-frozen-%d-%s", os.Getpid(), c.name)}
-			listener, err := net.ListenUnix("unix", address)
-			must(t, err)
-			defer listener.Close()
-			file, err := listener.File()
-			must(t, err)
-			defer file.Close()
-
+			address, file := listen(t)
 			base := t.TempDir()
 			directory := filepath.Join(base, c.name)
 			stop := startOnDisk(t, base, c.name, c.policy, file)

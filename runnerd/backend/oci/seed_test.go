@@ -5,10 +5,13 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
@@ -69,4 +72,24 @@ func TestSlowSeedingShowsProgressAndCanBeStopped(t *testing.T) {
 			t.Errorf("still listed: %v", listed)
 		}
 	})
+}
+
+func TestSeedingDoesNotHoldUpAnotherVolume(t *testing.T) {
+	var hasFinished atomic.Bool
+	seedAnother := func() {
+		go func() {
+			_, err := seedOneFile(t, "small", 1, ignoreProgress)
+			hasFinished.Store(err == nil)
+		}()
+		testenv.Eventually(t, "the second volume, in the middle of the first", hasFinished.Load)
+	}
+
+	var once sync.Once
+	_, err := seedOneFile(t, "large", 1, func(int64) error {
+		once.Do(seedAnother)
+		return nil
+	})
+	if err != nil || !hasFinished.Load() {
+		t.Errorf("the volumes were not filled side by side: %v", err)
+	}
 }
