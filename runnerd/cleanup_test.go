@@ -1,6 +1,7 @@
 package runnerd_test
 
 import (
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -153,6 +154,41 @@ func TestJobKeepsItsExitCodeOnAFrozenDisk(t *testing.T) {
 
 	if i := client.Await(id, exited); i.ExitCode != 128+9 {
 		t.Errorf("the job ended as %v", i)
+	}
+}
+
+// A moment of readiness would start the workloads that depend on it.
+func TestDeadProcessDoesNotBecomeReady(t *testing.T) {
+	testenv.Full(t)
+	h := newHost(t)
+	client, spec := runnerdtest.Attach(t, h.open()), runnerdtest.Spec(h.binary, "sleep")
+	port := freePort(t)
+	spec.Restart = workload.RestartNever
+	spec.Health = workload.Health{Kind: workload.HealthTCP, Port: port}
+	id := client.Start("spread.db", 0, spec)
+	client.Until("the process", func() bool { return client.Locked(id).GetPid() != 0 })
+
+	// A stopped shim delays the report of the exit, as a busy host does.
+	shim, victim := h.shimOf(id), processOf(client.Instance(id))
+	shim.Signal(unix.SIGSTOP)
+	victim.Signal(unix.SIGKILL)
+	victim.Wait(-1, nil)
+
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{Port: int(port)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	time.AfterFunc(time.Second, func() { shim.Signal(unix.SIGCONT) })
+	wasReady := false
+	client.Until("the exit", func() bool {
+		state := client.Locked(id).GetState()
+		wasReady = wasReady || state == ready
+		return state == exited
+	})
+	if wasReady {
+		t.Error("the instance became ready after its process had died")
 	}
 }
 

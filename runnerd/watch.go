@@ -187,11 +187,16 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 		address = i.ownAddress
 	}
 
+	process := i.process
 	check := health.Check{
 		Spec:    oci.WithImageHealth(i.spec, i.directory),
 		Address: address, Own: i.ownAddress.IsValid(), Ready: wasReady,
 		RoutePorts: i.routePorts, Sockets: i.sockets(s.runOf(i)),
 		Changed: func(ready bool, reason string) {
+			// The check goes on until the exit is settled, and without a probe it passes by the mere passing of time.
+			if ready && process.HasEnded() {
+				return
+			}
 			s.report(id, epoch, func(i *instance) { s.healthChanged(i, ready, reason) })
 		},
 		Failing: func(reason string) {

@@ -101,6 +101,7 @@ func (j *jobs) progressOf(view *workloadView) job.Progress {
 		HasNoReplicas: isPassedOver,
 	}
 
+	failsFirstCheck := false
 	for cell, instance := range view.instances() {
 		reached := job.ReachedBy(instance, &j.cells.get(cell).Cell)
 		if instance.Digest != view.digest {
@@ -115,6 +116,13 @@ func (j *jobs) progressOf(view *workloadView) job.Progress {
 		if reached != 0 && isFailing {
 			p.HasFailed = true
 		}
+		if reached != 0 && instance.Deadline != 0 {
+			failsFirstCheck = true
+		}
+	}
+
+	if j.followRetries(view, failsFirstCheck) {
+		p.HasFailed = true
 	}
 
 	// The revision in effect is not the one that the operator has applied.
@@ -124,6 +132,20 @@ func (j *jobs) progressOf(view *workloadView) job.Progress {
 	}
 
 	return p
+}
+
+// followRetries times a health check that has never passed, and reports whether Docker would call the service unhealthy by
+// now. Its rollout has longer, but those that can do without it need not wait for that.
+func (j *jobs) followRetries(view *workloadView, isFailing bool) (areUsedUp bool) {
+	hasRetries := view.spec != nil && view.spec.DockerCompatible && view.spec.Health.Kind != workload.HealthDefault
+	if !isFailing || !hasRetries {
+		view.checkFailing = 0
+		return false
+	}
+
+	view.checkFailing = cmp.Or(view.checkFailing, j.host.Now())
+	startPeriod := time.Duration(view.spec.Health.StartPeriodMillisecond) * time.Millisecond
+	return j.elapsed(view, view.checkFailing, startPeriod+view.spec.Health.DockerRetryTime())
 }
 
 // validateDependencies rejects a spec that would close a dependency cycle.

@@ -124,6 +124,9 @@ type workloadView struct {
 	// reservation can itself change where the lead goes, so following more than once might never end.
 	followed bool
 
+	// checkFailing is when this cell first saw a starting instance of the revision fail its health check, or 0.
+	checkFailing clock.Instant
+
 	// Results of the last decision.
 	plan     decide.Plan
 	progress job.Progress

@@ -27,6 +27,8 @@ type stat struct {
 	state   byte
 	parent  int
 	session int
+	flags   uint64
+	threads int
 }
 
 var errStat = errors.New("procfs: malformed stat file")
@@ -53,12 +55,14 @@ func parseStat(pid int, text []byte) (stat, error) {
 	}
 
 	s := stat{Process: Process{PID: pid}, state: fields[0][0]}
-	var err1, err2, err3 error
+	var err1, err2, err3, err4, err5 error
 	s.parent, err1 = strconv.Atoi(fields[1])
 	s.session, err2 = strconv.Atoi(fields[3])
+	s.flags, err3 = strconv.ParseUint(fields[6], 10, 64)
+	s.threads, err4 = strconv.Atoi(fields[17])
 
-	s.StartTicks, err3 = strconv.ParseUint(fields[19], 10, 64)
-	if err1 != nil || err2 != nil || err3 != nil {
+	s.StartTicks, err5 = strconv.ParseUint(fields[19], 10, 64)
+	if errors.Join(err1, err2, err3, err4, err5) != nil {
 		return stat{}, errStat
 	}
 
@@ -78,6 +82,19 @@ func (p Process) Alive() bool {
 	}
 	s, err := readStat(p.PID)
 	return err == nil && s.Process == p && !s.exited()
+}
+
+// HasEnded reports whether the process is known to have left its program. It can stay Alive for long afterwards, while the
+// kernel removes its namespaces.
+func (p Process) HasEnded() bool {
+	s, err := readStat(p.PID)
+	if err != nil {
+		return errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH)
+	}
+
+	// The flag is that of the main thread, which may end before the others.
+	const exiting = 0x4 // PF_EXITING
+	return s.Process != p || (s.flags&exiting != 0 && s.threads <= 1)
 }
 
 // exited reports whether the process is a zombie or is being reaped.

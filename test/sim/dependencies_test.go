@@ -82,3 +82,27 @@ func TestDependencies_OptionalOrEmptyOnesDoNotBlockForEver(t *testing.T) {
 		})
 	}
 }
+
+func TestDependencies_OptionalOneIsAwaitedOnlyForItsRetries(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	s.release("spread.db", programRegistry+imageHangs, 0, func(w *workload.Spec) {
+		w.Runtime = workload.RuntimeOCI
+		w.ImageDigest = [32]byte{1}
+		w.DockerCompatible = true
+		w.Health = workload.Health{
+			Kind: workload.HealthExec, Command: []string{"/bin/check"},
+			StartPeriodMillisecond: 20_000, IntervalMillisecond: 10_000, FailuresMax: 2,
+		}
+	})
+
+	d := workload.Dependency{Name: "db", Condition: workload.ConditionHealthy}
+	s.release("spread.strict", "/bin/a", 0, dependingOn(d))
+	d.Optional = true
+	s.release("spread.app", "/bin/a", 35*time.Second, dependingOn(d))
+	s.expectState("spread.app", "waiting")
+
+	s.pass(20 * time.Second)
+	s.expectImages("spread.app", "/bin/a")
+	s.expectState("spread.strict", "waiting")
+}

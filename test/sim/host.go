@@ -118,7 +118,14 @@ func (h *host) sorted() []*instance {
 }
 
 func (h *host) actual(i *instance) reconcile.Actual {
+	reason := ""
+	isHanging := i.state == reconcile.Starting && i.runs != nil && isProgram(i.runs.Image, imageHangs)
+	if isHanging && i.runs.Health.Kind == workload.HealthExec {
+		reason = "the health check fails"
+	}
+
 	return reconcile.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
+		Reason:   reason,
 		Address:  h.node.bpfd.address(i),
 		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }

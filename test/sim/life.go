@@ -57,8 +57,12 @@ func isProgram(image string, programs ...string) bool {
 	return slices.ContainsFunc(programs, func(program string) bool { return strings.HasPrefix(bare(image), program) })
 }
 
-// bare strips the module URL decoration added by Fault.spec.
+// programRegistry, followed by the path of a program, names a container image that behaves like the program.
+const programRegistry = "programs.example"
+
+// bare strips programRegistry, and the module URL decoration added by Fault.spec.
 func bare(image string) string {
+	image = strings.TrimPrefix(image, programRegistry)
 	return strings.TrimSuffix(strings.TrimPrefix(image, "file://"), ".wasm")
 }
 

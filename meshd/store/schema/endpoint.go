@@ -76,7 +76,7 @@ type EndpointInstance struct {
 	// Pod is the instance's address on the container network, if it has one.
 	Pod netip.Addr
 
-	// These are for an operator who waits. No decision reads them.
+	// These are for an operator who waits. Only optional dependencies read whether there is a Deadline.
 	Fetch    Fetch  // zero unless its image or module is being fetched
 	Deadline uint64 // when its rollout fails unless it is ready, in Unix seconds; 0 unless its health check fails
 }

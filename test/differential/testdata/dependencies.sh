@@ -29,8 +29,7 @@ report() { can "service_$2 of a service that is $1, with required $3" "execute $
 { echo services:; each pair; } | compose
 attempt $(each dependant)
 
-# These are the last to start. Colloid gives a service two minutes to become healthy, and each await lasts at least one.
-for _ in 1 2 3; do await 'execute on-unhealthy-healthy-false true' && break; done
-await 'execute on-failed-complet-false true && execute on-finished-complet-true true'
+# These are the last to start.
+await 'execute on-unhealthy-healthy-false true && execute on-failed-complet-false true && execute on-finished-complet-true true'
 sleep 10
 each report
