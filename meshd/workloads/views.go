@@ -401,6 +401,9 @@ func (o *Orchestrator) Exposed() iter.Seq2[string, *workload.Spec] {
 	}
 }
 
+// HasExposed reports whether Exposed would return anything.
+func (o *Orchestrator) HasExposed() bool { return len(o.views.exposed) > 0 }
+
 // Named returns the key and the spec in effect of the workload with a name, or a nil spec. Of two kinds with one name,
 // the later key counts.
 func (o *Orchestrator) Named(name string) (key string, spec *workload.Spec) {

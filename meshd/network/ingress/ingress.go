@@ -50,6 +50,8 @@ const (
 // Workloads is the controller's view of the workloads.
 type Workloads interface {
 	network.Workloads
+	// HasExposed reports whether any workload has a route or a VIP.
+	HasExposed() bool
 	// ExpectsInstance reports whether a workload, if it lacks a ready instance, should get one without an operator's help.
 	ExpectsInstance(key string) bool
 	// Project returns the services and unscheduled jobs of a workload's project, itself included.
@@ -301,15 +303,20 @@ func (c *Controller) isCutOff() bool {
 	return !reach.IsHalf() && (!reach.IsMajority() || c.host.Self().Isolated)
 }
 
-// routes returns the routes in order of name. Concurrent applies can claim a route twice or exceed the limit; the
-// workloads that sort last are then refused. A deploy key could cause that on purpose, so it then keeps only its quota.
+// routes is like listRoutes, but allocates nothing in a cluster without routes. An idle cell asks every second.
 func (c *Controller) routes() (routes, refused []api.Route) {
+	if !c.workloads.HasExposed() {
+		return nil, nil
+	}
+	return c.listRoutes()
+}
+
+// listRoutes returns the routes in order of name. Concurrent applies can claim a route twice or exceed the limit; the
+// workloads that sort last are then refused. A deploy key could cause that on purpose, so it then keeps only its quota.
+func (c *Controller) listRoutes() (routes, refused []api.Route) {
 	wanted := 0
 	for _, spec := range c.workloads.Exposed() {
 		wanted += len(spec.Ingress)
-	}
-	if wanted == 0 {
-		return nil, nil
 	}
 
 	taken := map[string]bool{}

@@ -31,6 +31,8 @@ func (specs) Endpoints(string) []controller.Endpoint {
 	return []controller.Endpoint{{Cell: 1, EndpointInstance: schema.EndpointInstance{State: schema.EndpointReady}}}
 }
 
+func (specs) HasExposed() bool { return true }
+
 func (specs) ExpectsInstance(string) bool { return true }
 
 func (s specs) Project(key string) []gap.Member {

@@ -71,6 +71,11 @@ func (l *Log) checkSites() {
 	}
 
 	now := l.host.Wall().UTC()
+	if len(sites) == 0 && len(o.ongoing) == 0 {
+		o.watched = now
+		return
+	}
+
 	unwatched := api.Period{From: cmp.Or(o.watched, now), To: now}
 	wasAway := unwatched.Duration() >= unwatchedMin
 	o.watched = now
