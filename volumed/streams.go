@@ -124,6 +124,14 @@ func isByOperator(q *volumepb.Request) bool {
 	return q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT && !slices.Contains(routine, q.Operation)
 }
 
+// isScheduledBackup reports whether a request asks for the snapshot of a scheduled backup, and for nothing more. Any member
+// can send one, so it must neither stop the volume's users nor keep a snapshot as a manual or labelled one.
+func isScheduledBackup(q *volumepb.Request) bool {
+	isForBackup := q.Operation == volumepb.Operation_OPERATION_SNAPSHOT && q.Since != 0 && q.Destination != 0
+	isPlain := q.Automatic && q.Label == nil && !q.Stop
+	return isForBackup && isPlain
+}
+
 // isRestricted reports whether a stream may not overwrite a volume with the snapshot of a request.
 func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
 	permitted := access.Scope.GetSnapshot()
@@ -192,9 +200,9 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		}
 
 		// The backups of every few minutes would push all else out of the journal.
-		isScheduled := q.Operation == volumepb.Operation_OPERATION_SNAPSHOT && q.Since != 0
+		isAudited := byOperator && !isScheduledBackup(q)
 		mayExist := g != nil || q.Synchronous
-		if byOperator && !isScheduled && mayExist {
+		if isAudited && mayExist {
 			d.process.Audit.Record(source, fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation), "requested")
 			d.process.Audit.Flush()
 			d.process.Pace()
