@@ -82,7 +82,7 @@ func newCell() *cell {
 		bodies.Registration(), storage.Registration(), c.orchestrator.Registration(),
 		ingress.New(c, c.orchestrator, routing, bodies).Registration(),
 		vip.New(c, c.orchestrator, routing, vip.Config{Lease: func(*gwpb.Lease) {}}).Registration(),
-		routing.Registration(), events.New(c, nil).Registration(),
+		routing.Registration(), events.New(c, events.Saved{}, nil).Registration(),
 	}
 
 	for _, r := range c.registrations {
