@@ -183,4 +183,25 @@ func TestNamedFileIsNoWayOutOfAnArchive(t *testing.T) {
 	c.apply("", "--env-file", "conf/.env").expectError(t, exit.Usage, "--allow-path")
 	c.apply("", "-f", "compose.yaml", "-f", "conf/base.yaml").expectError(t, exit.Usage, "--allow-path")
 	c.apply("", "--env-file", "keys/.env").expectError(t, exit.Usage, "never sent")
+
+	for _, file := range []string{"conf/base.yaml", "conf/.env", filepath.Join(c.home, "shop/conf/base.yaml")} {
+		c.apply("", "-f", file).expectError(t, exit.Usage, "--allow-path")
+	}
+
+	t.Chdir(c.home)
+	c.apply("", "-f", "shop/conf/base.yaml").expectError(t, exit.Usage, "--allow-path")
+}
+
+func TestOperatorsOwnLinkLeadsToAProject(t *testing.T) {
+	c := newClone(t)
+	c.write("releases/1/app.colloid", "spread web { image example.org/web:1 }")
+	t.Chdir(c.home)
+	c.link("releases/current", "releases/1")
+	c.link("app", "releases/1")
+
+	for _, file := range []string{"releases/current/app.colloid", "app/app.colloid"} {
+		if r := c.apply("", "-f", file); r.exit != exit.OK {
+			t.Errorf("%s: %+v", file, r)
+		}
+	}
 }

@@ -34,7 +34,7 @@ var harmless = []string{os.DevNull, "/etc/localtime", "/etc/timezone", "/usr/sha
 
 // RootOf returns the checkout to which a directory belongs, or else the directory.
 func RootOf(directory, home string) string {
-	directory = resolveOutsideCheckouts(directory, home)
+	directory = resolveOwnLinks(directory, home)
 	return cmp.Or(Checkout(directory, home), directory)
 }
 
@@ -48,20 +48,28 @@ func Checkout(directory, home string) string {
 	return tree
 }
 
-// resolveOutsideCheckouts is like Resolve, but stops at the directory of the first link that lies in a checkout. The author of
-// the checkout has chosen where that link leads, so it must not decide which project a file belongs to.
-func resolveOutsideCheckouts(directory, home string) string {
+// resolveOwnLinks is like Resolve, but stops at the directory of the first link that may have come with a project.
+// The project's author has chosen where that link leads, so it must not decide which project a file belongs to.
+func resolveOwnLinks(directory, home string) string {
 	for _, path := range slices.Backward(ancestors(directory)) {
 		info, err := os.Lstat(path)
 		if err != nil || info.Mode().Type() != fs.ModeSymlink {
 			continue
 		}
-		if parent := ResolveNew(filepath.Dir(path)); Checkout(parent, home) != "" {
+		if parent := ResolveNew(filepath.Dir(path)); Checkout(parent, home) != "" || mayLeaveArchive(path, home) {
 			return parent
 		}
 	}
 
 	return ResolveNew(directory)
+}
+
+// mayLeaveArchive reports whether a link may lead out of a project that is not a checkout. Nothing marks the top of such a
+// project, so any directory from the working directory down can be one, unless it is at or above home.
+func mayLeaveArchive(link, home string) bool {
+	directory := filepath.Dir(link)
+	mayBeProject := Contains(".", directory) && !Contains(directory, cmp.Or(home, "/"))
+	return mayBeProject && !Contains(directory, link)
 }
 
 // ResolveNew is like Resolve for a path whose last elements need not exist.
