@@ -51,11 +51,13 @@ func TestDeployKeyClaimsNothingOutsideItsPrefix(t *testing.T) {
 func TestDeployKeyTakesNoMoreThanItsShare(t *testing.T) {
 	ci := Operator{Name: "ci", Role: RoleDeploy, Prefixes: []string{"ci-"}, MaxMemory: 512, MaxVolumeSize: 1024}
 	for settings, want := range map[string]struct{ asWritten, withLimits bool }{
-		"image a; mem 512mb; priority -1": {true, true},
-		"image a; mem 512mb; priority 1":  {},
-		"process /a; mem 512mb":           {},
-		"image a; mem 513mb":              {},
-		"image a":                         {false, true},
+		"image a; mem 512mb; priority -1":                               {true, true},
+		"image a; mem 512mb; priority 1":                                {},
+		"image a; mem 512mb; pids 4096":                                 {true, true},
+		"image a; mem 512mb; pids 4097":                                 {},
+		"process /a; mem 512mb":                                         {},
+		"image a; mem 513mb":                                            {},
+		"image a":                                                       {false, true},
 		"image a; mem 64mb; replication sync; volume a /a size=1gb":     {true, true},
 		"image a; mem 64mb; replication sync; volume a /a size=2gb":     {},
 		"image a; mem 64mb; replication sync; volume a /a":              {false, true},

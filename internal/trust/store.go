@@ -219,6 +219,10 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 	return nil
 }
 
+// deployPidsMax is the highest process limit that a deploy key may set. It equals the default limit, because all workloads of
+// a host draw on one supply of process IDs.
+const deployPidsMax = 4096
+
 // mayConsume keeps a deploy key's spec from taking the resources of other projects. A spec without a limit exceeds any
 // maximum, so the CLI fills those in with ApplyLimits.
 func (o Operator) mayConsume(spec *workload.Spec) error {
@@ -230,6 +234,9 @@ func (o Operator) mayConsume(spec *workload.Spec) error {
 		return fmt.Errorf("operator %s may not run a host process: use a container, or have an admin apply this workload", o.Name)
 	case spec.Priority > 0:
 		return fmt.Errorf("operator %s may not set a priority above 0: remove it, or have an admin apply this workload", o.Name)
+	case spec.PidsMax > deployPidsMax:
+		return fmt.Errorf("operator %s may not allow a workload more than %d processes: remove pids (pids_limit in a Compose file), "+
+			"or have an admin apply this workload", o.Name, deployPidsMax)
 	case exceeds(spec.MemoryMiB, o.MaxMemory), exceeds(max(spec.MemoryMiB, spec.Reserve.MemoryMiB), o.MaxMemory):
 		return fmt.Errorf("operator %s must limit a workload's memory to %v or less: lower the limit and apply again, or have an "+
 			"admin raise the key's --max-memory", o.Name, o.MaxMemory)
