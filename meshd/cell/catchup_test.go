@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/clock"
 	"colloid.net/test/sim"
 )
 
@@ -139,5 +140,25 @@ func TestLeavingCellWaitsUntilItsPeersKnow(t *testing.T) {
 	w.Run(time.Minute)
 	if result, _ := catchUp(t, w, w.Node(1)); result.Peers != 1 {
 		t.Errorf("the cell that has left still counts as a member: %+v", result)
+	}
+}
+
+// Many events make a cell publish its records again, such as a helper that reconnects, or here a change of a link.
+func TestRepublishingDoesNotTakeBackADeparture(t *testing.T) {
+	for _, delay := range []time.Duration{0, time.Millisecond, 100 * time.Millisecond, 400 * time.Millisecond} {
+		w := cluster(t, sim.Options{Seed: 1, Cells: 2})
+		leaver := w.Node(1)
+		w.After(delay, func() {
+			leaver.Input(func(now clock.Instant) { leaver.Cell().LinkMTUTooSmall(now, "eth1", 576, 1280) })
+		})
+		if r := ask(t, w, leaver, cell.Request{Code: api.CodeLeave, Payload: []byte{0, 5}}); r.Status != api.OK {
+			t.Fatal(r.Text)
+		}
+
+		leaver.PowerOff()
+		w.Run(time.Minute)
+		if result, _ := catchUp(t, w, w.Node(0)); result.Peers != 0 {
+			t.Errorf("with a change after %v, the cell that has left still counts as a member: %+v", delay, result)
+		}
 	}
 }

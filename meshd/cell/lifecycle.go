@@ -109,12 +109,8 @@ func (h lifecycleHost) IsGossiping() bool {
 }
 
 func (h lifecycleHost) Departed() {
-	c := h.c
-	status := schema.CellStatus{
-		MemberState: schema.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
-	}
-	c.publish(schema.StatusKey(c.config.Self), schema.AppendCellStatus(nil, status))
-	c.withdrawDrain()
+	h.c.announceDeparture()
+	h.c.withdrawDrain()
 }
 
 func (h lifecycleHost) Export(name string, value []byte) []byte {

@@ -164,6 +164,12 @@ func (c *Cell) republishStatus(status schema.CellStatus) {
 
 // announceSelf publishes this cell's status with its current incarnation.
 func (c *Cell) announceSelf() {
+	// Any other status would outrank the departure, and peers would then declare this cell dead once it has left.
+	if c.lifecycle.HasDeparted() {
+		c.announceDeparture()
+		return
+	}
+
 	state := schema.Alive
 	if c.lifecycle.Phase() == Leaving {
 		state = schema.Leaving
@@ -193,6 +199,14 @@ func (c *Cell) announceSelf() {
 	}
 
 	c.detector.SetSelf(status)
+	c.publish(schema.StatusKey(c.config.Self), schema.AppendCellStatus(nil, status))
+}
+
+// announceDeparture publishes that this cell is gone.
+func (c *Cell) announceDeparture() {
+	status := schema.CellStatus{
+		MemberState: schema.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
+	}
 	c.publish(schema.StatusKey(c.config.Self), schema.AppendCellStatus(nil, status))
 }
 

@@ -180,6 +180,9 @@ func (l *Lifecycle) TickLeave() {
 	l.left()
 }
 
+// HasDeparted reports whether the cell has finished its handover and announced that it is gone.
+func (l *Lifecycle) HasDeparted() bool { return l.leaving != nil && l.leaving.gone }
+
 // bootingRefusal returns the reason it is unsafe to leave before syncing, or "".
 func (l *Lifecycle) bootingRefusal() string {
 	const force = ": wait, or use `colloid cells leave --force`"
