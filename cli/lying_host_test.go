@@ -3,11 +3,13 @@ package cli
 import (
 	"archive/tar"
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -166,6 +168,13 @@ const (
 )
 
 func newLaptop(t *testing.T) *laptop {
+	// Each join looks up the names of the hosts, and thousands of queries to a real name server can take minutes.
+	resolver := net.DefaultResolver
+	t.Cleanup(func() { net.DefaultResolver = resolver })
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.ErrUnsupported
+	}}
+
 	t.Chdir(t.TempDir())
 	home, _ := os.Getwd()
 	t.Setenv("PATH", home) // it has neither ssh nor git
@@ -311,13 +320,13 @@ const contextsFile = ".config/colloid/contexts.json"
 
 // run runs the commands of a script on a fresh machine, up to the first that fails.
 func (l *laptop) run(c *signedCluster, script string) (r result) {
-	context := map[string]any{"cluster": signedClusterID, "root": trusttest.Key("root"), "cells": signedHosts[:3]}
+	settings := map[string]any{"cluster": signedClusterID, "root": trusttest.Key("root"), "cells": signedHosts[:3]}
 	ids := map[string]string{"host1": cellID("host1"), "host2": cellID("host2"), "host3": cellID("host3")}
 	if strings.HasPrefix(script, "$") {
 		ids["host4"] = cellID("host4")
 	}
-	context["ids"] = ids
-	text, _ := json.Marshal(map[string]any{"current": "default", "contexts": map[string]any{"default": context}})
+	settings["ids"] = ids
+	text, _ := json.Marshal(map[string]any{"current": "default", "contexts": map[string]any{"default": settings}})
 	l.write(contextsFile, string(text))
 	_ = errors.Join(os.Remove("new.key"), os.RemoveAll(".config/colloid/pushed"))
 
