@@ -773,6 +773,23 @@ func TestLyingHostCannotFakeAConversion(t *testing.T) {
 	}
 }
 
+func TestLyingHostCannotHideAVolumeFromAConversion(t *testing.T) {
+	testenv.Full(t)
+	l := newLaptop(t)
+	c := l.cluster()
+	c.volumed = func(string, *volumepb.Request) []*volumepb.Summary { return nil }
+	c.liar = "host1"
+	c.lie = func(_ string, _ int, reply any) error {
+		isNew := func(v api.VolumeStatus) bool { return v.Name == "db-0" && v.Replication == api.ReplicationSync }
+		if status, isStatus := reply.(*api.Status); isStatus && slices.ContainsFunc(status.Volumes, isNew) {
+			status.Volumes = slices.DeleteFunc(status.Volumes, func(v api.VolumeStatus) bool { return !isNew(v) })
+		}
+		return nil
+	}
+
+	l.run(c, "volumes convert db sync --timeout 1s").expectError(t, exit.Failed, "lists other volumes")
+}
+
 func TestCommitOfTheControlPlaneNeedsItsSignature(t *testing.T) {
 	l := newLaptop(t)
 	l.run(l.cluster(), "@ scale shop-web=3").expectError(t, exit.Failed, "no host shows it") // these members sign nothing

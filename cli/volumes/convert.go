@@ -374,11 +374,37 @@ func (v *conversion) copyAll(kind string) error {
 	if err := v.refresh(); err != nil {
 		return err
 	}
+	if err := v.confirmVolumes(otherKind(kind)); err != nil {
+		return err
+	}
 
 	for _, source := range v.volumes(otherKind(kind)) {
 		if err := v.copyVolume(source, v.open(api.VolumeStatus{Name: source.Name}, kind)); err != nil {
 			return err
 		}
+	}
+
+	return nil
+}
+
+// confirmVolumes checks that other hosts list the same volumes of a kind as the connected one. A volume that this host has
+// hidden would not be copied, but would be removed with the others.
+func (v *conversion) confirmVolumes(kind string) error {
+	namesIn := func(status *api.Status) (names []string) {
+		for _, volume := range status.Volumes {
+			if groupOf(volume.Name) == v.group && kindOf(&volume) == kind {
+				names = append(names, volume.Name)
+			}
+		}
+		return slices.Sorted(slices.Values(names))
+	}
+
+	agreed, err := client.AgreeOnStatus(v.session, "the volumes of "+v.group, func(a client.Agreed) any { return namesIn(a.Status()) })
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(namesIn(agreed.Status()), namesIn(v.status)) {
+		return fmt.Errorf("the connected host lists other volumes of %s than the other hosts do: see `colloid volumes`", v.group)
 	}
 
 	return nil
