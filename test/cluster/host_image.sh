@@ -11,12 +11,12 @@ if [ "$ID" = debian ]; then
 		'Created-By: Packages' "Codename: $release" 'Origin: Debian' | sort -u)
 elif [ -e $keyring ]; then
 	release=bookworm
-	sources="deb [signed-by=$keyring] http://deb.debian.org/debian $release main"
+	sources= # mmdebstrap then uses its default mirror, and finds the keyring itself
 else
 	echo "the hosts run Debian, whose keys are missing: run apt-get install debian-archive-keyring" >&2
 	exit 1
 fi
-if [ -z "$sources" ]; then
+if [ "$ID" = debian ] && [ -z "$sources" ]; then
 	echo "apt knows no source of Debian $release: run apt-get update" >&2
 	exit 1
 fi
@@ -24,10 +24,10 @@ fi
 # The tree is in memory, so dpkg's many syncs cost nothing, and a failure leaves nothing behind.
 mkdir -p "$root"
 mount -t tmpfs -o mode=755 tmpfs "$root"
-echo "$sources" | mmdebstrap --mode=root --variant=apt \
+echo "$sources" | sed '/^$/d' | mmdebstrap --mode=root --variant=apt \
 	--aptopt='Acquire::Retries "3"' --aptopt="// $(apt-config dump --format '%n%f "%v";' Acquire::http Acquire::https)" \
 	--include=systemd,systemd-sysv,dbus,openssh-server,sudo,e2fsprogs,iproute2,procps,nftables,curl,restic \
-	"$release" "$root" -
+	"$release" "$root" ${sources:+-}
 rm -rf "$root"/usr/share/doc/* "$root"/usr/share/locale/* "$root"/usr/share/man/* "$root/etc/apt/apt.conf.d/99mmdebstrap"
 
 chroot "$root" useradd --create-home --password '*' admin
