@@ -184,6 +184,9 @@ func drawWords(t *rapid.T, s *Spec) {
 	}
 
 	s.Failover = Failover(rapid.Uint8Range(0, 3).Draw(t, "failover"))
+	if s.NoFailover && s.Failover != FailoverNone {
+		s.Failover = 0 // any other value contradicts no_failover
+	}
 	s.ReplicationFactor = rapid.Uint8Range(0, ReplicationFactorMax).Draw(t, "factor")
 	s.Volumes = listOf(t, "volumes", 2, rapid.Custom(func(t *rapid.T) Volume {
 		return Volume{anyName.Draw(t, "volume"), anyPath.Draw(t, "path"), VolumeOptions{
