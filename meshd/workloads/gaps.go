@@ -172,11 +172,24 @@ func (v *views) excuse(view *workloadView) (end clock.Instant) {
 	}
 
 	for _, other := range v.members(view) {
-		if other != view && other.shouldRun() {
+		// Two new revisions that both crash would excuse each other, and hide a bad release for minutes.
+		isMutual := other.crashesOnProbation() && view.crashesOnProbation()
+		if other != view && other.shouldRun() && !isMutual {
 			end = max(end, other.service.Excuse(&view.service.Tracker))
 		}
 	}
 	return end
+}
+
+// crashesOnProbation reports whether the revision in effect has exited before passing its probation, and is not ready.
+func (v *workloadView) crashesOnProbation() bool {
+	for _, instance := range v.instances() {
+		isOnProbation := instance.Digest == v.digest && instance.Exists() && !instance.Passed
+		if isOnProbation && instance.Restarts > 0 && instance.State != schema.EndpointReady {
+			return true
+		}
+	}
+	return false
 }
 
 // isExcused reports whether an exit of a workload's instance would not count as a failure now.

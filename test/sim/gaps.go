@@ -172,7 +172,9 @@ func (b *blame) write(w *World, n *Node, record *wire.Record) error {
 		isSibling := spec.Project != "" && other.Project == spec.Project
 		isAwaited := other.Replicas > 0 && other.Restart == workload.RestartAlways
 		isInGap := age > stillAfter/2 && age < gap.ExcuseMax-2*gap.Settling
-		if isSibling && isAwaited && isInGap {
+		isExcused := isSibling && isAwaited && isInGap
+		areBothBroken := !works(spec.Image) && !works(other.Image)
+		if isExcused && !w.exempt(areBothBroken, "BLAME, two broken revisions do not excuse each other") {
 			return fmt.Errorf("n%d reports a failure of %s, although %s was stopped %v ago", n.Index, key, otherKey, age)
 		}
 	}

@@ -105,3 +105,16 @@ func TestGaps_ADatabaseServesItsStoppingClients(t *testing.T) {
 		}
 	}
 }
+
+func TestGaps_TwoBadRevisionsDoNotExcuseEachOther(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	s.release("spread.one", "/bin/a", 0, asShopDatabase)
+	s.release("spread.two", "/bin/a", 30*time.Second, asShopDatabase)
+
+	s.release("spread.one", imageCrashes, 0, asShopDatabase)
+	s.release("spread.two", imageCrashes, 30*time.Second, asShopDatabase)
+	if len(s.hosts("spread.one"))+len(s.hosts("spread.two")) == 0 {
+		t.Error("neither update has failed, so neither previous revision is back")
+	}
+}
