@@ -3,6 +3,7 @@ package ring
 import (
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -349,6 +350,16 @@ func TestHostileEventfdNeverBlocksTheHelper(t *testing.T) {
 	}
 
 	t.Fatalf("%d notifiers stay stuck", len(stuck.list))
+}
+
+// With one CPU, the notifiers of closed links do not run before the next link is made.
+func TestHonestPeersNeverCountAsStuck(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	for range 4 * stuckMax {
+		helper, meshd := links(t)
+		helper.Close()
+		meshd.Close()
+	}
 }
 
 func FuzzReceive(f *testing.F) {

@@ -3,7 +3,9 @@ package ring
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,25 +20,31 @@ var errStuck = errors.New("ring: 16 previous peers are blocking their eventfds; 
 type notifier struct {
 	fd     int
 	signal chan struct{}
-	done   chan struct{}
+	// isBusy is set while the goroutine writes, and for good once stop has found it idle. Whoever sets it may use fd.
+	isBusy atomic.Bool
 }
 
-// stuck holds the notifiers that are still blocked after their link closed.
+// stuck holds the notifiers that are still in a write after their link closed.
 var stuck struct {
 	sync.Mutex
 	list []*notifier
 }
 
 func newNotifier(fd int) *notifier {
-	n := &notifier{fd: fd, signal: make(chan struct{}, 1), done: make(chan struct{})}
+	n := &notifier{fd: fd, signal: make(chan struct{}, 1)}
 	go func() {
-		defer close(n.done)
 		for range n.signal {
+			if !n.acquire() {
+				return
+			}
 			writeEventfd(n.fd)
+			n.isBusy.Store(false)
 		}
 	}()
 	return n
 }
+
+func (n *notifier) acquire() bool { return n.isBusy.CompareAndSwap(false, true) }
 
 // wake requests a write. Pending requests are coalesced.
 func (n *notifier) wake() {
@@ -46,7 +54,7 @@ func (n *notifier) wake() {
 	}
 }
 
-// stop stops the goroutine, or records it as stuck.
+// stop stops the goroutine, or records it as stuck. It drops a pending request, because the peer sees the hangup.
 func (n *notifier) stop() {
 	close(n.signal)
 	stuck.Lock()
@@ -55,22 +63,19 @@ func (n *notifier) stop() {
 	sweepStuck()
 }
 
-// sweepStuck drains stuck eventfds to unblock their writers and closes the finished ones. The caller holds the lock.
+// sweepStuck drains stuck eventfds to unblock their writers and closes the others. The caller holds the lock.
+//
+// Only a write in progress counts. A goroutine that has yet to exit may just be waiting for a CPU.
 func sweepStuck() {
-	kept := stuck.list[:0]
-	for _, n := range stuck.list {
-		select {
-		case <-n.done:
-			unix.Close(n.fd)
-			continue
-		default:
+	stuck.list = slices.DeleteFunc(stuck.list, func(n *notifier) bool {
+		if !n.acquire() {
 			drainEventfd(n.fd)
-			kept = append(kept, n)
+			return false
 		}
-	}
 
-	clear(stuck.list[len(kept):])
-	stuck.list = kept
+		unix.Close(n.fd)
+		return true
+	})
 }
 
 // admit refuses a new link while too many old ones are stuck.
