@@ -27,6 +27,7 @@ type admission struct {
 	underlay tunnel.Underlay
 	ownKey   []byte
 	ownsPort func(port uint32) bool
+	audited  map[string]bool // if not nil, the only actions that may be added to previous
 
 	known    map[string]bool     // actions admitted before
 	taken    map[uint32]bool     // subnets and service addresses admitted so far
@@ -104,6 +105,12 @@ func (a *admission) refuse(action, reason string) bool {
 	return false
 }
 
+// add notes a new action that the policy allows, and reports whether it may take effect yet.
+func (a *admission) add(action string) bool {
+	a.added = append(a.added, action)
+	return a.audited == nil || a.audited[action]
+}
+
 func (a *admission) subnet(action string, subnet uint32) bool {
 	return a.claim(action, clusternet.Prefix(subnet), a.Range.IsSubnet(subnet))
 }
@@ -120,8 +127,8 @@ func (a *admission) claim(action string, prefix netip.Prefix, inRange bool) bool
 		return a.refuse(action, "the policy file is unusable")
 	case overlap >= 0:
 		return a.refuse(action, "it overlaps this host's network "+a.underlay.Routes[overlap].String())
-	default:
-		a.added = append(a.added, action)
+	case !a.add(action):
+		return false
 	}
 
 	a.taken[clusternet.Number(prefix.Addr())] = true
@@ -136,8 +143,7 @@ func (a *admission) port(port uint32) bool {
 	if port == 0 || port > math.MaxUint16 || !a.ownsPort(port) {
 		return a.refuse(portAction(port), "it does not belong to meshd")
 	}
-	a.added = append(a.added, portAction(port))
-	return true
+	return a.add(portAction(port))
 }
 
 func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {

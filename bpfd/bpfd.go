@@ -47,7 +47,7 @@ func New(p *helper.Process, tun *os.File) (*Daemon, error) {
 	}
 
 	d := &Daemon{policy: policyfile.Open(p.Policy, policy.Parse)}
-	d.network = &network{process: p, policy: d.policy, tunnel: t}
+	d.network = &network{process: p, policy: d.policy, tunnel: t, resume: d.applyAudited}
 	d.network.balancer.Directory = p.Directory
 	d.network.balancer.Writer = &p.Writer
 	d.network.restore()
@@ -99,6 +99,14 @@ func (d *Daemon) Handle(s *helper.Session, command *bpfpb.Command) error {
 	d.network.reconcile()
 	d.report()
 	return nil
+}
+
+// applyAudited applies what has waited for its audit entry. Without a session bpfd may be stopping, so that is left to Tick.
+func (d *Daemon) applyAudited() {
+	if d.session != nil && len(d.network.unaudited) > 0 {
+		d.network.reconcile()
+		d.report()
+	}
 }
 
 // Tick implements helper.Handler.

@@ -95,7 +95,24 @@ func wire(a, b *testHost, name, prefix string, mtu int) {
 	}
 }
 
+// send returns once all of a configuration has been applied.
 func (h *testHost) send(n *bpfpb.Network) {
+	h.t.Helper()
+	h.offer(n)
+	h.awaitWrites()
+}
+
+// awaitWrites applies what waits for the audit log, and returns once the result is saved.
+func (h *testHost) awaitWrites() {
+	h.t.Helper()
+	if len(h.network.unaudited) > 0 {
+		<-h.process.Writer.Flushed()
+		h.must(func() error { h.network.reconcile(); return h.network.failure })
+	}
+	<-h.process.Writer.Flushed()
+}
+
+func (h *testHost) offer(n *bpfpb.Network) {
 	h.t.Helper()
 	raw, _ := proto.Marshal(n)
 	h.must(func() (err error) {
@@ -270,6 +287,7 @@ func TestUnusablePolicyKeepsTunnelsAndAdmitsNothing(t *testing.T) {
 	h := newHost(t, "10.64.1.0")
 	setPolicy := func(text string) {
 		h.must(func() error { defer h.Tick(); return os.WriteFile(h.process.Policy.Path, []byte(text), 0o644) })
+		h.awaitWrites()
 	}
 	h.configure(h, peerAt("10.64.2.0"))
 	setPolicy("typo")
@@ -338,5 +356,28 @@ func FuzzAdmit(f *testing.F) {
 				t.Errorf("admitted %s", clusternet.Addr(address))
 			}
 		}
+	})
+}
+
+func TestOnlyAdditionsWaitForTheAuditLog(t *testing.T) {
+	h := newHost(t, "10.64.1.0")
+	first := clusternet.Number(h.policy.Policy().Range.Services().Addr()) + 1
+	withService := func(address uint32) *bpfpb.Network {
+		return &bpfpb.Network{Subnet: h.subnet, Port: clusternet.MeshPort, Services: []*bpfpb.Service{{Address: address}}}
+	}
+	h.send(withService(first))
+
+	thaw := make(chan struct{})
+	defer close(thaw)
+	h.process.Writer.Add(func() { <-thaw })
+
+	h.offer(withService(first + 1))
+	if services := h.network.admitted.Services; len(services) > 0 && h.process.Writer.Stalled(auditWait) == nil {
+		t.Fatalf("the services are %v, want the old one removed and the new one waiting", services)
+	}
+
+	testenv.Eventually(t, "the new service despite the hung disk", func() bool {
+		h.must(func() error { h.Tick(); return nil })
+		return len(h.network.admitted.Services) == 1
 	})
 }

@@ -64,6 +64,10 @@ type network struct {
 	scanned  time.Time
 	traffic  map[uint32]peerTraffic
 
+	// unaudited has the allowed actions that wait for their audit entries, each with a channel that closes after the write.
+	unaudited map[string]<-chan struct{}
+	resume    func() // called on the loop after such a write
+
 	refusals    []refusal
 	refusedVIPs map[netip.Addr]string
 	vipFailure  error
@@ -111,9 +115,13 @@ func (n *network) reconcile() {
 		ownKey: n.tunnel.PublicKey(), ownsPort: func(port uint32) bool { return ownsUDPPort(n.process.MeshdUID(), port) },
 	}
 
+	partial := a
 	next := tunnel.Config{Network: a.admit(n.desired), Kind: p.Tunnel, Range: p.Range, IPv6: sysctl.HasIPv6()}
-	for actions := range slices.Chunk(a.added, actionsPerRecord) {
-		n.process.Audit.Record(n.source, strings.Join(actions, ", "), "allowed")
+
+	// New peers and addresses wait for their audit entries. The rest must not, or workloads would call instances that are gone.
+	partial.audited = n.audit(a.added)
+	if len(n.unaudited) > 0 {
+		next.Network = partial.admit(n.desired)
 	}
 
 	if fmt.Sprint(a.refusals) != fmt.Sprint(n.refusals) {
@@ -124,9 +132,6 @@ func (n *network) reconcile() {
 
 	if !proto.Equal(next.Network, n.admitted.Network) {
 		n.save(next.Network)
-	}
-	if len(a.added) > 0 {
-		n.awaitAudit()
 	}
 
 	n.admitted, n.refusals = next, a.refusals
@@ -150,19 +155,46 @@ func (n *network) save(config *bpfpb.Network) {
 	})
 }
 
-// auditWait is how long new peers and VIPs wait for their audit entries.
-const auditWait = 250 * time.Millisecond
+// auditWait is how long the disk may hang before new peers and addresses stop waiting for their audit entries. The host's
+// healthy workloads could otherwise not reach a service that has moved to a new peer.
+const auditWait = time.Second
 
-// awaitAudit gives the audit entries a head start, unless the disk is known to be slow. It cannot wait for longer, because
-// a configuration is applied as a whole, and workloads would keep calling instances that have moved away.
-func (n *network) awaitAudit() {
-	if n.process.Writer.Stalled(auditWait) != nil {
-		return
+// audit records the actions that have no audit entry yet. It returns those that may take effect, and keeps the others in unaudited.
+func (n *network) audit(actions []string) (audited map[string]bool) {
+	unrecorded := filter(actions, func(action string) bool { return n.unaudited[action] == nil })
+	for chunk := range slices.Chunk(unrecorded, actionsPerRecord) {
+		n.process.Audit.Record(n.source, strings.Join(chunk, ", "), "allowed")
 	}
 
+	flushed := n.process.Writer.Flushed()
+	if len(unrecorded) > 0 {
+		go func() {
+			<-flushed
+			n.process.Do(n.resume)
+		}()
+	}
+
+	isDiskHung := n.process.Writer.Stalled(auditWait) != nil
+	audited = map[string]bool{}
+	unaudited := map[string]<-chan struct{}{}
+	for _, action := range actions {
+		if written := cmp.Or(n.unaudited[action], flushed); isDiskHung || isClosed(written) {
+			audited[action] = true
+		} else {
+			unaudited[action] = written
+		}
+	}
+
+	n.unaudited = unaudited
+	return audited
+}
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-n.process.Writer.Flushed():
-	case <-time.After(auditWait):
+	case <-c:
+		return true
+	default:
+		return false
 	}
 }
 
@@ -239,7 +271,8 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 	}
 
 	repairDue := n.failure != nil || time.Since(n.scanned) >= repairInterval
-	if policyChanged || lost || repairDue {
+	hasWork := policyChanged || len(n.unaudited) > 0
+	if hasWork || lost || repairDue {
 		n.scan()
 		n.reconcile()
 	}

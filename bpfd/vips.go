@@ -42,10 +42,8 @@ func (a *admission) vips(desired []*bpfpb.VIP) (admitted []*bpfpb.VIP) {
 			a.refusedVIPs[address] = "it is already in use by the cluster network"
 		case a.frozen && !known[address.String()]:
 			a.refusedVIPs[address] = "bpfd.policy is unusable"
-		default:
-			if !known[address.String()] {
-				known[address.String()], a.added = true, append(a.added, "VIP "+address.String())
-			}
+		case known[address.String()] || a.add("VIP "+address.String()):
+			known[address.String()] = true
 			admitted = append(admitted, &bpfpb.VIP{
 				Address: address.String(), Port: v.Port, Udp: v.Udp, Target: v.Target, Service: v.Service, Active: v.Active,
 				Tunneled: v.Tunneled, TunnelPeers: filter(v.TunnelPeers, a.routed), Gateway: v.Gateway,
