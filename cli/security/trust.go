@@ -1,14 +1,17 @@
 package security
 
 import (
+	"context"
 	"crypto/ed25519"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -143,10 +146,26 @@ func prepareFirstRoster(s *client.Session, previous *client.Verified) (g *client
 
 	current = previous.Statements()
 	if len(current) == 0 {
-		ask := func(host *client.Session) ([]*trust.Statement, error) { return unsignedState(g, host) }
-		current, err = client.Agree(s.Distrusting(), "the state of the cluster", ask)
+		current, err = agreeOnUnsignedState(g, s)
 	}
 	return g, current, err
+}
+
+// cellKeyTimeout is how long the key of a cell that has just joined may take to reach the other hosts.
+const cellKeyTimeout = 10 * time.Second
+
+var errNoCellKey = errors.New("its key has not arrived: repeat the command, or forget that cell")
+
+// agreeOnUnsignedState returns the unsignedState on which two hosts agree, once they have the keys of all cells.
+func agreeOnUnsignedState(g *client.Signer, s *client.Session) (all []*trust.Statement, err error) {
+	ask := func(host *client.Session) ([]*trust.Statement, error) { return unsignedState(g, host) }
+
+	// At the timeout, the last answer names the cell.
+	_ = s.Await(context.Background(), client.Within(cellKeyTimeout, func() (bool, error) {
+		all, err = client.Agree(s.Distrusting(), "the state of the cluster", ask)
+		return !errors.Is(err, errNoCellKey), nil
+	}))
+	return all, err
 }
 
 // createRootKey creates no directories, so that a mistyped path to removable media does not leave the key on a cell.
@@ -198,7 +217,7 @@ func unsignedState(g *client.Signer, host *client.Session) (all []*trust.Stateme
 			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, view.CellKey[:]))
 		case cell.State == api.MemberGone:
 		case !hasKey:
-			return nil, exit.Errorf(exit.Failed, "the key of cell %s has not arrived: repeat the command, or forget that cell", cell.ID)
+			return nil, fmt.Errorf("cannot sign cell %s: %w", cell.ID, errNoCellKey)
 		default:
 			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, key[:]))
 		}
