@@ -88,3 +88,18 @@ func TestQueue_NoticesThatTheLastPeerHasDied(t *testing.T) {
 		s.release(fmt.Sprint("stateful.db", i), "/bin/a", 500*time.Millisecond, onHost("n0"))
 	}
 }
+
+// The cells beyond a partition count as alive for some seconds.
+func TestVolume_IsNotCreatedByAMinorityThatHasYetToNotice(t *testing.T) {
+	eachSite(t, 5, Machine{}, func(s site) {
+		s.Partition(func(i int) int { return min(i/2, 1) })
+		key := s.addService("p", "stateful", "db", onHost("n0"))
+		s.pass(30 * time.Second)
+		if len(s.nodes[0].blockd.replicas) > 0 {
+			s.t.Fatal("two of five machines have created the volume")
+		}
+
+		s.Heal()
+		s.await(key, 1, 2*time.Minute)
+	})
+}

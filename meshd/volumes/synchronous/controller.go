@@ -39,6 +39,8 @@ const hostName = "host"
 
 // Network is the cluster network, which carries the replicas' traffic where a firewall or NAT blocks the host's port.
 type Network interface {
+	// Probe asks a cell for an answer now; see controller.Paths.
+	Probe(wire.CellID)
 	// SetBlockPort opens a TCP port of this host to the other hosts.
 	SetBlockPort(port uint16)
 	// HostAddress returns another host's address, which is invalid if this cell cannot use it.

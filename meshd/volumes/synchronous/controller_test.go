@@ -150,6 +150,8 @@ func newCell(t *testing.T, cells wire.CellID) *cell {
 	return c
 }
 
+func (c *cell) Probe(id wire.CellID) { c.members[id].Answered = c.Now() }
+
 func (c *cell) wait(duration time.Duration) {
 	for end := c.now.Add(duration); c.now < end; c.now = c.now.Add(100 * time.Millisecond) {
 		c.parent.Tick()

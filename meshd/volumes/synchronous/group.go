@@ -26,6 +26,8 @@ const (
 	silenceMax = 6 * time.Second
 	// stagger separates the campaigns of the replicas, so that the preferred one usually wins. See campaignTurn.
 	stagger = 500 * time.Millisecond
+	// answerInterval is how often a cell that is about to create a volume looks for the answers to its probes.
+	answerInterval = 50 * time.Millisecond
 	// retireDelay is how long a replica that was removed must have heard no leader before it is deleted.
 	retireDelay = 10 * time.Second
 	// offlineDelay is how long blockd may be away before the cell reports its replicas as offline.
@@ -60,12 +62,13 @@ type group struct {
 	published   clock.Instant
 	answered    volumes.Answer
 	distances   distances
-	creating    uint64 // the ID of the volume that this cell is creating
-	isCreating  bool   // blockd has not answered the command to create it
-	recoverTo   uint64 // the generation that an operator has asked this cell to begin
-	promotedIn  uint64 // the epoch in which an operator has asked this cell to campaign
-	failedScrub uint64 // the last scrub that has found the local replica damaged
-	borrowers   int    // see Borrow
+	chosen      clock.Instant // since when this cell is the one to create the volume, or 0
+	creating    uint64        // the ID of the volume that this cell is creating
+	isCreating  bool          // blockd has not answered the command to create it
+	recoverTo   uint64        // the generation that an operator has asked this cell to begin
+	promotedIn  uint64        // the epoch in which an operator has asked this cell to campaign
+	failedScrub uint64        // the last scrub that has found the local replica damaged
+	borrowers   int           // see Borrow
 	saved       role
 	lead        *leader
 	history     history
@@ -477,22 +480,38 @@ func (g *group) shouldJoin() bool {
 }
 
 // shouldCreate reports whether this cell creates the volume. No cell may ever have had it, and a majority of the cells
-// must be alive, so that two sides of a partition do not both create it.
+// must answer, so that two sides of a partition do not both create it.
 func (g *group) shouldCreate() bool {
 	mayExist := g.Exists() || g.local.GetDamaged()
-	if g.demand == nil || mayExist {
+	search := volumes.Search{Kind: volumes.Synchronous, Name: g.name, Usable: g.usable}
+	isNeeded := g.demand != nil && !mayExist
+	if !isNeeded || !g.isMajority(g.alive) || g.volumes.FirstOwner(search) != g.self {
+		g.chosen = 0
 		return false
 	}
 
-	search := volumes.Search{Kind: volumes.Synchronous, Name: g.name, Usable: g.usable}
-	return g.seesMajority() && g.volumes.FirstOwner(search) == g.self
+	// The cells beyond a new partition count as alive for some seconds, so only fresh answers will do.
+	g.chosen = cmp.Or(g.chosen, g.host.Now())
+	hasAnswered := func(id wire.CellID) bool { return id == g.self || (g.alive(id) && g.member(id).Answered >= g.chosen) }
+	if g.isMajority(hasAnswered) {
+		return true
+	}
+
+	for m := range g.host.Members() {
+		if !hasAnswered(m.ID) {
+			g.config.Network.Probe(m.ID)
+		}
+	}
+
+	g.wake(answerInterval)
+	return false
 }
 
-// seesMajority reports whether more than half of the cells that have not left are alive.
-func (g *group) seesMajority() bool {
+// isMajority reports whether a condition holds for more than half of the cells that have not left.
+func (g *group) isMajority(counts func(wire.CellID) bool) bool {
 	balance := 0
 	for m := range g.host.Members() {
-		if g.alive(m.ID) {
+		if counts(m.ID) {
 			balance++
 		} else if m.State != schema.Gone {
 			balance--

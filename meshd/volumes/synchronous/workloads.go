@@ -96,7 +96,7 @@ func (g *group) creationObstacle() string {
 		return "cannot create its volume: " + g.local.Problem
 	case g.countAllowing() == 0 || (len(g.candidates()) > 0 && g.firstUsable(g.candidates()) == 0):
 		return "no cell that can run it allows synchronous volumes: " + allowHint
-	case !g.seesMajority():
+	case !g.isMajority(g.alive):
 		// Finding no data does not make a volume new, and two sides of a partition must not both create it.
 		return "its volume may already exist on a cell that is down"
 	}
