@@ -20,7 +20,7 @@ func (w *World) exempt(applies bool, name string) bool {
 }
 
 // worldRules are checked by the world and the scenario runner instead of a Checker.
-var worldRules = []string{"BOOT-2", "CONV-2", "EXEC-1", "RES-2", "SAFE-3", "SAFE-4", "VOLUME", "storage"}
+var worldRules = []string{"BOOT-2", "CONV-2", "EXEC-1", "NO-HOSTAGE", "REBALANCE", "RES-2", "SAFE-3", "SAFE-4", "VOLUME", "storage"}
 
 // Rules returns the sorted names of all rules that count their checks. It excludes "panic".
 func Rules() []string {

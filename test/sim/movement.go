@@ -77,7 +77,10 @@ func (w *World) findSettled(settled map[*instance]settledInstance) {
 	list := w.nodes[0].wanted()
 	for _, one := range list {
 		all := w.instancesOf(one.hash)
-		if w.exempt(one.frozen || len(one.spec.Volumes) > 0 || one.spec.Schedule != "", "EXEC-3, frozen, scheduled or with volumes") {
+		if w.exempt(one.frozen || one.spec.Schedule != "", "EXEC-3, frozen or scheduled") {
+			continue
+		}
+		if len(one.spec.Volumes) > 0 { // checkCauses judges these, which also need a majority of their replicas
 			continue
 		}
 		if len(all) != int(one.spec.Replicas) {

@@ -509,3 +509,52 @@ func TestTogetherCheckerFires(t *testing.T) {
 		s.expectViolation(time.Minute, "TOGETHER", "is now split")
 	})
 }
+
+// gated keeps one workload from starting.
+type gated struct {
+	*volumes.Controller
+	key string
+}
+
+func (g gated) Gate(key string, slot uint16) (start, stop bool, why string) {
+	start, stop, why = g.Controller.Gate(key, slot)
+	return start && key != g.key, stop, why
+}
+
+func TestHostageCheckerFires(t *testing.T) {
+	testenv.Full(t)
+	eachSite(t, 3, Machine{}, func(s site) {
+		keys := s.addShop("p")
+		host := s.hostOf(keys...)
+		s.pass(2 * faultFreeFor)
+		for _, n := range s.nodes {
+			n.Orchestrator().SetVolumes(gated{n.assembly.Volumes, keys[1]})
+		}
+
+		host.PowerOff()
+		s.expectViolation(2*releasedWithin, "NO-HOSTAGE", "has not started")
+	})
+}
+
+// restless makes every volume believe that its owner is the most distant cell.
+type restless struct{ *volumes.Controller }
+
+func (r restless) Distance(key string, slot uint16, cell wire.CellID) int {
+	if owner, _ := r.Owner(key, slot); cell == owner {
+		return 1
+	}
+	return 0
+}
+
+func TestRebalanceCheckerFires(t *testing.T) {
+	eachSite(t, 3, Machine{}, func(s site) {
+		s.hostOf(s.addShop("p")...)
+		s.pass(15 * time.Second)
+		for _, n := range s.nodes {
+			n.Orchestrator().SetVolumes(restless{n.assembly.Volumes})
+		}
+
+		s.rebalanceTwice()
+		s.expectViolation(time.Second, "REBALANCE", "a second rebalance")
+	})
+}

@@ -505,7 +505,7 @@ func TestCauseCheckerFires(t *testing.T) {
 		run(t, d.World, 30*time.Second)
 		d.stop()
 	})
-	if rule != "CAUSE" {
+	if rule != "EXEC-3" {
 		t.Fatalf("rule %q objected", rule)
 	}
 }

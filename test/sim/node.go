@@ -306,7 +306,7 @@ func (n *Node) ticked(number uint64) {
 }
 
 // ticksAtOnceMax is far more ticks than any backlog needs. Virtual time stands still while a cell asks for them.
-const ticksAtOnceMax = 50_000
+const ticksAtOnceMax = 5_000
 
 // port is the node's socket.
 type port Node

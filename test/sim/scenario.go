@@ -165,7 +165,9 @@ func (w *World) awaitRecovery() (converged, settled time.Duration) {
 		return
 	}
 
-	_ = w.CheckSettled()
+	if w.CheckSettled() == nil {
+		w.tryProjects()
+	}
 	return converged, settled
 }
 

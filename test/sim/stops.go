@@ -81,17 +81,17 @@ type causes struct {
 	edited  map[string]time.Duration    // when an operator last wrote each workload
 }
 
-// checkCauses verifies that a healthy workload with a volume is not stopped without a cause. The failure of one other
-// machine is none, even if that has a replica of the volume.
+// checkCauses verifies EXEC-3 for workloads with volumes: a healthy one is not stopped without a cause. The failure of one
+// other machine is none, even if that has a replica of the volume.
 func checkCauses() *Checker {
 	c := &causes{rested: map[*instance]time.Duration{}, edited: map[string]time.Duration{}}
-	return &Checker{Name: "CAUSE", Every: restInterval, Periodic: c.observe, Write: c.write, Action: c.judge}
+	return &Checker{Name: "EXEC-3", Every: restInterval, Periodic: c.observe, Write: c.write, Action: c.judge}
 }
 
 func (c *causes) observe(w *World) error {
 	for _, i := range w.resting() {
 		if len(i.runs.Volumes) > 0 {
-			w.examined("CAUSE")
+			w.examined("EXEC-3")
 			c.rested[i] = w.now
 		}
 	}
@@ -145,6 +145,9 @@ func checkStops() *Checker {
 	stopped := map[*instance]bool{}
 
 	observe := func(w *World) error {
+		if w.rebalanced { // an instance seems to rest while it waits for its move
+			return nil
+		}
 		for _, i := range w.resting() {
 			allowances[slotName{i.key, i.id.Slot}] = allowance{seen: w.changes}
 		}

@@ -1,17 +1,22 @@
 package sim
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
 
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // wholeProject is a project whose services were found at rest on one machine.
 type wholeProject struct {
 	host     *Node
 	at       time.Duration
+	lastUp   time.Duration // when the machine last had power
 	services []wanted
 }
 
@@ -48,6 +53,13 @@ func (t *togetherness) look(w *World) error {
 			continue
 		}
 
+		if p.host.Up() || len(p.host.host.instances) > 0 {
+			p.lastUp = w.now
+			t.whole[name] = p
+		} else {
+			w.findHostages(p)
+		}
+
 		hosts, allServe := w.hostsOf(p.services)
 		if !allServe || slices.Contains(hosts, p.host) {
 			continue
@@ -74,7 +86,10 @@ func (t *togetherness) findWhole(w *World) {
 		if one.frozen {
 			return
 		}
-		if one.spec.Project != "" {
+
+		// Jobs and replicated services have no promise, but can tie those that share their volumes.
+		isMember := one.spec.Replicas == 1 && hasFixedReplicas(one.spec)
+		if one.spec.Project != "" && (isMember || one.spec.Group != "") {
 			projects[one.spec.Project] = append(projects[one.spec.Project], one)
 		}
 	}
@@ -85,7 +100,7 @@ func (t *togetherness) findWhole(w *World) {
 	}
 	for name, services := range projects {
 		if hosts, _ := w.hostsOf(services); len(hosts) == 1 && !slices.ContainsFunc(services, hasNoPromise) {
-			t.whole[name] = wholeProject{host: hosts[0], at: w.now, services: services}
+			t.whole[name] = wholeProject{host: hosts[0], at: w.now, lastUp: w.now, services: services}
 		}
 	}
 }
@@ -116,4 +131,113 @@ func (w *World) couldUnite(services []wanted, hosts []*Node) bool {
 		}
 	}
 	return true
+}
+
+// releasedWithin bounds the time from a power cut until a service with the default failover_after starts elsewhere. It
+// covers the longest wait for the project's lead.
+const releasedWithin = 90 * time.Second
+
+// findHostages verifies NO-HOSTAGE for a project whose machine has no power: a service does not stay down because of the
+// others. PROGRESS covers all other faults, with a longer bound.
+func (w *World) findHostages(p wholeProject) {
+	survivors := slices.DeleteFunc(slices.Clone(w.nodes), func(n *Node) bool { return n == p.host })
+	for _, one := range p.services {
+		// A volume's replicas could be on any machine, and the services of a group really are tied to each other.
+		isFree := !one.spec.NoFailover && one.spec.Group == "" && one.spec.FailoverAfterSeconds == 0
+		if len(survivors) < 2 || !isFree || !w.couldUnite([]wanted{one}, survivors) {
+			continue
+		}
+
+		w.examined("NO-HOSTAGE")
+		if w.now-p.lastUp > releasedWithin && len(w.instancesOf(one.hash)) == 0 {
+			w.fail("NO-HOSTAGE", "%s has not started since n%d lost power, although any other machine could run it", one.key, p.host.Index)
+		}
+	}
+}
+
+// tryProjects does one more thing to the projects of a cluster that has recovered. Random faults overlap, and so seldom
+// meet the conditions of the promises to a project.
+func (w *World) tryProjects() {
+	t := &togetherness{whole: map[string]wholeProject{}}
+	t.findWhole(w)
+	hasProject := func(one wanted) bool { return !one.frozen && one.spec.Project != "" }
+
+	switch {
+	case len(t.whole) > 0 && w.random.IntN(2) == 0:
+		w.cutPowerOf(t.whole[sortedKeys(t.whole)[0]])
+	case slices.ContainsFunc(w.nodes[0].wanted(), hasProject):
+		w.rebalanceTwice()
+	}
+}
+
+// cutPowerOf gives TOGETHER and NO-HOSTAGE a single fault to judge.
+func (w *World) cutPowerOf(p wholeProject) {
+	if w.Run(faultFreeFor) != nil {
+		return
+	}
+
+	w.faultFree = false
+	w.Apply(Fault{Verb: Crash, Node: p.host.Index, For: 2 * releasedWithin})
+	for end := w.now + releasedWithin; w.now <= end; {
+		_, allServe := w.hostsOf(p.services)
+		if w.Run(2*restInterval) != nil || allServe {
+			return
+		}
+	}
+}
+
+// rebalanceTwice verifies REBALANCE on a cluster that has recovered: once the moves of a rebalance are done, a second one
+// leaves the projects where they are.
+func (w *World) rebalanceTwice() {
+	n := w.nodes[0]
+	isInProject := func(move api.Move) bool {
+		return slices.ContainsFunc(n.wanted(), func(one wanted) bool {
+			return one.key == move.Key && !one.frozen && one.spec.Project != "" && one.spec.Replicas == 1
+		})
+	}
+
+	isDamped := slices.ContainsFunc(n.status().Cells, func(c api.CellInfo) bool { return c.HeldSeconds > 0 })
+	if w.exempt(isDamped, "REBALANCE, a cell takes no work yet") {
+		return
+	}
+
+	moves := n.rebalance()
+	if w.exempt(slices.ContainsFunc(moves, w.mayRefuse), "REBALANCE, a host's policy shows only when a move is tried") {
+		return
+	}
+
+	isPending := func(move api.Move) bool {
+		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool {
+			isRunning := i.node.host.instances[i.id] == i && i.state == reconcile.Ready
+			return isRunning && int(i.id.Slot) == move.Slot && i.node.ID().String() == move.To
+		})
+	}
+	isDone := func() bool { return !slices.ContainsFunc(moves, isPending) && w.placed() == nil && w.sameState() }
+	if len(moves) == 0 || !w.wait(workloadsWithin, "REBALANCE", isDone) || w.Run(restInterval) != nil {
+		return
+	}
+
+	if w.exempt(len(w.options.Distances) > 0, "REBALANCE, a move can give a volume nearer replicas") {
+		return
+	}
+	if again := n.rebalance(); slices.ContainsFunc(again, isInProject) {
+		w.fail("REBALANCE", "after the moves %v, a second rebalance makes the moves %v", moves, again)
+	}
+}
+
+// mayRefuse reports whether the destination of a move forbids the program of any workload.
+func (w *World) mayRefuse(move api.Move) bool {
+	return slices.ContainsFunc(w.nodes, func(n *Node) bool {
+		isForbidden := func(one wanted) bool { return !one.frozen && bare(one.spec.Image) == n.machine.Deny }
+		return n.ID().String() == move.To && slices.ContainsFunc(n.wanted(), isForbidden)
+	})
+}
+
+// rebalance runs "colloid cluster rebalance", and returns the moves that it has begun.
+func (n *Node) rebalance() []api.Move {
+	var result api.Rebalance
+	n.Command(cell.Request{Code: api.CodeRebalance, Payload: []byte{0}}, func(r cell.Response) { _ = json.Unmarshal(r.Payload, &result) })
+	_ = n.world.Run(time.Second) // a failure stays recorded
+	n.world.Tracef("* rebalance: %v", result.Moves)
+	return result.Moves
 }

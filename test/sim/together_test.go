@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,7 +9,6 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -68,14 +66,9 @@ func (s site) hostOf(keys ...string) *Node {
 
 // rebalance returns the number of moves, once they have been made.
 func (s site) rebalance() int {
-	var result api.Rebalance
-	s.first().Command(request(api.CodeRebalance, "\x00"), func(r response) {
-		if err := json.Unmarshal(r.Payload, &result); err != nil {
-			s.t.Error(err, r.Text)
-		}
-	})
+	moves := s.first().rebalance()
 	s.pass(30 * time.Second)
-	return len(result.Moves)
+	return len(moves)
 }
 
 func (s site) expectEvenSpread(projects [][]string) {
