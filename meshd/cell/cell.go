@@ -273,7 +273,7 @@ func (c *Cell) Deadline() clock.Instant {
 	next = clock.Earliest(next, c.transport.Streams.Mux().Deadline())
 	next = clock.Earliest(next, c.controllers.deadline())
 	next = clock.Earliest(next, c.lifecycle.Deadline())
-	next = clock.Earliest(next, c.isolation.deadline())
+	next = clock.Earliest(next, c.isolation.deadline(c))
 	next = clock.Earliest(next, c.transport.Deadline())
 	return clock.Earliest(next, c.scheduleDeadline())
 }

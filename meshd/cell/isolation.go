@@ -32,8 +32,9 @@ const departedProbeInterval = 5 * time.Second
 // isolationCheck is the interval between routine isolation checks.
 const isolationCheck = 500 * time.Millisecond
 
-func (s *isolationState) deadline() clock.Instant {
-	if s.since == 0 || s.alone {
+// deadline returns the end of the hold. An isolated cell can return to booting, and tickIsolation then does nothing.
+func (s *isolationState) deadline(c *Cell) clock.Instant {
+	if s.since == 0 || s.alone || c.lifecycle.Phase() == Booting {
 		return clock.Never
 	}
 	return s.until
@@ -144,7 +145,7 @@ func (s *isolationState) begin(c *Cell) {
 // unreachable members.
 func (c *Cell) tickIsolation() {
 	s := &c.isolation
-	due := c.now.Sub(s.checked) >= isolationCheck || s.deadline().Reached(c.now)
+	due := c.now.Sub(s.checked) >= isolationCheck || s.deadline(c).Reached(c.now)
 	if c.lifecycle.Phase() == Booting || !due {
 		return
 	}
@@ -250,9 +251,12 @@ func (c *Cell) healthOf(view *cellView) health {
 		return healthOut
 	}
 
-	// An isolated cell publishes no suspicions, so the status of an unreachable peer still reads alive.
-	if c.isolation.alone && c.detector.Suspected(view.id) && !view.restarting(c.now) {
-		return healthOut
+	// An isolated cell publishes no suspicions, so the status of an unreachable peer still reads alive. The detector's
+	// own suspicion of a peer behind NAT comes and goes, and would start and stop that peer's replicas here.
+	if c.isolation.alone && !view.restarting(c.now) {
+		if m := c.members.Get(view.id); m != nil && c.unreached(m) {
+			return healthOut
+		}
 	}
 
 	cordoned := view.hasCapacity && view.capacity.Cordoned
