@@ -225,7 +225,10 @@ func (o *Orchestrator) Endpoints(name string) (list []controller.Endpoint) {
 				e.State = schema.EndpointUnready
 			}
 
-			if e.State == schema.EndpointReady && view.standsBy(cell, instance) {
+			// Deleting a workload deletes its revisions. The ports of an instance that it has left can only be guessed, so that
+			// instance is the last resort.
+			isLeftOver := e.Spec == nil && instance.Since < o.views.rollout(view).born
+			if e.State == schema.EndpointReady && (isLeftOver || view.standsBy(cell, instance)) {
 				e.State = schema.EndpointDraining
 			}
 

@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
 )
 
 // play runs a scenario with all checkers. The script has one fault on each line, as colloid-sim prints them.
@@ -102,4 +104,33 @@ func TestVolume_IsNotCreatedByAMinorityThatHasYetToNotice(t *testing.T) {
 		s.Heal()
 		s.await(key, 1, 2*time.Minute)
 	})
+}
+
+func TestRouting_AvoidsAnInstanceThatADeletedWorkloadHasLeft(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 3, Machine{})
+	s.release("spread.web", "/bin/old", 15*time.Second, onHost("n2"))
+	s.Partition(func(i int) int { return i / 2 })
+	s.Apply(Fault{Verb: Delete, Key: "spread.web"})
+	s.pass(time.Second)
+	s.release("spread.web", "/bin/new", time.Second, onHost("none"))
+
+	endpoints := s.first().Orchestrator().Endpoints("web")
+	if len(endpoints) != 1 || endpoints[0].State != schema.EndpointDraining {
+		t.Errorf("the endpoints are %+v, want the old instance as the last resort", endpoints)
+	}
+}
+
+// These faults need the exact timing of a random run. A change of the generator can make a seed miss its fault.
+func TestSeedsThatHaveFailed(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for seed, situation := range map[uint64]string{
+		6200000108: "an isolated cell goes on booting after a failed leave",
+		6200000162: "cells behind NAT lose their only relay",
+	} {
+		if err := Small(seed).Run(nil).Failure; err != nil {
+			t.Errorf("%s: %v", situation, err)
+		}
+	}
 }

@@ -12,6 +12,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
@@ -361,6 +362,14 @@ func (n *Node) routes(one *wanted) error {
 	for _, host := range n.world.nodes {
 		for _, i := range host.host.sorted() {
 			if i.key != one.key || i.state != reconcile.Ready || len(i.runs.Ingress) == 0 {
+				continue
+			}
+
+			isLastResort := func(e controller.Endpoint) bool {
+				return e.Digest == i.id.Digest && e.Spec == nil && e.State == schema.EndpointDraining
+			}
+			known := n.Orchestrator().Endpoints(schema.WorkloadName(one.key))
+			if n.world.exempt(slices.ContainsFunc(known, isLastResort), "ROUTING, a deleted workload has left the instance") {
 				continue
 			}
 

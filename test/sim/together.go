@@ -9,7 +9,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/workloads/reconcile"
 )
 
 // wholeProject is a project whose services were found at rest on one machine.
@@ -201,28 +200,37 @@ func (w *World) rebalanceTwice() {
 		return
 	}
 
+	began := w.now
 	moves := n.rebalance()
 	if w.exempt(slices.ContainsFunc(moves, w.mayRefuse), "REBALANCE, a host's policy shows only when a move is tried") {
 		return
 	}
 
-	isPending := func(move api.Move) bool {
-		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool {
-			isRunning := i.node.host.instances[i.id] == i && i.state == reconcile.Ready
-			return isRunning && int(i.id.Slot) == move.Slot && i.node.ID().String() == move.To
-		})
+	isUntried := func(move api.Move) bool {
+		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool { return i.started >= began && i.fulfils(move) })
 	}
-	isDone := func() bool { return !slices.ContainsFunc(moves, isPending) && w.placed() == nil && w.sameState() }
+	isDone := func() bool { return !slices.ContainsFunc(moves, isUntried) && w.placed() == nil && w.sameState() }
 	if len(moves) == 0 || !w.wait(workloadsWithin, "REBALANCE", isDone) || w.Run(restInterval) != nil {
 		return
 	}
 
+	hasFailed := func(move api.Move) bool {
+		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool { return i.fulfils(move) && i.node.host.instances[i.id] == i })
+	}
+	if w.exempt(slices.ContainsFunc(moves, hasFailed), "REBALANCE, an instance has failed at its destination") {
+		return
+	}
 	if w.exempt(len(w.options.Distances) > 0, "REBALANCE, a move can give a volume nearer replicas") {
 		return
 	}
 	if again := n.rebalance(); slices.ContainsFunc(again, isInProject) {
 		w.fail("REBALANCE", "after the moves %v, a second rebalance makes the moves %v", moves, again)
 	}
+}
+
+// fulfils reports whether an instance of a moved workload is the one that the move asks for.
+func (i *instance) fulfils(move api.Move) bool {
+	return int(i.id.Slot) == move.Slot && i.node.ID().String() == move.To
 }
 
 // mayRefuse reports whether the destination of a move forbids the program of any workload.
