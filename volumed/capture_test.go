@@ -4,39 +4,9 @@ import (
 	"os"
 	"slices"
 	"testing"
-	"time"
 
 	"colloid.net/ipc/volumepb"
 )
-
-func TestABusyVolumeStretchesOnlyItsOwnInterval(t *testing.T) {
-	const every = 5 * time.Minute
-	idle, quiet, busy := load{0, every}, load{time.Second, every}, load{time.Minute, every}
-	for _, all := range [][]load{{quiet}, {busy}, {busy, busy, quiet, idle}, slices.Repeat([]load{quiet}, 100)} {
-		var share float64
-		for _, l := range all {
-			interval := stretch(l, slices.Clone(all))
-			share += float64(l.cost) / float64(interval)
-			if isSpared := l != busy && len(all) < 10; isSpared != (interval == every) || interval%every != 0 {
-				t.Errorf("%v among %d volumes gets %v", l, len(all), interval)
-			}
-		}
-
-		if share > snapshotShare+1e-9 {
-			t.Errorf("%v take %.2f of the time", all, share)
-		}
-	}
-}
-
-func TestASlowLinkCountsAsCost(t *testing.T) {
-	var p pacer
-	p.noteTransfer(100<<20, time.Second)
-	p.noteTransfer(10<<20, 10*time.Second)
-	p.noteTransfer(1<<10, time.Minute)
-	if got := p.transferTime(60 << 20); got != time.Minute {
-		t.Errorf("got %v", got)
-	}
-}
 
 func TestAConfinedStreamReachesOnlyItsVolumes(t *testing.T) {
 	own := &volumepb.Connect{Scope: &volumepb.Scope{Group: "db-0", Source: "prod-0"}}
@@ -87,6 +57,8 @@ func TestAHoldPermitsOneSnapshot(t *testing.T) {
 	for number := range volumepb.Operation_name {
 		for q, isNamed := range map[*volumepb.Request]bool{
 			{Snapshot: named, Project: "staging"}:                                           true,
+			{Snapshot: named, Project: "staging", Discard: true}:                            false,
+			{Snapshot: named, Project: "staging", Volume: "staging-data"}:                   false,
 			{Snapshot: other, Project: "staging"}:                                           false,
 			{Content: named, Project: "staging"}:                                            false,
 			{Snapshot: named, Project: "other"}:                                             false,

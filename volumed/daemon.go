@@ -42,25 +42,24 @@ type Daemon struct {
 	changed  chan struct{}
 	policy   atomic.Pointer[Policy]
 	streams  atomic.Int32
-	pacer    pacer
 	checking sync.Mutex // held during OPERATION_VERIFY
 
 	// The rest is guarded by process.Do.
-	file      *policyfile.File[Policy]
-	session   *helper.Session
-	groups    map[string]*group
-	histories map[string]*history // by group
-	openings  map[subject]*opening
-	sent      map[string]*volumepb.Status
-	sentHost  *volumepb.Host
-	dials     map[uint64]chan *os.File
-	lastDial  uint64
+	file        *policyfile.File[Policy]
+	session     *helper.Session
+	groups      map[string]*group
+	syncVolumes map[string]*syncVolume // by group
+	openings    map[subject]*opening
+	sent        map[string]*volumepb.Status
+	sentHost    *volumepb.Host
+	dials       map[uint64]chan *os.File
+	lastDial    uint64
 }
 
 // Open loads the groups in the helper's directory and starts to serve shims.
 func Open(p *helper.Process) (*Daemon, error) {
 	d := &Daemon{process: p, changed: make(chan struct{}, 1), file: policyfile.Open(p.Policy, ParsePolicy),
-		groups: map[string]*group{}, histories: map[string]*history{}, dials: map[uint64]chan *os.File{}}
+		groups: map[string]*group{}, syncVolumes: map[string]*syncVolume{}, dials: map[uint64]chan *os.File{}}
 	d.openings = map[subject]*opening{}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.Tick()
@@ -196,8 +195,8 @@ func (d *Daemon) serveUser(conn fence.Conn) {
 // Connected implements helper.Handler.
 func (d *Daemon) Connected(s *helper.Session) {
 	d.session, d.sent, d.sentHost = s, map[string]*volumepb.Status{}, nil
-	for _, h := range d.histories {
-		h.reported = nil
+	for _, v := range d.syncVolumes {
+		v.reported = nil
 	}
 	d.flush()
 }

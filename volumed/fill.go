@@ -99,8 +99,8 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 }
 
 // fill adds a volume to a synchronous group. The group's workloads are stopped meanwhile.
-func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
-	return h.daemon.withMount(ctx, h.name, true, func(root string) error {
+func (v *syncVolume) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
+	return v.daemon.withMount(ctx, v.name, true, func(root string) error {
 		tree := root + holder.DraftDirectory
 		if err := checkFill(q, root); err != nil {
 			return err
@@ -108,7 +108,7 @@ func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Req
 		if err := disk.RemoveAll(tree); err != nil {
 			return err
 		}
-		defer func() { _ = disk.RemoveAll(tree) }() // the holder tries again
+		defer func() { _ = disk.RemoveAll(tree) }() // the next mount tries again
 
 		note, err := receiveArchive(conn, tree, 0)
 		if disk.IsFull(err) {
@@ -121,7 +121,7 @@ func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Req
 			return err
 		}
 
-		noteFill(h.replica, q, note)
+		noteFill(v.replica, q, note)
 		return nil
 	})
 }

@@ -2,50 +2,69 @@ package volumed
 
 import (
 	"context"
-	"io"
-	"strings"
+	"errors"
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/holder"
 )
 
-// fsck asks the holder to check or repair the file system, and passes on the output of e2fsck.
-func (h *history) fsck(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
-	mount, err := holder.Dial(h.mountDirectory())
+// check runs e2fsck on a view of the present data, and passes on its output.
+func (v *syncVolume) check(ctx context.Context, result *volumepb.Reply) error {
+	mount, err := holder.Dial(v.daemon.mountDirectory(v.name))
 	if err != nil {
-		return nil, errNotOwner
+		return errNotOwner
 	}
 	defer mount.Close()
+	defer context.AfterFunc(ctx, func() { mount.Close() })()
 
-	request := holder.Request{Check: true, Stop: q.Operation == volumepb.Operation_OPERATION_REPAIR, NoUndo: q.NoUndo,
-		Revert: q.Revert}
-	reply := &volumepb.Reply{}
-	_, err = operate(h.ctx, conn, h.replica, func(ctx context.Context, _ *volumepb.Reply) error {
-		defer context.AfterFunc(ctx, func() { mount.Close() })()
-		output, grant, err := mount.Access(request)
-		if err != nil {
-			return err
-		}
-		defer output.Close()
-
-		reply.Clean = grant.Clean
-		reply.Copy = strings.ToValidUTF8(grant.Copy, "?")
-		reply.Data, err = io.ReadAll(io.LimitReader(output, 2*holder.CheckOutputMax))
+	output, grant, err := mount.Access(holder.Request{Action: holder.Check})
+	if err != nil {
 		return err
-	})
+	}
+	defer output.Close()
 
-	if err != nil || !request.Stop {
-		return reply, err
+	return accessed{output, grant}.readVerdict(result)
+}
+
+// repair stops the workloads, and lets e2fsck repair the volume in place. A snapshot keeps the damaged file system.
+func (v *syncVolume) repair(ctx context.Context, q *volumepb.Request, result *volumepb.Reply) error {
+	if err := v.checkComplete(ctx); err != nil {
+		return err
 	}
 
-	event := "ran e2fsck to repair the file system"
-	if request.Revert != "" {
-		event = "reverted the file system to " + request.Revert
+	present, _ := v.measure(ctx) // the damage may rule that out
+	d, err := v.detach(ctx)
+	if err != nil {
+		return err
 	}
-	if !request.NoUndo {
-		event += ", after copying it to " + reply.Copy
+	defer d.close()
+
+	// Without a snapshot, an interrupted repair is simply repeated.
+	repair := func() error { return d.e2fsck(holder.Repair, result) }
+	if q.NoUndo {
+		err = repair()
+	} else {
+		err = d.atomically(0, undoFor(q, &present), repair)
+	}
+	if err != nil {
+		return err
 	}
 
-	h.replica.Note("%s", event)
-	return reply, nil
+	v.replica.Note("ran e2fsck to repair the file system")
+	d.reopen()
+	return nil
+}
+
+// checkComplete fails if the device has the remains of a restore, which must not pass for a file system with a few errors.
+func (v *syncVolume) checkComplete(ctx context.Context) error {
+	listing, err := v.list(ctx)
+	switch {
+	case err != nil:
+		return err
+	case !listing.IsOwner:
+		return errNotOwner
+	case listing.IsIncomplete:
+		return errors.New("a restore or an import of the volume is unfinished: restore all of it from a snapshot or a backup")
+	}
+	return nil
 }

@@ -18,7 +18,6 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
-	"colloid.net/volumed/holder"
 	"colloid.net/volumed/replica"
 	"colloid.net/volumed/snapshot"
 )
@@ -73,7 +72,7 @@ func (d *Daemon) fetchSource(ctx context.Context, r *replica.Replica, q *volumep
 		return nil, err
 	}
 
-	from := replica.Peer{Group: cmp.Or(q.Source, q.Group), Cell: q.Cell, Synchronous: q.SourceSynchronous}
+	from := replica.Peer{Group: cmp.Or(q.Source, q.Group), Cell: q.Cell}
 	err = r.WithRoom(func() error {
 		return d.withPeer(ctx, from, func(peer replica.Peer) (err error) {
 			s, err = r.Fetch(peer, id)
@@ -94,18 +93,9 @@ func arrangeSnapshot(ctx context.Context, r *replica.Replica, s *snapshot.Snapsh
 		return nil, err
 	}
 
-	renamed, lacking, err := matchDirectories(present, q.Directories, q.Project)
+	renamed, lacking, err := planDirectories(present, q)
 	if err != nil {
 		return nil, err
-	}
-
-	// What a copy lacks may still be filled from a local directory. If it lacks all, its workloads would start without the data.
-	if q.Project != "" {
-		if len(present) > 0 && len(lacking) == len(sortedSet(q.Directories)) {
-			return nil, fmt.Errorf("the original has the volumes %.200s, and none corresponds to one of the copy's, %.200s",
-				strings.Join(present, ", "), strings.Join(lacking, ", "))
-		}
-		lacking = nil
 	}
 	if len(renamed)+len(lacking) == 0 {
 		return s, nil
@@ -116,6 +106,42 @@ func arrangeSnapshot(ctx context.Context, r *replica.Replica, s *snapshot.Snapsh
 		r.Bookmarks.Set(replica.BookmarkPrepared, arranged)
 	}
 	return arranged, err
+}
+
+// arrangeTree is like arrangeSnapshot for the files below root.
+func arrangeTree(root string, q *volumepb.Request) error {
+	if q.Project == "" && len(q.Directories) == 0 {
+		return nil
+	}
+
+	present, err := volumesIn(root)
+	if err != nil {
+		return err
+	}
+
+	renamed, lacking, err := planDirectories(present, q)
+	if err != nil {
+		return err
+	}
+	if err := renameDirectories(root, renamed); err != nil {
+		return err
+	}
+	return snapshot.AddVolumes(root, lacking)
+}
+
+// planDirectories returns the directories that a request of OPERATION_RESTORE renames, and those that it adds.
+func planDirectories(present []string, q *volumepb.Request) (renamed map[string]string, added []string, err error) {
+	renamed, lacking, err := matchDirectories(present, q.Directories, q.Project)
+	if err != nil || q.Project == "" {
+		return renamed, lacking, err
+	}
+
+	// What a copy lacks may still be filled from a local directory. If it lacks all, its workloads would start without the data.
+	if len(present) > 0 && len(lacking) == len(sortedSet(q.Directories)) {
+		return nil, nil, fmt.Errorf("the original has the volumes %.200s, and none corresponds to one of the copy's, %.200s",
+			strings.Join(present, ", "), strings.Join(lacking, ", "))
+	}
+	return renamed, nil, nil
 }
 
 // arrangeImport gives the directories of an unpacked archive the names of a project's volumes. It fails if one is left without
@@ -133,7 +159,10 @@ func arrangeImport(tree string, wanted []string, project string) error {
 	if len(lacking) > 0 {
 		return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(sortedSet(wanted), ", "))
 	}
+	return renameDirectories(tree, renamed)
+}
 
+func renameDirectories(tree string, renamed map[string]string) error {
 	for old, name := range renamed {
 		if err := disk.Rename(filepath.Join(tree, old), filepath.Join(tree, name), unix.RENAME_NOREPLACE); err != nil {
 			return err
@@ -167,39 +196,6 @@ func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
 
 	bytes := int64(w.replica.Head().Summary().GetBytes())
 	return prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, scheduled) })
-}
-
-// checkSource is like worker.checkSource. With noUndo, the present data needs no room.
-func (h *history) checkSource(ctx context.Context, s *snapshot.Snapshot, noUndo bool) error {
-	want := h.desired()
-	if err := h.verify(ctx, s, want); err != nil {
-		return fmt.Errorf("nothing was changed: read the snapshot: %w", err)
-	}
-
-	bytes, inodes, err := s.Footprint(h.replica.Store)
-	if err != nil {
-		return err
-	}
-
-	return h.daemon.borrowMount(ctx, h.name, false, func(view string, grant holder.Grant) error {
-		volume, empty, err := measureVolume(view, grant.Withheld)
-		if err != nil {
-			return err
-		}
-		if err := checkFit(&empty, bytes, inodes, want.Grows); err != nil {
-			return err
-		}
-		if noUndo || h.fallback() != (cas.Hash{}) {
-			return nil
-		}
-
-		used := int64(volume.Blocks-volume.Bfree) * volume.Bsize
-		err = prepareUndo(h.replica, h.directory, used, func() error { return h.capture(ctx, view, grant.Versions, scheduled) })
-		if errors.Is(err, errNoRoomForUndo) {
-			return h.suggestNoUndo(err)
-		}
-		return err
-	})
 }
 
 // receiveChain answers OPERATION_RECEIVE and OPERATION_VERIFY. exclusively runs work that changes the replica.

@@ -69,64 +69,24 @@ func shortfall(volume *unix.Statfs_t, bytes, inodes int64) int64 {
 	return missing + missing/8 // for ext4's own tables
 }
 
-// measureVolume describes the file system in a view, of which some blocks may not be used. empty is the same without its files.
-func measureVolume(view string, withheld uint64) (volume, empty unix.Statfs_t, err error) {
-	if err := unix.Statfs(view, &volume); err != nil {
-		return volume, empty, err
-	}
-
-	volume.Bavail = volume.Bfree - min(withheld, volume.Bfree)
-	empty = volume
-	empty.Bfree = volume.Blocks
-	empty.Bavail = volume.Blocks - min(withheld, volume.Blocks)
-	empty.Ffree = volume.Files
-	return volume, empty, nil
-}
-
-// checkFit fails unless a synchronous volume can take further bytes and inodes. One that grows is limited only by the room
-// of its hosts.
-func checkFit(volume *unix.Statfs_t, bytes, inodes int64, grows bool) error {
+// checkFit fails unless the file system could hold so many bytes and inodes instead of its files. One that grows is limited only by
+// the room of its hosts. Nothing is known of one that is not mounted.
+func (c *contents) checkFit(bytes, inodes int64, grows bool) error {
 	const withheldAlways = 4096 // blocks
-
-	if grows && volume.Bfree-volume.Bavail <= withheldAlways {
+	if c.Blocks == 0 || (grows && c.withheld <= withheldAlways) {
 		return nil
 	}
 	if grows {
 		inodes = 0
 	}
 
-	if missing := shortfall(volume, bytes, inodes); missing > 0 {
+	empty := c.Statfs_t
+	empty.Bavail = c.Blocks - min(c.withheld, c.Blocks)
+	empty.Ffree = c.Files
+	if missing := shortfall(&empty, bytes, inodes); missing > 0 {
 		return fmt.Errorf("nothing was changed, because the volume lacks %d MiB for the new data: %s", missing>>20+1, roomRemedy)
 	}
 	return nil
-}
-
-// historySize is the disk space of a volume's snapshots on this host.
-type historySize struct{ total, evictable int64 }
-
-// sizer measures a history after it has changed.
-type sizer struct {
-	historySize
-	due   time.Time
-	head  *snapshot.Snapshot
-	count int
-}
-
-func (s *sizer) run(r *replica.Replica) {
-	const restFactor = 100 // a measurement reads the snapshots' lists of files
-
-	began := time.Now()
-	head, count := r.Head(), r.Count()
-	if began.Before(s.due) || (head == s.head && count == s.count) {
-		return
-	}
-
-	usage, _ := r.Usage() // it is only shown
-	_, s.evictable = r.Evictable()
-	s.total = int64(usage.GetSnapshots())
-	s.head = head
-	s.count = count
-	s.due = time.Now().Add(restFactor * time.Since(began))
 }
 
 // stage unpacks a snapshot for a restore. It evicts no snapshot for one that would not fit anyway.
@@ -140,9 +100,13 @@ func (w *worker) withRoomFor(s *snapshot.Snapshot, work func() error) error {
 	if err != nil {
 		return err
 	}
+	return w.withRoom(bytes, work)
+}
 
+// withRoom runs work if the disk can hold files of some size.
+func (w *worker) withRoom(bytes int64, work func() error) error {
 	_, evictable := w.replica.Evictable()
-	err = disk.CheckSpace(w.directory, bytes-evictable, w.replica.Store.Reserve)
+	err := disk.CheckSpace(w.directory, bytes-evictable, w.replica.Store.Reserve)
 	if err == nil {
 		err = w.replica.WithRoom(work)
 	}

@@ -19,6 +19,7 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
+	"colloid.net/volumed/holder"
 	"colloid.net/volumed/replica"
 	"colloid.net/volumed/snapshot"
 )
@@ -117,7 +118,7 @@ var destructive = []volumepb.Operation{
 
 // routine are the operations, besides those of peers, after which a stream stays open and that are not audited.
 var routine = []volumepb.Operation{
-	volumepb.Operation_OPERATION_OFFER, volumepb.Operation_OPERATION_FILES, volumepb.Operation_OPERATION_DIFFERENCE,
+	volumepb.Operation_OPERATION_FILES, volumepb.Operation_OPERATION_DIFFERENCE,
 }
 
 func isByOperator(q *volumepb.Request) bool {
@@ -137,7 +138,8 @@ func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
 	permitted := access.Scope.GetSnapshot()
 	namesPermitted := len(permitted) > 0 && bytes.Equal(q.Snapshot, permitted)
 	isUnaltered := q.Project == access.Scope.GetProject() && slices.Equal(q.Directories, access.Scope.GetDirectories())
-	return access.Restricted && (!namesPermitted || !isUnaltered)
+	isPlain := !q.Discard && q.Volume == ""
+	return access.Restricted && (!namesPermitted || !isUnaltered || !isPlain)
 }
 
 // checkAccess returns the reason why a stream may not make a request.
@@ -217,7 +219,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		case q.Operation == volumepb.Operation_OPERATION_LIST:
 			reply, err = d.listVolumes(g, q)
 		case q.Synchronous:
-			reply, err = d.serveSynchronous(conn, q, hold)
+			reply, err = d.serveSynchronous(conn, q)
 		case byOperator && q.Operation != volumepb.Operation_OPERATION_EXPORT:
 			reply, err = operate(d.ctx, conn, g.replica, func(ctx context.Context, result *volumepb.Reply) error {
 				return g.perform(ctx, conn, q, result)
@@ -241,7 +243,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		reply.Restricted = isRestricted(access, q)
 		reply.Done = true
 		reply.Error = describe(err)
-		reply.Temporary = errors.Is(err, errNotOwner)
+		reply.Temporary = isTemporary(err)
 		if conn.Send(reply) != nil || byOperator {
 			return
 		}
@@ -282,6 +284,10 @@ var (
 	errLostOwnership = errors.New("the cell lost the volume during the operation: see `colloid volumes`")
 )
 
+func isTemporary(err error) bool {
+	return errors.Is(err, errNotOwner) || errors.Is(err, holder.ErrNotOwner) || errors.Is(err, holder.ErrNotMounted)
+}
+
 func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
 	id := cas.HashOf(q.Snapshot)
 	switch q.Operation {
@@ -296,12 +302,16 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 			if w.want.Role != volumepb.Role_ROLE_OWN {
 				return errNotOwner
 			}
+			if isCopyOfSync(q) {
+				_, err := w.findOriginal(ctx, q, result)
+				return err
+			}
 			return g.daemon.prepare(ctx, g.replica, q, result, w.checkSource)
 		})
 	case volumepb.Operation_OPERATION_RESTORE:
 		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.restore(ctx, q) })
 	case volumepb.Operation_OPERATION_CONVERT:
-		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.convert(ctx, id, q.Cell) })
+		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.convert(ctx, q) })
 	case volumepb.Operation_OPERATION_IMPORT:
 		return g.importArchive(ctx, conn, q)
 	case volumepb.Operation_OPERATION_FILL:
@@ -348,16 +358,19 @@ func (g *group) do(ctx context.Context, job func(context.Context, *worker) error
 }
 
 func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
-	id, holder := cas.HashOf(q.Snapshot), q.Cell
+	id := cas.HashOf(q.Snapshot)
 	if w.want.Role != volumepb.Role_ROLE_OWN {
 		return errNotOwner
+	}
+	if isCopyOfSync(q) {
+		return w.copyFromSync(ctx, q)
 	}
 
 	s, release, err := w.replica.Pin(id)
 	if err == nil {
 		defer release()
-	} else if holder != 0 && holder != w.want.Owner {
-		err = w.withPeer(ctx, holder, func(peer replica.Peer) (err error) { s, err = w.replica.Fetch(peer, id); return err })
+	} else if q.Cell != 0 && q.Cell != w.want.Owner {
+		err = w.withPeer(ctx, q.Cell, func(peer replica.Peer) (err error) { s, err = w.replica.Fetch(peer, id); return err })
 	}
 
 	if err == nil {
@@ -377,11 +390,7 @@ func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
 	tree := w.replica.TakeStaged()
 	defer func() { _ = disk.RemoveAll(tree) }()
 
-	undoReason := volumepb.ReasonBeforeRestore
-	if q.NoUndo {
-		undoReason = volumepb.ReasonScheduled // no live directory is ever replaced without a snapshot
-	}
-	if err := w.replace(ctx, tree, undoReason, labelOf(q)); err != nil {
+	if err := w.replace(ctx, tree, undoReasonOf(q), labelOf(q)); err != nil {
 		return err
 	}
 
@@ -391,26 +400,11 @@ func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
 	return nil
 }
 
-// convert fills the empty volume from the history of the synchronous volume that it replaces.
-func (w *worker) convert(ctx context.Context, id cas.Hash, holder uint64) error {
-	if !w.opened {
-		return errNotOwner
+func undoReasonOf(q *volumepb.Request) string {
+	if q.NoUndo {
+		return volumepb.ReasonScheduled // no live directory is ever replaced without a snapshot
 	}
-
-	source := replica.Peer{Group: w.name, Cell: holder, Synchronous: true}
-	err := w.whileStopped(ctx, func() error {
-		w.users.update(func() { w.users.pristine = false })
-		err := w.daemon.withPeer(ctx, source, func(peer replica.Peer) error { return w.replica.Fill(ctx, peer, id) })
-		if err != nil {
-			return err
-		}
-		return w.snapshot(ctx, nil, scheduled)
-	})
-	if err == nil {
-		w.replica.Note("converted from a synchronous volume")
-	}
-
-	return err
+	return volumepb.ReasonBeforeRestore
 }
 
 // whileStopped asks meshd to stop the instances, and runs work when they have exited. meshd starts them again.

@@ -9,124 +9,188 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
-	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/holder"
-	"colloid.net/volumed/replica"
 	"colloid.net/volumed/snapshot"
 )
 
 // accessTimeout bounds the wait for the workloads of a synchronous volume to stop.
 const accessTimeout = 10 * time.Minute
 
+// restartWait is how long a request waits for mountd or blockd to start again.
+const restartWait = 2 * time.Second
+
 // mountdDirectory returns mountd's state directory, which is a sibling of volumed's.
 func mountdDirectory(own string) string { return filepath.Join(own, "../mountd") }
 
-// serveSynchronous answers a request about a synchronous volume. hold receives the release function of a pin.
-func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold func(release func())) (*volumepb.Reply, error) {
-	if q.Operation == volumepb.Operation_OPERATION_EXPORT && len(q.Snapshot) == 0 {
-		// This stores nothing, so it also works on a full disk.
-		return nil, d.withMount(d.ctx, q.Group, q.Stop, func(root string) error {
-			return snapshot.ExportTree(d.ctx, root, conn, func() error { return confirmReads(root) })
-		})
+// mountDirectory returns the directory in which mountd keeps a volume's mount point.
+func (d *Daemon) mountDirectory(group string) string {
+	return fence.GroupDirectory(mountdDirectory(d.process.Directory), group)
+}
+
+// serveSynchronous answers a request about a synchronous volume.
+func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
+	// These store nothing, so they also work on a full disk.
+	if q.Operation == volumepb.Operation_OPERATION_EXPORT || q.Operation == volumepb.Operation_OPERATION_FILES {
+		return d.serveFiles(conn, q)
 	}
 
-	h := d.history(q.Group)
-	switch {
-	case h == nil:
+	v := d.syncVolume(q.Group)
+	if v == nil {
 		return nil, unknownVolume(q.Group)
-	case q.Operation == volumepb.Operation_OPERATION_OFFER:
-		return nil, h.offered(q.Cell)
-	case q.Operation == volumepb.Operation_OPERATION_CHECK || q.Operation == volumepb.Operation_OPERATION_REPAIR:
-		return h.fsck(conn, q)
-	case !isByOperator(q) || q.Operation == volumepb.Operation_OPERATION_EXPORT:
-		return h.serveReads(conn, q, hold)
 	}
 
-	return operate(h.ctx, conn, h.replica, func(ctx context.Context, result *volumepb.Reply) error {
+	reply, err := v.serve(conn, q)
+	if err == nil {
+		v.addSnapshots(reply)
+	}
+	return reply, err
+}
+
+func (v *syncVolume) serve(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
+	if q.Operation == volumepb.Operation_OPERATION_HISTORY {
+		return v.replica.Serve(conn, q, nil)
+	}
+
+	return operate(v.ctx, conn, v.replica, func(ctx context.Context, result *volumepb.Reply) error {
 		switch q.Operation {
 		case volumepb.Operation_OPERATION_SNAPSHOT:
-			return h.requestedSnapshot(ctx, q, result)
+			return v.requestedSnapshot(ctx, q, result)
+		case volumepb.Operation_OPERATION_DELETE:
+			return v.deleteSnapshot(ctx, q.Snapshot) // a restore may be waiting for the space
+		case volumepb.Operation_OPERATION_CHECK:
+			return v.check(ctx, result)
 		case volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_VERIFY:
-			return d.receiveChain(ctx, conn, h.replica, q, result, func(work func() error) error {
-				return h.do(ctx, func(context.Context, *volumepb.History) error { return work() })
+			return v.daemon.receiveChain(ctx, conn, v.replica, q, result, func(work func() error) error {
+				return v.do(ctx, func(context.Context, *volumepb.History) error { return work() })
 			})
 		}
 
-		return h.do(ctx, func(ctx context.Context, want *volumepb.History) error { return h.perform(ctx, conn, q, want, result) })
+		return v.do(ctx, func(ctx context.Context, _ *volumepb.History) error { return v.perform(ctx, conn, q, result) })
 	})
 }
 
-// serveReads answers a request that only reads stored snapshots, and so never waits for the turn.
-func (h *history) serveReads(conn *volumepb.Conn, q *volumepb.Request, hold func(release func())) (*volumepb.Reply, error) {
-	pending := h.pendingSnapshot() // first, so that a snapshot that is stored meanwhile is in one of the two
-	began, sent := time.Now(), conn.Sent()
-	reply, err := h.replica.Serve(conn, q, hold)
-	if err != nil {
-		return reply, err
-	}
-
+// perform executes a request that needs the turn.
+func (v *syncVolume) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, result *volumepb.Reply) error {
 	switch q.Operation {
-	case volumepb.Operation_OPERATION_CHUNKS:
-		h.daemon.pacer.noteTransfer(conn.Sent()-sent, time.Since(began))
-	case volumepb.Operation_OPERATION_HISTORY:
-		reply.Pending = pending
-		if reply.Usage != nil {
-			reply.Usage.RepairCopies = uint64(diskbudget.Allocated(filepath.Join(h.mountDirectory(), holder.CopyPattern)))
-		}
+	case volumepb.Operation_OPERATION_PREPARE:
+		return v.prepare(ctx, q, result)
+	case volumepb.Operation_OPERATION_RESTORE:
+		return v.restore(ctx, q)
+	case volumepb.Operation_OPERATION_CONVERT:
+		return v.convert(ctx, q)
+	case volumepb.Operation_OPERATION_IMPORT:
+		return v.importArchive(ctx, conn, q)
+	case volumepb.Operation_OPERATION_FILL:
+		return v.fill(ctx, conn, q)
+	case volumepb.Operation_OPERATION_REPAIR:
+		return v.repair(ctx, q, result)
 	}
 
-	return reply, nil
+	return fmt.Errorf("unknown operation %d", q.Operation)
 }
 
-// mountDirectory returns the directory in which mountd keeps the volume's mount point.
-func (h *history) mountDirectory() string {
-	return fence.GroupDirectory(mountdDirectory(h.daemon.process.Directory), h.name)
-}
+// serveFiles answers OPERATION_EXPORT and OPERATION_FILES.
+func (d *Daemon) serveFiles(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
+	read := func(root string) error {
+		if q.Operation == volumepb.Operation_OPERATION_EXPORT {
+			return snapshot.ExportTree(d.ctx, root, conn, func() error { return confirmReads(root) }, q.Paths...)
+		}
 
-// withMount is like withVersions, for work that needs no versions.
-func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work func(root string) error) error {
-	return d.withVersions(ctx, group, stop, func(root string, _ *holder.Versions) error { return work(root) })
-}
-
-// withVersions is like borrowMount, but refuses a volume whose files are incomplete, so that no snapshot, export or backup
-// passes them off as its data.
-func (d *Daemon) withVersions(ctx context.Context, group string, stop bool, work func(string, *holder.Versions) error) error {
-	return d.borrowMount(ctx, group, stop, func(root string, grant holder.Grant) error {
-		fallback, err := fence.Fallback(root)
-		if err != nil {
+		send := func(files []*volumepb.File) error { return conn.Send(&volumepb.Reply{Files: files}) }
+		if err := snapshot.ListTree(d.ctx, root, q.Paths, int(q.Depth), send); err != nil {
 			return err
 		}
-		if fallback != nil {
-			return errors.New("a restore or an import of the volume is unfinished: see `colloid volumes`")
-		}
-		return work(root, grant.Versions)
+		return confirmReads(root)
+	}
+	if q.Operation == volumepb.Operation_OPERATION_EXPORT && len(q.Snapshot) == 0 {
+		return nil, d.withMount(d.ctx, q.Group, q.Stop, read)
+	}
+
+	reply := &volumepb.Reply{}
+	return reply, d.borrowSnapshot(d.ctx, q.Group, volumepb.SnapshotNumber(q.Snapshot), func(root string, grant holder.Grant) error {
+		reply.Untrusted = grant.IsUntrusted
+		return read(root)
 	})
 }
 
-// borrowMount borrows the file system of a volume that this cell owns. With stop, work gets the volume itself once its
-// workloads have stopped. Otherwise it gets a view, if possible with its versions, and the workloads keep running.
-func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work func(string, holder.Grant) error) error {
+// session connects to blockd, until ctx ends or the caller closes the result. It waits a moment for a helper that is restarting.
+func (v *syncVolume) session(ctx context.Context) (*holder.Session, error) {
+	for began := time.Now(); ; time.Sleep(progressInterval) {
+		s, err := holder.OpenSession(ctx, mountdDirectory(v.daemon.process.Directory), v.name)
+		if err == nil || ctx.Err() != nil || time.Since(began) > restartWait {
+			return s, err
+		}
+	}
+}
+
+func (v *syncVolume) withSession(ctx context.Context, work func(*holder.Session) error) error {
+	s, err := v.session(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+
+	return work(s)
+}
+
+// withView mounts a trusted snapshot.
+func (v *syncVolume) withView(ctx context.Context, id uint64, work func(root string) error) error {
+	return v.daemon.borrowSnapshot(ctx, v.name, id, func(root string, grant holder.Grant) error {
+		if grant.IsUntrusted {
+			return errUntrusted
+		}
+		return work(root)
+	})
+}
+
+// borrowSnapshot mounts a snapshot from this cell's replica, which need not be the owner.
+func (d *Daemon) borrowSnapshot(ctx context.Context, group string, id uint64, work func(string, holder.Grant) error) error {
+	if id == 0 {
+		return holder.ErrNoSnapshot
+	}
+
+	mountd, err := holder.Dial(mountdDirectory(d.process.Directory))
+	if err != nil {
+		return fmt.Errorf("connect to mountd: %w", err)
+	}
+	return borrow(ctx, mountd, holder.Request{Action: holder.View, Group: group, Snapshot: id}, work)
+}
+
+// withMount borrows the files of a volume that this cell owns. With stop, work gets the volume itself once its workloads have
+// stopped. Otherwise it gets a view, and the workloads keep running.
+func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work func(root string) error) error {
+	action := holder.View
+	if stop {
+		action = holder.Reserve
+	}
+	return d.borrowMount(ctx, group, action, func(root string, _ holder.Grant) error { return work(root) })
+}
+
+// borrowMount asks the holder of a volume that this cell owns for a root directory.
+func (d *Daemon) borrowMount(ctx context.Context, group string, action holder.Action, work func(string, holder.Grant) error) error {
 	if !workload.ValidVolumeGroup(group) {
 		return errors.New("invalid volume name")
 	}
 
-	mount, err := holder.Dial(fence.GroupDirectory(mountdDirectory(d.process.Directory), group))
+	mount, err := holder.Dial(d.mountDirectory(group))
 	if err != nil {
 		return errNotOwner
 	}
-	defer mount.Close()
+	return borrow(ctx, mount, holder.Request{Action: action}, work)
+}
+
+// borrow passes the root directory that a request asks for to work, and then closes the connection.
+func borrow(ctx context.Context, conn holder.Conn, request holder.Request, work func(string, holder.Grant) error) error {
+	defer conn.Close()
 
 	// The workloads start again when the connection closes, so it must not close while work is running.
-	keep := context.AfterFunc(ctx, func() { mount.Close() })
-	_ = mount.SetReadDeadline(time.Now().Add(accessTimeout)) // Access reports a closed socket
-	root, grant, err := mount.Access(holder.Request{Stop: stop})
+	keep := context.AfterFunc(ctx, func() { conn.Close() })
+	_ = conn.SetReadDeadline(time.Now().Add(accessTimeout)) // Access reports a closed socket
+	root, grant, err := conn.Access(request)
 	isOpen := keep()
 	if err != nil {
 		return err
@@ -136,111 +200,21 @@ func (d *Daemon) borrowMount(ctx context.Context, group string, stop bool, work 
 	if !isOpen {
 		return ctx.Err()
 	}
-
-	// After an abort, the mount point is an empty directory. This path keeps leading to the dead file system instead.
-	return work(fmt.Sprintf("/proc/self/fd/%d/", root.Fd()), grant)
+	return work(accessed{file: root}.root(), grant)
 }
+
+// accessed is the answer to a holder.Request.
+type accessed struct {
+	file  *os.File
+	grant holder.Grant
+}
+
+// root returns a path that ends in a slash. After an abort, the mount point is an empty directory, whereas this path keeps leading to
+// the dead file system.
+func (a accessed) root() string { return fmt.Sprintf("/proc/self/fd/%d/", a.file.Fd()) }
 
 // confirmReads fails if the device has failed. ext4 silently skips the blocks of a directory that it cannot read.
 func confirmReads(root string) error { return disk.SyncFS(root) }
-
-func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, want *volumepb.History, result *volumepb.Reply) error {
-	id := cas.HashOf(q.Snapshot)
-	switch q.Operation {
-	case volumepb.Operation_OPERATION_PREPARE:
-		check := func(ctx context.Context, s *snapshot.Snapshot) error { return h.checkSource(ctx, s, q.NoUndo) }
-		return h.daemon.prepare(ctx, h.replica, q, result, check)
-	case volumepb.Operation_OPERATION_RESTORE:
-		return h.restore(ctx, q, want)
-	case volumepb.Operation_OPERATION_COPY:
-		return h.copyFallback(ctx, id, q.Cell, want)
-	case volumepb.Operation_OPERATION_CONVERT:
-		return h.convert(ctx, id, q.Cell, want)
-	case volumepb.Operation_OPERATION_IMPORT:
-		return h.importArchive(ctx, conn, q, want)
-	case volumepb.Operation_OPERATION_FILL:
-		return h.fill(ctx, conn, q)
-	case volumepb.Operation_OPERATION_DELETE:
-		if err := h.daemon.mayDelete(); err != nil {
-			return err
-		}
-		if id == h.fallback() {
-			return fmt.Errorf("the volume is being restored from snapshot %.12s", id)
-		}
-		return h.replica.Delete(id)
-	case volumepb.Operation_OPERATION_SCRUB:
-		if err := h.replica.Verify(ctx); err != nil {
-			return err
-		}
-		h.repair(ctx, want)
-		return errors.Join(h.damage, h.scrubBlockCache(ctx))
-	}
-
-	return fmt.Errorf("unknown operation %d", q.Operation)
-}
-
-func (h *history) capture(ctx context.Context, root string, versions *holder.Versions, why replica.Purpose) error {
-	err := h.replica.WithRoom(func() error {
-		return h.replica.Capture(ctx, root, versions, why, func() error { return confirmReads(root) })
-	})
-	if disk.IsFull(err) {
-		return disk.ErrFull
-	}
-	return err
-}
-
-// convert fills the empty volume from the snapshot volume that it replaces.
-func (h *history) convert(ctx context.Context, id cas.Hash, holder uint64, want *volumepb.History) error {
-	defer h.changed()
-
-	err := h.daemon.withMount(ctx, h.name, true, func(root string) error {
-		if snapshot.HasData(root) {
-			return replica.ErrNotEmpty
-		}
-		source := replica.Peer{Group: h.name, Cell: holder}
-		if err := h.daemon.withPeer(ctx, source, func(peer replica.Peer) error { return h.replica.Adopt(peer, id) }); err != nil {
-			return err
-		}
-		return replaceVolumes(root, func(tree string) error { return h.unpack(ctx, h.replica.Head(), tree, want) })
-	})
-	if err == nil {
-		h.replica.Note("converted from a snapshot volume")
-	}
-
-	return err
-}
-
-// replaceVolumes lets fill create a tree beside the volumes below root, and then swaps that tree's volumes in.
-func replaceVolumes(root string, fill func(tree string) error) error {
-	tree := root + holder.DraftDirectory
-	if err := disk.RemoveAll(tree); err != nil {
-		return err
-	}
-
-	err := fill(tree)
-	if err == nil {
-		err = os.Mkdir(tree+"/"+holder.OldDirectory, 0o700)
-	}
-	if err == nil {
-		// From here on, the holder finishes the work if this process or this host fails.
-		err = disk.Rename(tree, root+holder.ReadyDirectory, unix.RENAME_NOREPLACE)
-	}
-
-	if err != nil {
-		_ = disk.RemoveAll(tree) // the holder tries again
-		if disk.IsFull(err) {
-			return errors.New("the volume has no room for the new data: " + roomRemedy)
-		}
-		return err
-	}
-
-	if err := holder.FinishReplacement(root); err != nil {
-		return fmt.Errorf("replace the data: %w", err)
-	}
-
-	_ = disk.RemoveAll(tree) // it can also delete what is read-only
-	return disk.SyncFS(root)
-}
 
 func volumesIn(path string) (names []string, err error) {
 	entries, err := os.ReadDir(path)
@@ -271,7 +245,11 @@ func upload(conn *volumepb.Conn) io.ReadCloser {
 func receiveArchive(conn *volumepb.Conn, tree string, reserve int64) (note string, err error) {
 	archive := upload(conn)
 	defer archive.Close()
+	return unpackArchive(archive, tree, reserve)
+}
 
+// unpackArchive is like receiveArchive for any archive.
+func unpackArchive(archive io.Reader, tree string, reserve int64) (note string, err error) {
 	dropped := 0
 	err = snapshot.Import(archive, tree, reserve, func(path string) {
 		dropped++

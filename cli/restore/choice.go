@@ -86,7 +86,7 @@ func (c choice) findState(ctx context.Context, s *client.Session, name string, n
 		return foundState{}, err
 	}
 
-	snapshots, err := AwaitSnapshots(ctx, s, status, names)
+	snapshots, err := readSnapshots(ctx, s, status, names)
 	if err != nil {
 		s.App.Talk("warning: %v", err)
 	}

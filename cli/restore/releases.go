@@ -44,7 +44,7 @@ the next release begins, and kept for seven days if there is room.`,
 					return err
 				}
 
-				snapshots, err := readSnapshots(command.Context(), s, h.Status, h.AllVolumes(), false)
+				snapshots, err := readSnapshots(command.Context(), s, h.Status, h.AllVolumes())
 				if err != nil {
 					a.Talk("warning: some releases may have data that is not shown: %v", err)
 				}

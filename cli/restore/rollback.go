@@ -154,7 +154,7 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 		return exit.Errorf(exit.Failed, "release %d of %s has no replicated volumes: roll back without --with-data", number, h.Project)
 	}
 
-	snapshots, err := AwaitSnapshots(ctx, s, h.Status, names)
+	snapshots, err := readSnapshots(ctx, s, h.Status, names)
 	if err != nil {
 		return err
 	}

@@ -120,29 +120,17 @@ func (st State) hasDefinitionsOf(release api.Release) bool {
 // Snapshots holds the snapshots of some volumes, by name and newest first.
 type Snapshots map[string][]*volumes.Snapshot
 
-// pendingTimeout is how long a restore waits for a snapshot that a release has begun.
-const pendingTimeout = 10 * time.Minute
-
-// AwaitSnapshots returns the snapshots of volumes, once those that are still being stored are complete. It returns the
-// first error, but reads all that it can.
-func AwaitSnapshots(ctx context.Context, s *client.Session, status *api.Status, names []string) (Snapshots, error) {
-	return readSnapshots(ctx, s, status, names, true)
-}
-
-func readSnapshots(ctx context.Context, s *client.Session, status *api.Status, names []string, waits bool) (all Snapshots, failure error) {
+// readSnapshots returns the snapshots that volumes can be restored to. It returns the first error, but reads all that it can.
+func readSnapshots(ctx context.Context, s *client.Session, status *api.Status, names []string) (all Snapshots, failure error) {
 	all = Snapshots{}
 	for _, name := range names {
 		list, err := volumes.Snapshots(ctx, s, status, name)
-		if len(list) > 0 && list[0].Pending && waits {
-			s.App.Talk("waiting for volume %s to store the snapshot of its last release", name)
-			list[0], err = volumes.AwaitSnapshot(ctx, s, name, list[0].Label.ID, pendingTimeout)
-		}
 		if failure == nil {
 			failure = err
 		}
 
 		// The writes of a branch have never been part of the volume's history.
-		list = slices.DeleteFunc(list, func(s *volumes.Snapshot) bool { return s == nil || s.Pending || s.Branch })
+		list = slices.DeleteFunc(list, func(s *volumes.Snapshot) bool { return s.Branch || s.Untrusted })
 		slices.SortStableFunc(list, func(a, b *volumes.Snapshot) int { return b.Time.Compare(a.Time) })
 		all[name] = list
 	}

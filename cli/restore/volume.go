@@ -21,7 +21,7 @@ func ExtendVolumeRestore(a *client.App, parent *cobra.Command) *cobra.Command {
 	command, _, _ := parent.Find([]string{"restore"}) // package volumes adds it
 	var c choice
 	c.register(command)
-	command.MarkFlagsMutuallyExclusive("at", "from")
+	command.MarkFlagsMutuallyExclusive("at", "from", "only")
 
 	command.Use = "restore VOLUME SNAPSHOT|--at TIME|--from BACKUP"
 	command.Short = "Replace one volume's data with a snapshot or a backup"
@@ -89,6 +89,16 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 	}
 	if warning := volumes.RevocationWarning(status); warning != "" {
 		s.App.Talk("%s", warning)
+	}
+
+	if noUndo {
+		lines, err := volumes.DescribeDiscarded(ctx, s, status, v.Name, state.Source)
+		if err != nil {
+			return err
+		}
+		for _, line := range lines {
+			s.App.Talk("%s", line)
+		}
 	}
 
 	if !yes {

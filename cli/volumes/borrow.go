@@ -15,7 +15,6 @@ import (
 const quietWait = 10 * time.Second
 
 // borrow waits until the volume is served, and makes its owner serve it until release even if no workload uses it.
-// The client must have a stream name that makes the owner do so.
 func (c *volumeClient) borrow() (release func(), err error) {
 	var loan *api.Stream
 	var lender, reported string
@@ -31,7 +30,7 @@ func (c *volumeClient) borrow() (release func(), err error) {
 		if c.Owner != lender && c.Owner != "" {
 			release()
 			lender = c.Owner
-			open := api.StreamOpen{Kind: api.StreamVolume, Cell: VolumeCellID(lender), Name: c.stream}
+			open := api.StreamOpen{Kind: api.StreamVolume, Cell: VolumeCellID(lender), Name: cmp.Or(c.stream, api.VolumeStreamRead+c.Name)}
 			loan, err = c.session.Dialer.OpenStream(open)
 		}
 
@@ -49,6 +48,22 @@ func (c *volumeClient) borrow() (release func(), err error) {
 	}
 
 	return release, err
+}
+
+// whileMounted calls work. A synchronous volume is mounted for that time, even if its workloads are stopped.
+func (c *volumeClient) whileMounted(work func() error) error {
+	isIdle := c.State == api.VolumeStopped || c.State == api.VolumeUnused
+	if !c.isSynchronous() || !isIdle {
+		return work()
+	}
+
+	release, err := c.borrow()
+	if err != nil {
+		return err
+	}
+	defer release()
+
+	return work()
 }
 
 // refuseHeld keeps a command from changing a volume that the restore of its project has saved or filled.

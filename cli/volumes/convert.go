@@ -28,10 +28,12 @@ func volumeConvertCommand(a *client.App) *cobra.Command {
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "convert VOLUME sync|snapshot",
 		Short: "Change the kind of a volume, and keep its data",
-		Long: `Stops the workloads that use the volume, copies its data and snapshots into a volume of the other kind, and
-starts them again. All replicas of the workloads are converted together. The old volume is deleted only once the new
-one is replicated, so the cells need room for both. Settings that apply only to the old kind are removed from the
-workloads; remove them from your files too.
+		Long: `Stops the workloads that use the volume, copies its present data into a volume of the other kind, and
+starts them again. The snapshots of the old volume are lost, so the command lists them and asks.
+
+All replicas of the workloads are converted together. The old volume is deleted only once the new one is replicated, so
+the cells need room for both. Settings that apply only to the old kind are removed from the workloads; remove them from
+your files too.
 
 If the command fails, the workloads continue on the old volume. If it is killed, they stay stopped until you run it
 again, with either kind. It refuses a volume with device nodes, file capabilities, or setuid or setgid files.`,
@@ -43,20 +45,43 @@ again, with either kind. It refuses a volume with device nodes, file capabilitie
 			return exit.Errorf(exit.Usage, "%.40q: expected sync or snapshot", kind)
 		}
 
-		if kind == api.ReplicationSnapshot && c.isSynchronous() && !yes {
-			a.Talk("warning: with snapshots, a failover of %s loses its latest writes", groupOf(c.Name))
-			if err := Confirm(a); err != nil {
-				return err
-			}
+		v := &conversion{volumeClient: c, group: groupOf(c.Name), id: rand.Uint32() | 1}
+		if err := v.confirmLosses(kind, yes); err != nil {
+			return err
 		}
 
-		v := &conversion{volumeClient: c, group: groupOf(c.Name), id: rand.Uint32() | 1}
 		a.HandlesInterrupt.Store(true)
 		return v.run(kind)
 	})
 
-	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before giving up lossless failover")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before giving up snapshots or lossless failover")
 	return command
+}
+
+// confirmLosses shows what a conversion to a kind gives up, and asks unless that is confirmed.
+func (v *conversion) confirmLosses(kind string, isConfirmed bool) error {
+	if err := v.readMembers(); err != nil || v.kindWithData() == kind {
+		return err
+	}
+
+	if kind == api.ReplicationSnapshot {
+		v.app.Talk("warning: with snapshots, a failover of %s loses its latest writes", v.group)
+	}
+	for _, c := range v.volumes(otherKind(kind)) {
+		v.app.Talk("warning: only the present data of %s is converted; export any of its snapshots that you still need", c.Name)
+		snapshots, err := c.snapshots()
+		if err != nil {
+			v.app.Talk("colloid: %v", err)
+		}
+		for _, s := range snapshots {
+			v.app.Talk("%s", s.line())
+		}
+	}
+
+	if isConfirmed {
+		return nil
+	}
+	return Confirm(v.app)
 }
 
 // groupOf returns the name of a volume without its slot.
@@ -462,7 +487,7 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 		return err
 	}
 
-	err = target.awaitCopying("the replicas to copy the snapshots", func() (bool, error) { return target.hasReplicatedHistory(), nil })
+	err = target.awaitCopying("the replicas to copy the data", func() (bool, error) { return target.hasCopyOf(last), nil })
 	if err != nil {
 		return err
 	}
@@ -481,30 +506,6 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 		})
 		return len(holders) > target.Factor/2, nil
 	})
-}
-
-// hasReplicatedHistory reports whether a majority of the replicas has each snapshot of the owner. The replicas of a
-// snapshot volume leave out some automatic ones, so only the others count there.
-func (c *volumeClient) hasReplicatedHistory() bool {
-	copies := map[string]int{}
-	var required []*volumepb.Summary
-	for _, r := range c.Replicas {
-		// A cell that does not answer counts as having nothing.
-		reply, _ := c.call(r.Cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
-		for _, s := range reply.GetSnapshots() {
-			copies[string(s.Id)]++
-		}
-		if r.Cell == c.Owner {
-			required = reply.GetSnapshots()
-		}
-	}
-
-	isMissing := func(s *volumepb.Summary) bool {
-		isCopied := c.isSynchronous() || volumepb.IsManual(s.Reason)
-		return isCopied && copies[string(s.Id)] <= c.Factor/2
-	}
-
-	return len(required) > 0 && !slices.ContainsFunc(required, isMissing)
 }
 
 func (c *volumeClient) criticalAlarms() string {

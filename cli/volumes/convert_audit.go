@@ -90,11 +90,9 @@ func (c *volumeClient) snapshotsOn(cell string) ([]*volumepb.Summary, error) {
 	return reply.GetSnapshots(), err
 }
 
-// hasCopyOf reports whether most replicas have repeated another volume's snapshot. That changes its ID, but not its time.
+// hasCopyOf reports whether most replicas have the data of another volume's snapshot.
 func (c *volumeClient) hasCopyOf(original *volumepb.Summary) bool {
-	isCopy := func(s *volumepb.Summary) bool {
-		return s.Time == original.Time && s.Bytes == original.Bytes && s.Files == original.Files
-	}
+	isCopy := func(s *volumepb.Summary) bool { return s.IsConversionOf(original.Id) }
 
 	copies := 0
 	for _, r := range c.Replicas {

@@ -71,8 +71,9 @@ func (c *volumeClient) listFiles(prefix string, paths []string) ([]snapshotFile,
 	}
 
 	err = c.withCell(s.Cells[0], func(conn *volumepb.Conn) error {
-		_, err := conn.Call(&volumepb.Request{Operation: volumepb.Operation_OPERATION_FILES, Group: c.Name,
+		last, err := conn.Call(&volumepb.Request{Operation: volumepb.Operation_OPERATION_FILES, Group: c.Name,
 			Synchronous: c.isSynchronous(), Snapshot: s.summary.Id, Paths: cleanPaths(paths)}, add)
+		c.warnIfUntrusted(last)
 		return err
 	})
 	return files, err

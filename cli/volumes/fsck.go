@@ -1,7 +1,6 @@
 package volumes
 
 import (
-	"path"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -16,24 +15,20 @@ import (
 
 func volumeCheckCommand(a *client.App) *cobra.Command {
 	var repair, noUndo bool
-	var revert string
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "fsck VOLUME",
 		Short: "Check or repair the file system of a synchronous volume",
 		Long: `Runs e2fsck on the volume as it is at one instant. That changes nothing, and the workload keeps running. The exit
 status is 1 if the file system needs a repair.
 
-With --repair, the command stops the workload, saves a copy of the whole device on the owner's host, lets e2fsck repair
-the volume, and starts the workload again. A repair can remove damaged files or move them to lost+found. The copy stays
-until you delete it.
-
---revert puts such a copy back, with its damage and without anything that was written since. It also stops the workload
-and saves a copy first. "colloid volume history" lists the copies.`,
+With --repair, the command stops the workload, takes a snapshot, lets e2fsck repair the volume, and starts the workload
+again. A repair can remove damaged files or move them to lost+found. To undo the repair, or to return to a time before
+the damage, use "colloid volumes restore".`,
 		Example: "  colloid volume fsck db\n  colloid volume fsck db --repair",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
-		if noUndo && !repair && revert == "" {
-			return exit.Errorf(exit.Usage, "--no-undo needs --repair or --revert")
+		if noUndo && !repair {
+			return exit.Errorf(exit.Usage, "--no-undo needs --repair")
 		}
 		if !c.isSynchronous() {
 			return exit.Errorf(exit.Failed, "volume %s has no file system of its own: see colloid volume scrub", c.Name)
@@ -47,9 +42,6 @@ and saves a copy first. "colloid volume history" lists the copies.`,
 			defer release()
 		}
 
-		if revert != "" {
-			return c.revertFileSystem(path.Base(revert), noUndo)
-		}
 		if repair {
 			return c.repairFileSystem(noUndo)
 		}
@@ -57,19 +49,8 @@ and saves a copy first. "colloid volume history" lists the copies.`,
 	})
 
 	command.Flags().BoolVar(&repair, "repair", false, "stop the workload and repair the file system")
-	command.Flags().BoolVar(&noUndo, "no-undo", false, "with --repair or --revert, save no copy of the device")
-	command.Flags().StringVar(&revert, "revert", "", "stop the workload and put back the `COPY` that a repair has saved")
-	command.MarkFlagsMutuallyExclusive("repair", "revert")
+	command.Flags().BoolVar(&noUndo, "no-undo", false, "with --repair, take no snapshot first")
 	return command
-}
-
-// refuseDamaged keeps a command from stopping the workload of a volume that could not take new data.
-func (c *volumeClient) refuseDamaged() error {
-	if c.State != api.VolumeDamaged {
-		return nil
-	}
-	return exit.Errorf(exit.Failed, "the file system of volume %s has errors: first run `%s`",
-		c.Name, cmdline.Format("colloid volume fsck %s --repair", c.Name))
 }
 
 func (c *volumeClient) runCheck(label string, request *volumepb.Request) (*volumepb.Reply, error) {
@@ -101,45 +82,20 @@ func (c *volumeClient) checkFileSystem() error {
 	return nil
 }
 
-// changeFileSystem sends a request for a repair, and reports the way back.
-func (c *volumeClient) changeFileSystem(label string, request *volumepb.Request) (*volumepb.Reply, error) {
-	if err := c.authorize(c.Owner); err != nil {
-		return nil, err
-	}
-
-	request.Operation = volumepb.Operation_OPERATION_REPAIR
-	reply, err := c.runCheck(label, request)
-	if saved := output.Printable(reply.GetCopy()); err == nil && saved != "" {
-		c.app.Talk("colloid: the volume as it was before is in %s on %s; delete that file once you have checked the data",
-			saved, client.CellName(c.status, c.Owner))
-		c.app.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid volume fsck %s --revert %s", c.Name, path.Base(saved)))
-	}
-
-	return reply, err
-}
-
-func (c *volumeClient) revertFileSystem(name string, noUndo bool) error {
-	reply, err := c.changeFileSystem("reverting", &volumepb.Request{Revert: name, NoUndo: noUndo})
-	if err != nil {
-		return err
-	}
-
-	c.app.Data("%s reverted to %s", c.Name, name)
-	c.app.Result.Add(client.KindVolume, c.Name, "reverted")
-	if !reply.Clean {
-		c.app.Talk("warning: the file system has the errors of that copy again")
-	}
-	return nil
-}
-
 func (c *volumeClient) repairFileSystem(noUndo bool) error {
-	reply, err := c.changeFileSystem("repairing", &volumepb.Request{NoUndo: noUndo})
+	if err := c.authorize(c.Owner); err != nil {
+		return err
+	}
+
+	reply, err := c.runCheck("repairing", &volumepb.Request{Operation: volumepb.Operation_OPERATION_REPAIR, NoUndo: noUndo})
 	if err != nil {
 		return err
 	}
+
+	c.noUndo = noUndo
+	c.suggestUndo(reply)
 	if !reply.Clean {
-		return exit.Errorf(exit.Failed, "volume %s still has errors: repeat the repair, or export a snapshot and import it "+
-			"into a new volume", c.Name)
+		return exit.Errorf(exit.Failed, "volume %s still has errors: repeat the repair, or restore a snapshot or a backup", c.Name)
 	}
 
 	err = c.await("it to be mounted again", func() (bool, error) { return c.Serving && c.State != api.VolumeDamaged, nil })

@@ -76,7 +76,7 @@ func (m *Meter) readReplica(c volumeClient, r api.VolumeReplica) {
 		reply, err := conn.Call(request, func(*volumepb.Reply) error { return nil })
 
 		// An owner keeps taking snapshots even if no replica copies them.
-		if err == nil && (isBehind || !isOwner || reply.Pending != nil) {
+		if err == nil && (isBehind || !isOwner) {
 			m.add(counter{c.Name, c.Replication, r.Cell, false}, reply.Progress)
 		}
 		return err

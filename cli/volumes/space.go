@@ -17,16 +17,15 @@ import (
 
 // replicaUsage is one entry in the output of "colloid volume df -o json".
 type replicaUsage struct {
-	Cell            string `json:"cell"`
-	Volume          string `json:"volume"`
-	UsedBytes       uint64 `json:"used_bytes"`
-	AllocatedBytes  uint64 `json:"allocated_bytes"`
-	Snapshots       int    `json:"snapshots"`
-	SnapshotBytes   uint64 `json:"snapshot_bytes"`
-	RetiredBytes    uint64 `json:"retired_bytes"`
-	RepairCopyBytes uint64 `json:"repair_copy_bytes"`
-	DiskFreeBytes   uint64 `json:"disk_free_bytes"`
-	DiskBytes       uint64 `json:"disk_bytes"`
+	Cell           string `json:"cell"`
+	Volume         string `json:"volume"`
+	UsedBytes      uint64 `json:"used_bytes"`
+	AllocatedBytes uint64 `json:"allocated_bytes"`
+	Snapshots      int    `json:"snapshots"`
+	SnapshotBytes  uint64 `json:"snapshot_bytes"`
+	RetiredBytes   uint64 `json:"retired_bytes"`
+	DiskFreeBytes  uint64 `json:"disk_free_bytes"`
+	DiskBytes      uint64 `json:"disk_bytes"`
 }
 
 func volumeUsageCommand(a *client.App) *cobra.Command {
@@ -36,7 +35,7 @@ func volumeUsageCommand(a *client.App) *cobra.Command {
 		Short: "Show the disk space that volumes take on each cell",
 		Long: `USED is the size of a volume's files on that cell. ON DISK is the space of a synchronous volume's replica,
 with its log. HISTORY is the additional space of the snapshots; they share unchanged data. SET ASIDE is
-what retired replicas and the copies of "colloid volume fsck" take, until you delete them on their host. DISK FREE
+what retired replicas take, until you delete them on their host. DISK FREE
 describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
 
 The exit status is 1 if a cell that is up does not answer.`,
@@ -82,7 +81,7 @@ func showUsage(ctx context.Context, s *client.Session, format client.OutputForma
 	t := output.NewTable(s.App.Output, "CELL", "VOLUME", "USED", "ON DISK", "SNAPSHOTS", "HISTORY", "SET ASIDE", "DISK FREE")
 	for _, r := range rows {
 		t.Row(client.CellName(status, r.Cell), r.Volume, volumeSize(r.UsedBytes), volumeSize(r.AllocatedBytes),
-			strconv.Itoa(r.Snapshots), volumeSize(r.SnapshotBytes), volumeSize(r.RetiredBytes+r.RepairCopyBytes),
+			strconv.Itoa(r.Snapshots), volumeSize(r.SnapshotBytes), volumeSize(r.RetiredBytes),
 			volumeSize(r.DiskFreeBytes)+"/"+volumeSize(r.DiskBytes))
 	}
 
@@ -99,9 +98,6 @@ func (r replicaUsage) suggestDeletions(a *client.App, host string) {
 	if r.RetiredBytes > 0 {
 		a.Talk(advice, r.Volume, volumeSize(r.RetiredBytes), host, "blockd/groups/"+r.Volume+".retired-*")
 	}
-	if r.RepairCopyBytes > 0 {
-		a.Talk(advice, r.Volume, volumeSize(r.RepairCopyBytes), host, "mountd/groups/"+r.Volume+"/before-fsck-*.img")
-	}
 }
 
 func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
@@ -111,7 +107,7 @@ func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
 	}
 
 	row := replicaUsage{Cell: cell, Volume: c.Name, Snapshots: len(reply.Snapshots), SnapshotBytes: reply.Usage.GetSnapshots(),
-		DiskFreeBytes: reply.Usage.GetDiskFree(), DiskBytes: reply.Usage.GetDiskSize(), RepairCopyBytes: reply.Usage.GetRepairCopies()}
+		DiskFreeBytes: reply.Usage.GetDiskFree(), DiskBytes: reply.Usage.GetDiskSize()}
 	if c.isSynchronous() || cell == c.Owner {
 		row.UsedBytes = c.Bytes
 	}
@@ -133,15 +129,15 @@ func volumeRemoveSnapshotCommand(a *client.App) *cobra.Command {
 		Long: `Deletes snapshots, which frees the data that no other snapshot shares. This cannot be undone, and works on a full
 disk. A snapshot volume keeps the snapshot that a failover would need.
 
-A cell that is down deletes its copy after it has returned. In a cluster that requires signatures, run the command again
-for that.`,
+A cell that is down deletes its copy after it has returned. For a snapshot volume in a cluster that requires signatures,
+run the command again for that.`,
 		Example: "  colloid volume rm-snapshot db 3f9a1c 77b0e2",
 		Args:    cobra.MinimumNArgs(2),
 	}), func(c *volumeClient, prefixes []string) error {
 		if err := c.confirmDeletion(yes, output.Counted(len(prefixes), "snapshot")); err != nil {
 			return err
 		}
-		return c.deleteSnapshots(prefixes)
+		return c.whileMounted(func() error { return c.deleteSnapshots(prefixes) })
 	})
 
 	command.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
@@ -166,6 +162,9 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 
 	// A cell that lacks a snapshot must learn of the deletion too, or it could still copy it.
 	cells := c.reachable()
+	if c.isSynchronous() {
+		cells = []string{c.Owner} // the deletion is replicated like a write
+	}
 	for _, cell := range cells {
 		if err := c.authorize(cell); err != nil {
 			return err

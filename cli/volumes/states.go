@@ -36,7 +36,7 @@ func (l Label) request(reason string) *volumepb.Request {
 }
 
 func snapshotOf(s *volumepb.Summary) *Snapshot {
-	return &Snapshot{ID: shortSnapshot(s), Time: time.Unix(0, s.Time).UTC(), Bytes: s.Bytes, Files: s.Files,
+	return &Snapshot{ID: shortSnapshot(s), Time: time.Unix(0, s.Time).UTC(), Bytes: s.Bytes, Files: s.Files, Untrusted: s.Untrusted,
 		Reason: cmp.Or(s.Reason, "automatic"), Label: Label{s.Label.GetId(), s.Label.GetRelease(), s.Label.GetGood()}, summary: s}
 }
 
@@ -97,25 +97,17 @@ func (c *volumeClient) snapshots() ([]*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	if h.pending == nil || labelled(h.Snapshots, h.pending.Reason, h.pending.Label.ID) != nil {
-		return h.Snapshots, nil
-	}
-	return slices.Insert(h.Snapshots, 0, h.pending), nil
+	return h.Snapshots, nil
 }
 
 // labelled returns the oldest snapshot with a reason and the ID of a label, or nil.
 func labelled(snapshots []*Snapshot, reason, id string) *Snapshot {
 	for _, s := range slices.Backward(snapshots) {
-		if s.Reason == reason && s.Label.ID == id && !s.Branch {
+		if s.Reason == reason && s.Label.ID == id && !s.Branch && !s.Untrusted {
 			return s
 		}
 	}
 	return nil
-}
-
-// AwaitSnapshot waits until the snapshot that preceded the release with an ID is replicated.
-func AwaitSnapshot(ctx context.Context, s *client.Session, volume, id string, timeout time.Duration) (*Snapshot, error) {
-	return clientOf(ctx, s, api.VolumeStreamList, volume, timeout).awaitReplicated(volumepb.ReasonBeforeRelease, id)
 }
 
 func (c *volumeClient) awaitReplicated(reason, id string) (found *Snapshot, err error) {
@@ -131,8 +123,8 @@ func (c *volumeClient) awaitReplicated(reason, id string) (found *Snapshot, err 
 	return found, err
 }
 
-// SnapshotBeforeRelease takes a snapshot of each of some volumes that has data. It returns when their instants are fixed,
-// with an error for each volume that has none.
+// SnapshotBeforeRelease takes a snapshot of each of some volumes that has data. It returns an error for each volume
+// that has got none.
 func SnapshotBeforeRelease(ctx context.Context, s *client.Session, status *api.Status, volumes []string, l Label) []error {
 	ctx, cancel := context.WithTimeoutCause(ctx, releaseTimeout, fmt.Errorf("it took longer than %v", releaseTimeout))
 	defer cancel()
@@ -195,7 +187,7 @@ func snapshotAll(ctx context.Context, s *client.Session, status *api.Status, pre
 	return snapshots, errs
 }
 
-// snapshotThrough may run beside other calls, because it does not use the session. It returns nil while a view is being read.
+// snapshotThrough may run beside other calls, because it does not use the session.
 func (c *volumeClient) snapshotThrough(streams *client.Multiplexer, request *volumepb.Request) (*Snapshot, error) {
 	request.Group, request.Synchronous = c.Name, c.isSynchronous()
 
@@ -211,10 +203,50 @@ func (c *volumeClient) snapshotThrough(streams *client.Multiplexer, request *vol
 		return nil, exit.Errorf(exit.Failed, "volume %s on %s: %s", c.Name, client.CellName(c.status, c.Owner), cause)
 	}
 	if reply.Result == nil {
-		return nil, nil
+		return nil, exit.Errorf(exit.Failed, "volume %s: volumed reported no snapshot", c.Name)
 	}
 
 	s := snapshotOf(reply.Result)
 	s.Cells = []string{c.Owner}
 	return s, nil
+}
+
+// DescribeDiscarded returns lines that list the snapshots which a restore with --no-undo deletes from a synchronous volume.
+func DescribeDiscarded(ctx context.Context, s *client.Session, status *api.Status, volume string, from Source) ([]string, error) {
+	if from.Volume != volume || from.Snapshot == "" {
+		return nil, nil
+	}
+
+	snapshots, err := Snapshots(ctx, s, status, volume)
+	count := slices.IndexFunc(snapshots, func(s *Snapshot) bool { return s.Source(volume) == from })
+	if count <= 0 {
+		return nil, err
+	}
+
+	lines := []string{fmt.Sprintf("--no-undo also DELETES the later snapshots of volume %s:", volume)}
+	for _, later := range snapshots[:count] {
+		lines = append(lines, later.line())
+	}
+	return lines, nil
+}
+
+// line describes the snapshot in a list of those that a command deletes.
+func (s *Snapshot) line() string {
+	return fmt.Sprintf("  %s  %s  %s", s.ID, s.Time.Local().Format(time.RFC3339), output.Printable(s.kind()))
+}
+
+// kind returns the reason for the snapshot, as an operator sees it.
+func (s *Snapshot) kind() string {
+	kind := s.Reason
+	if s.Reason == volumepb.ReasonBeforeRelease && s.Label.Release != 0 {
+		kind = fmt.Sprint("end of release ", s.Label.Release)
+	}
+
+	switch {
+	case s.Branch:
+		return "branch"
+	case s.Untrusted:
+		return kind + " (untrusted)"
+	}
+	return kind
 }

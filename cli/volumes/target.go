@@ -58,7 +58,8 @@ type Target struct {
 	Label Label
 	// IsAlone is set if this is no step of a project's restore. Restore then saves the present data itself, and prints the result.
 	IsAlone bool
-	// NoUndo is set if the present data of a synchronous volume is not to be saved, and so needs no space.
+	// NoUndo is set if the present data of a synchronous volume is not to be saved, and so needs no space. Restoring one of
+	// the volume's own snapshots then deletes all later ones.
 	NoUndo bool
 	// Check may be nil. Restore calls it just before it replaces the data, and stops if it fails.
 	Check   func() error
@@ -107,9 +108,6 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 	}
 	defer release()
 
-	if err := c.refuseDamaged(); err != nil {
-		return err
-	}
 	if t.IsAlone {
 		if err := c.refuseHeld(); err != nil {
 			return err
@@ -140,6 +138,13 @@ func (t Target) Save(ctx context.Context, s *client.Session, l Label) (saved *Sn
 // wraps a *DamagedError for a backup that does not verify.
 func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) error {
 	return t.with(ctx, s, from, func(c *volumeClient) error {
+		// No hold permits deleting snapshots, and that must show before the project stops.
+		if t.NoUndo {
+			if err := c.permit(t.request()); err != nil {
+				return err
+			}
+		}
+
 		_, err := c.prepare(t.request(), from)
 		return err
 	})
@@ -156,7 +161,6 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 			return err
 		}
 
-		request = t.request()
 		request.Operation = volumepb.Operation_OPERATION_RESTORE
 		request.Snapshot = prepared.GetId()
 		request.NoUndo = t.NoUndo || !t.IsAlone
@@ -185,7 +189,7 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 }
 
 func (t Target) request() *volumepb.Request {
-	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project, NoUndo: t.NoUndo}
+	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project, Discard: t.NoUndo}
 }
 
 // permit waits until the owner would accept a request that overwrites the volume. A hold that names the request's snapshot

@@ -3,7 +3,6 @@ package volumes
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -169,15 +168,7 @@ func (c *volumeClient) printSnapshots(snapshots []*Snapshot) error {
 			cells = append(cells, client.CellName(c.status, cell))
 		}
 
-		kind := s.Reason
-		if s.Reason == volumepb.ReasonBeforeRelease && s.Label.Release != 0 {
-			kind = fmt.Sprint("end of release ", s.Label.Release)
-		}
-		if s.Branch {
-			kind = "branch"
-		}
-
-		t.Row(s.ID, s.Time.Local().Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), kind,
+		t.Row(s.ID, s.Time.Local().Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), s.kind(),
 			strings.Join(cells, ", "))
 	}
 
@@ -186,16 +177,20 @@ func (c *volumeClient) printSnapshots(snapshots []*Snapshot) error {
 
 func volumeRestoreCommand(a *client.App) *cobra.Command {
 	var noUndo, yes bool
+	var only string
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "restore VOLUME SNAPSHOT",
 		Short: "Replace a volume's data with a snapshot",
 		Long: `Checks for space, stops the workload, replaces the data and starts the workload again. The workload sees the old
 data or the new, even if a host fails. The replaced data is saved as a snapshot first, so a restore can be undone.
 
-If the hosts have no room for that snapshot of a synchronous volume, export the volume and use --no-undo.
+A synchronous volume rewrites only the blocks that have changed since the snapshot, and needs that much free space to keep the
+replaced data. If its hosts lack the space, export the volume and use --no-undo, which also deletes all later snapshots.
 
-Device nodes, file capabilities and the setuid and setgid bits of files are not restored. If the snapshot has any, the
-command exits with status 1 after the restore.`,
+The volumes of one workload are restored together. For synchronous volumes, --only copies the files of just one of them.
+
+With --only, and for a snapshot volume, device nodes, file capabilities and the setuid and setgid bits of files are not
+restored. If the snapshot has any, the command exits with status 1 after the restore.`,
 		Example: "  colloid volume restore db 3f9a1c",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
@@ -207,22 +202,39 @@ command exits with status 1 after the restore.`,
 			a.Talk("%s", warning)
 		}
 		if noUndo {
-			if err := c.confirmNoUndo(yes); err != nil {
+			if err := c.confirmNoUndo(yes, s.Source(c.Name)); err != nil {
 				return err
 			}
 		}
 
-		return c.restore(s)
+		if only != "" && !c.isSynchronous() {
+			return exit.Errorf(exit.Failed, "--only is for synchronous volumes; to fetch some files, use `colloid volumes export --path`")
+		}
+
+		c.only = only
+		return c.whileMounted(func() error { return c.restore(s) })
 	})
 
-	command.Flags().BoolVar(&noUndo, "no-undo", false, "discard the present data of a synchronous volume instead of saving it")
+	command.Flags().BoolVar(&noUndo, "no-undo", false, noUndoUsage)
+	command.Flags().StringVar(&only, "only", "", "restore only the volume with this `NAME` in the workload's file")
+	command.MarkFlagsMutuallyExclusive("only", "no-undo")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return command
 }
 
-func (c *volumeClient) confirmNoUndo(isConfirmed bool) error {
+const noUndoUsage = "discard the present data of a synchronous volume instead of saving it"
+
+func (c *volumeClient) confirmNoUndo(isConfirmed bool, from Source) error {
 	if !c.isSynchronous() {
 		return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes; to make room, see `colloid volume df`")
+	}
+
+	lines, err := DescribeDiscarded(c.ctx, c.session, c.status, c.Name, from)
+	if err != nil {
+		return err
+	}
+	for _, line := range lines {
+		c.app.Talk("%s", line)
 	}
 
 	c.noUndo = true
@@ -236,7 +248,7 @@ func (c *volumeClient) confirmNoUndo(isConfirmed bool) error {
 }
 
 func (c *volumeClient) restore(s *Snapshot) error {
-	if err := cmp.Or(c.refuseDamaged(), c.refuseHeld()); err != nil {
+	if err := c.refuseHeld(); err != nil {
 		return err
 	}
 	if err := c.checkHostDirectories(true); err != nil {
@@ -247,7 +259,7 @@ func (c *volumeClient) restore(s *Snapshot) error {
 	}
 
 	reply, err := c.call(c.Owner, "restoring", &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
-		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0]), NoUndo: c.noUndo})
+		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0]), Discard: c.noUndo, Volume: c.only})
 	if err != nil {
 		return err
 	}
@@ -265,14 +277,18 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 
 	c.app.Data("%s %s", c.Name, result)
 	c.app.Result.Add(client.KindVolume, c.Name, result)
+	c.suggestUndo(reply)
+	return c.checkDropped(reply)
+}
+
+// suggestUndo names the snapshot of the data that a request has replaced.
+func (c *volumeClient) suggestUndo(reply *volumepb.Reply) {
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
 		if volumepb.IsUndo(s.Reason) && !c.noUndo {
 			c.app.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid volume restore %s %s", c.Name, shortSnapshot(s)))
 			break
 		}
 	}
-
-	return c.checkDropped(reply)
 }
 
 // checkDropped returns an error if a restore or an import has left out attributes of files.
@@ -346,10 +362,10 @@ func (c *volumeClient) export(id string, stop bool, paths []string, to io.Writer
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: c.isSynchronous(),
 		Paths: cleanPaths(paths)}
 
-	// A stored snapshot is preferred, because a slow reader of the view holds up the volume's snapshots and restores.
+	// A stored snapshot is preferred, because a slow reader of the present data holds up the volume's restores.
 	s, err := c.snapshotToExport(id, stop)
-	if errors.As(err, new(refusedSnapshot)) && c.isSynchronous() && len(paths) == 0 {
-		c.app.Talk("warning: no snapshot could be stored, so the volume itself is read; its snapshots and restores wait meanwhile")
+	if errors.As(err, new(refusedSnapshot)) && c.isSynchronous() {
+		c.app.Talk("warning: no snapshot could be stored, so the volume itself is read; restores wait meanwhile")
 		request.Stop = stop
 		return c.download(c.Owner, request, "exporting", c.Bytes, to)
 	}
@@ -400,6 +416,7 @@ func (c *volumeClient) download(cell string, request *volumepb.Request, label st
 			return err
 		})
 
+		c.warnIfUntrusted(reply)
 		for _, note := range reply.GetNotes() {
 			c.omitted = exit.Errorf(exit.Failed, "volume %s: the archive lacks %s", c.Name, output.Printable(note.Text))
 		}
@@ -408,8 +425,14 @@ func (c *volumeClient) download(cell string, request *volumepb.Request, label st
 	})
 }
 
+func (c *volumeClient) warnIfUntrusted(reply *volumepb.Reply) {
+	if reply.GetUntrusted() {
+		c.app.Talk("warning: volume %s was damaged after this snapshot, so some files may have data from a later time", c.Name)
+	}
+}
+
 func volumeImportCommand(a *client.App) *cobra.Command {
-	var partial bool
+	var partial, noUndo, yes bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "import VOLUME FILE",
 		Short: "Replace a volume's data with a tar archive",
@@ -422,13 +445,23 @@ A volume cannot hold setuid or setgid files, or extended attributes other than A
 any, or has ACLs but was not made with "tar --xattrs", the files are imported without them, and the exit status is 1.
 
 The workload of a synchronous volume is stopped while the archive is read. A FILE that has more data than that volume
-can hold is refused beforehand. Holes and runs of zeros do not count.`,
+can hold is refused beforehand. Holes and runs of zeros do not count. With --no-undo, an import that fails leaves the
+workload stopped until another import or a restore succeeds.`,
 		Example: "  colloid volume import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
 		if err := c.checkHostDirectories(partial); err != nil {
 			return err
 		}
+		if noUndo && arguments[0] == "-" && !yes {
+			return exit.Errorf(exit.Usage, "--no-undo needs --yes if the archive comes from standard input")
+		}
+		if noUndo {
+			if err := c.confirmNoUndo(yes, Source{}); err != nil {
+				return err
+			}
+		}
+
 		if arguments[0] == "-" {
 			return c.importAnyLayout(a.Input, 0, 0)
 		}
@@ -452,6 +485,8 @@ can hold is refused beforehand. Holes and runs of zeros do not count.`,
 	})
 
 	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")
+	command.Flags().BoolVar(&noUndo, "no-undo", false, noUndoUsage)
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return command
 }
 
@@ -497,7 +532,7 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 
 // importArchive sends an archive of about size bytes. A synchronous volume first checks that it can hold needed bytes.
 func (c *volumeClient) importArchive(archive io.Reader, size, needed uint64) error {
-	if err := cmp.Or(c.refuseDamaged(), c.refuseHeld()); err != nil {
+	if err := c.refuseHeld(); err != nil {
 		return err
 	}
 	if c.State == "starting" { // its workload was just applied
@@ -512,12 +547,14 @@ func (c *volumeClient) importArchive(archive io.Reader, size, needed uint64) err
 	}
 
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Size: needed, Directories: names, Project: project}
-	reply, err := c.upload(request, "importing", archive, size)
-	if err != nil {
-		return err
-	}
-
-	return c.replaced(reply, "imported")
+	request.Discard = c.noUndo
+	return c.whileMounted(func() error {
+		reply, err := c.upload(request, "importing", archive, size)
+		if err != nil {
+			return err
+		}
+		return c.replaced(reply, "imported")
+	})
 }
 
 func volumeRemoveCommand(a *client.App) *cobra.Command {
@@ -592,7 +629,7 @@ func volumeScrubCommand(a *client.App) *cobra.Command {
 		Long: `Reads every chunk on every reachable replica and replaces corrupt ones from another cell. Files that cannot be
 repaired are listed, and the exit status is 1. Each cell also scrubs once a week.
 
-For a synchronous volume it first verifies and compares the replicas, while the workload keeps running. Damaged sectors
+For a synchronous volume it verifies and compares the replicas and their snapshots, while the workload runs. Damaged sectors
 are repaired, and a replica that differs from the majority is set aside and rebuilt.`,
 		Example: "  colloid volume scrub db",
 		Args:    cobra.ExactArgs(1),
@@ -600,13 +637,11 @@ are repaired, and a replica that differs from the majority is set aside and rebu
 			Effect: &client.Object{Kind: client.KindVolume, Result: "scrubbed"},
 		}.Annotations(),
 	}), func(c *volumeClient, _ []string) error {
-		var result error
-		verified := "verified"
 		if c.isSynchronous() {
-			result = c.scrubDevice()
-			verified = "of snapshots verified"
+			return c.scrubDevice()
 		}
 
+		var result error
 		cells := c.reachable()
 		for _, cell := range cells {
 			name := client.CellName(c.status, cell)
@@ -621,7 +656,7 @@ are repaired, and a replica that differs from the majority is set aside and rebu
 				a.Data("%s: %s", name, note.Text)
 			}
 
-			a.Data("%s: %s %s", name, volumeSize(reply.Progress), verified)
+			a.Data("%s: %s verified", name, volumeSize(reply.Progress))
 		}
 
 		if len(cells) == 0 {

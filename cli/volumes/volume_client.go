@@ -15,6 +15,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
@@ -30,6 +31,7 @@ type volumeClient struct {
 	status  *api.Status
 	timeout time.Duration
 	kind    string // selects one of the two volumes that share a name during a conversion; may be empty
+	only    string // the one volume of the group that a restore replaces; may be empty
 	noUndo  bool   // the operator has given up the data that a restore replaces
 	stream  string // the name of the streams, if they are confined; see api.VolumeStreamOwn
 	omitted error  // set by an export whose archive is valid but incomplete
@@ -231,7 +233,7 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 		return "", exit.Errorf(exit.Failed, "volume %s: volumed reported no snapshot", c.Name)
 	}
 
-	s, lost := reply.Snapshots[0], len(c.Losses)
+	s, lost := cmp.Or(reply.Result, reply.Snapshots[0]), len(c.Losses)
 	id := shortSnapshot(s)
 	if c.isSynchronous() {
 		return id, c.awaitCopy(s)
@@ -253,8 +255,6 @@ type volumeHistory struct {
 	Snapshots []*Snapshot      `json:"snapshots"` // newest first
 	Events    []volumeEvent    `json:"events"`    // oldest first
 	Losses    []api.VolumeLoss `json:"losses,omitempty"`
-
-	pending *Snapshot // may be nil
 }
 
 // Snapshot is a state of a volume on its hosts.
@@ -267,8 +267,8 @@ type Snapshot struct {
 	Branch bool      `json:"branch,omitempty"`
 	Cells  []string  `json:"cells"` // the owner first
 	Label  Label     `json:"label,omitzero"`
-	// Pending is set while the view of a release's snapshot is being read. It has no ID, size or cells yet.
-	Pending bool `json:"pending,omitempty"`
+	// Untrusted is set if damage to the volume may have left wrong data in it. It can then only be exported.
+	Untrusted bool `json:"untrusted,omitempty"`
 
 	summary *volumepb.Summary
 }
@@ -299,7 +299,7 @@ func (c *volumeClient) reachable() (cells []string) {
 func (c *volumeClient) history() (*volumeHistory, error) {
 	h := &volumeHistory{Snapshots: []*Snapshot{}, Events: []volumeEvent{}, Losses: c.Losses}
 	byID := map[string]*Snapshot{}
-	answered := false
+	var listers, excuses []string
 	for _, cell := range c.reachable() {
 		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
 		if c.ctx.Err() != nil {
@@ -310,14 +310,19 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 			continue
 		}
 
-		answered = true
-		if reply.Pending != nil {
-			h.pending = snapshotOf(reply.Pending)
-			h.pending.Pending = true
+		// If the working owner of a synchronous volume lacks a snapshot, the other replicas have yet to learn of its deletion.
+		isSettled := c.isSynchronous() && c.Serving && slices.Contains(listers, c.Owner)
+		if reply.Unlisted == "" {
+			listers = append(listers, cell)
+		} else {
+			excuses = append(excuses, client.CellName(c.status, cell)+": "+reply.Unlisted)
 		}
 
 		for _, s := range reply.Snapshots {
 			id := shortSnapshot(s)
+			if byID[id] == nil && isSettled {
+				continue
+			}
 			if byID[id] == nil {
 				byID[id] = snapshotOf(s)
 				h.Snapshots = append(h.Snapshots, byID[id])
@@ -330,14 +335,11 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 		}
 	}
 
-	// A conversion fills a new volume with older snapshots. That volume's own first one shows no state of the data.
-	all := slices.Clone(h.Snapshots)
-	h.Snapshots = slices.DeleteFunc(h.Snapshots, func(s *Snapshot) bool {
-		hadDataBefore := func(other *Snapshot) bool { return other.summary.Used && other.Time.Before(s.Time) }
-		return !s.summary.Used && slices.ContainsFunc(all, hadDataBefore)
-	})
+	if len(listers) == 0 && len(excuses) > 0 {
+		return nil, exit.Errorf(exit.Failed, "volume %s: cannot list its snapshots: %s", c.Name, output.Printable(strings.Join(excuses, "; ")))
+	}
 
-	isYoung := c.isSynchronous() && answered // a snapshot volume has a snapshot from the start
+	isYoung := c.isSynchronous() && len(listers) > 0 // a snapshot volume has a snapshot from the start
 	if len(h.Snapshots) == 0 && !isYoung {
 		return nil, exit.Errorf(exit.Failed, "volume %s: no reachable cell has a snapshot", c.Name)
 	}

@@ -1,26 +1,20 @@
 package main
 
 import (
-	"encoding/json"
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"strconv"
+	"slices"
+	"strings"
+	"time"
 
 	"colloid.net/volumed/blockd"
 	"colloid.net/volumed/holder"
 )
 
-const usage = `usage: blockd export /var/lib/colloid/blockd/groups/VOLUME FILE
-
-Only for a volume with the experimental undo log, with the same directory:
-  blockd export DIRECTORY FILE ID         export a snapshot from a stopped host
-  blockd snapshots DIRECTORY inspect      list the snapshots on a stopped host
-  blockd snapshots DIRECTORY list         list the snapshots on the volume's owner
-  blockd snapshots DIRECTORY take
-  blockd snapshots DIRECTORY delete ID
-  blockd snapshots DIRECTORY rollback ID  kill the workloads, and start them again with the snapshot's data`
+const usage = `usage: blockd export /var/lib/colloid/blockd/groups/VOLUME FILE [SNAPSHOT]
+       blockd snapshots /var/lib/colloid/blockd/groups/VOLUME`
 
 var errUsage = errors.New("invalid arguments")
 
@@ -40,61 +34,41 @@ func runTool(tool func([]string) error, arguments []string) int {
 	return 0
 }
 
-// optionalID returns the ID that follows the two arguments of a subcommand, or 0 if there is none.
-func optionalID(arguments []string) (uint64, error) {
-	if len(arguments) == 2 {
-		return 0, nil
-	}
-	if len(arguments) != 3 {
-		return 0, errUsage
-	}
-
-	id, err := strconv.ParseUint(arguments[2], 10, 64)
-	if err != nil || id == 0 {
-		return 0, errUsage
-	}
-	return id, nil
-}
-
 func export(arguments []string) error {
-	id, err := optionalID(arguments)
-	if err != nil {
-		return err
+	if len(arguments) == 2 {
+		return blockd.Export(arguments[0], arguments[1], 0)
 	}
-	return blockd.Export(arguments[0], arguments[1], id)
-}
-
-// snapshots prints each snapshot of the answer as a line of JSON.
-func snapshots(arguments []string) error {
-	id, err := optionalID(arguments)
-	if err != nil {
-		return err
-	}
-	directory, err := filepath.Abs(arguments[0])
-	if err != nil {
-		return err
-	}
-
-	request := holder.SnapshotRequest{Action: holder.SnapshotAction(arguments[1]), ID: id, IsProtected: true}
-	needsID := request.Action == holder.DeleteSnapshot || request.Action == holder.RollBack
-	if needsID != (id != 0) {
+	if len(arguments) != 3 || arguments[2] == "" {
 		return errUsage
 	}
 
-	var reply holder.SnapshotReply
-	if arguments[1] == "inspect" {
-		reply.Snapshots, err = blockd.InspectSnapshots(directory)
-	} else {
-		reply, err = holder.RequestSnapshots(filepath.Join(directory, "../.."), filepath.Base(directory), request)
-	}
+	all, err := blockd.InspectSnapshots(arguments[0])
 	if err != nil {
 		return err
 	}
 
-	for _, s := range reply.Snapshots {
-		if err := json.NewEncoder(os.Stdout).Encode(s); err != nil {
-			return err
-		}
+	matches := slices.DeleteFunc(all, func(s holder.Snapshot) bool { return !strings.HasPrefix(formatID(s), arguments[2]) })
+	if len(matches) != 1 {
+		return fmt.Errorf("%d snapshots match %s: see `blockd snapshots`", len(matches), arguments[2])
 	}
-	return nil
+	return blockd.Export(arguments[0], arguments[1], matches[0].ID)
+}
+
+func formatID(s holder.Snapshot) string { return fmt.Sprintf("%016x", s.ID) }
+
+// snapshots prints the snapshots of a replica, newest first.
+func snapshots(arguments []string) error {
+	if len(arguments) != 1 {
+		return errUsage
+	}
+
+	all, err := blockd.InspectSnapshots(arguments[0])
+	for _, s := range slices.Backward(all) {
+		kind := cmp.Or(s.Reason, "automatic")
+		if s.IsUntrusted {
+			kind += ", untrusted"
+		}
+		fmt.Printf("%.12s  %s  %q\n", formatID(s), s.Time.Format(time.RFC3339), kind)
+	}
+	return err
 }

@@ -26,8 +26,6 @@ const (
 type Conn struct {
 	r *bufio.Reader
 	w io.Writer
-
-	sent int64
 }
 
 // NewConn returns a Conn that uses stream.
@@ -50,13 +48,9 @@ func (c *Conn) Send(m proto.Message) error {
 	}
 
 	*buffer = encoded
-	n, err := c.w.Write(encoded)
-	c.sent += int64(n)
+	_, err = c.w.Write(encoded)
 	return err
 }
-
-// Sent returns the number of bytes that have been sent. Only the goroutine that sends may call it.
-func (c *Conn) Sent() int64 { return c.sent }
 
 // Receive reads one message. The end of the stream is io.ErrUnexpectedEOF.
 func (c *Conn) Receive(m proto.Message) error {

@@ -10,10 +10,11 @@ const (
 	ReasonBeforeRestore = "before restore"
 	ReasonAfterRestore  = "after restore" // also after an import
 	ReasonBeforeImport  = "before import"
+	ReasonBeforeRepair  = "before repair"
 	ReasonBeforeRelease = "before release"
 )
 
-// FixTimeout is how long a release waits for a view of a synchronous volume.
+// FixTimeout is how long a release waits for the snapshot of a synchronous volume.
 const FixTimeout = 20 * time.Second
 
 // IsAutomatic reports whether a snapshot is taken only if the files have changed.
@@ -25,5 +26,7 @@ func IsAutomatic(reason string) bool {
 // counts, so that the snapshots of a later version are kept.
 func IsManual(reason string) bool { return !IsAutomatic(reason) && reason != ReasonBeforeRelease }
 
-// IsUndo reports whether a snapshot holds the data that a restore or an import has replaced.
-func IsUndo(reason string) bool { return reason == ReasonBeforeRestore || reason == ReasonBeforeImport }
+// IsUndo reports whether a snapshot holds the data that a restore, an import or a repair has replaced.
+func IsUndo(reason string) bool {
+	return reason == ReasonBeforeRestore || reason == ReasonBeforeImport || reason == ReasonBeforeRepair
+}

@@ -141,15 +141,6 @@ func IsVolumePaused(mountd, group string) bool {
 // checkAwaitedData returns an error while a volume that must not start empty is missing below root. volumed adds a
 // volume with one rename, so one that exists is complete.
 func (j *Job) checkAwaitedData(root string) error {
-	fallback, err := fence.Fallback(root)
-	if err != nil {
-		return fmt.Errorf("read its volume: %w", err)
-	}
-	if fallback != nil {
-		return fmt.Errorf("%w %s, whose restore or import is unfinished: see `colloid volumes`",
-			ErrAwaitsData, j.Spec.VolumeGroup(j.Key, j.ID.Slot))
-	}
-
 	for _, v := range j.Spec.Volumes {
 		if j.ID.Slot >= v.AwaitData {
 			continue

@@ -55,7 +55,8 @@ type Daemon struct {
 	yieldEnd atomic.Int64
 	roomMiB  atomic.Uint32 // as last advertised; 0 while meshd is not connected
 
-	disk hostDisk
+	disk     hostDisk
+	sessions atomic.Int32 // that are open
 
 	mutex   sync.Mutex
 	volumes map[string]*volume
@@ -254,17 +255,8 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 		d.serveHolder(conn, report, descriptors[0], descriptors[1])
 		return
 	}
-
-	if report.Snapshots.Action != "" {
-		_ = conn.SendSnapshots(d.answerSnapshots(report.Group, report.Snapshots)) // the client reports a missing answer
-		return
-	}
-
-	if v := d.volume(report.Group); v != nil && report.WantsVersions {
-		v.sendVersions(conn)
-		return
-	} else if v != nil && report.WantsWrites {
-		v.sendWrites(conn)
+	if len(descriptors) == 1 {
+		d.serveSession(os.NewFile(uintptr(descriptors[0]), "session"), report.Group)
 		return
 	}
 

@@ -3,7 +3,6 @@ package blockd
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -48,23 +47,21 @@ type history struct {
 	shortage chan struct{} // signalled while writes wait for space
 	rollback sync.Mutex    // held to begin or finish a rollback
 
-	collections, moved atomic.Int64 // see holder.SnapshotReply
+	collections, moved atomic.Int64 // see holder.Listing
 	isFull             atomic.Bool  // a write has found the history at its largest size since the last collection
 
 	// The volume's mutex guards the rest.
 	log     *undo.Log // nil until it is open, and constant from then on
 	isLive  bool      // no rollback was left to finish, so the kernel's requests are served
 	problem error     // why it is not live yet
-	waiters int       // the operations that wait for space
+	isStuck bool      // its intent cannot be carried out, so only another restore helps
+	taken   takenSnapshot
+	waiters int // the operations that wait for space
 }
 
-// driveHistory starts the undo log of a ready device that has a history. It reports whether the mount can serve requests. The caller
+// driveHistory starts the undo log of a ready device. It reports whether the mount can serve requests. The caller
 // holds the mutex.
 func (m *mount) driveHistory(state *store.State) bool {
-	if !state.HasHistory() {
-		return true
-	}
-
 	if m.history == nil {
 		h := &history{mount: m, garbage: make(chan struct{}, 1), shortage: make(chan struct{}, 1)}
 		h.ctx, h.cancel = context.WithCancel(context.Background())
@@ -79,13 +76,9 @@ func (m *mount) driveHistory(state *store.State) bool {
 	return m.history.isLive
 }
 
-// awaitHistory waits until the mount can serve requests. It returns nil for a device without a history.
+// awaitHistory waits until the mount can serve requests.
 func (m *mount) awaitHistory() (h *history, err error) {
-	err = m.do(func(d *replica.Device) error {
-		hasHistory, err := d.HasHistory()
-		if err != nil || !hasHistory {
-			return err
-		}
+	err = m.do(func(*replica.Device) error {
 		if m.history == nil || !m.history.isLive {
 			return replica.ErrWait
 		}
@@ -124,17 +117,7 @@ func (h *history) start(config undo.Config) {
 	// A rollback may need the space of deleted snapshots, and leaves more to free.
 	h.workers.Go(h.maintain)
 	signal(h.garbage)
-	hasIntent := h.log.State().Intent.IsPending()
-	if !h.insist(h.finishRollback) {
-		return
-	}
-	if hasIntent {
-		signal(h.garbage)
-	}
-
-	v := h.mount.volume
-	v.do(func() { h.isLive = true })
-	signal(v.wake)
+	h.insist(h.settle)
 }
 
 // insist repeats a step until it succeeds or the mount ends, and shows its error in the volume's status meanwhile.
@@ -176,37 +159,9 @@ func (h *history) open(config undo.Config) error {
 	return nil
 }
 
-func (h *history) finishRollback() error {
-	h.rollback.Lock()
-	defer h.rollback.Unlock()
-
-	intent := h.log.State().Intent
-	if !intent.IsPending() {
-		return nil
-	}
-
-	// The previous process died before it could end the mount, whose kernel still caches the old data.
-	if intent.Mount == h.mount.id() {
-		h.mount.abort()
-		return errAborted
-	}
-
-	if err := h.log.FinishRollback(); err != nil {
-		return fmt.Errorf("roll back to snapshot %d: %w", intent.Target, err)
-	}
-
-	slog.Info("the volume is rolled back", "volume", h.mount.volume.group, "snapshot", intent.Target)
-	return nil
-}
-
 // serve executes a request of the kernel.
 func (h *history) serve(request func(*undo.Log) error) error {
-	err := h.withSpace(func() error { return request(h.log) })
-	if errors.Is(err, undo.ErrRollingBack) {
-		// The mount is about to be aborted. An error before that would count as damage to the file system.
-		return h.mount.do(func(*replica.Device) error { return replica.ErrWait })
-	}
-	return err
+	return h.withSpace(func() error { return request(h.log) })
 }
 
 // withSpace repeats an operation while it lacks space. It holds no lock in between, so that snapshots can be deleted and other writes

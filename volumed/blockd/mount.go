@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -54,7 +53,7 @@ type mount struct {
 	stage  []byte
 	device *replica.Device // of the volume's current replica
 
-	history *history // nil until the device is ready, and for a device without an undo log
+	history *history // nil until the device is ready
 
 	isInherited bool // an earlier process has served it, and no pause says so yet
 	closing     bool // the holder was told to unmount
@@ -63,7 +62,6 @@ type mount struct {
 
 	// changes counts the writes, and flushed those of them that are known to be durable.
 	changes, flushed uint64
-	session          uint64 // see holder.Writes
 }
 
 // serveHolder serves the holder of a volume or a view until its connection closes. It owns the two descriptors.
@@ -83,11 +81,10 @@ func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 	// A page fault while this process is being killed would fail a request. The holder keeps the pages in memory too.
 	_ = unix.Mlock(memory)
 
-	group, isView := strings.CutSuffix(report.Group, holder.ViewSuffix)
-	switch v := d.volume(group); {
+	switch v := d.volume(report.Group); {
 	case v == nil:
-		refuse(conn)
-	case isView:
+		refuse(conn, errNoReplica)
+	case report.IsView:
 		v.serveView(conn, report, connection, memory)
 	default:
 		v.serveMount(conn, report, connection, memory)
@@ -95,15 +92,14 @@ func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 }
 
 // refuse tells a holder to abort, and waits until it has exited.
-func refuse(conn holder.Conn) {
-	for err := conn.Send(holder.Order{Goal: holder.Abort}); err == nil; {
+func refuse(conn holder.Conn, reason error) {
+	for err := conn.Send(holder.Order{Goal: holder.Abort, Problem: describe(reason)}); err == nil; {
 		err = conn.Skip()
 	}
 }
 
 func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
 	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report, isInherited: report.Reconnected && report.Mounted}
-	m.session = rand.Uint64() | 1
 	m.stage = memory[fuse.MemorySize:][:replica.StageSize(logSize)]
 	if !m.begin() {
 		return
@@ -354,28 +350,16 @@ func (m *mount) do(request func(*replica.Device) error) error {
 	return m.await(request)
 }
 
-// writer is a replica.Device, or the undo.Log above it.
-type writer interface {
-	Write(p []byte, offset int64) error
-	Zero(offset, length int64) error
-}
-
 // change executes a request that the next flush must cover.
-func (m *mount) change(request func(writer) error) error {
+func (m *mount) change(request func(*undo.Log) error) error {
 	h, err := m.awaitHistory()
 	if err != nil {
 		return err
 	}
-	if h != nil {
-		err = h.serve(func(log *undo.Log) error { return request(log) })
-	}
+	err = h.serve(request)
 
 	m.volume.mutex.Lock()
 	defer m.volume.mutex.Unlock()
-	if h == nil {
-		err = m.await(func(d *replica.Device) error { return request(d) })
-	}
-
 	m.changes++
 	return err
 }
@@ -394,12 +378,7 @@ func (m *mount) Read(p []byte, offset int64) error {
 	}
 
 	for start := time.Now(); time.Since(start) < replica.RepairWait; {
-		if h == nil {
-			err = m.fetch(p, offset, replica.RepairWait)
-		} else {
-			err = h.serve(func(log *undo.Log) error { return log.Read(p, offset) })
-		}
-
+		err = h.serve(func(log *undo.Log) error { return log.Read(p, offset) })
 		if damage, isDamaged := errors.AsType[*undo.DamageError](err); !isDamaged || damage.IsPermanent {
 			return err
 		}
@@ -443,23 +422,11 @@ func (m *mount) fetch(p []byte, offset int64, timeout time.Duration) error {
 }
 
 func (m *mount) Write(p []byte, offset int64) error {
-	return m.change(func(w writer) error { return w.Write(p, offset) })
+	return m.change(func(log *undo.Log) error { return log.Write(p, offset) })
 }
 
 func (m *mount) Zero(offset, length int64) error {
-	return m.change(func(w writer) error { return w.Zero(offset, length) })
-}
-
-func (m *mount) NextData(offset int64) (next int64, err error) {
-	if err := m.Flush(); err != nil {
-		return 0, err
-	}
-
-	next, err = m.nextAllocated(offset)
-	if next >= dataSizeMax {
-		return -1, err
-	}
-	return next, err
+	return m.change(func(log *undo.Log) error { return log.Zero(offset, length) })
 }
 
 func (m *mount) nextAllocated(offset int64) (next int64, err error) {

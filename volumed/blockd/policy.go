@@ -11,8 +11,6 @@ type Policy struct {
 	Port   uint16
 	Groups int  // volume groups that the host holds at most
 	Delete bool // the cluster may delete replicas
-	// UndoLog gives an undo log to the new volumes that this host is the first to own.
-	UndoLog bool
 }
 
 const groupsMax = 1024
@@ -25,7 +23,6 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 	keyword.Number(&keywords, "port", &policy.Port, 1024, 65535)
 	keyword.Number(&keywords, "volumes", &policy.Groups, 0, groupsMax)
 	keywords.Bool("delete", &policy.Delete)
-	keywords.Bool("experimental_undo_log", &policy.UndoLog)
 
 	err := keywords.Parse(name, text)
 	return policy, err

@@ -1,118 +1,147 @@
 package blockd
 
 import (
+	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"time"
 
+	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
 
-var errNotOwner = errors.New("the volume is not mounted on this host")
+var errNoReplica = errors.New("this host has no working replica of the volume")
 
-// answerSnapshots executes a request for the snapshots in a volume's undo log.
-func (d *Daemon) answerSnapshots(group string, request holder.SnapshotRequest) holder.SnapshotReply {
-	h, err := d.historyOf(group)
-	if err != nil {
-		return holder.SnapshotReply{Problem: describe(err)}
-	}
+// takenSnapshot is the last snapshot that a history has taken, and the value of mount.changes before that.
+type takenSnapshot struct{ id, changes uint64 }
 
-	snapshots, err := h.execute(request)
-	if err != nil {
-		return holder.SnapshotReply{Problem: describe(err)}
-	}
-	return holder.SnapshotReply{Snapshots: describeSnapshots(snapshots), Collections: h.collections.Load(), Moved: h.moved.Load()}
-}
-
-// historyOf returns the open history of a volume that has a file system.
-func (d *Daemon) historyOf(group string) (*history, error) {
-	v := d.volume(group)
-	if v == nil {
-		return nil, errNotOwner
-	}
-
+// openHistory returns the undo log beneath the volume's mount, if that has a file system.
+func (v *volume) openHistory() (*history, error) {
 	v.mutex.Lock()
 	defer v.mutex.Unlock()
 
-	m, state := v.mount, &v.last.State
-	switch {
-	case m == nil || m.aborted || !state.Formatted:
-		return nil, errNotOwner
-	case !state.HasHistory():
-		return nil, replica.ErrNoHistory
-	case m.history == nil || m.history.log == nil:
-		return nil, errors.New("the volume's undo log is not open yet")
+	m := v.mount
+	if m == nil || m.aborted || !v.last.State.Formatted || m.history == nil || m.history.log == nil {
+		return nil, holder.ErrNotOwner
 	}
 	return m.history, nil
 }
 
-func (h *history) execute(request holder.SnapshotRequest) ([]undo.Snapshot, error) {
-	defer h.giveUpSpace()
-
-	// Every program that reads JSON can represent such an ID.
-	added := undo.Snapshot{ID: 1 + rand.Uint64N(1<<53-1), Label: request.Label, Time: time.Now().Unix(), IsProtected: request.IsProtected}
-
-	var err error
-	switch request.Action {
-	case holder.ListSnapshots:
-		// A snapshot that a failover could still take back must not be announced.
-		state := h.log.State()
-		return state.Snapshots, historyDevice{h.mount}.Flush()
-	case holder.DeleteSnapshot:
-		return nil, h.delete(request.ID)
-	case holder.TakeSnapshot:
-		err = h.log.Take(added)
-	case holder.RollBack:
-		added.IsProtected = true
-		err = h.beginRollback(request.ID, added)
-	default:
-		err = fmt.Errorf("unknown action %q", request.Action)
+// workingHistory is like openHistory, but also returns nil while the device waits for a majority.
+func (v *volume) workingHistory() *history {
+	h, err := v.openHistory()
+	if err != nil {
+		return nil
 	}
 
-	return slices.DeleteFunc(h.log.State().Snapshots, func(s undo.Snapshot) bool { return s.ID != added.ID }), err
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+	if v.replica == nil || v.replica.Lease() < now() {
+		return nil
+	}
+	return h
+}
+
+// listSnapshots never waits for another host.
+func (v *volume) listSnapshots() (holder.Listing, error) {
+	if h := v.workingHistory(); h != nil {
+		return holder.Listing{
+			Snapshots: describeSnapshots(h.log.State().Snapshots), IsOwner: true, Free: h.spareBytes(),
+			IsIncomplete: h.log.State().Intent != undo.Intent{},
+			Collections:  h.collections.Load(), Moved: h.moved.Load(),
+		}, nil
+	}
+
+	device, err := v.openLocal()
+	if err != nil {
+		return holder.Listing{}, err
+	}
+
+	device.mayChange = true
+	snapshots, err := undo.ReadSnapshots(device.config())
+	return holder.Listing{Snapshots: describeSnapshots(snapshots)}, err
+}
+
+// newSnapshot gives a snapshot its ID and its time. Whoever knows the ID can ask for a copy of the data, so it is hard to guess.
+func newSnapshot(s holder.Snapshot) undo.Snapshot {
+	var random [8]byte
+	rand.Read(random[:])
+
+	return undo.Snapshot{
+		ID: binary.BigEndian.Uint64(random[:]) | 1, Time: time.Now().UnixNano(), Reason: s.Reason,
+		Label: s.Label, Release: s.Release, IsGood: s.IsGood, Round: s.Round, Bytes: s.Bytes, Files: s.Files,
+	}
+}
+
+// take implements holder.Session.Take.
+func (h *history) take(wanted holder.Snapshot) (holder.Snapshot, error) {
+	// The count comes first, so that a write during the snapshot makes the next one necessary.
+	var last takenSnapshot
+	var changes uint64
+	v := h.mount.volume
+	v.do(func() { last, changes = h.taken, h.mount.changes })
+
+	isPlain := wanted.Reason == volumepb.ReasonScheduled && wanted.Label == ""
+	isUnique := wanted.Label != "" && !volumepb.IsAutomatic(wanted.Reason)
+	snapshots := h.log.State().Snapshots
+	existing := slices.IndexFunc(snapshots, func(s undo.Snapshot) bool {
+		if isPlain {
+			return last == takenSnapshot{s.ID, changes} && !s.IsUntrusted
+		}
+		return isUnique && s.Label == wanted.Label && s.Reason == wanted.Reason && !s.IsUntrusted
+	})
+	if existing >= 0 {
+		// A snapshot that a failover could still take back must not be announced.
+		return describeSnapshot(snapshots[existing]), historyDevice{h.mount}.Flush()
+	}
+
+	added := newSnapshot(wanted)
+	if err := h.log.Take(added); err != nil {
+		return holder.Snapshot{}, err
+	}
+
+	v.do(func() { h.taken = takenSnapshot{added.ID, changes} })
+	signal(h.garbage)
+	return describeSnapshot(added), nil
+}
+
+func (h *history) newest() (s undo.Snapshot, exists bool) {
+	snapshots := h.log.State().Snapshots
+	if len(snapshots) == 0 {
+		return undo.Snapshot{}, false
+	}
+	return snapshots[len(snapshots)-1], true
+}
+
+func (h *history) mayDelete() error {
+	if err := h.mount.volume.daemon.mayDelete(); err != nil {
+		return fmt.Errorf("%w or their snapshots", err)
+	}
+	return nil
 }
 
 func (h *history) delete(id uint64) error {
-	if err := h.mount.volume.daemon.mayDelete(); err != nil {
-		return fmt.Errorf("%w or their snapshots", err)
+	if err := h.mayDelete(); err != nil {
+		return err
 	}
 
 	defer signal(h.garbage)
 	return h.log.Delete(id)
 }
 
-// beginRollback records the intent and aborts the mount, unless the rollback is bound to fail. The next mount finishes it.
-func (h *history) beginRollback(target uint64, present undo.Snapshot) error {
-	needed, err := h.log.Verify(target)
-	if err != nil {
-		return fmt.Errorf("cannot roll back to snapshot %d: %w", target, err)
+func (h *history) changes(base, id uint64) (ranges []holder.Range, err error) {
+	difference, err := h.log.Difference(base, id)
+	for _, r := range difference {
+		ranges = append(ranges, holder.Range(r))
 	}
-
-	v := h.mount.volume
-	var free int64
-	v.do(func() { free = max(0, v.room.Capacity-v.space.Allocated()) })
-	if needed > free {
-		return fmt.Errorf("cannot roll back: keeping the present data needs up to %d MiB, and the volume's hosts have %d MiB free",
-			(needed+1<<20-1)>>20, free>>20)
-	}
-
-	h.rollback.Lock()
-	defer h.rollback.Unlock()
-	if err := h.log.BeginRollback(undo.Intent{Target: target, Mount: h.mount.id()}, &present); err != nil {
-		return err
-	}
-
-	slog.Warn("rolling the volume back", "volume", v.group, "snapshot", target)
-	h.mount.abort()
-	return nil
+	return ranges, err
 }
 
-// InspectSnapshots lists the snapshots in the undo log of the replica in a directory. Like Export, it needs no other host and no daemon.
+// InspectSnapshots lists the snapshots of the replica in a directory. Like Export, it needs no other host and no daemon.
 func InspectSnapshots(directory string) ([]holder.Snapshot, error) {
 	files, err := openRemains(directory)
 	if err != nil {
@@ -126,8 +155,15 @@ func InspectSnapshots(directory string) ([]holder.Snapshot, error) {
 
 func describeSnapshots(snapshots []undo.Snapshot) (described []holder.Snapshot) {
 	for _, s := range snapshots {
-		described = append(described, holder.Snapshot{ID: s.ID, Label: s.Label, Time: time.Unix(s.Time, 0),
-			IsProtected: s.IsProtected, IsUntrusted: s.IsUntrusted, MayLackBlocks: s.MayLackBlocks})
+		described = append(described, describeSnapshot(s))
 	}
 	return described
+}
+
+func describeSnapshot(s undo.Snapshot) holder.Snapshot {
+	return holder.Snapshot{
+		ID: s.ID, Time: time.Unix(0, s.Time), Reason: s.Reason,
+		Label: s.Label, Release: s.Release, IsGood: s.IsGood, Round: s.Round, Bytes: s.Bytes, Files: s.Files,
+		IsUntrusted: s.IsUntrusted, MayLackBlocks: s.MayLackBlocks,
+	}
 }

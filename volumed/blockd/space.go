@@ -73,7 +73,7 @@ func (v *volume) lacksRoomToFormat(state *store.State) bool {
 
 // grow enlarges the device if it should be larger, which takes no disk space. report is nil unless it is mounted.
 func (v *volume) grow(state *store.State, report *holder.Report) {
-	if state.Size == 0 && !state.HasHistory() && v.daemon.policy.Load().UndoLog {
+	if state.Size == 0 && !state.HasHistory() {
 		v.replica.AddHistory(historyLayout.HistoryEnd)
 		signalAfterCommit(v.wake)
 		return

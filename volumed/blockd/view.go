@@ -2,6 +2,7 @@ package blockd
 
 import (
 	"errors"
+	"iter"
 	"log/slog"
 	"os"
 	"time"
@@ -21,37 +22,55 @@ const (
 	viewRepairWait   = 30 * time.Second
 )
 
-// viewMount serves a copy of a volume as it was at one instant, for an export. It implements fuse.Device.
-type viewMount struct {
-	volume  *volume
-	replica *replica.Replica
-	view    *store.View
-	scratch scratchFile
+// view is a private, writable copy of a volume as it was at one instant. Its Flush makes nothing durable. That fails once any
+// request has, which lets a reader confirm that all its reads were good.
+type view interface {
+	fuse.Device
+	describe() holder.Image
+	close()
+}
+
+// openView returns a view of a snapshot, or of the present data for the ID 0.
+func (v *volume) openView(id uint64) (opened view, err error) {
+	scratch, err := openScratch(v.directory)
+	if err != nil {
+		return nil, err
+	}
+
+	if id == 0 {
+		opened, err = v.openPresent(scratch)
+	} else {
+		opened, err = v.openSnapshot(id, scratch)
+	}
+	if err != nil {
+		scratch.Close()
+		return nil, err
+	}
+	return opened, nil
 }
 
 // serveView serves the holder of a view until its connection closes.
 func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
-	m := &viewMount{volume: v}
-	scratch, err := openScratch(v.directory)
-	if err == nil {
-		defer scratch.Close()
-		err = m.open(scratch, report)
-	}
-
-	if err != nil {
-		slog.Warn("cannot open a view", "volume", v.group, "error", err)
-		refuse(conn)
+	if report.Reconnected {
+		refuse(conn, errors.New("blockd has restarted"))
 		return
 	}
-	defer v.do(m.view.Close)
+
+	opened, err := v.openView(report.Snapshot)
+	if err != nil {
+		slog.Warn("cannot open a view", "volume", v.group, "error", err)
+		refuse(conn, err)
+		return
+	}
+	defer opened.close()
 
 	served := make(chan struct{})
 	go func() {
-		fuse.Serve(connection, memory, m)
+		fuse.Serve(connection, memory, opened)
 		close(served)
 	}()
 
-	go m.renew(conn, served)
+	go v.renewView(conn, opened, served)
 	for conn.Skip() == nil {
 	}
 
@@ -59,91 +78,14 @@ func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *o
 	<-served
 }
 
-var errNoView = errors.New("blockd has restarted, or no longer owns the volume")
-
-func (m *viewMount) open(scratch scratchFile, report holder.Report) error {
-	if report.Reconnected {
-		return errNoView
-	}
-
-	m.scratch = scratch
-	h, err := m.volume.daemon.historyOf(m.volume.group)
-	if err != nil {
-		return m.capture(nil)
-	}
-
-	// The view shows the applied writes, which must be exactly those that the bitmap describes.
-	return h.log.Freeze(func(isUsed func(int64) bool) error {
-		if err := (historyDevice{h.mount}).Flush(); err != nil {
-			return err
-		}
-		return m.capture(isUsed)
-	})
-}
-
-// capture opens the view. isUsed is the used bitmap of the volume's undo log, or nil if none is open.
-func (m *viewMount) capture(isUsed func(extent int64) bool) error {
-	v := m.volume
-	v.mutex.Lock()
-	defer v.mutex.Unlock()
-
-	m.replica = v.replica
-	if m.replica == nil {
-		return errNoView
-	}
-	if state := m.replica.Status().State; state.HasHistory() && isUsed == nil {
-		return errNoView
-	}
-
-	m.view = m.replica.OpenView(m.scratch)
-	if m.view == nil {
-		return errNoView
-	}
-
-	m.view.Mask(isUsed)
-	return nil
-}
-
-// sendVersions describes the open view to a holder. After a failure it sends nothing, and a snapshot reads everything.
-func (v *volume) sendVersions(conn holder.Conn) {
-	var versions holder.Versions
-	v.do(func() {
-		if v.replica != nil {
-			versions = holder.Versions{Epoch: v.epoch, Extents: v.replica.ViewVersions(holder.UnknownVersion)}
-		}
-	})
-
-	file, err := versions.File()
-	if err != nil {
-		return
-	}
-	defer file.Close()
-
-	_ = conn.Send(holder.Order{}, int(file.Fd()))
-}
-
-// sendWrites tells a holder how often its device has been changed.
-func (v *volume) sendWrites(conn holder.Conn) {
-	var answer holder.Order
-	v.do(func() {
-		if m := v.mount; m != nil && !m.aborted {
-			answer.Writes = holder.Writes{Session: m.session, Count: m.changes}
-		}
-	})
-
-	_ = conn.Send(answer) // without it, a snapshot takes a view
-}
-
-func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
+func (v *volume) renewView(conn holder.Conn, opened view, served chan struct{}) {
+	order := holder.Order{Goal: holder.Mount, IsUntrusted: opened.describe().Snapshot.IsUntrusted}
 	for ticks := time.Tick(time.Second); ; {
-		if m.scratch.room() < 0 { // the volumes need the space
-			m.volume.do(func() { m.view.Fail(errScratchFull) })
-		}
-
-		order := holder.Order{Goal: holder.Mount, Lease: int64(now() + viewLease)}
-		if err := m.Flush(); err != nil {
-			slog.Warn("a view has failed", "volume", m.volume.group, "error", err)
+		order.Lease = int64(now() + viewLease)
+		if err := opened.Flush(); err != nil {
+			slog.Warn("a view has failed", "volume", v.group, "error", err)
 			order.Goal = holder.Abort
+			order.Problem = describe(err)
 		}
 
 		_ = conn.Send(order) // serveView notices a broken connection
@@ -155,8 +97,101 @@ func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
 	}
 }
 
+// rangesOfExtents joins ascending extents into ranges, up to the size of their device.
+func rangesOfExtents(extents iter.Seq[int64], size int64) (ranges []holder.Range) {
+	for extent := range extents {
+		offset := extent * extentSize
+		length := min(extentSize, size-offset)
+		switch last := len(ranges) - 1; {
+		case length <= 0:
+			return ranges
+		case last >= 0 && ranges[last].Offset+ranges[last].Length == offset:
+			ranges[last].Length += length
+		default:
+			ranges = append(ranges, holder.Range{Offset: offset, Length: length})
+		}
+	}
+	return ranges
+}
+
+// presentView shows the data of a mounted volume without a snapshot, and so also works on a full disk.
+type presentView struct {
+	volume  *volume
+	replica *replica.Replica
+	view    *store.View
+	isUsed  func(extent int64) bool
+	scratch scratchFile
+}
+
+// presentWait is how long a view of the present data waits for the previous one to close.
+const presentWait = 5 * time.Second
+
+func (v *volume) openPresent(scratch scratchFile) (*presentView, error) {
+	h, err := v.openHistory()
+	if err != nil {
+		return nil, err
+	}
+
+	for start := time.Now(); !v.presentView.TryLock(); time.Sleep(viewPollInterval) {
+		if time.Since(start) > presentWait {
+			return nil, errors.New("an export, a check or a backup is reading the volume: try again when that has ended")
+		}
+	}
+
+	// The view shows the applied writes, which must be exactly those that the bitmap describes.
+	m := &presentView{volume: v, scratch: scratch}
+	err = h.log.Freeze(func(isUsed func(int64) bool) error {
+		if err := (historyDevice{h.mount}).Flush(); err != nil {
+			return err
+		}
+		return m.capture(isUsed)
+	})
+	if err != nil {
+		v.presentView.Unlock()
+	}
+	return m, err
+}
+
+// capture opens the view. isUsed is the used bitmap of the volume's undo log.
+func (m *presentView) capture(isUsed func(extent int64) bool) error {
+	v := m.volume
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	m.replica = v.replica
+	if m.replica == nil {
+		return holder.ErrNotOwner
+	}
+
+	m.view = m.replica.OpenView(m.scratch)
+	if m.view == nil {
+		return holder.ErrNotOwner
+	}
+
+	m.isUsed = isUsed
+	m.view.Mask(isUsed)
+	return nil
+}
+
+func (m *presentView) close() {
+	m.volume.do(m.view.Close)
+	m.scratch.Close()
+	m.volume.presentView.Unlock()
+}
+
+func (m *presentView) describe() holder.Image {
+	used := func(yield func(int64) bool) {
+		for extent := int64(0); extent*extentSize < m.view.Size; extent++ {
+			if m.isUsed(extent) && !yield(extent) {
+				return
+			}
+		}
+	}
+	return holder.Image{Size: m.view.Size, Used: rangesOfExtents(used, m.view.Size)}
+}
+
 // do runs a request for a range of the view.
-func (m *viewMount) do(offset, length int64, request func() error) error {
+func (m *presentView) do(offset, length int64, request func() error) error {
 	m.volume.mutex.Lock()
 	defer m.volume.mutex.Unlock()
 
@@ -170,7 +205,7 @@ func (m *viewMount) do(offset, length int64, request func() error) error {
 	return request()
 }
 
-func (m *viewMount) Read(p []byte, offset int64) error {
+func (m *presentView) Read(p []byte, offset int64) error {
 	m.volume.daemon.awaitTurn()
 	for start := time.Now(); ; time.Sleep(viewPollInterval) {
 		var reading *store.Reading
@@ -196,7 +231,7 @@ func (m *viewMount) Read(p []byte, offset int64) error {
 }
 
 // change is like do for a write, which waits while the disk is behind.
-func (m *viewMount) change(offset, length int64, write func() error) error {
+func (m *presentView) change(offset, length int64, write func() error) error {
 	for ; ; time.Sleep(viewPollInterval) {
 		err := m.do(offset, length, func() error { return m.replica.ChangeView(write) })
 		if err != replica.ErrWait {
@@ -205,15 +240,19 @@ func (m *viewMount) change(offset, length int64, write func() error) error {
 	}
 }
 
-func (m *viewMount) Write(p []byte, offset int64) error {
+func (m *presentView) Write(p []byte, offset int64) error {
 	return m.change(offset, int64(len(p)), func() error { return m.view.Write(p, offset) })
 }
 
-func (m *viewMount) Zero(offset, length int64) error {
+func (m *presentView) Zero(offset, length int64) error {
 	return m.change(offset, length, func() error { return m.view.Zero(offset, length) })
 }
 
-// Flush makes nothing durable. It fails once the view has, which lets a reader confirm that all its reads were good.
-func (m *viewMount) Flush() error { return m.do(0, 0, m.view.Err) }
+func (m *presentView) Flush() error {
+	if m.scratch.room() < 0 { // the volumes need the space
+		m.volume.do(func() { m.view.Fail(errScratchFull) })
+	}
+	return m.do(0, 0, m.view.Err)
+}
 
-func (m *viewMount) Size() (int64, error) { return m.view.Size, nil }
+func (m *presentView) Size() (int64, error) { return m.view.Size, nil }

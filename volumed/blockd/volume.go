@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -63,14 +62,12 @@ type volume struct {
 	last     replica.Status // at the last step
 	active   time.Time      // when the volume last showed a change, or had no leader
 
-	background sync.WaitGroup // operations on the files that run without the mutex
+	presentView sync.Mutex     // held while a view of the present data is open, because a store has only one
+	background  sync.WaitGroup // operations on the files that run without the mutex
 
 	mutex   sync.Mutex
 	changed sync.Cond        // signalled after each event of the replica
 	replica *replica.Replica // nil while the files are closed
-	// epoch is new whenever the replica is opened. Its files may have been restored meanwhile, after which the same log
-	// index stands for other data.
-	epoch   uint64
 	links   map[uint64]*link // by replica ID
 	mount   *mount
 	mounts  mountHistory
@@ -307,7 +304,6 @@ func (v *volume) open() error {
 
 		v.replica = r
 		v.isFull = false
-		v.epoch = rand.Uint64()
 		v.identity = r.Status().Identity
 		v.space = replica.NewSpace(r, replicaDisk{v, files}, func() { signal(v.wake) })
 		v.setPeers(v.saved.Peers)
@@ -560,6 +556,9 @@ func (v *volume) publish(s *replica.Status) {
 		status.InodesPercent = m.report.InodesPercent
 		if !m.aborted { // ext4 takes the end of its device for an error
 			status.FileSystem = blockpb.FileSystem(m.report.FileSystem)
+		}
+		if m.history != nil && m.history.isStuck {
+			status.FileSystem = blockpb.FileSystem_FILE_SYSTEM_INCOMPLETE
 		}
 		status.FlushMicroseconds = m.flushTime.Microseconds()
 	}

@@ -1,74 +1,82 @@
 package holder
 
 import (
-	"errors"
 	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
 )
 
-// ViewSuffix follows the name of the group in the name of a view's holder.
-const ViewSuffix = ".view"
+// DraftDirectory is in the root of a volume while volumed unpacks files there. The next mount deletes it.
+const DraftDirectory = ".import"
 
-// Request asks a holder for access to its volume's files. The access lasts until the connection closes.
+// Request is a message from volumed to a holder or to mountd. The access that it gets lasts until the connection closes.
 type Request struct {
-	// Stop asks for the volume itself, once its workloads have stopped. Otherwise the holder mounts a view: a private
-	// copy of the volume as a power cut right after a sync would leave it.
-	Stop bool
-	// Check asks to run e2fsck instead of giving access. With Stop it repairs the volume, after saving a copy of the
-	// device unless NoUndo is set.
-	Check, NoUndo bool
-	// Revert turns a repair into writing back the copy that has this file name.
-	Revert string
-	// Count asks only for Grant.Writes, after a sync of the volume. It does not wait for other requests.
-	Count bool
+	Action Action
+	// Group and Snapshot are for a request to mountd.
+	Group    string `json:",omitzero"`
+	Snapshot uint64 `json:",omitzero"`
 }
 
-// CopyPattern matches the names of the copies of a device in its group's directory. The star stands for a time.
-const CopyPattern = "before-fsck-*.img"
+// Action is what a Request asks for.
+type Action string
+
+// Actions that begin a connection.
+const (
+	// Connect asks mountd for the socket of a Session.
+	Connect Action = "connect"
+	// View asks for the root of a private copy of the volume. mountd shows a snapshot. A holder shows the present data, as a power
+	// cut right after a sync would leave it.
+	View Action = "view"
+	// Sync syncs the volume, and asks for its root. The workloads keep running.
+	Sync Action = "sync"
+	// Check runs e2fsck without repairs, and asks for its output. Unless the volume is detached, it checks a view.
+	Check Action = "check"
+	// Reserve asks for the root of the volume, once its workloads have stopped.
+	Reserve Action = "reserve"
+	// Detach stops the workloads and unmounts the volume. If the connection then closes without a Release, the holder exits.
+	Detach Action = "detach"
+)
+
+// Actions that may follow a Detach, besides Check and another Detach.
+const (
+	Erase   Action = "erase"   // create an empty file system
+	Repair  Action = "repair"  // like Check, but with repairs
+	Attach  Action = "attach"  // mount the volume, and ask for its root
+	Release Action = "release" // let the workloads use the mounted volume
+)
 
 // CheckOutputMax is about the most output that is kept of e2fsck, in bytes.
 const CheckOutputMax = 128 << 10
 
-// Grant answers a Request. Unless it names a problem, it carries a descriptor of the root directory, or of a file
-// with the output of e2fsck.
+// Grant answers a Request. Unless it has an error, it carries the descriptor that the action asks for.
 type Grant struct {
-	Problem string
-	Clean   bool   // the file system is consistent
-	Copy    string // the path of the device's copy
-	// Withheld is the number of blocks that the volume may not use, because of its hosts or its quota. A view does not show it.
+	Error *Error `json:",omitzero"`
+	Mount uint64 // see Report
+	Clean bool   // the file system is consistent
+	// Withheld is the number of blocks that the volume may not use, because of its hosts or its quota.
 	Withheld uint64
-	Writes   Writes
-	// Versions describes a view, or is nil. It travels as a second descriptor.
-	Versions *Versions `json:"-"`
+	// IsUntrusted is set for the view of a snapshot that may have wrong data.
+	IsUntrusted bool
 }
 
-// Access sends a request to a holder, and returns its answer with the descriptor.
+// Access sends a request, and returns the answer with its descriptor. The file is nil for an action that asks for none.
 func (c Conn) Access(request Request) (*os.File, Grant, error) {
 	var grant Grant
 	if err := c.Send(request); err != nil {
-		return nil, grant, err
+		return nil, grant, fmt.Errorf("the volume was unmounted: %w", err)
 	}
 
 	descriptors, err := c.Receive(&grant)
-	if err != nil {
+	switch {
+	case err != nil:
 		return nil, grant, fmt.Errorf("the volume was unmounted: %w", err)
+	case grant.Error != nil:
+		return nil, grant, grant.Error
+	case len(descriptors) == 0:
+		return nil, grant, nil
 	}
-	if len(descriptors) == 2 {
-		grant.Versions = readVersions(descriptors[1])
-	}
-	if len(descriptors) > 0 {
-		return os.NewFile(uintptr(descriptors[0]), "volume"), grant, nil
-	}
-
-	return nil, grant, errors.New(grant.Problem)
-}
-
-// CountWrites syncs the holder's volume, and returns the count of the changes to its device, or zero after any failure.
-func (c Conn) CountWrites() Writes {
-	_, grant, _ := c.Access(Request{Count: true}) // the answer has no descriptor, which is an error for other requests
-	return grant.Writes
+	return os.NewFile(uintptr(descriptors[0]), "volume"), grant, nil
 }
 
 // Skip waits for a message and discards it. It returns an error once the connection is closed.

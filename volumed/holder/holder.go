@@ -5,7 +5,8 @@
 // blockd restarts. They send Reports and receive Orders. Both describe a state and not a change. mountd treats blockd as
 // compromised.
 //
-// Each holder also listens in its group's directory, for the Requests with which volumed exports and imports files.
+// Each holder also listens in its group's directory, and mountd in its state directory, for the Requests of volumed. One of
+// those opens a Session, in which volumed asks blockd for snapshots.
 package holder
 
 import (
@@ -29,25 +30,23 @@ const (
 	sendTimeout    = time.Second
 )
 
-// Report is a message to blockd. A holder's first Report carries /dev/fuse and the memory.
+// Report is a message to blockd. A holder's first Report carries /dev/fuse and the memory. A Report with one descriptor
+// opens a Session.
 type Report struct {
 	// Group is empty in a report from mountd itself.
 	Group string
 	// Problem is why mountd starts no holder for a new volume, or why a holder failed to mount, limit or grow its volume.
 	Problem     string
 	PolicyError string
-	// WantsVersions makes the report a question. blockd answers with an empty Order, which carries the Versions of the
-	// group's open view, and closes the connection.
-	WantsVersions bool
-	// WantsWrites is like WantsVersions, but the answer is an Order with only Writes.
-	WantsWrites bool
-	// Snapshots makes the report a request if it has an action; see RequestSnapshots.
-	Snapshots SnapshotRequest `json:",omitzero"`
+	// IsView is set by the holder of a view. Snapshot is the one to show, or 0 for the present data.
+	IsView   bool
+	Snapshot uint64
 
 	Mount       uint64 // random; identifies the mount
 	Formatted   bool   // this holder has created a file system and flushed it
 	Mounted     bool
 	Reserved    bool  // a Request needs the workloads to be stopped
+	Detached    bool  // no kernel has the file system mounted, and none will before a Request asks for that
 	Released    bool  // mountd is stopping, and has told the holder to unmount
 	Reconnected bool  // an earlier blockd has served this mount
 	Size        int64 // the size of device that the file system has been fitted to, in bytes
@@ -82,13 +81,9 @@ type Order struct {
 	WriteBack bool
 	// Discard asks the holder to discard the free blocks in a part of the device, unless it is empty.
 	Discard Range
-	Writes  Writes
-}
-
-// Writes counts the changes to a device. If two counts are equal and not zero, the device has not changed in between.
-type Writes struct {
-	Session uint64 // random; each mount, and each blockd that serves it, counts anew
-	Count   uint64
+	// These are for a view: the reason for Abort, and whether its snapshot may have wrong data.
+	Problem     string
+	IsUntrusted bool
 }
 
 // Room is the space that a volume may take, in bytes.

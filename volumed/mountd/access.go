@@ -1,15 +1,10 @@
 package mountd
 
 import (
-	"bufio"
-	"bytes"
-	"cmp"
 	"errors"
-	"io"
+	"fmt"
 	"net"
-	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,35 +15,46 @@ import (
 	"colloid.net/volumed/holder"
 )
 
-// access lets volumed export and import the files of a mounted volume, one request at a time.
-type access struct {
-	directory, blockd string
-	users             *users
-	busy              sync.Mutex
+// viewSuffix ends the name of a view's directory.
+const viewSuffix = ".view"
 
-	// These connect it to the keeper.
-	used     atomic.Int64  // bytes in the file system
-	withheld atomic.Uint64 // see holder.Grant
-	hasView  atomic.Bool
-	verdicts chan bool // whether a check has found it clean
-	repairs  chan *repairJob
-	failures chan error // end the mount
+// client is a connection from volumed.
+type client struct {
+	holder.Conn
+	requests chan holder.Request // closed with the connection
+	closed   chan struct{}
 }
 
-func (a *access) accept(listener *net.UnixListener) {
+// acceptClients passes the first request of each connection to serve, until the listener is closed.
+func acceptClients(listener *net.UnixListener, blockd string, serve func(client, holder.Request) error) {
 	for {
 		conn, err := listener.AcceptUnix()
-		if err != nil {
+		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		go a.serve(holder.Conn{UnixConn: conn})
+		if err != nil {
+			time.Sleep(100 * time.Millisecond) // out of descriptors
+			continue
+		}
+
+		go func() {
+			c := client{holder.Conn{UnixConn: conn}, make(chan holder.Request, 1), make(chan struct{})}
+			defer c.Close()
+			if !c.isVolumed(blockd) {
+				return
+			}
+
+			go c.receive()
+			if err := serve(c, <-c.requests); err != nil {
+				c.refuse(err)
+			}
+		}()
 	}
 }
 
-// fromVolumed reports whether the peer is root or the owner of volumed's state directory, a sibling of blockd's.
-func (a *access) fromVolumed(conn holder.Conn) bool {
-	var volumed unix.Stat_t
-	peer, err := unixsock.PeerCredentials(conn)
+// isVolumed reports whether the peer is root or the owner of volumed's state directory, a sibling of blockd's.
+func (c client) isVolumed(blockd string) bool {
+	peer, err := unixsock.PeerCredentials(c.Conn)
 	if err != nil {
 		return false
 	}
@@ -56,61 +62,124 @@ func (a *access) fromVolumed(conn holder.Conn) bool {
 		return true
 	}
 
-	return unix.Stat(filepath.Join(a.blockd, "../volumed"), &volumed) == nil && peer.UID == volumed.Uid
+	var volumed unix.Stat_t
+	return unix.Stat(filepath.Join(blockd, "../volumed"), &volumed) == nil && peer.UID == volumed.Uid
 }
 
-func (a *access) serve(conn holder.Conn) {
-	defer conn.Close()
+// receive reads requests until the client disconnects, or fails to wait for an answer.
+func (c client) receive() {
+	defer close(c.closed)
+	defer close(c.requests)
 
-	if !a.fromVolumed(conn) {
-		return
+	for {
+		var request holder.Request
+		descriptors, err := c.Receive(&request)
+		unixsock.Close(descriptors)
+		if err != nil || len(c.requests) > 0 {
+			return
+		}
+		c.requests <- request
 	}
+}
 
-	var request holder.Request
-	if descriptors, err := conn.Receive(&request); err != nil || len(descriptors) > 0 {
-		return
+func (c client) refuse(err error) {
+	_ = c.Send(holder.Grant{Error: holder.ErrorOf(err)}) // receive notices a broken connection
+}
+
+// grantRoot passes the root of a mount.
+func (c client) grantRoot(directory string, grant holder.Grant) error {
+	root, err := unix.Open(mountPoint(directory), unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
 	}
+	defer unix.Close(root)
 
-	if request.Count {
-		_ = conn.Send(holder.Grant{Writes: a.countWrites()}) // the connection closes either way
-		return
+	return c.Send(grant, root)
+}
+
+// access lets volumed read and replace the data of a mounted volume.
+type access struct {
+	directory string
+	holding   holding
+	mount     uint64
+	users     *users
+	busy      sync.Mutex // held for each request but Sync
+
+	// These connect it to the keeper.
+	withheld  atomic.Uint64 // see holder.Grant
+	isMounted atomic.Bool
+	hasErrors atomic.Bool
+	hasView   atomic.Bool
+	verdicts  chan bool // whether a check has found it clean
+	jobs      chan *job
+	abandoned chan struct{} // ends the mount
+}
+
+// job asks the keeper for a step on behalf of a client that has detached the volume.
+type job struct {
+	step   string
+	result chan stepResult
+}
+
+func (a *access) serve(c client, request holder.Request) error {
+	if request.Action == holder.Sync {
+		return a.provideSync(c)
 	}
-
-	closed := make(chan struct{})
-	go func() {
-		_ = conn.Skip()
-		close(closed)
-	}()
 
 	a.busy.Lock()
 	defer a.busy.Unlock()
 
-	var err error
-	switch {
-	case request.Check && request.Stop:
-		err = a.provideRepair(conn, closed, request)
-	case request.Check:
-		err = a.provideCheck(conn, closed)
-	case request.Stop:
-		err = a.provideVolume(conn, closed)
-	default:
-		err = a.provideView(conn, closed)
+	switch request.Action {
+	case holder.View:
+		return a.providePresent(c)
+	case holder.Check:
+		return a.provideCheck(c)
+	case holder.Reserve:
+		return a.provideVolume(c)
+	case holder.Detach:
+		a.provideDevice(c)
+		return nil
 	}
-
-	if err != nil {
-		refuse(conn, err)
-	}
+	return fmt.Errorf("unknown action %.40q", request.Action)
 }
 
-func refuse(conn holder.Conn, err error) {
-	_ = conn.Send(holder.Grant{Problem: holder.Describe(err)}) // the connection closes either way
+// sync writes the data that is only in the page cache to the device. A file system with errors has written all that it can.
+func (a *access) sync() error {
+	if !a.isMounted.Load() {
+		return holder.ErrNotMounted
+	}
+	if err := runStep(self("sync", a.directory, "")).err; err != nil && !a.hasErrors.Load() {
+		return fmt.Errorf("sync the volume: %w", err)
+	}
+	return nil
+}
+
+func (a *access) grantVolume(c client) error {
+	return c.grantRoot(a.directory, holder.Grant{Withheld: a.withheld.Load(), Mount: a.mount})
+}
+
+func (a *access) provideSync(c client) error {
+	if err := a.sync(); err != nil {
+		return err
+	}
+	return a.grantVolume(c)
+}
+
+func (a *access) providePresent(c client) error {
+	a.hasView.Store(true)
+	defer a.hasView.Store(false)
+
+	if err := a.sync(); err != nil {
+		return err
+	}
+	return provideView(c, a.directory+viewSuffix, a.holding)
 }
 
 // awaitUnused waits for the workloads to stop. It reports false if the client gives up first.
-func (a *access) awaitUnused(closed chan struct{}) bool {
+func (a *access) awaitUnused(c client) bool {
 	for a.users.count() > 0 {
 		select {
-		case <-closed:
+		case <-c.closed:
 			return false
 		case <-time.After(50 * time.Millisecond):
 		}
@@ -118,122 +187,77 @@ func (a *access) awaitUnused(closed chan struct{}) bool {
 	return true
 }
 
-// grant passes the root of a mount, and waits until the client is done with it.
-func (a *access) grant(conn holder.Conn, directory string, closed chan struct{}, versions ...int) error {
-	root, err := unix.Open(mountPoint(directory), unix.O_PATH|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-
-	err = conn.Send(holder.Grant{Withheld: a.withheld.Load()}, append([]int{root}, versions...)...)
-	unix.Close(root)
-	if err == nil {
-		<-closed
-	}
-
-	return err
-}
-
-func (a *access) provideVolume(conn holder.Conn, closed chan struct{}) error {
+func (a *access) provideVolume(c client) error {
 	if !a.users.reserve() {
 		return errors.New("the volume is being mounted or unmounted: see `colloid volumes`")
 	}
 	defer a.users.unreserve()
 
-	if !a.awaitUnused(closed) {
+	if !a.awaitUnused(c) {
 		return nil
 	}
+	if err := a.grantVolume(c); err != nil {
+		return err
+	}
 
-	err := a.grant(conn, a.directory, closed)
+	<-c.closed
+	return nil
+}
 
-	// volumed may have died in the middle of a restore. The workloads must not start on a mixture.
-	for {
-		result := runStep(self("finish", a.directory, ""))
-		if result.err == nil {
+// provideDevice stops the workloads, unmounts the volume, and takes the client's further steps.
+func (a *access) provideDevice(c client) {
+	a.users.exclude()
+	if !a.awaitUnused(c) {
+		a.users.unreserve()
+		return
+	}
+
+	for request, isOpen := (holder.Request{Action: holder.Detach}), true; isOpen; request, isOpen = <-c.requests {
+		if request.Action == holder.Release && a.isMounted.Load() {
+			a.users.unreserve()
+			_ = c.Send(holder.Grant{}) // the connection closes either way
+			return
+		}
+		if err := a.takeStep(c, request.Action); err != nil {
+			c.refuse(err)
+			if request.Action == holder.Detach {
+				break // the kernel may still write to the device, and only the end of the mount stops that
+			}
+		}
+	}
+
+	// The client may have died in the middle of an import, so no workload may use this mount again. blockd finishes or undoes the
+	// work before the next one.
+	a.abandoned <- struct{}{}
+	select {}
+}
+
+// deviceSteps has the steps that a client may ask for after a Detach.
+var deviceSteps = map[holder.Action]string{
+	holder.Detach: "detach", holder.Erase: "format", holder.Check: "check", holder.Repair: "repair", holder.Attach: "mount",
+}
+
+func (a *access) takeStep(c client, action holder.Action) error {
+	step, exists := deviceSteps[action]
+	if !exists || (action != holder.Detach && a.isMounted.Load()) {
+		return fmt.Errorf("the action %.40q is out of order", action)
+	}
+
+	j := &job{step, make(chan stepResult, 1)}
+	a.jobs <- j
+	result := <-j.result
+
+	switch {
+	case result.err != nil:
+		return result.err
+	case action == holder.Attach:
+		return a.grantVolume(c)
+	case action == holder.Check || action == holder.Repair:
+		v, err := result.verdict()
+		if err != nil {
 			return err
 		}
-		if result.isDamaged { // only a repair helps, which this request would block
-			a.failures <- result.err
-			select {} // the volume stays reserved until the holder has exited
-		}
-		time.Sleep(time.Second)
+		return v.send(c)
 	}
-}
-
-// provideView runs a second holder, which prints a line once it has mounted the view, and exits when its input closes.
-func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
-	a.hasView.Store(true)
-	defer a.hasView.Store(false)
-
-	directory := a.directory + holder.ViewSuffix
-	if err := os.MkdirAll(mountPoint(directory), 0o700); err != nil {
-		return err
-	}
-
-	// The view shows the device, which lacks the writes that are only in the page cache.
-	if output, err := self("sync", a.directory, "").CombinedOutput(); err != nil {
-		return errors.New("sync the volume: " + strings.TrimSpace(string(output)))
-	}
-
-	command := self("hold", directory, a.blockd)
-	var complaint bytes.Buffer
-	command.Stderr = &complaint
-	input, inputErr := command.StdinPipe()
-
-	output, outputErr := command.StdoutPipe()
-	if err := cmp.Or(inputErr, outputErr); err != nil {
-		return err
-	}
-	if err := command.Start(); err != nil {
-		return err
-	}
-
-	_, err := bufio.NewReader(output).ReadString('\n')
-	if err == nil {
-		versions := a.askVersions()
-		err = a.grant(conn, directory, closed, versions...)
-		unixsock.Close(versions)
-	}
-
-	input.Close()
-	if command.Wait() != nil && err == io.EOF {
-		return errors.New("mount a copy of the volume: " + strings.TrimSpace(complaint.String()))
-	}
-
-	return err
-}
-
-// askVersions returns the descriptor of the holder.Versions of the view, or none. The view must be mounted, so that they
-// account for the replay of its journal.
-func (a *access) askVersions() []int {
-	_, descriptors := a.ask(holder.Report{WantsVersions: true}) // without them, a snapshot reads everything
-	return descriptors
-}
-
-// countWrites returns zero after a failure.
-func (a *access) countWrites() holder.Writes {
-	if self("sync", a.directory, "").Run() != nil {
-		return holder.Writes{}
-	}
-
-	answer, descriptors := a.ask(holder.Report{WantsWrites: true})
-	unixsock.Close(descriptors)
-	return answer.Writes
-}
-
-// ask sends blockd a question about the volume. The answer is empty after a failure.
-func (a *access) ask(question holder.Report) (answer holder.Order, descriptors []int) {
-	conn, err := holder.Dial(a.blockd)
-	if err != nil {
-		return answer, nil
-	}
-	defer conn.Close()
-
-	// Receive fails too if one of these does.
-	question.Group = filepath.Base(a.directory)
-	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
-	_ = conn.Send(question)
-
-	descriptors, _ = conn.Receive(&answer)
-	return answer, descriptors
+	return c.Send(holder.Grant{Mount: a.mount})
 }

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -67,24 +65,18 @@ func (k *keeper) noteVerdict(isClean bool) {
 	}
 }
 
-// repairJob asks the keeper for the step that repairs the volume. The holder exits after it, so that the next mount
-// shares no cache with the damaged one.
-type repairJob struct {
-	plan  repairPlan
-	reply func(stepResult)
-}
-
 // check runs e2fsck on a view, until cancel is closed. The caller holds a.busy.
 func (a *access) check(cancel <-chan struct{}) (verdict, error) {
 	a.hasView.Store(true)
 	defer a.hasView.Store(false)
 
-	directory := a.directory + holder.ViewSuffix
-	if err := os.MkdirAll(mountPoint(directory), 0o700); err != nil {
+	view := a.holding
+	view.OnlyCheck = true
+	command, err := view.command(a.directory + viewSuffix)
+	if err != nil {
 		return verdict{}, err
 	}
 
-	command := self("hold-check", directory, a.blockd)
 	input, err := command.StdinPipe()
 	if err != nil {
 		return verdict{}, err
@@ -117,74 +109,16 @@ func (r stepResult) verdict() (v verdict, err error) {
 	return v, nil
 }
 
-func (a *access) provideCheck(conn holder.Conn, closed chan struct{}) error {
-	v, err := a.check(closed)
+func (a *access) provideCheck(c client) error {
+	v, err := a.check(c.closed)
 	if err != nil {
 		return err
 	}
-	return v.send(conn, "")
-}
-
-// repairPlan is the argument of stepRepair. Either path may be empty.
-type repairPlan struct {
-	Undo   string // where to save a copy of the device first
-	Revert string // the copy to write back instead of running a repair
-}
-
-func (p repairPlan) encode() string {
-	text, _ := json.Marshal(p) // strings always marshal
-	return string(text)
-}
-
-func (a *access) planRepair(request holder.Request) (plan repairPlan, err error) {
-	if request.Revert != "" {
-		copies, _ := filepath.Glob(filepath.Join(a.directory, holder.CopyPattern)) // fails only for a bad pattern
-		plan.Revert = filepath.Join(a.directory, request.Revert)
-		if !slices.Contains(copies, plan.Revert) {
-			return plan, fmt.Errorf("this host has no copy %.60q; `colloid volume history` names the host that made it, "+
-				"from which you can copy it to %s", request.Revert, a.directory)
-		}
-	}
-	if request.NoUndo {
-		return plan, nil
-	}
-
-	now := time.Now().UTC().Format("20060102T150405.000Z")
-	plan.Undo = filepath.Join(a.directory, strings.Replace(holder.CopyPattern, "*", now, 1))
-	return plan, checkRoom(a.directory, a.used.Load())
-}
-
-// provideRepair stops the workloads and repairs the volume. Once that has begun, it no longer depends on the client.
-func (a *access) provideRepair(conn holder.Conn, closed chan struct{}, request holder.Request) error {
-	plan, err := a.planRepair(request)
-	if err != nil {
-		return fmt.Errorf("nothing was changed: %w", err)
-	}
-
-	a.users.exclude()
-	defer a.users.unreserve()
-	if !a.awaitUnused(closed) {
-		return nil
-	}
-
-	replied := make(chan struct{})
-	a.repairs <- &repairJob{plan: plan, reply: func(result stepResult) {
-		defer close(replied)
-		v, err := result.verdict()
-		if err == nil {
-			err = v.send(conn, plan.Undo)
-		}
-		if err != nil {
-			refuse(conn, err)
-		}
-	}}
-
-	<-replied
-	return nil
+	return v.send(c)
 }
 
 // send answers a request. The output travels in a file, because it does not fit in a message.
-func (v *verdict) send(conn holder.Conn, undo string) error {
+func (v *verdict) send(c client) error {
 	fd, err := unix.MemfdCreate("e2fsck", unix.MFD_CLOEXEC)
 	if err != nil {
 		return err
@@ -194,5 +128,5 @@ func (v *verdict) send(conn holder.Conn, undo string) error {
 	if _, err := unix.Pwrite(fd, v.Output, 0); err != nil {
 		return err
 	}
-	return conn.Send(holder.Grant{Clean: v.Clean, Copy: undo}, fd)
+	return c.Send(holder.Grant{Clean: v.Clean}, fd)
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -190,7 +191,11 @@ func stepMount(directory, _ string) error {
 	target := mountPoint(directory)
 	_ = unix.Unmount(target, unix.MNT_DETACH) // left by a holder that was killed
 
-	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, mountOptions); err != nil {
+	flags := uintptr(unix.MS_NODEV | unix.MS_NOSUID)
+	if isView(directory) {
+		flags |= unix.MS_NOATIME // each write takes scratch space
+	}
+	if err := unix.Mount(loop.Name(), target, "ext4", flags, mountOptions); err != nil {
 		return markDamage(err)
 	}
 
@@ -201,20 +206,12 @@ func stepMount(directory, _ string) error {
 	if err := os.Chmod(target, 0o700); err != nil {
 		return markDamage(err)
 	}
-	if err := stepFinish(directory, ""); err != nil {
-		return err
+	if !isView(directory) {
+		_ = os.RemoveAll(filepath.Join(target, holder.DraftDirectory)) // it only takes space
 	}
 
 	_, err = fmt.Println(loop.Name(), size)
 	return err
-}
-
-// stepFinish completes or discards a restore or an import that was interrupted.
-func stepFinish(directory, _ string) error {
-	if err := holder.FinishReplacement(mountPoint(directory)); err != nil {
-		return fmt.Errorf("finish an interrupted restore: %w", markDamage(err))
-	}
-	return nil
 }
 
 func stepGrow(directory, device string) error {

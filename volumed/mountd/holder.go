@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -53,9 +54,12 @@ type keeper struct {
 	deadline time.Time // for closing; zero if there is none
 	growth   failedGrowth
 
-	onlyCheck   bool       // the holder checks its view instead of mounting it
-	unmountable time.Time  // when damage made the mount fail; zero otherwise
-	repair      *repairJob // nil unless one is waiting or running
+	onlyCheck   bool      // the holder checks its view instead of mounting it
+	unmountable time.Time // when damage made the mount fail; zero otherwise
+
+	job        *job // nil unless one is waiting
+	runningJob *job // nil unless the step in progress is a job
+	isLent     bool // a job has unmounted the volume or has tried to, so only a job mounts it again
 
 	limiter   limiter
 	discarded time.Time
@@ -83,11 +87,12 @@ func runStep(command *exec.Cmd) stepResult {
 
 var errUnmounted = errors.New("unmounted")
 
-func holdMount(directory, blockd string) error { return hold(directory, blockd, false) }
-func holdCheck(directory, blockd string) error { return hold(directory, blockd, true) }
+func holdMount(directory, blockd string) error {
+	return hold(directory, holding{Blockd: blockd, Group: filepath.Base(directory)})
+}
 
 // hold mounts the volume of the group with the given directory, and returns once it is no longer mounted.
-func hold(directory, blockd string, onlyCheck bool) error {
+func hold(directory string, h holding) error {
 	lock, err := os.OpenFile(filepath.Join(directory, fileLock), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
@@ -101,20 +106,20 @@ func hold(directory, blockd string, onlyCheck bool) error {
 		return err
 	}
 
-	k := &keeper{directory: directory, onlyCheck: onlyCheck, lease: time.Now(), results: make(chan stepResult, 1)}
+	k := &keeper{directory: directory, onlyCheck: h.OnlyCheck, lease: time.Now(), results: make(chan stepResult, 1)}
 	k.trimmer.finished = time.Now()
 	var random [8]byte
 	rand.Read(random[:])
 
-	k.report = holder.Report{Group: filepath.Base(directory), Mount: binary.NativeEndian.Uint64(random[:]) | 1}
+	k.report = holder.Report{Group: h.Group, IsView: k.isView(), Snapshot: h.Snapshot, Mount: binary.NativeEndian.Uint64(random[:]) | 1}
 	k.fuse, err = openFUSE()
 	if err != nil {
 		return err
 	}
 
 	k.users = newUsers(k.report.Mount)
-	k.access = &access{directory: directory, blockd: blockd, users: k.users,
-		verdicts: make(chan bool), repairs: make(chan *repairJob), failures: make(chan error)}
+	k.access = &access{directory: directory, holding: h, mount: k.report.Mount, users: k.users,
+		verdicts: make(chan bool), jobs: make(chan *job), abandoned: make(chan struct{})}
 
 	terminate := make(chan os.Signal, 1)
 	signal.Notify(terminate, unix.SIGTERM)
@@ -127,7 +132,7 @@ func hold(directory, blockd string, onlyCheck bool) error {
 		return err
 	}
 
-	err = k.run(blockd, terminate)
+	err = k.run(h.Blockd, terminate)
 	k.users.kill()
 	k.fuse.abort()
 	if k.running != "" {
@@ -148,7 +153,7 @@ func hold(directory, blockd string, onlyCheck bool) error {
 	return err
 }
 
-func (k *keeper) isView() bool { return strings.HasSuffix(k.directory, holder.ViewSuffix) }
+func (k *keeper) isView() bool { return isView(k.directory) }
 
 // listen serves runnerd, the shims and volumed until the process exits.
 func (k *keeper) listen() error {
@@ -157,7 +162,7 @@ func (k *keeper) listen() error {
 	}
 	listener, err := holder.Listen(k.directory)
 	if err == nil {
-		go k.access.accept(listener)
+		go acceptClients(listener, k.access.holding.Blockd, k.access.serve)
 	}
 	return err
 }
@@ -184,8 +189,9 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 			k.deadline = time.Now().Add(releaseTimeout)
 		case isClean := <-k.access.verdicts:
 			k.noteVerdict(isClean)
-		case k.repair = <-k.access.repairs:
-		case err = <-k.access.failures:
+		case k.job = <-k.access.jobs:
+		case <-k.access.abandoned:
+			err = errUnmounted
 		case <-k.users.changed:
 		}
 
@@ -201,6 +207,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		k.report.Reserved = k.users.isReserved()
 		k.writeBack.set(k.directory, k.order.WriteBack && k.report.Mounted && !k.closing)
 		k.startStep()
+		k.publish()
 		if k.report != before {
 			k.send()
 		}
@@ -229,8 +236,8 @@ func (k *keeper) checkAbort() error {
 	stalled := time.Since(k.lease)
 	switch {
 	case k.order.Goal == holder.Abort:
-		return errors.New("blockd has aborted the mount")
-	case k.closing && !k.report.Mounted && k.running == "":
+		return errors.New(cmp.Or(k.order.Problem, "blockd has aborted the mount"))
+	case k.closing && !k.report.Mounted && k.running == "" && !k.isLent:
 		return errUnmounted
 	case !k.unmountable.IsZero() && time.Since(k.unmountable) > damagedWait && k.access.busy.TryLock():
 		return errors.New(k.report.Problem)
@@ -264,7 +271,6 @@ func (k *keeper) measure() {
 	k.report.Available = coarse(int64(fs.Bavail) * fs.Bsize)
 	k.report.BlocksPercent = uint32(100 * used / max(used+fs.Bavail, 1))
 	k.report.InodesPercent = uint32(100 * (fs.Files - fs.Ffree) / max(fs.Files, 1))
-	k.access.used.Store(k.report.Used)
 }
 
 // coarse rounds all but small sizes down to whole MiB, so that few writes change the report.
@@ -291,10 +297,13 @@ func (k *keeper) startStep() {
 	switch {
 	case k.running != "":
 		return
-	case k.repair != nil:
-		k.running = "repair"
-		k.report.Mounted = false
-		argument = k.repair.plan.encode()
+	case k.job != nil:
+		if k.job.step == "mount" && k.order.Goal == holder.Wait {
+			return // blockd has not sent the room yet
+		}
+		k.beginJob()
+	case k.isLent:
+		return
 	case k.closing && k.users.unused():
 		k.running = "unmount"
 		k.report.Mounted = false
@@ -338,9 +347,8 @@ func (k *keeper) finishStep(result stepResult) error {
 	}
 
 	switch {
-	case step == "repair":
-		k.repair.reply(result)
-		return errUnmounted
+	case k.runningJob != nil:
+		k.finishJob(result)
 	case step == "mount" && result.isDamaged && !k.isView():
 		k.unmountable = time.Now()
 		k.report.Problem = holder.Describe(result.err)
@@ -365,16 +373,60 @@ func (k *keeper) finishStep(result stepResult) error {
 	case step == "unmount":
 		return errUnmounted
 	default:
-		k.report.Mounted = true
-		k.report.Problem = ""
-		if k.isView() {
-			fmt.Println("mounted")
-		}
-		_, err := fmt.Sscan(result.output, &k.loop, &k.report.Size)
-		return err
+		return k.noteMounted(result.output)
 	}
 
 	return nil
+}
+
+// noteMounted follows a step that has mounted or grown the file system.
+func (k *keeper) noteMounted(output string) error {
+	k.report.Mounted = true
+	k.report.Problem = ""
+	if _, err := fmt.Sscan(output, &k.loop, &k.report.Size); err != nil || !k.isView() {
+		return err
+	}
+	return json.NewEncoder(os.Stdout).Encode(holder.Grant{IsUntrusted: k.order.IsUntrusted})
+}
+
+// publish shows the state of the mount to the goroutines that serve volumed.
+func (k *keeper) publish() {
+	k.access.isMounted.Store(k.report.Mounted)
+	k.access.hasErrors.Store(k.report.FileSystem != holder.FileSystemOK)
+}
+
+func (k *keeper) beginJob() {
+	k.runningJob, k.job = k.job, nil
+	k.running = k.runningJob.step
+	k.isLent = true
+	k.report.Mounted = false
+	if k.running == "mount" {
+		k.report.Detached = false
+	}
+}
+
+func (k *keeper) finishJob(result stepResult) {
+	j := k.runningJob
+	k.runningJob = nil
+
+	switch {
+	case result.err != nil:
+	case j.step == "detach":
+		k.report.Detached = true
+	case j.step == "mount":
+		// Nothing that was known about the previous file system applies to this one.
+		k.isLent = false
+		k.unmountable = time.Time{}
+		k.report.FileSystem = holder.FileSystemOK
+		k.limiter.reserved = 0
+		k.trimmer = trimmer{finished: time.Now()}
+
+		result.err = k.noteMounted(result.output)
+		k.measure()
+	}
+
+	k.publish()
+	j.result <- result
 }
 
 // fuseConnection is a FUSE file system that consists of one file, and that is attached to no directory.

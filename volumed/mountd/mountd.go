@@ -3,7 +3,7 @@
 //
 // The program runs in three roles:
 //
-//   - The daemon checks host policy, and starts a holder when blockd asks for one.
+//   - The daemon checks host policy, and starts a holder when blockd asks for one, or volumed for the files of a snapshot.
 //   - A holder owns one mount. It keeps the FUSE connection open while blockd restarts, passes blockd's lease on to the
 //     workloads' shims, and aborts a mount that has stalled. It outlives the daemon, so upgrades do not affect it.
 //   - A step is a child that does I/O on the volume. Such I/O can wait for as long as the FUSE connection is
@@ -20,6 +20,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -55,7 +56,9 @@ type daemon struct {
 	process *helper.Process
 	file    *policyfile.File[Policy]
 
-	starting sync.Map // the groups whose holders wait for the writer
+	starting  sync.Map    // the groups whose holders wait for the writer
+	views     sync.Map    // the directories of the snapshots that are mounted
+	isAllowed atomic.Bool // Policy.Allow, for other goroutines
 }
 
 // Run serves the blockd whose state directory is the sibling of p.Directory. It returns when ctx is cancelled, or when
@@ -64,6 +67,15 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 	d := &daemon{process: p, file: policyfile.Open(p.Policy, ParsePolicy)}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
+	listener, err := holder.Listen(p.Directory)
+	if err != nil {
+		return fmt.Errorf("listen for volumed: %w", err)
+	}
+	defer listener.Close()
+
+	d.isAllowed.Store(d.file.Policy().Allow)
+	go d.serveVolumed(listener)
 
 	connections := make(chan holder.Conn)
 	orders := make(chan holder.Order)
@@ -82,6 +94,7 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 		case <-ticks:
 			p.Repair()
 			d.file.Refresh()
+			d.isAllowed.Store(d.file.Policy().Allow)
 		case <-release:
 			cancel() // no further holder starts
 			d.release()
@@ -136,7 +149,7 @@ func (d *daemon) refusal() error {
 	case d.file.Err() != nil:
 		return errors.New("mountd's policy file or audit journal is unusable")
 	case !d.file.Policy().Allow:
-		return fmt.Errorf("%s does not say `sync_volumes true`", d.process.Policy.Path)
+		return d.notAllowed()
 	}
 
 	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
@@ -147,6 +160,10 @@ func (d *daemon) refusal() error {
 
 	_, err := findMkfs()
 	return err
+}
+
+func (d *daemon) notAllowed() error {
+	return fmt.Errorf("%s does not say `sync_volumes true`", d.process.Policy.Path)
 }
 
 // start starts a holder in the background, unless the group has one. blockd repeats its order until a holder reports.
@@ -281,9 +298,9 @@ func RunChild(arguments []string) {
 	}
 
 	roles := map[string]func(directory, argument string) error{
-		"hold": holdMount, "hold-check": holdCheck, "check": stepCheck, "repair": stepRepair,
+		"hold": holdMount, "hold-view": holdView, "check": stepCheck, "repair": stepRepair,
 		"format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
-		"sync": stepSync, "trim": stepTrim, "discard": stepDiscard, "finish": stepFinish, "write-back": runWriteBack,
+		"sync": stepSync, "trim": stepTrim, "discard": stepDiscard, "detach": stepDetach, "write-back": runWriteBack,
 	}
 
 	role := roles[arguments[0]]

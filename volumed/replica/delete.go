@@ -59,7 +59,7 @@ func (r *Replica) decline(ids ...cas.Hash) {
 // checkDeletable fails for a snapshot on which a volume's data depends.
 func (r *Replica) checkDeletable(s *snapshot.Snapshot) error {
 	switch {
-	case s == nil || r.isHistory:
+	case s == nil:
 		return nil
 	case r.diverged(s):
 		return fmt.Errorf("%.12s is a branch: use `colloid volume resolve`", s.ID)

@@ -43,8 +43,7 @@ const notesMax = 100
 // Replica is one copy of a volume group. Head, History, Pin, Serve, Verify, Note and Temporary may be called from any
 // goroutine; the other methods belong to one.
 type Replica struct {
-	Store  *cas.Store
-	Blocks BlockFile
+	Store *cas.Store
 	// Bookmarks keeps snapshots for restores and backups.
 	Bookmarks Bookmarks
 	// Progress counts the bytes that were chunked, received, verified or unpacked.
@@ -62,7 +61,6 @@ type Replica struct {
 	scanner   *snapshot.Scanner
 	live      volumepb.Live
 	writer    uint64 // new for each process, so that a directory restored from a backup starts a branch
-	isHistory bool   // see OpenHistory
 	staged    *snapshot.Unpacked
 	leftovers []os.DirEntry
 	held      *snapshot.Snapshot // see Hold
@@ -81,7 +79,6 @@ type Replica struct {
 func Open(directory string) (_ *Replica, err error) {
 	r := &Replica{directory: directory, writer: rand.Uint64(), pins: map[cas.Hash]int{}}
 	r.pinned = map[cas.Hash]*snapshot.Snapshot{}
-	r.Blocks = BlockFile{replica: r}
 
 	// Host processes reach their volumes through this directory.
 	if err := os.MkdirAll(directory, 0o711); err != nil {
@@ -179,10 +176,18 @@ func (r *Replica) Note(format string, arguments ...any) {
 // NoteIncomplete is like Note for the attributes that an import or a restore has dropped.
 func (r *Replica) NoteIncomplete(dropped string) { r.addNote("dropped "+dropped, true) }
 
+// NoteDropped records what restoring a snapshot has left out, if anything.
+func (r *Replica) NoteDropped(s *snapshot.Snapshot) {
+	// The restore has just read the same list of files.
+	if lost, _ := s.Unrestorable(r.Store); lost != "" {
+		r.NoteIncomplete(lost)
+	}
+}
+
 func (r *Replica) addNote(text string, incomplete bool) {
 	text = strings.ToValidUTF8(text, "?")
 	r.mutex.Lock()
-	if n := len(r.notes); n > 0 && r.notes[n-1].Text == text {
+	if n := len(r.notes); n > 0 && r.notes[n-1].Text == text && !incomplete {
 		r.mutex.Unlock()
 		return
 	}
@@ -272,10 +277,6 @@ func (r *Replica) extend(h *volumepb.Header) error {
 		if head.Span().Writer == r.writer {
 			h.Lineage = h.Lineage[:len(h.Lineage)-1]
 		}
-	}
-
-	if r.isHistory {
-		span.Last = max(span.Last, uint64(max(h.Time, 0)))
 	}
 
 	h.Lineage = append(h.Lineage, span)

@@ -14,9 +14,6 @@ import (
 	"colloid.net/volumed/snapshot"
 )
 
-// ReasonFallback marks the copy of its source that a restore without undo records, so that it can finish after a failure.
-const ReasonFallback = "restored"
-
 // diverged reports whether s is not an ancestor of the newest known snapshot.
 func (r *Replica) diverged(s *snapshot.Snapshot) bool {
 	newest := r.snapshots[0]
@@ -83,7 +80,7 @@ func (r *Replica) classify(keep int, summaries []*volumepb.Summary) map[cas.Hash
 		snapshots[i] = retention.Snapshot{Time: time.Unix(0, s.Time), Kind: kindOf(s.Reason), IsGood: s.Label.GetGood(), IsEmpty: !s.Used}
 
 		// The new owner of a snapshot volume records its predecessor's last snapshot again.
-		if i > 0 && !r.isHistory {
+		if i > 0 {
 			newer := summaries[i-1]
 			snapshots[i].IsRepeated = newer.Reason != volumepb.ReasonExit && bytes.Equal(newer.Content, s.Content)
 		}
@@ -100,7 +97,7 @@ func (r *Replica) classify(keep int, summaries []*volumepb.Summary) map[cas.Hash
 // kindOf treats an unknown reason as manual, so that the snapshots of a later version are kept.
 func kindOf(reason string) retention.Kind {
 	switch reason {
-	case volumepb.ReasonScheduled, ReasonFallback:
+	case volumepb.ReasonScheduled:
 		return retention.Scheduled
 	case volumepb.ReasonExit:
 		return retention.AfterExit

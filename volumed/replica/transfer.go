@@ -24,7 +24,7 @@ type Peer struct {
 	*volumepb.Conn
 	Group string
 	Cell  uint64
-	// Synchronous selects the history of a synchronous volume.
+	// Synchronous selects a synchronous volume.
 	Synchronous bool
 }
 

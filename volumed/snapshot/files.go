@@ -67,31 +67,43 @@ func isWithin(path, top []byte) bool {
 // List passes the files that WalkPaths visits to send, in batches that fit in a message. A depth other than 0 leaves out
 // the paths that have more names.
 func (s *Snapshot) List(store *cas.Store, paths [][]byte, depth int, send func([]*volumepb.File) error) error {
-	const batchBytes = 64 << 10
-
-	var batch []*volumepb.File
-	var pending int
+	batch := fileBatch{send: send}
 	err := s.WalkPaths(store, paths, func(e *volumepb.Entry) error {
 		if depth > 0 && bytes.Count(e.Path, []byte("/")) >= depth {
 			return nil
 		}
 
 		size, _ := Extents(e.Extents).size()
-		batch = append(batch, &volumepb.File{Path: e.Path, Mode: e.Mode, Size: uint64(size), Mtime: e.Mtime, Link: e.Link})
-		pending += proto.Size(batch[len(batch)-1])
-		if pending < batchBytes {
-			return nil
-		}
-
-		full := batch
-		batch, pending = nil, 0
-		return send(full)
+		return batch.add(&volumepb.File{Path: e.Path, Mode: e.Mode, Size: uint64(size), Mtime: e.Mtime, Link: e.Link})
 	})
 	if err != nil {
 		return err
 	}
+	return batch.flush()
+}
 
-	return send(batch)
+// fileBatch collects the files of one message.
+type fileBatch struct {
+	send  func([]*volumepb.File) error
+	files []*volumepb.File
+	size  int
+}
+
+func (b *fileBatch) add(file *volumepb.File) error {
+	const batchBytes = 64 << 10
+
+	b.files = append(b.files, file)
+	b.size += proto.Size(file)
+	if b.size < batchBytes {
+		return nil
+	}
+	return b.flush()
+}
+
+func (b *fileBatch) flush() error {
+	files := b.files
+	b.files, b.size = nil, 0
+	return b.send(files)
 }
 
 // Volumes returns the names of the snapshot's top-level directories.

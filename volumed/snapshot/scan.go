@@ -78,8 +78,6 @@ type node struct {
 type Scanner struct {
 	// Progress receives the number of bytes in each chunk that is read.
 	Progress func(bytes int)
-	// Blocks may be set for one call of Take without a Freezer, if the tree is a view of a synchronous volume.
-	Blocks *BlockCache
 
 	store         *cas.Store
 	root, scratch string
@@ -226,6 +224,7 @@ func (p *pass) frozen(ctx context.Context, freeze Freezer, work func(context.Con
 	return err
 }
 
+// visitor is called for each entry of a tree. It returns filepath.SkipDir to leave out the contents of a directory.
 type visitor func(ctx context.Context, parent *os.File, path string, stat *unix.Stat_t) error
 
 func (p *pass) walkRoot(ctx context.Context, path string, visit visitor) error {
@@ -294,7 +293,9 @@ func (p *pass) walkEntry(ctx context.Context, parent *os.File, prefix, name stri
 	maphash.WriteComparable(&p.hash, stat.Ino)
 	maphash.WriteComparable(&p.hash, versionOf(&stat))
 	if visit != nil {
-		if err := visit(ctx, parent, path, &stat); err != nil {
+		if err := visit(ctx, parent, path, &stat); err == filepath.SkipDir {
+			return nil
+		} else if err != nil {
 			return fmt.Errorf("%q: %w", path, err)
 		}
 	}
@@ -421,10 +422,6 @@ func (p *pass) read(ctx context.Context, parent *os.File, path string, stat *uni
 	c.xattrs, err = readXattrs(file, p.buffer)
 	if err != nil || stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 		return c, err
-	}
-	if p.Blocks != nil {
-		c.extents, err = p.chunkChanges(ctx, file, stat)
-		return c, errors.Join(err, unchanged(file, stat))
 	}
 	if !p.copying {
 		c.extents, err = p.chunkFile(file, stat.Size, ctx.Err)

@@ -2,7 +2,6 @@ package snapshot
 
 import (
 	"context"
-	"hash/maphash"
 	"io"
 	"os"
 	"path/filepath"
@@ -15,12 +14,11 @@ import (
 
 // ExportTree writes the volumes below root, which nothing may change meanwhile, as a tar archive in the layout of
 // Snapshot.Export. It calls confirm before it writes the end of the archive, so that no failure leaves a valid one.
-// It may return *Omissions.
-func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() error) error {
+// With paths, the archive has only those files and directories. It may return *Omissions.
+func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() error, paths ...[]byte) error {
 	const xattrSizeMax = 64 << 10
 	t := &treeExport{archive: newArchiveWriter(w), links: map[uint64]string{}, buffer: make([]byte, xattrSizeMax)}
-	walker := &pass{Scanner: &Scanner{seed: maphash.MakeSeed()}}
-	if err := walker.walkRoot(ctx, root, t.add); err != nil {
+	if err := walkTree(ctx, root, paths, t.add); err != nil {
 		return err
 	}
 	if err := confirm(); err != nil {

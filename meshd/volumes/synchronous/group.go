@@ -383,7 +383,7 @@ func (g *group) shouldMount() bool {
 		return false
 	}
 	if g.demand == nil {
-		return (g.borrowers > 0 || g.history.isCapturing(g.host)) && g.local.Formatted
+		return g.borrowers > 0 && g.local.Formatted
 	}
 	return g.local.Formatted || g.hasEnoughVoters()
 }
@@ -700,7 +700,6 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	s.Links = nil
 	report.HistoryProblem = g.history.problem
 	report.HistoryMib = g.history.sizeMiB
-	report.HistorySeconds = g.history.everySeconds
 	g.describeScrub(report, old)
 
 	report.Unverified = g.unverifiedCopy(old)

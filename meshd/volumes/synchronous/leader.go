@@ -81,7 +81,8 @@ func (g *group) updateLeader() {
 	// During a handover, an empty Problem proves nothing: blockd forgets the problem once it is no longer asked to
 	// mount. Advancing mountsOK would then cancel a handover that cannotMount has caused.
 	// Damage to the file system is on every replica, so a move would only interrupt its repair.
-	needsRepair := g.local.Reserved || g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_CORRUPT
+	isIncomplete := g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_INCOMPLETE
+	needsRepair := g.local.Reserved || isIncomplete || g.local.FileSystem == blockpb.FileSystem_FILE_SYSTEM_CORRUPT
 	if g.local.Serving || needsRepair || (g.local.Problem == "" && !l.handingOver) {
 		l.mountsOK = now
 	}
@@ -128,8 +129,6 @@ func (l *leader) planMove() {
 	case !m.Responding:
 		l.handingOver = false
 	case l.handingOver:
-	case l.history.isCapturing(l.host) && l.local.Serving && !l.isFleeing:
-		// The view exists only on this cell.
 	case m.Current && l.since(l.chosen) >= moveDelay && l.volumes.IsPrepared(l.demand, l.destination):
 		l.handingOver = true
 		l.stopped = l.host.Wall()

@@ -155,6 +155,10 @@ func (r reporter) reportFileSystem() bool {
 	switch r.leaderReport().GetStatus().GetFileSystem() {
 	case blockpb.FileSystem_FILE_SYSTEM_OK:
 		return false
+	case blockpb.FileSystem_FILE_SYSTEM_INCOMPLETE:
+		r.raise(api.AlarmVolumeDamaged.Critical("a restore or an import can be neither finished nor undone, so its workloads stay stopped",
+			fmt.Sprintf("repeat that command with --no-undo, or restore a snapshot from `%s`", cmdline.Format("colloid volumes history %s", r.name))))
+		return true
 	case blockpb.FileSystem_FILE_SYSTEM_CORRUPT:
 		text = "a check has found its file system damaged, so reads and writes can fail"
 	case blockpb.FileSystem_FILE_SYSTEM_CONSISTENT:

@@ -133,7 +133,7 @@ func (r reporter) describe() api.VolumeStatus {
 
 	if r.demand != nil {
 		v.Workloads = r.demand.Keys
-		v.SnapshotSeconds = max(r.demand.EverySeconds, report.GetHistorySeconds())
+		v.SnapshotSeconds = r.demand.EverySeconds
 		// A cluster with too few cells for the factor does not make the volume degraded.
 		v.Factor = min(r.demand.Factor, max(r.countAllowing(), len(r.members())))
 	}

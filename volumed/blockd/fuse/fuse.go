@@ -26,12 +26,6 @@ type Device interface {
 	Size() (int64, error)
 }
 
-// SparseDevice is a Device that knows where it has only zeros.
-type SparseDevice interface {
-	// NextData returns the first offset, at or after the given one, that may hold data, or -1.
-	NextData(offset int64) (int64, error)
-}
-
 // RequestMax is the most bytes that one request reads or writes.
 const RequestMax = 256 << 10
 
@@ -66,7 +60,6 @@ const (
 	opDestroy     = 38
 	opBatchForget = 42
 	opFallocate   = 43
-	opLseek       = 46
 )
 
 var order = binary.NativeEndian
@@ -123,8 +116,6 @@ func (s slot) answer(device Device) []byte {
 		errno = unix.EIO
 		if err == errUnsupported {
 			errno = unix.ENOSYS
-		} else if err == errNoData {
-			errno = unix.ENXIO
 		}
 	}
 
@@ -136,8 +127,6 @@ func (s slot) answer(device Device) []byte {
 
 // errUnsupported must never answer FSYNC: the kernel would stop asking, and report every later flush as successful.
 var errUnsupported = errors.New("unsupported request")
-
-var errNoData = errors.New("the rest of the device holds zeros")
 
 func (s slot) execute(opcode uint32, device Device) ([]byte, error) {
 	arguments := s[requestOffset+inHeaderSize:]
@@ -158,8 +147,6 @@ func (s slot) execute(opcode uint32, device Device) ([]byte, error) {
 		return newReply(struct{ Size, _ uint32 }{Size: length}), err
 	case opFallocate: // the loop device's discard and write-zeroes
 		return newReply(), s.change(func() error { return device.Zero(offset, int64(order.Uint64(arguments[16:]))) })
-	case opLseek:
-		return seek(device, offset, order.Uint32(arguments[16:]))
 	case opFsync:
 		return newReply(), device.Flush()
 	case opGetattr:
@@ -181,20 +168,6 @@ func (s slot) execute(opcode uint32, device Device) ([]byte, error) {
 	}
 
 	return nil, errUnsupported
-}
-
-// seek answers SEEK_DATA. Without an answer, the kernel takes the whole file for data.
-func seek(device Device, offset int64, whence uint32) ([]byte, error) {
-	sparse, ok := device.(SparseDevice)
-	if !ok || whence != unix.SEEK_DATA {
-		return nil, errUnsupported
-	}
-
-	next, err := sparse.NextData(offset)
-	if err == nil && next < 0 {
-		err = errNoData
-	}
-	return newReply(next), err
 }
 
 func (s slot) change(do func() error) error {

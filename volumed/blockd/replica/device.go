@@ -262,15 +262,6 @@ func (d *Device) addLaterWrites(reading *store.Reading) error {
 	return decodeOperations(d.staged(), overlay)
 }
 
-// HasHistory reports whether the data must be read and written through an undo log.
-func (d *Device) HasHistory() (bool, error) {
-	state := &d.replica.store.State
-	if state.Size > 0 { // the answer is final
-		return state.HasHistory(), nil
-	}
-	return state.HasHistory(), d.Ready()
-}
-
 // Size returns the size of the data in bytes.
 func (d *Device) Size() (int64, error) {
 	err := d.Ready()

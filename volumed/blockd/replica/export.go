@@ -37,7 +37,7 @@ func Export(files store.Files, guess Guess, snapshot uint64, to store.File) (Exp
 		}
 
 		from.read = log.Read
-		result.IsUntrusted = recovery.RebuiltBitmap
+		result.IsUntrusted = recovery.RebuiltBitmap || log.State().Intent.IsImport
 		if id := cmp.Or(snapshot, log.State().Intent.Target); id != 0 {
 			reader, err := log.OpenReader(id)
 			if err != nil {

@@ -688,9 +688,6 @@ func (r *Replica) OpenView(scratch store.File) *store.View {
 	return r.store.OpenView(scratch)
 }
 
-// ViewVersions returns the versions of the open view's extents. See store.Store.ViewVersions.
-func (r *Replica) ViewVersions(unknown uint64) []uint64 { return r.store.ViewVersions(unknown) }
-
 // ChangeView calls change, which writes to a view. It returns ErrWait instead while the disk is behind.
 func (r *Replica) ChangeView(change func() error) error {
 	err := ErrWait

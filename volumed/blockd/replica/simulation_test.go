@@ -72,15 +72,14 @@ type world struct {
 	failure      error
 	counts       map[string]int
 
-	cells    []*cell
-	blocked  [simCells][simCells]bool
-	loss     float64
-	wanted   []*cell
-	mounts   []*mount // those that have read the volume, in the order of their terms
-	stamp    uint64
-	sums     map[uint64]uint64 // by the index of a scrub
-	undo     *undoWorld        // nil unless the volume has an undo log
-	versions map[extentVersion][]uint64
+	cells   []*cell
+	blocked [simCells][simCells]bool
+	loss    float64
+	wanted  []*cell
+	mounts  []*mount // those that have read the volume, in the order of their terms
+	stamp   uint64
+	sums    map[uint64]uint64 // by the index of a scrub
+	undo    *undoWorld        // nil unless the volume has an undo log
 }
 
 type cell struct {
@@ -729,7 +728,6 @@ func (w *world) heal() {
 func newWorld(seed uint64, ignoreSync bool, counts map[string]int) *world {
 	w := &world{random: rand.New(rand.NewPCG(seed, 0)), ignoreSync: ignoreSync, counts: counts, now: time.Second}
 	w.discards = []int{0, 300, 30}[seed%3]
-	w.versions = map[extentVersion][]uint64{}
 	for number := range simCells {
 		c := &cell{world: w, number: number, id: w.random.Uint64() >> 1}
 		state := store.State{}

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"math"
 	"slices"
 
 	"colloid.net/volumed/blockd/store"
@@ -42,7 +41,6 @@ func (c *cell) useView(v *simView, rounds int) {
 	c.runRead(reading, func() {
 		if c.replica.FinishViewRead(v.View, reading) == nil {
 			c.counts["reads of views"]++
-			c.checkVersions(v)
 			found, err := stampsOf(reading.Data)
 			if want := v.want[first:][:count]; !slices.Equal(found, want) {
 				c.failf("a view on cell %d has %v, %v; want %v", c.number, found, err, want)
@@ -50,25 +48,4 @@ func (c *cell) useView(v *simView, rounds int) {
 		}
 		c.useView(v, rounds-1)
 	})
-}
-
-type extentVersion struct {
-	extent  int
-	version uint64
-}
-
-// checkVersions checks what incremental snapshots rely on: a version of an extent always stands for the same data.
-func (c *cell) checkVersions(v *simView) {
-	const sectors, unknown = simExtentSize / sectorSize, math.MaxUint64
-	for extent, version := range c.replica.ViewVersions(unknown)[:simSectors/sectors] {
-		key := extentVersion{extent, version}
-		data := v.want[extent*sectors:][:sectors]
-		switch earlier := c.versions[key]; {
-		case version == unknown || c.ignoreSync:
-		case earlier == nil:
-			c.versions[key] = slices.Clone(data)
-		case !slices.Equal(earlier, data):
-			c.failf("%+v was %v in one view and is %v in another", key, earlier, data)
-		}
-	}
 }

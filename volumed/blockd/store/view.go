@@ -17,11 +17,6 @@ type View struct {
 	err   error
 
 	isUsed func(extent int64) bool // see Mask; may be nil
-
-	index uint64 // the applied index when the view was opened
-	// changed has the indexes of the extent table at that index, and a later one for each extent that the view itself has
-	// written. It has them only for the saved extents, because the others have not changed in the image.
-	changed map[int64]uint64
 }
 
 // OpenView returns a view of the applied state, which must not be a mixture. file is empty. A store has at most one view,
@@ -33,8 +28,6 @@ func (s *Store) OpenView(file File) *View {
 
 	s.view = &View{Size: s.State.Size, store: s, saved: map[int64]bool{}}
 	s.view.file = sectorFile{data: file, checksums: file, base: s.State.Size + s.extents.size}
-	s.view.index = s.State.Index
-	s.view.changed = map[int64]uint64{}
 	return s.view
 }
 
@@ -43,35 +36,6 @@ func (v *View) Mask(isUsed func(extent int64) bool) { v.isUsed = isUsed }
 
 // hides reports whether Mask applies to an extent. v may be nil.
 func (v *View) hides(extent int64) bool { return v != nil && v.isUsed != nil && !v.isUsed(extent) }
-
-// version returns the version of an extent that is not saved. At the index 0, the device had only zeros.
-func (v *View) version(extent int64) uint64 {
-	if v.hides(extent) {
-		return 0
-	}
-	return v.store.extents.get(extent)
-}
-
-// ViewVersions returns, for each extent of the open view, a log index at which the device had the same data there, or
-// unknown. It returns nil if no view is open.
-func (s *Store) ViewVersions(unknown uint64) []uint64 {
-	if s.view == nil {
-		return nil
-	}
-
-	versions := make([]uint64, (s.view.Size+s.extents.size-1)/s.extents.size)
-	for extent := range int64(len(versions)) {
-		index := s.view.version(extent)
-		if s.view.saved[extent] {
-			index = s.view.changed[extent]
-		}
-		if index > s.view.index {
-			index = unknown
-		}
-		versions[extent] = index
-	}
-	return versions
-}
 
 // Close makes all later calls fail.
 func (v *View) Close() { v.Fail(errors.New("the view is closed")) }
@@ -95,7 +59,6 @@ func (v *View) save(extent int64) {
 	}
 
 	v.saved[extent] = true
-	v.changed[extent] = v.version(extent)
 	whole := v.store.extents.spanOf(extent)
 	if !v.store.extents.has(extent) || v.hides(extent) {
 		v.enqueue(initializeTask(&v.file, whole))
@@ -157,7 +120,6 @@ func (v *View) change(t *task) error {
 
 	for extent := range v.store.extents.split(t.offset, t.length) {
 		v.save(extent)
-		v.changed[extent] = v.index + 1
 	}
 
 	v.enqueue(t)

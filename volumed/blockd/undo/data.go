@@ -205,7 +205,7 @@ func (l *Log) zeroPart(part Range) error {
 // view, the data has zeros in the extents for which isUsed is false. isUsed stays valid after the call.
 func (l *Log) Freeze(capture func(isUsed func(extent int64) bool) error) error {
 	return l.locked(func() error {
-		if err := l.checkLive(); err != nil {
+		if err := l.root.Intent.checkSettled(); err != nil {
 			return err
 		}
 		return capture(l.used.clone().has)

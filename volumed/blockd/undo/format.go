@@ -105,7 +105,7 @@ func (r *root) isValid(layout Layout) bool {
 		previous = e.Epoch
 	}
 
-	hasTarget := !r.Intent.IsPending() || r.position(r.Intent.Target) >= 0
+	hasTarget := r.Intent.Target == 0 || r.position(r.Intent.Target) >= 0
 	return hasTarget && r.Epoch >= max(1, previous) && r.Epoch < epochMax
 }
 

@@ -5,18 +5,18 @@ import (
 	"slices"
 )
 
-// Intent is the record of a rollback that has begun. Any Log that finds it finishes the rollback, so a crash leaves either the old data
-// or the target's.
+// Intent is the record of a rollback or an import that has begun. The next owner finishes a rollback and rolls an import back, so a
+// crash leaves either the old data or the new.
 type Intent struct {
-	// Target is the ID of the snapshot, or 0 if no rollback is pending.
+	// Target is the ID of the snapshot to roll back to, or 0.
 	Target uint64
-	// Mount identifies the mount that has cached the old data, if any. The Log only stores it. The caller must end that mount
-	// before it calls FinishRollback.
-	Mount uint64 `json:",omitzero"`
+	// IsImport is set from BeginImport until CommitImport. Mount then identifies the mount that is writing the new data.
+	IsImport bool   `json:",omitzero"`
+	Mount    uint64 `json:",omitzero"`
 }
 
 // IsPending reports whether there is a rollback to finish.
-func (i Intent) IsPending() bool { return i.Target != 0 }
+func (i Intent) IsPending() bool { return i.Target != 0 && !i.IsImport }
 
 // Verify reads every record that a rollback to a snapshot needs, and returns the bytes that they hold. With an undo snapshot, the
 // rollback takes up to that much space. The data may be in use meanwhile.
@@ -84,7 +84,7 @@ func (l *Log) BeginRollback(intent Intent, undo *Snapshot) error {
 			return err
 		}
 
-		isMixture := next.Intent.IsPending()
+		isMixture := next.Intent.checkSettled() != nil
 		next.Intent = intent
 		switch {
 		case undo == nil:

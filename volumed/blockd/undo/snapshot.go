@@ -7,15 +7,25 @@ import (
 	"unicode/utf8"
 )
 
-// LabelMax is the length of the longest label, in bytes.
+// LabelMax is the most that a snapshot has in its reason and its label together, in bytes.
 const LabelMax = 128
 
 // Snapshot describes the data as it was at one instant, as a power cut would have left it.
 type Snapshot struct {
 	// ID is not 0. It should be random, so that it never stands for other data, even on a device that has gone back in time.
-	ID    uint64
-	Label string `json:",omitzero"` // UTF-8
-	Time  int64  `json:",omitzero"` // in Unix seconds; the Log only stores it
+	ID uint64
+
+	// The Log only stores these; see holder.Snapshot.
+
+	Time          int64  `json:",omitzero"` // in Unix nanoseconds
+	Reason, Label string `json:",omitzero"` // UTF-8
+	Release       uint32 `json:",omitzero"`
+	IsGood        bool   `json:",omitzero"`
+	Round         int64  `json:",omitzero"`
+	Bytes, Files  uint64 `json:",omitzero"`
+	// Destinations identifies the backup destinations that need the snapshot; see Log.Keep.
+	Destinations []uint64 `json:",omitempty"`
+
 	// IsProtected makes the snapshot the last to give way on a full disk; see State.Evictable.
 	IsProtected bool `json:",omitzero"`
 
@@ -33,7 +43,7 @@ func (s *Snapshot) validate() error {
 	if s.ID == 0 {
 		return errors.New("a snapshot needs an ID")
 	}
-	if len(s.Label) > LabelMax || !utf8.ValidString(s.Label) {
+	if text := s.Reason + s.Label; len(text) > LabelMax || !utf8.ValidString(text) {
 		return fmt.Errorf("a snapshot's label must be UTF-8 text of at most %d bytes", LabelMax)
 	}
 	return nil
@@ -71,8 +81,8 @@ func (s State) Evictable() (snapshot Snapshot, exists bool) {
 // Take adds a snapshot with all writes that have completed, and returns once it is durable.
 func (l *Log) Take(s Snapshot) error {
 	return l.update(func(next *root) error {
-		if next.Intent.IsPending() {
-			return ErrRollingBack
+		if err := next.Intent.checkSettled(); err != nil {
+			return err
 		}
 		return l.addSnapshot(next, s)
 	})

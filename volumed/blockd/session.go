@@ -1,0 +1,174 @@
+package blockd
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"colloid.net/internal/audit"
+	"colloid.net/volumed/blockd/undo"
+	"colloid.net/volumed/holder"
+)
+
+// sessionsMax limits the open sessions, each of which has a buffer and may have the index of a snapshot.
+const sessionsMax = 256
+
+// session serves a holder.Session. Its client is volumed, which may be compromised.
+type session struct {
+	volume *volume // nil if this host has no replica
+	image  view    // nil until one is opened
+	buffer []byte
+	// audit durably records a destructive action, or the reason why it is refused.
+	audit func(action string, refusal error)
+}
+
+// serveSession answers calls until the connection closes.
+func (d *Daemon) serveSession(conn io.ReadWriteCloser, group string) {
+	defer conn.Close()
+	defer d.sessions.Add(-1)
+	if d.sessions.Add(1) > sessionsMax {
+		return
+	}
+
+	s := &session{volume: d.volume(group)}
+	s.audit = func(action string, refusal error) {
+		action = fmt.Sprintf("volume %s: %s", group, action)
+		if refusal != nil {
+			d.process.Audit.Denied(audit.Source{}, action, refusal.Error())
+		} else {
+			d.process.Audit.Record(audit.Source{}, action, "allowed")
+		}
+
+		d.process.Audit.Flush()
+		d.process.Pace()
+	}
+	s.serve(conn)
+}
+
+func (s *session) serve(conn io.ReadWriter) {
+	defer s.closeImage()
+
+	s.buffer = make([]byte, holder.ExtentSize)
+	for {
+		var call holder.Call
+		input, err := holder.ReadMessage(conn, &call, holder.CallMax, s.buffer)
+		if err != nil {
+			return
+		}
+
+		result, output, err := s.execute(call, input)
+		if err != nil {
+			result, output = holder.Result{Error: sessionError(err)}, nil
+		}
+		if holder.WriteMessage(conn, result, output) != nil {
+			return
+		}
+	}
+}
+
+func sessionError(err error) *holder.Error {
+	described := holder.ErrorOf(err)
+	switch {
+	case errors.Is(err, undo.ErrNotFound):
+		described.Code = holder.ErrNoSnapshot
+	case errors.Is(err, undo.ErrUntrusted):
+		described.Code = holder.ErrUntrusted
+	case errors.Is(err, undo.ErrNoSpace):
+		described.Code = holder.ErrNoSpace
+	}
+	return described
+}
+
+func (s *session) execute(call holder.Call, input []byte) (result holder.Result, output []byte, err error) {
+	if s.volume == nil {
+		return result, nil, errNoReplica
+	}
+
+	switch call.Method {
+	case holder.MethodList:
+		result.Listing, err = s.volume.listSnapshots()
+	case holder.MethodOpen:
+		result, err = s.open(call.ID)
+	case holder.MethodRead:
+		output, err = s.read(call)
+	default:
+		result, err = s.executeAsOwner(call, input)
+	}
+	return result, output, err
+}
+
+func (s *session) executeAsOwner(call holder.Call, input []byte) (result holder.Result, err error) {
+	h, err := s.volume.openHistory()
+	if err != nil {
+		return result, err
+	}
+	defer h.giveUpSpace()
+
+	r := restorer{h, call.Mount}
+	switch call.Method {
+	case holder.MethodTake:
+		result.Snapshot, err = h.take(call.Snapshot)
+	case holder.MethodKeep:
+		err = h.log.Keep(call.Destination, call.ID, call.Base)
+	case holder.MethodDelete:
+		s.audit(fmt.Sprintf("delete snapshot %016x", call.ID), h.mayDelete())
+		err = h.delete(call.ID)
+	case holder.MethodChanges:
+		result.Ranges, err = h.changes(call.Base, call.ID)
+	case holder.MethodVerify:
+		result.Size, err = r.verify(call.ID, call.Undo)
+	case holder.MethodRollBack:
+		s.audit(fmt.Sprintf("roll back to snapshot %016x", call.ID), r.mayRollBack(call.ID, call.Undo))
+		err = r.rollBack(call.ID, call.Undo)
+	case holder.MethodBeginImport:
+		s.audit("replace the data", nil)
+		err = r.beginImport(call.Size, call.Undo)
+	case holder.MethodWrite:
+		err = r.write(input, call.Range.Offset)
+	case holder.MethodZero:
+		err = r.zero(call.Range)
+	case holder.MethodCommit:
+		err = r.commit()
+	case holder.MethodAbandon:
+		err = r.abandon()
+	default:
+		err = fmt.Errorf("unknown method %.40q", call.Method)
+	}
+	return result, err
+}
+
+func (s *session) open(id uint64) (holder.Result, error) {
+	s.closeImage()
+	opened, err := s.volume.openView(id)
+	if err != nil {
+		return holder.Result{}, err
+	}
+
+	s.image = opened
+	described := opened.describe()
+	return holder.Result{Snapshot: described.Snapshot, Size: described.Size, Ranges: described.Used}, nil
+}
+
+func (s *session) closeImage() {
+	if s.image != nil {
+		s.image.close()
+		s.image = nil
+	}
+}
+
+func (s *session) read(call holder.Call) ([]byte, error) {
+	if call.Range.Length < 0 || call.Range.Length > int64(len(s.buffer)) {
+		return nil, undo.ErrRange
+	}
+
+	p := s.buffer[:call.Range.Length]
+	if s.image != nil {
+		return p, s.image.Read(p, call.Range.Offset)
+	}
+
+	h, err := s.volume.openHistory()
+	if err != nil {
+		return nil, err
+	}
+	return p, restorer{h, call.Mount}.read(p, call.Range.Offset)
+}

@@ -1,0 +1,158 @@
+package volumed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/disk"
+	"colloid.net/volumed/holder"
+	"colloid.net/volumed/replica"
+)
+
+// device is a synchronous volume whose workloads are stopped so that its data can be replaced. It starts out unmounted.
+//
+// Only release lets workloads use this mount again. After any other end, the holder exits, and blockd finishes a rollback or undoes an
+// import before the next mount. A workload therefore sees the old data or the new, whichever process or host fails.
+type device struct {
+	volume *syncVolume
+	holder holder.Conn
+	mount  uint64
+}
+
+// detach stops the workloads and unmounts the volume. The caller closes the result.
+func (v *syncVolume) detach(ctx context.Context) (*device, error) {
+	conn, err := holder.Dial(v.daemon.mountDirectory(v.name))
+	if err != nil {
+		return nil, errNotOwner
+	}
+
+	keep := context.AfterFunc(ctx, func() { conn.Close() })
+	_ = conn.SetReadDeadline(time.Now().Add(accessTimeout)) // Access reports a closed socket
+	_, grant, err := conn.Access(holder.Request{Action: holder.Detach})
+	if !keep() {
+		err = ctx.Err()
+	}
+	if err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+
+	_ = conn.SetReadDeadline(time.Time{}) // e2fsck can take hours
+	return &device{volume: v, holder: conn, mount: grant.Mount}, nil
+}
+
+func (d *device) close() { d.holder.Close() }
+
+// ask takes one step, and passes its file to use. The steps go on if the operator disconnects, but not if volumed exits.
+func (d *device) ask(action holder.Action, use func(file accessed) error) error {
+	defer context.AfterFunc(d.volume.ctx, d.close)()
+
+	file, grant, err := d.holder.Access(holder.Request{Action: action})
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	if use == nil {
+		return nil
+	}
+	return use(accessed{file, grant})
+}
+
+// call makes a request to blockd. Each has its own session, so that a long import survives a restart of blockd.
+func (d *device) call(request func(*holder.Session) error) error {
+	return d.volume.withSession(d.volume.ctx, func(s *holder.Session) error {
+		s.Mount = d.mount
+		return request(s)
+	})
+}
+
+// attach mounts the volume, lets work change its files, and makes those changes durable.
+func (d *device) attach(work func(root string) error) error {
+	return d.ask(holder.Attach, func(file accessed) error {
+		if err := work(file.root()); err != nil {
+			return err
+		}
+		return disk.SyncFS(file.root())
+	})
+}
+
+// release lets the workloads start again. If that fails, they get the next mount.
+func (d *device) release() { _ = d.ask(holder.Release, nil) }
+
+// reopen mounts and releases the volume, after work that has left no intent behind.
+func (d *device) reopen() {
+	if d.ask(holder.Attach, nil) == nil {
+		d.release()
+	}
+}
+
+// e2fsck checks or repairs the file system, and puts the verdict into a reply.
+func (d *device) e2fsck(action holder.Action, reply *volumepb.Reply) error {
+	return d.ask(action, func(file accessed) error { return file.readVerdict(reply) })
+}
+
+func (a accessed) readVerdict(reply *volumepb.Reply) (err error) {
+	reply.Clean = a.grant.Clean
+	reply.Data, err = io.ReadAll(io.LimitReader(a.file, 2*holder.CheckOutputMax))
+	return err
+}
+
+// atomically keeps all that write does to the volume, or nothing. The device first grows to size bytes. After an error, the volume
+// is released if it has its old data.
+func (d *device) atomically(size int64, undo holder.Undo, write func() error) error {
+	err := d.call(func(s *holder.Session) error { return s.BeginImport(size, undo) })
+	if errors.Is(err, holder.ErrNoSpace) {
+		return d.volume.suggestNoUndo(errNoRoomForUndo)
+	}
+	if err != nil {
+		return fmt.Errorf("save the present data: %w", err)
+	}
+
+	if err := write(); err != nil {
+		return d.abandon(err, undo)
+	}
+	if err := d.call((*holder.Session).Commit); err != nil {
+		return fmt.Errorf("the new data may not have been kept, so repeat the command: %w", err)
+	}
+	return nil
+}
+
+// abandon undoes an import that has failed, and adds the outcome to its error.
+func (d *device) abandon(cause error, undo holder.Undo) error {
+	if disk.IsFull(cause) {
+		cause = errors.New("the volume has no room for the new data: " + roomRemedy)
+	}
+
+	// The cause is not wrapped, because no client may take it for a temporary one and repeat the request.
+	text := cause.Error()
+	if undo.Discard {
+		return errors.New(text + "; the data is now incomplete, so the workloads stay stopped until a restore or an import succeeds")
+	}
+	if d.ask(holder.Detach, nil) != nil || d.call((*holder.Session).Abandon) != nil {
+		return errors.New(text + "; the workloads wait until the volume's owner has brought back the previous data")
+	}
+
+	d.reopen()
+	return errors.New(text + "; the volume has its previous data")
+}
+
+// finish takes a snapshot of the new data, and releases the volume. Until the next snapshot, the history would otherwise end with the
+// data that has been replaced.
+func (d *device) finish(q *volumepb.Request) {
+	why := replica.Purpose{Reason: volumepb.ReasonAfterRestore, Label: labelOf(q)}
+	if q.Operation == volumepb.Operation_OPERATION_CONVERT {
+		why = replica.Purpose{Label: volumepb.ConversionLabel(q.Snapshot)}
+	}
+
+	v := d.volume
+	v.last = lastCapture{}
+	if _, err := v.snapshot(v.ctx, why, 0); err != nil {
+		v.replica.Note("the new data has no snapshot yet: %v", err)
+	}
+	d.release()
+}
