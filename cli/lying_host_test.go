@@ -79,7 +79,7 @@ var signingCommands = map[string][]string{
 	"volumes import":      {"volumes import db data.tar --timeout 1ns"},
 	"volumes rm-snapshot": {"volumes rm-snapshot db aa --timeout 1ns"},
 	"volumes resolve":     {"volumes resolve db --discard bb --timeout 1ns"},
-	"volumes convert":     {"volumes convert db sync --timeout 1ns"},
+	"volumes convert":     {"volumes convert db sync --yes --timeout 1ns"},
 	"volumes fsck":        {"volumes fsck synced --repair --timeout 1ns"},
 
 	"cluster control init":    {"resolve torn --take 1; cluster control init host4 --root-key root.key"},
@@ -692,7 +692,7 @@ func TestOnlyHostCannotChooseTheImageOfAnUnchangedLine(t *testing.T) {
 
 	l.run(c, "apply -f shop2.colloid").expectError(t, exit.Failed, "no valid signature", "--pull")
 	for _, script := range []string{"scale shop-web=2", "restart shop", "rollback shop --yes", "resolve torn --take 1", "trust freeze",
-		"volumes convert db sync --timeout 1ns", "apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
+		"volumes convert db sync --yes --timeout 1ns", "apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
 		l.run(c, script)
 	}
 
@@ -744,6 +744,9 @@ func TestLyingHostCannotFakeAConversion(t *testing.T) {
 	l := newLaptop(t)
 	old := &volumepb.Summary{Id: []byte{1}, Time: 1}
 	fresh := &volumepb.Summary{Id: []byte{2}, Time: 2}
+	copyOf := func(id []byte) []*volumepb.Summary {
+		return []*volumepb.Summary{{Id: []byte{4}, Label: volumepb.ConversionLabel(id)}}
+	}
 
 	const none, snapshot, convert = 0, volumepb.Operation_OPERATION_SNAPSHOT, volumepb.Operation_OPERATION_CONVERT
 	for _, dropped := range []volumepb.Operation{none, snapshot, convert} {
@@ -752,17 +755,17 @@ func TestLyingHostCannotFakeAConversion(t *testing.T) {
 		c.volumed = func(host string, q *volumepb.Request) []*volumepb.Summary {
 			switch {
 			case host == "host1" && dropped == convert && q.Synchronous:
-				return histories[false] // as if it had been copied
+				return copyOf(fresh.Id) // as if it had been copied
 			case q.Operation == dropped:
 			case q.Operation == snapshot:
 				histories[false] = []*volumepb.Summary{fresh, old}
 			case q.Operation == convert:
-				histories[true] = histories[false]
+				histories[true] = copyOf(q.Snapshot)
 			}
 			return histories[q.Synchronous]
 		}
 
-		r := l.run(c, "volumes convert db sync --timeout 1s")
+		r := l.run(c, "volumes convert db sync --yes --timeout 1s")
 		hasSwitched := slices.ContainsFunc(c.signed, func(s *trust.Statement) bool {
 			spec, err := workload.Decode(s.Value)
 			return err == nil && spec.IsSync()
@@ -787,7 +790,7 @@ func TestLyingHostCannotHideAVolumeFromAConversion(t *testing.T) {
 		return nil
 	}
 
-	l.run(c, "volumes convert db sync --timeout 1s").expectError(t, exit.Failed, "lists other volumes")
+	l.run(c, "volumes convert db sync --yes --timeout 1s").expectError(t, exit.Failed, "lists other volumes")
 }
 
 func TestCommitOfTheControlPlaneNeedsItsSignature(t *testing.T) {

@@ -58,10 +58,10 @@ func (v *syncVolume) findSource(ctx context.Context, q *volumepb.Request) (sourc
 		return source{}, err
 	}
 
-	// A backup can stand in for a snapshot that is damaged.
+	// A snapshot spares the download of an equal backup, unless it is damaged or a rollback would delete later snapshots.
 	s, exists := listing.Find(volumepb.SnapshotNumber(id))
-	isSuspect := s.IsUntrusted || s.MayLackBlocks
-	if !exists || (isSuspect && len(q.Snapshot) == 0) {
+	isUnsuitable := s.IsUntrusted || s.MayLackBlocks || q.Discard
+	if !exists || (isUnsuitable && len(q.Snapshot) == 0) {
 		return source{}, fmt.Errorf("%w: %.6x", replica.ErrNoSnapshot, id)
 	}
 

@@ -328,6 +328,9 @@ func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error 
 func (r *restoreRun) planSelection(w *work, p *selection, now cluster) error {
 	p.dataFlags = r.dataFlags
 	planned, err := planWithSecrets(r.session, p.Restoration, r.yes, r.dryRun)
+	if err == nil {
+		err = planned.noteDiscarded(r.ctx, r.session)
+	}
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package restore
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"math"
@@ -118,6 +119,22 @@ func (r *Restore) forgoUndo() {
 			r.note("volume %s is saved despite --no-undo, because it is replicated by snapshots", v.Name)
 		}
 	}
+}
+
+// noteDiscarded lists the snapshots that a restore without undo deletes.
+func (r *Restore) noteDiscarded(ctx context.Context, s *client.Session) error {
+	for _, v := range r.plan.Volumes {
+		if !v.NoUndo {
+			continue
+		}
+
+		lines, err := volumes.DescribeDiscarded(ctx, s, r.history.Status, v.Name, v.Source)
+		if err != nil {
+			return err
+		}
+		r.changes = append(r.changes, lines...)
+	}
+	return nil
 }
 
 // compareTimes warns if the sources of the volumes were not taken together. A database may then refer to files that do not exist.

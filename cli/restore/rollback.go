@@ -173,6 +173,9 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 	if err != nil {
 		return err
 	}
+	if err := restore.noteDiscarded(ctx, s); err != nil {
+		return err
+	}
 
 	for _, line := range restore.Describe() {
 		s.App.Data("%s", output.Printable(line))

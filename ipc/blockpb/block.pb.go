@@ -138,6 +138,7 @@ const (
 	FileSystem_FILE_SYSTEM_ERRORS     FileSystem = 1
 	FileSystem_FILE_SYSTEM_CORRUPT    FileSystem = 2
 	FileSystem_FILE_SYSTEM_CONSISTENT FileSystem = 3
+	FileSystem_FILE_SYSTEM_INCOMPLETE FileSystem = 4 // from blockd: a rollback or an import cannot be finished or undone
 )
 
 // Enum value maps for FileSystem.
@@ -147,12 +148,14 @@ var (
 		1: "FILE_SYSTEM_ERRORS",
 		2: "FILE_SYSTEM_CORRUPT",
 		3: "FILE_SYSTEM_CONSISTENT",
+		4: "FILE_SYSTEM_INCOMPLETE",
 	}
 	FileSystem_value = map[string]int32{
 		"FILE_SYSTEM_OK":         0,
 		"FILE_SYSTEM_ERRORS":     1,
 		"FILE_SYSTEM_CORRUPT":    2,
 		"FILE_SYSTEM_CONSISTENT": 3,
+		"FILE_SYSTEM_INCOMPLETE": 4,
 	}
 )
 
@@ -1404,19 +1407,18 @@ func (x *Scrub) GetDamaged() bool {
 // Report is the value of the key volume.<group>.sync.<cell>, in which a cell describes its replica to the cluster.
 type Report struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Status         *Status                `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`                                         // without the group
-	Led            uint64                 `protobuf:"varint,3,opt,name=led,proto3" json:"led,omitempty"`                                              // the last term in which this replica led
-	Invited        []uint64               `protobuf:"fixed64,4,rep,packed,name=invited,proto3" json:"invited,omitempty"`                              // from a leader: the cells that should have a replica
-	MovingTo       uint64                 `protobuf:"fixed64,5,opt,name=moving_to,json=movingTo,proto3" json:"moving_to,omitempty"`                   // from a leader: the cell that will own the volume next
-	Offline        bool                   `protobuf:"varint,6,opt,name=offline,proto3" json:"offline,omitempty"`                                      // blockd is not running, or the replica's files are gone
-	Rival          bool                   `protobuf:"varint,7,opt,name=rival,proto3" json:"rival,omitempty"`                                          // the cluster already had another volume with this name when the replica appeared
-	Scrubbed       int64                  `protobuf:"varint,40,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`                                   // when a scrub last finished here, or else when the replica appeared, in Unix seconds
-	FailedScrub    uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`          // the index of the last scrub that found a replica on this cell damaged
-	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"`  // why volumed cannot take, copy or repair snapshots
-	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                                // set until a scrub has shown that the replica's copied data is intact
-	HistoryMib     uint32                 `protobuf:"varint,60,opt,name=history_mib,json=historyMib,proto3" json:"history_mib,omitempty"`             // the disk space of the volume's snapshots on this cell
-	HistorySeconds uint32                 `protobuf:"varint,80,opt,name=history_seconds,json=historySeconds,proto3" json:"history_seconds,omitempty"` // their interval, if their cost has stretched it
-	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                        // the last handover that this cell began because of its disk
+	Status         *Status                `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`                                        // without the group
+	Led            uint64                 `protobuf:"varint,3,opt,name=led,proto3" json:"led,omitempty"`                                             // the last term in which this replica led
+	Invited        []uint64               `protobuf:"fixed64,4,rep,packed,name=invited,proto3" json:"invited,omitempty"`                             // from a leader: the cells that should have a replica
+	MovingTo       uint64                 `protobuf:"fixed64,5,opt,name=moving_to,json=movingTo,proto3" json:"moving_to,omitempty"`                  // from a leader: the cell that will own the volume next
+	Offline        bool                   `protobuf:"varint,6,opt,name=offline,proto3" json:"offline,omitempty"`                                     // blockd is not running, or the replica's files are gone
+	Rival          bool                   `protobuf:"varint,7,opt,name=rival,proto3" json:"rival,omitempty"`                                         // the cluster already had another volume with this name when the replica appeared
+	Scrubbed       int64                  `protobuf:"varint,40,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`                                  // when a scrub last finished here, or else when the replica appeared, in Unix seconds
+	FailedScrub    uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`         // the index of the last scrub that found a replica on this cell damaged
+	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"` // why volumed cannot take snapshots
+	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                               // set until a scrub has shown that the replica's copied data is intact
+	HistoryMib     uint32                 `protobuf:"varint,60,opt,name=history_mib,json=historyMib,proto3" json:"history_mib,omitempty"`            // the disk space of the volume's snapshots on this cell
+	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                       // the last handover that this cell began because of its disk
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1524,13 +1526,6 @@ func (x *Report) GetUnverified() *Copy {
 func (x *Report) GetHistoryMib() uint32 {
 	if x != nil {
 		return x.HistoryMib
-	}
-	return 0
-}
-
-func (x *Report) GetHistorySeconds() uint32 {
-	if x != nil {
-		return x.HistorySeconds
 	}
 	return 0
 }
@@ -1785,7 +1780,7 @@ const file_block_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
-	"\adamaged\x182 \x01(\bR\adamaged\"\xc6\x03\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\x9d\x03\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
@@ -1800,8 +1795,7 @@ const file_block_proto_rawDesc = "" +
 	"unverified\x18+ \x01(\v2\x13.colloid.block.CopyR\n" +
 	"unverified\x12\x1f\n" +
 	"\vhistory_mib\x18< \x01(\rR\n" +
-	"historyMib\x12'\n" +
-	"\x0fhistory_seconds\x18P \x01(\rR\x0ehistorySeconds\x12-\n" +
+	"historyMib\x12-\n" +
 	"\x06flight\x18, \x01(\v2\x15.colloid.block.FlightR\x06flight\",\n" +
 	"\x06Flight\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\x06R\x02to\x12\x12\n" +
@@ -1821,13 +1815,14 @@ const file_block_proto_rawDesc = "" +
 	"\x17PAUSE_CAUSE_NO_MAJORITY\x10\x00\x12\x14\n" +
 	"\x10PAUSE_CAUSE_DISK\x10\x01\x12\x14\n" +
 	"\x10PAUSE_CAUSE_HOST\x10\x02\x12\x17\n" +
-	"\x13PAUSE_CAUSE_RESTART\x10\x03*m\n" +
+	"\x13PAUSE_CAUSE_RESTART\x10\x03*\x89\x01\n" +
 	"\n" +
 	"FileSystem\x12\x12\n" +
 	"\x0eFILE_SYSTEM_OK\x10\x00\x12\x16\n" +
 	"\x12FILE_SYSTEM_ERRORS\x10\x01\x12\x17\n" +
 	"\x13FILE_SYSTEM_CORRUPT\x10\x02\x12\x1a\n" +
-	"\x16FILE_SYSTEM_CONSISTENT\x10\x03B\x19Z\x17colloid.net/ipc/blockpbb\x06proto3"
+	"\x16FILE_SYSTEM_CONSISTENT\x10\x03\x12\x1a\n" +
+	"\x16FILE_SYSTEM_INCOMPLETE\x10\x04B\x19Z\x17colloid.net/ipc/blockpbb\x06proto3"
 
 var (
 	file_block_proto_rawDescOnce sync.Once

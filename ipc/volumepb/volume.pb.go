@@ -95,14 +95,12 @@ const (
 	Operation_OPERATION_IMPORT     Operation = 9 // followed by Reply messages with a tar archive, and one with done
 	Operation_OPERATION_SCRUB      Operation = 10
 	Operation_OPERATION_DISCARD    Operation = 11 // deletes a branch
-	Operation_OPERATION_CONVERT    Operation = 41 // fills an empty volume with a snapshot, and the history, of its namesake of the other kind
-	Operation_OPERATION_OFFER      Operation = 42 // announces that a cell has snapshots of a synchronous volume to copy
+	Operation_OPERATION_CONVERT    Operation = 41 // fills an empty volume with a snapshot of its namesake of the other kind
 	Operation_OPERATION_LIST       Operation = 43 // returns the volumes that exist in the group
 	Operation_OPERATION_FILL       Operation = 44 // adds a volume that does not exist; followed by an archive of it, as for IMPORT
 	Operation_OPERATION_DELETE     Operation = 60 // deletes a snapshot
 	Operation_OPERATION_CHECK      Operation = 61 // runs e2fsck on a view of a synchronous volume; its output is the data of the reply
-	Operation_OPERATION_REPAIR     Operation = 62 // like CHECK, but stops the instances, saves a copy of the device and repairs it
-	Operation_OPERATION_COPY       Operation = 70 // like OFFER for one snapshot, but answers only once this cell has it intact
+	Operation_OPERATION_REPAIR     Operation = 62 // like CHECK, but stops the instances, takes a snapshot and repairs the volume
 	Operation_OPERATION_FILES      Operation = 80 // returns the files of a snapshot, in several replies
 	Operation_OPERATION_DIFFERENCE Operation = 81 // returns the Delta records that lead from base to a snapshot
 	Operation_OPERATION_RECEIVE    Operation = 82 // rebuilds the snapshot with a content for PREPARE; followed by a chain, sent as for IMPORT
@@ -126,13 +124,11 @@ var (
 		10: "OPERATION_SCRUB",
 		11: "OPERATION_DISCARD",
 		41: "OPERATION_CONVERT",
-		42: "OPERATION_OFFER",
 		43: "OPERATION_LIST",
 		44: "OPERATION_FILL",
 		60: "OPERATION_DELETE",
 		61: "OPERATION_CHECK",
 		62: "OPERATION_REPAIR",
-		70: "OPERATION_COPY",
 		80: "OPERATION_FILES",
 		81: "OPERATION_DIFFERENCE",
 		82: "OPERATION_RECEIVE",
@@ -153,13 +149,11 @@ var (
 		"OPERATION_SCRUB":      10,
 		"OPERATION_DISCARD":    11,
 		"OPERATION_CONVERT":    41,
-		"OPERATION_OFFER":      42,
 		"OPERATION_LIST":       43,
 		"OPERATION_FILL":       44,
 		"OPERATION_DELETE":     60,
 		"OPERATION_CHECK":      61,
 		"OPERATION_REPAIR":     62,
-		"OPERATION_COPY":       70,
 		"OPERATION_FILES":      80,
 		"OPERATION_DIFFERENCE": 81,
 		"OPERATION_RECEIVE":    82,
@@ -491,19 +485,14 @@ func (x *Desired) GetHistoryHours() uint32 {
 	return 0
 }
 
-// History is the desired state of the snapshots that this cell keeps of a synchronous volume.
+// History tells volumed what to do for a synchronous volume.
 type History struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	Volume        uint64                 `protobuf:"fixed64,2,opt,name=volume,proto3" json:"volume,omitempty"`                                // distinguishes the volume from others that had its name
-	Role          Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=colloid.volume.Role" json:"role,omitempty"`            // OWN takes snapshots, FOLLOW only copies them; RETIRE deletes them once the peers have them
-	Peers         []uint64               `protobuf:"fixed64,4,rep,packed,name=peers,proto3" json:"peers,omitempty"`                           // the other cells with a replica
+	Role          Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=colloid.volume.Role" json:"role,omitempty"`            // OWN takes snapshots, FOLLOW only serves requests; RETIRE and DELETE forget the volume
 	EverySeconds  uint32                 `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"` // 0 suspends the schedule
-	Keep          uint32                 `protobuf:"varint,6,opt,name=keep,proto3" json:"keep,omitempty"`                                     // 0 retains all snapshots, as while no workload uses the volume
-	HistoryHours  uint32                 `protobuf:"varint,7,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"`
-	Grows         bool                   `protobuf:"varint,8,opt,name=grows,proto3" json:"grows,omitempty"`     // the volume has no quota
-	Protect       bool                   `protobuf:"varint,9,opt,name=protect,proto3" json:"protect,omitempty"` // see Desired
-	Cell          uint64                 `protobuf:"fixed64,10,opt,name=cell,proto3" json:"cell,omitempty"`     // this cell
+	Grows         bool                   `protobuf:"varint,8,opt,name=grows,proto3" json:"grows,omitempty"`                                   // the volume has no quota
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -559,30 +548,9 @@ func (x *History) GetRole() Role {
 	return Role_ROLE_HOLD
 }
 
-func (x *History) GetPeers() []uint64 {
-	if x != nil {
-		return x.Peers
-	}
-	return nil
-}
-
 func (x *History) GetEverySeconds() uint32 {
 	if x != nil {
 		return x.EverySeconds
-	}
-	return 0
-}
-
-func (x *History) GetKeep() uint32 {
-	if x != nil {
-		return x.Keep
-	}
-	return 0
-}
-
-func (x *History) GetHistoryHours() uint32 {
-	if x != nil {
-		return x.HistoryHours
 	}
 	return 0
 }
@@ -594,20 +562,6 @@ func (x *History) GetGrows() bool {
 	return false
 }
 
-func (x *History) GetProtect() bool {
-	if x != nil {
-		return x.Protect
-	}
-	return false
-}
-
-func (x *History) GetCell() uint64 {
-	if x != nil {
-		return x.Cell
-	}
-	return 0
-}
-
 // HistoryStatus reports on a History. It is sent when the problem changes.
 type HistoryStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -615,8 +569,6 @@ type HistoryStatus struct {
 	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
 	SizeMib       uint32                 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`                // the disk space of the snapshots
 	EvictableMib  uint32                 `protobuf:"varint,4,opt,name=evictable_mib,json=evictableMib,proto3" json:"evictable_mib,omitempty"` // the part of it that a lack of space would free
-	EverySeconds  uint32                 `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"` // the interval of the owner's snapshots, if their cost has stretched it
-	Capturing     bool                   `protobuf:"varint,6,opt,name=capturing,proto3" json:"capturing,omitempty"`                           // the snapshot of a release is being read from a view, which needs the mount
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -677,20 +629,6 @@ func (x *HistoryStatus) GetEvictableMib() uint32 {
 		return x.EvictableMib
 	}
 	return 0
-}
-
-func (x *HistoryStatus) GetEverySeconds() uint32 {
-	if x != nil {
-		return x.EverySeconds
-	}
-	return 0
-}
-
-func (x *HistoryStatus) GetCapturing() bool {
-	if x != nil {
-		return x.Capturing
-	}
-	return false
 }
 
 // Connect asks for a socket, which meshd joins to a stream.
@@ -1305,7 +1243,8 @@ type Summary struct {
 	Branch        bool                   `protobuf:"varint,9,opt,name=branch,proto3" json:"branch,omitempty"`
 	Used          bool                   `protobuf:"varint,10,opt,name=used,proto3" json:"used,omitempty"`
 	Label         *Label                 `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
-	Content       []byte                 `protobuf:"bytes,12,opt,name=content,proto3" json:"content,omitempty"` // the hash of Header.manifest, which is equal for snapshots with equal files
+	Content       []byte                 `protobuf:"bytes,12,opt,name=content,proto3" json:"content,omitempty"`      // the hash of Header.manifest, which is equal for snapshots with equal files; the ID for a synchronous volume
+	Untrusted     bool                   `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"` // damage to a synchronous volume may have left wrong data in it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1422,6 +1361,13 @@ func (x *Summary) GetContent() []byte {
 		return x.Content
 	}
 	return nil
+}
+
+func (x *Summary) GetUntrusted() bool {
+	if x != nil {
+		return x.Untrusted
+	}
+	return false
 }
 
 // Label ties a snapshot to the release or the restore that it precedes.
@@ -2032,17 +1978,17 @@ type Request struct {
 	Group       string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Snapshot    []byte                 `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Data        []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Cell        uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`                   // RESTORE, CONVERT, OFFER, COPY: the cell that has the snapshot
-	Automatic   bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`          // SNAPSHOT: retain it like a scheduled one
-	Stop        bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                    // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
-	Synchronous bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"`     // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
-	Volume      string                 `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`                // FILL: its name; data holds a fingerprint of its source, which LIST returns
-	Usage       bool                   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
-	NoUndo      bool                   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
-	Size        uint64                 `protobuf:"varint,70,opt,name=size,proto3" json:"size,omitempty"`                   // IMPORT: the bytes in the archive, or 0 if that is unknown
-	Revert      string                 `protobuf:"bytes,71,opt,name=revert,proto3" json:"revert,omitempty"`                // REPAIR: instead of repairing, write back the copy of the device that has this file name
-	Reason      string                 `protobuf:"bytes,80,opt,name=reason,proto3" json:"reason,omitempty"`                // SNAPSHOT with a label: ReasonBeforeRelease or ReasonBeforeRestore
-	Label       *Label                 `protobuf:"bytes,81,opt,name=label,proto3" json:"label,omitempty"`                  // SNAPSHOT; RESTORE: for the snapshot of the restored data
+	Cell        uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`               // PREPARE, RESTORE, CONVERT: the cell that has the snapshot
+	Automatic   bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`      // SNAPSHOT: retain it like a scheduled one
+	Stop        bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
+	Synchronous bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"` // the group is a synchronous volume, whose present state an EXPORT without a snapshot reads
+	// FILL: its name; data holds a fingerprint of its source, which LIST returns. RESTORE: the only one to restore, if any.
+	Volume string `protobuf:"bytes,41,opt,name=volume,proto3" json:"volume,omitempty"`
+	Usage  bool   `protobuf:"varint,60,opt,name=usage,proto3" json:"usage,omitempty"`                 // HISTORY: also measure the disk space
+	NoUndo bool   `protobuf:"varint,61,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"` // REPAIR, RESTORE: do not save the present data
+	Size   uint64 `protobuf:"varint,70,opt,name=size,proto3" json:"size,omitempty"`                   // IMPORT: the bytes in the archive, or 0 if that is unknown
+	Reason string `protobuf:"bytes,80,opt,name=reason,proto3" json:"reason,omitempty"`                // SNAPSHOT with a label: ReasonBeforeRelease or ReasonBeforeRestore
+	Label  *Label `protobuf:"bytes,81,opt,name=label,proto3" json:"label,omitempty"`                  // SNAPSHOT; RESTORE: for the snapshot of the restored data
 	// SNAPSHOT: any state from this time on will do, in Unix nanoseconds, and so will an older one if the volume's interval is
 	// longer than the shortest.
 	Since             int64    `protobuf:"varint,82,opt,name=since,proto3" json:"since,omitempty"`
@@ -2051,13 +1997,16 @@ type Request struct {
 	Content           []byte   `protobuf:"bytes,85,opt,name=content,proto3" json:"content,omitempty"`           // RECEIVE, VERIFY, and PREPARE without a snapshot: see Summary
 	Paths             [][]byte `protobuf:"bytes,86,rep,name=paths,proto3" json:"paths,omitempty"`               // FILES, EXPORT of a snapshot: only these files and directories
 	Depth             uint32   `protobuf:"varint,87,opt,name=depth,proto3" json:"depth,omitempty"`              // FILES: only paths of at most so many names, unless it is 0
-	Source            string   `protobuf:"bytes,88,opt,name=source,proto3" json:"source,omitempty"`             // PREPARE: the group that has the snapshot on cell, if it is another one
+	Source            string   `protobuf:"bytes,88,opt,name=source,proto3" json:"source,omitempty"`             // PREPARE, RESTORE: the group that has the snapshot on cell, if it is another one
 	SourceSynchronous bool     `protobuf:"varint,89,opt,name=source_synchronous,json=sourceSynchronous,proto3" json:"source_synchronous,omitempty"`
 	Directories       []string `protobuf:"bytes,90,rep,name=directories,proto3" json:"directories,omitempty"`                  // IMPORT, RESTORE: the volumes that the workloads mount
 	Project           string   `protobuf:"bytes,91,opt,name=project,proto3" json:"project,omitempty"`                          // IMPORT, RESTORE: theirs, if directories of another project are to be renamed
 	SkipChecks        bool     `protobuf:"varint,92,opt,name=skip_checks,json=skipChecks,proto3" json:"skip_checks,omitempty"` // PREPARE: a RESTORE follows at once, which makes them itself
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// PREPARE, RESTORE, IMPORT: free the space of a synchronous volume's present data. A rollback then deletes all later snapshots,
+	// and other changes cannot be undone if they are interrupted.
+	Discard       bool `protobuf:"varint,93,opt,name=discard,proto3" json:"discard,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Request) Reset() {
@@ -2174,13 +2123,6 @@ func (x *Request) GetSize() uint64 {
 	return 0
 }
 
-func (x *Request) GetRevert() string {
-	if x != nil {
-		return x.Revert
-	}
-	return ""
-}
-
 func (x *Request) GetReason() string {
 	if x != nil {
 		return x.Reason
@@ -2272,6 +2214,13 @@ func (x *Request) GetSkipChecks() bool {
 	return false
 }
 
+func (x *Request) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
 // Reply answers a Request. The last reply has done set.
 type Reply struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -2291,15 +2240,15 @@ type Reply struct {
 	Evicted  []byte   `protobuf:"bytes,61,opt,name=evicted,proto3" json:"evicted,omitempty"`
 	Usage    *Usage   `protobuf:"bytes,62,opt,name=usage,proto3" json:"usage,omitempty"`
 	Clean    bool     `protobuf:"varint,63,opt,name=clean,proto3" json:"clean,omitempty"`       // CHECK, REPAIR: the file system is consistent
-	Copy     string   `protobuf:"bytes,64,opt,name=copy,proto3" json:"copy,omitempty"`          // REPAIR: the path of the device's copy
-	Result   *Summary `protobuf:"bytes,80,opt,name=result,proto3" json:"result,omitempty"`      // SNAPSHOT, PREPARE; absent while a view is still being read
+	Result   *Summary `protobuf:"bytes,80,opt,name=result,proto3" json:"result,omitempty"`      // SNAPSHOT, PREPARE
 	Captured int64    `protobuf:"varint,81,opt,name=captured,proto3" json:"captured,omitempty"` // SNAPSHOT: when the volume last equalled the result, in Unix nanoseconds
 	// SNAPSHOT: the base is at hand. PREPARE: the snapshot is, so a failure has another cause.
-	Found         bool     `protobuf:"varint,82,opt,name=found,proto3" json:"found,omitempty"`
-	Damaged       bool     `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault
-	Verified      []byte   `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
-	Files         []*File  `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
-	Pending       *Summary `protobuf:"bytes,86,opt,name=pending,proto3" json:"pending,omitempty"` // HISTORY: the time, reason and label of a snapshot whose view is still being read
+	Found         bool    `protobuf:"varint,82,opt,name=found,proto3" json:"found,omitempty"`
+	Damaged       bool    `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault
+	Verified      []byte  `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
+	Files         []*File `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
+	Untrusted     bool    `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"` // EXPORT, FILES: see Summary
+	Unlisted      string  `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`    // why the cell cannot list the snapshots of a synchronous volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2432,13 +2381,6 @@ func (x *Reply) GetClean() bool {
 	return false
 }
 
-func (x *Reply) GetCopy() string {
-	if x != nil {
-		return x.Copy
-	}
-	return ""
-}
-
 func (x *Reply) GetResult() *Summary {
 	if x != nil {
 		return x.Result
@@ -2481,11 +2423,18 @@ func (x *Reply) GetFiles() []*File {
 	return nil
 }
 
-func (x *Reply) GetPending() *Summary {
+func (x *Reply) GetUntrusted() bool {
 	if x != nil {
-		return x.Pending
+		return x.Untrusted
 	}
-	return nil
+	return false
+}
+
+func (x *Reply) GetUnlisted() string {
+	if x != nil {
+		return x.Unlisted
+	}
+	return ""
 }
 
 // File describes an Entry.
@@ -2571,7 +2520,6 @@ type Usage struct {
 	Snapshots     uint64                 `protobuf:"varint,1,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
 	DiskFree      uint64                 `protobuf:"varint,2,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
 	DiskSize      uint64                 `protobuf:"varint,3,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
-	RepairCopies  uint64                 `protobuf:"varint,70,opt,name=repair_copies,json=repairCopies,proto3" json:"repair_copies,omitempty"` // the copies of the device that REPAIR has saved
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2623,13 +2571,6 @@ func (x *Usage) GetDiskFree() uint64 {
 func (x *Usage) GetDiskSize() uint64 {
 	if x != nil {
 		return x.DiskSize
-	}
-	return 0
-}
-
-func (x *Usage) GetRepairCopies() uint64 {
-	if x != nil {
-		return x.RepairCopies
 	}
 	return 0
 }
@@ -2729,26 +2670,18 @@ const file_volume_proto_rawDesc = "" +
 	"\rhistory_hours\x18\x13 \x01(\rR\fhistoryHours\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x99\x02\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x9c\x01\n" +
 	"\aHistory\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12(\n" +
-	"\x04role\x18\x03 \x01(\x0e2\x14.colloid.volume.RoleR\x04role\x12\x14\n" +
-	"\x05peers\x18\x04 \x03(\x06R\x05peers\x12#\n" +
-	"\revery_seconds\x18\x05 \x01(\rR\feverySeconds\x12\x12\n" +
-	"\x04keep\x18\x06 \x01(\rR\x04keep\x12#\n" +
-	"\rhistory_hours\x18\a \x01(\rR\fhistoryHours\x12\x14\n" +
-	"\x05grows\x18\b \x01(\bR\x05grows\x12\x18\n" +
-	"\aprotect\x18\t \x01(\bR\aprotect\x12\x12\n" +
-	"\x04cell\x18\n" +
-	" \x01(\x06R\x04cell\"\xc2\x01\n" +
+	"\x04role\x18\x03 \x01(\x0e2\x14.colloid.volume.RoleR\x04role\x12#\n" +
+	"\revery_seconds\x18\x05 \x01(\rR\feverySeconds\x12\x14\n" +
+	"\x05grows\x18\b \x01(\bR\x05grows\"\x7f\n" +
 	"\rHistoryStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x19\n" +
 	"\bsize_mib\x18\x03 \x01(\rR\asizeMib\x12#\n" +
-	"\revictable_mib\x18\x04 \x01(\rR\fevictableMib\x12#\n" +
-	"\revery_seconds\x18\x05 \x01(\rR\feverySeconds\x12\x1c\n" +
-	"\tcapturing\x18\x06 \x01(\bR\tcapturing\"|\n" +
+	"\revictable_mib\x18\x04 \x01(\rR\fevictableMib\"|\n" +
 	"\aConnect\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x12\n" +
 	"\x04dial\x18\x02 \x01(\x04R\x04dial\x12\x1e\n" +
@@ -2800,7 +2733,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05lease\x18\x0f \x01(\x03R\x05lease\x12\x1a\n" +
 	"\bpristine\x18\x10 \x01(\bR\bpristine\x12\x18\n" +
 	"\aclosing\x18\x11 \x01(\bR\aclosing\x12\x17\n" +
-	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xa6\x02\n" +
+	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xc4\x02\n" +
 	"\aSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -2814,7 +2747,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x04used\x18\n" +
 	" \x01(\bR\x04used\x12+\n" +
 	"\x05label\x18\v \x01(\v2\x15.colloid.volume.LabelR\x05label\x12\x18\n" +
-	"\acontent\x18\f \x01(\fR\acontent\"E\n" +
+	"\acontent\x18\f \x01(\fR\acontent\x12\x1c\n" +
+	"\tuntrusted\x18] \x01(\bR\tuntrusted\"E\n" +
 	"\x05Label\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\rR\arelease\x12\x12\n" +
@@ -2861,7 +2795,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xde\x05\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xe0\x05\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -2875,7 +2809,6 @@ const file_volume_proto_rawDesc = "" +
 	"\x05usage\x18< \x01(\bR\x05usage\x12\x17\n" +
 	"\ano_undo\x18= \x01(\bR\x06noUndo\x12\x12\n" +
 	"\x04size\x18F \x01(\x04R\x04size\x12\x16\n" +
-	"\x06revert\x18G \x01(\tR\x06revert\x12\x16\n" +
 	"\x06reason\x18P \x01(\tR\x06reason\x12+\n" +
 	"\x05label\x18Q \x01(\v2\x15.colloid.volume.LabelR\x05label\x12\x14\n" +
 	"\x05since\x18R \x01(\x03R\x05since\x12 \n" +
@@ -2889,7 +2822,8 @@ const file_volume_proto_rawDesc = "" +
 	"\vdirectories\x18Z \x03(\tR\vdirectories\x12\x18\n" +
 	"\aproject\x18[ \x01(\tR\aproject\x12\x1f\n" +
 	"\vskip_checks\x18\\ \x01(\bR\n" +
-	"skipChecks\"\x95\x06\n" +
+	"skipChecks\x12\x18\n" +
+	"\adiscard\x18] \x01(\bR\adiscard\"\x88\x06\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -2906,15 +2840,15 @@ const file_volume_proto_rawDesc = "" +
 	"\adeleted\x18< \x01(\fR\adeleted\x12\x18\n" +
 	"\aevicted\x18= \x01(\fR\aevicted\x12+\n" +
 	"\x05usage\x18> \x01(\v2\x15.colloid.volume.UsageR\x05usage\x12\x14\n" +
-	"\x05clean\x18? \x01(\bR\x05clean\x12\x12\n" +
-	"\x04copy\x18@ \x01(\tR\x04copy\x12/\n" +
+	"\x05clean\x18? \x01(\bR\x05clean\x12/\n" +
 	"\x06result\x18P \x01(\v2\x17.colloid.volume.SummaryR\x06result\x12\x1a\n" +
 	"\bcaptured\x18Q \x01(\x03R\bcaptured\x12\x14\n" +
 	"\x05found\x18R \x01(\bR\x05found\x12\x18\n" +
 	"\adamaged\x18S \x01(\bR\adamaged\x12\x1a\n" +
 	"\bverified\x18T \x01(\fR\bverified\x12*\n" +
-	"\x05files\x18U \x03(\v2\x14.colloid.volume.FileR\x05files\x121\n" +
-	"\apending\x18V \x01(\v2\x17.colloid.volume.SummaryR\apending\x1a:\n" +
+	"\x05files\x18U \x03(\v2\x14.colloid.volume.FileR\x05files\x12\x1c\n" +
+	"\tuntrusted\x18] \x01(\bR\tuntrusted\x12\x1a\n" +
+	"\bunlisted\x18^ \x01(\tR\bunlisted\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"l\n" +
@@ -2923,12 +2857,11 @@ const file_volume_proto_rawDesc = "" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x14\n" +
 	"\x05mtime\x18\x04 \x01(\x03R\x05mtime\x12\x12\n" +
-	"\x04link\x18\x05 \x01(\fR\x04link\"\x84\x01\n" +
+	"\x04link\x18\x05 \x01(\fR\x04link\"_\n" +
 	"\x05Usage\x12\x1c\n" +
 	"\tsnapshots\x18\x01 \x01(\x04R\tsnapshots\x12\x1b\n" +
 	"\tdisk_free\x18\x02 \x01(\x04R\bdiskFree\x12\x1b\n" +
-	"\tdisk_size\x18\x03 \x01(\x04R\bdiskSize\x12#\n" +
-	"\rrepair_copies\x18F \x01(\x04R\frepairCopies\"N\n" +
+	"\tdisk_size\x18\x03 \x01(\x04R\bdiskSize\"N\n" +
 	"\x04Note\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x1e\n" +
@@ -2941,7 +2874,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\xb3\x04\n" +
+	"\vROLE_DELETE\x10\x05*\x8a\x04\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -2956,14 +2889,12 @@ const file_volume_proto_rawDesc = "" +
 	"\x0fOPERATION_SCRUB\x10\n" +
 	"\x12\x15\n" +
 	"\x11OPERATION_DISCARD\x10\v\x12\x15\n" +
-	"\x11OPERATION_CONVERT\x10)\x12\x13\n" +
-	"\x0fOPERATION_OFFER\x10*\x12\x12\n" +
+	"\x11OPERATION_CONVERT\x10)\x12\x12\n" +
 	"\x0eOPERATION_LIST\x10+\x12\x12\n" +
 	"\x0eOPERATION_FILL\x10,\x12\x14\n" +
 	"\x10OPERATION_DELETE\x10<\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10=\x12\x14\n" +
-	"\x10OPERATION_REPAIR\x10>\x12\x12\n" +
-	"\x0eOPERATION_COPY\x10F\x12\x13\n" +
+	"\x10OPERATION_REPAIR\x10>\x12\x13\n" +
 	"\x0fOPERATION_FILES\x10P\x12\x18\n" +
 	"\x14OPERATION_DIFFERENCE\x10Q\x12\x15\n" +
 	"\x11OPERATION_RECEIVE\x10R\x12\x14\n" +
@@ -3040,12 +2971,11 @@ var file_volume_proto_depIdxs = []int32{
 	24, // 22: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
 	12, // 23: colloid.volume.Reply.result:type_name -> colloid.volume.Summary
 	23, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
-	12, // 25: colloid.volume.Reply.pending:type_name -> colloid.volume.Summary
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_volume_proto_init() }

@@ -78,9 +78,6 @@ func (o *Options) AllowSyncVolumes() {
 	o.HelperPolicies["mountd"] = SyncPolicy
 }
 
-// UndoLogPolicy is the policy with which blockd gives new volumes an undo log.
-const UndoLogPolicy = "experimental_undo_log true\n"
-
 // WaitSyncCells waits until each of the cells knows that all of them allow synchronous volumes.
 func WaitSyncCells(ctx context.Context, cells []*Cell) error {
 	return WaitFor(ctx, time.Minute, "the cells to allow synchronous volumes", func(ctx context.Context) error {

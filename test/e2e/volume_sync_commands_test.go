@@ -150,9 +150,6 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	f.expectCount(3)
 	f.expectMarker("a mistake")
 
-	f.must(os.Chmod(f.markerPath(), 0o755|os.ModeSetuid))
-	f.expectRefusal(`dropped 1 device nodes, setuid`, "volume", "restore", "db", strings.Fields(f.volume(0, "snapshot"))[0])
-
 	// A trim clears the blocks of a deleted file on every replica.
 	deleted := strings.Repeat("deleted ", 1<<19)
 	f.writeMarker(deleted)
@@ -168,7 +165,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 		})
 	}
 
-	// The scrub repairs the owner's image and a follower's snapshot.
+	// The scrub repairs the owner's image.
 	const precious = "content that only one block has"
 	f.writeMarker(precious)
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"))
@@ -178,11 +175,9 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 
 	damaged := f.owner
 	f.diverge(damaged, precious)
-	chunks, _ := filepath.Glob(filepath.Join(f.others()[0].Directory, "volumed/history/db-0.*/chunks/??/*"))
-	f.must(os.WriteFile(chunks[0], []byte("rotten"), 0o600))
 
 	output := f.run(f.others()[0], 0, "volume", "scrub", "db")
-	for _, want := range []string{damaged.Name + ": its replica differs", damaged.Name + ": its replica has been rebuilt", "repaired 1 corrupt"} {
+	for _, want := range []string{damaged.Name + ": its replica differs", damaged.Name + ": its replica has been rebuilt"} {
 		if !strings.Contains(output, want) {
 			t.Fatalf("the scrub printed %q, want %q", output, want)
 		}
@@ -242,23 +237,24 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.file("volume data /data size=64mb every=5s; failover_after 10s"))
 	f.served(f.Running(), "ok")
 	f.countTo(1)
-	f.volume(0, "snapshot")
+	lost := strings.Fields(f.volume(0, "snapshot"))[0]
 	f.countTo(2)
-	f.expectRefusal("fewer than three hosts accept synchronous volumes", "volume", "convert", "db", "sync")
+	f.expectRefusal(lost, "volume", "convert", "db", "sync")
+	f.expectRefusal("fewer than three hosts accept synchronous volumes", "volume", "convert", "db", "sync", "--yes")
 	f.allow()
 
 	// Data that does not fit stays where it is.
 	filler := f.owner.VolumePath("db-0", "live/data/filler")
 	f.must(os.WriteFile(filler, bytes.Repeat([]byte("filler"), 11<<20), 0o644))
-	f.expectRefusal("no room", "volume", "convert", "db", "sync")
+	f.expectRefusal("raise its size=", "volume", "convert", "db", "sync", "--yes")
 	f.expectCount(2)
 	f.expectKind("snapshot")
 	f.must(os.Truncate(filler, 0), os.Chmod(filler, 0o755|os.ModeSetuid))
-	f.expectRefusal(`would drop 1 device nodes, setuid`, "volume", "convert", "db", "sync")
+	f.expectRefusal(`would drop 1 device nodes, setuid`, "volume", "convert", "db", "sync", "--yes")
 	f.must(os.Remove(filler))
 
 	// A command that is killed is finished by the next.
-	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volume", "convert", "db", "sync")
+	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volume", "convert", "db", "sync", "--yes")
 	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
 	f.must(command.Start())
 	f.awaitOutput(f.owner, "db-0    sync", "volumes")
@@ -270,7 +266,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 		t.Fatalf("deleting the workload during a conversion: %+v", result)
 	}
 
-	f.volume(0, "convert", "sync")
+	f.volume(0, "convert", "sync", "--yes")
 	f.served(f.Running(), "ok")
 	f.expectKind("sync")
 	f.expectCount(2)
@@ -291,11 +287,6 @@ func TestSyncVolumeConversion(t *testing.T) {
 			return len(left) == 0
 		})
 	}
-
-	// The first snapshot has been through both conversions.
-	manual := slices.DeleteFunc(f.snapshots(), func(s listedSnapshot) bool { return s.Reason != "manual" })
-	f.volume(0, "restore", manual[len(manual)-1].ID)
-	f.expectCount(1)
 }
 
 // A cell that had yet to learn of the end of a conversion would take it for an interrupted one. Cleaning up there would
@@ -318,7 +309,7 @@ func TestConversionEndsOnEveryCellBeforeTheCommandDoes(t *testing.T) {
 	f.must(err)
 	defer stop()
 
-	f.run(f.owner, 0, "volume", "convert", "db", "sync")
+	f.run(f.owner, 0, "volume", "convert", "db", "sync", "--yes")
 	status, err := distant.Status(t.Context())
 	f.must(err)
 	if step := status.Conversions["db"][status.Cell.ID]; step != "" {

@@ -84,53 +84,48 @@ func TestDeletingTheFileWithALostSectorClearsTheAlarm(t *testing.T) {
 	f.inVolume("dd if=other iflag=direct | grep neighbor")
 }
 
-// snapshotReads takes a snapshot, checks that it equals the volume, and returns the bytes that blockd has read for it.
-func (f *syncCounter) snapshotReads() int {
-	f.t.Helper()
-	count := func() (bytes int) {
+// traffic returns the bytes that the owner's blockd reads and writes during some work.
+func (f *syncCounter) traffic(work func()) int {
+	count := func() (sum int) {
 		for pid := range f.owner.Running("blockd") {
 			counters, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
 			f.must(err)
-			fmt.Sscanf(string(counters), "rchar: %d", &bytes)
+
+			var read, written int
+			fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &read, &written)
+			sum += read + written
 		}
-		return bytes
+		return sum
 	}
 
 	before := count()
-	id := strings.Fields(f.volume(0, "snapshot"))[0]
-	read := count() - before
-
-	directory := f.t.TempDir()
-	f.volume(0, "export", directory+"/tar", "--snapshot", id)
-	f.inVolume(fmt.Sprintf("tar -C %s -xf %[1]s/tar; diff -r . %[1]s/data", directory))
-	return read
+	work()
+	return count() - before
 }
 
-func TestSyncVolumeSnapshotsReadOnlyWhatHasChanged(t *testing.T) {
+func TestSnapshotsAndRollbacksCostOnlyWhatHasChanged(t *testing.T) {
 	testenv.Full(t)
 	if !inPrivateMounts(t) {
 		return
 	}
 
-	const size, content = 32 << 20, "a text in the middle"
+	const size = 80 << 20
 	f := startSyncCounter(t, 1)
 	f.deployAlone()
-	f.inVolume(`(head -c 16M /dev/urandom; echo ` + content + `; head -c 16M /dev/urandom) >table
-for name in appended cut zeroed shifted replaced; do head -c 600K /dev/urandom >$name; done; sync -f .`)
-	f.snapshotReads()
+	f.inVolume(`head -c 80M /dev/urandom | split -a 3 -b 16k - part; chmod 4755 partaaa; cat part* | cksum >sum
+		mkdir -p $(printf 'd/%.0s' $(seq 260)); sync -f .; fstrim ..`)
+	f.volume(0, "scrub") // waits for the writes to the image
 
-	// Most of these change a file without writing to its blocks.
-	f.inVolume(`dd if=/dev/urandom of=table bs=8K seek=1000 count=1 conv=notrunc
-echo more >>appended; truncate -s 100K cut; truncate -s 600K cut; fallocate -z -o 128K -l 128K zeroed
-fallocate -c -o 64K -l 64K shifted; rm replaced; fallocate -l 600K replaced`)
-	if read := f.snapshotReads(); read > size/2 {
-		t.Errorf("the second snapshot has read %d bytes", read)
+	cost := f.traffic(func() {
+		id := strings.Fields(f.volume(0, "snapshot"))[0]
+		f.inVolume("echo mistake >partaab; rm -r d")
+		f.volume(0, "restore", id)
+	})
+	t.Logf("the snapshot and the rollback have moved %d KiB", cost>>10)
+	if cost > size/4 {
+		t.Error("that is too much")
 	}
 
-	// The disk changes data in a way that neither the log nor the checksums show.
-	f.volume(0, "scrub")
-	f.diverge(f.owner, content)
-	f.expectRefusal("differs from the last snapshot", "volume", "scrub", "db")
-	f.inVolume("dd if=table iflag=nocache count=0")
-	f.snapshotReads()
+	f.expectCount(1)
+	f.inVolume("cat part* | cksum | cmp - sum; test -u partaaa; test $(find d | wc -l) = 260")
 }

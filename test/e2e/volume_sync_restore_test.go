@@ -50,7 +50,7 @@ func TestSyncVolumeThatIsOverHalfFullIsRestored(t *testing.T) {
 
 	// The damage shows only after the old files are gone.
 	f.must(os.Truncate(archive, 20<<20))
-	f.expectRefusal("(before import)", "volume", "import", "db", archive)
+	f.expectRefusal("the volume has its previous data", "volume", "import", "db", archive)
 	f.expectTable(2)
 
 	// The owner dies at that point.

@@ -162,22 +162,18 @@ func TestSyncVolumeIsCheckedAndRepaired(t *testing.T) {
 	f.inVolume("! cat broken/file")
 	f.awaitOutput(f.owner, "a check has found its file system damaged", "volumes")
 	f.expectRefusal("is damaged", "volume", "fsck", "db")
-	f.expectRefusal("first run", "volume", "import", "db", "/dev/null")
 
 	t.Log(f.volume(0, "fsck", "--repair"))
 	f.served(f.Running(), "ok")
 	f.countTo(3)
 	f.inVolume("grep -r precious ../lost+found")
-	f.inVolume("e2fsck -fn ../../before-fsck-*.img | grep 'directory corrupted'")
 
 	// The repair is undone, and then the undoing.
-	f.awaitOutput(f.owner, "by deleting /var/lib/colloid/mountd/groups/db-0/before-fsck-", "volume", "df")
-	f.withoutRestart(func() { f.expectRefusal("has no copy", "volume", "fsck", "db", "--revert", "holder.log") })
-	for i, count := range []int{2, 3} {
-		copies, _ := filepath.Glob(filepath.Join(f.owner.Directory, "mountd/groups/db-0/before-fsck-*.img"))
-		f.volume(0, "fsck", "--revert", copies[i])
-		f.expectCount(count)
-	}
+	f.volume(0, "restore", f.awaitSnapshot("before repair", 1))
+	f.expectCount(2)
+	f.expectRefusal("is damaged", "volume", "fsck", "db")
+	f.volume(0, "restore", f.awaitSnapshot("before restore", 1))
+	f.expectCount(3)
 	f.served(f.Running(), "ok")
 
 	// A volume that cannot be mounted.

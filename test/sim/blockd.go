@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/blockpb"
-	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/volumes/synchronous"
 	"colloid.net/volumed/blockd/replica"
@@ -22,8 +21,6 @@ const (
 	diskLatency = 2 * time.Millisecond
 	// writeInterval is the pause between an instance's writes, which are most of the cost of a run.
 	writeInterval = 3 * time.Second
-	// In a world with releases, volumed reads the snapshot of one from each mount for captureTime of each captureInterval.
-	captureTime, captureInterval = 4 * time.Second, 23 * time.Second
 )
 
 // memoryFile implements store.File. It loses nothing in a power cut; package replica simulates that by itself.
@@ -63,8 +60,6 @@ type blockReplica struct {
 	peers    []*blockpb.Peer
 	sent     *blockpb.Status
 	mount    *blockMount
-
-	isCapturing bool // as meshd was last told
 }
 
 type blockMount struct {
@@ -219,26 +214,11 @@ func (b *blockd) step() {
 			r.sent = status
 			b.tell(func(c *synchronous.Driver) { c.HelperStatus(status) })
 		}
-		b.reportCapture(r, isConnecting)
 	}
 
 	if isConnecting {
 		b.tell(func(c *synchronous.Driver) { c.HelperListed(&blockpb.Host{Port: 1}) })
 	}
-}
-
-// reportCapture plays the part of volumed that keeps a volume mounted, and makes its planned moves wait.
-func (b *blockd) reportCapture(r *blockReplica, isConnecting bool) {
-	w := b.node.world
-	isCapturing := r.mount != nil && w.now%captureInterval < captureTime
-	if !w.options.Releases || b.node.paused || (isCapturing == r.isCapturing && !isConnecting) {
-		return
-	}
-
-	r.isCapturing = isCapturing
-	b.tell(func(c *synchronous.Driver) {
-		c.HistoryStatus(&volumepb.HistoryStatus{Group: r.group, Capturing: isCapturing})
-	})
 }
 
 // drive obeys meshd as the real blockd does, and returns the replica's status.

@@ -3,7 +3,7 @@ package blockd
 import (
 	"bytes"
 	"errors"
-	"math"
+	"net"
 	"os"
 	"path/filepath"
 	"sync"
@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/store"
-	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
 
@@ -52,7 +52,7 @@ func (o *soleOwner) Measure(int64, bool) replica.DiskSpace {
 func (o *soleOwner) start(id uint64) {
 	d := &Daemon{}
 	d.policy.Store(&Policy{Delete: true})
-	v := &volume{daemon: d}
+	v := &volume{daemon: d, directory: o.directory}
 	v.changed.L = &v.mutex
 	d.volumes = map[string]*volume{"": v}
 
@@ -101,17 +101,30 @@ func (o *soleOwner) await(what string, isDone func() bool) {
 	}
 }
 
-func (o *soleOwner) ask(request holder.SnapshotRequest) []holder.Snapshot {
-	o.t.Helper()
-	reply := o.volume.daemon.answerSnapshots("", request)
-	if reply.Problem != "" {
-		o.t.Fatal(reply.Problem)
-	}
-	return reply.Snapshots
+// session connects to the present process, as volumed does.
+func (o *soleOwner) session() *holder.Session {
+	client, server := net.Pipe()
+	o.t.Cleanup(func() { client.Close() })
+
+	s := &session{volume: o.volume, audit: func(string, error) {}}
+	go s.serve(server)
+	return &holder.Session{ReadWriteCloser: client, Mount: o.id()}
 }
 
-func (o *soleOwner) take() uint64 {
-	return o.ask(holder.SnapshotRequest{Action: holder.TakeSnapshot})[0].ID
+func (o *soleOwner) list() []holder.Snapshot {
+	o.t.Helper()
+	listing, err := o.session().List()
+	mustSucceed(o.t, err)
+	return listing.Snapshots
+}
+
+func (o *soleOwner) take() uint64 { return o.takeFor(volumepb.ReasonScheduled) }
+
+func (o *soleOwner) takeFor(reason string) uint64 {
+	o.t.Helper()
+	taken, err := o.session().Take(holder.Snapshot{Reason: reason})
+	mustSucceed(o.t, err)
+	return taken.ID
 }
 
 // fill gives the first extents one letter each. It discards those with a dash.
@@ -155,19 +168,12 @@ func TestViewsAndExportsHideWhatOnlySnapshotsKeep(t *testing.T) {
 	o.fill("x-c")
 	mustSucceed(t, o.Zero(2*extentSize, extentSize))
 
-	scratch, err := openScratch(o.directory)
+	view, err := o.volume.openView(0)
 	mustSucceed(t, err)
-	defer scratch.Close()
+	defer view.close()
 
-	view := &viewMount{volume: o.volume}
-	mustSucceed(t, view.open(scratch, holder.Report{}))
 	o.fill("yz")
 	o.expect(view.Read, "x--")
-	o.volume.do(func() {
-		if versions := view.replica.ViewVersions(math.MaxUint64); versions[1] != 0 || versions[2] != 0 {
-			t.Errorf("discarded extents have the versions of their old data: %v", versions)
-		}
-	})
 
 	o.stop()
 	o.expectExport(0, "yz-")
@@ -179,37 +185,10 @@ func TestViewsAndExportsHideWhatOnlySnapshotsKeep(t *testing.T) {
 	}
 }
 
-func TestARollbackNeverRunsBeneathTheMountThatItReplaces(t *testing.T) {
-	o := newSoleOwner(t)
-	o.fill("ab")
-	id := o.take()
-	o.fill("x-z")
-
-	// The process dies before it can abort the mount.
-	mustSucceed(t, o.history.log.BeginRollback(undo.Intent{Target: id, Mount: 1}, &undo.Snapshot{ID: 7}))
-	o.stop()
-	o.expectExport(0, "ab-")
-
-	o.start(1)
-	if err := o.Read(make([]byte, 512), 0); !errors.Is(err, errAborted) {
-		t.Fatalf("the old mount reads with the result %v", err)
-	}
-
-	o.stop()
-	o.start(2)
-	o.expect(o.Read, "ab-")
-
-	o.await("the room", func() bool { return o.volume.room.isKnown })
-	o.ask(holder.SnapshotRequest{Action: holder.RollBack, ID: 7})
-	o.stop()
-	o.start(3)
-	o.expect(o.Read, "x-z")
-}
-
 func TestSnapshotsGiveWayToWrites(t *testing.T) {
 	o := newSoleOwner(t)
 	o.fill("a")
-	protected := o.ask(holder.SnapshotRequest{Action: holder.TakeSnapshot, IsProtected: true})[0].ID
+	protected := o.takeFor(volumepb.ReasonManual)
 	o.fill("ab")
 	o.take()
 
@@ -220,7 +199,7 @@ func TestSnapshotsGiveWayToWrites(t *testing.T) {
 		t.Errorf("the volume counts as blocked for %v, although no write waits", waited)
 	}
 
-	if left := o.ask(holder.SnapshotRequest{Action: holder.ListSnapshots}); len(left) != 1 || left[0].ID != protected {
+	if left := o.list(); len(left) != 1 || left[0].ID != protected {
 		t.Errorf("the snapshots %+v are left", left)
 	}
 }

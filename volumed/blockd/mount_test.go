@@ -63,9 +63,10 @@ func TestCommitsAndReadsDoNotWaitForSlowReads(t *testing.T) {
 
 	m := &mount{volume: v, report: holder.Report{Mount: 1}, stage: make([]byte, replica.StageSize(logSize))}
 	m.begin()
+	device := historyDevice{m}
 	commit := func() {
-		mustSucceed(t, m.Write(make([]byte, 4096), 0))
-		mustSucceed(t, m.Flush())
+		mustSucceed(t, device.Write(make([]byte, 4096), 0))
+		mustSucceed(t, device.Flush())
 	}
 	commit()
 
@@ -73,7 +74,7 @@ func TestCommitsAndReadsDoNotWaitForSlowReads(t *testing.T) {
 	var reads sync.WaitGroup
 	defer reads.Wait()
 	for range readers {
-		reads.Go(func() { m.Read(make([]byte, 4096), 4096) })
+		reads.Go(func() { device.Read(make([]byte, 4096), 4096) })
 		<-image.began
 	}
 

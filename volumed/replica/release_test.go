@@ -2,10 +2,12 @@ package replica
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 	"time"
 
+	"colloid.net/internal/retention"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -25,60 +27,57 @@ func releasesIn(r *Replica) (releases []uint32) {
 }
 
 func TestRetainedReleasesKeepTheirSnapshotsForAWeek(t *testing.T) {
-	history, plain := openHistory(t), own(t, open(t, t.TempDir()), 1)
-	for r, prune := range map[*Replica]func() error{
-		history: func() error { return history.PruneHistory(1) },
-		plain:   func() error { return plain.Prune(1, cas.Hash{}) },
-	} {
-		now := time.Now()
-		add := func(after time.Duration, why Purpose) {
-			now = now.Add(after)
-			must(t, r.extend(&volumepb.Header{Time: now.UnixNano(), Files: 1, Reason: why.Reason, Label: why.Label}), prune())
-		}
+	r := own(t, open(t, t.TempDir()), 1)
+	prune := func() error { return r.Prune(1, cas.Hash{}) }
+	now := time.Now()
+	add := func(after time.Duration, why Purpose) {
+		now = now.Add(after)
+		must(t, r.extend(&volumepb.Header{Time: now.UnixNano(), Files: 1, Reason: why.Reason, Label: why.Label}), prune())
+	}
 
-		for release := range uint32(12) {
-			add(time.Minute, endOf(release+1, release < 2))
-			add(time.Minute, Purpose{})
-		}
+	for release := range uint32(12) {
+		add(time.Minute, endOf(release+1, release < 2))
+		add(time.Minute, Purpose{})
+	}
 
-		add(6*day, Purpose{})
-		if got, want := releasesIn(r), []uint32{12, 11, 10, 9, 8, 7, 6, 5, 2}; !slices.Equal(got, want) || len(want) != api.ReleasesRetained+1 {
-			t.Errorf("kept the snapshots of the releases %v, want %v", got, want)
-		}
-		if add(day, Purpose{}); len(releasesIn(r)) > 0 {
-			t.Errorf("after a week, kept those of %v", releasesIn(r))
-		}
+	add(6*day, Purpose{})
+	if got, want := releasesIn(r), []uint32{12, 11, 10, 9, 8, 7, 6, 5, 2}; !slices.Equal(got, want) || len(want) != api.ReleasesRetained+1 {
+		t.Errorf("kept the snapshots of the releases %v, want %v", got, want)
+	}
+	if add(day, Purpose{}); len(releasesIn(r)) > 0 {
+		t.Errorf("after a week, kept those of %v", releasesIn(r))
 	}
 }
 
 // Otherwise a restore to a time shortly after another restore would bring back the data that it had discarded.
 func TestRestoredDataIsKeptAsLongAsTheDataThatItReplaced(t *testing.T) {
-	history, plain := openHistory(t), own(t, open(t, t.TempDir()), 1)
-	for r, prune := range map[*Replica]func() error{
-		history: func() error { return history.PruneHistory(1) },
-		plain:   func() error { return plain.Prune(1, cas.Hash{}) },
-	} {
-		for _, reason := range []string{volumepb.ReasonBeforeRestore, volumepb.ReasonAfterRestore, "", ""} {
-			must(t, r.extend(&volumepb.Header{Time: time.Now().UnixNano(), Files: 1, Reason: reason}), prune())
-		}
+	r := own(t, open(t, t.TempDir()), 1)
+	prune := func() error { return r.Prune(1, cas.Hash{}) }
+	for _, reason := range []string{volumepb.ReasonBeforeRestore, volumepb.ReasonAfterRestore, "", ""} {
+		must(t, r.extend(&volumepb.Header{Time: time.Now().UnixNano(), Files: 1, Reason: reason}), prune())
+	}
 
-		isResult := func(s *volumepb.Summary) bool { return s.Reason == volumepb.ReasonAfterRestore }
-		if snapshots := r.History().Snapshots; !slices.ContainsFunc(snapshots, isResult) {
-			t.Errorf("kept only %v", snapshots)
-		}
+	isResult := func(s *volumepb.Summary) bool { return s.Reason == volumepb.ReasonAfterRestore }
+	if snapshots := r.History().Snapshots; !slices.ContainsFunc(snapshots, isResult) {
+		t.Errorf("kept only %v", snapshots)
 	}
 }
 
 func TestFrequentSnapshotsLastTwoHours(t *testing.T) {
-	r := openHistory(t)
+	r := open(t, t.TempDir())
 	r.HistoryHours = 24
-	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	end := time.Date(2030, 1, 1, 3, 55, 0, 0, time.UTC)
+
+	var all []*volumepb.Summary
 	for i := range 4 * 12 {
-		must(t, r.extend(&volumepb.Header{Time: start.Add(time.Duration(i) * 5 * time.Minute).UnixNano(), Files: 1}))
+		id := volumepb.SnapshotID(uint64(i))
+		all = append(all, &volumepb.Summary{Id: id, Content: id, Time: end.Add(-time.Duration(i) * 5 * time.Minute).UnixNano(), Used: true})
 	}
 
-	if must(t, r.PruneHistory(4)); r.Count() != 2*12+2 {
-		t.Errorf("kept %d snapshots, want all of two hours and one of each earlier hour", r.Count())
+	classes := r.classify(4, all)
+	maps.DeleteFunc(classes, func(_ cas.Hash, class retention.Class) bool { return class == retention.Expired })
+	if len(classes) != 2*12+2 {
+		t.Errorf("kept %d snapshots, want all of two hours and one of each earlier hour", len(classes))
 	}
 }
 
@@ -86,11 +85,7 @@ func TestTheLastGoodReleaseIsNeverEvicted(t *testing.T) {
 	r := smallHistory(t)
 	var ids []cas.Hash
 	for _, why := range []Purpose{endOf(1, true), endOf(2, true), endOf(3, false), {}, {}} {
-		must(t, captureBytes(t, r, 100<<10, ""))
-		if why.Label != nil {
-			plain := r.Head()
-			must(t, r.Repeat(plain, plain.Time, why), r.Delete(plain.ID))
-		}
+		must(t, captureFor(t, r, 100<<10, why))
 		ids = append(ids, r.Head().ID)
 	}
 

@@ -90,25 +90,21 @@ func TestRetiringReplicaKeepsHistoryThatTheOwnerLacks(t *testing.T) {
 }
 
 func TestRestoresEvictNeitherManualSnapshotsNorTheFirstUndoPoint(t *testing.T) {
-	history, plain := openHistory(t), own(t, open(t, t.TempDir()), 1)
-	for r, prune := range map[*Replica]func() error{
-		history: func() error { return history.PruneHistory(2) },
-		plain:   func() error { return plain.Prune(2, cas.Hash{}) },
-	} {
-		add := func(reason string) cas.Hash {
-			must(t, r.extend(&volumepb.Header{Time: time.Now().UnixNano(), Files: 1, Reason: reason}), prune())
-			return r.Head().ID
-		}
+	r := own(t, open(t, t.TempDir()), 1)
+	prune := func() error { return r.Prune(2, cas.Hash{}) }
+	add := func(reason string) cas.Hash {
+		must(t, r.extend(&volumepb.Header{Time: time.Now().UnixNano(), Files: 1, Reason: reason}), prune())
+		return r.Head().ID
+	}
 
-		manual, first := add(volumepb.ReasonManual), add(volumepb.ReasonBeforeRestore)
-		for range 9 {
-			add(volumepb.ReasonBeforeRestore)
-			add(ReasonFallback)
-		}
+	manual, first := add(volumepb.ReasonManual), add(volumepb.ReasonBeforeRestore)
+	for range 9 {
+		add(volumepb.ReasonBeforeRestore)
+		add(volumepb.ReasonAfterRestore)
+	}
 
-		if r.find(manual) == nil || r.find(first) == nil {
-			t.Errorf("kept the manual snapshot: %t; kept the newest real data: %t", r.find(manual) != nil, r.find(first) != nil)
-		}
+	if r.find(manual) == nil || r.find(first) == nil {
+		t.Errorf("kept the manual snapshot: %t; kept the newest real data: %t", r.find(manual) != nil, r.find(first) != nil)
 	}
 }
 

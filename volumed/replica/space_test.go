@@ -25,7 +25,7 @@ func smallHistory(t *testing.T) *Replica {
 	must(t, err, unix.Close(config))
 	t.Cleanup(func() { unix.Close(mount) })
 
-	r, err := OpenHistory(fmt.Sprintf("/proc/self/fd/%d/history", mount))
+	r, err := Open(fmt.Sprintf("/proc/self/fd/%d/history", mount))
 	must(t, err)
 	r.Store.Reserve = -1
 	return r
@@ -37,12 +37,22 @@ func captureTable(t *testing.T, r *Replica, reason string) error {
 }
 
 func captureBytes(t *testing.T, r *Replica, size int, reason string) error {
+	return captureFor(t, r, size, Purpose{Reason: reason})
+}
+
+// captureFor keeps the live directory on another disk, so that only the snapshots take space.
+func captureFor(t *testing.T, r *Replica, size int, why Purpose) error {
 	tree := t.TempDir()
 	table := make([]byte, size)
 	rand.Read(table)
 	must(t, os.Mkdir(tree+"/data", 0o755), os.WriteFile(tree+"/data/table", table, 0o644))
+	must(t, os.Symlink(tree, r.path("live")))
+	defer os.Remove(r.path("live"))
+
 	return r.WithRoom(func() error {
-		return r.Capture(t.Context(), tree, nil, Purpose{Reason: reason}, func() error { return nil })
+		defer r.scanner.Forget()
+		_, err := r.Snapshot(t.Context(), nil, why)
+		return err
 	})
 }
 
@@ -81,52 +91,21 @@ func TestOnlyOldAutomaticSnapshotsGiveWay(t *testing.T) {
 	if err := captureTable(t, r, ""); !disk.IsFull(err) {
 		t.Fatalf("a snapshot without room: %v", err)
 	}
-	must(t, r.Delete(newest.ID))
+	must(t, r.Delete(cas.HashOf(kept[len(kept)-1].Id)))
 	expectIntact(t, r, 4)
-}
-
-func TestASmallDiskNeitherCopiesHistoryBackNorTakesItFromOthers(t *testing.T) {
-	small, large := smallHistory(t), openHistory(t)
-	for range 8 {
-		must(t, captureTable(t, large, ""))
-	}
-	for range 3 {
-		small.CopyHistory(dial(t, large, unlimited), 0)
-	}
-
-	fillDisk(small)
-	must(t, small.Trim(), os.Remove(small.path("filler")))
-	small, err := OpenHistory(small.directory)
-	must(t, err)
-	count := len(small.snapshots)
-
-	_, err = small.CopyHistory(dial(t, large, unlimited), 0)
-	must(t, err)
-	expectIntact(t, small, count)
-	if lacks, err := large.CopyHistory(dial(t, small, unlimited), 0); lacks || err != nil || small.Head().ID != large.Head().ID {
-		t.Fatalf("the histories have not settled: %v", err)
-	}
-	expectIntact(t, large, 8)
 }
 
 func TestADeletionReachesACellThatWasDown(t *testing.T) {
 	for protect, want := range map[bool]string{false: "2", true: "2 1"} {
-		a, b := openHistory(t), openHistory(t)
+		a, b := own(t, open(t, t.TempDir()), 1), open(t, t.TempDir())
 		b.Protect = protect
-		capture(t, a, "1", "manual")
-		first := a.Head().ID
-		capture(t, a, "2", "manual")
-		_, err := b.CopyHistory(dial(t, a, unlimited), 0)
-		must(t, err, a.Delete(first))
+		first := commit(t, a, "1", "manual")
+		commit(t, a, "2", "manual")
+		follow(t, b, a)
+		must(t, a.Delete(first.ID))
 
-		a, err = OpenHistory(a.directory)
+		_, err := b.MissedHistory(dial(t, open(t, a.directory), unlimited))
 		must(t, err)
-		for _, pair := range [][2]*Replica{{a, b}, {b, a}} {
-			_, err = pair[0].CopyHistory(dial(t, pair[1], unlimited), 0)
-			must(t, err)
-		}
-
-		expect(t, a, "2")
 		expect(t, b, want)
 	}
 }
@@ -145,20 +124,23 @@ func TestTheSnapshotsOfAFailoverCannotBeDeleted(t *testing.T) {
 }
 
 func TestASnapshotThatCanNeverFitEvictsNothing(t *testing.T) {
-	small, large := smallHistory(t), openHistory(t)
+	small, large := smallHistory(t), open(t, t.TempDir())
 	for range 4 {
 		must(t, captureTable(t, small, ""))
 	}
 
 	err := captureBytes(t, small, 3<<20, "")
-	must(t, small.PruneHistory(0))
+	must(t, small.Prune(10, cas.Hash{}))
 	if !disk.IsFull(err) {
 		t.Fatalf("taking the snapshot: %v", err)
 	}
 	expectIntact(t, small, 4)
 
 	must(t, captureBytes(t, large, 3<<20, ""))
-	err = small.WithRoom(func() error { return small.CopySnapshot(dial(t, large, unlimited), large.Head().ID) })
+	err = small.WithRoom(func() error {
+		_, err := small.Fetch(dial(t, large, unlimited), large.Head().ID)
+		return err
+	})
 	if !disk.IsFull(err) {
 		t.Fatalf("copying the snapshot: %v", err)
 	}

@@ -10,7 +10,6 @@ import (
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/mesh/wire"
 )
 
 const (
@@ -106,5 +105,3 @@ func (g *group) desiredHistory() *volumepb.History {
 
 	return want
 }
-
-func (g *group) isReachable(cell wire.CellID) bool { return g.alive(cell) && !g.departed(cell) }

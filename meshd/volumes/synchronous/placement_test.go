@@ -8,7 +8,6 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/blockpb"
-	"colloid.net/ipc/volumepb"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -72,21 +71,6 @@ func TestAHandoverWaitsForTheImage(t *testing.T) {
 		c.wait(10 * time.Second)
 		if _, stop, _ := c.parent.Gate(testKey, 0); stop == lacksImage {
 			t.Fatalf("the image is missing: %t; the workload must stop: %t", lacksImage, stop)
-		}
-	}
-}
-
-func TestAHandoverWaitsForTheSnapshotOfARelease(t *testing.T) {
-	c := newCell(t, 3)
-	c.settle(1)
-	c.members[1].Closed = true
-
-	for _, isCapturing := range []bool{true, false} {
-		c.c.HistoryStatus(&volumepb.HistoryStatus{Group: testGroup, Capturing: isCapturing})
-		c.target = 2
-		c.wait(10 * time.Second)
-		if _, stop, _ := c.parent.Gate(testKey, 0); stop == isCapturing {
-			t.Fatalf("a view is being read: %t; the workload must stop: %t", isCapturing, stop)
 		}
 	}
 }

@@ -1,0 +1,188 @@
+package blockd
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"testing"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/holder"
+)
+
+var withUndo = holder.Undo{Snapshot: &holder.Snapshot{Reason: volumepb.ReasonBeforeRestore}}
+
+// detach plays a holder that has unmounted the file system.
+func (o *soleOwner) detach() *holder.Session {
+	o.await("the undo log", func() bool { return o.history != nil && (o.history.isLive || o.history.isStuck) })
+	o.volume.do(func() { o.report.Detached = true })
+	return o.session()
+}
+
+// restart plays a new process, which serves the same mount as before or another one.
+func (o *soleOwner) restart(mount uint64) {
+	o.stop()
+	o.start(mount)
+}
+
+func readerOf(s io.ReaderAt) func([]byte, int64) error {
+	return func(p []byte, offset int64) error {
+		_, err := s.ReadAt(p, offset)
+		return err
+	}
+}
+
+func TestARollbackCanBeUndoneUnlessItDiscards(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("ab")
+	first := o.takeFor(volumepb.ReasonManual)
+	o.fill("x-z")
+
+	s := o.detach()
+	mustSucceed(t, s.RollBack(first, withUndo))
+	o.expect(o.Read, "ab-")
+	mustSucceed(t, s.RollBack(o.list()[1].ID, holder.Undo{}))
+	o.expect(o.Read, "x-z")
+
+	o.volume.daemon.policy.Store(&Policy{})
+	if s.RollBack(first, holder.Undo{Discard: true}) == nil || s.Delete(first) == nil || len(o.list()) != 2 {
+		t.Fatalf("against the host's policy, only %+v are left", o.list())
+	}
+
+	o.volume.daemon.policy.Store(&Policy{Delete: true})
+	mustSucceed(t, s.RollBack(first, holder.Undo{Discard: true}))
+	o.expect(o.Read, "ab-")
+	if left := o.list(); len(left) != 1 {
+		t.Errorf("the snapshots %+v are left", left)
+	}
+}
+
+func TestNoDataIsReplacedBeneathAFileSystem(t *testing.T) {
+	t.Parallel()
+	o := newSoleOwner(t)
+	o.fill("a")
+	id := o.take()
+	o.fill("b")
+
+	if o.session().RollBack(id, withUndo) == nil {
+		t.Error("rolled back beneath a mounted file system")
+	}
+
+	s := o.detach()
+	if _, err := s.WriteAt(make([]byte, 512), 0); err == nil {
+		t.Error("wrote without an import")
+	}
+
+	s.Mount++
+	if s.RollBack(id, withUndo) == nil {
+		t.Error("rolled back on behalf of another mount")
+	}
+	o.expect(o.Read, "b")
+}
+
+func TestAnImportLastsOnlyIfItsMountCommitsIt(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("ab")
+	mustSucceed(t, o.detach().BeginImport(0, holder.Undo{}))
+	o.fill("x-z")
+	if _, err := o.session().Take(holder.Snapshot{}); err == nil {
+		t.Error("took a snapshot of half an import")
+	}
+
+	o.restart(1)
+	o.expect(o.Read, "x-z")
+	o.stop()
+	o.expectExport(0, "ab-")
+	o.start(2)
+	o.expect(o.Read, "ab-")
+	if o.session().Commit() == nil {
+		t.Error("committed an import that was rolled back")
+	}
+
+	s := o.detach()
+	mustSucceed(t, s.BeginImport(0, withUndo))
+	o.fill("q")
+	mustSucceed(t, s.Abandon())
+	o.expect(o.Read, "ab-")
+
+	mustSucceed(t, s.BeginImport(16*extentSize, withUndo))
+	_, err := s.WriteAt(bytes.Repeat([]byte("n"), 9*extentSize), extentSize)
+	mustSucceed(t, err)
+	mustSucceed(t, s.Commit())
+	o.restart(3)
+	o.expect(o.Read, "annnnnnnnn-")
+}
+
+func TestAnInterruptedImportWithoutUndoNeedsAnotherRestore(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("ab")
+	id := o.takeFor(volumepb.ReasonManual)
+	mustSucceed(t, o.detach().BeginImport(0, holder.Undo{Discard: true}))
+	o.fill("x")
+
+	o.restart(2)
+	s := o.detach()
+	o.volume.do(func() {
+		if o.history.isLive {
+			t.Error("half an import can be mounted")
+		}
+	})
+
+	mustSucceed(t, s.RollBack(id, withUndo))
+	o.expect(o.Read, "ab")
+	if all := o.list(); len(all) != 1 {
+		t.Errorf("half an import has a snapshot: %+v", all)
+	}
+}
+
+func TestAnUnchangedVolumeGetsNoFurtherSnapshot(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("a")
+	first := o.takeFor(volumepb.ReasonManual)
+	if o.take() != first {
+		t.Error("an unchanged volume has got a scheduled snapshot")
+	}
+
+	o.fill("b")
+	second := o.take()
+	mustSucceed(t, o.detach().RollBack(first, holder.Undo{}))
+	if second == first || o.take() == second {
+		t.Error("an old snapshot stands for changed data")
+	}
+}
+
+func TestViewsOfSnapshotsArePrivateAndOutliveTheMount(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("ab")
+	id := o.takeFor(volumepb.ReasonManual)
+
+	written, err := o.volume.openView(id)
+	mustSucceed(t, err)
+	defer written.close()
+
+	s := o.session()
+	_, err = s.Open(id)
+	mustSucceed(t, err)
+	mustSucceed(t, written.Zero(0, extentSize))
+	o.fill("x-z")
+	o.expect(readerOf(s), "ab-")
+
+	o.abort()
+	o.expect(written.Read, "-b-")
+	o.expect(readerOf(s), "ab-")
+	if _, err := s.Take(holder.Snapshot{}); !errors.Is(err, holder.ErrNotOwner) || len(o.list()) != 1 {
+		t.Errorf("without a mount, a snapshot gets %v, and the list is %+v", err, o.list())
+	}
+}
+
+func TestALocalReadNoticesThatTheVolumeHasChanged(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("a")
+	device, err := o.volume.openLocal()
+	mustSucceed(t, err)
+
+	o.fill("b")
+	if err := device.Read(make([]byte, 512), 0); !errors.Is(err, errChanged) {
+		t.Errorf("got %v", err)
+	}
+}
