@@ -31,8 +31,8 @@ var (
 		"Run `colloid cluster rebalance`.")
 
 	AlarmVolumeDamaged = defineAlarm("volume-damaged",
-		"The file system of a synchronous volume has errors, and may be read-only.",
-		"Run `colloid volume fsck`.")
+		"The file system of a synchronous volume has errors, or a restore has left it incomplete.",
+		"Run `colloid volume fsck`, or restore a snapshot or a backup.")
 
 	AlarmVolumeDegraded = defineAlarm("volume-degraded",
 		"A volume has fewer healthy replicas than it should.",

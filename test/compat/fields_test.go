@@ -116,6 +116,10 @@ func TestCompatibilityOfNamedFields(t *testing.T) {
 		"holder order":   holder.Order{},
 		"holder request": holder.Request{},
 		"holder grant":   holder.Grant{},
+
+		// volumed and blockd restart one after the other.
+		"session call":   holder.Call{},
+		"session result": holder.Result{},
 	} {
 		addFields(rows, name+": ", reflect.TypeOf(document))
 	}

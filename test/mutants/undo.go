@@ -9,6 +9,30 @@ var (
 // undoMutants each break one rule of docs/design/undo-log.md.
 var undoMutants = []mutant{
 	{
+		name:  "undo-import-outlives-its-mount",
+		file:  "volumed/blockd/restore.go",
+		edits: []edit{{"intent.Mount != h.mount.id()", "false"}},
+		suite: suite{"volumed/blockd", "TestAnImportLastsOnlyIfItsMountCommitsIt"},
+	},
+	{
+		name:  "undo-import-is-undone-beneath-its-mount",
+		file:  "volumed/blockd/restore.go",
+		edits: []edit{{"intent.Mount != h.mount.id()", "true"}},
+		suite: suite{"volumed/blockd", "TestAnImportLastsOnlyIfItsMountCommitsIt"},
+	},
+	{
+		name:  "undo-rollback-beneath-a-file-system",
+		file:  "volumed/blockd/restore.go",
+		edits: []edit{{"case report.Detached:", "case true:"}},
+		suite: suite{"volumed/blockd", "TestNoDataIsReplacedBeneathAFileSystem"},
+	},
+	{
+		name:  "undo-local-read-ignores-changes",
+		file:  "volumed/blockd/local_device.go",
+		edits: []edit{{"version != d.version && !d.mayChange", "version != d.version && false"}},
+		suite: suite{"volumed/blockd", "TestALocalReadNoticesThatTheVolumeHasChanged"},
+	},
+	{
 		name:  "undo-open-keeps-the-epoch",
 		file:  "volumed/blockd/undo/open.go",
 		edits: []edit{{"\tnext.Epoch++\n", ""}},

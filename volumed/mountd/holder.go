@@ -419,7 +419,7 @@ func (k *keeper) finishJob(result stepResult) {
 		k.unmountable = time.Time{}
 		k.report.FileSystem = holder.FileSystemOK
 		k.limiter.reserved = 0
-		k.trimmer = trimmer{finished: time.Now()}
+		k.trimmer = trimmer{finished: k.trimmer.finished}
 
 		result.err = k.noteMounted(result.output)
 		k.measure()

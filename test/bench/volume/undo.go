@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"flag"
 	"fmt"
 	"log"
@@ -33,7 +32,6 @@ type mechanism string
 
 const (
 	noSnapshots mechanism = "none"
-	chunkStore  mechanism = "chunks"
 	undoLog     mechanism = "undo"
 )
 
@@ -45,32 +43,25 @@ func resultName(m mechanism, what string, clients int) string {
 
 // compareMechanisms runs pgbench with each mechanism in turn. Each gets a new cluster, so that none inherits another's background work.
 func compareMechanisms(ctx context.Context, binaries string, results samples) {
-	order := []mechanism{noSnapshots, undoLog, chunkStore}
+	order := []mechanism{noSnapshots, undoLog}
 	for round := range *rounds {
 		for _, m := range order {
 			log.Printf("round %d: %s", round+1, m)
-			p := part{name: "sync-undo", run: func(b *bench) { b.pgbenchWith(m) }, configure: m.configure}
+			p := part{name: "sync-undo", run: func(b *bench) { b.pgbenchWith(m) }, configure: useLimitedDisks}
 			measure(ctx, binaries, p, results)
 		}
 		slices.Reverse(order)
 
 		for _, clients := range undoClients {
 			for _, what := range []string{"tps", "p99_ms"} {
-				for _, other := range []mechanism{noSnapshots, chunkStore} {
-					ratio := results[resultName(undoLog, what, clients)][round] / results[resultName(other, what, clients)][round]
-					results.add(resultName("vs_"+other, strings.TrimSuffix(what, "_ms")+"_ratio", clients), ratio)
-				}
+				ratio := results[resultName(undoLog, what, clients)][round] / results[resultName(noSnapshots, what, clients)][round]
+				results.add(resultName("vs_"+noSnapshots, strings.TrimSuffix(what, "_ms")+"_ratio", clients), ratio)
 			}
 		}
 	}
 }
 
-func (m mechanism) configure(options *cluster.Options) {
-	if m == undoLog {
-		options.HelperPolicies["blockd"] = cluster.UndoLogPolicy
-	}
-
-	// The replicas and the chunk store share one disk, as on a real host.
+func useLimitedDisks(options *cluster.Options) {
 	options.Prepare = func(c *cluster.Cluster) error {
 		for _, cell := range c.Cells {
 			check(cell.MountSlowDisk("limited", limitedDisk))
@@ -85,27 +76,22 @@ func (m mechanism) configure(options *cluster.Options) {
 }
 
 func (b *bench) pgbenchWith(m mechanism) {
-	b.startRecyclingPostgres(m)
+	b.startRecyclingPostgres()
 	for _, clients := range undoClients {
 		b.runWithSnapshots(m, clients)
 	}
 }
 
 // startRecyclingPostgres returns once PostgreSQL overwrites old segments of its WAL. Writing new ones would cost an undo log nothing.
-func (b *bench) startRecyclingPostgres(m mechanism) {
-	every := time.Hour
-	if m == chunkStore {
-		every = *snapshotInterval
-	}
-
+func (b *bench) startRecyclingPostgres() {
 	// Checkpoints keep their default relation to snapshots, as far as PostgreSQL allows.
 	segments := max(4, *scale)
 	options := fmt.Sprintf("-c min_wal_size=%dMB -c max_wal_size=%[1]dMB -c checkpoint_timeout=%.0f", 16*segments,
 		max(30, snapshotInterval.Seconds()))
 
 	check(cluster.WaitSyncCells(b.ctx, b.Cells))
-	b.apply("stateful db { %s; replication sync; volume data /data size=4gb keep=255 every=%.0fs }",
-		postgresProcess(5432, initDatabase, options), every.Seconds())
+	b.apply("stateful db { %s; replication sync; volume data /data size=4gb keep=255 every=1h }",
+		postgresProcess(5432, initDatabase, options))
 	b.awaitPostgres(5432, "create table if not exists t (n int)")
 	b.shell("%s -i -s %d -q 2>/dev/null", client("pgbench", b.owner, 5432), *scale)
 
@@ -117,10 +103,6 @@ func (b *bench) startRecyclingPostgres(m mechanism) {
 		b.sql("checkpoint")
 	}
 
-	// The chunk store's first snapshot copies everything, which is not what is being compared.
-	if m == chunkStore {
-		b.colloid("volumes snapshot db")
-	}
 	b.owner = must(cluster.WaitVolume(b.ctx, b.Running(), "db-0", "ok"))
 }
 
@@ -128,16 +110,17 @@ func (b *bench) sql(statement string) string {
 	return b.shell("%s -Atc %q", client("psql", b.owner, 5432), statement)
 }
 
-func (b *bench) askUndoLog(action holder.SnapshotAction, id uint64) holder.SnapshotReply {
-	return must(holder.RequestSnapshots(filepath.Join(b.owner.Directory, "blockd"), "db-0", holder.SnapshotRequest{Action: action, ID: id}))
+func (b *bench) listUndoLog() holder.Listing {
+	s := must(holder.OpenSession(b.ctx, filepath.Join(b.owner.Directory, "mountd"), "db-0"))
+	defer s.Close()
+	return must(s.List())
 }
 
 // rotateUndoLog takes a snapshot. It keeps the oldest one and the newest, so that the collector has to move records.
 func (b *bench) rotateUndoLog() {
-	b.shell("sync -f %s/mountd/groups/db-0/live", b.owner.Directory) // as for the chunk store
-	b.askUndoLog(holder.TakeSnapshot, 0)
-	if all := b.askUndoLog(holder.ListSnapshots, 0).Snapshots; len(all) > 2 {
-		b.askUndoLog(holder.DeleteSnapshot, all[1].ID)
+	b.colloid("volumes snapshot db")
+	if all := b.listUndoLog().Snapshots; len(all) > 2 {
+		b.colloid(fmt.Sprintf("volumes rm-snapshot db %016x", all[1].ID))
 	}
 }
 
@@ -153,10 +136,10 @@ func (b *bench) evictImages() {
 
 func (b *bench) runWithSnapshots(m mechanism, clients int) {
 	add := func(what string, value float64) { b.results.add(resultName(m, what, clients), value) }
-	var before holder.SnapshotReply
+	var before holder.Listing
 	if m == undoLog {
 		b.rotateUndoLog()
-		before = b.askUndoLog(holder.ListSnapshots, 0)
+		before = b.listUndoLog()
 	}
 
 	b.evictImages()
@@ -182,9 +165,8 @@ func (b *bench) runWithSnapshots(m mechanism, clients int) {
 
 	add("tps", number(`tps = ([\d.]+)`, b.shell("cat pgbench.out")))
 	add("p99_ms", b.latencyPercentile(99))
-	add("chunk_snapshots", b.chunkSnapshotsSince(began))
 	if m == undoLog {
-		after := b.askUndoLog(holder.ListSnapshots, 0)
+		after := b.listUndoLog()
 		add("snapshots", float64(taken))
 		add("collections", float64(after.Collections-before.Collections))
 		add("moved_mib", float64(after.Moved-before.Moved)/(1<<20))
@@ -201,16 +183,4 @@ func (b *bench) latencyPercentile(percent int) float64 {
 
 	slices.Sort(microseconds)
 	return float64(microseconds[len(microseconds)*percent/100]) / 1000
-}
-
-// chunkSnapshotsSince counts the snapshots in the chunk store, which lengthens their interval if they cost too much.
-func (b *bench) chunkSnapshotsSince(began time.Time) (count float64) {
-	var history struct{ Snapshots []struct{ Time time.Time } }
-	check(json.Unmarshal([]byte(b.colloid("volumes history db -o json")), &history))
-	for _, s := range history.Snapshots {
-		if s.Time.After(began) {
-			count++
-		}
-	}
-	return count
 }
