@@ -62,7 +62,12 @@ func (o *original) isConverted() bool {
 
 func (o *original) call(ctx context.Context, operation volumepb.Operation, each func(*volumepb.Reply) error) (last *volumepb.Reply, err error) {
 	request := &volumepb.Request{Operation: operation, Group: o.peer.Group, Synchronous: o.peer.Synchronous, Snapshot: o.request.Snapshot}
-	err = o.daemon.withPeer(ctx, o.peer, func(peer replica.Peer) (err error) {
+	timeout := peerTimeout
+	if operation == volumepb.Operation_OPERATION_EXPORT {
+		timeout = accessTimeout // the peer may have to mount a snapshot with a long history
+	}
+
+	err = o.daemon.withSlowPeer(ctx, o.peer, timeout, func(peer replica.Peer) (err error) {
 		last, err = peer.Call(request, each)
 		return err
 	})

@@ -194,6 +194,11 @@ func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
 		return err
 	}
 
+	// The restore begins with a snapshot, which must not fail once the project has stopped.
+	if err := snapshot.CheckLimits(ctx, w.live()); err != nil {
+		return fmt.Errorf("nothing was changed, because the present data cannot be saved: %w; delete those files first", err)
+	}
+
 	bytes := int64(w.replica.Head().Summary().GetBytes())
 	return prepareUndo(w.replica, w.directory, bytes, func() error { return w.snapshot(ctx, w.freeze, scheduled) })
 }

@@ -80,6 +80,11 @@ func (g *group) withPeer(ctx context.Context, cell uint64, work func(replica.Pee
 
 // withPeer connects to a peer, and passes it to work.
 func (d *Daemon) withPeer(ctx context.Context, peer replica.Peer, work func(replica.Peer) error) error {
+	return d.withSlowPeer(ctx, peer, peerTimeout, work)
+}
+
+// withSlowPeer is like withPeer for a peer that may be silent for the given time.
+func (d *Daemon) withSlowPeer(ctx context.Context, peer replica.Peer, timeout time.Duration, work func(replica.Peer) error) error {
 	dialed := make(chan *os.File, 1)
 	dial := &volumepb.Dial{Cell: peer.Cell}
 	d.process.Do(func() {
@@ -98,7 +103,7 @@ func (d *Daemon) withPeer(ctx context.Context, peer replica.Peer, work func(repl
 	case file := <-dialed:
 		defer file.Close()
 		defer context.AfterFunc(ctx, func() { file.Close() })()
-		peer.Conn = volumepb.NewConn(idleFile{file, peerTimeout})
+		peer.Conn = volumepb.NewConn(idleFile{file, timeout})
 		err := work(peer)
 		if !errors.Is(err, io.ErrUnexpectedEOF) && !errors.Is(err, unix.EPIPE) && !errors.Is(err, unix.ECONNRESET) {
 			return err

@@ -77,11 +77,12 @@ var releasedCounters = map[string]struct{ port, count int }{"db": {8081, 5}, "no
 
 // releasedFacts holds the release's own description of its cluster.
 type releasedFacts struct {
-	Identities []string // see releasedCluster.identities
-	AuditLog   []string
-	Releases   []string // see releasedCluster.releases
-	Snapshot   string   // of notes, taken when its counter was 2
-	Files      string   // in that snapshot
+	Identities   []string // see releasedCluster.identities
+	AuditLog     []string
+	Releases     []string // see releasedCluster.releases
+	Snapshot     string   // of notes, taken when its counter was 2
+	Files        string   // in that snapshot
+	SyncSnapshot string   // of db, taken when its counter was 2
 }
 
 type releasedCluster struct{ volumeFixture }
@@ -117,6 +118,9 @@ func TestCompatibilityOfACluster(t *testing.T) {
 			t.Errorf("the restored files are\n%swant\n%s", got, facts.Files)
 		}
 
+		f.run(f.Cells[0], 0, "volume", "restore", "db", facts.SyncSnapshot)
+		f.expectCounter("db", 2)
+
 		if output := f.apply(); strings.Count(output, "unchanged") != len(releasedCounters) {
 			t.Errorf("the same file changes the workloads:\n%s", output)
 		}
@@ -132,6 +136,8 @@ func recordCluster(t *testing.T, path string) {
 	f.apply()
 
 	var facts releasedFacts
+	f.countUp("db", 2)
+	facts.SyncSnapshot = strings.Fields(f.run(f.owner, 0, "volume", "snapshot", "db"))[0]
 	f.countUp("notes", 2)
 	f.inNotes(releasedFiles)
 	facts.Files = f.inNotes(describeFiles)

@@ -27,9 +27,11 @@ func (f *syncCounter) suspendConversion(from, to string, whenCopied bool) *inter
 	messages, err := command.StderrPipe()
 	f.must(err, command.Start())
 	if whenCopied {
-		// The first message lists the changed settings.
-		if line, err := bufio.NewReader(messages).ReadString('\n'); !strings.HasPrefix(line, "db: ") {
-			f.t.Fatalf("the conversion printed %q, %v", line, err)
+		// The command then lists the changed settings.
+		for lines := bufio.NewScanner(messages); !strings.HasPrefix(lines.Text(), "db: "); {
+			if last := lines.Text(); !lines.Scan() {
+				f.t.Fatalf("the conversion ended with %q", last)
+			}
 		}
 	} else {
 		f.awaitOutput(cell, "db-0    "+to, "volumes")

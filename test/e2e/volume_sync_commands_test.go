@@ -250,7 +250,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.expectCount(2)
 	f.expectKind("snapshot")
 	f.must(os.Truncate(filler, 0), os.Chmod(filler, 0o755|os.ModeSetuid))
-	f.expectRefusal(`would drop 1 device nodes, setuid`, "volume", "convert", "db", "sync", "--yes")
+	f.expectRefusal("would drop the setuid", "volume", "convert", "db", "sync", "--yes")
 	f.must(os.Remove(filler))
 
 	// A command that is killed is finished by the next.

@@ -126,7 +126,7 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 
 	// MariaDB first runs as in mariadb-install-db, because it cannot recover from a crash before its first checkpoint.
 	f.applyText(`stateful db { image %s; port 15432:5432 mode=host; replication sync; failover_after 2s; volume pg /var/lib/postgresql size=256mb }
-		stateful redis { image %s; port 16379:6379 mode=host; replication sync; group db; volume redis /data size=256mb
+		stateful redis { image %s; port 16379:6379 mode=host; replication sync; group db; volume redis /data size=256mb every=3s
 			command redis-server --protected-mode no --appendonly yes --appendfsync always --enable-debug-command yes }
 		stateful sqlite { image %s; port 17000:7000 mode=host; replication sync; group db; volume sqlite /data size=256mb }
 		stateful mariadb { image %s; port 13306:3306 mode=host; replication sync; group db; volume mariadb /data size=256mb
@@ -258,6 +258,24 @@ const (
 	noLoss     = "all acknowledged writes are present"
 )
 
+// checkRollback verifies the databases in a snapshot that has the given writes, and again after undoing that rollback.
+func (f *syncFixture) checkRollback(snapshot string, writes map[*testDatabase][]int) {
+	f.watchdog.Reset(syncWatchdogPeriod)
+	f.served(f.Running(), "ok")
+	f.stopClients()
+	all := f.written()
+
+	f.volume(0, "restore", snapshot)
+	f.acknowledged = writes
+	f.verify()
+
+	undo := regexp.MustCompile(`(?m)^(\w+) .* before restore`).FindStringSubmatch(f.volume(0, "history"))
+	f.volume(0, "restore", undo[1])
+	f.acknowledged = all
+	f.verify()
+	f.startClients()
+}
+
 // checkImages compares the replicas under load, and then stops the databases and runs e2fsck on each replica.
 func (f *syncFixture) checkImages() {
 	f.watchdog.Reset(syncWatchdogPeriod)
@@ -311,6 +329,8 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 	f := startSyncDatabases(t)
 	f.random = rand.New(rand.NewPCG(seed, 0))
 	count := 0
+	early := f.written()
+	snapshot := strings.Fields(f.volume(0, "snapshot"))[0]
 
 	for fault := range f.chooseFaults(os.Getenv("COLLOID_SYNC_FAULTS")) {
 		count++
@@ -321,6 +341,7 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 	}
 
 	f.verify()
+	f.checkRollback(snapshot, early)
 	f.checkImages()
 	t.Logf("survived %d faults", count)
 }

@@ -135,7 +135,7 @@ func TestAFailureAtAnyStepOfARollbackLeavesTheOldDataOrTheNew(t *testing.T) {
 		if test.victim == "" {
 			f.must(owner.PowerOff())
 			f.served(f.Running(), "degraded")
-			f.must(owner.Start(t.Context()))
+			f.must(owner.PowerOn(t.Context()))
 		} else {
 			_, err := owner.KillProgram(test.victim)
 			f.must(err)

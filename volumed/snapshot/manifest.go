@@ -27,7 +27,7 @@ import (
 const (
 	extentSize  = 8 + cas.HashSize
 	entryMax    = 256 << 20 // bytes; describes a file of about 450 GiB
-	depthMax    = 255
+	depthMax    = 2048      // as deep as a path of PATH_MAX bytes reaches
 	filesMax    = 10_000_000
 	fileSizeMax = 1 << 50
 	// A manifest may be expansionSlack bytes plus expansionMax times the size of its distinct chunks. A peer therefore

@@ -254,8 +254,8 @@ func (p *pass) tolerate(path string, err error) error {
 
 func (p *pass) walk(ctx context.Context, directory *os.File, prefix string, visit visitor) error {
 	names, err := directory.Readdirnames(0)
-	if err == nil && len(names) > 0 && strings.Count(prefix, "/") >= depthMax {
-		err = fmt.Errorf("more than %d levels of directories", depthMax)
+	if len(names) > 0 && strings.Count(prefix, "/") >= depthMax {
+		return fmt.Errorf("%.200q has more than %d levels of directories", prefix, depthMax)
 	}
 	if err != nil {
 		return p.tolerate(prefix, err)

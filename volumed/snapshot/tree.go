@@ -112,3 +112,16 @@ func AddVolumes(root string, names []string) error {
 	}
 	return b.finish()
 }
+
+// CheckLimits fails if no snapshot could hold the volumes below root. They may be in use.
+func CheckLimits(ctx context.Context, root string) error {
+	var files int
+	walker := &pass{Scanner: &Scanner{seed: maphash.MakeSeed()}, racing: true}
+	return walker.walkRoot(ctx, root, func(context.Context, *os.File, string, *unix.Stat_t) error {
+		files++
+		if files > filesMax {
+			return errTooManyFiles
+		}
+		return nil
+	})
+}

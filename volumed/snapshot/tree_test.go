@@ -1,10 +1,14 @@
 package snapshot
 
 import (
+	"bytes"
 	"fmt"
+	"os"
 	"os/exec"
+	"strings"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/volumepb"
 )
 
@@ -42,5 +46,32 @@ func TestATreeIsListedLikeASnapshot(t *testing.T) {
 		if got != test.want || (err == nil) != (got != "") {
 			t.Errorf("%q: got %q, %v; want %q", test.path, got, err, test.want)
 		}
+	}
+}
+
+func TestDeepDirectoriesAreStoredOrNoticedInAdvance(t *testing.T) {
+	testenv.Full(t)
+	root, err := os.OpenRoot(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+
+	var archive bytes.Buffer
+	if err := root.MkdirAll(strings.Repeat("d/", 260), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := ExportTree(t.Context(), root.Name(), &archive, t.Context().Err); err != nil {
+		t.Fatal(err)
+	}
+	if err := Import(&archive, t.TempDir(), 0, nil); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := root.MkdirAll(strings.Repeat("d/", depthMax+1), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if CheckLimits(t.Context(), root.Name()) == nil {
+		t.Error("a tree that is too deep passes the check")
 	}
 }

@@ -90,7 +90,7 @@ func (g *group) desiredHistory() *volumepb.History {
 	}
 
 	want := &volumepb.History{Group: g.name, Volume: volume, Role: volumepb.Role_ROLE_RETIRE}
-	if g.reports[g.self].GetStatus().GetVolume() == volume {
+	if slices.Contains(g.holders(), g.self) {
 		want.Role = volumepb.Role_ROLE_FOLLOW
 	}
 	if g.hasCurrent() && g.local.Serving {
