@@ -233,22 +233,32 @@ func (d *Daemon) receiveChain(ctx context.Context, conn *volumepb.Conn, r *repli
 		store.Reserve = replica.HistoryFloor(space, store.Reserve)
 	}
 
+	read := readFileChain
+	if q.DiskSize != 0 {
+		read = d.readDiskFiles
+	}
+
+	s, err := read(ctx, conn, r, store, q, result)
+	if disk.IsFull(err) {
+		return errors.New("nothing was changed, because the host's disk has no room for the backup: " + spaceRemedy)
+	}
+	if err != nil || isCheck {
+		return err
+	}
+	return exclusively(func() error { return r.Bookmarks.Receive(s, store, cas.HashOf(q.Content)) })
+}
+
+// readFileChain rebuilds the backup of a snapshot volume that follows a request.
+func readFileChain(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, store *cas.Store, q *volumepb.Request,
+	result *volumepb.Reply) (*snapshot.Snapshot, error) {
 	chain := upload(conn)
 	defer chain.Close()
 
 	s, err := snapshot.ReadChain(ctx, chain, store, cas.HashOf(q.Content), func(bytes int) { r.Progress.Add(uint64(bytes)) })
 	result.Verified = s.Summary().GetContent()
 	result.Damaged = errors.Is(err, snapshot.ErrDamagedChain)
-	if disk.IsFull(err) {
-		return errors.New("nothing was changed, because the host's disk has no room for the backup: " + spaceRemedy)
+	if err == nil {
+		_, _ = io.Copy(io.Discard, chain) // the hashes have shown that nothing is missing
 	}
-	if err != nil {
-		return err
-	}
-
-	_, _ = io.Copy(io.Discard, chain) // the hashes have shown that nothing is missing
-	if isCheck {
-		return nil
-	}
-	return exclusively(func() error { return r.Bookmarks.Receive(s, store) })
+	return s, err
 }

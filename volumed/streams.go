@@ -123,7 +123,7 @@ var destructive = []volumepb.Operation{
 
 // routine are the operations, besides those of peers, after which a stream stays open and that are not audited.
 var routine = []volumepb.Operation{
-	volumepb.Operation_OPERATION_FILES, volumepb.Operation_OPERATION_DIFFERENCE,
+	volumepb.Operation_OPERATION_FILES, volumepb.Operation_OPERATION_DIFFERENCE, volumepb.Operation_OPERATION_DISK,
 }
 
 func isByOperator(q *volumepb.Request) bool {
@@ -143,7 +143,7 @@ func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
 	permitted := access.Scope.GetSnapshot()
 	namesPermitted := len(permitted) > 0 && bytes.Equal(q.Snapshot, permitted)
 	isUnaltered := q.Project == access.Scope.GetProject() && slices.Equal(q.Directories, access.Scope.GetDirectories())
-	isPlain := !q.Discard && q.Volume == ""
+	isPlain := !q.Discard && q.Volume == "" && q.DiskSize == 0
 	return access.Restricted && (!namesPermitted || !isUnaltered || !isPlain)
 }
 
@@ -171,7 +171,7 @@ func checkAccess(access *volumepb.Connect, q *volumepb.Request) error {
 		isAllowed = isPlain && !mayBeEarlier && (isAutomatic || isOwn)
 	case volumepb.Operation_OPERATION_PREPARE, volumepb.Operation_OPERATION_RESTORE:
 		// With any other source, the holder could read that volume by restoring it into its own.
-		isAllowed = !scope.ReadOnly && (q.Source == "" || q.Source == scope.Source)
+		isAllowed = !scope.ReadOnly && q.DiskSize == 0 && (q.Source == "" || q.Source == scope.Source)
 	}
 
 	if !isAllowed || q.Group != scope.Group {
@@ -249,6 +249,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		reply.Done = true
 		reply.Error = describe(err)
 		reply.Temporary = isTemporary(err)
+		reply.NoSpace = errors.Is(err, holder.ErrNoSpace)
 		if conn.Send(reply) != nil || byOperator {
 			return
 		}

@@ -45,8 +45,7 @@ func (v *syncVolume) findSource(ctx context.Context, q *volumepb.Request) (sourc
 	id := q.Snapshot
 	staged := cas.HashOf(id)
 	if len(id) == 0 {
-		id = q.Content
-		staged = v.replica.Bookmarks.WithContent(cas.HashOf(id))
+		staged = v.replica.Bookmarks.WithContent(cas.HashOf(q.Content))
 	}
 	if s, release, err := v.replica.Pin(staged); err == nil {
 		release() // only the caller removes bookmarks
@@ -58,10 +57,8 @@ func (v *syncVolume) findSource(ctx context.Context, q *volumepb.Request) (sourc
 		return source{}, err
 	}
 
-	// A snapshot spares the download of an equal backup, unless it is damaged or a rollback would delete later snapshots.
 	s, exists := listing.Find(volumepb.SnapshotNumber(id))
-	isUnsuitable := s.IsUntrusted || s.MayLackBlocks || q.Discard
-	if !exists || (isUnsuitable && len(q.Snapshot) == 0) {
+	if !exists {
 		return source{}, fmt.Errorf("%w: %.6x", replica.ErrNoSnapshot, id)
 	}
 

@@ -40,6 +40,7 @@ type syncVolume struct {
 	created  time.Time // zero unless this process has created the directory
 	last     lastCapture
 	trimmer  trimmer
+	prepared *preparedDisk // may be nil
 
 	mutex   sync.Mutex
 	want    *volumepb.History
@@ -276,6 +277,7 @@ func (v *syncVolume) run() {
 
 func (v *syncVolume) step(ctx context.Context, want *volumepb.History) error {
 	v.snapshotIfDue(ctx, want)
+	v.expirePrepared()
 	v.trimmer.run(v.replica, v.name)
 	return nil
 }

@@ -43,6 +43,10 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request) (*vo
 		return nil, unknownVolume(q.Group)
 	}
 
+	if q.Operation == volumepb.Operation_OPERATION_DISK {
+		return nil, v.serveDisk(conn, q)
+	}
+
 	reply, err := v.serve(conn, q)
 	if err == nil {
 		v.addSnapshots(reply)
@@ -56,6 +60,10 @@ func (v *syncVolume) serve(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.
 	}
 
 	return operate(v.ctx, conn, v.replica, func(ctx context.Context, result *volumepb.Reply) error {
+		if restoresBlocks(q) {
+			return v.serveDiskRestore(ctx, conn, q, result)
+		}
+
 		switch q.Operation {
 		case volumepb.Operation_OPERATION_SNAPSHOT:
 			return v.requestedSnapshot(ctx, q, result)
@@ -63,7 +71,7 @@ func (v *syncVolume) serve(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.
 			return v.deleteSnapshot(ctx, q.Snapshot) // a restore may be waiting for the space
 		case volumepb.Operation_OPERATION_CHECK:
 			return v.check(ctx, result)
-		case volumepb.Operation_OPERATION_RECEIVE, volumepb.Operation_OPERATION_VERIFY:
+		case volumepb.Operation_OPERATION_RECEIVE:
 			return v.daemon.receiveChain(ctx, conn, v.replica, q, result, func(work func() error) error {
 				return v.do(ctx, func(context.Context, *volumepb.History) error { return work() })
 			})

@@ -97,7 +97,7 @@ func catalogOf(snapshots ...[]snapshot) catalog {
 var epoch = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
 func backupAt(at time.Time) api.Backup {
-	return api.Backup{ID: at.Format(time.RFC3339Nano), Cluster: "c", Time: at, Finished: at, Full: true,
+	return api.Backup{ID: at.Format("2006-01-02T150405.999999999"), Cluster: "c", Time: at, Finished: at, Full: true,
 		Volumes: []api.BackupVolume{{Name: "db-0", Bytes: 7, Time: at, Content: "c0"}}}
 }
 

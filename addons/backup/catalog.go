@@ -2,6 +2,8 @@ package backup
 
 import (
 	"cmp"
+	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -14,13 +16,15 @@ import (
 
 // A backup is a set of restic snapshots that have the same tag backup=ID. Each has one file:
 //
-//	NAME.tar          the archive of a volume; a full backup has one for each
+//	NAME.tar          the archive of a snapshot volume; a full backup has one for each
 //	differences.tar   for each archive the hashes of its files, and for each other volume that has changed the difference
 //	image.SHA256      a pushed image
 //	definitions.json  the workloads; in a backup that is not full, the file is named workloads.json
 //
 // The last is written last, and its tags describe the backup. Without it, the others are the remains of an interrupted
 // backup. The host name of all of them is hostPrefix and the ID of the cluster.
+//
+// The chain of a synchronous volume begins with a checkpoint instead of an archive; see disk_catalog.go.
 const (
 	hostPrefix      = "colloid-"
 	differencesFile = "differences.tar"
@@ -31,7 +35,7 @@ const (
 	tagStarted     = "started=" // RFC 3339
 	tagRequested   = "requested"
 	tagProject     = "project="
-	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM
+	tagVolume      = "volume=" // NAME:BYTES:CONTENT:NANOSECONDS:ADDED:PIECE:FROM:DISK_SIZE:SEGMENT_BYTES
 	tagMissing     = "missing="
 	tagNeeds       = "needs="       // PROJECT:NAME, where NAME is one of its volumes or missing workloads
 	tagDefinitions = "definitions=" // their SHA-256
@@ -45,16 +49,34 @@ const (
 	pieceArchive    piece = "archive"
 	pieceDifference piece = "difference"
 	pieceNone       piece = "unchanged"
+	pieceCheckpoint piece = "checkpoint"
+	pieceDraft      piece = "draft" // the segments that an unfinished checkpoint has saved
 )
 
 // link is the place of a volume's state in its chain.
 type link struct {
 	piece piece
-	from  string // the ID of the backup with the previous piece; empty for an archive
+	from  string // the ID of the entry with the previous piece; empty for the first
+	// segmentBytes is the share of api.BackupVolume.Added that belongs to a new checkpoint.
+	segmentBytes uint64
 
 	// parseCatalog derives these from the whole chain.
-	archived time.Time // when its archive was made
-	spent    uint64    // the bytes of its differences
+	origin *entry // has its archive or its checkpoint
+	spent  uint64 // the bytes of its differences
+}
+
+// idSize is the number of random bytes in the ID of an entry.
+const idSize = 6
+
+func newID() string {
+	id := make([]byte, idSize)
+	rand.Read(id)
+	return hex.EncodeToString(id)
+}
+
+func isID(text string) bool {
+	id, err := hex.DecodeString(text)
+	return err == nil && len(id) == idSize
 }
 
 // snapshot is an element of the output of "restic snapshots --json".
@@ -76,7 +98,37 @@ func (s snapshot) values(prefix string) (values []string) {
 	return values
 }
 
-// entry is a backup and the snapshots that hold it.
+func timeTag(prefix string, t time.Time) string { return prefix + t.UTC().Format(time.RFC3339Nano) }
+
+// timeOf reverses timeTag. Without a valid tag, it returns the time of the snapshot.
+func (s snapshot) timeOf(prefix string) time.Time {
+	for _, text := range s.values(prefix) {
+		if t, err := time.Parse(time.RFC3339Nano, text); err == nil {
+			return t
+		}
+	}
+	return s.Time.UTC()
+}
+
+func volumeTag(v api.BackupVolume, l link) string {
+	return fmt.Sprintf("%s%s:%d:%s:%d:%d:%s:%s:%d:%d", tagVolume, v.Name, v.Bytes, v.Content, v.Time.UnixNano(), v.Added,
+		l.piece, l.from, v.DiskSize, l.segmentBytes)
+}
+
+// parseVolumeTag reverses volumeTag. A volume with a malformed tag has no piece, and so counts as lost.
+func parseVolumeTag(text string) (api.BackupVolume, link) {
+	fields := append(strings.Split(text, ":"), make([]string, 8)...)
+	number := func(field int) int64 {
+		n, _ := strconv.ParseInt(fields[field], 10, 64)
+		return n
+	}
+
+	v := api.BackupVolume{Name: fields[0], Bytes: uint64(number(1)), Content: fields[2], Time: time.Unix(0, number(3)).UTC(),
+		Added: uint64(number(4)), DiskSize: number(7)}
+	return v, link{piece: piece(fields[5]), from: fields[6], segmentBytes: min(uint64(number(8)), v.Added)}
+}
+
+// entry is a backup and the snapshots that hold it, or else a manifest or a part of a checkpoint.
 type entry struct {
 	api.Backup
 	links       map[string]link // by volume
@@ -85,7 +137,8 @@ type entry struct {
 	needs       []string        // see tagNeeds
 
 	snapshots   map[string]string // IDs by file name
-	interrupted bool
+	interrupted bool              // it is not a finished backup
+	checkpoint  checkpoint        // zero unless it is a manifest
 }
 
 func (e *entry) definitionsFile() string {
@@ -104,7 +157,7 @@ func volumeFile(name string) string { return name + ".tar" }
 
 // tags returns the tags of the snapshot that completes a backup.
 func (e *entry) tags() []string {
-	tags := []string{tagBackup + e.ID, tagStarted + e.Time.UTC().Format(time.RFC3339Nano), tagDefinitions + e.definitions}
+	tags := []string{tagBackup + e.ID, timeTag(tagStarted, e.Time), tagDefinitions + e.definitions}
 	if e.Requested {
 		tags = append(tags, tagRequested)
 	}
@@ -114,9 +167,7 @@ func (e *entry) tags() []string {
 	}
 
 	for _, v := range e.Volumes {
-		l := e.links[v.Name]
-		tags = append(tags, fmt.Sprintf("%s%s:%d:%s:%d:%d:%s:%s", tagVolume, v.Name, v.Bytes, v.Content, v.Time.UnixNano(), v.Added,
-			l.piece, l.from))
+		tags = append(tags, volumeTag(v, e.links[v.Name]))
 	}
 
 	for _, id := range e.images {
@@ -159,7 +210,10 @@ func parseCatalog(listing []byte) (catalog, error) {
 
 		file := strings.TrimPrefix(s.Paths[0], "/")
 		e.snapshots[file] = s.ID
-		if file == api.BackupDefinitions || file == workloadsFile {
+		switch file {
+		case manifestFile:
+			e.describeManifest(s)
+		case api.BackupDefinitions, workloadsFile:
 			e.Full = file == api.BackupDefinitions
 			e.describe(s)
 		}
@@ -170,7 +224,9 @@ func parseCatalog(listing []byte) (catalog, error) {
 		e.Incomplete = e.incompleteProjects()
 	}
 
-	slices.SortFunc(c, func(a, b *entry) int { return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(c, func(a, b *entry) int {
+		return cmp.Or(b.Time.Compare(a.Time), b.Finished.Compare(a.Finished), cmp.Compare(a.ID, b.ID))
+	})
 	return c, nil
 }
 
@@ -178,12 +234,7 @@ func parseCatalog(listing []byte) (catalog, error) {
 func (e *entry) describe(last snapshot) {
 	e.interrupted = false
 	e.Finished = last.Time.UTC()
-	e.Time = e.Finished
-	for _, text := range last.values(tagStarted) {
-		if started, err := time.Parse(time.RFC3339Nano, text); err == nil {
-			e.Time = started
-		}
-	}
+	e.Time = last.timeOf(tagStarted)
 
 	e.Requested = slices.Contains(last.Tags, tagRequested)
 	e.Projects = last.values(tagProject)
@@ -195,20 +246,14 @@ func (e *entry) describe(last snapshot) {
 	e.links = map[string]link{}
 
 	for _, text := range last.values(tagVolume) {
-		// A volume with a malformed tag has no piece, and so counts as lost.
-		fields := append(strings.SplitN(text, ":", 7), make([]string, 6)...)
-		bytes, _ := strconv.ParseUint(fields[1], 10, 64)
-		nanoseconds, _ := strconv.ParseInt(fields[3], 10, 64)
-		added, _ := strconv.ParseUint(fields[4], 10, 64)
-
-		v := api.BackupVolume{Name: fields[0], Bytes: bytes, Content: fields[2], Time: time.Unix(0, nanoseconds).UTC(), Added: added}
+		v, l := parseVolumeTag(text)
 		e.Volumes = append(e.Volumes, v)
-		e.links[v.Name] = link{piece: piece(fields[5]), from: fields[6]}
+		e.links[v.Name] = l
 	}
 }
 
-// chain returns the backups that have the pieces of a volume's state, beginning with its archive, or nil if one of the pieces
-// has been removed from the repository.
+// chain returns the entries that have the pieces of a volume's state, beginning with its archive or its checkpoint, or nil if one
+// of the pieces has been removed from the repository.
 func (e *entry) chain(name string, byID map[string]*entry) (pieces []*entry) {
 	for range len(byID) { // tags could form a cycle
 		if e == nil {
@@ -218,7 +263,8 @@ func (e *entry) chain(name string, byID map[string]*entry) (pieces []*entry) {
 		l := e.links[name]
 		hasDifferences := e.snapshots[differencesFile] != ""
 		switch {
-		case l.piece == pieceArchive && hasDifferences && e.snapshots[volumeFile(name)] != "":
+		case l.piece == pieceArchive && hasDifferences && e.snapshots[volumeFile(name)] != "",
+			l.piece == pieceCheckpoint && e.hasAllParts(byID):
 			pieces = append(pieces, e)
 			slices.Reverse(pieces)
 			return pieces
@@ -245,10 +291,10 @@ func (e *entry) noteLostVolumes(byID map[string]*entry) {
 		}
 
 		l := e.links[v.Name]
-		l.archived = pieces[0].Time
+		l.origin = pieces[0]
 		for _, later := range pieces[1:] {
 			difference, _ := later.Volume(v.Name)
-			l.spent += difference.Added
+			l.spent += difference.Added - later.links[v.Name].segmentBytes
 		}
 
 		e.links[v.Name] = l
@@ -305,7 +351,7 @@ func (s state) holder() string {
 	return s.in.ID
 }
 
-// isChainLong reports whether the volume needs a new archive. A restore downloads every difference since the last archive,
+// isChainLong reports whether the volume needs a new archive or checkpoint. A restore downloads every difference since,
 // so those may take about twice the data. The chain of a small volume is quick to read anyway.
 func (s state) isChainLong() bool {
 	const differencesMin = 1 << 30

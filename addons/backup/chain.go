@@ -2,6 +2,7 @@ package backup
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -15,6 +16,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protodelim"
 
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
 
@@ -28,10 +30,7 @@ type memberWriter struct {
 }
 
 func (w *memberWriter) Write(p []byte) (int, error) {
-	w.err = w.archive.WriteHeader(&tar.Header{Name: fmt.Sprint(w.volume, "/", w.bytes), Size: int64(len(p)), Mode: 0o600})
-	if w.err == nil {
-		_, w.err = w.archive.Write(p)
-	}
+	w.err = writeMember(w.archive, fmt.Sprint(w.volume, "/", w.bytes), p)
 	if w.err != nil {
 		return 0, w.err
 	}
@@ -73,33 +72,50 @@ func (w archiveWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// dumpChain writes the pieces of a volume's state as volumepb.Delta records.
-func (r *repository) dumpChain(ctx context.Context, pieces []*entry, volume string, to io.Writer) error {
-	describe := func(e *entry, err error) error {
-		return fmt.Errorf("read the %s of %s in backup %s: %w", e.links[volume].piece, volume, e.ID, err)
+// dumpChain writes the pieces of a snapshot volume's state as volumepb.Delta records.
+func dumpChain(ctx context.Context, from storage, pieces []*entry, volume string, to io.Writer) error {
+	copyPiece := func(_ *entry, differences io.Reader) error { return copyMembers(to, differences, volume) }
+	if err := eachFile(ctx, from, pieces[:1], differencesFile, copyPiece); err != nil {
+		return err
 	}
 
-	if err := r.dumpArchive(ctx, pieces[0], volume, to); err != nil {
-		return describe(pieces[0], err)
+	file := volumeFile(volume)
+	if err := from.dump(ctx, pieces[0].snapshots[file], file, archiveWriter{to}); err != nil {
+		return &pieceError{pieces[0], file, err}
+	}
+	if _, err := protodelim.MarshalTo(to, &volumepb.Delta{End: true}); err != nil {
+		return err
 	}
 
+	return eachFile(ctx, from, pieces[1:], differencesFile, copyPiece)
+}
+
+// dumpsMax limits the runs of restic for one chain. Each takes about 100 MiB of memory.
+const dumpsMax = 4
+
+// eachFile passes one file of each entry to visit, which need not read all of it. An error is a *pieceError.
+func eachFile(ctx context.Context, from storage, entries []*entry, file string, visit func(*entry, io.Reader) error) error {
 	// restic reads one snapshot in each run, and a small difference takes much less time than restic needs to derive its key
 	// and to connect. So the next runs begin early, and wait until their output is read.
-	differences := pieces[1:]
-	var started []*differencesReader
+	window := 1
+	if file == differencesFile {
+		window = dumpsMax
+	}
+
+	var started []*fileReader
 	defer func() {
-		for _, d := range started {
-			d.close()
+		for _, r := range started {
+			r.close()
 		}
 	}()
 
-	for i, e := range differences {
-		for len(started) < min(i+dumpsMax, len(differences)) {
-			started = append(started, r.openDifferences(ctx, differences[len(started)]))
+	for i, e := range entries {
+		for len(started) < min(i+window, len(entries)) {
+			started = append(started, openFile(ctx, from, entries[len(started)], file))
 		}
 
-		if err := copyMembers(to, started[i], volume); err != nil {
-			return describe(e, err)
+		if err := visit(e, started[i]); err != nil {
+			return &pieceError{e, file, err}
 		}
 		started[i].close()
 	}
@@ -107,50 +123,30 @@ func (r *repository) dumpChain(ctx context.Context, pieces []*entry, volume stri
 	return nil
 }
 
-// dumpsMax limits the runs of restic for one chain. Each takes about 100 MiB of memory.
-const dumpsMax = 4
-
-// dumpArchive writes the first piece of a chain.
-func (r *repository) dumpArchive(ctx context.Context, e *entry, volume string, to io.Writer) error {
-	differences := r.openDifferences(ctx, e)
-	err := copyMembers(to, differences, volume)
-	differences.close()
-	if err != nil {
-		return err
-	}
-
-	if err := r.dump(ctx, e.snapshots[volumeFile(volume)], volumeFile(volume), archiveWriter{to}); err != nil {
-		return err
-	}
-
-	_, err = protodelim.MarshalTo(to, &volumepb.Delta{End: true})
-	return err
-}
-
-// differencesReader is the differencesFile of a backup.
-type differencesReader struct {
+// fileReader is a file of the repository.
+type fileReader struct {
 	io.Reader
 	close func() // returns once restic has exited; it may be called again
 }
 
-func (r *repository) openDifferences(ctx context.Context, e *entry) *differencesReader {
+func openFile(ctx context.Context, from storage, e *entry, file string) *fileReader {
 	ctx, cancel := context.WithCancel(ctx)
 	output, feed := io.Pipe()
 	exited := make(chan struct{})
 	go func() {
 		defer close(exited)
-		feed.CloseWithError(r.dump(ctx, e.snapshots[differencesFile], differencesFile, feed))
+		feed.CloseWithError(from.dump(ctx, e.snapshots[file], file, feed))
 	}()
 
-	return &differencesReader{output, func() {
+	return &fileReader{output, func() {
 		cancel()
 		output.Close()
 		<-exited
 	}}
 }
 
-// checkChain has a volume's owner rebuild one chain of the newest backup, and compare it with its hashes. If it is damaged,
-// the volume's next backup begins a new chain.
+// checkChain rebuilds one chain of the newest backup, and compares it with its hashes. If it is damaged, the volume's next backup
+// begins a new chain. It also checks the file systems of the synchronous volumes.
 func (u *unit) checkChain(ctx context.Context) {
 	var chains []state
 	var known catalog
@@ -168,6 +164,8 @@ func (u *unit) checkChain(ctx context.Context) {
 		isDamaged = unreachable == nil
 	}
 
+	corruption := u.checkFileSystems(ctx)
+
 	u.update(func(s *schedule, now time.Time) {
 		switch {
 		case ctx.Err() != nil:
@@ -175,6 +173,9 @@ func (u *unit) checkChain(ctx context.Context) {
 			s.memory.ChainChecked = now
 			s.memory.ChainDamage = fmt.Sprintf("volume %s cannot be restored from backup %s: %v", chosen.Name, chosen.in.ID, err)
 			s.distrust(chosen.Name)
+		case corruption != "":
+			s.memory.ChainChecked = now
+			s.memory.ChainDamage = corruption
 		case err != nil:
 			slog.Warn("cannot verify a chain", "volume", chosen.Name, "error", err)
 			s.memory.ChainChecked = now.Add(min(0, archiveInterval-s.policy.CheckEvery)) // another is tried within a day
@@ -185,7 +186,33 @@ func (u *unit) checkChain(ctx context.Context) {
 	})
 }
 
+// checkFileSystems describes the first damaged file system among the volumes of the newest backup, or returns "".
+func (u *unit) checkFileSystems(ctx context.Context) (first string) {
+	var last api.Backup
+	u.update(func(s *schedule, now time.Time) { last = s.last(now) })
+
+	for _, v := range last.Volumes {
+		if v.DiskSize == 0 || ctx.Err() != nil {
+			continue
+		}
+
+		damage, err := u.source.checkFileSystem(ctx, v.Name)
+		if err != nil {
+			slog.Warn("cannot check a file system", "volume", v.Name, "error", err)
+		}
+		first = cmp.Or(first, damage)
+	}
+	return first
+}
+
 func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bool, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, maintenanceTimeout, errors.New("the check did not finish in time"))
+	defer cancel()
+
+	if s.DiskSize != 0 {
+		return u.verifyDisk(ctx, known, s)
+	}
+
 	pieces, err := known.findChain(s.in.ID, s.Name)
 	if err != nil {
 		return false, err
@@ -197,9 +224,6 @@ func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bo
 	}
 	v.close()
 
-	ctx, cancel := context.WithTimeoutCause(ctx, maintenanceTimeout, errors.New("the check did not finish in time"))
-	defer cancel()
-
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_VERIFY}
 	request.Content, _ = hex.DecodeString(s.Content) // no chain leads to an invalid one
 	err = v.exchange(ctx, request, func(conn *volumepb.Conn) error {
@@ -209,7 +233,7 @@ func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bo
 
 		go func() {
 			last := &volumepb.Reply{Done: true}
-			if err := u.repository.dumpChain(ctx, pieces, s.Name, conn); err != nil {
+			if err := dumpChain(ctx, u.repository, pieces, s.Name, conn); err != nil {
 				last.Error = fmt.Sprintf("%.500q", err)
 			}
 			_ = conn.Send(last) // Wait reports a broken stream

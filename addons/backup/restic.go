@@ -43,6 +43,13 @@ var (
 	errLocked       = errors.New("another restic process has locked the repository")
 )
 
+// storage is the part of a repository that the pieces of a chain need.
+type storage interface {
+	list(ctx context.Context) (catalog, error)
+	save(ctx context.Context, cluster, file string, tags []string, produce func(context.Context, io.Writer) error) (uint64, error)
+	dump(ctx context.Context, snapshotID, file string, to io.Writer) error
+}
+
 // repository runs restic, version 0.11 or later, on the destination of a policy.
 type repository struct {
 	policy    Policy
@@ -306,6 +313,8 @@ func (r *repository) unlock(ctx context.Context) error {
 
 // sourceError is a failure to read the data, as opposed to a failure of the destination.
 type sourceError struct{ error }
+
+func (e sourceError) Unwrap() error { return e.error }
 
 // save stores what produce writes as a snapshot with one file, and returns its size. If produce fails, there is no
 // snapshot, and the error is a sourceError.

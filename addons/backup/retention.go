@@ -20,6 +20,9 @@ type Retention struct {
 // interruptedGrace is how long the snapshots of an unfinished backup are kept, because it may still be running.
 const interruptedGrace = 7 * 24 * time.Hour
 
+// resumeGrace is how long a manifest or a part that no backup needs is kept, so that its upload can resume.
+const resumeGrace = 48 * time.Hour
+
 func dayOf(t time.Time) int { return t.Year()*1000 + t.YearDay() }
 
 func weekOf(t time.Time) int {
@@ -40,10 +43,13 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 	kept := slices.Concat(r.representatives(c.where((*entry).isComplete)), r.representatives(finished))
 	for _, e := range c {
 		lifetime := r.All
-		if e.interrupted {
+		switch {
+		case e.isOfCheckpoint():
+			lifetime = max(r.All, resumeGrace)
+		case e.interrupted:
 			lifetime = interruptedGrace
 		}
-		if now.Sub(e.Time) <= lifetime {
+		if now.Sub(e.Time) <= lifetime || (e.isOfCheckpoint() && now.Sub(e.Finished) <= lifetime) {
 			kept = append(kept, e)
 		}
 	}
@@ -83,7 +89,7 @@ func (c catalog) neededBy(kept catalog) map[*entry]bool {
 		for _, l := range e.links {
 			kept = append(kept, byID[l.from])
 		}
-		for _, id := range e.images {
+		for _, id := range slices.Concat(e.images, e.checkpoint.parts) {
 			kept = append(kept, byID[id])
 		}
 	}

@@ -3,7 +3,6 @@ package backup
 import (
 	"archive/tar"
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -45,24 +44,46 @@ type job struct {
 	catalog    catalog         // the earlier backups
 	distrusted map[string]bool // see schedule
 	failures   []error         // one for each element of Missing
+
+	requestedAt   time.Time // zero for a scheduled backup
+	isRepeated    bool      // the request has been deferred before
+	mustBeFull    bool      // the request asks for that
+	isFullOverdue bool      // a full backup must not wait any longer for a checkpoint
+
+	// These are for synchronous volumes.
+	storage        storage
+	uploader       *uploader
+	uploadWait     time.Duration
+	saveCheckpoint func(ctx context.Context, c *checkpointer, destination uint64) error
+	uploadErrors   map[string]error // by volume
+	damage         string           // see memory.ChainDamage
 }
 
 // capture is the state of a volume that a job saves.
 type capture struct {
 	api.BackupVolume
 	link
-	volume         *volume // nil for a piece that needs no reading
-	snapshot, base []byte  // as in volumepb.Request
-	err            error
+	volume   *volume
+	snapshot []byte // nil if a synchronous volume has no space for one
+	base     string // the content from which a difference leads
+	err      error
+
+	last    state           // the volume's newest in the catalog, or zero
+	trusted map[string]bool // the contents from which the volume can make a difference
 }
 
-func newJob(from source, to *repository, isRequested bool) *job {
-	id := make([]byte, 6)
-	rand.Read(id)
+func (c *capture) isDisk() bool { return c.volume.Replication == api.ReplicationSync }
 
+func newJob(from source, to *repository, isRequested bool) *job {
 	j := &job{source: from, repository: to, distrusted: map[string]bool{}}
-	j.Backup = api.Backup{ID: hex.EncodeToString(id), Time: time.Now().UTC(), Requested: isRequested}
+	j.Backup = api.Backup{ID: newID(), Time: time.Now().UTC(), Requested: isRequested}
 	j.links = map[string]link{}
+
+	j.storage = to
+	j.uploader = &uploader{}
+	j.uploadWait = uploadWait
+	j.saveCheckpoint = from.saveCheckpoint
+	j.uploadErrors = map[string]error{}
 	return j
 }
 
@@ -76,7 +97,7 @@ func (j *job) save(ctx context.Context) (api.Backup, error) {
 	}
 
 	if len(j.failures) == 0 {
-		return j.Backup, nil
+		return j.Backup, j.uploadError()
 	}
 
 	cause := j.failures[0]
@@ -90,6 +111,16 @@ func (j *job) save(ctx context.Context) (api.Backup, error) {
 	}
 	return j.Backup, fmt.Errorf("%d of %d projects are saved, and the backup is incomplete for %s: %w",
 		len(j.Projects)-len(j.Incomplete), len(j.Projects), strings.Join(j.Incomplete, ", "), cause)
+}
+
+// uploadError reports a checkpoint that has failed. The backup is complete without it, but the volume's chain keeps growing.
+func (j *job) uploadError() error {
+	for _, v := range j.Volumes {
+		if err := j.uploadErrors[v.Name]; err != nil {
+			return fmt.Errorf("all changes are saved, but the full backup of %s has failed: %w", v.Name, err)
+		}
+	}
+	return nil
 }
 
 func (j *job) run(ctx context.Context) error {
@@ -115,6 +146,9 @@ func (j *job) run(ctx context.Context) error {
 	j.Cluster = status.Cell.Cluster
 	j.catalog = j.catalog.of(j.Cluster, j.Time)
 	captures := j.captureAll(ctx, status, definitions)
+	if err := j.plan(ctx, captures, j.destinationID(status.Cell.ID)); err != nil {
+		return err
+	}
 	if err := j.saveVolumes(ctx, captures); err != nil {
 		return err
 	}
@@ -181,12 +215,12 @@ func (j *job) captureAll(ctx context.Context, status *api.Status, definitions []
 		}
 	}
 
-	bases, destination := j.bases(), j.destinationID(status.Cell.ID)
+	states, destination := j.catalog.states(), j.destinationID(status.Cell.ID)
 	for _, project := range slices.Sorted(maps.Keys(projects)) {
 		for batch := range slices.Chunk(projects[project], capturesMax) {
 			var group sync.WaitGroup
 			for _, c := range batch {
-				group.Go(func() { c.err = j.capture(ctx, c, bases[c.Name], destination, awaitedData(definitions, c.Name)) })
+				group.Go(func() { c.err = j.capture(ctx, c, states[c.Name], destination, awaitedData(definitions, c.Name)) })
 			}
 			group.Wait()
 		}
@@ -195,16 +229,32 @@ func (j *job) captureAll(ctx context.Context, status *api.Status, definitions []
 	return slices.DeleteFunc(captures, func(c *capture) bool { return errors.Is(c.err, errVolumeRemoved) })
 }
 
-// bases returns the states on which this backup may build. A volume that the last full backup lacks gets its archive now.
-func (j *job) bases() map[string]state {
-	full := j.catalog.newest(isFull)
-	if j.Full || full == nil {
-		return nil
+// plan decides what to store of each volume. The synchronous ones come first, because they can postpone a full backup.
+func (j *job) plan(ctx context.Context, captures []*capture, destination uint64) error {
+	disks := slices.DeleteFunc(slices.Clone(captures), func(c *capture) bool { return c.err != nil || !c.isDisk() })
+	if err := j.planDisks(ctx, disks, destination); err != nil {
+		return err
 	}
 
-	bases := j.catalog.states()
-	maps.DeleteFunc(bases, func(name string, s state) bool { return j.distrusted[name] || s.archived.Before(full.Time) })
-	return bases
+	full := j.catalog.newest(isFull)
+	for _, c := range captures {
+		if c.err != nil || c.isDisk() {
+			continue
+		}
+
+		// A volume that the last full backup lacks gets its archive now.
+		hasArchive := full != nil && c.last.in != nil && !c.last.origin.Time.Before(full.Time)
+		mayBuild := hasArchive && !j.Full && !j.distrusted[c.Name]
+		switch {
+		case mayBuild && c.Content == c.last.Content:
+			c.link = link{piece: pieceNone, from: c.last.holder()}
+		case mayBuild && c.trusted[c.last.Content] && !c.last.isChainLong():
+			c.link, c.base = link{piece: pieceDifference, from: c.last.holder()}, c.last.Content
+		default:
+			c.link = link{piece: pieceArchive}
+		}
+	}
+	return nil
 }
 
 // destinationID returns volumepb.Request.Destination. The same directory on two hosts is usually two repositories.
@@ -218,8 +268,8 @@ func (j *job) destinationID(cell string) uint64 {
 	return binary.BigEndian.Uint64(sum[:]) | 1
 }
 
-// capture decides what to store of a volume. base is zero if it needs an archive.
-func (j *job) capture(ctx context.Context, c *capture, base state, destination uint64, awaited []string) error {
+// capture has a volume take a snapshot. last is its newest state in the catalog, or zero.
+func (j *job) capture(ctx context.Context, c *capture, last state, destination uint64, awaited []string) error {
 	opening, cancel := context.WithTimeout(ctx, j.servingTimeoutOf(c.Name))
 	defer cancel()
 
@@ -230,36 +280,53 @@ func (j *job) capture(ctx context.Context, c *capture, base state, destination u
 	defer v.close()
 
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Destination: destination}
-	request.Base, _ = hex.DecodeString(base.Content) // volumed does not find an invalid one
+	request.Base, _ = hex.DecodeString(last.Content) // volumed does not find an invalid one
 	if !j.Requested {
 		request.Since = j.Time.Truncate(min(j.repository.policy.Every, defaultPolicy.Every)).UnixNano()
 	}
 
+	c.volume, c.last = v, last
+	if c.isDisk() { // its snapshot reads no data, so a volume that takes longer is stuck, and must not hold up the others
+		ctx, cancel = context.WithTimeout(ctx, diskTimeout)
+		defer cancel()
+	}
+
 	reply, err := v.call(ctx, request, nil)
+	if reply.GetNoSpace() && c.isDisk() {
+		c.Bytes = v.Bytes
+		return v.checkFilled(ctx, nil, awaited)
+	}
 	if err != nil {
 		return err
 	}
-	if len(reply.Result.GetContent()) != sha256.Size {
+	if err := describeSnapshot(&c.BackupVolume, reply); err != nil {
+		return err
+	}
+
+	c.snapshot = reply.Result.Id
+	c.trusted = map[string]bool{last.Content: reply.Found}
+	for _, s := range append(reply.Snapshots, reply.Result) {
+		if c.isDisk() {
+			c.trusted[hex.EncodeToString(s.Content)] = !s.Untrusted
+		}
+	}
+
+	if c.Content == last.Content {
+		return nil
+	}
+	return v.checkFilled(ctx, c.snapshot, awaited)
+}
+
+// describeSnapshot fills in a volume's state from the reply to volumepb.Operation_OPERATION_SNAPSHOT.
+func describeSnapshot(v *api.BackupVolume, reply *volumepb.Reply) error {
+	if len(reply.Result.GetContent()) != sha256.Size || len(reply.Result.Id) == 0 {
 		return errors.New("volumed reported no snapshot")
 	}
 
-	c.volume, c.snapshot = v, reply.Result.Id
-	c.Bytes = reply.Result.Bytes
-	c.Content = hex.EncodeToString(reply.Result.Content)
-	c.Time = time.Unix(0, min(reply.Captured, time.Now().UnixNano())).UTC() // the owner's clock may be ahead
-
-	hasBase := base.in != nil
-	switch {
-	case hasBase && c.Content == base.Content:
-		c.link = link{piece: pieceNone, from: base.holder()}
-		return nil
-	case hasBase && reply.Found && !base.isChainLong():
-		c.link, c.base = link{piece: pieceDifference, from: base.holder()}, request.Base
-	default:
-		c.link = link{piece: pieceArchive}
-	}
-
-	return v.checkFilled(ctx, c.snapshot, awaited)
+	v.Bytes = reply.Result.Bytes
+	v.Content = hex.EncodeToString(reply.Result.Content)
+	v.Time = time.Unix(0, min(reply.Captured, time.Now().UnixNano())).UTC() // the owner's clock may be ahead
+	return nil
 }
 
 // servingTimeoutOf returns how long to wait for a volume to be served. The volumes that the previous backup lacks too share
@@ -289,6 +356,11 @@ func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
 		}
 	}
 
+	j.noteVolumes(captures)
+	return ctx.Err()
+}
+
+func (j *job) noteVolumes(captures []*capture) {
 	for _, c := range captures {
 		if c.err != nil {
 			j.noteMissing(c.Name, c.err)
@@ -297,8 +369,6 @@ func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
 		j.Volumes = append(j.Volumes, c.BackupVolume)
 		j.links[c.Name] = c.link
 	}
-
-	return ctx.Err()
 }
 
 func (c *capture) hasPiece() bool { return c.err == nil && c.piece != pieceNone }
@@ -324,19 +394,52 @@ func (j *job) writeDifferences(ctx context.Context, w io.Writer, captures []*cap
 			continue
 		}
 
-		members := &memberWriter{archive: archive, volume: c.Name}
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DIFFERENCE, Snapshot: c.snapshot, Base: c.base}
-		c.err = c.volume.download(ctx, request, members)
-		if members.err != nil {
-			return members.err
+		write := j.writeFileDifference
+		if c.isDisk() {
+			write = j.writeDiskDifference
 		}
-
-		// The base may be what cannot be read.
-		c.Added += members.bytes
-		j.distrusted[c.Name] = c.err != nil
+		if err := write(ctx, archive, c); err != nil {
+			return err
+		}
 	}
 
 	return archive.Close()
+}
+
+// writeFileDifference returns only the errors of the archive.
+func (j *job) writeFileDifference(ctx context.Context, archive *tar.Writer, c *capture) error {
+	members := &memberWriter{archive: archive, volume: c.Name}
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DIFFERENCE, Snapshot: c.snapshot}
+	request.Base, _ = hex.DecodeString(c.base) // volumed has found it
+	c.err = c.volume.download(ctx, request, members)
+	if members.err != nil {
+		return members.err
+	}
+
+	// The base may be what cannot be read.
+	c.Added += members.bytes
+	j.distrusted[c.Name] = c.err != nil
+	return nil
+}
+
+// writeDiskDifference is like writeFileDifference for a synchronous volume.
+func (j *job) writeDiskDifference(ctx context.Context, archive *tar.Writer, c *capture) error {
+	d, err := j.source.openDisk(ctx, c.Name, c.snapshot)
+	if err != nil {
+		c.err = err
+		return nil
+	}
+	defer d.close()
+
+	written, err := writeDifference(archive, c.Name, d, c.base)
+	if failure, ok := errors.AsType[sourceError](err); ok {
+		c.err = failure
+		return nil
+	}
+
+	c.Added += written
+	c.DiskSize = d.size
+	return err
 }
 
 // finish completes the backup with its definitions, unless it equals the newest one.

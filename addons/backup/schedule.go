@@ -24,6 +24,8 @@ const (
 	graceMax       = 15 * time.Minute
 	// archiveInterval is the time between full backups. The repository is pruned after each.
 	archiveInterval = 24 * time.Hour
+	// postponeMax is how long a full backup or maintenance waits for an upload or for another host. Other backups go on meanwhile.
+	postponeMax = archiveInterval / 2
 )
 
 // task is recurring work, and its last failure.
@@ -63,7 +65,8 @@ type schedule struct {
 	completing task
 
 	listing, saving, maintenance task
-	hasSavedLast                 bool // the last work was an attempt at a backup, and not maintenance
+	hasSavedLast                 bool      // the last work was an attempt at a backup, and not maintenance
+	postponedSince               time.Time // when maintenance first had to wait, or zero
 	memory                       memory
 }
 
@@ -126,6 +129,32 @@ func (s *schedule) isFullDue(now time.Time) bool {
 	return full == nil || now.Sub(full.Time) >= archiveInterval-s.policy.Every/2
 }
 
+// isFullOverdue reports whether a full backup must not be postponed.
+func (s *schedule) isFullOverdue(now time.Time) bool {
+	full := s.catalog.of(s.cluster, now).newest(isFull)
+	return full == nil || now.Sub(full.Time) >= archiveInterval+postponeMax
+}
+
+// turnTimeout returns how long to wait for another host. Any member can claim to be at work, so the wait must not make a backup
+// miss its interval.
+func (s *schedule) turnTimeout() time.Duration {
+	return min(max(s.policy.Every/3, time.Minute), 10*time.Minute)
+}
+
+// postponeMaintenance reports whether maintenance can still wait, and if so schedules another attempt.
+func (s *schedule) postponeMaintenance(now time.Time) bool {
+	if s.postponedSince.IsZero() {
+		s.postponedSince = now
+	}
+	if now.Sub(s.postponedSince) >= postponeMax {
+		return false
+	}
+
+	s.hasSavedLast = false
+	s.maintenance.notBefore = now.Add(min(lockedDelay, s.policy.Every))
+	return true
+}
+
 func (s *schedule) isBackupDue(now time.Time) bool {
 	due := s.due(now)
 	if due.IsZero() || now.Before(s.saving.notBefore) {
@@ -168,12 +197,16 @@ func (s *schedule) isChainCheckDue(now time.Time) bool {
 	return age >= s.policy.CheckEvery && len(s.chains(now)) > 0
 }
 
-// chains returns the states in the newest backup that have differences.
+// chains returns the states in the newest backup that are worth a check: those with differences, and disk images that
+// have not been read for a while.
 func (s *schedule) chains(now time.Time) (chains []state) {
 	if e := s.catalog.of(s.cluster, now).newest(isAny); e != nil {
 		chains = slices.Collect(maps.Values(catalog{e}.states()))
 	}
-	return slices.DeleteFunc(chains, func(s state) bool { return s.spent == 0 })
+	return slices.DeleteFunc(chains, func(chain state) bool {
+		isOldDisk := chain.DiskSize != 0 && now.Sub(chain.origin.checkpoint.based) >= s.policy.CheckEvery
+		return chain.spent == 0 && !isOldDisk
+	})
 }
 
 func (s *schedule) distrust(volume string) {

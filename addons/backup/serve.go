@@ -144,9 +144,10 @@ func (u *unit) request(ctx context.Context, isFull bool, progress io.Writer) (ap
 	reported := before
 	requests := u.requests
 	done := make(chan result, 1)
+	o := order{requestedAt: time.Now(), isFull: isFull, done: done}
 	for {
 		select {
-		case requests <- order{isRequested: true, isFull: isFull, done: done}:
+		case requests <- o:
 			requests = nil
 		case <-ticker.C:
 			if saved := u.repository.saved.Load(); saved != reported {
@@ -184,7 +185,10 @@ func (u *unit) read(ctx context.Context, request, argument string, to io.Writer)
 		if err != nil {
 			return err
 		}
-		return u.repository.dumpChain(ctx, pieces, name, to)
+		if pieces[0].isOfCheckpoint() {
+			return dumpDisk(ctx, u.repository, known, known.byID()[id], name, to)
+		}
+		return dumpChain(ctx, u.repository, pieces, name, to)
 	}
 
 	snapshotID, file, err := known.find(id, name)

@@ -303,20 +303,31 @@ func (v *volume) exchange(ctx context.Context, request *volumepb.Request, work f
 
 	request.Group = v.Name
 	request.Synchronous = v.Replication == api.ReplicationSync
-	err = work(volumepb.NewConn(stream))
+	return explainEOF(work(volumepb.NewConn(stream)))
+}
+
+func explainEOF(err error) error {
 	if errors.Is(err, io.ErrUnexpectedEOF) {
-		err = errors.New("volumed closed the connection")
+		return errors.New("volumed closed the connection")
 	}
 	return err
 }
 
 // call sends one request, and passes its intermediate replies to each, which may be nil.
 func (v *volume) call(ctx context.Context, request *volumepb.Request, each func(*volumepb.Reply) error) (reply *volumepb.Reply, err error) {
-	err = v.exchange(ctx, request, func(conn *volumepb.Conn) error {
-		reply, err = conn.Call(request, each)
-		return err
-	})
-	return reply, err
+	for began := time.Now(); ; sleep(ctx, servingInterval) {
+		reply = nil
+		err = v.exchange(ctx, request, func(conn *volumepb.Conn) error {
+			reply, err = conn.Call(request, each)
+			return err
+		})
+
+		// An unused volume may have been about to be unmounted when it was borrowed.
+		isRepeatable := reply.GetTemporary() && each == nil
+		if !isRepeatable || time.Since(began) > servingTimeoutMin || ctx.Err() != nil {
+			return reply, err
+		}
+	}
 }
 
 // silenceTimeout is how long a volume may send no data. It is below stallTimeout, so that a volume that hangs fails alone,
@@ -356,12 +367,19 @@ func (v *volume) checkFilled(ctx context.Context, snapshot []byte, awaited []str
 	}
 
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILES, Snapshot: snapshot, Depth: 1}
-	_, err := v.call(ctx, request, func(reply *volumepb.Reply) error {
+	if snapshot == nil { // the present data is read later, and a volume that is filled now stays so
+		request = &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST}
+	}
+
+	last, err := v.call(ctx, request, func(reply *volumepb.Reply) error {
 		for _, file := range reply.Files {
 			awaited = slices.DeleteFunc(awaited, func(name string) bool { return name == string(file.Path) })
 		}
 		return nil
 	})
+	for present := range last.GetVolumes() {
+		awaited = slices.DeleteFunc(awaited, func(name string) bool { return name == present })
+	}
 	if err == nil && len(awaited) > 0 {
 		return fmt.Errorf("%s is still waiting for its data", awaited[0])
 	}

@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/internal/policyfile"
@@ -29,8 +30,6 @@ const (
 	requestsPerDay = 100
 	// lockedDelay is how long maintenance waits for another process to unlock the repository.
 	lockedDelay = 10 * time.Minute
-	// turnTimeout is how long a requested backup waits for another host to finish.
-	turnTimeout = 10 * time.Minute
 	memoryFile  = "repository.json"
 )
 
@@ -76,7 +75,9 @@ func sleep(ctx context.Context, d time.Duration) {
 type unit struct {
 	source      source
 	repository  *repository
-	requests    chan order // for a backup now
+	requests    chan order   // for a backup now
+	deferred    atomic.Int32 // requests that wait for the uploader
+	uploader    uploader
 	acceptMutex sync.Mutex // see awaitRequest
 	listMutex   sync.Mutex // allows one listing at a time
 
@@ -90,8 +91,10 @@ type unit struct {
 
 // order asks for a backup. The zero value is one by the schedule.
 type order struct {
-	isRequested, isFull bool
-	done                chan<- result
+	requestedAt time.Time
+	isFull      bool
+	isRepeated  bool // after errDeferred
+	done        chan<- result
 }
 
 type result struct {
@@ -146,6 +149,8 @@ func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
 		slog.Warn("cannot create the temporary directory", "error", err)
 	}
 
+	defer u.uploader.stop()
+
 	var group sync.WaitGroup
 	defer group.Wait()
 
@@ -166,7 +171,7 @@ func (u *unit) report(policyErr error) {
 	u.update(func(s *schedule, now time.Time) {
 		s.policyErr = policyErr
 		report = s.report(u.state, now)
-		if u.readers > 0 && u.state == api.BackupIdle { // other hosts must not prune meanwhile
+		if (u.readers > 0 || u.uploader.isBusy()) && u.state == api.BackupIdle { // other hosts must not prune meanwhile
 			report.State = api.BackupRunning
 		}
 	})
@@ -189,8 +194,7 @@ func (u *unit) work(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
 		case o := <-u.requests:
-			backup, err := u.backUp(ctx, o)
-			o.done <- result{backup, err}
+			u.execute(ctx, o)
 			continue
 		case <-time.After(reportInterval):
 		case <-ctx.Done():
@@ -207,6 +211,32 @@ func (u *unit) work(ctx context.Context) {
 			_, _ = u.backUp(ctx, order{}) // the schedule records a failure
 		}
 	}
+}
+
+// execute makes a requested backup. If that needs a slow upload, the request returns to the queue once the upload has ended.
+func (u *unit) execute(ctx context.Context, o order) {
+	backup, err := u.backUp(ctx, o)
+	if !errors.Is(err, errDeferred) {
+		o.done <- result{backup, err}
+		return
+	}
+
+	if u.deferred.Load() >= requestsMax {
+		o.done <- result{err: fmt.Errorf("%d requests are already waiting for a volume's upload", requestsMax)}
+		return
+	}
+
+	o.isRepeated = true
+	u.deferred.Add(1)
+	go func() {
+		defer u.deferred.Add(-1)
+
+		awaitUploads(ctx, u.uploader.running())
+		select {
+		case u.requests <- o:
+		case <-ctx.Done():
+		}
+	}()
 }
 
 // list reads the catalog, and updates the schedule from it.
@@ -234,27 +264,31 @@ func (u *unit) setState(state string) {
 	})
 }
 
-// takeTurn waits until no other host is working. It gives up waiting after half a day, which a full backup may take,
-// and sooner for a request, so that neither a host that hangs nor one that lies can stop the backups. The caller must set the
-// state to idle afterwards.
-func (u *unit) takeTurn(ctx context.Context, isRequested bool) {
-	u.setState(api.BackupWaiting)
-	deadline := time.Now().Add(archiveInterval / 2)
-	if isRequested {
-		deadline = time.Now().Add(turnTimeout)
+// takeTurn waits until no other host is working, and reports false if it has given up. The caller must set the state to idle
+// afterwards.
+func (u *unit) takeTurn(ctx context.Context) (hasTurn bool) {
+	defer u.setState(api.BackupRunning)
+	if u.uploader.isBusy() {
+		return true // this host has kept the turn
 	}
 
-	for ctx.Err() == nil && !u.holds(func(_ *schedule, now time.Time) bool { return u.isGranted || now.After(deadline) }) {
+	u.setState(api.BackupWaiting)
+	began := time.Now()
+	isOver := func(s *schedule, now time.Time) bool {
+		hasTurn = u.isGranted
+		return hasTurn || now.Sub(began) > s.turnTimeout()
+	}
+
+	for ctx.Err() == nil && !u.holds(isOver) {
 		sleep(ctx, reportInterval/5)
 	}
-
-	u.setState(api.BackupRunning)
+	return hasTurn
 }
 
 // backUp makes a backup. Unless it was requested, it does nothing if another host has made one in the meantime.
 func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
-	isRequested := o.isRequested
-	u.takeTurn(ctx, isRequested)
+	isRequested := !o.requestedAt.IsZero()
+	hasTurn := u.takeTurn(ctx)
 	defer u.setState(api.BackupIdle)
 
 	c, err := u.list(ctx)
@@ -269,7 +303,7 @@ func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
 	}
 
 	began := time.Now()
-	backup, err := u.save(ctx, isNew, o)
+	backup, err := u.save(ctx, isNew, hasTurn, o)
 	if ctx.Err() != nil {
 		return api.Backup{}, errors.New("the backup was interrupted, because the unit is stopping or its policy has changed")
 	}
@@ -277,7 +311,12 @@ func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
 		u.update(func(s *schedule, _ time.Time) { s.unchanged(backup) })
 		return backup, nil
 	}
-	if errors.Is(err, errNothingToSave) {
+	if errors.Is(err, errDeferred) {
+		return backup, err
+	}
+
+	isOtherHostPruning := !hasTurn && errors.Is(err, errLocked)
+	if errors.Is(err, errNothingToSave) || isOtherHostPruning {
 		u.update(func(s *schedule, now time.Time) { s.saving.succeed(now.Add(retryDelay)) })
 		return backup, err
 	}
@@ -294,11 +333,16 @@ func (u *unit) backUp(ctx context.Context, o order) (api.Backup, error) {
 	return backup, err
 }
 
-func (u *unit) save(ctx context.Context, isNew bool, o order) (api.Backup, error) {
-	j := newJob(u.source, u.repository, o.isRequested)
+func (u *unit) save(ctx context.Context, isNew, hasTurn bool, o order) (api.Backup, error) {
+	j := newJob(u.source, u.repository, !o.requestedAt.IsZero())
+	j.requestedAt, j.isRepeated, j.mustBeFull = o.requestedAt, o.isRepeated, o.isFull
+	j.uploader = &u.uploader
+
 	var hasFailed bool
 	u.update(func(s *schedule, now time.Time) {
-		j.Full = o.isFull || s.isFullDue(now)
+		// The host that has the turn may be making the full backup.
+		j.isFullOverdue = s.isFullOverdue(now)
+		j.Full = o.isFull || j.isFullOverdue || (hasTurn && s.isFullDue(now))
 		j.catalog = s.catalog
 		maps.Copy(j.distrusted, s.distrusted)
 		hasFailed = s.saving.failure != nil
@@ -308,7 +352,7 @@ func (u *unit) save(ctx context.Context, isNew bool, o order) (api.Backup, error
 	switch {
 	case isNew:
 		err = u.repository.create(ctx)
-	case j.Full || j.Requested || hasFailed: // each run of restic takes a second
+	case j.Full || j.Requested || hasFailed || !hasTurn: // each run of restic takes a second
 		err = u.repository.unlock(ctx)
 	}
 	if err != nil {
@@ -316,7 +360,12 @@ func (u *unit) save(ctx context.Context, isNew bool, o order) (api.Backup, error
 	}
 
 	backup, err := j.save(ctx)
-	u.update(func(s *schedule, _ time.Time) { s.distrusted = j.distrusted })
+	u.update(func(s *schedule, now time.Time) {
+		s.distrusted = j.distrusted
+		if j.damage != "" {
+			s.memory.ChainChecked, s.memory.ChainDamage = now, j.damage
+		}
+	})
 	return backup, err
 }
 
@@ -327,13 +376,19 @@ func (u *unit) maintain(ctx context.Context) {
 	}
 	var err error
 	if u.holds(hasWork) {
-		u.takeTurn(ctx, false)
+		isFree := u.takeTurn(ctx) && !u.uploader.isBusy()
 		defer u.setState(api.BackupIdle)
+		if !isFree && u.holds((*schedule).postponeMaintenance) {
+			return
+		}
+
+		u.uploader.stop() // restic needs the repository for itself
 		err = u.checkAndExpire(ctx)
 	}
 
 	u.update(func(s *schedule, now time.Time) {
 		s.hasSavedLast = false
+		s.postponedSince = time.Time{}
 		switch {
 		case ctx.Err() != nil:
 		case errors.Is(err, errLocked):

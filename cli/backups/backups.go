@@ -167,8 +167,8 @@ func listCommand(a *client.App) *cobra.Command {
 	command := onUnit(a, &cobra.Command{
 		Use:   "ls [VOLUME|PROJECT]",
 		Short: "List the backups at the destination",
-		Long: `Lists the backups, newest first, or only those that have a volume or a project. Each can be restored, and restic
-alone can restore the full ones. SIZE is that of the volumes, and ADDED is what the backup has stored of them, before restic
+		Long: `Lists the backups, newest first, or only those that have a volume or a project. Each can be restored.
+SIZE is that of the volumes, and ADDED is what the backup has stored of them, before restic
 removes duplicates and compresses. An incomplete backup names what it lacks, including a volume whose chain is broken.`,
 		Example: "  colloid backup ls\n  colloid backup ls shop-db-0 -o json",
 		Args:    cobra.MaximumNArgs(1),
@@ -226,7 +226,7 @@ func kindOf(b api.Backup) string {
 	if b.Full {
 		return "full"
 	}
-	return "difference"
+	return "incremental"
 }
 
 func nowCommand(a *client.App) *cobra.Command {
@@ -235,7 +235,7 @@ func nowCommand(a *client.App) *cobra.Command {
 		Use:   "now",
 		Short: "Make a backup and wait for it",
 		Long: `Backs up all volumes and workloads, after any backup that is running. The backup has every write that was
-synced before the command began. Unless the daily full backup is due, it stores only the differences. If the command is
+synced before the command began. Unless the daily full backup is due, it stores only the changes. If the command is
 interrupted, the backup continues.`,
 		Example: "  colloid backup now",
 		Args:    cobra.NoArgs,
@@ -262,7 +262,7 @@ interrupted, the backup continues.`,
 		return nil
 	})
 
-	command.Flags().BoolVar(&isFull, "full", false, "store archives of all volumes, which restic alone can restore")
+	command.Flags().BoolVar(&isFull, "full", false, "make a full backup, which needs no earlier incremental one")
 	return command
 }
 

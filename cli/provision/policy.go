@@ -163,6 +163,12 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 			"restored without them, and the cluster file does not hold them.")
 	}
 
+	setsDestination := slices.ContainsFunc(e.added, func(s statement) bool { return s.startsWith("destination") })
+	if e.policy == "backup" && setsDestination {
+		a.Talk("A compromised host can erase both snapshots and backups. To recover from that, use an S3 bucket with versioning, " +
+			"and a key that cannot delete versions. The guide to backups has the commands.")
+	}
+
 	if !usesFile(a) && len(e.hosts) == 0 {
 		e.revokes = len(e.added) == 0
 		return editAll(ctx, a, e.consent, fileNameOf(e.policy), e.editHostFile)

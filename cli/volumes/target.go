@@ -145,7 +145,15 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 			}
 		}
 
-		_, err := c.prepare(t.request(), from)
+		disk, err := t.diskBackup(c, from)
+		if err != nil {
+			return err
+		}
+		if disk != nil {
+			return disk.prepareDisk()
+		}
+
+		_, err = c.prepare(t.request(), from)
 		return err
 	})
 }
@@ -154,6 +162,14 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 // the caller must have called Save. It prepares the source again, because the owner may have changed.
 func (t Target) Restore(ctx context.Context, s *client.Session, from Source) error {
 	return t.with(ctx, s, from, func(c *volumeClient) error {
+		disk, err := t.diskBackup(c, from)
+		if err != nil {
+			return err
+		}
+		if disk != nil {
+			return t.restoreDisk(disk)
+		}
+
 		request := t.request()
 		request.SkipChecks = true
 		prepared, err := c.prepare(request, from)
@@ -161,31 +177,36 @@ func (t Target) Restore(ctx context.Context, s *client.Session, from Source) err
 			return err
 		}
 
-		request.Operation = volumepb.Operation_OPERATION_RESTORE
 		request.Snapshot = prepared.GetId()
-		request.NoUndo = t.NoUndo || !t.IsAlone
-		request.Label = t.Label.encode()
-		if err := c.permit(request); err != nil {
-			return err
-		}
-		if t.Check != nil {
-			if err := t.Check(); err != nil {
-				return err
-			}
-		}
-
-		reply, err := c.call(c.Owner, "restoring "+c.Name, request)
-		switch {
-		case err != nil:
-			return err
-		case t.IsAlone:
-			c.noUndo = t.NoUndo
-			return c.replaced(reply, "restored from "+from.String())
-		case !c.isSynchronous():
-			_, err = c.awaitCommit(reply)
-		}
-		return cmp.Or(err, c.checkDropped(reply))
+		return t.replace(c, from, request, func() (*volumepb.Reply, error) { return c.call(c.Owner, "restoring "+c.Name, request) })
 	})
+}
+
+// replace turns a prepared request into one of OPERATION_RESTORE, lets send transmit it, and waits for the result.
+func (t Target) replace(c *volumeClient, from Source, request *volumepb.Request, send func() (*volumepb.Reply, error)) error {
+	request.Operation = volumepb.Operation_OPERATION_RESTORE
+	request.NoUndo = t.NoUndo || !t.IsAlone
+	request.Label = t.Label.encode()
+	if err := c.permit(request); err != nil {
+		return err
+	}
+	if t.Check != nil {
+		if err := t.Check(); err != nil {
+			return err
+		}
+	}
+
+	reply, err := send()
+	switch {
+	case err != nil:
+		return err
+	case t.IsAlone:
+		c.noUndo = t.NoUndo
+		return c.replaced(reply, "restored from "+from.String())
+	case !c.isSynchronous():
+		_, err = c.awaitCommit(reply)
+	}
+	return cmp.Or(err, c.checkDropped(reply))
 }
 
 func (t Target) request() *volumepb.Request {
@@ -272,7 +293,7 @@ func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumep
 }
 
 func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*volumepb.Summary, error) {
-	chains, err := c.chainsOf(from)
+	chains, err := c.chainsOf(from, request)
 	if err != nil {
 		return nil, err
 	}
@@ -290,11 +311,7 @@ func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*v
 		return reply.Result, err
 	}
 
-	reply, err = chains.send(chains.backups[0])
-	if reply.GetDamaged() {
-		return nil, exit.Errorf(exit.Failed, "%w", chains.damaged(err, reply.Verified))
-	}
-	if err != nil {
+	if err := chains.withDamage(chains.send(chains.backups[0])); err != nil {
 		return nil, err
 	}
 
@@ -306,11 +323,12 @@ func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*v
 type chains struct {
 	target  volumeClient
 	from    Source
-	backups []api.Backup // the source, and then the earlier ones of its cluster, newest first
+	request *volumepb.Request // describes the restore
+	backups []api.Backup      // the source, and then the earlier ones of its cluster, newest first
 }
 
-func (c *volumeClient) chainsOf(from Source) (*chains, error) {
-	h := &chains{target: *c, from: from}
+func (c *volumeClient) chainsOf(from Source, request *volumepb.Request) (*chains, error) {
+	h := &chains{target: *c, from: from, request: request}
 	h.target.stream = "" // only an admin reads backups
 
 	list, err := c.session.Dialer.OpenBackup(VolumeCellID(from.Cell), api.BackupList, "")
@@ -340,6 +358,21 @@ func (h *chains) explain(err error) error {
 
 // send has the target's owner rebuild the state in a backup.
 func (h *chains) send(b api.Backup) (*volumepb.Reply, error) {
+	return h.stream(b, h.requestFor(b, volumepb.Operation_OPERATION_RECEIVE))
+}
+
+// requestFor returns a request that names the volume's state in a backup.
+func (h *chains) requestFor(b api.Backup, operation volumepb.Operation) *volumepb.Request {
+	state, _ := b.Volume(h.from.Volume)
+	request := proto.CloneOf(h.request)
+	request.Operation = operation
+	request.Content, _ = hex.DecodeString(state.Content) // an invalid one matches nothing
+	request.Size, request.DiskSize = state.Bytes, state.DiskSize
+	return request
+}
+
+// stream sends a request to the target's owner, followed by the state in a backup.
+func (h *chains) stream(b api.Backup, request *volumepb.Request) (*volumepb.Reply, error) {
 	chain, err := h.open(b.ID)
 	if err != nil {
 		return nil, err
@@ -347,11 +380,7 @@ func (h *chains) send(b api.Backup) (*volumepb.Reply, error) {
 	defer chain.Close()
 	defer context.AfterFunc(h.target.ctx, func() { chain.Close() })()
 
-	state, _ := b.Volume(h.from.Volume)
-	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_RECEIVE}
-	request.Content, _ = hex.DecodeString(state.Content) // an invalid one matches nothing
-
-	reply, err := h.target.upload(request, "reading the backup of "+h.from.Volume, chain, state.Bytes)
+	reply, err := h.target.upload(request, "reading the backup of "+h.from.Volume, chain, request.Size)
 	if broken := chain.broken.Load(); err != nil && broken != nil {
 		return nil, h.explain(*broken)
 	}
@@ -440,7 +469,7 @@ func (h *chains) damaged(cause error, verified []byte) error {
 			return damage
 		}
 		if !reply.GetDamaged() {
-			return fmt.Errorf("backup %s cannot be restored: %w; the search for an earlier one failed: %w", h.from.Backup, cause, err)
+			return h.searchFailed(cause, err)
 		}
 
 		verified = reply.Verified

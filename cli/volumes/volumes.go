@@ -115,10 +115,10 @@ func snapshotInterval(v *api.VolumeStatus) string {
 
 func backupAge(status *api.Status, v *api.VolumeStatus) string {
 	switch {
-	case len(status.Backups) == 0 || v.OnlyHostDirectories:
+	case v.OnlyHostDirectories:
 		return "-"
 	case v.LastBackup.IsZero():
-		return "never"
+		return "none"
 	}
 
 	age := output.Duration(int64(max(0, time.Since(v.LastBackup).Seconds())))

@@ -28,7 +28,7 @@ const (
 	// BackupDefinition.Image. It returns the definitions (JSON []BackupDefinition) or that file.
 	BackupRead = "read"
 	// BackupChain is like BackupRead for a volume, but returns the archive and the differences that lead to the volume's state,
-	// as volumepb.Delta records.
+	// as volumepb.Delta records. For a volume with a DiskSize, it returns the disk image as volumepb.Blocks records.
 	BackupChain = "chain"
 	// BackupDigest needs write access, but no admin's signature. Its argument is the ID of a backup. It returns the SHA-256 of
 	// the definitions without their final newline (a JSON string, in hexadecimal).
@@ -112,7 +112,7 @@ type Backup struct {
 	Cluster  string    `json:"cluster"` // as in CellSelf
 	Time     time.Time `json:"time"`    // when it began
 	Finished time.Time `json:"finished"`
-	// Full is set if it has an archive of each volume, which restic alone can restore. Otherwise it builds on earlier backups.
+	// Full is set for the daily backup, which needs no incremental backup before it.
 	Full bool `json:"full,omitempty"`
 	// Requested is set if `colloid backup now` began it, rather than the schedule.
 	Requested bool `json:"requested,omitempty"`
@@ -142,10 +142,13 @@ type BackupVolume struct {
 	Bytes uint64 `json:"bytes"` // of its data
 	// Time is when the volume last equalled this state. It can be well before the backup if the volume's interval is longer.
 	Time time.Time `json:"time"`
-	// Content is the hash of the state's list of files, in hexadecimal. A restore verifies all data against it.
+	// Content is the hash of the state's list of files, in hexadecimal. A restore verifies all data against it. For a
+	// synchronous volume, it is the ID of the snapshot instead.
 	Content string `json:"content"`
-	// Added is the number of bytes that this backup has given to restic for the volume: an archive, a difference or nothing.
+	// Added is the number of bytes that this backup has given to restic for the volume.
 	Added uint64 `json:"added"`
+	// DiskSize is the size of a synchronous volume's disk image in bytes. It is 0 for a snapshot volume, which is saved as files.
+	DiskSize int64 `json:"disk_size,omitempty"`
 }
 
 // Volume returns the backup's copy of a volume group, if it has one.

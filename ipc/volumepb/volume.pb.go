@@ -106,59 +106,76 @@ const (
 	Operation_OPERATION_RECEIVE    Operation = 82 // rebuilds the snapshot with a content for PREPARE; followed by a chain, sent as for IMPORT
 	Operation_OPERATION_VERIFY     Operation = 83 // like RECEIVE, but keeps nothing
 	Operation_OPERATION_PREPARE    Operation = 84 // fetches and verifies a snapshot for RESTORE, and checks for room
+	// Opens the disk image of a synchronous volume's snapshot, or without one its present data, and returns the used ranges. If the
+	// image is found, only the four operations below may follow on the stream.
+	Operation_OPERATION_DISK         Operation = 120
+	Operation_OPERATION_DISK_CHANGES Operation = 121 // returns the ranges that may differ from base, if that is found
+	Operation_OPERATION_DISK_READ    Operation = 122 // returns the data of ranges
+	Operation_OPERATION_DISK_HASH    Operation = 123 // returns the SHA-256 of each of the ranges
+	Operation_OPERATION_DISK_KEEP    Operation = 124 // keeps the snapshot and base for a destination
 )
 
 // Enum value maps for Operation.
 var (
 	Operation_name = map[int32]string{
-		0:  "OPERATION_UNKNOWN",
-		1:  "OPERATION_HEADER",
-		2:  "OPERATION_CHUNKS",
-		3:  "OPERATION_ROOTS",
-		4:  "OPERATION_BUCKET",
-		5:  "OPERATION_HISTORY",
-		6:  "OPERATION_SNAPSHOT",
-		7:  "OPERATION_RESTORE",
-		8:  "OPERATION_EXPORT",
-		9:  "OPERATION_IMPORT",
-		10: "OPERATION_SCRUB",
-		11: "OPERATION_DISCARD",
-		41: "OPERATION_CONVERT",
-		43: "OPERATION_LIST",
-		44: "OPERATION_FILL",
-		60: "OPERATION_DELETE",
-		61: "OPERATION_CHECK",
-		62: "OPERATION_REPAIR",
-		80: "OPERATION_FILES",
-		81: "OPERATION_DIFFERENCE",
-		82: "OPERATION_RECEIVE",
-		83: "OPERATION_VERIFY",
-		84: "OPERATION_PREPARE",
+		0:   "OPERATION_UNKNOWN",
+		1:   "OPERATION_HEADER",
+		2:   "OPERATION_CHUNKS",
+		3:   "OPERATION_ROOTS",
+		4:   "OPERATION_BUCKET",
+		5:   "OPERATION_HISTORY",
+		6:   "OPERATION_SNAPSHOT",
+		7:   "OPERATION_RESTORE",
+		8:   "OPERATION_EXPORT",
+		9:   "OPERATION_IMPORT",
+		10:  "OPERATION_SCRUB",
+		11:  "OPERATION_DISCARD",
+		41:  "OPERATION_CONVERT",
+		43:  "OPERATION_LIST",
+		44:  "OPERATION_FILL",
+		60:  "OPERATION_DELETE",
+		61:  "OPERATION_CHECK",
+		62:  "OPERATION_REPAIR",
+		80:  "OPERATION_FILES",
+		81:  "OPERATION_DIFFERENCE",
+		82:  "OPERATION_RECEIVE",
+		83:  "OPERATION_VERIFY",
+		84:  "OPERATION_PREPARE",
+		120: "OPERATION_DISK",
+		121: "OPERATION_DISK_CHANGES",
+		122: "OPERATION_DISK_READ",
+		123: "OPERATION_DISK_HASH",
+		124: "OPERATION_DISK_KEEP",
 	}
 	Operation_value = map[string]int32{
-		"OPERATION_UNKNOWN":    0,
-		"OPERATION_HEADER":     1,
-		"OPERATION_CHUNKS":     2,
-		"OPERATION_ROOTS":      3,
-		"OPERATION_BUCKET":     4,
-		"OPERATION_HISTORY":    5,
-		"OPERATION_SNAPSHOT":   6,
-		"OPERATION_RESTORE":    7,
-		"OPERATION_EXPORT":     8,
-		"OPERATION_IMPORT":     9,
-		"OPERATION_SCRUB":      10,
-		"OPERATION_DISCARD":    11,
-		"OPERATION_CONVERT":    41,
-		"OPERATION_LIST":       43,
-		"OPERATION_FILL":       44,
-		"OPERATION_DELETE":     60,
-		"OPERATION_CHECK":      61,
-		"OPERATION_REPAIR":     62,
-		"OPERATION_FILES":      80,
-		"OPERATION_DIFFERENCE": 81,
-		"OPERATION_RECEIVE":    82,
-		"OPERATION_VERIFY":     83,
-		"OPERATION_PREPARE":    84,
+		"OPERATION_UNKNOWN":      0,
+		"OPERATION_HEADER":       1,
+		"OPERATION_CHUNKS":       2,
+		"OPERATION_ROOTS":        3,
+		"OPERATION_BUCKET":       4,
+		"OPERATION_HISTORY":      5,
+		"OPERATION_SNAPSHOT":     6,
+		"OPERATION_RESTORE":      7,
+		"OPERATION_EXPORT":       8,
+		"OPERATION_IMPORT":       9,
+		"OPERATION_SCRUB":        10,
+		"OPERATION_DISCARD":      11,
+		"OPERATION_CONVERT":      41,
+		"OPERATION_LIST":         43,
+		"OPERATION_FILL":         44,
+		"OPERATION_DELETE":       60,
+		"OPERATION_CHECK":        61,
+		"OPERATION_REPAIR":       62,
+		"OPERATION_FILES":        80,
+		"OPERATION_DIFFERENCE":   81,
+		"OPERATION_RECEIVE":      82,
+		"OPERATION_VERIFY":       83,
+		"OPERATION_PREPARE":      84,
+		"OPERATION_DISK":         120,
+		"OPERATION_DISK_CHANGES": 121,
+		"OPERATION_DISK_READ":    122,
+		"OPERATION_DISK_HASH":    123,
+		"OPERATION_DISK_KEEP":    124,
 	}
 )
 
@@ -1627,6 +1644,75 @@ func (x *Delta) GetEnd() bool {
 	return false
 }
 
+// Blocks is one record of a synchronous volume's disk image in a restore; see package blocks.
+type Blocks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offset        int64                  `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	Checksum      []byte                 `protobuf:"bytes,3,opt,name=checksum,proto3" json:"checksum,omitempty"` // ends the image
+	Fallback      string                 `protobuf:"bytes,4,opt,name=fallback,proto3" json:"fallback,omitempty"` // the image cannot be completed; see Reply
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Blocks) Reset() {
+	*x = Blocks{}
+	mi := &file_volume_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Blocks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Blocks) ProtoMessage() {}
+
+func (x *Blocks) ProtoReflect() protoreflect.Message {
+	mi := &file_volume_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Blocks.ProtoReflect.Descriptor instead.
+func (*Blocks) Descriptor() ([]byte, []int) {
+	return file_volume_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Blocks) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *Blocks) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Blocks) GetChecksum() []byte {
+	if x != nil {
+		return x.Checksum
+	}
+	return nil
+}
+
+func (x *Blocks) GetFallback() string {
+	if x != nil {
+		return x.Fallback
+	}
+	return ""
+}
+
 // Part is a part of a chunk: new data, and then a range of a chunk of the previous snapshot. Either may be empty.
 type Part struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1640,7 +1726,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_volume_proto_msgTypes[14]
+	mi := &file_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1738,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[14]
+	mi := &file_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1751,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{14}
+	return file_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Part) GetData() []byte {
@@ -1707,7 +1793,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_volume_proto_msgTypes[15]
+	mi := &file_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1805,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[15]
+	mi := &file_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1818,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{15}
+	return file_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Span) GetWriter() uint64 {
@@ -1766,7 +1852,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_volume_proto_msgTypes[16]
+	mi := &file_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1778,7 +1864,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[16]
+	mi := &file_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1791,7 +1877,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{16}
+	return file_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Entry) GetPath() []byte {
@@ -1860,7 +1946,7 @@ type Xattr struct {
 
 func (x *Xattr) Reset() {
 	*x = Xattr{}
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +1958,7 @@ func (x *Xattr) String() string {
 func (*Xattr) ProtoMessage() {}
 
 func (x *Xattr) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[17]
+	mi := &file_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +1971,7 @@ func (x *Xattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Xattr.ProtoReflect.Descriptor instead.
 func (*Xattr) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{17}
+	return file_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Xattr) GetName() []byte {
@@ -1915,7 +2001,7 @@ type Live struct {
 
 func (x *Live) Reset() {
 	*x = Live{}
-	mi := &file_volume_proto_msgTypes[18]
+	mi := &file_volume_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1927,7 +2013,7 @@ func (x *Live) String() string {
 func (*Live) ProtoMessage() {}
 
 func (x *Live) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[18]
+	mi := &file_volume_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1940,7 +2026,7 @@ func (x *Live) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Live.ProtoReflect.Descriptor instead.
 func (*Live) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{18}
+	return file_volume_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Live) GetEpoch() uint64 {
@@ -2004,14 +2090,19 @@ type Request struct {
 	SkipChecks        bool     `protobuf:"varint,92,opt,name=skip_checks,json=skipChecks,proto3" json:"skip_checks,omitempty"` // PREPARE: a RESTORE follows at once, which makes them itself
 	// PREPARE, RESTORE, IMPORT: free the space of a synchronous volume's present data. A rollback then deletes all later snapshots,
 	// and other changes cannot be undone if they are interrupted.
-	Discard       bool `protobuf:"varint,93,opt,name=discard,proto3" json:"discard,omitempty"`
+	Discard bool    `protobuf:"varint,93,opt,name=discard,proto3" json:"discard,omitempty"`
+	Ranges  []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // DISK_READ, DISK_HASH: pairs of an offset and a length, in bytes
+	// RECEIVE, PREPARE, RESTORE: the backup with content is a disk image of so many bytes, of which size are in use. It is sent as
+	// Blocks. A reply has found set if the owner keeps the blocks that RESTORE needs.
+	DiskSize      int64 `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
+	Streamed      bool  `protobuf:"varint,122,opt,name=streamed,proto3" json:"streamed,omitempty"` // RESTORE: the disk image follows, as for RECEIVE
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_volume_proto_msgTypes[19]
+	mi := &file_volume_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2114,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[19]
+	mi := &file_volume_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2127,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{19}
+	return file_volume_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Request) GetOperation() Operation {
@@ -2221,6 +2312,27 @@ func (x *Request) GetDiscard() bool {
 	return false
 }
 
+func (x *Request) GetRanges() []int64 {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+func (x *Request) GetDiskSize() int64 {
+	if x != nil {
+		return x.DiskSize
+	}
+	return 0
+}
+
+func (x *Request) GetStreamed() bool {
+	if x != nil {
+		return x.Streamed
+	}
+	return false
+}
+
 // Reply answers a Request. The last reply has done set.
 type Reply struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -2247,15 +2359,19 @@ type Reply struct {
 	Damaged       bool    `protobuf:"varint,83,opt,name=damaged,proto3" json:"damaged,omitempty"`  // RECEIVE, VERIFY: the chain is at fault
 	Verified      []byte  `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
 	Files         []*File `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
-	Untrusted     bool    `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"` // EXPORT, FILES: see Summary
-	Unlisted      string  `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`    // why the cell cannot list the snapshots of a synchronous volume
+	Untrusted     bool    `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                // EXPORT, FILES: see Summary
+	Unlisted      string  `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`                   // why the cell cannot list the snapshots of a synchronous volume
+	Ranges        []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`              // DISK, DISK_CHANGES: as in Request, in ascending order
+	DiskSize      int64   `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"` // DISK
+	Fallback      string  `protobuf:"bytes,122,opt,name=fallback,proto3" json:"fallback,omitempty"`                  // with damaged: the newest earlier backup that does not need the damaged piece of a disk image
+	NoSpace       bool    `protobuf:"varint,123,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"`    // the error is that the hosts of a synchronous volume have no free space
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_volume_proto_msgTypes[20]
+	mi := &file_volume_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2267,7 +2383,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[20]
+	mi := &file_volume_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2280,7 +2396,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{20}
+	return file_volume_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Reply) GetDone() bool {
@@ -2437,6 +2553,34 @@ func (x *Reply) GetUnlisted() string {
 	return ""
 }
 
+func (x *Reply) GetRanges() []int64 {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+func (x *Reply) GetDiskSize() int64 {
+	if x != nil {
+		return x.DiskSize
+	}
+	return 0
+}
+
+func (x *Reply) GetFallback() string {
+	if x != nil {
+		return x.Fallback
+	}
+	return ""
+}
+
+func (x *Reply) GetNoSpace() bool {
+	if x != nil {
+		return x.NoSpace
+	}
+	return false
+}
+
 // File describes an Entry.
 type File struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2451,7 +2595,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_volume_proto_msgTypes[21]
+	mi := &file_volume_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2463,7 +2607,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[21]
+	mi := &file_volume_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2476,7 +2620,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{21}
+	return file_volume_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *File) GetPath() []byte {
@@ -2526,7 +2670,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_volume_proto_msgTypes[22]
+	mi := &file_volume_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2682,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[22]
+	mi := &file_volume_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2695,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{22}
+	return file_volume_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Usage) GetSnapshots() uint64 {
@@ -2587,7 +2731,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_volume_proto_msgTypes[23]
+	mi := &file_volume_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2599,7 +2743,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_volume_proto_msgTypes[23]
+	mi := &file_volume_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2612,7 +2756,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_volume_proto_rawDescGZIP(), []int{23}
+	return file_volume_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Note) GetTime() int64 {
@@ -2770,7 +2914,12 @@ const file_volume_proto_rawDesc = "" +
 	"\x04base\x18\x02 \x01(\fR\x04base\x12*\n" +
 	"\x05parts\x18\x03 \x03(\v2\x14.colloid.volume.PartR\x05parts\x12\x18\n" +
 	"\aarchive\x18\x04 \x01(\fR\aarchive\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\bR\x03end\"`\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\"l\n" +
+	"\x06Blocks\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x12\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\x12\x1a\n" +
+	"\bchecksum\x18\x03 \x01(\fR\bchecksum\x12\x1a\n" +
+	"\bfallback\x18\x04 \x01(\tR\bfallback\"`\n" +
 	"\x04Part\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\fR\x05chunk\x12\x16\n" +
@@ -2795,7 +2944,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xe0\x05\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xb1\x06\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -2823,7 +2972,10 @@ const file_volume_proto_rawDesc = "" +
 	"\aproject\x18[ \x01(\tR\aproject\x12\x1f\n" +
 	"\vskip_checks\x18\\ \x01(\bR\n" +
 	"skipChecks\x12\x18\n" +
-	"\adiscard\x18] \x01(\bR\adiscard\"\x88\x06\n" +
+	"\adiscard\x18] \x01(\bR\adiscard\x12\x16\n" +
+	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1b\n" +
+	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +
+	"\bstreamed\x18z \x01(\bR\bstreamed\"\xf4\x06\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -2848,7 +3000,11 @@ const file_volume_proto_rawDesc = "" +
 	"\bverified\x18T \x01(\fR\bverified\x12*\n" +
 	"\x05files\x18U \x03(\v2\x14.colloid.volume.FileR\x05files\x12\x1c\n" +
 	"\tuntrusted\x18] \x01(\bR\tuntrusted\x12\x1a\n" +
-	"\bunlisted\x18^ \x01(\tR\bunlisted\x1a:\n" +
+	"\bunlisted\x18^ \x01(\tR\bunlisted\x12\x16\n" +
+	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1b\n" +
+	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +
+	"\bfallback\x18z \x01(\tR\bfallback\x12\x19\n" +
+	"\bno_space\x18{ \x01(\bR\anoSpace\x1a:\n" +
 	"\fVolumesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"l\n" +
@@ -2874,7 +3030,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tROLE_SEAL\x10\x02\x12\x0f\n" +
 	"\vROLE_FOLLOW\x10\x03\x12\x0f\n" +
 	"\vROLE_RETIRE\x10\x04\x12\x0f\n" +
-	"\vROLE_DELETE\x10\x05*\x8a\x04\n" +
+	"\vROLE_DELETE\x10\x05*\x85\x05\n" +
 	"\tOperation\x12\x15\n" +
 	"\x11OPERATION_UNKNOWN\x10\x00\x12\x14\n" +
 	"\x10OPERATION_HEADER\x10\x01\x12\x14\n" +
@@ -2899,7 +3055,12 @@ const file_volume_proto_rawDesc = "" +
 	"\x14OPERATION_DIFFERENCE\x10Q\x12\x15\n" +
 	"\x11OPERATION_RECEIVE\x10R\x12\x14\n" +
 	"\x10OPERATION_VERIFY\x10S\x12\x15\n" +
-	"\x11OPERATION_PREPARE\x10TB\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
+	"\x11OPERATION_PREPARE\x10T\x12\x12\n" +
+	"\x0eOPERATION_DISK\x10x\x12\x1a\n" +
+	"\x16OPERATION_DISK_CHANGES\x10y\x12\x17\n" +
+	"\x13OPERATION_DISK_READ\x10z\x12\x17\n" +
+	"\x13OPERATION_DISK_HASH\x10{\x12\x17\n" +
+	"\x13OPERATION_DISK_KEEP\x10|B\x1aZ\x18colloid.net/ipc/volumepbb\x06proto3"
 
 var (
 	file_volume_proto_rawDescOnce sync.Once
@@ -2914,7 +3075,7 @@ func file_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_volume_proto_goTypes = []any{
 	(Role)(0),             // 0: colloid.volume.Role
 	(Operation)(0),        // 1: colloid.volume.Operation
@@ -2932,25 +3093,26 @@ var file_volume_proto_goTypes = []any{
 	(*Label)(nil),         // 13: colloid.volume.Label
 	(*Header)(nil),        // 14: colloid.volume.Header
 	(*Delta)(nil),         // 15: colloid.volume.Delta
-	(*Part)(nil),          // 16: colloid.volume.Part
-	(*Span)(nil),          // 17: colloid.volume.Span
-	(*Entry)(nil),         // 18: colloid.volume.Entry
-	(*Xattr)(nil),         // 19: colloid.volume.Xattr
-	(*Live)(nil),          // 20: colloid.volume.Live
-	(*Request)(nil),       // 21: colloid.volume.Request
-	(*Reply)(nil),         // 22: colloid.volume.Reply
-	(*File)(nil),          // 23: colloid.volume.File
-	(*Usage)(nil),         // 24: colloid.volume.Usage
-	(*Note)(nil),          // 25: colloid.volume.Note
-	nil,                   // 26: colloid.volume.Desired.LimitsEntry
-	nil,                   // 27: colloid.volume.Reply.VolumesEntry
+	(*Blocks)(nil),        // 16: colloid.volume.Blocks
+	(*Part)(nil),          // 17: colloid.volume.Part
+	(*Span)(nil),          // 18: colloid.volume.Span
+	(*Entry)(nil),         // 19: colloid.volume.Entry
+	(*Xattr)(nil),         // 20: colloid.volume.Xattr
+	(*Live)(nil),          // 21: colloid.volume.Live
+	(*Request)(nil),       // 22: colloid.volume.Request
+	(*Reply)(nil),         // 23: colloid.volume.Reply
+	(*File)(nil),          // 24: colloid.volume.File
+	(*Usage)(nil),         // 25: colloid.volume.Usage
+	(*Note)(nil),          // 26: colloid.volume.Note
+	nil,                   // 27: colloid.volume.Desired.LimitsEntry
+	nil,                   // 28: colloid.volume.Reply.VolumesEntry
 }
 var file_volume_proto_depIdxs = []int32{
 	3,  // 0: colloid.volume.Command.desired:type_name -> colloid.volume.Desired
 	6,  // 1: colloid.volume.Command.connect:type_name -> colloid.volume.Connect
 	4,  // 2: colloid.volume.Command.history:type_name -> colloid.volume.History
 	0,  // 3: colloid.volume.Desired.role:type_name -> colloid.volume.Role
-	26, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
+	27, // 4: colloid.volume.Desired.limits:type_name -> colloid.volume.Desired.LimitsEntry
 	0,  // 5: colloid.volume.History.role:type_name -> colloid.volume.Role
 	7,  // 6: colloid.volume.Connect.scope:type_name -> colloid.volume.Scope
 	9,  // 7: colloid.volume.Event.host:type_name -> colloid.volume.Host
@@ -2959,18 +3121,18 @@ var file_volume_proto_depIdxs = []int32{
 	5,  // 10: colloid.volume.Event.history:type_name -> colloid.volume.HistoryStatus
 	12, // 11: colloid.volume.Status.head:type_name -> colloid.volume.Summary
 	13, // 12: colloid.volume.Summary.label:type_name -> colloid.volume.Label
-	17, // 13: colloid.volume.Header.lineage:type_name -> colloid.volume.Span
+	18, // 13: colloid.volume.Header.lineage:type_name -> colloid.volume.Span
 	13, // 14: colloid.volume.Header.label:type_name -> colloid.volume.Label
-	16, // 15: colloid.volume.Delta.parts:type_name -> colloid.volume.Part
-	19, // 16: colloid.volume.Entry.xattrs:type_name -> colloid.volume.Xattr
+	17, // 15: colloid.volume.Delta.parts:type_name -> colloid.volume.Part
+	20, // 16: colloid.volume.Entry.xattrs:type_name -> colloid.volume.Xattr
 	1,  // 17: colloid.volume.Request.operation:type_name -> colloid.volume.Operation
 	13, // 18: colloid.volume.Request.label:type_name -> colloid.volume.Label
 	12, // 19: colloid.volume.Reply.snapshots:type_name -> colloid.volume.Summary
-	25, // 20: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
-	27, // 21: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
-	24, // 22: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
+	26, // 20: colloid.volume.Reply.notes:type_name -> colloid.volume.Note
+	28, // 21: colloid.volume.Reply.volumes:type_name -> colloid.volume.Reply.VolumesEntry
+	25, // 22: colloid.volume.Reply.usage:type_name -> colloid.volume.Usage
 	12, // 23: colloid.volume.Reply.result:type_name -> colloid.volume.Summary
-	23, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
+	24, // 24: colloid.volume.Reply.files:type_name -> colloid.volume.File
 	25, // [25:25] is the sub-list for method output_type
 	25, // [25:25] is the sub-list for method input_type
 	25, // [25:25] is the sub-list for extension type_name
@@ -3001,7 +3163,7 @@ func file_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_volume_proto_rawDesc), len(file_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -62,7 +62,11 @@ func (f *backupFixture) difference(count int) (b api.Backup, pack string) {
 	}
 
 	b = f.list()[0]
-	if b.Full || len(b.Volumes) != 1 || b.Volumes[0].Added > 64<<10 {
+	limit := uint64(64 << 10)
+	if v, _ := b.Volume("db-0"); v.DiskSize != 0 {
+		limit = 512 << 10 // with ext4's journal
+	}
+	if b.Full || len(b.Volumes) != 1 || b.Volumes[0].Added > limit {
 		f.t.Fatalf("got %+v, want a difference of a few pages", b)
 	}
 	return b, pack
@@ -156,7 +160,7 @@ func TestASlowBackupHoldsNothingUp(t *testing.T) {
 		first := strings.Fields(f.volume(0, "snapshot"))[0]
 
 		now := f.background(f.Cells[0], "backup", "now", "--full")
-		_, restic := f.awaitRestic("--stdin-filename=db-0.tar")
+		_, restic := f.awaitRestic(".tar\x00--host")
 		f.must(unix.Kill(restic, unix.SIGSTOP))
 		defer unix.Kill(restic, unix.SIGCONT)
 
@@ -180,8 +184,9 @@ func TestASlowBackupHoldsNothingUp(t *testing.T) {
 		f.volume(0, "export", archive)
 		f.volume(0, "import", archive)
 		f.expectServed(1)
+		saved := f.list()[0]
 		f.wait("restic alone", func(context.Context) error {
-			_, err := f.restic(f.destination, "restic dump --no-lock --path /db-0.tar latest /db-0.tar | tar -x; "+
+			_, err := f.restic(f.destination, withResticAlone(t, saved.ID, "db-0", saved.Volumes[0].DiskSize != 0)+
 				"grep precious data/note; test $(stat -c %s data/sparse) = 83886080")
 			return err
 		})

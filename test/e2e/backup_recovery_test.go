@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -50,7 +49,7 @@ func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 	id := savedID(s.colloid(0, "backup", "now", "--full"))
 
 	s.eventually("the age of the backup", func() error {
-		if text := s.colloid(0, "volumes"); strings.Contains(text, "never") {
+		if text := s.colloid(0, "volumes"); strings.Contains(text, " none ") {
 			return fmt.Errorf("got %s", text)
 		}
 		return nil
@@ -126,34 +125,50 @@ func (s *stack) setDestination(cells []*cluster.Cell, destination string) {
 // offSiteDestination starts SeaweedFS beside the cells. Debian has no S3 server, so outside the soak tier a directory
 // stands in if that program is missing.
 func (s *stack) offSiteDestination() string {
-	cache, _ := os.UserCacheDir()
-	weed, err := exec.LookPath("weed")
-	if err != nil {
-		weed, err = exec.LookPath(filepath.Join(cache, "colloid/conda/seaweedfs/bin/weed")) // see .ci/install
-	}
-	if err != nil && testenv.IsSoak() {
-		s.t.Skip("needs the conda-forge package seaweedfs")
-	}
-
-	if err != nil {
+	if _, err := findWeed(); err != nil && !testenv.IsSoak() {
 		s.t.Log("SeaweedFS is not installed, so the destination is a directory")
 		directory := backupDirectory(s.t)
 		s.check(os.Rename(backupDirectory(s.t), filepath.Join(directory, "colloid")))
 		return directory
 	}
 
-	directory, address := s.t.TempDir(), s.Operator().String()
-	s.check(os.WriteFile(filepath.Join(directory, "s3.json"), fmt.Appendf(nil,
+	return "s3:" + s.startS3(fmt.Sprintf(
 		`{"identities": [{"name": "backup", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`,
-		s3KeyID, s3Secret), 0o600))
-	server := exec.CommandContext(s.t.Context(), weed, "server", "-dir=.", "-ip="+address, "-s3", "-s3.config=s3.json",
+		s3KeyID, s3Secret)) + "/backups"
+}
+
+func findWeed() (string, error) {
+	if weed, err := exec.LookPath("weed"); err == nil {
+		return weed, nil
+	}
+
+	cache, _ := os.UserCacheDir()
+	return exec.LookPath(filepath.Join(cache, "colloid/conda/seaweedfs/bin/weed")) // see .ci/install
+}
+
+// startS3 starts SeaweedFS with a configuration of its users, and returns its URL.
+func (f *fixture) startS3(users string) string {
+	weed, err := findWeed()
+	if err != nil {
+		f.t.Skip("needs the conda-forge package seaweedfs")
+	}
+
+	directory, address := f.t.TempDir(), f.Operator().String()
+	if err := os.WriteFile(filepath.Join(directory, "s3.json"), []byte(users), 0o600); err != nil {
+		f.t.Fatal(err)
+	}
+
+	server := exec.CommandContext(f.t.Context(), weed, "server", "-dir=.", "-ip="+address, "-s3", "-s3.config=s3.json",
 		"-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock", "-volume.max=100",
 		"-volume.minFreeSpace=0", "-master.volumeSizeLimitMB=1024", "-master.telemetry=false")
 	server.Dir = directory
 	server.Env = append(os.Environ(), "TMPDIR="+directory)
-	s.check(s.Outside(server.Start))
-	s.t.Cleanup(func() { _ = server.Wait() })
-	return "s3:http://" + net.JoinHostPort(address, "8333") + "/backups"
+	if err := f.Outside(server.Start); err != nil {
+		f.t.Fatal(err)
+	}
+
+	f.t.Cleanup(func() { _ = server.Wait() })
+	return "http://" + net.JoinHostPort(address, "8333")
 }
 
 // awaitDestination waits until the server can store a file. Each attempt uses a new repository.
@@ -203,12 +218,9 @@ func (f *fixture) restic(destination, script string) (string, error) {
 
 // restoreWithResticAlone runs the commands in the guide.
 func (s *stack) restoreWithResticAlone(destination, id string) {
-	guide, err := os.ReadFile("../../docs/guides/backups.md")
-	s.check(err)
-	commands := regexp.MustCompile("(?s)### With restic alone.*?```sh\n(.*?)```").FindSubmatch(guide)[1]
 	directory := s.t.TempDir()
-	_, err = s.restic(destination, fmt.Sprintf("cd %s; BACKUP=%s VOLUME=stack-db-0\n%s\nfind stack-db -name pg_control | grep .",
-		directory, id, commands))
+	commands := withResticAlone(s.t, id, "stack-db-0", true)
+	_, err := s.restic(destination, fmt.Sprintf("cd %s\n%s\nfind stack-db -name pg_control | grep .", directory, commands))
 	s.check(err)
 	text, err := os.ReadFile(filepath.Join(directory, "definitions.json"))
 	s.check(err)

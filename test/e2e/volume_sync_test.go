@@ -112,7 +112,7 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 
 		return shellIn(cl.Directory, `for c in cell-1 cell-2 cell-3; do
 			mkdir -p $c/blockd; mkfs.ext4 -q -m 0 -b 4096 $c/disk 3G; mount -o loop $c/disk $c/blockd; done`)
-	}, syncHelpers...)
+	}, "blockd", "mountd", "backup")
 
 	f := &syncFixture{databases: append(slices.Clone(testDatabases), mariaDB), watchdog: watch(t, c.Cluster)}
 	f.fixture = c.fixture
@@ -332,6 +332,8 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 	early := f.written()
 	snapshot := strings.Fields(f.volume(0, "snapshot"))[0]
 
+	backups := f.startBackups()
+	stopSnapshots := f.churnSnapshots(snapshot)
 	for fault := range f.chooseFaults(os.Getenv("COLLOID_SYNC_FAULTS")) {
 		count++
 		f.survive(count, fault)
@@ -340,7 +342,9 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 		}
 	}
 
+	stopSnapshots()
 	f.verify()
+	f.checkRestore(backups)
 	f.checkRollback(snapshot, early)
 	f.checkImages()
 	t.Logf("survived %d faults", count)

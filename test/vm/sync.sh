@@ -85,9 +85,24 @@ short_memory() {
 	on "$owner" "rm $live/data/ballast; ! dmesg | grep -i 'blocked for more\|out of memory'"
 }
 
+# churn_snapshots has the owner take snapshots, and delete each after the next, until it loses power.
+churn_snapshots() {
+	on "$owner" 'cat >/run/churn <<"EOF"
+while sleep 1; do
+	next=$(colloid volumes snapshot ledger | cut -d" " -f1)
+	colloid volumes rm-snapshot ledger "$last" && touch /run/churned
+	last=$next
+done
+EOF
+systemd-run -q -E HOME=/root sh /run/churn'
+}
+
 # All machines lose their page caches at once, under writes. The owner stays off, so the data must come from the others.
 power_cut() {
 	await is_ok "$owner"
+	request "$owner" /ledger >"$work/saved"
+	saved=$(on "$owner" "colloid volumes snapshot ledger 2>/dev/null" | awk 'NR == 1 { print $1 }')
+	churn_snapshots
 	while :; do
 		number=$(date +%s%N)
 		if [ "$(request "$owner" "/cgi-bin/put?$number" 2>&1)" = ok ]; then echo "$number"; else sleep 1; fi
@@ -95,6 +110,7 @@ power_cut() {
 	client=$!
 	trap 'kill $client' EXIT
 	await awk 'END { exit NR < 20 }' "$work/acknowledged"
+	await on "$owner" "test -e /run/churned"
 
 	printf '%s\n' 1 2 3 | xargs -P 3 -I NUMBER "$work/node" NUMBER off
 	kill $client
@@ -114,6 +130,13 @@ power_cut() {
 	fi
 	echo "all $(wc -l <"$work/acknowledged") acknowledged writes are present on node$owner"
 	await is_ok "$old"
+
+	# The snapshot from before the power cut has survived it too. find_owner adds zeros to the ledger.
+	on "$owner" "colloid volumes restore ledger $saved --yes"
+	await find_owner 1 2 3
+	request "$owner" /ledger >"$work/ledger"
+	test "$(sort -u "$work/ledger")" = "$(sort -u "$work/saved")"
+	on "$owner" "colloid volumes fsck ledger"
 }
 
 hostile_superblock() {

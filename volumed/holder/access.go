@@ -28,6 +28,8 @@ const (
 	// View asks for the root of a private copy of the volume. mountd shows a snapshot. A holder shows the present data, as a power
 	// cut right after a sync would leave it.
 	View Action = "view"
+	// Stage asks mountd for an empty file. Once that has the disk image of a backup, Attach checks and mounts it.
+	Stage Action = "stage"
 	// Sync syncs the volume, and asks for its root. The workloads keep running.
 	Sync Action = "sync"
 	// Check runs e2fsck without repairs, and asks for its output. Unless the volume is detached, it checks a view.

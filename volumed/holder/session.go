@@ -300,7 +300,8 @@ func (s *Session) ReadAt(p []byte, offset int64) (n int, err error) {
 	return n, nil
 }
 
-// Changes returns ranges, in ascending order, outside which two trusted snapshots are equal.
+// Changes returns ranges, in ascending order, outside which two trusted snapshots are equal. The id 0 stands for the present
+// data, which nothing may change meanwhile.
 func (s *Session) Changes(base, id uint64) ([]Range, error) {
 	result, err := s.call(Call{Method: MethodChanges, Base: base, ID: id})
 	return result.Ranges, err

@@ -298,7 +298,7 @@ func RunChild(arguments []string) {
 	}
 
 	roles := map[string]func(directory, argument string) error{
-		"hold": holdMount, "hold-view": holdView, "check": stepCheck, "repair": stepRepair,
+		"hold": holdMount, "hold-view": holdView, "hold-image": holdImage, "check": stepCheck, "repair": stepRepair,
 		"format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
 		"sync": stepSync, "trim": stepTrim, "discard": stepDiscard, "detach": stepDetach, "write-back": runWriteBack,
 	}

@@ -32,12 +32,19 @@ type holding struct {
 	Snapshot uint64 // that the view shows, or 0 for the present data
 	// OnlyCheck makes the holder check its view instead of mounting it.
 	OnlyCheck bool
+
+	image *os.File // if set, it is mounted instead of a volume
 }
 
 // command prepares the holder of a view, which exits when its input closes.
 func (h holding) command(directory string) (*exec.Cmd, error) {
 	argument, _ := json.Marshal(h) // strings and numbers always marshal
-	return self("hold-view", directory, string(argument)), os.MkdirAll(mountPoint(directory), 0o700)
+	command := self("hold-view", directory, string(argument))
+	if h.image != nil {
+		command = self("hold-image", directory, "")
+		command.ExtraFiles = []*os.File{h.image}
+	}
+	return command, os.MkdirAll(mountPoint(directory), 0o700)
 }
 
 func holdView(directory, argument string) error {
@@ -92,6 +99,8 @@ func (d *daemon) serveVolumed(listener *net.UnixListener) {
 			return errors.New("invalid volume name")
 		case request.Action == holder.Connect:
 			return d.connect(c, request.Group)
+		case request.Action == holder.Stage:
+			return d.provideImage(c, request.Group)
 		case request.Action == holder.View && request.Snapshot != 0:
 			return d.provideSnapshot(c, request)
 		}
@@ -121,7 +130,14 @@ func (d *daemon) connect(c client, group string) error {
 }
 
 func (d *daemon) provideSnapshot(c client, request holder.Request) error {
-	action := fmt.Sprintf("mount snapshot %016x of volume %s", request.Snapshot, request.Group)
+	if err := d.allow(fmt.Sprintf("mount snapshot %016x of volume %s", request.Snapshot, request.Group)); err != nil {
+		return err
+	}
+	return d.provideAnyView(c, holding{Blockd: d.blockd(), Group: request.Group, Snapshot: request.Snapshot})
+}
+
+// allow checks the host's policy for a mount, and records the decision.
+func (d *daemon) allow(action string) error {
 	if !d.isAllowed.Load() {
 		refusal := d.notAllowed()
 		d.process.Audit.Denied(audit.Source{}, action, refusal.Error())
@@ -131,7 +147,11 @@ func (d *daemon) provideSnapshot(c client, request holder.Request) error {
 	d.process.Audit.Record(audit.Source{}, action, "allowed")
 	d.process.Audit.Flush()
 	d.process.Pace()
+	return nil
+}
 
+// provideAnyView is like provideView in a directory that is free.
+func (d *daemon) provideAnyView(c client, h holding) error {
 	for number := range snapshotViewsMax {
 		directory := fence.GroupDirectory(d.process.Directory, fmt.Sprint("snapshot.", number, viewSuffix))
 		if holderOf(directory) != 0 { // it may be one of the previous daemon
@@ -141,7 +161,7 @@ func (d *daemon) provideSnapshot(c client, request holder.Request) error {
 			continue
 		}
 
-		err := provideView(c, directory, holding{Blockd: d.blockd(), Group: request.Group, Snapshot: request.Snapshot})
+		err := provideView(c, directory, h)
 		d.views.Delete(directory)
 		return err
 	}

@@ -35,7 +35,9 @@ const (
 // only makes a restore or a backup repeat work. Only WithContent may be called from any goroutine.
 type Bookmarks struct {
 	replica *Replica
-	byName  map[string]bookmark // guarded by the replica's mutex
+	byName  map[string]bookmark // guarded by the replica's mutex, like received
+	// received is the last snapshot from a backup. If that was a disk image, the backup calls it by another content.
+	received struct{ id, content cas.Hash }
 }
 
 type bookmark struct {
@@ -84,7 +86,7 @@ func (b *Bookmarks) withContent(content cas.Hash) *snapshot.Snapshot {
 	defer b.replica.mutex.Unlock()
 
 	for _, mark := range b.byName {
-		if mark.Content() == content {
+		if mark.Content() == content || (mark.ID == b.received.id && content == b.received.content) {
 			return mark.Snapshot
 		}
 	}
@@ -130,7 +132,8 @@ func (b *Bookmarks) SetBackup(destination uint64, next *snapshot.Snapshot, conte
 }
 
 // Receive moves the chunks of a snapshot here from a store on the same file system, and makes it BookmarkSource.
-func (b *Bookmarks) Receive(s *snapshot.Snapshot, from *cas.Store) error {
+// WithContent then finds it by the content that its backup names.
+func (b *Bookmarks) Receive(s *snapshot.Snapshot, from *cas.Store, content cas.Hash) error {
 	store := b.replica.Store
 	if err := from.Each(func(h cas.Hash) error { return store.Take(from, h) }); err != nil {
 		return err
@@ -140,6 +143,10 @@ func (b *Bookmarks) Receive(s *snapshot.Snapshot, from *cas.Store) error {
 	}
 
 	b.Set(BookmarkSource, s)
+
+	b.replica.mutex.Lock()
+	defer b.replica.mutex.Unlock()
+	b.received.id, b.received.content = s.ID, content
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -42,6 +43,21 @@ func ReadChain(ctx context.Context, r io.Reader, store *cas.Store, content cas.H
 	}
 
 	return last, nil
+}
+
+// TakeUnrelated stores a tree that nothing writes to, as a snapshot that belongs to no history.
+func (s *Scanner) TakeUnrelated(ctx context.Context) (*Snapshot, error) {
+	c, err := s.Take(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	raw, err := proto.Marshal(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
+		Lineage: []*volumepb.Span{{}}, Used: true})
+	if err != nil {
+		return nil, err
+	}
+	return ParseHeader(raw)
 }
 
 type chainReader struct {

@@ -209,12 +209,13 @@ func (r *Reader) reindex(stale *index) error {
 }
 
 // Difference returns ranges, in ascending order, outside which two trusted snapshots are equal. A snapshot counts as zeros beyond its
-// size. Difference reads only the headers between the two.
+// size. Difference reads only the headers between the two. If second is 0, it stands for the present data, which nothing may
+// change meanwhile.
 func (l *Log) Difference(first, second uint64) ([]Range, error) {
 	l.collecting.Lock()
 	defer l.collecting.Unlock()
 
-	a, b, err := l.currentRoot().findPair(first, second)
+	a, b, err := l.findPair(first, second)
 	if err != nil {
 		return nil, err
 	}
@@ -226,7 +227,7 @@ func (l *Log) Difference(first, second uint64) ([]Range, error) {
 	}
 
 	// A header may have turned out to be lost.
-	if _, _, err := l.currentRoot().findPair(first, second); err != nil {
+	if _, _, err := l.findPair(first, second); err != nil {
 		return nil, err
 	}
 
@@ -249,10 +250,17 @@ func (l *Log) rangesOf(blocks bitmap) (ranges []Range) {
 	return ranges
 }
 
-func (r *root) findPair(first, second uint64) (a, b entry, err error) {
-	a, err = r.findTrusted(first)
-	if err == nil {
-		b, err = r.findTrusted(second)
+func (l *Log) findPair(first, second uint64) (a, b entry, err error) {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+
+	a, err = l.root.findTrusted(first)
+	switch {
+	case err != nil:
+	case second == 0:
+		b = entry{Epoch: l.root.Epoch + 1, used: l.used.clone()}
+	default:
+		b, err = l.root.findTrusted(second)
 	}
 	return a, b, err
 }

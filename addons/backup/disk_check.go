@@ -1,0 +1,130 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"colloid.net/internal/cmdline"
+	"colloid.net/ipc/blocks"
+	"colloid.net/ipc/volumepb"
+)
+
+const (
+	// sampleSegments is how many segments a check rebuilds, in memory, and sampleParts from how many parts.
+	sampleSegments = 8
+	sampleParts    = 2
+	// fsckTimeout limits the check of one file system.
+	fsckTimeout = 30 * time.Minute
+)
+
+var errMismatch = errors.New("the backup differs from the volume's snapshot")
+
+// verifyDisk is like verify for a synchronous volume.
+func (u *unit) verifyDisk(ctx context.Context, known catalog, s state) (isDamaged bool, err error) {
+	snapshot, _ := hex.DecodeString(s.Content) // volumed does not find an invalid one
+	if len(snapshot) == 0 {
+		return false, errSnapshotGone
+	}
+
+	d, err := u.source.openDisk(ctx, s.Name, snapshot)
+	if err != nil {
+		return false, err
+	}
+	defer d.close()
+
+	err = compareSample(ctx, u.repository, known, s, d)
+	return errors.Is(err, errMismatch) || errors.As(err, new(*pieceError)), err
+}
+
+// compareSample rebuilds some segments of a state from its checkpoint and its differences, and compares them with the snapshot from
+// which the state was saved. That shows a block that a difference should have had, which no hash in the repository can.
+func compareSample(ctx context.Context, from storage, known catalog, s state, d disk) error {
+	pieces, err := known.findChain(s.in.ID, s.Name)
+	if err != nil {
+		return err
+	}
+
+	segments, err := loadManifest(ctx, from, pieces[0])
+	if err != nil {
+		return err
+	}
+
+	changed, err := d.changes(pieces[0].checkpoint.Content)
+	if err != nil {
+		return err
+	}
+
+	offsets := chooseSample(segments, changed, d.used())
+	sums, err := d.hash(offsets)
+	if err != nil {
+		return err
+	}
+
+	rebuilt := map[int64][]byte{}
+	for _, offset := range offsets {
+		rebuilt[offset] = make([]byte, blocks.SegmentSize)
+	}
+
+	a := newAssembler(s.Name, s.DiskSize, func(offset int64, data []byte) error {
+		if segment := rebuilt[blocks.Segment(offset).Offset]; segment != nil {
+			copy(segment[offset%blocks.SegmentSize:], data)
+		}
+		return nil
+	})
+	sampled := segments.where(func(offset int64, _ segment) bool { return rebuilt[offset] != nil })
+	if err := a.run(ctx, from, known, pieces[1:], sampled); err != nil {
+		return err
+	}
+
+	for i, offset := range offsets {
+		if sha256.Sum256(rebuilt[offset]) != sums[i] {
+			return fmt.Errorf("%w in the segment at byte %d", errMismatch, offset)
+		}
+	}
+	return nil
+}
+
+// chooseSample returns random segments, those that have changed first. restic cannot seek in a part, so they come from few parts.
+func chooseSample(stored manifest, changed, used blocks.Set) (sample []int64) {
+	parts := map[string]bool{}
+	for _, set := range []blocks.Set{changed, used} {
+		offsets := set.Segments()
+		rand.Shuffle(len(offsets), func(i, k int) { offsets[i], offsets[k] = offsets[k], offsets[i] })
+
+		for _, offset := range offsets {
+			part := stored[offset].part
+			isCheap := parts[part] || len(parts) < sampleParts
+			if isCheap && len(sample) < sampleSegments && !slices.Contains(sample, offset) {
+				parts[part] = true
+				sample = append(sample, offset)
+			}
+		}
+	}
+	return sample
+}
+
+// checkFileSystem runs e2fsck on a view of a synchronous volume, because a backup of blocks copies a corrupt file system without
+// noticing. It returns a description of the damage, or "".
+func (s source) checkFileSystem(ctx context.Context, name string) (damage string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, fsckTimeout)
+	defer cancel()
+
+	v, err := s.openVolume(ctx, name)
+	if err != nil {
+		return "", err
+	}
+	defer v.close()
+
+	reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_CHECK}, nil)
+	if err != nil || reply.Clean {
+		return "", err
+	}
+	return fmt.Sprintf("the file system of volume %s is damaged, and new backups copy the damage: run `%s`",
+		name, cmdline.Format("colloid volumes fsck %s", name)), nil
+}

@@ -1,0 +1,156 @@
+package backup
+
+import (
+	"archive/tar"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+
+	"colloid.net/ipc/blocks"
+)
+
+// pieceError reports a file of the repository that cannot be read or does not verify.
+type pieceError struct {
+	entry *entry
+	file  string
+	cause error
+}
+
+func (e *pieceError) Error() string {
+	return fmt.Sprintf("read %s of %s: %v", e.file, e.entry.ID, e.cause)
+}
+func (e *pieceError) Unwrap() error { return e.cause }
+
+func loadManifest(ctx context.Context, from storage, e *entry) (m manifest, err error) {
+	err = eachFile(ctx, from, []*entry{e}, manifestFile, func(_ *entry, text io.Reader) error {
+		m, err = parseManifest(text)
+		if err == nil && !slices.Equal(m.parts(), slices.Sorted(slices.Values(e.checkpoint.parts))) {
+			return errors.New("its tags name other parts")
+		}
+		return err
+	})
+	return m, err
+}
+
+// dumpDisk writes the disk image of a volume in a backup as a stream of package blocks.
+func dumpDisk(ctx context.Context, from storage, known catalog, backup *entry, volume string, to io.Writer) error {
+	state, _ := backup.Volume(volume)
+	pieces := backup.chain(volume, known.byID())
+	stream := blocks.NewWriter(to, state.DiskSize)
+
+	segments, err := loadManifest(ctx, from, pieces[0])
+	if err == nil {
+		err = newAssembler(volume, state.DiskSize, stream.Put).run(ctx, from, known, pieces[1:], segments)
+	}
+
+	if damage, ok := errors.AsType[*pieceError](err); ok {
+		_ = stream.Abandon(known.fallback(backup, volume, damage.entry)) // the damage is the error to report
+	}
+	if err != nil {
+		return err
+	}
+	return stream.Finish()
+}
+
+// assembler puts a disk image together. It reads the newest piece first, and takes each block from the first piece that has it.
+// A restore therefore transfers and writes a block once, however often a database has changed it.
+type assembler struct {
+	volume  string
+	size    int64
+	put     func(offset int64, data []byte) error // as blocks.Writer.Put
+	decided blocks.Set
+	buffer  []byte
+}
+
+func newAssembler(volume string, size int64, put func(int64, []byte) error) *assembler {
+	return &assembler{volume: volume, size: size, put: put, decided: blocks.Set{}, buffer: make([]byte, blocks.SegmentSize)}
+}
+
+// run reads some differences, which are given oldest first, and the segments of the checkpoint that precedes them.
+func (a *assembler) run(ctx context.Context, from storage, known catalog, differences []*entry, segments manifest) error {
+	differences = slices.Clone(differences)
+	slices.Reverse(differences)
+	err := eachFile(ctx, from, differences, differencesFile, func(_ *entry, file io.Reader) error { return a.readDifference(file) })
+	if err != nil {
+		return err
+	}
+
+	var parts []*entry
+	byID := known.byID()
+	for _, id := range segments.parts() {
+		parts = append(parts, byID[id])
+	}
+
+	return eachFile(ctx, from, parts, segmentsFile, func(part *entry, file io.Reader) error {
+		return a.readPart(file, segments.where(func(_ int64, s segment) bool { return s.part == part.ID }))
+	})
+}
+
+func (a *assembler) readDifference(file io.Reader) error {
+	for archive := tar.NewReader(file); ; {
+		header, err := archive.Next()
+		switch {
+		case err == io.EOF:
+			return fmt.Errorf("the changes of %s are incomplete", a.volume)
+		case err != nil:
+			return err
+		case path.Dir(header.Name) != a.volume:
+			continue
+		case path.Base(header.Name) == endMember:
+			return a.put(0, nil)
+		}
+
+		if err := a.take(archive, header); err != nil {
+			return err
+		}
+	}
+}
+
+// readPart reads the wanted segments, and removes them from the manifest. A base also has segments that have changed since.
+func (a *assembler) readPart(file io.Reader, wanted manifest) error {
+	for archive := tar.NewReader(file); len(wanted) > 0; {
+		header, err := archive.Next()
+		if err == io.EOF {
+			return fmt.Errorf("%d segments are missing", len(wanted))
+		}
+		if err != nil {
+			return err
+		}
+
+		offset, sum, err := parseMemberName(header.Name)
+		if s, isWanted := wanted[offset]; err == nil && isWanted && s.sum == sum {
+			delete(wanted, offset)
+			err = a.take(archive, header)
+		}
+		if err != nil {
+			return err
+		}
+
+		if err := a.put(0, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// take passes on the blocks of a member that no newer piece has.
+func (a *assembler) take(archive io.Reader, header *tar.Header) error {
+	place, data, err := readMember(archive, header, a.buffer)
+	if err != nil {
+		return err
+	}
+
+	for _, run := range place.Where(func(block blocks.Range) bool { return block.Offset < a.size && a.decided.Lacks(block) }) {
+		a.decided.Add(run)
+		if data == nil {
+			continue
+		}
+		if err := a.put(run.Offset, run.In(data, place.Offset)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

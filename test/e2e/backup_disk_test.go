@@ -1,0 +1,342 @@
+package e2e
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+// backupGuide returns the blocks of code in a section of the guide.
+func backupGuide(t *testing.T, heading string) (blocks []string) {
+	guide, err := os.ReadFile("../../docs/guides/backups.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, section, _ := strings.Cut(string(guide), "### "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n##")
+	for _, match := range regexp.MustCompile("(?s)```\\w+\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		blocks = append(blocks, match[1])
+	}
+	return blocks
+}
+
+// withResticAlone returns the guide's commands for a volume. They leave the shell in the directory with the volume's files.
+func withResticAlone(t *testing.T, id, volume string, isSynchronous bool) string {
+	blocks := backupGuide(t, "With restic alone")
+	script := fmt.Sprintf("PATH=$PATH:/usr/sbin BACKUP=%s VOLUME=%s\n%s", id, volume, blocks[0])
+	if isSynchronous {
+		return script + blocks[1] + "e2fsck -fn disk.img; cd files\n"
+	}
+	return script + blocks[2]
+}
+
+// startDiskBackups runs the counter on a synchronous volume. Each cell keeps its replica on a disk of the given size.
+func startDiskBackups(t *testing.T, size string) *backupFixture {
+	needRestic(t)
+	f := &backupFixture{destination: backupDirectory(t)}
+	f.fixture = startWith(t, cluster.Options{Cells: 2, Named: true, Helpers: []string{"blockd", "mountd", "backup"},
+		HelperPolicies: map[string]string{"mountd": cluster.SyncPolicy}})
+	watch(t, f.Cluster).Reset(3 * syncWatchdogPeriod)
+
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, "mkdir -p blockd/groups; mount -t tmpfs -o size="+size+" none blockd/groups"))
+	}
+	f.must(cluster.WaitSyncCells(t.Context(), f.Cells))
+
+	f.deploy("replication sync; volume data /data size=128mb")
+	f.configure(f.destination, backupPassword, "every 24h")
+	return f
+}
+
+func TestTheGuideRestoresADiskImageWithoutColloid(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "1g")
+	f.fill("large", 40)
+	f.fill("deleted", 8)
+	f.inVolume("mkdir -p " + strings.Repeat("d/", 260))
+	f.now()
+
+	f.difference(1)
+	f.now()
+	if day := f.list()[0].Volumes[0]; day.Added > day.Bytes/2 {
+		t.Errorf("the second full backup is %+v, want only the changed segments", day)
+	}
+
+	f.inVolume("rm deleted; sync -f .; fstrim ..; fallocate --punch-hole --offset 9M --length 2M large")
+	f.backup(0, "now")
+	newest, _ := f.difference(2)
+
+	check := "cksum large | cmp - sum; test ! -e deleted; test -d " + strings.Repeat("d/", 260)
+	_, err := f.restic(f.destination, withResticAlone(t, newest.ID, "db-0", true)+"cd data; "+check)
+	f.must(err)
+
+	f.countTo(3)
+	f.inVolume("rm -r d sum")
+	if output := f.backup(0, "restore", "shop", "--yes", "--from", newest.ID); strings.Contains(output, "downloaded again") {
+		t.Error("a few blocks have not been kept")
+	}
+	f.expectServed(2)
+	f.inVolume(check)
+
+	// The next difference has all that the restore has written.
+	f.backup(0, "now")
+	if written := f.list()[0].Volumes[0].Added; written > 8<<20 {
+		t.Errorf("the restore has written %d bytes", written)
+	}
+	f.awaitAlarm("backups", false)
+}
+
+func TestABackupFitsEitherKindOfVolume(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "1g")
+	f.inVolume("echo precious >note; ln note link; chmod 640 note")
+	for i, kind := range []string{"snapshot", "sync"} {
+		f.countTo(2 + i)
+		id := f.now()
+		f.deleteAll()
+
+		f.deploy("replication " + kind + "; volume data /data size=128mb")
+		f.backup(0, "volume", "restore", "db", "--from", id, "--yes")
+		f.expectServed(2 + i)
+		f.inVolume("grep precious link; test $(stat -c %a:%h note) = 640:2")
+	}
+}
+
+func TestAVolumeOnAFullDiskIsBackedUp(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "400m")
+	f.countTo(2)
+	f.inVolume("sync -f .")
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, "fallocate -l $(($(df --output=avail blockd/groups | tail -1) - 512))K blockd/groups/.filler"))
+	}
+	f.awaitOutput(f.owner, "free space", "volumes", "snapshot", "db")
+	id := savedID(f.backup(0, "now"))
+
+	for _, cell := range f.Cells {
+		f.must(shellIn(cell.Directory, "rm blockd/groups/.filler"))
+	}
+	f.countTo(3)
+	f.backup(0, "volume", "restore", "db", "--from", id, "--yes")
+	f.expectServed(2)
+}
+
+func TestAnInterruptedRestoreWithoutUndoMountsNothing(t *testing.T) {
+	testenv.Full(t)
+	testenv.Guards(t, testenv.Data)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "1g")
+	f.countTo(2)
+	f.fill("large", 60)
+	f.inVolume("cksum large >sum")
+	id := f.now()
+	f.fill("large", 30)
+
+	command := []string{"volume", "restore", "db", "--from", id, "--yes", "--no-undo"}
+	restore := f.background(f.Cells[0], command...)
+	f.wait("the second download", func(context.Context) error {
+		if !strings.Contains(restore.seen(), "downloaded again") {
+			return fmt.Errorf("the output is %s", restore.seen())
+		}
+		return nil
+	})
+
+	_, restic := f.awaitRestic("/segments.tar")
+	f.wait("the workload to stop", func(context.Context) error {
+		if len(f.owner.Running("hello")) > 0 {
+			return fmt.Errorf("the output is %s", restore.seen())
+		}
+		return unix.Kill(restic, unix.SIGKILL)
+	})
+	if err := <-restore.done; err == nil {
+		t.Fatalf("the restore succeeded: %s", restore.seen())
+	}
+
+	f.awaitOutput(f.Cells[0], "interrupted", "volumes")
+	if len(f.owner.Running("hello")) > 0 {
+		t.Error("the workload runs on a mixture")
+	}
+
+	f.backup(0, command...)
+	f.expectServed(2)
+	f.inVolume("cksum large | cmp - sum")
+}
+
+func TestTheWeeklyCheckFindsACorruptFileSystem(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "1g")
+	f.countTo(2)
+	f.inVolume(`touch victim; sync -f .; fsfreeze -f ..; fsfreeze -u ..
+		debugfs -w -R "sif /data/victim links_count 7" $(findmnt -no source -T .)`)
+	id := f.now()
+	f.configure(f.destination, backupPassword, "every 24h", "check_every 1s")
+	f.awaitAlarm("new backups copy the damage", true)
+
+	f.configure(f.destination, backupPassword, "every 24h")
+	if output := f.backup(1, "volume", "restore", "db", "--from", id, "--yes"); !strings.Contains(output, "damaged parts") {
+		t.Error("the restore does not mention its repair")
+	}
+	f.expectServed(2)
+	f.volume(0, "fsck")
+}
+
+func TestAVersionedBucketOutlivesAThief(t *testing.T) {
+	testenv.Soak(t)
+	f := startBackups(t, 1)
+	guide := backupGuide(t, "A destination that a stolen host cannot erase")
+	endpoint := f.startS3(fmt.Sprintf(`{"policies": [{"name": "hosts", "content": %q}], "identities": [
+		{"name": "operator", "credentials": [{"accessKey": "operator", "secretKey": "private"}], "actions": ["Admin"]},
+		{"name": "hosts", "credentials": [{"accessKey": %q, "secretKey": %q}], "policyNames": ["hosts"]}]}`, guide[1], s3KeyID, s3Secret))
+
+	asHost := func(script string) error {
+		_, err := f.restic("", fmt.Sprintf(`aws() { /usr/bin/aws --endpoint-url %s --region us-east-1 "$@"; }
+			unset AWS_CA_BUNDLE; export no_proxy='*' NO_PROXY='*'
+			export RCLONE_CONFIG_S3_{TYPE=s3,PROVIDER=Other,ENV_AUTH=true,ENDPOINT=%[1]s}
+			%s`, endpoint, script))
+		return err
+	}
+	asOperator := func(script string) error {
+		return asHost("AWS_ACCESS_KEY_ID=operator AWS_SECRET_ACCESS_KEY=private\n" + script)
+	}
+
+	f.wait("the bucket", func(context.Context) error { return asOperator("aws s3api create-bucket --bucket shop-backups") })
+	f.must(asOperator(guide[0]))
+
+	f.deploy("volume data /data")
+	f.configure("s3:"+endpoint+"/shop-backups/colloid", backupPassword, "every 24h", "s3_key "+s3KeyID+" "+s3Secret)
+	f.countTo(2)
+	f.now()
+	f.countTo(3)
+	f.backup(0, "now")
+
+	// The times of versions have whole seconds.
+	beforeTheft := time.Now().Truncate(time.Second).Add(time.Second)
+	time.Sleep(time.Until(beforeTheft.Add(time.Second)))
+
+	f.must(asHost(`for key in $(rclone lsf -R --files-only s3:shop-backups); do mkdir -p junk/$(dirname $key); echo junk >junk/$key; done
+		aws s3 cp --recursive junk s3://shop-backups
+		aws s3 rm --recursive s3://shop-backups`))
+	for _, attack := range []string{
+		"put-bucket-versioning --versioning-configuration Status=Suspended",
+		"delete-bucket-lifecycle",
+		"delete-object --key colloid/config --version-id $(AWS_ACCESS_KEY_ID=operator AWS_SECRET_ACCESS_KEY=private aws s3api " +
+			"list-object-versions --bucket shop-backups --prefix colloid/config --query 'Versions[-1].VersionId' --output text)",
+	} {
+		if err := asHost("aws s3api " + attack + " --bucket shop-backups"); err == nil || !strings.Contains(err.Error(), "AccessDenied") {
+			t.Errorf("%s: got %v, want a refusal", attack, err)
+		}
+	}
+	f.backupFails("has disappeared", "list")
+	f.deleteAll()
+
+	recovery := strings.Replace(guide[2], "2026-01-02T03:00:00Z", beforeTheft.UTC().Format(time.RFC3339), 1)
+	f.must(asOperator("cd " + f.destination + "\n" + recovery + "chmod -R a+rwX ."))
+	f.configure(f.destination+"/recovered/colloid", backupPassword, "every 24h")
+	f.backup(0, "restore", "--all", "--yes")
+	f.expectServed(3)
+}
+
+// churnSnapshots takes and deletes snapshots, except one, until stop is called. Any of those commands may meet a fault.
+func (f *syncFixture) churnSnapshots(kept string) (stop func()) {
+	ctx, cancel := context.WithCancel(f.t.Context())
+	done := make(chan int, 1)
+	go func() {
+		var deleted int
+		for round := 0; ctx.Err() == nil; round++ {
+			cell := f.Cells[round%len(f.Cells)]
+			cell.CLI(ctx, "volumes", "snapshot", "db", "--timeout", "10s").Run()
+
+			var history struct{ Snapshots []struct{ ID, Reason string } }
+			output, _ := cell.CLI(ctx, "volumes", "history", "db", "-o", "json").Output()
+			json.Unmarshal(output, &history)
+
+			// Deleting a snapshot between two others makes the collector move records.
+			for i, s := range history.Snapshots {
+				isSurplus := i >= 2 && s.Reason == "manual" && s.ID != kept
+				if isSurplus && cell.CLI(ctx, "volumes", "rm-snapshot", "db", s.ID).Run() == nil {
+					deleted++
+				}
+			}
+			time.Sleep(2 * time.Second)
+		}
+		done <- deleted
+	}()
+
+	return func() {
+		cancel()
+		f.t.Logf("took and deleted %d snapshots", <-done)
+	}
+}
+
+// checkRestore makes two incremental backups under load, of which the first spans all faults. After further writes, it restores the
+// second and verifies the databases.
+func (f *syncFixture) checkRestore(b *backupFixture) {
+	f.watchdog.Reset(2 * syncWatchdogPeriod)
+	f.served(f.Running(), "ok")
+	b.awaitStatus("all backup units", func(s *api.Status) bool {
+		return !slices.ContainsFunc(s.Backups, func(h api.BackupHost) bool { return h.State == api.BackupDown })
+	})
+
+	b.backup(0, "now")
+	saved := f.written()
+	id := savedID(b.backup(0, "now"))
+	f.awaitWrites()
+
+	f.stopClients()
+	later := f.written()
+	b.backup(0, "volumes", "restore", "db", "--from", id, "--yes")
+	f.served(f.Running(), "ok")
+
+	f.acknowledged = saved
+	f.verify()
+	for db, numbers := range later {
+		if last := fmt.Sprint(numbers[len(numbers)-1]); strings.Contains(f.query(db, db.list), last) {
+			f.t.Errorf("%s still has the write %s", db.name, last)
+		}
+	}
+
+	f.startClients()
+	f.awaitWrites()
+}
+
+// startBackups makes a full backup.
+func (f *syncFixture) startBackups() *backupFixture {
+	needRestic(f.t)
+	b := &backupFixture{volumeFixture{fixture: f.fixture}, backupDirectory(f.t)}
+	b.configure(b.destination, backupPassword, "every 24h")
+	b.now()
+	return b
+}
