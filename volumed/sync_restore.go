@@ -131,7 +131,9 @@ func (v *syncVolume) prepare(ctx context.Context, q *volumepb.Request, result *v
 		return err
 	}
 	if !q.SkipChecks {
+		v.needed = 0
 		err = from.check()
+		result.Needed = uint64(v.needed)
 	}
 	if err != nil && !isTemporary(err) {
 		v.dropStaged()
@@ -182,12 +184,21 @@ func undoFor(q *volumepb.Request, present *contents) holder.Undo {
 
 // checkUndoSpace fails unless the hosts can store some more bytes beside the present data, or the request discards that.
 func (v *syncVolume) checkUndoSpace(ctx context.Context, q *volumepb.Request, needed int64) error {
+	v.needed = needed
+	if needed > 0 {
+		needed += int64(min(q.Reserved, archiveMax))
+	}
+
 	listing, err := v.list(ctx)
 	switch {
 	case err != nil:
 		return err
 	case !listing.IsOwner:
 		return errNotOwner
+	case q.Discard && needed > listing.FreeWithoutUndo && !listing.IsIncomplete:
+		return fmt.Errorf("nothing was changed, because the new data needs %d MiB, and protected snapshots leave %d MiB: see `%s`, "+
+			"and delete some with `%s`", needed>>20+1, listing.FreeWithoutUndo>>20,
+			cmdline.Format("colloid volumes history %s", v.name), cmdline.Format("colloid volumes rm-snapshot %s SNAPSHOT", v.name))
 	case q.Discard || needed <= listing.Free:
 		return nil
 	}
@@ -208,6 +219,18 @@ func (v *syncVolume) checkRollback(ctx context.Context, q *volumepb.Request, id 
 	var needed int64
 	err := v.withSession(ctx, func(s *holder.Session) (err error) {
 		needed, err = s.Verify(id, holder.Undo{Discard: q.Discard})
+		if !errors.Is(err, holder.ErrLostBlocks) {
+			return err
+		}
+
+		if err := v.checkLoss(ctx, q, id, err); err != nil {
+			return err
+		}
+		if err := s.Waive(id); err != nil {
+			return err
+		}
+
+		needed, err = s.Verify(id, holder.Undo{Discard: q.Discard})
 		return err
 	})
 	if errors.Is(err, holder.ErrUntrusted) {
@@ -216,7 +239,27 @@ func (v *syncVolume) checkRollback(ctx context.Context, q *volumepb.Request, id 
 	if err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
+	if q.Discard {
+		return nil
+	}
 	return v.checkUndoSpace(ctx, q, needed)
+}
+
+// checkLoss fails if a file of a snapshot needs one of its lost blocks, unless the operator accepts that. Only the mounted file
+// system can tell, because the journal may have the newest state of any block's allocation.
+func (v *syncVolume) checkLoss(ctx context.Context, q *volumepb.Request, id uint64, loss error) error {
+	if q.AcceptDamage && q.Operation == volumepb.Operation_OPERATION_RESTORE {
+		return nil
+	}
+
+	err := v.withView(ctx, id, func(view string) error {
+		return snapshot.ExportTree(ctx, view, progressWriter{v.replica}, func() error { return confirmReads(view) })
+	})
+	if err != nil {
+		return fmt.Errorf("%w, and not all of its files can be read (%v): restore a backup, or accept zeros in those blocks with `%s`", loss, err,
+			cmdline.Format("colloid volumes restore %s %s --accept-damage", v.name, fmt.Sprintf("%.6x", volumepb.SnapshotID(id))))
+	}
+	return nil
 }
 
 // rollBack returns the volume to one of its snapshots. It writes only the blocks that have changed since.
@@ -229,6 +272,11 @@ func (v *syncVolume) rollBack(ctx context.Context, q *volumepb.Request, id uint6
 		return err
 	}
 
+	listing, err := v.list(ctx)
+	if err != nil {
+		return err
+	}
+
 	d, err := v.detach(ctx)
 	if err != nil {
 		return err
@@ -237,6 +285,13 @@ func (v *syncVolume) rollBack(ctx context.Context, q *volumepb.Request, id uint6
 
 	if err := d.call(func(s *holder.Session) error { return s.RollBack(id, undoFor(q, &present)) }); err != nil {
 		return errors.New(err.Error() + "; if the restore had begun, the volume's owner finishes it: see `colloid volumes`")
+	}
+
+	// A lost block that no file needs may still be one of ext4's bitmaps.
+	if target, _ := listing.Find(id); target.MayLackBlocks {
+		if err := d.e2fsck(holder.Repair, &volumepb.Reply{}); err != nil {
+			return fmt.Errorf("the volume has the data of the snapshot, but cannot be checked: %w", err)
+		}
 	}
 	if err := d.attach(func(root string) error { return arrangeTree(root, q) }); err != nil {
 		return fmt.Errorf("the volume has the data of the snapshot, but cannot be used: %w", err)

@@ -23,6 +23,7 @@ func summaryOf(s holder.Snapshot) *volumepb.Summary {
 	summary := &volumepb.Summary{
 		Id: id, Content: id, Time: s.Time.UnixNano(), Number: uint64(max(0, s.Time.UnixNano())), Reason: s.Reason,
 		Bytes: s.Bytes, Files: s.Files, Used: true, Untrusted: s.IsUntrusted,
+		Round: s.Round, Until: s.Until.UnixNano(), Protected: s.IsProtected, Frees: s.Frees, Damaged: s.MayLackBlocks,
 	}
 	if s.Label != "" {
 		summary.Label = &volumepb.Label{Id: s.Label, Release: s.Release, Good: s.IsGood}

@@ -39,6 +39,7 @@ type syncVolume struct {
 	schedule task
 	created  time.Time // zero unless this process has created the directory
 	last     lastCapture
+	needed   int64 // the bytes that checkUndoSpace was last asked for
 	trimmer  trimmer
 	prepared *preparedDisk // may be nil
 

@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 
 	"colloid.net/internal/workload"
@@ -29,7 +30,12 @@ type action struct {
 	Take     int      `json:"take"`     // resolve: the value to keep, from 1
 	Digest   string   `json:"digest"`   // resolve: the values that were shown; rollback: the ID of the release
 	Source   string   `json:"source"`   // restore: the ID of the snapshot or backup, or the time for a project
+	// Secrets is "restore" or "keep". Without it, a project is not restored if its secrets have changed.
+	Secrets string `json:"secrets"`
 }
+
+// secretsFlags has the flags for each value of action.Secrets.
+var secretsFlags = map[string][]string{"restore": {"--restore-secrets"}, "keep": {"--keep-secrets"}}
 
 func parseAction(body io.Reader) (a action, err error) {
 	if err := json.NewDecoder(body).Decode(&a); err != nil {
@@ -43,6 +49,10 @@ func (a action) invocation() (invocation, error) {
 	quick := func(arguments ...string) (invocation, error) { return invocation{arguments: arguments}, nil }
 	slow := func(arguments ...string) (invocation, error) {
 		return invocation{arguments: arguments, timeout: dataTimeout}, nil
+	}
+
+	goBack := func(command string, arguments ...string) (invocation, error) {
+		return slow(slices.Concat([]string{command, "--yes"}, secretsFlags[a.Secrets], arguments)...)
 	}
 
 	switch {
@@ -59,11 +69,11 @@ func (a action) invocation() (invocation, error) {
 	case a.Name == "preview-rollback" && a.Digest != "":
 		return quick("rollback", "--dry-run", "--", a.Target, a.Digest)
 	case a.Name == "rollback-with-data" && a.Digest != "":
-		return slow("rollback", "--with-data", "--yes", "--", a.Target, a.Digest)
+		return goBack("rollback", "--with-data", "--", a.Target, a.Digest)
 	case a.Name == "preview-rollback-with-data" && a.Digest != "":
 		return slow("rollback", "--with-data", "--dry-run", "--", a.Target, a.Digest)
 	case a.Name == "restore-project":
-		return slow("restore", "--yes", "--wait=false", "--at="+a.Source, "--", a.Target)
+		return goBack("restore", "--wait=false", "--at="+a.Source, "--", a.Target)
 	case a.Name == "preview-restore-project":
 		return slow("restore", "--dry-run", "--at="+a.Source, "--", a.Target)
 	case a.Name == "drain":

@@ -104,6 +104,18 @@ func TestReadOnlySessionCannotDeploy(t *testing.T) {
 	}
 }
 
+func TestRestoringAProjectPassesOnTheChoiceOfSecrets(t *testing.T) {
+	for _, name := range []string{"rollback-with-data", "restore-project"} {
+		for choice, want := range map[string]bool{"restore": true, "keep": true, "": false, "other": false} {
+			command, err := action{Name: name, Target: "shop", Digest: "1", Secrets: choice}.invocation()
+			flags, _, _ := strings.Cut(strings.Join(command.arguments, " "), " -- ")
+			if err != nil || strings.Contains(flags, choice+"-secrets") != want {
+				t.Errorf("%s with the choice %q runs %q, %v", name, choice, command.arguments, err)
+			}
+		}
+	}
+}
+
 // A request must not be able to add flags such as --from-file, which would read the user's files.
 func FuzzActionArguments(f *testing.F) {
 	for _, name := range strings.Fields(`scale restart rollback preview-rollback drain uncordon approve resolve stop start delete run
@@ -114,7 +126,7 @@ func FuzzActionArguments(f *testing.F) {
 
 	allowed := strings.Fields(`scale restart rollback --dry-run drain uncordon cells approve resolve stop start delete run volume
 		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --framed --yes --from
-		--with-data --at --wait`)
+		--with-data --at --wait --restore-secrets --keep-secrets`)
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, _ := parseAction(strings.NewReader(string(body)))
 		command, _ := a.invocation()

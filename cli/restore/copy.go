@@ -311,6 +311,10 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 	if err := r.chooseVolumes(false); err != nil {
 		return err
 	}
+	if !c.at.IsZero() {
+		r.compareTimes()
+	}
+
 	for _, line := range r.Describe() {
 		s.App.Talk("%s", line)
 	}

@@ -137,24 +137,6 @@ func (r *Restore) noteDiscarded(ctx context.Context, s *client.Session) error {
 	return nil
 }
 
-// compareTimes warns if the sources of the volumes were not taken together. A database may then refer to files that do not exist.
-func (r *Restore) compareTimes() {
-	const togetherWithin = time.Minute
-	if len(r.plan.Volumes) == 0 {
-		return
-	}
-
-	timeOf := func(v VolumeChange) time.Time { return r.state.Volumes[v.Name].Time }
-	newest := slices.MaxFunc(r.plan.Volumes, func(a, b VolumeChange) int { return timeOf(a).Compare(timeOf(b)) })
-	for _, v := range r.plan.Volumes {
-		if gap := timeOf(newest).Sub(timeOf(v)); gap > togetherWithin {
-			r.mixesTimes = true
-			r.note("warning: the data for volume %s is %s older than the data for %s; they match only if %[1]s did not change in between",
-				v.Name, output.Duration(int64(gap.Seconds())), newest.Name)
-		}
-	}
-}
-
 // choose returns the release whose code belongs to the state. There is none if the present definitions stay.
 func (q Restoration) choose(host *client.Session) (c rollbackChoice, err error) {
 	status, err := host.Status(false)

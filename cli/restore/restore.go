@@ -110,11 +110,19 @@ func formatRestoreID(id uint64) string { return fmt.Sprintf("%016x", id) }
 
 // verifySources is step 1. A volume that does not exist has no cell yet that could do that.
 func (r *Restore) verifySources(ctx context.Context, s *client.Session, timeout time.Duration) error {
+	if err := r.checkNewVolumes(); err != nil {
+		return err
+	}
+
+	reserved := map[string]uint64{}
 	for _, v := range r.plan.Volumes {
 		if v.IsNew {
 			continue
 		}
-		if err := r.plan.targetOf(v, timeout).Prepare(ctx, s, v.Source); err != nil {
+
+		target := r.plan.targetOf(v, timeout)
+		target.Reserved = reserved
+		if err := target.Prepare(ctx, s, v.Source); err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,21 @@ func checkSpace(a *client.App, status *api.Status, sizes map[string]uint64, forc
 	return exit.WithLine(err, "see `colloid volumes df` and free some space, or add --force to risk filling the disks that the original uses")
 }
 
-// findShortage describes the hosts that lack the space for a copy, or returns "". fitsElsewhere reports whether the other hosts
+// checkNewVolumes refuses to stop a project for a restore whose new volumes fit on no host.
+func (r *Restore) checkNewVolumes() error {
+	for _, v := range r.plan.Volumes {
+		if !v.IsNew || len(r.plan.Previous) == 0 {
+			continue
+		}
+
+		if problem, fits := findShortage(r.history.Status, map[string]uint64{v.Name: r.state.Volumes[v.Name].Bytes}); !fits {
+			return exit.Errorf(exit.Failed, "cannot create volume %s, because %s: see `colloid volumes df`, and free some space", v.Name, problem)
+		}
+	}
+	return nil
+}
+
+// findShortage describes the hosts that lack the space for new volumes, or returns "". fitsElsewhere reports whether the other hosts
 // are enough for as many replicas as the originals have.
 func findShortage(status *api.Status, sizes map[string]uint64) (problem string, fitsElsewhere bool) {
 	const (
@@ -37,9 +51,15 @@ func findShortage(status *api.Status, sizes map[string]uint64) (problem string, 
 	var neededMiB uint64
 	replicas := 1
 	for name, bytes := range sizes {
-		neededMiB += 2*(bytes>>20) + overheadMiB // a host stores both the files and their snapshot
-		if original := workloads.FindVolume(status, name); original != nil {
-			replicas = max(replicas, original.Factor)
+		neededMiB += bytes>>20 + overheadMiB
+		original := workloads.FindVolume(status, name)
+		if original == nil {
+			continue
+		}
+
+		replicas = max(replicas, original.Factor)
+		if original.Replication != api.ReplicationSync {
+			neededMiB += bytes >> 20 // the owner of a snapshot volume stores both the files and their snapshot
 		}
 	}
 	neededMiB += max(neededMiB/8, marginMinMiB)
@@ -60,7 +80,7 @@ func findShortage(status *api.Status, sizes map[string]uint64) (problem string, 
 		return "", true
 	}
 
-	problem = fmt.Sprintf("the copy needs about %d MiB of free space on each of its hosts, including its snapshots and a margin "+
+	problem = fmt.Sprintf("the new volumes need about %d MiB of free space on each of their hosts, including a margin "+
 		"for other volumes, but %s", neededMiB, strings.Join(short, ", "))
 	return problem, roomy >= replicas
 }

@@ -37,6 +37,8 @@ type VolumeState struct {
 	Source volumes.Source
 	Time   time.Time
 	Bytes  uint64 // of its files
+
+	round, until time.Time // see volumes.Snapshot; they may be zero
 }
 
 // AtUsage describes the flag that ParseAt reads.
@@ -148,7 +150,7 @@ func (all Snapshots) newest(accepts func(volume string, s *volumes.Snapshot) boo
 		}
 
 		s := all[name][at]
-		st.Volumes[name] = VolumeState{s.Source(name), s.Time, s.Bytes}
+		st.Volumes[name] = VolumeState{s.Source(name), s.Time, s.Bytes, s.Round, s.Until}
 		if s.Time.After(st.Time) {
 			st.Time = s.Time
 			st.release = s.Label.Release
@@ -158,8 +160,8 @@ func (all Snapshots) newest(accepts func(volume string, s *volumes.Snapshot) boo
 	return st
 }
 
-// At returns the newest state up to a time. A project's restore counts only once it has replaced its last volume.
-func (all Snapshots) At(limit time.Time) State {
+// upTo returns each volume's newest state up to a time. A project's restore counts only once it has replaced its last volume.
+func (all Snapshots) upTo(limit time.Time) State {
 	isUnfinished := map[string]bool{} // by the ID of a restore
 	for _, list := range all {
 		for _, s := range list {

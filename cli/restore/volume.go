@@ -21,6 +21,7 @@ func ExtendVolumeRestore(a *client.App, parent *cobra.Command) *cobra.Command {
 	command, _, _ := parent.Find([]string{"restore"}) // package volumes adds it
 	var c choice
 	c.register(command)
+	command.MarkFlagsMutuallyExclusive("at", "from", "accept-damage")
 	command.MarkFlagsMutuallyExclusive("at", "from", "only")
 
 	command.Use = "restore VOLUME SNAPSHOT|--at TIME|--from BACKUP"

@@ -77,10 +77,10 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	switch {
 	case successor.Damaged:
 		return "this loses any writes that only the missing cells have, and " + successor.Problem + "\nafterwards, run `" +
-			cmdline.Format("colloid volume fsck %s", c.Name) + "` and check the application's data"
+			cmdline.Format("colloid volume fsck %s", c.Name) + "` and check the application's data\n" + c.describeRescue()
 	case successor.Mixed:
 		return "its replica was catching up, so it mixes old and new data, and any file may be damaged\nafterwards, run `" +
-			cmdline.Format("colloid volume fsck %s --repair", c.Name) + "`, and restore a snapshot unless the data proves sound"
+			cmdline.Format("colloid volume fsck %s --repair", c.Name) + "` and check the application's data\n" + c.describeRescue()
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing cells have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
@@ -100,6 +100,13 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	}
 
 	return loss
+}
+
+// describeRescue says what becomes of the snapshots of a replica that is damaged or was catching up. They are in the same device.
+func (c *volumeClient) describeRescue() string {
+	return "its snapshots may be damaged too, so they can only be exported; unless the data proves sound, choose a backup from " +
+		"before the failure in `" + cmdline.Format("colloid backups ls %s", c.Name) + "`, and run `" +
+		cmdline.Format("colloid volumes restore %s --from BACKUP", c.Name) + "`"
 }
 
 // wayOut returns the advice for a volume that is unavailable.

@@ -34,7 +34,7 @@ func volumeUsageCommand(a *client.App) *cobra.Command {
 		Use:   "df",
 		Short: "Show the disk space that volumes take on each cell",
 		Long: `USED is the size of a volume's files on that cell. ON DISK is the space of a synchronous volume's replica,
-with its log. HISTORY is the additional space of the snapshots; they share unchanged data. SET ASIDE is
+with its log and its snapshots. HISTORY is the space of the snapshots; they share unchanged data. SET ASIDE is
 what retired replicas take, until you delete them on their host. DISK FREE
 describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
 
@@ -108,6 +108,9 @@ func (c *volumeClient) usageOn(cell string) (replicaUsage, error) {
 
 	row := replicaUsage{Cell: cell, Volume: c.Name, Snapshots: len(reply.Snapshots), SnapshotBytes: reply.Usage.GetSnapshots(),
 		DiskFreeBytes: reply.Usage.GetDiskFree(), DiskBytes: reply.Usage.GetDiskSize()}
+	if c.isSynchronous() {
+		row.SnapshotBytes = c.HistoryBytes
+	}
 	if c.isSynchronous() || cell == c.Owner {
 		row.UsedBytes = c.Bytes
 	}

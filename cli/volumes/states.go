@@ -36,13 +36,22 @@ func (l Label) request(reason string) *volumepb.Request {
 }
 
 func snapshotOf(s *volumepb.Summary) *Snapshot {
-	return &Snapshot{ID: shortSnapshot(s), Time: time.Unix(0, s.Time).UTC(), Bytes: s.Bytes, Files: s.Files, Untrusted: s.Untrusted,
-		Reason: cmp.Or(s.Reason, "automatic"), Label: Label{s.Label.GetId(), s.Label.GetRelease(), s.Label.GetGood()}, summary: s}
+	described := &Snapshot{ID: shortSnapshot(s), Time: time.Unix(0, s.Time).UTC(), Bytes: s.Bytes, Files: s.Files, Untrusted: s.Untrusted,
+		Reason: cmp.Or(s.Reason, "automatic"), Label: Label{s.Label.GetId(), s.Label.GetRelease(), s.Label.GetGood()}, summary: s,
+		Damaged: s.Damaged, Protected: s.Protected, FreesBytes: s.Frees}
+
+	if s.Round != 0 {
+		described.Round = time.Unix(s.Round, 0).UTC()
+	}
+	if s.Until != 0 {
+		described.Until = time.Unix(0, s.Until).UTC()
+	}
+	return described
 }
 
 // Source returns the snapshot, which is one of a volume's, as the source of a restore.
 func (s *Snapshot) Source(volume string) Source {
-	return Source{Volume: volume, Snapshot: hex.EncodeToString(s.summary.Id)}
+	return Source{Volume: volume, Snapshot: hex.EncodeToString(s.summary.GetId())}
 }
 
 // IsReplicated reports whether two hosts store the snapshot, or one does and its volume has no other replica.

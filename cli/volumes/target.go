@@ -61,9 +61,13 @@ type Target struct {
 	// NoUndo is set if the present data of a synchronous volume is not to be saved, and so needs no space. Restoring one of
 	// the volume's own snapshots then deletes all later ones.
 	NoUndo bool
+	// Reserved may be nil. It has the bytes that the same restore needs on each cell for other volumes, and Prepare adds this one's.
+	Reserved map[string]uint64
 	// Check may be nil. Restore calls it just before it replaces the data, and stops if it fails.
 	Check   func() error
 	Timeout time.Duration // how long a wait may make no progress; 0 means no limit
+
+	reserved uint64 // the most of Reserved on any of the volume's cells
 }
 
 // DamagedError reports a backup from which a volume cannot be rebuilt.
@@ -145,6 +149,11 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 			}
 		}
 
+		for _, r := range c.Replicas {
+			t.reserved = max(t.reserved, t.Reserved[r.Cell])
+		}
+		defer t.reserve(c)
+
 		disk, err := t.diskBackup(c, from)
 		if err != nil {
 			return err
@@ -156,6 +165,16 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 		_, err = c.prepare(t.request(), from)
 		return err
 	})
+}
+
+// reserve adds the space that a prepared restore needs to t.Reserved.
+func (t Target) reserve(c *volumeClient) {
+	if t.Reserved == nil || t.NoUndo {
+		return
+	}
+	for _, r := range c.Replicas {
+		t.Reserved[r.Cell] += c.needed
+	}
 }
 
 // Restore replaces the data with that of a source, and waits until that is replicated. Unless IsAlone or NoUndo is set,
@@ -210,7 +229,8 @@ func (t Target) replace(c *volumeClient, from Source, request *volumepb.Request,
 }
 
 func (t Target) request() *volumepb.Request {
-	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project, Discard: t.NoUndo}
+	return &volumepb.Request{Operation: volumepb.Operation_OPERATION_PREPARE, Directories: t.Directories, Project: t.Project, Discard: t.NoUndo,
+		Reserved: t.reserved}
 }
 
 // permit waits until the owner would accept a request that overwrites the volume. A hold that names the request's snapshot

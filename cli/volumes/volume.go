@@ -126,8 +126,11 @@ func (c *volumeClient) checkHostDirectories(partial bool) error {
 func volumeHistoryCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := onVolume(a, &cobra.Command{
-		Use:     "history VOLUME",
-		Short:   "List snapshots, branches, losses, restores and repairs",
+		Use:   "history VOLUME",
+		Short: "List snapshots, branches, losses, restores and repairs",
+		Long: `For a synchronous volume, FREES is about the disk space that deleting only that snapshot would free on each host.
+Data that several snapshots share is freed with the last of them. A protected snapshot is never deleted to make space for
+another volume.`,
 		Example: "  colloid volume history db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error {
@@ -161,14 +164,25 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 }
 
 func (c *volumeClient) printSnapshots(snapshots []*Snapshot) error {
-	t := output.NewTable(c.app.Output, "SNAPSHOT", "TIME", "SIZE", "FILES", "KIND", "CELLS")
+	t := output.NewTable(c.app.Output, "SNAPSHOT", "TIME", "SIZE", "FILES", "FREES", "KIND", "CELLS")
 	for _, s := range snapshots {
 		var cells []string
 		for _, cell := range s.Cells {
 			cells = append(cells, client.CellName(c.status, cell))
 		}
 
-		t.Row(s.ID, s.Time.Local().Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), s.kind(),
+		frees, kind := "-", s.kind()
+		if s.FreesBytes != nil {
+			frees = volumeSize(uint64(max(0, *s.FreesBytes)))
+		}
+		if s.Protected {
+			kind += ", protected"
+		}
+		if s.Damaged {
+			kind += ", damaged"
+		}
+
+		t.Row(s.ID, s.Time.Local().Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), frees, kind,
 			strings.Join(cells, ", "))
 	}
 
@@ -176,7 +190,7 @@ func (c *volumeClient) printSnapshots(snapshots []*Snapshot) error {
 }
 
 func volumeRestoreCommand(a *client.App) *cobra.Command {
-	var noUndo, yes bool
+	var noUndo, yes, acceptsDamage bool
 	var only string
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "restore VOLUME SNAPSHOT",
@@ -212,12 +226,15 @@ restored. If the snapshot has any, the command exits with status 1 after the res
 		}
 
 		c.only = only
+		c.acceptsDamage = acceptsDamage
 		return c.whileMounted(func() error { return c.restore(s) })
 	})
 
 	command.Flags().BoolVar(&noUndo, "no-undo", false, noUndoUsage)
 	command.Flags().StringVar(&only, "only", "", "restore only the volume with this `NAME` in the workload's file")
+	command.Flags().BoolVar(&acceptsDamage, "accept-damage", false, "put zeros where the snapshot has lost blocks to damaged sectors")
 	command.MarkFlagsMutuallyExclusive("only", "no-undo")
+	command.MarkFlagsMutuallyExclusive("only", "accept-damage")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return command
 }
@@ -259,7 +276,7 @@ func (c *volumeClient) restore(s *Snapshot) error {
 	}
 
 	reply, err := c.call(c.Owner, "restoring", &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
-		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0]), Discard: c.noUndo, Volume: c.only})
+		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0]), Discard: c.noUndo, Volume: c.only, AcceptDamage: c.acceptsDamage})
 	if err != nil {
 		return err
 	}

@@ -35,6 +35,9 @@ type volumeClient struct {
 	noUndo  bool   // the operator has given up the data that a restore replaces
 	stream  string // the name of the streams, if they are confined; see api.VolumeStreamOwn
 	omitted error  // set by an export whose archive is valid but incomplete
+
+	needed        uint64 // the most disk space that a prepared restore takes on each host, in bytes
+	acceptsDamage bool   // a restore may fill the lost blocks of its snapshot with zeros
 }
 
 func (c *volumeClient) refresh() (err error) {
@@ -128,6 +131,7 @@ func (c *volumeClient) call(cell, label string, request *volumepb.Request) (repl
 		})
 	})
 
+	c.needed = max(c.needed, reply.GetNeeded())
 	return reply, err
 }
 
@@ -269,6 +273,19 @@ type Snapshot struct {
 	Label  Label     `json:"label,omitzero"`
 	// Untrusted is set if damage to the volume may have left wrong data in it. It can then only be exported.
 	Untrusted bool `json:"untrusted,omitempty"`
+
+	// The rest is set only for a synchronous volume.
+
+	// Damaged is set if the snapshot may have lost blocks to damaged sectors.
+	Damaged bool `json:"damaged,omitempty"`
+	// Protected is set if no other volume can take the snapshot's disk space.
+	Protected bool `json:"protected,omitempty"`
+	// FreesBytes is about the disk space that deleting only this snapshot would free on each host. It is absent if unknown.
+	FreesBytes *int64 `json:"frees_bytes,omitempty"`
+	// Round is the instant for which a scheduled snapshot was taken. The volumes of a project share it.
+	Round time.Time `json:"round,omitzero"`
+	// Until is the last time at which the volume is known to have equalled the snapshot.
+	Until time.Time `json:"until,omitzero"`
 
 	summary *volumepb.Summary
 }

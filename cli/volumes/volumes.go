@@ -24,10 +24,10 @@ func listCommand(a *client.App) *cobra.Command {
 seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
 cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas
 loses no synced write. Like a local disk, it can lose about 5 s of those that a program has not synced, or 30 s with
-write_back=false. EVERY is the real interval of the automatic snapshots, which a busy volume stretches. BACKUP is the age of
+write_back=false. EVERY is the interval of the automatic snapshots. BACKUP is the age of
 the newest off-site state, and the interval if that is longer than the destination's, or - if no host makes backups.
-SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on the owner, and ROOM is how much
-more data its hosts and its size= allow.`,
+SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on each host, and ROOM is how much
+more data its hosts and its size= allow. "colloid volumes history" shows what deleting a snapshot would free.`,
 		Example:     "  colloid volumes\n  colloid volumes ls -o json",
 		Args:        cobra.NoArgs,
 		Annotations: client.Properties{Immediate: true}.Annotations(),

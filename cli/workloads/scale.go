@@ -1,7 +1,6 @@
 package workloads
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -151,8 +150,10 @@ func editAll(host *client.Session, all []*client.Stored, done applyResult, chang
 		e.steps = append(e.steps, st)
 	}
 
+	wayBack := func(failed *api.WorkloadStatus) string { return rollbackAdvice(host, failed) }
 	for _, st := range e.steps {
-		if err := checkCanStart(e.status, client.FindWorkload(e.status, st.Key), st, e.steps); err != nil {
+		w := client.FindWorkload(e.status, st.Key)
+		if err := checkCanStart(e.status, w, st, e.steps, wayBack); err != nil {
 			return e, Rejected(client.NameOf(st.Key) + ": " + err.Error())
 		}
 	}
@@ -180,7 +181,7 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait Wait
 		for _, key := range kept {
 			reportWorkload(a, key, Unchanged)
 		}
-		warnOfUnfinishedUpdates(a, e.status, steps)
+		warnOfUnfinishedUpdates(s, e.status, steps)
 
 		if done == starting || done == restarting {
 			steps = dependenciesFirst(steps)
@@ -199,14 +200,29 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait Wait
 }
 
 // warnOfUnfinishedUpdates names the edits that `colloid start` cannot undo.
-func warnOfUnfinishedUpdates(a *client.App, status *api.Status, steps []Step) {
+func warnOfUnfinishedUpdates(s *client.Session, status *api.Status, steps []Step) {
 	for _, st := range steps {
 		w := client.FindWorkload(status, st.Key)
 		if st.Spec.Replicas == 0 && ServesPreviousRevision(w) {
-			a.Talk("warning: the update of %s is unfinished, so only its new version can start again; `%s` returns to the one that has served",
-				client.NameOf(w.Key), cmdline.Format("colloid rollback %s", cmp.Or(w.Project, client.NameOf(w.Key))))
+			s.App.Talk("warning: the update of %s is unfinished, so only its new version can start again; to go back, %s",
+				client.NameOf(w.Key), rollbackAdvice(s, w))
 		}
 	}
+}
+
+// rollbackAdvice says how to return a workload's project to its last good release.
+func rollbackAdvice(s *client.Session, w *api.WorkloadStatus) string {
+	project := ProjectOf(w.Key, w.Project)
+	h, err := FindHistory(s, project)
+	if err != nil {
+		return api.RollbackAdvice(project, 0)
+	}
+
+	target, err := h.LastGood()
+	if err != nil {
+		return api.RollbackAdvice(project, 0)
+	}
+	return api.RollbackAdvice(project, target.Number)
 }
 
 // ServesPreviousRevision reports whether a workload, whose status may be nil, relies on a revision that it is leaving.
@@ -217,7 +233,7 @@ func ServesPreviousRevision(w *api.WorkloadStatus) bool {
 
 // checkCanStart returns an error if an edit would have no effect, because the instances that it asks for would wait
 // for a dependency that needs an operator. steps holds all edits of the command, and w may be nil.
-func checkCanStart(status *api.Status, w *api.WorkloadStatus, st Step, steps []Step) error {
+func checkCanStart(status *api.Status, w *api.WorkloadStatus, st Step, steps []Step, wayBack func(*api.WorkloadStatus) string) error {
 	if w == nil || !needsFirstStart(w, st) {
 		return nil
 	}
@@ -234,9 +250,8 @@ func checkCanStart(status *api.Status, w *api.WorkloadStatus, st Step, steps []S
 			return fmt.Errorf("it would wait for %s, which is stopped; first run `%s`",
 				d.Name, cmdline.Format("colloid start %s", d.Name))
 		case status.Workloads[i].State == api.WorkloadFailed:
-			return fmt.Errorf("it would wait for %s, which has failed; first run that again with `%s`, apply a version that works, or run `%s`",
-				d.Name, cmdline.Format("colloid restart %s", d.Name),
-				cmdline.Format("colloid rollback %s", cmp.Or(w.Project, d.Name)))
+			return fmt.Errorf("it would wait for %s, which has failed; first run that again with `%s`, apply a version that works, or %s",
+				d.Name, cmdline.Format("colloid restart %s", d.Name), wayBack(&status.Workloads[i]))
 		}
 	}
 
@@ -310,8 +325,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 	}
 	if w != nil && w.State == api.WorkloadStalled && spec.Replicas >= replicas {
 		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
-			"first apply a version that works, or run `" +
-			cmdline.Format("colloid rollback %s", cmp.Or(w.Project, client.NameOf(w.Key))) + "`")
+			"first apply a version that works, or " + rollbackAdvice(s, w))
 	}
 
 	if spec.Replicas == 0 {

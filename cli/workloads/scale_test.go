@@ -44,7 +44,7 @@ func TestEditThatWouldWaitForeverIsRefused(t *testing.T) {
 		}
 
 		status := &api.Status{Workloads: []api.WorkloadStatus{web, test.dependency}}
-		if err := checkCanStart(status, &web, steps[0], steps); (err != nil) != test.isRefused {
+		if err := checkCanStart(status, &web, steps[0], steps, func(*api.WorkloadStatus) string { return "" }); (err != nil) != test.isRefused {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

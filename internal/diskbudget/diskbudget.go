@@ -20,20 +20,21 @@ var (
 	Caches = Floor{15, 10 << 30}
 	// Logs is where old logs and usage samples are removed.
 	Logs = Floor{13, 9 << 30}
-	// History is where old automatic snapshots are removed, and no longer copied from other cells.
+	// History is where old automatic snapshots are removed, and where synchronous volumes show no free space. The space
+	// below it lets protected snapshots keep the blocks that are overwritten.
 	History = Floor{12, 8 << 30}
-	// Snapshots is where no new snapshot is stored.
+	// Snapshots is where no new snapshot of a snapshot volume is stored.
 	Snapshots = Floor{8, 4 << 30}
-	// Volumes is where synchronous volumes show no room, and where their views end.
-	Volumes = Floor{6, 2 << 30}
+	// Views is where the views of synchronous volumes get no more scratch space.
+	Views = Floor{6, 2 << 30}
 	// Images is where no image is fetched.
 	Images = Floor{5, 1 << 30}
 	// Writes is where synchronous volumes stop storing even the writes that their file systems have accepted.
 	Writes = Floor{2, 256 << 20}
 )
 
-// VolumesRule explains the floor Volumes to an operator who has to free space.
-const VolumesRule = "volumes get only what is free beyond 6 % of a disk, or beyond 2 GiB if that is less"
+// VolumesRule explains the floor History to an operator who has to free space.
+const VolumesRule = "volumes get only what is free beyond 12 % of a disk, or beyond 8 GiB if that is less"
 
 // Reserve is the size of the file that a host with synchronous volumes keeps for the time when its disk is full.
 var Reserve = Floor{5, 256 << 20}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 )
 
 // Kind is the reason why a snapshot was taken. The kinds are counted separately, so that many snapshots of one kind, as from
@@ -23,6 +24,23 @@ const (
 	BeforeRestore      // has the data that a restore or an import replaced
 	AfterRestore       // has the data that a restore or an import wrote
 )
+
+// KindOf treats an unknown reason as manual, so that the snapshots of a later version are kept.
+func KindOf(reason string) Kind {
+	switch reason {
+	case volumepb.ReasonScheduled:
+		return Scheduled
+	case volumepb.ReasonExit:
+		return AfterExit
+	case volumepb.ReasonBeforeRelease:
+		return BeforeRelease
+	case volumepb.ReasonBeforeRestore, volumepb.ReasonBeforeImport, volumepb.ReasonBeforeRepair:
+		return BeforeRestore
+	case volumepb.ReasonAfterRestore:
+		return AfterRestore
+	}
+	return Manual
+}
 
 // Snapshot describes one snapshot.
 type Snapshot struct {

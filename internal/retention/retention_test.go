@@ -80,3 +80,23 @@ func TestRemovingExpiredSnapshotsExpiresNoOthers(t *testing.T) {
 		}
 	}
 }
+
+func TestAThinnedHistoryStillCoversMinutesHoursAndDays(t *testing.T) {
+	const countMax = 8
+
+	var snapshots []Snapshot
+	for at := midnight; at.Sub(midnight) < 4*week; at = at.Add(frequentEvery) {
+		snapshots = add(Policy{Keep: 2, Hours: 7 * 24}, snapshots, Snapshot{Time: at})
+		if len(snapshots) > countMax {
+			i := Densest(snapshots, func(int) bool { return true })
+			snapshots = slices.Delete(snapshots, i, i+1)
+		}
+
+		for _, ages := range [][2]time.Duration{{frequentEvery, time.Hour}, {time.Hour, 2 * day}, {2 * day, 4 * week}} {
+			isInRange := func(s Snapshot) bool { return at.Sub(s.Time) >= ages[0] && at.Sub(s.Time) <= ages[1] }
+			if at.Sub(midnight) > week && !slices.ContainsFunc(snapshots, isInRange) {
+				t.Fatalf("at %v, no snapshot has an age in %v: %v", at, ages, snapshots)
+			}
+		}
+	}
+}

@@ -78,6 +78,14 @@ var (
 		"Snapshots pause the workload for more than half of the freeze limit.",
 		"Raise `freeze=`, or store the volumes on btrfs or XFS.")
 
+	AlarmVolumeSnapshotDamaged = defineAlarm("volume-snapshot-damaged",
+		"Snapshots of a synchronous volume may have wrong or missing data, after lost sectors or the promotion of a damaged replica.",
+		"Rely on backups for earlier states. The alarm clears once those snapshots have expired or you have deleted them.")
+
+	AlarmVolumeSnapshotLost = defineAlarm("volume-snapshot-lost",
+		"A synchronous volume has lost a protected snapshot, because its disks were full or damaged.",
+		"Free space or replace the disks, and run `colloid volumes snapshot`. Otherwise the alarm clears after a day.")
+
 	AlarmVolumeStaleCopy = defineAlarm("volume-stale-copy",
 		"A cell has an unused copy from before a forced recovery.",
 		"No action is needed.")

@@ -30,6 +30,16 @@ func RestoreRemedy(project string) string {
 		cmdline.Format("colloid restore %s --abort", project) + "`"
 }
 
+// RollbackAdvice tells an operator to return a project to a release, whose number is 0 if it is unknown. The command always names
+// its target, because without one it would go further back after any other rollback.
+func RollbackAdvice(project string, release uint32) string {
+	if release == 0 {
+		return "choose a release from `" + cmdline.Format("colloid releases %s", project) + "` and run `" +
+			cmdline.Format("colloid rollback %s RELEASE", project) + "`"
+	}
+	return "run `" + cmdline.Format("colloid rollback %s %d", project, release) + "`"
+}
+
 // releaseRequestMax replaces RequestMax for CodeRecordRelease.
 const releaseRequestMax = 2 << 20
 

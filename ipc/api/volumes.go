@@ -52,8 +52,8 @@ type VolumeStatus struct {
 	// owner waited for a flush to reach a majority.
 	Capacity     uint64  `json:"capacity,omitempty"`
 	FlushSeconds float64 `json:"flush_seconds,omitempty"`
-	// RoomBytes is roughly how much more a synchronous volume can take, and HistoryBytes the disk space of its snapshots on
-	// its owner.
+	// RoomBytes is roughly how much more a synchronous volume can take, and HistoryBytes the disk space of its snapshots in
+	// each replica.
 	RoomBytes    uint64 `json:"room_bytes,omitempty"`
 	HistoryBytes uint64 `json:"history_bytes,omitempty"`
 	// Scrub identifies the last scrub of a synchronous volume; later ones have higher IDs. ScrubBytes is how far it has

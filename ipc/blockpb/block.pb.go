@@ -249,17 +249,18 @@ type Desired struct {
 	Cell          uint64                 `protobuf:"fixed64,4,opt,name=cell,proto3" json:"cell,omitempty"`            // this cell
 	Action        Action                 `protobuf:"varint,5,opt,name=action,proto3,enum=colloid.block.Action" json:"action,omitempty"`
 	Peers         []*Peer                `protobuf:"bytes,6,rep,name=peers,proto3" json:"peers,omitempty"`
-	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                 // the configuration to work towards while this replica leads
-	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                              // try to become the leader, unless one is heard
-	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                    // mount the volume once this replica leads; if unset, unmount it once it is unused
-	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                            // the replica that should lead after the unmount
-	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                   // the most bytes that the volume may take; 0 for no limit
-	Abort         bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                   // with mount unset, end the mount as a power cut would, and kill its workloads
-	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                   // as the leader, begin a scrub unless one has begun at or after this log index
-	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`    // stop the replica as damaged, if its last scrub began at this log index
-	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                          // the replica that should lead if this host shuts down
-	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`  // leave unsynced data to the kernel's own schedule
-	EvictableMib  uint32                 `protobuf:"varint,60,opt,name=evictable_mib,json=evictableMib,proto3" json:"evictable_mib,omitempty"` // the snapshots of all volumes that this host would remove for lack of space
+	Members       []*Member              `protobuf:"bytes,7,rep,name=members,proto3" json:"members,omitempty"`                                  // the configuration to work towards while this replica leads
+	Campaign      bool                   `protobuf:"varint,8,opt,name=campaign,proto3" json:"campaign,omitempty"`                               // try to become the leader, unless one is heard
+	Mount         bool                   `protobuf:"varint,9,opt,name=mount,proto3" json:"mount,omitempty"`                                     // mount the volume once this replica leads; if unset, unmount it once it is unused
+	Transfer      uint64                 `protobuf:"fixed64,10,opt,name=transfer,proto3" json:"transfer,omitempty"`                             // the replica that should lead after the unmount
+	Quota         int64                  `protobuf:"varint,11,opt,name=quota,proto3" json:"quota,omitempty"`                                    // the most bytes that the volume may take; 0 for no limit
+	Abort         bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                    // with mount unset, end the mount as a power cut would, and kill its workloads
+	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                    // as the leader, begin a scrub unless one has begun at or after this log index
+	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`     // stop the replica as damaged, if its last scrub began at this log index
+	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                           // the replica that should lead if this host shuts down
+	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`   // leave unsynced data to the kernel's own schedule
+	Keep          uint32                 `protobuf:"varint,100,opt,name=keep,proto3" json:"keep,omitempty"`                                     // the number of recent snapshots to retain; with 0, none expires
+	HistoryHours  uint32                 `protobuf:"varint,101,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"` // how far back the snapshots reach
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -406,9 +407,16 @@ func (x *Desired) GetNoWriteBack() bool {
 	return false
 }
 
-func (x *Desired) GetEvictableMib() uint32 {
+func (x *Desired) GetKeep() uint32 {
 	if x != nil {
-		return x.EvictableMib
+		return x.Keep
+	}
+	return 0
+}
+
+func (x *Desired) GetHistoryHours() uint32 {
+	if x != nil {
+		return x.HistoryHours
 	}
 	return 0
 }
@@ -874,6 +882,8 @@ type Status struct {
 	Slow             bool     `protobuf:"varint,84,opt,name=slow,proto3" json:"slow,omitempty"`                                                 // that is too long for a working disk
 	Laggard          *Laggard `protobuf:"bytes,85,opt,name=laggard,proto3" json:"laggard,omitempty"`                                            // from a leader: the member that needs longest to catch up
 	Pause            *Pause   `protobuf:"bytes,86,opt,name=pause,proto3" json:"pause,omitempty"`                                                // the last time that the workloads had no lease
+	History          *History `protobuf:"bytes,100,opt,name=history,proto3" json:"history,omitempty"`                                           // from a leader that has mounted the volume since it began to lead
+	Tidying          bool     `protobuf:"varint,101,opt,name=tidying,proto3" json:"tidying,omitempty"`                                          // from a leader: the volume should be mounted, so that snapshots can be deleted
 	// The rest is known only while a holder is attached.
 	BlocksPercent uint32     `protobuf:"varint,64,opt,name=blocks_percent,json=blocksPercent,proto3" json:"blocks_percent,omitempty"`
 	InodesPercent uint32     `protobuf:"varint,65,opt,name=inodes_percent,json=inodesPercent,proto3" json:"inodes_percent,omitempty"`
@@ -1192,6 +1202,20 @@ func (x *Status) GetPause() *Pause {
 	return nil
 }
 
+func (x *Status) GetHistory() *History {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+func (x *Status) GetTidying() bool {
+	if x != nil {
+		return x.Tidying
+	}
+	return false
+}
+
 func (x *Status) GetBlocksPercent() uint32 {
 	if x != nil {
 		return x.BlocksPercent
@@ -1213,6 +1237,99 @@ func (x *Status) GetFileSystem() FileSystem {
 	return FileSystem_FILE_SYSTEM_OK
 }
 
+// History describes the snapshots of a volume.
+type History struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	SizeMib          uint32                 `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`                            // their disk space in each replica
+	ProtectedMib     uint32                 `protobuf:"varint,2,opt,name=protected_mib,json=protectedMib,proto3" json:"protected_mib,omitempty"`             // the part of it that protected snapshots need
+	Largest          uint64                 `protobuf:"fixed64,3,opt,name=largest,proto3" json:"largest,omitempty"`                                          // the protected snapshot that accounts for most of that
+	Lost             *uint64                `protobuf:"fixed64,4,opt,name=lost,proto3,oneof" json:"lost,omitempty"`                                          // a protected snapshot that was recently evicted, or 0 if all snapshots were lost to damage
+	DamagedCount     uint32                 `protobuf:"varint,5,opt,name=damaged_count,json=damagedCount,proto3" json:"damaged_count,omitempty"`             // the snapshots that are untrusted or may lack blocks
+	Damaged          uint64                 `protobuf:"fixed64,6,opt,name=damaged,proto3" json:"damaged,omitempty"`                                          // the most valuable of those
+	DamagedProtected bool                   `protobuf:"varint,7,opt,name=damaged_protected,json=damagedProtected,proto3" json:"damaged_protected,omitempty"` // that one is protected
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *History) Reset() {
+	*x = History{}
+	mi := &file_block_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *History) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*History) ProtoMessage() {}
+
+func (x *History) ProtoReflect() protoreflect.Message {
+	mi := &file_block_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use History.ProtoReflect.Descriptor instead.
+func (*History) Descriptor() ([]byte, []int) {
+	return file_block_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *History) GetSizeMib() uint32 {
+	if x != nil {
+		return x.SizeMib
+	}
+	return 0
+}
+
+func (x *History) GetProtectedMib() uint32 {
+	if x != nil {
+		return x.ProtectedMib
+	}
+	return 0
+}
+
+func (x *History) GetLargest() uint64 {
+	if x != nil {
+		return x.Largest
+	}
+	return 0
+}
+
+func (x *History) GetLost() uint64 {
+	if x != nil && x.Lost != nil {
+		return *x.Lost
+	}
+	return 0
+}
+
+func (x *History) GetDamagedCount() uint32 {
+	if x != nil {
+		return x.DamagedCount
+	}
+	return 0
+}
+
+func (x *History) GetDamaged() uint64 {
+	if x != nil {
+		return x.Damaged
+	}
+	return 0
+}
+
+func (x *History) GetDamagedProtected() bool {
+	if x != nil {
+		return x.DamagedProtected
+	}
+	return false
+}
+
 // Laggard is a member that has been behind for a while, although it answers.
 type Laggard struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1225,7 +1342,7 @@ type Laggard struct {
 
 func (x *Laggard) Reset() {
 	*x = Laggard{}
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1237,7 +1354,7 @@ func (x *Laggard) String() string {
 func (*Laggard) ProtoMessage() {}
 
 func (x *Laggard) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[8]
+	mi := &file_block_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1250,7 +1367,7 @@ func (x *Laggard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Laggard.ProtoReflect.Descriptor instead.
 func (*Laggard) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{8}
+	return file_block_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Laggard) GetCell() uint64 {
@@ -1286,7 +1403,7 @@ type Pause struct {
 
 func (x *Pause) Reset() {
 	*x = Pause{}
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1298,7 +1415,7 @@ func (x *Pause) String() string {
 func (*Pause) ProtoMessage() {}
 
 func (x *Pause) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[9]
+	mi := &file_block_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1311,7 +1428,7 @@ func (x *Pause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pause.ProtoReflect.Descriptor instead.
 func (*Pause) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{9}
+	return file_block_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Pause) GetNumber() uint32 {
@@ -1348,7 +1465,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1477,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[10]
+	mi := &file_block_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1490,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{10}
+	return file_block_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Scrub) GetIndex() uint64 {
@@ -1417,7 +1534,6 @@ type Report struct {
 	FailedScrub    uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`         // the index of the last scrub that found a replica on this cell damaged
 	HistoryProblem string                 `protobuf:"bytes,42,opt,name=history_problem,json=historyProblem,proto3" json:"history_problem,omitempty"` // why volumed cannot take snapshots
 	Unverified     *Copy                  `protobuf:"bytes,43,opt,name=unverified,proto3" json:"unverified,omitempty"`                               // set until a scrub has shown that the replica's copied data is intact
-	HistoryMib     uint32                 `protobuf:"varint,60,opt,name=history_mib,json=historyMib,proto3" json:"history_mib,omitempty"`            // the disk space of the volume's snapshots on this cell
 	Flight         *Flight                `protobuf:"bytes,44,opt,name=flight,proto3" json:"flight,omitempty"`                                       // the last handover that this cell began because of its disk
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1425,7 +1541,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +1553,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[11]
+	mi := &file_block_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +1566,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{11}
+	return file_block_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Report) GetStatus() *Status {
@@ -1523,13 +1639,6 @@ func (x *Report) GetUnverified() *Copy {
 	return nil
 }
 
-func (x *Report) GetHistoryMib() uint32 {
-	if x != nil {
-		return x.HistoryMib
-	}
-	return 0
-}
-
 func (x *Report) GetFlight() *Flight {
 	if x != nil {
 		return x.Flight
@@ -1548,7 +1657,7 @@ type Flight struct {
 
 func (x *Flight) Reset() {
 	*x = Flight{}
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +1669,7 @@ func (x *Flight) String() string {
 func (*Flight) ProtoMessage() {}
 
 func (x *Flight) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[12]
+	mi := &file_block_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,7 +1682,7 @@ func (x *Flight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flight.ProtoReflect.Descriptor instead.
 func (*Flight) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{12}
+	return file_block_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Flight) GetTo() uint64 {
@@ -1601,7 +1710,7 @@ type Copy struct {
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1613,7 +1722,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_block_proto_msgTypes[13]
+	mi := &file_block_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1626,7 +1735,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_block_proto_rawDescGZIP(), []int{13}
+	return file_block_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Copy) GetSource() uint64 {
@@ -1650,7 +1759,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\x90\x04\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xa4\x04\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -1670,8 +1779,9 @@ const file_block_proto_rawDesc = "" +
 	"\x05scrub\x18( \x01(\x04R\x05scrub\x12!\n" +
 	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x1c\n" +
 	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
-	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\x12#\n" +
-	"\revictable_mib\x18< \x01(\rR\fevictableMib\"h\n" +
+	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\x12\x12\n" +
+	"\x04keep\x18d \x01(\rR\x04keep\x12#\n" +
+	"\rhistory_hours\x18e \x01(\rR\fhistoryHours\"h\n" +
 	"\x04Peer\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x06R\areplica\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
@@ -1707,7 +1817,7 @@ const file_block_proto_rawDesc = "" +
 	"\t_room_mib\"C\n" +
 	"\tRoundTrip\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\"\n" +
-	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\xc0\v\n" +
+	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\x8c\f\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1758,7 +1868,9 @@ const file_block_proto_rawDesc = "" +
 	"\x11sync_microseconds\x18S \x01(\rR\x10syncMicroseconds\x12\x12\n" +
 	"\x04slow\x18T \x01(\bR\x04slow\x120\n" +
 	"\alaggard\x18U \x01(\v2\x16.colloid.block.LaggardR\alaggard\x12*\n" +
-	"\x05pause\x18V \x01(\v2\x14.colloid.block.PauseR\x05pause\x12%\n" +
+	"\x05pause\x18V \x01(\v2\x14.colloid.block.PauseR\x05pause\x120\n" +
+	"\ahistory\x18d \x01(\v2\x16.colloid.block.HistoryR\ahistory\x12\x18\n" +
+	"\atidying\x18e \x01(\bR\atidying\x12%\n" +
 	"\x0eblocks_percent\x18@ \x01(\rR\rblocksPercent\x12%\n" +
 	"\x0einodes_percent\x18A \x01(\rR\rinodesPercent\x12:\n" +
 	"\vfile_system\x18B \x01(\x0e2\x19.colloid.block.FileSystemR\n" +
@@ -1766,7 +1878,16 @@ const file_block_proto_rawDesc = "" +
 	"\n" +
 	"LinksEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x06R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"Y\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"\xf1\x01\n" +
+	"\aHistory\x12\x19\n" +
+	"\bsize_mib\x18\x01 \x01(\rR\asizeMib\x12#\n" +
+	"\rprotected_mib\x18\x02 \x01(\rR\fprotectedMib\x12\x18\n" +
+	"\alargest\x18\x03 \x01(\x06R\alargest\x12\x17\n" +
+	"\x04lost\x18\x04 \x01(\x06H\x00R\x04lost\x88\x01\x01\x12#\n" +
+	"\rdamaged_count\x18\x05 \x01(\rR\fdamagedCount\x12\x18\n" +
+	"\adamaged\x18\x06 \x01(\x06R\adamaged\x12+\n" +
+	"\x11damaged_protected\x18\a \x01(\bR\x10damagedProtectedB\a\n" +
+	"\x05_lost\"Y\n" +
 	"\aLaggard\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\x1f\n" +
 	"\vbacklog_mib\x18\x02 \x01(\rR\n" +
@@ -1780,7 +1901,7 @@ const file_block_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
-	"\adamaged\x182 \x01(\bR\adamaged\"\x9d\x03\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\xfc\x02\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
@@ -1793,9 +1914,7 @@ const file_block_proto_rawDesc = "" +
 	"\x0fhistory_problem\x18* \x01(\tR\x0ehistoryProblem\x123\n" +
 	"\n" +
 	"unverified\x18+ \x01(\v2\x13.colloid.block.CopyR\n" +
-	"unverified\x12\x1f\n" +
-	"\vhistory_mib\x18< \x01(\rR\n" +
-	"historyMib\x12-\n" +
+	"unverified\x12-\n" +
 	"\x06flight\x18, \x01(\v2\x15.colloid.block.FlightR\x06flight\",\n" +
 	"\x06Flight\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\x06R\x02to\x12\x12\n" +
@@ -1837,7 +1956,7 @@ func file_block_proto_rawDescGZIP() []byte {
 }
 
 var file_block_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_block_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_block_proto_goTypes = []any{
 	(Action)(0),       // 0: colloid.block.Action
 	(PauseCause)(0),   // 1: colloid.block.PauseCause
@@ -1850,13 +1969,14 @@ var file_block_proto_goTypes = []any{
 	(*Host)(nil),      // 8: colloid.block.Host
 	(*RoundTrip)(nil), // 9: colloid.block.RoundTrip
 	(*Status)(nil),    // 10: colloid.block.Status
-	(*Laggard)(nil),   // 11: colloid.block.Laggard
-	(*Pause)(nil),     // 12: colloid.block.Pause
-	(*Scrub)(nil),     // 13: colloid.block.Scrub
-	(*Report)(nil),    // 14: colloid.block.Report
-	(*Flight)(nil),    // 15: colloid.block.Flight
-	(*Copy)(nil),      // 16: colloid.block.Copy
-	nil,               // 17: colloid.block.Status.LinksEntry
+	(*History)(nil),   // 11: colloid.block.History
+	(*Laggard)(nil),   // 12: colloid.block.Laggard
+	(*Pause)(nil),     // 13: colloid.block.Pause
+	(*Scrub)(nil),     // 14: colloid.block.Scrub
+	(*Report)(nil),    // 15: colloid.block.Report
+	(*Flight)(nil),    // 16: colloid.block.Flight
+	(*Copy)(nil),      // 17: colloid.block.Copy
+	nil,               // 18: colloid.block.Status.LinksEntry
 }
 var file_block_proto_depIdxs = []int32{
 	4,  // 0: colloid.block.Command.desired:type_name -> colloid.block.Desired
@@ -1867,20 +1987,21 @@ var file_block_proto_depIdxs = []int32{
 	10, // 5: colloid.block.Event.status:type_name -> colloid.block.Status
 	9,  // 6: colloid.block.Host.round_trips:type_name -> colloid.block.RoundTrip
 	6,  // 7: colloid.block.Status.members:type_name -> colloid.block.Member
-	17, // 8: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
-	13, // 9: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
-	11, // 10: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
-	12, // 11: colloid.block.Status.pause:type_name -> colloid.block.Pause
-	2,  // 12: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
-	1,  // 13: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
-	10, // 14: colloid.block.Report.status:type_name -> colloid.block.Status
-	16, // 15: colloid.block.Report.unverified:type_name -> colloid.block.Copy
-	15, // 16: colloid.block.Report.flight:type_name -> colloid.block.Flight
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	18, // 8: colloid.block.Status.links:type_name -> colloid.block.Status.LinksEntry
+	14, // 9: colloid.block.Status.scrub:type_name -> colloid.block.Scrub
+	12, // 10: colloid.block.Status.laggard:type_name -> colloid.block.Laggard
+	13, // 11: colloid.block.Status.pause:type_name -> colloid.block.Pause
+	11, // 12: colloid.block.Status.history:type_name -> colloid.block.History
+	2,  // 13: colloid.block.Status.file_system:type_name -> colloid.block.FileSystem
+	1,  // 14: colloid.block.Pause.cause:type_name -> colloid.block.PauseCause
+	10, // 15: colloid.block.Report.status:type_name -> colloid.block.Status
+	17, // 16: colloid.block.Report.unverified:type_name -> colloid.block.Copy
+	16, // 17: colloid.block.Report.flight:type_name -> colloid.block.Flight
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_block_proto_init() }
@@ -1893,13 +2014,14 @@ func file_block_proto_init() {
 		(*Event_Status)(nil),
 	}
 	file_block_proto_msgTypes[5].OneofWrappers = []any{}
+	file_block_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_block_proto_rawDesc), len(file_block_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -584,8 +584,6 @@ type HistoryStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
-	SizeMib       uint32                 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`                // the disk space of the snapshots
-	EvictableMib  uint32                 `protobuf:"varint,4,opt,name=evictable_mib,json=evictableMib,proto3" json:"evictable_mib,omitempty"` // the part of it that a lack of space would free
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -632,20 +630,6 @@ func (x *HistoryStatus) GetProblem() string {
 		return x.Problem
 	}
 	return ""
-}
-
-func (x *HistoryStatus) GetSizeMib() uint32 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
-func (x *HistoryStatus) GetEvictableMib() uint32 {
-	if x != nil {
-		return x.EvictableMib
-	}
-	return 0
 }
 
 // Connect asks for a socket, which meshd joins to a stream.
@@ -1248,20 +1232,26 @@ func (x *Status) GetAtRest() bool {
 
 // Summary describes a snapshot.
 type Summary struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Cell          uint64                 `protobuf:"fixed64,3,opt,name=cell,proto3" json:"cell,omitempty"`
-	Number        uint64                 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
-	Time          int64                  `protobuf:"varint,5,opt,name=time,proto3" json:"time,omitempty"` // Unix nanoseconds
-	Bytes         uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Files         uint64                 `protobuf:"varint,7,opt,name=files,proto3" json:"files,omitempty"`
-	Reason        string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
-	Branch        bool                   `protobuf:"varint,9,opt,name=branch,proto3" json:"branch,omitempty"`
-	Used          bool                   `protobuf:"varint,10,opt,name=used,proto3" json:"used,omitempty"`
-	Label         *Label                 `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
-	Content       []byte                 `protobuf:"bytes,12,opt,name=content,proto3" json:"content,omitempty"`      // the hash of Header.manifest, which is equal for snapshots with equal files; the ID for a synchronous volume
-	Untrusted     bool                   `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"` // damage to a synchronous volume may have left wrong data in it
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Epoch     uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Cell      uint64                 `protobuf:"fixed64,3,opt,name=cell,proto3" json:"cell,omitempty"`
+	Number    uint64                 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
+	Time      int64                  `protobuf:"varint,5,opt,name=time,proto3" json:"time,omitempty"` // Unix nanoseconds
+	Bytes     uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Files     uint64                 `protobuf:"varint,7,opt,name=files,proto3" json:"files,omitempty"`
+	Reason    string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	Branch    bool                   `protobuf:"varint,9,opt,name=branch,proto3" json:"branch,omitempty"`
+	Used      bool                   `protobuf:"varint,10,opt,name=used,proto3" json:"used,omitempty"`
+	Label     *Label                 `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
+	Content   []byte                 `protobuf:"bytes,12,opt,name=content,proto3" json:"content,omitempty"`      // the hash of Header.manifest, which is equal for snapshots with equal files; the ID for a synchronous volume
+	Untrusted bool                   `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"` // damage to a synchronous volume may have left wrong data in it
+	// The rest is set only for a synchronous volume.
+	Round         int64  `protobuf:"varint,100,opt,name=round,proto3" json:"round,omitempty"`         // the instant for which a scheduled snapshot was taken, in Unix seconds
+	Until         int64  `protobuf:"varint,101,opt,name=until,proto3" json:"until,omitempty"`         // the last time at which the volume is known to have equalled it, in Unix nanoseconds
+	Protected     bool   `protobuf:"varint,102,opt,name=protected,proto3" json:"protected,omitempty"` // no other volume can take its space
+	Frees         *int64 `protobuf:"varint,103,opt,name=frees,proto3,oneof" json:"frees,omitempty"`   // about the bytes that deleting it would free; only the owner knows them
+	Damaged       bool   `protobuf:"varint,104,opt,name=damaged,proto3" json:"damaged,omitempty"`     // it may have lost blocks to damaged sectors
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1383,6 +1373,41 @@ func (x *Summary) GetContent() []byte {
 func (x *Summary) GetUntrusted() bool {
 	if x != nil {
 		return x.Untrusted
+	}
+	return false
+}
+
+func (x *Summary) GetRound() int64 {
+	if x != nil {
+		return x.Round
+	}
+	return 0
+}
+
+func (x *Summary) GetUntil() int64 {
+	if x != nil {
+		return x.Until
+	}
+	return 0
+}
+
+func (x *Summary) GetProtected() bool {
+	if x != nil {
+		return x.Protected
+	}
+	return false
+}
+
+func (x *Summary) GetFrees() int64 {
+	if x != nil && x.Frees != nil {
+		return *x.Frees
+	}
+	return 0
+}
+
+func (x *Summary) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
 	}
 	return false
 }
@@ -2094,8 +2119,10 @@ type Request struct {
 	Ranges  []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // DISK_READ, DISK_HASH: pairs of an offset and a length, in bytes
 	// RECEIVE, PREPARE, RESTORE: the backup with content is a disk image of so many bytes, of which size are in use. It is sent as
 	// Blocks. A reply has found set if the owner keeps the blocks that RESTORE needs.
-	DiskSize      int64 `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
-	Streamed      bool  `protobuf:"varint,122,opt,name=streamed,proto3" json:"streamed,omitempty"` // RESTORE: the disk image follows, as for RECEIVE
+	DiskSize      int64  `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
+	Streamed      bool   `protobuf:"varint,122,opt,name=streamed,proto3" json:"streamed,omitempty"`                             // RESTORE: the disk image follows, as for RECEIVE
+	Reserved      uint64 `protobuf:"varint,100,opt,name=reserved,proto3" json:"reserved,omitempty"`                             // PREPARE: the bytes that the same restore needs for other volumes on these hosts
+	AcceptDamage  bool   `protobuf:"varint,101,opt,name=accept_damage,json=acceptDamage,proto3" json:"accept_damage,omitempty"` // RESTORE: fill the lost blocks of a synchronous volume's snapshot with zeros
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2333,6 +2360,20 @@ func (x *Request) GetStreamed() bool {
 	return false
 }
 
+func (x *Request) GetReserved() uint64 {
+	if x != nil {
+		return x.Reserved
+	}
+	return 0
+}
+
+func (x *Request) GetAcceptDamage() bool {
+	if x != nil {
+		return x.AcceptDamage
+	}
+	return false
+}
+
 // Reply answers a Request. The last reply has done set.
 type Reply struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -2360,6 +2401,7 @@ type Reply struct {
 	Verified      []byte  `protobuf:"bytes,84,opt,name=verified,proto3" json:"verified,omitempty"` // RECEIVE, VERIFY: the content of the last snapshot of the chain that was intact
 	Files         []*File `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
 	Untrusted     bool    `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                // EXPORT, FILES: see Summary
+	Needed        uint64  `protobuf:"varint,100,opt,name=needed,proto3" json:"needed,omitempty"`                     // PREPARE: the bytes that the restore takes on each host of a synchronous volume
 	Unlisted      string  `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`                   // why the cell cannot list the snapshots of a synchronous volume
 	Ranges        []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`              // DISK, DISK_CHANGES: as in Request, in ascending order
 	DiskSize      int64   `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"` // DISK
@@ -2544,6 +2586,13 @@ func (x *Reply) GetUntrusted() bool {
 		return x.Untrusted
 	}
 	return false
+}
+
+func (x *Reply) GetNeeded() uint64 {
+	if x != nil {
+		return x.Needed
+	}
+	return 0
 }
 
 func (x *Reply) GetUnlisted() string {
@@ -2820,12 +2869,10 @@ const file_volume_proto_rawDesc = "" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12(\n" +
 	"\x04role\x18\x03 \x01(\x0e2\x14.colloid.volume.RoleR\x04role\x12#\n" +
 	"\revery_seconds\x18\x05 \x01(\rR\feverySeconds\x12\x14\n" +
-	"\x05grows\x18\b \x01(\bR\x05grows\"\x7f\n" +
+	"\x05grows\x18\b \x01(\bR\x05grows\"?\n" +
 	"\rHistoryStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x19\n" +
-	"\bsize_mib\x18\x03 \x01(\rR\asizeMib\x12#\n" +
-	"\revictable_mib\x18\x04 \x01(\rR\fevictableMib\"|\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"|\n" +
 	"\aConnect\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x12\n" +
 	"\x04dial\x18\x02 \x01(\x04R\x04dial\x12\x1e\n" +
@@ -2877,7 +2924,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05lease\x18\x0f \x01(\x03R\x05lease\x12\x1a\n" +
 	"\bpristine\x18\x10 \x01(\bR\bpristine\x12\x18\n" +
 	"\aclosing\x18\x11 \x01(\bR\aclosing\x12\x17\n" +
-	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xc4\x02\n" +
+	"\aat_rest\x18\x12 \x01(\bR\x06atRest\"\xcd\x03\n" +
 	"\aSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -2892,7 +2939,13 @@ const file_volume_proto_rawDesc = "" +
 	" \x01(\bR\x04used\x12+\n" +
 	"\x05label\x18\v \x01(\v2\x15.colloid.volume.LabelR\x05label\x12\x18\n" +
 	"\acontent\x18\f \x01(\fR\acontent\x12\x1c\n" +
-	"\tuntrusted\x18] \x01(\bR\tuntrusted\"E\n" +
+	"\tuntrusted\x18] \x01(\bR\tuntrusted\x12\x14\n" +
+	"\x05round\x18d \x01(\x03R\x05round\x12\x14\n" +
+	"\x05until\x18e \x01(\x03R\x05until\x12\x1c\n" +
+	"\tprotected\x18f \x01(\bR\tprotected\x12\x19\n" +
+	"\x05frees\x18g \x01(\x03H\x00R\x05frees\x88\x01\x01\x12\x18\n" +
+	"\adamaged\x18h \x01(\bR\adamagedB\b\n" +
+	"\x06_frees\"E\n" +
 	"\x05Label\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\rR\arelease\x12\x12\n" +
@@ -2944,7 +2997,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xb1\x06\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xf2\x06\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -2975,7 +3028,9 @@ const file_volume_proto_rawDesc = "" +
 	"\adiscard\x18] \x01(\bR\adiscard\x12\x16\n" +
 	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1b\n" +
 	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +
-	"\bstreamed\x18z \x01(\bR\bstreamed\"\xf4\x06\n" +
+	"\bstreamed\x18z \x01(\bR\bstreamed\x12\x1a\n" +
+	"\breserved\x18d \x01(\x04R\breserved\x12#\n" +
+	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\x8c\a\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -2999,7 +3054,8 @@ const file_volume_proto_rawDesc = "" +
 	"\adamaged\x18S \x01(\bR\adamaged\x12\x1a\n" +
 	"\bverified\x18T \x01(\fR\bverified\x12*\n" +
 	"\x05files\x18U \x03(\v2\x14.colloid.volume.FileR\x05files\x12\x1c\n" +
-	"\tuntrusted\x18] \x01(\bR\tuntrusted\x12\x1a\n" +
+	"\tuntrusted\x18] \x01(\bR\tuntrusted\x12\x16\n" +
+	"\x06needed\x18d \x01(\x04R\x06needed\x12\x1a\n" +
 	"\bunlisted\x18^ \x01(\tR\bunlisted\x12\x16\n" +
 	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1b\n" +
 	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +
@@ -3157,6 +3213,7 @@ func file_volume_proto_init() {
 		(*Event_History)(nil),
 	}
 	file_volume_proto_msgTypes[7].OneofWrappers = []any{}
+	file_volume_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -165,11 +165,29 @@ func (c *Controller) mergeDemands(kind Kind) map[string]*Demand {
 		}
 	}
 
+	if kind == Synchronous {
+		shareIntervals(demands, func(key string) string { return c.specs[key].ProjectName(key) })
+	}
 	for _, d := range demands {
 		d.fillDefaults(kind)
 	}
 
 	return demands
+}
+
+// shareIntervals gives each volume without an interval of its own the shortest one in its project, so that the project's rounds of
+// snapshots are complete. It never lengthens the default.
+func shareIntervals(demands map[string]*Demand, projectOf func(key string) string) {
+	shortest := map[string]uint32{}
+	for _, d := range demands {
+		if project := projectOf(d.Keys[0]); d.EverySeconds != 0 {
+			shortest[project] = min(d.EverySeconds, cmp.Or(shortest[project], workload.SyncEveryDefault))
+		}
+	}
+
+	for _, d := range demands {
+		d.EverySeconds = cmp.Or(d.EverySeconds, shortest[projectOf(d.Keys[0])])
+	}
 }
 
 // Specs yields the workloads with volumes of either kind, in the order of their keys.

@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"fmt"
 
 	"colloid.net/internal/cmdline"
@@ -9,6 +10,9 @@ import (
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/meshd/workloads/summary"
 )
+
+// SetGoodRelease supplies the release to which a project should return after a failed update, or 0.
+func (o *Orchestrator) SetGoodRelease(of func(project string) uint32) { o.goodRelease = of }
 
 // workloadAlarms adds the alarms that every cell derives about a workload.
 func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
@@ -20,6 +24,9 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 		IsFirstDeploy: r.failures.isFirstDeploy(view),
 		Schedule:      r.jobs.scheduleOf(view),
 		NextRun:       view.nextRun,
+	}
+	if r.goodRelease != nil {
+		history.GoodRelease = r.goodRelease(cmp.Or(w.Project, name))
 	}
 	if view.restoring != nil {
 		r.restoreAlarm(view, add)

@@ -34,6 +34,8 @@ type localCell struct {
 	host    controller.Host
 	self    wire.CellID
 	started clock.Instant // when meshd started
+
+	goodRelease func(project string) uint32 // see SetGoodRelease; may be nil
 }
 
 // Orchestrator implements controller.Controller for workloads.

@@ -27,7 +27,7 @@ import (
 
 // startOnDisks gives a directory of each cell an ext4 of its own. The sizes are those of mkfs.ext4.
 func startOnDisks(t *testing.T, options cluster.Options, directory string, sizes ...string) *syncCounter {
-	options.Cells, options.Named, options.Helpers = len(sizes), true, syncHelpers
+	options.Cells, options.Named, options.Helpers = len(sizes), true, append(options.Helpers, syncHelpers...)
 	options.Prepare = func(c *cluster.Cluster) (err error) {
 		for i, size := range sizes {
 			script := "mkdir -p %[1]s/%[2]s; mkfs.ext4 -q -m 0 -b 4096 %[1]s.disk %[3]s; mount -o loop %[1]s.disk %[1]s/%[2]s"

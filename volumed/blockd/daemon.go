@@ -53,7 +53,7 @@ type Daemon struct {
 	pulses  pulses
 	// yieldEnd is the time until which background work waits; see yieldToSlowDisk.
 	yieldEnd atomic.Int64
-	roomMiB  atomic.Uint32 // as last advertised; 0 while meshd is not connected
+	roomMiB  atomic.Uint32 // roughly the disk's room, without evictable snapshots; 0 while meshd is not connected
 
 	disk     hostDisk
 	sessions atomic.Int32 // that are open
@@ -430,7 +430,6 @@ func (d *Daemon) flush() {
 		Refusal: describe(d.refusal()), AtLimit: errors.Is(d.refusal(), errAtLimit), PolicyError: describe(d.file.Err())}
 	host.CleanupError = describe(d.process.Cleanups.Err(background.AlarmAfter))
 	d.advertiseRoom(host)
-	d.roomMiB.Store(host.GetRoomMib())
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
 	}
@@ -450,6 +449,11 @@ func (d *Daemon) advertiseRoom(host *blockpb.Host) {
 	}
 
 	room := d.disk.room(space)
+	d.roomMiB.Store(diskbudget.Advertise(room, d.roomMiB.Load()))
+
+	for _, v := range d.allVolumes() {
+		room += v.evictable.Load()
+	}
 	host.RoomMib = new(diskbudget.Advertise(room, d.sentHost.GetRoomMib()))
 	host.DeficitMib = diskbudget.Advertise(-room, d.sentHost.GetDeficitMib())
 }

@@ -59,8 +59,9 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 	disk, _ = diskbudget.Measure(h.directory)
 
 	own := h.withoutReserve(disk)
-	space := replica.DiskSpace{Total: disk.Total, Room: own.Room(diskbudget.Volumes), Reserve: min(size, kept+disk.Free)}
+	space := replica.DiskSpace{Total: disk.Total, Room: own.Room(diskbudget.History), Reserve: min(size, kept+disk.Free)}
 	space.Room -= space.Room / 128 // for the checksums
+	space.Margin = diskbudget.History.Of(disk.Total) / 2
 	space.Credit = max(0, own.Room(diskbudget.Writes)) + max(0, kept-cushionStart(disk))*7/8
 	space.Rivals = volumes - 1
 	if h.borrower.Load() == v {
@@ -88,7 +89,7 @@ func (h *hostDisk) room(disk diskbudget.Disk) int64 {
 	}
 	takenByRoot := max(0, h.forRoot.Load()-disk.FreeForRoot)
 
-	return h.withoutReserve(disk).Room(diskbudget.Volumes) - takenByRoot
+	return h.withoutReserve(disk).Room(diskbudget.History) - takenByRoot
 }
 
 func (h *hostDisk) lend(v *volume, borrow bool) {
@@ -180,13 +181,6 @@ func (h *hostDisk) spendCushion(disk diskbudget.Disk, bytes int64) bool {
 	return true
 }
 
-// holdsHistory reports whether volumed keeps its snapshots on the same file system.
-func (h *hostDisk) holdsHistory() bool {
-	var own, other unix.Stat_t
-	isKnown := unix.Stat(h.directory, &own) == nil && unix.Stat(filepath.Join(h.directory, "../../volumed"), &other) == nil
-	return isKnown && own.Dev == other.Dev
-}
-
 // imageFile is an image that stays within its host's budget.
 type imageFile struct {
 	joinedFile
@@ -211,9 +205,13 @@ func (d replicaDisk) Measure(size int64, borrow bool) replica.DiskSpace {
 	d.files.extend(size)
 	space := d.volume.measureDisk(borrow)
 
-	// volumed removes old snapshots long before the disk reaches the floor of the volumes.
-	if evictable := d.volume.want.Load().GetEvictableMib(); evictable > 0 && d.volume.daemon.disk.holdsHistory() {
-		space.Room += int64(evictable) << 20
+	// Histories of about the same size are thinned together, so that one which cannot be thinned now does not hold up the others.
+	own := d.volume.evictable.Load()
+	for _, other := range d.volume.daemon.allVolumes() {
+		if evictable := other.evictable.Load(); other != d.volume {
+			space.Reclaimable += evictable
+			space.HasLargerHistory = space.HasLargerHistory || evictable > 2*own
+		}
 	}
 	return space
 }

@@ -270,7 +270,7 @@ func fillLog(log file) error {
 	if err != nil {
 		return err
 	}
-	if missing := logSize - log.allocated(); missing > max(0, disk.Room(diskbudget.Volumes)) {
+	if missing := logSize - log.allocated(); missing > max(0, disk.Room(diskbudget.Views)) {
 		return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
 	}
 

@@ -129,7 +129,7 @@ func TestTheDeficitIncludesTheBlocksThatRootHasTaken(t *testing.T) {
 	h.room(diskbudget.Disk{Free: 1 << 30, FreeForRoot: forRoot, Total: total})
 
 	full := diskbudget.Disk{FreeForRoot: 2 << 30, Total: total}
-	if got, want := -h.room(full), diskbudget.Volumes.Of(total)+3<<30; got != want {
+	if got, want := -h.room(full), diskbudget.History.Of(total)+3<<30; got != want {
 		t.Errorf("the deficit is %d MiB, want %d", got>>20, want>>20)
 	}
 }

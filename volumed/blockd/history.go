@@ -22,18 +22,8 @@ var historyLayout = undo.Layout{
 	BlockSize: 4096, ExtentSize: extentSize, HistoryStart: dataSizeMax, HistoryEnd: store.SizeMax, SnapshotsMax: holder.SnapshotsMax,
 }
 
-const (
-	// spacePollInterval is the time between the attempts of a write that lacks space.
-	spacePollInterval = 50 * time.Millisecond
-	// protectionTime is how long writes wait for space before even protected snapshots give way. It is well below noSpaceTimeout.
-	protectionTime = 20 * time.Second
-
-	// The collector waits collectStepDelay after each step, and copies at most collectRate bytes per second.
-	collectStepDelay = time.Millisecond
-	collectRate      = 8 << 20
-	// collectRetry is the time before a collection that has failed is repeated.
-	collectRetry = time.Minute
-)
+// spacePollInterval is the time between the attempts of a write that lacks space.
+const spacePollInterval = 50 * time.Millisecond
 
 // history runs the undo log beneath one mount, for as long as this process serves that mount. It outlasts elections and the reopening
 // of the replica, because a mount continues only if the device has kept all its writes.
@@ -43,9 +33,11 @@ type history struct {
 	cancel  context.CancelFunc
 	workers sync.WaitGroup
 
-	garbage  chan struct{} // signalled when the collector has work
-	shortage chan struct{} // signalled while writes wait for space
-	rollback sync.Mutex    // held to begin or finish a rollback
+	garbage   chan struct{}                    // signalled when the collector has work
+	review    chan struct{}                    // signalled when the space or the settings may have changed
+	rollback  sync.Mutex                       // held to begin or finish a rollback
+	measuring sync.Mutex                       // keeps an older measurement from replacing a newer one
+	prepared  atomic.Pointer[preparedSnapshot] // may be nil
 
 	collections, moved atomic.Int64 // see holder.Listing
 	isFull             atomic.Bool  // a write has found the history at its largest size since the last collection
@@ -63,16 +55,14 @@ type history struct {
 // holds the mutex.
 func (m *mount) driveHistory(state *store.State) bool {
 	if m.history == nil {
-		h := &history{mount: m, garbage: make(chan struct{}, 1), shortage: make(chan struct{}, 1)}
+		h := &history{mount: m, garbage: make(chan struct{}, 1), review: make(chan struct{}, 1)}
 		h.ctx, h.cancel = context.WithCancel(context.Background())
 		config := undo.Config{Device: historyDevice{m}, Layout: historyLayout, Rescue: state.Rescued}
 		h.workers.Go(func() { h.start(config) })
 		m.history = h
 	}
 
-	if m.volume.room.Blocked > 0 {
-		signal(m.history.shortage)
-	}
+	signal(m.history.review)
 	return m.history.isLive
 }
 
@@ -150,6 +140,9 @@ func (h *history) open(config undo.Config) error {
 	v := h.mount.volume
 	if recovery.LostRoot {
 		slog.Error("the list of snapshots was damaged on all replicas, so the snapshots are lost", "volume", v.group)
+		if err := log.SetLoss(undo.Loss{Time: time.Now().UnixNano()}); err != nil {
+			return err
+		}
 	}
 	if recovery.RebuiltBitmap {
 		slog.Warn("the record of discarded space was rebuilt, so zeroed data may have reappeared", "volume", v.group)
@@ -179,7 +172,7 @@ func (h *history) withSpace(operation func() error) error {
 		// The disks know nothing of this shortage, and no operator can end it by freeing space on them.
 		if errors.Is(err, undo.ErrHistoryFull) {
 			h.isFull.Store(true)
-			signal(h.shortage)
+			signal(h.review)
 		}
 
 		h.sleep(spacePollInterval)
@@ -204,78 +197,4 @@ func (h *history) addWaiters(count int) {
 			v.space.Withdraw()
 		}
 	})
-}
-
-// blocked returns how long the volume has been out of space, or 0.
-func (h *history) blocked() time.Duration {
-	v := h.mount.volume
-	v.mutex.Lock()
-	defer v.mutex.Unlock()
-
-	if v.replica == nil {
-		return 0
-	}
-	room, _ := v.space.Room()
-	return room.Blocked
-}
-
-// maintain runs the collector, and makes snapshots give way to writes.
-func (h *history) maintain() {
-	var retry <-chan time.Time
-	for {
-		select {
-		case <-h.ctx.Done():
-			return
-		case <-h.garbage:
-		case <-retry:
-		case <-h.shortage:
-			if len(h.garbage) > 0 || !h.evict() { // no snapshot gives way while garbage is left
-				continue
-			}
-		}
-
-		retry = nil
-		if err := h.collect(); err != nil && !endsMount(err) {
-			slog.Warn("cannot free all the space of deleted snapshots yet", "volume", h.mount.volume.group, "error", err)
-			retry = time.After(collectRetry)
-		}
-
-		// The waiting writes get to try the space before another snapshot gives way.
-		h.sleep(replica.TickInterval)
-	}
-}
-
-func (h *history) collect() error {
-	defer h.giveUpSpace()
-	defer h.isFull.Store(false)
-
-	err := h.log.Collect(func(copied int64) {
-		h.moved.Add(copied)
-		if h.blocked() == 0 {
-			h.sleep(collectStepDelay + time.Duration(copied)*time.Second/collectRate)
-		}
-	})
-	if err == nil {
-		h.collections.Add(1)
-	}
-	return err
-}
-
-// evict deletes one snapshot if writes have waited long enough for space, and reports whether it has.
-func (h *history) evict() bool {
-	waited := h.blocked()
-	snapshot, exists := h.log.State().Evictable()
-	isDue := waited > protectionTime || (waited > 0 && !snapshot.IsProtected)
-	if !exists || (!isDue && !h.isFull.Load()) {
-		return false
-	}
-
-	// A failure means that the snapshot or the mount is gone, or that a rollback now needs the snapshot.
-	if h.log.Delete(snapshot.ID) != nil {
-		return false
-	}
-
-	slog.Error("deleted a snapshot, because writes were waiting for disk space", "volume", h.mount.volume.group,
-		"snapshot", snapshot.ID, "protected", snapshot.IsProtected, "waited", waited)
-	return true
 }

@@ -57,7 +57,15 @@ func (r restorer) verify(target uint64, u holder.Undo) (size int64, err error) {
 	if err := r.mayRollBack(target, u); err != nil {
 		return 0, err
 	}
-	return r.log.Verify(target)
+
+	r.prepared.Store(&preparedSnapshot{target, time.Now()})
+	size, err = r.log.Verify(target)
+	if err != nil {
+		return 0, err
+	}
+
+	// The caller compares the size with Listing.Free, in which the target must no longer count as free space.
+	return size, r.measure()
 }
 
 func (r restorer) rollBack(target uint64, u holder.Undo) error {
@@ -89,6 +97,7 @@ func (r restorer) changeIntent(record func() error) error {
 		return err
 	}
 
+	r.prepared.Store(nil)
 	r.mount.volume.do(func() { r.taken = takenSnapshot{} })
 	signal(r.garbage)
 	return r.withSpace(r.settle)
@@ -249,11 +258,4 @@ func (h *history) finishIntent() error {
 	slog.Info("the volume is rolled back", "volume", h.mount.volume.group, "snapshot", fmt.Sprintf("%016x", intent.Target))
 	signal(h.garbage)
 	return nil
-}
-
-// spareBytes returns the space that the hosts have for new data and for undoing its arrival.
-func (h *history) spareBytes() (free int64) {
-	v := h.mount.volume
-	v.do(func() { free = max(0, v.room.Capacity-v.space.Allocated()) })
-	return free
 }

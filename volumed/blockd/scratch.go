@@ -25,7 +25,7 @@ type scratchFile struct {
 func openScratch(directory string) (scratchFile, error) {
 	diskRoom := func() int64 {
 		disk, _ := diskbudget.Measure(directory) // a disk that does not answer has no room
-		return disk.Room(diskbudget.Volumes)
+		return disk.Room(diskbudget.Views)
 	}
 	if diskRoom() > scratchMemoryMax {
 		onDisk, err := os.OpenFile(directory, os.O_RDWR|unix.O_TMPFILE, 0o600)

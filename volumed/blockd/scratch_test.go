@@ -31,7 +31,7 @@ func TestAViewNeitherFillsADiskNorNeedsOne(t *testing.T) {
 
 		disk, err := diskbudget.Measure(directory)
 		isBounded := written >= scratchMemoryMax/2 && written < 2*scratchMemoryMax
-		if err != nil || !isBounded || disk.Room(diskbudget.Volumes) < 0 {
+		if err != nil || !isBounded || disk.Room(diskbudget.Views) < 0 {
 			t.Errorf("on a disk of %s, the view took %d bytes and left %+v: %v", size, written, disk, err)
 		}
 

@@ -18,6 +18,7 @@ type session struct {
 	volume *volume // nil if this host has no replica
 	image  view    // nil until one is opened
 	buffer []byte
+	lost   *undo.LostBlocksError // of the last verification; may be nil
 	// audit durably records a destructive action, or the reason why it is refused.
 	audit func(action string, refusal error)
 }
@@ -73,6 +74,8 @@ func sessionError(err error) *holder.Error {
 		described.Code = holder.ErrNoSnapshot
 	case errors.Is(err, undo.ErrUntrusted):
 		described.Code = holder.ErrUntrusted
+	case errors.Is(err, undo.ErrLostBlock):
+		described.Code = holder.ErrLostBlocks
 	case errors.Is(err, undo.ErrNoSpace):
 		described.Code = holder.ErrNoSpace
 	}
@@ -117,6 +120,11 @@ func (s *session) executeAsOwner(call holder.Call, input []byte) (result holder.
 		result.Ranges, err = h.changes(call.Base, call.ID)
 	case holder.MethodVerify:
 		result.Size, err = r.verify(call.ID, call.Undo)
+		s.lost, _ = errors.AsType[*undo.LostBlocksError](err)
+	case holder.MethodWaive:
+		if s.lost != nil {
+			err = h.log.Waive(call.ID, s.lost.Count)
+		}
 	case holder.MethodRollBack:
 		s.audit(fmt.Sprintf("roll back to snapshot %016x", call.ID), r.mayRollBack(call.ID, call.Undo))
 		err = r.rollBack(call.ID, call.Undo)

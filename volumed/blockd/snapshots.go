@@ -49,11 +49,13 @@ func (v *volume) workingHistory() *history {
 // listSnapshots never waits for another host.
 func (v *volume) listSnapshots() (holder.Listing, error) {
 	if h := v.workingHistory(); h != nil {
-		return holder.Listing{
-			Snapshots: describeSnapshots(h.log.State().Snapshots), IsOwner: true, Free: h.spareBytes(),
-			IsIncomplete: h.log.State().Intent != undo.Intent{},
-			Collections:  h.collections.Load(), Moved: h.moved.Load(),
-		}, nil
+		state := h.log.State()
+		listing := v.listingOf(state.Snapshots)
+		listing.IsOwner = true
+		listing.IsIncomplete = state.Intent != undo.Intent{}
+		listing.Collections = h.collections.Load()
+		listing.Moved = h.moved.Load()
+		return listing, nil
 	}
 
 	device, err := v.openLocal()
@@ -63,7 +65,7 @@ func (v *volume) listSnapshots() (holder.Listing, error) {
 
 	device.mayChange = true
 	snapshots, err := undo.ReadSnapshots(device.config())
-	return holder.Listing{Snapshots: describeSnapshots(snapshots)}, err
+	return v.listingOf(snapshots), err
 }
 
 // newSnapshot gives a snapshot its ID and its time. Whoever knows the ID can ask for a copy of the data, so it is hard to guess.
@@ -94,6 +96,9 @@ func (h *history) take(wanted holder.Snapshot) (holder.Snapshot, error) {
 		}
 		return isUnique && s.Label == wanted.Label && s.Reason == wanted.Reason && !s.IsUntrusted
 	})
+	if existing >= 0 && isPlain && h.log.Confirm(last.id, time.Now().UnixNano()) != nil {
+		existing = -1 // it has just been evicted
+	}
 	if existing >= 0 {
 		// A snapshot that a failover could still take back must not be announced.
 		return describeSnapshot(snapshots[existing]), historyDevice{h.mount}.Flush()
@@ -162,7 +167,7 @@ func describeSnapshots(snapshots []undo.Snapshot) (described []holder.Snapshot) 
 
 func describeSnapshot(s undo.Snapshot) holder.Snapshot {
 	return holder.Snapshot{
-		ID: s.ID, Time: time.Unix(0, s.Time), Reason: s.Reason,
+		ID: s.ID, Time: time.Unix(0, s.Time), Until: time.Unix(0, max(s.Time, s.Until)), Reason: s.Reason,
 		Label: s.Label, Release: s.Release, IsGood: s.IsGood, Round: s.Round, Bytes: s.Bytes, Files: s.Files,
 		IsUntrusted: s.IsUntrusted, MayLackBlocks: s.MayLackBlocks,
 	}

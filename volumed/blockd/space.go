@@ -35,11 +35,16 @@ type volumeRoom struct {
 	quota   int64 // the last one that came with a command to mount
 }
 
+// negligible returns the bytes that make no difference to the disks. No snapshot is evicted for so few, so that a large volume does
+// not cost the small ones their history.
+func (r volumeRoom) negligible() int64 { return diskbudget.History.Of(r.DiskSize) / 100 }
+
 // maintainSpace updates the room, and aborts a mount that has found none.
 func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
 	m := v.mount
 	isClosing := m != nil && (m.closing || m.report.Released)
-	isUnused := m == nil || (!m.report.Mounted && !isClosing)
+	isUnused := m == nil || (!m.report.Mounted && !m.report.Detached && !isClosing)
+	v.maintainUsage(status)
 	v.space.Maintain(status.State.Formatted && isUnused)
 
 	if want.GetMount() {
@@ -61,9 +66,17 @@ func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
 	}
 }
 
-// holderRoom returns the room in the terms of an order.
+// holderRoom returns the room for the file system. Snapshots count as free space, unless they are protected.
 func (v *volume) holderRoom() holder.Room {
-	return holder.Room{Capacity: wholeMiB(v.room.Capacity), Allocated: wholeMiB(v.space.Allocated()), Quota: v.room.quota}
+	allocated, protected := v.space.Allocated(), v.usage.protected.Total()
+	capacity := max(0, v.room.Capacity-protected)
+
+	// ext4 takes the blocks of deleted files for free, even where a snapshot needs them and no trim can tell.
+	if protected > v.room.negligible() && allocated-v.usage.evictable() > v.room.Critical {
+		capacity = 0
+	}
+
+	return holder.Room{Capacity: wholeMiB(capacity), Allocated: wholeMiB(max(0, allocated-v.usage.size)), Quota: v.room.quota}
 }
 
 // lacksRoomToFormat reports whether the volume has no file system yet, and the hosts have no room for one.
@@ -113,7 +126,11 @@ func (v *volume) describeSpace(s *replica.Status, status *blockpb.Status) {
 		status.Problem = "writes wait for disk space; after a minute the workloads restart, and only then does deleting files help"
 	}
 
-	room := min(v.room.Capacity, cmp.Or(v.room.quota, s.State.Size)) - allocated
+	status.History = v.usage.describe()
+	status.Tidying = s.State.Formatted && v.needsTidying()
+
+	forData := v.holderRoom()
+	room := min(forData.Capacity, cmp.Or(v.room.quota, s.State.Size)) - forData.Allocated
 	isShort := v.room.Blocked > 0 || v.lacksRoomToFormat(&s.State)
 	if m := v.mount; m != nil && m.report.Mounted {
 		room = m.report.Available

@@ -47,6 +47,7 @@ type volume struct {
 	want             atomic.Pointer[blockpb.Desired] // nil until meshd has sent a command
 	status           atomic.Pointer[blockpb.Status]  // nil until the first attempt to open the replica
 	isResting        atomic.Bool                     // Daemon.beat has taken over from its ticks
+	evictable        atomic.Int64                    // see replica.Space.Evictable; 0 without a leader
 
 	// These belong to the goroutine in run.
 	files    *replicaFiles
@@ -76,6 +77,7 @@ type volume struct {
 	space   *replica.Space // of the replica
 	room    volumeRoom
 	rest    volumeRest
+	usage   historyUsage
 }
 
 func newVolume(d *Daemon, group string) *volume {
@@ -455,6 +457,7 @@ func (v *volume) step(tick bool) {
 		v.driveMount(want, &status)
 	}
 
+	v.shareEvictable(&status)
 	if !status.HasLeader || status.State.Index != v.last.State.Index {
 		v.active = time.Now()
 	}

@@ -35,11 +35,17 @@ type Snapshot struct {
 	IsGood  bool   `json:",omitzero"`
 	// Round is the instant for which a scheduled snapshot was taken, in Unix seconds, or 0.
 	Round int64 `json:",omitzero"`
+	// Until is the last time at which the volume is known to have equalled the snapshot.
+	Until time.Time `json:",omitzero"`
 	// Bytes and Files describe the contents of the file system.
 	Bytes, Files uint64
 
 	IsUntrusted   bool `json:",omitzero"` // it may have wrong data
 	MayLackBlocks bool `json:",omitzero"` // reading it may fail
+
+	// Only a Listing has the rest.
+	IsProtected bool   `json:",omitzero"` // no other volume can take its space
+	Frees       *int64 `json:",omitzero"` // about the bytes that deleting it would free; nil if that is unknown
 }
 
 // Listing describes the undo log of a volume.
@@ -51,6 +57,8 @@ type Listing struct {
 	IsIncomplete bool
 	// Free is the space that the hosts have for new data and for undoing its arrival, in bytes.
 	Free int64
+	// FreeWithoutUndo is the limit that protected snapshots set for new data if the present data is discarded.
+	FreeWithoutUndo int64
 	// Collections counts the complete runs of the collector since blockd began to serve the mount, and Moved the bytes that the
 	// collector has copied.
 	Collections, Moved int64
@@ -94,6 +102,7 @@ const (
 	MethodRead        Method = "read"
 	MethodChanges     Method = "changes"
 	MethodVerify      Method = "verify"
+	MethodWaive       Method = "waive"
 	MethodRollBack    Method = "roll back"
 	MethodBeginImport Method = "import"
 	MethodWrite       Method = "write"
@@ -132,6 +141,7 @@ const (
 	ErrNotMounted Code = "the volume's file system is not mounted at the moment: see `colloid volumes`"
 	ErrNoSnapshot Code = "no such snapshot"
 	ErrUntrusted  Code = "the snapshot may have wrong data"
+	ErrLostBlocks Code = "the snapshot has lost blocks to damaged sectors"
 	ErrNoSpace    Code = "the volume's hosts have no free space"
 )
 
@@ -312,6 +322,12 @@ func (s *Session) Changes(base, id uint64) ([]Range, error) {
 func (s *Session) Verify(id uint64, undo Undo) (size int64, err error) {
 	result, err := s.call(Call{Method: MethodVerify, ID: id, Undo: undo})
 	return result.Size, err
+}
+
+// Waive follows a Verify that has failed with ErrLostBlocks. Rollbacks to the snapshot then fill those blocks with zeros.
+func (s *Session) Waive(id uint64) error {
+	_, err := s.call(Call{Method: MethodWaive, ID: id})
+	return err
 }
 
 // RollBack gives a detached device the content of a snapshot. Once it has begun, any owner finishes it.

@@ -77,7 +77,7 @@ func (r *Replica) classify(keep int, summaries []*volumepb.Summary) map[cas.Hash
 
 	snapshots := make([]retention.Snapshot, len(summaries))
 	for i, s := range summaries {
-		snapshots[i] = retention.Snapshot{Time: time.Unix(0, s.Time), Kind: kindOf(s.Reason), IsGood: s.Label.GetGood(), IsEmpty: !s.Used}
+		snapshots[i] = retention.Snapshot{Time: time.Unix(0, s.Time), Kind: retention.KindOf(s.Reason), IsGood: s.Label.GetGood(), IsEmpty: !s.Used}
 
 		// The new owner of a snapshot volume records its predecessor's last snapshot again.
 		if i > 0 {
@@ -92,23 +92,6 @@ func (r *Replica) classify(keep int, summaries []*volumepb.Summary) map[cas.Hash
 		classes[cas.HashOf(summaries[i].Id)] = class
 	}
 	return classes
-}
-
-// kindOf treats an unknown reason as manual, so that the snapshots of a later version are kept.
-func kindOf(reason string) retention.Kind {
-	switch reason {
-	case volumepb.ReasonScheduled:
-		return retention.Scheduled
-	case volumepb.ReasonExit:
-		return retention.AfterExit
-	case volumepb.ReasonBeforeRelease:
-		return retention.BeforeRelease
-	case volumepb.ReasonBeforeRestore, volumepb.ReasonBeforeImport:
-		return retention.BeforeRestore
-	case volumepb.ReasonAfterRestore:
-		return retention.AfterRestore
-	}
-	return retention.Manual
 }
 
 // ProtectFor is how far back Protect reaches.

@@ -32,7 +32,9 @@ func (r *Replica) historyRoom() (room, floor int64) {
 // HistoryFloor returns the free bytes below which a disk loses old snapshots. It keeps its distance from a reserve that host
 // policy sets.
 func HistoryFloor(d diskbudget.Disk, reserve int64) int64 {
-	return diskbudget.History.Of(d.Total) - diskbudget.Snapshots.Of(d.Total) + disk.Reserve(d, reserve)
+	// Synchronous volumes stop at the floor itself, and would never push these snapshots out without a head start.
+	floor := diskbudget.History.Of(d.Total)
+	return floor + floor/16 - diskbudget.Snapshots.Of(d.Total) + disk.Reserve(d, reserve)
 }
 
 // IsShort reports whether the disk is so full that old automatic snapshots give way.

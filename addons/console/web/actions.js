@@ -3,7 +3,7 @@
 // An action has a verb, a subject, a text and the body of its request. consequences, which may be asynchronous, returns
 // {lost, kept}: two lists of phrases, and optionally changes, a diff. result replaces the command's output.
 // If confirmation is set, the operator must type it, and again
-// after a failure, to whose message afterFailure is added.
+// after a failure, to whose message afterFailure is added. choice offers a list of values for one field of the body.
 
 import {create, h, render} from './dom.js';
 import * as f from './format.js';
@@ -108,6 +108,14 @@ const goBack = (project, body, goal) => ({
   verb: 'Restore', subject: project, body: {...body, target: project}, danger: true, confirmation: project,
   text: `Stops the whole project, and returns its code and data to ${goal}.`,
   result: `${project} is starting on the restored data`,
+  choice: {
+    name: 'secrets', prompt: 'If secrets have changed since then',
+    options: {
+      '': 'Do not restore the project',
+      restore: 'Restore their old values, such as a database’s password',
+      keep: 'Keep their present values',
+    },
+  },
   afterFailure: 'If the project stays stopped, its alarm names the commands that finish or undo this.',
   async consequences() {
     const {output, notes} = await post('actions', {...body, name: `preview-${body.name}`, target: project});
@@ -203,6 +211,9 @@ export const describeFailure = failure =>
 const consequenceList = (kind, title, items = []) =>
   h('.consequences', {class: kind, hidden: !items.length}, h('h3', title), h('ul', items.map(item => h('li', prose(item)))));
 
+const choiceList = ({name, prompt, options}) =>
+  h('label', prompt, h('select', {name}, Object.entries(options).map(([value, text]) => h('option', {value}, text))));
+
 export function confirm(action) {
   const title = `${action.verb} ${action.subject}`;
   const state = {consequences: null, typed: '', running: false, error: '', output: null};
@@ -218,6 +229,7 @@ export function confirm(action) {
       consequenceList('bad', 'Lost', consequences?.lost),
       consequenceList('good', 'Kept', consequences?.kept),
       action.input && h('label', action.prompt, h('input', {...action.input, required: true})),
+      action.choice && choiceList(action.choice),
       action.confirmation && h('label', h('span', 'Type ', h('code', action.confirmation), ' to confirm'), h('input', {
         autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false',
         value: typed, oninput: event => draw({typed: event.target.value}),
@@ -239,6 +251,7 @@ export function confirm(action) {
     const body = {...action.body};
     const input = action.input && dialog.querySelector('input');
     if (input) body[input.name] = input.type === 'number' ? input.valueAsNumber : input.value.trim();
+    if (action.choice) body[action.choice.name] = dialog.querySelector('select').value;
     draw({running: true, error: ''});
     try {
       succeed(await post('actions', body));

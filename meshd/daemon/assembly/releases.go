@@ -9,6 +9,7 @@ import (
 func (a *Assembly) registerReleases(images pushed.Config) {
 	a.Releases = releases.New(a.Cell.Host(), a.Bodies, func() map[string]bool { return workloads.Projects(a.Orchestrator) })
 	a.Releases.IsRestoring = a.Orchestrator.IsRestoring
+	a.Orchestrator.SetGoodRelease(a.Releases.PreviousGood)
 	a.Cell.Register(a.Releases.Registration())
 
 	images.InUse = a.ImagesInUse

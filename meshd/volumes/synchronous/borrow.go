@@ -21,7 +21,7 @@ func (g *group) quota() int64 {
 	if g.demand != nil {
 		return g.demand.Quota()
 	}
-	if g.borrowers == 0 {
+	if g.borrowers == 0 && !g.local.GetTidying() {
 		return 0 // the volume is not to be mounted, so the device does not grow
 	}
 

@@ -348,7 +348,7 @@ func (g *group) desired() *blockpb.Desired {
 		}
 		d.Mount = g.shouldMount()
 		d.Quota = g.quota()
-		d.EvictableMib = g.evictableMiB()
+		d.Keep, d.HistoryHours = g.retention()
 		d.NoWriteBack = g.demand != nil && !g.demand.WritesBack
 	}
 
@@ -383,7 +383,7 @@ func (g *group) shouldMount() bool {
 		return false
 	}
 	if g.demand == nil {
-		return g.borrowers > 0 && g.local.Formatted
+		return (g.borrowers > 0 || g.local.Tidying) && g.local.Formatted
 	}
 	return g.local.Formatted || g.hasEnoughVoters()
 }
@@ -667,6 +667,10 @@ func (g *group) publishReport() {
 		}
 	}
 
+	if proto.Size(report) > wire.ValueMax {
+		report.Status.History = nil
+	}
+
 	g.publish(g.name, encode(report))
 }
 
@@ -699,7 +703,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	s.Group = ""
 	s.Links = nil
 	report.HistoryProblem = g.history.problem
-	report.HistoryMib = g.history.sizeMiB
+	s.Tidying = false
 	g.describeScrub(report, old)
 
 	report.Unverified = g.unverifiedCopy(old)
@@ -746,7 +750,10 @@ func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report.Status.InodesPercent = uint32(fullness(report.Status.InodesPercent).Rank())
 	report.Status.AllocatedMib = 0
 	report.Status.RoomMib = min(report.Status.RoomMib, 1)
-	report.HistoryMib = 0
+	if h := report.Status.History; h != nil {
+		h.SizeMib = 0
+		h.ProtectedMib = 0
+	}
 	report.Status.Committed = 0
 	report.Status.ChecksumErrors = min(report.Status.ChecksumErrors, 1)
 	report.Status.LostSectors = min(report.Status.LostSectors, 1)

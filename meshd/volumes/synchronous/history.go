@@ -23,18 +23,15 @@ const (
 
 // history is the state of the snapshots that the local volumed takes of a group.
 type history struct {
-	sent                  map[uint64]*volumepb.History // by the ID of the volume
-	sentAt                clock.Instant
-	problem               string
-	sizeMiB, evictableMiB uint32
+	sent    map[uint64]*volumepb.History // by the ID of the volume
+	sentAt  clock.Instant
+	problem string
 }
 
 // HistoryStatus handles volumed's report on the snapshots of a group.
 func (c *Driver) HistoryStatus(status *volumepb.HistoryStatus) {
 	if g := c.groups[status.Group]; g != nil {
 		g.history.problem = strings.ToValidUTF8(status.Problem[:min(len(status.Problem), historyProblemMax)], "")
-		g.history.sizeMiB = status.SizeMib
-		g.history.evictableMiB = status.EvictableMib
 		c.wake(0)
 	}
 }

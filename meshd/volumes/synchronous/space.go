@@ -1,6 +1,7 @@
 package synchronous
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -38,7 +39,7 @@ func (r reporter) reportSpace() {
 	s := r.leaderReport().GetStatus()
 	hint := "delete files, or raise size=, which adds both space and inodes"
 	if r.reportHosts(s) {
-		hint = "delete files, or free space on its hosts"
+		hint = cmp.Or(r.triage.protectedHint(), "delete files, or free space on its hosts")
 	}
 
 	percent, resource := s.GetBlocksPercent(), "space"
@@ -114,6 +115,9 @@ func (t triage) freeHint(cells ...wire.CellID) string {
 }
 
 func (t triage) roomHint(cells ...wire.CellID) string {
+	if hint := t.protectedHint(); hint != "" {
+		return t.freeHint(cells...) + "; " + hint
+	}
 	return t.freeHint(cells...) + "; deleting files in the volume counts, and `colloid volume df` shows what takes the space"
 }
 
@@ -231,14 +235,6 @@ func (c *Driver) describeSpace(s *api.Status) {
 		}
 	}
 	volumes.DescribeSpace(s, rooms)
-}
-
-// evictableMiB returns the space of the snapshots that this host would give up for its volumes.
-func (c *Driver) evictableMiB() (sum uint32) {
-	for _, g := range c.groups {
-		sum += g.history.evictableMiB
-	}
-	return sum
 }
 
 // Storage implements volumes.Volume.

@@ -82,3 +82,31 @@ func TestStatusSaysHowMuchToFreeOnEachHost(t *testing.T) {
 		t.Errorf("the hint is %q, want %q", hint, want)
 	}
 }
+
+func TestAlarmsNameTheSnapshotsConcerned(t *testing.T) {
+	const id, name = 0x3f9a1c0b72de0001, "3f9a1c0b72de"
+	for _, test := range []struct {
+		history  *blockpb.History
+		alarm    api.AlarmCode
+		severity api.Severity
+		text     string
+	}{
+		{&blockpb.History{Lost: new(uint64(id))}, api.AlarmVolumeSnapshotLost, api.Critical, name},
+		{&blockpb.History{Lost: new(uint64(0))}, api.AlarmVolumeSnapshotLost, api.Critical, "all snapshots"},
+		{&blockpb.History{DamagedCount: 2, Damaged: id}, api.AlarmVolumeSnapshotDamaged, api.Warning, name},
+		{&blockpb.History{DamagedCount: 2, Damaged: id, DamagedProtected: true}, api.AlarmVolumeSnapshotDamaged, api.Critical, name},
+		{&blockpb.History{ProtectedMib: 900, Largest: id}, api.AlarmVolumeCannotGrow, api.Critical, "rm-snapshot db-0 " + name},
+	} {
+		c := newCell(t, 3)
+		c.settle(1)
+		owner := c.status(1, 1, 1, 2, 3)
+		owner.ShortCell = 2
+		owner.History = test.history
+		c.c.HelperStatus(owner)
+		c.wait(time.Second)
+
+		if alarm := c.alarm(test.alarm); alarm.Severity != test.severity || !strings.Contains(alarm.Text+alarm.Hint, test.text) {
+			t.Errorf("%v: the alarm is %+v", test.history, alarm)
+		}
+	}
+}

@@ -126,7 +126,7 @@ func (r reporter) describe() api.VolumeStatus {
 
 	v.Committed.Epoch = v.Epoch
 	v.RoomBytes = uint64(s.GetRoomMib()) << 20
-	v.HistoryBytes = uint64(report.GetHistoryMib()) << 20
+	v.HistoryBytes = uint64(s.GetHistory().GetSizeMib()) << 20
 	if v.Serving {
 		v.FlushSeconds = float64(s.FlushMicroseconds) / 1e6
 	}
@@ -253,6 +253,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 
 	r.reportSilentReplicas()
 	r.reportSpace()
+	r.reportSnapshots()
 	if r.reportFileSystem() {
 		return api.VolumeDamaged
 	}

@@ -167,6 +167,16 @@ func (c *Controller) open(r *release) (described api.Release, ok bool) {
 	return described, true
 }
 
+// PreviousGood returns the number of the last good release before a project's newest one, or 0.
+func (c *Controller) PreviousGood(project string) uint32 {
+	for i, r := range c.projects[project] {
+		if i > 0 && r.isGood() {
+			return r.Number
+		}
+	}
+	return 0
+}
+
 // AddImages adds the images of all releases to a set. Those of each project's last good release are marked as needed.
 func (c *Controller) AddImages(needed map[[32]byte]bool) {
 	for _, list := range c.projects {

@@ -17,6 +17,7 @@ type History struct {
 	IsFirstDeploy bool          // no revision has been good yet
 	Schedule      *job.Schedule // nil unless it is a scheduled job
 	NextRun       int64         // in Unix seconds
+	GoodRelease   uint32        // the last good release before the project's current one, or 0
 }
 
 // Alarms adds the alarms of a workload whose state has been set by Summarize.
@@ -46,7 +47,7 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	switch {
 	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
-		hint := "apply a version that works, or `" + cmdline.Format("colloid rollback %s", cmp.Or(w.Project, name)) + "`"
+		hint := "apply a version that works, or " + api.RollbackAdvice(cmp.Or(w.Project, name), h.GoodRelease)
 		if w.VolumeGroup != "" {
 			hint += "; if it has changed the data, add --with-data"
 		}

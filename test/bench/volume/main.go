@@ -65,6 +65,7 @@ var parts = []part{
 	{name: "sync-local", run: (*bench).syncBesideLocal},
 	{name: "sync-space", run: (*bench).syncSpace},
 	{name: "sync-idle", run: (*bench).syncIdle},
+	{name: "real-size", compare: measureRealSize},
 	{name: "sync-undo", compare: compareMechanisms},
 }
 

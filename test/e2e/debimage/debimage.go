@@ -65,7 +65,7 @@ func PostgreSQL(t testing.TB) v1.Image {
 	root := filepath.Dir(filepath.Dir(servers[len(servers)-1]))
 	paths := []string{"/usr/share/postgresql/" + filepath.Base(root), "/usr/share/zoneinfo/UTC"}
 	for name := range strings.FieldsSeq("bin/postgres bin/initdb bin/pg_ctl bin/psql bin/pg_isready bin/pgbench " +
-		"lib/plpgsql.so lib/dict_snowball.so lib/amcheck.so") {
+		"bin/pg_dump bin/pg_dumpall lib/plpgsql.so lib/dict_snowball.so lib/amcheck.so") {
 		paths = append(paths, filepath.Join(root, name))
 	}
 

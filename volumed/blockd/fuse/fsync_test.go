@@ -1,6 +1,7 @@
 package fuse
 
 import (
+	"encoding/binary"
 	"errors"
 	"os"
 	"testing"
@@ -50,5 +51,17 @@ func TestFsyncWaitsForTheDevice(t *testing.T) {
 		if got := unix.Errno(-int32(order.Uint32(reply[4:]))); got != c.want {
 			t.Errorf("the flush returned %v, and fsync got errno %d, want %d", c.flushed, got, c.want)
 		}
+	}
+}
+
+func TestReadsAndWritesLeaveASlotForAFlush(t *testing.T) {
+	raw, err := make(slot, slotSize).execute(opInit, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var reply initReply
+	if _, err := binary.Decode(raw[outHeaderSize:], order, &reply); err != nil || reply.MaxBackground >= slots {
+		t.Errorf("the kernel may send %d requests for %d slots, %v", reply.MaxBackground, slots, err)
 	}
 }

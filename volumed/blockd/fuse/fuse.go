@@ -44,6 +44,10 @@ const (
 	writeInSize   = 40
 )
 
+// backgroundMax limits the loop device's reads and writes in flight. A write keeps its slot while the undo log reads the old
+// content, so without the limit a burst of writes would take every slot. The kernel does not count flushes.
+const backgroundMax = slots - 1
+
 // Opcodes.
 const (
 	opForget      = 2
@@ -156,7 +160,7 @@ func (s slot) execute(opcode uint32, device Device) ([]byte, error) {
 	case opInit:
 		const asyncRead, bigWrites, asyncDirectIO, maxPages = 1 << 0, 1 << 5, 1 << 15, 1 << 22
 		return newReply(initReply{Major: 7, Minor: 31, Flags: asyncRead | bigWrites | asyncDirectIO | maxPages,
-			MaxBackground: 128, CongestionThreshold: 128, MaxWrite: RequestMax, TimeGranularity: 1,
+			MaxBackground: backgroundMax, CongestionThreshold: backgroundMax, MaxWrite: RequestMax, TimeGranularity: 1,
 			MaxPages: uint16(RequestMax / os.Getpagesize())}), nil
 	case opOpen:
 		const directIO, noFlush, parallelWrites = 1 << 0, 1 << 5, 1 << 6

@@ -38,6 +38,11 @@ type DiskSpace struct {
 	Total int64
 	// Room is what all volumes together should still take. It is negative if they have taken more.
 	Room int64
+	// Reclaimable is what the other volumes' snapshots would add to Room. Margin is how far below 0 Room may fall before all
+	// snapshots but the protected ones must go.
+	Reclaimable, Margin int64
+	// HasLargerHistory is set if another volume should give up snapshots before this one.
+	HasLargerHistory bool
 	// Credit is what this replica and Rivals others may still take. It reaches beyond Room, for the writes that a file
 	// system has already accepted, and includes a loan.
 	Credit int64
@@ -50,11 +55,15 @@ type DiskSpace struct {
 type SpaceRequest struct {
 	Allocated int64 // the bytes of the leader's image
 	IsRescue  bool  // the volume needs the hosts' reserves to be mounted
+	// Evictable is the part of Allocated that the leader would free for lack of space, by deleting snapshots.
+	Evictable int64
 }
 
 // SpaceOffer describes a member's disk. Capacity and Limit are the bytes that its image would have with DiskSpace.Room
-// and DiskSpace.Credit.
-type SpaceOffer struct{ Total, Capacity, Limit int64 }
+// and DiskSpace.Credit. For Crowded and Critical, see Room.
+//
+// An offer names sizes of the image and not free bytes, so it stays true while the member lags behind the leader.
+type SpaceOffer struct{ Total, Capacity, Limit, Crowded, Critical int64 }
 
 // starvedLimit is the Limit of a starved member, which cannot even overwrite.
 const starvedLimit = -1
@@ -72,11 +81,12 @@ type Space struct {
 	asker     uint64        // the replica that made it
 
 	// The rest belongs to a leader.
-	offers   map[uint64]SpaceOffer // by member
-	admitted map[int64]uint64      // extents that unapplied writes will allocate, with the number of their batch
-	refused  int64                 // the bytes that a waiting write needs, or 0
-	blocked  time.Duration         // since when writes have waited for space, or 0
-	rescued  time.Duration         // the end of the rescue
+	evictable int64                 // see SpaceRequest
+	offers    map[uint64]SpaceOffer // by member
+	admitted  map[int64]uint64      // extents that unapplied writes will allocate, with the number of their batch
+	refused   int64                 // the bytes that a waiting write needs, or 0
+	blocked   time.Duration         // since when writes have waited for space, or 0
+	rescued   time.Duration         // the end of the rescue
 }
 
 // NewSpace returns the Space of a replica. It calls wake when a member makes its first offer.
@@ -123,11 +133,7 @@ func (s *Space) answer(to uint64, request SpaceRequest) {
 	r.inBackground(func() { disk = s.disk.Measure(size, borrow) }, func() error {
 		s.measuring = false
 		s.reserve = disk.Reserve
-		offer := SpaceOffer{Total: disk.Total, Capacity: occupied + disk.Room, Limit: occupied + s.shareOf(disk, occupied)}
-		if s.IsStarved() {
-			offer.Limit = starvedLimit
-		}
-
+		offer := s.offerFor(disk, occupied)
 		if s.asker == r.id {
 			s.accept(r.id, offer)
 		} else {
@@ -135,6 +141,32 @@ func (s *Space) answer(to uint64, request SpaceRequest) {
 		}
 		return nil
 	})
+}
+
+func (s *Space) offerFor(disk DiskSpace, occupied int64) SpaceOffer {
+	atFloor := occupied + disk.Room
+	offer := SpaceOffer{
+		Total: disk.Total, Capacity: atFloor + disk.Reclaimable, Limit: occupied + s.shareOf(disk, occupied),
+		Crowded: atFloor, Critical: atFloor + disk.Margin,
+	}
+
+	if disk.HasLargerHistory {
+		offer.Crowded = offer.Critical
+	}
+	if s.IsStarved() {
+		offer.Limit = starvedLimit
+	}
+	return offer
+}
+
+// SetEvictable sets what a leader tells its members in SpaceRequest.Evictable.
+func (s *Space) SetEvictable(bytes int64) { s.evictable = bytes }
+
+// Evictable returns the bytes of this replica's files that the last leader would free for lack of space.
+func (s *Space) Evictable() int64 {
+	occupied := s.replica.store.Occupied()
+	staying := max(0, s.request.Allocated-s.request.Evictable)
+	return max(0, min(s.request.Evictable, occupied-staying))
 }
 
 // shareOf returns this replica's part of a disk's credit. The shares are equal, so that together they do not exceed it. But
@@ -196,7 +228,7 @@ func (s *Space) Maintain(mayRescue bool) {
 		s.rescued = 0
 	}
 
-	s.ask(SpaceRequest{Allocated: s.Allocated(), IsRescue: s.now() < s.rescued})
+	s.ask(SpaceRequest{Allocated: s.Allocated(), IsRescue: s.now() < s.rescued, Evictable: s.evictable})
 }
 
 // shortage returns for how long the volume has been out of space, or 0.
@@ -246,6 +278,8 @@ type memberSpace struct {
 
 func limitOf(m memberSpace) int64    { return m.Limit }
 func capacityOf(m memberSpace) int64 { return m.Capacity }
+func crowdedOf(m memberSpace) int64  { return m.Crowded }
+func criticalOf(m memberSpace) int64 { return m.Critical }
 func totalOf(m memberSpace) int64    { return m.Total }
 
 // ranking returns the voters that are up and have made an offer, by descending value, and the size of a majority.
@@ -340,6 +374,9 @@ func (s *Space) forgetWrites() {
 type Room struct {
 	// Capacity is how large the image may become. It is 0 if the disks grant nothing more than a rescue needs.
 	Capacity int64
+	// Crowded is the size of the image above which some voter needs the space of automatic snapshots. Above Critical, the
+	// leader or a majority is close to refusing writes.
+	Crowded, Critical int64
 	// Cell is the cell whose disk sets the capacity.
 	Cell uint64
 	// Blocked is how long writes have been waiting for space.
@@ -360,6 +397,12 @@ func (s *Space) Room() (room Room, isKnown bool) {
 	voters, majority := s.ranking(totalOf)
 	room = Room{Capacity: max(0, capacity.Capacity), Cell: capacity.Cell, DiskSize: voters[majority-1].Total}
 	room.Blocked = s.shortage()
+
+	// Data may outgrow the smallest disk, but automatic snapshots are not worth a replica.
+	voters, _ = s.ranking(crowdedOf)
+	room.Crowded = voters[len(voters)-1].Crowded
+	critical, _ := s.bottleneck(criticalOf)
+	room.Critical = critical.Critical
 
 	// Deleted data counts as room, but a file system need not reuse its place.
 	if room.Blocked > 0 || s.request.IsRescue {

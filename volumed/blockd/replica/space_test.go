@@ -426,3 +426,20 @@ func TestTheTableFollowsTheDataAndNotTheDevice(t *testing.T) {
 		t.Fatalf("the table has %d bytes, and starts at extent %d: %v", tableBytes, s.NextAllocated(0), err)
 	}
 }
+
+func TestSnapshotsGiveWayToTheSmallestVoter(t *testing.T) {
+	s := newSite(1, 1, simPlenty, map[string]int{})
+	w := s.worlds[0]
+	s.await(t, "three replicas", w.settled)
+
+	leader := w.leader()
+	small := w.cells[(slices.Index(w.cells[:], leader)+1)%3]
+	small.disk.host.size = simPlenty / 4
+	leader.space.SetEvictable(simExtentSize)
+
+	s.await(t, "the small disk to limit only the snapshots", func() bool {
+		room, _ := leader.space.Room()
+		return room.Crowded <= simPlenty/4 && min(room.Capacity, room.Critical) > simPlenty/2
+	})
+	s.await(t, "its host to count them as free space", func() bool { return small.space.Evictable() == simExtentSize })
+}

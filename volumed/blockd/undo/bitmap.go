@@ -74,6 +74,21 @@ func (b bitmap) all() iter.Seq[int64] {
 	}
 }
 
+// countOutside returns the number of members that other lacks.
+func (b bitmap) countOutside(other bitmap) (count int64) {
+	for number, p := range b {
+		excluded := other.page(number)
+		if *p == excluded {
+			continue
+		}
+
+		for i := range p {
+			count += int64(bits.OnesCount8(p[i] &^ excluded[i]))
+		}
+	}
+	return count
+}
+
 // union returns a new bitmap with the members of all the given ones.
 func union(bitmaps ...bitmap) bitmap {
 	result := bitmap{}

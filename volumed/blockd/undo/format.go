@@ -24,13 +24,15 @@ type root struct {
 	Rescue    uint64  `json:",omitzero"`
 	Snapshots []entry `json:",omitempty"` // oldest first
 	Intent    Intent  `json:",omitzero"`
+	Loss      Loss    `json:",omitzero"`
 }
 
 // entry is a snapshot in the root.
 type entry struct {
 	Snapshot
-	Epoch uint64 // the one that the snapshot began
-	Slot  int    // holds its copy of the used bitmap
+	Epoch  uint64 // the one that the snapshot began
+	Slot   int    // holds its copy of the used bitmap
+	Waived int64  `json:",omitzero"` // see Log.Waive
 
 	// used is that copy, which never changes. If a part of it could not be read, isDamaged is set and all extents of that part
 	// count as used. Neither is stored, so the snapshot is intact for a later Log if the part is repaired.

@@ -68,7 +68,7 @@ func TestTheLargestRootFitsItsExtent(t *testing.T) {
 	r := root{Epoch: epochMax, Rescue: math.MaxUint64, Intent: Intent{math.MaxUint64, math.MaxUint64}}
 	for slot := range fuzzLayout.SnapshotsMax {
 		s := Snapshot{ID: math.MaxUint64, Label: strings.Repeat("\x00", LabelMax), Time: math.MinInt64, Size: 2 << 40,
-			IsProtected: true, IsUntrusted: true, MayLackBlocks: true}
+			IsUntrusted: true, MayLackBlocks: true}
 		r.Snapshots = append(r.Snapshots, entry{Snapshot: s, Epoch: epochMax, Slot: slot})
 	}
 

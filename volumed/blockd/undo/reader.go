@@ -80,7 +80,24 @@ func (l *Log) OpenReader(id uint64) (*Reader, error) {
 		r.Close()
 		return nil, err
 	}
+
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	l.readers[r] = true
 	return r, nil
+}
+
+// IsBeingRead reports whether a snapshot has an open Reader. It never waits for the device.
+func (l *Log) IsBeingRead(id uint64) bool {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+
+	for r := range l.readers {
+		if r.entry.ID == id {
+			return true
+		}
+	}
+	return false
 }
 
 // Snapshot describes the snapshot as it was when the Reader was opened.
@@ -91,6 +108,10 @@ func (r *Reader) Extents() []int64 { return slices.Collect(r.entry.used.all()) }
 
 // Close releases the Reader, once its last Read has returned.
 func (r *Reader) Close() {
+	r.log.mutex.Lock()
+	delete(r.log.readers, r)
+	r.log.mutex.Unlock()
+
 	r.log.changing.Lock()
 	defer r.log.changing.Unlock()
 	r.log.closeIndex(r.index)

@@ -2,6 +2,8 @@ package undo
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
 	"slices"
 )
 
@@ -18,6 +20,30 @@ type Intent struct {
 // IsPending reports whether there is a rollback to finish.
 func (i Intent) IsPending() bool { return i.Target != 0 && !i.IsImport }
 
+// LostBlocksError means that no replica has some blocks of a snapshot. It is a kind of ErrLostBlock.
+type LostBlocksError struct{ Count int64 }
+
+func (e *LostBlocksError) Error() string {
+	return fmt.Sprintf("the snapshot has lost %d of its blocks to damaged sectors", e.Count)
+}
+
+func (e *LostBlocksError) Unwrap() error { return ErrLostBlock }
+
+// Waive lets rollbacks to a snapshot fill its lost blocks with zeros, unless it loses more than count. Only the file system can
+// tell whether those blocks matter.
+func (l *Log) Waive(id uint64, count int64) error {
+	return l.update(func(next *root) error {
+		i := next.position(id)
+		if i < 0 {
+			return ErrNotFound
+		}
+
+		next.Snapshots[i].Waived = count
+		next.Snapshots[i].MayLackBlocks = true
+		return nil
+	})
+}
+
 // Verify reads every record that a rollback to a snapshot needs, and returns the bytes that they hold. With an undo snapshot, the
 // rollback takes up to that much space. The data may be in use meanwhile.
 func (l *Log) Verify(id uint64) (size int64, err error) {
@@ -29,7 +55,7 @@ func (l *Log) Verify(id uint64) (size int64, err error) {
 }
 
 // visitChanges calls visit with the content that a trusted snapshot has in each range that has been saved since. A range lies within
-// one extent.
+// one extent. Lost blocks have zeros, and cause a *LostBlocksError at the end unless they are waived.
 func (l *Log) visitChanges(id uint64, visit func(part Range, content []byte) error) error {
 	r, err := l.OpenReader(id)
 	if err != nil {
@@ -41,19 +67,50 @@ func (l *Log) visitChanges(id uint64, visit func(part Range, content []byte) err
 		return ErrUntrusted
 	}
 
+	var lost int64
 	buffer := make([]byte, l.layout.ExtentSize)
 	for _, changed := range l.rangesOf(r.savedBlocks()) {
 		for _, part := range changed.split(l.layout.ExtentSize) {
 			content := buffer[:part.Length]
-			if err := r.fill(content, part); err != nil {
+			count, err := r.fillAroundLosses(content, part)
+			if err != nil {
 				return err
 			}
+
+			lost += count
 			if err := visit(part, content); err != nil {
 				return err
 			}
 		}
 	}
+
+	if lost > r.entry.Waived {
+		return &LostBlocksError{lost}
+	}
 	return nil
+}
+
+// fillAroundLosses is like fill for whole blocks, but zeroes and counts those that are lost for good.
+func (r *Reader) fillAroundLosses(p []byte, part Range) (lost int64, err error) {
+	if err := r.fill(p, part); !isLoss(err) {
+		return 0, err
+	}
+
+	for _, block := range part.split(r.log.layout.BlockSize) {
+		content := block.in(p, part.Offset)
+		if err := r.fill(content, block); isLoss(err) {
+			clear(content)
+			lost++
+		} else if err != nil {
+			return 0, err
+		}
+	}
+	return lost, nil
+}
+
+func isLoss(err error) bool {
+	damage, isDamaged := errors.AsType[*DamageError](err)
+	return errors.Is(err, ErrLostBlock) || (isDamaged && damage.IsPermanent)
 }
 
 // savedBlocks returns the blocks that the snapshot takes from records.

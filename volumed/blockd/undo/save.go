@@ -108,7 +108,7 @@ func (l *Log) continuesRun(block int64) bool {
 
 // save adds records to the current epoch. The caller holds changing.
 func (l *Log) save(blocks []savedBlock) error {
-	if err := l.noteLost(blocks); err != nil {
+	if err := l.noteLost(blocks, l.root.Epoch); err != nil {
 		return err
 	}
 
@@ -120,10 +120,12 @@ func (l *Log) save(blocks []savedBlock) error {
 	})
 }
 
-// noteLost marks the snapshots that may need a lost block.
-func (l *Log) noteLost(blocks []savedBlock) error {
+// noteLost marks the snapshots that may need a lost record of an epoch.
+func (l *Log) noteLost(blocks []savedBlock, epoch uint64) error {
 	for _, b := range blocks {
-		isAffected := func(e entry) bool { return !e.MayLackBlocks && e.used.has(l.layout.extentOf(b.block)) }
+		isAffected := func(e entry) bool {
+			return !e.MayLackBlocks && e.Epoch <= epoch && e.used.has(l.layout.extentOf(b.block))
+		}
 		if !b.isLost || !slices.ContainsFunc(l.root.Snapshots, isAffected) {
 			continue
 		}

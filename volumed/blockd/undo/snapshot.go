@@ -1,9 +1,11 @@
 package undo
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 	"unicode/utf8"
 )
 
@@ -26,12 +28,10 @@ type Snapshot struct {
 	// Destinations identifies the backup destinations that need the snapshot; see Log.Keep.
 	Destinations []uint64 `json:",omitempty"`
 
-	// IsProtected makes the snapshot the last to give way on a full disk; see State.Evictable.
-	IsProtected bool `json:",omitzero"`
-
 	// The Log sets the other fields.
 
-	Size int64 // of the data, in bytes
+	Size  int64 // of the data, in bytes
+	Until int64 `json:",omitzero"` // see Log.Confirm
 	// IsUntrusted is set if records may be missing, after a rescue or damage to the history. The snapshot can still be read, but
 	// may then return newer data without any error.
 	IsUntrusted bool `json:",omitzero"`
@@ -53,29 +53,23 @@ func (s *Snapshot) validate() error {
 type State struct {
 	Snapshots []Snapshot // oldest first
 	Intent    Intent
+	Loss      Loss
+}
+
+// Loss records that snapshots were given up on which an operator may rely. The Log only stores it.
+type Loss struct {
+	Time     int64  // in Unix nanoseconds; 0 if nothing was lost
+	Snapshot uint64 // the ID of the last one; 0 if the root was lost
 }
 
 // State never waits for the device. The result is durable only after the device's next flush.
 func (l *Log) State() State {
 	current := l.currentRoot()
-	state := State{Intent: current.Intent}
+	state := State{Intent: current.Intent, Loss: current.Loss}
 	for _, e := range current.Snapshots {
 		state.Snapshots = append(state.Snapshots, e.describe())
 	}
 	return state
-}
-
-// Evictable returns the snapshot that should give way first to a write that lacks space: the oldest unprotected one, or else the
-// oldest protected one. The target of a rollback never gives way. Once no other snapshot is left, nothing has to be saved.
-func (s State) Evictable() (snapshot Snapshot, exists bool) {
-	for _, isProtected := range []bool{false, true} {
-		for _, snapshot := range s.Snapshots {
-			if snapshot.IsProtected == isProtected && snapshot.ID != s.Intent.Target {
-				return snapshot, true
-			}
-		}
-	}
-	return Snapshot{}, false
 }
 
 // Take adds a snapshot with all writes that have completed, and returns once it is durable.
@@ -138,8 +132,12 @@ func (l *Log) copyUsed(slot Range) error {
 
 // Delete removes a snapshot durably, and makes its readers fail. It needs no space, and frees none before the next Collect. It
 // returns ErrRollingBack for the target of a rollback.
-func (l *Log) Delete(id uint64) error {
+func (l *Log) Delete(id uint64) error { return l.Evict(id, Loss{}) }
+
+// Evict is like Delete, but the same write records a loss, unless that is zero.
+func (l *Log) Evict(id uint64, loss Loss) error {
 	return l.update(func(next *root) error {
+		next.Loss = cmp.Or(loss, next.Loss)
 		i := next.position(id)
 		if i < 0 {
 			return ErrNotFound
@@ -154,6 +152,39 @@ func (l *Log) Delete(id uint64) error {
 		}
 
 		next.Snapshots = slices.Delete(next.Snapshots, i, i+1)
+		return nil
+	})
+}
+
+// SetLoss durably replaces State.Loss.
+func (l *Log) SetLoss(loss Loss) error {
+	return l.update(func(next *root) error {
+		next.Loss = loss
+		return nil
+	})
+}
+
+// Confirm notes that the data still equals a snapshot at a time in Unix nanoseconds. An idle volume should write nothing, so the note
+// reaches the device only once an hour, or with the next change to the root.
+func (l *Log) Confirm(id uint64, until int64) error {
+	return l.locked(func() error {
+		next := l.root.clone()
+		i := next.position(id)
+		if i < 0 {
+			return ErrNotFound
+		}
+
+		e := &next.Snapshots[i]
+		hourOf := func(instant int64) int64 { return max(0, instant-e.Time) / int64(time.Hour) }
+		isNewHour := hourOf(until) > hourOf(e.Until)
+		e.Until = until
+		if isNewHour {
+			return l.commit(next)
+		}
+
+		l.mutex.Lock()
+		defer l.mutex.Unlock()
+		l.root = next
 		return nil
 	})
 }

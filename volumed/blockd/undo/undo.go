@@ -97,8 +97,8 @@ type Log struct {
 	unscanned  bitmap        // the packs of earlier Logs whose headers have not been read yet
 	compacted  map[span]bool // the spans in which the collector has nothing left to do
 
-	// changing is held from the decision to change the device until the change is made, even if the device makes that wait. It
-	// is never held during a read.
+	// changing is held from the decision to change the device until the change is made, even if the device makes that wait. Only
+	// Cure holds it during a read.
 	changing sync.Locker
 	failure  error // of a change, after which the fields may no longer describe the device
 	packs    packTable
@@ -112,6 +112,8 @@ type Log struct {
 	mutex sync.Mutex
 	root  root
 	used  bitmap // the extents that hold data; all others read as zeros
+
+	readers map[*Reader]bool // the open ones; mutex alone guards it
 }
 
 // locked calls change under the lock that orders all changes.

@@ -247,7 +247,7 @@ func TestAPendingRollbackKeepsItsTargetAndHidesTheData(t *testing.T) {
 	v := newVolume(t, 1)
 	v.fill('b', 0, extent)
 	v.take(2)
-	v.must(v.BeginRollback(undo.Intent{Target: 1}, &undo.Snapshot{ID: 3, IsProtected: true}))
+	v.must(v.BeginRollback(undo.Intent{Target: 1}, &undo.Snapshot{ID: 3}))
 
 	p := make([]byte, block)
 	for _, err := range []error{v.Read(p, 0), v.Write(p, 0), v.Zero(0, block), v.Zero(0, extent), v.Take(undo.Snapshot{ID: 4}), v.Delete(1)} {
@@ -257,21 +257,11 @@ func TestAPendingRollbackKeepsItsTargetAndHidesTheData(t *testing.T) {
 	v.fillDisk()
 	for _, id := range []uint64{2, 3} {
 		v.want(v.FinishRollback(), undo.ErrNoSpace)
-		if s, _ := v.State().Evictable(); s.ID != id {
-			t.Fatalf("snapshot %d gives way, want %d", s.ID, id)
-		}
 		v.must(v.Delete(id))
 	}
 
 	v.must(v.FinishRollback())
 	v.expect(v.Read, 'a', 0, extent)
-}
-
-func TestProtectedSnapshotsGiveWayLast(t *testing.T) {
-	state := undo.State{Snapshots: []undo.Snapshot{{ID: 1, IsProtected: true}, {ID: 2}, {ID: 3}}}
-	if s, _ := state.Evictable(); s.ID != 2 {
-		t.Errorf("snapshot %d gives way", s.ID)
-	}
 }
 
 func TestARollbackThatCannotFinishIsReplaced(t *testing.T) {

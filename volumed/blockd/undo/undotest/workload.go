@@ -154,6 +154,9 @@ func (w *Workload) run() {
 	w.loop(50, w.compare)
 	w.loop(50, w.compare)
 	w.loop(400, w.rollBack)
+	if w.HasDamage {
+		w.loop(600, w.cure)
+	}
 
 	w.await(func() bool { return w.loops == 0 })
 	w.cleanUp()
@@ -256,8 +259,8 @@ func (w *Workload) withSpace(operation func() error) error {
 		}
 
 		w.counts["refusals for lack of space"]++
-		if s, exists := w.log.State().Evictable(); exists && w.random.IntN(10) == 0 {
-			w.delete(s.ID)
+		if w.random.IntN(10) == 0 {
+			w.delete(w.pick())
 			w.collect()
 		}
 		w.Stall()
@@ -327,6 +330,19 @@ func (w *Workload) collect() {
 		}
 	})
 	w.succeeded("collect", err, undo.ErrNoSpace)
+}
+
+// cure visits the allocated extents. A snapshot may lose blocks that way, but must never get wrong ones.
+func (w *Workload) cure() {
+	for offset := int64(0); ; offset += w.layout.ExtentSize {
+		next, err := w.device.NextData(offset)
+		if err != nil || next < 0 {
+			return
+		}
+
+		offset = next
+		w.succeeded("cure", w.log.Cure(offset/w.layout.ExtentSize), undo.ErrNoSpace)
+	}
 }
 
 func (w *Workload) compare() {

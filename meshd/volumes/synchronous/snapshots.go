@@ -1,0 +1,77 @@
+package synchronous
+
+import (
+	"cmp"
+	"fmt"
+
+	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/ipc/volumepb"
+)
+
+// retention returns the settings by which snapshots expire. They are 0 if not even a stopped workload uses the volume.
+func (g *group) retention() (keep, hours uint32) {
+	d := g.demand
+	if d == nil {
+		d = g.volumes.Declared(g.name)
+	}
+	if len(d.Keys) == 0 {
+		return 0, 0
+	}
+	return cmp.Or(d.Keep, workload.VolumeKeepDefault), cmp.Or(d.HistoryHours, workload.VolumeHistoryDefault)
+}
+
+// snapshots returns what the owner has last said about the snapshots, or nil.
+func (t triage) snapshots() *blockpb.History {
+	_, report := t.owner()
+	return report.GetStatus().GetHistory()
+}
+
+func snapshotName(number uint64) string { return fmt.Sprintf("%.6x", volumepb.SnapshotID(number)) }
+
+// protectedHint names the protected snapshots of a volume that is short of space, if deleting them would help. Otherwise it is "".
+func (t triage) protectedHint() string {
+	const worthMiB = 16
+
+	h := t.snapshots()
+	if h.GetProtectedMib() < worthMiB {
+		return ""
+	}
+	return fmt.Sprintf("protected snapshots keep %d MiB of deleted and overwritten data; to delete the largest, run `%s`",
+		h.ProtectedMib, cmdline.Format("colloid volumes rm-snapshot %s %s", t.name, snapshotName(h.Largest)))
+}
+
+// reportSnapshots raises the alarms for lost and damaged snapshots.
+func (r reporter) reportSnapshots() {
+	h := r.triage.snapshots()
+	if h == nil {
+		return
+	}
+
+	if h.Lost != nil {
+		text := fmt.Sprintf("the protected snapshot %s was deleted with all older ones, because writes had no disk space", snapshotName(*h.Lost))
+		remedy := "free space on the volume's hosts"
+		if *h.Lost == 0 {
+			text = "all snapshots were lost, because their list was damaged on every replica"
+			remedy = "check the disks of the volume's hosts"
+		}
+
+		r.raise(api.AlarmVolumeSnapshotLost.Critical(text,
+			fmt.Sprintf("%s, and run `%s`, which clears this alarm", remedy, cmdline.Format("colloid volumes snapshot %s", r.name))))
+	}
+
+	if h.DamagedCount > 0 {
+		severity := api.Warning
+		if h.DamagedProtected {
+			severity = api.Critical
+		}
+
+		r.raise(api.AlarmVolumeSnapshotDamaged.New(severity,
+			fmt.Sprintf("%d of its snapshots may have wrong or missing data, including %s", h.DamagedCount, snapshotName(h.Damaged)),
+			fmt.Sprintf("rely on backups for earlier states; `%s` marks the damaged snapshots, and `%s` deletes this one",
+				cmdline.Format("colloid volumes history %s", r.name),
+				cmdline.Format("colloid volumes rm-snapshot %s %s", r.name, snapshotName(h.Damaged)))))
+	}
+}

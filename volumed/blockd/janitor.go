@@ -1,0 +1,253 @@
+package blockd
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"colloid.net/internal/retention"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/undo"
+)
+
+const (
+	// protectionTime is how long writes wait for space before even protected snapshots give way. It is well below noSpaceTimeout.
+	protectionTime = 20 * time.Second
+	// creditTime is how long the space of a deleted snapshot may take to reach the waiting writes.
+	creditTime = time.Second
+
+	// The newest snapshot counts as in use for freshTime, because whoever has asked for it is about to read it. So does the
+	// source of a restore for preparedTime, while the project's other volumes are prepared and its workloads stop.
+	freshTime    = time.Minute
+	preparedTime = 6 * time.Hour
+
+	// The collector waits collectStepDelay after each step, and copies at most collectRate bytes per second.
+	collectStepDelay = time.Millisecond
+	collectRate      = 8 << 20
+	// collectRetry is the time before a collection or a measurement that has failed is repeated.
+	collectRetry = time.Minute
+	// measureRest is the time between two measurements, as a multiple of their duration.
+	measureRest = 50
+	// cureInterval is the time between the attempts to cure lost sectors.
+	cureInterval = 2 * time.Second
+)
+
+// preparedSnapshot is the last snapshot that was verified for a restore.
+type preparedSnapshot struct {
+	id   uint64
+	time time.Time
+}
+
+// rank applies the volume's retention to its present snapshots.
+func (h *history) rank() ranking {
+	state, prepared := h.log.State(), h.prepared.Load()
+	return h.mount.volume.retentionPolicy().rank(state, func(s undo.Snapshot) bool {
+		isNewest := s.ID == state.Snapshots[len(state.Snapshots)-1].ID
+		isFresh := isNewest && time.Since(time.Unix(0, s.Time)).Abs() < freshTime
+		isPrepared := prepared != nil && prepared.id == s.ID && time.Since(prepared.time) < preparedTime
+		return isFresh || isPrepared || h.log.IsBeingRead(s.ID)
+	})
+}
+
+// conditions is a volume's state at one instant.
+type conditions struct {
+	historyUsage
+	room        volumeRoom
+	allocated   int64
+	lostExtents []int64
+}
+
+func (c *conditions) isShort() bool {
+	return c.room.Blocked > 0 || (c.room.isKnown && c.allocated > c.room.Crowded)
+}
+
+func (h *history) conditions() *conditions {
+	v := h.mount.volume
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	c := &conditions{historyUsage: v.usage, lostExtents: v.last.LostExtents}
+	if v.replica != nil {
+		c.room.Room, c.room.isKnown = v.space.Room()
+		c.allocated = v.space.Allocated()
+	}
+	return c
+}
+
+// janitor deletes the snapshots that have expired or that take too much space, and runs the collector.
+type janitor struct {
+	*history
+	retry <-chan time.Time // nil unless the last collection has failed
+
+	collected, cured time.Time
+	measureDue       time.Time
+	measureErr       error
+}
+
+func (h *history) maintain() {
+	j := &janitor{history: h}
+	for {
+		select {
+		case <-h.ctx.Done():
+			return
+		case <-h.garbage:
+			j.collect()
+		case <-j.retry:
+			j.collect()
+		case <-h.review:
+		}
+
+		// The members' offers and the waiting writes get to notice any new space before another snapshot gives way.
+		h.sleep(replica.TickInterval)
+		j.tidy()
+	}
+}
+
+func (j *janitor) collect() {
+	j.updateUsage(func(u *historyUsage) { u.isUntidy = true })
+	j.expire()
+
+	err := j.log.Collect(func(copied int64) {
+		j.moved.Add(copied)
+		if !j.conditions().isShort() {
+			j.sleep(collectStepDelay + time.Duration(copied)*time.Second/collectRate)
+		}
+	})
+
+	j.isFull.Store(false)
+	j.giveUpSpace()
+	j.collected = time.Now()
+	j.retry = nil
+
+	if err == nil {
+		j.collections.Add(1)
+	} else if !endsMount(err) {
+		slog.Warn("cannot free all the space of deleted snapshots yet", "volume", j.mount.volume.group, "error", err)
+		j.retry = time.After(collectRetry)
+	}
+}
+
+// expire deletes the expired snapshots, and forgets a loss once an operator has taken a new snapshot. It reports whether it has
+// deleted any.
+func (j *janitor) expire() bool {
+	r, loss := j.rank(), j.log.State().Loss
+	isReplacement := func(s rankedSnapshot) bool { return s.Kind == retention.Manual && s.Time.UnixNano() > loss.Time }
+	if loss.Time != 0 && slices.ContainsFunc(r, isReplacement) {
+		_ = j.log.SetLoss(undo.Loss{}) // fails only if the mount has ended
+	}
+
+	var hasDeleted bool
+	for _, s := range r.expired() {
+		if j.log.Delete(s.id) == nil {
+			hasDeleted = true
+		}
+	}
+	return hasDeleted
+}
+
+// tidy takes the next step towards a history that fits its settings and its disks.
+func (j *janitor) tidy() {
+	policy := j.mount.volume.retentionPolicy()
+	isDone := false
+
+	switch c := j.conditions(); {
+	case j.expire():
+		signal(j.garbage)
+	case c.room.Blocked > 0 || j.isFull.Load():
+		j.yieldToWrites(c.room.Blocked)
+	case j.refresh(c):
+		c = j.conditions()
+		j.evict(c.surplus(c.room, c.allocated))
+		j.cure(c.lostExtents)
+		isDone = true
+	default:
+		isDone = j.measureErr != nil
+	}
+
+	state := j.log.State()
+	j.updateUsage(func(u *historyUsage) {
+		u.state = state
+		u.policy = policy
+		u.isUntidy = !isDone || len(j.garbage) > 0
+	})
+}
+
+// refresh measures the history if it has changed, and reports whether the volume's usage is up to date.
+func (j *janitor) refresh(c *conditions) bool {
+	drift := j.log.HistorySize() - c.size
+	isClose := max(drift, -drift) <= min(c.size/32, c.room.negligible())
+	if c.isMeasured && isClose && slices.Equal(j.rank(), c.ranking) {
+		return true
+	}
+
+	isUrgent := c.isShort() && j.measureErr == nil
+	if time.Now().Before(j.measureDue) && !isUrgent {
+		return false
+	}
+
+	began := time.Now()
+	j.measureErr = j.measure()
+	j.measureDue = time.Now().Add(min(measureRest*time.Since(began), collectRetry))
+	if j.measureErr != nil && !endsMount(j.measureErr) {
+		slog.Warn("cannot measure the space of the snapshots", "volume", j.mount.volume.group, "error", j.measureErr)
+		j.measureDue = time.Now().Add(collectRetry)
+	}
+	return j.measureErr == nil
+}
+
+// yieldToWrites deletes snapshots for writes that have waited for some time.
+func (j *janitor) yieldToWrites(waited time.Duration) {
+	intent := j.log.State().Intent
+	switch {
+	case len(j.garbage) > 0:
+		return
+	case j.isFull.Load():
+		waited = math.MaxInt64 // no operator can end this shortage
+	case time.Since(j.collected) < creditTime:
+		waited = 0
+	case intent.IsImport && intent.Target != 0:
+		waited = 0 // the import fails and is rolled back instead
+	}
+
+	j.evict(j.rank().forWaitingWrites(waited))
+}
+
+func (j *janitor) evict(snapshots ranking) {
+	for _, s := range snapshots {
+		var loss undo.Loss
+		level := slog.LevelInfo
+		if s.isProtected {
+			loss = undo.Loss{Time: time.Now().UnixNano(), Snapshot: s.id}
+			level = slog.LevelError
+		}
+
+		// A failure means that the snapshot or the mount is gone, or that a rollback now needs the snapshot.
+		if j.log.Evict(s.id, loss) != nil {
+			continue
+		}
+
+		slog.Log(j.ctx, level, "deleted a snapshot to free disk space", "volume", j.mount.volume.group,
+			"snapshot", fmt.Sprintf("%016x", s.id), "taken", s.Time, "protected", s.isProtected)
+		signal(j.garbage)
+	}
+}
+
+// cure overwrites the lost sectors in one extent, if only the history uses it.
+func (j *janitor) cure(lost []int64) {
+	if len(lost) == 0 || time.Since(j.cured) < cureInterval {
+		return
+	}
+	defer j.giveUpSpace()
+
+	err := j.log.Cure(lost[rand.IntN(len(lost))])
+	if err == nil {
+		err = historyDevice{j.mount}.Flush()
+	}
+	if err != nil && !endsMount(err) {
+		slog.Warn("cannot overwrite the lost sectors of a snapshot yet", "volume", j.mount.volume.group, "error", err)
+	}
+	j.cured = time.Now()
+}

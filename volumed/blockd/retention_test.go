@@ -1,0 +1,182 @@
+package blockd
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"colloid.net/internal/retention"
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/undo"
+	"colloid.net/volumed/holder"
+)
+
+var usualRetention = retentionPolicy{Policy: retention.Policy{Keep: 1, Hours: 168}}
+
+// rankHourly numbers snapshots from 1, puts them an hour apart, and ranks them.
+func (p retentionPolicy) rankHourly(snapshots ...undo.Snapshot) ranking {
+	for i := range snapshots {
+		snapshots[i].ID = uint64(i + 1)
+		snapshots[i].Time = int64(i) * int64(time.Hour)
+	}
+	return p.rank(undo.State{Snapshots: snapshots}, func(undo.Snapshot) bool { return false })
+}
+
+func (r ranking) ids() (ids []uint64) {
+	for _, s := range r {
+		ids = append(ids, s.id)
+	}
+	return ids
+}
+
+// oneOfEach returns snapshots from the most to the least valuable, so that their ages cannot explain the order of eviction.
+func oneOfEach(p retentionPolicy) ranking {
+	return p.rankHourly(
+		undo.Snapshot{Reason: volumepb.ReasonBeforeRelease, IsGood: true}, undo.Snapshot{Destinations: []uint64{7}},
+		undo.Snapshot{Reason: volumepb.ReasonBeforeRelease}, undo.Snapshot{}, undo.Snapshot{},
+	)
+}
+
+func TestTheOrderOfEviction(t *testing.T) {
+	room := volumeRoom{Room: replica.Room{Crowded: 10 << 30, Critical: 14 << 30, DiskSize: 80 << 30}, isKnown: true}
+	onDisks := func(allocated, bytesEach int64) func(ranking) ranking {
+		return func(r ranking) ranking {
+			u := historyUsage{measurement: measurement{ranking: r}}
+			u.all.Discarded = bytesEach * int64(len(r))
+			u.needed.Discarded = u.all.Discarded - bytesEach*int64(len(r.where(rankedSnapshot.isSpare)))
+			u.protected.Discarded = bytesEach * int64(len(r.protected()))
+			return u.surplus(room, allocated)
+		}
+	}
+	afterWaiting := func(waited time.Duration) func(ranking) ranking {
+		return func(r ranking) ranking { return r.forWaitingWrites(waited) }
+	}
+
+	for name, test := range map[string]struct {
+		choose func(ranking) ranking
+		want   []uint64
+	}{
+		"ample space":          {onDisks(9<<30, 1<<30), nil},
+		"a crowded disk":       {onDisks(11<<30, 1<<30), []uint64{4, 5, 3}},
+		"nearly full disks":    {onDisks(15<<30, 1<<30), []uint64{4, 5, 3, 2}},
+		"a negligible history": {onDisks(15<<30, 1<<20), nil},
+		"writes wait":          {afterWaiting(19 * time.Second), []uint64{4, 5, 3, 2}},
+		"writes keep waiting":  {afterWaiting(21 * time.Second), []uint64{4, 5, 3, 2, 1}},
+	} {
+		var evicted ranking
+		for r := oneOfEach(usualRetention); len(test.choose(r)) > 0; {
+			evicted = append(evicted, test.choose(r)...)
+			r = r.where(func(s rankedSnapshot) bool { return !evicted.has(s.id) })
+		}
+		if !slices.Equal(evicted.ids(), test.want) {
+			t.Errorf("%s: the snapshots %v give way, want %v", name, evicted.ids(), test.want)
+		}
+	}
+}
+
+func TestOnlyRepeatedOverwritesExceedTheBudget(t *testing.T) {
+	const data = 10 << 30
+	for cost, isThinned := range map[undo.Cost]bool{{Records: data}: false, {Discarded: 3 * data}: false, {Records: 3 * data}: true} {
+		u := historyUsage{measurement: measurement{ranking: oneOfEach(usualRetention), dataMax: data, all: cost}}
+		if got := u.surplus(volumeRoom{}, 0); got.has(4) != isThinned {
+			t.Errorf("with %+v, the snapshots %v give way", cost, got.ids())
+		}
+	}
+}
+
+func TestWhatKeepsASnapshotFromExpiring(t *testing.T) {
+	short := retention.Policy{Keep: 1, Hours: 1}
+	for name, test := range map[string]struct {
+		policy       retentionPolicy
+		destinations []uint64
+		age          int
+		expires      bool
+	}{
+		"nothing":                  {retentionPolicy{Policy: short}, nil, 5, true},
+		"a backup destination":     {retentionPolicy{Policy: short}, []uint64{7}, 30, false},
+		"an abandoned destination": {retentionPolicy{Policy: short}, []uint64{7}, 60, true},
+		"unknown settings":         {retentionPolicy{}, nil, 60, false},
+		"host policy":              {retentionPolicy{short, true}, nil, 5, false},
+	} {
+		snapshots := make([]undo.Snapshot, test.age)
+		snapshots[0].Destinations = test.destinations
+		if expired := test.policy.rankHourly(snapshots...).expired(); expired.has(1) != test.expires {
+			t.Errorf("%s: the snapshots %v expire", name, expired.ids())
+		}
+	}
+
+	if len(retentionPolicy{}.rankHourly(make([]undo.Snapshot, holder.SnapshotsMax)...).expired()) == 0 {
+		t.Error("a volume with the most snapshots can take no further one")
+	}
+	if got := oneOfEach(retentionPolicy{short, true}).forWaitingWrites(time.Second); len(got) > 0 {
+		t.Errorf("the snapshots %v give way against host policy", got.ids())
+	}
+}
+
+func (o *soleOwner) awaitSnapshots(ids ...uint64) {
+	o.t.Helper()
+	o.await("the expected snapshots", func() bool { return slices.Equal(o.volume.usage.ranking.ids(), ids) && !o.volume.usage.isUntidy })
+}
+
+func TestSnapshotsExpireUnlessTheyAreReadOrRestored(t *testing.T) {
+	testenv.Full(t)
+	o := newSoleOwner(t)
+
+	var ids []uint64
+	for _, letters := range []string{"a", "b", "c", "d"} {
+		o.fill(letters)
+		ids = append(ids, o.take())
+	}
+
+	reader := o.session()
+	_, err := reader.Open(ids[0])
+	mustSucceed(t, err)
+	_, err = o.session().Verify(ids[1], holder.Undo{})
+	mustSucceed(t, err)
+
+	o.volume.want.Store(&blockpb.Desired{Volume: 1, Keep: 1}) // another volume's ID keeps it from changing the mount
+	o.awaitSnapshots(ids[3], ids[1], ids[0])
+	reader.Close()
+	o.awaitSnapshots(ids[3], ids[1])
+}
+
+func TestProtectedSnapshotsAreNotFreeSpace(t *testing.T) {
+	o := newSoleOwner(t)
+	o.fill("abcd")
+	protected := o.takeFor(volumepb.ReasonManual)
+	o.fill("abcdefgh")
+	o.take()
+	o.fill("--------")
+
+	v := o.volume
+	o.await("the measurement", func() bool { return v.usage.size == 8*extentSize && v.usage.all.Total() == v.usage.size })
+	v.do(func() {
+		if got, want := v.holderRoom().Capacity, wholeMiB(v.room.Capacity)-4*extentSize; got != want {
+			t.Errorf("the file system may take %d bytes, want %d", got, want)
+		}
+		if h := v.usage.describe(); h.SizeMib != 2 || h.ProtectedMib != 1 || h.Largest != protected {
+			t.Errorf("the status is %v", h)
+		}
+	})
+
+	if listed := o.list(); !listed[0].IsProtected || *listed[0].Frees != 0 || *listed[1].Frees != 4*extentSize {
+		t.Errorf("the snapshots are %+v", listed)
+	}
+}
+
+func TestTheLossOfAProtectedSnapshotIsReportedUntilAnotherIsTaken(t *testing.T) {
+	testenv.Full(t)
+	o := newSoleOwner(t)
+	o.fill("a")
+	protected := o.takeFor(volumepb.ReasonManual)
+	(&janitor{history: o.history}).evict(o.history.rank())
+
+	o.stop()
+	o.start(2)
+	o.await("the alarm", func() bool { return o.volume.status.Load().GetHistory().GetLost() == protected })
+	o.takeFor(volumepb.ReasonManual)
+	o.await("its end", func() bool { return o.volume.status.Load().GetHistory().GetLost() == 0 })
+}

@@ -1,0 +1,182 @@
+package blockd
+
+import (
+	"math"
+	"time"
+
+	"colloid.net/internal/diskbudget"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/undo"
+	"colloid.net/volumed/holder"
+)
+
+const (
+	// lossAlarmTime is how long a volume reports a lost snapshot, unless an operator takes a new one.
+	lossAlarmTime = 24 * time.Hour
+	// tidyRetry is how long a volume that could not be mounted does not ask for a mount again.
+	tidyRetry = time.Hour
+	// undoSpaceMin is how far a restore may go below the floor of the disks, so that a full volume can still be rolled back.
+	undoSpaceMin = 64 << 20
+)
+
+// historyUsage is what a leader knows of its volume's snapshots. It outlasts the mount. The volume's mutex guards it.
+type historyUsage struct {
+	measurement
+	state  undo.State      // at the last review
+	policy retentionPolicy // of that review
+
+	isUntidy bool      // snapshots are left to delete, to collect or to measure
+	failed   time.Time // when the volume last failed to be mounted
+}
+
+// measurement describes the disk space of a history, in bytes.
+type measurement struct {
+	isMeasured    bool
+	ranking       ranking // the snapshots that were measured
+	size, dataMax int64
+	frees         map[uint64]int64
+
+	// Each of these selections includes the next. needed has the snapshots that are not spare.
+	all, unbudgeted, needed, protected undo.Cost
+}
+
+func (m *measurement) evictable() int64 { return m.all.Total() - m.protected.Total() }
+func (m *measurement) spare() int64     { return m.all.Total() - m.needed.Total() }
+
+// measure updates the volume's usage.
+func (h *history) measure() error {
+	h.measuring.Lock()
+	defer h.measuring.Unlock()
+
+	r := h.rank()
+	unbudgeted := r.where(func(s rankedSnapshot) bool { return !s.isBudgeted })
+	needed := r.where(func(s rankedSnapshot) bool { return !s.isSpare() })
+	usage, err := h.log.Measure(r.has, unbudgeted.has, needed.has, r.protected().has)
+	if err != nil {
+		return err
+	}
+
+	h.updateUsage(func(u *historyUsage) {
+		u.measurement = measurement{
+			isMeasured: true, ranking: r, size: usage.Size, dataMax: usage.DataMax, frees: usage.Frees,
+			all: usage.Costs[0], unbudgeted: usage.Costs[1], needed: usage.Costs[2], protected: usage.Costs[3],
+		}
+	})
+	signal(h.mount.volume.wake)
+	return nil
+}
+
+// updateUsage does nothing once the mount has ended, because its work may have been cut short.
+func (h *history) updateUsage(update func(*historyUsage)) {
+	v := h.mount.volume
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	if !h.mount.aborted {
+		update(&v.usage)
+	}
+}
+
+// maintainUsage tells the members how much space the snapshots would give up. The caller holds the mutex.
+func (v *volume) maintainUsage(status *replica.Status) {
+	m := v.mount
+	hasHistory := m != nil && m.history != nil
+	switch {
+	case m == nil && status.HasLeader && !status.Leading:
+		v.usage = historyUsage{}
+	case hasHistory && m.history.problem != nil, v.mounts.problem != nil && (m == nil || !m.report.Mounted):
+		v.usage.failed = time.Now()
+	case hasHistory && m.report.Mounted:
+		v.usage.failed = time.Time{}
+		v.usage.isUntidy = v.usage.isUntidy || len(m.history.garbage) > 0
+	}
+
+	evictable := v.usage.evictable()
+	if evictable <= v.room.negligible() || time.Since(v.usage.failed) < tidyRetry {
+		evictable = 0
+	}
+	v.space.SetEvictable(evictable)
+}
+
+// shareEvictable lets the host's other volumes count this one's snapshots as free space. The caller holds the mutex.
+func (v *volume) shareEvictable(status *replica.Status) {
+	var evictable int64
+	if status.HasLeader {
+		evictable = v.space.Evictable()
+	}
+	v.evictable.Store(evictable)
+}
+
+// needsTidying reports whether the volume should be mounted even if nothing uses it, because only a mount can change the history.
+// The caller holds the mutex.
+func (v *volume) needsTidying() bool {
+	u, allocated := &v.usage, v.space.Allocated()
+	switch {
+	case time.Since(u.failed) < tidyRetry:
+		return false
+	case u.isUntidy:
+		return true
+	case !u.isMeasured:
+		// The other volumes must learn of this one's snapshots before they run out of space.
+		return v.room.Crowded-allocated < diskbudget.History.Of(v.room.DiskSize)/2
+	}
+
+	policy := v.retentionPolicy()
+	hasNewSettings := policy != u.policy && policy.Keep > 0
+	return hasNewSettings || len(u.surplus(v.room, allocated)) > 0
+}
+
+// describe returns nil while the history is unknown.
+func (u *historyUsage) describe() *blockpb.History {
+	if !u.isMeasured {
+		return nil
+	}
+
+	h := &blockpb.History{SizeMib: uint32((u.size + 1<<20 - 1) >> 20), ProtectedMib: uint32(u.protected.Total() >> 20)}
+	if h.ProtectedMib > 0 {
+		h.Largest = u.protected.Largest
+	}
+	if loss := u.state.Loss; loss.Time != 0 && time.Since(time.Unix(0, loss.Time)) < lossAlarmTime {
+		h.Lost = &loss.Snapshot
+	}
+
+	for _, s := range u.state.Snapshots {
+		if !s.IsUntrusted && !s.MayLackBlocks {
+			continue
+		}
+
+		h.DamagedCount++
+		if isProtected := u.ranking.protected().has(s.ID); isProtected || !h.DamagedProtected {
+			h.Damaged = s.ID
+			h.DamagedProtected = isProtected
+		}
+	}
+	return h
+}
+
+// listingOf describes the volume's snapshots and their space.
+func (v *volume) listingOf(snapshots []undo.Snapshot) holder.Listing {
+	protected := v.retentionPolicy().rank(undo.State{Snapshots: snapshots}, func(undo.Snapshot) bool { return false }).protected()
+	listing := holder.Listing{Snapshots: describeSnapshots(snapshots), FreeWithoutUndo: math.MaxInt64}
+
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+
+	for i, s := range listing.Snapshots {
+		listing.Snapshots[i].IsProtected = protected.has(s.ID)
+		if bytes, isKnown := v.usage.frees[s.ID]; isKnown {
+			listing.Snapshots[i].Frees = &bytes
+		}
+	}
+	if v.replica == nil {
+		return listing
+	}
+
+	staying := v.space.Allocated() - v.usage.spare()
+	listing.Free = max(0, v.room.Capacity-staying, min(undoSpaceMin, v.room.Critical-staying))
+	if kept := v.usage.protected; kept.Pinned > 0 {
+		listing.FreeWithoutUndo = max(listing.Free, v.room.Capacity-kept.Pinned-kept.Records)
+	}
+	return listing
+}
