@@ -3,7 +3,7 @@ package diskbudget
 import "testing"
 
 func TestTheFloorsKeepTheirOrderOnEveryDisk(t *testing.T) {
-	floors := []Floor{Caches, History, Snapshots, Volumes, Images, Writes, {}}
+	floors := []Floor{Caches, History, Snapshots, Views, Images, Writes, {}}
 	for total := int64(1 << 20); total < 1<<50; total += total / 8 {
 		for i, lower := range floors[1:] {
 			if floors[i].Of(total) <= lower.Of(total) {

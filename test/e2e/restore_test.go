@@ -569,13 +569,13 @@ func TestAProjectGoesBackOnFullDisksAndWithItsSecrets(t *testing.T) {
 		disks.writeTable()
 
 		if i == 0 {
-			f.colloid(1, "the copy needs about.*--force", "apply", allowTemporary, "-f", file("copy", password), "--data-from", "db")
+			f.colloid(1, "the new volumes need about.*--force", "apply", allowTemporary, "-f", file("copy", password), "--data-from", "db")
 			beforeRotation = time.Now().Format(time.RFC3339Nano)
 		}
 	}
 
 	testenv.Eventually(t, "all cells to have the last snapshot", func() bool { return len(disks.snapshots()[0].Cells) == 3 })
-	disks.fillDiskUpTo(roomForTheVolume+16, f.Cells...)
+	disks.fillDiskUpTo(roomForTheVolume, f.Cells...)
 
 	// Each refusal names the flag that the next attempt adds.
 	rollback := []string{"rollback", "db", "1", "--with-data", "--yes", "--wait"}

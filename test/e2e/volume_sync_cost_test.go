@@ -84,6 +84,34 @@ func TestDeletingTheFileWithALostSectorClearsTheAlarm(t *testing.T) {
 	f.inVolume("dd if=other iflag=direct | grep neighbor")
 }
 
+func TestOnlyLostBlocksOfFilesRefuseARollback(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	const content = "the only copy of a sector"
+	f := startSyncCounter(t, 1)
+	f.deployAlone()
+	f.inVolume("echo neighbor >before; echo " + content + " >marker; head -c 1M /dev/urandom >after; echo neighbor >other")
+	inFile := strings.Fields(f.volume(0, "snapshot"))[0]
+	f.inVolume("rm marker")
+	inFreeSpace := strings.Fields(f.volume(0, "snapshot"))[0]
+
+	f.rot(f.owner, content)
+	f.inVolume("fstrim .; rm other")
+	f.awaitVolumeAlarm(api.AlarmVolumeSnapshotDamaged, true)
+	f.awaitVolumeAlarm(api.AlarmVolumeSectorsLost, false)
+
+	f.volume(0, "restore", inFreeSpace)
+	f.inVolume("grep neighbor other")
+	f.expectCount(1)
+
+	f.withoutRestart(func() { f.expectRefusal("colloid volumes restore db-0 "+inFile+" --accept-damage", "volume", "restore", "db", inFile) })
+	f.volume(0, "restore", inFile, "--accept-damage")
+	f.expectMarker(strings.Repeat("\x00", len(content)+1))
+}
+
 // traffic returns the bytes that the owner's blockd reads and writes during some work.
 func (f *syncCounter) traffic(work func()) int {
 	count := func() (sum int) {

@@ -16,9 +16,9 @@ import (
 	"colloid.net/test/cluster"
 )
 
-// writeTable replaces a file that takes about 55 % of a volume of 64 MiB.
+// writeTable overwrites a file that takes about 55 % of a volume of 64 MiB.
 func (f *syncCounter) writeTable() {
-	f.inVolume("rm -f table; sync -f .; head -c 31M /dev/urandom >table; cksum table >sum; sync -f .")
+	f.inVolume("dd if=/dev/urandom of=table bs=1M count=31 conv=notrunc; cksum table >sum; sync -f .")
 }
 
 func (f *syncCounter) expectTable(count int) {
@@ -86,8 +86,8 @@ func (f *syncCounter) fillDisk(cells ...*cluster.Cell) {
 	}
 }
 
-// roomForTheVolume is the free MiB with which a disk of 400 MiB has room for a few writes, but not for a snapshot of the table.
-const roomForTheVolume = 32
+// roomForTheVolume is the free MiB with which a disk of 400 MiB has room for a few writes, but not for another version of the table.
+const roomForTheVolume = 48
 
 // fillDiskUpTo leaves some MiB on the disk of each cell.
 func (f *syncCounter) fillDiskUpTo(mib int, cells ...*cluster.Cell) {
@@ -116,10 +116,7 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	testenv.Eventually(t, "all cells to have the last snapshot", func() bool { return len(f.snapshots()[0].Cells) == 3 })
 	f.writeTable()
 
-	f.fillDiskUpTo(roomForTheVolume, f.others()...)
-	f.withoutRestart(func() { f.expectRefusal("too few cells can keep a snapshot", "volume", "restore", "db", snapshots[0]) })
-
-	f.fillDiskUpTo(roomForTheVolume, f.owner)
+	f.fillDiskUpTo(roomForTheVolume, f.Cells...)
 	f.countTo(4)
 	f.withoutRestart(func() { f.expectRefusal("--no-undo", "volume", "restore", "db", snapshots[0]) })
 
@@ -128,7 +125,7 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 	f.awaitVolumeAlarm(api.AlarmVolumeFull, true)
 	archive := filepath.Join(t.TempDir(), "db.tar")
 	f.withoutRestart(func() {
-		f.expectRefusal("free space on its hosts", "volume", "restore", "db", snapshots[0])
+		f.expectRefusal("--no-undo", "volume", "restore", "db", snapshots[0])
 		for keep := 10; keep < 30; keep++ {
 			f.run(f.owner, 0, "apply", "-f", f.file(fmt.Sprint(syncSettings, " keep=", keep)))
 		}
@@ -148,11 +145,12 @@ func TestOperatorRecoversWithEveryDiskFull(t *testing.T) {
 
 	f.volume(0, "rm-snapshot", snapshots[1])
 	f.expectRefusal("use --yes", "volume", "restore", "db", snapshots[0], "--no-undo")
-	f.awaitVolumeAlarm(api.AlarmVolumeFull, false)
 	f.volume(0, "restore", snapshots[0], "--no-undo", "--yes")
 	f.expectTable(1)
 
-	f.volume(0, "rm-snapshot", snapshots[2])
+	f.awaitVolumeAlarm(api.AlarmVolumeSnapshotLost, false)
+	f.must(shellIn(f.Directory, "rm cell-*/filler*"))
+	f.awaitVolumeAlarm(api.AlarmVolumeCannotGrow, false)
 	f.volume(0, "import", archive)
 	f.expectTable(4)
 	f.served(f.Running(), "ok")

@@ -17,15 +17,6 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// startOnSmallDisks gives one daemon of each cell a disk of its own.
-func startOnSmallDisks(t *testing.T, cells int, directory, size string) *syncCounter {
-	f := startSyncCounter(t, cells)
-	for _, cell := range f.Cells {
-		f.must(shellIn(cell.Directory, fmt.Sprintf("mkdir -p %s; mount -t tmpfs -o size=%s none %[1]s", directory, size)))
-	}
-	f.allow()
-	return f
-}
 
 func (f *syncCounter) inVolume(script string) {
 	f.t.Helper()
@@ -53,59 +44,14 @@ func (f *syncCounter) withoutRestart(commands func()) {
 	}
 }
 
-func TestSyncVolumeHistoryOnAFullDisk(t *testing.T) {
+func TestSyncVolumeWarnsOfItsQuota(t *testing.T) {
 	testenv.Full(t)
 	if !inPrivateMounts(t) {
 		return
 	}
 
-	const rewrite = "head -c 2M /dev/urandom >../table; mv ../table table"
-	f := startOnSmallDisks(t, 2, "volumed/history", "10m")
-	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings+" every=1s keep=100"))
-	f.served(f.Running(), "ok")
-	f.countTo(1)
-	f.inVolume(rewrite)
-	first := strings.Fields(f.volume(0, "snapshot"))[0]
-	f.countTo(2)
-
-	for range 5 {
-		previous := f.snapshots()[0].ID
-		f.inVolume(rewrite)
-		f.wait("a new snapshot on both cells", func(context.Context) error {
-			if snapshots := f.snapshots(); snapshots[0].ID == previous || len(snapshots[0].Cells) < 2 {
-				return fmt.Errorf("the history is %+v", snapshots)
-			}
-			return nil
-		})
-	}
-
-	f.run(f.owner, 0, "apply", "-f", f.file(syncSettings+" keep=100"))
-	f.inVolume(rewrite)
-	f.volume(0, "restore", first)
-	f.expectCount(1)
-	undo := f.awaitSnapshot("before restore", 2)
-
-	// Something else takes the rest of every disk, and no snapshot is left whose eviction would make room.
-	for _, s := range f.snapshots() {
-		if s.ID != first && s.ID != undo {
-			f.owner.Run(t.Context(), "volume", "rm-snapshot", "db", s.ID) // it may just have been evicted
-		}
-	}
-	for _, cell := range f.Cells {
-		f.must(shellIn(cell.Directory, "! cat /dev/zero >volumed/history/filler"))
-	}
-
-	f.countTo(2)
-	f.withoutRestart(func() { f.expectRefusal("no room to save the present data", "volume", "restore", "db", first) })
-	t.Log(f.run(f.owner, 0, "volume", "df"))
-	f.volume(0, "rm-snapshot", undo)
-	f.volume(0, "restore", first)
-	f.expectCount(1)
-	if history := fmt.Sprint(f.snapshots()); strings.Contains(history, undo) {
-		t.Fatalf("%s is still in %s", undo, history)
-	}
-
-	// The volume itself fills up.
+	f := startSyncCounter(t, 1)
+	f.deployAlone()
 	f.inVolume("fallocate -l $(($(df --output=avail . | tail -1) - 1024))K ballast")
 	f.awaitOutput(f.owner, "% of its space", "volumes")
 	f.inVolume("rm ballast")

@@ -195,7 +195,7 @@ func TestSnapshotsGiveWayToWrites(t *testing.T) {
 	o.isFull.Store(true)
 	o.await("the disk to be full", func() bool { return o.volume.room.isKnown && o.volume.room.Capacity < 1<<30 })
 	mustSucceed(t, o.Write(make([]byte, 512), extentSize))
-	if waited := o.history.blocked(); waited > 0 {
+	if waited := o.history.conditions().room.Blocked; waited > 0 {
 		t.Errorf("the volume counts as blocked for %v, although no write waits", waited)
 	}
 

@@ -147,7 +147,10 @@ func TestProtectedSnapshotsAreNotFreeSpace(t *testing.T) {
 	o := newSoleOwner(t)
 	o.fill("abcd")
 	protected := o.takeFor(volumepb.ReasonManual)
-	o.fill("abcdefgh")
+	for extent := int64(4); extent < 8; extent++ {
+		mustSucceed(t, o.Write(make([]byte, 512), extent*extentSize))
+	}
+
 	o.take()
 	o.fill("--------")
 

@@ -35,7 +35,8 @@ container=$(buildah from scratch); buildah add -q $container box /; buildah comm
 colloid images push localhost/box:1`
 
 	// countersScript prints a host's received bytes and used disk space, and its daemons' CPU ticks, reads and peak memory.
-	countersScript = `echo traffic $(cat /sys/class/net/$(awk '$2 == "00000000" {print $1; exit}' /proc/net/route)/statistics/rx_bytes)
+	countersScript = `lan=$(ip -o route get ${SSH_CLIENT%% *} | sed 's/.* dev \([^ ]*\).*/\1/')
+awk -v lan=$lan: '$1 == lan {print "traffic", $2}' /proc/net/dev
 du -sB1 /var/lib/colloid/blockd/groups/* /var/lib/colloid/volumed 2>/dev/null | awk '{print "disk", $1}'
 for p in /proc/[0-9]*; do
 	read name <$p/comm || continue

@@ -5,6 +5,7 @@ import (
 	"hash/crc32"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -65,11 +66,15 @@ func FuzzDecodeHeader(f *testing.F) {
 }
 
 func TestTheLargestRootFitsItsExtent(t *testing.T) {
-	r := root{Epoch: epochMax, Rescue: math.MaxUint64, Intent: Intent{math.MaxUint64, math.MaxUint64}}
+	const unsigned, signed = math.MaxUint64, math.MinInt64
+	r := root{Epoch: epochMax, Rescue: unsigned, Intent: Intent{unsigned, true, unsigned}, Loss: Loss{signed, unsigned}}
 	for slot := range fuzzLayout.SnapshotsMax {
-		s := Snapshot{ID: math.MaxUint64, Label: strings.Repeat("\x00", LabelMax), Time: math.MinInt64, Size: 2 << 40,
-			IsUntrusted: true, MayLackBlocks: true}
-		r.Snapshots = append(r.Snapshots, entry{Snapshot: s, Epoch: epochMax, Slot: slot})
+		s := Snapshot{
+			ID: unsigned, Time: signed, Reason: `"`, Label: strings.Repeat(`"`, LabelMax-1), Release: math.MaxUint32, IsGood: true,
+			Round: signed, Bytes: unsigned, Files: unsigned, Destinations: slices.Repeat([]uint64{unsigned}, destinationsMax),
+			Size: 2 << 40, Until: signed, IsUntrusted: true, MayLackBlocks: true,
+		}
+		r.Snapshots = append(r.Snapshots, entry{Snapshot: s, Epoch: epochMax, Slot: slot, Waived: signed})
 	}
 
 	if size := int64(len(r.encode())); size > fuzzLayout.ExtentSize {

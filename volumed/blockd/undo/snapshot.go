@@ -2,6 +2,7 @@ package undo
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -45,6 +46,11 @@ func (s *Snapshot) validate() error {
 	}
 	if text := s.Reason + s.Label; len(text) > LabelMax || !utf8.ValidString(text) {
 		return fmt.Errorf("a snapshot's label must be UTF-8 text of at most %d bytes", LabelMax)
+	}
+
+	// The root must fit its extent, although JSON takes six bytes for some characters.
+	if quoted, _ := json.Marshal(s.Reason + s.Label); len(quoted) > 2*LabelMax+2 {
+		return errors.New("a snapshot's label has too many special characters")
 	}
 	return nil
 }
