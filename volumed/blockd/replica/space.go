@@ -385,6 +385,21 @@ type Room struct {
 	DiskSize int64
 }
 
+// limitingCell returns the cell of the bottleneck. It names the leader only if a majority of the others has clearly more space,
+// because the workloads then stop in order to move.
+func (s *Space) limitingCell(bottleneck memberSpace) uint64 {
+	voters, majority := s.ranking(capacityOf)
+	others := slices.DeleteFunc(voters, func(m memberSpace) bool { return m.Replica == s.replica.id })
+	if bottleneck.Replica != s.replica.id || len(others) < majority {
+		return bottleneck.Cell
+	}
+
+	if next := others[majority-1]; next.Capacity < bottleneck.Capacity+s.replica.store.Identity().LogSize {
+		return next.Cell
+	}
+	return bottleneck.Cell
+}
+
 // Room returns the present room. It is unknown unless this replica leads, and a majority has answered.
 func (s *Space) Room() (room Room, isKnown bool) {
 	defer s.replica.beginEvent().end()
@@ -395,7 +410,7 @@ func (s *Space) Room() (room Room, isKnown bool) {
 	}
 
 	voters, majority := s.ranking(totalOf)
-	room = Room{Capacity: max(0, capacity.Capacity), Cell: capacity.Cell, DiskSize: voters[majority-1].Total}
+	room = Room{Capacity: max(0, capacity.Capacity), Cell: s.limitingCell(capacity), DiskSize: voters[majority-1].Total}
 	room.Blocked = s.shortage()
 
 	// Data may outgrow the smallest disk, but automatic snapshots are not worth a replica.

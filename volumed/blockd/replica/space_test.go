@@ -443,3 +443,21 @@ func TestSnapshotsGiveWayToTheSmallestVoter(t *testing.T) {
 	})
 	s.await(t, "its host to count them as free space", func() bool { return small.space.Evictable() == simExtentSize })
 }
+
+// A fast writer fills its file system long before the disks show it, so the hosts' reports of their free space cannot tell.
+func TestAnOwnerIsNotBlamedForDisksThatAreEquallyFull(t *testing.T) {
+	s := newSite(1, 1, simPlenty, map[string]int{})
+	w := s.worlds[0]
+	s.await(t, "three replicas", w.settled)
+
+	leader := w.leader()
+	members := leader.replica.store.State.Members
+	own := members[indexOf(members, leader.replica.id)].Cell
+	for missing, isBlamed := range map[int64]bool{simExtentSize: false, simPlenty / 2: true} {
+		leader.disk.host.outsider = missing
+		s.runFor(2 * idleAskInterval)
+		if room, _ := leader.space.Room(); (room.Cell == own) != isBlamed {
+			t.Errorf("with %d bytes less than the others, cell %d has the room %+v", missing, own, room)
+		}
+	}
+}
