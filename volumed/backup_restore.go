@@ -103,6 +103,7 @@ func (v *syncVolume) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *vo
 	}
 
 	result.Found = p.file != nil
+	result.Needed = uint64(p.needed())
 	p.received = time.Now()
 	return v.do(v.ctx, func(context.Context, *volumepb.History) error {
 		if v.prepared != nil {

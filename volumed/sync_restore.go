@@ -131,9 +131,9 @@ func (v *syncVolume) prepare(ctx context.Context, q *volumepb.Request, result *v
 		return err
 	}
 	if !q.SkipChecks {
-		v.needed = 0
+		v.needed.Store(0)
 		err = from.check()
-		result.Needed = uint64(v.needed)
+		result.Needed = uint64(v.needed.Load())
 	}
 	if err != nil && !isTemporary(err) {
 		v.dropStaged()
@@ -184,7 +184,7 @@ func undoFor(q *volumepb.Request, present *contents) holder.Undo {
 
 // checkUndoSpace fails unless the hosts can store some more bytes beside the present data, or the request discards that.
 func (v *syncVolume) checkUndoSpace(ctx context.Context, q *volumepb.Request, needed int64) error {
-	v.needed = needed
+	v.needed.Store(needed)
 	if needed > 0 {
 		needed += int64(min(q.Reserved, archiveMax))
 	}

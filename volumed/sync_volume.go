@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -25,6 +26,8 @@ const scheduleRetryMax = time.Minute
 //
 // blockd keeps the data and the snapshots. volumed schedules the snapshots, and handles all that involves files.
 type syncVolume struct {
+	needed atomic.Int64 // the bytes that checkUndoSpace was last asked for
+
 	daemon          *Daemon
 	name, directory string
 	// replica has no snapshots. It keeps the volume's events, and a backup of files while that is being restored.
@@ -39,7 +42,6 @@ type syncVolume struct {
 	schedule task
 	created  time.Time // zero unless this process has created the directory
 	last     lastCapture
-	needed   int64 // the bytes that checkUndoSpace was last asked for
 	trimmer  trimmer
 	prepared *preparedDisk // may be nil
 

@@ -159,7 +159,8 @@ func (t Target) Prepare(ctx context.Context, s *client.Session, from Source) err
 			return err
 		}
 		if disk != nil {
-			return disk.prepareDisk()
+			c.needed, err = disk.prepareDisk()
+			return err
 		}
 
 		_, err = c.prepare(t.request(), from)

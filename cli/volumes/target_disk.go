@@ -26,13 +26,13 @@ func (t Target) diskBackup(c *volumeClient, from Source) (*chains, error) {
 }
 
 // prepareDisk is like Prepare for the result of diskBackup.
-func (h *chains) prepareDisk() error {
+func (h *chains) prepareDisk() (needed uint64, err error) {
 	reply, err := h.send(h.backups[0])
 	if err == nil && !reply.Found {
 		h.target.app.Talk("the backup of %s is intact, but its host keeps no copy of it, so it is downloaded again while the "+
 			"workloads are stopped", h.from.Volume)
 	}
-	return h.withDamage(reply, err)
+	return reply.GetNeeded(), h.withDamage(reply, err)
 }
 
 // restoreDisk is like Restore for the result of diskBackup.
