@@ -98,7 +98,8 @@ func (o *original) unpack(ctx context.Context, tree string, r *replica.Replica, 
 		return err
 	})
 
-	switch dropped = cmp.Or(dropped, omitted); {
+	dropped = cmp.Or(dropped, omitted)
+	switch {
 	case err != nil:
 		return err
 	case dropped != "" && o.isConverted(): // a conversion deletes its source

@@ -144,7 +144,8 @@ func isRestricted(access *volumepb.Connect, q *volumepb.Request) bool {
 	namesPermitted := len(permitted) > 0 && bytes.Equal(q.Snapshot, permitted)
 	isUnaltered := q.Project == access.Scope.GetProject() && slices.Equal(q.Directories, access.Scope.GetDirectories())
 	isPlain := !q.Discard && q.Volume == "" && q.DiskSize == 0
-	return access.Restricted && (!namesPermitted || !isUnaltered || !isPlain)
+	isPermitted := namesPermitted && isUnaltered && isPlain
+	return access.Restricted && !isPermitted
 }
 
 // checkAccess returns the reason why a stream may not make a request.

@@ -121,6 +121,7 @@ type write struct {
 
 var (
 	errTakenOver = errors.New("another command has taken over this restore")
+	errDiscarded = errors.New("a volume may have been replaced with --no-undo, so the restore can only be finished")
 	errReleased  = errors.New("some workloads have been started already, so their data must not change again")
 )
 
@@ -252,6 +253,9 @@ func (r *procedure) hold(_ context.Context, p *plan) error {
 	if slices.ContainsFunc(slices.Collect(maps.Values(specs)), p.isReleased) {
 		return errReleased
 	}
+	if r.outcome == workload.RestoreUndone && p.mayHaveDiscarded(specs) {
+		return errDiscarded
+	}
 
 	if r.outcome == workload.RestoreDone {
 		creators, err := p.volumeCreators()
@@ -266,6 +270,18 @@ func (r *procedure) hold(_ context.Context, p *plan) error {
 		changes = append(changes, write{key, r.held(p, specs[key], workload.RestoreReplacing)})
 	}
 	return r.cluster.write(changes)
+}
+
+// mayHaveDiscarded reports whether a hold names the source of a volume that has no undo. A new owner finishes a rollback that has
+// begun, and leaves no snapshot that would show it.
+func (p *plan) mayHaveDiscarded(specs map[string]*workload.Spec) bool {
+	for key, spec := range specs {
+		lacksUndo := func(v VolumeChange) bool { return v.NoUndo && spec.IsVolumeGroup(key, v.Name) }
+		if spec.Restore.Snapshot != [32]byte{} && slices.ContainsFunc(p.Volumes, lacksUndo) {
+			return true
+		}
+	}
+	return false
 }
 
 // volumeCreators returns versions of the workloads that make the cluster create their new volumes, and that hold those which

@@ -275,3 +275,17 @@ func TestAProjectThatLackedRoomStartsLast(t *testing.T) {
 		t.Errorf("%v got their room first, %v run, and the error is %v", c.placedFirst, c.running, err)
 	}
 }
+
+func TestARestoreWithoutUndoIsNotAbortedOnceDataMayBeGone(t *testing.T) {
+	c, p := newModel(t)
+	p.Volumes[0].NoUndo = true
+	p.Volumes[0].Source.Snapshot = "01"
+	c.atReplace = func() { c.steps = 0 }
+	if err := c.run(p, workload.RestoreDone, -1); !errors.Is(err, errKilled) {
+		t.Fatal(err)
+	}
+
+	if err := c.run(p, workload.RestoreUndone, -1); !errors.Is(err, errDiscarded) {
+		t.Errorf("got %v", err)
+	}
+}

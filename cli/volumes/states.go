@@ -112,7 +112,8 @@ func (c *volumeClient) snapshots() ([]*Snapshot, error) {
 // labelled returns the oldest snapshot with a reason and the ID of a label, or nil.
 func labelled(snapshots []*Snapshot, reason, id string) *Snapshot {
 	for _, s := range slices.Backward(snapshots) {
-		if s.Reason == reason && s.Label.ID == id && !s.Branch && !s.Untrusted {
+		isRestorable := !s.Branch && !s.Untrusted
+		if s.Reason == reason && s.Label.ID == id && isRestorable {
 			return s
 		}
 	}

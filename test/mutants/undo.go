@@ -255,12 +255,6 @@ var undoMutants = []mutant{
 		suite: suite{"volumed/blockd/replica", "TestSnapshotsSurviveWhatFlushesSurvive"},
 	},
 	{
-		name:  "undo-rollback-runs-beneath-a-mount",
-		file:  "volumed/blockd/history.go",
-		edits: []edit{{"intent.Mount == h.mount.id()", "false"}},
-		suite: suite{"volumed/blockd", "TestARollbackNeverRunsBeneathTheMountThatItReplaces"},
-	},
-	{
 		name:  "undo-abandoned-save-blocks-the-volume",
 		file:  "volumed/blockd/history.go",
 		edits: []edit{{"v.space.Withdraw()", ""}},

@@ -25,7 +25,8 @@ func (v *volume) openHistory() (*history, error) {
 	defer v.mutex.Unlock()
 
 	m := v.mount
-	if m == nil || m.aborted || !v.last.State.Formatted || m.history == nil || m.history.log == nil {
+	isMounted := m != nil && !m.aborted && v.last.State.Formatted
+	if !isMounted || m.history == nil || m.history.log == nil {
 		return nil, holder.ErrNotOwner
 	}
 	return m.history, nil
@@ -94,7 +95,8 @@ func (h *history) take(wanted holder.Snapshot) (holder.Snapshot, error) {
 		if isPlain {
 			return last == takenSnapshot{s.ID, changes} && !s.IsUntrusted
 		}
-		return isUnique && s.Label == wanted.Label && s.Reason == wanted.Reason && !s.IsUntrusted
+		hasSamePurpose := s.Label == wanted.Label && s.Reason == wanted.Reason
+		return isUnique && hasSamePurpose && !s.IsUntrusted
 	})
 	if existing >= 0 && isPlain && h.log.Confirm(last.id, time.Now().UnixNano()) != nil {
 		existing = -1 // it has just been evicted
