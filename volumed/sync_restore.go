@@ -63,7 +63,12 @@ func (v *syncVolume) findSource(ctx context.Context, q *volumepb.Request) (sourc
 	}
 
 	own := source{summary: summaryOf(s)}
-	own.check = func() error { return v.checkRollback(ctx, q, s.ID) }
+	own.check = func() error {
+		if _, err := v.measureIfMounted(ctx); err != nil { // the cached writes need space too
+			return err
+		}
+		return v.checkRollback(ctx, q, s.ID)
+	}
 	own.apply = func() error { return v.rollBack(ctx, q, s.ID) }
 	if q.Volume != "" {
 		own.apply = func() error { return v.restoreDirectory(ctx, q, s.ID) }
@@ -239,7 +244,10 @@ func (v *syncVolume) checkRollback(ctx context.Context, q *volumepb.Request, id 
 	if err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
-	if q.Discard {
+
+	// A project's restore has checked for space before it stopped anything, and must not get stuck over the last few bytes.
+	isPrepared := q.Operation == volumepb.Operation_OPERATION_RESTORE && q.NoUndo
+	if q.Discard || isPrepared {
 		return nil
 	}
 	return v.checkUndoSpace(ctx, q, needed)

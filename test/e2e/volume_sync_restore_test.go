@@ -87,7 +87,7 @@ func (f *syncCounter) fillDisk(cells ...*cluster.Cell) {
 }
 
 // roomForTheVolume is the free MiB with which a disk of 400 MiB has room for a few writes, but not for another version of the table.
-const roomForTheVolume = 48
+const roomForTheVolume = 50
 
 // fillDiskUpTo leaves some MiB on the disk of each cell.
 func (f *syncCounter) fillDiskUpTo(mib int, cells ...*cluster.Cell) {

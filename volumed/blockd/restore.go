@@ -65,6 +65,7 @@ func (r restorer) verify(target uint64, u holder.Undo) (size int64, err error) {
 	}
 
 	// The caller compares the size with Listing.Free, in which the target must no longer count as free space.
+	r.refreshRoom()
 	return size, r.measure()
 }
 

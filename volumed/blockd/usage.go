@@ -16,6 +16,8 @@ const (
 	lossAlarmTime = 24 * time.Hour
 	// tidyRetry is how long a volume that could not be mounted does not ask for a mount again.
 	tidyRetry = time.Hour
+	// refreshTimeout is how long a restore waits for the members to measure their disks.
+	refreshTimeout = 2 * time.Second
 	// undoSpaceMin is how far a restore may go below the floor of the disks, so that a full volume can still be rolled back.
 	undoSpaceMin = 64 << 20
 )
@@ -65,6 +67,24 @@ func (h *history) measure() error {
 	})
 	signal(h.mount.volume.wake)
 	return nil
+}
+
+// refreshRoom asks the members about their disks, because the offers of an idle volume can be seconds old.
+func (h *history) refreshRoom() {
+	v := h.mount.volume
+	v.do(func() { v.space.Refresh() })
+	signal(v.wake)
+
+	for start, isFresh := time.Now(), false; !isFresh && time.Since(start) < refreshTimeout; {
+		time.Sleep(restorerPoll)
+		v.handle(func() {
+			room, isKnown := v.space.Room()
+			isFresh = isKnown && v.space.IsFresh()
+			if isFresh {
+				v.room.Room = room
+			}
+		})
+	}
 }
 
 // updateUsage does nothing once the mount has ended, because its work may have been cut short.

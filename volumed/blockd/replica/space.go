@@ -83,6 +83,7 @@ type Space struct {
 	// The rest belongs to a leader.
 	evictable int64                 // see SpaceRequest
 	offers    map[uint64]SpaceOffer // by member
+	outdated  []uint64              // the members that have made no offer since Refresh
 	admitted  map[int64]uint64      // extents that unapplied writes will allocate, with the number of their batch
 	refused   int64                 // the bytes that a waiting write needs, or 0
 	blocked   time.Duration         // since when writes have waited for space, or 0
@@ -194,6 +195,19 @@ func (s *Space) accept(from uint64, offer SpaceOffer) {
 		s.wake()
 	}
 	s.offers[from] = offer
+	s.outdated = slices.DeleteFunc(s.outdated, func(member uint64) bool { return member == from })
+}
+
+// Refresh makes the next Maintain ask for new offers.
+func (s *Space) Refresh() {
+	s.requested -= idleAskInterval
+	s.outdated = slices.Collect(maps.Keys(s.offers))
+}
+
+// IsFresh reports whether the members that are up have made an offer since Refresh.
+func (s *Space) IsFresh() bool {
+	defer s.replica.beginEvent().end()
+	return !slices.ContainsFunc(s.outdated, s.isUp)
 }
 
 // Maintain does a leader's periodic work. The driver calls it at least on each tick. mayRescue is set while no workload
