@@ -271,6 +271,9 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.apply(0, "release 2", "shop", "env RELEASE 2")
 	f.expect(http.MethodPost, "shop", 2)
 	f.apply(3, "run `colloid rollback shop 2 --with-data`\n$", "shop", "args -unknown")
+	f.awaitStatus("an alarm that names the release to return to", func(status *api.Status) bool {
+		return slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Hint, "`colloid rollback shop 2`") })
+	})
 
 	f.colloid(0, "returns to release 2.*writes since.*to undo, run `colloid rollback shop 3", "rollback", "shop", "--with-data", "--yes", "--wait")
 	f.expect(http.MethodPost, "shop", 3)

@@ -176,6 +176,7 @@ func TestProtectedSnapshotsOnFullDisks(t *testing.T) {
 	f.in("db", "if fallocate -l 160M large; then exit 1; fi; rm large")
 	f.colloid(0, "", "stop", "db", "--wait")
 	f.colloid(0, "deleted", "volumes", "rm-snapshot", "db-0", held, "--yes")
+	f.awaitHistory(0, 5)
 	f.awaitReplicasBelow("db", 160)
 
 	// An overwrite cannot be refused, so it costs the snapshot once something else has filled the disks.

@@ -66,12 +66,24 @@ func (f *syncCounter) dataOf(name string, states ...string) (directory string) {
 	return directory
 }
 
-// awaitReplicasBelow waits until each replica of a workload's volume takes less than some MiB of its disk.
+// awaitReplicasBelow waits until each replica of a workload's volume takes less than some MiB of its disk, besides its snapshots.
 func (f *syncCounter) awaitReplicasBelow(name string, mib int64) {
 	f.t.Helper()
 	for _, cell := range f.Cells {
-		f.wait("the space of "+name+" on "+cell.Name, func(context.Context) error {
-			if taken := diskbudget.Allocated(replicaPath(cell, name+"-0/*")) >> 20; taken >= mib {
+		f.wait("the space of "+name+" on "+cell.Name, func(ctx context.Context) error {
+			status, err := cell.Status(ctx)
+			if err != nil {
+				return err
+			}
+
+			taken := diskbudget.Allocated(replicaPath(cell, name+"-0/*")) >> 20
+			for _, v := range status.Volumes {
+				if v.Name == name+"-0" {
+					taken -= int64(v.HistoryBytes >> 20)
+				}
+			}
+
+			if taken >= mib {
 				return fmt.Errorf("it takes %d MiB", taken)
 			}
 			return nil
