@@ -2,7 +2,6 @@ package backup
 
 import (
 	"archive/tar"
-	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -16,7 +15,6 @@ import (
 
 	"google.golang.org/protobuf/encoding/protodelim"
 
-	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
 
@@ -146,7 +144,7 @@ func openFile(ctx context.Context, from storage, e *entry, file string) *fileRea
 }
 
 // checkChain rebuilds one chain of the newest backup, and compares it with its hashes. If it is damaged, the volume's next backup
-// begins a new chain. It also checks the file systems of the synchronous volumes.
+// begins a new chain.
 func (u *unit) checkChain(ctx context.Context) {
 	var chains []state
 	var known catalog
@@ -164,8 +162,6 @@ func (u *unit) checkChain(ctx context.Context) {
 		isDamaged = unreachable == nil
 	}
 
-	corruption := u.checkFileSystems(ctx)
-
 	u.update(func(s *schedule, now time.Time) {
 		switch {
 		case ctx.Err() != nil:
@@ -173,9 +169,6 @@ func (u *unit) checkChain(ctx context.Context) {
 			s.memory.ChainChecked = now
 			s.memory.ChainDamage = fmt.Sprintf("volume %s cannot be restored from backup %s: %v", chosen.Name, chosen.in.ID, err)
 			s.distrust(chosen.Name)
-		case corruption != "":
-			s.memory.ChainChecked = now
-			s.memory.ChainDamage = corruption
 		case err != nil:
 			slog.Warn("cannot verify a chain", "volume", chosen.Name, "error", err)
 			s.memory.ChainChecked = now.Add(min(0, archiveInterval-s.policy.CheckEvery)) // another is tried within a day
@@ -184,25 +177,6 @@ func (u *unit) checkChain(ctx context.Context) {
 			s.memory.ChainDamage = ""
 		}
 	})
-}
-
-// checkFileSystems describes the first damaged file system among the volumes of the newest backup, or returns "".
-func (u *unit) checkFileSystems(ctx context.Context) (first string) {
-	var last api.Backup
-	u.update(func(s *schedule, now time.Time) { last = s.last(now) })
-
-	for _, v := range last.Volumes {
-		if v.DiskSize == 0 || ctx.Err() != nil {
-			continue
-		}
-
-		damage, err := u.source.checkFileSystem(ctx, v.Name)
-		if err != nil {
-			slog.Warn("cannot check a file system", "volume", v.Name, "error", err)
-		}
-		first = cmp.Or(first, damage)
-	}
-	return first
 }
 
 func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bool, err error) {

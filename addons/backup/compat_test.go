@@ -1,7 +1,10 @@
 package backup
 
 import (
+	"bytes"
+	"compress/gzip"
 	"encoding/json"
+	"io"
 	"reflect"
 	"testing"
 	"time"
@@ -33,6 +36,47 @@ func TestCompatibilityOfTheCatalog(t *testing.T) {
 		}
 		if pieces, err := c.findChain(want.ID, "db-0"); len(pieces) != 1 {
 			t.Errorf("the volume has %d pieces, %v", len(pieces), err)
+		}
+	})
+}
+
+func TestCompatibilityOfDiskImages(t *testing.T) {
+	type repository struct {
+		Snapshots []snapshot
+		Files     map[string][]byte // compressed with gzip
+		Images    map[string]testImage
+	}
+
+	record := func(t *testing.T, path string) {
+		f := newDiskFixture(t)
+		f.present = testImage{0: 1}
+		f.backUp(0)
+		f.present = testImage{}
+		f.write(0, 3, 2)
+		f.backUp(time.Minute)
+
+		for id, content := range f.storage.files {
+			var compressed bytes.Buffer
+			w := gzip.NewWriter(&compressed)
+			w.Write(content)
+			w.Close()
+			f.storage.files[id] = compressed.Bytes()
+		}
+		compat.WriteJSON(t, path, repository{f.storage.snapshots, f.storage.files, f.saved})
+	}
+
+	compat.Each(t, "disk-images.json", record, func(t *testing.T, path string) {
+		var saved repository
+		compat.ReadJSON(t, path, &saved)
+
+		f := newDiskFixture(t)
+		f.storage.snapshots, f.saved = saved.Snapshots, saved.Images
+		for id, compressed := range saved.Files {
+			r, _ := gzip.NewReader(bytes.NewReader(compressed))
+			f.storage.files[id], _ = io.ReadAll(r)
+		}
+		for id := range f.saved {
+			f.expectRestorable(id)
 		}
 	})
 }

@@ -1,16 +1,19 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"time"
 
 	"colloid.net/internal/cmdline"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
 )
@@ -107,6 +110,59 @@ func chooseSample(stored manifest, changed, used blocks.Set) (sample []int64) {
 		}
 	}
 	return sample
+}
+
+// watchFileSystems checks the synchronous volumes whenever that is due, until ctx is cancelled. It does not use the repository, so a
+// slow e2fsck delays no backup.
+func (u *unit) watchFileSystems(ctx context.Context) {
+	for ; ctx.Err() == nil; sleep(ctx, min(u.repository.policy.CheckEvery, time.Minute)) {
+		if !u.holds((*schedule).isFsckDue) {
+			continue
+		}
+
+		var last api.Backup
+		u.update(func(s *schedule, now time.Time) { last = s.last(now) })
+		corruption, isComplete := u.source.checkFileSystems(ctx, last.Volumes)
+		if ctx.Err() != nil {
+			return
+		}
+
+		u.update(func(s *schedule, now time.Time) {
+			s.memory.FileSystemsChecked = now
+			if !isComplete { // the check is repeated within a day, and clears no alarm
+				s.memory.FileSystemsChecked = now.Add(min(0, archiveInterval-s.policy.CheckEvery))
+				corruption = cmp.Or(corruption, s.memory.Corruption)
+			}
+			s.memory.Corruption = corruption
+			s.fsckNotBefore = now.Add(min(s.policy.CheckEvery, time.Hour))
+		})
+	}
+}
+
+// isFsckDue leaves the check to the hosts that have made a backup. It is repeated sooner while an alarm has to be cleared.
+func (s *schedule) isFsckDue(now time.Time) bool {
+	if s.memory.Cluster != s.cluster || s.last(now).ID == "" || now.Before(s.fsckNotBefore) {
+		return false
+	}
+	return s.memory.Corruption != "" || now.Sub(s.memory.FileSystemsChecked).Abs() >= s.policy.CheckEvery
+}
+
+// checkFileSystems describes the first damaged file system among some volumes, and reports whether it could check them all.
+func (s source) checkFileSystems(ctx context.Context, volumes []api.BackupVolume) (first string, isComplete bool) {
+	isComplete = true
+	for _, v := range volumes {
+		if v.DiskSize == 0 || ctx.Err() != nil {
+			continue
+		}
+
+		damage, err := s.checkFileSystem(ctx, v.Name)
+		if err != nil && !errors.Is(err, errVolumeRemoved) {
+			slog.Warn("cannot check a file system", "volume", v.Name, "error", err)
+			isComplete = false
+		}
+		first = cmp.Or(first, damage)
+	}
+	return first, isComplete
 }
 
 // checkFileSystem runs e2fsck on a view of a synchronous volume, because a backup of blocks copies a corrupt file system without

@@ -441,6 +441,17 @@ func TestDamageNamesTheNewestBackupWithoutIt(t *testing.T) {
 	f.expectRestorable(f.backUp(time.Minute).ID)
 }
 
+func TestABaseFromBeforeAHostJoinedKeepsItsParts(t *testing.T) {
+	f := newDiskFixture(t)
+	f.backUp(0)
+	s := &schedule{policy: defaultPolicy, memory: memory{Cluster: "c", Joined: f.now.Add(time.Nanosecond)}}
+
+	j := f.backUp(9 * archiveInterval)
+	s.catalog = f.catalog()
+	f.storage.forget(s.expired(f.now)...)
+	f.expectRestorable(j.ID)
+}
+
 func TestAnotherMemberCannotStopBackups(t *testing.T) {
 	s := &schedule{policy: defaultPolicy, cluster: "c", catalog: catalogOf(chainOf(epoch)...)}
 	if wait := s.turnTimeout(); 2*wait >= s.policy.Every {

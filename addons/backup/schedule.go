@@ -65,7 +65,8 @@ type schedule struct {
 	completing task
 
 	listing, saving, maintenance task
-	hasSavedLast                 bool      // the last work was an attempt at a backup, and not maintenance
+	hasSavedLast                 bool // the last work was an attempt at a backup, and not maintenance
+	fsckNotBefore                time.Time
 	postponedSince               time.Time // when maintenance first had to wait, or zero
 	memory                       memory
 }
@@ -79,6 +80,9 @@ type memory struct {
 	// These are like Checked and Damage for the restore of a chain.
 	ChainChecked time.Time `json:"chain_checked,omitzero"`
 	ChainDamage  string    `json:"chain_damage,omitempty"`
+	// These are the same for e2fsck on the synchronous volumes.
+	FileSystemsChecked time.Time `json:"file_systems_checked,omitzero"`
+	Corruption         string    `json:"corruption,omitempty"`
 	// NeedsMaintenance is set if this host has made a full backup, and has not yet pruned.
 	NeedsMaintenance bool `json:"needs_maintenance,omitempty"`
 	// Cluster is that of this host's last backup. If it has ever changed, Joined is when. meshd names the cluster, and must
@@ -256,7 +260,21 @@ func (s *schedule) listed(c catalog, err error, now time.Time) error {
 // expired returns the snapshots that this host may remove.
 func (s *schedule) expired(now time.Time) []string {
 	own := slices.DeleteFunc(s.catalog.of(s.memory.Cluster, now), func(e *entry) bool { return e.Time.Before(s.memory.Joined) })
-	return s.policy.Keep.expired(own, now)
+	expired := map[string]bool{}
+	for _, id := range s.policy.Keep.expired(own, now) {
+		expired[id] = true
+	}
+
+	// An entry that this host must leave alone, such as a manifest from before it joined, can need parts that it may remove.
+	isOwn := own.byID()
+	others := slices.DeleteFunc(slices.Clone(s.catalog), func(e *entry) bool { return isOwn[e.ID] != nil })
+	for e := range s.catalog.neededBy(others) {
+		for _, id := range e.snapshots {
+			delete(expired, id)
+		}
+	}
+
+	return slices.Sorted(maps.Keys(expired))
 }
 
 // saved records the result of an attempt. b is incomplete or zero if there is an error.
@@ -267,6 +285,7 @@ func (s *schedule) saved(b api.Backup, err error, now time.Time) {
 			s.memory.Joined = b.Time
 		}
 		s.memory.Cluster = b.Cluster
+		s.memory.FileSystemsChecked = cmp.Or(s.memory.FileSystemsChecked, now)
 		s.memory.NeedsMaintenance = s.memory.NeedsMaintenance || b.Full
 	}
 
@@ -341,7 +360,7 @@ func (s *schedule) report(state string, now time.Time) api.BackupHost {
 	own := s.catalog.of(s.cluster, now)
 	report := api.BackupHost{
 		Destination: s.policy.Destination, State: state, EverySeconds: uint32(s.policy.Every.Seconds()), Last: s.last(now).Time,
-		Damage: cmp.Or(s.memory.Damage, s.memory.ChainDamage), Volumes: s.progress(own),
+		Damage: cmp.Or(s.memory.Damage, s.memory.ChainDamage, s.memory.Corruption), Volumes: s.progress(own),
 	}
 	if due := s.due(now); !due.IsZero() {
 		report.Overdue = due.Add(s.grace(own)).UTC()

@@ -159,6 +159,7 @@ func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
 
 	group.Go(func() { u.work(ctx) })
 	group.Go(func() { u.accept(ctx) })
+	group.Go(func() { u.watchFileSystems(ctx) })
 	for ctx.Err() == nil && file.Policy() == u.repository.policy {
 		u.report(file.Err())
 		sleep(ctx, reportInterval)

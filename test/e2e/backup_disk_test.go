@@ -213,6 +213,38 @@ func TestTheWeeklyCheckFindsACorruptFileSystem(t *testing.T) {
 	f.volume(0, "fsck")
 }
 
+func TestIdleVolumesCostABusyOneNothing(t *testing.T) {
+	testenv.Soak(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	const idle = 19
+	f := startDiskBackups(t, "8g")
+	var text string
+	for i := 1; i <= idle; i++ {
+		text += fmt.Sprintf("stateful idle%d { process %s; port %d; replication sync; volume data /data size=64mb }\n",
+			i, f.Program("hello"), f.port+i)
+	}
+	f.applyText("%s", text)
+	f.awaitStatus("all workloads", func(s *api.Status) bool {
+		return len(slices.DeleteFunc(s.Workloads, func(w api.WorkloadStatus) bool { return w.State != api.WorkloadOK })) == 1+idle
+	})
+	f.now()
+
+	// ext4 may still trim a new volume.
+	f.wait("a backup of only the busy volume", func(context.Context) error {
+		f.fill("table", 8)
+		f.backup(0, "now")
+		b := f.list()[0]
+		t.Logf("the backup took %v", b.Finished.Sub(b.Time))
+		if saved := slices.DeleteFunc(b.Volumes, func(v api.BackupVolume) bool { return v.Added == 0 }); len(saved) != 1 {
+			return fmt.Errorf("the backup has saved %+v", saved)
+		}
+		return nil
+	})
+}
+
 func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	testenv.Soak(t)
 	f := startBackups(t, 1)

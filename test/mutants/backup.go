@@ -3,6 +3,18 @@ package main
 // backupMutants each break one rule of docs/design/backups.md.
 var backupMutants = []mutant{
 	{
+		name:  "backup-parts-of-a-foreign-manifest-expire",
+		file:  "addons/backup/schedule.go",
+		edits: []edit{{"neededBy(others)", "neededBy(others[:0])"}},
+		suite: suite{"addons/backup", "TestABaseFromBeforeAHostJoinedKeepsItsParts"},
+	},
+	{
+		name:  "backup-preview-gets-blocks",
+		file:  "volumed/backup_restore.go",
+		edits: []edit{{` && q.Project == ""`, ""}},
+		suite: suite{"volumed", "TestNeitherAPreviewNorADeployKeyGetsBlocks"},
+	},
+	{
 		name:  "backup-oldest-difference-wins",
 		file:  "addons/backup/disk_restore.go",
 		edits: []edit{{"\tslices.Reverse(differences)\n", ""}},

@@ -75,16 +75,12 @@ func (c *Controller) staleAlarms(status *api.Status) (alarms []api.Alarm) {
 			continue
 		}
 
-		seconds := max(mostFrequent.EverySeconds, c.snapshotSetting(v.Workloads))
+		seconds := max(mostFrequent.EverySeconds, limitOf(&v))
 		if age <= staleIntervals*time.Duration(seconds)*time.Second {
 			continue
 		}
 
 		text := "no backup has the data written since " + v.LastBackup.UTC().Format(time.RFC3339)
-		if limitOf(&v) > seconds {
-			text += ", because snapshots of this volume take too long to keep up"
-		}
-
 		hint := "run `colloid backups now`; to accept older backups, run `colloid cluster policy add backup 'every DURATION' --replace`"
 		alarms = append(alarms, volumes.Alarm(api.AlarmBackupStale.Warning(text, hint), v.Name, v.Workloads))
 	}
@@ -92,28 +88,10 @@ func (c *Controller) staleAlarms(status *api.Status) (alarms []api.Alarm) {
 	return alarms
 }
 
-// snapshotSetting returns the shortest every= of the volumes of some workloads in seconds, or 0 if none has that setting.
-func (c *Controller) snapshotSetting(keys []string) (seconds uint32) {
-	for _, key := range keys {
-		value, _ := c.host.Value(key)
-		spec, err := workload.Decode(value)
-		if err != nil {
-			continue
-		}
-
-		for _, v := range spec.Volumes {
-			if every := uint32(v.EverySeconds); every != 0 {
-				seconds = min(every, cmp.Or(seconds, every))
-			}
-		}
-	}
-
-	return seconds
-}
-
-// limitOf returns the interval of a volume's snapshots if its backups cannot be more frequent, or 0.
+// limitOf returns the interval of a volume's snapshots if its backups cannot be more frequent, or 0. A synchronous
+// volume takes a snapshot for each backup, because that pauses nothing.
 func limitOf(v *api.VolumeStatus) uint32 {
-	if v.SnapshotSeconds > workload.SyncEveryDefault {
+	if v.Replication != api.ReplicationSync && v.SnapshotSeconds > workload.SyncEveryDefault {
 		return v.SnapshotSeconds
 	}
 	return 0
@@ -124,7 +102,7 @@ func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []ap
 	if h.Damage != "" {
 		alarms = append(alarms, api.AlarmBackupDamaged.Critical(
 			"backups in "+h.Destination+" failed their check on cell "+h.Cell+": "+h.Damage,
-			"run `restic check` on the repository; no backup expires until a check passes").ForItem(h.Destination))
+			"unless this names a volume, run `restic check` on the repository; no backup expires until that passes").ForItem(h.Destination))
 	}
 
 	member, _ := c.host.Member(cell)

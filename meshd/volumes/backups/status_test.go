@@ -46,7 +46,7 @@ func TestAVolumeWithAnOldBackupRaisesAnAlarm(t *testing.T) {
 		host.Publish(schema.BackupKey(1, volumePrefix+"db-0"), progress)
 		host.Run(0)
 
-		status := api.Status{Volumes: []api.VolumeStatus{{Name: "db-0", Workloads: []string{"stateful.db"}, SnapshotSeconds: 6 * 3600}}}
+		status := api.Status{Volumes: []api.VolumeStatus{{Name: "db-0", SnapshotSeconds: uint32(test.snapshotSeconds)}}}
 		c.Status(&status)
 		if status.HasAlarm(api.AlarmBackupStale) != test.want {
 			t.Errorf("%s: the alarms are %v", name, status.Alarms)

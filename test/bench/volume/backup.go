@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -66,6 +65,28 @@ func (b *bench) syncBackup() {
 	}
 }
 
+// watchBackupAge samples the age of a volume's newest off-site state. stop returns the highest.
+func (b *bench) watchBackupAge(name string) (stop func() time.Duration) {
+	result := make(chan time.Duration)
+	go func() {
+		var oldest time.Duration
+		for {
+			select {
+			case result <- oldest:
+				return
+			case <-time.After(2 * time.Second):
+			}
+
+			for _, v := range must(b.Cells[0].Status(b.ctx)).Volumes {
+				if v.Name == name {
+					oldest = max(oldest, time.Since(v.LastBackup))
+				}
+			}
+		}
+	}()
+	return func() time.Duration { return <-result }
+}
+
 // syncBackupPgbench compares pgbench on 1 GiB, beside nineteen idle databases, with and without snapshots and backups.
 func (b *bench) syncBackupPgbench() {
 	const idle = 19
@@ -94,21 +115,18 @@ func (b *bench) syncBackupPgbench() {
 	defer os.RemoveAll(destination)
 	b.backUpTo(destination, *every)
 
-	// The first snapshot has read everything, which would stretch the interval beyond the run.
-	b.colloid("volumes snapshot db0")
 	deploy(*every)
 
 	var with float64
 	stored := must(os.ReadDir(filepath.Join(destination, "snapshots")))
 	before := number(`(\d+)`, b.shell("du -sb --exclude=locks %s", destination)) / (1 << 20)
+	stopWatching := b.watchBackupAge("db0-0")
 	duration := seconds(func() { with = run() })
+	oldest := stopWatching()
 	uploaded := b.sizeOf(destination) - before
 
-	volumes := must(b.Cells[0].Status(b.ctx)).Volumes
-	busy := volumes[slices.IndexFunc(volumes, func(v api.VolumeStatus) bool { return v.Name == "db0-0" })]
 	report("sync_backup_pgbench_ratio", with/without)
-	report("sync_backup_pgbench_snapshot_interval_s", float64(busy.SnapshotSeconds))
-	report("sync_backup_pgbench_backup_interval_s", float64(busy.BackupSeconds))
+	report("sync_backup_pgbench_age_max_s", oldest.Seconds())
 	report("sync_backup_pgbench_uploaded_mib_per_hour", uploaded*3600/duration)
 	report("sync_backup_pgbench_restic_snapshots", float64(len(must(os.ReadDir(filepath.Join(destination, "snapshots"))))-len(stored)))
 }

@@ -126,6 +126,17 @@ func TestCostsFollowTheChangesAndNotTheData(t *testing.T) {
 	v.expect(v.reader(3).Read, 'd', 2<<40-extent, extent)
 }
 
+func TestADifferenceCanEndAtThePresent(t *testing.T) {
+	v := newVolume(t, 4)
+	v.fill('b', block, block)
+	v.must(v.Zero(2*extent, extent))
+
+	want := []undo.Range{{Offset: block, Length: block}, {Offset: 2 * extent, Length: extent}}
+	if got, err := v.Difference(1, 0); !slices.Equal(got, want) {
+		t.Errorf("the difference is %v, %v; want %v", got, err, want)
+	}
+}
+
 func TestDiscardingZerosCostsNothing(t *testing.T) {
 	v := newVolume(t, 1)
 	v.must(v.Zero(block, 8*block))
