@@ -343,7 +343,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 
 	// Going back is impossible without saved data.
 	f.interrupt("volume shop-db-0 has", "rollback", "shop", "8", "--with-data", "--no-undo", "--yes")
-	f.colloid(1, "has been replaced", "restore", "shop", "--abort")
+	f.colloid(1, "been replaced with --no-undo", "restore", "shop", "--abort")
 	f.colloid(0, "shop restored", "restore", "shop", "--finish")
 
 }
