@@ -107,7 +107,9 @@ func TestOnlyLostBlocksOfFilesRefuseARollback(t *testing.T) {
 	f.inVolume("grep neighbor other")
 	f.expectCount(1)
 
-	f.withoutRestart(func() { f.expectRefusal("colloid volumes restore db-0 "+inFile+" --accept-damage", "volume", "restore", "db", inFile) })
+	f.withoutRestart(func() {
+		f.expectRefusal("colloid volumes restore db-0 "+inFile+" --accept-damage", "volume", "restore", "db", inFile)
+	})
 	f.volume(0, "restore", inFile, "--accept-damage")
 	f.expectMarker(strings.Repeat("\x00", len(content)+1))
 }

@@ -17,7 +17,6 @@ import (
 	"colloid.net/ipc/api"
 )
 
-
 func (f *syncCounter) inVolume(script string) {
 	f.t.Helper()
 	f.must(shellIn(filepath.Join(f.owner.Directory, "mountd/groups/db-0/live/data"), script))
