@@ -113,7 +113,8 @@ var otherCommands = strings.Split("backups ls,backups now,cells accept-loss,cell
 	"cluster token rotate,cluster unlock,cluster waive,connect,console,context ls,context rm,context set,context use,convert,"+
 	"diff,doctor,events,explain,images ls,images prune,images pull,images rm,logs,network check,network ingress ca,"+
 	"network ingress renew,network vips,ps,relay,releases status,service,status,top,trust operator keygen,trust operator show,"+
-	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,volumes history,volumes ls,volumes promote,"+
+	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
+	"volumes fill,volumes history,volumes ls,volumes promote,"+
 	"volumes release,volumes scrub,volumes snapshot,wasm invoke", ",")
 
 func TestEveryCommandIsClassifiedBySigning(t *testing.T) {

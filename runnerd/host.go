@@ -30,8 +30,8 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 		CpuMillicores: cpu, MemoryMib: memory,
 		DiskMib: diskMiB(s.options.Directory), InstancesMax: uint32(s.policy.Instances),
 		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: forbids,
-		HostDirectories: s.policy.Containers.BindNames(),
-		Devices:         s.resources.devices.names, Addresses: s.resources.addresses.names,
+		HostDirectories: s.policy.Containers.BindNames(), Shares: s.resources.shares.names,
+		Devices: s.resources.devices.names, Addresses: s.resources.addresses.names,
 		ClusterPorts: s.publisher.applied.IsEnabled, Alarms: alarmMessages(s.hostAlarms()),
 	}
 }
@@ -99,7 +99,7 @@ func (s *Supervisor) hostAlarms() []api.Alarm {
 	}
 
 	alarms = append(alarms, s.drift.alarms...)
-	return slices.Concat(alarms, s.trouble, s.network.alarms, s.publisher.alarms(), s.alarms)
+	return slices.Concat(alarms, s.trouble, s.resources.alarms, s.network.alarms, s.publisher.alarms(), s.alarms)
 }
 
 func alarmMessages(alarms []api.Alarm) (messages []*runnerpb.Alarm) {

@@ -107,6 +107,9 @@ type instance struct {
 	hasWaited  bool // the current launch has reported a fetch or another wait
 	awaitsData bool // see backend.ErrAwaitsData
 
+	pathProblem string // why the current launch waits for a path of the host, or ""
+	hasRootPath bool   // see hostpath.ErrOwnedByRoot
+
 	imageStartTime time.Duration // see oci.ImageStartTime
 }
 

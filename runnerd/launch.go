@@ -77,6 +77,7 @@ func (s *Supervisor) launchNow(i *instance) {
 	job.Config.Journal = journalFields(s.policy, i)
 	job.Slots = s.launch
 	i.moved = false // it gets the current address
+	i.pathProblem, i.hasRootPath = "", false
 	job.Limits = cgroup.Limits{
 		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: i.spec.MemoryMiB, PIDs: i.spec.PidsMax,
 	}
@@ -103,6 +104,9 @@ func (s *Supervisor) runLaunch(ctx context.Context, job *backend.Job, epoch int,
 	err := s.awaitRecord(ctx, job)
 	if err == nil {
 		err = job.Backend.Fetch(ctx, job, job.Progress)
+	}
+	if err == nil {
+		err = s.awaitHostPaths(ctx, job, epoch)
 	}
 	if err == nil {
 		job.Config.Standard, err = client.await(ctx)

@@ -21,6 +21,7 @@ import (
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 	"colloid.net/runnerd/image"
+	"colloid.net/runnerd/policy"
 )
 
 const (
@@ -250,7 +251,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 	case operator.OperationRemove:
 		return o.remove(ctx, q.Reference)
 	case operator.OperationCheck:
-		return o.check(q, send)
+		return o.check(ctx, q, send)
 	case operator.OperationResolve:
 		// A URL names a module, to which the policy for images does not apply.
 		if strings.Contains(q.Reference, "://") && !q.LoadedOnly {
@@ -283,7 +284,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 }
 
 // check sends the reason why host policy would deny a spec, if it would.
-func (o *operators) check(q *operator.Request, send func(operator.Reply)) error {
+func (o *operators) check(ctx context.Context, q *operator.Request, send func(operator.Reply)) error {
 	spec, err := workload.Decode(q.Spec)
 	if err == nil {
 		spec, err = workload.Join(spec, q.Launch)
@@ -291,11 +292,28 @@ func (o *operators) check(q *operator.Request, send func(operator.Reply)) error 
 	if err != nil {
 		return err
 	}
-	o.supervisor.do(func() { _, err = o.supervisor.policy.Check(spec) })
-	if err != nil {
-		send(operator.Reply{Denial: err.Error()})
+
+	var current *policy.Policy
+	o.supervisor.do(func() {
+		o.supervisor.checkPolicy() // the operator may just have followed the advice
+		current = o.supervisor.policy
+	})
+	if current == nil {
+		return errors.New("runnerd is stopping")
 	}
 
+	var reply operator.Reply
+	for _, problem := range o.supervisor.checkHostPaths(ctx, &current.Containers, spec) {
+		reply.Problems = append(reply.Problems, problem.Error())
+	}
+	if _, err := current.Check(spec); err != nil {
+		reply.Denial = err.Error()
+	}
+	for _, need := range current.Missing(spec) {
+		reply.Lacks = append(reply.Lacks, need.Statement())
+	}
+
+	send(reply)
 	return nil
 }
 

@@ -113,6 +113,8 @@ func (s *Supervisor) checkTrouble() {
 	if err := s.cleanups.Err(s.options.Timing.AlarmAfter); err != nil {
 		alarms = append(alarms, api.AlarmCleanupFailing.Warning(err.Error(), "remove the cause; runnerd keeps trying").ForItem("runnerd"))
 	}
+
+	alarms = append(alarms, s.pathAlarms()...)
 	if sameAlarms(alarms, s.trouble) {
 		return
 	}

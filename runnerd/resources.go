@@ -5,7 +5,9 @@ import (
 	"slices"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/runnerd/backend/oci"
+	"colloid.net/runnerd/hostpath"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
 )
@@ -17,6 +19,10 @@ const addressesMax = 100
 type resources struct {
 	devices   offer
 	addresses offer
+	shares    offer
+
+	probes hostpath.Shares
+	alarms []api.Alarm // for the shares that are not offered
 }
 
 // An offer is a list of names that the host has. A name is withdrawn only when two checks in a row have missed it, so
@@ -37,7 +43,7 @@ func (o *offer) update(found []string) (changed bool) {
 	return changed
 }
 
-// check looks for the granted devices and the host's addresses, and reports whether the offer has changed.
+// check looks for the granted devices, the shares and the host's addresses, and reports whether the offer has changed.
 func (r *resources) check(c *policy.Containers) (changed bool) {
 	var devices []string
 	for _, d := range c.Devices {
@@ -47,6 +53,7 @@ func (r *resources) check(c *policy.Containers) (changed bool) {
 	}
 
 	changed = r.devices.update(devices)
+	changed = r.checkShares(c.Shares) || changed
 
 	list, err := podnet.HostAddresses(cmp.Or(c.Network.Bridge, podnet.DefaultBridge))
 	if err != nil { // a change interrupts the listing, and the next check will see it
@@ -59,4 +66,22 @@ func (r *resources) check(c *policy.Containers) (changed bool) {
 	}
 
 	return r.addresses.update(addresses) || changed
+}
+
+func (r *resources) checkShares(shares []string) (changed bool) {
+	failures := r.probes.Poll(shares)
+	mounted := slices.DeleteFunc(slices.Clone(shares), func(share string) bool { return failures[share] != nil })
+	changed = r.shares.update(mounted)
+
+	var alarms []api.Alarm
+	for _, share := range shares {
+		if !slices.Contains(r.shares.names, share) {
+			alarms = append(alarms, api.AlarmShareUnavailable.Warning(failures[share].Error(),
+				"mount it, so that its workloads can run on this host").ForItem(share))
+		}
+	}
+
+	changed = changed || !sameAlarms(alarms, r.alarms)
+	r.alarms = alarms
+	return changed
 }

@@ -19,6 +19,7 @@ import (
 	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/cgroup"
+	"colloid.net/runnerd/hostpath"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
@@ -45,6 +46,7 @@ type Supervisor struct {
 
 	// Only the supervisor goroutine accesses the fields below.
 	resources   resources
+	paths       *hostpath.Finder
 	total       cgroup.Total // the limits of all instances together
 	totalErr    error        // why they are not in force
 	cleaner     cleaner
@@ -91,6 +93,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	directory := options.Process.Directory
 	options.Directory, options.PolicyFile = directory, options.Process.Policy.Path
 	s := &Supervisor{
+		paths:   &hostpath.Finder{State: options.Directory},
 		options: options, calls: make(chan func(), 64), quit: make(chan struct{}),
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
 		instances: map[InstanceID]*instance{},

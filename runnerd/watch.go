@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -333,6 +334,10 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 		i.forcedReason = ""
 	}
 
+	if code != 0 && !isForced {
+		reason += i.likelyCauses()
+	}
+
 	// A job that has timed out is not retried, because that could hold up the next scheduled run for good.
 	hasTimedOut := i.hasTimedOut
 	i.hasTimedOut = false
@@ -362,6 +367,17 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 	i.restarts++
 	i.next = procfs.BootTime() + i.delay
 	s.waitForNext(i, reason)
+}
+
+// likelyCauses names what a failed container would have had under Docker. Each cause begins with a separator.
+func (i *instance) likelyCauses() (text string) {
+	if dropped := i.spec.Container.Dropped; len(dropped) > 0 {
+		text += "; it runs without " + strings.Join(dropped, ", ") + ", which Colloid never grants"
+	}
+	if i.hasRootPath { // a reason may be cut short, and a part of the chown command would do harm
+		text += "; it cannot write to a path that belongs to the host's root, and `colloid apply` prints the remedy"
+	}
+	return text
 }
 
 // isFinal reports whether an instance stays stopped after an exit. One that Colloid or the host has forced to exit has

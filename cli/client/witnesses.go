@@ -179,6 +179,14 @@ func (s *Session) Cell() string {
 	return s.link.self.ID
 }
 
+// Destination returns the SSH login of a remote session.
+func (s *Session) Destination() (_ ssh.Destination, isRemote bool) {
+	if s.link == nil {
+		return ssh.Destination{}, false
+	}
+	return s.link.destination, true
+}
+
 // Cluster is like Cell for the ID of the cluster.
 func (s *Session) Cluster() string {
 	if s.link == nil {

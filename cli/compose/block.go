@@ -22,6 +22,8 @@ type service struct {
 	lines   []line
 	job     bool
 	volumes []string // native names
+
+	writesHostPath, writesShare bool
 }
 
 // line is a native statement. origin is the Compose key that errors in it are attributed to.

@@ -71,8 +71,11 @@ type Project struct {
 	problems  []string
 	anonymous []string  // names of the anonymous volumes that Convert has met
 	warnings  []warning // the parts of those Warnings that concern a key
-	// hostDirectories maps the names of host directories to their paths.
-	hostDirectories map[string]string
+
+	absolute  map[string]bool // see recordAbsolute
+	rules     []pathRule
+	undecided []string          // the paths of hosts that no rule covers
+	groups    map[string]string // the argument of Convert
 }
 
 // loggerMutex guards the global logger, to which compose-go writes its warnings.
@@ -95,7 +98,7 @@ func Open(o Options) (*Project, error) {
 		o.Sources = (&filetree.Project{Root: filepath.Dir(o.Files[0])}).WithoutConsent()
 	}
 
-	p := &Project{file: o.Files[0], files: o.Sources, building: o.Build, Used: map[string]bool{}, hostDirectories: map[string]string{}}
+	p := &Project{file: o.Files[0], files: o.Sources, building: o.Build, Used: map[string]bool{}, absolute: map[string]bool{}}
 	loggerMutex.Lock()
 	defer loggerMutex.Unlock()
 	defer logrus.SetFormatter(logrus.StandardLogger().Formatter)
@@ -118,6 +121,7 @@ func Open(o Options) (*Project, error) {
 		return nil, fmt.Errorf("%s: %w", strings.Join(o.Files, ", "), err)
 	}
 
+	normalizeVolumes(model)
 	p.model = model.WithoutUnnecessaryResources()
 	p.Name = nativeName(p.model.Name)
 	return p, nil
@@ -167,7 +171,7 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 	r := &references{files: p.files, input: o.Input}
 	options, err := cli.NewProjectOptions(o.Files, cli.WithEnv(o.Variables), cli.WithOsEnv,
 		cli.WithEnvFiles(o.EnvFiles...), p.admitNamed(o), cli.WithDotEnv, cli.WithName(o.Name),
-		cli.WithDefaultProfiles(o.Profiles...), cli.WithLoadOptions(p.recordVariables, r.install))
+		cli.WithDefaultProfiles(o.Profiles...), cli.WithLoadOptions(p.recordVariables, p.recordAbsolute, r.install))
 	if err != nil {
 		return nil, err
 	}
@@ -231,7 +235,9 @@ func (p *Project) AlwaysPulls(name string) bool {
 // existing volumes to the groups that hold their data, and may be nil. The error has one line for each problem.
 func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, text string, err error) {
 	p.checkProject()
-	p.anonymous = nil
+	p.readRules()
+	p.anonymous, p.undecided, p.groups = nil, nil, groups
+
 	var services []*service
 	for _, name := range p.dependencyOrder() {
 		s := &service{ServiceConfig: p.model.Services[name], project: p}
@@ -239,6 +245,7 @@ func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, te
 		services = append(services, s)
 	}
 
+	p.reportUndecided()
 	assignGroups(services, groups)
 	var texts []string
 	for _, s := range services {
@@ -255,7 +262,8 @@ func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, te
 
 // Volumes returns the native names of the volumes that the project's services mount. It reports no problems.
 func (p *Project) Volumes() (names []string) {
-	scratch := &Project{Name: p.Name, Used: map[string]bool{}, model: p.model, files: p.files.WithoutConsent(), hostDirectories: map[string]string{}}
+	scratch := &Project{Name: p.Name, Used: map[string]bool{}, model: p.model, files: p.files.WithoutConsent(), absolute: p.absolute}
+	scratch.readRules()
 	for _, name := range sorted(p.model.Services) {
 		s := &service{ServiceConfig: p.model.Services[name], project: scratch}
 		s.translate()

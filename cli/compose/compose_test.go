@@ -97,13 +97,13 @@ func TestKeysAreTranslated(t *testing.T) {
 
 func TestUnsupportedKeysAreErrors(t *testing.T) {
 	for _, c := range [][2]string{
-		{`privileged: true, cpuset: "0"`, "service web: privileged: not supported; run|service web: cpuset: not supported"},
+		{`privileged: true, cpuset: "0"`, "service web: privileged: not supported; remove|service web: cpuset: not supported"},
 		{`volumes: ["/var/run/docker.sock:/s:ro"]`, "service web: volumes: there is no Docker socket"},
-		{`volumes: ["./new:/b:ro", "/proc:/c", "./large:/d"]`, "./new does not|/proc is a file or system|./large exceeds"},
-		{`volumes: ["/etc/absent:/a:ro", "/absent/a:/b", "/absent-a:/c"]`, "/etc/absent does not exist|become the host directory"},
+		{`volumes: ["./new:/b:ro", "/proc:/c", "./large:/d"]`, "./new does not|/proc belongs to the host's system|./large exceeds"},
+		{`cap_add: [NET_ADMIN], security_opt: ["seccomp:strict.json"]`, "remove `- NET_ADMIN`|strict.json is not supported"},
+		{`user: "1000660000"`, "above 65535"},
 		{`volumes: ["./app.yml:/etc/app.yml"]`, "./app.yml does not exist"},
 		{`volumes: [{type: bind, source: ./new, target: /n, bind: {create_host_path: false}}]`, "./new does not exist"},
-		{`volumes: ["./conf:/a", "./conf/cache:/b:ro"]`, "./conf/cache is inside ./conf"},
 		{`volumes: ["./data:/a", "data:/b"]`, "both ./data and the volume data become shop-data"},
 		{`volumes: ["./a/b:/a", "./a-b:/b"]`, "become the volume shop-a-b"},
 		{`volumes: ["./conf:/a"], scale: 2`, "which replicas cannot share"},
@@ -187,18 +187,6 @@ func FuzzTraefikRule(f *testing.F) {
 			}
 		}
 	})
-}
-
-func TestPathsOutsideTheProjectAreHostDirectories(t *testing.T) {
-	text, warnings, problems := convert(t, oneService(`volumes: ["/absent/config:/config", "/absent/media:/media:ro"]`), nil)
-	for _, want := range []string{
-		"volume shop-host-absent-config /config host=true\n", "volume shop-host-absent-media /media host=true read_only=true\n",
-		"policy add runnerd 'bind shop-host-absent-media /absent/media'",
-	} {
-		if !strings.Contains(text+warnings, want) {
-			t.Errorf("want %q, got\n%s%s%s", want, text, warnings, problems)
-		}
-	}
 }
 
 func TestAnonymousVolumeIsAnnounced(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 
 // sampleProject has one of each kind of object in which a field can matter. The test changes the service web.
 const sampleProject = `name: shop
+x-colloid: {host: {host1: [/absent]}}
 services:
   web:
     image: web
@@ -112,7 +113,7 @@ func convertChanged(original *Project, change func(model reflect.Value)) convers
 	model, _ := original.model.WithProfiles(nil) // a deep copy
 	change(reflect.ValueOf(model).Elem())
 
-	p := &Project{Name: nativeName(model.Name), Used: map[string]bool{}, model: model, hostDirectories: map[string]string{}}
+	p := &Project{Name: nativeName(model.Name), Used: map[string]bool{}, model: model, absolute: original.absolute}
 	p.files = &filetree.Project{Root: "/", Consent: func(string) error { return nil }}
 	_, text, _ := p.Convert(nil)
 	builds, _ := p.Builds("")

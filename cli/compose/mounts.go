@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -14,13 +16,8 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"colloid.net/cli/filetree"
-	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
-	"colloid.net/internal/workload/syntax"
 )
-
-const useVolume = "use a named volume for data; " +
-	"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST` maps one to a host directory"
 
 func absolute(base, path string) string {
 	if filepath.IsAbs(path) {
@@ -29,8 +26,65 @@ func absolute(base, path string) string {
 	return filepath.Join(base, path)
 }
 
+// normalizeVolumes removes empty driver options, which templates leave behind, and turns the volumes that only stand for a path
+// into bind mounts.
+func normalizeVolumes(model *types.Project) {
+	for _, volume := range model.Volumes {
+		maps.DeleteFunc(volume.DriverOpts, func(_, value string) bool { return value == "" })
+	}
+
+	for _, config := range model.AllServices() {
+		for i, m := range config.Volumes {
+			options := model.Volumes[m.Source].DriverOpts
+			isPath := listed("bind rbind bind,rw rw,bind", options["o"]) && options["device"] != ""
+			if m.Type != types.VolumeTypeVolume || !isPath || orZero(m.Volume).Subpath != "" {
+				continue
+			}
+
+			source := beside(model.WorkingDir, options["device"])
+			config.Volumes[i] = types.ServiceVolumeConfig{Type: types.VolumeTypeBind, Source: source, Target: m.Target, ReadOnly: m.ReadOnly}
+		}
+	}
+}
+
+// ownedMount is a mount, and the service whose `volumes` has it.
+type ownedMount struct {
+	types.ServiceVolumeConfig
+	owner string
+}
+
+// mountsOf returns the mounts of a service, with those that it inherits through volumes_from. compose-go has refused cycles.
+func (s *service) mountsOf(config types.ServiceConfig) (mounts []ownedMount) {
+	add := func(m ownedMount) {
+		isReplaced := func(other ownedMount) bool { return absolute("/", other.Target) == absolute("/", m.Target) }
+		mounts = append(slices.DeleteFunc(mounts, isReplaced), m)
+	}
+
+	for _, entry := range config.VolumesFrom {
+		name, mode, _ := strings.Cut(entry, ":")
+		inherited := s.mountsOf(s.project.model.Services[name])
+		if len(inherited) == 0 {
+			s.fail("volumes_from", "%s is not a service with `volumes`; list the paths to share there", entry)
+		}
+
+		s.note("gets the mounts that %s has under `volumes`, but not those that only its image declares", name)
+		for _, m := range inherited {
+			m.ReadOnly = m.ReadOnly || mode == "ro"
+			if m.Type != types.VolumeTypeTmpfs {
+				add(m)
+			}
+		}
+	}
+
+	for _, m := range config.Volumes {
+		add(ownedMount{m, config.Name})
+	}
+	return mounts
+}
+
 func (s *service) mounts() {
-	for _, m := range s.Volumes {
+	for _, owned := range s.mountsOf(s.ServiceConfig) {
+		m := owned.ServiceVolumeConfig
 		if m.Source == "" && strings.Index(m.Target, ":") == 1 {
 			s.fail("volumes", "%s is read as a Windows path; use a volume name of at least two characters", m.Target)
 			continue
@@ -40,7 +94,7 @@ func (s *service) mounts() {
 		s.checkMountOptions(m)
 		switch m.Type {
 		case types.VolumeTypeVolume:
-			s.volume(m)
+			s.volume(m, owned.owner)
 		case types.VolumeTypeBind:
 			m.Source = filepath.Clean(m.Source)
 			if err := s.bind(m); err != nil {
@@ -54,6 +108,7 @@ func (s *service) mounts() {
 		}
 	}
 
+	s.addLease()
 	for _, t := range s.Tmpfs {
 		path, options, _ := strings.Cut(t, ":")
 		s.tmpfs("tmpfs", absolute("/", path), options)
@@ -114,6 +169,9 @@ func (s *service) tmpfs(key, path, options string) {
 		}
 	}
 
+	if !slices.ContainsFunc(words, func(word string) bool { return strings.HasPrefix(word, "mode=") }) {
+		s.note("the tmpfs %s has mode 1777, even if the image has another mode there", path)
+	}
 	if !isExecutable {
 		words = append(words, "exec=false")
 	}
@@ -121,21 +179,25 @@ func (s *service) tmpfs(key, path, options string) {
 	s.put(key, "tmpfs", words...)
 }
 
-func (s *service) volume(m types.ServiceVolumeConfig) {
+func (s *service) volume(m types.ServiceVolumeConfig, owner string) {
 	config := s.project.model.Volumes[m.Source]
-	name := nativeName(cmp.Or(config.Name, s.project.WorkloadName(s.Name)+m.Target))
-	if m.Source != "" && s.GetScale() > 1 {
+	name := nativeName(cmp.Or(config.Name, s.project.WorkloadName(owner)+m.Target))
+	isShared := m.Source != "" || owner != s.Name
+	if isShared && s.GetScale() > 1 {
 		s.fail("volumes", "replicas cannot share the volume %s; run one replica, or set replicas under %s to give each "+
 			"its own volume", m.Source, extension)
 	}
 
-	if m.Source == "" {
+	if m.Source == "" && owner == s.Name {
 		s.checkAnonymous(name, m.Target)
 		s.note("%s is the volume %s, which `run` shares and `delete` keeps, unlike Docker's anonymous volumes; "+
 			"`colloid volume rm` deletes it", m.Target, name)
 	}
 
 	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
+	if subpath := orZero(m.Volume).Subpath; subpath != "" {
+		words = append(words, "subpath="+path.Clean(subpath))
+	}
 	if orZero(m.Volume).NoCopy {
 		words = append(words, "copy=false")
 	}
@@ -156,8 +218,8 @@ func (s *service) checkAnonymous(name, target string) {
 	for _, volume := range p.model.Volumes {
 		names = append(names, nativeName(volume.Name))
 	}
-	for _, directory := range p.dataDirectories() {
-		names = append(names, p.WorkloadName(p.relative(directory)))
+	for _, source := range p.dataSources() {
+		names = append(names, p.volumeOf(source))
 	}
 
 	if slices.Contains(names, name) || slices.Contains(p.anonymous, name) {
@@ -198,95 +260,40 @@ func assignGroups(services []*service, existing map[string]string) {
 	}
 }
 
-// bind turns a bind mount into a volume if the project writes data to it, and otherwise into files that travel with the
-// workload.
+// bind translates a bind mount. A path of this machine becomes a volume if the project writes data to it, and otherwise
+// files that travel with the workload.
 func (s *service) bind(m types.ServiceVolumeConfig) error {
-	relative := s.project.relative(m.Source)
-	_, err := os.Stat(m.Source)
-	switch {
-	case filepath.Base(m.Source) == "docker.sock":
-		return errors.New("there is no Docker socket; configure the service statically, using service names as host names")
-	case s.project.isHostDirectory(m.Source):
-		return s.hostDirectory(m)
-	case !filepath.IsLocal(relative) && (!m.ReadOnly || !workload.ValidFilePath(m.Source)):
-		return fmt.Errorf("%s is a file or system directory of the host; add :ro to send a copy of configuration files, or %s",
-			m.Source, useVolume)
+	p := s.project
+	if listed("docker.sock podman.sock", filepath.Base(m.Source)) || filepath.Base(m.Target) == "docker.sock" {
+		return fmt.Errorf("there is no Docker socket; remove `%s:%s` if the service works without it. Colloid has `ingress` "+
+			"for routes, `schedule` for jobs, `apply --pull` for updates, and a web console", m.Source, m.Target)
+	}
+	if p.isOnHost(m.Source) {
+		return s.hostPath(m)
 	}
 
-	directories := s.project.dataDirectories()
-	for _, directory := range directories {
-		if err := s.checkOverlap(m, directory); err != nil {
-			return err
-		}
-	}
-
-	if slices.Contains(directories, m.Source) {
+	info, err := os.Stat(m.Source)
+	isFile := err == nil && !info.IsDir()
+	isCopy := isFile && p.ruleOf(m.Source).meaning == ""
+	if p.dataSourceOf(m.Source) != "" && !isCopy {
 		return s.dataVolume(m)
 	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s does not exist on this machine; create it, remove the mount, or %s", m.Source, useVolume)
-	}
 
-	if m.ReadOnly {
-		s.note("%s is sent to %s as a copy, which each apply updates", s.project.display(m.Source), m.Target)
-	} else {
-		s.warn("volumes", "%s is sent as a copy, which each apply updates, and %s IS READ-ONLY; add :ro to confirm, or "+
-			"mount a directory or a named volume for data", s.project.display(m.Source), m.Target)
+	source := p.display(m.Source)
+	replicate := "add `x-colloid: {replicate: " + yamlList([]string{source}) + "}` at the top level of the file"
+	switch isMissing := errors.Is(err, fs.ErrNotExist); {
+	case isMissing && m.ReadOnly:
+		return fmt.Errorf("%s does not exist on this machine; create it, or remove the mount", source)
+	case isMissing:
+		return fmt.Errorf("%s does not exist on this machine; create it or, if it is data that starts empty, %s", source, replicate)
+	case m.ReadOnly:
+		s.note("%s is sent to %s as a copy, which each apply updates; modification times are not kept", source, m.Target)
+	default:
+		s.warn("volumes", "%s is sent as a copy, which each apply updates, and %s IS READ-ONLY; add :ro to confirm or, "+
+			"if the service writes to it, %s", source, m.Target, replicate)
 	}
 
 	return s.sendCopy(m.Source, m.Target)
-}
-
-// isHostDirectory reports whether the source of a bind mount stands for a directory on the host that runs the service.
-// That is a directory outside the project which a service writes to, or which is not here to be copied.
-func (p *Project) isHostDirectory(source string) bool {
-	path := filepath.ToSlash(source)
-	isBelow := func(directory string) bool { return strings.HasPrefix(path+"/", directory+"/") }
-	isSystem := !workload.ValidFilePath(path) || isBelow("/run") || isBelow("/var/run")
-	info, err := os.Stat(source)
-
-	isFile := err == nil && !info.IsDir()
-	if filepath.IsLocal(p.relative(source)) || isSystem || isFile {
-		return false
-	}
-
-	for _, config := range p.model.AllServices() {
-		for _, m := range config.Volumes {
-			if m.Type == types.VolumeTypeBind && !m.ReadOnly && filepath.Clean(m.Source) == source {
-				return true
-			}
-		}
-	}
-
-	// What is missing from /etc is more likely a file that this machine's system lacks, such as /etc/timezone.
-	return errors.Is(err, fs.ErrNotExist) && !isBelow("/etc")
-}
-
-// hostDirectory mounts a directory that host policy has to grant.
-func (s *service) hostDirectory(m types.ServiceVolumeConfig) error {
-	path := filepath.ToSlash(m.Source)
-	if s.GetScale() > 1 {
-		return fmt.Errorf("replicas on different hosts cannot share the host directory %s; run one replica", path)
-	}
-
-	name := s.project.WorkloadName("host" + path)
-	if other := cmp.Or(s.project.hostDirectories[name], path); other != path {
-		return fmt.Errorf("both %s and %s become the host directory %s; rename one", path, other, name)
-	}
-
-	s.project.hostDirectories[name] = path
-
-	// The path passes through two parsers, the shell's and the policy's, and must be one word for both.
-	allow := cmdline.Format("colloid cluster policy add runnerd %s --host HOST", "bind "+name+" "+syntax.Quote(path))
-	s.warn("volumes", "%s is a directory of the host: nothing is copied or replicated, and the service runs only on a host "+
-		"that allows it with `%s`; for a replicated volume, use a directory inside the project", path, allow)
-	if bind := orZero(m.Bind); bind.SELinux != "" {
-		s.warn("volumes.bind.selinux", "has no effect: label %s with chcon on its host", path)
-	}
-
-	s.volumes = append(s.volumes, name)
-	s.put("volumes", "volume", append([]string{name, m.Target, "host=true"}, option("read_only", m.ReadOnly)...)...)
-	return nil
 }
 
 // relative returns a path as seen from the project directory, or "" if there is no such path.
@@ -297,62 +304,92 @@ func (p *Project) relative(path string) string {
 
 // display returns a path as a Compose file would name it.
 func (p *Project) display(path string) string {
-	if relative := p.relative(path); filepath.IsLocal(relative) {
+	switch relative := p.relative(path); {
+	case p.isOnHost(path) || relative == "":
+		return filepath.ToSlash(path)
+	case filepath.IsLocal(relative):
 		return strings.TrimSuffix("./"+filepath.ToSlash(relative), "/.")
+	default:
+		return filepath.ToSlash(relative)
 	}
-	return path
 }
 
-// dataDirectories returns the directories inside the project that a service of any profile mounts for writing.
-func (p *Project) dataDirectories() (directories []string) {
+// binds returns the bind mounts of the services of all profiles.
+func (p *Project) binds() (mounts []types.ServiceVolumeConfig) {
 	for _, config := range p.model.AllServices() {
 		for _, m := range config.Volumes {
-			relative := p.relative(m.Source)
-			isInside := filepath.IsLocal(relative) && relative != "."
-			if m.Type != types.VolumeTypeBind || m.ReadOnly || !isInside {
-				continue
-			}
-
-			info, err := os.Stat(m.Source)
-			isNew := errors.Is(err, fs.ErrNotExist) && mayBeMissing(m)
-			if isNew || (err == nil && info.IsDir()) {
-				directories = append(directories, filepath.Clean(m.Source))
+			if m.Type == types.VolumeTypeBind {
+				m.Source = filepath.Clean(m.Source)
+				mounts = append(mounts, m)
 			}
 		}
 	}
-
-	slices.Sort(directories)
-	return slices.Compact(directories)
+	return mounts
 }
 
-// mayBeMissing reports whether a missing source stands for a new directory, as it does under Docker. It does not if both
-// paths have the same extension, as in ./app.yml:/etc/app.yml, because that is a file which this machine lacks.
+// dataSources returns, in order, the mounted paths that are to be replicated: those that the project names, and the local
+// directories to which a service writes.
+func (p *Project) dataSources() (sources []string) {
+	for _, m := range p.binds() {
+		if p.ruleOf(m.Source).meaning == meansReplicate {
+			sources = append(sources, m.Source)
+		}
+		if m.ReadOnly || p.isOnHost(m.Source) || isWithin(p.model.WorkingDir, m.Source) {
+			continue
+		}
+
+		info, err := os.Stat(m.Source)
+		isNew := errors.Is(err, fs.ErrNotExist) && mayBeMissing(m)
+		if isNew || (err == nil && info.IsDir()) {
+			sources = append(sources, m.Source)
+		}
+	}
+
+	slices.Sort(sources)
+	return slices.Compact(sources)
+}
+
+// dataSourceOf returns the outermost data source at or above a path, or "". Mounts that overlap share that volume, and so see
+// each other's writes.
+func (p *Project) dataSourceOf(path string) string {
+	for _, source := range p.dataSources() {
+		if isWithin(path, source) && p.isOnHost(source) == p.isOnHost(path) {
+			return source
+		}
+	}
+	return ""
+}
+
+func isWithin(path, directory string) bool {
+	return workload.IsWithin(filepath.ToSlash(path), filepath.ToSlash(directory))
+}
+
+// volumeOf returns the name of a data source's volume. It does not depend on the prefix of a rule, which may be edited.
+func (p *Project) volumeOf(source string) string {
+	name := strings.ReplaceAll(strings.TrimPrefix(p.display(source), "./"), "../", "")
+	return p.WorkloadName(strings.TrimPrefix(name, "/"))
+}
+
+// mayBeMissing reports whether a missing source stands for a new directory, as it does under Docker.
 func mayBeMissing(m types.ServiceVolumeConfig) bool {
+	return !looksLikeFile(m) && (m.Bind == nil || bool(m.Bind.CreateHostPath))
+}
+
+// looksLikeFile reports whether both paths have the same extension, as in ./app.yml:/etc/app.yml.
+func looksLikeFile(m types.ServiceVolumeConfig) bool {
 	extension := filepath.Ext(m.Source)
 	isHidden := extension == filepath.Base(m.Source)
 	hasFileExtension := !isHidden && extension != "" && extension != ".d"
-	isFileName := hasFileExtension && strings.HasSuffix(m.Target, extension)
-	return !isFileName && (m.Bind == nil || bool(m.Bind.CreateHostPath))
+	return hasFileExtension && strings.HasSuffix(m.Target, extension)
 }
 
-// checkOverlap rejects the mount of a directory inside a data directory, because the two would not see each other's writes.
-// A single file may be a copy.
-func (s *service) checkOverlap(m types.ServiceVolumeConfig, directory string) error {
-	isInside := strings.HasPrefix(m.Source, directory+string(filepath.Separator))
-	if info, err := os.Stat(m.Source); !isInside || (err == nil && !info.IsDir()) {
-		return nil
-	}
-	return fmt.Errorf("%s is inside %s, which becomes a volume, so the two mounts would not share their files; mount all of "+
-		"%[2]s, or move %[1]s out of it", s.project.display(m.Source), s.project.display(directory))
-}
-
-// dataVolume mounts the volume that stands for a data directory.
+// dataVolume mounts the volume that stands for a data source, or a part of it.
 func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	p := s.project
-	nameOf := func(directory string) string { return p.WorkloadName(p.relative(directory)) }
-	name, source := nameOf(m.Source), p.display(m.Source)
-	for _, other := range p.dataDirectories() {
-		if other != m.Source && nameOf(other) == name {
+	top := p.dataSourceOf(m.Source)
+	name, source := p.volumeOf(top), p.display(top)
+	for _, other := range p.dataSources() {
+		if other != top && p.volumeOf(other) == name {
 			return fmt.Errorf("both %s and %s become the volume %s; rename one", source, p.display(other), name)
 		}
 	}
@@ -364,14 +401,32 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	}
 
 	if s.GetScale() > 1 || s.Deploy.Mode == "global" {
-		return fmt.Errorf("%s is writable, so it becomes a volume, which replicas cannot share; add :ro to every mount of it "+
-			"to send a copy, or run one replica", source)
+		return fmt.Errorf("%s becomes a volume, which replicas cannot share; run one replica, or mount a directory of the project "+
+			"with :ro everywhere to send a copy", source)
 	}
 
-	s.note("%s is the volume %s at %s, which is filled from that directory only once, or from the image if that is missing; "+
-		"nothing is written back", source, name, m.Target)
+	origin := "from=" + top
+	switch {
+	case p.isOnHost(top):
+		origin = "import=" + source
+		s.note("%s is the volume %s; the path on the host is imported at most once, and nothing is written back", source, name)
+	case p.ruleOf(top).meaning == meansReplicate:
+		s.note("%s is the volume %s, which is filled from that path only once; nothing is written back", source, name)
+	default:
+		s.note("%s is the volume %s at %s, which is filled from that directory only once, or from the image if that is missing; "+
+			"nothing is written back", source, name, m.Target)
+	}
+
+	subpath := strings.TrimPrefix(filepath.ToSlash(m.Source[len(top):]), "/")
+	isFile := subpath == "" && looksLikeFile(m) && p.ruleOf(top).meaning == meansReplicate
+	options := slices.Concat(option("file", isFile), option("subpath", subpath), option("read_only", m.ReadOnly))
+	if isFile && listed(".db .sqlite .sqlite3", path.Ext(m.Target)) {
+		s.warn("volumes", "a journal beside %s is not replicated, so a failover can damage an SQLite database; mount its directory "+
+			"if the program allows that", m.Target)
+	}
+
 	s.volumes = append(s.volumes, name)
-	s.put("volumes", "volume", append([]string{name, m.Target, "from=" + m.Source}, option("read_only", m.ReadOnly)...)...)
+	s.put("volumes", "volume", append([]string{name, m.Target, origin}, options...)...)
 	return nil
 }
 

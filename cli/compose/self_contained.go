@@ -65,6 +65,7 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 		return nil, errors.New("the project has no name: add a line such as `name: shop`")
 	}
 
+	normalizeVolumes(model)
 	return model, checkSelfContained(model)
 }
 

@@ -3,6 +3,7 @@ package compose
 import (
 	"cmp"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -254,7 +255,8 @@ func (s *service) stopsFirst(order string) bool {
 		isServer = isServer || isDependant
 	}
 
-	return s.ContainerName != "" || (!isServer && s.GetScale() == 1)
+	isLoneWorker := !isServer && s.GetScale() == 1
+	return s.ContainerName != "" || s.writesHostPath || isLoneWorker
 }
 
 func (s *service) resources() {
@@ -293,7 +295,7 @@ func (s *service) container() {
 	s.putIf(len(s.GroupAdd) > 0, "group_add", "group_add", s.GroupAdd...)
 	s.putIf(orZero(s.Init), "init", "init", "true")
 	s.putIf(s.ReadOnly, "read_only", "read_only", "true")
-	s.putIf(len(s.CapAdd) > 0, "cap_add", "cap_add", s.CapAdd...)
+	s.privileges()
 	s.putIf(len(s.CapDrop) > 0, "cap_drop", "cap_drop", s.CapDrop...)
 
 	for _, name := range sorted(s.Sysctls) {
@@ -312,12 +314,6 @@ func (s *service) container() {
 	s.checkHostAddresses()
 	for _, d := range s.Devices {
 		s.device(d)
-	}
-
-	for _, o := range s.SecurityOpt {
-		if !strings.HasPrefix(o, "no-new-privileges") || strings.HasSuffix(o, "false") {
-			s.fail("security_opt", "%s is not supported, because only the host configures the sandbox; remove it", o)
-		}
 	}
 }
 
@@ -358,8 +354,12 @@ func mebibytes(n types.UnitBytes) string { return fmt.Sprintf("%dmb", (n+1<<20-1
 // device translates an entry of devices. The permission m is ignored, because no container can create device nodes.
 func (s *service) device(d types.DeviceMapping) {
 	permissions := cmp.Or(d.Permissions, "rw")
-	words := []string{d.Source, cmp.Or(d.Target, d.Source)}
+	words := []string{path.Clean(d.Source), path.Clean(cmp.Or(d.Target, d.Source))}
+	isRandom := listed("/dev/random /dev/urandom", words[0]) && listed("/dev/random /dev/urandom", words[1])
+	isStandard := words[0] == words[1] && listed("/dev/null /dev/zero /dev/full /dev/tty", words[0])
+
 	switch {
+	case isRandom || isStandard: // every container has them, and /dev/random no longer blocks
 	case !strings.HasPrefix(d.Source, "/"):
 		s.fail("devices", "%s is a CDI name, which is not supported; give the device's path", d.Source)
 	case !strings.Contains(permissions, "r") || strings.Trim(permissions, "rwm") != "":

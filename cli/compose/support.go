@@ -43,7 +43,7 @@ var serviceSupport = support{
 		network_mode=host network_mode=none dns dns_search extra_hosts ipc=private cgroup=private runtime=runc
 		network_mode=bridge network_mode=default dns_opt domainname group_add volumes.volume.nocopy mem_reservation
 		deploy.resources.reservations.cpus deploy.resources.reservations.memory healthcheck.test healthcheck.interval
-		healthcheck.timeout healthcheck.retries healthcheck.start_period healthcheck.disable`,
+		healthcheck.timeout healthcheck.retries healthcheck.start_period healthcheck.disable volumes_from volumes.volume.subpath`,
 	nested: `healthcheck depends_on networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
 		deploy.resources.limits deploy.resources.reservations deploy.update_config`,
 	harmless: map[string]string{
@@ -56,21 +56,20 @@ var serviceSupport = support{
 		"logging":                        "logs are rotated on each cell and read with `colloid logs`",
 		"pull_policy pull_refresh_after": "a tag is resolved when it is first applied, and again only with --pull or pull_policy: always",
 
-		"cpu_shares": "set `cpus` to limit a service, or `deploy.resources.reservations` to reserve capacity for it",
+		"memswap_limit mem_swappiness": "a service with a memory limit gets no swap",
+		"cpu_shares":                   "set `cpus` to limit a service, or `deploy.resources.reservations` to reserve capacity for it",
 		"deploy.restart_policy.delay deploy.restart_policy.max_attempts deploy.restart_policy.window": restartsBackOff,
 		"deploy.rollback_config": "a rollback follows the update_config of the revision that it restores",
 	},
 	remedies: map[string]string{
-		"privileged pid ipc uts userns_mode cgroup": "" +
-			"run a program that needs the host's privileges or namespaces as a native `process` workload",
+		"privileged":                     "remove `privileged: true`, and list the devices that the service uses under `devices`; or " + useProcess,
+		"pid ipc uts userns_mode cgroup": "remove it, or " + useProcess,
 		"device_cgroup_rules gpus deploy.resources.reservations.devices": "" +
 			"list the device's path under `devices`, and grant it in host policy",
 		"networks.ipv4_address networks.ipv6_address": "use the service's name, which has a stable address",
 
 		"network_mode":            "use host or none, or remove it and reach other services by name",
 		"external_links":          "join the other service's network with `external: true`",
-		"volumes_from":            "mount the same named volumes in both services",
-		"volumes.volume.subpath":  "use a separate named volume",
 		"runtime":                 "host policy selects the container runtime; run Wasm modules in a native `wasm` block",
 		"storage_opt":             "set disk under " + extension,
 		"pre_start":               "use a separate service and depends_on with service_completed_successfully",
@@ -89,8 +88,8 @@ var volumeSupport = support{
 	translated:   "name external driver=local",
 	harmless:     map[string]string{"labels": noLabels},
 	remedies: map[string]string{
-		"driver driver_opts": "remove it for a replicated volume, or run " +
-			"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`",
+		"driver driver_opts": "remove it for a replicated volume; for NFS or SMB, mount the share on the hosts, and give the " +
+			"service that path",
 	},
 }
 
@@ -151,10 +150,6 @@ func (p *Project) checkProject() {
 
 	for _, name := range sorted(p.model.Jobs) {
 		p.fail("job "+name, "jobs", "not supported; define a service with schedule under "+extension)
-	}
-
-	if p.model.Extensions[extension] != nil {
-		p.fail("project "+p.Name, extension, misplacedExtension)
 	}
 }
 

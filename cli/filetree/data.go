@@ -87,5 +87,8 @@ func (d *Data) List() (entries []Entry, err error) {
 
 // Open opens a regular file that List has returned.
 func (d *Data) Open(e Entry) (*os.File, error) {
+	if e.Name == "." { // the root is a single file
+		return os.Open(d.Root)
+	}
 	return os.OpenInRoot(d.Root, filepath.FromSlash(e.Name))
 }

@@ -75,6 +75,8 @@ connection was lost.`,
 	command.Flags().StringArrayVarP(&variables, "env", "e", nil, "set NAME=VALUE, or pass on your own NAME; may be repeated")
 	command.Flags().BoolVarP(&interactive, "interactive", "i", false, "forward standard input")
 	command.Flags().BoolVarP(&terminal, "tty", "t", false, "allocate a terminal")
+	command.Flags().BoolP("no-tty", "T", false, "use no terminal, which is the default")
+	command.MarkFlagsMutuallyExclusive("tty", "no-tty")
 	command.Flags().BoolVar(&framed, "framed", false, "read input and terminal sizes as frames, for the web console")
 	_ = command.Flags().MarkHidden("framed") // the flag exists
 	return command

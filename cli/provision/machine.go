@@ -180,6 +180,8 @@ type consent struct {
 	dryRun bool
 	// revokes is set by a command that takes access away, which must not wait for a host that is down.
 	revokes bool
+	// explanations are printed just before the question.
+	explanations []string
 }
 
 func (c *consent) register(command *cobra.Command) {

@@ -3,13 +3,16 @@ package provision
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
+
+	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
-	"github.com/spf13/cobra"
+	"colloid.net/internal/hostaccess"
 )
 
 const policyHelp = `HELPER names a file in /etc/colloid, such as runnerd for runnerd.policy. The command edits the cluster file and
@@ -80,8 +83,9 @@ func policyAdd(a *client.App) *cobra.Command {
 	command := policyCommand(a, &cobra.Command{
 		Use:   "add HELPER STATEMENT...",
 		Short: "Add statements to a helper's policy on every host",
-		Long:  "Each STATEMENT is one argument, so quote it. ${NAME} in it refers to an environment variable.\n\n" + policyHelp,
-		Example: "  colloid cluster policy add runnerd 'port_min 25' 'bind media /srv/media'\n" +
+		Long: "Each STATEMENT is one argument, so quote it. ${NAME} in it refers to an environment variable.\n" +
+			"A statement that begins with \"HOST: \" is only for that host.\n\n" + policyHelp,
+		Example: "  colloid cluster policy add runnerd 'port_min 25' 'host1: path /srv/media project=tv'\n" +
 			"  colloid cluster policy add edged 'public_address 192.0.2.10' --host host1",
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindDaemon, Result: "configured"},
@@ -89,7 +93,8 @@ func policyAdd(a *client.App) *cobra.Command {
 	}, func(e *policyEdit, statements []statement) {
 		e.added = statements
 		e.removes = func(s statement) bool {
-			return replace && slices.ContainsFunc(statements, func(added statement) bool { return s.startsWith(added.words[0]) })
+			hasOneValue := e.policy == "runnerd" && s.startsWith(string(hostaccess.PortMin))
+			return (replace || hasOneValue) && slices.ContainsFunc(statements, func(added statement) bool { return s.startsWith(added.words[0]) })
 		}
 	})
 
@@ -125,13 +130,14 @@ func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdi
 			return err
 		}
 
-		var statements []statement
-		for _, text := range arguments[1:] {
+		byHost := map[string][]statement{}
+		for _, argument := range arguments[1:] {
+			host, text := cutHost(argument)
 			s, err := clusterfile.ParseStatement(text)
 			if err != nil {
 				return exit.Errorf(exit.Usage, "in an argument after %s: %w", e.policy, err)
 			}
-			statements = append(statements, newStatement(s))
+			byHost[host] = append(byHost[host], newStatement(s))
 		}
 
 		// Advice names this command wherever host policy lacks a statement, also on hosts that were set up by hand.
@@ -140,11 +146,28 @@ func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdi
 				"by hand, edit /etc/colloid/%s.policy on each of them instead", e.policy)
 		}
 
-		define(&e, statements)
+		for _, host := range slices.Sorted(maps.Keys(byHost)) {
+			if host != "" {
+				part := &policyEdit{policy: e.policy, hosts: []string{host}}
+				define(part, byHost[host])
+				e.parts = append(e.parts, part)
+			}
+		}
+
+		define(&e, byHost[""])
 		return e.run(command.Context(), a)
 	}
 
 	return command
+}
+
+// cutHost splits "HOST: STATEMENT". The host is "" if the argument names none.
+func cutHost(argument string) (host, text string) {
+	first, rest, _ := strings.Cut(argument, " ")
+	if host, found := strings.CutSuffix(first, ":"); found {
+		return host, rest
+	}
+	return "", argument
 }
 
 // policyEdit is a change of one policy.
@@ -154,6 +177,7 @@ type policyEdit struct {
 	hosts   []string    // empty selects all
 	added   []statement // may have references
 	removes func(statement) bool
+	parts   []*policyEdit // further changes of single hosts
 }
 
 func (e *policyEdit) run(ctx context.Context, a *client.App) error {
@@ -169,7 +193,12 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 			"and a key that cannot delete versions. The guide to backups has the commands.")
 	}
 
-	if !usesFile(a) && len(e.hosts) == 0 {
+	edits := append([]*policyEdit{e}, e.parts...)
+	for _, edit := range edits {
+		e.explanations = append(e.explanations, edit.explain()...)
+	}
+
+	if !usesFile(a) && len(e.hosts)+len(e.parts) == 0 {
 		e.revokes = len(e.added) == 0
 		return editAll(ctx, a, e.consent, fileNameOf(e.policy), e.editHostFile)
 	}
@@ -178,10 +207,22 @@ func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 	if err != nil {
 		return err
 	}
-	if err := e.editClusterFile(c); err != nil {
-		return err
+	for _, edit := range edits {
+		if err := edit.editClusterFile(c); err != nil {
+			return err
+		}
 	}
 	return c.apply(ctx)
+}
+
+// explain says what the added statements grant. The operator may have copied them from the advice for an untrusted file.
+func (e *policyEdit) explain() (lines []string) {
+	for _, s := range e.added {
+		if grant := hostaccess.Describe(s.words); grant != "" && e.policy == "runnerd" {
+			lines = append(lines, "On "+cmp.Or(strings.Join(e.hosts, ", "), "every host")+", "+grant+".")
+		}
+	}
+	return lines
 }
 
 func hasText(statements []statement, text string) bool {
@@ -220,7 +261,12 @@ func (e *policyEdit) editClusterFile(c *change) error {
 		selected = append(selected, entry)
 	}
 
+	earlier := c.alsoRemoves
 	c.alsoRemoves = func(entry *clusterfile.Host, policy string, s statement) bool {
+		if earlier != nil && earlier(entry, policy, s) {
+			return true
+		}
+
 		isSelected := len(selected) == 0 || slices.Contains(selected, entry)
 		return isSelected && policy == e.policy && e.removes(s)
 	}

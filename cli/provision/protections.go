@@ -44,6 +44,9 @@ func endedProtections(files []*file) (risks []string) {
 
 // confirm is like ask, but a change that has risks needs a confirmation even in a script.
 func (c *consent) confirm(a *client.App, risks []string) (bool, error) {
+	for _, line := range c.explanations {
+		a.Talk("%s", line)
+	}
 	for _, risk := range slices.Compact(slices.Sorted(slices.Values(risks))) {
 		a.Talk("warning: %s", risk)
 	}

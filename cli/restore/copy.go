@@ -164,7 +164,7 @@ func (c *Copier) createCopy(ctx context.Context, s *client.Session, project stri
 		}
 	}
 
-	workloads.WarnOfDenials(ctx, s.App, r.steps)
+	workloads.ReviewPolicy(ctx, s, r.steps)
 	workloads.AnnouncePorts(s.App, r.steps)
 	if c.flags.DryRun && c.flags.Format == client.FormatJSON {
 		return workloads.PrintPlanJSON(s.App, r.steps, c.flags.Force)
@@ -212,7 +212,7 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 	sources = map[string]string{}
 	var groups []string
 	for _, st := range r.steps {
-		if names := st.Spec.HostDirectories(); len(names) > 0 {
+		if names := st.Spec.Unreplicated(); len(names) > 0 {
 			return nil, workloads.Rejected(client.NameOf(st.Key) + " mounts the host directory " + names[0] + ", which cannot be copied: " +
 				"use a volume of the project in the copy")
 		}

@@ -352,7 +352,7 @@ func describeCreation(d Definition) string {
 	if d.Spec.Job && d.Spec.Schedule == "" && d.Spec.Replicas > 0 {
 		line += "; it runs again"
 	}
-	if names := d.Spec.HostDirectories(); len(names) > 0 {
+	if names := d.Spec.Unreplicated(); len(names) > 0 {
 		line += "; no backup has its host directory " + strings.Join(names, ", ")
 	}
 	return line
@@ -423,7 +423,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
-		if names := specs[key].HostDirectories(); len(names) > 0 && r.plan.Previous[key] != nil {
+		if names := specs[key].Unreplicated(); len(names) > 0 && r.plan.Previous[key] != nil {
 			r.note("warning: the host directory %s of %s stays as it is", strings.Join(names, ", "), client.NameOf(key))
 		}
 	}

@@ -15,18 +15,21 @@ import (
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
 
-// Fill is a volume whose first content is a local directory.
+// Fill is a volume whose first content is a directory or a file.
 type Fill struct {
-	Group     string // as "colloid volumes" names it
-	Volume    string
-	Directory string
+	workload.Fill
+	Import    Import   // applies if IsOnHost
+	Group     string   // as "colloid volumes" names it
 	Workloads []string // the keys of those that mount it
 
 	IsNew     bool // no workload has mounted the volume so far
+	MayExist  bool // its group is left from deleted workloads
+	IsWritten bool // a workload mounts it for writing
 	IsAwaited bool // its workloads do not start without its data
 	IsRestore bool // only an import may provide that data
 	IsUsed    bool // a workload is about to use it, so that its group will be opened
@@ -35,8 +38,15 @@ type Fill struct {
 	err  error // from Scan
 }
 
-// Scan reads the directory, which need not exist.
+// Scan reads the directory, which need not exist. It does nothing for a path of a host.
 func (f *Fill) Scan(project *filetree.Project) error {
+	if f.IsOnHost {
+		return nil
+	}
+	return f.scan(project)
+}
+
+func (f *Fill) scan(project *filetree.Project) error {
 	f.tree, f.err = scanTree(project, f.Directory)
 	if f.err != nil {
 		f.err = fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, f.err)
@@ -44,8 +54,13 @@ func (f *Fill) Scan(project *filetree.Project) error {
 	return f.err
 }
 
-// IsMissing reports whether Scan has found no directory. An empty one still has an owner and a mode to copy.
-func (f *Fill) IsMissing() bool { return f.err == nil && len(f.tree.entries) == 0 }
+// IsMissing reports whether there is nothing to copy. An empty directory still has an owner and a mode.
+func (f *Fill) IsMissing() bool {
+	if f.IsOnHost {
+		return f.Import.Host == "" && f.Import.StartEmpty
+	}
+	return f.err == nil && len(f.tree.entries) == 0
+}
 
 // Filler copies local directories into the volumes that lack them. Only volumed knows whether a volume exists, and it
 // never replaces one, so a Filler can be interrupted, repeated and run concurrently.
@@ -67,7 +82,8 @@ func (f *Filler) FillExisting(ctx context.Context, s *client.Session) error {
 // FillRemaining waits for the other groups, which their workloads must have requested, and fills their volumes.
 func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 	f.Pending = slices.DeleteFunc(f.Pending, func(fill *Fill) bool {
-		if fill.IsMissing() && !fill.IsAwaited && fill.IsNew {
+		startsEmpty := fill.IsMissing() && !fill.IsAwaited && fill.IsNew
+		if startsEmpty && !fill.IsOnHost {
 			f.App.Talk("%s does not exist, so nothing is copied to volume %s", fill.Directory, fill.Volume)
 		}
 		if !fill.IsUsed && fill.IsAwaited && fill.IsNew {
@@ -115,6 +131,10 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 	var waiting []*Fill
 	for _, fill := range f.Pending {
 		c := &volumeClient{ctx: ctx, app: f.App, session: s, status: status, timeout: f.Timeout}
+		if fill.IsOnHost && !fill.IsNew && !fill.IsAwaited {
+			fill.compare(f.App, nil)
+			continue
+		}
 		if fill.IsMissing() && !fill.IsAwaited {
 			if fill.IsNew {
 				waiting = append(waiting, fill) // FillRemaining reports it
@@ -124,8 +144,11 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 
 		existing, err := c.listVolumes(fill.Group)
 		fingerprint, exists := existing[fill.Volume]
+		wasFilled := !fill.IsNew && fill.hasRunIn(status)
 		switch {
-		case err != nil && !fill.IsNew && fill.hasRunIn(status):
+		case err != nil && wasFilled && fill.IsOnHost:
+			fill.compare(f.App, nil)
+		case err != nil && wasFilled:
 			f.App.Talk("warning: cannot compare %s with volume %s: %v", fill.Directory, fill.Volume, err)
 		case err != nil:
 			waiting = append(waiting, fill)
@@ -176,9 +199,12 @@ func Members(ctx context.Context, s *client.Session, status *api.Status, group s
 // compare warns if the directory differs from the one that has filled the volume.
 func (f *Fill) compare(a *client.App, fingerprint []byte) {
 	switch {
+	case f.IsOnHost && f.Import.Host != "":
+		a.Talk("warning: %s is NOT imported, because volume %s already has data", f.Directory, f.Volume)
+	case f.IsOnHost:
 	case f.err != nil:
 		a.Talk("warning: %v; the volume keeps its data", f.err)
-	case len(f.tree.entries) <= 1 || bytes.Equal(fingerprint, f.tree.fingerprint):
+	case f.tree.files() == 0 || bytes.Equal(fingerprint, f.tree.fingerprint):
 	case len(fingerprint) == 0:
 		a.Talk("warning: %s is NOT copied, because volume %s has data of its own; to send files, use `colloid cp`", f.Directory, f.Volume)
 	default:
@@ -187,17 +213,28 @@ func (f *Fill) compare(a *client.App, fingerprint []byte) {
 	}
 }
 
-// fill copies a directory into a volume that does not exist, and waits until it is replicated.
+// fill creates a volume that does not exist.
 func (c *volumeClient) fill(f *Fill) error {
+	switch {
+	case f.IsOnHost:
+		return c.fillFromHost(f)
+	case f.IsMissing() && f.IsFile && f.IsNew:
+		return c.fillEmpty(f)
+	}
+	return c.copyTree(f)
+}
+
+// copyTree copies the scanned files into a new volume, and waits until they are replicated.
+func (c *volumeClient) copyTree(f *Fill) error {
 	if f.err != nil {
 		return f.err
 	}
-	if f.IsMissing() {
+	if len(f.tree.entries) == 0 {
 		return fmt.Errorf("the volume waits for data, but the directory does not exist here: create it, use `%s`, "+
 			"or go to a machine that has the files", cmdline.Format("colloid volume import %s FILE", c.Name))
 	}
 
-	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, len(f.tree.entries)-1, volumeSize(f.tree.bytes))
+	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, f.tree.files(), volumeSize(f.tree.bytes))
 	if name := f.tree.foreignOwner(); name != "" {
 		c.app.Talk("warning: containers have the IDs 0 to 65535, so files such as %s get their owner modulo 65536", name)
 	}

@@ -15,6 +15,7 @@ import (
 	"slices"
 
 	"colloid.net/cli/filetree"
+	"colloid.net/internal/workload"
 )
 
 // hashedSizeMax is the size up to which a file's content is part of a fingerprint, so that a fresh checkout has the same
@@ -45,8 +46,8 @@ func scanTree(project *filetree.Project, directory string) (*localTree, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !t.entries[0].Info.IsDir() {
-		return nil, errors.New("it is not a directory")
+	if len(t.entries) == 0 || t.entries[0].Info.Mode().Type()&^fs.ModeDir != 0 {
+		return nil, errors.New("it is neither a directory nor a regular file")
 	}
 
 	hash := sha256.New()
@@ -70,6 +71,16 @@ func scanTree(project *filetree.Project, directory string) (*localTree, error) {
 
 	t.fingerprint = hash.Sum(nil)
 	return t, nil
+}
+
+func (t *localTree) isSingleFile() bool { return len(t.entries) == 1 && !t.entries[0].Info.IsDir() }
+
+// files returns the number of entries, not counting a directory at the top.
+func (t *localTree) files() int {
+	if t.isSingleFile() {
+		return 1
+	}
+	return max(len(t.entries)-1, 0)
 }
 
 func (t *localTree) copyFile(to io.Writer, e filetree.Entry, size int64) error {
@@ -104,6 +115,13 @@ var errChanged = errors.New("the directory changed while it was copied: stop the
 // changed since the scan, because the files of a running database would not fit together.
 func (t *localTree) writeArchive(to io.Writer, top string) error {
 	archive := tar.NewWriter(to)
+	if t.isSingleFile() {
+		if err := archive.WriteHeader(&tar.Header{Name: top, Typeflag: tar.TypeDir, Mode: 0o755}); err != nil {
+			return err
+		}
+		top = path.Join(top, workload.SingleFile)
+	}
+
 	for _, e := range t.entries {
 		header, err := tar.FileInfoHeader(e.Info, filepath.ToSlash(e.Link))
 		if err != nil {

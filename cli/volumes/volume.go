@@ -32,7 +32,7 @@ func Command(a *client.App) *cobra.Command {
 		Args:    cobra.NoArgs,
 	}
 
-	command.AddCommand(listCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
+	command.AddCommand(listCommand(a), fillCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
 		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
 		volumeReleaseCommand(a), volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a))

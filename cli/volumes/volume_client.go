@@ -38,6 +38,7 @@ type volumeClient struct {
 
 	needed        uint64 // the most disk space that a prepared restore takes on each host, in bytes
 	acceptsDamage bool   // a restore may fill the lost blocks of its snapshot with zeros
+	isDelegate    bool   // the operator's CLI has started this one, and signs for it
 }
 
 func (c *volumeClient) refresh() (err error) {
@@ -177,7 +178,10 @@ const restoreWindow = 5 * time.Minute
 
 // SignRestore signs a permission for the local cell to overwrite volumes and read backups, if the cluster requires one.
 func SignRestore(s *client.Session, status *api.Status) (isSigned bool, err error) {
-	cell := cmp.Or(s.Cell(), status.Cell.ID) // a remote cell must not pass the permission on
+	return signRestoreFor(s, cmp.Or(s.Cell(), status.Cell.ID)) // a remote cell must not pass the permission on
+}
+
+func signRestoreFor(s *client.Session, cell string) (isSigned bool, err error) {
 	until := fmt.Sprint(time.Now().Add(restoreWindow).Unix())
 	err = client.Declare(s, trust.PrefixRestore+cell, until)
 	if errors.Is(err, client.ErrNoTrust) {
@@ -189,7 +193,9 @@ func SignRestore(s *client.Session, status *api.Status) (isSigned bool, err erro
 // authorize signs a permission for the local cell to overwrite data, if the cluster requires one, and waits until
 // the target cell honors it.
 func (c *volumeClient) authorize(cell string) error {
-	if isSigned, err := SignRestore(c.session, c.status); !isSigned {
+	if c.isDelegate {
+		c.app.Data(lineSign)
+	} else if isSigned, err := SignRestore(c.session, c.status); !isSigned {
 		return err
 	}
 	return c.await("your signature to reach "+client.CellName(c.status, cell), func() (bool, error) {

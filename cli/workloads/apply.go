@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -15,7 +14,6 @@ import (
 	"colloid.net/cli/images"
 	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/operator"
 )
 
 // A Copier lets `colloid apply` start a project on another's data.
@@ -59,6 +57,9 @@ Without --dry-run, -o json prints the result for each workload, the release and 
 
 A new volume with from=, or for a writable Compose mount such as ./data, is filled from that local directory before its
 workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.
+The volume for an absolute path needs --import-from or --start-empty the first time. The hosts copy the data among themselves.
+
+If host policy lacks anything that the workloads need, apply prints one command that grants all of it.
 
 With --data-from, a new project starts on a copy of another's volumes, as they are now or were at a time. The hosts copy
 the data among themselves. Secrets and routes come only from your files. A project that exists keeps its data.`,
@@ -84,9 +85,15 @@ the data among themselves. Secrets and routes come only from your files. A proje
 			}
 
 			files.force = flags.Force
+			files.imports.Allowed = files.allowed
+			files.imports.StartEmpty = files.imports.StartEmpty || command.Flags().Changed("data-from")
 			all, orphans, err := loadFiles(a, files)
 			if err != nil {
 				return err
+			}
+
+			if files.imports.Host != "" && !slices.ContainsFunc(all, Desired.importsPaths) {
+				return Rejected("--import-from has no effect, because no absolute path is listed under `replicate` in x-colloid")
 			}
 
 			if len(files.files) == 0 {
@@ -109,6 +116,8 @@ the data among themselves. Secrets and routes come only from your files. A proje
 	command.Flags().BoolVar(&flags.RemoveOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
 		`start no workload on a new volume until "colloid volume import" has provided its data`)
+	command.Flags().StringVar(&files.imports.Host, "import-from", "", "fill the new volumes for absolute paths from those paths on this `HOST`")
+	command.Flags().BoolVar(&files.imports.StartEmpty, "start-empty", false, "let the new volumes for absolute paths start without data, unless they are imported")
 	command.Flags().BoolVarP(&flags.Yes, "yes", "y", false, "do not ask before turning off a volume's failover, or before a copy joins a network of its source")
 	copier.Register(command)
 	flags.Wait.RegisterForRelease(command)
@@ -119,6 +128,8 @@ the data among themselves. Secrets and routes come only from your files. A proje
 	command.MarkFlagsMutuallyExclusive("seen", "remove-orphans")
 	command.MarkFlagsMutuallyExclusive("dry-run", "build")
 	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
+	command.MarkFlagsMutuallyExclusive("await-import", "import-from")
+	command.MarkFlagsMutuallyExclusive("data-from", "import-from")
 	command.MarkFlagsMutuallyExclusive("await-import", "wait")
 	return command
 }
@@ -155,7 +166,10 @@ func (f ApplyFlags) Apply(ctx context.Context, a *client.App, all []Desired, orp
 			return err
 		}
 
-		WarnOfDenials(ctx, a, steps)
+		if err := f.checkHosts(ctx, s, steps, filler); err != nil {
+			return err
+		}
+
 		WarnOfRemovedVolumes(a, steps)
 		AnnouncePorts(a, steps)
 		for _, line := range databaseAdvice(steps) {
@@ -270,22 +284,6 @@ func (f ApplyFlags) CheckPlan(s *client.Session, steps []Step, orphans []string)
 func warnOfOrphans(a *client.App, keys []string) {
 	for _, key := range keys {
 		a.Talk("warning: %s is no longer in the project; `colloid apply --remove-orphans` deletes it", client.NameOf(key))
-	}
-}
-
-// WarnOfDenials reports the workloads that the local host's policy denies. That is not an error, because other hosts
-// may have another policy.
-func WarnOfDenials(ctx context.Context, a *client.App, steps []Step) {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-
-	for _, st := range steps {
-		request := operator.Request{Operation: operator.OperationCheck, Spec: st.Encoded, Launch: st.Launch}
-		_ = images.AskRunnerd(ctx, a, request, nil, func(r operator.Reply) { // apply also works without a local runnerd
-			if r.Denial != "" {
-				a.Talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", client.NameOf(st.Key), r.Denial)
-			}
-		})
 	}
 }
 

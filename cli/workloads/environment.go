@@ -64,6 +64,9 @@ func mountPaths(block workload.Block) (paths []string) {
 	for _, v := range block.Spec.Volumes {
 		paths = append(paths, v.MountPath)
 	}
+	for _, m := range block.Spec.HostMounts {
+		paths = append(paths, m.Target)
+	}
 	for _, t := range block.Spec.Container.Tmpfs {
 		paths = append(paths, t.Path)
 	}

@@ -35,6 +35,7 @@ type fileFlags struct {
 	force     bool // create volumes even if unused ones may have their data
 	// awaitImport keeps workloads from starting on new volumes, until those have been imported.
 	awaitImport bool
+	imports     volumes.Import
 	// selfContained keeps the configuration from reading this machine's files and variables.
 	selfContained bool
 	// build, if not nil, builds and pins the images of a Compose project once it is known to be valid.
@@ -119,22 +120,23 @@ type Desired struct {
 	note    string // printed once all files are valid
 	// Environment holds plaintext secrets and files until the daemon seals them.
 	Environment  []byte
-	Launch       []byte            // settings that workload.Split moved from spec into environment
-	Base         [32]byte          // the file's env_digest
-	IsRestored   bool              // it returns together with its data
-	IsEdit       bool              // the spec is derived from the stored one
-	basis        string            // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
-	pull         bool              // resolve the image's tag even if it is already pinned
-	files        *filetree.Project // reads the sources
-	sources      map[string]string // by volume, the local directory that fills it
-	fills        []*volumes.Fill   // those of the sources that no earlier workload shares
-	awaitImport  bool              // see fileFlags
-	isPinnedAnew bool              // this command has resolved the image
-	isPushed     bool              // this command has chosen an image that no registry has
-	IsInspected  bool              // the image's configuration has been read
-	FromCompose  bool              // it is a service of a Compose file
-	mounts       []string          // see mountPaths
-	Replaces     string            // the key of the same Compose service, if it had another kind
+	Launch       []byte                   // settings that workload.Split moved from spec into environment
+	Base         [32]byte                 // the file's env_digest
+	IsRestored   bool                     // it returns together with its data
+	IsEdit       bool                     // the spec is derived from the stored one
+	basis        string                   // for a one-off job, a changed kind or a new service, the key of the workload whose image it runs
+	pull         bool                     // resolve the image's tag even if it is already pinned
+	files        *filetree.Project        // reads the sources
+	sources      map[string]workload.Fill // by volume
+	imports      volumes.Import           // see fileFlags
+	fills        []*volumes.Fill          // those of the sources that no earlier workload shares
+	awaitImport  bool                     // see fileFlags
+	isPinnedAnew bool                     // this command has resolved the image
+	isPushed     bool                     // this command has chosen an image that no registry has
+	IsInspected  bool                     // the image's configuration has been read
+	FromCompose  bool                     // it is a service of a Compose file
+	mounts       []string                 // see mountPaths
+	Replaces     string                   // the key of the same Compose service, if it had another kind
 }
 
 func (d *Desired) addNote(format string, arguments ...any) {
@@ -329,6 +331,7 @@ func loadFiles(a *client.App, flags fileFlags) (all []Desired, orphans []string,
 
 	for i := range all {
 		all[i].awaitImport = flags.awaitImport
+		all[i].imports = flags.imports
 	}
 
 	if err == nil {
@@ -436,10 +439,16 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (Desired, e
 
 	files := f.sourcesOf(a, block.File)
 	d.files = files
-	d.sources = map[string]string{}
+	d.sources = map[string]workload.Fill{}
 	for _, fill := range block.Fills {
-		d.sources[fill.Volume] = besideFile(block.File, fill.Directory)
-		if err := files.Admit(d.sources[fill.Volume]); err != nil {
+		if fill.IsOnHost {
+			d.sources[fill.Volume] = fill
+			continue
+		}
+
+		fill.Directory = besideFile(block.File, fill.Directory)
+		d.sources[fill.Volume] = fill
+		if err := files.Admit(fill.Directory); err != nil {
 			return d, fmt.Errorf("%s: volume %s: %w", d.Place, fill.Volume, err)
 		}
 	}

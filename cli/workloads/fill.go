@@ -42,7 +42,8 @@ type dataChoice struct {
 }
 
 func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
-	directory, hasSource := d.sources[v.Name]
+	source, hasSource := d.sources[v.Name]
+	directory := source.Directory
 	if v.Backing == workload.BackingHost {
 		if hasSource {
 			d.addNote("%s: %s is not copied to the host directory %s", client.NameOf(d.Key), directory, v.Name)
@@ -67,7 +68,9 @@ func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 
 	fill := c.fills[group+"/"+v.Name]
 	if fill == nil {
-		fill = &volumes.Fill{Group: group, Volume: v.Name, Directory: directory, IsNew: isNew}
+		fill = &volumes.Fill{Fill: source, Import: d.imports, Group: group, IsNew: isNew}
+		fill.MayExist = exists && len(FindVolume(c.status, group).Workloads) == 0
+
 		// A volume that exists may have been filled already, and then needs nothing from the directory.
 		if err := fill.Scan(d.files); err != nil && (!exists || errors.Is(err, filetree.ErrPrivate)) {
 			return err
@@ -81,11 +84,12 @@ func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 	}
 
 	// The mark holds the workload back until the copy is complete, also if this command is interrupted.
-	if isNew && !fill.IsMissing() {
+	if isNew && (!fill.IsMissing() || fill.IsFile) {
 		v.AwaitData = max(v.AwaitData, 1)
 	}
 
 	fill.Workloads = append(fill.Workloads, d.Key)
+	fill.IsWritten = fill.IsWritten || !v.ReadOnly
 	fill.IsRestore = fill.IsRestore || v.OnlyImport
 	fill.IsAwaited = fill.IsAwaited || v.AwaitData > 0
 	fill.IsUsed = fill.IsUsed || (d.Spec.Replicas > 0 && d.Spec.Schedule == "")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 
@@ -36,6 +37,9 @@ func checkUpdate(st Step) error {
 			}
 		}
 
+		if err := checkHostMounts(old, st.Spec); err != nil {
+			return err
+		}
 		if err := checkMounts(old, st.Spec, st.removedVolumes(old)); err != nil {
 			return err
 		}
@@ -75,9 +79,16 @@ func checkFiles(sealed []string, st Step) error {
 	spec, _ := workload.Join(st.Spec, st.Launch) // validated before it was split
 	for _, v := range spec.Volumes {
 		isFile := func(name string) bool { return strings.HasPrefix(name, "file "+v.MountPath+" mode=") }
-		if source := st.sources[v.Name]; source != "" && slices.ContainsFunc(sealed, isFile) {
+		source := st.sources[v.Name]
+		if source.IsOnHost {
+			continue
+		}
+
+		info, err := os.Stat(source.Directory)
+		staysFile := err == nil && !info.IsDir()
+		if source.Directory != "" && !staysFile && slices.ContainsFunc(sealed, isFile) {
 			return fmt.Errorf("the file %s would become a directory, because %s is not a file on this machine: provide it, "+
-				"or use --force", v.MountPath, source)
+				"or use --force", v.MountPath, source.Directory)
 		}
 	}
 

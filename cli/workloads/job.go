@@ -271,7 +271,7 @@ func requiredOf(job *workload.Spec, dependencies []workload.Block) []workload.Bl
 // warnOfDataDirectories names the local directories in which the operator may look in vain for a job's results.
 func warnOfDataDirectories(a *client.App, job Desired) {
 	for _, v := range job.Spec.Volumes {
-		if directory := job.sources[v.Name]; directory != "" && !v.ReadOnly {
+		if directory := job.sources[v.Name].Directory; directory != "" && !v.ReadOnly {
 			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s; to get them, run `%s`, "+
 				"or write to standard output",
 				v.MountPath, directory, cmdline.Format("colloid volume export %s FILE.tar", job.Spec.VolumeGroup(job.Key, 0)))
@@ -334,8 +334,11 @@ func deleteJob(s *client.Session, key string) error {
 // refuseSecondWriter returns an error if the workload on which a job is based is writing to the job's volumes. The lock
 // files of databases do not keep a second copy out, because both have the same process ID in their containers.
 func refuseSecondWriter(s *client.Session, job Desired) error {
-	writable := slices.IndexFunc(job.Spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly })
-	if writable < 0 {
+	written := job.Spec.Unreplicated()
+	if i := slices.IndexFunc(job.Spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly }); i >= 0 {
+		written = []string{"volume " + job.Spec.Volumes[i].Name}
+	}
+	if !job.Spec.WritesData() {
 		return nil
 	}
 
@@ -347,9 +350,9 @@ func refuseSecondWriter(s *client.Session, job Desired) error {
 		return nil
 	}
 
-	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt volume %s: give the command to run, "+
+	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt %s: give the command to run, "+
 		"or stop it with `%s`",
-		client.NameOf(job.basis), job.Spec.Volumes[writable].Name,
+		client.NameOf(job.basis), written[0],
 		cmdline.Format("colloid scale %s=0 --wait", client.NameOf(job.basis)))
 }
 

@@ -5,11 +5,12 @@ import (
 	"testing"
 
 	"colloid.net/cli/client"
+	"colloid.net/internal/workload"
 )
 
 func TestRunSaysThatResultsMissTheLocalDirectory(t *testing.T) {
 	job := desiredOf(t, "stateful report { volume out /out }")[0]
-	job.sources = map[string]string{"out": "./out"}
+	job.sources = map[string]workload.Fill{"out": {Directory: "./out"}}
 
 	var messages strings.Builder
 	warnOfDataDirectories(&client.App{Environment: client.Environment{Errors: &messages}}, job)

@@ -141,7 +141,7 @@ func StartCommand(a *client.App) *cobra.Command {
 		Use:   "start NAME|PROJECT...",
 		Short: "Start workloads that were stopped",
 		Long: `Restores the number of replicas that the workloads had before "colloid stop". A service that has exited runs again,
-and so does a job that has failed.`,
+and so does a job that has failed, or a stopped job of a Compose file.`,
 		Example: "  colloid start shop --wait",
 		RunE: func(command *cobra.Command, names []string) error {
 			hasReplicas := func(spec *workload.Spec) bool { return spec.Replicas > 0 || spec.StoppedReplicas > 0 }
@@ -159,6 +159,11 @@ and so does a job that has failed.`,
 					return nil
 				}
 
+				// Docker Compose runs a completed service again, and its dependants may rely on that.
+				isComposeJob := spec.Job && spec.DockerCompatible && spec.Schedule == ""
+				if spec.Replicas == 0 && isComposeJob {
+					spec.Generation++
+				}
 				return markStarted(i, spec, w)
 			})
 		},

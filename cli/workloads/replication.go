@@ -281,6 +281,10 @@ func couldRun(cell *api.CellInfo, spec *workload.Spec) bool {
 		}
 	}
 
+	if slices.ContainsFunc(spec.HostMounts, func(m workload.HostMount) bool { return m.Host != "" && m.Host != cell.Hostname }) {
+		return false
+	}
+
 	// A cell lists no runtime while its runnerd is down.
 	hasRuntime := len(cell.Runtimes) == 0 || slices.Contains(cell.Runtimes, spec.Runtime.String())
 	isForbidden := slices.Contains(cell.Forbidden, spec.Runtime.String())

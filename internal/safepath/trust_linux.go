@@ -1,7 +1,10 @@
 package safepath
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -161,4 +164,59 @@ func OpenDirectory(path string) (*os.File, error) {
 	}
 
 	return os.NewFile(uintptr(fd), path), nil
+}
+
+// ErrSpecialFile means that a path is a socket, a pipe or a device.
+var ErrSpecialFile = errors.New("neither a directory nor a regular file")
+
+// OpenMountSource is like OpenDirectory, but also accepts a regular file.
+func OpenMountSource(path string) (*os.File, error) {
+	// An automounter acts only if a directory is asked for.
+	directory, err := OpenDirectory(path)
+	if !errors.Is(err, unix.ENOTDIR) {
+		return directory, err
+	}
+
+	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS}
+	fd, err := unix.Openat2(unix.AT_FDCWD, path, &how)
+	if err != nil {
+		return nil, &os.PathError{Op: "open without following links", Path: path, Err: err}
+	}
+
+	var stat unix.Stat_t
+	if err := unix.Fstat(fd, &stat); err != nil || stat.Mode&unix.S_IFMT != unix.S_IFREG {
+		unix.Close(fd)
+		return nil, &os.PathError{Op: "open", Path: path, Err: cmp.Or(err, ErrSpecialFile)}
+	}
+	return os.NewFile(uintptr(fd), path), nil
+}
+
+// MakeDirectory durably creates a directory with mode 0755 in parent, unless the name exists. owner is its user and group.
+// No link is followed, as in OpenDirectory.
+func MakeDirectory(parent, name string, owner int) error {
+	above, err := OpenDirectory(parent)
+	if err != nil {
+		return err
+	}
+	defer above.Close()
+
+	err = unix.Mkdirat(int(above.Fd()), name, 0o755)
+	if errors.Is(err, unix.EEXIST) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	fd, err := unix.Openat(int(above.Fd()), name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+
+	// A file server that maps all users to one refuses both changes.
+	if err := cmp.Or(unix.Fchmod(fd, 0o755), unix.Fchown(fd, owner, owner)); err != nil && !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	return unix.Fsync(fd)
 }

@@ -307,6 +307,10 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.DockerCompatible, s.Incarnation = true, 1
 		s.RestoreID, s.Restore.Phase = 1, RestoreDone
 		s.Reserve.MemoryMiB, s.ImageVolumes = 1, []string{"/data"}
+		if name != "Project" { // it counts for a workload with host mounts
+			s.HostMounts = []HostMount{{Path: "/srv"}}
+		}
+
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()
 		if changed := s.InstanceDigest() != all; changed == placementOnly[name] {

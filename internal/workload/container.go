@@ -23,6 +23,9 @@ type Container struct {
 	Devices  []Device
 	Groups   []string // supplementary groups, by name or number
 
+	// Dropped lists the privileges that the container has asked for and does not get. They are named if it fails.
+	Dropped []string
+
 	UnsetVariables []string // names of variables of the image that the container does not get
 
 	DomainName string   // follows the host name in /etc/hosts, and is the NIS domain name
@@ -137,6 +140,16 @@ func readInit(r *blockReader, s *syntax.Statement) { r.spec.Container.Init = r.b
 func readCapAdd(r *blockReader, s *syntax.Statement) { r.spec.Container.CapAdd = capabilityList(s) }
 
 func readCapDrop(r *blockReader, s *syntax.Statement) { r.spec.Container.CapDrop = capabilityList(s) }
+
+func readDropped(r *blockReader, s *syntax.Statement) { r.spec.Container.Dropped = texts(s.Arguments) }
+
+// IsNeverGranted reports whether a Linux capability would break the sandbox, so that no host policy can grant it.
+func IsNeverGranted(capability string) bool {
+	return slices.Contains([]string{
+		"SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "SYS_PTRACE", "BPF", "PERFMON",
+		"CHECKPOINT_RESTORE", "MAC_ADMIN", "MAC_OVERRIDE", "DAC_READ_SEARCH",
+	}, capability)
+}
 
 func capabilityList(s *syntax.Statement) (list []string) {
 	for name := range strings.SplitSeq(strings.Join(texts(s.Arguments), ","), ",") {
@@ -298,6 +311,7 @@ func (c *Container) lines(w *lineWriter) {
 
 	w.putIf(len(c.CapAdd) > 0, "cap_add", c.CapAdd...)
 	w.putIf(len(c.CapDrop) > 0, "cap_drop", c.CapDrop...)
+	w.putIf(len(c.Dropped) > 0, "dropped", c.Dropped...)
 	for _, d := range c.Devices {
 		w.put("device", d.words()...)
 	}
@@ -346,6 +360,9 @@ func (s *Spec) checkContainer(l *problems) {
 	l.need(len(c.DNS) == 0 || !isConfined, "dns", "with network_mode %v, no query is sent to a name server; remove dns", s.NetworkMode)
 	checkLinuxCapabilities(l, "cap_add", c.CapAdd)
 	checkLinuxCapabilities(l, "cap_drop", c.CapDrop)
+	for _, name := range c.Dropped {
+		l.need(validToken(name, ":-"), "dropped", "invalid privilege %q, expected a name such as SYS_ADMIN", name)
+	}
 }
 
 func (c *Container) checkKernelSettings(l *problems) {
@@ -389,9 +406,10 @@ func checkLinuxCapabilities(l *problems, key string, list []string) {
 	}
 }
 
-// Mounts reports whether path lies on a volume or tmpfs of the workload.
+// Mounts reports whether path lies on a volume, host mount or tmpfs of the workload.
 func (s *Spec) Mounts(path string) bool {
 	below := func(mount string) bool { return strings.HasPrefix(path+"/", mount+"/") }
 	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return below(v.MountPath) }) ||
+		slices.ContainsFunc(s.HostMounts, func(m HostMount) bool { return below(m.Target) }) ||
 		slices.ContainsFunc(s.Container.Tmpfs, func(t Tmpfs) bool { return below(t.Path) })
 }

@@ -21,7 +21,11 @@ func (s *Spec) InstanceDigest() uint64 {
 	instance.StoppedEveryCell = false
 	instance.LastCells = nil
 	instance.clearReplication()
-	instance.Priority, instance.Project = 0, ""
+	instance.Priority = 0
+	if len(s.HostMounts) == 0 { // otherwise the project decides what the instance may mount
+		instance.Project = ""
+	}
+
 	instance.EveryCell, instance.Schedule, instance.DependsOn = false, "", nil
 	instance.TimeZone = ""
 	instance.Constraints, instance.Avoid = nil, nil

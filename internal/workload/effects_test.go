@@ -16,6 +16,8 @@ var effects = map[string]string{
 	"TestPlacementKeysTakeEffect":                  "process replicas oversubscribe constraint arch priority cpu stop_grace",
 	"TestLoadedModuleAndExecutableReachOtherCells": "module sha256 port capabilities",
 	"TestDevicesAddressesAndSlotsDecidePlacement":  "device",
+	"TestHostPathIsCreatedOnlyOnce":                "mount",
+	"TestFailureNamesDroppedPrivileges":            "dropped",
 	"TestMemoryAndCrashLoopsAreShown":              "mem",
 	"TestCopyIntoContainersThatAreFull":            "disk",
 	"TestProcessLimitStopsAForkBomb":               "pids",

@@ -51,7 +51,7 @@ func (s *Spec) whyNoTakeover() string {
 	switch {
 	case len(s.Volumes) == 0:
 		return "the workload has no volume"
-	case len(s.HostDirectories()) > 0:
+	case s.IsTiedToHost():
 		return "a host directory ties the workload to its cell"
 	case s.NoFailover || s.Failover == FailoverNone:
 		return "failover is turned off"
@@ -66,7 +66,7 @@ func (s *Spec) whyNoTakeover() string {
 
 func (s *Spec) checkFailover(l *problems) {
 	why := s.whyNoTakeover()
-	if len(s.HostDirectories()) > 0 {
+	if s.IsTiedToHost() {
 		l.need(s.Failover == FailoverDefault || s.Failover == FailoverNone, "failover", "has no effect because %s, expected no such line", why)
 	}
 	if delay := s.FailoverAfterSeconds; delay != 0 {

@@ -85,6 +85,9 @@ func (s *Spec) lines() []line {
 	for _, volume := range s.Volumes {
 		w.put("volume", volume.words()...)
 	}
+	for _, m := range s.HostMounts {
+		w.put("mount", m.words()...)
+	}
 
 	w.putIf(s.Group != "", "group", s.Group)
 	w.putIf(s.Replication != ReplicationDefault, "replication", s.Replication.String())

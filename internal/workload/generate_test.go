@@ -193,7 +193,7 @@ func drawWords(t *rapid.T, s *Spec) {
 			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
 			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
 			rapid.Uint16Range(0, VolumeHistoryMax).Draw(t, "history"), false,
-		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, false, BackingUnset, 0, false}
+		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, false, BackingUnset, 0, false, ""}
 	}))
 	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {
 		s.Group = anyName.Draw(t, "group")
@@ -254,6 +254,9 @@ func fullService() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1,
 		DockerCompatible: true, Reserve: Reservation{1, 2}, ImageVolumes: []string{"/v"}, Incarnation: 1, LastCells: []uint64{0, 7},
-		Container: Container{Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}, UnsetVariables: []string{"A"}},
+		HostMounts: []HostMount{{Path: "/etc/localtime", Target: "/t", ReadOnly: true}},
+		Container: Container{
+			Groups: []string{"a"}, DomainName: "a", DNSOptions: []string{"rotate"}, UnsetVariables: []string{"A"}, Dropped: []string{"BPF"},
+		},
 	}
 }

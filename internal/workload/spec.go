@@ -178,6 +178,7 @@ type Spec struct {
 	Ingress       []Ingress
 	Capabilities  uint32
 	Volumes       []Volume
+	HostMounts    []HostMount
 	Group         string // workloads of one group share volumes by name and run on the same cell
 
 	Replication          Replication

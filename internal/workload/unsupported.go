@@ -2,7 +2,10 @@ package workload
 
 import (
 	"fmt"
+	"math"
 	"slices"
+	"strconv"
+	"strings"
 )
 
 // unsupported lists the settings that parse and encode but that nothing would act on. Implementing one means
@@ -28,6 +31,15 @@ var unsupported = []struct {
 	}},
 	{"cap_add", "of NET_ADMIN or NET_RAW has no effect, because the host owns the container's network", func(s *Spec) bool {
 		return slices.Contains(s.Container.CapAdd, "NET_ADMIN") || slices.Contains(s.Container.CapAdd, "NET_RAW")
+	}},
+	{"cap_add", "of SYS_ADMIN, SYS_PTRACE or a similar capability is never granted", func(s *Spec) bool {
+		return slices.ContainsFunc(s.Container.CapAdd, IsNeverGranted)
+	}},
+	{"user", "has an ID above 65535, which does not exist in a container", func(s *Spec) bool {
+		return s.Runtime == RuntimeOCI && slices.ContainsFunc(strings.Split(s.User, ":"), func(name string) bool {
+			id, _ := strconv.ParseUint(name, 10, 64) // 0 for a name
+			return id > math.MaxUint16
+		})
 	}},
 }
 

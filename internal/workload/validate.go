@@ -77,6 +77,7 @@ func (s *Spec) check() problems {
 	s.checkSandbox(&l)
 	s.checkVolumes(&l)
 	s.checkVolumeOptions(&l)
+	s.checkHostMounts(&l)
 	s.checkWords(&l)
 	s.checkHealth(&l)
 	s.checkPolicies(&l)
@@ -308,6 +309,11 @@ func (s *Spec) checkVolumes(l *problems) {
 		if !validPath(volume.MountPath) || coversRoot {
 			l.add("volume", i, "invalid mount path %q, expected a clean absolute path other than /",
 				volume.MountPath)
+		}
+
+		isValidSubpath := validPath("/"+volume.Subpath) && s.Runtime == RuntimeOCI && volume.Backing != BackingHost
+		if volume.Subpath != "" && !isValidSubpath {
+			l.add("volume", i, "invalid subpath %q, expected a clean relative path in a container's replicated volume", volume.Subpath)
 		}
 
 		same := func(other Volume) bool {

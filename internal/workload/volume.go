@@ -22,13 +22,21 @@ type Volume struct {
 	AwaitData uint16
 	// OnlyImport keeps "colloid apply" from filling a volume that awaits data, because an import is to provide it.
 	OnlyImport bool
+	// Subpath is the directory or file of the volume that is mounted in place of the whole, or "".
+	Subpath string
 }
 
-// Fill names a local directory whose files become the first content of a volume. The caller must copy them, because
+// SingleFile is the only entry of a volume that stands for one file. Containers mount that entry in place of the volume.
+// The spec does not record this, because only the machine that fills the volume can see the file.
+const SingleFile = ".colloid-file"
+
+// Fill names a directory or a file that becomes the first content of a volume. The caller must copy them, because
 // this package does no I/O.
 type Fill struct {
 	Volume    string
 	Directory string // may be relative to the workload file
+	IsOnHost  bool   // Directory is on one of the hosts, and not on the operator's machine
+	IsFile    bool   // if Directory is missing, it stands for a file
 }
 
 // Backing says where the files of a volume are stored.
@@ -57,7 +65,8 @@ func (s *Spec) HostDirectories() (names []string) {
 
 // WritesData reports whether the workload has a volume or a host directory that is not read-only.
 func (s *Spec) WritesData() bool {
-	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return !v.ReadOnly })
+	return slices.ContainsFunc(s.Volumes, func(v Volume) bool { return !v.ReadOnly }) ||
+		slices.ContainsFunc(s.HostMounts, func(m HostMount) bool { return !m.ReadOnly })
 }
 
 // VolumeOptions control the snapshots and the replication of a volume. Zero selects the default.
@@ -84,7 +93,7 @@ const (
 )
 
 const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] [host=true] " +
-	"[write_back=false] [copy=false] [from=DIRECTORY] [await_data=REPLICAS|await_import=REPLICAS]"
+	"[write_back=false] [copy=false] [subpath=PATH] [from=PATH|import=/HOST-PATH] [file=true] [await_data=REPLICAS|await_import=REPLICAS]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
 func (s *Spec) GroupName(key string) string {
@@ -127,6 +136,7 @@ func ValidVolumeGroup(name string) bool {
 func readVolume(r *blockReader, s *syntax.Statement) {
 	r.place(s)
 	v := Volume{Name: s.Arguments[0].Text, MountPath: s.Arguments[1].Text}
+	fill := Fill{Volume: v.Name}
 	r.options(s.Arguments[2:], volumeUsage, func(name string, value syntax.Word) bool {
 		switch name {
 		case "every":
@@ -152,9 +162,16 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 			if r.boolean(value) {
 				v.Backing = BackingHost
 			}
+		case "subpath":
+			v.Subpath = value.Text
 		case "from":
-			r.fills = append(r.fills, Fill{Volume: v.Name, Directory: value.Text})
+			fill.Directory, fill.IsOnHost = value.Text, false
 			return value.Text != ""
+		case "import":
+			fill.Directory, fill.IsOnHost = value.Text, true
+			return ValidFilePath(value.Text)
+		case "file":
+			fill.IsFile = r.boolean(value)
 		case "await_data", "await_import":
 			v.OnlyImport = name == "await_import"
 			v.AwaitData = uint16(r.number(value, 1, math.MaxUint16, "a number of replicas from 1 to 65535"))
@@ -167,6 +184,11 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 		return true
 	})
 
+	if fill.Directory != "" {
+		r.fills = append(r.fills, fill)
+	} else if fill.IsFile {
+		r.fail(s.Position, "file=true describes the source of a volume; add from= or import=")
+	}
 	r.spec.Volumes = append(r.spec.Volumes, v)
 }
 
@@ -204,6 +226,9 @@ func (v Volume) words() []string {
 	}
 	if v.NoCopy {
 		words = append(words, "copy=false")
+	}
+	if v.Subpath != "" {
+		words = append(words, syntax.Quote("subpath="+v.Subpath))
 	}
 	if v.Backing != BackingUnset {
 		words = append(words, "host="+strconv.FormatBool(v.Backing == BackingHost))
@@ -308,6 +333,18 @@ func encodeNoCopy(w *tlvWriter, kind byte, s *Spec) {
 func decodeNoCopy(r *reader, s *Spec) {
 	if i := int(r.byte()); i < len(s.Volumes) {
 		s.Volumes[i].NoCopy = true
+	}
+}
+
+func encodeSubpaths(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		w.putIf(v.Subpath != "", kind, append([]byte{byte(i)}, v.Subpath...)...)
+	}
+}
+
+func decodeSubpath(r *reader, s *Spec) {
+	if i := int(r.byte()); i < len(s.Volumes) {
+		s.Volumes[i].Subpath = r.remainder()
 	}
 }
 

@@ -2,6 +2,10 @@ package api
 
 // Alarms about workloads.
 var (
+	AlarmHostPathMissing = defineAlarm("host-path-missing",
+		"A container waits for a directory or file of its host.",
+		"Mount the disk or the share. To start without the data, create the directory for the user and group 65534.")
+
 	AlarmImageCopies = defineAlarm("image-copies",
 		"A pushed image has fewer copies than it should, or none on a live cell.",
 		"Free disk space on the other cells, or bring back a cell that has the image, or push it again.")
@@ -13,6 +17,10 @@ var (
 	AlarmRestoreInterrupted = defineAlarm("restore-interrupted",
 		"A project is stopped for a restore on which no command works any more.",
 		"Finish it with `colloid restore PROJECT --finish`, or go back to the saved data with `--abort`.")
+
+	AlarmShareUnavailable = defineAlarm("share-unavailable",
+		"A share in a host's policy is not mounted or does not answer, so its workloads cannot run on that host.",
+		"Mount the share, or remove the `share` line from that host's policy.")
 
 	AlarmWorkloadFailed = defineAlarm("workload-failed",
 		"A workload or a job's run has failed, and is not restarted.",

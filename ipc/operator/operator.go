@@ -27,7 +27,7 @@ const (
 	OperationPrune   = "prune"   // Image for each one that was removed
 	OperationResolve = "resolve" // Resolved; Reference is an image or a module URL
 	OperationMissing = "missing" // Blobs; Missing
-	OperationCheck   = "check"   // Spec and Launch; Denial
+	OperationCheck   = "check"   // Spec and Launch; Denial, Lacks and Problems
 )
 
 // Request is one operation and its arguments.
@@ -54,8 +54,10 @@ type Reply struct {
 	Progress *Progress `json:"progress,omitempty"`
 	Image    *Image    `json:"image,omitempty"`
 	Resolved *Resolved `json:"resolved,omitempty"`
-	Missing  []string  `json:"missing,omitempty"` // the Blobs that no loaded image has
-	Denial   string    `json:"denial,omitempty"`  // why host policy does not admit the spec
+	Missing  []string  `json:"missing,omitempty"`  // the Blobs that no loaded image has
+	Denial   string    `json:"denial,omitempty"`   // why host policy does not admit the spec
+	Lacks    []string  `json:"lacks,omitempty"`    // the statements that host policy lacks for the spec
+	Problems []string  `json:"problems,omitempty"` // with the host paths that the spec mounts
 }
 
 // Progress reports the progress of a pull or load.

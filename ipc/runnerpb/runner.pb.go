@@ -2482,6 +2482,7 @@ type Hello struct {
 	HostDirectories []string `protobuf:"bytes,151,rep,name=host_directories,json=hostDirectories,proto3" json:"host_directories,omitempty"` // the volume names of the policy's bind statements
 	Devices         []string `protobuf:"bytes,152,rep,name=devices,proto3" json:"devices,omitempty"`                                        // the paths of the policy's device statements that exist
 	Addresses       []string `protobuf:"bytes,153,rep,name=addresses,proto3" json:"addresses,omitempty"`                                    // the host's IP addresses, or more of them than a cell can advertise
+	Shares          []string `protobuf:"bytes,160,rep,name=shares,proto3" json:"shares,omitempty"`                                          // the paths of the policy's share statements that are mounted
 	ClusterPorts    bool     `protobuf:"varint,230,opt,name=cluster_ports,json=clusterPorts,proto3" json:"cluster_ports,omitempty"`         // the ports in Publish are not held by instances
 	Alarms          []*Alarm `protobuf:"bytes,240,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -2626,6 +2627,13 @@ func (x *Hello) GetDevices() []string {
 func (x *Hello) GetAddresses() []string {
 	if x != nil {
 		return x.Addresses
+	}
+	return nil
+}
+
+func (x *Hello) GetShares() []string {
+	if x != nil {
+		return x.Shares
 	}
 	return nil
 }
@@ -3280,7 +3288,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x05avoid\x18\x05 \x03(\x06R\x05avoid\":\n" +
 	"\bAttached\x12\x18\n" +
 	"\achannel\x18\x01 \x01(\x04R\achannel\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\xd9\x04\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\xf2\x04\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x16\n" +
 	"\x06helper\x18\x02 \x01(\tR\x06helper\x12\x1a\n" +
@@ -3299,7 +3307,8 @@ const file_runner_proto_rawDesc = "" +
 	"\aforbids\x18\x96\x01 \x01(\rR\aforbids\x12*\n" +
 	"\x10host_directories\x18\x97\x01 \x03(\tR\x0fhostDirectories\x12\x19\n" +
 	"\adevices\x18\x98\x01 \x03(\tR\adevices\x12\x1d\n" +
-	"\taddresses\x18\x99\x01 \x03(\tR\taddresses\x12$\n" +
+	"\taddresses\x18\x99\x01 \x03(\tR\taddresses\x12\x17\n" +
+	"\x06shares\x18\xa0\x01 \x03(\tR\x06shares\x12$\n" +
 	"\rcluster_ports\x18\xe6\x01 \x01(\bR\fclusterPorts\x12+\n" +
 	"\x06alarms\x18\xf0\x01 \x03(\v2\x12.colloid.ipc.AlarmR\x06alarms\"\x8f\x01\n" +
 	"\x05Alarm\x12\x12\n" +

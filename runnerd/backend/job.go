@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
+	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 )
 
@@ -37,6 +39,8 @@ type Job struct {
 	Secrets []string        // must never be written to disk
 	Image   image.Config    // a container's image configuration, set by Fetch
 	Cell    uint64
+	// HostMounts are a container's directories and files of the host. The nested ones follow their parent.
+	HostMounts []sandbox.Mount
 	// VolumeRoot has one directory for each volume. HoldVolumes sets it. volumed can redirect that path at any time, so
 	// privileged code uses PinnedRoot, which leads to the same directory while the volumes are held.
 	VolumeRoot, PinnedRoot string
@@ -81,7 +85,8 @@ func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 }
 
 func (j *Job) launch(ctx context.Context, binary *os.File) (shim.Started, error) {
-	if j.Slots != nil {
+	mayHang := slices.ContainsFunc(j.HostMounts, func(m sandbox.Mount) bool { return !workload.IsPublicPath(m.Source) })
+	if j.Slots != nil && !mayHang {
 		select {
 		case j.Slots <- struct{}{}:
 			defer func() { <-j.Slots }()

@@ -17,6 +17,8 @@ import (
 type Containers struct {
 	Denied       bool
 	Binds        []Bind
+	Paths        []PathGrant
+	Shares       []string // the mount points of file systems that other hosts mount too
 	Devices      []Device
 	HostNetworks []string // the names with which a workload may say network_mode host
 	Capabilities []string // capabilities that cap_add may add to the defaults
@@ -47,41 +49,15 @@ var safeSysctls = []string{
 	"net.ipv4.tcp_tw_reuse", "net.ipv4.tcp_max_syn_backlog",
 }
 
-func (c *Containers) checkSettings(settings *workload.Container) error {
-	for _, name := range settings.CapAdd {
-		if err := sandbox.CheckCapability(name); err != nil {
-			return err
-		}
-		if !slices.Contains(sandbox.DefaultCapabilities, name) && !slices.Contains(c.Capabilities, name) {
-			return fmt.Errorf("host policy does not allow cap_add %s: %s", name, Advice("capability %s", name))
-		}
-	}
-
-	for _, setting := range settings.Sysctls {
-		name, _, _ := strings.Cut(setting, "=")
-		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, name); return ok }
-		if !workload.NamespacedSysctl(name) || !slices.ContainsFunc(slices.Concat(safeSysctls, c.Sysctls), matches) {
-			return fmt.Errorf("host policy does not allow this kernel parameter: %s", Advice("sysctl %s", syntax.Quote(name)))
-		}
-	}
-
-	return nil
-}
-
-// offeredNamesMax limits the total length of the names in bind and device statements, counting two more bytes for each.
-// The cell advertises them in one record.
-const offeredNamesMax = 448
+// offeredNamesMax limits the total length of the names in bind, device and share statements, counting two more bytes for
+// each. The cell advertises them in one record.
+const offeredNamesMax = 15 << 10
 
 // mayOffer reports whether the cell can advertise one more name, and otherwise records an error.
 func (p *parser) mayOffer(name syntax.Word) bool {
-	c := &p.policy.Containers
-	names := append(c.BindNames(), name.Text)
-	for _, d := range c.Devices {
-		names = append(names, d.Path)
-	}
-
-	if len(strings.Join(names, ""))+2*len(names) > offeredNamesMax {
-		p.errorf(name.Position, "the names of the bind and device statements exceed %d bytes: use fewer or shorter ones",
+	p.offeredBytes += len(name.Text) + 2
+	if p.offeredBytes > offeredNamesMax {
+		p.errorf(name.Position, "the names of the bind, device and share statements exceed %d bytes: use fewer or shorter ones",
 			offeredNamesMax)
 		return false
 	}
@@ -195,23 +171,10 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 		return Permit{}, err
 	}
 
-	for _, port := range spec.Ports {
-		if port.Host != 0 && port.Host < p.PortMin {
-			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy: %s", port.Host, p.PortMin,
-				Advice("port_min %d", port.Host))
-		}
-	}
-
-	if spec.NetworkMode == workload.NetworkHost && !slices.Contains(p.Containers.HostNetworks, spec.HostNetwork) {
-		return Permit{}, fmt.Errorf("host policy does not allow the host's network: %s", Advice("host_network %s", spec.HostNetwork))
+	if err := p.checkNeeds(spec); err != nil {
+		return Permit{}, err
 	}
 	if err := p.Containers.checkDirectories(spec); err != nil {
-		return Permit{}, err
-	}
-	if err := p.Containers.checkDevices(spec.Container.Devices); err != nil {
-		return Permit{}, err
-	}
-	if err := p.Containers.checkSettings(&spec.Container); err != nil {
 		return Permit{}, err
 	}
 

@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"fmt"
 	"slices"
 
 	"colloid.net/internal/workload"
@@ -33,33 +32,11 @@ func (p *parser) device(s *syntax.Statement) {
 		return
 	}
 
-	if _, twice := p.policy.Containers.device(path); twice {
+	if slices.Contains(p.policy.Containers.Devices, Device{path, readOnly}) {
 		p.errorf(words[0].Position, "device %s is given twice", syntax.Quote(path))
 		return
 	}
 	if p.mayOffer(words[0]) {
 		p.policy.Containers.Devices = append(p.policy.Containers.Devices, Device{Path: path, ReadOnly: readOnly})
 	}
-}
-
-func (c *Containers) device(path string) (Device, bool) {
-	i := slices.IndexFunc(c.Devices, func(d Device) bool { return d.Path == path })
-	if i < 0 {
-		return Device{}, false
-	}
-	return c.Devices[i], true
-}
-
-func (c *Containers) checkDevices(devices []workload.Device) error {
-	for _, d := range devices {
-		granted, listed := c.device(d.Path)
-		switch {
-		case !listed:
-			return fmt.Errorf("host policy does not allow the device %s: %s", d.Path, Advice("device %s", syntax.Quote(d.Path)))
-		case granted.ReadOnly && !d.ReadOnly:
-			return fmt.Errorf("host policy allows only reading the device %s: add read_only=true to the workload", d.Path)
-		}
-	}
-
-	return nil
 }

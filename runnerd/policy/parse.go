@@ -28,6 +28,8 @@ func Parse(file string, source []byte) (*Policy, error) {
 type parser struct {
 	policy *Policy
 	errors syntax.Errors // of the current statement
+
+	offeredBytes int // see mayOffer
 }
 
 func (p *parser) errorf(at syntax.Position, format string, arguments ...any) {
@@ -61,6 +63,8 @@ func (p *parser) keywords() *keyword.Table {
 	p.declare(t, "wasm", p.wasm)
 	p.declare(t, "containers", func(s *syntax.Statement) { policy.Containers.Denied = !p.anyOrNone(s) })
 	p.declare(t, "bind", p.bind).Repeatable()
+	p.declare(t, "path", p.pathGrant).Repeatable()
+	p.declare(t, "share", p.share).Repeatable()
 	p.declare(t, "device", p.device).Repeatable()
 	p.declare(t, "capability", p.capability).Repeatable()
 	p.declare(t, "sysctl", p.sysctl).Repeatable()

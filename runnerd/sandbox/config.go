@@ -66,11 +66,15 @@ type Mount struct {
 	UID, GID        uint16 // owner of a tmpfs
 	NoExec          bool   // for a tmpfs
 	Owners          Owners
-	NoLinks         bool // a lesser user controls Source, which must be a directory with no link on its path
+	NoLinks         bool // a lesser user controls Source, which must have no link on its path
+	Nested          bool // the host has mounted Source below that of another Mount; it is skipped if it cannot be reached
 }
 
 // Owners selects how the file owners of a mount appear inside.
 type Owners uint32
+
+// Nobody is the host's user and group that a container's root acts as with OwnersSquashed.
+const Nobody = 65534
 
 // Values of Owners.
 const (
@@ -124,6 +128,9 @@ func (c *Config) Record() record.Record {
 		}
 		if m.NoLinks {
 			r.Add("no_links", m.Source)
+		}
+		if m.Nested {
+			r.Add("nested", m.Target)
 		}
 	}
 
@@ -195,7 +202,8 @@ func ParseRecord(r record.Record) (*Config, error) {
 		gid, _ := strconv.ParseUint(mounts[8], 10, 16)
 		c.Mounts = append(c.Mounts, Mount{Source: mounts[0], Target: mounts[1], ReadOnly: mounts[2] == "true",
 			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size), Mode: uint32(mode), Owners: Owners(owners),
-			UID: uint16(uid), GID: uint16(gid), NoExec: mounts[9] == "true", NoLinks: slices.Contains(r["no_links"], mounts[0])})
+			UID: uint16(uid), GID: uint16(gid), NoExec: mounts[9] == "true", NoLinks: slices.Contains(r["no_links"], mounts[0]),
+			Nested: slices.Contains(r["nested"], mounts[1])})
 	}
 
 	for ; len(files) > 0; files = files[6:] {

@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -66,7 +67,7 @@ func Separate() error {
 
 // fill adds the instance-specific parts to the root.
 func (e *entry) fill() error {
-	if err := run(e.mountDevices, e.mountExtra, e.workingDirectory, e.finishRoot); err != nil {
+	if err := run(e.linkMountTable, e.mountDevices, e.mountExtra, e.workingDirectory, e.finishRoot); err != nil {
 		return err
 	}
 
@@ -258,8 +259,9 @@ func (e *entry) mountDev() error {
 
 // pendingMount is a detached mount and its target.
 type pendingMount struct {
-	mount  *os.File
-	target string
+	mount    *os.File
+	target   string
+	isNested bool // see Mount.Nested
 }
 
 // mountExtra attaches the configured mounts and files, parents first.
@@ -267,7 +269,7 @@ func (e *entry) mountExtra() error {
 	var pending []pendingMount
 	for _, m := range e.config.Mounts {
 		if !m.Tmpfs {
-			pending = append(pending, pendingMount{e.mounts[0], m.Target})
+			pending = append(pending, pendingMount{mount: e.mounts[0], target: m.Target, isNested: m.Nested})
 			e.mounts = e.mounts[1:]
 			continue
 		}
@@ -281,7 +283,7 @@ func (e *entry) mountExtra() error {
 		if err != nil {
 			return err
 		}
-		pending = append(pending, pendingMount{mount, m.Target})
+		pending = append(pending, pendingMount{mount: mount, target: m.Target})
 	}
 
 	files, err := e.storeFiles()
@@ -292,7 +294,9 @@ func (e *entry) mountExtra() error {
 	pending = append(pending, files...)
 	slices.SortStableFunc(pending, func(a, b pendingMount) int { return parentsFirst(a.target, b.target) })
 	for _, p := range pending {
-		if err := e.attachPending(p); err != nil {
+		err := e.attachPending(p)
+		isOutOfReach := p.isNested && errors.Is(err, unix.EACCES)
+		if err != nil && !isOutOfReach {
 			return err
 		}
 	}
@@ -352,10 +356,28 @@ func (e *entry) storeFiles() (mounts []pendingMount, err error) {
 		if err != nil {
 			return nil, err
 		}
-		mounts = append(mounts, pendingMount{mount, f.target})
+		mounts = append(mounts, pendingMount{mount: mount, target: f.target})
 	}
 
 	return mounts, detach(memory)
+}
+
+// linkMountTable provides /etc/mtab, as Docker does. Programs such as df read it, and some images have an empty file there.
+func (e *entry) linkMountTable() error {
+	if e.config.Rootfs == "" {
+		return nil
+	}
+
+	etc, err := e.directory("/etc")
+	if err != nil {
+		return err
+	}
+	defer etc.Close()
+
+	// A container whose disk is full starts without the link.
+	_ = unix.Unlinkat(int(etc.Fd()), "mtab", 0)
+	_ = unix.Symlinkat("/proc/mounts", int(etc.Fd()), "mtab")
+	return nil
 }
 
 // workingDirectory creates the working directory if the image lacks it, as Docker does.

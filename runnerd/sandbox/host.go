@@ -105,7 +105,7 @@ func (m Mount) copySource(attributes uint64) (*os.File, error) {
 		return copyMount(unix.AT_FDCWD, m.Source, attributes)
 	}
 
-	source, err := safepath.OpenDirectory(m.Source)
+	source, err := safepath.OpenMountSource(m.Source)
 	if err != nil {
 		return nil, err
 	}
@@ -327,7 +327,6 @@ func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
 	}
 
 	mapping := func(base int) []syscall.SysProcIDMap { // ContainerID is the ID on disk
-		const nobody = 65534
 		switch owners {
 		case OwnersHost:
 			return []syscall.SysProcIDMap{{HostID: base, Size: IDCount}}
@@ -336,9 +335,9 @@ func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
 		}
 
 		return []syscall.SysProcIDMap{
-			{ContainerID: 1, HostID: base + 1, Size: nobody - 1},
-			{ContainerID: nobody, HostID: base, Size: 1},
-			{ContainerID: nobody + 1, HostID: base + nobody, Size: 1},
+			{ContainerID: 1, HostID: base + 1, Size: Nobody - 1},
+			{ContainerID: Nobody, HostID: base, Size: 1},
+			{ContainerID: Nobody + 1, HostID: base + Nobody, Size: 1},
 		}
 	}
 

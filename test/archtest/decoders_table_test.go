@@ -8,6 +8,7 @@ var unfuzzed = map[string]string{
 	"test/compat ReadJSON":                     "reads the repository's own fixtures",
 	"internal/helper checkFormat":              "only compares the text with a constant",
 	"cli/cluster readUsage":                    "passes the frames to attach.ParseUsage, which is fuzzed",
+	"cli/volumes Fill.runOn":                   "only compares lines with two constants",
 	"cli/filetree read":                        "copies bytes unparsed",
 	"cli/filetree Project.ReadFile":            "copies bytes unparsed",
 	"cli/filetree Project.ReadDirectory":       "copies bytes unparsed",

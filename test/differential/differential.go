@@ -13,6 +13,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"go.yaml.in/yaml/v4"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
@@ -41,7 +42,7 @@ type Difference struct {
 
 // Side is a system that runs projects.
 type Side struct {
-	// Environment holds PATH, SIDE and IMAGES, and whatever the client needs.
+	// Environment holds PATH, SIDE, IMAGES, HOST_NAME and HOST_PATHS, and whatever the client needs.
 	Environment []string
 	// InNetwork calls a function in the network namespace of the host.
 	InNetwork func(func() error) error
@@ -120,6 +121,19 @@ func Projects(t testing.TB) (names []string) {
 	return names
 }
 
+// HostPaths returns the directory for the projects' absolute paths. It has another file system at disks/second.
+func HostPaths(t testing.TB) string {
+	directory := t.TempDir()
+	second := filepath.Join(directory, "disks/second")
+	check(t, os.MkdirAll(second, 0o755))
+
+	check(t, unix.Mount("none", second, "tmpfs", 0, "size=1m"))
+	t.Cleanup(func() { check(t, unix.Unmount(second, unix.MNT_DETACH)) })
+
+	check(t, os.WriteFile(filepath.Join(second, "file"), []byte("second disk\n"), 0o644))
+	return directory
+}
+
 // tellScript requests a missing page from the service db, which logs its name. A new container's network may need a moment.
 const tellScript = `#!/bin/sh
 for attempt in 1 2 3 4 5; do
@@ -133,6 +147,8 @@ func Images(t testing.TB) map[string]v1.Image {
 	content := map[string]string{"bin/tell": tellScript, "www/index.html": "ok\n", "seed/file": "seed\n"}
 	layer := imagetest.TarWith(t, content,
 		tar.Header{Name: "bin/tell", Mode: 0o755},
+		tar.Header{Name: "large-id", Uid: 1000660000, Gid: 1000660000},
+		tar.Header{Name: "linked", Typeflag: tar.TypeSymlink, Linkname: "/seed"},
 		tar.Header{Name: "etc/conf.d/", Typeflag: tar.TypeDir},
 		tar.Header{Name: "etc/conf.d/default.conf"},
 		tar.Header{Name: "www/", Typeflag: tar.TypeDir},

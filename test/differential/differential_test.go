@@ -17,13 +17,15 @@ var rewrite = flag.Bool("rewrite", false, "write the recordings or the reference
 
 func TestRecordingsMatchDocker(t *testing.T) {
 	testenv.Soak(t)
+	dockerd.Needs(t)
+	hostPaths := HostPaths(t)
 	engine := dockerd.Start(t)
 	for name, image := range Images(t) {
 		engine.Load(t, name, image)
 	}
 
 	docker := Side{
-		Environment: []string{"SIDE=docker", "IMAGES=", "HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin"},
+		Environment: []string{"SIDE=docker", "IMAGES=", "HOST_PATHS=" + hostPaths, "HOME=" + t.TempDir(), "PATH=" + engine.Bin + ":/usr/bin:/bin"},
 		InNetwork:   engine.InNetwork,
 	}
 

@@ -20,15 +20,20 @@ func TestSameAsDocker(t *testing.T) {
 	testenv.Full(t)
 	testenv.Needs(t, testenv.BlockDevices) // a project is given /dev/fuse
 	t.Parallel()
+	hostPaths := differential.HostPaths(t)
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	for name, image := range differential.Images(t) {
 		n.registry.Push(t, name+":latest", image)
 	}
 
-	l := n.signedOperator("allow_unlimited\nhost_network names-host\ndevice /dev/fuse\n")
+	l := n.signedOperator("allow_unlimited\nhost_network names-host\ndevice /dev/fuse\npath " + hostPaths + " project=paths\n")
+	status, err := n.Cells[0].Status(t.Context())
+	n.check(err)
+
 	colloid := differential.Side{
-		Environment: append(l.command(t.Context(), "").Env, "SIDE=colloid", "IMAGES="+n.in("")),
-		InNetwork:   n.Cells[0].Do,
+		Environment: append(l.command(t.Context(), "").Env, "SIDE=colloid", "IMAGES="+n.in(""),
+			"HOST_PATHS="+hostPaths, "HOST_NAME="+status.Cells[0].Hostname),
+		InNetwork: n.Cells[0].Do,
 	}
 
 	for _, project := range differential.Projects(t) {

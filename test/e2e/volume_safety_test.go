@@ -426,7 +426,11 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 		if cell == 0 {
 			return ""
 		}
-		return fmt.Sprintf("bind media %s/%d\n", directory, cell)
+		var others strings.Builder
+		for i := range 300 {
+			fmt.Fprintf(&others, "bind one-of-many-other-directories-%d /srv/%[1]d\n", i)
+		}
+		return others.String() + fmt.Sprintf("bind media %s/%d\n", directory, cell)
 	})
 
 	f := &volumeFixture{fixture: c.fixture}

@@ -138,6 +138,11 @@ func (v *Server) runnerdFor(o trust.Operator) func(context.Context, operator.Req
 				i.Instances = 0
 				i.References = keep(i.References, func(name string) bool { return ownsImage(o, name) || !strings.HasPrefix(name, "localhost/") })
 			}
+
+			// These would show which files exist in another project's paths.
+			if spec, err := workload.Decode(q.Spec); err != nil || !o.Owns(spec.Project) {
+				r.Problems = nil
+			}
 			each(r)
 		})
 		return cmp.Or(refusal, err)

@@ -126,7 +126,7 @@ func CategoryOf(name []byte) Category {
 }
 
 // Fits reports whether a key may have a value of this size. Only the families whose values grow with a workload's
-// spec may exceed wire.ValueMax.
+// spec, and the capacity of a cell, may exceed wire.ValueMax.
 func Fits(name, value []byte) bool {
 	if len(value) <= wire.ValueMax {
 		return true
@@ -135,6 +135,9 @@ func Fits(name, value []byte) bool {
 	switch FamilyOf(name).ID {
 	case FamilyWorkload, FamilyRollout, FamilyTrust, FamilyEndpoint:
 		return len(value) <= wire.LargeValueMax
+	case FamilyHealth:
+		_, field, _ := splitCell(name, PrefixHealth)
+		return string(field) == fieldCapacity && len(value) <= wire.LargeValueMax
 	}
 
 	return false

@@ -21,6 +21,8 @@ type CellCapacity struct {
 	Cordoned bool
 	// HostDirectories names the volumes that host policy backs with a directory of the host, separated by spaces.
 	HostDirectories string
+	// Shares lists the mount points of the shares that the host has mounted, each followed by a newline.
+	Shares string
 	// Devices lists the paths of the devices that the host has and its policy grants, separated by spaces.
 	Devices string
 	// Addresses lists the host's IP addresses, separated by spaces. MoreAddresses is set if the list is incomplete.
@@ -30,6 +32,11 @@ type CellCapacity struct {
 
 // OffersDirectory reports whether the cell has a host directory for volumes with this name.
 func (c *CellCapacity) OffersDirectory(name string) bool { return hasWord(c.HostDirectories, name) }
+
+// OffersShare reports whether the host has mounted a share that its policy names.
+func (c *CellCapacity) OffersShare(path string) bool {
+	return strings.Contains("\n"+c.Shares, "\n"+path+"\n")
+}
 
 // OffersDevice reports whether the host has a device and its policy grants it.
 func (c *CellCapacity) OffersDevice(path string) bool { return hasWord(c.Devices, path) }
@@ -59,6 +66,7 @@ const (
 	tagDirectory     = 6
 	tagDevice        = 7
 	tagHostAddress   = 8
+	tagShare         = 9
 	bitEnforced      = 1 << 0
 	bitCordoned      = 1 << 1
 	bitMoreAddresses = 1 << 2
@@ -70,7 +78,8 @@ const (
 // value. If it omits an address for lack of space, it sets MoreAddresses.
 func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 	const headSize = 2
-	const listsMax = wire.ValueMax - 1 - 5*(headSize+4) // after the version and five numbers
+	const fixedSize = 1 + 5*(headSize+4) // the version and five numbers
+	listsMax := wire.LargeValueMax - wire.ValueMax
 	var lists []byte
 
 	add := func(tag byte, field []byte) (fits bool) {
@@ -93,9 +102,18 @@ func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 		}
 	}
 
+	// Addresses change often, so they alone never make the value too large for one datagram.
+	listsMax = len(lists) + wire.ValueMax - fixedSize
 	for text := range strings.FieldsSeq(c.Addresses) {
 		if address, err := netip.ParseAddr(text); err == nil && !add(tagHostAddress, address.AsSlice()) {
 			c.MoreAddresses = true
+		}
+	}
+
+	listsMax = wire.LargeValueMax - fixedSize
+	for path := range strings.SplitSeq(c.Shares, "\n") {
+		if workload.ValidShare(path) {
+			add(tagShare, []byte(path))
 		}
 	}
 
@@ -147,6 +165,11 @@ func ParseCellCapacity(value []byte) (CellCapacity, error) {
 				return errTLV
 			}
 			c.Devices = appendWord(c.Devices, string(field))
+		case tagShare:
+			if !workload.ValidShare(string(field)) {
+				return errTLV
+			}
+			c.Shares += string(field) + "\n"
 		case tagHostAddress:
 			address, ok := netip.AddrFromSlice(field)
 			if !ok {

@@ -26,7 +26,7 @@ func testContact() CellContact {
 }
 
 var (
-	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true, "media scans", "/dev/dri", "192.0.2.1 2001:db8::1", true}
+	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true, "media scans", "/mnt/my nas\n", "/dev/dri", "192.0.2.1 2001:db8::1", true}
 	testDenial   = CellDenial{9, 7, "no host paths", 0, nil, false}
 )
 
@@ -46,7 +46,7 @@ func TestValuesGolden(t *testing.T) {
 		{"capacity", AppendCellCapacity(nil, testCapacity),
 			"01" + "010400000fa0" + "020400002000" + "030400000064" + "0404000000fa" + "050400000007" +
 				"06056d65646961" + "06057363616e73" + "07082f6465762f647269" + "0804c0000201" +
-				"081020010db8000000000000000000000001"},
+				"081020010db8000000000000000000000001" + "090b2f6d6e742f6d79206e6173"},
 		{"endpoint", AppendCellEndpoint(nil, testEndpoint),
 			"01" + "021000000000000000000000ffffc0000201" +
 				"0337" + "0001" + "0000000000000002" + "02" + "0003" + "0003" + "0000000000000005" + "00000000" + "00000004" +

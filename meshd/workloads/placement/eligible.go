@@ -85,6 +85,7 @@ const (
 	WrongArchitecture
 	WrongLabels
 	LacksDirectory // the host lacks a directory that the workload mounts
+	LacksPath      // the workload mounts a path of another host, or a share that this host does not offer
 	LacksDevice
 	LacksAddress // the host lacks the address to which a port is bound
 	Degraded
@@ -109,6 +110,9 @@ func Refusal(cell *Cell, spec *workload.Spec) Blocker {
 	}
 	if missingDirectory(cell, spec) != "" {
 		return LacksDirectory
+	}
+	if missingMount(cell, spec) != nil {
+		return LacksPath
 	}
 	if missingDevice(cell, spec) != "" {
 		return LacksDevice
@@ -177,6 +181,18 @@ func missingDirectory(cell *Cell, spec *workload.Spec) string {
 	return ""
 }
 
+// missingMount returns a host mount whose files the cell does not have, or nil.
+func missingMount(cell *Cell, spec *workload.Spec) *workload.HostMount {
+	for i := range spec.HostMounts {
+		m := &spec.HostMounts[i]
+		isElsewhere := m.Host != "" && m.Host != cell.Hostname
+		if isElsewhere || (m.Share != "" && !cell.Capacity.OffersShare(m.Share)) {
+			return m
+		}
+	}
+	return nil
+}
+
 // missingDevice returns a device that a spec needs and the cell does not offer, or "".
 func missingDevice(cell *Cell, spec *workload.Spec) string {
 	for _, device := range spec.Container.Devices {
@@ -239,6 +255,12 @@ func (o Obstacle) Describe(cell *Cell) string {
 		return "constraint " + constraint.Label + operator + constraint.Value + " not met"
 	case LacksDirectory:
 		return "its host policy has no `bind " + missingDirectory(cell, spec) + "`"
+	case LacksPath:
+		m := missingMount(cell, spec)
+		if m.Host != "" {
+			return m.Path + " is on " + m.Host
+		}
+		return fmt.Sprintf("its host has not mounted %s, or its policy has no `share %[1]s`", m.Share)
 	case LacksDevice:
 		return fmt.Sprintf("its host lacks %s, or its policy has no `device %[1]s`", missingDevice(cell, spec))
 	case LacksAddress:
@@ -304,6 +326,7 @@ var tallyPhrases = [blockerCount]string{
 	WrongArchitecture: "with a different architecture",
 	WrongLabels:       "not matching the constraints",
 	LacksDirectory:    "without the host directory",
+	LacksPath:         "without the path or share",
 	LacksDevice:       "without the device",
 	LacksAddress:      "without the port's address",
 	Degraded:          "with a full store",

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"colloid.net/internal/hostnet/resolvconf"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/backend"
@@ -44,7 +45,7 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 		Rootfs: rootfs, ReadOnlyRoot: spec.ReadOnlyRoot, UIDBase: base, GIDBase: base, Count: sandbox.IDCount,
 		User: cmp.Or(spec.User, j.Image.User), Hostname: hostname,
 		WorkingDirectory: cmp.Or(settings.WorkDir, workingDirectory(j.Image.WorkingDirectory)),
-		NetworkNamespace: lease.Namespace, Mounts: mounts, Files: sandboxFiles(j, hostname, lease),
+		NetworkNamespace: lease.Namespace, Mounts: withoutCovered(mounts), Files: sandboxFiles(j, hostname, lease),
 		Capabilities: capabilities(settings), Limits: limits, ShmMiB: settings.ShmMiB, Sysctls: settings.Sysctls,
 		Monitor: true, Init: settings.Init, StopSignal: stopSignal(j),
 		Groups: settings.Groups, DomainName: settings.DomainName,
@@ -78,6 +79,14 @@ func workingDirectory(image string) string {
 	return filepath.Clean(image)
 }
 
+const standardHosts = `127.0.0.1 localhost
+::1 localhost ip6-localhost ip6-loopback
+fe00::0 ip6-localnet
+ff00::0 ip6-mcastprefix
+ff02::1 ip6-allnodes
+ff02::2 ip6-allrouters
+`
+
 // sandboxFiles returns the hostname, hosts and resolv.conf files and the workload's own files.
 func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox.File {
 	// The host name has one address. Given both, glibc returns the IPv6 one first, and a server that binds it is out of reach
@@ -86,10 +95,13 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 
 	names := hostname
 	if domain := j.Spec.Container.DomainName; domain != "" {
-		names = hostname + "." + domain + " " + hostname
+		names += "." + domain
+	}
+	if short, _, isQualified := strings.Cut(names, "."); isQualified {
+		names += " " + short
 	}
 
-	hosts := "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n" + own + " " + names + "\n"
+	hosts := standardHosts + own + " " + names + "\n"
 	for _, entry := range j.Spec.Container.ExtraHosts {
 		name, address, _ := strings.Cut(entry, "=")
 		if address == workload.HostGateway {
@@ -105,6 +117,10 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 	}
 	if j.Spec.DockerCompatible { // programs look for it to find out whether they run in a container
 		files = append(files, sandbox.File{Path: "/.dockerenv", Mode: 0o755})
+	}
+
+	for i := range files {
+		files[i].ReadOnly = j.Spec.ReadOnlyRoot
 	}
 
 	for _, f := range j.Files {
@@ -148,12 +164,9 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 	advance, end := b.followCopies(ctx, j)
 	defer end()
 
-	var mounts []sandbox.Mount
+	mounts := slices.Clone(j.HostMounts)
 	for _, v := range j.Spec.Volumes {
 		if v.Backing == workload.BackingHost {
-			bind, _ := j.Permit.Containers.Bind(v.Name)
-			mounts = append(mounts, sandbox.Mount{Source: bind.Path, Target: v.MountPath, ReadOnly: bind.ReadOnly || v.ReadOnly,
-				Owners: bind.Owners()})
 			continue
 		}
 
@@ -175,6 +188,11 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 		}
 
 		mount.Source = filepath.Join(j.VolumeRoot, v.Name) // another process mounts it
+		mount.Source, err = partOf(mount.Source, v.Subpath, firstID)
+		if err != nil {
+			return nil, fmt.Errorf("create %s in volume %s: %w", v.Subpath, v.Name, err)
+		}
+
 		mount.NoLinks = true
 		mount.Owners = owners
 		mounts = append(mounts, mount)
@@ -194,6 +212,43 @@ func (b *Backend) volumes(ctx context.Context, j *backend.Job, rootfs string, ba
 	}
 
 	return mounts, nil
+}
+
+// partOf returns the path to mount for a volume's directory. It creates a missing subpath, which belongs to owner.
+func partOf(volume, subpath string, owner uint32) (string, error) {
+	if file := filepath.Join(volume, workload.SingleFile); exists(file) {
+		return file, nil
+	}
+	if subpath == "" {
+		return volume, nil
+	}
+
+	part := volume
+	for name := range strings.SplitSeq(subpath, "/") {
+		if err := safepath.MakeDirectory(part, name, int(owner)); err != nil {
+			return "", err
+		}
+		part = filepath.Join(part, name)
+	}
+	return part, nil
+}
+
+// withoutCovered removes the nested mounts of the host that another mount of the container hides.
+func withoutCovered(mounts []sandbox.Mount) (visible []sandbox.Mount) {
+	var parent string
+	for _, m := range mounts {
+		if !m.Nested {
+			parent = m.Target
+		}
+
+		hides := func(other sandbox.Mount) bool {
+			return !other.Nested && len(other.Target) > len(parent) && workload.IsWithin(m.Target, other.Target)
+		}
+		if !slices.ContainsFunc(mounts, hides) {
+			visible = append(visible, m)
+		}
+	}
+	return visible
 }
 
 // slowCopyAfter is how long the filling of a container's volumes goes unreported.
@@ -227,7 +282,7 @@ func (b *Backend) followCopies(ctx context.Context, j *backend.Job) (advance adv
 // makeVolume prepares a volume in a directory. A new one gets the files of the image, and with refill so does an empty one.
 // base is the first ID of the range that is to own the files on disk.
 func makeVolume(directory string, v workload.Volume, rootfs string, base uint32, refill bool, advance advanceFunc) (sandbox.Mount, error) {
-	if !v.NoCopy {
+	if !v.NoCopy && v.Subpath == "" {
 		if err := seedVolume(rootfs, v.MountPath, filepath.Join(directory, v.Name), ownersOf(base), refill, advance); err != nil {
 			return sandbox.Mount{}, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
 		}

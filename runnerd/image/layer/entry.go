@@ -172,7 +172,7 @@ func (f *filter) clean(name string, header *tar.Header) (*tar.Header, kind, erro
 	}
 
 	clean := &tar.Header{
-		Typeflag: header.Typeflag, Name: name, Mode: header.Mode & 0o7777, Uid: header.Uid, Gid: header.Gid,
+		Typeflag: header.Typeflag, Name: name, Mode: header.Mode & 0o7777, Uid: mappedID(header.Uid), Gid: mappedID(header.Gid),
 		ModTime: header.ModTime, Format: tar.FormatPAX,
 	}
 
@@ -266,4 +266,14 @@ func (f *filter) checkParents(name string) error {
 	}
 
 	return nil
+}
+
+// mappedID replaces an ID that no container has by that of the user nobody. Not even a container's root could change a file
+// with such an owner.
+func mappedID(id int) int {
+	const nobody = 65534
+	if id > math.MaxUint16 {
+		return nobody
+	}
+	return id
 }

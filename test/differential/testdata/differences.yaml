@@ -53,7 +53,7 @@ interfaces of a service in two networks:
 writing to a mounted file:
   result: announced
   colloid: "no"
-  text: IS READ-ONLY; add :ro to confirm, or mount a directory or a named volume for data
+  text: "IS READ-ONLY; add :ro to confirm"
 an edit of a mounted file before the next apply:
   result: announced
   colloid: site
@@ -93,22 +93,22 @@ the local directory after run:
 
 privileged:
   result: refused
-  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+  text: "not supported; remove `privileged: true`, and list the devices that the service uses under `devices`; or run a program that needs the host's privileges as a native `process` workload"
 pid host:
   result: refused
-  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+  text: "not supported; remove it, or run a program that needs the host's privileges as a native `process` workload"
 ipc host:
   result: refused
-  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+  text: "not supported; remove it, or run a program that needs the host's privileges as a native `process` workload"
 userns_mode:
   result: refused
-  text: "not supported; run a program that needs the host's privileges or namespaces as a native `process` workload"
+  text: "not supported; remove it, or run a program that needs the host's privileges as a native `process` workload"
 security_opt seccomp:
-  result: refused
-  text: "seccomp:unconfined is not supported, because only the host configures the sandbox; remove it"
+  result: announced
+  text: "seccomp:unconfined is dropped, because Colloid never grants it; the service fails if it really needs that"
 the Docker socket:
   result: refused
-  text: "there is no Docker socket; configure the service statically, using service names as host names"
+  text: "there is no Docker socket; remove `/var/run/docker.sock:/var/run/docker.sock` if the service works without it. Colloid has `ingress` for routes, `schedule` for jobs, `apply --pull` for updates, and a web console"
 gpus:
   result: refused
   text: "not supported; list the device's path under `devices`, and grant it in host policy"
@@ -121,15 +121,9 @@ network_mode service:
 external_links:
   result: refused
   text: "not supported; join the other service's network with `external: true`"
-volumes_from:
-  result: refused
-  text: "not supported; mount the same named volumes in both services"
-volume subpath:
-  result: refused
-  text: "not supported; use a separate named volume"
 volume driver_opts:
   result: refused
-  text: "not supported; remove it for a replicated volume, or run `colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`"
+  text: "not supported; remove it for a replicated volume; for NFS or SMB, mount the share on the hosts, and give the service that path"
 replicas that share a volume:
   result: refused
   text: "replicas cannot share the volume data; run one replica, or set replicas under x-colloid to give each its own volume"
@@ -201,4 +195,44 @@ external volume:
   text: "Docker's volumes are not visible; it starts empty unless the cluster has it"
 a directory of the host:
   result: announced
-  text: "/srv/media is a directory of the host: nothing is copied or replicated, and the service runs only on a host that allows it with `colloid cluster policy add runnerd 'bind keys-host-srv-media /srv/media' --host HOST`; for a replicated volume, use a directory inside the project"
+  text: "/srv/media stays on host1, so the service cannot fail over, and Colloid does not back up these files"
+user above 65535:
+  result: refused
+  text: "user has an ID above 65535, which does not exist in a container; remove it"
+an absolute path without a meaning:
+  result: refused
+  text: "Colloid cannot tell where these paths are: /srv/media"
+cap_add NET_ADMIN:
+  result: refused
+  text: "containers cannot change their network or send raw packets; remove `- NET_ADMIN` if the service works without that, and run a VPN, firewall or DHCP server on the host"
+swap:
+  result: announced
+  text: "has no effect: a service with a memory limit gets no swap"
+a mounted file keeps its time:
+  result: announced
+  colloid: "no"
+  text: "modification times are not kept"
+cap_add SYS_ADMIN:
+  result: announced
+  colloid: "no"
+  text: "SYS_ADMIN is dropped, because Colloid never grants it"
+mode of a tmpfs over a directory of the image:
+  result: announced
+  colloid: "0:1777 0:1777"
+  text: "has mode 1777, even if the image has another mode there"
+writing with volumes_from ro:
+  result: intended
+  colloid: "no"
+  text: "The mounts are read-only, as the Compose specification says"
+creating a device node:
+  result: unforeseen
+  colloid: "no"
+  text: "A user namespace cannot create devices. List the device under `devices`"
+exit code of exec for a directory:
+  result: intended
+  colloid: "127"
+  text: "`exec` prints the cause, and exits with 127 for every command that it cannot start"
+exit code of exec for a missing program:
+  result: intended
+  colloid: "127"
+  text: "`exec` prints the cause, and exits with 127 for every command that it cannot start"

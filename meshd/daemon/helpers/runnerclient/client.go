@@ -263,6 +263,7 @@ func capacityOf(hello *runnerpb.Hello) schema.CellCapacity {
 		CPUMillicores: hello.CpuMillicores, MemoryMiB: hello.MemoryMib, DiskMiB: hello.DiskMib,
 		InstancesMax: hello.InstancesMax, LimitsEnforced: hello.LimitsEnforced,
 		HostDirectories: strings.Join(hello.HostDirectories, " "),
+		Shares:          strings.Join(hello.Shares, "\n"),
 		Devices:         strings.Join(hello.Devices, " "),
 		Addresses:       strings.Join(hello.Addresses, " "),
 	})

@@ -1,0 +1,293 @@
+package volumes
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/filetree"
+	"colloid.net/cli/output"
+	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/volumepb"
+)
+
+// A path of a host fills a volume in the same way as a local directory, except that the CLI of that host sends the files.
+// The operator's CLI starts it as root over SSH and signs for it. So the data stays among the hosts, and no daemon needs the
+// right to read arbitrary paths.
+
+// Import says where the volumes for paths of a host get their first data.
+type Import struct {
+	Host       string   // the host that has the paths, or ""
+	StartEmpty bool     // the volume of a path that Host lacks may start empty
+	Allowed    []string // the sensitive paths that the operator has confirmed
+}
+
+// The lines with which the CLI of a host addresses the operator's. All others are messages for the operator.
+const (
+	lineMissing = "colloid-import: missing"
+	lineSign    = "colloid-import: sign"
+)
+
+// CheckImports returns the reasons why new volumes could not be filled from the paths of a host.
+func (f *Filler) CheckImports(ctx context.Context, s *client.Session) (problems []string) {
+	var undecided []string
+	for _, fill := range f.Pending {
+		if !fill.IsOnHost || !fill.IsNew || fill.MayExist {
+			continue
+		}
+
+		if fill.Import.Host == "" && !fill.Import.StartEmpty {
+			undecided = append(undecided, fill.Directory)
+		} else if _, err := fill.findSource(ctx, s); err != nil {
+			problems = append(problems, err.Error())
+		}
+	}
+
+	if len(undecided) > 0 {
+		problems = append(problems, "the new volumes for these paths need their first data: "+strings.Join(undecided, ", "),
+			"To copy it, stop the programs that write there, and run `colloid apply --import-from HOST`.",
+			"If there is no data yet, run `colloid apply --start-empty`.")
+	}
+	return slices.Compact(problems)
+}
+
+// findSource returns a session on the host that has the fill's path, or nil if the volume starts empty.
+func (f *Fill) findSource(ctx context.Context, s *client.Session) (*client.Session, error) {
+	if f.Import.Host != "" {
+		host, err := sessionOn(s, f.Import.Host)
+		if err != nil {
+			return nil, err
+		}
+
+		exists, err := f.existsOn(ctx, host)
+		if err != nil || exists {
+			return host, err
+		}
+	}
+
+	switch {
+	case f.Import.Host == "" && !f.Import.StartEmpty:
+		return nil, errors.New("the volume has no data yet, so add --import-from HOST or --start-empty")
+	case !f.Import.StartEmpty:
+		return nil, fmt.Errorf("%s does not exist on %s; add --start-empty if the paths that this host lacks are new", f.Directory, f.Import.Host)
+	case f.IsFile && !f.IsWritten:
+		return nil, fmt.Errorf("%s would stay an empty file, because no service writes to it; import it, or move it into the project", f.Directory)
+	}
+	return nil, nil
+}
+
+// sessionOn returns a session on the named host. The caller must not close it.
+func sessionOn(s *client.Session, name string) (*client.Session, error) {
+	cell, err := s.ResolveCell(name)
+	if err != nil {
+		return nil, err
+	}
+
+	status, err := s.Status(false)
+	if err != nil || cmp.Or(s.Cell(), status.Cell.ID) == cell {
+		return s, err
+	}
+
+	for host := range s.Witnesses() {
+		if host.Cell() == cell {
+			return host, nil
+		}
+	}
+	return nil, fmt.Errorf("cannot import from %s, because it is down or not in the current context: see `colloid context ls`", name)
+}
+
+func (f *Fill) existsOn(ctx context.Context, host *client.Session) (exists bool, err error) {
+	if _, isRemote := host.Destination(); !isRemote {
+		return f.existsHere()
+	}
+
+	exists = true
+	err = f.runOn(ctx, host, []string{"--check"}, func(line string) error {
+		exists = exists && line != lineMissing
+		return nil
+	})
+	return exists, err
+}
+
+// existsHere looks for the path on this host. The project may be untrusted and the files are read as root, so a
+// sensitive path needs the operator's confirmation, also behind a link.
+func (f *Fill) existsHere() (bool, error) {
+	resolved, err := filetree.Resolve(f.Directory)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+
+	const state = "/var/lib/colloid"
+	for _, private := range []string{filetree.ResolveNew(state), "/etc/colloid"} {
+		if workload.IsWithin(resolved, private) || workload.IsWithin(private, resolved) {
+			return false, fmt.Errorf("%s is never imported, because Colloid keeps its keys in %s", f.Directory, private)
+		}
+	}
+
+	danger := cmp.Or(hostaccess.PathDanger(resolved), hostaccess.PathDanger(f.Directory))
+	if danger != "" && !slices.Contains(f.Import.Allowed, f.Directory) {
+		return false, fmt.Errorf("%s; if you trust the project with all of %s, name that path with --allow-path", danger, f.Directory)
+	}
+	return true, nil
+}
+
+// runOn runs the command of fillCommand on a remote host, and passes it each line that is meant for this CLI.
+func (f *Fill) runOn(ctx context.Context, host *client.Session, flags []string, each func(line string) error) error {
+	const asRoot = `[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"`
+	if slices.Contains(f.Import.Allowed, f.Directory) {
+		flags = append(flags, "--allow-path="+f.Directory)
+	}
+
+	destination, _ := host.Destination()
+	process, err := destination.Start(append([]string{"sh", "-c", asRoot, "sh", "colloid", "volumes", "fill", f.Group, f.Volume, f.Directory}, flags...)...)
+	if err != nil {
+		return err
+	}
+	defer process.Close()
+	defer context.AfterFunc(ctx, func() { process.Close() })()
+
+	lines := bufio.NewScanner(process)
+	for lines.Scan() {
+		if line := lines.Text(); line != lineMissing && line != lineSign {
+			host.App.Talk("%s: %s", f.Import.Host, output.Printable(line))
+		} else if err := each(line); err != nil {
+			return err
+		}
+	}
+	if err := cmp.Or(ctx.Err(), lines.Err()); err != nil {
+		return err
+	}
+
+	if err := process.Err(); err != nil {
+		return fmt.Errorf("read %s as root on %s: %w", f.Directory, f.Import.Host, err)
+	}
+	return nil
+}
+
+// fillFromHost is like fill, for a path of a host.
+func (c *volumeClient) fillFromHost(f *Fill) error {
+	host, err := f.findSource(c.ctx, c.session)
+	if err != nil {
+		return err
+	}
+	if host == nil {
+		return c.fillEmpty(f)
+	}
+
+	if _, isRemote := host.Destination(); isRemote {
+		err = f.runOn(c.ctx, host, []string{"--timeout=" + c.timeout.String()}, func(string) error {
+			_, err := signRestoreFor(c.session, host.Cell())
+			return err
+		})
+	} else {
+		err = c.fillFromHere(f)
+	}
+
+	if err == nil {
+		c.app.Talk("imported %s from %s into volume %s; the original is unchanged, and no longer used", f.Directory, f.Import.Host, f.Volume)
+	}
+	return err
+}
+
+func (c *volumeClient) fillFromHere(f *Fill) error {
+	everything := &filetree.Project{Root: "/", Consent: func(string) error { return nil }}
+	if err := f.scan(everything); err != nil {
+		return err
+	}
+
+	// The volume may have moved during a long scan.
+	if err := c.await("its owner", func() (bool, error) { return c.Serving, nil }); err != nil {
+		return err
+	}
+	return c.copyTree(f)
+}
+
+// fillEmpty creates a volume as an empty directory, or as an empty file to which every user of the container may write.
+func (c *volumeClient) fillEmpty(f *Fill) error {
+	headers := []*tar.Header{{Name: f.Volume, Typeflag: tar.TypeDir, Mode: 0o755, ModTime: time.Now()}}
+	if f.IsFile {
+		headers = append(headers, &tar.Header{Name: f.Volume + "/" + workload.SingleFile, Mode: 0o666, ModTime: time.Now()})
+	}
+
+	var content bytes.Buffer
+	archive := tar.NewWriter(&content)
+	for _, header := range headers {
+		if err := archive.WriteHeader(header); err != nil {
+			return err
+		}
+	}
+	if err := archive.Close(); err != nil {
+		return err
+	}
+
+	c.app.Talk("%s starts empty, in volume %s", f.Directory, f.Volume)
+	_, err := c.upload(&volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume}, "", &content, 0)
+	return err
+}
+
+// fillCommand returns the command that `colloid apply --import-from` runs on the host with the data.
+func fillCommand(a *client.App) *cobra.Command {
+	var f Fill
+	var onlyCheck bool
+	var timeout time.Duration
+
+	command := &cobra.Command{
+		Use:         "fill GROUP VOLUME PATH",
+		Hidden:      true,
+		Args:        cobra.ExactArgs(3),
+		Annotations: client.Properties{Scope: client.ScopeHost, Streams: true}.Annotations(),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			f.Group, f.Volume, f.Directory = arguments[0], arguments[1], arguments[2]
+			exists, err := f.existsHere()
+			switch {
+			case err != nil:
+				return exit.Errorf(exit.Failed, "%w", err)
+			case onlyCheck && !exists:
+				a.Data(lineMissing)
+				return nil
+			case onlyCheck:
+				return nil
+			}
+
+			// The input ends when the operator's CLI has gone.
+			ctx, cancel := context.WithCancel(command.Context())
+			defer cancel()
+			go func() {
+				_, _ = io.Copy(io.Discard, a.Input)
+				cancel()
+			}()
+
+			// The operator sees standard error only after a failure.
+			defer func(errors io.Writer) { a.Errors = errors }(a.Errors)
+			a.Errors = a.Output
+
+			return a.With(func(s *client.Session) error {
+				c := &volumeClient{ctx: ctx, app: a, session: s, timeout: timeout, isDelegate: true}
+				c.Name = f.Group
+				return c.fillFromHere(&f)
+			})
+		},
+	}
+
+	command.Flags().BoolVar(&onlyCheck, "check", false, "only look for the path")
+	command.Flags().StringArrayVar(&f.Import.Allowed, "allow-path", nil, "sensitive path that the operator has confirmed")
+	command.Flags().DurationVar(&timeout, "timeout", client.Patience, client.TimeoutUsage)
+	return command
+}
