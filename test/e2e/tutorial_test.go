@@ -24,6 +24,7 @@ func TestTutorialWorks(t *testing.T) {
 	s.step("deploy", func() { s.follow(0, "cat > Dockerfile", "sync") })
 	s.step("update, and pull the plug", s.visitDuringFaults)
 	s.step("undo a bad release", s.undoBadRelease)
+	s.step("export and import", s.exportAndImport)
 }
 
 // block returns the commands of the tutorial that start with prefix. Questions are answered with yes.
@@ -161,4 +162,10 @@ func (s tutorial) undoBadRelease() {
 	if after := s.count(1); after.err != nil || after.count != before.count+1 {
 		s.t.Errorf("the count is %d after the rollback, and was %d: %v", after.count, before.count, after.err)
 	}
+}
+
+// exportAndImport goes beyond the tutorial, to mount a snapshot and to replace a file system inside the helpers' sandboxes.
+func (s tutorial) exportAndImport() {
+	s.owner()
+	s.shell("colloid volumes export counter-web web.tar; tar -tf web.tar; colloid volumes import counter-web web.tar", "/count", "imported")
 }

@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -196,4 +197,27 @@ func TestRestoresWithoutUndoAndOfOneVolume(t *testing.T) {
 	f.volume(0, "import", archive)
 	f.served(f.Running(), "ok")
 	f.expectCount(1)
+}
+
+func TestACopyMayHaveTheOtherKindOfVolume(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startSyncCounter(t, 1)
+	f.deployAlone()
+	f.inVolume("echo kept >kept; echo scrubbed row >deleted; sync -f .; rm deleted")
+
+	for i, c := range []struct{ from, to, kind, helper string }{
+		{"db", "plain", "snapshot", "volumed"}, {"plain", "back", "sync", "mountd"}, {"db", "same", "sync", "mountd"},
+	} {
+		file := filepath.Join(t.TempDir(), "copy.colloid")
+		f.must(os.WriteFile(file, fmt.Appendf(nil, "stateful %s { process %s; port %d; replication %s; volume data /data size=64mb }",
+			c.to, f.Program("hello"), int(f.port)+1+i, c.kind), 0o600))
+		f.run(f.owner, 0, "apply", "-f", file, "--data-from", c.from)
+		f.must(shellIn(f.owner.Directory, fmt.Sprintf("grep kept %s/groups/%s-0/live/data/kept", c.helper, c.to)))
+	}
+
+	f.must(shellIn(f.owner.Directory, "grep -rq 'scrubbed row' blockd/groups/db-0 && ! grep -rq 'scrubbed row' blockd/groups/same-0"))
 }
