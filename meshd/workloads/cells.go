@@ -239,6 +239,9 @@ func (cs *cells) updateCell(c *cellView, offer placement.Offer, labels [][2]stri
 	if offer.Presence == placement.Up && c.Presence == placement.Down {
 		cs.retryPrefetches()
 	}
+	if c.Damped && !offer.Damped {
+		cs.reviewCandidacies()
+	}
 
 	if c.Live() {
 		c.lastLive = cs.host.Now()
@@ -248,6 +251,15 @@ func (cs *cells) updateCell(c *cellView, offer placement.Offer, labels [][2]stri
 	for view := range c.workloads {
 		cs.queue.enqueue(view)
 		cs.queue.enqueueProject(view)
+	}
+}
+
+// reviewCandidacies queues the workloads whose image this cell keeps for a failover, because another cell may now rank higher.
+func (cs *cells) reviewCandidacies() {
+	for _, view := range cs.views.all {
+		if view.plan.Prefetch {
+			cs.queue.enqueue(view)
+		}
 	}
 }
 

@@ -128,6 +128,7 @@ func TestSeedsThatHaveFailed(t *testing.T) {
 	for seed, situation := range map[uint64]string{
 		6200000108: "an isolated cell goes on booting after a failed leave",
 		6200000162: "cells behind NAT lose their only relay",
+		6200000625: "the flap damping of a better failover candidate ends",
 	} {
 		if err := Small(seed).Run(nil).Failure; err != nil {
 			t.Errorf("%s: %v", situation, err)
