@@ -338,7 +338,7 @@ func (p *blobPull) Closed(s *stream.Stream, reason stream.Reason) {
 	switch {
 	case p.over || s != p.stream:
 	case !p.accepted:
-		p.busy = p.busy || reason == stream.ReasonBusy || reason == stream.ReasonTimeout
+		p.busy = p.busy || reason == stream.ReasonBusy || reason == stream.ReasonTimeout || reason == stream.ReasonSyncing
 		p.why = fmt.Sprintf("cell %v: %v", s.Peer(), reason)
 		p.next()
 	case reason != stream.ReasonNone:

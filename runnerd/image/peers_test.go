@@ -291,6 +291,36 @@ func TestPeersThatLie(t *testing.T) {
 	}
 }
 
+// Images that share a layer are often pulled at the same time, and then one finds the file that the other has fetched.
+func TestALayerOfFullSizeNeedsNoRegistry(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	r := imagetest.NewRegistry(t)
+	image := small(t, runtime.GOARCH, incompressible(1<<10))
+	digest := digestOf(t, r.Push(t, "x:1", image))
+	from := holder(t, r, "x:1", digest)
+
+	manifest, err := image.Manifest()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	layer := digestOf(t, manifest.Layers[0].Digest)
+	intact, err := os.ReadFile(from.keptPath(layer, false))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for name, content := range map[string][]byte{"intact": intact, "corrupt": make([]byte, len(intact))} {
+		c := newClient(t, func(o *Options) { o.Peers = &cells{list: []cell{honest(from)}} })
+		if err := os.WriteFile(c.blobPath(layer), content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Ensure(testContext(t), "localhost/x:1", digest, nil); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 // A peer that resumes a download is not blamed for a corrupt beginning.
 // Covers: F76.
 func TestResumingPeerIsNotBlamed(t *testing.T) {

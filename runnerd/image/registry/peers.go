@@ -76,9 +76,16 @@ func (f *fetcher) documentOfPeers(ctx context.Context, digest manifest.Digest) (
 // blobOfPeers downloads the rest of a blob from other cells. Incomplete data is kept for the registry to resume;
 // corrupt data is discarded.
 func (f *fetcher) blobOfPeers(ctx context.Context, b *blob) (done bool, err error) {
-	if b.written == b.size { // already full size from an earlier attempt, so nothing is left to request
-		return false, nil
+	// An earlier attempt may have fetched it all, or the pull of another image with the same layer. There may be no registry to ask.
+	if b.written == b.size {
+		if b.right() {
+			return true, nil
+		}
+		if err := b.rewind(0); err != nil {
+			return false, err
+		}
 	}
+
 	return f.fromPeers(ctx, b)
 }
 
