@@ -293,9 +293,9 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	doubted := remote && (outOfReach || cs.distrustUntil != 0)
 	offer.Trusted = up && !doubted && !cs.runner.unsupervisedAt(m.ID)
 
-	// A cell that is open, but flapping, firewalled, full or not known to be up, is the last resort. A closed cell is never
-	// Eligible, so that tells nothing about its reliability.
-	isImpaired := offer.Flags&(schema.FlagFirewalled|schema.FlagDiskFull) != 0
+	// A cell that is open, but flapping, firewalled, full, shutting down or not known to be up, is the last resort. A closed
+	// cell is never Eligible, so that tells nothing about its reliability.
+	isImpaired := offer.Flags&(schema.FlagFirewalled|schema.FlagDiskFull|schema.FlagShuttingDown) != 0
 	isReliable := m.Eligible && up && !isImpaired
 	offer.Damped = !m.Closed && !isReliable
 	return offer

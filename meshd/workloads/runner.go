@@ -33,6 +33,8 @@ type runnerState struct {
 	ranBefore bool                                      // the restored state lists local instances
 	rebooted  bool                                      // see Config.Rebooted
 
+	isShuttingDown bool // runnerd is stopping all instances; only the next runnerd starts any
+
 	fetches map[[32]byte]schema.Fetch // by the digest of the image or module
 	work    uint64                    // of the fetches; 0 if there are none
 }
@@ -46,6 +48,7 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 	if !o.runner.connected {
 		o.runner.fetches = nil
 		o.runner.work = 0
+		o.runner.isShuttingDown = false
 	}
 
 	o.prefetches.invalidatePrefetches(!o.runner.connected)
@@ -65,6 +68,12 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 
 // HelperInstance reports one instance.
 func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
+	if actual.AwaitsWithdrawal && !o.runner.isShuttingDown {
+		o.runner.isShuttingDown = true
+		o.host.Readvertise()
+		o.ClusterChanged()
+	}
+
 	delete(o.runner.unlisted, actual.ID)
 	known, isKnown := o.runner.actual[actual.ID]
 	if actual.State == reconcile.Gone {

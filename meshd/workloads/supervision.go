@@ -70,6 +70,9 @@ func (r *runnerState) advertise(a *controller.Advertisement) {
 	if r.marked {
 		a.Flags |= schema.FlagUnsupervised
 	}
+	if r.isShuttingDown {
+		a.Flags |= schema.FlagShuttingDown
+	}
 }
 
 // unsupervisedAt reports whether a cell's instances are unsupervised.

@@ -9,7 +9,9 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // eachSite runs a test on clusters with synchronous volumes, whose cells rank differently.
@@ -172,6 +174,29 @@ func TestProject_FailsOverAsOneWhenAFollowerLags(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A worker's replacement waits for its exit. By then the host must not have claimed the worker again, although it still has the lead.
+func TestProject_WorkerLeavesAHostThatShutsDown(t *testing.T) {
+	eachSite(t, 3, Machine{}, func(s site) {
+		db := s.addService("p", "stateful", "db")
+		worker := s.addService("p", "spread", "worker", func(w *workload.Spec) { w.Update.StopFirst = true })
+		n := s.hostOf(db, worker)
+		s.pass(20 * time.Second)
+		heir := s.heirOf(db)
+
+		i := n.host.slots[slotName{worker, 0}]
+		i.state = reconcile.Stopping
+		report := n.host.actual(i)
+		report.AwaitsWithdrawal = true
+		n.input(func(now clock.Instant) { n.cell.Do(now, func() { n.Orchestrator().HelperInstance(report) }) })
+		s.pass(time.Second)
+		n.host.gone(i)
+
+		if got := s.hostOf(worker); got != heir {
+			s.t.Fatalf("the worker has gone from n%d to n%d, but its database will go to n%d", n.Index, got.Index, heir.Index)
+		}
+	})
 }
 
 func TestProject_LeadChoosesAHostThatAcceptsAll(t *testing.T) {

@@ -19,6 +19,8 @@ const (
 	FlagEphemeral = 1 << 5
 	// FlagDegraded marks a cell whose store is full. It is excluded from placement.
 	FlagDegraded = 1 << 6
+	// FlagShuttingDown marks a cell whose runnerd is stopping all instances, and starts none. It is placement's last resort.
+	FlagShuttingDown = 1 << 7
 	// FlagForbidsOCI, FlagForbidsWasm and FlagForbidsProcess mark runtimes that host policy disables.
 	FlagForbidsOCI     = 1 << 8
 	FlagForbidsWasm    = 1 << 9

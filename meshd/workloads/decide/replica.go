@@ -423,6 +423,11 @@ func (p *pass) penalty(r *replica, x *member) int {
 		return mustLeave // without runnerd, nothing restarts it there
 	}
 
+	// Its host would start it only after the next boot, so it must not displace a replacement. Without one it keeps its place.
+	if x.cell.Flags&schema.FlagShuttingDown != 0 {
+		return max(1, p.failurePenalty(revision, x.Cell))
+	}
+
 	return p.failurePenalty(revision, x.Cell)
 }
 

@@ -40,7 +40,7 @@ func (c *Cell) IsSmallerThan(memoryMiB uint32) bool {
 
 // MayFollow reports whether a member can expect to work on a cell to which its lead goes.
 func (a *Affinity) MayFollow(c *Cell) bool {
-	return c.Presence == Up && c.Flags&schema.FlagDiskFull == 0 && !c.IsSmallerThan(a.LimitMiB)
+	return c.Presence == Up && c.Flags&(schema.FlagDiskFull|schema.FlagShuttingDown) == 0 && !c.IsSmallerThan(a.LimitMiB)
 }
 
 // follow returns the cost of a cell for a member that follows its lead. own is the cost without regard to the project.
