@@ -49,7 +49,7 @@ func TestWaitSaysWhatItWaitsFor(t *testing.T) {
 	retried := api.InstanceInfo{State: api.InstanceReady, Restarts: 3}
 	for want, w := range map[string]api.WorkloadStatus{
 		"left to become ready":                {Key: "spread.a", State: api.WorkloadStarting, Instances: []api.InstanceInfo{unhealthy}},
-		"a: failed, and is being tried again": {Key: "job.a", State: api.WorkloadOK, Instances: []api.InstanceInfo{retried}},
+		"a: failed, and is being tried again": {Key: "job.a", State: api.WorkloadRetrying, Instances: []api.InstanceInfo{retried}},
 		"a: running":                          {Key: "job.a", State: api.WorkloadOK},
 	} {
 		d := newFake(t)
@@ -70,5 +70,23 @@ func TestReleaseStatusShowsTheProgressOfAFetch(t *testing.T) {
 	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", State: api.WorkloadStarting, Instances: []api.InstanceInfo{fetching}}}
 	if r := d.run("", "releases", "status", "web", "--wait", "--timeout", "15s"); !strings.Contains(r.errors, "fetching web") {
 		t.Errorf("got %+v", r)
+	}
+}
+
+func TestWaitNeedsAProbeThatSucceeds(t *testing.T) {
+	for state, want := range map[api.ProbeState]int{api.ProbeOK: exit.OK, api.ProbePending: exit.Failed, api.ProbeFailing: exit.Failed} {
+		d := newFake(t)
+		d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
+		d.status.Ingress = &api.Ingress{
+			Edges: []api.Edge{{Cell: ownActor, Up: true, HTTP: []string{"[::]:80"}}},
+			Routes: []api.Route{{
+				Host: "shop.test", Workload: "web", TLS: "none", Probe: &api.RouteProbe{State: state},
+				Edges: map[string]api.RouteReport{ownActor: {States: map[string]string{"a": api.EndpointRouting}}},
+			}},
+		}
+
+		if r := d.run(web2, "apply", "-f", "-", "--wait", "--timeout", "1ns"); r.exit != want {
+			t.Errorf("with a probe that is %s: %+v", state, r)
+		}
 	}
 }

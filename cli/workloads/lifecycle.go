@@ -95,7 +95,7 @@ their file starts them too. A Compose service stops once the services that depen
 		},
 	})
 
-	command.Long = strings.Replace(command.Long, waitHelp, "--wait waits until their instances have exited.", 1)
+	command.Long = strings.Replace(command.Long, waitHelp, "The command returns once the instances are stopping. --wait waits until they have exited.", 1)
 	return command
 }
 

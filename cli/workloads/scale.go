@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -195,8 +196,51 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait Wait
 		if err := s.Atomically(func() error { return apply(s) }); err != nil {
 			return err
 		}
+		if err := confirmStops(ctx, s, steps); err != nil {
+			return err
+		}
 		return wait.wait(ctx, a, s, append(keysOfSteps(steps), kept...))
 	})
+}
+
+// stopConfirmation is how long a command waits for the hosts to begin a stop.
+const stopConfirmation = 20 * time.Second
+
+// confirmStops waits until the hosts have begun to stop the workloads that were scaled to 0. A host acts only on the latest
+// spec, so it would skip the stop if the next command started the workload first.
+func confirmStops(ctx context.Context, s *client.Session, steps []Step) error {
+	pending := slices.DeleteFunc(slices.Clone(steps), func(st Step) bool { return st.Spec.Replicas > 0 })
+	if len(pending) == 0 {
+		return nil
+	}
+
+	err := s.Await(ctx, client.Within(stopConfirmation, func() (bool, error) {
+		status, err := s.Status(false)
+		if err != nil {
+			return false, err
+		}
+
+		pending = slices.DeleteFunc(pending, func(st Step) bool { return !awaitsStop(client.FindWorkload(status, st.Key)) })
+		return len(pending) == 0, nil
+	}))
+	if !errors.Is(err, client.ErrTimeout) {
+		return err
+	}
+
+	for _, st := range pending {
+		s.App.Talk("warning: %s is still running; its host has not begun to stop it yet", client.NameOf(st.Key))
+	}
+	return nil
+}
+
+// awaitsStop reports whether a workload without replicas has an instance that a reachable host keeps running. w may be nil.
+func awaitsStop(w *api.WorkloadStatus) bool {
+	if w == nil || w.Replicas > 0 {
+		return false
+	}
+
+	running := []api.InstanceState{api.InstanceStarting, api.InstanceReady, api.InstanceUnready, api.InstanceDraining, api.InstanceBackoff}
+	return slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return slices.Contains(running, i.State) })
 }
 
 // warnOfUnfinishedUpdates names the edits that `colloid start` cannot undo.

@@ -9,11 +9,12 @@ import (
 )
 
 func TestOnlyAFailureSinceTheRolloutCountsAgainstARelease(t *testing.T) {
-	web := &api.WorkloadStatus{Key: "spread.web", Replicas: 1, State: api.WorkloadOK}
+	web := &api.WorkloadStatus{Key: "spread.web", State: api.WorkloadOK}
 	for probe, want := range map[api.RouteProbe]bool{
-		{State: api.ProbeFailing}:                 true,
-		{State: api.ProbeFailing, Answered: true}: false,
-		{State: api.ProbePending}:                 false,
+		{State: api.ProbeStopped, Failure: "500"}:                 true,
+		{State: api.ProbeFailing, Failure: "500"}:                 true,
+		{State: api.ProbeFailing, Failure: "500", Answered: true}: false,
+		{State: api.ProbePending}:                                 false,
 	} {
 		status := &api.Status{Ingress: &api.Ingress{Routes: []api.Route{{Workload: "web", Probe: &probe}}}}
 		if got := isUnanswered(status, web); got != want {

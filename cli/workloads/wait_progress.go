@@ -64,7 +64,7 @@ func (w *waiter) report(p *progress, line, countdown string) {
 	w.session.App.Talk("%5s  %s%s", output.Duration(int64(time.Since(w.start).Seconds())), line, countdown)
 }
 
-// retries follows a job whose restart policy starts it again after each failure. While it runs, its state shows none of that.
+// retries follows a job whose restart policy starts it again after each failure.
 type retries struct {
 	restarts    int
 	first, last time.Time // when a failure was first and last seen
@@ -74,8 +74,8 @@ type retries struct {
 
 // follow reports whether a job has failed and is still being tried.
 func (r *retries) follow(w *api.WorkloadStatus) bool {
-	isTried := w.State == api.WorkloadOK || w.State == api.WorkloadStarting || w.State == api.WorkloadCrashLoop
-	if !isJob(w) || !isTried || isComplete(w) {
+	tried := []api.WorkloadState{api.WorkloadOK, api.WorkloadStarting, api.WorkloadRetrying, api.WorkloadCrashLoop}
+	if !isJob(w) || !slices.Contains(tried, w.State) || isComplete(w) {
 		return false
 	}
 

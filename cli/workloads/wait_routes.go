@@ -99,9 +99,17 @@ func endpointObstacle(status *api.Status, route api.Route, edges []api.Edge) obs
 // isUnanswered reports whether a workload has a route that fails, and has not worked since the latest rollout. Without
 // probes, it is only known whether the ready instances answer an edge now.
 func isUnanswered(status *api.Status, w *api.WorkloadStatus) bool {
-	return slices.ContainsFunc(routesOf(status, w), func(route api.Route) bool {
+	if status.Ingress == nil {
+		return false
+	}
+
+	// The routes of a stopped workload count too, or stopping a bad release would make it good.
+	return slices.ContainsFunc(status.Ingress.Routes, func(route api.Route) bool {
+		if route.Workload != client.NameOf(w.Key) {
+			return false
+		}
 		if route.Probe != nil {
-			return route.Probe.IsFailing() && !route.Probe.Answered
+			return route.Probe.Failure != "" && !route.Probe.Answered
 		}
 
 		isEjected := false

@@ -124,13 +124,14 @@ type ProbeState string
 const (
 	ProbePending ProbeState = "pending" // there is no result since the latest step of a rollout
 	ProbeOK      ProbeState = "ok"
+	ProbeStopped ProbeState = "stopped" // the service has no replicas, so the route is not probed now
 	ProbeFailing ProbeState = "failing" // at every edge that has tried
 )
 
 // RouteProbe is the result of the edges' latest requests for a route's page.
 type RouteProbe struct {
 	State   ProbeState `json:"state"`
-	Failure string     `json:"failure,omitempty"` // why the probe fails
+	Failure string     `json:"failure,omitempty"` // why the probe fails, or failed before the service was stopped
 	Since   time.Time  `json:"since,omitzero"`    // when it began to fail
 	// Answered is set if a probe has succeeded since the project's latest rollout, even if later probes have failed.
 	Answered bool `json:"answered,omitempty"`

@@ -38,6 +38,7 @@ const (
 	WorkloadScheduled    WorkloadState = "scheduled" // a job between its runs
 	WorkloadEnded        WorkloadState = "ended"     // its instances exited with code 0 and are not restarted
 	WorkloadFailed       WorkloadState = "failed"    // an instance failed and is not restarted
+	WorkloadRetrying     WorkloadState = "retrying"  // a job has failed, and is running again
 	WorkloadCrashLoop    WorkloadState = "crash-loop"
 	WorkloadUnsatisfied  WorkloadState = "unsatisfied"  // a replica finds no cell
 	WorkloadHeld         WorkloadState = "held"         // rolled back to the last good revision

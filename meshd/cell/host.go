@@ -55,6 +55,7 @@ func (h host) Member(id wire.CellID) (controller.Member, bool) {
 
 	if peer := c.members.Get(id); peer != nil {
 		m.RoundTrip = peer.RTTMin
+		m.Heard = peer.Heard
 		m.Answered, m.Awaited = peer.Answered, peer.Awaited
 	}
 

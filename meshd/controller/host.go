@@ -109,6 +109,7 @@ type Member struct {
 	Suspected   bool // this cell's probes are unanswered; known before State changes
 	Restarting  bool // announced a restart less than RestartGrace ago, and has not finished it
 
+	Heard    clock.Instant // when its latest datagram arrived, or 0
 	Answered clock.Instant // when it last answered a probe of this cell, or 0
 	Awaited  clock.Instant // when this cell sent the first of the probes that it has left unanswered, or 0
 }

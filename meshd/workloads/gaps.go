@@ -3,6 +3,7 @@ package workloads
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
@@ -26,7 +27,12 @@ type service struct {
 	last       servingInstance // the youngest that was ready when the workload last served
 	youngest   uint64          // the highest schema.EndpointInstance.Since of an instance that has been ready
 	isStopping bool            // one of its instances is on its way out
+	lastHeard  clock.Instant   // see gap.Member
 }
+
+// detectionMax is about the longest time that the cluster needs to notice a silent host. An earlier datagram says nothing about
+// the time of a failure, because the cells of a large cluster rarely hear from each other.
+const detectionMax = 8 * time.Second
 
 // servingInstance identifies one run of an instance.
 type servingInstance struct {
@@ -61,6 +67,7 @@ func (g *gaps) observe(view *workloadView) {
 	switch {
 	case s.Serves() && (readyCount == 0 || hasRestarted):
 		s.Lose(now, g.causeOfLoss(view))
+		s.lastHeard = max(g.member(s.last.cell).Heard, now.Add(-detectionMax))
 	case s.Serves() && (isStopping || ready.since > s.youngest):
 		s.Replace(now)
 	case s.IsNew() && readyCount == 0 && view.isComingBack():
@@ -255,6 +262,7 @@ func (o *Orchestrator) Project(key string) (list []gap.Member) {
 			Tracker: view.service.Tracker, Key: view.key, IsJob: view.isJob(),
 			IsRequired: seemsRequired || slices.Contains(dependencies, view),
 			IsExpected: o.ExpectsInstance(view.key),
+			LastHeard:  view.service.lastHeard,
 			Rollout:    o.rolloutOf(view),
 		})
 	}

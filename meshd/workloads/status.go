@@ -147,6 +147,7 @@ func (r *reporter) factsOf(view *workloadView) *summary.Facts {
 		Held:        view.held,
 		Finished:    view.plan.Finished(),
 		NextRun:     view.nextRun,
+		Retrying:    r.retryReason(view),
 		Waiting:     r.waitReason(view),
 		Unsatisfied: r.unmetAvoid(view),
 		Preparing:   r.waitsForPreparation(view),
@@ -272,6 +273,29 @@ func (r *reporter) crashLoops(view *workloadView) bool {
 	}
 
 	return false
+}
+
+// retryReason describes an earlier failure of a job that has yet to finish, or returns "".
+func (r *reporter) retryReason(view *workloadView) string {
+	if !view.isJob() || !view.shouldRun() {
+		return ""
+	}
+
+	for cell, instance := range view.instances() {
+		isCurrent := instance.Digest == view.digest && instance.IsRunning() && view.placed(cell, instance.Slot)
+		if isCurrent && instance.Restarts > 0 && instance.ExitCode != 0 {
+			result := summary.ExitText(api.InstanceInfo{ExitCode: new(int(instance.ExitCode))})
+			return fmt.Sprintf("attempt %d on cell %s %s", instance.Restarts, cell, result)
+		}
+	}
+
+	// A move to another cell begins a new count of restarts.
+	if failures := r.denials.failuresOf(view, view.digest); len(failures) > 0 {
+		last := failures[len(failures)-1]
+		return fmt.Sprintf("earlier attempts failed on cell %s: %s", last.cell, last.Reason)
+	}
+
+	return ""
 }
 
 // waitReason explains why a replica is deliberately not started, or returns "".

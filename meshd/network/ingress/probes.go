@@ -32,6 +32,9 @@ type probeRecord struct {
 	Failure string    `json:"failure,omitempty"` // of the latest probe
 	Since   time.Time `json:"since,omitzero"`    // when the failures began
 	Passed  uint64    `json:"passed,omitempty"`  // the api.ProbeOrder.Rollout of the latest probe that has succeeded
+	Failed  uint64    `json:"failed,omitempty"`  // the same for Failure
+	// IsOutdated is set if the service has been stopped since. The record then still judges its release, but not its health.
+	IsOutdated bool `json:"outdated,omitempty"`
 }
 
 func (c *Controller) probeRecord(cell wire.CellID, route api.Route) (record probeRecord, ok bool) {
@@ -45,32 +48,41 @@ func (c *Controller) encodeProbe(route api.Route, result *api.ProbeResult) []byt
 	switch {
 	case c.probePath(route) == "" || (result == nil && !exists):
 		return nil
+	case c.isStopped(route):
+		record.IsOutdated = true
+		record.Since = time.Time{}
 	case result == nil:
 	case result.Failure == "":
 		record = probeRecord{Passed: result.Rollout}
 	default:
 		record.Failure = string(schema.Printable(result.Failure, failureMax))
+		record.Failed = result.Rollout
+		record.IsOutdated = false
 		record.Since = cmp.Or(record.Since, c.host.Wall().UTC().Truncate(time.Second))
 	}
 
 	return encodeTruncating(&record, &record.Failure)
 }
 
-// isServed reports whether the requests of a route are meant to reach an instance.
-func (c *Controller) isServed(route api.Route) bool {
+// isProxied reports whether the requests of a route are meant to reach a service.
+func (c *Controller) isProxied(route api.Route) bool {
 	_, spec := c.workloads.Named(route.Workload)
 	if spec == nil || spec.Job {
 		return false
 	}
 
-	isRunning := spec.Replicas > 0 || spec.EveryCell
-	return isRunning && route.Rules[workload.RuleRedirect] == "" && route.Rules[workload.RuleMaintenance] == ""
+	return route.Rules[workload.RuleRedirect] == "" && route.Rules[workload.RuleMaintenance] == ""
+}
+
+func (c *Controller) isStopped(route api.Route) bool {
+	_, spec := c.workloads.Named(route.Workload)
+	return spec != nil && spec.Replicas == 0 && !spec.EveryCell
 }
 
 // probePath returns the path that the probes of a route request, or "" if the route is not probed.
 func (c *Controller) probePath(route api.Route) string {
 	path := cmp.Or(route.Rules[workload.RuleProbe], route.Path, "/")
-	if path == workload.ProbeNone || strings.HasPrefix(route.Host, "*.") || !c.isServed(route) {
+	if path == workload.ProbeNone || strings.HasPrefix(route.Host, "*.") || !c.isProxied(route) {
 		return ""
 	}
 	return path
@@ -89,8 +101,8 @@ func (c *Controller) rolloutOf(route api.Route, project []gap.Member) uint64 {
 // probeOrder tells the local edge how to probe a route. up lists the edges whose records are current.
 func (c *Controller) probeOrder(route api.Route, project []gap.Member, up []wire.CellID) api.ProbeOrder {
 	order := api.ProbeOrder{Path: c.probePath(route)}
-	if order.Path == "" {
-		return order
+	if order.Path == "" || c.isStopped(route) {
+		return api.ProbeOrder{}
 	}
 
 	var instances []byte
@@ -109,7 +121,7 @@ func (c *Controller) probeOrder(route api.Route, project []gap.Member, up []wire
 	// An edge without visitors would otherwise vouch for the route with a success of long ago.
 	order.IsDoubted = slices.ContainsFunc(up, func(cell wire.CellID) bool {
 		record, _ := c.probeRecord(cell, route)
-		return record.Failure != "" && cell != c.host.Self().ID
+		return record.Failure != "" && !record.IsOutdated && cell != c.host.Self().ID
 	})
 	return order
 }
@@ -132,6 +144,11 @@ func (c *Controller) probeOf(route api.Route, project []gap.Member, up []wire.Ce
 
 	rollout := c.rolloutOf(route, project)
 	probe := &api.RouteProbe{State: api.ProbePending}
+	isStopped := c.isStopped(route)
+	if isStopped {
+		probe.State = api.ProbeStopped
+	}
+
 	var latest probeRecord // of the edge that was the last to begin failing
 	failsEverywhere := true
 
@@ -140,6 +157,10 @@ func (c *Controller) probeOf(route api.Route, project []gap.Member, up []wire.Ce
 		probe.Answered = probe.Answered || record.Passed == rollout
 
 		switch {
+		case record.IsOutdated || isStopped:
+			if record.Failed == rollout {
+				probe.Failure = record.Failure
+			}
 		case !exists || !slices.Contains(up, cell):
 		case record.Failure == "":
 			failsEverywhere = false
@@ -151,7 +172,9 @@ func (c *Controller) probeOf(route api.Route, project []gap.Member, up []wire.Ce
 		}
 	}
 
-	if failsEverywhere && latest.Failure != "" {
+	if !failsEverywhere {
+		probe.Failure = ""
+	} else if latest.Failure != "" {
 		probe.State, probe.Failure, probe.Since = api.ProbeFailing, latest.Failure, latest.Since
 	}
 	return probe
@@ -205,20 +228,34 @@ func (c *Controller) Sites() (sites []events.Site, isKnown bool) {
 
 	up := c.reportingEdges()
 	for _, route := range routes {
-		if c.isServed(route) {
-			sites = append(sites, events.Site{
-				Route: route.Name(), Workload: route.Workload, Project: cmp.Or(route.Project, route.Workload),
-				Failure: c.whyDown(route, up),
-			})
+		if c.isProxied(route) && !c.isStopped(route) {
+			sites = append(sites, c.siteOf(route, up))
 		}
 	}
 
 	return sites, !c.isCutOff()
 }
 
+func (c *Controller) siteOf(route api.Route, up []wire.CellID) events.Site {
+	project, now := c.projectOf(route), c.host.Now()
+	site := events.Site{
+		Route: route.Name(), Workload: route.Workload, Project: cmp.Or(route.Project, route.Workload),
+		Failure: c.whyDown(route, project, up), IsWaiting: c.gapsOf(route, project).Required > 0,
+	}
+
+	for _, m := range project {
+		isNeeded := isRouted(route, m) || (m.IsRequired && m.IsExpected)
+		isInGap := m.End(time.Duration(route.HoldSeconds)*time.Second) > now
+		if isNeeded && isInGap && m.Absence() == gap.Lost {
+			site.Silence = max(site.Silence, now.Sub(m.LastHeard))
+		}
+	}
+
+	return site
+}
+
 // whyDown returns the observed facts of a route's outage, or "" if it has none.
-func (c *Controller) whyDown(route api.Route, up []wire.CellID) string {
-	project := c.projectOf(route)
+func (c *Controller) whyDown(route api.Route, project []gap.Member, up []wire.CellID) string {
 	var facts []string
 	isDown := false
 	if probe := c.probeOf(route, project, up); probe.IsFailing() {

@@ -45,6 +45,30 @@ func TestOnlyAProbeFromAfterTheRolloutCounts(t *testing.T) {
 	c.expectProbe(api.ProbeFailing, true)
 }
 
+func TestAStopKeepsTheVerdictOnARelease(t *testing.T) {
+	for _, failure := range []string{"", "GET / returns 500"} {
+		c := newCell(t)
+		c.probe(failure)
+
+		for replicas, state := range []api.ProbeState{api.ProbeStopped, api.ProbePending} {
+			c.specs["spread.web"].Replicas = uint16(replicas)
+			c.Instant = c.Instant.Add(time.Hour)
+			c.sync(api.EdgeReport{Edge: listening})
+
+			want := api.RouteProbe{State: state, Failure: failure, Answered: failure == ""}
+			if got := c.status().Ingress.Routes[0].Probe; got == nil || *got != want {
+				t.Errorf("got %+v, want %+v", got, want)
+			}
+		}
+
+		c.probe("GET / returns 502")
+		c.expectProbe(api.ProbeFailing, failure == "")
+		if c.status().HasAlarm(api.AlarmRouteFailing) {
+			t.Error("the time for which the service was stopped counts towards the alarm")
+		}
+	}
+}
+
 func TestARouteThatFailsAtEveryEdgeRaisesAnAlarm(t *testing.T) {
 	c := newCell(t)
 	expectAlarm := func(want bool, when string, others ...api.Alarm) {

@@ -29,6 +29,10 @@ const (
 type Site struct {
 	Route, Workload, Project string
 	Failure                  string // "" while it answers
+	// Silence is for how long a lost host that the site needs has been silent, or 0. Visitors notice that before the cluster does.
+	Silence time.Duration
+	// IsWaiting is set while visitors wait for a service that the site requires. That prolongs an outage, but begins none.
+	IsWaiting bool
 }
 
 // outages is the state of checkSites.
@@ -87,6 +91,10 @@ func (l *Log) checkSites() {
 	for _, site := range sites {
 		if site.Failure != "" && o.ongoing[site.Route] == nil {
 			begun := api.Outage{Project: site.Project, Route: site.Route, Start: now, Cause: site.Failure}
+			if !wasAway { // otherwise the silence may have been this cell's fault
+				begun.Start = now.Add(-site.Silence)
+			}
+
 			o.ongoing[site.Route] = &outage{begun, site.Workload}
 			l.record(api.Event{Workload: site.Workload, Text: site.Route + " is down: " + site.Failure, Outage: &begun})
 		}
@@ -103,6 +111,8 @@ func (l *Log) checkSites() {
 			l.endOutage(ongoing, unwatched.From, "%s was down for at least %v, until this host stopped watching")
 		case at < 0:
 			l.endOutage(ongoing, now, "%s was taken out of service after an outage of %v")
+		case sites[at].IsWaiting:
+			ongoing.End = time.Time{}
 		case ongoing.End.IsZero():
 			ongoing.End = now
 		case now.Sub(ongoing.End) >= recoveryWait:

@@ -12,9 +12,11 @@ import (
 // watcher is a cell that records the outages of the project shop.
 type watcher struct {
 	*controllertest.Host
-	log      *Log
-	failure  string
-	isCutOff bool
+	log       *Log
+	failure   string
+	silence   time.Duration
+	isWaiting bool
+	isCutOff  bool
 }
 
 func newWatcher() *watcher {
@@ -25,7 +27,8 @@ func newWatcher() *watcher {
 
 func (w *watcher) start(saved Saved) {
 	w.log = New(w, saved, func() ([]Site, bool) {
-		return []Site{{Route: "shop.test", Workload: "shop-web", Project: "shop", Failure: w.failure}}, !w.isCutOff
+		site := Site{Route: "shop.test", Workload: "shop-web", Project: "shop", Failure: w.failure, Silence: w.silence, IsWaiting: w.isWaiting}
+		return []Site{site}, !w.isCutOff
 	})
 	w.Register(w.log.Registration())
 }
@@ -60,6 +63,19 @@ func TestAnOutageOutlivesRestartsAndOtherEvents(t *testing.T) {
 	got := api.Outages(w.events(), "shop")
 	if len(got) != 1 || got[0].End.Sub(got[0].Start) != 90*time.Second || got[0].Cause != "shop-web has crashed" {
 		t.Errorf("got %+v, want one outage of 90 s", got)
+	}
+}
+
+func TestAnOutageLastsAsLongAsItsVisitorsWait(t *testing.T) {
+	w := newWatcher()
+	w.silence, w.isWaiting = 3*time.Second, true
+	w.watch("shop-web has lost its host", 4)
+	w.watch("", 5) // the application is back before its database
+	w.isWaiting = false
+	w.watch("", 5)
+
+	if got := api.Outages(w.events(), "shop"); len(got) != 1 || got[0].End.Sub(got[0].Start) != 12*time.Second {
+		t.Errorf("got %+v, want one outage of 12 s", got)
 	}
 }
 

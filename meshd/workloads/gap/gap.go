@@ -130,7 +130,9 @@ type Member struct {
 	IsRequired bool
 	// IsExpected is set if a missing instance should come without an operator's help.
 	IsExpected bool
-	Rollout    Rollout
+	// LastHeard is the last sign of life from its host, if the service is Lost.
+	LastHeard clock.Instant
+	Rollout   Rollout
 }
 
 // Rollout tells how far a workload's revision has come. Once the rollout is over, only the next one changes it.

@@ -25,6 +25,7 @@ type Facts struct {
 
 	Invalid     string // why the spec cannot be used
 	CrashLoop   string // how it keeps failing, although other cells have been tried
+	Retrying    string // how an earlier attempt of an unfinished job has failed
 	Waiting     string // why a replica is deliberately not started
 	Unsatisfied string // why a replica has no suitable cell
 	Preparing   string // why an image is not there yet
@@ -53,6 +54,10 @@ func (f *Facts) Summarize(w *api.WorkloadStatus) {
 		w.State, w.Reason = f.progress(w, servesOld)
 	}
 
+	// A job is ready whenever it runs, but only its exit will show whether it has recovered.
+	if w.State == api.WorkloadOK && w.Ready > 0 && f.Retrying != "" {
+		w.State, w.Reason = api.WorkloadRetrying, f.Retrying
+	}
 	if w.State == api.WorkloadUpdating || w.State == api.WorkloadStarting {
 		w.Reason = cmp.Or(f.Preparing, w.Reason)
 	}

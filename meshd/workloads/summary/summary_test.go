@@ -28,6 +28,7 @@ func TestOnlyAWorkloadThatWorksIsOK(t *testing.T) {
 		{Facts{Failure: failure}, old, api.WorkloadStalled},
 		{Facts{Failure: failure, Held: true}, ready, api.WorkloadHeld},
 		{Facts{CrashLoop: "exit code 1"}, ready, api.WorkloadCrashLoop},
+		{Facts{Retrying: "exit code 1"}, ready, api.WorkloadRetrying},
 		{Facts{Waiting: "for db", Unsatisfied: "no cell"}, old, api.WorkloadWaiting},
 		{Facts{Conflicted: true, Failure: failure}, ready, api.WorkloadConflict},
 	} {
