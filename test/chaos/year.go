@@ -103,6 +103,11 @@ func (y *year) playEvent(e drawnEvent) {
 	y.label = e.name
 	defer func() { y.downtime[y.label] = append(y.downtime[y.label], y.judge.TakeOutages(time.Now())) }()
 
+	if isPlanned, isSmooth := smoothEvents[e.name]; isSmooth {
+		stop := y.startVisitors(isPlanned)
+		defer stop()
+	}
+
 	y.judge.Disturb(true)
 	e.play(y)
 	y.judge.Disturb(false)

@@ -51,6 +51,7 @@ const (
 type clients struct {
 	browser      atomic.Pointer[http.Client]
 	ignoreStatus atomic.Bool
+	smooth       atomic.Pointer[smoothEvent] // nil during other events
 	cancel       context.CancelFunc
 	running      sync.WaitGroup
 }
@@ -118,7 +119,12 @@ func (y *year) dialAnyHost(ctx context.Context, _, _ string) (net.Conn, error) {
 	for _, h := range y.hosts {
 		addresses = append(addresses, net.JoinHostPort(h.Address.String(), "443"))
 	}
-	return cluster.DialAny(ctx, y.machines.Dial, addresses)
+
+	conn, err := cluster.DialAny(ctx, y.machines.Dial, addresses)
+	if err == nil {
+		noteEdge(ctx, conn)
+	}
+	return conn, err
 }
 
 func (y *year) startClients() {
@@ -142,7 +148,9 @@ func (y *year) startClients() {
 func (y *year) visit(ctx context.Context, service string) {
 	sent := time.Now()
 	result := make(chan error, 1)
-	go func() { result <- y.use(ctx, service) }()
+	go func() {
+		result <- y.judgeRequest(ctx, service, func(ctx context.Context) error { return y.use(ctx, service) })
+	}()
 
 	var err error
 	select {
@@ -205,6 +213,9 @@ func (y *year) audit() {
 
 	migrated := slices.Contains(y.list(shopURL+"migrations"), strconv.Itoa(y.deployed.release))
 	y.judge.Check(judge.Effective, expect(migrated, "%v was deployed without its migration", y.deployed))
+
+	duplicates := y.list(shopURL + "duplicates")
+	y.judge.Check(judge.Available, expect(len(duplicates) == 0, "%d orders were delivered twice", len(duplicates)))
 
 	placed := len(y.list(storeURLs[orders]))
 	y.judge.Check(judge.Effective, y.poll(func() error {

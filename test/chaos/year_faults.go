@@ -93,6 +93,7 @@ func (y *year) hiccup(h *cluster.Host) hostFault {
 func (y *year) reboot(h *cluster.Host) hostFault {
 	return func() error {
 		y.note("%s reboots", h.Name)
+		y.clients.excuseEdge(h)
 		defer y.note("%s is up", h.Name)
 		return h.Reboot(y.ctx)
 	}
@@ -106,6 +107,7 @@ func (y *year) powerCut(h *cluster.Host) hostFault {
 
 func (y *year) powerOff(h *cluster.Host) error {
 	y.note("%s loses power", h.Name)
+	y.clients.excuseEdge(h)
 	return h.PowerOff()
 }
 

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/test/cluster"
@@ -47,10 +48,27 @@ func newBrowser(ctx context.Context, c *cluster.Cluster) (*http.Client, error) {
 }
 
 // bakery is the site of examples/bakery.
-type bakery struct{ browser *http.Client }
+type bakery struct {
+	browser *http.Client
+	// powerCuts counts the starts and the ends of switching a host off, so it is odd in between.
+	powerCuts *atomic.Int32
+}
 
+// errStatus means that a response has arrived, but not the expected one.
+var errStatus = errors.New("unexpected status")
+
+// read loads the page. If a power cut breaks its open connection, which no cluster can prevent, it loads the page again.
 func (b bakery) read(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	before := b.powerCuts.Load()
 	_, err := b.request(ctx, http.MethodGet, "/", nil, http.StatusOK)
+
+	wasUnderWay := before%2 == 1 || b.powerCuts.Load() != before
+	if err != nil && !errors.Is(err, errStatus) && wasUnderWay {
+		_, err = b.request(ctx, http.MethodGet, "/", nil, http.StatusOK)
+	}
 	return err
 }
 
@@ -112,7 +130,7 @@ func (b bakery) request(ctx context.Context, method, path string, form url.Value
 	defer response.Body.Close()
 
 	if response.StatusCode != wantStatus {
-		return nil, fmt.Errorf("%s %s: %s", method, path, response.Status)
+		return nil, fmt.Errorf("%s %s: %w %s", method, path, errStatus, response.Status)
 	}
 
 	return io.ReadAll(response.Body)

@@ -73,3 +73,12 @@ func TestOnlyTheBadMigrationMayLoseAnOrder(t *testing.T) {
 		}
 	}
 }
+
+func TestNoPageMayFailInTheUpdateOrThePowerCut(t *testing.T) {
+	m := measurement{tally: tally{pages: requests{sent: 10, failed: 1}, orders: requests{sent: 9}}}
+	for _, step := range new(story).steps()[:2] {
+		if step.judge(m) == nil {
+			t.Errorf("%s passes with a failed page", step.name)
+		}
+	}
+}

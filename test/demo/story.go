@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"colloid.net/internal/testenv"
@@ -150,6 +151,7 @@ func (s *story) loadImages(ctx context.Context, binaries string) error {
 
 // play runs the steps on the deployed bakery, and prints the table.
 func (s *story) play(ctx context.Context) (err error) {
+	s.bakery.powerCuts = new(atomic.Int32)
 	s.bakery.browser, err = newBrowser(ctx, s.cluster)
 	if err != nil {
 		return err
@@ -203,7 +205,7 @@ func (s *story) measure(ctx context.Context, name string, nextPlacesOrders bool)
 	return m, err
 }
 
-// judge returns an error if a step has lost orders, or has proved nothing.
+// judge returns an error if a step has lost orders, has failed a page while the shop was open, or has proved nothing.
 func (s step) judge(m measurement) error {
 	switch {
 	case s.placesOrders && m.orders.failed == m.orders.sent:
@@ -212,6 +214,8 @@ func (s step) judge(m measurement) error {
 		return fmt.Errorf("the step %q deleted no order, so a rollback would prove nothing", s.name)
 	case !s.losesOrders && m.lost > 0:
 		return fmt.Errorf("%d of %d confirmed orders are missing after the step %q", m.lost, m.confirmed, s.name)
+	case s.placesOrders && m.pages.failed > 0:
+		return fmt.Errorf("%d of %d pages failed in the step %q; the first error was: %w", m.pages.failed, m.pages.sent, s.name, m.firstFailure)
 	}
 
 	return nil
@@ -232,9 +236,11 @@ func (s *story) cutPower(ctx context.Context) error {
 
 	prompt("colloid-lab", "kill", victim.Name)
 	cut := time.Now()
+	s.bakery.powerCuts.Add(1)
 	if err := victim.PowerOff(); err != nil {
 		return err
 	}
+	s.bakery.powerCuts.Add(1)
 
 	narrate("The other hosts wait 10 s, in case that is only a hiccup. Then they take over.")
 	if err := cluster.WaitFor(ctx, failoverLimit, "the shop to answer", s.bakery.read); err != nil {

@@ -11,7 +11,7 @@ import (
 // fits between two of them.
 const visitInterval = 200 * time.Millisecond
 
-// site is an application as its visitors use it. Its methods are called concurrently, and must not repeat a request.
+// site is an application as its visitors use it. Its methods are called concurrently, and must not repeat an order.
 type site interface {
 	// read loads a page.
 	read(ctx context.Context) error

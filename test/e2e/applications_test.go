@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -36,6 +37,9 @@ type testedProject struct {
 	// isApart keeps the service db away from the service web.
 	isApart bool
 }
+
+// isStack reports whether the project has a database server, which acknowledges a write only after fsync.
+func (p testedProject) isStack() bool { return len(p.images) > 1 }
 
 type projectImages map[string]func(testing.TB) v1.Image
 
@@ -78,7 +82,7 @@ func ordersImage(t testing.TB) v1.Image {
 //	setup        prepares the new application
 //	visit        makes a request that is safe to repeat
 //	write N      stores something
-//	verify N...  checks that those writes are there
+//	verify N...  checks that those writes are there, and in a stack that no write is there twice
 func TestApplicationsUnderFaults(t *testing.T) {
 	testenv.Soak(t)
 	needProvisioning(t)
@@ -96,6 +100,7 @@ func TestApplicationsUnderFaults(t *testing.T) {
 
 			isInterrupted = true
 			a.playEvents()
+			t.Log(a.shell("colloid events " + a.name + " | grep -E 'is down|outage' || true"))
 			a.shell(a.inProject("colloid delete -f compose.yaml"))
 			isInterrupted = false
 		})
@@ -187,7 +192,7 @@ func (a *usedApplication) call(edge *cluster.Host, function string) error {
 	command := a.command(ctx, a.inProject(fmt.Sprintf(`set +e; site=http://%s.test edge=%s
 		web() { curl -sSfL -m 120 --connect-to "::$edge:" "$@"; }
 		lost() { echo "write $1 is lost"; false; }
-		once() { [ "$(grep -cF "$1" "$2")" = 1 ] || { echo "$1 is lost, or was stored twice"; false; }; }
+		distinct() { ! sort "$1" | uniq -d | sed 's/$/ was stored twice/' | grep '[0-9]'; }
 		. ./client.sh; %s`, a.name, edge.Address, function)))
 
 	var output strings.Builder
@@ -233,23 +238,35 @@ func (a *usedApplication) settle() (owner *cluster.Host) {
 
 // clientResult is what one client has seen during an event.
 type clientResult struct {
+	calls    int
 	failures []error
 	longest  time.Duration
 }
 
+func (r *clientResult) add(start time.Time, err error) {
+	r.calls++
+	r.longest = max(r.longest, time.Since(start))
+	if err != nil {
+		r.failures = append(r.failures, fmt.Errorf("from %s for %.1f s: %w", start.Format("15:04:05.0"), time.Since(start).Seconds(), err))
+	}
+}
+
+func (r *clientResult) String() string {
+	return fmt.Sprintf("%d of %d failed, longest wait %.1f s", len(r.failures), r.calls, r.longest.Seconds())
+}
+
+const requestInterval = 200 * time.Millisecond
+
 // repeat calls a function until stop is closed.
-func repeat(stop <-chan struct{}, f func() error) (r clientResult) {
+func repeat(stop <-chan struct{}, pause time.Duration, f func() error) (r clientResult) {
 	for {
 		start := time.Now()
-		if err := f(); err != nil {
-			r.failures = append(r.failures, err)
-		}
-		r.longest = max(r.longest, time.Since(start))
+		r.add(start, f())
 
 		select {
 		case <-stop:
 			return r
-		case <-time.After(time.Second):
+		case <-time.After(pause):
 		}
 	}
 }
@@ -259,17 +276,14 @@ func overlap(stop <-chan struct{}, f func() error) (r clientResult) {
 	var mutex sync.Mutex
 	var calls sync.WaitGroup
 
-	for ticks := time.Tick(200 * time.Millisecond); ; {
+	for ticks := time.Tick(requestInterval); ; {
 		calls.Go(func() {
 			start := time.Now()
 			err := f()
 
 			mutex.Lock()
 			defer mutex.Unlock()
-			r.longest = max(r.longest, time.Since(start))
-			if err != nil {
-				r.failures = append(r.failures, err)
-			}
+			r.add(start, err)
 		})
 
 		select {
@@ -286,14 +300,19 @@ func (a *usedApplication) during(event string, host *cluster.Host, happen func(*
 	edge := a.hosts.All[(slices.Index(a.hosts.All, host)+1)%len(a.hosts.All)]
 	a.check(a.write(edge))
 
+	pause := time.Second
+	if a.isStack() {
+		pause = requestInterval
+	}
+
 	var visits, writes clientResult
 	var clients sync.WaitGroup
 	stop := make(chan struct{})
 	clients.Go(func() { visits = overlap(stop, func() error { return a.call(edge, "visit") }) })
-	clients.Go(func() { writes = repeat(stop, func() error { return a.write(edge) }) })
+	clients.Go(func() { writes = repeat(stop, pause, func() error { return a.write(edge) }) })
 
 	a.t.Cleanup(func() {
-		if a.t.Failed() && len(writes.failures) > 0 {
+		if len(writes.failures) > 0 {
 			a.t.Logf("%s: the last write that failed: %v", event, writes.failures[len(writes.failures)-1])
 		}
 	})
@@ -305,17 +324,11 @@ func (a *usedApplication) during(event string, host *cluster.Host, happen func(*
 		a.settle()
 	}()
 
-	a.t.Logf("%s: %d failed visits, %d failed writes, longest wait %.1f s", event, len(visits.failures), len(writes.failures),
-		max(visits.longest, writes.longest).Seconds())
-
-	// A write that has reached the instance when that stops is not safe to repeat.
-	inFlight := 1
-	if len(a.services) > 0 && event != powerCut {
-		inFlight = 0 // the writes of these projects are single short requests, for which a planned stop waits
-	}
-	if len(visits.failures) > 0 || (len(writes.failures) > inFlight && !a.isUnchecked) {
+	a.t.Logf("%s on %s: visits: %v; writes: %v", event, host.Name, &visits, &writes)
+	if len(visits.failures) > 0 || len(writes.failures) > a.failedWritesMax(event) {
 		a.t.Errorf("%s: visitors saw errors: %v, writers saw %v", event, visits.failures, writes.failures)
 	}
+	a.checkPlacement(event)
 
 	verify := "verify"
 	for _, w := range a.acknowledged {
@@ -323,6 +336,37 @@ func (a *usedApplication) during(event string, host *cluster.Host, happen func(*
 	}
 	if err := a.call(edge, verify); err != nil {
 		a.t.Errorf("%s: %v", event, err)
+	}
+}
+
+// failedWritesMax returns how many writes an event may fail.
+func (a *usedApplication) failedWritesMax(event string) int {
+	switch {
+	case a.isUnchecked:
+		return math.MaxInt
+	case a.isStack() && event != powerCut:
+		return 0 // the writes of a stack are single short requests, for which a planned stop waits
+	}
+
+	return 1 // a write that has reached the instance when that stops is not safe to repeat
+}
+
+// checkPlacement checks that the services share a host, unless they were told not to.
+func (a *usedApplication) checkPlacement(event string) {
+	var status api.Status
+	a.check(json.Unmarshal([]byte(a.shell("colloid status -o json 2>/dev/null || true")), &status))
+
+	cells := map[string][]string{}
+	for _, w := range status.Workloads {
+		for _, i := range w.Instances {
+			if w.Project == a.name && i.Placed {
+				cells[i.Cell] = append(cells[i.Cell], w.Key)
+			}
+		}
+	}
+
+	if isApart := len(cells) > 1; isApart != a.isApart {
+		a.t.Errorf("%s: the services run on %v\n%s", event, cells, a.shell("colloid events "+a.name+" | tail -n 60"))
 	}
 }
 
@@ -349,7 +393,7 @@ func (a *usedApplication) cutPower(h *cluster.Host) {
 		a.mutex.Lock()
 		defer a.mutex.Unlock()
 
-		isUncertain := func(w acknowledgedWrite) bool { return w.began.After(unsynced) && !w.began.After(cut) }
+		isUncertain := func(w acknowledgedWrite) bool { return !a.isStack() && w.began.After(unsynced) && !w.began.After(cut) }
 		a.acknowledged = slices.DeleteFunc(a.acknowledged, isUncertain)
 		if !slices.ContainsFunc(a.acknowledged, func(w acknowledgedWrite) bool { return w.began.After(cut) }) {
 			return errors.New("none has succeeded")

@@ -88,6 +88,74 @@ func TestASiteIsJudgedByItsAnswers(t *testing.T) {
 	s.shows(s.Cells[2], "events shop", "journal.test answers again after an outage of 1m", 1)
 }
 
+// startPagesSite starts one edge with the project shop. Its front end serves /static without the service that it depends on.
+func startPagesSite(t *testing.T) (n networked, file func(helperScript string) string) {
+	options := cluster.Options{Cells: 1, Helpers: []string{"edged"}, HelperPolicies: map[string]string{"edged": "listen http :80\n"}}
+	n = startNetworked(t, options, nil)
+	n.registry.Push(t, "journal:1", journalImage(t, n.Program("misbehave")))
+
+	file = func(helperScript string) string {
+		return n.file(fmt.Sprintf(`stateful helper {
+				project shop; image %s; command sh -ec %q; health tcp 8080 interval=200ms start_period=10m
+				update min_ready=1s; stop_signal SIGKILL
+			}
+			spread web {
+				project shop; image %s; command /app front helper; depends_on helper; update min_ready=1s
+				ingress shop.test port=8080 tls=none hold=3m
+			}`, n.in("idle:1"), helperScript, n.in("journal:1")))
+	}
+
+	n.run(n.Cells[0], 0, "apply", "--wait", "-f", file("exec httpd -f -p 8080"))
+	return n, file
+}
+
+// The hold outlasts all timeouts of this test, so a request that waits for the end of the gap fails it.
+func TestAGapKeepsNoWorkingPageFromVisitorsOrServices(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	n, file := startPagesSite(t)
+	cell := n.Cells[0]
+	client := n.edgeClient(cell.Address.String(), nil)
+	client.Timeout = time.Minute
+
+	n.run(cell, 0, "apply", "-f", file("echo broken; exec sleep 1000"))
+	n.logs("helper", "broken")
+
+	held := make(chan error, 1)
+	go func() {
+		_, err := fetchPage(client, "http://shop.test/hostname")
+		held <- err
+	}()
+	n.await(cell, "a page that waits for the helper", func(status *api.Status) bool {
+		w, _ := workloadOf(status, "spread.web")
+		return w.HeldRequests == 1
+	})
+
+	_, err := fetchPage(client, "http://shop.test/static")
+	n.check(err)
+
+	callsItsSite := fmt.Sprintf("wget -O- --header 'Host: shop.test' http://%s/static; exec httpd -f -p 8080 -h /etc", cell.Address)
+	n.run(cell, 0, "apply", "--wait", "--timeout", "1m", "-f", file(callsItsSite))
+	n.check(<-held)
+}
+
+func TestAStoppedReleaseStaysFailed(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	n, file := startPagesSite(t)
+	cell := n.Cells[0]
+
+	n.run(cell, 0, "apply", "-f", file("exec nc -ll -p 8080 -e true"))
+	n.await(cell, "the end of the rollout", func(status *api.Status) bool {
+		w, _ := workloadOf(status, "spread.web")
+		return w.RouteProblem != ""
+	})
+	n.shows(cell, "releases shop", "failed", 1)
+
+	n.run(cell, 0, "stop", "shop", "--wait")
+	n.shows(cell, "releases shop", "failed", 1)
+}
+
 func TestWaitingFailsIfNoHostPublishesAPort(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

@@ -91,6 +91,40 @@ func TestLayouts(t *testing.T) {
 	}
 }
 
+const queriesProject = `name: shop
+services:
+  app: {image: localhost/postgres, command: sleep 10000}
+  db: {image: localhost/postgres, volumes: ["db:/var/lib/postgresql"], expose: [5432]}
+volumes:
+  db:
+`
+
+// TestQueriesWithinAProject logs the median time that an application needs for 50 read queries, on one host and in three cities.
+func TestQueriesWithinAProject(t *testing.T) {
+	testenv.Soak(t)
+	needProvisioning(t)
+	const bench = `cd /tmp; yes "SELECT relname FROM pg_class WHERE oid = 1259;" | head -n 50 >script
+		pgbench -h db -n -f script -t 101 -l >/dev/null; cut -d" " -f3 pgbench_log.* | sort -n | sed -n 51p`
+
+	for layout, hosts := range map[string]int{"lan": 1, "cities": 3} {
+		t.Run(layout, func(t *testing.T) {
+			f := startHostsIn(t, hosts, cluster.Layouts[layout])
+			f.shell("colloid init root@host1 --packages v1")
+			if hosts > 1 {
+				f.shell("colloid cells add root@host2 root@host3")
+			}
+
+			tag, err := name.NewTag("localhost/postgres")
+			f.check(err)
+			f.check(tarball.WriteToFile(f.path("image.tar"), tag, debimage.PostgreSQL(t)))
+			f.write("compose.yaml", queriesProject)
+			f.shell("colloid image load image.tar; colloid apply --wait --timeout 10m")
+
+			t.Logf("BENCH queries_%s_us %s", layout, f.shell("colloid exec shop-app -- sh -ec '"+bench+"'"))
+		})
+	}
+}
+
 type distantShop struct {
 	hostsFixture
 	roots *x509.CertPool

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -9,6 +10,8 @@ import (
 	"time"
 
 	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
 )
 
 // trickleWriter sends 80 kB a second.
@@ -55,4 +58,34 @@ func TestWaitShowsWhatItWaitsFor(t *testing.T) {
 		3, "no database; it has ", "left to become ready")
 	apply(`job migrate { image %s; command sh -c "echo no such table; sleep 1; false"; restart on-failure }`,
 		3, "migrate: keeps failing", "| no such table")
+
+	c.check(cluster.WaitFor(t.Context(), waitTimeout, "another attempt of the job", func(ctx context.Context) error {
+		status, err := c.Cells[0].Status(ctx)
+		c.check(err)
+
+		job, _ := workloadOf(status, "job.migrate")
+		if job.State == api.WorkloadOK {
+			t.Fatalf("a job that keeps failing is ok: %+v", job)
+		}
+		if job.State != api.WorkloadRetrying {
+			return fmt.Errorf("got %+v", job)
+		}
+		t.Log(job.Reason)
+		return nil
+	}))
+}
+
+func TestStartDoesNotCancelAStop(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
+	n.deploy(n.idle("spread app", 1, "stop_signal SIGKILL"))
+	before := n.enter("spread.app", 1)
+
+	n.run(n.Cells[0], 0, "stop", "app")
+	n.run(n.Cells[0], 0, "start", "app")
+	n.await(before.cell, "a new container", func(status *api.Status) bool {
+		w, _ := workloadOf(status, "spread.app")
+		return w.Ready == 1 && w.Instances[0].PID != before.pid
+	})
 }

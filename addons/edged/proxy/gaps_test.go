@@ -61,6 +61,7 @@ func TestPagesWaitForTheirDatabase(t *testing.T) {
 	defer s.begin(t, "POST a /", "welcome")()
 
 	s.awaitHeld(t, "a", 2)
+	time.Sleep(10 * reviewInterval) // lets the lobby release a request too early
 	if n := s.requests.Load(); n != 1 {
 		t.Errorf("the application got %d requests during the gap, want only the GET", n)
 	}

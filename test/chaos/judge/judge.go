@@ -23,10 +23,11 @@ const (
 	Effective Promise = "a command that succeeds has its effect, and only a requested version serves"
 	Truthful  Promise = "status reports a failing site, and nothing critical about a sound one"
 	Protected Promise = "the cluster returns to full protection"
+	Available Promise = "visitors only wait in an update, a drain, a reboot or a power cut, and no order arrives twice"
 )
 
 // Promises lists all promises.
-var Promises = []Promise{Durable, Effective, Truthful, Protected}
+var Promises = []Promise{Durable, Effective, Truthful, Protected, Available}
 
 // Limits of the time for which status may be wrong.
 const (

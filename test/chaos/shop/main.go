@@ -152,7 +152,11 @@ func web(ctx context.Context) error {
 		return query(r.Context(), "SELECT id FROM entries WHERE kind = $1", r.PathValue("kind"))
 	})
 	handle("PUT /orders/{id}", func(r *http.Request) (string, error) {
-		return query(r.Context(), addEntry, "orders", r.PathValue("id"))
+		added, err := query(r.Context(), addEntry+" RETURNING id", "orders", r.PathValue("id"))
+		if err == nil && added == "" {
+			return query(r.Context(), addEntry, "duplicates", r.PathValue("id"))
+		}
+		return "", err
 	})
 	return serve(ctx)
 }

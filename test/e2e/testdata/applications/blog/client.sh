@@ -9,5 +9,6 @@ write() { web -b cookies -H "X-WP-Nonce: $(cat nonce)" "$site/?rest_route=/wp/v2
 
 verify() {
 	colloid exec db -- mariadb -h 127.0.0.1 -u blog -psecret blog -e "SELECT post_title FROM wp_posts WHERE post_type = 'post'" >posts || return
-	for n; do once "post-$n." posts || return; done
+	for n; do grep -qF "post-$n." posts || lost "$n" || return; done
+	distinct posts
 }

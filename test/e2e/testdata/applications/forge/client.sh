@@ -12,5 +12,6 @@ write() { api repos/anna/notes/issues -d "{\"title\": \"issue-$1.\"}"; }
 
 verify() {
 	colloid exec db -- psql -c 'SELECT name FROM issue' >issues || return
-	for n; do once "issue-$n." issues || return; done
+	for n; do grep -qF "issue-$n." issues || lost "$n" || return; done
+	distinct issues
 }

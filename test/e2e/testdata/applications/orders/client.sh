@@ -9,5 +9,6 @@ verify() {
 		web "$site/" >orders && grep -qF "order-$last." orders && break
 		sleep 1
 	done
-	for n; do once "order-$n." orders || return; done
+	for n; do grep -qF "order-$n." orders || lost "$n" || return; done
+	distinct orders
 }
