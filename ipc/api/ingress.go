@@ -115,6 +115,8 @@ type ProbeOrder struct {
 type ProbeResult struct {
 	Rollout uint64 `json:"rollout"`           // of the ProbeOrder
 	Failure string `json:"failure,omitempty"` // empty after a success
+	// Seconds is how long a failed probe has waited for its result.
+	Seconds uint8 `json:"seconds,omitempty"`
 }
 
 // ProbeState is the summary of a route's probes at all edges.

@@ -123,6 +123,9 @@ func (p *prober) start(now time.Time) {
 		default:
 			p.cancel = nil
 			p.result = &api.ProbeResult{Rollout: order.Rollout, Failure: failure}
+			if failure != "" {
+				p.result.Seconds = uint8(time.Since(now).Seconds())
+			}
 		}
 	}()
 }

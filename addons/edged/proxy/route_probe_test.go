@@ -18,7 +18,7 @@ func (e edge) awaitProbe(t *testing.T, route api.Route, failure string) {
 	await(t, fmt.Sprintf("a probe with the failure %q", failure), func() bool {
 		e.set(route)
 		report, _ := e.Report(route.Name())
-		return report.Probe != nil && *report.Probe == api.ProbeResult{Rollout: route.ProbeOrder.Rollout, Failure: failure}
+		return report.Probe != nil && report.Probe.Rollout == route.ProbeOrder.Rollout && report.Probe.Failure == failure
 	})
 }
 

@@ -19,10 +19,12 @@ import (
 
 const (
 	// problemAfter is how long a route's probe must have failed before its workload is shown as route-failed. By then a
-	// second probe has confirmed the first.
+	// second probe has confirmed the first, unless the first has waited that long.
 	problemAfter = 12 * time.Second
 	// alarmAfter is the same for the alarm.
 	alarmAfter = time.Minute
+	// probeTimeout is the longest time for which an edge waits for the response to a probe.
+	probeTimeout = 30 * time.Second
 	// failureMax limits the bytes of a probe's failure.
 	failureMax = 200
 )
@@ -58,7 +60,8 @@ func (c *Controller) encodeProbe(route api.Route, result *api.ProbeResult) []byt
 		record.Failure = string(schema.Printable(result.Failure, failureMax))
 		record.Failed = result.Rollout
 		record.IsOutdated = false
-		record.Since = cmp.Or(record.Since, c.host.Wall().UTC().Truncate(time.Second))
+		sent := c.host.Wall().Add(-time.Duration(result.Seconds) * time.Second)
+		record.Since = cmp.Or(record.Since, sent.UTC().Truncate(time.Second))
 	}
 
 	return encodeTruncating(&record, &record.Failure)
@@ -241,6 +244,10 @@ func (c *Controller) siteOf(route api.Route, up []wire.CellID) events.Site {
 	site := events.Site{
 		Route: route.Name(), Workload: route.Workload, Project: cmp.Or(route.Project, route.Workload),
 		Failure: c.whyDown(route, project, up), IsWaiting: c.gapsOf(route, project).Required > 0,
+	}
+
+	if probe := c.probeOf(route, project, up); probe.IsFailing() {
+		site.Silence = min(max(0, c.host.Wall().Sub(probe.Since)), probeTimeout) // another host's clock may have set Since
 	}
 
 	for _, m := range project {

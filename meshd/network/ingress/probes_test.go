@@ -100,6 +100,16 @@ func TestARouteThatFailsAtEveryEdgeRaisesAnAlarm(t *testing.T) {
 	}
 }
 
+func TestAnOutageBeginsWhenItsProbeWasSent(t *testing.T) {
+	c := newCell(t)
+	result := &api.ProbeResult{Failure: "GET / gets no response within 30s", Seconds: 30}
+	c.sync(api.EdgeReport{Edge: listening, Routes: map[string]api.RouteReport{"example.com": {Probe: result}}})
+
+	if sites, _ := c.ingress.Sites(); sites[0].Silence != 30*time.Second {
+		t.Errorf("got %+v", sites)
+	}
+}
+
 func TestWhichPathIsProbed(t *testing.T) {
 	with := func(name, value string) *workload.Spec {
 		return routed(workload.Ingress{Host: "example.com", Rules: []workload.RouteRule{{Name: name, Value: value}}})

@@ -29,7 +29,7 @@ const (
 type Site struct {
 	Route, Workload, Project string
 	Failure                  string // "" while it answers
-	// Silence is for how long a lost host that the site needs has been silent, or 0. Visitors notice that before the cluster does.
+	// Silence is for how long the site, or a lost host that it needs, has not answered. Visitors notice that before the cluster does.
 	Silence time.Duration
 	// IsWaiting is set while visitors wait for a service that the site requires. That prolongs an outage, but begins none.
 	IsWaiting bool
