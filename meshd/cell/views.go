@@ -321,6 +321,11 @@ func (c *Cell) viewMember(view *cellView) {
 			c.sessions.Forget(view.id)
 			c.transport.Forget(view.id)
 			c.persist.peersDirty = true
+
+			// A cell that lost the departure in a power cut would wait for that member during its next boot.
+			if view.gone() && c.lifecycle.Phase() == Active {
+				c.persist.snapshotUrgent = true
+			}
 		}
 
 		return

@@ -151,3 +151,23 @@ func TestRejoinClearsDrain(t *testing.T) {
 		until(t, w, time.Minute, "work on the cell that joined again", func() bool { return len(drained.Running()) == 1 && running(w) == 3 })
 	}
 }
+
+func TestTheLastCellRemembersADepartureAfterAPowerCut(t *testing.T) {
+	t.Parallel()
+
+	// The periodic snapshot may fall between the two events, so they are tried at several times.
+	for delay := 15 * time.Second; delay < 25*time.Second; delay += 3 * time.Second {
+		w := form(t, Options{Seed: 8, Cells: 2})
+		run(t, w, delay)
+
+		var hasLeft bool
+		w.Node(1).Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 5}}, func(cell.Response) { hasLeft = true })
+		until(t, w, time.Minute, "the departure", func() bool { return hasLeft })
+		run(t, w, time.Second)
+
+		last := w.Node(0)
+		last.PowerOff()
+		last.Boot()
+		until(t, w, 2*time.Second, "the end of the boot", func() bool { return last.Cell().Host().Self().Authoritative })
+	}
+}
