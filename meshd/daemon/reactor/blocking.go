@@ -13,7 +13,7 @@ func entersyscallblock()
 //go:linkname exitsyscall runtime.exitsyscall
 func exitsyscall()
 
-// blockingSyscall makes a system call that is expected to sleep. No argument may be a pointer.
+// blockingSyscall makes a system call that is expected to sleep. No argument may point into a stack.
 //
 // The runtime expects an ordinary system call to return soon, and its monitor thread checks on the caller every 20 µs at
 // first. That costs about fifty context switches for each sleep. The epoll driver avoids them by waiting in the

@@ -4,6 +4,7 @@ package reactor
 
 import (
 	"fmt"
+	"unsafe"
 
 	"github.com/pawelgaczynski/giouring"
 	"golang.org/x/sys/unix"
@@ -13,7 +14,13 @@ import (
 type ring struct {
 	*giouring.Ring
 	mode string
+
+	mustPoll bool // the kernel lacks enterNoIOWait
+	poll     unix.PollFd
 }
+
+// enterNoIOWait is IORING_ENTER_NO_IOWAIT, of Linux 6.15.
+const enterNoIOWait = 1 << 7
 
 // ringModes lists the setup flags to try, best first.
 var ringModes = []struct {
@@ -95,11 +102,32 @@ func (r *ring) enter(wait bool) error {
 		return nil
 	}
 
-	errno := blockingSyscall(unix.SYS_IO_URING_ENTER, uintptr(r.RingFd()), 0, 1, uintptr(giouring.EnterGetEvents))
-	if errno != 0 {
+	if errno := r.sleep(); errno != 0 {
 		return errno
 	}
 	return nil
+}
+
+// sleep waits for a completion. By default, Linux counts a wait in io_uring_enter as a wait for a disk, and an idle host would
+// show no idle time and full I/O pressure.
+func (r *ring) sleep() unix.Errno {
+	fd, flags := uintptr(r.RingFd()), uintptr(giouring.EnterGetEvents)
+	if !r.mustPoll {
+		if errno := blockingSyscall(unix.SYS_IO_URING_ENTER, fd, 0, 1, flags|enterNoIOWait); errno != unix.EINVAL {
+			return errno
+		}
+		r.mustPoll = true
+	}
+
+	// r is on the heap, so the address stays valid.
+	r.poll = unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}
+	if errno := blockingSyscall(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&r.poll)), 1, 0, 0); errno != 0 || r.ready() {
+		return errno
+	}
+
+	// The kernel posts deferred completions only in this call, which does not wait.
+	_, _, errno := unix.RawSyscall6(unix.SYS_IO_URING_ENTER, fd, 0, 0, flags, 0, 0)
+	return errno
 }
 
 // take removes and returns the oldest completion.
