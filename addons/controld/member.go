@@ -26,6 +26,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"colloid.net/internal/machineid"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
@@ -83,6 +84,10 @@ func newMember(c config) (*Member, error) {
 // loadKey reads or creates the member's key. A member that has lost its log gets a new key, because under the old one
 // it could vote twice in a term or elect a leader that lacks committed entries.
 func (m *Member) loadKey() error {
+	if err := machineid.SetAsideIfCopied(m.directory, keyFile); err != nil {
+		return err
+	}
+
 	path, marker := filepath.Join(m.directory, keyFile), filepath.Join(m.directory, joinedFile)
 	text, err := os.ReadFile(path)
 	joined, _ := os.ReadFile(marker)

@@ -34,6 +34,7 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/internal/background"
 	"colloid.net/internal/debugsock"
+	"colloid.net/internal/machineid"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
@@ -273,6 +274,12 @@ func (p *Process) Open() (err error) {
 
 	// A newer predecessor may have converted the directory while this process waited for the lock.
 	if err := checkFormat(p.Directory); err != nil {
+		p.lock.Close()
+		return err
+	}
+
+	// A journal is signed with one key, so a new key begins a new journal.
+	if err := machineid.SetAsideIfCopied(p.Directory, audit.FileName, audit.FileName+".*"); err != nil {
 		p.lock.Close()
 		return err
 	}

@@ -257,6 +257,7 @@ type Desired struct {
 	Abort         bool                   `protobuf:"varint,12,opt,name=abort,proto3" json:"abort,omitempty"`                                    // with mount unset, end the mount as a power cut would, and kill its workloads
 	Scrub         uint64                 `protobuf:"varint,40,opt,name=scrub,proto3" json:"scrub,omitempty"`                                    // as the leader, begin a scrub unless one has begun at or after this log index
 	FailedScrub   uint64                 `protobuf:"varint,41,opt,name=failed_scrub,json=failedScrub,proto3" json:"failed_scrub,omitempty"`     // stop the replica as damaged, if its last scrub began at this log index
+	Needed        bool                   `protobuf:"varint,150,opt,name=needed,proto3" json:"needed,omitempty"`                                 // the volume's writes may depend on this replica, so a shutdown of the host waits
 	Successor     uint64                 `protobuf:"fixed64,50,opt,name=successor,proto3" json:"successor,omitempty"`                           // the replica that should lead if this host shuts down
 	NoWriteBack   bool                   `protobuf:"varint,51,opt,name=no_write_back,json=noWriteBack,proto3" json:"no_write_back,omitempty"`   // leave unsynced data to the kernel's own schedule
 	Keep          uint32                 `protobuf:"varint,100,opt,name=keep,proto3" json:"keep,omitempty"`                                     // the number of recent snapshots to retain; with 0, none expires
@@ -391,6 +392,13 @@ func (x *Desired) GetFailedScrub() uint64 {
 		return x.FailedScrub
 	}
 	return 0
+}
+
+func (x *Desired) GetNeeded() bool {
+	if x != nil {
+		return x.Needed
+	}
+	return false
 }
 
 func (x *Desired) GetSuccessor() uint64 {
@@ -680,6 +688,8 @@ type Host struct {
 	AtLimit       bool                   `protobuf:"varint,6,opt,name=at_limit,json=atLimit,proto3" json:"at_limit,omitempty"`                // the only reason for the refusal is the number of volumes
 	RoomMib       *uint32                `protobuf:"varint,7,opt,name=room_mib,json=roomMib,proto3,oneof" json:"room_mib,omitempty"`          // roughly what the disk's budget leaves for replicas; absent if unknown
 	DeficitMib    uint32                 `protobuf:"varint,8,opt,name=deficit_mib,json=deficitMib,proto3" json:"deficit_mib,omitempty"`       // roughly what must be freed before there is any such room
+	Stopping      bool                   `protobuf:"varint,150,opt,name=stopping,proto3" json:"stopping,omitempty"`                           // the host is shutting down, and has stopped its workloads
+	CpuPressure   bool                   `protobuf:"varint,151,opt,name=cpu_pressure,json=cpuPressure,proto3" json:"cpu_pressure,omitempty"`  // the host's processes spend most of the time waiting for a CPU
 	RoundTrips    []*RoundTrip           `protobuf:"bytes,41,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`       // set by meshd: to the nearest other cells with a blockd, shortest first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -776,6 +786,20 @@ func (x *Host) GetDeficitMib() uint32 {
 		return x.DeficitMib
 	}
 	return 0
+}
+
+func (x *Host) GetStopping() bool {
+	if x != nil {
+		return x.Stopping
+	}
+	return false
+}
+
+func (x *Host) GetCpuPressure() bool {
+	if x != nil {
+		return x.CpuPressure
+	}
+	return false
 }
 
 func (x *Host) GetRoundTrips() []*RoundTrip {
@@ -880,6 +904,7 @@ type Status struct {
 	DiskFaults       uint32   `protobuf:"varint,82,opt,name=disk_faults,json=diskFaults,proto3" json:"disk_faults,omitempty"`                   // how often an error of the disk has stopped it in the last ten minutes
 	SyncMicroseconds uint32   `protobuf:"varint,83,opt,name=sync_microseconds,json=syncMicroseconds,proto3" json:"sync_microseconds,omitempty"` // what a sync of its log has recently taken; 0 if unknown
 	Slow             bool     `protobuf:"varint,84,opt,name=slow,proto3" json:"slow,omitempty"`                                                 // that is too long for a working disk
+	Stalled          bool     `protobuf:"varint,150,opt,name=stalled,proto3" json:"stalled,omitempty"`                                          // a write to its disk has not finished in time
 	Laggard          *Laggard `protobuf:"bytes,85,opt,name=laggard,proto3" json:"laggard,omitempty"`                                            // from a leader: the member that needs longest to catch up
 	Pause            *Pause   `protobuf:"bytes,86,opt,name=pause,proto3" json:"pause,omitempty"`                                                // the last time that the workloads had no lease
 	History          *History `protobuf:"bytes,100,opt,name=history,proto3" json:"history,omitempty"`                                           // from a leader that has mounted the volume since it began to lead
@@ -1184,6 +1209,13 @@ func (x *Status) GetSyncMicroseconds() uint32 {
 func (x *Status) GetSlow() bool {
 	if x != nil {
 		return x.Slow
+	}
+	return false
+}
+
+func (x *Status) GetStalled() bool {
+	if x != nil {
+		return x.Stalled
 	}
 	return false
 }
@@ -1528,6 +1560,7 @@ type Report struct {
 	Led            uint64                 `protobuf:"varint,3,opt,name=led,proto3" json:"led,omitempty"`                                             // the last term in which this replica led
 	Invited        []uint64               `protobuf:"fixed64,4,rep,packed,name=invited,proto3" json:"invited,omitempty"`                             // from a leader: the cells that should have a replica
 	MovingTo       uint64                 `protobuf:"fixed64,5,opt,name=moving_to,json=movingTo,proto3" json:"moving_to,omitempty"`                  // from a leader: the cell that will own the volume next
+	Dispensable    []uint64               `protobuf:"fixed64,150,rep,packed,name=dispensable,proto3" json:"dispensable,omitempty"`                   // from a leader: the stopping cells whose replicas it does not need
 	Offline        bool                   `protobuf:"varint,6,opt,name=offline,proto3" json:"offline,omitempty"`                                     // blockd is not running, or the replica's files are gone
 	Rival          bool                   `protobuf:"varint,7,opt,name=rival,proto3" json:"rival,omitempty"`                                         // the cluster already had another volume with this name when the replica appeared
 	Scrubbed       int64                  `protobuf:"varint,40,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`                                  // when a scrub last finished here, or else when the replica appeared, in Unix seconds
@@ -1595,6 +1628,13 @@ func (x *Report) GetMovingTo() uint64 {
 		return x.MovingTo
 	}
 	return 0
+}
+
+func (x *Report) GetDispensable() []uint64 {
+	if x != nil {
+		return x.Dispensable
+	}
+	return nil
 }
 
 func (x *Report) GetOffline() bool {
@@ -1759,7 +1799,7 @@ const file_block_proto_rawDesc = "" +
 	"\vblock.proto\x12\rcolloid.block\"W\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x120\n" +
-	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xa4\x04\n" +
+	"\adesired\x18\x02 \x01(\v2\x16.colloid.block.DesiredR\adesired\"\xbd\x04\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x06R\x06volume\x12\x1e\n" +
@@ -1777,7 +1817,8 @@ const file_block_proto_rawDesc = "" +
 	"\x05quota\x18\v \x01(\x03R\x05quota\x12\x14\n" +
 	"\x05abort\x18\f \x01(\bR\x05abort\x12\x14\n" +
 	"\x05scrub\x18( \x01(\x04R\x05scrub\x12!\n" +
-	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x1c\n" +
+	"\ffailed_scrub\x18) \x01(\x04R\vfailedScrub\x12\x17\n" +
+	"\x06needed\x18\x96\x01 \x01(\bR\x06needed\x12\x1c\n" +
 	"\tsuccessor\x182 \x01(\x06R\tsuccessor\x12\"\n" +
 	"\rno_write_back\x183 \x01(\bR\vnoWriteBack\x12\x12\n" +
 	"\x04keep\x18d \x01(\rR\x04keep\x12#\n" +
@@ -1800,7 +1841,7 @@ const file_block_proto_rawDesc = "" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12)\n" +
 	"\x04host\x18\x02 \x01(\v2\x13.colloid.block.HostH\x00R\x04host\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.colloid.block.StatusH\x00R\x06statusB\x06\n" +
-	"\x04body\"\xce\x02\n" +
+	"\x04body\"\x8f\x03\n" +
 	"\x04Host\x12\x1a\n" +
 	"\bsoftware\x18\x01 \x01(\tR\bsoftware\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
@@ -1811,13 +1852,15 @@ const file_block_proto_rawDesc = "" +
 	"\bat_limit\x18\x06 \x01(\bR\aatLimit\x12\x1e\n" +
 	"\broom_mib\x18\a \x01(\rH\x00R\aroomMib\x88\x01\x01\x12\x1f\n" +
 	"\vdeficit_mib\x18\b \x01(\rR\n" +
-	"deficitMib\x129\n" +
+	"deficitMib\x12\x1b\n" +
+	"\bstopping\x18\x96\x01 \x01(\bR\bstopping\x12\"\n" +
+	"\fcpu_pressure\x18\x97\x01 \x01(\bR\vcpuPressure\x129\n" +
 	"\vround_trips\x18) \x03(\v2\x18.colloid.block.RoundTripR\n" +
 	"roundTripsB\v\n" +
 	"\t_room_mib\"C\n" +
 	"\tRoundTrip\x12\x12\n" +
 	"\x04cell\x18\x01 \x01(\x06R\x04cell\x12\"\n" +
-	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\x8c\f\n" +
+	"\fmilliseconds\x18\x02 \x01(\rR\fmilliseconds\"\xa7\f\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -1866,7 +1909,8 @@ const file_block_proto_rawDesc = "" +
 	"\vdisk_faults\x18R \x01(\rR\n" +
 	"diskFaults\x12+\n" +
 	"\x11sync_microseconds\x18S \x01(\rR\x10syncMicroseconds\x12\x12\n" +
-	"\x04slow\x18T \x01(\bR\x04slow\x120\n" +
+	"\x04slow\x18T \x01(\bR\x04slow\x12\x19\n" +
+	"\astalled\x18\x96\x01 \x01(\bR\astalled\x120\n" +
 	"\alaggard\x18U \x01(\v2\x16.colloid.block.LaggardR\alaggard\x12*\n" +
 	"\x05pause\x18V \x01(\v2\x14.colloid.block.PauseR\x05pause\x120\n" +
 	"\ahistory\x18d \x01(\v2\x16.colloid.block.HistoryR\ahistory\x12\x18\n" +
@@ -1901,12 +1945,13 @@ const file_block_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x18\n" +
-	"\adamaged\x182 \x01(\bR\adamaged\"\xfc\x02\n" +
+	"\adamaged\x182 \x01(\bR\adamaged\"\x9f\x03\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
 	"\ainvited\x18\x04 \x03(\x06R\ainvited\x12\x1b\n" +
-	"\tmoving_to\x18\x05 \x01(\x06R\bmovingTo\x12\x18\n" +
+	"\tmoving_to\x18\x05 \x01(\x06R\bmovingTo\x12!\n" +
+	"\vdispensable\x18\x96\x01 \x03(\x06R\vdispensable\x12\x18\n" +
 	"\aoffline\x18\x06 \x01(\bR\aoffline\x12\x14\n" +
 	"\x05rival\x18\a \x01(\bR\x05rival\x12\x1a\n" +
 	"\bscrubbed\x18( \x01(\x03R\bscrubbed\x12!\n" +

@@ -15,7 +15,7 @@ var layers = [][]string{
 	{"internal/cmdline"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/images/builder"},
 	{"internal/background", "internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare"},
-	{"internal/audit", "internal/service"},
+	{"internal/audit", "internal/service", "internal/machineid", "internal/pressure"},
 	{"internal/policyfile"},
 	{"internal/hostnet/nft", "internal/hostnet/sysctl", "ipc/bpfpb", "ipc/gwpb", "ipc/vippool", "ipc/clusternet"},
 	{"internal/hostnet/dnat", "internal/hostnet", "internal/hostnet/firewalls"},

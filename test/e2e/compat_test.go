@@ -168,7 +168,8 @@ func recordCluster(t *testing.T, path string) {
 	compat.WriteJSON(t, filepath.Join(path, "facts.json"), facts)
 	archive, err := filepath.Abs(filepath.Join(path, "disks.tar.gz"))
 	f.must(err, shellIn(f.Directory, `mkdir copy; cp -a --sparse=always cell-? etc.? *.key copy
-		tar -C copy --sparse --xattrs --xattrs-include='*' --numeric-owner --exclude=ballast -czf '`+archive+`' .`))
+		tar -C copy --sparse --xattrs --xattrs-include='*' --numeric-owner --exclude=ballast --exclude='machine-id.*' \
+			-czf '`+archive+`' .`))
 }
 
 // startReleased starts three cells at fixed addresses. prepare may be nil.

@@ -27,7 +27,9 @@ import (
 	"colloid.net/internal/background"
 	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/machineid"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/pressure"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/version"
 	"colloid.net/internal/workload"
@@ -55,8 +57,9 @@ type Daemon struct {
 	yieldEnd atomic.Int64
 	roomMiB  atomic.Uint32 // roughly the disk's room, without evictable snapshots; 0 while meshd is not connected
 
-	disk     hostDisk
-	sessions atomic.Int32 // that are open
+	disk       hostDisk
+	sessions   atomic.Int32 // that are open
+	handedOver sync.Once
 
 	mutex   sync.Mutex
 	volumes map[string]*volume
@@ -68,6 +71,8 @@ type Daemon struct {
 	session     *helper.Session
 	sent        map[string]*blockpb.Status
 	sentHost    *blockpb.Host
+	isStopping  bool // the host is shutting down
+	lacksCPU    bool
 }
 
 // mountdLink is the connection from mountd, and its last report.
@@ -88,6 +93,7 @@ func Open(p *helper.Process) (*Daemon, error) {
 		return nil, err
 	}
 
+	p.Release = d.linger
 	p.Do(d.Tick)
 	d.workers.Go(d.beat)
 	d.workers.Go(func() { returnMemory(d.ctx) })
@@ -114,6 +120,9 @@ func (d *Daemon) load() (err error) {
 		return err
 	}
 
+	if err := machineid.SetAsideIfCopied(d.process.Directory, "key"); err != nil {
+		return err
+	}
 	d.key, err = loadKey(filepath.Join(d.process.Directory, "key"))
 	if err != nil {
 		return err
@@ -201,7 +210,7 @@ func accept(listener net.Listener, serve func(net.Conn)) {
 
 // Close stops replicating. Mounts wait for the next blockd.
 func (d *Daemon) Close() {
-	d.handOver()
+	d.handedOver.Do(d.handOver)
 	d.cancel()
 	d.workers.Wait()
 }
@@ -300,6 +309,7 @@ func (d *Daemon) Tick() {
 	policy := d.file.Policy()
 	policy.Delete = policy.Delete && d.file.Err() == nil
 	d.policy.Store(&policy)
+	d.lacksCPU = len(d.allVolumes()) > 0 && pressure.Read(pressure.CPU).IsSevere()
 	d.flush()
 }
 
@@ -429,6 +439,8 @@ func (d *Daemon) flush() {
 	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
 		Refusal: describe(d.refusal()), AtLimit: errors.Is(d.refusal(), errAtLimit), PolicyError: describe(d.file.Err())}
 	host.CleanupError = describe(d.process.Cleanups.Err(background.AlarmAfter))
+	host.Stopping = d.isStopping
+	host.CpuPressure = d.lacksCPU
 	d.advertiseRoom(host)
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
 		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")

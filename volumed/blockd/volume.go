@@ -529,6 +529,7 @@ func (v *volume) publish(s *replica.Status) {
 	}
 	if s.Stalled && status.Problem == "" {
 		status.Problem = "its disk does not finish writing"
+		status.Stalled = true
 	}
 
 	if !s.HasLeader {

@@ -219,7 +219,7 @@ func (c *Driver) Tick() {
 		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
 			value = encode(&blockpb.Host{
 				Key: b.Key, Port: b.Port, Refusal: b.Refusal, AtLimit: b.AtLimit, RoomMib: b.RoomMib, DeficitMib: b.DeficitMib,
-				RoundTrips: c.measure(),
+				RoundTrips: c.measure(), Stopping: b.Stopping, CpuPressure: b.CpuPressure,
 			})
 		}
 		c.publish(hostName, value)

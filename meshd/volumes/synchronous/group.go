@@ -231,6 +231,15 @@ func hasCell(members []*blockpb.Member, cell wire.CellID) bool {
 	return slices.ContainsFunc(members, func(m *blockpb.Member) bool { return wire.CellID(m.Cell) == cell })
 }
 
+// isClone reports whether a cell has a replica that the membership lists under another cell, as after its disk was copied or
+// restored from an image. Two replicas with one ID could vote twice, so a clone takes no part. An operator can still promote it.
+func (t triage) isClone(cell wire.CellID) bool {
+	report := t.reports[cell]
+	return report.GetLed() == 0 && slices.ContainsFunc(t.members(), func(m *blockpb.Member) bool {
+		return m.Replica == report.GetStatus().GetReplica() && wire.CellID(m.Cell) != cell
+	})
+}
+
 // hasCurrent reports whether this cell has a replica with the current identity.
 func (g *group) hasCurrent() bool {
 	return g.local.GetVolume() != 0 && identityOf(g.local) == g.current()
@@ -258,7 +267,7 @@ func (g *group) step() {
 	holdsReplica := g.local != nil || g.reports[g.self] != nil
 	mayCreate := g.blockd != nil && a.Owner == 0
 	switch {
-	case g.local != nil && !g.local.HasLeader:
+	case g.local != nil && !g.local.HasLeader && !g.triage.isClone(g.self):
 		g.wake(stagger / 5) // often enough to keep the campaigns of the replicas apart
 	case holdsReplica || mayCreate:
 		g.wake(stepInterval)
@@ -342,6 +351,7 @@ func (g *group) desired() *blockpb.Desired {
 	default:
 		d.Peers = g.peers()
 		d.Campaign = g.shouldCampaign()
+		d.Needed = g.triage.isNeeded()
 		d.FailedScrub = g.failedScrub
 		if g.lead != nil {
 			g.lead.command(d)
@@ -432,12 +442,12 @@ func (g *group) isObsolete() bool {
 
 	leader := g.leaderReport()
 
-	// A host that has got a new identity keeps its replica, which is a member under the name of the former cell. The
-	// reports may all date from before that, so it is replaced only if it hears a leader itself.
+	// A clone may be all that is left of the volume, and all reports may date from before the disk was copied. Only an
+	// invitation that names this cell's new ID shows that the volume has had a leader since.
 	isOwn := func(m *blockpb.Member) bool { return m.Replica == g.local.Replica }
 	if members := leader.GetStatus().GetMembers(); slices.ContainsFunc(members, isOwn) {
-		follows := g.local.HasLeader && !g.local.Leading
-		return !hasCell(members, g.self) && follows && g.triage.canRebuild()
+		isInvited := slices.Contains(leader.Invited, uint64(g.self))
+		return g.triage.isClone(g.self) && isInvited && g.triage.canRebuild()
 	}
 
 	// A replica of the current volume is deleted once it hears no leader, and the leader reports that it is not wanted.
@@ -603,6 +613,10 @@ func (t triage) rank(owner wire.CellID) (better int) {
 
 // peers returns the other replicas of the current volume, which are the only ones that blockd talks to.
 func (g *group) peers() (peers []*blockpb.Peer) {
+	if g.triage.isClone(g.self) {
+		return nil
+	}
+
 	for _, cell := range g.replicas() {
 		host := g.hosts[cell]
 		address := netip.AddrPortFrom(g.member(cell).Address.Addr().Unmap(), uint16(host.GetPort()))
@@ -610,7 +624,7 @@ func (g *group) peers() (peers []*blockpb.Peer) {
 		isTrusted := !g.departed(cell) && g.host.Authority().Admitted(cell)
 
 		isKnown := host != nil && replica != 0
-		if cell != g.self && isTrusted && isKnown {
+		if cell != g.self && isTrusted && isKnown && !g.triage.isClone(cell) {
 			peer := &blockpb.Peer{Replica: replica, Key: host.Key, Address: address.String()}
 			if inside := g.config.Network.HostAddress(cell); inside.IsValid() {
 				peer.Fallback = netip.AddrPortFrom(inside, address.Port()).String()
@@ -733,6 +747,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	}
 
 	if g.lead != nil {
+		report.Dispensable = g.lead.dispensable()
 		report.MovingTo = uint64(g.lead.destination)
 		for _, cell := range g.lead.invited {
 			report.Invited = append(report.Invited, uint64(cell))

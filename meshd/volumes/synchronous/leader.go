@@ -104,6 +104,10 @@ func (l *leader) failing(cell wire.CellID) bool {
 
 // memberOn returns the member that is the replica which a cell reports, or nil.
 func (l *leader) memberOn(cell wire.CellID) *blockpb.Member {
+	if l.triage.isClone(cell) {
+		return nil
+	}
+
 	replica := l.reports[cell].GetStatus().GetReplica()
 	if i := slices.IndexFunc(l.local.Members, func(m *blockpb.Member) bool { return m.Replica == replica }); i >= 0 {
 		return l.local.Members[i]
@@ -314,7 +318,7 @@ func (l *leader) command(d *blockpb.Desired) {
 	isComplete := true
 	for _, cell := range l.invited {
 		report := l.reports[cell]
-		if !slices.Contains(replicas, cell) || report.Status.Replica == 0 {
+		if !slices.Contains(replicas, cell) || report.Status.Replica == 0 || l.triage.isClone(cell) {
 			isComplete = false
 			continue
 		}

@@ -81,6 +81,8 @@ func (g *group) promote(epoch uint64) error {
 		return fmt.Errorf("this cell cannot use its copy of volume %s: %s", g.name, g.local.Problem)
 	case g.triage.canRescue() && g.triage.canElect():
 		return fmt.Errorf("this cell's copy of volume %s is damaged, and the others can elect an owner without any loss", g.name)
+	case g.triage.isClone(g.self) && g.triage.canElect():
+		return fmt.Errorf("this host's copy of volume %s comes from a disk image, and the replicas can elect an owner without any loss", g.name)
 	case g.triage.canRescue():
 		g.triage.forceRecovery()
 	case g.hasCurrent() && isMixed(g.reports[g.self]) && !g.local.HasLeader && !g.triage.canElect():

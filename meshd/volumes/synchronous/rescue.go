@@ -26,7 +26,7 @@ func (t triage) canRebuild() bool {
 		case !m.Responding:
 		case cell == t.self:
 			return false
-		case !m.Voter || m.Replica == t.local.Replica:
+		case !m.Voter:
 		case t.isUp(m) && t.reports[cell].Status.HasLeader && !t.member(cell).Suspected:
 			live++
 		}

@@ -156,7 +156,23 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 			severity = api.Critical
 		}
 	}
-	r.raise(api.AlarmVolumeSickDisk.New(severity, text, hint).ForCell(cell))
+
+	alarm := api.AlarmVolumeSickDisk.New(severity, text, hint)
+	if s.DiskFaults == 0 {
+		alarm = r.withCPUPressure(alarm, cell)
+	}
+	r.raise(alarm.ForCell(cell))
+}
+
+// withCPUPressure rewrites an alarm about a delay if one of the cells lacks CPU time. blockd measures disks and peers with a
+// clock, so its own waits for a CPU look like a slow disk or a blocked port.
+func (r reporter) withCPUPressure(alarm api.Alarm, cells ...wire.CellID) api.Alarm {
+	i := slices.IndexFunc(cells, func(cell wire.CellID) bool { return r.hosts[cell].GetCpuPressure() })
+	if i >= 0 {
+		alarm.Text = fmt.Sprintf("cell %v is under CPU pressure, which may be why %s", cells[i], alarm.Text)
+		alarm.Hint = "find the busiest workloads with `colloid top`, and limit or move them, or give that host more CPU time"
+	}
+	return alarm
 }
 
 func syncTime(s *blockpb.Status) time.Duration {
@@ -193,6 +209,7 @@ func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
 	} else if l := r.leaderReport().GetStatus().GetLaggard(); l != nil {
 		text += "; " + r.describeLaggard(l)
 		hint = "if it does not catch up, check that host's network link and disk, or drain it"
+		return r.withCPUPressure(api.AlarmVolumeDegraded.Warning(text, hint), wire.CellID(l.Cell))
 	}
 	return api.AlarmVolumeDegraded.Warning(text, hint)
 }

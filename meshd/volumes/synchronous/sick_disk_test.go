@@ -296,17 +296,28 @@ func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
 
 // Cell 1 has the replica of the former cell 4, as after a restore from an image.
 func TestTheReplicaOfAFormerIdentityIsDeletedOnlyBesideALiveMajority(t *testing.T) {
-	for _, hearsLeader := range []bool{false, true} {
+	for name, test := range map[string]struct {
+		invited   []uint64
+		dead      []wire.CellID
+		isDeleted bool
+	}{
+		"the reports are older than the copy": {invited: []uint64{2, 3, 4}},
+		"it replaces its original":            {invited: []uint64{1, 2, 3}, dead: []wire.CellID{4}, isDeleted: true},
+		"it replaces another replica":         {invited: []uint64{1, 2, 4}, dead: []wire.CellID{3}, isDeleted: true},
+		"the majority is lost":                {invited: []uint64{1, 2, 3}, dead: []wire.CellID{3, 4}},
+	} {
 		c := newCell(t, 4)
+		for _, id := range test.dead {
+			c.kill(id)
+		}
 		for id := wire.CellID(2); id <= 4; id++ {
-			c.report(id, c.status(id, 2, 2, 3, 4), 2, 3, 4)
+			c.report(id, c.status(id, 2, 2, 3, 4), test.invited...)
 		}
 
-		local := c.status(4, 2, 2, 3, 4)
-		local.HasLeader = hearsLeader
-		c.c.HelperStatus(local)
-		if c.wait(2 * retireDelay); (c.command.Action == blockpb.Action_ACTION_DELETE) != hearsLeader {
-			t.Errorf("hearing a leader: %v; the command is %v", hearsLeader, c.command)
+		c.c.HelperStatus(c.status(4, 0, 2, 3, 4))
+		c.wait(2 * retireDelay)
+		if (c.command.Action == blockpb.Action_ACTION_DELETE) != test.isDeleted || len(c.command.Peers) > 0 {
+			t.Errorf("%s: the command is %v", name, c.command)
 		}
 	}
 }

@@ -208,7 +208,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	}
 
 	for _, m := range r.members() {
-		if m.Replica == s.Replica {
+		if m.Replica == s.Replica && !r.triage.isClone(cell) {
 			replica.Member = true
 			replica.Voter = m.Voter
 			replica.Current = r.isCurrent(m)
@@ -230,8 +230,12 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 		if cell == owner {
 			severity = api.Critical
 		}
-		r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", cell, s.Problem),
-			r.triage.failureHint(cell)).ForCell(cell))
+
+		alarm := api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", cell, s.Problem), r.triage.failureHint(cell))
+		if s.Stalled {
+			alarm = r.withCPUPressure(alarm, cell)
+		}
+		r.raise(alarm.ForCell(cell))
 	}
 
 	return replica
@@ -305,10 +309,12 @@ func (r reporter) reportSilentReplicas() {
 	for _, cell := range r.replicas() {
 		s := r.reports[cell].Status
 		isSilent := slices.ContainsFunc(leader.Status.Members, func(m *blockpb.Member) bool { return m.Replica == s.Replica && !m.Responding })
-		if isSilent && r.available(cell) && !r.member(cell).Suspected {
-			r.raise(api.AlarmVolumeReplicaSilent.Warning(fmt.Sprintf("the replica on cell %v does not answer the owner", cell),
+		if isSilent && r.available(cell) && !r.member(cell).Suspected && !r.triage.isClone(cell) {
+			alarm := api.AlarmVolumeReplicaSilent.Warning(fmt.Sprintf("the replica on cell %v does not answer the owner", cell),
 				fmt.Sprintf("the firewalls of both hosts must accept TCP port %d, at least on the interface "+
-					clusternet.Device+" (`ufw allow in on colloid+`)", r.hosts[cell].GetPort())).ForCell(cell))
+					clusternet.Device+" (`ufw allow in on colloid+`)", r.hosts[cell].GetPort()))
+			owner, _ := r.owner()
+			r.raise(r.withCPUPressure(alarm, cell, owner).ForCell(cell))
 		}
 	}
 }

@@ -2,12 +2,13 @@ package store
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"sync/atomic"
 )
 
-// pageSize is the unit in which Linux reads a file from the disk.
-const pageSize = 4096
+// pageSize is the unit in which Linux reads a file from the disk. It is 16 or 64 KiB on some arm64 hosts.
+var pageSize = int64(os.Getpagesize())
 
 // tolerantFile reads a page with a bad sector as zeros. Every file of a replica has checksums that zeros do not satisfy by
 // accident, so an unreadable page is then handled like any other wrong data.
@@ -23,8 +24,8 @@ func (files Files) tolerant(file File) *tolerantFile {
 	return &tolerantFile{File: file, probe: files.Probe}
 }
 
-// largestFolio is the most that Linux caches as one piece, in bytes.
-const largestFolio = 2 << 20
+// largestFolio is the most that Linux caches as one piece, in bytes: a huge page, but at most 2,048 pages.
+var largestFolio = min(pageSize/8, 2048) * pageSize
 
 func evict(file File, offset, length int64) {
 	if cached, ok := file.(cachedFile); ok {

@@ -1,0 +1,54 @@
+package synchronous
+
+import (
+	"slices"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// A host that shuts down says so in its host key, and keeps each replica until the volume can do without it. The leader decides
+// that, because two followers that stop together would each count on the other.
+
+func (c *Driver) isStopping(cell wire.CellID) bool { return c.hosts[cell].GetStopping() }
+
+// dispensable returns the stopping cells among the voters, if the remaining voters are a majority.
+func (l *leader) dispensable() (cells []uint64) {
+	remains := func(m *blockpb.Member) bool { return m.Voter && m.Responding && !l.isStopping(wire.CellID(m.Cell)) }
+	for _, m := range l.local.Members {
+		if m.Voter && l.isStopping(wire.CellID(m.Cell)) && l.isMajority(remains) {
+			cells = append(cells, m.Cell)
+		}
+	}
+	return cells
+}
+
+// isNeeded reports whether a shutdown of this host has to wait for the volume. It is already true before the shutdown, so that
+// blockd cannot exit before meshd has reacted.
+func (t triage) isNeeded() bool {
+	isOwnVote := func(m *blockpb.Member) bool { return m.Voter && wire.CellID(m.Cell) == t.self }
+	if !slices.ContainsFunc(t.local.Members, isOwnVote) || !t.mayBeUsedElsewhere() {
+		return false
+	}
+
+	// Without a leader, nothing can be written. A short silence may be an election, or a restart of the owner's blockd.
+	if !t.local.HasLeader && t.since(t.hadLeader) >= silenceMax {
+		return false
+	}
+
+	return !slices.Contains(t.leaderReport().GetDispensable(), uint64(t.self))
+}
+
+// mayBeUsedElsewhere reports whether another host has mounted the volume, or may be about to take it over.
+func (t triage) mayBeUsedElsewhere() bool {
+	owner, report := t.owner()
+	if t.demand == nil && !report.GetStatus().GetAttached() {
+		return false
+	}
+
+	return slices.ContainsFunc(t.local.Members, func(m *blockpb.Member) bool {
+		cell := wire.CellID(m.Cell)
+		mayOwn := cell == owner || (m.Voter && t.alive(cell) && !t.waitsForOwner())
+		return mayOwn && cell != t.self && !t.isStopping(cell)
+	})
+}
