@@ -16,6 +16,8 @@ import (
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/hostnet"
+	"colloid.net/internal/machineid"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/version"
 	"colloid.net/ipc/api"
@@ -41,6 +43,11 @@ type Daemon struct {
 
 // New restores the last admitted configuration. tun is an open /dev/net/tun, or nil.
 func New(p *helper.Process, tun *os.File) (*Daemon, error) {
+	// The saved configuration has the original host's subnet and addresses.
+	if err := machineid.SetAsideIfCopied(p.Directory, tunnel.KeyFile, savedFile); err != nil {
+		return nil, err
+	}
+
 	t, err := tunnel.Open(p.Directory, tun)
 	if err != nil {
 		return nil, fmt.Errorf("load the WireGuard key: %w", err)
@@ -62,6 +69,24 @@ func Cleanup(directory string) error {
 
 // SaveFlows stores the VIP flow table for the next bpfd. Call it after helper.Serve has returned.
 func (d *Daemon) SaveFlows() { d.network.balancer.SaveFlows() }
+
+// WatchRouting repairs the routing rules as soon as they change. No repair runs after stop has returned.
+func (d *Daemon) WatchRouting() (stop func()) {
+	n := d.network
+	isStopped := false
+	repair := func() {
+		if !isStopped && n.rules != nil {
+			n.host.Rescan()
+			_ = n.ensureHost() // Tick tries again, and reports the error
+		}
+	}
+
+	stopWatching := hostnet.WatchRules(func() { n.process.Do(repair) })
+	return func() {
+		stopWatching()
+		n.process.Do(func() { isStopped = true })
+	}
+}
 
 // InUse reports whether the cluster has workloads, in which case the interface and the worker must outlive bpfd.
 func (d *Daemon) InUse() bool { return len(d.network.admitted.GetServices()) > 0 }

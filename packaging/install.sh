@@ -140,7 +140,8 @@ To install that version on purpose, use the install.sh of its own release."
 		check_dependencies "$1"
 		dpkg --force-confdef --force-confold -i "$@"
 		;;
-	rpm) rpm -U --oldpackage --replacepkgs "$@" ;;
+	# The release is signed as a whole, which was verified above. rpm 6 would also demand an OpenPGP signature in each package.
+	rpm) rpm -U --nosignature --oldpackage --replacepkgs "$@" ;;
 	*) for package; do install_archive "$package"; done ;;
 	esac
 	echo "Installed $*. Next: colloid doctor"

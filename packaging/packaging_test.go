@@ -103,6 +103,14 @@ func TestInstallAccepts(t *testing.T) {
 	}
 }
 
+func TestInstallWhereRPMDemandsSignatures(t *testing.T) {
+	output, err := runScript(t, t.TempDir(), `printf '#!/bin/sh\necho "$*" | grep -e --nosignature\n' >bin/rpm; chmod +x bin/rpm
+		mv $package ${package%deb}rpm; "$source/sign" release dist; sh dist/install.sh dist rpm`)
+	if err != nil || !strings.Contains(output, `Good "colloid-release" signature`) {
+		t.Errorf("%v:\n%s", err, output)
+	}
+}
+
 func TestInstallRefuses(t *testing.T) {
 	testenv.Full(t)
 	for _, c := range []struct{ name, script, want string }{

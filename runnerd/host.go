@@ -99,7 +99,7 @@ func (s *Supervisor) hostAlarms() []api.Alarm {
 	}
 
 	alarms = append(alarms, s.drift.alarms...)
-	return slices.Concat(alarms, s.trouble, s.resources.alarms, s.network.alarms, s.publisher.alarms(), s.alarms)
+	return slices.Concat(alarms, s.trouble, s.resources.alarms, s.recorder.memory.alarms, s.network.alarms, s.publisher.alarms(), s.alarms)
 }
 
 func alarmMessages(alarms []api.Alarm) (messages []*runnerpb.Alarm) {

@@ -13,6 +13,7 @@ import (
 type recorder struct {
 	last   time.Time
 	isBusy bool
+	memory memoryWatch
 }
 
 // check starts the work that is due.
@@ -44,6 +45,12 @@ func (r *recorder) check(s *Supervisor) {
 		logs.Prune(state, instances, time.Now().Add(-retention), isTight)
 		logs.PruneSamples(state, time.Now(), isTight)
 
-		logs.AppendSample(state, s.attachments.usage())
+		usage, host := s.attachments.usage(), s.options.Groups.HostMemory()
+		s.post(func() {
+			if r.memory.observe(host, s.total.MemoryMiB, usage) {
+				s.relist()
+			}
+		})
+		logs.AppendSample(state, usage)
 	})
 }

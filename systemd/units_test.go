@@ -141,3 +141,15 @@ func TestShutdownLeavesWhatAHandoverNeeds(t *testing.T) {
 		}
 	}
 }
+
+func TestTheDaemonsMemoryIsProtected(t *testing.T) {
+	if len(values(t, "colloid.slice", "MemoryMin")) != 1 {
+		t.Error("colloid.slice protects no memory")
+	}
+
+	for _, name := range []string{"meshd", "runnerd", "bpfd", "gwd", "volumed", "blockd", "mountd", "edged"} {
+		if !slices.Equal(values(t, "colloid-"+name+".service", "Slice"), []string{"colloid.slice"}) {
+			t.Errorf("%s is not in colloid.slice", name)
+		}
+	}
+}

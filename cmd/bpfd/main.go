@@ -30,7 +30,10 @@ func main() {
 
 		released := false
 		p.Release = func() { released = true } // clean up once meshd can no longer undo it
+		stopWatching := d.WatchRouting()
 		err = helper.Serve(ctx, p, d)
+		stopWatching()
+
 		if released && tunnel.HasContainers() {
 			slog.Warn("keeping the cluster network, whose rules isolate running containers; stop runnerd first to remove it")
 			released = false

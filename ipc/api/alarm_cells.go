@@ -66,6 +66,14 @@ var (
 		"Machines can join without a token, from any address or without a time limit.",
 		"Close the window with `colloid cluster lock`.")
 
+	AlarmMemoryPressure = defineAlarm("memory-pressure",
+		"Processes on a host have been waiting for memory for minutes.",
+		"Check the memory limits of the workloads that the alarm names, move some of them, or add memory.")
+
+	AlarmMemoryReserve = defineAlarm("memory-reserve",
+		"Programs other than workloads use more memory than the host reserves for them, so a leak could stall the whole host.",
+		"Lower `memory` in that host's `runnerd.policy`, or stop those programs.")
+
 	AlarmNotifyFailing = defineAlarm("notify-failing",
 		"notifyd cannot deliver to a webhook, or cannot use its policy.",
 		"Check the webhook and `notifyd.policy`.")

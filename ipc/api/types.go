@@ -313,6 +313,7 @@ type RankedCell struct {
 	Cell     string `json:"cell"`
 	Score    string `json:"score"`
 	Placed   bool   `json:"placed"`
-	Reason   string `json:"reason"` // "placed", "not needed", or the reason it was skipped
+	Fits     bool   `json:"fits,omitempty"` // the cell has no replica, and could take one
+	Reason   string `json:"reason"`         // "placed", "not needed", or the reason it was skipped
 	Instance string `json:"instance,omitempty"`
 }

@@ -245,6 +245,13 @@ func TestRepliesFollowSourceRouting(t *testing.T) {
 		s.want("", "tcp", at(address, 8080), netip.Addr{})
 	}
 
+	// systemd-networkd deletes foreign rules when it starts. Nothing calls Check here.
+	for _, rules := range []string{"ip rule", "ip -6 rule"} {
+		complete := s.shell("", rules+" | sort")
+		s.shell("", rules+" delete protocol 124")
+		testenv.Eventually(t, "the repair of "+rules, func() bool { return s.shell("", rules+" | sort") == complete })
+	}
+
 	s.must(s.n.Retain(nil))
 	if after := s.shell("", "ip rule; ip -6 rule"); after != before {
 		t.Errorf("the rules were\n%s\nand are\n%s", before, after)

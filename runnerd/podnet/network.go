@@ -70,6 +70,7 @@ type Network struct {
 	installed     nft.Installed
 	ready         bool // bridge, rules and sysctls have been set up by this process
 	host          hostnet.Keeper
+	stopWatching  func()               // ends the watch of the routing rules; nil before it begins
 	sockets       map[string]*sockets  // by lease
 	reserved      map[string]time.Time // when each of the leases expires that no container has yet
 	clusterPorts  map[workload.Port]*clusterPort
@@ -334,6 +335,9 @@ func (n *Network) up() error {
 		return err
 	}
 
+	if n.stopWatching == nil {
+		n.stopWatching = hostnet.WatchRules(n.repairRouting)
+	}
 	n.host.Rescan()
 	if err := n.ensureHost(); err != nil {
 		return err
@@ -347,6 +351,16 @@ func (n *Network) up() error {
 	n.ready = true
 	n.options.Changed()
 	return nil
+}
+
+func (n *Network) repairRouting() {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+
+	if n.ready {
+		n.host.Rescan()
+		_ = n.ensureHost() // Check tries again, and reports the error
+	}
 }
 
 func (n *Network) ensureHost() error {
@@ -528,6 +542,9 @@ func (n *Network) Close() {
 		c.close()
 	}
 
+	if n.stopWatching != nil {
+		n.stopWatching()
+	}
 	n.ready, n.isClosed = false, true
 }
 

@@ -98,14 +98,14 @@ func (p *Policy) CPUCapacity(host uint32) uint32 {
 	return min(p.CPUMillicores, host)
 }
 
-// Bounds of the memory that is kept for the system and the daemons, in MiB.
+// Bounds of the memory that is kept for the system and the daemons, in MiB. Debian 13 with an idle cell needs about 360.
 const (
-	systemMemoryMin = 192
+	systemMemoryMin = 448
 	systemMemoryMax = 2048
 )
 
 // MemoryCapacity returns the MiB available to instances, given the host's. Unless the policy names less than the host
-// has, a tenth is kept for the system: at least 192 MiB, but at most 2 GiB and at most half.
+// has, a tenth is kept for the system: at least 448 MiB, but at most 2 GiB and at most half.
 func (p *Policy) MemoryCapacity(host uint32) uint32 {
 	if p.MemoryMiB > 0 && p.MemoryMiB < host {
 		return p.MemoryMiB

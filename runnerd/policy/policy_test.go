@@ -63,7 +63,7 @@ process "/opt/with space" { sha256 any }
 		t.Fatal(cpu, memory)
 	}
 
-	if cpu, memory := Empty().CPUCapacity(1000), Empty().MemoryCapacity(4096); cpu != 1000 || memory != 4096-409 {
+	if cpu, memory := Empty().CPUCapacity(1000), Empty().MemoryCapacity(4096); cpu != 1000 || memory != 4096-448 {
 		t.Fatal(cpu, memory)
 	}
 }
@@ -268,5 +268,13 @@ func TestALowPortIsRefusedWithTheCommandThatAllowsIt(t *testing.T) {
 	spec.Ports = []workload.Port{{Host: 80, Container: 80}}
 	if _, err := parse(t, "").Check(spec); !strings.Contains(fmt.Sprint(err), "`colloid cluster policy add runnerd 'port_min 80'`") {
 		t.Errorf("got %v", err)
+	}
+}
+
+// If the workloads may use more than is available, a leak stalls the host before the kernel kills anything.
+func TestWorkloadsFitBesideTheSystemOnASmallHost(t *testing.T) {
+	const total, available = 967, 605 // MiB, on an idle Debian 13 VM with 1 GB and a cell
+	if limit := Empty().MemoryCapacity(total); limit > available-64 || limit < 512 {
+		t.Errorf("the workloads may use %d MiB", limit)
 	}
 }

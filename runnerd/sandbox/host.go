@@ -224,6 +224,13 @@ func (h *Host) Fork(fork func() (int, error)) (int, error) {
 		return fork()
 	}
 
+	// A container's shim starts no other programs, so the request can stay on the thread.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	if h.config.Rootfs != "" {
+		requestProfile()
+	}
+
 	forkAsOwner := func() (int, error) { return forkAs(h.config.UIDBase, fork) }
 	if h.config.NetworkNamespace == "" {
 		return forkAsOwner()

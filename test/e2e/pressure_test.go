@@ -93,7 +93,7 @@ func holdMemory(mebibytes int) string {
 
 // The greedy container consists of small processes, so the kernel's default choice would be the database.
 func TestMemoryPressureKillsTheWorkloadWithoutAReservation(t *testing.T) {
-	n := startSmallHost(t, 600, cluster.Options{})
+	n := startSmallHost(t, 816, cluster.Options{})
 	n.deploy(n.scripted("spread db", holdMemory(270), "mem 300mb"))
 	db := n.awaitScript("db")
 	n.deploy(n.scripted("spread greedy", "for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do ("+holdMemory(20)+") & done; wait"))

@@ -37,6 +37,7 @@ imitate_fedora() {
 	rpmbuild --quiet -bb --define "_topdir $work/rpmbuild" "$work/base.spec"
 	cp "$work"/rpmbuild/RPMS/*/base-*.rpm "$root/root/base.rpm"
 	chroot "$root" rpm --install /root/base.rpm
+	echo '%_pkgverify_level all' >>"$root/etc/rpm/macros" # demand signatures, as Fedora 45 does
 	sed -i 's|</zone>|<port port="23" protocol="tcp"/>&|' "$root/usr/lib/firewalld/zones/public.xml" # the root shell
 }
 

@@ -290,7 +290,7 @@ func (s *scenario) install() {
 	s.on(2, "colloid connect "+machine(1).address()+"#"+s.token)
 	s.await(s.healthy())
 	s.on(1, usesIOUring)
-	fmt.Println(s.on(1, `ps -o rss= -p "$(cat /sys/fs/cgroup/system.slice/colloid-*.service/cgroup.procs | xargs)" |
+	fmt.Println(s.on(1, `ps -o rss= -p "$(cat /sys/fs/cgroup/colloid.slice/colloid-*.service/cgroup.procs | xargs)" |
 		awk '{ sum += $1 } END { printf "BENCH idle_cell_rss_mb %.0f", sum / 1024 }'`))
 	s.all(configure)
 }

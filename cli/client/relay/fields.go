@@ -35,7 +35,7 @@ var shownFields = map[string]string{
 	"api.InstanceInfo":   "Cell Slot State Address Ports Restarts Stops Digest ExitCode Placed PID OOMKills Reason BoundTo",
 	"api.ConflictInfo":   "Key Digest Values",
 	"api.Explanation":    "Key State Reason Notes Ranking Denials Admission Runs",
-	"api.RankedCell":     "Cell Score Placed Reason Instance",
+	"api.RankedCell":     "Cell Score Placed Fits Reason Instance",
 	"api.AdmissionCheck": "Name Passed Detail",
 	"api.JobRun":         "Started Result",
 

@@ -118,6 +118,7 @@ var runnerdCapabilities = []uintptr{
 	unix.CAP_SYS_ADMIN,    // images: mount the root of a container, map its ids; containers: copy mounts for them
 	unix.CAP_SYS_PTRACE,   // see which sockets a workload's processes hold
 	unix.CAP_SYS_NICE,     // move a container to a cgroup with another cpuset
+	unix.CAP_MAC_OVERRIDE, // start a container in its AppArmor profile alone
 	unix.CAP_SYS_CHROOT,   // images: unpack layers in a chroot
 	unix.CAP_FOWNER,       // images: set modes and times of unpacked files
 	unix.CAP_FSETID,       // images: keep their set-user-id bits
