@@ -280,11 +280,17 @@ check-packages: ## check the amd64 packages with lintian and rpm, and that they 
 	packaging/check
 
 .PHONY: vm-install
-vm-install: ## test the .deb on Linux 6.1, the .rpm and arm64 on Debian VMs (needs root)
+vm-install: ## test the .deb on Linux 6.1, the .rpm, arm64 and stock hosts on Debian VMs (needs root)
 	@$(GO) build -o bin/ ./test/vm
 	bin/vm -install -timeout 60m $(ARGS)
 	$(if $(ARGS),,bin/vm -install -rpm -timeout 40m)
 	$(if $(ARGS),,bin/vm -install -arm64 -timeout 40m)
+	$(if $(ARGS),,$(MAKE) vm-stock)
+
+.PHONY: vm-stock
+vm-stock: build ## run the README on three small Debian 13 VMs (needs root and an idle machine)
+	FORMATS=deb DEB_COMPRESSION=none BINARIES=$(CURDIR)/bin packaging/build 0.0.1 bin/stock amd64
+	DIST=bin/stock test/vm/stock $(ARGS)
 
 .PHONY: clean
 clean: ## remove build output

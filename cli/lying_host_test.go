@@ -59,6 +59,7 @@ var signingCommands = map[string][]string{
 	"cluster export": {"cluster export"},
 
 	"cells drain":    {"! cells drain host4 --timeout 0"},
+	"cells reboot":   {"$ cells reboot host2 --yes --timeout 1ns"},
 	"cells uncordon": {"cells uncordon host4"},
 	"cells label":    {"cells label host4 zone=b"},
 	"cells forget":   {"cells forget host5 --yes"},

@@ -238,6 +238,8 @@ func (c *signedCluster) answer(host string, code api.Code, payload []byte) ([]by
 		return nil, c.wantSignature(host, "check", "this cluster requires an operator's signature")
 	case api.CodeSignedWrite, api.CodeStatement:
 		return nil, c.write(host, code, payload)
+	case api.CodeExplain:
+		return jsonReply(c, host, "explanation", api.Explanation{Ranking: []api.RankedCell{{Cell: cellID("host3"), Fits: true}}})
 	case api.CodeDigestKey:
 		return reply(c, host, "digest key", digestKey(string(payload)))
 	case api.CodeEnvironment:
@@ -314,7 +316,7 @@ func (c *signedCluster) status(host string) api.Status {
 		status.SyncCells = append(status.SyncCells, cellID(name))
 		status.SyncRoundTrips[cellID(name)] = map[string]int{cellID("host1"): 1, cellID("host2"): 1, cellID("host3"): 1}
 		status.Backups = append(status.Backups, api.BackupHost{Cell: cellID(name), Destination: "/backups"})
-		replicas = append(replicas, api.VolumeReplica{Cell: cellID(name), Member: true, Reachable: true})
+		replicas = append(replicas, api.VolumeReplica{Cell: cellID(name), Member: true, Reachable: true, Current: true})
 	}
 
 	volume := api.VolumeStatus{Name: "old-0", State: "ok", Owner: cellID("host2"), Serving: true, Factor: 3, Replicas: replicas}

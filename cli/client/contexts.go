@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
@@ -48,6 +49,18 @@ type Context struct {
 type Contexts struct {
 	Current string              `json:"current,omitempty"` // empty selects the local cell
 	All     map[string]*Context `json:"contexts"`
+	// Reboots has the progress of each unfinished `colloid cells reboot`, by cell ID.
+	Reboots map[string]Reboot `json:"reboots,omitempty"`
+}
+
+// Reboot is how far `colloid cells reboot` has got with one host.
+type Reboot struct {
+	// Drained is set from before the command drains the host until it has uncordoned it.
+	Drained bool `json:"drained,omitempty"`
+	// The next three are set when the reboot is requested: the old boot ID, the time, and the command that has run before.
+	BootID    string    `json:"boot_id,omitempty"`
+	Requested time.Time `json:"requested,omitzero"`
+	Command   string    `json:"command,omitempty"`
 }
 
 // configDirectory returns the directory of the operator's own files, or "" if the operator has no home directory.

@@ -307,7 +307,7 @@ func (a *App) startRelay(destination ssh.Destination, start func(...string) (*ss
 	a.AtExit(func() { process.Close() })
 	connection, err := relay.NewClient(process)
 	if errors.Is(err, relay.ErrNoGreeting) {
-		err = cmp.Or(process.Err(), err)
+		err = cmp.Or(ssh.WithRefusal(process.Err()), err)
 	}
 	if failure, ok := errors.AsType[*ssh.ExitError](err); ok && failure.Status == ssh.StatusNotFound {
 		err = errors.New("the host has no colloid command: install it with `colloid init` or `colloid cells add`")

@@ -128,11 +128,40 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 		return nil
 	}
 
-	d := &drainWait{session: s, cell: id, abandon: abandon, progress: a.NewProgress("moving the work of "+host, timeout)}
+	d := &drainWait{session: s, cell: id, abandon: abandon}
+	if err := d.run(ctx, host, timeout); err != nil {
+		return err
+	}
+
+	a.Data("%s is empty and accepts no new workloads", host)
+	a.Result.Add(client.KindCell, id, "drained")
+	return nil
+}
+
+// Drain drains a cell, and waits until only the workloads and volumes in staying are left on it. staying has the keys of
+// workloads and the names of volumes. timeout is as for `colloid cells drain`.
+func Drain(ctx context.Context, s *client.Session, cell string, staying []string, timeout time.Duration) error {
+	id, host, err := setDrained(s, cell, drainYes)
+	if err != nil {
+		return err
+	}
+
+	d := &drainWait{session: s, cell: id, staying: staying}
+	return d.run(ctx, host, timeout)
+}
+
+// Uncordon undoes Drain.
+func Uncordon(s *client.Session, cell string) error {
+	_, _, err := setDrained(s, cell, drainNo)
+	return err
+}
+
+func (d *drainWait) run(ctx context.Context, host string, timeout time.Duration) error {
+	d.progress = d.session.App.NewProgress("moving the work of "+host, timeout)
 	defer d.progress.Clear()
 
 	began := time.Now()
-	err = client.Await(ctx, func() *client.Session { return d.session }, func() (bool, error) { return d.isEmpty(ctx) })
+	err := client.Await(ctx, func() *client.Session { return d.session }, func() (bool, error) { return d.isEmpty(ctx) })
 	switch {
 	case err == nil:
 		return nil
@@ -141,9 +170,9 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 			"local daemon is down: %w", host, d.lost)
 	case errors.Is(err, client.ErrTimeout):
 		waited := max(timeout, time.Since(began).Truncate(time.Minute))
-		return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s", id, waited, d.left)
+		return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s", d.cell, waited, d.left)
 	}
-	return exit.Errorf(exit.Failed, "interrupted; %s is still draining, remaining: %s", id, d.left)
+	return exit.Errorf(exit.Failed, "interrupted; %s is still draining, remaining: %s", d.cell, d.left)
 }
 
 // drainWait follows a drain.
@@ -151,6 +180,7 @@ type drainWait struct {
 	session  *client.Session
 	cell     string
 	abandon  bool
+	staying  []string // see Drain
 	progress *client.Progress
 	meter    volumes.Meter
 
@@ -165,13 +195,14 @@ func (d *drainWait) isEmpty(ctx context.Context) (bool, error) {
 		return false, d.progress.Err()
 	}
 
+	status.Workloads = slices.DeleteFunc(status.Workloads, func(w api.WorkloadStatus) bool { return slices.Contains(d.staying, w.Key) })
+	status.Volumes = slices.DeleteFunc(status.Volumes, func(v api.VolumeStatus) bool { return slices.Contains(d.staying, v.Name) })
+
 	left := leftOn(status, d.cell)
 	if !d.abandon {
 		left = append(left, volumes.VolumesOn(status, d.cell)...)
 	}
 	if len(left) == 0 && ranPlan(status, d.cell) {
-		a.Data("%s is empty and accepts no new workloads", client.WithHostNames(status, d.cell))
-		a.Result.Add(client.KindCell, d.cell, "drained")
 		return true, nil
 	}
 

@@ -12,7 +12,6 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -53,6 +52,13 @@ if has colloid && [ -e /var/lib/colloid/.installed ]; then echo installed=yes; f
 if [ -e ` + recordPath + ` ]; then echo has_record=yes; fi
 if [ -e /usr/lib/systemd/system/colloid-controld.service ]; then echo controld=yes; fi
 if grep -qsE '^ *[0-9]+: [0-9A-F]+:(0050|01BB) [0-9A-F:]+ 0A ' /proc/net/tcp /proc/net/tcp6; then echo web_ports=taken; fi
+if grep -qsE '^ *[0-9]+: [0-9A-F]+:3085 ' /proc/net/udp /proc/net/udp6 && ! grep -qs '^ *bind' /etc/colloid/colloid.conf; then
+	echo mesh_port=taken
+fi
+for directory in /usr /var/lib /var/lib/colloid; do
+	echo "free_kib$directory=$(df -Pk $directory 2>/dev/null | awk 'NR == 2 { print $4 }')"
+	echo "mode$directory=$(findmnt -nfo OPTIONS -T $directory 2>/dev/null | cut -d, -f1)"
+done
 `
 
 // inspect logs in to each host and collects its facts. It fails if any host is unusable.
@@ -93,6 +99,9 @@ func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*ma
 
 	text, err := m.execute(ctx, nil, "sh", "-c", inspectScript)
 	m.facts = parseFacts(string(text))
+	if m.facts["system"] == "" {
+		err = ssh.WithRefusal(err)
+	}
 	if err == nil && m.facts["privileged"] == "" {
 		err = errors.New("the user is not root and cannot use sudo without a password")
 	}
@@ -117,30 +126,9 @@ func parseFacts(text string) map[string]string {
 	return facts
 }
 
-// systemdMin is the oldest version that understands the units.
-const systemdMin = 249
-
 // architecture returns the host's architecture as packages name it, or "" if there are none for it.
 func (m *machine) architecture() string {
 	return map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[m.facts["processor"]]
-}
-
-// checkPlatform returns the reason why the package cannot run on the host.
-func (m *machine) checkPlatform() error {
-	systemd, _ := strconv.Atoi(m.facts["systemd"])
-	systemdRuns := !slices.Contains([]string{"", "offline", "unknown"}, m.facts["systemd_state"])
-	switch {
-	case m.facts["system"] != "Linux" || m.architecture() == "":
-		return fmt.Errorf("it runs %.20s on %.20s, and cells need Linux on amd64 or arm64", m.facts["system"], m.facts["processor"])
-	case !systemdRuns:
-		return errors.New("it does not run systemd: install Colloid by hand, and start `colloid` from its init system")
-	case systemd < systemdMin:
-		return fmt.Errorf("it has systemd %d, and the package needs %d or later, as in Debian 12 and Ubuntu 22.04", systemd, systemdMin)
-	case m.facts["e2fsprogs"] == "":
-		return errors.New("the package needs e2fsprogs: install it with the host's package manager")
-	}
-
-	return nil
 }
 
 // outputMarker separates a script's output from whatever the login scripts print.

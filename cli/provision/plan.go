@@ -113,7 +113,7 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 
 	if h.entry.Cell == "" {
 		if err := c.planSetUp(ctx, h); err != nil {
-			return h.failure("cannot set up the host", err)
+			return err
 		}
 
 		var err error

@@ -22,22 +22,24 @@ func (c *change) hasMembers() bool {
 	return slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool { return entry.Cell != "" })
 }
 
-// planSetUp checks that a host can become a member, and finds its packages.
+// planSetUp checks that a host can become a member, and finds its packages. The error has a line for each obstacle.
 func (c *change) planSetUp(ctx context.Context, h *plannedHost) error {
-	if err := h.checkPlatform(); err != nil {
-		return err
+	var all []error
+	for _, text := range h.obstacles(ctx) {
+		all = append(all, errors.New(text))
 	}
-	if err := c.checkAdmitter(); err != nil {
-		return err
-	}
+	all = append(all, c.checkAdmitter(), c.planCell(ctx, h))
 
-	for _, f := range h.files {
-		opensWebPort := slices.Contains(f.changes, "+ listen http :80") || slices.Contains(f.changes, "+ listen https :443")
-		if opensWebPort && h.facts["web_ports"] == "taken" {
-			return errors.New("another server listens on port 80 or 443: stop it, or use --no-ingress")
+	for i, err := range all {
+		if err != nil {
+			all[i] = h.failure("cannot set up the host", err)
 		}
 	}
+	return errors.Join(all...)
+}
 
+// planCell checks the cell that a host already runs, or else finds its packages.
+func (c *change) planCell(ctx context.Context, h *plannedHost) error {
 	if h.status != nil {
 		if !c.hasMembers() {
 			for _, w := range h.status.Workloads {
@@ -46,7 +48,7 @@ func (c *change) planSetUp(ctx context.Context, h *plannedHost) error {
 		}
 		return c.checkCell(h.status)
 	}
-	if h.facts["installed"] != "" {
+	if h.facts["installed"] != "" || h.architecture() == "" {
 		return nil
 	}
 

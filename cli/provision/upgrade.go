@@ -203,9 +203,8 @@ func checkVersions(status *api.Status, version string) error {
 	return nil
 }
 
-// checkHealth returns the reason why the next host must wait. before is the host's status before its upgrade, or nil.
-// With --force, the cluster's problems do not count, because the upgrade may be meant to repair them.
-func (u *upgrade) checkHealth(now, before *api.Status) error {
+// checkDaemons returns an error unless a cell is active and its helpers answer.
+func checkDaemons(now *api.Status) error {
 	if now.Cell.State != api.PhaseActive {
 		return fmt.Errorf("the cell is %s", now.Cell.State)
 	}
@@ -214,6 +213,16 @@ func (u *upgrade) checkHealth(now, before *api.Status) error {
 		if !helper.Connected || helper.SilentSeconds > 0 {
 			return fmt.Errorf("%s does not answer", helper.Name)
 		}
+	}
+
+	return nil
+}
+
+// checkHealth returns the reason why the next host must wait. before is the host's status before its upgrade, or nil.
+// With --force, the cluster's problems do not count, because the upgrade may be meant to repair them.
+func (u *upgrade) checkHealth(now, before *api.Status) error {
+	if err := checkDaemons(now); err != nil {
+		return err
 	}
 
 	for _, alarm := range now.Alarms {

@@ -67,6 +67,8 @@ var unfuzzed = map[string]string{
 
 	"cli/compose noFiles.Load": "refuses every path",
 
+	"runnerd/procfs numbersByName": "reads two tables of the kernel, which hold no text from a workload",
+
 	"addons/controld Member.query":                 "passes its input to encoding/json",
 	"addons/controld Member.genesis":               "passes its input to encoding/json",
 	"addons/controld node.Apply":                   "passes its input to encoding/json",

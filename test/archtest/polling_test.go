@@ -9,15 +9,17 @@ import (
 
 // pollers lists the files of the CLI that repeat something at intervals, and why no session can do their waiting.
 var pollers = map[string]string{
-	"cli/cluster/connect.go":        "the daemon exits, and the session is busy with the request to leave",
-	"cli/cluster/status.go":         "a display that refreshes",
-	"cli/instances/top.go":          "a display that refreshes",
-	"cli/workloads/events.go":       "a display that refreshes",
-	"cli/provision/machine.go":      "a host that is being installed or restarted",
-	"cli/restore/cluster.go":        "a heartbeat",
-	"cli/security/audit.go":         "a file",
-	"cli/security/control_epoch.go": "a member of the control plane",
-	"cli/workloads/replication.go":  "round trips that several hosts must confirm",
+	"cli/provision/reboot.go":          "waits for DNS, for a host to boot, and for all hosts to agree",
+	"cli/provision/visitor/visitor.go": "requests a site at intervals",
+	"cli/cluster/connect.go":           "the daemon exits, and the session is busy with the request to leave",
+	"cli/cluster/status.go":            "a display that refreshes",
+	"cli/instances/top.go":             "a display that refreshes",
+	"cli/workloads/events.go":          "a display that refreshes",
+	"cli/provision/machine.go":         "a host that is being installed or restarted",
+	"cli/restore/cluster.go":           "a heartbeat",
+	"cli/security/audit.go":            "a file",
+	"cli/security/control_epoch.go":    "a member of the control plane",
+	"cli/workloads/replication.go":     "round trips that several hosts must confirm",
 }
 
 func TestCommandsWaitForACellThroughAwait(t *testing.T) {

@@ -75,6 +75,7 @@ var layers = [][]string{
 	{"runnerd/prefetch"},
 	{"runnerd"},
 	{"runnerd/guest"},
+	{"cli/host/requirements"},
 	{"cli/host/launcher", "cli/host/doctor"},
 	{"cli/filetree"},
 	{"cli/compose"},
@@ -218,9 +219,9 @@ var constantsOnly = map[string]*regexp.Regexp{
 // noNetwork lists the packages that must not open network sockets.
 var noNetwork = []string{"cli", "internal/workload"}
 
-// mayImportNet lists the exceptions to noNetwork: the path to a remote cell over SSH, the checks of a host's ports, and
-// the lookup of image tags.
-var mayImportNet = []string{"cli/client/relay", "cli/client/ssh", "cli/host/doctor", "cli/images/registry"}
+// mayImportNet lists the exceptions to noNetwork: the path to a remote cell over SSH, the checks of a host's ports,
+// the lookup of image tags, and the visits to sites during a reboot.
+var mayImportNet = []string{"cli/client/relay", "cli/client/ssh", "cli/host/doctor", "cli/images/registry", "cli/provision/visitor"}
 
 // below reports whether a package path is path itself or below it.
 func below(pkg, path string) bool { return pkg == path || strings.HasPrefix(pkg, path+"/") }

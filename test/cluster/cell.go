@@ -88,9 +88,12 @@ func (c *Cell) Start(context.Context) error {
 	keeper.Stdout, keeper.Stderr = log, log
 	keeper.Dir = "/"
 	keeper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // keep Ctrl-C from reaching the cell
-	c.group = controlGroup(c.cluster.Directory, c.Name)
+	leaf, err := c.createGroup()
+	if err != nil {
+		return err
+	}
 
-	err = startInGroup(c.group, keeper, func() error { return c.Do(keeper.Start) })
+	err = startInGroup(leaf, keeper, func() error { return c.Do(keeper.Start) })
 	if err != nil {
 		return fmt.Errorf("start %s: %w", c.Name, err)
 	}

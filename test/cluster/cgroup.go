@@ -131,7 +131,7 @@ func killGroup(group string) {
 
 // controlGroups returns a cluster's cgroups, parents before children.
 func controlGroups(directory string) (groups []string) {
-	for _, base := range []string{controlGroupBase(), legacyBase("cpu"), legacyBase("memory")} {
+	for _, base := range slices.Compact([]string{controlGroupBase(), hostGroupBase(), legacyBase("cpu"), legacyBase("memory")}) {
 		if base != "" {
 			groups = append(groups, groupTree(filepath.Join(base, filepath.Base(directory)))...)
 		}
@@ -167,8 +167,42 @@ func legacyCPUGroup(clusterDirectory, cell string) string {
 	return path
 }
 
-// CanLimitMemory reports whether Options.MemoryMiB works here. It needs the cgroup v1 memory hierarchy.
-func CanLimitMemory() bool { return testenv.Has(testenv.Containers) && legacyBase("memory") != "" }
+// CanLimitMemory reports whether Options.MemoryMiB works here. It needs the memory controller, in cgroup v1 or v2.
+func CanLimitMemory() bool {
+	return testenv.Has(testenv.Containers) && (legacyBase("memory") != "" || hostGroupBase() != "")
+}
+
+// limitedGroup creates a cgroup v2 with a memory limit, and returns it with the leaf in which its processes belong. A runnerd
+// that starts in a leaf named "daemon" puts its instances beside that leaf, and so can give them controllers.
+func limitedGroup(clusterDirectory, name string, limitMiB int) (group, leaf string, err error) {
+	if hostGroupBase() == "" {
+		return "", "", errors.New("cannot limit the cell's memory: no cgroup delegates the memory controller")
+	}
+
+	parent := filepath.Join(hostGroupBase(), filepath.Base(clusterDirectory))
+	group = filepath.Join(parent, name)
+	leaf = filepath.Join(group, "daemon")
+	if err := os.MkdirAll(leaf, 0o755); err != nil {
+		return "", "", err
+	}
+	if err := os.WriteFile(filepath.Join(parent, "cgroup.subtree_control"), []byte("+cpu +memory +pids"), 0); err != nil {
+		return "", "", err
+	}
+
+	_ = os.WriteFile(filepath.Join(group, "memory.swap.max"), []byte("0"), 0) // matters only on a machine with swap
+	return group, leaf, os.WriteFile(filepath.Join(group, "memory.max"), fmt.Appendf(nil, "%dM", limitMiB), 0)
+}
+
+// createGroup creates the cell's cgroup v2, if it can, and returns the cgroup in which its keeper starts.
+func (c *Cell) createGroup() (leaf string, err error) {
+	if limit := c.cluster.options.MemoryMiB; limit > 0 && legacyBase("memory") == "" {
+		c.group, leaf, err = limitedGroup(c.cluster.Directory, c.Name, limit)
+		return leaf, err
+	}
+
+	c.group = controlGroup(c.cluster.Directory, c.Name)
+	return c.group, nil
+}
 
 // legacyMemoryGroup is like legacyCPUGroup. Without it, the limit that one cell sets for all its workloads would apply
 // to those of the other cells too. If limitMiB is not 0, it limits the whole cell.
@@ -176,7 +210,7 @@ func legacyMemoryGroup(clusterDirectory, cell string, limitMiB int) (string, err
 	base := legacyBase("memory")
 	path := filepath.Join(base, filepath.Base(clusterDirectory), cell)
 	if base == "" || os.MkdirAll(path, 0o755) != nil {
-		if limitMiB > 0 {
+		if base != "" && limitMiB > 0 {
 			return "", errors.New("cannot limit the cell's memory: the cgroup v1 memory hierarchy is not writable")
 		}
 		return "", nil
@@ -193,6 +227,9 @@ func legacyMemoryGroup(clusterDirectory, cell string, limitMiB int) (string, err
 // LimitProgram takes the running processes of a program out of the limit of Options.MemoryMiB, and gives them their own.
 func (c *Cell) LimitProgram(name string, limitMiB int) error {
 	group, err := legacyMemoryGroup(c.cluster.Directory, c.Name+"-"+name, limitMiB)
+	if legacyBase("memory") == "" {
+		_, group, err = limitedGroup(c.cluster.Directory, c.Name+"-"+name, limitMiB)
+	}
 	if err != nil {
 		return err
 	}

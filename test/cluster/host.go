@@ -218,3 +218,25 @@ func (h *Host) groups() (groups []string) {
 
 	return groups
 }
+
+// ShutDown lets systemd power the host off, and waits until it is off.
+func (h *Host) ShutDown(ctx context.Context) error {
+	// The delay lets the login end first.
+	if _, err := h.Run(ctx, "systemd-run --on-active=500ms --timer-property=AccuracySec=10ms systemctl poweroff"); err != nil {
+		return err
+	}
+
+	return WaitFor(ctx, hostTimeout, h.Name+" to shut down", func(context.Context) error {
+		if h.keeper() != 0 || h.diskInUse() {
+			return errors.New("it is still running")
+		}
+		return nil
+	})
+}
+
+// CopyDisk gives the host a copy of another's disk, with a machine ID and a name of its own. Both hosts must be off, and the
+// original must have been shut down.
+func (h *Host) CopyDisk(ctx context.Context, original *Host) error {
+	const script = `cp --remove-destination "$1" "$2"; PATH=$PATH:/usr/sbin; debugfs -w -R 'rm /etc/machine-id' "$2"`
+	return runQuietly("copy the disk of "+original.Name, exec.CommandContext(ctx, "sh", "-ec", script, "sh", original.path("disk"), h.path("disk")))
+}

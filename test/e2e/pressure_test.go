@@ -26,7 +26,7 @@ func startSmallHost(t *testing.T, memoryMiB int, options cluster.Options) networ
 	testenv.Full(t)
 	t.Parallel()
 	if !cluster.CanLimitMemory() {
-		t.Skip("needs root and the cgroup v1 memory hierarchy")
+		t.Skip("needs root and the memory controller")
 	}
 	options.Cells, options.MemoryMiB = 1, memoryMiB
 	return startNetworked(t, options, nil)

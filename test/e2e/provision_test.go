@@ -50,8 +50,10 @@ func (p provisioning) refusals() {
 	p.expect(1, "echo n | script -qec 'colloid init root@host1 --packages v1' /dev/null", "[y/N]", "no host was changed")
 
 	p.on(p.host(1), "systemd-run --unit=other --socket-property=ListenStream=80 true")
-	p.expect(1, "colloid init root@host1 --packages v1", "--no-ingress")
-	p.on(p.host(1), "systemctl stop other.socket")
+	p.on(p.host(1), "mv /dev/fuse /dev/hidden")
+	p.expect(1, "colloid init root@host1 --packages v1", "--no-ingress", "/dev/fuse is missing", "no host was changed")
+	p.shell("colloid init root@host1 --packages v1 --no-ingress --no-sync-volumes --dry-run")
+	p.on(p.host(1), "systemctl stop other.socket; mv /dev/hidden /dev/fuse")
 
 	p.expect(1, `mkdir cut; cp v1/SHA256SUMS* v1/install.sh cut; for deb in v1/*.deb; do head -c 9999 $deb >cut/${deb#v1/}; done
 		colloid init root@host1 --packages cut`, "checksum mismatch")

@@ -432,7 +432,7 @@ func TestANewSyncVolumeTakesALargeRestore(t *testing.T) {
 
 	binaries, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(binaries) == 0 || !cluster.CanLimitMemory() {
-		t.Skip("needs PostgreSQL and the memory controller of cgroup v1")
+		t.Skip("needs PostgreSQL and the memory controller")
 	}
 
 	// Each host has 1 GiB for all its processes and their page cache. As under systemd, blockd has a cgroup of its own.

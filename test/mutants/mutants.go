@@ -393,6 +393,18 @@ var mutants = []mutant{
 		suite: suite{"volumed/mountd", "TestAStalledMountIsKeptOnly"},
 	},
 	{
+		name:  "hosts-all-followers-may-shut-down",
+		file:  "meshd/volumes/synchronous/shutdown.go",
+		edits: []edit{{"m.Responding && !l.isStopping(wire.CellID(m.Cell))", "m.Responding"}},
+		suite: suite{"meshd/volumes/synchronous", "TestTheOwnerLetsOnlyAMinorityShutDown"},
+	},
+	{
+		name:  "hosts-clone-becomes-a-peer",
+		file:  "meshd/volumes/synchronous/group.go",
+		edits: []edit{{"replica != 0 && !g.triage.isClone(cell)", "replica != 0"}},
+		suite: suite{"meshd/volumes/synchronous", "TestACloneDoesNotTakeThePlace"},
+	},
+	{
 		name:  "sick-slow-owner-stays",
 		file:  "meshd/volumes/synchronous/leader.go",
 		edits: []edit{{"!hasOtherReason && !l.isFleeing", "!hasOtherReason"}},

@@ -149,7 +149,8 @@ type replicaFiles struct {
 func (f *replicaFiles) store() store.Files {
 	checksums := joinedFile{f.checksums, f.historyChecksums, store.ChecksumBytes(dataSizeMax)}
 	return store.Files{Log: f.log, Image: f.wholeImage(), Checksums: checksums, Extents: f.extents, Checkpoint: f.checkpoint,
-		Probe: f.probe}
+		Probe:    f.probe,
+		PageSize: int64(os.Getpagesize())}
 }
 
 func (f *replicaFiles) wholeImage() joinedFile { return joinedFile{f.image, f.history, dataSizeMax} }

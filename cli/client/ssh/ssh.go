@@ -8,6 +8,7 @@ package ssh
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -19,6 +20,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -152,7 +154,8 @@ type Process struct {
 	output   *os.File
 	command  *exec.Cmd
 	messages tail
-	exited   chan struct{} // closed after command.Wait
+	opening  atomic.Pointer[string] // the start of the output
+	exited   chan struct{}          // closed after command.Wait
 }
 
 // Start runs a command on the destination. Ctrl-C does not reach ssh, so the caller must call Close.
@@ -201,7 +204,15 @@ func (d Destination) start(moreOptions, words []string) (*Process, error) {
 }
 
 // Read implements io.Reader.
-func (p *Process) Read(b []byte) (int, error) { return p.output.Read(b) }
+func (p *Process) Read(b []byte) (int, error) {
+	n, err := p.output.Read(b)
+	if n > 0 && p.opening.Load() == nil {
+		p.opening.Store(new(string(b[:min(n, openingSize)])))
+	}
+	return n, err
+}
+
+const openingSize = 300
 
 // Write implements io.Writer.
 func (p *Process) Write(b []byte) (int, error) { return p.input.Write(b) }
@@ -239,13 +250,36 @@ type ExitError struct {
 	Status int
 	// Messages holds the end of the error output. It comes from the other host and may contain control characters.
 	Messages string
+
+	opening *string // see WithRefusal
 }
+
+// WithRefusal adds the host's output to the error of a command that never started. A cloud image that forbids root, and nologin(8),
+// explain themselves on standard output. The output of a command that has started may be secret.
+func WithRefusal(err error) error {
+	failure, ok := errors.AsType[*ExitError](err)
+	if !ok || failure.opening == nil {
+		return err
+	}
+
+	messages := failure.Messages + "\nthe host answered: " + strings.TrimSpace(*failure.opening)
+	return &ExitError{Status: failure.Status, Messages: strings.TrimSpace(messages)}
+}
+
+const rateLimitHint = "if sshd is running, a firewall may limit the rate of logins, as `ufw limit ssh` does: " +
+	"wait 30 s, and exempt your address or use ControlMaster"
 
 func (e *ExitError) Error() string {
 	if e.Messages == "" {
 		return fmt.Sprintf("ssh exited with status %d", e.Status)
 	}
-	return strings.ReplaceAll(e.Messages, "\n", "; ")
+
+	// ssh has one exit status for all of its own failures.
+	text := strings.ReplaceAll(e.Messages, "\n", "; ")
+	if e.Status == StatusSSHFailed && strings.Contains(text, "Connection refused") {
+		return text + " (" + rateLimitHint + ")"
+	}
+	return text
 }
 
 // Err waits for ssh to exit. It returns an *ExitError unless the exit status is 0.
@@ -255,7 +289,7 @@ func (p *Process) Err() error {
 		return nil
 	}
 	messages := strings.TrimSpace(strings.ReplaceAll(string(p.messages.text), "\r", ""))
-	return &ExitError{Status: p.command.ProcessState.ExitCode(), Messages: messages}
+	return &ExitError{Status: p.command.ProcessState.ExitCode(), Messages: messages, opening: p.opening.Load()}
 }
 
 // outputMax is the number of bytes that Run accepts from a command.

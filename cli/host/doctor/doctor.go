@@ -8,11 +8,13 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
-	"slices"
+	"regexp"
 	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/cli/host/requirements"
 )
 
 // Levels of a Finding.
@@ -63,6 +65,16 @@ type Host struct {
 // report adds a finding to the current check.
 type report func(level, text, fix string)
 
+func (add report) all(problems []requirements.Problem) {
+	for _, p := range problems {
+		level := Warn
+		if p.IsFatal {
+			level = Fail
+		}
+		add(level, p.Text, p.Fix)
+	}
+}
+
 // Check runs all checks.
 func (h Host) Check() (findings []Finding) {
 	for _, c := range []struct {
@@ -89,12 +101,10 @@ func (h Host) text(path string) string {
 }
 
 func (h Host) kernel(add report) string {
-	release := h.text("proc/sys/kernel/osrelease")
+	host := requirements.Local(h.Files)
+	add.all(host.Kernel())
 	h.checkFeatures(add)
-
-	if limit := h.text("proc/sys/user/max_user_namespaces"); limit == "" || limit == "0" {
-		add(Fail, "user namespaces are disabled, so containers cannot start", "sysctl -w user.max_user_namespaces=15000")
-	}
+	h.checkAppArmor(add)
 
 	// The probe cannot see this setting as root.
 	if h.text("proc/sys/kernel/io_uring_disabled") == "1" && unix.Geteuid() == 0 {
@@ -105,59 +115,26 @@ func (h Host) kernel(add report) string {
 			"sysctl -w net.ipv6.conf.default.disable_ipv6=0, and remove ipv6.disable from the kernel command line")
 	}
 
-	index := h.text("lib/modules/"+release+"/modules.builtin") + h.text("lib/modules/"+release+"/modules.dep")
-	for _, m := range [][3]string{
-		{"overlay", Fail, "images"}, {"veth", Fail, "container networks"}, {"bridge", Fail, "container networks"},
-		{"nf_tables", Fail, "container networks"}, {"wireguard", Warn, "a fast cluster network"},
-	} {
-		if _, err := fs.Stat(h.Files, "sys/module/"+m[0]); err == nil || strings.Contains(index, "/"+m[0]+".ko") {
-			continue
-		}
-		if index == "" {
-			m[1] = Warn // it may be built in
-		}
-		add(m[1], "cannot find the module "+m[0]+", needed for "+m[2], "install the modules of kernel "+release)
-	}
-
-	return "Linux " + release
+	return "Linux " + host.Release()
 }
+
+// checkAppArmor needs root, who alone can list the profiles.
+func (h Host) checkAppArmor(add report) {
+	profiles := h.text("sys/kernel/security/apparmor/profiles")
+	if profiles != "" && !strings.Contains("\n"+profiles, "\ncolloid-container (") {
+		add(Warn, "the AppArmor profile colloid-container is not loaded, so the host's profiles also confine the programs "+
+			"with the same paths in containers", "apparmor_parser --replace /etc/apparmor.d/colloid-container, and restart those containers")
+	}
+}
+
+var allowsUnlimited = regexp.MustCompile(`(?m)^\s*allow_unlimited\s*(true\b|[#;]|$)`)
 
 func (h Host) cgroups(add report) string {
-	if _, err := fs.Stat(h.Files, "sys/fs/cgroup/cgroup.controllers"); err != nil {
-		add(Warn, "cgroup v2 is not the only hierarchy, so limits are weaker or missing",
-			"boot with systemd.unified_cgroup_hierarchy=1")
-		if !strings.Contains(h.text("proc/self/mounts"), " cgroup2 ") {
-			add(Warn, "without cgroup v2 the kernel cannot enforce a volume's lease, so after a pause of this host "+
-				"a workload can briefly answer beside its successor", "boot with systemd.unified_cgroup_hierarchy=1")
-		}
-		return ""
-	}
+	policy := filepath.Join(filepath.Dir(h.MountPolicy), "runnerd.policy")
+	isOptional := allowsUnlimited.MatchString(h.text(strings.TrimPrefix(policy, "/")))
 
-	for _, name := range []string{"cpu", "memory", "pids"} {
-		switch {
-		case slices.Contains(strings.Fields(h.text("sys/fs/cgroup/cgroup.controllers")), name):
-		case h.hasLegacyController(name):
-			add(Warn, "the "+name+" controller belongs to cgroup v1, so its limits may be weaker", "boot with cgroup_no_v1=all")
-		default:
-			add(Fail, "the "+name+" controller is missing, so containers are refused",
-				"enable it (cgroup_enable="+name+" on the kernel command line), "+
-					"or run `colloid cluster policy add runnerd allow_unlimited`")
-		}
-	}
-
+	add.all(requirements.Local(h.Files).Cgroups(isOptional))
 	return "v2 with cpu, memory and pids"
-}
-
-// hasLegacyController reports whether a controller is mounted as a cgroup v1 hierarchy, where runnerd also looks for it.
-func (h Host) hasLegacyController(name string) bool {
-	for line := range strings.Lines(h.text("proc/self/mounts")) {
-		fields := strings.Fields(line)
-		if len(fields) > 3 && fields[2] == "cgroup" && slices.Contains(strings.Split(fields[3], ","), name) {
-			return true
-		}
-	}
-
-	return false
 }
 
 const (

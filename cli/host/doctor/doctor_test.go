@@ -80,3 +80,15 @@ func TestDroppingFirewallIsFound(t *testing.T) {
 
 	expect(t, Host{Files: fstest.MapFS{}}, "inet f i drops incoming", "inet f w drops forwarded")
 }
+
+func TestMissingAppArmorProfileIsFound(t *testing.T) {
+	for profiles, want := range map[string]bool{"": false, "mosquitto (enforce)": true, "a (enforce)\ncolloid-container (enforce)": false} {
+		host := Host{Files: fstest.MapFS{"sys/kernel/security/apparmor/profiles": {Data: []byte(profiles)}}}
+
+		warns := false
+		host.checkAppArmor(func(_, _, _ string) { warns = true })
+		if warns != want {
+			t.Errorf("with the profiles %q, doctor warns: %v", profiles, warns)
+		}
+	}
+}

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"colloid.net/cli/host/requirements"
 )
 
 var allowsSyncVolumes = regexp.MustCompile(`(?m)^\s*sync_volumes\s+true\b`)
@@ -19,17 +21,12 @@ func (h Host) syncVolumes(add report) string {
 		return "snapshots only; mountd.policy does not allow synchronous volumes"
 	}
 
+	add.all(requirements.Local(h.Files).SyncVolumes())
+
 	exists := func(path string) bool {
 		_, err := fs.Stat(h.Files, path)
 		return err == nil
 	}
-	if !exists("dev/fuse") {
-		add(Fail, "/dev/fuse is missing, so synchronous volumes cannot be mounted", "modprobe fuse")
-	}
-	if !exists("dev/loop-control") {
-		add(Fail, "/dev/loop-control is missing, so synchronous volumes cannot be mounted", "modprobe loop")
-	}
-
 	if !exists("usr/sbin/mkfs.ext4") && !exists("sbin/mkfs.ext4") {
 		add(Fail, "mkfs.ext4 is missing, so synchronous volumes cannot be created", "install the package e2fsprogs")
 	}

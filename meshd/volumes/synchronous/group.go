@@ -623,8 +623,8 @@ func (g *group) peers() (peers []*blockpb.Peer) {
 		replica := g.reports[cell].Status.Replica
 		isTrusted := !g.departed(cell) && g.host.Authority().Admitted(cell)
 
-		isKnown := host != nil && replica != 0
-		if cell != g.self && isTrusted && isKnown && !g.triage.isClone(cell) {
+		isKnown := host != nil && replica != 0 && !g.triage.isClone(cell)
+		if cell != g.self && isTrusted && isKnown {
 			peer := &blockpb.Peer{Replica: replica, Key: host.Key, Address: address.String()}
 			if inside := g.config.Network.HostAddress(cell); inside.IsValid() {
 				peer.Fallback = netip.AddrPortFrom(inside, address.Port()).String()

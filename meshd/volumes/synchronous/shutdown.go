@@ -48,7 +48,8 @@ func (t triage) mayBeUsedElsewhere() bool {
 
 	return slices.ContainsFunc(t.local.Members, func(m *blockpb.Member) bool {
 		cell := wire.CellID(m.Cell)
-		mayOwn := cell == owner || (m.Voter && t.alive(cell) && !t.waitsForOwner())
+		mayTakeOver := m.Voter && t.alive(cell) && !t.waitsForOwner()
+		mayOwn := cell == owner || mayTakeOver
 		return mayOwn && cell != t.self && !t.isStopping(cell)
 	})
 }

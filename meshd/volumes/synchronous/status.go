@@ -309,7 +309,8 @@ func (r reporter) reportSilentReplicas() {
 	for _, cell := range r.replicas() {
 		s := r.reports[cell].Status
 		isSilent := slices.ContainsFunc(leader.Status.Members, func(m *blockpb.Member) bool { return m.Replica == s.Replica && !m.Responding })
-		if isSilent && r.available(cell) && !r.member(cell).Suspected && !r.triage.isClone(cell) {
+		shouldAnswer := r.available(cell) && !r.member(cell).Suspected && !r.triage.isClone(cell)
+		if isSilent && shouldAnswer {
 			alarm := api.AlarmVolumeReplicaSilent.Warning(fmt.Sprintf("the replica on cell %v does not answer the owner", cell),
 				fmt.Sprintf("the firewalls of both hosts must accept TCP port %d, at least on the interface "+
 					clusternet.Device+" (`ufw allow in on colloid+`)", r.hosts[cell].GetPort()))

@@ -60,6 +60,8 @@ type Files struct {
 	// Probe returns nil if the disk, and not only a cache, can still read something. That tells a bad sector from an outage.
 	// Without it, every read error counts as an outage.
 	Probe func() error
+	// PageSize is the unit in which Linux reads the files from the disk, in bytes. It is 16 or 64 KiB on some arm64 hosts. 0 means 4 KiB.
+	PageSize int64
 }
 
 // Identity holds the properties of a replica that are chosen when it is created.

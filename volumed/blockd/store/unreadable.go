@@ -1,31 +1,26 @@
 package store
 
 import (
+	"cmp"
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
 )
-
-// pageSize is the unit in which Linux reads a file from the disk. It is 16 or 64 KiB on some arm64 hosts.
-var pageSize = int64(os.Getpagesize())
 
 // tolerantFile reads a page with a bad sector as zeros. Every file of a replica has checksums that zeros do not satisfy by
 // accident, so an unreadable page is then handled like any other wrong data.
 type tolerantFile struct {
 	File
-	probe func() error // see Files.Probe
+	probe    func() error // see Files.Probe
+	pageSize int64
 
 	unreadable atomic.Int64 // counts the reads of pages that returned zeros in their place
 	hasCleared atomic.Bool  // a write has replaced such a page with zeros
 }
 
 func (files Files) tolerant(file File) *tolerantFile {
-	return &tolerantFile{File: file, probe: files.Probe}
+	return &tolerantFile{File: file, probe: files.Probe, pageSize: cmp.Or(files.PageSize, 4096)}
 }
-
-// largestFolio is the most that Linux caches as one piece, in bytes: a huge page, but at most 2,048 pages.
-var largestFolio = min(pageSize/8, 2048) * pageSize
 
 func evict(file File, offset, length int64) {
 	if cached, ok := file.(cachedFile); ok {
@@ -51,8 +46,8 @@ func (f *tolerantFile) Read(p []byte, offset int64) error {
 
 	whole := span{offset, int64(len(p))}
 	f.splitFolios(whole)
-	for start := offset - offset%pageSize; start < offset+whole.length; start += pageSize {
-		part := whole.intersect(span{start, pageSize})
+	for start := offset - offset%f.pageSize; start < offset+whole.length; start += f.pageSize {
+		part := whole.intersect(span{start, f.pageSize})
 		isBad, err := f.readPage(part.in(p, offset), part.offset)
 		if err != nil {
 			return err
@@ -68,6 +63,8 @@ func (f *tolerantFile) Read(p []byte, offset int64) error {
 
 // splitFolios makes Linux cache a range in single pages. A bad sector fails every read of the folio that holds it.
 func (f *tolerantFile) splitFolios(part span) {
+	// The most that Linux caches as one piece is a huge page, but no more than 2,048 pages.
+	largestFolio := min(f.pageSize/8, 2048) * f.pageSize
 	start := part.offset - part.offset%largestFolio
 	end := (part.offset + part.length + largestFolio - 1) / largestFolio * largestFolio
 	f.Evict(start, end-start)
@@ -107,8 +104,8 @@ func (f *tolerantFile) change(part span, operation func() error) error {
 
 	var partial []int64
 	for _, edge := range []int64{part.offset, part.offset + part.length} {
-		if edge%pageSize != 0 {
-			partial = append(partial, edge-edge%pageSize)
+		if edge%f.pageSize != 0 {
+			partial = append(partial, edge-edge%f.pageSize)
 		}
 	}
 	if len(partial) == 0 {
@@ -125,14 +122,14 @@ func (f *tolerantFile) change(part span, operation func() error) error {
 }
 
 func (f *tolerantFile) clearIfBad(page int64) error {
-	f.splitFolios(span{page, pageSize})
-	isBad, err := f.readPage(make([]byte, pageSize), page)
+	f.splitFolios(span{page, f.pageSize})
+	isBad, err := f.readPage(make([]byte, f.pageSize), page)
 	if !isBad {
 		return err
 	}
 
 	f.hasCleared.Store(true)
-	return f.File.Write(make([]byte, pageSize), page)
+	return f.File.Write(make([]byte, f.pageSize), page)
 }
 
 // TakeCleared reports whether a write has met a bad page since the last call. The sectors that shared the page, or whose

@@ -27,11 +27,8 @@ func (f *badFirstPage) Write(p []byte, offset int64) error {
 }
 
 func TestAWriteRepairsABadPageOfAnySize(t *testing.T) {
-	defer func(original int64) { pageSize = original }(pageSize)
-
 	for _, size := range []int64{4 << 10, 16 << 10, 64 << 10} {
-		pageSize = size
-		file := Files{Probe: func() error { return nil }}.tolerant(&badFirstPage{size: size})
+		file := Files{PageSize: size, Probe: func() error { return nil }}.tolerant(&badFirstPage{size: size})
 		if err := file.Write(make([]byte, 4<<10), size-4<<10); err != nil {
 			t.Errorf("with pages of %d bytes: %v", size, err)
 		}

@@ -1,0 +1,63 @@
+package provision
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/ipc/api"
+)
+
+func TestARebootListsItsInterruptions(t *testing.T) {
+	onA := []api.InstanceInfo{{Cell: "a"}}
+	status := &api.Status{
+		Cells: []api.CellInfo{{ID: "a", State: api.MemberAlive}, {ID: "b", State: api.MemberAlive}},
+		Workloads: []api.WorkloadStatus{
+			{Key: "stateful.pinned", Instances: onA},
+			{Key: "stateful.sidecar", Instances: onA},
+			{Key: "stateful.free", Instances: onA},
+			{Key: "spread.everywhere", Instances: []api.InstanceInfo{{Cell: "a"}, {Cell: "b"}}},
+		},
+		Volumes: []api.VolumeStatus{
+			{Name: "shared-0", Owner: "a", Workloads: []string{"stateful.pinned", "stateful.sidecar"}},
+			{Name: "free-0", Owner: "a", Workloads: []string{"stateful.free"}},
+			{Name: "pair-0", Owner: "b", Replicas: []api.VolumeReplica{{Cell: "a", Voter: true}, {Cell: "b", Voter: true}}},
+		},
+	}
+
+	staying, interruptions := withVolumes(status, "a", []string{"stateful.pinned", "spread.everywhere"})
+	if !slices.Contains(staying, "shared-0") || slices.Contains(staying, "free-0") {
+		t.Errorf("the drain does not wait for %q", staying)
+	}
+	if want := []string{"volume pair-0", "pinned is down", "sidecar is down"}; !slices.EqualFunc(interruptions, want, strings.HasPrefix) {
+		t.Errorf("got %q, want %q", interruptions, want)
+	}
+}
+
+func TestAStoppedVolumeMustBeReplicatedToo(t *testing.T) {
+	for _, isCurrent := range []bool{false, true} {
+		replicas := []api.VolumeReplica{{Member: true, Reachable: true, Current: isCurrent}}
+		if isReplicated(api.VolumeStatus{State: api.VolumeStopped, Replication: api.ReplicationSync, Replicas: replicas}) != isCurrent {
+			t.Errorf("the result is wrong for %+v", replicas)
+		}
+	}
+}
+
+func TestARebootWaitsOnlyForOurOwnDNSRecords(t *testing.T) {
+	for policy, want := range map[string]time.Duration{
+		"dns_ttl 5m": 0,
+		"dns_provider route53 id secret; dns_zone a.test":                           90*time.Second + withdrawalTime,
+		"dns_provider route53 id secret; dns_zone a.test\ndns_ttl 5m\ndns_delay 1m": 6*time.Minute + withdrawalTime,
+	} {
+		h := &rebootHost{cell: "a", plannedHost: &plannedHost{
+			contents: map[string]string{"/etc/colloid/edged.policy": "listen http :80\n" + policy},
+			status:   &api.Status{Ingress: &api.Ingress{Edges: []api.Edge{{Cell: "a"}, {Cell: "b"}}}},
+		}}
+
+		r := &reboot{hosts: []*rebootHost{h}}
+		if got := r.recordLifetime(h); got != want {
+			t.Errorf("with %q: got %v, want %v", policy, got, want)
+		}
+	}
+}
