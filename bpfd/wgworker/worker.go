@@ -144,6 +144,10 @@ const systemCalls = `accept4 geteuid getsockopt brk clock_gettime clock_nanoslee
 	sendmmsg sendmsg set_robust_list sigaltstack tgkill write writev`
 
 func confine() error {
+	// no_new_privs belongs to a thread, so the same thread must load the filter.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
 	return seccomp.LoadFilter(seccomp.Filter{NoNewPrivs: true, Flag: seccomp.FilterFlagTSync, Policy: seccomp.Policy{
 		DefaultAction: seccomp.ActionErrno,
 		Syscalls:      []seccomp.SyscallGroup{{Action: seccomp.ActionAllow, Names: strings.Fields(systemCalls)}},
