@@ -35,9 +35,6 @@ func databaseAdvice(steps []Step) (lines []string) {
 
 		name := client.NameOf(database.Key)
 		isRouted := func(st Step) bool { return st.Spec.Project == project && len(st.Spec.Ingress) > 0 }
-		isDependant := func(st Step) bool {
-			return slices.ContainsFunc(st.Spec.DependsOn, func(d workload.Dependency) bool { return d.Name == name })
-		}
 		if !slices.ContainsFunc(steps, isRouted) {
 			continue
 		}
@@ -47,7 +44,7 @@ func databaseAdvice(steps []Step) (lines []string) {
 		if database.Spec.Health.Kind == workload.HealthDefault {
 			remedies = append(remedies, fmt.Sprintf("  add to %s: healthcheck: {test: %s, interval: 2s, start_period: 2m}", service, check))
 		}
-		if !slices.ContainsFunc(steps, isDependant) {
+		if !slices.ContainsFunc(dependantsOf(database, steps), isRouted) {
 			remedies = append(remedies, fmt.Sprintf("  add to the services that use it: depends_on: {%s: {condition: service_healthy}}", service))
 		}
 		if len(remedies) > 0 {
@@ -57,4 +54,20 @@ func databaseAdvice(steps []Step) (lines []string) {
 	}
 
 	return lines
+}
+
+// dependantsOf returns the steps whose workloads depend on a database, directly or indirectly.
+func dependantsOf(database Step, steps []Step) []Step {
+	found := []Step{database}
+	for i := 0; i < len(found); i++ {
+		namesIt := func(d workload.Dependency) bool { return d.Name == client.NameOf(found[i].Key) }
+		for _, st := range steps {
+			isKnown := slices.ContainsFunc(found, func(other Step) bool { return other.Key == st.Key })
+			if !isKnown && slices.ContainsFunc(st.Spec.DependsOn, namesIt) {
+				found = append(found, st)
+			}
+		}
+	}
+
+	return found[1:]
 }

@@ -41,6 +41,13 @@ func TestAdviceForTheDatabaseOfASite(t *testing.T) {
 	expect(false, false)
 	web.Ingress = []workload.Ingress{{Host: "shop.test"}}
 	expect(true, true)
+
+	worker := &workload.Spec{Project: "shop", DependsOn: []workload.Dependency{{Name: "shop-db"}}}
+	steps = append(steps, Step{Desired: Desired{Key: "spread.shop-worker", Spec: worker}})
+	expect(true, true)
+	web.DependsOn = []workload.Dependency{{Name: "shop-worker"}}
+	expect(true, false)
+
 	web.DependsOn = []workload.Dependency{{Name: "shop-db"}}
 	expect(true, false)
 	database.Health.Kind = workload.HealthExec

@@ -218,6 +218,38 @@ func (v *views) dependencies(view *workloadView) []*workloadView {
 	return found[1:]
 }
 
+// required returns the workloads without which a routed workload probably cannot work.
+func (v *views) required(routed *workloadView) []*workloadView {
+	declared := v.dependencies(routed)
+
+	// A volume that the routed workload shares, as nginx does with php-fpm, is not a database's.
+	hasOwnVolumes := func(other *workloadView) bool {
+		isShared := routed.hasVolumes() && other.spec.GroupName(other.key) == routed.spec.GroupName(routed.key)
+		return other.hasVolumes() && !isShared
+	}
+	if slices.ContainsFunc(declared, hasOwnVolumes) {
+		return declared
+	}
+
+	// Many files have no depends_on, or have it only from a proxy to the application. Their databases can be told by
+	// their volumes. A service that depends_on does name is either required already, or was declared optional.
+	named := []*workloadView{routed}
+	for _, view := range append([]*workloadView{routed}, declared...) {
+		for _, d := range view.spec.DependsOn {
+			named = append(named, v.named(d.Name))
+		}
+	}
+
+	required := declared
+	for _, other := range v.members(routed) {
+		if other.hasVolumes() && !slices.Contains(named, other) {
+			required = append(required, other)
+		}
+	}
+
+	return required
+}
+
 // servesDependants reports whether a planned stop of a local instance has to wait for services that depend on it and are
 // stopping themselves. A worker needs its queue to hand its jobs back.
 func (g *gaps) servesDependants(view *workloadView, l *localInstance) bool {
@@ -247,7 +279,7 @@ func (o *Orchestrator) Project(key string) (list []gap.Member) {
 		members = []*workloadView{routed}
 	}
 
-	dependencies := o.views.dependencies(routed)
+	required := o.views.required(routed)
 	for _, view := range members {
 		if view.spec.Schedule != "" || view.spec.Run != 0 {
 			continue
@@ -256,21 +288,20 @@ func (o *Orchestrator) Project(key string) (list []gap.Member) {
 		// An edge may ask before the decision that follows a change, and would not ask again for a second.
 		o.gaps.observe(view)
 
-		// Many files have no depends_on. Their databases can be told by their volumes.
-		seemsRequired := len(routed.spec.DependsOn) == 0 && view != routed && view.hasVolumes()
 		list = append(list, gap.Member{
 			Tracker: view.service.Tracker, Key: view.key, IsJob: view.isJob(),
-			IsRequired: seemsRequired || slices.Contains(dependencies, view),
+			IsRequired: slices.Contains(required, view),
 			IsExpected: o.ExpectsInstance(view.key),
 			LastHeard:  view.service.lastHeard,
-			Rollout:    o.rolloutOf(view),
+			Rollout:    o.rolloutOf(view, routed),
 		})
 	}
 
 	return list
 }
 
-func (o *Orchestrator) rolloutOf(view *workloadView) gap.Rollout {
+// rolloutOf returns the progress of a workload's revision, as the visitors of routed see it.
+func (o *Orchestrator) rolloutOf(view, routed *workloadView) gap.Rollout {
 	r := gap.Rollout{Digest: view.digest, RestoreID: view.restoreID}
 	if view.isJob() {
 		r.IsComplete = !view.shouldRun()
@@ -283,7 +314,11 @@ func (o *Orchestrator) rolloutOf(view *workloadView) gap.Rollout {
 		switch {
 		case i.Digest == view.digest:
 			r.HasBeenReady = r.HasBeenReady || i.Proven
-		case i.State == schema.EndpointReady && o.gaps.isReachable(cell) && !view.standsBy(cell, i):
+		case !o.gaps.isReachable(cell):
+		case view != routed && (i.IsRunning() || i.State == schema.EndpointStopping):
+			// Unlike an edge, the routed service may use its pooled connections to an old instance until that exits.
+			r.HasPredecessor = true
+		case i.State == schema.EndpointReady && !view.standsBy(cell, i):
 			r.HasPredecessor = true
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
+	"colloid.net/test/e2e/debimage"
 )
 
 // shopRelease describes a project whose front end keeps its data in a journal. Like many Compose files, it has neither
@@ -153,6 +154,32 @@ func TestAStoppedReleaseStaysFailed(t *testing.T) {
 	n.shows(cell, "releases shop", "failed", 1)
 
 	n.run(cell, 0, "stop", "shop", "--wait")
+	n.shows(cell, "releases shop", "failed", 1)
+}
+
+// nginx keeps its connections to the previous instance of a backend until that instance exits.
+func TestAnOldBackendDoesNotVouchForARelease(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	options := cluster.Options{Cells: 1, Helpers: []string{"edged"}, HelperPolicies: map[string]string{"edged": "listen http :80\n"}}
+	n := startNetworked(t, options, nil)
+	cell := n.Cells[0]
+
+	n.registry.Push(t, "app:good", debimage.Nginx(t, "server { listen 80; return 200 ok; }"))
+	n.registry.Push(t, "app:bad", debimage.Nginx(t, "server { listen 80; return 500 broken; }"))
+	n.registry.Push(t, "web:1", debimage.Nginx(t, `upstream pool { server app; keepalive 4; }
+		server { listen 80; proxy_http_version 1.1; proxy_set_header Connection ""; location / { proxy_pass http://pool; } }`))
+	file := func(app, deadline string) string {
+		return n.file(fmt.Sprintf(`spread app { project shop; image %s; port 80; update min_ready=1s deadline=%s }
+			spread web { project shop; image %s; depends_on app; update min_ready=1s; ingress shop.test port=80 tls=none }`,
+			n.in(app), deadline, n.in("web:1")))
+	}
+
+	n.run(cell, 0, "apply", "--wait", "-f", file("app:good", "2m"))
+	_, err := cell.Command(t.Context(), "apply", "--wait", "-f", file("app:bad", "15s"))
+	if !strings.Contains(fmt.Sprint(err), "shop.test still does not work") {
+		t.Fatalf("apply --wait of a backend that serves only errors: got %v", err)
+	}
 	n.shows(cell, "releases shop", "failed", 1)
 }
 

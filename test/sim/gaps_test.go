@@ -118,3 +118,54 @@ func TestGaps_TwoBadRevisionsDoNotExcuseEachOther(t *testing.T) {
 		t.Error("neither update has failed, so neither previous revision is back")
 	}
 }
+
+// member returns a service as the routes of another service of its project see it.
+func (s site) member(routed, key string) gap.Member {
+	project := s.first().Orchestrator().Project(routed)
+	return project[slices.IndexFunc(project, func(m gap.Member) bool { return m.Key == key })]
+}
+
+func inShop(dependencies ...workload.Dependency) func(*workload.Spec) {
+	return func(w *workload.Spec) { w.Project, w.DependsOn = "shop", dependencies }
+}
+
+func TestGaps_WhichServicesAPostWaitsFor(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("stateful.db", "/bin/a", 0, inShop(), withVolume)
+	s.release("stateful.metrics", "/bin/a", 0, inShop(), withVolume)
+	s.release("spread.app", "/bin/a", 0, inShop())
+
+	for _, test := range []struct {
+		dependsOn   []workload.Dependency
+		db, metrics bool
+	}{
+		{nil, true, true},
+		{[]workload.Dependency{{Name: "db"}}, true, false},
+		{[]workload.Dependency{{Name: "app"}}, true, true},
+		{[]workload.Dependency{{Name: "metrics", Optional: true}}, true, false},
+	} {
+		s.release("spread.web", "/bin/a", time.Second, inShop(test.dependsOn...))
+		db, metrics := s.member("spread.web", "stateful.db"), s.member("spread.web", "stateful.metrics")
+		if db.IsRequired != test.db || metrics.IsRequired != test.metrics {
+			t.Errorf("%+v: got db %v and metrics %v", test, db.IsRequired, metrics.IsRequired)
+		}
+	}
+}
+
+func TestGaps_TheRolloutOfABackendEndsWithItsOldProcess(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1, Machine{})
+	s.release("spread.app", imageLingers, 0, inShop(), func(w *workload.Spec) { w.StopGraceSeconds = 30 })
+	s.release("spread.web", "/bin/a", 20*time.Second, inShop())
+
+	s.release("spread.app", "/bin/b", 20*time.Second, inShop())
+	if got := s.member("spread.web", "spread.app").Rollout; !got.IsComplete || !got.HasPredecessor {
+		t.Errorf("while the old process can answer on open connections: got %+v", got)
+	}
+
+	s.pass(30 * time.Second)
+	if got := s.member("spread.web", "spread.app").Rollout; got.HasPredecessor {
+		t.Errorf("after its exit: got %+v", got)
+	}
+}

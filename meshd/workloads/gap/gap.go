@@ -138,7 +138,7 @@ type Member struct {
 // Rollout tells how far a workload's revision has come. Once the rollout is over, only the next one changes it.
 type Rollout struct {
 	Digest, RestoreID uint64
-	HasPredecessor    bool // an instance of another revision still gets requests
+	HasPredecessor    bool // an instance of another revision may still get requests
 	HasBeenReady      bool
 	IsComplete        bool // a service's revision is good, or a job has finished
 }
