@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/internal/projects"
 	"colloid.net/ipc/api"
 )
 
@@ -27,7 +28,7 @@ type outagesView struct {
 
 func (s *server) outages(w http.ResponseWriter, r *http.Request) {
 	events := s.Feed.Latest().Outages
-	view := outagesView{Outages: api.Outages(events, r.PathValue("name"))}
+	view := outagesView{Outages: projects.Outages(events, r.PathValue("name"))}
 	for _, e := range events {
 		if e.Unwatched != nil {
 			view.Unwatched = append(view.Unwatched, *e.Unwatched)

@@ -122,7 +122,7 @@ func printProjectVolumes(w io.Writer, status *api.Status, list []api.VolumeStatu
 
 // printOutages prints the latest outages, newest first. Only routes have outages, so a project without any gets no section.
 func printOutages(w io.Writer, status *api.Status, project string, events []api.Event) error {
-	outages := api.Outages(events, project)
+	outages := projects.Outages(events, project)
 	slices.Reverse(outages)
 
 	hasRoute := status.Ingress != nil && slices.ContainsFunc(status.Ingress.Routes, func(r api.Route) bool { return r.Project == project })

@@ -35,16 +35,19 @@ func TestOutagesAreNewestFirstAndAdmitWhatWasMissed(t *testing.T) {
 	status := &api.Status{Cell: api.CellSelf{ID: "00000000000000a1"}, Cells: []api.CellInfo{{ID: "00000000000000a1", Hostname: "one"}}}
 	events := []api.Event{
 		{Outage: &api.Outage{Project: "shop", Route: "shop.test", Start: at(0), End: at(12), Cause: "no instance"}},
+		{Outage: &api.Outage{Project: "shop", Route: "shop.test/api", Start: at(1), End: at(14), Cause: "status 502"}},
+		{Outage: &api.Outage{Project: "shop", Route: "old.test", Start: at(2), Cause: "status 503"}},
 		{Outage: &api.Outage{Project: "blog", Route: "blog.test", Start: at(1)}},
 		{Unwatched: &api.Period{From: at(20), To: at(50)}},
 		{Outage: &api.Outage{Project: "shop", Route: "shop.test", Start: at(55), Cause: "status 500"}},
 	}
 
 	const want = `
-OUTAGES  2 in the last 30 days, as seen by one
-START            DURATION  ROUTE      CAUSE
-Mar 14 09:00:55  ongoing   shop.test  status 500
-Mar 14 09:00:00  12s       shop.test  no instance
+OUTAGES  3 in the last 30 days, as seen by one
+START            DURATION  ROUTE         CAUSE
+Mar 14 09:00:55  ongoing   shop.test     status 500
+Mar 14 09:00:02  ongoing   old.test      status 503
+Mar 14 09:00:00  14s       shop.test +1  no instance
   one may have missed outages: it was not watching for 30s in all, most recently until Mar 14 09:00:50
 `
 	var got strings.Builder

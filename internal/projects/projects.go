@@ -73,10 +73,10 @@ func List(status *api.Status) []Project {
 }
 
 // calmStates lists the states that are no fault, calmest first. Any other state is more urgent. Waiting comes early, because
-// the service that is waited for says more.
+// the service that is waited for says more. An updating service still serves, whereas a starting one lacks an instance.
 var calmStates = []api.WorkloadState{
 	api.WorkloadEnded, api.WorkloadScheduled, api.WorkloadOK, Stopped,
-	api.WorkloadWaiting, api.WorkloadStarting, api.WorkloadUpdating, Restoring,
+	api.WorkloadWaiting, api.WorkloadUpdating, api.WorkloadStarting, Restoring,
 }
 
 func urgency(state api.WorkloadState) int {

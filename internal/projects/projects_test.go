@@ -44,6 +44,7 @@ func TestStateNamesTheCause(t *testing.T) {
 		{"degraded", "", func(s *api.Status, _ []api.WorkloadStatus) { s.Volumes[0].State = "behind" }},
 		{"degraded", "", func(s *api.Status, w []api.WorkloadStatus) { s.Alarms[0].Affects = []string{w[web].Key} }},
 		{"failed", "migrate", func(_ *api.Status, w []api.WorkloadStatus) { w[migrate].State, w[web].State = "failed", "waiting" }},
+		{"starting", "db", func(_ *api.Status, w []api.WorkloadStatus) { w[web].State, w[db].State = "updating", "starting" }},
 		{"route-failed", "web", func(_ *api.Status, w []api.WorkloadStatus) { w[web].RouteProblem = "500" }},
 		{"crash-loop", "db", func(_ *api.Status, w []api.WorkloadStatus) { w[web].RouteProblem, w[db].State = "500", "crash-loop" }},
 		{"from-a-later-version", "db", func(_ *api.Status, w []api.WorkloadStatus) { w[db].State = "from-a-later-version" }},

@@ -25,6 +25,8 @@ import (
 type specs struct {
 	network.Workloads
 	byKey map[string]*workload.Spec
+	// others are the other members of every workload's project.
+	others *[]gap.Member
 }
 
 func (specs) Endpoints(string) []controller.Endpoint {
@@ -36,7 +38,8 @@ func (specs) HasExposed() bool { return true }
 func (specs) ExpectsInstance(string) bool { return true }
 
 func (s specs) Project(key string) []gap.Member {
-	return []gap.Member{{Key: key, Rollout: gap.Rollout{Digest: s.byKey[key].InstanceDigest()}}}
+	routed := gap.Member{Key: key, Rollout: gap.Rollout{Digest: s.byKey[key].InstanceDigest()}}
+	return append([]gap.Member{routed}, *s.others...)
 }
 
 func (s specs) Named(name string) (string, *workload.Spec) {
@@ -67,12 +70,13 @@ type testCell struct {
 	t       *testing.T
 	ingress *Controller
 	specs   map[string]*workload.Spec
+	others  []gap.Member
 }
 
 func newCell(t *testing.T) *testCell {
 	c := &testCell{Host: controllertest.New(1, 2, 3), t: t}
 	c.specs = map[string]*workload.Spec{"spread.web": routed(workload.Ingress{Host: "example.com"})}
-	workloads := specs{byKey: c.specs}
+	workloads := specs{byKey: c.specs, others: &c.others}
 	bodies := blobs.New(c, blobs.Config{Disk: noDisk{}})
 	c.ingress = New(c, workloads, network.New(c, noPaths{}, workloads, network.Config{}), bodies)
 	c.Register(c.ingress.Registration())

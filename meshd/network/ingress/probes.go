@@ -50,7 +50,7 @@ func (c *Controller) encodeProbe(route api.Route, result *api.ProbeResult) []byt
 	switch {
 	case c.probePath(route) == "" || (result == nil && !exists):
 		return nil
-	case c.isStopped(route):
+	case c.isStopped(route.Workload):
 		record.IsOutdated = true
 		record.Since = time.Time{}
 	case result == nil:
@@ -77,8 +77,8 @@ func (c *Controller) isProxied(route api.Route) bool {
 	return route.Rules[workload.RuleRedirect] == "" && route.Rules[workload.RuleMaintenance] == ""
 }
 
-func (c *Controller) isStopped(route api.Route) bool {
-	_, spec := c.workloads.Named(route.Workload)
+func (c *Controller) isStopped(name string) bool {
+	_, spec := c.workloads.Named(name)
 	return spec != nil && spec.Replicas == 0 && !spec.EveryCell
 }
 
@@ -104,7 +104,7 @@ func (c *Controller) rolloutOf(route api.Route, project []gap.Member) uint64 {
 // probeOrder tells the local edge how to probe a route. up lists the edges whose records are current.
 func (c *Controller) probeOrder(route api.Route, project []gap.Member, up []wire.CellID) api.ProbeOrder {
 	order := api.ProbeOrder{Path: c.probePath(route)}
-	if order.Path == "" || c.isStopped(route) {
+	if order.Path == "" || c.isStopped(route.Workload) {
 		return api.ProbeOrder{}
 	}
 
@@ -147,7 +147,7 @@ func (c *Controller) probeOf(route api.Route, project []gap.Member, up []wire.Ce
 
 	rollout := c.rolloutOf(route, project)
 	probe := &api.RouteProbe{State: api.ProbePending}
-	isStopped := c.isStopped(route)
+	isStopped := c.isStopped(route.Workload)
 	if isStopped {
 		probe.State = api.ProbeStopped
 	}
@@ -201,6 +201,10 @@ func (c *Controller) checkProbe(page *api.Status, route api.Route) {
 		return
 	}
 
+	text := route.Name() + " is down: " + route.Probe.Failure
+	hint := "see `" + cmdline.Format("colloid logs %s", cmp.Or(route.Project, route.Workload)) +
+		"`; if that page is meant to fail, name another with probe= in the ingress line"
+
 	for _, m := range c.projectOf(route) {
 		namesCause := func(a api.Alarm) bool {
 			return a.Severity == api.Critical && slices.Contains(causeCodes, a.Code) && a.Concerns(m.Key)
@@ -208,12 +212,15 @@ func (c *Controller) checkProbe(page *api.Status, route api.Route) {
 		if (m.IsRequired || m.Key == key) && slices.ContainsFunc(page.Alarms, namesCause) {
 			return
 		}
+
+		// A stopped service has no alarm of its own.
+		if name := schema.WorkloadName(m.Key); m.IsRequired && !m.IsJob && c.isStopped(name) {
+			text += "; " + name + " is stopped"
+			hint = "if the site needs that service, run `" + cmdline.Format("colloid start %s", name) + "`"
+		}
 	}
 
-	hint := "see `" + cmdline.Format("colloid logs %s", cmp.Or(route.Project, route.Workload)) +
-		"`; if that page is meant to fail, name another with probe= in the ingress line"
-	page.Raise(api.AlarmRouteFailing.Critical(route.Name()+" is down: "+route.Probe.Failure, hint).
-		ForRoute(route.Name()).ForWorkload(key).Everywhere())
+	page.Raise(api.AlarmRouteFailing.Critical(text, hint).ForRoute(route.Name()).ForWorkload(key).Everywhere())
 }
 
 var absences = map[gap.Cause]string{
@@ -231,7 +238,7 @@ func (c *Controller) Sites() (sites []events.Site, isKnown bool) {
 
 	up := c.reportingEdges()
 	for _, route := range routes {
-		if c.isProxied(route) && !c.isStopped(route) {
+		if c.isProxied(route) && !c.isStopped(route.Workload) {
 			sites = append(sites, c.siteOf(route, up))
 		}
 	}
@@ -265,7 +272,7 @@ func (c *Controller) siteOf(route api.Route, up []wire.CellID) events.Site {
 func (c *Controller) whyDown(route api.Route, project []gap.Member, up []wire.CellID) string {
 	var facts []string
 	isDown := false
-	if probe := c.probeOf(route, project, up); probe.IsFailing() {
+	if probe := c.probeOf(route, project, up); probe.IsFailing() && !c.isFirstStart(route, project) {
 		facts = append(facts, probe.Failure)
 		isDown = true
 	}
@@ -281,4 +288,15 @@ func (c *Controller) whyDown(route api.Route, project []gap.Member, up []wire.Ce
 		return ""
 	}
 	return strings.Join(facts, "; ")
+}
+
+// isFirstStart reports whether a route has never answered, and its project is still being rolled out. A new application
+// often serves errors until its database has been created.
+func (c *Controller) isFirstStart(route api.Route, project []gap.Member) bool {
+	isRollingOut := func(m gap.Member) bool { return m.IsExpected && !m.Rollout.IsComplete }
+	hasPassed := func(cell wire.CellID) bool {
+		record, _ := c.probeRecord(cell, route)
+		return record.Passed != 0
+	}
+	return slices.ContainsFunc(project, isRollingOut) && !slices.ContainsFunc(c.cells(), hasPassed)
 }

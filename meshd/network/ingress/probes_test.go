@@ -1,12 +1,14 @@
 package ingress
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/gap"
 )
 
 // probe reports the result of a probe as edged does.
@@ -108,6 +110,41 @@ func TestAnOutageBeginsWhenItsProbeWasSent(t *testing.T) {
 	if sites, _ := c.ingress.Sites(); sites[0].Silence != 30*time.Second {
 		t.Errorf("got %+v", sites)
 	}
+}
+
+func TestTheAlarmNamesAStoppedDatabase(t *testing.T) {
+	c := newCell(t)
+	c.specs["spread.db"] = &workload.Spec{}
+	c.others = []gap.Member{{Key: "spread.db", IsRequired: true}}
+	c.probe("GET / returns 500")
+	c.Instant = c.Instant.Add(time.Minute)
+	c.probe("GET / returns 500")
+
+	alarms := c.status().Alarms
+	if len(alarms) != 1 || !strings.Contains(alarms[0].Text, "db is stopped") || !strings.Contains(alarms[0].Hint, "colloid start db") {
+		t.Errorf("got %+v", alarms)
+	}
+}
+
+func TestTheFirstStartOfASiteIsNoOutage(t *testing.T) {
+	c := newCell(t)
+	c.others = []gap.Member{{Key: "spread.db", IsExpected: true}}
+	expectOutage := func(want bool, when string) {
+		t.Helper()
+		c.probe("GET / returns 500")
+		if sites, _ := c.ingress.Sites(); (sites[0].Failure != "") != want {
+			t.Errorf("%s: got %+v", when, sites)
+		}
+	}
+
+	expectOutage(false, "while the database is being created")
+
+	c.others[0].Rollout.IsComplete = true
+	expectOutage(true, "after the first rollout")
+
+	c.probe("")
+	c.others[0].Rollout.IsComplete = false
+	expectOutage(true, "in a later rollout")
 }
 
 func TestWhichPathIsProbed(t *testing.T) {
