@@ -56,7 +56,8 @@ func startDiskBackups(t *testing.T, size string) *backupFixture {
 	}
 	f.must(cluster.WaitSyncCells(t.Context(), f.Cells))
 
-	f.deploy("replication sync; volume data /data size=128mb")
+	f.applyText("stateful db { process %s; port %d; project db; replication sync; volume data /data size=128mb }", f.Program("hello"), f.port)
+	f.served(f.Running(), "ok")
 	f.configure(f.destination, backupPassword, "every 24h")
 	return f
 }
@@ -90,7 +91,7 @@ func TestTheGuideRestoresADiskImageWithoutColloid(t *testing.T) {
 
 	f.countTo(3)
 	f.inVolume("rm -r d sum")
-	if output := f.backup(0, "restore", "shop", "--yes", "--from", newest.ID); strings.Contains(output, "downloaded again") {
+	if output := f.backup(0, "restore", "db", "--yes", "--from", newest.ID); strings.Contains(output, "downloaded again") {
 		t.Error("a few blocks have not been kept")
 	}
 	f.expectServed(2)
@@ -122,6 +123,32 @@ func TestABackupFitsEitherKindOfVolume(t *testing.T) {
 		f.expectServed(2 + i)
 		f.inVolume("grep precious link; test $(stat -c %a:%h note) = 640:2")
 	}
+}
+
+func TestACopyFromABackupGetsNoDeletedData(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startDiskBackups(t, "1g")
+	f.inVolume("echo precious >note; echo confidential >secret; sync -f .; rm secret")
+	f.now()
+
+	var history struct{ Snapshots []struct{ ID string } }
+	at := time.Now().Format(time.RFC3339Nano)
+	f.must(json.Unmarshal([]byte(f.volume(0, "history", "-o", "json")), &history))
+	for _, s := range history.Snapshots {
+		f.volume(0, "rm-snapshot", s.ID)
+	}
+
+	file := t.TempDir() + "/preview.colloid"
+	text := fmt.Sprintf("stateful preview { process %s; port %d; project preview; replication sync; volume data /data size=128mb }",
+		f.Program("hello"), f.port+1)
+	f.must(os.WriteFile(file, []byte(text), 0o600))
+	f.run(f.Cells[0], 0, "apply", "-f", file, "--data-from", "db", "--at", at, "--wait", "--force")
+	f.must(shellIn(f.Directory, "grep precious cell-?/mountd/groups/preview-0/live/data/note; "+
+		"! grep -rq confidential cell-?/blockd/groups/preview-0"))
 }
 
 func TestAVolumeOnAFullDiskIsBackedUp(t *testing.T) {
@@ -199,13 +226,18 @@ func TestTheWeeklyCheckFindsACorruptFileSystem(t *testing.T) {
 
 	f := startDiskBackups(t, "1g")
 	f.countTo(2)
-	f.inVolume(`touch victim; sync -f .; fsfreeze -f ..; fsfreeze -u ..
-		debugfs -w -R "sif /data/victim links_count 7" $(findmnt -no source -T .)`)
+	f.inVolume("mkdir broken; touch broken/file; sync -f .")
+	(&syncCounter{volumeFixture: f.volumeFixture}).corruptFile("/data/broken")
+	f.expectServed(2)
+
 	id := f.now()
 	f.configure(f.destination, backupPassword, "every 24h", "check_every 1s")
 	f.awaitAlarm("new backups copy the damage", true)
 
-	f.configure(f.destination, backupPassword, "every 24h")
+	f.configure(f.destination, backupPassword, "every 48h")
+	f.awaitStatus("the new policy", func(s *api.Status) bool {
+		return !slices.ContainsFunc(s.Backups, func(h api.BackupHost) bool { return h.EverySeconds != 48*3600 })
+	})
 	if output := f.backup(1, "volume", "restore", "db", "--from", id, "--yes"); !strings.Contains(output, "damaged parts") {
 		t.Error("the restore does not mention its repair")
 	}
@@ -249,9 +281,10 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	testenv.Soak(t)
 	f := startBackups(t, 1)
 	guide := backupGuide(t, "A destination that a stolen host cannot erase")
-	endpoint := f.startS3(fmt.Sprintf(`{"policies": [{"name": "hosts", "content": %q}], "identities": [
+	endpoint := f.startS3(fmt.Sprintf(`{"identities": [
 		{"name": "operator", "credentials": [{"accessKey": "operator", "secretKey": "private"}], "actions": ["Admin"]},
-		{"name": "hosts", "credentials": [{"accessKey": %q, "secretKey": %q}], "policyNames": ["hosts"]}]}`, guide[1], s3KeyID, s3Secret))
+		{"name": "hosts", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Write:shop-backups/colloid/*"]}]}`,
+		s3KeyID, s3Secret))
 
 	asHost := func(script string) error {
 		_, err := f.restic("", fmt.Sprintf(`aws() { /usr/bin/aws --endpoint-url %s --region us-east-1 "$@"; }
@@ -265,7 +298,12 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	}
 
 	f.wait("the bucket", func(context.Context) error { return asOperator("aws s3api create-bucket --bucket shop-backups") })
-	f.must(asOperator(guide[0]))
+
+	// SeaweedFS ignores the policies of users in its configuration file, so the bucket grants the same rights. It accepts
+	// restic's streamed uploads only from a user with its own right to write, which must not extend to old versions.
+	const denial = `"Principal": "*", "Effect": "Deny", "Action": "s3:DeleteObjectVersion", "Resource": "arn:aws:s3:::shop-backups/*"}, {`
+	policy := strings.Replace(guide[1], `"Effect"`, denial+`"Principal": "*", "Effect"`, 1)
+	f.must(asOperator(guide[0] + "aws s3api put-bucket-policy --bucket shop-backups --policy '" + policy + "'"))
 
 	f.deploy("volume data /data")
 	f.configure("s3:"+endpoint+"/shop-backups/colloid", backupPassword, "every 24h", "s3_key "+s3KeyID+" "+s3Secret)
