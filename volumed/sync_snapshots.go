@@ -57,6 +57,7 @@ func (v *syncVolume) list(ctx context.Context) (listing holder.Listing, err erro
 func (v *syncVolume) addSnapshots(reply *volumepb.Reply) {
 	listing, err := v.list(v.ctx)
 	reply.Snapshots = summariesOf(listing)
+	reply.Incomplete = listing.IsIncomplete
 	reply.Unlisted = describe(err)
 }
 

@@ -206,6 +206,11 @@ func (p *plan) targetOf(v VolumeChange, timeout time.Duration) volumes.Target {
 
 func (c *sessionCluster) save(ctx context.Context, p *plan, v VolumeChange) error {
 	saved, err := p.targetOf(v, c.timeout).Save(ctx, c.session, p.Saved)
+	if errors.Is(err, volumes.ErrIncomplete) {
+		c.session.App.Talk("warning: volume %s is not saved, because %v", v.Name, err)
+		p.isPartlySaved = true
+		return nil
+	}
 	if err == nil {
 		c.session.App.Talk("the present data of volume %s is saved as snapshot %s", v.Name, saved.ID)
 	}

@@ -288,7 +288,9 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 
 	a.Data("%s restored", p.Project)
 	a.Result.Add(client.KindProject, p.Project, "restored")
-	if isSaved && p.Saved.Release != 0 && slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return !v.IsNew }) {
+
+	canBeUndone := isSaved && !p.isPartlySaved && p.Saved.Release != 0
+	if canBeUndone && slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return !v.IsNew }) {
 		a.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid rollback %s %d --with-data", p.Project, p.Saved.Release))
 	}
 }

@@ -49,7 +49,8 @@ type plan struct {
 	// StartsLast is set if the project wanted more room than it had when its backup was made.
 	StartsLast bool `json:"starts_last,omitempty"`
 
-	digest [32]byte // of the stored form
+	digest        [32]byte // of the stored form
+	isPartlySaved bool     // a volume had no complete data to save
 }
 
 // VolumeChange is a volume group that gets other data.

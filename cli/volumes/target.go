@@ -120,12 +120,27 @@ func (t Target) with(ctx context.Context, s *client.Session, from Source, work f
 	return work(c)
 }
 
+// ErrIncomplete is the error of Save for a volume that has only the remains of a restore or an import that has failed.
+var ErrIncomplete = errors.New("an earlier restore or import has left its data incomplete")
+
+func (c *volumeClient) isIncomplete() bool {
+	if c.State != api.VolumeDamaged {
+		return false
+	}
+
+	reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+	return err == nil && reply.Incomplete
+}
+
 // Save stores the present data, unless a replica has a snapshot for the label's ID, and waits until that is replicated.
 func (t Target) Save(ctx context.Context, s *client.Session, l Label) (saved *Snapshot, err error) {
 	err = t.with(ctx, s, Source{}, func(c *volumeClient) error {
 		// An earlier owner may have taken it, and the data may have been replaced since.
 		snapshots, err := c.snapshots()
 		if err == nil && labelled(snapshots, volumepb.ReasonBeforeRestore, l.ID) == nil {
+			if c.isIncomplete() {
+				return ErrIncomplete
+			}
 			_, err = c.call(c.Owner, "saving "+c.Name, l.request(volumepb.ReasonBeforeRestore))
 		}
 		if err != nil {

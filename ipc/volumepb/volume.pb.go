@@ -2402,6 +2402,7 @@ type Reply struct {
 	Files         []*File `protobuf:"bytes,85,rep,name=files,proto3" json:"files,omitempty"`
 	Untrusted     bool    `protobuf:"varint,93,opt,name=untrusted,proto3" json:"untrusted,omitempty"`                // EXPORT, FILES: see Summary
 	Needed        uint64  `protobuf:"varint,100,opt,name=needed,proto3" json:"needed,omitempty"`                     // PREPARE: the bytes that the restore takes on each host of a synchronous volume
+	Incomplete    bool    `protobuf:"varint,101,opt,name=incomplete,proto3" json:"incomplete,omitempty"`             // a rollback or an import of a synchronous volume has begun and not finished
 	Unlisted      string  `protobuf:"bytes,94,opt,name=unlisted,proto3" json:"unlisted,omitempty"`                   // why the cell cannot list the snapshots of a synchronous volume
 	Ranges        []int64 `protobuf:"varint,120,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`              // DISK, DISK_CHANGES: as in Request, in ascending order
 	DiskSize      int64   `protobuf:"varint,121,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"` // DISK
@@ -2593,6 +2594,13 @@ func (x *Reply) GetNeeded() uint64 {
 		return x.Needed
 	}
 	return 0
+}
+
+func (x *Reply) GetIncomplete() bool {
+	if x != nil {
+		return x.Incomplete
+	}
+	return false
 }
 
 func (x *Reply) GetUnlisted() string {
@@ -3030,7 +3038,7 @@ const file_volume_proto_rawDesc = "" +
 	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +
 	"\bstreamed\x18z \x01(\bR\bstreamed\x12\x1a\n" +
 	"\breserved\x18d \x01(\x04R\breserved\x12#\n" +
-	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\x8c\a\n" +
+	"\raccept_damage\x18e \x01(\bR\facceptDamage\"\xac\a\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1c\n" +
@@ -3055,7 +3063,10 @@ const file_volume_proto_rawDesc = "" +
 	"\bverified\x18T \x01(\fR\bverified\x12*\n" +
 	"\x05files\x18U \x03(\v2\x14.colloid.volume.FileR\x05files\x12\x1c\n" +
 	"\tuntrusted\x18] \x01(\bR\tuntrusted\x12\x16\n" +
-	"\x06needed\x18d \x01(\x04R\x06needed\x12\x1a\n" +
+	"\x06needed\x18d \x01(\x04R\x06needed\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18e \x01(\bR\n" +
+	"incomplete\x12\x1a\n" +
 	"\bunlisted\x18^ \x01(\tR\bunlisted\x12\x16\n" +
 	"\x06ranges\x18x \x03(\x03R\x06ranges\x12\x1b\n" +
 	"\tdisk_size\x18y \x01(\x03R\bdiskSize\x12\x1a\n" +

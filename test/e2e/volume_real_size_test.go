@@ -192,3 +192,24 @@ func TestProtectedSnapshotsOnFullDisks(t *testing.T) {
 	f.colloid(0, "", "volumes", "snapshot", "db-0")
 	f.awaitVolumeAlarm(api.AlarmVolumeSnapshotLost, false)
 }
+
+func TestAProjectIsRestoredOverAnImportThatCannotBeUndone(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startCrowded(t, 500)
+	f.colloid(0, "release 1", f.applying("db", 1)...)
+	f.in("db", "write table 1; cksum table >sums")
+	f.colloid(0, "release 2", f.applying("db", 2)...)
+
+	archive := filepath.Join(t.TempDir(), "db.tar")
+	f.colloid(0, "", "volumes", "export", "db", archive)
+	f.must(shellIn("/", "truncate -s -1024 "+archive))
+	f.colloid(1, "stay stopped", "volumes", "import", "db", archive, "--no-undo", "--yes")
+	f.awaitOutput(f.Cells[0], "neither finished nor undone", "volumes")
+
+	f.colloid(0, "is not saved.*restored\ndb: release", "rollback", "db", "1", "--with-data", "--yes", "--wait")
+	f.in("db", "cksum table | cmp - sums")
+}

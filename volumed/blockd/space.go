@@ -43,7 +43,8 @@ func (r volumeRoom) negligible() int64 { return diskbudget.History.Of(r.DiskSize
 func (v *volume) maintainSpace(want *blockpb.Desired, status *replica.Status) {
 	m := v.mount
 	isClosing := m != nil && (m.closing || m.report.Released)
-	isUnused := m == nil || (!m.report.Mounted && !m.report.Detached && !isClosing)
+	isInUse := m != nil && (m.report.Mounted || m.report.Detached)
+	isUnused := !isInUse && !isClosing
 	v.maintainUsage(status)
 	v.space.Maintain(status.State.Formatted && isUnused)
 

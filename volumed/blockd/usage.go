@@ -102,12 +102,14 @@ func (h *history) updateUsage(update func(*historyUsage)) {
 func (v *volume) maintainUsage(status *replica.Status) {
 	m := v.mount
 	hasHistory := m != nil && m.history != nil
+	isMounted := m != nil && m.report.Mounted
+
 	switch {
 	case m == nil && status.HasLeader && !status.Leading:
 		v.usage = historyUsage{}
-	case hasHistory && m.history.problem != nil, v.mounts.problem != nil && (m == nil || !m.report.Mounted):
+	case hasHistory && m.history.problem != nil, v.mounts.problem != nil && !isMounted:
 		v.usage.failed = time.Now()
-	case hasHistory && m.report.Mounted:
+	case hasHistory && isMounted:
 		v.usage.failed = time.Time{}
 		v.usage.isUntidy = v.usage.isUntidy || len(m.history.garbage) > 0
 	}
