@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
@@ -30,9 +31,15 @@ services:
 volumes: {data: {}}
 `
 	boxImageScript = `mkdir -p box/bin; cp /bin/busybox box/bin
-for name in sh sleep head split sync mkdir seq cat df find wc md5sum; do ln -s busybox box/bin/$name; done
+for name in sh sleep head base64 sync mkdir seq cat df find wc md5sum; do ln -s busybox box/bin/$name; done
 container=$(buildah from scratch); buildah add -q $container box /; buildah commit -q --rm $container localhost/box:1
 colloid images push localhost/box:1`
+
+	// smallFilesScript takes the number of directories and of the files in each. A file fills most of one block.
+	smallFilesScript = `for directory in $(seq %d); do
+	mkdir $directory; text=$(head -c 2900 /dev/urandom | base64)
+	for file in $(seq %d); do echo "$file $text" >$directory/$file; done
+done`
 
 	// countersScript prints a host's received bytes and used disk space, and its daemons' CPU ticks, reads and peak memory.
 	countersScript = `lan=$(ip -o route get ${SSH_CLIENT%% *} | sed 's/.* dev \([^ ]*\).*/\1/')
@@ -99,7 +106,12 @@ func (s *site) installBackupKey() {
 }
 
 func (s *site) deploy() {
+	// The packages are built in the module of the working directory, and the benchmarks are a module of their own.
+	previous := must(os.Getwd())
+	check(os.Chdir(filepath.Dir(must(testenv.ModuleRoot()))))
 	check(s.machines.ProvidePackages(s.ctx, ""))
+	check(os.Chdir(previous))
+
 	check(os.WriteFile(filepath.Join(s.machines.Home(), "compose.yaml"), []byte(realProject), 0o644))
 	s.installBackupKey()
 
@@ -205,8 +217,7 @@ func (s *site) ingest() float64 {
 
 	before := usedMiB()
 	s.measure("ingest", func() {
-		s.inVolume(fmt.Sprintf("for n in $(seq %d); do mkdir $n; head -c %d /dev/urandom | split -a 3 -b %d - $n/; done",
-			*realFiles/filesPerDirectory, filesPerDirectory*fileSize, fileSize))
+		s.inVolume(fmt.Sprintf(smallFilesScript, *realFiles/filesPerDirectory, filesPerDirectory))
 		s.inVolume(fmt.Sprintf("head -c %d /dev/urandom >large; sync", max(0, *realMiB<<20-*realFiles*fileSize)))
 		s.shell("colloid volumes snapshot site-app")
 		s.awaitHealth()
@@ -230,10 +241,12 @@ func (s *site) backUp(dataMiB float64) {
 
 	s.inVolume("echo later >note")
 	s.measure("next_backup", func() { s.shell("colloid backups now") })
+	s.inVolume("echo tomorrow >note")
+	s.measure("daily_backup", func() { s.shell("colloid backups now --full") })
 
 	// A month has one backup of everything.
 	const days = 30
-	read := s.results.median("real_first_backup_read_mib") + (days-1)*s.results.median("real_next_backup_read_mib")
+	read := s.results.median("real_first_backup_read_mib") + (days-1)*s.results.median("real_daily_backup_read_mib")
 	reportTarget("real_daily_read_percent", 100*read/days/dataMiB, 5)
 }
 
