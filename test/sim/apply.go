@@ -203,6 +203,7 @@ func (w *World) applyDown(f Fault, n, other *Node) {
 		w.losing(n, n.backupAt)
 		n.Kill()
 		n.disk.restore(n.backup)
+		n.wasRestored = true
 	case Clone:
 		w.losing(other, 0)
 		other.PowerOff()

@@ -108,7 +108,7 @@ func (w *World) placed() error {
 		for _, i := range n.host.sorted() {
 			one := known[i.key]
 			desired := one != nil && (one.frozen || i.id.KeyHash == one.hash)
-			if !desired {
+			if !desired && !w.exempt(n.reportsLostSpec(i.key), "EXEC-1, only a signed deletion stops an instance") {
 				return fmt.Errorf("n%d runs %s, which is not desired", n.Index, i.key)
 			}
 		}
@@ -505,5 +505,17 @@ func (w *World) uncordon(n *Node, id wire.CellID) {
 		if r.Status != api.OK {
 			w.Tracef("n%d uncordon %v: %d %s", n.Index, id, r.Status, r.Text)
 		}
+	})
+}
+
+// reportsLostSpec reports whether a machine whose disk was restored raises the alarm that a workload has no signed spec.
+// That disk may have had the only copy.
+func (n *Node) reportsLostSpec(key string) bool {
+	if !n.Up() || !n.wasRestored {
+		return false
+	}
+
+	return slices.ContainsFunc(n.status().Alarms, func(a api.Alarm) bool {
+		return a.Code == api.AlarmWorkloadUnsigned && a.Workload == key
 	})
 }

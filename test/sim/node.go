@@ -54,20 +54,21 @@ type Node struct {
 	rebooted bool
 
 	// Time of the last fault affecting the machine, its process or its links.
-	disturbed time.Duration
-	outside   bool          // it left the cluster, or forgot it, and has not joined again
-	jumped    time.Duration // when its clock last jumped
-	booted    time.Duration
-	backup    *image // an older copy of its disk
-	backupAt  time.Duration
-	reserved  bool // down or paused by a fault, so other faults skip it
-	joining   bool
-	keysMax   uint32        // key limit; 0 uses Options.KeysMax
-	machine   Machine       // capacity and policy
-	arch      string        // CPU architecture; "" for the native one
-	versions  wire.Versions // supported protocol versions
-	emptied   bool          // an operator has drained it at some time
-	forced    bool          // it was told to leave by force
+	disturbed   time.Duration
+	outside     bool          // it left the cluster, or forgot it, and has not joined again
+	jumped      time.Duration // when its clock last jumped
+	booted      time.Duration
+	backup      *image // an older copy of its disk
+	backupAt    time.Duration
+	wasRestored bool
+	reserved    bool // down or paused by a fault, so other faults skip it
+	joining     bool
+	keysMax     uint32        // key limit; 0 uses Options.KeysMax
+	machine     Machine       // capacity and policy
+	arch        string        // CPU architecture; "" for the native one
+	versions    wire.Versions // supported protocol versions
+	emptied     bool          // an operator has drained it at some time
+	forced      bool          // it was told to leave by force
 
 	reservations map[slotName]time.Duration // when its cell last reserved each replica
 }

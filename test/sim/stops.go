@@ -10,6 +10,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/rollout"
 )
 
 const (
@@ -162,7 +163,9 @@ func checkStops() *Checker {
 		stopped[i] = true
 
 		// A program that fails is tried on one cell after another.
-		if !works(i.runs.Image) || i.restarts > 0 || !hasFixedReplicas(i.runs) {
+		isOverdue := i.readySince == 0 && w.now-i.started > rollout.Deadline(i.runs)
+		fails := !works(i.runs.Image) || i.restarts > 0 || isOverdue
+		if fails || !hasFixedReplicas(i.runs) {
 			return nil
 		}
 		if w.exempt(w.stormedWithin(togetherFor), "STOPS, the network is very bad") {

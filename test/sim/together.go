@@ -209,14 +209,20 @@ func (w *World) rebalanceTwice() {
 	isUntried := func(move api.Move) bool {
 		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool { return i.started >= began && i.fulfils(move) })
 	}
-	isDone := func() bool { return !slices.ContainsFunc(moves, isUntried) && w.placed() == nil && w.sameState() }
+	hasFailed := func(move api.Move) bool {
+		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool { return i.fulfils(move) && i.node.host.instances[i.id] == i })
+	}
+	isDone := func() bool {
+		if slices.ContainsFunc(moves, isUntried) {
+			return false
+		}
+		return slices.ContainsFunc(moves, hasFailed) || (w.placed() == nil && w.sameState())
+	}
+
 	if len(moves) == 0 || !w.wait(workloadsWithin, "REBALANCE", isDone) || w.Run(restInterval) != nil {
 		return
 	}
 
-	hasFailed := func(move api.Move) bool {
-		return !slices.ContainsFunc(w.started[move.Key], func(i *instance) bool { return i.fulfils(move) && i.node.host.instances[i.id] == i })
-	}
 	if w.exempt(slices.ContainsFunc(moves, hasFailed), "REBALANCE, an instance has failed at its destination") {
 		return
 	}
