@@ -226,7 +226,7 @@ func TestApplyRecordsTheOnlyArchitecture(t *testing.T) {
 	d.run("spread web {\n image a.org/b\n arch amd64\n}\n", "apply", "-f", "-").
 		expectError(t, exit.Failed, `available for ["arm64" "s390x"]`, "arch amd64")
 	d.runnerd.locked(func() { d.runnerd.architectures = []string{"riscv64"} })
-	d.run(web2, "apply", "--pull", "-f", "-").expectError(t, exit.Failed, "riscv64", "amd64 or arm64")
+	d.run("spread web { image a.org/c }", "apply", "-f", "-").expectError(t, exit.Failed, "riscv64", "amd64 or arm64")
 }
 
 func TestImageCommands(t *testing.T) {

@@ -269,6 +269,8 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		resolve := images.Resolve
 		if q.LoadedOnly {
 			resolve = images.ResolveLoaded
+		} else if q.DigestOnly {
+			resolve = images.ResolveDigest
 		}
 
 		r, err := resolve(ctx, q.Reference)

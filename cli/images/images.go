@@ -27,14 +27,14 @@ func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "images",
 		Short: "Manage container images and Wasm modules, and log in to registries",
-		Long: `Except for login and logout, these commands affect only one cell: the local one, or the one that the context or
---ssh selects. Cells pull the images they need automatically; use these commands to work without a registry, to
+		Long: `Except for login, logout and outdated, these commands affect only one cell: the local one, or the one that the context
+or --ssh selects. Cells pull the images they need automatically; use these commands to work without a registry, to
 prefetch images or to free disk space.`,
 		Example: "  colloid image ls\n  colloid image pull nginx:1.27",
 		Args:    cobra.NoArgs,
 	}
 
-	command.AddCommand(imagePull(a), imagePush(a), imageLoad(a), imageList(a), imageRemove(a), imagePrune(a))
+	command.AddCommand(imagePull(a), imagePush(a), imageLoad(a), imageList(a), imageOutdated(a), imageRemove(a), imagePrune(a))
 	return command
 }
 

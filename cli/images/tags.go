@@ -23,11 +23,12 @@ type TagResolver struct {
 	session    *client.Session
 	registries registry.Client
 	known      map[string]*operator.Resolved
+	digests    map[string]answer // of Current
 }
 
 // NewTagResolver returns a resolver that asks the hosts of a session.
 func NewTagResolver(s *client.Session) *TagResolver {
-	return &TagResolver{app: s.App, session: s, known: map[string]*operator.Resolved{}}
+	return &TagResolver{app: s.App, session: s, known: map[string]*operator.Resolved{}, digests: map[string]answer{}}
 }
 
 // IsStrict reports whether one host's word is not enough, because the digest gets a signature and another host answers.
@@ -80,7 +81,10 @@ type answer struct {
 // Resolve returns the same digest for each use of a reference.
 func (t *TagResolver) Resolve(ctx context.Context, reference string) (_ *operator.Resolved, err error) {
 	if t.known[reference] == nil {
-		t.known[reference], err = t.lookUp(ctx, reference)
+		err = t.digests[reference].err // asking again would only double the wait
+		if err == nil {
+			t.known[reference], err = t.lookUp(ctx, operator.Request{Operation: operator.OperationResolve, Reference: reference})
+		}
 	}
 
 	if err != nil && strings.Contains(reference, "://") {
@@ -93,8 +97,27 @@ func (t *TagResolver) Resolve(ctx context.Context, reference string) (_ *operato
 	return t.known[reference], nil
 }
 
-func (t *TagResolver) lookUp(ctx context.Context, reference string) (*operator.Resolved, error) {
-	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
+// Current is like Resolve, but may leave out the architectures and volumes. Registries do not count it as a pull.
+func (t *TagResolver) Current(ctx context.Context, reference string) (*operator.Resolved, error) {
+	if t.known[reference] != nil {
+		return t.known[reference], nil
+	}
+
+	a, isKnown := t.digests[reference]
+	if !isKnown {
+		a.resolved, a.err = t.lookUp(ctx, operator.Request{Operation: operator.OperationResolve, Reference: reference, DigestOnly: true})
+		t.digests[reference] = a
+	}
+	return a.resolved, a.err
+}
+
+func (t *TagResolver) lookUp(ctx context.Context, request operator.Request) (*operator.Resolved, error) {
+	reference := request.Reference
+	resolveHere := t.registries.Resolve
+	if request.DigestOnly {
+		resolveHere = t.registries.ResolveDigest
+	}
+
 	first := collectAnswer(func(each func(operator.Reply)) error { return AskRunnerd(ctx, t.app, request, nil, each) })
 
 	// A local runnerd is root or the operator on the machine that has the key, so it is as trustworthy as this process.
@@ -105,16 +128,16 @@ func (t *TagResolver) lookUp(ctx context.Context, reference string) (*operator.R
 	}
 
 	first.host = t.session.Path
-	own, ownErr := t.registries.Resolve(ctx, reference)
+	own, ownErr := resolveHere(ctx, reference)
 	if ownErr == nil {
-		if first.err != nil {
+		if first.err != nil && !request.DigestOnly {
 			t.app.Talk("warning: %s may be unable to pull %s: %v", first.host, reference, first.err)
 		}
 		return own, nil
 	}
 
 	chosen, isConfirmed := agree(first, t.askWitnesses(ctx, request), t.IsStrict())
-	if chosen.isFromRegistry() && !isConfirmed {
+	if chosen.isFromRegistry() && !isConfirmed && !request.DigestOnly { // such a digest is only compared, and never signed
 		t.app.Talk("warning: only %s could resolve %s, so nothing confirms its digest; on this machine: %s",
 			chosen.host, reference, output.Printable(ownErr.Error()))
 	}

@@ -45,6 +45,11 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored map[string]*w
 		}
 
 		basis := cmp.Or(d.basis, d.Key)
+		if !unsigned[basis] && d.isUpToDate(ctx, a, stored[basis], tags) {
+			d.pull = false
+			d.addNote("%s: %s is still %s", client.NameOf(d.Key), d.Spec.Image, images.Digest(stored[basis]))
+		}
+
 		err := d.chooseImage(ctx, a, stored[basis], tags)
 		if err == nil && unsigned[basis] && !d.isPinnedAnew {
 			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s: apply with --pull or --build, "+
@@ -64,6 +69,17 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored map[string]*w
 	}
 
 	return nil
+}
+
+// isUpToDate reports whether a requested pull would change nothing, because the tag still names the stored revision's image.
+// Unlike a pull, this check does not count against the registry's rate limit.
+func (d *Desired) isUpToDate(ctx context.Context, a *client.App, previous *workload.Spec, tags *images.TagResolver) bool {
+	if !d.pull || !d.hasImageLineOf(previous) || !images.HasRegistry(d.Spec) || a.PushedImages().Find(d.Spec.Image) != nil {
+		return false
+	}
+
+	current, err := tags.Current(ctx, d.Spec.Image) // chooseImage reports an error
+	return err == nil && !current.Loaded && current.Digest == images.Digest(previous)
 }
 
 // chooseImage pins the workload. previous is its stored revision, or nil.

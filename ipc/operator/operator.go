@@ -42,6 +42,9 @@ type Request struct {
 	Blobs []string `json:"blobs,omitempty"`
 	// LoadedOnly makes OperationResolve consider only the images that were loaded on this host, and no registry.
 	LoadedOnly bool `json:"loaded_only,omitempty"`
+	// DigestOnly makes OperationResolve leave out the architectures and volumes. It then needs only a HEAD request, which
+	// registries do not count as a pull.
+	DigestOnly bool `json:"digest_only,omitempty"`
 	// Prefixes, if any, limits the names below localhost/ that OperationLoad may set. The relay sets it for a deploy key.
 	Prefixes []string `json:"prefixes,omitempty"`
 }

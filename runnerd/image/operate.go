@@ -27,6 +27,15 @@ const localHost = "localhost"
 // Resolve resolves a tag at its registry without storing anything. If the registry is unreachable or lacks the tag, it
 // falls back to a loaded image of that name.
 func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error) {
+	return c.resolve(ctx, reference, registry.Job{})
+}
+
+// ResolveDigest is like Resolve, but may leave out the architectures and volumes. Registries do not count it as a pull.
+func (c *Client) ResolveDigest(ctx context.Context, reference string) (Resolved, error) {
+	return c.resolve(ctx, reference, registry.Job{DigestOnly: true})
+}
+
+func (c *Client) resolve(ctx context.Context, reference string, job registry.Job) (Resolved, error) {
 	full, _, host, err := registry.Normalize(reference)
 	if err != nil {
 		return Resolved{}, &Refusal{fmt.Sprintf("invalid image reference %.200q: %v", reference, err)}
@@ -40,7 +49,8 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 		return c.resolveLoaded(ctx, r, &Refusal{fmt.Sprintf("no image %s was loaded here: see `colloid image ls`", full)})
 	}
 
-	outcome, err := c.fetch(&registry.Job{Kind: registry.JobResolve, Reference: full, Architecture: architecture}, noBlobs{}, &pull{turn: ctx})
+	job.Kind, job.Reference, job.Architecture = registry.JobResolve, full, architecture
+	outcome, err := c.fetch(&job, noBlobs{}, &pull{turn: ctx})
 	if err != nil {
 		return c.resolveLoaded(ctx, r, err)
 	}

@@ -46,11 +46,25 @@ func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	if asked := c.registry.Requests()[requests:]; slices.ContainsFunc(asked, func(r string) bool { return strings.HasSuffix(r, "/stable") }) {
 		t.Errorf("apply depends on the registry: %v", asked)
 	}
+	if out := c.run(c.Cells[1], 0, "images", "outdated"); !strings.Contains(out, "web:stable") {
+		t.Errorf("the moved tag is not listed: %q", out)
+	}
 	if out := c.run(c.Cells[1], 0, "apply", "--pull", "-f", file); !strings.Contains(out, "updated") {
 		t.Errorf("apply reports %q", out)
 	}
 
 	c.serve(3, "two")
+
+	// Docker Hub counts each GET request for a manifest as a pull.
+	requests = len(c.registry.Requests())
+	out := c.run(c.Cells[1], 0, "apply", "--pull", "-f", file) + c.run(c.Cells[1], 0, "images", "outdated")
+	asked := strings.Join(c.registry.Requests()[requests:], "\n")
+	if out != "web unchanged\n" || strings.Contains(asked, "GET /v2/web/manifests") {
+		t.Errorf("for a tag that has not moved, the commands print %q and request:\n%s", out, asked)
+	}
+
+	c.registry.Wrap(func(http.Handler) http.Handler { return http.NotFoundHandler() })
+	c.run(c.Cells[1], 1, "images", "outdated")
 }
 
 // pinnedTo returns the stored web workload, with its pinned digest and a different replica count.

@@ -49,6 +49,36 @@ func (c *Client) RoundTrip(request *http.Request) (*http.Response, error) {
 
 // Resolve returns the image that a tag names. It refuses the URL of a module, and a registry on this machine itself.
 func (c *Client) Resolve(ctx context.Context, reference string) (*operator.Resolved, error) {
+	return c.ask(ctx, reference, func(tag name.Tag, options []remote.Option) (*operator.Resolved, error) {
+		document, err := remote.Get(tag, options...)
+		if err != nil {
+			return nil, err
+		}
+
+		resolved := &operator.Resolved{Reference: tag.Name(), Digest: document.Digest.String()}
+		return resolved, inspectImage(document, resolved)
+	})
+}
+
+// ResolveDigest is like Resolve, but leaves out the architectures and volumes. Registries do not count it as a pull.
+func (c *Client) ResolveDigest(ctx context.Context, reference string) (*operator.Resolved, error) {
+	return c.ask(ctx, reference, func(tag name.Tag, options []remote.Option) (*operator.Resolved, error) {
+		if head, err := remote.Head(tag, options...); err == nil {
+			return &operator.Resolved{Reference: tag.Name(), Digest: head.Digest.String()}, nil
+		}
+
+		// Some registries and caches do not support HEAD.
+		document, err := remote.Get(tag, options...)
+		if err != nil {
+			return nil, err
+		}
+		return &operator.Resolved{Reference: tag.Name(), Digest: document.Digest.String()}, nil
+	})
+}
+
+type question func(name.Tag, []remote.Option) (*operator.Resolved, error)
+
+func (c *Client) ask(ctx context.Context, reference string, question question) (*operator.Resolved, error) {
 	if strings.Contains(reference, "://") {
 		return nil, errors.New("modules are not downloaded")
 	}
@@ -69,17 +99,14 @@ func (c *Client) Resolve(ctx context.Context, reference string) (*operator.Resol
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	document, err := remote.Get(tag, remote.WithContext(ctx), remote.WithTransport(c), remote.WithAuthFromKeychain(authn.DefaultKeychain),
-		remote.WithRetryPredicate(func(error) bool { return false }))
+	resolved, err := question(tag, []remote.Option{
+		remote.WithContext(ctx), remote.WithTransport(c), remote.WithAuthFromKeychain(authn.DefaultKeychain),
+		remote.WithRetryPredicate(func(error) bool { return false }),
+	})
 	if ctx.Err() != nil {
 		c.timedOut = append(c.timedOut, registry)
 	}
-	if err != nil {
-		return nil, err
-	}
-
-	resolved := &operator.Resolved{Reference: tag.Name(), Digest: document.Digest.String()}
-	return resolved, inspectImage(document, resolved)
+	return resolved, err
 }
 
 func isLoopback(registry string) bool {

@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/name"
@@ -31,7 +33,13 @@ func transportTo(t *testing.T, server *httptest.Server) http.RoundTripper {
 func TestThisMachineResolvesATag(t *testing.T) {
 	t.Setenv("DOCKER_CONFIG", t.TempDir())
 	handler := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
-	secure := &Client{transport: transportTo(t, httptest.NewTLSServer(handler))}
+	var pulls atomic.Int32
+	secure := &Client{transport: transportTo(t, httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/manifests/") {
+			pulls.Add(1)
+		}
+		handler.ServeHTTP(w, r)
+	})))}
 
 	config := v1.Config{Volumes: map[string]struct{}{"/data": {}}}
 	image, _ := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "arm64", Config: config})
@@ -51,6 +59,12 @@ func TestThisMachineResolvesATag(t *testing.T) {
 		got, err := secure.Resolve(t.Context(), "example.com/app:1")
 		if err != nil || got.Digest != digest.String() || fmt.Sprint(got.Architectures, got.Volumes) != want {
 			t.Errorf("got %+v and %v, want %s of %s", got, err, want, digest)
+		}
+
+		pulls.Store(0)
+		got, err = secure.ResolveDigest(t.Context(), "example.com/app:1")
+		if err != nil || got.Digest != digest.String() || pulls.Load() > 0 {
+			t.Errorf("got %+v and %v with %d pulls, want %s with none", got, err, pulls.Load(), digest)
 		}
 	}
 

@@ -115,6 +115,11 @@ func (f *fetcher) run(ctx context.Context) (Outcome, error) {
 		return f.fetchArtifact(ctx)
 	}
 
+	if f.job.DigestOnly {
+		digest, err := f.digestOfTag(ctx)
+		return Outcome{Digest: digest}, err
+	}
+
 	first, outcome, err := f.resolve(ctx)
 	if err != nil || f.job.Kind == JobResolve {
 		return outcome, err
@@ -279,6 +284,30 @@ func (f *fetcher) resolve(ctx context.Context) ([]byte, Outcome, error) {
 	return text, outcome, nil
 }
 
+// digestOfTag resolves the tag with a HEAD request, which Docker Hub does not count as a pull.
+func (f *fetcher) digestOfTag(ctx context.Context) (digest manifest.Digest, err error) {
+	if err := f.connect(ctx); err != nil {
+		return digest, err
+	}
+
+	path := "/manifests/" + f.reference.TagStr()
+	body, response, err := f.request(ctx, http.MethodHead, f.base+path, "")
+	if isTimeout(err) {
+		return digest, err
+	}
+	if err == nil {
+		body.Close()
+		err = digest.UnmarshalText([]byte(response.Header.Get("Docker-Content-Digest")))
+	}
+	if err == nil && digest != (manifest.Digest{}) {
+		return digest, nil
+	}
+
+	// Some registries and caches do not support HEAD, or leave out the header.
+	text, err := f.document(ctx, path, manifest.Digest{})
+	return sha256.Sum256(text), err
+}
+
 func (f *fetcher) config(ctx context.Context, d *manifest.Document) ([]byte, error) {
 	return f.document(ctx, "/blobs/"+d.Config.Digest.String(), d.Config.Digest)
 }
@@ -323,8 +352,12 @@ func (f *fetcher) document(ctx context.Context, path string, digest manifest.Dig
 
 // get makes a request, for the byte range if it is not empty. Reading the body fails if it stalls.
 func (f *fetcher) get(ctx context.Context, address, bytes string) (io.ReadCloser, *http.Response, error) {
+	return f.request(ctx, http.MethodGet, address, bytes)
+}
+
+func (f *fetcher) request(ctx context.Context, method, address, bytes string) (io.ReadCloser, *http.Response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+	request, err := http.NewRequestWithContext(ctx, method, address, nil)
 	if err != nil {
 		cancel(nil)
 		return nil, nil, refuse("invalid address %.200q: %v", address, err)

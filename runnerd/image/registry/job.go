@@ -34,7 +34,8 @@ type Job struct {
 	Hosts        []Host          `json:"hosts,omitempty"`
 	Credentials  *Credentials    `json:"credentials,omitempty"` // registry credentials, or nil
 	Timing       Timing          `json:"timing"`
-	Peers        bool            `json:"peers,omitempty"` // try other cells first
+	Peers        bool            `json:"peers,omitempty"`       // try other cells first
+	DigestOnly   bool            `json:"digest_only,omitempty"` // JobResolve need not describe the image
 }
 
 // Host is the host policy for one registry or server.
