@@ -72,10 +72,10 @@ lab: build ## build bin/colloid-lab, which runs a disposable cluster on this mac
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./test/e2e/misbehave ./examples/bakery
 
 .PHONY: demo
-demo: ## take a shop through an update, a power cut and a rollback; KEEP=1 leaves it running
+demo: ## take a shop through an update, a power cut and a rollback; KEEP=1 leaves it running; FILE=compose.yaml rehearses your own project
 	@echo "Compiling Colloid. The first time, this downloads its libraries and takes about five minutes on two cores."
 	@$(MAKE) --no-print-directory --silent lab PROGRESS=1
-	@bin/colloid-lab demo $(if $(filter-out 0,$(KEEP)),--keep) $(if $(filter-out 0,$(TOUR)),--tour)
+	@bin/colloid-lab demo $(if $(filter-out 0,$(KEEP)),--keep) $(if $(filter-out 0,$(TOUR)),--tour) $(if $(FILE),--file "$(subst ~/,$(HOME)/,$(FILE))")
 
 .PHONY: chaos
 chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root; ARGS=partition selects one

@@ -67,7 +67,7 @@ func (l *lab) demo() *cobra.Command {
 			}
 
 			// The cluster's options depend on the programs that are installed.
-			if !options.Tour {
+			if !options.Tour && options.File == "" {
 				demo.InstallPackages()
 			}
 
@@ -82,5 +82,7 @@ func (l *lab) demo() *cobra.Command {
 
 	command.Flags().BoolVar(&options.Keep, "keep", false, "leave the cluster running as the lab")
 	command.Flags().BoolVar(&options.Tour, "tour", false, "show the failover of processes, modules and a VIP instead")
+	command.Flags().StringVarP(&options.File, "file", "f", "", "take this Compose file through a drain and a power cut instead")
+	command.MarkFlagsMutuallyExclusive("file", "tour")
 	return command
 }

@@ -1,5 +1,6 @@
 // Package demo shows Colloid on one machine. It takes the Compose project examples/bakery through an update, a power cut, a
 // bad migration and a rollback, and measures what a visitor sees. A machine that cannot run the bakery gets a simpler tour.
+// The demo can also rehearse a user's own project.
 package demo
 
 import (
@@ -22,6 +23,8 @@ type Options struct {
 	Keep bool
 	// Tour selects the tour even if the bakery could run.
 	Tour bool
+	// File, if not empty, is a Compose file to rehearse in place of the bakery.
+	File string
 }
 
 // errCannotStart marks a failure before the bakery's first visit. The probes cannot foresee all that a machine may lack, such
@@ -30,6 +33,10 @@ var errCannotStart = errors.New("the bakery could not start")
 
 // Run plays the demo on a new cluster. The working directory must be in the source tree, which has the examples.
 func Run(ctx context.Context, options Options) error {
+	if options.File != "" {
+		return rehearse(ctx, options)
+	}
+
 	if _, err := testenv.ModuleRoot(); err != nil {
 		return fmt.Errorf("find the examples: %w; run the demo in Colloid's source tree", err)
 	}
@@ -58,6 +65,18 @@ func announceTour(cause error) {
 
 // checkMachine returns what this machine or user lacks to run the bakery.
 func checkMachine() error {
+	if err := checkContainers(); err != nil {
+		return err
+	}
+	if findPostgreSQL() == "" {
+		return errors.New("PostgreSQL is missing, and `apt-get install postgresql` did not provide it")
+	}
+
+	return nil
+}
+
+// checkContainers returns what this machine or user lacks to run containers on synchronous volumes.
+func checkContainers() error {
 	if os.Geteuid() != 0 {
 		return errors.New("containers need root (try `sudo make demo`)")
 	}
@@ -66,9 +85,6 @@ func checkMachine() error {
 	}
 	if err := testenv.Probe(testenv.BlockDevices); err != nil {
 		return fmt.Errorf("synchronous volumes need FUSE, loop devices and e2fsprogs (%w)", err)
-	}
-	if findPostgreSQL() == "" {
-		return errors.New("PostgreSQL is missing, and `apt-get install postgresql` did not provide it")
 	}
 
 	return nil

@@ -51,15 +51,20 @@ func (s *story) steps() []step {
 	}
 }
 
+// startEdges starts a cluster in which each host is an edge.
+func startEdges(ctx context.Context, options cluster.Options) (*cluster.Cluster, error) {
+	policies := map[string]string{"edged": edgePolicy}
+	maps.Copy(policies, options.HelperPolicies)
+	options.HelperPolicies = policies
+
+	return cluster.Start(ctx, options)
+}
+
 // runStory plays the story on a new cluster.
 func runStory(ctx context.Context, options Options) error {
 	fmt.Println("Starting three hosts on this machine, with Colloid's default settings. The demo takes about 90 s.")
 
-	policies := map[string]string{"edged": edgePolicy}
-	maps.Copy(policies, options.Cluster.HelperPolicies)
-	options.Cluster.HelperPolicies = policies
-
-	c, err := cluster.Start(ctx, options.Cluster)
+	c, err := startEdges(ctx, options.Cluster)
 	if err != nil {
 		return err
 	}

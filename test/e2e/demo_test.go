@@ -1,13 +1,25 @@
 package e2e
 
 import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
 
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+
 	"colloid.net/internal/testenv"
+	"colloid.net/test/cluster"
+	"colloid.net/test/e2e/debimage"
 )
 
 // containerCapabilities is the set that Docker grants by default, as an argument of setpriv.
@@ -86,4 +98,60 @@ func TestDemoFallsBackToItsTour(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDemoRehearsesAUsersProject(t *testing.T) {
+	testenv.Soak(t)
+	testenv.Needs(t, testenv.Containers, testenv.BlockDevices)
+	directory, registry := t.TempDir(), startDockerRegistry(t)
+	for repository, image := range map[string]v1.Image{"gitea": debimage.Gitea(t), "postgres": debimage.PostgreSQL(t)} {
+		tag, _ := name.NewTag(registry + "/" + repository)
+		if err := remote.Write(tag, image); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	project, _ := os.ReadFile("testdata/applications/forge/compose.yaml")
+	edits := strings.NewReplacer("localhost", registry, " tls=none", "", "./gitea", "/opt/appdata/gitea", "$RELEASE_", "", "services:", "name: forge\nservices:")
+	file := filepath.Join(directory, "compose.yaml")
+	os.WriteFile(file, []byte(edits.Replace(string(project))), 0o600)
+
+	output := runDemo(t, "sh", "-c", `exec "$@" --file "$0"`, file)
+	for _, want := range []string{`Drain +0 of \d`, `Power cut +0 of \d`, `https://forge.test`, `the host path /opt/appdata/gitea`} {
+		if !regexp.MustCompile(want).MatchString(output) {
+			t.Errorf("the output lacks %q", want)
+		}
+	}
+	if entries, _ := os.ReadDir(directory); len(entries) != 1 {
+		t.Errorf("the project's directory now has %v", entries)
+	}
+}
+
+// startDockerRegistry runs Docker's registry on loopback, and returns its address.
+func startDockerRegistry(t *testing.T) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	listener.Close()
+
+	address, directory := listener.Addr().String(), t.TempDir()
+	config := filepath.Join(directory, "config.yml")
+	os.WriteFile(config, fmt.Appendf(nil, "{version: 0.1, http: {addr: %q}, storage: {filesystem: {rootdirectory: %q}}}", address, directory), 0o600)
+
+	server := exec.CommandContext(t.Context(), "docker-registry", "serve", config)
+	if server.Start() != nil {
+		t.Skip("needs the Debian package docker-registry")
+	}
+	t.Cleanup(func() { server.Wait() })
+
+	err = cluster.WaitFor(t.Context(), waitTimeout, "the registry", func(context.Context) error {
+		_, err := fetchPage(http.DefaultClient, "http://"+address+"/v2/")
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return address
 }
