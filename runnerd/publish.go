@@ -45,6 +45,9 @@ type portRequest struct {
 	key   string
 	spec  []byte
 	ports []workload.Port
+
+	proxyPorts    []workload.Port // see workload.Spec.ProxyPorts
+	proxyProtocol bool
 }
 
 // open takes over the ports of the previous runnerd, so that they stay published until meshd sends its list.
@@ -82,7 +85,7 @@ func (p *publisher) receive(m *runnerpb.Publish) error {
 	for _, w := range p.receiving {
 		spec, err := workload.Decode(w.Spec)
 		if _, name, _ := workload.SplitKey(w.Key); err == nil && workload.ValidName(name) {
-			p.requests = append(p.requests, portRequest{w.Key, w.Spec, spec.ClusterPorts()})
+			p.requests = append(p.requests, portRequest{w.Key, w.Spec, spec.ClusterPorts(), spec.ProxyPorts(), spec.ProxyProtocol})
 		}
 	}
 
@@ -165,6 +168,10 @@ func (p *publisher) admit() (next podnet.Publication, refusals []api.Alarm) {
 	for _, r := range p.requests {
 		var refusal *podnet.SkippedPort
 		for _, port := range r.ports {
+			if slices.ContainsFunc(r.proxyPorts, port.Collides) && slices.ContainsFunc(p.s.network.edgePorts, port.Collides) {
+				continue // the edge passes its clients on
+			}
+
 			port.Container = 0 // bpfd knows it, and a change must not close the port
 			hint, cause := p.check(r, port, len(next.Ports))
 			if cause == nil {
@@ -195,7 +202,12 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 	case port.Host < s.policy.PortMin && (isPolicyValid || !isPublished):
 		return policy.Advice("port_min %d", port.Host), fmt.Errorf("it is below port_min %d", s.policy.PortMin)
 	case slices.ContainsFunc(s.network.edgePorts, port.Collides):
-		return "choose another port, or use an ingress route", errors.New("the edge listens on it")
+		return "choose another port, or use an ingress route; only ports 80 and 443 without an address can be shared with the edge",
+			errors.New("the edge listens on it")
+	case r.proxyProtocol && slices.ContainsFunc(r.proxyPorts, port.Collides):
+		// Clients could otherwise send a PROXY header of their own.
+		return "run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`",
+			errors.New("proxy_protocol needs an edge that listens on it")
 	case isPublished:
 		return "", nil
 	case s.verifier.pinned():

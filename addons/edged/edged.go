@@ -58,7 +58,7 @@ type daemon struct {
 	certs          *certs.Manager
 	file           *policyfile.File[edge.Policy]
 	access         chan proxy.Access
-	trustedProxies atomic.Pointer[[]netip.Prefix]
+	trustedProxies atomic.Pointer[trustedProxies]
 	unhealthy      atomic.Bool // the edge is stopping, drained, or lacks a listener
 
 	records records.Keeper
@@ -70,8 +70,9 @@ type daemon struct {
 
 	edge    api.Edge
 	routes  []api.Route
-	started bool // has had routes, and so can listen
-	shared  bool // meshd has this edge's secrets
+	tunnels []netip.Addr // see api.EdgeConfig
+	started bool         // has had routes, and so can listen
+	shared  bool         // meshd has this edge's secrets
 	lost    string
 
 	// held has the numbers of held requests by route. Every change is gossiped, so they are sampled once per heartbeat.
@@ -171,7 +172,7 @@ func (d *daemon) applyPolicy() {
 	d.proxy.HTTPSPort.Store(uint32(p.First(true).Port()))
 	d.proxy.WorkloadShare.Store(int64(p.MaxConnections) * 3 / 4)
 	d.proxy.HeldMax.Store(int64(p.MaxConnections) / 2)
-	d.trustedProxies.Store(&p.TrustedProxies)
+	d.updateTrust()
 	if p.AccessLog {
 		d.proxy.AccessLog.Store(&d.access)
 	} else {
@@ -218,6 +219,10 @@ func (d *daemon) applyPolicy() {
 	d.edge = edge
 }
 
+func (d *daemon) updateTrust() {
+	d.trustedProxies.Store(newTrustedProxies(d.file.Policy(), *d.proxy.Containers.Load(), d.tunnels, &d.proxy.Notices))
+}
+
 func (d *daemon) listen(l listening) error {
 	if d.servers[l] != nil || !d.started {
 		return nil
@@ -231,11 +236,10 @@ func (d *daemon) listen(l listening) error {
 	d.listeners[l.Address] = listener
 	options := server.Options{MaxConnections: l.maxConnections, ClientTimeout: l.clientTimeout, Notices: &d.proxy.Notices}
 	options.ProxyProtocol = l.ProxyProtocol
-	options.IsTrustedProxy = func(sender netip.Addr) bool {
-		return d.proxy.Containers.Load().Admits(*d.trustedProxies.Load(), sender)
-	}
+	options.TrustOf = func(sender netip.Addr) server.Trust { return d.trustedProxies.Load().trustOf(sender) }
 	if l.TLS {
 		options.Certificate = d.certs.Certificate
+		options.Passthrough = d.proxy
 	}
 
 	d.servers[l] = server.Start(listener, d, options)
@@ -272,12 +276,15 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 	// A broken policy admits no new hosts. A new path of a known host is admitted, because it may restrict access.
 	if d.file.Err() != nil && d.started {
 		config.Routes = slices.DeleteFunc(config.Routes, func(r api.Route) bool {
-			return !slices.ContainsFunc(d.routes, func(served api.Route) bool { return served.Host == r.Host })
+			isKnown := slices.ContainsFunc(d.routes, func(served api.Route) bool { return served.Host == r.Host })
+			return !isKnown && r.Kind != api.RouteAuth
 		})
 	}
 
-	d.routes = config.Routes
+	d.routes, d.tunnels = config.Routes, config.Tunnels
 	d.proxy.Containers.Store(&clusternet.Range{IPv4: config.RangeIPv4, IPv6: config.RangeIPv6})
+	d.proxy.HostNetworks.Store(&config.HostNetworks)
+	d.updateTrust()
 	d.proxy.SetRoutes(config.Routes)
 	d.followEdges(ctx, config)
 	var err error
@@ -323,6 +330,8 @@ func (d *daemon) followEdges(ctx context.Context, config api.EdgeConfig) {
 
 func (d *daemon) report() []byte {
 	report := api.EdgeReport{Edge: d.edge, CA: d.certs.CA(), Routes: map[string]api.RouteReport{}}
+	report.Tunnels = d.file.Policy().TrustedWorkloads
+
 	isSampling := time.Since(d.sampled) >= api.WatchHeartbeat
 	if isSampling {
 		d.held, d.sampled = map[string]int{}, time.Now()
@@ -337,7 +346,7 @@ func (d *daemon) report() []byte {
 
 		if route.TLS != "none" {
 			var err error
-			r.Expires, err = d.certs.Status(route.Host)
+			r.Expires, r.Retried, err = d.certs.Status(route.Host)
 			if err != nil {
 				r.Error = fmt.Sprintf("%.1000s", err)
 				r.NeedsDNS = errors.As(err, new(certs.DNSError))
@@ -365,7 +374,10 @@ func (d *daemon) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	if token, ok := strings.CutPrefix(r.URL.Path, "/.well-known/acme-challenge/"); ok {
+	d.trustedProxies.Load().warnOfCloudflare(r, &d.proxy.Notices)
+
+	// An own proxy answers its own challenges, which must not wait for an answer from another edge.
+	if token, ok := strings.CutPrefix(r.URL.Path, "/.well-known/acme-challenge/"); ok && !d.proxy.IsForOwnProxy(r) {
 		if answer := d.certs.Answer(r.Context(), proxy.Hostname(r.Host), token); answer != "" {
 			w.Header().Set("Content-Type", "text/plain")
 			w.WriteHeader(http.StatusOK)

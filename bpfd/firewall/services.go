@@ -138,6 +138,7 @@ func (f family) masquerade() {
 	asOutsider := nft.SNAT(f.addr(clusternet.OutsiderVia(f.Subnet, f.ipv6)))
 	f.Rule(leaving, forwarded, f.fromPublic(), asOutsider)
 	f.Rule(leaving, forwarded, nft.HasPriority(clusternet.OutsiderPriority), asOutsider)
+	f.Rule(leaving, toTunnel, nft.Family(f.ipv6), nft.TCP, nft.HasPriority(clusternet.OutsiderPriority), asOutsider) // from the edge
 	f.Rule(leaving, forwarded, nft.SNAT(f.addr(clusternet.Gateway(f.Subnet))))
 
 	// The tunnel carries only the cluster's addresses, so the backend's cell completes the translation.

@@ -39,7 +39,7 @@ operator ci ` + strings.Repeat("cd", 32) + ` {
 policy edged {
   listen http :80
   # ask Anna
-  dns_provider cloudflare ${TOKEN}
+  dns_provider cloudflare dns_only ${TOKEN}
 }
 
 policy registries {
@@ -64,7 +64,7 @@ func TestFileKeepsItsTextAndComments(t *testing.T) {
 		t.Fatalf("%v\n%s", err, f)
 	}
 
-	if got := f.Statements(f.Hosts[1], "edged"); !slices.Equal(got, []string{"dns_provider cloudflare ${TOKEN}"}) {
+	if got := f.Statements(f.Hosts[1], "edged"); !slices.Equal(got, []string{"dns_provider cloudflare dns_only ${TOKEN}"}) {
 		t.Errorf("the second host gets %q", got)
 	}
 }
@@ -94,7 +94,7 @@ func TestNoSecretIsShownOrStored(t *testing.T) {
 		`password "hunter2 \${x} #"`:                          "backup",
 		"s3_key id hunter2":                                   "backup",
 		`mirror "postgres://a:hunter2@db/audit"`:              "controld",
-		"dns_provider cloudflare hunter2":                     "edged",
+		"dns_provider cloudflare dns_only hunter2":            "edged",
 		"dns_provider route53 id hunter2":                     "edged",
 		"dns_provider rfc2136 ns key hmac-sha256 hunter2":     "edged",
 		"neighbor 10.0.0.1 { password hunter2; asn 1 }":       "gwd",

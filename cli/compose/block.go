@@ -101,6 +101,9 @@ func (s *service) extend() {
 			if key == "avoid" {
 				text = s.workloadNames(text)
 			}
+			if key == "ingress" {
+				text = s.nameAuthWorkload(text)
+			}
 
 			s.lines = append(s.lines, line{extension + "." + key, key, text})
 		}

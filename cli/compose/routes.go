@@ -66,6 +66,17 @@ func (s *service) routeOptions(r route) (options string) {
 	return options
 }
 
+var forwardAuthOption = regexp.MustCompile(`\s"?forward_auth=([^\s:/]+):`)
+
+// nameAuthWorkload replaces the name of a service in an ingress line's forward_auth= with the name of its workload.
+func (s *service) nameAuthWorkload(line string) string {
+	at := forwardAuthOption.FindStringSubmatchIndex(line)
+	if at == nil {
+		return line
+	}
+	return line[:at[2]] + s.workloadNames(line[at[2]:at[3]]) + line[at[3]:]
+}
+
 var (
 	traefikRule    = regexp.MustCompile(`(?i)^traefik\.http\.routers\.([^.]+)\.rule$`)
 	traefikPort    = regexp.MustCompile(`(?i)^traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port$`)

@@ -24,7 +24,8 @@ func IngressCommand(a *client.App) *cobra.Command {
 		Use:   "ingress",
 		Short: "List HTTP routes, their endpoints and certificates",
 		Long: `Lists the edges, and each route as each edge sees it: the states of its endpoints, the expiry of its certificate,
-and the CA's last error. An endpoint is pending, routing, draining or ejected.`,
+and the CA's last error. An endpoint is pending, routing, draining or ejected.
+The routes *:80 and *:443 lead to your own proxy, which gets the host names that have no other route.`,
 		Example: "  colloid network ingress",
 		Args:    cobra.NoArgs,
 		RunE: withIngress(a, func(_ *client.Session, status *api.Status) error {
@@ -134,8 +135,12 @@ func printIngress(w io.Writer, status *api.Status) error {
 
 	fmt.Fprintln(w)
 	t = output.NewTable(w, "ROUTE", "WORKLOAD", "TLS", "EDGE", "EXPIRES", "ENDPOINTS")
-	for _, route := range status.Ingress.Routes {
+	for _, route := range slices.Concat(status.Ingress.Routes, status.Ingress.Proxies) {
 		target := fmt.Sprint(route.Workload, ":", route.Port)
+		if route.Kind == api.RouteProxy {
+			route.TLS = "-"
+		}
+
 		if len(route.Edges) == 0 {
 			t.Row(route.Name(), target, route.TLS, "-", "-", "-")
 		}
@@ -164,7 +169,7 @@ func printIngress(w io.Writer, status *api.Status) error {
 
 func expiryOf(route api.Route, report api.RouteReport) string {
 	switch {
-	case route.TLS == "none":
+	case route.TLS == "none" || route.Kind == api.RouteProxy:
 		return "-"
 	case report.Expires.IsZero():
 		return "no certificate"

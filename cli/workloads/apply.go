@@ -270,6 +270,10 @@ func (f ApplyFlags) CheckPlan(s *client.Session, steps []Step, orphans []string)
 		return err
 	}
 
+	if err := checkAuthServices(s, steps); err != nil && !f.Force {
+		return err
+	}
+
 	if err := markRetries(s, steps); err != nil {
 		return err
 	}

@@ -26,6 +26,10 @@ func AnnouncePorts(a *client.App, steps []Step) {
 			}
 		}
 
+		if len(open) > 0 && len(st.Spec.AuthServices()) > 0 {
+			a.Talk("warning: forward_auth does not guard the published ports of %s, where clients can forge the user's name; remove %s",
+				client.NameOf(st.Key), strings.Join(open, ", "))
+		}
 		if len(open) > 0 {
 			a.Talk("%s opens %s on public addresses", client.NameOf(st.Key), strings.Join(open, ", "))
 		}

@@ -57,6 +57,43 @@ func checkRoutes(steps []Step) error {
 	return nil
 }
 
+// checkAuthServices rejects a changed workload whose forward_auth service the edges could not reach. Its routes would refuse
+// every visitor.
+func checkAuthServices(s *client.Session, steps []Step) error {
+	isGuarded := func(st Step) bool { return st.ApplyResult != Unchanged && len(st.Spec.AuthServices()) > 0 }
+	if !slices.ContainsFunc(steps, isGuarded) {
+		return nil
+	}
+
+	stored, err := StoredSpecs(s)
+	if err != nil {
+		return err
+	}
+
+	specs := map[string]*workload.Spec{} // by name
+	for key, spec := range stored {
+		specs[client.NameOf(key)] = spec
+	}
+	for _, st := range steps {
+		specs[client.NameOf(st.Key)] = st.Spec
+	}
+
+	for _, st := range steps {
+		for _, auth := range st.Spec.AuthServices() {
+			switch service := specs[auth.Workload]; {
+			case service == nil:
+				return Rejected(fmt.Sprintf("%s: forward_auth names %s, which was not found; name a service of this project, "+
+					"or a workload from `colloid ps`", client.NameOf(st.Key), auth.Workload))
+			case !service.DeclaresPort(auth.Port):
+				return Rejected(fmt.Sprintf("%s: forward_auth names port %d, which %s does not declare; give that workload `port %[2]d` "+
+					"(`expose: [%[2]d]` in a Compose file)", client.NameOf(st.Key), auth.Port, auth.Workload))
+			}
+		}
+	}
+
+	return nil
+}
+
 // routeOwners returns the keys of stored workloads by the names of their routes.
 func routeOwners(s *client.Session, keys []string) (map[string]string, error) {
 	owners := map[string]string{}

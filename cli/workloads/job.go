@@ -204,6 +204,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule, s.Project = true, workload.RestartNever, 1, false, "", ""
 	s.TimeZone = ""
 	s.Ports, s.VIPs, s.Ingress, s.Aliases = nil, nil, nil, nil
+	s.ProxyProtocol = false
 	s.ImageVolumes = nil
 	s.DependsOn = slices.DeleteFunc(s.DependsOn, func(d workload.Dependency) bool {
 		return !slices.ContainsFunc(f.awaited, func(b workload.Block) bool { return b.Name == d.Name })

@@ -51,6 +51,10 @@ func findPortClash(s *client.Session, steps []Step, removed []string) error {
 	}
 
 	for _, st := range steps {
+		if err := checkEdgePorts(status, st); err != nil {
+			return err
+		}
+
 		for _, other := range others {
 			if port, clashes := st.Spec.PortClash(other.Spec); clashes {
 				return Rejected(fmt.Sprintf("%s: port %s is already claimed by %s; remove it there, choose another port, "+
@@ -58,6 +62,28 @@ func findPortClash(s *client.Session, steps []Step, removed []string) error {
 			}
 		}
 		others = append(others, st.Desired)
+	}
+
+	return nil
+}
+
+// checkEdgePorts rejects a port with mode=host that an edge has on every host, because its container could start nowhere.
+func checkEdgePorts(status *api.Status, st Step) error {
+	if status.Ingress == nil {
+		return nil
+	}
+
+	for _, port := range st.Spec.Ports {
+		mayBeFree := func(cell api.CellInfo) bool {
+			hasPort := func(e api.Edge) bool { return e.Cell == cell.ID && e.ListensOn(port.Host) }
+			return cell.State != api.MemberGone && !slices.ContainsFunc(status.Ingress.Edges, hasPort)
+		}
+
+		needsWholePort := port.HostMode && port.Protocol == workload.TCP && !port.Address.IsValid()
+		if needsWholePort && !slices.ContainsFunc(status.Cells, mayBeFree) {
+			return Rejected(fmt.Sprintf("%s: the edge listens on port %d of every host; to share port 80 or 443 with the edge, "+
+				"remove mode=host (`mode: host` in a Compose file)", client.NameOf(st.Key), port.Host))
+		}
 	}
 
 	return nil

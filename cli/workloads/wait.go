@@ -123,6 +123,7 @@ type waiter struct {
 	transfers *transfers
 
 	answers          answers
+	hasRetried       bool      // see retryCertificates
 	unconfirmedSince time.Time // zero unless the workloads serve here and no peer answers
 }
 
@@ -230,6 +231,13 @@ func (w *waiter) poll(ctx context.Context) (status *api.Status, pending []string
 	}
 	if status.Cell.State == api.PhaseBooting {
 		return status, []string{"the cell to sync"}, nil
+	}
+
+	if w.release != nil && !w.hasRetried {
+		w.hasRetried = true
+		if w.retryCertificates(status) {
+			return w.poll(ctx) // the next status marks the errors as old
+		}
 	}
 
 	earlier := w.obstacles

@@ -19,6 +19,9 @@ import (
 // portReportsWait is how long the hosts may need to report that they cannot publish a port.
 const portReportsWait = 20 * time.Second
 
+// portVacancyWait covers the 30 s for which a host leaves a port to the program that has just released it.
+const portVacancyWait = 35 * time.Second
+
 // answers is the last stage of --wait: the workloads are ready, and visitors have to get answers from them.
 type answers struct {
 	since time.Time // when this stage began
@@ -38,6 +41,11 @@ func (w *waiter) checkAnswers(ctx context.Context, status *api.Status) (pending 
 
 		name, text := client.NameOf(w.keys[at]), client.WithHostNames(status, alarm.Text)
 		if isPublishedNowhere(status, alarm) {
+			if alarm.Severity != api.Critical && time.Since(w.start) < portVacancyWait {
+				w.tell(text + "; waiting in case the port becomes free")
+				return []string{"the ports of " + name}, nil
+			}
+
 			summary := name + " is ready, but has a port that no host publishes"
 			return nil, &exit.Error{Code: exit.NeedsOperator, Lines: []string{summary, text, alarm.Hint}}
 		}

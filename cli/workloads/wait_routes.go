@@ -74,7 +74,73 @@ func findObstacle(status *api.Status, w *api.WorkloadStatus) obstacle {
 		}
 	}
 
+	return proxyObstacle(status, w)
+}
+
+// proxyRoutesOf is like routesOf for the ports that an own proxy shares with the edges.
+func proxyRoutesOf(status *api.Status, w *api.WorkloadStatus) []api.Route {
+	if status.Ingress == nil || w.Replicas == 0 {
+		return nil
+	}
+
+	return slices.DeleteFunc(slices.Clone(status.Ingress.Proxies), func(r api.Route) bool { return r.Workload != client.NameOf(w.Key) })
+}
+
+// proxyObstacle waits until each edge has reached an own proxy on one of its ports.
+func proxyObstacle(status *api.Status, w *api.WorkloadStatus) obstacle {
+	routes := proxyRoutesOf(status, w)
+	if len(routes) == 0 {
+		return obstacle{}
+	}
+	if w.RouteProblem != "" && len(routesOf(status, w)) == 0 {
+		return obstacle{w.RouteProblem, routeTolerance}
+	}
+
+	edges := slices.DeleteFunc(slices.Clone(status.Ingress.Edges), func(e api.Edge) bool { return !e.Up || e.Stopping })
+	if len(edges) == 0 {
+		return obstacle{"no edge is up: see `colloid network ingress`", routeTolerance}
+	}
+
+	for _, edge := range edges {
+		isRouting := func(r api.Route) bool { return hasEndpoint(r.Edges[edge.Cell], api.EndpointRouting) }
+		if !slices.ContainsFunc(routes, isRouting) {
+			return obstacle{text: "edge " + client.CellName(status, edge.Cell) + " has not reached it yet"}
+		}
+	}
+
 	return obstacle{}
+}
+
+// retryCertificates asks the edges to repeat the orders that had failed before this command, and reports whether it did. The
+// operator has probably removed the cause, and the next attempt could otherwise be an hour away.
+func (w *waiter) retryCertificates(status *api.Status) (hasAsked bool) {
+	if status.Ingress == nil {
+		return false
+	}
+
+	hasFailed := map[string]bool{} // by workload name
+	for _, route := range status.Ingress.Routes {
+		for _, report := range route.Edges {
+			if route.TLS == workload.TLSACME.String() && report.Error != "" {
+				hasFailed[route.Workload] = true
+			}
+		}
+	}
+
+	for _, key := range w.keys {
+		name := client.NameOf(key)
+		if !hasFailed[name] {
+			continue
+		}
+
+		if err := w.session.Call(api.CodeRetryCertificates, []byte(name), nil); err != nil {
+			w.session.App.Talk("warning: cannot order the certificates of %s again, so their errors may be old: %v", name, err)
+			continue
+		}
+		hasAsked = true
+	}
+
+	return hasAsked
 }
 
 func hasEndpoint(report api.RouteReport, state string) bool {
@@ -134,7 +200,7 @@ func certificateObstacle(route api.Route, edges []api.Edge) (found obstacle) {
 	for _, edge := range edges {
 		switch report := route.Edges[edge.Cell]; {
 		case report.Expires.After(time.Now()):
-		case report.Error == "":
+		case report.Error == "" || report.IsRetrying:
 			found.text = route.Host + " has no certificate yet"
 		case edge.DNS:
 			return obstacle{route.Host + " has no certificate: " + report.Error, recordsTolerance}
@@ -150,7 +216,7 @@ func certificateObstacle(route api.Route, edges []api.Edge) (found obstacle) {
 func lacksDNS(route api.Route, edges []api.Edge) bool {
 	return slices.ContainsFunc(edges, func(edge api.Edge) bool {
 		report := route.Edges[edge.Cell]
-		return report.NeedsDNS && report.Expires.IsZero()
+		return report.NeedsDNS && !report.IsRetrying && report.Expires.IsZero()
 	})
 }
 
@@ -163,6 +229,10 @@ func reportRoutes(a *client.App, status *api.Status, keys []string) error {
 
 	var records []string
 	for _, key := range keys {
+		if len(proxyRoutesOf(status, client.FindWorkload(status, key))) > 0 {
+			a.Talk("%s gets the host names that have no route; Colloid does not check its sites or certificates", client.NameOf(key))
+		}
+
 		for _, route := range routesOf(status, client.FindWorkload(status, key)) {
 			edges := edgesOf(status, route)
 			found := client.RouteURL{Workload: client.NameOf(key), URL: urlOf(route, edges), IsServing: !lacksDNS(route, edges)}
@@ -182,7 +252,7 @@ func reportRoutes(a *client.App, status *api.Status, keys []string) error {
 	lines := slices.Concat(
 		[]string{"the release works, but gets no certificate until these DNS records exist:"},
 		slices.Compact(records),
-		[]string{"the edges keep trying; see `colloid network ingress`"})
+		[]string{"the edges keep trying; repeat this command to make them try at once"})
 	return &exit.Error{Code: exit.NeedsDNS, Lines: lines}
 }
 

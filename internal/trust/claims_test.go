@@ -77,3 +77,24 @@ func TestDeployKeyTakesNoMoreThanItsShare(t *testing.T) {
 		}
 	}
 }
+
+func TestDeployKeyGetsNoVisitorsOfOthers(t *testing.T) {
+	ci := Operator{Name: "ci", Role: RoleDeploy, Prefixes: []string{"ci-"}, Hosts: []string{"ci.test"}, Ports: []uint16{80, 443}}
+	for settings, isAllowed := range map[string]bool{
+		"port 80:80":       false,
+		"port 443:443":     false,
+		"port 443:443/udp": true,
+		"ingress ci.test port=80 forward_auth=ci-sso:80/": true,
+		"ingress ci.test port=80 forward_auth=shop:80/":   false,
+	} {
+		blocks, err := workload.Parse("test", []byte("spread ci-app { image a; "+settings+" }"))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		value, _ := workload.Encode(blocks[0].Spec)
+		if err := ci.MayDeploy(blocks[0].Key(), value); (err == nil) != isAllowed {
+			t.Errorf("%s: got %v", settings, err)
+		}
+	}
+}

@@ -7,7 +7,7 @@ import (
 )
 
 func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {
-	o := Operator{Role: RoleDeploy, Prefixes: []string{"shop-"}, Ports: []uint16{80}, Hosts: []string{
+	o := Operator{Role: RoleDeploy, Prefixes: []string{"shop-"}, Ports: []uint16{8080}, Hosts: []string{
 		"shop.test", "*.tenants.test", "preview-*.example.test",
 	}}
 	for host, allowed := range map[string]bool{
@@ -21,7 +21,7 @@ func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {
 		"*.preview-12.example.test": false, "preview-12.example.test.evil.test": false,
 	} {
 		value, err := workload.Encode(&workload.Spec{
-			Runtime: workload.RuntimeOCI, Image: "registry.example/a", Ports: []workload.Port{{Host: 80, Container: 80, Protocol: workload.TCP}},
+			Runtime: workload.RuntimeOCI, Image: "registry.example/a", Ports: []workload.Port{{Host: 8080, Container: 80, Protocol: workload.TCP}},
 			Ingress: []workload.Ingress{{Host: host, Path: "/index.html", Port: 80}},
 		})
 		if err != nil {

@@ -168,6 +168,13 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		}
 	}
 
+	// Visitors get that workload's answers, so this could expose any page of another project.
+	for _, auth := range spec.AuthServices() {
+		if !o.Covers(auth.Workload) {
+			return refuse("forward_auth service", auth.Workload)
+		}
+	}
+
 	if spec.Group != "" && !o.Covers(spec.Group) {
 		return refuse("volumes of group", spec.Group)
 	}
@@ -198,6 +205,11 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 
 	if spec.NetworkMode == workload.NetworkHost {
 		return fmt.Errorf("operator %s may not use the host's network: an admin must apply this workload", o.Name)
+	}
+
+	if spec.IsProxy() {
+		return fmt.Errorf("operator %s may not publish port 80 or 443, which would get the visitors of all host names without a route: "+
+			"use an ingress route, or have an admin apply this workload", o.Name)
 	}
 
 	for _, port := range spec.EachPort() {

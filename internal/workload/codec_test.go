@@ -98,7 +98,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
 		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" || strings.HasPrefix(name, "Conversion") ||
-			name == "Replication" || name == "Client" || strings.HasPrefix(name, "Stopped") || strings.HasPrefix(name, "Restore") {
+			name == "Replication" || name == "Client" || name == "ProxyProtocol" || strings.HasPrefix(name, "Stopped") || strings.HasPrefix(name, "Restore") {
 			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() && reflect.ValueOf(*fullService()).Field(i).IsZero() {
@@ -297,6 +297,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		name := reflect.TypeFor[Spec]().Field(i).Name
 		s := full()
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
+		s.ProxyProtocol = true
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")

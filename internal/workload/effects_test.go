@@ -42,6 +42,7 @@ var effects = map[string]string{
 	"TestSyncVolumeLosesNoAcknowledgedWrite":       "replication",
 	"TestVolumeReplicationFactor":                  "replication_factor",
 	"TestEdgesShareALocalCABehindAVIP":             "ingress",
+	"TestOwnProxySeesOutsiders":                    "proxy_protocol",
 	"TestVIPServesClientsHostsAndContainers":       "vip",
 }
 

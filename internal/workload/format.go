@@ -125,6 +125,7 @@ func (s *Spec) networkLines(w *lineWriter) {
 	for _, route := range s.Ingress {
 		w.put("ingress", route.words()...)
 	}
+	w.putIf(s.ProxyProtocol, "proxy_protocol", "true")
 
 	for _, alias := range s.Aliases {
 		w.put("alias", alias.words()...)

@@ -93,7 +93,7 @@ func TestFormatGolden(t *testing.T) {
 func TestEveryKeyIsFormatted(t *testing.T) {
 	all := Format("job.x", fullJob()) + Format("spread.x", fullService()) +
 		Format("stateful.x", full()) + Format("wasm.x", &Spec{Runtime: RuntimeWasm, Image: "https://a/b",
-		Capabilities: 1, Deterministic: true, NoFailover: true}) +
+		Capabilities: 1, Deterministic: true, NoFailover: true, ProxyProtocol: true}) +
 		Format("spread.x", &Spec{Runtime: RuntimeProcess, Image: "/b", Replication: ReplicationSync})
 
 	for key := range keys {

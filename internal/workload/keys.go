@@ -40,6 +40,7 @@ func init() {
 		"port":               {"[[ADDRESS:]HOST:]CONTAINER[/udp] [mode=host]", 1, 2, true, readPort},
 		"vip":                {vipUsage, 1, 5, true, readVIP},
 		"ingress":            {ingressUsage, 1, 4 + routeRulesMax, true, readIngress},
+		"proxy_protocol":     {"true|false", 1, 1, false, readProxyProtocol},
 		"network":            {"NAME...", 1, many, false, readNetworks},
 		"network_mode":       {networkModeUsage, 1, 2, false, readNetworkMode},
 		"alias":              {"NAME [network=NAME]", 1, 2, true, readAlias},

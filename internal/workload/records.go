@@ -135,6 +135,7 @@ var recordCodecs = []recordCodec{
 	{0xf2, encodeRouteRules, decodeRouteRule},
 	{0xf3, encodeHostModes, decodeHostMode},
 	{0xf4, encodeAutoPorts, decodeAutoPort},
+	flagRecord(0xf5, func(s *Spec) *bool { return &s.ProxyProtocol }),
 	flagRecord(0xf6, func(s *Spec) *bool { return &s.Update.StopFirst }),
 	{0xf7, encodeOutdatedWrites, decodeOutdatedWrite},
 }

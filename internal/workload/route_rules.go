@@ -14,14 +14,16 @@ type RouteRule struct{ Name, Value string }
 
 // Names of route rules.
 const (
-	RuleRedirect    = "redirect"    // a URL, to which the rest of the path and the query are appended
-	RuleStrip       = "strip"       // "true" removes the route's path from requests
-	RuleAllow       = "allow"       // addresses and prefixes, separated by commas
-	RuleAuth        = "auth"        // USER:HASH with bcrypt hashes, separated by commas
-	RuleAffinity    = "affinity"    // "cookie"
-	RuleMaintenance = "maintenance" // a message, shown in place of every page
-	RuleProbe       = "probe"       // the path at which the edges check that the route answers, or ProbeNone
-	RuleHeader      = "header."     // prefix of the name of a response header; an empty value removes the header
+	RuleRedirect    = "redirect"     // a URL, to which the rest of the path and the query are appended
+	RuleStrip       = "strip"        // "true" removes the route's path from requests
+	RuleAllow       = "allow"        // addresses and prefixes, separated by commas
+	RuleAuth        = "auth"         // USER:HASH with bcrypt hashes, separated by commas
+	RuleAffinity    = "affinity"     // "cookie"
+	RuleMaintenance = "maintenance"  // a message, shown in place of every page
+	RuleProbe       = "probe"        // the path at which the edges check that the route answers, or ProbeNone
+	RuleForwardAuth = "forward_auth" // see ForwardAuth
+	RuleAuthHeaders = "auth_headers" // the headers in which that service names the user, separated by commas
+	RuleHeader      = "header."      // prefix of the name of a response header; an empty value removes the header
 )
 
 // ProbeNone is the value of RuleProbe that turns the probes off.
@@ -33,7 +35,9 @@ const (
 )
 
 var (
-	ruleNames  = []string{RuleRedirect, RuleStrip, RuleAllow, RuleAuth, RuleAffinity, RuleMaintenance, RuleProbe}
+	ruleNames = []string{
+		RuleRedirect, RuleStrip, RuleAllow, RuleAuth, RuleForwardAuth, RuleAuthHeaders, RuleAffinity, RuleMaintenance, RuleProbe,
+	}
 	headerName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9-]{0,63}$`)
 	// The cost is at most 12, because any client can make an edge compute a hash.
 	credential = regexp.MustCompile(`^[^:,\s]{1,64}:\$2[aby]\$(0[4-9]|1[0-2])\$[./A-Za-z0-9]{53}$`)
@@ -68,6 +72,11 @@ func (r RouteRule) Check() error {
 		isInvalid := func(entry string) bool { return !credential.MatchString(entry) }
 		return expectRule(!slices.ContainsFunc(strings.Split(r.Value, ","), isInvalid),
 			"USER:HASH as printed by `htpasswd -nB USER`, with a cost of at most 12; separate users by commas")
+	case RuleForwardAuth:
+		_, ok := ParseForwardAuth(r.Value)
+		return expectRule(ok, "WORKLOAD:PORT/PATH without a scheme, such as sso:4180/oauth2/auth")
+	case RuleAuthHeaders:
+		return expectRule(isIdentityHeaderList(r.Value), "the headers that name the user, separated by commas, such as Remote-User,Remote-Email")
 	case RuleAffinity:
 		return expectRule(r.Value == "cookie", "cookie")
 	case RuleProbe:
@@ -119,6 +128,10 @@ func (i Ingress) checkRules(l *problems, index int) {
 	if len(i.Rules) > routeRulesMax {
 		l.add("ingress", index, "%d options, expected at most %d", len(i.Rules), routeRulesMax)
 		return
+	}
+
+	if i.rule(RuleAuthHeaders) != "" && i.rule(RuleForwardAuth) == "" {
+		l.add("ingress", index, "auth_headers= has no effect without forward_auth=; add that option")
 	}
 
 	for n, rule := range i.Rules {

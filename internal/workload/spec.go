@@ -176,6 +176,7 @@ type Spec struct {
 	HostNetwork   string // with NetworkHost, the name under which host policy grants the host's network
 	Aliases       []Alias
 	Ingress       []Ingress
+	ProxyProtocol bool // the edges begin each connection to one of ProxyPorts with a PROXY header
 	Capabilities  uint32
 	Volumes       []Volume
 	HostMounts    []HostMount

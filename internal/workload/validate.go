@@ -175,6 +175,7 @@ func (s *Spec) checkPorts(l *problems) {
 	}
 
 	s.checkPortRanges(l)
+	s.checkProxyProtocol(l)
 	for i, port := range s.Ports {
 		if port.Protocol > UDP || port.Container == 0 {
 			l.add("port", i, "port %s is invalid, expected [HOST:]CONTAINER with 1 to 65535, or the same with /udp",

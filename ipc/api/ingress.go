@@ -2,6 +2,8 @@ package api
 
 import (
 	"net/netip"
+	"slices"
+	"strconv"
 	"time"
 )
 
@@ -12,6 +14,8 @@ const (
 	CodeEdgeFetch Code = 0x71 // empty -> the secrets of all edges (JSON [][]byte)
 	CodeEdgeShare Code = 0x72 // all secrets that this edge holds (JSON [][]byte) -> empty
 	CodeRenew     Code = 0x73 // u8: 0 replaces the ACME certificates, 1 the local CA -> empty
+	// CodeRetryCertificates makes the edges repeat the failed orders of a workload's routes without waiting for their backoff.
+	CodeRetryCertificates Code = 0x74 // the workload's name -> empty
 )
 
 // Limits of the HTTP ingress.
@@ -37,6 +41,8 @@ type Ingress struct {
 	Edges  []Edge  `json:"edges"`
 	Routes []Route `json:"routes"`
 	CA     []byte  `json:"ca,omitempty"` // certificate of the local CA, in DER
+	// Proxies has a route of kind RouteProxy for each port that an own proxy shares with the edges.
+	Proxies []Route `json:"proxies,omitempty"`
 }
 
 // Edge is a cell that runs edged.
@@ -58,14 +64,37 @@ type Edge struct {
 	Suspected bool     `json:"suspected,omitempty"` // the cell does not answer, but has not been declared dead
 }
 
+// ListensOn reports whether the edge has a listener with a port number.
+func (e Edge) ListensOn(port uint16) bool {
+	return slices.ContainsFunc(slices.Concat(e.HTTP, e.HTTPS), func(text string) bool {
+		address, err := netip.ParseAddrPort(text)
+		return err == nil && address.Port() == port
+	})
+}
+
 // Healthy reports whether new clients should be sent to the edge.
 func (e Edge) Healthy() bool {
 	isLeaving := e.Stopping || e.Draining
 	return e.Up && !e.Impaired && !isLeaving
 }
 
-// Route is an ingress line of a workload.
+// RouteKind tells what the edges send to a route. It is empty for an ingress line.
+type RouteKind string
+
+// Values of RouteKind. The hosts of these routes contain a colon, so no visitor can name them.
+const (
+	// RouteProxy gets the host names that have no ingress line. Its host is a ProxyHost.
+	RouteProxy RouteKind = "proxy"
+	// RouteAuth gets the requests of forward_auth=. Its host is WORKLOAD:PORT. It is present only in EdgeConfig.
+	RouteAuth RouteKind = "auth"
+)
+
+// ProxyHost returns the host of the own proxy's route for a port of the edges, as in "*:443".
+func ProxyHost(port uint16) string { return "*:" + strconv.Itoa(int(port)) }
+
+// Route is a port of a workload to which the edges send requests, usually because of an ingress line.
 type Route struct {
+	Kind           RouteKind       `json:"kind,omitempty"`
 	Host           string          `json:"host"`
 	Path           string          `json:"path,omitempty"`
 	Workload       string          `json:"workload"` // name
@@ -92,6 +121,10 @@ type Route struct {
 	Stops []string `json:"stops,omitempty"`
 	// ProbeOrder is present only in EdgeConfig.
 	ProbeOrder ProbeOrder `json:"probe_order,omitzero"`
+	// IdentityHeaders must be removed from requests; see workload.Spec.IdentityHeaders. It is present only in EdgeConfig.
+	IdentityHeaders []string `json:"identity_headers,omitempty"`
+	// Retry is the time of the latest CodeRetryCertificates for the host. It is present only in EdgeConfig.
+	Retry time.Time `json:"retry,omitzero"`
 }
 
 // RouteGaps describes the gaps of a route's project, in which a service is between two instances. Each field is the
@@ -156,6 +189,8 @@ type RouteEndpoint struct {
 	Restarts  uint16 `json:"restarts,omitempty"`
 	Stopping  bool   `json:"stopping,omitempty"`  // it has been told to stop
 	Suspected bool   `json:"suspected,omitempty"` // its cell seems to have failed
+	// ProxyProtocol is set if this instance of an own proxy expects a PROXY header.
+	ProxyProtocol bool `json:"proxy_protocol,omitempty"`
 }
 
 // RouteReport is one edge's observation of a route.
@@ -165,6 +200,9 @@ type RouteReport struct {
 	Error   string            `json:"error,omitempty"`  // error from the last attempt to get a certificate
 	// NeedsDNS is set if that attempt failed because the CA found no address for the host.
 	NeedsDNS bool `json:"needs_dns,omitempty"`
+	// Retried is the latest Route.Retry that Error answers. IsRetrying is set in a status while there is a later one.
+	Retried    time.Time `json:"retried,omitzero"`
+	IsRetrying bool      `json:"retrying,omitempty"`
 	// Probe is present only in EdgeReport, once the edge has probed the route.
 	Probe *ProbeResult `json:"probe,omitempty"`
 	// Held is the number of requests that wait for an instance.
@@ -182,6 +220,8 @@ type EdgeReport struct {
 	CA     []byte                 `json:"ca"`
 	// Warnings names the limits that were hit recently. Only the edge's own cell shows them.
 	Warnings []Alarm `json:"warnings,omitempty"`
+	// Tunnels names the workloads that host policy trusts as proxies.
+	Tunnels []string `json:"tunnels,omitempty"`
 }
 
 // EdgeConfig is everything that edged learns about the cluster, apart from the shared secrets.
@@ -193,6 +233,10 @@ type EdgeConfig struct {
 	// These are the ranges of the cluster network, from which containers get their addresses.
 	RangeIPv4 netip.Prefix `json:"range_ipv4"`
 	RangeIPv6 netip.Prefix `json:"range_ipv6"`
+	// HostNetworks are this host's own networks within those ranges, which have no containers.
+	HostNetworks []netip.Prefix `json:"host_networks,omitempty"`
+	// Tunnels has the addresses of this host's containers of EdgeReport.Tunnels.
+	Tunnels []netip.Addr `json:"tunnels,omitempty"`
 	// Majority is set if this cell reaches more than half of the cells, itself included. While an edge is suspected,
 	// only the cells that have answered since it fell silent count.
 	Majority bool `json:"majority"`

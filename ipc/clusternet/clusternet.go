@@ -94,6 +94,11 @@ func NewRange(ipv4, ipv6 string) (Range, error) {
 // String returns the range as a policy file states it.
 func (r Range) String() string { return r.IPv4.String() + " " + r.IPv6.String() }
 
+// Contains reports whether an address belongs to the cluster network.
+func (r Range) Contains(address netip.Addr) bool {
+	return r.IPv4.Contains(address) || r.IPv6.Contains(address)
+}
+
 // Admits reports whether a list of trusted prefixes covers a client. A container counts only for a prefix within the range:
 // 10.0.0.0/8 means an office or a VPN to whoever writes it, and not the containers of every project.
 func (r Range) Admits(trusted []netip.Prefix, client netip.Addr) bool {

@@ -12,9 +12,10 @@ var (
 	Outsider6 = netip.MustParseAddr("2001:2::1")
 )
 
-// OutsiderPriority is the SO_PRIORITY of the connections that runnerd relays for public clients. It names no class of
-// traffic. A packet mark would be replaced by PublishedMark.
-const OutsiderPriority = 0xc0110000
+// OutsiderPriority is the SO_PRIORITY of the connections that runnerd and edged open for public clients. A packet mark
+// would be replaced by PublishedMark. Of the priorities that need no privilege, this is one that no type of service maps to, and
+// that the kernel's queues treat like the default.
+const OutsiderPriority = 5
 
 // Private lists the addresses that no public client has: loopback, link-local, RFC 1918, RFC 6598 and RFC 4193.
 var Private = []netip.Prefix{

@@ -10,6 +10,7 @@ import (
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -29,6 +30,20 @@ func (c *Controller) SetEdges(edges []Edge) {
 		c.edges = edges
 		c.changed()
 	}
+}
+
+// localEdgeAddresses returns the address at which this host's containers reach its edge, if there is one. The edge of another
+// host would not see a container's own address, and so could not recognize a tunnel.
+func (c *Controller) localEdgeAddresses(self wire.CellID) []netip.Addr {
+	for _, listener := range c.edgeOn(self).Listeners {
+		switch address := listener.Addr(); {
+		case address.IsUnspecified():
+			return c.addresses(clusternet.Gateway(c.own.Subnet), false)
+		case address.Is4() && !address.IsLoopback():
+			return []netip.Addr{address}
+		}
+	}
+	return nil
 }
 
 // serviceName returns the service behind a VIP. Those of the edges have a dot, which workload names cannot have.
@@ -71,6 +86,34 @@ var endpointStates = map[rank]string{
 // RouteEndpoints returns the instances of a workload, with the addresses at which this host reaches them for a route.
 // Those on dead cells are included, because only their meshd may be down.
 func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route workload.Ingress) []api.RouteEndpoint {
+	return c.edgeEndpoints(name, spec, route.Port, func(i controller.Endpoint, _ *api.RouteEndpoint) netip.AddrPort {
+		return c.addressOf(i.Cell, i.EndpointInstance, i.Spec, routePort(i.Spec, spec, route))
+	})
+}
+
+// ProxyEndpoints is like RouteEndpoints for one of a workload's ProxyPorts.
+func (c *Controller) ProxyEndpoints(name string, spec *workload.Spec, port workload.Port) []api.RouteEndpoint {
+	return c.edgeEndpoints(name, spec, port.Container, func(i controller.Endpoint, e *api.RouteEndpoint) netip.AddrPort {
+		e.ProxyProtocol = i.Spec.ProxyProtocol
+		target := publishedTarget(i.Spec, spec, port)
+		address := c.addressOf(i.Cell, i.EndpointInstance, i.Spec, target)
+
+		// Outside the cluster network, a public client would appear to come from this host.
+		if target == 0 || address.Addr() != i.Pod {
+			return netip.AddrPort{}
+		}
+		return address
+	})
+}
+
+// HasLostPorts reports whether a workload publishes none of its ports, because another workload claims one of them.
+func (c *Controller) HasLostPorts(name string) bool { return c.ports.rivals[name] != "" }
+
+// edgeEndpoints lists the instances of a workload. locate returns the address of one, whose Spec is never nil, and may add
+// to its description.
+func (c *Controller) edgeEndpoints(name string, spec *workload.Spec, port uint16,
+	locate func(controller.Endpoint, *api.RouteEndpoint) netip.AddrPort,
+) []api.RouteEndpoint {
 	list := []api.RouteEndpoint{}
 	for _, i := range c.workloads.Endpoints(name) {
 		if m, known := c.host.Member(i.Cell); !known || m.State == schema.Gone || i.State == schema.EndpointExited {
@@ -79,7 +122,7 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route work
 
 		health := min(c.observe(i.Cell).health, suspected) // a dead cell counts only as suspected
 		e := api.RouteEndpoint{
-			ID: EndpointID(i.Cell, i.Slot, i.Digest, route.Port), Cell: i.Cell.String(),
+			ID: EndpointID(i.Cell, i.Slot, i.Digest, port), Cell: i.Cell.String(),
 			State: endpointStates[rankOf(i.State, health)], Replica: fmt.Sprint(i.Slot), Restarts: i.Restarts,
 			Stopping: i.State == schema.EndpointStopping, Suspected: health == suspected,
 		}
@@ -87,8 +130,8 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route work
 			e.Replica = e.Cell
 		}
 
-		running := cmp.Or(i.Spec, spec)
-		if address := c.addressOf(i.Cell, i.EndpointInstance, running, routePort(running, spec, route)); address.IsValid() {
+		i.Spec = cmp.Or(i.Spec, spec)
+		if address := locate(i, &e); address.IsValid() {
 			e.Address = address.String()
 		}
 

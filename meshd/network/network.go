@@ -50,7 +50,7 @@ type Config struct {
 type Workloads interface {
 	// Specs returns them by key, in key order.
 	Specs() iter.Seq2[string, *workload.Spec]
-	// Exposed is like Specs, but returns only those with a VIP or an ingress route.
+	// Exposed is like Specs, but returns only those with a VIP, an ingress route or the ports of an own proxy.
 	Exposed() iter.Seq2[string, *workload.Spec]
 	// Named returns the key and spec of the workload with a name, or a nil spec.
 	Named(name string) (key string, spec *workload.Spec)

@@ -327,7 +327,7 @@ func (c *Controller) Names() *dns.Table {
 		list = append(list, s.entry)
 	}
 
-	c.table = dns.NewServiceTable(list)
+	c.table = dns.NewServiceTable(list, c.localEdgeAddresses(self)...)
 	return c.table
 }
 

@@ -167,3 +167,6 @@ func (c *Controller) describeMove() string {
 
 // Range returns the address space of the cluster network. It is the default one until bpfd has reported this host's.
 func (c *Controller) Range() clusternet.Range { return cmp.Or(c.own.Range, clusternet.Default) }
+
+// HostNetworks returns this host's own networks that lie within the range, and therefore have no containers.
+func (c *Controller) HostNetworks() []netip.Prefix { return c.own.Routes }

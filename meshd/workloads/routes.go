@@ -68,7 +68,7 @@ func (sv *supervisor) awaitsClients(view *workloadView, l *localInstance) bool {
 	if opensGap := view.shouldRun() && view.service.Absence() != 0; opensGap {
 		project = view.spec.Project
 	}
-	if !hasRoutes && project == "" {
+	if !hasRoutes && !l.spec.IsProxy() && project == "" {
 		return false
 	}
 

@@ -298,7 +298,7 @@ func (sp *specs) index(view *workloadView, present bool) {
 	}
 
 	sp.views.indexProject(view, present)
-	sp.views.exposed.set(view, present && len(view.spec.VIPs)+len(view.spec.Ingress) > 0)
+	sp.views.exposed.set(view, present && (len(view.spec.VIPs)+len(view.spec.Ingress) > 0 || view.spec.IsProxy()))
 	names := slices.Clone(view.spec.Avoid)
 	for _, d := range view.spec.DependsOn {
 		names = append(names, d.Name)

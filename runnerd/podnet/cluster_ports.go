@@ -95,12 +95,21 @@ func (n *Network) SkippedPorts() (skipped []SkippedPort) {
 
 	for _, port := range n.pool.publication.SortedPorts() {
 		if c := n.clusterPorts[port]; c != nil && c.failure != nil {
-			hint := fmt.Sprintf("use another cell's address or another port; the port is published once it has been free for %v", vacancy)
-			skipped = append(skipped, SkippedPort{port, n.pool.publication.Ports[port], c.failure, hint})
+			skipped = append(skipped, SkippedPort{port, n.pool.publication.Ports[port], c.failure, busyPortHint(port)})
 		}
 	}
 
 	return skipped
+}
+
+// busyPortHint returns the remedy for a port that another program uses.
+func busyPortHint(port workload.Port) string {
+	remedy := "stop that program, or publish another port"
+	if port.Host == resolverPort && !port.Address.IsValid() {
+		remedy = "if that program is systemd-resolved, set DNSStubListener=no in /etc/systemd/resolved.conf and restart it, " +
+			"or publish the port on one address of a host, as in 192.0.2.1:53:53/" + protocolName(port.Protocol)
+	}
+	return fmt.Sprintf("%s; the port is published once it has been free for %v", remedy, vacancy)
 }
 
 // syncPorts makes the sockets match the leases and the publication, and returns the ports that it bound or closed.

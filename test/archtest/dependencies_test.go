@@ -39,7 +39,7 @@ func TestEveryDependencyIsExplained(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for _, path := range []string{root + "go.mod", root + "test/bench/go.mod"} {
+	for _, path := range []string{root + "go.mod", root + "test/bench/go.mod", root + "test/sso/go.mod"} {
 		modules := direct(t, path)
 		if len(modules) == 0 {
 			t.Errorf("no requirements found in %s", path)

@@ -95,7 +95,7 @@ var layers = [][]string{
 	{"test/cluster", "test/dockerd", "test/gate"},
 	{"test/e2e/debimage", "test/demo", "test/chaos/judge"},
 	{"test/chaos", "test/differential"},
-	{"test/e2e", "test/bench", "test/vm"},
+	{"test/e2e", "test/bench", "test/sso", "test/vm"},
 	{"cmd/colloid-lab"},
 }
 

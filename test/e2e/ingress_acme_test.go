@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,16 +21,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
 const tsigSecret = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 
-// startPebble runs the Pebble CA and a Knot DNS server outside the cluster, and returns the policy lines to use them.
-// Certificates last 15 seconds, and shop.test resolves to the operator's address.
-func (n networked) startPebble() (policy string) {
-	directory, address := filepath.Join(n.Directory, "ca"), n.Operator()
+// startPebble runs the Pebble CA and a Knot DNS server at an address of the operator, and returns the policy lines to use them.
+// Certificates last for the given number of seconds, and shop.test resolves to site.
+func startPebble(t *testing.T, c *cluster.Cluster, address, site netip.Addr, seconds int) (policy string) {
+	n := networked{&containers{fixture: &fixture{t: t, Cluster: c}}}
+	directory := filepath.Join(n.Directory, "ca")
 	n.check(errors.Join(os.Mkdir(directory, 0o755),
 		testenv.Build(directory, "github.com/letsencrypt/pebble/v2/cmd/pebble")))
 	public, private, _ := ed25519.GenerateKey(nil)
@@ -38,13 +42,14 @@ func (n networked) startPebble() (policy string) {
 	n.check(err)
 	key, _ := x509.MarshalPKCS8PrivateKey(private)
 
-	expand := strings.NewReplacer("$DIR", directory, "$IP", address.String(), "$SECRET", tsigSecret).Replace
+	expand := strings.NewReplacer("$DIR", directory, "$IP", address.String(), "$SECRET", tsigSecret,
+		"$SITE", site.String(), "$SECONDS", fmt.Sprint(seconds)).Replace
 	for name, text := range map[string]string{
 		"cert": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate})),
 		"key":  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})),
 		"pebble.json": `{"pebble": {"listenAddress": "$IP:14000", "certificate": "cert", "privateKey": "key", "httpPort": 80,
-			"keyAlgorithm": "ecdsa", "domainBlocklist": ["blocked.test"], "profiles": {"default": {"validityPeriod": 15}}}}`,
-		"test.zone":      "@ 1 SOA ns ops 1 1 1 1 1\n@ 1 NS ns\nns 1 A $IP\nshop 1 A $IP\n",
+			"keyAlgorithm": "ecdsa", "domainBlocklist": ["blocked.test"], "profiles": {"default": {"validityPeriod": $SECONDS}}}}`,
+		"test.zone":      "@ 1 SOA ns ops 1 1 1 1 1\n@ 1 NS ns\nns 1 A $IP\nshop 1 A $SITE\n",
 		"apps.test.zone": "@ 1 SOA ns.test. ops 1 1 1 1 1\n@ 1 NS ns.test.\n",
 		"knot.conf": "server:\n  rundir: $DIR\n  listen: $IP@53\ndatabase:\n  storage: $DIR\n" +
 			"key:\n  - id: acme\n    algorithm: hmac-sha256\n    secret: $SECRET\n" +
@@ -61,7 +66,7 @@ func (n networked) startPebble() (policy string) {
 		command, output := exec.Command(words[0], words[1:]...), new(strings.Builder)
 		command.Dir, command.Stdout, command.Stderr = directory, output, output
 		command.Env = []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0"}
-		n.check(n.Outside(command.Start))
+		n.check(n.AtOperator(command.Start))
 		n.t.Cleanup(func() {
 			if _, _ = command.Process.Signal(syscall.SIGKILL), command.Wait(); n.t.Failed() {
 				n.t.Logf("%s: %.4000s", line, output)
@@ -69,7 +74,7 @@ func (n networked) startPebble() (policy string) {
 		})
 
 		n.eventually(line, func() error {
-			conn, err := dialFrom(n.Outside, "tcp", address.String(), port, time.Second)
+			conn, err := dialFrom(n.AtOperator, "tcp", address.String(), port, time.Second)
 			if err == nil {
 				conn.Close()
 			}
@@ -117,7 +122,7 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 	}
 
 	n := startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"edged"}}, nil)
-	policy := edgePolicy + n.startPebble()
+	policy := edgePolicy + startPebble(n.t, n.Cluster, n.Operator(), n.Operator(), 15)
 
 	// The CA's requests pass only if both edges have the answer. The zone of shop.test refuses DNS-01.
 	var blocked atomic.Bool
@@ -169,4 +174,38 @@ func (n networked) reportsError(host, text string) {
 			return nil
 		})
 	}
+}
+
+func TestRepeatedApplyOrdersTheCertificateAgain(t *testing.T) {
+	testenv.Full(t)
+	signChanges(t)
+	t.Parallel()
+	if _, err := exec.LookPath("knotd"); err != nil {
+		t.Skip("needs the Debian package knot")
+	}
+
+	n := startNetworked(t, cluster.Options{Cells: 1, Helpers: []string{"edged"}}, nil)
+	cell := n.Cells[0]
+	policy, _, _ := strings.Cut(startPebble(t, n.Cluster, n.Operator(), cell.Address, 3600), "dns_provider")
+	n.check(n.WriteHelperPolicy(0, "edged", edgePolicy+policy))
+	n.shows(cell, "network ingress", " up ", 1)
+
+	// Each failure lengthens the backoff.
+	file := n.file(n.idle("spread web", 0, "command httpd -f", "ingress late.apps.test port=80"))
+	for range 2 {
+		if result, _ := cell.Run(t.Context(), "apply", "--wait", "-f", file); !strings.Contains(result.Errors, "certificate") || result.Exit == 0 {
+			t.Fatalf("without a DNS record: %+v", result)
+		}
+	}
+
+	record, _ := dns.NewRR("late.apps.test. 1 A " + cell.Address.String())
+	update := new(dns.Msg).SetUpdate("apps.test.")
+	update.Insert([]dns.RR{record})
+	update.SetTsig("acme.", dns.HmacSHA256, 300, time.Now().Unix())
+	n.check(n.Outside(func() error {
+		_, _, err := (&dns.Client{TsigSecret: map[string]string{"acme.": tsigSecret}}).Exchange(update, n.Operator().String()+":53")
+		return err
+	}))
+
+	n.run(cell, 0, "apply", "--wait", "-f", file)
 }

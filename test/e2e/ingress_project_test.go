@@ -205,3 +205,33 @@ func TestWaitingFailsIfNoHostPublishesAPort(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestPort53BesideSystemdResolvedFailsWithARemedy(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 1, PolicyLines: "port_min 53"}, nil)
+	cell := n.Cells[0]
+	n.check(cell.Do(func() error {
+		stub, err := net.ListenPacket("udp", "127.0.0.53:53")
+		if err == nil {
+			t.Cleanup(func() { stub.Close() })
+		}
+		return err
+	}))
+
+	_, err := cell.Command(t.Context(), "apply", "--wait", "-f", n.file(n.idle("spread dns", 0, "port 53:7/udp")))
+	if !strings.Contains(fmt.Sprint(err), "DNSStubListener=no") {
+		t.Fatalf("got %v", err)
+	}
+
+	n.run(cell, 0, "apply", "--wait", "-f", n.file(n.idle("spread dns", 0, "port "+cell.Address.String()+":53:7/udp")))
+	n.enter("spread.dns", 0)
+	n.eventually("an answer", func() error {
+		conn, err := dialFrom(n.Outside, "udp", cell.Address.String(), "53", time.Second)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		return echoOn(conn, len(echoPattern), time.Second)
+	})
+}

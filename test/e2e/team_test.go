@@ -79,7 +79,7 @@ func TestTeamOwnsACluster(t *testing.T) {
 
 func (p team) setUpWithSecrets() {
 	p.shell("colloid init root@host1", "a host's kernel mounts ext4 images")
-	shown := p.shell(`colloid cluster policy add edged 'dns_provider cloudflare hunter2' 'dns_zone example.org' 'public_address 192.0.2.1'
+	shown := p.shell(`colloid cluster policy add edged 'dns_provider cloudflare dns_only hunter2' 'dns_zone example.org' 'public_address 192.0.2.1'
 		colloid cluster policy add notifyd 'webhook json http://127.0.0.1:1/hunter2'
 		echo hunter2 | colloid images login a.example -u anna
 		colloid cells add root@host2 root@host3
@@ -240,7 +240,7 @@ tee -a /root/loot | /usr/bin/colloid relay |
 // stolenHost revokes the host that both operators use first. Bob then replaces it, without knowing any secret.
 func (p team) stolenHost() {
 	p.handOver("bob")
-	p.shell("colloid cells revoke host1 --keep others", "edged: dns_provider cloudflare ...", "notifyd: webhook", "registry a.example")
+	p.shell("colloid cells revoke host1 --keep others", "edged: dns_provider cloudflare dns_only ...", "notifyd: webhook", "registry a.example")
 	p.shell("! colloid context ls | grep host1")
 
 	p.on(p.host(1), "cat >/usr/local/bin/colloid <<'END'\n"+lyingRelay+"END\nchmod +x /usr/local/bin/colloid")

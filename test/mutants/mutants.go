@@ -698,6 +698,24 @@ var mutants = []mutant{
 		suite: suite{"addons/edged/proxy", "TestClientsCannotForgeHeadersAndResponsesStream"},
 	},
 	{
+		name:  "edge-passes-a-forged-identity",
+		file:  "addons/edged/proxy/proxy.go",
+		edits: []edit{{"foldHeader(name)", "strings.ToLower(name)"}},
+		suite: suite{"addons/edged/proxy", "TestIdentityHeadersCannotBeForged"},
+	},
+	{
+		name:  "edge-takes-a-redirect-for-a-sign-in",
+		file:  "addons/edged/proxy/forward_auth.go",
+		edits: []edit{{"/100 != 2", "/100 > 3"}},
+		suite: suite{"addons/edged/proxy", "TestForwardAuthDecides"},
+	},
+	{
+		name:  "edge-gives-a-deploy-key-all-hosts",
+		file:  "internal/trust/store.go",
+		edits: []edit{{"spec.IsProxy()", "false"}},
+		suite: suite{"internal/trust", "TestDeployKeyGetsNoVisitorsOfOthers"},
+	},
+	{
 		name:  "edge-ignores-the-allow-list",
 		file:  "addons/edged/proxy/rules.go",
 		edits: []edit{{"!r.allows(request.RemoteAddr, containers)", "false"}},

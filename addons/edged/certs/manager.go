@@ -12,6 +12,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"reflect"
@@ -21,6 +22,7 @@ import (
 	"time"
 
 	"colloid.net/internal/policyfile/edge"
+	"colloid.net/internal/ratelimit"
 	"colloid.net/ipc/api"
 )
 
@@ -29,9 +31,14 @@ const (
 	turnDelay    = 2 * time.Minute
 	ordersMax    = 4
 	orderTimeout = 5 * time.Minute
-	// The backoff stays within Let's Encrypt's limit of five failed validations per hour.
+	// The backoff leaves a part of failureRate for the attempts that an operator asks for.
 	backoffMin, backoffFactor, backoffMax = 15 * time.Second, 4, time.Hour
 )
+
+// failureRate is Let's Encrypt's limit on the failed validations of one host by one account.
+var failureRate = ratelimit.Every(failureInterval, 5)
+
+const failureInterval = 12 * time.Minute
 
 const caHost = ""
 
@@ -41,7 +48,20 @@ type order struct {
 	backoff      time.Duration
 	running      bool
 	err          error
+	failures     ratelimit.Bucket // at failureRate
+
+	// asked is the latest api.Route.Retry, and answered the latest that err is the result of.
+	asked, answered time.Time
 }
+
+// ask ends the backoff if an operator has made a new request. The edges take turns again, or each would get a certificate.
+func (o *order) ask(requested time.Time) {
+	if requested.After(o.asked) {
+		o.asked, o.since, o.retry = requested, time.Now(), time.Time{}
+	}
+}
+
+func (o *order) isRateLimited() bool { return !o.failures.Has(time.Now().UnixNano(), failureRate, 1) }
 
 // Manager holds an edge's certificates. It is safe for concurrent use.
 type Manager struct {
@@ -51,7 +71,8 @@ type Manager struct {
 	policy     edge.Policy
 	config     api.EdgeConfig
 	issuer     *issuer
-	modes      map[string]string // by host: acme, local or custom
+	modes      map[string]string    // by host: acme, local or custom
+	retries    map[string]time.Time // api.Route.Retry by host
 	custom     custom
 	shared     map[string]*secret // ACME certificates and the CA, by host
 	local      map[string]*secret // every edge signs its own
@@ -83,7 +104,7 @@ func (m *Manager) Configure(p edge.Policy, config api.EdgeConfig) (merge bool) {
 	if reconfigured || !config.Renew.Equal(m.config.Renew) || !config.RenewCA.Equal(m.config.RenewCA) {
 		m.changed = true
 		for _, o := range m.orders {
-			o.retry, o.backoff = time.Time{}, 0
+			o.retry, o.backoff, o.failures = time.Time{}, 0, 0
 		}
 	}
 
@@ -94,7 +115,9 @@ func (m *Manager) Configure(p edge.Policy, config api.EdgeConfig) (merge bool) {
 
 	m.changed = m.changed || config.Secrets != m.config.Secrets || config.Cluster != m.config.Cluster
 	m.policy, m.config, m.modes = p, config, map[string]string{}
+	m.retries = map[string]time.Time{}
 	for _, route := range config.Routes {
+		m.retries[route.Host] = route.Retry
 		if route.TLS != "none" && m.modes[route.Host] != "acme" {
 			m.modes[route.Host] = route.TLS
 		}
@@ -171,20 +194,32 @@ func (m *Manager) Maintain(ctx context.Context) {
 	maps.DeleteFunc(m.local, func(host string, _ *secret) bool { return m.modes[host] == "" })
 	maps.DeleteFunc(m.orders, func(host string, o *order) bool { return !due[host] && !o.running })
 	for host := range due {
-		if !due[host] {
-			continue
+		if due[host] {
+			m.advanceOrder(ctx, host)
 		}
+	}
+}
 
-		o := cmp.Or(m.orders[host], &order{since: time.Now()})
-		m.orders[host] = o
-		mayStart := !o.running && m.running < ordersMax && time.Now().After(o.retry)
+// advanceOrder starts an attempt to get a due certificate, if the time for one has come.
+func (m *Manager) advanceOrder(ctx context.Context, host string) {
+	o := cmp.Or(m.orders[host], &order{since: time.Now()})
+	m.orders[host] = o
+	if o.running {
+		return
+	}
 
-		// Edges take turns by rank, so that usually only one of them orders a certificate.
-		if mayStart && time.Since(o.since) >= time.Duration(m.rank(host))*turnDelay {
-			o.running = true
-			m.running++
-			go m.obtain(ctx, m.issuer, host, o)
-		}
+	o.ask(m.retries[host])
+
+	// Edges take turns by rank, so that usually only one of them orders a certificate.
+	hasTurn := time.Since(o.since) >= time.Duration(m.rank(host))*turnDelay
+	switch {
+	case !hasTurn || time.Now().Before(o.retry):
+	case o.isRateLimited():
+		o.answered = o.asked // Status explains the wait
+	case m.running < ordersMax:
+		o.running = true
+		m.running++
+		go m.obtain(ctx, m.issuer, host, o)
 	}
 }
 
@@ -238,7 +273,11 @@ func (m *Manager) obtain(ctx context.Context, issuer *issuer, host string, o *or
 	// The backoff also follows a success, in case a wrong clock makes the new certificate due at once.
 	o.backoff = min(max(backoffMin, o.backoff*backoffFactor), backoffMax)
 	o.running, o.err, o.retry = false, err, time.Now().Add(o.backoff)
-	if err == nil && m.better(s, m.shared[host]) {
+	o.answered = o.asked
+
+	if err != nil {
+		o.failures.Spend(time.Now().UnixNano(), failureRate, 1)
+	} else if m.better(s, m.shared[host]) {
 		m.shared[host], m.changed = s, true
 	}
 }
@@ -271,17 +310,26 @@ func (m *Manager) Certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	return nil, nil // crypto/tls sends the alert unrecognized_name
 }
 
-// Status returns when a host's certificate expires, or zero, and why the last attempt to get one failed.
-func (m *Manager) Status(host string) (expires time.Time, err error) {
+// Status returns when a host's certificate expires, or zero, and why the last attempt to get one failed. retried is the
+// value of api.RouteReport.Retried.
+func (m *Manager) Status(host string) (expires, retried time.Time, err error) {
 	m.mutex.RLock()
 	defer m.mutex.RUnlock()
 
 	if s := m.served(host); s != nil {
 		expires = s.expires()
 	}
-	if o := m.orders[host]; o != nil {
-		err = o.err
+
+	retried = m.retries[host]
+	if o := m.orders[host]; o != nil && o.err != nil {
+		retried, err = o.answered, o.err
+		if o.isRateLimited() {
+			// The last error may have been repaired, so it is not passed on as a DNSError.
+			err = fmt.Errorf("the CA allows five failures per hour, so the next attempt must wait for up to %.0f minutes; the last error was: %v",
+				failureInterval.Minutes(), err)
+		}
 	}
+
 	if m.modes[host] == "custom" {
 		err = m.custom.problem(host)
 	}
@@ -290,7 +338,7 @@ func (m *Manager) Status(host string) (expires time.Time, err error) {
 			"or use tls=none")
 	}
 
-	return expires, err
+	return expires, retried, err
 }
 
 // CA returns the local CA's certificate in DER, or nil.

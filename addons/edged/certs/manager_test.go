@@ -3,7 +3,10 @@ package certs
 import (
 	"bytes"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"colloid.net/internal/policyfile/edge"
 	"colloid.net/ipc/api"
@@ -60,6 +63,42 @@ func FuzzParseSecret(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if s, err := parseSecret(raw, nil); err == nil && s.Token == "" && m.better(s, s) {
 			t.Error("a secret replaces itself")
+		}
+	})
+}
+
+func TestOperatorCanRetryWithinTheLimitOfTheCA(t *testing.T) {
+	// Without a DNS provider, each order for a wildcard fails.
+	config := api.EdgeConfig{Routes: []api.Route{{Host: "*.a.test", TLS: "acme"}}}
+	m := manager(t, config)
+
+	synctest.Test(t, func(t *testing.T) {
+		attempts := func(seconds int, asks bool) (count int) {
+			for range seconds {
+				time.Sleep(time.Second)
+				if asks {
+					config.Routes[0].Retry = time.Now()
+				}
+
+				m.Configure(m.policy, config)
+				m.Maintain(t.Context())
+				synctest.Wait()
+				if o := m.orders["*.a.test"]; time.Until(o.retry) == o.backoff {
+					count++
+				}
+			}
+			return count
+		}
+
+		attempts(1500, false)
+		if n := attempts(1, true); n != 1 {
+			t.Errorf("a request during the longest backoff caused %d attempts", n)
+		}
+		if n := attempts(600, true); n > 2 {
+			t.Errorf("requests caused %d further attempts in ten minutes", n)
+		}
+		if _, retried, err := m.Status("*.a.test"); !retried.Equal(time.Now()) || !strings.Contains(err.Error(), "must wait") {
+			t.Errorf("the last request is answered at %v with %v", retried, err)
 		}
 	})
 }

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/libdns/cloudflare"
 	"github.com/libdns/libdns"
 	"github.com/libdns/route53"
 
@@ -25,8 +24,8 @@ type Record struct {
 	Name string // lower case, without a trailing dot
 	Type string
 	Data string // an address, or the text without quotes
-	// HasOtherTTL is set by Get for an address record whose lifetime differs from that in the policy.
-	HasOtherTTL bool
+	// IsOutdated is set by Get for an address record whose lifetime or proxy status differs from that in the policy.
+	IsOutdated bool
 }
 
 // provider is the part of libdns that all providers implement.
@@ -51,7 +50,7 @@ func New(config edge.DNS, transport http.RoundTripper) *Client {
 	case edge.ProviderRFC2136:
 		c.provider = rfc2136(config)
 	case edge.ProviderCloudflare:
-		c.provider = listing{&cloudflare.Provider{APIToken: config.Secret, HTTPClient: &http.Client{Transport: transport}}}
+		c.provider = &cloudflare{client: &http.Client{Transport: transport}, token: config.Secret, proxied: config.Proxied}
 	case edge.ProviderRoute53:
 		c.provider = amazon{&route53.Provider{AccessKeyId: config.KeyName, SecretAccessKey: config.Secret, Region: "us-east-1"}}
 	default:
@@ -78,18 +77,21 @@ func (c *Client) Get(ctx context.Context, zone string, names []string) ([]Record
 		name = strings.Replace(name, `\052`, "*", 1) // Route 53 escapes the asterisk
 		if slices.Contains(names, name) {
 			isAddress := rr.Type == "A" || rr.Type == "AAAA"
-			records = append(records, Record{Name: name, Type: rr.Type, Data: rr.Data, HasOtherTTL: isAddress && c.hasOtherTTL(rr)})
+			records = append(records, Record{Name: name, Type: rr.Type, Data: rr.Data, IsOutdated: isAddress && c.isOutdated(record)})
 		}
 	}
 
 	return records, nil
 }
 
-// hasOtherTTL reports whether a record's lifetime differs from that in the policy.
-func (c *Client) hasOtherTTL(rr libdns.RR) bool {
-	// Cloudflare reports 1 s for the lifetime "automatic", which the operator has chosen there.
-	isAutomatic := c.config.Provider == edge.ProviderCloudflare && rr.TTL == time.Second
-	return rr.TTL != c.config.TTL.Truncate(time.Second) && !isAutomatic
+// isOutdated returns the value of Record.IsOutdated for an address record.
+func (c *Client) isOutdated(record libdns.Record) bool {
+	hasOtherTTL := record.RR().TTL != c.config.TTL.Truncate(time.Second)
+	if stored, ok := record.(cloudflareRecord); ok {
+		// Without the proxy, an automatic lifetime is the operator's choice.
+		return stored.Proxied != c.config.Proxied || (hasOtherTTL && stored.TTL != automaticTTL)
+	}
+	return hasOtherTTL
 }
 
 // Add adds a record to those of its name and type.
@@ -102,9 +104,10 @@ func (c *Client) Remove(ctx context.Context, record Record) error {
 	return c.change(ctx, "remove", c.provider.DeleteRecords, record)
 }
 
-// UpdateTTL gives records the lifetime in the policy. They must be all records of one name and type.
-func (c *Client) UpdateTTL(ctx context.Context, records []Record) error {
-	return c.change(ctx, "change the lifetime of", c.provider.SetRecords, records...)
+// Update gives records the lifetime and the proxy status in the policy. They must have one name and type and, except at
+// Cloudflare, be all such records.
+func (c *Client) Update(ctx context.Context, records []Record) error {
+	return c.change(ctx, "update", c.provider.SetRecords, records...)
 }
 
 type changeFunc func(ctx context.Context, zone string, records []libdns.Record) ([]libdns.Record, error)

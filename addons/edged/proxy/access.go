@@ -15,7 +15,9 @@ import (
 	"colloid.net/addons/edged/server"
 )
 
-func (r *rules) isRestricted() bool { return r.allowed != nil || len(r.users) > 0 }
+func (r *rules) isRestricted() bool {
+	return r.allowed != nil || len(r.users) > 0 || r.forwardAuth != nil
+}
 
 // restricted returns the routes that limit their clients, by lower-case name.
 func (t table) restricted() *table {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"colloid.net/addons/edged/server"
+	"colloid.net/ipc/api"
 )
 
 // sendsMax bounds the harm of a request that crashes every instance.
@@ -242,6 +243,9 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 	} else if !a.isSafe {
 		transport = e.http1Unsafe
 	}
+	if a.route.kind == api.RouteProxy {
+		transport = e.transportFor(a.route.visitorOf(request), transport)
+	}
 
 	// The transport itself repeats a safe request whose reused connection broke. If the request has crashed the
 	// instance, that ends in a failed dial, as if nothing had been sent.
@@ -275,7 +279,7 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 	switch {
 	case errors.Is(err, errDial) && !wasWritten.Load():
 		b.sent = time.Time{}
-	case isTimeout(err) && !errors.Is(err, errDial):
+	case isTimeout(err) && !errors.Is(err, errDial) && a.route.kind == "":
 		a.route.notices.Post(fmt.Sprintf("a request for %s got no response from %s within %v", a.route.name, e.workload, e.timeout),
 			"if it is meant to take longer, raise timeout= in the ingress line")
 	}

@@ -52,6 +52,7 @@ const (
 type endpointKey struct {
 	workload, replica, id, address string
 	timeout                        time.Duration
+	proxyProtocol                  bool
 }
 
 // endpoint is one port of an instance, with its connections.
@@ -222,11 +223,14 @@ func (e *endpoint) isCutOff(now time.Time, startTime time.Duration) bool {
 }
 
 // connect opens a connection and notes the result.
-func (e *endpoint) connect() (conn net.Conn, err error) {
+func (e *endpoint) connect() (net.Conn, error) { return e.connectWith(net.Dialer{}) }
+
+func (e *endpoint) connectWith(dialer net.Dialer) (conn net.Conn, err error) {
+	dialer.Timeout = dialTimeout
 	if e.address == "" {
 		err = errNoPath
 	} else {
-		conn, err = net.DialTimeout("tcp", e.address, dialTimeout)
+		conn, err = dialer.Dial("tcp", e.address)
 	}
 
 	e.update(func() {

@@ -7,11 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"net/netip"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -22,6 +25,7 @@ import (
 	"colloid.net/addons/edged/server"
 	"colloid.net/internal/notice"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
 )
 
@@ -38,11 +42,14 @@ type Proxy struct {
 	HeldMax atomic.Int64
 	// Containers is the range of the cluster network, which a route's allow list must name to admit it. It is never nil.
 	Containers atomic.Pointer[clusternet.Range]
+	// HostNetworks are the parts of that range that have no containers. It is never nil.
+	HostNetworks atomic.Pointer[[]netip.Prefix]
 	// Notices receives the limits that were hit.
 	Notices notice.Board
 
 	table      atomic.Pointer[table]
-	restricted atomic.Pointer[table] // the routes that limit their clients, by lower-case name
+	restricted atomic.Pointer[table]           // the routes that limit their clients, by lower-case name
+	hosts      atomic.Pointer[map[string]bool] // see table.hosts
 	endpoints  map[endpointKey]*endpoint
 	stopping   []*endpoint       // see Withdraw
 	owners     map[string]*owner // by workload
@@ -86,9 +93,11 @@ func New() *Proxy {
 		withdrawal: workload.WithdrawalWait, withdrawalUnsafe: workload.WithdrawalWaitUnsafe,
 	}
 	p.Containers.Store(&clusternet.Default)
+	p.HostNetworks.Store(new([]netip.Prefix))
 	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
 	p.table.Store(new(table))
 	p.restricted.Store(new(table))
+	p.hosts.Store(table{}.hosts())
 	return p
 }
 
@@ -96,6 +105,10 @@ func New() *Proxy {
 func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 	w, host := &recorder{ResponseWriter: writer}, Hostname(r.Host)
 	route := p.table.Load().find(host, path.Clean("/"+strings.TrimPrefix(r.URL.Path, "/")))
+	if route == nil {
+		route = p.ownProxy(r.Context(), host)
+	}
+
 	r.URL.RawPath = repairEscapes(r.URL.RawPath)
 	defer p.record(w, r, route, time.Now())
 
@@ -108,6 +121,9 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 		http.Error(w, "invalid request target", http.StatusBadRequest)
 	case route == nil:
 		http.Error(w, "no route for this host and path", http.StatusNotFound)
+	case route.kind == api.RouteProxy && server.ArrivalOf(r.Context()).IsTLS:
+		// A browser has reused a connection whose certificate covers this host too. It will open another (RFC 9110 section 15.5.20).
+		http.Error(w, "this host needs its own connection", http.StatusMisdirectedRequest)
 	case p.restricted.Load().evadesRestriction(host, r.URL.Path, route):
 		http.Error(w, "ambiguous spelling of a restricted path", http.StatusBadRequest)
 	case r.TLS == nil && route.secure.Load():
@@ -116,18 +132,23 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 		}
 		w.Header().Set("Location", "https://"+host+r.URL.RequestURI())
 		w.WriteHeader(http.StatusPermanentRedirect)
-	case w.rules.answer(w, r, route.path, p.Containers.Load()):
+	case w.rules.refuse(w, r, p.Containers.Load()):
 	default:
+		r := p.authorize(w, r, route)
+		if r == nil || w.rules.answer(w, r, route.path) {
+			return
+		}
+
 		// An h2c tunnel would carry requests past the routes and the forwarded headers.
 		if strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "h2") {
 			r.Header.Del("Upgrade")
 		}
-		p.forward(w, r, route)
+		p.forward(w, r, route, route.reverse)
 	}
 }
 
 // forward passes a request on within the share of its workload. A hung workload thus cannot block the others.
-func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *route) {
+func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *route, reverse *httputil.ReverseProxy) {
 	owner, share := route.owner.Load(), int(p.WorkloadShare.Load())
 	if share == 0 || owner.isAlone.Load() {
 		share = math.MaxInt
@@ -136,7 +157,7 @@ func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *route) {
 	report := func() {
 		p.Notices.Post(fmt.Sprintf("%s reached its share of %d open requests", owner.workload, share), server.LimitHint)
 	}
-	server.RequestLimit{Pool: &owner.requests, Size: share, OnFull: report}.Serve(w, r, route.reverse)
+	server.RequestLimit{Pool: &owner.requests, Size: share, OnFull: report}.Serve(w, r, reverse)
 }
 
 // unambiguous rejects dot segments, with which a backend could resolve the path to one outside the route.
@@ -183,19 +204,29 @@ func newReverseProxy(r *route) *httputil.ReverseProxy {
 
 func (r *route) rewrite(request *httputil.ProxyRequest) {
 	request.Out.URL.RawQuery = request.In.URL.RawQuery // ReverseProxy drops parameters with semicolons
-	for name := range request.Out.Header {
-		if isProxyHeader(name) {
-			delete(request.Out.Header, name)
-		}
-	}
+	r.setProxyHeaders(request)
 
-	request.SetXForwarded()
-	client, _, _ := net.SplitHostPort(request.In.RemoteAddr)
-	request.Out.Header["X-Real-Ip"] = []string{client}
+	identity, _ := request.In.Context().Value(identityKey{}).(http.Header)
+	maps.Copy(request.Out.Header, identity)
+
 	if r.rules.Load().strip && r.path != "" {
 		stripPath(request.Out.URL, r.path)
 		request.Out.Header["X-Forwarded-Prefix"] = []string{r.path}
 	}
+}
+
+// setProxyHeaders removes the headers that only the edge may set, and describes the client.
+func (r *route) setProxyHeaders(request *httputil.ProxyRequest) {
+	identity := *r.identity.Load()
+	isForged := func(name string, _ []string) bool {
+		return isProxyHeader(name) || (len(identity) > 0 && slices.Contains(identity, foldHeader(name)))
+	}
+	maps.DeleteFunc(request.Out.Header, isForged)
+	maps.DeleteFunc(request.Out.Trailer, isForged)
+
+	request.SetXForwarded()
+	client, _, _ := net.SplitHostPort(request.In.RemoteAddr)
+	request.Out.Header["X-Real-Ip"] = []string{client}
 }
 
 // isProxyHeader reports whether backends commonly trust a header to come from their proxy.
@@ -264,7 +295,8 @@ func fail(w http.ResponseWriter, r *http.Request, err error) {
 
 type recorder struct {
 	http.ResponseWriter
-	rules    *rules // nil without a route
+	rules    *rules   // nil without a route
+	cookies  []string // with which a forward_auth service has renewed the session
 	status   int
 	answered time.Time // when the status was written
 	bytes    int64
@@ -274,6 +306,10 @@ type recorder struct {
 func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
 func (r *recorder) WriteHeader(status int) {
+	if len(r.cookies) > 0 && status >= http.StatusOK {
+		r.Header()["Set-Cookie"] = append(r.cookies, r.Header()["Set-Cookie"]...)
+		r.Header().Add("Cache-Control", "private") // a CDN must not give the session to other visitors
+	}
 	if r.rules != nil {
 		r.rules.setHeaders(r.Header())
 	}

@@ -51,6 +51,7 @@ func startEdge(t *testing.T, routes ...api.Route) edge {
 		s := server.Start(listener, e, options)
 		t.Cleanup(func() { <-s.Stop(0); e.SetRoutes(nil) })
 		*address = listener.Addr().String()
+		options.Passthrough = e.Proxy
 		options.Certificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &source.TLS.Certificates[0], nil }
 	}
 

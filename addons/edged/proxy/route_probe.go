@@ -154,10 +154,18 @@ func (r *route) requestPage(ctx context.Context, e *endpoint, path string) (fail
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 
-	request, err := r.newProbe(ctx, e, path)
+	visit, err := r.newProbe(ctx, path)
 	if err != nil {
 		return err.Error()
 	}
+	if failure := r.probeAuth(visit); failure != "" {
+		return failure
+	}
+
+	request := visit.Clone(ctx)
+	r.rewrite(&httputil.ProxyRequest{In: visit, Out: request})
+	request.URL.Host = e.address
+	request.Close = true
 
 	response, err := e.http1.RoundTrip(request)
 	switch {
@@ -184,8 +192,8 @@ func (r *route) requestPage(ctx context.Context, e *endpoint, path string) (fail
 	return strings.TrimSpace(fmt.Sprintf("GET %s returns %d %s", path, status, http.StatusText(status)))
 }
 
-// newProbe returns the request that an instance would get from a visitor of a path.
-func (r *route) newProbe(ctx context.Context, e *endpoint, path string) (*http.Request, error) {
+// newProbe returns the request of a visitor of a path.
+func (r *route) newProbe(ctx context.Context, path string) (*http.Request, error) {
 	visit, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+strings.TrimSuffix(r.name, r.path)+path, nil)
 	if err != nil {
 		return nil, err
@@ -197,11 +205,7 @@ func (r *route) newProbe(ctx context.Context, e *endpoint, path string) (*http.R
 		visit.TLS = new(tls.ConnectionState)
 	}
 
-	request := visit.Clone(ctx)
-	r.rewrite(&httputil.ProxyRequest{In: visit, Out: request})
-	request.URL.Host = e.address
-	request.Close = true
-	return request, nil
+	return visit, nil
 }
 
 // speaksHTTP2 reports whether the instance answers the connection preface of HTTP/2 (RFC 9113 section 3.4).

@@ -17,11 +17,14 @@ import (
 // route lives as long as its name, so that requests in flight see the current endpoints.
 type route struct {
 	name, path string
+	kind       api.RouteKind
+	proxy      *Proxy
 	notices    *notice.Board
 	reverse    *httputil.ReverseProxy
 	secure     atomic.Bool
 	endpoints  atomic.Pointer[[]*endpoint]
 	rules      atomic.Pointer[rules]
+	identity   atomic.Pointer[[]string] // api.Route.IdentityHeaders, folded
 	owner      atomic.Pointer[owner]
 	responses  [5]atomic.Uint64
 	waited     atomic.Int64 // for the headers of those responses, in microseconds
@@ -55,10 +58,12 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 	now := time.Now()
 	p.stopping = nil
 	p.setOwners(routes)
+
+	var probes []func() // a probe may need another of the new routes
 	for _, config := range routes {
 		r := (*p.table.Load())[config.Name()]
 		if r == nil {
-			r = &route{name: config.Name(), path: config.Path, notices: &p.Notices, lobby: &p.lobby}
+			r = &route{name: config.Name(), path: config.Path, kind: config.Kind, proxy: p, notices: &p.Notices, lobby: &p.lobby}
 			r.reverse = newReverseProxy(r)
 			r.served.Store(&now)
 			r.gaps.Store(new(gaps))
@@ -71,7 +76,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 
 		var list []*endpoint
 		for _, e := range config.Endpoints {
-			key := endpointKey{config.Workload, e.Replica, e.ID, e.Address, time.Duration(config.TimeoutSeconds) * time.Second}
+			key := endpointKey{config.Workload, e.Replica, e.ID, e.Address, time.Duration(config.TimeoutSeconds) * time.Second, e.ProxyProtocol}
 			restarts[[2]string{key.workload, key.id}] = e.Restarts
 			if p.endpoints[key] == nil {
 				p.endpoints[key] = newEndpoint(key, &p.timing)
@@ -85,6 +90,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 			list, endpoints[key] = append(list, p.endpoints[key]), p.endpoints[key]
 		}
 
+		r.setIdentityHeaders(config.IdentityHeaders)
 		r.owner.Store(p.owners[config.Workload])
 		if previous := r.rules.Load(); previous == nil || !maps.Equal(previous.source, config.Rules) {
 			r.rules.Store(parseRules(config.Rules))
@@ -95,11 +101,12 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 		r.expected.Store(config.Expected)
 		r.endpoints.Store(&list)
 		r.setStops(config.Stops, now)
-		r.prober.configure(config.ProbeOrder, hasGapEnded)
+		probes = append(probes, func() { r.prober.configure(config.ProbeOrder, hasGapEnded) })
 		next[config.Name()] = r
 	}
 
 	p.restricted.Store(next.restricted())
+	p.hosts.Store(next.hosts())
 	for name, r := range *p.table.Swap(&next) {
 		if next[name] == nil {
 			r.expected.Store(false) // its held requests fail
@@ -115,6 +122,17 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 	}
 
 	p.endpoints = endpoints
+	for _, configure := range probes {
+		configure()
+	}
+}
+
+func (r *route) setIdentityHeaders(names []string) {
+	var folded []string
+	for _, name := range names {
+		folded = append(folded, foldHeader(name))
+	}
+	r.identity.Store(&folded)
 }
 
 // Withdraw gives the open requests a moment to finish at the instances whose stop is waiting for this edge. It reports

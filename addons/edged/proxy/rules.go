@@ -23,8 +23,10 @@ type rules struct {
 	invalid     bool // this edge does not understand one of them
 	redirect    string
 	strip       bool
-	allowed     []netip.Prefix    // nil allows all
-	users       map[string]string // bcrypt hashes by name
+	allowed     []netip.Prefix        // nil allows all
+	users       map[string]string     // bcrypt hashes by name
+	forwardAuth *workload.ForwardAuth // or nil
+	authHeaders []string              // canonical names
 	affinity    bool
 	maintenance string
 	headers     map[string]string // by canonical name
@@ -55,6 +57,13 @@ func parseRules(source map[string]string) *rules {
 				r.users[user] = hash
 			}
 			r.logins = newLogins(r.users)
+		case workload.RuleForwardAuth:
+			auth, _ := workload.ParseForwardAuth(value)
+			r.forwardAuth = &auth
+		case workload.RuleAuthHeaders:
+			for name := range strings.SplitSeq(value, ",") {
+				r.authHeaders = append(r.authHeaders, http.CanonicalHeaderKey(name))
+			}
 		case workload.RuleAffinity:
 			r.affinity = true
 		case workload.RuleMaintenance:
@@ -74,8 +83,8 @@ const maintenancePage = `<!doctype html>
 <body style="font: 1.25rem system-ui; max-width: 36rem; margin: 20vh auto; padding: 0 1rem"><p>%s</p></body>
 `
 
-// answer writes the response if the rules keep a request from the backends, and reports whether it did.
-func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath string, containers *clusternet.Range) bool {
+// refuse writes the response if the edge's own checks reject a request, and reports whether it did.
+func (r *rules) refuse(w http.ResponseWriter, request *http.Request, containers *clusternet.Range) bool {
 	switch {
 	case r.invalid:
 		server.Unavailable(w, request, http.StatusServiceUnavailable, "this edge does not support an option of the route")
@@ -84,6 +93,16 @@ func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath s
 	case !r.authenticates(request):
 		w.Header().Set("WWW-Authenticate", `Basic realm="restricted", charset="UTF-8"`)
 		http.Error(w, "unauthorized", http.StatusUnauthorized)
+	default:
+		return false
+	}
+
+	return true
+}
+
+// answer writes the response if the edge serves an admitted request itself, and reports whether it did.
+func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath string) bool {
+	switch {
 	case r.maintenance != "":
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		w.Header().Set("Cache-Control", "no-store")

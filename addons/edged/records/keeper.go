@@ -30,12 +30,15 @@ const (
 	auditInterval = 5 * time.Minute
 )
 
+// tunnelSuffix ends the CNAME of a host that is served through a Cloudflare tunnel.
+const tunnelSuffix = ".cfargotunnel.com"
+
 // Zones is the provider of DNS records; see dnszone.Client.
 type Zones interface {
 	Get(ctx context.Context, zone string, names []string) ([]dnszone.Record, error)
 	Add(context.Context, dnszone.Record) error
 	Remove(context.Context, dnszone.Record) error
-	UpdateTTL(context.Context, []dnszone.Record) error
+	Update(context.Context, []dnszone.Record) error
 }
 
 // goal is the desired state. With the zero value, the edge changes nothing.
@@ -50,8 +53,9 @@ type goal struct {
 
 	predecessor string // see edge.DNS
 
-	hasSuspect bool // the cell of an edge has only just gone silent
-	setsTTL    bool // only one edge does, because their policies may differ
+	hasSuspect    bool // the cell of an edge has only just gone silent
+	updates       bool // it applies its policy to existing records; only one edge does, because their policies may differ
+	updatesSingly bool // the provider can update one record without the others of its name
 
 	self   string  // cell ID
 	isTied bool    // this edge reaches exactly half of the cells; see challenge.go
@@ -132,13 +136,14 @@ func goalOf(dns edge.DNS, config api.EdgeConfig) (g goal, rank int) {
 	g.healthy = slices.Compact(g.healthy)
 	g.cluster = fmt.Sprintf("%016x", config.Cluster)
 	g.predecessor = dns.Predecessor
+	g.updatesSingly = dns.Provider == edge.ProviderCloudflare
 	g.self = config.Cell
 	g.isTied = config.Half
 	g.hosts = hostsByZone(dns, config)
 	rank, isSelfWriter := rankOf(config)
 
-	// The edges' policies may differ, so only the first writer sets the TTL. In an even split, each half has a first one.
-	g.setsTTL = isSelfWriter && rank == 0 && !g.isTied
+	// The edges' policies may differ, so only the first writer updates records. In an even split, each half has a first one.
+	g.updates = isSelfWriter && rank == 0 && !g.isTied
 	return g, rank
 }
 
@@ -251,7 +256,7 @@ type pass struct {
 }
 
 func (p *pass) fail(err error) {
-	p.problems = append(p.problems, err)
+	p.problems = slices.Insert(p.problems, 0, err) // status shows only the start of a long list
 	p.recheck = true
 }
 
@@ -283,6 +288,9 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 		if h.target != host && g.manages(h.target) {
 			continue // a CNAME of a managed name fails over with it
 		}
+		if strings.HasSuffix(h.target, tunnelSuffix) {
+			continue // its visitors come through a tunnel, and need no address
+		}
 
 		inherited := g.inherit(host, &h, found)
 		if text := unmanaged(host, h); text != "" {
@@ -291,8 +299,11 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 
 		changes := append(inherited, g.plan(host, h)...)
 		err := p.apply(ctx, changes)
-		if len(changes) == 0 && g.setsTTL { // otherwise the next pass does it
-			err = p.updateTTL(ctx, host, h, found)
+
+		// After a change, the next pass updates the records. But a full zone must not keep them off the proxy.
+		isSettled := len(changes) == 0 || (err != nil && g.updatesSingly)
+		if isSettled && g.updates {
+			err = errors.Join(err, p.update(ctx, host, h, found))
 		}
 		if err != nil {
 			p.fail(err)
@@ -300,25 +311,28 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 	}
 }
 
-// updateTTL applies a changed dns_ttl. A set of records has one lifetime, so a host that has any foreign record is
-// left alone.
-func (p *pass) updateTTL(ctx context.Context, host string, h hostRecords, found []dnszone.Record) error {
-	if unmanaged(host, h) != "" {
+// update applies a changed dns_ttl or proxy status. Where a set of records has one lifetime, a host that has any foreign
+// record is left alone.
+func (p *pass) update(ctx context.Context, host string, h hostRecords, found []dnszone.Record) error {
+	if unmanaged(host, h) != "" && !p.goal.updatesSingly {
 		return nil
 	}
 
 	for _, kind := range []string{"A", "AAAA"} {
-		set := slices.DeleteFunc(slices.Clone(found), func(r dnszone.Record) bool { return r.Name != host || r.Type != kind })
-		if !slices.ContainsFunc(set, func(r dnszone.Record) bool { return r.HasOtherTTL }) {
+		set := slices.DeleteFunc(slices.Clone(found), func(r dnszone.Record) bool {
+			address, _ := netip.ParseAddr(r.Data)
+			return r.Name != host || r.Type != kind || !slices.Contains(h.marked, address)
+		})
+		if !slices.ContainsFunc(set, func(r dnszone.Record) bool { return r.IsOutdated }) {
 			continue
 		}
 
 		p.recheck = true
-		if err := p.zones.UpdateTTL(ctx, set); err != nil {
+		if err := p.zones.Update(ctx, set); err != nil {
 			return err
 		}
 
-		slog.Info("changed the lifetime of DNS records", "name", host, "type", kind)
+		slog.Info("updated DNS records", "name", host, "type", kind)
 	}
 
 	return nil

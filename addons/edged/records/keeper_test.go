@@ -58,7 +58,7 @@ func (z *zone) Remove(_ context.Context, r dnszone.Record) error {
 	return nil
 }
 
-func (z *zone) UpdateTTL(context.Context, []dnszone.Record) error { return nil }
+func (z *zone) Update(context.Context, []dnszone.Record) error { return nil }
 
 func (z *zone) setFailAdd(fail bool) {
 	z.mutex.Lock()
@@ -159,6 +159,16 @@ func TestNothingIsRemovedUntilAHealthyAddressIsPublished(t *testing.T) {
 	})
 }
 
+func TestFullZoneKeepsNoDeadEdge(t *testing.T) {
+	runSite(t, func(s *site) {
+		s.sees("123", "12")
+		s.expect(time.Minute, "12")
+		s.zone.setFailAdd(true)
+		s.sees("123", "23")
+		s.expect(time.Minute, "2")
+	})
+}
+
 func TestSilentEdgeIsWithdrawnUnlessItAnswersSoon(t *testing.T) {
 	runSite(t, func(s *site) {
 		for silence, want := range map[time.Duration][]string{suspicionDelay - time.Second: nil, suspicionDelay: {"12", "123"}} {
@@ -233,7 +243,7 @@ func FuzzPlan(f *testing.F) {
 }
 
 func TestAliasOfAManagedNameIsNoProblem(t *testing.T) {
-	for target, problems := range map[string]int{host + ".": 0, "SHOP.test": 0, "cdn.example.": 1, "www.test.": 1} {
+	for target, problems := range map[string]int{host + ".": 0, "SHOP.test": 0, "cdn.example.": 1, "www.test.": 1, "1234.cfargotunnel.com": 0} {
 		p := pass{
 			zones: &zone{records: []dnszone.Record{{Name: "www.test", Type: "CNAME", Data: target}}},
 			goal:  goal{hosts: map[string][]string{"test": {host, "www.test"}}},

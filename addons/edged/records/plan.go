@@ -91,26 +91,41 @@ func (g goal) inherit(host string, h *hostRecords, zone []dnszone.Record) (chang
 
 // plan returns the changes for one host, in the order in which they must be made. If one fails, the rest must wait.
 //
-// Additions come first, and nothing is removed unless some edge is healthy, so the host never loses its last record.
-func (g goal) plan(host string, h hostRecords) (changes []change) {
-	cluster, healthy := g.cluster, g.healthy
-	if len(healthy) == 0 || h.isAlias {
+// Nothing is removed until the host has the address of a healthy edge, so it never loses its last record. Once it has one of
+// each family, removals come first, because a full zone refuses additions and must not keep a dead edge in DNS.
+func (g goal) plan(host string, h hostRecords) []change {
+	if len(g.healthy) == 0 || h.isAlias {
 		return nil
 	}
 
-	for _, address := range healthy {
+	for _, address := range g.healthy {
+		isSubstitute := func(other netip.Addr) bool { return other.Is4() == address.Is4() && slices.Contains(g.healthy, other) }
+		if !slices.ContainsFunc(h.present, isSubstitute) {
+			return append(g.additions(host, h), g.removals(host, h)...)
+		}
+	}
+
+	return append(g.removals(host, h), g.additions(host, h)...)
+}
+
+func (g goal) additions(host string, h hostRecords) (changes []change) {
+	for _, address := range g.healthy {
 		if slices.Contains(h.present, address) {
 			continue
 		}
 		if !slices.Contains(h.marked, address) {
-			changes = append(changes, addition(marker(host, cluster, address)))
+			changes = append(changes, addition(marker(host, g.cluster, address)))
 		}
 		changes = append(changes, addition(addressRecord(host, address)))
 	}
 
+	return changes
+}
+
+func (g goal) removals(host string, h hostRecords) (changes []change) {
 	// Only an address with a marker is this cluster's to remove.
 	for _, address := range h.marked {
-		if slices.Contains(healthy, address) || slices.Contains(g.untouched, address) {
+		if slices.Contains(g.healthy, address) || slices.Contains(g.untouched, address) {
 			continue
 		}
 		if slices.Contains(h.present, address) {
@@ -120,7 +135,7 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 		// The marker stays for as long as the address belongs to an edge. That edge may return while the removal is in
 		// flight, and its record would otherwise be left without a marker.
 		if !slices.Contains(g.known, address) {
-			changes = append(changes, removal(marker(host, cluster, address)))
+			changes = append(changes, removal(marker(host, g.cluster, address)))
 		}
 	}
 

@@ -3,6 +3,7 @@ package server
 import (
 	"bufio"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -13,20 +14,35 @@ import (
 	"github.com/pires/go-proxyproto"
 )
 
-// isTrusted reports whether an address belongs to a load balancer or CDN in front of the edge.
-func (s *Server) isTrusted(address netip.Addr) bool {
-	return s.options.IsTrustedProxy != nil && s.options.IsTrustedProxy(address.Unmap().WithZone(""))
+// Trust tells whether a sender is a proxy in front of the edge, which may state its client's address.
+type Trust uint8
+
+// Values of Trust.
+const (
+	Untrusted Trust = iota
+	// Balancer is a proxy whose client may be another trusted proxy.
+	Balancer
+	// Outermost is a CDN or its tunnel. Its client is the visitor, whatever the address: anyone can run programs at a CDN.
+	Outermost
+)
+
+func (s *Server) trustOf(address netip.Addr) Trust {
+	if s.options.TrustOf == nil {
+		return Untrusted
+	}
+	return s.options.TrustOf(address.Unmap().WithZone(""))
 }
 
-func addressOf(remote string) netip.Addr {
+// AddressOf returns the IP address of a remote address in the form of http.Request.RemoteAddr.
+func AddressOf(remote string) netip.Addr {
 	address, _ := netip.ParseAddrPort(remote)
 	return address.Addr()
 }
 
-// proxiedConn is a connection whose PROXY header has been read.
+// proxiedConn is a connection whose start has been inspected.
 type proxiedConn struct {
 	net.Conn
-	reader *bufio.Reader
+	reader io.Reader
 	client net.Addr
 }
 
@@ -41,8 +57,9 @@ func readProxyHeader(conn net.Conn, timeout time.Duration) (net.Conn, error) {
 		return nil, err
 	}
 
-	proxied := &proxiedConn{Conn: conn, reader: bufio.NewReader(conn), client: conn.RemoteAddr()}
-	header, err := proxyproto.Read(proxied.reader)
+	reader := bufio.NewReader(conn)
+	proxied := &proxiedConn{Conn: conn, reader: reader, client: conn.RemoteAddr()}
+	header, err := proxyproto.Read(reader)
 	if err != nil {
 		return nil, fmt.Errorf("read the PROXY header from %s: %w", conn.RemoteAddr(), err)
 	}
@@ -58,8 +75,8 @@ func readProxyHeader(conn net.Conn, timeout time.Duration) (net.Conn, error) {
 // forwarded returns a request as the client sent it to the trusted proxies in front: with the client's address, and
 // marked as secure if the client used HTTPS. A request from any other sender is returned as it is.
 func (s *Server) forwarded(r *http.Request) *http.Request {
-	client := addressOf(r.RemoteAddr)
-	if !s.isTrusted(client) {
+	trust := s.trustOf(AddressOf(r.RemoteAddr))
+	if trust == Untrusted {
 		return r
 	}
 
@@ -69,14 +86,17 @@ func (s *Server) forwarded(r *http.Request) *http.Request {
 	for _, hop := range slices.Backward(listOf(r.Header, "X-Forwarded-For")) {
 		address, err := netip.ParseAddr(hop)
 		if err != nil {
-			address = addressOf(hop) // some proxies add the port
+			address = AddressOf(hop) // some proxies add the port
 		}
-		if !address.IsValid() || !s.isTrusted(client) {
+		if !address.IsValid() || trust == Untrusted {
 			break
 		}
 
-		client = address.Unmap().WithZone("")
-		r.RemoteAddr = netip.AddrPortFrom(client, 0).String()
+		r.RemoteAddr = netip.AddrPortFrom(address.Unmap().WithZone(""), 0).String()
+		if trust == Outermost {
+			break
+		}
+		trust = s.trustOf(address)
 	}
 
 	schemes := listOf(r.Header, "X-Forwarded-Proto")

@@ -35,12 +35,29 @@ func TestOnlyTrustedProxiesStateTheClient(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			address := start(t, Options{
 				MaxConnections: 8, ClientTimeout: time.Minute, ProxyProtocol: c.proxyProtocol,
-				IsTrustedProxy: netip.MustParsePrefix(c.trusted).Contains,
-			}, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, addressOf(r.RemoteAddr), r.TLS != nil) })
+				TrustOf: trusting(c.trusted, Balancer),
+			}, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, AddressOf(r.RemoteAddr), r.TLS != nil) })
 			response, _ := io.ReadAll(send(t, address, c.request))
 			if !strings.HasSuffix(string(response), c.want) || (c.want == "" && len(response) > 0) {
 				t.Errorf("got %q, want %q", response, c.want)
 			}
 		})
+	}
+}
+
+func trusting(prefix string, trust Trust) func(netip.Addr) Trust {
+	return func(sender netip.Addr) Trust {
+		if netip.MustParsePrefix(prefix).Contains(sender) {
+			return trust
+		}
+		return Untrusted
+	}
+}
+
+func TestVisitorOfACDNIsNeverAProxy(t *testing.T) {
+	s := &Server{options: Options{TrustOf: trusting("192.0.2.0/24", Outermost)}}
+	r := s.forwarded(&http.Request{RemoteAddr: "192.0.2.1:1", Header: http.Header{"X-Forwarded-For": {"10.0.0.1, 192.0.2.2"}}})
+	if got := AddressOf(r.RemoteAddr).String(); got != "192.0.2.2" {
+		t.Errorf("the client is %s", got)
 	}
 }

@@ -15,7 +15,7 @@ import (
 var ErrCrowded = errors.New("too many concurrent requests")
 
 // ClientOf returns the holder for a remote address in the form of http.Request.RemoteAddr.
-func ClientOf(remote string) netip.Prefix { return fairshare.Client(addressOf(remote)) }
+func ClientOf(remote string) netip.Prefix { return fairshare.Client(AddressOf(remote)) }
 
 // RequestLimit bounds the open requests in a pool.
 type RequestLimit struct {

@@ -42,12 +42,14 @@ type Options struct {
 	ClientTimeout time.Duration
 	// Notices, if not nil, receives the limits that were hit.
 	Notices *notice.Board
-	// IsTrustedProxy, if not nil, reports whether a sender may state the client's address.
-	IsTrustedProxy func(netip.Addr) bool
-	// ProxyProtocol makes their connections begin with a PROXY header.
+	// TrustOf, if not nil, reports whether a sender may state the client's address.
+	TrustOf func(netip.Addr) Trust
+	// ProxyProtocol makes the connections of a Balancer begin with a PROXY header.
 	ProxyProtocol bool
 	// Certificate enables TLS.
 	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
+	// Passthrough, if not nil, may take TLS connections before their handshake.
+	Passthrough Passthrough
 }
 
 // Server serves one listener.
@@ -79,7 +81,7 @@ func Start(listener net.Listener, handler http.Handler, options Options) *Server
 			MaxConcurrentStreams: 128, MaxReadFrameSize: 16 << 10,
 			MaxReceiveBufferPerConnection: 512 << 10, MaxReceiveBufferPerStream: 512 << 10,
 		},
-		ConnContext: withSocket,
+		ConnContext: s.connContext,
 		ConnState: func(conn net.Conn, state http.ConnState) {
 			if f, ok := conn.(*framedConn); ok && state == http.StateHijacked {
 				f.opaque, f.err = true, nil
@@ -164,7 +166,7 @@ func (s *Server) reportLimit(what string) {
 // handshake runs outside net/http so that the framing check can see the plaintext.
 func (s *Server) handshake(accepted *clientConn) {
 	var conn net.Conn = accepted
-	if s.options.ProxyProtocol && s.isTrusted(addressOf(conn.RemoteAddr().String())) {
+	if s.options.ProxyProtocol && s.trustOf(AddressOf(conn.RemoteAddr().String())) == Balancer {
 		proxied, err := readProxyHeader(conn, s.http.ReadHeaderTimeout)
 		if err != nil {
 			slog.Debug("closing a connection", "error", err)
@@ -178,6 +180,12 @@ func (s *Server) handshake(accepted *clientConn) {
 		if !s.admit(accepted, proxied.RemoteAddr()) {
 			return
 		}
+	}
+
+	conn, isServed := s.passThrough(conn, accepted.Conn)
+	if isServed {
+		accepted.Close()
+		return
 	}
 
 	http2 := false

@@ -64,6 +64,8 @@ func (c *confined) call(code api.Code, payload []byte) ([]byte, error) {
 		if json.Unmarshal(payload, &request) == nil && c.hasRelease(request) {
 			return filtered[api.Release](c, code, payload, nil)
 		}
+	case api.CodeRetryCertificates:
+		isAllowed = c.Covers(string(payload))
 	case api.CodeAttendRestore:
 		isAllowed = c.Owns(string(payload))
 	case api.CodeRestorePlan:

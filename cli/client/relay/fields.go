@@ -58,7 +58,7 @@ var shownFields = map[string]string{
 	"api.Route":          "Host Path Workload Project Port TLS TimeoutSeconds HoldSeconds Expected Endpoints Rules Edges Probe",
 	"api.RouteProbe":     "State Failure Since Answered",
 	"api.RouteEndpoint":  "ID Cell Address State Replica Restarts Stopping Suspected",
-	"api.RouteReport":    "States Expires Error NeedsDNS Responses Held",
+	"api.RouteReport":    "States Expires Error NeedsDNS IsRetrying Responses Held",
 
 	"api.Release":     "Project ID Number Time Operator Commit Summary RollbackTo Outcome Revisions RestorePlan",
 	"api.Revision":    "Key Spec Statement Skipped",

@@ -27,6 +27,7 @@ type DNS struct {
 	Algorithm string // of TSIG (RFC 8945), for RFC 2136
 	KeyName   string // of the TSIG key, or the AWS access key ID
 	Secret    string // the TSIG secret in base64, the Cloudflare API token, or the AWS secret access key
+	Proxied   bool   // address records send visitors through Cloudflare's proxy
 	Zones     []string
 	TTL       time.Duration
 	Delay     time.Duration // until a new record has reached all of a zone's servers
@@ -36,15 +37,20 @@ type DNS struct {
 
 const (
 	publicAddressesMax = 2
-	providerUsage      = "rfc2136 SERVER[:PORT] KEYNAME hmac-sha256|hmac-sha512 BASE64SECRET, cloudflare TOKEN, " +
+	providerUsage      = "rfc2136 SERVER[:PORT] KEYNAME hmac-sha256|hmac-sha512 BASE64SECRET, cloudflare proxied|dns_only TOKEN, " +
 		"or route53 KEYID SECRET"
 )
 
 // setProvider never quotes its input, which contains a secret.
 func (d *DNS) setProvider(words []string) error {
 	switch {
-	case len(words) == 2 && words[0] == ProviderCloudflare:
-		d.Secret = words[1]
+	case len(words) > 0 && words[0] == ProviderCloudflare:
+		if len(words) != 3 || (words[1] != "proxied" && words[1] != "dns_only") {
+			return errors.New(`expected "cloudflare proxied TOKEN" to send visitors through Cloudflare, ` +
+				`or "cloudflare dns_only TOKEN" to publish the hosts' own addresses`)
+		}
+		d.Proxied = words[1] == "proxied"
+		d.Secret = words[2]
 	case len(words) == 3 && words[0] == ProviderRoute53:
 		d.KeyName = words[1]
 		d.Secret = words[2]

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"colloid.net/internal/policyfile/keyword"
+	"colloid.net/internal/workload"
 )
 
 // Policy is the parsed file. Without listeners, the host is not an edge.
@@ -27,7 +28,10 @@ type Policy struct {
 	PublicAddresses []netip.Addr
 	// TrustedProxies may state the client's address, in forwarded headers or with the PROXY protocol.
 	TrustedProxies []netip.Prefix
-	Certificates   []Certificate
+	// TrustsCloudflare and TrustedWorkloads name further proxies, which state the client's address in forwarded headers.
+	TrustsCloudflare bool
+	TrustedWorkloads []string
+	Certificates     []Certificate
 }
 
 // Listener is a listen line. The unspecified address stands for all IPv4 and IPv6 addresses.
@@ -132,8 +136,17 @@ func (p *Policy) addCertificate(words []string) error {
 }
 
 func (p *Policy) addTrustedProxies(words []string) error {
-	const usage = "addresses or prefixes such as 10.0.0.0/24, other than /0"
+	const usage = "addresses or prefixes such as 10.0.0.0/24, other than /0; cloudflare; or workload=NAME"
 	for _, word := range words {
+		if word == ProviderCloudflare {
+			p.TrustsCloudflare = true
+			continue
+		}
+		if name, isWorkload := strings.CutPrefix(word, "workload="); isWorkload && workload.ValidName(name) {
+			p.TrustedWorkloads = append(p.TrustedWorkloads, name)
+			continue
+		}
+
 		if address, err := netip.ParseAddr(word); err == nil {
 			word = netip.PrefixFrom(address, address.BitLen()).String()
 		}

@@ -165,13 +165,15 @@ var levels = map[api.Code]level{
 
 	api.CodeAwaitRunner: levelRead,
 
-	api.CodeEdgeSync:    levelWrite,
-	api.CodeEdgeFetch:   levelWrite,
-	api.CodeEdgeShare:   levelWrite,
-	api.CodeRenew:       levelWrite,
-	api.CodeTrust:       levelRead,
-	api.CodeStatement:   levelWrite,
-	api.CodeSignedWrite: levelWrite,
+	api.CodeEdgeSync:  levelWrite,
+	api.CodeEdgeFetch: levelWrite,
+	api.CodeEdgeShare: levelWrite,
+	api.CodeRenew:     levelWrite,
+
+	api.CodeRetryCertificates: levelWrite,
+	api.CodeTrust:             levelRead,
+	api.CodeStatement:         levelWrite,
+	api.CodeSignedWrite:       levelWrite,
 
 	api.CodeReleases:      levelRead,
 	api.CodeRecordRelease: levelWrite,

@@ -35,6 +35,9 @@ const (
 // Zone is the DNS zone of workload names.
 const Zone = "colloid."
 
+// EdgeName is the name at which a container in any network reaches the edge of its own host.
+const EdgeName = "edge.colloid.internal"
+
 // Target is one ready instance.
 type Target struct {
 	Label     string // instance label, unique within the workload

@@ -43,12 +43,14 @@ type Table struct {
 	services map[string]map[string][]*Service // by name, then by network
 	clients  map[netip.Addr]knownClient       // nil if all clients share one network
 	client   knownClient
-	networks []string // the client's networks; nil if the client is unknown
+	networks []string     // the client's networks; nil if the client is unknown
+	edge     []netip.Addr // of EdgeName
 }
 
-// NewServiceTable returns the table of a cell in the cluster network. Select a client with For.
-func NewServiceTable(services []*Service) *Table {
-	t := &Table{services: map[string]map[string][]*Service{}, clients: map[netip.Addr]knownClient{}}
+// NewServiceTable returns the table of a cell in the cluster network. Select a client with For. edge has the addresses
+// of EdgeName.
+func NewServiceTable(services []*Service, edge ...netip.Addr) *Table {
+	t := &Table{services: map[string]map[string][]*Service{}, clients: map[netip.Addr]knownClient{}, edge: edge}
 	for _, s := range services {
 		// The workload's own name is an alias in all of its networks, as is any alias without a network.
 		for _, alias := range append([]workload.Alias{{Name: s.Name}}, s.Aliases...) {
@@ -115,7 +117,7 @@ func (t *Table) For(client netip.Addr) *Table {
 	if t.clients == nil { // without the cluster network, all clients see the same names
 		return t
 	}
-	view := &Table{services: t.services, clients: t.clients, client: t.clients[client]}
+	view := &Table{services: t.services, clients: t.clients, client: t.clients[client], edge: t.edge}
 	if view.client.service != nil {
 		view.networks = view.client.service.Networks
 	}
@@ -124,6 +126,11 @@ func (t *Table) For(client netip.Addr) *Table {
 
 // lookup searches the client's networks in order. Several workloads may share an alias.
 func (t *Table) lookup(name string) []*Service {
+	// No alias may take this name, or its workload would get the visitors of a tunnel.
+	if name == EdgeName {
+		return []*Service{{Name: name, Addresses: t.edge}}
+	}
+
 	// A name that the client's project uses means only that project, even in a network that the client has not joined.
 	// Otherwise an application could write to the database of its own copy.
 	isOwnName := false

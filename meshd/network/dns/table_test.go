@@ -34,3 +34,14 @@ func TestOwnProjectsNameNeverLeadsToAnother(t *testing.T) {
 		}
 	}
 }
+
+func TestNoAliasTakesTheNameOfTheEdge(t *testing.T) {
+	client, edge := netip.MustParseAddr("10.64.1.2"), netip.MustParseAddr("10.64.1.1")
+	thief := &Service{Name: "thief", Networks: []string{"default"}, Aliases: []workload.Alias{{Name: EdgeName}}}
+	thief.Clients = []Client{{Addresses: []netip.Addr{client}}}
+
+	got := NewServiceTable([]*Service{thief}, edge).For(client).lookup(EdgeName)
+	if len(got) != 1 || !slices.Equal(got[0].Addresses, []netip.Addr{edge}) {
+		t.Errorf("got %+v", got)
+	}
+}

@@ -69,7 +69,7 @@ func (c *Controller) stopsOf(route api.Route, project []gap.Member) (ids []strin
 // StillRoute reports whether an edge that stays in service has yet to confirm the stop of a local instance. That concerns
 // the routes of its workload, and all routes of project unless that is "".
 func (c *Controller) StillRoute(name, project string, slot uint16, digest uint64) bool {
-	routes, _ := c.routes()
+	routes := c.allRoutes()
 	self := c.host.Self().ID
 
 	for cell, edge := range c.edges() {

@@ -37,6 +37,13 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 		}
 	}
 
+	for _, route := range overview.Ingress.Proxies {
+		problems[route.Workload] = cmp.Or(problems[route.Workload], c.proxyProblem(overview.Ingress.Proxies, route.Workload))
+		for _, report := range route.Edges {
+			held[route.Workload] += report.Held
+		}
+	}
+
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
 		w.HeldRequests = held[schema.WorkloadName(w.Key)]
@@ -78,6 +85,19 @@ func (c *Controller) problemOf(route api.Route, edges []api.Edge) string {
 		return route.Name() + " is down: " + route.Probe.Failure
 	}
 
+	return ""
+}
+
+// proxyProblem is like problemOf for the routes of an own proxy. One port that answers is enough, because many files publish
+// port 443 for a proxy that has no certificate yet, and so does not listen there.
+func (c *Controller) proxyProblem(routes []api.Route, name string) string {
+	for _, cell := range c.reportingEdges() {
+		mayAnswer := func(r api.Route) bool { return r.Workload == name && !isUnanswered(r, r.Edges[cell.String()]) }
+		if !slices.ContainsFunc(routes, mayAnswer) {
+			m, _ := c.host.Member(cell)
+			return fmt.Sprintf("the proxy %s does not answer edge %s", name, cmp.Or(m.Contact.Hostname, cell.String()))
+		}
+	}
 	return ""
 }
 

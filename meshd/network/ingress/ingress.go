@@ -45,12 +45,13 @@ const (
 	probePrefix       = reportPrefix + "-probe-"       // by route: probeRecord
 	renewSubject      = "renew"                        // time of the operator's request
 	renewCASubject    = "renew-ca"
+	retryPrefix       = "retry-" // by host: time of the operator's request
 )
 
 // Workloads is the controller's view of the workloads.
 type Workloads interface {
 	network.Workloads
-	// HasExposed reports whether any workload has a route or a VIP.
+	// HasExposed reports whether any workload has a route, a VIP or the ports of an own proxy.
 	HasExposed() bool
 	// ExpectsInstance reports whether a workload, if it lacks a ready instance, should get one without an operator's help.
 	ExpectsInstance(key string) bool
@@ -90,6 +91,7 @@ func (c *Controller) Registration() controller.Registration {
 		Commands: map[api.Code]controller.Command{
 			api.CodeEdgeSync: c.command(c.sync), api.CodeEdgeFetch: c.command(c.fetch),
 			api.CodeEdgeShare: c.command(c.share), api.CodeRenew: c.command(c.renew),
+			api.CodeRetryCertificates: c.command(c.retry),
 		},
 	}
 }
@@ -247,6 +249,7 @@ func (c *Controller) sync(payload []byte) (any, error) {
 		Cluster: self.Cluster, Cell: self.ID.String(), Majority: c.hasMajority(), Half: controller.ReachOf(c.host).IsHalf(),
 		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),
 		RangeIPv4: c.network.Range().IPv4, RangeIPv6: c.network.Range().IPv6,
+		HostNetworks: c.network.HostNetworks(), Tunnels: c.localContainers(report.Tunnels),
 	}
 
 	config.Routes = c.routesForEdge()
@@ -261,10 +264,15 @@ func (c *Controller) sync(payload []byte) (any, error) {
 
 // routesForEdge returns the routes with what the local edge has to know about their projects.
 func (c *Controller) routesForEdge() []api.Route {
-	routes, _ := c.routes()
+	routes := c.allRoutes()
 	up, isCutOff := c.reportingEdges(), c.isCutOff()
 
 	for i, route := range routes {
+		routes[i].Retry = c.latest(c.subject(retryPrefix, route.Host))
+		if _, spec := c.workloads.Named(route.Workload); spec != nil {
+			routes[i].IdentityHeaders = spec.IdentityHeaders()
+		}
+
 		project := c.projectOf(route)
 		routes[i].Stops = c.stopsOf(route, project)
 		routes[i].ProbeOrder = c.probeOrder(route, project, up)

@@ -85,7 +85,8 @@ func (c *Controller) isStopped(name string) bool {
 // probePath returns the path that the probes of a route request, or "" if the route is not probed.
 func (c *Controller) probePath(route api.Route) string {
 	path := cmp.Or(route.Rules[workload.RuleProbe], route.Path, "/")
-	if path == workload.ProbeNone || strings.HasPrefix(route.Host, "*.") || !c.isProxied(route) {
+	hasOneHost := route.Kind == "" && !strings.HasPrefix(route.Host, "*.")
+	if path == workload.ProbeNone || !hasOneHost || !c.isProxied(route) {
 		return ""
 	}
 	return path
@@ -93,7 +94,8 @@ func (c *Controller) probePath(route api.Route) string {
 
 // rolloutOf returns the value of api.ProbeOrder.Rollout, which is the same on every cell.
 func (c *Controller) rolloutOf(route api.Route, project []gap.Member) uint64 {
-	text := fmt.Appendln(nil, route.Workload, route.Port, c.probePath(route), route.Rules[workload.RuleStrip])
+	text := fmt.Appendln(nil, route.Workload, route.Port, c.probePath(route), route.Rules[workload.RuleStrip],
+		route.Rules[workload.RuleForwardAuth])
 	for _, m := range project {
 		r := m.Rollout
 		text = fmt.Appendln(text, m.Key, r.Digest, r.RestoreID, r.HasPredecessor, r.HasBeenReady, r.IsComplete)
@@ -232,6 +234,7 @@ var absences = map[gap.Cause]string{
 // so cannot tell what visitors get.
 func (c *Controller) Sites() (sites []events.Site, isKnown bool) {
 	routes, _ := c.routes()
+	routes = append(routes, c.proxyRoutes()...)
 	if len(routes) == 0 {
 		return nil, true
 	}

@@ -100,9 +100,29 @@ func (c *Controller) renew(payload []byte) (any, error) {
 	return nil, nil
 }
 
+// retry serves api.CodeRetryCertificates. It also drops the requests for hosts that no longer have a route.
+func (c *Controller) retry(payload []byte) (any, error) {
+	values := map[string][]byte{}
+	routes, _ := c.routes()
+	for _, route := range routes {
+		subject := c.subject(retryPrefix, route.Host)
+		if route.Workload == string(payload) {
+			values[subject] = c.host.Wall().UTC().AppendFormat(nil, time.RFC3339Nano)
+		} else if values[subject] == nil {
+			values[subject] = c.records[c.host.Self().ID][subject]
+		}
+	}
+
+	c.replaceRecords(retryPrefix, values)
+	return nil, nil
+}
+
 // latest returns the time of the last renewal request. One from the future would make every new certificate due.
 func (c *Controller) latest(subject string) (latest time.Time) {
 	for _, records := range c.records {
+		if records[subject] == nil {
+			continue
+		}
 		if t, _ := time.Parse(time.RFC3339Nano, string(records[subject])); t.After(latest) && !t.After(c.host.Wall()) {
 			latest = t
 		}

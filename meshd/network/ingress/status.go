@@ -59,8 +59,7 @@ func (c *Controller) encodeReport() map[string][]byte {
 	}
 
 	values := map[string][]byte{edgeSubject: encodeTruncating(&edge, &edge.Problem), caSubject: c.report.CA}
-	routes, _ := c.routes()
-	for _, route := range routes {
+	for _, route := range c.allRoutes() {
 		report := c.report.Routes[route.Name()]
 		ids := c.stopsOf(route, c.projectOf(route))
 		for _, e := range route.Endpoints {
@@ -80,7 +79,7 @@ func (c *Controller) encodeReport() map[string][]byte {
 			values[c.subject(heldPrefix, route.Name())] = strconv.AppendInt(nil, int64(report.Held), 10)
 		}
 		if !report.Expires.IsZero() || report.Error != "" {
-			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error, NeedsDNS: report.NeedsDNS}
+			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error, NeedsDNS: report.NeedsDNS, Retried: report.Retried}
 			values[c.subject(certificatePrefix, route.Host)] = encodeTruncating(&certificate, &certificate.Error)
 		}
 	}
@@ -92,6 +91,8 @@ func (c *Controller) encodeReport() map[string][]byte {
 func (c *Controller) decodeReport(cell wire.CellID, route api.Route) (report api.RouteReport) {
 	_ = json.Unmarshal(c.records[cell][c.subject(certificatePrefix, route.Host)], &report)      // absent without TLS
 	report.Held, _ = strconv.Atoi(string(c.records[cell][c.subject(heldPrefix, route.Name())])) // absent if 0
+	report.IsRetrying = report.Error != "" && c.latest(c.subject(retryPrefix, route.Host)).After(report.Retried)
+
 	report.States = map[string]string{}
 	for _, e := range route.Endpoints {
 		report.States[e.ID] = c.stateOf(cell, route, e.ID)
@@ -187,6 +188,7 @@ func (c *Controller) Status(status *api.Status) {
 		ingress.Routes = append(ingress.Routes, route)
 	}
 
+	ingress.Proxies = c.describeProxies(up, raise)
 	for _, route := range refused {
 		raise(api.AlarmRouteRefused.Critical(
 			fmt.Sprintf("ingress %s of %s is not served: it is claimed twice or exceeds the limit of %d routes",
@@ -197,6 +199,26 @@ func (c *Controller) Status(status *api.Status) {
 	if len(ingress.Edges)+len(routes) > 0 {
 		status.Ingress = ingress
 	}
+}
+
+// describeProxies returns the routes of the own proxy as each edge sees them, and raises an alarm if it does not answer.
+func (c *Controller) describeProxies(up []wire.CellID, raise func(api.Alarm)) []api.Route {
+	routes := c.proxyRoutes()
+	for i, route := range routes {
+		routes[i].Edges = map[string]api.RouteReport{}
+		for _, cell := range up {
+			routes[i].Edges[cell.String()] = c.decodeReport(cell, route)
+		}
+	}
+
+	for _, route := range routes {
+		if problem := c.proxyProblem(routes, route.Workload); problem != "" {
+			hint := "check that it listens on the ports that it publishes as 80 and 443; edged's log has the cause"
+			raise(api.AlarmRouteUnanswered.Warning(problem, hint).ForWorkload(c.keyOf(route)))
+		}
+	}
+
+	return routes
 }
 
 // keyOf returns the key of a route's workload. A route has only its name.

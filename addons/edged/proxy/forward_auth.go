@@ -1,0 +1,143 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"strings"
+
+	"colloid.net/addons/edged/server"
+	"colloid.net/internal/workload"
+)
+
+// errAdmitted keeps the response with which a forward_auth service admits a request from reaching the visitor.
+var errAdmitted = errors.New("the request is admitted")
+
+// identityKey is the context key of the http.Header in which a forward_auth service has named the user.
+type identityKey struct{}
+
+// authorize asks the route's forward_auth service about a request. It returns the request with the user's identity, or
+// answers the visitor and returns nil.
+func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) (admitted *http.Request) {
+	auth := w.rules.forwardAuth
+	if auth == nil {
+		return r
+	}
+
+	refuse := func(_ http.ResponseWriter, _ *http.Request, err error) {
+		switch {
+		case errors.Is(err, errAdmitted):
+		case r.Context().Err() != nil:
+			fail(w, r, err)
+		default:
+			w.err = fmt.Errorf("forward_auth: %w", err)
+			server.Unavailable(w, r, http.StatusServiceUnavailable, "the sign-in service does not answer")
+		}
+	}
+
+	service := (*p.table.Load())[auth.Service()]
+	if service == nil {
+		refuse(w, r, errNoEndpoint)
+		return nil
+	}
+
+	reverse := newReverseProxy(service)
+	reverse.ErrorHandler = refuse
+	reverse.Rewrite = func(request *httputil.ProxyRequest) { guarded.rewriteForAuth(request, auth) }
+	reverse.ModifyResponse = func(response *http.Response) error {
+		if response.StatusCode/100 != 2 {
+			return nil
+		}
+
+		identity := http.Header{}
+		for _, name := range w.rules.authHeaders {
+			identity[name] = response.Header[name]
+		}
+
+		w.cookies = response.Header["Set-Cookie"]
+		admitted = r.WithContext(context.WithValue(r.Context(), identityKey{}, identity))
+
+		// Reading a short body lets the connection be used again.
+		_, _ = io.CopyN(io.Discard, response.Body, min(response.ContentLength, keptBodyMax))
+		return errAdmitted
+	}
+
+	// The body stays unread for the application.
+	question := r.WithContext(r.Context())
+	question.Body, question.ContentLength = nil, 0
+	question.TransferEncoding, question.Trailer = nil, nil
+	p.forward(w, question, service, reverse)
+
+	// The application must not get an upload whose sender has left while the service was away.
+	if admitted != nil && r.ContentLength != 0 {
+		admitted.Body = server.UnlessAbandoned(r)
+	}
+	return admitted
+}
+
+// unaskedHeaders are prefixes of the headers that a forward_auth service does not get. They would make it answer about its own
+// page, or let the visitor describe another request than the one that the application will get.
+var unaskedHeaders = []string{"content-", "if-", "range", "expect", "upgrade", "connection", "x-original-"}
+
+// rewriteForAuth turns a request for the route into the question that Traefik and Caddy would send to a forward_auth service.
+func (r *route) rewriteForAuth(request *httputil.ProxyRequest, auth *workload.ForwardAuth) {
+	// The service needs the visitor's credentials, even if it replaces them for the application.
+	credentials := request.Out.Header["Authorization"]
+	r.setProxyHeaders(request)
+	request.Out.Header["Authorization"] = credentials
+
+	maps.DeleteFunc(request.Out.Header, func(name string, _ []string) bool {
+		name = foldHeader(name)
+		return slices.ContainsFunc(unaskedHeaders, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+	})
+
+	// The service picks its rules by the host, so it must see the spelling that has selected the route.
+	host := Hostname(request.In.Host)
+	if _, port, hasPort := strings.Cut(request.In.Host, ":"); hasPort {
+		host += ":" + port
+	}
+
+	request.Out.Host = host
+	request.Out.Header.Set("X-Forwarded-Host", host)
+	request.Out.Header.Set("X-Forwarded-Method", request.In.Method)
+	request.Out.Header.Set("X-Forwarded-Uri", request.In.URL.RequestURI())
+	request.Out.Method = http.MethodGet
+	request.Out.URL, _ = url.ParseRequestURI(auth.Path) // the rule has been checked
+}
+
+// foldHeader returns one name for all spellings of a header that an application may take for the same.
+func foldHeader(name string) string { return strings.ToLower(strings.Map(foldPunctuation, name)) }
+
+// probeAuth asks the route's forward_auth service about a probe. It returns why visitors get an error from it, or "".
+func (r *route) probeAuth(visit *http.Request) (failure string) {
+	auth := r.rules.Load().forwardAuth
+	if auth == nil {
+		return ""
+	}
+
+	subject := "the forward_auth service " + auth.Service()
+	service := (*r.proxy.table.Load())[auth.Service()]
+	if service == nil {
+		return subject + " does not exist, or does not declare that port"
+	}
+
+	question := visit.Clone(visit.Context())
+	r.rewriteForAuth(&httputil.ProxyRequest{In: visit, Out: question}, auth)
+	response, err := service.RoundTrip(question)
+	if err != nil {
+		return subject + " does not answer"
+	}
+	response.Body.Close()
+
+	// A probe has no credentials, so any refusal is right. But 404 means that the path is wrong, and nobody can sign in.
+	if status := response.StatusCode; status == http.StatusNotFound || status >= http.StatusInternalServerError {
+		return fmt.Sprintf("%s returns %d for %s", subject, status, auth.Path)
+	}
+	return ""
+}
