@@ -170,11 +170,7 @@ func (f ApplyFlags) Apply(ctx context.Context, a *client.App, all []Desired, orp
 			return err
 		}
 
-		WarnOfRemovedVolumes(a, steps)
-		AnnouncePorts(a, steps)
-		for _, line := range databaseAdvice(steps) {
-			a.Talk("%s", line)
-		}
+		announce(a, steps)
 		if f.DryRun || !f.RemoveOrphans {
 			warnOfOrphans(a, orphans)
 			orphans = nil
@@ -212,6 +208,15 @@ func (f ApplyFlags) Apply(ctx context.Context, a *client.App, all []Desired, orp
 		}
 		return deployed.Finish(ctx, s, f.Wait)
 	})
+}
+
+// announce prints the warnings and the advice that follow from the steps alone.
+func announce(a *client.App, steps []Step) {
+	WarnOfRemovedVolumes(a, steps)
+	AnnouncePorts(a, steps)
+	for _, line := range databaseAdvice(steps) {
+		a.Talk("%s", line)
+	}
 }
 
 // WriteAll writes the steps and deletes the orphans. One that hands its volume on goes first, so that the cells know to
