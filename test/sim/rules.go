@@ -472,6 +472,14 @@ func (w *World) hasOrphanedCopies() bool {
 	return w.lostCells && slices.ContainsFunc(w.nodes, func(n *Node) bool { return slices.ContainsFunc(n.volumed.groups, isOrphaned) })
 }
 
+// datagramRate runs the world for a while, and returns the datagrams that each machine has sent in a second.
+func (w *World) datagramRate(d time.Duration) float64 {
+	before, _ := w.Traffic()
+	_ = w.Run(d) // a failure stays recorded, and outranks later ones
+	after, _ := w.Traffic()
+	return float64(after-before) / d.Seconds() / float64(len(w.nodes))
+}
+
 // checkIdle verifies AVAIL-4: an idle cluster sends only probes, heartbeats and occasional anti-entropy sessions.
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
@@ -489,15 +497,17 @@ func checkIdle() *Checker {
 			return nil
 		}
 
-		before, _ := w.Traffic()
-		const watched = 60 * time.Second
-		if err := w.Run(watched); err != nil {
-			return nil
+		// A move may have waited for the end of a cell's flap damping. The cluster is then idle only in the next minute.
+		began := w.now
+		rate := w.datagramRate(time.Minute)
+		hasStarted := func(n *Node) bool {
+			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.started >= began })
+		}
+		if slices.ContainsFunc(w.nodes, hasStarted) {
+			rate = w.datagramRate(time.Minute)
 		}
 
 		w.examined("AVAIL-4")
-		after, _ := w.Traffic()
-		rate := float64(after-before) / watched.Seconds() / float64(len(w.nodes))
 		most := idleDatagrams
 		if len(w.options.NAT) > 0 {
 			most = idleBehind
