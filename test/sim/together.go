@@ -200,7 +200,7 @@ func (w *World) rebalanceTwice() {
 		return
 	}
 
-	began := w.now
+	began, full := w.now, w.fullCells()
 	moves := n.rebalance()
 	if w.exempt(slices.ContainsFunc(moves, w.mayRefuse), "REBALANCE, a host's policy shows only when a move is tried") {
 		return
@@ -229,9 +229,24 @@ func (w *World) rebalanceTwice() {
 	if w.exempt(len(w.options.Distances) > 0, "REBALANCE, a move can give a volume nearer replicas") {
 		return
 	}
-	if again := n.rebalance(); slices.ContainsFunc(again, isInProject) {
+	again := slices.DeleteFunc(n.rebalance(), func(move api.Move) bool { return !isInProject(move) })
+	wasFull := func(move api.Move) bool { return slices.Contains(full[move.Key], move.To) }
+	if len(again) > 0 && !w.exempt(slices.ContainsFunc(again, wasFull), "REBALANCE, the first run has freed capacity") {
 		w.fail("REBALANCE", "after the moves %v, a second rebalance makes the moves %v", moves, again)
 	}
+}
+
+// fullCells returns the cells that lack the capacity for one more instance, by the key of the workload.
+func (w *World) fullCells() map[string][]string {
+	full := map[string][]string{}
+	for _, one := range w.nodes[0].wanted() {
+		for _, n := range w.nodes {
+			if !one.frozen && n.room(one.spec, func(*instance) bool { return true }) != nil {
+				full[one.key] = append(full[one.key], n.ID().String())
+			}
+		}
+	}
+	return full
 }
 
 // fulfils reports whether an instance of a moved workload is the one that the move asks for.
