@@ -7,7 +7,10 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
@@ -224,13 +227,18 @@ func (a accessed) root() string { return fmt.Sprintf("/proc/self/fd/%d/", a.file
 // confirmReads fails if the device has failed. ext4 silently skips the blocks of a directory that it cannot read.
 func confirmReads(root string) error { return disk.SyncFS(root) }
 
-func volumesIn(path string) (names []string, err error) {
-	entries, err := os.ReadDir(path)
-	for _, entry := range entries {
-		if workload.ValidName(entry.Name()) {
-			names = append(names, entry.Name())
-		}
+// volumesIn returns the sorted names of the volumes in the root of their file system. It leaves the directory's access time alone,
+// because the next snapshot and backup of an idle volume would have to save that change.
+func volumesIn(path string) ([]string, error) {
+	directory, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOATIME, 0)
+	if err != nil {
+		return nil, err
 	}
+	defer directory.Close()
+
+	names, err := directory.Readdirnames(0)
+	names = slices.DeleteFunc(names, func(name string) bool { return !workload.ValidName(name) })
+	slices.Sort(names)
 	return names, err
 }
 
