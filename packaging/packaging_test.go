@@ -145,7 +145,7 @@ func TestInstallRefuses(t *testing.T) {
 	}
 }
 
-// verifyByHand holds the commands of docs/guides/setup.md.
+// verifyByHand holds the commands of docs/reference/setup.md.
 const verifyByHand = `
 echo "colloid $(cat release.pub)" >signers
 cd dist
