@@ -29,6 +29,10 @@ func (j *job) planDisks(ctx context.Context, disks []*capture, destination uint6
 		if !j.needsCheckpoint(c) {
 			continue
 		}
+		if j.isUploadElsewhere && c.Bytes >= largeVolume {
+			uploads[c] = nil // like one that has not ended
+			continue
+		}
 
 		u, isNew := j.startUpload(ctx, c, destination)
 		uploads[c] = u

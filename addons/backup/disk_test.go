@@ -69,6 +69,7 @@ const testSegments = 5
 
 // testVolume is a synchronous volume.
 type testVolume struct {
+	bytes     uint64 // the size that it reports
 	name      string
 	present   testImage
 	snapshots map[string]testImage // the trusted ones, by content
@@ -155,6 +156,7 @@ type diskFixture struct {
 	volumes  []*testVolume
 	storage  *memoryStorage
 	uploader uploader
+	schedule schedule
 	now      time.Time
 	stalled  chan struct{}        // if set, checkpoints wait until it is closed, and backups do not wait for them
 	saved    map[string]testImage // the first volume's data, by backup
@@ -162,6 +164,7 @@ type diskFixture struct {
 
 func newDiskFixture(t *testing.T) *diskFixture {
 	f := &diskFixture{t: t, storage: &memoryStorage{files: map[string][]byte{}}, saved: map[string]testImage{}}
+	f.schedule = schedule{policy: defaultPolicy, cluster: "c"}
 	f.now = time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 	f.testVolume = f.addVolume(testSegments)
 	return f
@@ -189,7 +192,9 @@ func (f *diskFixture) backUp(after time.Duration) *job {
 
 	j := newJob(source{}, nil, false)
 	j.Cluster, j.Time, j.catalog = "c", f.now, f.catalog()
-	j.Full = (&schedule{policy: defaultPolicy, cluster: "c", catalog: j.catalog}).isFullDue(f.now)
+	f.schedule.catalog = j.catalog
+	j.Full = f.schedule.isFullDue(f.now)
+	j.isUploadElsewhere = f.schedule.isUploadElsewhere(f.now)
 	j.storage, j.uploader = f.storage, &f.uploader
 
 	var captures []*capture
@@ -202,6 +207,7 @@ func (f *diskFixture) backUp(after time.Duration) *job {
 
 		c := &capture{trusted: map[string]bool{}}
 		c.BackupVolume = api.BackupVolume{Name: v.name, Content: v.newest, Time: f.now, DiskSize: testSegments * blocks.SegmentSize}
+		c.Bytes = v.bytes
 		for content := range v.snapshots {
 			c.trusted[content] = true
 		}
@@ -374,6 +380,36 @@ func TestDifferencesGoOnDuringASlowCheckpoint(t *testing.T) {
 	if pieces, _ := f.catalog().findChain(j.ID, f.name); !j.Full || len(j.Missing) > 0 || len(pieces) != 2 {
 		t.Errorf("got %+v with %d pieces, want a full backup of a checkpoint and one difference", j.Backup, len(pieces))
 	}
+}
+
+func TestOnlyTheHostWithTheTurnUploadsALargeVolume(t *testing.T) {
+	f := newDiskFixture(t)
+	f.bytes = largeVolume
+	f.addVolume(1)
+	expectNoUpload := func(j *job) {
+		t.Helper()
+		if f.read > 0 || !slices.Equal(j.Missing, []string{f.name}) {
+			t.Fatalf("read %d segments for %+v, want only the small volume", f.read, j.Backup)
+		}
+	}
+
+	denied := f.now
+	f.schedule.noteTurn(false, denied)
+	expectNoUpload(f.backUp(time.Minute))
+
+	// The other host gets as far as a draft, and then only claims to be at work.
+	f.schedule.noteTurn(true, f.now)
+	f.beforeRead = func() error {
+		if f.read == 4 {
+			return io.ErrClosedPipe
+		}
+		return nil
+	}
+	f.backUp(postponeMax)
+
+	f.schedule.noteTurn(false, denied)
+	expectNoUpload(f.backUp(time.Hour))
+	f.expectRestorable(f.backUp(postponeMax).ID)
 }
 
 func TestALostChangeIsFound(t *testing.T) {

@@ -50,6 +50,8 @@ type job struct {
 	mustBeFull    bool      // the request asks for that
 	isFullOverdue bool      // a full backup must not wait any longer for a checkpoint
 
+	isUploadElsewhere bool // see schedule
+
 	// These are for synchronous volumes.
 	storage        storage
 	uploader       *uploader

@@ -68,6 +68,7 @@ type schedule struct {
 	hasSavedLast                 bool // the last work was an attempt at a backup, and not maintenance
 	fsckNotBefore                time.Time
 	postponedSince               time.Time // when maintenance first had to wait, or zero
+	withoutTurnSince             time.Time // since when this host has waited in vain for its turn, or zero
 	memory                       memory
 }
 
@@ -143,6 +144,28 @@ func (s *schedule) isFullOverdue(now time.Time) bool {
 // miss its interval.
 func (s *schedule) turnTimeout() time.Duration {
 	return min(max(s.policy.Every/3, time.Minute), 10*time.Minute)
+}
+
+// noteTurn records the end of a wait for the turn.
+func (s *schedule) noteTurn(hasTurn bool, now time.Time) {
+	s.withoutTurnSince = cmp.Or(s.withoutTurnSince, now)
+	if hasTurn {
+		s.withoutTurnSince = time.Time{}
+	}
+}
+
+// isUploadElsewhere reports whether to leave the checkpoints of large volumes to the host that has the turn. Such an upload
+// can take days, and a second one would only slow it down. Any member can claim the turn, so the claim counts only while the
+// repository shows progress.
+func (s *schedule) isUploadElsewhere(now time.Time) bool {
+	if s.withoutTurnSince.IsZero() {
+		return false
+	}
+
+	isProgress := func(e *entry) bool {
+		return e.links[e.checkpoint.Name].piece == pieceDraft && now.Sub(e.Finished) < postponeMax
+	}
+	return now.Sub(s.withoutTurnSince) < postponeMax || slices.ContainsFunc(s.catalog.of(s.cluster, now), isProgress)
 }
 
 // postponeMaintenance reports whether maintenance can still wait, and if so schedules another attempt.

@@ -283,6 +283,8 @@ func (u *unit) takeTurn(ctx context.Context) (hasTurn bool) {
 	for ctx.Err() == nil && !u.holds(isOver) {
 		sleep(ctx, reportInterval/5)
 	}
+
+	u.update(func(s *schedule, now time.Time) { s.noteTurn(hasTurn, now) })
 	return hasTurn
 }
 
@@ -344,6 +346,7 @@ func (u *unit) save(ctx context.Context, isNew, hasTurn bool, o order) (api.Back
 		// The host that has the turn may be making the full backup.
 		j.isFullOverdue = s.isFullOverdue(now)
 		j.Full = o.isFull || j.isFullOverdue || (hasTurn && s.isFullDue(now))
+		j.isUploadElsewhere = s.isUploadElsewhere(now)
 		j.catalog = s.catalog
 		maps.Copy(j.distrusted, s.distrusted)
 		hasFailed = s.saving.failure != nil

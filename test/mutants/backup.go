@@ -9,6 +9,12 @@ var backupMutants = []mutant{
 		suite: suite{"addons/backup", "TestABaseFromBeforeAHostJoinedKeepsItsParts"},
 	},
 	{
+		name:  "backup-every-host-uploads",
+		file:  "addons/backup/disk_plan.go",
+		edits: []edit{{"if j.isUploadElsewhere &&", "if false &&"}},
+		suite: suite{"addons/backup", "TestOnlyTheHostWithTheTurnUploadsALargeVolume"},
+	},
+	{
 		name:  "backup-preview-gets-blocks",
 		file:  "volumed/backup_restore.go",
 		edits: []edit{{` && q.Project == ""`, ""}},
