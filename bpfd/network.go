@@ -395,7 +395,7 @@ func (n *network) describe() *bpfpb.Host {
 	if err := n.balancer.XDPFailure(); err != nil {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkDegraded, api.Warning, err,
 			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, "+
-				"or run `colloid cluster policy add bpfd 'xdp off' --replace`"))
+				"or run `colloid cluster policy add bpfd 'xdp false' --replace`"))
 	}
 
 	for _, posted := range n.notices.List() {

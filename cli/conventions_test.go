@@ -47,6 +47,9 @@ func TestOneSpellingForOneMeaning(t *testing.T) {
 			if want, ok := types[f.Name]; ok && f.Value.Type() != want {
 				t.Errorf("%s: --%s is a %s elsewhere", command.CommandPath(), f.Name, want)
 			}
+			if f.Name == "timeout" && !strings.Contains(f.Usage, "0 for no limit") {
+				t.Errorf("%s: --timeout 0 means no limit elsewhere", command.CommandPath())
+			}
 		})
 	}
 }

@@ -58,7 +58,7 @@ var signingCommands = map[string][]string{
 
 	"cluster export": {"cluster export"},
 
-	"cells drain":    {"! cells drain host4 --timeout 0"},
+	"cells drain":    {"! cells drain host4 --detach"},
 	"cells reboot":   {"$ cells reboot host2 --yes --timeout 1ns"},
 	"cells uncordon": {"cells uncordon host4"},
 	"cells label":    {"cells label host4 zone=b"},
@@ -75,13 +75,13 @@ var signingCommands = map[string][]string{
 	"trust freeze":      {"trust freeze", "@ trust freeze"},
 	"trust unfreeze":    {"trust unfreeze"},
 
-	"volumes rm":          {"volumes rm old"},
-	"volumes restore":     {"volumes restore db aa --timeout 1ns"},
-	"volumes import":      {"volumes import db data.tar --timeout 1ns"},
-	"volumes rm-snapshot": {"volumes rm-snapshot db aa --timeout 1ns"},
-	"volumes resolve":     {"volumes resolve db --discard bb --timeout 1ns"},
-	"volumes convert":     {"volumes convert db sync --yes --timeout 1ns"},
-	"volumes fsck":        {"volumes fsck synced --repair --timeout 1ns"},
+	"volumes rm":              {"volumes rm old"},
+	"volumes restore":         {"volumes restore db aa --timeout 1ns"},
+	"volumes import":          {"volumes import db data.tar --timeout 1ns"},
+	"volumes rm-snapshot":     {"volumes rm-snapshot db aa --timeout 1ns"},
+	"volumes resolve":         {"volumes resolve db --discard bb --timeout 1ns"},
+	"volumes set-replication": {"volumes set-replication db sync --yes --timeout 1ns"},
+	"volumes fsck":            {"volumes fsck synced --repair --timeout 1ns"},
 
 	"cluster control init":    {"resolve torn --take 1; cluster control init host4 --root-key root.key"},
 	"cluster control add":     {"@ cluster control add host4 --root-key root.key"},
@@ -94,7 +94,7 @@ var signingCommands = map[string][]string{
 	"cells add":          {"$ cells add host6"},
 	"cells replace":      {"$ cells replace host5 host6"},
 	"cluster apply":      {"$ cluster apply --yes"},
-	"cluster policy add": {"$ cluster policy add runnerd log_journal"},
+	"cluster policy add": {"$ cluster policy add runnerd wasm{}"},
 	"cluster policy rm":  {"$ cluster policy rm runnerd exec"},
 	"images login":       {"$ images login new.test --username anna"},
 	"images logout":      {"$ images logout old.test"},
@@ -116,7 +116,7 @@ var otherCommands = strings.Split("backups ls,backups now,cells accept-loss,cell
 	"network ingress renew,network vips,ps,relay,releases status,service,status,top,trust operator keygen,trust operator show,"+
 	"trust pin,trust show,version,volumes acknowledge,volumes df,volumes export,volumes files,"+
 	"volumes fill,volumes history,volumes ls,volumes promote,"+
-	"volumes release,volumes scrub,volumes snapshot,wasm invoke", ",")
+	"volumes reassign,volumes scrub,volumes snapshot,wasm invoke", ",")
 
 func TestEveryCommandIsClassifiedBySigning(t *testing.T) {
 	var commands []string
@@ -694,7 +694,7 @@ func TestOnlyHostCannotChooseTheImageOfAnUnchangedLine(t *testing.T) {
 
 	l.run(c, "apply -f shop2.colloid").expectError(t, exit.Failed, "no valid signature", "--pull")
 	for _, script := range []string{"scale shop-web=2", "restart shop", "rollback shop --yes", "resolve torn --take 1", "trust freeze",
-		"volumes convert db sync --yes --timeout 1ns", "apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
+		"volumes set-replication db sync --yes --timeout 1ns", "apply -f shop2.colloid --pull", "trust rm ci --root-key root.key"} {
 		l.run(c, script)
 	}
 
@@ -767,7 +767,7 @@ func TestLyingHostCannotFakeAConversion(t *testing.T) {
 			return histories[q.Synchronous]
 		}
 
-		r := l.run(c, "volumes convert db sync --yes --timeout 1s")
+		r := l.run(c, "volumes set-replication db sync --yes --timeout 1s")
 		hasSwitched := slices.ContainsFunc(c.signed, func(s *trust.Statement) bool {
 			spec, err := workload.Decode(s.Value)
 			return err == nil && spec.IsSync()
@@ -792,7 +792,7 @@ func TestLyingHostCannotHideAVolumeFromAConversion(t *testing.T) {
 		return nil
 	}
 
-	l.run(c, "volumes convert db sync --yes --timeout 1s").expectError(t, exit.Failed, "lists other volumes")
+	l.run(c, "volumes set-replication db sync --yes --timeout 1s").expectError(t, exit.Failed, "lists other volumes")
 }
 
 func TestCommitOfTheControlPlaneNeedsItsSignature(t *testing.T) {

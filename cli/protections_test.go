@@ -33,7 +33,7 @@ func TestRemovingTheLastBackupHostNeedsConfirmation(t *testing.T) {
 
 func TestTurningOffLosslessFailoverNeedsConfirmation(t *testing.T) {
 	const db = "stateful db { process /bin/db; volume data /data; replication sync; "
-	for _, setting := range []string{"replication_factor 2", "failover none"} {
+	for _, setting := range []string{"replication_factor 2", "no_failover true"} {
 		d := newFake(t)
 		d.hold(db + "}")
 

@@ -346,7 +346,7 @@ func TestExecEndsWithRunnerd(t *testing.T) {
 // Covers: F137.
 func TestExecInAContainer(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited\n"+operatorPolicy())
+	c := newContainers(t, "allow_unlimited true\n"+operatorPolicy())
 	client := c.connect()
 	id := client.Start("spread.box", 0, c.spec(v1.Config{Cmd: []string{"sh", "-c", "echo hello; sleep 1000000"}, User: "1234:1234", WorkingDir: "/tmp"}))
 	client.Await(id, ready)

@@ -40,7 +40,7 @@ func (s *Supervisor) checkLimits(spec *workload.Spec) error {
 	}{{"cpu", spec.CPUMillicores > 0}, {"memory", spec.MemoryMiB > 0}, {"pids", spec.PidsMax > 0}} {
 		if limit.wanted && slices.Contains(missing, limit.controller) {
 			return fmt.Errorf("this host has no cgroup controller %s to enforce the workload's limit: "+
-				"delegate it to runnerd (Delegate=yes), or %s", limit.controller, policy.Advice("allow_unlimited"))
+				"delegate it to runnerd (Delegate=yes), or %s", limit.controller, policy.Advice("allow_unlimited true"))
 		}
 	}
 

@@ -20,7 +20,7 @@ import (
 // Covers: F76.
 func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	client := c.connect()
 	spec := c.spec(v1.Config{Cmd: []string{"sleep", "1000"}})
 	id := client.Start("spread.web", 0, spec)
@@ -60,8 +60,8 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 		"another digest": func() ([]byte, error) { return blob(make([]byte, 32), 0) },
 		"behind the end": func() ([]byte, error) { return blob(spec.ImageDigest[:], 1<<40) },
 		"not shared any more": func() ([]byte, error) {
-			c.replacePolicy(strings.Join([]string{"registry " + c.registry.Host + " { http; private }", "pod_network none",
-				"allow_unlimited", "share_images none", ""}, "\n"))
+			c.replacePolicy(strings.Join([]string{"registry " + c.registry.Host + " { http true; private true }", "pod_network none",
+				"allow_unlimited true", "share_images none", ""}, "\n"))
 			client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}}) // reloads the policy
 			return blob(spec.ImageDigest[:], 0)
 		},

@@ -49,7 +49,7 @@ func (c *containers) service() *workload.Spec {
 
 func TestEachStepOfAStopMayFail(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	testenv.MountDisk(t, c.directory)
 	t.Cleanup(c.endContainers)
 	d := c.daemon(0)
@@ -92,7 +92,7 @@ func TestEachStepOfAStopMayFail(t *testing.T) {
 
 func TestServiceSurvivesAPausedImageStore(t *testing.T) {
 	testenv.Soak(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)
 	client, spec := d.Connect(), c.service()
@@ -194,7 +194,7 @@ func TestDeadProcessDoesNotBecomeReady(t *testing.T) {
 
 func TestCrashOnAFrozenDiskReleasesTheVolume(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	testenv.MountDisk(t, c.directory)
 	t.Cleanup(c.endContainers)
 	d := c.daemon(0)

@@ -42,7 +42,7 @@ func newContainers(t *testing.T, policy string) *containers {
 	}
 
 	c := &containers{host: newHost(t), registry: imagetest.NewPlainRegistry(t)}
-	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\npod_network none\n%s\n", c.registry.Host, policy))
+	c.replacePolicy(fmt.Sprintf("registry %s { http true; private true }\npod_network none\n%s\n", c.registry.Host, policy))
 	c.volumeUsers = runnerdtest.ServeVolumes(t, c.directory)
 	t.Cleanup(c.endContainers)
 	return c
@@ -113,7 +113,7 @@ func (c *containers) log(id runnerd.InstanceID) string {
 
 // This uses the real daemon and a registry, and kills runnerd midway.
 func TestContainerLifecycle(t *testing.T) {
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
@@ -182,7 +182,7 @@ func TestContainerLifecycle(t *testing.T) {
 
 func TestImageThatWasForbiddenWhileRunnerdWasDownStops(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
@@ -190,7 +190,7 @@ func TestImageThatWasForbiddenWhileRunnerdWasDownStops(t *testing.T) {
 	client.Await(id, ready)
 	d.Kill()
 
-	c.replacePolicy("allow_unlimited\npod_network none\nimage_deny " + c.registry.Host + "/test/box\n")
+	c.replacePolicy("allow_unlimited true\npod_network none\nimage_deny " + c.registry.Host + "/test/box\n")
 	if i := c.connect().Await(id, denied); !strings.Contains(i.Reason, "image_deny") {
 		t.Errorf("denied for another reason: %s", i.Reason)
 	}
@@ -199,7 +199,7 @@ func TestImageThatWasForbiddenWhileRunnerdWasDownStops(t *testing.T) {
 // A restarted container does not see the files that its previous run wrote.
 func TestAContainerRestartsFresh(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	client := c.connect()
 	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}},
 		"test -e /made && echo old root; touch /made; echo run; sleep 0.1; exit 5")
@@ -229,7 +229,7 @@ func TestAContainerRestartsFresh(t *testing.T) {
 // Covers: F139.
 func TestVolumesKeepTheirOwners(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited\nbind media "+t.TempDir()+" read_only")
+	c := newContainers(t, "allow_unlimited true\nbind media "+t.TempDir()+" read_only")
 	client := c.connect()
 	script := "stat -c '%n %u %g' /data /data/*; touch /data/$COLLOID_SLOT-$NAME && echo wrote; touch /media/x; sleep 100"
 	for round, name := range []string{"first", "second"} {
@@ -260,7 +260,7 @@ func TestVolumesKeepTheirOwners(t *testing.T) {
 
 func TestAVolumeMovesWithoutAChangeToItsFiles(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	client := c.connect()
 	run := func(key, script string) string {
 		spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, script+"; stat -c '%n %a %u:%g %z' /data/*; echo done; sleep 100")
@@ -369,7 +369,7 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 
 func TestSlowStartOfAnImageIsReported(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	client := c.connect()
 	check := &v1.HealthConfig{Test: []string{"CMD", "true"}, StartPeriod: 10 * time.Minute, Interval: time.Minute, Retries: 5}
 	id := client.Start("spread.web", 0, c.spec(v1.Config{Cmd: []string{"sleep", "1000"}, Healthcheck: check}))
@@ -380,7 +380,7 @@ func TestSlowStartOfAnImageIsReported(t *testing.T) {
 
 func TestShutdownSignalsOnceMeshdConfirms(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()

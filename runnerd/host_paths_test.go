@@ -25,7 +25,7 @@ func (c *containers) mounting(path, script string) *workload.Spec {
 func TestHostPathIsCreatedOnlyOnce(t *testing.T) {
 	testenv.Full(t)
 	prefix := t.TempDir()
-	c := newContainers(t, "allow_unlimited\npath "+prefix+" project=shop")
+	c := newContainers(t, "allow_unlimited true\npath "+prefix+" project=shop")
 	client := c.connect()
 
 	spec := c.mounting(prefix+"/tv/config", "chown 1000 /data && echo owned")
@@ -51,7 +51,7 @@ func TestHostPathIsCreatedOnlyOnce(t *testing.T) {
 func TestMountsBelowAHostPathHaveItsSettings(t *testing.T) {
 	testenv.Full(t)
 	prefix := t.TempDir()
-	c := newContainers(t, "allow_unlimited\npath "+prefix+" project=shop")
+	c := newContainers(t, "allow_unlimited true\npath "+prefix+" project=shop")
 	os.Chown(prefix, 1000, 1000)
 
 	// A ramfs cannot be ID-mapped.
@@ -87,7 +87,7 @@ func TestMountsBelowAHostPathHaveItsSettings(t *testing.T) {
 
 func TestFailureNamesDroppedPrivileges(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	client := c.connect()
 
 	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, "exit 1")

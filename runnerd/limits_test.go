@@ -49,7 +49,7 @@ func TestStatusReportsUnenforcedLimits(t *testing.T) {
 // Covers: F141.
 func TestUnenforceableLimitsDenyContainer(t *testing.T) {
 	h := newHost(t) // without cgroups
-	registry := "registry registry.invalid { private }\npod_network none\n"
+	registry := "registry registry.invalid { private true }\npod_network none\n"
 	h.replacePolicy(registry)
 	client := runnerdtest.Attach(t, h.open())
 	var slot uint32
@@ -87,7 +87,7 @@ func TestUnenforceableLimitsDenyContainer(t *testing.T) {
 		t.Errorf("one without limits: %q", got)
 	}
 
-	h.replacePolicy(registry + "allow_unlimited\n")
+	h.replacePolicy(registry + "allow_unlimited true\n")
 	for controller, limit := range limits {
 		if got := reason(limit); got != "" {
 			t.Errorf("%s with allow_unlimited: %q", controller, got)

@@ -88,8 +88,8 @@ func TestContainersHaveANetwork(t *testing.T) {
 		return
 	}
 
-	c := newContainers(t, "allow_unlimited")
-	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\nallow_unlimited\npod_bridge pods0\n"+
+	c := newContainers(t, "allow_unlimited true")
+	c.replacePolicy(fmt.Sprintf("registry %s { http true; private true }\nallow_unlimited true\npod_bridge pods0\n"+
 		"pod_network 10.99.0.0/28 fd00:99::/64\n", c.registry.Host))
 	d := c.daemon(0)
 	d.Run(t)
@@ -191,7 +191,7 @@ func TestNetworkIsBuiltBeforeThePredecessorExits(t *testing.T) {
 	}
 
 	c := newContainers(t, "")
-	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\nallow_unlimited\npod_bridge pods0\n", c.registry.Host))
+	c.replacePolicy(fmt.Sprintf("registry %s { http true; private true }\nallow_unlimited true\npod_bridge pods0\n", c.registry.Host))
 	client := c.connect()
 	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, "mkdir /www; echo $VERSION > /www/index.html; httpd -f -p 80 -h /www")
 	spec.Ports = []workload.Port{{Host: 8080, Container: 80}}

@@ -138,7 +138,7 @@ func (o *operators) prune(ctx context.Context) (removed []image.Image, err error
 // remove removes an image by digest, digest prefix or name. Removing one of several names only untags it.
 func (o *operators) remove(ctx context.Context, what string) error {
 	if what == "" {
-		return usageError{errors.New("specify an image name or digest prefix: see `colloid image ls`")}
+		return usageError{errors.New("specify an image name or digest prefix: see `colloid images ls`")}
 	}
 
 	list, err := o.list(ctx)
@@ -167,7 +167,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 				return err
 			}
 		}
-		return fmt.Errorf("there is no image %.200q here: see `colloid image ls`", what)
+		return fmt.Errorf("there is no image %.200q here: see `colloid images ls`", what)
 	case 1:
 		if len(names) > 0 && len(names) < len(found[0].References) {
 			return o.supervisor.images.Remove(ctx, found[0].Digest, names...)

@@ -41,7 +41,7 @@ func newOperatorHost(t *testing.T, more string) *operatorHost {
 		t.Fatal(err)
 	}
 
-	h.writePolicy(fmt.Sprintf("registry %s { private; ca %s }\n", h.registry.Host, certificates) +
+	h.writePolicy(fmt.Sprintf("registry %s { private true; ca %s }\n", h.registry.Host, certificates) +
 		strings.ReplaceAll(more, "HOST", h.registry.Host))
 	h.socket = filepath.Join(filepath.Dir(h.policy), operator.SocketName)
 	if err := h.open().ServeOperators(h.socket); err != nil {
@@ -123,7 +123,7 @@ func TestOperatorsResolveAndPull(t *testing.T) {
 
 	h.loadArchive(t)
 	audit, err := os.ReadFile(filepath.Join(h.directory, "audit.log"))
-	if err != nil || !strings.Contains(string(audit), fmt.Sprintf(`image pull "%s": done`, reference)) ||
+	if err != nil || !strings.Contains(string(audit), fmt.Sprintf(`images pull "%s": done`, reference)) ||
 		!strings.Contains(string(audit), "uid=0") {
 		t.Errorf("audit log: %s, %v", audit, err)
 	}

@@ -21,7 +21,7 @@ import (
 
 func TestPrefetchedImageStartsWithoutRegistry(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
@@ -87,7 +87,7 @@ func TestDeniedImageIsNotPrefetched(t *testing.T) {
 // The prefetch fails without evicting anything, and the queue continues.
 func TestPrefetchOnFullDisk(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	disk := filepath.Dir(c.directory) + "/disk"
 	if err := os.Mkdir(disk, 0o755); err != nil {
 		t.Fatal(err)
@@ -141,7 +141,7 @@ func TestPrefetchOnFullDisk(t *testing.T) {
 // The queue is also dropped when the session closes.
 func TestPrefetchQueueIsBounded(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	spec := c.spec(v1.Config{}, "true")
 	held, release := make(chan struct{}, 10000), make(chan struct{})
 
@@ -197,7 +197,7 @@ func TestPrefetchQueueIsBounded(t *testing.T) {
 
 func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	first := c.spec(v1.Config{}, "true")
 	later := *first
 	later.Image = c.registry.Host + "/test/later:1"
@@ -241,7 +241,7 @@ func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 // An explicit rm still removes it.
 func TestPruneKeepsPrefetchedImage(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	c.images = []string{runnerdtest.Static(t)}
 	supervisor := c.open()
 	h := &operatorHost{host: c.host, socket: filepath.Join(filepath.Dir(c.policy), operator.SocketName)}
@@ -272,7 +272,7 @@ func TestPruneKeepsPrefetchedImage(t *testing.T) {
 
 func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	spec := c.spec(v1.Config{}, "true")
 	wrong := *spec
 	wrong.Image = c.registry.Host + "/test/wrong:1"
@@ -308,7 +308,7 @@ func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 
 func TestUpdateDoesNotWaitForAnotherWorkloadsImage(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	spec := c.spec(v1.Config{}, "true")
 	stalled := *spec
 	stalled.Image = c.registry.Host + "/test/stalled:1"
@@ -349,7 +349,7 @@ func TestUpdateDoesNotWaitForAnotherWorkloadsImage(t *testing.T) {
 // This holds for queued prefetches too. Running instances are unaffected.
 func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	c.images = []string{runnerdtest.Static(t)}
 	supervisor := c.open()
 	h := &operatorHost{host: c.host, socket: filepath.Join(filepath.Dir(c.policy), operator.SocketName)}
@@ -385,7 +385,7 @@ func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 // Starting and stopping the instance also cancels its prefetch.
 func TestWithdrawCancelsActivePrefetch(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	spec := c.spec(v1.Config{}, "true")
 	held, gone := make(chan struct{}, 100), make(chan struct{}, 100)
 
@@ -425,7 +425,7 @@ func TestWithdrawCancelsActivePrefetch(t *testing.T) {
 
 func TestFrozenDiskDoesNotKeepApplyFromResolvingImages(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	testenv.MountDisk(t, c.directory)
 	spec := c.spec(v1.Config{}, "true")
 	c.images = []string{runnerdtest.Static(t)}

@@ -30,7 +30,7 @@ func TestMeshdCanEndABackoff(t *testing.T) {
 
 func TestShutdownStopsADependencyLast(t *testing.T) {
 	testenv.Full(t)
-	c := newContainers(t, "allow_unlimited")
+	c := newContainers(t, "allow_unlimited true")
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()

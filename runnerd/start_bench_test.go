@@ -86,7 +86,7 @@ func newStarts(b *testing.B) *starts {
 	registry := imagetest.NewPlainRegistry(b)
 	base := b.TempDir()
 	policy := filepath.Join(base, "policy")
-	text := fmt.Sprintf("registry %s { http; private }\nallow_unlimited\ninstances 1024\n", registry.Host)
+	text := fmt.Sprintf("registry %s { http true; private true }\nallow_unlimited true\ninstances 1024\n", registry.Host)
 	if err := os.WriteFile(policy, []byte(text), 0o644); err != nil {
 		b.Fatal(err)
 	}

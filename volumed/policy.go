@@ -1,10 +1,6 @@
 package volumed
 
-import (
-	"math"
-
-	"colloid.net/internal/policyfile/keyword"
-)
+import "colloid.net/internal/policyfile/keyword"
 
 // Policy is the host's policy for volumes.
 type Policy struct {
@@ -18,16 +14,12 @@ const groupsMax = 4096
 // ParsePolicy parses a policy file. Empty text yields the defaults.
 func ParsePolicy(name string, text []byte) (Policy, error) {
 	policy := Policy{Groups: 1024, Reserve: -1, Delete: true}
-	reserveMiB := int64(-1)
 
 	var keywords keyword.Table
 	keyword.Number(&keywords, "volumes", &policy.Groups, 0, groupsMax)
-	keyword.Number(&keywords, "reserve_mb", &reserveMiB, 0, math.MaxUint32)
+	keywords.Size("reserve", 0, 1<<52, func(bytes int64) { policy.Reserve = bytes })
 	keywords.Bool("delete", &policy.Delete)
 
 	err := keywords.Parse(name, text)
-	if reserveMiB >= 0 {
-		policy.Reserve = reserveMiB << 20
-	}
 	return policy, err
 }

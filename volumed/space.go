@@ -15,10 +15,10 @@ import (
 	"colloid.net/volumed/snapshot"
 )
 
-const spaceRemedy = "see `colloid volume df`, and free some space, for instance with `colloid volume rm-snapshot`"
+const spaceRemedy = "see `colloid volumes df`, and free some space, for instance with `colloid volumes rm-snapshot`"
 
 const roomRemedy = "raise its size= if it has one, or free space on its hosts: " + diskbudget.VolumesRule +
-	"; see `colloid volume df`"
+	"; see `colloid volumes df`"
 
 // errNoRoomForUndo does not advise deleting snapshots, because the largest is usually the one that is to be restored.
 var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has no room to save the present data: " +

@@ -138,7 +138,7 @@ func (s source) openBlob(ctx context.Context, cell string, digest [32]byte) (io.
 
 type blobOpener = func(imagearchive.Blob) (io.ReadCloser, error)
 
-// writeImage writes a file for "colloid image load": a module or an executable itself, or else an OCI layout. The same
+// writeImage writes a file for "colloid images load": a module or an executable itself, or else an OCI layout. The same
 // image always gives the same bytes, so restic stores it once.
 func writeImage(to io.Writer, spec *workload.Spec, open blobOpener) error {
 	blobs, err := imagearchive.Walk(spec.ImageDigest, open)

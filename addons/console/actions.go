@@ -77,7 +77,7 @@ func (a action) invocation() (invocation, error) {
 	case a.Name == "preview-restore-project":
 		return slow("restore", "--dry-run", "--at="+a.Source, "--", a.Target)
 	case a.Name == "drain":
-		return quick("cells", "drain", "--timeout=0", "--", a.Target)
+		return quick("cells", "drain", "--detach", "--", a.Target)
 	case a.Name == "approve":
 		return quick("cells", "approve", "--", a.Target)
 	case a.Name == "resolve" && a.Digest != "":

@@ -125,7 +125,7 @@ func FuzzActionArguments(f *testing.F) {
 	}
 
 	allowed := strings.Fields(`scale restart rollback --dry-run drain uncordon cells approve resolve stop start delete run volume
-		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --framed --yes --from
+		snapshot restore backup now exec --to --timeout --detach --take --seen --self-contained --file --interactive --tty --framed --yes --from
 		--with-data --at --wait --restore-secrets --keep-secrets`)
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, _ := parseAction(strings.NewReader(string(body)))

@@ -29,7 +29,7 @@ func Parse(name string, text []byte) (Policy, error) {
 	keyword.Number(&keywords, "mtu", &p.MTU, 1280, 65535)
 	keywords.Value("interface", p.VIPs.AddInterface).Repeatable()
 	keywords.Value("pool", p.VIPs.AddPool).Repeatable()
-	keywords.Either("xdp", &p.XDP, "on", "off")
+	keywords.Bool("xdp", &p.XDP)
 
 	if err := keywords.Parse(name, text); err != nil {
 		return p, err

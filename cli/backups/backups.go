@@ -1,4 +1,4 @@
-// Package backups implements "colloid backup".
+// Package backups implements "colloid backups".
 package backups
 
 import (
@@ -28,14 +28,14 @@ const (
 	startTimeout = 5 * time.Second
 )
 
-// Command returns `colloid backup`.
+// Command returns `colloid backups`.
 func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "backups",
 		Short: "List and make off-site backups",
 		Long: `A host that has a destination in /etc/colloid/backup.policy backs up all volumes and workloads, including their
 secrets, on a schedule. These commands work through any cell. To use a backup, see "colloid restore".`,
-		Example: "  colloid backup ls\n  colloid backup now",
+		Example: "  colloid backups ls\n  colloid backups now",
 		Args:    cobra.NoArgs,
 	}
 
@@ -170,7 +170,7 @@ func listCommand(a *client.App) *cobra.Command {
 		Long: `Lists the backups, newest first, or only those that have a volume or a project. Each can be restored.
 SIZE is that of the volumes, and ADDED is what the backup has stored of them, before restic
 removes duplicates and compresses. An incomplete backup names what it lacks, including a volume whose chain is broken.`,
-		Example: "  colloid backup ls\n  colloid backup ls shop-db-0 -o json",
+		Example: "  colloid backups ls\n  colloid backups ls shop-db-0 -o json",
 		Args:    cobra.MaximumNArgs(1),
 	}, func(u *Unit, arguments []string) error {
 		backups, err := u.List()
@@ -237,7 +237,7 @@ func nowCommand(a *client.App) *cobra.Command {
 		Long: `Backs up all volumes and workloads, after any backup that is running. The backup has every write that was
 synced before the command began. Unless the daily full backup is due, it stores only the changes. If the command is
 interrupted, the backup continues.`,
-		Example: "  colloid backup now",
+		Example: "  colloid backups now",
 		Args:    cobra.NoArgs,
 	}, func(u *Unit, _ []string) error {
 		var argument string

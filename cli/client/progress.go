@@ -13,7 +13,7 @@ const (
 	// Patience is the default of --timeout: how long a wait goes on while nothing advances.
 	Patience = 10 * time.Minute
 	// TimeoutUsage describes --timeout for the commands that wait with a [Progress].
-	TimeoutUsage = "give up a wait after this long, or never if 0; unless you set it, only time without progress counts"
+	TimeoutUsage = "how long to wait, or 0 for no limit; the default counts only time without progress"
 
 	redrawInterval = 100 * time.Millisecond
 	// logInterval is the time between two lines of progress if standard error is not a terminal.

@@ -178,12 +178,13 @@ func Poll(ctx context.Context, interval time.Duration, isDone func() (bool, erro
 }
 
 // Within makes a condition fail with ErrTimeout if it is still unmet after a time. It suits steps whose duration does not
-// depend on the amount of data.
+// depend on the amount of data. A timeout of 0 means no limit.
 func Within(timeout time.Duration, isDone func() (bool, error)) func() (bool, error) {
 	began := time.Now()
 	return func() (bool, error) {
 		done, err := isDone()
-		if !done && err == nil && time.Since(began) >= timeout {
+		isOverdue := timeout != 0 && time.Since(began) >= timeout
+		if !done && err == nil && isOverdue {
 			return false, ErrTimeout
 		}
 		return done, err

@@ -21,7 +21,7 @@ import (
 // DrainCommand returns `colloid cells drain`.
 func DrainCommand(a *client.App) *cobra.Command {
 	var timeout time.Duration
-	var abandon bool
+	var abandon, detach bool
 	command := &cobra.Command{
 		Use:               "drain CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
@@ -39,13 +39,14 @@ take its place. The command also waits while a synchronous volume would lose its
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
-				return drainCell(command.Context(), a, s, arguments[0], timeout, abandon)
+				return drainCell(command.Context(), a, s, arguments[0], timeout, abandon, detach)
 			})
 		},
 	}
 
-	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute,
-		"give up after this long, or do not wait if 0; unless you set it, only time without progress counts")
+	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, client.TimeoutUsage)
+	command.Flags().BoolVarP(&detach, "detach", "d", false, "start the drain, and return without waiting for it")
+	command.MarkFlagsMutuallyExclusive("detach", "timeout")
 	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other cells")
 	return command
 }
@@ -108,11 +109,7 @@ func setDrained(s *client.Session, name string, drainMode byte) (cellID, host st
 	return id, client.WithHostNames(status, id), err
 }
 
-func drainCell(ctx context.Context, a *client.App, s *client.Session, name string, timeout time.Duration, abandon bool) error {
-	if timeout < 0 {
-		return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (do not wait) or more", timeout)
-	}
-
+func drainCell(ctx context.Context, a *client.App, s *client.Session, name string, timeout time.Duration, abandon, detach bool) error {
 	drainMode := byte(drainYes)
 	if abandon {
 		drainMode = drainAbandon
@@ -122,7 +119,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 	if err != nil {
 		return err
 	}
-	if timeout == 0 {
+	if detach {
 		a.Data("%s accepts no new workloads", host)
 		a.Result.Add(client.KindCell, id, "cordoned")
 		return nil

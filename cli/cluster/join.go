@@ -18,7 +18,7 @@ import (
 
 // ConnectCommand returns `colloid connect`.
 func ConnectCommand(a *client.App) *cobra.Command {
-	var merge bool
+	var merge, detach bool
 	var wait time.Duration
 	command := &cobra.Command{
 		Use:   "connect HOST[:PORT][#TOKEN]",
@@ -46,7 +46,7 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 			}
 
 			target.Key = cmp.Or(target.Key, token)
-			c := connection{a: a, target: target, wait: wait}
+			c := connection{a: a, target: target, wait: wait, detach: detach}
 			if merge {
 				c.mode = api.ConnectMerge
 			}
@@ -69,7 +69,9 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 	}
 
 	command.Flags().BoolVar(&merge, "merge", false, "add this cell's workloads to the other cluster")
-	command.Flags().DurationVar(&wait, "timeout", 15*time.Minute, "how long to wait for approval; 0 prints the code and fails")
+	command.Flags().DurationVar(&wait, "timeout", 15*time.Minute, "how long to wait for approval, or 0 for no limit")
+	command.Flags().BoolVarP(&detach, "detach", "d", false, "if joining needs approval, print the code and exit with status 1")
+	command.MarkFlagsMutuallyExclusive("detach", "timeout")
 	host.RegisterCellFlags(&a.Cell, command.Flags())
 	return command
 }
@@ -79,7 +81,8 @@ type connection struct {
 	a      *client.App
 	target api.Target
 	mode   byte
-	wait   time.Duration
+	wait   time.Duration // 0 means no limit
+	detach bool
 }
 
 // startup connects a cell that was just started. A member does not depend on the seed, so it keeps running.
@@ -122,7 +125,8 @@ func (c connection) connect(ctx context.Context, s *client.Session) error {
 		isTemporary := refused.Errno == api.ErrorBusy || refused.Errno == api.ErrorAgain
 		merging := isTemporary && c.mode == api.ConnectStartup
 		waiting := refused.Errno == api.ErrorPending || merging
-		if !waiting || time.Now().After(deadline) {
+		isOverdue := c.wait != 0 && time.Now().After(deadline)
+		if !waiting || c.detach || isOverdue {
 			return false, exit.Errorf(exit.Failed, "connect %s: %s", c.target.Address(), text)
 		}
 		if text != shown {

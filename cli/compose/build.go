@@ -65,7 +65,7 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 
 		for _, key := range keysOf(s.Build) {
 			if !slices.Contains(buildKeys, key) {
-				p.fail("service "+name, "build."+key, "is not supported; build the image yourself and use `colloid image push`")
+				p.fail("service "+name, "build."+key, "is not supported; build the image yourself and use `colloid images push`")
 			}
 		}
 

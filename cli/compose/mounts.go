@@ -191,7 +191,7 @@ func (s *service) volume(m types.ServiceVolumeConfig, owner string) {
 	if m.Source == "" && owner == s.Name {
 		s.checkAnonymous(name, m.Target)
 		s.note("%s is the volume %s, which `run` shares and `delete` keeps, unlike Docker's anonymous volumes; "+
-			"`colloid volume rm` deletes it", m.Target, name)
+			"`colloid volumes rm` deletes it", m.Target, name)
 	}
 
 	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
@@ -251,7 +251,7 @@ func assignGroups(services []*service, existing map[string]string) {
 		switch {
 		case len(groups) > 1 && s.native()["group"] == nil:
 			s.fail("volumes", "the existing volume groups %s cannot be merged; mount a new volume in place of one, and "+
-				"copy the data with `colloid volume export` and `import`", strings.Join(sorted(groups), " and "))
+				"copy the data with `colloid volumes export` and `import`", strings.Join(sorted(groups), " and "))
 		case len(groups) == 1:
 			s.put("volumes", "group", sorted(groups)...)
 		case len(volumes) > 0:

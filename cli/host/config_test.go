@@ -20,8 +20,8 @@ func configured(text string, arguments ...string) (*client.CellFlags, error) {
 }
 
 func TestCommandLineOverridesConfigFile(t *testing.T) {
-	f, err := configured("label a=1\nlabel b=2\njoin one\nport_mapping off", "--join", "two")
-	if got := fmt.Sprint(f.Labels, f.Joins, f.Mapping); err != nil || got != "[a=1 b=2] [two]off" {
+	f, err := configured("label a=1\nlabel b=2\njoin one\nport_mapping false", "--join", "two")
+	if got := fmt.Sprint(f.Labels, f.Joins, f.Mapping); err != nil || got != "[a=1 b=2] [two]false" {
 		t.Errorf("%s, %v", got, err)
 	}
 }

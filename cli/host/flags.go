@@ -28,7 +28,7 @@ func RegisterCellFlags(f *client.CellFlags, all *pflag.FlagSet) {
 	flags.StringVar(&f.Policy, "policy", "", "host policy file that restricts workloads")
 	flags.StringVar(&f.Accounts, "credentials", "", "registry credentials file")
 	flags.StringVar(&f.Driver, "driver", "", "network I/O driver: auto, io_uring or epoll")
-	flags.StringVar(&f.Mapping, "port-mapping", "", "request a port mapping from the NAT gateway (on or off)")
+	flags.StringVar(&f.Mapping, "port-mapping", "", "request a port mapping from the NAT gateway (true or false)")
 	flags.StringVar(&f.Config, "config-dir", paths.SystemConfigDirectory, "directory of configuration and policy files")
 	flags.StringArrayVar(&f.Disabled, "disable-helper", nil, "NAME of a helper not to start; may be repeated")
 	flags.StringVar(&f.Hostname, "hostname", "", "name of this cell in status (default: the host name)")

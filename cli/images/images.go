@@ -22,7 +22,7 @@ import (
 	"colloid.net/ipc/operator"
 )
 
-// Command returns `colloid image`.
+// Command returns `colloid images`.
 func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "images",
@@ -30,7 +30,7 @@ func Command(a *client.App) *cobra.Command {
 		Long: `Except for login, logout and outdated, these commands affect only one cell: the local one, or the one that the context
 or --ssh selects. Cells pull the images they need automatically; use these commands to work without a registry, to
 prefetch images or to free disk space.`,
-		Example: "  colloid image ls\n  colloid image pull nginx:1.27",
+		Example: "  colloid images ls\n  colloid images pull nginx:1.27",
 		Args:    cobra.NoArgs,
 	}
 
@@ -45,7 +45,7 @@ func imagePull(a *client.App) *cobra.Command {
 		Short: "Pull an image from its registry",
 		Long: `Pulls an image by tag or digest (docker.io/library/nginx@sha256:...) and prints its digest. An interrupted pull
 resumes where it stopped. Credentials are read from /etc/colloid/registries.credentials.`,
-		Example: "  colloid image pull nginx:1.27",
+		Example: "  colloid images pull nginx:1.27",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			request := operator.Request{Operation: operator.OperationPull, Reference: arguments[0]}
@@ -147,7 +147,7 @@ func imageLoad(a *client.App) *cobra.Command {
 digest of each. Other cells fetch them from this one. Workloads refer to an image as NAME@sha256:DIGEST, and to a
 module or executable by its sha256. An executable runs only on hosts whose policy lists that digest.
 FILE may be - for standard input.`,
-		Example: "  colloid image load web.tar\n  docker save web | colloid image load -",
+		Example: "  colloid images load web.tar\n  docker save web | colloid images load -",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			file, closeFile, err := openArchive(a, arguments[0])
@@ -228,7 +228,7 @@ func imageList(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:     "ls",
 		Short:   "List local images",
-		Example: "  colloid image ls",
+		Example: "  colloid images ls",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			images := []operator.Image{}
@@ -263,9 +263,9 @@ func imageRemove(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm IMAGE",
 		Short: "Remove an image",
-		Long: `IMAGE is a name or digest prefix from "colloid image ls". Removing one of several names only untags the image;
+		Long: `IMAGE is a name or digest prefix from "colloid images ls". Removing one of several names only untags the image;
 removing the last name, or the digest, deletes it. Images in use and layers shared with other images are kept.`,
-		Example:     "  colloid image rm docker.io/library/nginx:1.27",
+		Example:     "  colloid images rm docker.io/library/nginx:1.27",
 		Args:        cobra.ExactArgs(1),
 		Annotations: client.Properties{Scope: client.ScopeCell}.Annotations(),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -285,7 +285,7 @@ func imagePrune(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:         "prune",
 		Short:       "Remove all unused images",
-		Example:     "  colloid image prune",
+		Example:     "  colloid images prune",
 		Args:        cobra.NoArgs,
 		Annotations: client.Properties{Scope: client.ScopeCell}.Annotations(),
 		RunE: func(command *cobra.Command, _ []string) error {

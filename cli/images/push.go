@@ -47,7 +47,7 @@ registry is involved: once a workload uses the image, three cells keep it, and b
 This machine remembers the name. "colloid apply" takes the image for a workload that is new or whose image line has
 changed, unless its Compose project already uses that name. "colloid apply --pull" takes it for all of them.
 The image must be built for the cell's architecture.`,
-		Example: "  colloid image push web:1.4",
+		Example: "  colloid images push web:1.4",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, names []string) error {
 			candidates, err := Builders(a, builderName)

@@ -65,15 +65,11 @@ of failed requests at the end.`,
 
 	r.register(command)
 	command.Flags().StringVar(&r.command, "run", "", "shell `COMMAND` to run as root on each drained host before its reboot")
-	command.Flags().DurationVar(&r.timeout, "timeout", 10*time.Minute,
-		"give up each wait after this long, or never if 0; unless you set it, only time without progress counts")
+	command.Flags().DurationVar(&r.timeout, "timeout", 10*time.Minute, client.TimeoutUsage)
 	return command
 }
 
 func (r *reboot) run(ctx context.Context, names []string) error {
-	if r.timeout < 0 {
-		return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (no limit) or more", r.timeout)
-	}
 	if err := r.survey(ctx, names); err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func registryLogin(a *client.App) *cobra.Command {
 		Use:   "login REGISTRY --username NAME",
 		Short: "Store a registry's credentials on every host",
 		Long: `Asks for the password, or reads it from standard input. It does not contact the registry: try the credentials with
-"colloid image pull". Docker Hub is docker.io.
+"colloid images pull". Docker Hub is docker.io.
 
 This edits /etc/colloid/registries.credentials on every host of the context, or on those of --ssh. The credentials
 stay out of the cluster's state. The cluster file gets a reference to the password, so that new hosts get it too.`,

@@ -46,7 +46,7 @@ packages, --force and --allow-downgrade to go back.`,
 
 	u.consent.register(command)
 	u.packageFlags.register(command)
-	command.Flags().DurationVar(&u.timeout, "timeout", 3*time.Minute, "how long to wait for each host to become healthy")
+	command.Flags().DurationVar(&u.timeout, "timeout", 3*time.Minute, "how long to wait for each host to become healthy, or 0 for no limit")
 	command.Flags().BoolVar(&u.force, "force", false, "also upgrade hosts that are unhealthy beforehand")
 	command.Flags().BoolVar(&u.allowsOlder, "allow-downgrade", false, "install a version that is older than a host's")
 	return command
@@ -309,7 +309,10 @@ func (o *observer) await(ctx context.Context, timeout, period time.Duration, che
 	var reported string
 	failedAt := time.Now()
 
-	err := poll(ctx, timeout+period, func() (err error) {
+	if timeout != 0 {
+		timeout += period
+	}
+	err := poll(ctx, timeout, func() (err error) {
 		status, err = o.status()
 		if err == nil {
 			err = check(status)

@@ -229,7 +229,7 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 			} else if v != nil {
 				return nil, workloads.Rejected("volume " + name +
 					" exists, and a copy never overwrites one: if an earlier copy has left it, run `" +
-					cmdline.Format("colloid volume rm %s", name) + "`")
+					cmdline.Format("colloid volumes rm %s", name) + "`")
 			}
 
 			groups = append(groups, name)
@@ -293,7 +293,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 		}
 		if !isCovered {
 			return exit.Errorf(exit.Failed, "volume %s has no state up to that time, so nothing was written: see `%s`",
-				sources[name], cmdline.Format("colloid volume history %s", sources[name]))
+				sources[name], cmdline.Format("colloid volumes history %s", sources[name]))
 		}
 		r.state.Volumes[name] = original
 		sizes[sources[name]] = original.Bytes

@@ -394,7 +394,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		if !v.IsNew && workloads.FindVolume(status, name).State == api.VolumeUnavailable {
 			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, "+
 				"or delete its workloads, run `%s` and restore it from a backup", name,
-				cmdline.Format("colloid volume rm %s", name))
+				cmdline.Format("colloid volumes rm %s", name))
 		}
 		r.plan.Volumes = append(r.plan.Volumes, v)
 	}
@@ -409,7 +409,7 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		case slot == 0 && !allowsGaps && r.state.Backup == nil:
 			// Old code and old volumes beside one with new data would be a state that never existed.
 			return exit.Errorf(exit.Failed, "volume %s has no snapshot of that state, so nothing was changed: see `%s`; "+
-				"--force leaves such a volume as it is", v.Name, cmdline.Format("colloid volume history %s", v.Name))
+				"--force leaves such a volume as it is", v.Name, cmdline.Format("colloid volumes history %s", v.Name))
 		default:
 			r.note("warning: volume %s has no data from then, and stays as it is", v.Name)
 		}

@@ -274,7 +274,7 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 		for _, v := range p.Volumes {
 			if v.IsNew {
 				a.Talk("colloid: volume %s may have been created, and can be incomplete: `%s` deletes it",
-					v.Name, cmdline.Format("colloid volume rm %s", v.Name))
+					v.Name, cmdline.Format("colloid volumes rm %s", v.Name))
 			}
 		}
 		return

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,7 +29,7 @@ func ExtendVolumeRestore(a *client.App, parent *cobra.Command) *cobra.Command {
 
 With --at or --from, it shows the state that it has found, and asks for confirmation. Other volumes and the workloads'
 definitions stay as they are; to return a whole project, use "colloid restore".`
-	command.Example += "\n  colloid volume restore db --at 2h\n  colloid volume restore db --from latest"
+	command.Example += "\n  colloid volumes restore db --at 2h\n  colloid volumes restore db --from latest"
 	command.Args = cobra.RangeArgs(1, 2)
 
 	restoreSnapshot := command.RunE
@@ -108,7 +107,7 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 		}
 	}
 
-	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: cmp.Or(timeout, math.MaxInt64)}
+	target := volumes.Target{Name: v.Name, IsAlone: true, NoUndo: noUndo, Timeout: timeout}
 	if err := target.Prepare(ctx, s, state.Source); err != nil {
 		return exit.WithLine(err, "nothing was changed")
 	}

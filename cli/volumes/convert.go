@@ -23,10 +23,10 @@ import (
 // settleTime is how long no unwanted volume must appear before the workloads start again.
 const settleTime = time.Second
 
-func volumeConvertCommand(a *client.App) *cobra.Command {
+func volumeSetReplicationCommand(a *client.App) *cobra.Command {
 	var yes bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
-		Use:   "convert VOLUME sync|snapshot",
+		Use:   "set-replication VOLUME sync|snapshot",
 		Short: "Change the kind of a volume, and keep its data",
 		Long: `Stops the workloads that use the volume, copies its present data into a volume of the other kind, and
 starts them again. The snapshots of the old volume are lost, so the command lists them and asks.
@@ -37,7 +37,7 @@ your files too.
 
 If the command fails, the workloads continue on the old volume. If it is killed, they stay stopped until you run it
 again, with either kind. It refuses a volume with device nodes, file capabilities, or setuid or setgid files.`,
-		Example: "  colloid volume convert db sync",
+		Example: "  colloid volumes set-replication db sync",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
 		kind := arguments[0]
@@ -273,7 +273,7 @@ func (v *conversion) check(kind string) error {
 	}
 	if others := v.volumes(kind); len(others) > 0 {
 		return fmt.Errorf("an unused volume is in the way: remove it with `%s`",
-			cmdline.Format("colloid volume rm %s", others[0].Name))
+			cmdline.Format("colloid volumes rm %s", others[0].Name))
 	}
 
 	for _, c := range v.volumes(otherKind(kind)) {
@@ -285,7 +285,7 @@ func (v *conversion) check(kind string) error {
 		case !c.Serving:
 			return fmt.Errorf("volume %s is %s: see colloid volumes", c.Name, c.State)
 		case slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
-			return fmt.Errorf("volume %s has a branch: run `%s` first", c.Name, cmdline.Format("colloid volume resolve %s", c.Name))
+			return fmt.Errorf("volume %s has a branch: run `%s` first", c.Name, cmdline.Format("colloid volumes resolve %s", c.Name))
 		}
 	}
 
@@ -350,7 +350,7 @@ func (v *conversion) write(kind string, phase workload.Conversion) error {
 	return nil
 }
 
-var errSuperseded = errors.New("another `colloid volume convert` has taken over")
+var errSuperseded = errors.New("another `colloid volumes set-replication` has taken over")
 
 // mayWrite reports whether this run is in charge, or may take charge.
 func (v *conversion) mayWrite(kind string, phase workload.Conversion) bool {

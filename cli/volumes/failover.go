@@ -24,7 +24,7 @@ func volumePromoteCommand(a *client.App) *cobra.Command {
 		Use:   "promote VOLUME",
 		Short: "Replace an owner that is down, and accept the loss",
 		Long: `Makes the reachable cell with the newest snapshot the owner, when that does not happen by itself: the loss would
-exceed max_loss, there is no majority, or failover is none. It states which writes will be lost and asks for confirmation.
+exceed max_loss, there is no majority, or no_failover is set. It states which writes will be lost and asks for confirmation.
 
 Make sure that the missing cells are switched off: nothing stops them from writing too. If the previous owner returns, it
 keeps its later writes as a branch.
@@ -32,7 +32,7 @@ keeps its later writes as a branch.
 For a synchronous volume, the most recent reachable replica becomes the only one. The writes that it lacks are unknown,
 and are lost: there are no branches. A damaged replica is used only if no other is as recent, and one that was catching up
 only if there is no other. One that has not finished its first copy has no usable data.`,
-		Example: "  colloid volume promote db",
+		Example: "  colloid volumes promote db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error { return c.promote(empty, yes) })
 
@@ -77,10 +77,10 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	switch {
 	case successor.Damaged:
 		return "this loses any writes that only the missing cells have, and " + successor.Problem + "\nafterwards, run `" +
-			cmdline.Format("colloid volume fsck %s", c.Name) + "` and check the application's data\n" + c.describeRescue()
+			cmdline.Format("colloid volumes fsck %s", c.Name) + "` and check the application's data\n" + c.describeRescue()
 	case successor.Mixed:
 		return "its replica was catching up, so it mixes old and new data, and any file may be damaged\nafterwards, run `" +
-			cmdline.Format("colloid volume fsck %s --repair", c.Name) + "` and check the application's data\n" + c.describeRescue()
+			cmdline.Format("colloid volumes fsck %s --repair", c.Name) + "` and check the application's data\n" + c.describeRescue()
 	case c.Replication == api.ReplicationSync:
 		return "without a majority, this loses any writes that only the missing cells have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
@@ -186,8 +186,8 @@ func volumeAcknowledgeCommand(a *client.App) *cobra.Command {
 		Use:   "acknowledge VOLUME",
 		Short: "Clear the alarm about writes that a failover lost",
 		Long: `Prints the periods whose writes were lost, and clears their alarms on all cells. They stay in
-"colloid volume history". Branches are not affected.`,
-		Example: "  colloid volume acknowledge db",
+"colloid volumes history". Branches are not affected.`,
+		Example: "  colloid volumes acknowledge db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error {
 		open := slices.DeleteFunc(c.Losses, func(l api.VolumeLoss) bool { return l.Acknowledged })
@@ -207,14 +207,14 @@ func volumeAcknowledgeCommand(a *client.App) *cobra.Command {
 	})
 }
 
-func volumeReleaseCommand(a *client.App) *cobra.Command {
+func volumeReassignCommand(a *client.App) *cobra.Command {
 	return onVolume(a, waitsForCommit(&cobra.Command{
-		Use:   "release VOLUME",
+		Use:   "reassign VOLUME",
 		Short: "Let a workload with a host directory move to another host",
 		Long: `A host directory ties its workload to one cell, even if that cell is drained. This command moves the workload,
 once, to the best other cell whose policy offers the directory. Colloid does not copy the directory: do that first.
-If the cell is down, use "colloid volume promote".`,
-		Example: "  colloid volume release media",
+If the cell is down, use "colloid volumes promote".`,
+		Example: "  colloid volumes reassign media",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
 		owner, epoch := c.Owner, c.Epoch
@@ -222,7 +222,7 @@ If the cell is down, use "colloid volume promote".`,
 		case !c.Tied:
 			return exit.Errorf(exit.Failed, "volume %s has no host directory; to move it, drain its cell", c.Name)
 		case !c.Serving:
-			return exit.Errorf(exit.Failed, "volume %s is not being served: see colloid volume promote", c.Name)
+			return exit.Errorf(exit.Failed, "volume %s is not being served: see colloid volumes promote", c.Name)
 		case !slices.ContainsFunc(c.Candidates, func(cell string) bool { return cell != owner }):
 			return exit.Errorf(exit.Failed, "no other cell can run the workloads of volume %s: run "+
 				"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST` for another host", c.Name)

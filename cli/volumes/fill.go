@@ -157,7 +157,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 			fill.compare(f.App, fingerprint)
 		case fill.IsRestore:
 			f.App.Talk("warning: volume %s is not filled from %s, because it waits for `%s`",
-				fill.Volume, fill.Directory, cmdline.Format("colloid volume import %s FILE", fill.Group))
+				fill.Volume, fill.Directory, cmdline.Format("colloid volumes import %s FILE", fill.Group))
 		default:
 			if c.isSynchronous() && len(existing) > 0 {
 				f.App.Talk("the workloads of the synchronous volume %s are stopped while %s is added to it", c.Name, fill.Volume)
@@ -231,7 +231,7 @@ func (c *volumeClient) copyTree(f *Fill) error {
 	}
 	if len(f.tree.entries) == 0 {
 		return fmt.Errorf("the volume waits for data, but the directory does not exist here: create it, use `%s`, "+
-			"or go to a machine that has the files", cmdline.Format("colloid volume import %s FILE", c.Name))
+			"or go to a machine that has the files", cmdline.Format("colloid volumes import %s FILE", c.Name))
 	}
 
 	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, f.tree.files(), volumeSize(f.tree.bytes))

@@ -24,14 +24,14 @@ status is 1 if the file system needs a repair.
 With --repair, the command stops the workload, takes a snapshot, lets e2fsck repair the volume, and starts the workload
 again. A repair can remove damaged files or move them to lost+found. To undo the repair, or to return to a time before
 the damage, use "colloid volumes restore".`,
-		Example: "  colloid volume fsck db\n  colloid volume fsck db --repair",
+		Example: "  colloid volumes fsck db\n  colloid volumes fsck db --repair",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
 		if noUndo && !repair {
 			return exit.Errorf(exit.Usage, "--no-undo needs --repair")
 		}
 		if !c.isSynchronous() {
-			return exit.Errorf(exit.Failed, "volume %s has no file system of its own: see colloid volume scrub", c.Name)
+			return exit.Errorf(exit.Failed, "volume %s has no file system of its own: see colloid volumes scrub", c.Name)
 		}
 
 		if !c.Serving { // its workload may be stopped
@@ -72,10 +72,10 @@ func (c *volumeClient) checkFileSystem() error {
 		return err
 	case !reply.Clean:
 		return exit.Errorf(exit.Failed, "volume %s is damaged: repair it with `%s`",
-			c.Name, cmdline.Format("colloid volume fsck %s --repair", c.Name))
+			c.Name, cmdline.Format("colloid volumes fsck %s --repair", c.Name))
 	case c.State == api.VolumeDamaged:
 		return exit.Errorf(exit.Failed, "volume %s is consistent, but has reported errors: clear them with `%s`",
-			c.Name, cmdline.Format("colloid volume fsck %s --repair", c.Name))
+			c.Name, cmdline.Format("colloid volumes fsck %s --repair", c.Name))
 	}
 
 	c.app.Data("%s is clean", c.Name)

@@ -26,7 +26,7 @@ func (c *volumeClient) findQualified(name string) error {
 	return c.find(c.session.Qualify(service) + strings.TrimPrefix(name, service))
 }
 
-// Remove deletes a volume that no workload uses from all cells, like "colloid volume rm".
+// Remove deletes a volume that no workload uses from all cells, like "colloid volumes rm".
 func Remove(ctx context.Context, s *client.Session, name string) error {
 	c := &volumeClient{ctx: ctx, app: s.App, session: s}
 	if err := c.find(name); err != nil {

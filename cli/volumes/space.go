@@ -15,7 +15,7 @@ import (
 	"colloid.net/ipc/volumepb"
 )
 
-// replicaUsage is one entry in the output of "colloid volume df -o json".
+// replicaUsage is one entry in the output of "colloid volumes df -o json".
 type replicaUsage struct {
 	Cell           string `json:"cell"`
 	Volume         string `json:"volume"`
@@ -39,7 +39,7 @@ what retired replicas take, until you delete them on their host. DISK FREE
 describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
 
 The exit status is 1 if a cell that is up does not answer.`,
-		Example: "  colloid volume df",
+		Example: "  colloid volumes df",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			return a.With(func(s *client.Session) error { return showUsage(command.Context(), s, format) })
@@ -134,7 +134,7 @@ disk. A snapshot volume keeps the snapshot that a failover would need.
 
 A cell that is down deletes its copy after it has returned. For a snapshot volume in a cluster that requires signatures,
 run the command again for that.`,
-		Example: "  colloid volume rm-snapshot db 3f9a1c 77b0e2",
+		Example: "  colloid volumes rm-snapshot db 3f9a1c 77b0e2",
 		Args:    cobra.MinimumNArgs(2),
 	}), func(c *volumeClient, prefixes []string) error {
 		if err := c.confirmDeletion(yes, output.Counted(len(prefixes), "snapshot")); err != nil {
@@ -155,7 +155,7 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 			return err
 		}
 		if s.Branch {
-			return exit.Errorf(exit.Failed, "%s is a branch: see `%s`", s.ID, cmdline.Format("colloid volume resolve %s", c.Name))
+			return exit.Errorf(exit.Failed, "%s is a branch: see `%s`", s.ID, cmdline.Format("colloid volumes resolve %s", c.Name))
 		}
 		if err := c.refuseHeld(); err != nil && s.Reason == volumepb.ReasonBeforeRestore {
 			return err // others may have to make room for that restore

@@ -185,7 +185,7 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 		case !votes:
 		case spare < 0:
 			a.Talk("warning: volume %s accepts no writes without a majority of its replicas: bring the others back, "+
-				"or accept a possible loss with `%s`", v.Name, cmdline.Format("colloid volume promote %s", v.Name))
+				"or accept a possible loss with `%s`", v.Name, cmdline.Format("colloid volumes promote %s", v.Name))
 		case spare == 0:
 			a.Talk("warning: until another cell has replaced this replica, volume %s stops if one more fails; without a "+
 				"spare cell, add one or lower replication_factor", v.Name)

@@ -28,14 +28,14 @@ func Command(a *client.App) *cobra.Command {
 		Use:     "volumes",
 		Short:   "List, snapshot, restore, export and repair volumes",
 		Long:    `VOLUME is a name from "colloid volumes", such as db-0, or a workload with one replica. Any cell can run these commands.`,
-		Example: "  colloid volume snapshot db\n  colloid volume history db",
+		Example: "  colloid volumes snapshot db\n  colloid volumes history db",
 		Args:    cobra.NoArgs,
 	}
 
 	command.AddCommand(listCommand(a), fillCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
-		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
-		volumeReleaseCommand(a), volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a))
+		volumeScrubCommand(a), volumeSetReplicationCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
+		volumeReassignCommand(a), volumeUsageCommand(a), volumeCheckCommand(a), volumeRemoveSnapshotCommand(a), volumeFilesCommand(a))
 
 	return command
 }
@@ -75,7 +75,7 @@ func volumeSnapshotCommand(a *client.App) *cobra.Command {
 		Long: `Takes a crash-consistent snapshot and waits until a second cell has it. The workload pauses briefly, unless its
 volume is synchronous. Manual snapshots are retained separately from automatic ones: the newest 8, or keep= if that
 is larger.`,
-		Example: "  colloid volume snapshot db",
+		Example: "  colloid volumes snapshot db",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
 		if err := c.checkHostDirectories(true); err != nil {
@@ -131,7 +131,7 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 		Long: `For a synchronous volume, FREES is about the disk space that deleting only that snapshot would free on each host.
 Data that several snapshots share is freed with the last of them. A protected snapshot is never deleted to make space for
 another volume.`,
-		Example: "  colloid volume history db",
+		Example: "  colloid volumes history db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error {
 		h, err := c.history()
@@ -143,7 +143,7 @@ another volume.`,
 		}
 		if len(h.Snapshots) == 0 {
 			defer a.Talk("colloid: volume %s has no snapshot yet; take one with `%s`",
-				c.Name, cmdline.Format("colloid volume snapshot %s", c.Name))
+				c.Name, cmdline.Format("colloid volumes snapshot %s", c.Name))
 		}
 
 		if err := c.printSnapshots(h.Snapshots); err != nil || len(h.Events) == 0 {
@@ -205,7 +205,7 @@ The volumes of one workload are restored together. For synchronous volumes, --on
 
 With --only, and for a snapshot volume, device nodes, file capabilities and the setuid and setgid bits of files are not
 restored. If the snapshot has any, the command exits with status 1 after the restore.`,
-		Example: "  colloid volume restore db 3f9a1c",
+		Example: "  colloid volumes restore db 3f9a1c",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
 		s, err := c.findSnapshot(arguments[0])
@@ -243,7 +243,7 @@ const noUndoUsage = "discard the present data of a synchronous volume instead of
 
 func (c *volumeClient) confirmNoUndo(isConfirmed bool, from Source) error {
 	if !c.isSynchronous() {
-		return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes; to make room, see `colloid volume df`")
+		return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes; to make room, see `colloid volumes df`")
 	}
 
 	lines, err := DescribeDiscarded(c.ctx, c.session, c.status, c.Name, from)
@@ -260,7 +260,7 @@ func (c *volumeClient) confirmNoUndo(isConfirmed bool, from Source) error {
 	}
 
 	c.app.Talk("This discards the present data of %s for good. To keep it, first run `%s`.",
-		c.Name, cmdline.Format("colloid volume export %s FILE", c.Name))
+		c.Name, cmdline.Format("colloid volumes export %s FILE", c.Name))
 	return Confirm(c.app)
 }
 
@@ -302,7 +302,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 func (c *volumeClient) suggestUndo(reply *volumepb.Reply) {
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
 		if volumepb.IsUndo(s.Reason) && !c.noUndo {
-			c.app.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid volume restore %s %s", c.Name, shortSnapshot(s)))
+			c.app.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid volumes restore %s %s", c.Name, shortSnapshot(s)))
 			break
 		}
 	}
@@ -335,7 +335,7 @@ no room for a snapshot. With --path, the archive has only some of the files that
 
 Device nodes and file capabilities are left out, because no volume can be restored with them. If there are any, the
 archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are kept.`,
-		Example:     "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c --path data/app.conf | tar -x",
+		Example:     "  colloid volumes export db db.tar\n  colloid volumes export db - --snapshot 3f9a1c --path data/app.conf | tar -x",
 		Args:        cobra.ExactArgs(2),
 		Annotations: client.Properties{Streams: true}.Annotations(),
 	}, func(c *volumeClient, arguments []string) error {
@@ -454,7 +454,7 @@ func volumeImportCommand(a *client.App) *cobra.Command {
 		Use:   "import VOLUME FILE",
 		Short: "Replace a volume's data with a tar archive",
 		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
-each volume of the workload, which must have been applied. The rest works like "colloid volume restore".
+each volume of the workload, which must have been applied. The rest works like "colloid volumes restore".
 For a workload with one volume, the archive may instead come from "tar -C DIRECTORY -c ." in that volume's data. The
 directories of another project's export are renamed, such as prod-data to staging-data.
 
@@ -464,7 +464,7 @@ any, or has ACLs but was not made with "tar --xattrs", the files are imported wi
 The workload of a synchronous volume is stopped while the archive is read. A FILE that has more data than that volume
 can hold is refused beforehand. Holes and runs of zeros do not count. With --no-undo, an import that fails leaves the
 workload stopped until another import or a restore succeeds.`,
-		Example: "  colloid volume import db db.tar",
+		Example: "  colloid volumes import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
 		if err := c.checkHostDirectories(partial); err != nil {
@@ -583,7 +583,7 @@ func volumeRemoveCommand(a *client.App) *cobra.Command {
 		Long: `Deletes the data, snapshots and branches of a volume whose workload has been deleted. This cannot be undone. A
 cell that is down deletes its copy when it returns. VOLUME is a group: it includes every volume that its workloads have
 mounted, and not only the one after which it is named.`,
-		Example: "  colloid volume rm db-0",
+		Example: "  colloid volumes rm db-0",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error {
 		if err := c.selectKind(kind); err != nil {
@@ -648,7 +648,7 @@ repaired are listed, and the exit status is 1. Each cell also scrubs once a week
 
 For a synchronous volume it verifies and compares the replicas and their snapshots, while the workload runs. Damaged sectors
 are repaired, and a replica that differs from the majority is set aside and rebuilt.`,
-		Example: "  colloid volume scrub db",
+		Example: "  colloid volumes scrub db",
 		Args:    cobra.ExactArgs(1),
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindVolume, Result: "scrubbed"},
@@ -686,22 +686,16 @@ are repaired, and a replica that differs from the majority is set aside and rebu
 
 func volumeResolveCommand(a *client.App) *cobra.Command {
 	var keep, discard string
-	var force, empty, yes bool
+	var yes bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "resolve VOLUME",
-		Short: "Choose between branches, or recover from lost cells",
+		Short: "Keep or discard the writes that a failover left behind",
 		Long: `A branch holds writes that a previous owner made and the current owner lacks. Without flags, the branches are
-listed. Inspect one with "colloid volume export --snapshot", then --keep or --discard it.
-
---force is the same as "colloid volume promote --yes".`,
-		Example: "  colloid volume resolve db\n  colloid volume resolve db --discard 3f9a1c",
+listed. Inspect one with "colloid volumes export --snapshot", then --keep or --discard it.`,
+		Example: "  colloid volumes resolve db\n  colloid volumes resolve db --discard 3f9a1c",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
 		switch {
-		case force:
-			return c.promote(empty, true)
-		case empty:
-			return errors.New("--empty needs --force")
 		case keep == "" && discard == "":
 			return c.listBranches()
 		case discard != "":
@@ -715,10 +709,8 @@ listed. Inspect one with "colloid volume export --snapshot", then --keep or --di
 
 	command.Flags().StringVar(&keep, "keep", "", "replace the current data with this `BRANCH`")
 	command.Flags().StringVar(&discard, "discard", "", "delete this `BRANCH`")
-	command.Flags().BoolVar(&force, "force", false, "take over without the missing cells")
-	command.Flags().BoolVar(&empty, "empty", false, "with --force, allow an empty volume")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
-	command.MarkFlagsMutuallyExclusive("keep", "discard", "force")
+	command.MarkFlagsMutuallyExclusive("keep", "discard")
 	return command
 }
 
@@ -741,7 +733,7 @@ func (c *volumeClient) listBranches() error {
 func (c *volumeClient) resolveBranch(id string, keep bool) error {
 	s, err := c.findSnapshot(id)
 	if err == nil && !s.Branch {
-		err = exit.Errorf(exit.Failed, "%s is not a branch: see `%s`", s.ID, cmdline.Format("colloid volume resolve %s", c.Name))
+		err = exit.Errorf(exit.Failed, "%s is not a branch: see `%s`", s.ID, cmdline.Format("colloid volumes resolve %s", c.Name))
 	}
 	if err == nil && keep {
 		err = c.restore(s)

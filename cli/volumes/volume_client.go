@@ -252,7 +252,7 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 	return id, c.awaitCopying("a second cell to copy snapshot "+id, func() (bool, error) {
 		if len(c.Losses) > lost {
 			return false, exit.Errorf(exit.Failed, "volume %s failed over; check `%s` for %s",
-				c.Name, cmdline.Format("colloid volume history %s", c.Name), id)
+				c.Name, cmdline.Format("colloid volumes history %s", c.Name), id)
 		}
 		return cmp.Or(cmp.Compare(c.Committed.Epoch, s.Epoch), cmp.Compare(c.Committed.Number, s.Number)) >= 0, nil
 	})
@@ -260,7 +260,7 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 
 func shortSnapshot(s *volumepb.Summary) string { return hex.EncodeToString(s.Id[:min(6, len(s.Id))]) }
 
-// volumeHistory is the output of "colloid volume history -o json".
+// volumeHistory is the output of "colloid volumes history -o json".
 type volumeHistory struct {
 	Snapshots []*Snapshot      `json:"snapshots"` // newest first
 	Events    []volumeEvent    `json:"events"`    // oldest first
@@ -390,7 +390,7 @@ func (c *volumeClient) findSnapshot(prefix string) (*Snapshot, error) {
 	matches := slices.DeleteFunc(h.Snapshots, func(s *Snapshot) bool { return !strings.HasPrefix(hex.EncodeToString(s.summary.Id), prefix) })
 	if prefix == "" || len(matches) != 1 {
 		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see `%s`",
-			len(matches), prefix, cmdline.Format("colloid volume history %s", c.Name))
+			len(matches), prefix, cmdline.Format("colloid volumes history %s", c.Name))
 	}
 
 	return matches[0], nil

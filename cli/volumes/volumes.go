@@ -26,7 +26,7 @@ cell would take over by itself, as with fewer than three replicas. A synchronous
 loses no synced write. Like a local disk, it can lose about 5 s of those that a program has not synced, or 30 s with
 write_back=false. EVERY is the interval of the automatic snapshots. BACKUP is the age of
 the newest off-site state, and the interval if that is longer than the destination's, or - if no host makes backups.
-SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on each host, and ROOM is how much
+SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on each host, and FREE is how much
 more data its hosts and its size= allow. "colloid volumes history" shows what deleting a snapshot would free.`,
 		Example:     "  colloid volumes\n  colloid volumes ls -o json",
 		Args:        cobra.NoArgs,
@@ -50,7 +50,7 @@ more data its hosts and its size= allow. "colloid volumes history" shows what de
 }
 
 func printVolumes(a *client.App, status *api.Status) error {
-	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "HISTORY", "ROOM", "FAILOVER", "AT RISK", "EVERY",
+	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "HISTORY", "FREE", "FAILOVER", "AT RISK", "EVERY",
 		"BACKUP", "REPLICAS")
 	for _, v := range status.Volumes {
 		var replicas []string
@@ -204,7 +204,7 @@ func NoteKeptVolumes(a *client.App, status *api.Status, deletedKeys []string) {
 			a.Talk("colloid: volume %s is kept, and is still used by %s", v.Name, strings.Join(remaining, ", "))
 		default:
 			a.Talk("colloid: volume %s is kept; `%s` deletes the data of all mounts of %s",
-				v.Name, cmdline.Format("colloid volume rm %s", v.Name), strings.Join(deleted, ", "))
+				v.Name, cmdline.Format("colloid volumes rm %s", v.Name), strings.Join(deleted, ", "))
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestRemovalIsSuggestedOnlyForAnUnusedVolume(t *testing.T) {
 	for deleted := range len(users) + 1 {
 		var messages strings.Builder
 		NoteKeptVolumes(&client.App{Environment: client.Environment{Errors: &messages}}, status, users[:deleted])
-		if strings.Contains(messages.String(), "volume rm") != (deleted == len(users)) {
+		if strings.Contains(messages.String(), "volumes rm") != (deleted == len(users)) {
 			t.Errorf("after deleting %q: %q", users[:deleted], messages.String())
 		}
 	}

@@ -115,7 +115,7 @@ the data among themselves. Secrets and routes come only from your files. A proje
 	command.Flags().BoolVar(&flags.Force, "force", false, "apply despite a conflict, a changed volume mount, a suspicious VIP or too little space for a copy")
 	command.Flags().BoolVar(&flags.RemoveOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
-		`start no workload on a new volume until "colloid volume import" has provided its data`)
+		`start no workload on a new volume until "colloid volumes import" has provided its data`)
 	command.Flags().StringVar(&files.imports.Host, "import-from", "", "fill the new volumes for absolute paths from those paths on this `HOST`")
 	command.Flags().BoolVar(&files.imports.StartEmpty, "start-empty", false, "let the new volumes for absolute paths start without data, unless they are imported")
 	command.Flags().BoolVarP(&flags.Yes, "yes", "y", false, "do not ask before turning off a volume's failover, or before a copy joins a network of its source")

@@ -52,7 +52,7 @@ Volumes are kept. With --volumes, those of a project are deleted with all their 
 				return deleteWhole(project.Name)
 			}
 			if withVolumes {
-				return exit.Errorf(exit.Usage, "--volumes needs a whole project: use -p PROJECT, or `colloid volume rm` afterwards")
+				return exit.Errorf(exit.Usage, "--volumes needs a whole project: use -p PROJECT, or `colloid volumes rm` afterwards")
 			}
 
 			mustExist := len(keys) > 0
@@ -113,7 +113,7 @@ func deleteWithVolumes(ctx context.Context, a *client.App, project string, force
 	return a.With(func(s *client.Session) error {
 		for _, name := range names {
 			if err := volumes.Remove(ctx, s, name); err != nil {
-				return exit.WithLine(err, "the workloads are deleted; for the remaining volumes, repeat the command or use `colloid volume rm`")
+				return exit.WithLine(err, "the workloads are deleted; for the remaining volumes, repeat the command or use `colloid volumes rm`")
 			}
 			a.Data("%s removed", name)
 			a.Result.Add(client.KindVolume, name, "deleted")

@@ -59,7 +59,7 @@ func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 		v.AwaitData = max(v.AwaitData, d.Spec.Replicas, 1)
 		v.OnlyImport = true
 		d.addNote("%s: does not start until volume %s has data: run `%s`",
-			client.NameOf(d.Key), v.Name, cmdline.Format("colloid volume import %s FILE", group))
+			client.NameOf(d.Key), v.Name, cmdline.Format("colloid volumes import %s FILE", group))
 	}
 
 	if !hasSource || d.awaitImport {

@@ -275,7 +275,7 @@ func warnOfDataDirectories(a *client.App, job Desired) {
 		if directory := job.sources[v.Name].Directory; directory != "" && !v.ReadOnly {
 			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s; to get them, run `%s`, "+
 				"or write to standard output",
-				v.MountPath, directory, cmdline.Format("colloid volume export %s FILE.tar", job.Spec.VolumeGroup(job.Key, 0)))
+				v.MountPath, directory, cmdline.Format("colloid volumes export %s FILE.tar", job.Spec.VolumeGroup(job.Key, 0)))
 		}
 	}
 }

@@ -14,7 +14,7 @@ func TestRunSaysThatResultsMissTheLocalDirectory(t *testing.T) {
 
 	var messages strings.Builder
 	warnOfDataDirectories(&client.App{Environment: client.Environment{Errors: &messages}}, job)
-	if got := messages.String(); !strings.Contains(got, "do not appear in ./out") || !strings.Contains(got, "colloid volume export") {
+	if got := messages.String(); !strings.Contains(got, "do not appear in ./out") || !strings.Contains(got, "colloid volumes export") {
 		t.Errorf("got %q", got)
 	}
 }

@@ -22,7 +22,7 @@ func (f ApplyFlags) confirmLostFailover(a *client.App, steps []Step) error {
 		// A change of the volume's kind is refused elsewhere.
 		if had && st.Spec.IsSync() && !failsOverWithoutLoss(st.Spec) {
 			a.Talk("warning: %s will no longer fail over by itself; that needs a replication_factor of at least 3, "+
-				"and no `failover none`", client.NameOf(st.Key))
+				"and no `no_failover true`", client.NameOf(st.Key))
 			weakens = true
 		}
 	}
@@ -36,5 +36,5 @@ func (f ApplyFlags) confirmLostFailover(a *client.App, steps []Step) error {
 
 func failsOverWithoutLoss(spec *workload.Spec) bool {
 	factor := cmp.Or(spec.ReplicationFactor, workload.ReplicationFactorDefault)
-	return spec.IsSync() && factor >= 3 && !spec.NoFailover && spec.Failover != workload.FailoverNone
+	return spec.IsSync() && factor >= 3 && !spec.NoFailover
 }

@@ -40,9 +40,6 @@ the rollout fails or all replicas have completed or been ready for min_ready.`,
 			if timeout != 0 && !wait {
 				return exit.Errorf(exit.Usage, "--timeout requires --wait")
 			}
-			if timeout < 0 {
-				return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (never) or more", timeout)
-			}
 
 			ctx, stop := a.Out.While(command.Context())
 			defer stop()
@@ -63,7 +60,7 @@ the rollout fails or all replicas have completed or been ready for min_ready.`,
 	command.Flags().BoolVar(&wait, "wait", false, "wait until the update is complete or has failed")
 	command.Flags().BoolVarP(&wait, "watch", "w", false, "kubectl's name for --wait")
 	command.Flag("watch").Hidden = true
-	command.Flags().DurationVar(&timeout, "timeout", 0, "with --wait, exit with status 1 after this long (0 waits forever)")
+	command.Flags().DurationVar(&timeout, "timeout", 0, "how long --wait waits, or 0 for no limit")
 	return command
 }
 

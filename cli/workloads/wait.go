@@ -33,9 +33,8 @@ func (f *WaitFlags) register(command *cobra.Command) {
 	command.Flags().DurationVar(&f.Timeout, "timeout", client.Patience, client.TimeoutUsage)
 
 	command.PreRunE = func(command *cobra.Command, _ []string) error {
-		withoutWait := command.Flags().Changed("timeout") && !f.Enabled
-		if f.Timeout < 0 || withoutWait {
-			return exit.Errorf(exit.Usage, "--timeout requires --wait and a duration of 0 or more")
+		if command.Flags().Changed("timeout") && !f.Enabled {
+			return exit.Errorf(exit.Usage, "--timeout requires --wait")
 		}
 		return nil
 	}

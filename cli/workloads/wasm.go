@@ -73,7 +73,7 @@ numbers. The function is stopped after --timeout.`,
 	flags := command.Flags()
 	flags.StringVar(&c.function, "function", "", "exported function to call")
 	flags.DurationVar(&c.timeout, "timeout", invoke.DeadlineDefaultMilliseconds*time.Millisecond,
-		"how long the function may run")
+		"how long the function may run, or 0 for no limit but the host's, which is one minute")
 	flags.Uint64Var(&c.clock, "clock", 0, "logical clock value for a deterministic module (0 uses the next value)")
 	flags.StringVarP(&c.format, "output", "o", wasmRaw, "output format: raw, hex or json")
 	client.DeclareJSON(command, wasmOutcome{})
@@ -140,6 +140,9 @@ func wasmInvocation(a *client.App, arguments []string, c *wasmCall) (*invoke.Inv
 	}
 
 	const most = invoke.DeadlineMaxMilliseconds * time.Millisecond
+	if c.timeout == 0 {
+		c.timeout = most
+	}
 	if c.timeout < time.Millisecond || c.timeout > most {
 		return nil, exit.Errorf(exit.Usage, "--timeout is %v, expected 1ms to %v", c.timeout, most)
 	}

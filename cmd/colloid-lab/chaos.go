@@ -43,13 +43,13 @@ func (l *lab) chaosRun() *cobra.Command {
 	flags := command.Flags()
 	flags.StringVar(&path, "report", "chaos-report.json", "file to write the report to")
 	flags.StringVar(&keyPath, "key", filepath.Join(config, "colloid", "lab.key"), "signing key; created if missing")
-	flags.DurationVar(&options.Timeout, "timeout", 2*time.Minute, "longest wait for each recovery")
+	flags.DurationVar(&options.Timeout, "timeout", 2*time.Minute, "longest wait for each recovery, or 0 for no limit")
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed of the randomized scenarios, as in an earlier report (default: from the clock)")
 	flags.BoolVarP(&verbose, "verbose", "v", false, "print each step, and the cells' logs after a failure")
 
 	command.RunE = func(command *cobra.Command, names []string) error {
-		if options.Timeout <= 0 {
-			return errors.New("--timeout must be positive")
+		if options.Timeout < 0 {
+			return errors.New("--timeout must not be negative")
 		}
 		if options.Seed == 0 {
 			options.Seed = uint64(time.Now().Unix())

@@ -30,7 +30,7 @@ var errExists = errors.New(`a lab already exists; remove it with "colloid-lab do
 func (l *lab) options() cluster.Options {
 	options := cluster.Options{Name: labName, Binaries: l.binaries, Named: true,
 		Helpers:  []string{"consoled", "controld", "edged"},
-		Programs: []string{"hello"}, Modules: []string{"hello.wasm"}, PolicyLines: "allow_unlimited\n"}
+		Programs: []string{"hello"}, Modules: []string{"hello.wasm"}, PolicyLines: "allow_unlimited true\n"}
 	if testenv.Has(testenv.NetworkNamespaces) {
 		options.Helpers = append(options.Helpers, "bpfd", "gwd")
 	}

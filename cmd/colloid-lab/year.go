@@ -31,13 +31,13 @@ func (l *lab) year() *cobra.Command {
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed that selects the events (default: from the clock)")
 	flags.StringVar(&layoutName, "layout", "lan", layoutUsage)
 	flags.StringVar(&year.Packages, "packages", "", `directory with the output of "make packages" (default: package the binaries)`)
-	flags.DurationVar(&options.Timeout, "timeout", 5*time.Minute, "longest wait for each recovery")
+	flags.DurationVar(&options.Timeout, "timeout", 5*time.Minute, "longest wait for each recovery, or 0 for no limit")
 	flags.DurationVar(&year.Interval, "interval", 200*time.Millisecond, "pause between two requests of a client")
 	flags.BoolVarP(&verbose, "verbose", "v", false, "print the output of every command")
 
 	command.RunE = func(command *cobra.Command, kinds []string) error {
-		if year.Events < 0 || options.Timeout <= 0 || year.Interval <= 0 {
-			return errors.New("--events, --interval and --timeout must be positive")
+		if year.Events < 0 || options.Timeout < 0 || year.Interval <= 0 {
+			return errors.New("--interval must be positive, and --events and --timeout must not be negative")
 		}
 
 		layout, err := cluster.FindLayout(layoutName)

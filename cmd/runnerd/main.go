@@ -41,7 +41,7 @@ func main() {
 	helper.Main("runnerd", helper.Commanded, func(flags *flag.FlagSet) {
 		flags.StringVar(&options.Credentials, "credentials", "/etc/colloid/registries.credentials", "`file` of registry credentials")
 		flags.StringVar(&options.TrustPolicy, "trust-policy", "/etc/colloid/trust.policy", "`file` that pins the root key")
-		flags.StringVar(&operators, "operator-socket", "", "`path` of the socket for colloid image")
+		flags.StringVar(&operators, "operator-socket", "", "`path` of the socket for colloid images")
 		flags.StringVar(&parent, "cgroup-parent", "", "`cgroup` below which instances run (default: runnerd's own)")
 	}, policy.Parse, func(ctx context.Context, p *helper.Process) error { return run(ctx, p, options, operators, parent) })
 }
@@ -65,7 +65,7 @@ func run(ctx context.Context, p *helper.Process, options runnerd.Options, operat
 
 	if operators != "" {
 		if err := supervisor.ServeOperators(operators); err != nil {
-			slog.Error("colloid image is unavailable", "error", err)
+			slog.Error("colloid images is unavailable", "error", err)
 		}
 	}
 

@@ -88,7 +88,7 @@ func (b *BGP) addNeighbor(s *syntax.Statement) error {
 	keywords := keyword.Table{Secret: true}
 	keyword.Number(&keywords, "asn", &n.ASN, 1, math.MaxUint32)
 	keywords.Text("password", &n.Password, isPassword, "a password of 1 to 80 bytes")
-	keywords.Either("ttl_security", &n.TTLSecurity, "on", "off")
+	keywords.Bool("ttl_security", &n.TTLSecurity)
 	keywords.Duration("bfd", &n.BFD, 50*time.Millisecond, 10*time.Second)
 
 	if err := keywords.Apply(s.Body).Err(); err != nil {

@@ -15,7 +15,7 @@ import (
 // becomes one word for each element. The format must be a constant, so that tests can check it against the CLI's
 // definitions, and must not put quotes around its verbs.
 //
-//	Format("colloid volume import %s %s", "db", "my data") // colloid volume import db 'my data'
+//	Format("colloid volumes import %s %s", "db", "my data") // colloid volumes import db 'my data'
 func Format(format string, arguments ...any) string {
 	quoted := make([]any, len(arguments))
 	for i, value := range arguments {

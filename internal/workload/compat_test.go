@@ -124,4 +124,6 @@ var rareSpecs = []string{
 	`stateful mail { image a; docker_compatible true; image_volumes /v /w; reserve_cpu 1; reserve_mem 64mb; group_add mail 7
 		domainname example.org; dns_options ndots:2; tmpfs /t uid=1 gid=2 exec=false; volume data /v copy=false }`,
 	`spread app { image a; unset_env MODE; depends_on cache healthy required=false }`,
+	`stateful tv { image a; project tv; volume config /config subpath=a; dropped SYS_ADMIN; mount /nas/tv /tv share=/nas }`,
+	`spread proxy { image a; port 443:8443; proxy_protocol true }`,
 }

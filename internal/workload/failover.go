@@ -53,7 +53,7 @@ func (s *Spec) whyNoTakeover() string {
 		return "the workload has no volume"
 	case s.IsTiedToHost():
 		return "a host directory ties the workload to its cell"
-	case s.NoFailover || s.Failover == FailoverNone:
+	case s.NoFailover:
 		return "failover is turned off"
 	case s.ReplicationFactor == 1:
 		return "the volume has a single replica"
@@ -67,7 +67,7 @@ func (s *Spec) whyNoTakeover() string {
 func (s *Spec) checkFailover(l *problems) {
 	why := s.whyNoTakeover()
 	if s.IsTiedToHost() {
-		l.need(s.Failover == FailoverDefault || s.Failover == FailoverNone, "failover", "has no effect because %s, expected no such line", why)
+		l.need(s.Failover == FailoverDefault, "failover", "has no effect because %s, expected no such line", why)
 	}
 	if delay := s.FailoverAfterSeconds; delay != 0 {
 		isTied := len(s.Volumes) > 0 || s.NoFailover || s.EveryCell

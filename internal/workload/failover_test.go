@@ -13,7 +13,7 @@ func TestFailoverSettingsThatCannotWorkAreRejected(t *testing.T) {
 		"volume d /d every=5s; failover_after 8s; max_loss 13s": "at least 14s",
 		"volume d /d; failover_after 4s":                        "from 5s",
 		"volume d /d; failover ap; max_loss 1h":                 "both sides",
-		"volume d /d; failover none; failover_after 1m":         "turned off",
+		"volume d /d; no_failover true; failover_after 1m":      "turned off",
 		"volume d /d; replication_factor 2; failover_after 1m":  "two replicas",
 		"volume d /d host=true; failover quorum":                "host directory",
 		"volume d /d host=true every=5s":                        "no snapshots",

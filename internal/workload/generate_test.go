@@ -183,8 +183,8 @@ func drawWords(t *rapid.T, s *Spec) {
 		return
 	}
 
-	s.Failover = Failover(rapid.Uint8Range(0, 3).Draw(t, "failover"))
-	if s.NoFailover && s.Failover != FailoverNone {
+	s.Failover = rapid.SampledFrom([]Failover{FailoverDefault, FailoverQuorum, FailoverAP}).Draw(t, "failover")
+	if s.NoFailover {
 		s.Failover = 0 // any other value contradicts no_failover
 	}
 	s.ReplicationFactor = rapid.Uint8Range(0, ReplicationFactorMax).Draw(t, "factor")

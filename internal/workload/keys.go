@@ -59,7 +59,7 @@ func init() {
 		"oversubscribe":      {"true|false", 1, 1, false, readOversubscribe},
 		"no_failover":        {"true|false", 1, 1, false, readNoFailover},
 		"read_only":          {"true|false", 1, 1, false, readReadOnly},
-		"failover":           {"ap|quorum|none", 1, 1, false, readFailover},
+		"failover":           {"ap|quorum", 1, 1, false, readFailover},
 		"failover_after":     {"2m", 1, 1, false, readFailoverAfter},
 		"max_loss":           {"5m", 1, 1, false, readMaxLoss},
 		"health":             {healthUsage, 1, many, false, readHealth},

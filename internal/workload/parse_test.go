@@ -322,7 +322,7 @@ func TestSameFileSameBytes(t *testing.T) {
 
 func FuzzParse(f *testing.F) {
 	f.Add("spread x {\n image a\n port 80:8080\n vip 10.0.0.1:80 mode=both\n health exec a interval=2s\n}\n")
-	f.Add("stateful x { image a@sha256:00; volume a /b; failover none; replication_factor 3 }\n")
+	f.Add("stateful x { image a@sha256:00; volume a /b; no_failover true; replication_factor 3 }\n")
 	f.Add("wasm x { module https://a/b; capabilities kv_read; deterministic true; extension 2000 }")
 	f.Add("spread ${X} { process \"/b c\"; args ${X} \"\\u{41}\"; env A b; constraint a!=b }")
 	f.Add("spread x {\n image a\n update max_unavailable=1 min_ready=1m rollback=true; restart never; mem 9gb }")

@@ -14,8 +14,8 @@ import (
 // This file parses the lifecycle and placement keys.
 
 func readFailover(r *blockReader, s *syntax.Statement) {
-	policies := [...]Failover{FailoverAP, FailoverQuorum, FailoverNone}
-	r.spec.Failover = policies[r.choice(s.Arguments[0], "ap", "quorum", "none")]
+	policies := [...]Failover{FailoverAP, FailoverQuorum}
+	r.spec.Failover = policies[r.choice(s.Arguments[0], "ap", "quorum")]
 }
 
 func readRestart(r *blockReader, s *syntax.Statement) {

@@ -122,7 +122,7 @@ type Failover uint8
 const (
 	FailoverDefault Failover = 0 // quorum
 	FailoverQuorum  Failover = 1
-	FailoverNone    Failover = 2
+	FailoverNone    Failover = 2 // the policy of a volume whose workload sets NoFailover; invalid in a Spec
 	FailoverAP      Failover = 3
 )
 
@@ -183,7 +183,7 @@ type Spec struct {
 	Group         string // workloads of one group share volumes by name and run on the same cell
 
 	Replication          Replication
-	Conversion           Conversion // set by `colloid volume convert`; not part of the configuration text
+	Conversion           Conversion // set by `colloid volumes set-replication`; not part of the configuration text
 	ConversionID         uint32     // random; identifies the run of that command which is in charge
 	ReplicationFactor    uint8
 	Command              []string // replaces the image's entrypoint (OCI); for a process: not used

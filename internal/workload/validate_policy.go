@@ -44,14 +44,14 @@ func (s *Spec) checkPolicies(l *problems) {
 		s.Project, NameLengthMax)
 	l.need(s.Restart <= RestartNever, "restart", "policy %d is unknown, expected always, on-failure or never",
 		s.Restart)
-	l.need(s.Failover <= FailoverAP, "failover", "policy %d is unknown, expected ap, quorum or none",
+	l.need(s.Failover <= FailoverQuorum || s.Failover == FailoverAP, "failover", "policy %d is unknown, expected ap or quorum",
 		s.Failover)
 	l.need(s.Failover == FailoverDefault || s.Stateful, "failover",
 		"only a stateful workload has a failover policy; remove this setting (no_failover keeps a replica on its cell)")
 	l.need(s.Failover != FailoverQuorum || s.ReplicationFactor == 0 || s.ReplicationFactor >= 3, "failover",
 		"quorum with %d copies cannot survive a cell failure, expected replication_factor 3 or more", s.ReplicationFactor)
-	l.need(s.Failover != FailoverQuorum || !s.NoFailover, "failover",
-		"quorum contradicts no_failover; remove one of them")
+	l.need(s.Failover == FailoverDefault || !s.NoFailover, "failover",
+		"%v contradicts no_failover; remove one of them", s.Failover)
 	lowerCase := strings.ToLower(s.Architecture) == s.Architecture
 	validArchitecture := len(s.Architecture) <= 16 && validToken(s.Architecture, "") && lowerCase
 	l.need(s.Architecture == "" || validArchitecture, "arch",

@@ -122,7 +122,7 @@ func TestValidateRefuses(t *testing.T) {
 		"failover":         func(s *Spec) { s.Failover = 4 },
 		"failover of stateless": func(s *Spec) {
 			*s = Spec{Runtime: RuntimeOCI, Image: "a",
-				Failover: FailoverNone}
+				Failover: FailoverAP}
 		},
 		"quorum of two":           func(s *Spec) { s.ReplicationFactor = 2 },
 		"quorum without failover": func(s *Spec) { s.NoFailover = true },

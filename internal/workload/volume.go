@@ -18,7 +18,7 @@ type Volume struct {
 	NoCopy   bool // an empty volume does not get the files of the image
 	Backing  Backing
 	// AwaitData is the number of replicas, counting from the first, whose volume is never created empty. Their instances
-	// wait until "colloid apply" has filled it or "colloid volume import" has replaced it.
+	// wait until "colloid apply" has filled it or "colloid volumes import" has replaced it.
 	AwaitData uint16
 	// OnlyImport keeps "colloid apply" from filling a volume that awaits data, because an import is to provide it.
 	OnlyImport bool
@@ -283,6 +283,10 @@ func (s *Spec) clearReplication() {
 	s.ConversionID = 0
 	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
 
+	if len(s.Volumes) > 0 && !s.Job { // a job's run keeps the setting with which it began
+		s.NoFailover = false
+	}
+
 	s.FailoverAfterSeconds, s.MaxLossSeconds = 0, 0
 	for i := range s.Volumes {
 		s.Volumes[i].VolumeOptions = VolumeOptions{}
@@ -365,6 +369,6 @@ func decodeAwaitedData(r *reader, s *Spec) {
 func (r *blockReader) checkFills() {
 	if len(r.fills) > 0 && (r.spec.Replicas > 1 || r.spec.EveryCell) {
 		r.fail(r.first["volume"], "a local directory can fill the volume of only one replica; run one, or use "+
-			"`colloid volume import` for each")
+			"`colloid volumes import` for each")
 	}
 }

@@ -8,11 +8,11 @@ var (
 
 	AlarmBackupFailing = defineAlarm("backup-failing",
 		"A host's backups have failed or are not running.",
-		"Read the log of `colloid-backup`, and run `colloid backup now` after a repair.")
+		"Read the log of `colloid-backup`, and run `colloid backups now` after a repair.")
 
 	AlarmBackupOverdue = defineAlarm("backup-overdue",
 		"A destination has no recent complete backup.",
-		"Run `colloid backup now` to see the cause.")
+		"Run `colloid backups now` to see the cause.")
 
 	AlarmBackupStale = defineAlarm("backup-stale",
 		"A volume's newest state in any backup is older than three backup intervals, and than 30 minutes.",

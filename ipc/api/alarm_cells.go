@@ -52,7 +52,7 @@ var (
 
 	AlarmDiskFull = defineAlarm("disk-full",
 		"The file system of a state directory is full, or nearly so.",
-		"Free space, for example with `colloid image prune`.")
+		"Free space, for example with `colloid images prune`.")
 
 	AlarmJoinFailing = defineAlarm("join-failing",
 		"The cell cannot join through the seeds that it was started with.",

@@ -8,7 +8,7 @@ var (
 
 	AlarmVolumeCannotGrow = defineAlarm("volume-cannot-grow",
 		"A host with a replica of a synchronous volume has little or no room left for it.",
-		"Delete files, or free space on that host; `colloid volume df` shows what takes it.")
+		"Delete files, or free space on that host; `colloid volumes df` shows what takes it.")
 
 	AlarmVolumeCannotTakeOver = defineAlarm("volume-cannot-take-over",
 		"A cell has a replica, but could not mount it.",
@@ -16,7 +16,7 @@ var (
 
 	AlarmVolumeChecksumErrors = defineAlarm("volume-checksum-errors",
 		"A disk has returned wrong data, or cannot read some sectors. The replica repairs itself from the others.",
-		"Check or replace the disk. A `colloid volume scrub` that finds no more errors clears the alarm.")
+		"Check or replace the disk. A `colloid volumes scrub` that finds no more errors clears the alarm.")
 
 	AlarmVolumeConflict = defineAlarm("volume-conflict",
 		"A cell has writes that the volume's owner lacks.",
@@ -24,7 +24,7 @@ var (
 
 	AlarmVolumeCouldBeSync = defineAlarm("volume-could-be-sync",
 		"A volume would lose its latest writes in a failover, although the cluster could now make it synchronous.",
-		"Run `colloid volume convert`, or say `replication snapshot` to keep it as it is.")
+		"Run `colloid volumes set-replication`, or say `replication snapshot` to keep it as it is.")
 
 	AlarmVolumeDistantOwner = defineAlarm("volume-distant-owner",
 		"The owner of a synchronous volume is far from its other replicas, so commits are much slower than they could be.",
@@ -32,7 +32,7 @@ var (
 
 	AlarmVolumeDamaged = defineAlarm("volume-damaged",
 		"The file system of a synchronous volume has errors, or a restore has left it incomplete.",
-		"Run `colloid volume fsck`, or restore a snapshot or a backup.")
+		"Run `colloid volumes fsck`, or restore a snapshot or a backup.")
 
 	AlarmVolumeDegraded = defineAlarm("volume-degraded",
 		"A volume has fewer healthy replicas than it should.",
@@ -92,13 +92,13 @@ var (
 
 	AlarmVolumeTied = defineAlarm("volume-tied",
 		"A host directory keeps a volume on a cell that should be emptied.",
-		"Copy the directory to another host, and run `colloid volume release`.")
+		"Copy the directory to another host, and run `colloid volumes reassign`.")
 
 	AlarmVolumeUnavailable = defineAlarm("volume-unavailable",
 		"A volume cannot get a working owner by itself.",
-		"Bring the missing cells back, or accept a loss with `colloid volume promote`.")
+		"Bring the missing cells back, or accept a loss with `colloid volumes promote`.")
 
 	AlarmVolumeWritesLost = defineAlarm("volume-writes-lost",
 		"A failover lost the writes since the last snapshot.",
-		"Check the application's data, and run `colloid volume acknowledge`.")
+		"Check the application's data, and run `colloid volumes acknowledge`.")
 )

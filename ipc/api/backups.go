@@ -114,7 +114,7 @@ type Backup struct {
 	Finished time.Time `json:"finished"`
 	// Full is set for the daily backup, which needs no incremental backup before it.
 	Full bool `json:"full,omitempty"`
-	// Requested is set if `colloid backup now` began it, rather than the schedule.
+	// Requested is set if `colloid backups now` began it, rather than the schedule.
 	Requested bool `json:"requested,omitempty"`
 	// Projects names all projects that existed. A workload outside a project is a project of one.
 	Projects []string       `json:"projects,omitempty"`
@@ -170,7 +170,7 @@ type BackupDefinition struct {
 	Files       map[string][]byte `json:"files,omitempty"`   // by path
 	Spec        []byte            `json:"spec"`
 	Environment []byte            `json:"environment,omitempty"`
-	// Image names the file of the backup that holds the workload's pushed image or module, for `colloid image load`.
+	// Image names the file of the backup that holds the workload's pushed image or module, for `colloid images load`.
 	Image string `json:"image,omitempty"`
 
 	// Behind is set if an earlier revision is saved because the applied one had not taken over, and no release had that

@@ -76,7 +76,7 @@ const (
 
 // noteDisk updates the disk alarm from the current, unsmoothed usage.
 func (c *Cell) noteDisk(used int) {
-	const hint = "free space there, for instance with `colloid image prune`, or start with another --directory"
+	const hint = "free space there, for instance with `colloid images prune`, or start with another --directory"
 	switch {
 	case used >= diskFull: // do not wait for a write to fail
 		c.alarms.raise(api.AlarmDiskFull.Critical("the file system of the state directory "+c.config.Directory+" is full",

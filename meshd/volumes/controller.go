@@ -282,7 +282,7 @@ func (c *Controller) Gate(key string, slot uint16) (start, stop bool, why string
 	v, kind := c.volumeOf(key, slot)
 	spec := c.specs[key]
 	if spec != nil && c.IsConverting(spec.GroupName(key)) {
-		return false, true, "its volume is being converted; if that was interrupted, run `colloid volume convert` again"
+		return false, true, "its volume is being converted; if that was interrupted, run `colloid volumes set-replication` again"
 	}
 	if v == nil || spec == nil {
 		return false, false, "the replica has no volume"

@@ -8,7 +8,7 @@ import (
 	"colloid.net/internal/workload"
 )
 
-// A conversion is driven by "colloid volume convert", through the field Conversion of the group's workloads. This file
+// A conversion is driven by "colloid volumes set-replication", through the field Conversion of the group's workloads. This file
 // keeps the workloads stopped meanwhile, and refuses every other change that could separate them from their data.
 
 // readConversions notes which groups are being converted, and notifies the orchestrator where that has changed.
@@ -49,7 +49,7 @@ func (c *Controller) checkConversion(key string, spec *workload.Spec) (isStep bo
 	}
 	if old == nil || !isConversionStep(old, spec) {
 		return true, fmt.Errorf("%s cannot change while volume %s is being converted: wait, or if that was interrupted, "+
-			"run `colloid volume convert` again", key, group)
+			"run `colloid volumes set-replication` again", key, group)
 	}
 
 	// While copying, the spec still names the old kind.

@@ -96,7 +96,7 @@ func (c *Controller) mergeWithGroup(key string, spec *workload.Spec) (*Demand, e
 
 // checkKind returns an error unless a volume has the kind that a workload asks for, or can be created with it.
 func (c *Controller) checkKind(key string, kind Kind, name string) error {
-	hint := fmt.Sprintf("to change the kind, run `%s`", cmdline.Format("colloid volume convert %s %v", name, kind.setting()))
+	hint := fmt.Sprintf("to change the kind, run `%s`", cmdline.Format("colloid volumes set-replication %s %v", name, kind.setting()))
 	switch {
 	case kind == Snapshot && c.exists(Synchronous, name):
 		return fmt.Errorf("%s asks for snapshots, but its data is in the synchronous volume %s; %s", key, name, hint)

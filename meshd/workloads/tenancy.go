@@ -365,8 +365,7 @@ func (ty *tenancy) isVacant(view *workloadView, slot uint16, id wire.CellID) boo
 // isPinned reports whether the operator has tied a workload's replicas to their cells.
 func isPinned(spec *workload.Spec) bool {
 	hasOneCopy := spec.IsTiedToHost() || spec.ReplicationFactor == 1
-	optsOut := spec.NoFailover || spec.Failover == workload.FailoverNone
-	return optsOut || spec.EveryCell || hasOneCopy
+	return spec.NoFailover || spec.EveryCell || hasOneCopy
 }
 
 func (v *workloadView) isMovableService() bool {

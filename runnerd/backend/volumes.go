@@ -146,7 +146,7 @@ func (j *Job) checkAwaitedData(root string) error {
 			continue
 		}
 		if _, err := os.Lstat(filepath.Join(root, v.Name)); err != nil {
-			return fmt.Errorf("%w %s: apply again, or run `colloid volume import`", ErrAwaitsData, v.Name)
+			return fmt.Errorf("%w %s: apply again, or run `colloid volumes import`", ErrAwaitsData, v.Name)
 		}
 	}
 

@@ -136,14 +136,14 @@ func (p *pods) load(base string) {
 	program := filepath.Join(os.Getenv(runnerdtest.EnvironmentPrograms), "colloid")
 	output, err := exec.Command(program, "--socket", filepath.Join(base, "colloid.sock"), "image", "load", path).CombinedOutput()
 	if err != nil {
-		p.t.Fatalf("colloid image load: %v: %s", err, output)
+		p.t.Fatalf("colloid images load: %v: %s", err, output)
 	}
 
 	_, digest, _ := strings.Cut(strings.TrimSpace(string(output)), boxName+"@sha256:")
 	digest, _, _ = strings.Cut(digest, "\n") // without meshd, a warning follows
 	bytes, err := hex.DecodeString(digest)
 	if err != nil || len(bytes) != len(p.digest) {
-		p.t.Fatalf("colloid image load reports %q", output)
+		p.t.Fatalf("colloid images load reports %q", output)
 	}
 
 	copy(p.digest[:], bytes)

@@ -46,7 +46,7 @@ func (c *Client) resolve(ctx context.Context, reference string, job registry.Job
 		return c.resolvePinned(ctx, r, digest)
 	}
 	if host == localHost {
-		return c.resolveLoaded(ctx, r, &Refusal{fmt.Sprintf("no image %s was loaded here: see `colloid image ls`", full)})
+		return c.resolveLoaded(ctx, r, &Refusal{fmt.Sprintf("no image %s was loaded here: see `colloid images ls`", full)})
 	}
 
 	job.Kind, job.Reference, job.Architecture = registry.JobResolve, full, architecture

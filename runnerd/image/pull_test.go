@@ -200,7 +200,7 @@ func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
 		host     Host
 		want     string
 	}{
-		"not listed":            {secure, Host{Name: "other"}, "policy add runnerd 'registry " + secure.Host + " { private }'"},
+		"not listed":            {secure, Host{Name: "other"}, "policy add runnerd 'registry " + secure.Host + " { private true }'"},
 		"other port":            {secure, Host{Name: "127.0.0.1", Private: true}, "not public"},
 		"listed, unknown ca":    {secure, Host{Name: secure.Host, Private: true}, "certificate"},
 		"listed, empty ca":      {secure, Host{Name: secure.Host, Private: true, CA: []byte("none")}, "no certificate"},
@@ -505,7 +505,7 @@ func TestMissingLocalImageSuggestsLoad(t *testing.T) {
 
 	for _, err := range []error{pulled, ensured} {
 		var refused *Refusal
-		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on any reachable cell: run colloid image load") {
+		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on any reachable cell: run colloid images load") {
 			t.Errorf("%v", err)
 		}
 	}

@@ -107,7 +107,7 @@ func validImagePattern(pattern string) bool {
 
 func (p *parser) registry(s *syntax.Statement) {
 	if len(s.Arguments) != 1 || !s.Block {
-		p.errorf(s.Position, "registry needs a host and a block, as in registry images.example:5000 { private }")
+		p.errorf(s.Position, "registry needs a host and a block, as in registry images.example:5000 { private true }")
 		return
 	}
 
@@ -124,8 +124,8 @@ func (p *parser) registry(s *syntax.Statement) {
 
 	registry := Registry{Host: host}
 	t := new(keyword.Table)
-	t.Flag("http", &registry.HTTP)
-	t.Flag("private", &registry.Private)
+	t.Bool("http", &registry.HTTP)
+	t.Bool("private", &registry.Private)
 	p.declare(t, "ca", func(s *syntax.Statement) { registry.CA = p.path(s, "the path of a PEM file") })
 	p.block(t, s)
 

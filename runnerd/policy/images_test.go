@@ -8,7 +8,7 @@ import (
 // Covers: F146.
 func TestPolicyOfRegistriesAndImages(t *testing.T) {
 	p, err := Parse("policy", []byte(`
-registry Images.Example:5000 { http; private }
+registry Images.Example:5000 { http true; private true }
 registry other.example { ca /etc/colloid/other.pem }
 image_allow docker.io/library/* images.example:5000/*
 image_allow ghcr.io/team/web
@@ -66,7 +66,7 @@ image_deny docker.io/library/bad* docker.io/library/nginx
 		"registry ::1 { }":                   "expected HOST",
 		"registry x:port { }":                "expected HOST",
 		"registry https://x { }":             "expected HOST",
-		"registry x { http yes }":            "http: expected no arguments",
+		"registry x { http yes }":            "http: expected true or false",
 		"registry x { ca relative.pem }":     "clean absolute path",
 		"registry x { nonsense }":            "unknown statement nonsense",
 		"image_allow":                        "needs patterns",

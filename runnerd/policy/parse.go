@@ -75,7 +75,7 @@ func (p *parser) keywords() *keyword.Table {
 		policy.Containers.Network.Bridge = name
 		return CheckBridge(name)
 	})
-	t.Flag("allow_metadata", &policy.Containers.Network.Metadata)
+	t.Bool("allow_metadata", &policy.Containers.Network.Metadata)
 	p.declare(t, "allow_host_port", p.hostPort).Repeatable()
 	p.declare(t, "port_min", func(s *syntax.Statement) { policy.PortMin = uint16(p.number(s, "a port", 1, 65535, units{})) })
 
@@ -87,21 +87,17 @@ func (p *parser) keywords() *keyword.Table {
 	p.declare(t, "exec", p.exec).Repeatable()
 	p.declare(t, "operator", p.operator).Repeatable()
 
-	t.Flag("allow_unlimited", &policy.AllowUnlimited)
+	t.Bool("allow_unlimited", &policy.AllowUnlimited)
 	p.declare(t, "instances", func(s *syntax.Statement) {
 		policy.Instances = int(p.number(s, "a number", 0, InstancesMax, units{}))
 	})
 	p.declare(t, "cpu", func(s *syntax.Statement) {
 		policy.CPUMillicores = uint32(p.number(s, "millicores as in 1500m", 1, 1<<30, units{"m": 1}))
 	})
-	p.declare(t, "memory", func(s *syntax.Statement) {
-		policy.MemoryMiB = uint32(p.number(s, "an amount as in 512mb or 2gb", 1, 1<<31, units{"mb": 1, "gb": 1024}))
-	})
+	t.Size("memory", 1<<20, 1<<51, func(bytes int64) { policy.MemoryMiB = uint32(bytes >> 20) })
 
-	p.declare(t, "log_rate", func(s *syntax.Statement) {
-		policy.LogRate = int(p.number(s, "bytes per second as in 256kb", 0, 1<<30, units{"": 1, "kb": 1 << 10, "mb": 1 << 20}))
-	})
-	t.Flag("log_journal", &policy.Journal)
+	t.Size("log_rate", 0, 1<<30, func(bytes int64) { policy.LogRate = int(bytes) })
+	t.Bool("log_journal", &policy.Journal)
 	t.Duration("log_retention", &policy.LogRetention, time.Minute, 365*24*time.Hour)
 
 	return t

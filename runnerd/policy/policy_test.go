@@ -79,8 +79,8 @@ func TestParseRejectsInvalidInput(t *testing.T) {
 		"instances 1; instances 2":       "given twice",
 		"cpu 4":                          "expected millicores as in 1500m",
 		"cpu 0m":                         "from 1",
-		"memory 4":                       "512mb",
-		"memory 99999999gb":              "512mb",
+		"memory 4":                       "expected a size",
+		"memory 99999999gb":              "expected a size",
 		"port_min 65536":                 "a port",
 		"process":                        "needs a path and a block",
 		"process /a":                     "needs a path and a block",
@@ -162,7 +162,7 @@ func TestContainerPolicy(t *testing.T) {
 	}
 
 	p := parse(t, "containers any\nbind media /srv/media read_only\nbind data /srv/data\n"+
-		"capability NET_RAW CAP_SYS_NICE\nallow_unlimited\n")
+		"capability NET_RAW CAP_SYS_NICE\nallow_unlimited true\n")
 	permit, err = p.Check(spec)
 	if err != nil || len(permit.Containers.Capabilities) != 2 ||
 		!p.AllowUnlimited {

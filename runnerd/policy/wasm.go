@@ -84,9 +84,7 @@ func (p *parser) wasm(s *syntax.Statement) {
 	p.declare(t, "module", func(s *syntax.Statement) { p.moduleFiles(w, s) }).Repeatable()
 	p.declare(t, "url", func(s *syntax.Statement) { w.Addresses = p.anyOrNone(s) })
 	p.declare(t, "capabilities", func(s *syntax.Statement) { w.Capabilities = p.capabilities(s) })
-	p.declare(t, "memory", func(s *syntax.Statement) {
-		w.MemoryMiB = uint32(p.number(s, "an amount as in 256mb", 1, wasmMemoryMost, units{"mb": 1, "gb": 1024}))
-	})
+	t.Size("memory", 1<<20, wasmMemoryMost<<20, func(bytes int64) { w.MemoryMiB = uint32(bytes >> 20) })
 	p.block(t, s)
 
 	p.policy.Wasm = w

@@ -1,6 +1,7 @@
 package archtest
 
 import (
+	"errors"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -23,17 +24,25 @@ var (
 	bareCommand = regexp.MustCompile(`(?m)^ *colloid [a-z-]+ .*%`)
 	// otherCommand matches the command of another program in backquotes, if it has a variable part.
 	otherCommand = regexp.MustCompile("`(sudo|ssh|ssh-keygen|systemctl|journalctl|usermod|chown|chmod|rm|docker|restic|blockd) [^`]*%")
+	// singularNoun matches the aliases that the CLI accepts but never prints.
+	singularNoun = regexp.MustCompile(`^colloid\s+(backup|cell|image|release|volume)\b`)
 
 	formatVerb  = regexp.MustCompile(`%[.\d\[\]]*[a-z]`)
 	shellWord   = regexp.MustCompile(`(?:'[^']*'|"[^"]*"|\S)+`)
 	placeholder = regexp.MustCompile(`^[A-Z]+$`)
 )
 
+var errSingular = errors.New("write the plural, as the help does")
+
 // sampleValue stands for any argument. It is a valid name, number and key.
 var sampleValue = strings.Repeat("0", 63) + "1"
 
 // checkCommand parses a command line that begins with "colloid" and may have placeholders.
 func checkCommand(line string) error {
+	if singularNoun.MatchString(line) {
+		return errSingular
+	}
+
 	var words []string
 	for _, word := range shellWord.FindAllString(formatVerb.ReplaceAllString(line, sampleValue), -1)[1:] {
 		if slices.Contains([]string{"|", ">", "<", "&&", "#"}, word) {
@@ -53,8 +62,8 @@ func checkCommand(line string) error {
 // checkMention is like checkCommand, but allows for prose that names a command or a flag without its arguments.
 func checkMention(line string) error {
 	err := checkCommand(line)
-	if err == nil {
-		return nil
+	if err == nil || errors.Is(err, errSingular) {
+		return err
 	}
 	if _, isName := cli.Usage(strings.TrimPrefix(line, "colloid")); isName {
 		return nil
@@ -196,6 +205,7 @@ func TestPrintedCommandsWithFaultsAreFound(t *testing.T) {
 		"\"see `colloid logs \" + name + \"`\"",
 		"fmt.Sprintf(\"see `colloid \" + \"logs %s`\", name)",
 		"\"see `colloid volumes frob`\"",
+		"\"see `colloid volume df`\"",
 		"\"see `colloid status --frob`\"",
 		"\"see `colloid cluster lock now`\"",
 		"\"run `sudo rm \" + path + \"`\"",

@@ -129,7 +129,7 @@ func (r *run) judges(test func(*api.BundleStatus) bool, cells ...*cluster.Cell) 
 func controlPlaneOutage(r *run) {
 	root := r.startControlled(gatewayHelpers...)
 	for i := range r.Cells {
-		r.must(r.WriteHelperPolicy(i, "trust", "root "+root+"\nmax-age 15s\n"))
+		r.must(r.WriteHelperPolicy(i, "trust", "root "+root+"\nmax_age 15s\n"))
 	}
 
 	victim, count := r.deploySite()

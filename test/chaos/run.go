@@ -48,7 +48,7 @@ func Select(names ...string) (selected []Scenario, err error) {
 // Options configure a run. All fields but Seed are required.
 type Options struct {
 	Binaries string        // directory with cluster.Appliance, hello and misbehave
-	Timeout  time.Duration // for each wait
+	Timeout  time.Duration // for each wait; 0 means no limit
 	Seed     uint64        // selects the faults of the randomized scenarios
 	Log      func(format string, arguments ...any)
 }
@@ -67,6 +67,10 @@ type run struct {
 
 // Run plays the scenario on a new cluster and removes the cluster afterwards.
 func (s Scenario) Run(ctx context.Context, options Options) Result {
+	if options.Timeout == 0 {
+		options.Timeout = 100 * 365 * 24 * time.Hour
+	}
+
 	r := &run{Options: options, ctx: ctx, result: Result{Scenario: s, Verdict: Pass, Measurements: map[string]int64{}}}
 	began := time.Now()
 	var player sync.WaitGroup

@@ -82,7 +82,7 @@ func (y *year) badSectors() {
 
 	// The second scrub clears the alarms.
 	for range 2 {
-		y.await(func() error { return y.attempt("colloid volume scrub " + volume) })
+		y.await(func() error { return y.attempt("colloid volumes scrub " + volume) })
 	}
 }
 

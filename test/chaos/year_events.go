@@ -181,7 +181,7 @@ func (y *year) damageDisk() {
 
 	// This stands for the weekly scrub, without which the damage of several events would add up.
 	for _, v := range y.currentStatus().Volumes {
-		y.await(func() error { return y.attempt("colloid volume scrub " + v.Name) })
+		y.await(func() error { return y.attempt("colloid volumes scrub " + v.Name) })
 	}
 }
 
@@ -214,7 +214,7 @@ func (y *year) drainHost() {
 	y.operate("colloid cells uncordon " + h.Name)
 }
 
-func (y *year) backUp() { y.operate("colloid backup now") }
+func (y *year) backUp() { y.operate("colloid backups now") }
 
 // upgradeColloid builds the source tree under a new version, and installs that.
 func (y *year) upgradeColloid() {

@@ -130,7 +130,7 @@ func (y *year) interruptRestore() {
 
 // restoreToTime returns the shop, and then its uploads alone, to a time just after a backup.
 func (y *year) restoreToTime() {
-	for _, command := range []string{"colloid restore shop --keep-secrets --wait=false", "colloid volume restore shop-uploads"} {
+	for _, command := range []string{"colloid restore shop --keep-secrets --wait=false", "colloid volumes restore shop-uploads"} {
 		began := time.Now()
 		y.backUp()
 		at := time.Now().Format(time.RFC3339Nano)

@@ -109,8 +109,8 @@ func (y *year) createCluster() {
 		"'ssh_key /etc/backup.key' 'ssh_host_key %s'", y.vault.Address, hostKey))
 	y.operate(fmt.Sprintf("colloid cluster policy add notifyd 'webhook json %s'", y.startWebhook()))
 
-	y.operate("colloid image push localhost/postgres:1")
-	y.operate("colloid image push localhost/tools:1")
+	y.operate("colloid images push localhost/postgres:1")
+	y.operate("colloid images push localhost/tools:1")
 }
 
 // installBackupKey lets a fresh host log in to the vault.

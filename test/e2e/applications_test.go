@@ -161,7 +161,7 @@ func (a *usedApplication) install() {
 		tag, err := name.NewTag("localhost/" + repository)
 		a.check(err)
 		a.check(tarball.WriteToFile(a.path("image.tar"), tag, image(a.t)))
-		a.shell("colloid image load image.tar; rm image.tar")
+		a.shell("colloid images load image.tar; rm image.tar")
 	}
 
 	a.t.Cleanup(func() {

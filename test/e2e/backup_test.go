@@ -116,7 +116,7 @@ func (f *backupFixture) now() (id string) {
 	return savedID(f.backup(0, "now", "--full"))
 }
 
-// savedID returns the ID in the output of `backup now`, which may begin with lines of progress.
+// savedID returns the ID in the output of `backups now`, which may begin with lines of progress.
 func savedID(output string) string {
 	before, _, _ := strings.Cut(output, " saved to ")
 	return before[strings.LastIndex(before, "\n")+1:]
@@ -168,7 +168,7 @@ func TestRestoreReplacesNothingSilently(t *testing.T) {
 	f.backupFails("nothing was changed", "restore", "shop")
 	f.expectCount(3)
 	restored := f.backup(0, "volume", "restore", "db", "--from", "latest", "--yes")
-	undo := regexp.MustCompile("colloid volume restore db-0 ([0-9a-f]+)").FindStringSubmatch(restored)
+	undo := regexp.MustCompile("colloid volumes restore db-0 ([0-9a-f]+)").FindStringSubmatch(restored)
 	f.expectServed(2)
 	f.volume(0, "restore", undo[1])
 	f.expectServed(3)

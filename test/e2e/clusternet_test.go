@@ -261,7 +261,7 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	n.shell(client.cell.Do, "ip route add "+metadata+" via "+n.Operator().String())
 	n.reaches(client.do, n.Operator().String())
 	n.cannotReach(client.do, metadata)
-	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+"allow_metadata\n"))
+	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+"allow_metadata true\n"))
 	n.eventually("metadata access", func() error { return echoFrom(client.do, "tcp", metadata, 8) })
 
 	query, err := dialFrom(client.do, "udp", client.gateway, "53", time.Second)

@@ -26,7 +26,7 @@ func TestSameAsDocker(t *testing.T) {
 		n.registry.Push(t, name+":latest", image)
 	}
 
-	l := n.signedOperator("allow_unlimited\nhost_network names-host\ndevice /dev/fuse\npath " + hostPaths + " project=paths\n")
+	l := n.signedOperator("allow_unlimited true\nhost_network names-host\ndevice /dev/fuse\npath " + hostPaths + " project=paths\n")
 	status, err := n.Cells[0].Status(t.Context())
 	n.check(err)
 

@@ -126,12 +126,12 @@ func TestComposeDataDirectory(t *testing.T) {
 		f.shell("colloid exec " + app + " -- sh -c 'echo -n \" and added\" >/more/note'")
 
 		// A restore, here into another project, starts nothing before the data is in place.
-		f.shell("colloid volume export " + app + " - | tar xC " + kind)
+		f.shell("colloid volumes export " + app + " - | tar xC " + kind)
 		restored := kind + "2"
 		f.shell(apply+" --await-import -p "+restored, "does not start until volume")
 		f.until("colloid status "+restored+"-app", "waiting for the data of volume")
 		f.shell(apply+" -p "+restored, "is not filled from")
-		f.shell(fmt.Sprintf("tar cC %s --transform s/^%[1]s/%s/ %[1]s-data %[1]s-more | colloid volume import %[2]s-app -", kind, restored))
+		f.shell(fmt.Sprintf("tar cC %s --transform s/^%[1]s/%s/ %[1]s-data %[1]s-more | colloid volumes import %[2]s-app -", kind, restored))
 		f.until("colloid exec "+restored+"-app cat /data/link /more/note", "written and added")
 		f.shell(apply+" -p "+restored, restored+"-app unchanged", "is NOT copied")
 

@@ -92,7 +92,7 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 
 // basicPolicy trusts the test registry's certificate and allows its private address.
 func (c *containers) basicPolicy(cl *cluster.Cluster) string {
-	return fmt.Sprintf("registry %s {\n    private\n    ca %s\n}\n", c.registry.Host, c.authority(cl))
+	return fmt.Sprintf("registry %s {\n    private true\n    ca %s\n}\n", c.registry.Host, c.authority(cl))
 }
 
 func (*containers) authority(cl *cluster.Cluster) string {

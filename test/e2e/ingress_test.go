@@ -29,7 +29,7 @@ import (
 	"colloid.net/test/cluster"
 )
 
-const edgePolicy = "listen http :80\nlisten https :443\naccess_log on\n"
+const edgePolicy = "listen http :80\nlisten https :443\naccess_log true\n"
 
 // edgeClient sends all requests to one address, and does not follow redirects.
 func (n networked) edgeClient(address string, config *tls.Config) *http.Client {

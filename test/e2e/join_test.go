@@ -52,14 +52,14 @@ func TestLockTokenAndUnlock(t *testing.T) {
 	f.awaitLog(seed, "LAN neighbours")
 
 	f.run(seed, 0, "cluster", "lock")
-	result, err := holder.Run(t.Context(), "connect", address, "--timeout", "0")
+	result, err := holder.Run(t.Context(), "connect", address, "--detach")
 	refused(t, "no token", result, err, 1, "cells approve")
 	result, err = holder.Run(t.Context(), "connect", address+"#"+strings.TrimSpace(f.run(seed, 0, "cluster", "token", "--generate")))
 	refused(t, "wrong token", result, err, 1, "not valid")
 	f.run(holder, 0, "connect", address+"#"+strings.TrimSpace(f.run(merged, 0, "cluster", "token")))
 
 	f.run(seed, 0, "cluster", "unlock", "--from", "192.0.2.0/24")
-	f.run(late, 1, "connect", address, "--timeout", "0")
+	f.run(late, 1, "connect", address, "--detach")
 	f.run(holder, 0, "cluster", "unlock", "--from", late.Address.String()+"/32", "--for", "5m")
 	f.run(late, 0, "connect", address)
 	f.awaitOneCluster()
@@ -86,7 +86,7 @@ func TestPendingJoinerAdmitsNoStranger(t *testing.T) {
 
 	f.restartWith(joiner, "connect", seed.Endpoint())
 	f.awaitLog(joiner, `cells approve`)
-	result, err := stranger.Run(t.Context(), "connect", joiner.Endpoint(), "--timeout", "0")
+	result, err := stranger.Run(t.Context(), "connect", joiner.Endpoint(), "--detach")
 	refused(t, "joining a pending joiner", result, err, 1, "cells approve")
 }
 

@@ -61,7 +61,7 @@ func (p pipeline) checkJSON() {
 
 	for _, call := range []jsonCall{
 		{"volumes snapshot", "staging-web"}, {"stop", "staging-web"}, {"start", "staging-web"}, {"trust freeze", ""}, {"trust unfreeze", ""},
-		{"cells label", "host1 zone=a"}, {"cluster policy add", "edged 'access_log on'"}, {"trust rm", "previews"},
+		{"cells label", "host1 zone=a"}, {"cluster policy add", "edged 'access_log true'"}, {"trust rm", "previews"},
 		{"delete", "-p staging --volumes --yes"},
 	} {
 		result, _ := p.printedBy(call).(map[string]any)

@@ -102,8 +102,8 @@ func (f remoteFixture) attach() {
 func (f remoteFixture) transferData() {
 	f.shell(`head -c 5000000 /dev/urandom >large; colloid cp large shop-db/0:/data; mkdir back
 		colloid cp shop-db/0:/data/large back; cmp large back/large`)
-	f.shell(`colloid volume export shop-db backup.tar; colloid exec shop-db/0 -- rm /data/large
-		colloid volume import shop-db backup.tar`)
+	f.shell(`colloid volumes export shop-db backup.tar; colloid exec shop-db/0 -- rm /data/large
+		colloid volumes import shop-db backup.tar`)
 	f.n.eventually("the imported file is back", func() error {
 		return f.cluster.AtOperator(f.command(f.t.Context(), "colloid exec shop-db/0 -- cat /data/large | cmp large").Run)
 	})
@@ -111,7 +111,7 @@ func (f remoteFixture) transferData() {
 	tag, err := name.NewTag("localhost/tool:1")
 	f.check(err)
 	f.check(tarball.WriteToFile(f.path("tool.tar"), tag, imagetest.Busybox(f.t, runtime.GOARCH, v1.Config{}, page("loaded"))))
-	f.shell("cat tool.tar | colloid image load -", "localhost/tool:1@sha256:")
+	f.shell("cat tool.tar | colloid images load -", "localhost/tool:1@sha256:")
 	f.shell("colloid run localhost/tool:1 cat /www/index.html", "loaded\n")
 }
 

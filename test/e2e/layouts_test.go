@@ -118,7 +118,7 @@ func TestQueriesWithinAProject(t *testing.T) {
 			f.check(err)
 			f.check(tarball.WriteToFile(f.path("image.tar"), tag, debimage.PostgreSQL(t)))
 			f.write("compose.yaml", queriesProject)
-			f.shell("colloid image load image.tar; colloid apply --wait --timeout 10m")
+			f.shell("colloid images load image.tar; colloid apply --wait --timeout 10m")
 
 			t.Logf("BENCH queries_%s_us %s", layout, f.shell("colloid exec shop-app -- sh -ec '"+bench+"'"))
 		})
@@ -138,7 +138,7 @@ func (s *distantShop) setUp() {
 
 	s.shell("colloid init root@host1 --packages v1")
 	s.shell("colloid cells add root@host2 root@host3")
-	s.shell("colloid image load image.tar") // the hosts reach no registry
+	s.shell("colloid images load image.tar") // the hosts reach no registry
 	s.t.Log(s.shell("colloid apply -f compose.yaml --wait --timeout 10m", "is synchronous, so", "each commit waits"))
 
 	s.roots = x509.NewCertPool()

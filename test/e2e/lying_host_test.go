@@ -171,6 +171,6 @@ func TestRemoteConversionIsConfirmed(t *testing.T) {
 
 	for _, kind := range []string{"sync", "snapshot"} {
 		f.served(f.Running(), "ok")
-		l.shell("colloid volume convert --yes db "+kind, "converted to replication "+kind)
+		l.shell("colloid volumes set-replication --yes db "+kind, "converted to replication "+kind)
 	}
 }

@@ -78,7 +78,7 @@ func (p *packaged) install() {
 	p.same("systemd-analyze verify", p.on(first, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid*"), "")
 
 	// The service opens no join window.
-	p.on(p.host(2), fmt.Sprintf("! colloid connect --timeout 0 %s", first.Address))
+	p.on(p.host(2), fmt.Sprintf("! colloid connect --detach %s", first.Address))
 	token := p.on(first, `umask 077; colloid cluster token --generate 2>/dev/null | tee /etc/colloid/join-token
 		systemctl restart colloid-meshd`)
 	for _, h := range p.hosts.All[1:] {
@@ -90,7 +90,7 @@ func (p *packaged) install() {
 	p.on(first, "setpriv --reuid nobody --groups colloid colloid ps; ! setpriv --reuid nobody --groups colloid colloid cluster lock")
 
 	p.onAll(`printf 'interface eth0\npool 10.77.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
-		colloid cluster policy check; colloid image load box.tar; sync -f /`)
+		colloid cluster policy check; colloid images load box.tar; sync -f /`)
 }
 
 // awaitStatus waits until the status of every host passes a check.
@@ -193,7 +193,7 @@ func (p *packaged) deploySite() {
 		return nil
 	})
 
-	p.awaitOn(p.host(1), "colloid volume snapshot site")
+	p.awaitOn(p.host(1), "colloid volumes snapshot site")
 	p.awaitHealthy()
 }
 

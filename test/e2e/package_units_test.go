@@ -54,7 +54,7 @@ func (p *packaged) enableNotifications() {
 }
 
 func (p *packaged) enableJournal() {
-	p.onAll("echo log_journal >>/etc/colloid/runnerd.policy; systemctl restart colloid-runnerd")
+	p.onAll("echo log_journal true >>/etc/colloid/runnerd.policy; systemctl restart colloid-runnerd")
 	p.awaitOn(p.host(1), `colloid apply -f - <<'EOF'
 spread talker { image localhost/box:1; command sh -c "echo hello; sleep 1d"; replicas all; project shop }
 EOF`)
@@ -74,7 +74,7 @@ func (p *packaged) enableBackups() {
 		echo 'spread saved { image localhost/box:1; command sleep 1d; replicas 0; project kept }' | colloid apply -f -
 		printf 'destination /var/backups/colloid\npassword test\n' >>/etc/colloid/backup.policy; colloid cluster policy check`)
 	p.awaitOn(h, "colloid backup list")
-	p.on(h, "colloid backup now; colloid delete saved; colloid restore kept; colloid delete saved")
+	p.on(h, "colloid backups now; colloid delete saved; colloid restore kept; colloid delete saved")
 }
 
 // takeProfiles checks that no unit forbids the timers and signals that a CPU profile needs.

@@ -55,7 +55,7 @@ func (p *packaged) failOverShop() {
 	// A snapshot volume cannot know that nothing was written after its last snapshot, so it reports a possible loss.
 	survivor := p.hosts.Except(owner)[0]
 	p.awaitOn(survivor, "colloid status | grep 'a failover lost'")
-	p.on(survivor, "colloid volume acknowledge shop-pages-0")
+	p.on(survivor, "colloid volumes acknowledge shop-pages-0")
 
 	p.check(owner.PowerOn(p.t.Context()))
 	p.awaitHealthy()
@@ -165,7 +165,7 @@ func (p *packaged) upgradeLedgerOwner() {
 
 // repairLedger runs e2fsck within the limits of mountd's unit.
 func (p *packaged) repairLedger() {
-	p.on(p.ledgerOwner(p.hosts.All), "colloid volume fsck books-ledger; colloid volume fsck books-ledger --repair")
+	p.on(p.ledgerOwner(p.hosts.All), "colloid volumes fsck books-ledger; colloid volumes fsck books-ledger --repair")
 	p.ledgerOwner(p.hosts.All)
 }
 

@@ -21,13 +21,13 @@ func TestRepeatedPolicyKeywordIsRefusedWithBothPositions(t *testing.T) {
 	for helper, text := range map[string]string{
 		"backup":   "every 1h\nevery 2h",
 		"blockd":   "delete false\ndelete true",
-		"bpfd":     "xdp off\nxdp on",
+		"bpfd":     "xdp false\nxdp true",
 		"controld": "listen :1\nlisten :2",
-		"edged":    "access_log off\naccess_log on",
+		"edged":    "access_log false\naccess_log true",
 		"gwd":      "router_id 192.0.2.1\nrouter_id 192.0.2.2",
 		"mountd":   "sync_volumes false\nsync_volumes true",
 		"runnerd":  "registry example.com { ca /a\nca /b }",
-		"trust":    "on-stale stop\non-stale hold",
+		"trust":    "on_stale stop\non_stale keep",
 		"volumed":  "delete false\ndelete true",
 	} {
 		path := filepath.Join(t.TempDir(), helper+".policy")

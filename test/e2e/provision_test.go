@@ -109,7 +109,7 @@ services:
 	p.write("app/www/index.html", "hello\n")
 	p.shell("head -c 1000000 /dev/urandom >app/www/data; buildah build --layers --format=docker -t localhost/site-web app")
 	before := p.sentBytes()
-	p.shell("colloid image push localhost/site-web", "sending 1 of 3 layers")
+	p.shell("colloid images push localhost/site-web", "sending 1 of 3 layers")
 	sent := p.sentBytes() - before
 	p.t.Logf("pushing a layer of 1,000,000 bytes sent %d bytes", sent)
 	if sent > 2_000_000 {

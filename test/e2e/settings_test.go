@@ -138,7 +138,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 func TestPortMappingFlagTakesEffect(t *testing.T) {
 	t.Parallel()
 	testenv.Needs(t, testenv.Containers)
-	for value, wait := range map[string]time.Duration{"on": time.Minute, "off": 8 * time.Second} {
+	for value, wait := range map[string]time.Duration{"true": time.Minute, "false": 8 * time.Second} {
 		t.Run(value, func(t *testing.T) {
 			t.Parallel()
 			cell := startWith(t, cluster.Options{Cells: 1, CellArguments: []string{"--port-mapping", value}}).Cells[0]
@@ -153,7 +153,7 @@ func TestPortMappingFlagTakesEffect(t *testing.T) {
 			defer gateway.Close()
 
 			_ = gateway.SetDeadline(time.Now().Add(wait))
-			if _, _, err := gateway.ReadFrom(make([]byte, 100)); (err == nil) != (value == "on") {
+			if _, _, err := gateway.ReadFrom(make([]byte, 100)); (err == nil) != (value == "true") {
 				t.Errorf("waiting for a PCP request: %v", err)
 			}
 		})

@@ -130,7 +130,7 @@ func newStack(t *testing.T, cells int, helpers ...string) *stack {
 		HelperPolicies: map[string]string{"mountd": cluster.SyncPolicy},
 		Policy: func(c *cluster.Cluster, _ int) (string, error) {
 			s.host = net.JoinHostPort(c.Operator().String(), "5000")
-			return "registry " + s.host + " { private; http }\n", nil
+			return "registry " + s.host + " { private true; http true }\n", nil
 		},
 	})
 

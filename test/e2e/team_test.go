@@ -206,7 +206,7 @@ func (p team) deployKey() {
 		p.expect(1, as("ci", "colloid "+command))
 	}
 
-	p.expect(1, as("ci", "colloid image push localhost/blog-web"), "may not name an image")
+	p.expect(1, as("ci", "colloid images push localhost/blog-web"), "may not name an image")
 	p.shell(as("ci", "colloid delete shop-web"))
 	p.shell("colloid trust rm ci", "- the SSH key of ci")
 	p.expect(4, as("ci", "colloid ps"), "Permission denied")
@@ -326,7 +326,7 @@ func (p team) startRegistry(images map[string]v1.Image) string {
 		})
 	})
 
-	allow := fmt.Sprintf("colloid cluster policy add runnerd 'registry %s { private; ca /etc/registry.pem }'", registry.Host)
+	allow := fmt.Sprintf("colloid cluster policy add runnerd 'registry %s { private true; ca /etc/registry.pem }'", registry.Host)
 	p.expect(1, allow, "it lacks /etc/registry.pem", "no host was changed")
 	p.write("registry.pem", string(registry.CA))
 	for number := 1; number <= 3; number++ {
@@ -489,7 +489,7 @@ volumes: {data: {}}`)
 	p.check(err)
 	p.shell(fmt.Sprintf("DB_PASSWORD=test REGISTRY=%s APP_IMAGE=%[1]s/app:1 colloid apply -f %s --wait", registry, example))
 	p.await(fmt.Sprintf("curl -fs -m 5 http://%s:8080/first", p.host(2).Address))
-	p.shell("colloid backup now")
+	p.shell("colloid backups now")
 }
 
 // interruptAt starts a command, and interrupts it once it is installing a host.
@@ -510,7 +510,7 @@ func (p team) replaceDeadHost() {
 
 	p.interruptAt(1, "exec colloid cells replace host1")
 	p.shell("colloid cells replace host1; colloid cluster diff")
-	p.await("colloid backup now")
+	p.await("colloid backups now")
 }
 
 func (p team) rebuild() {

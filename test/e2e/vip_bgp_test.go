@@ -84,7 +84,7 @@ func TestVIPOverBGP(t *testing.T) {
 			g.startRouter(script)
 
 			peer := func(cell int, asn, password string) {
-				block := "{ asn 65000; password " + password + "; bfd 1s; ttl_security " + map[string]string{"BIRD": "on", "FRR": "off"}[name] + " }"
+				block := "{ asn 65000; password " + password + "; bfd 1s; ttl_security " + map[string]string{"BIRD": "true", "FRR": "false"}[name] + " }"
 				g.check(g.MakeGateway(cell, vipPools,
 					fmt.Sprintf("asn %s\nneighbor %s %s\nneighbor %s %[3]s\n", asn, g.Operator(), block, outside6)))
 			}

@@ -79,7 +79,7 @@ func (g gateways) useXDP(cell int, conn net.Conn) {
 	g.check(g.Outside(func() (err error) { link, err = netlink.LinkByIndex(link.Attrs().ParentIndex); return err }))
 	g.shell(g.Outside, "ethtool -K "+link.Attrs().Name+" tx off")
 	g.check(g.Outside(func() error { return netlink.LinkSetXdpFd(link, pass.FD()) }))
-	g.check(g.ForwardVIPs(cell, vipPools+"; xdp on"))
+	g.check(g.ForwardVIPs(cell, vipPools+"; xdp true"))
 	g.echoUntil([]net.Conn{conn}, "XDP", func() bool {
 		output, _ := g.Cells[cell].Command(g.t.Context(), "network", "vips")
 		return strings.Contains(output, "+xdp")

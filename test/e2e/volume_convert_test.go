@@ -22,7 +22,7 @@ type interruptedConversion struct {
 // volume exists, or once the copy is complete and the command is about to switch to it.
 func (f *syncCounter) suspendConversion(from, to string, whenCopied bool) *interruptedConversion {
 	cell := f.others()[0]
-	command := exec.CommandContext(f.t.Context(), f.Program("colloid"), "volume", "convert", "--yes", "db", to, "--timeout", "30s")
+	command := exec.CommandContext(f.t.Context(), f.Program("colloid"), "volumes", "set-replication", "--yes", "db", to, "--timeout", "30s")
 	command.Env = []string{"COLLOID_SOCKET=" + cell.Socket()}
 	messages, err := command.StderrPipe()
 	f.must(err, command.Start())
@@ -51,13 +51,13 @@ func (c *interruptedConversion) resume() {
 func (c *interruptedConversion) kill() (kind string) {
 	c.must(c.command.Process.Kill())
 	_ = c.command.Wait()
-	c.volume(0, "convert", c.from, "--yes")
+	c.volume(0, "set-replication", c.from, "--yes")
 	return c.from
 }
 
 // overtake lets a second command do the whole work before the first one continues.
 func (c *interruptedConversion) overtake() (kind string) {
-	c.run(c.owner, 0, "volume", "convert", "--yes", "db", c.to)
+	c.run(c.owner, 0, "volumes", "set-replication", "--yes", "db", c.to)
 	c.served(c.Running(), "ok")
 	c.resume()
 	return c.to
@@ -76,7 +76,7 @@ func (c *interruptedConversion) loseConnection() (kind string) {
 func (c *interruptedConversion) rebootOwner() (kind string) {
 	c.must(c.owner.Kill(), c.command.Process.Signal(unix.SIGCONT), c.owner.Start(c.t.Context()))
 	c.t.Logf("the command ended with: %v", c.command.Wait())
-	c.awaitOutput(c.others()[0], "replication "+c.to, "volume", "convert", "--yes", "db", c.to)
+	c.awaitOutput(c.others()[0], "replication "+c.to, "volumes", "set-replication", "--yes", "db", c.to)
 	return c.to
 }
 

@@ -125,7 +125,7 @@ func (f *rowsFixture) staleReplicas() {
 	}
 
 	f.applyBounds(10, "failover_after 5s")
-	reserve("reserve_mb 4000000000")
+	reserve("reserve 4000tb")
 	f.wait("the replicas to fall behind", func(context.Context) error {
 		if f.insert(); f.volumeStatus(f.owner).AtRisk.Duration() <= 10*time.Second {
 			return errors.New("they are current")
@@ -454,7 +454,7 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 	apply()
 	f.served([]*cluster.Cell{first}, "host")
 
-	f.volume(0, "release")
+	f.volume(0, "reassign")
 	f.served(f.others(), "host")
 	second := f.owner
 	c.awaitOutput("logs db", "db-0 has film-on-"+second.Name)

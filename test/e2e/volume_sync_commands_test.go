@@ -239,22 +239,22 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.countTo(1)
 	lost := strings.Fields(f.volume(0, "snapshot"))[0]
 	f.countTo(2)
-	f.expectRefusal(lost, "volume", "convert", "db", "sync")
-	f.expectRefusal("fewer than three hosts accept synchronous volumes", "volume", "convert", "db", "sync", "--yes")
+	f.expectRefusal(lost, "volumes", "set-replication", "db", "sync")
+	f.expectRefusal("fewer than three hosts accept synchronous volumes", "volumes", "set-replication", "db", "sync", "--yes")
 	f.allow()
 
 	// Data that does not fit stays where it is.
 	filler := f.owner.VolumePath("db-0", "live/data/filler")
 	f.must(os.WriteFile(filler, bytes.Repeat([]byte("filler"), 11<<20), 0o644))
-	f.expectRefusal("raise its size=", "volume", "convert", "db", "sync", "--yes")
+	f.expectRefusal("raise its size=", "volumes", "set-replication", "db", "sync", "--yes")
 	f.expectCount(2)
 	f.expectKind("snapshot")
 	f.must(os.Truncate(filler, 0), os.Chmod(filler, 0o755|os.ModeSetuid))
-	f.expectRefusal("would drop the setuid", "volume", "convert", "db", "sync", "--yes")
+	f.expectRefusal("would drop the setuid", "volumes", "set-replication", "db", "sync", "--yes")
 	f.must(os.Remove(filler))
 
 	// A command that is killed is finished by the next.
-	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volume", "convert", "db", "sync", "--yes")
+	command := exec.CommandContext(t.Context(), f.Program("colloid"), "volumes", "set-replication", "db", "sync", "--yes")
 	command.Env = []string{"COLLOID_SOCKET=" + f.owner.Socket()}
 	f.must(command.Start())
 	f.awaitOutput(f.owner, "db-0    sync", "volumes")
@@ -266,15 +266,15 @@ func TestSyncVolumeConversion(t *testing.T) {
 		t.Fatalf("deleting the workload during a conversion: %+v", result)
 	}
 
-	f.volume(0, "convert", "sync", "--yes")
+	f.volume(0, "set-replication", "sync", "--yes")
 	f.served(f.Running(), "ok")
 	f.expectKind("sync")
 	f.expectCount(2)
 	f.countTo(3)
 	f.awaitOutput(f.owner, "unchanged", "apply", "-f", plain)
 
-	f.expectRefusal("loses its latest writes", "volume", "convert", "db", "snapshot")
-	f.volume(0, "convert", "snapshot", "--yes")
+	f.expectRefusal("loses its latest writes", "volumes", "set-replication", "db", "snapshot")
+	f.volume(0, "set-replication", "snapshot", "--yes")
 	f.served(f.Running(), "ok")
 	f.expectKind("snapshot")
 	f.expectCount(3)
@@ -309,7 +309,7 @@ func TestConversionEndsOnEveryCellBeforeTheCommandDoes(t *testing.T) {
 	f.must(err)
 	defer stop()
 
-	f.run(f.owner, 0, "volume", "convert", "db", "sync", "--yes")
+	f.run(f.owner, 0, "volumes", "set-replication", "db", "sync", "--yes")
 	status, err := distant.Status(t.Context())
 	f.must(err)
 	if step := status.Conversions["db"][status.Cell.ID]; step != "" {
@@ -345,7 +345,7 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	}
 
 	f.must(f.owner.Kill())
-	f.awaitOutput(learner, "colloid volume promote", "volumes")
+	f.awaitOutput(learner, "colloid volumes promote", "volumes")
 	f.volume(1, "promote") // nobody confirms
 	f.volume(0, "promote", "--yes")
 	f.awaitOutput(learner, "ada\nbob\ncyd\n", "wasm", "invoke", "--function", "sign", "db", "cyd")

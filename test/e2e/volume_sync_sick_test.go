@@ -152,7 +152,7 @@ func TestSyncVolumeIsRescuedFromDamagedReplicas(t *testing.T) {
 		f.must(err)
 	}
 
-	f.awaitOutput(f.Cells[0], "accept a possible loss with `colloid volume promote db-0`", "volumes")
+	f.awaitOutput(f.Cells[0], "accept a possible loss with `colloid volumes promote db-0`", "volumes")
 	export := f.Program("blockd") + " export blockd/groups/db-0 db.img"
 	if err := shellIn(f.Cells[0].Directory, export); err == nil || !strings.Contains(err.Error(), "the writes that only its log had") {
 		t.Fatalf("the export does not say what is missing: %v", err)
@@ -417,7 +417,7 @@ func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 
 	for _, cell := range f.Cells {
 		f.awaitOutput(cell, "only 0 of its 3 voting replicas", "volumes")
-		f.awaitOutput(cell, "accept a possible loss with `colloid volume promote db-0`", "volumes")
+		f.awaitOutput(cell, "accept a possible loss with `colloid volumes promote db-0`", "volumes")
 	}
 
 	f.run(f.Cells[0], 0, "volume", "promote", "db", "--yes")

@@ -241,13 +241,13 @@ func TestVolumeOfModule(t *testing.T) {
 	f := &volumeFixture{fixture: start(t, 2)}
 	module, err := os.ReadFile(f.Program("hello.wasm"))
 	f.must(err)
-	f.applyText("stateful db { module file://%s; sha256 %x; volume data /data; failover none; mem 64mb\n"+
+	f.applyText("stateful db { module file://%s; sha256 %x; volume data /data; no_failover true; mem 64mb\n"+
 		"capabilities kv_read,kv_write,clock,random,env,stdio,fs_read,fs_write }", f.Program("hello.wasm"), sha256.Sum256(module))
 	f.served(f.Running(), "ok")
 	f.awaitOutput(f.owner, "ada\n", "wasm", "invoke", "--function", "sign", "db", "ada")
 	f.volume(0, "snapshot")
 	f.must(f.owner.Kill())
-	f.awaitOutput(f.Running()[0], "failover is none", "volumes")
+	f.awaitOutput(f.Running()[0], "no_failover is set", "volumes")
 	f.volume(1, "promote") // nobody confirms
 	f.volume(0, "promote", "--yes")
 	f.awaitOutput(f.Running()[0], "ada\nbob\n", "wasm", "invoke", "--function", "sign", "db", "bob")

@@ -31,6 +31,9 @@ func newVolumeWorld(t *testing.T, seed uint64, cells int, policy workload.Failov
 	if factor != 1 && (factor != 2 || policy == workload.FailoverAP) && policy != workload.FailoverNone {
 		w.spec.FailoverAfterSeconds = workload.FailoverAfterMin
 	}
+	if policy == workload.FailoverNone {
+		w.spec.Failover, w.spec.NoFailover = workload.FailoverDefault, true
+	}
 
 	w.World = New(Options{Seed: seed, Cells: cells, Trace: func(line string) {
 		if strings.Contains(line, "volume") || strings.Contains(line, "* ") || strings.Contains(line, "stateful") {
@@ -182,7 +185,7 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		}
 
 		w.spec.FailoverAfterSeconds = 0
-		if w.spec.ReplicationFactor >= 3 && w.spec.Failover != workload.FailoverNone {
+		if w.spec.ReplicationFactor >= 3 && !w.spec.NoFailover {
 			w.spec.FailoverAfterSeconds = []uint32{5, 5, 20, 60}[r.IntN(4)]
 		}
 

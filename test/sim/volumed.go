@@ -281,8 +281,8 @@ func (v *volumed) write(c *volumeCopy) {
 		w.fail("VOLUME", "%s has two writers: n%d in epoch %d, after epoch %d", c.Group, n.Index, c.opened.Epoch, h.ballot.Epoch)
 	case exclusive && !c.live.includes(h.committed.data):
 		w.fail("VOLUME", "n%d serves %s without its committed snapshot", n.Index, c.Group)
-	case policy == workload.FailoverNone && c.live != h.last:
-		w.fail("VOLUME", "n%d took over %s although failover is none", n.Index, c.Group)
+	case c.users[0].runs.NoFailover && c.live != h.last:
+		w.fail("VOLUME", "n%d took over %s although no_failover is set", n.Index, c.Group)
 	case c.live == nil && h.committed.data != nil:
 		w.fail("VOLUME", "n%d serves volume %s without its data", n.Index, c.Group)
 	case c.live != h.last:

@@ -271,7 +271,7 @@ const (
 	// usesIOUring fails if the package was built without io_uring, or if its unit forbids it.
 	usesIOUring = "colloid status --verbose | grep 'io_uring ('"
 	configure   = `printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
-		colloid cluster policy check; colloid image load /root/box.tar`
+		colloid cluster policy check; colloid images load /root/box.tar`
 )
 
 // healthy returns a script that succeeds if all machines are alive and all helpers are connected.
@@ -312,7 +312,7 @@ func (s *scenario) deploy() {
 	})
 
 	s.await("bpftool prog | grep sched_cls")
-	s.on(1, "colloid volume snapshot site")
+	s.on(1, "colloid volumes snapshot site")
 	s.await("colloid volumes | grep ' ok .*node., node'")
 	s.await(s.healthy())
 }

@@ -67,10 +67,10 @@ func (s *scenario) runContainer() {
 }
 
 func (s *scenario) restoreSnapshot() {
-	id := s.awaitOutput("colloid volume snapshot notes | grep -oE '[0-9a-f]{12,}'")
+	id := s.awaitOutput("colloid volumes snapshot notes | grep -oE '[0-9a-f]{12,}'")
 	s.on(1, "echo changed >"+notesDirectory+"/index.html")
 	s.same("page before the restore", s.fetch(notesURL), "changed\n")
-	s.on(1, "colloid volume restore notes "+id)
+	s.on(1, "colloid volumes restore notes "+id)
 	s.await("grep -vx changed " + notesDirectory + "/index.html")
 	s.same("page after the restore", s.fetch(notesURL), s.page)
 }
@@ -91,7 +91,7 @@ EOF`)
 }
 
 func (s *scenario) runModule() {
-	s.on(1, `colloid image load /root/module.wasm
+	s.on(1, `colloid images load /root/module.wasm
 		digest=$(sha256sum </root/module.wasm | cut -c-64)
 		echo "wasm calculator { module file:///root/module.wasm; sha256 $digest }" | colloid apply -f -`)
 	const add = "colloid wasm invoke --function add calculator 2 3"

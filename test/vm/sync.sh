@@ -145,7 +145,7 @@ hostile_superblock() {
 	on "$owner" "colloid scale ledger 1"
 	await on "$owner" "colloid volumes 2>&1 | grep 'asks the kernel to panic'"
 	on "$owner" "colloid delete ledger"
-	await on "$owner" "colloid volume rm ledger-0"
+	await on "$owner" "colloid volumes rm ledger-0"
 }
 
 [ "$1" = deploy ] || await find_owner 1 2 3

@@ -62,9 +62,9 @@ func (r *Replica) checkDeletable(s *snapshot.Snapshot) error {
 	case s == nil:
 		return nil
 	case r.diverged(s):
-		return fmt.Errorf("%.12s is a branch: use `colloid volume resolve`", s.ID)
+		return fmt.Errorf("%.12s is a branch: use `colloid volumes resolve`", s.ID)
 	case s == r.snapshots[0] || s.ID == r.Committed:
-		return fmt.Errorf("a failover would need snapshot %.12s: take a newer one first with `colloid volume snapshot`", s.ID)
+		return fmt.Errorf("a failover would need snapshot %.12s: take a newer one first with `colloid volumes snapshot`", s.ID)
 	}
 	return nil
 }

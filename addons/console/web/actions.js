@@ -53,7 +53,7 @@ const remove = (subject, workloads, confirmation) => ({
     }
     return {
       lost: [...lost, ...addressLosses(workloads), ...instanceLosses(workloads)],
-      kept: keptVolumes(workloads).map(volume => `${volume}, until \`colloid volume rm\``),
+      kept: keptVolumes(workloads).map(volume => `${volume}, until \`colloid volumes rm\``),
     };
   },
 });

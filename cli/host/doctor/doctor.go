@@ -127,7 +127,7 @@ func (h Host) checkAppArmor(add report) {
 	}
 }
 
-var allowsUnlimited = regexp.MustCompile(`(?m)^\s*allow_unlimited\s*(true\b|[#;]|$)`)
+var allowsUnlimited = regexp.MustCompile(`(?m)^\s*allow_unlimited\s+true\b`)
 
 func (h Host) cgroups(add report) string {
 	policy := filepath.Join(filepath.Dir(h.MountPolicy), "runnerd.policy")

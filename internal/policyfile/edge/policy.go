@@ -65,7 +65,7 @@ func Parse(name string, text []byte) (Policy, error) {
 	keywords.Words("listen", p.addListener).Repeatable()
 	keyword.Number(&keywords, "max_connections", &p.MaxConnections, 8, 200000)
 	keywords.Duration("client_timeout", &p.ClientTimeout, time.Second, time.Hour)
-	keywords.Either("access_log", &p.AccessLog, "on", "off")
+	keywords.Bool("access_log", &p.AccessLog)
 	keywords.Words("trusted_proxies", p.addTrustedProxies).Repeatable()
 
 	keywords.Text("acme_directory", &p.ACME.Directory, isHTTPSURL, "an https:// URL")

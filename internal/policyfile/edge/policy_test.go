@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-const full = `listen http :80; listen https [::1]:443; access_log on; max_connections 100; client_timeout 5s
+const full = `listen http :80; listen https [::1]:443; access_log true; max_connections 100; client_timeout 5s
 acme_directory https://ca/dir; acme_email a@b.test; acme_roots /ca.pem; dns_provider rfc2136 ::1 key hmac-sha256 c2VjcmV0
 dns_zone a.test b.a.test; public_address 192.0.2.1 2001:db8::1; trusted_proxies 10.0.0.0/8 ::1 cloudflare workload=tunnel; certificate /c /k`
 
@@ -17,7 +17,7 @@ func TestParse(t *testing.T) {
 	}
 
 	for _, text := range []string{
-		"listen :80", "listen http 80", "listen http :80; listen https 10.0.0.1:80", "access_log on; access_log off",
+		"listen :80", "listen http 80", "listen http :80; listen https 10.0.0.1:80", "access_log true; access_log false",
 		"max_connections 0", "client_timeout 5", "acme_directory http://ca", "other 1",
 		"dns_zone a; dns_provider rfc2136 ns key hmac-md5 c2VjcmV0", "dns_provider cloudflare c2VjcmV0", "public_address 192.0.2.1",
 		"listen http :80 proxy_protocol", "trusted_proxies 0.0.0.0/0", "certificate c k", "trusted_proxies workload=",

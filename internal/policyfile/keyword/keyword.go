@@ -136,20 +136,13 @@ func (t *Table) Value(name string, set func(string) error) *Entry {
 	})
 }
 
-// Flag declares a keyword without arguments, whose presence sets field.
-func (t *Table) Flag(name string, field *bool) {
-	t.Words(name, func(words []string) error {
-		*field = true
-		return Expect(len(words) == 0, "no arguments")
-	})
-}
-
 // Bool declares a keyword whose argument is true or false.
 func (t *Table) Bool(name string, field *bool) { t.Either(name, field, "true", "false") }
 
-// Either is like Bool with other words, such as on and off.
+// Either declares a keyword whose argument names one of two behaviors. For a setting that is on or off, use Bool.
 func (t *Table) Either(name string, field *bool, yes, no string) {
-	t.Value(name, func(value string) error {
+	t.Words(name, func(words []string) error {
+		value := strings.Join(words, " ")
 		*field = value == yes
 		return Expect(value == yes || value == no, yes+" or "+no)
 	})
@@ -183,6 +176,43 @@ func (t *Table) Duration(name string, field *time.Duration, least, most time.Dur
 // short formats a duration as in 1h instead of 1h0m0s.
 func short(d time.Duration) string {
 	return strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(d.String())
+}
+
+// sizeUnits are the successive powers of 1,024, as in workload files.
+var sizeUnits = []string{"kb", "mb", "gb", "tb"}
+
+// Size declares a keyword whose argument is a size from least to most bytes, inclusive. Every size but 0 needs a unit.
+func (t *Table) Size(name string, least, most int64, set func(bytes int64)) {
+	t.Value(name, func(value string) error {
+		bytes, ok := parseSize(value)
+		if !ok || bytes < least || bytes > most {
+			return fmt.Errorf("expected a size from %s to %s, in %s", formatSize(least), formatSize(most), oneOf(sizeUnits))
+		}
+		set(bytes)
+		return nil
+	})
+}
+
+func parseSize(text string) (bytes int64, ok bool) {
+	for i, unit := range sizeUnits {
+		if digits, found := strings.CutSuffix(text, unit); found {
+			shift := 10 * (i + 1)
+			number, err := strconv.ParseUint(digits, 10, 63-shift)
+			return int64(number) << shift, err == nil
+		}
+	}
+	return 0, text == "0"
+}
+
+// formatSize uses the largest unit that represents a size exactly.
+func formatSize(bytes int64) string {
+	suffix := ""
+	for _, unit := range sizeUnits {
+		if bytes != 0 && bytes%1024 == 0 {
+			bytes, suffix = bytes/1024, unit
+		}
+	}
+	return strconv.FormatInt(bytes, 10) + suffix
 }
 
 // Number declares a keyword of t whose argument is a decimal number from least to most, inclusive.

@@ -10,7 +10,7 @@ import (
 func example() *Table {
 	var keywords Table
 	keywords.Bool("delete", new(bool))
-	keywords.Flag("quiet", new(bool))
+	keywords.Size("reserve", 0, 1<<30, func(int64) {})
 	keywords.Duration("every", new(time.Duration), time.Second, time.Hour)
 	Number(&keywords, "port", new(uint16), 1, 65535)
 	keywords.Value("pool", func(string) error { return nil }).Repeatable()
@@ -19,13 +19,16 @@ func example() *Table {
 
 func TestParse(t *testing.T) {
 	for text, want := range map[string]string{
-		"pool a; pool b; quiet; every 1h; port 65535": "<nil>",
+		"pool a; pool b; reserve 1024mb; every 1h; port 65535": "<nil>",
 
 		"delete false\n delete true": "f:2:2: delete is given twice, first at f:1:1: remove one of them",
-		"remove true":                "f:1:1: unknown statement remove, expected delete, quiet, every, port or pool",
+		"remove true":                "f:1:1: unknown statement remove, expected delete, reserve, every, port or pool",
 		"delete yes":                 "f:1:1: delete: expected true or false",
 		"delete true { }":            "f:1:1: delete: expected no block",
-		"pool\nquiet no":             "f:1:1: pool: expected one value\nf:2:1: quiet: expected no arguments",
+		"pool\ndelete":               "f:1:1: pool: expected one value\nf:2:1: delete: expected true or false",
+		"reserve 0":                  "<nil>",
+		"reserve 100":                "f:1:1: reserve: expected a size from 0 to 1gb, in kb, mb, gb or tb",
+		"reserve 16777216tb":         "f:1:1: reserve: expected a size from 0 to 1gb, in kb, mb, gb or tb",
 		"every 61m":                  "f:1:1: every: expected a duration from 1s to 1h, in ms, s, m or h",
 		"port 65537":                 "f:1:1: port: expected a number from 1 to 65535",
 	} {

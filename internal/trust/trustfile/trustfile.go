@@ -32,10 +32,10 @@ func Parse(name string, text []byte) (p Policy, err error) {
 
 	var keywords keyword.Table
 	keywords.Value("root", p.setRoot)
-	keywords.Duration("max-age", &p.MaxAge, 3*trust.BundleInterval, year)
-	keywords.Duration("max-skew", &p.MaxSkew, time.Nanosecond, 100*year)
-	keywords.Either("on-stale", &p.StopOnStale, "stop", "hold")
-	keywords.Either("on-skew", &p.StopOnSkew, "stop", "hold")
+	keywords.Duration("max_age", &p.MaxAge, 3*trust.BundleInterval, year)
+	keywords.Duration("max_skew", &p.MaxSkew, time.Nanosecond, 100*year)
+	keywords.Either("on_stale", &p.StopOnStale, "stop", "keep")
+	keywords.Either("on_skew", &p.StopOnSkew, "stop", "keep")
 
 	if err := keywords.Parse(name, text); err != nil {
 		return Policy{}, err

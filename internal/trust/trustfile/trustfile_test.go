@@ -7,8 +7,8 @@ import (
 
 func FuzzParse(f *testing.F) {
 	f.Add("root " + strings.Repeat("ab", 32))
-	f.Add("# root x\nmax-age 20s; root " + strings.Repeat("ab", 32) + " # note\non-stale stop")
-	f.Add("on-skew stop")
+	f.Add("# root x\nmax_age 20s; root " + strings.Repeat("ab", 32) + " # note\non_stale stop")
+	f.Add("on_skew stop")
 
 	f.Fuzz(func(t *testing.T, text string) {
 		want, _ := Parse(PolicyName, []byte(text))

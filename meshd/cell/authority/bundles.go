@@ -141,7 +141,7 @@ func (c *Controller) releaseHeld() {
 
 func holdKey(id wire.CellID) string { return schema.PrefixHealth + id.String() + ".hold" }
 
-const skewReason = "clock skew against the control plane exceeds max-skew"
+const skewReason = "clock skew against the control plane exceeds max_skew"
 
 // mostCellsSkewed reports whether most live, admitted cells report skew, which points to the leader's clock.
 func (c *Controller) mostCellsSkewed() bool {

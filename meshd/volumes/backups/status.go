@@ -114,7 +114,7 @@ func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []ap
 	case h.Problem != "":
 		alarms = append(alarms, api.AlarmBackupFailing.Warning(
 			"backups to "+h.Destination+" failed on cell "+h.Cell+": "+h.Problem,
-			"it tries again by itself; after a repair, run `colloid backup now`").ForCell(cell))
+			"it tries again by itself; after a repair, run `colloid backups now`").ForCell(cell))
 	}
 
 	return alarms
@@ -153,7 +153,7 @@ func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 		}
 
 		alarms = append(alarms, api.AlarmBackupOverdue.Critical("backups to "+destination+" are overdue: "+last,
-			"run `colloid backup now` to see why").ForItem(h.Destination))
+			"run `colloid backups now` to see why").ForItem(h.Destination))
 	}
 
 	return alarms

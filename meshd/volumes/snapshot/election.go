@@ -100,7 +100,7 @@ func (g *group) hasWaitedForOwner() bool {
 // ownerIsSilent reports whether the owner's heartbeats have stopped, or have stopped asking for a lease.
 func (g *group) ownerIsSilent() bool { return g.since(g.heard) > answerTimeout }
 
-// forbidsTakeover reports whether failover is none. Like a longer failover_after, that takes effect even if it is
+// forbidsTakeover reports whether no_failover is set. Like a longer failover_after, that takes effect even if it is
 // applied after the owner has failed.
 func (g *group) forbidsTakeover(c *config) bool {
 	justApplied := g.demand != nil && g.demand.Policy == workload.FailoverNone

@@ -68,7 +68,7 @@ func (c *Driver) CheckLeave() error {
 		switch best := g.best(); {
 		case g.reportOf(g.self).Branches > 0:
 			return fmt.Errorf("only this cell has a branch of volume %s: run `%s`",
-				g.name, cmdline.Format("colloid volume resolve %s", g.name))
+				g.name, cmdline.Format("colloid volumes resolve %s", g.name))
 		case best.has(g.self) && !slices.ContainsFunc(g.ranked(), other):
 			return fmt.Errorf("no other cell can take volume %s: add a cell", g.name)
 		}

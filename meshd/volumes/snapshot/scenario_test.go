@@ -70,7 +70,7 @@ var scenarios = map[string]string{
 	"so does one that is applied after the failure": `cells a b c; with; 2m
 		full b c; 10m; off a; free b c; 5m; writer nobody; with max_loss 1h; 5s; writer b`,
 	"an operator can call off a takeover": `cells a b c; with; 2m
-		off a; 1m; with failover_after 10m; 8m; writer nobody; with failover none; 5m; writer nobody; on a; 5s; lost 0s`,
+		off a; 1m; with failover_after 10m; 8m; writer nobody; with no_failover true; 5m; writer nobody; on a; 5s; lost 0s`,
 	"also if the owner's clock is ahead": `cells a b c; ahead a; with; 2m
 		full a; 10m; off a; restart b c; 10m; writer nobody`,
 	"setting the owner's clock back hides no loss": `cells a b c; ahead a; with; 2m
@@ -132,9 +132,9 @@ var scenarios = map[string]string{
 		shutdown a; 2s; writer b; lost 0s; losses 0; on a; 2m; quiet`,
 	"also with two cells": `cells a b; with; 330s
 		shutdown a; 2s; writer b; lost 0s; losses 0`,
-	"but not with failover none": `cells a b c; with failover none; 330s
+	"but not with no_failover true": `cells a b c; with no_failover true; 330s
 		shutdown a; 10m; writer nobody; on a; 5s; writer a; lost 0s`,
-	"a volume without takeover needs no lease": `cells a b c; with failover none; 2m
+	"a volume without takeover needs no lease": `cells a b c; with no_failover true; 2m
 		off b c; kill-meshd a; 10m; writer a`,
 	"shortening the delay never allows two writers": `cells a b c; with failover_after 10m; 2m
 		with failover_after 5s; 1s; cut a; 1m; writer b`,

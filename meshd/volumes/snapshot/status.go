@@ -110,7 +110,7 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 		if e.Branches > 0 {
 			r.raise(api.AlarmVolumeConflict.Warning(
 				fmt.Sprintf("conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell),
-				"inspect and keep or discard them with `"+cmdline.Format("colloid volume resolve %s", r.name)+"`").ForCell(e.cell))
+				"inspect and keep or discard them with `"+cmdline.Format("colloid volumes resolve %s", r.name)+"`").ForCell(e.cell))
 		}
 	}
 
@@ -195,7 +195,7 @@ func (r reporter) addWarnings(v *api.VolumeStatus) {
 	for _, l := range unacknowledged(v.Losses) {
 		r.raise(api.AlarmVolumeWritesLost.Critical(fmt.Sprintf("a failover lost any writes %v", l),
 			"if their cell returns, it may still have them; clear this alarm with `"+
-				cmdline.Format("colloid volume acknowledge %s", r.name)+"`").ForItem(l.From.UTC().Format(time.RFC3339Nano)))
+				cmdline.Format("colloid volumes acknowledge %s", r.name)+"`").ForItem(l.From.UTC().Format(time.RFC3339Nano)))
 	}
 
 	if r.reportOf(c.Owner).Strained && v.Serving {
@@ -205,7 +205,7 @@ func (r reporter) addWarnings(v *api.VolumeStatus) {
 	if c.Tied && r.demand != nil && r.member(c.Owner).Closed {
 		r.raise(api.AlarmVolumeTied.Warning(fmt.Sprintf("its host directory keeps it on cell %v", c.Owner),
 			"copy the directory to another host with the same bind, then run `"+
-				cmdline.Format("colloid volume release %s", r.name)+"`"))
+				cmdline.Format("colloid volumes reassign %s", r.name)+"`"))
 	}
 }
 
@@ -245,7 +245,7 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "unused"
 	case obstacle != "":
 		r.raise(api.AlarmVolumeUnavailable.Critical(fmt.Sprintf("unavailable: %s", obstacle),
-			"bring the missing cells back, or accept the loss with `"+cmdline.Format("colloid volume promote %s", r.name)+"`"))
+			"bring the missing cells back, or accept the loss with `"+cmdline.Format("colloid volumes promote %s", r.name)+"`"))
 		r.lastAlarm().ClusterWide = obstacle != leaseLost
 		return "unavailable"
 	// Epoch 0 is only a claim, and a booting cell may have an outdated view of the owner.
@@ -342,7 +342,7 @@ func (r reporter) takeoverObstacle() string {
 	case c.Tied:
 		return "the cell with its host directory is down"
 	case r.forbidsTakeover(c):
-		return "its owner is down and failover is none"
+		return "its owner is down and no_failover is set"
 	case c.count(holder) == 0:
 		return "its owner is down and no reachable replica has its data"
 	case c.Policy == workload.FailoverQuorum && c.needsOwnerVote(): // a majority of two replicas includes the owner

@@ -282,7 +282,7 @@ func TestTakeoverDelay(t *testing.T) {
 
 func TestFailoverNoneWaitsForTheOwner(t *testing.T) {
 	c := newCell(t, 3)
-	c.spec = specOf(t, "replication sync; failover none; volume data /data")
+	c.spec = specOf(t, "replication sync; no_failover true; volume data /data")
 	c.settle(2)
 	c.kill(2)
 	c.c.HelperStatus(c.status(1, 0, 1, 2, 3))
@@ -440,7 +440,7 @@ func TestApplyCannotSeparateAWorkloadFromItsData(t *testing.T) {
 	c.wait(time.Second)
 
 	for settings, want := range map[string]string{
-		"volume data /data": "colloid volume convert",
+		"volume data /data": "colloid volumes set-replication",
 		"replication sync; group other; volume data /data":                "leave its data behind",
 		"replication sync; volume data /data size=100mb":                  "cannot shrink",
 		"replication sync; volume data /data size=2gb; volume logs /logs": "all of them or to none",

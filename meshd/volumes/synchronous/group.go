@@ -551,7 +551,7 @@ func (g *group) shouldCampaign() bool {
 		return true
 	case !hasCell(g.members(), g.self):
 		return false
-	case g.waitsForOwner() && !g.departed(owner): // failover is none, and the owner may return
+	case g.waitsForOwner() && !g.departed(owner): // no_failover is set, and the owner may return
 		return false
 	}
 

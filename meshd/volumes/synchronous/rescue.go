@@ -93,10 +93,10 @@ func (t triage) recoveryHint() string {
 		hint += "repair the hosts that report an error, after which the volume returns by itself, or "
 	}
 	if canPromote {
-		return hint + "accept a possible loss with `" + cmdline.Format("colloid volume promote %s", t.name) + "`"
+		return hint + "accept a possible loss with `" + cmdline.Format("colloid volumes promote %s", t.name) + "`"
 	}
 	if hasMixture {
-		return hint + t.salvageHint() + "; `" + cmdline.Format("colloid volume promote %s", t.name) +
+		return hint + t.salvageHint() + "; `" + cmdline.Format("colloid volumes promote %s", t.name) +
 			"` would continue from a mixture of old and new data"
 	}
 	return hint + t.salvageHint()
@@ -105,7 +105,7 @@ func (t triage) recoveryHint() string {
 // salvageHint says how to get the data of a volume that no replica can continue.
 func (t triage) salvageHint() string {
 	return fmt.Sprintf("copy the data out with `%s`, or with `blockd export` on a host, and import it into a volume with another name",
-		cmdline.Format("colloid volume export %s FILE --snapshot ID", t.name))
+		cmdline.Format("colloid volumes export %s FILE --snapshot ID", t.name))
 }
 
 // backupHint says how to get a volume back from a backup. Only a volume whose reachable replicas have no data may get this
@@ -114,8 +114,8 @@ func (t triage) backupHint() string {
 	return fmt.Sprintf("if they are lost for good, export any snapshot that you need from `%s`, and check that `%s` lists a backup; "+
 		"then add hosts in their place, delete the workloads, run `%s`, which discards the lost cells' copies too, "+
 		"and run `colloid restore PROJECT`",
-		cmdline.Format("colloid volume history %s", t.name), cmdline.Format("colloid backups ls %s", t.name),
-		cmdline.Format("colloid volume rm %s", t.name))
+		cmdline.Format("colloid volumes history %s", t.name), cmdline.Format("colloid backups ls %s", t.name),
+		cmdline.Format("colloid volumes rm %s", t.name))
 }
 
 // failureHint says what becomes of the replica on a cell, which reports a problem.

@@ -231,7 +231,7 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 		r.raise(api.AlarmVolumeSectorsLost.Critical(
 			fmt.Sprintf("cell %v has found no intact copy of %d sectors, so reading them fails", cell, s.LostSectors),
 			"replace the affected files, or restore a snapshot: see `"+
-				cmdline.Format("colloid volume history %s", r.name)+"`").ForCell(cell))
+				cmdline.Format("colloid volumes history %s", r.name)+"`").ForCell(cell))
 	}
 	if s.ChecksumErrors == 0 {
 		return
@@ -243,6 +243,6 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 	}
 	r.raise(api.AlarmVolumeChecksumErrors.Warning(
 		fmt.Sprintf("the disk of cell %v has returned wrong data or errors in %d sectors, %s", cell, s.ChecksumErrors, outcome),
-		"check that disk; `"+cmdline.Format("colloid volume scrub %s", r.name)+
+		"check that disk; `"+cmdline.Format("colloid volumes scrub %s", r.name)+
 			"` clears this alarm if it finds no more errors").ForCell(cell))
 }

@@ -103,8 +103,8 @@ func TestASlowOwnerStaysIfMovingWouldNotHelp(t *testing.T) {
 		"all disks are busy":     func(c *cell) { c.setDisks(slowDisk, 400*time.Millisecond, 400*time.Millisecond) },
 		"only one is faster":     func(c *cell) { c.setDisks(slowDisk, fastDisk, slowDisk) },
 		"the third cell is down": func(c *cell) { c.kill(3) },
-		"failover is none": func(c *cell) {
-			c.spec = specOf(t, "replication sync; failover none; volume data /data")
+		"no_failover is set": func(c *cell) {
+			c.spec = specOf(t, "replication sync; no_failover true; volume data /data")
 			c.changes++
 		},
 		"no other cell can run the workload": func(c *cell) {
@@ -248,8 +248,8 @@ func TestAFlawedReplicaIsNotPromotedIfTheOthersCanElectAnOwner(t *testing.T) {
 
 // Whatever has stopped a volume, its alarm names a step that is possible, and none that deletes reachable data.
 func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
-	const bringBack, repair, promote, export = "bring the missing", "returns by itself", "volume promote", "blockd export"
-	const remove, restore = "volume rm", "colloid restore"
+	const bringBack, repair, promote, export = "bring the missing", "returns by itself", "volumes promote", "blockd export"
+	const remove, restore = "volumes rm", "colloid restore"
 	closed := &blockpb.Status{Group: testGroup, Volume: testVolume, Closed: true, Formatted: true, Problem: "input/output error"}
 	copying := &blockpb.Status{Group: testGroup, Volume: testVolume, Formatted: true, Size: 1 << 30}
 	nameless := &blockpb.Status{Group: testGroup, Damaged: true, Closed: true, Rescuable: true, Problem: "no checkpoint"}

@@ -118,7 +118,7 @@ func (t triage) roomHint(cells ...wire.CellID) string {
 	if hint := t.protectedHint(); hint != "" {
 		return t.freeHint(cells...) + "; " + hint
 	}
-	return t.freeHint(cells...) + "; deleting files in the volume counts, and `colloid volume df` shows what takes the space"
+	return t.freeHint(cells...) + "; deleting files in the volume counts, and `colloid volumes df` shows what takes the space"
 }
 
 // starvedVoter returns a full host that keeps the remaining voters from starting a new owner, or 0. Its replica still votes,
@@ -172,7 +172,7 @@ func (r reporter) reportFileSystem() bool {
 	}
 
 	r.raise(api.AlarmVolumeDamaged.Critical(text,
-		fmt.Sprintf("`%s` shows the details, and repairs it with --repair", cmdline.Format("colloid volume fsck %s", r.name))))
+		fmt.Sprintf("`%s` shows the details, and repairs it with --repair", cmdline.Format("colloid volumes fsck %s", r.name))))
 	return true
 }
 
@@ -192,7 +192,7 @@ func (c *Driver) suggestConversions(s *api.Status) {
 
 		alarm := api.AlarmVolumeCouldBeSync.New(api.Info, "a failover would lose its latest writes, but three cells could now keep it synchronous",
 			fmt.Sprintf("run `%s`, or say `replication snapshot` to keep it as it is",
-				cmdline.Format("colloid volume convert %s sync", name)))
+				cmdline.Format("colloid volumes set-replication %s sync", name)))
 		s.Raise(volumes.Alarm(alarm, name, nil))
 	}
 }

@@ -193,7 +193,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	r.reportSickDisk(cell)
 	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
 		r.raise(api.AlarmVolumeHistoryGap.Warning(fmt.Sprintf("cell %v: %s", cell, problem),
-			"the volume itself is not affected, but `colloid volume history` has a gap").ForCell(cell))
+			"the volume itself is not affected, but `colloid volumes history` has a gap").ForCell(cell))
 	}
 
 	replica.Damaged = s.Damaged
@@ -331,7 +331,7 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return r.creationObstacle(), ""
 	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):
 		return "the cell that was creating it is down",
-			"bring the cell back, or delete the workload, run `" + cmdline.Format("colloid volume rm %s", r.name) +
+			"bring the cell back, or delete the workload, run `" + cmdline.Format("colloid volumes rm %s", r.name) +
 				"` and apply again"
 	case voters > 0 && !r.hasMajority():
 		return fmt.Sprintf("only %d of its %d voting replicas are reachable and working", r.countVotersUp(), voters), r.triage.recoveryHint()
@@ -342,8 +342,8 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
 		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", r.triage.recoveryHint()
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
-		return "its owner is down and failover is none", "bring the cell back, or run `" +
-			cmdline.Format("colloid volume promote %s", r.name) + "`"
+		return "its owner is down and no_failover is set", "bring the cell back, or run `" +
+			cmdline.Format("colloid volumes promote %s", r.name) + "`"
 	case r.starvedVoter() != 0:
 		return fmt.Sprintf("its failover needs the replica on cell %v, whose disk is full", r.starvedVoter()),
 			r.triage.freeHint(r.starvedVoter()) + ", or bring the missing cells back; neither loses any data"

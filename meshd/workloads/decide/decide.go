@@ -339,7 +339,7 @@ func (w *Workload) exclusive() bool { return w.Policy.Stateful || w.Policy.Job }
 
 // pinned reports whether a replica waits for its cell instead of failing over.
 func (w *Workload) pinned() bool {
-	return w.Policy.NoFailover || w.Policy.Failover == workload.FailoverNone
+	return w.Policy.NoFailover
 }
 
 // movable reports whether an instance that does not work should be tried on another cell.

@@ -168,7 +168,7 @@ func (b *Backend) openModule(ctx context.Context, j *backend.Job, progress func(
 
 	file, err := b.modules.Loaded(ctx, j.Spec.ImageDigest)
 	if err != nil {
-		return nil, fmt.Errorf("module %s: %w; run `colloid image load` with the file on one cell", address.Path, err)
+		return nil, fmt.Errorf("module %s: %w; run `colloid images load` with the file on one cell", address.Path, err)
 	}
 
 	return file, nil

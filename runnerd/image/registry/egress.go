@@ -236,5 +236,5 @@ func (g *egressFilter) redirect(request *http.Request, via []*http.Request) erro
 
 // allowCommand returns the command that sets an option for a registry, whose name may come from a redirect.
 func allowCommand(registry, option string) string {
-	return cmdline.Format("colloid cluster policy add runnerd %s", "registry "+syntax.Quote(registry)+" { "+option+" }")
+	return cmdline.Format("colloid cluster policy add runnerd %s", "registry "+syntax.Quote(registry)+" { "+option+" true }")
 }

@@ -148,7 +148,7 @@ func (f *fetcher) connect(ctx context.Context) error {
 		return nil
 	}
 	if f.who == "localhost" {
-		return refuse("image %s is not loaded on any reachable cell: run colloid image load FILE on one", f.job.Reference)
+		return refuse("image %s is not loaded on any reachable cell: run colloid images load FILE on one", f.job.Reference)
 	}
 
 	scheme := "https"

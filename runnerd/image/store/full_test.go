@@ -32,7 +32,7 @@ func TestAFullDiskRefuses(t *testing.T) {
 	m := memory{}
 	digest := m.image(t, pack(t, file("big", strings.Repeat("text ", 16<<20))))
 	_, _, err = s.Import(m, ImportSpec{Digest: digest, Architecture: runtime.GOARCH}, noProgress)
-	if err == nil || !strings.Contains(err.Error(), "MiB left") || !strings.Contains(err.Error(), "image prune") {
+	if err == nil || !strings.Contains(err.Error(), "MiB left") || !strings.Contains(err.Error(), "images prune") {
 		t.Errorf("%v", err)
 	}
 

@@ -83,7 +83,7 @@ func (s *Store) stage(from Source, wanted ImportSpec, beside int, progress Progr
 	if entries, err := os.ReadDir(filepath.Join(s.directory, imagesName)); err != nil {
 		return d, err
 	} else if len(entries)+beside >= ImagesMax {
-		return d, refuse("this host already has %d images: remove some with `colloid image prune`", len(entries))
+		return d, refuse("this host already has %d images: remove some with `colloid images prune`", len(entries))
 	}
 
 	d, err = readDocuments(from, wanted)

@@ -121,7 +121,7 @@ func checkNames(have, more []string) error {
 		have = append(without(have, []string{name}), name)
 	}
 	if len(have) > referencesMax {
-		return refuse("it would have %d names, expected at most %d: remove some with `colloid image rm NAME`", len(have),
+		return refuse("it would have %d names, expected at most %d: remove some with `colloid images rm NAME`", len(have),
 			referencesMax)
 	}
 	return nil

@@ -53,7 +53,7 @@ func (s *Store) load(digest manifest.Digest) (*record, error) {
 	r, err := parseRecord(text)
 	if err != nil {
 		return nil, fmt.Errorf("the record of image %s is damaged (%w): remove it with `%s`",
-			digest, err, cmdline.Format("colloid image rm %s", digest))
+			digest, err, cmdline.Format("colloid images rm %s", digest))
 	}
 
 	return r, nil

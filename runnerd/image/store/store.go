@@ -164,7 +164,7 @@ func CheckSpace(directory string, floor, wanted uint64) error {
 	}
 	if free := stat.Bavail * uint64(stat.Bsize); free < floor+wanted {
 		return NoSpace(fmt.Sprintf("the disk of %s has %d MiB left; %d MiB are needed and %d MiB are reserved: "+
-			"free some space, for instance with `colloid image prune`", directory, free>>20, wanted>>20, floor>>20))
+			"free some space, for instance with `colloid images prune`", directory, free>>20, wanted>>20, floor>>20))
 	}
 
 	return nil

@@ -479,7 +479,7 @@ func TestCorruptRecordsAreIgnored(t *testing.T) {
 	}
 
 	_, _, err := s.Find(manifest.Digest(bytes.Repeat([]byte{0xaa}, 32)))
-	if err == nil || !strings.Contains(err.Error(), "colloid image rm") {
+	if err == nil || !strings.Contains(err.Error(), "colloid images rm") {
 		t.Errorf("%v", err)
 	}
 	if err := s.Remove(digest); err != nil {

@@ -260,7 +260,7 @@ func (b *bench) transfer() {
 	b.shell("rm -r restic rsynced")
 
 	id, last := must(b.owner.Status(b.ctx)).Cell.ID, time.Now()
-	b.colloid("cells drain --timeout 0 " + id)
+	b.colloid("cells drain --detach " + id)
 	for old, longest := b.owner, 0.0; b.owner == old; time.Sleep(10 * time.Millisecond) {
 		b.awaitAnswer(append([]*cluster.Cell{old}, b.others()...))
 		longest, last = max(longest, time.Since(last).Seconds()), time.Now()

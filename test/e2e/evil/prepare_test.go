@@ -40,7 +40,7 @@ func TestHostilePrefetches(t *testing.T) {
 	for n, path := range []string{unlisted, v.canary} {
 		id := client.Prepare(fmt.Sprintf("wasm.denied%d", n), 0, module("file://"+path))
 		// An unlisted path is never opened. Its digest is only sought among the files that an operator loaded.
-		if reason := client.AwaitPrepared(id, 1); !strings.Contains(reason, "colloid image load") {
+		if reason := client.AwaitPrepared(id, 1); !strings.Contains(reason, "colloid images load") {
 			t.Errorf("%s: got %q, want an error that asks for the file to be loaded", path, reason)
 		}
 	}

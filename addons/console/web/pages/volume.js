@@ -22,9 +22,9 @@ export function volume(name) {
         users.length ? ['Used by ', users.map((key, i) => [i > 0 && ', ', ui.workloadLink(key)])] : 'No workload uses it'],
       hasData && actions.button(actions.snapshot(v), 'Take snapshot')),
     h('.stack',
-      found.length > 1 && ui.notice('warn', 'Two volumes have this name, as during `colloid volume convert`. This page shows the first.'),
+      found.length > 1 && ui.notice('warn', 'Two volumes have this name, as during `colloid volumes set-replication`. This page shows the first.'),
       v.losses?.filter(loss => !loss.acknowledged).map(loss =>
-        ui.notice('bad', f.describeLoss(loss), `After checking the data, run \`colloid volume acknowledge ${v.name}\`.`)),
+        ui.notice('bad', f.describeLoss(loss), `After checking the data, run \`colloid volumes acknowledge ${v.name}\`.`)),
       v.host_directories && ui.notice('warn', `The host directory ${v.host_directories.join(', ')} is in no replica, snapshot or backup.`)),
     h('.columns', failoverExposure(v), disasterExposure(v), dataTile(v)),
     hasData && [replicas(v), history(v), backups(v)],
