@@ -3,9 +3,11 @@ package volumed
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"os"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/blocks"
 	"colloid.net/volumed/holder"
 )
@@ -41,6 +43,9 @@ func (z zeroPadded) ReadAt(p []byte, offset int64) (int, error) {
 func differingBlocks(image io.ReaderAt, offset int64, data []byte) []blocks.Range {
 	present := make([]byte, len(data))
 	_, err := image.ReadAt(present, offset)
+	if err != nil {
+		ratelog.Warn("cannot read blocks of a volume, so the restore replaces them", "offset", offset, "error", err)
+	}
 
 	return blocks.Range{Offset: offset, Length: int64(len(data))}.Where(func(block blocks.Range) bool {
 		return err != nil || !bytes.Equal(block.In(data, offset), block.In(present, offset))
@@ -51,7 +56,7 @@ func differingBlocks(image io.ReaderAt, offset int64, data []byte) []blocks.Rang
 func writeDiffering(device blockDevice, offset int64, data []byte) error {
 	for _, run := range differingBlocks(device, offset, data) {
 		if _, err := device.WriteAt(run.In(data, offset), run.Offset); err != nil {
-			return err
+			return fmt.Errorf("write the volume at byte %d: %w", run.Offset, err)
 		}
 	}
 	return nil
@@ -98,7 +103,11 @@ func (s *stagedDisk) receive(stream io.Reader, size int64, snapshot io.ReaderAt,
 				continue
 			}
 
-			if _, err := s.file.WriteAt(run.In(data, offset), run.Offset); err != nil || !fits() {
+			_, err := s.file.WriteAt(run.In(data, offset), run.Offset)
+			if err != nil {
+				ratelog.Warn("cannot keep the verified blocks, so the backup will be downloaded again", "error", err)
+			}
+			if err != nil || !fits() {
 				s.discard() // the rest is still worth verifying
 			}
 		}
@@ -119,7 +128,7 @@ func (s *stagedDisk) apply(device blockDevice, snapshot io.ReaderAt, changed blo
 	buffer := make([]byte, blocks.SegmentSize)
 	copyRun := func(from io.ReaderAt, run blocks.Range) error {
 		if _, err := from.ReadAt(buffer[:run.Length], run.Offset); err != nil {
-			return err
+			return fmt.Errorf("read the prepared blocks at byte %d: %w", run.Offset, err)
 		}
 		return writeDiffering(device, run.Offset, buffer[:run.Length])
 	}
@@ -156,7 +165,7 @@ func writeStream(device blockDevice, stream io.Reader, size int64) error {
 func finishImage(device blockDevice, covered blocks.Set, size int64) error {
 	block := make([]byte, blocks.Size)
 	if _, err := device.ReadAt(block, 0); err != nil {
-		return err
+		return fmt.Errorf("read the restored superblock: %w", err)
 	}
 
 	journal := parseJournal(block, size)
@@ -165,7 +174,7 @@ func finishImage(device blockDevice, covered blocks.Set, size int64) error {
 		for first := (blocks.Range{Offset: r.Offset, Length: blocks.Size}); first.Offset < r.End(); {
 			if covered.Lacks(first) {
 				if _, err := device.WriteAt(block, first.Offset); err != nil {
-					return err
+					return fmt.Errorf("write the restored superblock: %w", err)
 				}
 				covered.Add(first)
 			}

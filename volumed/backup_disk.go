@@ -114,7 +114,7 @@ func (s *diskServer) sendData(ranges []blocks.Range, isHashed bool) error {
 
 		data := s.buffer[:r.Length]
 		if _, err := (zeroPadded{s.session, s.image.Size}).ReadAt(data, r.Offset); err != nil {
-			return err
+			return fmt.Errorf("read the snapshot at byte %d: %w", r.Offset, err)
 		}
 		if isHashed {
 			sum := sha256.Sum256(data)
@@ -122,7 +122,7 @@ func (s *diskServer) sendData(ranges []blocks.Range, isHashed bool) error {
 		}
 
 		if _, err := s.conn.Write(data); err != nil {
-			return err
+			return fmt.Errorf("send the blocks: %w", err)
 		}
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/blocks"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -76,7 +77,11 @@ func (v *syncVolume) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *vo
 	p := &preparedDisk{content: q.Content}
 	err := v.do(ctx, func(ctx context.Context, _ *volumepb.History) error {
 		v.dropPrepared()
-		taken, _ := v.snapshot(ctx, scheduled, 0) // a volume that is full or damaged is compared as it is
+		taken, err := v.snapshot(ctx, scheduled, 0)
+		if err != nil {
+			ratelog.Warn("cannot take a snapshot, so the backup is compared with the present data", "volume", v.name, "error", err)
+		}
+
 		p.snapshot = taken.ID
 		return v.checkDiskFit(ctx, q)
 	})
@@ -89,8 +94,14 @@ func (v *syncVolume) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *vo
 		image, err := s.Open(p.snapshot)
 
 		// Without undo, the snapshot could give way in the middle of the restore, and there would be no way back.
-		if err == nil && p.snapshot != 0 && !q.Discard && s.Keep(restoreDestination, p.snapshot, 0) == nil {
-			p.file, _ = os.OpenFile(v.directory, os.O_RDWR|unix.O_TMPFILE, 0o600) // otherwise the image is sent again
+		if err == nil && p.snapshot != 0 && !q.Discard {
+			err = s.Keep(restoreDestination, p.snapshot, 0)
+			if err == nil {
+				p.file, err = os.OpenFile(v.directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
+			}
+		}
+		if err != nil {
+			slog.Warn("cannot keep the verified blocks, so the backup will be downloaded again", "volume", v.name, "error", err)
 		}
 
 		fits := func() bool { return spareSpace(v.directory) > p.needed() }
@@ -120,7 +131,11 @@ func (v *syncVolume) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *vo
 
 // spareSpace returns the bytes that a temporary file may take without displacing snapshots.
 func spareSpace(directory string) int64 {
-	space, _ := diskbudget.Measure(directory) // a disk that does not answer has none
+	space, err := diskbudget.Measure(directory)
+	if err != nil {
+		ratelog.Warn("cannot measure the free space, so the disk counts as full", "error", err)
+	}
+
 	return space.Room(diskbudget.History)
 }
 
@@ -155,7 +170,11 @@ func (v *syncVolume) hasStagedBlocks(ctx context.Context) bool {
 		return false
 	}
 
-	listing, _ := v.list(ctx) // the stream will do too
+	listing, err := v.list(ctx)
+	if err != nil {
+		ratelog.Warn("cannot list the snapshots, so the backup will be downloaded again", "volume", v.name, "error", err)
+	}
+
 	s, exists := listing.Find(v.prepared.snapshot)
 	return exists && !s.IsUntrusted && !s.MayLackBlocks
 }
@@ -234,12 +253,12 @@ func (v *syncVolume) applyStaged(ctx context.Context, device *holder.Session) er
 	return v.withSession(ctx, func(s *holder.Session) error {
 		image, err := s.Open(v.prepared.snapshot)
 		if err != nil {
-			return err
+			return fmt.Errorf("open the snapshot that the backup was compared with: %w", err)
 		}
 
 		changes, err := s.Changes(v.prepared.snapshot, 0)
 		if err != nil {
-			return err
+			return fmt.Errorf("list the blocks changed since the comparison: %w", err)
 		}
 
 		changed := blocks.Set{}
@@ -282,7 +301,7 @@ func (d *Daemon) readDiskFiles(ctx context.Context, conn *volumepb.Conn, r *repl
 
 	image, _, err := mountd.Access(holder.Request{Action: holder.Stage, Group: q.Group})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("ask mountd for a temporary disk image: %w", err)
 	}
 	defer image.Close()
 

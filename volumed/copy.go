@@ -162,7 +162,7 @@ func (w *worker) copyFromSync(ctx context.Context, q *volumepb.Request) error {
 	}
 
 	tree := w.replica.Temporary()
-	defer func() { _ = disk.RemoveAll(tree) }() // repeated at the next start
+	defer disk.RemoveTemporary(tree)
 
 	size, _ := o.footprint()
 	err = w.withRoom(size, func() error {

@@ -25,6 +25,7 @@ import (
 	"colloid.net/internal/diskbudget"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/version"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
@@ -108,7 +109,10 @@ func (d *Daemon) load() error {
 
 	d.tidyHistories()
 	d.listener, err = fence.Listen(root, d.serveUser)
-	return err
+	if err != nil {
+		return fmt.Errorf("listen for workloads: %w", err)
+	}
+	return nil
 }
 
 // emptyTrash deletes a directory that has been renamed for deletion, in the background.
@@ -320,7 +324,11 @@ func (d *Daemon) mayDelete() error {
 // advertisedRoom returns the value of volumepb.Host.RoomMib.
 func (d *Daemon) advertisedRoom() *uint32 {
 	space, err := diskbudget.Measure(d.process.Directory)
-	if err != nil || space.Total == 0 {
+	if err != nil {
+		ratelog.Warn("cannot measure the free space, so the host reports none", "error", err)
+		return nil
+	}
+	if space.Total == 0 {
 		return nil
 	}
 

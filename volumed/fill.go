@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
@@ -66,7 +67,7 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 	// On btrfs, nothing can be renamed into the live directory from outside. Snapshots skip names that begin with a dot.
 	prefix := filepath.Join(g.live(), ".fill."+q.Volume+".")
 	tree := fmt.Sprint(prefix, rand.Uint64())
-	defer func() { _ = disk.RemoveAll(tree) }()
+	defer disk.RemoveTemporary(tree)
 
 	if err := os.Mkdir(tree, 0o700); err != nil {
 		return err
@@ -90,7 +91,7 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 		// No other fill of this volume can succeed now, so what a crash has left of one may go.
 		leftovers, _ := filepath.Glob(prefix + "*")
 		for _, path := range leftovers {
-			_ = disk.RemoveAll(path) // it only takes space
+			disk.RemoveTemporary(path)
 		}
 
 		noteFill(w.replica, q, note)
@@ -108,7 +109,7 @@ func (v *syncVolume) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 		if err := disk.RemoveAll(tree); err != nil {
 			return err
 		}
-		defer func() { _ = disk.RemoveAll(tree) }() // the next mount tries again
+		defer disk.RemoveTemporary(tree)
 
 		note, err := receiveArchive(conn, tree, 0)
 		if disk.IsFull(err) {
@@ -140,7 +141,9 @@ func checkFill(q *volumepb.Request, root string) error {
 // installVolume durably moves the requested volume from tree to root, unless root has it.
 func installVolume(q *volumepb.Request, tree, root string) error {
 	unpacked := filepath.Join(tree, q.Volume)
-	_ = unix.Lsetxattr(unpacked, fingerprintAttribute, q.Data, 0) // without it, apply cannot notice a changed source
+	if err := unix.Lsetxattr(unpacked, fingerprintAttribute, q.Data, 0); err != nil {
+		ratelog.Warn("cannot record the source of a volume, so apply will not notice if the source changes", "error", err)
+	}
 	if err := disk.Rename(unpacked, filepath.Join(root, q.Volume), unix.RENAME_NOREPLACE); err != nil {
 		return fmt.Errorf("add %s: %w", q.Volume, err)
 	}

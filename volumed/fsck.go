@@ -3,6 +3,7 @@ package volumed
 import (
 	"context"
 	"errors"
+	"log/slog"
 
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/holder"
@@ -32,7 +33,11 @@ func (v *syncVolume) repair(ctx context.Context, q *volumepb.Request, result *vo
 		return err
 	}
 
-	present, _ := v.measure(ctx) // the damage may rule that out
+	present, err := v.measure(ctx)
+	if err != nil {
+		slog.Info("cannot measure the volume before its repair", "volume", v.name, "error", err)
+	}
+
 	d, err := v.detach(ctx)
 	if err != nil {
 		return err

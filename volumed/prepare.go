@@ -210,7 +210,7 @@ func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
 func (d *Daemon) receiveChain(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, q *volumepb.Request,
 	result *volumepb.Reply, exclusively func(work func() error) error) error {
 	directory := r.Temporary()
-	defer func() { _ = disk.RemoveAll(directory) }() // repeated at the next start
+	defer disk.RemoveTemporary(directory)
 
 	store, err := cas.Open(directory)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -53,6 +55,7 @@ func (f idleFile) Write(p []byte) (int, error) {
 func (d *Daemon) connect(s *helper.Session, c *volumepb.Connect) error {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
+		ratelog.Warn("cannot create a socket for a stream", "error", err)
 		return nil // meshd's request times out
 	}
 
@@ -251,7 +254,11 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 		reply.Error = describe(err)
 		reply.Temporary = isTemporary(err)
 		reply.NoSpace = errors.Is(err, holder.ErrNoSpace)
-		if conn.Send(reply) != nil || byOperator {
+		if err := conn.Send(reply); err != nil {
+			slog.Debug("cannot send a reply", "operation", q.Operation, "error", err)
+			return
+		}
+		if byOperator {
 			return
 		}
 	}
@@ -395,7 +402,7 @@ func (w *worker) restore(ctx context.Context, q *volumepb.Request) error {
 	}
 
 	tree := w.replica.TakeStaged()
-	defer func() { _ = disk.RemoveAll(tree) }()
+	defer disk.RemoveTemporary(tree)
 
 	if err := w.replace(ctx, tree, undoReasonOf(q), labelOf(q)); err != nil {
 		return err
@@ -449,7 +456,7 @@ func (w *worker) replace(ctx context.Context, tree, undoReason string, label *vo
 
 func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request) error {
 	tree := g.replica.Temporary()
-	defer func() { _ = disk.RemoveAll(tree) }()
+	defer disk.RemoveTemporary(tree)
 
 	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"time"
 
 	"colloid.net/ipc/volumepb"
@@ -82,13 +83,19 @@ func (d *device) attach(work func(root string) error) error {
 }
 
 // release lets the workloads start again. If that fails, they get the next mount.
-func (d *device) release() { _ = d.ask(holder.Release, nil) }
+func (d *device) release() {
+	if err := d.ask(holder.Release, nil); err != nil {
+		slog.Warn("cannot release the volume, so its workloads wait for the next mount", "volume", d.volume.name, "error", err)
+	}
+}
 
 // reopen mounts and releases the volume, after work that has left no intent behind.
 func (d *device) reopen() {
-	if d.ask(holder.Attach, nil) == nil {
-		d.release()
+	if err := d.ask(holder.Attach, nil); err != nil {
+		slog.Warn("cannot mount the volume again, so its workloads wait for the next mount", "volume", d.volume.name, "error", err)
+		return
 	}
+	d.release()
 }
 
 // e2fsck checks or repairs the file system, and puts the verdict into a reply.
@@ -99,7 +106,10 @@ func (d *device) e2fsck(action holder.Action, reply *volumepb.Reply) error {
 func (a accessed) readVerdict(reply *volumepb.Reply) (err error) {
 	reply.Clean = a.grant.Clean
 	reply.Data, err = io.ReadAll(io.LimitReader(a.file, 2*holder.CheckOutputMax))
-	return err
+	if err != nil {
+		return fmt.Errorf("read the output of e2fsck: %w", err)
+	}
+	return nil
 }
 
 // atomically keeps all that write does to the volume, or nothing. The device first grows to size bytes. After an error, the volume
@@ -133,7 +143,13 @@ func (d *device) abandon(cause error, undo holder.Undo) error {
 	if undo.Discard {
 		return errors.New(text + "; the data is now incomplete, so the workloads stay stopped until a restore or an import succeeds")
 	}
-	if d.ask(holder.Detach, nil) != nil || d.call((*holder.Session).Abandon) != nil {
+
+	err := d.ask(holder.Detach, nil)
+	if err == nil {
+		err = d.call((*holder.Session).Abandon)
+	}
+	if err != nil {
+		slog.Warn("cannot undo a failed import yet", "volume", d.volume.name, "error", err)
 		return errors.New(text + "; the workloads wait until the volume's owner has brought back the previous data")
 	}
 

@@ -361,7 +361,7 @@ func (v *syncVolume) importFiles(ctx context.Context, q *volumepb.Request, bytes
 
 	return v.replace(ctx, q, 0, bytes+formatBytes, func(d *device) error {
 		if err := d.call(func(s *holder.Session) error { return s.Zero(0, math.MaxInt64) }); err != nil {
-			return err
+			return fmt.Errorf("erase the volume: %w", err)
 		}
 		if err := d.ask(holder.Erase, nil); err != nil {
 			return err

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/holder"
 	"colloid.net/volumed/replica"
@@ -81,8 +83,13 @@ func (c *contents) snapshot(why replica.Purpose) holder.Snapshot {
 func (v *syncVolume) measure(ctx context.Context) (c contents, err error) {
 	err = v.daemon.borrowMount(ctx, v.name, holder.Sync, func(root string, grant holder.Grant) error {
 		c.withheld = grant.Withheld
-		c.volumes, _ = volumesIn(root) // damage must prevent neither a snapshot nor a restore
-		return unix.Statfs(root, &c.Statfs_t)
+		volumes, err := volumesIn(root)
+		if err != nil { // damage must prevent neither a snapshot nor a restore
+			ratelog.Warn("cannot list the directories of a volume", "volume", v.name, "error", err)
+		}
+
+		c.volumes = volumes
+		return os.NewSyscallError("statfs", unix.Statfs(root, &c.Statfs_t))
 	})
 	return c, err
 }
@@ -172,6 +179,9 @@ func (v *syncVolume) snapshotIfDue(ctx context.Context, want *volumepb.History) 
 	if err == nil {
 		_, err = v.snapshot(ctx, scheduled, round.Unix())
 	}
+	if err != nil && ctx.Err() == nil {
+		ratelog.Warn("cannot take a scheduled snapshot yet", "volume", v.name, "error", err)
+	}
 	v.schedule.finish(err)
 }
 
@@ -213,7 +223,11 @@ func (v *syncVolume) requestedSnapshot(ctx context.Context, q *volumepb.Request,
 
 func (v *syncVolume) snapshotFor(ctx context.Context, q *volumepb.Request, why replica.Purpose) (taken holder.Snapshot, err error) {
 	if q.Since != 0 && v.last.time.After(time.Unix(0, q.Since)) {
-		listing, _ := v.list(ctx) // a new snapshot will do too
+		listing, err := v.list(ctx)
+		if err != nil {
+			ratelog.Warn("cannot list the snapshots, so a new one is taken", "volume", v.name, "error", err)
+		}
+
 		if recent, exists := listing.Find(v.last.id); exists && !recent.IsUntrusted {
 			return recent, nil
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -189,6 +190,7 @@ func (d *Daemon) borrowMount(ctx context.Context, group string, action holder.Ac
 
 	mount, err := holder.Dial(d.mountDirectory(group))
 	if err != nil {
+		slog.Debug("cannot connect to the volume's holder", "volume", group, "error", err)
 		return errNotOwner
 	}
 	return borrow(ctx, mount, holder.Request{Action: action}, work)
@@ -277,5 +279,8 @@ func unpackArchive(archive io.Reader, tree string, reserve int64) (note string, 
 	}
 
 	_, err = io.Copy(io.Discard, archive) // the sender confirms that it read all of its input
-	return note, err
+	if err != nil {
+		return note, fmt.Errorf("read the end of the archive: %w", err)
+	}
+	return note, nil
 }

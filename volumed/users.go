@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/fence"
 )
 
@@ -221,8 +222,11 @@ func (u *users) serve(conn fence.Conn, attach *fence.Attach) {
 		}
 	})
 
-	if self.process != "" && os.WriteFile(filepath.Join(u.directory, self.process), nil, 0o600) != nil {
-		return
+	if self.process != "" {
+		if err := os.WriteFile(filepath.Join(u.directory, self.process), nil, 0o600); err != nil {
+			ratelog.Warn("cannot record a workload, so it may not use its volume yet", "error", err)
+			return
+		}
 	}
 
 	signal(self.wake)

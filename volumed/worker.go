@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -380,7 +381,12 @@ func (w *worker) copyHead(target cas.Hash) error {
 
 		// The owner commits the snapshot when it hears of it, which must not wait for the history.
 		w.publish()
-		w.missed, _ = w.replica.MissedHistory(peer) // asked again with the next snapshot
+		missed, err := w.replica.MissedHistory(peer)
+		if err != nil {
+			ratelog.Warn("cannot look for missed snapshots until the next one arrives", "volume", w.name, "error", err)
+		}
+
+		w.missed = missed
 		return nil
 	})
 }
@@ -447,8 +453,12 @@ func (w *worker) repair(ctx context.Context) {
 	w.damage = w.replica.Repair(func(yield func(replica.Peer) bool) {
 		more := true
 		for _, cell := range w.want.Peers {
-			if more { // an unreachable peer is skipped
-				_ = w.withPeer(ctx, cell, func(peer replica.Peer) error { more = yield(peer); return nil })
+			err := w.withPeer(ctx, cell, func(peer replica.Peer) error { more = yield(peer); return nil })
+			if err != nil {
+				ratelog.Warn("cannot reach a peer for a repair", "volume", w.name, "cell", fmt.Sprintf("%016x", cell), "error", err)
+			}
+			if !more {
+				return
 			}
 		}
 	})
@@ -495,9 +505,15 @@ func (w *worker) maintain() {
 		w.scrubbed = info.ModTime()
 		return
 	} else if err == nil {
-		w.daemon.workers.Go(func() { _ = w.replica.Verify(w.daemon.ctx) }) // a fault triggers a repair
+		w.daemon.workers.Go(func() {
+			if err := w.replica.Verify(w.daemon.ctx); err != nil && w.daemon.ctx.Err() == nil {
+				ratelog.Warn("cannot verify all chunks", "volume", w.name, "error", err)
+			}
+		})
 	}
 
 	w.scrubbed = time.Now()
-	_ = os.WriteFile(stamp, []byte("\n"), 0o600) // at worst the next scrub comes early
+	if err := os.WriteFile(stamp, []byte("\n"), 0o600); err != nil {
+		ratelog.Warn("cannot record the time of a scrub, so the next one may come early", "volume", w.name, "error", err)
+	}
 }

@@ -46,11 +46,11 @@ func copyMembers(to io.Writer, differences io.Reader, volume string) error {
 		case err == io.EOF:
 			return nil
 		case err != nil:
-			return err
+			return fmt.Errorf("read the archive of changes: %w", err)
 		case path.Dir(header.Name) == volume:
 			isFound = true
 			if _, err := io.Copy(to, archive); err != nil {
-				return err
+				return fmt.Errorf("copy the changes: %w", err)
 			}
 		case isFound:
 			return nil
@@ -82,7 +82,7 @@ func dumpChain(ctx context.Context, from storage, pieces []*entry, volume string
 		return &pieceError{pieces[0], file, err}
 	}
 	if _, err := protodelim.MarshalTo(to, &volumepb.Delta{End: true}); err != nil {
-		return err
+		return fmt.Errorf("end the full backup's archive: %w", err)
 	}
 
 	return eachFile(ctx, from, pieces[1:], differencesFile, copyPiece)
@@ -202,7 +202,7 @@ func (u *unit) verify(ctx context.Context, known catalog, s state) (isDamaged bo
 	request.Content, _ = hex.DecodeString(s.Content) // no chain leads to an invalid one
 	err = v.exchange(ctx, request, func(conn *volumepb.Conn) error {
 		if err := conn.Send(request); err != nil {
-			return err
+			return fmt.Errorf("ask volumed to verify the backup: %w", err)
 		}
 
 		go func() {

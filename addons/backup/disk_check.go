@@ -60,13 +60,13 @@ func compareSample(ctx context.Context, from storage, known catalog, s state, d 
 
 	changed, err := d.changes(pieces[0].checkpoint.Content)
 	if err != nil {
-		return err
+		return fmt.Errorf("list the blocks changed since the full backup: %w", err)
 	}
 
 	offsets := chooseSample(segments, changed, d.used())
 	sums, err := d.hash(offsets)
 	if err != nil {
-		return err
+		return fmt.Errorf("hash a sample of the volume's blocks: %w", err)
 	}
 
 	rebuilt := map[int64][]byte{}

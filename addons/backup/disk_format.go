@@ -52,10 +52,13 @@ func parseMemberName(name string) (offset int64, sum checksum, err error) {
 // writeMember adds a file to an archive. Equal files give equal bytes, so that restic stores them once.
 func writeMember(archive *tar.Writer, name string, data []byte) error {
 	if err := archive.WriteHeader(&tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600}); err != nil {
-		return err
+		return fmt.Errorf("write the header of %s: %w", name, err)
 	}
 	_, err := archive.Write(data)
-	return err
+	if err != nil {
+		return fmt.Errorf("write %s: %w", name, err)
+	}
+	return nil
 }
 
 // readMember reads and verifies a member of a part or a difference. buffer has the size of a segment. data is nil for zeros.
@@ -81,7 +84,7 @@ func readMember(archive io.Reader, header *tar.Header, buffer []byte) (place blo
 
 	data = buffer[:place.Length]
 	if _, err := io.ReadFull(archive, data); err != nil {
-		return place, nil, err
+		return place, nil, fmt.Errorf("read %.200q: %w", header.Name, err)
 	}
 	if sha256.Sum256(data) != sum {
 		return place, nil, fmt.Errorf("the blocks at byte %d do not match their hash", place.Offset)
@@ -145,7 +148,10 @@ func parseManifest(text io.Reader) (manifest, error) {
 		m[offset] = segment{sum, strings.Clone(part)}
 	}
 
-	return m, lines.Err()
+	if err := lines.Err(); err != nil {
+		return nil, fmt.Errorf("read the manifest: %w", err)
+	}
+	return m, nil
 }
 
 // writeDifference adds the blocks that have changed since an earlier snapshot to differencesFile, and returns their bytes. A

@@ -96,7 +96,7 @@ func (a *assembler) readDifference(file io.Reader) error {
 		case err == io.EOF:
 			return fmt.Errorf("the changes of %s are incomplete", a.volume)
 		case err != nil:
-			return err
+			return fmt.Errorf("read the archive of changes: %w", err)
 		case path.Dir(header.Name) != a.volume:
 			continue
 		case path.Base(header.Name) == endMember:
@@ -117,7 +117,7 @@ func (a *assembler) readPart(file io.Reader, wanted manifest) error {
 			return fmt.Errorf("%d segments are missing", len(wanted))
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("read the archive of segments: %w", err)
 		}
 
 		offset, sum, err := parseMemberName(header.Name)

@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"context"
 	"crypto/sha256"
+	"fmt"
 	"io"
 	"log/slog"
 	"maps"
@@ -49,7 +50,7 @@ func (c *checkpointer) save(ctx context.Context) (err error) {
 	if c.previous != nil {
 		c.changed, err = c.disk.changes(c.previous.checkpoint.Content)
 		if err != nil {
-			return err
+			return fmt.Errorf("list the blocks changed since the last full backup: %w", err)
 		}
 	}
 
@@ -148,7 +149,7 @@ func (c *checkpointer) reuse(stored manifest, changed blocks.Set) error {
 
 	sums, err := c.disk.hash(doubtful)
 	if err != nil {
-		return err
+		return fmt.Errorf("hash the segments that may have changed: %w", err)
 	}
 
 	for i, offset := range doubtful {
@@ -167,7 +168,7 @@ func (c *checkpointer) savePart(ctx context.Context, offsets []int64) error {
 		for _, offset := range offsets {
 			began := time.Now()
 			if err := c.fill(data, offset); err != nil {
-				return err
+				return fmt.Errorf("read the segment at byte %d: %w", offset, err)
 			}
 			if c.rest != nil {
 				c.rest(time.Since(began))
@@ -178,7 +179,10 @@ func (c *checkpointer) savePart(ctx context.Context, offsets []int64) error {
 				return err
 			}
 		}
-		return archive.Close()
+		if err := archive.Close(); err != nil {
+			return fmt.Errorf("finish the archive of segments: %w", err)
+		}
+		return nil
 	}
 
 	added, err := c.storage.save(ctx, c.cluster, segmentsFile, []string{tagBackup + id}, write)

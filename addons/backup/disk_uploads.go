@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -164,7 +165,12 @@ func (s source) openAnyDisk(ctx context.Context, state *api.BackupVolume) (*remo
 	defer v.close()
 
 	reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true}, nil)
-	if err == nil && describeSnapshot(state, reply) == nil {
+	if err == nil {
+		err = describeSnapshot(state, reply)
+	}
+	if err != nil {
+		ratelog.Warn("cannot take a snapshot, so the backup reads the present data", "volume", state.Name, "error", err)
+	} else {
 		if d, err := s.openDisk(ctx, state.Name, reply.Result.Id); !errors.Is(err, errSnapshotGone) {
 			return d, err
 		}

@@ -108,7 +108,7 @@ func (s source) openBlob(ctx context.Context, cell string, digest [32]byte) (io.
 	id, _ := strconv.ParseUint(cell, 16, 64) // meshd formatted it
 	stream, err := s.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBlob, Cell: id, Name: "blob"})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("connect to cell %s: %w", cell, err)
 	}
 	context.AfterFunc(ctx, func() { stream.Close() })
 
@@ -143,7 +143,7 @@ type blobOpener = func(imagearchive.Blob) (io.ReadCloser, error)
 func writeImage(to io.Writer, spec *workload.Spec, open blobOpener) error {
 	blobs, err := imagearchive.Walk(spec.ImageDigest, open)
 	if err != nil {
-		return err
+		return fmt.Errorf("list the image's layers: %w", err)
 	}
 	if len(blobs) == 1 {
 		return copyBlob(to, blobs[0], open)
@@ -161,20 +161,23 @@ func writeImage(to io.Writer, spec *workload.Spec, open blobOpener) error {
 
 	archive := tar.NewWriter(to)
 	if err := imagearchive.BeginLayout(archive, spec.Image, descriptor); err != nil {
-		return err
+		return fmt.Errorf("write the image's index: %w", err)
 	}
 
 	for _, blob := range blobs {
 		name := fmt.Sprintf("blobs/sha256/%x", blob.Digest)
 		if err := archive.WriteHeader(&tar.Header{Name: name, Size: blob.Size, Mode: 0o644}); err != nil {
-			return err
+			return fmt.Errorf("write the header of %s: %w", name, err)
 		}
 		if err := copyBlob(archive, blob, open); err != nil {
 			return err
 		}
 	}
 
-	return archive.Close()
+	if err := archive.Close(); err != nil {
+		return fmt.Errorf("finish the image's archive: %w", err)
+	}
+	return nil
 }
 
 // Limits of the blobs whose size no manifest declares.
@@ -193,7 +196,7 @@ func copyBlob(to io.Writer, blob imagearchive.Blob, open blobOpener) error {
 
 	hash := sha256.New()
 	if _, err := io.Copy(io.MultiWriter(to, hash), io.LimitReader(content, cmp.Or(blob.Size, programSizeMax))); err != nil {
-		return err
+		return fmt.Errorf("copy blob %x: %w", blob.Digest, err)
 	}
 	if [32]byte(hash.Sum(nil)) != blob.Digest {
 		return fmt.Errorf("blob sha256:%x does not match its digest", blob.Digest)

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"math"
 	"net/url"
 	"path/filepath"
@@ -80,7 +81,7 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 		return Policy{}, err
 	}
 	if err := p.validate(); err != nil {
-		return Policy{}, errors.New(name + ": " + err.Error())
+		return Policy{}, fmt.Errorf("%s: %w", name, err)
 	}
 
 	return p, nil

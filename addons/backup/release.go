@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"fmt"
 	"slices"
 
 	"colloid.net/internal/workload"
@@ -12,7 +13,7 @@ import (
 func useServingRelease(client *api.Client, project string, definitions []*definition) error {
 	var releases []api.Release
 	if err := client.DoJSON(api.CodeReleases, []byte(project), &releases); err != nil {
-		return err
+		return fmt.Errorf("list the releases of %s: %w", project, err)
 	}
 
 	markMixture(definitions, releases)
@@ -57,7 +58,7 @@ func useServingRelease(client *api.Client, project string, definitions []*defini
 
 		encoded, err := workload.Encode(spec)
 		if err != nil {
-			return err
+			return fmt.Errorf("encode the serving revision: %w", err)
 		}
 
 		d.secretsOf = d.spec.EnvironmentDigest
@@ -153,17 +154,17 @@ func (d *definition) readEnvironment(client *api.Client) ([]byte, error) {
 
 	old, err := workload.DecodeEnvironment(encoded)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("decode the environment: %w", err)
 	}
 
 	encoded, err = client.Do(api.CodeBackupEnvironment, append(d.secretsOf[:], d.Key...))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the current secrets: %w", err)
 	}
 
 	present, err := workload.DecodeEnvironment(encoded)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("decode the current secrets: %w", err)
 	}
 
 	old.KeepSecrets(present)

@@ -19,6 +19,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"colloid.net/internal/ratelog"
 )
 
 const (
@@ -93,7 +95,9 @@ func (r *repository) sftpOption(log string) (string, error) {
 	}
 
 	// ssh exits if it cannot open its log, but a restore must work on a disk that is full or read-only.
-	if os.WriteFile(filepath.Join(r.directory, log), nil, 0o600) == nil {
+	if err := os.WriteFile(filepath.Join(r.directory, log), nil, 0o600); err != nil {
+		ratelog.Warn("cannot create the log of ssh, so its errors may lack their cause", "error", err)
+	} else {
 		ssh += " -E " + log
 	}
 

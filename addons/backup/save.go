@@ -405,7 +405,10 @@ func (j *job) writeDifferences(ctx context.Context, w io.Writer, captures []*cap
 		}
 	}
 
-	return archive.Close()
+	if err := archive.Close(); err != nil {
+		return fmt.Errorf("finish the archive of changes: %w", err)
+	}
+	return nil
 }
 
 // writeFileDifference returns only the errors of the archive.
@@ -489,7 +492,7 @@ func writeDefinitions(w io.Writer, definitions []definition) error {
 			return err
 		}
 		if err := encoder.Encode(d.BackupDefinition); err != nil {
-			return err
+			return fmt.Errorf("write the definition of %s: %w", d.Key, err)
 		}
 		separator = ","
 	}

@@ -32,6 +32,7 @@ func (u *unit) accept(ctx context.Context) {
 		group.Go(func() {
 			for ctx.Err() == nil {
 				if err := u.acceptOne(ctx); err != nil {
+					slog.Debug("cannot accept a request", "error", err)
 					sleep(ctx, reportInterval) // meshd is restarting
 				}
 			}
@@ -53,7 +54,7 @@ func (u *unit) acceptOne(ctx context.Context) error {
 
 	_, argument, err := api.ReadFrame(input, argumentMax, nil)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the request: %w", err)
 	}
 
 	timeout.Stop()
@@ -89,7 +90,10 @@ func (u *unit) awaitRequest(ctx context.Context) (stream *api.Stream, input *buf
 	context.AfterFunc(ctx, func() { stream.Close() })
 	input = bufio.NewReader(stream)
 	line, err := input.ReadSlice('\n')
-	return stream, input, strings.TrimSpace(string(line)), err
+	if err != nil {
+		return nil, nil, "", fmt.Errorf("wait for a request: %w", err)
+	}
+	return stream, input, strings.TrimSpace(string(line)), nil
 }
 
 // frameWriter writes the payload of a reply.

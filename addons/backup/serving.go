@@ -69,7 +69,7 @@ func (d *definition) useCompleted(client *api.Client, w *api.WorkloadStatus) err
 
 	var releases []api.Release
 	if err := client.DoJSON(api.CodeReleases, []byte(d.spec.Project), &releases); err != nil {
-		return err
+		return fmt.Errorf("list the releases of %s: %w", d.spec.Project, err)
 	}
 
 	for _, release := range releases {
@@ -92,7 +92,7 @@ func (d *definition) useCompleted(client *api.Client, w *api.WorkloadStatus) err
 func wasSigned(client *api.Client, key string, encoded []byte) (bool, error) {
 	var view trust.View
 	if err := client.DoJSON(api.CodeTrust, []byte(key), &view); err != nil {
-		return false, err
+		return false, fmt.Errorf("read the signatures of %s: %w", key, err)
 	}
 	return view.Root.IsZero() || slices.Contains(view.History[key], sha256.Sum256(encoded)), nil
 }
@@ -119,7 +119,7 @@ func readLastGood(client *api.Client, key string) (*workload.Spec, error) {
 	var entries api.Entries
 	err := client.DoJSON(api.CodeGet, []byte("rollout."+name+".good"), &entries)
 	if err != nil && !errors.Is(err, api.ErrNotFound) {
-		return nil, err
+		return nil, fmt.Errorf("read the last good revision of %s: %w", name, err)
 	}
 
 	for _, v := range entries.Entries {

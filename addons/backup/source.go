@@ -47,7 +47,7 @@ func (s source) status() (status *api.Status, err error) {
 func (s source) sync(report api.BackupHost) (turn api.BackupTurn, err error) {
 	payload, err := json.Marshal(report)
 	if err != nil {
-		return turn, err
+		return turn, fmt.Errorf("encode the report: %w", err)
 	}
 	err = s.with(func(client *api.Client) error { return client.DoJSON(api.CodeBackupSync, payload, &turn) })
 	return turn, err
@@ -71,7 +71,7 @@ func (s source) definitions(status *api.Status) (all []definition, err error) {
 		for _, kind := range []workload.Kind{workload.KindStateful, workload.KindSpread, workload.KindWasm, workload.KindJob} {
 			var list api.KeyList
 			if err := client.DoJSON(api.CodeList, []byte(kind+"."), &list); err != nil {
-				return err
+				return fmt.Errorf("list the workloads: %w", err)
 			}
 
 			for _, key := range slices.Sorted(slices.Values(list.Keys)) {
@@ -138,7 +138,7 @@ func (d *definition) noteProblem(err error) {
 func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 	var entries api.Entries
 	if err := client.DoJSON(api.CodeGet, []byte(key), &entries); err != nil && !errors.Is(err, api.ErrNotFound) {
-		return d, err
+		return d, fmt.Errorf("read the definition of %s: %w", key, err)
 	}
 
 	for _, v := range entries.Entries {
@@ -176,12 +176,12 @@ func (d *definition) addEnvironment(client *api.Client) (err error) {
 func (d *definition) addReadableFields() error {
 	environment, err := workload.DecodeEnvironment(d.Environment)
 	if err != nil {
-		return err
+		return fmt.Errorf("decode the environment: %w", err)
 	}
 
 	whole, err := workload.Join(d.spec, environment.Launch)
 	if err != nil {
-		return err
+		return fmt.Errorf("add the environment to the definition: %w", err)
 	}
 
 	d.Text = workload.Format(d.Key, whole)

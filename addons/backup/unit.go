@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/safepath"
 	"colloid.net/ipc/api"
 )
@@ -108,8 +109,14 @@ func newUnit(cell source, policy Policy, directory string) *unit {
 		schedule: schedule{policy: policy}, state: api.BackupIdle,
 	}
 
-	text, _ := os.ReadFile(filepath.Join(directory, memoryFile)) // absent at first
-	if json.Unmarshal(text, &u.remembered) == nil && u.remembered.Destination == policy.Destination {
+	text, err := os.ReadFile(filepath.Join(directory, memoryFile))
+	if err == nil {
+		err = json.Unmarshal(text, &u.remembered)
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		slog.Warn("cannot read the record of earlier backups, so the schedule starts again", "error", err)
+	}
+	if err == nil && u.remembered.Destination == policy.Destination {
 		u.schedule.memory = u.remembered
 	}
 
@@ -179,7 +186,8 @@ func (u *unit) report(policyErr error) {
 
 	turn, err := u.source.sync(report)
 	if err != nil {
-		return // meshd is restarting, or is catching up
+		ratelog.Warn("cannot report to meshd, which may be starting", "error", err)
+		return
 	}
 
 	u.update(func(s *schedule, now time.Time) {

@@ -59,7 +59,7 @@ func configureThreads() error {
 
 	path, err := os.Executable() // the process keeps its name, which it would lose with /proc/self/exe
 	if err != nil {
-		return err
+		return fmt.Errorf("find the program's own file: %w", err)
 	}
 
 	return fmt.Errorf("start %s again: %w", path, unix.Exec(path, os.Args, os.Environ()))

@@ -58,7 +58,7 @@ func (w *Writer) Put(offset int64, data []byte) error {
 		for record.Data = range slices.Chunk(run.In(data, offset), recordMax) {
 			w.checksum.add(record.Offset, record.Data)
 			if _, err := protodelim.MarshalTo(w.output, record); err != nil {
-				return err
+				return fmt.Errorf("send blocks: %w", err)
 			}
 			record.Offset += recordMax
 		}
@@ -74,7 +74,7 @@ func (w *Writer) Abandon(fallback string) error { return w.send(&volumepb.Blocks
 
 func (w *Writer) send(record *volumepb.Blocks) error {
 	if _, err := protodelim.MarshalTo(w.output, record); err != nil {
-		return err
+		return fmt.Errorf("send a record of the disk image: %w", err)
 	}
 	return w.output.Flush()
 }

@@ -85,13 +85,13 @@ func (c Conn) Receive(message any, timeout time.Duration) error {
 func socket(directory string, use func(fd int, address *unix.SockaddrUnix) error) (*os.File, error) {
 	parent, err := unix.Open(directory, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, err
+		return nil, &os.PathError{Op: "open", Path: directory, Err: err}
 	}
 	defer unix.Close(parent)
 
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return nil, err
+		return nil, os.NewSyscallError("socket", err)
 	}
 	if err := use(fd, &unix.SockaddrUnix{Name: "/proc/self/fd/" + strconv.Itoa(parent) + "/fence.sock"}); err != nil {
 		unix.Close(fd)
@@ -107,12 +107,12 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 	listener, err := socket(directory, func(fd int, address *unix.SockaddrUnix) error {
 		os.Remove(address.Name)
 		if err := unix.Bind(fd, address); err != nil {
-			return err
+			return os.NewSyscallError("bind", err)
 		}
 		if err := unix.Chmod(address.Name, 0o600); err != nil {
-			return err
+			return os.NewSyscallError("chmod", err)
 		}
-		return unix.Listen(fd, 1024)
+		return os.NewSyscallError("listen", unix.Listen(fd, 1024))
 	})
 	if err != nil {
 		return nil, err
@@ -140,7 +140,9 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 
 // Dial connects to volumed and sends an Attach. It does not block.
 func Dial(directory, group string, pid int, token uint64) (Conn, error) {
-	file, err := socket(directory, func(fd int, address *unix.SockaddrUnix) error { return unix.Connect(fd, address) })
+	file, err := socket(directory, func(fd int, address *unix.SockaddrUnix) error {
+		return os.NewSyscallError("connect", unix.Connect(fd, address))
+	})
 	if err != nil {
 		return Conn{}, err
 	}

@@ -31,7 +31,7 @@ type deferredCommand struct {
 func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	var q api.VolumeRequest
 	if err := json.Unmarshal(payload, &q); err != nil {
-		reply(controller.Failure(api.ErrorInvalid, "invalid volume request"))
+		reply(controller.Failure(api.ErrorInvalid, "invalid volume request: "+err.Error()))
 		return
 	}
 

@@ -14,7 +14,7 @@ var layers = [][]string{
 	{"internal/imagearchive", "internal/dotdigest"},
 	{"internal/cmdline"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/images/builder"},
-	{"internal/background", "internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare"},
+	{"internal/background", "internal/safepath", "internal/diskbudget", "internal/canonjson", "internal/fairshare", "internal/ratelog"},
 	{"internal/audit", "internal/service", "internal/machineid", "internal/pressure"},
 	{"internal/policyfile"},
 	{"internal/hostnet/nft", "internal/hostnet/sysctl", "ipc/bpfpb", "ipc/gwpb", "ipc/vippool", "ipc/clusternet"},

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -57,9 +58,12 @@ func idlePercent(t *testing.T, processes func() []int) (total float64) {
 	before := usageByProgram(processes())
 	time.Sleep(period)
 
-	for program, usage := range usageByProgram(processes()) {
+	after := usageByProgram(processes())
+	for _, program := range slices.Sorted(maps.Keys(after)) {
+		usage := after[program]
 		percent := 100 * (usage.cpu - before[program].cpu).Seconds() / period.Seconds()
-		t.Logf("%-16s %.3f %% of a core", program, percent)
+		wakeups := float64(usage.wakeups-before[program].wakeups) / period.Seconds()
+		t.Logf("%-16s %.3f %% of a core, %.0f wake-ups a second", program, percent, wakeups)
 		total += percent
 	}
 

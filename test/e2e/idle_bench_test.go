@@ -71,13 +71,18 @@ func usageByProgram(pids []int) map[string]programUsage {
 	for _, pid := range pids {
 		binary, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
 		program := filepath.Base(binary)
-		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 
 		for _, path := range threads {
-			var running, waiting time.Duration
+			// A thread that has exited counts as zero.
+			var running time.Duration
+			text, _ := os.ReadFile(path + "/schedstat")
+			fmt.Sscan(string(text), &running)
+
 			var wakeups int
-			text, _ := os.ReadFile(path) // a thread that has exited counts as zero
-			fmt.Fscan(strings.NewReader(string(text)), &running, &waiting, &wakeups)
+			text, _ = os.ReadFile(path + "/status")
+			_, count, _ := strings.Cut(string(text), "\nvoluntary_ctxt_switches:")
+			fmt.Sscan(count, &wakeups)
 
 			sum := usage[program]
 			usage[program] = programUsage{cpu: sum.cpu + running, wakeups: sum.wakeups + wakeups}

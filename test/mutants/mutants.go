@@ -273,7 +273,7 @@ var mutants = []mutant{
 	{
 		name:  "blockd-file-sync-does-nothing",
 		file:  "volumed/blockd/files.go",
-		edits: []edit{{"f.control(unix.Fdatasync)", "error(nil)"}},
+		edits: []edit{{`f.control("fdatasync", unix.Fdatasync)`, "error(nil)"}},
 		suite: suite{"volumed/blockd", "TestSyncReachesTheKernel"},
 	},
 	{

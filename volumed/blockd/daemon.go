@@ -30,6 +30,7 @@ import (
 	"colloid.net/internal/machineid"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/pressure"
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/version"
 	"colloid.net/internal/workload"
@@ -121,11 +122,11 @@ func (d *Daemon) load() (err error) {
 	}
 
 	if err := machineid.SetAsideIfCopied(d.process.Directory, "key"); err != nil {
-		return err
+		return fmt.Errorf("check whether the state was copied from another host: %w", err)
 	}
 	d.key, err = loadKey(filepath.Join(d.process.Directory, "key"))
 	if err != nil {
-		return err
+		return fmt.Errorf("load the key: %w", err)
 	}
 	if err := os.MkdirAll(d.directoryOf(""), 0o700); err != nil {
 		return err
@@ -149,7 +150,7 @@ func (d *Daemon) load() (err error) {
 
 	holders, err := holder.Listen(d.process.Directory)
 	if err != nil {
-		return err
+		return fmt.Errorf("listen for mountd: %w", err)
 	}
 
 	context.AfterFunc(d.ctx, func() { holders.Close() })
@@ -177,7 +178,8 @@ func (d *Daemon) removeDraft(path string) {
 		}
 		return os.RemoveAll(path)
 	}
-	if remove() != nil {
+	if err := remove(); err != nil {
+		ratelog.Warn("cannot delete the files of a replica yet", "path", path, "error", err)
 		d.process.Cleanups.Go(path, remove)
 	}
 }
@@ -186,6 +188,10 @@ func (d *Daemon) removeDraft(path string) {
 func loadKey(path string) (ed25519.PrivateKey, error) {
 	seed, err := os.ReadFile(path)
 	if len(seed) != ed25519.SeedSize {
+		if !errors.Is(err, os.ErrNotExist) {
+			slog.Warn("replacing an unreadable key", "path", path, "bytes", len(seed), "error", err)
+		}
+
 		seed = make([]byte, ed25519.SeedSize)
 		rand.Read(seed)
 		err = safepath.WriteFile(path, seed, 0o600)
@@ -203,6 +209,7 @@ func accept(listener net.Listener, serve func(net.Conn)) {
 		case errors.Is(err, net.ErrClosed):
 			return
 		default:
+			ratelog.Warn("cannot accept a connection", "error", err)
 			time.Sleep(100 * time.Millisecond) // out of descriptors
 		}
 	}
@@ -258,6 +265,7 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 	var report holder.Report
 	descriptors, err := conn.Receive(&report)
 	if err != nil {
+		slog.Debug("a connection from mountd has ended before its first report", "error", err)
 		return
 	}
 	if len(descriptors) == 2 {
@@ -457,6 +465,7 @@ func (d *Daemon) advertiseRoom(host *blockpb.Host) {
 		space, err = diskbudget.Measure(d.process.Directory)
 	}
 	if err != nil {
+		ratelog.Warn("cannot measure the free space, so the host reports none", "error", err)
 		return
 	}
 

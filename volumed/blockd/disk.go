@@ -1,6 +1,8 @@
 package blockd
 
 import (
+	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -10,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/ratelog"
 	"colloid.net/volumed/blockd/replica"
 )
 
@@ -47,7 +50,8 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 
 	disk, err := diskbudget.Measure(h.directory)
 	if err != nil {
-		return replica.DiskSpace{} // a disk that does not answer has no room
+		ratelog.Warn("cannot measure the free space, so the disk counts as full", "error", err)
+		return replica.DiskSpace{}
 	}
 
 	size := diskbudget.Reserve.Of(disk.Total)
@@ -56,7 +60,7 @@ func (h *hostDisk) measure(v *volume, volumes int, borrow bool) replica.DiskSpac
 
 	kept := h.resizeReserve(disk)
 	h.missing.Store(max(0, size-kept))
-	disk, _ = diskbudget.Measure(h.directory)
+	disk, _ = diskbudget.Measure(h.directory) // the next call reports a failure
 
 	own := h.withoutReserve(disk)
 	space := replica.DiskSpace{Total: disk.Total, Room: own.Room(diskbudget.History), Reserve: min(size, kept+disk.Free)}
@@ -109,6 +113,7 @@ func (h *hostDisk) lend(v *volume, borrow bool) {
 func (h *hostDisk) resizeReserve(disk diskbudget.Disk) (bytes int64) {
 	opened, err := os.OpenFile(filepath.Join(h.directory, fileReserve), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
+		ratelog.Warn("cannot open the reserve of disk space", "error", err)
 		return 0
 	}
 	defer opened.Close()
@@ -123,10 +128,15 @@ func (h *hostDisk) resizeReserve(disk diskbudget.Disk) (bytes int64) {
 	wanted = max(wanted, min(diskbudget.Reserve.Of(disk.Total), present+disk.Room(diskbudget.Writes)))
 	switch isLent := h.borrower.Load() != nil; {
 	case isLent && present > 0:
-		_ = reserve.Truncate(0)
-		_ = reserve.Sync() // btrfs frees the space only with a commit
+		err = reserve.Truncate(0)
+		if err == nil {
+			err = reserve.Sync() // btrfs frees the space only with a commit
+		}
 	case !isLent && wanted > present:
-		_ = reserve.fallocate(0, 0, wanted)
+		err = reserve.fallocate(0, 0, wanted)
+	}
+	if err != nil {
+		ratelog.Warn("cannot resize the reserve of disk space", "error", err)
 	}
 
 	return reserve.allocated()
@@ -136,7 +146,9 @@ func (h *hostDisk) resizeReserve(disk diskbudget.Disk) (bytes int64) {
 func (h *hostDisk) removeReserve() {
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
-	_ = os.Remove(filepath.Join(h.directory, fileReserve)) // a host that never had a replica has none
+	if err := os.Remove(filepath.Join(h.directory, fileReserve)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		slog.Warn("cannot delete the reserve of disk space", "error", err)
+	}
 }
 
 // mayAllocate reports whether a volume may take some bytes. A follower outside the majority gets writes beyond its credit,
@@ -161,6 +173,7 @@ func (h *hostDisk) spendCushion(disk diskbudget.Disk, bytes int64) bool {
 
 	opened, err := os.OpenFile(filepath.Join(h.directory, fileReserve), os.O_RDWR, 0)
 	if err != nil {
+		ratelog.Warn("cannot open the reserve of disk space", "error", err)
 		return false
 	}
 	defer opened.Close()
@@ -168,11 +181,16 @@ func (h *hostDisk) spendCushion(disk diskbudget.Disk, bytes int64) bool {
 	reserve := file{opened}
 	info, err := reserve.Stat()
 	if err != nil {
+		ratelog.Warn("cannot measure the reserve of disk space", "error", err)
 		return false
 	}
 
 	freed := bytes + bytes/32
-	if info.Size()-freed < cushionStart(disk) || reserve.Truncate(info.Size()-freed) != nil {
+	if info.Size()-freed < cushionStart(disk) {
+		return false
+	}
+	if err := reserve.Truncate(info.Size() - freed); err != nil {
+		ratelog.Warn("cannot resize the reserve of disk space", "error", err)
 		return false
 	}
 

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/volumed/blockd/replica"
 )
 
@@ -77,9 +78,12 @@ func exportTo(files *replicaFiles, snapshot uint64, output *os.File) (flaws []st
 
 // lock keeps an export and a running replica from using the same files, until they are closed.
 func (f *replicaFiles) lock() error {
-	err := f.checkpoint.control(func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) })
+	err := f.checkpoint.control("lock", func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) })
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return errors.New("another blockd is using it; an export needs Colloid to be stopped on this host")
 	}
-	return nil // a file system without locks, such as a rescue mount, still works
+	if err != nil { // a file system without locks, such as a rescue mount, still works
+		ratelog.Warn("cannot lock the replica, so nothing keeps a second blockd from using it", "error", err)
+	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package blockd
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/safepath"
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/store"
@@ -68,7 +70,7 @@ func (f file) Punch(offset, length int64) error {
 }
 
 func (f file) fallocate(mode uint32, offset, length int64) error {
-	return f.control(func(fd int) error {
+	return f.control("fallocate", func(fd int) error {
 		for {
 			if err := unix.Fallocate(fd, mode, offset, length); err != unix.EINTR {
 				return err
@@ -90,37 +92,42 @@ func (f file) Evict(offset, length int64) {
 func (f file) Load(offset, length int64) { f.advise(offset, length, unix.FADV_WILLNEED) }
 
 func (f file) advise(offset, length int64, advice int) {
-	_ = f.control(func(fd int) error { return unix.Fadvise(fd, offset, length, advice) }) // only a hint
+	_ = f.control("fadvise", func(fd int) error { return unix.Fadvise(fd, offset, length, advice) }) // only a hint
 }
 
-func (f file) Sync() error { return f.control(unix.Fdatasync) }
+func (f file) Sync() error { return f.control("fdatasync", unix.Fdatasync) }
 
-// control calls use with the descriptor, which a concurrent Close cannot invalidate.
-func (f file) control(use func(fd int) error) error {
+// control calls use with the descriptor, which a concurrent Close cannot invalidate. An error names the operation and the file.
+func (f file) control(operation string, use func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {
-		return err
+		return os.NewSyscallError(operation, err)
 	}
 
 	var result error
-	if err := raw.Control(func(fd uintptr) { result = use(int(fd)) }); err != nil {
-		return err
+	err = raw.Control(func(fd uintptr) { result = use(int(fd)) })
+	if err := cmp.Or(err, result); err != nil {
+		return &os.PathError{Op: operation, Path: f.Name(), Err: err}
 	}
 
-	return result
+	return nil
 }
 
 // allocated returns the bytes that the file takes on disk, or 0 if that is unknown.
 func (f file) allocated() int64 {
 	var stat unix.Stat_t
-	_ = f.control(func(fd int) error { return unix.Fstat(fd, &stat) })
+	if err := f.control("stat", func(fd int) error { return unix.Fstat(fd, &stat) }); err != nil {
+		ratelog.Warn("cannot measure a file, so it counts as empty", "error", err)
+	}
 	return stat.Blocks * 512
 }
 
 // extend gives a sparse file at least a length. Unlike a truncation, that cannot undo a concurrent write.
 func (f file) extend(length int64) {
 	if info, err := f.Stat(); err == nil && info.Size() < length {
-		_ = f.fallocate(0, length-1, 1) // a short file only causes a needless verification
+		if err := f.fallocate(0, length-1, 1); err != nil {
+			ratelog.Warn("cannot extend a file, so the next start verifies the replica", "error", err)
+		}
 	}
 }
 
@@ -287,7 +294,7 @@ func fillLog(log file) error {
 	}
 
 	// The writes have left large folios in the page cache, which would make each small record a large write.
-	return log.control(func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })
+	return log.control("fadvise", func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })
 }
 
 // newReplicaID avoids 0 and the highest numbers, which Raft reserves.

@@ -3,6 +3,7 @@ package blockd
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -141,7 +142,7 @@ func (h *history) open(config undo.Config) error {
 	if recovery.LostRoot {
 		slog.Error("the list of snapshots was damaged on all replicas, so the snapshots are lost", "volume", v.group)
 		if err := log.SetLoss(undo.Loss{Time: time.Now().UnixNano()}); err != nil {
-			return err
+			return fmt.Errorf("record the loss of the snapshots: %w", err)
 		}
 	}
 	if recovery.RebuiltBitmap {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/retention"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/undo"
@@ -136,13 +137,17 @@ func (j *janitor) expire() bool {
 	r, loss := j.rank(), j.log.State().Loss
 	isReplacement := func(s rankedSnapshot) bool { return s.Kind == retention.Manual && s.Time.UnixNano() > loss.Time }
 	if loss.Time != 0 && slices.ContainsFunc(r, isReplacement) {
-		_ = j.log.SetLoss(undo.Loss{}) // fails only if the mount has ended
+		if err := j.log.SetLoss(undo.Loss{}); err != nil && !endsMount(err) {
+			ratelog.Warn("cannot clear the record of a lost snapshot yet", "volume", j.mount.volume.group, "error", err)
+		}
 	}
 
 	var hasDeleted bool
 	for _, s := range r.expired() {
-		if j.log.Delete(s.id) == nil {
+		if err := j.log.Delete(s.id); err == nil {
 			hasDeleted = true
+		} else if !endsMount(err) {
+			ratelog.Warn("cannot delete an expired snapshot yet", "volume", j.mount.volume.group, "error", err)
 		}
 	}
 	return hasDeleted
@@ -225,7 +230,8 @@ func (j *janitor) evict(snapshots ranking) {
 		}
 
 		// A failure means that the snapshot or the mount is gone, or that a rollback now needs the snapshot.
-		if j.log.Evict(s.id, loss) != nil {
+		if err := j.log.Evict(s.id, loss); err != nil {
+			ratelog.Warn("cannot delete a snapshot to free disk space", "volume", j.mount.volume.group, "error", err)
 			continue
 		}
 

@@ -79,7 +79,9 @@ func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 	defer func() { _ = unix.Munmap(memory) }() // cannot fail for a whole mapping
 
 	// A page fault while this process is being killed would fail a request. The holder keeps the pages in memory too.
-	_ = unix.Mlock(memory)
+	if err := unix.Mlock(memory); err != nil {
+		slog.Debug("cannot lock the memory of a mount", "volume", report.Group, "error", err)
+	}
 
 	switch v := d.volume(report.Group); {
 	case v == nil:

@@ -6,7 +6,9 @@ import (
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -147,6 +149,8 @@ func (d *Daemon) acceptPeers(listener net.Listener) {
 			unit.Release()
 			switch {
 			case err != nil:
+				// Anyone can connect, and a peer often learns of a new replica before this host does.
+				slog.Debug("refused a connection", "from", socket.RemoteAddr(), "error", err)
 			case greeting.IsPulse:
 				defer l.pulse.accept(socket)()
 				d.pulses.receive(conn, l.peer.Key)
@@ -179,7 +183,7 @@ func addressesOf(peers []*blockpb.Peer) (list []netip.Addr) {
 func (d *Daemon) authenticate(conn *tls.Conn) (v *volume, l *link, greeting hello, err error) {
 	_ = conn.SetDeadline(time.Now().Add(deadAfter)) // the read reports a closed socket
 	if err := binary.Read(conn, binary.LittleEndian, &greeting); err != nil {
-		return nil, nil, greeting, err
+		return nil, nil, greeting, fmt.Errorf("read the greeting: %w", err)
 	}
 
 	v = d.volume(string(bytes.TrimRight(greeting.Group[:], "\x00")))
@@ -200,6 +204,7 @@ func (v *volume) receive(stream io.Reader, greeting hello) {
 	for {
 		m, err := readMessage(stream)
 		if err != nil {
+			slog.Debug("the connection from a peer has ended", "volume", v.group, "error", err)
 			return
 		}
 
@@ -225,7 +230,7 @@ func readMessage(stream io.Reader) (*replica.Message, error) {
 	buffer := slices.Grow(takeBuffer(), length)[:length]
 	defer releaseBuffer(buffer)
 	if _, err := io.ReadFull(stream, buffer); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read a message: %w", err)
 	}
 
 	return replica.DecodeMessage(buffer)

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"encoding/binary"
 	"io"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -117,6 +118,7 @@ func (ps *pulses) receive(conn io.ReadWriter, key []byte) {
 		}
 		m, err := readMessage(stream)
 		if err != nil || !m.IsHeartbeat() {
+			slog.Debug("closing a connection that has delivered no valid heartbeat", "error", err)
 			return
 		}
 

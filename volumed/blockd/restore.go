@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/blockd/replica"
 	"colloid.net/volumed/blockd/undo"
@@ -204,7 +205,9 @@ func (r restorer) dropTemporary(target uint64) {
 	defer signal(r.garbage)
 
 	if s, exists := r.newest(); exists && s.ID == target && s.Reason == volumepb.ReasonScheduled && s.Bytes == 0 {
-		_ = r.log.Delete(target) // otherwise it expires
+		if err := r.log.Delete(target); err != nil {
+			ratelog.Warn("cannot delete the temporary snapshot of an import, so it stays until it expires", "volume", r.mount.volume.group, "error", err)
+		}
 	}
 }
 

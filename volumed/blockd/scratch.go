@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/ratelog"
 )
 
 // scratchMemoryMax is the most that a view keeps in memory, in bytes.
@@ -24,7 +25,11 @@ type scratchFile struct {
 // openScratch returns a file without a name. On a full disk it is in memory, so that the volume can still be exported.
 func openScratch(directory string) (scratchFile, error) {
 	diskRoom := func() int64 {
-		disk, _ := diskbudget.Measure(directory) // a disk that does not answer has no room
+		disk, err := diskbudget.Measure(directory)
+		if err != nil {
+			ratelog.Warn("cannot measure the free space, so the disk counts as full", "error", err)
+		}
+
 		return disk.Room(diskbudget.Views)
 	}
 	if diskRoom() > scratchMemoryMax {

@@ -7,7 +7,9 @@ import (
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
 	"sync"
@@ -17,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/keytls"
 	"colloid.net/ipc/blockpb"
@@ -78,6 +81,7 @@ func (s *sender) enqueue(header []byte, m *replica.Message) bool {
 	start := len(queue)
 	queue, err := m.Append(append(queue, 0, 0, 0, 0))
 	if err != nil {
+		ratelog.Warn("cannot encode a message for a peer", "error", err)
 		return false
 	}
 
@@ -205,6 +209,8 @@ func (s *sender) connect(ctx context.Context, text string) *tls.Conn {
 	dialer.Config.DynamicRecordSizingDisabled = true
 	conn, err := dialer.DialContext(ctx, "tcp", address.String())
 	if err != nil {
+		// A peer has several addresses, of which one is enough. The volume's status shows a peer that has none.
+		slog.Debug("cannot connect to a peer", "address", text, "error", err)
 		return nil
 	}
 
@@ -247,13 +253,16 @@ func (s *sender) seekDirect(ctx context.Context, found chan<- *tls.Conn) {
 // greet sends the hello. A pulse then waits for the peer to accept it, because a refusal that is due to one volume must not
 // swallow the heartbeats of the others.
 func greet(conn *tls.Conn, greeting hello) error {
-	if err := binary.Write(conn, binary.LittleEndian, &greeting); err != nil || !greeting.IsPulse {
-		return err
+	if err := binary.Write(conn, binary.LittleEndian, &greeting); err != nil {
+		return fmt.Errorf("send the greeting: %w", err)
+	}
+	if !greeting.IsPulse {
+		return nil
 	}
 
 	_ = conn.SetReadDeadline(time.Now().Add(dialTimeout)) // the read reports a closed socket
 	if _, err := io.ReadFull(conn, make([]byte, 1)); err != nil {
-		return err
+		return fmt.Errorf("wait for the answer to the greeting: %w", err)
 	}
 	return conn.SetReadDeadline(time.Time{})
 }
@@ -266,7 +275,8 @@ func (s *sender) transmit(conn *tls.Conn, greeting func() hello, isDetour bool) 
 	context.AfterFunc(ctx, func() { conn.NetConn().Close() })
 
 	greeted := greeting()
-	if greet(conn, greeted) != nil {
+	if err := greet(conn, greeted); err != nil {
+		slog.Debug("a peer has not accepted the connection", "address", conn.RemoteAddr(), "error", err)
 		time.Sleep(redialDelay)
 		return nil
 	}

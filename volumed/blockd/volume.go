@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/safepath"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/fence"
@@ -239,7 +240,7 @@ func (v *volume) create(want *blockpb.Desired) error {
 	v.daemon.process.Audit.Flush()
 	isFirst := want.Action == blockpb.Action_ACTION_CREATE
 	if err := createReplica(v.directory, want.Volume, want.Generation, want.Cell, isFirst); err != nil {
-		return err
+		return fmt.Errorf("create the replica: %w", err)
 	}
 
 	return v.open()
@@ -262,7 +263,9 @@ func (v *volume) fail(err error) {
 	v.do(v.abortMount)
 
 	// Without the marker, the next process opens the replica, and has to find the damage again.
-	_ = safepath.WriteFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)), 0o600)
+	if err := safepath.WriteFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)), 0o600); err != nil {
+		ratelog.Warn("cannot mark the replica as damaged", "volume", v.group, "error", err)
+	}
 }
 
 func (v *volume) open() error {
@@ -284,8 +287,13 @@ func (v *volume) open() error {
 
 	if v.saved == nil {
 		v.saved = &blockpb.Desired{}
-		raw, _ := os.ReadFile(filepath.Join(v.directory, filePeers))
-		_ = proto.Unmarshal(raw, v.saved) // without it, the replica waits for meshd
+		raw, err := os.ReadFile(filepath.Join(v.directory, filePeers))
+		if err == nil {
+			err = proto.Unmarshal(raw, v.saved)
+		}
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			slog.Warn("cannot read the saved peers, so the replica waits for meshd", "volume", v.group, "error", err)
+		}
 	}
 
 	stored := files.store()

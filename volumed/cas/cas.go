@@ -17,6 +17,7 @@ import (
 	"github.com/zeebo/blake3"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/volumed/disk"
 )
 
@@ -227,8 +228,12 @@ func (s *Store) quarantine(h Hash) {
 	directory := filepath.Join(s.directory, "quarantine")
 	_ = os.Mkdir(directory, 0o700) // if this fails, the chunk is deleted below
 	entries, _ := os.ReadDir(directory)
-	if len(entries) >= quarantineMax || os.Rename(s.Path(h), filepath.Join(directory, h.String())) != nil {
-		os.Remove(s.Path(h))
+	if len(entries) < quarantineMax && os.Rename(s.Path(h), filepath.Join(directory, h.String())) == nil {
+		return
+	}
+
+	if err := os.Remove(s.Path(h)); err != nil {
+		ratelog.Warn("cannot delete a corrupt chunk", "error", err)
 	}
 }
 

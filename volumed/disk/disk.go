@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/ratelog"
 )
 
 // Step is called between the steps of each operation that must survive a crash. Tests replace it to kill the process.
@@ -93,6 +94,13 @@ func Rename(from, to string, flags uint) error {
 		return &os.LinkError{Op: "rename", Old: from, New: to, Err: err}
 	}
 	return Sync(filepath.Dir(to))
+}
+
+// RemoveTemporary is like RemoveAll for a tree that would only take space if it stayed. It logs a failure.
+func RemoveTemporary(path string) {
+	if err := RemoveAll(path); err != nil {
+		ratelog.Warn("cannot delete temporary files", "error", err)
+	}
 }
 
 // RemoveAll removes a tree that no workload uses, even if it has read-only directories.

@@ -168,7 +168,7 @@ func ErrorOf(err error) *Error {
 func WriteMessage(w io.Writer, message any, data []byte) error {
 	text, err := json.Marshal(message)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the message: %w", err)
 	}
 
 	lengths := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
@@ -197,7 +197,7 @@ func ReadMessage(r io.Reader, message any, textMax uint32, buffer []byte) (data 
 		return nil, err
 	}
 	if err := json.Unmarshal(text, message); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("decode the message: %w", err)
 	}
 
 	data = buffer[:lengths.Data]

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/unixsock"
 	"colloid.net/volumed/holder"
 )
@@ -33,6 +34,7 @@ func acceptClients(listener *net.UnixListener, blockd string, serve func(client,
 			return
 		}
 		if err != nil {
+			ratelog.Warn("cannot accept a connection", "error", err)
 			time.Sleep(100 * time.Millisecond) // out of descriptors
 			continue
 		}
@@ -56,6 +58,7 @@ func acceptClients(listener *net.UnixListener, blockd string, serve func(client,
 func (c client) isVolumed(blockd string) bool {
 	peer, err := unixsock.PeerCredentials(c.Conn)
 	if err != nil {
+		ratelog.Warn("cannot identify a client, so it is refused", "error", err)
 		return false
 	}
 	if peer.UID == 0 {
@@ -90,7 +93,7 @@ func (c client) refuse(err error) {
 func (c client) grantRoot(directory string, grant holder.Grant) error {
 	root, err := unix.Open(mountPoint(directory), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return err
+		return fmt.Errorf("open the volume's root directory: %w", err)
 	}
 	defer unix.Close(root)
 

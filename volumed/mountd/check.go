@@ -79,7 +79,7 @@ func (a *access) check(cancel <-chan struct{}) (verdict, error) {
 
 	input, err := command.StdinPipe()
 	if err != nil {
-		return verdict{}, err
+		return verdict{}, fmt.Errorf("start the check: %w", err)
 	}
 
 	finished := make(chan struct{})
@@ -121,12 +121,12 @@ func (a *access) provideCheck(c client) error {
 func (v *verdict) send(c client) error {
 	fd, err := unix.MemfdCreate("e2fsck", unix.MFD_CLOEXEC)
 	if err != nil {
-		return err
+		return fmt.Errorf("create a file for the output of e2fsck: %w", err)
 	}
 	defer unix.Close(fd)
 
 	if _, err := unix.Pwrite(fd, v.Output, 0); err != nil {
-		return err
+		return fmt.Errorf("store the output of e2fsck: %w", err)
 	}
 	return c.Send(holder.Grant{Clean: v.Clean}, fd)
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/volumed/holder"
 )
 
@@ -207,7 +208,9 @@ func stepMount(directory, _ string) error {
 		return markDamage(err)
 	}
 	if !isView(directory) {
-		_ = os.RemoveAll(filepath.Join(target, holder.DraftDirectory)) // it only takes space
+		if err := os.RemoveAll(filepath.Join(target, holder.DraftDirectory)); err != nil {
+			ratelog.Warn("cannot delete the files of an interrupted import", "error", err)
+		}
 	}
 
 	_, err = fmt.Println(loop.Name(), size)
@@ -260,7 +263,7 @@ func stepSync(directory, _ string) error {
 		return err
 	}
 	defer root.Close()
-	return unix.Syncfs(int(root.Fd()))
+	return os.NewSyscallError("syncfs", unix.Syncfs(int(root.Fd())))
 }
 
 func stepUnmount(directory, trimsAbove string) error {
@@ -269,5 +272,5 @@ func stepUnmount(directory, trimsAbove string) error {
 	if err == nil {
 		trimBeforeUnmount(directory, trimsAbove)
 	}
-	return errors.Join(err, unix.Unmount(mountPoint(directory), unix.MNT_DETACH))
+	return errors.Join(err, os.NewSyscallError("umount", unix.Unmount(mountPoint(directory), unix.MNT_DETACH)))
 }

@@ -71,7 +71,7 @@ func e2fsck(loop *os.File, output io.Writer, options ...string) (status int, err
 
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(loop.Fd()), &stat); err != nil {
-		return 0, err
+		return 0, fmt.Errorf("identify the loop device: %w", err)
 	}
 	node, err := privateNode(stat.Rdev)
 	if err != nil {
@@ -147,7 +147,7 @@ func stepRepair(_, _ string) error {
 func stepDetach(directory, _ string) error {
 	var parent, root unix.Stat_t
 	if err := errors.Join(unix.Stat(directory, &parent), unix.Stat(mountPoint(directory), &root)); err != nil {
-		return err
+		return fmt.Errorf("examine the mount point: %w", err)
 	}
 	if root.Dev == parent.Dev {
 		return nil
@@ -161,7 +161,7 @@ func stepDetach(directory, _ string) error {
 
 	_ = stepSync(directory, "") // fails if the journal has been aborted
 	if err := unix.Unmount(mountPoint(directory), unix.MNT_DETACH); err != nil {
-		return err
+		return os.NewSyscallError("umount", err)
 	}
 
 	// A container that has mounted the host's root can have a copy of the mount. Removing the mount point detaches all copies.

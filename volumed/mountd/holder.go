@@ -20,6 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/fence"
 	"colloid.net/volumed/holder"
 )
@@ -81,6 +82,8 @@ func runStep(command *exec.Cmd) stepResult {
 	output, err := command.Output()
 	if text := strings.TrimSpace(complaint.String()); err != nil && text != "" {
 		err = errors.New(text)
+	} else if text != "" {
+		ratelog.Warn("a step has succeeded with a warning", "step", command.Args[1], "output", text)
 	}
 	return stepResult{output: string(output), err: err, isDamaged: command.ProcessState.ExitCode() == exitDamaged}
 }
@@ -99,9 +102,14 @@ func hold(directory string, h holding) error {
 	}
 	defer lock.Close()
 
-	if unix.FcntlFlock(lock.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}) != nil {
+	err = unix.FcntlFlock(lock.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
+	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
 		return nil // blockd asked twice
 	}
+	if err != nil {
+		return fmt.Errorf("lock %s: %w", lock.Name(), err)
+	}
+
 	if err := holder.PinMounts(); err != nil {
 		return err
 	}
@@ -158,13 +166,15 @@ func (k *keeper) isView() bool { return isView(k.directory) }
 // listen serves runnerd, the shims and volumed until the process exits.
 func (k *keeper) listen() error {
 	if _, err := fence.Listen(k.directory, k.users.serve); err != nil {
-		return err
+		return fmt.Errorf("listen for workloads: %w", err)
 	}
 	listener, err := holder.Listen(k.directory)
-	if err == nil {
-		go acceptClients(listener, k.access.holding.Blockd, k.access.serve)
+	if err != nil {
+		return fmt.Errorf("listen for volumed: %w", err)
 	}
-	return err
+
+	go acceptClients(listener, k.access.holding.Blockd, k.access.serve)
+	return nil
 }
 
 func (k *keeper) run(blockd string, terminate chan os.Signal) error {
@@ -354,11 +364,13 @@ func (k *keeper) finishStep(result stepResult) error {
 		k.report.Problem = holder.Describe(result.err)
 		k.noteErrors()
 	case step == "discard":
-		// blockd repeats its order for as long as the sectors are lost.
+		if result.err != nil { // blockd repeats its order for as long as the sectors are lost
+			ratelog.Warn("cannot discard lost sectors yet", "error", result.err)
+		}
 	case step == "trim":
 		k.trimmer.advance(result.output)
 		if result.err != nil {
-			fmt.Fprintln(os.Stderr, result.err) // the volume works as well without it
+			ratelog.Warn("cannot give back the space of deleted files", "error", result.err)
 		}
 	case step == "grow" && result.err != nil:
 		k.report.Problem = holder.Describe(result.err)
@@ -383,8 +395,11 @@ func (k *keeper) finishStep(result stepResult) error {
 func (k *keeper) noteMounted(output string) error {
 	k.report.Mounted = true
 	k.report.Problem = ""
-	if _, err := fmt.Sscan(output, &k.loop, &k.report.Size); err != nil || !k.isView() {
-		return err
+	if _, err := fmt.Sscan(output, &k.loop, &k.report.Size); err != nil {
+		return fmt.Errorf("read the name and size of the mounted device: %w", err)
+	}
+	if !k.isView() {
+		return nil
 	}
 	return json.NewEncoder(os.Stdout).Encode(holder.Grant{IsUntrusted: k.order.IsUntrusted})
 }
@@ -494,7 +509,11 @@ func mountDetached(kind string, attributes int, options ...string) (int, error) 
 		return -1, fmt.Errorf("mount %s: %w", kind, err)
 	}
 
-	return unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, attributes|unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
+	mount, err := unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, attributes|unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
+	if err != nil {
+		return -1, fmt.Errorf("mount %s: %w", kind, err)
+	}
+	return mount, nil
 }
 
 // sharedMemory returns the memory for blockd. It stays locked for the life of this process, so that serving a request

@@ -30,6 +30,7 @@ import (
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/policyfile/keyword"
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/volumed/holder"
@@ -170,7 +171,10 @@ func (d *daemon) notAllowed() error {
 func (d *daemon) start(ctx context.Context, group string) {
 	directory := fence.GroupDirectory(d.process.Directory, group)
 	_, isStarting := d.starting.Load(group)
-	if !workload.ValidVolumeGroup(group) || isStarting || holderOf(directory) != 0 {
+	if !workload.ValidVolumeGroup(group) || isStarting {
+		return
+	}
+	if pid, _ := holderOf(directory); pid != 0 { // after an error, the lock still keeps a second holder out
 		return
 	}
 
@@ -253,9 +257,12 @@ func (d *daemon) sweep() (holders []int) {
 	entries, _ := os.ReadDir(groups) // absent before the first mount
 	for _, entry := range entries {
 		directory := filepath.Join(groups, entry.Name())
-		if pid := holderOf(directory); pid != 0 {
+		switch pid, err := holderOf(directory); {
+		case err != nil:
+			ratelog.Warn("cannot tell whether a volume has a holder, so its mount stays", "error", err)
+		case pid != 0:
 			holders = append(holders, pid)
-		} else {
+		default:
 			_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // usually not mounted
 		}
 	}
@@ -276,19 +283,26 @@ func (d *daemon) release() {
 // A holder keeps a POSIX lock on this file in its group's directory. The lock tells the daemon its process ID.
 const fileLock = "lock"
 
-func holderOf(directory string) (pid int) {
+// holderOf returns the process ID of a group's holder, or 0 if it has none.
+func holderOf(directory string) (pid int, err error) {
 	file, err := os.Open(filepath.Join(directory, fileLock))
+	if errors.Is(err, os.ErrNotExist) {
+		return 0, nil
+	}
 	if err != nil {
-		return 0
+		return 0, err
 	}
 	defer file.Close()
 
 	lock := unix.Flock_t{Type: unix.F_WRLCK}
-	if unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock) != nil || lock.Type == unix.F_UNLCK {
-		return 0
+	if err := unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock); err != nil {
+		return 0, fmt.Errorf("test the lock on %s: %w", file.Name(), err)
+	}
+	if lock.Type == unix.F_UNLCK {
+		return 0, nil
 	}
 
-	return int(lock.Pid)
+	return int(lock.Pid), nil
 }
 
 // RunChild runs a holder or a step if the arguments name one, and then exits. Otherwise it returns.

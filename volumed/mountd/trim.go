@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/volumed/holder"
 )
 
@@ -88,7 +89,9 @@ func trimBeforeUnmount(directory, above string) {
 	var fs unix.Statfs_t
 	threshold, err := strconv.ParseInt(above, 10, 64)
 	if err == nil && unix.Statfs(mountPoint(directory), &fs) == nil && int64(fs.Blocks-fs.Bfree)*blockSize < threshold {
-		_, _ = trimFrom(directory, 0, trimUnmountTime) // the next mount trims the rest
+		if _, err := trimFrom(directory, 0, trimUnmountTime); err != nil {
+			ratelog.Warn("cannot give back the space of deleted files before the next mount", "error", err)
+		}
 	}
 }
 
@@ -96,7 +99,7 @@ func trimBeforeUnmount(directory, above string) {
 func stepTrim(directory, offset string) error {
 	start, err := strconv.ParseUint(offset, 10, 64)
 	if err != nil {
-		return err
+		return fmt.Errorf("parse the offset: %w", err)
 	}
 
 	next, err := trimFrom(directory, start, trimStepTime)
@@ -125,7 +128,7 @@ func trimFrom(directory string, start uint64, duration time.Duration) (next uint
 func stepDiscard(directory, argument string) error {
 	var start, length uint64
 	if _, err := fmt.Sscan(argument, &start, &length); err != nil {
-		return err
+		return fmt.Errorf("parse the range: %w", err)
 	}
 
 	// ext4 skips the block groups that it has trimmed before, unless the minimum is lower than in the previous call.

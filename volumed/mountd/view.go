@@ -50,7 +50,7 @@ func (h holding) command(directory string) (*exec.Cmd, error) {
 func holdView(directory, argument string) error {
 	var h holding
 	if err := json.Unmarshal([]byte(argument), &h); err != nil {
-		return err
+		return fmt.Errorf("decode the description of the view: %w", err)
 	}
 	return hold(directory, h)
 }
@@ -67,10 +67,10 @@ func provideView(c client, directory string, h holding) error {
 	input, inputErr := command.StdinPipe()
 	output, outputErr := command.StdoutPipe()
 	if err := cmp.Or(inputErr, outputErr); err != nil {
-		return err
+		return fmt.Errorf("start the holder of the view: %w", err)
 	}
 	if err := command.Start(); err != nil {
-		return err
+		return fmt.Errorf("start the holder of the view: %w", err)
 	}
 
 	go func() {
@@ -154,7 +154,7 @@ func (d *daemon) allow(action string) error {
 func (d *daemon) provideAnyView(c client, h holding) error {
 	for number := range snapshotViewsMax {
 		directory := fence.GroupDirectory(d.process.Directory, fmt.Sprint("snapshot.", number, viewSuffix))
-		if holderOf(directory) != 0 { // it may be one of the previous daemon
+		if pid, _ := holderOf(directory); pid != 0 { // it may be one of the previous daemon
 			continue
 		}
 		if _, isTaken := d.views.LoadOrStore(directory, true); isTaken {

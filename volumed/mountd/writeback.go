@@ -1,10 +1,11 @@
 package mountd
 
 import (
-	"fmt"
 	"io"
 	"os"
 	"time"
+
+	"colloid.net/internal/ratelog"
 )
 
 // writeBackInterval is the time from the end of one flush of a volume's file system to the start of the next. The kernel
@@ -29,7 +30,7 @@ func (w *writeBack) set(directory string, wanted bool) {
 	}
 
 	if err := w.start(directory); err != nil {
-		fmt.Fprintln(os.Stderr, "start the write-back:", err)
+		ratelog.Warn("cannot start the write-back", "error", err)
 	}
 }
 
@@ -45,6 +46,7 @@ func (w *writeBack) hasExited() bool {
 func (w *writeBack) start(directory string) error {
 	w.started = time.Now()
 	command := self("write-back", directory, "")
+	command.Stderr = os.Stderr
 	input, err := command.StdinPipe()
 	if err != nil {
 		return err
@@ -55,7 +57,9 @@ func (w *writeBack) start(directory string) error {
 
 	exited := make(chan struct{})
 	go func() {
-		_ = command.Wait() // set starts another, whatever the cause
+		if err := command.Wait(); err != nil {
+			ratelog.Warn("the write-back has failed, and starts again", "error", err)
+		}
 		close(exited)
 	}()
 
@@ -69,7 +73,9 @@ func runWriteBack(directory, _ string) error {
 	go func() {
 		for {
 			time.Sleep(writeBackInterval)
-			_ = stepSync(directory, "") // the workload meets an error of its volume by itself
+			if err := stepSync(directory, ""); err != nil {
+				ratelog.Warn("cannot write back the volume's cached data", "error", err)
+			}
 		}
 	}()
 

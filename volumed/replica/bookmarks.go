@@ -1,13 +1,16 @@
 package replica
 
 import (
+	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/snapshot"
@@ -56,6 +59,7 @@ func (b *Bookmarks) load(r *Replica) {
 		s, err := snapshot.ParseHeader(raw)
 		info, statErr := entry.Info()
 		if err != nil || statErr != nil || strings.Contains(entry.Name(), ".") {
+			slog.Warn("dropping an incomplete or unreadable bookmark", "path", path, "error", errors.Join(err, statErr))
 			os.Remove(path)
 			continue
 		}
@@ -109,14 +113,24 @@ func (b *Bookmarks) Set(name string, s *snapshot.Snapshot) {
 	now := time.Now()
 	path := b.replica.path(bookmarkDirectory, name)
 	if exists && old.ID == s.ID {
-		_ = os.Chtimes(path, now, now) // at worst it expires early after a restart
-	} else if os.MkdirAll(b.replica.path(bookmarkDirectory), 0o700) != nil || disk.WriteFile(path, s.Raw) != nil {
+		if err := os.Chtimes(path, now, now); err != nil {
+			ratelog.Warn("cannot renew a bookmark, so it may expire early after a restart", "error", err)
+		}
+	} else if err := b.write(path, s); err != nil {
+		ratelog.Warn("cannot save a bookmark, so a restart will lose it", "error", err)
 		os.Remove(path)
 	}
 
 	b.replica.mutex.Lock()
 	defer b.replica.mutex.Unlock()
 	b.byName[name] = bookmark{s, now}
+}
+
+func (b *Bookmarks) write(path string, s *snapshot.Snapshot) error {
+	if err := os.MkdirAll(b.replica.path(bookmarkDirectory), 0o700); err != nil {
+		return err
+	}
+	return disk.WriteFile(path, s.Raw)
 }
 
 // SetBackup keeps the snapshot that a destination is about to get, and the one with the content that it got last. It reports
@@ -158,7 +172,15 @@ func (b *Bookmarks) DropPrepared() {
 // dropBases frees the states that backups have kept, and reports whether there were any.
 func (b *Bookmarks) dropBases() bool {
 	isOfBackup := func(name string, _ bookmark) bool { return name != BookmarkSource && name != BookmarkPrepared }
-	return b.drop(isOfBackup) && b.collect() == nil
+	if !b.drop(isOfBackup) {
+		return false
+	}
+
+	if err := b.collect(); err != nil {
+		ratelog.Warn("cannot free the space that backups have kept", "error", err)
+		return false
+	}
+	return true
 }
 
 func (b *Bookmarks) expire() error {
@@ -180,7 +202,10 @@ func (b *Bookmarks) drop(selected func(name string, mark bookmark) bool) (droppe
 		}
 
 		dropped = true
-		os.Remove(b.replica.path(bookmarkDirectory, name))
+		if err := os.Remove(b.replica.path(bookmarkDirectory, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			ratelog.Warn("cannot delete a bookmark", "error", err)
+		}
+
 		b.replica.mutex.Lock()
 		delete(b.byName, name)
 		b.replica.mutex.Unlock()
@@ -188,7 +213,9 @@ func (b *Bookmarks) drop(selected func(name string, mark bookmark) bool) (droppe
 
 	// A bookmark must not outlast its chunks.
 	if dropped {
-		_ = disk.Sync(b.replica.path(bookmarkDirectory)) // whoever reads a chunk notices that it is missing
+		if err := disk.Sync(b.replica.path(bookmarkDirectory)); err != nil {
+			ratelog.Warn("cannot sync the deletion of a bookmark, so it may return without its chunks", "error", err)
+		}
 	}
 	return dropped
 }
@@ -205,6 +232,8 @@ func (b *Bookmarks) mark(marks cas.Marks) {
 
 	for _, s := range kept {
 		// No repair looks at bookmarks, so a damaged one must not stop the collection of garbage.
-		_ = r.chunks(s, func(h cas.Hash, _ []byte) error { marks.Add(h); return nil })
+		if err := r.chunks(s, func(h cas.Hash, _ []byte) error { marks.Add(h); return nil }); err != nil {
+			ratelog.Warn("cannot read the list of files of a bookmark", "error", err)
+		}
 	}
 }

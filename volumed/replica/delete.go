@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -53,7 +54,9 @@ func (r *Replica) decline(ids ...cas.Hash) {
 	r.mutex.Lock()
 	r.evicted = r.evicted.with(ids...)
 	r.mutex.Unlock()
-	_ = disk.WriteRecord(r.path(fileEvicted), r.evicted) // at worst they are copied and evicted again after a restart
+	if err := disk.WriteRecord(r.path(fileEvicted), r.evicted); err != nil {
+		ratelog.Warn("cannot record the evicted snapshots, so they may be copied again after a restart", "error", err)
+	}
 }
 
 // checkDeletable fails for a snapshot on which a volume's data depends.

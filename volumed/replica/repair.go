@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -68,7 +69,11 @@ func (r *Replica) Repair(peers iter.Seq[Peer]) error {
 	for peer := range peers {
 		for { // a repaired manifest can reveal more damage
 			repaired, err := r.repairFrom(peer, wanted)
-			if err != nil || repaired == 0 {
+			if err != nil {
+				ratelog.Warn("cannot repair chunks from a peer", "volume", peer.Group, "cell", fmt.Sprintf("%016x", peer.Cell), "error", err)
+				break
+			}
+			if repaired == 0 {
 				break
 			}
 
@@ -119,8 +124,11 @@ func (r *Replica) repairFrom(peer Peer, wanted map[cas.Hash]bool) (repaired int,
 	}
 
 	theirs, err := peer.call(volumepb.Operation_OPERATION_ROOTS, nil)
-	if err != nil || len(theirs.Data) != len(ours) {
-		return 0, err
+	if err != nil {
+		return 0, fmt.Errorf("compare the chunks with the peer's: %w", err)
+	}
+	if len(theirs.Data) != len(ours) {
+		return 0, nil
 	}
 
 	var listed [cas.Buckets]bool
@@ -134,7 +142,7 @@ func (r *Replica) repairFrom(peer Peer, wanted map[cas.Hash]bool) (repaired int,
 		listed[h[0]] = true
 		bucket, err := peer.call(volumepb.Operation_OPERATION_BUCKET, h[:1])
 		if err != nil {
-			return 0, err
+			return 0, fmt.Errorf("list the peer's chunks: %w", err)
 		}
 
 		for raw := range slices.Chunk(bucket.Data, cas.HashSize) {

@@ -32,6 +32,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -110,12 +111,18 @@ func Open(directory string) (_ *Replica, err error) {
 	}
 
 	if raw, err := os.ReadFile(r.path("successor")); err == nil {
-		r.successor, _ = snapshot.ParseHeader(raw)
+		r.successor, err = snapshot.ParseHeader(raw)
+		if err != nil {
+			slog.Warn("cannot read the header of the successor's snapshot", "directory", r.directory, "error", err)
+		}
 	}
 
-	// Without these records, snapshots are at worst copied back.
-	r.deleted, _ = disk.ReadRecord(r.path(fileDeleted))
-	r.evicted, _ = disk.ReadRecord(r.path(fileEvicted))
+	var deletedErr, evictedErr error
+	r.deleted, deletedErr = disk.ReadRecord(r.path(fileDeleted))
+	r.evicted, evictedErr = disk.ReadRecord(r.path(fileEvicted))
+	if err := errors.Join(deletedErr, evictedErr); err != nil {
+		slog.Warn("cannot read which snapshots were removed, so they may be copied back", "directory", r.directory, "error", err)
+	}
 
 	r.Bookmarks.load(r)
 	return r, r.loadHeaders()
@@ -196,7 +203,9 @@ func (r *Replica) addNote(text string, incomplete bool) {
 	raw, _ := proto.Marshal(&volumepb.Reply{Notes: r.notes})
 	r.mutex.Unlock()
 	slog.Info(text, "volume", filepath.Base(r.directory))
-	_ = disk.WriteFile(r.path("notes"), raw) // best effort: the event is also logged
+	if err := disk.WriteFile(r.path("notes"), raw); err != nil {
+		ratelog.Warn("cannot save the events of a volume", "error", err)
+	}
 }
 
 // Head returns the newest snapshot, or nil.
@@ -282,7 +291,7 @@ func (r *Replica) extend(h *volumepb.Header) error {
 	h.Lineage = append(h.Lineage, span)
 	raw, err := proto.Marshal(h)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the snapshot's header: %w", err)
 	}
 
 	return r.add(&snapshot.Snapshot{Header: h, ID: cas.Sum(raw), Raw: raw})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/internal/diskbudget"
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/retention"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -22,6 +23,7 @@ const negligibleShare = 100
 func (r *Replica) historyRoom() (room, floor int64) {
 	d, err := diskbudget.Measure(r.directory)
 	if err != nil {
+		ratelog.Warn("cannot measure the free space for snapshots", "error", err)
 		return 0, 0
 	}
 
@@ -87,7 +89,8 @@ func (r *Replica) Evictable() (ids []cas.Hash, bytes int64) {
 
 	marks, err := r.mark(kept)
 	if err != nil {
-		return nil, 0 // no chunk can be collected until the damage is repaired
+		ratelog.Warn("cannot free the space of any snapshot until the damage is repaired", "directory", r.directory, "error", err)
+		return nil, 0
 	}
 
 	for _, id := range ids {

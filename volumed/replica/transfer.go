@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/internal/retention"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -74,7 +75,11 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 	case volumepb.Operation_OPERATION_CHUNKS:
 		buffer := new(cas.Buffer)
 		for h := range slices.Chunk(q.Data, cas.HashSize) {
-			data, _ := r.Store.Get(cas.HashOf(h), buffer) // an empty reply reports the failure
+			data, err := r.Store.Get(cas.HashOf(h), buffer)
+			if err != nil {
+				ratelog.Warn("cannot read a chunk for a peer, which gets an empty reply", "volume", q.Group, "error", err)
+			}
+
 			if err := conn.Send(&volumepb.Reply{Data: data}); err != nil {
 				return nil, err
 			}
@@ -209,7 +214,7 @@ func (r *Replica) Follow(ctx context.Context, peer Peer, id cas.Hash) error {
 func (r *Replica) MissedHistory(peer Peer) (missed []cas.Hash, err error) {
 	history, err := peer.call(volumepb.Operation_OPERATION_HISTORY, nil)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list the peer's snapshots: %w", err)
 	}
 
 	r.followDeletions(history)
@@ -269,7 +274,7 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	r.mutex.Unlock()
 	theirs, err := peer.call(volumepb.Operation_OPERATION_HISTORY, nil)
 	if err != nil {
-		return err
+		return fmt.Errorf("list the peer's snapshots: %w", err)
 	}
 
 	unique := r.historyMissingFrom(theirs.Snapshots)

@@ -55,7 +55,7 @@ func (s *Scanner) TakeUnrelated(ctx context.Context) (*Snapshot, error) {
 	raw, err := proto.Marshal(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
 		Lineage: []*volumepb.Span{{}}, Used: true})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("encode the snapshot's header: %w", err)
 	}
 	return ParseHeader(raw)
 }
@@ -216,7 +216,7 @@ func (c *chainReader) readArchive(s *Snapshot) error {
 	}
 
 	if _, err := io.Copy(io.Discard, c); err != nil {
-		return err
+		return fmt.Errorf("read the end of the archive: %w", err)
 	}
 	return c.store.Flush()
 }
@@ -240,10 +240,10 @@ func (c *chainReader) readFile(extents Extents, buffer []byte) error {
 
 		position := before + e.offset - regions[0].offset
 		if _, err := io.CopyN(io.Discard, c, position-passed); err != nil {
-			return err
+			return fmt.Errorf("skip a hole in the archive: %w", err)
 		}
 		if _, err := io.ReadFull(c, buffer[:e.length]); err != nil {
-			return err
+			return fmt.Errorf("read a file from the archive: %w", err)
 		}
 		passed = position + e.length
 
@@ -254,7 +254,10 @@ func (c *chainReader) readFile(extents Extents, buffer []byte) error {
 
 	padding := -stored & (tarBlock - 1)
 	_, err := io.CopyN(io.Discard, c, stored+padding-passed)
-	return err
+	if err != nil {
+		return fmt.Errorf("read the end of a file from the archive: %w", err)
+	}
+	return nil
 }
 
 // keepOnly fails unless all chunks of a snapshot have arrived, and deletes the others. The store names each chunk by the

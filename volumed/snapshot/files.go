@@ -134,7 +134,10 @@ func (s *Snapshot) Rearrange(ctx context.Context, store *cas.Store, renamed map[
 			return err
 		}
 		_, err := protodelim.MarshalTo(&manifest, e)
-		return err
+		if err != nil {
+			return fmt.Errorf("encode the entry of %q: %w", e.Path, err)
+		}
+		return nil
 	}
 
 	err := s.Walk(store, func(e *volumepb.Entry) error {
@@ -158,7 +161,10 @@ func (s *Snapshot) Rearrange(ctx context.Context, store *cas.Store, renamed map[
 	}
 
 	raw, err := proto.Marshal(header)
-	return &Snapshot{Header: header, ID: cas.Sum(raw), Raw: raw}, err
+	if err != nil {
+		return nil, fmt.Errorf("encode the snapshot's header: %w", err)
+	}
+	return &Snapshot{Header: header, ID: cas.Sum(raw), Raw: raw}, nil
 }
 
 func storeManifest(ctx context.Context, store *cas.Store, manifest *bytes.Buffer) (_ Extents, err error) {

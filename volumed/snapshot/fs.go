@@ -2,6 +2,8 @@ package snapshot
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -30,7 +32,7 @@ func openAt(directory *os.File, name string, flags int) (*os.File, error) {
 
 	n, err := unix.Openat2(fd(directory), name, &how)
 	if err != nil {
-		return nil, err
+		return nil, os.NewSyscallError("open", err)
 	}
 
 	return os.NewFile(uintptr(n), name), nil
@@ -48,11 +50,12 @@ func dataRanges(file *os.File, size int64, visit func(offset, length int64) erro
 		if err == unix.ENXIO || dataBeyondSize { // only a hole is left
 			return nil
 		}
-		if err == nil {
-			end = max(end, start+1) // a running workload may punch a hole between the two calls
-			err = visit(start, min(end, size)-start)
-		}
 		if err != nil {
+			return os.NewSyscallError("lseek", err)
+		}
+
+		end = max(end, start+1) // a running workload may punch a hole between the two calls
+		if err := visit(start, min(end, size)-start); err != nil {
 			return err
 		}
 	}
@@ -82,7 +85,7 @@ func copyFile(to, from *os.File, size int64, check func(size int64) error) (refl
 				return err
 			}
 			if _, err := io.CopyN(to, from, piece); err != nil {
-				return err
+				return fmt.Errorf("copy the file: %w", err)
 			}
 			length -= piece
 		}
@@ -96,7 +99,7 @@ func readXattrs(file *os.File, buffer []byte) ([]*volumepb.Xattr, error) {
 	if err == unix.ENOTSUP {
 		return nil, nil
 	} else if err != nil {
-		return nil, err
+		return nil, os.NewSyscallError("listxattr", err)
 	}
 
 	var xattrs []*volumepb.Xattr
@@ -109,7 +112,7 @@ func readXattrs(file *os.File, buffer []byte) ([]*volumepb.Xattr, error) {
 		}
 		n, err = unix.Fgetxattr(fd(file), name, buffer)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("read the attribute %q: %w", name, err)
 		}
 
 		xattrs = append(xattrs, &volumepb.Xattr{Name: []byte(name), Value: mapXattr(name, buffer[:n], fence.InnerID)})
@@ -179,11 +182,15 @@ func tracksMmap(magic int64) bool {
 func HasData(path string) bool {
 	root, err := os.Open(path)
 	if err != nil {
-		return false
+		return !errors.Is(err, fs.ErrNotExist)
 	}
 	defer root.Close()
 
-	volumes, _ := root.Readdirnames(0)
+	volumes, err := root.Readdirnames(0)
+	if err != nil {
+		return true
+	}
+
 	return slices.ContainsFunc(volumes, func(name string) bool {
 		if !validPath(name) {
 			return false
@@ -195,7 +202,10 @@ func HasData(path string) bool {
 		}
 		defer volume.Close()
 
-		entries, _ := volume.ReadDir(64)
+		entries, err := volume.ReadDir(64)
+		if err != nil {
+			return err != io.EOF
+		}
 		return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Type() != fs.ModeSocket })
 	})
 }

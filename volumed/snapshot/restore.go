@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
@@ -113,7 +114,7 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 	case kind(e) == unix.S_IFDIR:
 		b.directories = append(b.directories, e)
 		if err := unix.Mkdirat(fd(parent), name, 0o700); err != unix.EEXIST {
-			return err
+			return os.NewSyscallError("mkdir", err)
 		}
 		return nil // finish checks that it is a directory
 	case isDevice(e.Mode): // it would give a peer access to this host's hardware
@@ -125,11 +126,11 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 			return err
 		}
 		defer directory.Close()
-		return unix.Linkat(fd(directory), old, fd(parent), name, 0)
+		return os.NewSyscallError("link", unix.Linkat(fd(directory), old, fd(parent), name, 0))
 	case kind(e) == unix.S_IFLNK:
-		err = unix.Symlinkat(string(e.Link), fd(parent), name)
+		err = os.NewSyscallError("symlink", unix.Symlinkat(string(e.Link), fd(parent), name))
 	case kind(e) == unix.S_IFIFO:
-		err = unix.Mkfifoat(fd(parent), name, 0o600)
+		err = os.NewSyscallError("mkfifo", unix.Mkfifoat(fd(parent), name, 0o600))
 		if err == nil {
 			file, err = openAt(parent, name, unix.O_RDONLY)
 		}
@@ -153,14 +154,14 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 	// A cell without root cannot change owners, and runs all workloads as its own user.
 	err := unix.Fchownat(fd(parent), name, uid, gid, unix.AT_SYMLINK_NOFOLLOW)
 	if err != nil && err != unix.EPERM && err != unix.EINVAL {
-		return err
+		return os.NewSyscallError("chown", err)
 	}
 	isInVolumeRange := err == nil
 
 	mtime := unix.NsecToTimespec(e.Mtime)
 	err = unix.UtimesNanoAt(fd(parent), name, []unix.Timespec{mtime, mtime}, unix.AT_SYMLINK_NOFOLLOW)
 	if err != nil || file == nil {
-		return err
+		return os.NewSyscallError("utimensat", err)
 	}
 
 	for _, x := range e.Xattrs {
@@ -182,12 +183,16 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 		// Without CAP_FSETID the bit only sticks while the directory has this process's group.
 		mode |= unix.S_ISGID
 		if file.Chown(-1, os.Getegid()) == nil {
-			defer func() { _ = file.Chown(-1, gid) }()
+			defer func() {
+				if err := file.Chown(-1, gid); err != nil && isInVolumeRange {
+					ratelog.Warn("cannot give a restored file its group", "error", err)
+				}
+			}()
 		}
 	}
 
 	if err := unix.Fchmod(fd(file), mode); err != nil || kind(e) == unix.S_IFIFO || b.count > syncEachMax {
-		return err
+		return os.NewSyscallError("chmod", err)
 	}
 
 	return file.Sync()
@@ -198,7 +203,7 @@ func (b *builder) finish() error {
 	for _, e := range slices.Backward(b.directories) {
 		parent, name, err := b.parent(e.Path)
 		if err != nil {
-			return err
+			return fmt.Errorf("%q: %w", e.Path, err)
 		}
 
 		directory, err := openAt(parent, name, unix.O_DIRECTORY)
@@ -351,7 +356,7 @@ func (u *unpacker) write(parent *os.File, name string, entry *volumepb.Entry) (*
 		}
 
 		if err != nil {
-			return file, err
+			return file, fmt.Errorf("restore the data at byte %d: %w", e.offset, err)
 		}
 	}
 

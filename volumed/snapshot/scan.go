@@ -143,7 +143,7 @@ func (s *Scanner) take(ctx context.Context, freeze Freezer) (*Capture, error) {
 
 	var stat unix.Stat_t
 	if err := unix.Fstat(fd(root), &stat); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("stat %s: %w", root.Name(), err)
 	}
 
 	magic := fileSystem(s.root)
@@ -236,7 +236,7 @@ func (p *pass) walkRoot(ctx context.Context, path string, visit visitor) error {
 
 	var stat unix.Stat_t
 	if err := unix.Fstat(fd(root), &stat); err != nil {
-		return err
+		return fmt.Errorf("stat %s: %w", root.Name(), err)
 	}
 
 	p.device = stat.Dev
@@ -278,7 +278,7 @@ func (p *pass) walkEntry(ctx context.Context, parent *os.File, prefix, name stri
 	path := prefix + name
 	var stat unix.Stat_t
 	if err := unix.Fstatat(fd(parent), name, &stat, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return p.tolerate(path, err)
+		return p.tolerate(path, os.NewSyscallError("stat", err))
 	}
 
 	isDirectory := stat.Mode&unix.S_IFMT == unix.S_IFDIR
@@ -381,7 +381,7 @@ func (p *pass) record(ctx context.Context, parent *os.File, path string, stat *u
 	case unix.S_IFLNK:
 		size, err := unix.Readlinkat(fd(parent), filepath.Base(path), p.buffer)
 		if err != nil {
-			return err
+			return os.NewSyscallError("readlink", err)
 		}
 		n.link = string(p.buffer[:size])
 	case unix.S_IFDIR:

@@ -423,3 +423,18 @@ func FuzzImport(f *testing.F) {
 		confined(t, func(_ *fixture, target string) { Import(bytes.NewReader(raw), target, -1, func(string) {}) })
 	})
 }
+
+// A conversion overwrites a volume that has no data, so an error must not pass for emptiness.
+func TestAnUnreadableTreeCountsAsHavingData(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "live")
+	if HasData(path) {
+		t.Error("a missing tree has data")
+	}
+
+	if err := os.Symlink(path, path); err != nil {
+		t.Fatal(err)
+	}
+	if !HasData(path) {
+		t.Error("a tree that cannot be opened counts as empty")
+	}
+}

@@ -129,13 +129,16 @@ func (a *archiveWriter) writeSparseHeader(h *tar.Header, regions []region) error
 	err := a.WriteHeader(h)
 	a.output.Writer = output
 	if err != nil {
-		return err
+		return fmt.Errorf("write the header of a sparse file: %w", err)
 	}
 
 	if _, err := output.Write(bytes.ReplaceAll(encoded.Bytes(), []byte(a.placeholder), []byte(sparsePrefix))); err != nil {
-		return err
+		return fmt.Errorf("write the header of a sparse file: %w", err)
 	}
 
 	_, err = a.Write(layout)
-	return err
+	if err != nil {
+		return fmt.Errorf("write the map of a sparse file: %w", err)
+	}
+	return nil
 }

@@ -44,8 +44,11 @@ func (o *Omissions) note(e *volumepb.Entry) {
 
 // finish ends an archive, and returns o if anything is missing from it.
 func (o *Omissions) finish(archive *tar.Writer) error {
-	if err := archive.Close(); err != nil || o.count == 0 {
-		return err
+	if err := archive.Close(); err != nil {
+		return fmt.Errorf("finish the archive: %w", err)
+	}
+	if o.count == 0 {
+		return nil
 	}
 	return o
 }
@@ -62,7 +65,7 @@ func (s *Snapshot) Export(store *cas.Store, w io.Writer, paths ...[]byte) error 
 		switch h := tarHeader(e); {
 		case isDevice(e.Mode):
 		case h.Typeflag == tar.TypeReg:
-			err = exportFile(archive, h, r, e.Extents)
+			err = archive.exportFile(h, r, e.Extents)
 		default:
 			err = archive.WriteHeader(h)
 		}
@@ -79,18 +82,18 @@ func (s *Snapshot) Export(store *cas.Store, w io.Writer, paths ...[]byte) error 
 	return omitted.finish(archive.Writer)
 }
 
-func exportFile(archive *archiveWriter, h *tar.Header, r *extentReader, extents Extents) error {
+func (a *archiveWriter) exportFile(h *tar.Header, r *extentReader, extents Extents) error {
 	r.extents, r.data, r.zeros = extents, nil, 0
 	h.Size, _ = extents.size()
 
 	var position int64
-	return archive.writeFile(h, extents.regions(), func(part region) error {
+	return a.writeFile(h, extents.regions(), func(part region) error {
 		if err := r.skip(part.offset - position); err != nil {
 			return err
 		}
 
 		position = part.end()
-		_, err := io.CopyN(archive, r, part.length)
+		_, err := io.CopyN(a, r, part.length)
 		return err
 	})
 }

@@ -66,7 +66,7 @@ func ListTree(ctx context.Context, root string, paths [][]byte, depth int, send 
 			target := make([]byte, unix.PathMax)
 			size, err := unix.Readlinkat(fd(parent), filepath.Base(path), target)
 			if err != nil {
-				return err
+				return os.NewSyscallError("readlink", err)
 			}
 			file.Link = slices.Clone(target[:size])
 		case fileType == unix.S_IFREG && len(file.Link) == 0:

@@ -2,6 +2,7 @@ package snapshot
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -46,7 +47,7 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 	if kind(e) == unix.S_IFLNK {
 		size, err := unix.Readlinkat(fd(parent), filepath.Base(path), t.buffer)
 		if err != nil {
-			return err
+			return os.NewSyscallError("readlink", err)
 		}
 		e.Link = t.buffer[:size]
 	}
@@ -87,6 +88,9 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 	header.Size = stat.Size
 	return t.archive.writeFile(header, regions, func(part region) error {
 		_, err := io.CopyN(t.archive, io.NewSectionReader(file, part.offset, part.length), part.length)
-		return err
+		if err != nil {
+			return fmt.Errorf("copy the file to the archive: %w", err)
+		}
+		return nil
 	})
 }

@@ -150,7 +150,7 @@ func (c *Controller) isCurrent() bool {
 func (c *Controller) sync(payload []byte, reply func(controller.Response)) {
 	var report api.BackupHost
 	if err := json.Unmarshal(payload, &report); err != nil {
-		reply(controller.Failure(api.ErrorInvalid, "malformed backup report"))
+		reply(controller.Failure(api.ErrorInvalid, "malformed backup report: "+err.Error()))
 		return
 	}
 

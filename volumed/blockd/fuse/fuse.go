@@ -14,6 +14,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/ratelog"
 )
 
 // Device is a block device. Its methods are called concurrently, and may block.
@@ -120,6 +122,8 @@ func (s slot) answer(device Device) []byte {
 		errno = unix.EIO
 		if err == errUnsupported {
 			errno = unix.ENOSYS
+		} else {
+			ratelog.Warn("answering a request to a volume with an I/O error", "opcode", opcode, "error", err)
 		}
 	}
 

@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -200,7 +201,7 @@ func (r *Replica) continueCopy() error {
 	r.cancelCopy() // also ends a finished copy, and sets the MixedUntil that the snapshot carries
 	data, err := json.Marshal(store.Snapshot{State: *c.base, MixedUntil: r.store.MixedUntil})
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the state of the copy: %w", err)
 	}
 
 	metadata := &pb.SnapshotMetadata{Index: new(c.base.Index), Term: new(c.base.Term), ConfState: c.base.ConfState()}

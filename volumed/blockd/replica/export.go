@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"errors"
+	"fmt"
 
 	"colloid.net/volumed/blockd/store"
 	"colloid.net/volumed/blockd/undo"
@@ -89,7 +90,7 @@ func (s exportSource) copyTo(to store.File, extentSize int64) (bad []int64, err 
 		data := make([]byte, min(extentSize, s.size-offset))
 		found, err := s.fill(data, offset)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("read the volume at byte %d: %w", offset, err)
 		}
 
 		bad = append(bad, found...)

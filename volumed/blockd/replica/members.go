@@ -2,6 +2,7 @@ package replica
 
 import (
 	"encoding/binary"
+	"fmt"
 	"slices"
 	"time"
 
@@ -210,7 +211,7 @@ func countVoters(members []store.Member, progress []Progress) (voters, current i
 func (r *Replica) applyMembership(e *pb.Entry) error {
 	change, member, err := decodeChange(e.Data)
 	if err != nil {
-		return err
+		return fmt.Errorf("apply a change of members: %w", err)
 	}
 
 	r.raft.ApplyConfChange(change)

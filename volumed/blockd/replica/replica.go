@@ -151,7 +151,10 @@ func Open(config Config) (r *Replica, err error) {
 			r.promise(raft.None) // the previous process may have made a promise
 		}
 
-		return err
+		if err != nil {
+			return fmt.Errorf("start Raft: %w", err)
+		}
+		return nil
 	})
 
 	r.isOpen = true
@@ -828,7 +831,7 @@ func fork(s *store.Store, self store.Member, generation uint64) error {
 			err = s.Drain()
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("apply the rest of the log: %w", err)
 		}
 
 		s.Applied(e)

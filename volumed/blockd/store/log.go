@@ -116,7 +116,7 @@ func (r *ring) read(position int64) (h header, data []byte, err error) {
 		return h, nil, err
 	}
 	if _, err := binary.Decode(raw[:], binary.LittleEndian, &h); err != nil {
-		return h, nil, err
+		return h, nil, fmt.Errorf("decode the header of a log record: %w", err)
 	}
 	if h.Position != position || h.Kind == 0 || RecordSize(int(h.Length)) > r.size {
 		return h, nil, errNoRecord
@@ -276,7 +276,7 @@ func (r *ring) append(h header, data []byte, cached *pb.Entry) error {
 
 	record, err := binary.Append((*buffer)[:0], binary.LittleEndian, &h)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the header of a log record: %w", err)
 	}
 
 	record = append(record, data...)
@@ -322,7 +322,7 @@ func (s *Store) Append(m *pb.Message) (wrote bool, err error) {
 	if data := m.GetSnapshot().GetData(); data != nil {
 		var snapshot Snapshot
 		if err := json.Unmarshal(data, &snapshot); err != nil {
-			return false, err
+			return false, fmt.Errorf("decode the state of a copy: %w", err)
 		}
 		if err := log.append(header{Kind: kindSnapshot}, data, nil); err != nil {
 			return false, err

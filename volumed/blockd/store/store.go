@@ -310,7 +310,7 @@ func (c *checkpoint) writeNextSlot(file File) error {
 func (c *checkpoint) writeSlot(file File) error {
 	text, err := json.Marshal(c)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the checkpoint: %w", err)
 	}
 
 	slot := make([]byte, slotSize)

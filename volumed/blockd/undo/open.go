@@ -49,18 +49,18 @@ func Open(config Config) (*Log, Recovery, error) {
 func (l *Log) load(rescue uint64) (recovery Recovery, err error) {
 	// NextData has to show the changes of the previous Log.
 	if err := l.device.Flush(); err != nil {
-		return recovery, err
+		return recovery, fmt.Errorf("flush the device: %w", err)
 	}
 
 	next, isLost, err := l.loadRoot()
 	if err != nil {
-		return recovery, err
+		return recovery, fmt.Errorf("read the list of snapshots: %w", err)
 	}
 	recovery.LostRoot = isLost
 
 	groups, err := l.findPacks()
 	if err != nil {
-		return recovery, err
+		return recovery, fmt.Errorf("find the saved blocks: %w", err)
 	}
 
 	// A rescued device can have an overwrite without its record, data without its used bit, and records of epochs that its root
@@ -69,7 +69,7 @@ func (l *Log) load(rescue uint64) (recovery Recovery, err error) {
 	if !isConsistent {
 		newest, err := l.salvageTables(groups)
 		if err != nil {
-			return recovery, err
+			return recovery, fmt.Errorf("salvage the tables of saved blocks: %w", err)
 		}
 
 		next.Epoch = max(next.Epoch, newest, 1)
@@ -80,11 +80,11 @@ func (l *Log) load(rescue uint64) (recovery Recovery, err error) {
 
 	recovery.RebuiltBitmap, err = l.loadUsed(isConsistent)
 	if err != nil {
-		return recovery, err
+		return recovery, fmt.Errorf("read the record of used space: %w", err)
 	}
 	for i := range next.Snapshots {
 		if err := l.loadUsedCopy(&next.Snapshots[i]); err != nil {
-			return recovery, err
+			return recovery, fmt.Errorf("read a snapshot's record of used space: %w", err)
 		}
 	}
 	for pack := range l.unscanned.all() {
