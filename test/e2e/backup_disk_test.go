@@ -18,9 +18,9 @@ import (
 	"colloid.net/test/cluster"
 )
 
-// backupGuide returns the blocks of code in a section of the guide.
-func backupGuide(t *testing.T, heading string) (blocks []string) {
-	guide, err := os.ReadFile("../../docs/guides/backups.md")
+// backupGuide returns the blocks of code in a section of backups.md, in the given directory of docs.
+func backupGuide(t *testing.T, directory, heading string) (blocks []string) {
+	guide, err := os.ReadFile("../../docs/" + directory + "/backups.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func backupGuide(t *testing.T, heading string) (blocks []string) {
 
 // withResticAlone returns the guide's commands for a volume. They leave the shell in the directory with the volume's files.
 func withResticAlone(t *testing.T, id, volume string, isSynchronous bool) string {
-	blocks := backupGuide(t, "With restic alone")
+	blocks := backupGuide(t, "reference", "With restic alone")
 	script := fmt.Sprintf("PATH=$PATH:/usr/sbin BACKUP=%s VOLUME=%s\n%s", id, volume, blocks[0])
 	if isSynchronous {
 		return script + blocks[1] + "e2fsck -fn disk.img; cd files\n"
@@ -280,7 +280,7 @@ func TestIdleVolumesCostABusyOneNothing(t *testing.T) {
 func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	testenv.Soak(t)
 	f := startBackups(t, 1)
-	guide := backupGuide(t, "A destination that a stolen host cannot erase")
+	guide := backupGuide(t, "guides", "A destination that a stolen host cannot erase")
 	endpoint := f.startS3(fmt.Sprintf(`{"identities": [
 		{"name": "operator", "credentials": [{"accessKey": "operator", "secretKey": "private"}], "actions": ["Admin"]},
 		{"name": "hosts", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Write:shop-backups/colloid/*"]}]}`,
