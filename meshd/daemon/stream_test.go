@@ -3,6 +3,7 @@ package daemon
 import (
 	"bytes"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -303,4 +304,31 @@ func TestStreamWaitsForASyncingCell(t *testing.T) {
 			t.Errorf("%d of %d bytes came back: %v", len(got), size, event.Err)
 		}
 	}
+}
+
+// notingSink is a client that discards what it receives.
+type notingSink struct{ hasData atomic.Bool }
+
+func (s *notingSink) Opened()               {}
+func (s *notingSink) Fin()                  {}
+func (s *notingSink) Closed(uint16, string) {}
+func (s *notingSink) Data([]byte) bool {
+	s.hasData.Store(true)
+	return true
+}
+
+// A restore passes whole volumes from the backup unit through meshd.
+func TestNoCopyIsKeptOfWhatTheBackupUnitSends(t *testing.T) {
+	a, b, target := pair(t, reactor.DriverAuto)
+	var request notingSink
+	answer := b.daemon.openStream(api.StreamOpen{Kind: api.StreamBackupAccept}, 0, &request).(*clientStream)
+	a.daemon.openStream(api.StreamOpen{Kind: api.StreamBackup, Cell: uint64(target), Name: api.BackupList}, 0, &notingSink{})
+	testenv.Eventually(t, "the unit gets the request", request.hasData.Load)
+
+	<-answer.Write(make([]byte, 64<<10))
+	b.inspect(func(*cell.Cell) {
+		if len(answer.early) > 0 {
+			t.Errorf("meshd keeps %d bytes that it has sent", len(answer.early))
+		}
+	})
 }

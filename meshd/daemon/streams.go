@@ -32,7 +32,7 @@ type clientStream struct {
 
 	// A stream that a syncing cell refuses is opened again, unnoticed by the client.
 	request    api.StreamOpen
-	retryUntil time.Time // zero once the stream has been accepted
+	retryUntil time.Time // zero once the stream has been accepted, and for an incoming one
 	pausing    bool      // between two attempts
 	early      []byte    // what the present attempt has buffered, at most one window
 	replay     []byte    // what earlier attempts had buffered; it precedes up
@@ -43,17 +43,17 @@ type clientStream struct {
 // openStream implements control.Options.OpenStream, on a client's goroutine.
 func (d *Daemon) openStream(open api.StreamOpen, _ uint32, sink apiserver.Sink) apiserver.Handle {
 	s := &clientStream{daemon: d, sink: sink, request: open, taken: make(chan struct{}, 1)}
+	if open.Kind == api.StreamBackupAccept {
+		d.inbox.post(func() { d.backups.accept(s) })
+		return s
+	}
+
 	s.retryUntil = time.Now().Add(reopenTimeout)
 	d.inbox.post(func() { s.open(open) })
 	return s
 }
 
 func (s *clientStream) open(open api.StreamOpen) {
-	if open.Kind == api.StreamBackupAccept {
-		s.daemon.backups.accept(s)
-		return
-	}
-
 	c := s.daemon.cell
 	target := wire.CellID(open.Cell)
 	if target == 0 {

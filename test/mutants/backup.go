@@ -15,6 +15,12 @@ var backupMutants = []mutant{
 		suite: suite{"addons/backup", "TestOnlyTheHostWithTheTurnUploadsALargeVolume"},
 	},
 	{
+		name:  "backup-restore-stays-in-memory",
+		file:  "meshd/daemon/streams.go",
+		edits: []edit{{"if !s.retryUntil.IsZero() {", "if true {"}},
+		suite: suite{"meshd/daemon", "TestNoCopyIsKeptOfWhatTheBackupUnitSends"},
+	},
+	{
 		name:  "backup-preview-gets-blocks",
 		file:  "volumed/backup_restore.go",
 		edits: []edit{{` && q.Project == ""`, ""}},

@@ -158,7 +158,6 @@ func (s *site) counters() map[*cluster.Host]map[string]float64 {
 func (s *site) measure(name string, work func()) {
 	before := s.counters()
 	duration := seconds(work)
-	log.Printf("%s: %.1f s", name, duration)
 
 	const ticksPerSecond = 100
 	costs := map[string]float64{"s": duration}
@@ -176,6 +175,7 @@ func (s *site) measure(name string, work func()) {
 		}
 	}
 
+	log.Printf("%s: %.1f s; all costs: %v", name, duration, costs)
 	for cost, value := range costs {
 		s.results.add("real_"+name+"_"+cost, value)
 	}
