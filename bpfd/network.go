@@ -380,22 +380,23 @@ func (n *network) describe() *bpfpb.Host {
 
 	if errors.Is(n.failure, tunnel.ErrTaken) {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkFailing, api.Warning, n.failure,
-			"if that cell no longer runs: ip link delete "+clusternet.Device))
+			"If the other Colloid installation no longer runs, run this on the host: ip link delete "+clusternet.Device))
 	} else if n.failure != nil {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkFailing, api.Critical, n.failure,
-			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
-				"`"+cmdline.Format("colloid cluster policy add bpfd %s --replace", "tunnel "+clusternet.None)+"` turns it off"))
+			"Check that the kernel has nftables, and either WireGuard or TUN. "+
+				"To do without the cluster "+
+				"network, run `"+cmdline.Format("colloid cluster policy add bpfd %s --replace", "tunnel "+clusternet.None)+"`."))
 	}
 
 	for _, r := range n.refusals {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkMismatch, api.Critical, fmt.Errorf("refused %s: %s", r.action, r.reason),
-			"all hosts need the same range in bpfd.policy, and it should not overlap their own networks"))
+			"Give all hosts the same range in bpfd.policy. The range must not overlap the hosts' own networks."))
 	}
 
 	if err := n.balancer.XDPFailure(); err != nil {
 		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkDegraded, api.Warning, err,
-			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, "+
-				"or run `colloid cluster policy add bpfd 'xdp false' --replace`"))
+			"VIPs still work. XDP needs driver support, a standard MTU and no other XDP program. "+
+				"To turn XDP off, run `colloid cluster policy add bpfd 'xdp false' --replace`."))
 	}
 
 	for _, posted := range n.notices.List() {

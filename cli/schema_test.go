@@ -20,6 +20,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"colloid.net/cli/client"
+	"colloid.net/test/compat"
 )
 
 const definitionPrefix = "#/$defs/"
@@ -86,7 +87,43 @@ func describeJSON(t *testing.T, root *cobra.Command) *jsonDescription {
 			allowNullFields(s, d.types[name])
 		}
 	}
+
+	d.markUnstable(t)
 	return d
+}
+
+const unstableNote = "Can change before 1.0."
+
+// The JSON of Wasm, VIPs and the control plane is exempt from the promises in docs/reference/compatibility.md.
+var (
+	unstableCommands = []string{"wasm", "network-vips", "cluster-control", "cluster-audit-log"} // prefixes of definitions
+	unstableTypes    = []string{
+		"WasmOutcome", "VipsDocument", "VIPInfo", "VIPPort", "VIPCell", "BGPSession",
+		"ControlStatus", "ControlMember", "BundleStatus", "OutboxStatus",
+	}
+)
+
+// markUnstable adds unstableNote to the descriptions of the commands, types and fields that can change.
+func (d *jsonDescription) markUnstable(t *testing.T) {
+	mark := func(s *jsonschema.Schema) {
+		if s == nil {
+			t.Fatal("a type or field that is listed as unstable no longer exists")
+		}
+		s.Description = strings.TrimSpace(unstableNote + " " + s.Description)
+	}
+
+	for _, command := range d.commands {
+		name := definitionOf(command)
+		if slices.ContainsFunc(unstableCommands, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
+			mark(d.definitions[name])
+		}
+	}
+	for _, name := range unstableTypes {
+		mark(d.definitions[name])
+	}
+	for _, field := range compat.UnstableStatusFields {
+		mark(d.definitions["Status"].Properties.Value(field))
+	}
 }
 
 // nameOf names the definition of a type. If another type has its name already, the package tells them apart.
@@ -215,6 +252,7 @@ const jsonIntroduction = "# JSON output\n\nThis page is generated from the Go ty
 	"The output of `-o json` is Colloid's API; there is no HTTP API. [cli.schema.json](cli.schema.json) is its JSON Schema, with\n" +
 	"a definition for each command, such as `#/$defs/apply` or `#/$defs/cells-ls`. Later versions add fields and values, so ignore\n" +
 	"those that you do not know.\n\n" +
+	"The JSON of Wasm, virtual IPs and the control plane [can change before 1.0](compatibility.md#before-10), and is marked below.\n\n" +
 	"```sh\ncolloid apply --wait -o json | jq -r '.routes[]?.url'\n```\n\n" +
 	"* Standard output has one document. Progress, warnings and errors go to standard error.\n" +
 	"* Check the [exit status](cli.md#colloid-help-exit-codes) first. A command that prints a [Result](#result) does so even if it\n" +
@@ -230,7 +268,12 @@ func (d *jsonDescription) page() string {
 	var page strings.Builder
 	page.WriteString(jsonIntroduction + "\n## Commands\n\n| Command | Output |\n|---|---|\n")
 	for _, command := range d.commands {
-		fmt.Fprintf(&page, "| `%s` | %s |\n", command.CommandPath(), d.describeType(d.definitions[definitionOf(command)]))
+		s := d.definitions[definitionOf(command)]
+		result := d.describeType(s)
+		if s.Description != "" {
+			result += ". " + s.Description
+		}
+		fmt.Fprintf(&page, "| `%s` | %s |\n", command.CommandPath(), result)
 	}
 
 	page.WriteString("\n## Types\n")

@@ -27,7 +27,8 @@ func (w *driftWatch) refresh(directory string) bool {
 	w.checked, w.alarms = time.Now(), nil
 	for _, path := range applied.Drifted(filepath.Dir(directory)) {
 		w.alarms = append(w.alarms, api.AlarmPolicyDrift.Warning(path+" differs from the cluster file",
-			"run `colloid cluster apply`; to keep the edit, run `colloid cluster pull` first").ForItem(filepath.Base(path)))
+			"To overwrite the host's file, run `colloid cluster apply`. "+
+				"To keep the edit, run `colloid cluster pull` first.").ForItem(filepath.Base(path)))
 	}
 	return !sameAlarms(before, w.alarms)
 }

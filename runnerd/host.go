@@ -88,14 +88,14 @@ func (s *Supervisor) hostAlarms() []api.Alarm {
 	var alarms []api.Alarm
 	if s.cleaner.diskFull {
 		alarms = append(alarms, api.AlarmDiskFull.Critical("the disk of "+s.options.Directory+" is nearly out of space or inodes",
-			"free some space; unused images are removed automatically"))
+			"Free some space on that disk, or enlarge the disk. Colloid removes unused images by itself."))
 	}
 	if err := s.policyFile.Err(); err != nil {
 		alarms = append(alarms, api.AlarmPolicyInvalid.Critical(err.Error(), policyfile.Hint).ForItem("runnerd"))
 	}
 	if _, err := os.Stat(shim.JournalSocket); err != nil && s.policy.Journal {
 		alarms = append(alarms, api.AlarmPolicyIneffective.Warning("log_journal has no effect, because journald is not running",
-			"start systemd-journald, or remove that line with `colloid cluster policy rm runnerd`").ForItem("runnerd"))
+			"Start systemd-journald on that host, or remove the setting with `colloid cluster policy rm runnerd`.").ForItem("runnerd"))
 	}
 
 	alarms = append(alarms, s.drift.alarms...)

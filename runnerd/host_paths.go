@@ -120,7 +120,7 @@ func (s *Supervisor) pathAlarms() (alarms []api.Alarm) {
 	for _, key := range slices.Sorted(maps.Keys(problems)) {
 		_, name, _ := strings.Cut(key, ".")
 		alarms = append(alarms, api.AlarmHostPathMissing.Critical(name+": cannot start: "+problems[key],
-			"mount the disk or the share, or put the path back; the workload then starts by itself").ForWorkload(key))
+			"Mount the disk or the share, or put the path back. The workload then starts by itself.").ForWorkload(key))
 	}
 	return alarms
 }

@@ -74,7 +74,7 @@ func (w *layerWatch) check() {
 		if culprit.kept != "" {
 			w.s.containers.Kept.Discard(i.directory, culprit.kept)
 			w.s.network.notices.Post(quoteKey(i.key)+" was filling the disk, and has lost the files outside its volumes",
-				"mount a volume where it writes")
+				"Mount a volume at the path where the container writes.")
 		}
 
 		run := w.s.runOf(i)

@@ -71,21 +71,21 @@ func pressureAlarm(host cgroup.HostMemory, usage attach.Usage) api.Alarm {
 
 	text := fmt.Sprintf("processes on this host waited for memory for %.0f%% of the last minute", host.Stall.Minute)
 	if len(largest) == 0 {
-		return api.AlarmMemoryPressure.Warning(text, "no workload runs here: stop other programs, or add memory")
+		return api.AlarmMemoryPressure.Warning(text, "Stop other programs on that host, or add memory. No workload runs there.")
 	}
 	return api.AlarmMemoryPressure.Warning(text+"; the largest workloads are "+strings.Join(largest, ", "),
-		"raise the memory limit of a workload that has reached it; otherwise limit or move workloads, or add memory")
+		"If a workload has reached its own memory limit, raise that limit. Otherwise limit or move some workloads, or add memory.")
 }
 
 func reserveAlarm(host cgroup.HostMemory, reserve uint32) api.Alarm {
 	text := fmt.Sprintf("the system and other programs use %d MiB of memory, but only %d MiB are reserved for them, "+
-		"so a workload that leaks could stall this host", host.OthersMiB, reserve)
+		"so a workload that leaks memory could stall this host", host.OthersMiB, reserve)
 
 	limit := (int(host.TotalMiB) - int(host.OthersMiB) - memoryStepMiB) / memoryStepMiB * memoryStepMiB
 	if limit <= 0 {
-		return api.AlarmMemoryReserve.Warning(text, "stop some of those programs, or add memory")
+		return api.AlarmMemoryReserve.Warning(text, "Stop some of those programs, or add memory.")
 	}
 
 	command := cmdline.Format("colloid cluster policy add runnerd %s --replace --host HOST", fmt.Sprintf("memory %dmb", limit))
-	return api.AlarmMemoryReserve.Warning(text, "limit this host's workloads with `"+command+"`")
+	return api.AlarmMemoryReserve.Warning(text, "Lower the memory limit for this host's workloads with `"+command+"`.")
 }

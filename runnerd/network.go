@@ -109,8 +109,8 @@ func (s *Supervisor) checkNetwork() {
 		repaired, err := s.options.Network.Check()
 		err = errors.Join(err, s.options.Network.KeepReserved(upcoming))
 		if repaired {
-			s.network.notices.Post("another program deleted the firewall rules of the container network, and they were restored",
-				`if /etc/nftables.conf has "flush ruleset", make it flush only its own tables`)
+			s.network.notices.Post("another program deleted the firewall rules of the container network, and Colloid has restored them",
+				`If /etc/nftables.conf has "flush ruleset", change that file to flush only its own tables.`)
 		}
 
 		skipped := s.options.Network.SkippedPorts()
@@ -137,7 +137,7 @@ func (n *networkState) updateAlarms(failure error, skipped []podnet.SkippedPort)
 	var alarms []api.Alarm
 	if failure != nil {
 		alarms = append(alarms, api.AlarmNetworkFailing.Critical("cannot repair the container network: "+failure.Error(),
-			"remove the cause; runnerd tries again every second"))
+			"Fix that cause on the host. Colloid tries again every second."))
 	}
 
 	for _, port := range skipped[:min(len(skipped), portWarningsMax)] {

@@ -52,14 +52,15 @@ func (s *Supervisor) reclaimOrphans() {
 		if !isDuplicate && hasValidRecord(found.Directory) {
 			err := shim.Restore(found.Directory, found.Workload, found.Shim)
 			if err == nil {
-				s.tellOrphan(fmt.Sprintf("%s (process %d) is still running after the state directory was replaced: adopted",
+				s.tellOrphan(fmt.Sprintf("%s (process %d) is still running after the state directory was replaced, "+
+					"and has been adopted",
 					name, found.Workload.PID))
 				continue
 			}
 			slog.Error("cannot adopt instance", "instance", name, "error", err)
 		}
 
-		s.tellOrphan(fmt.Sprintf("%s (process %d) is running but has no record in the state directory: stopped",
+		s.tellOrphan(fmt.Sprintf("%s (process %d) was running but has no record in the state directory, and has been stopped",
 			name, found.Workload.PID))
 		stops.Go(func() { backend.StopOrphan(found) })
 	}
@@ -77,7 +78,7 @@ func hasValidRecord(directory string) bool {
 	return err == nil && isThisBoot
 }
 
-const damageHint = "find out who changed the state directory; restarting runnerd clears this alarm"
+const damageHint = "Find out which program or user changed the state directory. A restart of runnerd clears this alarm."
 
 func (s *Supervisor) tellOrphan(text string) {
 	slog.Warn(text)

@@ -111,7 +111,8 @@ func (s *Supervisor) checkTrouble() {
 		alarms = append(alarms, unwritableAlarm(s.options.Directory, err))
 	}
 	if err := s.cleanups.Err(s.options.Timing.AlarmAfter); err != nil {
-		alarms = append(alarms, api.AlarmCleanupFailing.Warning(err.Error(), "remove the cause; runnerd keeps trying").ForItem("runnerd"))
+		alarms = append(alarms, api.AlarmCleanupFailing.Warning(err.Error(),
+			"Fix that cause on the host. Colloid keeps trying to clean up.").ForItem("runnerd"))
 	}
 
 	alarms = append(alarms, s.pathAlarms()...)
@@ -134,9 +135,9 @@ func unwritableAlarm(directory string, reason error) api.Alarm {
 		}
 	}
 
-	hint := "instances keep running, but runnerd would lose track of them after a restart: free disk space"
+	hint := "Free some space, or repair the disk. The instances keep running, but runnerd would lose track of them if it restarted."
 	if errors.Is(reason, background.ErrStalled) {
-		hint = "instances keep running and can be stopped, but none can start on this host: check the disk"
+		hint = "Check that disk. The instances keep running and can be stopped, but no instance can start on this host."
 	}
 
 	return api.AlarmStateUnwritable.Critical(fmt.Sprintf("cannot write to %s: %v", directory, reason), hint)

@@ -198,29 +198,31 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 	isPolicyValid := s.policyFile.Err() == nil
 	switch {
 	case count >= clusterPortsMax:
-		return "publish fewer, or use mode=host", fmt.Errorf("the cluster publishes more than %d ports", clusterPortsMax)
+		return "Publish fewer ports, or use mode=host.", fmt.Errorf("the cluster publishes more than %d ports", clusterPortsMax)
 	case port.Host < s.policy.PortMin && (isPolicyValid || !isPublished):
-		return policy.Advice("port_min %d", port.Host), fmt.Errorf("it is below port_min %d", s.policy.PortMin)
+		return "To allow the port, " + policy.Advice("port_min %d", port.Host) + ".",
+			fmt.Errorf("the port is below port_min %d", s.policy.PortMin)
 	case slices.ContainsFunc(s.network.edgePorts, port.Collides):
-		return "choose another port, or use an ingress route; only ports 80 and 443 without an address can be shared with the edge",
+		return "Choose another port, or use an ingress route. " +
+				"A workload can share only ports 80 and 443 with the edge, and only without an address.",
 			errors.New("the edge listens on it")
 	case r.proxyProtocol && slices.ContainsFunc(r.proxyPorts, port.Collides):
 		// Clients could otherwise send a PROXY header of their own.
-		return "run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`",
+		return "To turn on the edge, run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`.",
 			errors.New("proxy_protocol needs an edge that listens on it")
 	case isPublished:
 		return "", nil
 	case s.verifier.pinned():
-		return "apply the workload with an operator's key", s.verifier.trustStore.Permits(r.key, r.spec)
+		return "Apply the workload with an operator's key.", s.verifier.trustStore.Permits(r.key, r.spec)
 	}
 
 	// No signature is needed, so the port is allowed unless the trust policy cannot be read.
-	return "repair the host's trust policy", s.verifier.err
+	return "Repair /etc/colloid/trust.policy on that host.", s.verifier.err
 }
 
 func portWarning(p podnet.SkippedPort) api.Alarm {
 	_, name, _ := workload.SplitKey(p.Workload)
-	text := fmt.Sprintf("this cell does not publish port %s of %s: %v", p.Port.HostString(), name, p.Cause)
+	text := fmt.Sprintf("this host does not publish port %s of %s: %v", p.Port.HostString(), name, p.Cause)
 	return api.AlarmPortUnpublished.Warning(text, p.Hint).ForWorkload(p.Workload).ForItem(p.Port.HostString())
 }
 
@@ -229,7 +231,7 @@ func (p *publisher) alarms() []api.Alarm {
 		return p.refusals
 	}
 	return append(slices.Clip(p.refusals), api.AlarmNetworkFailing.Critical("cannot publish ports: "+p.failure.Error(),
-		"remove the cause; runnerd tries again every second"))
+		"Fix that cause on the host. Colloid tries again every second."))
 }
 
 // withdraw closes the ports when the service stops, and reports whether that is done.

@@ -77,7 +77,7 @@ func (r *resources) checkShares(shares []string) (changed bool) {
 	for _, share := range shares {
 		if !slices.Contains(r.shares.names, share) {
 			alarms = append(alarms, api.AlarmShareUnavailable.Warning(failures[share].Error(),
-				"mount it, so that its workloads can run on this host").ForItem(share))
+				"Mount the share, so that the workloads that use it can run on this host.").ForItem(share))
 		}
 	}
 

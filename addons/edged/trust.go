@@ -41,7 +41,7 @@ func isCloudflare(address netip.Addr) bool {
 	return slices.ContainsFunc(cloudflareRanges, func(p netip.Prefix) bool { return p.Contains(address) })
 }
 
-const tunnelHint = "name the workload of a tunnel with `colloid cluster policy add edged 'trusted_proxies workload=NAME'`"
+const tunnelHint = "To trust a tunnel, name its workload with `colloid cluster policy add edged 'trusted_proxies workload=NAME'`."
 
 // trustedProxies decides which senders may state a client's address. It is immutable.
 type trustedProxies struct {
@@ -61,7 +61,7 @@ func newTrustedProxies(p edge.Policy, containers clusternet.Range, tunnels []net
 	for _, prefix := range p.TrustedProxies {
 		if prefix.Masked() == containers.IPv4 || prefix.Masked() == containers.IPv6 {
 			notices.Post("trusted_proxies "+prefix.String()+" is refused, because every container could then forge a client's address",
-				"remove that prefix, and "+tunnelHint)
+				"Remove that prefix. "+tunnelHint)
 			continue
 		}
 		t.prefixes = append(t.prefixes, prefix)
@@ -87,12 +87,12 @@ func (t *trustedProxies) warnOfCloudflare(r *http.Request, notices *notice.Board
 		return
 	}
 
-	const effect = "; sites do not see their visitors' addresses, and may redirect in a loop"
+	const effect = ", so sites do not see their visitors' addresses, and may redirect in a loop"
 	switch sender := server.AddressOf(r.RemoteAddr); {
 	case t.trustOf(sender) != server.Untrusted:
 	case isCloudflare(sender) && len(t.tunnels) == 0: // the visitor of a tunnel can be a program that runs at Cloudflare
 		notices.Post("requests come through Cloudflare, which is not a trusted proxy"+effect,
-			"if you use Cloudflare, run `colloid cluster policy add edged 'trusted_proxies cloudflare'`")
+			"If you use Cloudflare, run `colloid cluster policy add edged 'trusted_proxies cloudflare'`.")
 	case t.containers.Contains(sender):
 		notices.Post("requests come through a Cloudflare tunnel that is not a trusted proxy"+effect, tunnelHint)
 	}

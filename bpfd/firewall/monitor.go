@@ -144,9 +144,7 @@ func diagnose() *bpfpb.Alarm {
 		names, fixes = append(names, f.Name), append(fixes, f.Allow)
 	}
 
-	return &bpfpb.Alarm{
-		Code: string(api.AlarmNetworkFirewall),
-		Text: "another firewall on this host (" + strings.Join(names, ", ") + ") drops container traffic",
-		Hint: "run: " + strings.Join(fixes, "; "),
-	}
+	alarm := api.AlarmNetworkFirewall.Warning("another firewall on this host ("+strings.Join(names, ", ")+") drops container traffic",
+		"To allow that traffic, run this on the host: "+strings.Join(fixes, "; "))
+	return &bpfpb.Alarm{Code: string(alarm.Code), Text: alarm.Text, Hint: alarm.Hint}
 }

@@ -69,10 +69,7 @@ func Readiness(w *api.WorkloadStatus) string {
 
 // PrintAlarms prints the alarms of a status with their codes and remedies, the most urgent first.
 func PrintAlarms(w io.Writer, status *api.Status) {
-	alarms := slices.Clone(status.Alarms)
-	slices.SortStableFunc(alarms, func(a, b api.Alarm) int { return b.Severity.Rank() - a.Severity.Rank() })
-
-	for _, alarm := range alarms {
+	for _, alarm := range CondenseAlarms(status.Alarms) {
 		text := fmt.Sprintf("%s [%s]", WithHostNames(status, alarm.Text), alarm.Code)
 		output.PrintWrapped(w, fmt.Sprintf("%-8s  ", output.Printable(string(alarm.Severity))), text)
 		output.PrintWrapped(w, "          ", WithHostNames(status, alarm.Hint))

@@ -170,7 +170,7 @@ func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) er
 func nameReporter(status *api.Status) {
 	for i, alarm := range status.Alarms {
 		if alarm.Cell == status.Cell.ID && !strings.Contains(alarm.Text, alarm.Cell) {
-			status.Alarms[i].Text = "cell " + alarm.Cell + " reports: " + alarm.Text
+			status.Alarms[i].Text = alarm.Cell + " reports: " + alarm.Text
 		}
 	}
 }
@@ -200,7 +200,7 @@ func verdict(status *api.Status) string {
 }
 
 func countAlarms(status *api.Status, severity api.Severity) (count int) {
-	for _, alarm := range status.Alarms {
+	for _, alarm := range client.CondenseAlarms(status.Alarms) {
 		if alarm.Severity == severity {
 			count++
 		}

@@ -19,12 +19,12 @@ func TestStatusDoesNotCountDepartedCells(t *testing.T) {
 func TestEveryFullDiskHasAHost(t *testing.T) {
 	status := &api.Status{Cell: api.CellSelf{ID: "a1"}, Alarms: []api.Alarm{
 		{Cell: "a1", Text: "the disk is full"},
-		{Cell: "b2", Text: "cell b2 reports: the disk is full"},
+		{Cell: "b2", Text: "b2 reports: the disk is full"},
 	}}
 
 	nameReporter(status)
 	for _, alarm := range status.Alarms {
-		if alarm.Text != "cell "+alarm.Cell+" reports: the disk is full" {
+		if alarm.Text != alarm.Cell+" reports: the disk is full" {
 			t.Error(alarm.Text)
 		}
 	}

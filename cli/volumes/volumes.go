@@ -93,7 +93,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 		return err
 	}
 
-	for _, alarm := range status.Alarms {
+	for _, alarm := range client.CondenseAlarms(status.Alarms) {
 		aboutBackups := slices.Contains(backupAlarms, alarm.Code) || alarm.Item == api.ProtectionBackups
 		if alarm.Volume != "" || aboutBackups {
 			a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text))

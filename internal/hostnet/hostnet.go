@@ -95,8 +95,8 @@ func (k *Keeper) Ensure(needed Forwarding, notices *notice.Board) error {
 			return err
 		}
 		if k.switches[i] == onByUs || k.switches[i] == onByOthers {
-			notices.Post("another program turned IP forwarding off, and it was turned on again for Colloid's traffic only",
-				"remove net.ipv4.ip_forward=0 and net.ipv6.conf.all.forwarding=0 from /etc/sysctl.conf and /etc/sysctl.d")
+			notices.Post("another program turned IP forwarding off, and Colloid has turned it on again for its own traffic only",
+				"Remove net.ipv4.ip_forward=0 and net.ipv6.conf.all.forwarding=0 from /etc/sysctl.conf and /etc/sysctl.d.")
 		}
 	}
 

@@ -27,7 +27,7 @@ import (
 const SizeMax = 1 << 20
 
 // Hint is the remedy to show with the alarm for File.Err.
-const Hint = "remove the cause on that host (an empty policy file selects the defaults); running workloads are not affected"
+const Hint = "Fix that cause on the host. An empty policy file selects the defaults. Running workloads are not affected."
 
 // savedName is the copy of the last valid policy. Its existence records that the host has had a policy file.
 const savedName = "policy.last"

@@ -109,10 +109,17 @@ func (s *Status) HasAlarm(code AlarmCode) bool {
 	return slices.ContainsFunc(s.Alarms, func(a Alarm) bool { return a.Code == code })
 }
 
-// AlarmCode names a kind of alarm, such as "cell-dead". Scripts and alert rules depend on it, so it never changes.
+// AlarmCode names a kind of alarm, such as "cell-dead". Scripts and alert rules depend on it, so a stable code never changes.
 type AlarmCode string
 
-// New returns an alarm without subjects. text describes what was observed, and hint what to do about it.
+// IsStable reports whether later versions keep the code. The codes of Wasm, VIPs and the control plane can change before 1.0.
+func (c AlarmCode) IsStable() bool {
+	feature, _, _ := strings.Cut(string(c), "-")
+	return !slices.Contains([]string{"wasm", "vip", "control"}, feature)
+}
+
+// New returns an alarm without subjects. text says what has happened and why, and begins in lower case like an error.
+// hint gives the remedy in whole sentences, and is shown on a line of its own.
 func (c AlarmCode) New(severity Severity, text, hint string) Alarm {
 	return Alarm{Code: c, Severity: severity, Text: text, Hint: hint}
 }

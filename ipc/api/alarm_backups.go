@@ -3,18 +3,18 @@ package api
 // Alarms about backups.
 var (
 	AlarmBackupDamaged = defineAlarm("backup-damaged",
-		"A backup repository has failed its check.",
-		"Run `restic check` on it. No backup expires until a check passes.")
+		"The weekly check has found damage in a backup repository, in one volume's backup, or in a volume's file system.",
+		"For the repository, run `restic check`. For a file system, run `colloid volumes fsck`. No backup expires until a check passes.")
 
 	AlarmBackupFailing = defineAlarm("backup-failing",
-		"A host's backups have failed or are not running.",
-		"Read the log of `colloid-backup`, and run `colloid backups now` after a repair.")
+		"A host's last backup has failed, or its backup service is not running.",
+		"Fix the cause that the alarm names. Then run `colloid backups now`.")
 
 	AlarmBackupOverdue = defineAlarm("backup-overdue",
-		"A destination has no recent complete backup.",
-		"Run `colloid backups now` to see the cause.")
+		"A destination has no recent backup, or its recent backups lack a project.",
+		"Make a backup with `colloid backups now`.")
 
 	AlarmBackupStale = defineAlarm("backup-stale",
-		"A volume's newest state in any backup is older than three backup intervals, and than 30 minutes.",
-		"Run `colloid backups now`. If backups cannot keep up with the volume, choose a longer interval with `every` in backup.policy.")
+		"A volume has changed, and its newest backup is older than both three backup intervals and 30 minutes.",
+		"Run `colloid backups now`. If backups cannot keep up, lengthen their interval with the backup setting `every`.")
 )

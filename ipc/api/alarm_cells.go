@@ -3,146 +3,146 @@ package api
 // Alarms about cells, their state and their daemons.
 var (
 	AlarmCellAddressLost = defineAlarm("cell-address-lost",
-		"The host no longer has the address that the cell advertises.",
-		"Restore the address, or restart Colloid with the new one.")
+		"A host has lost the IP address at which the other hosts reach it.",
+		"Give the host that address again, or restart Colloid with the new address.")
 
 	AlarmCellDead = defineAlarm("cell-dead",
-		"A cell has stopped answering, and its work has moved where possible.",
-		"Repair the host, replace it with `colloid cells replace`, or remove the cell with `colloid cells forget`.")
+		"A host has stopped answering. Its workloads have moved to other hosts where possible.",
+		"Start the host. If the host is lost for good, run `colloid cells replace` or `colloid cells forget`.")
 
 	AlarmCellDuplicateID = defineAlarm("cell-duplicate-id",
-		"Two machines use one cell ID, usually because a disk image was cloned.",
-		"Stop Colloid on the clone, remove its `cell_id` file and join it again.")
+		"Two machines use the same cell ID, usually because one is a clone of the other's disk.",
+		"On the clone, stop Colloid, delete the file `cell_id`, start Colloid and join again.")
 
 	AlarmCellIncompatible = defineAlarm("cell-incompatible",
-		"Two cells have no protocol version in common.",
-		"Upgrade the older cell.")
+		"Two hosts run versions of Colloid that cannot talk to each other.",
+		"Upgrade the host that has the older version.")
 
 	AlarmCellIsolated = defineAlarm("cell-isolated",
-		"The cell reaches less than half of the cluster, so its view may be stale.",
-		"Check its network. Running instances continue.")
+		"A host reaches less than half of the cluster, so its information may be out of date.",
+		"Check the network, and that the other hosts are up.")
 
 	AlarmCellLimit = defineAlarm("cell-limit",
-		"The cluster has more cells than this version can list.",
-		"Remove cells, or forget dead ones.")
+		"The cluster has more hosts than this version supports.",
+		"Remove some hosts. Dead hosts count until you run `colloid cells forget`.")
 
 	AlarmCellRestarting = defineAlarm("cell-restarting",
-		"A daemon has announced a restart, which delays failover.",
-		"Wait before you restart or upgrade the next host.")
+		"A host is restarting a Colloid daemon, so the other hosts wait longer before a failover.",
+		"Wait for the alarm to clear before you restart or upgrade the next host.")
 
 	AlarmCellRevoked = defineAlarm("cell-revoked",
-		"The cell was revoked and runs no workloads.",
-		"Run `colloid cells leave` on it, and join it again if you trust it.")
+		"An operator has revoked this host, so the host runs no workloads.",
+		"To use the host again, run `colloid cells leave` on it, restart Colloid and join again.")
 
 	AlarmCellUnanswered = defineAlarm("cell-unanswered",
-		"No member has answered a starting cell, so it changes nothing.",
-		"Check the network and the other cells.")
+		"A host has started, and no other host has answered yet. The host makes no changes meanwhile.",
+		"Check the network, and that the other hosts are up.")
 
 	AlarmDaemonCrashing = defineAlarm("daemon-crashing",
-		"A daemon has exited several times within a few minutes.",
-		"Read its log.")
+		"A Colloid daemon has exited several times within a few minutes.",
+		"Fix the cause of the error that the alarm shows.")
 
 	AlarmDaemonDown = defineAlarm("daemon-down",
-		"A helper is disconnected or does not answer. Running instances continue.",
-		"Read its log, and restart it.")
+		"A Colloid daemon is not running, or does not answer. Running instances continue.",
+		"Read the daemon's log on that host, and restart the daemon.")
 
 	AlarmDaemonMisconfigured = defineAlarm("daemon-misconfigured",
-		"A daemon cannot run with its configuration and is not restarted.",
-		"Correct the configuration, and restart Colloid.")
+		"A Colloid daemon cannot start with its configuration.",
+		"Correct the configuration, and restart Colloid on that host.")
 
 	AlarmDiskFull = defineAlarm("disk-full",
-		"The file system of a state directory is full, or nearly so.",
-		"Free space, for example with `colloid images prune`.")
+		"The disk on which a host keeps Colloid's data is full or nearly full.",
+		"Free some space, for example with `colloid images prune`, or enlarge the disk.")
 
 	AlarmJoinFailing = defineAlarm("join-failing",
-		"The cell cannot join through the seeds that it was started with.",
-		"Check the seeds and the token, or run `colloid connect`.")
+		"A host cannot join the cluster through the addresses in its `--join` option.",
+		"Check those addresses and the join token, or run `colloid connect`.")
 
 	AlarmJoinImportFailed = defineAlarm("join-import-failed",
-		"A joining cell's keys do not fit in the cluster's store.",
-		"Delete unused keys, and restart Colloid on that host.")
+		"A joining host has brought workloads that do not fit in the cluster's state.",
+		"Delete unused workloads, and restart Colloid on that host.")
 
 	AlarmJoinOpen = defineAlarm("join-open",
-		"Machines can join without a token, from any address or without a time limit.",
-		"Close the window with `colloid cluster lock`.")
+		"Machines can join without a token, either from any address or with no time limit.",
+		"To require a token again, run `colloid cluster lock`.")
 
 	AlarmMemoryPressure = defineAlarm("memory-pressure",
-		"Processes on a host have been waiting for memory for minutes.",
-		"Check the memory limits of the workloads that the alarm names, move some of them, or add memory.")
+		"A host is short of memory, and its processes have been slowed for minutes.",
+		"Check the memory limits of the workloads that the alarm names. Move some workloads, or add memory.")
 
 	AlarmMemoryReserve = defineAlarm("memory-reserve",
-		"Programs other than workloads use more memory than the host reserves for them, so a leak could stall the whole host.",
-		"Lower `memory` in that host's `runnerd.policy`, or stop those programs.")
+		"Programs outside Colloid use more memory than the host reserves for them. A workload that leaks memory could stall the host.",
+		"Run the command in the alarm, which lowers the workloads' memory limit. Or stop those programs.")
 
 	AlarmNotifyFailing = defineAlarm("notify-failing",
-		"notifyd cannot deliver to a webhook, or cannot use its policy.",
-		"Check the webhook and `notifyd.policy`.")
+		"A host cannot deliver notifications to a webhook.",
+		"Check the webhook's server, and its URL in `notifyd.policy`.")
 
 	AlarmNotifySingleSender = defineAlarm("notify-single-sender",
-		"Only one host has a webhook, so that host's failure would not be reported.",
-		"Add the webhook on another host with `colloid cluster policy add notifyd`.")
+		"A webhook is set up on only one host, so you would not be notified if that host failed.",
+		"Add the webhook on the other hosts with `colloid cluster policy add notifyd`.")
 
 	AlarmPolicyDrift = defineAlarm("policy-drift",
-		"A host's policy was edited by hand, or the host has missed a change of the cluster file.",
-		"See `colloid cluster diff`. Then run `colloid cluster apply`, after `colloid cluster pull` to keep an edit.")
+		"A host's policy differs from the cluster file. The policy was edited by hand, or the host has missed a change.",
+		"Run `colloid cluster apply`. To keep an edit, run `colloid cluster pull` first.")
 
 	AlarmPolicyIneffective = defineAlarm("policy-ineffective",
-		"A line of a policy file has no effect on its host.",
-		"Provide what the line needs, or remove it.")
+		"A setting in a host's policy has no effect, because the host lacks something that the setting needs.",
+		"Provide the missing part, or remove the setting.")
 
 	AlarmPolicyInvalid = defineAlarm("policy-invalid",
-		"A policy file cannot be used, or an audit journal is corrupt. The host admits nothing new.",
-		"Repair or restore the file. For a journal, see `colloid cluster audit verify`.")
+		"A host cannot use one of its policy files, or its audit journal is corrupt. The host accepts no new work.",
+		"Repair or restore the file. For a journal, run `colloid cluster audit verify`.")
 
 	AlarmProtectionMissing = defineAlarm("protection-missing",
-		"The cluster has had backups or notifications, and no host provides them any more.",
-		"Set them up on another host, or do without them with `colloid cluster waive`.")
+		"The cluster used to have backups or notifications, but no host provides them any more.",
+		"Set them up again. To stop the alarm instead, run `colloid cluster waive`.")
 
 	AlarmStateConflict = defineAlarm("state-conflict",
-		"Concurrent changes of a key are in conflict.",
-		"Choose one with `colloid resolve`.")
+		"Different versions of a workload or a setting were applied at the same time.",
+		"Choose one of the versions with `colloid resolve`.")
 
 	AlarmStateDamaged = defineAlarm("state-damaged",
-		"Files in a state directory were damaged, changed or removed from outside.",
-		"Check the disk, and find the program that changed them.")
+		"Files in Colloid's state directory were damaged, or another program has changed or removed them.",
+		"Check the disk, and find the program that changed the files.")
 
 	AlarmStateDuplicateWrite = defineAlarm("state-duplicate-write",
-		"One cell ID and sequence number wrote two values, so a disk was cloned.",
-		"Stop the clone, and remove its `cell_id` file.")
+		"Two machines have made different changes under the same cell ID. One is probably a clone of the other's disk.",
+		"On the clone, stop Colloid and delete the file `cell_id`.")
 
 	AlarmStateFull = defineAlarm("state-full",
-		"The cell's store is full, so it runs nothing.",
-		"Delete keys, or raise `--keys-max`.")
+		"The cluster's state has more keys than a host can store, so that host runs nothing.",
+		"Delete unused workloads, or raise `--keys-max` on that host.")
 
 	AlarmStateLost = defineAlarm("state-lost",
-		"The cell may have lost configuration, so it starts and stops nothing.",
-		"Let it reach another cell, or run `colloid cells accept-loss`.")
+		"A host may have lost part of the cluster's configuration, so the host starts and stops nothing.",
+		"Let the host reach another host. If no other host is left, run `colloid cells accept-loss`.")
 
 	AlarmStateQuota = defineAlarm("state-quota",
-		"A cell has written more keys than its quota.",
-		"Revoke it if you did not cause this; otherwise raise `--keys-max` everywhere.")
+		"A host has written more keys to the cluster's state than its quota allows.",
+		"If you did not cause this, revoke the host. Otherwise raise `--keys-max` on every host.")
 
 	AlarmStateRestored = defineAlarm("state-restored",
-		"The cluster has writes of this cell that its disk lacks.",
-		"No action is needed after a restore from a backup. A restart clears the alarm.")
+		"The cluster has changes from a host that are missing from that host's own disk.",
+		"If you have restored the host from a backup, nothing is wrong. A restart of Colloid clears the alarm.")
 
 	AlarmStateSequenceExhausted = defineAlarm("state-sequence-exhausted",
-		"The cell has run out of write sequence numbers.",
-		"Restart Colloid, which gives the cell a new ID.")
+		"A host has run out of sequence numbers for its changes.",
+		"Restart Colloid on that host, which gives the host a new cell ID.")
 
 	AlarmStateSnapshotUnusable = defineAlarm("state-snapshot-unusable",
-		"The cell could not load its saved state, and fetches it from the others.",
-		"Check the disk. A restart clears the alarm.")
+		"A host could not load its saved copy of the cluster's state, and fetches the state from the other hosts.",
+		"Check the host's disk. A restart of Colloid clears the alarm.")
 
 	AlarmStateSocketLost = defineAlarm("state-socket-lost",
-		"The file of the API socket was removed.",
-		"Find the program that removed it.")
+		"Another program has removed the socket through which commands reach Colloid on a host.",
+		"Find the program that removed the socket.")
 
 	AlarmCleanupFailing = defineAlarm("cleanup-failing",
-		"A host cannot remove the files, mounts or network of a stopped instance, or the files of a deleted volume.",
-		"Remove the cause that the alarm names. The host keeps trying.")
+		"A host cannot remove the remains of a stopped instance or a deleted volume.",
+		"Fix the cause that the alarm names. The host keeps trying.")
 
 	AlarmStateUnwritable = defineAlarm("state-unwritable",
-		"A daemon cannot write to its state directory.",
-		"Free space, or repair the disk.")
+		"A Colloid daemon cannot write to its state directory.",
+		"Free some space, or repair the disk.")
 )

@@ -20,7 +20,11 @@ func TestReferenceIsCurrent(t *testing.T) {
 
 	want := strings.SplitAfter(string(page), "|---|---|---|\n")[0]
 	for _, kind := range AlarmKinds() {
-		want += fmt.Sprintf("| `%s` | %s | %s |\n", kind.Code, kind.Meaning, kind.Remedy)
+		name := "`" + string(kind.Code) + "`"
+		if !kind.Code.IsStable() {
+			name += " (can change before 1.0)"
+		}
+		want += fmt.Sprintf("| %s | %s | %s |\n", name, kind.Meaning, kind.Remedy)
 	}
 
 	if *rewrite {

@@ -3,102 +3,102 @@ package api
 // Alarms about volumes.
 var (
 	AlarmVolumeBehind = defineAlarm("volume-behind",
-		"Snapshots are overdue, so a failover would lose more writes than planned.",
-		"Check the replicas in `colloid volumes`.")
+		"The snapshots of a snapshot volume are overdue, so a failover would lose more writes than planned.",
+		"Check the disks and the network of the volume's hosts.")
 
 	AlarmVolumeCannotGrow = defineAlarm("volume-cannot-grow",
-		"A host with a replica of a synchronous volume has little or no room left for it.",
-		"Delete files, or free space on that host; `colloid volumes df` shows what takes it.")
+		"A host has little or no free space for its replica of a synchronous volume.",
+		"Free the amount of space that the alarm names, on the host or in the volume.")
 
 	AlarmVolumeCannotTakeOver = defineAlarm("volume-cannot-take-over",
-		"A cell has a replica, but could not mount it.",
-		"Repair the host, or drain it.")
+		"A host has a replica of a volume, but could not mount the volume in a failover.",
+		"Fix the cause that the alarm names, or drain the host.")
 
 	AlarmVolumeChecksumErrors = defineAlarm("volume-checksum-errors",
-		"A disk has returned wrong data, or cannot read some sectors. The replica repairs itself from the others.",
-		"Check or replace the disk. A `colloid volumes scrub` that finds no more errors clears the alarm.")
+		"A disk has returned wrong data, or cannot read some sectors. Colloid repairs the data from the other replicas.",
+		"Check or replace the disk. Then run `colloid volumes scrub`, which clears the alarm if it finds no more errors.")
 
 	AlarmVolumeConflict = defineAlarm("volume-conflict",
-		"A cell has writes that the volume's owner lacks.",
-		"Inspect them, and keep or discard them as the alarm's hint describes.")
+		"A host has writes that the volume's current owner lacks.",
+		"Decide whether to keep or discard those writes. The alarm says how.")
 
 	AlarmVolumeCouldBeSync = defineAlarm("volume-could-be-sync",
-		"A volume would lose its latest writes in a failover, although the cluster could now make it synchronous.",
-		"Run `colloid volumes set-replication`, or say `replication snapshot` to keep it as it is.")
+		"A snapshot volume would lose its latest writes in a failover, but the cluster now has enough hosts for a synchronous volume.",
+		"Run `colloid volumes set-replication`. To keep the snapshot volume, set `replication` to `snapshot`.")
 
 	AlarmVolumeDistantOwner = defineAlarm("volume-distant-owner",
 		"The owner of a synchronous volume is far from its other replicas, so commits are much slower than they could be.",
 		"Run `colloid cluster rebalance`.")
 
 	AlarmVolumeDamaged = defineAlarm("volume-damaged",
-		"The file system of a synchronous volume has errors, or a restore has left it incomplete.",
+		"The file system of a synchronous volume has errors, or a restore has left the volume incomplete.",
 		"Run `colloid volumes fsck`, or restore a snapshot or a backup.")
 
 	AlarmVolumeDegraded = defineAlarm("volume-degraded",
-		"A volume has fewer healthy replicas than it should.",
-		"Bring the missing cell back, or add a spare one.")
+		"A volume works, but has fewer healthy replicas than it should.",
+		"Bring the missing host back, or add a spare host. A replica that is catching up needs no action.")
 
 	AlarmVolumeFull = defineAlarm("volume-full",
-		"A synchronous volume has used at least 90 % of its blocks or inodes.",
-		"Delete files, raise `size=`, or free space on its hosts.")
+		"A synchronous volume has used at least 90 % of its space or inodes.",
+		"Delete files, raise the volume's `size`, or free some space on its hosts.")
 
 	AlarmVolumeHistoryGap = defineAlarm("volume-history-gap",
-		"A snapshot of a synchronous volume has failed.",
-		"Read volumed's log on that host.")
+		"Colloid could not take a snapshot of a synchronous volume. The current data is not affected.",
+		"Fix the cause that the alarm names.")
 
 	AlarmVolumeNoFailover = defineAlarm("volume-no-failover",
-		"A synchronous volume has fewer than three voters, so it cannot fail over.",
-		"Add a third host and allow synchronous volumes on it, or lower `replication_factor`.")
+		"A synchronous volume has fewer than three replicas, so it has no automatic failover.",
+		"Add a third host that allows synchronous volumes. To accept the risk instead, lower `replication_factor`.")
 
 	AlarmVolumeOwnerDown = defineAlarm("volume-owner-down",
-		"A volume's owner is down, and another cell is about to take over.",
-		"Bring the cell back in time, and nothing is lost.")
+		"The owner of a snapshot volume is down, and another host will soon take over.",
+		"Bring the owner back before the failover, and no writes are lost.")
 
 	AlarmVolumeReplicaFailing = defineAlarm("volume-replica-failing",
-		"A replica reports an error.",
-		"Check that host's disk and logs.")
+		"A host has a problem with its replica of a volume.",
+		"Fix the problem that the alarm names, or drain the host.")
 
 	AlarmVolumeReplicaSilent = defineAlarm("volume-replica-silent",
-		"A working replica does not answer the owner.",
-		"Open blockd's port in the firewalls of both hosts.")
+		"A replica's host is up, but the volume's owner cannot connect to the replica.",
+		"Allow the TCP port that the alarm names in the firewalls of both hosts.")
 
 	AlarmVolumeReplicasDiffer = defineAlarm("volume-replicas-differ",
-		"A scrub found replicas that differ, with no majority.",
-		"Check the disks and the application's data, and restore a snapshot if needed.")
+		"A volume's replicas have different data, and no majority shows which replica is right.",
+		"Check the disks and the application's data. If the data is damaged, restore a snapshot or a backup.")
 
 	AlarmVolumeSectorsLost = defineAlarm("volume-sectors-lost",
-		"No replica has an intact copy of some sectors, so reading them fails.",
+		"No replica has an intact copy of some sectors, so reading those sectors fails.",
 		"Replace the affected files, or restore a snapshot.")
 
 	AlarmVolumeSickDisk = defineAlarm("volume-sick-disk",
-		"The disk of a replica is very slow, or has recently failed to store or read data. An owner hands over if that lasts.",
+		"A replica's disk is very slow, or has recently had errors. If the owner's disk stays that way, the volume moves to another host.",
 		"Check or replace the disk, or drain the host.")
 
 	AlarmVolumeSlowSnapshots = defineAlarm("volume-slow-snapshots",
-		"Snapshots pause the workload for more than half of the freeze limit.",
-		"Raise `freeze=`, or store the volumes on btrfs or XFS.")
+		"Snapshots pause the workload for more than half of the time that the `freeze` setting allows.",
+		"Raise `freeze`, or store the volumes on btrfs or XFS.")
 
 	AlarmVolumeSnapshotDamaged = defineAlarm("volume-snapshot-damaged",
-		"Snapshots of a synchronous volume may have wrong or missing data, after lost sectors or the promotion of a damaged replica.",
-		"Rely on backups for earlier states. The alarm clears once those snapshots have expired or you have deleted them.")
+		"Snapshots of a synchronous volume may have wrong or missing data. Sectors were lost, or a damaged replica was promoted.",
+		"Use a backup if you need earlier data. The alarm clears once those snapshots have expired or you have deleted them.")
 
 	AlarmVolumeSnapshotLost = defineAlarm("volume-snapshot-lost",
 		"A synchronous volume has lost a protected snapshot, because its disks were full or damaged.",
-		"Free space or replace the disks, and run `colloid volumes snapshot`. Otherwise the alarm clears after a day.")
+		"Free some space, or replace the disks. The alarm clears when you run `colloid volumes snapshot`, or after a day.")
 
 	AlarmVolumeStaleCopy = defineAlarm("volume-stale-copy",
-		"A cell has an unused copy from before a forced recovery.",
+		"A host has an unused copy of a volume, from before you promoted another replica.",
 		"No action is needed.")
 
 	AlarmVolumeTied = defineAlarm("volume-tied",
-		"A host directory keeps a volume on a cell that should be emptied.",
+		"A workload cannot leave a drained host, because the workload uses a directory of that host.",
 		"Copy the directory to another host, and run `colloid volumes reassign`.")
 
 	AlarmVolumeUnavailable = defineAlarm("volume-unavailable",
-		"A volume cannot get a working owner by itself.",
-		"Bring the missing cells back, or accept a loss with `colloid volumes promote`.")
+		"A volume has no working owner, and no other host can take over by itself. Its workloads are down.",
+		"Bring the missing hosts back. As a last resort, accept a possible loss with `colloid volumes promote`.")
 
 	AlarmVolumeWritesLost = defineAlarm("volume-writes-lost",
-		"A failover lost the writes since the last snapshot.",
-		"Check the application's data, and run `colloid volumes acknowledge`.")
+		"The failover of a snapshot volume has lost the writes since the last snapshot.",
+		"Check the application's data. Then clear the alarm with `colloid volumes acknowledge`.")
 )

@@ -3,62 +3,62 @@ package api
 // Alarms about workloads.
 var (
 	AlarmHostPathMissing = defineAlarm("host-path-missing",
-		"A container waits for a directory or file of its host.",
+		"A container cannot start, because a directory or file that it mounts from the host is missing.",
 		"Mount the disk or the share. To start without the data, create the directory for the user and group 65534.")
 
 	AlarmImageCopies = defineAlarm("image-copies",
-		"A pushed image has fewer copies than it should, or none on a live cell.",
-		"Free disk space on the other cells, or bring back a cell that has the image, or push it again.")
+		"An image that you have pushed is stored on too few running hosts.",
+		"Free some disk space on the other hosts. If no running host has the image, push the image again.")
 
 	AlarmJobMissed = defineAlarm("job-missed",
 		"A scheduled job has missed a run.",
-		"See its runs with `colloid explain`. Set `timeout` if a run hangs.")
+		"List the job's runs with `colloid explain`. To stop runs that hang, give the job a `timeout`.")
 
 	AlarmRestoreInterrupted = defineAlarm("restore-interrupted",
-		"A project is stopped for a restore on which no command works any more.",
-		"Finish it with `colloid restore PROJECT --finish`, or go back to the saved data with `--abort`.")
+		"A restore was interrupted, so its project stays stopped.",
+		"Finish the restore with `colloid restore PROJECT --finish`, or undo it with `--abort`.")
 
 	AlarmShareUnavailable = defineAlarm("share-unavailable",
-		"A share in a host's policy is not mounted or does not answer, so its workloads cannot run on that host.",
+		"A network share is not mounted on a host, or does not answer. Workloads that use the share cannot run on that host.",
 		"Mount the share, or remove the `share` line from that host's policy.")
 
 	AlarmWorkloadFailed = defineAlarm("workload-failed",
-		"A workload or a job's run has failed, and is not restarted.",
-		"Read its log, and change or delete the workload.")
+		"A service or a job has failed, and Colloid does not restart it.",
+		"Read its output with `colloid logs`. Then apply a version that works, or delete the workload.")
 
 	AlarmWorkloadFilesLeft = defineAlarm("workload-files-left",
-		"A service has moved without the data in its image's `VOLUME`, and runs with none or with an older copy.",
-		"Mount a volume or a tmpfs there. The data stays on the previous cell. The alarm clears after an hour.")
+		"A service has moved to another host, but the data in its image's `VOLUME` has stayed on the previous host.",
+		"Mount a volume at that path, or a tmpfs if the data does not matter. The alarm clears after an hour.")
 
 	AlarmWorkloadFilesMissing = defineAlarm("workload-files-missing",
-		"A cell cannot get a workload's secrets and files.",
-		"Apply the workload again, or bring back the cell where it was applied.")
+		"A host cannot get a workload's secrets and files from the other hosts.",
+		"Apply the workload again, or bring back the host through which you applied it.")
 
 	AlarmWorkloadLimit = defineAlarm("workload-limit",
-		"An instance has recently reached a resource limit.",
-		"Raise the limit. The alarm clears after ten quiet minutes.")
+		"An instance has recently reached a resource limit, such as its number of processes.",
+		"Raise the limit. The alarm clears ten minutes after the limit was last reached.")
 
 	AlarmWorkloadNameClash = defineAlarm("workload-name-clash",
-		"Two kinds of workload have the same name.",
-		"Delete one of them.")
+		"Two workloads of different kinds have the same name.",
+		"Delete one of the two workloads.")
 
 	AlarmWorkloadNoFailover = defineAlarm("workload-no-failover",
-		"A service runs on one cell, and no other cell could take it over.",
-		"Free memory, CPU or ports on another cell, add a cell, or set `no_failover true`.")
+		"A service runs on one host, and no other host has the capacity to take the service over.",
+		"Add a host, or free memory, CPU or ports on another host. To accept the risk instead, set `no_failover true`.")
 
 	AlarmWorkloadSlowFailover = defineAlarm("workload-slow-failover",
-		"A service runs on one cell, and the cell that would take it over does not have its image or module yet.",
-		"Wait for the fetch to end before you stop a host. If it fails, check the registry and that host's disk space.")
+		"The host that would take over a service does not have the service's image yet.",
+		"Wait for the download before you stop a host. If the download fails, check the registry and that host's disk space.")
 
 	AlarmWorkloadUnavailable = defineAlarm("workload-unavailable",
-		"A workload has fewer serving replicas than it should, or an instance keeps crashing.",
-		"See the cause with `colloid explain`.")
+		"A workload has fewer working instances than it should, or an instance keeps crashing.",
+		"Fix the cause that the alarm names. `colloid logs` shows the program's own output.")
 
 	AlarmWorkloadUnsigned = defineAlarm("workload-unsigned",
-		"A workload runs without a signed spec, and will not fail over.",
-		"Apply it again.")
+		"A workload has no signature in a cluster that requires one, so the workload will not fail over.",
+		"Apply the workload again.")
 
 	AlarmWorkloadUpdateFailed = defineAlarm("workload-update-failed",
-		"An update has failed or stalled.",
-		"Apply a revision that works, or run `colloid rollback`.")
+		"The new version of a workload has crashed, or has not become ready in time.",
+		"Apply a version that works, or run `colloid rollback`.")
 )

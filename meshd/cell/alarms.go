@@ -29,7 +29,8 @@ func (c *Cell) SetJoining(text string, severity api.Severity) {
 		c.alarms.clear(api.AlarmJoinFailing)
 		return
 	}
-	c.alarms.raise(api.AlarmJoinFailing.New(severity, text, "this cell keeps trying; `colloid connect HOST` overrides --join"))
+	c.alarms.raise(api.AlarmJoinFailing.New(severity, text,
+		"Check the addresses in --join and the join token. The host keeps trying. To try another address, run `colloid connect HOST`."))
 }
 
 // Hello returns the reply to HELLO. It changes only when Phase or Joining does.

@@ -23,8 +23,9 @@ func (c *Cell) restore() (found bool) {
 	default:
 		err := c.store.LoadSnapshot(data[clusterIDSize:])
 		if err != nil {
-			c.alarms.raise(api.AlarmStateSnapshotUnusable.Warning("the state snapshot is unusable: "+err.Error(),
-				"the state will be fetched from other cells; no instance is stopped until then"))
+			c.alarms.raise(api.AlarmStateSnapshotUnusable.Warning("this host's saved copy of the cluster's state is "+
+				"unusable: "+err.Error(),
+				"Check the host's disk. The host fetches the state from the other hosts, and stops no workload meanwhile."))
 		}
 		found = err == nil
 	}

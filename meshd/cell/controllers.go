@@ -124,8 +124,8 @@ func (all helpers) status(now clock.Instant, status *api.Status) {
 		}
 
 		alarm := api.AlarmDaemonDown.Warning(
-			fmt.Sprintf("%s has been unavailable for %v: this cell cannot manage %s", name, down, h.Feature),
-			"check the log of "+name).ForItem(name)
+			fmt.Sprintf("%s has been unavailable for %v, so this host cannot manage %s", name, down, h.Feature),
+			"Read the daemon's log on that host, and restart "+name+".").ForItem(name)
 		if down >= helperGrace {
 			alarm.Severity = api.Critical
 		}

@@ -83,9 +83,10 @@ func (c *Cell) watchDuplicateID(view *cellView, key string) {
 
 // alarm returns the duplicate ID alarm.
 func (t *duplicateIDWatch) alarm(id wire.CellID) (text, hint string) {
-	return "two machines use the id of cell " + id.String() + ", one at " + t.address.String() + " and one at " +
+	return "two machines use the cell ID of " + id.String() + ", one at " + t.address.String() + " and one at " +
 			t.earlier.String(),
-		"a disk image was cloned: stop colloid on the copy, remove its cell_id file, start it and join again"
+		"One machine is probably a clone of the other's disk. " +
+			"On the clone, stop Colloid, delete the file cell_id, start Colloid and join again."
 }
 
 // duplicateIDAlarmDuration is how long the duplicate ID alarm lasts after the last evidence.

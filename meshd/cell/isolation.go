@@ -116,9 +116,9 @@ func (c *Cell) isolationAlarm(add func(api.Alarm)) {
 	}
 
 	add(api.AlarmCellIsolated.Critical(
-		fmt.Sprintf("this cell is isolated: it has reached only %d of the %d other cells for %v; "+
-			"information about the rest may be stale", reached, all, c.now.Sub(c.isolation.since).Round(time.Second)),
-		"check its network; running instances continue, but new starts are delayed"))
+		fmt.Sprintf("this host is isolated: it has reached only %d of the %d other hosts for %v, "+
+			"so its information may be out of date", reached, all, c.now.Sub(c.isolation.since).Round(time.Second)),
+		"Check the network, and that the other hosts are up. Running instances continue, but new instances are delayed."))
 }
 
 // muted reports whether this cell is isolated and so must not publish suspicions. It checks at once, because the next

@@ -39,7 +39,7 @@ func TestIsolationAlarmComesFirst(t *testing.T) {
 	w.Isolate(n)
 	w.Run(16 * time.Second)
 	s := statusOf(t, w, n)
-	if !strings.HasPrefix(s.Cell.Isolated, "this cell is isolated: it has reached only 0 of the 5 other cells") ||
+	if !strings.HasPrefix(s.Cell.Isolated, "this host is isolated: it has reached only 0 of the 5 other hosts") ||
 		len(s.Alarms) == 0 || s.Alarms[0].Text != s.Cell.Isolated || s.Alarms[0].Severity != "critical" || !s.NeedsHuman {
 		t.Errorf("%q, %+v", s.Cell.Isolated, s.Alarms)
 	}

@@ -71,9 +71,9 @@ func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
 
 	if !c.alarms.has(api.AlarmStateQuota) {
 		c.alarms.raise(api.AlarmStateQuota.Critical(
-			"cell "+culprit.String()+" has written more keys than its quota, or passes on keys of "+
-				"unknown cells; further ones are refused",
-			"if you did not cause this, run `colloid cells revoke`; otherwise raise --keys-max on every cell"))
+			culprit.String()+" has written more keys to the cluster's state than its quota allows, "+
+				"or forwards keys of unknown hosts, so its new keys are refused",
+			"If you did not cause this, expel that host with `colloid cells revoke`. Otherwise raise --keys-max on every host."))
 	}
 
 	return true

@@ -76,13 +76,13 @@ const (
 
 // noteDisk updates the disk alarm from the current, unsmoothed usage.
 func (c *Cell) noteDisk(used int) {
-	const hint = "free space there, for instance with `colloid images prune`, or start with another --directory"
+	const hint = "Free some space on that disk, for example with `colloid images prune`, or enlarge the disk."
 	switch {
 	case used >= diskFull: // do not wait for a write to fail
-		c.alarms.raise(api.AlarmDiskFull.Critical("the file system of the state directory "+c.config.Directory+" is full",
+		c.alarms.raise(api.AlarmDiskFull.Critical("the disk of the state directory "+c.config.Directory+" is full",
 			hint))
 	case used >= diskShort, used >= diskShortOver && c.alarms.has(api.AlarmDiskFull):
-		c.alarms.raise(api.AlarmDiskFull.Warning(fmt.Sprintf("the file system of the state directory %s is %d %% full",
+		c.alarms.raise(api.AlarmDiskFull.Warning(fmt.Sprintf("the disk of the state directory %s is %d %% full",
 			c.config.Directory, used/hundredth), hint))
 	default:
 		c.alarms.clear(api.AlarmDiskFull)

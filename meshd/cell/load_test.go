@@ -96,7 +96,7 @@ func TestFullDiskIsAnAlarm(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		i := slices.IndexFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, "file system") })
+		i := slices.IndexFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, "the disk of") })
 		switch {
 		case i < 0 && c.severity != "", i >= 0 && c.severity == "":
 			t.Errorf("%d: %+v", c.disk, status.Alarms)

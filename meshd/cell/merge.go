@@ -69,7 +69,7 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 
 	outcome := c.store.MergeVerified(record, c.signatures.verify)
 	if outcome.Forged {
-		c.signatures.forged("rejected a forged record of " + string(record.Name) + ", sent as cell " + from.String())
+		c.signatures.forged("rejected a forged record of " + string(record.Name) + ", sent in the name of " + from.String())
 	}
 	if outcome.Rejected {
 		c.counters.rejected++
@@ -80,9 +80,9 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	}
 
 	if outcome.DuplicateDot {
-		c.alarms.raise(api.AlarmStateDuplicateWrite.Critical("one cell ID and sequence number wrote two different values to "+
+		c.alarms.raise(api.AlarmStateDuplicateWrite.Critical("two machines with the same cell ID wrote two different values to "+
 			string(record.Name),
-			"a cell's disk was cloned: stop the clone and remove its cell_id file"))
+			"One machine is probably a clone of the other's disk. On the clone, stop Colloid and delete the file cell_id."))
 	}
 
 	// The change has no effect, because this key's value comes from signed statements. Status reports the attempt.

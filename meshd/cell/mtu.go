@@ -23,8 +23,8 @@ func (c *Cell) PathMTUTooSmall(now clock.Instant, to netip.AddrPort) {
 	flagChanges := c.lowMTUFlag() == 0
 	c.mtuErrorAt = now
 	c.alarms.raise(api.AlarmMTUPath.Critical(
-		fmt.Sprintf("the path to %v is unusable: its MTU is too small for %d bytes", to, wire.DatagramMax),
-		"raise the MTU of the link or tunnel in between; this alarm clears an hour after the last failure"))
+		fmt.Sprintf("the network path to %v is unusable: its MTU is too small for %d bytes", to, wire.DatagramMax),
+		"Raise the MTU of the links and tunnels on that path. This alarm clears an hour after the last failure."))
 	if flagChanges {
 		c.schedule.republish = true
 	}
@@ -37,8 +37,8 @@ func (c *Cell) LinkMTUTooSmall(now clock.Instant, name string, mtu, need int) {
 	c.lowMTULink = name != ""
 	if c.lowMTULink {
 		c.alarms.raise(api.AlarmMTULink.Critical(fmt.Sprintf(
-			"link %s has MTU %d but needs %d: paths over it are unusable", name, mtu, need),
-			"raise its MTU; large datagrams are being dropped"))
+			"the network link %s has MTU %d but needs %d, so large packets are dropped", name, mtu, need),
+			"Raise the MTU of that link."))
 	} else {
 		c.alarms.clear(api.AlarmMTULink)
 	}

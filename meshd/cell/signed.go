@@ -116,7 +116,7 @@ func (s *signatures) forged(text string) {
 	c.counters.forged++
 	s.lastForgery = c.now
 	c.alarms.raise(api.AlarmTrustForgery.Critical(text,
-		"a member is compromised: find the machine and run `colloid cells revoke`"))
+		"One of the hosts is compromised. Find that host, and expel it with `colloid cells revoke`."))
 }
 
 func (s *signatures) prune() {

@@ -86,7 +86,8 @@ func (c *Cell) overview(flags byte) api.Status {
 }
 
 func conflictAlarm(key string) api.Alarm {
-	alarm := api.AlarmStateConflict.Critical(key+": concurrent changes are in conflict", "`colloid status` shows them, and how to choose one")
+	alarm := api.AlarmStateConflict.Critical(key+": different versions were applied at the same time, and are in conflict",
+		"Choose one of the versions with `"+cmdline.Format("colloid resolve %s --take NUMBER", key)+"`.")
 	if schema.IsWorkload([]byte(key)) {
 		return alarm.ForWorkload(key).Everywhere()
 	}
@@ -244,44 +245,46 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	var alarms []api.Alarm
 	add := func(alarm api.Alarm) { alarms = append(alarms, alarm) }
 	if n := len(c.views.conflicts); n > conflictsShownMax {
-		add(api.AlarmStateConflict.Critical(fmt.Sprintf("%d keys are in CONFLICT; %d are shown", n, conflictsShownMax),
-			"").Everywhere())
+		add(api.AlarmStateConflict.Critical(fmt.Sprintf("%d keys are in conflict, and only %d are shown", n, conflictsShownMax),
+			"Resolve the conflicts that are shown, and the others appear.").Everywhere())
 	}
 	if c.store.Degraded() {
-		add(api.AlarmStateFull.Critical("this cell's store is full: it runs nothing until keys are deleted",
-			"raise --keys-max"))
+		add(api.AlarmStateFull.Critical("this host's store is full: the cluster's state has too many keys, so the host runs nothing",
+			"Delete unused workloads, or raise --keys-max on this host."))
 	}
 
 	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)
 	if c.transport.NAT().Restricted() && len(c.transport.NAT().HomeRelays()) == 0 && c.members.Len() > 0 {
-		add(api.AlarmNetworkNoRelay.Warning("this cell is behind a NAT or firewall and no relay is available",
-			"make one cell of the cluster reachable: see `colloid network check`"))
+		add(api.AlarmNetworkNoRelay.Warning("this host is behind a NAT or firewall, and no other host can relay its traffic",
+			"Open Colloid's UDP port on one host that all other hosts can reach. "+
+				"Then test the connections with `colloid network check`."))
 	}
 
 	c.versionAlarms(add)
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
-			add(api.AlarmCellDead.Warning("cell "+id.String()+" is dead",
-				"repair it, or run `colloid cells replace` or `"+
-					cmdline.Format("colloid cells forget %s", id.String())+"`").ForCell(id).Everywhere())
+			add(api.AlarmCellDead.Warning(id.String()+" is dead: it has stopped answering",
+				"Start the host, or repair its network. "+
+					"If the host is lost for good, replace it with `colloid cells replace`, or remove it with `"+
+					cmdline.Format("colloid cells forget %s", id.String())+"`.").ForCell(id).Everywhere())
 		}
 	}
 
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.restarting(c.now) {
 			add(api.AlarmCellRestarting.Warning(
-				fmt.Sprintf("cell %v is restarting a daemon: failover is delayed for up to %v", id,
+				fmt.Sprintf("%v is restarting a daemon, so a failover is delayed for up to %v", id,
 					view.restartUntil.Sub(c.now).Round(time.Second)),
-				"wait before you restart or upgrade the next host").ForCell(id).Everywhere())
+				"Wait for this alarm to clear before you restart or upgrade the next host.").ForCell(id).Everywhere())
 		}
 		if t := &c.views.cells[id].duplicated; t.duplicated(c.now) {
 			text, hint := t.alarm(id)
 			add(api.AlarmCellDuplicateID.Critical(text, hint).ForCell(id))
 		}
 		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&schema.FlagLowMTU != 0 {
-			add(api.AlarmMTUPath.Critical("cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
-				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path").
+			add(api.AlarmMTUPath.Critical(id.String()+" cannot send large packets, because the MTU of a network path is too small",
+				"Raise the MTU of that host's links and tunnels.").
 				ForCell(id).Everywhere())
 		}
 	}
@@ -299,8 +302,8 @@ func (c *Cell) versionAlarms(add func(api.Alarm)) {
 
 		if view.contactNewer {
 			add(api.AlarmCellIncompatible.Critical(
-				"cell "+id.String()+" requires features that this version lacks: the cells cannot communicate",
-				"upgrade this cell").ForCell(id))
+				id.String()+" requires features that this host's version of Colloid lacks, so the two hosts cannot communicate",
+				"Upgrade Colloid on this host.").ForCell(id))
 			continue
 		}
 
@@ -313,14 +316,14 @@ func (c *Cell) versionAlarms(add func(api.Alarm)) {
 			continue
 		}
 
-		older := "upgrade this cell"
+		older := "Upgrade Colloid on this host."
 		if theirs.Max < c.config.Versions.Min {
-			older = "upgrade that cell"
+			older = "Upgrade Colloid on the other host."
 		}
 
 		add(api.AlarmCellIncompatible.Critical(
-			fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
-				"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max),
+			fmt.Sprintf("%s supports protocol versions %d to %d and this host %d to %d, "+
+				"so the two hosts cannot communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max),
 			older).ForCell(id))
 	}
 }

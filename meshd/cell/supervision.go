@@ -52,12 +52,12 @@ func (c *Cell) exitAlarms(helpers []api.HelperInfo, add func(api.Alarm)) {
 		case n.Down && !program.Connected: // a connection shows that the notice is outdated
 			add(api.AlarmDaemonMisconfigured.Critical(
 				name+" cannot run with its configuration and will not be restarted: "+orSeeLog(n.Reason),
-				"fix the configuration, then restart colloid; instances keep running meanwhile").ForItem(name))
+				"Fix the configuration, and restart Colloid on that host. Running workloads are not affected.").ForItem(name))
 		case n.Exits >= crashLoopExits && !c.supervision.until[name].Reached(c.now):
 			add(api.AlarmDaemonCrashing.Critical(
 				fmt.Sprintf("%s exited %d times within %v and was restarted; last error: %s", name, n.Exits,
 					n.Window.Round(time.Minute), orSeeLog(n.Reason)),
-				"see the launcher's output for details").ForItem(name))
+				"Fix the cause of that error. Colloid keeps restarting the daemon.").ForItem(name))
 		}
 	}
 }

@@ -64,7 +64,7 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 		s := statusOf(t, w, n)
 		part := "runnerd has been down for"
 		if n == other {
-			part = "cell " + lost.ID().String() + " has lost its runnerd"
+			part = lost.ID().String() + " has lost its runnerd"
 		}
 		if a := alarmOf(s, part); a.Severity != "critical" || !strings.Contains(a.Text, "1 instance") || !s.NeedsHuman {
 			t.Errorf("n%d: %+v", n.Index, s.Alarms)
@@ -198,7 +198,7 @@ func TestASilentRunnerdIsCritical(t *testing.T) {
 		s.Cell.Helpers[0].SilentSeconds != 23 || !s.Cell.Helpers[0].Connected {
 		t.Errorf("after 23 s: %+v, %+v", s.Alarms, s.Cell.Helpers)
 	}
-	if a := alarmOf(statusOf(t, w, other), "cell "+hung.ID().String()+" has lost its runnerd"); a.Severity != "critical" {
+	if a := alarmOf(statusOf(t, w, other), hung.ID().String()+" has lost its runnerd"); a.Severity != "critical" {
 		t.Errorf("the other cell: %+v", statusOf(t, w, other).Alarms)
 	}
 

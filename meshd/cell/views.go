@@ -301,8 +301,9 @@ func (c *Cell) viewIdentity(view *cellView) {
 
 func (c *Cell) sawOwnIdentity() {
 	c.duplicateIDSeen = c.now
-	c.alarms.raise(api.AlarmCellDuplicateID.Critical("another machine uses the id of this cell, "+c.config.Self.String(),
-		"a disk image was cloned: stop the copy, remove its cell_id file, start it and join again"))
+	c.alarms.raise(api.AlarmCellDuplicateID.Critical("another machine uses the cell ID of this host, "+c.config.Self.String(),
+		"One machine is probably a clone of the other's disk. "+
+			"On the clone, stop Colloid, delete the file cell_id, start Colloid and join again."))
 }
 
 // viewMember keeps a cell in the member list exactly when it has a contact and is not gone, and copies its contact
@@ -336,8 +337,9 @@ func (c *Cell) viewMember(view *cellView) {
 	if fresh {
 		member = c.members.Upsert(view.id)
 		if member == nil {
-			c.alarms.raise(api.AlarmCellLimit.Critical("the cluster has more cells than this version can list",
-				"this cell ignores the rest: remove cells, or forget dead ones"))
+			c.alarms.raise(api.AlarmCellLimit.Critical("the cluster has more hosts than this version supports, "+
+				"so this host ignores some of them",
+				"Remove some hosts. Dead hosts count until you run `colloid cells forget`."))
 			return
 		}
 

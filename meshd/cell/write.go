@@ -530,7 +530,7 @@ func (c *Cell) noteStorage(err error) {
 	}
 
 	c.alarms.raise(api.AlarmStateUnwritable.Critical("cannot write to the state directory: "+err.Error(),
-		"free space or repair the disk; gossip continues, but this cell refuses the changes that it cannot save"))
+		"Free some space, or repair the disk. Until then, this host refuses the changes that it cannot save."))
 }
 
 // noteOwnDotAhead records that a peer holds a dot of ours that this run has not issued.
@@ -550,13 +550,13 @@ func (c *Cell) ownDotAhead() {
 
 	// Following such a claim would let a member use up this cell's incarnations.
 	if target > c.writes.raiseBase+raiseSpanMax {
-		c.signatures.forged("a peer claims to have writes of this cell that it cannot have made")
+		c.signatures.forged("another host claims to have changes from this host that this host cannot have made")
 		return
 	}
 
 	if target >= incarnationMax {
-		c.alarms.raise(api.AlarmStateSequenceExhausted.Critical("this cell has run out of write sequence numbers",
-			"restart colloid to give the cell a new ID"))
+		c.alarms.raise(api.AlarmStateSequenceExhausted.Critical("this host has run out of sequence numbers for its changes",
+			"Restart Colloid on this host, which gives the host a new cell ID."))
 		if !c.writes.spent {
 			c.writes.spent = true
 			c.config.Storage.DiscardIdentity(c.nextTicket())
@@ -570,8 +570,9 @@ func (c *Cell) ownDotAhead() {
 	}
 
 	c.ownWritesLost()
-	c.alarms.raise(api.AlarmStateRestored.Warning("the cluster has writes from this cell that are missing from its disk",
-		"the state directory was restored from a backup; the cell continues with a new incarnation"))
+	c.alarms.raise(api.AlarmStateRestored.Warning("the cluster has changes from this host that are missing from its disk",
+		"If you have restored the host from a backup, nothing is wrong. Otherwise check its disk. "+
+			"A restart of Colloid clears this alarm."))
 	c.raise(target)
 }
 

@@ -81,9 +81,9 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	if address := bound.Addr().Unmap(); !address.IsUnspecified() {
 		text := ""
 		if !address.IsLoopback() && !slices.Contains(now, address.WithZone("")) {
-			text = "this host no longer has the address " + address.String() + " given with --bind: this cell is unreachable"
+			text = "this host no longer has the address " + address.String() + " given with --bind, so the host is unreachable"
 		}
-		d.showAddress(text, "restore the address, or restart colloid with a different --bind")
+		d.showAddress(text, "Give the host that address again, or restart Colloid with a different --bind.")
 		return nil
 	}
 
@@ -97,8 +97,8 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 	}
 
 	if before := *d.addresses.Load(); len(found) == 0 && !before[0].IsLoopback() {
-		d.showAddress("this host has lost its last address, "+before[0].String()+": this cell is unreachable",
-			"check the host's network; the cell will use the next address assigned")
+		d.showAddress("this host has lost its last address, "+before[0].String()+", so the host is unreachable",
+			"Check the host's network. Colloid will use the next address that the host gets.")
 		return nil
 	}
 

@@ -320,7 +320,7 @@ func (d *Daemon) open() (err error) {
 	d.assemble(config, loaded)
 	if len(loaded.Damaged) > 0 {
 		d.showFault(api.AlarmStateDamaged, strings.Join(loaded.Damaged, "; "),
-			"no configuration was lost; check the disk", true)
+			"Check the host's disk. No configuration was lost.", true)
 	}
 
 	d.bindRunner()

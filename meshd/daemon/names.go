@@ -143,7 +143,7 @@ func (n *nameService) showNotices() {
 			return
 		}
 
-		hint := strings.Join(slices.Compact(hints), "; ")
+		hint := strings.Join(slices.Compact(hints), " ")
 		n.daemon.cell.RaiseAlarm(api.AlarmDNSDegraded.Warning(strings.Join(texts, "; "), hint))
 		n.expiry = time.AfterFunc(time.Minute, n.showNotices)
 	})

@@ -224,8 +224,8 @@ func (p *portClaims) alarms(page []api.WorkloadStatus, raise func(api.Alarm)) {
 		name := schema.WorkloadName(page[i].Key)
 		if winner := p.rivals[name]; winner != "" {
 			raise(api.AlarmPortUnpublished.Critical(
-				"the ports of "+name+" are not published, because "+winner+" claims one of them too",
-				"change the port of one of the two workloads").ForWorkload(page[i].Key))
+				"the ports of "+name+" are not published, because "+winner+" claims one of those ports too",
+				"Change the port of one of the two workloads.").ForWorkload(page[i].Key))
 		}
 	}
 }

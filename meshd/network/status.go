@@ -33,8 +33,9 @@ func (c *Controller) Status(status *api.Status) {
 	// claim sets the range only if bpfd has a tunnel, so this means that chooseSubnet found none.
 	if c.own.Subnet == 0 && c.own.Range.IPv4.IsValid() {
 		raise(api.AlarmNetworkNoSubnet.Critical(
-			"the range "+c.own.Range.IPv4.String()+" has no free container subnet for this cell",
-			"forget dead cells, or set another range with `colloid cluster policy add bpfd 'range PREFIX' --replace`"))
+			"the range "+c.own.Range.IPv4.String()+" has no free container subnet for this host",
+			"Remove dead hosts from the cluster, "+
+				"or set a larger range with `colloid cluster policy add bpfd 'range PREFIX' --replace`."))
 	}
 	if !c.up() {
 		return
@@ -42,13 +43,12 @@ func (c *Controller) Status(status *api.Status) {
 
 	c.peerAlarms(self, raise)
 	if c.movedFrom != 0 && c.host.Now().Sub(c.movedAt) < moveShown {
-		raise(api.AlarmNetworkSubnetMoved.Warning(c.describeMove(), "no action is needed"))
+		raise(api.AlarmNetworkSubnetMoved.Warning(c.describeMove(), "No action is needed. This alarm clears by itself."))
 	}
 	if !c.own.IPv6 {
 		raise(api.AlarmNetworkNoIPv6.Warning(
-			"IPv6 is disabled on this host: its containers have only IPv4, and its tunnels cannot use or "+
-				"serve as a relay",
-			"set net.ipv6.conf.all.disable_ipv6=0; the host needs no IPv6 connectivity"))
+			"IPv6 is disabled on this host, so its containers have only IPv4, and the host can neither use a relay nor be one",
+			"Set the sysctl net.ipv6.conf.all.disable_ipv6=0 on that host. The host needs no IPv6 connection to the Internet."))
 	}
 
 	status.ClusterNetwork = c.describe()
@@ -117,18 +117,18 @@ func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus,
 
 	if unisolated != nil {
 		raise(api.AlarmNetworkMissing.Critical(
-			"this cell has no cluster network, so the networks and aliases of "+list(unisolated)+" have no effect here",
-			"run bpfd on this host, with a tunnel other than none"))
+			"this host has no cluster network, so the networks and aliases of "+list(unisolated)+" have no effect here",
+			"Run the daemon bpfd on that host, and check that its policy does not say `tunnel none`."))
 	}
 	if unaddressed != nil {
 		raise(api.AlarmNetworkNoAddress.Critical("no service address is free for "+list(unaddressed),
-			"set a larger range with `colloid cluster policy add bpfd 'range PREFIX' --replace`").Everywhere())
+			"Set a larger range with `colloid cluster policy add bpfd 'range PREFIX' --replace`.").Everywhere())
 	}
 	if outside != nil {
 		raise(api.AlarmNetworkOutsideSubnet.Critical(
-			"the containers of "+list(outside)+" are outside this cell's subnet and cannot use the cluster network",
-			"if this persists, run `colloid cluster policy rm runnerd pod_network`, and choose the addresses with "+
-				"`colloid cluster policy add bpfd 'range PREFIX' --replace`"))
+			"the containers of "+list(outside)+" are outside this host's subnet, so they cannot use the cluster network",
+			"If this alarm stays, run `colloid cluster policy rm runnerd pod_network`. "+
+				"Choose the containers' addresses with `colloid cluster policy add bpfd 'range PREFIX' --replace` instead."))
 	}
 }
 
@@ -175,8 +175,9 @@ func unreachableAlarms(cell controller.Host, workloads Workloads, page []api.Wor
 
 		slices.Sort(hosts)
 		text := fmt.Sprintf("%s cannot be reached by its name on %s, where there is no cluster network", name, list(slices.Compact(hosts)))
-		raise(api.AlarmNetworkMissing.Warning(text, "run Colloid there as root and with bpfd, or keep the workload away with "+
-			"`constraint hostname!="+hosts[0]+"`").ForWorkload(key))
+		raise(api.AlarmNetworkMissing.Warning(text,
+			"Run Colloid on that host as root and with the daemon bpfd. "+
+				"Or keep the workload off that host with `constraint hostname!="+hosts[0]+"`.").ForWorkload(key))
 	}
 }
 
@@ -201,16 +202,18 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(api.Alarm)) {
 
 	if clones != nil {
 		raise(api.AlarmNetworkDuplicateKey.Critical("this host has the same WireGuard key as "+list(clones),
-			"delete wireguard.key in bpfd's state directory on the cloned host and restart bpfd"))
+			"One host is probably a clone of the other's disk. "+
+				"On the clone, delete wireguard.key in bpfd's state directory, and restart bpfd."))
 	}
 	if different != nil {
 		raise(api.AlarmNetworkMismatch.Critical(
 			"containers cannot reach "+list(different)+", whose bpfd.policy has another range or tunnel",
-			"use the same range and tunnel on every host"))
+			"Give every host the same range and tunnel in bpfd.policy."))
 	}
 	if down != nil {
-		raise(api.AlarmNetworkTunnelDown.Critical("containers cannot reach "+list(down)+": no recent WireGuard handshake",
-			"run \"colloid network check\" and \"colloid status\" on both hosts"))
+		raise(api.AlarmNetworkTunnelDown.Critical("containers cannot reach "+list(down)+", because the tunnel has had no recent "+
+			"WireGuard handshake",
+			"Check that the firewalls allow UDP between the hosts. To test the connections, run `colloid network check`."))
 	}
 }
 

@@ -161,8 +161,8 @@ func (c *Controller) chooseSubnet(self wire.CellID, previous, used []uint32) uin
 }
 
 func (c *Controller) describeMove() string {
-	return fmt.Sprintf("another cell also claimed the container subnet %s, so this cell gave it up and restarted "+
-		"its containers", clusternet.Prefix(c.movedFrom))
+	return fmt.Sprintf("another host also claimed the container subnet %s, "+
+		"so this host gave up the subnet and restarted its containers", clusternet.Prefix(c.movedFrom))
 }
 
 // Range returns the address space of the cluster network. It is the default one until bpfd has reported this host's.

@@ -28,7 +28,7 @@ func StoppedAlarm(v *api.VolumeStatus) (alarm api.Alarm, found bool) {
 		}
 	}
 
-	text := fmt.Sprintf("%d of %d replicas are reachable", members-missing, members)
-	return api.AlarmVolumeDegraded.Warning(text, "bring the missing cell back, or start the workload so that its "+
-		"replica can be rebuilt"), missing > 0
+	text := fmt.Sprintf("only %d of %d replicas are reachable", members-missing, members)
+	return api.AlarmVolumeDegraded.Warning(text,
+		"Bring the missing host back. Or start the workload, so that Colloid can rebuild the replica on a spare host."), missing > 0
 }

@@ -38,7 +38,7 @@ func (r *reporter) workloadAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	for _, kind := range workloadKinds {
 		if other := kind + name; other > w.Key && r.views.workloads[other] != nil { // each pair once
 			text := w.Key + " and " + other + " have the same name, so their instances cannot be told apart"
-			add(api.AlarmWorkloadNameClash.Critical(text, "delete one of them").ForWorkload(w.Key).Affecting(other))
+			add(api.AlarmWorkloadNameClash.Critical(text, "Delete one of the two workloads.").ForWorkload(w.Key).Affecting(other))
 		}
 	}
 }
@@ -75,7 +75,7 @@ func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
 
 		text := fmt.Sprintf("%s/%d keeps crashing, and has been restarted %d times: %s", view.name, l.slot, l.actual.Restarts,
 			l.crashes.Reason)
-		add(api.AlarmWorkloadUnavailable.Warning(text, cmdline.Format("colloid logs %s", view.name)).ForWorkload(view.key))
+		add(api.AlarmWorkloadUnavailable.Warning(text, crashHint(view.name)).ForWorkload(view.key))
 		return
 	}
 
@@ -83,6 +83,10 @@ func (r *reporter) crashAlarm(view *workloadView, add func(api.Alarm)) {
 	areRecent := view.crashes.AreFrequent() && !view.crashes.AreOver(now)
 	if areRecent && view.plan.Finished() < view.plan.Desired && r.failures.failedOn(view, r.self, view.digest) {
 		text := view.name + " kept crashing, and is being tried again: " + view.crashes.Reason
-		add(api.AlarmWorkloadUnavailable.Warning(text, cmdline.Format("colloid logs %s", view.name)).ForWorkload(view.key))
+		add(api.AlarmWorkloadUnavailable.Warning(text, crashHint(view.name)).ForWorkload(view.key))
 	}
+}
+
+func crashHint(name string) string {
+	return "Look for the program's error with `" + cmdline.Format("colloid logs %s", name) + "`. Colloid keeps restarting the workload."
 }

@@ -54,11 +54,12 @@ func (f *forecast) alarm(view *workloadView, add func(api.Alarm)) {
 		return
 	}
 
-	text := fmt.Sprintf("%s: no other cell could take it over if cell %s were lost", view.name, lost.ID)
-	hint := cmdline.Format("colloid explain %s", view.name)
+	text := fmt.Sprintf("%s: no other host could take it over if %s failed", view.name, lost.ID)
+	hint := "Add a host, or free the memory, CPU or ports that the workload needs on another host. `" +
+		cmdline.Format("colloid explain %s", view.name) + "` compares the hosts."
 	if fitsAlone {
-		text += ", because the other workloads of that cell need the same capacity"
-		hint = "add a cell, or lower the workloads' reservations"
+		text += ", because the other workloads of that host need the same capacity"
+		hint = "Add a host, or lower the workloads' reservations of memory and CPU."
 	}
 
 	add(api.AlarmWorkloadNoFailover.Warning(text, hint).ForWorkload(view.key).Everywhere())

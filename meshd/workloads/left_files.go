@@ -74,9 +74,9 @@ func (r *reporter) leftFilesAlarms(view *workloadView, add func(api.Alarm)) {
 			continue
 		}
 
-		text := fmt.Sprintf("%s/%d has moved, but its data in %s stays on cell %s: it runs with none, or with an older copy",
+		text := fmt.Sprintf("%s/%d has moved, but its data in %s stays on %s, so the container runs with no data or with an older copy",
 			view.name, l.slot, paths, left.cell)
-		hint := "mount a volume there, or a tmpfs if the data does not matter; the warning ends after an hour"
+		hint := "Mount a volume at that path, or a tmpfs if the data does not matter. This alarm clears after an hour."
 		add(api.AlarmWorkloadFilesLeft.Warning(text, hint).ForWorkload(view.key).ForCell(r.self))
 	}
 }

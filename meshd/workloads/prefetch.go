@@ -424,12 +424,12 @@ func (r *reporter) slowFailoverAlarm(view *workloadView, add func(api.Alarm)) {
 	}
 
 	severity := api.Info
-	text := fmt.Sprintf("%s: a failover would wait for cell %s, which is still fetching its image", view.name, r.self)
-	hint := "wait for that before you stop a host"
+	text := fmt.Sprintf("%s: a failover would wait for %s, which is still fetching the image", view.name, r.self)
+	hint := "Wait for this alarm to clear before you stop a host."
 	if p.failure != "" {
 		severity = api.Warning
-		text = fmt.Sprintf("%s: cell %s would take it over, but does not have its image: %s", view.name, r.self, p.failure)
-		hint = "check the registry and that host's disk space; the cell keeps trying"
+		text = fmt.Sprintf("%s: %s would take over in a failover, but does not have the image: %s", view.name, r.self, p.failure)
+		hint = "Check the registry, and that host's disk space. The host keeps trying to fetch the image."
 	}
 
 	add(api.AlarmWorkloadSlowFailover.New(severity, text, hint).ForWorkload(view.key))

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
@@ -127,7 +128,9 @@ func (r *reporter) restoreAlarm(view *workloadView, add func(api.Alarm)) {
 
 	if idle >= unattendedAfter {
 		text := project + " stays stopped, because its restore was interrupted"
-		add(api.AlarmRestoreInterrupted.Critical(text, api.RestoreRemedy(project)).ForItem(project).Affecting(keys...))
+		hint := "Finish the restore with `" + cmdline.Format("colloid restore %s --finish", project) + "`, or undo it with `" +
+			cmdline.Format("colloid restore %s --abort", project) + "`."
+		add(api.AlarmRestoreInterrupted.Critical(text, hint).ForItem(project).Affecting(keys...))
 	}
 }
 

@@ -16,8 +16,9 @@ func (r *reporter) unsignedAlarms() (alarms []api.Alarm) {
 	last := ""
 	for _, actual := range r.runner.actualSorted() {
 		if actual.Key != last && r.views.unsigned(actual.Key) {
-			last, alarms = actual.Key, append(alarms, api.AlarmWorkloadUnsigned.Warning(actual.Key+" runs here without a signed spec and will not fail over",
-				"apply it again; to stop it, then delete it").ForWorkload(actual.Key))
+			last, alarms = actual.Key, append(alarms, api.AlarmWorkloadUnsigned.Warning(actual.Key+" runs on this host without a "+
+				"signed spec, so it will not fail over",
+				"Apply the workload again to sign it. You must also do that before you can delete it.").ForWorkload(actual.Key))
 		}
 	}
 

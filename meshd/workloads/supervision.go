@@ -90,30 +90,30 @@ func (r *reporter) absenceAlarms(add func(api.Alarm)) {
 	switch {
 	case r.runner.unsupervised() && r.runner.silent:
 		add(api.AlarmDaemonDown.Critical(
-			fmt.Sprintf("runnerd has not answered for %v: this cell cannot start, stop or monitor instances; %s",
+			fmt.Sprintf("runnerd has not answered for %v, so this host cannot start, stop or monitor instances; %s",
 				away, r.runsOn(r.self)),
-			"check the process and the disk; if you kill runnerd, it is restarted and instances keep running").
+			"Check that the host's disk responds. You can safely kill runnerd: Colloid restarts it, and the instances keep running.").
 			ForItem("runnerd"))
 	case r.runner.silent:
 		add(api.AlarmDaemonDown.Warning(fmt.Sprintf("runnerd has not answered for %v", away),
-			"").ForItem("runnerd"))
+			"If this alarm stays, read runnerd's log on that host.").ForItem("runnerd"))
 	case r.runner.unsupervised():
 		add(api.AlarmDaemonDown.Critical(
-			fmt.Sprintf("runnerd has been down for %v: this cell cannot start, stop or monitor instances; %s",
+			fmt.Sprintf("runnerd has been down for %v, so this host cannot start, stop or monitor instances; %s",
 				away, r.runsOn(r.self)),
-			"see the launcher's output for the cause, fix it, then restart colloid").ForItem("runnerd"))
+			"Read runnerd's log on that host, fix the cause, and restart Colloid.").ForItem("runnerd"))
 	case !r.runner.connected:
 		add(api.AlarmDaemonDown.Warning(
-			"runnerd is not connected: instances keep running but cannot be started or stopped",
-			"").ForItem("runnerd"))
+			"runnerd is not connected, so instances keep running but cannot be started or stopped",
+			"If this alarm stays, read runnerd's log on that host.").ForItem("runnerd"))
 	}
 
 	for m := range r.host.Members() {
 		id, alive := m.ID, m.State == schema.Alive || m.State == schema.Suspect
 		if id != r.self && alive && r.runner.unsupervisedAt(id) {
 			add(api.AlarmDaemonDown.Critical(
-				"cell "+id.String()+" has lost its runnerd: it cannot start, stop or monitor instances; "+r.runsOn(id),
-				"run `colloid status` on that machine").ForItem("runnerd").ForCell(id).Everywhere())
+				id.String()+" has lost its runnerd, so that host cannot start, stop or monitor instances; "+r.runsOn(id),
+				"Read runnerd's log on that host, fix the cause, and restart Colloid.").ForItem("runnerd").ForCell(id).Everywhere())
 		}
 	}
 }
@@ -121,7 +121,7 @@ func (r *reporter) absenceAlarms(add func(api.Alarm)) {
 func (r *reporter) runsOn(id wire.CellID) string {
 	n := r.cells.get(id).instances
 	if n == 1 {
-		return "1 instance at the last report"
+		return "it last reported 1 instance"
 	}
-	return fmt.Sprintf("%d instances at the last report", n)
+	return fmt.Sprintf("it last reported %d instances", n)
 }

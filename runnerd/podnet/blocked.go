@@ -89,10 +89,10 @@ func (w *portWatch) blocked() (ports []string) {
 
 func (n *Network) reportBlockedPorts() {
 	for _, port := range n.watch.blocked() {
-		hint := "if the port is meant to be public, open it in the firewall"
+		hint := "If the port is meant to be public, open it in the firewall"
 		if command := firewalls.OpenPort(firewalls.Loaded(), port); command != "" {
 			hint += " with `" + command + "`"
 		}
-		n.options.Notices.Post("the host's firewall dropped the first clients of port "+port, hint+"; otherwise ignore this")
+		n.options.Notices.Post("the host's firewall dropped the first clients of port "+port, hint+". Otherwise ignore this alarm.")
 	}
 }

@@ -104,12 +104,12 @@ func (n *Network) SkippedPorts() (skipped []SkippedPort) {
 
 // busyPortHint returns the remedy for a port that another program uses.
 func busyPortHint(port workload.Port) string {
-	remedy := "stop that program, or publish another port"
+	remedy := "Stop that program, or publish another port"
 	if port.Host == resolverPort && !port.Address.IsValid() {
-		remedy = "if that program is systemd-resolved, set DNSStubListener=no in /etc/systemd/resolved.conf and restart it, " +
-			"or publish the port on one address of a host, as in 192.0.2.1:53:53/" + protocolName(port.Protocol)
+		remedy = "If that program is systemd-resolved, set DNSStubListener=no in /etc/systemd/resolved.conf and restart it. " +
+			"Or publish the port on one address of a host, as in 192.0.2.1:53:53/" + protocolName(port.Protocol)
 	}
-	return fmt.Sprintf("%s; the port is published once it has been free for %v", remedy, vacancy)
+	return fmt.Sprintf("%s. Colloid publishes the port once it has been free for %v.", remedy, vacancy)
 }
 
 // syncPorts makes the sockets match the leases and the publication, and returns the ports that it bound or closed.
@@ -184,7 +184,8 @@ func (n *Network) holdClusterPorts() (added []workload.Port) {
 func (n *Network) clusterRelay(port workload.Port) *relay {
 	r := &relay{quotas: n.relayed}
 	r.onLimit = func(_ netip.Addr, limit string) {
-		n.options.Notices.Post("published ports reached their limit of "+limit, "connect to 127.0.0.1 instead of ::1")
+		n.options.Notices.Post("published ports reached their limit of "+limit,
+			"Let local clients connect to 127.0.0.1 instead of ::1.")
 	}
 	address := cmp.Or(clusternet.TranslatedAt(port.Address), netip.AddrFrom4([4]byte{127, 0, 0, 1}))
 	r.address.Store(&address)

@@ -61,7 +61,7 @@ func (n *Network) resumeFallback(name string) {
 func (n *Network) reportFallback(err error) {
 	if err != nil {
 		n.options.Notices.Post("IPv6 clients cannot reach servers that listen on IPv4 only: "+err.Error(),
-			"this needs the module nft_socket; or make the servers listen on IPv6 too")
+			"Load the kernel module nft_socket on that host, or make the servers listen on IPv6 too.")
 	}
 }
 

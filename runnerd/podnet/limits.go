@@ -51,12 +51,13 @@ func (n *Network) checkLimits() {
 		l.installed, err = l.rules(n.pool).Commit(nil)
 		if err != nil {
 			n.options.Notices.Post("containers' connections and DNS queries are not limited: "+err.Error(),
-				"the kernel needs the modules nft_connlimit, nft_hash and nft_limit")
+				"Load the kernel modules nft_connlimit, nft_hash and nft_limit on that host.")
 			return
 		}
 	}
 
-	const hint = "further ones are refused; unless a workload leaks connections, raise net.netfilter.nf_conntrack_max"
+	const hint = "Further connections are refused. " +
+		"Unless a workload leaks connections, raise net.netfilter.nf_conntrack_max on that host."
 	for _, container := range addressesIn(l.overConnections) {
 		n.postLimit(container, fmt.Sprintf("%d tracked connections", l.share()), hint)
 	}
@@ -67,7 +68,7 @@ func (n *Network) checkLimits() {
 
 	for _, container := range addressesIn(l.overQueries) {
 		n.postLimit(container, fmt.Sprintf("%d DNS queries per second", queriesPerSecond),
-			"further ones are dropped; check the workload for a loop")
+			"Further queries are dropped. Check that the workload does not send queries in a loop.")
 	}
 }
 

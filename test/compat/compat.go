@@ -19,6 +19,10 @@ const recordVariable = "COLLOID_RECORD_RELEASE"
 
 var releasePattern = regexp.MustCompile(`^[0-9]+\.[0-9]+\.[0-9]+$`)
 
+// UnstableStatusFields are the JSON fields of a status that describe VIPs and the control plane. They can change before 1.0,
+// so no fixture records them, and the JSON reference marks them.
+var UnstableStatusFields = []string{"vips", "bgp", "control", "outbox"}
+
 // Each calls check with the path of every release's fixture that has the given name, in a subtest named after the
 // release. It fails if there is none.
 //

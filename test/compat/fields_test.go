@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"encoding"
 	"fmt"
+	"maps"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -124,7 +126,21 @@ func TestCompatibilityOfNamedFields(t *testing.T) {
 		addFields(rows, name+": ", reflect.TypeOf(document))
 	}
 
+	unstable := regexp.MustCompile(`^status: \.(` + strings.Join(compat.UnstableStatusFields, "|") + `)\b`)
+	maps.DeleteFunc(rows, func(path, _ string) bool { return unstable.MatchString(path) })
+
 	compat.Table(t, "fields", rows)
+}
+
+// Scripts and alert rules select alarms by their codes.
+func TestCompatibilityOfAlarmCodes(t *testing.T) {
+	rows := map[string]string{}
+	for _, kind := range api.AlarmKinds() {
+		if kind.Code.IsStable() {
+			rows[string(kind.Code)] = "stable"
+		}
+	}
+	compat.Table(t, "alarms", rows)
 }
 
 // addFields adds a row with the path and the kind of each value in a type. No type may contain itself.

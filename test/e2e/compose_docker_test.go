@@ -292,7 +292,7 @@ func TestDockerPolicyThatNeedsTheOperator(t *testing.T) {
 					_ = echoFrom(client.do, "tcp", service[0], 8) // the alarm needs traffic
 					for _, alarm := range s.Alarms {
 						if alarm.Code == api.AlarmNetworkFirewall {
-							remedy = strings.TrimPrefix(alarm.Hint, "run: ")
+							_, remedy, _ = strings.Cut(alarm.Hint, "on the host: ")
 							return true
 						}
 					}

@@ -59,7 +59,7 @@ func (n networked) followFirewallAdvice(b box) {
 			query.Close()
 		}
 		return slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool {
-			commands = strings.TrimPrefix(a.Hint, "run: ")
+			_, commands, _ = strings.Cut(a.Hint, "on the host: ")
 			return strings.Contains(a.Text, "another firewall")
 		})
 	})

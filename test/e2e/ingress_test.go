@@ -101,7 +101,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	g.check(g.MakeGateway(0, vipPools, ""))
 	front := fmt.Sprintf("vip %s:443 to=edges; vip [%s]:443 to=edges", vip, vip6)
 	g.deploy(g.hello("ingress *.shop.test tls=local;"+front), g.idle("spread other", 0, "replicas 0", front))
-	g.alarm(first, "no edge")
+	g.alarm(first, "no host accepts HTTP")
 	if running := first.Running("edged"); len(running) > 0 {
 		t.Errorf("edged runs on a cell that is not an edge: %v", running)
 	}

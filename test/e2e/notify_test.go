@@ -50,7 +50,7 @@ func TestWebhookHearsOfADeadCellAndEventsSurviveIt(t *testing.T) {
 			defer mutex.Unlock()
 
 			isWanted := func(n api.Notification) bool {
-				return n.Cleared == cleared && strings.Contains(n.Text, victim.Name) && strings.HasSuffix(n.Text, "is dead")
+				return n.Cleared == cleared && strings.Contains(n.Text, victim.Name) && strings.Contains(n.Text, "is dead")
 			}
 			if !slices.ContainsFunc(received, isWanted) {
 				return fmt.Errorf("got %+v", received)

@@ -184,7 +184,7 @@ func TestIsolatedCellStatusEndToEnd(t *testing.T) {
 
 	f.wait("the cell to say so", func(ctx context.Context) error {
 		result, err := cell.Run(ctx, "status")
-		if err != nil || result.Exit != 3 || !strings.Contains(result.Output, "critical  this cell is isolated: it has reached only 0 of") ||
+		if err != nil || result.Exit != 3 || !strings.Contains(result.Output, "critical  this host is isolated: it has reached only 0 of") ||
 			!strings.Contains(result.Output, "CELLS  1 of 3 alive") {
 			return fmt.Errorf("exit %d, %v: %s", result.Exit, err, result.Output)
 		}

@@ -104,7 +104,7 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 
 	n.allRefuse("apply", onHost, bothProtocols("unserved", 7300)(loopback4))
 	n.await(empty, "warnings about two ports", func(s *api.Status) bool {
-		return alarmMentions(s, "port 7001/tcp of one: port 7001/tcp is in use") && alarmMentions(s, "port 80/tcp of one: it is below port_min")
+		return alarmMentions(s, "port 7001/tcp of one: port 7001/tcp is in use") && alarmMentions(s, "port 80/tcp of one: the port is below port_min")
 	})
 	n.allWork("a port is in use on another host", []origin{outside}, entryPoints("port", 7001, "tcp")(second.Public()))
 

@@ -154,7 +154,7 @@ func (f *rowsFixture) pinned() {
 	f.run(f.owner, 0, "cells", "label", f.volumeStatus(f.owner).Owner, "disk=fast")
 	f.applyBounds(100, "failover_after 5s; constraint disk=fast")
 	f.insert()
-	paused := func() { f.awaitOutput(f.owner, "its workloads are paused", "volumes") }
+	paused := func() { f.awaitOutput(f.owner, "the workloads are paused", "volumes") }
 	if report := f.cutOwner(paused); !strings.Contains(report, "no replica can run") {
 		f.t.Errorf("the other cells report:\n%s", report)
 	}
@@ -461,7 +461,7 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 
 	f.must(second.PowerOff())
 	for _, cell := range f.Running() {
-		f.awaitOutput(cell, "the cell with its host directory is down", "volumes")
+		f.awaitOutput(cell, "the host that has the host directory is down", "volumes")
 	}
 
 	if v := f.volumeStatus(first); v.Serving {

@@ -191,7 +191,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	// The snapshots outlive the majority.
 	survivor := f.others()[0]
 	f.must(f.others()[1].Kill(), f.owner.Kill())
-	f.awaitOutput(survivor, "only 1 of its 3 voting replicas", "volumes")
+	f.awaitOutput(survivor, "only 1 of 3 replicas are reachable and working", "volumes")
 	if archive := f.run(survivor, 0, "volume", "export", "db", "-", "--snapshot", first); !strings.Contains(archive, marker) {
 		t.Fatal("the archive of the first snapshot lacks its file")
 	}
@@ -223,7 +223,7 @@ func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 		t.Fatalf("the scrub printed %q", output)
 	}
 
-	f.awaitOutput(f.owner, "no majority shows which of them is right", "volumes")
+	f.awaitOutput(f.owner, "no majority shows which replica is right", "volumes")
 }
 
 func TestSyncVolumeConversion(t *testing.T) {
@@ -331,7 +331,7 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	f.applyText("stateful db { module file://%s; sha256 %x; replication sync; volume data /data size=64mb; mem 64mb\n"+
 		"capabilities kv_read,kv_write,clock,random,env,stdio,fs_read,fs_write }", f.Program("hello.wasm"), sha256.Sum256(module))
 	f.served(f.Running(), "ok")
-	f.awaitOutput(f.owner, "acknowledged by one cell alone", "volumes")
+	f.awaitOutput(f.owner, "fsync waits for only one host", "volumes")
 	f.awaitOutput(f.owner, "ada\n", "wasm", "invoke", "--function", "sign", "db", "ada")
 
 	learner := f.others()[0]

@@ -322,7 +322,7 @@ func (f *syncFixture) revertDisk() {
 	f.wait("the reverted replica to stop", func(context.Context) error {
 		return shellIn(reverted.Directory, "grep -q 'restored from a backup' blockd/groups/db-0*/damaged")
 	})
-	f.awaitOutput(lagging, "only 1 of its 3 voting replicas", "volumes")
+	f.awaitOutput(lagging, "only 1 of 3 replicas are reachable and working", "volumes")
 	f.powerOn(owner)
 	f.served(f.Running(), "ok")
 	f.must(shellIn(reverted.Directory, "rm -r blockd/groups/db-0.retired-*; sync -f blockd"))

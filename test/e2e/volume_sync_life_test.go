@@ -118,7 +118,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 		}
 	}
 
-	f.awaitOutput(damaged, "only 1 of its 3 voting replicas", "volumes")
+	f.awaitOutput(damaged, "only 1 of 3 replicas are reachable and working", "volumes")
 	f.run(damaged, 0, "volume", "promote", "db", "--yes")
 	f.served(f.Running(), "ok", "degraded")
 	f.expectCount(5)
@@ -178,7 +178,7 @@ func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 	leave(1)
 	f.served(f.Running(), "ok")
 	leave(2)
-	f.awaitOutput(f.owner, "no cell can replace", "volumes")
+	f.awaitOutput(f.owner, "no other host can replace", "volumes")
 	f.expectRefusal("would lose its majority", "cells", "leave")
 
 	f.run(f.owner, 0, "apply", "--yes", "-f", f.file("replication sync; replication_factor 2; volume data /data size=64mb"))

@@ -275,9 +275,9 @@ func TestSyncVolumeLeavesASlowOwner(t *testing.T) {
 
 	began := time.Now()
 	stop := f.keepCommitting()
-	f.awaitOutput(others[0], "the disk of cell "+slow.Name+" takes", "volumes")
+	f.awaitOutput(others[0], "the disk of "+slow.Name+" takes", "volumes")
 	stop()
-	if result, _ := others[0].Run(t.Context(), "volumes"); strings.Contains(result.Errors, "missing cell") {
+	if result, _ := others[0].Run(t.Context(), "volumes"); strings.Contains(result.Errors, "missing host") {
 		t.Errorf("status blames a missing cell:\n%s", result.Errors)
 	}
 
@@ -357,7 +357,7 @@ func TestSyncVolumeLeavesASlowFollowerBehind(t *testing.T) {
 		f.awaitOutput(f.owner, "so a failover would take about", "volumes")
 	}
 
-	f.awaitOutput(f.owner, "cell "+slow.Name+" is ", "volumes")
+	f.awaitOutput(f.owner, "; "+slow.Name+" is ", "volumes")
 	f.limitUplink(f.owner, "")
 	f.served(f.Running(), "ok")
 }
@@ -416,7 +416,7 @@ func recoverOnRestoredHosts(t *testing.T, haveMoved bool) {
 	}
 
 	for _, cell := range f.Cells {
-		f.awaitOutput(cell, "only 0 of its 3 voting replicas", "volumes")
+		f.awaitOutput(cell, "only 0 of 3 replicas are reachable and working", "volumes")
 		f.awaitOutput(cell, "accept a possible loss with `colloid volumes promote db-0`", "volumes")
 	}
 

@@ -52,11 +52,11 @@ func TestSyncVolumeWarnsOfItsQuota(t *testing.T) {
 	f := startSyncCounter(t, 1)
 	f.deployAlone()
 	f.inVolume("fallocate -l $(($(df --output=avail . | tail -1) - 1024))K ballast")
-	f.awaitOutput(f.owner, "% of its space", "volumes")
+	f.awaitOutput(f.owner, "% of the volume's space", "volumes")
 	f.inVolume("rm ballast")
 	f.awaitVolumeAlarm(api.AlarmVolumeFull, false)
 	f.inVolume("seq $(($(df --output=iavail . | tail -1) - 100)) | xargs touch")
-	f.awaitOutput(f.owner, "% of its inodes", "volumes")
+	f.awaitOutput(f.owner, "% of the volume's inodes", "volumes")
 }
 
 // corruptFile overwrites the first sector of a file as a bug in the kernel would, so that its checksum verifies.
@@ -105,7 +105,7 @@ func TestSyncVolumeIsCheckedAndRepaired(t *testing.T) {
 	f.corruptFile("/data/broken")
 	f.expectCount(2)
 	f.inVolume("! cat broken/file")
-	f.awaitOutput(f.owner, "a check has found its file system damaged", "volumes")
+	f.awaitOutput(f.owner, "a check has found the file system damaged", "volumes")
 	f.expectRefusal("is damaged", "volume", "fsck", "db")
 
 	t.Log(f.volume(0, "fsck", "--repair"))

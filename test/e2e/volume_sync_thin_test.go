@@ -198,7 +198,7 @@ func TestSyncVolumeDeletesFilesWhenSomethingElseFillsAllHosts(t *testing.T) {
 		for _, cell := range f.Cells {
 			f.must(shellIn(cell.Directory, "! fallocate -l 2G blockd/filler"))
 		}
-		f.awaitOutput(f.owner, "it cannot grow, because the disk of", "volumes")
+		f.awaitOutput(f.owner, "the volume cannot grow, because the disk of", "volumes")
 		f.inVolume("dd if=/dev/urandom of=accepted bs=1M count=4 conv=notrunc,fsync; rm large; sync -f .")
 		f.awaitReplicasBelow("db", 128)
 	})
@@ -218,14 +218,14 @@ func TestFreeingWhatStatusAsksForEndsTheShortage(t *testing.T) {
 	}
 
 	for _, cell := range f.Cells {
-		f.awaitOutput(f.owner, " MiB on cell "+cell.Name, "volumes")
+		f.awaitOutput(f.owner, " MiB on "+cell.Name, "volumes")
 	}
 	result, err := f.owner.Run(t.Context(), "volumes")
 	f.must(err)
 	t.Log(result.Errors)
 
 	for _, cell := range f.Cells {
-		amount := regexp.MustCompile(`(\d+) MiB on cell ` + cell.Name).FindStringSubmatch(result.Errors)[1]
+		amount := regexp.MustCompile(`(\d+) MiB on ` + cell.Name).FindStringSubmatch(result.Errors)[1]
 		f.must(shellIn(cell.Directory, "truncate -s -"+amount+"M blockd/filler; sync -f blockd"))
 	}
 	f.awaitVolumeAlarm(api.AlarmVolumeCannotGrow, false)
@@ -328,7 +328,7 @@ func fillAllHosts(t *testing.T, cutsPower bool) {
 
 	ended := make(chan error, 1)
 	go func() { ended <- promised.run(directories[promised], promisedBlocks) }()
-	f.awaitOutput(f.owner, "it cannot grow, because the disk of", "volumes")
+	f.awaitOutput(f.owner, "the volume cannot grow, because the disk of", "volumes")
 	if cutsPower {
 		time.Sleep(3 * time.Second) // the writer uses up the credit
 		f.cutPowerOfAll()

@@ -209,7 +209,7 @@ func TestAlarms_VolumeOfAStoppedWorkloadMissesADeadReplica(t *testing.T) {
 	w.Node(2).PowerOff()
 	w.pass(30 * time.Second)
 	status := w.status()
-	isNamed := strings.Contains(fmt.Sprint(status.Alarms), "is dead, with a replica of volume db-0")
+	isNamed := strings.Contains(fmt.Sprint(status.Alarms), "stopped answering. It has a replica of volume db-0")
 	if !isNamed || status.HasAlarm(api.AlarmVolumeDegraded) {
 		t.Errorf("a replica is dead, but the alarms are %v", status.Alarms)
 	}
@@ -257,7 +257,7 @@ func TestAlarms_NoAllClearWhenAVolumeGetsWorse(t *testing.T) {
 		n.PowerOff()
 		s.pass(90 * time.Second)
 	}
-	if hook.count("with a replica of", false) != 1 || hook.count("is dead", true) != 0 || hook.count("replicas are healthy", true) != 0 {
+	if hook.count("It has a replica of", false) != 1 || hook.count("is dead", true) != 0 || hook.count("replicas are healthy", true) != 0 {
 		t.Errorf("got %+v, want the first warning to stay open", hook.received)
 	}
 

@@ -53,7 +53,7 @@ func TestIngressConvergesAfterAPartition(t *testing.T) {
 		Routes: map[string]api.RouteReport{"a.test": {Error: strings.Repeat("<", 2000)}},
 	}, nil)
 
-	for _, want := range [][]string{{"cannot get a certificate", "a.test of b is not served"}, {"is down", "no edge"}} {
+	for _, want := range [][]string{{"cannot get a certificate", "a.test of b is not served"}, {"is down", "no host accepts HTTP"}} {
 		var status api.Status
 		asEdge(t, w.Node(2), api.CodeStatus, 0, &status)
 		if slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(fmt.Sprint(status.Alarms), text) }) {

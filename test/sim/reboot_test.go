@@ -76,7 +76,7 @@ func TestReboot_EachMoveAwayFromAnImagesVolumeIsAnAlarm(t *testing.T) {
 		host := s.hosts("spread.db")[0]
 		host.PowerOff()
 		s.pass(time.Minute)
-		if hook.count("/data stays on cell", false) != 1 {
+		if hook.count("/data stays on ", false) != 1 {
 			t.Fatalf("got %+v", hook.received)
 		}
 

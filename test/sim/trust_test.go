@@ -151,7 +151,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 	w.pass(5 * time.Second)
 	w.put(w.hostile, append(trusttest.Roster("evil", trust.ID(w.cluster), 9, "evil"), deletion)...)
 	w.runs(current.Value, w.honest...)
-	w.alarms("ignored an unsigned change", "ignored a signed change", "a member is compromised")
+	w.alarms("ignored an unsigned change", "ignored a signed change", "One of the hosts is compromised")
 
 	for _, n := range w.honest {
 		n.PowerOff()

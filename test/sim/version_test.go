@@ -314,7 +314,7 @@ func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 		if register, found := n.cell.Store().Get([]byte(key)); !found || register.EntryCount() != 1 {
 			t.Errorf("n%d does not replicate the unreadable contact", n.Index)
 		}
-		if !alarmed(t, n, nonMember.String()+" requires features that this version lacks") {
+		if !alarmed(t, n, nonMember.String()+" requires features that this host's version of Colloid lacks") {
 			t.Errorf("n%d says nothing", n.Index)
 		}
 		if n.cell.AliveCount() != 3 {

@@ -281,7 +281,7 @@ func (a *attempt) send(e *endpoint) (*http.Response, breakage) {
 		b.sent = time.Time{}
 	case isTimeout(err) && !errors.Is(err, errDial) && a.route.kind == "":
 		a.route.notices.Post(fmt.Sprintf("a request for %s got no response from %s within %v", a.route.name, e.workload, e.timeout),
-			"if it is meant to take longer, raise timeout= in the ingress line")
+			"If such requests are meant to take longer, raise timeout= in the ingress line.")
 	}
 
 	return nil, b

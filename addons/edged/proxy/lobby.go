@@ -109,7 +109,7 @@ func (l *lobby) enter(w *waiter) bool {
 
 	if limit := int(l.limit.Load()); limit > 0 && l.size >= limit {
 		l.notices.Post(fmt.Sprintf("the limit of %d held requests was reached", limit),
-			"further ones do not wait, and may fail; unless this is an attack, "+server.RaiseLimit)
+			"Further requests do not wait for their service, and may fail. Unless this is an attack, "+server.RaiseLimit+".")
 
 		victim := l.victimFor(w)
 		if victim == nil {

@@ -27,7 +27,7 @@ const (
 )
 
 // LimitHint is the remedy for the limits that derive from Options.MaxConnections.
-const LimitHint = "the clients with the most are cut off; unless this is an attack or a hung workload, " + RaiseLimit
+const LimitHint = "The busiest clients are being disconnected. Unless this is an attack or a workload hangs, " + RaiseLimit + "."
 
 // RaiseLimit is the remedy for too few connections.
 const RaiseLimit = "run `colloid cluster policy add edged 'max_connections NUMBER' --replace`"

@@ -237,7 +237,7 @@ func (c *confined) filterAlarm(alarm *api.Alarm) bool {
 	// The text of a dead cell's alarm lists its volumes, including those that no workload uses.
 	if len(alarm.Affects) < affected || alarm.Code == api.AlarmCellDead {
 		alarm.Text = fmt.Sprintf("the alarm %s affects %s", alarm.Code, strings.Join(alarm.Affects, ", "))
-		alarm.Hint = askAnAdmin
+		alarm.Hint = "Ask an admin for the details, which may concern other projects."
 		alarm.Volume, alarm.Route, alarm.Item = "", "", ""
 	}
 	return len(alarm.Affects) > 0

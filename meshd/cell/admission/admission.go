@@ -242,7 +242,8 @@ func (c *Controller) Status(status *api.Status) {
 	status.Cell.Join, status.Cell.JoinWindow = "open", c.describe(w)
 	if w.End == 0 || len(w.From) == 0 {
 		status.Raise(api.AlarmJoinOpen.Warning("joining is open to "+c.describe(w),
-			"a machine that joins can read secrets and run workloads; close the window with `colloid cluster lock`").Everywhere())
+			"Any machine that joins can read secrets and run workloads. "+
+				"To require a token again, run `colloid cluster lock`.").Everywhere())
 	}
 }
 

@@ -169,7 +169,7 @@ func TestPinnedRootCannotBeReplacedByAPeer(t *testing.T) {
 	c.receive(roster("intruder", 1)...)
 	c.receive(c.sign("admin", web, "evil", func(s *trust.Statement) { s.Epoch = 1 }))
 	c.expectSpec(t, web, "")
-	c.expectAlarm(t, "critical: this host admits no new revision")
+	c.expectAlarm(t, "critical: deployments are paused on this host")
 }
 
 func TestBrokenPolicyKeepsTheVerifiedRevision(t *testing.T) {
@@ -270,7 +270,7 @@ func TestRevisionThatOutlivesItsKeyIsCritical(t *testing.T) {
 	c.receive(c.sign("shop", "spread.shop-back", "v1"))
 	c.receive(roster("root", 2)...)
 	c.Run(transition + time.Second)
-	c.expectAlarm(t, "critical: spread.shop-back was signed under an earlier roster by a key that has been removed")
+	c.expectAlarm(t, "critical: spread.shop-back was signed by a key that has been removed")
 
 	c.receive(c.sign("admin", "spread.shop-back", "", func(s *trust.Statement) { s.Revision, s.Floor, s.Seen = 1, 0, nil }))
 	c.expectSpec(t, "spread.shop-back", "")

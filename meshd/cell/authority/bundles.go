@@ -193,14 +193,16 @@ func (c *Controller) bundleStatus(alarm func(api.Alarm)) *api.BundleStatus {
 
 	if j.verdict.silent {
 		alarm(api.AlarmControlBundleStale.Critical(
-			fmt.Sprintf("the control plane's bundle is stale: none has arrived for over %v", j.maxAge()),
-			"see `colloid cluster control status`; changes need a quorum, but restarts and failover do not").Everywhere())
+			fmt.Sprintf("the control plane's bundle is stale: no signed list of workloads has arrived for over %v", j.maxAge()),
+			"Bring a majority of the control plane's members back. "+
+				"Until then you cannot change workloads, but restarts and failovers still work.").Everywhere())
 	}
 
 	for m := range c.host.Members() {
 		if report, found := c.host.Value(holdKey(m.ID)); found && m.State == schema.Alive {
-			alarm(api.AlarmControlHold.Critical(fmt.Sprintf("cell %v %s", m.ID, report),
-				"check `colloid cluster control status` and trust.policy on that host, and its clock and the leader's").
+			alarm(api.AlarmControlHold.Critical(fmt.Sprintf("%v %s", m.ID, report),
+				"Check that the host can reach the control plane, and that its clock agrees with the leader's clock. "+
+					"The limits are in the host's trust.policy.").
 				ForCell(m.ID).Everywhere())
 		}
 	}

@@ -114,23 +114,25 @@ func (c *Controller) memberAlarms(alarm func(api.Alarm)) {
 	for _, member := range c.trustStore.Members() {
 		id := wire.CellID(member.Cell())
 		cell, _ := c.host.Member(id)
-		name := fmt.Sprintf("the control plane member on cell %v", id)
+		name := fmt.Sprintf("the control plane member on %v", id)
 		switch offer := c.offerOf(id); {
 		case c.trustStore.Heads[trust.PrefixRevoke+id.String()] != nil:
-			alarm(api.AlarmControlMemberRevoked.Critical(name+" can still sign workloads, although its cell is revoked",
-				"run `colloid cluster control remove`, or `colloid cluster control restore` if the host was compromised").ForCell(id))
+			alarm(api.AlarmControlMemberRevoked.Critical(name+" can still sign workloads, although its host is revoked",
+				"Remove the member with `colloid cluster control rm`. "+
+					"If the host was compromised, run `colloid cluster control restore` instead.").ForCell(id))
 		case offer.Key == "" || cell.State == schema.Dead || cell.State == schema.Gone:
 			alarm(api.AlarmControlMemberDown.Warning(name+" is down",
-				"see `colloid cluster control status` and controld's log on that host").ForCell(id))
+				"Start that host. If the host is up, run `journalctl -u colloid-controld` there.").ForCell(id))
 		case offer.Problem != "":
 			alarm(api.AlarmControlMemberDown.Critical(name+": "+offer.Problem,
-				"see controld.policy and controld's log on that host").ForCell(id))
+				"Fix that problem on the member's host. The member's settings are in /etc/colloid/controld.policy.").ForCell(id))
 		case offer.Key != member.Key.String() || offer.Address.String() != member.Address:
 			alarm(api.AlarmControlMemberChanged.Warning(name+" has a new key or address",
-				fmt.Sprintf("run `%s`", cmdline.Format("colloid cluster control add %v", id))).ForCell(id))
+				fmt.Sprintf("If you made that change, "+
+					"accept it with `%s`.", cmdline.Format("colloid cluster control add %v", id))).ForCell(id))
 		case offer.Mirror != "":
 			alarm(api.AlarmControlMirrorFailing.Warning(name+" cannot update its PostgreSQL mirror: "+offer.Mirror,
-				"check the database and controld.policy; the mirror catches up by itself").ForCell(id))
+				"Check the database, and its address in controld.policy. The mirror then catches up by itself.").ForCell(id))
 		}
 	}
 }

@@ -68,6 +68,6 @@ func (c *Controller) revisionAlarm(alarm func(api.Alarm)) {
 	if c.hasFile() && r.newest > r.own && c.host.Now().Sub(r.behindSince) >= revisionGrace {
 		alarm(api.AlarmPolicyDrift.Warning(
 			fmt.Sprintf("this host has revision %d of the cluster file, and has missed revision %d", r.own, r.newest),
-			"run `colloid cluster apply`").ForItem("revision"))
+			"To bring the host up to date, run `colloid cluster apply`.").ForItem("revision"))
 	}
 }

@@ -18,8 +18,8 @@ const (
 	// alarmFor limits the alarm about an ignored change, because the change itself cannot be deleted.
 	alarmFor = time.Hour
 
-	hintIgnored = "if an operator made this change, repeat it; otherwise a cell or key is compromised: " +
-		"see `colloid cells revoke` and `colloid trust remove`"
+	hintIgnored = "If an operator made this change, make it again. " +
+		"Otherwise a host or a key is compromised: remove it with `colloid cells revoke` or `colloid trust remove`."
 )
 
 // Unsigned reports that a peer changed the stored register of a key that needs a signature.
@@ -52,7 +52,7 @@ func (c *Controller) Status(status *api.Status) {
 	if !c.active {
 		if c.pinError != nil { // runnerd admits nothing new, because the file may have been meant to pin a root key
 			alarm(api.AlarmPolicyInvalid.Critical(c.pinError.Error(),
-				"repair trust.policy; running instances continue").ForItem("trust"))
+				"Repair /etc/colloid/trust.policy on that host. Running workloads are not affected.").ForItem("trust"))
 		}
 		return
 	}
@@ -60,14 +60,16 @@ func (c *Controller) Status(status *api.Status) {
 	switch l := c.trustStore; {
 	case c.pinError != nil:
 		alarm(api.AlarmPolicyInvalid.Critical(c.pinError.Error(),
-			"repair trust.policy; verified revisions keep running").ForItem("trust"))
+			"Repair /etc/colloid/trust.policy on that host. "+
+				"Workloads that the host has already verified keep running.").ForItem("trust"))
 	case l.Epoch == 0:
 		alarm(api.AlarmTrustNoRoster.Critical(
-			fmt.Sprintf("this host admits no new revision: the cluster has no roster signed by root %.16s", l.Root),
-			"join the cluster of that root, or correct trust.policy; verified revisions keep running"))
+			fmt.Sprintf("deployments are paused on this host: it trusts the root key %.16s, "+
+				"which has not signed the cluster's list of operators", l.Root),
+			"Correct the root key in the host's trust.policy, or join the cluster that has this key. Verified workloads keep running."))
 	case l.Pinned != l.Root:
 		alarm(api.AlarmTrustUnpinned.Warning("this host has not pinned the cluster's current root key",
-			"run `colloid trust pin KEY` with the key that `colloid trust init` or `rotate-root` printed"))
+			"On that host, run `colloid trust pin KEY` with the key that `colloid trust init` or `colloid trust rotate-root` printed."))
 	}
 
 	if c.bundles.enabled {
@@ -93,24 +95,24 @@ func (c *Controller) Status(status *api.Status) {
 			// The admin who removed the key has not seen this revision, so the key may have signed it afterwards.
 			if _, isListed := c.trustStore.Operator(s.Signer); !isListed && !c.bundles.enabled {
 				alarm(api.AlarmTrustOldSignature.Critical(
-					s.Subject+" was signed under an earlier roster by a key that has been removed, and other cells may not know of it",
-					"remove it with `"+cmdline.Format("colloid delete %s", s.Subject)+
-						"`, or apply it from its file if it is genuine").
+					s.Subject+" was signed by a key that has been removed, so other hosts may not know this workload",
+					"Delete the workload with `"+cmdline.Format("colloid delete %s", s.Subject)+
+						"`. If the workload is genuine, apply it from its file instead.").
 					ForWorkload(s.Subject).Everywhere())
 				continue
 			}
 
-			hint := "review it, then restart or delete it from this cell"
+			hint := "Review the workload. Then restart it from this host to sign it again, or delete it."
 			if status.Control != nil && !status.Control.Trusted {
-				hint = "the control plane signs it again once it has a quorum: see `colloid cluster control status`"
+				hint = "Bring a majority of the control plane's members back. The control plane then signs the workload again."
 			}
 			alarm(api.AlarmTrustOldSignature.Warning(
-				s.Subject+" was signed under an earlier roster, so other cells may ignore it",
+				s.Subject+" was signed before the list of operators changed, so other hosts may ignore this workload",
 				hint).ForWorkload(s.Subject))
 		} else if isSpec && s.Epoch == c.trustStore.Epoch && c.trustStore.Retired(s) {
 			alarm(api.AlarmTrustOldSignature.Warning(
-				s.Subject+" is among the workloads that an operator has declared deleted, so other cells may ignore it",
-				"review it, then restart or delete it from this cell").ForWorkload(s.Subject))
+				s.Subject+" is among the workloads that an operator has declared deleted, so other hosts may ignore it",
+				"Review the workload. Then restart it from this host to sign it again, or delete it.").ForWorkload(s.Subject))
 		}
 	}
 }
@@ -151,21 +153,22 @@ func (c *Controller) clusterAlarms(alarm func(api.Alarm)) {
 		c.memberAlarms(alarm)
 	}
 	if c.trustStore.Frozen() {
-		alarm(api.AlarmTrustFrozen.Warning("the cluster is frozen and admits no new revision",
-			"end the freeze with `colloid trust unfreeze`"))
+		alarm(api.AlarmTrustFrozen.Warning("the cluster is frozen, so deployments are paused",
+			"To allow deployments again, run `colloid trust unfreeze`."))
 	}
 
 	for m := range c.host.Members() {
 		if c.FollowsOtherRoot(m.ID) {
 			alarm(api.AlarmTrustOtherRoot.Critical(
-				fmt.Sprintf("cell %v follows another root key than most cells, so it gets no new work and "+
-					"may run outdated revisions", m.ID),
-				"run `colloid cluster apply` or, without a cluster file, `colloid trust pin KEY` on every host").ForCell(m.ID))
+				fmt.Sprintf("%v trusts another root key than most hosts, so it gets no new work and may run outdated versions", m.ID),
+				"Run `colloid cluster apply`. "+
+					"If you have no cluster file, run `colloid trust pin KEY` with the same key on every host.").ForCell(m.ID))
 		}
 		if m.State == schema.Alive && !c.Admitted(m.ID) {
 			alarm(api.AlarmTrustNotAdmitted.Warning(
-				fmt.Sprintf("cell %v has joined but is not admitted, so it gets no work", m.ID),
-				"read its key from `colloid trust show` on that machine and run `colloid trust admit KEY`, or revoke it").
+				fmt.Sprintf("%v has joined but is not admitted, so it gets no work", m.ID),
+				"If the host is yours, get its key with `colloid trust show` on that host, and run `colloid trust admit KEY`. "+
+					"Otherwise revoke the host.").
 				ForCell(m.ID))
 		}
 	}

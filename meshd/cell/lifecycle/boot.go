@@ -329,15 +329,15 @@ func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
 // BootAlarm adds a warning if no peer has answered a booting cell.
 func (l *Lifecycle) BootAlarm(add func(api.Alarm)) {
 	if waited := l.host.Now().Sub(l.boot.since); l.phase == Booting && l.boot.together == 0 && waited >= bootSilenceShown {
-		hint := "check the network and the other cells; is this directory a copy of a machine that still runs?"
+		hint := "Check the network and the other hosts. Also check that this host is not a clone of a host that still runs."
 		if l.mayActAlone() {
-			hint += " This cell continues alone after " + bootAloneAfter.String()
+			hint += " This host continues alone after " + bootAloneAfter.String() + "."
 		} else if l.boot.hadSnapshot && !l.boot.joined && !l.pendingJoin.neverSynced(l.members) {
-			hint = "this cell has a new identity, which no member has admitted: run `colloid connect HOST#TOKEN`"
+			hint = "This host has a new identity, which the cluster has not admitted. To join again, run `colloid connect HOST#TOKEN`."
 		}
 		add(api.AlarmCellUnanswered.Warning(
-			"no cell of this cluster has answered for "+waited.Round(time.Second).String()+
-				": existing instances keep running, but changes are on hold",
+			"no other host has answered for "+waited.Round(time.Second).String()+
+				", so this host keeps its instances running but makes no changes",
 			hint))
 	}
 }

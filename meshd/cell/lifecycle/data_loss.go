@@ -15,12 +15,12 @@ import (
 
 // showLost raises the data-loss alarm.
 func (l *Lifecycle) showLost() {
-	hint := "stop colloid and restore the file from a backup if you have one; then run `colloid cells accept-loss`"
+	hint := "If you have a copy of the file, stop Colloid and restore the file. Then run `colloid cells accept-loss`."
 	if l.cluster.Joined {
-		hint = "the state will be recovered from the first cell that responds; if none is left, run `colloid cells accept-loss`"
+		hint = "The host recovers as soon as another host answers. If no other host is left, run `colloid cells accept-loss`."
 	}
-	l.host.RaiseAlarm(api.AlarmStateLost.Critical("configuration of this cell may be lost: "+l.config.Lost+
-		". Until it recovers, it starts and stops no instances and rejects joins and writes",
+	l.host.RaiseAlarm(api.AlarmStateLost.Critical("the configuration of this host may be lost: "+l.config.Lost+
+		". Until the host recovers, it starts and stops no instances, and refuses joins and changes",
 		hint))
 }
 

@@ -86,7 +86,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorAgain, "another connect is in progress"))
 		return
 	case l.leaving != nil && l.leaving.revoked:
-		reply(controller.Failure(api.ErrorPermission, "this cell was revoked: "+revokedHint))
+		reply(controller.Failure(api.ErrorPermission, "this host was revoked. "+revokedHint))
 		return
 	case l.phase == Leaving:
 		reply(controller.Failure(api.ErrorBusy, "this cell is leaving its cluster"))

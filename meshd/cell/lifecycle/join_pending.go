@@ -219,8 +219,7 @@ func (l *Lifecycle) CompleteJoin() {
 		if !a.merged {
 			l.host.RaiseAlarm(api.AlarmJoinImportFailed.Critical(fmt.Sprintf("%d keys could not be imported because the cluster's "+
 				"store is full; the first is %s", len(a.keys), a.keys[0].name),
-				"delete unused keys, then restart colloid "+
-					"on this machine; the keys are kept in its state directory"))
+				"Delete unused workloads, and restart Colloid on this host. The host keeps the keys until then."))
 		}
 	}
 

@@ -27,7 +27,7 @@ type leaveAttempt struct {
 // leaveHintsMax is the number of members to which a departing cell sends LEAVE.
 const leaveHintsMax = 8
 
-const revokedHint = "to reuse this machine, run `colloid cells leave`, restart colloid and join again"
+const revokedHint = "To use this host again, run `colloid cells leave` on it, restart Colloid and join again."
 
 // Revoked stops this cell's work after its revocation. The state is kept until an operator runs "colloid cells leave", because
 // the revocation may have come from an attacker.
@@ -37,7 +37,7 @@ func (l *Lifecycle) Revoked() {
 		return
 	}
 	if l.joining != nil {
-		l.finishJoin(controller.Failure(api.ErrorPermission, "this cell was revoked: "+revokedHint))
+		l.finishJoin(controller.Failure(api.ErrorPermission, "this host was revoked. "+revokedHint))
 	}
 	if l.leaving == nil {
 		l.leaving = &leaveAttempt{}
@@ -53,7 +53,7 @@ func (l *Lifecycle) Revoked() {
 		l.host.Log(controller.LevelError, "cannot stop the instances of this revoked cell: "+err.Error())
 	}
 
-	l.host.RaiseAlarm(api.AlarmCellRevoked.Critical("this cell was revoked and runs no workloads", revokedHint))
+	l.host.RaiseAlarm(api.AlarmCellRevoked.Critical("this host was revoked and runs no workloads", revokedHint))
 	l.host.PhaseChanged()
 }
 

@@ -235,7 +235,7 @@ func TestInterruptedJoinWaitsForItsCluster(t *testing.T) {
 	c.expectPhase(t, Booting, "while the seed is down")
 
 	c.lifecycle.BootAlarm(func(a api.Alarm) {
-		if !strings.Contains(a.Hint, "check the network") {
+		if !strings.Contains(a.Hint, "Check the network") {
 			t.Errorf("a.Hint %q, want one about the other cells", a.Hint)
 		}
 	})

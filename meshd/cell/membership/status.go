@@ -48,8 +48,8 @@ func (c *Controller) Status(status *api.Status) {
 		// cell may not have received the admin's statement yet.
 		if c.members[r.author] && !c.Named(r.target) && !c.host.Self().Booting {
 			status.Raise(api.AlarmTrustRevocationUnsigned.Critical(
-				fmt.Sprintf("ignored a revocation of cell %v by cell %v that no current admin has signed", r.target, r.author.ID()),
-				fmt.Sprintf("if an admin made it, run `%s` on this cell; otherwise revoke cell %v",
+				fmt.Sprintf("ignored a revocation of %v by %v, because no current admin has signed it", r.target, r.author.ID()),
+				fmt.Sprintf("If an admin made the revocation, repeat it on this host with `%s`. Otherwise revoke %v.",
 					cmdline.Format("colloid cells revoke %v", r.target), r.author.ID())).ForCell(r.target))
 			break
 		}
@@ -70,11 +70,12 @@ func (c *Controller) Status(status *api.Status) {
 // dissentAlarm describes a peer's refusal of a revocation. The remedy depends on whether operators sign.
 func (c *Controller) dissentAlarm(peer, revoked wire.CellID) api.Alarm {
 	alarm := api.AlarmTrustRevocationRefused.Critical(
-		fmt.Sprintf("cell %v refuses the revocation of cell %v, so this cell sends it nothing", peer, revoked),
-		fmt.Sprintf("the two cells follow opposite revocations: on the side that you trust, revoke the other one, "+
-			"and join that machine again; here, that is `%s`", cmdline.Format("colloid cells revoke %v", peer))).ForCell(peer)
+		fmt.Sprintf("%v refuses the revocation of %v, so this host no longer talks to it", peer, revoked),
+		fmt.Sprintf("The two hosts disagree about which host is revoked. "+
+			"If you trust this host, run `%s` here, "+
+			"and then let the other host join again.", cmdline.Format("colloid cells revoke %v", peer))).ForCell(peer)
 	if c.host.Authority().Active() {
-		alarm.Hint = fmt.Sprintf("it has another roster or root key: check its pin, and run `%s` on it",
+		alarm.Hint = fmt.Sprintf("That host trusts other operators or another root key. Check its trust.policy, and run `%s` there.",
 			cmdline.Format("colloid cells revoke %v", revoked))
 	}
 

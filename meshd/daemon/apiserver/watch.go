@@ -96,10 +96,11 @@ func (s *Server) watch() {
 		case err == nil:
 			said = ""
 			s.options.OnFault("the command socket "+s.options.Path+" was deleted or replaced while meshd was running and has been recreated",
-				"find the process that removed it", true)
+				"Find the program that removed the socket. This alarm clears after an hour.", true)
 		case said != err.Error():
 			said = err.Error()
-			s.options.OnFault("the command socket is gone: "+said, "meshd tries again every few seconds", false)
+			s.options.OnFault("the command socket is gone: "+said,
+				"Fix that cause on the host. Colloid tries to create the socket again every few seconds.", false)
 		}
 	}
 }

@@ -137,7 +137,7 @@ func (s *Server) ask(r request) (last []byte) {
 
 	if !await(nil) && last == nil && len(r.upstreams) > 0 {
 		s.options.Notices.Post(fmt.Sprintf("a container's DNS query got no response from %v within %v", r.upstreams, forwardTimeout),
-			"check the name servers in "+resolvconf.Path+", or the workload's dns setting")
+			"Check the name servers in "+resolvconf.Path+", or the workload's dns setting.")
 	}
 
 	return last
@@ -148,7 +148,7 @@ func (s *Server) ask(r request) (last []byte) {
 func (s *Server) exchange(ctx context.Context, upstream netip.AddrPort, r request) []byte {
 	if upstream.Addr() != r.client && s.isInCluster(upstream) {
 		s.options.Notices.Post(fmt.Sprintf("the name server %v is not asked, because it is in the cluster network", upstream.Addr()),
-			"publish its port 53, and use the address of its host")
+			"Publish port 53 of that name server, and use the address of its host.")
 		return nil
 	}
 

@@ -93,7 +93,8 @@ func (p *pool) share() int { return p.size / 4 }
 // acquire takes a unit of a pool for a client, and returns the function that releases it. If it cannot, it posts a
 // notice and returns nil.
 func (s *Server) acquire(p *pool, address netip.Addr) (release func()) {
-	const hint = "further ones are refused; check the upstream name servers, and the workload for a loop"
+	const hint = "Further queries are refused. " +
+		"Check the host's name servers, and check that the workload does not send queries in a loop."
 	client, _ := s.options.Client(address)
 	name := cmp.Or(client.Workload, address.String())
 	p.mutex.Lock()

@@ -103,14 +103,16 @@ func (d *Directory) inspect() error {
 	switch {
 	case err != nil && err.Error() != g.failed:
 		g.failed = err.Error()
-		d.options.OnFault(g.failed, "new configuration is refused until the state directory is repaired", false)
+		d.options.OnFault(g.failed, "Repair the state directory. The host refuses changes until then.", false)
 	case err == nil && len(names) > 0:
 		g.failed = ""
 		d.options.OnFault(fmt.Sprintf("%s in the state directory %s: deleted or changed while meshd was running; now restored",
-			strings.Join(names, ", "), g.path), "find the process responsible; stop colloid before modifying its files", true)
+			strings.Join(names, ", "), g.path),
+			"Find the program that changed those files. Always stop Colloid before you change its files.", true)
 	case err == nil && g.failed != "":
 		g.failed = ""
-		d.options.OnFault("the state directory "+g.path+" was temporarily unwritable", "it is writable again", true)
+		d.options.OnFault("the state directory "+g.path+" was temporarily unwritable",
+			"Check the host's disk. The directory is writable again, and this alarm clears after an hour.", true)
 	}
 
 	return err

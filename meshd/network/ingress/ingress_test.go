@@ -148,7 +148,7 @@ func TestRouteClaimedConcurrentlyIsServedOnce(t *testing.T) {
 	if routes := c.sync(api.EdgeReport{Edge: listening}).Routes; len(routes) != 1 || routes[0].Workload != "web" {
 		t.Errorf("routes: %+v, want only that of web", routes)
 	}
-	c.expectAlarm("critical: ingress example.com of www is not served")
+	c.expectAlarm("critical: the route example.com of www is not served")
 }
 
 // previewKey is the authority of a cluster in which a deploy key has the prefix preview-.
@@ -204,7 +204,7 @@ func TestBootingCellSendsNoRoutes(t *testing.T) {
 }
 
 func TestEdgeIsDownWhenEdgedOrItsCellIsSilent(t *testing.T) {
-	const noEdge = "critical: no edge serves the ingress routes"
+	const noEdge = "critical: no host accepts HTTP or HTTPS"
 	c := newCell(t)
 	c.sync(api.EdgeReport{Edge: listening})
 	c.Run(reportTimeout / 2)

@@ -204,8 +204,8 @@ func (c *Controller) checkProbe(page *api.Status, route api.Route) {
 	}
 
 	text := route.Name() + " is down: " + route.Probe.Failure
-	hint := "see `" + cmdline.Format("colloid logs %s", cmp.Or(route.Project, route.Workload)) +
-		"`; if that page is meant to fail, name another with probe= in the ingress line"
+	hint := "Look for the application's error with `" + cmdline.Format("colloid logs %s", cmp.Or(route.Project, route.Workload)) +
+		"`. If that page is meant to fail, choose another page with probe= in the ingress line."
 
 	for _, m := range c.projectOf(route) {
 		namesCause := func(a api.Alarm) bool {
@@ -218,7 +218,7 @@ func (c *Controller) checkProbe(page *api.Status, route api.Route) {
 		// A stopped service has no alarm of its own.
 		if name := schema.WorkloadName(m.Key); m.IsRequired && !m.IsJob && c.isStopped(name) {
 			text += "; " + name + " is stopped"
-			hint = "if the site needs that service, run `" + cmdline.Format("colloid start %s", name) + "`"
+			hint = "If the site needs that service, run `" + cmdline.Format("colloid start %s", name) + "`."
 		}
 	}
 

@@ -166,15 +166,16 @@ func (c *Controller) Status(status *api.Status) {
 	up := c.describeEdges(ingress, raise)
 	reporting := c.reportingEdges()
 	if len(routes) > 0 && len(up) == 0 {
-		raise(api.AlarmEdgeMissing.Critical("no edge serves the ingress routes",
-			"run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`"))
+		raise(api.AlarmEdgeMissing.Critical("no host accepts HTTP or HTTPS for the ingress routes, so the sites are unreachable",
+			"To turn on the edge, Colloid's reverse proxy, "+
+				"run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`."))
 	}
 
 	for _, route := range routes {
 		if hasMixedTLS := mixed(routes, route.Host, route.TLS) != nil; hasMixedTLS {
 			raise(api.AlarmRouteMixedTLS.Warning(
-				route.Host+" has routes with different tls= modes, but gets one certificate",
-				"use one mode for all routes of a host").ForRoute(route.Host).Affecting(c.keyOf(route)))
+				route.Host+" has routes with different tls= modes, but can have only one certificate",
+				"Use the same tls= mode in all ingress lines for that name.").ForRoute(route.Host).Affecting(c.keyOf(route)))
 		}
 
 		route.Probe = c.probeOf(route, c.projectOf(route), reporting)
@@ -191,9 +192,9 @@ func (c *Controller) Status(status *api.Status) {
 	ingress.Proxies = c.describeProxies(up, raise)
 	for _, route := range refused {
 		raise(api.AlarmRouteRefused.Critical(
-			fmt.Sprintf("ingress %s of %s is not served: it is claimed twice or exceeds the limit of %d routes",
+			fmt.Sprintf("the route %s of %s is not served: it is claimed twice, or exceeds the limit of %d routes",
 				route.Name(), route.Workload, api.RoutesMax),
-			"remove one of the ingress lines").ForRoute(route.Name()).ForWorkload(c.keyOf(route)))
+			"Remove or change one of the ingress lines.").ForRoute(route.Name()).ForWorkload(c.keyOf(route)))
 	}
 
 	if len(ingress.Edges)+len(routes) > 0 {
@@ -213,7 +214,7 @@ func (c *Controller) describeProxies(up []wire.CellID, raise func(api.Alarm)) []
 
 	for _, route := range routes {
 		if problem := c.proxyProblem(routes, route.Workload); problem != "" {
-			hint := "check that it listens on the ports that it publishes as 80 and 443; edged's log has the cause"
+			hint := "Check that the proxy listens on the container ports that it publishes as 80 and 443."
 			raise(api.AlarmRouteUnanswered.Warning(problem, hint).ForWorkload(c.keyOf(route)))
 		}
 	}
@@ -241,14 +242,18 @@ func (c *Controller) describeEdges(ingress *api.Ingress, raise func(api.Alarm)) 
 		}
 
 		m, _ := c.host.Member(cell)
-		name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell)
+		name := "the edge on " + cmp.Or(m.Contact.Hostname, edge.Cell)
 		switch {
 		case edge.Problem != "" && !edge.OnlyRecords:
-			raise(api.AlarmEdgeDown.Critical(name+": "+edge.Problem, "see edged.policy and edged's log on that host").ForCell(cell))
+			raise(api.AlarmEdgeDown.Critical(name+": "+edge.Problem,
+				"Fix that problem on the host. The edge's settings are in /etc/colloid/edged.policy.").ForCell(cell))
 		case !edge.Up:
-			raise(api.AlarmEdgeDown.Warning(name+" is down", "see edged's log on that host").ForCell(cell))
+			raise(api.AlarmEdgeDown.Warning(name+" is down",
+				"Visitors who connect to that host get errors. "+
+					"Start the host, or run `journalctl -u colloid-edged` there if it is up.").ForCell(cell))
 		case edge.Problem != "":
-			raise(api.AlarmEdgeRecords.Warning(edge.Problem, "see the zone at the DNS provider, and edged.policy"))
+			raise(api.AlarmEdgeRecords.Warning(edge.Problem,
+				"Check the zone at your DNS provider, and the provider's settings in edged.policy."))
 		}
 	}
 
@@ -263,17 +268,18 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 		if report.Expires.Sub(c.host.Wall()) < expiryMargin {
 			severity = api.Critical
 		}
-		raise(api.AlarmRouteCertificate.New(severity, "cannot get a certificate for "+route.Host,
-			"see colloid network ingress").ForRoute(route.Host).Affecting(c.keyOf(route)))
+		raise(api.AlarmRouteCertificate.New(severity, "cannot get a certificate for "+route.Host+": "+report.Error,
+			"Fix that cause. Colloid keeps trying to get the certificate.").ForRoute(route.Host).Affecting(c.keyOf(route)))
 	}
 
 	if slices.ContainsFunc(route.Endpoints, func(e api.RouteEndpoint) bool {
 		return e.State == api.EndpointRouting && report.States[e.ID] == api.EndpointEjected
 	}) {
 		raise(api.AlarmRouteUnanswered.Warning(
-			fmt.Sprintf("ingress %s: a ready instance of %s does not answer an edge on port %d",
+			fmt.Sprintf("route %s: a ready instance of %s does not answer an edge on port %d",
 				route.Name(), route.Workload, route.Port),
-			"check the route's port= and timeout=; edged's log has the cause").
+			"Check that the service listens on that port, or correct port= in the ingress line. "+
+				"If the service is only slow, raise timeout=.").
 			ForRoute(route.Name()).ForWorkload(c.keyOf(route)))
 	}
 }

@@ -23,11 +23,11 @@ func (c *Controller) Status(status *api.Status) {
 	raise := status.Raise
 	if text := c.gwd.GetPolicyError(); text != "" {
 		raise(api.AlarmPolicyInvalid.Critical("gwd: "+text,
-			"repair or restore the file; existing VIPs are not affected").ForItem("gwd"))
+			"Repair or restore that file. Existing VIPs are not affected.").ForItem("gwd"))
 	}
 	if text := c.bpfd.GetDegraded(); text != "" {
 		raise(api.AlarmVIPNATFallback.Warning("VIPs fall back to NAT on this host ("+text+"): "+natLoses,
-			"path=tunnel and path=dsr need a kernel with BPF and VXLAN"))
+			"To use path=tunnel or path=dsr, give that host a kernel with BPF and VXLAN."))
 	}
 
 	for _, s := range c.gwd.GetSessions() {
@@ -36,7 +36,7 @@ func (c *Controller) Status(status *api.Status) {
 			session = api.BGPSession{Peer: s.Peer, Problem: "gwd is down"}
 		} else if s.Problem != "" {
 			raise(api.AlarmVIPBGPDown.Warning("BGP neighbor "+s.Peer+": "+s.Problem,
-				"see /etc/colloid/gwd.policy and gwd's log").ForItem(s.Peer))
+				"Check that the router is reachable, and that its BGP settings match /etc/colloid/gwd.policy.").ForItem(s.Peer))
 		}
 		status.BGP = append(status.BGP, session)
 	}
@@ -63,20 +63,21 @@ func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(api.
 	switch {
 	case len(a.gateways) == 0:
 		raise(api.AlarmVIPUnannounced.Critical("VIP "+a.name+" is outside every gateway's pools",
-			poolHint).ForItem(a.name))
+			"To add a pool that contains the address, "+poolHint+".").ForItem(a.name))
 	case a.owner == 0 && c.host.Now().Sub(a.owned) > ownerlessGrace:
-		raise(api.AlarmVIPUnannounced.Critical("no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"),
-			"see colloid network vips").ForItem(a.name))
+		raise(api.AlarmVIPUnannounced.Critical("no gateway announces VIP "+a.name+": "+cmp.Or(problems, "all gateways are down"),
+			"Repair the gateways, which are the hosts that have this address in a pool of their gwd.policy.").ForItem(a.name))
 	case a.owner != 0 && problems != "":
-		raise(api.AlarmVIPDegraded.Warning("VIP "+a.name+": "+problems, "see colloid network vips").ForItem(a.name))
+		raise(api.AlarmVIPDegraded.Warning("VIP "+a.name+": "+problems,
+			"Repair the gateways, which are the hosts that have this address in a pool of their gwd.policy.").ForItem(a.name))
 	}
 
 	for _, p := range info.Ports {
 		if p.Path != "nat" && p.Translated > 0 {
 			raise(api.AlarmVIPNATFallback.Warning(
 				fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
-				"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy; "+
-					"UDP also needs IPv4 cell addresses").ForItem(p.Address))
+				"Check that the backends' hosts have BPF, a direct network path, and the interface and pool lines in bpfd.policy. "+
+					"For UDP, the hosts also need IPv4 addresses.").ForItem(p.Address))
 		}
 	}
 
@@ -84,7 +85,7 @@ func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(api.
 		key, _ := c.workloads.Named(p.Workload)
 		raise(api.AlarmVIPClaimedTwice.Critical(
 			fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
-			"give one of the workloads another address or port").ForItem(p.String()).ForWorkload(key))
+			"Give one of the workloads another address or port.").ForItem(p.String()).ForWorkload(key))
 	}
 }
 

@@ -47,9 +47,9 @@ func (c *Controller) Status(status *api.Status) {
 			continue
 		}
 
-		text := "the cluster has had " + p.name + ", but no host provides them any more"
+		text := "the cluster used to have " + p.name + ", but no host provides them any more"
 		setUp := cmdline.Format("colloid cluster policy add %s %s", p.policy, p.keyword+" "+p.values)
-		hint := "set them up with `" + setUp + "`, or do without them: `" + cmdline.Format("colloid cluster waive %s", p.name) + "`"
+		hint := "Set them up again with `" + setUp + "`. To stop this alarm instead, run `" + cmdline.Format("colloid cluster waive %s", p.name) + "`."
 		status.Raise(api.AlarmProtectionMissing.New(p.severity, text, hint).ForItem(p.name).Everywhere())
 		status.Protections = append(status.Protections, api.Protection{Name: p.name, Cells: []string{}})
 	}

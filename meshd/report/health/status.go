@@ -47,8 +47,8 @@ func merged(alarms []api.Alarm) []api.Alarm {
 			*first, alarm = alarm, *first
 		}
 
-		first.Text = joined(first.Text, alarm.Text)
-		first.Hint = joined(first.Hint, alarm.Hint)
+		first.Text = joined(first.Text, "; ", alarm.Text)
+		first.Hint = joined(first.Hint, " ", alarm.Hint)
 		first.Affects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(first.Affects, alarm.Affects))))
 		first.ClusterWide = first.ClusterWide && alarm.ClusterWide
 	}
@@ -57,14 +57,14 @@ func merged(alarms []api.Alarm) []api.Alarm {
 }
 
 // joined appends a clause to a text, unless that would repeat it.
-func joined(text, clause string) string {
+func joined(text, separator, clause string) string {
 	switch {
 	case text == "":
 		return clause
 	case strings.Contains(text, clause):
 		return text
 	}
-	return text + "; " + clause
+	return text + separator + clause
 }
 
 // withoutSymptoms drops the alarms that another one stands for.
@@ -114,7 +114,7 @@ func (c *Controller) addRemote(status *api.Status, after string) {
 	}
 
 	for _, r := range records[:min(len(records), remoteMax)] {
-		r.Text = "cell " + r.Reporter + " reports: " + r.Text
+		r.Text = r.Reporter + " reports: " + r.Text
 
 		at, isShown := positions[r.id]
 		if !isShown {

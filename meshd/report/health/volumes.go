@@ -32,7 +32,7 @@ func attributeDegradedVolumes(status *api.Status) {
 			}
 		}
 		if len(volumes) > 0 {
-			dead.Text += ", with a replica of " + nameVolumes(volumes)
+			dead.Text += ". It has a replica of " + nameVolumes(volumes)
 		}
 	}
 

@@ -319,13 +319,13 @@ func (c *Controller) Status(status *api.Status) {
 			continue
 		}
 		status.Raise(api.AlarmNotifyFailing.Warning("notifyd: "+health.OneLine(p.text, 400),
-			"see /etc/colloid/notifyd.policy on the host that reports this").ForItem(webhook))
+			"Check the webhook's server, and its URL in /etc/colloid/notifyd.policy on that host.").ForItem(webhook))
 	}
 
 	if c.hasSingleSender() {
 		status.Raise(api.AlarmNotifySingleSender.New(api.Info,
-			"only this host has one of its webhooks, so its own failure would not be reported there",
-			"add the same webhook on another host with `colloid cluster policy add notifyd 'webhook FORMAT URL'`"))
+			"a webhook is set up only on this host, so the webhook would not be told if this host failed",
+			"Add the same webhook on the other hosts with `colloid cluster policy add notifyd 'webhook FORMAT URL'`."))
 	}
 }
 

@@ -167,7 +167,9 @@ func (c *Controller) Status(status *api.Status) {
 
 	if c.Outbox.failure != nil {
 		status.Raise(api.AlarmControlOutboxStuck.Warning(
-			fmt.Sprintf("this cell cannot deliver its observations (%d waiting): %v", len(waiting), c.Outbox.failure),
-			fmt.Sprintf("see `colloid cluster control status`; the newest %d are kept", outboxMax)))
+			fmt.Sprintf("this host cannot deliver its observations to the control plane (%d "+
+				"waiting): %v", len(waiting), c.Outbox.failure),
+			fmt.Sprintf("Check that the host can reach a majority of the control plane's members. "+
+				"The host keeps the newest %d observations until then.", outboxMax)))
 	}
 }

@@ -81,7 +81,8 @@ func (c *Controller) staleAlarms(status *api.Status) (alarms []api.Alarm) {
 		}
 
 		text := "no backup has the data written since " + v.LastBackup.UTC().Format(time.RFC3339)
-		hint := "run `colloid backups now`; to accept older backups, run `colloid cluster policy add backup 'every DURATION' --replace`"
+		hint := "Run `colloid backups now`. " +
+			"If backups cannot keep up, lengthen their interval with `colloid cluster policy add backup 'every DURATION' --replace`."
 		alarms = append(alarms, volumes.Alarm(api.AlarmBackupStale.Warning(text, hint), v.Name, v.Workloads))
 	}
 
@@ -101,20 +102,22 @@ func limitOf(v *api.VolumeStatus) uint32 {
 func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []api.Alarm) {
 	if h.Damage != "" {
 		alarms = append(alarms, api.AlarmBackupDamaged.Critical(
-			"backups in "+h.Destination+" failed their check on cell "+h.Cell+": "+h.Damage,
-			"unless this names a volume, run `restic check` on the repository; no backup expires until that passes").ForItem(h.Destination))
+			"backups in "+h.Destination+" failed their check on "+h.Cell+": "+h.Damage,
+			"If the repository is damaged, run `restic check` and follow its advice. "+
+				"For a volume's file system, use `colloid volumes fsck VOLUME`. "+
+				"No backup expires until a check passes.").ForItem(h.Destination))
 	}
 
 	member, _ := c.host.Member(cell)
 	switch {
 	case member.State == schema.Dead: // that has an alarm of its own
 	case h.State == api.BackupDown:
-		alarms = append(alarms, api.AlarmBackupFailing.Warning("backups to "+h.Destination+" are not running on cell "+h.Cell,
-			"see `systemctl status colloid-backup` on that host").ForCell(cell))
+		alarms = append(alarms, api.AlarmBackupFailing.Warning("backups to "+h.Destination+" are not running on "+h.Cell,
+			"Check the backup service on that host with `systemctl status colloid-backup`.").ForCell(cell))
 	case h.Problem != "":
 		alarms = append(alarms, api.AlarmBackupFailing.Warning(
-			"backups to "+h.Destination+" failed on cell "+h.Cell+": "+h.Problem,
-			"it tries again by itself; after a repair, run `colloid backups now`").ForCell(cell))
+			"backups to "+h.Destination+" failed on "+h.Cell+": "+h.Problem,
+			"Fix that cause. The host tries again by itself. To try at once, run `colloid backups now`.").ForCell(cell))
 	}
 
 	return alarms
@@ -153,7 +156,7 @@ func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 		}
 
 		alarms = append(alarms, api.AlarmBackupOverdue.Critical("backups to "+destination+" are overdue: "+last,
-			"run `colloid backups now` to see why").ForItem(h.Destination))
+			"Make a backup with `colloid backups now`.").ForItem(h.Destination))
 	}
 
 	return alarms

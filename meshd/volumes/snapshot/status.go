@@ -24,10 +24,11 @@ func timeOf(nanoseconds int64) time.Time {
 func (c *Driver) Status(s *api.Status) {
 	if c.listed && c.policyError != "" {
 		s.Raise(api.AlarmPolicyInvalid.Critical("volumed: "+c.policyError,
-			"repair or restore the file; existing volumes keep replicating").ForItem("volumed"))
+			"Repair or restore that file. Existing volumes keep replicating.").ForItem("volumed"))
 	}
 	if c.listed && c.cleanupError != "" {
-		s.Raise(api.AlarmCleanupFailing.Warning(c.cleanupError, "remove the cause; volumed keeps trying").ForItem("volumed"))
+		s.Raise(api.AlarmCleanupFailing.Warning(c.cleanupError,
+			"Fix that cause on the host. Colloid keeps trying to clean up.").ForItem("volumed"))
 	}
 
 	c.describeSpace(s)
@@ -103,14 +104,15 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 			if e.cell == c.Owner {
 				severity = api.Critical
 			}
-			r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", e.cell, e.problem),
-				"").ForCell(e.cell))
+			r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("the replica on %v has a problem: %s", e.cell, e.problem),
+				"Fix that problem, or drain the host.").ForCell(e.cell))
 		}
 
 		if e.Branches > 0 {
 			r.raise(api.AlarmVolumeConflict.Warning(
-				fmt.Sprintf("conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell),
-				"inspect and keep or discard them with `"+cmdline.Format("colloid volumes resolve %s", r.name)+"`").ForCell(e.cell))
+				fmt.Sprintf("%v has writes that the current owner lacks, and keeps them as a branch", e.cell),
+				"Decide whether to keep or discard those "+
+					"writes with `"+cmdline.Format("colloid volumes resolve %s", r.name)+"`.").ForCell(e.cell))
 		}
 	}
 
@@ -194,18 +196,20 @@ func (r reporter) addWarnings(v *api.VolumeStatus) {
 	c := &r.cfg
 	for _, l := range unacknowledged(v.Losses) {
 		r.raise(api.AlarmVolumeWritesLost.Critical(fmt.Sprintf("a failover lost any writes %v", l),
-			"if their cell returns, it may still have them; clear this alarm with `"+
-				cmdline.Format("colloid volumes acknowledge %s", r.name)+"`").ForItem(l.From.UTC().Format(time.RFC3339Nano)))
+			"If the previous owner returns, it may still have those writes. Check your data, and then clear this alarm with `"+
+				cmdline.Format("colloid volumes acknowledge %s", r.name)+"`.").ForItem(l.From.UTC().Format(time.RFC3339Nano)))
 	}
 
 	if r.reportOf(c.Owner).Strained && v.Serving {
 		r.raise(api.AlarmVolumeSlowSnapshots.Warning("snapshots pause the workload for more than half of the freeze limit",
-			"they will fail when the volume grows: raise freeze=, or store the volumes on btrfs or XFS"))
+			"Raise the volume's freeze setting, or store the volumes on btrfs or XFS. "+
+				"Otherwise snapshots will fail as the data grows."))
 	}
 	if c.Tied && r.demand != nil && r.member(c.Owner).Closed {
-		r.raise(api.AlarmVolumeTied.Warning(fmt.Sprintf("its host directory keeps it on cell %v", c.Owner),
-			"copy the directory to another host with the same bind, then run `"+
-				cmdline.Format("colloid volumes reassign %s", r.name)+"`"))
+		r.raise(api.AlarmVolumeTied.Warning(fmt.Sprintf("the workload cannot leave %v, "+
+			"because it uses a host directory there", c.Owner),
+			"Copy the directory to another host whose policy has the same bind line. Then run `"+
+				cmdline.Format("colloid volumes reassign %s", r.name)+"`."))
 	}
 }
 
@@ -245,18 +249,21 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "unused"
 	case obstacle != "":
 		r.raise(api.AlarmVolumeUnavailable.Critical(fmt.Sprintf("unavailable: %s", obstacle),
-			"bring the missing cells back, or accept the loss with `"+cmdline.Format("colloid volumes promote %s", r.name)+"`"))
+			"Bring the missing hosts back. "+
+				"If they are lost for good, "+
+				"switch them off and accept the loss with `"+cmdline.Format("colloid volumes promote %s", r.name)+"`."))
 		r.lastAlarm().ClusterWide = obstacle != leaseLost
 		return "unavailable"
 	// Epoch 0 is only a claim, and a booting cell may have an outdated view of the owner.
 	case c.Epoch > 0 && !r.available(c.Owner) && !r.host.Self().Booting:
 		r.raise(api.AlarmVolumeOwnerDown.Warning(
-			fmt.Sprintf("its owner is down; another cell takes over when that has lasted for %v", r.takeoverDelay(c)),
-			"if it returns in time, nothing is lost"))
+			fmt.Sprintf("the owner is down, and another host takes over once the owner has been down for %v", r.takeoverDelay(c)),
+			"Bring the owner back before then, and no writes are lost."))
 		return "failover"
 	case r.reportOf(c.Owner).Behind && r.available(c.Owner):
 		r.raise(api.AlarmVolumeBehind.Critical(fmt.Sprintf("snapshots are behind: %s", r.describeAge(v)),
-			"check the replicas in `colloid volumes`; a failover would lose all later writes"))
+			"Check the disks and the network of the volume's hosts. "+
+				"A failover would now lose all writes since the last replicated snapshot."))
 		return "behind"
 	case v.MovingTo != "":
 		return "moving"
@@ -267,9 +274,9 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	case r.demand.OnlyHostDirectories():
 		return "host"
 	case copies < wanted:
-		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
+		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("only %d of %d replicas are healthy",
 			copies, wanted),
-			"bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"))
+			"Bring the missing host back. If the cluster has a spare host, Colloid rebuilds the replica there after a minute."))
 		return "degraded"
 	}
 
@@ -278,13 +285,13 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 
 func (r reporter) describeAge(v *api.VolumeStatus) string {
 	if v.AtRisk.From.IsZero() {
-		return "none has been committed"
+		return "no snapshot has been replicated yet"
 	}
-	return "no second cell has the writes since " + v.AtRisk.From.Format(time.RFC3339)
+	return "no second host has the writes since " + v.AtRisk.From.Format(time.RFC3339)
 }
 
 // leaseLost is the one obstacle that only the owner sees.
-const leaseLost = "its workloads are paused, because no majority of its replicas answers this cell"
+const leaseLost = "the workloads are paused, because this host cannot reach a majority of the replicas"
 
 // obstacle returns the reason why the group cannot get a working owner by itself, or "".
 func (r reporter) obstacle() string {
@@ -293,7 +300,7 @@ func (r reporter) obstacle() string {
 	case r.host.Self().Booting:
 		// This cell does not know yet which others are up.
 	case c.Owner == 0 && len(r.reports) > 0:
-		return "its data comes from another cluster"
+		return "the data comes from another cluster"
 	case c.Epoch == 0: // the volume has yet to be created
 		cells, needed := r.witnesses()
 		reachable := slices.DeleteFunc(cells, func(id wire.CellID) bool { return !r.alive(id) })
@@ -307,7 +314,7 @@ func (r reporter) obstacle() string {
 			return e.Config.Owner == e.cell && !r.available(e.cell)
 		}
 		if len(reachable) < needed || slices.ContainsFunc(r.reports, blocksClaim) {
-			return "it may already exist on a cell that is down"
+			return "the volume may already exist on a host that is down"
 		}
 	case !r.available(c.Owner):
 		return r.takeoverObstacle()
@@ -321,7 +328,7 @@ func (r reporter) obstacle() string {
 }
 
 func (r reporter) noMajority() string {
-	return fmt.Sprintf("only %d of its %d replicas are reachable", r.cfg.count(r.available), len(r.cfg.members()))
+	return fmt.Sprintf("only %d of %d replicas are reachable, which is not a majority", r.cfg.count(r.available), len(r.cfg.members()))
 }
 
 // takeoverObstacle returns the reason why no replica will replace the owner, which is unavailable, or "".
@@ -340,21 +347,21 @@ func (r reporter) takeoverObstacle() string {
 	hasSpace := func(id wire.CellID) bool { return canRun(id) && r.reportOf(id).problem == "" }
 	switch {
 	case c.Tied:
-		return "the cell with its host directory is down"
+		return "the host that has the host directory is down"
 	case r.forbidsTakeover(c):
-		return "its owner is down and no_failover is set"
+		return "the owner is down, and no_failover is set"
 	case c.count(holder) == 0:
-		return "its owner is down and no reachable replica has its data"
+		return "the owner is down, and no reachable replica has the data"
 	case c.Policy == workload.FailoverQuorum && c.needsOwnerVote(): // a majority of two replicas includes the owner
-		return "its owner is down, and an automatic takeover needs three replicas"
+		return "the owner is down, and an automatic failover needs three replicas"
 	case c.Policy == workload.FailoverQuorum && c.count(r.available) < c.majority():
 		return r.noMajority()
 	case c.count(canRun) == 0:
-		return "its owner is down and no replica can run its workloads"
+		return "the owner is down, and no replica can run the workloads"
 	case c.count(hasSpace) == 0:
-		return "its owner is down and every replica that can run its workloads reports a problem"
+		return "the owner is down, and every replica that can run the workloads reports a problem"
 	case c.Policy == workload.FailoverQuorum && r.atRisk().To.Sub(r.atRisk().From) > r.acceptedLoss(c):
-		return fmt.Sprintf("its owner is down, and a takeover would lose the writes %v, more than the max_loss of %v",
+		return fmt.Sprintf("the owner is down, and a failover would lose the writes %v, more than the max_loss of %v",
 			r.atRisk(), r.acceptedLoss(c))
 	}
 

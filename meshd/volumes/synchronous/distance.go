@@ -203,10 +203,10 @@ func (r reporter) reportDistantOwner() {
 
 	best := r.firstUsable(r.candidates())
 	if possible := r.distances.commitTime(best); best != 0 && present > 2*possible {
-		text := fmt.Sprintf("each commit waits for a round trip of %d ms from cell %v, but would wait for %d ms on cell %v",
+		text := fmt.Sprintf("each commit waits for a round trip of %d ms on %v, but would wait for only %d ms on %v",
 			present.Milliseconds(), owner, possible.Milliseconds(), best)
-		r.raise(api.AlarmVolumeDistantOwner.Warning(text, "run `colloid cluster rebalance`, which restarts its workloads nearer "+
-			"to their replicas").ForCell(owner))
+		r.raise(api.AlarmVolumeDistantOwner.Warning(text,
+			"Run `colloid cluster rebalance`, which restarts the workload nearer to the other replicas.").ForCell(owner))
 	}
 }
 
@@ -227,7 +227,7 @@ func (c *Driver) describeDistances(s *api.Status) {
 // thirdReplicaHint tells an operator how to get three cells that accept replicas.
 func (c *Driver) thirdReplicaHint() string {
 	if len(slices.DeleteFunc(c.allCells(), c.departed)) < 3 {
-		return "add hosts with `colloid cells add HOST` until there are three, of which one may be small and far away"
+		return "Add hosts with `colloid cells add HOST` until there are three. One of the three may be small and far away."
 	}
-	return allowHint + " for three hosts"
+	return "To allow synchronous volumes on three hosts, " + allowHint + "."
 }

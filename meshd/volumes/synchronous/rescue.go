@@ -81,39 +81,40 @@ func (t triage) recoveryHint() string {
 	}
 
 	if hasMissingCell && !hasData {
-		return "bring the missing cells back, because no other has finished its first copy, so there is nothing to promote; " +
+		return "Bring the missing hosts back. No other host has finished its first copy, so there is nothing to promote. " +
 			t.backupHint()
 	}
 
 	var hint string
 	if hasMissingCell {
-		hint += "bring the missing cells back, or "
+		hint += "Bring the missing hosts back. "
 	}
 	if hasFailingDisk {
-		hint += "repair the hosts that report an error, after which the volume returns by itself, or "
+		hint += "Repair the hosts that report an error, and the volume returns by itself. "
 	}
 	if canPromote {
-		return hint + "accept a possible loss with `" + cmdline.Format("colloid volumes promote %s", t.name) + "`"
+		return hint + "As a last resort, accept a possible loss with `" + cmdline.Format("colloid volumes promote %s", t.name) + "`."
 	}
 	if hasMixture {
-		return hint + t.salvageHint() + "; `" + cmdline.Format("colloid volumes promote %s", t.name) +
-			"` would continue from a mixture of old and new data"
+		return hint + t.salvageHint() + " `" + cmdline.Format("colloid volumes promote %s", t.name) +
+			"` would continue from a mixture of old and new data."
 	}
 	return hint + t.salvageHint()
 }
 
 // salvageHint says how to get the data of a volume that no replica can continue.
 func (t triage) salvageHint() string {
-	return fmt.Sprintf("copy the data out with `%s`, or with `blockd export` on a host, and import it into a volume with another name",
+	return fmt.Sprintf("As a last resort, copy the data out with `%s`, or with `blockd export` on a host. "+
+		"Then import the data into a volume with another name.",
 		cmdline.Format("colloid volumes export %s FILE --snapshot ID", t.name))
 }
 
 // backupHint says how to get a volume back from a backup. Only a volume whose reachable replicas have no data may get this
 // advice, because it deletes them.
 func (t triage) backupHint() string {
-	return fmt.Sprintf("if they are lost for good, export any snapshot that you need from `%s`, and check that `%s` lists a backup; "+
-		"then add hosts in their place, delete the workloads, run `%s`, which discards the lost cells' copies too, "+
-		"and run `colloid restore PROJECT`",
+	return fmt.Sprintf("If the hosts are lost for good, export any snapshot that you need from `%s`, "+
+		"and check that `%s` lists a backup. Replace the hosts, and delete the workloads. "+
+		"Run `%s`, which discards the lost hosts' copies too. Then run `colloid restore PROJECT`.",
 		cmdline.Format("colloid volumes history %s", t.name), cmdline.Format("colloid backups ls %s", t.name),
 		cmdline.Format("colloid volumes rm %s", t.name))
 }
@@ -122,13 +123,13 @@ func (t triage) backupHint() string {
 func (t triage) failureHint(cell wire.CellID) string {
 	switch s := t.reports[cell].Status; {
 	case s.Damaged && t.canElect():
-		return "check that host's disk; the replica is rebuilt from the others"
+		return "Check that host's disk. Colloid rebuilds the replica from the other replicas."
 	case s.Damaged:
-		return "keep its files, which may be the last copy; it is rebuilt once the volume has an owner"
+		return "Keep the replica's files, which may be the last copy. Colloid rebuilds the replica once the volume has an owner."
 	case s.Starved:
-		return t.freeHint(cell) + "; the replica then catches up by itself"
+		return t.freeHint(cell) + ". The replica then catches up by itself."
 	case s.Closed:
-		return "check that host's disk; the replica resumes by itself once the disk works"
+		return "Check that host's disk. The replica resumes by itself once the disk works."
 	}
-	return ""
+	return "Fix that problem, or drain the host."
 }

@@ -215,8 +215,9 @@ func (r reporter) describeScrubs(v *api.VolumeStatus) {
 		return slices.ContainsFunc(v.Replicas, func(replica api.VolumeReplica) bool { return replica.Scrub == result })
 	}
 	if has(api.ScrubDiffers) && !has(api.ScrubRunning) {
-		r.raise(api.AlarmVolumeReplicasDiffer.Critical("its replicas differ, and no majority shows which of them is right",
-			"check the hosts' disks, run the application's own checks, and restore a snapshot if they fail"))
+		r.raise(api.AlarmVolumeReplicasDiffer.Critical("the replicas differ, and no majority shows which replica is right",
+			"Check the hosts' disks, and run the application's own checks of its data. "+
+				"If those checks fail, restore a snapshot or a backup."))
 	}
 }
 
@@ -229,9 +230,9 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 
 	if s.LostSectors > 0 {
 		r.raise(api.AlarmVolumeSectorsLost.Critical(
-			fmt.Sprintf("cell %v has found no intact copy of %d sectors, so reading them fails", cell, s.LostSectors),
-			"replace the affected files, or restore a snapshot: see `"+
-				cmdline.Format("colloid volumes history %s", r.name)+"`").ForCell(cell))
+			fmt.Sprintf("%v has found no intact copy of %d sectors, so reading those sectors fails", cell, s.LostSectors),
+			"Replace the affected files, or restore one of the snapshots from `"+
+				cmdline.Format("colloid volumes history %s", r.name)+"`.").ForCell(cell))
 	}
 	if s.ChecksumErrors == 0 {
 		return
@@ -242,7 +243,7 @@ func (r reporter) reportBadSectors(cell wire.CellID) {
 		outcome = "some of which still need another replica's copy"
 	}
 	r.raise(api.AlarmVolumeChecksumErrors.Warning(
-		fmt.Sprintf("the disk of cell %v has returned wrong data or errors in %d sectors, %s", cell, s.ChecksumErrors, outcome),
-		"check that disk; `"+cmdline.Format("colloid volumes scrub %s", r.name)+
-			"` clears this alarm if it finds no more errors").ForCell(cell))
+		fmt.Sprintf("the disk of %v has returned wrong data or errors in %d sectors, %s", cell, s.ChecksumErrors, outcome),
+		"Check or replace that disk. Then run `"+cmdline.Format("colloid volumes scrub %s", r.name)+
+			"`, which clears this alarm if it finds no more errors.").ForCell(cell))
 }

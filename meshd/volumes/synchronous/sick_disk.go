@@ -138,20 +138,20 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 	case !r.available(cell):
 		return
 	case s.Slow:
-		text = fmt.Sprintf("the disk of cell %v takes %v for a flush", cell, syncTime(s))
+		text = fmt.Sprintf("the disk of %v takes %v for an fsync", cell, syncTime(s))
 		if fastest := r.fastestSync(); fastest < syncTime(s) {
-			text += fmt.Sprintf(", and the fastest replica's %v", fastest)
+			text += fmt.Sprintf(", while the fastest replica takes %v", fastest)
 		}
 	case s.DiskFaults > 0:
-		text = fmt.Sprintf("errors of the disk of cell %v have stopped its replica %d times in ten minutes", cell, s.DiskFaults)
+		text = fmt.Sprintf("disk errors on %v have stopped its replica %d times in ten minutes", cell, s.DiskFaults)
 	default:
 		return
 	}
 
 	severity := api.Warning
-	hint := "check that disk, and its other users; the volume does not need it while the other replicas are healthy"
+	hint := "Check that disk, and the other programs that use it. The workload is not affected while the other replicas are healthy."
 	if owner, _ := r.owner(); owner == cell {
-		hint = "every commit waits for that disk: check it, and its other users, or drain the host"
+		hint = "Every commit waits for that disk. Check the disk and the other programs that use it, or drain the host."
 		if isUnusable(s) && r.demand != nil {
 			severity = api.Critical
 		}
@@ -169,8 +169,8 @@ func (r reporter) reportSickDisk(cell wire.CellID) {
 func (r reporter) withCPUPressure(alarm api.Alarm, cells ...wire.CellID) api.Alarm {
 	i := slices.IndexFunc(cells, func(cell wire.CellID) bool { return r.hosts[cell].GetCpuPressure() })
 	if i >= 0 {
-		alarm.Text = fmt.Sprintf("cell %v is under CPU pressure, which may be why %s", cells[i], alarm.Text)
-		alarm.Hint = "find the busiest workloads with `colloid top`, and limit or move them, or give that host more CPU time"
+		alarm.Text = fmt.Sprintf("%v is under CPU pressure, which may be why %s", cells[i], alarm.Text)
+		alarm.Hint = "Find the busiest workloads with `colloid top`, and limit or move them. Or give that host more CPUs."
 	}
 	return alarm
 }
@@ -195,27 +195,27 @@ func (r reporter) fastestSync() time.Duration {
 
 // degradedAlarm returns the alarm for a volume with too few healthy replicas. It blames a missing cell only if there is one.
 func (r reporter) degradedAlarm(healthy, wanted int) api.Alarm {
-	text := fmt.Sprintf("%d of %d replicas are healthy", healthy, wanted)
+	text := fmt.Sprintf("only %d of %d replicas are healthy", healthy, wanted)
 	members := r.members()
-	hint := "all its cells are up; a replica that is catching up or being repaired returns by itself"
+	hint := "Wait for the remaining replicas to catch up or be repaired. Their hosts are all up."
 	if slices.ContainsFunc(members, func(m *blockpb.Member) bool { return !r.alive(wire.CellID(m.Cell)) }) || len(members) < wanted {
-		hint = "bring the missing cell back; if there is a spare cell, a lost replica is rebuilt there after a minute"
+		hint = "Bring the missing host back. If the cluster has a spare host, Colloid rebuilds the replica there after a minute."
 	}
 
 	isStarved := func(m *blockpb.Member) bool { return r.isUp(m) && r.reports[wire.CellID(m.Cell)].Status.Starved }
 	if i := slices.IndexFunc(members, isStarved); i >= 0 {
-		text += fmt.Sprintf("; the disk of cell %v is full, and a failover that needs its replica would wait", wire.CellID(members[i].Cell))
-		hint = r.triage.freeHint(wire.CellID(members[i].Cell)) + ", or add a cell"
+		text += fmt.Sprintf("; the disk of %v is full, so a failover that needs its replica would wait", wire.CellID(members[i].Cell))
+		hint = r.triage.freeHint(wire.CellID(members[i].Cell)) + ", or add a host."
 	} else if l := r.leaderReport().GetStatus().GetLaggard(); l != nil {
 		text += "; " + r.describeLaggard(l)
-		hint = "if it does not catch up, check that host's network link and disk, or drain it"
+		hint = "If the replica does not catch up, check that host's network and disk, or drain the host."
 		return r.withCPUPressure(api.AlarmVolumeDegraded.Warning(text, hint), wire.CellID(l.Cell))
 	}
 	return api.AlarmVolumeDegraded.Warning(text, hint)
 }
 
 func (r reporter) describeLaggard(l *blockpb.Laggard) string {
-	text := fmt.Sprintf("cell %v is %d MiB behind and receives %.1f MiB/s", wire.CellID(l.Cell), l.BacklogMib, float64(l.RateKib)/1024)
+	text := fmt.Sprintf("%v is %d MiB behind and receives %.1f MiB/s", wire.CellID(l.Cell), l.BacklogMib, float64(l.RateKib)/1024)
 
 	// The next owner commits nothing before a majority has caught up.
 	owner, _ := r.owner()

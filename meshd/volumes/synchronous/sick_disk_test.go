@@ -43,7 +43,8 @@ func TestASlowOwnerHandsOver(t *testing.T) {
 	c.settle(1)
 	c.setDisks(slowDisk, fastDisk, fastDisk)
 	c.wait(slowTimeout - 2*time.Second)
-	if alarm := c.alarm(api.AlarmVolumeSickDisk); c.command.Transfer != 0 || !strings.Contains(alarm.Text, "3s for a flush, and the fastest replica's 2ms") {
+	const comparison = "3s for an fsync, while the fastest replica takes 2ms"
+	if alarm := c.alarm(api.AlarmVolumeSickDisk); c.command.Transfer != 0 || !strings.Contains(alarm.Text, comparison) {
 		t.Fatalf("got %v and %+v, want only an alarm", c.command, alarm)
 	}
 
@@ -168,7 +169,7 @@ func TestStatusNamesAFollowerThatFallsBehind(t *testing.T) {
 
 	alarm := c.alarm(api.AlarmVolumeDegraded)
 	want := wire.CellID(3).String() + " is 600 MiB behind and receives 2.0 MiB/s, so a failover would take about 5m10s"
-	if !strings.Contains(alarm.Text, want) || strings.Contains(alarm.Hint, "missing cell") {
+	if !strings.Contains(alarm.Text, want) || strings.Contains(alarm.Hint, "missing host") {
 		t.Fatalf("got %+v", alarm)
 	}
 }
@@ -191,7 +192,7 @@ func TestAFullFollowerIsNamedBeforeAndDuringAFailover(t *testing.T) {
 
 	c.kill(2)
 	c.wait(time.Second)
-	if alarm := c.alarm(api.AlarmVolumeUnavailable); !strings.Contains(alarm.Text, name) || !strings.Contains(alarm.Hint, "free ") {
+	if alarm := c.alarm(api.AlarmVolumeUnavailable); !strings.Contains(alarm.Text, name) || !strings.Contains(alarm.Hint, "Free ") {
 		t.Errorf("during the failover, got %+v", alarm)
 	}
 }
@@ -248,7 +249,7 @@ func TestAFlawedReplicaIsNotPromotedIfTheOthersCanElectAnOwner(t *testing.T) {
 
 // Whatever has stopped a volume, its alarm names a step that is possible, and none that deletes reachable data.
 func TestEveryStoppedVolumeHasAWayOut(t *testing.T) {
-	const bringBack, repair, promote, export = "bring the missing", "returns by itself", "volumes promote", "blockd export"
+	const bringBack, repair, promote, export = "Bring the missing", "returns by itself", "volumes promote", "blockd export"
 	const remove, restore = "volumes rm", "colloid restore"
 	closed := &blockpb.Status{Group: testGroup, Volume: testVolume, Closed: true, Formatted: true, Problem: "input/output error"}
 	copying := &blockpb.Status{Group: testGroup, Volume: testVolume, Formatted: true, Size: 1 << 30}

@@ -39,7 +39,7 @@ func (t triage) protectedHint() string {
 	if h.GetProtectedMib() < worthMiB {
 		return ""
 	}
-	return fmt.Sprintf("protected snapshots keep %d MiB of deleted and overwritten data; to delete the largest, run `%s`",
+	return fmt.Sprintf("Protected snapshots keep %d MiB of deleted and overwritten data. To delete the largest snapshot, run `%s`.",
 		h.ProtectedMib, cmdline.Format("colloid volumes rm-snapshot %s %s", t.name, snapshotName(h.Largest)))
 }
 
@@ -51,15 +51,17 @@ func (r reporter) reportSnapshots() {
 	}
 
 	if h.Lost != nil {
-		text := fmt.Sprintf("the protected snapshot %s was deleted with all older ones, because writes had no disk space", snapshotName(*h.Lost))
-		remedy := "free space on the volume's hosts"
+		text := fmt.Sprintf("the protected snapshot %s was deleted with all older snapshots, "+
+			"because writes had no disk space", snapshotName(*h.Lost))
+		remedy := "Free some space on the volume's hosts"
 		if *h.Lost == 0 {
 			text = "all snapshots were lost, because their list was damaged on every replica"
-			remedy = "check the disks of the volume's hosts"
+			remedy = "Check the disks of the volume's hosts"
 		}
 
 		r.raise(api.AlarmVolumeSnapshotLost.Critical(text,
-			fmt.Sprintf("%s, and run `%s`, which clears this alarm", remedy, cmdline.Format("colloid volumes snapshot %s", r.name))))
+			fmt.Sprintf("%s. Then take a new snapshot with `%s`, "+
+				"which clears this alarm.", remedy, cmdline.Format("colloid volumes snapshot %s", r.name))))
 	}
 
 	if h.DamagedCount > 0 {
@@ -69,8 +71,8 @@ func (r reporter) reportSnapshots() {
 		}
 
 		r.raise(api.AlarmVolumeSnapshotDamaged.New(severity,
-			fmt.Sprintf("%d of its snapshots may have wrong or missing data, including %s", h.DamagedCount, snapshotName(h.Damaged)),
-			fmt.Sprintf("rely on backups for earlier states; `%s` marks the damaged snapshots, and `%s` deletes this one",
+			fmt.Sprintf("%d of the snapshots may have wrong or missing data, including %s", h.DamagedCount, snapshotName(h.Damaged)),
+			fmt.Sprintf("Use a backup if you need earlier data. `%s` marks the damaged snapshots. To delete this snapshot, run `%s`.",
 				cmdline.Format("colloid volumes history %s", r.name),
 				cmdline.Format("colloid volumes rm-snapshot %s %s", r.name, snapshotName(h.Damaged)))))
 	}

@@ -37,17 +37,17 @@ func fullness(percent uint32) api.Severity {
 // reportSpace warns before the volume runs out of space.
 func (r reporter) reportSpace() {
 	s := r.leaderReport().GetStatus()
-	hint := "delete files, or raise size=, which adds both space and inodes"
+	hint := "Delete files in the volume, or raise its size setting, which adds both space and inodes."
 	if r.reportHosts(s) {
-		hint = cmp.Or(r.triage.protectedHint(), "delete files, or free space on its hosts")
+		hint = cmp.Or(r.triage.protectedHint(), "Delete files in the volume, or free some space on its hosts.")
 	}
 
-	percent, resource := s.GetBlocksPercent(), "space"
+	percent, resource := s.GetBlocksPercent(), "space is"
 	if s.GetInodesPercent() > percent {
-		percent, resource = s.InodesPercent, "inodes"
+		percent, resource = s.InodesPercent, "inodes are"
 	}
 	if severity := fullness(percent); severity != "" {
-		r.raise(api.AlarmVolumeFull.New(severity, fmt.Sprintf("it has used %d %% of its %s", percent, resource), hint))
+		r.raise(api.AlarmVolumeFull.New(severity, fmt.Sprintf("%d %% of the volume's %s in use", percent, resource), hint))
 	}
 }
 
@@ -62,16 +62,16 @@ func (r reporter) reportHosts(owner *blockpb.Status) (isShort bool) {
 	}
 
 	if cell := wire.CellID(owner.GetShortCell()); cell != 0 {
-		text := "it cannot grow, because "
+		text := "the volume cannot grow, because "
 		if !owner.Formatted {
-			text = "it cannot be created, because "
+			text = "the volume cannot be created, because "
 		}
 		r.raise(api.AlarmVolumeCannotGrow.Critical(text+r.describeShortage(cell), r.triage.roomHint(short...)).ForCell(cell))
 		return true
 	}
 
 	for _, cell := range short {
-		text := fmt.Sprintf("cell %v has room for only %d MiB more of it", cell, r.roomOf(cell))
+		text := fmt.Sprintf("%v has free space for only %d MiB more data", cell, r.roomOf(cell))
 		r.raise(api.AlarmVolumeCannotGrow.Warning(text, r.triage.roomHint(cell)).ForCell(cell))
 	}
 	return len(short) > 0
@@ -104,21 +104,21 @@ func (t triage) freeHint(cells ...wire.CellID) string {
 	var amounts []string
 	for _, cell := range cells {
 		if mib := t.mibToFree(cell); mib > 0 {
-			amounts = append(amounts, fmt.Sprintf("%d MiB on cell %v", mib, cell))
+			amounts = append(amounts, fmt.Sprintf("%d MiB on %v", mib, cell))
 		}
 	}
 
 	if len(amounts) == 0 { // the cell is down, or its report has not arrived yet
-		return "free space on that host"
+		return "Free some space on that host"
 	}
-	return "free " + strings.Join(amounts, ", ")
+	return "Free " + strings.Join(amounts, ", ")
 }
 
 func (t triage) roomHint(cells ...wire.CellID) string {
 	if hint := t.protectedHint(); hint != "" {
-		return t.freeHint(cells...) + "; " + hint
+		return t.freeHint(cells...) + ". " + hint
 	}
-	return t.freeHint(cells...) + "; deleting files in the volume counts, and `colloid volumes df` shows what takes the space"
+	return t.freeHint(cells...) + ". Deleting files in a volume helps too. `colloid volumes df` shows the size of each volume."
 }
 
 // starvedVoter returns a full host that keeps the remaining voters from starting a new owner, or 0. Its replica still votes,
@@ -148,9 +148,9 @@ func (r reporter) starvedVoter() (starved wire.CellID) {
 func (g *group) describeShortage(cell wire.CellID) string {
 	isSilent := func(m *blockpb.Member) bool { return wire.CellID(m.Cell) == cell && !m.Responding }
 	if !g.available(cell) || slices.ContainsFunc(g.members(), isSilent) {
-		return fmt.Sprintf("the replica on cell %v does not answer", cell)
+		return fmt.Sprintf("the replica on %v does not answer", cell)
 	}
-	return fmt.Sprintf("the disk of cell %v has no room", cell)
+	return fmt.Sprintf("the disk of %v has no free space", cell)
 }
 
 // reportFileSystem raises an alarm if the owner's file system has errors, and reports whether it has.
@@ -160,19 +160,22 @@ func (r reporter) reportFileSystem() bool {
 	case blockpb.FileSystem_FILE_SYSTEM_OK:
 		return false
 	case blockpb.FileSystem_FILE_SYSTEM_INCOMPLETE:
-		r.raise(api.AlarmVolumeDamaged.Critical("a restore or an import can be neither finished nor undone, so its workloads stay stopped",
-			fmt.Sprintf("repeat that command with --no-undo, or restore a snapshot from `%s`", cmdline.Format("colloid volumes history %s", r.name))))
+		r.raise(api.AlarmVolumeDamaged.Critical("a restore or an import can be neither finished nor undone, "+
+			"so the workloads stay stopped",
+			fmt.Sprintf("Repeat the restore or the import with --no-undo. "+
+				"Or restore one of the snapshots from `%s`.", cmdline.Format("colloid volumes history %s", r.name))))
 		return true
 	case blockpb.FileSystem_FILE_SYSTEM_CORRUPT:
-		text = "a check has found its file system damaged, so reads and writes can fail"
+		text = "a check has found the file system damaged, so reads and writes can fail"
 	case blockpb.FileSystem_FILE_SYSTEM_CONSISTENT:
-		text = "its file system has reported errors and may be read-only, but a check has found no damage"
+		text = "the file system has reported errors and may be read-only, but a check has found no damage"
 	default:
-		text = "its file system has reported errors, so reads and writes can fail"
+		text = "the file system has reported errors, so reads and writes can fail"
 	}
 
 	r.raise(api.AlarmVolumeDamaged.Critical(text,
-		fmt.Sprintf("`%s` shows the details, and repairs it with --repair", cmdline.Format("colloid volumes fsck %s", r.name))))
+		fmt.Sprintf("Check the file system with `%s`, and add --repair to repair it. "+
+			"Or restore a snapshot or a backup.", cmdline.Format("colloid volumes fsck %s", r.name))))
 	return true
 }
 
@@ -190,8 +193,10 @@ func (c *Driver) suggestConversions(s *api.Status) {
 			continue
 		}
 
-		alarm := api.AlarmVolumeCouldBeSync.New(api.Info, "a failover would lose its latest writes, but three cells could now keep it synchronous",
-			fmt.Sprintf("run `%s`, or say `replication snapshot` to keep it as it is",
+		alarm := api.AlarmVolumeCouldBeSync.New(api.Info,
+			"a failover would lose the latest writes, but the cluster now has enough hosts for synchronous replication",
+			fmt.Sprintf("To protect those writes, run `%s`. "+
+				"To keep using snapshots, set `replication: snapshot` under the service's x-colloid.",
 				cmdline.Format("colloid volumes set-replication %s sync", name)))
 		s.Raise(volumes.Alarm(alarm, name, nil))
 	}

@@ -77,7 +77,7 @@ func TestStatusSaysHowMuchToFreeOnEachHost(t *testing.T) {
 	c.c.HelperStatus(owner)
 	c.wait(time.Second)
 
-	want := fmt.Sprintf("free 1700 MiB on cell %v, 34 MiB on cell %v;", wire.CellID(2), wire.CellID(3))
+	want := fmt.Sprintf("Free 1700 MiB on %v, 34 MiB on %v.", wire.CellID(2), wire.CellID(3))
 	if hint := c.alarm(api.AlarmVolumeCannotGrow).Hint; !strings.HasPrefix(hint, want) {
 		t.Errorf("the hint is %q, want %q", hint, want)
 	}

@@ -28,10 +28,11 @@ func (g *group) epoch() (epoch uint64) {
 func (c *Driver) Status(s *api.Status) {
 	if text := c.blockd.GetPolicyError(); text != "" {
 		s.Raise(api.AlarmPolicyInvalid.Critical("synchronous volumes: "+text,
-			"repair or restore the file; existing volumes keep replicating").ForItem("blockd"))
+			"Repair or restore that file. Existing volumes keep replicating.").ForItem("blockd"))
 	}
 	if text := c.blockd.GetCleanupError(); text != "" {
-		s.Raise(api.AlarmCleanupFailing.Warning(text, "remove the cause; blockd keeps trying").ForItem("blockd"))
+		s.Raise(api.AlarmCleanupFailing.Warning(text,
+			"Fix that cause on the host. Colloid keeps trying to clean up.").ForItem("blockd"))
 	}
 
 	c.describeDistances(s)
@@ -177,12 +178,13 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 		switch {
 		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():
 			r.raise(api.AlarmVolumeStaleCopy.Warning(
-				fmt.Sprintf("cell %v has a copy from before the forced recovery, which is not used", cell),
-				"it is set aside when the cell becomes a replica again").ForCell(cell))
+				fmt.Sprintf("%v has an unused copy from before the forced recovery", cell),
+				"No action is needed. Colloid sets that copy aside when the host gets a new replica.").ForCell(cell))
 		case r.hasData(s.Volume):
 			r.raise(api.AlarmVolumeConflict.Critical(
-				fmt.Sprintf("conflict: cell %v has a volume with this name and a different history, which is not used", cell),
-				"its files are in /var/lib/colloid/blockd/groups there; move them away to clear this alarm").ForCell(cell))
+				fmt.Sprintf("%v has an unused volume with the same name but a different history", cell),
+				"If you do not need that data, "+
+					"move the volume's directory out of /var/lib/colloid/blockd/groups on that host.").ForCell(cell))
 		}
 
 		return replica
@@ -192,8 +194,8 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	r.reportBadSectors(cell)
 	r.reportSickDisk(cell)
 	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
-		r.raise(api.AlarmVolumeHistoryGap.Warning(fmt.Sprintf("cell %v: %s", cell, problem),
-			"the volume itself is not affected, but `colloid volumes history` has a gap").ForCell(cell))
+		r.raise(api.AlarmVolumeHistoryGap.Warning(fmt.Sprintf("on %v: %s", cell, problem),
+			"Fix that cause, and snapshots resume by themselves. The current data is not affected.").ForCell(cell))
 	}
 
 	replica.Damaged = s.Damaged
@@ -221,8 +223,8 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	cannotMount := refusal != "" && !r.hosts[cell].GetAtLimit()
 	if cannotMount && replica.Member && r.available(cell) {
 		r.raise(api.AlarmVolumeCannotTakeOver.Warning(
-			fmt.Sprintf("cell %v has a replica, but could not take over: %s", cell, refusal),
-			"fix that host, or drain it so that the replica moves").ForCell(cell))
+			fmt.Sprintf("%v has a replica, but could not take over: %s", cell, refusal),
+			"Fix that cause on the host. Or drain the host, so that the replica moves to another host.").ForCell(cell))
 	}
 
 	if s.Problem != "" && r.alive(cell) {
@@ -231,7 +233,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 			severity = api.Critical
 		}
 
-		alarm := api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", cell, s.Problem), r.triage.failureHint(cell))
+		alarm := api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("on %v: %s", cell, s.Problem), r.triage.failureHint(cell))
 		if s.Stalled {
 			alarm = r.withCPUPressure(alarm, cell)
 		}
@@ -281,8 +283,9 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 		return "starting"
 	case slices.ContainsFunc(members, r.isVacant) && r.countAllowing() < voters:
 		r.raise(api.AlarmVolumeDegraded.Warning(
-			fmt.Sprintf("%d of %d replicas are healthy, and no cell can replace one that has departed", healthy, voters),
-			"add a cell that allows synchronous volumes, or lower replication_factor to accept fewer copies of each write"))
+			fmt.Sprintf("only %d of %d replicas are healthy, "+
+				"because a host has left and no other host can replace it", healthy, voters),
+			"Add a host that allows synchronous volumes. Or lower replication_factor to accept fewer copies of each write."))
 		return api.VolumeDegraded
 	case healthy < max(v.Factor, voters):
 		r.raise(r.degradedAlarm(healthy, max(v.Factor, voters)))
@@ -290,8 +293,8 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	case voters < 3 && r.demand.Factor >= 3:
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
 		r.raise(api.AlarmVolumeNoFailover.Warning(
-			"writes are acknowledged by one cell alone, and there is no automatic failover",
-			r.thirdReplicaHint()+", or set replication_factor to accept this"))
+			"there is no automatic failover with fewer than three replicas, and fsync waits for only one host",
+			r.thirdReplicaHint()+" To accept the risk instead, lower replication_factor."))
 	default:
 		r.reportDistantOwner()
 	}
@@ -311,9 +314,9 @@ func (r reporter) reportSilentReplicas() {
 		isSilent := slices.ContainsFunc(leader.Status.Members, func(m *blockpb.Member) bool { return m.Replica == s.Replica && !m.Responding })
 		shouldAnswer := r.available(cell) && !r.member(cell).Suspected && !r.triage.isClone(cell)
 		if isSilent && shouldAnswer {
-			alarm := api.AlarmVolumeReplicaSilent.Warning(fmt.Sprintf("the replica on cell %v does not answer the owner", cell),
-				fmt.Sprintf("the firewalls of both hosts must accept TCP port %d, at least on the interface "+
-					clusternet.Device+" (`ufw allow in on colloid+`)", r.hosts[cell].GetPort()))
+			alarm := api.AlarmVolumeReplicaSilent.Warning(fmt.Sprintf("the replica on %v does not answer the owner", cell),
+				fmt.Sprintf("Allow TCP port %d in the firewalls of both hosts, at least on the interface "+
+					clusternet.Device+". With ufw, run `ufw allow in on colloid+`.", r.hosts[cell].GetPort()))
 			owner, _ := r.owner()
 			r.raise(r.withCPUPressure(alarm, cell, owner).ForCell(cell))
 		}
@@ -328,25 +331,27 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	case r.host.Self().Booting:
 		// This cell does not know yet which others are up.
 	case !r.Exists():
-		return r.creationObstacle(), ""
+		return r.creationObstacle()
 	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):
-		return "the cell that was creating it is down",
-			"bring the cell back, or delete the workload, run `" + cmdline.Format("colloid volumes rm %s", r.name) +
-				"` and apply again"
+		return "the host that was creating the volume is down",
+			"Bring that host back. Or delete the workload, run `" + cmdline.Format("colloid volumes rm %s", r.name) +
+				"` and apply the workload again."
 	case voters > 0 && !r.hasMajority():
-		return fmt.Sprintf("only %d of its %d voting replicas are reachable and working", r.countVotersUp(), voters), r.triage.recoveryHint()
+		return fmt.Sprintf("only %d of %d replicas are reachable and working, "+
+			"which is not a majority", r.countVotersUp(), voters), r.triage.recoveryHint()
 	case voters == 0 && r.hasData(r.current().volume) && !slices.ContainsFunc(r.replicas(), r.available):
-		return "none of its replicas works", r.triage.recoveryHint()
+		return "none of the replicas works", r.triage.recoveryHint()
 	case voters > 0 && owner == r.self && r.isIsolatedFromMajority():
-		return "its owner cannot reach a majority of its voting replicas", "check the network and the other cells"
+		return "the owner cannot reach a majority of the replicas", "Check the network, and that the other hosts are up."
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
-		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", r.triage.recoveryHint()
+		return "every reachable replica lacks acknowledged writes, " +
+			"perhaps because its host was restored from a backup", r.triage.recoveryHint()
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
-		return "its owner is down and no_failover is set", "bring the cell back, or run `" +
-			cmdline.Format("colloid volumes promote %s", r.name) + "`"
+		return "the owner is down, and no_failover is set", "Bring the owner back, or force a failover with `" +
+			cmdline.Format("colloid volumes promote %s", r.name) + "`."
 	case r.starvedVoter() != 0:
-		return fmt.Sprintf("its failover needs the replica on cell %v, whose disk is full", r.starvedVoter()),
-			r.triage.freeHint(r.starvedVoter()) + ", or bring the missing cells back; neither loses any data"
+		return fmt.Sprintf("the failover needs the replica on %v, whose disk is full", r.starvedVoter()),
+			r.triage.freeHint(r.starvedVoter()) + ", or bring the missing hosts back. No data is lost either way."
 	}
 
 	return "", ""

@@ -63,7 +63,10 @@ func (g *group) Gate() (start, stop bool, why string) {
 	case owner != 0 && owner != g.self:
 		return false, true, "another cell owns its volume"
 	case owner == 0:
-		return false, false, cmp.Or(g.creationObstacle(), "creating its volume")
+		if obstacle, hint := g.creationObstacle(); obstacle != "" {
+			return false, false, obstacle + ". " + hint
+		}
+		return false, false, "creating its volume"
 	case g.blockd == nil:
 		return false, false, "waiting for blockd"
 	case !g.hasCurrent() || g.local.Damaged:
@@ -85,23 +88,23 @@ func (g *group) Gate() (start, stop bool, why string) {
 	return false, false, cmp.Or(g.local.Problem, "mounting its volume")
 }
 
-// creationObstacle returns the reason why no cell creates the volume, or "".
-func (g *group) creationObstacle() string {
+// creationObstacle returns the reason why no cell creates the volume and the remedy, or empty strings.
+func (g *group) creationObstacle() (obstacle, hint string) {
 	switch {
 	case g.Exists() || g.demand == nil || g.host.Self().Booting:
 	case g.volumes.BelongsTo(volumes.Snapshot, g.name):
 		// Existing data decides the kind, or the workload would start on an empty volume beside it.
-		return "its data is in the snapshot volume " + g.name + ": apply it with `replication snapshot`"
+		return "the data is in the snapshot volume " + g.name, "Apply the workload with `replication snapshot`."
 	case g.local.GetProblem() != "":
-		return "cannot create its volume: " + g.local.Problem
+		return "cannot create the volume: " + g.local.Problem, "Fix that cause on the host."
 	case g.countAllowing() == 0 || (len(g.candidates()) > 0 && g.firstUsable(g.candidates()) == 0):
-		return "no cell that can run it allows synchronous volumes: " + allowHint
+		return "no host that can run the workload allows synchronous volumes", "To allow them, " + allowHint + "."
 	case !g.isMajority(g.alive):
 		// Finding no data does not make a volume new, and two sides of a partition must not both create it.
-		return "its volume may already exist on a cell that is down"
+		return "the volume may already exist on a host that is down", "Bring a majority of the hosts back."
 	}
 
-	return ""
+	return "", ""
 }
 
 func (g *group) target() wire.CellID { return g.volumes.Target(g.demand) }

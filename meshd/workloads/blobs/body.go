@@ -315,9 +315,9 @@ func (s *Store) Status(status *api.Status) {
 	for _, id := range slices.SortedFunc(maps.Keys(s.missing), compareIDs) {
 		if peer := s.missing[id].stalled; peer != 0 && overdue(id) {
 			status.Raise(api.AlarmMTUPath.Critical(
-				fmt.Sprintf("cell %v accepts requests for secrets and files, but its data does not arrive: "+
-					"the path may have an MTU too small for datagrams of %d bytes", peer, wire.DatagramMax),
-				"check the MTU of the links and tunnels between the two cells").ForCell(peer))
+				fmt.Sprintf("%v accepts requests for secrets and files, but its data does not arrive, "+
+					"perhaps because the network has an MTU too small for packets of %d bytes", peer, wire.DatagramMax),
+				"Check the MTU of the links and tunnels between the two hosts.").ForCell(peer))
 			break
 		}
 	}
@@ -325,8 +325,8 @@ func (s *Store) Status(status *api.Status) {
 	for _, key := range slices.Sorted(maps.Keys(s.references)) {
 		if schema.IsWorkload([]byte(key)) && slices.ContainsFunc(s.references[key], overdue) {
 			status.Raise(api.AlarmWorkloadFilesMissing.Critical(
-				key+": "+ErrMissing.Error()+"; running instances keep their revision",
-				"apply the workload again, or bring back the cell where it was applied").ForWorkload(key))
+				key+": "+ErrMissing.Error()+"; running instances keep their current version",
+				"Apply the workload again, or bring back the host through which you applied it.").ForWorkload(key))
 		}
 	}
 }

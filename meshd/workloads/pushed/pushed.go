@@ -336,13 +336,14 @@ func (c *Controller) Status(status *api.Status) {
 
 func alarmOf(i api.PushedImage) api.Alarm {
 	if len(i.Cells) == 0 {
-		return api.AlarmImageCopies.Critical(fmt.Sprintf("no live cell has a copy of the pushed image %.19s", i.Digest),
-			"bring back a cell that has it, or push it again")
+		return api.AlarmImageCopies.Critical(fmt.Sprintf("no running host has a copy of the pushed image %.19s", i.Digest),
+			"Bring back a host that has the image, or push the image again.")
 	}
 
 	return api.AlarmImageCopies.Warning(
 		fmt.Sprintf("the pushed image %.19s is only on %s", i.Digest, strings.Join(i.Cells, " and ")),
-		"runnerd's log on the other hosts has the cause, such as a full disk")
+		"Check that the other hosts have free disk space. "+
+			"If they do, run `journalctl -u colloid-runnerd` there to see why the copy fails.")
 }
 
 func sortedDigests[V any](set map[[32]byte]V) [][32]byte {

@@ -76,7 +76,7 @@ func TestCellsAgreeOnThreeCopiesAndKeepThoseTheyHave(t *testing.T) {
 }
 
 func TestMissingCopiesRaiseAnAlarm(t *testing.T) {
-	for dead, want := range map[wire.CellID]string{0: "warning: the pushed image", 2: "critical: no live cell"} {
+	for dead, want := range map[wire.CellID]string{0: "warning: the pushed image", 2: "critical: no running host"} {
 		f := newFixture(1, []wire.CellID{2}, dead)
 		early := f.Alarms()
 		f.Run(alarmAfter)

@@ -37,9 +37,9 @@ func (c *Controller) lowerAlarms(status *api.Status) {
 
 		alarm.Item = "rolled-back" // gives it another ID, so that webhooks see the critical alarm clear
 		alarm.Severity = api.Warning
-		alarm.Text += "; its release was rolled back, but it may have done part of its work"
-		alarm.Hint = "apply a version that works, or run `" +
-			cmdline.Format("colloid delete %s", schema.WorkloadName(alarm.Workload)) + "`"
+		alarm.Text += "; the release was rolled back, but this job may have done part of its work"
+		alarm.Hint = "Apply a version that works, or delete the job with `" +
+			cmdline.Format("colloid delete %s", schema.WorkloadName(alarm.Workload)) + "`."
 	}
 }
 

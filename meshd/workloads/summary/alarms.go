@@ -30,8 +30,8 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	// A limit that it has hit is the only reason that a ready instance can have.
 	for _, instance := range w.Instances {
 		if instance.State == api.InstanceReady && instance.Reason != "" {
-			raise(api.AlarmWorkloadLimit, api.Warning, "on cell "+instance.Cell+": "+instance.Reason,
-				"the warning ends ten minutes after the last time")
+			raise(api.AlarmWorkloadLimit, api.Warning, "on "+instance.Cell+": "+instance.Reason,
+				"Raise that limit, or reduce the workload's usage. This alarm clears ten minutes after the limit was last reached.")
 			break
 		}
 	}
@@ -39,32 +39,48 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	// A shortfall is only a warning until it becomes an outage. A first deploy that stalls is nothing else than an outage.
 	if h.InOutage {
 		text := fmt.Sprintf("%d of %d replicas are serving: %s", w.Serving, w.Replicas, cmp.Or(w.Reason, string(w.State)))
-		raise(api.AlarmWorkloadUnavailable, api.Critical, text, cmdline.Format("colloid explain %s", name))
+		raise(api.AlarmWorkloadUnavailable, api.Critical, text, shortfallHint(w))
 	} else if w.State == api.WorkloadUnsatisfied || w.State == api.WorkloadInvalid {
-		raise(api.AlarmWorkloadUnavailable, api.Warning, w.Reason, cmdline.Format("colloid explain %s", name))
+		raise(api.AlarmWorkloadUnavailable, api.Warning, w.Reason, shortfallHint(w))
 	}
 
 	switch {
 	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
-		hint := "apply a version that works, or " + api.RollbackAdvice(cmp.Or(w.Project, name), h.GoodRelease)
+		hint := "Apply a version that works, or " + api.RollbackAdvice(cmp.Or(w.Project, name), h.GoodRelease) + "."
 		if w.VolumeGroup != "" {
-			hint += "; if it has changed the data, add --with-data"
+			hint += " If the failed version has changed the data, add --with-data."
 		}
 		raise(api.AlarmWorkloadUpdateFailed, api.Critical, w.Reason, hint)
 	case w.State == api.WorkloadFailed && h.Schedule != nil:
-		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "see `"+cmdline.Format("colloid logs %s", name)+
-			"`; a run that succeeds clears this alarm")
+		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "Read the job's output with `"+cmdline.Format("colloid logs %s", name)+
+			"`. The next successful run clears this alarm.")
 	case w.State == api.WorkloadFailed:
-		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason, "read its log, then change the workload or delete it")
+		raise(api.AlarmWorkloadFailed, api.Critical, w.Reason,
+			"Read the workload's output with `"+cmdline.Format("colloid logs %s", name)+
+				"`. Then apply a version that works, or delete the workload.")
 	case h.Schedule != nil && h.Schedule.FollowsFailure():
-		raise(api.AlarmWorkloadFailed, api.Critical, "its last run failed, and the next one has not finished yet",
-			"see its runs with `"+cmdline.Format("colloid explain %s", name)+"`; a run that succeeds clears this alarm")
+		raise(api.AlarmWorkloadFailed, api.Critical, "the last run failed, and the next run has not finished yet",
+			"List the job's runs with `"+cmdline.Format("colloid explain %s", name)+"`. The next successful run clears this alarm.")
 	}
 
 	if h.Schedule != nil {
 		h.missedRun(w.Key, add)
 	}
+}
+
+// shortfallHint returns the remedy for a workload that lacks replicas. The alarm's text has the cause.
+func shortfallHint(w *api.WorkloadStatus) string {
+	name := schema.WorkloadName(w.Key)
+	switch w.State {
+	case api.WorkloadUnsatisfied:
+		return "Change the workload or the hosts, " +
+			"so that a host can run it. `" + cmdline.Format("colloid explain %s", name) + "` compares the hosts."
+	case api.WorkloadInvalid:
+		return "Upgrade all hosts to the same version of Colloid, or apply the workload again."
+	}
+	return "Fix that cause, and the workload recovers by itself. For the program's own output, run `" +
+		cmdline.Format("colloid logs %s", name) + "`."
 }
 
 func (h History) missedRun(key string, add func(api.Alarm)) {
@@ -79,7 +95,8 @@ func (h History) missedRun(key string, add func(api.Alarm)) {
 		text += ", because the previous run has not finished"
 	}
 
-	hint := "see its runs with `" + cmdline.Format("colloid explain %s", name) + "`; the timeout key stops a run that hangs"
+	hint := "List the job's runs with `" + cmdline.Format("colloid explain %s", name) + "`. To stop runs that hang, " +
+		"give the job a timeout."
 	add(api.AlarmJobMissed.Critical(text, hint).ForWorkload(key))
 }
 
@@ -92,7 +109,8 @@ func ExposedPorts(key string, spec *workload.Spec, add func(api.Alarm)) {
 	for _, port := range spec.Ports {
 		if database := spec.ExposedDatabase(port); database != "" {
 			text := fmt.Sprintf("%s: the port of %s is published on every address, as %s", schema.WorkloadName(key), database, port.HostString())
-			hint := fmt.Sprintf("other workloads do not need that: remove it or write 127.0.0.1:%s; 0.0.0.0:%[1]s keeps it open", port)
+			hint := fmt.Sprintf("Remove the published port, which other services do not need, or write 127.0.0.1:%s. "+
+				"If the port is meant to be public, write 0.0.0.0:%[1]s.", port)
 			add(api.AlarmPortExposed.Warning(text, hint).ForWorkload(key).ForItem(port.HostString()))
 		}
 	}

@@ -1,0 +1,42 @@
+package client
+
+import (
+	"strings"
+	"testing"
+
+	"colloid.net/ipc/api"
+)
+
+func TestAProblemOfSeveralVolumesIsPrintedOnce(t *testing.T) {
+	var status api.Status
+	raise := func(volume string, alarm api.Alarm) {
+		alarm.Volume = volume
+		alarm.Text = "volume " + volume + ": " + alarm.Text
+		status.Raise(alarm)
+	}
+
+	raise("a-0", api.AlarmVolumeSickDisk.Warning("an fsync takes 1s", "Check the disk."))
+	status.Raise(api.AlarmCellDead.Warning("host2 is dead", "Start the host."))
+	raise("b-0", api.AlarmVolumeSickDisk.Warning("an fsync takes 2s", "Check the disk."))
+	raise("a-0", api.AlarmVolumeUnavailable.Critical("no majority", "Run `colloid volumes promote a-0`."))
+	raise("c-0", api.AlarmVolumeUnavailable.Critical("no majority", "Run `colloid volumes rm c-0`."))
+	raise("b-0", api.AlarmVolumeUnavailable.Critical("no majority", "Run `colloid volumes promote b-0`."))
+
+	want := strings.Join([]string{
+		"critical  volumes a-0, b-0: no majority [volume-unavailable]",
+		"          Run `colloid volumes promote VOLUME`.",
+		"critical  volume c-0: no majority [volume-unavailable]",
+		"          Run `colloid volumes rm c-0`.",
+		"warning   volume a-0: an fsync takes 1s [volume-sick-disk]",
+		"warning   volume b-0: an fsync takes 2s [volume-sick-disk]",
+		"          Check the disk.",
+		"warning   host2 is dead [cell-dead]",
+		"          Start the host.\n",
+	}, "\n")
+
+	var got strings.Builder
+	PrintAlarms(&got, &status)
+	if got.String() != want {
+		t.Errorf("got:\n%swant:\n%s", &got, want)
+	}
+}
