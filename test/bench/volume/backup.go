@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -107,9 +108,10 @@ func (b *bench) syncBackupPgbench() {
 
 	b.shell("%s -i -s 68 -q 2>/dev/null", client("pgbench", b.owner, 5432))
 	run := func() float64 {
-		return number(`tps = ([\d.]+)`, b.shell("%s -n -c 8 -T %.0f", client("pgbench", b.owner, 5432), 2*every.Seconds()))
+		return number(`tps = ([\d.]+)`, b.shell("%s -n -c 8 -P 1 -T %.0f 2>progress", client("pgbench", b.owner, 5432), 2*every.Seconds()))
 	}
 	without := run()
+	report("sync_backup_pgbench_slowest_without_ratio", b.slowestRate()/without)
 
 	destination := must(os.MkdirTemp("", "colloid-backups-"))
 	defer os.RemoveAll(destination)
@@ -126,7 +128,23 @@ func (b *bench) syncBackupPgbench() {
 	uploaded := b.sizeOf(destination) - before
 
 	report("sync_backup_pgbench_ratio", with/without)
+	report("sync_backup_pgbench_slowest_ratio", b.slowestRate()/without)
 	report("sync_backup_pgbench_age_max_s", oldest.Seconds())
 	report("sync_backup_pgbench_uploaded_mib_per_hour", uploaded*3600/duration)
 	report("sync_backup_pgbench_restic_snapshots", float64(len(must(os.ReadDir(filepath.Join(destination, "snapshots"))))-len(stored)))
+}
+
+// slowestRate returns the transactions a second in the slowest 30 s of pgbench's file "progress".
+func (b *bench) slowestRate() float64 {
+	const window = 30
+	totals := []float64{0}
+	for line := range strings.Lines(b.shell("grep ^progress: progress")) {
+		totals = append(totals, totals[len(totals)-1]+number(`([\d.]+) tps`, line))
+	}
+
+	slowest := totals[len(totals)-1]
+	for end := window; end < len(totals); end++ {
+		slowest = min(slowest, totals[end]-totals[end-window])
+	}
+	return slowest / window
 }
