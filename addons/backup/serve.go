@@ -78,17 +78,17 @@ func (u *unit) acceptOne(ctx context.Context) error {
 }
 
 // awaitRequest returns the next stream and its name. The stream is closed when ctx is cancelled.
-func (u *unit) awaitRequest(ctx context.Context) (stream *api.Stream, input *bufio.Reader, name string, err error) {
+func (u *unit) awaitRequest(ctx context.Context) (*api.Stream, *bufio.Reader, string, error) {
 	u.acceptMutex.Lock() // meshd allows one waiting stream
 	defer u.acceptMutex.Unlock()
 
-	stream, err = u.source.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBackupAccept, Name: "backup"})
+	stream, err := u.source.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBackupAccept, Name: "backup"})
 	if err != nil {
 		return nil, nil, "", err
 	}
 
 	context.AfterFunc(ctx, func() { stream.Close() })
-	input = bufio.NewReader(stream)
+	input := bufio.NewReader(stream)
 	line, err := input.ReadSlice('\n')
 	if err != nil {
 		return nil, nil, "", fmt.Errorf("wait for a request: %w", err)

@@ -161,6 +161,13 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 
 	f := &fixture{Cluster: c, t: t}
 	t.Cleanup(func() {
+		// A daemon is restarted so quickly that a test would rarely notice its crash.
+		for _, cell := range c.Cells {
+			if _, trace, hasPanicked := strings.Cut(cell.LogTail(1<<20), "\npanic: "); hasPanicked {
+				t.Errorf("a daemon of %s has panicked: %.2000s", cell.Name, trace)
+			}
+		}
+
 		if t.Failed() {
 			for _, cell := range c.Cells {
 				t.Logf("log of %s:\n%s", cell.Name, withoutRepeats(cell.LogTail(1<<20), 6000))

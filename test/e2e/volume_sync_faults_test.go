@@ -307,7 +307,7 @@ func (f *syncFixture) revertDisk() {
 	reverted, lagging := followers[0], followers[1]
 	f.powerOff(reverted)
 	f.served(f.Running(), "degraded")
-	f.must(shellIn(reverted.Directory, "cp --sparse=always disk backup"))
+	f.must(shellIn(reverted.Directory, "cp --sparse=always disk disk.old"))
 	f.powerOn(reverted)
 	f.served(f.Running(), "ok")
 	time.Sleep(3 * time.Second) // the replicas record each other's positions once a second
@@ -315,7 +315,7 @@ func (f *syncFixture) revertDisk() {
 	f.powerOff(lagging)
 	f.awaitWrites()
 	f.powerOff(owner, reverted)
-	f.must(shellIn(reverted.Directory, "mv backup disk"))
+	f.must(shellIn(reverted.Directory, "mv disk.old disk"))
 	f.powerOn(followers...)
 
 	// The alarm lasts only until the replica is set aside, which can happen before the owner is declared dead.
