@@ -248,7 +248,7 @@ vulncheck: ## report known vulnerabilities that the code can reach (needs the ne
 
 .PHONY: docs
 docs: ## regenerate the references of the CLI and its JSON, metrics, alarms and differences from Docker
-	$(GO) test -count=1 ./cli ./internal/metrics ./ipc/api ./test/archtest ./test/differential -run '^TestReferenceIsCurrent$$' -rewrite
+	$(GO) test -count=1 ./cli ./internal/metrics ./ipc/api ./test/archtest ./test/differential -run '^Test(ReferenceIsCurrent|Transcripts)$$' -rewrite
 
 .PHONY: pictures
 pictures: ## take the pictures in docs/images from real runs; needs root, and an idle machine

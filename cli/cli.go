@@ -48,12 +48,23 @@ func Main(ctx context.Context, arguments []string, environment client.Environmen
 func rootCommand(a *client.App) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "colloid",
-		Short: "Run workloads on a cluster with no control plane",
-		Long: `To set up a cluster from this machine, run "colloid init USER@HOST".
+		Short: "Run Docker Compose projects on a few Linux hosts, with failover",
+		Long: `Colloid runs your Docker Compose projects on a few Linux hosts, and replicates their volumes. When a host fails, its
+services start on another host with their data. There is no manager node to keep alive.
 
-Without a command, colloid runs this machine's cell (a cluster node) in the foreground, as a cluster of one.
-Other machines join it with "colloid connect HOST".`,
-		Example:       "  colloid --label zone=a\n  colloid apply -f web.colloid\n  colloid status",
+To begin, set up three hosts over SSH, and then deploy from the directory of your compose.yaml:
+
+  colloid init root@host1
+  colloid cells add root@host2 root@host3
+  colloid apply --wait
+  colloid status
+
+A cell is a host's membership of the cluster. A workload is a service or a job: the service web of the project shop
+is the workload shop-web.
+
+Without a command, colloid runs the daemons on this machine in the foreground, as a cluster of one host. The daemon
+flags below apply to that.`,
+		Example:       "  colloid logs shop --follow\n  colloid rollback shop\n  colloid cells drain host1",
 		Args:          cobra.NoArgs,
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -77,7 +88,7 @@ Other machines join it with "colloid connect HOST".`,
 	root.SetFlagErrorFunc(flagError)
 	root.PersistentFlags().StringVar(&a.Socket, "socket", "", "path of the local daemon's API socket")
 	root.PersistentFlags().StringVar(&a.Context, "context", "", "cluster to use instead of the current context")
-	root.PersistentFlags().StringVar(&a.SSH, "ssh", "", "reach a cell at `[USER@]HOST[:PORT]`; separate alternatives with commas")
+	root.PersistentFlags().StringVar(&a.SSH, "ssh", "", "reach the cluster through `[USER@]HOST[:PORT]`; separate alternatives with commas")
 	root.MarkFlagsMutuallyExclusive("socket", "context", "ssh")
 	host.RegisterCellFlags(&a.Cell, root.Flags())
 	addCommands(root, a)

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-var rewriteReference = flag.Bool("rewrite", false, "regenerate the CLI reference")
+var rewriteReference = flag.Bool("rewrite", false, "regenerate the CLI reference and the transcripts")
 
 const referenceDirectory = "../docs/reference/"
 

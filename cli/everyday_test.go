@@ -227,7 +227,7 @@ func TestRenamedServiceKeepsItsImage(t *testing.T) {
 		r := d.run("", append([]string{"apply", "-f", file, "--remove-orphans"}, flags...)...)
 		r.expectError(t, exit.OK)
 		if service != "old" {
-			r.expectError(t, exit.OK, "a renamed one is down")
+			r.expectError(t, exit.OK, "renamed a service, it is down")
 		}
 		return d.held("spread.shop-" + service).ImageDigest
 	}

@@ -59,7 +59,7 @@ one   ev?[2Jil          -        198.51.100.4:1      relayed via two  -       -
 one   lost              -        198.51.100.6:1      none             -       -
 not asked for their own paths, because they are down or in no context: two, 00000000000000c3, 00000000000000c4, ev?[2Jil, lost
 
-tunnel    none: this cell has no cluster network, which needs bpfd
+tunnel    none: this host has no cluster network, which needs bpfd
 `
 	if r.exit != 0 || squeeze(r.output) != squeeze(want) || strings.Contains(r.output, "\x1b") {
 		t.Errorf("exit %d:\n%s\nwant:\n%s", r.exit, r.output, want)
@@ -81,17 +81,17 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 		want    []string
 	}{
 		{api.NetworkInfo{Reach: "public", Scope: "private IPv4", Mapping: "none", Filter: "open"},
-			[]string{"reach     public (private IPv4): this cell accepts unsolicited traffic", "no NAT, allows unsolicited traffic"}},
+			[]string{"reach     public (private IPv4): this host accepts unsolicited traffic", "no NAT, allows unsolicited traffic"}},
 		{api.NetworkInfo{Reach: "punched", Scope: "global IPv6", Mapping: "none", Filter: "closed"},
-			[]string{"punched (global IPv6): peers reach this cell by hole punching", "no NAT, blocks unsolicited traffic"}},
+			[]string{"punched (global IPv6): peers reach this host by hole punching", "no NAT, blocks unsolicited traffic"}},
 		{api.NetworkInfo{Reach: "punched", Mapping: "one-port", Filter: "closed"},
 			[]string{"NAT with endpoint-independent mapping, blocks unsolicited traffic"}},
 		{api.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
-			[]string{"endpoint-dependent mapping, filtering not known yet", "relay     none: no public cell is available"}},
+			[]string{"endpoint-dependent mapping, filtering not known yet", "relay     none: no public host is available"}},
 		{api.NetworkInfo{Reach: "unknown", Translated: true, Mapping: "unknown", Filter: "unknown"},
 			[]string{"behind NAT, and treated as punched", "NAT of an unknown kind"}},
 		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
-			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cells yet"}},
+			[]string{"not known yet: detection requires other hosts", "nat       not known yet\n", "no other hosts yet"}},
 	} {
 		d := newFake(t)
 		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}

@@ -362,5 +362,5 @@ func TestOnlyPlainStatusStaysLocal(t *testing.T) {
 func TestCellWithoutPeersAcceptsAChangeWithAWarning(t *testing.T) {
 	d := newFake(t)
 	d.peers = api.CatchUp{Peers: 2, Living: 2}
-	d.run(web2, "apply", "-f", "-").expectError(t, exit.OK, "reached no other cell")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.OK, "reached no other host")
 }

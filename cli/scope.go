@@ -28,7 +28,7 @@ func checkScope(a *client.App, command *cobra.Command) error {
 	if scope == client.ScopeHost {
 		namesCluster := a.Context != "" && a.Context != client.LocalContext
 		if a.SSH != "" || namesCluster {
-			return exit.Errorf(exit.Usage, "`%s` acts on the machine that it runs on: use `%s`",
+			return exit.Errorf(exit.Usage, "`%s` acts on the machine that it runs on\n  Use `%s`.",
 				name, cmdline.Format("ssh HOST %s", strings.Fields(name)))
 		}
 		a.Local = true
@@ -43,8 +43,8 @@ func checkScope(a *client.App, command *cobra.Command) error {
 		return err
 	}
 	if target.Name != "" || len(target.Cells) > 1 {
-		return exit.Errorf(exit.Usage, "`%s` acts on one cell: choose it with --ssh USER@HOST, or this machine's with "+
-			"--context local", name)
+		return exit.Errorf(exit.Usage, "`%s` acts on one host\n"+
+			"  Choose it with --ssh USER@HOST, or this machine's with --context local.", name)
 	}
 
 	return nil

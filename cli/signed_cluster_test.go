@@ -73,6 +73,11 @@ type signedCluster struct {
 	departed           string            // the host that has left
 	signedBeforeLogins int               // the statements, without disablings, before a host last got new SSH logins
 
+	// terminal, if set, gets both output streams, and commands run to their end.
+	terminal io.Writer
+	// adjust, if set, changes the status that every host reports.
+	adjust func(*api.Status)
+
 	counts      map[string]int
 	stopWaiting func()             // interrupts the command
 	signed      []*trust.Statement // all that any host has received
@@ -107,13 +112,16 @@ func (c *signedCluster) run(variables map[string]string, input string, arguments
 	c.mutex.Unlock()
 
 	var output, errors sharedBuffer
-	var out io.Writer = &output
+	var out, diagnostics io.Writer = &output, &errors
+	if c.terminal != nil {
+		out, diagnostics = c.terminal, c.terminal
+	}
 	if arguments[0] == "port-forward" {
 		out = &visitor{stopWaiting}
 	}
 
 	code := Main(waiting, arguments, client.Environment{
-		Input: strings.NewReader(input), Output: out, Errors: &errors, Shell: c.shell,
+		Input: strings.NewReader(input), Output: out, Errors: diagnostics, Shell: c.shell,
 		Variable: func(name string) string { return variables[name] },
 		Relay:    func(d ssh.Destination) (io.ReadWriteCloser, error) { return c.logIn(ctx, d.Host) },
 	})
@@ -182,6 +190,10 @@ func (c *signedCluster) serve(host string, connection net.Conn) {
 		if err != nil {
 			return
 		}
+		if api.Code(code) == api.CodeStreamOpen && c.terminal != nil {
+			c.serveVolumeStreams(host, connection)
+			return
+		}
 		if api.Code(code) == api.CodeStreamOpen {
 			c.serveStream(host, connection, payload)
 			return
@@ -221,7 +233,12 @@ func (c *signedCluster) answer(host string, code api.Code, payload []byte) ([]by
 		if c.volumed == nil && slices.ContainsFunc(c.signed, beginsLongWait) {
 			return nil, errors.New("this cluster neither copies data nor elects a leader")
 		}
-		return jsonReply(c, host, "status", c.status(host))
+
+		status := c.status(host)
+		if c.adjust != nil {
+			c.adjust(&status)
+		}
+		return jsonReply(c, host, "status", status)
 	case api.CodeTrust:
 		return jsonReply(c, host, "trust", c.view(host, string(payload)))
 	case api.CodeGet:
@@ -538,7 +555,9 @@ func (c *signedCluster) recordRelease(host string, payload []byte) ([]byte, erro
 		return nil, nil
 	}
 
-	c.stopWaiting() // all that follows is a wait for copies of images
+	if c.terminal == nil {
+		c.stopWaiting() // all that follows is a wait for copies of images
+	}
 	release.Number = uint32(len(c.releases) + 1)
 	release.Outcome = api.ReleaseGood
 	c.releases = slices.Insert(c.releases, 0, release)
@@ -640,6 +659,27 @@ func (c *signedCluster) serveStream(host string, connection net.Conn, payload []
 	time.Sleep(time.Millisecond) // the client may still be writing its request
 }
 
+// serveVolumeStreams answers the requests of any number of streams to volumed, until the client hangs up.
+func (c *signedCluster) serveVolumeStreams(host string, connection net.Conn) {
+	for {
+		code, frame, err := api.ReadFrame(connection, api.RequestMax, nil)
+		if err != nil {
+			return
+		}
+		if api.Code(code) != api.CodeStreamData || len(frame) <= 4 {
+			continue
+		}
+
+		request := new(volumepb.Request)
+		_ = volumepb.NewConn(bytes.NewBuffer(frame[4:])).Receive(request)
+
+		c.mutex.Lock()
+		data := c.streamReply(host, api.StreamOpen{Kind: api.StreamVolume}, request)
+		c.mutex.Unlock()
+		_, _ = connection.Write(api.AppendStreamData(nil, binary.BigEndian.Uint32(frame), data))
+	}
+}
+
 func (c *signedCluster) streamReply(host string, open api.StreamOpen, request *volumepb.Request) []byte {
 	switch {
 	case len(open.Grant) > 0:
@@ -652,7 +692,12 @@ func (c *signedCluster) streamReply(host string, open api.StreamOpen, request *v
 		if c.volumed != nil {
 			snapshots = c.volumed(host, request)
 		}
-		_ = volumepb.NewConn(&data).Send(&volumepb.Reply{Done: true, Snapshots: snapshots})
+
+		answer := &volumepb.Reply{Done: true, Snapshots: snapshots}
+		if c.terminal != nil && len(snapshots) > 0 {
+			answer.Result = snapshots[0]
+		}
+		_ = volumepb.NewConn(&data).Send(answer)
 		return data.Bytes()
 
 	case open.Kind == api.StreamBackup && open.Name == api.BackupList:

@@ -33,7 +33,7 @@ func (d *Daemon) prepare(ctx context.Context, r *replica.Replica, q *volumepb.Re
 	check func(context.Context, *snapshot.Snapshot) error) error {
 	source, err := d.fetchSource(ctx, r, q)
 	if disk.IsFull(err) {
-		return errors.New("nothing was changed, because the host's disk has no room for the snapshot: " + spaceRemedy)
+		return errors.New("nothing was changed, because the host's disk has too little free space for the snapshot: " + spaceRemedy)
 	}
 	if err != nil {
 		return err
@@ -240,7 +240,7 @@ func (d *Daemon) receiveChain(ctx context.Context, conn *volumepb.Conn, r *repli
 
 	s, err := read(ctx, conn, r, store, q, result)
 	if disk.IsFull(err) {
-		return errors.New("nothing was changed, because the host's disk has no room for the backup: " + spaceRemedy)
+		return errors.New("nothing was changed, because the host's disk has too little free space for the backup: " + spaceRemedy)
 	}
 	if err != nil || isCheck {
 		return err

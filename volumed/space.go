@@ -21,7 +21,7 @@ const roomRemedy = "raise its size= if it has one, or free space on its hosts: "
 	"; see `colloid volumes df`"
 
 // errNoRoomForUndo does not advise deleting snapshots, because the largest is usually the one that is to be restored.
-var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has no room to save the present data: " +
+var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has too little free space to save the current data: " +
 	"see `colloid volumes df`, and free some space")
 
 // trimmer keeps a replica's snapshots within the disk's budget.
@@ -111,7 +111,7 @@ func (w *worker) withRoom(bytes int64, work func() error) error {
 		err = w.replica.WithRoom(work)
 	}
 	if disk.IsFull(err) {
-		return fmt.Errorf("nothing was changed, because the host's disk has no room to unpack %d MiB: %s", bytes>>20+1, spaceRemedy)
+		return fmt.Errorf("nothing was changed, because the host's disk has too little free space to unpack %d MiB: %s", bytes>>20+1, spaceRemedy)
 	}
 
 	return err

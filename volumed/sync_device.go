@@ -120,7 +120,7 @@ func (d *device) atomically(size int64, undo holder.Undo, write func() error) er
 		return d.volume.suggestNoUndo(errNoRoomForUndo)
 	}
 	if err != nil {
-		return fmt.Errorf("save the present data: %w", err)
+		return fmt.Errorf("save the current data: %w", err)
 	}
 
 	if err := write(); err != nil {
@@ -135,7 +135,7 @@ func (d *device) atomically(size int64, undo holder.Undo, write func() error) er
 // abandon undoes an import that has failed, and adds the outcome to its error.
 func (d *device) abandon(cause error, undo holder.Undo) error {
 	if disk.IsFull(cause) {
-		cause = errors.New("the volume has no room for the new data: " + roomRemedy)
+		cause = errors.New("the volume has too little free space for the new data: " + roomRemedy)
 	}
 
 	// The cause is not wrapped, because no client may take it for a temporary one and repeat the request.

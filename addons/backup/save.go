@@ -354,7 +354,7 @@ func (j *job) saveVolumes(ctx context.Context, captures []*capture) error {
 	if slices.ContainsFunc(captures, (*capture).hasPiece) {
 		write := func(ctx context.Context, w io.Writer) error { return j.writeDifferences(ctx, w, captures) }
 		if _, err := j.repository.save(ctx, j.Cluster, differencesFile, []string{tagBackup + j.ID}, write); err != nil {
-			return fmt.Errorf("save the differences: %w", err)
+			return fmt.Errorf("save the incremental backup: %w", err)
 		}
 	}
 

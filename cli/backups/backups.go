@@ -33,8 +33,8 @@ func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "backups",
 		Short: "List and make off-site backups",
-		Long: `A host that has a destination in /etc/colloid/backup.policy backs up all volumes and workloads, including their
-secrets, on a schedule. These commands work through any cell. To use a backup, see "colloid restore".`,
+		Long: `Backups contain all volumes and workloads, including their secrets. They are made on a schedule, once a destination
+is set in the hosts' backup.policy. To restore a backup, see "colloid restore".`,
 		Example: "  colloid backups ls\n  colloid backups now",
 		Args:    cobra.NoArgs,
 	}
@@ -59,7 +59,7 @@ func NewUnit(ctx context.Context, s *client.Session, status *api.Status, host ap
 
 // onUnit completes a command that talks to a backup unit.
 func onUnit(a *client.App, command *cobra.Command, run func(u *Unit, arguments []string) error) *cobra.Command {
-	cell := command.Flags().String("cell", "", "use the destination of this `CELL` (default: the local one, if it has any)")
+	cell := command.Flags().String("cell", "", "use the backup destination of this `HOST` (default: the connected host, if it has a destination)")
 	command.RunE = func(command *cobra.Command, arguments []string) error {
 		return a.With(func(s *client.Session) error {
 			u, err := FindUnit(command.Context(), s, *cell)
@@ -76,14 +76,16 @@ func onUnit(a *client.App, command *cobra.Command, run func(u *Unit, arguments [
 // awaitUnits returns the status once it lists a backup unit, or after startTimeout. Setting a destination and making
 // the first backup are usually consecutive commands.
 func awaitUnits(ctx context.Context, s *client.Session) (status *api.Status, err error) {
-	began := time.Now()
-	err = s.Await(ctx, func() (_ bool, err error) {
+	err = s.Await(ctx, client.Within(startTimeout, func() (_ bool, err error) {
 		status, err = s.Status(false)
 		if err != nil {
 			return false, err
 		}
-		return len(status.Backups) > 0 || time.Since(began) > startTimeout, nil
-	})
+		return len(status.Backups) > 0, nil
+	}))
+	if errors.Is(err, client.ErrTimeout) {
+		return status, nil
+	}
 	return status, err
 }
 
@@ -99,7 +101,7 @@ func chooseHost(status *api.Status, cell string) (api.BackupHost, error) {
 		}
 	}
 
-	return api.BackupHost{}, errors.New("no cell of that name is up and has a backup destination: see `colloid status`")
+	return api.BackupHost{}, errors.New("no running host of that name has a backup destination\n  List the hosts with `colloid cells`.")
 }
 
 // Open sends a request. Cancelling the command closes the reply.
@@ -124,7 +126,10 @@ func (u *Unit) Call(request, argument string, document any) error {
 		return err
 	}
 
-	return json.Unmarshal(text, document)
+	if err := json.Unmarshal(text, document); err != nil {
+		return fmt.Errorf("decode the reply: %w", err)
+	}
+	return nil
 }
 
 // Explain adds the destination and the host to an error.
@@ -167,9 +172,10 @@ func listCommand(a *client.App) *cobra.Command {
 	command := onUnit(a, &cobra.Command{
 		Use:   "ls [VOLUME|PROJECT]",
 		Short: "List the backups at the destination",
-		Long: `Lists the backups, newest first, or only those that have a volume or a project. Each can be restored.
-SIZE is that of the volumes, and ADDED is what the backup has stored of them, before restic
-removes duplicates and compresses. An incomplete backup names what it lacks, including a volume whose chain is broken.`,
+		Long: `Lists the backups, newest first. With an argument, it lists only the backups that contain that volume or project.
+
+SIZE is the total size of the volumes. ADDED is the amount of data that this backup stored, before deduplication and
+compression. If a backup is incomplete, the list says what is missing from it.`,
 		Example: "  colloid backups ls\n  colloid backups ls shop-db-0 -o json",
 		Args:    cobra.MaximumNArgs(1),
 	}, func(u *Unit, arguments []string) error {
@@ -234,9 +240,10 @@ func nowCommand(a *client.App) *cobra.Command {
 	command := onUnit(a, &cobra.Command{
 		Use:   "now",
 		Short: "Make a backup and wait for it",
-		Long: `Backs up all volumes and workloads, after any backup that is running. The backup has every write that was
-synced before the command began. Unless the daily full backup is due, it stores only the changes. If the command is
-interrupted, the backup continues.`,
+		Long: `Backs up all volumes and workloads. If a backup is already running, the new one starts after it. The backup contains
+all data that was saved with fsync before the command began.
+
+The backup is incremental, unless the daily full backup is due. It continues if you interrupt the command.`,
 		Example: "  colloid backups now",
 		Args:    cobra.NoArgs,
 	}, func(u *Unit, _ []string) error {
@@ -262,7 +269,7 @@ interrupted, the backup continues.`,
 		return nil
 	})
 
-	command.Flags().BoolVar(&isFull, "full", false, "make a full backup, which needs no earlier incremental one")
+	command.Flags().BoolVar(&isFull, "full", false, "make a full backup instead of an incremental one")
 	return command
 }
 
@@ -307,7 +314,8 @@ func (u *Unit) CheckTrusted() error {
 	isSigned, err := u.session.RequiresSignatures()
 	isChosen := u.isNamed || u.Cell == u.Status.Cell.ID
 	if err == nil && isSigned && !isChosen {
-		return errors.New("any member can claim to have backups, so name a host that has the destination with --cell or --ssh")
+		return errors.New("cannot tell which host's backups to trust, because any member can claim to have backups\n" +
+			"  Name a host that has the destination with --cell or --ssh.")
 	}
 	return err
 }

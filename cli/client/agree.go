@@ -173,7 +173,8 @@ func (s *Session) warnOfDissent(subject string) {
 	if s.link.hasDissented.Swap(true) {
 		return
 	}
-	s.App.Talk("warning: two other hosts contradict %s about %s; if that happens again, check that host", s.Path, subject)
+	s.App.Talk("warning: two other hosts contradict %s about %s\n"+
+		"  If this happens again, check whether that host is compromised.", s.Path, subject)
 }
 
 func (q question[T]) explainDisagreement(answers []answer[T]) error {
@@ -186,8 +187,9 @@ func (q question[T]) explainDisagreement(answers []answer[T]) error {
 		}
 	}
 
-	return exit.Errorf(exit.Failed, "%w about %s (%s), and no other host settles it: compare `colloid --ssh HOST status`, "+
-		"and use --ssh to choose the host that you trust", ErrDisagreement, q.subject, strings.Join(hosts, "; "))
+	return exit.Errorf(exit.Failed, "%w about %s (%s), and no other host can settle the question\n"+
+		"  Compare `colloid --ssh HOST status` for each host, and use --ssh to choose the host that you trust.",
+		ErrDisagreement, q.subject, strings.Join(hosts, "; "))
 }
 
 func itself[T any](value T) any { return value }
@@ -260,7 +262,7 @@ func (s *Session) Deliver(subject string, offer func(host *Session) error) error
 	}
 
 	if !s.link.hasDissented.Swap(true) {
-		s.App.Talk("warning: only one host has accepted it: %v", err)
+		s.App.Talk("warning: only one host has accepted the change: %v", err)
 	}
 	return nil
 }

@@ -87,6 +87,13 @@ func (a *App) TalkOnce(format string, arguments ...any) {
 	}
 }
 
+// TalkGrouped prints messages on standard error, and the details that several of them share only once.
+func (a *App) TalkGrouped(messages []string) {
+	for _, line := range output.Group(messages...) {
+		a.Talk("%s", line)
+	}
+}
+
 // Data prints a line of the result on standard output.
 func (a *App) Data(format string, arguments ...any) {
 	a.clearProgress()
@@ -204,7 +211,7 @@ func readBounded(r io.Reader, name string) ([]byte, error) {
 		return nil, exit.Errorf(exit.Usage, "read %s: %w", name, err)
 	}
 	if len(text) > inputSizeMax {
-		return nil, exit.Errorf(exit.Usage, "%s is larger than %d MiB; split it into several files", name, inputSizeMax>>20)
+		return nil, exit.Errorf(exit.Usage, "%s is larger than %d MiB\n  Split it into several files.", name, inputSizeMax>>20)
 	}
 
 	return text, nil

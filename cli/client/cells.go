@@ -40,7 +40,7 @@ func (s *Session) ResolveCell(name string) (string, error) {
 		return cell.ID, err
 	})
 	if errors.Is(err, ErrDisagreement) {
-		return "", exit.Errorf(exit.Failed, "%w about which cell is %.80q: name it by its full ID", ErrDisagreement, name)
+		return "", exit.Errorf(exit.Failed, "%w about which cell is %.80q\n  Name it by its full ID.", ErrDisagreement, name)
 	}
 	return id, err
 }
@@ -140,8 +140,9 @@ func SyncShortage(status *api.Status) string {
 	}
 
 	if hosts < 3 {
-		return fmt.Sprintf("that kind needs three hosts, and the cluster has %d: add more with `colloid cells add HOST`; "+
-			"the third may be small and far away", hosts)
+		return fmt.Sprintf("synchronous volumes need three hosts, and the cluster has %d\n"+
+			"  Add hosts with `colloid cells add HOST`. The third host may be small and far away.", hosts)
 	}
-	return "fewer than three hosts accept synchronous volumes: see `sync_volumes` in /etc/colloid/mountd.policy, and `colloid doctor`"
+	return "fewer than three hosts accept synchronous volumes\n" +
+		"  Run `colloid cluster policy add mountd 'sync_volumes true' --replace`, and check each host with `colloid doctor`."
 }

@@ -108,8 +108,8 @@ func (a *App) FindAPI() (api.Dialer, error) {
 // dialLocal connects to the first socket on which a daemon responds.
 func (a *App) dialLocal() (*Session, error) {
 	if runtime.GOOS != "linux" && a.Socket == "" {
-		return nil, exit.Errorf(exit.Unreachable, "no cluster is selected: create one with `colloid init USER@HOST`, "+
-			"or name an existing one with `colloid context set`")
+		return nil, exit.Errorf(exit.Unreachable, "no cluster is selected\n"+
+			"  Create one with `colloid init USER@HOST`, or name an existing one with `colloid context set`.")
 	}
 
 	var refused error
@@ -139,14 +139,14 @@ func (a *App) dialLocal() (*Session, error) {
 		return nil, exit.Errorf(exit.Failed, "%w", refused)
 	case refused == nil && ServiceInstalled() &&
 		slices.Contains(places, filepath.Join(paths.SystemRunDirectory, "colloid.sock")):
-		return nil, exit.Errorf(exit.Unreachable, "%w: see `systemctl status colloid-meshd`, or start it with "+
-			"`systemctl start colloid.target`", ErrNoDaemon)
+		return nil, exit.Errorf(exit.Unreachable, "%w\n"+
+			"  See `systemctl status colloid-meshd`, or start it with `systemctl start colloid.target`.", ErrNoDaemon)
 	case refused != nil:
 		return nil, exit.Errorf(exit.Unreachable, "%w", refused)
 	}
 
-	return nil, exit.Errorf(exit.Unreachable, "%w (no socket at %s): start it with `colloid`, "+
-		"or set --socket", ErrNoDaemon, strings.Join(places, " or "))
+	return nil, exit.Errorf(exit.Unreachable, "%w (no socket at %s)\n"+
+		"  Start it with `colloid`, or set --socket.", ErrNoDaemon, strings.Join(places, " or "))
 }
 
 // ErrNoDaemon means that none of the candidate sockets exists.
@@ -186,7 +186,8 @@ func (s *Session) CallOptional(code api.Code, payload []byte, document any) erro
 
 func understand(reply []byte, document any) error {
 	if err := json.Unmarshal(reply, document); err != nil {
-		return exit.Errorf(exit.Failed, "cannot decode the daemon's reply (%w): check that colloid and meshd are the same version", err)
+		return exit.Errorf(exit.Failed, "cannot decode the daemon's reply (%w)\n"+
+			"  Check that colloid and meshd are the same version.", err)
 	}
 	return nil
 }
@@ -293,7 +294,7 @@ func (s *Session) Keys(name string) ([]string, error) { return s.keys(s.Qualify(
 func (s *Session) keys(name string) ([]string, error) {
 	if !workload.ValidName(name) {
 		if !strings.Contains(name, ".") || len(name) > KeyLengthMax || output.Printable(name) != name {
-			return nil, exit.Errorf(exit.Usage, "invalid key %.80q: use a workload name, or a key such as spread.web", name)
+			return nil, exit.Errorf(exit.Usage, "invalid key %.80q\n  Use a workload name, or a key such as spread.web.", name)
 		}
 		return []string{name}, nil // a full key, which the daemon validates
 	}

@@ -62,7 +62,7 @@ func (a *App) obtainConsent(root, path string, consent Consent) error {
 	}
 
 	if !consent.MayAsk || !a.askOnce("The project in %s wants to use %s, which is outside it. Allow that from now on? [y/N]", root, path) {
-		return fmt.Errorf("%s is outside the project %s: if its workloads may have it, use --allow-path %[1]s", path, root)
+		return fmt.Errorf("%s is outside the project %s\n  To let the project's workloads use it, add --allow-path %[1]s", path, root)
 	}
 
 	a.consents[root] = append(a.consents[root], path)

@@ -95,7 +95,7 @@ func (a *App) Contexts() (*Contexts, error) {
 		err = json.Unmarshal(text, contexts)
 	}
 	if err != nil {
-		return nil, exit.Errorf(exit.Usage, "read %s: %w: correct or remove the file", path, err)
+		return nil, exit.Errorf(exit.Usage, "read %s: %w\n  Correct or remove the file.", path, err)
 	}
 
 	if contexts.All == nil {
@@ -104,7 +104,7 @@ func (a *App) Contexts() (*Contexts, error) {
 
 	for name, c := range contexts.All {
 		if c == nil {
-			return nil, exit.Errorf(exit.Usage, "read %s: context %q has no cells: correct or remove the file", path, name)
+			return nil, exit.Errorf(exit.Usage, "read %s: context %q has no hosts\n  Correct or remove the file.", path, name)
 		}
 		c.Name = name
 	}
@@ -117,7 +117,7 @@ func (c *Contexts) Find(name string) (*Context, error) {
 	if found := c.All[name]; found != nil {
 		return found, nil
 	}
-	return nil, exit.Errorf(exit.Usage, "context %q not found%s: see `colloid context ls`", name,
+	return nil, exit.Errorf(exit.Usage, "context %q not found%s\n  List the contexts and their hosts with `colloid context ls`.", name,
 		Suggest(name, slices.Collect(maps.Keys(c.All))))
 }
 
@@ -125,7 +125,7 @@ func (c *Contexts) Find(name string) (*Context, error) {
 func (a *App) UpdateContexts(change func(*Contexts) error) error {
 	directory := a.configDirectory()
 	if directory == "" {
-		return exit.Errorf(exit.Usage, "cannot locate your contexts: set HOME or XDG_CONFIG_HOME")
+		return exit.Errorf(exit.Usage, "cannot locate your contexts\n  Set HOME or XDG_CONFIG_HOME.")
 	}
 
 	contexts, err := a.Contexts()
@@ -153,7 +153,7 @@ func (a *App) UpdateContexts(change func(*Contexts) error) error {
 // CheckContextName returns an error if a context cannot have the name.
 func CheckContextName(name string) error {
 	if name == LocalContext || !workload.ValidName(name) {
-		return exit.Errorf(exit.Usage, "invalid context name %.80q: use lowercase letters, digits and hyphens, and not %q",
+		return exit.Errorf(exit.Usage, "invalid context name %.80q\n  Use lowercase letters, digits and hyphens, and not %q.",
 			name, LocalContext)
 	}
 	return nil

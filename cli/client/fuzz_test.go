@@ -9,9 +9,10 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// oneLine reports whether err is a single printable line.
-func oneLine(err error) bool {
-	return err != nil && err.Error() != "" && strings.IndexFunc(err.Error(), func(r rune) bool { return r < ' ' }) < 0
+// isOneMessage reports whether err is a single printable message.
+func isOneMessage(err error) bool {
+	isControl := func(r rune) bool { return r < ' ' }
+	return err != nil && err.Error() != "" && !strings.ContainsFunc(strings.ReplaceAll(err.Error(), "\n  ", ""), isControl)
 }
 
 // FuzzReadBounded checks that input is never silently truncated.
@@ -35,7 +36,7 @@ func FuzzUnderstand(f *testing.F) {
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		var status api.Status
 		if err := understand(reply, &status); err != nil {
-			if !oneLine(err) || !strings.Contains(err.Error(), "the same version") {
+			if !isOneMessage(err) || !strings.Contains(err.Error(), "the same version") {
 				t.Fatalf("%q", err)
 			}
 			return

@@ -68,7 +68,7 @@ func (s *Session) UnknownWorkload(name string) error {
 			names[i] = NameOf(key)
 		}
 	}
-	return exit.Errorf(exit.Failed, "workload %s not found%s: see colloid status", name, Suggest(name, names))
+	return exit.Errorf(exit.Failed, "workload %s not found%s\n  List the workloads with `colloid ps`.", name, Suggest(name, names))
 }
 
 var cellIDPattern = regexp.MustCompile(`\b[0-9a-f]{16}\b`)
@@ -115,7 +115,7 @@ func FindCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 		if len(found) == 1 {
 			return found[0], nil
 		} else if len(found) > 1 {
-			return api.CellInfo{}, exit.Errorf(exit.Usage, "%q matches %d cells: use a longer ID prefix", name, len(found))
+			return api.CellInfo{}, exit.Errorf(exit.Usage, "%q matches %d cells\n  Use a longer ID prefix.", name, len(found))
 		}
 	}
 
@@ -124,7 +124,8 @@ func FindCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 		hosts = append(hosts, c.Hostname)
 	}
 
-	return api.CellInfo{}, exit.Errorf(exit.Failed, "cell %q not found%s: see colloid cells", name, Suggest(name, hosts))
+	return api.CellInfo{}, exit.Errorf(exit.Failed, "cell %q not found%s\n"+
+		"  List the hosts with `colloid cells`.", name, Suggest(name, hosts))
 }
 
 // FindWorkload returns the status of a workload, or nil.

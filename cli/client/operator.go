@@ -32,7 +32,7 @@ func OperatorKeyFile(a *App) (string, error) {
 	}
 	directory := a.configDirectory()
 	if directory == "" {
-		return "", exit.Errorf(exit.Usage, "cannot locate your operator key: set %s or HOME", EnvironmentOperatorKey)
+		return "", exit.Errorf(exit.Usage, "cannot locate your operator key\n  Set %s or HOME.", EnvironmentOperatorKey)
 	}
 	return filepath.Join(directory, "operator.key"), nil
 }
@@ -86,7 +86,7 @@ func ReadKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 
 	// Windows has no permission bits. There, the ACL of the user's profile protects the file.
 	if runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0 {
-		return nil, exit.Errorf(exit.Usage, "%s is accessible to other users: restrict it with chmod 600", path)
+		return nil, exit.Errorf(exit.Usage, "%s is accessible to other users\n  Restrict it with chmod 600.", path)
 	}
 
 	text := make([]byte, filetree.KeyFileSizeMax)

@@ -155,7 +155,7 @@ func (a *App) chooseCell(target *Context) (*link, error) {
 		}
 	}
 
-	return nil, exit.Errorf(exit.Unreachable, "context %s has no cells: list some with `colloid context set`", target.Name)
+	return nil, exit.Errorf(exit.Unreachable, "context %s has no hosts\n  Add hosts with `colloid context set`.", target.Name)
 }
 
 // firstCell connects to the first cell that answers, and also returns those that did not.
@@ -167,7 +167,7 @@ func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination
 			err = a.noteID(target, destination, l.self.ID)
 		}
 		if err != nil {
-			failures = append(failures, output.Printable(fmt.Sprintf("%s: %v", destination, err)))
+			failures = append(failures, output.Message(fmt.Sprintf("%s: %v", destination, err)))
 			failed = append(failed, destination)
 			continue
 		}
@@ -182,7 +182,7 @@ func (a *App) firstCell(target *Context) (chosen *link, failed []ssh.Destination
 	}
 
 	if chosen == nil {
-		return nil, nil, &exit.Error{Code: exit.Unreachable, Lines: failures}
+		return nil, nil, &exit.Error{Code: exit.Unreachable, Lines: output.Group(failures...)}
 	}
 
 	r := &a.remote
@@ -206,11 +206,12 @@ func (a *App) noteID(target *Context, destination ssh.Destination, id string) er
 	known := target.IDs[destination]
 	switch {
 	case slices.Contains(target.Revoked, id):
-		return errors.New("its cell was revoked")
+		return errors.New("the host was revoked")
 	case known == id || target.Name == "":
 		return nil
 	case known != "" && !target.Root.IsZero():
-		return errors.New("it has another cell than before: if it was replaced, run `colloid context set` again")
+		return errors.New("the host's identity has changed since this context was saved\n" +
+			"  If you have replaced the host, run `colloid context set` again.")
 	}
 
 	a.amend(target, func(c *Context) {
@@ -278,7 +279,7 @@ func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.P
 	l := &link{destination: destination, relay: connection, mode: new(trustMode)}
 	err = a.identify(l)
 	if err == nil && cluster != "" && l.self.Cluster != cluster {
-		err = errors.New("its cell belongs to another cluster: correct the context with `colloid context set`")
+		err = errors.New("the host belongs to another cluster\n  Correct the context with `colloid context set`.")
 	}
 	if err != nil {
 		connection.Close()
@@ -400,6 +401,6 @@ func (a *App) runnerdSocket() (string, error) {
 		}
 	}
 
-	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q): start the cell with `colloid`",
+	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q)\n  Start the cell with `colloid`.",
 		operator.SocketName, places)
 }

@@ -130,7 +130,7 @@ func Known(status *api.Status, key string) error {
 			return nil
 		}
 	}
-	return exit.Errorf(exit.Failed, "workload %s not found: see colloid status", output.Printable(NameOf(key)))
+	return exit.Errorf(exit.Failed, "workload %s not found\n  List the workloads with `colloid ps`.", output.Printable(NameOf(key)))
 }
 
 // Name formats the reference with the workload's short name.
@@ -157,13 +157,13 @@ func (r *Reference) Find(status *api.Status, key string) ([]Replica, error) {
 	found := onePerName(slices.DeleteFunc(all, func(one Replica) bool { return one.Info.Slot != r.Index }))
 	switch len(found) {
 	case 0:
-		return nil, exit.Errorf(exit.Failed, "%s/%d has no instance: see `%s`", name, r.Index,
+		return nil, exit.Errorf(exit.Failed, "%s/%d has no instance\n  See `%s`.", name, r.Index,
 			cmdline.Format("colloid ps %s", name))
 	case 1:
 		return found, nil
 	}
 
-	return nil, exit.Errorf(exit.Usage, "%s/%d runs on %d cells: name one, such as %s", name, r.Index, len(found), found[0].Name())
+	return nil, exit.Errorf(exit.Usage, "%s/%d runs on %d cells\n  Name one, such as %s.", name, r.Index, len(found), found[0].Name())
 }
 
 // FindReplica resolves a reference that must match exactly one replica.
@@ -190,7 +190,7 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	isWhole := r.Index < 0 && r.Cell == ""
 	isStateful := key == workload.Key(workload.KindStateful, NameOf(key))
 	if w := FindWorkload(status, key); isWhole && isStateful && w.Replicas > 1 {
-		return nil, nil, exit.Errorf(exit.Usage, "%s has %d replicas: choose one from `%s`",
+		return nil, nil, exit.Errorf(exit.Usage, "%s has %d replicas\n  Choose one from `%s`.",
 			NameOf(key), w.Replicas, cmdline.Format("colloid ps %s", NameOf(key)))
 	}
 
@@ -204,10 +204,10 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	case err != nil:
 		return nil, nil, err
 	case len(found) == 0:
-		return nil, nil, exit.Errorf(exit.Failed, "%s has no instances yet: see `%s`",
+		return nil, nil, exit.Errorf(exit.Failed, "%s has no instances yet\n  See `%s`.",
 			output.Printable(text), cmdline.Format("colloid explain %s", NameOf(key)))
 	case len(found) > 1:
-		return nil, nil, exit.Errorf(exit.Usage, "%s matches %d replicas: choose one from %s to %s", output.Printable(text), len(found),
+		return nil, nil, exit.Errorf(exit.Usage, "%s matches %d replicas\n  Choose one from %s to %s.", output.Printable(text), len(found),
 			found[0].Name(), found[len(found)-1].Name())
 	}
 

@@ -82,7 +82,7 @@ func WarnOfLostProtections(a *App, status *api.Status, removed ...string) (found
 	stays := func(cell string) bool { return !slices.Contains(removed, cell) }
 	for _, p := range status.Protections {
 		if len(p.Cells) > 0 && !slices.ContainsFunc(p.Cells, stays) {
-			a.Talk("warning: the cluster will have no %s without %s; set them up on another host", p.Name, CellName(status, p.Cells[0]))
+			a.Talk("warning: the cluster will have no %s without %s\n  Set them up on another host.", p.Name, CellName(status, p.Cells[0]))
 			found = true
 		}
 	}

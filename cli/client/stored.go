@@ -34,7 +34,7 @@ func (st *Stored) CheckSigned() error {
 	if !st.IsUnsigned {
 		return nil
 	}
-	return exit.Errorf(exit.Failed, "%s: the hosts show no valid signature for its present version: apply it from its file",
+	return exit.Errorf(exit.Failed, "%s: the hosts show no valid signature for its current version\n  Apply it from its file.",
 		NameOf(st.Key))
 }
 
@@ -132,7 +132,7 @@ func (s *Session) Reveal(st *Stored) error {
 		for i, v := range values {
 			at := slices.IndexFunc(reported.Entries, func(other api.EntryValue) bool { return bytes.Equal(v.Value, other.Value) })
 			if at < 0 {
-				return nil, exit.Errorf(exit.Conflict, "%s was modified concurrently: repeat the command", NameOf(st.Key))
+				return nil, exit.Errorf(exit.Conflict, "%s was modified concurrently\n  Repeat the command.", NameOf(st.Key))
 			}
 			values[i].Sealed = reported.Entries[at].Sealed
 			values[i].Launch = reported.Entries[at].Launch
@@ -240,6 +240,6 @@ func (s *Session) CheckWasSigned(key string, spec, proof []byte) error {
 		return nil
 	}
 
-	return exit.Errorf(exit.Failed, "%s: the hosts know no valid signature of that version, as when its signer has been "+
-		"removed: apply it from its file", NameOf(key))
+	return exit.Errorf(exit.Failed, "%s: the hosts know no valid signature of that version; its signer may have been removed\n"+
+		"  Apply that version from its file.", NameOf(key))
 }

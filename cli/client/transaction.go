@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -65,7 +66,7 @@ func (s *Session) transact(f func() error) error {
 		return exit.Errorf(exit.Failed, "nothing was written: %w", ErrConfinedControl)
 	}
 	if err := g.CatchUp(); err != nil {
-		return exit.Errorf(exit.Failed, "nothing was written: %w: see `colloid cluster control status`", err)
+		return exit.Errorf(exit.Failed, "nothing was written: %w\n  Check the members with `colloid cluster control status`.", err)
 	}
 
 	committed := slices.Clone(s.App.Result.Objects)
@@ -115,10 +116,30 @@ func (g *Signer) deliver(update protocol.Update) error {
 
 	g.Verified = v
 	if slices.ContainsFunc(missing, func(s *trust.Statement) bool { return !g.Reached(s) }) {
-		return errors.New("this cell holds new revisions, for a reason that `colloid status` shows")
+		return g.explainPause()
 	}
 
 	return nil
+}
+
+// explainPause returns the reason why the session's host has not put committed changes into effect.
+func (g *Signer) explainPause() error {
+	status, err := g.Session.Status(false)
+	if err != nil {
+		return fmt.Errorf("deployments are paused on %s, and the reason cannot be read: %w", g.Session.Path, err)
+	}
+
+	reason := "the host has not accepted the control plane's latest changes yet\n  Repeat the command."
+	switch bundle := status.Control; {
+	case bundle == nil:
+	case bundle.Skewed:
+		reason = "the host's clock differs from the control plane's by more than max_skew\n  Correct the clocks."
+	case !bundle.Trusted:
+		reason = "the host does not trust the control plane's signature\n  Check /etc/colloid/trust.policy on the host."
+	case !bundle.Fresh:
+		reason = "the host has not heard from the control plane within max_age\n  Check the host's connection to the other hosts."
+	}
+	return fmt.Errorf("deployments are paused on %s: %s", CellName(status, status.Cell.ID), reason)
 }
 
 // add authorizes a change, and keeps it for the commit.
@@ -158,7 +179,7 @@ func (g *Signer) authorizeChange(key string, value []byte) error {
 }
 
 func errCompareAndSet(cause string) error {
-	return exit.Errorf(exit.Conflict, "%s; nothing was written: review the change and repeat the command", cause)
+	return exit.Errorf(exit.Conflict, "%s; nothing was written\n  Review the change and repeat the command.", cause)
 }
 
 func (t *transaction) commit() error {
@@ -175,7 +196,8 @@ func (t *transaction) commit() error {
 	case final:
 		return exit.Errorf(exit.Failed, "nothing was written: %w", err)
 	case err != nil:
-		return exit.Errorf(exit.Failed, "the change may or may not be committed: %w: see `colloid cluster control status`, then check it", err)
+		return exit.Errorf(exit.Failed, "the change may or may not be committed: %w\n"+
+			"  Once `colloid cluster control status` shows a quorum, check whether the change was made.", err)
 	}
 
 	if err := t.deliver(update); err != nil {
@@ -193,7 +215,8 @@ func (t *transaction) commit() error {
 
 		isMissing := now.Stamp == change.Expect && !bytes.Equal(now.Value, change.Value)
 		if isMissing && t.Session.Relay != nil {
-			return exit.Errorf(exit.Failed, "%s reports a commit, but no host shows it: check %s, and use --ssh to choose another host",
+			return exit.Errorf(exit.Failed, "%s reports a commit, but no host shows it\n"+
+				"  Check %s, and use --ssh to choose another host.",
 				t.Session.Path, NameOf(change.Key))
 		}
 	}

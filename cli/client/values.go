@@ -34,7 +34,7 @@ func Expectation(st *Stored) (uint64, error) {
 
 	digest, err := strconv.ParseUint(st.Digest, 16, 64)
 	if err != nil || digest == api.ExpectAny {
-		return 0, exit.Errorf(exit.Failed, "%s: invalid digest %q from the daemon: check that colloid and meshd are the same version",
+		return 0, exit.Errorf(exit.Failed, "%s: invalid digest %q from the daemon\n  Check that colloid and meshd are the same version.",
 			st.Key, output.Printable(st.Digest))
 	}
 

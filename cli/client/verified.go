@@ -151,8 +151,8 @@ func (s *Session) verify(prefix string, asksAll bool) (*Verified, error) {
 	v := VerifyViews(anchor.Root, views)
 	isOurs := anchor.Cluster == "" || v.Cluster.String() == anchor.Cluster
 	if v.Root != anchor.Root || v.Epoch == 0 || !isOurs {
-		return nil, exit.Errorf(exit.Failed, "%s follows another root key than the one that this machine has recorded: if you "+
-			"have replaced the root, run `colloid context set` again", s.Path)
+		return nil, exit.Errorf(exit.Failed, "%s follows another root key than the one that this machine has recorded\n"+
+			"  If you have replaced the root, run `colloid context set` again.", s.Path)
 	}
 
 	// Only one host may have volunteered other subjects, and those could be outdated.

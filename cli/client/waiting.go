@@ -124,7 +124,7 @@ func (s *Session) catchUpOnce(awaitsSync bool) {
 	w.caughtUp[s.Path] = true
 
 	if result.Peers > 0 && result.Answered == 0 {
-		s.App.Talk("warning: this cell reached no other cell, so it may not know of recent changes")
+		s.App.Talk("warning: the connected host reached no other host, so it may not know of recent changes")
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 func CellsCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:     "cells",
-		Short:   "List, add, drain and remove cells (machines)",
+		Short:   "List, add, drain and remove the cluster's hosts",
 		Example: "  colloid cells\n  colloid cells drain host2",
 	}
 
@@ -31,7 +31,7 @@ func listCellsCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:         "ls",
-		Short:       "List the cells (machines) in the cluster",
+		Short:       "List the hosts in the cluster",
 		Example:     "  colloid cells\n  colloid cells ls -o json",
 		Args:        cobra.NoArgs,
 		Annotations: client.Properties{Immediate: true}.Annotations(),
@@ -87,10 +87,12 @@ func ForgetCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "forget CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
-		Short:             "Permanently remove a dead cell from the cluster",
-		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cluster stops waiting for the cell and deletes its
-records. To remove a cell that is alive, run "colloid cells leave" on it instead. A forgotten cell rejoins if it
-returns; "colloid cells revoke" prevents that.`,
+		Short:             "Permanently remove a dead host from the cluster",
+		Long: `Makes the cluster stop waiting for a dead host, and deletes the host's records. CELL is a host name, a cell ID or a
+unique ID prefix.
+
+To remove a host that is still running, run "colloid cells leave" on it instead. A forgotten host joins again if it
+comes back; "colloid cells revoke" prevents that.`,
 		Example: "  colloid cells forget node3",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
@@ -121,7 +123,7 @@ func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 		return err
 	}
 	if cell.State == "alive" || cell.State == "leaving" || cell.Self {
-		return exit.Errorf(exit.Failed, "cell %s is %s: run `colloid cells leave` on that machine", cell.ID, output.Printable(string(cell.State)))
+		return exit.Errorf(exit.Failed, "cell %s is %s\n  Run `colloid cells leave` on that machine.", cell.ID, output.Printable(string(cell.State)))
 	}
 	if cell.State == "gone" {
 		a.Data("%s has already left or been forgotten", cell.ID)

@@ -21,17 +21,17 @@ func LeaveCommand(a *client.App) *cobra.Command {
 	var force, abandon, yes bool
 	command := &cobra.Command{
 		Use:   "leave",
-		Short: "Remove this cell from its cluster",
-		Long: `Moves this cell's workloads to other cells, waits up to --drain for the replacements to become ready, stops the
-local instances and shuts down the daemon. If a serving instance has no ready replacement by then, the cell stays,
-unless --force is given. If this is the last cell, its workloads stop.
+		Short: "Remove this host from its cluster",
+		Long: `Moves this host's workloads and volumes to other hosts, and then shuts down Colloid on this host. If this is the
+last host, its workloads stop.
 
-A cell refuses to leave while it runs a workload that is in conflict or cannot be decoded, because no other cell
-would take over. Resolve the key first, or use --force to stop the instance anyway. It also refuses while runnerd
-is down; --force then leaves the instances running, lists them and exits with status 1.
+The host stays in the cluster in these cases:
 
-Volumes move to other cells first, and the leave is cancelled if that takes longer than --drain. With
---abandon-volumes the cell does not wait for them, and their data stays on this machine.`,
+  - A serving instance has no ready replacement within the time of --drain. --force stops the instance anyway.
+  - A volume has not moved within that time. --abandon-volumes leaves the volume's data on this host.
+  - The host runs a workload that is in conflict or cannot be decoded, which no other host would take over.
+    Resolve the conflict first, or use --force to stop the instance.
+  - runnerd is down. --force then leaves the instances running, lists them and exits with status 1.`,
 		Example: "  colloid cells leave --drain 2m",
 		Args:    cobra.NoArgs,
 		Annotations: client.Properties{
@@ -66,10 +66,10 @@ Volumes move to other cells first, and the leave is cancelled if that takes long
 		},
 	}
 
-	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "maximum time to wait for replacements on other cells")
+	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "maximum time to wait for replacements on other hosts")
 	command.Flags().BoolVar(&force, "force", false, "leave even if local workloads are in conflict or runnerd is down")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before ending the cluster's backups or notifications")
-	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave even if volume data stays behind on this cell")
+	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave even if volume data stays behind on this host")
 	return command
 }
 
@@ -139,7 +139,7 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 			said = true
 		}
 		if time.Now().After(limit) {
-			return false, exit.Errorf(exit.Failed, "this cell is still %s: see colloid status", output.Printable(state))
+			return false, exit.Errorf(exit.Failed, "this cell is still %s\n  See `colloid status`.", output.Printable(state))
 		}
 		return false, nil
 	})

@@ -15,6 +15,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 )
 
@@ -25,16 +26,17 @@ func DrainCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "drain CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
-		Short:             "Move all workloads off a cell and stop scheduling on it",
-		Long: `CELL is a cell ID, a unique ID prefix or a host name. The command can run on any cell. Each instance stops once
-its replacement is ready, and the cell gets no new work until "colloid cells uncordon". The command waits until the cell
-is empty, even if the local daemon restarts. After --timeout it lists the remaining instances and exits with
-status 1.
+		Short:             "Move all workloads off a host, for example before maintenance",
+		Long: `Moves all workloads to other hosts, and waits until the host is empty. The host gets no new workloads until you run
+"colloid cells uncordon". CELL is a host name, a cell ID or a unique ID prefix.
 
-A stateless replica stops without a replacement if every other cell has one already and max_unavailable allows it.
+A service without volumes stops once its replacement is ready. If every other host already runs a replica of the
+service, it stops without a replacement, as far as max_unavailable allows.
 
-Volumes move with their instances and lose no writes. The cell remains a replica of them unless another cell can
-take its place. The command also waits while a synchronous volume would lose its majority without the cell.`,
+Volumes move with their services and lose no writes. The host keeps a replica of each volume, unless a spare host
+can take its place. The command also waits while a synchronous volume still needs this host for its majority.
+
+At the timeout, the command lists what is left and exits with status 1. The drain itself continues.`,
 		Example: "  colloid cells drain node2 --timeout 10m",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -47,7 +49,7 @@ take its place. The command also waits while a synchronous volume would lose its
 	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, client.TimeoutUsage)
 	command.Flags().BoolVarP(&detach, "detach", "d", false, "start the drain, and return without waiting for it")
 	command.MarkFlagsMutuallyExclusive("detach", "timeout")
-	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other cells")
+	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other hosts")
 	return command
 }
 
@@ -56,7 +58,7 @@ func UncordonCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:               "uncordon CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
-		Short:             "Resume scheduling on a drained cell",
+		Short:             "Let a drained host run workloads again",
 		Example:           "  colloid cells uncordon node2",
 		Args:              cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
@@ -131,6 +133,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 	}
 
 	a.Data("%s is empty and accepts no new workloads", host)
+	a.Talk("To use the host again, run `%s`.", cmdline.Format("colloid cells uncordon %s", host))
 	a.Result.Add(client.KindCell, id, "drained")
 	return nil
 }
@@ -154,7 +157,7 @@ func Uncordon(s *client.Session, cell string) error {
 }
 
 func (d *drainWait) run(ctx context.Context, host string, timeout time.Duration) error {
-	d.progress = d.session.App.NewProgress("moving the work of "+host, timeout)
+	d.progress = d.session.App.NewProgress("moving the workloads of "+host, timeout)
 	defer d.progress.Clear()
 
 	began := time.Now()
@@ -163,13 +166,17 @@ func (d *drainWait) run(ctx context.Context, host string, timeout time.Duration)
 	case err == nil:
 		return nil
 	case d.lost != nil:
-		return exit.Errorf(exit.Unreachable, "%s accepts no new workloads, but the drain cannot be monitored because the "+
-			"local daemon is down: %w", host, d.lost)
+		return exit.Errorf(exit.Unreachable, "%s accepts no new workloads, but the drain cannot be monitored because the local "+
+			"daemon is down: %w\n"+
+			"  Repeat the command once the daemon is back.", host, d.lost)
 	case errors.Is(err, client.ErrTimeout):
 		waited := max(timeout, time.Since(began).Truncate(time.Minute))
-		return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s", d.cell, waited, d.left)
+		return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s\n"+
+			"  The drain continues. Repeat the command to keep waiting, or cancel the drain with `colloid cells uncordon`.",
+			host, waited, d.left)
 	}
-	return exit.Errorf(exit.Failed, "interrupted; %s is still draining, remaining: %s", d.cell, d.left)
+	return exit.Errorf(exit.Failed, "interrupted; %s is still draining, remaining: %s\n"+
+		"  To cancel the drain, use `colloid cells uncordon`.", host, d.left)
 }
 
 // drainWait follows a drain.
@@ -203,8 +210,8 @@ func (d *drainWait) isEmpty(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 
-	if line := strings.Join(left, ", "); line != d.left {
-		a.Talk("colloid: still on %s: %s", client.CellName(status, d.cell), output.OrDash(line))
+	if line := strings.Join(left, ", "); line != d.left && line != "" {
+		a.Talk("still on %s: %s", client.CellName(status, d.cell), line)
 		d.left = line
 	}
 
@@ -280,8 +287,11 @@ func leftOn(status *api.Status, id string) []string {
 				continue
 			}
 			text := fmt.Sprintf("%s (%s)", client.NameOf(w.Key), output.Printable(string(i.State)))
+			if i.State == api.InstanceReady {
+				text = client.NameOf(w.Key)
+			}
 			if w.State == "unsatisfied" {
-				text = fmt.Sprintf("%s (%s, %s)", client.NameOf(w.Key), output.Printable(string(i.State)), output.Printable(w.Reason))
+				text = fmt.Sprintf("%s (%s, %s)", client.NameOf(w.Key), output.Printable(string(i.State)), output.Printable(client.WithHostNames(status, w.Reason)))
 			}
 			left = append(left, text)
 		}

@@ -27,10 +27,11 @@ func ConnectCommand(a *client.App) *cobra.Command {
 or a join window is open. Otherwise the command prints a code and waits until an operator runs
 "colloid cells approve CODE" on any member.
 
-If no cell is running here, starts one and stays in the foreground. If joining fails, a new cell exits
-and an existing member keeps running. Connecting to a member of the same cluster updates its address.
+If Colloid is not running on this machine, the command starts it in the foreground. If joining then fails, Colloid
+exits, unless the machine is already a member of a cluster. Connecting to a member of the same cluster updates that
+member's address.
 
-A cell with workloads of its own joins only with --merge, which adds them to the other cluster.`,
+A machine with workloads of its own joins only with --merge, which adds them to the other cluster.`,
 		Example:     "  colloid connect 192.168.1.10\n  colloid connect node1 --join-token-file /etc/colloid/join-token",
 		Args:        cobra.ExactArgs(1),
 		Annotations: client.Properties{Scope: client.ScopeHost, Streams: true}.Annotations(),
@@ -194,7 +195,7 @@ in --join-token-file admit each other, until the first cell is revoked.`,
 func LockCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "lock",
-		Short:   "Close the join window",
+		Short:   "Require a token or approval to join the cluster",
 		Long:    "Closes the cluster's join window and prints its join token. Joining then needs a token or approval.",
 		Example: "  colloid cluster lock",
 		Args:    cobra.NoArgs,

@@ -16,9 +16,10 @@ func labelCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "label CELL [NAME=VALUE | NAME-]...",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
-		Short:             "Show or change the labels of a cell",
-		Long: `NAME=VALUE sets a label and NAME- removes one. A change takes precedence over the cell's --label flags, lasts
-across restarts, and takes effect at once, or when the cell is back. Instances whose constraints no longer hold move away.`,
+		Short:             "Show or change the labels of a host",
+		Long: `NAME=VALUE sets a label, and NAME- removes a label. The change overrides the host's --label flags and lasts across
+restarts. It takes effect at once or, if the host is down, when the host returns. Instances move away if the host no
+longer meets their constraints.`,
 		Example: "  colloid cells label node2 zone=b disk-\n  colloid cells label node2",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
@@ -32,7 +33,7 @@ across restarts, and takes effect at once, or when the cell is back. Instances w
 				}
 
 				if name == "hostname" && value != "" {
-					return exit.Errorf(exit.Usage, "the label hostname is reserved for the name of the host; choose another name")
+					return exit.Errorf(exit.Usage, "the label hostname is reserved for the name of the host\n  Choose another name.")
 				}
 
 				changes[name] = value

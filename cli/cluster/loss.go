@@ -10,9 +10,9 @@ import (
 func AcceptLossCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "accept-loss",
-		Short: "Resume a cell whose state was lost or corrupted",
-		Long: `A cell with corrupt or missing state files does not start or stop instances, accept joins or accept configuration
-until it has recovered the state from another cell. If there is no other cell and no backup, this command accepts
+		Short: "Resume a host whose state was lost or corrupted",
+		Long: `A host with corrupt or missing state files does not start or stop instances, accept joins or accept configuration
+until it has recovered the state from another host. If there is no other host and no backup, this command accepts
 the remaining state as complete. Instances whose configuration was lost are then stopped. Run "colloid status"
 first to see which files are affected.`,
 		Example: "  colloid cells accept-loss",

@@ -39,11 +39,11 @@ func NetcheckCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:   "check",
-		Short: "Diagnose NAT, firewall and connectivity to other cells",
-		Long: `Shows whether this cell is publicly reachable, how its NAT or firewall behaves, and which cells relay for it.
+		Short: "Diagnose NAT, firewall and connectivity to other hosts",
+		Long: `Shows whether this host is publicly reachable, how its NAT or firewall behaves, and which hosts relay for it.
 
-For each pair of cells it shows the round-trip time, the address in use, and the paths of the mesh, the tunnel and the
-replicas of synchronous volumes. A path is direct, punched (NAT hole punching) or relayed, and none to a cell that does
+For each pair of hosts it shows the round-trip time, the address in use, and the paths of the mesh, the tunnel and the
+replicas of synchronous volumes. A path is direct, punched (NAT hole punching) or relayed, and none to a host that does
 not answer. Replicas that cannot connect directly use the tunnel, and "-" means that they have no connection. It asks each
 host of the context for its own paths.
 
@@ -142,7 +142,7 @@ func printNetcheck(w io.Writer, d NetcheckDocument) {
 	}
 
 	if len(n.HomeRelays) == 0 && n.Reach == "relayed" {
-		fmt.Fprintln(w, "relay     none: no public cell is available, so this cell is unreachable")
+		fmt.Fprintln(w, "relay     none: no public host is available, so this host is unreachable")
 	}
 
 	for _, home := range n.HomeRelays {
@@ -157,7 +157,7 @@ func printNetcheck(w io.Writer, d NetcheckDocument) {
 func printPairs(w io.Writer, d NetcheckDocument, status *api.Status) error {
 	fmt.Fprintln(w)
 	if len(d.Peers) == 0 {
-		fmt.Fprintln(w, "no other cells yet; join one with `colloid connect HOST`")
+		fmt.Fprintln(w, "no other hosts yet; join one with `colloid connect HOST`")
 		return nil
 	}
 
@@ -201,7 +201,7 @@ func printPairs(w io.Writer, d NetcheckDocument, status *api.Status) error {
 func printClusterNetwork(w io.Writer, d NetcheckDocument) error {
 	n := d.ClusterNetwork
 	if n == nil {
-		fmt.Fprintln(w, "\ntunnel    none: this cell has no cluster network, which needs bpfd")
+		fmt.Fprintln(w, "\ntunnel    none: this host has no cluster network, which needs bpfd")
 		return nil
 	}
 
@@ -245,17 +245,17 @@ func printClusterNetwork(w io.Writer, d NetcheckDocument) error {
 func reachMeaning(n api.NetworkInfo) string {
 	switch n.Reach {
 	case "public":
-		return "this cell accepts unsolicited traffic"
+		return "this host accepts unsolicited traffic"
 	case "punched":
-		return "peers reach this cell by hole punching"
+		return "peers reach this host by hole punching"
 	case "relayed":
 		return "peers use a relay unless their own NAT has endpoint-independent mapping"
 	}
 
 	if n.Translated {
-		return "behind NAT, and treated as punched, which needs no action; detection requires two public cells"
+		return "behind NAT, and treated as punched, which needs no action; detection requires two public hosts"
 	}
-	return "not known yet: detection requires other cells"
+	return "not known yet: detection requires other hosts"
 }
 
 func routerMeaning(n api.NetworkInfo) string {

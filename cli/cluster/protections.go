@@ -13,9 +13,10 @@ import (
 func WaiveCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "waive backups|notifications",
-		Short: "Do without backups or notifications",
-		Long: `A cluster that has had backups or notifications raises an alarm when no host provides them any more. This command
-clears that alarm. Remove them from the hosts' policies first. They are expected again once a host provides them.`,
+		Short: "Stop warning that backups or notifications are not configured",
+		Long: `If a cluster has had backups or notifications, Colloid raises an alarm when no host is configured for them any more.
+If you removed them from host policy on purpose, this command clears that alarm. Configuring them again turns the
+check back on.`,
 		Example:   "  colloid cluster waive backups",
 		Args:      cobra.ExactArgs(1),
 		ValidArgs: []string{api.ProtectionBackups, api.ProtectionNotifications},

@@ -15,14 +15,15 @@ func RebalanceCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:   "rebalance",
-		Short: "Spread running workloads over all cells",
-		Long: `Instances stay where they are when a cell joins or recovers. This command reunites projects that are split, and
-moves whole projects from the fullest to the emptiest host. Other workloads move to the cells that would get them
-if they were started now. The command lists the moves and returns; "colloid status" shows their progress.
+		Short: "Spread running workloads over all hosts",
+		Long: `Instances stay where they are when a host joins or recovers. This command brings the services of each project
+together on one host, and moves whole projects from the fullest to the emptiest host. Other workloads move to the
+hosts that would get them if they were started now. The command lists the moves and returns; "colloid status" shows
+their progress.
 
-A stateless instance stops once its replacement is ready. A stateful one stops first, and its volumes move with
+A stateless instance stops once its replacement is ready. An instance with volumes stops first, and its volumes move with
 it. Jobs, and workloads that are unhealthy or set no_failover do not move. Outside a project, workloads that
-share volumes move only to a cell that is nearer to the other replicas of those volumes.`,
+share volumes move only to a host that is nearer to the other replicas of those volumes.`,
 		Example: "  colloid cluster rebalance --dry-run",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

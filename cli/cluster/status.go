@@ -29,13 +29,15 @@ func StatusCommand(a *client.App) *cobra.Command {
 	var metrics, watch bool
 	command := &cobra.Command{
 		Use:   "status [WORKLOAD|PROJECT]",
-		Short: "Show projects, alarms, cells and workloads",
-		Long: `Shows the cluster as this cell sees it. Exits with status 3 if something needs an operator's attention.
-It begins with a line for each project: its URL, state, host, latest release and the age of its volumes' backup.
-With a project's name, it adds that project's alarms, services, volumes and recent outages.
-With a workload's name, it shows that workload's alarms, instances, volumes and recent events.
---metrics prints Prometheus metrics instead, with the CPU time, memory and traffic of the instances on all cells.
---watch refreshes every two seconds until interrupted; with -o json it prints one document per line.`,
+		Short: "Show projects, alarms, hosts and workloads",
+		Long: `Shows the state of the cluster, and exits with status 3 if something needs your attention. The output begins with a
+line for each project: its URL, state, host, latest release and the age of its last backup.
+
+Name a project to see its alarms, services, volumes and recent outages. Name a workload to see its alarms,
+instances, volumes and recent events.
+
+--metrics prints Prometheus metrics instead, including the CPU time, memory and traffic of all instances. --watch
+refreshes every two seconds; with -o json, it prints one document per line.`,
 		Example:           "  colloid status\n  colloid status shop\n  colloid status shop-web\n  colloid status --watch -o json",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
@@ -57,7 +59,7 @@ With a workload's name, it shows that workload's alarms, instances, volumes and 
 	}
 
 	view.format.Register(command, api.Status{}, []workloadWithAlarms{})
-	command.Flags().BoolVarP(&view.verbose, "verbose", "v", false, "add the details of this cell's daemons")
+	command.Flags().BoolVarP(&view.verbose, "verbose", "v", false, "add the details of this host's daemons")
 	command.Flags().BoolVar(&metrics, "metrics", false, "print metrics in Prometheus text format")
 	command.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every two seconds")
 	return command

@@ -95,7 +95,7 @@ func tokenRevokeCommand(a *client.App) *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			if _, err := api.ParseToken(arguments[0]); err == nil { // requests are logged
-				return exit.Errorf(exit.Usage, "that is a token, not its ID: see `colloid cluster token ls`")
+				return exit.Errorf(exit.Usage, "that is a token, not its ID\n  See `colloid cluster token ls`.")
 			}
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: arguments[0]},
 				func(api.AdmissionReply) {

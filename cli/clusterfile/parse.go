@@ -235,7 +235,7 @@ func (p *parser) policy(h *Host, name string, body []syntax.Statement) error {
 		_, secrets := Conceal(name, statement)
 		switch {
 		case len(secrets) > 0:
-			return errors.New("this file must hold no secret: write ${NAME}, and set that environment variable")
+			return errors.New("this file must contain no secret: write ${NAME}, and set that environment variable")
 		case h == nil && setting.IsAddress():
 			return errors.New("this is the address of one host: move it into that host's block")
 		case setting == Setting{"trust", "root"}:

@@ -287,7 +287,7 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 	case isMissing:
 		return fmt.Errorf("%s does not exist on this machine; create it or, if it is data that starts empty, %s", source, replicate)
 	case m.ReadOnly:
-		s.note("%s is sent to %s as a copy, which each apply updates; modification times are not kept", source, m.Target)
+		s.note("%s is sent to %s as a copy, which each apply updates\n  Copies do not keep their modification times.", source, m.Target)
 	default:
 		s.warn("volumes", "%s is sent as a copy, which each apply updates, and %s IS READ-ONLY; add :ro to confirm or, "+
 			"if the service writes to it, %s", source, m.Target, replicate)
@@ -409,12 +409,12 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 	switch {
 	case p.isOnHost(top):
 		origin = "import=" + source
-		s.note("%s is the volume %s; the path on the host is imported at most once, and nothing is written back", source, name)
+		s.note("%s is the volume %s\n  The path on the host is imported at most once, and nothing is written back.", source, name)
 	case p.ruleOf(top).meaning == meansReplicate:
-		s.note("%s is the volume %s, which is filled from that path only once; nothing is written back", source, name)
+		s.note("%s is the volume %s\n  The volume is filled from that path only once, and nothing is written back.", source, name)
 	default:
-		s.note("%s is the volume %s at %s, which is filled from that directory only once, or from the image if that is missing; "+
-			"nothing is written back", source, name, m.Target)
+		s.note("%s is the volume %s at %s\n  The volume is filled from that directory only once, and nothing is written back.\n"+
+			"  If the directory is missing, the volume is filled from the image.", source, name, m.Target)
 	}
 
 	subpath := strings.TrimPrefix(filepath.ToSlash(m.Source[len(top):]), "/")

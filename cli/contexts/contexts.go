@@ -22,8 +22,8 @@ func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "context",
 		Short: "Name and select remote clusters",
-		Long: `A context lists the cells through which this machine reaches a cluster. Commands log in to one of them with ssh,
-and try the next if it is down. The remote user must be root, or a member of groups colloid and colloid-admin.
+		Long: `A context lists the hosts through which your machine reaches a cluster. Commands log in to one of them with ssh,
+and try the next host if that one is down. The remote user must be root, or a member of groups colloid and colloid-admin.
 
 A command uses the first of these that is set:
 
@@ -44,18 +44,18 @@ func setCommand(a *client.App) *cobra.Command {
 	var path, user string
 	command := &cobra.Command{
 		Use:   "set NAME [[USER@]HOST[:PORT]...]",
-		Short: "Create a context or replace its cells, and make it current",
-		Long: `Without hosts, takes the hosts, their cells and the root key from the cluster file. If that file has an SSH key for
-your operator key, commands log in as the user colloid-relay.
+		Short: "Create a context or replace its hosts, and make it current",
+		Long: `If you name no hosts, the command reads the hosts, their identities and the root key from the cluster file. If that
+file lists an SSH key for you, later commands log in as the user colloid-relay.
 
-With hosts, logs in to each and records what they report. From then on, commands skip a host that belongs to another
-cluster. HOST may be an alias from your ssh configuration.`,
+If you name hosts, the command logs in to each host and records its identity. Later commands skip a host that has
+joined another cluster. HOST may be an alias from your ssh configuration.`,
 		Example: "  colloid context set prod -f colloid.cluster\n  colloid context set prod root@host1 root@host2 root@host3",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			name, hosts := arguments[0], arguments[1:]
 			if a.Socket != "" || a.SSH != "" || a.Context != "" {
-				return exit.Errorf(exit.Usage, "the arguments name the cells: omit --socket, --ssh and --context")
+				return exit.Errorf(exit.Usage, "the arguments name the hosts\n  Omit --socket, --ssh and --context.")
 			}
 			if len(hosts) == 0 {
 				return setContext(a, name, func(c *client.Context) error { return takeFromFile(a, c, path, user) })
@@ -99,7 +99,7 @@ func takeFromFile(a *client.App, c *client.Context, path, user string) error {
 
 	f, err := clusterfile.Read(absolute)
 	if err != nil {
-		return exit.Errorf(exit.Usage, "%w: name the cluster file with --file, or list the hosts", err)
+		return exit.Errorf(exit.Usage, "%w\n  Name the cluster file with --file, or list the hosts.", err)
 	}
 
 	if user != "" {

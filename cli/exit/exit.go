@@ -27,13 +27,13 @@ const (
 const Help = `Exit statuses of every command:
 
     0  success
-    1  the command failed, or the cell, workload, key or version was not found
+    1  the command failed, or the host, workload, key or version was not found
     2  invalid arguments or an invalid file (nothing was written)
     3  status, releases status, --wait: a conflict, failed release or critical alarm needs attention
     4  the daemon is unreachable
-    5  the key has concurrent values, or changed since it was read
+    5  conflict: the workload or key was changed concurrently
     6  --wait: the release works, but a route gets no certificate until its DNS records exist
-   78  the cell's configuration or state directory is unusable; an init system should not restart it
+   78  the host's configuration or state directory is unusable; an init system should not restart it
   125  run: the job could not run; otherwise run exits with the job's code
   130  interrupted by Ctrl-C or SIGTERM
 `
@@ -49,10 +49,23 @@ func (f *Error) Error() string { return strings.Join(f.Lines, "\n") }
 
 func (f *Error) Unwrap() error { return f.Cause }
 
-// Errorf returns a one-line failure.
+// Errorf returns a failure with one message, whose remedy follows [output.Detail]. The remedy of an error among the
+// arguments moves to the end, so that it does not interrupt the cause.
 func Errorf(code int, format string, arguments ...any) error {
 	err := fmt.Errorf(format, arguments...)
-	return &Error{Code: code, Lines: []string{output.Printable(err.Error())}, Cause: err}
+	text := err.Error()
+
+	for _, argument := range arguments {
+		cause, isError := argument.(error)
+		if !isError {
+			continue
+		}
+		if _, remedy, found := strings.Cut(cause.Error(), output.Detail); found {
+			text = strings.Replace(text, output.Detail+remedy, "", 1) + output.Detail + remedy
+		}
+	}
+
+	return &Error{Code: code, Lines: []string{output.Message(text)}, Cause: err}
 }
 
 // WithLine adds a line to the message of an error, and keeps its exit status.
@@ -64,9 +77,22 @@ func WithLine(err error, line string) error {
 	return &Error{Code: failure.Code, Lines: append(slices.Clone(failure.Lines), line), Cause: err}
 }
 
+// Wrap puts the operation that has failed before the message of an error, and keeps its exit status. It returns nil for nil.
+func Wrap(operation string, err error) error {
+	if err == nil {
+		return nil
+	}
+
+	failure, hasStatus := errors.AsType[*Error](err)
+	if !hasStatus {
+		return Errorf(Failed, "%s: %w", operation, err)
+	}
+	return &Error{Code: failure.Code, Lines: []string{output.Printable(operation) + ": " + err.Error()}, Cause: err}
+}
+
 // ErrNotLinux is the failure of a command that acts on the local host, on a system that cannot run a cell.
-var ErrNotLinux = Errorf(Usage, "this command acts on the local cell, and cells run only on Linux: run it on a host, "+
-	"or see `colloid --help`")
+var ErrNotLinux = Errorf(Usage, "this command acts on the machine that runs it, and Colloid's hosts run only on Linux\n"+
+	"  Run the command on a host. To manage a cluster from this machine, see `colloid --help`.")
 
 // Silent returns a failure that sets the exit status and prints nothing.
 func Silent(code int) error { return &Error{Code: code} }
@@ -85,7 +111,10 @@ func Report(w io.Writer, err error) int {
 
 	for _, line := range f.Lines {
 		for single := range strings.Lines(line) {
-			fmt.Fprintf(w, "colloid: %s\n", output.Printable(strings.TrimRight(single, "\n")))
+			if !output.IsDetail(single) {
+				single = "colloid: " + single
+			}
+			fmt.Fprintln(w, output.Printable(strings.TrimRight(single, "\n")))
 		}
 	}
 

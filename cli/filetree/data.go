@@ -63,7 +63,7 @@ func (d *Data) List() (entries []Entry, err error) {
 		case err != nil || entry.Type() == fs.ModeSocket:
 			return err
 		case entry.Type()&fs.ModeDevice != 0:
-			return fmt.Errorf("%s is a device node, which a volume cannot hold", path)
+			return fmt.Errorf("%s is a device node, which a volume cannot store", path)
 		case path != d.Root && entry.IsDir() && isGit(entry.Name()) && Contains(d.ownRepository(), path):
 			return fs.SkipDir
 		}

@@ -31,7 +31,7 @@ func read(source, target string, hidden []string) ([]workload.File, error) {
 // Check returns an error unless a file can be sent, given the number and the size of those before it.
 func Check(name string, info fs.FileInfo, files int, bytes int64) error {
 	if info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0 {
-		return fmt.Errorf("%s is not a regular file, so it cannot be sent to other cells; remove the mount", name)
+		return fmt.Errorf("%s is not a regular file, so it cannot be sent to the hosts; remove the mount", name)
 	}
 
 	isTooLarge := info.Size() > workload.FileSizeMax || bytes+info.Size() > workload.EnvironmentSizeMax

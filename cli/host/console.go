@@ -35,7 +35,7 @@ func MetricsCommand(a *client.App) *cobra.Command {
 	return serverCommand(a, "127.0.0.1:12481", &cobra.Command{
 		Use:   "metrics",
 		Short: "Serve Prometheus metrics",
-		Long: `Serves metrics at /metrics until interrupted, without authentication. Run it on every cell: each reports the
+		Long: `Serves metrics at /metrics until interrupted, without authentication. Run it on every host: each reports the
 state of the whole cluster, but only its own alarms, traffic and instance usage.`,
 		Example:     "  colloid cluster metrics --listen :12481",
 		Annotations: client.Properties{Scope: client.ScopeHost, Streams: true}.Annotations(),

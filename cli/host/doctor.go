@@ -71,9 +71,9 @@ func DoctorCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:   "doctor",
-		Short: "Check that this host can run a cell",
+		Short: "Check that this host can run Colloid",
 		Long: `Checks kernel features, cgroups, the firewall, the MTU, the mesh port, disk space, the configuration and the policy
-files, and prints a fix for each finding. It changes nothing and needs no running cell. Run it as root to include
+files, and prints a fix for each finding. It changes nothing and works while Colloid is stopped. Run it as root to include
 the firewall. The exit status is 3 if a check fails; warnings do not affect it.`,
 		Example:     "  sudo colloid doctor",
 		Args:        cobra.NoArgs,

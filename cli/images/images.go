@@ -27,9 +27,11 @@ func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "images",
 		Short: "Manage container images and Wasm modules, and log in to registries",
-		Long: `Except for login, logout and outdated, these commands affect only one cell: the local one, or the one that the context
-or --ssh selects. Cells pull the images they need automatically; use these commands to work without a registry, to
-prefetch images or to free disk space.`,
+		Long: `Hosts pull the images that they need automatically. Use these commands to work without a registry, to fetch images
+in advance, or to free disk space.
+
+Except for login, logout and outdated, each command affects only one host: this machine, or the host that the
+context or --ssh selects.`,
 		Example: "  colloid images ls\n  colloid images pull nginx:1.27",
 		Args:    cobra.NoArgs,
 	}
@@ -135,7 +137,8 @@ func confirmLoad(ctx context.Context, s *client.Session, file *os.File, images [
 		}
 	}
 
-	return exit.Errorf(exit.Failed, "no other host confirms the digests that %s reports: use --ssh to choose a host that you trust", s.Path)
+	return exit.Errorf(exit.Failed, "no other host confirms the digests that %s reports\n"+
+		"  Use --ssh to choose a host that you trust.", s.Path)
 }
 
 func imageLoad(a *client.App) *cobra.Command {
@@ -144,7 +147,7 @@ func imageLoad(a *client.App) *cobra.Command {
 		Use:   "load FILE",
 		Short: "Load images, a Wasm module or an executable from a file",
 		Long: `FILE is an OCI layout tarball, a "docker save" archive, a WebAssembly module or an ELF executable. Prints the
-digest of each. Other cells fetch them from this one. Workloads refer to an image as NAME@sha256:DIGEST, and to a
+digest of each. Other hosts fetch them from this one. Workloads refer to an image as NAME@sha256:DIGEST, and to a
 module or executable by its sha256. An executable runs only on hosts whose policy lists that digest.
 FILE may be - for standard input.`,
 		Example: "  colloid images load web.tar\n  docker save web | colloid images load -",
@@ -189,7 +192,7 @@ func openArchive(a *client.App, name string) (file *os.File, closeFile func(), e
 	}
 	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
 		file.Close()
-		return nil, nil, exit.Errorf(exit.Usage, "%s is not a regular file: use - to read from a pipe", name)
+		return nil, nil, exit.Errorf(exit.Usage, "%s is not a regular file\n  Use - to read from a pipe.", name)
 	}
 
 	return file, func() { file.Close() }, nil
@@ -199,7 +202,7 @@ func openArchive(a *client.App, name string) (file *os.File, closeFile func(), e
 func spool(fill func(io.Writer) error) (file *os.File, remove func(), err error) {
 	file, err = os.CreateTemp("", "colloid-image-")
 	if err != nil {
-		return nil, nil, exit.Errorf(exit.Failed, "%w: set TMPDIR to a writable directory", err)
+		return nil, nil, exit.Errorf(exit.Failed, "%w\n  Set TMPDIR to a writable directory.", err)
 	}
 
 	// Unlinking the file now leaves nothing behind after an interrupt. Windows refuses that while it is open.
@@ -415,7 +418,7 @@ func resolveLoaded(ctx context.Context, a *client.App, name, expected string) (*
 	request := operator.Request{Operation: operator.OperationResolve, Reference: name, LoadedOnly: true, Blobs: []string{expected}}
 	err := AskRunnerd(ctx, a, request, nil, func(r operator.Reply) { local = cmp.Or(r.Resolved, local) })
 	if err == nil && (local == nil || !local.Loaded) {
-		err = exit.Errorf(exit.Failed, "no image %s was loaded on the cell", name)
+		err = exit.Errorf(exit.Failed, "no image %s was loaded on the host", name)
 	}
 	return local, err
 }

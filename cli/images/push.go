@@ -41,12 +41,13 @@ func imagePush(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "push IMAGE...",
 		Short: "Send images from a local Docker, Podman or Buildah to the cluster",
-		Long: `Sends each image to one cell, without the layers that earlier pushes have left there, and prints its digest. No
-registry is involved: once a workload uses the image, three cells keep it, and backups include it.
+		Long: `Sends each image to one host, and prints its digest. Layers that the host has from earlier pushes are skipped. You
+need no registry: once a workload uses the image, three hosts keep a copy, and backups include it. The image must be
+built for the host's architecture.
 
-This machine remembers the name. "colloid apply" takes the image for a workload that is new or whose image line has
-changed, unless its Compose project already uses that name. "colloid apply --pull" takes it for all of them.
-The image must be built for the cell's architecture.`,
+Your machine remembers which image you pushed under each name. To deploy that image to every workload that uses the
+name, run "colloid apply --pull". Without --pull, only new workloads and those with a changed image line get it, and
+only if their Compose project does not use that name yet.`,
 		Example: "  colloid images push web:1.4",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(command *cobra.Command, names []string) error {
@@ -80,7 +81,7 @@ func Push(ctx context.Context, a *client.App, candidates []builder.Builder, loca
 
 	directory, err := os.MkdirTemp("", "colloid-push-")
 	if err != nil {
-		return nil, exit.Errorf(exit.Failed, "%w: set TMPDIR to a writable directory", err)
+		return nil, exit.Errorf(exit.Failed, "%w\n  Set TMPDIR to a writable directory.", err)
 	}
 	defer os.RemoveAll(directory)
 	// The directory is large, so an interrupt must wait for its removal.
@@ -124,7 +125,7 @@ func resolvePushed(ctx context.Context, a *client.App, name, digest string) (*op
 		return nil, err
 	}
 	if loaded.Digest != digest {
-		return nil, exit.Errorf(exit.Conflict, "another image was pushed as %s at the same time: repeat the command", name)
+		return nil, exit.Errorf(exit.Conflict, "another image was pushed as %s at the same time\n  Repeat the command.", name)
 	}
 
 	return loaded, nil

@@ -34,10 +34,11 @@ directory, SOURCE is copied into it. Existing files are replaced; a device or pi
 In the replica, files are read and written as the workload's user. The copies belong to the user who writes them.
 With --archive they keep their numeric owner and group, which usually needs root on the receiving side.
 
-If anything cannot be delivered, the rest is copied and the exit status is 1. That applies to owners that --archive
-cannot set, to a directory with several owners without --archive, and inside a directory to sockets, pipes, devices,
-hard links and links that point outside it. Setuid, setgid and sticky bits, ACLs and extended attributes are never
-copied, because they could grant privileges on the other side. Holes in files are filled with zeros.
+If something cannot be copied, the command copies the rest and exits with status 1. Inside a directory, it cannot
+copy sockets, pipes, devices, hard links, or links that point outside the directory. The status is also 1 if
+--archive cannot set an owner, or if a directory has several owners and you omit --archive. Setuid, setgid and
+sticky bits, ACLs and extended attributes are never copied, because they could grant privileges on the other side.
+Holes in files are filled with zeros.
 
 SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "colloid exec".`,
 		Example:     "  colloid cp web/0:/etc/nginx nginx-of-web\n  colloid cp fix.conf web/0:/etc/nginx/conf.d",

@@ -34,9 +34,9 @@ func ExecCommand(a *client.App) *cobra.Command {
 		Use:               "exec WORKLOAD/INDEX -- COMMAND [ARGUMENT...]",
 		ValidArgsFunction: a.CompleteFirst(client.ReplicaNames),
 		Short:             "Run a command in a replica",
-		Long: `Runs a command in a replica on any cell, with the replica's user, cgroup and namespaces. Select the replica with
-WORKLOAD/INDEX, as numbered by "colloid status", or with WORKLOAD@CELL. Host policy must allow exec and list your
-key; see "colloid help operator". Use -it for an interactive shell.
+		Long: `Runs a command in a replica on any host, with the replica's user, cgroup and namespaces. Select the replica with
+WORKLOAD/INDEX, as numbered by "colloid ps", or with WORKLOAD@CELL. Host policy must allow exec and list your
+key; see "colloid trust operator". Use -it for an interactive shell.
 
 Signals are forwarded to the command. A second INT, TERM, HUP or QUIT closes the connection and kills it.
 
@@ -302,7 +302,7 @@ func (x *execution) exchange(ctx context.Context) error {
 		case kind == attach.KindExit:
 			return x.exited(payload)
 		default:
-			return exit.Errorf(exitLost, "%s: cannot decode the host's reply: check that the cells run the same version", x.name)
+			return exit.Errorf(exitLost, "%s: cannot decode the host's reply\n  Check that the hosts run the same version.", x.name)
 		}
 	}
 }

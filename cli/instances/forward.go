@@ -60,7 +60,7 @@ func PortForwardCommand(a *client.App) *cobra.Command {
 		Long: `Listens on 127.0.0.1 until interrupted, and forwards each connection to a port on the replica's loopback address. The
 port need not be published. LOCAL defaults to PORT, and 0 picks a free one. Every user of this machine can connect.
 
-Host policy must allow access, as for "colloid exec". A cell serves at most 64 such connections and commands at a time.`,
+Host policy must allow access, as for "colloid exec". A host serves at most 64 such connections and commands at a time.`,
 		Example:     "  colloid port-forward shop-db 5432\n  colloid port-forward web/1 8080:80",
 		Args:        cobra.MinimumNArgs(2),
 		Annotations: client.Properties{Streams: true}.Annotations(),
@@ -108,7 +108,7 @@ func forwardPorts(ctx context.Context, a *client.App, name string, ports []strin
 
 		listener, err := relay.ListenLoopback(fmt.Sprint("127.0.0.1:", local))
 		if err != nil {
-			return exit.Errorf(exit.Failed, "%w: choose another local port, as in 0:%d", err, remote)
+			return exit.Errorf(exit.Failed, "%w\n  Choose another local port, as in 0:%d.", err, remote)
 		}
 		defer listener.Close()
 

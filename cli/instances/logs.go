@@ -40,12 +40,12 @@ func LogsCommand(a *client.App) *cobra.Command {
 		ValidArgsFunction: a.CompleteFirst(client.WorkloadAndReplicaNames),
 		Short:             "Print the logs of a workload or a project",
 		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
-WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one cell.
-Each instance keeps up to 260 MiB of output. With --since or --until, and no INDEX, the output also has the
-instances that were replaced or removed. Each cell keeps logs for a week, unless its disk is tight.
+WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one host.
+Each instance keeps up to 260 MiB of output. With --since or --until, and no INDEX, the output also includes the
+instances that were replaced or removed. Each host keeps logs for a week, unless it runs low on disk space.
 
 --follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
-the log of any replica or cell is unavailable, and names it.`,
+the log of any replica or host is unavailable, and names it.`,
 		Example:     "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
 		Args:        cobra.ExactArgs(1),
 		Annotations: client.Properties{Streams: true}.Annotations(),
@@ -85,7 +85,7 @@ the log of any replica or cell is unavailable, and names it.`,
 	}
 
 	flags := command.Flags()
-	flags.BoolVar(&f.previous, "previous", false, "show the last removed instance on each cell, such as a failed update")
+	flags.BoolVar(&f.previous, "previous", false, "show the last removed instance on each host, such as a failed update")
 	flags.BoolVarP(&f.Follow, "follow", "f", false, "stream new output")
 	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
 	flags.IntVar(&f.Tail, "tail", -1, "number of recent lines to show per replica (-1 for all)")
@@ -194,7 +194,7 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 		return err
 	}
 	if len(replicas) == 0 && !f.Follow && !f.history {
-		return exit.Errorf(exit.Failed, "%s has no instances yet: see `%s`", f.name, cmdline.Format("colloid explain %s", f.name))
+		return exit.Errorf(exit.Failed, "%s has no instances yet\n  See `%s`.", f.name, cmdline.Format("colloid explain %s", f.name))
 	}
 
 	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1 && !f.history

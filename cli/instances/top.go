@@ -34,8 +34,8 @@ func TopCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "top [WORKLOAD]",
 		ValidArgsFunction: a.CompleteFirst(client.WorkloadNames),
-		Short:             "Show live resource usage of cells and workloads",
-		Long: `Shows CPU, memory, network traffic and restarts for each cell and replica. Network traffic is available only for
+		Short:             "Show live resource usage of hosts and workloads",
+		Long: `Shows CPU, memory, network traffic and restarts for each host and replica. Network traffic is available only for
 replicas with their own network. On a terminal the display refreshes until interrupted. Otherwise, or with --once
 or -o json, the command samples for one second and prints the result.`,
 		Example:     "  colloid top\n  colloid top web --once",

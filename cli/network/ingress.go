@@ -23,9 +23,10 @@ func IngressCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "ingress",
 		Short: "List HTTP routes, their endpoints and certificates",
-		Long: `Lists the edges, and each route as each edge sees it: the states of its endpoints, the expiry of its certificate,
-and the CA's last error. An endpoint is pending, routing, draining or ejected.
-The routes *:80 and *:443 lead to your own proxy, which gets the host names that have no other route.`,
+		Long: `An edge is a host that accepts HTTP requests for your sites. This command lists the edges, and each route as each
+edge sees it: the states of its endpoints, the expiry of its certificate, and the CA's last error. An endpoint is
+pending, routing, draining or ejected. The routes *:80 and *:443 lead to your own proxy, which gets the host names
+that have no other route.`,
 		Example: "  colloid network ingress",
 		Args:    cobra.NoArgs,
 		RunE: withIngress(a, func(_ *client.Session, status *api.Status) error {
@@ -60,7 +61,7 @@ func ingressRenewCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "renew",
 		Short: "Replace certificates and their keys now",
-		Long: `Replaces every ACME certificate and its key, for instance after a cell was stolen. Ordinary renewal is automatic.
+		Long: `Replaces every ACME certificate and its key, for instance after a host was stolen. Ordinary renewal is automatic.
 The old certificates are served until the new ones arrive, and are not revoked. Mind your CA's rate limits.`,
 		Example: "  colloid network ingress renew\n  colloid network ingress renew --ca",
 		Args:    cobra.NoArgs,
@@ -111,7 +112,7 @@ func printIngress(w io.Writer, status *api.Status) error {
 
 	var notes []string
 	if len(status.Ingress.Edges) == 0 {
-		notes = append(notes, "No cell is an edge. Run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`.")
+		notes = append(notes, "No host is an edge. Run `colloid cluster policy add edged 'listen http :80' 'listen https :443'`.")
 	}
 
 	t := output.NewTable(w, "EDGE", "STATE", "HTTP", "HTTPS")

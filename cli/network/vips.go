@@ -27,10 +27,10 @@ func VipsCommand(a *client.App) *cobra.Command {
 	var cells bool
 	command := &cobra.Command{
 		Use:   "vips",
-		Short: "List VIPs with their owners and backends",
-		Long: `Lists each VIP with the gateway that announces it, the number of usable gateways, and its ready backends.
-The counts are the owner's, since its bpfd started: packets and bytes from clients for each port, and dropped
-packets for each address.`,
+		Short: "List virtual IP addresses (VIPs) with their gateways and backends",
+		Long: `Lists each VIP with the gateway that announces it, the number of usable gateways, and its ready backends. The
+counters come from the announcing gateway, and start again when its bpfd restarts. They show packets and bytes from
+clients for each port, and dropped packets for each address.`,
 		Example: "  colloid network vips\n  colloid network vips --cells",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -59,7 +59,7 @@ packets for each address.`,
 		},
 	}
 
-	command.Flags().BoolVar(&cells, "cells", false, "show the traffic to the backends on each cell")
+	command.Flags().BoolVar(&cells, "cells", false, "show the traffic to the backends on each host")
 	format.Register(command, vipsDocument{})
 	return command
 }

@@ -175,7 +175,7 @@ func Printable(text string) string {
 		}
 
 		return r
-	}, text)
+	}, joinDetails(text))
 }
 
 // SafeSprintf is like fmt.Sprintf but replaces control characters. It keeps newlines only if format contains one.
@@ -183,6 +183,9 @@ func SafeSprintf(format string, arguments ...any) string {
 	text := fmt.Sprintf(format, arguments...)
 	if !strings.Contains(format, "\n") {
 		return Printable(text)
+	}
+	if strings.Count(format, "\n") == strings.Count(format, Detail) {
+		return Message(text)
 	}
 
 	lines := strings.Split(text, "\n")

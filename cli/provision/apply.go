@@ -16,7 +16,8 @@ func DiffCommand(a *client.App) *cobra.Command {
 		Use:   "diff",
 		Short: "Show how the hosts differ from the cluster file",
 		Long: `Logs in to every host and shows what "colloid cluster apply" would change. It exits with status 1 if there is a
-difference, or if a host cannot be checked. It sends no secret, so a policy that gains one is checked only by apply.`,
+difference, or if a host cannot be checked. The command sends no secrets, so the hosts cannot validate a policy that
+contains a new secret until you apply it.`,
 		Example: "  colloid cluster diff",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
@@ -46,11 +47,14 @@ func ApplyCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "apply",
 		Short: "Make the hosts match the cluster file",
-		Long: `Sets up the hosts that are new in the cluster file, and gives all of them its policy, labels and operators. It refuses
-a file that lacks a change which the hosts already have. A new host or address, and removing a host, an operator, or a policy line
-that was written by hand, need confirmation. A removed host first moves its work to the others; a dead one is forgotten.
+		Long: `Sets up the hosts that are new in the cluster file, and applies the file's policy, labels and operators to all
+hosts. The command refuses a file that is older than the one last applied.
 
-If a host is down, the command changes the others and fails. It is safe to interrupt and to repeat.`,
+It asks for confirmation before it uses a new host or address. It also asks before it removes a host, an operator,
+or a policy line that was written by hand. A host that you remove first moves its workloads to the other hosts. If
+that host is dead, the cluster forgets it.
+
+If a host is down, the command changes the other hosts and then fails. It is safe to interrupt and to repeat.`,
 		Example: "  colloid cluster apply",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {

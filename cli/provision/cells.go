@@ -19,15 +19,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const setupHelp = `The user must be root, or able to use sudo without a password. The command checks the hosts, shows what it will
-install and add to their policy, and asks if it runs on a terminal. It is safe to interrupt and to repeat.
+const setupHelp = `The SSH user must be root, or able to use sudo without a password. The command checks each host and shows what it
+will change there. On a terminal, it then asks for confirmation. It is safe to interrupt and to repeat.
 
-By default, host policy grants HTTP and HTTPS ingress on ports 80 and 443, exec and cp for admins, and synchronous
-volumes. The --no flags withhold a grant; "colloid cluster policy rm" revokes one. With synchronous volumes, the host's
-kernel mounts ext4 images that other hosts have written.
+By default, a host serves HTTP and HTTPS on ports 80 and 443, lets admins use exec and cp, and stores synchronous
+volumes. The --no flags turn these off; to turn one off later, use "colloid cluster policy rm". With synchronous
+volumes, the host's kernel mounts ext4 images that other hosts have written.
 
-Without --packages, the packages come from $COLLOID_PACKAGES, from where the context's came from, or from the directory
-dist beside this binary's directory bin.`
+Without --packages, the command looks for Colloid's packages in $COLLOID_PACKAGES, then where this context last
+found them, and then in ../dist, relative to the colloid binary.`
 
 // registerSetUp adds the flags of a command that sets up hosts.
 func (o *options) registerSetUp(command *cobra.Command) {
@@ -93,10 +93,12 @@ func InitCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "init [USER@]HOST[:PORT]",
 		Short: "Set up the first host of a cluster over SSH",
-		Long: `Installs Colloid on a host, starts its cell, and makes it the current context. Add more hosts with
-"colloid cells add". The cluster accepts only signed changes; the keys are created on this machine and stay there.
+		Long: `Installs Colloid on a host, and creates a cluster with that host as its only member. The cluster becomes the current
+context, so later commands act on it. Add more hosts with "colloid cells add".
 
-It writes the cluster file, colloid.cluster or NAME.cluster, to the working directory. Keep that in version control.
+The cluster accepts only signed changes. The command creates the signing keys on your machine, and they stay there.
+It also writes the cluster file, colloid.cluster or NAME.cluster, to the working directory. That file lists the
+hosts and their settings, so keep it in version control.
 
 ` + setupHelp,
 		Example: "  colloid init root@host1\n  colloid init admin@host1 --name staging --packages dist --no-ingress",
@@ -120,7 +122,10 @@ It writes the cluster file, colloid.cluster or NAME.cluster, to the working dire
 				return err
 			}
 
-			a.Data("%s is ready, the current context is %s, and the cluster file is %s", destinations[0], name, c.path)
+			a.Data("%s is ready. The current context is now %s.\n"+
+				"The cluster file is %s. Keep it in version control.\n"+
+				"Next, add hosts with `colloid cells add USER@HOST`, or deploy a project with `colloid apply`.",
+				destinations[0], name, c.path)
 			return a.UpdateContexts(func(contexts *client.Contexts) error {
 				contexts.Current = name
 				return nil
@@ -137,7 +142,8 @@ It writes the cluster file, colloid.cluster or NAME.cluster, to the working dire
 // contextNamed returns the saved context with a name, or a new one.
 func contextNamed(a *client.App, name string) (*client.Context, error) {
 	if a.Socket != "" || a.SSH != "" || a.Context != "" {
-		return nil, exit.Errorf(exit.Usage, "this command creates a context: name it with --name, and omit --socket, --ssh and --context")
+		return nil, exit.Errorf(exit.Usage, "this command creates a context\n"+
+			"  Name it with --name, and omit --socket, --ssh and --context.")
 	}
 	if err := client.CheckContextName(name); err != nil {
 		return nil, err
@@ -154,8 +160,9 @@ func contextNamed(a *client.App, name string) (*client.Context, error) {
 func openFirst(ctx context.Context, a *client.App, o options, target *client.Context, first ssh.Destination, w withheld,
 ) (*change, error) {
 	path := target.ClusterFilePath()
-	taken := exit.Errorf(exit.Usage, "context %s or %s names another cluster: join that with `colloid cells add`, bring it "+
-		"back with `colloid cluster rebuild`, or choose another --name", target.Name, path)
+	taken := exit.Errorf(exit.Usage, "context %s or the file %s already belongs to another cluster\n"+
+		"  To add a host to that cluster, use `colloid cells add`. If its hosts are lost, use `colloid cluster rebuild`.\n"+
+		"  To create a second cluster, choose another --name.", target.Name, path)
 
 	f, err := clusterfile.Read(path)
 	switch {
@@ -187,11 +194,12 @@ func (c *change) applyFor(ctx context.Context, destinations []ssh.Destination) e
 			continue
 		}
 
-		reason := fmt.Errorf("the cell of %s is not running: start it, or see `colloid cells replace`", destination)
+		reason := fmt.Errorf("Colloid is not running on %s\n"+
+			"  Start it there with `systemctl start colloid.target`. If the host is lost, use `colloid cells replace`.", destination)
 		if c.hosts[entry] != nil {
 			reason = cmp.Or(c.whyOutOfReach(entry), reason)
 		}
-		return unchanged(reason.Error(), "if all hosts are lost, see `colloid cluster rebuild`")
+		return unchanged(reason.Error(), "  If all hosts are lost, use `colloid cluster rebuild`.")
 	}
 
 	c.named, c.toleratesMissed = destinations, true
@@ -205,8 +213,8 @@ func AddCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "add [USER@]HOST[:PORT]...",
 		Short: "Set up hosts over SSH and join them to the cluster",
-		Long: `Adds each host to the cluster file and the context, installs Colloid on it, and joins and admits its cell. The hosts
-get the policy that the file has for all hosts.
+		Long: `Installs Colloid on each host, and adds the host to the cluster, the cluster file and the context. The new hosts get
+the policy that the cluster file sets for all hosts.
 
 ` + setupHelp,
 		Example: "  colloid cells add root@host2 root@host3",
@@ -298,7 +306,8 @@ func (c *change) readdress(ctx context.Context, to ssh.Destination, old string) 
 		return "public_address " + address.String()
 	}
 
-	c.app.Talk("warning: %s does not inherit %q: give it its own with `colloid cluster policy add --host`", to, old)
+	c.app.Talk("warning: %s does not inherit %q, because that setting belongs to one host\n"+
+		"  Set the new host's own value with `colloid cluster policy add --host`.", to, old)
 	return ""
 }
 
@@ -311,8 +320,9 @@ func ReplaceCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "replace OLD-HOST [[USER@]NEW-HOST[:PORT]]",
 		Short: "Set up a host in place of a dead or revoked one",
-		Long: `Forgets the cell of OLD-HOST, and sets up NEW-HOST with its labels and policy, as "colloid cells add" would. Without
-NEW-HOST, the new machine is at the old destination. It is safe to interrupt and to repeat.
+		Long: `Removes OLD-HOST from the cluster, and sets up NEW-HOST with the same labels and policy, as "colloid cells add"
+would. Without NEW-HOST, the command expects the new machine at the old SSH address. It is safe to interrupt and to
+repeat.
 
 If the old machine or its disk may be in other hands, run "colloid cells revoke" first.`,
 		Example: "  colloid cells replace host2\n  colloid cells replace host2 root@host4",
@@ -334,7 +344,7 @@ If the old machine or its disk may be in other hands, run "colloid cells revoke"
 			}
 
 			// A context refuses a cell that it does not know, so other operators would lose one host with each replacement.
-			a.Talk("commit %s, and have the other operators run `colloid context set` again: they cannot use %s until then", c.path, next)
+			a.Talk("Commit %s, and have the other operators run `colloid context set` again. They cannot use %s until then.", c.path, next)
 			return nil
 		},
 	}
@@ -347,19 +357,20 @@ func (c *change) replaceHost(ctx context.Context, old, next ssh.Destination) err
 	entry, successor := c.file.Host(old), c.file.Host(next)
 	switch {
 	case entry == nil && successor == nil:
-		return exit.Errorf(exit.Usage, "%s has no host %s: add the new one with `colloid cells add`", c.path, old)
+		return exit.Errorf(exit.Usage, "%s has no host %s\n  Add the new one with `colloid cells add`.", c.path, old)
 	case entry == nil, entry == successor && c.runsItsCell(entry): // an earlier run has come this far
 		return c.applyAndAnnounce(ctx, successor.Destination)
 	case successor != nil && successor != entry:
 		return exit.Errorf(exit.Usage, "%s is already in the cluster file", next)
 	case c.runsItsCell(entry):
-		return unchanged(fmt.Sprintf("%s is running: add the new host, and then use `colloid cells leave`", old))
+		return unchanged(fmt.Sprintf("%s is running, so it cannot be replaced\n"+
+			"  Add the new host with `colloid cells add`, and then run `colloid cells leave` on the old host.", old))
 	case c.seed == nil:
-		return unchanged(c.seedErr.Error(), "if all hosts are lost, see `colloid cluster rebuild`")
+		return unchanged(c.seedErr.Error(), "  If all hosts are lost, use `colloid cluster rebuild`.")
 	case !c.knowsMembers():
 		return unchanged(c.seed.disagreement.Error())
 	case entry == successor && entry.Cell != "" && !c.hasDeparted(entry) && !c.wasReinstalled(entry):
-		return unchanged(fmt.Sprintf("no new machine answers at %s: reinstall it, or name another", old))
+		return unchanged(fmt.Sprintf("no new machine answers at %s\n  Reinstall that machine, or name another host.", old))
 	}
 
 	if cell := entry.Cell; cell != "" && !c.hasDeparted(entry) {

@@ -77,14 +77,14 @@ func newChange(a *client.App, o options, target *client.Context, f *clusterfile.
 func selectedContext(a *client.App) (*client.Context, error) {
 	target, err := a.Target()
 	if err == nil && (target == nil || target.Name == "") {
-		err = exit.Errorf(exit.Usage, "this command needs a context, and not --ssh or a local cell: see `colloid context set`")
+		err = exit.Errorf(exit.Usage, "this command needs a context, and not --ssh or a local cell\n  Set up the context with `colloid context set`.")
 	}
 	return target, err
 }
 
 func errNoFile(target *client.Context) error {
-	return exit.Errorf(exit.Usage, "this command needs the cluster file, and %s does not exist: name yours with `%s`, "+
-		"or rebuild it from the hosts with `colloid cluster pull`",
+	return exit.Errorf(exit.Usage, "this command needs the cluster file, and %s does not exist\n"+
+		"  Name yours with `%s`, or rebuild it from the hosts with `colloid cluster pull`.",
 		target.ClusterFilePath(), cmdline.Format("colloid context set %s --file FILE", target.Name))
 }
 
@@ -100,7 +100,8 @@ func checkWorkingCopy(a *client.App, target *client.Context) error {
 	recorded, _ := filetree.ReadAlike(path) // the caller reports a failure
 	text, _ := filetree.ReadAlike(nearby)   // usually there is none
 	if bytes.Contains(text, []byte(target.Cluster)) && len(text) > 0 && !bytes.Equal(text, recorded) {
-		return exit.Errorf(exit.Usage, "context %s uses %s, and the copy in this directory differs: run the command there, or switch with `%s`",
+		return exit.Errorf(exit.Usage, "context %s uses %s, and the copy in this directory differs\n"+
+			"  Run the command there, or switch with `%s`.",
 			target.Name, path, cmdline.Format("colloid context set %s --file %s", target.Name, filepath.Base(path)))
 	}
 
@@ -127,9 +128,11 @@ func openChange(ctx context.Context, a *client.App, o options) (*change, error) 
 	case err != nil:
 		return nil, &exit.Error{Code: exit.Usage, Lines: strings.Split(err.Error(), "\n")}
 	case f.Cluster != target.Cluster:
-		return nil, exit.Errorf(exit.Usage, "%s describes another cluster than context %s: see `colloid context set`", path, target.Name)
+		return nil, exit.Errorf(exit.Usage, "%s describes another cluster than context %s\n"+
+			"  Set up the context with `colloid context set`.", path, target.Name)
 	case f.Root.IsZero() && !target.Root.IsZero():
-		return nil, exit.Errorf(exit.Usage, "the cluster requires signatures, but %s has no root key: run `colloid cluster pull`", path)
+		return nil, exit.Errorf(exit.Usage, "the cluster requires signatures, but %s has no root key\n"+
+			"  Run `colloid cluster pull`.", path)
 	}
 
 	c := newChange(a, o, target, f, path)
@@ -154,7 +157,7 @@ func (c *change) survey(ctx context.Context) error {
 		if !c.file.Revision.Includes(theirs.Revision) {
 			return &exit.Error{Code: exit.Conflict, Lines: []string{
 				fmt.Sprintf("%s is outdated: it lacks revision %d, which %s has", c.path, theirs.Revision.Number, h.destination),
-				"update it from version control or with `colloid cluster pull`, and repeat the command",
+				"  Update the file from version control or with `colloid cluster pull`, and repeat the command.",
 			}}
 		}
 		if theirs.Revision.Number > c.applied.Revision.Number && c.isKnown(entry) {
@@ -282,7 +285,7 @@ func (c *change) reportMissed() error {
 		return nil
 	}
 
-	lines := append(c.missed, "when that is corrected, run `colloid cluster apply`")
+	lines := append(c.missed, "  When that is corrected, run `colloid cluster apply`.")
 	if !c.toleratesMissed {
 		return &exit.Error{Code: exit.Failed, Lines: lines}
 	}

@@ -148,7 +148,7 @@ func (f *file) remove(selected func(statement) bool) error {
 
 		own := linesOf(s, lines[parsed.Line-1:])
 		if own == nil {
-			return fmt.Errorf("%s:%d: the statement shares a line with another: edit the file on the host", f.path(), parsed.Line)
+			return fmt.Errorf("%s:%d: the statement shares a line with another\n  Edit the file on the host.", f.path(), parsed.Line)
 		}
 
 		clear(own)
@@ -344,7 +344,7 @@ func editAll(ctx context.Context, a *client.App, c consent, name string, edit fu
 
 	for _, f := range changed {
 		if err := f.write(ctx); err != nil {
-			return exit.Errorf(exit.Failed, "%w; repeat the command to change the remaining hosts", err)
+			return exit.Errorf(exit.Failed, "%w\n  Repeat the command to change the remaining hosts.", err)
 		}
 		f.machine.say("wrote %s", f.path())
 	}
@@ -357,7 +357,7 @@ func missed(unreachable []string) error {
 	if len(unreachable) == 0 {
 		return nil
 	}
-	return &exit.Error{Code: exit.Failed, Lines: append(unreachable, "repeat the command when these hosts are back")}
+	return &exit.Error{Code: exit.Failed, Lines: append(unreachable, "  Repeat the command when these hosts are back.")}
 }
 
 // openAll reads one file from every selected host that is reachable, and returns a message for each of the others.

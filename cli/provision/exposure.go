@@ -40,7 +40,7 @@ func describeExposure(specs map[string]*workload.Spec) []string {
 		return nil
 	}
 
-	lines := []string{"give it the secrets of all workloads, and let it store their volumes unencrypted"}
+	lines := []string{"give this host the secrets of all workloads, and let it store their volumes unencrypted"}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		var open []string
 		for _, port := range specs[key].Ports {

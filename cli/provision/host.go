@@ -229,7 +229,7 @@ func (h *plannedHost) provideRestic(ctx context.Context) error {
 
 	h.say("installing restic")
 	if _, err := h.run(ctx, nil, resticScript); err != nil {
-		return h.failure("install restic", fmt.Errorf("%w: install it by hand, and repeat the command", err))
+		return h.failure("install restic", fmt.Errorf("%w\n  Install it by hand, and repeat the command.", err))
 	}
 
 	if h.release != nil { // it has no parser yet
@@ -271,7 +271,7 @@ func (h *plannedHost) restoreFiles(ctx context.Context, files []*file) {
 		undo := *f
 		undo.old, undo.text = f.text, f.old
 		if err := undo.write(ctx); err != nil {
-			h.say("warning: it keeps the cluster's lines in %s: %v", f.path(), err)
+			h.say("warning: cannot remove the cluster's lines from %s: %v", f.path(), err)
 			continue
 		}
 
@@ -292,7 +292,8 @@ func (m *machine) awaitPin(ctx context.Context, session *client.Session, root tr
 			return err
 		}
 		if view.Pinned != root || (needsRoster && view.Epoch == 0) {
-			return m.failure("pin the root key", errors.New("the cell does not follow it: see `colloid status` there"))
+			return m.failure("pin the root key", errors.New("the host has not accepted the new root key\n"+
+				"  Check /etc/colloid/trust.policy and `journalctl -u colloid-meshd` on the host."))
 		}
 		return nil
 	})

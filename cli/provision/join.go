@@ -68,7 +68,7 @@ func (s *seed) forget(ctx context.Context, cell string) error {
 const tokenLifetime = 10 * time.Minute
 
 // errNoPath means that a new host and the members cannot reach each other.
-var errNoPath = errors.New("no datagram passed between it and the members, in either direction")
+var errNoPath = errors.New("no UDP packet passed between the host and the cluster, in either direction")
 
 // newcomer is a host that is being set up, with a session on its cell.
 type newcomer struct {
@@ -105,7 +105,7 @@ func (h newcomer) join(ctx context.Context) error {
 		view, err := s.session.Status(false)
 		isAlive := func(c api.CellInfo) bool { return c.ID == id && c.State == api.MemberAlive }
 		if err == nil && !slices.ContainsFunc(view.Cells, isAlive) {
-			err = fmt.Errorf("%s does not see the new cell: see `colloid network check`", s.session.Path)
+			err = fmt.Errorf("%s does not see the new host\n  Test the connection with `colloid network check`.", s.session.Path)
 		}
 		return err
 	})
@@ -122,7 +122,7 @@ func (s *seed) prepareAdmission(joiner *client.Session, id string) (admit func()
 		return nil, err
 	}
 	if !strings.HasPrefix(view.CellKey.String(), id) {
-		return nil, errors.New("its cell reports a key that does not match its ID")
+		return nil, errors.New("the host reports a key that does not match its ID")
 	}
 
 	subject := trust.PrefixAdmit + id
@@ -134,7 +134,7 @@ func (s *seed) prepareAdmission(joiner *client.Session, id string) (admit func()
 	// Another key under a member's ID would expel that member.
 	for _, head := range g.Heads[subject] {
 		if len(head.Value) == len(view.CellKey) && trust.Key(head.Value) != view.CellKey {
-			return nil, errors.New("its cell reports the ID of a member that has another key")
+			return nil, errors.New("the host reports the ID of a member that has another key")
 		}
 	}
 	return func() error { return g.Store(g.Draft(subject, view.CellKey[:])) }, nil
@@ -169,14 +169,15 @@ func (h newcomer) connectCell(ctx context.Context) error {
 	// Hosts often share an address on an interface that leads nowhere.
 	theirs = slices.DeleteFunc(theirs, func(address string) bool { return slices.Contains(own, address) })
 	if len(theirs) == 0 {
-		return errors.New("no member that has an address of its own can be logged in to")
+		return errors.New("cannot log in to any member that has an address of its own")
 	}
 
 	err = h.session.Call(api.CodeConnect, connectRequest(api.ConnectMove, theirs, issued.Token), nil)
 	refusal, isRefused := errors.AsType[*api.ReplyError](err)
 	if isRefused && refusal.Errno == api.ErrorTimeout && !h.mayHaveJoined() {
-		return fmt.Errorf("%w: it has %s, and they have %s; one side must accept UDP from the other, so open or forward "+
-			"that port, or first add a host that both can reach", errNoPath, strings.Join(own, ", "), strings.Join(theirs, ", "))
+		return fmt.Errorf("%w: the host is at %s, and the members are at %s\n"+
+			"  One side must accept UDP from the other. Open or forward that port, or first add a host that both sides can reach.",
+			errNoPath, strings.Join(own, ", "), strings.Join(theirs, ", "))
 	}
 	return h.session.Explain("connect", err)
 }

@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
@@ -103,7 +104,8 @@ func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*ma
 		err = ssh.WithRefusal(err)
 	}
 	if err == nil && m.facts["privileged"] == "" {
-		err = errors.New("the user is not root and cannot use sudo without a password")
+		err = errors.New("the user is not root and cannot use sudo without a password\n" +
+			"  Log in as root, or give the user passwordless sudo.")
 	}
 	if err != nil {
 		return m, m.failure("log in", err)
@@ -113,7 +115,7 @@ func logIn(ctx context.Context, a *client.App, destination ssh.Destination) (*ma
 
 // unchanged returns the failure for problems that were found before any change.
 func unchanged(problems ...string) error {
-	return &exit.Error{Code: exit.Failed, Lines: append(problems, "no host was changed")}
+	return &exit.Error{Code: exit.Failed, Lines: append(output.Group(problems...), "no host was changed")}
 }
 
 func parseFacts(text string) map[string]string {
@@ -198,7 +200,7 @@ func (c *consent) ask(a *client.App) (bool, error) {
 func selectedCluster(a *client.App) (*client.Context, error) {
 	target, err := a.Target()
 	if err == nil && target == nil {
-		err = exit.Errorf(exit.Usage, "this command reaches hosts over SSH: select them with `colloid context set`, or with --ssh")
+		err = exit.Errorf(exit.Usage, "this command reaches hosts over SSH\n  Select them with `colloid context set`, or with --ssh.")
 	}
 	if err != nil {
 		return nil, err
@@ -211,7 +213,7 @@ func selectedCluster(a *client.App) (*client.Context, error) {
 		}
 	}
 	if len(target.Cells) == 0 {
-		return nil, exit.Errorf(exit.Usage, "context %s has no cells: list some with `colloid context set`", target.Name)
+		return nil, exit.Errorf(exit.Usage, "context %s has no hosts\n  Add hosts with `colloid context set`.", target.Name)
 	}
 	return target, nil
 }
@@ -240,8 +242,8 @@ func warnOfUnlisted(a *client.App, target *client.Context) {
 	_ = a.With(func(s *client.Session) error { // policy can be changed while the daemons are down
 		status, err := s.Status(false)
 		if count := len(members(status)); count > len(target.Cells) {
-			a.Talk("warning: the cluster has %d cells, but this command reaches only the %d in context %s: "+
-				"list the others with `colloid context set`", count, len(target.Cells), target.Name)
+			a.Talk("warning: the cluster has %d hosts, but this command reaches only the %d in context %s\n"+
+				"  List the others with `colloid context set`.", count, len(target.Cells), target.Name)
 		}
 		return err
 	})

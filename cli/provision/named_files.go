@@ -53,7 +53,8 @@ func (h *plannedHost) checkNamedFiles(ctx context.Context, files []*file) error 
 
 	missing, err := h.run(ctx, nil, `for path; do [ -s "$path" ] || printf ' %s' "$path"; done`, paths...)
 	if err == nil && missing != "" {
-		err = fmt.Errorf("it lacks%s, which the cluster file does not carry: copy that to the host, and repeat the command", missing)
+		err = fmt.Errorf("the host lacks%s, and the cluster file does not contain such files\n"+
+			"  Copy each missing file to the host, and repeat the command.", missing)
 	}
 	if err != nil {
 		return h.failure("check the files that its policy names", err)

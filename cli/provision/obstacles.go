@@ -22,7 +22,7 @@ const (
 // obstacles returns every reason why the host could not run a cell with its planned policy. It changes nothing.
 func (h *plannedHost) obstacles(ctx context.Context) []string {
 	if h.facts["system"] != "Linux" || h.architecture() == "" {
-		return []string{fmt.Sprintf("it runs %.20s on %.20s, and cells need Linux on amd64 or arm64", h.facts["system"], h.facts["processor"])}
+		return []string{fmt.Sprintf("it runs %.20s on %.20s, and Colloid needs Linux on amd64 or arm64", h.facts["system"], h.facts["processor"])}
 	}
 
 	found := h.missingSoftware()
@@ -30,7 +30,7 @@ func (h *plannedHost) obstacles(ctx context.Context) []string {
 		return slices.Contains(f.changes, "+ listen http :80") || slices.Contains(f.changes, "+ listen https :443")
 	}
 	if h.facts["web_ports"] == "taken" && slices.ContainsFunc(h.files, opensWebPort) {
-		found = append(found, "another server listens on port 80 or 443: stop it, or use --no-ingress")
+		found = append(found, "another server listens on port 80 or 443\n  Stop that server, or use --no-ingress.")
 	}
 
 	// On a host that has the package, `colloid doctor` checks the rest.
@@ -39,7 +39,7 @@ func (h *plannedHost) obstacles(ctx context.Context) []string {
 	}
 
 	if h.facts["mesh_port"] == "taken" && h.status == nil {
-		found = append(found, fmt.Sprintf("another program uses UDP port %d: stop it", host.PortDefault))
+		found = append(found, fmt.Sprintf("another program uses UDP port %d\n  Stop that program.", host.PortDefault))
 	}
 	return slices.Concat(found, h.diskObstacles(), h.kernelObstacles(ctx))
 }
@@ -47,14 +47,14 @@ func (h *plannedHost) obstacles(ctx context.Context) []string {
 func (m *machine) missingSoftware() (found []string) {
 	systemd, _ := strconv.Atoi(m.facts["systemd"])
 	if slices.Contains([]string{"", "offline", "unknown"}, m.facts["systemd_state"]) {
-		found = append(found, "it does not run systemd: install Colloid by hand, and start `colloid` from its init system")
+		found = append(found, "it does not run systemd\n  Install Colloid by hand, and start `colloid` from the host's init system.")
 	} else if systemd < systemdMin {
 		found = append(found,
 			fmt.Sprintf("it has systemd %d, and the package needs %d or later, as in Debian 12 and Ubuntu 22.04", systemd, systemdMin))
 	}
 
 	if m.facts["e2fsprogs"] == "" {
-		found = append(found, "the package needs e2fsprogs: install it with the host's package manager")
+		found = append(found, "the package needs e2fsprogs\n  Install e2fsprogs with the host's package manager.")
 	}
 	return found
 }
@@ -68,9 +68,9 @@ func (m *machine) diskObstacles() (found []string) {
 	for _, directory := range []string{"/usr", state} {
 		kibibytes, err := strconv.ParseInt(m.facts["free_kib"+directory], 10, 64)
 		if m.facts["mode"+directory] == "ro" {
-			found = append(found, directory+" is read-only: mount it read-write")
+			found = append(found, directory+" is read-only\n  Mount it read-write.")
 		} else if err == nil && kibibytes>>10 < installMiB {
-			found = append(found, fmt.Sprintf("%s has %d MiB of free space: free at least %d MiB", directory, kibibytes>>10, installMiB))
+			found = append(found, fmt.Sprintf("%s has %d MiB of free space\n  Free at least %d MiB.", directory, kibibytes>>10, installMiB))
 		}
 	}
 	return found
@@ -84,7 +84,8 @@ func (h *plannedHost) kernelObstacles(ctx context.Context) (found []string) {
 
 	sample := requirements.Sample(output)
 	if isOlder(sample.Release(), kernelMin) {
-		found = append(found, fmt.Sprintf("it runs Linux %.40s, on which containers cannot start: upgrade to 5.15 or later", sample.Release()))
+		found = append(found, fmt.Sprintf("it runs Linux %.40s, on which containers cannot start\n"+
+			"  Upgrade to Linux 5.15 or later.", sample.Release()))
 	}
 
 	for _, p := range append(sample.Kernel(), sample.Cgroups(h.willAllow("runnerd", "allow_unlimited"))...) {

@@ -92,7 +92,7 @@ func (c *change) planRoster() error {
 	for _, o := range current {
 		if !hasName(c.file.Roster(), o.Name) {
 			c.roster.removed = append(c.roster.removed, o.Name)
-			c.risks = append(c.risks, fmt.Sprintf("this removes operator %s, whom the cluster file lacks", o.Name))
+			c.risks = append(c.risks, fmt.Sprintf("this removes operator %s, who is not in the cluster file", o.Name))
 		}
 	}
 
@@ -118,15 +118,15 @@ func (c *change) checkUnrequested() error {
 
 	for _, o := range c.roster.added {
 		if o.Name != c.roster.requested {
-			return unchanged(fmt.Sprintf("%s has a key or role for operator %s that the roster lacks: remove it, or first review "+
-				"and sign it with `colloid cluster apply`", c.path, o.Name))
+			return unchanged(fmt.Sprintf("%s has a key or role for operator %s that the roster lacks\n"+
+				"  Remove that entry, or first review and sign it with `colloid cluster apply`.", c.path, o.Name))
 		}
 	}
 
 	for _, name := range c.roster.removed {
 		if _, wasRemoved := c.file.Removed[name]; !wasRemoved {
-			return unchanged(fmt.Sprintf("%s lacks operator %s: update it with `colloid cluster pull`, or first remove that "+
-				"operator with `colloid cluster apply`", c.path, name))
+			return unchanged(fmt.Sprintf("%s lacks operator %s\n"+
+				"  Update the file with `colloid cluster pull`, or first remove that operator with `colloid cluster apply`.", c.path, name))
 		}
 	}
 
@@ -149,7 +149,7 @@ func (c *change) planOperator(o trust.Operator, isListed bool) {
 	// If this entry was applied before, the roster has changed since, and is newer than the file.
 	isOutdated := o.Name != c.roster.requested && hasOperator(c.applied.Roster(), o)
 	if isOutdated && !isListed {
-		c.app.Talk("operator %s was removed from the roster, and so goes from the cluster file", o.Name)
+		c.app.Talk("operator %s was removed from the roster, and is now removed from the cluster file too", o.Name)
 		c.file.RemoveOperator(o.Name)
 		return
 	}
@@ -259,7 +259,7 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 	c.file.RemoveOperator(name)
 	_, wasInFile := c.file.Removed[name]
 	if !wasListed && !wasInFile && !hasName(c.applied.Roster(), name) {
-		return exit.Errorf(exit.Failed, "operator %.80q not found: see `colloid trust show`", name)
+		return exit.Errorf(exit.Failed, "operator %.80q not found\n  List the operators with `colloid trust show`.", name)
 	}
 
 	c.roster.rootFile = rootFile
@@ -283,7 +283,7 @@ func (t Team) removeFromRoster(name, rootFile string) (wasListed bool, err error
 	})
 
 	if wasListed && err == nil {
-		t.App.Talk("%s is no longer an operator. Remove any SSH login that they have as another user than %s.", name, clusterfile.RelayUser)
+		t.App.Talk("%s is no longer an operator. If they can log in to the hosts as any user other than %s, remove that login too.", name, clusterfile.RelayUser)
 	}
 	return wasListed, err
 }

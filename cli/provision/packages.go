@@ -56,7 +56,8 @@ func (p *packageFlags) findSource(a *client.App, c *client.Context) (source, err
 	// A key from the same server would prove nothing.
 	s.key = cmp.Or(key, c.PackagesKey)
 	if s.key == "" {
-		return s, exit.Errorf(exit.Usage, "the hosts run what %s serves as root: name the release's public key with --packages-key", s)
+		return s, exit.Errorf(exit.Usage, "the packages from %s need a signature check, because the hosts install them as root\n"+
+			"  Name the release's public key with --packages-key.", s)
 	}
 	return s, nil
 }
@@ -115,9 +116,10 @@ func (m *machine) findRelease(ctx context.Context, from source) (*release, error
 	var err error
 	switch {
 	case from.location == "":
-		return nil, errors.New("no packages to install: run `make packages`, and pass its directory dist to --packages")
+		return nil, errors.New("no packages to install\n" +
+			"  Pass the directory or URL of a release to --packages. In a source tree, `make packages` builds them in dist.")
 	case from.isURL() && m.facts["downloader"] == "":
-		return nil, errors.New("it has no curl: install it, or pass a directory to --packages")
+		return nil, errors.New("the host has no curl to download the packages\n  Install curl, or pass a directory to --packages.")
 	case from.isURL():
 		checksums, err = m.run(ctx, nil, fetchFunction+`fetch "$1"`, from.location+"/"+checksumsName)
 	default:

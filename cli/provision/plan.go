@@ -59,7 +59,7 @@ func (c *change) plan(ctx context.Context) error {
 		// One host's refusal stops the change on all of them, so that bad input leaves nothing half-applied.
 		return unchanged(problems...)
 	case len(c.planned()) == 0:
-		return unchanged(append(c.missed, "if all hosts are lost, see `colloid cluster rebuild`")...)
+		return unchanged(append(c.missed, "  If all hosts are lost, use `colloid cluster rebuild`.")...)
 	}
 	return nil
 }
@@ -70,7 +70,7 @@ func (c *change) dropDeparted() {
 		if !c.hasDeparted(entry) {
 			return false
 		}
-		c.app.Talk("%s: its cell has left or was revoked, so it goes from the cluster file", entry.Destination)
+		c.app.Talk("%s has left or was revoked, so it is removed from the cluster file", entry.Destination)
 		return true
 	})
 }
@@ -89,7 +89,8 @@ func (c *change) whyOutOfReach(entry *clusterfile.Host) error {
 	case h.err != nil:
 		return h.err
 	case c.wasReinstalled(entry):
-		return fmt.Errorf("%s no longer has cell %s: see `colloid cells replace`", h.destination, entry.Cell)
+		return fmt.Errorf("%s no longer has cell %s, so it was probably reinstalled\n"+
+			"  Set the host up again with `colloid cells replace`.", h.destination, entry.Cell)
 	}
 	return nil
 }
@@ -254,11 +255,11 @@ func (h *plannedHost) differences() []string {
 		lines = append(lines, fmt.Sprintf("add user %s to the groups %s and %s", h.facts["user"], api.GroupRead, api.GroupWrite))
 	}
 	if h.entry.Cell == "" {
-		lines = append(lines, "admit its cell")
+		lines = append(lines, "make this host a member of the cluster")
 		lines = append(lines, h.exposed...)
 	}
 	for _, key := range h.adopted {
-		lines = append(lines, "sign its workload "+key+" as the host has it")
+		lines = append(lines, "sign its workload "+key+", which already runs on the host")
 	}
 
 	for _, f := range h.files {
@@ -305,17 +306,31 @@ func (c *change) show() {
 		return
 	}
 
-	for _, d := range c.differences() {
+	for _, d := range mergeEqual(c.differences()) {
 		showDifference(c.app, d)
 	}
+}
+
+// mergeEqual lists hosts that get the same changes under one heading.
+func mergeEqual(all []difference) (merged []difference) {
+	for _, d := range all {
+		i := slices.IndexFunc(merged, func(other difference) bool { return slices.Equal(other.Changes, d.Changes) })
+		if i < 0 || len(d.Changes) == 0 {
+			merged = append(merged, d)
+			continue
+		}
+		merged[i].Subject += ", " + d.Subject
+	}
+	return merged
 }
 
 // noteKernelExposure explains the risk of a new grant of synchronous volumes.
 func (c *change) noteKernelExposure() {
 	grants := func(f *file) bool { return slices.Contains(f.changes, "+ sync_volumes true") }
 	if slices.ContainsFunc(c.planned(), func(h *plannedHost) bool { return slices.ContainsFunc(h.files, grants) }) {
-		c.app.Talk("note: with sync_volumes, a host's kernel mounts ext4 images that other hosts have written, so a compromised host " +
-			"can attack it. To avoid that, set hosts up with --no-sync-volumes; volumes then replicate as snapshots.")
+		c.app.Talk("note: with sync_volumes, a host's kernel mounts ext4 images that other hosts have written.\n" +
+			"  A compromised host could use that to attack the other hosts.\n" +
+			"  To avoid this risk, use --no-sync-volumes. A failover then loses the writes since the last snapshot.")
 	}
 }
 

@@ -16,8 +16,8 @@ import (
 )
 
 const policyHelp = `HELPER names a file in /etc/colloid, such as runnerd for runnerd.policy. The command edits the cluster file and
-applies it, after all hosts have checked the change. If some are down, it changes the others and fails. Secrets go to the
-hosts and to your configuration directory, and the file gets references to them.
+applies it, after all hosts have checked the change. If some hosts are down, it changes the others and then fails.
+Secrets are stored on the hosts and in your configuration directory; the cluster file only refers to them.
 
 With --ssh, or in a cluster that was set up by hand, it edits only the hosts' files.`
 
@@ -28,7 +28,7 @@ func PolicyCommands(a *client.App) []*cobra.Command {
 
 func checkHelper(name string) error {
 	if !slices.Contains(clusterfile.Helpers, name) {
-		return exit.Errorf(exit.Usage, "no policy is called %.40q: use one of %s", name, strings.Join(clusterfile.Helpers, ", "))
+		return exit.Errorf(exit.Usage, "no policy is called %.40q\n  Use one of %s.", name, strings.Join(clusterfile.Helpers, ", "))
 	}
 	return nil
 }
@@ -142,8 +142,9 @@ func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdi
 
 		// Advice names this command wherever host policy lacks a statement, also on hosts that were set up by hand.
 		if target, err := a.Target(); err == nil && (target == nil || target.Name == "") {
-			return exit.Errorf(exit.Usage, "this command needs a context: see `colloid context set`; if the hosts were set up "+
-				"by hand, edit /etc/colloid/%s.policy on each of them instead", e.policy)
+			return exit.Errorf(exit.Usage, "this command needs a context\n"+
+				"  Create one with `colloid context set`. If the hosts were set up by hand, edit /etc/colloid/%s.policy on each of them instead.",
+				e.policy)
 		}
 
 		for _, host := range slices.Sorted(maps.Keys(byHost)) {
@@ -183,8 +184,8 @@ type policyEdit struct {
 func (e *policyEdit) run(ctx context.Context, a *client.App) error {
 	setsPassword := slices.ContainsFunc(e.added, func(s statement) bool { return s.startsWith("password") })
 	if e.policy == "backup" && setsPassword {
-		a.Talk("Keep the password and the destination's key somewhere else, as in a password manager. Nothing can be " +
-			"restored without them, and the cluster file does not hold them.")
+		a.Talk("Keep the password and the destination's key somewhere else, as in a password manager. " +
+			"Nothing can be restored without them, and the cluster file does not contain them.")
 	}
 
 	setsDestination := slices.ContainsFunc(e.added, func(s statement) bool { return s.startsWith("destination") })
@@ -275,7 +276,7 @@ func (e *policyEdit) editClusterFile(c *change) error {
 	shared := slices.DeleteFunc(slices.Clone(e.added), isAddress)
 	addresses := slices.DeleteFunc(slices.Clone(e.added), func(s statement) bool { return !isAddress(s) })
 	if len(addresses) > 0 && cmp.Or(len(selected), len(c.file.Hosts)) > 1 {
-		return exit.Errorf(exit.Usage, "%s belongs to one host: name it with --host", addresses[0].words[0])
+		return exit.Errorf(exit.Usage, "%s belongs to one host\n  Name it with --host.", addresses[0].words[0])
 	}
 
 	for _, entry := range selected {

@@ -101,7 +101,7 @@ func (c *change) commonCopy(hosts []*plannedHost) *clusterfile.File {
 
 	f, _ := clusterfile.Parse(recordPath, chosen.record.Text) // a copy of what has been parsed before
 	if len(votes) > 1 {
-		c.app.Talk("warning: the hosts have different copies, and this is that of %s: see `colloid cluster diff`", chosen.destination)
+		c.app.Talk("warning: the hosts have different copies, so this is the copy from %s\n  See `colloid cluster diff`.", chosen.destination)
 		f.Revision = slices.MaxFunc(holders, byRevision).record.file.Revision.Next()
 	}
 	return f
@@ -172,7 +172,7 @@ func (c *change) pullRoster() error {
 	c.file.Root = c.target.Root
 	roster, err := currentRoster(c.seed.session, c.file.Root)
 	if err != nil {
-		return exit.Errorf(exit.Failed, "%w: if that key was replaced, run `colloid context set` with the hosts first", err)
+		return exit.Errorf(exit.Failed, "%w\n  If that key was replaced, run `colloid context set` with the hosts first.", err)
 	}
 
 	c.file.Operators = slices.DeleteFunc(c.file.Operators, func(o clusterfile.Operator) bool { return !hasOperator(roster, o.Operator) })

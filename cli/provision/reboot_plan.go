@@ -81,7 +81,7 @@ func (r *reboot) selectHosts(names []string) (named []ssh.Destination, err error
 	named, err = client.Destinations(names)
 	for _, name := range named {
 		if !slices.ContainsFunc(r.target.Cells, func(d ssh.Destination) bool { return isSameHost(d, name) }) {
-			return nil, exit.Errorf(exit.Usage, "context %s has no host %s: see `colloid context ls`", r.target.Name, name)
+			return nil, exit.Errorf(exit.Usage, "context %s has no host %s\n  List the contexts and their hosts with `colloid context ls`.", r.target.Name, name)
 		}
 	}
 	return named, err
@@ -93,7 +93,7 @@ func (r *reboot) surveyOne(ctx context.Context, destination ssh.Destination) (*r
 		return nil, h.err
 	}
 	if h.status == nil {
-		return nil, fmt.Errorf("%s: its cell is not running: see `journalctl -u 'colloid-*'` on the host", destination)
+		return nil, fmt.Errorf("%s: Colloid is not running\n  Read the log with `journalctl -u 'colloid-*'` on the host.", destination)
 	}
 
 	// A host that named another's cell would get that cell drained.
@@ -103,7 +103,8 @@ func (r *reboot) surveyOne(ctx context.Context, destination ssh.Destination) (*r
 	isRecorded := r.target.IDs[destination] != ""
 	isExpected := own.ID == h.cell && own.Cluster == cmp.Or(r.target.Cluster, own.Cluster)
 	if !isExpected || (isTaken && !isRecorded) {
-		return nil, fmt.Errorf("%s: the host's identity does not match this context: correct it with `colloid context set`", destination)
+		return nil, fmt.Errorf("%s: the host's identity does not match this context\n"+
+			"  Correct it with `colloid context set`.", destination)
 	}
 
 	contexts, err := r.app.Contexts()
@@ -126,7 +127,8 @@ func (r *reboot) plan() (risks []string, err error) {
 	// After an interrupted reboot, the first step is to wait for the same conditions.
 	for _, h := range r.hosts {
 		if err := cmp.Or(r.checkCells(h, h.status), checkReplicated(h.status), checkRecords(h.status)); err != nil && !r.queue[0].isBack {
-			return nil, unchanged("cannot reboot safely: "+err.Error(), "repair that, or wait until it is over, and repeat the command")
+			return nil, unchanged("cannot reboot safely: "+err.Error(), "  Repair the problem or wait until it clears, "+
+				"and repeat the command.")
 		}
 	}
 

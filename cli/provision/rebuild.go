@@ -34,12 +34,13 @@ func RebuildCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "rebuild [[USER@]HOST[:PORT]...]",
 		Short: "Bring a lost cluster back from the cluster file and a backup",
-		Long: `Sets up a new cluster with the policy, labels and operators of the cluster file, and restores the projects of the old
-cluster's newest backup. The hosts take the places of those in the file, in order. Without arguments, the file's hosts must
-have been reinstalled. Secrets that were not given on this machine must be in the environment.
+		Long: `Sets up a new cluster with the policy, labels and operators of the cluster file, and restores the projects of the
+old cluster's newest backup. The hosts that you name replace the hosts in the file, in order. Without arguments, the
+file's hosts must have been reinstalled. If your machine has not stored a secret that the file refers to, set that
+secret as an environment variable.
 
-A project that is incomplete in that backup comes from an older one, after the command has shown its age and asked. If a
-project cannot be restored, the command restores the others, names that project, and does not exit with 0.
+If a project is incomplete in that backup, the command offers an older backup and shows its age. If a
+project cannot be restored, the command restores the others, names that project, and fails.
 
 The new cluster takes over the DNS records and the backup destination, so the command needs confirmation, and refuses
 while a member of the old cluster answers. The old backups never expire. It is safe to interrupt and to repeat.`,
@@ -146,13 +147,14 @@ func (r *rebuild) open(a *client.App) (*change, error) {
 		return nil, exit.Errorf(exit.Usage, "read the cluster file: %w", err)
 	}
 	if !slices.Contains([]string{"", f.Cluster, f.Restoring}, target.Cluster) {
-		return nil, exit.Errorf(exit.Usage, "context %s names another cluster than %s: update the file, or choose another --name",
+		return nil, exit.Errorf(exit.Usage, "context %s names another cluster than %s\n  Update the file, or choose another --name.",
 			target.Name, path)
 	}
 
 	c := newChange(a, r.options, target, f, path)
 	if c.backupHost() == nil || f.Cluster == "" {
-		return nil, exit.Errorf(exit.Usage, "%s names no cluster with a backup destination: start anew with `colloid init`", path)
+		return nil, exit.Errorf(exit.Usage, "%s names no cluster with a backup destination, so there is nothing to rebuild from\n"+
+			"  Create a new cluster with `colloid init`.", path)
 	}
 	return c, nil
 }
@@ -175,7 +177,7 @@ func hasKeyword(statements []string, keyword string) bool {
 func (c *change) succeed(ctx context.Context, destinations []ssh.Destination) error {
 	f := c.file
 	if len(destinations) > 0 && len(destinations) != len(f.Hosts) {
-		return exit.Errorf(exit.Usage, "%s has %s: name as many, or edit it first", c.path, output.Counted(len(f.Hosts), "host"))
+		return exit.Errorf(exit.Usage, "%s has %s\n  Name the same number of new hosts, or edit the file first.", c.path, output.Counted(len(f.Hosts), "host"))
 	}
 	if err := c.checkLost(destinations); err != nil {
 		return err
@@ -246,14 +248,15 @@ func (c *change) checkLostAt(destination ssh.Destination) error {
 	if status.Cell.Cluster != c.file.Cluster {
 		return nil
 	}
-	return unchanged(fmt.Sprintf("the cluster is not lost, because %s answers: see `colloid cells replace`, or turn it off", destination))
+	return unchanged(fmt.Sprintf("the cluster is not lost, because %s answers\n"+
+		"  To replace single hosts, use `colloid cells replace`. To rebuild anyway, turn that host off first.", destination))
 }
 
 // resume continues a rebuild whose new cluster exists.
 func (c *change) resume(ctx context.Context, destinations []ssh.Destination) error {
 	for _, destination := range destinations {
 		if c.file.Host(destination) == nil {
-			return exit.Errorf(exit.Usage, "a rebuild on other hosts than %s is under way: change them in %s", destination, c.path)
+			return exit.Errorf(exit.Usage, "a rebuild on other hosts than %s is under way\n  Change them in %s.", destination, c.path)
 		}
 	}
 	return c.survey(ctx)
@@ -268,7 +271,7 @@ func (c *change) restore(ctx context.Context, backup string) error {
 		return cmp.Or(err, c.checkRestorable(status, cell))
 	})
 	if err != nil {
-		return exit.Errorf(exit.Failed, "%w: see `colloid status`", err)
+		return exit.Errorf(exit.Failed, "%w\n  See `colloid status`.", err)
 	}
 
 	if backup == "" {
@@ -285,13 +288,13 @@ func (c *change) restore(ctx context.Context, backup string) error {
 func (c *change) checkRestorable(status *api.Status, cell string) error {
 	isOffered := func(h api.BackupHost) bool { return h.Cell == cell && h.State != api.BackupDown }
 	if !slices.ContainsFunc(status.Backups, isOffered) {
-		return errors.New("the backup unit does not answer")
+		return errors.New("the host's backup service does not answer")
 	}
 
 	for _, entry := range c.file.Hosts {
 		isPlaced := slices.ContainsFunc(status.Cells, func(m api.CellInfo) bool { return m.ID == entry.Cell && m.InPlacement })
 		if !isPlaced {
-			return fmt.Errorf("%s takes no work", entry.Destination)
+			return fmt.Errorf("%s does not accept workloads yet", entry.Destination)
 		}
 	}
 	return nil

@@ -20,8 +20,8 @@ func RecoverCommand(a *client.App) *cobra.Command {
 		Use:   "recover",
 		Short: "Regain control over SSH after the root key was lost or stolen",
 		Long: `Creates a new root key on this machine, makes you an admin, and pins the key on every host of the cluster file. It
-needs no earlier key, only root access over SSH. Nothing restarts, and the operators that --remove does not name stay.
-It signs again only what the old root key has authorized.
+needs no earlier key, only root access over SSH. Nothing restarts, and all operators keep their access unless you
+name them with --remove. The command signs only those changes again that were valid under the old root key.
 
 Afterwards, commit the cluster file. The other operators then run "colloid context set" again.`,
 		Example: "  colloid trust recover --remove anna",

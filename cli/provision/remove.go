@@ -25,7 +25,7 @@ func (r removal) difference() difference {
 	}
 
 	return difference{r.host.destination.String(), []string{
-		"- move its work away, and remove its cell " + r.cell.ID,
+		"- move its workloads away, and remove its cell " + r.cell.ID,
 		"- delete its credentials: " + strings.Join(r.host.credentialFiles(), ", "),
 	}}
 }
@@ -51,11 +51,13 @@ func (c *change) planRemovals(ctx context.Context) error {
 	for _, cell := range c.unlisted() {
 		switch {
 		case c.applied.HostOf(cell.ID) == nil:
-			c.missed = append(c.missed, fmt.Sprintf("cell %s (%s) is a member, but not in the cluster file: list it with "+
-				"`colloid cells add`, or remove it with `colloid cells leave` or `colloid cells forget`", cell.ID, cell.Hostname))
+			c.missed = append(c.missed, fmt.Sprintf("cell %s (%s) is a member, but not in the cluster file\n"+
+				"  Add it to the file with `colloid cells add`, or remove it with `colloid cells leave` or `colloid cells forget`.",
+				cell.ID, cell.Hostname))
 			continue
 		case !c.isExact:
-			return unchanged(fmt.Sprintf("%s was deleted from %s: restore its lines, or first remove it with `colloid cluster apply`",
+			return unchanged(fmt.Sprintf("%s was deleted from %s, but is still a member\n"+
+				"  Put the host back into the file, or first remove it from the cluster with `colloid cluster apply`.",
 				cell.Hostname, c.path))
 		}
 
@@ -80,7 +82,7 @@ func (c *change) planRemoval(ctx context.Context, cell api.CellInfo) (removal, e
 		return removal{cell: cell}, nil
 	}
 	if slices.ContainsFunc(c.file.Hosts, func(entry *clusterfile.Host) bool { return entry.Cell == "" }) {
-		return removal{}, fmt.Errorf("the work of %s may need the new hosts: keep its lines until they are set up", cell.Hostname)
+		return removal{}, fmt.Errorf("cannot remove %s and add hosts in one step\n  Add the new hosts first.", cell.Hostname)
 	}
 
 	// The destination comes from the context, because no host may choose where the operator logs in.
@@ -94,7 +96,7 @@ func (c *change) planRemoval(ctx context.Context, cell api.CellInfo) (removal, e
 			return removal{cell, h}, h.err
 		}
 	}
-	return removal{}, fmt.Errorf("context %s cannot reach the cell of %s: run `colloid cells leave` there", c.target.Name, cell.Hostname)
+	return removal{}, fmt.Errorf("context %s cannot reach the cell of %s\n  Run `colloid cells leave` there.", c.target.Name, cell.Hostname)
 }
 
 // leaveScript waits for the leave that an interrupted run has begun, or else begins one. The cell stays if its work
@@ -129,7 +131,7 @@ func (c *change) remove(ctx context.Context, r removal) error {
 		return c.seed.forget(ctx, r.cell.ID)
 	}
 
-	r.host.say("moving its work away, for up to 5 minutes")
+	r.host.say("moving its workloads away, for up to 5 minutes")
 	arguments := append([]string{r.cell.ID}, r.host.credentialFiles()...)
 	if _, err := r.host.run(ctx, nil, leaveScript, arguments...); err != nil {
 		return r.host.failure("leave the cluster", err)
@@ -138,7 +140,7 @@ func (c *change) remove(ctx context.Context, r removal) error {
 	err := poll(ctx, failureTimeout, func() error {
 		status, err := c.seed.session.Status(false)
 		if err == nil && slices.ContainsFunc(members(status), func(m api.CellInfo) bool { return m.ID == r.cell.ID }) {
-			return fmt.Errorf("%s still counts it as a member: see `colloid status`", c.seed.session.Path)
+			return fmt.Errorf("%s still counts it as a member\n  See `colloid status`.", c.seed.session.Path)
 		}
 		return err
 	})

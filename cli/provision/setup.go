@@ -78,7 +78,8 @@ func (c *change) checkAdmitter() error {
 
 	self := c.file.Operator(trust.PublicKey(key))
 	if self == nil || self.Role != trust.RoleAdmin {
-		return errors.New("only an admin can admit it: see `colloid trust add` and `colloid trust recover`")
+		return errors.New("only an admin can add a host, and your key is not an admin's\n" +
+			"  Ask an admin to run `colloid trust add`. If the admin keys are lost, use `colloid trust recover`.")
 	}
 	return nil
 }
@@ -89,14 +90,15 @@ func (c *change) checkCell(status *api.Status) error {
 	keepsWork := !c.hasMembers() && c.file.Restoring == "" // init signs what a single cell runs
 	switch {
 	case c.isRevoked(status.Cell.ID):
-		return errors.New("its cell was revoked: reinstall the machine")
+		return errors.New("the host was revoked\n  Reinstall the machine before you add it again.")
 	case c.file.HostOf(status.Cell.ID) != nil:
-		return fmt.Errorf("its cell is that of %s", c.file.HostOf(status.Cell.ID).Destination)
+		return fmt.Errorf("the host has the same identity as %s, so it is the same machine or a clone of it", c.file.HostOf(status.Cell.ID).Destination)
 	case status.Cell.Cluster == c.file.Cluster:
 		return nil
 	case len(members(status)) > 1 || (hasWork && !keepsWork):
-		return errors.New("its cell has workloads, volumes or peers in another cluster: run `colloid cells leave` or " +
-			"`colloid connect --merge` there, or manage that cluster with `colloid context set` and `colloid cluster pull`")
+		return errors.New("the host has workloads, volumes or peers in another cluster\n" +
+			"  To move the host, run `colloid cells leave` or `colloid connect --merge` on it.\n" +
+			"  To manage the other cluster instead, run `colloid context set` and `colloid cluster pull`.")
 	}
 	return nil
 }
@@ -174,7 +176,8 @@ func (c *change) bootstrap(h *plannedHost, session *client.Session, status *api.
 		return err
 	}
 	if !view.Root.IsZero() && view.Root != c.file.Root {
-		return h.failure("begin a cluster", errors.New("its cell has another root key: see `colloid context set` and `colloid cluster pull`"))
+		return h.failure("create the cluster", errors.New("the host already trusts another root key\n"+
+			"  To manage its existing cluster, run `colloid context set` and `colloid cluster pull`."))
 	}
 
 	c.file.Cluster = status.Cell.Cluster
@@ -233,10 +236,10 @@ func (c *change) start(ctx context.Context, h *plannedHost) (*client.Session, *a
 		}
 	}
 
-	h.say("starting the cell")
+	h.say("starting Colloid")
 	status, err := h.statusAsRoot(ctx)
 	if err != nil {
-		return nil, nil, h.failure("wait for the cell", fmt.Errorf("%w: see `journalctl -u 'colloid-*'` on the host", err))
+		return nil, nil, h.failure("wait for Colloid to start", fmt.Errorf("%w\n  Read the log with `journalctl -u 'colloid-*'` on the host.", err))
 	}
 	if err := c.checkCell(status); err != nil {
 		return nil, nil, h.failure("its policy was not changed", err)
@@ -244,7 +247,7 @@ func (c *change) start(ctx context.Context, h *plannedHost) (*client.Session, *a
 
 	if h.facts["uid"] != "0" {
 		if _, err := h.run(ctx, nil, `usermod -aG "$1" "$SUDO_USER"`, api.GroupRead+","+api.GroupWrite); err != nil {
-			return nil, nil, h.failure("give the user access to the cell", err)
+			return nil, nil, h.failure("give the user access to Colloid", err)
 		}
 	}
 
@@ -282,12 +285,12 @@ func (m *machine) doctor(ctx context.Context) error {
 		if f.Level == "ok" || f.Check == "cell" {
 			continue
 		}
-		m.say("%s: %s; %s", f.Level, f.Text, strings.ReplaceAll(f.Fix, "\n", "; "))
+		m.app.Talk("%s: %s: %s\n  Fix: %s", m.destination, f.Level, f.Text, strings.ReplaceAll(f.Fix, "\n", "\n  "))
 		failed = failed || f.Level == "fail"
 	}
 
 	if failed {
-		return m.failure("check the host", errors.New("correct the failures above, and repeat the command"))
+		return m.failure("check the host", errors.New("some checks have failed\n  Correct the failures above, and repeat the command."))
 	}
 
 	return nil

@@ -33,9 +33,10 @@ func UpgradeCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "upgrade",
 		Short: "Upgrade or downgrade the hosts over SSH, one at a time",
-		Long: `Installs the packages on each host of the context, or of --ssh, that runs another version. Workloads keep running.
+		Long: `Installs the packages on each host that runs another version. --ssh limits the command to the hosts that it names.
+Workloads keep running.
 
-Before and after each host, the command waits until the host is healthy: its daemons answer, it sees every cell alive,
+Before and after each host, the command waits until the host is healthy: its daemons answer, it sees all other hosts,
 it has no critical alarm, all replicas are ready, and no volume is degraded or moving. At the first host that is not healthy
 within --timeout, it stops and leaves the others unchanged. Repeat the command to continue, or pass the previous
 packages, --force and --allow-downgrade to go back.`,
@@ -97,7 +98,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 // plan finds a host's release and prints the change.
 func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster string) (err error) {
 	if h.facts["installed"] == "" {
-		return errors.New("the package is not installed: set the host up with `colloid cells add`")
+		return errors.New("the package is not installed\n  Set the host up with `colloid cells add`.")
 	}
 	h.release, err = h.findRelease(ctx, from)
 	if err != nil {
@@ -108,14 +109,14 @@ func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster
 	text, _ := h.run(ctx, nil, "colloid --version") // a broken installation must remain replaceable
 	installed := strings.TrimSpace(strings.TrimPrefix(text, "colloid "))
 	if isOlder(h.release.version, installed) && !u.allowsOlder {
-		return fmt.Errorf("it has %.40s, and %s is older: to go back, use --allow-downgrade", installed, h.release.version)
+		return fmt.Errorf("it has %.40s, and %s is older\n  To go back, use --allow-downgrade.", installed, h.release.version)
 	}
 
 	current := "not running"
 	if session, status, err := h.connect(); err == nil {
 		session.Close()
 		if cluster != "" && status.Cell.Cluster != cluster {
-			return errors.New("its cell belongs to another cluster: correct the context with `colloid context set`")
+			return errors.New("the host belongs to another cluster\n  Correct the context with `colloid context set`.")
 		}
 		h.status = status
 		current = status.Cell.Version
@@ -156,7 +157,7 @@ func (u *upgrade) upgradeHost(ctx context.Context, h *plannedHost) error {
 		// An earlier run may have stopped at this host. Its state before that is lost, so every replica must be ready.
 		_, err := observer.await(ctx, u.timeout, stablePeriod, func(s *api.Status) error { return u.checkHealth(s, nil) })
 		if err != nil {
-			return h.failure("not healthy", fmt.Errorf("%w: repair it, or use --force", err))
+			return h.failure("not healthy", fmt.Errorf("%w\n  Repair it, or use --force.", err))
 		}
 		return nil
 	}
@@ -166,7 +167,7 @@ func (u *upgrade) upgradeHost(ctx context.Context, h *plannedHost) error {
 		var err error
 		before, err = observer.await(ctx, u.timeout, 0, func(s *api.Status) error { return u.checkHealth(s, nil) })
 		if err != nil {
-			return h.failure("not healthy, so it was not upgraded", fmt.Errorf("%w: repair it, or use --force", err))
+			return h.failure("not healthy, so it was not upgraded", fmt.Errorf("%w\n  Repair it, or use --force.", err))
 		}
 	}
 

@@ -40,17 +40,19 @@ func chooseBackup(listed []api.Backup, id, name string, now time.Time) (api.Back
 	other := slices.IndexFunc(fitting, func(b api.Backup) bool { return b.Cluster != fitting[0].Cluster })
 	switch {
 	case other >= 0:
-		return api.Backup{}, fmt.Errorf("several clusters have backups here, so choose one with --from, such as %s or %s",
+		return api.Backup{}, fmt.Errorf("several clusters have backups at this destination\n"+
+			"  Choose a backup with --from, such as %s or %s.",
 			fitting[0].ID, fitting[other].ID)
 	case len(fitting) > 0:
 		return fitting[0], nil
 	case len(listed) == 0:
 		return api.Backup{}, errors.New("the destination has no backups")
 	case name == "":
-		return api.Backup{}, errors.New("all backups are dated in the future, so choose one with --from")
+		return api.Backup{}, errors.New("all backups are dated in the future\n" +
+			"  Check your machine's clock, or choose a backup with --from.")
 	}
 
-	return api.Backup{}, fmt.Errorf("no backup has all of a volume or project %.80q", name)
+	return api.Backup{}, fmt.Errorf("no backup has a complete copy of a volume or project named %.80q", name)
 }
 
 // lacksPartOf reports whether a backup has failed to save a project or a volume.
@@ -128,7 +130,7 @@ func decodeDefinition(saved api.BackupDefinition) (d Definition, err error) {
 
 	environment, err := workload.DecodeEnvironment(saved.Environment)
 	if err != nil {
-		return d, err
+		return d, fmt.Errorf("decode its secrets and files: %w", err)
 	}
 
 	d.Environment = *environment
@@ -233,12 +235,13 @@ func selectProject(b api.Backup, cell string, saved []api.BackupDefinition, proj
 
 	maps.DeleteFunc(p.State.Volumes, func(name string, _ VolumeState) bool { return firstUser(users, name) == "" })
 	if len(p.State.Definitions)+len(p.State.Volumes) == 0 {
-		return nil, fmt.Errorf("backup %s has no project %.80q; for a single volume, use `colloid volumes restore`", b.ID, project)
+		return nil, fmt.Errorf("backup %s has no project %.80q\n  For a single volume, use `colloid volumes restore`.", b.ID, project)
 	}
 
 	if len(behind) > 0 {
-		p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, because its last one "+
-			"had not taken over %s; apply a version that works afterwards, or choose another backup with --from", project,
+		p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s is restored as a MIXTURE of releases, "+
+			"because its last release had not reached %s\n"+
+			"  Apply a version that works afterwards, or choose another backup with --from.", project,
 			strings.Join(behind, ", ")))
 	}
 	return p, nil
@@ -257,15 +260,15 @@ func firstUser(specs map[string]*workload.Spec, volume string) string {
 // checkRestorable keeps a workload from starting without its secrets or its data.
 func checkRestorable(b api.Backup, saved api.BackupDefinition, d Definition, now cluster) error {
 	if d.Spec.IsBeingRestored() {
-		return errors.New("it was itself being restored at that time")
+		return errors.New("the project was being restored when that backup was made")
 	}
 	if d.Spec.EnvironmentDigest != [32]byte{} && len(saved.Environment) == 0 {
-		return errors.New("that lacks its secrets and files")
+		return errors.New("the backup lacks its secrets and files")
 	}
 
 	for _, name := range b.Missing {
 		if d.Spec.IsVolumeGroup(d.Key, name) && !now.volumes[name] {
-			return fmt.Errorf("that lacks volume %s; restore the project from an older backup first", name)
+			return fmt.Errorf("the backup lacks volume %s\n  Restore the project from an older backup first.", name)
 		}
 	}
 

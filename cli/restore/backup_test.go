@@ -105,7 +105,7 @@ func TestPlanWarnsOfAMixtureOfReleases(t *testing.T) {
 	}
 
 	got := strings.Join(p.warnings, "\n")
-	if !strings.Contains(got, "project shop is restored as a MIXTURE") || !strings.Contains(got, "over web; apply") {
+	if !strings.Contains(got, "project shop is restored as a MIXTURE") || !strings.Contains(got, "reached web\n  Apply") {
 		t.Errorf("got %s", got)
 	}
 }

@@ -29,7 +29,7 @@ type choice struct {
 func (c *choice) register(command *cobra.Command) {
 	command.Flags().StringVar(&c.atText, "at", "", AtUsage)
 	command.Flags().StringVar(&c.from, "from", "", "use this `BACKUP` of \"colloid backups ls\", or the "+latest)
-	command.Flags().StringVar(&c.cell, "cell", "", "use the backup destination of this `CELL` (default: the local one, if it has any)")
+	command.Flags().StringVar(&c.cell, "cell", "", "use the backup destination of this `HOST` (default: the connected host, if it has a destination)")
 }
 
 func (c *choice) parse() (err error) {
@@ -88,7 +88,7 @@ func (c choice) findState(ctx context.Context, s *client.Session, name string, n
 
 	snapshots, err := readSnapshots(ctx, s, status, names)
 	if err != nil {
-		s.App.Talk("warning: %v", err)
+		s.App.Talk("warning: some snapshots cannot be considered: %v", err)
 	}
 
 	onHosts := foundState{State: snapshots.At(c.at)}
@@ -97,8 +97,9 @@ func (c choice) findState(ctx context.Context, s *client.Session, name string, n
 	case err == nil && isBetter(saved.State, onHosts.State, names, status.Cell.Cluster):
 		return saved, nil
 	case len(onHosts.Volumes) == 0:
-		return onHosts, exit.Errorf(exit.Failed, "the hosts have no snapshot of %s up to %s, and no backup stands in: %w", name,
-			c.at.Local().Format(time.RFC3339), cmp.Or(err, errors.New("it has none of its volumes")))
+		return onHosts, exit.Errorf(exit.Failed, "the hosts have no snapshot of %s up to %s, and no backup can be used instead: %w\n"+
+			"  Choose another time. `colloid volumes history` lists the snapshots of a volume.", name,
+			c.at.Local().Format(time.RFC3339), cmp.Or(err, errors.New("the backup has none of the volumes")))
 	case errors.As(err, new(unreadableError)):
 		s.App.Talk("warning: a backup may have a newer state, but cannot be read: %v", err)
 	}
@@ -111,7 +112,7 @@ type unreadableError struct{ error }
 
 func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.Status, name string) (foundState, error) {
 	if len(status.Backups) == 0 {
-		return foundState{}, errors.New("no host has a destination that you may read")
+		return foundState{}, errors.New("no host has a backup destination that you may read")
 	}
 
 	u, err := backups.FindUnit(ctx, s, c.cell)
@@ -132,7 +133,7 @@ func (c choice) findBackup(ctx context.Context, s *client.Session, status *api.S
 		return newer.Time.After(b.Time) && !newer.Time.After(c.at) && lacksPartOf(newer, name)
 	}
 	if err == nil && slices.ContainsFunc(listed, isPassedOver) {
-		s.App.Talk("warning: some backups up to that time lack a part of %s, and are passed over: see `colloid backups ls`", name)
+		s.App.Talk("warning: skipping newer backups in which %s is incomplete", name)
 	}
 	return foundState{stateOf(b, u.Cell), u}, err
 }

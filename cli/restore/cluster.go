@@ -91,9 +91,6 @@ func (c *sessionCluster) writeEach(changes []write) (err error) {
 }
 
 func (c *sessionCluster) awaitExit(ctx context.Context, keys []string) error {
-	limited, cancel := withTimeout(ctx, c.timeout)
-	defer cancel()
-
 	var running, unreachable []string
 	poll := func() (bool, error) {
 		status, err := c.session.Status(false)
@@ -106,7 +103,7 @@ func (c *sessionCluster) awaitExit(ctx context.Context, keys []string) error {
 	}
 
 	// A cell that is cut off takes all instances for unreachable, and one that is behind may not know of the latest start.
-	err := c.session.Await(limited, func() (bool, error) {
+	err := c.session.Await(ctx, client.Within(c.timeout, func() (bool, error) {
 		if haveExited, err := poll(); !haveExited {
 			return false, err
 		}
@@ -114,13 +111,13 @@ func (c *sessionCluster) awaitExit(ctx context.Context, keys []string) error {
 			return false, err
 		}
 		return poll()
-	})
-	if limited.Err() != nil && ctx.Err() == nil {
-		return exit.Errorf(exit.Failed, "timed out waiting for %s to exit: see `colloid ps`", strings.Join(running, ", "))
+	}))
+	if errors.Is(err, client.ErrTimeout) {
+		return exit.Errorf(exit.Failed, "timed out waiting for %s to exit", strings.Join(running, ", "))
 	}
 
 	if len(unreachable) > 0 && err == nil {
-		c.session.App.Talk("warning: %s may still run on a cell that is down, and stops once that is back", strings.Join(unreachable, ", "))
+		c.session.App.Talk("warning: %s may still run on an unreachable host, and will stop when that host is back", strings.Join(unreachable, ", "))
 	}
 	return err
 }
@@ -135,28 +132,23 @@ func (c *sessionCluster) awaitPlacement(ctx context.Context, keys []string) {
 	}
 
 	// The remaining projects start in any case, and their release reports a lost connection.
-	c.session.App.Talk("projects that lacked room at the time of the backup start after the others")
-	_ = c.session.Await(ctx, client.Within(placementTimeout, func() (bool, error) {
+	c.session.App.Talk("projects that did not fit on any host at the time of the backup start after the others")
+	err := c.session.Await(ctx, client.Within(placementTimeout, func() (bool, error) {
 		status, err := c.session.Status(false)
 		return err == nil && !slices.ContainsFunc(status.Workloads, isPending), err
 	}))
-}
-
-// withTimeout is like context.WithTimeout, but 0 means none.
-func withTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	if timeout == 0 {
-		return context.WithCancel(ctx)
+	if err != nil {
+		c.session.App.Talk("warning: starting those projects now, because the wait for the others has failed: %v", err)
 	}
-	return context.WithTimeout(ctx, timeout)
 }
 
 func confirmWithPeers(s *client.Session) error {
 	peers, err := s.CatchUp()
 	if err != nil {
-		return s.Explain("catch up with the other cells", err)
+		return s.Explain("catch up with the other hosts", err)
 	}
 	if !peers.Confirms() {
-		return exit.Errorf(exit.Failed, "this cell is cut off from the others: use one of them")
+		return exit.Errorf(exit.Failed, "the connected host is cut off from the other hosts\n  Choose another host with --ssh.")
 	}
 	return nil
 }
@@ -212,9 +204,9 @@ func (c *sessionCluster) save(ctx context.Context, p *plan, v VolumeChange) erro
 		return nil
 	}
 	if err == nil {
-		c.session.App.Talk("the present data of volume %s is saved as snapshot %s", v.Name, saved.ID)
+		c.session.App.Talk("the current data of volume %s is saved as snapshot %s", v.Name, saved.ID)
 	}
-	return err
+	return exit.Wrap("save the current data", err)
 }
 
 // othersTimeout limits the waits for a volume that a restore does not need. It may be the reason why a release has failed.
@@ -224,7 +216,8 @@ func (c *sessionCluster) saveOthers(ctx context.Context, p *plan) {
 	for _, name := range p.Others {
 		target := volumes.Target{Name: name, Timeout: othersTimeout}
 		if _, err := target.Save(ctx, c.session, p.Saved); err != nil {
-			c.session.App.Talk("warning: volume %s stays as it is, but has no snapshot from now, so undoing this needs --force: %v", name, err)
+			c.session.App.Talk("warning: cannot take a snapshot of volume %s: %v\n"+
+				"  The restore does not change this volume, but undoing the restore will need --force.", name, err)
 		}
 	}
 }
@@ -237,7 +230,7 @@ func (c *sessionCluster) findSaved(ctx context.Context, p *plan, v VolumeChange)
 
 	snapshots, err := volumes.Snapshots(ctx, c.session, status, v.Name)
 	if err != nil {
-		return volumes.Source{}, false, err
+		return volumes.Source{}, false, exit.Wrap("find the data from before the restore", err)
 	}
 
 	for _, s := range snapshots {
@@ -255,14 +248,16 @@ func (c *sessionCluster) findSaved(ctx context.Context, p *plan, v VolumeChange)
 			"finished", v.Name)
 	}
 	if isReplaced {
-		return volumes.Source{}, false, exit.Errorf(exit.Failed, "volume %s has been replaced, and no reachable cell has the snapshot "+
-			"of its earlier data: bring back the cells that are down, or finish the restore", v.Name)
+		return volumes.Source{}, false, exit.Errorf(exit.Failed, "volume %s has been replaced, and no reachable host has the "+
+			"snapshot of its earlier data\n"+
+			"  Bring back the hosts that are down, or finish the restore.", v.Name)
 	}
 
 	// Data is replaced only once two cells have the saved snapshot, so one of them may be missing.
 	if down := countUnreachable(status, v.Name); down > 1 {
-		return volumes.Source{}, false, exit.Errorf(exit.Failed, "%d replicas of volume %s are down, and may have its saved data: "+
-			"see `colloid volumes`", down, v.Name)
+		return volumes.Source{}, false, exit.Errorf(exit.Failed, "%d replicas of volume %s are down, "+
+			"and may have its data from before the restore\n"+
+			"  Bring those hosts back, and repeat the command.", down, v.Name)
 	}
 	return volumes.Source{}, false, nil
 }
@@ -288,10 +283,10 @@ func (c *sessionCluster) replace(ctx context.Context, p *plan, v VolumeChange, c
 		c.session.App.Talk("colloid: %v", err)
 		c.incomplete = true
 	} else if err != nil {
-		return err
+		return exit.Wrap("restore "+v.Source.String(), err)
 	}
 
-	c.session.App.Talk("volume %s has %s", v.Name, describeSource(v))
+	c.session.App.Talk("volume %s now has %s", v.Name, describeSource(v))
 	return nil
 }
 

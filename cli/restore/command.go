@@ -53,26 +53,30 @@ func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "restore PROJECT|--all",
 		Short: "Return a project to an earlier time, or bring it back from a backup",
-		Long: `With --at, restores the newest state up to that time, from the hosts' snapshots or else from a backup. Otherwise it
-restores the project's newest intact backup, or the one that --from names. It shows the time that it has found and what
-would change, and asks for confirmation. A workload outside a project is a project of one. For a single volume, see
-"colloid volumes restore".
+		Long: `Returns a project's data and services to an earlier state. The command shows the state that it found and what would
+change, and asks for confirmation. PROJECT can also be a workload that belongs to no project. To restore a single
+volume, see "colloid volumes restore".
 
-With --all, the chosen backup decides which projects exist. A project that is incomplete in it comes from an older
-backup. If a project fails, the command restores the others, names the one that has failed, and does not exit with 0.
+By default, the command restores the project's newest intact backup. --from selects another backup. --at selects the
+newest state up to a time, from the snapshots on the hosts or from a backup.
 
-All services and jobs of the project stop, and none starts before all data is in place. The data that is replaced is
-kept in snapshots. The project returns to the release that wrote the data, if that is still retained. Otherwise its
-workloads keep their present definitions, and those that are missing are created from the backup. Jobs such as
-migrations run again only if they are created.
+All services and jobs of the project stop until all data is in place. The current data is saved in snapshots first,
+so you can undo the restore. If the hosts lack the free space for that, --no-undo discards the current data.
 
-If secrets have changed since that release, the command asks whether to bring back their old values. A script must then
-pass --restore-secrets or --keep-secrets. If the hosts have no space to save the present data, --no-undo discards it.
+The project also returns to the release that wrote the restored data. If the cluster no longer has that release,
+existing workloads keep their current definitions, and missing workloads are created from the backup. A job, such as
+a migration, runs again only if the restore creates it.
 
-If a restore, a rollback with data or a copy is interrupted, its project stays stopped and raises an alarm. Any operator
-can then complete it with --finish, or go back to the data and the code from before with --abort.
+If secrets have changed since that release, the command asks whether to bring back their old values. A script must
+then pass --restore-secrets or --keep-secrets.
 
-The data of a backup passes through this machine, so run the command on a host if the volumes are large.`,
+--all restores every project in the backup. If a project is incomplete there, it comes from an older backup. If a
+project cannot be restored, the command restores the others, names that project, and fails.
+
+If a restore, a rollback with data or a copy is interrupted, the project stays stopped and an alarm is raised. Use
+--finish to complete the operation, or --abort to return to the data and services from before it.
+
+The data of a backup passes through your machine. For large volumes, run the command on a host.`,
 		Example: "  colloid restore shop --at 2h\n  colloid restore shop --from 3f9a1c0b72de\n  colloid restore --all\n" +
 			"  colloid restore shop --finish",
 		Args:              cobra.MaximumNArgs(1),
@@ -152,7 +156,8 @@ func (r *restoreRun) endInterrupted(abort bool) error {
 		return err
 	}
 	if len(interrupted) == 0 && len(r.results) == 0 {
-		return exit.Errorf(exit.Failed, "no restore holds %s: it has either ended or not begun; see `colloid releases`",
+		return exit.Errorf(exit.Failed, "there is no unfinished restore of %s\n"+
+			"  `colloid releases` lists the restores that have finished.",
 			cmp.Or(r.project, "any project"))
 	}
 
@@ -185,8 +190,9 @@ func (r *restoreRun) run() error {
 		return err
 	}
 	if spec := now.workloads[now.keyOf(r.project)]; spec != nil && spec.Project != "" && !now.hasProject(r.project) {
-		return exit.Errorf(exit.Usage, "%s belongs to a project, which is restored as a whole: use `%s`, or "+
-			"`colloid volumes restore` for one volume", r.project, cmdline.Format("colloid restore %s", spec.Project))
+		return exit.Errorf(exit.Usage, "%s belongs to a project, which is restored as a whole\n"+
+			"  Run `%s`. To restore a single volume, use `colloid volumes restore`.",
+			r.project, cmdline.Format("colloid restore %s", spec.Project))
 	}
 
 	var w work
@@ -243,11 +249,16 @@ func (r *restoreRun) planAll(w *work, now cluster) error {
 		}
 	}
 
+	var skipped []string
 	for _, v := range r.sources.newest.Volumes {
 		isUsed := firstUser(specs, v.Name) != "" || firstUser(now.workloads, v.Name) != ""
 		if !isUsed && workload.ValidVolumeGroup(v.Name) {
-			r.app.Talk("  SKIP volume %s, which no workload uses; apply one with --await-import, and run `colloid volumes restore` then", v.Name)
+			skipped = append(skipped, v.Name)
 		}
+	}
+	if len(skipped) > 0 {
+		r.app.Talk("  SKIP volume %s, which no workload uses", strings.Join(skipped, ", "))
+		r.app.Talk("    To restore such a volume, apply its workload with --await-import, and then run `colloid volumes restore`.")
 	}
 
 	return nil
@@ -277,7 +288,7 @@ func (r *restoreRun) planOne(w *work, now cluster) error {
 		return explainDamage(r.planFromBackup(w, r.project, now), r.project)
 	}
 
-	r.app.Talk("found the hosts' snapshots of %s:", backups.DescribeTime(found.Time))
+	r.app.Talk("found snapshots on the hosts from %s:", backups.DescribeTime(found.Time))
 	q := Restoration{Project: r.project, Summary: "restore to " + found.Time.UTC().Format(time.RFC3339), State: found.State}
 	q.AllowsGaps = r.force
 	return r.planSelection(w, &selection{Restoration: q}, now)
@@ -285,14 +296,15 @@ func (r *restoreRun) planOne(w *work, now cluster) error {
 
 func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error {
 	if r.keepsExisting && now.hasProject(project) {
-		r.app.Talk("  keep %s, which exists", project)
+		r.app.Talk("  keep %s, which already exists", project)
 		w.unchanged = append(w.unchanged, project)
 		return nil
 	}
 
 	b := r.sources.of(project)
 	if b.ID == "" {
-		return exit.Errorf(exit.Failed, "no backup has all of %s, so it is not restored: apply its files again, or see `%s`", project,
+		return exit.Errorf(exit.Failed, "%s is not restored, because no backup has a complete copy of it\n"+
+			"  Apply the project's files again, or look for single volumes with `%s`.", project,
 			cmdline.Format("colloid backups ls %s", project))
 	}
 
@@ -318,8 +330,8 @@ func (r *restoreRun) planFromBackup(w *work, project string, now cluster) error 
 
 	if b.ID != r.sources.newest.ID {
 		w.needsConfirmation = true
-		p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s comes from the OLDER backup %s, of %s, because all later "+
-			"backups lack a part of it", project, b.ID, backups.DescribeTime(b.Time)))
+		p.warnings = append(p.warnings, fmt.Sprintf("warning: project %s comes from the OLDER backup %s, from %s, "+
+			"because the project is incomplete in all later backups", project, b.ID, backups.DescribeTime(b.Time)))
 	}
 	return r.planSelection(w, p, now)
 }
@@ -363,7 +375,7 @@ func (r *restoreRun) chooseBackups() (err error) {
 	r.unit, err = backups.FindUnit(r.ctx, r.session, r.cell)
 	if err != nil {
 		if r.project != "" && r.from == "" {
-			return exit.WithLine(err, "to restore from the hosts' snapshots, use --at")
+			return exit.WithLine(err, "  To restore from the snapshots on the hosts, use --at.")
 		}
 		return err
 	}
@@ -375,12 +387,12 @@ func (r *restoreRun) chooseBackups() (err error) {
 
 	r.sources, err = r.chooseSources(listed, r.project, r.unit.Status.Cell.Cluster)
 	if err != nil {
-		return r.unit.Explain(fmt.Errorf("%w: see `colloid backups ls`", err))
+		return r.unit.Explain(fmt.Errorf("%w\n  List the backups with `colloid backups ls`.", err))
 	}
 
 	r.app.Talk("%s:", r.unit.Describe(r.sources.newest))
 	if r.from == "" && r.at.IsZero() && listed[0].ID != r.sources.newest.ID {
-		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backups ls`")
+		r.app.Talk("warning: skipping newer backups that are incomplete or do not contain the project")
 	}
 	return nil
 }
@@ -396,7 +408,7 @@ func (r *restoreRun) definitionsOf(b api.Backup) (saved []api.BackupDefinition, 
 		return nil, r.offerEarlier(b, err)
 	}
 	if err == nil {
-		err = json.Unmarshal(text, &saved)
+		err = exit.Wrap("decode the workloads of backup "+b.ID, json.Unmarshal(text, &saved))
 	}
 	if err != nil {
 		return nil, r.unit.Explain(err)
@@ -491,6 +503,7 @@ func (r *restoreRun) confirmDefinitions(b api.Backup, text []byte) error {
 	for host := range r.session.Witnesses() {
 		status, err := host.Status(false)
 		if err != nil {
+			r.app.TalkOnce("warning: cannot ask %s to confirm the backup: %v", host.Path, err)
 			continue
 		}
 
@@ -508,11 +521,12 @@ func (r *restoreRun) confirmDefinitions(b api.Backup, text []byte) error {
 	}
 
 	if len(dissenters) > 0 {
-		return exit.Errorf(exit.Failed, "%s cannot confirm backup %s as %s has read it, so nothing was changed: if the hosts have "+
-			"different destinations, use --ssh to choose the one that you trust", strings.Join(dissenters, " and "), b.ID, r.session.Path)
+		return exit.Errorf(exit.Failed, "%s cannot confirm backup %s as %s has read it, so nothing was changed\n"+
+			"  If the hosts have different destinations, use --ssh to choose the host that you trust.",
+			strings.Join(dissenters, " and "), b.ID, r.session.Path)
 	}
 
-	r.app.Talk("warning: no other host has a backup destination, so only %s vouches for these definitions", r.session.Path)
+	r.app.Talk("warning: no other host has a backup destination, so the workload definitions that %s has read cannot be cross-checked", r.session.Path)
 	return nil
 }
 
@@ -583,11 +597,11 @@ func (r *restoreRun) loadImages(p *selection) error {
 			}
 			defer saved.Close()
 
-			return images.Load(r.ctx, r.app, spec, saved)
+			return exit.Wrap("load image "+spec.Image, images.Load(r.ctx, r.app, spec, saved))
 		})
 		if err != nil {
 			again := cmdline.Format("colloid restore %s --from %s", p.Project, p.State.Backup.ID)
-			return exit.WithLine(r.unit.Explain(err), "nothing was changed; after a repair, run `"+again+"`")
+			return exit.WithLine(r.unit.Explain(err), "nothing was changed\n  Once the problem is fixed, run `"+again+"`.")
 		}
 	}
 

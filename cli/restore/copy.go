@@ -86,7 +86,7 @@ func (c *Copier) projectOf(all []workloads.Desired) (string, error) {
 	case len(projects) != 1:
 		return "", workloads.Rejected("--data-from needs files with exactly one project")
 	case projects[c.from]:
-		return "", workloads.Rejected("the copy of " + c.from + " needs a name of its own: set one with -p")
+		return "", workloads.Rejected("the copy of " + c.from + " needs a name of its own\n  Set a project name with -p.")
 	}
 	return slices.Collect(maps.Keys(projects))[0], nil
 }
@@ -113,7 +113,7 @@ func (c *Copier) continueCopy(ctx context.Context, s *client.Session, project st
 	specs, err := workloads.StoredSpecs(s)
 	for key, spec := range specs {
 		if spec.ProjectName(key) == project {
-			s.App.Talk("warning: %s exists, so it keeps its data; for a new copy, first run `%s`",
+			s.App.Talk("warning: %s exists, so it keeps its data\n  For a new copy, first run `%s`.",
 				project, cmdline.Format("colloid delete -p %s --volumes", project))
 			return true, nil
 		}
@@ -213,8 +213,8 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 	var groups []string
 	for _, st := range r.steps {
 		if names := st.Spec.Unreplicated(); len(names) > 0 {
-			return nil, workloads.Rejected(client.NameOf(st.Key) + " mounts the host directory " + names[0] + ", which cannot be copied: " +
-				"use a volume of the project in the copy")
+			return nil, workloads.Rejected(client.NameOf(st.Key) + " mounts the host directory " + names[0] + ", which cannot be copied\n" +
+				"  Mount a named volume there in the copy.")
 		}
 
 		for slot := range max(st.Spec.Replicas, 1) {
@@ -224,11 +224,11 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 
 			name := st.Spec.VolumeGroup(st.Key, slot)
 			if v := workloads.FindVolume(status, name); v != nil && workloads.IsUsedOutside(status, v, project) {
-				return nil, workloads.Rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own: " +
-					"remove its `name:`, or make that depend on the project")
+				return nil, workloads.Rejected("volume " + name + " belongs to another project, and a copy needs volumes of its own\n" +
+					"  Remove the volume's `name:`, or include the project's name in it.")
 			} else if v != nil {
 				return nil, workloads.Rejected("volume " + name +
-					" exists, and a copy never overwrites one: if an earlier copy has left it, run `" +
+					" exists, and a copy never overwrites a volume\n  If the volume is left over from an earlier copy, run `" +
 					cmdline.Format("colloid volumes rm %s", name) + "`")
 			}
 
@@ -241,13 +241,13 @@ func (r *Restore) matchVolumes(a *client.App) (sources map[string]string, err er
 
 	if len(sources) == 0 {
 		return nil, workloads.Rejected("project " + from + " has no volume that corresponds to one of " + project +
-			": see `colloid volumes`; a deploy key needs `" + cmdline.Format("colloid trust add NAME KEY --copy %s", from) + "`")
+			"\n  Compare the names in `colloid volumes`. A deploy key also needs `" + cmdline.Format("colloid trust add NAME KEY --copy %s", from) + "`")
 	}
 
 	slices.Sort(groups)
 	for _, name := range slices.Compact(groups) {
 		if sources[name] == "" {
-			a.Talk("warning: volume %s starts empty, because %s has none like it", name, from)
+			a.Talk("warning: volume %s starts empty, because %s has no matching volume", name, from)
 		}
 	}
 	return sources, nil
@@ -292,7 +292,7 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 			continue
 		}
 		if !isCovered {
-			return exit.Errorf(exit.Failed, "volume %s has no state up to that time, so nothing was written: see `%s`",
+			return exit.Errorf(exit.Failed, "volume %s has no state up to that time, so nothing was written\n  Choose a time from `%s`.",
 				sources[name], cmdline.Format("colloid volumes history %s", sources[name]))
 		}
 		r.state.Volumes[name] = original
@@ -328,8 +328,8 @@ func (c *Copier) stateOf(ctx context.Context, s *client.Session, status *api.Sta
 			return State{}, err
 		}
 		if o.Role == trust.RoleDeploy && !o.Owns(c.from) {
-			return State{}, exit.Errorf(exit.Failed, "operator %s may copy only the present data of %s, so nothing was written: "+
-				"leave out --at, or have an admin make the copy", o.Name, c.from)
+			return State{}, exit.Errorf(exit.Failed, "operator %s may copy only the current data of %s, so nothing was written\n"+
+				"  Leave out --at, or have an admin make the copy.", o.Name, c.from)
 		}
 
 		return FindState(ctx, s, c.from, names, c.at)

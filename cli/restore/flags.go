@@ -20,8 +20,8 @@ type dataFlags struct {
 func (f *dataFlags) addTo(command *cobra.Command) {
 	flags := command.Flags()
 	flags.BoolVar(&f.restoreSecrets, "restore-secrets", false, "also bring back the old values of secrets")
-	flags.BoolVar(&f.keepSecrets, "keep-secrets", false, "keep the present values of secrets, even with old data")
-	flags.BoolVar(&f.noUndo, "no-undo", false, "discard the present data of synchronous volumes instead of saving it")
+	flags.BoolVar(&f.keepSecrets, "keep-secrets", false, "keep the current values of secrets, even with old data")
+	flags.BoolVar(&f.noUndo, "no-undo", false, "discard the current data of synchronous volumes instead of saving it")
 	command.MarkFlagsMutuallyExclusive("restore-secrets", "keep-secrets")
 }
 
@@ -36,11 +36,13 @@ func planWithSecrets(s *client.Session, q Restoration, yes, dryRun bool) (*Resto
 		return r, nil
 	}
 
-	const remedy = "add --restore-secrets if the data needs the old values, as a database needs its password; otherwise add --keep-secrets"
+	const remedy = "  Add --restore-secrets if the data needs the old values, such as a database's password. " +
+		"Otherwise add --keep-secrets."
 	problem := fmt.Sprintf("these secrets of %s have changed since that data was written: %s", q.Project,
 		output.Printable(strings.Join(r.keptSecrets, ", ")))
 	if dryRun {
-		r.note("warning: %s; %s", problem, remedy)
+		r.note("warning: %s", problem)
+		r.note(remedy)
 		return r, nil
 	}
 

@@ -37,7 +37,7 @@ func (d Definition) desired() (workloads.Desired, error) {
 	if !environment.IsEmpty() {
 		result.Environment, err = workload.EncodeEnvironment(&environment)
 		if err != nil {
-			return result, err
+			return result, fmt.Errorf("encode its secrets and files: %w", err)
 		}
 	}
 
@@ -196,7 +196,7 @@ func newRestore(s *client.Session, h *workloads.History, summary string) (*Resto
 		case w.Restoring:
 			return nil, workloads.BeingRestoredError(h.Project)
 		case w.State == api.WorkloadConflict:
-			return nil, exit.Errorf(exit.Conflict, "%s is in conflict: run `%s` first",
+			return nil, exit.Errorf(exit.Conflict, "%s is in conflict\n  Run `%s` first.",
 				client.NameOf(w.Key), cmdline.Format("colloid resolve %s", client.NameOf(w.Key)))
 		}
 	}
@@ -286,7 +286,7 @@ func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restorati
 	r.plan.Release = choice.target.Number
 	if q.isRollback || !choice.history.IsInEffect(*choice.target) {
 		r.plan.RollbackTo = choice.target.Number
-		r.note("%s returns to release %d of %s (%s)", r.plan.Project, choice.target.Number, formatTime(choice.target.Time), choice.target.Outcome)
+		r.note("%s returns to release %d from %s (%s)", r.plan.Project, choice.target.Number, formatTime(choice.target.Time), choice.target.Outcome)
 	}
 
 	for _, st := range r.steps {
@@ -311,10 +311,13 @@ func (r *Restore) returnTo(s *client.Session, choice rollbackChoice, q Restorati
 // keepAndCreate chooses the present revisions, and adds new workloads.
 func (r *Restore) keepAndCreate(s *client.Session, q Restoration) (err error) {
 	if len(r.plan.Previous) > 0 && q.restoreSecrets {
-		err := exit.Errorf(exit.Failed, "cannot bring back the secrets of %s, because no retained release matches that state", q.Project)
-		return exit.WithLine(err, "restore without --restore-secrets, and then apply your files with the old values")
+		err := exit.Errorf(exit.Failed, "cannot bring back the secrets of %s, because the cluster no longer has the release from "+
+			"that time", q.Project)
+		return exit.WithLine(err, "  Restore without --restore-secrets, and then apply your files with the old values.")
 	}
 
+	var kept []string
+	hasSecrets := false
 	for _, key := range slices.Sorted(maps.Keys(r.plan.Previous)) {
 		spec, _ := workload.Decode(r.plan.Previous[key]) // addRevision has encoded it
 		if spec.Job && spec.Schedule == "" {
@@ -323,10 +326,15 @@ func (r *Restore) keepAndCreate(s *client.Session, q Restoration) (err error) {
 		if err := addRevision(r.plan.Target, key, spec); err != nil {
 			return err
 		}
-		r.note("keep the present definition of %s, which must be able to use that data", client.NameOf(key))
-		if len(spec.Volumes) > 0 && spec.EnvironmentDigest != [32]byte{} {
-			r.note("  its secrets keep their present values too; if a password has changed since then, apply the old one afterwards")
-		}
+		kept = append(kept, client.NameOf(key))
+		hasSecrets = hasSecrets || (len(spec.Volumes) > 0 && spec.EnvironmentDigest != [32]byte{})
+	}
+
+	if len(kept) > 0 {
+		r.note("keep the current definition of %s, which must be able to use the restored data", strings.Join(kept, ", "))
+	}
+	if hasSecrets {
+		r.note("  Secrets keep their current values too. If a password has changed since then, apply the old password afterwards.")
 	}
 
 	var all []workloads.Desired
@@ -369,7 +377,7 @@ func (r *Restore) addSteps() error {
 }
 
 func (r *Restore) note(format string, arguments ...any) {
-	r.changes = append(r.changes, fmt.Sprintf(format, arguments...))
+	r.changes = append(r.changes, strings.Split(output.SafeSprintf(format, arguments...), "\n")...)
 }
 
 // chooseVolumes selects the volumes of the state that the revisions which are to run use.
@@ -392,8 +400,8 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 		}
 		// Its present data could not be saved, so the restore would stop the project and then be stuck.
 		if !v.IsNew && workloads.FindVolume(status, name).State == api.VolumeUnavailable {
-			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, "+
-				"or delete its workloads, run `%s` and restore it from a backup", name,
+			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed\n"+
+				"  Bring the volume's hosts back. If they are lost, delete its workloads, run `%s`, and restore from a backup.", name,
 				cmdline.Format("colloid volumes rm %s", name))
 		}
 		r.plan.Volumes = append(r.plan.Volumes, v)
@@ -408,10 +416,11 @@ func (r *Restore) chooseVolumes(allowsGaps bool) error {
 			r.noteOtherUsers(v)
 		case slot == 0 && !allowsGaps && r.state.Backup == nil:
 			// Old code and old volumes beside one with new data would be a state that never existed.
-			return exit.Errorf(exit.Failed, "volume %s has no snapshot of that state, so nothing was changed: see `%s`; "+
-				"--force leaves such a volume as it is", v.Name, cmdline.Format("colloid volumes history %s", v.Name))
+			return exit.Errorf(exit.Failed, "volume %s has no snapshot from that time, so nothing was changed\n"+
+				"  Choose a time from `%s`, or add --force to leave this volume as it is.",
+				v.Name, cmdline.Format("colloid volumes history %s", v.Name))
 		default:
-			r.note("warning: volume %s has no data from then, and stays as it is", v.Name)
+			r.note("warning: volume %s has no data from that time, and stays as it is", v.Name)
 		}
 	}
 
@@ -485,23 +494,25 @@ func (r *Restore) ReplacesData() bool {
 func (r *Restore) Describe() (lines []string) {
 	lines = slices.Clone(r.changes)
 	for _, key := range r.plan.OneOff {
-		lines = append(lines, "end the one-off job "+client.NameOf(key))
+		lines = append(lines, "stop the one-off job "+client.NameOf(key))
 	}
 
+	var replaced []string
 	for _, v := range r.plan.Volumes {
 		at := r.state.Volumes[v.Name].Time
 		if v.IsNew {
-			lines = append(lines, fmt.Sprintf("create volume %s with %s of %s", v.Name, describeSource(v), formatTime(at)))
+			lines = append(lines, fmt.Sprintf("create volume %s with %s from %s", v.Name, describeSource(v), formatTime(at)))
 			continue
 		}
 
-		fate := "discarded, but kept in a snapshot"
+		fate := "Later writes are discarded, but kept in a snapshot."
 		if v.NoUndo {
-			fate = "discarded WITHOUT a snapshot, so this cannot be undone"
+			fate = "Later writes are discarded WITHOUT a snapshot, so this cannot be undone."
 		}
-		lines = append(lines, fmt.Sprintf("REPLACE the data of volume %s with %v; its writes since %s (%s ago) are %s",
-			v.Name, v.Source, formatTime(at), output.Duration(int64(max(0, time.Since(at).Seconds()))), fate))
+		replaced = append(replaced, fmt.Sprintf("REPLACE the data of volume %s with %v from %s (%s ago)\n  %s",
+			output.Printable(v.Name), output.Printable(v.Source.String()), formatTime(at), output.Duration(int64(max(0, time.Since(at).Seconds()))), fate))
 	}
+	lines = append(lines, output.Group(replaced...)...)
 
 	if warning := volumes.RevocationWarning(r.history.Status); warning != "" && len(r.plan.Volumes) > 0 && !r.state.isPresent {
 		lines = append(lines, warning)

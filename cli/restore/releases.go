@@ -21,19 +21,20 @@ func ReleasesCommand(a *client.App) *cobra.Command {
 		Use:     "releases PROJECT",
 		Aliases: []string{"release", "rollout"},
 		Short:   "List what was deployed, by whom, and whether it worked",
-		Long: `Each apply, rollback or restore that changes a project records a release. A workload outside a project is a project
-of one. The cluster keeps the last eight releases and the last good one, with their secrets, files and pushed images.
+		Long: `Each apply, rollback or restore that changes a project records a release. The cluster keeps the last eight releases
+and the last good release, with their secrets, files and pushed images. PROJECT can also be a workload that belongs
+to no project.
 
-A release is good once it has passed its probation and its routes work. It is unproven if it is still in progress, or was
-replaced before it had a result.
+A release is good once its services have stayed healthy for a probation period and its routes work. A release is
+unproven if it is still in progress, or was replaced before it had a result.
 
-DATA is the time of the snapshots with which "colloid rollback --with-data" can return to a release. They are taken when
-the next release begins, and kept for seven days if there is room.`,
+DATA is the time of the snapshots that "colloid rollback --with-data" would restore for a release. These snapshots
+are taken when the next release begins. They are kept for seven days if the hosts have enough free space.`,
 		Example:           "  colloid releases shop\n  colloid releases status shop --wait",
 		ValidArgsFunction: a.CompleteKeys,
 		Args: func(_ *cobra.Command, arguments []string) error {
 			if len(arguments) != 1 || arguments[0] == "" {
-				return exit.Errorf(exit.Usage, "usage: colloid releases PROJECT; to return to a release, use `colloid rollback`")
+				return exit.Errorf(exit.Usage, "usage: colloid releases PROJECT\n  To return to a release, use `colloid rollback`.")
 			}
 			return nil
 		},

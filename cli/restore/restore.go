@@ -123,7 +123,7 @@ func (r *Restore) verifySources(ctx context.Context, s *client.Session, timeout 
 		target := r.plan.targetOf(v, timeout)
 		target.Reserved = reserved
 		if err := target.Prepare(ctx, s, v.Source); err != nil {
-			return err
+			return exit.Wrap("check "+v.Source.String(), err)
 		}
 	}
 
@@ -156,7 +156,7 @@ func (r *Restore) store(s *client.Session, id uint64) error {
 	p.Saved = h.EndingLabel(formatRestoreID(id))
 	encoded, err := json.Marshal(p)
 	if err != nil {
-		return err
+		return exit.Wrap("encode the plan of the restore", err)
 	}
 	p.digest = sha256.Sum256(encoded)
 
@@ -187,7 +187,7 @@ func (r *Restore) checkUnchanged(s *client.Session) error {
 		return spec.ProjectName(key) != r.plan.Project || slices.Contains(r.plan.OneOff, key)
 	})
 	if !maps.EqualFunc(specs, r.history.Stored, func(a, b *workload.Spec) bool { return a.Digest() == b.Digest() }) {
-		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review it, and repeat the command", r.plan.Project)
+		return exit.Errorf(exit.Conflict, "%s was modified concurrently\n  Review it, and repeat the command.", r.plan.Project)
 	}
 	return nil
 }
@@ -220,14 +220,14 @@ func (b *batch) execute(plans []*plan, outcome workload.RestorePhase) {
 func explainInterruption(err error, project string, outcome workload.RestorePhase) error {
 	switch {
 	case errors.Is(err, errTakenOver):
-		return exit.Errorf(exit.Conflict, "%s: %w: see `colloid status`", project, errTakenOver)
+		return exit.Errorf(exit.Conflict, "%s: %w\n  Follow its progress with `colloid status`.", project, errTakenOver)
 	case errors.Is(err, errReleased) && outcome == workload.RestoreUndone:
-		return exit.Errorf(exit.Failed, "%s: %w: run `%s`, which says how to undo it",
+		return exit.Errorf(exit.Failed, "%s: %w\n  Run `%s`. That command then prints how to undo the restore.",
 			project, err, cmdline.Format("colloid restore %s --finish", project))
 	case errors.Is(err, errReleased):
 		return exit.Errorf(exit.Failed, "%s: %w: run `%s`", project, err, cmdline.Format("colloid restore %s --abort", project))
 	}
-	return exit.WithLine(err, "the restore is not finished, and "+project+" may be stopped: "+api.RestoreRemedy(project))
+	return exit.WithLine(err, "the restore is not finished, and "+project+" may be stopped\n  You can "+api.RestoreRemedy(project)+".")
 }
 
 // record reports the end of a restore, and records the project's new release.
@@ -267,13 +267,14 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 			a.Data("%s is as it was before the restore", p.Project)
 		} else {
 			a.Data("%s has its definitions from before the restore", p.Project)
-			a.Talk("warning: because of --no-undo, a volume that was just being replaced may have the restored data: check it")
+			a.Talk("warning: because of --no-undo, the volume that was being replaced may already have the restored data\n" +
+				"  Check the project's data.")
 		}
 
 		a.Result.Add(client.KindProject, p.Project, "aborted")
 		for _, v := range p.Volumes {
 			if v.IsNew {
-				a.Talk("colloid: volume %s may have been created, and can be incomplete: `%s` deletes it",
+				a.Talk("volume %s may have been created, and can be incomplete\n  To delete it, run `%s`.",
 					v.Name, cmdline.Format("colloid volumes rm %s", v.Name))
 			}
 		}
@@ -291,7 +292,7 @@ func (p *plan) report(a *client.App, outcome workload.RestorePhase) {
 
 	canBeUndone := isSaved && !p.isPartlySaved && p.Saved.Release != 0
 	if canBeUndone && slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return !v.IsNew }) {
-		a.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid rollback %s %d --with-data", p.Project, p.Saved.Release))
+		a.Talk("To undo this, run `%s`.", cmdline.Format("colloid rollback %s %d --with-data", p.Project, p.Saved.Release))
 	}
 }
 
@@ -357,7 +358,7 @@ func readPlan(s *client.Session, project string, hold *workload.Spec) (*plan, er
 		isGenuine := p.digest == hold.Restore.Plan && json.Unmarshal(record.RestorePlan, p) == nil
 		matchesHold := p.Project == project && p.ID == hold.RestoreID && p.From == hold.Restore.From
 		if !isGenuine || !matchesHold {
-			return nil, exit.Errorf(exit.Failed, "%s shows another plan for %s than the one that its workloads name", host.Path, project)
+			return nil, exit.Errorf(exit.Failed, "%s returned a restore plan for %s that does not match the project's workloads", host.Path, project)
 		}
 		return p, nil
 	})
@@ -391,8 +392,8 @@ func (p *plan) checkRights(s *client.Session, outcome workload.RestorePhase) err
 		for _, signer := range signers {
 			o, _ := v.Entry(signer)
 			if err := p.checkOperator(o, outcome); err != nil {
-				return exit.Errorf(exit.Failed, "the plan for %s exceeds the rights of a key that works on it: %w; "+
-					"an admin can try --finish and --abort, or else run `%s`",
+				return exit.Errorf(exit.Failed, "the restore of %s exceeds the rights of your key or of the key that began it: %w\n"+
+					"  An admin can try --finish and --abort, or else run `%s`.",
 					p.Project, err, cmdline.Format("colloid delete -p %s --force", p.Project))
 			}
 		}

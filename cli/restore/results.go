@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -97,7 +98,10 @@ func (r results) err() error {
 
 		causes = append(causes, err)
 		for line := range strings.Lines(err.Error()) {
-			all.Lines = append(all.Lines, "project "+project+": "+strings.TrimSuffix(line, "\n"))
+			if !output.IsDetail(line) {
+				line = "project " + project + ": " + line
+			}
+			all.Lines = append(all.Lines, strings.TrimSuffix(line, "\n"))
 		}
 	}
 
@@ -149,5 +153,5 @@ func explainDamage(err error, project string) error {
 	if project == "" {
 		command = cmdline.Format("colloid restore --all --from %s", damage.Newest.ID)
 	}
-	return exit.WithLine(err, "to restore that state instead, abort this restore if it has begun, and run `"+command+"`")
+	return exit.WithLine(err, "  To restore that backup instead, abort this restore if it has begun, and run `"+command+"`.")
 }

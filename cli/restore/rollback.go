@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -55,18 +54,20 @@ func RollbackCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "rollback PROJECT [RELEASE]",
 		Short: "Return a project to an earlier release",
-		Long: `Shows what would change, asks for confirmation, and applies the images and settings of an earlier release as a new
-one. RELEASE is a number or an ID from "colloid releases". The default is the last good release before the current one,
-and each further rollback goes further back.
+		Long: `Deploys the images and settings of an earlier release again, as a new release. The command first shows what would
+change, and asks for confirmation. RELEASE is a number or an ID from "colloid releases". The default is the last
+good release before the current one, and each further rollback goes further back.
 
-Without --with-data, the old code must be able to use the data as it is now. With it, the whole project stops, and its
-volumes return to how they were when that release ended. The writes since then are kept in a snapshot, so that another
-rollback can undo this one. Services that the release did not have are deleted. If the command is interrupted, see
-"colloid restore --help".
+By default, volumes do not change, so the old code must be able to use the current data.
 
-Jobs such as migrations do not run again, and nothing waits for them. The numbers of replicas stay as they are. So do the
-values of secrets, which are the variables of secret lines and the files under /run/secrets. With --with-data, the
-command asks about secrets that have changed; a script must then pass --restore-secrets or --keep-secrets.`,
+With --with-data, the whole project stops, and its volumes return to their state at the end of that release. The
+current data is saved in snapshots first, so another rollback can undo this one. Services that the release did not
+have are deleted. If the command is interrupted, see "colloid restore --help".
+
+Jobs such as migrations do not run again, and no service waits for them. Each service keeps its current number of
+replicas. Secrets keep their current values; this covers the files under /run/secrets and the variables of secret
+lines. With --with-data, the command asks about secrets that have changed. A script must then pass --restore-secrets
+or --keep-secrets.`,
 		Example:           "  colloid rollback shop --wait\n  colloid rollback shop 12 --with-data --yes",
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: a.CompleteKeys,
@@ -85,7 +86,7 @@ command asks about secrets that have changed; a script must then pass --restore-
 	flags.BoolVarP(&r.Yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.DryRun, "dry-run", false, "print the changes without making them")
 	flags.BoolVar(&r.Force, "force", false, "roll back despite a conflict, a changed volume mount or a missing snapshot")
-	flags.BoolVar(&r.withData, "with-data", false, "also bring back the data that the release last had")
+	flags.BoolVar(&r.withData, "with-data", false, "also restore the volumes to their state at the end of that release")
 	flags.BoolVar(&r.RemoveOrphans, "remove-orphans", false, "delete the services that the release did not have")
 	r.dataFlags.addTo(command)
 	r.Wait.RegisterForRelease(command)
@@ -151,7 +152,8 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 	h, number := r.history, r.target.Number
 	names := h.VolumesOf(workloads.SpecsOf(*r.target))
 	if len(names) == 0 {
-		return exit.Errorf(exit.Failed, "release %d of %s has no replicated volumes: roll back without --with-data", number, h.Project)
+		return exit.Errorf(exit.Failed, "release %d of %s has no replicated volumes\n"+
+			"  Roll back without --with-data.", number, h.Project)
 	}
 
 	snapshots, err := readSnapshots(ctx, s, h.Status, names)
@@ -161,8 +163,8 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 
 	st := snapshots.endOf(*r.target)
 	if len(st.Volumes) == 0 {
-		return exit.Errorf(exit.Failed, "the hosts have no snapshots from the end of release %d: choose one with DATA from `%s`, "+
-			"or a time with `%s`",
+		return exit.Errorf(exit.Failed, "the hosts have no snapshots from the end of release %d\n"+
+			"  Choose a release that has a DATA time in `%s`, or choose a time with `%s`.",
 			number, cmdline.Format("colloid releases %s", h.Project), cmdline.Format("colloid restore %s --at TIME", h.Project))
 	}
 
@@ -196,14 +198,14 @@ func (r *rollback) runWithData(ctx context.Context, s *client.Session) error {
 
 // explainNoEffect returns the error for a target that differs only in what a rollback leaves alone.
 func (r *rollback) explainNoEffect(orphans []string) error {
-	remedy := "it differs only in jobs, which a rollback does not run; apply its file instead"
+	remedy := "That release differs only in jobs, and a rollback runs no jobs. Apply the release's file instead"
 	if len(r.keptSecrets) > 0 {
-		remedy = "to bring back its secrets, run " + r.commandWith("--restore-secrets")
+		remedy = "To bring back that release's secrets, run " + r.commandWith("--restore-secrets")
 	} else if len(orphans) > 0 {
-		remedy = "to delete the services that it did not have, run " + r.commandWith("--remove-orphans")
+		remedy = "To delete the services that the release did not have, run " + r.commandWith("--remove-orphans")
 	}
 
-	return exit.Errorf(exit.Failed, "a rollback to release %d would change nothing: %s", r.target.Number, remedy)
+	return exit.Errorf(exit.Failed, "a rollback to release %d would change nothing\n  %s.", r.target.Number, remedy)
 }
 
 // commandWith returns this command with a flag. It names the release, because a second rollback would go further back.
@@ -222,7 +224,7 @@ func chooseTarget(s *client.Session, name, release string) (r rollbackChoice, er
 		return r, workloads.BeingRestoredError(project)
 	}
 	if project != client.NameOf(name) {
-		return r, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole: use `%s`",
+		return r, exit.Errorf(exit.Usage, "%s belongs to a project, which is rolled back as a whole\n  Use `%s`.",
 			name, cmdline.Format("colloid rollback %s", project))
 	}
 
@@ -283,8 +285,8 @@ func (r *rollback) plan(s *client.Session) ([]workloads.Step, error) {
 	for _, name := range jobs {
 		w := client.FindWorkload(r.history.Status, workload.Key(workload.KindJob, name))
 		if w != nil && w.State == api.WorkloadFailed {
-			s.App.Talk("warning: %s has failed, and may have done part of its work; "+
-				"status warns of it until you apply a version that works, or run `%s`",
+			s.App.Talk("warning: %s has failed, and may have done part of its work\n"+
+				"  To clear its alarm, apply a version that works, or run `%s`.",
 				name, cmdline.Format("colloid delete %s", name))
 		}
 	}
@@ -337,7 +339,7 @@ func (r *rollback) prepare(s *client.Session, revision api.Revision, old *worklo
 	for _, name := range kept.Rotated {
 		line := "secret " + name + " returns to its OLD value"
 		if !r.restoreSecrets {
-			line = "secret " + name + " keeps its present value"
+			line = "secret " + name + " keeps its current value"
 			if !r.withData {
 				line += "; " + r.commandWith("--restore-secrets") + " brings back the old one"
 			}
@@ -374,8 +376,7 @@ func (r *rollback) orphans() []string {
 
 // describe prints the difference, and reports whether there is any.
 func (r *rollback) describe(a *client.App, steps []workloads.Step, orphans []string) (hasChanges bool) {
-	a.Data("%s returns to release %d of %s (%s):", r.history.Project, r.target.Number,
-		r.target.Time.Local().Format(time.DateTime), r.target.Outcome)
+	a.Data("%s returns to release %d from %s (%s):", r.history.Project, r.target.Number, formatTime(r.target.Time), r.target.Outcome)
 
 	for _, st := range steps {
 		hasChanges = hasChanges || st.ApplyResult != workloads.Unchanged

@@ -75,7 +75,8 @@ func (r *Restore) compareTimes() {
 		newest := r.state.newestOf(names)
 		if lag := r.state.Volumes[name].lagBehind(r.state.Volumes[newest]); lag > 0 {
 			r.mixesTimes = true
-			r.note("warning: the data for volume %s is %s older than the data for %s; they match only if %[1]s did not change in between",
+			r.note("warning: the data for volume %s is %s older than the data for %s\n"+
+				"  The volumes are consistent only if %[1]s did not change in between.",
 				name, output.Duration(int64(max(1, lag.Seconds()))), newest)
 		}
 	}

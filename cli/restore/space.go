@@ -23,7 +23,8 @@ func checkSpace(a *client.App, status *api.Status, sizes map[string]uint64, forc
 	}
 
 	err := exit.Errorf(exit.Failed, "nothing was written, because %s", problem)
-	return exit.WithLine(err, "see `colloid volumes df` and free some space, or add --force to risk filling the disks that the original uses")
+	return exit.WithLine(err, "  Free some space; `colloid volumes df` shows what uses it. Or add --force, "+
+		"which risks filling the original project's disks.")
 }
 
 // checkNewVolumes refuses to stop a project for a restore whose new volumes fit on no host.
@@ -34,7 +35,8 @@ func (r *Restore) checkNewVolumes() error {
 		}
 
 		if problem, fits := findShortage(r.history.Status, map[string]uint64{v.Name: r.state.Volumes[v.Name].Bytes}); !fits {
-			return exit.Errorf(exit.Failed, "cannot create volume %s, because %s: see `colloid volumes df`, and free some space", v.Name, problem)
+			return exit.Errorf(exit.Failed, "cannot create volume %s, because %s\n"+
+				"  Free some space; `colloid volumes df` shows what uses it.", v.Name, problem)
 		}
 	}
 	return nil

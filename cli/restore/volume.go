@@ -59,13 +59,13 @@ definitions stay as they are; to return a whole project, use "colloid restore".`
 func (c choice) replaceData(ctx context.Context, s *client.Session, name string, timeout time.Duration, yes, noUndo bool) error {
 	v, err := volumes.Find(ctx, s, name)
 	if err != nil {
-		return exit.WithLine(err, "to bring back a volume together with its workloads, use `colloid restore PROJECT`")
+		return exit.WithLine(err, "  To bring back a volume together with its workloads, use `colloid restore PROJECT`.")
 	}
 
 	fate := "kept as a snapshot"
 	if noUndo {
 		if v.Replication != api.ReplicationSync {
-			return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes; to free some space, see `colloid volumes df`")
+			return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes\n  To free some space, see `colloid volumes df`.")
 		}
 		fate = "discarded WITHOUT a snapshot"
 	}
@@ -77,10 +77,10 @@ func (c choice) replaceData(ctx context.Context, s *client.Session, name string,
 
 	state, exists := found.Volumes[v.Name]
 	if !exists {
-		return exit.Errorf(exit.Failed, "backup %s has no volume %s: see `colloid backups ls`", found.Backup.ID, v.Name)
+		return exit.Errorf(exit.Failed, "backup %s has no volume %s\n  List the backups with `colloid backups ls`.", found.Backup.ID, v.Name)
 	}
 
-	s.App.Talk("REPLACE the data of volume %s with that of %v, from %s; the present data is %s", v.Name,
+	s.App.Talk("REPLACE the data of volume %s with %v from %s; the current data is %s", v.Name,
 		state.Source, backups.DescribeTime(state.Time), fate)
 
 	status, err := s.Status(false)
@@ -131,7 +131,7 @@ func (c choice) findVolume(ctx context.Context, s *client.Session, name string) 
 
 	b, err := c.choose(listed, name, u.Status.Cell.Cluster)
 	if err != nil {
-		err = fmt.Errorf("%w: see `colloid backups ls`", err)
+		err = fmt.Errorf("%w\n  List the backups with `colloid backups ls`.", err)
 	}
 	return foundState{stateOf(b, u.Cell), u}, u.Explain(cmp.Or(err, u.CheckTrusted()))
 }

@@ -155,7 +155,7 @@ func verifyJournals(a *client.App, all journals, against, save string) (result e
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		switch r, err := verifyJournal(all[name], checkpoints[name]); {
 		case errors.Is(err, os.ErrPermission):
-			return exit.Errorf(exit.Failed, "read the journal of %s: permission denied: run as root", name)
+			return exit.Errorf(exit.Failed, "read the journal of %s: permission denied\n  Run as root.", name)
 		case err != nil:
 			a.Data("%s: CORRUPT: %v", name, err)
 			result = exit.Errorf(exit.Failed, "%s failed verification: investigate, then run `%s`",

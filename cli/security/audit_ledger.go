@@ -27,7 +27,7 @@ func readLedger(s *client.Session, timeout time.Duration, path string, in, out a
 	defer cancel()
 
 	if err := client.Call(ctx, path, in, out); err != nil {
-		return exit.Errorf(exit.Failed, "read the ledger: %s: see `colloid cluster control status`", output.Printable(err.Error()))
+		return exit.Errorf(exit.Failed, "read the ledger: %s\n  Check the members with `colloid cluster control status`.", output.Printable(err.Error()))
 	}
 
 	return nil

@@ -153,7 +153,7 @@ func (c *controlSurvey) print(a *client.App) error {
 func controlStatusCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
-		Use: "status", Short: "Show the members, the leader and this cell's bundle",
+		Use: "status", Short: "Show the members, the leader, and whether this host is up to date",
 		Long:    "Asks every member. Exits with status 3 if the control plane is enabled and has no quorum.",
 		Example: "  colloid cluster control status", Args: cobra.NoArgs,
 		Annotations: client.Properties{Immediate: true}.Annotations(),
@@ -175,8 +175,9 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 			}
 
 			if err == nil && survey.Enabled && !survey.Quorum {
-				return exit.Errorf(exit.NeedsOperator, "no quorum is reachable from this cell: changes need %d of the %d members; check "+
-					"from another cell, and use `colloid cluster control restore` only if they are lost for good", len(survey.Members)/2+1, len(survey.Members))
+				return exit.Errorf(exit.NeedsOperator, "no quorum is reachable from this cell: changes need %d of the %d members\n"+
+					"  Check from another cell, and use `colloid cluster control restore` only if they are lost for good.",
+					len(survey.Members)/2+1, len(survey.Members))
 			}
 
 			return err
@@ -215,7 +216,7 @@ or volume data, and can restore only this cluster.`,
 
 			text, state, err := survey.backup(s, &view.Store)
 			if state == nil {
-				return exit.Errorf(exit.Failed, "back up the control plane: %w: see `colloid cluster control status`", err)
+				return exit.Errorf(exit.Failed, "back up the control plane: %w\n  Check the members with `colloid cluster control status`.", err)
 			}
 			if err := safepath.WriteFile(arguments[0], text, 0o600); err != nil {
 				return exit.Errorf(exit.Failed, "write %s: %w", arguments[0], err)

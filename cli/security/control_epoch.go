@@ -121,7 +121,7 @@ func (e *epochChange) open(s *client.Session, rootFile string) (err error) {
 
 	e.admin, _ = e.Operator(trust.PublicKey(e.Key))
 	if e.admin.Role != trust.RoleAdmin {
-		return exit.Errorf(exit.Failed, "this command needs an admin's key: set $%s", client.EnvironmentOperatorKey)
+		return exit.Errorf(exit.Failed, "this command needs an admin's key\n  Set $%s.", client.EnvironmentOperatorKey)
 	}
 
 	return nil
@@ -136,7 +136,7 @@ func (e *epochChange) candidates(names []string) (members []trust.Operator, err 
 		case err != nil:
 			return nil, err
 		case !slices.Contains(admittedCells(&e.Verified.Store), id):
-			return nil, exit.Errorf(exit.Failed, "cell %s is not admitted: see `colloid trust admit`", name)
+			return nil, exit.Errorf(exit.Failed, "cell %s is not admitted\n  See `colloid trust admit`.", name)
 		case slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Name == member.Name }):
 			return nil, exit.Errorf(exit.Usage, "cell %s is named twice", name)
 		}
@@ -162,8 +162,8 @@ func (e *epochChange) probe(name string, member *trust.Operator) error {
 	var offer api.ControlOffer
 	if live := client.LiveValues(entries); len(live) == 0 || json.Unmarshal(live[0].Value, &offer) != nil ||
 		member.Key.UnmarshalText([]byte(offer.Key)) != nil {
-		return exit.Errorf(exit.Failed, "controld is not running on %s: run "+
-			"`colloid cluster policy add controld 'listen :12422' --host HOST`", name)
+		return exit.Errorf(exit.Failed, "controld is not running on %s\n"+
+			"  Run `colloid cluster policy add controld 'listen :12422' --host HOST`.", name)
 	}
 
 	member.Address = offer.Address.String()
@@ -214,8 +214,9 @@ func (e *epochChange) adopt() (err error) {
 	}
 
 	if (behind || !survey.reachesMostCells()) && !e.force {
-		return exit.Errorf(exit.Failed, "this cell lacks committed changes or cannot reach most cells, so this command could undo "+
-			"changes: run it on another cell, or review `colloid status` and use --force")
+		return exit.Errorf(exit.Failed, "this cell lacks committed changes or cannot reach most cells, "+
+			"so this command could undo changes\n"+
+			"  Run it on another cell, or review `colloid status` and use --force.")
 	}
 
 	return nil
@@ -224,7 +225,7 @@ func (e *epochChange) adopt() (err error) {
 func (e *epochChange) enable(names []string) error {
 	warnOfConfinedKeys(e.Session.App)
 	if e.Controlled() {
-		return exit.Errorf(exit.Failed, "the control plane is already enabled: see `colloid cluster control status`")
+		return exit.Errorf(exit.Failed, "the control plane is already enabled\n  Check the members with `colloid cluster control status`.")
 	}
 	return e.start(names, nil)
 }
@@ -245,8 +246,8 @@ func (e *epochChange) restore(arguments []string) error {
 		return err
 	}
 	if _, live, _ := survey.backup(e.Session, &e.Verified.Store); live != nil && !e.force && hasNewerChanges(live, backup) {
-		return exit.Errorf(exit.Failed, "a member has ledger entries that %s lacks: run `colloid cluster control backup` and restore that "+
-			"file, or discard them with --force", arguments[0])
+		return exit.Errorf(exit.Failed, "a member has ledger entries that %s lacks\n"+
+			"  Run `colloid cluster control backup` and restore that file, or discard them with --force.", arguments[0])
 	}
 
 	return e.start(arguments[1:], backup)
@@ -349,10 +350,10 @@ func (e *epochChange) add(names []string) error {
 	case !changed:
 		return e.await()
 	case len(members) > controlMembersMax:
-		return exit.Errorf(exit.Usage, "the control plane has at most %d members: remove one first", controlMembersMax)
+		return exit.Errorf(exit.Usage, "the control plane has at most %d members\n  Remove one first.", controlMembersMax)
 	case needsQuorum:
 		if err := e.catchUpWithQuorum(); err != nil {
-			return exit.Errorf(exit.Failed, "add a member: %w: see `colloid cluster control status`", err)
+			return exit.Errorf(exit.Failed, "add a member: %w\n  Check the members with `colloid cluster control status`.", err)
 		}
 	}
 
@@ -364,7 +365,7 @@ func (e *epochChange) remove(names []string) error {
 		return exit.Errorf(exit.Failed, "%w", client.ErrNoControl)
 	}
 	if err := e.catchUpWithQuorum(); err != nil {
-		return exit.Errorf(exit.Failed, "remove a member: %w: see `colloid cluster control status`", err)
+		return exit.Errorf(exit.Failed, "remove a member: %w\n  Check the members with `colloid cluster control status`.", err)
 	}
 
 	survey, err := agreedSurvey(e.Session, &e.Verified.Store)
@@ -380,16 +381,16 @@ func (e *epochChange) remove(names []string) error {
 
 	members := slices.DeleteFunc(e.Members(), isNamed)
 	if len(members) != len(e.Members())-1 {
-		return exit.Errorf(exit.Failed, "%.80q does not name one member: see `colloid cluster control status`", names[0])
+		return exit.Errorf(exit.Failed, "%.80q does not name one member\n  Check the members with `colloid cluster control status`.", names[0])
 	}
 
 	removed := e.Members()[slices.IndexFunc(e.Members(), isNamed)].Cell().String()
 	working := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Cell == removed || m.Index == 0 })
 	switch {
 	case len(members) == 0:
-		return exit.Errorf(exit.Failed, "%s is the last member: use `colloid cluster control disable`", names[0])
+		return exit.Errorf(exit.Failed, "%s is the last member\n  Use `colloid cluster control disable`.", names[0])
 	case 2*len(working) <= len(members):
-		return exit.Errorf(exit.Failed, "the other members would have no quorum: first remove or repair those that are down")
+		return exit.Errorf(exit.Failed, "the other members would have no quorum\n  First remove or repair those that are down.")
 	}
 
 	return e.publish(e.Control().Plane, members)
@@ -416,7 +417,7 @@ func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) erro
 		e.Session.App.Talk("colloid: its ledger is now available only from an earlier backup or export")
 		return nil
 	case len(members)%2 == 0:
-		e.Session.App.Talk("warning: %d members tolerate no more failures than %d: add or remove one", len(members), len(members)-1)
+		e.Session.App.Talk("warning: %d members tolerate no more failures than %d\n  Add or remove one.", len(members), len(members)-1)
 	}
 
 	return e.await()
@@ -449,6 +450,6 @@ func (e *epochChange) await() error {
 		return err
 	}
 
-	return exit.Errorf(exit.NeedsOperator, "the new roster is in effect, but the members have not all followed it: check that they "+
-		"reach each other, and see `colloid cluster control status` and controld's logs")
+	return exit.Errorf(exit.NeedsOperator, "the new roster is in effect, but the members have not all followed it\n"+
+		"  Check that they reach each other, and see `colloid cluster control status` and controld's logs.")
 }

@@ -22,12 +22,12 @@ func findJournals(directory string, helpers []string) (journals, error) {
 
 	for _, name := range helpers {
 		if !launcher.IsHelper(name) {
-			return nil, exit.Errorf(exit.Usage, "%.40q is not a helper: use a name such as runnerd, or --ledger for an export", name)
+			return nil, exit.Errorf(exit.Usage, "%.40q is not a helper\n  Use a name such as runnerd, or --ledger for an export.", name)
 		}
 	}
 
 	if len(found) < max(1, len(helpers)) {
-		return nil, exit.Errorf(exit.Failed, "audit journal not found in %s: run as root, or set --directory", directory)
+		return nil, exit.Errorf(exit.Failed, "audit journal not found in %s\n  Run as root, or set --directory.", directory)
 	}
 
 	return found, nil

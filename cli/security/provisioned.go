@@ -33,7 +33,7 @@ func SaveRootKey(a *client.App, key ed25519.PrivateKey) error {
 		return err
 	}
 
-	a.Talk("colloid: creating the cluster's root key in %s", path)
+	a.Talk("creating the cluster's root key in %s", path)
 	return writeKey(path, key)
 }
 
@@ -80,13 +80,13 @@ func BeginCluster(s *client.Session, root ed25519.PrivateKey, operators []trust.
 	current := slices.DeleteFunc(slices.Clone(reported), func(s *trust.Statement) bool { return !first.accountsFor(s) })
 	for _, s := range reported {
 		if s.IsWorkload() && len(s.Value) > 0 && !first.accountsFor(s) {
-			return exit.Errorf(exit.Failed, "the cell also has %.100q: repeat the command to review its workloads", s.Subject)
+			return exit.Errorf(exit.Failed, "the host also has %.100q\n  Repeat the command to review its workloads.", s.Subject)
 		}
 	}
 
 	isAdmitted := slices.ContainsFunc(current, func(s *trust.Statement) bool { return s.Subject == trust.PrefixAdmit+first.ID })
 	if !isAdmitted || g.Cluster.String() != first.Cluster || g.Cell.String() != first.ID {
-		return exit.Errorf(exit.Failed, "%s contradicts itself about its cell or its cluster: reinstall the host", s.Path)
+		return exit.Errorf(exit.Failed, "%s contradicts itself about its cell or its cluster\n  Reinstall the host.", s.Path)
 	}
 	return publishFirstRoster(g, root, operators, current)
 }

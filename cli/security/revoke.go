@@ -43,7 +43,7 @@ func RevokeCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:               "revoke CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
-		Short:             "Expel a stolen or compromised cell",
+		Short:             "Expel a stolen or compromised host",
 		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cell may be running. The other cells stop talking to it
 and take over its workloads as after a failure. All join tokens and windows become invalid. A revocation cannot be
 undone, and volumes with no other replica stay on the revoked machine.
@@ -89,7 +89,8 @@ func chooseKept(s *client.Session, cells []api.CellInfo, dependents []string, fl
 			if listed := slices.Contains(dependents, id); !listed && keep {
 				kept = append(kept, id) // a flood of identities may have pushed it off the list
 			} else if !listed {
-				return nil, exit.Errorf(exit.Usage, "--expel %s: that cell does not depend on the revoked one: revoke it separately", name)
+				return nil, exit.Errorf(exit.Usage, "--expel %s: that cell does not depend on the revoked one\n"+
+					"  Revoke it separately.", name)
 			}
 		}
 
@@ -119,8 +120,8 @@ func chooseKept(s *client.Session, cells []api.CellInfo, dependents []string, fl
 		for _, line := range describeCells(cells, undecided...) {
 			a.Talk("  %s", output.Printable(line))
 		}
-		return nil, exit.Errorf(exit.Usage, "nothing was revoked: name each of these cells with --keep or --expel; "+
-			"the word `others` covers the rest")
+		return nil, exit.Errorf(exit.Usage, "nothing was revoked\n"+
+			"  Name each of these cells with --keep or --expel; the word `others` covers the rest.")
 	}
 
 	return kept, nil
@@ -168,8 +169,8 @@ func checkVolumes(host *client.Session, cells []string) error {
 	}
 
 	if names := volumesNeeding(status.Volumes, cells...); len(names) > 0 {
-		return exit.Errorf(exit.Failed, "without this cell, too few replicas of %s are reachable: bring the others back, "+
-			"drain the cell, or use --force if it is stolen", output.Printable(strings.Join(names, ", ")))
+		return exit.Errorf(exit.Failed, "without this cell, too few replicas of %s are reachable\n"+
+			"  Bring the others back, drain the cell, or use --force if it is stolen.", output.Printable(strings.Join(names, ", ")))
 	}
 	return nil
 }
@@ -193,7 +194,7 @@ func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFla
 		return err
 	}
 	if facts.namesake != "" && !facts.isRevoked && !strings.EqualFold(id, name) {
-		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s: use the cell ID", name, facts.namesake, id)
+		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s\n  Use the cell ID.", name, facts.namesake, id)
 	}
 
 	status, _ := s.Status(false) // only for names and advice
@@ -218,7 +219,7 @@ func revokeID(a *client.App, s *client.Session, name, id string, flags revokeFla
 		return err
 	}
 	if !facts.isListed {
-		a.Talk("warning: no member has the ID %s; if you meant to expel one, check `colloid cells`", id)
+		a.Talk("warning: no member has the ID %s\n  If you meant to expel one, check `colloid cells`.", id)
 	}
 
 	dropErr := a.DropCells(cmp.Or(s.Cluster(), status.Cell.Cluster), out, true)
@@ -280,8 +281,8 @@ func reportUnconfirmed(a *client.App, status *api.Status, expelled, unconfirmed 
 		return nil
 	}
 
-	return exit.Errorf(exit.Failed, "the revocation is stored, but no other cell has confirmed it: keep this cell running, "+
-		"and repeat the command on a cell that reaches the others")
+	return exit.Errorf(exit.Failed, "the revocation is stored, but no other cell has confirmed it\n"+
+		"  Keep this cell running, and repeat the command on a cell that reaches the others.")
 }
 
 func printRevocation(a *client.App, status *api.Status, id string, reply api.RevokeReply) {

@@ -32,9 +32,11 @@ import (
 func TrustCommand(a *client.App, team Team) *cobra.Command {
 	command := &cobra.Command{
 		Use: "trust", Short: "Require operator signatures for changes",
-		Long: `After "colloid init" or "colloid trust init", applies, deletes, drains, labels, and adding or removing cells need the
-signature of an operator in a roster that the root key has signed.
-The usual commands sign with your operator key (see "colloid trust operator").`,
+		Long: `After "colloid init" or "colloid trust init", the cluster accepts a change only if an operator has signed it. This
+covers applying and deleting workloads, and adding, draining, labeling and removing hosts. Commands sign
+automatically with your operator key; see "colloid trust operator".
+
+The list of operators is called the roster. Changing the roster needs the cluster's root key.`,
 		Example: "  colloid trust init\n  colloid trust show",
 	}
 
@@ -77,7 +79,7 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 	case err != nil:
 		return err
 	case isSigned && !replace:
-		return exit.Errorf(exit.Failed, "this cell already has a root key: see `colloid trust show`, or use --replace if it is lost")
+		return exit.Errorf(exit.Failed, "this cell already has a root key\n  See `colloid trust show`, or use --replace if it is lost.")
 	case !workload.ValidName(name):
 		return errOperatorName(name)
 	}
@@ -258,7 +260,7 @@ func unsignedState(g *client.Signer, host *client.Session) (all []*trust.Stateme
 func trustPinCommand(a *client.App) *cobra.Command {
 	var directory string
 	command := &cobra.Command{
-		Use: "pin KEY", Short: "Pin the root key in this host's policy",
+		Use: "pin KEY", Short: "Make this host trust a root key",
 		Long: `Writes trust.policy, which the daemons apply within seconds. Take KEY from "colloid trust init" or from a host
 that you trust. Pin a new host before it joins.`,
 		Example: "  colloid trust pin 7c1e...", Args: cobra.ExactArgs(1),
@@ -279,7 +281,7 @@ that you trust. Pin a new host before it joins.`,
 				err = safepath.WriteFile(path, trustfile.WithRoot(old, root), 0o644)
 			}
 			if err != nil {
-				return exit.Errorf(exit.Failed, "write %s: %w: run as root, or set --config-dir", path, err)
+				return exit.Errorf(exit.Failed, "write %s: %w\n  Run as root, or set --config-dir.", path, err)
 			}
 
 			a.Data("pinned in %s", path)
@@ -312,7 +314,7 @@ type trustDocument struct {
 func trustShowCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
-		Use: "show", Short: "Show the root key and the roster", Example: "  colloid trust show", Args: cobra.NoArgs,
+		Use: "show", Short: "Show the root key and the operators", Example: "  colloid trust show", Args: cobra.NoArgs,
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			v, err := s.TrustView("")
 			switch {
@@ -334,7 +336,7 @@ func trustShowCommand(a *client.App) *cobra.Command {
 			}
 
 			for _, o := range v.Disabled() {
-				a.Talk("warning: %s is disabled, but not yet removed: run `%s`",
+				a.Talk("warning: %s is disabled, but not yet removed\n  Run `%s`.",
 					output.Printable(o.Name), cmdline.Format("colloid trust rm %s", o.Name))
 			}
 
@@ -367,8 +369,11 @@ func printRoster(a *client.App, operators []trust.Operator) error {
 func trustAdmitCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "admit CELL-KEY", Short: "Sign the admission of a cell",
-		Long: `A cell gets no work, traffic or volumes until an admin admits it, before or after it joins, and any revocation
-expels it. Read the key from the line "Cell" of "colloid trust show" on that machine; any member can claim a host name.`,
+		Long: `A host gets no workloads, traffic or volumes until an admin admits it. You can admit a host before or after it
+joins. Revoking any host also expels all hosts that have not been admitted.
+
+To get CELL-KEY, run "colloid trust show" on the new host and read the line "Cell". A host name is not enough,
+because any member can claim any name.`,
 		Example: "  colloid trust admit 3f9a6c01d2b47e58...", Args: cobra.ExactArgs(1),
 		RunE: online(a, func(s *client.Session, arguments []string) error { return admit(s, arguments[0]) }),
 	}
@@ -377,7 +382,7 @@ expels it. Read the key from the line "Cell" of "colloid trust show" on that mac
 func admit(s *client.Session, text string) error {
 	key, err := parsePublicKey(text)
 	if err != nil {
-		return exit.Errorf(exit.Usage, "invalid cell key %.80q: use all 64 digits from `colloid trust show` on that machine", text)
+		return exit.Errorf(exit.Usage, "invalid cell key %.80q\n  Use all 64 digits from `colloid trust show` on that machine.", text)
 	}
 
 	id := trust.ID(binary.BigEndian.Uint64(key[:]))
@@ -397,7 +402,7 @@ func admit(s *client.Session, text string) error {
 	// A mistyped key would make all records of the real cell count as forged.
 	hasJoined := !known.IsZero()
 	if hasJoined && known != key {
-		return exit.Errorf(exit.Failed, "cell %v has joined with another key: check yours, or run `%s`",
+		return exit.Errorf(exit.Failed, "cell %v has joined with another key\n  Check yours, or run `%s`.",
 			id, cmdline.Format("colloid cells revoke %v", id))
 	}
 
@@ -405,7 +410,7 @@ func admit(s *client.Session, text string) error {
 		return err
 	}
 	if !hasJoined {
-		s.App.Talk("warning: no cell with this key has joined; if it is mistyped, run `%s`",
+		s.App.Talk("warning: no cell with this key has joined\n  If it is mistyped, run `%s`.",
 			cmdline.Format("colloid cells revoke %v", id))
 	}
 
@@ -417,7 +422,7 @@ func admit(s *client.Session, text string) error {
 // FreezeCommand returns `colloid trust freeze`.
 func FreezeCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "freeze", Short: "Stop all hosts from admitting new revisions",
+		Use: "freeze", Short: "Pause all deployments",
 		Long: `Refuses every apply, scale and delete until "colloid trust unfreeze". The current revisions keep restarting, failing
 over and rolling back. Needs "colloid trust init" and an admin's key.`,
 		Example: "  colloid trust freeze", Args: cobra.NoArgs,
@@ -474,7 +479,7 @@ func freezeAtIndex(g *client.Signer) error {
 // UnfreezeCommand returns `colloid trust unfreeze`.
 func UnfreezeCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "unfreeze", Short: "Admit new revisions again", Example: "  colloid trust unfreeze", Args: cobra.NoArgs,
+		Use: "unfreeze", Short: "Resume deployments", Example: "  colloid trust unfreeze", Args: cobra.NoArgs,
 		Annotations: client.Properties{
 			Effect: &client.Object{Kind: client.KindSetting, Name: "revisions", Result: "unfrozen"},
 		}.Annotations(),
@@ -510,8 +515,8 @@ func revokeSigned(s *client.Session, request api.RevokeRequest, expelled []strin
 		return reply, err
 	}
 	if slices.ContainsFunc(g.Members(), func(o trust.Operator) bool { return o.Cell().String() == id }) {
-		s.App.Talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS: run `%s` now, "+
-			"or `colloid cluster control restore` without it if the host was compromised",
+		s.App.Talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS\n"+
+			"  Run `%s` now, or `colloid cluster control restore` without it if the host was compromised.",
 			cmdline.Format("colloid cluster control rm %s", id))
 	}
 

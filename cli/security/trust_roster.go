@@ -27,7 +27,7 @@ func rosterOf(l *trust.Store) roster {
 // addTo verifies the roster and adds it to a trust store, which need not know the earlier root keys.
 func (r roster) addTo(l *trust.Store) error {
 	if len(r) == 0 || slices.Contains(r, nil) {
-		return exit.Errorf(exit.Failed, "the roster is empty: see `colloid trust show`")
+		return exit.Errorf(exit.Failed, "the roster is empty\n  See `colloid trust show`.")
 	}
 
 	for _, s := range slices.SortedFunc(slices.Values(r), trust.Compare) {
@@ -49,7 +49,7 @@ func nextEpoch(epoch uint64) uint64 { return max(epoch+1, uint64(time.Now().Unix
 func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operators []trust.Operator,
 	control trust.Control) (roster, error) {
 	if !slices.ContainsFunc(operators, func(o trust.Operator) bool { return o.Role == trust.RoleAdmin }) {
-		return nil, exit.Errorf(exit.Usage, "the roster would have no admin: add another one first")
+		return nil, exit.Errorf(exit.Usage, "the roster would have no admin\n  Add another one first.")
 	}
 
 	r := roster{{Subject: trust.SubjectRoster}}
@@ -65,7 +65,7 @@ func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operato
 	for _, s := range r {
 		s.Header = (trust.Header{Cluster: cluster, Epoch: epoch, Revision: 1})
 		if s.Sign(root) != nil {
-			return nil, exit.Errorf(exit.Usage, "%s is too large: use fewer or shorter prefixes", s.Subject)
+			return nil, exit.Errorf(exit.Usage, "%s is too large\n  Use fewer or shorter prefixes.", s.Subject)
 		}
 	}
 
@@ -87,7 +87,7 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 		return g.Store(all...)
 	}
 	if o, _ := g.Operator(trust.PublicKey(g.Key)); o.Role != trust.RoleAdmin {
-		return exit.Errorf(exit.Failed, "this change signs all workloads again: set $%s to the key of an admin in the new roster",
+		return exit.Errorf(exit.Failed, "this change signs all workloads again\n  Set $%s to the key of an admin in the new roster.",
 			client.EnvironmentOperatorKey)
 	}
 
@@ -97,7 +97,7 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 		if g.Controlled() {
 			break // its leader signs them
 		}
-		g.Session.App.Talk("warning: %s has no valid signature, and so gets no new one: apply it from its file", client.NameOf(key))
+		g.Session.App.Talk("warning: %s has no valid signature, and so gets no new one\n  Apply it from its file.", client.NameOf(key))
 	}
 
 	current = carriedOver(current, &g.Verified.Store)
@@ -166,7 +166,7 @@ func (e *rosterEdit) remove(name string) (found bool) {
 }
 
 func errOperatorName(name string) error {
-	return exit.Errorf(exit.Usage, "invalid operator name %.80q: use a-z, 0-9 and -", name)
+	return exit.Errorf(exit.Usage, "invalid operator name %.80q\n  Use a-z, 0-9 and -.", name)
 }
 
 func (e *rosterEdit) add(o trust.Operator) error {
@@ -175,7 +175,7 @@ func (e *rosterEdit) add(o trust.Operator) error {
 		return exit.Errorf(exit.Usage, "%w", err)
 	}
 	if slices.ContainsFunc(e.operators, func(other trust.Operator) bool { return other.Key == o.Key }) {
-		return exit.Errorf(exit.Usage, "another operator already has this key: see `colloid trust show`")
+		return exit.Errorf(exit.Usage, "another operator already has this key\n  See `colloid trust show`.")
 	}
 
 	e.operators = append(e.operators, o)
@@ -183,7 +183,7 @@ func (e *rosterEdit) add(o trust.Operator) error {
 }
 
 func errWrongRoot() error {
-	return exit.Errorf(exit.Failed, "--root-key is not the cluster's current root key: see `colloid trust show`")
+	return exit.Errorf(exit.Failed, "--root-key is not the cluster's current root key\n  See `colloid trust show`.")
 }
 
 // editRoster applies a change to the roster in l and passes the signed result to save.
@@ -200,7 +200,7 @@ func editRoster(a *client.App, l *trust.Store, root ed25519.PrivateKey, change f
 
 	for _, member := range l.Members() {
 		if !slices.ContainsFunc(e.operators, func(o trust.Operator) bool { return o.Name == member.Name && o.Role == member.Role }) {
-			return exit.Errorf(exit.Usage, "%s is a member of the control plane: use `colloid cluster control rm`", member.Name)
+			return exit.Errorf(exit.Usage, "%s is a member of the control plane\n  Use `colloid cluster control rm`.", member.Name)
 		}
 	}
 
@@ -277,8 +277,8 @@ func withoutFormerOperators(g *client.Signer) (former []string, current []*trust
 		isDoubtful := func(s *trust.Statement) bool { return !g.IsConfirmed && s.Signer == o.Key && !s.NeedsRoot() }
 		for _, s := range current {
 			if isDoubtful(s) {
-				g.Session.App.Talk("warning: %s is not signed again, because only %s shows that %s has signed it: repeat that change "+
-					"if it is genuine", s.Subject, g.Session.Path, o.Name)
+				g.Session.App.Talk("warning: %s is not signed again, because only %s shows that %s has signed it\n"+
+					"  Repeat that change if it is genuine.", s.Subject, g.Session.Path, o.Name)
 			}
 		}
 		current = slices.DeleteFunc(current, isDoubtful)
@@ -373,7 +373,7 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 		}.Annotations(),
 	}, func(e *rosterEdit, _ []string) error {
 		if sshKeyFile != "" {
-			return exit.Errorf(exit.Usage, "--ssh-key needs a context with a cluster file: see `colloid cluster pull`")
+			return exit.Errorf(exit.Usage, "--ssh-key needs a context with a cluster file\n  See `colloid cluster pull`.")
 		}
 		return e.add(o)
 	})
@@ -385,9 +385,9 @@ operator can log in to every host as the user colloid-relay, which has no shell.
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload or as PREFIX*.DOMAIN")
-	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose present data a deploy key may copy; it may then also delete its volumes")
-	add.Flags().Var(&o.MaxMemory, "max-memory", "largest memory limit of a deploy key's workloads, and the default one, as in 1gb")
-	add.Flags().Var(&o.MaxVolumeSize, "max-volume-size", "largest size of a deploy key's volumes, and the default one; they must be synchronous")
+	add.Flags().StringSliceVar(&o.Copies, "copy", nil, "`PROJECT` whose current data a deploy key may copy; the key may then also delete its own volumes")
+	add.Flags().Var(&o.MaxMemory, "max-memory", "maximum and default memory limit of a deploy key's workloads, such as 1gb")
+	add.Flags().Var(&o.MaxVolumeSize, "max-volume-size", "maximum and default size of a deploy key's volumes, which must then be synchronous")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
 	return add
@@ -404,7 +404,7 @@ that the removed key signed last. If the key was stolen, review them.`,
 		}.Annotations(),
 	}, func(e *rosterEdit, arguments []string) error {
 		if !e.remove(arguments[0]) {
-			return exit.Errorf(exit.Failed, "operator %.80q not found: see `colloid trust show`", arguments[0])
+			return exit.Errorf(exit.Failed, "operator %.80q not found\n  List the operators with `colloid trust show`.", arguments[0])
 		}
 		return nil
 	})

@@ -26,7 +26,7 @@ func (c *volumeClient) borrow() (release func(), err error) {
 		}
 	}
 
-	err = c.await("a cell to serve it", func() (isServed bool, err error) {
+	err = c.await("a host to serve it", func() (isServed bool, err error) {
 		if c.Owner != lender && c.Owner != "" {
 			release()
 			lender = c.Owner
@@ -38,7 +38,7 @@ func (c *volumeClient) borrow() (release func(), err error) {
 		reason := (&Fill{Workloads: c.Workloads}).whyUnused(c.status)
 		if !c.Serving && reason != reported && time.Since(began) > quietWait {
 			reported = reason
-			c.app.Talk("waiting for a cell to serve volume %s%s", c.Name, reason)
+			c.app.Talk("waiting for a host to serve volume %s%s", c.Name, reason)
 		}
 
 		return c.Serving || c.State == api.VolumeDamaged, err
@@ -72,7 +72,8 @@ func (c *volumeClient) refuseHeld() error {
 	for _, w := range c.status.Workloads {
 		if w.Restoring && w.VolumeGroup == group {
 			project := cmp.Or(w.Project, client.NameOf(w.Key))
-			return exit.Errorf(exit.Failed, "volume %s belongs to %s, which is being restored: wait, or if that was interrupted, %s",
+			return exit.Errorf(exit.Failed, "volume %s belongs to %s, which is being restored\n"+
+				"  Wait for the restore. If it was interrupted, %s.",
 				c.Name, project, api.RestoreRemedy(project))
 		}
 	}

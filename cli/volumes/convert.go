@@ -27,16 +27,17 @@ func volumeSetReplicationCommand(a *client.App) *cobra.Command {
 	var yes bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "set-replication VOLUME sync|snapshot",
-		Short: "Change the kind of a volume, and keep its data",
-		Long: `Stops the workloads that use the volume, copies its present data into a volume of the other kind, and
-starts them again. The snapshots of the old volume are lost, so the command lists them and asks.
+		Short: "Switch a volume between synchronous and snapshot replication",
+		Long: `Stops the workloads that use the volume, copies its current data into a volume of the other kind, and
+starts them again. The snapshots of the old volume are lost, so the command lists them and asks for confirmation.
 
-All replicas of the workloads are converted together. The old volume is deleted only once the new one is replicated, so
-the cells need room for both. Settings that apply only to the old kind are removed from the workloads; remove them from
-your files too.
+All replicas of the workloads are converted together. The old volume is deleted only once the new one is replicated,
+so the hosts need free space for both volumes. Settings that apply only to the old kind are removed from the
+workloads; remove them from your files too.
 
-If the command fails, the workloads continue on the old volume. If it is killed, they stay stopped until you run it
-again, with either kind. It refuses a volume with device nodes, file capabilities, or setuid or setgid files.`,
+If the command fails, the workloads continue on the old volume. If the command is killed, the workloads stay stopped
+until you run it again, with either kind of replication. The command refuses a volume with device nodes, file
+capabilities, or setuid or setgid files.`,
 		Example: "  colloid volumes set-replication db sync",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
@@ -68,7 +69,7 @@ func (v *conversion) confirmLosses(kind string, isConfirmed bool) error {
 		v.app.Talk("warning: with snapshots, a failover of %s loses its latest writes", v.group)
 	}
 	for _, c := range v.volumes(otherKind(kind)) {
-		v.app.Talk("warning: only the present data of %s is converted; export any of its snapshots that you still need", c.Name)
+		v.app.Talk("warning: only the current data of %s is converted\n  Export any of its snapshots that you still need.", c.Name)
 		snapshots, err := c.snapshots()
 		if err != nil {
 			v.app.Talk("colloid: %v", err)
@@ -184,6 +185,7 @@ func (v *conversion) reconnect() bool {
 
 	s, err := v.app.Dial()
 	if err != nil {
+		v.app.TalkOnce("warning: cannot reconnect to the cluster: %v", err)
 		return false
 	}
 
@@ -208,14 +210,14 @@ func (v *conversion) readMembers() error {
 				continue
 			}
 			if client.InConflict(stored) {
-				return exit.Errorf(exit.Conflict, "%s is in conflict: run `colloid resolve` first", client.NameOf(key))
+				return exit.Errorf(exit.Conflict, "%s is in conflict\n  Run `colloid resolve` first.", client.NameOf(key))
 			}
 			v.members = append(v.members, member{key, spec, stored})
 		}
 	}
 
 	if len(v.members) == 0 {
-		return exit.Errorf(exit.Failed, "no workload uses volume %s: apply its workload first", v.Name)
+		return exit.Errorf(exit.Failed, "no workload uses volume %s\n  Apply its workload first.", v.Name)
 	}
 
 	return nil
@@ -266,26 +268,26 @@ func (v *conversion) check(kind string) error {
 	}
 
 	if all := slices.Collect(maps.Values(sizes)); kind == api.ReplicationSync && slices.Contains(all, true) && slices.Contains(all, false) {
-		return errors.New("its volumes would share one device: give size= to all of them or to none")
+		return errors.New("its volumes would share one device\n  Give size= to all of them or to none.")
 	}
 	if !v.isMajority(func(cell api.CellInfo) bool { return cell.State == api.MemberAlive }) {
-		return errors.New("a majority of the cells must be up")
+		return errors.New("a majority of the hosts must be up")
 	}
 	if others := v.volumes(kind); len(others) > 0 {
-		return fmt.Errorf("an unused volume is in the way: remove it with `%s`",
+		return fmt.Errorf("an unused volume is in the way\n  Remove it with `%s`.",
 			cmdline.Format("colloid volumes rm %s", others[0].Name))
 	}
 
 	for _, c := range v.volumes(otherKind(kind)) {
 		switch {
 		case len(c.Workloads) == 0:
-			return fmt.Errorf("no replica uses volume %s: scale the workload up, or remove that volume", c.Name)
+			return fmt.Errorf("no replica uses volume %s\n  Scale the workload up, or remove that volume.", c.Name)
 		case kind == api.ReplicationSync && len(v.status.SyncCells) < min(c.Factor, 3):
 			return fmt.Errorf("volume %s has %d replicas, but %s", c.Name, c.Factor, client.SyncShortage(v.status))
 		case !c.Serving:
-			return fmt.Errorf("volume %s is %s: see colloid volumes", c.Name, c.State)
+			return fmt.Errorf("volume %s is %s%s", c.Name, c.State, c.problems())
 		case slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
-			return fmt.Errorf("volume %s has a branch: run `%s` first", c.Name, cmdline.Format("colloid volumes resolve %s", c.Name))
+			return fmt.Errorf("volume %s has a branch\n  Run `%s` first.", c.Name, cmdline.Format("colloid volumes resolve %s", c.Name))
 		}
 	}
 
@@ -429,7 +431,7 @@ func (v *conversion) confirmVolumes(kind string) error {
 		return err
 	}
 	if !slices.Equal(namesIn(agreed.Status()), namesIn(v.status)) {
-		return fmt.Errorf("the connected host lists other volumes of %s than the other hosts do: see `colloid volumes`", v.group)
+		return fmt.Errorf("the connected host lists other volumes of %s than the other hosts do\n  See `colloid volumes`.", v.group)
 	}
 
 	return nil
@@ -452,7 +454,7 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	if err != nil {
 		return err
 	}
-	if err := source.await("the workloads to be held", func() (bool, error) { return v.isHeld(source), nil }); err != nil {
+	if err := source.await("the workloads to be stopped", func() (bool, error) { return v.isHeld(source), nil }); err != nil {
 		return err
 	}
 
@@ -563,7 +565,7 @@ func (v *conversion) trySettle(kind string) error {
 
 	// The conversion is over, so there is nothing to undo or repeat if the wait fails.
 	if err := v.awaitWithdrawals(step); err != nil {
-		v.app.Talk("warning: not all cells may know that the conversion has ended: %v; before you change %s again, see colloid volumes",
+		v.app.Talk("warning: not all hosts may know that the conversion has ended: %v; before you change %s again, see colloid volumes",
 			err, v.group)
 	}
 
@@ -602,7 +604,7 @@ func (v *conversion) awaitConfirmations() error {
 		case hasMajority && (isOverdue || !slices.ContainsFunc(v.status.Cells, isAwaited)):
 			return true, nil
 		case isOverdue:
-			return false, errors.New("a majority of the cells has not confirmed the change: see colloid status")
+			return false, errors.New("a majority of the hosts has not confirmed the change\n  See `colloid status`.")
 		}
 		return false, nil
 	})

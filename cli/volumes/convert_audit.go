@@ -30,7 +30,7 @@ func (v *conversion) beginAudit(source, target *volumeClient) (*copyAudit, error
 			return nil, err
 		}
 		if !v.isHeld(c) {
-			return nil, fmt.Errorf("%s does not see that the workloads of %s are held", host.Path, c.Name)
+			return nil, fmt.Errorf("%s does not see that the workloads of %s are stopped for the conversion", host.Path, c.Name)
 		}
 		return c.snapshotsOn(c.Owner)
 	}
@@ -96,7 +96,10 @@ func (c *volumeClient) hasCopyOf(original *volumepb.Summary) bool {
 
 	copies := 0
 	for _, r := range c.Replicas {
-		snapshots, _ := c.snapshotsOn(r.Cell) // a cell that does not answer counts as having nothing
+		snapshots, err := c.snapshotsOn(r.Cell)
+		if err != nil {
+			c.app.TalkOnce("warning: a replica does not count as a copy, because it cannot be checked: %v", err)
+		}
 		if slices.ContainsFunc(snapshots, isCopy) {
 			copies++
 		}

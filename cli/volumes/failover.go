@@ -22,22 +22,24 @@ func volumePromoteCommand(a *client.App) *cobra.Command {
 	var yes, empty bool
 	command := onVolume(a, &cobra.Command{
 		Use:   "promote VOLUME",
-		Short: "Replace an owner that is down, and accept the loss",
-		Long: `Makes the reachable cell with the newest snapshot the owner, when that does not happen by itself: the loss would
-exceed max_loss, there is no majority, or no_failover is set. It states which writes will be lost and asks for confirmation.
+		Short: "Force a volume to fail over, and accept the loss of recent writes",
+		Long: `Makes the reachable host with the newest data the volume's owner. Use this command when the owner is down and the
+volume does not fail over by itself: the loss would exceed max_loss, most replicas are down, or no_failover is set.
+The command states which writes will be lost, and asks for confirmation.
 
-Make sure that the missing cells are switched off: nothing stops them from writing too. If the previous owner returns, it
-keeps its later writes as a branch.
+First make sure that the missing hosts are switched off, because nothing stops them from writing too.
 
-For a synchronous volume, the most recent reachable replica becomes the only one. The writes that it lacks are unknown,
-and are lost: there are no branches. A damaged replica is used only if no other is as recent, and one that was catching up
-only if there is no other. One that has not finished its first copy has no usable data.`,
+For a snapshot volume, a previous owner that returns keeps its later writes as a branch; see "colloid volumes resolve".
+
+For a synchronous volume, the newest reachable replica becomes the only replica. Any writes that it lacks are lost
+for good. A damaged replica is used only if no other replica is as recent. A replica that was catching up is used
+only as a last resort, and a replica that has not finished its first copy is never used.`,
 		Example: "  colloid volumes promote db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error { return c.promote(empty, yes) })
 
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
-	command.Flags().BoolVar(&empty, "empty", false, "allow an empty volume if no reachable cell has any data")
+	command.Flags().BoolVar(&empty, "empty", false, "allow an empty volume if no reachable host has any data")
 	return command
 }
 
@@ -76,24 +78,24 @@ func (c *volumeClient) successor() api.VolumeReplica {
 func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	switch {
 	case successor.Damaged:
-		return "this loses any writes that only the missing cells have, and " + successor.Problem + "\nafterwards, run `" +
+		return "this loses any writes that only the missing hosts have, and " + successor.Problem + "\nafterwards, run `" +
 			cmdline.Format("colloid volumes fsck %s", c.Name) + "` and check the application's data\n" + c.describeRescue()
 	case successor.Mixed:
 		return "its replica was catching up, so it mixes old and new data, and any file may be damaged\nafterwards, run `" +
 			cmdline.Format("colloid volumes fsck %s --repair", c.Name) + "` and check the application's data\n" + c.describeRescue()
 	case c.Replication == api.ReplicationSync:
-		return "without a majority, this loses any writes that only the missing cells have"
+		return "without a majority, this loses any writes that only the missing hosts have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
-		return "it keeps its own data, but any takeover by the missing cells is overruled or overrules it"
+		return "the host keeps its own data, but if the missing hosts have taken over meanwhile, only one side's writes remain current"
 	case c.OnlyHostDirectories:
-		return "it will use its own host directory, whatever that holds"
+		return "it will use its own host directory, whatever that contains"
 	case !successor.HasData:
 		return "it will start with an empty volume"
 	}
 
 	loss := "this loses any writes " + c.AtRisk.String()
 	if c.AtRisk.To.IsZero() {
-		loss = "this loses any writes that only the missing cells have"
+		loss = "this loses any writes that only the missing hosts have"
 	}
 	if len(c.HostDirectories) > 0 {
 		loss += ", and host directories are not copied"
@@ -116,30 +118,30 @@ func (c *volumeClient) wayOut() string {
 			return client.WithHostNames(c.status, alarm.Hint)
 		}
 	}
-	return "bring the missing cells back, or look for a backup with `" + cmdline.Format("colloid backups ls %s", c.Name) + "`"
+	return "bring the missing hosts back, or look for a backup with `" + cmdline.Format("colloid backups ls %s", c.Name) + "`"
 }
 
 func (c *volumeClient) promote(empty, confirmed bool) error {
 	if c.Serving {
-		return exit.Errorf(exit.Failed, "volume %s is being served by %s; to move it, drain that cell", c.Name,
+		return exit.Errorf(exit.Failed, "volume %s is being served by %s\n  To move it, drain that host.", c.Name,
 			client.CellName(c.status, c.Owner))
 	}
 
 	best := c.successor()
 	if c.OnlyHostDirectories && len(c.Candidates) == 0 {
-		return exit.Errorf(exit.Failed, "no reachable cell offers the host directory of volume %s: run "+
-			"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`", c.Name)
+		return exit.Errorf(exit.Failed, "no reachable host offers the host directory of volume %s\n"+
+			"  Run `colloid cluster policy add runnerd 'bind NAME PATH' --host HOST`.", c.Name)
 	}
 
 	empty = empty || c.OnlyHostDirectories
 	ownsSnapshot := best.Cell == c.Owner && best.Head.Number != 0
 	hasData := best.HasData || ownsSnapshot
 	if !hasData && c.isSynchronous() {
-		return exit.Errorf(exit.Failed, "no reachable cell has a replica of volume %s that it can continue from: %s",
+		return exit.Errorf(exit.Failed, "no reachable host has a replica of volume %s that it can continue from: %s",
 			c.Name, c.wayOut())
 	}
 	if !hasData && !empty {
-		return exit.Errorf(exit.Failed, "no reachable cell has data of volume %s; add --empty to start without it", c.Name)
+		return exit.Errorf(exit.Failed, "no reachable host has data of volume %s\n  Add --empty to start without it.", c.Name)
 	}
 
 	epoch, name := c.Epoch, client.CellName(c.status, best.Cell)
@@ -176,7 +178,7 @@ func Confirm(a *client.App) error {
 	answer, _ := bufio.NewReader(a.Input).ReadString('\n') // no input means no
 	answer = strings.ToLower(strings.TrimSpace(answer))
 	if answer != "y" && answer != "yes" {
-		return exit.Errorf(exit.Failed, "nothing was changed; to confirm in a script, use --yes")
+		return exit.Errorf(exit.Failed, "nothing was changed\n  To confirm in a script, use --yes.")
 	}
 	return nil
 }
@@ -185,7 +187,7 @@ func volumeAcknowledgeCommand(a *client.App) *cobra.Command {
 	return onVolume(a, &cobra.Command{
 		Use:   "acknowledge VOLUME",
 		Short: "Clear the alarm about writes that a failover lost",
-		Long: `Prints the periods whose writes were lost, and clears their alarms on all cells. They stay in
+		Long: `Prints the periods whose writes were lost, and clears their alarms on all hosts. They stay in
 "colloid volumes history". Branches are not affected.`,
 		Example: "  colloid volumes acknowledge db",
 		Args:    cobra.ExactArgs(1),
@@ -211,21 +213,21 @@ func volumeReassignCommand(a *client.App) *cobra.Command {
 	return onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "reassign VOLUME",
 		Short: "Let a workload with a host directory move to another host",
-		Long: `A host directory ties its workload to one cell, even if that cell is drained. This command moves the workload,
-once, to the best other cell whose policy offers the directory. Colloid does not copy the directory: do that first.
-If the cell is down, use "colloid volumes promote".`,
+		Long: `A workload with a host directory stays on its host, even if you drain that host. This command moves the workload to
+another host whose policy offers the same directory. Colloid does not copy the directory, so copy it first. If the
+current host is down, use "colloid volumes promote" instead.`,
 		Example: "  colloid volumes reassign media",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
 		owner, epoch := c.Owner, c.Epoch
 		switch {
 		case !c.Tied:
-			return exit.Errorf(exit.Failed, "volume %s has no host directory; to move it, drain its cell", c.Name)
+			return exit.Errorf(exit.Failed, "volume %s has no host directory\n  To move it, drain its host.", c.Name)
 		case !c.Serving:
-			return exit.Errorf(exit.Failed, "volume %s is not being served: see colloid volumes promote", c.Name)
+			return exit.Errorf(exit.Failed, "volume %s is not being served\n  If its host is lost, use `colloid volumes promote`.", c.Name)
 		case !slices.ContainsFunc(c.Candidates, func(cell string) bool { return cell != owner }):
-			return exit.Errorf(exit.Failed, "no other cell can run the workloads of volume %s: run "+
-				"`colloid cluster policy add runnerd 'bind NAME PATH' --host HOST` for another host", c.Name)
+			return exit.Errorf(exit.Failed, "no other host can run the workloads of volume %s\n"+
+				"  Run `colloid cluster policy add runnerd 'bind NAME PATH' --host HOST` for another host.", c.Name)
 		}
 
 		err := c.await("the volume to move", func() (bool, error) {

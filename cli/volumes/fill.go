@@ -87,8 +87,8 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 			f.App.Talk("%s does not exist, so nothing is copied to volume %s", fill.Directory, fill.Volume)
 		}
 		if !fill.IsUsed && fill.IsAwaited && fill.IsNew {
-			f.App.Talk("warning: volume %s is not filled yet, because no workload uses it now; apply again when one "+
-				"does, or use `colloid run`", fill.Volume)
+			f.App.Talk("warning: volume %s is not filled yet, because no workload uses it now\n"+
+				"  Apply again when one does, or use `colloid run`.", fill.Volume)
 		}
 		return !fill.IsUsed || !fill.IsAwaited
 	})
@@ -116,7 +116,7 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 		return len(f.Pending) == 0, nil
 	})
 	if err != nil && obstacle != "" {
-		return exit.Errorf(exit.Failed, "%s; its workloads do not start until you apply again", obstacle)
+		return exit.Errorf(exit.Failed, "%s\n  The volume's workloads do not start until you apply again.", obstacle)
 	}
 	return err
 }
@@ -163,7 +163,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 				f.App.Talk("the workloads of the synchronous volume %s are stopped while %s is added to it", c.Name, fill.Volume)
 			}
 			if err := c.fill(fill); err != nil {
-				return "", exit.Errorf(exit.Failed, "fill volume %s from %s: %w; apply again", fill.Volume, fill.Directory, err)
+				return "", exit.Errorf(exit.Failed, "fill volume %s from %s: %w\n  Apply again.", fill.Volume, fill.Directory, err)
 			}
 		}
 	}
@@ -181,7 +181,7 @@ func (c *volumeClient) listVolumes(group string) (map[string][]byte, error) {
 	case len(matches) > 1:
 		return nil, fmt.Errorf("%s is being converted", group)
 	case !matches[0].Serving:
-		return nil, fmt.Errorf("%s is %s, and no cell serves it", group, matches[0].State)
+		return nil, fmt.Errorf("%s is %s, and no host serves it", group, matches[0].State)
 	}
 
 	c.VolumeStatus = matches[0]
@@ -206,10 +206,11 @@ func (f *Fill) compare(a *client.App, fingerprint []byte) {
 		a.Talk("warning: %v; the volume keeps its data", f.err)
 	case f.tree.files() == 0 || bytes.Equal(fingerprint, f.tree.fingerprint):
 	case len(fingerprint) == 0:
-		a.Talk("warning: %s is NOT copied, because volume %s has data of its own; to send files, use `colloid cp`", f.Directory, f.Volume)
+		a.Talk("warning: %s is NOT copied, because volume %s has data of its own\n"+
+			"  To send files, use `colloid cp`.", f.Directory, f.Volume)
 	default:
-		a.Talk("warning: %s has changed since it filled volume %s, and the changes are NOT copied; to send files, use "+
-			"`colloid cp`, or mount configuration read-only", f.Directory, f.Volume)
+		a.Talk("warning: %s has changed since it filled volume %s, and the changes are NOT copied\n"+
+			"  To send files, use `colloid cp`, or mount configuration read-only.", f.Directory, f.Volume)
 	}
 }
 
@@ -230,13 +231,14 @@ func (c *volumeClient) copyTree(f *Fill) error {
 		return f.err
 	}
 	if len(f.tree.entries) == 0 {
-		return fmt.Errorf("the volume waits for data, but the directory does not exist here: create it, use `%s`, "+
-			"or go to a machine that has the files", cmdline.Format("colloid volumes import %s FILE", c.Name))
+		return fmt.Errorf("the volume waits for data, but the directory does not exist here\n"+
+			"  Create it, use `%s`, or go to a machine that has the files.", cmdline.Format("colloid volumes import %s FILE", c.Name))
 	}
 
 	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, f.tree.files(), volumeSize(f.tree.bytes))
 	if name := f.tree.foreignOwner(); name != "" {
-		c.app.Talk("warning: containers have the IDs 0 to 65535, so files such as %s get their owner modulo 65536", name)
+		c.app.Talk("warning: containers have only the user and group IDs 0 to 65535, so larger IDs, such as those of %s, "+
+			"are reduced modulo 65536", name)
 	}
 
 	archive, feed := io.Pipe()

@@ -31,7 +31,7 @@ the damage, use "colloid volumes restore".`,
 			return exit.Errorf(exit.Usage, "--no-undo needs --repair")
 		}
 		if !c.isSynchronous() {
-			return exit.Errorf(exit.Failed, "volume %s has no file system of its own: see colloid volumes scrub", c.Name)
+			return exit.Errorf(exit.Failed, "volume %s has no file system of its own\n  To verify its data, use `colloid volumes scrub`.", c.Name)
 		}
 
 		if !c.Serving { // its workload may be stopped
@@ -71,10 +71,10 @@ func (c *volumeClient) checkFileSystem() error {
 	case err != nil:
 		return err
 	case !reply.Clean:
-		return exit.Errorf(exit.Failed, "volume %s is damaged: repair it with `%s`",
+		return exit.Errorf(exit.Failed, "volume %s is damaged\n  Repair it with `%s`.",
 			c.Name, cmdline.Format("colloid volumes fsck %s --repair", c.Name))
 	case c.State == api.VolumeDamaged:
-		return exit.Errorf(exit.Failed, "volume %s is consistent, but has reported errors: clear them with `%s`",
+		return exit.Errorf(exit.Failed, "volume %s is consistent, but has reported errors\n  Clear them with `%s`.",
 			c.Name, cmdline.Format("colloid volumes fsck %s --repair", c.Name))
 	}
 
@@ -95,7 +95,7 @@ func (c *volumeClient) repairFileSystem(noUndo bool) error {
 	c.noUndo = noUndo
 	c.suggestUndo(reply)
 	if !reply.Clean {
-		return exit.Errorf(exit.Failed, "volume %s still has errors: repeat the repair, or restore a snapshot or a backup", c.Name)
+		return exit.Errorf(exit.Failed, "volume %s still has errors\n  Repeat the repair, or restore a snapshot or a backup.", c.Name)
 	}
 
 	err = c.await("it to be mounted again", func() (bool, error) { return c.Serving && c.State != api.VolumeDamaged, nil })

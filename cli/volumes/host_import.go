@@ -58,9 +58,9 @@ func (f *Filler) CheckImports(ctx context.Context, s *client.Session) (problems 
 	}
 
 	if len(undecided) > 0 {
-		problems = append(problems, "the new volumes for these paths need their first data: "+strings.Join(undecided, ", "),
-			"To copy it, stop the programs that write there, and run `colloid apply --import-from HOST`.",
-			"If there is no data yet, run `colloid apply --start-empty`.")
+		problems = append(problems, "the new volumes for these paths need initial data: "+strings.Join(undecided, ", "),
+			"  To copy existing data, stop the programs that write there, and run `colloid apply --import-from HOST`.",
+			"  If there is no data yet, run `colloid apply --start-empty`.")
 	}
 	return slices.Compact(problems)
 }
@@ -81,9 +81,10 @@ func (f *Fill) findSource(ctx context.Context, s *client.Session) (*client.Sessi
 
 	switch {
 	case f.Import.Host == "" && !f.Import.StartEmpty:
-		return nil, errors.New("the volume has no data yet, so add --import-from HOST or --start-empty")
+		return nil, errors.New("the volume has no data yet\n  Add --import-from HOST or --start-empty.")
 	case !f.Import.StartEmpty:
-		return nil, fmt.Errorf("%s does not exist on %s; add --start-empty if the paths that this host lacks are new", f.Directory, f.Import.Host)
+		return nil, fmt.Errorf("%s does not exist on %s\n"+
+			"  Add --start-empty if the paths that this host lacks are new.", f.Directory, f.Import.Host)
 	case f.IsFile && !f.IsWritten:
 		return nil, fmt.Errorf("%s would stay an empty file, because no service writes to it; import it, or move it into the project", f.Directory)
 	}
@@ -107,7 +108,7 @@ func sessionOn(s *client.Session, name string) (*client.Session, error) {
 			return host, nil
 		}
 	}
-	return nil, fmt.Errorf("cannot import from %s, because it is down or not in the current context: see `colloid context ls`", name)
+	return nil, fmt.Errorf("cannot import from %s, because it is down or not in the current context\n  List the contexts and their hosts with `colloid context ls`.", name)
 }
 
 func (f *Fill) existsOn(ctx context.Context, host *client.Session) (exists bool, err error) {

@@ -5,6 +5,7 @@ import (
 	"bufio"
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"path"
 	"slices"
@@ -65,8 +66,9 @@ func dataIn(archive io.Reader) (size uint64) {
 // a snapshot volume run until the whole archive has been unpacked.
 func (c *volumeClient) warnOfUnknownSize(size uint64) {
 	if size == 0 && c.isSynchronous() {
-		c.app.Talk("warning: the size of a stream is unknown; if it does not fit into volume %s, the workloads stay stopped until "+
-			"the old data is back; name a file to have that checked first", c.Name)
+		c.app.Talk("warning: the size of a stream is unknown\n"+
+			"  If it does not fit into volume %s, the workloads stay stopped until the old data is back; "+
+			"name a file to have that checked first.", c.Name)
 	}
 }
 
@@ -97,7 +99,7 @@ func (c *volumeClient) mountedVolumes() (names []string, project string, err err
 		for _, value := range client.LiveValues(entries) {
 			spec, err := workload.Decode(value.Value)
 			if err != nil {
-				return nil, "", err
+				return nil, "", exit.Wrap("decode "+entries.Key, err)
 			}
 
 			project = spec.Project
@@ -128,7 +130,7 @@ func moveBelow(to io.Writer, from io.Reader, directory string) error {
 			return out.Close()
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("read the archive: %w", err)
 		}
 
 		header.Format = tar.FormatPAX
@@ -141,10 +143,10 @@ func moveBelow(to io.Writer, from io.Reader, directory string) error {
 		}
 
 		if err := out.WriteHeader(header); err != nil {
-			return err
+			return fmt.Errorf("send %q: %w", header.Name, err)
 		}
 		if _, err := io.Copy(out, in); err != nil {
-			return err
+			return fmt.Errorf("send %q: %w", header.Name, err)
 		}
 	}
 }

@@ -109,7 +109,7 @@ func (t *localTree) foreignOwner() string {
 	return ""
 }
 
-var errChanged = errors.New("the directory changed while it was copied: stop the program that writes to it")
+var errChanged = errors.New("the directory changed while it was copied\n  Stop the program that writes to it.")
 
 // writeArchive writes the tree as a tar archive with one top-level directory. The archive gets its end only if nothing has
 // changed since the scan, because the files of a running database would not fit together.
@@ -125,7 +125,7 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 	for _, e := range t.entries {
 		header, err := tar.FileInfoHeader(e.Info, filepath.ToSlash(e.Link))
 		if err != nil {
-			return err
+			return fmt.Errorf("archive %q: %w", e.Name, err)
 		}
 
 		header.Name = path.Join(top, e.Name)
@@ -139,7 +139,7 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 		}
 
 		if err := archive.WriteHeader(header); err != nil {
-			return err
+			return fmt.Errorf("send %q: %w", e.Name, err)
 		}
 		if header.Typeflag != tar.TypeReg {
 			continue

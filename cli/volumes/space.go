@@ -32,13 +32,16 @@ func volumeUsageCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:   "df",
-		Short: "Show the disk space that volumes take on each cell",
-		Long: `USED is the size of a volume's files on that cell. ON DISK is the space of a synchronous volume's replica,
-with its log and its snapshots. HISTORY is the space of the snapshots; they share unchanged data. SET ASIDE is
-what retired replicas take, until you delete them on their host. DISK FREE
-describes the file system that has the snapshots. "colloid images" lists the other large user of that disk.
+		Short: "Show the disk space that volumes take on each host",
+		Long: `Shows these columns for each volume and host:
 
-The exit status is 1 if a cell that is up does not answer.`,
+  USED       the size of the volume's files
+  ON DISK    the space that a synchronous volume's replica takes, including its log and snapshots
+  HISTORY    the space that the snapshots take; they share unchanged data
+  SET ASIDE  the space that retired replicas take until you delete them on the host
+  DISK FREE  the free space of the host's file system
+
+Images use the same disk; see "colloid images". The exit status is 1 if a running host does not answer.`,
 		Example: "  colloid volumes df",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
@@ -128,12 +131,12 @@ func volumeRemoveSnapshotCommand(a *client.App) *cobra.Command {
 	var yes bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "rm-snapshot VOLUME SNAPSHOT...",
-		Short: "Delete snapshots from all cells",
+		Short: "Delete snapshots from all hosts",
 		Long: `Deletes snapshots, which frees the data that no other snapshot shares. This cannot be undone, and works on a full
 disk. A snapshot volume keeps the snapshot that a failover would need.
 
-A cell that is down deletes its copy after it has returned. For a snapshot volume in a cluster that requires signatures,
-run the command again for that.`,
+A host that is down deletes its copy after it has returned. For a snapshot volume in a cluster that requires signatures,
+repeat the command once that host is back.`,
 		Example: "  colloid volumes rm-snapshot db 3f9a1c 77b0e2",
 		Args:    cobra.MinimumNArgs(2),
 	}), func(c *volumeClient, prefixes []string) error {
@@ -155,7 +158,7 @@ func (c *volumeClient) deleteSnapshots(prefixes []string) error {
 			return err
 		}
 		if s.Branch {
-			return exit.Errorf(exit.Failed, "%s is a branch: see `%s`", s.ID, cmdline.Format("colloid volumes resolve %s", c.Name))
+			return exit.Errorf(exit.Failed, "%s is a branch\n  See `%s`.", s.ID, cmdline.Format("colloid volumes resolve %s", c.Name))
 		}
 		if err := c.refuseHeld(); err != nil && s.Reason == volumepb.ReasonBeforeRestore {
 			return err // others may have to make room for that restore

@@ -96,7 +96,7 @@ func CanSave(v api.VolumeStatus) bool {
 func Snapshots(ctx context.Context, s *client.Session, status *api.Status, volume string) ([]*Snapshot, error) {
 	c := clientOf(ctx, s, api.VolumeStreamList, volume, 0)
 	if !c.use(status) {
-		return nil, exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", volume)
+		return nil, exit.Errorf(exit.Failed, "volume %s: not found\n  List the volumes with `colloid volumes`.", volume)
 	}
 	return c.snapshots()
 }
@@ -121,11 +121,11 @@ func labelled(snapshots []*Snapshot, reason, id string) *Snapshot {
 }
 
 func (c *volumeClient) awaitReplicated(reason, id string) (found *Snapshot, err error) {
-	err = c.awaitCopying("a second cell to copy its snapshot", func() (bool, error) {
+	err = c.awaitCopying("a second host to copy its snapshot", func() (bool, error) {
 		snapshots, err := c.snapshots()
 		found = labelled(snapshots, reason, id)
 		if err == nil && found == nil {
-			err = exit.Errorf(exit.Failed, "volume %s has lost its snapshot from %s: see `%s`",
+			err = exit.Errorf(exit.Failed, "volume %s has lost its snapshot from %s\n  See `%s`.",
 				c.Name, reason, cmdline.Format("colloid volumes history %s", c.Name))
 		}
 		return err == nil && found.IsReplicated(&c.VolumeStatus), err

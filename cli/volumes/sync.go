@@ -28,7 +28,7 @@ func kindOf(v *api.VolumeStatus) string {
 // awaitCopy waits until a second cell has a snapshot of a synchronous volume, if the volume has a second replica.
 func (c *volumeClient) awaitCopy(s *volumepb.Summary) error {
 	origin := c.Owner
-	return c.awaitCopying("a second cell to copy snapshot "+shortSnapshot(s), func() (bool, error) {
+	return c.awaitCopying("a second host to copy snapshot "+shortSnapshot(s), func() (bool, error) {
 		isAlone := c.Serving && c.Owner == origin
 		for _, r := range c.Replicas {
 			if r.Cell == origin || !r.Member {
@@ -38,7 +38,10 @@ func (c *volumeClient) awaitCopy(s *volumepb.Summary) error {
 			isAlone = false
 
 			// A cell that does not answer may do so later.
-			reply, _ := c.call(r.Cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+			reply, err := c.call(r.Cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+			if err != nil && r.Reachable {
+				c.app.TalkOnce("warning: cannot check the replica of %v", err)
+			}
 			if slices.ContainsFunc(reply.GetSnapshots(), func(other *volumepb.Summary) bool { return bytes.Equal(other.Id, s.Id) }) {
 				return true, nil
 			}
@@ -76,7 +79,7 @@ func (c *volumeClient) awaitScrub() error {
 		case hasFinished && (!c.hasScrubResult("") || time.Since(active) > scrubGrace):
 			return true, nil
 		case time.Since(active) > promoteTimeout:
-			return false, exit.Errorf(exit.Failed, "volume %s has no working owner: see colloid volumes", c.Name)
+			return false, exit.Errorf(exit.Failed, "volume %s has no working owner%s", c.Name, c.problems())
 		}
 
 		// A new owner that has missed a part of the scrub begins again.
@@ -184,11 +187,12 @@ func NoteDeparture(a *client.App, status *api.Status, cell string) {
 		switch spare, votes := spareVoters(&v, cell); {
 		case !votes:
 		case spare < 0:
-			a.Talk("warning: volume %s accepts no writes without a majority of its replicas: bring the others back, "+
-				"or accept a possible loss with `%s`", v.Name, cmdline.Format("colloid volumes promote %s", v.Name))
+			a.Talk("warning: volume %s accepts no writes without a majority of its replicas\n"+
+				"  Bring the others back, or accept a possible loss with `%s`.",
+				v.Name, cmdline.Format("colloid volumes promote %s", v.Name))
 		case spare == 0:
-			a.Talk("warning: until another cell has replaced this replica, volume %s stops if one more fails; without a "+
-				"spare cell, add one or lower replication_factor", v.Name)
+			a.Talk("warning: until another host has replaced this replica, volume %s stops if one more fails; without a spare host, "+
+				"add one or lower replication_factor", v.Name)
 		}
 	}
 }

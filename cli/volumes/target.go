@@ -18,7 +18,6 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -81,9 +80,9 @@ type DamagedError struct {
 func (e *DamagedError) Error() string {
 	text := fmt.Sprintf("backup %s cannot be restored: %v", e.Backup, e.Cause)
 	if e.Newest.ID == "" {
-		return text + "; no earlier state of " + e.Volume + " verifies either"
+		return text + "; no earlier backup of " + e.Volume + " is intact either"
 	}
-	return fmt.Sprintf("%s; the newest state of %s that verifies is in backup %s, from %s", text, e.Volume, e.Newest.ID,
+	return fmt.Sprintf("%s; the newest intact copy of %s is in backup %s, from %s", text, e.Volume, e.Newest.ID,
 		e.Newest.Time.Format(time.RFC3339))
 }
 
@@ -129,7 +128,11 @@ func (c *volumeClient) isIncomplete() bool {
 	}
 
 	reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
-	return err == nil && reply.Incomplete
+	if err != nil {
+		c.app.Talk("warning: cannot check whether an earlier restore was completed: %v", err)
+		return false
+	}
+	return reply.Incomplete
 }
 
 // Save stores the present data, unless a replica has a snapshot for the label's ID, and waits until that is replicated.
@@ -280,7 +283,7 @@ func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumep
 	}
 
 	source := clientOf(c.ctx, c.session, api.VolumeStreamList, from.Volume, 0)
-	lookupErr := exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", from.Volume)
+	lookupErr := exit.Errorf(exit.Failed, "volume %s: not found\n  List the volumes with `colloid volumes`.", from.Volume)
 	var found *Snapshot
 	switch {
 	case !source.use(c.status):
@@ -292,7 +295,7 @@ func (c *volumeClient) prepare(request *volumepb.Request, from Source) (*volumep
 		found = &Snapshot{Cells: source.reachable(), summary: &volumepb.Summary{Id: id}}
 		lookupErr = nil
 		if len(found.Cells) == 0 {
-			lookupErr = exit.Errorf(exit.Failed, "volume %s: no reachable cell has a snapshot", from.Volume)
+			lookupErr = exit.Errorf(exit.Failed, "volume %s: no reachable host has a snapshot", from.Volume)
 		}
 	}
 
@@ -336,7 +339,7 @@ func (c *volumeClient) prepareBackup(request *volumepb.Request, from Source) (*v
 
 	state, exists := chains.backups[0].Volume(from.Volume)
 	if !exists {
-		cause := fmt.Errorf("it lacks volume %s, or a piece of its chain is missing", from.Volume)
+		cause := fmt.Errorf("the backup lacks volume %s, or an earlier backup that it builds on is missing", from.Volume)
 		return nil, exit.Errorf(exit.Failed, "%w", chains.damaged(cause, nil))
 	}
 
@@ -379,7 +382,7 @@ func (c *volumeClient) chainsOf(from Source, request *volumepb.Request) (*chains
 
 	i := slices.IndexFunc(h.backups, func(b api.Backup) bool { return b.ID == from.Backup })
 	if i < 0 {
-		return nil, h.explain(fmt.Errorf("there is no backup %.40q: see `colloid backups ls`", from.Backup))
+		return nil, h.explain(fmt.Errorf("there is no backup %.40q\n  List the backups with `colloid backups ls`.", from.Backup))
 	}
 
 	cluster := h.backups[i].Cluster
@@ -389,7 +392,7 @@ func (c *volumeClient) chainsOf(from Source, request *volumepb.Request) (*chains
 
 func (h *chains) explain(err error) error {
 	cell := client.CellName(h.target.status, h.from.Cell)
-	return exit.Errorf(exit.Failed, "read the backups on %s: %s", cell, output.Printable(err.Error()))
+	return exit.Errorf(exit.Failed, "read the backups on %s: %v", cell, err)
 }
 
 // send has the target's owner rebuild the state in a backup.

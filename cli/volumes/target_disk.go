@@ -29,8 +29,8 @@ func (t Target) diskBackup(c *volumeClient, from Source) (*chains, error) {
 func (h *chains) prepareDisk() (needed uint64, err error) {
 	reply, err := h.send(h.backups[0])
 	if err == nil && !reply.Found {
-		h.target.app.Talk("the backup of %s is intact, but its host keeps no copy of it, so it is downloaded again while the "+
-			"workloads are stopped", h.from.Volume)
+		h.target.app.Talk("the backup of %s is intact, and will be downloaded again while the workloads are stopped, "+
+			"because the host keeps no copy", h.from.Volume)
 	}
 	return reply.GetNeeded(), h.withDamage(reply, err)
 }

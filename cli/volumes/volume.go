@@ -3,6 +3,7 @@ package volumes
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -25,9 +26,10 @@ import (
 // Command returns `colloid volumes`.
 func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
-		Use:     "volumes",
-		Short:   "List, snapshot, restore, export and repair volumes",
-		Long:    `VOLUME is a name from "colloid volumes", such as db-0, or a workload with one replica. Any cell can run these commands.`,
+		Use:   "volumes",
+		Short: "List, snapshot, restore, export and repair volumes",
+		Long: `VOLUME is a name from "colloid volumes", such as db-0, or a workload with one replica. A volume's owner is the host
+that currently mounts it.`,
 		Example: "  colloid volumes snapshot db\n  colloid volumes history db",
 		Args:    cobra.NoArgs,
 	}
@@ -71,10 +73,10 @@ func volumeSnapshotCommand(a *client.App) *cobra.Command {
 	var stop bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "snapshot VOLUME",
-		Short: "Take a snapshot and wait until it is committed",
-		Long: `Takes a crash-consistent snapshot and waits until a second cell has it. The workload pauses briefly, unless its
-volume is synchronous. Manual snapshots are retained separately from automatic ones: the newest 8, or keep= if that
-is larger.`,
+		Short: "Take a snapshot and wait until it is replicated",
+		Long: `Takes a crash-consistent snapshot and waits until a second host has it. The workload pauses briefly, unless its
+volume is synchronous. Colloid keeps the newest 8 manual snapshots, or more if the volume's keep= is larger.
+Automatic snapshots do not count towards that limit.`,
 		Example: "  colloid volumes snapshot db",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
@@ -113,10 +115,10 @@ func (c *volumeClient) checkHostDirectories(partial bool) error {
 	names := strings.Join(c.HostDirectories, ", ")
 	switch {
 	case c.OnlyHostDirectories:
-		return exit.Errorf(exit.Failed, "volume %s is a host directory, which has no snapshots: copy its files on its host", c.Name)
+		return exit.Errorf(exit.Failed, "volume %s is a host directory, which has no snapshots\n  Copy its files on its host.", c.Name)
 	case !partial:
-		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot: copy its files "+
-			"on its host, and add --skip-host-directories", c.Name, names)
+		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot\n"+
+			"  Copy its files on its host, and add --skip-host-directories.", c.Name, names)
 	}
 
 	c.app.Talk("colloid: the host directory %s is not included", names)
@@ -128,7 +130,7 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 	command := onVolume(a, &cobra.Command{
 		Use:   "history VOLUME",
 		Short: "List snapshots, branches, losses, restores and repairs",
-		Long: `For a synchronous volume, FREES is about the disk space that deleting only that snapshot would free on each host.
+		Long: `For a synchronous volume, FREES estimates the disk space that deleting only that snapshot would free on each host.
 Data that several snapshots share is freed with the last of them. A protected snapshot is never deleted to make space for
 another volume.`,
 		Example: "  colloid volumes history db",
@@ -142,7 +144,7 @@ another volume.`,
 			return a.PrintJSON(h)
 		}
 		if len(h.Snapshots) == 0 {
-			defer a.Talk("colloid: volume %s has no snapshot yet; take one with `%s`",
+			defer a.Talk("colloid: volume %s has no snapshot yet\n  Take one with `%s`.",
 				c.Name, cmdline.Format("colloid volumes snapshot %s", c.Name))
 		}
 
@@ -222,7 +224,8 @@ restored. If the snapshot has any, the command exits with status 1 after the res
 		}
 
 		if only != "" && !c.isSynchronous() {
-			return exit.Errorf(exit.Failed, "--only is for synchronous volumes; to fetch some files, use `colloid volumes export --path`")
+			return exit.Errorf(exit.Failed, "--only is for synchronous volumes\n"+
+				"  To fetch some files, use `colloid volumes export --path`.")
 		}
 
 		c.only = only
@@ -239,11 +242,11 @@ restored. If the snapshot has any, the command exits with status 1 after the res
 	return command
 }
 
-const noUndoUsage = "discard the present data of a synchronous volume instead of saving it"
+const noUndoUsage = "discard the current data of a synchronous volume instead of saving it"
 
 func (c *volumeClient) confirmNoUndo(isConfirmed bool, from Source) error {
 	if !c.isSynchronous() {
-		return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes; to make room, see `colloid volumes df`")
+		return exit.Errorf(exit.Failed, "--no-undo is only for synchronous volumes\n  To free some space, see `colloid volumes df`.")
 	}
 
 	lines, err := DescribeDiscarded(c.ctx, c.session, c.status, c.Name, from)
@@ -259,7 +262,7 @@ func (c *volumeClient) confirmNoUndo(isConfirmed bool, from Source) error {
 		return nil
 	}
 
-	c.app.Talk("This discards the present data of %s for good. To keep it, first run `%s`.",
+	c.app.Talk("This discards the current data of %s for good. To keep it, first run `%s`.",
 		c.Name, cmdline.Format("colloid volumes export %s FILE", c.Name))
 	return Confirm(c.app)
 }
@@ -302,7 +305,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 func (c *volumeClient) suggestUndo(reply *volumepb.Reply) {
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
 		if volumepb.IsUndo(s.Reason) && !c.noUndo {
-			c.app.Talk("colloid: to undo, run `%s`", cmdline.Format("colloid volumes restore %s %s", c.Name, shortSnapshot(s)))
+			c.app.Talk("To undo this, run `%s`.", cmdline.Format("colloid volumes restore %s %s", c.Name, shortSnapshot(s)))
 			break
 		}
 	}
@@ -331,7 +334,7 @@ for each volume of the workload. With --snapshot, an existing snapshot or branch
 the owner is down. If the volume is too large or busy to snapshot within its freeze limit, use --stop.
 
 A synchronous volume is exported as it was at one instant, without pausing the workload. That works even if its host has
-no room for a snapshot. With --path, the archive has only some of the files that "colloid volumes files" lists.
+no free space for a snapshot. With --path, the archive has only some of the files that "colloid volumes files" lists.
 
 Device nodes and file capabilities are left out, because no volume can be restored with them. If there are any, the
 archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are kept.`,
@@ -348,7 +351,7 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 
 		// A failed export must not replace the previous backup.
 		if info, err := os.Lstat(arguments[0]); err == nil && !info.Mode().IsRegular() {
-			return exit.Errorf(exit.Usage, `%s is not a regular file; use "-" and redirect the output`, arguments[0])
+			return exit.Errorf(exit.Usage, "%s is not a regular file\n  Use \"-\" and redirect the output.", arguments[0])
 		}
 
 		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
@@ -413,7 +416,7 @@ func (c *volumeClient) snapshotToExport(id string, stop bool) (*Snapshot, error)
 		err = refusedSnapshot{err}
 	}
 	if err != nil {
-		return nil, exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
+		return nil, exit.Errorf(exit.Failed, "%w\n  Export an existing snapshot with --snapshot.", err)
 	}
 
 	s := snapshotOf(reply.Result)
@@ -454,15 +457,15 @@ func volumeImportCommand(a *client.App) *cobra.Command {
 		Use:   "import VOLUME FILE",
 		Short: "Replace a volume's data with a tar archive",
 		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
-each volume of the workload, which must have been applied. The rest works like "colloid volumes restore".
+each volume of the workload. Apply the workload first. The rest works like "colloid volumes restore".
 For a workload with one volume, the archive may instead come from "tar -C DIRECTORY -c ." in that volume's data. The
 directories of another project's export are renamed, such as prod-data to staging-data.
 
-A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
+A volume cannot store setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
 any, or has ACLs but was not made with "tar --xattrs", the files are imported without them, and the exit status is 1.
 
-The workload of a synchronous volume is stopped while the archive is read. A FILE that has more data than that volume
-can hold is refused beforehand. Holes and runs of zeros do not count. With --no-undo, an import that fails leaves the
+The workload of a synchronous volume is stopped while the archive is read. A FILE that does not fit into that volume
+is refused beforehand. Holes and runs of zeros do not count. With --no-undo, an import that fails leaves the
 workload stopped until another import or a restore succeeds.`,
 		Example: "  colloid volumes import db db.tar",
 		Args:    cobra.ExactArgs(2),
@@ -529,7 +532,7 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 
 	err = c.withCell(c.Owner, func(conn *volumepb.Conn) (err error) {
 		if err := conn.Send(request); err != nil {
-			return err
+			return fmt.Errorf("begin the upload: %w", err)
 		}
 
 		go func() {
@@ -579,9 +582,9 @@ func volumeRemoveCommand(a *client.App) *cobra.Command {
 	var yes bool
 	command := onVolume(a, &cobra.Command{
 		Use:   "rm VOLUME",
-		Short: "Delete an unused volume from all cells",
+		Short: "Delete an unused volume from all hosts",
 		Long: `Deletes the data, snapshots and branches of a volume whose workload has been deleted. This cannot be undone. A
-cell that is down deletes its copy when it returns. VOLUME is a group: it includes every volume that its workloads have
+host that is down deletes its copy when it returns. VOLUME is a group: it includes every volume that its workloads have
 mounted, and not only the one after which it is named.`,
 		Example: "  colloid volumes rm db-0",
 		Args:    cobra.ExactArgs(1),
@@ -615,7 +618,7 @@ func (c *volumeClient) confirmDeletion(isConfirmed bool, part string) error {
 		return nil
 	}
 
-	c.app.Talk("This deletes %s of volume %s from all cells, and cannot be undone.", part, c.Name)
+	c.app.Talk("This deletes %s of volume %s from all hosts, and cannot be undone.", part, c.Name)
 	return Confirm(c.app)
 }
 
@@ -631,20 +634,20 @@ func (c *volumeClient) selectKind(kind string) error {
 
 	switch len(matches) {
 	case 0:
-		return exit.Errorf(exit.Failed, "no volume of the kind %.40q is named %s: see colloid volumes", kind, c.Name)
+		return exit.Errorf(exit.Failed, "no volume of the kind %.40q is named %s\n  See `colloid volumes`.", kind, c.Name)
 	case 1:
 		return nil
 	}
 
-	return exit.Errorf(exit.Usage, "two volumes are named %s (%s): choose one with --kind", c.Name, strings.Join(matches, ", "))
+	return exit.Errorf(exit.Usage, "two volumes are named %s (%s)\n  Choose one with --kind.", c.Name, strings.Join(matches, ", "))
 }
 
 func volumeScrubCommand(a *client.App) *cobra.Command {
 	return onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "scrub VOLUME",
 		Short: "Verify all replicas and repair corruption",
-		Long: `Reads every chunk on every reachable replica and replaces corrupt ones from another cell. Files that cannot be
-repaired are listed, and the exit status is 1. Each cell also scrubs once a week.
+		Long: `Reads every chunk on every reachable replica and replaces corrupt ones from another host. Files that cannot be
+repaired are listed, and the exit status is 1. Each host also scrubs once a week.
 
 For a synchronous volume it verifies and compares the replicas and their snapshots, while the workload runs. Damaged sectors
 are repaired, and a replica that differs from the majority is set aside and rebuilt.`,
@@ -690,8 +693,9 @@ func volumeResolveCommand(a *client.App) *cobra.Command {
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "resolve VOLUME",
 		Short: "Keep or discard the writes that a failover left behind",
-		Long: `A branch holds writes that a previous owner made and the current owner lacks. Without flags, the branches are
-listed. Inspect one with "colloid volumes export --snapshot", then --keep or --discard it.`,
+		Long: `If a snapshot volume fails over before its latest writes are replicated, the previous owner keeps those writes as a
+branch. Without flags, this command lists the branches. Inspect a branch with "colloid volumes export --snapshot",
+and then --keep or --discard it.`,
 		Example: "  colloid volumes resolve db\n  colloid volumes resolve db --discard 3f9a1c",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
@@ -733,7 +737,7 @@ func (c *volumeClient) listBranches() error {
 func (c *volumeClient) resolveBranch(id string, keep bool) error {
 	s, err := c.findSnapshot(id)
 	if err == nil && !s.Branch {
-		err = exit.Errorf(exit.Failed, "%s is not a branch: see `%s`", s.ID, cmdline.Format("colloid volumes resolve %s", c.Name))
+		err = exit.Errorf(exit.Failed, "%s is not a branch\n  See `%s`.", s.ID, cmdline.Format("colloid volumes resolve %s", c.Name))
 	}
 	if err == nil && keep {
 		err = c.restore(s)

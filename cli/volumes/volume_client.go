@@ -82,6 +82,26 @@ func (c *volumeClient) find(name string) (err error) {
 	return err
 }
 
+// problems returns the volume's alarms and their remedies as the details of a message, or "".
+func (c *volumeClient) problems() string {
+	if c.status == nil {
+		return ""
+	}
+
+	var details string
+	for _, alarm := range c.status.Alarms {
+		if alarm.Volume != c.Name || slices.Contains(backupAlarms, alarm.Code) {
+			continue
+		}
+
+		details += output.Detail + alarm.Text
+		if alarm.Hint != "" {
+			details += output.Detail + alarm.Hint
+		}
+	}
+	return output.Message(client.WithHostNames(c.status, details))
+}
+
 // VolumeCellID parses a cell ID as status prints it.
 func VolumeCellID(cell string) uint64 {
 	id, _ := strconv.ParseUint(cell, 16, 64) // the daemon formatted it
@@ -91,7 +111,7 @@ func VolumeCellID(cell string) uint64 {
 // withCell runs work with a stream to a cell's volumed.
 func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) error {
 	if !slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == cell && r.Reachable }) {
-		return exit.Errorf(exit.Failed, "volume %s has no reachable owner: see colloid volumes", c.Name)
+		return exit.Errorf(exit.Failed, "volume %s has no reachable owner%s", c.Name, c.problems())
 	}
 
 	streams, err := client.DialStreams(c.session)
@@ -232,7 +252,7 @@ func (c *volumeClient) awaitWith(meter *Meter, what string, done func() (bool, e
 		return false, progress.Err()
 	})
 	if errors.Is(err, client.ErrTimeout) {
-		return exit.Errorf(exit.Failed, "volume %s: gave up waiting for %s: see colloid volumes", c.Name, what)
+		return exit.Errorf(exit.Failed, "volume %s: gave up waiting for %s%s", c.Name, what, c.problems())
 	}
 	return err
 }
@@ -249,9 +269,9 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 		return id, c.awaitCopy(s)
 	}
 
-	return id, c.awaitCopying("a second cell to copy snapshot "+id, func() (bool, error) {
+	return id, c.awaitCopying("a second host to copy snapshot "+id, func() (bool, error) {
 		if len(c.Losses) > lost {
-			return false, exit.Errorf(exit.Failed, "volume %s failed over; check `%s` for %s",
+			return false, exit.Errorf(exit.Failed, "volume %s failed over\n  Check `%s` for %s.",
 				c.Name, cmdline.Format("colloid volumes history %s", c.Name), id)
 		}
 		return cmp.Or(cmp.Compare(c.Committed.Epoch, s.Epoch), cmp.Compare(c.Committed.Number, s.Number)) >= 0, nil
@@ -329,7 +349,7 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 			return nil, exit.Errorf(exit.Interrupted, "volume %s: %w", c.Name, context.Cause(c.ctx))
 		}
 		if err != nil {
-			c.app.Talk("colloid: %v", err)
+			c.app.TalkOnce("warning: cannot list the snapshots of %v", err)
 			continue
 		}
 
@@ -364,7 +384,7 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 
 	isYoung := c.isSynchronous() && len(listers) > 0 // a snapshot volume has a snapshot from the start
 	if len(h.Snapshots) == 0 && !isYoung {
-		return nil, exit.Errorf(exit.Failed, "volume %s: no reachable cell has a snapshot", c.Name)
+		return nil, exit.Errorf(exit.Failed, "volume %s: no reachable host has a snapshot", c.Name)
 	}
 
 	slices.SortStableFunc(h.Snapshots, func(a, b *Snapshot) int {
@@ -389,7 +409,7 @@ func (c *volumeClient) findSnapshot(prefix string) (*Snapshot, error) {
 
 	matches := slices.DeleteFunc(h.Snapshots, func(s *Snapshot) bool { return !strings.HasPrefix(hex.EncodeToString(s.summary.Id), prefix) })
 	if prefix == "" || len(matches) != 1 {
-		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see `%s`",
+		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s\n  List the snapshots with `%s`.",
 			len(matches), prefix, cmdline.Format("colloid volumes history %s", c.Name))
 	}
 

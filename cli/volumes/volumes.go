@@ -20,14 +20,21 @@ func listCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "ls",
 		Short: "List volumes and their replicas",
-		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. AT RISK is how many
-seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
-cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas
-loses no synced write. Like a local disk, it can lose about 5 s of those that a program has not synced, or 30 s with
-write_back=false. EVERY is the interval of the automatic snapshots. BACKUP is the age of
-the newest off-site state, and the interval if that is longer than the destination's, or - if no host makes backups.
-SIZE is the volume's data. For a synchronous volume, HISTORY is the space of its snapshots on each host, and FREE is how much
-more data its hosts and its size= allow. "colloid volumes history" shows what deleting a snapshot would free.`,
+		Long: `Each row covers the volumes of one replica of a workload, or of several workloads that share volumes.
+
+  OWNER     the host that mounts the volume
+  SIZE      the size of the volume's data
+  HISTORY   the space that a synchronous volume's snapshots take on each host
+  FREE      how much more data fits into a synchronous volume, given its size= and its hosts' disks
+  FAILOVER  none if no host would take over automatically, for example with fewer than three replicas
+  AT RISK   how many seconds of writes a failover would lose now
+  EVERY     the interval between automatic snapshots
+  BACKUP    the age of the newest backup, and the volume's own backup interval if that is longer than usual
+
+On a synchronous volume with three voting replicas, data saved with fsync survives a failover. Other writes from
+about the last 5 seconds can be lost, as in a power cut. With write_back=false, that period is 30 seconds.
+
+"colloid volumes history" shows how much space deleting a snapshot would free.`,
 		Example:     "  colloid volumes\n  colloid volumes ls -o json",
 		Args:        cobra.NoArgs,
 		Annotations: client.Properties{Immediate: true}.Annotations(),
@@ -155,28 +162,35 @@ func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
 	matches = slices.CompactFunc(matches, func(a, b api.VolumeStatus) bool { return a.Name == b.Name })
 	switch len(matches) {
 	case 0:
-		return api.VolumeStatus{}, exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", name)
+		return api.VolumeStatus{}, exit.Errorf(exit.Failed, "volume %s: not found\n  List the volumes with `colloid volumes`.", name)
 	case 1:
 		return matches[0], nil
 	}
 
-	return api.VolumeStatus{}, exit.Errorf(exit.Usage, "%s has %d volumes: name one, such as %s", name, len(matches), matches[0].Name)
+	return api.VolumeStatus{}, exit.Errorf(exit.Usage, "%s has %d volumes\n  Name one, such as %s.", name, len(matches), matches[0].Name)
 }
 
 // VolumesOn lists the volumes that are not yet safe from the loss of a cell that is being drained.
 func VolumesOn(status *api.Status, id string) (left []string) {
+	var needed []string
 	for _, v := range status.Volumes {
 		holder := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == id && r.Member })
 		unsettled := v.State == "starting" || v.Committed.Epoch < v.Epoch
 		spare, votes := spareVoters(&v, id)
 
 		switch {
+		case v.Owner == id && v.State == api.VolumeOK:
+			left = append(left, "volume "+v.Name)
 		case v.Owner == id || (holder && unsettled):
 			left = append(left, fmt.Sprintf("volume %s (%s)", v.Name, v.State))
 		case votes && spare < 0:
-			left = append(left, fmt.Sprintf("volume %s (its writes need this cell until another replica has caught up; "+
-				"bring one back or add a cell)", v.Name))
+			needed = append(needed, "volume "+v.Name)
 		}
+	}
+
+	if len(needed) > 0 {
+		left = append(left, strings.Join(needed, " and ")+" (writes need this host until another replica has caught up; "+
+			"bring a missing host back, or add a host)")
 	}
 	return left
 }

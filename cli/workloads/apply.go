@@ -34,35 +34,37 @@ func ApplyCommand(a *client.App, copier Copier) *cobra.Command {
 
 	command := &cobra.Command{
 		Use:   "apply [-f FILE] [SERVICE...]",
-		Short: "Create or update workloads from a file",
-		Long: `Validates all files, compares them with the cluster and writes the workloads that differ. Nothing is written
-if any block is invalid. The result for each workload is printed on standard output:
+		Short: "Deploy a Compose project or a workload file",
+		Long: `Creates or updates the services of a project, like "docker compose up -d". Without -f, the command reads the Compose
+file in the working directory and its override file, or the files in $COMPOSE_FILE. With SERVICE, it applies only
+those services and their dependencies.
+
+The command validates all files first, and changes nothing if a file is invalid. It then prints the result for each
+workload on standard output:
 
   web created|updated|unchanged|retried|conflict
 
-A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
-unless --force is given. Applying the same file again changes nothing, except that a failed rollout or job is retried.
-An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
-Each apply that changes a project snapshots its volumes and records a release; see "colloid rollback".
+Before it changes a project, apply takes snapshots of the project's volumes. It records the change as a release,
+which "colloid rollback" can undo. Applying the same file again changes nothing, except that a failed rollout or job
+is retried. Workloads that are not in the file keep running; remove them with --remove-orphans or "colloid delete".
 
-An image changes only with its image line, with --build or with --pull. Use --pull to follow a tag that has moved in
-the registry, or that you have pushed again from this machine.
-Workloads that are not in the file are kept; remove them with "colloid delete".
+A workload keeps its exact image until you change its image line, or pass --build or --pull. Use --pull when a tag
+points to a new image, either in the registry or because you have pushed it again.
 
-Without -f, it reads the Compose file of the working directory and its override file, or those in $COMPOSE_FILE.
-With SERVICE, it applies only those services of the project and their dependencies.
+A writable mount such as ./data, or a volume with from=, is filled from that local directory once, before the
+workload first starts. If the copy is interrupted, run apply again. A volume for an absolute path needs
+--import-from or --start-empty the first time.
 
-To apply exactly the changes that you have reviewed, pass the digest from --dry-run -o json to --seen.
-Without --dry-run, -o json prints the result for each workload, the release and its URLs.
+With --data-from, a new project starts on a copy of another project's volumes. Add --at to copy an earlier state.
+Secrets and routes come only from your files. A project that already exists keeps its data.
 
-A new volume with from=, or for a writable Compose mount such as ./data, is filled from that local directory before its
-workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.
-The volume for an absolute path needs --import-from or --start-empty the first time. The hosts copy the data among themselves.
+If host policy does not allow something that the workloads need, apply prints one command that allows all of it.
 
-If host policy lacks anything that the workloads need, apply prints one command that grants all of it.
+Three changes need --force: overwriting a workload that someone else has changed concurrently, unmounting or moving
+a volume, and pointing a virtual IP at a port that the workload does not declare.
 
-With --data-from, a new project starts on a copy of another's volumes, as they are now or were at a time. The hosts copy
-the data among themselves. Secrets and routes come only from your files. A project that exists keeps its data.`,
+For scripts, -o json prints the result for each workload, the release and its URLs. To apply exactly the changes
+that you have reviewed, pass the digest from --dry-run -o json to --seen.`,
 		Example: "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run\n" +
 			"  colloid apply -p staging --data-from shop --wait",
 		Args: cobra.ArbitraryArgs,
@@ -241,7 +243,7 @@ func (f ApplyFlags) WriteAll(a *client.App, s *client.Session, steps []Step, orp
 
 	addsService := slices.ContainsFunc(steps, func(st Step) bool { return st.ApplyResult == Created && !st.Spec.Job })
 	if addsService && len(orphans) > 0 {
-		a.Talk("warning: removed services stop at once, so a renamed one is down until it is ready under its new name")
+		a.Talk("warning: removed services stop at once. If you have renamed a service, it is down until it is ready under its new name")
 	}
 
 	if len(renamed) > 0 {
@@ -291,9 +293,12 @@ func (f ApplyFlags) CheckPlan(s *client.Session, steps []Step, orphans []string)
 }
 
 func warnOfOrphans(a *client.App, keys []string) {
+	var warnings []string
 	for _, key := range keys {
-		a.Talk("warning: %s is no longer in the project; `colloid apply --remove-orphans` deletes it", client.NameOf(key))
+		warnings = append(warnings, "warning: "+client.NameOf(key)+" is no longer in the project\n"+
+			"  To delete such services, run `colloid apply --remove-orphans`.")
 	}
+	a.TalkGrouped(warnings)
 }
 
 // applySteps writes and reports the steps in order. It stops at the first error.
@@ -373,7 +378,7 @@ func lostRace(a *client.App, st Step, now *client.Stored) applyResult {
 		return conflicted
 	}
 
-	a.Talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", client.NameOf(st.Key))
+	a.Talk("colloid: %s was modified concurrently\n  Review it with `colloid diff` and apply again.", client.NameOf(st.Key))
 	return conflicted
 }
 

@@ -19,7 +19,8 @@ func AnnouncePorts(a *client.App, steps []Step) {
 		for _, port := range st.Spec.Ports {
 			isPublic := port.Host != 0 && (!port.Address.IsValid() || clusternet.IsPublic(port.Address))
 			if database := st.Spec.ExposedDatabase(port); database != "" {
-				a.Talk("warning: %s opens the port of %s on public addresses; remove it or write 127.0.0.1:%s, or 0.0.0.0:%[3]s to keep it open",
+				a.Talk("warning: %s opens the port of %s on public addresses\n"+
+					"  Remove the port, or write 127.0.0.1:%s. If you want it to be public, write 0.0.0.0:%[3]s.",
 					client.NameOf(st.Key), database, port)
 			} else if isPublic && st.Spec.Runtime != workload.RuntimeProcess {
 				open = append(open, port.String())
@@ -27,7 +28,8 @@ func AnnouncePorts(a *client.App, steps []Step) {
 		}
 
 		if len(open) > 0 && len(st.Spec.AuthServices()) > 0 {
-			a.Talk("warning: forward_auth does not guard the published ports of %s, where clients can forge the user's name; remove %s",
+			a.Talk("warning: forward_auth does not guard the published ports of %s, where clients can forge the user's name\n"+
+				"  Remove %s from its ports.",
 				client.NameOf(st.Key), strings.Join(open, ", "))
 		}
 		if len(open) > 0 {

@@ -107,7 +107,7 @@ func cellArchitecture(a *client.App) (architecture string, err error) {
 		return err
 	})
 	if err == nil && !slices.Contains(architectures, architecture) { // the name becomes an argument of the builder
-		err = exit.Errorf(exit.Failed, "the cell reports the architecture %.20q: check runnerd in `colloid status`", architecture)
+		err = exit.Errorf(exit.Failed, "the host reports the architecture %.20q\n  Check runnerd in `colloid status`.", architecture)
 	}
 
 	return architecture, err

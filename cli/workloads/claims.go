@@ -19,7 +19,7 @@ func checkVIPs(s *client.Session, steps []Step) error {
 		for _, v := range st.Spec.VIPs {
 			address, port := netip.AddrFrom16(v.Address).Unmap(), workload.VIP{Address: v.Address, Port: v.Port, Protocol: v.Protocol}
 			if other := claims[port]; other != "" && !(v.Edges && edges[port]) { // workloads may share a port of the edges
-				return Rejected(fmt.Sprintf("%s: vip %s is already claimed by %s; choose another address or port",
+				return Rejected(fmt.Sprintf("%s: vip %s is already claimed by %s\n  Choose another address or port.",
 					client.NameOf(st.Key), netip.AddrPortFrom(address, v.Port), client.NameOf(other)))
 			}
 
@@ -82,11 +82,11 @@ func checkAuthServices(s *client.Session, steps []Step) error {
 		for _, auth := range st.Spec.AuthServices() {
 			switch service := specs[auth.Workload]; {
 			case service == nil:
-				return Rejected(fmt.Sprintf("%s: forward_auth names %s, which was not found; name a service of this project, "+
-					"or a workload from `colloid ps`", client.NameOf(st.Key), auth.Workload))
+				return Rejected(fmt.Sprintf("%s: forward_auth names %s, which was not found\n"+
+					"  Name a service of this project, or a workload from `colloid ps`.", client.NameOf(st.Key), auth.Workload))
 			case !service.DeclaresPort(auth.Port):
-				return Rejected(fmt.Sprintf("%s: forward_auth names port %d, which %s does not declare; give that workload `port %[2]d` "+
-					"(`expose: [%[2]d]` in a Compose file)", client.NameOf(st.Key), auth.Port, auth.Workload))
+				return Rejected(fmt.Sprintf("%s: forward_auth names port %d, which %s does not declare\n"+
+					"  Give that workload `port %[2]d` (`expose: [%[2]d]` in a Compose file).", client.NameOf(st.Key), auth.Port, auth.Workload))
 			}
 		}
 	}

@@ -20,17 +20,17 @@ func (p commitPrice) isAffordable() bool { return p.usual <= workload.SyncRoundT
 
 func (p commitPrice) isNear() bool { return max(p.usual, p.degraded) <= workload.NearRoundTrip }
 
-// String returns a clause for the operator.
+// String returns the details of a message.
 func (p commitPrice) String() string {
-	text := fmt.Sprintf("each commit waits for a round trip of about %d ms", p.usual.Milliseconds())
+	text := fmt.Sprintf("Each fsync waits for a round trip of about %d ms", p.usual.Milliseconds())
 	if p.isNear() {
-		return text
+		return text + "."
 	}
 
 	if p.degraded > 2*p.usual {
-		text += fmt.Sprintf(", or %d ms while a near host is down", p.degraded.Milliseconds())
+		text += fmt.Sprintf(", or %d ms while the nearest host is down", p.degraded.Milliseconds())
 	}
-	return text + " (`replication snapshot` does not wait, but a failover then loses the latest writes)"
+	return text + ".\n  To avoid that wait, set `replication snapshot`. A failover then loses the latest writes."
 }
 
 // price returns the price of a new synchronous volume on the best cell that could own it, if that has been measured.

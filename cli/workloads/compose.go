@@ -90,7 +90,7 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 	}
 
 	if slices.ContainsFunc(f.files, func(name string) bool { return !isCompose(name) }) {
-		return nil, exit.Errorf(exit.Usage, "Compose files and native files cannot be combined; run the command once for each kind")
+		return nil, exit.Errorf(exit.Usage, "Compose files and native files cannot be combined\n  Run the command once for each kind.")
 	}
 
 	project, err := compose.Open(options)
@@ -132,9 +132,7 @@ func printNotes(a *client.App, p *compose.Project, failure error) {
 	if failure != nil {
 		return
 	}
-	for _, note := range p.Notes {
-		a.Talk("%s", note)
-	}
+	a.TalkGrouped(p.Notes)
 }
 
 // projectVolumes says where the data of a project's volumes is.
@@ -186,8 +184,8 @@ func checkNewGroups(blocks []workload.Block, specs map[string]*workload.Spec, gr
 	for _, block := range blocks {
 		isNew := len(block.Spec.Volumes) > 0 && !slices.Contains(known, block.Spec.Group)
 		if isNew && len(unread) > 0 {
-			return Rejected(fmt.Sprintf("%s would start on a new volume, but its data may be in an unused group of the project: %s; "+
-				"to continue with that data, add `x-colloid: {group: %s}` to the service; if the volume is new, use `apply --force`",
+			return Rejected(fmt.Sprintf("%s would start on a new volume, but its data may be in an unused group of the project: %s\n"+
+				"  To continue with that data, add `x-colloid: {group: %s}` to the service. To start empty, use `apply --force`.",
 				client.NameOf(block.Key()), strings.Join(unread, ", "), unread[0]))
 		}
 	}
@@ -210,7 +208,8 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []Desir
 
 	for _, block := range blocks {
 		if old := specs[block.Key()]; old != nil && old.Project != p.Name {
-			return nil, nil, Rejected(client.NameOf(block.Key()) + " exists outside this project; delete it, or use another --project-name")
+			return nil, nil, Rejected(client.NameOf(block.Key()) + " exists outside this project\n" +
+				"  Delete that workload, or use another --project-name.")
 		}
 
 		d, err := f.prepareBlock(a, block)

@@ -26,9 +26,9 @@ func DeleteCommand(a *client.App) *cobra.Command {
 		Short: "Delete workloads",
 		Long: `Deletes the named workloads, or all workloads in a file, and stops their instances. A workload named on the
 command line must exist. Missing workloads in a file are ignored. A Compose file, or -p alone, selects a
-whole project, whose services stop before those on which they depend.
+whole project, and each service then stops before its dependencies.
 
-Volumes are kept. With --volumes, those of a project are deleted with all their snapshots, which cannot be undone.`,
+Volumes are kept. With --volumes, the project's volumes are deleted with all their snapshots, which cannot be undone.`,
 		Example:           "  colloid delete web\n  colloid delete -f web.colloid\n  colloid delete -p staging --volumes",
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, keys []string) error {
@@ -52,7 +52,7 @@ Volumes are kept. With --volumes, those of a project are deleted with all their 
 				return deleteWhole(project.Name)
 			}
 			if withVolumes {
-				return exit.Errorf(exit.Usage, "--volumes needs a whole project: use -p PROJECT, or `colloid volumes rm` afterwards")
+				return exit.Errorf(exit.Usage, "--volumes needs a whole project\n  Use -p PROJECT, or `colloid volumes rm` afterwards.")
 			}
 
 			mustExist := len(keys) > 0
@@ -73,7 +73,7 @@ Volumes are kept. With --volumes, those of a project are deleted with all their 
 	}
 
 	files.register(command)
-	command.Flags().BoolVar(&force, "force", false, "delete even if the key is in conflict or is being restored")
+	command.Flags().BoolVar(&force, "force", false, "delete a workload even if it is in conflict or is being restored")
 	command.Flags().BoolVar(&withVolumes, "volumes", false, "also delete the project's volumes")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation on a terminal")
 	return command
@@ -113,7 +113,8 @@ func deleteWithVolumes(ctx context.Context, a *client.App, project string, force
 	return a.With(func(s *client.Session) error {
 		for _, name := range names {
 			if err := volumes.Remove(ctx, s, name); err != nil {
-				return exit.WithLine(err, "the workloads are deleted; for the remaining volumes, repeat the command or use `colloid volumes rm`")
+				return exit.WithLine(err, "the workloads are deleted, but some volumes remain\n"+
+					"  Repeat the command, or use `colloid volumes rm`.")
 			}
 			a.Data("%s removed", name)
 			a.Result.Add(client.KindVolume, name, "deleted")
@@ -277,7 +278,7 @@ func readForDeletion(s *client.Session, name string, mustExist bool) (*client.St
 
 	entries, err := s.Get(key)
 	if err == nil && len(client.LiveValues(entries)) == 0 && mustExist {
-		return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
+		return nil, exit.Errorf(exit.Failed, "%s: not found\n  List the workloads with `colloid ps`.", client.NameOf(key))
 	}
 	return entries, err
 }
@@ -307,7 +308,7 @@ func deleteOne(a *client.App, s *client.Session, entries *client.Stored, force b
 	var changed *client.ChangedError
 	err := s.Write(client.Change{Basis: entries, Force: force})
 	if errors.As(err, &changed) {
-		a.Talk("colloid: %s was modified concurrently; review it with `colloid get` and delete again", client.NameOf(entries.Key))
+		a.Talk("colloid: %s was modified concurrently\n  Review it with `colloid get` and delete again.", client.NameOf(entries.Key))
 		return conflicted, nil
 	}
 

@@ -142,7 +142,7 @@ func (d *Desired) askDigest(host *client.Session) ([32]byte, error) {
 	return workload.EnvironmentDigest(key, client.NameOf(d.Key), d.Environment), nil
 }
 
-var errUndecodable = exit.Errorf(exit.Failed, "cannot decode the daemon's reply: check that colloid and meshd are the same version")
+var errUndecodable = exit.Errorf(exit.Failed, "cannot decode the daemon's reply\n  Check that colloid and meshd are the same version.")
 
 func (d *Desired) sendEnvironment(host *client.Session, store bool) (digest [32]byte, warning string, err error) {
 	request := api.EnvironmentRequest{Store: store, Key: d.Key, Base: d.Base, Plain: d.Environment}

@@ -14,8 +14,8 @@ func ExplainCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:   "explain KEY|PROJECT",
-		Short: "Explain the placement of a workload",
-		Long: `Ranks the cells for a workload, best first, and shows why each was chosen or skipped. After
+		Short: "Explain why a workload runs where it does, or why it cannot run",
+		Long: `Ranks the hosts for a workload, best first, and shows why each was chosen or skipped. After
 "colloid trust init" it also lists the admission checks in the order in which they run.`,
 		Example:           "  colloid explain web",
 		Args:              cobra.ExactArgs(1),

@@ -97,7 +97,7 @@ func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
 
 // registerPull adds the flag of the commands that resolve image tags.
 func (f *fileFlags) registerPull(command *cobra.Command) {
-	command.Flags().BoolVar(&f.pull, "pull", false, "move to the images that the tags name now")
+	command.Flags().BoolVar(&f.pull, "pull", false, "update each image to the one that its tag points to now")
 }
 
 // registerSelfContained adds the flag of the commands to which the web console passes text.
@@ -141,6 +141,14 @@ type Desired struct {
 
 func (d *Desired) addNote(format string, arguments ...any) {
 	d.note = strings.TrimPrefix(d.note+"\n"+fmt.Sprintf(format, arguments...), "\n")
+}
+
+func printWorkloadNotes(a *client.App, all []Desired) {
+	var notes []string
+	for _, d := range all {
+		notes = append(notes, d.note)
+	}
+	a.TalkGrouped(notes)
 }
 
 // complete adds to the workloads what their files leave open: image digests, and the backing and kind of
@@ -344,11 +352,7 @@ func loadFiles(a *client.App, flags fileFlags) (all []Desired, orphans []string,
 		a.Talk("%s: no workloads defined", strings.Join(flags.files, ", "))
 	}
 
-	for _, d := range all {
-		for line := range strings.Lines(d.note) {
-			a.Talk("%s", strings.TrimSuffix(line, "\n"))
-		}
-	}
+	printWorkloadNotes(a, all)
 
 	return all, orphans, nil
 }
@@ -364,7 +368,8 @@ func placeOf(block workload.Block) string {
 
 func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desired, error)) ([]Desired, error) {
 	if len(flags.files) == 0 {
-		return nil, exit.Errorf(exit.Usage, "this directory has no compose.yaml: specify a configuration file with -f FILE, or -f - for standard input")
+		return nil, exit.Errorf(exit.Usage, "this directory has no compose.yaml\n"+
+			"  Specify a configuration file with -f FILE, or -f - for standard input.")
 	}
 
 	variables, err := parseVariables(flags.variables)
@@ -500,7 +505,8 @@ func fillDigest(a *client.App, d *Desired, useLocal bool) error {
 
 	if !useLocal {
 		if isModule {
-			return fmt.Errorf("%s has no sha256, and its module is on the cells: add the digest to the workload", client.NameOf(d.Key))
+			return fmt.Errorf("%s has no sha256, and its module is on the hosts\n"+
+				"  Add the digest to the workload.", client.NameOf(d.Key))
 		}
 		return nil
 	}

@@ -58,7 +58,7 @@ func (c *dataChoice) choose(d *Desired, v *workload.Volume) error {
 	if d.awaitImport && isNew {
 		v.AwaitData = max(v.AwaitData, d.Spec.Replicas, 1)
 		v.OnlyImport = true
-		d.addNote("%s: does not start until volume %s has data: run `%s`",
+		d.addNote("%s: does not start until volume %s has data\n  Run `%s`.",
 			client.NameOf(d.Key), v.Name, cmdline.Format("colloid volumes import %s FILE", group))
 	}
 

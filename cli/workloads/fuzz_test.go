@@ -18,7 +18,7 @@ func FuzzWords(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, text string) {
-		if target, err := host.ParseTarget(text); err != nil && !oneLine(err) {
+		if target, err := host.ParseTarget(text); err != nil && !isOneMessage(err) {
 			t.Fatalf("%q: %q", text, err)
 		} else if err == nil {
 			if again, err := host.ParseTarget(target.String()); err != nil || again != target {
@@ -27,17 +27,17 @@ func FuzzWords(f *testing.F) {
 		}
 
 		now := time.Unix(1_800_000_000, 0)
-		if since, err := instances.ParseSince(text, now); err == nil && since <= 0 || err != nil && (since != 0 || !oneLine(err)) {
+		if since, err := instances.ParseSince(text, now); err == nil && since <= 0 || err != nil && (since != 0 || !isOneMessage(err)) {
 			t.Fatalf("%q is %d, %v", text, since, err)
 		}
 
-		if r, err := client.ParseReference(text); err != nil && !oneLine(err) {
+		if r, err := client.ParseReference(text); err != nil && !isOneMessage(err) {
 			t.Fatalf("%q: %q", text, err)
 		} else if err == nil && (r.Index < -1 || r.Index >= 0 && r.Cell != "") {
 			t.Fatalf("%q became %+v", text, r)
 		}
 
-		if endpoint, err := host.ParseEndpoint("--bind", text); err != nil && !oneLine(err) {
+		if endpoint, err := host.ParseEndpoint("--bind", text); err != nil && !isOneMessage(err) {
 			t.Fatalf("%q: %q", text, err)
 		} else if err == nil {
 			if again, err := host.ParseEndpoint("--bind", endpoint.String()); err != nil || again != endpoint || again.Port() == 0 {
@@ -45,14 +45,15 @@ func FuzzWords(f *testing.F) {
 			}
 		}
 
-		if variables, err := parseVariables([]string{text, "a=b"}); err != nil && (variables != nil || !oneLine(err)) ||
+		if variables, err := parseVariables([]string{text, "a=b"}); err != nil && (variables != nil || !isOneMessage(err)) ||
 			err == nil && len(variables) != 2 {
 			t.Fatalf("%q: %v, %v", text, variables, err)
 		}
 	})
 }
 
-// oneLine reports whether err is a single printable line.
-func oneLine(err error) bool {
-	return err != nil && err.Error() != "" && strings.IndexFunc(err.Error(), func(r rune) bool { return r < ' ' }) < 0
+// isOneMessage reports whether err is a single printable message.
+func isOneMessage(err error) bool {
+	isControl := func(r rune) bool { return r < ' ' }
+	return err != nil && err.Error() != "" && !strings.ContainsFunc(strings.ReplaceAll(err.Error(), "\n  ", ""), isControl)
 }

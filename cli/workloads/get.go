@@ -15,7 +15,7 @@ func GetCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:   "get KEY|PROJECT",
-		Short: "Print a workload or the value of another key",
+		Short: "Print the stored configuration of a workload or a project",
 		Long: `Prints a workload as configuration text, and any other key as text or hexadecimal. If the key is in conflict,
 prints all its values and exits with status 5.`,
 		Example:           "  colloid get web",
@@ -69,7 +69,7 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 // revealForEditing completes values that are printed, and so may be applied again.
 func revealForEditing(s *client.Session, held *client.Stored) error {
 	if held.IsUnsigned {
-		s.App.Talk("warning: the hosts show no valid signature for %s: review this text before you apply it", client.NameOf(held.Key))
+		s.App.Talk("warning: the hosts show no valid signature for %s\n  Review this text before you apply it.", client.NameOf(held.Key))
 	}
 	return s.Reveal(held)
 }

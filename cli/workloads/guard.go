@@ -32,8 +32,8 @@ func checkUpdate(st Step) error {
 	for _, old := range previous {
 		for _, path := range old.AnonymousVolumes() {
 			if slices.ContainsFunc(st.Spec.Volumes, func(v workload.Volume) bool { return strings.HasPrefix(path+"/", v.MountPath+"/") }) {
-				return fmt.Errorf("the new volume would not have the data that is in %.200q now: save what you need with "+
-					"`colloid cp`, and then use --force", path)
+				return fmt.Errorf("the new volume would not have the data that is in %.200q now\n"+
+					"  Save what you need with `colloid cp`, and then use --force.", path)
 			}
 		}
 
@@ -69,8 +69,9 @@ func checkKindChange(s *client.Session, st Step) error {
 		return err
 	}
 
-	return Rejected(fmt.Sprintf("%s: adding its first volume or removing its last may move it to another cell, without its data in %q: "+
-		"save that with `colloid cp` and mount a volume there, or use --force", client.NameOf(st.Key), paths))
+	return Rejected(fmt.Sprintf("%s: adding a first volume or removing the last one may move the service to another host, "+
+		"without its data in %q\n"+
+		"  Save that data with `colloid cp` and mount a volume there, or use --force.", client.NameOf(st.Key), paths))
 }
 
 // checkFiles keeps a directory from taking the place of a file, which sealed describes. That happens if the source of a
@@ -87,8 +88,8 @@ func checkFiles(sealed []string, st Step) error {
 		info, err := os.Stat(source.Directory)
 		staysFile := err == nil && !info.IsDir()
 		if source.Directory != "" && !staysFile && slices.ContainsFunc(sealed, isFile) {
-			return fmt.Errorf("the file %s would become a directory, because %s is not a file on this machine: provide it, "+
-				"or use --force", v.MountPath, source.Directory)
+			return fmt.Errorf("the file %s would become a directory, because %s is not a file on this machine\n"+
+				"  Provide it, or use --force.", v.MountPath, source.Directory)
 		}
 	}
 
@@ -126,7 +127,7 @@ func WarnOfRemovedVolumes(a *client.App, steps []Step) {
 			}
 
 			for _, v := range st.removedVolumes(old) {
-				a.Talk("warning: %s no longer mounts the volume %s at %s; it keeps its data, and can be mounted again",
+				a.Talk("warning: %s no longer mounts the volume %s at %s; the volume keeps its data, and can be mounted again",
 					client.NameOf(st.Key), v.Name, v.MountPath)
 			}
 		}
@@ -148,16 +149,17 @@ func checkMounts(old, spec *workload.Spec, removed []workload.Volume) error {
 
 		kept := func(other workload.Volume) bool { return other.Name == v.Name && other.MountPath == v.MountPath }
 		if !old.Job && !v.ReadOnly && !slices.ContainsFunc(spec.Volumes, kept) {
-			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data: "+
-				"check the volume's name and path, or %s", v.Name, v.MountPath, remedy)
+			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data\n"+
+				"  Check the volume's name and path, or %s.", v.Name, v.MountPath, remedy)
 		}
 
 		switched := func(other workload.Volume) bool {
 			return other.Name == v.Name && (other.Backing == workload.BackingHost) != (v.Backing == workload.BackingHost)
 		}
 		if slices.ContainsFunc(spec.Volumes, switched) {
-			return fmt.Errorf("volume %s would change between a host directory and a replicated one, so the workload "+
-				"would start without its data: check host=, or use --force", v.Name)
+			return fmt.Errorf("volume %s would change between a host directory and a replicated one, "+
+				"so the workload would start without its data\n"+
+				"  Check host=, or use --force.", v.Name)
 		}
 	}
 
@@ -187,8 +189,8 @@ func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
 		// A target that was in use before is no typo, even if it is undeclared.
 		mustDeclare := !v.Edges && (existed || len(spec.Ports) > 0)
 		if mustDeclare && !declared && !unchanged {
-			return fmt.Errorf("vip %s targets port %d, which the workload does not declare: "+
-				"correct target=, or declare the port (`port` in a workload, `expose` in Compose)",
+			return fmt.Errorf("vip %s targets port %d, which the workload does not declare\n"+
+				"  Correct target=, or declare the port (`port` in a workload, `expose` in Compose).",
 				netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port), target)
 		}
 	}
@@ -203,8 +205,9 @@ func checkRenames(s *client.Session, steps []Step, orphans []string) error {
 		return err
 	}
 
-	return Rejected(client.NameOf(renamed[0]) + " is no longer in the project, but writes to a volume that a new service mounts: " +
-		"use --remove-orphans to stop it first; nothing was written")
+	return Rejected(client.NameOf(renamed[0]) + " is no longer in the project, but writes to a volume that a new service mounts; " +
+		"nothing was written\n" +
+		"  Use --remove-orphans to stop the old service first.")
 }
 
 // findRenamed returns the orphans that write to the same volume as a new workload, as when a service has been renamed.

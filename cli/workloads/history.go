@@ -208,7 +208,7 @@ func (h *History) LastGood() (*api.Release, error) {
 		newest = cmp.Or(release.RollbackTo, newest)
 	}
 
-	return nil, exit.Errorf(exit.Failed, "%s has no other release that is known to be good: name one from `%s`",
+	return nil, exit.Errorf(exit.Failed, "%s has no other release that is known to be good\n  Name one from `%s`.",
 		h.Project, cmdline.Format("colloid releases %s", h.Project))
 }
 
@@ -221,13 +221,13 @@ func (h *History) Find(name string) (*api.Release, error) {
 
 	switch len(found) {
 	case 0:
-		return nil, exit.Errorf(exit.Failed, "%s has no release %.20q: see `%s`",
+		return nil, exit.Errorf(exit.Failed, "%s has no release %.20q\n  List the releases with `%s`.",
 			h.Project, name, cmdline.Format("colloid releases %s", h.Project))
 	case 1:
 		return &found[0], nil
 	}
 
-	return nil, exit.Errorf(exit.Usage, "%s has several releases %s: use an ID from `%s`",
+	return nil, exit.Errorf(exit.Usage, "%s has several releases %s\n  Use an ID from `%s`.",
 		h.Project, name, cmdline.Format("colloid releases %s", h.Project))
 }
 
@@ -251,7 +251,7 @@ func (h *History) EndingLabel(id string) volumes.Label {
 
 // BeingRestoredError returns the error for a change to a project that a restore holds.
 func BeingRestoredError(project string) error {
-	return exit.Errorf(exit.Failed, "%s is being restored: wait, or if that was interrupted, %s", project, api.RestoreRemedy(project))
+	return exit.Errorf(exit.Failed, "%s is being restored\n  Wait for the restore. If it was interrupted, %s.", project, api.RestoreRemedy(project))
 }
 
 // FindVolume returns the status of a volume group, or nil.

@@ -103,7 +103,7 @@ func cellsOffering(status *api.Status, name string) (cells []string) {
 
 func orNoCell(cells []string) []string {
 	if len(cells) == 0 {
-		return []string{"no cell yet"}
+		return []string{"no host yet"}
 	}
 	return cells
 }

@@ -35,7 +35,8 @@ func (f ApplyFlags) checkHosts(ctx context.Context, s *client.Session, steps []S
 	// Otherwise the workloads are written, and start as soon as the policy allows them.
 	wouldWait := f.Wait.Enabled || slices.ContainsFunc(filler.Pending, func(fill *volumes.Fill) bool { return fill.IsNew && fill.IsAwaited })
 	if isBlocked && wouldWait {
-		return exit.Errorf(exit.Failed, "nothing was written, because no host would run the workloads; change host policy, and apply again")
+		return exit.Errorf(exit.Failed, "nothing was written, because no host would run the workloads\n"+
+			"  Change host policy, and apply again.")
 	}
 	return nil
 }
@@ -89,7 +90,7 @@ func checkImportsAreIdle(steps []Step, filler *volumes.Filler) (problems []strin
 					return fill.IsOnHost && fill.IsNew && workload.IsWithin(path, fill.Directory)
 				}
 				if slices.ContainsFunc(filler.Pending, imports) {
-					problems = append(problems, fmt.Sprintf("%s still writes to %s: run `%s` first",
+					problems = append(problems, fmt.Sprintf("%s still writes to %s\n  Run `%s` first.",
 						client.NameOf(st.Key), path, cmdline.Format("colloid stop %s --wait", client.NameOf(st.Key))))
 				}
 			}
@@ -104,7 +105,7 @@ func checkHostMounts(old, spec *workload.Spec) error {
 		for _, m := range spec.HostMounts {
 			changesHost := before.Host != "" && m.Host != "" && m.Host != before.Host
 			if m.Target == before.Target && !before.ReadOnly && changesHost {
-				return fmt.Errorf("its data in %s would stay behind on %s: stop it, copy the files to %s, and then use --force",
+				return fmt.Errorf("its data in %s would stay behind on %s\n  Stop it, copy the files to %s, and then use --force.",
 					before.Path, before.Host, m.Host)
 			}
 		}

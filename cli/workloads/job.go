@@ -44,7 +44,7 @@ func RunJobCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "run [flags] IMAGE|SERVICE [ARGUMENT...]",
 		Short: "Run a one-off job and print its output",
-		Long: `Runs an image once on some cell, connected to this command's standard output and standard error, and to its
+		Long: `Runs an image once on some host, connected to this command's standard output and standard error, and to its
 standard input unless that is a terminal. Every byte is delivered, and nothing is logged. The job is deleted afterwards.
 With -t, the job gets a terminal and your input, as for an interactive shell.
 
@@ -139,7 +139,7 @@ func (f *jobFlags) openProject(a *client.App, name string) (*compose.Project, er
 		return nil, err
 	}
 	if !project.Defines(name) && !project.Defines(project.WorkloadName(name)) {
-		a.Talk("%s is not one of its services, so it is taken for an image", name)
+		a.Talk("%s is not a service of the project, so it is run as an image", name)
 		return f.files.openProject(a)
 	}
 
@@ -273,8 +273,8 @@ func requiredOf(job *workload.Spec, dependencies []workload.Block) []workload.Bl
 func warnOfDataDirectories(a *client.App, job Desired) {
 	for _, v := range job.Spec.Volumes {
 		if directory := job.sources[v.Name].Directory; directory != "" && !v.ReadOnly {
-			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s; to get them, run `%s`, "+
-				"or write to standard output",
+			a.Talk("warning: files that the job writes to %s stay in the cluster, and do not appear in %s\n"+
+				"  To get them, run `%s`, or write to standard output.",
 				v.MountPath, directory, cmdline.Format("colloid volumes export %s FILE.tar", job.Spec.VolumeGroup(job.Key, 0)))
 		}
 	}
@@ -318,7 +318,7 @@ func runJob(ctx context.Context, a *client.App, d Desired, token string, flags *
 	}
 
 	if flags.keep || a.With(func(s *client.Session) error { return deleteJob(s, d.Key) }) != nil {
-		a.Talk("colloid: the job was not deleted; use `%s`", cmdline.Format("colloid delete %s", client.NameOf(d.Key)))
+		a.Talk("colloid: the job was not deleted\n  Use `%s`.", cmdline.Format("colloid delete %s", client.NameOf(d.Key)))
 	}
 
 	return result
@@ -351,8 +351,8 @@ func refuseSecondWriter(s *client.Session, job Desired) error {
 		return nil
 	}
 
-	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt %s: give the command to run, "+
-		"or stop it with `%s`",
+	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt %s\n"+
+		"  Give the command to run, or stop it with `%s`.",
 		client.NameOf(job.basis), written[0],
 		cmdline.Format("colloid scale %s=0 --wait", client.NameOf(job.basis)))
 }

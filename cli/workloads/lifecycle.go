@@ -152,7 +152,7 @@ and so does a job that has failed, or a stopped job of a Compose file.`,
 
 			return editWorkloads(command.Context(), a, keys, wait, starting, func(i int, spec *workload.Spec, w *api.WorkloadStatus) error {
 				if !hasReplicas(spec) {
-					return errors.New("it has 0 replicas and was not stopped; use `colloid scale`")
+					return errors.New("it has 0 replicas and was not stopped\n  Use `colloid scale`.")
 				}
 				if spec.Replicas > 0 && runsAgainOnStart(spec, w) {
 					spec.Generation++
@@ -176,12 +176,13 @@ func RestartCommand(a *client.App) *cobra.Command {
 	return lifecycleCommand(a, &wait, &cobra.Command{
 		Use:   "restart NAME|PROJECT... | WORKLOAD/INDEX",
 		Short: "Replace the instances of workloads, or run a job again",
-		Long: `Starts a rolling update to a new version with the same image and settings. After an automatic rollback, those are the
-ones of the version that runs. A workload whose update has stalled is not restarted, nor are a project's scheduled jobs.
-A Compose service keeps its files, so each of its containers stops before the next starts.
+		Long: `Replaces the instances in a rolling update, with the same image and settings. After an automatic rollback, it uses
+the image and settings of the version that is running. The command skips a project's scheduled jobs, and does not
+restart a workload whose update has stalled. A Compose service keeps its container's files, so each old container
+stops before the new one starts.
 
-WORKLOAD/INDEX instead stops one container or process gracefully and starts it again on the same cell, with no
-replacement in the meantime. Host policy must allow that, as for "colloid exec".`,
+With WORKLOAD/INDEX, the command stops that one replica gracefully and starts it again on the same host. Nothing
+replaces the replica in the meantime. Host policy must allow this, as for "colloid exec".`,
 		Example: "  colloid restart web --wait\n  colloid restart web/1",
 		RunE: func(command *cobra.Command, names []string) error {
 			if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/@") }) {
@@ -198,7 +199,7 @@ replacement in the meantime. Host policy must allow that, as for "colloid exec".
 
 			return editWorkloads(command.Context(), a, keys, wait, restarting, func(_ int, spec *workload.Spec, _ *api.WorkloadStatus) error {
 				if spec.Schedule != "" {
-					return errors.New("it runs on a schedule; run it now with `colloid run -f FILE NAME`")
+					return errors.New("it runs on a schedule\n  Run it now with `colloid run -f FILE NAME`.")
 				}
 				spec.Generation++
 				return nil
@@ -239,6 +240,6 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait WaitFl
 			return err
 		}
 
-		return exit.Errorf(exit.Failed, "timed out waiting for %s: see `colloid ps`", before.Name())
+		return exit.Errorf(exit.Failed, "timed out waiting for %s\n  See `colloid ps`.", before.Name())
 	})
 }

@@ -52,8 +52,8 @@ func resolveImages(a *client.App, tags *images.TagResolver, stored map[string]*w
 
 		err := d.chooseImage(ctx, a, stored[basis], tags)
 		if err == nil && unsigned[basis] && !d.isPinnedAnew {
-			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s: apply with --pull or --build, "+
-				"or write that digest in the file if you trust it", images.Digest(d.Spec))
+			err = exit.Errorf(exit.Failed, "the hosts show no valid signature for its image %s\n"+
+				"  Apply with --pull or --build, or write that digest in the file if you trust it.", images.Digest(d.Spec))
 		}
 		if err != nil {
 			var f *exit.Error
@@ -118,15 +118,15 @@ func (d *Desired) chooseImage(ctx context.Context, a *client.App, previous *work
 		d.addNote("warning: %s keeps its image: no registry has supplied %s, and it was not pushed from this machine", name, image)
 		return d.keepImage(previous)
 	case hasRegistry:
-		return fmt.Errorf("no registry has supplied %s, and the cell's image of that name was not pushed from this machine: "+
-			"push it, or write image %[1]s@%s if you trust that one", image, resolved.Digest)
+		return fmt.Errorf("no registry has supplied %s, and the host's image of that name was not pushed from this machine\n"+
+			"  Push the image. If you trust the host's copy, write image %[1]s@%s instead.", image, resolved.Digest)
 	case tags.IsStrict():
 		// A compromised host could name an image of its own, and honest hosts would run it once it is signed.
-		return fmt.Errorf("%s was not pushed from this machine, so only one host vouches for it: push it, or write image "+
-			"%[1]s@%s if you trust that one", image, resolved.Digest)
+		return fmt.Errorf("%s was not pushed from this machine, so only one host vouches for it\n"+
+			"  Push the image. If you trust the host's copy, write image %[1]s@%s instead.", image, resolved.Digest)
 	default:
 		err = d.pin(resolved)
-		d.addNote("warning: %s: %s was not pushed from this machine, so that digest is the cell's choice", name, image)
+		d.addNote("warning: %s: %s was not pushed from this machine, so the host's image of that name is used", name, image)
 		return err
 	}
 }
@@ -141,9 +141,10 @@ func (d *Desired) choosePushed(record *client.PushedImage, previous *workload.Sp
 	case isNewer && d.pull:
 		return d.pin(&record.Resolved)
 	case isNewer:
-		d.addNote("%s keeps its image; to deploy the %s that you have pushed, use --pull", name, d.Spec.Image)
+		d.addNote("%s keeps its image\n  To deploy the %s that you have pushed, use --pull.", name, d.Spec.Image)
 	case d.pull:
-		d.addNote("%s keeps its image, which has replaced the %s that you pushed; to deploy yours, push it again", name, d.Spec.Image)
+		d.addNote("%s keeps its image, which has replaced the %s that you pushed\n"+
+			"  To deploy your image, push it again.", name, d.Spec.Image)
 	}
 
 	return d.keepImage(previous)
@@ -177,7 +178,7 @@ func (d *Desired) pin(r *operator.Resolved) error {
 	digits, _ := strings.CutPrefix(r.Digest, "sha256:")
 	raw, err := hex.DecodeString(digits)
 	if err != nil || len(raw) != len(d.Spec.ImageDigest) {
-		return fmt.Errorf("resolve %s: invalid digest %.80q from runnerd: check that colloid and runnerd are the same version",
+		return fmt.Errorf("resolve %s: invalid digest %.80q from runnerd\n  Check that colloid and runnerd are the same version.",
 			d.Spec.Image, output.Printable(r.Digest))
 	}
 

@@ -49,8 +49,9 @@ func Plan(s *client.Session, all []Desired) ([]Step, error) {
 		// The kind is a part of the key, so writing the new key would leave two workloads with one name.
 		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.Key) })
 		if other >= 0 && !slices.Contains(existing, d.Key) && existing[other] != d.Replaces {
-			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind: run `%s` first; "+
-				"nothing was written", d.Key, existing[other], cmdline.Format("colloid delete %s", existing[other]))
+			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind; "+
+				"nothing was written\n"+
+				"  Run `%s` first.", d.Key, existing[other], cmdline.Format("colloid delete %s", existing[other]))
 		}
 
 		st, err := planStep(s, d)
@@ -194,7 +195,8 @@ func Validate(s *client.Session, steps []Step, removed []string) error {
 
 		value, err := st.encodeWithout(released)
 		if err != nil {
-			return Rejected(fmt.Sprintf("%s cannot take over a route: %v; delete the service that has it first", client.NameOf(st.Key), err))
+			return Rejected(fmt.Sprintf("%s cannot take over a route: %v\n"+
+				"  First delete the service that has the route.", client.NameOf(st.Key), err))
 		}
 		if err := s.Validate(st.Key, value); err != nil {
 			return s.Explain(st.Key, err)

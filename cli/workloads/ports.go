@@ -57,8 +57,9 @@ func findPortClash(s *client.Session, steps []Step, removed []string) error {
 
 		for _, other := range others {
 			if port, clashes := st.Spec.PortClash(other.Spec); clashes {
-				return Rejected(fmt.Sprintf("%s: port %s is already claimed by %s; remove it there, choose another port, "+
-					"or give both mode=host", client.NameOf(st.Key), port, client.NameOf(other.Key)))
+				return Rejected(fmt.Sprintf("%s: port %s is already claimed by %s\n"+
+					"  Remove the port from that workload, choose another port, or give both ports mode=host.",
+					client.NameOf(st.Key), port, client.NameOf(other.Key)))
 			}
 		}
 		others = append(others, st.Desired)
@@ -81,8 +82,9 @@ func checkEdgePorts(status *api.Status, st Step) error {
 
 		needsWholePort := port.HostMode && port.Protocol == workload.TCP && !port.Address.IsValid()
 		if needsWholePort && !slices.ContainsFunc(status.Cells, mayBeFree) {
-			return Rejected(fmt.Sprintf("%s: the edge listens on port %d of every host; to share port 80 or 443 with the edge, "+
-				"remove mode=host (`mode: host` in a Compose file)", client.NameOf(st.Key), port.Host))
+			return Rejected(fmt.Sprintf("%s: the edge listens on port %d of every host\n"+
+				"  To share port 80 or 443 with the edge, remove mode=host (`mode: host` in a Compose file).",
+				client.NameOf(st.Key), port.Host))
 		}
 	}
 

@@ -21,8 +21,8 @@ func (f ApplyFlags) confirmLostFailover(a *client.App, steps []Step) error {
 
 		// A change of the volume's kind is refused elsewhere.
 		if had && st.Spec.IsSync() && !failsOverWithoutLoss(st.Spec) {
-			a.Talk("warning: %s will no longer fail over by itself; that needs a replication_factor of at least 3, "+
-				"and no `no_failover true`", client.NameOf(st.Key))
+			a.Talk("warning: %s will no longer fail over by itself\n"+
+				"  To keep failover, leave replication_factor at 3 or more, and do not set no_failover.", client.NameOf(st.Key))
 			weakens = true
 		}
 	}

@@ -29,11 +29,11 @@ func PsCommand(a *client.App) *cobra.Command {
 	var cell string
 	command := &cobra.Command{
 		Use:   "ps [WORKLOAD|PROJECT...]",
-		Short: "List instances",
-		Long: `Lists the instances on all cells, by the names that logs, exec and cp accept. A number always means the same
-replica: db/1 has the volume db-1. A replica without an instance is listed as missing. One that is being replaced has
-two rows, and its name means the first. RESTARTS counts the exits of this instance. STOPS counts how often Colloid has
-stopped the replica, as for an update or a move; the cell's log has each reason.`,
+		Short: "List containers and other instances",
+		Long: `Lists the instances on all hosts, by the names that logs, exec and cp accept. A number always means the same
+replica: db/1 has the volume db-1. A replica without an instance is listed as missing. A replica that is being
+replaced has two rows, and its name refers to the first row. RESTARTS counts the exits of this instance. STOPS
+counts how often Colloid has stopped the replica, as for an update or a move; the host's log has each reason.`,
 		Example:           "  colloid ps\n  colloid ps shop --cell node2",
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: a.CompleteKeys,
@@ -74,7 +74,7 @@ stopped the replica, as for an update or a move; the cell's log has each reason.
 	}
 
 	format.Register(command, []instanceRow{})
-	command.Flags().StringVar(&cell, "cell", "", "list only the instances on this cell (host name or ID)")
+	command.Flags().StringVar(&cell, "cell", "", "list only the instances on this host (host name or ID)")
 	return command
 }
 

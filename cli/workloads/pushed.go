@@ -80,7 +80,7 @@ func awaitCopies(ctx context.Context, s *client.Session, status *api.Status, ste
 	})
 
 	for _, name := range slices.Sorted(maps.Values(pending)) {
-		s.App.Talk("warning: no second cell has a copy of %s yet, so the loss of one host would lose it", name)
+		s.App.Talk("warning: only one host has a copy of %s so far, so the image is lost if that host fails", name)
 	}
 }
 

@@ -105,9 +105,15 @@ func (d *Deployment) snapshot(ctx context.Context, s *client.Session, h *History
 	}
 
 	d.ids[h.Project] = newReleaseID()
-	for _, err := range volumes.SnapshotBeforeRelease(ctx, s, d.Status, slices.Compact(names), h.EndingLabel(d.ids[h.Project])) {
-		s.App.Talk("warning: `colloid rollback --with-data` may be unable to undo this release: %v", err)
-		d.unsaved = append(d.unsaved, h.Project)
+	failures := volumes.SnapshotBeforeRelease(ctx, s, d.Status, slices.Compact(names), h.EndingLabel(d.ids[h.Project]))
+	if len(failures) == 0 {
+		return
+	}
+
+	d.unsaved = append(d.unsaved, h.Project)
+	s.App.Talk("warning: `colloid rollback --with-data` may be unable to undo this release, because a snapshot has failed:")
+	for _, err := range failures {
+		s.App.Talk("  %v", err)
 	}
 }
 
@@ -289,7 +295,7 @@ func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 		if target != nil && !isUnsaved {
 			// Without the number, the command would go further back after any other rollback.
 			command := cmdline.Format("colloid rollback %s %d --with-data", project, target.Number)
-			lines = append(lines, fmt.Sprintf("to return to release %d with the data that it last had, run `%s`", target.Number, command))
+			lines = append(lines, fmt.Sprintf("  To return to release %d and its data, run `%s`.", target.Number, command))
 		}
 	}
 

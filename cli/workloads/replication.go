@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/output"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -62,7 +63,7 @@ func chooseReplication(readStatus func() (*api.Status, error), status *api.Statu
 		case kind == workload.ReplicationSync:
 			if p, isKnown := g.price(status); isKnown && !p.isNear() {
 				d := g.members[0]
-				d.addNote("%s: in the new volume %s, %v", client.NameOf(d.Key), g.name, p)
+				d.addNote("%s: the new volume %s is synchronous\n  %v", client.NameOf(d.Key), g.name, p)
 			}
 		}
 
@@ -86,8 +87,10 @@ func (g volumeGroup) requestedKind() (kind workload.Replication, err error) {
 			first = d
 			kind = d.Spec.Replication
 		case d.Spec.Replication != kind:
-			return kind, Rejected(fmt.Sprintf("%s: %s says `replication %v`, but shares volumes with %s, which says "+
-				"`replication %v`: a group has one kind", d.Place, client.NameOf(d.Key), d.Spec.Replication, client.NameOf(first.Key), kind))
+			return kind, Rejected(fmt.Sprintf("%s: %s says `replication %v`, but shares volumes with %s, "+
+				"which says `replication %v`\n"+
+				"  Use the same setting for workloads that share volumes.",
+				d.Place, client.NameOf(d.Key), d.Spec.Replication, client.NameOf(first.Key), kind))
 		}
 	}
 
@@ -163,25 +166,31 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 	case len(replicas) < 3:
 		reason = client.SyncShortage(status)
 	case len(owners) == 0:
-		reason = "none of the cells that allow synchronous volumes can run it"
+		reason = "no host that allows synchronous volumes can run the workload"
 	case !isKnown:
-		reason = "the cells have not measured their round trips to each other; see `colloid network check`"
+		reason = "the hosts have not measured their round trips to each other\n  Test the connections with `colloid network check`."
 	case !p.isAffordable():
-		reason = fmt.Sprintf("each commit would wait for a round trip of %d ms; say `replication sync` to accept that", p.usual.Milliseconds())
+		reason = fmt.Sprintf("each fsync would wait for a round trip of %d ms\n"+
+			"  To accept that delay, set `replication sync`.", p.usual.Milliseconds())
 	default:
-		promise := "so a failover loses no synced write, and otherwise about " + g.unsyncedPeriod() + ", like a local disk"
+		promise := "\n  Data saved with fsync survives a failover. Other writes from about the last " + g.unsyncedPeriod() +
+			" can be lost, as in a power cut."
 		if absent := namesOfDownCells(status, replicas); len(replicas)-len(absent) < 3 {
-			promise = "but cannot start until three of its cells are up (waiting for " + strings.Join(absent, ", ") + ")"
+			promise = ", but cannot start until three of its hosts are up (waiting for " + strings.Join(absent, ", ") + ")"
 		} else if len(owners) == 1 {
-			promise = "but cannot fail over while only one cell can run it"
+			promise = ", but cannot fail over while only one host can run the workload"
 		}
 
-		d.addNote("%s: the new volume %s is synchronous, %s; %v", client.NameOf(d.Key), g.name, promise, p)
+		d.addNote("%s: the new volume %s is synchronous%s\n  %v", client.NameOf(d.Key), g.name, promise, p)
 		return workload.ReplicationSync
 	}
 
-	d.addNote("%s: the new volume %s is replicated by snapshots, so a failover loses the latest writes; it is not "+
-		"synchronous because %s", client.NameOf(d.Key), g.name, reason)
+	cause, remedy, hasRemedy := strings.Cut(reason, output.Detail)
+	d.addNote("%s: the new volume %s is replicated by snapshots", client.NameOf(d.Key), g.name)
+	d.addNote("  A failover loses the writes since the last snapshot.\n  Replication is not synchronous, because %s.", cause)
+	if hasRemedy {
+		d.addNote("  %s", remedy)
+	}
 	return workload.ReplicationSnapshot
 }
 
@@ -189,10 +198,10 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 func (g volumeGroup) unsyncedPeriod() string {
 	for _, d := range g.members {
 		if slices.ContainsFunc(d.Spec.Volumes, func(v workload.Volume) bool { return !v.NoWriteBack }) {
-			return "5 s"
+			return "5 seconds"
 		}
 	}
-	return "30 s"
+	return "30 seconds"
 }
 
 // snapshotSetting describes a setting that rules out a synchronous volume, or returns "".
@@ -204,7 +213,7 @@ func (g volumeGroup) snapshotSetting() string {
 	}
 
 	if g.isPartlySized() {
-		return "only some of its volumes have size="
+		return "only some of the workload's volumes have size="
 	}
 
 	return ""
@@ -224,7 +233,7 @@ func (g volumeGroup) isPartlySized() bool {
 func (g volumeGroup) makeSynchronous() error {
 	for _, d := range g.members {
 		if g.isPartlySized() {
-			return Rejected(fmt.Sprintf("%s: the volumes of %s share one device: give size= to all of them or to none",
+			return Rejected(fmt.Sprintf("%s: the volumes of %s share one device\n  Give size= to all of them or to none.",
 				d.Place, client.NameOf(d.Key)))
 		}
 		var err error

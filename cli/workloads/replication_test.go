@@ -44,16 +44,16 @@ func TestTheKindOfANewVolume(t *testing.T) {
 		want     string
 	}{
 		{"", func(*api.Status) {}, isSync},
-		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync + ", but cannot start until three of its cells are up (waiting for c)"},
+		{"", func(s *api.Status) { s.Cells[2].State = "dead" }, isSync + ", but cannot start until three of its hosts are up (waiting for c)"},
 		{"", func(s *api.Status) { s.SyncCells = s.SyncCells[:2] }, "fewer than three hosts"},
-		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync + ", so"},
-		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, "the cluster has 2: add more with `colloid cells add"},
-		{"", func(s *api.Status) { s.Cells = s.Cells[:2] }, "the cluster has 2: add more with `colloid cells add"},
-		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, isSync + ", so"},
+		{"", func(s *api.Status) { s.Cells[2].Drained = true }, isSync + "\n  Data saved"},
+		{"", func(s *api.Status) { s.Cells[2].Revoked = true }, "the cluster has 2.\n  Add hosts with `colloid cells add"},
+		{"", func(s *api.Status) { s.Cells = s.Cells[:2] }, "the cluster has 2.\n  Add hosts with `colloid cells add"},
+		{"", func(s *api.Status) { s.Cells[2].Runtimes = []string{"wasm"} }, isSync + "\n  Data saved"},
 		{"", func(s *api.Status) { s.SyncRoundTrips = nil }, "not measured"},
-		{"constraint hostname!=b", func(*api.Status) {}, isSync + ", so"},
+		{"constraint hostname!=b", func(*api.Status) {}, isSync + "\n  Data saved"},
 		{"constraint hostname=b", func(*api.Status) {}, isSync + ", but cannot fail over while only one"},
-		{"constraint hostname=d", func(*api.Status) {}, "can run it"},
+		{"constraint hostname=d", func(*api.Status) {}, "can run the workload"},
 		{"failover_after 10s", func(*api.Status) {}, isSync},
 		{"replication_factor 1", func(*api.Status) {}, "has replication_factor 1"},
 		{"volume logs /logs size=1gb", func(*api.Status) {}, "only some"},
@@ -92,9 +92,9 @@ func TestDistanceSetsThePriceOfAVolume(t *testing.T) {
 		want        string
 	}{
 		{1, 1, "", nil, true, "about 1 ms"},
-		{25, 25, "", nil, true, "about 25 ms (`replication snapshot`"},
+		{25, 25, "", nil, true, "about 25 ms.\n  To avoid that wait, set `replication snapshot`"},
 		{35, 35, "", nil, true, "about 35 ms"},
-		{36, 36, "", nil, false, "36 ms; say `replication sync`"},
+		{36, 36, "", nil, false, "36 ms.\n  To accept that delay, set `replication sync`"},
 		{1, 100, "", nil, true, "about 1 ms, or 100 ms while"},
 		{1, 100, "constraint hostname!=c", nil, true, "about 1 ms, or 100 ms while"},
 		{1, 100, "constraint hostname=c", nil, false, "100 ms"},
@@ -171,10 +171,10 @@ func TestAGroupHasOneKind(t *testing.T) {
 }
 
 func TestApplyPromisesOnlySyncedWrites(t *testing.T) {
-	for settings, want := range map[string]string{"": "about 5 s", "write_back=false; replication sync": "about 30 s"} {
+	for settings, want := range map[string]string{"": "last 5 seconds", "write_back=false; replication sync": "last 30 seconds"} {
 		all := desiredOf(t, "stateful db { volume data /data "+settings+" }")
 		volumeGroupsOf(all)[0].chooseKind(threeNearCells())
-		if !strings.Contains(all[0].note, "loses no synced write, and otherwise "+want) {
+		if !strings.Contains(all[0].note, want) {
 			t.Errorf("%q: got %q, want %s of unsynced writes", settings, all[0].note, want)
 		}
 	}

@@ -24,10 +24,13 @@ func ResolveCommand(a *client.App) *cobra.Command {
 	var flags resolveFlags
 	command := &cobra.Command{
 		Use:   "resolve KEY --take N | --from-file FILE",
-		Short: "Resolve a conflict by choosing a value",
-		Long: `Replaces the concurrent values of a key with one of them (--take, numbered as in "colloid status") or with the
-key's block in a file (--from-file). With --seen, the command fails if the values have changed since status printed
-that digest. Replaced values are printed in full on standard error.`,
+		Short: "Choose between conflicting changes to a workload",
+		Long: `If a workload is changed on two hosts at once, for example during a network partition, the cluster keeps both values
+and waits for your choice. Use --take with a number from "colloid status" to keep one value, or --from-file to
+supply a new value. The replaced values are printed in full on standard error.
+
+KEY is the name of the workload, or another key that status lists as a conflict. With --seen, the command fails if
+the values have changed since status printed that digest.`,
 		Example:           "  colloid resolve web --take 2\n  colloid resolve web --from-file web.colloid",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
@@ -61,7 +64,7 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 
 	if flags.seen != "" && flags.seen != entries.Digest {
 		if !client.InConflict(entries) {
-			return exit.Errorf(exit.Conflict, "%s is no longer in conflict: see `%s`",
+			return exit.Errorf(exit.Conflict, "%s is no longer in conflict\n  See `%s`.",
 				client.NameOf(key), cmdline.Format("colloid get %s", client.NameOf(key)))
 		}
 		adviseConflict(a, entries)
@@ -69,7 +72,7 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 	}
 
 	if !client.InConflict(entries) {
-		return exit.Errorf(exit.Failed, "%s is not in conflict: change it with colloid apply", client.NameOf(key))
+		return exit.Errorf(exit.Failed, "%s is not in conflict\n  Change it with `colloid apply`.", client.NameOf(key))
 	}
 
 	chosen, err := chooseValue(a, s, entries, flags)
@@ -83,7 +86,7 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 	err = s.Write(client.Change{Basis: entries, Value: chosen, IsOriginal: flags.file != ""})
 	if errors.As(err, &changed) {
 		adviseConflict(a, changed.Now)
-		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review its values and choose again", client.NameOf(key))
+		return exit.Errorf(exit.Conflict, "%s was modified concurrently\n  Review its values and choose again.", client.NameOf(key))
 	}
 	if err != nil {
 		return s.Explain(key, err)

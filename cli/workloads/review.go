@@ -42,8 +42,8 @@ func CheckSeen(steps []Step, seen string) error {
 	if seen == "" || seen == planDigest(steps) {
 		return nil
 	}
-	return exit.Errorf(exit.Conflict, "a workload, an image or the file has changed since the dry run: review the "+
-		"changes again; nothing was written")
+	return exit.Errorf(exit.Conflict, "a workload, an image or the file has changed since the dry run; nothing was written\n"+
+		"  Review the changes again.")
 }
 
 // droppedSecrets returns a line of a diff for each of the sealed secrets and files of old that d no longer has.

@@ -30,9 +30,9 @@ func RolloutStatusCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "status NAME|PROJECT",
 		Short: "Show the progress of a rollout",
-		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version
-or have completed, 1 if the rollout is in progress, and 3 if it has failed or the key is in conflict. --wait waits until
-the rollout fails or all replicas have completed or been ready for min_ready.`,
+		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version or
+have completed, 1 if the rollout is in progress, and 3 if it has failed or the workload is in conflict. --wait waits
+until the rollout fails or all replicas have completed or been ready for min_ready.`,
 		Example:           "  colloid releases status web --wait --timeout 5m",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
@@ -134,7 +134,7 @@ func workloadStatus(s *client.Session, key string) (*api.WorkloadStatus, error) 
 		}
 	}
 
-	return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
+	return nil, exit.Errorf(exit.Failed, "%s: not found\n  List the workloads with `colloid ps`.", client.NameOf(key))
 }
 
 // rolloutExit returns the exit status for a workload's state: exit.Failed while the rollout is in progress.

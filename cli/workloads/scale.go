@@ -27,8 +27,8 @@ func ScaleCommand(a *client.App) *cobra.Command {
 		Long: `Adds or removes replicas without restarting the others. 0 stops a workload and keeps its volumes. The next
 "colloid apply" restores the number in the file.
 
-After an automatic rollback, the version that runs is scaled, and replaces the one that failed. A workload whose update
-has stalled can only be scaled down.`,
+After an automatic rollback, the command scales the version that is running and discards the version that failed. A
+workload whose update has stalled can only be scaled down.`,
 		Example:           "  colloid scale web=5 worker=0\n  colloid scale web 5 --wait",
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
@@ -50,7 +50,7 @@ has stalled can only be scaled down.`,
 
 			return editWorkloads(command.Context(), a, names, wait, "scaled", func(i int, spec *workload.Spec, _ *api.WorkloadStatus) error {
 				if spec.EveryCell || spec.StoppedEveryCell {
-					return errors.New("it runs on every cell; change `replicas all` in its file")
+					return errors.New("it runs on every host\n  Change `replicas all` in its file.")
 				}
 
 				before := max(spec.Replicas, spec.StoppedReplicas)
@@ -58,8 +58,8 @@ has stalled can only be scaled down.`,
 
 				// Under Docker, the new replicas would share the first one's data.
 				if hasComposeVolume && before <= 1 && counts[i] > 1 {
-					return errors.New("replicas cannot share a volume, so clients would reach one without the data; " +
-						"to give each its own volume, set replicas under x-colloid in the Compose file")
+					return errors.New("replicas cannot share a volume, so clients would reach one without the data\n" +
+						"  To give each its own volume, set replicas under x-colloid in the Compose file.")
 				}
 
 				spec.Replicas = counts[i]
@@ -248,7 +248,7 @@ func warnOfUnfinishedUpdates(s *client.Session, status *api.Status, steps []Step
 	for _, st := range steps {
 		w := client.FindWorkload(status, st.Key)
 		if st.Spec.Replicas == 0 && ServesPreviousRevision(w) {
-			s.App.Talk("warning: the update of %s is unfinished, so only its new version can start again; to go back, %s",
+			s.App.Talk("warning: the update of %s is unfinished, so only its new version can start again\n  To go back, %s.",
 				client.NameOf(w.Key), rollbackAdvice(s, w))
 		}
 	}
@@ -291,10 +291,11 @@ func checkCanStart(status *api.Status, w *api.WorkloadStatus, st Step, steps []S
 		switch {
 		case i < 0: // a deploy key does not see other projects
 		case status.Workloads[i].Stopped:
-			return fmt.Errorf("it would wait for %s, which is stopped; first run `%s`",
+			return fmt.Errorf("it would wait for %s, which is stopped\n  First run `%s`.",
 				d.Name, cmdline.Format("colloid start %s", d.Name))
 		case status.Workloads[i].State == api.WorkloadFailed:
-			return fmt.Errorf("it would wait for %s, which has failed; first run that again with `%s`, apply a version that works, or %s",
+			return fmt.Errorf("it would wait for %s, which has failed\n"+
+				"  First run that again with `%s`, apply a version that works, or %s.",
 				d.Name, cmdline.Format("colloid restart %s", d.Name), wayBack(&status.Workloads[i]))
 		}
 	}
@@ -344,7 +345,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 			return nil, err
 		}
 		if good == nil {
-			return nil, errors.New("its last good version is not known here; apply a version that works")
+			return nil, errors.New("its last good version is not known here\n  Apply a version that works.")
 		}
 		if err := s.CheckWasSigned(w.Key, encoded, nil); err != nil {
 			return nil, err

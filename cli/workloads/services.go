@@ -38,11 +38,12 @@ func (d *Desired) setImageVolumes(declared []string) {
 		switch {
 		case isMounted || (d.Spec.DockerCompatible && d.Spec.Job):
 		case isKept:
-			d.addNote("warning: %s: the image keeps data in %.200q, which stays on one cell and is lost in a failover, drain or host reboot: "+
-				"before it holds data, add `volumes: [%.200q]` to the service", client.NameOf(d.Key), volume, volume)
+			d.addNote("warning: %s: the image keeps data in %.200q, which stays on one host and is lost in a failover, "+
+				"drain or host reboot\n"+
+				"  Add `volumes: [%.200q]` to the service before it stores anything there.", client.NameOf(d.Key), volume, volume)
 		default:
-			d.addNote("warning: %s: the image keeps data in %.200q, which is lost at every restart: "+
-				"add a volume there in a stateful block, or a tmpfs if that is intended", client.NameOf(d.Key), volume)
+			d.addNote("warning: %s: the image keeps data in %.200q, which is lost at every restart\n"+
+				"  Add a volume there in a stateful block, or a tmpfs if the data is temporary.", client.NameOf(d.Key), volume)
 		}
 	}
 }
@@ -66,8 +67,8 @@ func inspectPinnedImages(tags *images.TagResolver, stored map[string]*workload.S
 		if err == nil {
 			d.setImageVolumes(resolved.Volumes)
 		} else {
-			d.addNote("warning: %s: cannot read which VOLUMEs the image declares: %v; mount a volume wherever it keeps data, "+
-				"or an update may discard that", client.NameOf(d.Key), err)
+			d.addNote("warning: %s: cannot read which VOLUMEs the image declares: %v\n"+
+				"  Mount a volume wherever the image keeps data. Otherwise an update may discard that data.", client.NameOf(d.Key), err)
 		}
 
 		d.Encoded, err = workload.Encode(d.Spec)
@@ -138,7 +139,7 @@ func selectServices(p *compose.Project, blocks []workload.Block, names []string)
 	for _, name := range names {
 		at := slices.IndexFunc(blocks, func(b workload.Block) bool { return b.Name == name || b.Name == p.WorkloadName(name) })
 		if at < 0 {
-			return nil, exit.Errorf(exit.Usage, "the project has no service %.80q; a file is given with -f", name)
+			return nil, exit.Errorf(exit.Usage, "the project has no service %.80q\n  If that is a file, name it with -f.", name)
 		}
 		selected[blocks[at].Name] = true
 	}
@@ -204,11 +205,7 @@ func (f *jobFlags) startDependencies(ctx context.Context, a *client.App) error {
 	if err := complete(a, all, false); err != nil {
 		return err
 	}
-	for _, d := range all {
-		for line := range strings.Lines(d.note) {
-			a.Talk("%s", strings.TrimSuffix(line, "\n"))
-		}
-	}
+	printWorkloadNotes(a, all)
 
 	return ApplyFlags{Wait: WaitFlags{Timeout: fillTimeout}}.Apply(ctx, a, all, nil)
 }

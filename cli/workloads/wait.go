@@ -24,8 +24,9 @@ type WaitFlags struct {
 	Timeout time.Duration
 }
 
-const waitHelp = `--wait prints progress until all replicas have been ready for min_ready and all unscheduled jobs have completed.
-It exits with status 3 if a workload fails, is rolled back or cannot be placed, and with status 1 at the timeout.`
+const waitHelp = `With --wait, the command prints progress until all replicas have stayed ready for their min_ready time, and all jobs
+without a schedule have completed. The exit status is 3 if a workload fails, is rolled back or fits on no host, and
+1 at the timeout.`
 
 func (f *WaitFlags) register(command *cobra.Command) {
 	command.Long += "\n\n" + waitHelp
@@ -44,7 +45,7 @@ func (f *WaitFlags) register(command *cobra.Command) {
 func (f *WaitFlags) RegisterForRelease(command *cobra.Command) {
 	f.register(command)
 	command.Long += `
-It also waits until each route of the project answers without a server error, and prints the URLs. The status is 3 if
+--wait also waits until each route of the project answers without a server error, and prints the URLs. The status is 3 if
 a route does not answer within the update's deadline, if no host publishes a port, or if another release replaces this
 one. The status is 6 if the routes lack only DNS records.`
 }
@@ -152,7 +153,7 @@ func (w *waiter) run(ctx context.Context) error {
 		failure, _ := errors.AsType[*exit.Error](err)
 		switch {
 		case failure != nil && failure.Code == exit.Unreachable && time.Since(answered) < reconnectTimeout:
-			pending = []string{"a cell that answers"}
+			pending = []string{"a host that answers"}
 			w.reconnect()
 		case err != nil || len(pending) == 0:
 			return true, err
@@ -188,10 +189,10 @@ func (w *waiter) pollConfirmed(ctx context.Context) (pending []string, err error
 
 	peers, err := w.session.CatchUp()
 	if err != nil {
-		return nil, w.session.Explain("confirm the result with the other cells", err)
+		return nil, w.session.Explain("confirm the result with the other hosts", err)
 	}
 	if !peers.Confirms() {
-		return []string{"another cell to answer"}, w.noteUnconfirmed()
+		return []string{"another host to answer"}, w.noteUnconfirmed()
 	}
 
 	w.unconfirmedSince = time.Time{}
@@ -218,8 +219,8 @@ func (w *waiter) noteUnconfirmed() error {
 	if time.Since(w.unconfirmedSince) < isolationTolerance {
 		return nil
 	}
-	return exit.Errorf(exit.NeedsOperator, "this cell is cut off from the others, which may serve another release: "+
-		"see `colloid status` on one of them")
+	return exit.Errorf(exit.NeedsOperator, "the connected host is cut off from the other hosts, which may serve another release\n"+
+		"  Check another host with `colloid --ssh HOST status`.")
 }
 
 // poll reports progress, and returns the names of the workloads that do not serve yet.
@@ -229,7 +230,7 @@ func (w *waiter) poll(ctx context.Context) (status *api.Status, pending []string
 		return nil, nil, err
 	}
 	if status.Cell.State == api.PhaseBooting {
-		return status, []string{"the cell to sync"}, nil
+		return status, []string{"the host to catch up with the cluster"}, nil
 	}
 
 	if w.release != nil && !w.hasRetried {
@@ -324,7 +325,7 @@ func (w *waiter) checkSuperseded(status *api.Status, now *api.WorkloadStatus) er
 	name := client.NameOf(now.Key)
 	if workload.SameRevision(own, stored) {
 		if own.Replicas > 0 && stored.Replicas == 0 {
-			return exit.Errorf(exit.NeedsOperator, "%s was stopped before this release had passed", name)
+			return exit.Errorf(exit.NeedsOperator, "%s was stopped before this release had proved healthy", name)
 		}
 		return nil
 	}
@@ -333,7 +334,7 @@ func (w *waiter) checkSuperseded(status *api.Status, now *api.WorkloadStatus) er
 	if h, err := ReadHistory(w.session, status, project); err == nil && h.Current != nil {
 		by = fmt.Sprintf("release %d (%s)", h.Current.Number, h.Current.Summary)
 	}
-	return exit.Errorf(exit.NeedsOperator, "%s: this release was superseded by %s: see `%s`",
+	return exit.Errorf(exit.NeedsOperator, "%s: this release was superseded by %s\n  List the releases with `%s`.",
 		name, by, cmdline.Format("colloid releases %s", project))
 }
 
@@ -351,7 +352,7 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 
 	lines := []string{line, "see `" + cmdline.Format("colloid status %s", name) + "` and `" + logs + "`"}
 	if isLate(now) {
-		lines = append(lines, "if it only needs longer, set `start_period` in its health check")
+		lines = append(lines, "  If the service only needs more time to start, set `start_period` in its health check.")
 	}
 	return &exit.Error{Code: exit.NeedsOperator, Lines: lines}
 }

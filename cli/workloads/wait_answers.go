@@ -47,7 +47,7 @@ func (w *waiter) checkAnswers(ctx context.Context, status *api.Status) (pending 
 			}
 
 			summary := name + " is ready, but has a port that no host publishes"
-			return nil, &exit.Error{Code: exit.NeedsOperator, Lines: []string{summary, text, alarm.Hint}}
+			return nil, &exit.Error{Code: exit.NeedsOperator, Lines: []string{summary, text, "  " + alarm.Hint}}
 		}
 		if alarm.Cell == status.Cell.ID && time.Since(w.start) < portReportsWait {
 			w.tell(text + "; checking the other hosts")
@@ -112,10 +112,10 @@ func (w *waiter) routeFailure(ctx context.Context, routed *api.WorkloadStatus, r
 	defer cancel()
 	instances.ShowLastLines(ctx, w.session.App, routed.Key, routed.Digest, lastLogLines)
 
-	failure := cmp.Or(route.Probe.Failure, "no edge has got a response")
+	failure := cmp.Or(route.Probe.Failure, "no edge has received a response")
 	return &exit.Error{Code: exit.NeedsOperator, Lines: []string{
 		fmt.Sprintf("%s still does not work %v after the rollout: %s", route.Name(), deadline, failure),
 		"see `" + cmdline.Format("colloid logs %s", ProjectOf(routed.Key, routed.Project)) + "`",
-		"if that page is meant to fail, add probe=/PATH or probe=none to the ingress line",
+		"  If that page is meant to fail, add probe=/PATH or probe=none to the ingress line.",
 	}}
 }

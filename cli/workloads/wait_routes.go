@@ -53,7 +53,7 @@ func listenersOf(edge api.Edge, route api.Route) []string {
 // findObstacle returns what keeps clients from a workload that is ready, or the zero value.
 func findObstacle(status *api.Status, w *api.WorkloadStatus) obstacle {
 	if status.Cell.Isolated != "" {
-		return obstacle{"this cell is cut off from most others, which may still serve an earlier release", isolationTolerance}
+		return obstacle{"this host is cut off from most others, which may still serve an earlier release", isolationTolerance}
 	}
 
 	for _, alarm := range status.Alarms {
@@ -252,7 +252,7 @@ func reportRoutes(a *client.App, status *api.Status, keys []string) error {
 	lines := slices.Concat(
 		[]string{"the release works, but gets no certificate until these DNS records exist:"},
 		slices.Compact(records),
-		[]string{"the edges keep trying; repeat this command to make them try at once"})
+		[]string{"  The edges keep trying. Repeat this command to make them try at once."})
 	return &exit.Error{Code: exit.NeedsDNS, Lines: lines}
 }
 

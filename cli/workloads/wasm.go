@@ -51,7 +51,7 @@ func wasmInvokeCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "invoke NAME [ARGUMENT ...]",
 		Short: "Call a module's function and print the result",
-		Long: `Calls a function and prints its output, preferring an instance on this cell. The default function,
+		Long: `Calls a function and prints its output, preferring an instance on this host. The default function,
 colloid_invoke, receives the arguments as bytes. For a function with numeric parameters, they are parsed as
 numbers. The function is stopped after --timeout.`,
 		Example: "  colloid wasm invoke hello world\n  colloid wasm invoke --function add calc 2 3",
@@ -121,7 +121,8 @@ func wasmInvoke(a *client.App, name string, arguments []string, c *wasmCall) err
 
 		result, err := invoke.ParseOutcome(reply)
 		if err != nil {
-			return exit.Errorf(exit.Failed, "cannot decode the daemon's reply (%w): check that colloid and meshd are the same version", err)
+			return exit.Errorf(exit.Failed, "cannot decode the daemon's reply (%w)\n"+
+				"  Check that colloid and meshd are the same version.", err)
 		}
 		if err := printOutcome(a, result, c.format); err != nil {
 			return err

@@ -61,9 +61,9 @@ var (
 	volumeKind      = define("volume_kind", "volume kind", "1 for the volume's kind, sync or snapshot.")
 	volumeSize      = define("volume_size_bytes", "volume", "Size of the volume's data.")
 	volumeFactor    = define("volume_replication_factor", "volume", "Desired replicas.")
-	volumeReplicas  = define("volume_replicas", "volume", "Reachable replicas that hold the data.")
+	volumeReplicas  = define("volume_replicas", "volume", "Reachable replicas that have the data.")
 	volumeCommitted = define("volume_committed_timestamp_seconds", "volume", "Time of the newest replicated snapshot.")
-	volumeCapacity  = define("volume_capacity_bytes", "volume", "A synchronous volume's data and the room that is left for it.")
+	volumeCapacity  = define("volume_capacity_bytes", "volume", "A synchronous volume's data and its free space.")
 	volumeFlush     = define("volume_flush_seconds", "volume", "Recent average time that a flush of a synchronous volume takes.")
 	volumeLag       = define("volume_replica_lag_bytes", "volume cell", "Writes that a replica of a synchronous volume lacks, up to 64 MiB.")
 

@@ -52,7 +52,7 @@ func (s *Spec) whyNoTakeover() string {
 	case len(s.Volumes) == 0:
 		return "the workload has no volume"
 	case s.IsTiedToHost():
-		return "a host directory ties the workload to its cell"
+		return "a host directory ties the workload to one host"
 	case s.NoFailover:
 		return "failover is turned off"
 	case s.ReplicationFactor == 1:

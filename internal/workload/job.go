@@ -244,7 +244,7 @@ func (s *Spec) checkScheduling(l *problems) {
 	hasPlacementOption := s.Stateful || s.Oversubscribe || s.NoFailover
 	fitsEveryCell := s.Replicas == 1 && !hasPlacementOption
 	l.need(!s.EveryCell || fitsEveryCell, "replicas",
-		"replicas all runs one stateless instance per cell; it cannot be combined with stateful, oversubscribe or no_failover")
+		"replicas all runs one stateless instance per host; it cannot be combined with stateful, oversubscribe or no_failover")
 
 	for i, d := range s.DependsOn[:min(len(s.DependsOn), DependenciesMax+1)] {
 		switch {

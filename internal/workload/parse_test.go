@@ -230,7 +230,7 @@ func TestParseErrorMessages(t *testing.T) {
 		{"spread x { image a; volume d /d }",
 			"f:1:21: volume: only a stateful workload has volumes; use a stateful block"},
 		{"stateful x { image a; failover quorum; replication_factor 2 }",
-			"f:1:23: failover: quorum with 2 copies cannot survive a cell failure, expected replication_factor 3"},
+			"f:1:23: failover: quorum with 2 copies cannot survive a host failure, expected replication_factor 3"},
 		{"pod x {}", "f:1:1: unknown block pod, expected spread, stateful, wasm or job"},
 		{"spread {}", "f:1:9: spread has no name, expected spread NAME { ... }"},
 		{"spread x y { image a }", "f:1:10: unexpected y, expected spread NAME { ... }"},

@@ -72,7 +72,7 @@ func (s *Spec) checkReplication(l *problems) {
 	l.need(s.ReplicationFactor <= SyncReplicasMax, "replication_factor", "%d copies, expected 1 to %d with replication sync",
 		s.ReplicationFactor, SyncReplicasMax)
 	l.need(s.Failover != FailoverAP, "failover", "a synchronous volume never has two writers; remove failover ap")
-	l.need(s.MaxLossSeconds == 0, "max_loss", "a synchronous volume loses no synced write; remove this setting")
+	l.need(s.MaxLossSeconds == 0, "max_loss", "a synchronous volume never loses data saved with fsync; remove this setting")
 
 	for i, v := range s.Volumes {
 		switch {

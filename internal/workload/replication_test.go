@@ -24,7 +24,7 @@ func TestSyncVolumesRefuseSettingsThatWouldBeIgnored(t *testing.T) {
 		"volume data /data size=1mb":              "out of range",
 		"volume data /data; failover ap":          "two writers",
 		"volume data /data; failover_after 1s":    "from 2s",
-		"volume data /data; max_loss 1h":          "loses no synced write",
+		"volume data /data; max_loss 1h":          "never loses data saved with fsync",
 		"volume data /data; replication_factor 6": "expected 1 to 5",
 	} {
 		if _, err := parse(settings); err == nil || !strings.Contains(err.Error(), want) {

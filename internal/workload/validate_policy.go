@@ -47,9 +47,9 @@ func (s *Spec) checkPolicies(l *problems) {
 	l.need(s.Failover <= FailoverQuorum || s.Failover == FailoverAP, "failover", "policy %d is unknown, expected ap or quorum",
 		s.Failover)
 	l.need(s.Failover == FailoverDefault || s.Stateful, "failover",
-		"only a stateful workload has a failover policy; remove this setting (no_failover keeps a replica on its cell)")
+		"only a stateful workload has a failover policy; remove this setting (no_failover keeps a replica on its host)")
 	l.need(s.Failover != FailoverQuorum || s.ReplicationFactor == 0 || s.ReplicationFactor >= 3, "failover",
-		"quorum with %d copies cannot survive a cell failure, expected replication_factor 3 or more", s.ReplicationFactor)
+		"quorum with %d copies cannot survive a host failure, expected replication_factor 3 or more", s.ReplicationFactor)
 	l.need(s.Failover == FailoverDefault || !s.NoFailover, "failover",
 		"%v contradicts no_failover; remove one of them", s.Failover)
 	lowerCase := strings.ToLower(s.Architecture) == s.Architecture

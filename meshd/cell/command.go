@@ -183,7 +183,7 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	}
 
 	if !found && c.store.Len() >= c.keyLimit() {
-		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
+		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster has %d keys, 90 %% of its smallest cell's limit",
 			write.Key, c.store.Len())), false
 	}
 

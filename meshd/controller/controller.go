@@ -17,7 +17,7 @@ import (
 )
 
 // ErrNoRoom means that the store cannot hold what a write would need.
-var ErrNoRoom = errors.New("the store has no room")
+var ErrNoRoom = errors.New("the store is full")
 
 // Controller is one cluster feature. Embed [Base] to implement only some of the methods.
 //

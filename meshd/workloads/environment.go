@@ -60,7 +60,7 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 			done = s.host.WriteFailure(request.Key, err)
 		} else if soleCopy {
 			// Text after the digest is a warning for the operator.
-			done.Payload = append(done.Payload, "no other cell confirmed a copy of its secrets and files"...)
+			done.Payload = append(done.Payload, "no other host confirmed a copy of its secrets and files"...)
 		}
 		reply(done)
 	})
@@ -89,7 +89,7 @@ func (s *secrets) complete(request api.EnvironmentRequest) ([]byte, error) {
 	if request.Base != [32]byte{} {
 		base, err := s.openEnvironment(schema.WorkloadName(request.Key), request.Base)
 		if err != nil {
-			return nil, errors.New("env_digest names secrets and files that this cell does not have; " +
+			return nil, errors.New("env_digest names secrets and files that this host does not have; " +
 				"replace it with secret and file lines")
 		}
 		e.Variables, e.Files = append(e.Variables, base.Variables...), append(e.Files, base.Files...)

@@ -242,12 +242,12 @@ func (r *reporter) moveNotes(view *workloadView) (notes []string) {
 			continue
 		}
 
-		note := fmt.Sprintf("replica %d moves once cell %s has fetched its image", instance.Slot, to)
+		note := fmt.Sprintf("replica %d moves once %s has fetched its image", instance.Slot, to)
 		if !placement.Fetches(view.spec) {
-			note = fmt.Sprintf("replica %d moves once cell %s has admitted it", instance.Slot, to)
+			note = fmt.Sprintf("replica %d moves once %s has admitted it", instance.Slot, to)
 		}
 		if r.views.failsToFetch(view.group, instance.Slot, to) {
-			note += "; a fetch has failed there, and that cell's log has the cause"
+			note += "; a fetch has failed there, and that host's log has the cause"
 		}
 		notes = append(notes, note)
 	}

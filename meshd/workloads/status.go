@@ -68,7 +68,7 @@ func (o *Orchestrator) Status(status *api.Status) {
 			{Name: "colloid_actions_total", Help: "commands sent to runnerd", Kind: "counter", Value: float64(o.supervisor.actions)},
 			{Name: "colloid_actions_delayed_total", Help: "commands that runnerd could not accept immediately",
 				Kind: "counter", Value: float64(o.supervisor.actionsDelayed)},
-			{Name: "colloid_instances", Help: "instances on this cell", Kind: "gauge", Value: float64(len(o.runner.actual))},
+			{Name: "colloid_instances", Help: "instances on this host", Kind: "gauge", Value: float64(len(o.runner.actual))},
 		}...)
 	}
 }
@@ -163,7 +163,7 @@ func (r *reporter) factsOf(view *workloadView) *summary.Facts {
 	if r.crashLoops(view) {
 		failures := r.denials.failuresOf(view, view.digest)
 		last := failures[len(failures)-1]
-		facts.CrashLoop = fmt.Sprintf("on cell %s: %s", last.cell, last.Reason)
+		facts.CrashLoop = fmt.Sprintf("on %s: %s", last.cell, last.Reason)
 	}
 
 	return facts
@@ -184,7 +184,7 @@ func (r *reporter) unmetAvoid(view *workloadView) string {
 		for _, theirs := range rival.plan.Replicas {
 			isThere := func(ours decide.Replica) bool { return ours.Cell == theirs.Cell && !ours.Finished }
 			if theirs.Stranded && slices.ContainsFunc(view.plan.Replicas, isThere) {
-				return fmt.Sprintf("it shares cell %s with %s, which it must avoid and which no other cell can take", theirs.Cell, name)
+				return fmt.Sprintf("it shares host %s with %s, which it must avoid and which no other host can take", theirs.Cell, name)
 			}
 		}
 	}
@@ -196,10 +196,10 @@ func (r *reporter) unmetAvoid(view *workloadView) string {
 func (ds *denials) shortfall(view *workloadView) string {
 	plan := &view.plan
 	missing := min(plan.Unplaced+max(plan.Blocked, plan.Stranded), plan.Desired)
-	text := fmt.Sprintf("no cell for %d of %d replicas: %s", missing, plan.Desired,
+	text := fmt.Sprintf("no host for %d of %d replicas: %s", missing, plan.Desired,
 		cmp.Or(plan.Shortfall, "their revision cannot be started"))
 	if refusals := ds.refusals(view, view.digest); len(refusals) > 0 && refusals[0].Digest == view.digest {
-		text += fmt.Sprintf("; on cell %s: %s", refusals[0].cell, refusals[0].Reason)
+		text += fmt.Sprintf("; on %s: %s", refusals[0].cell, refusals[0].Reason)
 	}
 	return text
 }
@@ -285,14 +285,14 @@ func (r *reporter) retryReason(view *workloadView) string {
 		isCurrent := instance.Digest == view.digest && instance.IsRunning() && view.placed(cell, instance.Slot)
 		if isCurrent && instance.Restarts > 0 && instance.ExitCode != 0 {
 			result := summary.ExitText(api.InstanceInfo{ExitCode: new(int(instance.ExitCode))})
-			return fmt.Sprintf("attempt %d on cell %s %s", instance.Restarts, cell, result)
+			return fmt.Sprintf("attempt %d on %s %s", instance.Restarts, cell, result)
 		}
 	}
 
 	// A move to another cell begins a new count of restarts.
 	if failures := r.denials.failuresOf(view, view.digest); len(failures) > 0 {
 		last := failures[len(failures)-1]
-		return fmt.Sprintf("earlier attempts failed on cell %s: %s", last.cell, last.Reason)
+		return fmt.Sprintf("earlier attempts failed on %s: %s", last.cell, last.Reason)
 	}
 
 	return ""
@@ -304,11 +304,11 @@ func (r *reporter) waitReason(view *workloadView) string {
 		switch {
 		case replica.Finished:
 		case replica.Waiting && view.hasVolumes():
-			return fmt.Sprintf("the data of replica %d is on cell %s, which is unavailable", replica.Slot, replica.Cell)
+			return fmt.Sprintf("the data of replica %d is on %s, which is unavailable", replica.Slot, replica.Cell)
 		case replica.Waiting && view.isJob() && !view.spec.NoFailover:
-			return fmt.Sprintf("it may still run on cell %s, which is unavailable; another cell takes over after failover_after", replica.Cell)
+			return fmt.Sprintf("it may still run on %s, which is unavailable; another host takes over after failover_after", replica.Cell)
 		case replica.Waiting:
-			return fmt.Sprintf("a replica is pinned to cell %s, which is unavailable", replica.Cell)
+			return fmt.Sprintf("a replica is pinned to host %s, which is unavailable", replica.Cell)
 		case replica.Cell == r.self:
 			if start, _, why := r.ownership.gate(view, replica.Slot); !start && why != "" {
 				return why

@@ -95,7 +95,7 @@ func TestBackupsOfDifferences(t *testing.T) {
 		noise := make([]byte, 64)
 		rand.Read(noise)
 		f.must(os.Chmod(pack, 0o666), overwriteAt(pack, noise, 1000))
-		f.backupFails("that verifies is in backup "+intact.ID, "restore", "--all", "--yes", "--from", newest.ID)
+		f.backupFails("is in backup "+intact.ID, "restore", "--all", "--yes", "--from", newest.ID)
 		if len(f.Cells[0].Running("hello")) > 0 {
 			t.Error("the workload runs without its data")
 		}

@@ -226,7 +226,7 @@ func TestEditsKeepAServiceWithItsImageVolume(t *testing.T) {
 	n.prints(0, "unchanged", "apply", "-f", file)
 
 	write("volumes: [/other]")
-	n.fails(n.Cells[0], 2, "may move it to another cell", "apply", "-f", file)
+	n.fails(n.Cells[0], 2, "may move the service to another host", "apply", "-f", file)
 	write("volumes: [/owned]")
 	n.fails(n.Cells[0], 2, "would not have the data", "apply", "-f", file)
 }

@@ -245,7 +245,7 @@ func (c consoleFixture) goBackOnTimeline() {
 func (c consoleFixture) restoreSnapshot() {
 	c.inShop("echo saved > /data/row")
 	c.tab.visit("volumes", "shop-data-0")
-	c.tab.visit("volumes/shop-data-0", "Lost if its cell fails", "shop-db", "owner")
+	c.tab.visit("volumes/shop-data-0", "Lost if its host fails", "shop-db", "owner")
 	c.tab.click("[data-action=snapshot]")
 	c.tab.confirm("")
 	c.tab.shows("[aria-label=snapshots]", "manual")

@@ -127,7 +127,7 @@ func (p pipeline) misusePreviewKey() {
 		p.shell(fmt.Sprintf("export PREVIEW_HOST='%s'\nif (\n%s\n); then exit 1; fi", route, apply), "may not route the host")
 	}
 
-	p.expect(1, p.job("previews", "preview 13 --at 1s"), "only the present data")
+	p.expect(1, p.job("previews", "preview 13 --at 1s"), "only the current data")
 	p.write("repository/greedy.yaml", "services: {web: {mem_limit: 1g}}")
 	p.shell("if (\n"+p.job("previews", "preview 13 -f compose.yaml -f greedy.yaml")+"\n); then exit 1; fi", "512mb or less")
 	p.spyWithPreviewKey()

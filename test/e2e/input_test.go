@@ -13,7 +13,7 @@ import (
 	"colloid.net/test/cluster"
 )
 
-// refused checks for an exit status, a one-line error containing words, and no output. It ignores apply's informational
+// refused checks for an exit status, a single message containing words, and no output. It ignores apply's informational
 // lines.
 func refused(t *testing.T, what string, result cluster.Result, err error, exit int, words ...string) {
 	t.Helper()
@@ -24,7 +24,7 @@ func refused(t *testing.T, what string, result cluster.Result, err error, exit i
 		}
 	}
 
-	text := strings.Join(reasons, "\n")
+	text := strings.ReplaceAll(strings.Join(reasons, "\n"), "\n  ", " ") // the remedy belongs to its message
 	if err != nil || result.Exit != exit || result.Output != "" || text == "" || strings.Contains(text, "\n") {
 		t.Errorf("%s: exit %d, want %d; %v\n%s%s", what, result.Exit, exit, err, result.Output, result.Errors)
 		return

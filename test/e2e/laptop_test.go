@@ -153,13 +153,13 @@ func (f remoteFixture) failOver() {
 
 	f.shell("colloid cells", "warning: host1: ", "using host2")
 	f.shell("colloid context ls", "host2, host1")
-	output := f.shell("colloid exec shop-db/0 -- cat /tmp/runs", "reached no other cell")
+	output := f.shell("colloid exec shop-db/0 -- cat /tmp/runs", "reached no other host")
 	if strings.Count(output, "run\n") != 1 || strings.Contains(output, "host1") {
 		f.t.Errorf("got %q, want one run and no attempt to reach the dead host", output)
 	}
 
 	f.shell(`sed -i 's/"cluster": "/&other/' .config/colloid/contexts.json`)
-	f.expect(4, "colloid delete shop-db", "host2: its cell belongs to another cluster", "host1: ")
+	f.expect(4, "colloid delete shop-db", "host2: the host belongs to another cluster", "host1: ")
 }
 
 // everydayCommands manages a second project by its name.

@@ -139,7 +139,7 @@ func (s *distantShop) setUp() {
 	s.shell("colloid init root@host1 --packages v1")
 	s.shell("colloid cells add root@host2 root@host3")
 	s.shell("colloid images load image.tar") // the hosts reach no registry
-	s.t.Log(s.shell("colloid apply -f compose.yaml --wait --timeout 10m", "is synchronous, so", "each commit waits"))
+	s.t.Log(s.shell("colloid apply -f compose.yaml --wait --timeout 10m", "saved with fsync survives", "Each fsync waits"))
 
 	s.roots = x509.NewCertPool()
 	s.roots.AppendCertsFromPEM([]byte(s.shell("colloid network ingress ca")))

@@ -133,7 +133,7 @@ func TestOperatorWorksThroughALyingHost(t *testing.T) {
 	}
 	expectAtHonestCell("get hello", "env V 2", true)
 
-	l.shell("colloid rollback hello 1 --yes --wait", "keeps its present value")
+	l.shell("colloid rollback hello 1 --yes --wait", "keeps its current value")
 	expectAtHonestCell("get hello", "env V 1", true)
 
 	l.shell("colloid trust rm mallory --root-key " + f.RootKey())

@@ -154,7 +154,7 @@ func TestTwoOperatorsDeployAndRollBack(t *testing.T) {
 	s.as("admin", a, 0, "shop-web unchanged", s.apply("new")...)
 	s.serves("two new")
 
-	s.as("ci", a, 0, "TOKEN keeps its present value.*No data is restored", "rollback", "shop", "--yes", "--wait")
+	s.as("ci", a, 0, "TOKEN keeps its current value.*No data is restored", "rollback", "shop", "--yes", "--wait")
 	s.serves("one new")
 
 	// A release that is undone while its author waits has failed, although the project is healthy.
@@ -399,7 +399,7 @@ func TestReleasesInBrowser(t *testing.T) {
 
 	tab.visit("workloads/shop-web/releases", "Releases and snapshots of shop", "current", "good")
 	tab.click("td [data-action=rollback]")
-	tab.shows("dialog", "TOKEN keeps its present value", "env KEY ••••")
+	tab.shows("dialog", "TOKEN keeps its current value", "env KEY ••••")
 	tab.capture("rollback")
 	tab.confirm("")
 	tab.shows("main", "rollback to 1")

@@ -275,13 +275,13 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 		return slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Hint, "`colloid rollback shop 2`") })
 	})
 
-	f.colloid(0, "returns to release 2.*writes since.*to undo, run `colloid rollback shop 3", "rollback", "shop", "--with-data", "--yes", "--wait")
+	f.colloid(0, "returns to release 2.*Later writes.*To undo this, run `colloid rollback shop 3", "rollback", "shop", "--with-data", "--yes", "--wait")
 	f.expect(http.MethodPost, "shop", 3)
 	f.colloid(0, `\n4 [^\n]* - +current, good +rollback to 2 with data\n3 [^\n]*:\d\d +failed`, "releases", "shop")
 	f.apply(0, "unchanged.*unchanged", "shop", "env RELEASE 2")
 
 	// The newest state is the restored one, and not what the failed release has left.
-	f.colloid(0, "^found the hosts' snapshots[^\n]*\n(  (REPLACE|warning: the data)[^\n]*\n)+$", "restore", "shop", "--at", "0s", "--dry-run")
+	f.colloid(0, "^found snapshots on the hosts[^\n]*\n(  (REPLACE|warning: the data)[^\n]*\n)+$", "restore", "shop", "--at", "0s", "--dry-run")
 
 	// Both services switch together.
 	stop := f.expectNoMixture(1)
@@ -318,7 +318,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.must(owner.PowerOff())
 	f.colloid(0, "shop restored", "restore", "shop", "--finish")
 	f.expect(http.MethodPost, "shop", 4)
-	f.colloid(1, "no restore holds", "restore", "shop", "--finish")
+	f.colloid(1, "no unfinished restore", "restore", "shop", "--finish")
 
 	f.must(owner.PowerOn(t.Context()), cluster.WaitSyncCells(t.Context(), f.Cells))
 	f.apply(0, "staging created", "staging", "", "--data-from", "shop")
@@ -331,14 +331,14 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	copied := time.Now().Format(time.RFC3339Nano)
 	f.expect(http.MethodPost, "shop", 5)
 	f.apply(0, "release 9", "shop", "env RELEASE 9")
-	f.colloid(0, "found the hosts' snapshots.*returns to release 8", "restore", "shop", "--yes", "--at", copied)
+	f.colloid(0, "found snapshots on the hosts.*returns to release 8", "restore", "shop", "--yes", "--at", copied)
 	f.expect(http.MethodGet, "shop", 4)
 
 	// The way back from a release that has added a volume can be undone too.
 	f.applyText("stateful shop-extra { process %s; project shop; volume data /data; update min_ready=1s }", f.Program("hello"))
 	_, err = cluster.WaitVolume(t.Context(), f.Running(), "shop-extra-0", "ok")
 	f.must(err)
-	f.colloid(0, "shop-extra is deleted.*to undo, run `colloid rollback shop 11", "rollback", "shop", "10", "--with-data", "--yes", "--wait")
+	f.colloid(0, "shop-extra is deleted.*To undo this, run `colloid rollback shop 11", "rollback", "shop", "10", "--with-data", "--yes", "--wait")
 	f.colloid(0, "REPLACE the data of volume shop-extra-0", "rollback", "shop", "11", "--with-data", "--yes", "--wait")
 
 	// Going back is impossible without saved data.
@@ -398,7 +398,7 @@ func (f shopFixture) failAt(step, count int, losesHost, goesBack bool) (next int
 	}
 	if !hasGoneBack {
 		succeeds, text := end("--finish")
-		if !succeeds && !strings.Contains(text, "no restore holds") {
+		if !succeeds && !strings.Contains(text, "no unfinished restore") {
 			f.t.Fatal("the restore can be neither finished nor aborted")
 		}
 

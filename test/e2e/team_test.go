@@ -327,7 +327,7 @@ func (p team) startRegistry(images map[string]v1.Image) string {
 	})
 
 	allow := fmt.Sprintf("colloid cluster policy add runnerd 'registry %s { private true; ca /etc/registry.pem }'", registry.Host)
-	p.expect(1, allow, "it lacks /etc/registry.pem", "no host was changed")
+	p.expect(1, allow, "the host lacks /etc/registry.pem", "no host was changed")
 	p.write("registry.pem", string(registry.CA))
 	for number := 1; number <= 3; number++ {
 		p.giveFiles(number)

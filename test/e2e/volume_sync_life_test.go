@@ -77,7 +77,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	}
 
 	f := startSyncCounter(t, 3)
-	f.expectRefusal("no cell allows synchronous volumes", "apply", "-f", f.file(syncSettings))
+	f.expectRefusal("no host allows synchronous volumes", "apply", "-f", f.file(syncSettings))
 	f.allow()
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
 	f.served(f.Running(), "ok")

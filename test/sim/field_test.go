@@ -214,7 +214,7 @@ func TestPlacement_CostFollowsWhatIsPlaced(t *testing.T) {
 	})
 
 	s.pass(10 * time.Second)
-	s.expectStatus("stateful.db", "unsatisfied", "no cell for 25000 of 25000 replicas", false)
+	s.expectStatus("stateful.db", "unsatisfied", "no host for 25000 of 25000 replicas", false)
 	if runtime.ReadMemStats(&after); after.TotalAlloc-before.TotalAlloc > 8<<20 {
 		t.Errorf("allocated %d MiB", (after.TotalAlloc-before.TotalAlloc)>>20)
 	}

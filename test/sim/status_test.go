@@ -62,7 +62,7 @@ func TestAvoidThatCannotBeMetShowsOnBothWorkloads(t *testing.T) {
 	s.pass(5 * time.Second)
 	s.apply("spread.older", func(w *workload.Spec) { w.Avoid = []string{"younger"} })
 	s.expectStatus("spread.older", "unsatisfied", "with younger", false)
-	s.expectStatus("spread.younger", "unsatisfied", "no cell", false)
+	s.expectStatus("spread.younger", "unsatisfied", "no host", false)
 }
 
 // The image was loaded on another cell, so it cannot be fetched during the partition.

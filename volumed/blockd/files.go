@@ -279,7 +279,7 @@ func fillLog(log file) error {
 		return err
 	}
 	if missing := logSize - log.allocated(); missing > max(0, disk.Room(diskbudget.Views)) {
-		return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
+		return fmt.Errorf("the disk has no free space for %d MiB more; free some space on this host", missing>>20)
 	}
 
 	zeros := make([]byte, 1<<20)

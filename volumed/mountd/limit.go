@@ -65,7 +65,7 @@ func (k *keeper) limit(fs *unix.Statfs_t) {
 		l.reserved = blocks
 		l.failure = nil
 		if err := os.WriteFile(ext4Setting(k.loop, "reserved_clusters"), []byte(strconv.FormatUint(blocks, 10)), 0); err != nil {
-			l.failure = fmt.Errorf("the volume shows more room than its hosts have, so writes will wait when they are full: %w", err)
+			l.failure = fmt.Errorf("the volume shows more free space than its hosts have, so writes will wait when they are full: %w", err)
 			k.report.Problem = holder.Describe(l.failure)
 		}
 	}

@@ -103,7 +103,7 @@ func (c *chainReader) readSnapshot(previous *Snapshot) (*Snapshot, error) {
 		base = previous.Content()
 	}
 	if cas.HashOf(record.Base) != base {
-		return nil, errors.New("a difference is missing")
+		return nil, errors.New("an incremental backup is missing")
 	}
 
 	if err := c.readChunks(); err != nil {

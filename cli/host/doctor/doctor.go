@@ -207,7 +207,7 @@ func (h Host) disk(add report) string {
 	case unix.TMPFS_MAGIC:
 		add(Warn, path+" is in memory, so a reboot loses volumes and membership", mount)
 	case unix.NFS_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC:
-		add(Warn, path+" is on a file system that cannot hold container layers", mount)
+		add(Warn, path+" is on a file system that cannot store container layers", mount)
 	}
 
 	return summary

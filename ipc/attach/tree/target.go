@@ -42,7 +42,7 @@ func OpenPipe(open func(flags int) (*os.File, error)) (*os.File, error) {
 func (r *receiver) special(name string) (*os.File, error) {
 	if r.into != nil {
 		if r.result.Entries > 1 {
-			return nil, fmt.Errorf("the archive holds more than one file for %s", name)
+			return nil, fmt.Errorf("the archive contains more than one file for %s", name)
 		}
 		return r.into, nil
 	}

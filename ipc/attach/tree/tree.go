@@ -283,7 +283,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 		return err
 	case tar.TypeReg:
 		if header.Size < 0 || header.Size > BytesMax-r.result.Bytes {
-			return fmt.Errorf("the archive holds more than %d GiB", BytesMax>>30)
+			return fmt.Errorf("the archive contains more than %d GiB", BytesMax>>30)
 		}
 
 		r.result.Bytes += header.Size

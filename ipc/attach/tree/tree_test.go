@@ -219,7 +219,7 @@ func TestHostileSizesAreBounded(t *testing.T) {
 	tar.NewWriter(&archive).WriteHeader(&huge)
 
 	result, err := Receive(&archive, open(t, t.TempDir()), "target", ReceiverOwns)
-	if err == nil || !strings.Contains(err.Error(), "holds more than") || result.Bytes != 1 {
+	if err == nil || !strings.Contains(err.Error(), "contains more than") || result.Bytes != 1 {
 		t.Errorf("a file of 2^63-1 bytes: %+v, %v", result, err)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/store/schema"
 )
 
-var errHeld = errors.New("this host holds new revisions")
+var errHeld = errors.New("deployments are paused on this host")
 
 // sample is the arrival of a bundle.
 type sample struct {

@@ -191,7 +191,7 @@ func (l *Lifecycle) bootingRefusal() string {
 	case l.pendingJoin != nil && !l.pendingJoin.merged && len(l.pendingJoin.keys) > 0:
 		return "the imported configuration (" + l.pendingJoin.keys[0].name + ") is not in the cluster yet" + force
 	case len(l.host.Evacuator().Remaining()) > 0:
-		return "this cell has not synced with its cluster yet, so no other cell would take over its instances" + force
+		return "this cell has not caught up with its cluster yet, so no other cell would take over its instances" + force
 	}
 
 	return ""

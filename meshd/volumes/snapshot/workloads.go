@@ -57,20 +57,20 @@ func (g *group) Gate() (start, stop bool, why string) {
 	owner, l := g.best().Owner, g.lead
 	switch {
 	case owner != 0 && owner != g.self:
-		return false, true, "another cell owns its volume"
+		return false, true, "another host owns its volume"
 	case !g.listed:
 		// volumed may merely be restarting, and the shim enforces the lease without it.
 		return false, false, "waiting for volumed"
 	case g.local == nil && g.refusal != "":
 		return false, false, "cannot create its volume: " + g.refusal
 	case owner != 0 && g.unfit():
-		return false, true, "this cell has lost its volume's data: see `colloid volumes`"
+		return false, true, "this host has lost its volume's data: see `colloid volumes`"
 	case l == nil && owner == 0 && len(g.reports) > 0:
 		// There are reports, but best accepts none of their configs.
 		return false, false, "its volume belongs to another cluster: see `colloid volumes`"
 	case l == nil && g.best().Epoch == 0:
 		// Finding no data does not make a volume new: its replicas may be down.
-		return false, false, "checking with the other cells that its volume is new"
+		return false, false, "checking with the other hosts that its volume is new"
 	case l == nil || !l.mayStart():
 		// Without a lease from a majority, another cell may be taking over.
 		return false, false, "waiting for a majority of its volume's replicas"

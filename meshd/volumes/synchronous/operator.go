@@ -136,7 +136,7 @@ func (c *Driver) CheckLeave() error {
 	for _, g := range c.sortedGroups() {
 		hasSuccessor := slices.ContainsFunc(g.allCells(), func(id wire.CellID) bool { return id != c.self && g.canReceive(id) })
 		if !hasSuccessor && hasCell(g.members(), c.self) {
-			return fmt.Errorf("no other cell can take volume %s: add one that allows synchronous volumes and has room for it", g.name)
+			return fmt.Errorf("no other cell can take volume %s: add one that allows synchronous volumes and has enough free space", g.name)
 		}
 		if g.keepsOwnSeat() && !g.hasMajorityElsewhere() {
 			return fmt.Errorf("volume %s would lose its majority: wait until its other replicas are healthy, add a cell, "+

@@ -61,7 +61,7 @@ func (g *group) Gate() (start, stop bool, why string) {
 	owner, _ := g.owner()
 	switch {
 	case owner != 0 && owner != g.self:
-		return false, true, "another cell owns its volume"
+		return false, true, "another host owns its volume"
 	case owner == 0:
 		if obstacle, hint := g.creationObstacle(); obstacle != "" {
 			return false, false, obstacle + ". " + hint
@@ -70,7 +70,7 @@ func (g *group) Gate() (start, stop bool, why string) {
 	case g.blockd == nil:
 		return false, false, "waiting for blockd"
 	case !g.hasCurrent() || g.local.Damaged:
-		return false, true, "this cell has lost its volume's data: see `colloid volumes`"
+		return false, true, "this host has lost its volume's data: see `colloid volumes`"
 	case g.isMoving():
 		return false, true, "its volume is moving"
 	case g.local.Reserved:
@@ -116,7 +116,7 @@ func (c *Driver) CheckCreation() error {
 	if c.countAllowing() > 0 {
 		return nil
 	}
-	return fmt.Errorf("no cell allows synchronous volumes: %s on at least three hosts, and check them with "+
+	return fmt.Errorf("no host allows synchronous volumes: %s on at least three hosts, and check them with "+
 		"`colloid doctor`", allowHint)
 }
 
@@ -145,7 +145,7 @@ func (c *Driver) CheckSettings(key string, spec *workload.Spec, merged *volumes.
 
 		_, report := g.owner()
 		if s := report.GetStatus(); sum < s.GetSize() && sum < s.Used+journalMiB<<20 {
-			return fmt.Errorf("volume %s holds %d MiB, so it cannot shrink to %d MiB: raise size=", g.name, s.Used>>20, sum>>20)
+			return fmt.Errorf("volume %s contains %d MiB, so it cannot shrink to %d MiB: raise size=", g.name, s.Used>>20, sum>>20)
 		}
 	}
 

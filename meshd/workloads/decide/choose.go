@@ -224,7 +224,7 @@ func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *
 
 	chosen, obstacle := p.try(r, revision, c)
 	if chosen == nil && p.plan.Shortfall == "" {
-		p.plan.Shortfall = fmt.Sprintf("on cell %s: %s", c.ID, obstacle.Describe(c))
+		p.plan.Shortfall = fmt.Sprintf("on %s: %s", c.ID, obstacle.Describe(c))
 		if r.owner == c.ID {
 			p.plan.Shortfall = "waiting for the owner of the volume, " + p.plan.Shortfall
 		}

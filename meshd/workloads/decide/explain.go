@@ -129,13 +129,13 @@ func (p *pass) unplacedReason(revision *Revision, cell *placement.Cell, obstacle
 		return "not needed: scaled to zero"
 	case p.plan.Unplaced > 0:
 		// This cell could take the replica, so the replica must be pinned to another.
-		return "not needed: a replica is waiting for capacity on the cell that owns its volume"
+		return "not needed: a replica is waiting for capacity on the host that owns its volume"
 	case placed < p.plan.Desired:
 		return "not needed yet: the workload is waiting"
 	case placed == 1:
-		return "not needed: 1 other cell holds the replica"
+		return "not needed: 1 other host runs the replica"
 	default:
-		return fmt.Sprintf("not needed: %d other cells hold the replicas", placed)
+		return fmt.Sprintf("not needed: %d other hosts run the replicas", placed)
 	}
 }
 

@@ -220,7 +220,7 @@ func (o Obstacle) Describe(cell *Cell) string {
 	case HasReplica:
 		return "already runs a replica"
 	case HasRival:
-		return "runs a workload that must not share a cell with this one"
+		return "runs a workload that must not share a host with this one"
 	case LacksCPU:
 		return fmt.Sprintf("needs %d more millicores of cpu", o.missing)
 	case LacksMemory:
@@ -228,7 +228,7 @@ func (o Obstacle) Describe(cell *Cell) string {
 	case LacksDisk:
 		return fmt.Sprintf("needs %d MiB more disk", o.missing)
 	case LacksVolumeSpace:
-		return "its disk has no room for the volume"
+		return "its disk has too little free space for the volume"
 	case ForbidsVolume:
 		return "its host accepts no new synchronous volume"
 	case LacksSlot:
@@ -246,7 +246,7 @@ func (o Obstacle) Describe(cell *Cell) string {
 	case LacksRuntime:
 		return fmt.Sprintf("runtime %s not offered: runnerd does not support it or is not running", runtimes[spec.Runtime].name)
 	case WrongArchitecture:
-		return fmt.Sprintf("needs architecture %s, but the cell is %s", spec.Architecture, cell.Arch)
+		return fmt.Sprintf("needs architecture %s, but the host is %s", spec.Architecture, cell.Arch)
 	case WrongLabels:
 		constraint, operator := unmet(cell, spec), "="
 		if constraint.Negate {
@@ -314,7 +314,7 @@ var tallyPhrases = [blockerCount]string{
 	LacksCPU:          "short of cpu",
 	LacksMemory:       "short of memory",
 	LacksDisk:         "short of disk",
-	LacksVolumeSpace:  "without room for the volume",
+	LacksVolumeSpace:  "without free space for the volume",
 	ForbidsVolume:     "not accepting the volume",
 	LacksSlot:         "without a free instance slot",
 	PortTaken:         "with the host port taken",
@@ -342,7 +342,7 @@ func (t *Tally) String() string {
 	}
 
 	if text == "" {
-		return "no cell is healthy"
+		return "no host is healthy"
 	}
 
 	return text[len(", "):]

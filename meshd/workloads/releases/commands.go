@@ -38,7 +38,7 @@ func (c *Controller) restorePlan(name []byte, reply func(controller.Response)) {
 		}
 	}
 
-	reply(controller.Failure(api.ErrorAgain, "the plan has not reached this cell: bring back the cell on which the restore began"))
+	reply(controller.Failure(api.ErrorAgain, "the plan has not reached this host: bring back the host on which the restore began"))
 }
 
 // record serves api.CodeRecordRelease. It replies once the release is durable on this cell.

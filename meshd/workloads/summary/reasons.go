@@ -21,7 +21,7 @@ func endedState(status *api.WorkloadStatus) (state api.WorkloadState, reason str
 
 		switch instance.State {
 		case api.InstanceFailed:
-			return api.WorkloadFailed, fmt.Sprintf("%s on cell %s%s", ExitText(instance), instance.Cell, whyUnknown(instance)), true
+			return api.WorkloadFailed, fmt.Sprintf("%s on %s%s", ExitText(instance), instance.Cell, whyUnknown(instance)), true
 		case api.InstanceEnded:
 			ended++
 		}
@@ -83,7 +83,7 @@ func endedReason(instances []api.InstanceInfo) string {
 		switch {
 		case instance.State != api.InstanceBackoff:
 		case instance.Reason != "":
-			return "on cell " + instance.Cell + ": " + instance.Reason
+			return "on " + instance.Cell + ": " + instance.Reason
 		default:
 			return "an instance has exited: run `colloid explain` on " + instance.Cell + " for details"
 		}
@@ -98,7 +98,7 @@ func notReadyReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if (instance.State == api.InstanceStarting || instance.State == api.InstanceUnready) &&
 			instance.Reason != "" {
-			return "on cell " + instance.Cell + ": " + instance.Reason
+			return "on " + instance.Cell + ": " + instance.Reason
 		}
 	}
 	return ""
@@ -108,7 +108,7 @@ func notReadyReason(instances []api.InstanceInfo) string {
 func unsupervisedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		if instance.State == api.InstanceUnsupervised {
-			return "unknown because cell " + instance.Cell + " has lost its runnerd; its instances are probably still running"
+			return "unknown because " + instance.Cell + " has lost its runnerd; its instances are probably still running"
 		}
 	}
 	return ""

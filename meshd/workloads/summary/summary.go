@@ -80,16 +80,16 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 	case slices.ContainsFunc(w.Instances, isPaused):
 		return api.WorkloadPaused, "its volume is unavailable: see `colloid volumes`"
 	case f.Held:
-		return api.WorkloadHeld, fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
+		return api.WorkloadHeld, fmt.Sprintf("the last good version %s runs instead of %s, which failed on %s: %s",
 			w.Digest, w.Desired, f.Failure.Cell, f.Failure.Reason)
 	case f.Failure != nil && isOnlyLate(w):
-		return api.WorkloadStalled, fmt.Sprintf("it is late on cell %s, but keeps running and may still become ready: %s",
+		return api.WorkloadStalled, fmt.Sprintf("it is late on %s, but keeps running and may still become ready: %s",
 			f.Failure.Cell, f.Failure.Reason)
 	case f.Failure != nil && isRestarted(w):
-		return api.WorkloadStalled, fmt.Sprintf("the update failed on cell %s, where it keeps being restarted because no "+
+		return api.WorkloadStalled, fmt.Sprintf("the update failed on %s, where it keeps being restarted because no "+
 			"earlier version can return to its data: %s", f.Failure.Cell, f.Failure.Reason)
 	case f.Failure != nil:
-		return api.WorkloadStalled, fmt.Sprintf("the update failed on cell %s and was stopped: %s", f.Failure.Cell, f.Failure.Reason)
+		return api.WorkloadStalled, fmt.Sprintf("the update failed on %s and was stopped: %s", f.Failure.Cell, f.Failure.Reason)
 	case w.Ready < w.Replicas && unsupervisedReason(w.Instances) != "":
 		return api.WorkloadUnsupervised, unsupervisedReason(w.Instances)
 	case f.CrashLoop != "":

@@ -277,7 +277,7 @@ func (j *mountJob) explainOverlay(layers int, err error) error {
 	var stat unix.Statfs_t
 	if errors.Is(err, unix.EINVAL) && unix.Statfs(j.directory, &stat) == nil {
 		if name := unfit[int64(stat.Type)]; name != "" {
-			return fmt.Errorf("the state directory is on a file system of type %s, which cannot hold container root "+
+			return fmt.Errorf("the state directory is on a file system of type %s, which cannot store container root "+
 				"file systems: start colloid with another --directory, on ext4, xfs, btrfs or tmpfs", name)
 		}
 	}

@@ -6,10 +6,10 @@ import * as ui from '../ui.js';
 
 export function conflicts() {
   return [
-    ui.heading('Conflicts', 'A workload that was changed concurrently on several cells is frozen until you choose a value',
+    ui.heading('Conflicts', 'A workload that was changed concurrently on several hosts is frozen until you choose a value',
       store.conflicts.some(c => c.values.some(value => value.variables)) && ui.revealButton()),
     store.conflicts.length ? store.conflicts.map(revealed).map(sideBySide)
-      : ui.card('', ui.empty('conflicts', 'No conflicts', 'This cell has seen no concurrent changes that need a decision.')),
+      : ui.card('', ui.empty('conflicts', 'No conflicts', 'This host has seen no concurrent changes that need a decision.')),
   ];
 }
 

@@ -10,6 +10,6 @@ export function events() {
     ui.heading('Events', `Recent changes in the cluster, as observed by ${f.cellName(store.status.cell.id)}`),
     h('.toolbar', ui.filterInput('Filter by workload, cell or text')),
     ui.card('', ui.eventTable(found,
-      ui.empty('events', query ? 'No matching events' : 'No events yet', 'The log holds the last 1,000 events.'))),
+      ui.empty('events', query ? 'No matching events' : 'No events yet', 'The log keeps the last 1,000 events.'))),
   ];
 }

@@ -30,7 +30,7 @@ export function logs(subject, isProject) {
     type: 'datetime-local', name, value: view[name] ?? '', onchange: event => reopen({[name]: event.target.value}),
   }));
   return [
-    h('.toolbar', ui.filterInput('Filter by text, replica or cell'), h('.buttons',
+    h('.toolbar', ui.filterInput('Filter by text, replica or host'), h('.buttons',
       ui.muted(paused ? 'Paused' : stream.state),
       h('.segments', choose('Running', 'running'), choose('Previous', 'previous'), choose('Time range', 'range')),
       h('button.button', {onclick: paused ? resume : () => pause(true)}, paused ? 'Resume' : 'Pause'))),

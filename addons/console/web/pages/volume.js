@@ -33,19 +33,19 @@ export function volume(name) {
 
 function failoverExposure(v) {
   const automatic = v.failover_after_seconds ? `automatic, after ${f.duration(v.failover_after_seconds)}` : 'automatic';
-  return ui.tile('Lost if its cell fails', f.atRisk(v), '', {
+  return ui.tile('Lost if its host fails', f.atRisk(v), '', {
     Failover: !v.failover || v.failover === 'none' ? 'only by an operator' : automatic,
     ...v.max_loss_seconds && {'Loss limit': f.duration(v.max_loss_seconds)},
     ...v.replication !== 'sync' && {Snapshot: v.committed && !v.only_host_directories ? f.ago(v.committed.time) : 'none'},
   });
 }
 
-const disasterExposure = v => ui.tile('Lost if all cells are destroyed', v.last_backup ? `${f.age(v.last_backup)} of writes` : 'everything', '', {
+const disasterExposure = v => ui.tile('Lost if all hosts are destroyed', v.last_backup ? `${f.age(v.last_backup)} of writes` : 'everything', '', {
   Backup: v.last_backup ? f.dateTime(v.last_backup) : 'none',
 });
 
 const dataTile = v => ui.tile('Size', v.only_host_directories ? f.none : f.bytes(v.bytes), '', {
-  ...v.replication === 'sync' && {History: f.bytes(v.history_bytes ?? 0), 'Room left': f.bytes(v.room_bytes ?? 0)},
+  ...v.replication === 'sync' && {History: f.bytes(v.history_bytes ?? 0), 'Free space': f.bytes(v.room_bytes ?? 0)},
   Owner: [ui.cellLink(v.owner), v.moving_to && [' → ', ui.cellLink(v.moving_to)]],
   Serving: v.serving ? 'yes' : 'no',
 });

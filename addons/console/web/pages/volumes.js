@@ -24,7 +24,7 @@ export function volumes() {
       ['At risk', f.atRisk],
       ['Size', v => f.bytes(v.bytes), {class: 'number', sort: v => v.bytes}],
       ['History', v => ifSync(v, v.history_bytes), {class: 'number', sort: v => v.history_bytes ?? 0}],
-      ['Room', v => ifSync(v, v.room_bytes), {class: 'number', sort: v => v.room_bytes ?? 0}],
+      ['Free space', v => ifSync(v, v.room_bytes), {class: 'number', sort: v => v.room_bytes ?? 0}],
       ['Last backup', v => v.last_backup ? f.ago(v.last_backup) : 'none', {class: 'number'}],
     ])),
   ];

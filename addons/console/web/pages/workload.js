@@ -62,7 +62,7 @@ function desired(w, values) {
   const applied = eventsOf(w).findLast(e => e.text.startsWith('applied'));
   const [{every_cell: everyCell, replicas}] = values;
   const [number, unit] = values.length > 1 ? [values.length, 'conflicting values']
-    : everyCell ? [1, 'replica on every cell'] : [replicas, replicas === 1 ? 'replica' : 'replicas'];
+    : everyCell ? [1, 'replica on every host'] : [replicas, replicas === 1 ? 'replica' : 'replicas'];
   return ui.tile('Desired', number, unit, {
     Version: values.length > 1 ? h('a', {href: ui.href('conflicts')}, 'Resolve the conflict') : version(w.wanted ?? w.digest),
     Source: `applied on ${cellList(cellsOf(values))}`,
@@ -88,7 +88,7 @@ function observed(w) {
   const unknown = w.instances.filter(i => f.tone(i.state) === 'unknown').length;
   return ui.tile('Observed', w.serving, unknown ? `ready, ${unknown} unknown` : 'ready', {
     Version: ui.mono([...new Set(w.instances.map(i => f.short(i.digest)))].join(', ') || f.none),
-    Source: hosts.length ? `runnerd on ${cellList(hosts)}` : 'no cell reports an instance',
+    Source: hosts.length ? `runnerd on ${cellList(hosts)}` : 'no host reports an instance',
     'Last contact': hosts.length ? f.lastContact(...hosts) : f.none,
   });
 }
