@@ -155,7 +155,7 @@ func (u *unit) checkChain(ctx context.Context) {
 	var err error
 	if len(chains) > 0 {
 		chosen = chains[rand.IntN(len(chains))]
-		isDamaged, err = u.verify(ctx, known, chosen)
+		u.backUpDuring(ctx, func() { isDamaged, err = u.verify(ctx, known, chosen) })
 	}
 	if isDamaged { // a destination that has gone away is not damaged
 		_, unreachable := u.list(ctx)

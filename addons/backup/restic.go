@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -36,6 +35,8 @@ const (
 	checkedParts = 10
 	// forgetBatch keeps a command line short enough.
 	forgetBatch = 5000
+	// repackMax is the most data that one prune rewrites. No host can make a backup meanwhile.
+	repackMax = "512M"
 )
 
 // Failures of restic that the unit handles.
@@ -388,18 +389,53 @@ func (r *repository) dump(ctx context.Context, snapshotID, file string, to io.Wr
 	return r.run(ctx, nil, to, "dump", "--quiet", "--no-lock", "--", snapshotID, "/"+file)
 }
 
-// check verifies the structure of the repository, and reads a random part of its data.
-func (r *repository) check(ctx context.Context) error {
-	subset := strconv.Itoa(1+rand.IntN(checkedParts)) + "/" + strconv.Itoa(checkedParts)
-	return r.runWithin(ctx, maintenanceTimeout, nil, "check", "--quiet", "--read-data-subset="+subset)
+// check verifies the structure of the repository, and reads one part, from 1 to checkedParts, of its data.
+func (r *repository) check(ctx context.Context, part int, flags ...string) error {
+	subset := fmt.Sprintf("--read-data-subset=%d/%d", part, checkedParts)
+	return r.runWithin(ctx, maintenanceTimeout, nil, append([]string{"check", "--quiet", subset}, flags...)...)
 }
 
-// forget removes snapshots, and the data that only they use.
+// forget removes snapshots, but not their data.
 func (r *repository) forget(ctx context.Context, ids []string) error {
 	for batch := range slices.Chunk(ids, forgetBatch) {
-		if err := r.runWithin(ctx, maintenanceTimeout, nil, append([]string{"forget", "--quiet", "--prune", "--"}, batch...)...); err != nil {
+		if err := r.runWithin(ctx, maintenanceTimeout, nil, append([]string{"forget", "--quiet", "--"}, batch...)...); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// prune removes data that no snapshot uses. It reports whether it has rewritten packs, so that another run may have more to do.
+func (r *repository) prune(ctx context.Context) (mayHaveMore bool, err error) {
+	const limit = "--max-repack-size" // since restic 0.12
+
+	var help strings.Builder
+	if err := r.runWithin(ctx, shortTimeout, &help, "prune", "--help"); err != nil {
+		return false, err
+	}
+	if !strings.Contains(help.String(), limit) {
+		return false, r.runWithin(ctx, maintenanceTimeout, nil, "prune", "--quiet")
+	}
+
+	before, err := r.listPacks(ctx)
+	if err != nil {
+		return false, err
+	}
+	if err := r.runWithin(ctx, maintenanceTimeout, nil, "prune", "--quiet", limit, repackMax); err != nil {
+		return false, err
+	}
+
+	after, err := r.listPacks(ctx)
+	isNew := func(id string) bool {
+		_, isOld := slices.BinarySearch(before, id)
+		return !isOld
+	}
+	return slices.ContainsFunc(after, isNew), err
+}
+
+// listPacks returns the sorted IDs of the files that hold the repository's data.
+func (r *repository) listPacks(ctx context.Context) ([]string, error) {
+	var ids strings.Builder
+	err := r.runWithin(ctx, stallTimeout, &ids, "list", "packs", "--quiet", "--no-lock")
+	return slices.Sorted(strings.FieldsSeq(ids.String())), err
 }

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"sync"
@@ -31,7 +32,9 @@ const (
 	requestsPerDay = 100
 	// lockedDelay is how long maintenance waits for another process to unlock the repository.
 	lockedDelay = 10 * time.Minute
-	memoryFile  = "repository.json"
+	// prunesMax limits the runs of restic prune after one full backup.
+	prunesMax  = 200
+	memoryFile = "repository.json"
 )
 
 // Run makes backups until ctx is cancelled or the policy has no destination.
@@ -74,13 +77,14 @@ func sleep(ctx context.Context, d time.Duration) {
 
 // unit carries out one version of the policy.
 type unit struct {
-	source      source
-	repository  *repository
-	requests    chan order   // for a backup now
-	deferred    atomic.Int32 // requests that wait for the uploader
-	uploader    uploader
-	acceptMutex sync.Mutex // see awaitRequest
-	listMutex   sync.Mutex // allows one listing at a time
+	source        source
+	repository    *repository
+	requests      chan order   // for a backup now
+	deferred      atomic.Int32 // requests that wait for the uploader
+	uploader      uploader
+	isMaintaining atomic.Bool
+	acceptMutex   sync.Mutex // see awaitRequest
+	listMutex     sync.Mutex // allows one listing at a time
 
 	mutex      sync.Mutex // guards the fields below
 	schedule   schedule
@@ -179,7 +183,7 @@ func (u *unit) report(policyErr error) {
 	u.update(func(s *schedule, now time.Time) {
 		s.policyErr = policyErr
 		report = s.report(u.state, now)
-		if (u.readers > 0 || u.uploader.isBusy()) && u.state == api.BackupIdle { // other hosts must not prune meanwhile
+		if (u.readers > 0 || u.keepsTurn()) && u.state == api.BackupIdle { // other hosts must not prune meanwhile
 			report.State = api.BackupRunning
 		}
 	})
@@ -273,12 +277,15 @@ func (u *unit) setState(state string) {
 	})
 }
 
+// keepsTurn reports whether this host has work in progress between its backups.
+func (u *unit) keepsTurn() bool { return u.uploader.isBusy() || u.isMaintaining.Load() }
+
 // takeTurn waits until no other host is working, and reports false if it has given up. The caller must set the state to idle
 // afterwards.
 func (u *unit) takeTurn(ctx context.Context) (hasTurn bool) {
 	defer u.setState(api.BackupRunning)
-	if u.uploader.isBusy() {
-		return true // this host has kept the turn
+	if u.keepsTurn() {
+		return true
 	}
 
 	u.setState(api.BackupWaiting)
@@ -394,7 +401,8 @@ func (u *unit) maintain(ctx context.Context) {
 			return
 		}
 
-		u.uploader.stop() // restic needs the repository for itself
+		u.isMaintaining.Store(true)
+		defer u.isMaintaining.Store(false)
 		err = u.checkAndExpire(ctx)
 	}
 
@@ -427,12 +435,17 @@ func (u *unit) checkAndExpire(ctx context.Context) error {
 		}
 	}
 
-	if _, err := u.list(ctx); err != nil {
-		return err
+	if u.holds((*schedule).isChainCheckDue) {
+		if _, err := u.list(ctx); err != nil {
+			return err
+		}
+		u.checkChain(ctx)
 	}
 
-	if u.holds((*schedule).isChainCheckDue) {
-		u.checkChain(ctx)
+	// restic needs the repository for itself, and the catalog must show all that the uploads have saved.
+	u.uploader.stop()
+	if _, err := u.list(ctx); err != nil {
+		return err
 	}
 
 	var expired []string
@@ -449,13 +462,68 @@ func (u *unit) checkAndExpire(ctx context.Context) error {
 	if err := u.repository.forget(ctx, expired); err != nil {
 		return fmt.Errorf("remove expired backups: %w", err)
 	}
+	return u.prune(ctx)
+}
 
+// prune frees the space of removed backups in steps, and makes the backups that fall due in between.
+func (u *unit) prune(ctx context.Context) error {
+	hasReaders := func(*schedule, time.Time) bool { return u.readers > 0 }
+	for range prunesMax {
+		mayHaveMore, err := u.repository.prune(ctx)
+		if err != nil {
+			return fmt.Errorf("free the space of expired backups: %w", err)
+		}
+		if !mayHaveMore {
+			break
+		}
+
+		u.backUpIfDue(ctx)
+		if u.uploader.isBusy() || u.holds(hasReaders) {
+			break // the next full backup catches up
+		}
+	}
 	return nil
+}
+
+func (u *unit) backUpIfDue(ctx context.Context) {
+	isDue := func(s *schedule, now time.Time) bool {
+		mayList := s.listing.failure == nil || !now.Before(s.listing.notBefore)
+		return mayList && s.isBackupDue(now)
+	}
+	if ctx.Err() == nil && u.holds(isDue) {
+		_, _ = u.backUp(ctx, order{}) // the schedule records a failure
+	}
+}
+
+// backUpDuring makes the scheduled backups until read has returned. read can take hours, and must not lock the repository.
+func (u *unit) backUpDuring(ctx context.Context, read func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		read()
+	}()
+
+	for {
+		select {
+		case <-done:
+			return
+		case <-time.After(reportInterval):
+			u.backUpIfDue(ctx)
+		}
+	}
 }
 
 // check records damage. A check that could not run is only an error.
 func (u *unit) check(ctx context.Context) error {
-	err := u.repository.check(ctx)
+	var err error
+	part := 1 + rand.IntN(checkedParts)
+	u.backUpDuring(ctx, func() { err = u.repository.check(ctx, part, "--no-lock") })
+
+	// Without its lock, restic can take a backup in progress for damage.
+	if errors.Is(err, errDamaged) {
+		u.uploader.stop()
+		err = u.repository.check(ctx, part)
+	}
 	if err != nil && !errors.Is(err, errDamaged) {
 		return fmt.Errorf("check the repository: %w", err)
 	}
