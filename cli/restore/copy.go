@@ -322,6 +322,12 @@ func (r *Restore) chooseCopiedData(ctx context.Context, s *client.Session, c *Co
 }
 
 func (c *Copier) stateOf(ctx context.Context, s *client.Session, status *api.Status, names []string) (State, error) {
+	// Some volumes of the original may have been replaced already, and others not.
+	isBeingRestored := func(w api.WorkloadStatus) bool { return w.Restoring && w.Project == c.from }
+	if slices.ContainsFunc(status.Workloads, isBeingRestored) {
+		return State{}, workloads.BeingRestoredError(c.from)
+	}
+
 	if !c.at.IsZero() {
 		o, err := workloads.OwnEntry(s)
 		if err != nil {

@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -44,7 +45,7 @@ func (all Snapshots) At(limit time.Time) State {
 	isNearby := func(st State) bool {
 		isTooOld := func(name string) bool {
 			v, exists := st.Volumes[name]
-			return !exists || (v != mixed.Volumes[name] && mixed.Time.Sub(v.until) > roundSearchMax)
+			return !exists || (v != mixed.Volumes[name] && mixed.Time.Sub(cmp.Or(v.until, v.Time)) > roundSearchMax)
 		}
 		return !slices.ContainsFunc(names, isTooOld)
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"colloid.net/cli/volumes"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
 )
 
 // simulatedProject has volumes that change at random. A snapshot's Bytes stand for the version of its data.
@@ -89,5 +91,34 @@ func TestARestoreUsesOneRoundOrWarns(t *testing.T) {
 				t.Fatalf("ROUND: seed %d: the state for %v is %+v: %v", seed, limit, r.state, r.changes)
 			}
 		}
+	}
+}
+
+func TestARoundDuringARestoreIsNotUsed(t *testing.T) {
+	const replaced, restored = 1, 2
+	at := func(minute int64) time.Time { return time.Unix(60*minute, 0) }
+	round := func(minute int64, version uint64) *volumes.Snapshot {
+		return &volumes.Snapshot{Time: at(minute), Until: at(minute), Round: at(minute), Bytes: version}
+	}
+	step := func(minute int64, reason string, version uint64) *volumes.Snapshot {
+		return &volumes.Snapshot{Time: at(minute), Reason: reason, Label: volumes.Label{ID: "7"}, Bytes: version}
+	}
+
+	const before, after = volumepb.ReasonBeforeRestore, volumepb.ReasonAfterRestore
+	all := Snapshots{
+		"db":      {round(10, restored), round(5, restored), step(4, after, restored), step(3, before, replaced)},
+		"uploads": {round(10, restored), step(7, after, restored), round(5, replaced), step(3, before, replaced)},
+	}
+	for minute, want := range map[int64]uint64{4: replaced, 6: replaced, 7: restored, 10: restored} {
+		if st := all.At(at(minute)); st.Volumes["db"].Bytes != want || st.Volumes["uploads"].Bytes != want {
+			t.Errorf("the state for minute %d is %+v, want version %d", minute, st.Volumes, want)
+		}
+	}
+}
+
+func TestAHalfRestoredProjectIsNotCopied(t *testing.T) {
+	status := &api.Status{Workloads: []api.WorkloadStatus{{Project: "shop", Restoring: true}}}
+	if _, err := (&Copier{from: "shop"}).stateOf(t.Context(), nil, status, nil); err == nil {
+		t.Error("the copy has got a state")
 	}
 }

@@ -171,10 +171,18 @@ func (all Snapshots) upTo(limit time.Time) State {
 		}
 	}
 
-	return all.newest(func(_ string, s *volumes.Snapshot) bool {
-		isPartOfMixture := s.Reason == volumepb.ReasonAfterRestore && isUnfinished[s.Label.ID]
-		return !s.Time.After(limit) && !isPartOfMixture
-	})
+	// Scheduled snapshots continue during a restore, and their rounds then mix replaced volumes with others.
+	isPartOfMixture := map[*volumes.Snapshot]bool{}
+	for _, list := range all {
+		var hasBegun bool
+		for _, s := range slices.Backward(list) {
+			isStep := isUnfinished[s.Label.ID]
+			isPartOfMixture[s] = hasBegun || (isStep && s.Reason == volumepb.ReasonAfterRestore)
+			hasBegun = hasBegun || isStep
+		}
+	}
+
+	return all.newest(func(_ string, s *volumes.Snapshot) bool { return !s.Time.After(limit) && !isPartOfMixture[s] })
 }
 
 // isEndOf reports whether a snapshot has the data with which a release ended.

@@ -258,6 +258,7 @@ func (r *procedure) hold(_ context.Context, p *plan) error {
 		return errDiscarded
 	}
 
+	stored := maps.Clone(specs)
 	if r.outcome == workload.RestoreDone {
 		creators, err := p.volumeCreators()
 		if err != nil {
@@ -268,17 +269,28 @@ func (r *procedure) hold(_ context.Context, p *plan) error {
 
 	var changes []write
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
-		changes = append(changes, write{key, r.held(p, specs[key], workload.RestoreReplacing)})
+		held := r.held(p, specs[key], workload.RestoreReplacing)
+
+		// This run can be interrupted too, and the next one must still know that the old data may be gone.
+		if old := stored[key]; old != nil && old.RestoreID == p.ID && p.lacksUndo(key, old) {
+			held.Restore.Snapshot, held.Restore.Slot = old.Restore.Snapshot, old.Restore.Slot
+		}
+		changes = append(changes, write{key, held})
 	}
 	return r.cluster.write(changes)
 }
 
-// mayHaveDiscarded reports whether a hold names the source of a volume that has no undo. A new owner finishes a rollback that has
-// begun, and leaves no snapshot that would show it.
+// lacksUndo reports whether the present data of one of a workload's volumes is not saved.
+func (p *plan) lacksUndo(key string, spec *workload.Spec) bool {
+	return slices.ContainsFunc(p.Volumes, func(v VolumeChange) bool { return v.NoUndo && spec.IsVolumeGroup(key, v.Name) })
+}
+
+// mayHaveDiscarded reports whether the replacement of a volume that has no undo may have begun. The volume's snapshots do not show
+// that while a rollback is in progress, or if the disks are full.
 func (p *plan) mayHaveDiscarded(specs map[string]*workload.Spec) bool {
 	for key, spec := range specs {
-		lacksUndo := func(v VolumeChange) bool { return v.NoUndo && spec.IsVolumeGroup(key, v.Name) }
-		if spec.Restore.Snapshot != [32]byte{} && slices.ContainsFunc(p.Volumes, lacksUndo) {
+		hasBegun := spec.Restore.Snapshot != [32]byte{} || spec.Restore.Phase == workload.RestoreDone
+		if hasBegun && p.lacksUndo(key, spec) {
 			return true
 		}
 	}

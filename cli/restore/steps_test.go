@@ -2,6 +2,7 @@ package restore
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
@@ -159,6 +160,9 @@ func (c *modelCluster) replace(_ context.Context, _ *plan, v VolumeChange, check
 		c.t.Errorf("%s is replaced while %v run", v.Name, c.running)
 	}
 	c.data[v.Name] = v.Source.Snapshot
+	if decoded, err := hex.DecodeString(v.Source.Snapshot); err == nil {
+		c.data[v.Name] = string(decoded)
+	}
 	return nil
 }
 
@@ -276,16 +280,25 @@ func TestAProjectThatLackedRoomStartsLast(t *testing.T) {
 	}
 }
 
+// The restore and a --finish are each killed at every step.
 func TestARestoreWithoutUndoIsNotAbortedOnceDataMayBeGone(t *testing.T) {
-	c, p := newModel(t)
-	p.Volumes[0].NoUndo = true
-	p.Volumes[0].Source.Snapshot = "01"
-	c.atReplace = func() { c.steps = 0 }
-	if err := c.run(p, workload.RestoreDone, -1); !errors.Is(err, errKilled) {
-		t.Fatal(err)
-	}
+	const stepsMax = 28
+	for i := range stepsMax * stepsMax {
+		c, p := newModel(t)
+		p.Volumes[0].NoUndo = true
+		p.Volumes[0].Source.Snapshot = hex.EncodeToString([]byte("/old"))
 
-	if err := c.run(p, workload.RestoreUndone, -1); !errors.Is(err, errDiscarded) {
-		t.Errorf("got %v", err)
+		var mayBeGone bool
+		c.atReplace = func() { mayBeGone = true }
+		first, second := i/stepsMax, i%stepsMax
+		c.run(p, workload.RestoreDone, first)
+		c.run(p, workload.RestoreDone, second)
+		if !mayBeGone || c.hasRestarted {
+			continue
+		}
+
+		if err := c.run(p, workload.RestoreUndone, -1); !errors.Is(err, errDiscarded) {
+			t.Fatalf("after %d and %d steps, going back gets %v", first, second, err)
+		}
 	}
 }
