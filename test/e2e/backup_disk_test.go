@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,6 +18,7 @@ import (
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
+	"colloid.net/test/e2e/debimage"
 )
 
 // backupGuide returns the blocks of code in a section of backups.md, in the given directory of docs.
@@ -281,10 +284,7 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	testenv.Soak(t)
 	f := startBackups(t, 1)
 	guide := backupGuide(t, "guides", "A destination that a stolen host cannot erase")
-	endpoint := f.startS3(fmt.Sprintf(`{"identities": [
-		{"name": "operator", "credentials": [{"accessKey": "operator", "secretKey": "private"}], "actions": ["Admin"]},
-		{"name": "hosts", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Write:shop-backups/colloid/*"]}]}`,
-		s3KeyID, s3Secret))
+	endpoint, mc := f.startMinIO("operator", "private-key")
 
 	asHost := func(script string) error {
 		_, err := f.restic("", fmt.Sprintf(`aws() { /usr/bin/aws --endpoint-url %s --region us-east-1 "$@"; }
@@ -294,16 +294,17 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 		return err
 	}
 	asOperator := func(script string) error {
-		return asHost("AWS_ACCESS_KEY_ID=operator AWS_SECRET_ACCESS_KEY=private\n" + script)
+		return asHost("AWS_ACCESS_KEY_ID=operator AWS_SECRET_ACCESS_KEY=private-key\n" + script)
 	}
 
-	f.wait("the bucket", func(context.Context) error { return asOperator("aws s3api create-bucket --bucket shop-backups") })
+	f.wait("the server", func(context.Context) error { return asOperator("aws s3api list-buckets") })
 
-	// SeaweedFS ignores the policies of users in its configuration file, so the bucket grants the same rights. It accepts
-	// restic's streamed uploads only from a user with its own right to write, which must not extend to old versions.
-	const denial = `"Principal": "*", "Effect": "Deny", "Action": "s3:DeleteObjectVersion", "Resource": "arn:aws:s3:::shop-backups/*"}, {`
-	policy := strings.Replace(guide[1], `"Effect"`, denial+`"Principal": "*", "Effect"`, 1)
-	f.must(asOperator(guide[0] + "aws s3api put-bucket-policy --bucket shop-backups --policy '" + policy + "'"))
+	f.must(asOperator(guide[0] + fmt.Sprintf(`mc() { %s --config-dir . "$@"; }
+		echo '%s' >policy.json
+		mc alias set s3 %s operator private-key
+		mc admin user add s3 %s %s
+		mc admin policy create s3 hosts policy.json
+		mc admin policy attach s3 hosts --user %[4]s`, mc, guide[1], endpoint, s3KeyID, s3Secret)))
 
 	f.deploy("volume data /data")
 	f.configure("s3:"+endpoint+"/shop-backups/colloid", backupPassword, "every 24h", "s3_key "+s3KeyID+" "+s3Secret)
@@ -322,13 +323,20 @@ func TestAVersionedBucketOutlivesAThief(t *testing.T) {
 	for _, attack := range []string{
 		"put-bucket-versioning --versioning-configuration Status=Suspended",
 		"delete-bucket-lifecycle",
-		"delete-object --key colloid/config --version-id $(AWS_ACCESS_KEY_ID=operator AWS_SECRET_ACCESS_KEY=private aws s3api " +
+		"delete-object --key colloid/config --version-id $(AWS_ACCESS_KEY_ID=operator AWS_SECRET_ACCESS_KEY=private-key aws s3api " +
 			"list-object-versions --bucket shop-backups --prefix colloid/config --query 'Versions[-1].VersionId' --output text)",
 	} {
 		if err := asHost("aws s3api " + attack + " --bucket shop-backups"); err == nil || !strings.Contains(err.Error(), "AccessDenied") {
 			t.Errorf("%s: got %v, want a refusal", attack, err)
 		}
 	}
+
+	// MinIO has a request of its own that deletes all versions.
+	purge := fmt.Sprintf("HOME=.; %s alias set s3 %s %s %s; %[1]s rm --force --purge s3/shop-backups/colloid/config", mc, endpoint, s3KeyID, s3Secret)
+	if err := asHost(purge); err == nil || !strings.Contains(err.Error(), "forbidden") {
+		t.Errorf("a forced deletion: got %v, want a refusal", err)
+	}
+
 	f.backupFails("has disappeared", "list")
 	f.deleteAll()
 
@@ -409,4 +417,64 @@ func (f *syncFixture) startBackups() *backupFixture {
 	b.configure(b.destination, backupPassword, "every 24h")
 	b.now()
 	return b
+}
+
+func TestAStoppedVolumeIsUploadedOnlyAfterAChange(t *testing.T) {
+	testenv.Full(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+
+	f := startBackups(t, 3, syncHelpers...)
+	f.deploy("replication sync; volume data /data size=64mb")
+	f.configure(f.destination, backupPassword, "every 24h")
+	backUp := func() (added uint64) {
+		f.awaitStatus("the volume to be unmounted", func(s *api.Status) bool {
+			return !s.Volumes[0].Serving && len(cluster.MountsBelow(f.owner.Directory+"/mountd")) == 0
+		})
+		f.backup(0, "now")
+		return f.list()[0].Volumes[0].Added
+	}
+
+	for count := range 2 {
+		f.countTo(count + 1)
+		f.run(f.Cells[0], 0, "stop", "db", "--wait")
+		if changed, idle := backUp(), backUp(); changed == 0 || idle > 0 {
+			t.Errorf("the backups have added %d bytes, and then %d", changed, idle)
+		}
+		f.run(f.Cells[0], 0, "start", "db", "--wait")
+	}
+}
+
+func TestBackupsGoOnDuringASlowCheck(t *testing.T) {
+	testenv.Full(t)
+	f := startBackups(t, 1)
+	f.deploy("volume data /data freeze=1m")
+	f.countTo(1)
+	f.configure(f.destination, backupPassword, "every 5s", "check_every 1s")
+
+	_, restic := f.awaitRestic("--read-data-subset")
+	f.must(unix.Kill(restic, unix.SIGSTOP))
+	defer unix.Kill(restic, unix.SIGCONT)
+
+	f.countTo(2)
+	written := time.Now()
+	f.awaitStatus("a backup of the write", func(s *api.Status) bool { return s.Volumes[0].LastBackup.After(written) })
+}
+
+// startMinIO returns the URL of an S3 server, and the path of its client. Unlike SeaweedFS, it obeys the policies of keys.
+func (f *fixture) startMinIO(user, password string) (url, client string) {
+	client = debimage.Installed(f.t, "conda/minio-client/bin/mc")
+	program := debimage.Installed(f.t, "conda/minio-server/bin/minio")
+
+	address := net.JoinHostPort(f.Operator().String(), "9000")
+	server := exec.CommandContext(f.t.Context(), program, "server", "--address", address, f.t.TempDir())
+	server.Env = []string{"HOME=" + f.t.TempDir(), "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password,
+		"MINIO_UPDATE=off", "MINIO_BROWSER=off"}
+	if err := f.Outside(server.Start); err != nil {
+		f.t.Fatal(err)
+	}
+
+	f.t.Cleanup(func() { _ = server.Wait() })
+	return "http://" + address, client
 }

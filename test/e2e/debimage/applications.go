@@ -28,7 +28,7 @@ if [ ! -s /data/gitea/conf/app.ini ]; then
 fi
 HOME=/data/git exec su -p app -c 'exec gitea web'`
 
-	program := installed(t, "conda/gitea/bin/gitea")
+	program := Installed(t, "conda/gitea/bin/gitea")
 	environment := []string{searchPath + ":" + filepath.Dir(program), "GITEA_WORK_DIR=/data/gitea", "GITEA_CUSTOM=/data/gitea"}
 	return withEntrypoint(t, Image(t, v1.Config{Env: environment}, Layer(t, program, "/usr/bin/git", "/usr/bin/env")), "/data", script)
 }
@@ -55,7 +55,7 @@ func Mosquitto(t testing.TB) v1.Image {
 
 // NodeRED returns an image that runs as user app on port 1880, and keeps its flows in /data.
 func NodeRED(t testing.TB) v1.Image {
-	node, modules := installed(t, "conda/nodejs=22/bin/node"), installed(t, "npm/node-red@4.1.0/node_modules")
+	node, modules := Installed(t, "conda/nodejs=22/bin/node"), Installed(t, "npm/node-red@4.1.0/node_modules")
 	return Image(t, v1.Config{
 		Entrypoint: []string{node, modules + "/node-red/red.js", "--userDir", "/data", "--no-telemetry"},
 		User:       "app", Volumes: map[string]struct{}{"/data": {}},
@@ -78,8 +78,8 @@ exec su app -c 'exec /usr/bin/radicale --hosts 0.0.0.0:5232 --storage-filesystem
 	return withEntrypoint(t, Image(t, v1.Config{}, Layer(t, paths...)), "/data", script)
 }
 
-// installed returns the path of a file that .ci/install has put into the cache, or skips the test.
-func installed(t testing.TB, name string) string {
+// Installed returns the path of a file that .ci/install has put into the cache, or skips the test.
+func Installed(t testing.TB, name string) string {
 	t.Helper()
 	cache, _ := os.UserCacheDir() // without one, the file is not found
 	path := filepath.Join(cache, "colloid", name)

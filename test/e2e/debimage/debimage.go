@@ -63,7 +63,24 @@ func PostgreSQL(t testing.TB) v1.Image {
 	}
 
 	root := filepath.Dir(filepath.Dir(servers[len(servers)-1]))
-	paths := []string{"/usr/share/postgresql/" + filepath.Base(root), "/usr/share/zoneinfo/UTC"}
+	return postgreSQL(t, root, "/usr/share/postgresql/"+filepath.Base(root), "/usr/share/zoneinfo/UTC")
+}
+
+// PostgreSQL17 is like PostgreSQL for the version 17 of conda-forge.
+func PostgreSQL17(t testing.TB) v1.Image {
+	t.Helper()
+	root := Installed(t, "conda/postgresql=17")
+
+	var paths []string
+	for pattern := range strings.FieldsSeq("*.* extension/plpgsql* timezonesets tsearch_data zoneinfo/UTC") {
+		matches, _ := filepath.Glob(filepath.Join(root, "share", pattern))
+		paths = append(paths, matches...)
+	}
+	return postgreSQL(t, root, paths...)
+}
+
+// postgreSQL returns an image with the programs below root, and with further paths.
+func postgreSQL(t testing.TB, root string, paths ...string) v1.Image {
 	for name := range strings.FieldsSeq("bin/postgres bin/initdb bin/pg_ctl bin/psql bin/pg_isready bin/pgbench " +
 		"bin/pg_dump bin/pg_dumpall lib/plpgsql.so lib/dict_snowball.so lib/amcheck.so") {
 		paths = append(paths, filepath.Join(root, name))
