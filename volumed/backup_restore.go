@@ -77,7 +77,7 @@ func (v *syncVolume) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *vo
 	p := &preparedDisk{content: q.Content}
 	err := v.do(ctx, func(ctx context.Context, _ *volumepb.History) error {
 		v.dropPrepared()
-		taken, err := v.snapshot(ctx, scheduled, 0)
+		taken, err := v.snapshot(ctx, scheduled)
 		if err != nil {
 			ratelog.Warn("cannot take a snapshot, so the backup is compared with the present data", "volume", v.name, "error", err)
 		}

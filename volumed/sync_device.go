@@ -22,6 +22,7 @@ type device struct {
 	volume *syncVolume
 	holder holder.Conn
 	mount  uint64
+	result *holder.Snapshot // see holder.Undo
 }
 
 // detach stops the workloads and unmounts the volume. The caller closes the result.
@@ -126,7 +127,7 @@ func (d *device) atomically(size int64, undo holder.Undo, write func() error) er
 	if err := write(); err != nil {
 		return d.abandon(err, undo)
 	}
-	if err := d.call((*holder.Session).Commit); err != nil {
+	if err := d.call(func(s *holder.Session) error { return s.Commit(d.result) }); err != nil {
 		return fmt.Errorf("the new data may not have been kept, so repeat the command: %w", err)
 	}
 	return nil
@@ -160,15 +161,18 @@ func (d *device) abandon(cause error, undo holder.Undo) error {
 // finish takes a snapshot of the new data, and releases the volume. Until the next snapshot, the history would otherwise end with the
 // data that has been replaced.
 func (d *device) finish(q *volumepb.Request) {
-	why := replica.Purpose{Reason: volumepb.ReasonAfterRestore, Label: labelOf(q)}
-	if q.Operation == volumepb.Operation_OPERATION_CONVERT {
-		why = replica.Purpose{Label: volumepb.ConversionLabel(q.Snapshot)}
-	}
-
 	v := d.volume
 	v.last = lastCapture{}
-	if _, err := v.snapshot(v.ctx, why, 0); err != nil {
+	if _, err := v.snapshot(v.ctx, purposeOfResult(q)); err != nil {
 		v.replica.Note("the new data has no snapshot yet: %v", err)
 	}
 	d.release()
+}
+
+// purposeOfResult describes the snapshot of the data that a request writes.
+func purposeOfResult(q *volumepb.Request) replica.Purpose {
+	if q.Operation == volumepb.Operation_OPERATION_CONVERT {
+		return replica.Purpose{Label: volumepb.ConversionLabel(q.Snapshot)}
+	}
+	return replica.Purpose{Reason: volumepb.ReasonAfterRestore, Label: labelOf(q)}
 }

@@ -291,12 +291,17 @@ func (v *syncVolume) rollBack(ctx context.Context, q *volumepb.Request, id uint6
 	}
 	defer d.close()
 
-	if err := d.call(func(s *holder.Session) error { return s.RollBack(id, undoFor(q, &present)) }); err != nil {
+	target, _ := listing.Find(id)
+	undo := undoFor(q, &present)
+	undo.Result = new(present.snapshot(purposeOfResult(q)))
+	undo.Result.Bytes, undo.Result.Files = target.Bytes, target.Files
+
+	if err := d.call(func(s *holder.Session) error { return s.RollBack(id, undo) }); err != nil {
 		return errors.New(err.Error() + "; if the restore had begun, the volume's owner finishes it: see `colloid volumes`")
 	}
 
 	// A lost block that no file needs may still be one of ext4's bitmaps.
-	if target, _ := listing.Find(id); target.MayLackBlocks {
+	if target.MayLackBlocks {
 		if err := d.e2fsck(holder.Repair, &volumepb.Reply{}); err != nil {
 			return fmt.Errorf("the volume has the data of the snapshot, but cannot be checked: %w", err)
 		}
@@ -329,6 +334,13 @@ func (v *syncVolume) replace(ctx context.Context, q *volumepb.Request, size, nee
 		if err := write(d); err != nil {
 			return err
 		}
+
+		written, err := v.measure(ctx)
+		if err != nil {
+			return err
+		}
+
+		d.result = new(written.snapshot(purposeOfResult(q)))
 		return ctx.Err()
 	})
 	if err != nil {

@@ -66,8 +66,9 @@ func (v *syncVolume) addSnapshots(reply *volumepb.Reply) {
 // contents describes the mounted file system of a volume.
 type contents struct {
 	unix.Statfs_t
-	withheld uint64   // see holder.Grant
-	volumes  []string // the names of its top directories
+	withheld    uint64   // see holder.Grant
+	volumes     []string // the names of its top directories
+	unusedMount uint64   // see holder.Snapshot
 }
 
 // snapshot returns the description of a snapshot with these contents.
@@ -82,6 +83,10 @@ func (c *contents) snapshot(why replica.Purpose) holder.Snapshot {
 // measure writes the cached data of the mounted volume to its device, and describes its contents.
 func (v *syncVolume) measure(ctx context.Context) (c contents, err error) {
 	err = v.daemon.borrowMount(ctx, v.name, holder.Sync, func(root string, grant holder.Grant) error {
+		if grant.IsUnused {
+			c.unusedMount = grant.Mount
+		}
+
 		c.withheld = grant.Withheld
 		volumes, err := volumesIn(root)
 		if err != nil { // damage must prevent neither a snapshot nor a restore
@@ -110,7 +115,7 @@ func (v *syncVolume) sync(ctx context.Context) error {
 }
 
 // snapshot takes a snapshot, or returns one that will do; see holder.Session.Take. The caller has the turn.
-func (v *syncVolume) snapshot(ctx context.Context, why replica.Purpose, round int64) (taken holder.Snapshot, err error) {
+func (v *syncVolume) snapshot(ctx context.Context, why replica.Purpose) (taken holder.Snapshot, err error) {
 	measure := v.measure
 	if volumepb.IsUndo(why.Reason) {
 		measure = v.measureIfMounted
@@ -123,7 +128,11 @@ func (v *syncVolume) snapshot(ctx context.Context, why replica.Purpose, round in
 	}
 
 	wanted := c.snapshot(why)
-	wanted.Round = round
+	wanted.UnusedMount = c.unusedMount
+	if !why.Round.IsZero() {
+		wanted.Round = why.Round.Unix()
+	}
+
 	err = v.withSession(ctx, func(s *holder.Session) (err error) {
 		taken, err = s.Take(wanted)
 		return err
@@ -177,7 +186,7 @@ func (v *syncVolume) snapshotIfDue(ctx context.Context, want *volumepb.History) 
 		}
 	}
 	if err == nil {
-		_, err = v.snapshot(ctx, scheduled, round.Unix())
+		_, err = v.snapshot(ctx, replica.Purpose{Round: round})
 	}
 	if err != nil && ctx.Err() == nil {
 		ratelog.Warn("cannot take a scheduled snapshot yet", "volume", v.name, "error", err)
@@ -233,11 +242,11 @@ func (v *syncVolume) snapshotFor(ctx context.Context, q *volumepb.Request, why r
 		}
 	}
 	if !q.Stop {
-		return v.snapshot(ctx, why, 0)
+		return v.snapshot(ctx, why)
 	}
 
 	err = v.daemon.withMount(ctx, v.name, true, func(string) (err error) {
-		taken, err = v.snapshot(ctx, why, 0)
+		taken, err = v.snapshot(ctx, why)
 		return err
 	})
 	return taken, err

@@ -58,7 +58,8 @@ type progress struct {
 	opened          bool
 	sealed, retired bool
 	served          uint64
-	taken           time.Time // end of the last snapshot
+	taken           time.Time     // end of the last snapshot
+	duration        time.Duration // of that snapshot
 	failure         error
 	failures        int
 	slowFailures    int // those of the failures that exceeded the freeze limit
@@ -272,7 +273,8 @@ func (w *worker) own() error {
 	}
 
 	w.publish()
-	due := time.Since(w.taken) >= min(cmp.Or(w.ramp, time.Hour), interval(w.want))
+	round := w.dueRound(time.Now())
+	due := !round.IsZero() || time.Since(w.taken) >= min(cmp.Or(w.ramp, time.Hour), interval(w.want))
 	reason := ""
 	if exited := w.exited.Swap(false); !due && !w.requested() && w.failure == nil {
 		if !exited {
@@ -282,7 +284,21 @@ func (w *worker) own() error {
 	}
 
 	w.served = w.want.Request // also after a failure: the final snapshot of a move needs no freeze
-	return w.snapshot(w.ctx, w.freeze, replica.Purpose{Reason: reason})
+	return w.snapshot(w.ctx, w.freeze, replica.Purpose{Reason: reason, Round: round})
+}
+
+// dueRound returns the instant of the round that needs a snapshot now, or zero. As for synchronous volumes, rounds begin at the
+// multiples of the interval on the clock.
+func (w *worker) dueRound(now time.Time) time.Time {
+	every := interval(w.want)
+	round := now.Truncate(every)
+
+	// Slow snapshots must not follow each other without a break, because each pauses the workload.
+	hasRested := now.Sub(w.taken) >= w.duration
+	if now.Sub(w.began) < every || !w.taken.Before(round) || !hasRested {
+		return time.Time{}
+	}
+	return round
 }
 
 func (w *worker) freezeLimit() time.Duration {
@@ -295,6 +311,7 @@ func (w *worker) freeze(ctx context.Context) (context.Context, func() error, err
 }
 
 func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, why replica.Purpose) error {
+	began := time.Now()
 	w.users.beginCapture()
 	var capture *snapshot.Capture
 	err := w.replica.WithRoom(func() (err error) {
@@ -311,6 +328,7 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, why repl
 
 	if why.Reason != volumepb.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
 		w.taken = time.Now()
+		w.duration = w.taken.Sub(began)
 	}
 	w.ramp *= 2
 	if w.ramp >= interval(w.want) {
@@ -322,6 +340,7 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, why repl
 	}
 
 	w.captured = capture.Time
+	w.replica.ConfirmHead(capture.Time, why.Round)
 	head := w.replica.Head()
 	w.used = head.Used
 	w.update(func(s *volumepb.Status) {

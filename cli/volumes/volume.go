@@ -394,7 +394,21 @@ func (c *volumeClient) export(id string, stop bool, paths []string, to io.Writer
 	}
 
 	request.Snapshot = s.summary.Id
-	return c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
+	owner := c.Owner
+	err = c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
+	if err != nil && c.hasLeft(owner) {
+		return exit.WithLine(err, fmt.Sprintf("The volume moved or lost its host during the export. To export the same data, "+
+			"repeat the command with --snapshot %s.", s.ID))
+	}
+	return err
+}
+
+// hasLeft reports whether a cell that owned the volume is now down, or no longer the owner.
+func (c *volumeClient) hasLeft(owner string) bool {
+	if c.ctx.Err() != nil || c.refresh() != nil {
+		return false
+	}
+	return c.Owner != owner || slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == owner && !r.Reachable })
 }
 
 // refusedSnapshot is an error that the owner has reported, such as a full disk.

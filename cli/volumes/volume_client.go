@@ -299,6 +299,10 @@ type Snapshot struct {
 	Label  Label     `json:"label,omitzero"`
 	// Untrusted is set if damage to the volume may have left wrong data in it. It can then only be exported.
 	Untrusted bool `json:"untrusted,omitempty"`
+	// Round is the instant for which a scheduled snapshot was taken. The volumes of a project share it.
+	Round time.Time `json:"round,omitzero"`
+	// Until is the last time at which the volume is known to have equalled the snapshot.
+	Until time.Time `json:"until,omitzero"`
 
 	// The rest is set only for a synchronous volume.
 
@@ -308,10 +312,6 @@ type Snapshot struct {
 	Protected bool `json:"protected,omitempty"`
 	// FreesBytes is about the disk space that deleting only this snapshot would free on each host. It is absent if unknown.
 	FreesBytes *int64 `json:"frees_bytes,omitempty"`
-	// Round is the instant for which a scheduled snapshot was taken. The volumes of a project share it.
-	Round time.Time `json:"round,omitzero"`
-	// Until is the last time at which the volume is known to have equalled the snapshot.
-	Until time.Time `json:"until,omitzero"`
 
 	summary *volumepb.Summary
 }

@@ -77,7 +77,10 @@ func printVolumes(a *client.App, status *api.Status) error {
 		history, room := "-", "-"
 		if v.Replication == api.ReplicationSync {
 			atRisk = syncRisk(&v)
-			history, room = volumeSize(v.HistoryBytes), volumeSize(v.RoomBytes)
+			room = volumeSize(v.RoomBytes)
+		}
+		if v.HistoryBytes > 0 { // a new owner measures the history only when it mounts the volume
+			history = volumeSize(v.HistoryBytes)
 		}
 		if len(status.Conversions[groupOf(v.Name)]) > 0 && v.State == "ok" {
 			v.State = "converting" // one of the two volumes is not complete

@@ -42,6 +42,9 @@ const (
 	SyncReplicasMax  = 5
 	SyncSizeMinMiB   = 64
 	SyncSizeMaxMiB   = 2 << 20 // for all volumes of a group together
+	// SyncKeepMax limits keep=. A volume has space for 242 snapshots. That must suffice for keep= scheduled ones, as many manual
+	// ones, the longest history, and the snapshots of releases and restores.
+	SyncKeepMax = 64
 )
 
 // Round trips for which the commits of a synchronous volume wait.
@@ -81,6 +84,8 @@ func (s *Spec) checkReplication(l *problems) {
 				"replication sync", v.Name)
 		case v.FreezeMilliseconds != 0:
 			l.add("volume", i, "volume %s is synchronous, so a snapshot never pauses the workload; remove freeze=", v.Name)
+		case v.Keep > SyncKeepMax:
+			l.add("volume", i, "volume %s is synchronous, so keep= is at most %d; use history= to keep older snapshots", v.Name, SyncKeepMax)
 		case v.SizeMiB != 0 && (v.SizeMiB < SyncSizeMinMiB || v.SizeMiB > SyncSizeMaxMiB):
 			l.add("volume", i, "the size of volume %s is out of range, expected 64mb to 2048gb", v.Name)
 		}

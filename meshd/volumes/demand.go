@@ -166,7 +166,7 @@ func (c *Controller) mergeDemands(kind Kind) map[string]*Demand {
 	}
 
 	if kind == Synchronous {
-		shareIntervals(demands, func(key string) string { return c.specs[key].ProjectName(key) })
+		shareIntervals(demands, c.mergeDemands(Snapshot), func(key string) string { return c.specs[key].ProjectName(key) })
 	}
 	for _, d := range demands {
 		d.fillDefaults(kind)
@@ -175,11 +175,19 @@ func (c *Controller) mergeDemands(kind Kind) map[string]*Demand {
 	return demands
 }
 
-// shareIntervals gives each volume without an interval of its own the shortest one in its project, so that the project's rounds of
-// snapshots are complete. It never lengthens the default.
-func shareIntervals(demands map[string]*Demand, projectOf func(key string) string) {
+// shareIntervals gives each synchronous volume without an interval of its own the shortest one in its project, so that the project's
+// rounds of snapshots are complete. It never lengthens the default. Snapshot volumes keep their intervals, because each of their
+// snapshots pauses the workload.
+func shareIntervals(demands, snapshotVolumes map[string]*Demand, projectOf func(key string) string) {
 	shortest := map[string]uint32{}
-	for _, d := range demands {
+	all := slices.Collect(maps.Values(demands))
+	for _, d := range snapshotVolumes {
+		if !d.OnlyHostDirectories() {
+			all = append(all, d)
+		}
+	}
+
+	for _, d := range all {
 		if project := projectOf(d.Keys[0]); d.EverySeconds != 0 {
 			shortest[project] = min(d.EverySeconds, cmp.Or(shortest[project], workload.SyncEveryDefault))
 		}

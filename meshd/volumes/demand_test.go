@@ -9,6 +9,7 @@ func TestAProjectsVolumesShareTheirInterval(t *testing.T) {
 	}{
 		"db": {"shop", 60, 60}, "uploads": {"shop", 0, 60}, "cache": {"shop", 3600, 3600},
 		"logs": {"blog", 3600, 3600}, "posts": {"blog", 0, 300},
+		"pages": {"wiki", 0, 60},
 	}
 
 	demands := map[string]*Demand{}
@@ -16,7 +17,8 @@ func TestAProjectsVolumesShareTheirInterval(t *testing.T) {
 		demands[name] = &Demand{Keys: []string{name}, Settings: Settings{EverySeconds: test.set}}
 	}
 
-	shareIntervals(demands, func(key string) string { return tests[key].project })
+	snapshotVolume := &Demand{Keys: []string{"pages"}, Settings: Settings{EverySeconds: 60, Limits: map[string]uint64{"media": 0}}}
+	shareIntervals(demands, map[string]*Demand{"media": snapshotVolume}, func(key string) string { return tests[key].project })
 	for name, test := range tests {
 		if got := demands[name].EverySeconds; got != test.want {
 			t.Errorf("%s is snapshotted every %d s, want %d", name, got, test.want)

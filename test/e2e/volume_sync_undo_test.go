@@ -149,6 +149,11 @@ func TestAFailureAtAnyStepOfARollbackLeavesTheOldDataOrTheNew(t *testing.T) {
 		f.served(f.Running(), "ok")
 		hasBegun := strings.Count(fmt.Sprint(f.snapshots()), "before restore") > undos
 		t.Logf("the rollback had begun: %t", hasBegun)
+		history := fmt.Sprint(f.snapshots())
+		if result := strings.Index(history, "after restore"); hasBegun && (result < 0 || result > strings.Index(history, "before restore")) {
+			t.Errorf("the history ends with the replaced data: %s", history)
+		}
+
 		f.expectCount(1)
 		f.inVolume(fmt.Sprintf("cksum table | cmp - sum; if %t; then test ! -e later; else test -e later; fi", hasBegun))
 		f.volume(0, "fsck")

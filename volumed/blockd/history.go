@@ -108,7 +108,7 @@ func (h *history) start(config undo.Config) {
 	// A rollback may need the space of deleted snapshots, and leaves more to free.
 	h.workers.Go(h.maintain)
 	signal(h.garbage)
-	h.insist(h.settle)
+	h.insist(func() error { return h.settle(h.finishInherited) })
 }
 
 // insist repeats a step until it succeeds or the mount ends, and shows its error in the volume's status meanwhile.
@@ -149,7 +149,10 @@ func (h *history) open(config undo.Config) error {
 		slog.Warn("the record of discarded space was rebuilt, so zeroed data may have reappeared", "volume", v.group)
 	}
 
-	v.do(func() { h.log = log })
+	v.do(func() {
+		h.log = log
+		h.inheritSnapshot()
+	})
 	return nil
 }
 

@@ -24,6 +24,7 @@ type soleOwner struct {
 	directory string
 	isFull    atomic.Bool
 	stop      func()
+	idle      idleSnapshot // for the next start
 }
 
 func newSoleOwner(t *testing.T) *soleOwner {
@@ -52,7 +53,7 @@ func (o *soleOwner) Measure(int64, bool) replica.DiskSpace {
 func (o *soleOwner) start(id uint64) {
 	d := &Daemon{}
 	d.policy.Store(&Policy{Delete: true})
-	v := &volume{daemon: d, directory: o.directory}
+	v := &volume{daemon: d, directory: o.directory, mounts: mountHistory{idle: o.idle}}
 	v.changed.L = &v.mutex
 	d.volumes = map[string]*volume{"": v}
 

@@ -29,6 +29,8 @@ const (
 
 // mountHistory is what a volume remembers between mounts.
 type mountHistory struct {
+	idle idleSnapshot // of the last mount; may be zero
+
 	requested time.Time // when mountd was last asked for a holder
 	problem   error
 	successor uint64 // the replica that takes over when blockd exits; set if mountd has released the last mount
@@ -161,6 +163,7 @@ func (m *mount) end() {
 	if v.replica != nil {
 		v.replica.Detach()
 	}
+	v.mounts.idle = m.idleSnapshot()
 	v.mount = nil
 	close(m.orders)
 	signal(v.wake)

@@ -75,15 +75,23 @@ func (r restorer) rollBack(target uint64, u holder.Undo) error {
 		return err
 	}
 
+	intent := undo.Intent{Target: target, Result: resultOf(u)}
 	return r.changeIntent(func() error {
 		switch {
 		case u.Discard:
-			return r.log.BeginRollback(undo.Intent{Target: target}, nil)
+			return r.log.BeginRollback(intent, nil)
 		case u.Snapshot != nil:
-			return r.log.BeginRollback(undo.Intent{Target: target}, new(newSnapshot(*u.Snapshot)))
+			return r.log.BeginRollback(intent, new(newSnapshot(*u.Snapshot)))
 		}
-		return r.log.Revert(target)
+		return r.log.Revert(intent)
 	})
+}
+
+func resultOf(u holder.Undo) *undo.Snapshot {
+	if u.Result == nil {
+		return nil
+	}
+	return new(newSnapshot(*u.Result))
 }
 
 // changeIntent records an intent, and returns once the device can be used under it.
@@ -102,7 +110,7 @@ func (r restorer) changeIntent(record func() error) error {
 	r.prepared.Store(nil)
 	r.mount.volume.do(func() { r.taken = takenSnapshot{} })
 	signal(r.garbage)
-	return r.withSpace(r.settle)
+	return r.withSpace(func() error { return r.settle(r.finishIntent) })
 }
 
 func (r restorer) beginImport(size int64, u holder.Undo) error {
@@ -171,13 +179,13 @@ func (r restorer) zero(part holder.Range) error {
 	return r.mount.Zero(part.Offset, min(part.Length, size-part.Offset))
 }
 
-func (r restorer) commit() error {
+func (r restorer) commit(u holder.Undo) error {
 	if r.mount.id() != r.mountID {
 		return errAborted
 	}
 
 	target := r.log.State().Intent.Target
-	if err := r.log.CommitImport(r.mountID); err != nil {
+	if err := r.log.CommitImport(r.mountID, resultOf(u)); err != nil {
 		return err
 	}
 
@@ -201,12 +209,12 @@ func (r restorer) abandon() error {
 
 // dropTemporary deletes the target of a finished import if beginImport has taken it only in case of an interruption. Unlike any
 // other snapshot, such a one does not describe a file system.
-func (r restorer) dropTemporary(target uint64) {
-	defer signal(r.garbage)
+func (h *history) dropTemporary(target uint64) {
+	defer signal(h.garbage)
 
-	if s, exists := r.newest(); exists && s.ID == target && s.Reason == volumepb.ReasonScheduled && s.Bytes == 0 {
-		if err := r.log.Delete(target); err != nil {
-			ratelog.Warn("cannot delete the temporary snapshot of an import, so it stays until it expires", "volume", r.mount.volume.group, "error", err)
+	if s, exists := h.newest(); exists && s.ID == target && s.Reason == volumepb.ReasonScheduled && s.Bytes == 0 {
+		if err := h.log.Delete(target); err != nil {
+			ratelog.Warn("cannot delete the temporary snapshot of an import, so it stays until it expires", "volume", h.mount.volume.group, "error", err)
 		}
 	}
 }
@@ -217,18 +225,18 @@ func (h *history) revertImport() error {
 	if target == 0 {
 		return errIncomplete
 	}
-	if err := h.log.Revert(target); err != nil {
+	if err := h.log.Revert(undo.Intent{Target: target}); err != nil {
 		return fmt.Errorf("undo an interrupted import: %w", err)
 	}
 	return nil
 }
 
-// settle carries out the intent, if there is one, and then lets the mount use the device.
-func (h *history) settle() error {
+// settle lets finish carry out the intent, if there is one, and then lets the mount use the device.
+func (h *history) settle(finish func() error) error {
 	h.rollback.Lock()
 	defer h.rollback.Unlock()
 
-	err := h.finishIntent()
+	err := finish()
 	isStuck := err != nil && !endsMount(err) && !errors.Is(err, undo.ErrNoSpace)
 
 	v := h.mount.volume
@@ -241,6 +249,30 @@ func (h *history) settle() error {
 	})
 	signal(v.wake)
 	return err
+}
+
+// finishInherited completes the restore of an earlier owner or process, including the snapshot of its result. Without that snapshot,
+// the replaced data would pass for the state of the time after the restore.
+func (h *history) finishInherited() error {
+	intent := h.log.State().Intent
+	if err := h.finishIntent(); err != nil {
+		return err
+	}
+	if intent.IsImport && !h.log.State().Intent.IsImport {
+		h.dropTemporary(intent.Target)
+	}
+
+	owed := h.log.State().Owed
+	if owed == nil {
+		return nil
+	}
+	defer h.giveUpSpace()
+
+	// A full disk must not keep the volume from being mounted.
+	if _, err := h.take(describeSnapshot(*owed)); err != nil {
+		slog.Warn("the restored data has no snapshot yet", "volume", h.mount.volume.group, "error", err)
+	}
+	return nil
 }
 
 func (h *history) finishIntent() error {

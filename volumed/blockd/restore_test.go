@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/blockd/undo"
 	"colloid.net/volumed/holder"
 )
 
@@ -95,8 +96,11 @@ func TestAnImportLastsOnlyIfItsMountCommitsIt(t *testing.T) {
 	o.expectExport(0, "ab-")
 	o.start(2)
 	o.expect(o.Read, "ab-")
-	if o.session().Commit() == nil {
+	if o.session().Commit(nil) == nil {
 		t.Error("committed an import that was rolled back")
+	}
+	if left := o.list(); len(left) > 0 {
+		t.Errorf("the import has left %+v", left)
 	}
 
 	s := o.detach()
@@ -108,7 +112,7 @@ func TestAnImportLastsOnlyIfItsMountCommitsIt(t *testing.T) {
 	mustSucceed(t, s.BeginImport(16*extentSize, withUndo))
 	_, err := s.WriteAt(bytes.Repeat([]byte("n"), 9*extentSize), extentSize)
 	mustSucceed(t, err)
-	mustSucceed(t, s.Commit())
+	mustSucceed(t, s.Commit(nil))
 	o.restart(3)
 	o.expect(o.Read, "annnnnnnnn-")
 }
@@ -184,5 +188,78 @@ func TestALocalReadNoticesThatTheVolumeHasChanged(t *testing.T) {
 	o.fill("b")
 	if err := device.Read(make([]byte, 512), 0); !errors.Is(err, errChanged) {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestTheNextMountSnapshotsTheResultOfAnInterruptedRestore(t *testing.T) {
+	result := holder.Snapshot{Reason: volumepb.ReasonAfterRestore, Label: "7"}
+	for name, restore := range map[string]func(o *soleOwner, target uint64) error{
+		"a rollback has begun": func(o *soleOwner, target uint64) error {
+			return o.history.log.Revert(undo.Intent{Target: target, Result: new(newSnapshot(result))})
+		},
+		"a rollback has ended": func(o *soleOwner, target uint64) error {
+			return o.detach().RollBack(target, holder.Undo{Result: &result})
+		},
+		"an import has ended": func(o *soleOwner, _ uint64) error {
+			mustSucceed(o.t, o.detach().BeginImport(0, holder.Undo{Discard: true}))
+			o.fill("a")
+			return o.session().Commit(&result)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newSoleOwner(t)
+			o.fill("a")
+			target := o.takeFor(volumepb.ReasonManual)
+			o.fill("b")
+			mustSucceed(t, restore(o, target))
+
+			for _, mount := range []uint64{2, 3} {
+				o.restart(mount)
+				o.fill("c")
+			}
+
+			all := o.list()
+			if len(all) != 2 || all[1].Reason != result.Reason || all[1].Label != result.Label {
+				t.Fatalf("the snapshots are %+v", all)
+			}
+
+			o.stop()
+			o.expectExport(all[1].ID, "a")
+		})
+	}
+}
+
+func TestOnlyUnusedMountsInARowShareASnapshot(t *testing.T) {
+	for name, test := range map[string]struct{ wasUsed, wasElsewhere, isUsed bool }{
+		"unused": {}, "used before": {wasUsed: true}, "mounted elsewhere": {wasElsewhere: true}, "used now": {isUsed: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newSoleOwner(t)
+			o.fill("a")
+			first := o.take()
+			o.volume.do(func() {
+				o.report.EndedUnused = !test.wasUsed
+				o.idle = o.idleSnapshot()
+			})
+
+			if test.wasElsewhere {
+				o.restart(2)
+				o.fill("b")
+			}
+			o.restart(3)
+			o.fill("c")
+
+			wanted := holder.Snapshot{UnusedMount: 3}
+			if test.isUsed {
+				wanted.UnusedMount = 0
+			}
+			taken, err := o.session().Take(wanted)
+			mustSucceed(t, err)
+			if isShared := taken.ID == first; isShared != (name == "unused") {
+				t.Errorf("the earlier snapshot is returned: %t", isShared)
+			}
+		})
 	}
 }

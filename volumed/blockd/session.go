@@ -136,7 +136,7 @@ func (s *session) executeAsOwner(call holder.Call, input []byte) (result holder.
 	case holder.MethodZero:
 		err = r.zero(call.Range)
 	case holder.MethodCommit:
-		err = r.commit()
+		err = r.commit(call.Undo)
 	case holder.MethodAbandon:
 		err = r.abandon()
 	default:

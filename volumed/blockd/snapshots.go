@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -18,6 +19,29 @@ var errNoReplica = errors.New("this host has no working replica of the volume")
 
 // takenSnapshot is the last snapshot that a history has taken, and the value of mount.changes before that.
 type takenSnapshot struct{ id, changes uint64 }
+
+// idleSnapshot has the files that a volume had at the end of a mount, when its undo log was in some epoch.
+//
+// The volume of a stopped workload is mounted for each backup. That changes a few blocks but no file, and so needs no new snapshot.
+type idleSnapshot struct{ id, epoch uint64 }
+
+// idleSnapshot returns zero unless the holder has confirmed, after unmounting, that nothing could write files. The caller holds
+// the mutex.
+func (m *mount) idleSnapshot() idleSnapshot {
+	h := m.history
+	if !m.report.EndedUnused || h == nil || h.log == nil {
+		return idleSnapshot{}
+	}
+	return idleSnapshot{h.taken.id, h.log.State().Epoch}
+}
+
+// inheritSnapshot continues from the idle snapshot of the previous mount. A mount on another host in between would have begun an
+// epoch too. The caller holds the mutex.
+func (h *history) inheritSnapshot() {
+	if idle := h.mount.volume.mounts.idle; h.log.State().Epoch == idle.epoch+1 {
+		h.taken = takenSnapshot{id: idle.id, changes: math.MaxUint64}
+	}
+}
 
 // openHistory returns the undo log beneath the volume's mount, if that has a file system.
 func (v *volume) openHistory() (*history, error) {
@@ -88,12 +112,14 @@ func (h *history) take(wanted holder.Snapshot) (holder.Snapshot, error) {
 	v := h.mount.volume
 	v.do(func() { last, changes = h.taken, h.mount.changes })
 
+	mountID := h.mount.id()
 	isPlain := wanted.Reason == volumepb.ReasonScheduled && wanted.Label == ""
 	isUnique := wanted.Label != "" && !volumepb.IsAutomatic(wanted.Reason)
 	snapshots := h.log.State().Snapshots
 	existing := slices.IndexFunc(snapshots, func(s undo.Snapshot) bool {
 		if isPlain {
-			return last == takenSnapshot{s.ID, changes} && !s.IsUntrusted
+			hasSameFiles := last.changes == changes || wanted.UnusedMount == mountID
+			return s.ID == last.id && hasSameFiles && !s.IsUntrusted
 		}
 		hasSamePurpose := s.Label == wanted.Label && s.Reason == wanted.Reason
 		return isUnique && hasSamePurpose && !s.IsUntrusted

@@ -53,9 +53,11 @@ const CheckOutputMax = 128 << 10
 
 // Grant answers a Request. Unless it has an error, it carries the descriptor that the action asks for.
 type Grant struct {
-	Error *Error `json:",omitzero"`
-	Mount uint64 // see Report
-	Clean bool   // the file system is consistent
+	// IsUnused is set if neither a workload nor a Request has been able to write files since the volume was mounted.
+	IsUnused bool
+	Error    *Error `json:",omitzero"`
+	Mount    uint64 // see Report
+	Clean    bool   // the file system is consistent
 	// Withheld is the number of blocks that the volume may not use, because of its hosts or its quota.
 	Withheld uint64
 	// IsUntrusted is set for the view of a snapshot that may have wrong data.

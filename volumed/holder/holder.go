@@ -48,6 +48,7 @@ type Report struct {
 	Reserved    bool  // a Request needs the workloads to be stopped
 	Detached    bool  // no kernel has the file system mounted, and none will before a Request asks for that
 	Released    bool  // mountd is stopping, and has told the holder to unmount
+	EndedUnused bool  // the file system is unmounted for good, and neither a workload nor a Request could write files to it
 	Reconnected bool  // an earlier blockd has served this mount
 	Size        int64 // the size of device that the file system has been fitted to, in bytes
 	Used        int64

@@ -39,6 +39,8 @@ type Snapshot struct {
 	Until time.Time `json:",omitzero"`
 	// Bytes and Files describe the contents of the file system.
 	Bytes, Files uint64
+	// UnusedMount is only for Take. It is the ID of the mount if no file can have changed since that mount began, and otherwise 0.
+	UnusedMount uint64 `json:",omitzero"`
 
 	IsUntrusted   bool `json:",omitzero"` // it may have wrong data
 	MayLackBlocks bool `json:",omitzero"` // reading it may fail
@@ -87,6 +89,9 @@ type Undo struct {
 	// Discard does without the space for the old data. A rollback then deletes the snapshots after its target, and an import
 	// that is interrupted cannot be rolled back.
 	Discard bool `json:",omitzero"`
+	// Result describes the snapshot that the caller is going to take of the new data. If the caller is interrupted, the next
+	// mount takes it. It may be nil.
+	Result *Snapshot `json:",omitzero"`
 }
 
 // Method names a method of Session.
@@ -362,8 +367,8 @@ func (s *Session) Zero(offset, length int64) error {
 }
 
 // Commit makes the writes since BeginImport final and durable.
-func (s *Session) Commit() error {
-	_, err := s.call(Call{Method: MethodCommit})
+func (s *Session) Commit(result *Snapshot) error {
+	_, err := s.call(Call{Method: MethodCommit, Undo: Undo{Result: result}})
 	return err
 }
 

@@ -158,7 +158,7 @@ func (a *access) sync() error {
 }
 
 func (a *access) grantVolume(c client) error {
-	return c.grantRoot(a.directory, holder.Grant{Withheld: a.withheld.Load(), Mount: a.mount})
+	return c.grantRoot(a.directory, holder.Grant{Withheld: a.withheld.Load(), Mount: a.mount, IsUnused: a.users.neverUsed()})
 }
 
 func (a *access) provideSync(c client) error {

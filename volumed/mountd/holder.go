@@ -149,6 +149,10 @@ func hold(directory string, h holding) error {
 
 	_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // not mounted after a clean unmount
 	if err == errUnmounted {
+		if !k.isView() && k.users.neverUsed() {
+			k.report.EndedUnused = true
+			k.send()
+		}
 		return nil
 	}
 

@@ -22,6 +22,7 @@ type users struct {
 	order    fence.Order
 	admit    bool
 	reserved bool // volumed has the volume, or waits for the workloads to stop
+	wasUsed  bool // the mount has had a user or a reservation
 	shims    map[fence.Conn]user
 }
 
@@ -72,6 +73,12 @@ func (u *users) unused() bool {
 	return len(u.shims) == 0 && !u.reserved
 }
 
+func (u *users) neverUsed() bool {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	return !u.wasUsed
+}
+
 // areStranded reports whether the mount has users, but no workload that could continue. A killed process that waits for the
 // mount cannot die, and runnerd cannot end a flush. Either would hold up a shutdown.
 func (u *users) areStranded() bool {
@@ -119,6 +126,7 @@ func (u *users) reserve() bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
 	u.reserved = u.admit
+	u.wasUsed = true
 	notify(u.changed)
 	return u.reserved
 }
@@ -128,6 +136,7 @@ func (u *users) exclude() {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
 	u.reserved = true
+	u.wasUsed = true
 	notify(u.changed)
 }
 
@@ -161,6 +170,7 @@ func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) b
 	}
 	if admitted {
 		u.shims[conn] = user{attach.PID, wake}
+		u.wasUsed = true
 	}
 
 	return admitted

@@ -14,7 +14,7 @@ import (
 )
 
 func endOf(release uint32, isGood bool) Purpose {
-	return Purpose{volumepb.ReasonBeforeRelease, &volumepb.Label{Id: fmt.Sprint(release + 1), Release: release, Good: isGood}}
+	return Purpose{Reason: volumepb.ReasonBeforeRelease, Label: &volumepb.Label{Id: fmt.Sprint(release + 1), Release: release, Good: isGood}}
 }
 
 func releasesIn(r *Replica) (releases []uint32) {

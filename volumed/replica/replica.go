@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -71,6 +72,7 @@ type Replica struct {
 	successor *snapshot.Snapshot   // the owner's head when this replica retired; only its header is here
 	pins      map[cas.Hash]int
 	pinned    map[cas.Hash]*snapshot.Snapshot // those of pins that only a bookmark has kept
+	validity  map[cas.Hash]validity           // of the snapshots that this process has taken or confirmed
 	notes     []*volumepb.Note
 	deleted   tombstones // by an operator
 	evicted   tombstones // for lack of space
@@ -80,6 +82,7 @@ type Replica struct {
 func Open(directory string) (_ *Replica, err error) {
 	r := &Replica{directory: directory, writer: rand.Uint64(), pins: map[cas.Hash]int{}}
 	r.pinned = map[cas.Hash]*snapshot.Snapshot{}
+	r.validity = map[cas.Hash]validity{}
 
 	// Host processes reach their volumes through this directory.
 	if err := os.MkdirAll(directory, 0o711); err != nil {
@@ -216,6 +219,26 @@ func (r *Replica) Head() *snapshot.Snapshot {
 		return nil
 	}
 	return r.snapshots[0]
+}
+
+// validity has the fields Round and Until of a volumepb.Summary. It is not stored, so that an idle volume writes nothing. A restore
+// that lacks it compares the times of the snapshots.
+type validity struct{ round, until int64 }
+
+// ConfirmHead records that the live directory equalled the head at an instant. round is zero outside the schedule.
+func (r *Replica) ConfirmHead(instant, round time.Time) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+
+	head := r.snapshots[0]
+	v := r.validity[head.ID]
+	v.until = instant.UnixNano()
+	if !round.IsZero() && head.Time >= round.UnixNano() {
+		v.round = round.Unix()
+	}
+
+	r.validity[head.ID] = v
+	maps.DeleteFunc(r.validity, func(id cas.Hash, _ validity) bool { return r.find(id) == nil })
 }
 
 // Pin returns a snapshot and protects it from deletion until release is called.
@@ -450,6 +473,7 @@ func (r *Replica) Replace(ctx context.Context, tree, undoReason string, label *v
 type Purpose struct {
 	Reason string
 	Label  *volumepb.Label // may be nil
+	Round  time.Time       // the instant for which a scheduled snapshot is taken, or zero
 }
 
 // Snapshot captures the live directory. It adds no automatic snapshot if nothing has changed.

@@ -46,6 +46,7 @@ func (r *Replica) History() *volumepb.Reply {
 	for _, s := range r.snapshots {
 		summary := s.Summary()
 		summary.Branch = r.tip(s)
+		summary.Round, summary.Until = r.validity[s.ID].round, r.validity[s.ID].until
 		if summary.Branch || !r.diverged(s) {
 			history.Snapshots = append(history.Snapshots, summary)
 		}

@@ -110,3 +110,18 @@ func TestAlarmsNameTheSnapshotsConcerned(t *testing.T) {
 		}
 	}
 }
+
+func TestAVolumeKeepsItsSizeUntilANewOwnerHasMountedIt(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	former := c.status(2, 1, 1, 2, 3)
+	former.Used = 200 << 20
+	c.report(2, former)
+	c.wait(time.Second)
+
+	var status api.Status
+	c.parent.Status(&status)
+	if got := status.Volumes[0].Bytes; got != 200<<20 {
+		t.Errorf("the volume has %d bytes", got)
+	}
+}

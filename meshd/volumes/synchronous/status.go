@@ -117,12 +117,21 @@ func (g *group) couldLead(m *blockpb.Member) bool {
 
 func (g *group) hasMajority() bool { return g.countVotersUp() > countVoters(g.members())/2 }
 
+// usedEarlier returns the most bytes that any former owner has seen in use. A new owner learns the size only once it has mounted
+// the volume. Until then the volume must not pass for an empty one, of which a release takes no snapshot.
+func (g *group) usedEarlier() (bytes int64) {
+	for _, report := range g.reports {
+		bytes = max(bytes, report.GetStatus().GetUsed())
+	}
+	return bytes
+}
+
 // describe returns the group's status and adds its alarms.
 func (r reporter) describe() api.VolumeStatus {
 	owner, report := r.owner()
 	s := report.GetStatus()
 	v := api.VolumeStatus{Name: r.name, Replication: api.ReplicationSync, Workloads: []string{}, Replicas: []api.VolumeReplica{},
-		Epoch: r.epoch(), Failover: "quorum", Bytes: uint64(s.GetUsed()), Capacity: uint64(s.GetSize()),
+		Epoch: r.epoch(), Failover: "quorum", Bytes: uint64(cmp.Or(s.GetUsed(), r.usedEarlier())), Capacity: uint64(s.GetSize()),
 		Serving: s.GetServing() && r.available(owner), Factor: len(r.members())}
 
 	v.Committed.Epoch = v.Epoch

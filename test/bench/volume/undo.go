@@ -90,7 +90,7 @@ func (b *bench) startRecyclingPostgres() {
 		max(30, snapshotInterval.Seconds()))
 
 	check(cluster.WaitSyncCells(b.ctx, b.Cells))
-	b.apply("stateful db { %s; replication sync; volume data /data size=4gb keep=255 every=1h }",
+	b.apply("stateful db { %s; replication sync; volume data /data size=4gb keep=64 every=1h }",
 		postgresProcess(5432, initDatabase, options))
 	b.awaitPostgres(5432, "create table if not exists t (n int)")
 	b.shell("%s -i -s %d -q 2>/dev/null", client("pgbench", b.owner, 5432), *scale)

@@ -198,6 +198,7 @@ func runTrials(t *testing.T, covers []string, faults ...func(*trial)) {
 	for seed := *firstSeed; seed < *firstSeed+uint64(seeds); seed++ {
 		trial := newTrial(seed, counts)
 		trial.checksPrefixes = seed%10 == 1
+		trial.workload.HasImports = slices.Contains(covers, "committed imports")
 		if err := trial.run(faults); err != nil {
 			t.Fatalf("-seed %d: %v", seed, err)
 		}
@@ -215,6 +216,10 @@ func TestEveryPrefixIsValid(t *testing.T) { runTrials(t, []string{"resumed rollb
 
 func TestEveryPrefixIsValidOnAFullDisk(t *testing.T) {
 	runTrials(t, []string{"refusals for lack of space"}, (*trial).fillDisk, (*trial).fillDisk)
+}
+
+func TestEveryPrefixOfAnImportIsValid(t *testing.T) {
+	runTrials(t, []string{"committed imports", "reverted imports"}, (*trial).fillDisk)
 }
 
 func TestOnlySnapshotsFromAfterARescueAreTrusted(t *testing.T) {

@@ -25,6 +25,8 @@ type root struct {
 	Snapshots []entry `json:",omitempty"` // oldest first
 	Intent    Intent  `json:",omitzero"`
 	Loss      Loss    `json:",omitzero"`
+
+	Owed *Snapshot `json:",omitzero"` // see State
 }
 
 // entry is a snapshot in the root.

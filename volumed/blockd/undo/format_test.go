@@ -67,7 +67,7 @@ func FuzzDecodeHeader(f *testing.F) {
 
 func TestTheLargestRootFitsItsExtent(t *testing.T) {
 	const unsigned, signed = math.MaxUint64, math.MinInt64
-	r := root{Epoch: epochMax, Rescue: unsigned, Intent: Intent{unsigned, true, unsigned}, Loss: Loss{signed, unsigned}}
+	r := root{Epoch: epochMax, Rescue: unsigned, Intent: Intent{unsigned, true, unsigned, nil}, Loss: Loss{signed, unsigned}}
 	for slot := range fuzzLayout.SnapshotsMax {
 		s := Snapshot{
 			ID: unsigned, Time: signed, Reason: `"`, Label: strings.Repeat(`"`, LabelMax-1), Release: math.MaxUint32, IsGood: true,
@@ -75,6 +75,7 @@ func TestTheLargestRootFitsItsExtent(t *testing.T) {
 			Size: 2 << 40, Until: signed, IsUntrusted: true, MayLackBlocks: true,
 		}
 		r.Snapshots = append(r.Snapshots, entry{Snapshot: s, Epoch: epochMax, Slot: slot, Waived: signed})
+		r.Intent.Result, r.Owed = &s, &s
 	}
 
 	if size := int64(len(r.encode())); size > fuzzLayout.ExtentSize {

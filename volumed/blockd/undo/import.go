@@ -44,23 +44,24 @@ func (l *Log) BeginImport(mount uint64, undo *Snapshot) error {
 	})
 }
 
-// CommitImport makes the writes of a mount's import final and durable.
-func (l *Log) CommitImport(mount uint64) error {
+// CommitImport makes the writes of a mount's import final and durable. result becomes State.Owed, and may be nil.
+func (l *Log) CommitImport(mount uint64, result *Snapshot) error {
 	return l.update(func(next *root) error {
 		if !next.Intent.IsImport || next.Intent.Mount != mount {
 			return errors.New("the import has been interrupted")
 		}
 
 		next.Intent = Intent{}
+		next.Owed = result
 		return nil
 	})
 }
 
 // Revert is like BeginRollback, but neither takes nor deletes a snapshot. It suits data that is already saved, or is not worth saving.
-func (l *Log) Revert(target uint64) error {
+func (l *Log) Revert(intent Intent) error {
 	return l.update(func(next *root) error {
-		next.Intent = Intent{Target: target}
-		_, err := next.findTrusted(target)
+		next.Intent = intent
+		_, err := next.findTrusted(intent.Target)
 		return err
 	})
 }

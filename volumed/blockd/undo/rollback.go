@@ -15,6 +15,8 @@ type Intent struct {
 	// IsImport is set from BeginImport until CommitImport. Mount then identifies the mount that is writing the new data.
 	IsImport bool   `json:",omitzero"`
 	Mount    uint64 `json:",omitzero"`
+	// Result becomes State.Owed when a rollback ends. It may be nil.
+	Result *Snapshot `json:",omitzero"`
 }
 
 // IsPending reports whether there is a rollback to finish.
@@ -184,6 +186,7 @@ func (l *Log) FinishRollback() error {
 		// Blocks may have changed without a record in this epoch, which voids the old content that a waiting write has read.
 		next.Epoch++
 		next.Intent = Intent{}
+		next.Owed = intent.Result
 		return nil
 	})
 }

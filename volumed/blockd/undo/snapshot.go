@@ -60,6 +60,10 @@ type State struct {
 	Snapshots []Snapshot // oldest first
 	Intent    Intent
 	Loss      Loss
+	// Owed describes the snapshot that is to be taken of the result of a rollback or an import. The next snapshot resets it to nil.
+	Owed *Snapshot
+	// Epoch increases by one with each Open, and with some other changes.
+	Epoch uint64
 }
 
 // Loss records that snapshots were given up on which an operator may rely. The Log only stores it.
@@ -71,7 +75,7 @@ type Loss struct {
 // State never waits for the device. The result is durable only after the device's next flush.
 func (l *Log) State() State {
 	current := l.currentRoot()
-	state := State{Intent: current.Intent, Loss: current.Loss}
+	state := State{Intent: current.Intent, Loss: current.Loss, Owed: current.Owed, Epoch: current.Epoch}
 	for _, e := range current.Snapshots {
 		state.Snapshots = append(state.Snapshots, e.describe())
 	}
@@ -115,6 +119,7 @@ func (l *Log) addSnapshot(next *root, s Snapshot) (err error) {
 
 	next.Epoch++
 	next.Snapshots = append(next.Snapshots, entry{Snapshot: s, Epoch: next.Epoch, Slot: slot, used: l.used.clone()})
+	next.Owed = nil
 	return nil
 }
 

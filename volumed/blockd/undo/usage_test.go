@@ -111,7 +111,7 @@ func TestAnImportReplacesARollbackThatCannotFinish(t *testing.T) {
 
 	v.must(v.BeginImport(7, &undo.Snapshot{ID: 3}))
 	v.fill('c', 0, 2*extent)
-	v.must(v.CommitImport(7))
+	v.must(v.CommitImport(7, nil))
 	v.reopen()
 	v.expect(v.Read, 'c', 0, 2*extent)
 	v.expect(v.reader(2).Read, 'b', 0, 2*extent)

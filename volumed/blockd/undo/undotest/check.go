@@ -218,6 +218,7 @@ func (w *Workload) CheckCopy(device undo.Device) {
 		return
 	}
 
+	w.revertImport(log)
 	if w.succeeded("finish a rollback", log.FinishRollback()) {
 		w.checkData(log, w.current)
 	}

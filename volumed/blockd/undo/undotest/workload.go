@@ -22,6 +22,8 @@ type Workload struct {
 	HasDamage bool
 	// HasLostCopies also excuses the results of losing both copies of the root or of a part of the used bitmap.
 	HasLostCopies bool
+	// HasImports adds imports, which are committed or abandoned.
+	HasImports bool
 
 	layout  undo.Layout
 	start   int64
@@ -133,6 +135,7 @@ func (w *Workload) run() {
 		w.counts["resumed rollbacks"]++
 	}
 
+	w.revertImport(w.log)
 	w.finishRollback()
 	found := w.checkData(w.log, w.current)
 	w.succeeded("flush", w.device.Flush())
@@ -153,7 +156,7 @@ func (w *Workload) run() {
 	w.loop(150, w.collect)
 	w.loop(50, w.compare)
 	w.loop(50, w.compare)
-	w.loop(400, w.rollBack)
+	w.loop(400, w.replace)
 	if w.HasDamage {
 		w.loop(600, w.cure)
 	}
@@ -235,6 +238,11 @@ func (w *Workload) change(first, count int, s stamp) {
 		}
 	}
 
+	w.write(first, count, s)
+	w.current[first:].settle(slices.Repeat([]stamp{s}, count))
+}
+
+func (w *Workload) write(first, count int, s stamp) {
 	data := bytes.Repeat(binary.LittleEndian.AppendUint64(nil, uint64(s)), count*sectorSize/8)
 	err := w.withSpace(func() error {
 		if s == 0 {
@@ -247,7 +255,6 @@ func (w *Workload) change(first, count int, s stamp) {
 	}
 
 	w.counts["writes"]++
-	w.current[first:].settle(slices.Repeat([]stamp{s}, count))
 }
 
 // withSpace repeats an operation while the disk is full, and sometimes gives up a snapshot for it.
@@ -350,6 +357,61 @@ func (w *Workload) compare() {
 	inA := w.checkSnapshot(w.log, a, 1+w.random.IntN(w.sectors))
 	inB := w.checkSnapshot(w.log, b, 1+w.random.IntN(3))
 	w.checkDifference(w.log, a, b, inA, inB)
+}
+
+func (w *Workload) replace() {
+	if w.HasImports && w.random.IntN(2) == 0 {
+		w.importData()
+	} else {
+		w.rollBack()
+	}
+}
+
+// importData overwrites the data in place. Until the commit begins, a crash must bring back all the old data.
+func (w *Workload) importData() {
+	const mount = 1
+
+	w.isRollingBack = true
+	defer func() { w.isRollingBack = false }()
+	w.await(func() bool { return w.users == 0 })
+
+	if !w.addSnapshot(func(s undo.Snapshot) error { return w.log.BeginImport(mount, &s) }) {
+		return
+	}
+	*w.durable = w.current.clone()
+
+	imported := w.current.clone()
+	for range 1 + w.random.IntN(5) {
+		first := w.random.IntN(w.sectors)
+		count := 1 + w.random.IntN(w.sectors-first)
+		w.last++
+		s := stamp(w.last * w.random.Uint64N(2))
+		if s != 0 {
+			count = min(count, int(w.layout.ExtentSize/sectorSize))
+		}
+
+		w.write(first, count, s)
+		imported[first:].settle(slices.Repeat([]stamp{s}, count))
+	}
+
+	if w.random.IntN(3) == 0 {
+		w.revertImport(w.log)
+		w.finishRollback()
+	} else {
+		w.target = imported
+		w.succeeded("commit an import", w.log.CommitImport(mount, nil))
+		w.current, *w.durable, w.target = imported, imported.clone(), nil
+		w.counts["committed imports"]++
+	}
+	w.checkData(w.log, w.current)
+}
+
+// revertImport turns the intent of an import, if there is one, into that of a rollback.
+func (w *Workload) revertImport(log *undo.Log) {
+	if intent := log.State().Intent; intent.IsImport {
+		w.succeeded("revert an import", log.Revert(undo.Intent{Target: intent.Target}))
+		w.counts["reverted imports"]++
+	}
 }
 
 func (w *Workload) rollBack() {
