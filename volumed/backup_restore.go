@@ -122,6 +122,7 @@ func (v *syncVolume) receiveDisk(ctx context.Context, conn *volumepb.Conn, q *vo
 		}
 
 		v.prepared = p
+		signal(v.wake) // see nextStep
 		if err != nil {
 			v.dropPrepared()
 		}

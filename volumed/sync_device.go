@@ -163,6 +163,7 @@ func (d *device) abandon(cause error, undo holder.Undo) error {
 func (d *device) finish(q *volumepb.Request) {
 	v := d.volume
 	v.last = lastCapture{}
+	signal(v.wake) // a scheduled snapshot may be due again
 	if _, err := v.snapshot(v.ctx, purposeOfResult(q)); err != nil {
 		v.replica.Note("the new data has no snapshot yet: %v", err)
 	}

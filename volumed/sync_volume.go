@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,9 @@ import (
 
 // scheduleRetryMax is the longest delay after a scheduled snapshot has failed.
 const scheduleRetryMax = time.Minute
+
+// stepIntervalMax bounds how late a volume notices an expired bookmark, or that the clock has been set.
+const stepIntervalMax = 30 * time.Second
 
 // syncVolume is a synchronous volume of which this cell has a replica.
 //
@@ -267,20 +271,39 @@ func (v *syncVolume) do(ctx context.Context, work func(context.Context, *volumep
 
 func (v *syncVolume) run() {
 	signal(v.daemon.changed)
-	for v.do(v.ctx, v.step) == nil {
-		// The volumes of a project take their snapshots as close together as their hosts' clocks allow.
-		nextSecond := time.Now().Truncate(time.Second).Add(time.Second)
+
+	var due time.Time
+	step := func(ctx context.Context, want *volumepb.History) error {
+		began := time.Now()
+		v.snapshotIfDue(ctx, want)
+		v.expirePrepared()
+		v.trimmer.run(v.replica, v.name)
+		due = v.nextStep(began, want)
+		return nil
+	}
+
+	for v.do(v.ctx, step) == nil {
 		select {
 		case <-v.wake:
-		case <-time.After(time.Until(nextSecond)):
+		case <-time.After(min(time.Until(due), stepIntervalMax)):
 		case <-v.ctx.Done():
 		}
 	}
 }
 
-func (v *syncVolume) step(ctx context.Context, want *volumepb.History) error {
-	v.snapshotIfDue(ctx, want)
-	v.expirePrepared()
-	v.trimmer.run(v.replica, v.name)
-	return nil
+// nextStep returns the first time after the start of the last step at which another may have work. The caller has the turn.
+func (v *syncVolume) nextStep(last time.Time, want *volumepb.History) time.Time {
+	nextMultiple := func(interval time.Duration) time.Time { return last.Truncate(interval).Add(interval) }
+	deadlines := []time.Time{nextMultiple(stepIntervalMax)}
+
+	if v.prepared != nil { // no event reports that the volumes need its space
+		deadlines = append(deadlines, nextMultiple(time.Second))
+	}
+	if want.Role == volumepb.Role_ROLE_OWN && want.EverySeconds > 0 {
+		every := time.Duration(want.EverySeconds) * time.Second
+		deadlines = append(deadlines, nextMultiple(every), v.created.Add(every), v.schedule.due)
+	}
+
+	deadlines = slices.DeleteFunc(deadlines, func(t time.Time) bool { return !t.After(last) })
+	return slices.MinFunc(deadlines, time.Time.Compare)
 }

@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -51,8 +52,9 @@ type Frozen struct{ Until int64 }
 
 // Now returns the current time.
 func Now() int64 {
+	// The call cannot fail for a valid clock. It is raw for the same reason as in Conn.Read.
 	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // cannot fail for a valid clock
+	_, _, _ = unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&now)), 0)
 	return now.Nano()
 }
 
@@ -79,6 +81,33 @@ func (c Conn) Receive(message any, timeout time.Duration) error {
 	}
 	_ = c.SetReadDeadline(deadline) // Read reports a closed socket
 	return binary.Read(c, binary.NativeEndian, message)
+}
+
+// Read receives one packet. It waits in the runtime's poller, but does not announce its system calls, which never block. Doing so would
+// wake the runtime's monitor thread for each renewal of a lease, and that would more than double the CPU time of an idle shim.
+func (c Conn) Read(p []byte) (int, error) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+
+	var n uintptr
+	var errno unix.Errno
+	err = raw.Read(func(fd uintptr) bool {
+		buffer := unsafe.Pointer(unsafe.SliceData(p))
+		n, _, errno = unix.RawSyscall6(unix.SYS_RECVFROM, fd, uintptr(buffer), uintptr(len(p)), unix.MSG_DONTWAIT, 0, 0)
+		return errno != unix.EAGAIN
+	})
+
+	switch {
+	case err != nil:
+		return 0, err
+	case errno != 0:
+		return 0, os.NewSyscallError("recvfrom", errno)
+	case n == 0:
+		return 0, io.EOF
+	}
+	return int(n), nil
 }
 
 // socket passes a new socket and its address to use. Going through /proc avoids the limit of 108 bytes.

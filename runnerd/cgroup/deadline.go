@@ -45,8 +45,13 @@ func (d *SendDeadline) Set(deadline int64) error {
 		key   *uint32
 		value *int64
 	}
-	_, err := bpf(unix.BPF_MAP_UPDATE_ELEM, &attributes{array: uint32(d.array), key: new(uint32), value: &deadline})
-	return err
+	// The update never blocks, so it need not wake the runtime's monitor thread; see fence.Conn.Read.
+	update := &attributes{array: uint32(d.array), key: new(uint32), value: &deadline}
+	_, _, errno := unix.RawSyscall(unix.SYS_BPF, unix.BPF_MAP_UPDATE_ELEM, uintptr(unsafe.Pointer(update)), unsafe.Sizeof(*update))
+	if errno != 0 {
+		return errno
+	}
+	return nil
 }
 
 func (g Group) openUnified() (int, error) {

@@ -122,7 +122,9 @@ func (c *Check) Run(ctx context.Context) {
 	began := time.Now()
 	tell.begin(began, "") // even in the start period, an operator who waits wants to know what for
 	for {
-		err := c.probeUnpaused(ctx, probe, timeout)
+		// The default probe only looks at the instance's sockets.
+		isRoutine := ready && c.Spec.Health.Kind == workload.HealthDefault
+		err := c.probeUnpaused(ctx, probe, timeout, isRoutine)
 		if ctx.Err() != nil {
 			return
 		}
@@ -149,6 +151,9 @@ func (c *Check) Run(ctx context.Context) {
 		}
 
 		pause := interval
+		if isRoutine && err == nil { // runnerd then wakes once for all instances
+			pause -= time.Since(epoch) % interval
+		}
 		if !ready {
 			pause = min(interval, c.pauseUntilReady(time.Since(began)))
 		}
@@ -158,14 +163,18 @@ func (c *Check) Run(ctx context.Context) {
 	}
 }
 
-// probeUnpaused returns the result of the first probe that does not fail because of a pause.
-func (c *Check) probeUnpaused(ctx context.Context, probe func(context.Context, time.Duration) error, timeout time.Duration) error {
+// epoch is the instant from which all checks count their intervals.
+var epoch = time.Now()
+
+// probeUnpaused returns the result of the first probe that does not fail because of a pause. Asking for a pause costs more than a routine
+// probe, which a pause does not hold up, so such a probe comes first.
+func (c *Check) probeUnpaused(ctx context.Context, probe probe, timeout time.Duration, isRoutine bool) error {
 	if c.Paused == nil {
 		return probe(ctx, timeout)
 	}
 
 	for {
-		if !c.Paused() {
+		if isRoutine || !c.Paused() {
 			if err := probe(ctx, timeout); err == nil || !c.Paused() {
 				return err
 			}

@@ -3,7 +3,6 @@ package shim
 import (
 	"errors"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -17,10 +16,8 @@ import (
 
 const (
 	fileVolume = "volume"
-	// fenceInterval bounds how late the shim notices an expired lease after the host was suspended.
+	// fenceInterval is the time between attempts to freeze or kill the workload, or to reach volumed.
 	fenceInterval = 200 * time.Millisecond
-	// backedFenceInterval takes its place while the kernel enforces the lease too. Renewals come more often than that.
-	backedFenceInterval = 600 * time.Millisecond
 )
 
 // UseVolume makes the shims of the instance in directory attach to a volume group. volumed is that helper's state
@@ -39,6 +36,10 @@ type fencer struct {
 	volume record.Record
 	conn   fence.Conn
 	order  fence.Order
+	orders chan fence.Order // those of conn, or nil; closed when conn fails
+	timer  *bootTimer
+	isLate bool // see shim.late
+
 	// deadline makes the kernel hold back the workload's answers after the lease, even if the workload runs before the
 	// shim does. It is nil on a host without cgroup v2, and without root.
 	deadline *cgroup.SendDeadline
@@ -54,7 +55,12 @@ func (s *shim) attachVolume() error {
 		return err
 	}
 
-	f := &fencer{shim: s, volume: r}
+	timer, err := newBootTimer()
+	if err != nil {
+		return err
+	}
+
+	f := &fencer{shim: s, volume: r, timer: timer}
 	for !s.config.Watch && f.order.Lease <= fence.Now() {
 		if f.conn.File == nil {
 			f.conn, f.order, err = fence.Open(r.Get("volumed"), r.Get("group"), s.workload.PID, r.Uint("token"))
@@ -87,7 +93,7 @@ func (f *fencer) run() {
 
 	for {
 		// A shim that waits for a hung disk cannot exit, and its connection would keep the volumes on this host.
-		if f.isLate.Load() {
+		if f.isLate {
 			f.config.Cgroup.Kill()
 			if len(tree.Members()) == 0 && len(f.config.Cgroup.Members()) == 0 {
 				f.conn.Close()
@@ -123,38 +129,68 @@ func (f *fencer) run() {
 			if thaw != nil {
 				thaw()
 			}
-			if f.deadline != nil {
-				wait = backedFenceInterval
-			}
-			thaw, wait = nil, min(wait, time.Duration(f.order.Lease-now))
+			thaw = nil
+			wait = time.Duration(f.order.Lease - now)
 		}
 
-		f.receive(wait)
+		f.connect()
+		if f.isLate || f.orders == nil {
+			wait = min(wait, fenceInterval)
+		}
+		f.receive(now + int64(wait))
 	}
 }
 
-// receive waits for the next order. Losing volumed cancels a freeze but not the lease.
-func (f *fencer) receive(timeout time.Duration) {
-	var err error
+// connect starts to read orders, unless that has begun or volumed is away.
+func (f *fencer) connect() {
+	if f.orders != nil {
+		return
+	}
 	if f.conn.File == nil {
-		f.conn, err = fence.Dial(f.volume.Get("volumed"), f.volume.Get("group"), f.workload.PID, f.volume.Uint("token"))
+		conn, err := fence.Dial(f.volume.Get("volumed"), f.volume.Get("group"), f.workload.PID, f.volume.Uint("token"))
 		if err != nil {
-			time.Sleep(timeout)
 			return
 		}
+		f.conn = conn
 	}
 
+	f.orders = make(chan fence.Order)
+	go readOrders(f.conn, f.orders)
+}
+
+func readOrders(conn fence.Conn, orders chan<- fence.Order) {
+	defer close(orders)
 	var order fence.Order
-	switch err := f.conn.Receive(&order, timeout); {
-	case err == nil:
+	for conn.Receive(&order, 0) == nil {
+		orders <- order
+	}
+}
+
+// receive waits for the next order, at most until the given boot time. Losing volumed cancels a freeze but not the lease.
+func (f *fencer) receive(until int64) {
+	f.timer.set(until)
+	select {
+	case <-f.timer.expired:
+	case <-f.late:
+		f.isLate = true
+	case order, isConnected := <-f.orders:
+		if !isConnected {
+			f.disconnect()
+			return
+		}
+
 		if order.Lease == fence.Unchanged {
 			order.Lease = f.order.Lease
 		}
 		f.order = order
 		f.moveDeadline()
-	case !errors.Is(err, os.ErrDeadlineExceeded):
-		f.conn.Close()
-		f.conn, f.order.Freeze = fence.Conn{}, 0
-		time.Sleep(10 * time.Millisecond)
 	}
+}
+
+func (f *fencer) disconnect() {
+	f.conn.Close()
+	f.conn = fence.Conn{}
+	f.orders = nil
+	f.order.Freeze = 0
+	time.Sleep(10 * time.Millisecond) // volumed may refuse the next connection too
 }

@@ -56,7 +56,7 @@ func Main() int {
 	s.tell(ready)
 	ready.Close()
 	code, reason := s.wait()
-	time.AfterFunc(lateAfter, func() { s.isLate.Store(true) })
+	time.AfterFunc(lateAfter, func() { s.late <- struct{}{} })
 	stopWatching()
 	s.recordExit(code, reason)
 	s.finish()
@@ -115,8 +115,8 @@ type shim struct {
 	status   *os.File // pipe for the workload's wait status; nil without a sandbox monitor
 	// interruptedUntil is the boot time, in nanoseconds, until which an exit is not the workload's own decision.
 	interruptedUntil atomic.Int64
-	// isLate is set if the shim has outlived its workload by lateAfter.
-	isLate atomic.Bool
+	// late gets one value when the shim has outlived its workload by lateAfter.
+	late chan struct{}
 }
 
 // interrupt notes that the host or Colloid is ending the workload.
@@ -126,7 +126,7 @@ func (s *shim) path(name string) string { return filepath.Join(s.config.Director
 
 // prepare acquires the instance lock and opens the log pipe.
 func prepare(config *Config) (*shim, error) {
-	s := &shim{config: config, workload: config.Root, drained: make(chan struct{})}
+	s := &shim{config: config, workload: config.Root, drained: make(chan struct{}), late: make(chan struct{}, 1)}
 	return s, s.takeDirectory()
 }
 

@@ -34,6 +34,7 @@ type pulse struct {
 func (p *pulse) send(l *link, m *replica.Message) bool {
 	defer signal(p.wake)
 	p.sponsor.Store(l)
+	p.expectsMore.Store(true)
 
 	var header [pulseHeaderSize]byte
 	binary.LittleEndian.PutUint64(header[:], m.From)
@@ -77,7 +78,7 @@ func (ps *pulses) join(l *link) *pulse {
 
 	p := ps.byHost[l.hostID()]
 	if p == nil {
-		p = &pulse{sender: sender{gather: gatherTime}, daemon: l.volume.daemon}
+		p = &pulse{daemon: l.volume.daemon}
 		p.init(l.volume.daemon, l.peer)
 		ps.byHost[l.hostID()] = p
 		go p.run(p.greeting)

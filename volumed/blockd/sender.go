@@ -34,7 +34,7 @@ type sender struct {
 	ownKey            ed25519.PrivateKey
 	key               []byte
 	address, fallback string
-	gather            time.Duration // how long a message waits for others to share its packet
+	expectsMore       atomic.Bool // the next write should wait for gatherTime
 
 	ctx         context.Context
 	cancel      context.CancelFunc // closes the connections in both directions
@@ -309,7 +309,9 @@ func (s *sender) transmit(conn *tls.Conn, greeting func() hello, isDetour bool) 
 
 		select {
 		case <-s.wake:
-			time.Sleep(s.gather)
+			if s.expectsMore.Swap(false) {
+				time.Sleep(gatherTime)
+			}
 		case <-closed:
 			return nil
 		case direct = <-found:

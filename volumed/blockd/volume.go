@@ -575,7 +575,9 @@ func (v *volume) publish(s *replica.Status) {
 		status.FlushMicroseconds = m.flushTime.Microseconds()
 	}
 
-	if !proto.Equal(status, v.status.Swap(status)) {
+	// An unchanged status keeps its address, which makes the comparison in Daemon.flush free.
+	if !proto.Equal(status, v.status.Load()) {
+		v.status.Store(status)
 		v.active = time.Now()
 		signal(v.daemon.changed)
 	}

@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -164,8 +165,12 @@ func (c Conn) Send(message any, descriptors ...int) error {
 
 // Receive reads a Report or an Order. The caller owns the descriptors.
 func (c Conn) Receive(message any) (descriptors []int, err error) {
-	return packet.Read(c.UnixConn, make([]byte, messageMax), message, descriptorsMax)
+	buffer := buffers.Get().(*[messageMax]byte)
+	defer buffers.Put(buffer)
+	return packet.Read(c.UnixConn, buffer[:], message, descriptorsMax)
 }
+
+var buffers = sync.Pool{New: func() any { return new([messageMax]byte) }}
 
 // Describe returns an error as text that fits a Report, or "" for nil.
 func Describe(err error) string {

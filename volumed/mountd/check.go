@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/ratelog"
 	"colloid.net/volumed/holder"
 )
 
@@ -33,11 +33,14 @@ func markDamage(err error) error {
 	return err
 }
 
-// hasErrors reports whether the mounted file system on a loop device is read-only or has met an error. The count is in
+// hasErrors reports whether the mounted file system is read-only or has met an error. The count is in
 // the superblock, so it survives a move to another host, until e2fsck clears it. Reading it causes no I/O.
-func hasErrors(loop string, fs *unix.Statfs_t) bool {
-	count, err := os.ReadFile(ext4Setting(loop, "errors_count"))
-	return fs.Flags&unix.ST_RDONLY != 0 || (err == nil && strings.TrimSpace(string(count)) != "0")
+func (k *keeper) hasErrors(fs *unix.Statfs_t) bool {
+	count, err := k.errorCount.read(ext4Setting(k.loop, "errors_count"))
+	if err != nil {
+		ratelog.Warn("cannot read the file system's count of errors", "error", err)
+	}
+	return fs.Flags&unix.ST_RDONLY != 0 || count > 0
 }
 
 // noteErrors reports that the file system has errors, and starts a check that changes nothing.

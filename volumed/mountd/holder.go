@@ -50,6 +50,8 @@ type keeper struct {
 	report    holder.Report
 	loop      string // the device that is mounted
 
+	errorCount, writtenKiB counter // of the mounted file system
+
 	lease    time.Time // when the lease expires, or else when the holder started
 	closing  bool
 	deadline time.Time // for closing; zero if there is none
@@ -272,7 +274,7 @@ func (k *keeper) measure() {
 	if !k.report.Mounted || k.closing || unix.Statfs(mountPoint(k.directory), &fs) != nil {
 		return
 	}
-	if hasErrors(k.loop, &fs) {
+	if k.hasErrors(&fs) {
 		k.noteErrors()
 	}
 

@@ -19,6 +19,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -231,7 +232,7 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 	command := self("hold", directory, d.blockd())
 	command.Stderr = output
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err := command.Start(); err != nil {
+	if err := startRelaxed(command); err != nil {
 		return err
 	}
 
@@ -242,6 +243,19 @@ func (d *daemon) spawn(ctx context.Context, directory string) error {
 	}()
 
 	return nil
+}
+
+// startRelaxed starts a command whose sleeps may end a millisecond late. With the default of 50 µs, the Go runtime's monitor thread
+// wakes many times for each event of a holder.
+func startRelaxed(command *exec.Cmd) error {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
+	// A child inherits the setting of the thread. The thread keeps it too, since mountd has no use for precise timers either.
+	if err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0); err != nil {
+		ratelog.Warn("cannot relax the timers of a holder, so it takes more CPU time", "error", err)
+	}
+	return command.Start()
 }
 
 // self returns a command that runs this version of the program, even if an upgrade has replaced its file.

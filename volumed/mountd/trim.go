@@ -37,7 +37,8 @@ const (
 type trimmer struct {
 	offset   int64     // of the next range; 0 between two passes
 	finished time.Time // when the last pass ended
-	written  string    // ext4's count of written data when that pass began
+	written  uint64    // ext4's count of written data when that pass began
+	hasBegun bool      // there has been a pass
 }
 
 // isTrimDue reports whether the next step of a trim should run. The caller then starts it.
@@ -60,12 +61,13 @@ func (k *keeper) isTrimDue() bool {
 	}
 
 	// Blocks become free with a commit of the journal, so an idle volume has no new ones.
-	written, err := os.ReadFile(ext4Setting(k.loop, "session_write_kbytes"))
-	if err == nil && string(written) == t.written {
+	written, err := k.writtenKiB.read(ext4Setting(k.loop, "session_write_kbytes"))
+	if err == nil && t.hasBegun && written == t.written {
 		return false
 	}
 
-	t.written = string(written)
+	t.hasBegun = true
+	t.written = written
 	return true
 }
 

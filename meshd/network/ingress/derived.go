@@ -25,7 +25,7 @@ func (c *Controller) allRoutes() []api.Route {
 		return nil
 	}
 
-	routes, _ := c.listRoutes()
+	routes, _ := c.routes()
 	return slices.Concat(routes, c.proxyRoutes(), c.authRoutes(routes))
 }
 

@@ -68,6 +68,8 @@ type Controller struct {
 	bodies    *blobs.Store
 
 	records map[wire.CellID]map[string][]byte // by subject
+	// decodedProbes holds the probe records that were read since records last changed, by their encoding.
+	decodedProbes map[string]probeRecord
 
 	report        *api.EdgeReport // nil until edged reports, and after reportTimeout
 	silentAt      clock.Instant
@@ -81,7 +83,7 @@ type Controller struct {
 
 // New returns a controller. Register it after the provider of workloads and before the network controller.
 func New(host controller.Host, workloads Workloads, network *network.Controller, bodies *blobs.Store) *Controller {
-	return &Controller{host: host, workloads: workloads, network: network, bodies: bodies}
+	return &Controller{host: host, workloads: workloads, network: network, bodies: bodies, decodedProbes: map[string]probeRecord{}}
 }
 
 // Registration describes the controller to the cell.
@@ -128,6 +130,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 	if !ok {
 		return
 	}
+	clear(c.decodedProbes)
 	if c.records[cell] == nil {
 		c.records[cell] = map[string][]byte{}
 	}
@@ -316,12 +319,17 @@ func (c *Controller) routes() (routes, refused []api.Route) {
 	if !c.workloads.HasExposed() {
 		return nil, nil
 	}
-	return c.listRoutes()
+	return c.listRoutes(c.network.RouteEndpoints)
 }
+
+type endpointLister func(name string, spec *workload.Spec, ingress workload.Ingress) []api.RouteEndpoint
+
+// noEndpoints saves most of the cost of listing the routes, for a caller that needs no endpoints.
+func noEndpoints(string, *workload.Spec, workload.Ingress) []api.RouteEndpoint { return nil }
 
 // listRoutes returns the routes in order of name. Concurrent applies can claim a route twice or exceed the limit; the
 // workloads that sort last are then refused. A deploy key could cause that on purpose, so it then keeps only its quota.
-func (c *Controller) listRoutes() (routes, refused []api.Route) {
+func (c *Controller) listRoutes(endpointsOf endpointLister) (routes, refused []api.Route) {
 	wanted := 0
 	for _, spec := range c.workloads.Exposed() {
 		wanted += len(spec.Ingress)
@@ -350,7 +358,7 @@ func (c *Controller) listRoutes() (routes, refused []api.Route) {
 				route.Rules[rule.Name] = rule.Value
 			}
 
-			route.Endpoints = c.network.RouteEndpoints(route.Workload, spec, i)
+			route.Endpoints = endpointsOf(route.Workload, spec, i)
 			routes, taken[i.Name()] = append(routes, route), true
 		}
 	}

@@ -40,8 +40,17 @@ type probeRecord struct {
 }
 
 func (c *Controller) probeRecord(cell wire.CellID, route api.Route) (record probeRecord, ok bool) {
-	ok = json.Unmarshal(c.records[cell][c.subject(probePrefix, route.Name())], &record) == nil
-	return record, ok
+	raw := c.records[cell][c.subject(probePrefix, route.Name())]
+	if record, ok := c.decodedProbes[string(raw)]; ok || raw == nil {
+		return record, ok
+	}
+
+	var decoded probeRecord
+	if err := json.Unmarshal(raw, &decoded); err != nil {
+		return probeRecord{}, false
+	}
+	c.decodedProbes[string(raw)] = decoded
+	return decoded, true
 }
 
 // encodeProbe returns this cell's record with the latest result. That is nil if edged has not probed since its start.
@@ -233,7 +242,11 @@ var absences = map[gap.Cause]string{
 // Sites returns the routes that should answer, for the record of outages. isKnown is false if this cell is cut off, and
 // so cannot tell what visitors get.
 func (c *Controller) Sites() (sites []events.Site, isKnown bool) {
-	routes, _ := c.routes()
+	if !c.workloads.HasExposed() {
+		return nil, true
+	}
+
+	routes, _ := c.listRoutes(noEndpoints)
 	routes = append(routes, c.proxyRoutes()...)
 	if len(routes) == 0 {
 		return nil, true
@@ -251,12 +264,13 @@ func (c *Controller) Sites() (sites []events.Site, isKnown bool) {
 
 func (c *Controller) siteOf(route api.Route, up []wire.CellID) events.Site {
 	project, now := c.projectOf(route), c.host.Now()
+	probe := c.probeOf(route, project, up)
 	site := events.Site{
 		Route: route.Name(), Workload: route.Workload, Project: cmp.Or(route.Project, route.Workload),
-		Failure: c.whyDown(route, project, up), IsWaiting: c.gapsOf(route, project).Required > 0,
+		Failure: c.whyDown(route, project, probe), IsWaiting: c.gapsOf(route, project).Required > 0,
 	}
 
-	if probe := c.probeOf(route, project, up); probe.IsFailing() {
+	if probe.IsFailing() {
 		site.Silence = min(max(0, c.host.Wall().Sub(probe.Since)), probeTimeout) // another host's clock may have set Since
 	}
 
@@ -272,10 +286,10 @@ func (c *Controller) siteOf(route api.Route, up []wire.CellID) events.Site {
 }
 
 // whyDown returns the observed facts of a route's outage, or "" if it has none.
-func (c *Controller) whyDown(route api.Route, project []gap.Member, up []wire.CellID) string {
+func (c *Controller) whyDown(route api.Route, project []gap.Member, probe *api.RouteProbe) string {
 	var facts []string
 	isDown := false
-	if probe := c.probeOf(route, project, up); probe.IsFailing() && !c.isFirstStart(route, project) {
+	if probe.IsFailing() && !c.isFirstStart(route, project) {
 		facts = append(facts, probe.Failure)
 		isDown = true
 	}

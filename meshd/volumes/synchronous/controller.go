@@ -158,15 +158,15 @@ func (c *Driver) KeyChanged(_ schema.FamilyID, key []byte) {
 	case !workload.ValidVolumeGroup(name):
 		return
 	case kind == "sync" && exists:
-		c.group(name).reports[cell] = decodeReport(value)
+		c.group(name).setReport(cell, decodeReport(value))
 	case kind == "sync":
-		delete(c.group(name).reports, cell)
+		c.group(name).setReport(cell, nil)
 	case kind == "held" && exists:
 		c.group(name).held[cell] = string(value)
 	case kind == "held":
 		delete(c.group(name).held, cell)
 	case kind == "rm" && exists:
-		c.group(name).removed[id] = true
+		c.group(name).markRemoved(id)
 	case kind == "rep" && c.groups[name] == nil:
 		return // a snapshot volume matters only to its namesake, and its reports change often
 	}

@@ -1,6 +1,7 @@
 package synchronous
 
 import (
+	"bytes"
 	"cmp"
 	"maps"
 	"net/netip"
@@ -55,6 +56,7 @@ type group struct {
 	reports map[wire.CellID]*blockpb.Report
 	removed map[uint64]bool        // IDs of volumes with this name that an operator has removed; see removalID
 	held    map[wire.CellID]string // the step of a conversion that each cell has confirmed; only for slot 0
+	census  *census                // nil after a change of reports or removed
 
 	local       *blockpb.Status // nil if blockd has no replica
 	hadLeader   clock.Instant   // when the local replica last had a leader, or was first seen
@@ -115,14 +117,46 @@ func (g *group) hasData(volume uint64) bool {
 	return false
 }
 
+// census is what follows from a group's reports and removals. Every step asks for it many times.
+type census struct {
+	current  identity
+	replicas []wire.CellID
+}
+
+func (g *group) takeCensus() *census {
+	if g.census == nil {
+		current := g.chooseCurrent()
+		g.census = &census{current: current, replicas: g.replicasOf(current)}
+	}
+	return g.census
+}
+
+// setReport replaces the report of a cell, or deletes it if report is nil.
+func (g *group) setReport(cell wire.CellID, report *blockpb.Report) {
+	g.census = nil
+	if report == nil {
+		delete(g.reports, cell)
+		return
+	}
+	g.reports[cell] = report
+}
+
+func (g *group) markRemoved(volume uint64) {
+	g.census = nil
+	g.removed[volume] = true
+}
+
 // current returns the identity that the cluster uses, or the zero value if no cell has the volume.
+func (g *group) current() identity { return g.takeCensus().current }
+
+// chooseCurrent computes the result of current.
 //
 // Volumes share a name if two cells create one at the same moment, or if a cell brings one from another cluster. The choice
 // must not move a workload to other data, so a volume with data outranks an empty one, and a rival yields to the volume
 // that was there first.
-func (g *group) current() (best identity) {
+func (g *group) chooseCurrent() (best identity) {
 	bestStanding := 0
-	for cell, report := range g.reports { // every step asks many times, and the order does not matter
+	for cell, report := range g.reports { // the order does not matter
 		id := identityOf(report.Status)
 		if id.volume == 0 || g.removed[id.volume] {
 			continue
@@ -175,8 +209,9 @@ func (g *group) isBehind(s *blockpb.Status) bool {
 }
 
 // replicas returns the cells that report a replica with the current identity, in ascending order.
-func (g *group) replicas() []wire.CellID {
-	current := g.current()
+func (g *group) replicas() []wire.CellID { return slices.Clone(g.takeCensus().replicas) }
+
+func (g *group) replicasOf(current identity) []wire.CellID {
 	cells := make([]wire.CellID, 0, len(g.reports))
 	for cell, report := range g.reports {
 		if identityOf(report.Status) == current && !g.removed[g.removalID(cell)] {
@@ -663,12 +698,12 @@ func (g *group) publishReport() {
 		return
 	}
 
-	if old != nil && g.since(g.published) < metricsInterval && proto.Equal(withoutMetrics(report), withoutMetrics(old)) {
+	if old != nil && g.since(g.published) < metricsInterval && differsOnlyInMetrics(report, old) {
 		return
 	}
 
 	g.published = g.host.Now()
-	g.reports[g.self] = report
+	g.setReport(g.self, report)
 
 	// What only informs an operator is dropped or cut short, so that the report fits in a value.
 	if proto.Size(report) > wire.ValueMax {
@@ -755,6 +790,11 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	}
 
 	return report
+}
+
+func differsOnlyInMetrics(a, b *blockpb.Report) bool {
+	// The report of an idle volume does not differ at all, and encoding is far cheaper than the reflection of proto.Equal.
+	return bytes.Equal(encode(a), encode(b)) || proto.Equal(withoutMetrics(a), withoutMetrics(b))
 }
 
 // withoutMetrics returns a copy of a report without the fields that change with every write. See metricsInterval.

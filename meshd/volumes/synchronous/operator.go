@@ -125,7 +125,7 @@ func (g *group) remove(reply func(controller.Response)) {
 			reply(g.host.WriteFailure(key, err))
 			return
 		}
-		g.removed[volume] = true
+		g.markRemoved(volume)
 		g.remove(reply)
 	})
 }
