@@ -38,18 +38,22 @@ func (t table) evadesRestriction(host, requested string, matched *route) bool {
 		return false
 	}
 
-	segments := strings.Split(strings.ReplaceAll(requested, `\`, "/"), "/")
-	for i := range segments {
-		segments[i], _, _ = strings.Cut(segments[i], ";")
-	}
-
-	other := t.find(host, strings.ToLower(path.Clean("/"+strings.Join(segments, "/"))))
+	other := t.find(host, strings.ToLower(normalPath(requested)))
 	if other == nil || len(other.path) <= len(matched.path) {
 		return false
 	}
 
 	// A wildcard route does not apply where the host has one of its own.
 	return !other.isWildcard() || matched.isWildcard()
+}
+
+// normalPath returns a decoded path without the backslashes, parameters, dots and empty segments that some servers ignore.
+func normalPath(requested string) string {
+	segments := strings.Split(strings.ReplaceAll(requested, `\`, "/"), "/")
+	for i := range segments {
+		segments[i], _, _ = strings.Cut(segments[i], ";")
+	}
+	return path.Clean("/" + strings.Join(segments, "/"))
 }
 
 func (r *route) isWildcard() bool { return strings.HasPrefix(r.name, "*.") }

@@ -10,6 +10,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"colloid.net/addons/edged/server"
@@ -24,12 +25,41 @@ type identityKey struct{}
 
 // authorize asks the route's forward_auth service about a request. It returns the request with the user's identity, or
 // answers the visitor and returns nil.
-func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) (admitted *http.Request) {
-	auth := w.rules.forwardAuth
-	if auth == nil {
+func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) *http.Request {
+	if w.rules.forwardAuth == nil {
 		return r
 	}
 
+	// The service may match its rules against the text of the path, while the application takes //admin or /%61dmin for
+	// /admin. Other applications tell those paths apart, so the service must admit both spellings.
+	for _, uri := range slices.Compact([]string{r.URL.RequestURI(), normalURI(*r.URL)}) {
+		r = p.ask(w, r, guarded, uri)
+		if r == nil {
+			return nil
+		}
+	}
+
+	// The application must not get an upload whose sender has left while the service was away.
+	if r.ContentLength != 0 {
+		r.Body = server.UnlessAbandoned(r)
+	}
+	return r
+}
+
+// normalURI returns the path and the query of a URL, with the path as a lenient server reads it.
+func normalURI(u url.URL) string {
+	normal := normalPath(u.Path)
+	if normal != "/" && strings.HasSuffix(u.Path, "/") {
+		normal += "/"
+	}
+
+	u.Path, u.RawPath = normal, normal
+	return u.RequestURI()
+}
+
+// ask is like authorize for one spelling of the request's URI.
+func (p *Proxy) ask(w *recorder, r *http.Request, guarded *route, uri string) (admitted *http.Request) {
+	auth := w.rules.forwardAuth
 	refuse := func(_ http.ResponseWriter, _ *http.Request, err error) {
 		switch {
 		case errors.Is(err, errAdmitted):
@@ -49,7 +79,7 @@ func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) (admitte
 
 	reverse := newReverseProxy(service)
 	reverse.ErrorHandler = refuse
-	reverse.Rewrite = func(request *httputil.ProxyRequest) { guarded.rewriteForAuth(request, auth) }
+	reverse.Rewrite = func(request *httputil.ProxyRequest) { guarded.rewriteForAuth(request, auth, uri) }
 	reverse.ModifyResponse = func(response *http.Response) error {
 		if response.StatusCode/100 != 2 {
 			return nil
@@ -60,7 +90,7 @@ func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) (admitte
 			identity[name] = response.Header[name]
 		}
 
-		w.cookies = response.Header["Set-Cookie"]
+		w.cookies = append(w.cookies, response.Header["Set-Cookie"]...)
 		admitted = r.WithContext(context.WithValue(r.Context(), identityKey{}, identity))
 
 		// Reading a short body lets the connection be used again.
@@ -73,11 +103,6 @@ func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) (admitte
 	question.Body, question.ContentLength = nil, 0
 	question.TransferEncoding, question.Trailer = nil, nil
 	p.forward(w, question, service, reverse)
-
-	// The application must not get an upload whose sender has left while the service was away.
-	if admitted != nil && r.ContentLength != 0 {
-		admitted.Body = server.UnlessAbandoned(r)
-	}
 	return admitted
 }
 
@@ -86,7 +111,7 @@ func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) (admitte
 var unaskedHeaders = []string{"content-", "if-", "range", "expect", "upgrade", "connection", "x-original-"}
 
 // rewriteForAuth turns a request for the route into the question that Traefik and Caddy would send to a forward_auth service.
-func (r *route) rewriteForAuth(request *httputil.ProxyRequest, auth *workload.ForwardAuth) {
+func (r *route) rewriteForAuth(request *httputil.ProxyRequest, auth *workload.ForwardAuth, uri string) {
 	// The service needs the visitor's credentials, even if it replaces them for the application.
 	credentials := request.Out.Header["Authorization"]
 	r.setProxyHeaders(request)
@@ -99,14 +124,15 @@ func (r *route) rewriteForAuth(request *httputil.ProxyRequest, auth *workload.Fo
 
 	// The service picks its rules by the host, so it must see the spelling that has selected the route.
 	host := Hostname(request.In.Host)
-	if _, port, hasPort := strings.Cut(request.In.Host, ":"); hasPort {
-		host += ":" + port
+	_, digits, _ := strings.Cut(request.In.Host, ":")
+	if port, err := strconv.ParseUint(digits, 10, 16); err == nil && port != 80 && port != 443 {
+		host += ":" + strconv.FormatUint(port, 10)
 	}
 
 	request.Out.Host = host
 	request.Out.Header.Set("X-Forwarded-Host", host)
 	request.Out.Header.Set("X-Forwarded-Method", request.In.Method)
-	request.Out.Header.Set("X-Forwarded-Uri", request.In.URL.RequestURI())
+	request.Out.Header.Set("X-Forwarded-Uri", uri)
 	request.Out.Method = http.MethodGet
 	request.Out.URL, _ = url.ParseRequestURI(auth.Path) // the rule has been checked
 }
@@ -128,7 +154,7 @@ func (r *route) probeAuth(visit *http.Request) (failure string) {
 	}
 
 	question := visit.Clone(visit.Context())
-	r.rewriteForAuth(&httputil.ProxyRequest{In: visit, Out: question}, auth)
+	r.rewriteForAuth(&httputil.ProxyRequest{In: visit, Out: question}, auth, visit.URL.RequestURI())
 	response, err := service.RoundTrip(question)
 	if err != nil {
 		return subject + " does not answer"

@@ -107,3 +107,22 @@ func TestProbeFailsIfNobodyCanSignIn(t *testing.T) {
 		}
 	}
 }
+
+func TestNoSpellingEvadesTheRulesOfTheSignInService(t *testing.T) {
+	t.Parallel()
+	service := authService(ready(backend(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("X-Forwarded-Host")+r.Header.Get("X-Forwarded-Uri") == "a/admin/" {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	})))
+	e := startBriskEdge(t)
+	e.set(withRules(routeTo("a", "", answering(t, "app")), "forward_auth=sso:80/"), service)
+
+	for path := range strings.FieldsSeq("/admin/ //admin/ /./admin/ /%61dmin/ /%2fadmin/ /admin;x/ /%5cadmin/") {
+		e.expect(t, "GET a "+path, " 403 ")
+	}
+	for host := range strings.FieldsSeq("a:80 a:080 a: a:x.b") {
+		e.expect(t, "GET "+host+" /admin/", " 403 ")
+	}
+	e.expect(t, "POST a /saved/https://b", "app /saved/https://b data")
+}
