@@ -84,17 +84,30 @@ func (p *project) omit(s types.ServiceConfig, format string, arguments ...any) {
 }
 
 // systemPath matches the sources that `colloid apply` provides or refuses by itself, on any host.
-var systemPath = regexp.MustCompile(`^/(proc|sys|dev|run|var/run|etc/localtime|etc/timezone|usr/share/zoneinfo)(/|$)`)
+var systemPath = regexp.MustCompile(`^/(proc|sys|dev|run|var/run|etc/(localtime|timezone|ssl/certs/ca-certificates\.crt)|usr/share/zoneinfo)(/|$)`)
 
 // replaceHostPaths mounts empty volumes in place of host paths. The lab's hosts share this machine's files, which may be the
 // project's real data.
 func (p *project) replaceHostPaths(s types.ServiceConfig) {
 	var mounts []types.ServiceVolumeConfig
 	for _, m := range s.Volumes {
+		if options := p.model.Volumes[m.Source].DriverOpts; strings.Contains(options["o"], "bind") {
+			m.Type, m.Source = types.VolumeTypeBind, options["device"]
+		}
+
 		source := filepath.Clean(m.Source)
 		isOutside := filepath.IsAbs(source) && !strings.HasPrefix(source+"/", p.directory+"/")
 		isHostPath := isOutside || strings.HasPrefix(source, "~")
 		if m.Type != types.VolumeTypeBind || !isHostPath || systemPath.MatchString(source) {
+			continue
+		}
+
+		// A directory cannot be mounted over a file of the image.
+		suffix := filepath.Ext(strings.TrimPrefix(filepath.Base(source), "."))
+		isFile := suffix != "" && suffix != ".d" && strings.HasSuffix(m.Target, suffix)
+		if isFile {
+			mounts = append(mounts, types.ServiceVolumeConfig{Type: types.VolumeTypeBind, Source: "/dev/null", Target: m.Target})
+			p.omit(s, "the host's file %s. An empty, read-only file takes its place", source)
 			continue
 		}
 

@@ -14,7 +14,7 @@ func TestRehearsalNeedsNothingOfTheRealHosts(t *testing.T) {
 services:
   tv:
     image: example.com/tv:1
-    volumes: [/opt/appdata/tv:/config, ~/media:/media:ro, cache:/cache]
+    volumes: [/opt/appdata/tv:/config, ~/media:/media:ro, cache:/cache, bound:/bound, /opt/appdata/tv.conf:/tv.conf]
     devices: [/dev/dri]
     ports: ["192.168.1.5:8096:8096"]
     deploy: {placement: {constraints: [node.hostname==attic]}}
@@ -22,7 +22,7 @@ services:
       ingress: [tv.example.com allow=192.168.1.0/24 header.Price=$$5, plain.example.com tls=none]
   built: {build: ., image: built}
   worker: {image: built}
-volumes: {cache: {}}
+volumes: {cache: {}, bound: {driver_opts: {type: none, o: bind, device: /opt/appdata/bound}}}
 `
 	file, override := filepath.Join(t.TempDir(), "compose.yaml"), filepath.Join(t.TempDir(), "lab.yaml")
 	os.WriteFile(file, []byte(text), 0o600)
@@ -47,7 +47,7 @@ volumes: {cache: {}}
 
 	for part, isWanted := range map[string]bool{
 		"localhost/tv": true, " /config": true, " /media": true, " /cache": true, "$5 tls=local": true, "tls=none\n": true, "port 8096:8096": true,
-		"appdata": false, "host=": false, "/dev/dri": false, "192.168": false, "attic": false,
+		"file /tv.conf": true, "appdata": false, "host=": false, "/dev/dri": false, "192.168": false, "attic": false,
 	} {
 		if strings.Contains(converted, part) != isWanted {
 			t.Errorf("%q must be present: %v, in\n%s", part, isWanted, converted)
