@@ -258,6 +258,9 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 	var exit attach.Exit
 	if err := e.start(job, r); err != nil {
 		exit = attach.Exit{Code: codeNotFound, Reason: shorten(err.Error())}
+		if job.Spec.Runtime == workload.RuntimeOCI {
+			exit.Code = codeNotInvoked
+		}
 	} else {
 		exit = e.run()
 	}
@@ -273,6 +276,8 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 const (
 	// codeNotFound is the shell's exit code for a command that could not be started.
 	codeNotFound = 127
+	// codeNotInvoked takes its place in a container, as with `docker exec`.
+	codeNotInvoked = 126
 	// execDrain is how long to wait for more output on a terminal after a command exits, and pipeDrain on a pipe.
 	execDrain = 500 * time.Millisecond
 	pipeDrain = 3 * time.Second

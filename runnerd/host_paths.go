@@ -3,7 +3,6 @@ package runnerd
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/hostpath"
 	"colloid.net/runnerd/policy"
@@ -46,10 +46,7 @@ func (s *Supervisor) awaitHostPaths(ctx context.Context, job *backend.Job, epoch
 		mounts, err := s.findHostPaths(ctx, job)
 		if err == nil {
 			job.HostMounts = mounts
-			problems := s.checkHostPaths(ctx, &job.Permit.Containers, job.Spec)
-			if errors.Is(errors.Join(problems...), hostpath.ErrOwnedByRoot) {
-				s.report(job.ID, epoch, func(i *instance) { i.hasRootPath = true })
-			}
+			s.noteRootPaths(ctx, job, epoch)
 			return nil
 		}
 		report(err.Error())
@@ -81,7 +78,7 @@ func (s *Supervisor) findHostPaths(ctx context.Context, job *backend.Job) (mount
 
 	for _, m := range job.Spec.HostMounts {
 		grant, _ := job.Permit.Containers.PathGrant(job.Spec.Project, m.Path, m.ReadOnly) // the permit implies one
-		found, failure := s.paths.Find(ctx, hostpath.Request{HostMount: m, Grant: grant})
+		found, failure := s.paths.Find(ctx, hostpath.Request{HostMount: m, Grant: grant, IsLost: m.IsOfEarlierHost(job.Cell)})
 
 		// A later mount may create the directory that this one lacks.
 		err = cmp.Or(err, failure)
@@ -90,19 +87,27 @@ func (s *Supervisor) findHostPaths(ctx context.Context, job *backend.Job) (mount
 	return mounts, err
 }
 
-// checkHostPaths returns the problems of a spec's paths. It looks only at those that the policy grants.
-func (s *Supervisor) checkHostPaths(ctx context.Context, c *policy.Containers, spec *workload.Spec) (problems []error) {
+// noteRootPaths remembers whether a job mounts files of the host's root, which may explain its failure.
+func (s *Supervisor) noteRootPaths(ctx context.Context, job *backend.Job, epoch int) {
+	for _, problem := range s.checkHostPaths(ctx, &job.Permit.Containers, job.Spec) {
+		if problem.Kind == operator.PathRootData || problem.Kind == operator.PathRootOther {
+			s.report(job.ID, epoch, func(i *instance) { i.hasRootPath = true })
+		}
+	}
+}
+
+// checkHostPaths returns the problems of a spec's paths. It includes the paths that the policy does not grant yet, so that
+// the operator needs only one round of advice.
+func (s *Supervisor) checkHostPaths(ctx context.Context, c *policy.Containers, spec *workload.Spec) map[string]operator.PathProblem {
 	ctx, cancel := context.WithTimeout(ctx, pathCheckTimeout)
 	defer cancel()
 
+	problems := map[string]operator.PathProblem{}
 	for _, m := range spec.DataMounts() {
-		grant, isGranted := c.PathGrant(spec.Project, m.Path, m.ReadOnly)
-		if !isGranted || ctx.Err() != nil {
-			continue
-		}
-
-		if err := s.paths.Check(ctx, hostpath.Request{HostMount: m, Grant: grant}); err != nil {
-			problems = append(problems, err)
+		grant, _ := c.PathGrant(spec.Project, m.Path, m.ReadOnly)
+		problem := s.paths.Check(ctx, hostpath.Request{HostMount: m, Grant: grant})
+		if problem.Kind != "" && problems[m.Path].Kind != operator.PathSensitive {
+			problems[m.Path] = problem
 		}
 	}
 	return problems

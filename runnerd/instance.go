@@ -108,7 +108,7 @@ type instance struct {
 	awaitsData bool // see backend.ErrAwaitsData
 
 	pathProblem string // why the current launch waits for a path of the host, or ""
-	hasRootPath bool   // see hostpath.ErrOwnedByRoot
+	hasRootPath bool   // see noteRootPaths
 
 	imageStartTime time.Duration // see oci.ImageStartTime
 }

@@ -213,6 +213,8 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 			q.Version, operator.Version)
 	}
 
+	o.supervisor.do(o.supervisor.checkPolicy) // the operator may just have followed advice about the policy
+
 	images := o.supervisor.images
 	progress := throttle(func(p image.Progress) {
 		send(operator.Reply{Progress: &operator.Progress{Text: p.String(), Bytes: p.Bytes, Total: p.Total}})
@@ -296,18 +298,12 @@ func (o *operators) check(ctx context.Context, q *operator.Request, send func(op
 	}
 
 	var current *policy.Policy
-	o.supervisor.do(func() {
-		o.supervisor.checkPolicy() // the operator may just have followed the advice
-		current = o.supervisor.policy
-	})
+	o.supervisor.do(func() { current = o.supervisor.policy })
 	if current == nil {
 		return errors.New("runnerd is stopping")
 	}
 
-	var reply operator.Reply
-	for _, problem := range o.supervisor.checkHostPaths(ctx, &current.Containers, spec) {
-		reply.Problems = append(reply.Problems, problem.Error())
-	}
+	reply := operator.Reply{Paths: o.supervisor.checkHostPaths(ctx, &current.Containers, spec)}
 	if _, err := current.Check(spec); err != nil {
 		reply.Denial = err.Error()
 	}

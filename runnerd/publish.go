@@ -223,6 +223,9 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 func portWarning(p podnet.SkippedPort) api.Alarm {
 	_, name, _ := workload.SplitKey(p.Workload)
 	text := fmt.Sprintf("this host does not publish port %s of %s: %v", p.Port.HostString(), name, p.Cause)
+	if errors.Is(p.Cause, podnet.ErrRecentlyUsed) {
+		return api.AlarmPortPending.Warning(text, "Wait for 30 seconds.").ForWorkload(p.Workload).ForItem(p.Port.HostString())
+	}
 	return api.AlarmPortUnpublished.Warning(text, p.Hint).ForWorkload(p.Workload).ForItem(p.Port.HostString())
 }
 

@@ -375,7 +375,7 @@ func (i *instance) likelyCauses() (text string) {
 		text += "; it runs without " + strings.Join(dropped, ", ") + ", which Colloid never grants"
 	}
 	if i.hasRootPath { // a reason may be cut short, and a part of the chown command would do harm
-		text += "; it cannot write to a path that belongs to the host's root, and `colloid apply` prints the remedy"
+		text += "; it cannot use mounted files that belong to the host's root, and `colloid apply` prints the remedy"
 	}
 	return text
 }

@@ -68,6 +68,10 @@ func (s *service) mountsOf(config types.ServiceConfig) (mounts []ownedMount) {
 		}
 
 		s.note("gets the mounts that %s has under `volumes`, but not those that only its image declares", name)
+		if mode == "ro" {
+			s.note("the mounts from %s are read-only, although some versions of Docker Compose ignore :ro in volumes_from", name)
+		}
+
 		for _, m := range inherited {
 			m.ReadOnly = m.ReadOnly || mode == "ro"
 			if m.Type != types.VolumeTypeTmpfs {

@@ -73,3 +73,7 @@ func TestPrivilegesThatOnlyLoosenAreDropped(t *testing.T) {
 	expectConversion(t, oneService(`cap_add: [cap_sys_admin, SYS_NICE], security_opt: ["seccomp=unconfined"]`),
 		"cap_add SYS_NICE\n|dropped SYS_ADMIN seccomp:unconfined|SYS_ADMIN is dropped")
 }
+
+func TestHostNameMayEndInADot(t *testing.T) {
+	expectConversion(t, oneService(`hostname: mail.example.com.`), "alias mail.example.com\n")
+}

@@ -23,6 +23,9 @@ func (s *service) privileges() {
 		case listed("NET_ADMIN NET_RAW ALL", name):
 			s.fail("cap_add", "containers cannot change their network or send raw packets; remove `- %s` if the service works "+
 				"without that, and run a VPN, firewall or DHCP server on the host", written)
+		case name == "MKNOD":
+			s.warn("cap_add", "containers cannot create device nodes, even with MKNOD; list the device under `devices`")
+			added = append(added, name)
 		case workload.IsNeverGranted(name):
 			drop("cap_add", name)
 		default:

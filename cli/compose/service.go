@@ -71,6 +71,9 @@ func (s *service) networks() {
 	s.putIf(s.NetworkMode == "host", "network_mode", "network_mode", "host", s.project.WorkloadName(s.Name))
 	s.putIf(s.NetworkMode == "none", "network_mode", "network_mode", "none")
 	s.putIf(s.isInternal(), "networks", "network_mode", "internal")
+	if s.NetworkMode == "none" {
+		s.note("its own host name resolves to 127.0.1.1, while under Docker that name has no address without a network")
+	}
 	if s.isOutsideCluster() {
 		return
 	}
@@ -90,7 +93,7 @@ func (s *service) networks() {
 	s.putIf(len(networks) > 0, "networks", "network", networks...)
 	s.put("name", "alias", strings.ToLower(s.Name))
 	s.putIf(s.ContainerName != "", "container_name", "alias", strings.ToLower(s.ContainerName))
-	s.putIf(s.Hostname != "", "hostname", "alias", strings.ToLower(s.Hostname))
+	s.putIf(s.Hostname != "", "hostname", "alias", strings.ToLower(strings.TrimSuffix(s.Hostname, ".")))
 
 	for _, name := range sorted(s.Networks) {
 		for _, alias := range orZero(s.Networks[name]).Aliases {

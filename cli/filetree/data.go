@@ -1,6 +1,7 @@
 package filetree
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -21,7 +22,11 @@ type Entry struct {
 	Name string // relative to the root, with slashes
 	Info fs.FileInfo
 	Link string // the target of a symbolic link
+	// SameAs is the name of an earlier entry to which this one is a hard link, or "". It is set only on Linux.
+	SameAs string
 }
+
+type inode struct{ device, number uint64 }
 
 // OpenData admits a directory of data.
 func (p *Project) OpenData(directory string) (*Data, error) {
@@ -58,6 +63,7 @@ func (d *Data) ownRepository() string { return filepath.Join(d.project.Root, ".g
 // List returns the entries in lexical order, beginning with the root. It follows no link. Sockets are left out, because they
 // mean nothing without their process.
 func (d *Data) List() (entries []Entry, err error) {
+	firstNames := map[inode]string{}
 	err = filepath.WalkDir(d.Root, func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil || entry.Type() == fs.ModeSocket:
@@ -78,6 +84,11 @@ func (d *Data) List() (entries []Entry, err error) {
 			return err
 		}
 
+		if id, isShared := sharedInode(e.Info); isShared {
+			e.SameAs = firstNames[id]
+			firstNames[id] = cmp.Or(e.SameAs, e.Name)
+		}
+
 		entries = append(entries, e)
 		return refuseKey(path, e.Info)
 	})
@@ -91,4 +102,9 @@ func (d *Data) Open(e Entry) (*os.File, error) {
 		return os.Open(d.Root)
 	}
 	return os.OpenInRoot(d.Root, filepath.FromSlash(e.Name))
+}
+
+// Attributes returns the extended attributes of an entry by name, including its ACLs. Outside Linux, it returns none.
+func (d *Data) Attributes(e Entry) (map[string]string, error) {
+	return attributesOf(filepath.Join(d.Root, e.Name))
 }

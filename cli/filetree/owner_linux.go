@@ -1,10 +1,14 @@
 package filetree
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"math"
+	"strings"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 // Owner returns the UID:GID of a file, or "" for the container's user if a container has no such IDs.
@@ -15,4 +19,39 @@ func Owner(info fs.FileInfo) string {
 	}
 
 	return fmt.Sprintf("%d:%d", stat.Uid, stat.Gid)
+}
+
+// sharedInode identifies a regular file that has several names.
+func sharedInode(info fs.FileInfo) (id inode, isShared bool) {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	if !ok {
+		return id, false
+	}
+	return inode{stat.Dev, stat.Ino}, info.Mode().IsRegular() && stat.Nlink > 1
+}
+
+// attributeSizeMax is the kernel's limit for a value, and for a list of names.
+const attributeSizeMax = 64 << 10
+
+func attributesOf(path string) (map[string]string, error) {
+	size, err := unix.Llistxattr(path, nil)
+	if size == 0 || errors.Is(err, unix.ENOTSUP) {
+		return nil, nil
+	}
+
+	buffer := make([]byte, attributeSizeMax)
+	size, err = unix.Llistxattr(path, buffer)
+	if err != nil {
+		return nil, fmt.Errorf("list the extended attributes of %s: %w", path, err)
+	}
+
+	attributes := map[string]string{}
+	for name := range strings.FieldsFuncSeq(string(buffer[:size]), func(r rune) bool { return r == 0 }) {
+		size, err := unix.Lgetxattr(path, name, buffer)
+		if err != nil {
+			return nil, fmt.Errorf("read the extended attribute %q of %s: %w", name, path, err)
+		}
+		attributes[name] = string(buffer[:size])
+	}
+	return attributes, nil
 }

@@ -6,3 +6,7 @@ import "io/fs"
 
 // Owner returns "" for the container's user, who also owns shared files under Docker Desktop.
 func Owner(fs.FileInfo) string { return "" }
+
+func sharedInode(fs.FileInfo) (id inode, isShared bool) { return id, false }
+
+func attributesOf(string) (map[string]string, error) { return nil, nil }

@@ -40,8 +40,8 @@ key; see "colloid trust operator". Use -it for an interactive shell.
 
 Signals are forwarded to the command. A second INT, TERM, HUP or QUIT closes the connection and kills it.
 
-The exit status is the command's, 128+n if signal n killed it, 127 if it could not be started, or 255 if the
-connection was lost.`,
+The exit status is the command's, 128+n if signal n killed it, 126 if it could not be started (127 outside a
+container), or 255 if the connection was lost.`,
 		Example:     "  colloid exec -it web/0 -- sh",
 		Args:        cobra.MinimumNArgs(2),
 		Annotations: client.Properties{Streams: true, TakesWords: true}.Annotations(),

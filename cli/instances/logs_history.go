@@ -1,8 +1,11 @@
 package instances
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"io"
+	"regexp"
 
 	"colloid.net/cli/client"
 	"colloid.net/ipc/api"
@@ -15,11 +18,19 @@ const retainedStreamsMax = 12
 // exist. It is best effort.
 func ShowLastLines(ctx context.Context, a *client.App, key, version string, lines int) {
 	standardOutput, standardError := a.Output, a.Errors
-	a.Output, a.Errors = a.Errors, io.Discard
+	var shown bytes.Buffer
+	a.Output, a.Errors = io.MultiWriter(a.Errors, &shown), io.Discard
 	defer func() { a.Output, a.Errors = standardOutput, standardError }()
 
 	_ = ShowLogs(ctx, a, &Follower{Reference: client.Reference{Workload: key, Index: -1}, Tail: lines, history: true, version: version})
+
+	if refusedMknod.Match(shown.Bytes()) {
+		fmt.Fprintln(standardError, "Unlike under Docker, a container cannot create device nodes. List the device under `devices`.")
+	}
 }
+
+// refusedMknod matches a program's complaint about mknod(2). The kernel tells only the program, so its log is the only sign.
+var refusedMknod = regexp.MustCompile(`(?i)mknod.*not permitted`)
 
 // warnOfUnaskedCells names the cells that are down, since any of them may have the log of a removed instance.
 func (f *Follower) warnOfUnaskedCells(status *api.Status) {

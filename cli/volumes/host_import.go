@@ -142,7 +142,7 @@ func (f *Fill) existsHere() (bool, error) {
 		}
 	}
 
-	danger := cmp.Or(hostaccess.PathDanger(resolved), hostaccess.PathDanger(f.Directory))
+	danger := hostaccess.LocalPathDanger(f.Directory, resolved)
 	if danger != "" && !slices.Contains(f.Import.Allowed, f.Directory) {
 		return false, fmt.Errorf("%s; if you trust the project with all of %s, name that path with --allow-path", danger, f.Directory)
 	}

@@ -58,7 +58,10 @@ func scanTree(project *filetree.Project, directory string) (*localTree, error) {
 		}
 
 		size := e.Info.Size()
-		t.bytes += uint64(size)
+		if e.SameAs == "" {
+			t.bytes += uint64(size)
+		}
+
 		fmt.Fprintln(hash, size)
 		if size > hashedSizeMax {
 			fmt.Fprintln(hash, e.Info.ModTime().Unix())
@@ -123,19 +126,9 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 	}
 
 	for _, e := range t.entries {
-		header, err := tar.FileInfoHeader(e.Info, filepath.ToSlash(e.Link))
+		header, err := t.headerOf(e, top)
 		if err != nil {
 			return fmt.Errorf("archive %q: %w", e.Name, err)
-		}
-
-		header.Name = path.Join(top, e.Name)
-		header.Format = tar.FormatPAX // keeps fractions of a second
-
-		// On Linux, Docker shows a container the files' own owners. Elsewhere it lets every user of the container use them.
-		if runtime.GOOS != "linux" {
-			header.Uid = 0
-			header.Gid = 0
-			header.Mode |= 0o666 | (header.Mode&0o100)>>3 | (header.Mode&0o100)>>6
 		}
 
 		if err := archive.WriteHeader(header); err != nil {
@@ -158,4 +151,40 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 	}
 
 	return archive.Close()
+}
+
+// headerOf describes an entry in the archive's directory top. volumed reports the attributes that a volume cannot have.
+func (t *localTree) headerOf(e filetree.Entry, top string) (*tar.Header, error) {
+	header, err := tar.FileInfoHeader(e.Info, filepath.ToSlash(e.Link))
+	if err != nil {
+		return nil, err
+	}
+
+	header.Name = path.Join(top, e.Name)
+	header.Format = tar.FormatPAX // keeps fractions of a second
+
+	// On Linux, Docker shows a container the files' own owners. Elsewhere it lets every user of the container use them.
+	if runtime.GOOS != "linux" {
+		header.Uid = 0
+		header.Gid = 0
+		header.Mode |= 0o666 | (header.Mode&0o100)>>3 | (header.Mode&0o100)>>6
+	}
+
+	if e.SameAs != "" {
+		header.Typeflag = tar.TypeLink
+		header.Linkname = path.Join(top, e.SameAs)
+		header.Size = 0
+		return header, nil
+	}
+
+	attributes, err := t.data.Attributes(e)
+	if err != nil {
+		return nil, err
+	}
+
+	header.PAXRecords = map[string]string{}
+	for name, value := range attributes {
+		header.PAXRecords["SCHILY.xattr."+name] = value
+	}
+	return header, nil
 }

@@ -38,6 +38,9 @@ type policyReview struct {
 type missingNeed struct {
 	hostaccess.Need
 	host string
+
+	danger string // a host's reason against granting the path
+	chown  bool   // the path has data of the host's root
 }
 
 // answer is one host's answer about one workload.
@@ -89,9 +92,7 @@ func (r *policyReview) review(ctx context.Context, st Step) {
 	answers = append(answers, r.ask(ctx, st, r.others...)...)
 	relevant := slices.DeleteFunc(slices.Clone(answers), func(v answer) bool { return !slices.Contains(eligible, r.cellOf(v)) })
 	for _, v := range relevant {
-		for _, problem := range v.Problems {
-			r.app.TalkOnce("warning: %s: %s", client.HostOf(r.status, r.cellOf(v)), problem)
-		}
+		r.reviewPaths(spec, v)
 	}
 
 	// An operator may well grant a device on one host only. A share on one host is of no use.
@@ -112,18 +113,50 @@ func (r *policyReview) review(ctx context.Context, st Step) {
 	}
 }
 
+// reviewPaths reports what a host has found at the paths that a workload mounts.
+func (r *policyReview) reviewPaths(spec *workload.Spec, v answer) {
+	cell := r.cellOf(v)
+	for _, m := range spec.DataMounts() {
+		problem := v.Paths[m.Path]
+		switch {
+		case problem.Kind == "" || problem.Kind == operator.PathSensitive:
+			continue
+		case problem.Kind == operator.PathNew && m.IsOfEarlierHost(cellNumber(cell)):
+			problem.Text = m.Path + " is missing, and the host has been reinstalled or replaced; the service waits until you " +
+				"restore or create that path"
+		case problem.Kind == operator.PathRootData && m.Host != "" && !m.ReadOnly:
+			need := hostaccess.Need{Keyword: hostaccess.Path, Name: m.Path, Project: spec.Project}
+			r.missing = append(r.missing, missingNeed{Need: need, host: cmp.Or(v.hostName(), m.Host), chown: true})
+		}
+
+		r.app.TalkOnce("warning: %s: %s", client.HostOf(r.status, cell), problem.Text)
+	}
+}
+
+// hostName returns the host's name in the cluster file, or "" for this machine.
+func (v answer) hostName() string {
+	destination, _ := v.host.Destination()
+	destination.User = ""
+	return destination.String()
+}
+
 // add records a need for the hosts that lack it. With mayShare, a need that all of them lack is recorded for every host.
 func (r *policyReview) add(need hostaccess.Need, answers []answer, mayShare bool) {
 	lacking := slices.DeleteFunc(slices.Clone(answers), func(v answer) bool { return !slices.Contains(v.Lacks, need.Statement()) })
+	for _, v := range lacking {
+		if problem := v.Paths[need.Name]; need.Keyword == hostaccess.Path && problem.Kind == operator.PathSensitive {
+			r.missing = append(r.missing, missingNeed{Need: need, danger: problem.Text})
+			return
+		}
+	}
+
 	if mayShare && len(lacking) == len(answers) {
 		r.missing = append(r.missing, missingNeed{Need: need})
 		return
 	}
 
 	for _, v := range lacking {
-		destination, _ := v.host.Destination()
-		destination.User = ""
-		r.missing = append(r.missing, missingNeed{need, destination.String()})
+		r.missing = append(r.missing, missingNeed{Need: need, host: v.hostName()})
 	}
 }
 
@@ -172,10 +205,19 @@ func (r *policyReview) ask(ctx context.Context, st Step, hosts ...*client.Sessio
 // policyAdvice returns the lines that tell the operator how to meet the needs.
 func policyAdvice(missing []missingNeed) (lines []string) {
 	var safe []missingNeed
+	var flags []string
 	for _, m := range missing {
-		if danger := m.Danger(); danger != "" {
+		if danger := cmp.Or(m.Danger(), m.danger); danger != "" {
 			lines = append(lines, "warning: host policy does not allow a "+string(m.Keyword)+", and Colloid advises against granting it: "+danger)
-		} else if !slices.Contains(safe, m) {
+			continue
+		}
+
+		if flag := "--chown=" + m.host + ":" + m.Name; m.chown && !slices.Contains(flags, flag) {
+			flags = append(flags, flag)
+		}
+
+		m.chown = false
+		if !slices.Contains(safe, m) {
 			safe = append(safe, m)
 		}
 	}
@@ -195,5 +237,5 @@ func policyAdvice(missing []missingNeed) (lines []string) {
 	}
 
 	return append(lines, "warning: host policy does not allow everything that these workloads need. To review and grant it, run:",
-		"  "+cmdline.Format("colloid cluster policy add runnerd %s", statements))
+		"  "+cmdline.Format("colloid cluster policy add runnerd %s", slices.Concat(statements, flags)))
 }

@@ -6,6 +6,9 @@ import (
 	"testing"
 
 	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
 )
 
 func pathNeed(name string) missingNeed {
@@ -30,11 +33,40 @@ func TestAdviceNeverAsksForDangerousAccess(t *testing.T) {
 func TestAdviceIsOneShortCommand(t *testing.T) {
 	lines := policyAdvice([]missingNeed{
 		{Need: hostaccess.Need{Keyword: hostaccess.PortMin, Port: 443}}, {Need: hostaccess.Need{Keyword: hostaccess.PortMin, Port: 80}},
-		pathNeed("/srv/tv/new"), pathNeed("/srv/tv"), pathNeed("/srv/tv"), {pathNeed("/home/anna/it's").Need, "host2"},
+		pathNeed("/srv/tv/new"), pathNeed("/srv/tv"), pathNeed("/srv/tv"), {Need: pathNeed("/home/anna/it's").Need, host: "host2"},
 	})
 
 	const want = `  colloid cluster policy add runnerd 'port_min 80' 'path /srv/tv project=tv' 'host2: path /home/anna/it'\''s project=tv'`
 	if len(lines) != 2 || strings.ReplaceAll(lines[1], `"`, "") != want {
 		t.Error(strings.Join(lines, "\n"))
+	}
+}
+
+func TestAdviceFollowsWhatTheHostHasFound(t *testing.T) {
+	linked, data := pathNeed("/srv/link").Need, pathNeed("/srv/db").Need
+	r := policyReview{missing: []missingNeed{
+		{Need: data, host: "one", chown: true}, {Need: data, host: "one"}, {Need: pathNeed("/root").Need, host: "one", chown: true},
+	}}
+	r.add(linked, []answer{{Reply: operator.Reply{
+		Lacks: []string{linked.Statement()},
+		Paths: map[string]operator.PathProblem{linked.Name: {Kind: operator.PathSensitive, Text: "it leads to a home"}},
+	}}}, true)
+
+	lines := strings.Join(policyAdvice(r.missing), "\n")
+	if !strings.HasSuffix(lines, "runnerd 'one: path /srv/db project=tv' --chown=one:/srv/db") || !strings.Contains(lines, "leads to a home") {
+		t.Error(lines)
+	}
+}
+
+func TestPathKeepsTheCellThatHadItsData(t *testing.T) {
+	status := &api.Status{Cells: []api.CellInfo{{ID: "1", Hostname: "one", State: api.MemberGone}, {ID: "2", Hostname: "one"}}}
+	stored := map[string][]workload.HostMount{"spread.old": {{Host: "one", Path: "/srv/db", Cell: 1}}}
+
+	for path, want := range map[string]uint64{"/srv/db": 1, "/srv/db/logs": 1, "/srv/new": 2} {
+		for _, key := range []string{"spread.old", "job.new"} {
+			if got := cellOfPath(workload.HostMount{Host: "one", Path: path}, key, stored, status); got != want {
+				t.Errorf("%s of %s: got cell %d, want %d", path, key, got, want)
+			}
+		}
 	}
 }

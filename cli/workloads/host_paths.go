@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"colloid.net/cli/client"
@@ -74,6 +75,88 @@ func checkHostNames(s *client.Session, steps []Step) error {
 		}
 	}
 	return nil
+}
+
+// noteHostCells records which installation of its host has each path. A reinstalled host has the same name and no memory of
+// the path, and would create an empty directory in place of the data.
+func noteHostCells(s *client.Session, all []Desired) error {
+	lacksCell := func(m workload.HostMount) bool { return m.Host != "" && m.Cell == 0 }
+	if !slices.ContainsFunc(all, func(d Desired) bool { return slices.ContainsFunc(d.Spec.HostMounts, lacksCell) }) {
+		return nil
+	}
+
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	stored, err := storedHostMounts(s)
+	if err != nil {
+		return err
+	}
+
+	for i := range all {
+		d := &all[i]
+		for n, m := range d.Spec.HostMounts {
+			if lacksCell(m) {
+				d.Spec.HostMounts[n].Cell = cellOfPath(m, cmp.Or(d.Replaces, d.Key), stored, status)
+			}
+		}
+
+		d.Encoded, err = workload.Encode(d.Spec)
+		if err != nil {
+			return Rejected(client.NameOf(d.Key) + ": " + err.Error())
+		}
+	}
+	return nil
+}
+
+// storedHostMounts returns the host mounts of the cluster's workloads, by key.
+func storedHostMounts(s *client.Session) (map[string][]workload.HostMount, error) {
+	all, err := s.Workloads()
+	if err != nil {
+		return nil, err
+	}
+
+	mounts := map[string][]workload.HostMount{}
+	for _, stored := range all {
+		for _, v := range client.LiveValues(stored) {
+			if spec, err := workload.Decode(v.Value); err == nil {
+				mounts[stored.Key] = append(mounts[stored.Key], spec.HostMounts...)
+			}
+		}
+	}
+	return mounts, nil
+}
+
+// cellOfPath returns the value of HostMount.Cell for a mount of the workload with this key.
+func cellOfPath(m workload.HostMount, key string, stored map[string][]workload.HostMount, status *api.Status) uint64 {
+	for _, old := range stored[key] {
+		if old.Host == m.Host && old.Path == m.Path {
+			return old.Cell
+		}
+	}
+
+	// A new service or a one-off job must not create the directory for which another workload waits.
+	for _, other := range slices.Sorted(maps.Keys(stored)) {
+		for _, old := range stored[other] {
+			if old.Host == m.Host && workload.IsWithin(m.Path, old.Path) {
+				return old.Cell
+			}
+		}
+	}
+
+	for _, cell := range status.Cells {
+		if cell.State != api.MemberGone && cell.Hostname == m.Host {
+			return cellNumber(cell.ID)
+		}
+	}
+	return 0
+}
+
+// cellNumber parses the ID of a cell. It returns 0 for an invalid ID.
+func cellNumber(id string) uint64 {
+	number, _ := strconv.ParseUint(id, 16, 64)
+	return number
 }
 
 // checkImportsAreIdle refuses to import a path to which a workload still writes, because its later writes would be lost.

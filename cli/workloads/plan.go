@@ -45,6 +45,10 @@ func Plan(s *client.Session, all []Desired) ([]Step, error) {
 		return nil, err
 	}
 
+	if err := noteHostCells(s, all); err != nil {
+		return nil, err
+	}
+
 	for _, d := range all {
 		// The kind is a part of the key, so writing the new key would leave two workloads with one name.
 		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.Key) })

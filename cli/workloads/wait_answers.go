@@ -20,7 +20,10 @@ import (
 const portReportsWait = 20 * time.Second
 
 // portVacancyWait covers the 30 s for which a host leaves a port to the program that has just released it.
-const portVacancyWait = 35 * time.Second
+const portVacancyWait = 45 * time.Second
+
+// portRecheckWait covers a host's next look at a port, in case the operator has just removed the obstacle.
+const portRecheckWait = 8 * time.Second
 
 // answers is the last stage of --wait: the workloads are ready, and visitors have to get answers from them.
 type answers struct {
@@ -35,13 +38,13 @@ func (w *waiter) checkAnswers(ctx context.Context, status *api.Status) (pending 
 
 	for _, alarm := range status.Alarms {
 		at := slices.IndexFunc(w.keys, alarm.Concerns)
-		if alarm.Code != api.AlarmPortUnpublished || at < 0 {
+		if !isAboutUnpublishedPort(alarm) || at < 0 {
 			continue
 		}
 
 		name, text := client.NameOf(w.keys[at]), client.WithHostNames(status, alarm.Text)
 		if isPublishedNowhere(status, alarm) {
-			if alarm.Severity != api.Critical && time.Since(w.start) < portVacancyWait {
+			if alarm.Severity != api.Critical && time.Since(w.start) < portPatience(status, alarm) {
 				w.tell(text + "; waiting in case the port becomes free")
 				return []string{"the ports of " + name}, nil
 			}
@@ -84,10 +87,22 @@ func (w *waiter) tell(line string) {
 	}
 }
 
+func isAboutUnpublishedPort(alarm api.Alarm) bool {
+	return alarm.Code == api.AlarmPortUnpublished || alarm.Code == api.AlarmPortPending
+}
+
+// portPatience returns how long to wait for the port of an alarm. Only a port that is already free is worth a long wait.
+func portPatience(status *api.Status, alarm api.Alarm) time.Duration {
+	if slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return a.Code == api.AlarmPortPending && a.Item == alarm.Item }) {
+		return portVacancyWait
+	}
+	return portRecheckWait
+}
+
 // isPublishedNowhere reports whether an alarm about an unpublished port holds on every live host.
 func isPublishedNowhere(status *api.Status, alarm api.Alarm) bool {
 	mayPublish := func(cell api.CellInfo) bool {
-		isRefusal := func(a api.Alarm) bool { return a.Code == alarm.Code && a.Item == alarm.Item && a.Cell == cell.ID }
+		isRefusal := func(a api.Alarm) bool { return isAboutUnpublishedPort(a) && a.Item == alarm.Item && a.Cell == cell.ID }
 		runsContainers := cell.State == api.MemberAlive && slices.Contains(cell.Runtimes, workload.RuntimeOCI.String())
 		return runsContainers && !slices.ContainsFunc(status.Alarms, isRefusal)
 	}

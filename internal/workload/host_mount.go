@@ -2,6 +2,7 @@ package workload
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,7 +23,13 @@ type HostMount struct {
 
 	ReadOnly bool
 	NoCreate bool // a missing Path is not created as a directory
+
+	// Cell is the ID that Host had when the path was first applied, or 0. It is not part of the configuration text.
+	Cell uint64
 }
+
+// IsOfEarlierHost reports whether the files were on another installation of the host than the one with this cell ID.
+func (m HostMount) IsOfEarlierHost(cell uint64) bool { return m.Cell != 0 && m.Cell != cell }
 
 // Limits of host mounts.
 const (
@@ -180,16 +187,19 @@ func (s *Spec) checkHostMount(m HostMount) error {
 	return nil
 }
 
-// encodeHostMounts writes one record for each mount: the two flags, and the texts with zero bytes between them.
+// encodeHostMounts writes one record for each mount: the two flags, the cell, and the texts with zero bytes between them.
 func encodeHostMounts(w *tlvWriter, kind byte, s *Spec) {
 	for _, m := range s.HostMounts {
 		texts := strings.Join([]string{m.Path, m.Target, m.Host, m.Share}, "\x00")
-		w.put(kind, append([]byte{boolByte(m.ReadOnly), boolByte(m.NoCreate)}, texts...))
+		fixed := binary.BigEndian.AppendUint64([]byte{boolByte(m.ReadOnly), boolByte(m.NoCreate)}, m.Cell)
+		w.put(kind, append(fixed, texts...))
 	}
 }
 
 func decodeHostMount(r *reader, s *Spec) {
 	m := HostMount{ReadOnly: r.byte() != 0, NoCreate: r.byte() != 0}
+	m.Cell = binary.BigEndian.Uint64(r.take(8))
+
 	rest := r.remainder()
 	for _, text := range []*string{&m.Path, &m.Target, &m.Host, &m.Share} {
 		*text, rest, _ = strings.Cut(rest, "\x00")

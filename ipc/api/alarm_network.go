@@ -86,6 +86,10 @@ var (
 		"A database's port is published on every address of the hosts, including public addresses.",
 		"Remove the published port, or bind it to 127.0.0.1. If the port is meant to be public, bind it to 0.0.0.0.")
 
+	AlarmPortPending = defineAlarm("port-pending",
+		"A port is not published yet, because another program has just released the port and may only be restarting.",
+		"Wait for 30 seconds.")
+
 	AlarmPortUnpublished = defineAlarm("port-unpublished",
 		"A port is not published, because the port is in use or the host's policy forbids it.",
 		"Choose another port, stop the program that uses the port, or allow the port.")

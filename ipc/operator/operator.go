@@ -27,7 +27,7 @@ const (
 	OperationPrune   = "prune"   // Image for each one that was removed
 	OperationResolve = "resolve" // Resolved; Reference is an image or a module URL
 	OperationMissing = "missing" // Blobs; Missing
-	OperationCheck   = "check"   // Spec and Launch; Denial, Lacks and Problems
+	OperationCheck   = "check"   // Spec and Launch; Denial, Lacks and Paths
 )
 
 // Request is one operation and its arguments.
@@ -57,11 +57,31 @@ type Reply struct {
 	Progress *Progress `json:"progress,omitempty"`
 	Image    *Image    `json:"image,omitempty"`
 	Resolved *Resolved `json:"resolved,omitempty"`
-	Missing  []string  `json:"missing,omitempty"`  // the Blobs that no loaded image has
-	Denial   string    `json:"denial,omitempty"`   // why host policy does not admit the spec
-	Lacks    []string  `json:"lacks,omitempty"`    // the statements that host policy lacks for the spec
-	Problems []string  `json:"problems,omitempty"` // with the host paths that the spec mounts
+	Missing  []string  `json:"missing,omitempty"` // the Blobs that no loaded image has
+	Denial   string    `json:"denial,omitempty"`  // why host policy does not admit the spec
+	Lacks    []string  `json:"lacks,omitempty"`   // the statements that host policy lacks for the spec
+
+	// Paths has the problems of the host paths that the spec mounts, by path.
+	Paths map[string]PathProblem `json:"paths,omitempty"`
 }
+
+// PathProblem is something that the operator should know about a path of a host.
+type PathProblem struct {
+	Kind PathProblemKind `json:"kind"`
+	Text string          `json:"text"`
+}
+
+// PathProblemKind decides which remedy the operator gets.
+type PathProblemKind string
+
+// The kinds of PathProblem.
+const (
+	PathNew       PathProblemKind = "new"       // it is missing, and this host has never mounted it
+	PathSensitive PathProblemKind = "sensitive" // it is not granted, and no advice may ask for it
+	PathRootData  PathProblemKind = "root_data" // it has data of the host's root, which containers cannot change
+	PathRootOther PathProblemKind = "root"      // like PathRootData, but no advice may change the owner
+	PathUnusable  PathProblemKind = "unusable"
+)
 
 // Progress reports the progress of a pull or load.
 type Progress struct {

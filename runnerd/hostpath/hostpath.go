@@ -20,7 +20,6 @@ import (
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/cmdline"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/policy"
@@ -39,6 +38,8 @@ type Finder struct {
 type Request struct {
 	workload.HostMount
 	Grant policy.PathGrant
+	// IsLost is set if the path was in use before the host was reinstalled or replaced.
+	IsLost bool
 }
 
 // Find returns the mount of a path, followed by those below it. It creates a missing directory on its first use.
@@ -140,36 +141,6 @@ func (f *Finder) find(r Request) ([]sandbox.Mount, error) {
 	return withNested(sandbox.Mount{Source: source, Target: r.Target, ReadOnly: r.ReadOnly, Owners: r.Grant.Owners(), NoLinks: true})
 }
 
-// ErrOwnedByRoot means that a path can be mounted for writing, but that every write would fail.
-var ErrOwnedByRoot = errors.New("belongs to the host's root, so containers cannot write to it")
-
-// Check returns the reason why a container would wait for a path, or could not write to it. It changes nothing.
-func (f *Finder) Check(ctx context.Context, r Request) error {
-	return f.await(ctx, r.Path, func() error {
-		source, err := f.resolve(r)
-		if err != nil {
-			return err
-		}
-
-		info, err := stat(source)
-		if errors.Is(err, fs.ErrNotExist) && f.mayCreate(r) {
-			return nil
-		}
-		if err != nil {
-			return f.explain(r, err)
-		}
-
-		belongsToRoot := info.Uid == 0 || info.Gid == 0
-		isSquashed := !r.Grant.Root && r.Share == "" && !isRemote(source)
-		if !belongsToRoot || r.ReadOnly || !isSquashed {
-			return nil
-		}
-
-		return fmt.Errorf("%s %w; mount it read-only, or run `%s` on that host",
-			r.Path, ErrOwnedByRoot, cmdline.Format("chown -R --from=0 65534 %s && chown -R --from=:0 :65534 %[1]s", source))
-	})
-}
-
 // resolve returns the path to open. Only the links in the granted prefix are resolved.
 func (f *Finder) resolve(r Request) (string, error) {
 	if r.Share != "" {
@@ -263,6 +234,8 @@ func (f *Finder) explain(r Request, err error) error {
 		return fmt.Errorf("%s leads through a symbolic link; mount the path that the link points to", r.Path)
 	case errors.Is(err, fs.ErrNotExist) && f.wasUsed(r.Path):
 		return fmt.Errorf("%s has disappeared from the host", r.Path)
+	case errors.Is(err, fs.ErrNotExist) && r.IsLost:
+		return fmt.Errorf("%s is missing, and the host has been reinstalled or replaced", r.Path)
 	case errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("%s does not exist on the host", r.Path)
 	}
@@ -271,7 +244,10 @@ func (f *Finder) explain(r Request, err error) error {
 
 // mayCreate reports whether a missing path is a new directory. A path that has existed before is more likely on a disk that
 // is not mounted, and a service must not start without its data.
-func (f *Finder) mayCreate(r Request) bool { return !r.ReadOnly && !r.NoCreate && !f.wasUsed(r.Path) }
+func (f *Finder) mayCreate(r Request) bool {
+	hasExisted := r.IsLost || f.wasUsed(r.Path)
+	return !r.ReadOnly && !r.NoCreate && !hasExisted
+}
 
 func (f *Finder) recordOf(path string) string {
 	return filepath.Join(f.State, "paths", fmt.Sprintf("%x", sha256.Sum256([]byte(path))))

@@ -2,7 +2,6 @@ package hostpath
 
 import (
 	"context"
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,6 +14,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/operator"
 	"colloid.net/runnerd/policy"
 )
 
@@ -25,7 +25,7 @@ func newFinder(t *testing.T) *Finder {
 }
 
 func request(prefix, path string) Request {
-	return Request{workload.HostMount{Path: path, Target: "/data"}, policy.PathGrant{Prefix: prefix}}
+	return Request{HostMount: workload.HostMount{Path: path, Target: "/data"}, Grant: policy.PathGrant{Prefix: prefix}}
 }
 
 func TestNoPathLeadsOutOfItsPrefix(t *testing.T) {
@@ -60,7 +60,7 @@ func TestNothingIsCreatedInPlaceOfAShareOrAFile(t *testing.T) {
 	f, prefix := newFinder(t), t.TempDir()
 	for _, m := range []workload.HostMount{{Share: prefix}, {ReadOnly: true}, {NoCreate: true}} {
 		m.Path = prefix + "/new"
-		_, err := f.Find(t.Context(), Request{m, policy.PathGrant{Prefix: prefix}})
+		_, err := f.Find(t.Context(), Request{HostMount: m, Grant: policy.PathGrant{Prefix: prefix}})
 		if entries, _ := os.ReadDir(prefix); err == nil || len(entries) > 0 {
 			t.Errorf("%+v: %v, %v", m, err, entries)
 		}
@@ -129,16 +129,39 @@ func TestHungPathOccupiesOneThread(t *testing.T) {
 	})
 }
 
-func TestAdviceForADirectoryOfRootWorks(t *testing.T) {
-	testenv.Needs(t, testenv.Containers)
+func TestReinstalledHostWaitsForItsData(t *testing.T) {
 	f, prefix := newFinder(t), t.TempDir()
-	err := f.Check(t.Context(), request(prefix, prefix))
-	if !errors.Is(err, ErrOwnedByRoot) {
+	r := request(prefix, prefix+"/data")
+	r.IsLost = true
+	if _, err := f.Find(t.Context(), r); err == nil || !strings.Contains(err.Error(), "reinstalled") {
 		t.Fatal(err)
 	}
 
-	printed, _ := exec.Command("sh", "-c", strings.Split(err.Error(), "`")[1]).CombinedOutput()
-	if err := f.Check(t.Context(), request(prefix, prefix)); err != nil {
-		t.Errorf("%v: %s", err, printed)
+	os.Mkdir(r.Path, 0o755)
+	if _, err := f.Find(t.Context(), r); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestPathsAreCheckedBeforeTheyAreGranted(t *testing.T) {
+	testenv.Needs(t, testenv.Containers)
+	f, top := newFinder(t), t.TempDir()
+	prepare := exec.Command("sh", "-ec", `mkdir -p data user/lost+found mixed/inner tools; chown 1000:1000 user mixed
+		install /dev/null tools/job; install -m 600 /dev/null key; ln -s /home/anna home; ln -s /var/lib lib`)
+	prepare.Dir = top
+	if printed, err := prepare.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, printed)
+	}
+
+	for mount, want := range map[string]operator.PathProblemKind{
+		"user": "", "tools:ro": "", "absent": operator.PathNew, "absent:ro": operator.PathUnusable,
+		"data": operator.PathRootData, "mixed": operator.PathRootData, "tools": operator.PathRootOther, "key:ro": operator.PathRootOther,
+		"home": operator.PathSensitive, "lib/dpkg": operator.PathSensitive,
+	} {
+		var r Request
+		r.Path, r.ReadOnly = strings.CutSuffix(top+"/"+mount, ":ro")
+		if got := f.Check(t.Context(), r); got.Kind != want {
+			t.Errorf("%s: got %v, want %q", mount, got, want)
+		}
 	}
 }

@@ -19,6 +19,9 @@ import (
 // vacancy is how long a port stays free after another program has used it. That program may only be restarting.
 const vacancy = 30 * time.Second
 
+// ErrRecentlyUsed is the cause of a SkippedPort that is free, and will be published if it stays free.
+var ErrRecentlyUsed = errors.New("another program has used it recently")
+
 // Publication is the ports that belong to a workload and not to one container. This package holds them, lets the host's
 // firewall judge their clients, and marks the accepted connections. bpfd then chooses an instance on any cell.
 type Publication struct {
@@ -163,7 +166,7 @@ func (n *Network) holdClusterPorts() (added []workload.Port) {
 			n.pool.contested[number] = true
 		case time.Since(c.busyAt) < n.vacancy:
 			socket.close()
-			c.failure = errors.New("another program has used it recently")
+			c.failure = ErrRecentlyUsed
 		default:
 			c.socket = socket
 			added = append(added, port)

@@ -151,6 +151,9 @@ func Images(t testing.TB) map[string]v1.Image {
 		tar.Header{Name: "linked", Typeflag: tar.TypeSymlink, Linkname: "/seed"},
 		tar.Header{Name: "etc/conf.d/", Typeflag: tar.TypeDir},
 		tar.Header{Name: "etc/conf.d/default.conf"},
+		tar.Header{Name: "sticky/", Typeflag: tar.TypeDir, Mode: 0o1777},
+		tar.Header{Name: "aged/", Typeflag: tar.TypeDir, Gid: 33, Mode: 0o2750, ModTime: time.Unix(1e9, 0)},
+		tar.Header{Name: "aged/file", ModTime: time.Unix(1e9, 0)},
 		tar.Header{Name: "www/", Typeflag: tar.TypeDir},
 		tar.Header{Name: "www/index.html"},
 		tar.Header{Name: "owned/", Typeflag: tar.TypeDir, Uid: 1000, Mode: 0o700},
@@ -160,11 +163,17 @@ func Images(t testing.TB) map[string]v1.Image {
 		tar.Header{Name: "seed/sub/", Typeflag: tar.TypeDir, Uid: 33, Mode: 0o2750},
 	)
 
+	linkedEtc := imagetest.TarWith(t, nil,
+		tar.Header{Name: "settings/", Typeflag: tar.TypeDir},
+		tar.Header{Name: "etc", Typeflag: tar.TypeSymlink, Linkname: "/settings"},
+	)
+
 	sleep := []string{"sleep", "1000"}
 	return map[string]v1.Image{
-		"box":    debimage.Image(t, v1.Config{Cmd: sleep, Env: []string{"PATH=/bin", "FROM_IMAGE=yes"}}, layer),
-		"volume": debimage.Image(t, v1.Config{Cmd: sleep, Volumes: map[string]struct{}{"/owned": {}}}, layer),
-		"entry":  debimage.Image(t, v1.Config{Entrypoint: []string{"printf", `[%s]\n`, "entry"}, Cmd: []string{"cmd"}}, layer),
+		"box":        debimage.Image(t, v1.Config{Cmd: sleep, Env: []string{"PATH=/bin", "FROM_IMAGE=yes"}}, layer),
+		"volume":     debimage.Image(t, v1.Config{Cmd: sleep, Volumes: map[string]struct{}{"/owned": {}}}, layer),
+		"linked-etc": debimage.Image(t, v1.Config{Cmd: sleep}, linkedEtc),
+		"entry":      debimage.Image(t, v1.Config{Entrypoint: []string{"printf", `[%s]\n`, "entry"}, Cmd: []string{"cmd"}}, layer),
 	}
 }
 

@@ -45,8 +45,8 @@ services:
       - /etc/timezone:/etc/timezone:ro
   scanner:
     build: app
-    command: [/bin/busybox, sh, -c, "/bin/busybox chown 1000 /scans && exec /bin/busybox sleep 9999"]
-    volumes: ["/srv/scans:/scans"]
+    command: [/bin/busybox, sh, -c, "/bin/busybox chown 1000 /scans /out && exec /bin/busybox sleep 9999"]
+    volumes: ["/srv/scans/in:/scans", "/srv/scans/out:/out"]
 `
 
 // The share is a ramfs, which cannot be ID-mapped. A partition does not cut it off, so only the lease can stop a second writer.
@@ -69,6 +69,7 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	f.on(f.host(3), `mkdir -m 777 /mnt/nas/tv /mnt/nas/films; echo film >/mnt/nas/tv/film
 		mkdir -p /opt/appdata/tv; cd /opt/appdata; echo settings >tv/settings; echo library >library.db
 		head -c 20000000 /dev/urandom >tv/cache; chown -R 1000:1000 .; chmod 600 tv/settings library.db; sync -f .`)
+	f.on(f.host(2), "mkdir -p /srv/scans/in") // as Docker leaves it
 	f.shell("colloid init root@host1 --packages v1")
 	f.shell("colloid cells add root@host2 admin@host3")
 
@@ -85,7 +86,8 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	if len(commands) != 1 {
 		t.Fatalf("want one command, got:\n%s", advice)
 	}
-	f.shell(commands[0], "On every host, project media may read everything in /mnt/nas/films", "On host2, project media may read and change")
+	f.expect(1, commands[0], "This cannot be undone")
+	f.shell(commands[0]+" --yes", "On every host, project media may read everything in /mnt/nas/films", "On host2, project media may read and change")
 	f.on(f.host(1), "! grep scans /etc/colloid/runnerd.policy")
 
 	f.expect(2, "colloid apply --build --import-from host2", "/opt/appdata/tv does not exist on host2")
@@ -96,7 +98,7 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	}
 	f.shell("colloid apply", "media-tv unchanged")
 	f.same("the source", f.on(f.host(3), "ls /opt/appdata/tv | xargs"), "cache settings")
-	f.on(f.host(2), "test $(stat -c %u /srv/scans) = 1000")
+	f.on(f.host(2), "test $(stat -c %u /srv/scans/in) = 1000")
 
 	first := f.awaitMediaServer(f.hosts.All)
 	f.check(first.PowerOff())
@@ -111,6 +113,16 @@ func TestHomeLabFileByThePrintedAdvice(t *testing.T) {
 	f.awaitMediaServer(f.hosts.Except(second))
 	f.awaitOn(first, "test $(grep -cvx '[12]' /mnt/nas/tv/writers) -gt 30")
 	f.on(first, "sort -nc /mnt/nas/tv/writers")
+
+	f.check(second.Resume())
+	f.awaitOn(first, "colloid volumes | grep -w ok")
+	f.check(f.host(2).Replace(t.Context()))
+	f.awaitOn(f.host(1), "colloid cells | grep -w dead")
+	f.shell("colloid cells replace host2 root@host2 --yes")
+	f.awaitOn(f.host(2), "colloid status | grep 'has been reinstalled'")
+	f.shell("colloid apply", "media-scanner unchanged", "the service waits")
+	f.on(f.host(2), "test ! -e /srv/scans && install -d -o 65534 -g 65534 /srv/scans/in /srv/scans/out")
+	f.awaitOn(f.host(2), "test $(stat -c %u /srv/scans/in) = 1000")
 }
 
 // awaitMediaServer returns the one of the hosts that runs the service, once that serves its imported data.

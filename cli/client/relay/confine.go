@@ -139,9 +139,9 @@ func (v *Server) runnerdFor(o trust.Operator) func(context.Context, operator.Req
 				i.References = keep(i.References, func(name string) bool { return ownsImage(o, name) || !strings.HasPrefix(name, "localhost/") })
 			}
 
-			// These would show which files exist in another project's paths.
-			if spec, err := workload.Decode(q.Spec); err != nil || !o.Owns(spec.Project) {
-				r.Problems = nil
+			// These would show which files exist outside the paths of the key's own projects.
+			if spec, err := workload.Decode(q.Spec); err != nil || !o.Owns(spec.Project) || len(r.Lacks) > 0 {
+				r.Paths = nil
 			}
 			each(r)
 		})

@@ -101,7 +101,7 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 		names += " " + short
 	}
 
-	hosts := standardHosts + own + " " + names + "\n"
+	hosts := standardHosts
 	for _, entry := range j.Spec.Container.ExtraHosts {
 		name, address, _ := strings.Cut(entry, "=")
 		if address == workload.HostGateway {
@@ -109,6 +109,7 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 		}
 		hosts += address + " " + name + "\n"
 	}
+	hosts += own + " " + names + "\n" // last, so that an extra host can override it
 
 	files := []sandbox.File{
 		{Path: "/etc/hosts", Mode: 0o644, Content: []byte(hosts)},

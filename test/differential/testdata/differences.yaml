@@ -221,18 +221,14 @@ mode of a tmpfs over a directory of the image:
   colloid: "0:1777 0:1777"
   text: "has mode 1777, even if the image has another mode there"
 writing with volumes_from ro:
-  result: intended
+  result: announced
   colloid: "no"
-  text: "The mounts are read-only, as the Compose specification says"
+  text: "are read-only, although some versions of Docker Compose ignore :ro in volumes_from"
 creating a device node:
-  result: unforeseen
+  result: announced
   colloid: "no"
-  text: "A user namespace cannot create devices. List the device under `devices`"
-exit code of exec for a directory:
-  result: intended
-  colloid: "127"
-  text: "`exec` prints the cause, and exits with 127 for every command that it cannot start"
-exit code of exec for a missing program:
-  result: intended
-  colloid: "127"
-  text: "`exec` prints the cause, and exits with 127 for every command that it cannot start"
+  text: "a container cannot create device nodes. List the device under `devices`"
+the host name is in /etc/hosts without a network:
+  result: announced
+  colloid: "yes"
+  text: "its own host name resolves to 127.0.1.1"

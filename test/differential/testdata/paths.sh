@@ -5,6 +5,7 @@ mkdir -p "$data/moved/sub"
 echo old | tee "$data/moved/sub/file" "$data/single.conf" single.db dated >/dev/null
 chown -R 1000:33 "$data/moved" "$data/single.conf" single.db
 touch -d 2020-01-01 dated "$data/moved/sub/file"
+ln "$data/moved/sub/file" "$data/moved/twin"
 compose <<END
 x-colloid: {host: {$host: [$data]}, replicate: [$data/moved, ./single.db]}
 services:
@@ -43,6 +44,7 @@ see 'writes reach a file of the host' "cat $data/single.conf"
 
 inside moved <<'END'
 see 'an imported directory' 'stat -c %u:%g:%a /data /data/sub/file; cat /data/sub/file'
+can 'hard links in an imported directory' 'test /data/twin -ef /data/sub/file'
 see 'a directory inside another mount' 'echo shared >/sub/new; cat /data/sub/new'
 see 'a replicated file' 'echo new >>/single.db; stat -c %u:%g /single.db; echo inherited >/anonymous/file'
 can 'empty driver_opts' 'touch /plain/file'

@@ -53,3 +53,8 @@ see 'exit code of exec after a signal' 'execute plain sh -c "kill -9 \$\$"; echo
 control stop
 control start
 see 'a completed job after stop and start' 'execute after grep -c "" /runs/count'
+
+# The file does not show that a service creates a device node, so that difference is announced when the service fails.
+down
+compose <<<'services: {maker: {<<: *box, command: mknod /node c 1 3, restart: "no"}}'
+up
