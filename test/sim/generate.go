@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -64,6 +65,7 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 		s.addDistances()
 	}
 	s.addProjects()
+	s.addShare()
 	if g.has(Cut) {
 		s.addLaggingFollowers()
 	}
@@ -101,6 +103,30 @@ func (s *Scenario) addProjects() {
 		if isSingle[f.Key] {
 			f.Replicas = min(f.Replicas, 1)
 		}
+	}
+}
+
+// addShare lets the containers of projects mount a share, in a third of the scenarios that configure their machines. Most
+// machines have the share, and each new configuration can mount or unmount it.
+func (s *Scenario) addShare() {
+	random := rand.New(rand.NewPCG(s.Seed, 0x7368617265))
+	if len(s.Faults) == 0 || s.Faults[0].Verb != Equip || random.IntN(3) != 0 {
+		return
+	}
+
+	for i := range s.Faults {
+		f := &s.Faults[i]
+		if f.Verb == Equip {
+			f.Machine.Share = random.IntN(4) != 0
+		}
+		if f.Shape.Project == "" {
+			continue
+		}
+
+		if f.Image == "/bin/database" { // so that a writer meets all faults
+			f.Image = "registry.example/database"
+		}
+		f.Shape.Share = f.spec().Runtime == workload.RuntimeOCI
 	}
 }
 

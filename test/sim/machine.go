@@ -18,16 +18,25 @@ type Machine struct {
 	Arch                         string // "" selects the native architecture
 	Runtimes                     uint32 // state.Flag*, 0 = all
 	Deny                         string // program that its policy refuses, "" = none
+	Share                        bool   // it has mounted sharePath
 }
+
+// sharePath is the mount point of the one share.
+const sharePath = "/mnt/nas"
 
 // plenty is the default capacity.
 var plenty = schema.CellCapacity{CPUMillicores: 64000, MemoryMiB: 65536, InstancesMax: 1000}
 
 // capacity returns the capacity that runnerd reports.
 func (m *Machine) capacity() schema.CellCapacity {
+	var shares string
+	if m.Share {
+		shares = sharePath + "\n"
+	}
+
 	return schema.CellCapacity{
 		CPUMillicores: cmp.Or(m.CPU, plenty.CPUMillicores), MemoryMiB: cmp.Or(m.Memory, plenty.MemoryMiB),
-		DiskMiB: m.Disk, InstancesMax: cmp.Or(m.Instances, plenty.InstancesMax),
+		DiskMiB: m.Disk, InstancesMax: cmp.Or(m.Instances, plenty.InstancesMax), Shares: shares,
 	}
 }
 
@@ -79,6 +88,9 @@ func (n *Node) offers(s *workload.Spec) (ok bool, why string) {
 	}
 	if s.Architecture != "" && s.Architecture != cmp.Or(m.Arch, runtime.GOARCH) {
 		return false, "architecture"
+	}
+	if len(s.HostMounts) > 0 && !m.Share {
+		return false, "share"
 	}
 
 	for _, c := range s.Constraints {
@@ -143,6 +155,9 @@ func (m *Machine) String() string {
 	if m.Deny != "" {
 		b.WriteString(" deny=" + m.Deny)
 	}
+	if m.Share {
+		b.WriteString(" share=true")
+	}
 
 	return b.String()
 }
@@ -186,6 +201,10 @@ func (m *Machine) parse(name, value string) error {
 		}
 
 		return nil
+	case "share":
+		var err error
+		m.Share, err = strconv.ParseBool(value)
+		return err
 	case "deny":
 		m.Deny = value
 		return nil

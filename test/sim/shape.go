@@ -26,6 +26,7 @@ type Shape struct {
 	Pile              bool // several replicas on one machine, if need be (oversubscribe)
 	Volume            bool
 	Shared            bool // the volume belongs to a group
+	Share             bool // it mounts sharePath, and writes there if it has a volume
 	StopFirst         bool
 	Every             uint8 // minutes between the runs of a job
 	Everywhere        bool  // replicas all
@@ -74,6 +75,9 @@ func (f *Fault) spec() *workload.Spec {
 	}
 	if strings.HasPrefix(f.Key, schema.PrefixJob) {
 		spec.Job, spec.Stateful, spec.Restart = true, s.Volume, max(s.Restart, workload.RestartOnFailure)
+	}
+	if s.Share {
+		spec.HostMounts = []workload.HostMount{{Path: sharePath, Target: "/media", Share: sharePath, ReadOnly: !s.Volume}}
 	}
 	if s.Shared {
 		spec.Group = "shared"
@@ -160,7 +164,7 @@ func (s *Shape) String() string {
 		set  bool
 	}{
 		{"pile", s.Pile}, {"volume", s.Volume}, {"everywhere", s.Everywhere}, {"pinned", s.Pinned},
-		{"shared", s.Shared}, {"stopfirst", s.StopFirst},
+		{"shared", s.Shared}, {"share", s.Share}, {"stopfirst", s.StopFirst},
 	} {
 		if flag.set {
 			b.WriteString(" " + flag.name + "=true")
@@ -226,6 +230,8 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 		s.Volume, err = strconv.ParseBool(value)
 	case "shared":
 		s.Shared, err = strconv.ParseBool(value)
+	case "share":
+		s.Share, err = strconv.ParseBool(value)
 	case "stopfirst":
 		s.StopFirst, err = strconv.ParseBool(value)
 	case "every":
