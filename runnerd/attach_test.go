@@ -136,7 +136,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := openSession(t, c, id, shell("kill -9 $$")).exit(); exit.Code != 137 {
 		t.Fatalf("%+v", exit)
 	}
-	if exit := openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"no-such-program"}}).exit(); exit.Code != 127 || exit.Reason == "" {
+	if exit := openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"no-such-program"}}).exit(); exit.Code != 126 || exit.Reason == "" {
 		t.Fatalf("%+v", exit)
 	}
 

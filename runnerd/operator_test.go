@@ -123,7 +123,7 @@ func TestOperatorsResolveAndPull(t *testing.T) {
 
 	h.loadArchive(t)
 	audit, err := os.ReadFile(filepath.Join(h.directory, "audit.log"))
-	if err != nil || !strings.Contains(string(audit), fmt.Sprintf(`images pull "%s": done`, reference)) ||
+	if err != nil || !strings.Contains(string(audit), fmt.Sprintf(`image pull "%s": done`, reference)) ||
 		!strings.Contains(string(audit), "uid=0") {
 		t.Errorf("audit log: %s, %v", audit, err)
 	}
