@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bufio"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -158,6 +159,7 @@ type StreamEvent struct {
 // StreamConnection multiplexes streams. Only one goroutine may call Next; the other methods are safe for concurrent
 // use.
 type StreamConnection struct {
+	input      *bufio.Reader // a frame from another cell has only the data of one datagram
 	connection net.Conn
 	buffer     []byte
 	mutex      sync.Mutex // serializes frame writes
@@ -173,7 +175,7 @@ func (d Dialer) Streams() (*StreamConnection, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &StreamConnection{connection: connection}, nil
+	return &StreamConnection{connection: connection, input: bufio.NewReaderSize(connection, StreamChunkMax)}, nil
 }
 
 // Open requests a stream, and Next reports the result. The caller must not reuse a handle.
@@ -226,7 +228,7 @@ func (c *StreamConnection) send(code Code, payload []byte) error {
 
 // Next waits for the next event. After an error other than *ReplyError, the connection is unusable.
 func (c *StreamConnection) Next() (StreamEvent, error) {
-	code, payload, err := ReadFrame(c.connection, OutputQueueMax, c.buffer)
+	code, payload, err := ReadFrame(c.input, OutputQueueMax, c.buffer)
 	if err == io.EOF || err == io.ErrUnexpectedEOF || errors.Is(err, syscall.ECONNRESET) {
 		err = errors.New("the daemon has closed the connection")
 	}
