@@ -311,10 +311,13 @@ func (a *App) startRelay(destination ssh.Destination, start func(...string) (*ss
 		err = cmp.Or(ssh.WithRefusal(process.Err()), err)
 	}
 	if failure, ok := errors.AsType[*ssh.ExitError](err); ok && failure.Status == ssh.StatusNotFound {
-		err = errors.New("the host has no colloid command: install it with `colloid init` or `colloid cells add`")
+		err = ErrNotInstalled
 	}
 	return connection, err
 }
+
+// ErrNotInstalled means that SSH has reached a host on which Colloid is not installed.
+var ErrNotInstalled = errors.New("the host has no colloid command: install it with `colloid init` or `colloid cells add`")
 
 // identify records the identity that a link's cell reports.
 func (a *App) identify(l *link) error {

@@ -239,6 +239,9 @@ func (c *change) checkLost(destinations []ssh.Destination) error {
 
 func (c *change) checkLostAt(destination ssh.Destination) error {
 	session, status, err := (&machine{app: c.app, destination: destination}).connect()
+	if errors.Is(err, client.ErrNotInstalled) {
+		return nil
+	}
 	if err != nil {
 		c.app.Talk("no old member answers at %v", err)
 		return nil

@@ -131,10 +131,10 @@ func (u *upgrade) plan(ctx context.Context, h *plannedHost, from source, cluster
 	return nil
 }
 
-var versionPattern = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+)*)(?:[~-]([a-z][0-9A-Za-z.]*))?`)
+var versionPattern = regexp.MustCompile(`^v?([0-9]+(?:\.[0-9]+)+)(?:[~-]([a-z][0-9A-Za-z.]*))?`)
 
 // isOlder reports whether a version precedes another. A pre-release, as in 1.2.0~rc1, precedes its release. A version
-// without a number, such as devel, has no order.
+// without a dot, such as devel or the hash of a commit, has no order.
 func isOlder(version, other string) bool {
 	a, b := versionPattern.FindStringSubmatch(version), versionPattern.FindStringSubmatch(other)
 	if a == nil || b == nil {

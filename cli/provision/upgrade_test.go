@@ -40,8 +40,10 @@ func TestOrderOfVersions(t *testing.T) {
 				t.Errorf("is %s older than %s: %t", version, other, i >= j)
 			}
 		}
-		if isOlder(version, "devel") || isOlder("devel", version) {
-			t.Errorf("devel and %s have an order", version)
+		for _, other := range []string{"devel", "86acc7cb"} {
+			if isOlder(version, other) || isOlder(other, version) {
+				t.Errorf("%s and %s have an order", other, version)
+			}
 		}
 	}
 }

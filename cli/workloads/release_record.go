@@ -299,5 +299,8 @@ func (d *Deployment) waysBack(s *client.Session) (lines []string) {
 		}
 	}
 
+	if len(lines) > 0 {
+		lines = append(lines, "  That discards the later writes. If the data is unharmed, leave out --with-data.")
+	}
 	return lines
 }
