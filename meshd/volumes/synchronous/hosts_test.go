@@ -107,3 +107,25 @@ func TestAlarmsAboutDelaysNameCPUPressure(t *testing.T) {
 		}
 	}
 }
+
+// The CLI repeats its request until it sees a new epoch, which follows blockd's report only at the next step.
+func TestARepeatedPromotionIsNotRefusedOnceItHasWorked(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(2)
+	c.kill(2)
+	c.kill(3)
+	c.c.HelperStatus(c.status(1, 0, 1, 2, 3))
+	c.wait(time.Second)
+	c.promote()
+
+	generation := c.command.Generation
+	for _, recovered := range []*blockpb.Status{c.status(1, 0, 1), c.status(1, 1, 1)} {
+		c.wait(time.Second)
+		recovered.Generation = generation
+		c.c.HelperStatus(recovered)
+	}
+
+	if response := c.promote(); response.Text != "" {
+		t.Errorf("the request was refused: %s", response.Text)
+	}
+}

@@ -10,6 +10,8 @@ import (
 // A host that shuts down says so in its host key, and keeps each replica until the volume can do without it. The leader decides
 // that, because two followers that stop together would each count on the other.
 
+// isStopping reports whether a cell is shutting down and its instances have exited. schema.FlagShuttingDown cannot replace it:
+// that flag is already set while the instances save their data, for which they need the other replicas.
 func (c *Driver) isStopping(cell wire.CellID) bool { return c.hosts[cell].GetStopping() }
 
 // dispensable returns the stopping cells among the voters, if the remaining voters are a majority.
