@@ -63,6 +63,32 @@ type Reboot struct {
 	Command   string    `json:"command,omitempty"`
 }
 
+// ForgetRebootDrain records that the operator has drained or uncordoned a cell by hand. A later `colloid cells reboot` then does not
+// take the cell's drain for one that an unfinished run has left.
+func (a *App) ForgetRebootDrain(cell string) {
+	contexts, err := a.Contexts()
+	if err != nil || !contexts.Reboots[cell].Drained {
+		return
+	}
+
+	progress := contexts.Reboots[cell]
+	progress.Drained = false
+	if err := a.SaveReboot(cell, progress); err != nil {
+		a.Talk("warning: %v", err)
+	}
+}
+
+// SaveReboot stores how far `colloid cells reboot` has got with a cell's host.
+func (a *App) SaveReboot(cell string, progress Reboot) error {
+	return a.UpdateContexts(func(contexts *Contexts) error {
+		if contexts.Reboots == nil {
+			contexts.Reboots = map[string]Reboot{}
+		}
+		contexts.Reboots[cell] = progress
+		return nil
+	})
+}
+
 // configDirectory returns the directory of the operator's own files, or "" if the operator has no home directory.
 func (a *App) configDirectory() string {
 	if base := a.Variable("XDG_CONFIG_HOME"); base != "" {

@@ -67,6 +67,8 @@ func UncordonCommand(a *client.App) *cobra.Command {
 				if err != nil {
 					return err
 				}
+
+				a.ForgetRebootDrain(id)
 				a.Data("%s uncordoned", host)
 				a.Talk("Running workloads stay where they are. To move some to this host, run `colloid cluster rebalance`.")
 				a.Result.Add(client.KindCell, id, "uncordoned")
@@ -121,6 +123,8 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 	if err != nil {
 		return err
 	}
+
+	a.ForgetRebootDrain(id)
 	if detach {
 		a.Data("%s accepts no new workloads", host)
 		a.Result.Add(client.KindCell, id, "cordoned")

@@ -90,7 +90,9 @@ func (c *change) whyOutOfReach(entry *clusterfile.Host) error {
 		return h.err
 	case c.wasReinstalled(entry):
 		return fmt.Errorf("%s no longer has cell %s, so it was probably reinstalled\n"+
-			"  Set the host up again with `colloid cells replace`.", h.destination, entry.Cell)
+			"  Set the host up again with `colloid cells replace`.\n"+
+			"  If it was restored from an image, delete its cell line from the cluster file and run `colloid cluster apply` instead.",
+			h.destination, entry.Cell)
 	}
 	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -82,6 +81,7 @@ func (r *reboot) run(ctx context.Context, names []string) error {
 		return err
 	}
 
+	r.app.HandlesInterrupt.Store(true) // the operator must learn which host stays drained
 	printVisits := r.visitSites(ctx)
 	err = r.rebootAll(ctx)
 	printVisits()
@@ -102,28 +102,41 @@ func (r *reboot) run(ctx context.Context, names []string) error {
 
 func (r *reboot) rebootAll(ctx context.Context) error {
 	for i, h := range r.queue {
-		err := r.rebootOne(ctx, h)
-		if err == nil {
-			r.app.Data("%s has rebooted, and every volume is fully replicated", h.destination)
-			r.app.Result.Add(client.KindHost, h.destination.String(), "rebooted")
-			continue
+		if err := r.rebootOne(ctx, h); err != nil {
+			return r.stopped(ctx, i, err)
 		}
 
-		remaining := output.Counted(len(r.queue)-i-1, "more host")
-		lines := []string{err.Error(), "the reboots have stopped before " + remaining + ": repeat the command to continue"}
-		if h.progress.Drained {
-			uncordon := cmdline.Format("colloid cells uncordon %s", h.cell)
-			lines = append(lines, fmt.Sprintf("%s stays drained until then, or until you run `%s`", h.destination, uncordon))
-		}
-		return &exit.Error{Code: exit.NeedsOperator, Lines: lines, Cause: err}
+		r.app.Data("%s has rebooted, and every volume is fully replicated", h.destination)
+		r.app.Result.Add(client.KindHost, h.destination.String(), "rebooted")
 	}
 	return nil
+}
+
+// stopped returns the error of a run that has failed or was interrupted after it had finished a number of hosts.
+func (r *reboot) stopped(ctx context.Context, finished int, cause error) error {
+	h := r.queue[finished]
+	failure := &exit.Error{Code: exit.NeedsOperator, Lines: []string{cause.Error()}, Cause: cause}
+	if ctx.Err() != nil {
+		text := fmt.Sprintf("interrupted; a command or reboot that has begun on %s continues", h.destination)
+		failure = &exit.Error{Code: exit.Interrupted, Lines: []string{text}}
+	}
+
+	err := exit.WithLine(failure, fmt.Sprintf("  Finished %d of %s. Repeat the command to continue.", finished, output.Counted(len(r.queue), "host")))
+	if !h.progress.Drained {
+		return err
+	}
+
+	uncordon := cmdline.Format("colloid cells uncordon %s", h.cell)
+	return exit.WithLine(err, fmt.Sprintf("  %s stays drained until then, or until you run `%s`.", h.destination, uncordon))
 }
 
 func (r *reboot) rebootOne(ctx context.Context, h *rebootHost) error {
 	if !h.isBack {
 		if err := r.prepare(ctx, h); err != nil {
 			return err
+		}
+		if err := r.takeTurn(ctx, h); err != nil {
+			return h.failure("the host was not rebooted", err)
 		}
 		if err := r.restart(ctx, h); err != nil {
 			return h.failure("reboot", err)
@@ -158,9 +171,13 @@ const logPath = "/var/log/colloid-reboot.log"
 
 // commandScript runs $1. A package manager must finish even if the connection is lost, so its output goes to a file, and a repeated
 // command waits for the lock.
+//
+// Nobody can answer dpkg's question about an edited configuration file, and the package would stay half installed. So dpkg keeps
+// the file. The first two values of DPKG_FORCE are its defaults, which the variable replaces.
 const commandScript = `
 (umask 077; touch ` + logPath + `)
-DEBIAN_FRONTEND=noninteractive flock -o /run/colloid-reboot.lock sh -ec "$1" </dev/null >` + logPath + ` 2>&1 || {
+export DEBIAN_FRONTEND=noninteractive DPKG_FORCE=security-mac,downgrade,confdef,confold
+flock -o /run/colloid-reboot.lock sh -ec "$1" </dev/null >` + logPath + ` 2>&1 || {
 	echo "exit status $?" >>` + logPath + `
 	tail -n 6 ` + logPath + ` >&2
 	exit 1
@@ -195,6 +212,53 @@ func (r *reboot) prepare(ctx context.Context, h *rebootHost) error {
 	})
 	if err != nil {
 		return h.failure("the cluster is not healthy, so the host was not rebooted", err)
+	}
+
+	if err := h.checkStillDrained(ctx); err != nil {
+		return h.failure("the host was not rebooted", err)
+	}
+	return nil
+}
+
+func (h *rebootHost) checkStillDrained(ctx context.Context) error {
+	status, err := h.currentStatus(ctx)
+	if err != nil || cellOf(status, h.cell).Drained {
+		return err
+	}
+
+	h.progress.Drained = false
+	return cmp.Or(h.saveProgress(), errors.New("someone has uncordoned it since the drain"))
+}
+
+// markPath exists on a host that is about to reboot. The reboot removes it.
+const markPath = "/run/colloid-reboot.pending"
+
+// goingDownScript prints something if a host is about to go down. A mark expires, because its run may have been killed.
+const goingDownScript = `
+find ` + markPath + ` -mmin -1 2>/dev/null || true
+systemctl is-system-running | grep -x stopping || true
+`
+
+// takeTurn fails if another host is going down, which its status does not show at first. Each run marks its own host before it
+// looks at the others, so two operators cannot both go ahead.
+func (r *reboot) takeTurn(ctx context.Context, h *rebootHost) error {
+	if _, err := h.run(ctx, nil, "touch "+markPath); err != nil {
+		return err
+	}
+
+	for _, other := range r.hosts {
+		if other == h {
+			continue
+		}
+
+		sign, err := other.run(ctx, nil, goingDownScript)
+		if err == nil && strings.TrimSpace(sign) != "" {
+			err = errors.New("someone else is rebooting it or shutting it down")
+		}
+		if err != nil {
+			_, _ = h.run(ctx, nil, "rm -f "+markPath) // otherwise it expires
+			return fmt.Errorf("%s: %w", other.destination, err)
+		}
 	}
 	return nil
 }
@@ -263,15 +327,7 @@ func (h *rebootHost) bootID(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%.36s", strings.TrimSpace(text)), err
 }
 
-func (h *rebootHost) saveProgress() error {
-	return h.app.UpdateContexts(func(contexts *client.Contexts) error {
-		all := map[string]client.Reboot{}
-		maps.Copy(all, contexts.Reboots)
-		all[h.cell] = h.progress
-		contexts.Reboots = all
-		return nil
-	})
-}
+func (h *rebootHost) saveProgress() error { return h.app.SaveReboot(h.cell, h.progress) }
 
 // currentStatus uses the login that is already open. The exit status reports alarms, so only the output counts.
 func (h *rebootHost) currentStatus(ctx context.Context) (*api.Status, error) {

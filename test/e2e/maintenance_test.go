@@ -137,6 +137,37 @@ volumes:
 	m.expect(1, "colloid cells reboot host2 --yes", "is not fully replicated", "no host was changed")
 }
 
+// editedPackage installs version 1 of a package, edits its configuration file, and leaves version 2 in /tmp/edited.deb.
+const editedPackage = `cd /tmp; mkdir -p edited/DEBIAN edited/etc; echo /etc/edited >edited/DEBIAN/conffiles
+build() {
+	printf 'Package: edited\nVersion: %s\nArchitecture: all\nMaintainer: nobody\nDescription: none\n' $1 >edited/DEBIAN/control
+	echo $1 >edited/etc/edited
+	dpkg-deb --build edited
+}
+build 1; dpkg --install edited.deb; echo mine >/etc/edited; build 2`
+
+func TestCellsRebootIsDisturbed(t *testing.T) {
+	m := startMaintained(t, 3)
+	m.awaitOnAll("colloid volumes | grep ' sync  *ok '")
+
+	// disturbed returns a script that runs an action while host1 is running the command of --run.
+	disturbed := func(action string) string {
+		return `colloid cells reboot host1 --yes --run 'touch /run/busy; while test -e /run/busy; do sleep 0.1; done' &
+			ssh root@host1 'until test -e /run/busy; do sleep 0.1; done'; ` + action + `; ssh root@host1 rm /run/busy; wait $!`
+	}
+
+	m.expect(130, disturbed("kill $!"), "root@host1 stays drained")
+	m.shell("colloid cells drain host1; colloid cells reboot host1 --dry-run", "leave it drained")
+	m.expect(3, disturbed("colloid cells uncordon host1"), "someone has uncordoned it")
+	m.expect(3, disturbed("ssh root@host2 touch /run/colloid-reboot.pending"), "root@host2: someone else is rebooting it")
+	m.same("boots", m.onAll("journalctl -q --list-boots | wc -l"), "1\n1\n1")
+
+	m.on(m.host(2), "touch -d '2 minutes ago' /run/colloid-reboot.pending")
+	m.on(m.host(1), editedPackage)
+	m.shell("colloid cells reboot host1 --yes --run 'dpkg --install /tmp/edited.deb'")
+	m.on(m.host(1), "grep -x mine /etc/edited")
+}
+
 func TestACloneOfAHostChangesNothing(t *testing.T) {
 	m := startMaintained(t, 4)
 	owner, clone := m.owner("first"), m.host(4)
@@ -166,4 +197,23 @@ func TestACloneOfAHostChangesNothing(t *testing.T) {
 	m.wait("the failover", func(ctx context.Context) error {
 		return m.cluster.AtOperator(m.command(ctx, "colloid exec shop-redis -- redis-cli get order | grep second").Run)
 	})
+}
+
+// The steps are those of docs/guides/hosts.md.
+func TestAllHostsAreRestoredFromImages(t *testing.T) {
+	m := startMaintained(t, 3)
+	m.owner("first")
+	m.shell("colloid exec shop-redis -- redis-cli save")
+
+	m.onAll("rm /etc/machine-id; sync -f /etc")
+	m.check(m.hosts.Each((*cluster.Host).PowerOff))
+	m.check(m.hosts.Each(func(h *cluster.Host) error { return h.PowerOn(t.Context()) }))
+	m.awaitOnAll(`test "$(colloid cells | grep -c 'host.* dead')" = 3`)
+
+	m.expect(1, "colloid cluster apply --yes", "restored from an image")
+	m.shell("colloid context set default root@host1 root@host2 root@host3")
+	m.shell("sed -i.old '/^ *cell /d' colloid.cluster; colloid cluster apply --yes")
+	m.shell("colloid volumes promote shop-data --yes")
+	m.shell("sed -n 's/^ *cell //p' colloid.cluster.old | xargs -n 1 colloid cells forget")
+	m.owner("first")
 }
