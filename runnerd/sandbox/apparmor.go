@@ -5,11 +5,12 @@ import "os"
 // appArmorProfile allows everything. It only keeps the host's profiles from attaching to a container's programs by their paths.
 const appArmorProfile = "colloid-container"
 
-// requestProfile makes the programs that this locked thread starts run in appArmorProfile, with all their descendants.
+// enterProfile moves this locked thread into appArmorProfile for good. The processes that it starts inherit the profile.
 //
-// The request must come from the host's user namespace. Where kernel.apparmor_restrict_unprivileged_unconfined is set, a thread
-// without CAP_MAC_OVERRIDE there also stays unconfined, and the host's profiles would still attach.
-func requestProfile() {
+// Where kernel.apparmor_restrict_unprivileged_unconfined is set, the change needs CAP_MAC_OVERRIDE in the host's user namespace.
+// Without it, the thread also stays unconfined, and the host's profiles still attach. So the change cannot wait for the next exec:
+// recent kernels check the capability only then, inside the container's user namespace.
+func enterProfile() {
 	// This fails on a host without AppArmor, or without the profile. `colloid doctor` reports the latter.
-	_ = os.WriteFile("/proc/thread-self/attr/apparmor/exec", []byte("exec "+appArmorProfile), 0)
+	_ = os.WriteFile("/proc/thread-self/attr/apparmor/current", []byte("changeprofile "+appArmorProfile), 0)
 }

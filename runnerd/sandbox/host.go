@@ -224,11 +224,11 @@ func (h *Host) Fork(fork func() (int, error)) (int, error) {
 		return fork()
 	}
 
-	// A container's shim starts no other programs, so the request can stay on the thread.
+	// A container's shim starts no other programs, and the profile forbids nothing, so the thread can stay in it.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if h.config.Rootfs != "" {
-		requestProfile()
+		enterProfile()
 	}
 
 	forkAsOwner := func() (int, error) { return forkAs(h.config.UIDBase, fork) }
