@@ -113,8 +113,10 @@ func (c *change) setUp(ctx context.Context, h *plannedHost) error {
 
 	h.status = status
 	isFirst := !c.hasMembers()
+	wasSigned := false
 	if isFirst {
-		if err := c.bootstrap(h, session, status); err != nil {
+		wasSigned, err = c.bootstrap(h, session, status)
+		if err != nil {
 			return err
 		}
 	}
@@ -145,7 +147,15 @@ func (c *change) setUp(ctx context.Context, h *plannedHost) error {
 	}
 
 	c.connect()
-	return c.seedErr
+	if c.seedErr != nil || !wasSigned {
+		return c.seedErr
+	}
+
+	// A host that was restored from an image has a new cell, which the signed state does not know.
+	if err := n.join(ctx); err != nil {
+		return h.failure("admit the cell", err)
+	}
+	return nil
 }
 
 // enter writes some of the host's files, checks that it can run workloads with them, and joins it unless it is the first.
@@ -169,29 +179,29 @@ func (h newcomer) enter(ctx context.Context, files []*file, isFirst bool) error 
 	return nil
 }
 
-// bootstrap makes a single cell the file's cluster, and signs its state.
-func (c *change) bootstrap(h *plannedHost, session *client.Session, status *api.Status) error {
+// bootstrap makes a single cell the file's cluster, and signs its state unless that was signed before.
+func (c *change) bootstrap(h *plannedHost, session *client.Session, status *api.Status) (wasSigned bool, err error) {
 	view, err := session.TrustView(trust.SubjectRoster)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if !view.Root.IsZero() && view.Root != c.file.Root {
-		return h.failure("create the cluster", errors.New("the host already trusts another root key\n"+
+		return false, h.failure("create the cluster", errors.New("the host already trusts another root key\n"+
 			"  To manage its existing cluster, run `colloid context set` and `colloid cluster pull`."))
 	}
 
 	c.file.Cluster = status.Cell.Cluster
 	if err := c.save(); err != nil || view.Epoch != 0 {
-		return err
+		return view.Epoch != 0, err
 	}
 
 	root, err := security.RootKey(c.app, c.file.Root, "")
 	if err != nil {
-		return err
+		return false, err
 	}
 
 	first := security.FirstCell{Cluster: c.file.Cluster, ID: status.Cell.ID, Workloads: h.adopted}
-	return security.BeginCluster(session, root, c.file.Roster(), first)
+	return false, security.BeginCluster(session, root, c.file.Roster(), first)
 }
 
 // startTimeout is how long a cell has to become active, and to see a new member.
