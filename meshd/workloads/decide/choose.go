@@ -253,7 +253,7 @@ func (p *pass) chooseLast(r *replica, revision *Revision) *choice {
 // instance would have a penalty below limit there. Otherwise it would lose against the instance that it is to replace.
 func (p *pass) chooseOwn(r *replica, revision *Revision, limit int) *choice {
 	for _, x := range r.live {
-		qualifies := x.penalty < mustLeave && p.failurePenalty(revision, x.Cell) < limit
+		qualifies := x.penalty < mustLeave && p.startPenalty(revision, x.cell) < limit
 		if qualifies && x.Digest != revision.Digest {
 			if chosen, _ := p.try(r, revision, x.cell); chosen != nil {
 				return chosen
@@ -285,7 +285,7 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 
 	request := p.request(r, revision)
 	request.Accepts = func(c *placement.Cell) bool {
-		if p.failurePenalty(revision, c.ID) >= limit {
+		if p.startPenalty(revision, c) >= limit {
 			return false
 		}
 

@@ -423,12 +423,18 @@ func (p *pass) penalty(r *replica, x *member) int {
 		return mustLeave // without runnerd, nothing restarts it there
 	}
 
+	return p.startPenalty(revision, x.cell)
+}
+
+// startPenalty is the penalty of an instance that has yet to start on a cell. The search for a better cell must use it too, or
+// it would keep reserving an instance that loses against the existing one.
+func (p *pass) startPenalty(revision *Revision, c *placement.Cell) int {
 	// Its host would start it only after the next boot, so it must not displace a replacement. Without one it keeps its place.
-	if x.cell.Flags&schema.FlagShuttingDown != 0 {
-		return max(1, p.failurePenalty(revision, x.Cell))
+	if c.Flags&schema.FlagShuttingDown != 0 {
+		return max(1, p.failurePenalty(revision, c.ID))
 	}
 
-	return p.failurePenalty(revision, x.Cell)
+	return p.failurePenalty(revision, c.ID)
 }
 
 // failurePenalty is highest for the cell on which a revision failed last, and 0 if it has not failed there.
