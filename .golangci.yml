@@ -34,6 +34,10 @@ linters:
       # A test is a list of cases and checks, which gocognit counts as branches. Its assertions catch a failed set-up.
       - path: _test\.go
         linters: [errcheck, gocognit]
+      # An error of the CLI ends with its remedy, which is a sentence on a line of its own.
+      - path: ^cli/
+        text: ^ST1005
+        linters: [staticcheck]
       # These functions are over the limit. Remove an entry when you split its function, and add none.
       - text: '\.(signals|add|joinSeeds|usual|converse)` is high'
         path: instances/exec|authority/authority|daemon/seeds|nat/port_preservation|image/fetch

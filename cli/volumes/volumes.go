@@ -103,6 +103,11 @@ func printVolumes(a *client.App, status *api.Status) error {
 		return err
 	}
 
+	printVolumeAlarms(a, status)
+	return nil
+}
+
+func printVolumeAlarms(a *client.App, status *api.Status) {
 	for _, alarm := range client.CondenseAlarms(status.Alarms) {
 		aboutBackups := slices.Contains(backupAlarms, alarm.Code) || alarm.Item == api.ProtectionBackups
 		if alarm.Volume != "" || aboutBackups {
@@ -112,8 +117,6 @@ func printVolumes(a *client.App, status *api.Status) error {
 			}
 		}
 	}
-
-	return nil
 }
 
 func snapshotInterval(v *api.VolumeStatus) string {

@@ -5,6 +5,7 @@ package health
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,10 +109,7 @@ func (c *Check) Run(ctx context.Context) {
 
 	timeout := duration(c.Spec.Health.TimeoutMillisecond, DefaultTimeout)
 	interval := duration(c.Spec.Health.IntervalMillisecond, DefaultInterval)
-	failuresMax := int(c.Spec.Health.FailuresMax)
-	if failuresMax == 0 {
-		failuresMax = DefaultFailures
-	}
+	failuresMax := cmp.Or(int(c.Spec.Health.FailuresMax), DefaultFailures)
 
 	ready, failures := c.Ready, 0
 	if ready {
