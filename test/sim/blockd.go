@@ -48,6 +48,8 @@ type blockd struct {
 	replicas []*blockReplica
 	down     bool
 	run      int // run number of the connected meshd, or 0
+
+	isStopping bool // the machine is shutting down, and its instances have exited
 }
 
 type blockReplica struct {
@@ -217,9 +219,11 @@ func (b *blockd) step() {
 	}
 
 	if isConnecting {
-		b.tell(func(c *synchronous.Driver) { c.HelperListed(&blockpb.Host{Port: 1}) })
+		b.tell(func(c *synchronous.Driver) { c.HelperListed(b.describe()) })
 	}
 }
+
+func (b *blockd) describe() *blockpb.Host { return &blockpb.Host{Port: 1, Stopping: b.isStopping} }
 
 // drive obeys meshd as the real blockd does, and returns the replica's status.
 func (b *blockd) drive(r *blockReplica) *blockpb.Status {
@@ -275,7 +279,7 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 	m := r.mount
 	switch {
 	case m != nil:
-	case !status.Leading || !want.GetMount():
+	case !status.Leading || !want.GetMount() || b.isStopping:
 		return false
 	case status.State.Size == 0:
 		r.process.Grow(deviceSize)
@@ -286,7 +290,7 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 	}
 
 	m.users = slices.DeleteFunc(m.users, func(i *instance) bool { return n.host.instances[i.id] != i || !i.holds() })
-	isClosing := want != nil && !want.Mount
+	isClosing := b.isStopping || (want != nil && !want.Mount)
 	if m.device.Deposed() || (isClosing && len(m.users) == 0) {
 		r.process.Detach()
 		r.mount = nil

@@ -72,7 +72,7 @@ func (w *World) every(c *Checker) {
 
 // note records a violation, unless one is already recorded.
 func (w *World) note(c *Checker, err error) {
-	if err != nil {
+	if err != nil && !w.isEnding {
 		w.fail(c.Name, "%w", err)
 	}
 }

@@ -40,6 +40,8 @@ type host struct {
 	preparing
 	published  clusternetwork.Publication
 	connection int // counts connections between meshd and runnerd
+
+	isReleasing bool // the machine is shutting down, so runnerd stops the instances by itself
 }
 
 type instance struct {
@@ -125,7 +127,7 @@ func (h *host) actual(i *instance) reconcile.Actual {
 	}
 
 	return reconcile.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
-		Reason:   reason,
+		Reason: reason, AwaitsWithdrawal: h.isReleasing && i.state == reconcile.Stopping,
 		Address:  h.node.bpfd.address(i),
 		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
 }
@@ -153,7 +155,7 @@ func (h *host) Do(action reconcile.Action) bool {
 
 	h.node.world.After(time.Millisecond, func() {
 		h.queued--
-		if h.run != run || h.away {
+		if h.run != run || h.away || h.isReleasing {
 			return
 		}
 

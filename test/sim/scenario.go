@@ -138,6 +138,9 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	}
 
 	result.Hash = w.finalHash()
+	if w.Failure == nil {
+		w.shutDownAll()
+	}
 	return result
 }
 

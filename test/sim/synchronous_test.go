@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -23,4 +24,26 @@ func startSynchronous(t *testing.T, w *World) {
 	w.nodes[0].Set(synchronousKey, raw, api.ExpectAny, nil)
 	until(t, w, time.Minute, "the first write", func() bool { return w.volumes.group("sync-0").acknowledged > 0 })
 	run(t, w, 2*time.Second)
+}
+
+func TestAShutdownOfAllMachinesLetsTheOwnerSave(t *testing.T) {
+	t.Parallel()
+	for _, seed := range seeds(3) {
+		w := form(t, Options{Seed: seed, Cells: 3 + int(seed%3), Synchronous: true})
+		startSynchronous(t, w)
+
+		w.shutDownAll()
+		if w.Failure != nil || w.nodes[0].Up() {
+			t.Errorf("the shutdown has failed: %v", w.Failure)
+		}
+	}
+}
+
+// In this run's final shutdown, a replica that has yet to start finds only hosts that are shutting down too.
+func TestAReplicaDoesNotMoveBetweenHostsThatShutDown(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	if err := Small(7604).Run(nil).Failure; err != nil {
+		t.Fatal(err)
+	}
 }

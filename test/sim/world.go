@@ -89,6 +89,9 @@ type World struct {
 	synced     []func(n *Node, record *wire.Record)
 	stepChecks []*Checker
 	sendChecks []*Checker
+
+	// isEnding is set during the final shutdown, to which the rules of the Checkers do not apply.
+	isEnding bool
 }
 
 // New creates a world of machines that are switched off; see Node.Boot and Form.
