@@ -127,7 +127,7 @@ func (s *operatorSession) until(text string) {
 }
 
 // checkPrograms tests the exec behaviour common to processes and containers.
-func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
+func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, notFound int) {
 	shell := func(script string) *runnerpb.Exec { return &runnerpb.Exec{Arguments: []string{"sh", "-c", script}} }
 	s := openSession(t, c, id, shell("echo out; echo err >&2; exit 3"))
 	if exit := s.exit(); exit.Code != 3 || s.output.String() != "out\n" || s.errors.String() != "err\n" {
@@ -136,7 +136,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := openSession(t, c, id, shell("kill -9 $$")).exit(); exit.Code != 137 {
 		t.Fatalf("%+v", exit)
 	}
-	if exit := openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"no-such-program"}}).exit(); exit.Code != 126 || exit.Reason == "" {
+	if exit := openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"no-such-program"}}).exit(); int(exit.Code) != notFound || exit.Reason == "" {
 		t.Fatalf("%+v", exit)
 	}
 
@@ -304,7 +304,7 @@ func TestExecInAProcess(t *testing.T) {
 	c := runnerdtest.Attach(t, s)
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
-	checkPrograms(t, c, id)
+	checkPrograms(t, c, id, 127)
 	checkCopies(t, c, id, "")
 
 	for _, line := range []string{`allowed: grant of operator anna`, `ended: exit 3`, `copy into "x"`} {
@@ -350,7 +350,7 @@ func TestExecInAContainer(t *testing.T) {
 	client := c.connect()
 	id := client.Start("spread.box", 0, c.spec(v1.Config{Cmd: []string{"sh", "-c", "echo hello; sleep 1000000"}, User: "1234:1234", WorkingDir: "/tmp"}))
 	client.Await(id, ready)
-	checkPrograms(t, client, id)
+	checkPrograms(t, client, id, 126)
 
 	s := openSession(t, client, id, &runnerpb.Exec{Arguments: []string{"sh", "-c", "id -u; pwd; hostname; grep Seccomp: /proc/self/status"}})
 	if s.exit(); !strings.HasPrefix(s.output.String(), "1234\n/tmp\n") || !strings.Contains(s.output.String(), "\t2") {

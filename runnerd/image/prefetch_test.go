@@ -224,7 +224,7 @@ func TestPullPreemptsPrefetchImport(t *testing.T) {
 	needed := digestOf(t, r.Push(t, "needed:1", small(t, runtime.GOARCH, "needed")))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	done := make(chan error, 1)
-	go func() { done <- c.Prefetch(testContext(t), r.Host+"/large:1", large) }()
+	go func() { done <- c.Prefetch(t.Context(), r.Host+"/large:1", large) }() // it has the lowest priority, so it gets no deadline
 
 	unpacking := func() bool {
 		stages, _ := filepath.Glob(filepath.Join(c.options.Directory, "layers", "stage-*", "diff", "file"))

@@ -222,6 +222,7 @@ func TestWebhookAgreesWithStatusAfterRandomFaults(t *testing.T) {
 		var hook *webhook
 		var world *World
 		scenario := Small(seed + 1)
+		scenario.StaysUp = true
 		scenario.Prepare = func(w *World) {
 			world = w
 			hook = startWebhook(w)

@@ -28,6 +28,8 @@ type Scenario struct {
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
 	// break rules.
 	Prepare func(w *World)
+	// StaysUp leaves out the shutdown of all machines at the end, for a test that goes on using the world.
+	StaysUp bool
 	// Checkers of this run; nil means all of Checkers().
 	Checkers []*Checker
 }
@@ -138,7 +140,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	}
 
 	result.Hash = w.finalHash()
-	if w.Failure == nil {
+	if w.Failure == nil && !s.StaysUp {
 		w.shutDownAll()
 	}
 	return result
