@@ -65,7 +65,7 @@ writes reach the local directory:
 writable directory that does not exist:
   result: announced
   colloid: index.html
-  text: or from the image if that is missing
+  text: If the directory is missing, the volume is filled from the image
 an anonymous volume in run:
   result: announced
   colloid: service
@@ -211,7 +211,7 @@ swap:
 a mounted file keeps its time:
   result: announced
   colloid: "no"
-  text: "modification times are not kept"
+  text: "Copies do not keep their modification times"
 cap_add SYS_ADMIN:
   result: announced
   colloid: "no"
