@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestVerdicts(t *testing.T) {
@@ -30,7 +31,7 @@ func TestVerdicts(t *testing.T) {
 			r.check("a")
 		}, Skip},
 	} {
-		if got := (Scenario{play: c.play}).Run(t.Context(), Options{Log: t.Logf}); got.Verdict != c.want {
+		if got := (Scenario{play: c.play}).Run(t.Context(), Options{Log: t.Logf, Timeout: time.Millisecond}); got.Verdict != c.want {
 			t.Errorf("%s: got %+v, want %s", name, got, c.want)
 		}
 	}
