@@ -76,10 +76,25 @@ grow() {
 	await find_owner 1 2 3
 }
 
+# spare_memory prints the KiB that a program on the owner could take. MemAvailable includes the daemons' page cache, but the
+# kernel does not reclaim the part of that cache which their MemoryMin protects.
+spare_memory() {
+	on "$owner" 'cd /sys/fs/cgroup/colloid.slice; echo min $(cat memory.min); echo current $(cat memory.current)
+		cat memory.stat /proc/meminfo' | awk '
+		{ value[$1] = $2 }
+		END {
+			cache = value["active_file"] + value["inactive_file"]
+			excess = value["current"] - value["min"]
+			protected = excess > 0 ? cache - excess : cache
+			printf "%d\n", value["MemAvailable:"] - (protected > 0 ? protected / 1024 : 0)
+		}'
+}
+
 # The host has almost no memory left, and processes with and without a memory limit write more than that.
 short_memory() {
+	hog=$(($(spare_memory) - 80000))
 	on "$owner" 'mkdir -p /hog; mount -t tmpfs -o size=100% hog /hog
-		fallocate -l $(awk "/MemAvailable/ { print \$2 - 80000 }" /proc/meminfo)K /hog/file
+		fallocate -l '"$hog"'K /hog/file
 		systemd-run -q --scope -p MemoryMax=32M dd if=/dev/zero of='"$live"'/data/ballast bs=1M count=48 conv=fsync
 		dd if=/dev/zero of='"$live"'/data/ballast bs=1M count=96 conv=fsync; umount /hog'
 	on "$owner" "rm $live/data/ballast; ! dmesg | grep -i 'blocked for more\|out of memory'"
@@ -89,19 +104,21 @@ short_memory() {
 churn_snapshots() {
 	on "$owner" 'cat >/run/churn <<"EOF"
 while sleep 1; do
-	next=$(colloid volumes snapshot ledger | cut -d" " -f1)
-	colloid volumes rm-snapshot ledger "$last" && touch /run/churned
-	last=$next
+	next=$(colloid volumes snapshot ledger) || continue
+	[ -n "$last" ] && colloid volumes rm-snapshot ledger "$last" && echo "$last" >>/run/churned
+	last=${next%% *}
 done
 EOF
+: >/run/churned
 systemd-run -q -E HOME=/root sh /run/churn'
 }
 
 # All machines lose their page caches at once, under writes. The owner stays off, so the data must come from the others.
 power_cut() {
 	await is_ok "$owner"
+	test "$(request "$owner" "/cgi-bin/put?saved")" = ok
 	request "$owner" /ledger >"$work/saved"
-	saved=$(on "$owner" "colloid volumes snapshot ledger 2>/dev/null" | awk 'NR == 1 { print $1 }')
+	saved=$(on "$owner" "colloid volumes snapshot ledger" | grep -oE '^[0-9a-f]{12}')
 	churn_snapshots
 	while :; do
 		number=$(date +%s%N)
@@ -110,7 +127,11 @@ power_cut() {
 	client=$!
 	trap 'kill $client' EXIT
 	await awk 'END { exit NR < 20 }' "$work/acknowledged"
-	await on "$owner" "test -e /run/churned"
+
+	# The power fails while snapshots are still being taken and deleted.
+	deleted=$(on "$owner" "wc -l </run/churned")
+	await on "$owner" "test \$(wc -l </run/churned) -gt $deleted"
+	echo "cutting the power after deleting at least $((deleted + 1)) snapshots"
 
 	printf '%s\n' 1 2 3 | xargs -P 3 -I NUMBER "$work/node" NUMBER off
 	kill $client
