@@ -180,7 +180,7 @@ func (a *usedApplication) install() {
 		a.shell(a.inProject("echo 'services: {db: {x-colloid: {avoid: web}}}' >compose.override.yaml"))
 	}
 
-	a.shell(a.inProject("colloid apply --wait"), "synchronous")
+	a.shell(a.inProject("colloid apply --wait"), "is synchronous")
 	a.check(a.call(a.hosts.All[0], "setup"))
 }
 

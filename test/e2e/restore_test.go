@@ -270,7 +270,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.expect(http.MethodPost, "shop", 1)
 	f.apply(0, "release 2", "shop", "env RELEASE 2")
 	f.expect(http.MethodPost, "shop", 2)
-	f.apply(3, "run `colloid rollback shop 2 --with-data`\n$", "shop", "args -unknown")
+	f.apply(3, "run `colloid rollback shop 2 --with-data`[.]\n  That discards the later writes[^\n]*\n$", "shop", "args -unknown")
 	f.awaitStatus("an alarm that names the release to return to", func(status *api.Status) bool {
 		return slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Hint, "`colloid rollback shop 2`") })
 	})
@@ -281,7 +281,8 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.apply(0, "unchanged.*unchanged", "shop", "env RELEASE 2")
 
 	// The newest state is the restored one, and not what the failed release has left.
-	f.colloid(0, "^found snapshots on the hosts[^\n]*\n(  (REPLACE|warning: the data)[^\n]*\n)+$", "restore", "shop", "--at", "0s", "--dry-run")
+	const changesOnlyData = `^found snapshots on the hosts[^\n]*\n(  (REPLACE|  Later writes|warning: the data|  The volumes are)[^\n]*\n)+$`
+	f.colloid(0, changesOnlyData, "restore", "shop", "--at", "0s", "--dry-run")
 
 	// Both services switch together.
 	stop := f.expectNoMixture(1)
@@ -290,7 +291,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.expect(http.MethodGet, "shop", 1)
 
 	// One volume has other data already when the command is killed.
-	f.interrupt("volume shop-db-0 has", "rollback", "shop", "4", "--with-data", "--yes")
+	f.interrupt("volume shop-db-0 now has", "rollback", "shop", "4", "--with-data", "--yes")
 	f.apply(1, "is being restored.*--finish.*--abort", "shop", "")
 	f.colloid(1, "is being restored", "delete", "shop-db")
 	f.colloid(1, "is being restored", "start", "shop-db")
@@ -342,7 +343,7 @@ func TestProjectGoesBackWithItsData(t *testing.T) {
 	f.colloid(0, "REPLACE the data of volume shop-extra-0", "rollback", "shop", "11", "--with-data", "--yes", "--wait")
 
 	// Going back is impossible without saved data.
-	f.interrupt("volume shop-db-0 has", "rollback", "shop", "8", "--with-data", "--no-undo", "--yes")
+	f.interrupt("volume shop-db-0 now has", "rollback", "shop", "8", "--with-data", "--no-undo", "--yes")
 	f.colloid(1, "been replaced with --no-undo", "restore", "shop", "--abort")
 	f.colloid(0, "shop restored", "restore", "shop", "--finish")
 

@@ -21,7 +21,7 @@ func TestTutorialWorks(t *testing.T) {
 	testenv.Full(t)
 	s := tutorial{startTeam(t, 3)}
 	s.step("form a cluster", s.formCluster)
-	s.step("deploy", func() { s.follow(0, "cat > Dockerfile", "sync") })
+	s.step("deploy", func() { s.follow(0, "cat > Dockerfile", "counter-data is synchronous") })
 	s.step("update, and pull the plug", s.visitDuringFaults)
 	s.step("undo a bad release", s.undoBadRelease)
 	s.step("export and import", s.exportAndImport)

@@ -156,8 +156,17 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 
 	c.run(first, 0, "apply", "-f", file("echo bad update; exit 1", "5s"))
 	c.awaitOutput("logs --previous web", "bad update")
-	if result, _ := first.Run(t.Context(), "status", "-o", "json"); strings.Contains(result.Output, "exec false") {
-		t.Errorf("a failure during the start period was reported: %s", result.Output)
+
+	// During the start period, a failing check is shown as the reason for the wait, but is not a fault.
+	c.awaitOutput("status slow", "exec false")
+	status, err := first.Status(t.Context())
+	c.check(err)
+	slow, err := workloadOf(status, "spread.slow")
+	c.check(err)
+
+	hasFailed := func(i api.InstanceInfo) bool { return i.State != api.InstanceStarting || i.Restarts > 0 }
+	if slices.ContainsFunc(slow.Instances, hasFailed) || alarmMentions(status, "exec false") {
+		t.Errorf("a failure during the start period counts as a fault: %+v, %+v", slow, status.Alarms)
 	}
 }
 
