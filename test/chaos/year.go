@@ -128,7 +128,8 @@ func (y *year) note(format string, arguments ...any) {
 // commandTimeout is longer than the CLI's own default timeouts.
 const commandTimeout = 15 * time.Minute
 
-// attempt runs a command on the laptop, as the operator, and returns an error unless it succeeds.
+// attempt runs a command on the laptop, as the operator, and returns an error unless it succeeds. The error ends with the
+// command's last message.
 func (y *year) attempt(command string) error {
 	ctx, cancel := context.WithTimeout(y.ctx, commandTimeout)
 	defer cancel()
@@ -143,7 +144,16 @@ func (y *year) attempt(command string) error {
 
 	lines := strings.Split(strings.TrimSpace(result.Output), "\n")
 	y.note("exit status %d\n%s", result.Exit, strings.Join(lines[max(0, len(lines)-4):], "\n"))
-	return fmt.Errorf("%s: exit status %d: %s", command, result.Exit, lines[len(lines)-1])
+	return fmt.Errorf("%s: exit status %d: %s", command, result.Exit, lastMessage(lines))
+}
+
+// lastMessage returns the last message in a command's output, with the indented lines that give its remedy.
+func lastMessage(lines []string) string {
+	first := len(lines) - 1
+	for first > 0 && strings.HasPrefix(lines[first], " ") {
+		first--
+	}
+	return strings.Join(lines[first:], "\n")
 }
 
 // operate runs a command that must succeed.

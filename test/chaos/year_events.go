@@ -158,6 +158,7 @@ func (y *year) renameService() {
 	y.note("the service with the uploads is now called %s", name)
 	y.write("compose.yaml", strings.Replace(shopProject, "\n  files:", "\n  "+name+":", 1))
 	y.deploy(y.deployed, "--remove-orphans")
+	y.judge.Needs(uploads, "shop-"+name)
 }
 
 // badBitsScript overwrites a byte in each of the first blocks of every replica, which hold the metadata of its file system.

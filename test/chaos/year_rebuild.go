@@ -74,7 +74,7 @@ func (y *year) useNewCluster() {
 	}))
 }
 
-var offerPattern = regexp.MustCompile(`with --from (\w+)$`)
+var offerPattern = regexp.MustCompile(`with --from (\w+)`)
 
 // rebuildWithoutAPiece runs a command that must fail, and returns the backup that it offers instead.
 func (y *year) rebuildWithoutAPiece(command string, known []api.Backup) api.Backup {

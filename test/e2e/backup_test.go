@@ -501,6 +501,8 @@ func TestBackupOfALargeVolume(t *testing.T) {
 		t.Error("want less than 1 MB")
 	}
 
+	// A backup reads only what has changed, so the third one needs new data.
+	f.fill("large", 1024)
 	process := f.owner.Running("hello")
 
 	ctx, stop := context.WithCancel(t.Context())

@@ -128,7 +128,7 @@ func (b *bench) syncSnapshot() {
 		rand.Read(page)
 		must(table.WriteAt(page, int64(size / *rounds * round)&^8191))
 
-		// blockd's counter adds the mounting of the view, and includes requests and reads from the page cache.
+		// blockd's counter includes requests and reads from the page cache.
 		files := b.ioCounter("volumed", "read_bytes")
 		device := b.ioCounter("blockd", "rchar")
 		b.results.add("sync_snapshot_s", seconds(func() { b.colloid("volume snapshot db") }))
