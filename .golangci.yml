@@ -38,6 +38,10 @@ linters:
       - path: ^cli/
         text: ^ST1005
         linters: [staticcheck]
+      # So does an error that a daemon sends to the CLI.
+      - path: ^(addons/backup|internal/trust|ipc/api|meshd|runnerd|volumed)/
+        text: ^ST1005.*punctuation
+        linters: [staticcheck]
       # These functions are over the limit. Remove an entry when you split its function, and add none.
       - text: '\.(signals|add|joinSeeds|usual|converse)` is high'
         path: instances/exec|authority/authority|daemon/seeds|nat/port_preservation|image/fetch

@@ -77,7 +77,7 @@ func TestForgetRejectsLiveCell(t *testing.T) {
 	}
 
 	d.run("", "cells", "forget", "one").expectError(t, exit.Failed, "colloid cells leave")
-	d.run("", "cells", "forget", "0000").expectError(t, exit.Usage, "2 cells")
+	d.run("", "cells", "forget", "0000").expectError(t, exit.Usage, "2 hosts")
 	d.run("", "cells", "forget", "nine").expectError(t, exit.Failed, "not found")
 	d.run("", "cells", "forget", "").expectError(t, exit.Usage, "empty")
 }
@@ -88,7 +88,7 @@ func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 	d.status = sampleStatus(d)
 	d.status.Cells[1].State = "gone"
 	for _, command := range []string{"drain", "uncordon"} {
-		d.run("", "cells", command, "two").expectError(t, exit.Failed, "cell 00000000000000b2 is gone: it left the cluster or was forgotten")
+		d.run("", "cells", command, "two").expectError(t, exit.Failed, "two is gone: it left the cluster or was forgotten")
 	}
 
 	d.run("", "cells", "forget", "two").expect(t, 0, "00000000000000b2 has already left or been forgotten\n")
@@ -258,7 +258,7 @@ func TestRejectedLeavePrintsNoProgress(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
 	d.refuse[api.CodeLeave] = refusal{api.ErrorPermission, "uid 5 has read-only access"}
-	if r := d.run("", "cells", "leave"); r.exit != exit.Failed || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
+	if r := d.run("", "cells", "leave"); r.exit != exit.Failed || strings.Count(r.errors, "\n") != 2 || strings.Contains(r.errors, "leaving") {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
 

@@ -211,7 +211,7 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	d.run("", "cells", "drain", "one").expect(t, 0, "one is empty and accepts no new workloads\n")
 	d.run("", "cells", "uncordon", "one").expect(t, 0, "one uncordoned\n")
 	d.run("", "cells", "drain", "one", "--detach").expect(t, 0, "one accepts no new workloads\n")
-	d.run("", "cells", "drain", "two").expectError(t, exit.Failed, `cell "two" not found`)
+	d.run("", "cells", "drain", "two").expectError(t, exit.Failed, `host "two" not found`)
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 	d.run("", "cells", "drain", "one", "--timeout", "10ms").expectError(t, exit.Failed, "not empty after 10ms",
 		"web (ready, no cell for 1 of 2 replicas)")

@@ -60,7 +60,7 @@ func (p peers) Blob(ctx context.Context, of, digest [32]byte, offset int64, avoi
 	case answer := <-request.answer:
 		return answer.file, answer.cell, answer.err
 	case <-timer.C:
-		err = fmt.Errorf("%w: meshd did not find a cell within %v", image.ErrUnknown, blobTimeout)
+		err = fmt.Errorf("%w: meshd did not find a host within %v", image.ErrUnknown, blobTimeout)
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-s.quit:

@@ -71,7 +71,7 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 		}
 	}
 
-	for _, want := range []string{"serve blob sha256:", ": allowed", "denied: this cell does not have the blob"} {
+	for _, want := range []string{"serve blob sha256:", ": allowed", "denied: this host does not have the blob"} {
 		awaitText(t, filepath.Join(c.directory, "audit.log"), want)
 	}
 

@@ -110,7 +110,7 @@ func (c *cleaner) check() {
 }
 
 // errNoAnswer is the usual result of a query while the cell boots.
-var errNoAnswer = errors.New("meshd does not say which images are needed: the cell is booting or isolated, or a workload is invalid")
+var errNoAnswer = errors.New("meshd does not say which images are needed: the host is booting or isolated, or a workload is invalid")
 
 // collect removes images and returns their number. shortage may be nil.
 func (c *cleaner) collect(shortage *image.Shortage) (removed int, err error) {

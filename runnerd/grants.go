@@ -116,7 +116,7 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 		return "", fmt.Errorf("the grant is valid for %v from now, more than %v: compare the clocks",
 			signed.Expiry.Sub(now).Round(time.Second), grantLifetime)
 	case signed.Command != command:
-		return "", errors.New("the grant is for another command: a cell may have altered the request")
+		return "", errors.New("the grant is for another command: a host may have altered the request")
 	case signed.Workload != key:
 		return "", fmt.Errorf("the grant is for %.96q, not for %s", signed.Workload, key)
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
@@ -298,8 +299,9 @@ func (i *instance) message() *runnerpb.Instance {
 	return m
 }
 
-// shorten truncates reason to reasonMax bytes of valid UTF-8, which protobuf requires.
+// shorten returns reason as one line of about reasonMax bytes of valid UTF-8, which protobuf requires.
 func shorten(reason string) string {
+	reason = cmdline.JoinRemedy(reason)
 	if len(reason) > reasonMax {
 		reason = reason[:reasonMax] + "..."
 	}

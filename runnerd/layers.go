@@ -1,9 +1,13 @@
 package runnerd
 
 import (
+	"maps"
+	"slices"
 	"time"
 
+	"colloid.net/internal/notice"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/runnerd/image"
 )
 
@@ -73,13 +77,29 @@ func (w *layerWatch) check() {
 		w.s.forceRestart(i, "stopped because the disk was nearly full and it kept writing outside its volumes")
 		if culprit.kept != "" {
 			w.s.containers.Kept.Discard(i.directory, culprit.kept)
-			w.s.network.notices.Post(quoteKey(i.key)+" was filling the disk, and has lost the files outside its volumes",
-				"Mount a volume at the path where the container writes.")
 		}
+		w.s.diskFillers[i.key] = time.Now()
 
 		run := w.s.runOf(i)
 		go run.Kill() // it would go on writing during a grace period
 	})
+}
+
+// diskFillers has the time at which each workload was last killed for filling the disk, by key.
+type diskFillers map[string]time.Time
+
+// alarms returns an alarm for each recent kill, and forgets the others.
+func (f diskFillers) alarms(now time.Time) (alarms []api.Alarm) {
+	maps.DeleteFunc(f, func(_ string, killed time.Time) bool { return now.Sub(killed) > notice.Shown })
+
+	keys := slices.Sorted(maps.Keys(f))
+	for _, key := range keys[:min(len(keys), alarmsMax)] {
+		_, name, _ := workload.SplitKey(key)
+		alarms = append(alarms, api.AlarmWorkloadFillingDisk.Warning(
+			name+" was killed for filling the disk, and has lost the files outside its volumes",
+			"Mount a volume at the path where the container writes. This alarm clears after ten minutes.").ForWorkload(key))
+	}
+	return alarms
 }
 
 // measure returns the layer sizes of the running containers that have no disk limit and are not being stopped.

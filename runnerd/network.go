@@ -125,7 +125,7 @@ func (s *Supervisor) checkNetwork() {
 
 			for _, i := range s.instances {
 				if outside(ipv4, i.ownAddress) || outside(ipv6, i.ownAddressIPv6) {
-					s.forceRestart(i, "stopped because the cell's container subnet changed")
+					s.forceRestart(i, "stopped because the host's container subnet changed")
 				}
 			}
 		})

@@ -23,7 +23,7 @@ import (
 // orphanAge is longer than a launch takes.
 const orphanAge = 30 * time.Second
 
-// alarmsMax limits the number of orphan alarms. The rest are only logged.
+// alarmsMax limits the number of alarms of one kind. The rest are only logged.
 const alarmsMax = 8
 
 // reclaimOrphans records or stops each orphan. It runs before anything is adopted or started.

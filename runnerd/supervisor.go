@@ -59,6 +59,7 @@ type Supervisor struct {
 	gone        []*runnerpb.Instance
 	alarms      []api.Alarm // raised since runnerd started
 	trouble     []api.Alarm // about the background work
+	diskFillers diskFillers
 	verifier    verifier
 	drift       driftWatch
 	session     *session
@@ -96,7 +97,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 		paths:   &hostpath.Finder{State: options.Directory},
 		options: options, calls: make(chan func(), 64), quit: make(chan struct{}),
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
-		instances: map[InstanceID]*instance{},
+		instances: map[InstanceID]*instance{}, diskFillers: diskFillers{},
 	}
 
 	for _, name := range []string{"", instancesDirName, trashDirName} {

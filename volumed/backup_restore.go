@@ -213,7 +213,8 @@ func (v *syncVolume) restoreDisk(ctx context.Context, conn *volumepb.Conn, q *vo
 		return err
 	}
 	if !q.Streamed && !v.hasStagedBlocks(ctx) {
-		return errors.New("nothing was changed, because the downloaded blocks had to give way to other data: repeat the command")
+		return errors.New("nothing was changed, because the downloaded blocks had to give way to other data\n" +
+			"  Repeat the command.")
 	}
 
 	needed := int64(min(q.Size, archiveMax))
@@ -295,8 +296,8 @@ func (d *Daemon) readDiskFiles(ctx context.Context, conn *volumepb.Conn, r *repl
 	directory := mountdDirectory(d.process.Directory)
 	mountd, err := holder.Dial(directory)
 	if err != nil {
-		return nil, errors.New("the backup is a disk image, which only a host that allows synchronous volumes can read: " +
-			"run `colloid cluster policy add mountd 'sync_volumes true'`")
+		return nil, errors.New("the backup is a disk image, which only a host that allows synchronous volumes can read\n" +
+			"  Run `colloid cluster policy add mountd 'sync_volumes true'`.")
 	}
 	defer mountd.Close()
 

@@ -19,7 +19,8 @@ import (
 
 var (
 	errNotEmpty  = errors.New("the new volume is not empty")
-	errUntrusted = errors.New("the snapshot may have wrong data, because its volume was damaged: export it, and check its files")
+	errUntrusted = errors.New("the snapshot may have wrong data, because its volume was damaged\n" +
+		"  Export it, and check its files.")
 )
 
 // original is the snapshot of another volume that a request copies or converts.
@@ -103,7 +104,7 @@ func (o *original) unpack(ctx context.Context, tree string, r *replica.Replica, 
 	case err != nil:
 		return err
 	case dropped != "" && o.isConverted(): // a conversion deletes its source
-		return fmt.Errorf("a conversion would drop %s: remove them first", dropped)
+		return fmt.Errorf("a conversion would drop %s\n  Remove them first.", dropped)
 	case dropped != "":
 		r.NoteIncomplete(dropped)
 	}

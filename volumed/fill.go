@@ -113,7 +113,7 @@ func (v *syncVolume) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 
 		note, err := receiveArchive(conn, tree, 0)
 		if disk.IsFull(err) {
-			return errors.New("the volume has too little free space for the data: " + roomRemedy)
+			return errors.New("the volume has too little free space for the data" + volumeSpaceRemedy)
 		}
 		if err != nil {
 			return err

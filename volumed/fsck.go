@@ -69,7 +69,8 @@ func (v *syncVolume) checkComplete(ctx context.Context) error {
 	case !listing.IsOwner:
 		return errNotOwner
 	case listing.IsIncomplete:
-		return errors.New("a restore or an import of the volume is unfinished: restore all of it from a snapshot or a backup")
+		return errors.New("a restore or an import of the volume is unfinished\n" +
+			"  Restore all of it from a snapshot or a backup.")
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
@@ -227,9 +228,14 @@ func (g *group) remove() error {
 
 // describe returns an error as one bounded line of valid UTF-8, or "" for nil.
 func describe(err error) string {
+	return cmdline.JoinRemedy(describeWithRemedy(err))
+}
+
+// describeWithRemedy is like describe, but keeps the indented lines of a remedy, which the CLI prints as they are.
+func describeWithRemedy(err error) string {
 	if err == nil {
 		return ""
 	}
-	text := strings.ReplaceAll(err.Error(), "\n", "; ")
+	text := strings.NewReplacer("\n  ", "\n  ", "\n", "; ").Replace(err.Error())
 	return strings.ToValidUTF8(text[:min(len(text), 16<<10)], "?")
 }

@@ -33,7 +33,7 @@ func (d *Daemon) prepare(ctx context.Context, r *replica.Replica, q *volumepb.Re
 	check func(context.Context, *snapshot.Snapshot) error) error {
 	source, err := d.fetchSource(ctx, r, q)
 	if disk.IsFull(err) {
-		return errors.New("nothing was changed, because the host's disk has too little free space for the snapshot: " + spaceRemedy)
+		return errors.New("nothing was changed, because the host's disk has too little free space for the snapshot" + spaceRemedy)
 	}
 	if err != nil {
 		return err
@@ -196,7 +196,8 @@ func (w *worker) checkSource(ctx context.Context, s *snapshot.Snapshot) error {
 
 	// The restore begins with a snapshot, which must not fail once the project has stopped.
 	if err := snapshot.CheckLimits(ctx, w.live()); err != nil {
-		return fmt.Errorf("nothing was changed, because the present data cannot be saved: %w; delete those files first", err)
+		return fmt.Errorf("nothing was changed, because the current data cannot be saved: %w\n"+
+			"  Delete those files first.", err)
 	}
 
 	bytes := int64(w.replica.Head().Summary().GetBytes())
@@ -240,7 +241,7 @@ func (d *Daemon) receiveChain(ctx context.Context, conn *volumepb.Conn, r *repli
 
 	s, err := read(ctx, conn, r, store, q, result)
 	if disk.IsFull(err) {
-		return errors.New("nothing was changed, because the host's disk has too little free space for the backup: " + spaceRemedy)
+		return errors.New("nothing was changed, because the host's disk has too little free space for the backup" + spaceRemedy)
 	}
 	if err != nil || isCheck {
 		return err

@@ -15,14 +15,14 @@ import (
 	"colloid.net/volumed/snapshot"
 )
 
-const spaceRemedy = "see `colloid volumes df`, and free some space, for instance with `colloid volumes rm-snapshot`"
+const spaceRemedy = "\n  See `colloid volumes df`, and free some space, for instance with `colloid volumes rm-snapshot`."
 
-const roomRemedy = "raise its size= if it has one, or free space on its hosts: " + diskbudget.VolumesRule +
-	"; see `colloid volumes df`"
+const volumeSpaceRemedy = "\n  Raise its size= if it has one, or free space on its hosts: " + diskbudget.VolumesRule +
+	".\n  See `colloid volumes df`."
 
 // errNoRoomForUndo does not advise deleting snapshots, because the largest is usually the one that is to be restored.
-var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has too little free space to save the current data: " +
-	"see `colloid volumes df`, and free some space")
+var errNoRoomForUndo = errors.New("nothing was changed, because the host's disk has too little free space to save the current data\n" +
+	"  See `colloid volumes df`, and free some space.")
 
 // trimmer keeps a replica's snapshots within the disk's budget.
 type trimmer struct{ due time.Time }
@@ -84,7 +84,7 @@ func (c *contents) checkFit(bytes, inodes int64, grows bool) error {
 	empty.Bavail = c.Blocks - min(c.withheld, c.Blocks)
 	empty.Ffree = c.Files
 	if missing := shortfall(&empty, bytes, inodes); missing > 0 {
-		return fmt.Errorf("nothing was changed, because the volume lacks %d MiB for the new data: %s", missing>>20+1, roomRemedy)
+		return fmt.Errorf("nothing was changed, because the volume lacks %d MiB for the new data%s", missing>>20+1, volumeSpaceRemedy)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (w *worker) withRoom(bytes int64, work func() error) error {
 		err = w.replica.WithRoom(work)
 	}
 	if disk.IsFull(err) {
-		return fmt.Errorf("nothing was changed, because the host's disk has too little free space to unpack %d MiB: %s", bytes>>20+1, spaceRemedy)
+		return fmt.Errorf("nothing was changed, because the host's disk has too little free space to unpack %d MiB%s", bytes>>20+1, spaceRemedy)
 	}
 
 	return err

@@ -115,7 +115,7 @@ func (d *Daemon) withSlowPeer(ctx context.Context, peer replica.Peer, timeout ti
 	case <-ctx.Done():
 	}
 
-	return fmt.Errorf("no connection to volumed on cell %016x", peer.Cell)
+	return fmt.Errorf("no connection to volumed on %016x", peer.Cell)
 }
 
 var destructive = []volumepb.Operation{
@@ -251,7 +251,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, access *volumepb.Conn
 
 		reply.Restricted = isRestricted(access, q)
 		reply.Done = true
-		reply.Error = describe(err)
+		reply.Error = describeWithRemedy(err)
 		reply.Temporary = isTemporary(err)
 		reply.NoSpace = errors.Is(err, holder.ErrNoSpace)
 		if err := conn.Send(reply); err != nil {
@@ -294,8 +294,8 @@ func operate(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, perfo
 
 var (
 	// errNotOwner is temporary: the request may have overtaken meshd's command to open the volume.
-	errNotOwner      = errors.New("the cell does not own the volume at the moment: see `colloid volumes`")
-	errLostOwnership = errors.New("the cell lost the volume during the operation: see `colloid volumes`")
+	errNotOwner      = errors.New("the host does not own the volume at the moment\n  See `colloid volumes`.")
+	errLostOwnership = errors.New("the host lost the volume during the operation\n  See `colloid volumes`.")
 )
 
 func isTemporary(err error) bool {
@@ -483,5 +483,5 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn, q *volum
 // unknownVolume returns the error for a volume that volumed does not serve. A copy may still be on disk, because meshd
 // names the cell's volumes only after it has synced.
 func unknownVolume(group string) error {
-	return fmt.Errorf("the cell has no copy of volume %.80q, or has just started and not opened it yet", group)
+	return fmt.Errorf("the host has no copy of volume %.80q, or has just started and not opened it yet", group)
 }

@@ -136,13 +136,13 @@ func (d *device) atomically(size int64, undo holder.Undo, write func() error) er
 // abandon undoes an import that has failed, and adds the outcome to its error.
 func (d *device) abandon(cause error, undo holder.Undo) error {
 	if disk.IsFull(cause) {
-		cause = errors.New("the volume has too little free space for the new data: " + roomRemedy)
+		cause = errors.New("the volume has too little free space for the new data" + volumeSpaceRemedy)
 	}
 
 	// The cause is not wrapped, because no client may take it for a temporary one and repeat the request.
 	text := cause.Error()
 	if undo.Discard {
-		return errors.New(text + "; the data is now incomplete, so the workloads stay stopped until a restore or an import succeeds")
+		return errors.New(text + "\n  The data is now incomplete, so the workloads stay stopped until a restore or an import succeeds.")
 	}
 
 	err := d.ask(holder.Detach, nil)
@@ -151,11 +151,11 @@ func (d *device) abandon(cause error, undo holder.Undo) error {
 	}
 	if err != nil {
 		slog.Warn("cannot undo a failed import yet", "volume", d.volume.name, "error", err)
-		return errors.New(text + "; the workloads wait until the volume's owner has brought back the previous data")
+		return errors.New(text + "\n  The workloads wait until the volume's owner has brought back the previous data.")
 	}
 
 	d.reopen()
-	return errors.New(text + "; the volume has its previous data")
+	return errors.New(text + "\n  The volume has its previous data.")
 }
 
 // finish takes a snapshot of the new data, and releases the volume. Until the next snapshot, the history would otherwise end with the

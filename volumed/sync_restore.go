@@ -201,21 +201,22 @@ func (v *syncVolume) checkUndoSpace(ctx context.Context, q *volumepb.Request, ne
 	case !listing.IsOwner:
 		return errNotOwner
 	case q.Discard && needed > listing.FreeWithoutUndo && !listing.IsIncomplete:
-		return fmt.Errorf("nothing was changed, because the new data needs %d MiB, and protected snapshots leave %d MiB: see `%s`, "+
-			"and delete some with `%s`", needed>>20+1, listing.FreeWithoutUndo>>20,
+		return fmt.Errorf("nothing was changed, because the new data needs %d MiB, and protected snapshots leave %d MiB\n"+
+			"  See `%s`, and delete some with `%s`.", needed>>20+1, listing.FreeWithoutUndo>>20,
 			cmdline.Format("colloid volumes history %s", v.name), cmdline.Format("colloid volumes rm-snapshot %s SNAPSHOT", v.name))
 	case q.Discard || needed <= listing.Free:
 		return nil
 	}
 
 	// Deleting snapshots is no advice here, because the largest is usually the one that is to be restored.
-	return v.suggestNoUndo(fmt.Errorf("nothing was changed, because keeping the present data beside the new needs %d MiB, and the "+
-		"volume's hosts have %d MiB free: see `colloid volumes df`, and free some space", needed>>20+1, listing.Free>>20))
+	return v.suggestNoUndo(fmt.Errorf("nothing was changed, because keeping the current data beside the new needs %d MiB, "+
+		"and the volume's hosts have %d MiB free\n"+
+		"  See `colloid volumes df`, and free some space.", needed>>20+1, listing.Free>>20))
 }
 
 // suggestNoUndo adds a remedy to the error of a command that cannot save the present data.
 func (v *syncVolume) suggestNoUndo(err error) error {
-	return fmt.Errorf("%w; or save the data with `%s`, and repeat the command with --no-undo",
+	return fmt.Errorf("%w\n  Or save the data with `%s`, and repeat the command with --no-undo.",
 		err, cmdline.Format("colloid volumes export %s FILE", v.name))
 }
 
@@ -239,7 +240,7 @@ func (v *syncVolume) checkRollback(ctx context.Context, q *volumepb.Request, id 
 		return err
 	})
 	if errors.Is(err, holder.ErrUntrusted) {
-		return fmt.Errorf("nothing was changed: %w: restore a backup, or export the snapshot and check its files", err)
+		return fmt.Errorf("nothing was changed: %w\n  Restore a backup, or export the snapshot and check its files.", err)
 	}
 	if err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
@@ -264,7 +265,8 @@ func (v *syncVolume) checkLoss(ctx context.Context, q *volumepb.Request, id uint
 		return snapshot.ExportTree(ctx, view, progressWriter{v.replica}, func() error { return confirmReads(view) })
 	})
 	if err != nil {
-		return fmt.Errorf("%w, and not all of its files can be read (%v): restore a backup, or accept zeros in those blocks with `%s`", loss, err,
+		return fmt.Errorf("%w, and not all of its files can be read (%v)\n"+
+			"  Restore a backup, or accept zeros in those blocks with `%s`.", loss, err,
 			cmdline.Format("colloid volumes restore %s %s --accept-damage", v.name, fmt.Sprintf("%.6x", volumepb.SnapshotID(id))))
 	}
 	return nil
@@ -297,7 +299,7 @@ func (v *syncVolume) rollBack(ctx context.Context, q *volumepb.Request, id uint6
 	undo.Result.Bytes, undo.Result.Files = target.Bytes, target.Files
 
 	if err := d.call(func(s *holder.Session) error { return s.RollBack(id, undo) }); err != nil {
-		return errors.New(err.Error() + "; if the restore had begun, the volume's owner finishes it: see `colloid volumes`")
+		return errors.New(err.Error() + "\n  If the restore had begun, the volume's owner finishes it. See `colloid volumes`.")
 	}
 
 	// A lost block that no file needs may still be one of ext4's bitmaps.
@@ -418,7 +420,7 @@ func (v *syncVolume) importBlocks(ctx context.Context, q *volumepb.Request, size
 				return err
 			}
 			if !verdict.Clean {
-				return errors.New("the backup's file system is damaged beyond repair: choose an earlier backup")
+				return errors.New("the backup's file system is damaged beyond repair\n  Choose an earlier backup.")
 			}
 			v.replica.NoteIncomplete("the damaged parts of the backup's file system; check the data")
 		}

@@ -138,7 +138,7 @@ func (v *syncVolume) snapshot(ctx context.Context, why replica.Purpose) (taken h
 		return err
 	})
 	if errors.Is(err, holder.ErrNoSpace) {
-		return taken, fmt.Errorf("snapshot: %w: %s", err, spaceRemedy)
+		return taken, fmt.Errorf("snapshot: %w%s", err, spaceRemedy)
 	}
 	if err != nil {
 		return taken, fmt.Errorf("snapshot: %w", err)

@@ -428,7 +428,7 @@ func (c catalog) get(id string) (*entry, error) {
 	if e := c.newest(func(e *entry) bool { return e.ID == id }); e != nil {
 		return e, nil
 	}
-	return nil, fmt.Errorf("there is no backup %.40q: see `colloid backups ls`", id)
+	return nil, fmt.Errorf("there is no backup %.40q\n  See `colloid backups ls`.", id)
 }
 
 // withImage returns the backup that holds an image of e, or nil.

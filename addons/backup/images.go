@@ -56,7 +56,7 @@ func (j *job) saveImage(ctx context.Context, local string, image api.PushedImage
 		return nil
 	}
 
-	failure := errors.New("no live cell has a copy")
+	failure := errors.New("no live host has a copy")
 	for _, cell := range image.Cells {
 		export := func(ctx context.Context, to io.Writer) error {
 			open := func(blob imagearchive.Blob) (io.ReadCloser, error) { return j.source.openBlob(ctx, cell, blob.Digest) }
@@ -108,7 +108,7 @@ func (s source) openBlob(ctx context.Context, cell string, digest [32]byte) (io.
 	id, _ := strconv.ParseUint(cell, 16, 64) // meshd formatted it
 	stream, err := s.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBlob, Cell: id, Name: "blob"})
 	if err != nil {
-		return nil, fmt.Errorf("connect to cell %s: %w", cell, err)
+		return nil, fmt.Errorf("connect to %s: %w", cell, err)
 	}
 	context.AfterFunc(ctx, func() { stream.Close() })
 
@@ -131,7 +131,7 @@ func (s source) openBlob(ctx context.Context, cell string, digest [32]byte) (io.
 
 		if err != nil {
 			stream.Close()
-			return nil, fmt.Errorf("cell %s: %w", cell, err)
+			return nil, fmt.Errorf("%s: %w", cell, err)
 		}
 	}
 }

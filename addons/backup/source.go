@@ -244,7 +244,7 @@ func (s source) openVolume(ctx context.Context, name string) (*volume, error) {
 
 		canRecover := v.State != api.VolumeUnavailable && time.Since(began) < servingTimeout && ctx.Err() == nil
 		if err == nil && !canRecover {
-			err = fmt.Errorf("no cell serves it (%s): see `colloid volumes`", v.State)
+			err = fmt.Errorf("no host serves it (%s): see `colloid volumes`", v.State)
 		}
 		if err != nil {
 			v.close()

@@ -137,7 +137,7 @@ func (d *Datapath) CheckSource(local netip.Addr, cells []netip.Addr) error {
 	for _, cell := range cells {
 		routes, _ := netlink.RouteGet(cell.AsSlice()) // without a route, no packet leaves at all
 		if len(routes) > 0 && !routes[0].Src.Equal(local.AsSlice()) {
-			return fmt.Errorf("the route to %v has the source %v instead of the cell's address %v: change it, or use Linux 5.19 or later",
+			return fmt.Errorf("the route to %v has the source %v instead of the host's address %v: change it, or use Linux 5.19 or later",
 				cell, routes[0].Src, local)
 		}
 	}

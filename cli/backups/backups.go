@@ -138,7 +138,7 @@ func (u *Unit) Explain(err error) error {
 		return nil
 	}
 	text := u.Destination + " on " + client.CellName(u.Status, u.Cell) + ": " + client.WithHostNames(u.Status, err.Error())
-	return exit.Errorf(exit.Failed, "%s", output.Printable(text))
+	return exit.Errorf(exit.Failed, "%s", text)
 }
 
 // List returns the backups at the destination, newest first.
@@ -162,7 +162,7 @@ func Newest(ctx context.Context, s *client.Session, status *api.Status, cell, cl
 
 	backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return b.Cluster != cluster || b.IsFromTheFuture(time.Now()) })
 	if len(backups) == 0 {
-		return "", u.Explain(errors.New("cluster " + cluster + " has no backup: choose one from `colloid backups ls` with --from"))
+		return "", u.Explain(errors.New("cluster " + cluster + " has no backup\n  Choose a backup from `colloid backups ls` with --from."))
 	}
 	return backups[0].ID, nil
 }

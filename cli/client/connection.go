@@ -206,7 +206,7 @@ func (s *Session) Explain(what string, err error) error {
 		return exit.Errorf(exit.Failed, "%s: not found", what)
 	case errors.As(err, &refused):
 		text := strings.TrimPrefix(refused.Error(), key+": ") // avoid repeating the key
-		return exit.Errorf(exit.Failed, "%s: %s%s", what, output.Printable(text), hint(refused.Errno, text))
+		return exit.Errorf(exit.Failed, "%s: %s%s", what, text, hint(refused.Errno, text))
 	}
 
 	if s.Relay != nil { // the request is not repeated on another cell
@@ -222,7 +222,7 @@ const KeyLengthMax = 96
 // hint returns the remedy for an API error code, unless the daemon's message already includes it.
 func hint(number uint16, text string) string {
 	if number == api.ErrorPermission && !strings.Contains(text, api.GroupWrite) {
-		return ": run as root or join group " + api.GroupWrite
+		return "\n  Run as root or join group " + api.GroupWrite + "."
 	}
 	return ""
 }

@@ -18,7 +18,7 @@ func TestReplicaReferences(t *testing.T) {
 	for text, want := range map[string]string{
 		"web": "web/0 web/1 web/2", "web/1": "web/1", "web@two": "web/2", "web@00000000000000a1": "web/0 web/1",
 		"web/3": "!web/3 has no instance", "web@three": "!not found", "web/x": "!expected WORKLOAD/INDEX", "web/01": "!expected",
-		"web/-1": "!expected", "web@": "!missing cell", "web/": "!expected",
+		"web/-1": "!expected", "web@": "!missing host", "web/": "!expected",
 	} {
 		r, err := ParseReference(text)
 		var found []Replica

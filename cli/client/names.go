@@ -115,7 +115,7 @@ func FindCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 		if len(found) == 1 {
 			return found[0], nil
 		} else if len(found) > 1 {
-			return api.CellInfo{}, exit.Errorf(exit.Usage, "%q matches %d cells\n  Use a longer ID prefix.", name, len(found))
+			return api.CellInfo{}, exit.Errorf(exit.Usage, "%q matches %d hosts\n  Use a longer ID prefix.", name, len(found))
 		}
 	}
 
@@ -124,7 +124,7 @@ func FindCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 		hosts = append(hosts, c.Hostname)
 	}
 
-	return api.CellInfo{}, exit.Errorf(exit.Failed, "cell %q not found%s\n"+
+	return api.CellInfo{}, exit.Errorf(exit.Failed, "host %q not found%s\n"+
 		"  List the hosts with `colloid cells`.", name, Suggest(name, hosts))
 }
 

@@ -85,7 +85,7 @@ func (p PushedImages) Find(name string) (record *PushedImage) {
 // Save replaces the record of a name.
 func (p PushedImages) Save(name string, record *PushedImage) error {
 	if p == "" {
-		return errors.New("HOME is not set, or the cell does not answer")
+		return errors.New("HOME is not set, or the host does not answer")
 	}
 	if err := os.MkdirAll(string(p), 0o700); err != nil {
 		return err

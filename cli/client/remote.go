@@ -404,6 +404,6 @@ func (a *App) runnerdSocket() (string, error) {
 		}
 	}
 
-	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q)\n  Start the cell with `colloid`.",
+	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q)\n  Start the daemons with `colloid`.",
 		operator.SocketName, places)
 }

@@ -110,7 +110,7 @@ func ParseReference(text string) (Reference, error) {
 	if before, after, found := strings.Cut(text, "@"); found {
 		r.Workload, r.Cell = before, after
 		if after == "" {
-			return r, exit.Errorf(exit.Usage, "%.80q: missing cell after the @", text)
+			return r, exit.Errorf(exit.Usage, "%.80q: missing host after the @", text)
 		}
 	} else if before, after, found := strings.Cut(text, "/"); found {
 		n, err := strconv.Atoi(after)
@@ -163,7 +163,7 @@ func (r *Reference) Find(status *api.Status, key string) ([]Replica, error) {
 		return found, nil
 	}
 
-	return nil, exit.Errorf(exit.Usage, "%s/%d runs on %d cells\n  Name one, such as %s.", name, r.Index, len(found), found[0].Name())
+	return nil, exit.Errorf(exit.Usage, "%s/%d runs on %d hosts\n  Name one, such as %s.", name, r.Index, len(found), found[0].Name())
 }
 
 // FindReplica resolves a reference that must match exactly one replica.

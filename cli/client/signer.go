@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"colloid.net/cli/exit"
-	"colloid.net/cli/output"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
@@ -87,7 +86,7 @@ func (g *Signer) Sign(s *trust.Statement) error {
 		err = g.Authorize(s)
 	}
 	if err != nil {
-		return exit.Errorf(exit.Failed, "%s: not authorized: %s", s.Subject, output.Printable(err.Error()))
+		return exit.Errorf(exit.Failed, "%s: not authorized: %v", s.Subject, err)
 	}
 	return nil
 }

@@ -217,7 +217,7 @@ func DescribeStreamError(err error) string {
 	case errors.As(err, &reply):
 		return output.Printable(reply.Error())
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return "connection closed unexpectedly: runnerd on that cell may have restarted"
+		return "connection closed unexpectedly: runnerd on that host may have restarted"
 	case err == nil:
 		return "ended"
 	}

@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/internal/control/protocol"
 	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
 )
 
 // transaction collects the writes of one command for the control plane. Its view predates all reads of the command,
@@ -128,7 +129,10 @@ func (g *Signer) explainPause() error {
 	if err != nil {
 		return fmt.Errorf("deployments are paused on %s, and the reason cannot be read: %w", g.Session.Path, err)
 	}
+	return pauseError(status)
+}
 
+func pauseError(status *api.Status) error {
 	reason := "the host has not accepted the control plane's latest changes yet\n  Repeat the command."
 	switch bundle := status.Control; {
 	case bundle == nil:

@@ -94,7 +94,7 @@ func setDrained(s *client.Session, name string, drainMode byte) (cellID, host st
 
 	err = s.CheckCell(id, func(cell api.CellInfo) error {
 		if cell.State == api.MemberGone && !cell.Drained && drainMode != drainAbandon { // a departed cell's drain flag can still be cleared
-			return exit.Errorf(exit.Failed, "cell %s is gone: it left the cluster or was forgotten", id)
+			return exit.Errorf(exit.Failed, "%s is gone: it left the cluster or was forgotten", name)
 		}
 		return nil
 	})
@@ -109,7 +109,7 @@ func setDrained(s *client.Session, name string, drainMode byte) (cellID, host st
 
 	status, _ := s.Status(false) // only for the name
 	request := append(binary.BigEndian.AppendUint64(nil, volumes.VolumeCellID(id)), drainMode)
-	err = s.Request("cell "+id, api.CodeDrain, request, func() error { return client.Declare(s, "cell."+id+".drain", value) })
+	err = s.Request(name, api.CodeDrain, request, func() error { return client.Declare(s, "cell."+id+".drain", value) })
 	return id, client.WithHostNames(status, id), err
 }
 
@@ -164,6 +164,7 @@ func (d *drainWait) run(ctx context.Context, host string, timeout time.Duration)
 	d.progress = d.session.App.NewProgress("moving the workloads of "+host, timeout)
 	defer d.progress.Clear()
 
+	uncordon := cmdline.Format("colloid cells uncordon %s", host)
 	began := time.Now()
 	err := client.Await(ctx, func() *client.Session { return d.session }, func() (bool, error) { return d.isEmpty(ctx) })
 	switch {
@@ -176,11 +177,11 @@ func (d *drainWait) run(ctx context.Context, host string, timeout time.Duration)
 	case errors.Is(err, client.ErrTimeout):
 		waited := max(timeout, time.Since(began).Truncate(time.Minute))
 		return exit.Errorf(exit.Failed, "%s accepts no new workloads but is not empty after %v: %s\n"+
-			"  The drain continues. Repeat the command to keep waiting, or cancel the drain with `colloid cells uncordon`.",
-			host, waited, d.left)
+			"  The drain continues. Repeat the command to keep waiting, or cancel the drain with `%s`.",
+			host, waited, d.left, uncordon)
 	}
 	return exit.Errorf(exit.Failed, "interrupted; %s is still draining, remaining: %s\n"+
-		"  To cancel the drain, use `colloid cells uncordon`.", host, d.left)
+		"  To cancel the drain, use `%s`.", host, d.left, uncordon)
 }
 
 // drainWait follows a drain.

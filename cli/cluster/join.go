@@ -122,7 +122,7 @@ func (c connection) connect(ctx context.Context, s *client.Session) error {
 			return false, s.Explain("connect "+c.target.Address(), err)
 		}
 
-		text := output.Printable(refused.Error())
+		text := output.Message(refused.Error())
 		isTemporary := refused.Errno == api.ErrorBusy || refused.Errno == api.ErrorAgain
 		merging := isTemporary && c.mode == api.ConnectStartup
 		waiting := refused.Errno == api.ErrorPending || merging

@@ -194,7 +194,7 @@ func verdict(status *api.Status) string {
 	case warnings > 0:
 		return "WARNING: " + output.Counted(warnings, "warning")
 	case status.Cell.State == api.PhaseBooting:
-		return "PENDING: this cell is catching up with its cluster"
+		return "PENDING: this host is catching up with its cluster"
 	case pending > 0:
 		return "PENDING: " + output.Counted(pending, "workload") + " not ready yet"
 	}
@@ -297,7 +297,7 @@ func printSelf(w io.Writer, c api.CellSelf, verbose bool) {
 	output.PrintWrapped(w, "cell ", fmt.Sprintf("%s  %s  cluster %s  join %s  up %s", c.ID, output.Printable(string(c.State)), output.Printable(c.Cluster),
 		output.Printable(c.Join), output.Duration(c.UptimeSeconds)))
 	if !c.Authoritative {
-		fmt.Fprintln(w, "  syncing: this cell does not stop instances or accept configuration yet")
+		fmt.Fprintln(w, "  syncing: this host does not stop instances or accept configuration yet")
 	}
 	if !verbose {
 		return
@@ -398,7 +398,7 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 	}
 
 	if cell, drain := drainedCell(c.Key); drain {
-		fmt.Fprintf(w, "  the cell accepts no new workloads until this is resolved; decide with `%s` or `%s`\n",
+		fmt.Fprintf(w, "  the host accepts no new workloads until this is resolved; decide with `%s` or `%s`\n",
 			cmdline.Format("colloid cells drain %s", cell), cmdline.Format("colloid cells uncordon %s", cell))
 		return
 	}

@@ -166,7 +166,7 @@ func (s *service) placement() {
 		} else if strings.HasPrefix(text, "node.hostname=") || strings.HasPrefix(text, "node.hostname!=") {
 			s.put(key, "constraint", strings.TrimPrefix(text, "node."))
 		} else {
-			s.fail(key, "%q is not a label; use node.hostname, or label the cells and use node.labels.NAME", constraint)
+			s.fail(key, "%q is not a label; use node.hostname, or label the hosts and use node.labels.NAME", constraint)
 		}
 	}
 

@@ -353,9 +353,9 @@ func AskRunnerd(ctx context.Context, a *client.App, request operator.Request, fi
 	case err == nil || errors.As(err, &explained):
 		return err
 	case errors.As(err, &refused) && refused.Usage:
-		return exit.Errorf(exit.Usage, "%s", output.Printable(refused.Text))
+		return exit.Errorf(exit.Usage, "%s", refused.Text)
 	case errors.As(err, &refused):
-		return exit.Errorf(exit.Failed, "%s", output.Printable(refused.Text))
+		return exit.Errorf(exit.Failed, "%s", refused.Text)
 	case errors.Is(err, os.ErrPermission):
 		return exit.Errorf(exit.Failed, "%w", err)
 	}

@@ -88,10 +88,12 @@ func (t *TagResolver) Resolve(ctx context.Context, reference string) (_ *operato
 	}
 
 	if err != nil && strings.Contains(reference, "://") {
-		return nil, fmt.Errorf("cannot resolve module %s: %w; or add its sha256 to the workload", reference, err)
+		return nil, fmt.Errorf("cannot resolve module %s: %w\n"+
+			"  To skip this lookup, add its sha256 to the workload.", reference, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %[1]s@sha256:DIGEST", reference, err)
+		return nil, fmt.Errorf("cannot resolve image %s: %w\n"+
+			"  To skip this lookup, specify its digest: image %[1]s@sha256:DIGEST", reference, err)
 	}
 
 	return t.known[reference], nil

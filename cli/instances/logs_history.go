@@ -42,7 +42,7 @@ func (f *Follower) warnOfUnaskedCells(status *api.Status) {
 	for _, cell := range status.Cells {
 		if cell.State != api.MemberAlive && cell.State != api.MemberGone {
 			f.failed = true
-			f.app.Talk("colloid: host %s is %s, so its logs are missing", client.CellName(status, cell.ID), cell.State)
+			f.app.Talk("colloid: %s is %s, so its logs are missing", client.CellName(status, cell.ID), cell.State)
 		}
 	}
 }

@@ -103,11 +103,11 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 			if !s.gone {
 				s.gone = true
 				f.failed = true
-				f.say("%s: host %s is unreachable", r.Name(), s.host)
+				f.say("%s: %s is unreachable", r.Name(), s.host)
 			}
 		case s.gone:
 			s.gone = false
-			f.say("%s: host %s is reachable again", r.Name(), s.host)
+			f.say("%s: %s is reachable again", r.Name(), s.host)
 		}
 
 		if !s.open && !s.gone && !time.Now().Before(s.retry) {

@@ -1,6 +1,9 @@
 package output
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // A message states what happened on its first line. Its details, such as the remedy, are sentences on indented lines:
 //
@@ -49,7 +52,9 @@ func Group(texts ...string) (lines []string) {
 		if hasDetails && firstLines[details] == nil {
 			order = append(order, details)
 		}
-		firstLines[details] = append(firstLines[details], first)
+		if !slices.Contains(firstLines[details], first) {
+			firstLines[details] = append(firstLines[details], first)
+		}
 	}
 
 	lines = firstLines[""]

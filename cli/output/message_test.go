@@ -22,3 +22,10 @@ func TestAnArgumentCannotBeginAMessage(t *testing.T) {
 		}
 	}
 }
+
+func TestGroupDropsRepeatedMessages(t *testing.T) {
+	got := Group("a\n  Do this.", "plain", "b\n  Do this.", "a\n  Do this.", "plain")
+	if want := []string{"plain", "a", "b", "  Do this."}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -18,6 +18,7 @@ import (
 	"colloid.net/cli/clusterfile"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/filetree"
+	"colloid.net/cli/output"
 	"colloid.net/cli/security"
 	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
@@ -291,7 +292,10 @@ func (c *change) reportMissed() error {
 	}
 
 	for _, line := range lines {
-		c.app.Talk("warning: %s", line)
+		if !output.IsDetail(line) {
+			line = "warning: " + line
+		}
+		c.app.Talk("%s", line)
 	}
 	return nil
 }

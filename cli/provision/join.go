@@ -99,7 +99,7 @@ func (h newcomer) join(ctx context.Context) error {
 	return poll(ctx, startTimeout, func() error {
 		hello, err := h.session.Hello()
 		if err != nil || hello.State != api.PhaseActive {
-			return cmp.Or(err, fmt.Errorf("the cell is %s", hello.State))
+			return cmp.Or(err, fmt.Errorf("the host is %s", hello.State))
 		}
 
 		view, err := s.session.Status(false)

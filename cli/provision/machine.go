@@ -172,6 +172,10 @@ type consent struct {
 	revokes bool
 	// explanations are printed just before the question.
 	explanations []string
+	// done says what the command had to do before it could ask. No answer undoes that.
+	done string
+	// onlyCompletes is set if the changes merely follow from what is done, and so need no question unless they have risks.
+	onlyCompletes bool
 }
 
 func (c *consent) register(command *cobra.Command) {
@@ -183,17 +187,34 @@ func (c *consent) register(command *cobra.Command) {
 func (c *consent) ask(a *client.App) (bool, error) {
 	file, isFile := a.Input.(*os.File)
 	interactive := isFile && term.IsTerminal(int(file.Fd()))
-	if c.dryRun || c.yes || !interactive {
+	if c.dryRun || c.yes || c.onlyCompletes || !interactive {
 		return !c.dryRun, nil
 	}
 
-	fmt.Fprint(a.Errors, "Continue? [y/N] ")
-	answer, _ := bufio.NewReader(a.Input).ReadString('\n') // the end of input means no
-	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
-		return false, unchanged()
+	if c.done != "" {
+		return c.askAboutRest(a)
 	}
 
+	fmt.Fprint(a.Errors, "Continue? [y/N] ")
+	if !readYes(a) {
+		return false, unchanged()
+	}
 	return true, nil
+}
+
+// askAboutRest asks the question of a command that has already done a part of its work.
+func (c *consent) askAboutRest(a *client.App) (bool, error) {
+	a.Talk("%s. Also make the changes above? [y/N]", c.done)
+	if !readYes(a) {
+		return false, exit.Errorf(exit.Failed, "%s, but the changes above were not made\n"+
+			"  Review the cluster file, and run `colloid cluster apply`.", c.done)
+	}
+	return true, nil
+}
+
+func readYes(a *client.App) bool {
+	answer, _ := bufio.NewReader(a.Input).ReadString('\n') // the end of input means no
+	return slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer)))
 }
 
 // selectedCluster returns the hosts that the context or --ssh selects.

@@ -256,6 +256,12 @@ func (t Team) Remove(ctx context.Context, name, rootFile string) error {
 		return err
 	}
 
+	// Other edits of the file would be applied too, and the operator has not agreed to those yet.
+	if wasListed {
+		c.done = name + " is no longer an operator"
+		c.onlyCompletes = c.file.String() == c.applied.String()
+	}
+
 	c.file.RemoveOperator(name)
 	_, wasInFile := c.file.Removed[name]
 	if !wasListed && !wasInFile && !hasName(c.applied.Roster(), name) {

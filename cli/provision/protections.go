@@ -53,6 +53,9 @@ func (c *consent) confirm(a *client.App, risks []string) (bool, error) {
 	if len(risks) == 0 || c.dryRun || c.yes {
 		return c.ask(a)
 	}
+	if c.done != "" {
+		return c.askAboutRest(a)
+	}
 
 	err := volumes.Confirm(a)
 	return err == nil, err

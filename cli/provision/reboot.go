@@ -145,7 +145,7 @@ func (r *reboot) rebootOne(ctx context.Context, h *rebootHost) error {
 	}
 
 	if err := r.await(ctx, h, 0, r.checkCells); err != nil {
-		return h.failure("wait for the cell after the reboot", err)
+		return h.failure("wait for the host after the reboot", err)
 	}
 
 	// The workloads that could not move start only once the host is uncordoned.

@@ -220,7 +220,7 @@ func (m *machine) statusAsRoot(ctx context.Context) (*api.Status, error) {
 			return cmp.Or(err, decodeErr)
 		}
 		if status.Cell.State != api.PhaseActive {
-			return fmt.Errorf("the cell is %s", status.Cell.State)
+			return fmt.Errorf("the host is %s", status.Cell.State)
 		}
 		return nil
 	})

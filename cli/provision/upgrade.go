@@ -207,7 +207,7 @@ func checkVersions(status *api.Status, version string) error {
 // checkDaemons returns an error unless a cell is active and its helpers answer.
 func checkDaemons(now *api.Status) error {
 	if now.Cell.State != api.PhaseActive {
-		return fmt.Errorf("the cell is %s", now.Cell.State)
+		return fmt.Errorf("the host is %s", now.Cell.State)
 	}
 
 	for _, helper := range now.Cell.Helpers {

@@ -505,7 +505,7 @@ func (r *Restore) Describe() (lines []string) {
 			continue
 		}
 
-		fate := "Later writes are discarded, but kept in a snapshot."
+		fate := "Later writes are undone. The current data is saved as a snapshot first."
 		if v.NoUndo {
 			fate = "Later writes are discarded WITHOUT a snapshot, so this cannot be undone."
 		}

@@ -225,7 +225,7 @@ func explainInterruption(err error, project string, outcome workload.RestorePhas
 		return exit.Errorf(exit.Failed, "%s: %w\n  Run `%s`. That command then prints how to undo the restore.",
 			project, err, cmdline.Format("colloid restore %s --finish", project))
 	case errors.Is(err, errReleased):
-		return exit.Errorf(exit.Failed, "%s: %w: run `%s`", project, err, cmdline.Format("colloid restore %s --abort", project))
+		return exit.Errorf(exit.Failed, "%s: %w\n  Run `%s`.", project, err, cmdline.Format("colloid restore %s --abort", project))
 	}
 	return exit.WithLine(err, "the restore is not finished, and "+project+" may be stopped\n  You can "+api.RestoreRemedy(project)+".")
 }

@@ -86,7 +86,8 @@ func (f *Fill) findSource(ctx context.Context, s *client.Session) (*client.Sessi
 		return nil, fmt.Errorf("%s does not exist on %s\n"+
 			"  Add --start-empty if the paths that this host lacks are new.", f.Directory, f.Import.Host)
 	case f.IsFile && !f.IsWritten:
-		return nil, fmt.Errorf("%s would stay an empty file, because no service writes to it; import it, or move it into the project", f.Directory)
+		return nil, fmt.Errorf("%s would stay an empty file, because no service writes to it\n"+
+			"  Import it, or move it into the project.", f.Directory)
 	}
 	return nil, nil
 }

@@ -209,7 +209,7 @@ func (c *volumeClient) snapshotThrough(streams *client.Multiplexer, request *vol
 	}
 
 	if err != nil {
-		cause := output.Printable(cmp.Or(context.Cause(c.ctx), err).Error())
+		cause := cmp.Or(context.Cause(c.ctx), err).Error()
 		return nil, exit.Errorf(exit.Failed, "volume %s on %s: %s", c.Name, client.CellName(c.status, c.Owner), cause)
 	}
 	if reply.Result == nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/hostaccess"
 	"colloid.net/internal/workload"
@@ -221,7 +222,7 @@ func policyAdvice(missing []missingNeed) (lines []string) {
 			safe = append(safe, m)
 		}
 	}
-	lines = slices.Compact(lines)
+	lines = output.Group(lines...)
 
 	var statements []string
 	for _, m := range safe {

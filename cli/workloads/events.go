@@ -167,7 +167,7 @@ func printEvent(w io.Writer, status *api.Status, e api.Event) {
 	if e.Workload == "" && e.Cell == "" {
 		subject = "cluster"
 	} else if e.Workload == "" {
-		subject = "cell " + client.CellName(status, e.Cell)
+		subject = client.CellName(status, e.Cell)
 	} else if e.Cell != "" {
 		subject += "@" + client.CellName(status, e.Cell)
 	}

@@ -423,7 +423,8 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (Desi
 func unusedVariables(variables map[string]string, used map[string]bool, files []string) (problems []string) {
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		if !used[name] {
-			problems = append(problems, fmt.Sprintf("--set %s: ${%s} is not used in %s: remove the flag or correct the name",
+			problems = append(problems, fmt.Sprintf("--set %s: ${%s} is not used in %s\n"+
+				"  Remove the flag or correct the name.",
 				output.Printable(name), output.Printable(name), output.Printable(strings.Join(files, ", "))))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
@@ -30,7 +31,7 @@ func (f ApplyFlags) checkHosts(ctx context.Context, s *client.Session, steps []S
 
 	problems := slices.Concat(checkImportsAreIdle(steps, filler), filler.CheckImports(ctx, s))
 	if len(problems) > 0 {
-		return Rejected(problems...)
+		return Rejected(output.Group(problems...)...)
 	}
 
 	// Otherwise the workloads are written, and start as soon as the policy allows them.

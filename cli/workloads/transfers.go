@@ -83,7 +83,8 @@ func (t *transfers) reportStall(a *client.App, w *api.WorkloadStatus, fetch api.
 
 	isDownloading := fetch.Bytes < fetch.Total
 	if isDownloading && time.Since(mark.time) >= stallAfter+time.Duration(w.Replicas)*time.Second {
-		a.TalkOnce("%s: the download of its image has stalled, and no new data arrives: check the registry and the host's network",
+		a.TalkOnce("%s: the download of its image has stalled, and no new data arrives\n"+
+			"  Check the registry and the host's network.",
 			client.NameOf(w.Key))
 	}
 }

@@ -350,7 +350,13 @@ func (w *waiter) failure(ctx context.Context, now *api.WorkloadStatus, line stri
 		w.showLog(ctx, now)
 	}
 
-	lines := []string{line, "see `" + cmdline.Format("colloid status %s", name) + "` and `" + logs + "`"}
+	lines := []string{line}
+	keepsData := now.State == api.WorkloadStalled && now.VolumeGroup != "" && runsDesired(now)
+	if keepsData && !isLate(now) {
+		lines = append(lines, "  No earlier version takes over, because this version may have changed the data.")
+	}
+
+	lines = append(lines, "  For details, see `"+cmdline.Format("colloid status %s", name)+"` and `"+logs+"`.")
 	if isLate(now) {
 		lines = append(lines, "  If the service only needs more time to start, set `start_period` in its health check.")
 	}

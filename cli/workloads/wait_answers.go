@@ -130,7 +130,7 @@ func (w *waiter) routeFailure(ctx context.Context, routed *api.WorkloadStatus, r
 	failure := cmp.Or(route.Probe.Failure, "no edge has received a response")
 	return &exit.Error{Code: exit.NeedsOperator, Lines: []string{
 		fmt.Sprintf("%s still does not work %v after the rollout: %s", route.Name(), deadline, failure),
-		"see `" + cmdline.Format("colloid logs %s", ProjectOf(routed.Key, routed.Project)) + "`",
+		"  For details, see `" + cmdline.Format("colloid logs %s", ProjectOf(routed.Key, routed.Project)) + "`.",
 		"  If that page is meant to fail, add probe=/PATH or probe=none to the ingress line.",
 	}}
 }

@@ -183,13 +183,14 @@ func (o Operator) mayName(spec *workload.Spec) error {
 	}
 
 	if from := spec.Restore.From; from != "" && !o.MayCopy(from) {
-		return fmt.Errorf("operator %s may not copy the data of %s: add the operator again, with its other flags and as in `%s`",
+		return fmt.Errorf("operator %s may not copy the data of %s\n"+
+			"  Add the operator again, with its other flags and as in `%s`.",
 			o.Name, from, cmdline.Format("colloid trust add %s KEY --copy %s", o.Name, from))
 	}
 
 	// A module without a project can call all others that have none.
 	if spec.Project == "" && spec.Capabilities&workload.CapabilityStreams != 0 {
-		return fmt.Errorf("operator %s may use the capability streams only within a project: add a `project` line", o.Name)
+		return fmt.Errorf("operator %s may use the capability streams only within a project\n  Add a `project` line.", o.Name)
 	}
 
 	return nil
@@ -199,7 +200,8 @@ func (o Operator) mayName(spec *workload.Spec) error {
 func (o Operator) mayExpose(spec *workload.Spec) error {
 	for _, route := range spec.Ingress {
 		if !o.mayRoute(route.Host) {
-			return fmt.Errorf("operator %s may not route the host %s: allow it with `colloid trust add --host`", o.Name, route.Host)
+			return fmt.Errorf("operator %s may not route the host %s\n"+
+				"  Allow it with `colloid trust add --host`.", o.Name, route.Host)
 		}
 	}
 
@@ -208,13 +210,14 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 	}
 
 	if spec.IsProxy() {
-		return fmt.Errorf("operator %s may not publish port 80 or 443, which would get the visitors of all host names without a route: "+
-			"use an ingress route, or have an admin apply this workload", o.Name)
+		return fmt.Errorf("operator %s may not publish port 80 or 443, which would get the visitors of all host names without a route\n"+
+			"  Use an ingress route, or have an admin apply this workload.", o.Name)
 	}
 
 	for _, port := range spec.EachPort() {
 		if port.Host != 0 && !slices.Contains(o.Ports, port.Host) {
-			return fmt.Errorf("operator %s may not publish port %d: allow it with `colloid trust add --port`", o.Name, port.Host)
+			return fmt.Errorf("operator %s may not publish port %d\n"+
+				"  Allow it with `colloid trust add --port`.", o.Name, port.Host)
 		}
 	}
 
@@ -224,7 +227,8 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 
 	for _, vip := range spec.VIPs {
 		if address := netip.AddrFrom16(vip.Address).Unmap(); !slices.Contains(o.VIPs, address) {
-			return fmt.Errorf("operator %s may not use the address %v: allow it with `colloid trust add --vip`", o.Name, address)
+			return fmt.Errorf("operator %s may not use the address %v\n"+
+				"  Allow it with `colloid trust add --vip`.", o.Name, address)
 		}
 	}
 
@@ -243,26 +247,29 @@ func (o Operator) mayConsume(spec *workload.Spec) error {
 	}
 	switch {
 	case spec.Runtime == workload.RuntimeProcess:
-		return fmt.Errorf("operator %s may not run a host process: use a container, or have an admin apply this workload", o.Name)
+		return fmt.Errorf("operator %s may not run a host process\n"+
+			"  Use a container, or have an admin apply this workload.", o.Name)
 	case spec.Priority > 0:
-		return fmt.Errorf("operator %s may not set a priority above 0: remove it, or have an admin apply this workload", o.Name)
+		return fmt.Errorf("operator %s may not set a priority above 0\n"+
+			"  Remove it, or have an admin apply this workload.", o.Name)
 	case spec.PidsMax > deployPidsMax:
-		return fmt.Errorf("operator %s may not allow a workload more than %d processes: remove pids (pids_limit in a Compose file), "+
-			"or have an admin apply this workload", o.Name, deployPidsMax)
+		return fmt.Errorf("operator %s may not allow a workload more than %d processes\n"+
+			"  Remove pids (pids_limit in a Compose file), or have an admin apply this workload.", o.Name, deployPidsMax)
 	case exceeds(spec.MemoryMiB, o.MaxMemory), exceeds(max(spec.MemoryMiB, spec.Reserve.MemoryMiB), o.MaxMemory):
-		return fmt.Errorf("operator %s must limit a workload's memory to %v or less: lower the limit and apply again, or have an "+
-			"admin raise the key's --max-memory", o.Name, o.MaxMemory)
+		return fmt.Errorf("operator %s must limit a workload's memory to %v or less\n"+
+			"  Lower the limit and apply again, or have an admin raise the key's --max-memory.", o.Name, o.MaxMemory)
 	}
 
 	for _, v := range spec.Volumes {
 		switch {
 		case o.MaxVolumeSize == 0 || v.Backing == workload.BackingHost:
 		case !spec.IsSync():
-			return fmt.Errorf("operator %s may use only synchronous volumes, because hosts cannot limit the size of others, and %s "+
-				"is not synchronous: set `replication sync`, or have an admin add the key without --max-volume-size", o.Name, v.Name)
+			return fmt.Errorf("operator %s may use only synchronous volumes, because hosts cannot limit the size of others, "+
+				"and %s is not synchronous\n"+
+				"  Set `replication sync`, or have an admin add the key without --max-volume-size.", o.Name, v.Name)
 		case exceeds(v.SizeMiB, o.MaxVolumeSize):
-			return fmt.Errorf("operator %s must limit volume %s to %v or less: lower its size and apply again, or have an admin "+
-				"raise the key's --max-volume-size", o.Name, v.Name, o.MaxVolumeSize)
+			return fmt.Errorf("operator %s must limit volume %s to %v or less\n"+
+				"  Lower its size and apply again, or have an admin raise the key's --max-volume-size.", o.Name, v.Name, o.MaxVolumeSize)
 		}
 	}
 

@@ -15,7 +15,7 @@ var (
 	ErrNotCanonical = errors.New("workload: specification is not in canonical form")
 	// ErrCritical means that the spec requires a newer version of Colloid.
 	ErrCritical = errors.New("workload: specification has a critical record unknown to this version, " +
-		"upgrade colloid on this cell")
+		"upgrade colloid on this host")
 )
 
 // Decode parses an untrusted encoded spec. It accepts only canonical input, so Encode(Decode(b)) equals b. The result

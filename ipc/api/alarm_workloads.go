@@ -34,6 +34,10 @@ var (
 		"A host cannot get a workload's secrets and files from the other hosts.",
 		"Apply the workload again, or bring back the host through which you applied it.")
 
+	AlarmWorkloadFillingDisk = defineAlarm("workload-filling-disk",
+		"A container was filling a host's disk, so Colloid killed the container and discarded its files outside volumes.",
+		"Mount a volume at the path where the container writes, or set `disk`. The alarm clears after ten minutes.")
+
 	AlarmWorkloadLimit = defineAlarm("workload-limit",
 		"An instance has recently reached a resource limit, such as its number of processes.",
 		"Raise the limit. The alarm clears ten minutes after the limit was last reached.")

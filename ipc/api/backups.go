@@ -200,10 +200,11 @@ func BackupHostFor(status *Status) (BackupHost, error) {
 		return slices.MaxFunc(up, func(a, b BackupHost) int { return cmp.Or(rank(a)-rank(b), a.Last.Compare(b.Last)) }), nil
 	}
 	if len(status.Backups) > 0 {
-		return BackupHost{}, errors.New("every host that has a backup destination is down: see `colloid status`")
+		return BackupHost{}, errors.New("every host that has a backup destination is down\n  See `colloid status`.")
 	}
 
-	return BackupHost{}, errors.New("no host has a backup destination: set one with `colloid cluster policy add backup 'destination REPOSITORY'`")
+	return BackupHost{}, errors.New("no host has a backup destination\n" +
+		"  Set one with `colloid cluster policy add backup 'destination REPOSITORY'`.")
 }
 
 // OpenBackup sends a request to the backup unit on a cell, and returns the reply. Reading it ends with io.EOF only if

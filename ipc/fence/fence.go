@@ -195,7 +195,7 @@ func Open(directory, group string, pid int, token uint64) (Conn, Order, error) {
 	}
 	if conn.Receive(&order, 5*time.Second) != nil || order.Kill {
 		conn.Close()
-		return Conn{}, order, errors.New("volume " + group + " is not open on this cell")
+		return Conn{}, order, errors.New("volume " + group + " is not open on this host")
 	}
 
 	return conn, order, nil

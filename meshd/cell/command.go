@@ -124,7 +124,8 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		if !found {
 			// Where operators sign, reader returns only verified values, and a change of the roster during the write can
 			// leave the key without one.
-			reply(failure(api.ErrorBusy, name+": the roster changed while the write was being stored: see `colloid trust show`"))
+			reply(failure(api.ErrorBusy, name+": the roster changed while the write was being stored\n"+
+				"  See `colloid trust show`."))
 			return
 		}
 
@@ -144,7 +145,7 @@ func writeFailure(key string, err error) Response {
 	}
 
 	if isNoSpace(err) {
-		return failure(api.ErrorNoSpace, key+": not stored: the disk of this cell is full: free disk space on this cell")
+		return failure(api.ErrorNoSpace, key+": not stored: the disk of this host is full\n  Free some disk space.")
 	}
 
 	return failure(api.ErrorIO, key+": not stored: "+err.Error())
@@ -183,7 +184,7 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	}
 
 	if !found && c.store.Len() >= c.keyLimit() {
-		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster has %d keys, 90 %% of its smallest cell's limit",
+		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster has %d keys, 90 %% of its smallest host's limit",
 			write.Key, c.store.Len())), false
 	}
 
@@ -197,7 +198,7 @@ func (c *Cell) checkKeyAndSpec(code api.Code, write api.WriteRequest) (Response,
 		return failure(api.ErrorInvalid, fmt.Sprintf("key name of %d bytes: want 1 to %d", len(name), wire.NameMax)), false
 	}
 	if schema.CategoryOf(name) != schema.Operator {
-		return failure(api.ErrorInvalid, write.Key+": this key is read-only; the cells manage it"), false
+		return failure(api.ErrorInvalid, write.Key+": this key is read-only; the hosts manage it"), false
 	}
 	if !schema.IsWorkload(name) {
 		return failure(api.ErrorInvalid, fmt.Sprintf("%q is not a workload key: want spread.NAME, stateful.NAME or "+
@@ -227,7 +228,7 @@ func (c *Cell) checkKeyAndSpec(code api.Code, write api.WriteRequest) (Response,
 	// validates a workload that changes its kind before it deletes the old one.
 	if other := c.namesake(write.Key); other != "" && !c.holds(write.Key) && code != api.CodeValidate {
 		return failure(api.ErrorExists, write.Key+": "+other+
-			" has this name, and names must be unique across workload kinds: delete it or choose another name"), false
+			" has this name, and names must be unique across workload kinds\n  Delete it or choose another name."), false
 	}
 
 	return Response{}, true
@@ -358,14 +359,14 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 		reply(controller.Syncing())
 		return
 	case id == c.config.Self:
-		reply(failure(api.ErrorInvalid, "a cell cannot forget itself: use `colloid cells leave`"))
+		reply(failure(api.ErrorInvalid, "a cell cannot forget itself\n  Use `colloid cells leave`."))
 		return
 	case view == nil || !view.hasStatus:
 		reply(Response{Status: api.NotFound})
 		return
 	case view.status.MemberState == schema.Alive || view.status.MemberState == schema.Suspect:
 		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.MemberState.String()+
-			": only dead or leaving cells can be forgotten; run `colloid cells leave` on it"))
+			": only dead or leaving cells can be forgotten\n  Run `colloid cells leave` on it."))
 		return
 	case !view.gone() && !c.authority.MayForget(id, view.status.Incarnation):
 		reply(failure(api.ErrorUnsigned, fmt.Sprint(view.status.Incarnation))) // the value to sign

@@ -44,7 +44,7 @@ func (c *Cell) withdrawDrain() {
 	}
 	c.operatorWrite(schema.DrainKey(c.config.Self), nil, func(err error) {
 		if err != nil {
-			c.log(LevelWarning, "cannot clear this cell's drain flag: "+err.Error())
+			c.log(LevelWarning, "cannot clear this host's drain flag: "+err.Error())
 		}
 	})
 }

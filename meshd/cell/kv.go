@@ -18,7 +18,7 @@ var (
 	ErrValueAbsent = errors.New("the key has no value")
 	ErrValueKey    = errors.New("the key is empty, too long or not printable ASCII")
 	ErrValueQuota  = errors.New("the key limit of the workload or cluster has been reached")
-	ErrValueLater  = errors.New("the cell is busy")
+	ErrValueLater  = errors.New("the host is busy")
 )
 
 // Value is one of the concurrent values of a workload's key.

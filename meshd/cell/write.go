@@ -18,11 +18,11 @@ import (
 // Errors of operator writes.
 var (
 	errPending    = errors.New("another write of this key is being stored")
-	errStoreFull  = errors.New("the store of this cell is full")
+	errStoreFull  = errors.New("the store of this host is full")
 	errWritesFull = errors.New("too many writes are being stored")
-	errSuperseded = errors.New("a peer claims a later write of this cell: use another cell")
-	errRevoked    = errors.New("this cell was revoked, so no other cell would get the change: use a member of the cluster")
-	errMoving     = errors.New("this cell is joining another cluster")
+	errSuperseded = errors.New("a peer claims a later write of this host\n  Use another host.")
+	errRevoked    = errors.New("this host was revoked, so no other host would get the change\n  Use a member of the cluster.")
+	errMoving     = errors.New("this host is joining another cluster")
 )
 
 // writesPendingMax bounds operator writes that wait for the disk. More are refused, not queued.
@@ -620,4 +620,4 @@ func (w *writeState) releaseAwaitingRaise() {
 	}
 }
 
-var errLeft = errors.New("this cell has left the cluster")
+var errLeft = errors.New("this host has left the cluster")

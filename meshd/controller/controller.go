@@ -97,7 +97,7 @@ func Failure(errno uint16, text string) Response {
 
 // Syncing returns the refusal of a cell that is still booting. Clients repeat the request, so it must have had no effect.
 func Syncing() Response {
-	return Failure(api.ErrorAgain, "this cell is still syncing with the cluster: see `colloid status`")
+	return Failure(api.ErrorAgain, "this host is still syncing with the cluster\n  See `colloid status`.")
 }
 
 // Base is a Controller that does nothing.

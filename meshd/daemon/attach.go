@@ -124,7 +124,7 @@ func (t *attachment) readRequest() {
 		kind, payload, size, err := attach.Decode(t.head)
 		wrongKind := size != 0 && kind != attach.KindRequest
 		if err != nil || wrongKind {
-			t.fail("the stream does not begin with a request: do both cells run the same version?")
+			t.fail("the stream does not begin with a request: do both hosts run the same version?")
 			return
 		}
 		if size == 0 {
@@ -136,7 +136,7 @@ func (t *attachment) readRequest() {
 		t.stream.Discard(size - had)
 		t.head = nil
 		if err != nil {
-			t.fail("malformed request (" + err.Error() + "): do both cells run the same version?")
+			t.fail("malformed request (" + err.Error() + "): do both hosts run the same version?")
 			return
 		}
 
@@ -249,7 +249,7 @@ func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) 
 	}
 
 	if found == nil {
-		return reconcile.InstanceID{}, fmt.Errorf("cell %v runs %w of %.96s: see `colloid status`",
+		return reconcile.InstanceID{}, fmt.Errorf("host %v runs %w of %.96s: see `colloid status`",
 			a.daemon.cell.Self(), errNoInstance, r.Key)
 	}
 

@@ -83,7 +83,7 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 	p := &blobPull{owner: b, number: w.Number, image: [32]byte(w.Image)}
 	if len(b.pulls) >= blobPullsMax {
 		p.busy = true
-		p.none(fmt.Sprintf("%d blobs are already being fetched from other cells", blobPullsMax))
+		p.none(fmt.Sprintf("%d blobs are already being fetched from other hosts", blobPullsMax))
 		return nil
 	}
 
@@ -115,7 +115,7 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 
 	p.holders = slices.Concat(p.holders, b.holders(p.image, skip, holdersMax), lastResort)
 
-	p.why, p.alone = "no cell is known to have the blob", len(p.holders) == 0
+	p.why, p.alone = "no host is known to have the blob", len(p.holders) == 0
 	// Search further only for the first blob of an image, unless a peer turned out to have that one.
 	if b.found[p.image] || bytes.Equal(w.Image, w.Digest) {
 		p.holders = append(p.holders, b.daemon.assembly.Orchestrator.Loaders(p.image, skip, loadersMax)...)
@@ -174,7 +174,7 @@ func (p *blobPull) next() {
 	p.stream = opened
 	if n, err := opened.Write(p.request); err != nil || n != len(p.request) {
 		p.busy = true
-		p.giveUp("cell " + holder.String() + " is currently unavailable")
+		p.giveUp(holder.String() + " is currently unavailable")
 		return
 	}
 
@@ -184,7 +184,7 @@ func (p *blobPull) next() {
 			if p.stream == opened && !p.accepted && !p.over {
 				p.busy = true
 				p.owner.remember(holder)
-				p.giveUp("cell " + holder.String() + " does not answer")
+				p.giveUp(holder.String() + " does not answer")
 			}
 		})
 	})
@@ -231,17 +231,17 @@ func (p *blobPull) readAnswer() {
 		switch {
 		case err != nil, size == 0 && len(p.head) > attach.HeaderSize+attach.PayloadMax:
 			p.owner.remember(p.stream.Peer())
-			p.giveUp(fmt.Sprintf("cell %v sent a malformed response", p.stream.Peer()))
+			p.giveUp(fmt.Sprintf("%v sent a malformed response", p.stream.Peer()))
 			return
 		case size == 0:
 			p.stream.Discard(len(piece))
 			continue
 		case kind == attach.KindFailed:
-			p.giveUp(fmt.Sprintf("cell %v: %.200q", p.stream.Peer(), payload))
+			p.giveUp(fmt.Sprintf("%v: %.200q", p.stream.Peer(), payload))
 			return
 		case kind != attach.KindAccepted:
 			p.owner.remember(p.stream.Peer())
-			p.giveUp(fmt.Sprintf("cell %v sent unexpected frame type %d", p.stream.Peer(), kind))
+			p.giveUp(fmt.Sprintf("%v sent unexpected frame type %d", p.stream.Peer(), kind))
 			return
 		}
 
@@ -252,7 +252,7 @@ func (p *blobPull) readAnswer() {
 	}
 
 	if p.stream.End() {
-		p.giveUp(fmt.Sprintf("cell %v closed the stream without a response", p.stream.Peer()))
+		p.giveUp(fmt.Sprintf("%v closed the stream without a response", p.stream.Peer()))
 	}
 }
 
@@ -339,7 +339,7 @@ func (p *blobPull) Closed(s *stream.Stream, reason stream.Reason) {
 	case p.over || s != p.stream:
 	case !p.accepted:
 		p.busy = p.busy || reason == stream.ReasonBusy || reason == stream.ReasonTimeout || reason == stream.ReasonSyncing
-		p.why = fmt.Sprintf("cell %v: %v", s.Peer(), reason)
+		p.why = fmt.Sprintf("%v: %v", s.Peer(), reason)
 		p.next()
 	case reason != stream.ReasonNone:
 		p.finish(reason) // the fetcher detects the truncation

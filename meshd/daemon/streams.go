@@ -59,7 +59,7 @@ func (s *clientStream) open(open api.StreamOpen) {
 	if target == 0 {
 		hosts := s.daemon.assembly.Orchestrator.Hosts(open.Name)
 		if len(hosts) == 0 {
-			s.close(api.ErrorInvalid, fmt.Sprintf("%s: no cell runs it: see `colloid explain`", open.Name))
+			s.close(api.ErrorInvalid, fmt.Sprintf("%s: no host runs it: see `colloid explain`", open.Name))
 			return
 		}
 
@@ -73,7 +73,7 @@ func (s *clientStream) open(open api.StreamOpen) {
 
 	opened, err := c.Streams().Open(target, wire.StreamType(open.Kind), []byte(open.Name), open.Grant, s)
 	if err != nil {
-		s.close(api.ErrorBusy, fmt.Sprintf("%s on cell %v: %v", open.Name, target, err))
+		s.close(api.ErrorBusy, fmt.Sprintf("%s on host %v: %v", open.Name, target, err))
 		return
 	}
 
@@ -262,9 +262,9 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 
 	why := reason.String()
 	if reason == stream.ReasonBusy {
-		why = fmt.Sprintf("busy: a cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top)",
+		why = fmt.Sprintf("busy: a host accepts %d streams, at most %d per peer: close some (logs -f, exec, top)",
 			stream.StreamsMax, stream.PeerStreamsMax)
 	}
 
-	s.close(errno, fmt.Sprintf("stream to %s on cell %v: %s", from.Name(), from.Peer(), why))
+	s.close(errno, fmt.Sprintf("stream to %s on host %v: %s", from.Name(), from.Peer(), why))
 }

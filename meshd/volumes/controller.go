@@ -173,7 +173,7 @@ func (c *Controller) Reset() {
 	clear(c.demands[:])
 
 	for _, d := range c.deferred {
-		d.reply(controller.Failure(api.ErrorBusy, "the volume was not removed, because this cell has entered another cluster"))
+		d.reply(controller.Failure(api.ErrorBusy, "the volume was not removed, because this host has entered another cluster"))
 	}
 	c.deferred = nil
 

@@ -48,8 +48,8 @@ func (c *Controller) checkConversion(key string, spec *workload.Spec) (isStep bo
 		return false, nil
 	}
 	if old == nil || !isConversionStep(old, spec) {
-		return true, fmt.Errorf("%s cannot change while volume %s is being converted: wait, or if that was interrupted, "+
-			"run `colloid volumes set-replication` again", key, group)
+		return true, fmt.Errorf("%s cannot change while volume %s is being converted\n"+
+			"  Wait for the conversion. If it was interrupted, run `colloid volumes set-replication` again.", key, group)
 	}
 
 	// While copying, the spec still names the old kind.

@@ -13,7 +13,7 @@ import (
 	"colloid.net/meshd/controller"
 )
 
-var noSuchVolume = controller.Failure(api.ErrorNotFound, "no such volume: see `colloid volumes`")
+var noSuchVolume = controller.Failure(api.ErrorNotFound, "no such volume\n  See `colloid volumes`.")
 
 // removalDelay is how long a volume must have been unused before it is removed. The orchestrator takes a workload that is
 // deleted and applied again within a second for an update, and would keep waiting for the volume of the old revision.
@@ -57,11 +57,12 @@ func (c *Controller) execute(kind Kind, q api.VolumeRequest, reply func(controll
 	case v == nil:
 		reply(noSuchVolume)
 	case q.Remove && demand != nil:
-		text := fmt.Sprintf("volume %s is used by %s: delete the workload first", q.Name, strings.Join(demand.Keys, ", "))
+		text := fmt.Sprintf("volume %s is used by %s\n  Delete the workload first.", q.Name, strings.Join(demand.Keys, ", "))
 		reply(controller.Failure(api.ErrorInvalid, text))
 	case q.Remove && stoppedUser != "":
 		// A stopped workload makes no demand, but expects its data when it starts again.
-		text := fmt.Sprintf("volume %s belongs to %s, which is only stopped: delete the workload first", q.Name, stoppedUser)
+		text := fmt.Sprintf("volume %s belongs to %s, which is only stopped\n"+
+			"  Delete the workload first.", q.Name, stoppedUser)
 		reply(controller.Failure(api.ErrorInvalid, text))
 	case q.Remove && !c.removableAt[q.Name].Reached(c.host.Now()):
 		c.deferred = append(c.deferred, deferredCommand{kind, q, c.removableAt[q.Name], reply})
@@ -99,7 +100,7 @@ type evacuator struct {
 	abandon bool
 }
 
-const abandonHint = ", or leave the data on this machine with `colloid cells leave --abandon-volumes`"
+const abandonHint = "\n  To leave the data on this host instead, use `colloid cells leave --abandon-volumes`."
 
 // BeginLeave refuses if a volume could not do without this cell, unless the operator abandons the volumes.
 func (e *evacuator) BeginLeave(limit time.Duration, force, abandon bool) error {
@@ -121,8 +122,8 @@ func (e *evacuator) ContinueLeave() (done bool, err error) {
 	case name == "" || e.abandon:
 		return e.Evacuator.ContinueLeave()
 	case e.until.Reached(e.c.host.Now()):
-		return false, fmt.Errorf("volume %s still depends on this cell: run `colloid cells drain` first and check "+
-			"`colloid volumes`%s", name, abandonHint)
+		return false, fmt.Errorf("volume %s still depends on this host\n"+
+			"  Run `colloid cells drain` first, and check `colloid volumes`.%s", name, abandonHint)
 	}
 
 	return false, nil

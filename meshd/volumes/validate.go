@@ -60,7 +60,7 @@ func (c *Controller) checkGroupChange(key string, spec *workload.Spec) error {
 	name := old.VolumeGroup(key, 0)
 	for _, driver := range c.drivers {
 		if v := driver.Volume(name); v != nil && v.MayHaveData() {
-			return fmt.Errorf("%s would leave its data behind in volume %s: keep `group %s`, or delete the workload first",
+			return fmt.Errorf("%s would leave its data behind in volume %s\n  Keep `group %s`, or delete the workload first.",
 				key, name, old.GroupName(key))
 		}
 	}
@@ -96,14 +96,14 @@ func (c *Controller) mergeWithGroup(key string, spec *workload.Spec) (*Demand, e
 
 // checkKind returns an error unless a volume has the kind that a workload asks for, or can be created with it.
 func (c *Controller) checkKind(key string, kind Kind, name string) error {
-	hint := fmt.Sprintf("to change the kind, run `%s`", cmdline.Format("colloid volumes set-replication %s %v", name, kind.setting()))
+	hint := fmt.Sprintf("To change the kind, run `%s`.", cmdline.Format("colloid volumes set-replication %s %v", name, kind.setting()))
 	switch {
 	case kind == Snapshot && c.exists(Synchronous, name):
-		return fmt.Errorf("%s asks for snapshots, but its data is in the synchronous volume %s; %s", key, name, hint)
+		return fmt.Errorf("%s asks for snapshots, but its data is in the synchronous volume %s\n  %s", key, name, hint)
 	case c.exists(kind, name):
 		return nil
 	case c.exists(Snapshot, name):
-		return fmt.Errorf("%s says `replication sync`, but its data is in the snapshot volume %s; %s", key, name, hint)
+		return fmt.Errorf("%s says `replication sync`, but its data is in the snapshot volume %s\n  %s", key, name, hint)
 	}
 
 	if err := c.drivers[kind].CheckCreation(); err != nil {

@@ -105,7 +105,7 @@ func (e *evacuation) advanceWithoutRunner() (done bool, err error) {
 	}
 	if !e.force {
 		return false, errors.New("runnerd is gone, so these instances cannot be stopped: " + leftText(e.Remaining()) +
-			"; restart colloid, or leave them running with `colloid cells leave --force`")
+			"\n  Restart Colloid, or leave them running with `colloid cells leave --force`.")
 	}
 	return true, nil
 }
@@ -116,8 +116,9 @@ func (e *evacuation) checkStop() error {
 		return e.frozenRefusal(key)
 	}
 	if key := e.stillServing(); key != "" && e.cancelsOnTimeout && e.hasPeers() {
-		return errors.New(key + " has no ready replacement, so this cell stays: see `" + cmdline.Format("colloid explain %s", key) +
-			"`, allow more time with --drain, or stop it with `colloid cells leave --force`")
+		return errors.New(key + " has no ready replacement, so this host stays\n" +
+			"  See `" + cmdline.Format("colloid explain %s", key) +
+			"`, allow more time with --drain, or stop it with `colloid cells leave --force`.")
 	}
 	return nil
 }
@@ -158,12 +159,12 @@ func (e *evacuation) frozenHere() (key string, found bool) {
 }
 
 func (e *evacuation) frozenRefusal(key string) error {
-	way := "apply a specification that every cell's version can decode"
+	way := "Apply a specification that every host's version can decode"
 	if view := e.views.workloads[key]; view != nil && view.conflicted() {
-		way = "`" + cmdline.Format("colloid resolve %s", key) + "`"
+		way = "Run `" + cmdline.Format("colloid resolve %s", key) + "`"
 	}
-	return errors.New(key + " is frozen and runs here, so no other cell can take it over: " + way +
-		" first, or stop it with `colloid cells leave --force`")
+	return errors.New(key + " is frozen and runs here, so no other host can take it over\n  " + way +
+		" first, or stop it with `colloid cells leave --force`.")
 }
 
 // stopSlack is added to the longest stop grace period to get the stop timeout.

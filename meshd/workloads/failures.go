@@ -159,7 +159,7 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	// If the instance stays and keeps failing, it is reported again, which makes this cell the one that failed last.
 	s.failing = fs.host.Now()
 	fs.wakeAt(view, s.failing.Add(limit))
-	fs.supervisor.logInstance(controller.LevelWarning, "an instance keeps failing on this cell", view, l, reason)
+	fs.supervisor.logInstance(controller.LevelWarning, "an instance keeps failing on this host", view, l, reason)
 	fs.denials.publishDenial(view, schema.CellDenial{Digest: l.digest, Reason: reason, Failure: lastReport + 1})
 }
 

@@ -173,7 +173,7 @@ func (o *Orchestrator) Reset() {
 	}
 
 	for _, r := range o.rebalancer.requests {
-		r.reply(controller.Failure(api.ErrorBusy, "rebalance: this cell has entered another cluster"))
+		r.reply(controller.Failure(api.ErrorBusy, "rebalance: this host has entered another cluster"))
 	}
 
 	o.rebalancer.requests = nil

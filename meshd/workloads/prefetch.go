@@ -398,7 +398,7 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 // waitsForPreparation returns the status reason for an update that is blocked on a prefetch, or "".
 func (r *reporter) waitsForPreparation(view *workloadView) string {
 	for _, p := range view.prefetches {
-		text := "on cell " + r.self.String() + ": the update is waiting, "
+		text := "on " + r.self.String() + ": the update is waiting, "
 		switch {
 		case p.purpose != forUpdate || p.done != 0:
 		case p.failure != "":

@@ -78,7 +78,7 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 	case self.Booting:
 		reply(controller.Syncing())
 	case self.Isolated:
-		reply(controller.Failure(api.ErrorBusy, "rebalance: this host is cut off from most others: use one of those"))
+		reply(controller.Failure(api.ErrorBusy, "rebalance: this host is cut off from most others\n  Use one of those hosts."))
 	case len(rb.requests) == rebalancesMax:
 		reply(controller.Failure(api.ErrorAgain, "rebalance: other requests are in progress"))
 	default:

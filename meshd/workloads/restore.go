@@ -100,7 +100,8 @@ func isRestoreStep(stored []*workload.Spec, next *workload.Spec) bool {
 }
 
 func errRestoring(project string) error {
-	return fmt.Errorf("%s is being restored: wait, or if that was interrupted, %s", project, api.RestoreRemedy(project))
+	return fmt.Errorf("%s is being restored\n"+
+		"  Wait for the restore. If it was interrupted, %s.", project, api.RestoreRemedy(project))
 }
 
 // attendCommand serves api.CodeAttendRestore.

@@ -36,7 +36,7 @@ func (r *reporter) admission(view *workloadView) []api.AdmissionCheck {
 		revision.Detail = "the signed rollback revision"
 	}
 
-	host := api.AdmissionCheck{Name: "host policy", Passed: true, Detail: "no cell has refused it"}
+	host := api.AdmissionCheck{Name: "host policy", Passed: true, Detail: "no host has refused it"}
 	if refusals := r.denials.refusals(view, view.digest); len(refusals) > 0 {
 		host.Passed, host.Detail = false, fmt.Sprintf("%v: %s", refusals[0].cell, refusals[0].Reason)
 	}

@@ -184,7 +184,7 @@ func (r *reporter) unmetAvoid(view *workloadView) string {
 		for _, theirs := range rival.plan.Replicas {
 			isThere := func(ours decide.Replica) bool { return ours.Cell == theirs.Cell && !ours.Finished }
 			if theirs.Stranded && slices.ContainsFunc(view.plan.Replicas, isThere) {
-				return fmt.Sprintf("it shares host %s with %s, which it must avoid and which no other host can take", theirs.Cell, name)
+				return fmt.Sprintf("it shares %s with %s, which it must avoid and which no other host can take", theirs.Cell, name)
 			}
 		}
 	}
@@ -308,7 +308,7 @@ func (r *reporter) waitReason(view *workloadView) string {
 		case replica.Waiting && view.isJob() && !view.spec.NoFailover:
 			return fmt.Sprintf("it may still run on %s, which is unavailable; another host takes over after failover_after", replica.Cell)
 		case replica.Waiting:
-			return fmt.Sprintf("a replica is pinned to host %s, which is unavailable", replica.Cell)
+			return fmt.Sprintf("a replica is pinned to %s, which is unavailable", replica.Cell)
 		case replica.Cell == r.self:
 			if start, _, why := r.ownership.gate(view, replica.Slot); !start && why != "" {
 				return why

@@ -36,7 +36,7 @@ func (o *Orchestrator) validate(key string, value []byte) error {
 func (o *Orchestrator) validateAvoid(key string, spec *workload.Spec) error {
 	name := schema.WorkloadName(key)
 	if slices.Contains(spec.Avoid, name) {
-		return errors.New("it avoids itself; remove that, because replicas are kept apart anyway unless they oversubscribe")
+		return errors.New("it avoids itself\n  Remove that, because replicas are kept apart anyway unless they oversubscribe.")
 	}
 	if len(spec.Volumes) == 0 {
 		return nil
@@ -45,7 +45,8 @@ func (o *Orchestrator) validateAvoid(key string, spec *workload.Spec) error {
 	for _, other := range o.views.groups[spec.GroupName(key)] {
 		apart := slices.Contains(spec.Avoid, other.name) || slices.Contains(other.spec.Avoid, name)
 		if other.key != key && apart {
-			return fmt.Errorf("it shares the volumes of group %s with %s, so the two cannot avoid each other; remove `avoid` or `group`",
+			return fmt.Errorf("it shares the volumes of group %s with %s, so the two cannot avoid each other\n"+
+				"  Remove `avoid` or `group`.",
 				other.group, other.name)
 		}
 	}
@@ -69,8 +70,8 @@ func (o *Orchestrator) validateKeys(key string, spec *workload.Spec) error {
 	_, limit := o.host.KeyQuota()
 	needed := o.views.keysNeeded.total(cells) + added
 	if needed > limit {
-		return fmt.Errorf("%w: the workloads and their replicas would need %d keys, but the smallest cell's limit allows %d; "+
-			"run fewer replicas, or raise --keys-max on every cell", controller.ErrNoRoom, needed, limit)
+		return fmt.Errorf("%w: the workloads and their replicas would need %d keys, but the smallest host's limit allows %d\n"+
+			"  Run fewer replicas, or raise --keys-max on every host.", controller.ErrNoRoom, needed, limit)
 	}
 
 	counts := o.host.Authority().QuotaOf(schema.WorkloadName(key))
@@ -85,8 +86,8 @@ func (o *Orchestrator) validateKeys(key string, spec *workload.Spec) error {
 		}
 	}
 	if needed > limit/2 {
-		return fmt.Errorf("%w: the workloads of its deploy key would need %d keys, but their quota is %d; "+
-			"run fewer replicas, or raise --keys-max on every cell", controller.ErrNoRoom, needed, limit/2)
+		return fmt.Errorf("%w: the workloads of its deploy key would need %d keys, but their quota is %d\n"+
+			"  Run fewer replicas, or raise --keys-max on every host.", controller.ErrNoRoom, needed, limit/2)
 	}
 
 	return nil

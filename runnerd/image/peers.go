@@ -42,19 +42,19 @@ type Peers interface {
 }
 
 // ErrAlone means that no cell is known to have an image.
-var ErrAlone = errors.New("no cell is known to have the blob")
+var ErrAlone = errors.New("no host is known to have the blob")
 
 // ErrUnanswered means that live cells have a pushed image, but none of them has supplied the blob.
-var ErrUnanswered = errors.New("no cell that has the pushed image has supplied it")
+var ErrUnanswered = errors.New("no host that has the pushed image has supplied it")
 
 // ErrBusy is an ErrUnanswered that may pass, because the cells are occupied with other transfers.
 var ErrBusy = fmt.Errorf("%w: they are busy", ErrUnanswered)
 
 // ErrUnknown means that a cell to which the image may have been pushed was not asked, or has not answered.
-var ErrUnknown = errors.New("not every cell has said whether it has the image")
+var ErrUnknown = errors.New("not every host has said whether it has the image")
 
 // ErrUnshared means that a blob is missing or that policy forbids sharing it.
-var ErrUnshared = errors.New("this cell does not have the blob, or does not share it")
+var ErrUnshared = errors.New("this host does not have the blob, or does not share it")
 
 // noPeers implements granter.peer without contacting any cell.
 type noPeers struct{}
@@ -83,7 +83,7 @@ func (b *imageBlobs) peer(ctx context.Context, digest Digest, _, offset int64) (
 
 	b.asked = cell
 	grant := registry.Grant{Cell: cellName(cell)}
-	b.pull.report(Progress{From: "cell " + grant.Cell})
+	b.pull.report(Progress{From: grant.Cell})
 	return file, grant
 }
 

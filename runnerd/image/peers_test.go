@@ -168,7 +168,7 @@ func TestPeersComeBeforeTheRegistry(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !strings.Contains(strings.Join(said, "\n"), "from cell 0000000000000001") {
+		if !strings.Contains(strings.Join(said, "\n"), "from 0000000000000001") {
 			t.Errorf("progress reports %q", said)
 		}
 

@@ -505,7 +505,7 @@ func TestMissingLocalImageSuggestsLoad(t *testing.T) {
 
 	for _, err := range []error{pulled, ensured} {
 		var refused *Refusal
-		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on any reachable cell: run colloid images load") {
+		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on any reachable host: run colloid images load") {
 			t.Errorf("%v", err)
 		}
 	}

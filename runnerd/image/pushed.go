@@ -169,7 +169,7 @@ func (c *Copies) fetch(ctx context.Context, image Digest, blob imagearchive.Blob
 		err = c.client.receive(ctx, socket, io.MultiWriter(partial, counter), limit-offset)
 		size, _ := partial.Seek(0, io.SeekEnd)
 		if err != nil || size < blob.Size {
-			err = fmt.Errorf("transfer from cell %s: %w", cellName(cell), cmp.Or(err, io.ErrUnexpectedEOF))
+			err = fmt.Errorf("transfer from %s: %w", cellName(cell), cmp.Or(err, io.ErrUnexpectedEOF))
 			continue
 		}
 

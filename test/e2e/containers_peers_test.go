@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -90,10 +91,10 @@ func (c *containers) pruned(cell *cluster.Cell) {
 	})
 }
 
-// logs counts the cells whose log contains the given text.
-func (c *containers) logs(words string) (count int) {
+// logs counts the cells whose log matches a regular expression.
+func (c *containers) logs(pattern string) (count int) {
 	for _, cell := range c.Cells {
-		if strings.Contains(cell.LogTail(1<<20), words) {
+		if regexp.MustCompile(pattern).MatchString(cell.LogTail(1 << 20)) {
 			count++
 		}
 	}
@@ -119,7 +120,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	if got := len(c.registry.Requests()); got != before {
 		t.Errorf("the registry was asked %d times: %v", got-before, c.registry.Requests()[before:])
 	}
-	if n := c.logs("from cell "); n != 2 {
+	if n := c.logs(`bytes\) from [0-9a-f]{16}`); n != 2 {
 		t.Errorf("%d logs say that an image came from a cell, want 2", n)
 	}
 

@@ -172,6 +172,7 @@ func TestOneContainerCannotKeepTheDiskFull(t *testing.T) {
 	modest := n.awaitScript("modest")
 	n.deploy(n.scripted("job greedy", "dd if=/dev/zero of=/tmp/file bs=1M; exec sleep 1000", "restart never"))
 	n.awaitInstance("greedy", "be stopped", func(i api.InstanceInfo) bool { return strings.Contains(i.Reason, "disk was nearly full") })
+	n.await(n.Cells[0], "the alarm about it", func(s *api.Status) bool { return s.HasAlarm(api.AlarmWorkloadFillingDisk) })
 	n.eventually("free space", func() error { return os.WriteFile(filepath.Join(directory, "filler"), make([]byte, 32<<20), 0o600) })
 	n.assertUndisturbed("modest", modest)
 

@@ -277,7 +277,8 @@ func TestStalledTransferOfAPushedImageResumes(t *testing.T) {
 
 	arguments := s.apply("secret", "replicas 1", "replicas 1; constraint number=1")
 	expect := s.begin("admin", source, slices.Delete(arguments, 1, 2)...)
-	s.await(target, "the transfer", func(status *api.Status) bool { return strings.Contains(fmt.Sprint(status.Workloads), "from cell") })
+	fromPeer := regexp.MustCompile(`, from [0-9a-f]{16}`)
+	s.await(target, "the transfer", func(status *api.Status) bool { return fromPeer.MatchString(fmt.Sprint(status.Workloads)) })
 
 	source.Pause()
 	time.Sleep(25 * time.Second)

@@ -77,7 +77,7 @@ func TestStack(t *testing.T) {
 	s.recovered("death of the database's host", 2, true)
 	s.checkVisits()
 	s.service(s.console, "stack-app", 2)
-	if events := s.colloid(0, "events"); !strings.Contains(events, "cell "+drained.Name+": drained") {
+	if events := s.colloid(0, "events"); !strings.Contains(events, "  "+drained.Name+": drained") {
 		t.Error("the drain is not among the events")
 	}
 

@@ -246,7 +246,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 	// Data that does not fit stays where it is.
 	filler := f.owner.VolumePath("db-0", "live/data/filler")
 	f.must(os.WriteFile(filler, bytes.Repeat([]byte("filler"), 11<<20), 0o644))
-	f.expectRefusal("raise its size=", "volumes", "set-replication", "db", "sync", "--yes")
+	f.expectRefusal("Raise its size=", "volumes", "set-replication", "db", "sync", "--yes")
 	f.expectCount(2)
 	f.expectKind("snapshot")
 	f.must(os.Truncate(filler, 0), os.Chmod(filler, 0o755|os.ModeSetuid))

@@ -132,7 +132,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.expectRetired(lost[0])
 	f.expectCount(6)
 
-	f.expectRefusal("delete the workload first", "volume", "rm", "db-0")
+	f.expectRefusal("Delete the workload first", "volume", "rm", "db-0")
 	f.volume(0, "export", archive, "--stop")
 	f.run(f.owner, 0, "stop", "db")
 	f.awaitOutput(f.owner, "stopped", "volumes")

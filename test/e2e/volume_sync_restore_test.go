@@ -46,11 +46,11 @@ func TestSyncVolumeThatIsOverHalfFullIsRestored(t *testing.T) {
 	f.expectTable(2)
 
 	f.must(shellIn("/", "head -c 50M /dev/urandom >>"+archive))
-	f.withoutRestart(func() { f.expectRefusal("raise its size=", "volume", "import", "db", archive) })
+	f.withoutRestart(func() { f.expectRefusal("Raise its size=", "volume", "import", "db", archive) })
 
 	// The damage shows only after the old files are gone.
 	f.must(os.Truncate(archive, 20<<20))
-	f.expectRefusal("the volume has its previous data", "volume", "import", "db", archive)
+	f.expectRefusal("The volume has its previous data", "volume", "import", "db", archive)
 	f.expectTable(2)
 
 	// The owner dies at that point.

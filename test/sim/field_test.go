@@ -74,7 +74,7 @@ func TestUpdate_RollbackGoesBackOneVersionWhileACellIsDown(t *testing.T) {
 		s.pass(time.Minute)
 		s.nodes[2].PowerOff()
 	}
-	s.expectStatus("spread.web", "held", "ended before", true)
+	s.expectStatus("spread.web", "held", "must stay ready", true)
 	s.expectImages("spread.web", "/bin/b", "/bin/b")
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -92,7 +93,7 @@ func tell(text string) (string, error) {
 			continue
 		}
 
-		trace := func(text string) { fmt.Fprintf(&out, "| %s\n", rounded(text)) }
+		trace := func(text string) { fmt.Fprintf(&out, "| %s\n", rounded(cmdline.JoinRemedy(text))) }
 		if w != nil {
 			w.options.Trace = trace
 		}

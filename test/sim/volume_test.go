@@ -334,7 +334,7 @@ func TestLeaveThatAVolumeCancelsLeavesTheCellIdle(t *testing.T) {
 	var reply cell.Response
 	owner.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 0}}, func(r cell.Response) { reply = r })
 	w.pass(time.Minute)
-	if !strings.Contains(reply.Text, "still depends on this cell") || w.writer() == nil {
+	if !strings.Contains(reply.Text, "still depends on this host") || w.writer() == nil {
 		t.Fatalf("reply %+v, volume %+v", reply, w.status().Volumes[0])
 	}
 }

@@ -65,9 +65,10 @@ func (r *Replica) checkDeletable(s *snapshot.Snapshot) error {
 	case s == nil:
 		return nil
 	case r.diverged(s):
-		return fmt.Errorf("%.12s is a branch: use `colloid volumes resolve`", s.ID)
+		return fmt.Errorf("%.12s is a branch\n  Use `colloid volumes resolve`.", s.ID)
 	case s == r.snapshots[0] || s.ID == r.Committed:
-		return fmt.Errorf("a failover would need snapshot %.12s: take a newer one first with `colloid volumes snapshot`", s.ID)
+		return fmt.Errorf("a failover would need snapshot %.12s\n"+
+			"  Take a newer one first with `colloid volumes snapshot`.", s.ID)
 	}
 	return nil
 }
@@ -83,7 +84,8 @@ func (r *Replica) Delete(id cas.Hash) error {
 	// The files go first, because a full disk has no room for the tombstone.
 	err := r.remove(func(s *snapshot.Snapshot) bool { return s.ID == id })
 	if r.find(id) != nil {
-		return fmt.Errorf("snapshot %.12s is being read by an export, a backup or another cell: delete it when that has ended", id)
+		return fmt.Errorf("snapshot %.12s is being read by an export, a backup or another host\n"+
+			"  Delete it when that has ended.", id)
 	}
 
 	r.mutex.Lock()

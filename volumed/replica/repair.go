@@ -77,7 +77,7 @@ func (r *Replica) Repair(peers iter.Seq[Peer]) error {
 				break
 			}
 
-			r.Note("repaired %d corrupt or missing chunks from cell %016x, including %s", repaired, peer.Cell,
+			r.Note("repaired %d corrupt or missing chunks from %016x, including %s", repaired, peer.Cell,
 				damage.Files[0])
 			wanted, damage = r.damage()
 			if len(wanted) == 0 {

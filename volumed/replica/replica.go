@@ -370,7 +370,7 @@ func (r *Replica) Own(ctx context.Context, epoch, cell uint64, create bool) erro
 		}
 		return r.install(r.TakeStaged())
 	case !create:
-		return errors.New("this cell has no copy of the data")
+		return errors.New("this host has no copy of the data")
 	}
 
 	tree := r.Temporary()

@@ -149,14 +149,14 @@ func (r *Replica) Discard(id cas.Hash) error {
 		return nil
 	}
 	if !r.tip(tip) {
-		return fmt.Errorf("%.12s is not a branch on this cell", id)
+		return fmt.Errorf("%.12s is not a branch on this host", id)
 	}
 	if err := r.remove(func(s *snapshot.Snapshot) bool { return r.diverged(s) && s.In(tip.Lineage) }); err != nil {
 		return err
 	}
 
 	if r.find(id) != nil {
-		return fmt.Errorf("branch %.12s is being read by an export or a restore: delete it when that has ended", id)
+		return fmt.Errorf("branch %.12s is being read by an export or a restore\n  Delete it when that has ended.", id)
 	}
 
 	r.Note("deleted branch %.12s", id)

@@ -262,7 +262,7 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 		return err
 	}
 	if head := r.Head(); head != nil && newestFirst(s, head) > 0 {
-		return errors.New("this cell has newer data than the owner")
+		return errors.New("this host has newer data than the owner")
 	}
 
 	if err := disk.WriteFile(r.path("successor"), s.Raw); err != nil {
@@ -281,7 +281,7 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	maps.DeleteFunc(unique, func(id cas.Hash, _ bool) bool { return refuses(theirs, id) })
 	err = r.remove(func(old *snapshot.Snapshot) bool { return !unique[old.ID] && (!r.diverged(old) || r.redundant(old)) })
 	if err == nil && len(unique) > 0 {
-		err = fmt.Errorf("the owner lacks %d older snapshots, so this cell keeps them until they expire", len(unique))
+		err = fmt.Errorf("the owner lacks %d older snapshots, so this host keeps them until they expire", len(unique))
 	}
 
 	return err

@@ -59,7 +59,7 @@ func readGreeting(input *bufio.Reader) error {
 		case string(line) == greeting+"\n":
 			return nil
 		case bytes.HasPrefix(line, []byte("colloid-relay ")):
-			return fmt.Errorf("the cell speaks %.30q and this client %q: install the same release on both", line, greeting)
+			return fmt.Errorf("the host speaks %.30q and this client %q: install the same release on both", line, greeting)
 		case err != nil && !errors.Is(err, bufio.ErrBufferFull):
 			return ErrNoGreeting
 		}

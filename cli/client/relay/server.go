@@ -91,7 +91,7 @@ func (v *Server) serveService(ctx context.Context, s *stream, q request) {
 		v.serveRunnerd(ctx, s, q)
 		return
 	default:
-		err = fmt.Errorf("this cell has no service %.40q: upgrade it", q.Service)
+		err = fmt.Errorf("this host has no service %.40q: upgrade it", q.Service)
 	}
 
 	if err != nil {

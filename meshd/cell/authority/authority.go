@@ -608,7 +608,7 @@ func (c *Controller) Open(key string, statement []byte) (value []byte, write fun
 	case err != nil:
 		return nil, nil, err
 	case c.trustStore.Retired(s):
-		return nil, nil, errors.New("this revision is older than a deletion: check the clock of your machine")
+		return nil, nil, errors.New("this revision is older than a deletion\n  Check the clock of your machine.")
 	case s.Subject != key || c.trustStore.Obsolete(s):
 		return nil, nil, errors.New("a newer signed revision has retired this one")
 	case c.pinError != nil:

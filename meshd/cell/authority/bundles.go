@@ -168,7 +168,7 @@ func (v verdict) holdReport() []byte {
 	case v.stop:
 		return []byte("has stopped its workloads: its bundle from the control plane is stale")
 	case v.skewed:
-		return []byte("holds new revisions: " + skewReason)
+		return []byte("has paused deployments: " + skewReason)
 	}
 
 	return nil

@@ -33,7 +33,7 @@ func footprintOf(s *trust.Statement) footprint {
 // checkSigner refuses a command of a disabled key.
 func (c *Controller) checkSigner(s *trust.Statement) error {
 	if c.trustStore.IsDisabled(s.Signer) {
-		return errors.New("this operator key is disabled: ask an admin to add a new one")
+		return errors.New("this operator key is disabled\n  Ask an admin to add a new one.")
 	}
 	return nil
 }
@@ -68,8 +68,8 @@ func (c *Controller) checkQuota(s *trust.Statement) error {
 	}
 
 	if used+added > allowed {
-		return fmt.Errorf("operator %s has used up its quota of %d keys in the store: delete unused workloads, "+
-			"or raise --keys-max on every cell", o.Name, quota)
+		return fmt.Errorf("operator %s has used up its quota of %d keys in the store\n"+
+			"  Delete unused workloads, or raise --keys-max on every host.", o.Name, quota)
 	}
 	return nil
 }
@@ -91,7 +91,7 @@ func (c *Controller) checkStorable(s *trust.Statement) error {
 	used, limit := c.host.KeyQuota()
 	switch {
 	case isNewWorkload && used >= limit, isRange && used >= limit+limit/2:
-		return errors.New("the cluster's store is full: raise --keys-max")
+		return errors.New("the cluster's store is full\n  Raise --keys-max.")
 	case isRange, s.Disables():
 		return c.trustStore.Authorize(s)
 	}

@@ -133,7 +133,8 @@ func merge(advertised [][2]string, overrides, changes map[string]string) ([]byte
 	}
 
 	if size > sizeMax || len(value) > wire.ValueMax {
-		return nil, fmt.Errorf("the labels of a cell are limited to %d bytes together: remove some, or use shorter ones", sizeMax)
+		return nil, fmt.Errorf("the labels of a host are limited to %d bytes together\n"+
+			"  Remove some, or use shorter ones.", sizeMax)
 	}
 
 	return []byte(value), nil

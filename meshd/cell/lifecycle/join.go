@@ -94,7 +94,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 	case l.config.Lost != "" && !l.cluster.Joined:
 		// A cell that has lost state may connect to a peer to recover it, but must not move to another cluster. This
 		// one is not known to have had a peer.
-		reply(controller.Failure(api.ErrorBusy, "this cell lost a part of its state: see `colloid status`"))
+		reply(controller.Failure(api.ErrorBusy, "this cell lost a part of its state\n  See `colloid status`."))
 		return
 	case len(request.Addresses) == 0:
 		reply(controller.Failure(api.ErrorInvalid, "no address to connect to"))
@@ -275,7 +275,7 @@ func (l *Lifecycle) joinTimedOut() {
 	case j.refusal != "":
 		text = j.refusal
 	case j.entered:
-		text = "joined, but the state has not arrived yet: see `colloid status`"
+		text = "joined, but the state has not arrived yet\n  See `colloid status`."
 	}
 
 	l.finishJoin(controller.Failure(cmp.Or(j.errno, api.ErrorTimeout), text))
@@ -333,12 +333,13 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 	case welcome.Collision && j.startup && l.cluster.Joined:
 		// No operator asked for this join, so a member does not discard its identity by itself.
 		l.finishJoin(controller.Failure(api.ErrorExists,
-			"this cell's ID is revoked or another machine uses it: remove the cell_id file, restart colloid and join again"))
+			"this cell's ID is revoked or another machine uses it\n"+
+				"  Remove the cell_id file, restart colloid and join again."))
 		return
 	case welcome.Collision:
 		l.host.Storage().DiscardIdentity(l.host.NextTicket())
 		l.finishJoin(controller.Failure(api.ErrorExists, "the cluster already has a cell with the id "+l.config.Self.String()+
-			": it was revoked or this disk was cloned; restart colloid to generate a new ID"))
+			": it was revoked or this disk was cloned\n  Restart colloid to generate a new ID."))
 		return
 	case welcome.Refused == join.RefusedTooMany:
 		j.errno, j.refusal = api.ErrorAgain, welcome.Refused
@@ -398,9 +399,9 @@ func (l *Lifecycle) importRefusal(keys []importedKey) string {
 
 	switch {
 	case len(keys) > 0 && !l.joining.merge:
-		return "this cell has configuration of its own (" + keys[0].name + "): delete it, or import it with --merge"
+		return "this cell has configuration of its own (" + keys[0].name + ")\n  Delete it, or import it with --merge."
 	case len(keys) > joinMergeMax:
-		return "this cell has too much configuration to import: delete some workloads"
+		return "this cell has too much configuration to import\n  Delete some workloads."
 	}
 
 	return ""
@@ -421,7 +422,8 @@ func (l *Lifecycle) move(welcome join.Welcome, keys []importedKey) {
 
 	data := appendPendingJoin(nil, moving)
 	if len(data) > pendingJoinSizeMax {
-		l.finishJoin(controller.Failure(api.ErrorExists, "this cell has too much configuration to import: delete some workloads"))
+		l.finishJoin(controller.Failure(api.ErrorExists, "this cell has too much configuration to import\n"+
+			"  Delete some workloads."))
 		return
 	}
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -185,13 +186,13 @@ func (l *Lifecycle) HasDeparted() bool { return l.leaving != nil && l.leaving.go
 
 // bootingRefusal returns the reason it is unsafe to leave before syncing, or "".
 func (l *Lifecycle) bootingRefusal() string {
-	const force = ": wait, or use `colloid cells leave --force`"
+	const force = "\n  Wait, or use `colloid cells leave --force`."
 	switch {
 	case l.phase != Booting:
 	case l.pendingJoin != nil && !l.pendingJoin.merged && len(l.pendingJoin.keys) > 0:
 		return "the imported configuration (" + l.pendingJoin.keys[0].name + ") is not in the cluster yet" + force
 	case len(l.host.Evacuator().Remaining()) > 0:
-		return "this cell has not caught up with its cluster yet, so no other cell would take over its instances" + force
+		return "this host has not caught up with its cluster yet, so no other host would take over its instances" + force
 	}
 
 	return ""
@@ -208,7 +209,7 @@ func (l *Lifecycle) cancelLeave(why string) (reply func(controller.Response)) {
 
 	l.leaving = nil
 	l.host.Evacuator().CancelLeave()
-	l.host.Log(controller.LevelWarning, "not leaving: "+why)
+	l.host.Log(controller.LevelWarning, "not leaving: "+cmdline.JoinRemedy(why))
 	l.host.PhaseChanged()
 	return reply
 }

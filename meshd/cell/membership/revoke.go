@@ -47,24 +47,24 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	case self.Leaving || !c.members[c.host.Public()]:
 		// A revocation by a cell that was never admitted has no effect, and a keep counts only while its author is a
 		// member.
-		refuse(api.ErrorInvalid, "this cell is leaving or is not a member: run the command on another member")
+		refuse(api.ErrorInvalid, "this cell is leaving or is not a member\n  Run the command on another member.")
 	case target == self.ID:
-		refuse(api.ErrorInvalid, "a cell cannot revoke itself: run the command on another member")
+		refuse(api.ErrorInvalid, "a cell cannot revoke itself\n  Run the command on another member.")
 	case c.host.Authority().Active() && !c.host.Authority().Admitted(self.ID):
-		refuse(api.ErrorInvalid, "no admin has admitted this cell, so the revocation would expel it: use another member")
+		refuse(api.ErrorInvalid, "no admin has admitted this cell, so the revocation would expel it\n  Use another member.")
 	case c.revoked[target] != nil && len(c.dependents(target)) == 0:
 		// The revocation is complete already, so a repeated command only reports on it.
 		reply(controller.JSON(c.describe(target, nil)))
 	case c.standings[target] == Unknown && request.Authorization == nil && !c.host.Authority().Active():
 		// An unknown ID is refused only if nothing shows that operators sign. If they do, an admin may have admitted the
 		// ID before its cell has joined, and must be able to revoke it.
-		refuse(api.ErrorInvalid, "no cell has this ID: see `colloid cells`")
+		refuse(api.ErrorInvalid, "no cell has this ID\n  See `colloid cells`.")
 	case request.Preview:
 		answer := c.describe(target, c.dependents(target))
 		answer.Dependents = answer.Expelled
 		reply(controller.JSON(answer))
 	case c.host.IsDisabled(request.Authorization), !c.authorized(&record{target: target, statement: request.Authorization}):
-		refuse(api.ErrorPermission, "the revocation needs an administrator's signature: see `colloid help trust`")
+		refuse(api.ErrorPermission, "the revocation needs an administrator's signature\n  See `colloid help trust`.")
 	default:
 		c.revoke(target, request, reply)
 	}

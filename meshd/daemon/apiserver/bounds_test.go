@@ -121,7 +121,7 @@ func TestReadersStreamsAreBounded(t *testing.T) {
 		}
 	}
 
-	if reason := open(c, 99, 1); !strings.Contains(reason, "to this cell") {
+	if reason := open(c, 99, 1); !strings.Contains(reason, "to this host") {
 		t.Errorf("opening one more stream to the same cell: %q", reason)
 	}
 	if reason := open(c, 98, 2); reason != "" {

@@ -335,7 +335,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 	case c.may < levelWrite && streams >= api.StreamsReadersMax:
 		return fmt.Sprintf("%d streams of group %s are already open: close one", streams, api.GroupRead)
 	case c.may < levelWrite && there >= api.StreamsReadersCellMax:
-		return fmt.Sprintf("%d streams of group %s to this cell are already open: close one", there, api.GroupRead)
+		return fmt.Sprintf("%d streams of group %s to this host are already open: close one", there, api.GroupRead)
 	case c.streamCount() > 0: // already counted
 	case all >= api.StreamingClientsMax:
 		return fmt.Sprintf("%d clients already have open streams: close one", all)

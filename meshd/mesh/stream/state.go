@@ -96,8 +96,8 @@ const (
 
 var reasonNames = [reasonCount]string{
 	"done", "canceled", "refused", "not found", "unknown kind of stream", "busy", "no answer", "protocol error",
-	"no route", "too many hops", "loop", "failed", "cell is stopping", "its daemon was restarted",
-	"the cell is still starting, or syncing with the cluster",
+	"no route", "too many hops", "loop", "failed", "host is stopping", "its daemon was restarted",
+	"the host is still starting, or syncing with the cluster",
 }
 
 // String returns a description of the reason.

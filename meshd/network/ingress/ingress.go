@@ -396,7 +396,7 @@ func (c *Controller) validate(key string, value []byte) error {
 		return nil
 	}
 	if schema.WorkloadName(key) == schema.EdgeSecretOwner && len(value) > 0 {
-		return fmt.Errorf("the name %s is reserved; choose another", schema.EdgeSecretOwner)
+		return fmt.Errorf("the name %s is reserved\n  Choose another.", schema.EdgeSecretOwner)
 	}
 
 	spec, err := workload.Decode(value)
@@ -407,17 +407,17 @@ func (c *Controller) validate(key string, value []byte) error {
 	all, _ := c.routes()
 	others := slices.DeleteFunc(slices.Clone(all), func(r api.Route) bool { return r.Workload == schema.WorkloadName(key) })
 	if len(others)+len(spec.Ingress) > api.RoutesMax {
-		return fmt.Errorf("a cluster can have at most %d ingress lines; remove some or use a wildcard", api.RoutesMax)
+		return fmt.Errorf("a cluster can have at most %d ingress lines\n  Remove some or use a wildcard.", api.RoutesMax)
 	}
 
 	addsRoutes := len(others)+len(spec.Ingress) > len(all)
 	if addsRoutes && c.exceedsQuota(others, key, spec) {
-		return fmt.Errorf("the workloads of a deploy key can have at most %d ingress lines; remove some", api.RoutesMax/2)
+		return fmt.Errorf("the workloads of a deploy key can have at most %d ingress lines\n  Remove some.", api.RoutesMax/2)
 	}
 
 	for _, other := range others {
 		if slices.ContainsFunc(spec.Ingress, func(i workload.Ingress) bool { return i.Name() == other.Name() }) {
-			return fmt.Errorf("ingress %s is already claimed by %s; remove it there first, or choose another host or path",
+			return fmt.Errorf("ingress %s is already claimed by %s\n  Remove it there first, or choose another host or path.",
 				other.Name(), other.Workload)
 		}
 	}

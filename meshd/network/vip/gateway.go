@@ -91,7 +91,7 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	awaitsGwdReport := announcer == nil || announcer.Checked
 	switch {
 	case self.Revoked:
-		return 0, "this cell was revoked"
+		return 0, "this host was revoked"
 	case c.unansweredSince != clock.Never && now.Sub(c.unansweredSince) > grace:
 		return 0, "gwd does not respond"
 	case forwarder == nil || forwarder.Problem != "":

@@ -107,7 +107,7 @@ func (c *Controller) askGateways(s *survey, addresses []string) {
 		for _, q := range s.questions {
 			if problem := q.answer.GetProblem(); problem != "" && !known[q.subject] {
 				return controller.Failure(api.ErrorInvalid, fmt.Sprintf(
-					"vip %s: %s (reported by cell %s); choose an unused address", q.subject, problem, q.to))
+					"vip %s: %s (reported by host %s)\n  Choose an unused address.", q.subject, problem, q.to))
 			}
 		}
 

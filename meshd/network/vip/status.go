@@ -120,7 +120,7 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 			continue
 		}
 		if problem := c.records[id][a.subject].GetProblem(); problem != "" {
-			info.Problems = append(info.Problems, fmt.Sprintf("on cell %s, %s", id, problem))
+			info.Problems = append(info.Problems, fmt.Sprintf("on %s, %s", id, problem))
 		} else {
 			info.Gateways = append(info.Gateways, id.String())
 		}

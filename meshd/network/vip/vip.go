@@ -385,7 +385,7 @@ func (c *Controller) findOwner(a *address) {
 func (c *Controller) whyReplaced(a *address, previous wire.CellID) string {
 	m, _ := c.host.Member(previous)
 	record := c.records[previous][a.subject]
-	name := "cell " + previous.String()
+	name := previous.String()
 
 	switch {
 	case previous == 0:
@@ -414,25 +414,25 @@ func (c *Controller) validate(key string, value []byte) error {
 	existing, ports := c.ports(), c.portsOf(key, spec)
 	others := slices.DeleteFunc(slices.Clone(existing), func(p port) bool { return p.Workload == ports[0].Workload })
 	if len(others)+len(ports) > vippool.PortsMax {
-		return fmt.Errorf("a cluster can have at most %d vip lines; remove some", vippool.PortsMax)
+		return fmt.Errorf("a cluster can have at most %d vip lines\n  Remove some.", vippool.PortsMax)
 	}
 
 	for _, p := range ports {
 		if slices.ContainsFunc(slices.Concat(others, ports), p.mixesHook) {
-			return fmt.Errorf("vip %s has lines with and without mode=hook; use one mode for the address", p.Address.Addr())
+			return fmt.Errorf("vip %s has lines with and without mode=hook\n  Use one mode for the address.", p.Address.Addr())
 		}
 		if slices.ContainsFunc(existing, func(old port) bool { return old.hash == p.hash }) {
 			continue // the workload has this address and port already
 		}
 		if i := slices.IndexFunc(others, p.clashes); i >= 0 {
-			return fmt.Errorf("vip %s is already claimed by %s; choose another address or port", p, others[i].Workload)
+			return fmt.Errorf("vip %s is already claimed by %s\n  Choose another address or port.", p, others[i].Workload)
 		}
 
 		for m := range c.host.Members() {
 			isVIP := func(c schema.Candidate) bool { return c.Address.Addr() == p.Address.Addr() }
 			hasAddress := m.Address.Addr() == p.Address.Addr() || slices.ContainsFunc(m.Contact.Candidates, isVIP)
 			if m.State != schema.Gone && hasAddress {
-				return fmt.Errorf("vip %s is already in use by cell %s; choose an unused address", p, m.ID)
+				return fmt.Errorf("vip %s is already in use by host %s\n  Choose an unused address.", p, m.ID)
 			}
 		}
 

@@ -79,7 +79,7 @@ func (c *Controller) waive(payload []byte, reply func(controller.Response)) {
 	p := protections[at]
 	status := c.config.Status("")
 	if cells := providers(&status, p.name); len(cells) > 0 {
-		text := fmt.Sprintf("cell %s still provides %s: remove them first with `%s`",
+		text := fmt.Sprintf("host %s still provides %s\n  Remove them first with `%s`.",
 			cells[0], p.name, cmdline.Format("colloid cluster policy rm %s %s", p.policy, p.keyword))
 		reply(controller.Failure(api.ErrorExists, text))
 		return

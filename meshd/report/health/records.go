@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/cmdline"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -57,7 +58,7 @@ func (r record) encode() []byte {
 
 // OneLine returns at most size bytes of valid UTF-8 without a line break.
 func OneLine(text string, size int) string {
-	text = strings.ReplaceAll(text, "\n", " ")
+	text = strings.ReplaceAll(cmdline.JoinRemedy(text), "\n", " ")
 	return strings.ToValidUTF8(text[:min(len(text), size)], "")
 }
 

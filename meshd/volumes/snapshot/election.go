@@ -380,7 +380,7 @@ func (g *group) noteTakeover(ballot Ballot, end int64, fenced bool) {
 // reclaim answers a takeover under ap by outranking it, so that the other side's writes become the branch.
 func (g *group) reclaim(rival *config) {
 	c, now := &g.want.Config, g.host.Wall().UnixNano()
-	g.log(controller.LevelWarning, "reclaiming a volume", "cell", rival.Owner, "reason", "that cell took over during a partition")
+	g.log(controller.LevelWarning, "reclaiming a volume", "cell", rival.Owner, "reason", "that host took over during a partition")
 	from := min(rival.LostTo, now)
 	if uint64(rival.Tenure) > c.Epoch+1 { // the other side may have taken over several times, and LostTo is only the last
 		from = min(from, g.lead.earliestTakeover())

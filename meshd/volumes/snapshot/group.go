@@ -148,7 +148,7 @@ func (g *group) adopt(c config) {
 	wasOwner := old.Owner == g.self && old.Epoch > 0 // epoch 0 is only a claim
 	if wasOwner && c.Owner != g.self {
 		g.noteLateWrites(&c)
-		g.log(controller.LevelWarning, "giving a volume up", "cell", c.Owner, "epoch", c.Epoch, "reason", "that cell has taken over")
+		g.log(controller.LevelWarning, "giving a volume up", "cell", c.Owner, "epoch", c.Epoch, "reason", "that host has taken over")
 	}
 	if c.Ballot != old.Ballot {
 		g.heard = g.host.Now() // the new owner has not had time to be silent

@@ -137,7 +137,7 @@ func (l *leader) planMove() {
 	m, now := &l.move, l.host.Now()
 	if m.sealing {
 		if l.sealingFailed() {
-			l.log(controller.LevelWarning, "resuming a volume here", "cell", m.to, "reason", "the move to that cell has failed")
+			l.log(controller.LevelWarning, "resuming a volume here", "cell", m.to, "reason", "the move to that host has failed")
 			l.peer(m.to).shunned, *m = now, move{}
 		}
 		return
@@ -195,7 +195,7 @@ func (l *leader) chooseMoveTarget() {
 	}
 
 	if cannotStage {
-		l.log(controller.LevelWarning, "giving up the move of a volume", "cell", m.to, "reason", "that cell cannot unpack its snapshot")
+		l.log(controller.LevelWarning, "giving up the move of a volume", "cell", m.to, "reason", "that host cannot unpack its snapshot")
 	}
 	*m = move{to: to, since: now}
 }

@@ -33,7 +33,7 @@ func (g volume) Execute(q api.VolumeRequest, reply func(controller.Response)) {
 		g.broadcast([]wire.CellID{g.best().Owner}, message{Kind: kindRelease, Epoch: q.Epoch})
 		reply(controller.Response{})
 	case !g.alive(owner) || localVolumedDown:
-		reply(controller.Failure(api.ErrorUnreachable, fmt.Sprintf("volumed on cell %v is not reachable", owner)))
+		reply(controller.Failure(api.ErrorUnreachable, fmt.Sprintf("volumed on host %v is not reachable", owner)))
 	case owner == g.self:
 		g.force(q.Epoch, q.Empty)
 		reply(controller.Response{})
@@ -67,10 +67,10 @@ func (c *Driver) CheckLeave() error {
 		other := func(id wire.CellID) bool { return id != g.self && g.alive(id) }
 		switch best := g.best(); {
 		case g.reportOf(g.self).Branches > 0:
-			return fmt.Errorf("only this cell has a branch of volume %s: run `%s`",
+			return fmt.Errorf("only this host has a branch of volume %s\n  Run `%s`.",
 				g.name, cmdline.Format("colloid volumes resolve %s", g.name))
 		case best.has(g.self) && !slices.ContainsFunc(g.ranked(), other):
-			return fmt.Errorf("no other cell can take volume %s: add a cell", g.name)
+			return fmt.Errorf("no other host can take volume %s\n  Add a host.", g.name)
 		}
 	}
 

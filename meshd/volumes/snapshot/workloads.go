@@ -97,8 +97,8 @@ func (c *Driver) CheckCreation() error { return nil }
 // CheckSettings implements volumes.Driver.
 func (c *Driver) CheckSettings(key string, spec *workload.Spec, merged *volumes.Demand) error {
 	if least := workload.MaxLossMin(merged.EverySeconds, merged.FailoverAfter); merged.MaxLoss < least {
-		return fmt.Errorf("the max_loss of group %s cannot be met with the settings of its workloads: raise it to %v, "+
-			"or lower every= or failover_after", spec.GroupName(key), time.Duration(least)*time.Second)
+		return fmt.Errorf("the max_loss of group %s cannot be met with the settings of its workloads\n"+
+			"  Raise it to %v, or lower every= or failover_after.", spec.GroupName(key), time.Duration(least)*time.Second)
 	}
 
 	return nil

@@ -62,7 +62,7 @@ func (g *group) updateLeader() {
 		return
 	case g.lead == nil || g.lead.term != g.local.Term:
 		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now, fastAt: now}
-		g.log(controller.LevelInfo, "leading a volume", "term", g.local.Term, "reason", "a majority of its voters has elected this cell")
+		g.log(controller.LevelInfo, "leading a volume", "term", g.local.Term, "reason", "a majority of its voters has elected this host")
 	}
 
 	// A member that is new to this leader counts as having just answered. A cell that is no longer wanted stays known

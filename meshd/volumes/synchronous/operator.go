@@ -81,9 +81,9 @@ func (g *group) promote(epoch uint64) error {
 		// An earlier request has just worked. The epoch changes only with this cell's next report.
 		return nil
 	case g.isClosedByFailure():
-		return fmt.Errorf("this cell cannot use its copy of volume %s: %s", g.name, g.local.Problem)
+		return fmt.Errorf("this host cannot use its copy of volume %s: %s", g.name, g.local.Problem)
 	case g.triage.canRescue() && g.triage.canElect():
-		return fmt.Errorf("this cell's copy of volume %s is damaged, and the others can elect an owner without any loss", g.name)
+		return fmt.Errorf("this host's copy of volume %s is damaged, and the others can elect an owner without any loss", g.name)
 	case g.triage.isClone(g.self) && g.triage.canElect():
 		return fmt.Errorf("this host's copy of volume %s comes from a disk image, and the replicas can elect an owner without any loss", g.name)
 	case g.triage.canRescue():
@@ -91,9 +91,9 @@ func (g *group) promote(epoch uint64) error {
 	case g.hasCurrent() && isMixed(g.reports[g.self]) && !g.local.HasLeader && !g.triage.canElect():
 		g.triage.forceRecovery()
 	case g.hasCurrent() && isInFirstCopy(g.reports[g.self]) && !g.triage.canElect():
-		return fmt.Errorf("this cell has no usable data of volume %s: %s", g.name, g.triage.recoveryHint())
+		return fmt.Errorf("this host has no usable data of volume %s: %s", g.name, g.triage.recoveryHint())
 	case !g.hasCurrent() || !g.local.Complete || g.local.Damaged:
-		return fmt.Errorf("this cell has no complete copy of volume %s", g.name)
+		return fmt.Errorf("this host has no complete copy of volume %s", g.name)
 	case g.local.HasLeader:
 		return fmt.Errorf("volume %s still has a leader, so there is nothing to force", g.name)
 	case g.hasMajority() && !g.isBehind(g.local):
@@ -109,7 +109,7 @@ func (g *group) promote(epoch uint64) error {
 func (t triage) forceRecovery() {
 	// The random bits tell this recovery from one that an operator has started on another side of a partition.
 	t.recoverTo = (t.current().recoveries()+1)<<generationShift | t.config.Random()>>generationShift
-	t.log(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
+	t.log(controller.LevelWarning, "an operator has asked to recover the volume from this host alone")
 }
 
 // remove writes a permanent marker for each volume with the group's name, so that a cell that is down deletes its copy
@@ -139,11 +139,12 @@ func (c *Driver) CheckLeave() error {
 	for _, g := range c.sortedGroups() {
 		hasSuccessor := slices.ContainsFunc(g.allCells(), func(id wire.CellID) bool { return id != c.self && g.canReceive(id) })
 		if !hasSuccessor && hasCell(g.members(), c.self) {
-			return fmt.Errorf("no other cell can take volume %s: add one that allows synchronous volumes and has enough free space", g.name)
+			return fmt.Errorf("no other host can take volume %s\n"+
+				"  Add a host that allows synchronous volumes and has enough free space.", g.name)
 		}
 		if g.keepsOwnSeat() && !g.hasMajorityElsewhere() {
-			return fmt.Errorf("volume %s would lose its majority: wait until its other replicas are healthy, add a cell, "+
-				"lower its replication_factor", g.name)
+			return fmt.Errorf("volume %s would lose its majority\n"+
+				"  Wait until its other replicas are healthy, add a host, or lower its replication_factor.", g.name)
 		}
 	}
 

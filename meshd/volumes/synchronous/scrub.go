@@ -113,7 +113,7 @@ func (g *group) checkScrub() {
 	}
 	if index != 0 && index != g.failedScrub && g.compareScrub(g.self, index) == api.ScrubDamaged {
 		g.failedScrub = index
-		g.log(controller.LevelError, "a scrub has found that this cell's replica is damaged; it is set aside and rebuilt")
+		g.log(controller.LevelError, "a scrub has found that this host's replica is damaged; it is set aside and rebuilt")
 	}
 }
 

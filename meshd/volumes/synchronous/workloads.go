@@ -116,8 +116,8 @@ func (c *Driver) CheckCreation() error {
 	if c.countAllowing() > 0 {
 		return nil
 	}
-	return fmt.Errorf("no host allows synchronous volumes: %s on at least three hosts, and check them with "+
-		"`colloid doctor`", allowHint)
+	return fmt.Errorf("no host allows synchronous volumes\n"+
+		"  To allow them, %s. Then check the hosts with `colloid doctor`.", allowHint)
 }
 
 // CheckSettings implements volumes.Driver.
@@ -132,7 +132,7 @@ func (c *Driver) CheckSettings(key string, spec *workload.Spec, merged *volumes.
 	case withSize == 0:
 		return nil
 	case int(withSize) < len(merged.Limits):
-		return fmt.Errorf("the volumes of %s share one device: give size= to all of them or to none", key)
+		return fmt.Errorf("the volumes of %s share one device\n  Give size= to all of them or to none.", key)
 	case sum > workload.SyncSizeMaxMiB<<20:
 		return fmt.Errorf("the volumes of %s are too large together, expected at most 2048gb", key)
 	}
@@ -145,7 +145,8 @@ func (c *Driver) CheckSettings(key string, spec *workload.Spec, merged *volumes.
 
 		_, report := g.owner()
 		if s := report.GetStatus(); sum < s.GetSize() && sum < s.Used+journalMiB<<20 {
-			return fmt.Errorf("volume %s contains %d MiB, so it cannot shrink to %d MiB: raise size=", g.name, s.Used>>20, sum>>20)
+			return fmt.Errorf("volume %s contains %d MiB, so it cannot shrink to %d MiB\n"+
+				"  Raise its size setting.", g.name, s.Used>>20, sum>>20)
 		}
 	}
 

@@ -37,11 +37,11 @@ const (
 
 // Errors of Open and Put.
 var (
-	ErrMissing = errors.New("its secrets, files and settings have not arrived on this cell")
-	ErrQuota   = fmt.Errorf("secrets and files, including earlier revisions, exceed the cluster's quota of %d MiB; "+
-		"move large files into images or delete unused workloads", Quota>>20)
-	ErrDeployQuota = fmt.Errorf("the secrets, files and releases under the prefixes of a deploy key exceed its quota of %d MiB; "+
-		"move large files into images or delete unused workloads", Quota/2>>20)
+	ErrMissing = errors.New("its secrets, files and settings have not arrived on this host")
+	ErrQuota   = fmt.Errorf("secrets and files, including earlier revisions, exceed the cluster's quota of %d MiB\n"+
+		"  Move large files into images or delete unused workloads.", Quota>>20)
+	ErrDeployQuota = fmt.Errorf("the secrets, files and releases under the prefixes of a deploy key exceed its quota of %d MiB\n"+
+		"  Move large files into images or delete unused workloads.", Quota/2>>20)
 )
 
 // ID names a body.

@@ -18,7 +18,7 @@ var looksSecret = regexp.MustCompile(`(?is)^[^=]*(pass|pwd|secret|token|key|cred
 // Secrets describes the secrets, files and variables of all stored revisions, without their values.
 func (s *Store) Secrets() (list []string) {
 	for id := range s.missing {
-		list = append(list, id.Workload+": secrets and files that have not reached this cell")
+		list = append(list, id.Workload+": secrets and files that have not reached this host")
 	}
 
 	for id := range s.entries {

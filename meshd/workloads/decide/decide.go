@@ -156,14 +156,14 @@ const (
 	MakesWay    Reason = "its successor needs its place"
 	ScaledDown  Reason = "the replica is no longer desired"
 	Obsolete    Reason = "its revision is neither current nor desired"
-	Duplicate   Reason = "the replica runs on another cell"
+	Duplicate   Reason = "the replica runs on another host"
 	Fenced      Reason = "it must not run here"
-	Unfit       Reason = "this cell cannot take it"
+	Unfit       Reason = "this host cannot take it"
 	OverBudget  Reason = "too many other replicas are down"
-	CellLeaves  Reason = "the cell is leaving"
+	CellLeaves  Reason = "the host is leaving"
 	StillNeeded Reason = "the reason to stop it has gone"
 	Desired     Reason = "its revision is desired again"
-	Reunites    Reason = "its project has gone to another cell"
+	Reunites    Reason = "its project has gone to another host"
 	Outlasts    Reason = "a later attempt has ended, but this one still runs"
 )
 

@@ -85,7 +85,7 @@ func CheckCycle(name string, spec *workload.Spec, specOf func(name string) *work
 		next := queue[0].Name
 		if next == name {
 			path := strings.Join(slices.Sorted(maps.Keys(seen)), ", ")
-			return fmt.Errorf("depends_on forms a cycle through %s; remove one dependency", cmp.Or(path, name))
+			return fmt.Errorf("depends_on forms a cycle through %s\n  Remove one dependency.", cmp.Or(path, name))
 		}
 
 		if other := specOf(next); other != nil && !seen[next] {

@@ -38,7 +38,8 @@ func (c *Controller) restorePlan(name []byte, reply func(controller.Response)) {
 		}
 	}
 
-	reply(controller.Failure(api.ErrorAgain, "the plan has not reached this host: bring back the host on which the restore began"))
+	reply(controller.Failure(api.ErrorAgain, "the plan has not reached this host\n"+
+		"  Bring back the host on which the restore began."))
 }
 
 // record serves api.CodeRecordRelease. It replies once the release is durable on this cell.

@@ -149,10 +149,15 @@ func (t *Trial) TimeLeft(spec *workload.Spec, a Attempt, actual *reconcile.Actua
 // WhyFailed returns the way in which an instance has failed the rollout of spec, or "". endedEarly is set if it has
 // failed its probation.
 func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *reconcile.Actual, endedEarly bool) string {
+	cause := actual.Reason
+	if cause == "" && (actual.Restarts > 0 || actual.State == reconcile.Exited) {
+		cause = fmt.Sprintf("exit code %d", actual.ExitCode)
+	}
+
 	var reason string
 	switch limit := TimeToStart(spec, actual); {
 	case endedEarly:
-		reason = fmt.Sprintf("ended before it had been ready for %s", spec.Update.MinReady())
+		return fmt.Sprintf("%s (it must stay ready for %s)", cmp.Or(cause, "exited"), spec.Update.MinReady())
 	case actual.ExitCode == reconcile.ExitUnknown && actual.Restarts >= a.restarts+restartsMax:
 		reason = fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
 	case actual.State != reconcile.Ready && t.Misses(a.since, limit):
@@ -164,13 +169,9 @@ func (t *Trial) WhyFailed(spec *workload.Spec, a Attempt, actual *reconcile.Actu
 		return ""
 	}
 
-	if actual.Reason != "" {
-		return reason + ": " + actual.Reason
+	if cause != "" {
+		return reason + ": " + cause
 	}
-	if actual.Restarts > 0 || actual.State == reconcile.Exited {
-		return fmt.Sprintf("%s: exit code %d", reason, actual.ExitCode)
-	}
-
 	return reason
 }
 

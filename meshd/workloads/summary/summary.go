@@ -86,8 +86,7 @@ func (f *Facts) fault(w *api.WorkloadStatus) (state api.WorkloadState, reason st
 		return api.WorkloadStalled, fmt.Sprintf("it is late on %s, but keeps running and may still become ready: %s",
 			f.Failure.Cell, f.Failure.Reason)
 	case f.Failure != nil && isRestarted(w):
-		return api.WorkloadStalled, fmt.Sprintf("the update failed on %s, where it keeps being restarted because no "+
-			"earlier version can return to its data: %s", f.Failure.Cell, f.Failure.Reason)
+		return api.WorkloadStalled, fmt.Sprintf("the new version keeps failing on %s: %s", f.Failure.Cell, f.Failure.Reason)
 	case f.Failure != nil:
 		return api.WorkloadStalled, fmt.Sprintf("the update failed on %s and was stopped: %s", f.Failure.Cell, f.Failure.Reason)
 	case w.Ready < w.Replicas && unsupervisedReason(w.Instances) != "":

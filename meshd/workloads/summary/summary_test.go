@@ -93,3 +93,14 @@ func TestPullExcusesNoLostService(t *testing.T) {
 		}
 	}
 }
+
+func TestReasonOfAFailingVersionWithVolumesHasOnlyTheHostAndTheCause(t *testing.T) {
+	crashed := api.InstanceInfo{State: api.InstanceBackoff, Digest: "new", Placed: true}
+	w := api.WorkloadStatus{Replicas: 1, Digest: "new", VolumeGroup: "data", Instances: []api.InstanceInfo{crashed}}
+	facts := Facts{Failure: &schema.RolloutFailure{Cell: 2, Reason: "exited with code 1"}}
+
+	facts.Summarize(&w)
+	if want := "the new version keeps failing on 0000000000000002: exited with code 1"; w.Reason != want {
+		t.Errorf("got %q, want %q", w.Reason, want)
+	}
+}

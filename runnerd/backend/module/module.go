@@ -168,7 +168,7 @@ func (b *Backend) openModule(ctx context.Context, j *backend.Job, progress func(
 
 	file, err := b.modules.Loaded(ctx, j.Spec.ImageDigest)
 	if err != nil {
-		return nil, fmt.Errorf("module %s: %w; run `colloid images load` with the file on one cell", address.Path, err)
+		return nil, fmt.Errorf("module %s: %w; run `colloid images load` with the file on one host", address.Path, err)
 	}
 
 	return file, nil
@@ -240,7 +240,7 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	b.caches.prepare(own, j.ID.KeyHash, j.Spec.ImageDigest, cacheOwner{uid, confined})
 	settings.CacheDirectory, settings.CacheKey = own, key
 	if !confined && j.Spec.Group != "" { // without a sandbox, a second writer could race the worker's path checks
-		return backend.Denial{Err: errors.New("modules cannot share volumes on a cell that runs without root")}
+		return backend.Denial{Err: errors.New("modules cannot share volumes on a host that runs without root")}
 	}
 
 	world := workerSandbox(uid, own)

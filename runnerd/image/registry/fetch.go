@@ -84,13 +84,13 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 
 	// A registry that lacks a pushed image is not the cause, and its refusal is not final.
 	if err != nil && f.peers.failure != nil {
-		interrupted := fmt.Errorf("the transfer from another cell will resume: %w", f.peers.failure)
+		interrupted := fmt.Errorf("the transfer from another host will resume: %w", f.peers.failure)
 		if f.who != "localhost" {
 			interrupted = fmt.Errorf("%w; the registry has not supplied it either: %v", interrupted, err)
 		}
 		err = interrupted
 	} else if f.peers.unknown && errors.As(err, new(refusal)) {
-		err = fmt.Errorf("%v; it will be tried again, because a cell that may have it has not answered", err)
+		err = fmt.Errorf("%v; it will be tried again, because a host that may have it has not answered", err)
 	}
 	if err != nil && context.Cause(ctx) != nil && !errors.As(err, new(refusal)) {
 		err = context.Cause(ctx)
@@ -148,7 +148,7 @@ func (f *fetcher) connect(ctx context.Context) error {
 		return nil
 	}
 	if f.who == "localhost" {
-		return refuse("image %s is not loaded on any reachable cell: run colloid images load FILE on one", f.job.Reference)
+		return refuse("image %s is not loaded on any reachable host: run colloid images load FILE on one", f.job.Reference)
 	}
 
 	scheme := "https"
@@ -228,7 +228,7 @@ func statusError(who string, status int, job *Job) error {
 		if job.Digest != (manifest.Digest{}) { // the request was by digest
 			return fmt.Errorf("%s has no sha256:%s... of %s: check the name and the digest", who, job.Digest.Hex()[:12], job.Reference)
 		}
-		return fmt.Errorf("%s has no %s: check the name and the tag", who, job.Reference)
+		return fmt.Errorf("%s has no %s\n  Check the name and the tag.", who, job.Reference)
 	case http.StatusTooManyRequests:
 		return fmt.Errorf("%s is rate limiting this host: credentials may raise the limit", who)
 	}

@@ -37,7 +37,7 @@ type peers struct {
 func (p *peers) noteUnavailable(answer Grant) {
 	p.unknown = answer.Unknown
 	if p.failure == nil && answer.Pushed {
-		p.failure = errors.New("none of the cells that have it answers")
+		p.failure = errors.New("none of the hosts that have it answers")
 	}
 }
 
@@ -143,7 +143,7 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 			return false, nil
 		}
 
-		f.peers.current = "cell " + from.Cell
+		f.peers.current = from.Cell
 		cause := f.receive(ctx, t, file)
 		file.Close()
 		written, _, _ := t.bounds()

@@ -70,7 +70,7 @@ func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 			if q.URL.Path != pingPath {
 				http.NotFound(w, q)
 			}
-		}, "check the name and the tag"},
+		}, "\n  Check the name and the tag."},
 	} {
 		for _, host := range []string{"127.0.0.1", "registry.example"} {
 			t.Run(name+" at "+host, func(t *testing.T) {

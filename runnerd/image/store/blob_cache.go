@@ -62,7 +62,7 @@ func (s *Store) keepLoaded(from Source, image manifest.Digest, r *record) error 
 	r.blobs(image, blobs)
 	for digest := range blobs {
 		if err := s.keepBlob(from, digest); err != nil {
-			return fmt.Errorf("store blob %s for other cells: %w", digest, err)
+			return fmt.Errorf("store blob %s for other hosts: %w", digest, err)
 		}
 	}
 	return nil

@@ -150,7 +150,7 @@ tty, stdin_open and attach:
   text: "has no effect: containers run detached; use `colloid exec` for a terminal"
 logging:
   result: announced
-  text: "has no effect: logs are rotated on each cell and read with `colloid logs`"
+  text: "has no effect: logs are rotated on each host and read with `colloid logs`"
 develop:
   result: announced
   text: "has no effect: apply the file again after a change"
