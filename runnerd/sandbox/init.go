@@ -193,7 +193,7 @@ func become(c *Config, id Identity, path string, program Program) error {
 	}
 
 	err := unix.Exec(path, program.Arguments, program.Environment)
-	return fmt.Errorf("execute %s in %s: %w", path, workingDirectory(c), err)
+	return execError(path, workingDirectory(c), err)
 }
 
 // Monitor runs a container and returns its exit code. Separate must have run on this locked thread. start must fork

@@ -90,7 +90,7 @@ func startBelowReaper() (pid, pidfd int, err error) {
 	})
 	if err != nil {
 		directory, _ := unix.Getwd()
-		return 0, 0, fmt.Errorf("execute %s in %s: %w", path, directory, err)
+		return 0, 0, execError(path, directory, err)
 	}
 
 	return pid, pidfd, nil
