@@ -3,6 +3,7 @@ package volumes
 import (
 	"bytes"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/cli/client"
@@ -183,16 +184,24 @@ func spareVoters(v *api.VolumeStatus, cell string) (spare int, votes bool) {
 
 // NoteDeparture tells the operator how the permanent loss of a cell affects the synchronous volumes.
 func NoteDeparture(a *client.App, status *api.Status, cell string) {
+	var blocked, fragile []string
 	for _, v := range status.Volumes {
 		switch spare, votes := spareVoters(&v, cell); {
 		case !votes:
 		case spare < 0:
-			a.Talk("warning: volume %s accepts no writes without a majority of its replicas\n"+
-				"  Bring the others back, or accept a possible loss with `%s`.",
-				v.Name, cmdline.Format("colloid volumes promote %s", v.Name))
+			blocked = append(blocked, v.Name)
 		case spare == 0:
-			a.Talk("warning: until another host has replaced this replica, volume %s stops if one more fails; without a spare host, "+
-				"add one or lower replication_factor", v.Name)
+			fragile = append(fragile, v.Name)
 		}
+	}
+
+	if len(blocked) > 0 {
+		a.Talk("warning: these volumes accept no writes, because most of their replicas are missing: %s\n"+
+			"  Bring the other hosts back. Or accept a possible loss, and promote each volume, as in `%s`.",
+			strings.Join(blocked, ", "), cmdline.Format("colloid volumes promote %s", blocked[0]))
+	}
+	if len(fragile) > 0 {
+		a.Talk("warning: until a new replica is complete, these volumes stop if one more host fails: %s\n"+
+			"  If no other host can take the replica, add a host or lower replication_factor.", strings.Join(fragile, ", "))
 	}
 }

@@ -84,23 +84,27 @@ Automatic snapshots do not count towards that limit.`,
 			return err
 		}
 
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Stop: stop}
-		reply, err := c.call(c.Owner, "snapshotting", request)
-		if err != nil {
-			return err
-		}
-
-		id, err := c.awaitCommit(reply)
-		if err == nil {
-			a.Data("%s committed", id)
-			a.Result.Add(client.KindSnapshot, id, "created")
-		}
-
-		return err
+		return c.whileMounted(func() error { return c.takeSnapshot(stop) })
 	})
 
 	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
 	return command
+}
+
+func (c *volumeClient) takeSnapshot(stop bool) error {
+	reply, err := c.call(c.Owner, "snapshotting", &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Stop: stop})
+	if err != nil {
+		return err
+	}
+
+	id, err := c.awaitCommit(reply)
+	if err != nil {
+		return err
+	}
+
+	c.app.Data("%s committed", id)
+	c.app.Result.Add(client.KindSnapshot, id, "created")
+	return nil
 }
 
 const stopUsage = "stop the workload for the snapshot instead of pausing it, so that no freeze limit applies"
@@ -378,7 +382,16 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 	return command
 }
 
+// export writes the snapshot with an ID as an archive, or the current data for "".
 func (c *volumeClient) export(id string, stop bool, paths []string, to io.Writer) error {
+	write := func() error { return c.writeArchive(id, stop, paths, to) }
+	if id != "" { // any replica can read an existing snapshot
+		return write()
+	}
+	return c.whileMounted(write)
+}
+
+func (c *volumeClient) writeArchive(id string, stop bool, paths []string, to io.Writer) error {
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: c.isSynchronous(),
 		Paths: cleanPaths(paths)}
 

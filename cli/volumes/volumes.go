@@ -153,13 +153,22 @@ func volumeNames(status *api.Status) (names []string) {
 
 // findVolume accepts a name from "colloid volumes", or a group or workload that has only one.
 func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
+	isNamed := func(key string) bool { return key == name || strings.HasSuffix(key, "."+name) }
+
+	// A volume does not list its workloads while they are stopped.
+	prefixes := []string{name + "-"}
+	for _, w := range status.Workloads {
+		if isNamed(w.Key) && w.Replicas == 0 && w.VolumeGroup != "" {
+			prefixes = append(prefixes, w.VolumeGroup+"-")
+		}
+	}
+
 	var matches []api.VolumeStatus
 	for _, v := range status.Volumes {
 		if v.Name == strings.Replace(name, "/", "-", 1) {
 			return v, nil
 		}
-		if strings.TrimRight(v.Name, "0123456789") == name+"-" ||
-			slices.ContainsFunc(v.Workloads, func(key string) bool { return key == name || strings.HasSuffix(key, "."+name) }) {
+		if slices.Contains(prefixes, strings.TrimRight(v.Name, "0123456789")) || slices.ContainsFunc(v.Workloads, isNamed) {
 			matches = append(matches, v)
 		}
 	}

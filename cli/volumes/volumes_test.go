@@ -40,3 +40,28 @@ func TestAHealthySynchronousVolumeRisksItsUnsyncedWrites(t *testing.T) {
 		t.Errorf("AT RISK is %q", got)
 	}
 }
+
+func TestAStoppedWorkloadStillNamesItsVolume(t *testing.T) {
+	status := &api.Status{
+		Workloads: []api.WorkloadStatus{{Key: "stateful.shop-web", VolumeGroup: "shop-data"}},
+		Volumes:   []api.VolumeStatus{{Name: "shop-db-0"}, {Name: "shop-data-0"}},
+	}
+	if v, err := findVolume(status, "shop-web"); err != nil || v.Name != "shop-data-0" {
+		t.Errorf("got %q, %v", v.Name, err)
+	}
+}
+
+func TestADepartureWarnsOnceForAllVolumes(t *testing.T) {
+	for _, hasMajority := range []bool{true, false} {
+		replicas := []api.VolumeReplica{
+			{Cell: "a", Voter: true}, {Cell: "b", Voter: true, Current: true}, {Cell: "c", Voter: true, Current: hasMajority},
+		}
+		status := &api.Status{Volumes: []api.VolumeStatus{{Name: "db-0", Replicas: replicas}, {Name: "web-0", Replicas: replicas}}}
+
+		var messages strings.Builder
+		NoteDeparture(&client.App{Environment: client.Environment{Errors: &messages}}, status, "a")
+		if text := messages.String(); strings.Count(text, "warning") != 1 || !strings.Contains(text, "db-0, web-0") {
+			t.Errorf("got %q", text)
+		}
+	}
+}

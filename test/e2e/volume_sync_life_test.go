@@ -138,6 +138,11 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.awaitOutput(f.owner, "stopped", "volumes")
 	f.awaitOutput(f.owner, "stopped, 3 replicas", "status", "db")
 	f.expectRefusal("only stopped", "volume", "rm", "db-0")
+
+	// These commands have to mount the volume of a stopped workload.
+	f.volume(0, "snapshot")
+	f.volume(0, "export", archive+".stopped")
+
 	f.run(f.owner, 0, "delete", "stateful.db")
 	f.awaitOutput(f.owner, "removed", "volume", "rm", "db-0")
 
