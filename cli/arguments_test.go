@@ -27,6 +27,18 @@ func TestWrongArgumentCountPrintsUsage(t *testing.T) {
 	}
 }
 
+func TestBeginnersMistakesAreExplained(t *testing.T) {
+	d := newFake(t)
+	for arguments, want := range map[string]string{
+		"apply --wait --dry-run":                 "--dry-run cannot be combined with --wait",
+		"cells drain a -d --timeout 0":           "--detach cannot be combined with --timeout",
+		"cells add root@host2":                   "colloid init",
+		"cluster policy add runnerd port_min 25": "in quotes",
+	} {
+		d.run("", strings.Fields(arguments)...).expectError(t, exit.Usage, want)
+	}
+}
+
 // A workload name may start with a hyphen.
 func TestTwoHyphensEndTheFlags(t *testing.T) {
 	d := newFake(t)

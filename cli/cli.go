@@ -78,7 +78,7 @@ flags below apply to that.`,
 				return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (no limit) or more", a.Timeout)
 			}
 
-			return cmp.Or(refuseEmptyFlags(command.Flags()), checkScope(a, command))
+			return cmp.Or(refuseEmptyFlags(command.Flags()), refuseExclusiveFlags(command.Flags()), checkScope(a, command))
 		},
 		Version: version.String(),
 		RunE:    func(command *cobra.Command, _ []string) error { return host.RunCell(command, a, nil) },
@@ -217,6 +217,24 @@ func refuseEmptyFlags(flags *pflag.FlagSet) (err error) {
 		}
 		if empty && err == nil && f.Value.Type() != "FORMAT" {
 			err = exit.Errorf(exit.Usage, "--%s is empty: set a value or omit the flag", f.Name)
+		}
+	})
+
+	return err
+}
+
+// exclusiveGroups is the annotation in which cobra's MarkFlagsMutuallyExclusive lists a flag's groups.
+const exclusiveGroups = "cobra_annotation_mutually_exclusive"
+
+// refuseExclusiveFlags rejects flags that exclude each other. Cobra would do so later, with a message that is hard to read.
+func refuseExclusiveFlags(flags *pflag.FlagSet) (err error) {
+	flags.Visit(func(f *pflag.Flag) {
+		for _, group := range f.Annotations[exclusiveGroups] {
+			for other := range strings.FieldsSeq(group) {
+				if err == nil && other != f.Name && flags.Changed(other) {
+					err = exit.Errorf(exit.Usage, "--%s cannot be combined with --%s", f.Name, other)
+				}
+			}
 		}
 	})
 

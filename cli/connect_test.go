@@ -119,7 +119,8 @@ func TestTheLastCellWarnsWhenItLeaves(t *testing.T) {
 func TestNoDaemonIsExplained(t *testing.T) {
 	dir := t.TempDir()
 	runCommand("", map[string]string{"COLLOID_DIR": dir}, "status").
-		expectError(t, exit.Unreachable, filepath.Join(dir, "run", "colloid.sock"), "Start it with `colloid`")
+		expectError(t, exit.Unreachable, filepath.Join(dir, "run", "colloid.sock"),
+			"colloid init", "colloid context set", "start it with `colloid`")
 	runCommand("", nil, "--socket", filepath.Join(dir, "x"), "status").expectError(t, exit.Unreachable, "/x")
 
 	dead := filepath.Join(dir, "dead")

@@ -204,6 +204,7 @@ func TestATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	d.runnerd.locked(func() { d.runnerd.refuse = "example.org cannot be reached: no route" })
 	r := d.run(web2+api1, "apply", "-f", "-")
 	r.expectError(t, exit.Failed, "web", "api", "no route", "image example.org/web:1@sha256:DIGEST", "nothing was written")
+	d.run("spread built { image localhost/built }", "apply", "-f", "-").expectError(t, exit.Failed, "add --build")
 	if len(d.keys) != 0 || d.writes != 0 {
 		t.Error("something was written")
 	}

@@ -204,6 +204,14 @@ func TestDrainSurvivesDaemonRestart(t *testing.T) {
 	}
 }
 
+func TestDrainSaysThatItsHostIsDown(t *testing.T) {
+	d := newFake(t)
+	d.status.Cells = []api.CellInfo{{ID: ownActor, Hostname: "one", State: api.MemberDead, Drained: true}}
+	if r := d.run("", "cells", "drain", "one"); r.exit != 0 || !strings.Contains(r.errors, "one is down") {
+		t.Errorf("exit %d, %q", r.exit, r.errors)
+	}
+}
+
 func TestDrainWaitsAndReports(t *testing.T) {
 	d := newFake(t)
 	cell := api.CellInfo{ID: ownActor, Hostname: "one", State: "alive", Drained: true}

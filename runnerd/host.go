@@ -88,7 +88,7 @@ func (s *Supervisor) hostAlarms() []api.Alarm {
 	var alarms []api.Alarm
 	if s.cleaner.diskFull {
 		alarms = append(alarms, api.AlarmDiskFull.Critical("the disk of "+s.options.Directory+" is nearly out of space or inodes",
-			"Free some space on that disk, or enlarge the disk. Colloid removes unused images by itself."))
+			"Free some space on that disk, for example with `colloid images prune`, or enlarge the disk."))
 	}
 	if err := s.policyFile.Err(); err != nil {
 		alarms = append(alarms, api.AlarmPolicyInvalid.Critical(err.Error(), policyfile.Hint).ForItem("runnerd"))

@@ -146,7 +146,9 @@ func (a *App) dialLocal() (*Session, error) {
 	}
 
 	return nil, exit.Errorf(exit.Unreachable, "%w (no socket at %s)\n"+
-		"  Start it with `colloid`, or set --socket.", ErrNoDaemon, strings.Join(places, " or "))
+		"  To create a cluster, run `colloid init USER@HOST`. To use an existing cluster, run `colloid context set`.\n"+
+		"  To run the daemon on this machine, start it with `colloid`, or name its socket with --socket.",
+		ErrNoDaemon, strings.Join(places, " or "))
 }
 
 // ErrNoDaemon means that none of the candidate sockets exists.

@@ -212,6 +212,7 @@ func (d *drainWait) isEmpty(ctx context.Context) (bool, error) {
 		left = append(left, volumes.VolumesOn(status, d.cell)...)
 	}
 	if len(left) == 0 && ranPlan(status, d.cell) {
+		d.warnIfDown(status)
 		return true, nil
 	}
 
@@ -222,6 +223,15 @@ func (d *drainWait) isEmpty(ctx context.Context) (bool, error) {
 
 	d.measure(ctx, status)
 	return false, d.progress.Err()
+}
+
+// warnIfDown keeps a failover, which can lose writes, from passing for an orderly move.
+func (d *drainWait) warnIfDown(status *api.Status) {
+	isDown := func(c api.CellInfo) bool { return c.ID == d.cell && c.State == api.MemberDead }
+	if slices.ContainsFunc(status.Cells, isDown) {
+		d.session.App.Talk("warning: %s is down, so its workloads may have failed over instead of stopping cleanly\n"+
+			"  Check `colloid status` before you work on another host.", client.CellName(status, d.cell))
+	}
 }
 
 // measure follows the volumes and images that other cells need before they can take over.

@@ -118,7 +118,7 @@ func Open(o Options) (*Project, error) {
 		model, err = p.resolveFiles(model)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", strings.Join(o.Files, ", "), err)
+		return nil, explainLoadError(o.Files, err)
 	}
 
 	normalizeVolumes(model)

@@ -270,3 +270,21 @@ func FuzzRawVariables(f *testing.F) {
 		}
 	})
 }
+
+func TestTypingMistakesAreExplained(t *testing.T) {
+	for source, want := range map[string]string{
+		"services: {web: {image: a, port: [80]}}":      "services.web.port: Compose has no such key",
+		"services: {web: {image: a, ingress: a.test}}": "go under x-colloid",
+		"services:\n\tweb: {image: a}":                 "instead of tabs",
+	} {
+		file := filepath.Join(t.TempDir(), "compose.yaml")
+		if err := os.WriteFile(file, []byte(source), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		_, err := Open(Options{Files: []string{file}, Sources: &filetree.Project{Root: "/"}})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", source, err, want)
+		}
+	}
+}

@@ -46,6 +46,9 @@ installed policies. The start of the file name selects the helper, as in runnerd
 				}
 			}
 
+			if invalid > 0 && len(files) == 1 { // the lines above have said it all
+				return exit.Silent(exit.Usage)
+			}
 			if invalid > 0 {
 				return exit.Errorf(exit.Usage, "%d of %d policy files are invalid", invalid, len(files))
 			}

@@ -91,6 +91,10 @@ func (t *TagResolver) Resolve(ctx context.Context, reference string) (_ *operato
 		return nil, fmt.Errorf("cannot resolve module %s: %w\n"+
 			"  To skip this lookup, add its sha256 to the workload.", reference, err)
 	}
+	if err != nil && strings.HasPrefix(reference, "localhost/") {
+		return nil, fmt.Errorf("cannot resolve image %s: %w\n"+
+			"  If the service has a build section, add --build. Otherwise, send the image with `colloid images push`.", reference, err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot resolve image %s: %w\n"+
 			"  To skip this lookup, specify its digest: image %[1]s@sha256:DIGEST", reference, err)

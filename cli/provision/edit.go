@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -266,10 +267,21 @@ func (f *file) send(ctx context.Context, action string) error {
 
 	_, err := f.machine.run(ctx, strings.NewReader(f.text), writeScript, f.path(), digest(f.old), digest(f.text), mode, action, group)
 	if err != nil {
-		return f.machine.failure(action+" "+f.path(), cmp.Or(ctx.Err(), errors.New(f.hideSecrets(err.Error()))))
+		return f.sendError(action, cmp.Or(ctx.Err(), errors.New(f.withoutTemporaryName(f.hideSecrets(err.Error())))))
 	}
 
 	return nil
+}
+
+// sendError puts the cause on a line of its own, so that a cause that all hosts share is printed once.
+func (f *file) sendError(action string, cause error) error {
+	return exit.Errorf(exit.Failed, "%s: the %s of %s has failed\n  %w", f.machine.destination, action, f.path(), cause)
+}
+
+// withoutTemporaryName replaces the name of writeScript's temporary file in a message with the file's own name.
+func (f *file) withoutTemporaryName(message string) string {
+	temporary := regexp.MustCompile(regexp.QuoteMeta(f.path()) + `\.\w{6}\b`)
+	return temporary.ReplaceAllLiteralString(message, f.path())
 }
 
 // replacementHints says how to change the value of each keyword that the file had once, and would now repeat. Only the
@@ -293,7 +305,7 @@ func (f *file) replacementHints() (hints []string) {
 	for _, s := range original {
 		keyword := s.words[0]
 		if before[keyword] == 1 && after[keyword] > 1 {
-			hints = append(hints, fmt.Sprintf("if you mean to replace %q, use --replace, or first run `%s`",
+			hints = append(hints, fmt.Sprintf("  If you mean to replace %q, use --replace, or first run `%s`.",
 				f.withoutSecrets(s), cmdline.Format("colloid cluster policy rm %s %s", helper, keyword)))
 		}
 	}

@@ -1,10 +1,14 @@
 package provision
 
 import (
+	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"testing"
 
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/host/launcher"
 )
 
@@ -92,5 +96,23 @@ func TestChangedValueGetsAHint(t *testing.T) {
 	hints := f.replacementHints()
 	if len(hints) != 1 || !strings.Contains(hints[0], "policy rm runnerd port_min") {
 		t.Errorf("got %q", hints)
+	}
+}
+
+func TestAnInvalidLineIsReportedOnceForAllHosts(t *testing.T) {
+	var problems []string
+	for _, suffix := range []string{"sa20Cq", "bbxK1v"} {
+		refuse := func(ssh.Destination, io.Reader, ...string) ([]byte, error) {
+			return nil, fmt.Errorf("/etc/colloid/bpfd.policy.%s:1:1: xdp: expected true or false", suffix)
+		}
+		app := new(client.App)
+		app.Shell = refuse
+
+		f := &file{machine: &machine{app: app}, name: "bpfd.policy", text: "xdp on\n"}
+		problems = append(problems, f.check(t.Context()).Error())
+	}
+
+	if text := unchanged(problems...).Error(); strings.Count(text, "bpfd.policy:1:1: xdp") != 1 {
+		t.Errorf("got %q", text)
 	}
 }

@@ -137,7 +137,8 @@ func policyCommand(a *client.App, command *cobra.Command, define func(*policyEdi
 			host, text := cutHost(argument)
 			s, err := clusterfile.ParseStatement(text)
 			if err != nil {
-				return exit.Errorf(exit.Usage, "in an argument after %s: %w", e.policy, err)
+				return exit.Errorf(exit.Usage, "in an argument after %s: %w\n"+
+					"  Pass each line of policy as one argument, in quotes, as in 'port_min 25'.", e.policy, err)
 			}
 			byHost[host] = append(byHost[host], newStatement(s))
 		}

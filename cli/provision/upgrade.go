@@ -229,9 +229,15 @@ func (u *upgrade) checkHealth(now, before *api.Status) error {
 	for _, alarm := range now.Alarms {
 		isRestart := alarm.Code == api.AlarmCellRestarting
 		stopsUpgrade := alarm.Severity == api.Critical && !u.force
-		if isRestart || stopsUpgrade {
-			return errors.New(alarm.Text)
+		if !isRestart && !stopsUpgrade {
+			continue
 		}
+
+		text := alarm.Text
+		if stopsUpgrade && alarm.Hint != "" { // some alarms last until the operator acts
+			text += output.Detail + alarm.Hint
+		}
+		return errors.New(client.WithHostNames(now, text))
 	}
 
 	for _, cell := range members(now) {

@@ -1,6 +1,7 @@
 package provision
 
 import (
+	"strings"
 	"testing"
 
 	"colloid.net/ipc/api"
@@ -45,5 +46,13 @@ func TestOrderOfVersions(t *testing.T) {
 				t.Errorf("%s and %s have an order", other, version)
 			}
 		}
+	}
+}
+
+func TestUpgradeGivesTheRemedyOfTheAlarmThatStopsIt(t *testing.T) {
+	alarm := api.Alarm{Severity: api.Critical, Text: "a failover lost writes", Hint: "Acknowledge the loss."}
+	status := &api.Status{Cell: api.CellSelf{State: "active"}, Alarms: []api.Alarm{alarm}}
+	if err := new(upgrade).checkHealth(status, nil); err == nil || !strings.Contains(err.Error(), alarm.Hint) {
+		t.Errorf("got %v", err)
 	}
 }

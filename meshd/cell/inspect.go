@@ -57,5 +57,5 @@ func (c *Cell) Finding() nat.Finding { return c.transport.NAT().Finding() }
 // HomeRelays returns the cell's home relays, for tests.
 func (c *Cell) HomeRelays() []wire.CellID { return slices.Clone(c.transport.NAT().HomeRelays()) }
 
-// Members returns the member list, for tests. The caller must not modify it.
+// Members returns the member list. The caller must not modify it.
 func (c *Cell) Members() *overlay.Members { return c.members }

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/daemon/apiserver"
+	"colloid.net/meshd/mesh/overlay"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -260,11 +261,19 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 		errno = api.ErrorUnreachable
 	}
 
-	why := reason.String()
-	if reason == stream.ReasonBusy {
-		why = fmt.Sprintf("busy: a host accepts %d streams, at most %d per peer: close some (logs -f, exec, top)",
-			stream.StreamsMax, stream.PeerStreamsMax)
-	}
-
+	why := describeClosure(reason, s.daemon.cell.Members().Get(from.Peer()))
 	s.close(errno, fmt.Sprintf("stream to %s on host %v: %s", from.Name(), from.Peer(), why))
+}
+
+// describeClosure returns the cause of a stream's failure for the operator. peer is nil if it is unknown.
+func describeClosure(reason stream.Reason, peer *overlay.Member) string {
+	switch {
+	case reason == stream.ReasonBusy:
+		return fmt.Sprintf("busy: a host accepts %d streams, at most %d per peer: close some (logs -f, exec, top)",
+			stream.StreamsMax, stream.PeerStreamsMax)
+	case reason == stream.ReasonRefused && peer != nil && !peer.InService(): // relays refuse streams to such a peer
+		return "the host is down, or has left the cluster"
+	default:
+		return reason.String()
+	}
 }

@@ -102,7 +102,7 @@ func (t triage) mibToFree(cell wire.CellID) int64 {
 // freeHint says how much to free on each of some cells.
 func (t triage) freeHint(cells ...wire.CellID) string {
 	var amounts []string
-	for _, cell := range cells {
+	for _, cell := range slices.Sorted(slices.Values(cells)) { // equal hints of several volumes are printed once
 		if mib := t.mibToFree(cell); mib > 0 {
 			amounts = append(amounts, fmt.Sprintf("%d MiB on %v", mib, cell))
 		}
