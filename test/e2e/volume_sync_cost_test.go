@@ -144,6 +144,10 @@ func TestSnapshotsAndRollbacksCostOnlyWhatHasChanged(t *testing.T) {
 	f.deployAlone()
 	f.inVolume(`head -c 80M /dev/urandom | split -a 3 -b 16k - part; chmod 4755 partaaa; cat part* | cksum >sum
 		mkdir -p $(printf 'd/%.0s' $(seq 260)); sync -f .; fstrim ..`)
+
+	// The mount after a rollback replays ext4's journal, which still has all those files. Its size limits that cost, but it would
+	// look large beside so little data. A freeze empties the journal.
+	f.inVolume("fsfreeze -f ..; fsfreeze -u ..")
 	f.volume(0, "scrub") // waits for the writes to the image
 
 	cost := f.traffic(func() {
