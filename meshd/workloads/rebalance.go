@@ -60,8 +60,8 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 			return true
 		}
 
-		// The volumes move first, and the plan follows them.
-		if view.hasVolumes() && rb.tenancy.target(view.key, instance.Slot) != cell {
+		// The volumes move first, and the plan follows them. A move that waits for max_unavailable is still in progress.
+		if view.hasVolumes() && rb.tenancy.destination(view, instance.Slot, cell) != cell {
 			return true
 		}
 	}

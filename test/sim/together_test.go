@@ -256,6 +256,34 @@ func TestProject_SplitIsExplainedAndEndsOnlyByRebalance(t *testing.T) {
 	})
 }
 
+func TestRebalance_MovesAReplicaThatHasToWaitForItsTurn(t *testing.T) {
+	testenv.Full(t)
+	eachSite(t, 6, Machine{}, func(s site) {
+		const bothMoves = 4 * warmStart
+		db := s.addService("p", "stateful", "db", func(w *workload.Spec) {
+			w.Replicas = 2
+			w.Image = imageWarms
+		})
+		s.await(db, 2, bothMoves)
+
+		homes := s.hosts(db)
+		for _, isDrained := range []bool{true, false} {
+			for _, n := range homes {
+				n.Drain(n, isDrained)
+			}
+			s.pass(bothMoves)
+		}
+
+		if moves := s.rebalance(); moves != 2 {
+			s.t.Fatalf("the rebalance has %d moves, want 2", moves)
+		}
+		s.pass(bothMoves)
+		if left := s.first().rebalance(); len(left) > 0 {
+			s.t.Errorf("these moves were not made: %v", left)
+		}
+	})
+}
+
 func TestGroup_DoesNotMoveForAMemberThatEveryHostRefuses(t *testing.T) {
 	eachSite(t, 3, Machine{}, func(s site) {
 		shared := func(w *workload.Spec) { w.Group = "p" }
