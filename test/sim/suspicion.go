@@ -65,6 +65,9 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 				n.Index, target.Index, target.QuietFor())
 		}
 
+		// Packet loss has become a fault: stateless replicas get stand-ins, which stop when the suspicion is refuted.
+		w.noteChange()
+
 		// A blocked machine reaches only the first one.
 		onlyPathOut := n.NAT == Blocked && target.Index == 0
 		onlyPathIn := target.NAT == Blocked && n.Index == 0
