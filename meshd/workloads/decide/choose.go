@@ -343,7 +343,7 @@ func (p *pass) noteFailedSearch(revision *Revision, existing *member, limit int,
 	// The plan explains the first shortfall, but prefers that of a missing instance of the desired revision.
 	lacksDesired := existing == nil && revision == p.Desired
 	if triedAllCells && (p.plan.Shortfall == "" || lacksDesired) {
-		p.plan.Shortfall = tally.String()
+		p.plan.Shortfall = tally.Describe(revision.Spec)
 	}
 }
 

@@ -259,7 +259,7 @@ func (p *pass) desireEveryCell() {
 		for _, c := range p.Live {
 			tally[cmp.Or(placement.Refusal(c, p.Policy), placement.Closed)]++
 		}
-		p.plan.Unplaced, p.plan.Shortfall = 1, tally.String()
+		p.plan.Unplaced, p.plan.Shortfall = 1, tally.Describe(p.Policy)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
@@ -248,11 +249,7 @@ func (o Obstacle) Describe(cell *Cell) string {
 	case WrongArchitecture:
 		return fmt.Sprintf("needs architecture %s, but the host is %s", spec.Architecture, cell.Arch)
 	case WrongLabels:
-		constraint, operator := unmet(cell, spec), "="
-		if constraint.Negate {
-			operator = "!="
-		}
-		return "constraint " + constraint.Label + operator + constraint.Value + " not met"
+		return "constraint " + formatConstraints(*unmet(cell, spec)) + " not met"
 	case LacksDirectory:
 		return "its host policy has no `bind " + missingDirectory(cell, spec) + "`"
 	case LacksPath:
@@ -270,6 +267,20 @@ func (o Obstacle) Describe(cell *Cell) string {
 	}
 
 	return ""
+}
+
+// formatConstraints returns a text such as "disk=ssd and zone!=a".
+func formatConstraints(constraints ...workload.Constraint) string {
+	var texts []string
+	for _, c := range constraints {
+		operator := "="
+		if c.Negate {
+			operator = "!="
+		}
+		texts = append(texts, c.Label+operator+c.Value)
+	}
+
+	return strings.Join(texts, " and ")
 }
 
 func describeClosed(cell *Cell) string {
@@ -324,7 +335,7 @@ var tallyPhrases = [blockerCount]string{
 	Forbidden:         "whose policy forbids the runtime",
 	LacksRuntime:      "without the runtime",
 	WrongArchitecture: "with a different architecture",
-	WrongLabels:       "not matching the constraints",
+	WrongLabels:       "not matching the constraint",
 	LacksDirectory:    "without the host directory",
 	LacksPath:         "without the path or share",
 	LacksDevice:       "without the device",
@@ -332,12 +343,17 @@ var tallyPhrases = [blockerCount]string{
 	Degraded:          "with a full store",
 }
 
-// String lists the counts, for example "2 short of memory, 1 leaving or drained".
-func (t *Tally) String() string {
+// Describe lists the counts of the cells that cannot run spec, for example "2 short of memory, 1 leaving or drained".
+func (t *Tally) Describe(spec *workload.Spec) string {
 	text := ""
 	for b := Nothing + 1; b < blockerCount; b++ {
-		if t[b] > 0 {
-			text += fmt.Sprintf(", %d %s", t[b], tallyPhrases[b])
+		if t[b] == 0 {
+			continue
+		}
+
+		text += fmt.Sprintf(", %d %s", t[b], tallyPhrases[b])
+		if b == WrongLabels {
+			text += " " + formatConstraints(spec.Constraints...)
 		}
 	}
 
