@@ -83,3 +83,25 @@ func TestOlderVersionNeedsAFlag(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestPlanNamesAllMissingSecretsAtOnce(t *testing.T) {
+	f, err := clusterfile.Parse("proposed", `cluster 5d0c2b7e91a4f368
+host root@host1 { cell 3f9a6c01d2b47e58 }
+policy runnerd { bind files /${FIRST} }
+policy edged { certificate /${SECOND} /${THIRD} }`)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	entry := f.Hosts[0]
+	h, _ := recordingHost(t, entry.Destination)
+	c := newChange(h.app, options{}, new(client.Context), f, "")
+	h.entry, c.hosts[entry] = entry, h
+
+	err = c.planHost(t.Context(), h)
+	for _, name := range []string{"FIRST", "SECOND", "THIRD"} {
+		if err == nil || !strings.Contains(err.Error(), name) {
+			t.Errorf("the error does not name %s: %v", name, err)
+		}
+	}
+}

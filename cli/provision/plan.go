@@ -110,6 +110,9 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 	if h.err != nil {
 		return h.err
 	}
+	if err := c.checkSecrets(h); err != nil {
+		return err
+	}
 	if err := c.planFiles(h); err != nil {
 		return h.failure("plan its policy", err)
 	}
@@ -134,11 +137,7 @@ func (c *change) planHost(ctx context.Context, h *plannedHost) error {
 
 func (c *change) planFiles(h *plannedHost) error {
 	h.files, h.secrets, h.digests = nil, map[string]string{}, map[string]string{}
-	for _, policy := range clusterfile.PolicyNames {
-		if policy == "controld" && h.facts["controld"] == "" { // it is a package of its own
-			continue
-		}
-
+	for _, policy := range h.policyNames() {
 		f, err := c.planPolicy(h, policy)
 		if err != nil {
 			return err
@@ -148,6 +147,13 @@ func (c *change) planFiles(h *plannedHost) error {
 
 	h.files = append(h.files, h.planLogins(c.file.Operators))
 	return nil
+}
+
+// policyNames returns the policies that apply to the host. controld is a package of its own, and may be missing.
+func (h *plannedHost) policyNames() []string {
+	return slices.DeleteFunc(slices.Clone(clusterfile.PolicyNames), func(policy string) bool {
+		return policy == "controld" && h.facts["controld"] == ""
+	})
 }
 
 // wanted returns the statements that the file gives to one policy of a host, with their secrets.

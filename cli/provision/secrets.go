@@ -2,6 +2,8 @@ package provision
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -50,6 +52,26 @@ func (c *change) secret(name string) string {
 // secretFor is like secret, but a host keeps the value that it has unless the operator gives one, or it alone disagrees.
 func (c *change) secretFor(h *plannedHost, name string) string {
 	return cmp.Or(c.app.Variable(name), c.agreedSecret(name), h.record.Secrets[name], c.secret(name))
+}
+
+// checkSecrets names every secret of a host's policies that has no value, so that the operator can fetch them all at once.
+func (c *change) checkSecrets(h *plannedHost) error {
+	var missing []error
+	check := func(name string) string {
+		if c.secretFor(h, name) == "" {
+			missing = append(missing, fmt.Errorf("the cluster file refers to the secret %s, which your machine does not have\n"+
+				"  Pass each secret in an environment variable of the same name, and run the command again.", name))
+		}
+		return name
+	}
+
+	for _, policy := range h.policyNames() {
+		for _, template := range c.file.Statements(h.entry, policy) {
+			_, _ = clusterfile.Expand(template, check) // it has been parsed
+		}
+	}
+
+	return errors.Join(missing...)
 }
 
 // agreedSecret returns the value that most members with the secret have, or "". At least two must agree, so that one

@@ -110,7 +110,7 @@ func (r results) err() error {
 	}
 	if len(failed) > 0 && len(succeeded) > 0 {
 		causes = append(causes, ErrPartial)
-		all.Lines = append(all.Lines, fmt.Sprintf("FAILED for %s; this does not affect %s", strings.Join(failed, ", "),
+		all.Lines = append(all.Lines, fmt.Sprintf("could not restore %s; this does not affect %s", strings.Join(failed, ", "),
 			strings.Join(succeeded, ", ")))
 	}
 

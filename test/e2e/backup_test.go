@@ -210,7 +210,7 @@ func TestABrokenProjectSetsNoOtherBack(t *testing.T) {
 	f.deleteAll()
 
 	output := f.backup(1, "restore", "--all", "--yes", "--from", second)
-	for _, want := range []string{"blog comes from the OLDER backup " + first, "FAILED for preview; this does not affect blog, shop"} {
+	for _, want := range []string{"blog comes from the OLDER backup " + first, "could not restore preview; this does not affect blog, shop"} {
 		if !strings.Contains(output, want) {
 			t.Errorf("the output lacks %q", want)
 		}
@@ -238,7 +238,7 @@ func TestAWaitingProjectTakesNoRoomInARestore(t *testing.T) {
 
 	f.run(f.Cells[0], 0, "delete", "preview", "shop")
 	f.awaitStatus("no workloads", func(s *api.Status) bool { return len(s.Workloads) == 0 })
-	if output := f.backup(3, "restore", "--all", "--yes"); !strings.Contains(output, "FAILED for preview; this does not affect shop") {
+	if output := f.backup(3, "restore", "--all", "--yes"); !strings.Contains(output, "could not restore preview; this does not affect shop") {
 		t.Error("the shop has not got its room back")
 	}
 }
