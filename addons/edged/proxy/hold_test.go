@@ -231,8 +231,11 @@ func TestAbandonedPostIsNeverDelivered(t *testing.T) {
 		e.AccessLog.Store(&log)
 		conn := must(net.Dial("tcp", e.plain))
 		conn.(*net.TCPConn).SetWriteBuffer(2 * size)
+		body := strings.Repeat("a", size)
+		fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", size, body[:4])
+
 		conn.SetDeadline(time.Now().Add(100 * time.Millisecond)) // the host may limit the buffer
-		fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", size, strings.Repeat("a", size))
+		io.WriteString(conn, body[4:])
 		e.awaitHeld(t, "a", 1)
 		conn.Close()
 
