@@ -431,7 +431,7 @@ var mutants = []mutant{
 	{
 		name:  "sick-restored-hosts-delete-their-replicas",
 		file:  "meshd/volumes/synchronous/group.go",
-		edits: []edit{{"slices.ContainsFunc(members, isOwn)", "isOwn == nil"}},
+		edits: []edit{{"slices.ContainsFunc(members, isOwn)", "slices.ContainsFunc(members[:0], isOwn)"}},
 		suite: suite{"meshd/volumes/synchronous", "TestTheReplicaOfAFormerIdentity"},
 	},
 	{
