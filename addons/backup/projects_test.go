@@ -120,6 +120,23 @@ func TestAMalformedWorkloadSpoilsOnlyItsOwnProject(t *testing.T) {
 	}
 }
 
+func TestAProjectThatIsDeletedDuringABackupIsNotIntactInIt(t *testing.T) {
+	const key = "stateful.db"
+	spec := &workload.Spec{Project: "shop", Volumes: []workload.Volume{{Name: "data"}}}
+	db := definition{BackupDefinition: api.BackupDefinition{Key: key}, spec: spec}
+	used := spec.VolumeGroup(key, 0)
+	before := &api.Status{Volumes: []api.VolumeStatus{{Name: used, Owner: "1"}, {Name: "unused-0", Owner: "1"}}}
+
+	cellWithoutVolumes := twoProjects(0, nil)
+	j := newJob(cellWithoutVolumes, &repository{policy: defaultPolicy}, true)
+	j.noteVolumes(j.captureAll(t.Context(), before, []definition{db}))
+	j.noteNeeds(db)
+
+	if !slices.Equal(j.Missing, []string{used}) || !slices.Equal(j.incompleteProjects(), []string{"shop"}) {
+		t.Errorf("the backup lacks %v, and is incomplete for %v: %v", j.Missing, j.incompleteProjects(), j.failures)
+	}
+}
+
 func TestAnImageIsNotSavedUnderTheNameOfAnotherProjects(t *testing.T) {
 	shop := definition{spec: &workload.Spec{Project: "shop", Image: "localhost/shop-web", ImageDigest: [32]byte{1}}}
 	for name, want := range map[string]string{"localhost/shop-web": "", "localhost/shop-web:latest": "", "localhost/own": "localhost/own"} {

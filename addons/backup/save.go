@@ -139,11 +139,13 @@ func (j *job) run(ctx context.Context) error {
 		return errNothingToSave
 	}
 
-	// A workload that was applied in the meantime may have brought a volume.
+	// A workload that was applied in the meantime may have brought a volume, and one that was deleted may have lost its own.
+	earlierVolumes := status.Volumes
 	status, err = j.source.status()
 	if err != nil {
 		return fmt.Errorf("list the volumes: %w", err)
 	}
+	status.Volumes = append(status.Volumes, earlierVolumes...)
 
 	j.Cluster = status.Cell.Cluster
 	j.catalog = j.catalog.of(j.Cluster, j.Time)
@@ -228,7 +230,11 @@ func (j *job) captureAll(ctx context.Context, status *api.Status, definitions []
 		}
 	}
 
-	return slices.DeleteFunc(captures, func(c *capture) bool { return errors.Is(c.err, errVolumeRemoved) })
+	// A removed volume counts as missing if the backup has its workload, which a restore would otherwise start without data.
+	return slices.DeleteFunc(captures, func(c *capture) bool {
+		isUsed := slices.ContainsFunc(definitions, func(d definition) bool { return d.spec.IsVolumeGroup(d.Key, c.Name) })
+		return errors.Is(c.err, errVolumeRemoved) && !isUsed
+	})
 }
 
 // plan decides what to store of each volume. The synchronous ones come first, because they can postpone a full backup.
