@@ -28,8 +28,7 @@ var suites = []suite{
 	{name: "cgroup", packagePath: "./runnerd/cgroup", run: "."},
 	// An emulated CPU runs Go code for so long that the runtime's own context switches dominate.
 	{name: "reactor", packagePath: "./meshd/daemon/reactor", run: ".", leave: "ContextSwitches", skips: map[string]string{
-		"TestLoopLatencyUnderGarbageCollection": "its latency limit assumes a real CPU",
-		"TestSleepIsNotCountedAsIOWait":         "it belongs to the soak tier",
+		"TestSleepIsNotCountedAsIOWait": "it belongs to the soak tier",
 	}},
 	{name: "seccomp", packagePath: "./runnerd/sandbox/seccomp", run: "."},
 	{name: "store", packagePath: "./runnerd/image/store", run: ".", leave: "ManyLayers|ScratchSpaceIsLimited|AFullDiskRefuses"},

@@ -4,11 +4,10 @@ import (
 	"bytes"
 	"net"
 	"net/netip"
-	"os"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -425,44 +424,28 @@ func TestOverdueDeadlineDoesNotStarveReceiving(t *testing.T) {
 
 // Garbage collections under load do not stop the loop, and the memory the kernel writes to survives them.
 // Covers: F127.
-func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
+func TestLoopAnswersDuringGarbageCollections(t *testing.T) {
 	testenv.Full(t)
-	if os.Getenv("COLLOID_VM") != "" {
-		t.Skip("an emulated CPU is too slow for this time limit")
-	}
+	const collectionsWanted = 50
 
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))
 		run(t, r, echo(r))
-		done := make(chan struct{})
-		var group sync.WaitGroup
-
-		group.Go(func() {
-			for {
-				select {
-				case <-done:
-					return
-				case <-time.After(10 * time.Millisecond):
-					runtime.GC()
-				}
-			}
-		})
-
 		c := dial(t, r.LocalAddress())
-		var trips []time.Duration
-		for end := time.Now().Add(700 * time.Millisecond); time.Now().Before(end); {
-			start := time.Now()
-			roundTrip(t, c, "ping")
-			trips = append(trips, time.Since(start))
-		}
 
-		close(done)
-		group.Wait()
-		slices.Sort(trips)
-		p99 := trips[len(trips)*99/100]
-		t.Logf("%d round trips, p50 %v, p99 %v", len(trips), trips[len(trips)/2], p99)
-		if p99 > 20*time.Millisecond {
-			t.Errorf("p99 of a round trip is %v", p99)
+		for range collectionsWanted {
+			var isCollected atomic.Bool
+			go func() {
+				runtime.GC()
+				isCollected.Store(true)
+			}()
+
+			for !isCollected.Load() {
+				roundTrip(t, c, "during")
+			}
+
+			runtime.GC() // never returns if the waiting loop holds up the runtime
+			roundTrip(t, c, "after")
 		}
 	})
 }
