@@ -229,8 +229,12 @@ func (s *Scenario) keepReachable(public int) {
 		}
 	}
 
+	// At first, a cell's disk names only the cell that it has joined through, so a copy of that disk cannot find the keeper.
+	const peersSaved = 3 * time.Second
 	for i := range s.Faults {
-		if f := &s.Faults[i]; loses(f) == keeper {
+		f := &s.Faults[i]
+		isEarlyClone := f.Verb == Clone && f.Other == 0 && f.At < peersSaved
+		if loses(f) == keeper || isEarlyClone {
 			*f = Fault{At: f.At, Verb: Backup, Node: f.Node}
 		}
 	}
