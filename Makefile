@@ -211,6 +211,7 @@ fixtures: ## record the compatibility fixtures of a new release, as in RELEASE=0
 	COLLOID_TIER=full COLLOID_RECORD_RELEASE=$(RELEASE) $(GO) test -count=1 -run '^TestCompatibility' \
 		$$(git grep -l '^func TestCompatibility' '*_test.go' | xargs dirname | sort -u | sed 's|^|./|')
 
+# By default, Go shrinks each new input for up to a minute, which can take the whole run.
 .PHONY: fuzz
 fuzz: ## run each fuzz target for T (default 60s)
 	@set -e; mkdir -p bin; cache=$$($(GO) env GOCACHE)/fuzz; \
@@ -221,7 +222,7 @@ fuzz: ## run each fuzz target for T (default 60s)
 		for target in $$targets; do \
 			echo "fuzz $$package $$target for $(T)"; tries=0; \
 			until (cd $$directory && $(CURDIR)/bin/fuzz.test -test.run '^$$' -test.fuzz "^$$target\$$" -test.fuzztime $(T) \
-				-test.fuzzcachedir $$cache/$$package < /dev/null > $(CURDIR)/bin/fuzz.log 2>&1); do \
+				-test.fuzzminimizetime 100x -test.fuzzcachedir $$cache/$$package < /dev/null > $(CURDIR)/bin/fuzz.log 2>&1); do \
 				tries=$$((tries + 1)); \
 				if [ $$tries = 3 ] || ! grep -q '^ *context deadline exceeded$$' bin/fuzz.log || \
 					grep -q 'Failing input' bin/fuzz.log; then cat bin/fuzz.log; exit 1; fi; \
