@@ -161,7 +161,7 @@ func (ty *tenancy) obstacle(c *placement.Cell, pending placement.Pending, slot u
 	for i := range tenants {
 		described = append(described, ty.describe(&tenants[i], slot, c.ID))
 	}
-	return placement.Check(c, pending, described...)
+	return placement.CheckGroup(c, pending, described...)
 }
 
 // Penalties of a cell as the owner of volumes, from the least to the most serious.

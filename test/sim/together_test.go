@@ -284,6 +284,26 @@ func TestRebalance_MovesAReplicaThatHasToWaitForItsTurn(t *testing.T) {
 	})
 }
 
+func TestGroup_DoesNotMoveForAPortThatTwoMembersNeed(t *testing.T) {
+	eachSite(t, 3, Machine{}, func(s site) {
+		shared := func(w *workload.Spec) {
+			w.Group = "p"
+			w.Ports = []workload.Port{{Host: 443, Container: 443}}
+		}
+		db := s.addService("p", "stateful", "db", shared)
+		s.await(db, 1, time.Minute)
+		home := s.hosts(db)
+
+		s.addService("p", "stateful", "rival", shared)
+		for range 60 {
+			s.pass(time.Second)
+			if !slices.Equal(s.hosts(db), home) {
+				s.t.Fatal("the service was stopped for a move that cannot free the port")
+			}
+		}
+	})
+}
+
 func TestGroup_DoesNotMoveForAMemberThatEveryHostRefuses(t *testing.T) {
 	eachSite(t, 3, Machine{}, func(s site) {
 		shared := func(w *workload.Spec) { w.Group = "p" }

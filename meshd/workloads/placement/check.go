@@ -37,6 +37,8 @@ type Tenant struct {
 	Denied   bool    // the host has refused the revision
 	HasRival bool    // the cell runs a workload with which it must not share one
 	Occupied bool    // another instance of its workload excludes it
+
+	waivedPorts []uint32 // see CheckGroup
 }
 
 // Holdings is what a tenant's replica has in a cell's allocation already. The zero value is nothing.
@@ -107,6 +109,24 @@ func Check(c *Cell, pending Pending, tenants ...Tenant) Obstacle {
 	return CheckCapacity(c, pending, tenants...)
 }
 
+// CheckGroup is like [Check] for tenants that can only move together. It disregards a host port that one of them holds and
+// still needs. Any other tenant would lack that port on every cell, so the group would move for ever.
+func CheckGroup(c *Cell, pending Pending, tenants ...Tenant) Obstacle {
+	var kept []uint32
+	for i := range tenants {
+		for _, port := range tenants[i].Needs.On(c.Flags).Ports {
+			if tenants[i].Held.others.HasPort(port) && c.Allocated.ports[port] == 1 {
+				kept = append(kept, port)
+			}
+		}
+	}
+
+	for i := range tenants {
+		tenants[i].waivedPorts = kept
+	}
+	return Check(c, pending, tenants...)
+}
+
 // admission checks everything about a cell except its capacity.
 func (t *Tenant) admission(c *Cell) Blocker {
 	if b := Refusal(c, t.Spec); b != Nothing {
@@ -162,6 +182,10 @@ func CheckCapacity(c *Cell, pending Pending, tenants ...Tenant) Obstacle {
 func (t *Tenant) lacksPort(c *Cell, pending Pending) bool {
 	needed := t.Needs.On(c.Flags).Ports
 	for _, port := range needed {
+		if slices.Contains(t.waivedPorts, port) {
+			continue
+		}
+
 		// Two revisions share a port only if neither binds it itself.
 		auto := schema.AutoPort(port)
 		isShared := slices.Contains(needed, auto) && t.Held.beside.HasPort(auto)
