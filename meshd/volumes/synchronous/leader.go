@@ -266,18 +266,29 @@ func (l *leader) chooseReplicas() {
 	}
 }
 
-// presentReplicas returns the members and the invited cells, except those that are leaving or have left. Voters come
-// first, so that a surplus costs a learner its place, or else the most distant voter.
+// presentReplicas returns the members and the invited cells, except those that are leaving or have left. The order decides
+// who loses its place in a surplus: a learner that has not caught up, or else the most distant replica.
+//
+// Votes follow the invitations after a delay. A learner that was invited and has caught up therefore ranks as a voter, and
+// an invited cell wins a tie. Otherwise two replicas could take turns for ever.
 func (l *leader) presentReplicas() []wire.CellID {
-	var voters, learners []wire.CellID
+	var invitedVoters, futureVoters, otherVoters, learners []wire.CellID
 	for _, m := range l.local.Members {
-		if m.Voter {
-			voters = append(voters, wire.CellID(m.Cell))
-		} else {
-			learners = append(learners, wire.CellID(m.Cell))
+		cell := wire.CellID(m.Cell)
+		isInvited := slices.Contains(l.invited, cell)
+		switch {
+		case isInvited && m.Voter:
+			invitedVoters = append(invitedVoters, cell)
+		case isInvited && m.Current:
+			futureVoters = append(futureVoters, cell)
+		case m.Voter:
+			otherVoters = append(otherVoters, cell)
+		default:
+			learners = append(learners, cell)
 		}
 	}
 
+	voters := slices.Concat(invitedVoters, futureVoters, otherVoters)
 	slices.SortStableFunc(voters, func(a, b wire.CellID) int { return cmp.Compare(l.distanceTo(a), l.distanceTo(b)) })
 	return slices.DeleteFunc(slices.Concat(voters, learners, l.invited), func(cell wire.CellID) bool {
 		return l.departed(cell) || l.member(cell).State == schema.Leaving

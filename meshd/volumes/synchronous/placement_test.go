@@ -45,6 +45,25 @@ func TestALostReplicaIsRebuiltOnlyWhereItFits(t *testing.T) {
 	expectInvited(1, 2, 5)
 }
 
+func TestTheChoiceOfReplicasDoesNotFollowTheVotesThatItMoves(t *testing.T) {
+	c := newCell(t, 4)
+	c.settle(1)
+
+	// Cell 4 was about to replace cell 3 when that came back. blockd still carries out the changes of earlier commands.
+	for _, learner := range []uint64{4, 0, 3, 0} {
+		owner := c.status(1, 1, 1, 2, 4, 3)
+		for _, m := range owner.Members {
+			m.Voter = m.Cell != learner
+		}
+		c.c.HelperStatus(owner)
+		c.wait(time.Second)
+
+		if got := c.c.groups[testGroup].lead.invited; !slices.Equal(got, []wire.CellID{1, 2, 3}) {
+			t.Fatalf("with the members %v, the invited cells change to %v", owner.Members, got)
+		}
+	}
+}
+
 func TestANewVolumeAvoidsASmallDisk(t *testing.T) {
 	c := newCell(t, 2)
 	c.setRoom(1, 100)
