@@ -480,6 +480,13 @@ func (w *World) datagramRate(d time.Duration) float64 {
 	return float64(after-before) / d.Seconds() / float64(len(w.nodes))
 }
 
+func (w *World) allBlockReplicas() (all []*blockReplica) {
+	for _, n := range w.nodes {
+		all = append(all, n.blockd.replicas...)
+	}
+	return all
+}
+
 // checkIdle verifies AVAIL-4: an idle cluster sends only probes, heartbeats and occasional anti-entropy sessions.
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
@@ -497,13 +504,14 @@ func checkIdle() *Checker {
 			return nil
 		}
 
-		// A move may have waited for the end of a cell's flap damping. The cluster is then idle only in the next minute.
-		began := w.now
+		// A move may have waited for the end of a cell's flap damping, and a lost replica is rebuilt only after a delay. The
+		// cluster is then idle only in the next minute.
+		began, replicasBefore := w.now, w.allBlockReplicas()
 		rate := w.datagramRate(time.Minute)
 		hasStarted := func(n *Node) bool {
 			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.started >= began })
 		}
-		if slices.ContainsFunc(w.nodes, hasStarted) {
+		if slices.ContainsFunc(w.nodes, hasStarted) || !slices.Equal(w.allBlockReplicas(), replicasBefore) {
 			rate = w.datagramRate(time.Minute)
 		}
 
