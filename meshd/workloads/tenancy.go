@@ -204,7 +204,16 @@ func (ty *tenancy) request(view *workloadView, slot uint16, tenants []tenant) *p
 		return penalty
 	}
 
-	request.Distance = func(c *placement.Cell) int { return ty.ownership.distance(view, slot, c.ID) }
+	// The destination of a move counts as the nearest cell. Its new replica makes its neighbours seem nearer than itself, so
+	// the move would otherwise keep changing its destination.
+	destination := ty.ownership.movingTo(view, slot)
+	request.Distance = func(c *placement.Cell) int {
+		if c.ID == destination {
+			return -1
+		}
+		return ty.ownership.distance(view, slot, c.ID)
+	}
+
 	request.Preference = func(c *placement.Cell) (worst int) {
 		for i := range tenants {
 			worst = max(worst, placement.LimitPreference(tenants[i].spec, c, false))

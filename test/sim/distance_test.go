@@ -63,6 +63,40 @@ func (d *distant) warns() bool {
 	return status.HasAlarm(api.AlarmVolumeDistantOwner)
 }
 
+func TestAMoveDoesNotAlternateBetweenNeighbours(t *testing.T) {
+	const far = 50 * time.Millisecond
+	w := form(t, Options{Seed: 1, Cells: 5, Synchronous: true, Distances: []time.Duration{far, far, 0, 0, 0}})
+	d := &distant{World: w, t: t, groups: map[string]string{}}
+	spares := w.nodes[3:]
+	drainSpares := func(isDrained bool) {
+		for _, n := range spares {
+			n.Drain(n, isDrained)
+		}
+		run(t, w, 20*time.Second)
+	}
+
+	drainSpares(true)
+	d.apply("db", "db")
+	d.awaitWrites(time.Minute)
+	drainSpares(false)
+
+	// The destination gets its vote before it is ready for the handover.
+	for _, n := range spares {
+		n.host.Mute = true
+	}
+
+	var onlySpares []workload.Constraint
+	for _, name := range []string{"n0", "n1", "n2"} {
+		onlySpares = append(onlySpares, workload.Constraint{Label: "hostname", Value: name, Negate: true})
+	}
+	d.apply("db", "db", onlySpares...)
+	run(t, w, 10*time.Second)
+
+	if copies := len(spares[0].blockd.replicas) + len(spares[1].blockd.replicas); copies != 1 {
+		t.Errorf("the move has copied the volume to %d hosts, want 1", copies)
+	}
+}
+
 func TestOwnersStayBesideTheirNearestFollower(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
