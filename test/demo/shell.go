@@ -23,8 +23,8 @@ const (
 // commandLimit ends a command that hangs. It is far longer than any of them needs on a busy machine.
 const commandLimit = 5 * time.Minute
 
-// errorLines is how many of its last messages a failed command shows: the log, the cause and the remedies.
-const errorLines = 4
+// errorMessages is how many of its last messages a failed command shows: a line of the log, and the error.
+const errorMessages = 2
 
 // longDigest matches a SHA-256 digest, and captures the part that Docker would show.
 var longDigest = regexp.MustCompile(`\b([0-9a-f]{12})[0-9a-f]{52}\b`)
@@ -58,8 +58,7 @@ func (s shell) colloid(ctx context.Context, wantExit int, arguments ...string) e
 	exit := command.ProcessState.ExitCode()
 	shown := slices.Collect(strings.Lines(output.String()))
 	if exit != 0 {
-		lines := slices.Collect(strings.Lines(messages.String()))
-		shown = append(shown, lines[max(0, len(lines)-errorLines):]...)
+		shown = append(shown, lastMessages(messages.String(), errorMessages)...)
 	}
 	for _, line := range shown {
 		quote(line)
@@ -70,6 +69,20 @@ func (s shell) colloid(ctx context.Context, wantExit int, arguments ...string) e
 	}
 
 	return nil
+}
+
+// lastMessages returns the lines of the last messages in a text. An indented line belongs to the message above it.
+func lastMessages(text string, count int) []string {
+	lines := slices.Collect(strings.Lines(text))
+	for i, line := range slices.Backward(lines) {
+		if !strings.HasPrefix(line, " ") {
+			count--
+		}
+		if count == 0 {
+			return lines[i:]
+		}
+	}
+	return lines
 }
 
 // diagnose prints the state of the cluster after a failure, as far as a cell still answers.

@@ -67,6 +67,9 @@ func TestDemoTellsItsStory(t *testing.T) {
 	if !strings.Contains(output, "LOST ORDERS") {
 		t.Fatal("the demo fell back to its tour")
 	}
+	if !strings.Contains(output, "migration 3: ERROR") {
+		t.Error("the story does not show why the migration has failed")
+	}
 	if lines := strings.Count(output, "\n"); lines > 80 {
 		t.Errorf("the story has %d lines, which is more than two screens", lines)
 	}
