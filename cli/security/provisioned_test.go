@@ -65,7 +65,7 @@ func TestRecoveryListsTheChangesOfARemovedKey(t *testing.T) {
 	must(BeginTrust(&client.Session{App: a, Client: cell}, trusttest.Private("new root"), operators, previous))
 	must(RepeatReview(a, trusttest.Key("new root")))
 
-	if strings.Count(messages.String(), "review spread.web: the removed key of admin deleted it") != 2 {
+	if strings.Count(messages.String(), "review: the removed key of admin signed the deletion of web") != 2 {
 		t.Errorf("want the list from the first run and from a repetition, got %q", messages.String())
 	}
 }

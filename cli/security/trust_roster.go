@@ -135,18 +135,51 @@ func reviewList(before, after *trust.Store, carried []*trust.Statement) (lines [
 			continue
 		}
 
-		outcome := "signed it last, and it stays in effect"
-		if s.IsWorkload() && len(s.Value) == 0 {
-			outcome = "deleted it, and it stays deleted"
-		}
-		lines = append(lines, "review "+s.Subject+": the removed key of "+o.Name+" "+outcome)
+		lines = append(lines, "review: the removed key of "+o.Name+" signed "+describeStatement(s))
 	}
 
 	if len(lines) > 0 {
-		lines = append(lines, "warning: `colloid rollback` may refuse the releases of a removed key, so keep their files")
+		lines = append(lines, "These changes stay in effect. If the key was stolen, check them with `colloid diff` and `colloid cells`.",
+			"warning: `colloid rollback` may refuse the releases of a removed key, so keep their files")
 	}
 
 	return lines
+}
+
+// describeStatement returns a noun phrase for what a statement does. It calls a cell by its ID, because a cell that a thief
+// has admitted could take any host name.
+func describeStatement(s *trust.Statement) string {
+	kind, rest, _ := strings.Cut(s.Subject, ".")
+	name, setting, _ := strings.Cut(rest, ".")
+
+	var text string
+	switch prefix := kind + "."; {
+	case s.IsWorkload() && len(s.Value) == 0:
+		return "the deletion of " + name
+	case s.IsWorkload():
+		return "the current version of " + name
+	case s.Subject == trust.SubjectFreeze:
+		text = "the deployment freeze"
+	case prefix == trust.PrefixAdmit:
+		text = "the admission of cell " + name
+	case prefix == trust.PrefixRevoke:
+		text = "the revocation of cell " + name
+	case prefix == trust.PrefixForget:
+		text = "the removal of cell " + name
+	case prefix == trust.PrefixRestore:
+		text = "a temporary permission for cell " + name + " to overwrite volumes"
+	case kind == "cell":
+		text = "the " + setting + " of cell " + name
+	case kind == "volume":
+		text = "the deletion of volume " + name
+	default:
+		text = s.Subject
+	}
+
+	if len(s.Value) == 0 {
+		return "the end of " + text
+	}
+	return text
 }
 
 // rosterEdit is a change of the roster in progress.
