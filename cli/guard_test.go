@@ -38,3 +38,52 @@ func TestApplyRejectsLikelyTypos(t *testing.T) {
 		})
 	}
 }
+
+func TestServicesThatShareAVolumeCannotShareAHostPort(t *testing.T) {
+	const port, shared = "port 8080:80 mode=host", "group db; "
+	block := func(name, lines string) string {
+		return name + " { image example.org/db:1; volume data /data; " + lines + " }\n"
+	}
+
+	for name, test := range map[string]struct {
+		first, second string
+		isRefused     bool
+	}{
+		"same port":            {port, shared + port, true},
+		"port of every host":   {"port 8080:80", shared + "port 8080:81", true},
+		"inside a range":       {port, shared + "port 8079-8081:79-81 mode=host", true},
+		"two host addresses":   {"port 127.0.0.1:8080:80 mode=host", shared + "port 127.0.0.2:8080:80 mode=host", true},
+		"same grant":           {"network_mode host lan", shared + "network_mode host lan", true},
+		"another grant":        {"network_mode host lan", shared + "network_mode host wan", false},
+		"two shared addresses": {"port 127.0.0.1:8080:80", shared + "port 127.0.0.2:8080:80", false},
+		"another protocol":     {port, shared + "port 8080:80/udp mode=host", false},
+		"same container port":  {"port 90; " + port, shared + "port 90; port 8081:80 mode=host", false},
+		"another group":        {port, port, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			first, second := block("stateful db", test.first), block("stateful web", test.second)
+			together, inTurn := newFake(t), newFake(t)
+			inTurn.run(first, "apply", "-f", "-").expect(t, 0, "db created\n")
+			if !test.isRefused {
+				inTurn.run(second, "apply", "-f", "-").expect(t, 0, "web created\n")
+				return
+			}
+
+			together.run(first+second, "apply", "-f", "-").expectError(t, exit.Usage, "web and db share volumes")
+			inTurn.run(second, "apply", "-f", "-").expectError(t, exit.Usage, "web and db share volumes")
+			if together.writes != 0 || inTurn.writes != 1 {
+				t.Errorf("%d and %d writes, want 0 and 1", together.writes, inTurn.writes)
+			}
+		})
+	}
+
+	t.Run("swap and job", func(t *testing.T) {
+		const otherPort = "port 8081:80 mode=host"
+		d := newFake(t)
+		apply := func(text string) result { return d.run(text, "apply", "-f", "-") }
+
+		apply(block("stateful db", port)+block("stateful web", shared+otherPort)).expect(t, 0, "db created\nweb created\n")
+		apply(block("stateful db", otherPort)+block("stateful web", shared+port)).expect(t, 0, "db updated\nweb updated\n")
+		apply(block("job setup", shared+port)).expect(t, 0, "setup created\n")
+	})
+}

@@ -289,6 +289,10 @@ func (f ApplyFlags) CheckPlan(s *client.Session, steps []Step, orphans []string)
 		return err
 	}
 
+	if err := checkGroupPorts(s, steps, removed); err != nil {
+		return err
+	}
+
 	return CheckPorts(s, steps, removed)
 }
 

@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"colloid.net/cli/client"
@@ -66,6 +67,67 @@ func findPortClash(s *client.Session, steps []Step, removed []string) error {
 	}
 
 	return nil
+}
+
+// checkGroupPorts rejects two services that share volumes, and therefore a host, but need the same port of that host. Only
+// one of them could run, and a failover could give the port to either.
+func checkGroupPorts(s *client.Session, steps []Step, removed []string) error {
+	changed := slices.DeleteFunc(slices.Clone(steps), func(st Step) bool {
+		return st.ApplyResult == Unchanged || !needsPortBesideVolumes(st.Spec)
+	})
+	if len(changed) == 0 {
+		return nil
+	}
+
+	specs, err := StoredSpecs(s)
+	if err != nil {
+		return err
+	}
+
+	for _, key := range removed {
+		delete(specs, key)
+	}
+	for _, st := range steps {
+		delete(specs, st.Replaces)
+		specs[st.Key] = st.Spec
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		for _, st := range changed {
+			if err := checkGroupMember(st.Desired, key, specs[key]); err != nil {
+				return err
+			}
+		}
+	}
+
+	return nil
+}
+
+// checkGroupMember returns an error if d shares volumes with the workload under key, and cannot run beside it.
+func checkGroupMember(d Desired, key string, other *workload.Spec) error {
+	if key == d.Key || !needsPortBesideVolumes(other) || other.GroupName(key) != d.Spec.GroupName(d.Key) {
+		return nil
+	}
+
+	together := fmt.Sprintf("%s and %s share volumes, so they run on one host", client.NameOf(d.Key), client.NameOf(key))
+	if port, clashes := d.Spec.HostPortClash(other); clashes {
+		return Rejected(fmt.Sprintf("%s, where only one of them can publish port %s\n"+
+			"  Choose another host port for one of them.", together, port))
+	}
+
+	bothOnHostNetwork := d.Spec.NetworkMode == workload.NetworkHost && other.NetworkMode == workload.NetworkHost
+	if bothOnHostNetwork && d.Spec.HostNetwork == other.HostNetwork {
+		return Rejected(fmt.Sprintf("%s, where only one of them can use the host_network grant %s\n"+
+			"  Give each of them a grant of its own.", together, other.HostNetwork))
+	}
+
+	return nil
+}
+
+// needsPortBesideVolumes reports whether a workload keeps a port of its volumes' host for good. A job releases its ports.
+func needsPortBesideVolumes(spec *workload.Spec) bool {
+	publishes := slices.ContainsFunc(spec.Ports, func(p workload.Port) bool { return p.Host != 0 })
+	return len(spec.Volumes) > 0 && !spec.Job && (publishes || spec.NetworkMode == workload.NetworkHost)
 }
 
 // checkEdgePorts rejects a port with mode=host that an edge has on every host, because its container could start nowhere.

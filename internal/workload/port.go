@@ -60,6 +60,21 @@ func (s *Spec) PortClash(other *Spec) (port Port, found bool) {
 	return Port{}, false
 }
 
+// HostPortClash returns a published port that keeps the workload from sharing a host with another.
+func (s *Spec) HostPortClash(other *Spec) (port Port, found bool) {
+	for _, own := range s.Ports {
+		for _, rival := range other.Ports {
+			if !s.IsOnEveryCell(own) && !other.IsOnEveryCell(rival) {
+				rival.Address = netip.Addr{} // placement reserves such a port on all addresses of the host
+			}
+			if own.Host != 0 && own.Collides(rival) {
+				return own, true
+			}
+		}
+	}
+	return Port{}, false
+}
+
 func readPort(r *blockReader, s *syntax.Statement) {
 	word := s.Arguments[0]
 	port, ok := parsePort(word.Text)
