@@ -2,6 +2,7 @@ package workloads
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"colloid.net/meshd/mesh/wire"
@@ -41,6 +42,12 @@ func (p *ownership) movingTo(view *workloadView, slot uint16) wire.CellID {
 func (p *ownership) isMoving(view *workloadView, r decide.Replica) bool {
 	to := p.movingTo(view, r.Slot)
 	return r.Blocked && to != 0 && !p.views.failsToFetch(view.group, r.Slot, to)
+}
+
+// isPaused reports whether the volumes of any replica are paused. Such volumes cannot get another owner.
+func (p *ownership) isPaused(view *workloadView) bool {
+	isPaused := func(r decide.Replica) bool { return p.volumes.Paused(view.key, r.Slot) }
+	return view.hasVolumes() && slices.ContainsFunc(view.plan.Replicas, isPaused)
 }
 
 // storage is Volumes.Storage for any workload.

@@ -124,7 +124,9 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	if !view.mayRebalance() || rb.views.homeProject(view) != "" {
 		return 0
 	}
-	if view.hasVolumes() && rb.ownership.dataCell(view, 0) == 0 { // only existing volumes can move
+
+	lacksVolumes := view.hasVolumes() && rb.ownership.dataCell(view, 0) == 0
+	if lacksVolumes || rb.ownership.isPaused(view) { // only working volumes can move
 		return 0
 	}
 

@@ -195,6 +195,6 @@ func (l *layout) movesOf(view *workloadView) (moves []schema.Assignment) {
 // mayRebalance reports whether a member of a project serves its desired revision, and can move with all users of its volumes.
 func (ty *tenancy) mayRebalance(view *workloadView) bool {
 	isUpdated := len(view.plan.Replicas) == 1 && view.plan.Replicas[0].Updated
-	isTied := view.spec.IsTiedToHost()
+	isTied := view.spec.IsTiedToHost() || ty.ownership.isPaused(view)
 	return isUpdated && !isTied && view.mayRebalance() && ty.views.mayStopGroup(view.group)
 }

@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/workloads/reconcile"
@@ -282,6 +283,45 @@ func TestRebalance_MovesAReplicaThatHasToWaitForItsTurn(t *testing.T) {
 			s.t.Errorf("these moves were not made: %v", left)
 		}
 	})
+}
+
+func TestRebalance_ListsNoMoveOfAVolumeWithoutAMajority(t *testing.T) {
+	testenv.Full(t)
+	for name, edit := range map[string]func(*workload.Spec){
+		"in a project": func(*workload.Spec) {},
+		"alone":        func(w *workload.Spec) { w.Project = "" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachSite(t, 5, Machine{}, func(s site) {
+				for i := range 4 {
+					s.hostOf(s.addService(fmt.Sprint("p", i), "stateful", "db", edit))
+				}
+
+				crowded := s.first()
+				for _, isDrained := range []bool{true, false} {
+					for _, n := range s.allBut(crowded) {
+						n.Drain(n, isDrained)
+					}
+					s.pass(time.Minute)
+				}
+
+				// This leaves the cluster its majority, but takes that of at least one volume.
+				volume := crowded.status().Volumes[0]
+				for _, n := range s.allBut(crowded) {
+					if slices.ContainsFunc(volume.Replicas, func(r api.VolumeReplica) bool { return r.Cell == n.ID().String() }) {
+						n.PowerOff()
+					}
+				}
+				s.pass(30 * time.Second)
+
+				for _, move := range crowded.rebalance() {
+					if slices.Contains(volume.Workloads, move.Key) {
+						s.t.Errorf("the move %v cannot be made", move)
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestGroup_DoesNotMoveForAPortThatTwoMembersNeed(t *testing.T) {
