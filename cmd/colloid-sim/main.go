@@ -18,6 +18,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"syscall"
 	"time"
@@ -114,6 +115,7 @@ func refuse(format string, values ...any) {
 
 func main() {
 	a := parse()
+	debug.SetGCPercent(400) // a run keeps little and allocates much
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal kills the process
 	switch a.set {

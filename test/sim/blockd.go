@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 	"time"
@@ -48,6 +49,8 @@ type blockd struct {
 	replicas []*blockReplica
 	down     bool
 	run      int // run number of the connected meshd, or 0
+
+	encoded [2][]byte // buffers of isEqual
 
 	isStopping bool // the machine is shutting down, and its instances have exited
 }
@@ -212,7 +215,7 @@ func (b *blockd) step() {
 		if n.world.Failure != nil {
 			return
 		}
-		if status := b.drive(r); isConnecting || !proto.Equal(status, r.sent) {
+		if status := b.drive(r); isConnecting || !b.isEqual(status, r.sent) {
 			r.sent = status
 			b.tell(func(c *synchronous.Driver) { c.HelperStatus(status) })
 		}
@@ -221,6 +224,14 @@ func (b *blockd) step() {
 	if isConnecting {
 		b.tell(func(c *synchronous.Driver) { c.HelperListed(b.describe()) })
 	}
+}
+
+// isEqual is proto.Equal without the cost of reflection.
+func (b *blockd) isEqual(x, y *blockpb.Status) bool {
+	for i, status := range [...]*blockpb.Status{x, y} {
+		b.encoded[i], _ = proto.MarshalOptions{}.MarshalAppend(b.encoded[i][:0], status) // its strings are valid
+	}
+	return bytes.Equal(b.encoded[0], b.encoded[1])
 }
 
 func (b *blockd) describe() *blockpb.Host { return &blockpb.Host{Port: 1, Stopping: b.isStopping} }

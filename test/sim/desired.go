@@ -39,8 +39,8 @@ func (n *Node) wanted() (list []wanted) {
 
 		one := wanted{key: string(r.Name()), hash: r.KeyHash()}
 		value, single := r.Live()
-		spec, err := workload.Decode(value)
-		one.frozen = !single || err != nil
+		spec := n.world.sharedSpec(value)
+		one.frozen = !single || spec == nil
 		if !one.frozen {
 			one.spec, one.applied, one.dots = spec, spec, r.DotDigest()
 			one.readRollout(n)
@@ -52,6 +52,20 @@ func (n *Node) wanted() (list []wanted) {
 
 	slices.SortFunc(list, func(a, b wanted) int { return a.compare(&b) })
 	return list
+}
+
+// sharedSpec decodes a spec once for all checkers, which must not modify it. It returns nil for an invalid value.
+func (w *World) sharedSpec(value []byte) *workload.Spec {
+	if spec, isKnown := w.specs[string(value)]; isKnown {
+		return spec
+	}
+
+	spec, err := workload.Decode(value)
+	if err != nil {
+		return nil
+	}
+	w.specs[string(value)] = spec
+	return spec
 }
 
 func (a *wanted) compare(b *wanted) int {

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
@@ -80,8 +81,9 @@ type World struct {
 	faultFree  bool             // the fault phase is over
 	flaky      bool             // prefetches fail occasionally
 
-	examinations map[string]int         // by rule, see examined
-	started      map[string][]*instance // every instance of the run, by key
+	examinations map[string]int            // by rule, see examined
+	started      map[string][]*instance    // every instance of the run, by key
+	specs        map[string]*workload.Spec // by encoding, see sharedSpec
 
 	checks     []*Checker
 	losesNow   *Node
@@ -104,6 +106,7 @@ func New(options Options) *World {
 		drained: make(map[int]struct{}),
 
 		examinations:   make(map[string]int),
+		specs:          make(map[string]*workload.Spec),
 		started:        make(map[string][]*instance),
 		releasedImages: make(map[string][32]byte),
 	}

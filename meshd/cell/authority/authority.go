@@ -7,6 +7,8 @@ package authority
 
 import (
 	"cmp"
+	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
@@ -492,10 +494,21 @@ func (c *Controller) Admitted(id wire.CellID) bool {
 	if !c.hasAdmissions || slices.Contains(c.previous, id) {
 		return true
 	}
-	heads := c.trustStore.Heads[trust.PrefixAdmit+id.String()]
+
+	heads := c.admissions(id)
 	// Comparing with this cell's own admission, and not the roster, lets a cell finish an interrupted sync.
-	own := c.trustStore.Heads[trust.PrefixAdmit+c.host.Self().ID.String()]
+	own := c.admissions(c.host.Self().ID)
 	return len(heads) > 0 && (len(own) == 0 || heads[0].Epoch >= own[0].Epoch)
+}
+
+// admissions returns the statements that admit a cell. It allocates nothing, because every look at a member calls it.
+func (c *Controller) admissions(id wire.CellID) []*trust.Statement {
+	var number [8]byte
+	binary.BigEndian.PutUint64(number[:], uint64(id))
+
+	var subject [len(trust.PrefixAdmit) + 2*len(number)]byte
+	hex.Encode(subject[copy(subject[:], trust.PrefixAdmit):], number[:])
+	return c.trustStore.Heads[string(subject[:])]
 }
 
 // Impersonates reports whether an admission gives a cell's ID to another key. An ID is only the first 64 bits of a key.
@@ -504,7 +517,7 @@ func (c *Controller) Impersonates(id wire.CellID, key trust.Key) bool {
 		return false
 	}
 
-	return slices.ContainsFunc(c.trustStore.Heads[trust.PrefixAdmit+id.String()], func(s *trust.Statement) bool {
+	return slices.ContainsFunc(c.admissions(id), func(s *trust.Statement) bool {
 		return len(s.Value) == len(key) && trust.Key(s.Value) != key
 	})
 }
@@ -523,7 +536,7 @@ func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
 // MayForget reports whether other cells may mark a cell as gone at an incarnation of its status. What an admin has
 // admitted, only an admin can forget. A cell that returns has a new incarnation, so the statement cannot be used again.
 func (c *Controller) MayForget(id wire.CellID, incarnation uint32) bool {
-	if c.trustStore.Heads[trust.PrefixAdmit+id.String()] == nil {
+	if c.admissions(id) == nil {
 		return true
 	}
 

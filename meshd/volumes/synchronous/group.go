@@ -225,7 +225,7 @@ func (g *group) replicasOf(current identity) []wire.CellID {
 
 // owner returns the cell that led last, whether it is alive or not, and its report. Both are zero if there is none.
 func (g *group) owner() (owner wire.CellID, report *blockpb.Report) {
-	for _, cell := range g.replicas() {
+	for _, cell := range g.takeCensus().replicas {
 		if g.reports[cell].Led > report.GetLed() {
 			owner = cell
 			report = g.reports[cell]
@@ -247,7 +247,7 @@ func (g *group) leaderReport() *blockpb.Report {
 func (g *group) members() []*blockpb.Member {
 	_, report := g.owner()
 	newest := report.GetStatus()
-	for _, cell := range g.replicas() {
+	for _, cell := range g.takeCensus().replicas {
 		if status := g.reports[cell].Status; status.MembersIndex > newest.GetMembersIndex() || len(newest.GetMembers()) == 0 {
 			newest = status
 		}
@@ -340,7 +340,7 @@ func (g *group) command() {
 	}
 
 	d := g.desired()
-	if d == nil || proto.Equal(d, g.sent) {
+	if d == nil || isEqual(d, g.sent) {
 		return
 	}
 
@@ -588,6 +588,8 @@ func (g *group) shouldCampaign() bool {
 		return false
 	case g.waitsForOwner() && !g.departed(owner): // no_failover is set, and the owner may return
 		return false
+	case g.since(g.hadLeader) < g.triage.ownersGrace(): // saves ranking the cells
+		return false
 	}
 
 	// The replicas take turns.
@@ -793,9 +795,12 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 }
 
 func differsOnlyInMetrics(a, b *blockpb.Report) bool {
-	// The report of an idle volume does not differ at all, and encoding is far cheaper than the reflection of proto.Equal.
-	return bytes.Equal(encode(a), encode(b)) || proto.Equal(withoutMetrics(a), withoutMetrics(b))
+	// The report of an idle volume does not differ at all, which saves the copies.
+	return isEqual(a, b) || isEqual(withoutMetrics(a), withoutMetrics(b))
 }
+
+// isEqual compares two messages by their encoding, which is far cheaper than the reflection of proto.Equal.
+func isEqual(a, b proto.Message) bool { return bytes.Equal(encode(a), encode(b)) }
 
 // withoutMetrics returns a copy of a report without the fields that change with every write. See metricsInterval.
 func withoutMetrics(report *blockpb.Report) *blockpb.Report {
