@@ -102,7 +102,7 @@ func (s *service) extend() {
 				text = s.workloadNames(text)
 			}
 			if key == "ingress" {
-				text = s.nameAuthWorkload(text)
+				text = s.nameGuardWorkloads(text)
 			}
 
 			s.lines = append(s.lines, line{extension + "." + key, key, text})

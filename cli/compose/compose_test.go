@@ -62,6 +62,7 @@ func TestKeysAreTranslated(t *testing.T) {
 		{`healthcheck: {test: a, interval: 1s, retries: 300}`, "health exec /bin/sh -c a interval=1s timeout=30s failures=255 start_period=45s"},
 		{`volumes: ["data:/data:z", "./conf:/c:ro,Z", {type: volume, source: data, target: /d}]`, "volume shop-data /data every=5s"},
 		{`x-colloid: {ingress: "a.test port=80 forward_auth=web:81/"}`, "forward_auth=shop-web:81/"},
+		{`x-colloid: {ingress: "a.test port=80 allow=workload=other,workload=web"}`, "allow=workload=other,workload=shop-web"},
 		{`ports: ["80:8080", "[::1]:53:53/udp"], expose: [90]`, "port 80:8080|port [::1]:53:53/udp|port 90"},
 		{`networks: {back: {aliases: [w]}}, container_name: My_Web`, "alias w network=shop-back|alias my_web"},
 		{`volumes: ["data:/data/"]`, "stateful shop-web {|volume shop-data /data every=5s|group shop-data"},

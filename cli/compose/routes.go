@@ -66,15 +66,18 @@ func (s *service) routeOptions(r route) (options string) {
 	return options
 }
 
-var forwardAuthOption = regexp.MustCompile(`\s"?forward_auth=([^\s:/]+):`)
+var (
+	guardOption  = regexp.MustCompile(`\s"?(forward_auth|allow)=\S+`)
+	guardService = regexp.MustCompile(`(forward_auth="?|workload=)([\w.-]+)`)
+)
 
-// nameAuthWorkload replaces the name of a service in an ingress line's forward_auth= with the name of its workload.
-func (s *service) nameAuthWorkload(line string) string {
-	at := forwardAuthOption.FindStringSubmatchIndex(line)
-	if at == nil {
-		return line
+// nameGuardWorkloads replaces the names of services in an ingress line's forward_auth= and allow= with those of their workloads.
+func (s *service) nameGuardWorkloads(line string) string {
+	rename := func(reference string) string {
+		parts := guardService.FindStringSubmatch(reference)
+		return parts[1] + s.workloadNames(parts[2])
 	}
-	return line[:at[2]] + s.workloadNames(line[at[2]:at[3]]) + line[at[3]:]
+	return guardOption.ReplaceAllStringFunc(line, func(option string) string { return guardService.ReplaceAllStringFunc(option, rename) })
 }
 
 var (

@@ -28,8 +28,8 @@ func ParseForwardAuth(text string) (auth ForwardAuth, ok bool) {
 // Service returns WORKLOAD:PORT.
 func (a ForwardAuth) Service() string { return a.Workload + ":" + strconv.Itoa(int(a.Port)) }
 
-// rule returns the value of one of the route's rules, or "".
-func (i Ingress) rule(name string) string {
+// Rule returns the value of one of the route's rules, or "".
+func (i Ingress) Rule(name string) string {
 	if at := slices.IndexFunc(i.Rules, func(r RouteRule) bool { return r.Name == name }); at >= 0 {
 		return i.Rules[at].Value
 	}
@@ -39,7 +39,7 @@ func (i Ingress) rule(name string) string {
 // AuthServices returns the values of RuleForwardAuth in the workload's routes.
 func (s *Spec) AuthServices() (list []ForwardAuth) {
 	for _, route := range s.Ingress {
-		if auth, ok := ParseForwardAuth(route.rule(RuleForwardAuth)); ok {
+		if auth, ok := ParseForwardAuth(route.Rule(RuleForwardAuth)); ok {
 			list = append(list, auth)
 		}
 	}
@@ -50,7 +50,7 @@ func (s *Spec) AuthServices() (list []ForwardAuth) {
 // them whichever route a request has taken.
 func (s *Spec) IdentityHeaders() (names []string) {
 	for _, route := range s.Ingress {
-		if list := route.rule(RuleAuthHeaders); list != "" {
+		if list := route.Rule(RuleAuthHeaders); list != "" {
 			names = append(names, strings.Split(list, ",")...)
 		}
 	}

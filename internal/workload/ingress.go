@@ -99,9 +99,8 @@ func readIngress(r *blockReader, s *syntax.Statement) {
 
 // RoutePorts returns the ports to which the edges pass requests, in ascending order.
 func (s *Spec) RoutePorts() (ports []uint16) {
-	isAnsweredByEdge := func(r RouteRule) bool { return r.Name == RuleRedirect || r.Name == RuleMaintenance }
 	for _, route := range s.Ingress {
-		if !slices.ContainsFunc(route.Rules, isAnsweredByEdge) {
+		if !route.IsAnsweredByEdge() {
 			ports = append(ports, route.Port)
 		}
 	}

@@ -16,7 +16,7 @@ type RouteRule struct{ Name, Value string }
 const (
 	RuleRedirect    = "redirect"     // a URL, to which the rest of the path and the query are appended
 	RuleStrip       = "strip"        // "true" removes the route's path from requests
-	RuleAllow       = "allow"        // addresses and prefixes, separated by commas
+	RuleAllow       = "allow"        // see AllowList
 	RuleAuth        = "auth"         // USER:HASH with bcrypt hashes, separated by commas
 	RuleAffinity    = "affinity"     // "cookie"
 	RuleMaintenance = "maintenance"  // a message, shown in place of every page
@@ -25,6 +25,19 @@ const (
 	RuleAuthHeaders = "auth_headers" // the headers in which that service names the user, separated by commas
 	RuleHeader      = "header."      // prefix of the name of a response header; an empty value removes the header
 )
+
+// GuardRules are the rules that limit who may visit a route.
+var GuardRules = []string{RuleAllow, RuleAuth, RuleForwardAuth}
+
+// IsGuarded reports whether the route has one of the GuardRules.
+func (i Ingress) IsGuarded() bool {
+	return slices.ContainsFunc(GuardRules, func(name string) bool { return i.Rule(name) != "" })
+}
+
+// IsAnsweredByEdge reports whether the route passes no request to the workload.
+func (i Ingress) IsAnsweredByEdge() bool {
+	return i.Rule(RuleRedirect) != "" || i.Rule(RuleMaintenance) != ""
+}
 
 // ProbeNone is the value of RuleProbe that turns the probes off.
 const ProbeNone = "none"
@@ -67,7 +80,7 @@ func (r RouteRule) Check() error {
 		return expectRule(r.Value == "true" || r.Value == "false", "true or false")
 	case RuleAllow:
 		_, err := ParseAllowList(r.Value)
-		return expectRule(err == nil, "addresses or prefixes separated by commas, such as 10.0.0.0/8,2001:db8::1")
+		return expectRule(err == nil, "addresses or prefixes separated by commas, such as 10.0.0.0/8,2001:db8::1, or workload=NAME for a tunnel")
 	case RuleAuth:
 		isInvalid := func(entry string) bool { return !credential.MatchString(entry) }
 		return expectRule(!slices.ContainsFunc(strings.Split(r.Value, ","), isInvalid),
@@ -108,17 +121,29 @@ func isRedirectTarget(text string) bool {
 	return target.Host != "" && (target.Scheme == "http" || target.Scheme == "https")
 }
 
-// ParseAllowList parses the value of RuleAllow.
-func ParseAllowList(text string) (list []netip.Prefix, err error) {
+// AllowList is the value of RuleAllow. A request must match one of its entries.
+type AllowList struct {
+	Prefixes []netip.Prefix // of the client's address
+	// Workloads names tunnels. The request must come from one of their containers on the edge's own host.
+	Workloads []string
+}
+
+// ParseAllowList parses addresses, prefixes and workload=NAME, separated by commas.
+func ParseAllowList(text string) (list AllowList, err error) {
 	for entry := range strings.SplitSeq(text, ",") {
+		if name, isWorkload := strings.CutPrefix(entry, "workload="); isWorkload && ValidName(name) {
+			list.Workloads = append(list.Workloads, name)
+			continue
+		}
+
 		if address, err := netip.ParseAddr(entry); err == nil {
 			entry = netip.PrefixFrom(address, address.BitLen()).String()
 		}
 		prefix, err := netip.ParsePrefix(entry)
 		if err != nil {
-			return nil, err
+			return AllowList{}, err
 		}
-		list = append(list, prefix)
+		list.Prefixes = append(list.Prefixes, prefix)
 	}
 
 	return list, nil
@@ -130,7 +155,7 @@ func (i Ingress) checkRules(l *problems, index int) {
 		return
 	}
 
-	if i.rule(RuleAuthHeaders) != "" && i.rule(RuleForwardAuth) == "" {
+	if i.Rule(RuleAuthHeaders) != "" && i.Rule(RuleForwardAuth) == "" {
 		l.add("ingress", index, "auth_headers= has no effect without forward_auth=; add that option")
 	}
 

@@ -123,6 +123,8 @@ type Route struct {
 	ProbeOrder ProbeOrder `json:"probe_order,omitzero"`
 	// IdentityHeaders must be removed from requests; see workload.Spec.IdentityHeaders. It is present only in EdgeConfig.
 	IdentityHeaders []string `json:"identity_headers,omitempty"`
+	// AllowedSenders has the addresses of this host's containers of the workloads that allow= names. It is present only in EdgeConfig.
+	AllowedSenders []netip.Addr `json:"allowed_senders,omitempty"`
 	// Retry is the time of the latest CodeRetryCertificates for the host. It is present only in EdgeConfig.
 	Retry time.Time `json:"retry,omitzero"`
 }

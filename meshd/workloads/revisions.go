@@ -148,13 +148,15 @@ func (h *history) remember(key string, before, after []byte, outcome schema.Outc
 	past := h.revisionsOf(name)
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
 	past = slices.Insert(past, 0, digest)
-	kept := past[:min(len(past), schema.RevisionsMax)]
+	kept := h.prune(key, past)
 	h.host.Publish(schema.RolloutKey(name, schema.RevisionField(digest)), before)
 	h.host.Publish(schema.RolloutKey(name, schema.RolloutRevisions), schema.AppendRevisions(nil, kept))
 	h.mark(name, digest, outcome, kept)
 
-	for _, old := range past[len(kept):] {
-		h.host.Publish(schema.RolloutKey(name, schema.RevisionField(old)), nil)
+	for _, old := range past {
+		if !slices.Contains(kept, old) {
+			h.host.Publish(schema.RolloutKey(name, schema.RevisionField(old)), nil)
+		}
 	}
 }
 

@@ -107,6 +107,7 @@ type workloadView struct {
 	rolloutFailure *schema.RolloutFailure // rollout failure of this write, or nil
 	held           bool                   // rolled back to the last good spec
 	siblings       []revision             // the readable specs of a conflict
+	replaced       revision               // the one before it, if this cell has seen the change
 	firstEdit      clock.Instant          // of the current series of edits
 	settled        clock.Instant          // when that series counts as over
 
@@ -190,6 +191,10 @@ func (o *Orchestrator) viewWorkload(key string) {
 		view.attended = o.host.Now()
 		view.progress = job.Progress{}
 		o.queue.enqueueAll(o.views.referrers[view.name]) // see workload.Dependency.Outdated
+	}
+
+	if dots != view.dots && view.wanted != nil {
+		view.replaced = revision{view.wanted, view.wantedRaw, view.wantedDigest}
 	}
 
 	view.dots = dots

@@ -693,13 +693,13 @@ var mutants = []mutant{
 	},
 	{
 		name:  "edge-passes-forged-headers",
-		file:  "addons/edged/proxy/proxy.go",
-		edits: []edit{{`strings.HasPrefix(name, "X-Forwarded")`, `name == "X-Forwarded-For"`}},
+		file:  "addons/edged/proxy/headers.go",
+		edits: []edit{{`strings.HasPrefix(folded, "x-forwarded")`, `folded == "x-forwarded-for"`}},
 		suite: suite{"addons/edged/proxy", "TestClientsCannotForgeHeadersAndResponsesStream"},
 	},
 	{
 		name:  "edge-passes-a-forged-identity",
-		file:  "addons/edged/proxy/proxy.go",
+		file:  "addons/edged/proxy/headers.go",
 		edits: []edit{{"foldHeader(name)", "strings.ToLower(name)"}},
 		suite: suite{"addons/edged/proxy", "TestIdentityHeadersCannotBeForged"},
 	},

@@ -84,7 +84,7 @@ var ownFileMutants = []mutant{
 	{
 		name:  "own-sign-in-sees-one-spelling",
 		file:  "addons/edged/proxy/forward_auth.go",
-		edits: []edit{{", normalURI(*r.URL)}", "}"}},
+		edits: []edit{{"range spellings(r.URL)", "range spellings(r.URL)[:1]"}},
 		suite: suite{"addons/edged/proxy", "TestNoSpellingEvades"},
 	},
 }

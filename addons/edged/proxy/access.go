@@ -6,57 +6,19 @@ import (
 	"hash/maphash"
 	"maps"
 	"net/http"
-	"path"
 	"slices"
-	"strings"
 
 	"golang.org/x/crypto/bcrypt"
 
 	"colloid.net/addons/edged/server"
+	"colloid.net/internal/workload"
 )
 
-func (r *rules) isRestricted() bool {
-	return r.allowed != nil || len(r.users) > 0 || r.forwardAuth != nil
+// hasGuardBeyond reports whether r has a guard that other lacks, or has with another value.
+func (r *rules) hasGuardBeyond(other *rules) bool {
+	differs := func(name string) bool { return r.source[name] != "" && r.source[name] != other.source[name] }
+	return (r.invalid && !other.invalid) || slices.ContainsFunc(workload.GuardRules, differs)
 }
-
-// restricted returns the routes that limit their clients, by lower-case name.
-func (t table) restricted() *table {
-	folded := table{}
-	for name, r := range t {
-		if r.rules.Load().isRestricted() {
-			folded[strings.ToLower(name)] = r
-		}
-	}
-
-	return &folded
-}
-
-// evadesRestriction reports whether some servers would take a path for one below a restricted route, other than the one
-// that it matches. They ignore case or path parameters, or take a backslash for a slash. t is the result of restricted.
-func (t table) evadesRestriction(host, requested string, matched *route) bool {
-	if len(t) == 0 {
-		return false
-	}
-
-	other := t.find(host, strings.ToLower(normalPath(requested)))
-	if other == nil || len(other.path) <= len(matched.path) {
-		return false
-	}
-
-	// A wildcard route does not apply where the host has one of its own.
-	return !other.isWildcard() || matched.isWildcard()
-}
-
-// normalPath returns a decoded path without the backslashes, parameters, dots and empty segments that some servers ignore.
-func normalPath(requested string) string {
-	segments := strings.Split(strings.ReplaceAll(requested, `\`, "/"), "/")
-	for i := range segments {
-		segments[i], _, _ = strings.Cut(segments[i], ";")
-	}
-	return path.Clean("/" + strings.Join(segments, "/"))
-}
-
-func (r *route) isWildcard() bool { return strings.HasPrefix(r.name, "*.") }
 
 // turn lets one request pass at a time, in the order of arrival.
 type turn chan struct{}

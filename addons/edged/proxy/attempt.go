@@ -74,7 +74,8 @@ func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
 	defer time.AfterFunc(r.lobby.timing.slow, r.prober.doubt).Stop()
 
 	response, err := a.run()
-	if err != nil && a.answer != nil && request.Context().Err() == nil {
+	hasFailed := err != nil && !errors.Is(err, errRulesChanged)
+	if hasFailed && a.answer != nil && request.Context().Err() == nil {
 		return a.answer, nil
 	}
 
@@ -88,6 +89,10 @@ func (a *attempt) run() (*http.Response, error) {
 		e, err := a.choose()
 		if err != nil {
 			return nil, err
+		}
+		if a.route.proxy.isOutdated(a.request) {
+			a.isSending.Store(false)
+			return nil, errRulesChanged
 		}
 
 		response, broken := a.send(e)

@@ -31,8 +31,8 @@ func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) *http.Re
 	}
 
 	// The service may match its rules against the text of the path, while the application takes //admin or /%61dmin for
-	// /admin. Other applications tell those paths apart, so the service must admit both spellings.
-	for _, uri := range slices.Compact([]string{r.URL.RequestURI(), normalURI(*r.URL)}) {
+	// /admin. Other applications tell those paths apart, so the service must admit each spelling.
+	for _, uri := range spellings(r.URL) {
 		r = p.ask(w, r, guarded, uri)
 		if r == nil {
 			return nil
@@ -46,15 +46,22 @@ func (p *Proxy) authorize(w *recorder, r *http.Request, guarded *route) *http.Re
 	return r
 }
 
-// normalURI returns the path and the query of a URL, with the path as a lenient server reads it.
-func normalURI(u url.URL) string {
-	normal := normalPath(u.Path)
-	if normal != "/" && strings.HasSuffix(u.Path, "/") {
-		normal += "/"
+// spellings returns the path and the query of a URL, and the same for each other path that a lenient server sees in it.
+func spellings(u *url.URL) []string {
+	uris := []string{u.RequestURI()}
+	for _, path := range readings(u) {
+		if path != "/" && strings.HasSuffix(u.Path, "/") {
+			path += "/"
+		}
+
+		other := *u
+		other.Path, other.RawPath = path, path
+		if uri := other.RequestURI(); uri != uris[0] {
+			uris = append(uris, uri)
+		}
 	}
 
-	u.Path, u.RawPath = normal, normal
-	return u.RequestURI()
+	return uris
 }
 
 // ask is like authorize for one spelling of the request's URI.
@@ -122,11 +129,11 @@ func (r *route) rewriteForAuth(request *httputil.ProxyRequest, auth *workload.Fo
 		return slices.ContainsFunc(unaskedHeaders, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 	})
 
-	// The service picks its rules by the host, so it must see the spelling that has selected the route.
+	// The service picks its rules by the host, so the visitor must not choose a port. It needs the real one for its redirects.
 	host := Hostname(request.In.Host)
-	_, digits, _ := strings.Cut(request.In.Host, ":")
-	if port, err := strconv.ParseUint(digits, 10, 16); err == nil && port != 80 && port != 443 {
-		host += ":" + strconv.FormatUint(port, 10)
+	port := int(server.ArrivalOf(request.In.Context()).Local.Port())
+	if port != 80 && port != 443 && request.In.Host == host+":"+strconv.Itoa(port) {
+		host = request.In.Host
 	}
 
 	request.Out.Host = host
@@ -136,9 +143,6 @@ func (r *route) rewriteForAuth(request *httputil.ProxyRequest, auth *workload.Fo
 	request.Out.Method = http.MethodGet
 	request.Out.URL, _ = url.ParseRequestURI(auth.Path) // the rule has been checked
 }
-
-// foldHeader returns one name for all spellings of a header that an application may take for the same.
-func foldHeader(name string) string { return strings.ToLower(strings.Map(foldPunctuation, name)) }
 
 // probeAuth asks the route's forward_auth service about a probe. It returns why visitors get an error from it, or "".
 func (r *route) probeAuth(visit *http.Request) (failure string) {

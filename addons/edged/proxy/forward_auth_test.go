@@ -118,11 +118,24 @@ func TestNoSpellingEvadesTheRulesOfTheSignInService(t *testing.T) {
 	e := startBriskEdge(t)
 	e.set(withRules(routeTo("a", "", answering(t, "app")), "forward_auth=sso:80/"), service)
 
-	for path := range strings.FieldsSeq("/admin/ //admin/ /./admin/ /%61dmin/ /%2fadmin/ /admin;x/ /%5cadmin/") {
+	for path := range strings.FieldsSeq("/admin/ //admin/ /./admin/ /%61dmin/ /%2fadmin/ /admin;x/ /%5cadmin/ /;x%2fy/admin/") {
 		e.expect(t, "GET a "+path, " 403 ")
 	}
-	for host := range strings.FieldsSeq("a:80 a:080 a: a:x.b") {
+	for host := range strings.FieldsSeq("a:80 a:080 a: a:1") {
 		e.expect(t, "GET "+host+" /admin/", " 403 ")
 	}
 	e.expect(t, "POST a /saved/https://b", "app /saved/https://b data")
+}
+
+// While an update stops first, its open route holds requests. If it then fails, the guarded version returns.
+func TestHeldRequestMeetsTheGuardOfItsInstance(t *testing.T) {
+	t.Parallel()
+	e := startEdge(t, site("a"))
+	defer e.begin(t, "GET a /admin/x", "Location: /login")()
+	defer e.begin(t, "POST a /admin/ok", "app /ok data")()
+	defer e.begin(t, "POST a /page", "app /page data")()
+	e.awaitHeld(t, "a", 3)
+
+	open, guarded := guardedSite("a", answering(t, "app"))
+	e.set(open, guarded, startSignIn(t))
 }

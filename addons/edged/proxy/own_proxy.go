@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -29,22 +28,9 @@ import (
 // closeWait is how long a client may keep its side of a connection open after the own proxy has closed the other.
 const closeWait = 10 * time.Second
 
-// hosts returns the host names and wildcards of the ingress lines.
-func (t table) hosts() *map[string]bool {
-	hosts := map[string]bool{}
-	for name, r := range t {
-		if r.kind == "" {
-			hosts[strings.TrimSuffix(name, r.path)] = true
-		}
-	}
-	return &hosts
-}
-
 // ownProxy returns the own proxy's route if it serves a host on the listener of a request's context, and otherwise nil.
 func (p *Proxy) ownProxy(ctx context.Context, host string) *route {
-	hosts := *p.hosts.Load()
-	_, parent, _ := strings.Cut(host, ".")
-	if hosts[host] || hosts["*."+parent] {
+	if len(p.sites.Load().routesOf(host)) > 0 {
 		return nil
 	}
 	return (*p.table.Load())[api.ProxyHost(server.ArrivalOf(ctx).Local.Port())]

@@ -9,18 +9,14 @@ import (
 	"log/slog"
 	"maps"
 	"math"
-	"net"
 	"net/http"
 	"net/http/httputil"
 	"net/netip"
-	"path"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-	"unicode"
 
 	"colloid.net/addons/edged/server"
 	"colloid.net/internal/notice"
@@ -47,14 +43,17 @@ type Proxy struct {
 	// Notices receives the limits that were hit.
 	Notices notice.Board
 
-	table      atomic.Pointer[table]
-	restricted atomic.Pointer[table]           // the routes that limit their clients, by lower-case name
-	hosts      atomic.Pointer[map[string]bool] // see table.hosts
-	endpoints  map[endpointKey]*endpoint
-	stopping   []*endpoint       // see Withdraw
-	owners     map[string]*owner // by workload
-	lobby      lobby
-	timing     timing
+	changing   sync.RWMutex // locked while SetRoutes begins a generation
+	generation uint64       // counts the changes of the routes' rules; see admission
+	configs    []api.Route  // with which it began
+
+	table     atomic.Pointer[table]
+	sites     atomic.Pointer[sites]
+	endpoints map[endpointKey]*endpoint
+	stopping  []*endpoint       // see Withdraw
+	owners    map[string]*owner // by workload
+	lobby     lobby
+	timing    timing
 }
 
 // timing holds the durations that tests shorten.
@@ -96,43 +95,48 @@ func New() *Proxy {
 	p.HostNetworks.Store(new([]netip.Prefix))
 	p.lobby = lobby{limit: &p.HeldMax, timing: &p.timing, notices: &p.Notices, queues: map[string]*queue{}}
 	p.table.Store(new(table))
-	p.restricted.Store(new(table))
-	p.hosts.Store(table{}.hosts())
+	p.sites.Store(new(sites))
 	return p
 }
 
 // ServeHTTP rejects, redirects or forwards a request.
 func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
-	w, host := &recorder{ResponseWriter: writer}, Hostname(r.Host)
-	route := p.table.Load().find(host, path.Clean("/"+strings.TrimPrefix(r.URL.Path, "/")))
-	if route == nil {
-		route = p.ownProxy(r.Context(), host)
-	}
+	w := &recorder{ResponseWriter: writer}
+	defer p.record(w, r, time.Now())
 
-	r.URL.RawPath = repairEscapes(r.URL.RawPath)
-	defer p.record(w, r, route, time.Now())
-
-	if route != nil {
-		w.rules = route.rules.Load()
-	}
-
-	switch {
-	case r.Method == http.MethodConnect || !unambiguous(r.URL.Path) || strings.ContainsAny(r.Host, `/\@?#`):
+	if !normalizeTarget(r) {
 		http.Error(w, "invalid request target", http.StatusBadRequest)
+		return
+	}
+
+	p.serve(w, r)
+	for errors.Is(w.err, errRulesChanged) {
+		w.err = nil
+		p.serve(w, r)
+	}
+}
+
+// serve handles a request under the current rules. If those change before the request is sent, it writes no response and
+// sets w.err to errRulesChanged.
+func (p *Proxy) serve(w *recorder, r *http.Request) {
+	w.admission = p.lookUp(r)
+
+	switch route := w.route; {
 	case route == nil:
 		http.Error(w, "no route for this host and path", http.StatusNotFound)
 	case route.kind == api.RouteProxy && server.ArrivalOf(r.Context()).IsTLS:
 		// A browser has reused a connection whose certificate covers this host too. It will open another (RFC 9110 section 15.5.20).
 		http.Error(w, "this host needs its own connection", http.StatusMisdirectedRequest)
-	case p.restricted.Load().evadesRestriction(host, r.URL.Path, route):
+	case w.evadesGuard:
 		http.Error(w, "ambiguous spelling of a restricted path", http.StatusBadRequest)
 	case r.TLS == nil && route.secure.Load():
+		host := Hostname(r.Host)
 		if port := int(p.HTTPSPort.Load()); port != 0 && port != 443 {
 			host += ":" + strconv.Itoa(port)
 		}
 		w.Header().Set("Location", "https://"+host+r.URL.RequestURI())
 		w.WriteHeader(http.StatusPermanentRedirect)
-	case w.rules.refuse(w, r, p.Containers.Load()):
+	case w.rules.refuse(w, r, p.Containers.Load(), *route.senders.Load()):
 	default:
 		r := p.authorize(w, r, route)
 		if r == nil || w.rules.answer(w, r, route.path) {
@@ -143,6 +147,9 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 		if strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "h2") {
 			r.Header.Del("Upgrade")
 		}
+
+		r = r.WithContext(context.WithValue(r.Context(), generationKey{}, w.generation))
+		r.Body = reusableBody{r.Body, w}
 		p.forward(w, r, route, route.reverse)
 	}
 }
@@ -160,17 +167,8 @@ func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *route, re
 	server.RequestLimit{Pool: &owner.requests, Size: share, OnFull: report}.Serve(w, r, reverse)
 }
 
-// unambiguous rejects dot segments, with which a backend could resolve the path to one outside the route.
-func unambiguous(path string) bool {
-	for segment := range strings.FieldsFuncSeq(path, func(c rune) bool { return c == '/' || c == '\\' }) {
-		if name, _, _ := strings.Cut(segment, ";"); name == ".." {
-			return false
-		}
-	}
-	return strings.HasPrefix(path, "/")
-}
-
-func (p *Proxy) record(w *recorder, r *http.Request, route *route, start time.Time) {
+func (p *Proxy) record(w *recorder, r *http.Request, start time.Time) {
+	route := w.route
 	status := cmp.Or(w.status, http.StatusSwitchingProtocols) // which is written to the hijacked connection
 	if route != nil {
 		route.responses[min(status/100, 5)-1].Add(1)
@@ -215,61 +213,12 @@ func (r *route) rewrite(request *httputil.ProxyRequest) {
 	}
 }
 
-// setProxyHeaders removes the headers that only the edge may set, and describes the client.
-func (r *route) setProxyHeaders(request *httputil.ProxyRequest) {
-	identity := *r.identity.Load()
-	isForged := func(name string, _ []string) bool {
-		return isProxyHeader(name) || (len(identity) > 0 && slices.Contains(identity, foldHeader(name)))
-	}
-	maps.DeleteFunc(request.Out.Header, isForged)
-	maps.DeleteFunc(request.Out.Trailer, isForged)
-
-	request.SetXForwarded()
-	client, _, _ := net.SplitHostPort(request.In.RemoteAddr)
-	request.Out.Header["X-Real-Ip"] = []string{client}
-}
-
-// isProxyHeader reports whether backends commonly trust a header to come from their proxy.
-func isProxyHeader(name string) bool {
-	if folded := strings.Map(foldPunctuation, name); folded != name {
-		name = http.CanonicalHeaderKey(folded)
-	}
-
-	switch name {
-	case "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url",
-		"X-Replaced-Path", "Proxy":
-		return true
-	}
-
-	return strings.HasPrefix(name, "X-Forwarded")
-}
-
-// foldPunctuation makes header names equal that CGI servers and PHP do not distinguish.
-func foldPunctuation(c rune) rune {
-	if unicode.IsLetter(c) || unicode.IsDigit(c) {
-		return c
-	}
-	return '-'
-}
-
-// repairEscapes escapes the bytes for which net/url would discard a raw path, and so turn %2F into a slash.
-func repairEscapes(raw string) string {
-	var repaired []byte
-	for _, c := range []byte(raw) {
-		if c <= ' ' || c > '~' || strings.IndexByte("\"#<>\\^`{|}", c) >= 0 {
-			repaired = fmt.Appendf(repaired, "%%%02X", c)
-		} else {
-			repaired = append(repaired, c)
-		}
-	}
-
-	return string(repaired)
-}
-
 func fail(w http.ResponseWriter, r *http.Request, err error) {
 	w.(*recorder).err = err
 	status := http.StatusBadGateway
 	switch {
+	case errors.Is(err, errRulesChanged):
+		return
 	case errors.Is(err, server.ErrBody):
 		status = http.StatusBadRequest
 	case errors.Is(context.Cause(r.Context()), server.ErrCrowded):
@@ -295,7 +244,7 @@ func fail(w http.ResponseWriter, r *http.Request, err error) {
 
 type recorder struct {
 	http.ResponseWriter
-	rules    *rules   // nil without a route
+	admission
 	cookies  []string // with which a forward_auth service has renewed the session
 	status   int
 	answered time.Time // when the status was written

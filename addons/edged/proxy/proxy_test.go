@@ -112,7 +112,7 @@ func TestRouting(t *testing.T) {
 
 	for request, want := range map[string]string{
 		"GET A.test.:80 /": "root /", "GET a.test /apiary": "root /", "GET a.test /api": "api /api",
-		"GET a.test //api/a%2Fb?x=1;y": "api //api/a%2Fb?x=1;y", "GET b.test /api": "wild /", "GET c.b.test /": " 404 ",
+		"GET a.test //api/a%2Fb?x=1;y": "api /api/a%2Fb?x=1;y", "GET b.test /api": "wild /", "GET c.b.test /": " 404 ",
 		"GET test /": " 404 ", "GET [::1] /": " 404 ", "GET a.test /x/%2e%2e/api": " 400 ", "GET a.test /api/..;/x": " 400 ",
 		"CONNECT a.test a.test:22": " 400 ", "OPTIONS a.test *": " 400 ", "GET unready /": " 503 ",
 		"GET a.test /a|b%2Fc": "root /a%7Cb%2Fc",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"net/http/httputil"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -24,7 +25,8 @@ type route struct {
 	secure     atomic.Bool
 	endpoints  atomic.Pointer[[]*endpoint]
 	rules      atomic.Pointer[rules]
-	identity   atomic.Pointer[[]string] // api.Route.IdentityHeaders, folded
+	identity   atomic.Pointer[[]string]     // api.Route.IdentityHeaders, folded
+	senders    atomic.Pointer[[]netip.Addr] // api.Route.AllowedSenders
 	owner      atomic.Pointer[owner]
 	responses  [5]atomic.Uint64
 	waited     atomic.Int64 // for the headers of those responses, in microseconds
@@ -53,6 +55,13 @@ type table map[string]*route
 
 // SetRoutes replaces the routes. Requests in flight finish on their endpoints. It must not be called concurrently.
 func (p *Proxy) SetRoutes(routes []api.Route) {
+	if !slices.EqualFunc(p.configs, routes, admitsAlike) {
+		p.changing.Lock()
+		defer p.changing.Unlock()
+		p.generation++
+		p.configs = slices.Clone(routes)
+	}
+
 	next, endpoints := table{}, map[endpointKey]*endpoint{}
 	restarts := map[[2]string]uint16{} // by workload and ID
 	now := time.Now()
@@ -91,6 +100,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 		}
 
 		r.setIdentityHeaders(config.IdentityHeaders)
+		r.senders.Store(&config.AllowedSenders)
 		r.owner.Store(p.owners[config.Workload])
 		if previous := r.rules.Load(); previous == nil || !maps.Equal(previous.source, config.Rules) {
 			r.rules.Store(parseRules(config.Rules))
@@ -105,8 +115,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 		next[config.Name()] = r
 	}
 
-	p.restricted.Store(next.restricted())
-	p.hosts.Store(next.hosts())
+	p.sites.Store(next.sites())
 	for name, r := range *p.table.Swap(&next) {
 		if next[name] == nil {
 			r.expected.Store(false) // its held requests fail

@@ -23,7 +23,7 @@ type rules struct {
 	invalid     bool // this edge does not understand one of them
 	redirect    string
 	strip       bool
-	allowed     []netip.Prefix        // nil allows all
+	allowed     *workload.AllowList   // nil allows all
 	users       map[string]string     // bcrypt hashes by name
 	forwardAuth *workload.ForwardAuth // or nil
 	authHeaders []string              // canonical names
@@ -50,7 +50,8 @@ func parseRules(source map[string]string) *rules {
 		case workload.RuleStrip:
 			r.strip = value == "true"
 		case workload.RuleAllow:
-			r.allowed, _ = workload.ParseAllowList(value)
+			list, _ := workload.ParseAllowList(value)
+			r.allowed = &list
 		case workload.RuleAuth:
 			for entry := range strings.SplitSeq(value, ",") {
 				user, hash, _ := strings.Cut(entry, ":")
@@ -84,11 +85,14 @@ const maintenancePage = `<!doctype html>
 `
 
 // refuse writes the response if the edge's own checks reject a request, and reports whether it did.
-func (r *rules) refuse(w http.ResponseWriter, request *http.Request, containers *clusternet.Range) bool {
+func (r *rules) refuse(w http.ResponseWriter, request *http.Request, containers *clusternet.Range, senders []netip.Addr) bool {
+	// A tunnel is recognized by its connection. RemoteAddr is the address that the tunnel or another proxy has stated.
+	isAllowedSender := slices.Contains(senders, server.ArrivalOf(request.Context()).Sender)
+
 	switch {
 	case r.invalid:
 		server.Unavailable(w, request, http.StatusServiceUnavailable, "this edge does not support an option of the route")
-	case !r.allows(request.RemoteAddr, containers):
+	case !isAllowedSender && !r.allows(request.RemoteAddr, containers):
 		http.Error(w, "forbidden", http.StatusForbidden)
 	case !r.authenticates(request):
 		w.Header().Set("WWW-Authenticate", `Basic realm="restricted", charset="UTF-8"`)
@@ -130,7 +134,7 @@ func (r *rules) allows(remote string, containers *clusternet.Range) bool {
 		return true
 	}
 	client, _ := netip.ParseAddrPort(remote)
-	return containers.Admits(r.allowed, client.Addr().Unmap())
+	return containers.Admits(r.allowed.Prefixes, client.Addr().Unmap())
 }
 
 // stripPath removes as many segments from a URL's path as the route's path has. The route has matched the clean path, so
@@ -155,6 +159,7 @@ func stripPath(u *url.URL, routePath string) {
 
 	u.Path, _ = url.PathUnescape(rest)
 	u.RawPath = rest
+	mergeLeadingSlashes(u)
 }
 
 // setHeaders applies the rules to the header of a response.

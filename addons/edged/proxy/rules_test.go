@@ -41,7 +41,7 @@ func TestRouteRules(t *testing.T) {
 	)
 
 	for request, want := range map[string]string{
-		"GET www //evil.test/x?y":   "Location: https://example.com//evil.test/x?y\r",
+		"GET www //evil.test/x?y":   "Location: https://example.com/evil.test/x?y\r",
 		"GET www /old?y":            "Location: https://example.com/new?y\r",
 		"GET www /old/x":            "Location: https://example.com/new/x\r",
 		"GET strip /a/b":            "app / ",

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -80,7 +81,8 @@ func (s *Server) forwarded(r *http.Request) *http.Request {
 		return r
 	}
 
-	r = r.WithContext(r.Context())
+	client, arrival := r.RemoteAddr, ArrivalOf(r.Context())
+	arrival.Trust = trust
 
 	// Each proxy appends its own peer. Everything before the last untrusted entry is what the client has claimed.
 	for _, hop := range slices.Backward(listOf(r.Header, "X-Forwarded-For")) {
@@ -92,12 +94,16 @@ func (s *Server) forwarded(r *http.Request) *http.Request {
 			break
 		}
 
-		r.RemoteAddr = netip.AddrPortFrom(address.Unmap().WithZone(""), 0).String()
+		client = netip.AddrPortFrom(address.Unmap().WithZone(""), 0).String()
 		if trust == Outermost {
 			break
 		}
 		trust = s.trustOf(address)
+		arrival.Trust = max(arrival.Trust, trust)
 	}
+
+	r = r.WithContext(context.WithValue(r.Context(), arrivalKey{}, arrival))
+	r.RemoteAddr = client
 
 	schemes := listOf(r.Header, "X-Forwarded-Proto")
 	if r.TLS == nil && len(schemes) > 0 && strings.EqualFold(schemes[len(schemes)-1], "https") {

@@ -28,6 +28,10 @@ type Arrival struct {
 	Local netip.AddrPort
 	// IsTLS is set for an HTTPS listener. Unlike http.Request.TLS, it does not depend on forwarded headers.
 	IsTLS bool
+	// Sender is the other end of the connection. No header, not even a PROXY header, changes it.
+	Sender netip.Addr
+	// Trust is that of the last trusted proxy that is found by following a request back towards its client.
+	Trust Trust
 
 	server *Server
 }
@@ -47,7 +51,21 @@ func (a Arrival) IsProxy(address netip.Addr) bool {
 
 func (s *Server) connContext(ctx context.Context, conn net.Conn) context.Context {
 	local, _ := netip.ParseAddrPort(conn.LocalAddr().String()) // it is a TCP address
-	return context.WithValue(withSocket(ctx, conn), arrivalKey{}, Arrival{Local: local, IsTLS: s.tls != nil, server: s})
+	arrival := Arrival{Local: local, IsTLS: s.tls != nil, Sender: senderOf(conn), server: s}
+	return context.WithValue(withSocket(ctx, conn), arrivalKey{}, arrival)
+}
+
+// senderOf returns the remote address of the socket below a connection.
+func senderOf(conn net.Conn) netip.Addr {
+	switch c := conn.(type) {
+	case *framedConn:
+		return senderOf(c.socket)
+	case *tls.Conn:
+		return senderOf(c.NetConn())
+	case *proxiedConn:
+		return senderOf(c.Conn)
+	}
+	return AddressOf(conn.RemoteAddr().String()).Unmap()
 }
 
 // passThrough offers a connection to Options.Passthrough. Unless isServed is set, the caller goes on with rewound, which

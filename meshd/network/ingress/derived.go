@@ -26,6 +26,7 @@ func (c *Controller) allRoutes() []api.Route {
 	}
 
 	routes, _ := c.routes()
+	routes = c.keepGuards(routes)
 	return slices.Concat(routes, c.proxyRoutes(), c.authRoutes(routes))
 }
 

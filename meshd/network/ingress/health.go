@@ -85,6 +85,14 @@ func (c *Controller) problemOf(route api.Route, edges []api.Edge) string {
 		return route.Name() + " is down: " + route.Probe.Failure
 	}
 
+	allowed, _ := workload.ParseAllowList(c.lineOf(route).Rule(workload.RuleAllow)) // it fails only if there is no list
+	for _, name := range allowed.Workloads {
+		_, tunnel := c.workloads.Named(name)
+		if tunnel == nil || tunnel.Runtime != workload.RuntimeOCI || tunnel.NetworkMode == workload.NetworkHost {
+			return fmt.Sprintf("%s allows workload=%s, but no container in the cluster network has that name", route.Name(), name)
+		}
+	}
+
 	return ""
 }
 

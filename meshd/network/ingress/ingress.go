@@ -57,6 +57,9 @@ type Workloads interface {
 	ExpectsInstance(key string) bool
 	// Project returns the services and unscheduled jobs of a workload's project, itself included.
 	Project(key string) []gap.Member
+	// Lineage returns the latest spec of one revision of the named workload, followed by those that have been applied since.
+	// It returns nil if the revision is unknown.
+	Lineage(name string, digest uint64) []*workload.Spec
 }
 
 // Controller implements controller.Controller.
@@ -272,8 +275,8 @@ func (c *Controller) routesForEdge() []api.Route {
 
 	for i, route := range routes {
 		routes[i].Retry = c.latest(c.subject(retryPrefix, route.Host))
-		if _, spec := c.workloads.Named(route.Workload); spec != nil {
-			routes[i].IdentityHeaders = spec.IdentityHeaders()
+		if allowed, err := workload.ParseAllowList(route.Rules[workload.RuleAllow]); err == nil {
+			routes[i].AllowedSenders = c.localContainers(allowed.Workloads)
 		}
 
 		project := c.projectOf(route)
@@ -339,6 +342,9 @@ func (c *Controller) listRoutes(endpointsOf endpointLister) (routes, refused []a
 	for key, spec := range c.workloads.Exposed() {
 		isExpected := c.workloads.ExpectsInstance(key)
 		isOverQuota := wanted > api.RoutesMax && c.exceedsQuota(routes, key, spec)
+
+		// If only some of the routes were served, an open one could get the requests of a guarded one.
+		isOverLimit := len(routes)+len(spec.Ingress) > api.RoutesMax
 		for _, i := range spec.Ingress {
 			route := api.Route{
 				Host: i.Host, Path: i.Path, Workload: schema.WorkloadName(key), Project: spec.Project,
@@ -346,18 +352,12 @@ func (c *Controller) listRoutes(endpointsOf endpointLister) (routes, refused []a
 				TimeoutSeconds: cmp.Or(i.TimeoutSeconds, workload.IngressTimeoutSecondsDefault),
 				HoldSeconds:    cmp.Or(i.HoldSeconds, workload.IngressHoldSecondsDefault), Expected: isExpected,
 			}
-			if taken[i.Name()] || len(routes) == api.RoutesMax || isOverQuota {
+			if taken[i.Name()] || isOverLimit || isOverQuota {
 				refused = append(refused, route)
 				continue
 			}
-			if len(i.Rules) > 0 {
-				route.Rules = map[string]string{}
-			}
 
-			for _, rule := range i.Rules {
-				route.Rules[rule.Name] = rule.Value
-			}
-
+			route.Rules = rulesOf(i)
 			route.Endpoints = endpointsOf(route.Workload, spec, i)
 			routes, taken[i.Name()] = append(routes, route), true
 		}

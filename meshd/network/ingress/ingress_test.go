@@ -33,6 +33,10 @@ func (specs) Endpoints(string) []controller.Endpoint {
 	return []controller.Endpoint{{Cell: 1, EndpointInstance: schema.EndpointInstance{State: schema.EndpointReady}}}
 }
 
+func (s specs) Lineage(name string, _ uint64) []*workload.Spec {
+	return []*workload.Spec{s.byKey["spread."+name]}
+}
+
 func (specs) HasExposed() bool { return true }
 
 func (specs) ExpectsInstance(string) bool { return true }

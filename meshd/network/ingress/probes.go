@@ -104,7 +104,7 @@ func (c *Controller) probePath(route api.Route) string {
 // rolloutOf returns the value of api.ProbeOrder.Rollout, which is the same on every cell.
 func (c *Controller) rolloutOf(route api.Route, project []gap.Member) uint64 {
 	text := fmt.Appendln(nil, route.Workload, route.Port, c.probePath(route), route.Rules[workload.RuleStrip],
-		route.Rules[workload.RuleForwardAuth])
+		c.lineOf(route).Rule(workload.RuleForwardAuth))
 	for _, m := range project {
 		r := m.Rollout
 		text = fmt.Appendln(text, m.Key, r.Digest, r.RestoreID, r.HasPredecessor, r.HasBeenReady, r.IsComplete)
