@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"colloid.net/cli/client"
 )
@@ -41,7 +42,7 @@ func CheckArguments(arguments []string) error {
 }
 
 // Usage returns the help text of a command such as "image pull", and whether the command exists. The empty name selects
-// the root command.
+// the root command. The text includes hidden flags.
 func Usage(name string) (text string, known bool) {
 	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
 	command := rootCommand(a)
@@ -56,6 +57,7 @@ func Usage(name string) (text string, known bool) {
 	}
 
 	command.InitDefaultHelpFlag()
+	command.Flags().VisitAll(func(flag *pflag.Flag) { flag.Hidden = false })
 	text = command.UsageString()
 	if name != "" {
 		for _, sub := range command.Commands() { // as in "releases status NAME --wait"

@@ -62,8 +62,8 @@ To begin, set up three hosts over SSH, and then deploy from the directory of you
 A cell is a host's membership of the cluster. A workload is a service or a job: the service web of the project shop
 is the workload shop-web.
 
-Without a command, colloid runs the daemons on this machine in the foreground, as a cluster of one host. The daemon
-flags below apply to that.`,
+Without a command, colloid runs the daemons on this machine in the foreground, as a cluster of one host.
+See "colloid help daemon-flags".`,
 		Example:       "  colloid logs shop --follow\n  colloid rollback shop\n  colloid cells drain host1",
 		Args:          cobra.NoArgs,
 		SilenceErrors: true,
@@ -95,7 +95,6 @@ flags below apply to that.`,
 	addResults(a, root)
 	addVerbAliases(root)
 	addUsageToArgErrors(root)
-	host.SplitHelp(root)
 	return root
 }
 
@@ -155,6 +154,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		host.RelayCommand(a),
 		host.ServiceCommand(a),
 		host.VersionCommand(a),
+		host.DaemonFlagsTopic(),
 		&cobra.Command{Use: "exit-codes", Short: "Exit statuses of colloid commands", Long: exit.Help},
 	)
 }

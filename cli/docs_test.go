@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/cli/host"
 	"github.com/spf13/cobra"
 )
 
@@ -73,11 +72,7 @@ func renderReference(root *cobra.Command) string {
 		}
 
 		if command.HasAvailableLocalFlags() {
-			flags := host.FlagSections(command.LocalFlags())
-			if own, _, found := strings.Cut(flags, "Daemon Flags:"); found && command != root {
-				flags = own + "Daemon Flags: the same as for colloid."
-			}
-			help = append(help, flags)
+			help = append(help, "Flags:\n"+command.LocalFlags().FlagUsages())
 		}
 
 		block("text", strings.Join(help, "\n\n"))

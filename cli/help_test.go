@@ -11,28 +11,18 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Daemon flags appear in their own section, and only for commands that start a cell.
-func TestHelpShowsTheFlagsOfTheDaemon(t *testing.T) {
+func TestDaemonFlagsHaveTheirOwnHelpTopic(t *testing.T) {
+	root := runCommand("", nil, "--help").output
+	topic := runCommand("", nil, "help", "daemon-flags").output
+
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	host.RegisterCellFlags(new(client.CellFlags), flags)
-	for _, arguments := range [][]string{{"--help"}, {"connect", "--help"}} {
-		own, daemon, split := strings.Cut(runCommand("", nil, arguments...).output, "\nDaemon Flags:\n")
-		if !split || !strings.Contains(own, "\nFlags:\n") || !strings.Contains(own, "--help") {
-			t.Errorf("%q: %q", arguments, own)
+	flags.VisitAll(func(flag *pflag.Flag) {
+		name := "--" + flag.Name + " "
+		if !strings.Contains(topic, name) || strings.Contains(root, name) {
+			t.Errorf("--%s must be in the topic, and not in the root help", flag.Name)
 		}
-
-		flags.VisitAll(func(flag *pflag.Flag) {
-			name := "--" + flag.Name + " "
-			if !flag.Hidden && !strings.Contains(daemon, name) || strings.Contains(own, "  "+name) {
-				t.Errorf("%q: --%s is not among the daemon flags:\n%s", arguments, flag.Name, daemon)
-			}
-		})
-	}
-
-	if r := runCommand("", nil, "status", "--help"); strings.Contains(r.output, "Daemon Flags:") ||
-		!strings.Contains(r.output, "\nFlags:\n") || !strings.Contains(r.output, "--metrics") {
-		t.Errorf("%s", r.output)
-	}
+	})
 }
 
 // Every command has an example that invokes it, and every colloid command line in an example parses.

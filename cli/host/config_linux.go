@@ -51,7 +51,7 @@ func parseConfig(path string, text []byte, flags *pflag.FlagSet) error {
 		problem := ""
 		switch {
 		case option == nil || option.Annotations[annotationDaemon] == nil:
-			problem = "is not a setting; see the daemon flags in `colloid --help`"
+			problem = "is not a setting; see `colloid help daemon-flags`"
 		case slices.Contains(commandLineOnly, option.Name):
 			problem = "can only be given on the command line"
 		case s.Block || len(s.Arguments) != 1 || s.Arguments[0].Text == "":

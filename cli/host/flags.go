@@ -14,8 +14,8 @@ import (
 // PortDefault is the default UDP port of a cell.
 const PortDefault = 12421
 
-// RegisterCellFlags adds the flags that configure the local cell.
-func RegisterCellFlags(f *client.CellFlags, all *pflag.FlagSet) {
+// daemonFlags returns the flags that configure the local cell.
+func daemonFlags(f *client.CellFlags) *pflag.FlagSet {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.StringVar(&f.Directory, "directory", "", "state directory (default $COLLOID_DIR, or the system's)")
 	flags.StringVar(&f.Bind, "bind", "", "ADDR[:PORT] to listen on (default every address, port 12421)")
@@ -33,8 +33,7 @@ func RegisterCellFlags(f *client.CellFlags, all *pflag.FlagSet) {
 	flags.StringArrayVar(&f.Disabled, "disable-helper", nil, "NAME of a helper not to start; may be repeated")
 	flags.StringVar(&f.Hostname, "hostname", "", "name of this host in status (default: the host name)")
 	flags.Uint32Var(&f.KeysMax, "keys-max", 0, "maximum number of keys that this host stores (default 65536)")
-	markDaemonFlags(flags)
-	all.AddFlagSet(flags)
+	return flags
 }
 
 // ParseEndpoint reads [ADDR][:PORT] and adds the default port.
