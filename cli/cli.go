@@ -74,9 +74,6 @@ See "colloid help daemon-flags".`,
 			if command.Flags().Changed("timeout") {
 				a.Timeout, _ = command.Flags().GetDuration("timeout") // every flag of that name is a duration
 			}
-			if a.Timeout < 0 {
-				return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (no limit) or more", a.Timeout)
-			}
 
 			return cmp.Or(refuseEmptyFlags(command.Flags()), refuseExclusiveFlags(command.Flags()), checkScope(a, command))
 		},

@@ -29,7 +29,7 @@ func TestPolicyErrorsRevealNoSecret(t *testing.T) {
 		"password x; password hunter2":                              "given twice",
 		"hunter2":                                                   "unknown statement",
 		"password \"${hunter2}\"":                                   "",
-		"every 1d":                                                  "in ms, s, m or h",
+		"every 1w":                                                  "in ms, s, m, h or d",
 		"keep_daily -1":                                             "keep_daily: expected a number",
 		"destination sftp:u@h:/p; password x; ssh_key \"/k -oX=y\"": "ssh_key: expected an absolute path",
 	} {

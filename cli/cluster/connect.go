@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
 )
 
@@ -66,7 +67,7 @@ The host stays in the cluster in these cases:
 		},
 	}
 
-	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "maximum time to wait for replacements on other hosts")
+	command.Flags().Var(timetext.Flag(&drain, 30*time.Second), "drain", "maximum time to wait for replacements on other hosts")
 	command.Flags().BoolVar(&force, "force", false, "leave even if local workloads are in conflict or runnerd is down")
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before ending the cluster's backups or notifications")
 	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave even if volume data stays behind on this host")

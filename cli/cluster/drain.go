@@ -16,6 +16,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
 )
 
@@ -46,7 +47,7 @@ At the timeout, the command lists what is left and exits with status 1. The drai
 		},
 	}
 
-	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(&timeout, 5*time.Minute), "timeout", client.TimeoutUsage)
 	command.Flags().BoolVarP(&detach, "detach", "d", false, "start the drain, and return without waiting for it")
 	command.MarkFlagsMutuallyExclusive("detach", "timeout")
 	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other hosts")

@@ -8,12 +8,14 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/host"
 	"colloid.net/cli/output"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // ConnectCommand returns `colloid connect`.
@@ -70,7 +72,7 @@ A machine with workloads of its own joins only with --merge, which adds them to 
 	}
 
 	command.Flags().BoolVar(&merge, "merge", false, "add this cell's workloads to the other cluster")
-	command.Flags().DurationVar(&wait, "timeout", 15*time.Minute, "how long to wait for approval, or 0 for no limit")
+	command.Flags().Var(timetext.Flag(&wait, 15*time.Minute), "timeout", "how long to wait for approval, or 0 for no limit")
 	command.Flags().BoolVarP(&detach, "detach", "d", false, "if joining needs approval, print the code and exit with status 1")
 	command.MarkFlagsMutuallyExclusive("detach", "timeout")
 	host.RegisterCellFlags(&a.Cell, command.Flags())
@@ -245,7 +247,7 @@ reach a cell can join and read secrets until "colloid cluster lock".`,
 	}
 
 	command.Flags().StringArrayVar(&networks, "from", nil, "admit only sources in this `CIDR`; may be repeated")
-	command.Flags().DurationVar(&request.For, "for", 0, "close the window after this time")
+	command.Flags().Var(timetext.Flag(&request.For, 0), "for", "close the window after this time")
 	return command
 }
 

@@ -3,11 +3,13 @@ package cluster
 import (
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 func describeExpiry(token api.JoinToken) string {
@@ -50,7 +52,7 @@ until it expires, it is revoked, or a cell is revoked.`,
 		},
 	}
 
-	command.Flags().DurationVar(&request.For, "ttl", 24*time.Hour, "how long the token is valid; 0 for no limit")
+	command.Flags().Var(timetext.Flag(&request.For, 24*time.Hour), "ttl", "how long the token is valid; 0 for no limit")
 	format.Register(command, tokenDocument{})
 	return command
 }

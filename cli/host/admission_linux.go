@@ -7,6 +7,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/host/launcher"
 	"colloid.net/cli/output"
+	"colloid.net/internal/timetext"
 )
 
 const (
@@ -28,8 +29,8 @@ func addAdmission(a *client.App, p *launcher.Program, joining bool) error {
 
 	window := joinWindowDefault
 	if a.Cell.Window != "" {
-		window, err = time.ParseDuration(a.Cell.Window)
-		if err != nil || window < 0 {
+		window, err = timetext.ParseDuration(a.Cell.Window)
+		if err != nil {
 			return exit.Errorf(exit.Usage, "--join-window %q: want a duration such as 15m, or 0 for none", a.Cell.Window)
 		}
 	} else if joining || token != "" {

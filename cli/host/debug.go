@@ -5,10 +5,12 @@ import (
 	"os"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/safepath"
-	"github.com/spf13/cobra"
+	"colloid.net/internal/timetext"
 )
 
 const debugHelp = `DAEMON is meshd, a helper such as runnerd or edged, or the service console or metrics. Run the command as root on the
@@ -91,7 +93,7 @@ defaults to a name such as meshd-cpu.pprof. With -, the profile goes to standard
 		},
 	}
 
-	command.Flags().DurationVar(&duration, "duration", 30*time.Second, "how long to sample the CPU")
+	command.Flags().Var(timetext.Flag(&duration, 30*time.Second), "duration", "how long to sample the CPU")
 	return command
 }
 

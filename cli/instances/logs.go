@@ -12,6 +12,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 )
@@ -100,17 +101,11 @@ the log of any replica or host is unavailable, and names it.`,
 func ParseSince(text string, now time.Time) (int64, error) { return parseTime("--since", text, now) }
 
 func parseTime(flag, text string, now time.Time) (int64, error) {
-	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
-		return max(1, now.Add(-ago).UnixMilli()), nil
+	at, err := timetext.ParseTime(text, now)
+	if err != nil {
+		return 0, exit.Errorf(exit.Usage, "%s is %.60q, %v", flag, text, err)
 	}
-
-	at, err := time.Parse(time.RFC3339, text)
-	if err != nil || at.UnixMilli() <= 0 {
-		return 0, exit.Errorf(exit.Usage, "%s is %.60q, expected a duration as in 10m or a time as in %s", flag, text,
-			now.UTC().Format(time.RFC3339))
-	}
-
-	return at.UnixMilli(), nil
+	return max(1, at.UnixMilli()), nil // 0 would mean that the flag is not set
 }
 
 // Follower holds the state of the logs command. Only the printing goroutine accesses its fields.

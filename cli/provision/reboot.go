@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/client/ssh"
 	"colloid.net/cli/cluster"
@@ -17,8 +19,8 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/cli/volumes"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // reboot is one run of `colloid cells reboot`.
@@ -64,7 +66,7 @@ of failed requests at the end.`,
 
 	r.register(command)
 	command.Flags().StringVar(&r.command, "run", "", "shell `COMMAND` to run as root on each drained host before its reboot")
-	command.Flags().DurationVar(&r.timeout, "timeout", 10*time.Minute, client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(&r.timeout, 10*time.Minute), "timeout", client.TimeoutUsage)
 	return command
 }
 

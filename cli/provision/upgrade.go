@@ -10,12 +10,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"github.com/spf13/cobra"
 )
 
 // upgrade holds the flags of `colloid cells upgrade`.
@@ -47,7 +49,7 @@ packages, --force and --allow-downgrade to go back.`,
 
 	u.consent.register(command)
 	u.packageFlags.register(command)
-	command.Flags().DurationVar(&u.timeout, "timeout", 3*time.Minute, "how long to wait for each host to become healthy, or 0 for no limit")
+	command.Flags().Var(timetext.Flag(&u.timeout, 3*time.Minute), "timeout", "how long to wait for each host to become healthy, or 0 for no limit")
 	command.Flags().BoolVar(&u.force, "force", false, "also upgrade hosts that are unhealthy beforehand")
 	command.Flags().BoolVar(&u.allowsOlder, "allow-downgrade", false, "install a version that is older than a host's")
 	return command

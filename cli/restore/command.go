@@ -23,6 +23,7 @@ import (
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -109,7 +110,7 @@ The data of a backup passes through your machine. For large volumes, run the com
 	flags.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	flags.BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
 	flags.BoolVar(&r.force, "force", false, "leave a volume as it is if it has no snapshot from that time")
-	flags.DurationVar(&options.Timeout, "timeout", client.Patience, client.TimeoutUsage)
+	flags.Var(timetext.Flag(&options.Timeout, client.Patience), "timeout", client.TimeoutUsage)
 	flags.BoolVar(&options.Wait, "wait", true, "wait until the workloads serve, as \"colloid apply --wait\" does")
 	command.MarkFlagsMutuallyExclusive("at", "from", "finish", "abort")
 	for _, flag := range []string{"restore-secrets", "keep-secrets", "no-undo"} {

@@ -4,14 +4,13 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
@@ -44,41 +43,22 @@ type VolumeState struct {
 // AtUsage describes the flag that ParseAt reads.
 const AtUsage = "use the newest state up to this `TIME`, such as 2h or 3d (ago), \"2026-03-01 14:30\" or 2026-03-01T13:30:00Z"
 
-// atLayouts are those of RFC 3339 and of PostgreSQL's timestamps, and their beginnings.
-var atLayouts = []string{time.DateTime + "Z07:00", time.DateTime + "Z07", time.DateTime, "2006-01-02 15:04", time.DateOnly}
-
-// ParseAt returns the latest instant that the value of --at allows. A time without a zone is local, one without a date is
-// today's, and a date alone means its beginning.
+// ParseAt returns the latest instant that the value of --at allows. See [timetext.ParseTime] for its spellings.
 func ParseAt(text string, now time.Time) (time.Time, error) {
-	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
+	if ago, err := timetext.ParseDuration(text); err == nil {
 		return now.Add(-ago), nil
 	}
 
-	count, isDays := strings.CutSuffix(text, "d")
-	if days, err := strconv.ParseUint(count, 10, 16); isDays && err == nil {
-		return now.Add(-time.Duration(days) * 24 * time.Hour), nil
+	at, err := timetext.ParseTime(text, now)
+	switch {
+	case err != nil:
+		return at, exit.Errorf(exit.Usage, "--at is %.60q, %v", text, err)
+	case at.After(now.Add(clockSkewMax)):
+		return at, exit.Errorf(exit.Usage, "--at %s is in the future: it is now %s", at.Format(time.RFC3339), now.Format(time.RFC3339))
+	case at.Nanosecond() == 0:
+		return at.Add(time.Second - 1), nil // listings cut the fraction off, and their times must select their own rows
 	}
-
-	dated := strings.Replace(text, "T", " ", 1)
-	if strings.Index(text, ":") == len("15") {
-		dated = now.Format(time.DateOnly) + " " + text
-	}
-
-	for _, layout := range atLayouts {
-		at, err := time.ParseInLocation(layout, dated, now.Location())
-		switch {
-		case err != nil:
-			continue
-		case at.After(now.Add(clockSkewMax)):
-			return at, exit.Errorf(exit.Usage, "--at %s is in the future: it is now %s", at.Format(time.RFC3339), now.Format(time.RFC3339))
-		case at.Nanosecond() == 0:
-			return at.Add(time.Second - 1), nil // listings cut the fraction off, and their times must select their own rows
-		}
-		return at, nil
-	}
-
-	return time.Time{}, exit.Errorf(exit.Usage, "--at is %.60q, expected a duration as in 2h or a time as in %s", text,
-		now.Format(time.RFC3339))
+	return at, nil
 }
 
 // releaseIn returns the release that was running in the state, or nil if that is unknown or no longer retained.

@@ -21,6 +21,7 @@ import (
 	"colloid.net/cli/filetree"
 	"colloid.net/cli/output"
 	"colloid.net/internal/hostaccess"
+	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 )
@@ -290,6 +291,6 @@ func fillCommand(a *client.App) *cobra.Command {
 
 	command.Flags().BoolVar(&onlyCheck, "check", false, "only look for the path")
 	command.Flags().StringArrayVar(&f.Import.Allowed, "allow-path", nil, "sensitive path that the operator has confirmed")
-	command.Flags().DurationVar(&timeout, "timeout", client.Patience, client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(&timeout, client.Patience), "timeout", client.TimeoutUsage)
 	return command
 }

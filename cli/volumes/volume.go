@@ -19,6 +19,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
 )
@@ -65,7 +66,7 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 }
 
 func waitsForCommit(command *cobra.Command) *cobra.Command {
-	command.Flags().Duration("timeout", client.Patience, client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(new(time.Duration), client.Patience), "timeout", client.TimeoutUsage)
 	return command
 }
 

@@ -11,6 +11,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -60,7 +61,7 @@ until the rollout fails or all replicas have completed or been ready for min_rea
 	command.Flags().BoolVar(&wait, "wait", false, "wait until the update is complete or has failed")
 	command.Flags().BoolVarP(&wait, "watch", "w", false, "kubectl's name for --wait")
 	command.Flag("watch").Hidden = true
-	command.Flags().DurationVar(&timeout, "timeout", 0, "how long --wait waits, or 0 for no limit")
+	command.Flags().Var(timetext.Flag(&timeout, 0), "timeout", "how long --wait waits, or 0 for no limit")
 	return command
 }
 

@@ -14,6 +14,7 @@ import (
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/internal/cmdline"
+	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -31,7 +32,7 @@ without a schedule have completed. The exit status is 3 if a workload fails, is 
 func (f *WaitFlags) register(command *cobra.Command) {
 	command.Long += "\n\n" + waitHelp
 	command.Flags().BoolVar(&f.Enabled, "wait", false, "wait until the workloads are ready or have failed")
-	command.Flags().DurationVar(&f.Timeout, "timeout", client.Patience, client.TimeoutUsage)
+	command.Flags().Var(timetext.Flag(&f.Timeout, client.Patience), "timeout", client.TimeoutUsage)
 
 	command.PreRunE = func(command *cobra.Command, _ []string) error {
 		if command.Flags().Changed("timeout") && !f.Enabled {

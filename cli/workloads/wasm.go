@@ -8,12 +8,14 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/spf13/cobra"
+
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/timetext"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
-	"github.com/spf13/cobra"
 )
 
 // WasmCommand returns `colloid wasm`.
@@ -72,7 +74,7 @@ numbers. The function is stopped after --timeout.`,
 
 	flags := command.Flags()
 	flags.StringVar(&c.function, "function", "", "exported function to call")
-	flags.DurationVar(&c.timeout, "timeout", invoke.DeadlineDefaultMilliseconds*time.Millisecond,
+	flags.Var(timetext.Flag(&c.timeout, invoke.DeadlineDefaultMilliseconds*time.Millisecond), "timeout",
 		"how long the function may run, or 0 for no limit but the host's, which is one minute")
 	flags.Uint64Var(&c.clock, "clock", 0, "logical clock value for a deterministic module (0 uses the next value)")
 	flags.StringVarP(&c.format, "output", "o", wasmRaw, "output format: raw, hex or json")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/internal/timetext"
 	"colloid.net/test/chaos"
 )
 
@@ -43,7 +44,7 @@ func (l *lab) chaosRun() *cobra.Command {
 	flags := command.Flags()
 	flags.StringVar(&path, "report", "chaos-report.json", "file to write the report to")
 	flags.StringVar(&keyPath, "key", filepath.Join(config, "colloid", "lab.key"), "signing key; created if missing")
-	flags.DurationVar(&options.Timeout, "timeout", 2*time.Minute, "longest wait for each recovery, or 0 for no limit")
+	flags.Var(timetext.Flag(&options.Timeout, 2*time.Minute), "timeout", "longest wait for each recovery, or 0 for no limit")
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed of the randomized scenarios, as in an earlier report (default: from the clock)")
 	flags.BoolVarP(&verbose, "verbose", "v", false, "print each step, and the cells' logs after a failure")
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/internal/timetext"
 	"colloid.net/test/chaos"
 	"colloid.net/test/cluster"
 )
@@ -31,8 +32,8 @@ func (l *lab) year() *cobra.Command {
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed that selects the events (default: from the clock)")
 	flags.StringVar(&layoutName, "layout", "lan", layoutUsage)
 	flags.StringVar(&year.Packages, "packages", "", `directory with the output of "make packages" (default: package the binaries)`)
-	flags.DurationVar(&options.Timeout, "timeout", 5*time.Minute, "longest wait for each recovery, or 0 for no limit")
-	flags.DurationVar(&year.Interval, "interval", 200*time.Millisecond, "pause between two requests of a client")
+	flags.Var(timetext.Flag(&options.Timeout, 5*time.Minute), "timeout", "longest wait for each recovery, or 0 for no limit")
+	flags.Var(timetext.Flag(&year.Interval, 200*time.Millisecond), "interval", "pause between two requests of a client")
 	flags.BoolVarP(&verbose, "verbose", "v", false, "print the output of every command")
 
 	command.RunE = func(command *cobra.Command, kinds []string) error {

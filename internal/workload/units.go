@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"colloid.net/internal/timetext"
 )
 
 // number parses an unsigned decimal number no greater than limit.
@@ -29,9 +31,8 @@ var (
 
 // parseDuration converts a duration such as 500ms, 1.5s or 1m30s to milliseconds.
 func parseDuration(text string) (uint32, bool) {
-	d, err := time.ParseDuration(text)
-	unsigned := err == nil && text[0] != '+' && text[0] != '-'
-	ok := unsigned && d%time.Millisecond == 0
+	d, err := timetext.ParseDuration(text)
+	ok := err == nil && d%time.Millisecond == 0
 	return uint32(d.Milliseconds()), ok && d.Milliseconds() <= math.MaxUint32
 }
 

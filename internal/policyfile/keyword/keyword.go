@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/timetext"
 	"colloid.net/internal/workload/syntax"
 )
 
@@ -164,9 +165,9 @@ func (t *Table) Choice(name string, field *string, words ...string) {
 // Duration declares a keyword whose argument is a duration from least to most, inclusive.
 func (t *Table) Duration(name string, field *time.Duration, least, most time.Duration) {
 	t.Value(name, func(value string) error {
-		duration, err := time.ParseDuration(value)
+		duration, err := timetext.ParseDuration(value)
 		if err != nil || duration < least || duration > most {
-			return fmt.Errorf("expected a duration from %s to %s, in ms, s, m or h", short(least), short(most))
+			return fmt.Errorf("expected a duration from %s to %s, in ms, s, m, h or d", short(least), short(most))
 		}
 		*field = duration
 		return nil

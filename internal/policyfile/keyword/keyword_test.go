@@ -29,7 +29,7 @@ func TestParse(t *testing.T) {
 		"reserve 0":                  "<nil>",
 		"reserve 100":                "f:1:1: reserve: expected a size from 0 to 1gb, in kb, mb, gb or tb",
 		"reserve 16777216tb":         "f:1:1: reserve: expected a size from 0 to 1gb, in kb, mb, gb or tb",
-		"every 61m":                  "f:1:1: every: expected a duration from 1s to 1h, in ms, s, m or h",
+		"every 61m":                  "f:1:1: every: expected a duration from 1s to 1h, in ms, s, m, h or d",
 		"port 65537":                 "f:1:1: port: expected a number from 1 to 65535",
 	} {
 		if got := fmt.Sprint(example().Parse("f", []byte(text))); got != want {
