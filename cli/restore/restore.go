@@ -227,7 +227,7 @@ func explainInterruption(err error, project string, outcome workload.RestorePhas
 	case errors.Is(err, errReleased):
 		return exit.Errorf(exit.Failed, "%s: %w\n  Run `%s`.", project, err, cmdline.Format("colloid restore %s --abort", project))
 	}
-	return exit.WithLine(err, "the restore is not finished, and "+project+" may be stopped\n  You can "+api.RestoreRemedy(project)+".")
+	return exit.WithLine(err, "the restore is not finished, and "+project+" may be stopped\n  You can "+cmdline.RestoreRemedy(project)+".")
 }
 
 // record reports the end of a restore, and records the project's new release.

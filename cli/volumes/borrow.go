@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/cmdline"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 )
@@ -74,7 +75,7 @@ func (c *volumeClient) refuseHeld() error {
 			project := cmp.Or(w.Project, client.NameOf(w.Key))
 			return exit.Errorf(exit.Failed, "volume %s belongs to %s, which is being restored\n"+
 				"  Wait for the restore. If it was interrupted, %s.",
-				c.Name, project, api.RestoreRemedy(project))
+				c.Name, project, cmdline.RestoreRemedy(project))
 		}
 	}
 	return nil

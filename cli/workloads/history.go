@@ -251,7 +251,7 @@ func (h *History) EndingLabel(id string) volumes.Label {
 
 // BeingRestoredError returns the error for a change to a project that a restore holds.
 func BeingRestoredError(project string) error {
-	return exit.Errorf(exit.Failed, "%s is being restored\n  Wait for the restore. If it was interrupted, %s.", project, api.RestoreRemedy(project))
+	return exit.Errorf(exit.Failed, "%s is being restored\n  Wait for the restore. If it was interrupted, %s.", project, cmdline.RestoreRemedy(project))
 }
 
 // FindVolume returns the status of a volume group, or nil.

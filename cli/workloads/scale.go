@@ -259,14 +259,14 @@ func rollbackAdvice(s *client.Session, w *api.WorkloadStatus) string {
 	project := ProjectOf(w.Key, w.Project)
 	h, err := FindHistory(s, project)
 	if err != nil {
-		return api.RollbackAdvice(project, 0)
+		return cmdline.RollbackAdvice(project, 0)
 	}
 
 	target, err := h.LastGood()
 	if err != nil {
-		return api.RollbackAdvice(project, 0)
+		return cmdline.RollbackAdvice(project, 0)
 	}
-	return api.RollbackAdvice(project, target.Number)
+	return cmdline.RollbackAdvice(project, target.Number)
 }
 
 // ServesPreviousRevision reports whether a workload, whose status may be nil, relies on a revision that it is leaving.

@@ -11,8 +11,6 @@ import (
 	"sync"
 	"syscall"
 	"time"
-
-	"colloid.net/internal/cmdline"
 )
 
 // Unix groups that may use the API socket.
@@ -110,8 +108,9 @@ func dial(path string) (*net.UnixConn, error) {
 	case err == nil:
 		return connection.(*net.UnixConn), nil
 	case errors.Is(err, os.ErrPermission):
+		const joinCommand = "usermod -aG " + GroupRead + " USER"
 		return nil, fmt.Errorf("%w for %s: run as root or join group %s (`%s`), and also %s to make "+
-			"changes", os.ErrPermission, path, GroupRead, cmdline.Format("usermod -aG %s USER", GroupRead), GroupWrite)
+			"changes", os.ErrPermission, path, GroupRead, joinCommand, GroupWrite)
 	case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, fmt.Errorf("no daemon is running at %s: start it with `colloid`", path)
 	case errors.Is(err, syscall.EAGAIN):

@@ -2,8 +2,6 @@ package api
 
 import (
 	"time"
-
-	"colloid.net/internal/cmdline"
 )
 
 // Commands for releases. CodeRecordRelease assigns the number. Given a release without revisions, it stores only the
@@ -23,22 +21,6 @@ const ReleasesRetained = 8
 
 // RestoreHeartbeat is how often a command that restores a project sends CodeAttendRestore.
 const RestoreHeartbeat = 10 * time.Second
-
-// RestoreRemedy names the commands that end an interrupted restore.
-func RestoreRemedy(project string) string {
-	return "finish it with `" + cmdline.Format("colloid restore %s --finish", project) + "`, or go back with `" +
-		cmdline.Format("colloid restore %s --abort", project) + "`"
-}
-
-// RollbackAdvice tells an operator to return a project to a release, whose number is 0 if it is unknown. The command always names
-// its target, because without one it would go further back after any other rollback.
-func RollbackAdvice(project string, release uint32) string {
-	if release == 0 {
-		return "choose a release from `" + cmdline.Format("colloid releases %s", project) + "` and run `" +
-			cmdline.Format("colloid rollback %s RELEASE", project) + "`"
-	}
-	return "run `" + cmdline.Format("colloid rollback %s %d", project, release) + "`"
-}
 
 // releaseRequestMax replaces RequestMax for CodeRecordRelease.
 const releaseRequestMax = 2 << 20

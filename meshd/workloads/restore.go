@@ -101,7 +101,7 @@ func isRestoreStep(stored []*workload.Spec, next *workload.Spec) bool {
 
 func errRestoring(project string) error {
 	return fmt.Errorf("%s is being restored\n"+
-		"  Wait for the restore. If it was interrupted, %s.", project, api.RestoreRemedy(project))
+		"  Wait for the restore. If it was interrupted, %s.", project, cmdline.RestoreRemedy(project))
 }
 
 // attendCommand serves api.CodeAttendRestore.

@@ -138,6 +138,11 @@ var forbidden = []struct {
 	reason string
 }{
 	{
+		from:   []string{"ipc"},
+		to:     []string{"internal"},
+		reason: "the protocols import nothing else",
+	},
+	{
 		from:   []string{"volumed/blockd", "cmd/blockd"},
 		to:     []string{"volumed"},
 		except: []string{"volumed/blockd", "volumed/holder"},

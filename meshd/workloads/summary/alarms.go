@@ -47,7 +47,7 @@ func (h History) Alarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	switch {
 	case w.State == api.WorkloadStalled && h.InOutage && h.IsFirstDeploy:
 	case w.State == api.WorkloadStalled, w.State == api.WorkloadHeld:
-		hint := "Apply a version that works, or " + api.RollbackAdvice(cmp.Or(w.Project, name), h.GoodRelease) + "."
+		hint := "Apply a version that works, or " + cmdline.RollbackAdvice(cmp.Or(w.Project, name), h.GoodRelease) + "."
 		if w.VolumeGroup != "" {
 			hint += " If the failed version has changed the data, add --with-data."
 		}

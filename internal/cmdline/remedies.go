@@ -1,0 +1,17 @@
+package cmdline
+
+// RestoreRemedy names the commands that end an interrupted restore.
+func RestoreRemedy(project string) string {
+	return "finish it with `" + Format("colloid restore %s --finish", project) + "`, or go back with `" +
+		Format("colloid restore %s --abort", project) + "`"
+}
+
+// RollbackAdvice tells an operator to return a project to a release, whose number is 0 if it is unknown. The command always names
+// its target, because without one it would go further back after any other rollback.
+func RollbackAdvice(project string, release uint32) string {
+	if release == 0 {
+		return "choose a release from `" + Format("colloid releases %s", project) + "` and run `" +
+			Format("colloid rollback %s RELEASE", project) + "`"
+	}
+	return "run `" + Format("colloid rollback %s %d", project, release) + "`"
+}
